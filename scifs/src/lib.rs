@@ -27,6 +27,7 @@ pub mod pager;
 pub mod peers;
 pub mod replication;
 pub mod services;
+pub mod size;
 pub mod sync;
 pub mod tools;
 pub mod vm;

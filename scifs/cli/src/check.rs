@@ -8,11 +8,14 @@ use std::time::Duration;
 use serde::Serialize;
 use serde_json::json;
 
-use super::report::{self, count};
-use super::{CliError, CommandError, print};
-use scifs::daemon::{DamageReport, MemberScrub};
+use crate::paths;
+use scifs::daemon::control::Client;
+use scifs::daemon::{DamageDetail, DamageReport, MemberScrub};
 use scifs::exit::Exit;
 use scifs::namespace::{Inode, pages};
+use scifs_command::nodes::{self, MountedNode};
+use scifs_command::text::{count, file_name};
+use scifs_command::{CliError, CommandError, print, print_json};
 
 /// List the files that cannot be read completely because pages are unavailable
 ///
@@ -64,22 +67,19 @@ struct ByteRange {
     length: u64,
 }
 
-fn request_report(path: &Path) -> Result<(PathBuf, DamageReport), CliError> {
-    report::request(path, "check")
-}
-
 /// Returns the number of a file's pages that are known to be unavailable.
 pub(crate) fn unavailable_pages(path: &Path) -> u64 {
-    let (Ok(file), Ok((_, report))) = (path.metadata(), request_report(path)) else { return 0 };
+    let Ok(file) = path.metadata() else { return 0 };
+    let Ok(mounted) = nodes::of_path(path) else { return 0 };
+    let Ok(report) = mounted.node.damage(DamageDetail::Ranges) else { return 0 };
     let ranges = report.ranges.iter().filter(|(inode, ..)| *inode == file.ino());
     ranges.map(|(_, offset, end)| pages(end - offset)).sum()
 }
 
 /// Has all members scrub their spill files, and waits for them. Gives up as soon as some do not answer,
 /// because the repairs of the others would wait for those, and returns their names.
-fn scrub(path: &Path) -> Result<Vec<String>, CliError> {
-    let request = |name| report::request::<Vec<MemberScrub>>(path, name).map(|(_, members)| members);
-    let mut members = request("scrub")?;
+fn scrub(node: &Client) -> Result<Vec<String>, CliError> {
+    let mut members = node.scrub(true)?;
     let ticket = |member: &MemberScrub| Some((member.id.clone(), member.progress?.requested));
     let tickets: BTreeMap<String, u64> = members.iter().filter_map(ticket).collect();
     loop {
@@ -97,18 +97,19 @@ fn scrub(path: &Path) -> Result<Vec<String>, CliError> {
             return Ok(silent);
         }
         std::thread::sleep(SCRUB_POLL_INTERVAL);
-        members = request("scrub-progress")?;
+        members = node.scrub(false)?;
     }
 }
 
 pub(crate) fn run(args: &Args) -> Result<(), CliError> {
-    let unscrubbed = scrub(&args.mountpoint)?;
-    let (root, mut report) = request_report(&args.mountpoint)?;
+    let MountedNode { mountpoint: root, node } = nodes::of_path(&args.mountpoint)?;
+    let unscrubbed = scrub(&node)?;
+    let mut report = node.damage(DamageDetail::Ranges)?;
     report.silent.extend(unscrubbed);
     report.silent.sort_unstable();
     report.silent.dedup();
     let mountpoint = root.to_string_lossy();
-    let paths = report::find_paths(&root, report.ranges.iter().map(|(inode, ..)| *inode).collect());
+    let paths = paths::find(&root, report.ranges.iter().map(|(inode, ..)| *inode).collect());
     let mut files = BTreeMap::new();
     for &(inode, offset, end) in &report.ranges {
         let file = files.entry(inode).or_insert_with(|| {
@@ -129,7 +130,7 @@ pub(crate) fn run(args: &Args) -> Result<(), CliError> {
             "truncated": report.truncated,
             "silent": report.silent,
         });
-        print(&format!("{output:#}"));
+        print_json(&output);
     } else {
         let lines: Vec<_> = files.iter().map(describe).chain([summary(&report, files.len())]).collect();
         print(&lines.join("\n"));
@@ -141,7 +142,7 @@ pub(crate) fn run(args: &Args) -> Result<(), CliError> {
 }
 
 fn describe(file: &DamagedFile) -> String {
-    let name = report::file_name(file.path.as_deref(), file.inode);
+    let name = file_name(file.path.as_deref(), file.inode);
     let shown = file.ranges.iter().take(RANGES_SHOWN_MAX);
     let mut ranges: Vec<_> =
         shown.map(|ByteRange { offset, length }| format!("{offset}-{}", offset + length - 1)).collect();

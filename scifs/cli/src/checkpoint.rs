@@ -8,12 +8,12 @@ use rustix::fs::StatVfsMountFlags;
 use serde_json::json;
 
 use super::leave::{POLL_INTERVAL, WAITING_TEMPLATE};
-use super::report::count;
-use super::{CliError, CommandError, print, query};
-use scifs::checkpoint::image::{self, Image, ImageError, Progress, WriteOptions};
-use scifs::checkpoint::source::CutError;
-use scifs::daemon::control::{self, RemoteSource, mounts};
+use scifs::checkpoint::image::{self, Image, Progress, Summary, WriteOptions};
+use scifs::daemon::control::{self, Client, RemoteSource, mounts};
 use scifs::exit::Exit;
+use scifs_command::text::count;
+use scifs_command::{CliError, CommandError, nodes, print, print_json};
+use serde::Serialize;
 
 /// Save the whole file system in an image, while programs keep running
 ///
@@ -79,83 +79,85 @@ impl CommandError for CheckpointError {
     }
 }
 
-impl CommandError for ImageError {
-    fn exit(&self) -> Exit {
-        match self {
-            Self::NotAnImage(_) | Self::Owner(_) | Self::Cut(CutError::Denied(_)) => Exit::Usage,
-            _ => Exit::Failed,
-        }
-    }
+/// The output of `scifs checkpoint --json`.
+#[derive(Serialize)]
+struct Saved {
+    #[serde(flatten)]
+    summary: Summary,
+    seconds: f64,
 }
 
 pub(crate) fn checkpoint(args: &CheckpointArgs) -> Result<(), CliError> {
-    let (source, start) = (RemoteSource::new(find_node(&args.mountpoint)?), Instant::now());
-    let directory = std::path::absolute(&args.image).ok().and_then(|path| Some(path.parent()?.to_owned()));
-    if directory.is_some_and(|directory| matches!(mounts::containing(&directory), Ok(Some(_)))) {
+    let source = RemoteSource::new(find_node(&args.mountpoint)?.socket());
+    let start = Instant::now();
+    if let Ok(path) = std::path::absolute(&args.image)
+        && let Some(directory) = path.parent()
+        && let Ok(Some(_)) = mounts::containing(directory)
+    {
         return Err(CheckpointError::Volatile(args.image.clone()).into());
     }
     let options = WriteOptions { full: args.full, keep_unrelated: false };
     let summary =
         with_bar("writing", |on_progress| image::write(&source, &args.image, options, on_progress))?;
     let seconds = start.elapsed().as_secs_f64();
-    print(&if args.json {
-        let mut result = json!(summary);
-        result["seconds"] = seconds.into();
-        format!("{result:#}")
+    if args.json {
+        print_json(&Saved { summary, seconds });
     } else {
-        let (contents, written) =
-            (contents(summary.inodes, summary.data_bytes), HumanBytes(summary.written_bytes));
-        format!("saved {contents} in {}; wrote {written} in {seconds:.1} s", args.image.display())
-    });
+        let contents = contents(summary.inodes, summary.data_bytes);
+        let written = HumanBytes(summary.written_bytes);
+        print(&format!("saved {contents} in {}; wrote {written} in {seconds:.1} s", args.image.display()));
+    }
     Ok(())
 }
 
 pub(crate) fn restore(args: &RestoreArgs) -> Result<(), CliError> {
-    let (socket, start) = (args.mountpoint.as_deref().map(find_node).transpose()?, Instant::now());
-    let is_read_only = |path: &&String| {
-        path.contains('/')
-            && rustix::fs::statvfs(*path).is_ok_and(|mount| mount.f_flag.contains(StatVfsMountFlags::RDONLY))
-    };
-    if let Some(mountpoint) = args.mountpoint.as_ref().filter(is_read_only) {
+    let node = args.mountpoint.as_deref().map(find_node).transpose()?;
+    let start = Instant::now();
+    if let Some(mountpoint) = &args.mountpoint
+        && is_read_only_mount(mountpoint)
+    {
         return Err(CheckpointError::ReadOnly(mountpoint.clone()).into());
     }
     let image = Image::open(&args.image)?;
     with_bar("verifying", |on_progress| image.verify(on_progress))?;
-    if let Some(socket) = socket {
-        let warning = with_bar("restoring", |on_progress| control::restore(&socket, &image, on_progress))
+    if let Some(node) = node {
+        let warning = with_bar("restoring", |on_progress| control::restore(&node, &image, on_progress))
             .map_err(|reason| CheckpointError::Restore { image: args.image.clone(), reason })?;
         if let Some(warning) = warning {
             eprintln!("scifs: {warning}");
         }
     }
-    let (summary, seconds) = (image.summary(), start.elapsed().as_secs_f64());
-    print(&if args.json {
-        let (time, inodes, data_bytes) = (summary.time, summary.inodes, summary.data_bytes);
-        format!(
-            "{:#}",
-            json!({ "time": time, "inodes": inodes, "data_bytes": data_bytes, "seconds": seconds })
-        )
+    let Summary { time, inodes, data_bytes, .. } = image.summary();
+    let seconds = start.elapsed().as_secs_f64();
+    if args.json {
+        print_json(&json!({ "time": time, "inodes": inodes, "data_bytes": data_bytes, "seconds": seconds }));
     } else {
-        let (verb, contents) =
-            (if args.verify { "verified" } else { "restored" }, contents(summary.inodes, summary.data_bytes));
-        format!("{verb} {contents} from the checkpoint of {} in {seconds:.1} s", age(summary.time))
-    });
+        let verb = if args.verify { "verified" } else { "restored" };
+        let contents = contents(inodes, data_bytes);
+        print(&format!("{verb} {contents} from the checkpoint of {} in {seconds:.1} s", age(time)));
+    }
     Ok(())
 }
 
-/// Returns the control socket of a running node.
-fn find_node(node: &str) -> Result<PathBuf, CliError> {
-    if let Ok(Some(mounted)) = mounts::containing(Path::new(node))
-        && node.contains('/')
-        && Path::new(node).canonicalize().is_ok_and(|path| path != mounted.mountpoint)
+/// Returns whether a node argument is a path on a read-only mount.
+fn is_read_only_mount(node: &str) -> bool {
+    node.contains('/')
+        && rustix::fs::statvfs(node).is_ok_and(|mount| mount.f_flag.contains(StatVfsMountFlags::RDONLY))
+}
+
+/// Resolves a node argument, and checks that the node is ready.
+fn find_node(argument: &str) -> Result<Client, CliError> {
+    if let Ok(Some(mounted)) = mounts::containing(Path::new(argument))
+        && argument.contains('/')
+        && Path::new(argument).canonicalize().is_ok_and(|path| path != mounted.mountpoint)
     {
-        return Err(
-            CheckpointError::Subdirectory { path: node.into(), mountpoint: mounted.mountpoint }.into()
-        );
+        let error = CheckpointError::Subdirectory { path: argument.into(), mountpoint: mounted.mountpoint };
+        return Err(error.into());
     }
-    let socket = query::resolve_socket(node)?;
-    query::request_socket(&socket.to_string_lossy(), "leave-progress")?;
-    Ok(socket)
+    let node = nodes::resolve(argument)?;
+    // This is the cheapest request that a starting node refuses.
+    node.leave_progress()?;
+    Ok(node)
 }
 
 pub(crate) fn contents(inodes: u64, data_bytes: u64) -> String {

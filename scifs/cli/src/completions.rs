@@ -2,7 +2,8 @@
 
 use clap_complete::Shell;
 
-use super::{CliError, command, print};
+use super::command;
+use scifs_command::{CliError, print};
 
 /// Print a shell completion script
 ///

@@ -12,11 +12,12 @@ use rustix::fs::{CWD, RenameFlags, XattrFlags};
 use rustix::io::Errno;
 use serde_json::json;
 
-use super::{CliError, CommandError, print, stat};
+use super::stat;
 use scifs::daemon::control::mounts;
 use scifs::exit::Exit;
 use scifs::namespace::limits::REPLICAS_MAX;
 use scifs::options::{Amount, Size};
+use scifs_command::{CliError, CommandError, print};
 
 /// Create a file with a given size and, optionally, a consistency model, replicas and address
 ///

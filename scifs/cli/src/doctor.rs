@@ -18,9 +18,10 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::dev::{down, up};
-use super::{CliError, CommandError, exec, installed, java, nbd, print, secret, show};
+use super::{exec, nbd, secret};
 use scifs::exit::Exit;
 use scifs::tools;
+use scifs_command::{CliError, CommandError, installed, print, text};
 
 /// Check whether this machine can run SciFS, and print the fix for each problem
 ///
@@ -128,7 +129,7 @@ pub(crate) fn run(args: &Args) -> Result<(), CliError> {
     let mut outcomes = vec![
         (Check::MountHelper, mount_helper()),
         (Check::Libraries, libraries()),
-        (Check::Java, java::check().map_err(message)),
+        (Check::Java, scifs_launcher::check().map_err(message)),
         (Check::Nbd, nbd::check().map_err(message)),
         (Check::Rdma, rdma().map_err(message)),
         (Check::Memlock, memlock()),
@@ -170,7 +171,7 @@ fn mount_checks() -> [(Check, Outcome); 3] {
 }
 
 fn with_temporary_mount<T>(probe: impl FnOnce(&Path) -> io::Result<T>) -> Result<T, String> {
-    let id = secret::random().map(u64::from_ne_bytes).map_err(message)?;
+    let id = scifs_command::random().map(u64::from_ne_bytes).map_err(message)?;
     let dir = std::env::temp_dir().join(format!("scifs-doctor-{id:016x}"));
     fs::DirBuilder::new().mode(0o700).create(&dir).map_err(|error| {
         format!("cannot create {}: {error}; set TMPDIR to a writable directory", dir.display())
@@ -247,11 +248,11 @@ fn memlock() -> Outcome {
     }
     match getrlimit(Resource::Memlock).current {
         None => Ok("locked memory is unlimited".into()),
-        Some(limit) if limit >= MEMLOCK_BYTES_MIN => Ok(format!("{} can be locked", show::bytes(limit))),
+        Some(limit) if limit >= MEMLOCK_BYTES_MIN => Ok(format!("{} can be locked", text::bytes(limit))),
         Some(limit) => Err(format!(
             "only {} can be locked; add `* - memlock unlimited` to /etc/security/limits.conf and log in \
              again, or use the systemd units, which raise the limit",
-            show::bytes(limit)
+            text::bytes(limit)
         )),
     }
 }

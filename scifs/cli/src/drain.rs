@@ -3,14 +3,15 @@
 use std::time::{Duration, Instant};
 
 use indicatif::{HumanBytes, ProgressBar};
-use serde_json::{Value, json};
+use scios::node::MemberStatus;
+use serde_json::json;
 
 use super::leave::{CHECK_INTERVAL, POLL_INTERVAL, draw};
 use super::supervisor::host_of_default_name;
-use super::{CliError, CommandError, print, query};
-use scifs::daemon::control::ExitWatch;
+use scifs::daemon::control::{Client, ExitWatch, NodeExit};
 use scifs::daemon::{Blocker, DrainState, DrainStep, LeaveOutcome};
 use scifs::exit::Exit;
+use scifs_command::{CliError, CommandError, nodes, print, print_json};
 
 /// Move all data off a node, so that it can be switched off
 ///
@@ -58,75 +59,75 @@ impl CommandError for DrainError {
 }
 
 pub(crate) fn run(args: &Args) -> Result<(), CliError> {
-    let socket = query::resolve_socket(&args.mountpoint)?.display().to_string();
-    let status = query::request_socket(&socket, "status")?;
-    let (name, number) = find_member(&status, &args.node)?;
-    let exit = (status["number"] == number).then(|| ExitWatch::start(&socket)).transpose()?;
-    let drain = Drain { socket, name, number, exit, bar: ProgressBar::no_length() };
+    let local = nodes::resolve(&args.mountpoint)?;
+    let status = local.status()?.node;
+    let member = find_member(&status.members, &args.node)?;
+    let exit = if status.number == Some(member.number) { Some(local.watch_exit()?) } else { None };
+    let drain = Drain { local, member, exit, bar: ProgressBar::no_length() };
     let result = drain.check().and_then(|bytes| drain.follow(bytes));
     drain.bar.finish_and_clear();
-    let (name, bytes) = (drain.name, result?);
-    print(&if args.json {
-        format!("{:#}", json!({ "name": name, "number": number, "handed_over_bytes": bytes }))
+    let bytes = result?;
+    let MemberStatus { name, number, .. } = member;
+    if args.json {
+        print_json(&json!({ "name": name, "number": number, "handed_over_bytes": bytes }));
     } else {
-        format!("{name} has handed over {} and left the cluster; it can be switched off", HumanBytes(bytes))
-    });
+        let bytes = HumanBytes(bytes);
+        print(&format!("{name} has handed over {bytes} and left the cluster; it can be switched off"));
+    }
     Ok(())
 }
 
-/// Returns the name and number of a member. A name takes precedence over a number, and that over a host.
-fn find_member(status: &Value, node: &str) -> Result<(String, u64), DrainError> {
-    let members = status["members"].as_array().into_iter().flatten();
-    let members: Vec<_> =
-        members.filter_map(|member| Some((member["name"].as_str()?, member["number"].as_u64()?))).collect();
-    let by_number = || members.iter().find(|(_, number)| node.parse() == Ok(*number));
-    let on_host = members.iter().filter(|(name, _)| host_of_default_name(name) == Some(node));
-    let by_host = || on_host.clone().next().filter(|_| on_host.count() == 1);
-    let found = members.iter().find(|(name, _)| *name == node).or_else(by_number).or_else(by_host);
-    found.map(|&(name, number)| (name.into(), number)).ok_or_else(|| DrainError::Unknown {
-        node: node.into(),
-        members: members.iter().map(|(name, number)| format!("{name} ({number})")).collect(),
-    })
+/// Finds a member. A name takes precedence over a number, and that over a host.
+fn find_member<'a>(members: &'a [MemberStatus], node: &str) -> Result<&'a MemberStatus, DrainError> {
+    if let Some(member) = members.iter().find(|member| member.name == node) {
+        return Ok(member);
+    }
+    if let Some(member) = members.iter().find(|member| node.parse() == Ok(member.number)) {
+        return Ok(member);
+    }
+    let on_host = members.iter().filter(|member| host_of_default_name(&member.name) == Some(node));
+    if let [member] = on_host.collect::<Vec<_>>()[..] {
+        return Ok(member);
+    }
+    let members = members.iter().map(|member| format!("{} ({})", member.name, member.number));
+    Err(DrainError::Unknown { node: node.into(), members: members.collect() })
 }
 
-struct Drain {
-    socket: String,
-    name: String,
-    number: u64,
+struct Drain<'a> {
+    local: Client,
+    member: &'a MemberStatus,
     /// Present if the local node is the one to drain, which cannot answer after it has left.
     exit: Option<ExitWatch>,
     bar: ProgressBar,
 }
 
-impl Drain {
+impl Drain<'_> {
     fn step(&self, step: DrainStep) -> Result<DrainState, CliError> {
-        let reply = query::request_socket(&self.socket, &format!("drain {}", json!((self.number, step))));
-        if let Some(outcome) = self.exit.as_ref().and_then(|exit| exit.wait(POLL_INTERVAL)) {
-            return Ok(match serde_json::from_value(outcome) {
-                Ok(LeaveOutcome::Graceful | LeaveOutcome::Ended | LeaveOutcome::TimedOut) => DrainState::Left,
-                _ => DrainState::Failed,
-            });
+        let state = self.local.drain(self.member.number, step);
+        match self.exit.as_ref().and_then(|exit| exit.wait(POLL_INTERVAL)) {
+            None => Ok(state?),
+            Some(NodeExit::Died | NodeExit::Left(LeaveOutcome::Forced { .. })) => Ok(DrainState::Failed),
+            Some(NodeExit::Left(_)) => Ok(DrainState::Left),
         }
-        serde_json::from_value(reply?).map_err(|error| CliError::Refused(error.to_string()))
     }
 
     /// Waits briefly until nothing blocks the drain. Returns the bytes to hand over.
     fn check(&self) -> Result<u64, CliError> {
-        let (start, node) = (Instant::now(), self.name.clone());
+        let start = Instant::now();
+        let node = self.member.name.clone();
         loop {
             match self.step(DrainStep::Check)? {
                 DrainState::Member(progress) => {
                     let progress = progress.unwrap_or_default();
                     draw(&self.bar, &progress);
-                    match progress.blocker {
-                        None => return Ok(progress.total_bytes),
-                        Some(_) if start.elapsed() < Duration::from_millis(progress.grace_ms) => {}
-                        Some(blocker) => return Err(DrainError::Refused { node, blocker }.into()),
+                    let Some(blocker) = progress.blocker else { return Ok(progress.total_bytes) };
+                    if start.elapsed() >= Duration::from_millis(progress.grace_ms) {
+                        return Err(DrainError::Refused { node, blocker }.into());
                     }
                     std::thread::sleep(CHECK_INTERVAL);
                 }
                 DrainState::Silent(_) if start.elapsed() < CONNECT_TIMEOUT => {
-                    std::thread::sleep(POLL_INTERVAL)
+                    std::thread::sleep(POLL_INTERVAL);
                 }
                 DrainState::Silent(reason) => return Err(DrainError::Silent { node, reason }.into()),
                 DrainState::Left => return Ok(0),
@@ -137,26 +138,31 @@ impl Drain {
 
     /// Starts the drain, and shows its progress until it ends or needs the operator's help.
     fn follow(&self, mut bytes: u64) -> Result<u64, CliError> {
-        let (mut step, mut last_active, node) = (DrainStep::Start, Instant::now(), self.name.clone());
+        // The first step is repeated until the member has unmounted, because a request may get lost.
+        let mut step = DrainStep::Start;
+        let mut last_active = Instant::now();
+        let node = self.member.name.clone();
         loop {
-            let reason = match self.step(step)? {
+            let state = self.step(step)?;
+            let idle = last_active.elapsed();
+            match state {
                 DrainState::Left => return Ok(bytes),
                 DrainState::Failed => return Err(DrainError::Failed { node }.into()),
-                DrainState::Silent(reason) => Some(reason),
-                DrainState::Member(None) => Some("it has not unmounted".into()),
+                DrainState::Silent(_) | DrainState::Member(None) if idle <= IDLE_TIMEOUT => {}
+                DrainState::Silent(reason) => return Err(DrainError::Silent { node, reason }.into()),
+                DrainState::Member(None) => {
+                    return Err(DrainError::Silent { node, reason: "it has not unmounted".into() }.into());
+                }
                 DrainState::Member(Some(progress)) => {
                     draw(&self.bar, &progress);
-                    (step, bytes) = (DrainStep::Progress, bytes.max(progress.total_bytes));
+                    step = DrainStep::Progress;
+                    bytes = bytes.max(progress.total_bytes);
                     match progress.blocker {
                         None => last_active = Instant::now(),
-                        Some(_) if last_active.elapsed() < Duration::from_millis(progress.grace_ms) => {}
+                        Some(_) if idle < Duration::from_millis(progress.grace_ms) => {}
                         Some(blocker) => return Err(DrainError::Blocked { node, blocker }.into()),
                     }
-                    None
                 }
-            };
-            if let Some(reason) = reason.filter(|_| last_active.elapsed() > IDLE_TIMEOUT) {
-                return Err(DrainError::Silent { node, reason }.into());
             }
             std::thread::sleep(POLL_INTERVAL);
         }

@@ -8,9 +8,9 @@ use nix::sys::signal::{SigHandler, Signal, signal};
 use scifs_heap::{Error, Heap, Space, Stat, Usage};
 use serde_json::json;
 
-use super::show::bytes;
-use super::{CliError, CommandError, print};
 use scifs::exit::Exit;
+use scifs_command::text::bytes;
+use scifs_command::{CliError, CommandError, print};
 
 /// The number of names in the text output.
 const NAMES_SHOWN_MAX: usize = 10;

@@ -7,10 +7,12 @@ use rustix::fs::{Access, AtFlags, CWD, accessat};
 use serde::Serialize;
 use serde_json::json;
 
-use super::report::{self, count};
-use super::{CliError, CommandError, print};
-use scifs::daemon::{ByteRanges, HotReport, HotRow, Sharing};
+use crate::paths;
+use scifs::daemon::{ByteRanges, HotRow, Sharing};
 use scifs::exit::Exit;
+use scifs_command::nodes::{self, MountedNode};
+use scifs_command::text::{count, file_name};
+use scifs_command::{CliError, CommandError, print, print_json};
 
 /// List the most contended pages of the cluster, with the bytes that each node writes
 ///
@@ -57,12 +59,13 @@ struct Row {
 }
 
 pub(crate) fn run(args: &Args) -> Result<(), CliError> {
+    let MountedNode { mountpoint: root, node } = nodes::of_path(&args.mountpoint)?;
     let mut silent = Vec::new();
     if let Some(seconds) = args.duration {
-        silent = report::request::<HotReport>(&args.mountpoint, "hot-reset")?.1.silent;
+        silent = node.hot(true)?.silent;
         std::thread::sleep(Duration::from_secs(seconds));
     }
-    let (root, report) = report::request::<HotReport>(&args.mountpoint, "hot")?;
+    let report = node.hot(false)?;
     silent.extend(report.silent);
     silent.sort_unstable();
     silent.dedup();
@@ -79,23 +82,27 @@ pub(crate) fn run(args: &Args) -> Result<(), CliError> {
             "rows_hidden": hidden,
             "silent": silent,
         });
-        print(&format!("{output:#}"));
+        print_json(&output);
     } else {
-        let notes = [
-            (total == 0).then(|| "no contended pages".into()),
-            (omitted > 0).then(|| format!("{} not shown; raise --limit", count(omitted as u64, "more row"))),
-            (hidden > 0)
-                .then(|| format!("{} hidden: deleted or unreadable files", count(hidden as u64, "row"))),
-        ];
-        print(&table(&rows).into_iter().chain(notes.into_iter().flatten()).collect::<Vec<_>>().join("\n"));
+        let mut lines = table(&rows);
+        if total == 0 {
+            lines.push("no contended pages".into());
+        }
+        if omitted > 0 {
+            lines.push(format!("{} not shown; raise --limit", count(omitted as u64, "more row")));
+        }
+        if hidden > 0 {
+            lines.push(format!("{} hidden: deleted or unreadable files", count(hidden as u64, "row")));
+        }
+        print(&lines.join("\n"));
     }
     if silent.is_empty() { Ok(()) } else { Err(Incomplete(silent.join(", ")).into()) }
 }
 
 /// Keeps the rows of the files that this process may read. Without a path, that takes a capability.
 fn readable_rows(root: &Path, rows: Vec<HotRow>) -> Vec<Row> {
-    let is_privileged = report::is_privileged();
-    let mut paths = report::find_paths(root, rows.iter().map(|row| row.inode).collect());
+    let is_privileged = scifs_command::is_privileged();
+    let mut paths = paths::find(root, rows.iter().map(|row| row.inode).collect());
     paths.retain(|_, path| accessat(CWD, &*path, Access::READ_OK, AtFlags::EACCESS).is_ok());
     let readable = |hot: HotRow| {
         let path = paths.get(&hot.inode).map(|path| path.to_string_lossy().into_owned());
@@ -171,7 +178,7 @@ fn table(rows: &[Row]) -> Vec<String> {
             label(hot.sharing),
             &hot.offset.to_string(),
             &hot.pages.to_string(),
-            &report::file_name(path.as_deref(), hot.inode),
+            &file_name(path.as_deref(), hot.inode),
         ]));
         lines.extend(details(hot).iter().map(|detail| format!("      {detail}")));
         match all_advice.iter_mut().find(|(text, _)| text == advice) {

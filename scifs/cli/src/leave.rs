@@ -1,16 +1,13 @@
 //! `scifs leave`: removes a local node from its cluster without losing data. `scifs umount` shares the steps.
 
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
-use serde_json::Value;
 
-use super::process::Process;
-use super::{CliError, CommandError, query};
-use scifs::daemon::control::{self, ExitWatch};
+use scifs::daemon::control::{Client, ExitWatch, NodeExit};
 use scifs::daemon::{Blocker, LeaveOutcome, LeaveProgress};
 use scifs::exit::Exit;
+use scifs_command::{CliError, CommandError, Process, nodes};
 
 /// Tell a local node to unmount, hand over its pages, leave its cluster and exit
 ///
@@ -58,31 +55,30 @@ impl CommandError for LeaveError {
 }
 
 pub(crate) fn run(args: &Args) -> Result<(), CliError> {
-    let node = LocalNode::connect(&query::resolve_socket(&args.node)?, &args.node)?;
-    node.stop(args.force, || node.request("leave").map(drop))
+    let node = nodes::resolve(&args.node)?;
+    LeavingNode::connect(&node, &args.node)?.stop(args.force, || Ok(node.leave()?))
 }
 
-/// A connection to a node that is about to leave.
-pub(crate) struct LocalNode {
+/// A local node that is about to leave.
+pub(crate) struct LeavingNode {
     /// The name or path by which the user refers to the node.
     label: String,
-    socket: String,
+    node: Client,
     process: Option<Process>,
     exit: ExitWatch,
     /// Drawn only on a terminal, and cleared on drop.
     bar: ProgressBar,
 }
 
-impl LocalNode {
-    pub(crate) fn connect(socket: &Path, label: &str) -> Result<Self, CliError> {
-        let process = control::pid_of(socket).and_then(Process::from_pid);
-        let socket = socket.display().to_string();
-        let exit = ExitWatch::start(&socket)?;
-        Ok(Self { label: label.into(), socket, process, exit, bar: ProgressBar::no_length() })
-    }
-
-    pub(crate) fn request(&self, request: &str) -> Result<Value, CliError> {
-        query::request_socket(&self.socket, request)
+impl LeavingNode {
+    pub(crate) fn connect(node: &Client, label: &str) -> Result<Self, CliError> {
+        Ok(Self {
+            label: label.into(),
+            node: node.clone(),
+            process: node.pid().and_then(Process::from_pid),
+            exit: node.watch_exit()?,
+            bar: ProgressBar::no_length(),
+        })
     }
 
     /// Checks that the node can leave, starts its departure with `trigger` and waits for the result.
@@ -91,14 +87,18 @@ impl LocalNode {
         force: bool,
         trigger: impl FnOnce() -> Result<(), CliError>,
     ) -> Result<(), CliError> {
-        let outcome = self.start_and_follow(force, || {
-            if force {
-                // In this order, a failed unmount does not affect a later departure.
-                return trigger().and_then(|()| self.request("leave-force").map(drop));
+        self.start_and_follow(force, || {
+            if !force {
+                self.check()?;
             }
-            self.check().and_then(|()| trigger())
-        });
-        outcome.map(drop)
+            trigger()?;
+            // In this order, a failed unmount does not affect a later departure.
+            if force {
+                self.node.force_leave()?;
+            }
+            Ok(())
+        })?;
+        Ok(())
     }
 
     /// Starts the node's departure with `start` and waits for the result.
@@ -107,60 +107,69 @@ impl LocalNode {
         force: bool,
         start: impl FnOnce() -> Result<(), CliError>,
     ) -> Result<LeaveOutcome, CliError> {
-        // Requests also fail if the node has left in the meantime.
-        if let Err(error) = start() {
-            return self.exit.wait(POLL_INTERVAL).map_or(Err(error), |outcome| self.on_exit(outcome));
+        match start() {
+            Ok(()) => self.follow(force),
+            // Requests also fail if the node has left in the meantime.
+            Err(_) if let Some(exit) = self.exit.wait(POLL_INTERVAL) => self.on_exit(exit),
+            Err(error) => Err(error),
         }
-        self.follow(force)
     }
 
-    fn check(&self) -> Result<(), CliError> {
-        let (start, node) = (Instant::now(), self.label.clone());
+    /// Waits until nothing blocks the departure, but only for as long as a blocker may clear by itself.
+    fn check(&self) -> Result<(), LeaveError> {
+        let start = Instant::now();
+        let node = self.label.clone();
         loop {
-            let elapsed_ms = start.elapsed().as_millis() as u64;
-            let failed = |reason| LeaveError::CheckFailed { node: node.clone(), reason };
-            let reply =
-                self.request(&format!("leave-check {elapsed_ms}")).map_err(|e| failed(e.to_string()))?;
-            let progress: LeaveProgress = serde_json::from_value(reply).map_err(|e| failed(e.to_string()))?;
+            let elapsed = start.elapsed();
+            let progress = match self.node.check_leave(elapsed) {
+                Ok(progress) => progress,
+                Err(error) => return Err(LeaveError::CheckFailed { node, reason: error.to_string() }),
+            };
             draw(&self.bar, &progress);
-            match progress.blocker {
-                None => return Ok(()),
-                Some(_) if elapsed_ms < progress.grace_ms => std::thread::sleep(CHECK_INTERVAL),
-                Some(blocker) => return Err(LeaveError::Refused { node, blocker }.into()),
+            let Some(blocker) = progress.blocker else { return Ok(()) };
+            if elapsed >= Duration::from_millis(progress.grace_ms) {
+                return Err(LeaveError::Refused { node, blocker });
             }
+            std::thread::sleep(CHECK_INTERVAL);
         }
     }
 
     /// Shows the progress until the node exits or, unless `force` is set, needs the operator's help.
     pub(crate) fn follow(&self, force: bool) -> Result<LeaveOutcome, CliError> {
-        let (mut last_active, node) = (Instant::now(), self.label.clone());
+        let mut last_active = Instant::now();
+        let node = self.label.clone();
         loop {
-            let reply = self.request("leave-progress");
-            if let Some(outcome) = self.exit.wait(POLL_INTERVAL) {
-                return self.on_exit(outcome);
+            // An error matters only if the node has not exited.
+            let progress = self.node.leave_progress();
+            if let Some(exit) = self.exit.wait(POLL_INTERVAL) {
+                return self.on_exit(exit);
             }
-            let Ok(progress) = serde_json::from_value::<LeaveProgress>(reply?) else {
+            let Some(progress) = progress? else {
                 if last_active.elapsed() > IDLE_TIMEOUT {
                     return Err(LeaveError::StillInUse { node }.into());
                 }
                 continue;
             };
             draw(&self.bar, &progress);
-            match progress.blocker.filter(|_| !force) {
-                None => last_active = Instant::now(),
-                Some(_) if last_active.elapsed() < Duration::from_millis(progress.grace_ms) => {}
-                Some(blocker) => return Err(LeaveError::Blocked { node, blocker }.into()),
+            match progress.blocker {
+                Some(blocker) if !force => {
+                    if last_active.elapsed() >= Duration::from_millis(progress.grace_ms) {
+                        return Err(LeaveError::Blocked { node, blocker }.into());
+                    }
+                }
+                _ => last_active = Instant::now(),
             }
         }
     }
 
-    fn on_exit(&self, outcome: Value) -> Result<LeaveOutcome, CliError> {
+    fn on_exit(&self, exit: NodeExit) -> Result<LeaveOutcome, CliError> {
         self.bar.finish_and_clear();
         if let Some(process) = self.process {
             process.wait(IDLE_TIMEOUT);
         }
-        let outcome =
-            serde_json::from_value(outcome).map_err(|_| LeaveError::Died { node: self.label.clone() })?;
+        let NodeExit::Left(outcome) = exit else {
+            return Err(LeaveError::Died { node: self.label.clone() }.into());
+        };
         match outcome {
             LeaveOutcome::Graceful | LeaveOutcome::Ended => {}
             LeaveOutcome::TimedOut => return Err(CliError::LeaveTimeout),

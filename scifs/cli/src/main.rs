@@ -9,39 +9,34 @@ mod create;
 mod dev;
 mod doctor;
 mod drain;
-mod error;
 mod exec;
 mod heap;
 mod help;
 mod hot;
-mod installed;
-mod java;
 mod leave;
 mod manual;
 mod mount;
 mod nbd;
 mod node;
-mod process;
-mod query;
+mod paths;
+mod ping;
 mod recover;
-mod report;
 mod resize;
 mod secret;
-mod show;
 mod shutdown;
 mod stat;
+mod status;
 mod supervisor;
 mod umount;
-mod watch;
 
 use std::io::Write;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
-use error::{CliError, CommandError};
 use scifs::exit::Exit;
 use scifs::vm::crash_guard;
+use scifs_command::CliError;
 
 #[derive(Debug, Parser)]
 #[command(
@@ -64,20 +59,20 @@ struct Cli {
 #[derive(Debug, Subcommand)]
 enum Command {
     Umount(umount::Args),
-    Status(query::StatusArgs),
+    Status(status::Args),
     Stat(stat::Args),
     Check(check::Args),
     Hot(hot::Args),
-    Top(watch::top::Args),
-    Dashboard(watch::dashboard::Args),
+    Top(scifs_watch::top::Args),
+    Dashboard(scifs_watch::dashboard::Args),
     Create(create::Args),
     Exec(exec::Args),
-    Java(java::Args),
+    Java(scifs_launcher::Args),
     Nbd(nbd::Args),
     /// Inspect a shared heap
     #[command(subcommand)]
     Heap(heap::Command),
-    Ping(query::PingArgs),
+    Ping(ping::Args),
     Leave(leave::Args),
     Drain(drain::Args),
     Resize(resize::Args),
@@ -128,7 +123,7 @@ fn command() -> clap::Command {
 
 /// Parses the process arguments and runs the selected command.
 fn run() -> Exit {
-    let arguments = java::separate_arguments(std::env::args_os().collect());
+    let arguments = scifs_launcher::separate_arguments(std::env::args_os().collect());
     let parsed =
         command().try_get_matches_from(arguments).and_then(|matches| Cli::from_arg_matches(&matches));
     let cli = match parsed {
@@ -143,18 +138,18 @@ fn run() -> Exit {
     let result = match cli.command {
         None => mount::run(cli.mount),
         Some(Command::Umount(args)) => umount::run(&args),
-        Some(Command::Status(args)) => query::status(&args),
+        Some(Command::Status(args)) => status::run(&args),
         Some(Command::Stat(args)) => stat::run(&args),
         Some(Command::Check(args)) => check::run(&args),
         Some(Command::Hot(args)) => hot::run(&args),
-        Some(Command::Top(args)) => watch::top::run(&args),
-        Some(Command::Dashboard(args)) => watch::dashboard::run(&args),
+        Some(Command::Top(args)) => scifs_watch::top::run(&args),
+        Some(Command::Dashboard(args)) => scifs_watch::dashboard::run(&args),
         Some(Command::Create(args)) => create::run(&args),
         Some(Command::Exec(args)) => exec::run(&args),
-        Some(Command::Java(args)) => java::run(&args),
+        Some(Command::Java(args)) => scifs_launcher::run(&args, &dev::DevClusters),
         Some(Command::Nbd(args)) => nbd::run(&args),
         Some(Command::Heap(command)) => heap::run(&command),
-        Some(Command::Ping(args)) => query::ping(&args),
+        Some(Command::Ping(args)) => ping::run(&args),
         Some(Command::Leave(args)) => leave::run(&args),
         Some(Command::Drain(args)) => drain::run(&args),
         Some(Command::Resize(args)) => resize::run(&args),
@@ -169,7 +164,7 @@ fn run() -> Exit {
         Some(Command::Manual(_)) => manual::run(),
         Some(Command::Guard(args)) => mount::guard(&args),
         Some(Command::CrashGuard) => crash_guard::run().map_err(CliError::CrashGuard),
-        Some(Command::JavaCoordinator) => java::coordinate(),
+        Some(Command::JavaCoordinator) => scifs_launcher::coordinate(&dev::DevClusters),
     };
     match result {
         Ok(()) => Exit::Success,
@@ -178,18 +173,6 @@ fn run() -> Exit {
             let _ = std::io::stderr().write_all(format!("scifs: {error}\n").as_bytes());
             error.exit()
         }
-    }
-}
-
-/// Prints command output. Ignores a broken pipe (as with `| head`) and exits on any other error.
-fn print(text: &str) {
-    let mut output = std::io::stdout();
-    let written = writeln!(output, "{}", text.trim_end()).and_then(|()| output.flush());
-    if let Err(error) = written
-        && error.kind() != std::io::ErrorKind::BrokenPipe
-    {
-        eprintln!("scifs: cannot write to stdout: {error}");
-        std::process::exit(Exit::Failed.code().into());
     }
 }
 

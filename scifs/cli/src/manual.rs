@@ -3,16 +3,18 @@
 use clap_mangen::Man;
 use clap_mangen::roff::{Roff, bold, roman};
 
-use super::{CliError, command, help, print};
-use scifs::daemon::control::ControlError;
+use super::{command, help};
+use scifs::exit::Exit;
+use scifs_command::{CliError, print};
 
 /// Print the manual page, scifs(8), as troff
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {}
 
 pub(crate) fn run() -> Result<(), CliError> {
-    let page = page().map_err(|error| {
-        CliError::Control(ControlError::Request { request: "manual".into(), reason: error.to_string() })
+    let page = page().map_err(|error| CliError::Reported {
+        message: format!("cannot render the manual page: {error}"),
+        exit: Exit::Internal,
     })?;
     print(&String::from_utf8_lossy(&page));
     Ok(())

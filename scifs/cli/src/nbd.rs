@@ -15,9 +15,9 @@ use std::process::Command;
 use clap::ArgGroup;
 use rustix::fs::Mode;
 
-use super::{CliError, CommandError, installed, print};
 use scifs::exit::Exit;
 use scifs::tools;
+use scifs_command::{CliError, CommandError, installed, print};
 
 /// Export the files of a directory as network block devices
 ///

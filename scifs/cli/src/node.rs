@@ -3,19 +3,14 @@
 use std::io::Write;
 use std::sync::Arc;
 
-use serde_json::Value;
-
-use super::supervisor::{RunningNode, Supervisor, node_config};
-use super::{CliError, help};
-use scifs::checkpoint::cut::ClusterSource;
-use scifs::daemon::monitor::Monitor;
-use scifs::daemon::notify;
-use scifs::daemon::{
-    DamageDetail, DamageReport, Departure, Donor, HotReport, MemberScrub, ResizeError, Startup,
-};
-use scifs::namespace::replicas::ReplicationTotals;
+use scifs::daemon::control::RunningNode;
+use scifs::daemon::{Donor, Startup, notify};
 use scifs::options::Options;
 use scios::node::Node;
+
+use super::help;
+use super::supervisor::{Supervisor, node_config};
+use scifs_command::CliError;
 
 /// Run a node that donates memory without mounting
 ///
@@ -34,60 +29,19 @@ pub(crate) struct Args {
     debug: bool,
 }
 
-impl RunningNode for Donor {
-    fn node(&self) -> &Node {
-        Donor::node(self)
-    }
-
-    fn damage(&self, detail: DamageDetail) -> Option<DamageReport> {
-        Donor::damage(self, detail)
-    }
-
-    fn scrub(&self, start: bool) -> Option<Vec<MemberScrub>> {
-        Donor::scrub(self, start)
-    }
-
-    fn hot(&self, reset: bool) -> Option<HotReport> {
-        Donor::hot(self, reset)
-    }
-
-    fn monitor(&self) -> &Monitor {
-        Donor::monitor(self)
-    }
-
-    fn replication(&self) -> Option<ReplicationTotals> {
-        Donor::replication(self)
-    }
-
-    fn resize(&self, bytes: u64) -> Result<(), ResizeError> {
-        Donor::resize(self, bytes)
-    }
-
-    fn cut_source(&self) -> ClusterSource {
-        Donor::cut_source(self)
-    }
-
-    fn departure(&self) -> &Departure {
-        Donor::departure(self)
-    }
-
-    fn mount_status(&self) -> Option<Value> {
-        None
-    }
-}
-
 pub(crate) fn run(args: &Args) -> Result<(), CliError> {
     let options = Options::load(&args.options, args.member.as_deref())?;
     let config = node_config(&options)?;
     scios::logging::init(args.debug)?;
     let startup = Startup::new(|_| {});
     let mut supervisor = Supervisor::start(&config.name, &startup)?;
-    let donor = Arc::new(Donor::start(config, options.state, options.spill_dir.as_deref(), &startup)?);
-    supervisor.serve(&donor, options.metrics.as_ref())?;
-    announce(Donor::node(&donor));
+    let donor = Donor::start(config, options.state, options.spill_dir.as_deref(), &startup)?;
+    let running = Arc::new(RunningNode::Donor(donor));
+    supervisor.serve(&running, options.metrics.as_ref())?;
+    announce(running.donor().node());
     supervisor.wait();
     notify::stopping();
-    supervisor.leave(donor, None)
+    supervisor.leave(running, None)
 }
 
 /// Reports readiness to systemd and on stdout. Scripts wait for this line.

@@ -4,8 +4,9 @@ use std::time::{Duration, Instant};
 
 use scios::cluster::RecoveryState;
 
-use super::{CliError, CommandError, print, query};
+use crate::status::check_command;
 use scifs::exit::Exit;
+use scifs_command::{CliError, CommandError, nodes, print};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -48,13 +49,13 @@ impl CommandError for RecoverError {
 }
 
 pub(crate) fn run(args: &Args) -> Result<(), CliError> {
-    let request = |request| query::request_node(Some(&args.node), request);
-    let before = request("status")?;
-    request(if args.force { "recover" } else { "recover-dry-run" })?;
+    let node = nodes::resolve(&args.node)?;
+    let old_cluster = node.status()?.node.cluster;
+    node.recover(args.force)?;
     let spinner = indicatif::ProgressBar::new_spinner().with_finish(indicatif::ProgressFinish::AndClear);
     spinner.set_message("looking for survivors and waiting for leases to expire");
     let (survivors, missing) = loop {
-        match serde_json::from_value(request("status")?["recovery"].take()).unwrap_or_default() {
+        match node.status()?.node.recovery {
             RecoveryState::Searching => spinner.tick(),
             RecoveryState::Idle => return Err(RecoverError::NotMember.into()),
             RecoveryState::HasQuorum => return Err(RecoverError::HasQuorum.into()),
@@ -71,11 +72,10 @@ pub(crate) fn run(args: &Args) -> Result<(), CliError> {
     }
     let deadline = Instant::now() + RESUME_TIMEOUT;
     while Instant::now() < deadline {
-        let status = request("status")?;
-        if status["cluster"] != before["cluster"] && status["standing"] == "serving" {
-            let mountpoint = status["mount"]["mountpoint"].as_str().unwrap_or("MOUNTPOINT");
+        let status = node.status()?;
+        if status.node.cluster != old_cluster && status.node.is_serving() {
             print(&format!("recovered the cluster with {survivors}; removed {missing}"));
-            print(&format!("list damaged files with: scifs check {mountpoint}"));
+            print(&format!("list damaged files with: {}", check_command(&status)));
             if several_missing {
                 print("warning: data that only removed nodes ever accessed may read as zeros, unlisted");
             }

@@ -5,9 +5,10 @@ use std::time::{Duration, Instant};
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
 use serde_json::json;
 
-use super::{CliError, CommandError, print, query};
+use scifs::daemon::control::Client;
 use scifs::exit::Exit;
 use scifs::options::{Size, SizeError};
+use scifs_command::{CliError, CommandError, nodes, print, print_json};
 
 /// Change the memory that a running node donates
 ///
@@ -56,44 +57,43 @@ fn check_size(text: &str) -> Result<String, SizeError> {
 }
 
 pub(crate) fn run(args: &Args) -> Result<(), CliError> {
-    let socket = query::resolve_socket(&args.mountpoint)?.display().to_string();
-    let resize = |size: &str| query::request_socket(&socket, &format!("resize {size}"));
-    let status = query::request_socket(&socket, "status")?;
-    let before = status["memory"]["budget_bytes"].as_u64().unwrap_or_default();
-    let target = resize(&args.size)?["memory_bytes"].as_u64().unwrap_or_default();
+    let node = nodes::resolve(&args.mountpoint)?;
+    let status = node.status()?.node;
+    let before = status.memory.budget_bytes;
+    let target = node.resize(&args.size)?;
     let style = ProgressStyle::with_template(TEMPLATE).unwrap_or_else(|_| ProgressStyle::default_bar());
     let bar = ProgressBar::new(before.saturating_sub(target)).with_style(style);
-    let reached = follow(&socket, (before, target), &bar);
+    let reached = follow(&node, before, target, &bar);
     bar.finish_and_clear();
     let reached = reached?;
     if reached > target {
-        resize(&before.to_string())?;
+        node.resize(&before.to_string())?;
         return Err(ResizeError::Stalled(reached).into());
     }
-    let name = status["name"].as_str().unwrap_or_default();
-    print(&if args.json {
-        format!("{:#}", json!({ "name": name, "previous_bytes": before, "memory_bytes": target }))
+    let name = status.name;
+    if args.json {
+        print_json(&json!({ "name": name, "previous_bytes": before, "memory_bytes": target }));
     } else {
-        format!("{name} donates {} (previously {})", HumanBytes(target), HumanBytes(before))
-    });
+        print(&format!("{name} donates {} (previously {})", HumanBytes(target), HumanBytes(before)));
+    }
     Ok(())
 }
 
 /// Waits until the node and the cluster's view of it have the target size, or nothing changes any more.
 /// Returns the node's budget.
-fn follow(socket: &str, (before, target): (u64, u64), bar: &ProgressBar) -> Result<u64, CliError> {
-    let (mut budget, mut last_change) = (before, Instant::now());
+fn follow(node: &Client, before: u64, target: u64, bar: &ProgressBar) -> Result<u64, CliError> {
+    let mut budget = before;
+    let mut last_change = Instant::now();
     loop {
-        let status = query::request_socket(socket, "status")?;
-        let current = status["memory"]["budget_bytes"].as_u64().unwrap_or_default();
-        if std::mem::replace(&mut budget, current) != current {
+        let status = node.status()?.node;
+        if status.memory.budget_bytes != budget {
+            budget = status.memory.budget_bytes;
             last_change = Instant::now();
         }
         bar.set_position(before.saturating_sub(budget));
-        let mut members = status["members"].as_array().into_iter().flatten();
         let is_announced =
-            members.any(|member| member["id"] == status["id"] && member["memory_bytes"] == target);
-        if budget == target && is_announced || last_change.elapsed() > STALL_TIMEOUT {
+            status.members.iter().any(|member| member.id == status.id && member.memory_bytes == target);
+        if (budget == target && is_announced) || last_change.elapsed() > STALL_TIMEOUT {
             return Ok(budget);
         }
         std::thread::sleep(POLL_INTERVAL);

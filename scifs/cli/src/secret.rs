@@ -9,11 +9,11 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use nix::unistd::{User, getuid};
-use rustix::rand::{GetRandomFlags, getrandom};
+use scifs_command::random;
 use scios::auth::Secret;
 
-use super::CliError;
 use scifs::daemon::control;
+use scifs_command::CliError;
 
 const FILE: &str = "secret";
 const SECRET_BYTES: usize = 32;
@@ -69,13 +69,6 @@ fn create(dir: &Path) -> io::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
         result => result,
     }
-}
-
-pub(crate) fn random<const N: usize>() -> io::Result<[u8; N]> {
-    let mut bytes = [0; N];
-    // getrandom(2) never returns a short count for up to 256 bytes.
-    rustix::io::retry_on_intr(|| getrandom(&mut bytes, GetRandomFlags::empty()))?;
-    Ok(bytes)
 }
 
 #[cfg(test)]

@@ -1,17 +1,16 @@
 //! `scifs shutdown`: stops all nodes of a cluster, after a final checkpoint.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use serde_json::json;
 
 use super::checkpoint::with_bar;
-use super::leave::LocalNode;
-use super::process::Process;
-use super::report::count;
-use super::{CliError, CommandError, print, query};
-use scifs::daemon::{Blocker, LeaveOutcome, ShutdownReport, ShutdownStep, checkpoint_members, control};
+use super::leave::LeavingNode;
+use scifs::daemon::control::{Client, ControlError};
+use scifs::daemon::{Blocker, LeaveOutcome, ShutdownStep, checkpoint_members};
 use scifs::exit::Exit;
+use scifs_command::text::count;
+use scifs_command::{CliError, CommandError, Process, nodes, print, print_json};
 
 /// Stop all nodes of a cluster, after saving its files on the nodes with state=
 ///
@@ -39,6 +38,8 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 enum ShutdownError {
     #[error("refusing to shut down, and the cluster keeps running: {0}")]
     Refused(Blocker),
+    #[error(transparent)]
+    Control(ControlError),
     #[error("process {0} of the cluster is still running; see: scifs status")]
     StillRunning(u32),
     #[error(
@@ -54,49 +55,49 @@ impl CommandError for ShutdownError {
     }
 }
 
-impl From<Blocker> for CliError {
+impl From<Blocker> for ShutdownError {
     fn from(blocker: Blocker) -> Self {
-        ShutdownError::Refused(blocker).into()
+        Self::Refused(blocker)
     }
 }
 
 pub(crate) fn run(args: &Args) -> Result<(), CliError> {
-    let node = LocalNode::connect(&query::resolve_socket(&args.mountpoint)?, &args.mountpoint)?;
-    let run = |step: ShutdownStep| -> Result<ShutdownReport, CliError> {
-        let reply = node.request(&format!("shutdown {}", json!(step)))?;
-        serde_json::from_value(reply).map_err(|error| CliError::Refused(error.to_string()))
-    };
-    let report = with_bar("writing a checkpoint", |on_progress| checkpoint_members(run, on_progress));
-    let (report, processes) = (report?, local_processes(node.request("status")?["cluster"].as_str()));
-    let outcome = node.start_and_follow(false, || run(ShutdownStep::Stop(report.newest)).map(drop))?;
+    let node = nodes::resolve(&args.mountpoint)?;
+    let leaving = LeavingNode::connect(&node, &args.mountpoint)?;
+    let run_step = |step| node.shutdown(step).map_err(ShutdownError::Control);
+    let report = with_bar("writing a checkpoint", |on_progress| checkpoint_members(run_step, on_progress))?;
+    let processes = local_processes(&node.status()?.node.cluster);
+    let outcome = leaving.start_and_follow(false, || {
+        run_step(ShutdownStep::Stop(report.newest))?;
+        Ok(())
+    })?;
     if outcome != LeaveOutcome::Ended {
         return Err(ShutdownError::Continues.into());
     }
-    if let Some(process) = processes.into_iter().find(|process| !process.wait(EXIT_TIMEOUT)) {
-        return Err(ShutdownError::StillRunning(process.pid()).into());
+    for process in processes {
+        if !process.wait(EXIT_TIMEOUT) {
+            return Err(ShutdownError::StillRunning(process.pid()).into());
+        }
     }
     let states = report.states.iter();
-    print(&if args.json {
+    if args.json {
         let images: Vec<_> =
             states.map(|(member, state)| json!({ "member": member, "image": state.image })).collect();
-        format!("{:#}", json!({ "members": report.members, "checkpoints": images }))
+        print_json(&json!({ "members": report.members, "checkpoints": images }));
+        return Ok(());
+    }
+    let images: Vec<_> = states.map(|(member, state)| format!("{} on {member}", state.image)).collect();
+    let stopped = count(report.members.len() as u64, "node");
+    if images.is_empty() {
+        print(&format!("stopped {stopped} and discarded the files, because no node has state="));
     } else {
-        let images: Vec<_> = states.map(|(member, state)| format!("{} on {member}", state.image)).collect();
-        let stopped = count(report.members.len() as u64, "node");
-        match images.is_empty() {
-            true => format!("stopped {stopped} and discarded the files, because no node has state="),
-            false => format!("stopped {stopped}; the files are saved in {}", images.join(", ")),
-        }
-    });
+        print(&format!("stopped {stopped}; the files are saved in {}", images.join(", ")));
+    }
     Ok(())
 }
 
 /// Returns this user's nodes on this machine that belong to the cluster.
-fn local_processes(cluster: Option<&str>) -> Vec<Process> {
-    let is_member = |socket: &PathBuf| {
-        control::request(&socket.to_string_lossy(), "status")
-            .is_ok_and(|status| status["cluster"].as_str() == cluster)
-    };
-    let sockets = control::sockets().into_iter().filter(is_member);
-    sockets.filter_map(|socket| Process::from_pid(control::pid_of(&socket)?)).collect()
+fn local_processes(cluster: &str) -> Vec<Process> {
+    let is_member = |node: &Client| node.status().is_ok_and(|status| status.node.cluster == cluster);
+    nodes::running().into_iter().filter(is_member).filter_map(|node| Process::from_pid(node.pid()?)).collect()
 }

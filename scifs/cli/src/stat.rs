@@ -9,9 +9,10 @@ use std::path::{Path, PathBuf};
 use rustix::io::Errno;
 use serde_json::{Map, Value, json};
 
-use super::{CliError, CommandError, print, show};
 use scifs::daemon::control::mounts;
 use scifs::exit::Exit;
+use scifs_command::text::bytes;
+use scifs_command::{CliError, CommandError, print};
 
 /// Show a file's address, consistency model, home nodes, replicas and page states
 #[derive(Debug, clap::Args)]
@@ -113,9 +114,9 @@ fn table(info: &Value) -> String {
         // Writing to a String cannot fail.
         let _ = writeln!(text, "{name:<16} {value}");
     };
-    line("file", show::optional_str(&info["path"]).into());
+    line("file", plain(&info["path"]));
     line("inode", info["inode"].to_string());
-    line("size", show::optional_bytes(&info["size_bytes"]));
+    line("size", bytes(info["size_bytes"].as_u64().unwrap_or_default()));
     for (key, _) in ATTRIBUTES {
         match &info[key] {
             Value::Null => {}

@@ -2,54 +2,27 @@
 //! endpoint and shutdown.
 
 use std::path::PathBuf;
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
-use serde_json::{Value, json};
+use scifs::daemon::control::mounts::MountRecord;
+use scifs::daemon::control::{RunningNode, Server};
+use scifs::daemon::http::HttpServer;
+use scifs::daemon::{LeaveOutcome, Startup, StopReason};
+use scifs::exit::Exit;
+use scifs::options::{HostPort, Options};
+use scifs_command::CliError;
+use scios::auth::Secret;
+use scios::node::{FoundingConfig, NodeConfig};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::{Handle, Signals};
 
-use super::CliError;
-use scifs::checkpoint::cut::ClusterSource;
-pub(crate) use scifs::daemon::StopReason;
-use scifs::daemon::control::mounts::MountRecord;
-use scifs::daemon::control::{self, Server};
-use scifs::daemon::http::HttpServer;
-use scifs::daemon::monitor::Monitor;
-use scifs::daemon::{
-    DamageDetail, DamageReport, Departure, DrainStep, HotReport, LeaveOutcome, MemberScrub, ResizeError,
-    Startup,
-};
-use scifs::exit::Exit;
-use scifs::namespace::replicas::ReplicationTotals;
-use scifs::options::{HostPort, Options, Size};
-use scios::auth::Secret;
-use scios::limits::PAGE_BYTES;
-use scios::memory::MachineMemory;
-use scios::node::{FoundingConfig, Node, NodeConfig};
-
-/// A running node, with or without a mount.
-pub(crate) trait RunningNode: Send + Sync {
-    fn node(&self) -> &Node;
-    fn damage(&self, detail: DamageDetail) -> Option<DamageReport>;
-    fn scrub(&self, start: bool) -> Option<Vec<MemberScrub>>;
-    fn hot(&self, reset: bool) -> Option<HotReport>;
-    fn monitor(&self) -> &Monitor;
-    fn replication(&self) -> Option<ReplicationTotals>;
-    fn resize(&self, bytes: u64) -> Result<(), ResizeError>;
-    fn cut_source(&self) -> ClusterSource;
-    fn departure(&self) -> &Departure;
-    /// Returns the status of the mount, if there is one.
-    fn mount_status(&self) -> Option<Value>;
-}
-
-/// Set once the node is ready. The reference is weak so that the main thread controls the node's lifetime.
-type NodeSlot = Arc<OnceLock<Weak<dyn RunningNode>>>;
-
 pub(crate) struct Supervisor {
-    running: NodeSlot,
+    /// Tells the signal thread that the node has started, and so has to leave its cluster.
+    is_ready: Arc<AtomicBool>,
     stop: Sender<StopReason>,
     stopped: Receiver<StopReason>,
     signals: Handle,
@@ -64,31 +37,33 @@ impl Supervisor {
     pub(crate) fn start(name: &str, startup: &Arc<Startup>) -> Result<Self, CliError> {
         let signals = Signals::new([SIGINT, SIGTERM, SIGHUP]).map_err(CliError::Signals)?;
         let (stop, stopped) = unbounded();
-        let running = NodeSlot::default();
-        let request_handler = request_handler(Arc::clone(&running), Arc::clone(startup), stop.clone());
-        let server = Server::start(name, request_handler)?;
+        let is_ready = Arc::new(AtomicBool::new(false));
+        let server = Server::start(name, startup)?;
         let handle = signals.handle();
-        let (slot, sender, path) = (Arc::clone(&running), stop.clone(), server.path().to_path_buf());
-        let signal_thread = std::thread::Builder::new()
-            .name("signals".into())
-            .spawn(move || handle_signals(signals, &slot, &sender, path))
-            .map_err(CliError::Signals)?;
-        Ok(Self { running, stop, stopped, signals: handle, signal_thread, server, metrics: None })
+        let handler = {
+            let is_ready = Arc::clone(&is_ready);
+            let stop = stop.clone();
+            let socket = server.path().to_path_buf();
+            move || handle_signals(signals, &is_ready, &stop, socket)
+        };
+        let signal_thread =
+            std::thread::Builder::new().name("signals".into()).spawn(handler).map_err(CliError::Signals)?;
+        Ok(Self { is_ready, stop, stopped, signals: handle, signal_thread, server, metrics: None })
     }
 
     /// Starts the metrics endpoint and makes the node available to control requests.
-    pub(crate) fn serve<S: RunningNode + 'static>(
+    pub(crate) fn serve(
         &mut self,
-        running: &Arc<S>,
+        running: &Arc<RunningNode>,
         metrics: Option<&HostPort>,
     ) -> Result<(), CliError> {
-        let registry = running.node().registry();
-        self.metrics = metrics.map(|at| HttpServer::for_metrics(&at.to_string(), registry)).transpose()?;
-        running.departure().allow_remote_stop(self.stop.clone());
-        self.server.serve_cuts(running.cut_source());
-        let weak: Weak<S> = Arc::downgrade(running);
-        // `serve` is called only once, so the slot is empty.
-        let _ = self.running.set(weak);
+        let donor = running.donor();
+        if let Some(address) = metrics {
+            self.metrics = Some(HttpServer::for_metrics(&address.to_string(), donor.node().registry())?);
+        }
+        donor.departure().allow_remote_stop(self.stop.clone());
+        self.is_ready.store(true, Ordering::Release);
+        self.server.serve(running);
         Ok(())
     }
 
@@ -121,15 +96,15 @@ impl Supervisor {
     /// process must exit afterwards.
     pub(crate) fn leave(
         mut self,
-        running: Arc<dyn RunningNode>,
+        running: Arc<RunningNode>,
         record: Option<MountRecord>,
     ) -> Result<(), CliError> {
         // A blocked node frees the metrics port for the next mount.
-        let outcome = running.departure().run(|| self.metrics = None);
+        let outcome = running.donor().departure().run(|| self.metrics = None);
         // Stopping the services of a node without a quorum would wait for several timeouts.
         std::mem::forget(running);
         drop(record);
-        self.server.report_exit(&json!(outcome));
+        self.server.report_exit(outcome);
         drop(self.server);
         drop(self.metrics);
         self.signals.close();
@@ -142,109 +117,17 @@ impl Supervisor {
 
 /// Requests a graceful shutdown. Exits immediately during startup or on a second Ctrl-C, because joining and
 /// leaving can take a long time. Scripts repeat other signals without meaning to discard data.
-fn handle_signals(mut signals: Signals, running: &NodeSlot, stop: &Sender<StopReason>, socket: PathBuf) {
-    let mut interrupted = false;
+fn handle_signals(mut signals: Signals, is_ready: &AtomicBool, stop: &Sender<StopReason>, socket: PathBuf) {
+    let mut was_interrupted = false;
     for signal in signals.forever() {
-        if running.get().is_none() || signal == SIGINT && std::mem::replace(&mut interrupted, true) {
+        if !is_ready.load(Ordering::Acquire) || (signal == SIGINT && was_interrupted) {
             let _ = std::fs::remove_file(&socket);
             std::process::exit(Exit::Interrupted.code().into());
         }
+        was_interrupted |= signal == SIGINT;
         // The receiver is gone only if the main thread is already exiting.
         let _ = stop.send(StopReason::Requested);
     }
-}
-
-fn request_handler(
-    running: NodeSlot,
-    startup: Arc<Startup>,
-    stop: Sender<StopReason>,
-) -> Arc<control::Handler> {
-    Arc::new(move |request, user| {
-        let Some(running) = running.get() else {
-            let reason = startup.message().unwrap_or_else(|| "try again shortly".into());
-            let starting = json!({ "address": startup.address() });
-            return Some(json!({ "error": format!("still starting; {reason}"), "starting": starting }));
-        };
-        let running = running.upgrade()?;
-        Some(match request {
-            "status" => status_json(&*running),
-            "unavailable" => report_json(running.damage(DamageDetail::Count)),
-            "check" => report_json(running.damage(DamageDetail::Ranges)),
-            "scrub" | "scrub-progress" => report_json(running.scrub(request == "scrub")),
-            "hot" | "hot-reset" => report_json(running.hot(request == "hot-reset")),
-            "recover" | "recover-dry-run" => match running.node().recover(request == "recover") {
-                Ok(()) => json!({}),
-                Err(error) => json!({ "error": error.to_string() }),
-            },
-            "ping" => {
-                let incarnation = running.node().incarnation();
-                json!({ "round_trips": incarnation.pinger().ping_all(&incarnation) })
-            }
-            "leave" => {
-                stop.send(StopReason::Requested).ok()?;
-                json!({})
-            }
-            "leave-force" => {
-                running.departure().force();
-                json!({})
-            }
-            "leave-progress" => json!(running.departure().progress()),
-            // The argument is the time for which the command has been repeating the check.
-            _ if let Some(elapsed_ms) = request.strip_prefix("leave-check ") => {
-                let elapsed = Duration::from_millis(elapsed_ms.parse().ok()?);
-                json!(running.departure().check(Instant::now().checked_sub(elapsed)?))
-            }
-            _ if let Some(access) = request.strip_prefix("sample ") => report_json(running.monitor().sample(
-                running.node(),
-                user,
-                serde_json::from_str(access).ok()?,
-            )),
-            _ if let Some(arguments) = request.strip_prefix("browse ") => {
-                let (access, selection) = serde_json::from_str(arguments).ok()?;
-                report_json(running.monitor().browse(user, access, selection))
-            }
-            _ if let Some(arguments) = request.strip_prefix("drain ") => {
-                let (member, step): (u32, DrainStep) = serde_json::from_str(arguments).ok()?;
-                json!(step.run_on(member, running.node(), running.departure()))
-            }
-            _ if let Some(size) = request.strip_prefix("resize ") => {
-                resize(&*running, size).unwrap_or_else(|error| json!({ "error": error.to_string() }))
-            }
-            _ if let Some(step) = request.strip_prefix("shutdown ") => {
-                json!(running.departure().run_on_all(serde_json::from_str(step).ok()?))
-            }
-            _ => return None,
-        })
-    })
-}
-
-/// Resolves a size against the limits of this process, which may differ from those of the command.
-fn resize(running: &dyn RunningNode, size: &str) -> Result<Value, Box<dyn std::error::Error>> {
-    let bytes = Size::parse(size)?.resolve(MachineMemory::read()?)?;
-    let bytes = bytes - bytes % PAGE_BYTES as u64;
-    running.resize(bytes)?;
-    Ok(json!({ "memory_bytes": bytes }))
-}
-
-fn status_json(running: &dyn RunningNode) -> Value {
-    let node = running.node();
-    let metrics = serde_json::to_value(node.registry().snapshot()).unwrap_or_default();
-    let mut status = serde_json::to_value(node.status()).unwrap_or_default();
-    if let Some(fields) = status.as_object_mut() {
-        fields.insert("pid".into(), std::process::id().into());
-        let leaving = running.departure().progress();
-        fields.insert("mount".into(), json!(running.mount_status().filter(|_| leaving.is_none())));
-        fields.insert("leaving".into(), json!(leaving));
-        fields.insert("replication".into(), json!(running.replication()));
-        fields.insert("state".into(), json!(running.departure().state_status()));
-        fields.insert("metrics".into(), metrics);
-    }
-    status
-}
-
-fn report_json(report: Option<impl serde::Serialize>) -> Value {
-    let error = || json!({ "error": "it is rejoining its cluster; retry shortly or use another node" });
-    report.map_or_else(error, |report| json!(report))
 }
 
 pub(crate) fn node_config(options: &Options) -> Result<NodeConfig, CliError> {

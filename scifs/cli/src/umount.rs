@@ -7,11 +7,11 @@ use std::process::{Command, Stdio};
 use rustix::io::Errno;
 use rustix::mount::UnmountFlags;
 
-use super::leave::LocalNode;
-use super::{CliError, CommandError, query};
-use scifs::daemon::control::mounts;
+use super::leave::LeavingNode;
+use scifs::daemon::control::{Client, mounts};
 use scifs::exit::Exit;
 use scifs::tools;
+use scifs_command::{CliError, CommandError, nodes};
 
 /// Unmount, and wait until the node has handed over its pages and left its cluster
 ///
@@ -55,13 +55,14 @@ impl CommandError for UmountError {
 pub(crate) fn run(args: &Args) -> Result<(), CliError> {
     let label = args.mountpoint.to_string_lossy();
     let Some(mounted) = mounts::scifs_at(&args.mountpoint).map_err(CliError::MountTable)? else {
-        let socket = query::unmounted_node(&args.mountpoint)
+        let node = nodes::unmounted(&args.mountpoint)
             .ok_or_else(|| UmountError::NotMounted { path: args.mountpoint.clone() })?;
-        return LocalNode::connect(&socket, &label)?.stop(args.force, || Ok(()));
+        return LeavingNode::connect(&node, &label)?.stop(args.force, || Ok(()));
     };
     let flags = if args.lazy { UnmountFlags::DETACH } else { UnmountFlags::empty() };
     let unmount = || Ok(unmount(&mounted.mountpoint, flags)?);
-    match mounts::socket_of(&mounted).and_then(|socket| LocalNode::connect(&socket, &label).ok()) {
+    let node = mounts::socket_of(&mounted).map(Client::new);
+    match node.and_then(|node| LeavingNode::connect(&node, &label).ok()) {
         Some(node) => node.stop(args.force, unmount),
         // The node is dead, or belongs to another user.
         None => unmount(),
@@ -89,9 +90,11 @@ fn unmount(path: &Path, flags: UnmountFlags) -> Result<(), UmountError> {
     }
     let output = helper.arg("--").arg(path).stdin(Stdio::null()).output().map_err(UmountError::NoHelper)?;
     let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-    match output.status.success() {
-        true => Ok(()),
-        false if stderr.contains("busy") => Err(UmountError::InUse { path: path.into() }),
-        false => Err(UmountError::Helper { path: path.into(), stderr }),
+    if output.status.success() {
+        Ok(())
+    } else if stderr.contains("busy") {
+        Err(UmountError::InUse { path: path.into() })
+    } else {
+        Err(UmountError::Helper { path: path.into(), stderr })
     }
 }

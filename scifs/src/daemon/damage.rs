@@ -13,7 +13,7 @@ use crate::services::Services;
 /// Keeps a report within the size limit of a control response.
 const RANGES_MAX: usize = 1 << 18;
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub enum DamageDetail {
     /// Lists no ranges and waits only briefly for other members, so that `scifs status` stays responsive.
     Count,

@@ -204,6 +204,11 @@ impl Departure {
         self.stop.get_or_init(|| stop);
     }
 
+    /// Makes the node unmount and leave. Returns false if it is starting or already exiting.
+    pub(super) fn request_stop(&self) -> bool {
+        self.stop.get().is_some_and(|stop| stop.send(StopReason::Requested).is_ok())
+    }
+
     pub(super) fn start_drain(&self) {
         let mut state = self.state.lock();
         if let Some(stop) = self.stop.get().filter(|_| !state.is_drain && state.progress.is_none()) {

@@ -29,14 +29,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use scios::node::{Node, NodeConfig, NodeError};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use self::hooks::{ServiceConfig, StartFrontend};
-use crate::checkpoint::cut::ClusterSource;
 use crate::fuse::{FuseConfig, FuseService, FuseStatus, KernelMountOptions, MountError, Session};
 use crate::namespace::Consistency;
-use crate::namespace::replicas::ReplicationTotals;
 use crate::vm::FastPathUsers;
 
 pub use checkpointer::StateStatus;
@@ -85,7 +83,7 @@ pub enum StartError {
 }
 
 /// Mount statistics. Field names are part of `scifs status --json`.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct MountStatus {
     pub mountpoint: PathBuf,
     #[serde(flatten)]
@@ -137,32 +135,8 @@ impl Mount {
         self.donor.node()
     }
 
-    pub fn damage(&self, detail: DamageDetail) -> Option<DamageReport> {
-        self.donor.damage(detail)
-    }
-
-    pub fn scrub(&self, start: bool) -> Option<Vec<MemberScrub>> {
-        self.donor.scrub(start)
-    }
-
-    pub fn resize(&self, bytes: u64) -> Result<(), ResizeError> {
-        self.donor.resize(bytes)
-    }
-
-    pub fn hot(&self, reset: bool) -> Option<HotReport> {
-        self.donor.hot(reset)
-    }
-
-    pub fn monitor(&self) -> &monitor::Monitor {
-        self.donor.monitor()
-    }
-
-    pub fn replication(&self) -> Option<ReplicationTotals> {
-        self.donor.replication()
-    }
-
-    pub fn cut_source(&self) -> ClusterSource {
-        self.donor.cut_source()
+    pub fn donor(&self) -> &Donor {
+        &self.donor
     }
 
     /// Returns the end of the lease under which the mount serves requests. It is zero during a rejoin.
@@ -183,11 +157,6 @@ impl Mount {
     /// Detaches the mount, even if it is in use.
     pub fn unmount(&self) -> Result<(), MountError> {
         self.session.unmount()
-    }
-
-    /// Returns the node's departure, which should run after [`Self::wait`].
-    pub fn departure(&self) -> &Departure {
-        self.donor.departure()
     }
 
     pub fn status(&self) -> MountStatus {

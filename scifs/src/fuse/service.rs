@@ -35,7 +35,7 @@ pub enum FuseError {
 }
 
 /// Usage counts of the mount. The field names appear in `scifs status --json`.
-#[derive(Clone, Copy, Debug, Default, Serialize)]
+#[derive(Clone, Copy, Debug, Default, Serialize, serde::Deserialize)]
 pub struct FuseStatus {
     pub open_handles: u64,
     pub open_files: u64,

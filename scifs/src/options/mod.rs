@@ -11,7 +11,6 @@ mod config;
 mod error;
 mod list;
 mod mount;
-mod size;
 mod table;
 
 use std::path::{Path, PathBuf};
@@ -23,10 +22,10 @@ use scios::node::FabricKind;
 pub use address::{AddressError, DEFAULT_PORT, HostPort};
 pub use error::OptionsError;
 pub use mount::{Access, MountOptions};
-pub use size::{Amount, Size, SizeError};
 
 use crate::daemon::{REPLICATE_INTERVAL_DEFAULT, StateConfig};
 use crate::namespace::Consistency;
+pub use crate::size::{Amount, Size, SizeError};
 
 use list::Entry;
 use scios::limits::JOIN_ADDRESSES_MAX;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::MemoryError;
 use crate::limits::{EVICTIONS_MAX, PAGE_BYTES, RESERVE_FRAMES_MAX, RESERVE_SHARE};
@@ -31,7 +31,7 @@ pub trait Evictor: Send + Sync + 'static {
 }
 
 /// A snapshot of the budget. Free and used bytes sum to `budget_bytes`, unless the budget is overdrawn.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemoryStatus {
     pub budget_bytes: u64,
     pub free_bytes: u64,

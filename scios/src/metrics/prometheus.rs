@@ -35,7 +35,7 @@ fn encode_family(family: &Family, encoder: &mut DescriptorEncoder<'_>) -> fmt::R
     let (name, divisor) = match family.name.strip_suffix("_ns") {
         Some(stem) => (format!("{stem}_seconds"), NS_PER_S),
         // The encoder appends `_total` to counter samples itself.
-        None => (family.name.strip_suffix("_total").unwrap_or(family.name).to_owned(), 1.0),
+        None => (family.name.strip_suffix("_total").unwrap_or(&family.name).to_owned(), 1.0),
     };
     let kind = match family.kind {
         Kind::Counter => MetricType::Counter,
@@ -46,7 +46,8 @@ fn encode_family(family: &Family, encoder: &mut DescriptorEncoder<'_>) -> fmt::R
     let help = family.help.replace('\\', r"\\").replace('\n', r"\n").replace('"', "\\\"");
     let mut encoder = encoder.encode_descriptor(&name, &help, None, kind)?;
     for series in &family.series {
-        let labels: Vec<_> = series.labels.iter().map(|(key, value)| (*key, value.as_str())).collect();
+        let labels: Vec<_> =
+            series.labels.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect();
         let mut encoder = encoder.encode_family(&labels)?;
         match &series.value {
             Value::Counter(value) => ConstCounter::new(*value).encode(encoder)?,

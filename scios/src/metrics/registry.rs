@@ -25,6 +25,7 @@ pub struct Registry {
     families: Mutex<BTreeMap<&'static str, Registered>>,
 }
 
+#[derive(Clone)]
 struct Registered {
     help: &'static str,
     kind: Kind,
@@ -105,20 +106,17 @@ impl Registry {
     pub fn snapshot(&self) -> Snapshot {
         // Evaluate gauges outside the lock: a callback may take a lock that another thread holds while
         // registering a metric.
-        let copies: Vec<_> = {
-            let families = self.families.lock();
-            let copy = |(&name, family): (&&'static str, &Registered)| {
-                let series: Vec<_> = family.series.iter().map(|(l, i)| (l.clone(), i.clone())).collect();
-                (name, family.help, family.kind, series)
-            };
-            families.iter().map(copy).collect()
-        };
-        let families = copies.into_iter().map(|(name, help, kind, series)| {
-            let series =
-                series.into_iter().map(|(labels, instrument)| Series { labels, value: instrument.value() });
-            Family { name, help, kind, series: series.collect() }
-        });
-        Snapshot { families: families.collect() }
+        let registered = self.families.lock().clone();
+        let mut families = Vec::new();
+        for (name, family) in registered {
+            let mut series = Vec::new();
+            for (labels, instrument) in family.series {
+                let labels = labels.into_iter().map(|(key, value)| (key.into(), value)).collect();
+                series.push(Series { labels, value: instrument.value() });
+            }
+            families.push(Family { name: name.into(), help: family.help.into(), kind: family.kind, series });
+        }
+        Snapshot { families }
     }
 
     /// Looks up or creates a series.

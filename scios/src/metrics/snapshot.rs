@@ -2,24 +2,24 @@
 
 use std::collections::BTreeMap;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 /// Every metric, sorted by name and labels.
-#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Snapshot {
     pub families: Vec<Family>,
 }
 
 /// All series that share a metric name.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Family {
-    pub name: &'static str,
-    pub help: &'static str,
+    pub name: String,
+    pub help: String,
     pub kind: Kind,
     pub series: Vec<Series>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Kind {
     Counter,
@@ -28,14 +28,15 @@ pub enum Kind {
 }
 
 /// One combination of label values.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Series {
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub labels: BTreeMap<&'static str, String>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
     pub value: Value,
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize)]
+/// JSON does not tell a counter from a gauge, so a gauge that is not negative deserializes as a counter.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum Value {
     Counter(u64),
@@ -44,7 +45,7 @@ pub enum Value {
 }
 
 /// Histogram statistics. Quantiles are rounded up, by at most 1/32.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HistogramSummary {
     pub count: u64,
     pub sum: u64,
@@ -63,7 +64,7 @@ impl Snapshot {
         let family = self.families.iter().find(|family| family.name == name)?;
         let same = |series: &&Series| {
             series.labels.len() == labels.len()
-                && labels.iter().all(|(key, value)| series.labels.get(key).is_some_and(|v| v == value))
+                && labels.iter().all(|(key, value)| series.labels.get(*key).is_some_and(|v| v == value))
         };
         family.series.iter().find(same).map(|series| &series.value)
     }

@@ -31,7 +31,7 @@ impl Request for Ping {
 }
 
 /// Median round-trip times to one member, for an empty reply and for a page.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RoundTrips {
     pub member: String,
     pub empty_us: f64,

@@ -1,20 +1,20 @@
 //! The node status reported by `scifs status`.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::Incarnation;
 use super::config::NodeConfig;
-use crate::cluster::{Cluster, Quorum, RecoveryState};
+use crate::cluster::{Cluster, Quorum, RecoveryState, Standing};
 use crate::memory::{Memory, MemoryStatus, SpillStatus};
 
 /// A node's state and its view of the cluster. The field names are the stable keys of `--json` output.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct NodeStatus {
     pub name: String,
     pub id: String,
     pub number: Option<u32>,
     pub address: String,
-    pub fabric: &'static str,
+    pub fabric: String,
     /// Whether traffic is authenticated and, over TCP, encrypted.
     pub secret: bool,
     /// The file that other nodes need a copy of in order to join.
@@ -41,7 +41,18 @@ pub struct NodeStatus {
     pub spill: Option<SpillStatus>,
 }
 
-#[derive(Clone, Debug, Serialize)]
+impl NodeStatus {
+    /// Returns whether the node is a member with a valid lease.
+    pub fn is_serving(&self) -> bool {
+        self.standing == standing_name(Standing::Serving)
+    }
+}
+
+fn standing_name(standing: Standing) -> String {
+    format!("{standing:?}").to_lowercase()
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct MemberStatus {
     pub number: u32,
     pub name: String,
@@ -80,12 +91,12 @@ pub(super) fn collect(config: &NodeConfig, incarnation: &Incarnation, memory: &M
         id: cluster.id.to_hex(),
         number: cluster.view.member(cluster.id).map(|member| member.number),
         address: incarnation.address(),
-        fabric: config.fabric.name(),
+        fabric: config.fabric.name().into(),
         secret: config.secret.is_some(),
         secret_file: config.secret.as_ref().and_then(|secret| Some(secret.path()?.display().to_string())),
         cluster: format!("{:016x}", cluster.view.cluster),
         epoch: cluster.view.epoch.0,
-        standing: format!("{:?}", cluster.standing).to_lowercase(),
+        standing: standing_name(cluster.standing),
         no_quorum: match &cluster.quorum {
             Quorum::Reached => None,
             lost @ Quorum::Lost { .. } => {

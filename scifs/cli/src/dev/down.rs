@@ -12,10 +12,10 @@ use rustix::process::Signal;
 
 use super::state::{Node, State};
 use super::{DevError, IoContext};
-use crate::process::Process;
-use crate::{CliError, shutdown, umount};
+use crate::{shutdown, umount};
 use scifs::daemon::control;
 use scifs::daemon::control::mounts;
+use scifs_command::{CliError, Process};
 
 /// Stop a cluster started by scifs dev up and remove its files
 #[derive(Debug, clap::Args)]

@@ -1,17 +1,18 @@
 //! `scifs dev`: a single-host development cluster, with one process and one mount per node.
 
-pub(super) mod down;
+mod down;
 mod state;
-pub(super) mod up;
+mod up;
 
 use std::io;
 use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
+use scifs_launcher::TemporaryClusters;
 
-use super::{CliError, CommandError};
 use scifs::exit::Exit;
+use scifs_command::{CliError, CommandError};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
@@ -23,6 +24,19 @@ pub(super) fn run(command: &Command) -> Result<(), CliError> {
     match command {
         Command::Up(args) => up::run(args),
         Command::Down(args) => down::run(args),
+    }
+}
+
+/// Gives `scifs java --nodes` its clusters.
+pub(crate) struct DevClusters;
+
+impl TemporaryClusters for DevClusters {
+    fn start(&self, dir: &Path, nodes: usize, options: Vec<String>) -> Result<Vec<PathBuf>, CliError> {
+        up::start(&up::Args { nodes, dir: dir.into(), options })
+    }
+
+    fn stop(&self, dir: &Path) -> Result<(), CliError> {
+        down::run(&down::Args { dir: dir.into() })
     }
 }
 
@@ -67,7 +81,7 @@ impl CommandError for DevError {
 }
 
 /// Rejects a file through which another user could redirect what the command mounts, kills or deletes.
-fn check_owner(path: &std::path::Path, metadata: &std::fs::Metadata) -> Result<(), DevError> {
+fn check_owner(path: &Path, metadata: &std::fs::Metadata) -> Result<(), DevError> {
     match metadata.uid() {
         uid if uid == 0 || uid == rustix::process::getuid().as_raw() => Ok(()),
         uid => Err(DevError::Foreign { path: path.into(), uid }),
@@ -76,11 +90,11 @@ fn check_owner(path: &std::path::Path, metadata: &std::fs::Metadata) -> Result<(
 
 /// Adds the operation and path to an I/O error.
 trait IoContext<T> {
-    fn context(self, operation: &'static str, path: &std::path::Path) -> Result<T, DevError>;
+    fn context(self, operation: &'static str, path: &Path) -> Result<T, DevError>;
 }
 
 impl<T> IoContext<T> for io::Result<T> {
-    fn context(self, operation: &'static str, path: &std::path::Path) -> Result<T, DevError> {
+    fn context(self, operation: &'static str, path: &Path) -> Result<T, DevError> {
         self.map_err(|source| DevError::Io { operation, path: path.into(), source })
     }
 }

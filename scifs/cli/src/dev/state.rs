@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use super::{DevError, IoContext, check_owner};
-use crate::process::Process;
 use scifs::daemon::control;
+use scifs_command::Process;
 
 /// The name of the state file in the cluster directory.
 const FILE: &str = ".scifs-dev.json";

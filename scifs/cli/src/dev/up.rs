@@ -12,10 +12,9 @@ use signal_hook::iterator::Signals;
 
 use super::state::{Node, State, runtime};
 use super::{DevError, IoContext, check_owner, down};
-use crate::process::Process;
-use crate::{CliError, print};
-use scifs::daemon::control;
+use scifs::daemon::control::{self, Client, ControlError, Refusal};
 use scifs::exit::Exit;
+use scifs_command::{CliError, Process, print};
 
 /// How long to wait for all nodes to agree on the voters. Generous, to allow for a loaded host.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -119,10 +118,7 @@ impl<'a> Launcher<'a> {
                 path: self.state.runtime.clone(),
                 source: std::io::Error::other(error),
             })?;
-        let (first, others) = match self.state.nodes.split_first() {
-            Some((first, others)) => (first, others),
-            None => return Ok(()),
-        };
+        let Some((first, others)) = self.state.nodes.split_first() else { return Ok(()) };
         let mut check_interrupted =
             || signals.pending().next().map_or(Ok(()), |_| Err(DevError::Interrupted));
         let mut founder = PendingNode::spawn(self, first, None)?;
@@ -160,12 +156,11 @@ impl<'a> Launcher<'a> {
         let node_count = self.state.nodes.len();
         let deadline = Instant::now() + SETTLE_TIMEOUT;
         for node in &self.state.nodes {
-            let socket = node.socket(&self.state.runtime);
+            let client = Client::new(node.socket(&self.state.runtime));
             let settled = || {
-                control::request(&socket.to_string_lossy(), "status").is_ok_and(|status| {
-                    status["voters_settled"] == true
-                        && status["members"].as_array().map(Vec::len) == Some(node_count)
-                })
+                client
+                    .status()
+                    .is_ok_and(|status| status.node.voters_settled && status.node.members.len() == node_count)
             };
             while !settled() {
                 check_interrupted()?;
@@ -219,13 +214,16 @@ impl<'n> PendingNode<'n> {
 
     /// Returns the address through which other nodes can join, or `None` if the node has failed to start.
     fn wait_for_address(&mut self, runtime: &Path) -> Option<String> {
-        let socket = self.node.socket(runtime);
+        let client = Client::new(self.node.socket(runtime));
         loop {
             let has_finished = !matches!(self.child.try_wait(), Ok(None));
-            let status = control::request(&socket.to_string_lossy(), "status").unwrap_or_default();
-            let address = status["address"].as_str().or(status["starting"]["address"].as_str());
+            let address = match client.status() {
+                Ok(status) => Some(status.node.address),
+                Err(ControlError::Refused(Refusal::Starting { address, .. })) => address,
+                Err(_) => None,
+            };
             if address.is_some() || has_finished {
-                return address.map(String::from);
+                return address;
             }
             std::thread::sleep(POLL_INTERVAL);
         }

@@ -4,7 +4,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use super::ExecError;
-use crate::installed;
+use scifs_command::installed;
 
 const NAME: &str = "libscifs_preload.so";
 const OVERRIDE_ENV: &str = "SCIFS_PRELOAD";

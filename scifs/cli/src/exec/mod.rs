@@ -12,9 +12,9 @@ use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::Command;
 
-use super::{CliError, CommandError};
 use program::ProgramKind;
 use scifs::exit::Exit;
+use scifs_command::{CliError, CommandError};
 
 pub(super) use library::find as find_library;
 

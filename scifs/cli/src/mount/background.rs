@@ -18,9 +18,9 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Signal, set_parent_process_death_signal};
 
 use super::{Plan, executable_path, serve};
-use crate::CliError;
 use scifs::daemon::{Startup, control};
 use scifs::exit::Exit;
+use scifs_command::CliError;
 use scios::node::NodeConfig;
 
 const READY: &str = "ready";

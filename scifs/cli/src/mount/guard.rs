@@ -23,11 +23,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::mountpoint;
-use crate::{CliError, umount};
+use crate::umount;
 use scifs::daemon::Mount;
 use scifs::daemon::control::mounts;
 use scifs::daemon::fence::{Fence, send_deadlines};
 use scifs::tools::{SELF_EXE, start_companion};
+use scifs_command::CliError;
 
 const PARENT_DEATH_SIGNAL: Signal = Signal::USR1;
 

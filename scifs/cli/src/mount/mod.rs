@@ -11,12 +11,13 @@ mod serve;
 
 use std::path::{Path, PathBuf};
 
+use super::command_names;
 use super::supervisor::node_config;
-use super::{CliError, command_names};
 use scifs::daemon::{MountConfig, Startup};
 use scifs::fuse::KernelMountOptions;
 use scifs::options::{Access, HostPort, Options};
 use scifs::tools::SELF_EXE;
+use scifs_command::CliError;
 
 pub(super) use guard::{GuardArgs, run as guard};
 use mountpoint::MountpointError;

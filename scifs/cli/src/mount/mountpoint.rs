@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 
 use rustix::io::Errno;
 
-use crate::CommandError;
 use scifs::daemon::control;
 use scifs::daemon::control::mounts;
 use scifs::exit::Exit;
+use scifs_command::CommandError;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum MountpointError {

@@ -9,8 +9,8 @@ use std::time::Duration;
 use scios::limits::NODE_NAME_BYTES_MAX;
 use scios::node::NodeConfig;
 
-use crate::leave::LocalNode;
-use scifs::daemon::control::{self, mounts};
+use crate::leave::LeavingNode;
+use scifs::daemon::control::{Client, mounts};
 
 /// Exceeds the time that a node takes to notice an unmount.
 const UNMOUNT_DELAY_MAX: Duration = Duration::from_millis(100);
@@ -19,11 +19,11 @@ const UNMOUNT_DELAY_MAX: Duration = Duration::from_millis(100);
 pub(super) fn wait(mountpoint: &Path) {
     for socket in mounts::sockets_for(mountpoint) {
         std::thread::sleep(UNMOUNT_DELAY_MAX);
-        let Ok(node) = LocalNode::connect(&socket, &socket.to_string_lossy()) else { continue };
-        if node.request("leave-progress").is_ok_and(|progress| !progress.is_null())
-            && node.follow(false).is_err()
-        {
-            drop(node);
+        let node = Client::new(&socket);
+        let Ok(leaving) = LeavingNode::connect(&node, &socket.to_string_lossy()) else { continue };
+        if matches!(node.leave_progress(), Ok(Some(_))) && leaving.follow(false).is_err() {
+            // This clears the progress bar.
+            drop(leaving);
             eprintln!("scifs: the previous node still holds pages; see: scifs status {}", socket.display());
         }
     }
@@ -33,20 +33,18 @@ pub(super) fn wait(mountpoint: &Path) {
 pub(super) fn adapt(config: &mut NodeConfig, mountpoint: &Path) -> Vec<String> {
     let mut notes = Vec::new();
     for socket in mounts::sockets_for(mountpoint) {
-        let Ok(status) = control::request(&socket.to_string_lossy(), "status") else { continue };
-        let Some(address) = status["address"].as_str().and_then(|text| text.parse::<SocketAddr>().ok())
-        else {
-            continue;
-        };
-        if status["leaving"]["blocker"].is_null() || status["standing"] != "serving" {
+        let Ok(status) = Client::new(socket).status() else { continue };
+        let Ok(address) = status.node.address.parse::<SocketAddr>() else { continue };
+        let is_blocked = status.leaving.is_some_and(|progress| progress.blocker.is_some());
+        if !is_blocked || !status.node.is_serving() {
             continue;
         }
         if config.join.is_empty() {
             config.join.push(address.to_string());
             notes.push(format!("joining the previous node at {address} to take over its pages"));
         }
-        if status["name"] == config.name {
-            let suffix = format!("-{}", status["epoch"]);
+        if status.node.name == config.name {
+            let suffix = format!("-{}", status.node.epoch);
             config.name.truncate(config.name.floor_char_boundary(NODE_NAME_BYTES_MAX - suffix.len()));
             config.name.push_str(&suffix);
             notes.push(format!("using name={}, because the previous node still has its name", config.name));

@@ -3,65 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde_json::Value;
-
-use super::{Plan, guard::Guard};
-use crate::CliError;
-use crate::supervisor::{RunningNode, StopReason, Supervisor};
-use scifs::checkpoint::cut::ClusterSource;
+use scifs::daemon::control::RunningNode;
 use scifs::daemon::control::mounts::MountRecord;
-use scifs::daemon::monitor::Monitor;
-use scifs::daemon::notify;
-use scifs::daemon::{
-    DamageDetail, DamageReport, Departure, HotReport, MemberScrub, Mount, ResizeError, Startup,
-};
-use scifs::namespace::replicas::ReplicationTotals;
-use scios::node::Node;
+use scifs::daemon::{Mount, Startup, StopReason, notify};
+
+use super::Plan;
+use super::guard::Guard;
+use crate::supervisor::Supervisor;
+use scifs_command::CliError;
 
 /// How long to wait for open files to be closed after detaching the mount.
 const UNMOUNT_WAIT: Duration = Duration::from_secs(5);
-
-impl RunningNode for Mount {
-    fn node(&self) -> &Node {
-        Mount::node(self)
-    }
-
-    fn damage(&self, detail: DamageDetail) -> Option<DamageReport> {
-        Mount::damage(self, detail)
-    }
-
-    fn scrub(&self, start: bool) -> Option<Vec<MemberScrub>> {
-        Mount::scrub(self, start)
-    }
-
-    fn hot(&self, reset: bool) -> Option<HotReport> {
-        Mount::hot(self, reset)
-    }
-
-    fn monitor(&self) -> &Monitor {
-        Mount::monitor(self)
-    }
-
-    fn replication(&self) -> Option<ReplicationTotals> {
-        Mount::replication(self)
-    }
-
-    fn resize(&self, bytes: u64) -> Result<(), ResizeError> {
-        Mount::resize(self, bytes)
-    }
-
-    fn cut_source(&self) -> ClusterSource {
-        Mount::cut_source(self)
-    }
-
-    fn departure(&self) -> &Departure {
-        Mount::departure(self)
-    }
-
-    fn mount_status(&self) -> Option<Value> {
-        serde_json::to_value(self.status()).ok()
-    }
-}
 
 /// Mounts and calls `ready`, then blocks until the node has unmounted and left the cluster.
 pub(super) fn run(
@@ -82,7 +34,8 @@ pub(super) fn run(
         tracing::warn!(%error, "cannot record the mountpoint; refer to this node by name in commands");
     }
     watch_unmount(&mount, &supervisor)?;
-    let announced = supervisor.serve(&mount, plan.metrics.as_ref()).and_then(|()| {
+    let running = Arc::new(RunningNode::Mounted(Arc::clone(&mount)));
+    let announced = supervisor.serve(&running, plan.metrics.as_ref()).and_then(|()| {
         let line = ready_message(&mount, &name);
         notify::ready(&line);
         ready(&line)
@@ -98,7 +51,7 @@ pub(super) fn run(
         }
     }
     drop(record);
-    let ended = supervisor.leave(mount, mountpoint_record.ok());
+    let ended = supervisor.leave(running, mountpoint_record.ok());
     announced.and(ended)
 }
 
@@ -114,7 +67,7 @@ fn watch_unmount(mount: &Arc<Mount>, supervisor: &Supervisor) -> Result<(), CliE
 }
 
 fn ready_message(mount: &Mount, name: &str) -> String {
-    let status = Mount::node(mount).status();
+    let status = mount.node().status();
     format!(
         "{name} is member {} of {}, listens on {} and serves {}; stop it with: scifs umount {}",
         status.number.unwrap_or_default(),

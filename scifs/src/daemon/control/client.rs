@@ -1,26 +1,201 @@
 //! The client side of the control socket.
 
-use std::io::{Read, Write};
+use std::io::{self, BufReader};
 use std::os::unix::net::UnixStream;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, poll};
-use serde_json::Value;
+use scios::node::RoundTrips;
 
-use super::{ControlError, EXCHANGE_TIMEOUT_S, RESPONSE_BYTES_MAX, WATCH_EXIT, socket_path};
+use super::protocol::{Call, Request, Response, Status};
+use super::{ControlError, EXCHANGE_TIMEOUT};
+use crate::daemon::monitor::{Access, Files, Sample, Selection};
+use crate::daemon::{
+    DamageDetail, DamageReport, DrainState, DrainStep, HotReport, LeaveOutcome, LeaveProgress, MemberScrub,
+    ShutdownReport, ShutdownStep,
+};
 
-/// Sends a request to a local node, given by name or socket path, and returns the response.
-pub fn request(name: &str, request: &str) -> Result<Value, ControlError> {
-    let text = exchange(connect(name)?, request)
-        .map_err(|error| ControlError::Request { request: request.into(), reason: error.to_string() })?;
-    serde_json::from_str(&text)
-        .map_err(|error| ControlError::Request { request: request.into(), reason: error.to_string() })
+/// Sends requests to a node on this host. Each request makes its own connection.
+#[derive(Clone, Debug)]
+pub struct Client {
+    socket: PathBuf,
 }
 
-fn connect(name: &str) -> Result<UnixStream, ControlError> {
-    let path = socket_path(name);
-    UnixStream::connect(&path).map_err(|source| ControlError::NoNode { name: name.into(), path, source })
+impl Client {
+    pub fn new(socket: impl Into<PathBuf>) -> Self {
+        Self { socket: socket.into() }
+    }
+
+    pub fn socket(&self) -> &Path {
+        &self.socket
+    }
+
+    /// Returns the node's process ID. Uses `SO_PEERCRED`, so it works even if the node is hung.
+    pub fn pid(&self) -> Option<u32> {
+        pid_of(&self.socket)
+    }
+
+    /// Returns what the node knows without asking other members.
+    pub fn status(&self) -> Result<Status, ControlError> {
+        match self.call(Call::Status)? {
+            Response::Status(status) => Ok(*status),
+            _ => Err(ControlError::UnexpectedResponse),
+        }
+    }
+
+    /// Measures the round-trip time to every other member.
+    pub fn ping(&self) -> Result<Vec<RoundTrips>, ControlError> {
+        match self.call(Call::Ping)? {
+            Response::Ping(round_trips) => Ok(round_trips),
+            _ => Err(ControlError::UnexpectedResponse),
+        }
+    }
+
+    /// Asks all members for their unavailable pages.
+    pub fn damage(&self, detail: DamageDetail) -> Result<DamageReport, ControlError> {
+        match self.call(Call::Damage(detail))? {
+            Response::Damage(report) => Ok(report),
+            _ => Err(ControlError::UnexpectedResponse),
+        }
+    }
+
+    /// Asks all members about the scrubs of their spill files, or to `start` one.
+    pub fn scrub(&self, start: bool) -> Result<Vec<MemberScrub>, ControlError> {
+        match self.call(Call::Scrub { start })? {
+            Response::Scrub(members) => Ok(members),
+            _ => Err(ControlError::UnexpectedResponse),
+        }
+    }
+
+    /// Asks all members for their most contended pages, or to `reset` their statistics.
+    pub fn hot(&self, reset: bool) -> Result<HotReport, ControlError> {
+        match self.call(Call::Hot { reset })? {
+            Response::Hot(report) => Ok(report),
+            _ => Err(ControlError::UnexpectedResponse),
+        }
+    }
+
+    /// Collects the counters, hot files and locks of all members.
+    pub fn sample(&self, access: Access) -> Result<Sample, ControlError> {
+        match self.call(Call::Sample(access))? {
+            Response::Sample(sample) => Ok(*sample),
+            _ => Err(ControlError::UnexpectedResponse),
+        }
+    }
+
+    /// Lists a directory, and maps the pages of a file.
+    pub fn browse(&self, access: Access, selection: Selection) -> Result<Files, ControlError> {
+        match self.call(Call::Browse { access, selection })? {
+            Response::Browse(files) => Ok(*files),
+            _ => Err(ControlError::UnexpectedResponse),
+        }
+    }
+
+    /// Starts to change the memory that the node donates. `size` has the syntax of `memory=`. Returns the
+    /// target in bytes.
+    pub fn resize(&self, size: &str) -> Result<u64, ControlError> {
+        match self.call(Call::Resize { size: size.into() })? {
+            Response::Resize { memory_bytes } => Ok(memory_bytes),
+            _ => Err(ControlError::UnexpectedResponse),
+        }
+    }
+
+    /// Starts to look for the survivors of a cluster without a quorum, and with `force` to remove the others.
+    /// The status reports the result.
+    pub fn recover(&self, force: bool) -> Result<(), ControlError> {
+        self.perform(Call::Recover { force })
+    }
+
+    /// Reports what would block a departure. `elapsed` is the time for which the caller has been asking.
+    pub fn check_leave(&self, elapsed: Duration) -> Result<LeaveProgress, ControlError> {
+        match self.call(Call::CheckLeave { elapsed_ms: elapsed.as_millis() as u64 })? {
+            Response::CheckLeave(progress) => Ok(progress),
+            _ => Err(ControlError::UnexpectedResponse),
+        }
+    }
+
+    /// Tells the node to unmount and to start its departure.
+    pub fn leave(&self) -> Result<(), ControlError> {
+        self.perform(Call::Leave)
+    }
+
+    /// Lets the node's departure discard the pages that it cannot hand over.
+    pub fn force_leave(&self) -> Result<(), ControlError> {
+        self.perform(Call::ForceLeave)
+    }
+
+    /// Returns the state of the node's departure, if it has started.
+    pub fn leave_progress(&self) -> Result<Option<LeaveProgress>, ControlError> {
+        match self.call(Call::LeaveProgress)? {
+            Response::LeaveProgress(progress) => Ok(progress),
+            _ => Err(ControlError::UnexpectedResponse),
+        }
+    }
+
+    /// Performs a step of a drain on the member with this number.
+    pub fn drain(&self, member: u32, step: DrainStep) -> Result<DrainState, ControlError> {
+        match self.call(Call::Drain { member, step })? {
+            Response::Drain(state) => Ok(state),
+            _ => Err(ControlError::UnexpectedResponse),
+        }
+    }
+
+    /// Performs a step of a shutdown on all members.
+    pub fn shutdown(&self, step: ShutdownStep) -> Result<ShutdownReport, ControlError> {
+        match self.call(Call::Shutdown(step))? {
+            Response::Shutdown(report) => Ok(report),
+            _ => Err(ControlError::UnexpectedResponse),
+        }
+    }
+
+    /// Subscribes to the node's exit. The subscription is in effect once a later request has been answered.
+    pub fn watch_exit(&self) -> Result<ExitWatch, ControlError> {
+        self.send(&Request::WatchExit, EXCHANGE_TIMEOUT).map(ExitWatch)
+    }
+
+    /// Connects and sends a request. Each later read from the connection waits for at most `timeout`.
+    pub(super) fn send(&self, request: &Request, timeout: Duration) -> Result<UnixStream, ControlError> {
+        let connection = UnixStream::connect(&self.socket)
+            .map_err(|source| ControlError::NoNode { path: self.socket.clone(), source })?;
+        let send = || {
+            connection.set_read_timeout(Some(timeout))?;
+            connection.set_write_timeout(Some(EXCHANGE_TIMEOUT))?;
+            request.write_to(&connection)
+        };
+        send().map_err(|source| self.failed(source))?;
+        Ok(connection)
+    }
+
+    /// Makes a call, and turns a refusal into an error.
+    fn call(&self, call: Call) -> Result<Response, ControlError> {
+        let connection = self.send(&Request::Call(call), EXCHANGE_TIMEOUT)?;
+        match Response::read_from(&mut BufReader::new(connection)) {
+            Ok(Response::Refused(refusal)) => Err(ControlError::Refused(refusal)),
+            Ok(response) => Ok(response),
+            Err(source) => Err(self.failed(source)),
+        }
+    }
+
+    /// Makes a call that has no result.
+    fn perform(&self, call: Call) -> Result<(), ControlError> {
+        match self.call(call)? {
+            Response::Done => Ok(()),
+            _ => Err(ControlError::UnexpectedResponse),
+        }
+    }
+
+    fn failed(&self, source: io::Error) -> ControlError {
+        ControlError::Request { path: self.socket.clone(), source }
+    }
+}
+
+/// How a node's process has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NodeExit {
+    Left(LeaveOutcome),
+    /// It did not complete its departure.
+    Died,
 }
 
 /// Receives the outcome that a node reports when it exits. Polling could miss it.
@@ -28,20 +203,17 @@ fn connect(name: &str) -> Result<UnixStream, ControlError> {
 pub struct ExitWatch(UnixStream);
 
 impl ExitWatch {
-    /// Subscribes to the outcome. The subscription is in effect once a later request has been answered.
-    pub fn start(name: &str) -> Result<Self, ControlError> {
-        let mut stream = connect(name)?;
-        writeln!(stream, "{WATCH_EXIT}").map_err(|error| ControlError::Request {
-            request: WATCH_EXIT.into(),
-            reason: error.to_string(),
-        })?;
-        Ok(Self(stream))
-    }
-
-    /// Returns the outcome, which is null if the node died, or `None` on timeout.
-    pub fn wait(&self, timeout: Duration) -> Option<Value> {
-        let ready = poll(&mut [PollFd::new(&self.0, PollFlags::IN)], Some(&timeout.try_into().ok()?)).ok()?;
-        (ready > 0).then(|| serde_json::from_reader((&self.0).take(RESPONSE_BYTES_MAX)).unwrap_or_default())
+    /// Waits for the node to exit. Returns `None` on timeout.
+    pub fn wait(&self, timeout: Duration) -> Option<NodeExit> {
+        let timeout = timeout.try_into().ok()?;
+        let ready = poll(&mut [PollFd::new(&self.0, PollFlags::IN)], Some(&timeout)).ok()?;
+        if ready == 0 {
+            return None;
+        }
+        match Response::read_from(&mut BufReader::new(&self.0)) {
+            Ok(Response::Exit(outcome)) => Some(NodeExit::Left(outcome)),
+            _ => Some(NodeExit::Died),
+        }
     }
 }
 
@@ -50,14 +222,4 @@ pub fn pid_of(socket: &Path) -> Option<u32> {
     let stream = UnixStream::connect(socket).ok()?;
     let peer = rustix::net::sockopt::socket_peercred(&stream).ok()?;
     u32::try_from(peer.pid.as_raw_nonzero().get()).ok()
-}
-
-fn exchange(mut stream: UnixStream, request: &str) -> std::io::Result<String> {
-    let timeout = Some(Duration::from_secs(EXCHANGE_TIMEOUT_S));
-    stream.set_read_timeout(timeout)?;
-    stream.set_write_timeout(timeout)?;
-    stream.write_all(format!("{request}\n").as_bytes())?;
-    let mut text = String::new();
-    stream.take(RESPONSE_BYTES_MAX).read_to_string(&mut text)?;
-    Ok(text)
 }

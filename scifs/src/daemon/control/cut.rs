@@ -1,23 +1,21 @@
 //! Streams a cut over the control socket.
 //!
-//! The request is `cut BASE`, with the base as JSON. The response is a sequence of frames, each a 32-bit
-//! little-endian length followed by a [`Frame`] in postcard format.
+//! The node sends the catalog, then batches of pages, and finally reports the end or a failure.
 
 use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use nix::sys::socket::UnixCredentials;
 use rustix::net::sockopt::{set_socket_send_buffer_size, set_socket_send_buffer_size_force};
 use scios::limits::PAGE_BYTES;
-use scios::rpc::codec::{Reader, Writer};
 use serde::{Deserialize, Serialize};
 
+use super::client::Client;
+use super::listener::Connection;
+use super::protocol::{Refusal, Request, Response};
 use crate::checkpoint::cut::ClusterSource;
 use crate::checkpoint::source::{Batch, Cut, CutError, CutId, Inode, PageStream, Source};
-
-pub(super) const REQUEST_PREFIX: &str = "cut ";
 
 /// How long the node waits for a client that does not read.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -29,9 +27,13 @@ const SOCKET_BUFFER_BYTES: usize = 1 << 20;
 /// Combines small batches into one system call. Larger ones bypass the buffer.
 const BUFFER_BYTES: usize = 64 << 10;
 
-#[derive(Serialize, Deserialize)]
-enum Frame {
-    Cut(Cut),
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum CutEvent {
+    /// Followed by the [`Cut`] in postcard format. It lists every inode, and is too large for a message.
+    Catalog {
+        bytes: u64,
+    },
     /// Followed by the contents of the pages.
     Pages {
         inode: Inode,
@@ -43,80 +45,69 @@ enum Frame {
 }
 
 /// Takes a cut for a client and sends it. Blocks until it is complete or the client is gone.
-pub(super) fn serve(
-    source: &ClusterSource,
-    peer: UnixCredentials,
-    base: Option<CutId>,
-    socket: &UnixStream,
-) -> io::Result<()> {
+pub(super) fn serve(source: &ClusterSource, base: Option<CutId>, connection: Connection) -> io::Result<()> {
+    let Connection { socket, user } = connection;
     socket.set_write_timeout(Some(WRITE_TIMEOUT))?;
-    set_socket_send_buffer_size_force(socket, SOCKET_BUFFER_BYTES)
-        .or_else(|_| set_socket_send_buffer_size(socket, SOCKET_BUFFER_BYTES))?;
-    let source = source.restricted_to(super::credentials(peer)?);
-    let mut to = BufWriter::with_capacity(BUFFER_BYTES, socket);
-    let last = match source.open(base) {
+    // Only root may exceed `net.core.wmem_max`.
+    if set_socket_send_buffer_size_force(&socket, SOCKET_BUFFER_BYTES).is_err() {
+        set_socket_send_buffer_size(&socket, SOCKET_BUFFER_BYTES)?;
+    }
+    let mut to = BufWriter::with_capacity(BUFFER_BYTES, &socket);
+    let last = match source.restricted_to(user).open(base) {
         Ok((cut, stream)) => send_cut(&mut to, cut, stream)?,
-        Err(error) => Frame::Failed(error),
+        Err(error) => CutEvent::Failed(error),
     };
-    send(&mut to, &last)?;
+    Response::Cut(last).write_to(&mut to)?;
     to.flush()
 }
 
-/// Sends all frames but the last, which it returns after it has ended the cut.
-fn send_cut(to: &mut impl Write, cut: Cut, mut stream: Box<dyn PageStream>) -> io::Result<Frame> {
-    send(to, &Frame::Cut(cut))?;
-    to.flush()?;
+/// Sends all events but the last. It returns that after it has ended the cut, so that the client can start
+/// the next one at once.
+fn send_cut(to: &mut impl Write, cut: Cut, mut stream: Box<dyn PageStream>) -> io::Result<CutEvent> {
+    send_catalog(to, cut)?;
     loop {
         match stream.next() {
             Ok(Some(Batch { inode, first_page, data })) => {
-                send(to, &Frame::Pages { inode, first_page, pages: (data.len() / PAGE_BYTES) as u16 })?;
+                let pages = (data.len() / PAGE_BYTES) as u16;
+                Response::Cut(CutEvent::Pages { inode, first_page, pages }).write_to(&mut *to)?;
                 to.write_all(data)?;
             }
-            Ok(None) => return Ok(Frame::End),
-            Err(error) => return Ok(Frame::Failed(error)),
+            Ok(None) => return Ok(CutEvent::End),
+            Err(error) => return Ok(CutEvent::Failed(error)),
         }
     }
 }
 
-fn send(to: &mut impl Write, frame: &Frame) -> io::Result<()> {
-    let mut writer = Writer::new();
-    writer.serialize(frame);
-    let bytes = writer.finish().map_err(io::Error::other)?;
-    to.write_all(&u32::try_from(bytes.len()).map_err(io::Error::other)?.to_le_bytes())?;
-    to.write_all(bytes)
+fn send_catalog(to: &mut impl Write, cut: Cut) -> io::Result<()> {
+    let catalog = postcard::to_stdvec(&cut).map_err(io::Error::other)?;
+    Response::Cut(CutEvent::Catalog { bytes: catalog.len() as u64 }).write_to(&mut *to)?;
+    to.write_all(&catalog)?;
+    to.flush()
 }
 
 /// Takes cuts through a node on this host.
 #[derive(Clone, Debug)]
 pub struct RemoteSource {
-    socket: PathBuf,
+    node: Client,
 }
 
 impl RemoteSource {
     /// Creates a source for the node with this control socket.
     pub fn new(socket: impl Into<PathBuf>) -> Self {
-        Self { socket: socket.into() }
-    }
-
-    fn request(&self, base: Option<CutId>) -> io::Result<RemoteStream> {
-        let mut socket = UnixStream::connect(&self.socket)?;
-        socket.set_read_timeout(Some(READ_TIMEOUT))?;
-        socket.write_all(format!("{REQUEST_PREFIX}{}\n", serde_json::json!(base)).as_bytes())?;
-        Ok(RemoteStream {
-            from: BufReader::with_capacity(BUFFER_BYTES, socket),
-            data: Vec::new(),
-            has_ended: false,
-        })
+        Self { node: Client::new(socket) }
     }
 }
 
 impl Source for RemoteSource {
     fn open(&self, base: Option<CutId>) -> Result<(Cut, Box<dyn PageStream>), CutError> {
-        let mut stream = self.request(base).map_err(connection_error)?;
-        match stream.receive().map_err(connection_error)? {
-            Frame::Cut(cut) => Ok((cut, Box::new(stream))),
-            other => Err(other.into_error()),
-        }
+        let socket = self.node.send(&Request::Cut { base }, READ_TIMEOUT).map_err(connection_error)?;
+        let from = BufReader::with_capacity(BUFFER_BYTES, socket);
+        let mut stream = RemoteStream { from, data: Vec::new(), has_ended: false };
+        let CutEvent::Catalog { bytes } = stream.receive()? else { return Err(unexpected_response()) };
+        let mut catalog = Vec::new();
+        (&mut stream.from).take(bytes).read_to_end(&mut catalog).map_err(read_error)?;
+        let cut = postcard::from_bytes(&catalog).map_err(connection_error)?;
+        Ok((cut, Box::new(stream)))
     }
 }
 
@@ -127,11 +118,17 @@ struct RemoteStream {
 }
 
 impl RemoteStream {
-    fn receive(&mut self) -> io::Result<Frame> {
-        let (mut length, mut bytes) = ([0; 4], Vec::new());
-        self.from.read_exact(&mut length)?;
-        (&mut self.from).take(u32::from_le_bytes(length).into()).read_to_end(&mut bytes)?;
-        Reader::new(&bytes).deserialize().map_err(io::Error::other)
+    /// Returns the next event that is not a failure.
+    fn receive(&mut self) -> Result<CutEvent, CutError> {
+        match Response::read_from(&mut self.from).map_err(read_error)? {
+            Response::Cut(CutEvent::Failed(error)) => Err(error),
+            Response::Cut(event) => Ok(event),
+            Response::Refused(Refusal::Starting { .. }) => {
+                Err(CutError::Interrupted("the node is still starting".into()))
+            }
+            Response::Refused(refusal) => Err(connection_error(refusal)),
+            _ => Err(unexpected_response()),
+        }
     }
 }
 
@@ -140,39 +137,34 @@ impl PageStream for RemoteStream {
         if self.has_ended {
             return Ok(None);
         }
-        match self.receive().map_err(connection_error)? {
-            Frame::Pages { inode, first_page, pages } => {
+        match self.receive()? {
+            CutEvent::Pages { inode, first_page, pages } => {
                 let bytes = usize::from(pages) * PAGE_BYTES;
+                // The buffer never shrinks, because growing it again would fill it with zeros.
                 self.data.resize(self.data.len().max(bytes), 0);
-                self.from.read_exact(&mut self.data[..bytes]).map_err(connection_error)?;
+                self.from.read_exact(&mut self.data[..bytes]).map_err(read_error)?;
                 Ok(Some(Batch { inode, first_page, data: &self.data[..bytes] }))
             }
-            Frame::End => {
+            CutEvent::End => {
                 self.has_ended = true;
                 Ok(None)
             }
-            other => Err(other.into_error()),
+            _ => Err(unexpected_response()),
         }
     }
 }
 
-impl Frame {
-    fn into_error(self) -> CutError {
-        match self {
-            Self::Failed(error) => error,
-            _ => CutError::Connection("it has sent an unexpected response".into()),
-        }
+fn connection_error(reason: impl ToString) -> CutError {
+    CutError::Connection(reason.to_string())
+}
+
+fn unexpected_response() -> CutError {
+    connection_error("it has sent an unexpected response")
+}
+
+fn read_error(error: io::Error) -> CutError {
+    match error.kind() {
+        io::ErrorKind::UnexpectedEof => connection_error("it has closed the connection"),
+        _ => connection_error(error),
     }
-}
-
-/// Tells a client that the node is not ready.
-pub(super) fn refuse(mut socket: &UnixStream) -> io::Result<()> {
-    send(&mut socket, &Frame::Failed(CutError::Interrupted("the node is still starting".into())))
-}
-
-fn connection_error(error: io::Error) -> CutError {
-    CutError::Connection(match error.kind() {
-        io::ErrorKind::UnexpectedEof => "it has closed the connection".into(),
-        _ => error.to_string(),
-    })
 }

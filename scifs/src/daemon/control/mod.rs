@@ -1,65 +1,78 @@
 //! The control socket: a Unix socket through which commands talk to a local node.
 //!
-//! Each connection carries one request line and one JSON response, a cut (`cut.rs`) or a restore
-//! (`restore.rs`). The socket lives in a directory private to the node's user, and serves only that user and
-//! root.
+//! The socket lives in a directory private to the node's user, and serves only that user and root.
+//!
+//! - `client`, `server`: the two ends.
+//! - `cut`, `restore`: both ends of the requests that have a series of responses.
+//! - `listener`: connections and threads.
+//! - `protocol`: the messages and their framing.
+//! - [`mounts`]: finds the socket of a mount.
 
 mod client;
 mod cut;
+mod listener;
 pub mod mounts;
+mod protocol;
 mod restore;
 mod server;
 
-pub use client::{ExitWatch, pid_of, request};
+pub use client::{Client, ExitWatch, NodeExit, pid_of};
 pub use cut::RemoteSource;
+pub use protocol::{Refusal, Status};
 pub use restore::restore;
-pub use server::{Handler, Server};
-pub use server::{ensure_private_dir, is_private_dir};
+pub use server::{RunningNode, Server};
 
-use std::os::unix::fs::MetadataExt;
+use std::fs::DirBuilder;
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use nix::sys::socket::UnixCredentials;
 use thiserror::Error;
 
-use crate::checkpoint::cut::Credentials;
-
-/// The maximum length of a request line.
-const REQUEST_BYTES_MAX: u64 = 256;
-/// The maximum response size, about ten times the status of a 1,000-node cluster.
-const RESPONSE_BYTES_MAX: u64 = 16 << 20;
-/// The socket read and write timeout, in seconds.
-const EXCHANGE_TIMEOUT_S: u64 = 10;
-/// The request that is answered only when the node exits.
-const WATCH_EXIT: &str = "watch-exit";
-/// The requests that monitors repeat. Each waits for any silent member, so they get their own threads.
-const MONITOR_PREFIXES: [&str; 2] = ["sample ", "browse "];
-const MONITOR_THREADS_MAX: usize = 16;
-const MONITOR_QUEUE_MAX: usize = 64;
+/// The timeout of each read and write on the socket.
+const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Error)]
 pub enum ControlError {
     #[error("cannot connect to node {name:?} at {path}: {source}; list this user's nodes with: ls {dir}",
+        name = name_of(path).unwrap_or_default(),
         dir = path.parent().map(|p| p.display().to_string()).unwrap_or_default())]
-    NoNode { name: String, path: PathBuf, source: std::io::Error },
+    NoNode { path: PathBuf, source: io::Error },
     #[error("a node named {name:?} is already listening on {path}; choose another name=")]
     NameTaken { name: String, path: PathBuf },
     #[error("cannot create control socket {path}: {source}; set SCIFS_RUNTIME_DIR to a writable directory")]
-    Listen { path: PathBuf, source: std::io::Error },
+    Listen { path: PathBuf, source: io::Error },
     #[error(
         "{dir} is owned or writable by another user; remove it, or set SCIFS_RUNTIME_DIR to a private \
          directory"
     )]
     InsecureDir { dir: PathBuf },
-    #[error("control request {request:?} failed: {reason}")]
-    Request { request: String, reason: String },
+    #[error("a control request to the node at {path} failed: {source}")]
+    Request { path: PathBuf, source: io::Error },
+    #[error("the node rejected the request: {0}")]
+    Refused(Refusal),
+    #[error("the node sent an unexpected response; use the same version of scifs as the node")]
+    UnexpectedResponse,
 }
 
-/// Returns the user and the groups of a client.
-fn credentials(peer: UnixCredentials) -> std::io::Result<Credentials> {
-    // A peer other than root is the node's own user, and so has its supplementary groups.
-    let groups = rustix::process::getgroups()?.into_iter().map(|group| group.as_raw()).chain([peer.gid()]);
-    Ok(Credentials { uid: peer.uid(), groups: groups.collect() })
+/// Creates a directory with mode 0700, or verifies that only the current user can write to it. Under a shared
+/// parent such as `/tmp`, another user could have created it to intercept requests.
+pub fn ensure_private_dir(dir: &Path) -> Result<(), ControlError> {
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(dir)
+        .map_err(|source| ControlError::Listen { path: dir.into(), source })?;
+    if is_private_dir(dir) { Ok(()) } else { Err(ControlError::InsecureDir { dir: dir.into() }) }
+}
+
+/// Returns whether `dir` is a directory, not a symlink, that only the current user can write to.
+pub fn is_private_dir(dir: &Path) -> bool {
+    dir.symlink_metadata().is_ok_and(|metadata| {
+        let owned = metadata.uid() == rustix::process::getuid().as_raw();
+        metadata.is_dir() && owned && metadata.mode() & 0o022 == 0
+    })
 }
 
 /// Returns the directory that holds the current user's control sockets.

@@ -1,284 +1,227 @@
-//! The server side of the control socket. A single thread handles one request at a time. Each cut and
-//! restore gets its own thread, and the requests of monitors share a pool.
+//! The server side of the control socket: performs each request on the running node.
 
-use std::fs::{DirBuilder, remove_file};
-use std::io::{BufRead, BufReader, Read, Write};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
-use std::os::unix::net::{UnixListener, UnixStream};
-use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
-use std::thread::JoinHandle;
-use std::time::Duration;
+use std::fmt::Display;
+use std::io::{self, Write};
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::{Duration, Instant};
 
-use nix::sys::socket::getsockopt;
-use nix::sys::socket::sockopt::PeerCredentials;
 use parking_lot::Mutex;
-use scios::WorkerPool;
-use serde_json::{Value, json};
+use scios::limits::PAGE_BYTES;
+use scios::memory::MachineMemory;
 
-use super::{
-    ControlError, EXCHANGE_TIMEOUT_S, MONITOR_PREFIXES, MONITOR_QUEUE_MAX, MONITOR_THREADS_MAX,
-    REQUEST_BYTES_MAX, WATCH_EXIT, cut, restore, socket_path,
-};
+use super::listener::{Connection, Listener};
+use super::protocol::{Call, Refusal, Request, Response, Status};
+use super::{ControlError, cut, restore};
 use crate::checkpoint::cut::{ClusterSource, Credentials};
+use crate::daemon::{Donor, LeaveOutcome, Mount, MountStatus, Startup};
+use crate::size::Size;
 
-/// Maps a request of a user to its response, or to `None` if the request is unknown.
-pub type Handler = dyn Fn(&str, Credentials) -> Option<Value> + Send + Sync;
-
-/// The clients that wait for the node to exit.
-#[derive(Debug, Default)]
-struct Watchers {
-    streams: Vec<UnixStream>,
-    outcome: Option<String>,
+/// The node of this process.
+#[derive(Debug)]
+pub enum RunningNode {
+    Mounted(Arc<Mount>),
+    Donor(Donor),
 }
 
-impl Watchers {
-    /// Sends the outcome if it is known, and forgets the clients that have hung up.
-    fn notify(&mut self) {
-        // Even an empty write fails on a closed connection.
-        let bytes = self.outcome.as_deref().unwrap_or_default().as_bytes();
-        self.streams.retain(|mut stream| stream.write(bytes).is_ok_and(|written| written == 0));
+impl RunningNode {
+    pub fn donor(&self) -> &Donor {
+        match self {
+            Self::Mounted(mount) => mount.donor(),
+            Self::Donor(donor) => donor,
+        }
+    }
+
+    fn mount_status(&self) -> Option<MountStatus> {
+        match self {
+            Self::Mounted(mount) => Some(mount.status()),
+            Self::Donor(_) => None,
+        }
     }
 }
 
-/// A node's control socket. Dropping it stops the thread and removes the socket file.
+/// A node's control socket. Dropping it stops serving and removes the socket file.
 #[derive(Debug)]
 pub struct Server {
-    path: PathBuf,
-    stopping: Arc<AtomicBool>,
-    watchers: Arc<Mutex<Watchers>>,
-    cuts: Arc<OnceLock<ClusterSource>>,
-    thread: Option<JoinHandle<()>>,
+    listener: Listener,
+    state: Arc<ServerState>,
+}
+
+#[derive(Debug)]
+struct ServerState {
+    startup: Arc<Startup>,
+    /// Set once the node is ready. The reference is weak so that the main thread controls its lifetime.
+    node: OnceLock<Weak<RunningNode>>,
+    exit_watchers: Mutex<ExitWatchers>,
 }
 
 impl Server {
-    /// Binds the socket for node `name`, replacing a stale socket file left by a killed node.
-    pub fn start(name: &str, handler: Arc<Handler>) -> Result<Self, ControlError> {
-        let path = socket_path(name);
-        let listen_error = |source| ControlError::Listen { path: path.clone(), source };
-        if let Some(dir) = path.parent() {
-            ensure_private_dir(dir)?;
-        }
-        if UnixStream::connect(&path).is_ok() {
-            return Err(ControlError::NameTaken { name: name.into(), path });
-        }
-        match remove_file(&path) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(listen_error(error)),
-            _ => {}
-        }
-        let listener = UnixListener::bind(&path).map_err(listen_error)?;
-        let stopping = Arc::new(AtomicBool::new(false));
-        let stop = Arc::clone(&stopping);
-        let watchers = Arc::<Mutex<Watchers>>::default();
-        let shared_watchers = Arc::clone(&watchers);
-        let cuts = Arc::<OnceLock<ClusterSource>>::default();
-        let shared_cuts = Arc::clone(&cuts);
-        let thread = std::thread::Builder::new()
-            .name("control".into())
-            .spawn(move || serve(&listener, &stop, &handler, &shared_watchers, &shared_cuts))
-            .map_err(listen_error)?;
-        Ok(Self { path, stopping, watchers, cuts, thread: Some(thread) })
+    /// Binds the socket for node `name`, which reserves the name on this host. Until [`Self::serve`] is
+    /// called, requests are refused with the progress of `startup`.
+    pub fn start(name: &str, startup: &Arc<Startup>) -> Result<Self, ControlError> {
+        let state = Arc::new(ServerState {
+            startup: Arc::clone(startup),
+            node: OnceLock::new(),
+            exit_watchers: Mutex::default(),
+        });
+        let shared = Arc::clone(&state);
+        let handler = move |request, connection| shared.handle(request, connection);
+        Ok(Self { listener: Listener::start(name, Arc::new(handler))?, state })
     }
 
-    /// Starts serving restores and the requests of a [`RemoteSource`](super::RemoteSource).
-    pub fn serve_cuts(&self, source: ClusterSource) {
-        self.cuts.get_or_init(|| source);
+    /// Starts to perform requests on `node`.
+    pub fn serve(&self, node: &Arc<RunningNode>) {
+        self.state.node.get_or_init(|| Arc::downgrade(node));
     }
 
     /// Sends `outcome` to every [`ExitWatch`](super::ExitWatch).
-    pub fn report_exit(&self, outcome: &Value) {
-        let mut watchers = self.watchers.lock();
-        watchers.outcome = Some(outcome.to_string());
-        watchers.notify();
+    pub fn report_exit(&self, outcome: LeaveOutcome) {
+        self.state.exit_watchers.lock().report(outcome);
     }
 
     pub fn path(&self) -> &Path {
-        &self.path
+        self.listener.path()
     }
 }
 
-impl Drop for Server {
-    fn drop(&mut self) {
-        self.stopping.store(true, Ordering::Release);
-        // Connect to wake the thread from `accept`. If that fails, the listener is already gone.
-        if UnixStream::connect(&self.path).is_ok()
-            && let Some(thread) = self.thread.take()
-            && thread.join().is_err()
-        {
-            tracing::error!("the control thread panicked");
-        }
-        if let Err(error) = remove_file(&self.path) {
-            tracing::warn!(%error, path = %self.path.display(), "cannot remove the control socket");
-        }
-    }
-}
-
-/// Creates a directory with mode 0700, or verifies that only the current user can write to it. Under a shared
-/// parent such as `/tmp`, another user could have created it to intercept requests.
-pub fn ensure_private_dir(dir: &Path) -> Result<(), ControlError> {
-    DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(dir)
-        .map_err(|source| ControlError::Listen { path: dir.into(), source })?;
-    if is_private_dir(dir) { Ok(()) } else { Err(ControlError::InsecureDir { dir: dir.into() }) }
-}
-
-/// Returns whether `dir` is a directory, not a symlink, that only the current user can write to.
-pub fn is_private_dir(dir: &Path) -> bool {
-    dir.symlink_metadata().is_ok_and(|metadata| {
-        let owned = metadata.uid() == rustix::process::getuid().as_raw();
-        metadata.is_dir() && owned && metadata.mode() & 0o022 == 0
-    })
-}
-
-fn serve(
-    listener: &UnixListener,
-    stopping: &AtomicBool,
-    handler: &Arc<Handler>,
-    watchers: &Mutex<Watchers>,
-    cuts: &OnceLock<ClusterSource>,
-) {
-    let monitors = WorkerPool::new("control-monitor", MONITOR_THREADS_MAX, MONITOR_QUEUE_MAX);
-    for stream in listener.incoming() {
-        if stopping.load(Ordering::Acquire) {
-            return;
-        }
-        let result = stream.and_then(|stream| exchange(stream, handler, watchers, cuts, &monitors));
-        if let Err(error) = result {
-            tracing::debug!(%error, "control connection failed");
-        }
-    }
-}
-
-fn exchange(
-    stream: UnixStream,
-    handler: &Arc<Handler>,
-    watchers: &Mutex<Watchers>,
-    cuts: &OnceLock<ClusterSource>,
-    monitors: &WorkerPool,
-) -> std::io::Result<()> {
-    // The socket's mode depends on the umask, and an existing directory may be world-readable.
-    let peer = getsockopt(&stream, PeerCredentials)?;
-    if peer.uid() != 0 && peer.uid() != rustix::process::getuid().as_raw() {
-        return Err(std::io::ErrorKind::PermissionDenied.into());
-    }
-    let timeout = Some(Duration::from_secs(EXCHANGE_TIMEOUT_S));
-    stream.set_read_timeout(timeout)?;
-    stream.set_write_timeout(timeout)?;
-    let mut line = String::new();
-    BufReader::new((&stream).take(REQUEST_BYTES_MAX)).read_line(&mut line)?;
-    let request = line.trim_end();
-    if request == WATCH_EXIT {
-        let mut watchers = watchers.lock();
-        watchers.streams.push(stream);
-        watchers.notify();
-        return Ok(());
-    }
-    if let Some(base) = request.strip_prefix(cut::REQUEST_PREFIX) {
-        let base = serde_json::from_str(base)?;
-        let Some(source) = cuts.get().cloned() else { return cut::refuse(&stream) };
-        let serve = move || {
-            if let Err(error) = cut::serve(&source, peer, base, &stream) {
-                tracing::info!(%error, "the client of a cut has gone");
+impl ServerState {
+    fn handle(&self, request: Request, connection: Connection) -> io::Result<()> {
+        let refusal = match request {
+            Request::Call(call) => {
+                let response = self.node().and_then(|node| perform(call, &node, connection.user));
+                return response.unwrap_or_else(Response::Refused).write_to(&connection.socket);
             }
-        };
-        return std::thread::Builder::new().name("cut-client".into()).spawn(serve).map(drop);
-    }
-    if request == restore::REQUEST {
-        let services = cuts.get().and_then(ClusterSource::services);
-        let serve = move || {
-            if let Err(error) = restore::serve(services.as_deref(), peer.uid(), &stream) {
-                tracing::info!(%error, "the client of a restore has gone");
+            // A client may wait for the exit of a node that is still starting.
+            Request::WatchExit => {
+                self.exit_watchers.lock().add(connection.socket);
+                return Ok(());
             }
+            Request::Cut { base } => match self.cut_source() {
+                Ok(source) => return cut::serve(&source, base, connection),
+                Err(refusal) => refusal,
+            },
+            Request::Restore => match self.cut_source().map(|source| source.services()) {
+                Ok(Some(services)) => {
+                    return restore::serve(&services, connection.user.uid, &connection.socket);
+                }
+                Ok(None) => Refusal::Rejoining,
+                Err(refusal) => refusal,
+            },
         };
-        return std::thread::Builder::new().name("restore".into()).spawn(serve).map(drop);
+        Response::Refused(refusal).write_to(&connection.socket)
     }
-    let user = super::credentials(peer)?;
-    if MONITOR_PREFIXES.iter().any(|prefix| request.starts_with(prefix)) {
-        let (handler, request) = (Arc::clone(handler), request.to_owned());
-        // A failure only means that the monitor has exited.
-        return monitors
-            .execute(move || _ = respond(&stream, &*handler, &request, user))
-            .map_err(std::io::Error::other);
+
+    /// Returns all that a cut or a restore needs. They last long, and must not keep the node alive.
+    fn cut_source(&self) -> Result<ClusterSource, Refusal> {
+        Ok(self.node()?.donor().cut_source())
     }
-    respond(&stream, &**handler, request, user)
+
+    fn node(&self) -> Result<Arc<RunningNode>, Refusal> {
+        match self.node.get() {
+            Some(node) => node.upgrade().ok_or(Refusal::Exiting),
+            None => Err(Refusal::Starting {
+                reason: self.startup.message(),
+                address: self.startup.address().map(String::from),
+            }),
+        }
+    }
 }
 
-fn respond(
-    mut stream: &UnixStream,
-    handler: &Handler,
-    request: &str,
-    user: Credentials,
-) -> std::io::Result<()> {
-    let reply =
-        handler(request, user).unwrap_or_else(|| json!({ "error": format!("unknown request {request:?}") }));
-    stream.write_all(reply.to_string().as_bytes())
+fn perform(call: Call, running: &RunningNode, user: Credentials) -> Result<Response, Refusal> {
+    let donor = running.donor();
+    let node = donor.node();
+    let departure = donor.departure();
+    let response = match call {
+        Call::Status => Response::Status(Box::new(status(running))),
+        Call::Ping => {
+            let incarnation = node.incarnation();
+            Response::Ping(incarnation.pinger().ping_all(&incarnation))
+        }
+        Call::Damage(detail) => Response::Damage(donor.damage(detail).ok_or(Refusal::Rejoining)?),
+        Call::Scrub { start } => Response::Scrub(donor.scrub(start).ok_or(Refusal::Rejoining)?),
+        Call::Hot { reset } => Response::Hot(donor.hot(reset).ok_or(Refusal::Rejoining)?),
+        Call::Sample(access) => {
+            let sample = donor.monitor().sample(node, user, access).ok_or(Refusal::Rejoining)?;
+            Response::Sample(Box::new(sample))
+        }
+        Call::Browse { access, selection } => {
+            let files = donor.monitor().browse(user, access, selection).ok_or(Refusal::Rejoining)?;
+            Response::Browse(Box::new(files))
+        }
+        Call::Resize { size } => Response::Resize { memory_bytes: resize(donor, &size)? },
+        Call::Recover { force } => {
+            node.recover(force).map_err(failed)?;
+            Response::Done
+        }
+        Call::CheckLeave { elapsed_ms } => {
+            let requested_at = Instant::now().checked_sub(Duration::from_millis(elapsed_ms));
+            let requested_at = requested_at.ok_or(Refusal::Malformed("elapsed_ms is too large".into()))?;
+            Response::CheckLeave(departure.check(requested_at))
+        }
+        Call::Leave if departure.request_stop() => Response::Done,
+        Call::Leave => return Err(Refusal::Exiting),
+        Call::ForceLeave => {
+            departure.force();
+            Response::Done
+        }
+        Call::LeaveProgress => Response::LeaveProgress(departure.progress()),
+        Call::Drain { member, step } => Response::Drain(step.run_on(member, node, departure)),
+        Call::Shutdown(step) => Response::Shutdown(departure.run_on_all(step)),
+    };
+    Ok(response)
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::daemon::control::request;
+fn status(running: &RunningNode) -> Status {
+    let donor = running.donor();
+    let leaving = donor.departure().progress();
+    Status {
+        node: donor.node().status(),
+        pid: std::process::id(),
+        // A departure starts only after the unmount.
+        mount: if leaving.is_none() { running.mount_status() } else { None },
+        leaving,
+        replication: donor.replication(),
+        state: donor.departure().state_status(),
+        metrics: donor.node().registry().snapshot(),
+    }
+}
 
-    /// Returns a temporary directory and a socket path below it.
-    fn temp_socket() -> (tempfile::TempDir, String) {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("run/n.sock").display().to_string();
-        (dir, path)
+/// Resolves a size against the limits of this process, which may differ from those of the command.
+fn resize(donor: &Donor, size: &str) -> Result<u64, Refusal> {
+    let machine = MachineMemory::read().map_err(failed)?;
+    let bytes = Size::parse(size).map_err(failed)?.resolve(machine).map_err(failed)?;
+    let bytes = bytes - bytes % PAGE_BYTES as u64;
+    donor.resize(bytes).map_err(failed)?;
+    Ok(bytes)
+}
+
+fn failed(error: impl Display) -> Refusal {
+    Refusal::Failed(error.to_string())
+}
+
+/// The clients that wait for the node to exit.
+#[derive(Debug, Default)]
+struct ExitWatchers {
+    sockets: Vec<UnixStream>,
+    outcome: Option<LeaveOutcome>,
+}
+
+impl ExitWatchers {
+    fn add(&mut self, socket: UnixStream) {
+        // Forget the clients that have hung up. Even an empty write fails on a closed connection.
+        self.sockets.retain(|mut socket| socket.write(&[]).is_ok());
+        self.sockets.push(socket);
+        if let Some(outcome) = self.outcome {
+            self.report(outcome);
+        }
     }
 
-    fn echo() -> Arc<Handler> {
-        Arc::new(|request, _| (request == "status").then(|| json!({ "request": request })))
-    }
-
-    #[test]
-    fn answers_known_requests_and_rejects_unknown_ones() {
-        let (_dir, path) = temp_socket();
-        let server = Server::start(&path, echo()).unwrap();
-        assert_eq!(request(&path, "status").unwrap(), json!({ "request": "status" }));
-        assert!(request(&path, "dance").unwrap()["error"].as_str().unwrap().contains("dance"));
-        drop(server);
-        assert!(matches!(request(&path, "status"), Err(ControlError::NoNode { .. })));
-    }
-
-    #[test]
-    fn rejects_a_duplicate_name_but_replaces_a_stale_socket() {
-        let (_dir, path) = temp_socket();
-        let server = Server::start(&path, echo()).unwrap();
-        assert!(matches!(Server::start(&path, echo()), Err(ControlError::NameTaken { .. })));
-        drop(server);
-        drop(UnixListener::bind(&path).unwrap());
-        assert!(Path::new(&path).exists(), "the socket file outlives its listener");
-        Server::start(&path, echo()).unwrap();
-    }
-
-    #[test]
-    fn a_blocked_monitor_does_not_hold_up_other_requests() {
-        let ((_dir, path), barrier) = (temp_socket(), Arc::new(std::sync::Barrier::new(2)));
-        let sampling = Arc::clone(&barrier);
-        let handler = move |request: &str, _| {
-            (0..2).filter(|_| request != "status").for_each(|_| _ = sampling.wait());
-            Some(json!({}))
-        };
-        let _server = Server::start(&path, Arc::new(handler)).unwrap();
-        std::thread::scope(|scope| {
-            scope.spawn(|| request(&path, "sample 1").unwrap());
-            barrier.wait();
-            let status = request(&path, "status");
-            barrier.wait();
-            status.unwrap();
-        });
-    }
-
-    #[test]
-    fn rejects_an_oversized_request() {
-        let (_dir, path) = temp_socket();
-        let _server = Server::start(&path, echo()).unwrap();
-        let long = "x".repeat(100_000);
-        let response = request(&path, &long);
-        assert!(response.is_err() || response.unwrap()["error"].is_string());
-        assert_eq!(request(&path, "status").unwrap(), json!({ "request": "status" }));
+    fn report(&mut self, outcome: LeaveOutcome) {
+        self.outcome = Some(outcome);
+        for socket in self.sockets.drain(..) {
+            // A failure only means that the client has exited.
+            let _ = Response::Exit(outcome).write_to(&socket);
+        }
     }
 }

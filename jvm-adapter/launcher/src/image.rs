@@ -1,0 +1,118 @@
+//! The cache of images. An image is a JDK's `java.base`, instrumented by one version of the agent.
+//!
+//! For each JDK, the cache has the image `JDK-VERSION`, the lock `JDK.lock` and, during a build, `JDK-new`.
+//! Both parts of the name are hashes.
+
+use std::env;
+use std::fs::{self, File};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use indicatif::{ProgressBar, ProgressFinish};
+use rustix::fs::Access;
+
+use super::error::{IoContext, JavaError};
+use super::jdk::Jdk;
+use super::jvm;
+use scifs::daemon::control;
+
+const BUILDER: &str = "scifs.jvm.image.ImageBuilder";
+/// Variables that add options to every JVM. They are meant for the user's program.
+const OPTION_VARIABLES: [&str; 3] = ["JAVA_TOOL_OPTIONS", "JDK_JAVA_OPTIONS", "_JAVA_OPTIONS"];
+
+/// Returns the directory of the image, after building it if necessary.
+pub(crate) fn ensure(jdk: &Jdk, jar: &Path) -> Result<PathBuf, JavaError> {
+    let modules = jdk.home.join("lib/modules");
+    let modules = modules.metadata().context("look up", &modules)?;
+    let version = hash((modules.len(), modules.modified().ok(), fs::read(jar).context("read", jar)?));
+    let (cache, prefix) = (cache_dir()?, hash(&jdk.home));
+    let image = cache.join(format!("{prefix}-{version}"));
+    if image.exists() {
+        return Ok(image);
+    }
+    let message =
+        format!("scifs: instrumenting the class library of {} (first run only)", jdk.home.display());
+    let spinner = ProgressBar::new_spinner().with_message(message).with_finish(ProgressFinish::AndClear);
+    spinner.enable_steady_tick(Duration::from_millis(200));
+    let lock = cache.join(format!("{prefix}.lock"));
+    let _lock = File::create(&lock).and_then(|file| file.lock().map(|()| file)).context("lock", &lock)?;
+    if image.exists() {
+        return Ok(image);
+    }
+    for entry in fs::read_dir(&cache).context("read", &cache)?.flatten() {
+        if entry.file_name().to_string_lossy().starts_with(&format!("{prefix}-")) {
+            // An obsolete image that remains only wastes space.
+            let _ = fs::remove_dir_all(entry.path());
+        }
+    }
+    let new = cache.join(format!("{prefix}-new"));
+    fs::DirBuilder::new().mode(0o700).create(&new).context("create", &new)?;
+    build(jdk, jar, &new).inspect_err(|_| drop(fs::remove_dir_all(&new)))?;
+    fs::rename(&new, &image).context("create", &image)?;
+    Ok(image)
+}
+
+fn hash(value: impl Hash) -> String {
+    format!("{:016x}", BuildHasherDefault::<DefaultHasher>::default().hash_one(value))
+}
+
+fn build(jdk: &Jdk, jar: &Path, dir: &Path) -> Result<(), JavaError> {
+    let mut command = Command::new(jdk.java());
+    command.args(["-XX:-UsePerfData", "-cp"]).arg(jar).arg(BUILDER).arg(dir).stdin(Stdio::null());
+    for variable in OPTION_VARIABLES {
+        command.env_remove(variable);
+    }
+    let output = jvm::tie_to_parent(&mut command, None).output().context("run", jdk.java())?;
+    if !output.status.success() {
+        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).trim_end().to_owned();
+        return Err(JavaError::Image { home: jdk.home.clone(), status: output.status, output: text });
+    }
+    // A power failure must not leave empty files under the final name.
+    for path in fs::read_dir(dir).context("read", dir)?.flatten().map(|entry| entry.path()) {
+        File::open(&path).and_then(|file| file.sync_all()).context("write", &path)?;
+    }
+    Ok(())
+}
+
+fn cache_dir() -> Result<PathBuf, JavaError> {
+    let variable = |name| env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
+    let base = variable("XDG_CACHE_HOME").or_else(|| Some(variable("HOME")?.join(".cache")));
+    let fallback = env::temp_dir().join(format!("scifs-{}/jvm", rustix::process::getuid().as_raw()));
+    let preferred = base.and_then(|base| prepare_private(&base.join("scifs/jvm")));
+    preferred.or_else(|| prepare_private(&fallback)).ok_or(JavaError::NoCache(fallback))
+}
+
+/// Creates a writable directory and returns its real path, unless another user could replace its contents.
+/// With sudo, for example, `HOME` may belong to another user.
+fn prepare_private(dir: &Path) -> Option<PathBuf> {
+    let (uid, gid) = (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw());
+    let is_trusted = |dir: &Path| {
+        dir.metadata().is_ok_and(|it| {
+            // Many distributions give each user a group of their own, and a umask of 002.
+            let writers = if it.gid() == gid { 0o002 } else { 0o022 };
+            [0, uid].contains(&it.uid()) && (it.mode() & writers == 0 || it.mode() & libc::S_ISVTX != 0)
+        })
+    };
+    let existing = dir.ancestors().find_map(|dir| dir.canonicalize().ok())?;
+    existing.ancestors().all(is_trusted).then(|| control::ensure_private_dir(dir).ok())??;
+    let dir = dir.canonicalize().ok()?;
+    (dir.ancestors().all(is_trusted) && rustix::fs::access(&dir, Access::WRITE_OK).is_ok()).then_some(dir)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::fs::PermissionsExt;
+
+    #[test]
+    fn a_cache_below_a_world_writable_directory_is_not_used() {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = temp.path().join("scifs/jvm");
+        assert!(prepare_private(&dir).is_some());
+        fs::set_permissions(temp.path(), fs::Permissions::from_mode(0o777)).unwrap();
+        assert_eq!(prepare_private(&dir), None);
+    }
+}

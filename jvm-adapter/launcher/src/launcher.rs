@@ -1,0 +1,235 @@
+//! The launcher: the parent of the coordinator and of the local JVMs.
+
+use std::os::unix::process::CommandExt;
+use std::process::{Child, Command, Stdio};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use crossbeam_channel::{Receiver, Sender, unbounded};
+use rustix::process::Signal;
+use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM};
+use signal_hook::iterator::SignalsInfo;
+use signal_hook::iterator::exfiltrator::WithRawSiginfo;
+
+use super::TemporaryClusters;
+use super::coordinator;
+use super::error::IoContext;
+use super::jvm::{Jvm, KILL_TIMEOUT, Template};
+use super::protocol::{self, Cluster, Failure, Instruction, Job, Outcome, Report, Start};
+use crate::process::Process;
+use scifs::exit::Exit;
+use scifs::tools::SELF_EXE;
+use scifs_command::CliError;
+
+/// How long a rank other than 0 lets the job continue after a signal. mpirun signals all ranks at once.
+const SIGNAL_GRACE: Duration = Duration::from_secs(10);
+/// How long to wait for the JVMs after telling them to exit.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long to wait for the coordinator to clean up. It continues alone afterwards.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
+/// The same after a failure on an existing cluster, whose mount may block until a node is declared dead.
+const FAILURE_CLEANUP_TIMEOUT: Duration = Duration::from_secs(1);
+
+enum Event {
+    Signal { number: i32, is_from_kernel: bool },
+    Instruction(Instruction),
+    CoordinatorExited,
+}
+
+/// Runs the job and returns the exit code of this process.
+pub(crate) fn run(
+    job: &Job,
+    template: &Template<'_>,
+    clusters: &dyn TemporaryClusters,
+) -> Result<u8, CliError> {
+    let mut launcher = Launcher::start(job)?;
+    let result = launcher.supervise(template);
+    launcher.stop_jvms(result.is_ok());
+    launcher.clean_up(result.is_ok(), clusters);
+    result.map(|code| if job.first_rank() == 0 { code } else { 0 }).map_err(Failure::into_error)
+}
+
+struct Launcher<'a> {
+    job: &'a Job,
+    events: Receiver<Event>,
+    coordinator: Child,
+    is_coordinator_running: bool,
+    jvms: Vec<Jvm>,
+    /// The distinct signals that were meant for the job.
+    received: Vec<i32>,
+}
+
+impl<'a> Launcher<'a> {
+    fn start(job: &'a Job) -> Result<Self, CliError> {
+        serde_json::to_string(job).context("encode the paths of", "the job")?;
+        let (sender, events) = unbounded();
+        watch_signals(sender.clone())?;
+        let mut coordinator = Command::new(SELF_EXE)
+            .arg("java-coordinator")
+            .process_group(0)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            // It may outlive this process, and must not keep the caller's pipe open.
+            .stderr(Stdio::null())
+            .spawn()
+            .context("start", SELF_EXE)?;
+        let pipe = coordinator.stdout.take();
+        thread::spawn(move || {
+            // The receiver is gone only if the process is about to exit.
+            for instruction in pipe.into_iter().flat_map(protocol::receive) {
+                let _ = sender.send(Event::Instruction(instruction));
+            }
+            let _ = sender.send(Event::CoordinatorExited);
+        });
+        let launcher = Self {
+            job,
+            events,
+            coordinator,
+            is_coordinator_running: true,
+            jvms: Vec::new(),
+            received: Vec::new(),
+        };
+        launcher.report(&Report::Job(job.clone()));
+        Ok(launcher)
+    }
+
+    fn report(&self, report: &Report) {
+        if let Some(pipe) = &self.coordinator.stdin {
+            protocol::send(pipe, report);
+        }
+    }
+
+    /// Returns the next event, or `None` at the deadline.
+    fn next_event(&mut self, deadline: Option<Instant>) -> Option<Event> {
+        let event = match deadline {
+            Some(deadline) => self.events.recv_deadline(deadline).ok()?,
+            None => self.events.recv().ok()?,
+        };
+        self.is_coordinator_running &= !matches!(event, Event::CoordinatorExited);
+        Some(event)
+    }
+
+    /// Handles events until the coordinator has decided how the job ended.
+    fn supervise(&mut self, template: &Template<'_>) -> Result<u8, Failure> {
+        let mut deadline = None;
+        loop {
+            match self.next_event(deadline) {
+                Some(Event::Instruction(Instruction::Start(start))) => self.spawn_jvms(template, &start),
+                Some(Event::Instruction(Instruction::Stop(result))) => return result,
+                Some(Event::Signal { number: SIGCHLD, .. }) => self.reap(),
+                Some(Event::Signal { number, is_from_kernel }) => {
+                    deadline = deadline.or(self.on_signal(number, is_from_kernel));
+                }
+                Some(Event::CoordinatorExited) => {
+                    let process = protocol::describe_process(self.coordinator.id());
+                    return Err(Failure::new(&format!("the coordinator ({process}) has died")));
+                }
+                None => {
+                    deadline = None;
+                    self.report_interruption();
+                }
+            }
+        }
+    }
+
+    fn spawn_jvms(&mut self, template: &Template<'_>, start: &Start) {
+        // The job was interrupted, and the instruction to stop is about to arrive.
+        if self.received.iter().any(|signal| *signal != SIGQUIT) {
+            return;
+        }
+        for (rank, heap) in (self.job.first_rank()..).zip(&start.heaps) {
+            match Jvm::spawn(template, start, rank, heap) {
+                Ok(jvm) => {
+                    if let Some(process) = Process::from_pid(jvm.pid()) {
+                        self.report(&Report::Spawned(process));
+                    }
+                    self.jvms.push(jvm);
+                }
+                Err(error) => {
+                    return self.report(&Report::Ended(Outcome::Failed(Failure::from_error(error))));
+                }
+            }
+        }
+    }
+
+    fn reap(&mut self) {
+        let mut outcomes: Vec<_> = self.jvms.iter_mut().filter_map(|jvm| jvm.reap(&self.received)).collect();
+        outcomes.sort_by_key(|outcome| !matches!(outcome, Outcome::Failed(_)));
+        outcomes.into_iter().for_each(|outcome| self.report(&Report::Ended(outcome)));
+    }
+
+    /// Forwards a signal to the JVM of rank 0. Without that JVM, returns the time at which to end the job.
+    fn on_signal(&mut self, number: i32, is_from_kernel: bool) -> Option<Instant> {
+        if !self.received.contains(&number) {
+            self.received.push(number);
+        }
+        match self.jvms.first() {
+            // The terminal has signalled the whole process group, which includes the JVM.
+            Some(_) if self.job.first_rank() == 0 && is_from_kernel && number != SIGHUP => {}
+            Some(jvm) if self.job.first_rank() == 0 => jvm.signal(Signal::from_named_raw(number)?),
+            Some(jvm) if number == SIGQUIT => jvm.signal(Signal::QUIT),
+            Some(_) => return Some(Instant::now() + SIGNAL_GRACE),
+            None if number == SIGQUIT => {}
+            None => self.report_interruption(),
+        }
+        None
+    }
+
+    fn report_interruption(&self) {
+        let (rank, process) = (self.job.first_rank(), protocol::describe_process(std::process::id()));
+        let signal = protocol::signal_name(self.received.last().copied().unwrap_or(SIGINT));
+        let message = format!("the launcher of rank {rank} ({process}) was interrupted by {signal}");
+        let error = CliError::Reported { message, exit: Exit::Interrupted };
+        self.report(&Report::Ended(Outcome::Failed(Failure::from_error(error))));
+    }
+
+    fn stop_jvms(&mut self, is_success: bool) {
+        if is_success {
+            self.jvms.iter_mut().for_each(Jvm::close_stdin);
+            self.wait_for_jvms(EXIT_TIMEOUT);
+        }
+        self.jvms.iter().for_each(|jvm| jvm.signal(Signal::KILL));
+        self.wait_for_jvms(KILL_TIMEOUT);
+    }
+
+    fn wait_for_jvms(&mut self, timeout: Duration) {
+        let deadline = Some(Instant::now() + timeout);
+        loop {
+            self.jvms.iter_mut().for_each(|jvm| drop(jvm.reap(&[])));
+            if self.jvms.iter().all(Jvm::is_reaped) || self.next_event(deadline).is_none() {
+                return;
+            }
+        }
+    }
+
+    fn clean_up(&mut self, is_success: bool, clusters: &dyn TemporaryClusters) {
+        self.coordinator.stdin = None;
+        let may_block = !is_success && matches!(self.job.cluster, Cluster::Mounted(_));
+        let deadline = Instant::now() + if may_block { FAILURE_CLEANUP_TIMEOUT } else { CLEANUP_TIMEOUT };
+        while self.is_coordinator_running && self.next_event(Some(deadline)).is_some() {}
+        // The cluster remains if the coordinator was killed or has failed to remove it.
+        if let Cluster::Temporary { dir, .. } = &self.job.cluster
+            && let Err(error) = coordinator::remove_cluster(clusters, dir)
+        {
+            eprintln!("scifs: {error}");
+        }
+    }
+}
+
+/// Turns signals into events. Those that are ignored, as under nohup(1), stay ignored for the JVMs too.
+fn watch_signals(events: Sender<Event>) -> Result<(), CliError> {
+    let status = std::fs::read_to_string("/proc/self/status").map_err(CliError::Signals)?;
+    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    let ignored = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0);
+    let terminating = [SIGHUP, SIGINT, SIGTERM].into_iter().filter(|signal| ignored >> (signal - 1) & 1 == 0);
+    let mut signals = SignalsInfo::<WithRawSiginfo>::new(terminating.chain([SIGQUIT, SIGCHLD]))
+        .map_err(CliError::Signals)?;
+    thread::spawn(move || {
+        for info in signals.forever() {
+            let is_from_kernel = info.si_code == libc::SI_KERNEL;
+            // The receiver is gone only if the process is about to exit.
+            let _ = events.send(Event::Signal { number: info.si_signo, is_from_kernel });
+        }
+    });
+    Ok(())
+}

@@ -1,0 +1,195 @@
+//! `scifs java`: runs one Java program on several JVMs that share a heap.
+//!
+//! The command is two processes. The [`launcher`] starts the JVMs, forwards signals and exits with the job's
+//! status. It never accesses the mount, because a process cannot exit while a FUSE request is blocked. Its
+//! child, the [`coordinator`], starts the temporary cluster or meets the other ranks, decides how the job
+//! ended and cleans up, even after the launcher was killed. They exchange the messages of [`protocol`].
+
+mod arguments;
+mod coordinator;
+mod error;
+mod image;
+mod jdk;
+mod jvm;
+mod launcher;
+mod monitor;
+mod protocol;
+mod rank;
+mod rendezvous;
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use error::{IoContext, JavaError};
+use protocol::{Cluster, Job, Membership};
+use scifs::daemon::control::mounts;
+use scifs::namespace::Consistency;
+use scifs::options::{Amount, Options, Size};
+use scifs_command::{CliError, installed};
+
+pub use arguments::separate as separate_arguments;
+pub use coordinator::run as coordinate;
+
+/// Starts and stops the clusters of `--nodes`.
+pub trait TemporaryClusters: Sync {
+    /// Starts a cluster on this machine, with its mountpoints in `dir`, and returns them.
+    fn start(&self, dir: &Path, nodes: usize, options: Vec<String>) -> Result<Vec<PathBuf>, CliError>;
+    /// Kills the nodes in `dir` and removes their files.
+    fn stop(&self, dir: &Path) -> Result<(), CliError>;
+}
+
+/// Run a Java program on several JVMs that share their objects
+///
+/// The threads of an unmodified program are spread over one JVM per rank. Rank 0 runs main and represents the
+/// job: it has the standard streams, receives SIGINT, SIGTERM, SIGHUP and SIGQUIT, and exits with the
+/// program's exit code. If a JVM or its node fails, all ranks exit with code 32. Other ranks exit with 0
+/// otherwise; after a signal they give rank 0 ten seconds to finish.
+///
+/// With --mount, start the same command once per rank. The rank, size and job name are taken from MPICH, Open
+/// MPI, Slurm or a Kubernetes indexed Job (which needs --size). Without any of them, the job has one JVM.
+///
+/// JAVA_HOME selects the JDK, which must be version 17 or later. The first run on a JDK takes some seconds to
+/// instrument its class library, which is then kept in ~/.cache/scifs/jvm.
+#[derive(Debug, clap::Args)]
+#[command(
+    override_usage = "scifs java <--nodes N | --mount DIR> [OPTIONS] [JAVA OPTIONS] <CLASS | -jar FILE> \
+                      [ARGUMENT]...",
+    after_help = EXAMPLES,
+    arg_required_else_help = true
+)]
+pub struct Args {
+    /// Run N JVMs on a temporary cluster of N nodes on this machine
+    #[arg(long, value_name = "N", conflicts_with_all = ["mount", "job", "rank", "size", "heap_file"],
+          value_parser = clap::value_parser!(u32).range(1..))]
+    nodes: Option<u32>,
+    /// Mount options for the nodes of --nodes (by default, they share half of the machine's memory)
+    #[arg(short, value_name = "OPTIONS", conflicts_with = "mount")]
+    options: Vec<String>,
+    /// Run one rank of a job in this writable directory on a SciFS mount
+    #[arg(long, value_name = "DIR")]
+    mount: Option<PathBuf>,
+    /// The name under which the ranks find each other; concurrent jobs need different names
+    #[arg(long, value_name = "NAME")]
+    job: Option<String>,
+    /// The number of this JVM, from 0
+    #[arg(long, value_name = "R")]
+    rank: Option<u32>,
+    /// The number of JVMs in the job
+    #[arg(long, value_name = "N")]
+    size: Option<u32>,
+    /// How long to wait for the other ranks to arrive
+    #[arg(long, value_name = "SECONDS", default_value_t = 60)]
+    timeout: u32,
+    /// The size of the shared heap, such as 512M or 8G (default: 7/8 of the cluster's memory, up to 1T)
+    #[arg(long, value_name = "SIZE", value_parser = parse_bytes)]
+    heap: Option<u64>,
+    /// The consistency model of a new heap's primitive arrays: lazy lets several nodes write to one page at
+    /// once; use strict if threads race on elements
+    #[arg(long, value_name = "MODEL", default_value = "lazy", value_parser = parse_consistency)]
+    consistency: Consistency,
+    /// Use a heap that outlives the job and that other jobs can share, in or relative to DIR; it is created
+    /// if absent
+    #[arg(long, value_name = "PATH")]
+    heap_file: Option<PathBuf>,
+    /// Accept a --heap-file that another user owns or may write. Every such user can then run code in this
+    /// JVM, as you. Each rank needs this option
+    #[arg(long, requires = "heap_file", conflicts_with = "nodes")]
+    trust_heap_writers: bool,
+    /// Passed to java unchanged. The options above are recognized only before the class, -jar, -m or @file
+    #[arg(required = true, value_name = "JAVA ARGUMENT", allow_hyphen_values = true)]
+    arguments: Vec<OsString>,
+}
+
+const EXAMPLES: &str = "\
+Examples:
+  scifs java --nodes 3 -cp app.jar Main input.txt
+  scifs java --nodes 2 -o memory=4G --heap 6G -Xmx512m -jar app.jar
+  mpirun -n 8 scifs java --mount /dsm -jar app.jar
+  scifs java --mount /dsm --job nightly --rank 1 --size 4 -jar app.jar";
+
+fn parse_bytes(text: &str) -> Result<u64, String> {
+    match Size::parse(text).map(|size| size.amount()) {
+        Ok(Amount::Bytes(bytes)) => Ok(bytes),
+        _ => Err("use a size such as 512M or 8G".into()),
+    }
+}
+
+fn parse_consistency(text: &str) -> Result<Consistency, &'static str> {
+    Consistency::from_name(text.as_bytes()).ok_or("use strict or lazy")
+}
+
+/// Runs the job and exits with its status. Returns only on failure.
+pub fn run(args: &Args, clusters: &'static dyn TemporaryClusters) -> Result<(), CliError> {
+    let id = scifs_command::random().map(u64::from_ne_bytes).context("call", "getrandom")?;
+    let id = format!("{id:016x}");
+    let cluster = match (args.nodes, &args.mount) {
+        (Some(nodes), _) => temporary_cluster(args, nodes, &id)?,
+        (None, Some(dir)) => Cluster::Mounted(membership(args, dir, &id)?),
+        (None, None) => return Err(JavaError::NoCluster.into()),
+    };
+    let jdk = jdk::Jdk::find()?;
+    let (jar, library) = (find_jar()?, find_library()?);
+    let image = image::ensure(&jdk, &jar)?;
+    let trusts_heap_writers = args.trust_heap_writers;
+    let arguments = &args.arguments;
+    let template = jvm::Template { java: jdk.java(), image, jar, library, trusts_heap_writers, arguments };
+    let job = Job { id, heap_bytes: args.heap, consistency: args.consistency, trusts_heap_writers, cluster };
+    let code = launcher::run(&job, &template, clusters)?;
+    std::process::exit(code.into())
+}
+
+/// Looks for everything that a job needs, and describes it.
+pub fn check() -> Result<String, CliError> {
+    let (jdk, jar, _library) = (jdk::Jdk::find()?, find_jar()?, find_library()?);
+    Ok(format!("{}, {}", jdk.home.display(), jar.display()))
+}
+
+fn temporary_cluster(args: &Args, nodes: u32, id: &str) -> Result<Cluster, CliError> {
+    let memory = format!("memory={:.3}%", 50.0 / f64::from(nodes));
+    let options = [&[memory], &args.options[..]].concat();
+    Options::load(&args.options, None)?;
+    Ok(Cluster::Temporary { dir: std::env::temp_dir().join(format!("scifs-java-{id}")), nodes, options })
+}
+
+fn membership(args: &Args, dir: &Path, id: &str) -> Result<Membership, CliError> {
+    let given = rank::Partial { job: args.job.clone(), rank: args.rank, size: args.size };
+    let (name, rank, size) = given.or_environment()?.complete(id)?;
+    if mounts::containing(dir).map_err(CliError::MountTable)?.is_none() {
+        return Err(JavaError::NotMounted { path: dir.into() }.into());
+    }
+    let dir = std::path::absolute(dir).context("resolve", dir)?;
+    let relative = |path: &PathBuf| match dir.join(path).strip_prefix(&dir) {
+        Ok(relative) => Ok(relative.to_owned()),
+        Err(_) => Err(JavaError::HeapOutside { path: path.clone(), dir: dir.clone() }),
+    };
+    let heap_file = args.heap_file.as_ref().map(relative).transpose()?;
+    Ok(Membership { dir, name, rank, size, timeout: Duration::from_secs(args.timeout.into()), heap_file })
+}
+
+fn find_jar() -> Result<PathBuf, JavaError> {
+    let mut dirs = vec![".", "../share/java"];
+    // Cargo marks its target directory with this file.
+    if installed::executable_dir().join("../CACHEDIR.TAG").exists() {
+        dirs.push("../../jvm-adapter/agent/target");
+    }
+    find("scifs-jvm.jar", "SCIFS_JVM_JAR", &dirs, "mvn -f jvm-adapter/pom.xml -pl agent,api package")
+}
+
+fn find_library() -> Result<PathBuf, JavaError> {
+    find("libscifs_jvm.so", "SCIFS_JVM_LIBRARY", &installed::LIBRARY_DIRS, "cargo build -p scifs-jvm")
+}
+
+fn find(
+    name: &'static str,
+    variable: &'static str,
+    dirs: &[&str],
+    build: &'static str,
+) -> Result<PathBuf, JavaError> {
+    installed::find(name, variable, dirs).map_err(|paths| JavaError::NoAdapter {
+        name,
+        paths,
+        build,
+        variable,
+    })
+}

@@ -1,0 +1,135 @@
+//! Determines the job's name, the rank and the size from options and from the environment of a job launcher.
+
+use std::fs;
+
+use super::error::JavaError;
+
+/// The variables that hold the rank and the size. MPI precedes Slurm, because the children of mpirun inherit
+/// the variables of the Slurm step that runs its daemons.
+const VARIABLES: [(&str, Option<&str>); 5] = [
+    ("OMPI_COMM_WORLD_RANK", Some("OMPI_COMM_WORLD_SIZE")),
+    ("PMI_RANK", Some("PMI_SIZE")),
+    ("SLURM_PROCID", Some("SLURM_STEP_NUM_TASKS")),
+    ("PMIX_RANK", None),
+    ("JOB_COMPLETION_INDEX", None),
+];
+
+/// Leaves room for a prefix in a file name.
+const NAME_BYTES_MAX: usize = 200;
+
+#[derive(Debug, Default)]
+pub(crate) struct Partial {
+    pub(crate) job: Option<String>,
+    pub(crate) rank: Option<u32>,
+    pub(crate) size: Option<u32>,
+}
+
+impl Partial {
+    /// Takes the missing values from the environment.
+    pub(crate) fn or_environment(self) -> Result<Self, JavaError> {
+        self.or_variables(|name| std::env::var(name).ok())
+    }
+
+    fn or_variables(mut self, get: impl Fn(&str) -> Option<String>) -> Result<Self, JavaError> {
+        // A batch script has SLURM_PROCID too, but is not one of several tasks.
+        let is_set = |(rank, size): &(&str, Option<&str>)| {
+            get(rank).is_some() && (*rank != "SLURM_PROCID" || size.and_then(&get).is_some())
+        };
+        let Some((rank, size)) = VARIABLES.into_iter().find(is_set) else { return Ok(self) };
+        let number = |given: Option<u32>, variable: Option<&'static str>| match (given, variable) {
+            (None, Some(variable)) if let Some(value) = get(variable) => {
+                value.parse().map(Some).map_err(|_| JavaError::Variable { variable, value })
+            }
+            _ => Ok(given),
+        };
+        (self.rank, self.size) = (number(self.rank, Some(rank))?, number(self.size, size)?);
+        let slurm_step = || Some(format!("slurm-{}.{}", get("SLURM_JOB_ID")?, get("SLURM_STEP_ID")?));
+        let derived = || match rank {
+            "PMI_RANK" => hydra_job().or_else(slurm_step),
+            "SLURM_PROCID" => slurm_step(),
+            // The host name of a pod is JOB-INDEX.
+            "JOB_COMPLETION_INDEX" => {
+                Some(get("HOSTNAME")?.strip_suffix(&format!("-{}", get(rank)?))?.into())
+            }
+            _ => get("PMIX_NAMESPACE").or_else(|| get("OMPI_MCA_ess_base_jobid")),
+        };
+        self.job = self.job.or_else(|| Some(derived()?.replace('/', "_")));
+        Ok(self)
+    }
+
+    /// Returns the name, the rank and the size. A job of one JVM is named `unique` by default.
+    pub(crate) fn complete(self, unique: &str) -> Result<(String, u32, u32), JavaError> {
+        let missing = |what, option| Err(JavaError::Incomplete { what, option });
+        let (rank, size) = match (self.rank, self.size) {
+            (Some(rank), Some(size)) if rank < size => (rank, size),
+            (Some(rank), Some(size)) => return Err(JavaError::Rank { rank, size }),
+            (None, None | Some(1)) => (0, 1),
+            (None, Some(_)) => return missing("rank", "--rank R"),
+            (Some(_), None) => return missing("number of ranks", "--size N"),
+        };
+        match self.job {
+            Some(name) if name.contains('/') || !(1..=NAME_BYTES_MAX).contains(&name.len()) => {
+                Err(JavaError::JobName(name))
+            }
+            Some(name) => Ok((name, rank, size)),
+            None if size == 1 => Ok((unique.into(), rank, size)),
+            None => missing("job's name", "the same --job NAME to all ranks"),
+        }
+    }
+}
+
+/// Identifies a job of MPICH's mpirun by the address on which it listens. No variable names the job, but the
+/// address is an argument of the proxy that started this process.
+fn hydra_job() -> Option<String> {
+    let parent_of = |pid: &String| {
+        let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+        Some(status.lines().find_map(|line| line.strip_prefix("PPid:"))?.trim().to_owned())
+    };
+    std::iter::successors(parent_of(&"self".into()), parent_of).find_map(|pid| {
+        let line = fs::read_to_string(format!("/proc/{pid}/cmdline")).ok()?;
+        let mut words = line.split('\0');
+        words.next().filter(|program| program.ends_with("hydra_pmi_proxy"))?;
+        Some(format!("hydra-{}", words.skip_while(|word| *word != "--control-port").nth(1)?))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn resolve(size: Option<u32>, environment: &str) -> String {
+        let get = |name: &str| {
+            environment.split(' ').find_map(|it| Some(it.strip_prefix(name)?.strip_prefix('=')?.to_owned()))
+        };
+        let given = Partial { size, ..Partial::default() };
+        match given.or_variables(get).and_then(|it| it.complete("new")) {
+            Ok((name, rank, size)) => format!("{name} {rank}/{size}"),
+            Err(error) => error.to_string(),
+        }
+    }
+
+    #[test]
+    fn reads_the_environment_of_each_launcher() {
+        let step = "SLURM_PROCID=2 SLURM_STEP_NUM_TASKS=3 SLURM_JOB_ID=70 SLURM_STEP_ID=1";
+        let open_mpi = format!("OMPI_COMM_WORLD_RANK=5 OMPI_COMM_WORLD_SIZE=8 PMIX_NAMESPACE=a/b {step}");
+        assert_eq!(resolve(None, step), "slurm-70.1 2/3");
+        assert_eq!(resolve(None, &open_mpi), "a_b 5/8");
+        assert_eq!(resolve(None, &format!("PMI_RANK=1 PMI_SIZE=3 {step}")), "slurm-70.1 1/3");
+        assert_eq!(resolve(Some(4), "JOB_COMPLETION_INDEX=3 HOSTNAME=render-3"), "render 3/4");
+        assert_eq!(resolve(None, "SLURM_PROCID=0 SLURM_NTASKS=4 SLURM_JOB_ID=70"), "new 0/1");
+        assert_eq!(resolve(None, ""), "new 0/1");
+    }
+
+    #[test]
+    fn names_the_missing_or_invalid_value() {
+        for (size, environment, expected) in [
+            (None, "JOB_COMPLETION_INDEX=0", "--size"),
+            (Some(2), "", "--rank"),
+            (Some(2), "PMIX_RANK=1", "--job"),
+            (Some(2), "PMIX_RANK=2", "out of range"),
+            (None, "PMI_RANK=x", "PMI_RANK=x"),
+        ] {
+            assert!(resolve(size, environment).contains(expected), "{environment}");
+        }
+    }
+}

@@ -1,0 +1,397 @@
+//! Lets the ranks of a job find and watch each other through a directory on the mount.
+//!
+//! Each rank creates the file `rank-R` and locks it for as long as it runs, so an unlocked file is stale. The
+//! data is in extended attributes, which are replicated and thus survive the writer's node.
+//!
+//! 1. Rank 0 sets [`MEMBER`] with the run's random id.
+//! 2. The other ranks copy the id into their own [`MEMBER`]. Files of other runs therefore never count.
+//! 3. Rank 0 waits for all of them, creates the heap and sets [`HEAP`], which starts the JVMs.
+//! 4. A rank ends by setting [`OUTCOME`] and unlinking and unlocking its file. Rank 0 waits for the locks of
+//!    all others, and they wait for that of rank 0. The last one removes the heap and the directory.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File, TryLockError};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use crossbeam_channel::{Receiver, RecvTimeoutError};
+use rustix::fs::XattrFlags;
+use rustix::io::Errno;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::coordinator::{Event, Events, create_heap};
+use super::error::{IoContext, JavaError};
+use super::monitor::LocalNode;
+use super::protocol::{Failure, Job, Membership, Outcome, Start, describe_process};
+use scifs::daemon::control;
+
+/// Holds a [`Member`].
+const MEMBER: &str = "user.member";
+/// Holds the path of the heap, relative to the directory of `--mount`.
+const HEAP: &str = "user.heap";
+/// Holds an [`Outcome`].
+const OUTCOME: &str = "user.outcome";
+const ATTRIBUTE_BYTES_MAX: usize = 24 << 10;
+
+const RANK_PREFIX: &str = "rank-";
+const HEAP_PREFIX: &str = "heap-";
+
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// How long to wait for the same rank of the job's previous run to exit.
+const PREDECESSOR_TIMEOUT: Duration = Duration::from_secs(5);
+const RANKS_SHOWN_MAX: usize = 8;
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Member {
+    /// The id of the run that the rank has joined.
+    run: Option<String>,
+    size: u32,
+    launcher: String,
+    node: Option<String>,
+}
+
+/// Runs the protocol for one rank. The first message in `outcomes` ends the rank. The channel is closed once
+/// its JVM has exited.
+pub(crate) fn take_part(job: &Job, membership: &Membership, events: &Events, outcomes: &Receiver<Outcome>) {
+    let node = LocalNode::of(&membership.dir);
+    node.clone().monitor(events.clone());
+    let prefix = format!(".scifs-java-{}-", rustix::process::getuid().as_raw());
+    if membership.rank == 0 {
+        // Reclaim the memory of jobs whose processes were all killed.
+        list(&membership.dir, &prefix)
+            .iter()
+            .filter(|dir| control::is_private_dir(dir))
+            .for_each(|dir| sweep(dir));
+    }
+    let dir = membership.dir.join(format!("{prefix}{}", membership.name));
+    let mut rank = Rank { job, membership, dir, node, events, outcomes, ended: None };
+    let file = rank.claim();
+    if let Some(file) = &file {
+        let started = if membership.rank == 0 { rank.lead(file) } else { rank.follow(file) };
+        started.unwrap_or_else(|error| events.fail(error));
+    }
+    let outcome = rank.ended.unwrap_or_else(|| outcomes.recv().ok());
+    if let Some(file) = file {
+        // The other ranks treat a missing outcome as a failure, and `sweep` removes a remaining file.
+        let _ = outcome.map(|outcome| file.set(OUTCOME, &outcome));
+        let _ = file.remove();
+    }
+    sweep(&rank.dir);
+}
+
+struct Rank<'a> {
+    job: &'a Job,
+    membership: &'a Membership,
+    dir: PathBuf,
+    node: LocalNode,
+    events: &'a Events,
+    outcomes: &'a Receiver<Outcome>,
+    /// Set if the job ended during the rendezvous, to the outcome that must be published.
+    ended: Option<Option<Outcome>>,
+}
+
+impl Rank<'_> {
+    /// Sleeps between two polls. Returns `false` if the job has ended.
+    fn pause(&mut self) -> bool {
+        match self.outcomes.recv_timeout(POLL_INTERVAL) {
+            Err(RecvTimeoutError::Timeout) => {}
+            received => self.ended = Some(received.ok()),
+        }
+        self.ended.is_none()
+    }
+
+    fn path_of(&self, rank: u32) -> PathBuf {
+        self.dir.join(format!("{RANK_PREFIX}{rank}"))
+    }
+
+    fn member(&self, run: Option<&str>) -> Member {
+        let launcher = describe_process(std::os::unix::process::parent_id());
+        Member { run: run.map(Into::into), size: self.membership.size, launcher, node: self.node.name() }
+    }
+
+    /// Creates and locks this rank's file. Reports an error as an event.
+    fn claim(&mut self) -> Option<RankFile> {
+        let Membership { rank, name, timeout, .. } = self.membership;
+        let deadline = Instant::now() + PREDECESSOR_TIMEOUT.min(*timeout);
+        let error = loop {
+            let path = self.path_of(*rank);
+            match self.try_claim(&path) {
+                Ok(Some(file)) => return Some(file),
+                Err(error) => break error,
+                Ok(None) if Instant::now() < deadline => {}
+                Ok(None) if let Ok(Some((_, holder))) = RankFile::open_live(&path) => {
+                    let holder = holder.launcher;
+                    break JavaError::Duplicate { rank: *rank, name: name.clone(), holder };
+                }
+                Ok(None) if Instant::now() > deadline + *timeout => {
+                    break JavaError::Io { operation: "lock", path, source: io::ErrorKind::TimedOut.into() };
+                }
+                Ok(None) => {}
+            }
+            self.pause().then_some(())?;
+        };
+        self.events.fail(error);
+        None
+    }
+
+    /// Returns `None` if the file is in use, or if a concurrent [`sweep`] has interfered.
+    fn try_claim(&self, path: &Path) -> Result<Option<RankFile>, JavaError> {
+        match fs::DirBuilder::new().mode(0o700).create(&self.dir) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+            result => result.context("create", &self.dir)?,
+        }
+        let Some(metadata) = unless_gone(self.dir.symlink_metadata()).context("look up", &self.dir)? else {
+            return Ok(None);
+        };
+        check_private(&self.dir, &metadata)?;
+        RankFile::remove_if_stale(path)?;
+        let file = match File::options().read(true).write(true).create_new(true).mode(0o600).open(path) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => None,
+            result => unless_gone(result).context("create", path)?,
+        };
+        match file.map(|file| RankFile { file, path: path.into() }) {
+            Some(file) if file.try_own()? => Ok(Some(file)),
+            _ => Ok(None),
+        }
+    }
+
+    /// Waits for the other ranks and starts the job.
+    fn lead(&mut self, own: &RankFile) -> Result<(), JavaError> {
+        let (Job { id, .. }, Membership { dir, size, .. }) = (self.job, self.membership);
+        list(&self.dir, HEAP_PREFIX).iter().for_each(|stale| drop(fs::remove_file(stale)));
+        own.set(MEMBER, &self.member(Some(id)))?;
+        let deadline = Instant::now() + self.membership.timeout;
+        let mut arrived = BTreeSet::from([0]);
+        loop {
+            for path in list(&self.dir, RANK_PREFIX) {
+                if let Some(rank) = rank_of(&path).filter(|rank| !arrived.contains(rank))
+                    && let Some((file, member)) = RankFile::open_live(&path)?
+                    && member.run.as_ref() == Some(id)
+                {
+                    if member.size != *size {
+                        return Err(JavaError::SizeMismatch { rank, size: member.size, expected: *size });
+                    }
+                    arrived.insert(rank);
+                    self.watch(rank, Arc::new(file), member);
+                }
+            }
+            if arrived.len() == *size as usize {
+                break;
+            } else if Instant::now() > deadline {
+                return Err(self.absent((0..*size).filter(|rank| !arrived.contains(rank))));
+            } else if !self.pause() {
+                return Ok(());
+            }
+        }
+        let private = Path::new(self.dir.file_name().unwrap_or_default()).join(format!("{HEAP_PREFIX}{id}"));
+        let heap = self.membership.heap_file.as_ref().unwrap_or(&private);
+        create_heap(dir, &dir.join(heap), self.job)?;
+        own.set(HEAP, heap)?;
+        self.start(id, heap);
+        Ok(())
+    }
+
+    /// Joins the run of rank 0 and waits for it to start the job.
+    fn follow(&mut self, own: &RankFile) -> Result<(), JavaError> {
+        let Membership { rank, size, timeout, .. } = *self.membership;
+        own.set(MEMBER, &self.member(None))?;
+        let deadline = Instant::now() + timeout;
+        let mut started_size = None;
+        let (leader, member) = loop {
+            match RankFile::open_live(&self.path_of(0))? {
+                Some((file, member)) if file.get::<PathBuf>(HEAP)?.is_none() => {
+                    break (Arc::new(file), member);
+                }
+                // This is the previous run, or a job that is complete without this rank.
+                Some((_, member)) => started_size = Some(member.size),
+                None => {}
+            }
+            match started_size {
+                _ if Instant::now() < deadline => {}
+                Some(expected) if expected != size => {
+                    return Err(JavaError::SizeMismatch { rank, size, expected });
+                }
+                _ => return Err(self.absent([0].into_iter())),
+            }
+            if !self.pause() {
+                return Ok(());
+            }
+        };
+        let (run, expected) = (member.run.clone().unwrap_or_default(), member.size);
+        own.set(MEMBER, &self.member(Some(&run)))?;
+        self.watch(0, Arc::clone(&leader), member);
+        loop {
+            match leader.get::<PathBuf>(HEAP)? {
+                Some(_) if expected != size => return Err(JavaError::SizeMismatch { rank, size, expected }),
+                Some(heap) => break self.start(&run, &heap),
+                None if self.pause() => {}
+                None => break,
+            }
+        }
+        Ok(())
+    }
+
+    fn start(&self, id: &str, heap: &Path) {
+        let heaps = vec![self.membership.dir.join(heap)];
+        self.events.send(Event::Ready(Start { id: id.into(), size: self.membership.size, heaps }));
+    }
+
+    fn absent(&self, ranks: impl Iterator<Item = u32>) -> JavaError {
+        let mut ranks: Vec<_> = ranks.take(RANKS_SHOWN_MAX + 1).map(|rank| rank.to_string()).collect();
+        if let Some(excess) = ranks.get_mut(RANKS_SHOWN_MAX) {
+            *excess = "...".into();
+        }
+        let ranks = format!("{} {}", if ranks.len() == 1 { "rank" } else { "ranks" }, ranks.join(", "));
+        let Membership { name, timeout, .. } = self.membership;
+        JavaError::Absent { ranks, name: name.clone(), seconds: timeout.as_secs() }
+    }
+
+    /// Starts a thread that reports the end of another rank.
+    fn watch(&self, rank: u32, file: Arc<RankFile>, member: Member) {
+        let (events, local) = (self.events.clone(), self.node.clone());
+        thread::spawn(move || {
+            let rank = format!("rank {rank} ({})", member.launcher);
+            let lost = |cause: String| Outcome::Failed(Failure::new(&cause));
+            events.send(Event::Remote(match (file.wait_for_outcome(), member.node) {
+                (Ok(Some(outcome)), _) => outcome,
+                (Ok(None), Some(node)) if local.has_failed(&node) => {
+                    lost(format!("node {node} has failed, and with it {rank}"))
+                }
+                (Ok(None), Some(node)) => lost(format!("{rank} was killed, or its node {node} has failed")),
+                (Ok(None), None) => lost(format!("{rank} was killed, or its node has failed")),
+                (Err(error), _) => Outcome::Symptom(error.to_string()),
+            }));
+        });
+    }
+}
+
+/// An open `rank-R` file. Only the holder of its exclusive lock may unlink it.
+#[derive(Debug)]
+struct RankFile {
+    file: File,
+    path: PathBuf,
+}
+
+impl RankFile {
+    fn open(path: &Path) -> Result<Option<Self>, JavaError> {
+        let Some(file) = unless_gone(File::open(path)).context("open", path)? else { return Ok(None) };
+        // Whoever can write the directory of `--mount` may have replaced the job's directory since it was
+        // checked, and a forged file would choose this rank's heap.
+        check_private(path, &file.metadata().context("look up", path)?)?;
+        Ok(Some(Self { file, path: path.into() }))
+    }
+
+    /// Opens the file of a running rank.
+    fn open_live(path: &Path) -> Result<Option<(Self, Member)>, JavaError> {
+        let Some(file) = Self::open(path)? else { return Ok(None) };
+        let Some(member) = file.get(MEMBER)? else { return Ok(None) };
+        if file.is_acquired(file.file.try_lock_shared())? {
+            return file.unlock().map(|()| None);
+        }
+        Ok(Some((file, member)))
+    }
+
+    fn remove_if_stale(path: &Path) -> Result<(), JavaError> {
+        match Self::open(path)? {
+            Some(file) if file.try_own()? => file.remove(),
+            _ => Ok(()),
+        }
+    }
+
+    fn is_acquired(&self, result: Result<(), TryLockError>) -> Result<bool, JavaError> {
+        match result {
+            Ok(()) => Ok(true),
+            Err(TryLockError::WouldBlock) => Ok(false),
+            Err(TryLockError::Error(error)) => Err(error).context("lock", &self.path),
+        }
+    }
+
+    /// Takes the exclusive lock, and checks that the previous holder has not unlinked the file.
+    fn try_own(&self) -> Result<bool, JavaError> {
+        if !self.is_acquired(self.file.try_lock())? {
+            return Ok(false);
+        }
+        let linked = unless_gone(self.path.metadata()).context("look up", &self.path)?;
+        let own = self.file.metadata().context("look up", &self.path)?;
+        Ok(linked.is_some_and(|linked| linked.ino() == own.ino()))
+    }
+
+    /// Releases the lock immediately. FUSE closes files asynchronously.
+    fn unlock(&self) -> Result<(), JavaError> {
+        self.file.unlock().context("unlock", &self.path)
+    }
+
+    fn remove(self) -> Result<(), JavaError> {
+        fs::remove_file(&self.path).context("remove", &self.path)?;
+        self.unlock()
+    }
+
+    /// Blocks until the rank has ended. Returns `None` if it was killed.
+    fn wait_for_outcome(&self) -> Result<Option<Outcome>, JavaError> {
+        rustix::io::retry_on_intr(|| rustix::fs::flock(&self.file, rustix::fs::FlockOperation::LockShared))
+            .context("lock", &self.path)?;
+        self.unlock()?;
+        self.get(OUTCOME)
+    }
+
+    fn get<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, JavaError> {
+        let mut value = [0; ATTRIBUTE_BYTES_MAX];
+        match rustix::fs::fgetxattr(&self.file, name, &mut value) {
+            Ok(length) => serde_json::from_slice(&value[..length]).map(Some).context("parse", &self.path),
+            Err(Errno::NODATA) => Ok(None),
+            Err(errno) => Err(errno).context("read", &self.path),
+        }
+    }
+
+    fn set(&self, name: &str, value: &impl Serialize) -> Result<(), JavaError> {
+        let value = serde_json::to_vec(value).context("write", &self.path)?;
+        rustix::fs::fsetxattr(&self.file, name, &value, XattrFlags::empty()).context("write", &self.path)
+    }
+}
+
+/// Refuses a file or directory of the job that another user owns or can write.
+fn check_private(path: &Path, metadata: &fs::Metadata) -> Result<(), JavaError> {
+    if metadata.uid() != rustix::process::getuid().as_raw() || metadata.mode() & 0o022 != 0 {
+        return Err(JavaError::ForeignJob(path.into()));
+    }
+    Ok(())
+}
+
+/// Maps the errors that follow from a concurrent removal to `None`.
+fn unless_gone<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error)
+            if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::StaleNetworkFileHandle) =>
+        {
+            Ok(None)
+        }
+        result => result.map(Some),
+    }
+}
+
+fn list(dir: &Path, prefix: &str) -> Vec<PathBuf> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    entries.filter(|it| it.file_name().to_string_lossy().starts_with(prefix)).map(|it| it.path()).collect()
+}
+
+fn rank_of(path: &Path) -> Option<u32> {
+    path.file_name()?.to_str()?.strip_prefix(RANK_PREFIX)?.parse().ok()
+}
+
+/// Removes stale files from a job's directory, and the directory itself if no rank is running. Whatever
+/// remains after an error is left to the next job.
+fn sweep(dir: &Path) {
+    // A heap that is created after this listing belongs to a new run.
+    let heaps = list(dir, HEAP_PREFIX);
+    list(dir, RANK_PREFIX).iter().for_each(|path| drop(RankFile::remove_if_stale(path)));
+    let is_rank = |entry: io::Result<fs::DirEntry>| entry.map_or(true, |it| rank_of(&it.path()).is_some());
+    if fs::read_dir(dir).is_ok_and(|mut entries| !entries.any(is_rank)) {
+        heaps.iter().for_each(|heap| drop(fs::remove_file(heap)));
+        let _ = fs::remove_dir(dir);
+    }
+}

@@ -1,0 +1,81 @@
+//! Finds the local node that the user has named on the command line.
+
+use std::path::{Path, PathBuf};
+
+use scifs::daemon::control::mounts::{self, MountEntry};
+use scifs::daemon::control::{self, Client, ControlError};
+
+use crate::CliError;
+
+/// A SciFS mount, and the node that serves it.
+#[derive(Debug)]
+pub struct MountedNode {
+    pub mountpoint: PathBuf,
+    pub node: Client,
+}
+
+/// Finds the mount that contains `path`.
+pub fn of_path(path: &Path) -> Result<MountedNode, CliError> {
+    match mounts::containing(path).map_err(CliError::MountTable)? {
+        Some(mounted) => Ok(MountedNode { node: serving(&mounted)?, mountpoint: mounted.mountpoint }),
+        None => Err(CliError::NodeSelection(format!("{} is not on a SciFS mount", path.display()))),
+    }
+}
+
+/// Resolves a node's name, mountpoint or control socket. An argument containing a slash is a path; otherwise
+/// a node name takes precedence over a directory name.
+pub fn resolve(argument: &str) -> Result<Client, CliError> {
+    let path = Path::new(argument);
+    let socket = control::socket_path(argument);
+    let is_path = argument.contains('/');
+    let names_socket = if is_path { control::name_of(path).is_some() } else { socket.exists() };
+    if names_socket {
+        return Ok(Client::new(socket));
+    }
+    match mounts::containing(path) {
+        Ok(Some(mounted)) => serving(&mounted),
+        Ok(None) if let Some(node) = unmounted(path) => Ok(node),
+        Ok(None) if is_path => Err(CliError::NodeSelection(format!("{argument} is not on a SciFS mount"))),
+        // Treat it as a node name, so that the connection error reports it as one.
+        _ => Ok(Client::new(socket)),
+    }
+}
+
+/// Resolves an optional argument. The default is the user's only running node.
+pub fn resolve_or_only(argument: Option<&str>) -> Result<Client, CliError> {
+    if let Some(argument) = argument {
+        return resolve(argument);
+    }
+    let running = running();
+    match &running[..] {
+        [node] => Ok(node.clone()),
+        [] => Err(CliError::NodeSelection(format!(
+            "no node is running for this user (checked {}); start one with: scifs MOUNTPOINT",
+            control::runtime_dir().display()
+        ))),
+        _ => {
+            let names: Vec<_> = running.iter().filter_map(|node| control::name_of(node.socket())).collect();
+            let names = names.join(", ");
+            Err(CliError::NodeSelection(format!("several nodes are running; specify one of: {names}")))
+        }
+    }
+}
+
+/// Lists this user's running nodes.
+pub fn running() -> Vec<Client> {
+    control::sockets().into_iter().map(Client::new).filter(|node| node.pid().is_some()).collect()
+}
+
+/// Finds a node that has not mounted `mountpoint` yet, or was unmounted and has not left yet.
+pub fn unmounted(mountpoint: &Path) -> Option<Client> {
+    let mut nodes = mounts::sockets_for(mountpoint).into_iter().map(Client::new);
+    // A starting node refuses every request.
+    nodes.find(|node| matches!(node.leave_progress(), Ok(Some(_)) | Err(ControlError::Refused(_))))
+}
+
+fn serving(mounted: &MountEntry) -> Result<Client, CliError> {
+    match mounts::socket_of(mounted).map(Client::new) {
+        Some(node) if node.pid().is_some() => Ok(node),
+        _ => Err(CliError::NotServed(mounted.mountpoint.clone())),
+    }
+}

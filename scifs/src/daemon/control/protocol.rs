@@ -1,0 +1,162 @@
+//! The messages of the control socket, and their framing.
+//!
+//! Every message is one line of JSON. A client sends one [`Request`] per connection. The node answers with
+//! one [`Response`], or with a series for a cut or a restore. Bulk data follows the message that announces
+//! its length.
+
+use std::io::{self, BufRead, Read, Write};
+
+use scios::metrics::Snapshot;
+use scios::node::{NodeStatus, RoundTrips};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::cut::CutEvent;
+use super::restore::RestoreEvent;
+use crate::checkpoint::source::CutId;
+use crate::daemon::monitor::{Access, Files, Sample, Selection};
+use crate::daemon::{
+    DamageDetail, DamageReport, DrainState, DrainStep, HotReport, LeaveOutcome, LeaveProgress, MemberScrub,
+    MountStatus, ShutdownReport, ShutdownStep, StateStatus,
+};
+use crate::namespace::replicas::ReplicationTotals;
+
+/// The maximum length of a request.
+const REQUEST_BYTES_MAX: u64 = 1024;
+/// The maximum length of a response, about ten times the status of a 1,000-node cluster.
+const RESPONSE_BYTES_MAX: u64 = 16 << 20;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Request {
+    Call(Call),
+    /// Answered only when the node exits.
+    WatchExit,
+    Cut {
+        base: Option<CutId>,
+    },
+    Restore,
+}
+
+/// A request that is answered at once. The methods of [`Client`](super::Client) describe each.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Call {
+    Status,
+    Ping,
+    Damage(DamageDetail),
+    Scrub { start: bool },
+    Hot { reset: bool },
+    Sample(Access),
+    Browse { access: Access, selection: Selection },
+    Resize { size: String },
+    Recover { force: bool },
+    CheckLeave { elapsed_ms: u64 },
+    Leave,
+    ForceLeave,
+    LeaveProgress,
+    Drain { member: u32, step: DrainStep },
+    Shutdown(ShutdownStep),
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Response {
+    /// The answer to any request that the node does not perform.
+    Refused(Refusal),
+    /// The answer to a request without a result.
+    Done,
+    Status(Box<Status>),
+    Ping(Vec<RoundTrips>),
+    Damage(DamageReport),
+    Scrub(Vec<MemberScrub>),
+    Hot(HotReport),
+    Sample(Box<Sample>),
+    Browse(Box<Files>),
+    Resize {
+        memory_bytes: u64,
+    },
+    CheckLeave(LeaveProgress),
+    LeaveProgress(Option<LeaveProgress>),
+    Drain(DrainState),
+    Shutdown(ShutdownReport),
+    Exit(LeaveOutcome),
+    Cut(CutEvent),
+    Restore(RestoreEvent),
+}
+
+/// Why a node did not perform a request.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[serde(rename_all = "snake_case")]
+pub enum Refusal {
+    #[error("still starting; {}", reason.as_deref().unwrap_or("try again shortly"))]
+    Starting {
+        reason: Option<String>,
+        /// The node's listen address, once other nodes can join through it.
+        address: Option<String>,
+    },
+    #[error("it is rejoining its cluster; retry shortly or use another node")]
+    Rejoining,
+    #[error("it is exiting")]
+    Exiting,
+    #[error("it cannot parse the request ({0}); use the same version of scifs as the node")]
+    Malformed(String),
+    #[error("{0}")]
+    Failed(String),
+}
+
+/// The state of a node. Field names are part of `scifs status --json`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Status {
+    #[serde(flatten)]
+    pub node: NodeStatus,
+    pub pid: u32,
+    /// Absent on a node without a mount, and once the node has unmounted.
+    pub mount: Option<MountStatus>,
+    pub leaving: Option<LeaveProgress>,
+    /// Absent while the node is rejoining.
+    pub replication: Option<ReplicationTotals>,
+    /// Absent without `state=`.
+    pub state: Option<StateStatus>,
+    pub metrics: Snapshot,
+}
+
+impl Request {
+    pub(super) fn write_to(&self, mut socket: impl Write) -> io::Result<()> {
+        socket.write_all(&encode(self)?)
+    }
+
+    pub(super) fn read_from(socket: impl BufRead) -> io::Result<Self> {
+        decode(socket, REQUEST_BYTES_MAX)
+    }
+}
+
+impl Response {
+    pub(super) fn write_to(&self, mut socket: impl Write) -> io::Result<()> {
+        socket.write_all(&encode(self)?)
+    }
+
+    pub(super) fn read_from(mut socket: &mut dyn BufRead) -> io::Result<Self> {
+        decode(&mut socket, RESPONSE_BYTES_MAX)
+    }
+}
+
+/// Builds the whole line first, so that it takes one system call to send.
+fn encode(message: &impl Serialize) -> io::Result<Vec<u8>> {
+    let mut line = serde_json::to_vec(message)?;
+    line.push(b'\n');
+    Ok(line)
+}
+
+/// Reads one message. Fails with `InvalidData` if it is malformed or too long.
+fn decode<T: DeserializeOwned>(socket: impl BufRead, bytes_max: u64) -> io::Result<T> {
+    let mut line = Vec::new();
+    Read::take(socket, bytes_max).read_until(b'\n', &mut line)?;
+    if line.last() == Some(&b'\n') {
+        serde_json::from_slice(&line).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+    } else if line.len() as u64 == bytes_max {
+        Err(io::Error::new(io::ErrorKind::InvalidData, format!("it is longer than {bytes_max} bytes")))
+    } else {
+        Err(io::Error::new(io::ErrorKind::UnexpectedEof, "it has closed the connection"))
+    }
+}

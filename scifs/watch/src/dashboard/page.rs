@@ -1,0 +1,136 @@
+//! The page and its part about the cluster. `html!` escapes every value.
+
+use maud::{DOCTYPE, Markup, PreEscaped, html};
+
+use super::chart;
+use crate::feed::Feed;
+use crate::report::{NodeReport, Report};
+use crate::tables::{self, Align, Cell, Look, METRICS, Metric, Table, Tone};
+use scifs_command::text::printable;
+
+/// The number of shades in the traffic matrix, each of which has a class in the style sheet.
+const HEAT_LEVELS: f64 = 5.0;
+/// Less traffic than this, in bytes per second, is mostly heartbeats and never gets the darkest shade.
+const HEAT_SCALE_MIN: f64 = (1 << 20) as f64;
+
+pub(super) fn document(feed: &Feed) -> Markup {
+    html! {
+        (DOCTYPE)
+        html lang="en" {
+            head {
+                meta charset="utf-8";
+                meta name="viewport" content="width=device-width, initial-scale=1";
+                title { "SciFS " (feed.report.mountpoint) }
+                link rel="stylesheet" href="style.css";
+                script src="script.js" defer {}
+            }
+            body data-interval=(feed.interval.as_millis()) {
+                p #offline hidden { "scifs dashboard does not answer, so this page is out of date." }
+                main { div #cluster { (cluster(feed)) } div #files {} }
+            }
+        }
+    }
+}
+
+pub(super) fn cluster(feed: &Feed) -> Markup {
+    let (report, (health, problems)) = (&*feed.report, feed.health());
+    let (label, tone) = tables::health_label(health);
+    html! {
+        header {
+            h1 { "SciFS " span { (printable(&report.mountpoint)) } }
+            strong #health .(class(tone)) { (label) }
+            ul { @for fact in tables::facts(report) { li { (fact) } } }
+        }
+        @if !problems.is_empty() {
+            ul #problems .(class(tone)) { @for problem in problems { li { (printable(&problem)) } } }
+        }
+        @for metric in &METRICS { (chart_card(metric, feed)) }
+        (table_card("nodes", &tables::nodes(report)))
+        (card("traffic", "Traffic between nodes", "from row to column", traffic(report)))
+        (table_card("hot", &tables::hot_files(report)))
+        (table_card("locks", &tables::locks(report)))
+    }
+}
+
+pub(super) fn card(id: &str, title: &str, note: &str, body: Markup) -> Markup {
+    html! { section id=(id) { h2 { (title) small { (note) } } div .scroll { (body) } } }
+}
+
+fn class(tone: Tone) -> &'static str {
+    match tone {
+        Tone::Good => "good",
+        Tone::Warning => "warning",
+        Tone::Bad => "bad",
+    }
+}
+
+fn chart_card(metric: &Metric, feed: &Feed) -> Markup {
+    html! {
+        section .chart {
+            h2 { (metric.title) }
+            p {
+                @for (label, value) in metric.values(&feed.report.total) {
+                    span { (value) small { (label) } }
+                }
+            }
+            @match chart::plot(metric, feed) {
+                Ok(svg) => (PreEscaped(svg)),
+                Err(error) => { "cannot draw the chart: " (error) }
+            }
+        }
+    }
+}
+
+fn table_card(id: &str, table: &Table) -> Markup {
+    let body = html! {
+        @if !table.rows.is_empty() {
+            table {
+                tr { @for (name, align) in table.columns { th .number[*align == Align::Right] { (name) } } }
+                @for row in &table.rows {
+                    tr {
+                        @for (value, (_, align)) in row.iter().zip(table.columns) {
+                            td .number[*align == Align::Right] { (cell(value)) }
+                        }
+                    }
+                }
+            }
+        }
+    };
+    card(id, table.title, &table.note, body)
+}
+
+fn cell(Cell { text, look }: &Cell) -> Markup {
+    html! {
+        @match look {
+            Look::Plain => (text),
+            Look::State(tone) => span .state .(class(*tone)) { (text) },
+            Look::Meter(share) => { progress value=(format!("{share:.3}")) {} (text) }
+            Look::File(inode) => a href={ "?file=" (inode) } { (text) },
+        }
+    }
+}
+
+fn traffic(Report { nodes, .. }: &Report) -> Markup {
+    let rates = nodes.iter().flat_map(|node| node.received_from.values().copied());
+    let scale = rates.fold(HEAT_SCALE_MIN, f64::max);
+    let name = |node: &NodeReport| printable(&node.info.name);
+    html! {
+        table {
+            tr { th {} @for to in nodes { th { (name(to)) } } }
+            @for from in nodes {
+                tr {
+                    th { (name(from)) }
+                    @for to in nodes {
+                        @if let Some(rate) = to.received_from.get(&from.info.number) {
+                            td class={ "heat" ((rate / scale * HEAT_LEVELS).round() as u8) } {
+                                (tables::bandwidth(*rate))
+                            }
+                        } @else {
+                            td { "·" }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,247 @@
+//! `scifs top`: shows the whole cluster in a terminal.
+
+use std::io::{self, IsTerminal};
+use std::time::Duration;
+
+use crossbeam_channel::{Receiver, unbounded};
+use parking_lot::Mutex;
+use ratatui::backend::TermionBackend;
+use ratatui::layout::{Constraint, Layout, Rect};
+use ratatui::style::{Color, Stylize};
+use ratatui::termion::event::Key;
+use ratatui::termion::input::TermRead;
+use ratatui::termion::raw::IntoRawMode;
+use ratatui::termion::screen::IntoAlternateScreen;
+use ratatui::text::{Line, Span};
+use ratatui::widgets::{Block, Borders, Paragraph, Sparkline};
+use ratatui::{Frame, Terminal};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGWINCH};
+use signal_hook::iterator::Signals;
+
+use super::Target;
+use super::feed::Feed;
+use super::report::{Health, Report, Sampler};
+use super::tables::{self, Align, Look, METRICS, Metric, Table, Tone};
+use scifs::exit::Exit;
+use scifs_command::text::printable;
+use scifs_command::{CliError, CommandError, print};
+
+/// Watch the nodes, faults, traffic, hot files and locks of the whole cluster
+///
+/// Lists who holds and who waits for each flock, record lock and contended mutex, with node and PID. A node
+/// that does not answer is shown as silent. Omits files that you cannot read. The arrow keys scroll, and q
+/// quits.
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    target: Target,
+    /// Measure for one interval, print the result and exit (the default without a terminal)
+    #[arg(long)]
+    once: bool,
+    /// Like --once, but print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+/// The screen is redrawn this often even without a new sample, to show that it is out of date.
+const REDRAW_INTERVAL: Duration = Duration::from_secs(1);
+const PAGE_ROWS: isize = 10;
+const CHART_LINES: u16 = 4;
+/// Smaller terminals get no charts.
+const CHARTS_SCREEN_LINES_MIN: u16 = 24;
+const METER_WIDTH: usize = 8;
+/// Narrower terminals get percentages instead of meters, and no chart of the memory.
+const WIDE_SCREEN_COLUMNS_MIN: u16 = 110;
+
+#[derive(Debug, thiserror::Error)]
+#[error("cannot use the terminal: {0}; try --once")]
+struct TerminalError(io::Error);
+
+impl CommandError for TerminalError {
+    fn exit(&self) -> Exit {
+        Exit::System
+    }
+}
+
+enum Event {
+    Redraw,
+    Scroll(isize),
+    Quit,
+}
+
+pub fn run(args: &Args) -> Result<(), CliError> {
+    if args.once || args.json || !io::stdout().is_terminal() {
+        let mut sampler = Sampler::new(&args.target.mountpoint);
+        sampler.sample()?;
+        std::thread::sleep(args.target.interval);
+        let report = sampler.sample()?;
+        print(&if args.json { json(&report) } else { text(&report) });
+        return Ok(());
+    }
+    let (sender, events) = unbounded();
+    let (samples, keys) = (sender.clone(), sender.clone());
+    let feed = Feed::start(&args.target, move || _ = samples.send(Event::Redraw))?;
+    let mut signals =
+        Signals::new([SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGWINCH]).map_err(CliError::Signals)?;
+    let on_signal = |signal| if signal == SIGWINCH { Event::Redraw } else { Event::Quit };
+    std::thread::spawn(move || signals.forever().try_for_each(|signal| sender.send(on_signal(signal))));
+    std::thread::spawn(move || {
+        io::stdin().keys().map_while(Result::ok).filter_map(on_key).try_for_each(|event| keys.send(event))
+    });
+    Ok(display(&feed, &events).map_err(TerminalError)?)
+}
+
+fn on_key(key: Key) -> Option<Event> {
+    Some(match key {
+        Key::Char('q') | Key::Ctrl('c') | Key::Esc => Event::Quit,
+        Key::Down | Key::Char('j') => Event::Scroll(1),
+        Key::Up | Key::Char('k') => Event::Scroll(-1),
+        Key::PageDown | Key::Char(' ') => Event::Scroll(PAGE_ROWS),
+        Key::PageUp => Event::Scroll(-PAGE_ROWS),
+        _ => return None,
+    })
+}
+
+/// Draws until the user quits. Dropping the terminal restores its mode, its contents and its cursor.
+fn display(feed: &Mutex<Feed>, events: &Receiver<Event>) -> io::Result<()> {
+    let screen = io::stdout().into_raw_mode()?.into_alternate_screen()?;
+    let (mut terminal, mut scroll) = (Terminal::new(TermionBackend::new(screen))?, 0);
+    loop {
+        let feed = feed.lock().clone();
+        terminal.draw(|frame| scroll = draw(frame, &feed, scroll))?;
+        match events.recv_timeout(REDRAW_INTERVAL) {
+            Ok(Event::Quit) => return Ok(()),
+            Ok(Event::Scroll(rows)) => scroll = scroll.saturating_add_signed(rows),
+            Ok(Event::Redraw) | Err(_) => {}
+        }
+    }
+}
+
+/// Draws the screen, with the tables that do not fit scrolled. Returns how far they could scroll.
+fn draw(frame: &mut Frame<'_>, feed: &Feed, scroll: usize) -> usize {
+    let (screen, (health, problems)) = (frame.area(), feed.health());
+    let headline = headline(&feed.report, health, &problems);
+    let chart_lines = if screen.height >= CHARTS_SCREEN_LINES_MIN { CHART_LINES + 1 } else { 0 };
+    let heights =
+        [Constraint::Length(headline.len() as u16), Constraint::Length(chart_lines), Constraint::Fill(1)];
+    let [top, charts, mut rest] = Layout::vertical(heights).areas(screen);
+    frame.render_widget(Paragraph::new(headline), top);
+    let is_wide = screen.width >= WIDE_SCREEN_COLUMNS_MIN;
+    let areas = Layout::horizontal(vec![Constraint::Fill(1); METRICS.len() - usize::from(!is_wide)])
+        .spacing(2)
+        .split(charts);
+    METRICS.iter().zip(areas.iter()).for_each(|(metric, area)| draw_chart(frame, *area, metric, feed));
+
+    let tables = all_tables(&feed.report);
+    let lines = tables.each_ref().map(|table| table_lines(table, is_wide));
+    // Each table has a title. The tallest ones give up lines until all fit.
+    let needed = |limit: usize| lines.iter().map(|lines| limit.min(lines.len() + 1)).sum::<usize>();
+    let limit = (0..=rest.height.into()).rfind(|limit| needed(*limit) <= rest.height.into()).unwrap_or(0);
+    let mut scrolled = 0;
+    for (table, mut lines) in tables.iter().zip(lines) {
+        let height = limit.min(lines.len() + 1);
+        let overflow = (lines.len() + 1 - height).min(table.rows.len());
+        let skipped = scroll.min(overflow);
+        scrolled = scrolled.max(skipped);
+        lines.drain(lines.len().min(1)..lines.len().min(1 + skipped));
+        let mut block = titled(title(table));
+        if overflow > 0 {
+            block = block.title(Line::from(format!(" ↑{skipped} ↓{} ", overflow - skipped)).right_aligned());
+        }
+        let area;
+        [area, rest] = Layout::vertical([Constraint::Length(height as u16), Constraint::Fill(1)]).areas(rest);
+        frame.render_widget(Paragraph::new(lines).block(block), area);
+    }
+    scrolled
+}
+
+fn titled(title: Line<'_>) -> Block<'_> {
+    Block::new().borders(Borders::TOP).border_style(Color::DarkGray).title_style(Color::Reset).title(title)
+}
+
+fn draw_chart(frame: &mut Frame<'_>, area: Rect, metric: &Metric, feed: &Feed) {
+    let block = titled(format!("{} ", metric.title).bold().into());
+    let [values, plot] =
+        Layout::vertical([Constraint::Length(1), Constraint::Fill(1)]).areas(block.inner(area));
+    frame.render_widget(block, area);
+    frame.render_widget(Line::from(latest(metric, &feed.report)), values);
+    let recent = feed.history.iter().skip(feed.history.len().saturating_sub(plot.width.into()));
+    let data: Vec<_> = recent.map(|(_, at)| metric.series[0].1(at).unwrap_or(0.0) as u64).collect();
+    frame.render_widget(Sparkline::default().data(data).cyan(), plot);
+}
+
+fn latest(metric: &Metric, report: &Report) -> String {
+    let values = metric.values(&report.total).map(|(label, value)| format!("{label} {value}"));
+    values.collect::<Vec<_>>().join(", ").trim_start().into()
+}
+
+fn color(tone: Tone) -> Color {
+    match tone {
+        Tone::Good => Color::Green,
+        Tone::Warning => Color::Yellow,
+        Tone::Bad => Color::Red,
+    }
+}
+
+fn headline(report: &Report, health: Option<Health>, problems: &[String]) -> Vec<Line<'static>> {
+    let (label, tone) = tables::health_label(health);
+    let summary = format!(" {}: {}", printable(&report.mountpoint), tables::facts(report).join(", "));
+    let first = Line::from(vec![label.fg(color(tone)).bold(), summary.into()]);
+    let problems = problems.iter().map(|problem| format!("  {}", printable(problem)).fg(color(tone)).into());
+    std::iter::once(first).chain(problems).collect()
+}
+
+fn all_tables(report: &Report) -> [Table; 3] {
+    [tables::nodes(report), tables::hot_files(report), tables::locks(report)]
+}
+
+fn title(table: &Table) -> Line<'static> {
+    let note = if table.note.is_empty() { " ".into() } else { format!(" ({}) ", table.note) };
+    Line::from(vec![table.title.bold(), note.into()])
+}
+
+/// Formats the header and the rows of a table in aligned columns, or nothing if it is empty.
+fn table_lines(table: &Table, is_wide: bool) -> Vec<Line<'static>> {
+    let span = |cell: &tables::Cell| match cell.look {
+        Look::State(tone) => cell.text.clone().fg(color(tone)),
+        Look::Meter(share) if is_wide => {
+            let filled = "█".repeat((share.min(1.0) * METER_WIDTH as f64).round() as usize);
+            format!("{filled:░<METER_WIDTH$} {}", cell.text).into()
+        }
+        Look::Meter(share) => format!("{:.0}%", share * 100.0).into(),
+        Look::Plain | Look::File(_) => cell.text.clone().into(),
+    };
+    let header = table.columns.iter().map(|(name, _)| name.to_uppercase().cyan()).collect();
+    let mut rows: Vec<Vec<Span<'_>>> = Vec::from_iter((!table.rows.is_empty()).then_some(header));
+    rows.extend(table.rows.iter().map(|row| row.iter().map(span).collect()));
+    for (column, (_, align)) in table.columns.iter().enumerate() {
+        let width = rows.iter().map(|row| row[column].width()).max().unwrap_or(0);
+        for span in rows.iter_mut().map(|row| &mut row[column]) {
+            let (text, padding) = (&span.content, " ".repeat(width - span.width()));
+            let gap = if is_wide { "  " } else { " " };
+            span.content = match align {
+                Align::Left => format!("{text}{padding}{gap}").into(),
+                Align::Right => format!("{padding}{text}{gap}").into(),
+            };
+        }
+    }
+    rows.into_iter().map(Line::from).collect()
+}
+
+fn text(report: &Report) -> String {
+    let mut lines = headline(report, Some(report.health), &report.problems);
+    lines.extend(METRICS.iter().map(|metric| format!("{}: {}", metric.title, latest(metric, report)).into()));
+    for table in all_tables(report) {
+        lines.extend([Line::default(), title(&table)].into_iter().chain(table_lines(&table, true)));
+    }
+    lines.iter().map(|line| format!("{}\n", line.to_string().trim_end())).collect()
+}
+
+fn json(report: &Report) -> String {
+    // JSON need not escape the control characters beyond ASCII, but terminals obey them.
+    let escape = |c: char| match c {
+        '\u{7f}'..='\u{9f}' => format!("\\u{:04x}", u32::from(c)),
+        _ => c.into(),
+    };
+    format!("{:#}", serde_json::json!(report)).chars().map(escape).collect()
+}
