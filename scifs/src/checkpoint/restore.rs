@@ -392,7 +392,7 @@ impl<'a> Restore<'a> {
             .refresh_local(self.inode(position))
             .map_err(|errno| self.failed(position, errno))?;
         let (sender, receiver) = crossbeam_channel::bounded(1);
-        self.services.pager.write(&file, offset, data, move |result| _ = sender.send(result));
+        self.services.pager.io().write(&file, offset, data, move |result| _ = sender.send(result));
         match receiver.recv().unwrap_or(Err(PagerError::MembershipEnded)) {
             Ok(()) => self.done_pages.fetch_add(pages.len() as u64, Ordering::Relaxed),
             Err(PagerError::Full) => return Err(self.no_memory()),

@@ -44,7 +44,7 @@ impl DamageReport {
             _ => None,
         };
         let view = services.cluster.view();
-        let damage = services.pager.damage(None, timeout, linked_file);
+        let damage = services.pager.queries().damage(None, timeout, linked_file);
         let mut silent: Vec<_> = damage.silent.iter().map(|node| name_of(&view, *node)).collect();
         silent.sort_unstable();
         Self {
@@ -75,7 +75,7 @@ impl MemberScrub {
             name: name_of(&view, node),
             progress,
         };
-        services.pager.scrub(start).into_iter().map(member).collect()
+        services.pager.queries().scrub(start).into_iter().map(member).collect()
     }
 }
 

@@ -189,7 +189,7 @@ impl Departure {
         let mut progress = self.check(requested_at);
         match self.services() {
             Ok(services) if progress.blocker.is_none() => {
-                progress.total_bytes = services.pager.usage().handover_bytes;
+                progress.total_bytes = services.pager.queries().usage().handover_bytes;
                 if matches!(self.plan(&services, requested_at), Ok(Plan::EndCluster { .. })) {
                     progress.blocker = Some(Blocker::LastNode);
                 }
@@ -294,7 +294,7 @@ impl Departure {
             self.seal(&services);
         }
         if !self.is_drain() {
-            services.pager.announce_stopping();
+            services.pager.queries().announce_stopping();
         }
         self.plan(&services, requested_at)?;
         self.update(|progress| {
@@ -329,7 +329,7 @@ impl Departure {
     /// Fails all further local requests.
     fn seal(&self, services: &Services) {
         if !std::mem::replace(&mut self.state.lock().is_sealed, true) {
-            services.pager.stop_requests();
+            services.pager.lifecycle().stop_requests();
         }
     }
 
@@ -402,7 +402,7 @@ impl Departure {
             return Ok(Plan::EndCluster { newest: view.newest() });
         }
         let (mut recipients, mut unreachable) = (Vec::new(), Vec::new());
-        for (id, reply) in services.pager.query_capacity(false) {
+        for (id, reply) in services.pager.queries().query_capacity(false) {
             match reply {
                 Some(capacity) => recipients.push((id, capacity)),
                 None => unreachable.extend(services.cluster.view().member(id).map(|m| m.name.clone())),
@@ -431,7 +431,7 @@ impl Departure {
         if !self.is_forced() {
             self.check_shutdown(services, &recipients)?;
             let members = services.cluster.view().absent_names();
-            if !members.is_empty() && services.pager.has_undecided_pages() {
+            if !members.is_empty() && services.pager.lifecycle().has_undecided_pages() {
                 return Err(Blocker::Undecided { members });
             }
             self.check_memory(services, &mut recipients)?;
@@ -466,10 +466,14 @@ impl Departure {
         if let Some((blocker, _)) = self.state.lock().shortage.clone().filter(|(_, until)| start < *until) {
             return Err(blocker);
         }
-        let needed_bytes =
-            services.pager.usage().retained_bytes.saturating_sub(services.replicator.bytes_on_all_members());
+        let needed_bytes = services
+            .pager
+            .queries()
+            .usage()
+            .retained_bytes
+            .saturating_sub(services.replicator.bytes_on_all_members());
         if missing(needed_bytes, recipients) > 0 {
-            for (id, reply) in services.pager.query_capacity(true) {
+            for (id, reply) in services.pager.queries().query_capacity(true) {
                 if let Some((_, capacity)) = recipients.iter_mut().find(|(member, _)| *member == id) {
                     *capacity = reply.unwrap_or(*capacity);
                 }
@@ -487,9 +491,10 @@ impl Departure {
 
     /// Moves all pages and returns the cluster's departure count at completion.
     fn hand_over(&self, services: &Services, recipients: &[(NodeId, Capacity)]) -> Result<u64, Blocker> {
-        let remaining = services.pager.usage().handover_bytes;
+        let remaining = services.pager.queries().usage().handover_bytes;
         self.update(|progress| progress.total_bytes = progress.moved_bytes + remaining);
-        let stalled = || Blocker::Stalled { remaining_bytes: services.pager.usage().handover_bytes };
+        let stalled =
+            || Blocker::Stalled { remaining_bytes: services.pager.queries().usage().handover_bytes };
         if let Err(error) = services.replicator.evacuate() {
             tracing::debug!(%error, "failed to move this node's replicas");
             if !self.is_forced() {
@@ -497,7 +502,7 @@ impl Departure {
             }
         }
         let mut last_progress = Instant::now();
-        let epoch = services.pager.hand_over(recipients, &mut |bytes| {
+        let epoch = services.pager.lifecycle().hand_over(recipients, &mut |bytes| {
             if bytes > 0 {
                 last_progress = Instant::now();
                 self.update(|progress| {
@@ -576,7 +581,7 @@ impl Departure {
 
     fn discard_pages(&self) -> LeaveOutcome {
         let lost_bytes = match self.services() {
-            Ok(services) => services.pager.usage().retained_bytes,
+            Ok(services) => services.pager.queries().usage().retained_bytes,
             Err(_) => self.node.memory().stored_bytes(),
         };
         tracing::error!(lost_bytes, "forced to leave; data held only by this node is lost");
@@ -594,7 +599,7 @@ impl Departure {
     /// Publishes the blocker and sleeps until the next attempt.
     fn wait(&self, blocker: Blocker) {
         if let Ok(services) = self.services() {
-            services.pager.suspend_handover();
+            services.pager.lifecycle().suspend_handover();
             // A shutdown that is stuck may need a new node to take over the files.
             let is_stuck =
                 self.state.lock().shutdown.is_some() && !matches!(blocker, Blocker::Mounted { .. });
@@ -629,7 +634,7 @@ impl Departure {
     /// Returns whether this node neither stores a page nor knows where any is.
     fn is_unused(&self) -> bool {
         self.node.memory().stored_bytes() == 0
-            && !self.services().is_ok_and(|services| services.pager.knows_extents())
+            && !self.services().is_ok_and(|services| services.pager.queries().knows_extents())
     }
 
     /// Returns whether the final checkpoints are complete. The announcement may overtake the view.

@@ -175,7 +175,7 @@ impl DaemonHooks {
             if let Some(service) = self.service() {
                 service.discard_lazy_stores(ended.pager(), &ended.held_locks());
             }
-            *self.retained.lock() = ended.pager().retire();
+            *self.retained.lock() = ended.pager().lifecycle().retire();
             self.history.lock().save_sizes(files);
         }
     }
@@ -218,7 +218,7 @@ impl MembershipHooks for DaemonHooks {
     fn on_start(&self, context: &IncarnationContext<'_>) -> Box<dyn StateMachine> {
         match self.start_incarnation(context) {
             Ok(incarnation) => {
-                incarnation.pager().adopt(std::mem::take(&mut self.retained.lock()));
+                incarnation.pager().lifecycle().adopt(std::mem::take(&mut self.retained.lock()));
                 let machine = incarnation.machine();
                 self.incarnations.lock().insert(context.number, incarnation);
                 machine
@@ -246,7 +246,7 @@ impl MembershipHooks for DaemonHooks {
             self.roster.on_view(incarnation.id(), view);
             if !self.history.lock().on_view(incarnation.id(), view) {
                 tracing::warn!("this cluster has no record of this node's membership; discarding its pages");
-                incarnation.pager().discard_adopted();
+                incarnation.pager().lifecycle().discard_adopted();
             }
             incarnation.on_view(view, service.frontend());
         }
@@ -255,11 +255,11 @@ impl MembershipHooks for DaemonHooks {
     fn on_standing(&self, number: u64, standing: Standing) {
         let Some(incarnation) = self.incarnation(number) else { return };
         if standing == Standing::Serving {
-            incarnation.pager().serve();
+            incarnation.pager().lifecycle().serve();
             self.complete_join(number, incarnation);
         } else {
             // New requests are still accepted. They block until the lease is renewed or the incarnation ends.
-            incarnation.pager().isolate();
+            incarnation.pager().lifecycle().isolate();
         }
     }
 

@@ -214,7 +214,7 @@ impl HotReport {
                 Some(Classified::new(page, lazy))
             }
         };
-        let hot = services.pager.hot_pages(reset);
+        let hot = services.pager.queries().hot_pages(reset);
         let mut silent: Vec<_> = hot.silent.into_iter().map(name_of).collect();
         silent.sort_unstable();
         Self { rows: rows(hot.pages.into_iter().filter_map(classify).collect(), name_of), silent }

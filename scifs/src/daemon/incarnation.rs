@@ -100,7 +100,7 @@ impl IncarnationServices {
         let ready = view.member(self.me).is_some_and(|member| member.ready);
         let epoch = view.epoch.0;
         let view = node_view(view);
-        self.pager.apply_view(&view);
+        self.pager.lifecycle().apply_view(&view);
         self.replicator.request_repair();
         let Some(me) = view.members.iter().find(|member| member.node == self.me) else { return };
         let Some(services) = self.services.get() else { return };
@@ -176,7 +176,7 @@ impl IncarnationServices {
     pub(super) fn shutdown(&self) {
         self.ended.store(true, Ordering::Release);
         self.replicator.end();
-        self.pager.end();
+        self.pager.lifecycle().end();
         self.namespace.end();
         if let Some(locks) = self.services.get().and_then(|services| services.locks.get()) {
             locks.shutdown();

@@ -12,7 +12,7 @@ use scios::cluster::View;
 
 use crate::namespace::limits::WRITE_REPORTS_MAX;
 use crate::namespace::{Command, Inode, WriteReport};
-use crate::pager::FileTable;
+use crate::pager::{FileTable, LocalExtension};
 use crate::services::Services;
 
 /// How often a joining node checks its progress and repeats its requests.
@@ -27,7 +27,7 @@ pub(super) struct History {
     /// The member number of the last incarnation that served requests, and may hold size delegations.
     delegate: Option<u32>,
     /// The log index and size of each file that it had extended without publishing the size.
-    sizes: BTreeMap<Inode, (u64, u64)>,
+    sizes: BTreeMap<Inode, LocalExtension>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -59,7 +59,7 @@ impl History {
     /// Saves the unpublished sizes of an incarnation that has ended.
     pub(super) fn save_sizes(&mut self, files: &FileTable) {
         let unpublished =
-            files.all().into_iter().filter_map(|f| Some((f.inode(), f.take_uncommitted_size()?)));
+            files.all().into_iter().filter_map(|f| Some((f.inode(), f.cached_size().take_uncommitted()?)));
         self.sizes.extend(unpublished);
     }
 
@@ -80,10 +80,10 @@ impl History {
         let pruned_at = Cell::new(None::<Instant>);
         retry(&|| {
             if pruned_at.get().is_none_or(|at| at.elapsed() > PRUNE_INTERVAL) {
-                services.pager.prune_adopted(|inode| services.metadata.local_layout(inode));
+                services.pager.lifecycle().prune_adopted(|inode| services.metadata.local_layout(inode));
                 pruned_at.set(Some(Instant::now()));
             }
-            services.pager.locate_adopted()
+            services.pager.lifecycle().locate_adopted()
         });
         retry(&|| {
             self.lineage.iter().for_each(|lineage| services.cluster.announce_ready(lineage.first));
@@ -95,7 +95,8 @@ impl History {
     fn publish_sizes(&self, services: &Services) -> bool {
         let Some(member) = self.delegate else { return true };
         let report = |&inode: &Inode| {
-            let (index, size) = self.sizes.get(&inode).copied().unwrap_or((services.cluster.applied(), 0));
+            let unchanged = LocalExtension { index: services.cluster.applied(), size: 0 };
+            let LocalExtension { index, size } = self.sizes.get(&inode).copied().unwrap_or(unchanged);
             WriteReport { inode, written: None, size, index, keep_delegation: false }
         };
         services.namespace.delegated_to(member).chunks(WRITE_REPORTS_MAX).all(|inodes| {

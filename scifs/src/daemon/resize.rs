@@ -25,7 +25,7 @@ pub(super) fn resize(services: &Services, bytes: u64) -> Result<(), ResizeError>
         if bytes < minimum {
             return Err(ResizeError::Metadata(minimum));
         }
-        if let missing @ 1.. = services.pager.shortage(bytes, 0) {
+        if let missing @ 1.. = services.pager.queries().shortage(bytes, 0) {
             return Err(ResizeError::Data(missing));
         }
     }

@@ -38,6 +38,6 @@ impl<B: MessageBody> Transport<Envelope<B>> for PeerTransport {
     }
 
     fn wait_for_lease(&self, done: Box<dyn FnOnce() + Send>) {
-        self.pager.wait_for_lease(|_| done());
+        self.pager.lifecycle().wait_for_lease(|_| done());
     }
 }

@@ -97,7 +97,7 @@ fn blocks(attr: &Attr, files: &FileTable) -> u64 {
     if attr.kind != Kind::File {
         return total;
     }
-    let stored = files.get(attr.inode).map_or(0, |file| file.stored_pages());
+    let stored = files.get(attr.inode).map_or(0, |file| file.frames().stored_pages());
     (stored * (PAGE / 512)).clamp(total.min(1), total)
 }
 

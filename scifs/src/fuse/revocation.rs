@@ -142,7 +142,7 @@ pub(super) fn on_stores_lost(
         if let Some(file) = state.files.get(inode)
             && !file.is_replicated()
         {
-            pager.poison_unreleased(&file);
+            pager.lifecycle().poison_unreleased(&file);
         }
     }
     // No process has a lock any more.

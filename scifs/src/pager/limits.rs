@@ -75,7 +75,7 @@ pub(super) const SCAN_RANGES_MAX: usize = 4096;
 pub(super) const SCAN_PAGES_MAX: usize = 8192;
 pub(super) const SCAN_RUNS_MAX: usize = 256;
 
-/// The shape of the contention tracker. A set has one 4 KiB snapshot and an entry may have a 512-byte mask,
+/// The shape of the contention tracker. A set has one 4 KiB baseline and an entry may have a 512-byte mask,
 /// so the tracker stays below 2.5 MiB.
 pub(super) const HOT_SETS: usize = 256;
 pub(super) const HOT_WAYS: usize = 8;

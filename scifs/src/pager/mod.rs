@@ -5,27 +5,32 @@
 //! A fault involves no thread handoff. The thread that delivers an event (a FUSE worker, a receive thread or
 //! the timer thread) locks the page's shard, steps its engine and performs the effects. Work that may block
 //! or lock another shard is collected in `DeferredActions`, which the same thread passes to the `Dispatcher`
-//! after unlocking. A thread holds at most one shard lock, and takes it before the locks of a file's layout,
+//! after unlocking. A thread holds at most one shard lock, and takes it before the locks of a file,
 //! a link, the reclaim queue or the contention tracker.
+//!
+//! # Pages
+//!
+//! `DESIGN.md` lists what the pager records about a page, who owns each record, and which can combine.
 //!
 //! # Modules
 //!
 //! Each module depends only on those listed after it:
 //!
-//! - `facade`: `Pager`, which assembles the components and forwards calls to them.
+//! - `facade`: `Pager`, which assembles the components and hands them out.
 //! - `service`: handles RPC messages and the periodic tick.
 //! - `snapshot`: this node's part of a consistent cut.
-//! - `io`: reads, writes, page faults, readahead and truncation.
-//! - `membership`: view changes, lease loss and the handover before leaving.
+//! - `replicas`: `ReplicaPages`, which protects and keeps pages for replication.
+//! - `io`: `PageIo`, for reads, writes, page faults, readahead and truncation.
+//! - `membership`: `Lifecycle`, for view changes, lease loss and the handover before leaving.
 //! - `reclaim`: frees memory by evicting pages.
-//! - `query`: cluster-wide queries for `lseek`, `scifs stat`, `scifs check`, `scifs hot` and leaving.
+//! - `query`: `Queries`, for `lseek`, `scifs stat`, `scifs check`, `scifs hot` and leaving.
 //! - `dispatch`: runs deferred actions, such as revocations, retries, completions and timers.
 //! - `shard`: the engine shards and everything that runs under a shard lock.
 //! - `memory`: watermarks, home placement and the requests that wait for memory.
 //! - `net`: the codec (see `WIRE.md`).
 //! - `request`: the state of in-flight requests.
 //! - `host`: the traits through which the pager calls the rest of the daemon.
-//! - `file`: per-file frames, layout and size.
+//! - `file`: the size, generations, frames and consistency of each file.
 //! - `error`, `limits`, `metrics`.
 
 mod dispatch;
@@ -41,6 +46,7 @@ mod metrics;
 mod net;
 mod query;
 mod reclaim;
+mod replicas;
 mod request;
 mod service;
 mod shard;
@@ -50,16 +56,20 @@ mod tests;
 
 pub use error::{PagerError, SnapshotError};
 pub use facade::{Pager, PagerConfig};
-pub use file::{Extent, Fences, FencingToken, File, FileTable, PageMask, Runs};
+pub use file::{
+    CachedSize, Extent, Fences, FencingToken, File, FileConsistency, FileFrames, FileTable, Generations,
+    KernelState, LocalExtension, PageMask, Run,
+};
 pub(crate) use file::{MruList, inode_of};
 pub(crate) use host::NoProcesses;
 pub use host::{KernelCache, PrefillPages, ProcessMappings};
-pub use io::{PrefetchExecutor, PrefetchRange};
-pub use membership::RetainedPages;
+pub use io::{PageIo, PrefetchExecutor, PrefetchRange};
+pub use membership::{Lifecycle, RetainedPages};
 pub use memory::FreeMemory;
 pub use metrics::PageCounts;
 pub use net::repair::ScrubProgress;
-pub use query::{Capacity, Damage, FileStat, HotPage, HotPages, Usage};
+pub use query::{Capacity, Damage, FileStat, HotPage, HotPages, Queries, Usage};
+pub use replicas::ReplicaPages;
 pub use request::{FaultRange, MapGrant, PendingWrite, ReceivedPage, WriteGate};
-pub use shard::{ByteMask, PageActivity};
+pub use shard::{ByteMask, PageActivity, SnapshotId};
 pub use snapshot::{Holding, Snapshot};

@@ -48,7 +48,7 @@ impl PagerService {
         let dispatcher = &self.dispatcher;
         rpc.receive(self, Self::on_message);
         rpc.receive(self, |this, _, FlushAcks { page }, _| {
-            this.dispatcher.with_shard(shard_of(page), |shard| shard.flush_acks(page));
+            this.dispatcher.with_shard(shard_of(page), |shard| shard.messages().flush_acks(page));
         });
         rpc.serve(dispatcher, |dispatcher, query: DirectoryQuery, responder| {
             responder.reply(&query.evaluate(dispatcher.shards()));

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
 use scios::memory::Memory;
@@ -14,6 +13,7 @@ use super::error::SnapshotError;
 use super::file::{Extent, PageMask};
 use super::limits::{SHARDS, SNAPSHOT_LOW_MEMORY_DIVISOR, SNAPSHOT_POLL_INTERVAL};
 use super::shard::{Batch, ShardContext, SnapshotId, shard_of};
+use crate::coherence::PageId;
 
 /// The pages that this node holds at one instant, which stay readable while writers continue. Its methods
 /// block, and are called in the order in which they are declared.
@@ -34,36 +34,38 @@ pub struct Holding {
     pub holes: PageMask,
 }
 
+/// The result of one pass over the writable pages.
+struct ProtectionPass {
+    protected: u64,
+    /// Whether some of the pages are still or again writable.
+    is_incomplete: bool,
+}
+
 impl Snapshot {
     /// Returns `None` while another snapshot exists.
     pub(super) fn begin(dispatcher: &Arc<Dispatcher>, memory: &Arc<Memory>) -> Option<Self> {
-        let flags = dispatcher.shards().snapshot();
-        (!flags.exists.swap(true, Ordering::SeqCst)).then(|| {
-            flags.is_out_of_memory.store(false, Ordering::SeqCst);
-            Self {
-                dispatcher: Arc::clone(dispatcher),
-                memory: Arc::clone(memory),
-                unread_extents: Mutex::default(),
-            }
+        if !dispatcher.shards().snapshot().try_begin() {
+            return None;
+        }
+        Some(Self {
+            dispatcher: Arc::clone(dispatcher),
+            memory: Arc::clone(memory),
+            unread_extents: Mutex::default(),
         })
     }
 
     /// Waits for the transfers that have left this node and the restorations that it has ordered. Returns
     /// false if `proceed` does first.
     pub fn settle(&self, proceed: impl Fn() -> bool) -> bool {
-        let in_flight = |shard: &mut ShardContext<'_>| {
-            Vec::from_iter(shard.engine().into_iter().flat_map(|engine| engine.pages_in_flight()))
-        };
-        let mut pages = self.dispatcher.with_each_shard(in_flight).concat();
+        let mut pages = Vec::new();
+        self.dispatcher.with_each_shard(|shard| {
+            if let Some(engine) = shard.engine() {
+                pages.extend(engine.pages_in_flight());
+            }
+        });
         while !pages.is_empty() {
             pages.retain(|&page| {
-                self.dispatcher.with_shard(shard_of(page), |shard| {
-                    if let Some(recipient) = shard.engine().and_then(|engine| engine.transfer_recipient(page))
-                    {
-                        shard.request_ack_flush(recipient, page);
-                    }
-                    shard.engine().is_some_and(|engine| engine.is_in_flight(page))
-                })
+                self.dispatcher.with_shard(shard_of(page), |shard| hasten_transfer(shard, page))
             });
             if !proceed() {
                 return false;
@@ -75,27 +77,29 @@ impl Snapshot {
 
     /// Write-protects the writable pages once, and returns their number. Writers may get access again.
     pub fn protect(&self) -> u64 {
-        self.protect_once().0
+        self.protect_once().protected
     }
 
-    /// Also returns whether a page is still writable.
-    fn protect_once(&self) -> (u64, bool) {
-        let (mut count, mut is_incomplete) = (0, false);
+    fn protect_once(&self) -> ProtectionPass {
+        let mut pass = ProtectionPass { protected: 0, is_incomplete: false };
         for index in 0..SHARDS {
-            for (extent, mask) in self.dispatcher.with_shard(index, |shard| shard.take_writable()).extents() {
+            let writable = self.dispatcher.with_shard(index, |shard| shard.snapshot().take_writable());
+            for (extent, mask) in writable.extents() {
                 let mut pages: Vec<_> = mask.offsets().map(|offset| extent.page(offset)).collect();
                 self.dispatcher.with_shard(index, |shard| pages.retain(|page| shard.protect(*page)));
-                is_incomplete |= self.dispatcher.with_shard(index, |shard| shard.recheck_writable(&pages));
-                count += pages.len() as u64;
+                // The revocations run between these two calls, while the shard is unlocked.
+                pass.is_incomplete |=
+                    self.dispatcher.with_shard(index, |shard| shard.snapshot().recheck_writable(&pages));
+                pass.protected += pages.len() as u64;
             }
         }
-        (count, is_incomplete)
+        pass
     }
 
     /// Waits until this node has stopped writing and all copies have its stores. The write gate must be
     /// frozen. Returns false if `proceed` does first.
     pub fn quiesce(&self, proceed: impl Fn() -> bool) -> bool {
-        while !self.dispatcher.shards().writes().is_drained() || self.protect_once().1 {
+        while !self.dispatcher.shards().writes().is_drained() || self.protect_once().is_incomplete {
             if !proceed() {
                 return false;
             }
@@ -109,26 +113,30 @@ impl Snapshot {
     ///
     /// `base` and `keep` are earlier snapshots of the same requester. Its others are forgotten.
     pub fn arm(&self, id: SnapshotId, base: Option<u64>, keep: &[u64]) -> bool {
-        !self.dispatcher.with_each_shard(|shard| shard.arm_snapshot(id, base, keep)).contains(&false)
+        !self.dispatcher.with_each_shard(|shard| shard.snapshot().arm(id, base, keep)).contains(&false)
     }
 
     pub fn seal(&self) {
-        self.dispatcher.with_each_shard(|shard| shard.seal_snapshot());
+        self.dispatcher.with_each_shard(|shard| shard.snapshot().seal());
     }
 
     /// Returns whether no page has become writable since `quiesce`.
     pub fn end_protection(&self) -> bool {
-        !self.dispatcher.with_each_shard(|shard| shard.end_protection()).contains(&false)
+        !self.dispatcher.with_each_shard(|shard| shard.snapshot().end_protection()).contains(&false)
     }
 
     /// Lists the contents in ascending order. May be called only once.
     pub fn inventory(&self) -> Result<Vec<(Extent, Holding)>, SnapshotError> {
         let mut all = BTreeMap::<_, Holding>::new();
         for index in 0..SHARDS {
-            let [held, changed, holes] = self.dispatcher.with_shard(index, |shard| shard.snapshot_pages())?;
-            held.extents().for_each(|(extent, pages)| all.entry(extent).or_default().held = pages);
-            changed.extents().for_each(|(extent, pages)| all.entry(extent).or_default().changed = pages);
-            for (extent, pages) in holes.extents() {
+            let inventory = self.dispatcher.with_shard(index, |shard| shard.snapshot().take_inventory())?;
+            for (extent, pages) in inventory.unread.extents() {
+                all.entry(extent).or_default().held = pages;
+            }
+            for (extent, pages) in inventory.changed.extents() {
+                all.entry(extent).or_default().changed = pages;
+            }
+            for (extent, pages) in inventory.holes.extents() {
                 all.entry(extent).or_default().holes = pages;
             }
         }
@@ -139,24 +147,23 @@ impl Snapshot {
     /// Removes pages that will not be read.
     pub fn skip(&self, pages: &[(Extent, PageMask)]) {
         for &(extent, mask) in pages {
-            self.dispatcher
-                .with_shard(shard_of(extent.page(0)), |shard| shard.skip_snapshot_pages(extent, mask));
+            self.dispatcher.with_shard(shard_of(extent.page(0)), |shard| shard.snapshot().skip(extent, mask));
         }
     }
 
     /// Fills `data` with unread pages, and returns which they are. They come in ascending order, unless
     /// memory is short: reading the copies first then frees it as quickly as possible.
     pub fn read(&self, data: &mut [u8]) -> Result<Vec<(Extent, PageMask)>, SnapshotError> {
-        let (mut extents, mut batch) = (self.unread_extents.lock(), Batch::new(data));
+        let mut extents = self.unread_extents.lock();
+        let mut batch = Batch::new(data);
         if self.memory.available_bytes() < self.memory.budget_bytes() / SNAPSHOT_LOW_MEMORY_DIVISOR {
-            self.dispatcher
-                .with_each_shard(|shard| shard.read_snapshot_copies(&mut batch))
-                .into_iter()
-                .try_for_each(|read| read)?;
+            for index in 0..SHARDS {
+                self.dispatcher.with_shard(index, |shard| shard.snapshot().read_copies(&mut batch))?;
+            }
         }
         while batch.room() > 0 {
             let extent = *extents.front().ok_or(SnapshotError::Discarded)?;
-            let read = |shard: &mut ShardContext<'_>| shard.read_snapshot_extent(extent, &mut batch);
+            let read = |shard: &mut ShardContext<'_>| shard.snapshot().read_extent(extent, &mut batch);
             if self.dispatcher.with_shard(shard_of(extent.page(0)), read)? {
                 extents.pop_front();
             }
@@ -165,10 +172,18 @@ impl Snapshot {
     }
 }
 
+/// Asks the recipient of a page not to delay its ack. Returns whether the page is still in flight.
+fn hasten_transfer(shard: &mut ShardContext<'_>, page: PageId) -> bool {
+    if let Some(recipient) = shard.engine().and_then(|engine| engine.transfer_recipient(page)) {
+        shard.messages().request_ack_flush(recipient, page);
+    }
+    shard.engine().is_some_and(|engine| engine.is_in_flight(page))
+}
+
 impl Drop for Snapshot {
     fn drop(&mut self) {
-        self.dispatcher.with_each_shard(|shard| shard.end_snapshot());
-        self.dispatcher.shards().snapshot().exists.store(false, Ordering::SeqCst);
+        self.dispatcher.with_each_shard(|shard| shard.snapshot().end());
+        self.dispatcher.shards().snapshot().end();
     }
 }
 

@@ -41,7 +41,7 @@ impl Job<'_> {
         let (pager, mut pages) = (&self.store.pager, Pages::new());
         for (inode, dirty) in dirty {
             if let Some(file) = pager.files().get(*inode) {
-                add_pages(&mut pages, *inode, pager.protect(&file, dirty));
+                add_pages(&mut pages, *inode, pager.replicas().protect(&file, dirty));
             }
         }
         if !pages.is_empty() {

@@ -97,7 +97,9 @@ impl Job<'_> {
             }
             wanted.extend(files[inode].clone().map(|file| (file, range.clone())));
         }
-        let Ok(data) = self.store.pager.data_pages(&wanted) else { return self.pause().map(|()| None) };
+        let Ok(data) = self.store.pager.queries().data_pages(&wanted) else {
+            return self.pause().map(|()| None);
+        };
         let mut found = Pages::new();
         for (inode, mut data) in data {
             let is_damaged = |page| !self.read(|n| n.is_recoverable((inode, page / EXTENT_PAGES)));

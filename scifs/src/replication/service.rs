@@ -138,7 +138,10 @@ impl Replicator {
     /// Stops keeping the flushed pages of all extents of which this node is not a replica.
     pub fn unkeep_removed(&self) {
         let Some(me) = self.store.namespace.member() else { return };
-        self.store.pager.unkeep_all(|inode, extent| self.store.state_of((inode, extent), me).is_some());
+        self.store
+            .pager
+            .replicas()
+            .unkeep_all(|inode, extent| self.store.state_of((inode, extent), me).is_some());
     }
 
     fn record_intents(&self) {

@@ -48,7 +48,7 @@ impl Store {
     /// Refuses all further fetches and local requests. Blocks.
     pub(super) fn close(&self) {
         self.is_closed.store(true, Ordering::SeqCst);
-        self.pager.stop_requests();
+        self.pager.lifecycle().stop_requests();
     }
 
     /// Returns the pager's state of a file with its current layout, or `None` if it has been deleted.
@@ -75,7 +75,7 @@ impl Store {
     pub(super) fn track_writes(&self, inode: Inode) {
         let is_initial = self.namespace.read(|n| n.resync(inode).is_some_and(|resync| resync.is_initial));
         if self.pager.files().get(inode).is_some() && matches!(self.file(inode), Ok(Some(_))) && is_initial {
-            self.pager.protect_file(inode);
+            self.pager.replicas().protect_file(inode);
             // This fails only at the end of the membership.
             let _ = self.pager.release_and_wait();
         }
@@ -89,7 +89,9 @@ impl Store {
 
     /// Stops keeping the flushed pages among `pages`, except where `me` is a replica.
     pub(super) fn unkeep(&self, file: &File, pages: &RoaringBitmap, me: u32) {
-        self.pager.unkeep(file, pages, |extent| self.state_of((file.inode(), extent), me).is_some());
+        self.pager
+            .replicas()
+            .unkeep(file, pages, |extent| self.state_of((file.inode(), extent), me).is_some());
     }
 
     /// Serves a valid request on another thread. Drops `done` if too many are waiting.
@@ -115,7 +117,7 @@ impl Store {
                     outcomes[at] = Err(ReplicationError::Unreachable);
                     let (sender, held) = (sender.clone(), Arc::clone(&file));
                     let done = move |result| drop(sender.send((at, held, result)));
-                    self.pager.fetch_replicas(&file, run.first..=run.last, done);
+                    self.pager.io().fetch_replicas(&file, run.first..=run.last, done);
                 }
                 Ok(None) => {}
                 Err(error) => outcomes[at] = Err(error),

@@ -44,12 +44,12 @@ impl Capacity {
         mut on_request: impl FnMut(u32),
     ) -> Result<(), Errno> {
         let bytes = holes.len() * PAGE_BYTES as u64 * u64::from(copies);
-        if bytes > 0 && self.pager.shortage(self.memory.budget_bytes(), bytes) > 0 {
+        if bytes > 0 && self.pager.queries().shortage(self.memory.budget_bytes(), bytes) > 0 {
             return Err(Errno::NOSPC);
         }
         while let Some(pages) = first_run(&holes) {
             on_request(*pages.end());
-            block_on(|done| self.pager.allocate(file, pages.clone(), done))?;
+            block_on(|done| self.pager.io().allocate(file, pages.clone(), done))?;
             holes.remove_range(pages);
         }
         Ok(())

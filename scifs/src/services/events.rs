@@ -116,7 +116,7 @@ impl Observer for NamespaceObserver {
 
     fn merge_local_writes(&self, index: u64, attr: &mut Attr) {
         if let Some(file) = self.files.get(attr.inode) {
-            attr.size = file.size_at(index, attr.size);
+            attr.size = file.cached_size().combined_with(index, attr.size);
         }
         if let Some(frontend) = self.frontend.upgrade()
             && let Some(mtime) = frontend.last_write(attr.inode)
@@ -165,7 +165,7 @@ impl EventLoop {
         match event {
             Event::Grown { inode, size } => {
                 let Some(file) = self.state.files.get(inode) else { return complete() };
-                file.update_size(index, size);
+                file.cached_size().update(index, size);
                 if self.frontend.is_open(inode) {
                     self.frontend.on_resize(file, Vec::new(), Box::new(complete));
                 } else {
@@ -204,9 +204,9 @@ impl EventLoop {
         layout: &Layout,
         done: Done,
     ) {
-        services.pager.apply_layout(&file, layout, (index, size));
+        services.pager.apply_layout(&file, layout, index, size);
         // This includes pages made stale by a refresh that overtook the event.
-        let stale = file.take_stale_ranges();
+        let stale = file.generations().take_stale_ranges();
         self.frontend.on_resize(file, stale, done);
     }
 

@@ -101,7 +101,7 @@ impl NodeServices {
     /// Discards the unreleased lazy stores of an incarnation that has ended, because they could overwrite
     /// those of a lock's next holder. `locks` were held when it ended. Blocks.
     pub fn discard_lazy_stores(&self, pager: &Pager, locks: &[LocalLock]) {
-        let files = pager.abandon_lazy_writes();
+        let files = pager.lifecycle().abandon_lazy_writes();
         if !files.is_empty() {
             tracing::error!(inodes = ?files, "discarded unreleased writes to lazy files; reopen them");
             self.frontend.on_stores_lost(pager, &files, locks);

@@ -117,7 +117,7 @@ fn check_availability(members: &Members) -> Result<(), CutError> {
         Ok(QueryResult::File(info)) if info.attr.links > 0 => Some(info),
         _ => None,
     };
-    let damage = members.services.pager.damage(None, RECOVERY_TIMEOUT, linked_file);
+    let damage = members.services.pager.queries().damage(None, RECOVERY_TIMEOUT, linked_file);
     match damage.ranges.first() {
         Some((inode, ..)) => Err(members.unavailable(*inode)),
         None if damage.silent.is_empty() => Ok(()),

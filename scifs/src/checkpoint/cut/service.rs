@@ -14,7 +14,7 @@ use super::limits::{
 };
 use super::wire::{Outcome, Step, StepError, StepReply, StepRequest};
 use crate::checkpoint::source::CutId;
-use crate::pager::{Extent, Holding, Snapshot};
+use crate::pager::{Extent, Holding, Snapshot, SnapshotId};
 use crate::services::{NodeServices, Services};
 
 /// Lets a node take part in cuts.
@@ -143,7 +143,8 @@ impl Session {
             }
             Step::Arm { base, keep } => {
                 require(self.is_frozen(), StepError::Thawed)?;
-                let has_base = self.snapshot.arm((self.coordinator, self.cut.0), *base, keep);
+                let id = SnapshotId { requester: self.coordinator, number: self.cut.0 };
+                let has_base = self.snapshot.arm(id, *base, keep);
                 require(self.snapshot.settle(|| self.is_frozen()), StepError::Thawed)?;
                 Ok(Outcome::Armed { has_base })
             }

@@ -123,7 +123,11 @@ impl MemberQuery for SampleQuery {
             remote_faults: pager.remote_fault_latency().into_iter().collect(),
             received_bytes: services.peers.received_bytes().into_iter().collect(),
         };
-        let hot = pager.local_hot_pages().into_iter().map(|(inode, _, page)| (inode, Contention::of(&page)));
+        let hot = pager
+            .queries()
+            .local_hot_pages()
+            .into_iter()
+            .map(|(inode, _, page)| (inode, Contention::of(&page)));
         let locks =
             |ids| services.locks().map(|locks| locks.local(&ids, MEMBER_LOCKS_MAX)).unwrap_or_default();
         let claims = locks(claim_lock_id(0)..=claim_lock_id(INODE_MAX)).into_iter().map(|lock| Claim {
@@ -163,9 +167,11 @@ pub struct Bucket {
 impl MemberQuery for MapQuery {
     fn evaluate(&self, services: &Services) -> MemberMap {
         let count = usize::from(self.buckets).min(MAP_BUCKETS_MAX);
-        let pages = services.pager.page_map(self.inode, self.bucket_pages, count);
+        let pages = services.pager.queries().page_map(self.inode, self.bucket_pages, count);
         let mut buckets: Vec<_> = pages.into_iter().map(|pages| Bucket { pages, moves: 0 }).collect();
-        for (_, index, page) in services.pager.local_hot_pages().iter().filter(|hot| hot.0 == self.inode) {
+        for (_, index, page) in
+            services.pager.queries().local_hot_pages().iter().filter(|hot| hot.0 == self.inode)
+        {
             if let Some(bucket) = buckets.get_mut((*index / self.bucket_pages) as usize) {
                 bucket.moves += Contention::of(page).moves;
             }

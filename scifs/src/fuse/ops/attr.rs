@@ -65,7 +65,7 @@ pub(crate) fn set(
         if mtime.is_some()
             && let Some(file) = state.files.get(inode).filter(|file| file.has_writers())
         {
-            services.pager.flush_page_cache(&file);
+            services.pager.io().flush_page_cache(&file);
         }
         let superseded = mtime.and(state.mtimes.get(inode));
         let (attr, _) = services.metadata.set_attr(inode, changes())?;

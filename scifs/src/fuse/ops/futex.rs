@@ -170,7 +170,7 @@ fn start_wait(
         }
         // A mutex is waited on by halves, and only the whole word names its owner.
         let (at, waits) = (wait.offset as usize % size_of::<u64>(), Arc::clone(&waits));
-        pager.read(&token.file, wait.offset - at as u64, size_of::<u64>(), move |bytes| {
+        pager.io().read(&token.file, wait.offset - at as u64, size_of::<u64>(), move |bytes| {
             let Some(bytes) = bytes.ok().and_then(|bytes| bytes.first_chunk().copied()) else {
                 return done(CheckResult::Failed);
             };

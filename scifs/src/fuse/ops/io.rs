@@ -41,10 +41,10 @@ fn read_range(services: &Services, handle: &Handle, offset: u64, bytes: usize, r
         return reply.data(&[]);
     }
     let pager = Arc::clone(&services.pager);
-    services.pager.read(&handle.file, offset, bytes, move |result| match result {
+    services.pager.io().read(&handle.file, offset, bytes, move |result| match result {
         Ok(data) => {
             reply.data(&data);
-            pager.recycle_buffer(data);
+            pager.io().recycle_buffer(data);
         }
         Err(error) => reply.error(pager_errno(error)),
     });
@@ -100,7 +100,7 @@ fn fill_page(
 }
 
 fn fetch_page(services: &Services, file: &Arc<File>, page: u32, reply: Reply<ReplyData>) {
-    services.pager.cache_fault(file, page, reply.started(), move |result| match result {
+    services.pager.io().cache_fault(file, page, reply.started(), move |result| match result {
         Ok(data) => reply.data(data),
         Err(error) => {
             tracing::warn!(%error, page, "failed to fetch a mapped page");
@@ -114,7 +114,13 @@ fn fetch_page(services: &Services, file: &Arc<File>, page: u32, reply: Reply<Rep
 /// The kernel picks any writable handle for writeback, so a fence on `fh` does not fail the request.
 pub(crate) fn write_back(state: &MountState, fh: u64, offset: u64, data: &[u8], reply: Reply<ReplyWrite>) {
     reply.send(state.handles.get_live(fh).and_then(|handle| {
-        state.incarnations.latest()?.pager.write_back(&handle.file, offset, data).map_err(pager_errno)?;
+        state
+            .incarnations
+            .latest()?
+            .pager
+            .io()
+            .write_back(&handle.file, offset, data)
+            .map_err(pager_errno)?;
         state.mtimes.touch(handle.inode);
         Ok(data.len())
     }));
@@ -139,17 +145,17 @@ pub(crate) fn write(
     let end = offset + data.len() as u64;
     let changes_mode = request.clear_setid && services.metadata.is_setid(file.inode());
     // Sample the layout before the size, so that a truncation in between is detected below.
-    let layout = file.runs(offset, data.len());
+    let layout = file.generations().runs(offset, data.len());
     if request.append || end > file.size() || changes_mode {
         return extend::write(state, services, request, data);
     }
     state.mtimes.touch(file.inode());
     let (state, pager) = (Arc::clone(state), Arc::clone(&services.pager));
-    pager.write_returning_buffer(&file, offset, data, move |result, data| {
+    pager.io().write_returning_buffer(&file, offset, data, move |result, data| {
         let file = &request.handle.file;
         // A concurrent truncation may have discarded part of the data, so repeat the write after it.
         // Repeating it in any other case could overwrite newer data.
-        if result.is_ok() && (end > file.size() || file.runs(offset, data.len()) != layout) {
+        if result.is_ok() && (end > file.size() || file.generations().runs(offset, data.len()) != layout) {
             return extend::write(&state, services, request, data);
         }
         request.reply.send(result.map(|()| data.len()).map_err(pager_errno));

@@ -114,7 +114,7 @@ pub(super) fn set_diff_unit(state: &MountState, fh: u64, request: abi::DiffUnit)
     let last = offset.checked_add(bytes).and_then(|end| end.checked_sub(PAGE)).filter(|last| *last >= offset);
     match (page(offset), last.and_then(page), u8::try_from(unit), reserved) {
         (Some(first), Some(last), Ok(unit), 0) => {
-            handle.file.set_diff_unit(first..=last, unit).map_err(|_| Errno::INVAL)
+            handle.file.consistency().set_diff_unit(first..=last, unit).map_err(|_| Errno::INVAL)
         }
         _ => Err(Errno::INVAL),
     }

@@ -51,14 +51,14 @@ pub(crate) fn set(state: &Arc<MountState>, inode: Inode, request: LockRequest, r
     // The lock service grants nothing without a lease. Waiting here instead leaves no lock behind on a
     // timeout.
     match state.incarnations.current() {
-        Ok(services) if request.kind.is_some() && services.pager.lacks_lease() => {
+        Ok(services) if request.kind.is_some() && services.pager.lifecycle().lacks_lease() => {
             let (id, shared) = (reply.id(), Arc::clone(state));
             state.uninterruptible.insert(id, move |result| match result {
                 Ok(()) => set(&shared, inode, request, reply),
                 Err(errno) => reply.error(errno),
             });
             let shared = Arc::clone(state);
-            services.pager.wait_for_lease(move |has_lease| {
+            services.pager.lifecycle().wait_for_lease(move |has_lease| {
                 shared.uninterruptible.complete(id, if has_lease { Ok(()) } else { Err(Errno::IO) });
             });
         }

@@ -113,7 +113,7 @@ fn open_handle(
     let handle = Handle::new(token, opener, is_readable(flags), is_writable(flags));
     if handle.allows_writable_mapping() {
         // FUSE does not report write faults, so the first writer invalidates pages that are cached shared.
-        services.pager.begin_writing(&handle.file);
+        services.pager.io().begin_writing(&handle.file);
     }
     Ok((info.attr, FileHandle(state.handles.insert(handle))))
 }

@@ -51,12 +51,12 @@ pub(super) fn start(
             }
             let executor = executor(state);
             if !wait {
-                services.pager.prefetch(&handle.file, &ranges, &executor, |_| ());
+                services.pager.io().prefetch(&handle.file, &ranges, &executor, |_| ());
                 return reply.send(Ok(0));
             }
             let (state, id) = (Arc::clone(state), reply.id());
             state.prefetches.insert(id, |result| reply.send(result.map(|()| 0)));
-            services.pager.prefetch(&handle.file, &ranges, &executor, move |result| {
+            services.pager.io().prefetch(&handle.file, &ranges, &executor, move |result| {
                 state.prefetches.complete(id, result.map_err(pager_errno));
             });
         });

@@ -85,7 +85,7 @@ fn allocate(services: &Services, handle: &Handle, range: Range<u64>, reached: &m
     // A truncation on another node must not leave the new pages in a discarded segment.
     services.metadata.refresh(handle.inode)?;
     let pages = page_of(range.start)?..=page_of(range.end.saturating_sub(1))?;
-    let holes = services.pager.unallocated_pages(&handle.file, pages).map_err(pager_errno)?;
+    let holes = services.pager.queries().unallocated_pages(&handle.file, pages).map_err(pager_errno)?;
     let replicas = services.namespace.read(|namespace| namespace.wanted_replicas(handle.inode));
     services.capacity.allocate(&handle.file, holes, replicas.max(1), |last| {
         *reached = range.end.min((u64::from(last) + 1) * PAGE);
@@ -115,7 +115,7 @@ fn zero(services: &Services, handle: &Handle, offset: u64, end: u64) -> Result<(
     if count == 0 {
         return Ok(());
     }
-    match block_on(|done| services.pager.zero(&handle.file, first_page..first_page + count_32, done)) {
+    match block_on(|done| services.pager.io().zero(&handle.file, first_page..first_page + count_32, done)) {
         // Zeroing needs memory, whereas a layout change does not.
         Err(Errno::NOSPC) => punch(services, handle.inode, first_page, count_32),
         zeroed => zeroed,
@@ -133,7 +133,7 @@ fn write_zeros(services: &Services, handle: &Handle, from: u64, to: u64) -> Resu
     if from >= to {
         return Ok(());
     }
-    block_on(|done| services.pager.zero_past_eof(&handle.file, from, (to - from) as usize, done))
+    block_on(|done| services.pager.io().zero_past_eof(&handle.file, from, (to - from) as usize, done))
 }
 
 pub(crate) fn seek(services: &Services, handle: &Handle, offset: u64, whence: i32) -> Result<u64, Errno> {
@@ -146,13 +146,15 @@ pub(crate) fn seek(services: &Services, handle: &Handle, offset: u64, whence: i3
     // The result is never before the starting offset.
     let position = |page: u64| offset.max(page * PAGE);
     match whence {
-        SEEK_DATA => match services.pager.next_data(&handle.file, page, last).map_err(pager_errno)? {
-            Some(page) => Ok(position(u64::from(page))),
-            None => Err(Errno::NXIO),
-        },
+        SEEK_DATA => {
+            match services.pager.queries().next_data(&handle.file, page, last).map_err(pager_errno)? {
+                Some(page) => Ok(position(u64::from(page))),
+                None => Err(Errno::NXIO),
+            }
+        }
         // Every file has an implicit hole at EOF.
         SEEK_HOLE => {
-            let hole = services.pager.next_hole(&handle.file, page, last).map_err(pager_errno)?;
+            let hole = services.pager.queries().next_hole(&handle.file, page, last).map_err(pager_errno)?;
             Ok(position(hole).min(size))
         }
         _ => Err(Errno::INVAL),

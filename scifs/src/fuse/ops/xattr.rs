@@ -59,12 +59,12 @@ fn stats(services: &Services, inode: Inode, name: &[u8]) -> Result<Vec<u8>, Errn
     let (file, info) = services.metadata.refresh(inode)?;
     let view = services.cluster.view();
     let name_of = |node| view.member(node).map_or_else(|| "?".into(), |member| member.name.clone());
-    let by_node = services.pager.stat(&file).into_iter().map(|(node, stat)| (name_of(node), stat));
+    let by_node = services.pager.queries().stat(&file).into_iter().map(|(node, stat)| (name_of(node), stat));
     let mut by_node: BTreeMap<String, Option<FileStat>> = by_node.collect();
     if name == HOME {
         return Ok(homes(&by_node).to_string().into());
     }
-    let damage = services.pager.damage(Some(inode), DAMAGE_TIMEOUT, |_| Some(info.clone()));
+    let damage = services.pager.queries().damage(Some(inode), DAMAGE_TIMEOUT, |_| Some(info.clone()));
     by_node.extend(damage.silent.iter().map(|node| (name_of(*node), None)));
     let mut value = pages(&by_node);
     value["unavailable_pages"] = damage.pages().into();

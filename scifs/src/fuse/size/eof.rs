@@ -35,7 +35,7 @@ pub(super) fn refresh_for_extension(
     // The member probably has the last page too. An extension that must fail shall not discard its data.
     let last_page = eof / PAGE * PAGE..eof.next_multiple_of(PAGE);
     if !last_page.is_empty() && (range.start > last_page.start || range.end < last_page.end) {
-        block_on(|done| services.pager.read(&file, last_page.start, 1, done))?;
+        block_on(|done| services.pager.io().read(&file, last_page.start, 1, done))?;
     }
     services.metadata.discard_pages(inode, 0, 0)?;
     services.metadata.refresh(inode)
@@ -49,7 +49,7 @@ pub(super) fn prepare_hole(
     timeout: Duration,
 ) -> Result<(), AttemptError> {
     let bytes = (eof.next_multiple_of(PAGE) - eof) as usize;
-    zero_tail(eof, timeout, |done| services.pager.zero_past_eof(file, eof, bytes, done))?;
+    zero_tail(eof, timeout, |done| services.pager.io().zero_past_eof(file, eof, bytes, done))?;
     Ok(reset_lost_pages(services, file, eof)?)
 }
 
@@ -72,7 +72,7 @@ pub(super) fn reset_lost_pages(services: &Services, file: &Arc<File>, eof: u64) 
     if boundary.is_multiple_of(EXTENT_BYTES) || services.cluster.view().absent.is_empty() {
         return Ok(());
     }
-    match start(|done| services.pager.read(file, boundary, 1, done)).recv_timeout(PAGER_TIMEOUT) {
+    match start(|done| services.pager.io().read(file, boundary, 1, done)).recv_timeout(PAGER_TIMEOUT) {
         Ok(Err(PagerError::Lost)) => discard_from(services, file, boundary),
         _ => Ok(()),
     }
@@ -100,5 +100,7 @@ pub(super) fn roll_back(
     if tail.is_empty() {
         return Ok(());
     }
-    block_on(|done| services.pager.zero_past_eof(file, tail.start, (tail.end - tail.start) as usize, done))
+    block_on(|done| {
+        services.pager.io().zero_past_eof(file, tail.start, (tail.end - tail.start) as usize, done)
+    })
 }

@@ -68,12 +68,12 @@ pub(crate) fn write(state: &Arc<MountState>, services: Arc<Services>, request: W
         drop(guard);
         return write_with_lock(state, services, request, data);
     }
-    let layout = file.runs(offset, data.len());
+    let layout = file.generations().runs(offset, data.len());
     let (state, pager) = (Arc::clone(state), Arc::clone(&services.pager));
-    pager.write_returning_buffer(&file, offset, data, move |result, data| {
+    pager.io().write_returning_buffer(&file, offset, data, move |result, data| {
         let file = &request.handle.file;
-        if result.is_ok() && file.runs(offset, data.len()) == layout {
-            file.extend_locally(end);
+        if result.is_ok() && file.generations().runs(offset, data.len()) == layout {
+            file.cached_size().extend_locally(end);
             state.mtimes.touch(inode);
             drop(guard);
             return request.reply.send(Ok(data.len()));
@@ -170,9 +170,9 @@ fn write_data(
 ) -> Result<(), AttemptError> {
     let write = if offset < size { write_across_eof } else { write_beyond_eof };
     for _ in 0..REWRITES_MAX {
-        let layout = file.runs(offset, data.len());
+        let layout = file.generations().runs(offset, data.len());
         write(services, file, offset, data, timeout)?;
-        if file.runs(offset, data.len()) == layout {
+        if file.generations().runs(offset, data.len()) == layout {
             break;
         }
     }
@@ -187,7 +187,7 @@ fn write_across_eof(
     data: &[u8],
     timeout: Duration,
 ) -> Result<(), AttemptError> {
-    let in_flight = start(|done| services.pager.write(file, offset, data.to_vec(), done));
+    let in_flight = start(|done| services.pager.io().write(file, offset, data.to_vec(), done));
     match in_flight.recv_timeout(timeout) {
         Ok(result) => Ok(result.map_err(pager_errno)?),
         Err(_) => Err(AttemptError::Stalled(Some(in_flight))),
@@ -206,11 +206,11 @@ fn write_beyond_eof(
     let boundary = offset.next_multiple_of(PAGE);
     let (head, rest) = data.split_at_checked((boundary - offset) as usize).unwrap_or((data, &[]));
     if !head.is_empty() {
-        let write = |done| services.pager.begin_write(file, offset, head.to_vec(), done);
+        let write = |done| services.pager.io().begin_write(file, offset, head.to_vec(), done);
         block_on_or_cancel(timeout, write).ok_or(AttemptError::Stalled(None))??;
     }
     if !rest.is_empty() {
-        block_on(|done| services.pager.write(file, boundary, rest.to_vec(), done))?;
+        block_on(|done| services.pager.io().write(file, boundary, rest.to_vec(), done))?;
     }
     Ok(())
 }
@@ -229,6 +229,6 @@ fn commit_size(
     }
     let command = Command::Grow { inode: file.inode(), size, delegate, now: Time::now() };
     let (attr, index) = services.metadata.commit_inode(&command)?;
-    file.update_size(index, attr.size);
+    file.cached_size().update(index, attr.size);
     Ok(Some(index))
 }

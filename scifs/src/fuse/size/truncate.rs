@@ -37,7 +37,7 @@ pub(crate) fn truncate(
         move |state, result| complete(state, inode, result, reply),
     );
     // This check also stops new inline invalidations of the file, so it comes as early as possible.
-    let Some(file) = state.files.get(inode).filter(|file| !file.prepare_resize()) else {
+    let Some(file) = state.files.get(inode).filter(|file| !file.kernel().prepare_resize()) else {
         return submit(state, resize);
     };
     state.defer(Pool::Invalidate, move |state| match wait_for_inline_invalidations(&file) {
@@ -52,7 +52,7 @@ pub(crate) fn truncate(
 /// the cycle. It occurs at most once per file, since later invalidations use a dedicated thread.
 fn wait_for_inline_invalidations(file: &File) -> Result<(), Errno> {
     let started = Instant::now();
-    while !file.prepare_resize() {
+    while !file.kernel().prepare_resize() {
         if started.elapsed() > INVALIDATION_TIMEOUT {
             return Err(Errno::INTR);
         }
@@ -80,7 +80,7 @@ fn attempt(
     if new != old {
         // The page cannot be revoked from the local page cache now, so only the daemon's frame is zeroed.
         let tail = old.min(new);
-        match eof::zero_tail(tail, timeout, |done| services.pager.truncate_tail(&file, tail, done)) {
+        match eof::zero_tail(tail, timeout, |done| services.pager.io().truncate_tail(&file, tail, done)) {
             Err(AttemptError::Stalled(_)) if new < old => {
                 tracing::debug!(inode, "deferred zeroing the last page until the file is extended");
             }
@@ -106,7 +106,7 @@ fn complete(state: &MountState, inode: Inode, mut result: Result<Attr, Errno>, r
     let file = state.files.get(inode);
     if let Some(file) = &file {
         if failed {
-            file.cancel_tail_truncation();
+            file.kernel().cancel_tail_truncation();
         } else {
             state.fast_path.on_resize(inode, file.size());
         }

@@ -37,7 +37,7 @@ impl MountState {
     /// Blocks until the fenced mappings of a file have no pages, and no fenced process sleeps on a futex.
     pub(crate) fn enforce_fences(&self, services: &Services, file: &File) {
         file.fences().enforce(|| {
-            services.pager.revoke_file(file);
+            services.pager.io().revoke_file(file);
             self.page_cache.retire_node(file);
             services.futexes.get().into_iter().for_each(|futexes| futexes.interrupt_file(file.inode()));
         });

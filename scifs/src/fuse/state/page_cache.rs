@@ -136,7 +136,7 @@ impl PageCache {
 
     /// Records the release of a handle that allowed writable mappings.
     pub(crate) fn remove_writer(&self, file: &File) {
-        file.end_writing();
+        file.kernel().end_writing();
         if let Some(barrier) = self.barrier.get().filter(|_| !file.has_writers()) {
             barrier.unregister(caching_node(file), || file.has_writers());
         }

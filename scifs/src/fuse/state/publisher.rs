@@ -10,7 +10,7 @@ use super::delegations::Delegations;
 use super::mtimes::Mtimes;
 use crate::namespace::limits::WRITE_REPORTS_MAX;
 use crate::namespace::{Command, Inode, Query, QueryResult, WriteReport};
-use crate::pager::{File, FileTable};
+use crate::pager::{File, FileTable, LocalExtension};
 use crate::services::Services;
 use crate::services::errno::{namespace_errno, replication_errno};
 
@@ -33,7 +33,7 @@ impl Publisher {
     }
 
     pub(crate) fn is_size_dirty(&self, inode: Inode) -> bool {
-        self.files.get(inode).is_some_and(|file| file.uncommitted_size().is_some())
+        self.files.get(inode).is_some_and(|file| file.cached_size().uncommitted().is_some())
     }
 
     pub(crate) fn dirty_files(&self) -> Vec<Inode> {
@@ -102,8 +102,9 @@ impl Publisher {
     /// Describes the buffered metadata of a file. A size of 0 leaves the size unchanged.
     fn report(&self, services: &Services, inode: Inode) -> WriteReport {
         let applied = services.cluster.applied();
-        let uncommitted = self.files.get(inode).and_then(|file| file.uncommitted_size());
-        let (index, size) = uncommitted.unwrap_or((applied, 0));
+        let uncommitted = self.files.get(inode).and_then(|file| file.cached_size().uncommitted());
+        let LocalExtension { index, size } =
+            uncommitted.unwrap_or(LocalExtension { index: applied, size: 0 });
         WriteReport { inode, written: self.mtimes.get(inode), size, index, keep_delegation: true }
     }
 
@@ -139,6 +140,6 @@ fn mark_size_published(services: &Services, file: &File, size: u64) {
         services.namespace.query_local_with_index(&Query::File { inode })
         && (info.attr.size >= size || !services.namespace.holds_delegation(inode))
     {
-        file.on_size_committed(size, (index, info.attr.size));
+        file.cached_size().on_committed(size, index, info.attr.size);
     }
 }

@@ -5,7 +5,6 @@
 //! by fetching the page for reading.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use scios::Nanos;
@@ -47,38 +46,31 @@ impl Admission {
 
     /// Submits one run of an access. Pages from the first that has no frame onwards are parked.
     pub(crate) fn submit_access(&self, access: &Arc<Access>, run: Run, deferred: &mut DeferredActions) {
-        let (file, mode) = (&access.file, access.admission_mode);
+        let file = &access.file;
+        let mode = access.admission_mode();
+        let is_replica = access.fetches_replicas();
         // Reads may use all free memory, so they can skip the per-page check.
         let is_unrestricted =
-            access.mode == Mode::Read && !(access.keeps() && watermarks::is_low(&self.memory));
-        let pages = if is_unrestricted && file.memory().try_populate_run(run.frames()) {
-            run.pages
-        } else {
-            run.iter().take_while(|page| self.reserve_frame(file, *page, mode, !access.keeps())).count()
-                as u16
-        };
-        let admitted = Run { pages, ..run };
+            access.mode() == Mode::Read && !(is_replica && watermarks::is_low(&self.memory));
+        let mut admitted = run;
+        if !is_unrestricted || !file.memory().try_populate_run(run.frames()) {
+            admitted.pages = 0;
+            for page in run.iter() {
+                if !self.reserve_frame(file, page, mode, !is_replica) {
+                    break;
+                }
+                admitted.pages += 1;
+            }
+        }
         self.shards.with_run(admitted, deferred, |shard| shard.start_access(access, admitted));
-        for PageId { index, .. } in run.iter().skip(pages.into()) {
-            let (page, _) = file.chunk(index, index);
-            self.park(
-                page,
-                mode,
-                access.started_at,
-                PageRequest::Access(Arc::clone(access), index),
-                deferred,
-            );
+        for PageId { index, .. } in run.iter().skip(admitted.pages.into()) {
+            let page = file.generations().page_for_request(index);
+            self.park(page, mode, access.started_at, access.part(index), deferred);
         }
     }
 
-    /// Submits one page of an access again, under the file's current layout.
-    pub(super) fn resubmit_access(&self, access: &Arc<Access>, index: u32, deferred: &mut DeferredActions) {
-        let (page, _) = access.file.chunk(index, index);
-        self.submit_access(access, Run::single(page), deferred);
-    }
-
     pub(crate) fn submit_cache_fault(&self, fault: CacheFault, deferred: &mut DeferredActions) {
-        let (page, _) = fault.file.chunk(fault.page, fault.page);
+        let page = fault.file.generations().page_for_request(fault.page);
         let mode = fault.mode();
         if self.reserve_frame(&fault.file, page, mode, true) {
             self.shards.with_run(Run::single(page), deferred, |shard| shard.start_cache_fault(page, fault));
@@ -88,24 +80,22 @@ impl Admission {
     }
 
     pub(crate) fn submit_process_fault(&self, fault: ProcessFault, deferred: &mut DeferredActions) {
-        let (page, _) = fault.file.chunk(fault.range.page, fault.range.page);
+        let page = fault.file.generations().page_for_request(fault.range.page);
         if self.reserve_frame(&fault.file, page, fault.mode, true) {
             self.shards.with_run(Run::single(page), deferred, |shard| shard.start_process_fault(page, fault));
         } else {
-            self.park(
-                page,
-                fault.mode,
-                self.to_instant(fault.started_at),
-                PageRequest::Process(fault),
-                deferred,
-            );
+            let started_at = self.to_instant(fault.started_at);
+            self.park(page, fault.mode, started_at, PageRequest::Process(fault), deferred);
         }
     }
 
-    /// Retries a parked request after memory was freed.
-    pub(crate) fn resume(&self, request: PageRequest, deferred: &mut DeferredActions) {
+    /// Submits a request again, under the file's current layout.
+    pub(crate) fn resubmit(&self, request: PageRequest, deferred: &mut DeferredActions) {
         match request {
-            PageRequest::Access(access, index) => self.resubmit_access(&access, index, deferred),
+            PageRequest::Access(access, index) => {
+                let page = access.file.generations().page_for_request(index);
+                self.submit_access(&access, Run::single(page), deferred);
+            }
             PageRequest::Cache(fault) => self.submit_cache_fault(fault, deferred),
             PageRequest::Process(fault) => self.submit_process_fault(fault, deferred),
         }
@@ -113,16 +103,17 @@ impl Admission {
 
     /// Fails a parked request for which no memory could be freed.
     pub(crate) fn reject(&self, request: PageRequest, deferred: &mut DeferredActions) {
-        match self.reclaim_snapshot(deferred) {
-            true => self.resume(request, deferred),
-            false => deferred.fail(request, PagerError::Full),
+        if self.reclaim_snapshot(deferred) {
+            self.resubmit(request, deferred);
+        } else {
+            deferred.fail(request, PagerError::Full);
         }
     }
 
     /// Returns whether a parked request should be retried, provided that some memory is free.
     pub(crate) fn may_resume(&self, parked: &Parked) -> bool {
         !self.is_blocked_by_reserve(parked.page, parked.mode)
-            || parked.may_exist && self.is_hole_check_due(parked.started_at)
+            || (parked.may_exist && self.is_hole_check_due(parked.started_at))
     }
 
     /// Returns whether waiting for reclaim is unlikely to help a write.
@@ -133,8 +124,14 @@ impl Admission {
 
     /// Fails a snapshot that has copied pages, because programs come first. Returns whether there was one.
     fn reclaim_snapshot(&self, deferred: &mut DeferredActions) -> bool {
-        let reclaim = |index: &usize| self.shards.with(*index, deferred, |shard| shard.reclaim_snapshot());
-        self.shards.snapshot().exists.load(Ordering::SeqCst) && (0..SHARDS).filter(reclaim).count() > 0
+        if !self.shards.snapshot().exists() {
+            return false;
+        }
+        let mut has_freed = false;
+        for index in 0..SHARDS {
+            has_freed |= self.shards.with(index, deferred, |shard| shard.snapshot().reclaim());
+        }
+        has_freed
     }
 
     /// Lets reclaim catch up with the spilled pages that other members request, for which no frames are
@@ -173,15 +170,21 @@ impl Admission {
             || self.shards.inspect(shard_of(page), is_evictable) == Some(false)
     }
 
+    /// Gives a page a frame if the request may have one.
+    ///
     /// `moves` means that the request takes the page from its holders, instead of adding a replica.
     fn reserve_frame(&self, file: &File, page: PageId, mode: Mode, moves: bool) -> bool {
-        let needs_no_memory = |engine: &Engine| {
-            watermarks::is_already_charged(file, engine, page)
-                || moves && was_written(engine, page) == Some(true)
-        };
-        (!self.is_blocked_by_reserve(page, mode)
-            || self.shards.inspect(shard_of(page), needs_no_memory) == Some(true))
-            && file.memory().populate(page.index.into()).is_ok()
+        if self.is_blocked_by_reserve(page, mode) {
+            // Moving a written page here frees its frame on another member.
+            let needs_no_memory = |engine: &Engine| {
+                watermarks::is_already_charged(file, engine, page)
+                    || (moves && was_written(engine, page) == Some(true))
+            };
+            if self.shards.inspect(shard_of(page), needs_no_memory) != Some(true) {
+                return false;
+            }
+        }
+        file.memory().populate(page.index.into()).is_ok()
     }
 
     fn park(
@@ -197,10 +200,11 @@ impl Admission {
             && self.shards.inspect(shard_of(page), |engine| was_written(engine, page)) == Some(None);
         if may_exist && self.is_hole_check_due(started_at) {
             if request.file().memory().populate(page.index.into()).is_ok() {
-                return self
-                    .shards
+                self.shards
                     .with_run(Run::single(page), deferred, |shard| shard.check_for_hole(page, request));
+                return;
             }
+            // The check is a read, and waits for memory like one.
             mode = Mode::Read;
         }
         if let Some(rejected) = self.queue.park(Parked::new(page, mode, started_at, may_exist, request)) {
@@ -215,6 +219,7 @@ impl Admission {
     }
 }
 
+/// Returns `None` if this node does not know.
 fn was_written(engine: &Engine, page: PageId) -> Option<bool> {
     engine.page(page)?.was_written()
 }

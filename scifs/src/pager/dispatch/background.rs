@@ -16,7 +16,9 @@ impl BackgroundThread {
 
     /// Queues a job, or drops it after `stop`.
     pub(crate) fn execute(&self, job: impl FnOnce() + Send + 'static) {
-        if let Some(Err(error)) = self.0.lock().as_ref().map(|pool| pool.execute(job)) {
+        if let Some(pool) = &*self.0.lock()
+            && let Err(error) = pool.execute(job)
+        {
             tracing::error!(%error, "failed to queue a pager job");
         }
     }

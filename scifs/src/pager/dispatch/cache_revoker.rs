@@ -35,7 +35,9 @@ pub(crate) struct CacheRevoker {
     cache: Arc<dyn KernelCache>,
     metrics: Arc<Metrics>,
     permits: AtomicUsize,
-    progress: (Mutex<()>, Condvar),
+    /// Signalled after each revocation. The mutex guards nothing.
+    progress: Condvar,
+    progress_lock: Mutex<()>,
 }
 
 impl CacheRevoker {
@@ -51,7 +53,8 @@ impl CacheRevoker {
             cache: Arc::clone(cache),
             metrics: Arc::clone(metrics),
             permits: AtomicUsize::new(cache.workers().saturating_sub(1)),
-            progress: Default::default(),
+            progress: Condvar::new(),
+            progress_lock: Mutex::new(()),
         }
     }
 
@@ -80,7 +83,7 @@ impl CacheRevoker {
             return false;
         }
         let Some(file) = file.or_else(|| self.files.get(inode_of(run.first))) else { return false };
-        file.try_revoke_inline(|| self.revoke_in_file(run, Some(&file), deferred))
+        file.kernel().try_revoke_inline(|| self.revoke_in_file(run, Some(&file), deferred))
     }
 
     /// Invalidates a claimed run until the kernel holds none of it, then reports that to the engine.
@@ -100,16 +103,16 @@ impl CacheRevoker {
                 break;
             }
         }
-        self.progress.1.notify_all();
+        self.progress.notify_all();
     }
 
     /// Makes the kernel write back and drop a run. The kernel may reread it immediately.
     pub(super) fn invalidate(&self, run: Run, file: Option<&Arc<File>>) {
-        let (offset, bytes) = (u64::from(run.first.index), u64::from(run.pages));
-        let [offset, bytes] = [offset, bytes].map(|pages| pages * PAGE_BYTES as u64);
-        match file.filter(|file| file.has_writers()) {
-            Some(file) => self.cache.invalidate_writable(file, offset, bytes),
-            None => self.cache.invalidate(inode_of(run.first), offset, bytes),
+        let offset = u64::from(run.first.index) * PAGE_BYTES as u64;
+        let bytes = u64::from(run.pages) * PAGE_BYTES as u64;
+        match file {
+            Some(file) if file.has_writers() => self.cache.invalidate_writable(file, offset, bytes),
+            _ => self.cache.invalidate(inode_of(run.first), offset, bytes),
         }
     }
 
@@ -121,7 +124,7 @@ impl CacheRevoker {
 
     /// Blocks briefly, or until another thread finishes a revocation.
     pub(super) fn wait_for_progress(&self) {
-        self.progress.1.wait_for(&mut self.progress.0.lock(), POLL_INTERVAL);
+        self.progress.wait_for(&mut self.progress_lock.lock(), POLL_INTERVAL);
     }
 
     /// Stores the pages returned by `grant` in the page cache, if this thread may block on the kernel.
@@ -133,7 +136,7 @@ impl CacheRevoker {
             return;
         }
         if let Some(_permit) = self.try_acquire_permit() {
-            file.try_revoke_inline(|| self.cache.prefill(file.inode(), &mut grant));
+            file.kernel().try_revoke_inline(|| self.cache.prefill(file.inode(), &mut grant));
         }
     }
 }

@@ -4,17 +4,28 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use super::Dispatcher;
-use crate::coherence::{Epoch, Input, PageId};
-use crate::pager::file::{File, segment};
+use crate::coherence::Input;
+use crate::pager::error::PagerError;
+use crate::pager::file::{File, pages_in_generation};
 use crate::pager::limits::{INLINE_FLUSH_PAGES_MAX, SHARDS};
 use crate::pager::request::Release;
-use crate::pager::shard::shard_of;
+use crate::pager::shard::{HeldBackPage, shard_of};
 
 impl Dispatcher {
     /// Starts a release. A small one is sent from the calling thread, which must hold no lock.
     pub(crate) fn release(self: &Arc<Self>, release: Release) {
         self.shards.releases().begin(release);
         self.flush(false);
+    }
+
+    /// Performs a release and waits for it. Lost diffs are left for the next request to report.
+    pub(crate) fn release_and_wait(self: &Arc<Self>) -> Result<(), PagerError> {
+        if self.shards.releases().count() == 0 {
+            return Ok(());
+        }
+        let (sender, receiver) = crossbeam_channel::bounded(1);
+        self.release(Release::Internal(Box::new(move || _ = sender.send(()))));
+        receiver.recv().map_err(|_| PagerError::MembershipEnded)
     }
 
     fn flush_on_thread(self: &Arc<Self>) {
@@ -32,14 +43,14 @@ impl Dispatcher {
     }
 
     /// Performs a release on behalf of strict pages that other nodes have requested.
-    pub(super) fn release_before_sharing(self: &Arc<Self>, pages: Vec<(PageId, Epoch)>) {
+    pub(super) fn release_before_sharing(self: &Arc<Self>, pages: Vec<HeldBackPage>) {
         let this = Arc::downgrade(self);
         self.release(Release::Internal(Box::new(move || {
             let Some(this) = this.upgrade() else { return };
-            for same in pages.chunk_by(|a, b| (a.0.extent(), a.1) == (b.0.extent(), b.1)) {
-                let input =
-                    Input::Flushed { pages: same.iter().map(|(page, _)| *page).collect(), epoch: same[0].1 };
-                this.with_shard(shard_of(same[0].0), |shard| shard.input(input));
+            for batch in pages.chunk_by(|a, b| a.page.extent() == b.page.extent() && a.epoch == b.epoch) {
+                let HeldBackPage { page: first, epoch } = batch[0];
+                let pages = batch.iter().map(|held| held.page).collect();
+                this.with_shard(shard_of(first), |shard| shard.input(Input::Flushed { pages, epoch }));
             }
         })));
     }
@@ -50,15 +61,25 @@ impl Dispatcher {
         let Some(newest) = releases.begin_scan() else { return };
         let cached = releases.cached_files();
         if !may_block && (releases.count() > INLINE_FLUSH_PAGES_MAX || !cached.is_empty()) {
-            return self.flush_on_thread();
+            self.flush_on_thread();
+            return;
         }
         // The kernel has written back a file without writers.
         let (open, closed): (Vec<_>, Vec<_>) = cached.into_iter().partition(|file| file.has_writers());
-        for file in open.iter().filter(|file| !self.cache.write_back(file)) {
-            self.flush_page_cache(file).into_iter().for_each(|pages| self.wait_until_protected(pages));
+        for file in &open {
+            if self.cache.write_back(file) {
+                continue;
+            }
+            for invalidating in self.flush_page_cache(file) {
+                self.wait_until_protected(invalidating);
+            }
         }
-        // A writeback may be queued for its shard, and create its twin only when that is locked.
-        for index in (0..SHARDS).filter(|index| may_block || self.shards.has_twins(*index)) {
+        for index in 0..SHARDS {
+            // With cached files, a writeback may be queued for a shard, and create its twin only when that is
+            // locked. The flush thread therefore visits all shards.
+            if !may_block && !self.shards.has_twins(index) {
+                continue;
+            }
             let mut after = None;
             loop {
                 if may_block {
@@ -76,13 +97,15 @@ impl Dispatcher {
     /// Blocks until no page in a range is written through a twin. The file must already report them as
     /// strict.
     pub(crate) fn pin(self: &Arc<Self>, file: &File, pages: &RangeInclusive<u32>) {
-        let mut generations: Vec<_> = file.layout().pieces().map(|piece| piece.generation).collect();
+        let mut generations: Vec<_> =
+            file.generations().layout().pieces().map(|piece| piece.generation).collect();
         generations.sort_unstable();
         generations.dedup();
-        for segment in generations.into_iter().map(|generation| segment(file.inode(), generation)) {
-            let pages = PageId { segment, index: *pages.start() }..=PageId { segment, index: *pages.end() };
+        for generation in generations {
+            let pages = pages_in_generation(file.inode(), generation, pages);
             let pin = || self.with_each_shard(|shard| shard.pin(pages.clone())).contains(&true);
-            // The first pass usually completes the revocations.
+            // A pass reports the revocations that it starts. They have usually completed by the next one, so
+            // only wait after that.
             while pin() && pin() {
                 self.cache.wait_for_progress();
             }

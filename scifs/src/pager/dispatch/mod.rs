@@ -5,15 +5,13 @@ mod background;
 mod cache_revoker;
 mod flusher;
 mod process_revoker;
-mod protect;
 mod repair;
+mod revoke;
 mod scrub;
 mod spill;
 
-use std::ops::RangeInclusive;
 use std::sync::{Arc, Weak};
 
-use scios::Nanos;
 use scios::timer::Timers;
 use smallvec::SmallVec;
 
@@ -22,11 +20,11 @@ pub(super) use self::background::BackgroundThread;
 pub(super) use self::cache_revoker::CacheRevoker;
 pub(super) use self::process_revoker::ProcessRevoker;
 use self::scrub::Scrubs;
-use crate::coherence::{Input, MapperId, Mode, PageId, SegmentId};
-use crate::pager::file::{File, Run, coalesce, inode_of, pages_of, segments};
+use crate::coherence::{Input, PageId};
+use crate::pager::file::{File, Run, coalesce, inode_of};
 use crate::pager::limits::{SHARDS, SPIN_MAX};
 use crate::pager::request::{Access, CacheFault};
-use crate::pager::shard::{DeferredActions, ShardContext, Shards, UnmapTo};
+use crate::pager::shard::{DeferredActions, PageTimer, ShardContext, Shards, shard_of};
 use crate::peers::{Membership, Peers};
 
 /// Executes [`DeferredActions`], on the calling thread wherever that is safe.
@@ -119,21 +117,37 @@ impl Dispatcher {
         self.run(|deferred| (0..SHARDS).map(|index| self.shards.with(index, deferred, &mut f)).collect())
     }
 
+    /// Calls `f` with the pages of each extent and its shard locked, and executes the deferred actions after
+    /// each. The pages of an extent should be adjacent.
+    pub(super) fn with_each_extent(
+        self: &Arc<Self>,
+        pages: impl IntoIterator<Item = PageId>,
+        mut f: impl FnMut(&mut ShardContext<'_>, Vec<PageId>),
+    ) {
+        let mut pages = pages.into_iter().peekable();
+        while let Some(first) = pages.next() {
+            // Collect the pages before locking the shard, because the iterator may lock the file's layout.
+            let mut batch = vec![first];
+            while let Some(page) = pages.next_if(|page| page.extent() == first.extent()) {
+                batch.push(page);
+            }
+            self.with_shard(shard_of(first), |shard| f(shard, batch));
+        }
+    }
+
     /// Executes actions, including those that they cause, until none is left.
     fn execute(self: &Arc<Self>, deferred: &mut DeferredActions) {
         self.peers.dial_pending();
         while !deferred.is_empty() {
             let batch = std::mem::take(deferred);
-            batch.completed.into_iter().for_each(|access| self.complete(access));
-            for (access, index) in batch.access_retries {
-                self.admission.resubmit_access(&access, index, deferred);
+            for access in batch.completed {
+                self.complete(access);
             }
-            for fault in batch.cache_retries {
-                self.admission.submit_cache_fault(fault, deferred);
+            for request in batch.retries {
+                self.admission.resubmit(request, deferred);
             }
-            batch.gated_faults.into_iter().for_each(|fault| self.submit_when_admitted(fault));
-            for fault in batch.process_retries {
-                self.admission.submit_process_fault(fault, deferred);
+            for fault in batch.gated_faults {
+                self.submit_when_admitted(fault);
             }
             for node in batch.disconnects {
                 self.peers.disconnect(node);
@@ -156,8 +170,8 @@ impl Dispatcher {
             if !batch.finished_diffs.is_empty() {
                 self.shards.releases().on_diffs_done(&batch.finished_diffs, batch.lost_diffs);
             }
-            if !batch.flushes.is_empty() {
-                self.release_before_sharing(batch.flushes);
+            if !batch.held_back.is_empty() {
+                self.release_before_sharing(batch.held_back);
             }
             self.peers.dial_pending();
         }
@@ -198,10 +212,10 @@ impl Dispatcher {
     }
 
     /// Arms timers, but spins for those that expire sooner than the timer thread could wake up.
-    fn set_timers(&self, timers: Vec<(Nanos, usize, PageId)>, deferred: &mut DeferredActions) {
-        for (deadline, index, page) in timers {
+    fn set_timers(&self, timers: Vec<PageTimer>, deferred: &mut DeferredActions) {
+        for PageTimer { at: deadline, shard, page } in timers {
             if deadline.since(self.peers.now()) > SPIN_MAX {
-                self.timers.set(deadline, (index, page));
+                self.timers.set(deadline, (shard, page));
                 continue;
             }
             while self.peers.now() < deadline {
@@ -209,74 +223,6 @@ impl Dispatcher {
             }
             self.shards.with_run(Run::single(page), deferred, |shard| shard.input(Input::Timer { page }));
         }
-    }
-
-    /// Revokes pages that reclaim has claimed, first from the page cache and then from processes. Blocks.
-    pub(super) fn revoke_claimed(
-        &self,
-        cached: Vec<PageId>,
-        mapped: Vec<PageId>,
-        deferred: &mut DeferredActions,
-    ) {
-        self.peers.flush();
-        coalesce(cached).into_iter().for_each(|run| self.cache.revoke(run, deferred));
-        self.processes.unmap(mapped, UnmapTo::Pool, deferred);
-    }
-
-    /// Revokes every page from the page cache and from processes. Blocks.
-    pub(super) fn revoke_all(self: &Arc<Self>) {
-        self.revoke_matching(SegmentId(0)..=SegmentId(u64::MAX), |_, _| true);
-    }
-
-    /// Revokes the matching permissions within `segments`, and blocks until none is left.
-    pub(super) fn revoke_matching(
-        self: &Arc<Self>,
-        segments: RangeInclusive<SegmentId>,
-        matches: impl Fn(MapperId, Mode) -> bool,
-    ) {
-        loop {
-            let mut deferred = DeferredActions::default();
-            let (mut cached, mut mapped, mut found_any) = (Vec::new(), Vec::new(), false);
-            for index in 0..SHARDS {
-                self.shards.with(index, &mut deferred, |shard| {
-                    let (mut in_cache, in_processes) = find_mapped(shard, &segments, &matches);
-                    found_any |= !in_cache.is_empty() || !in_processes.is_empty();
-                    in_cache.retain(|page| shard.claim_invalidation(*page));
-                    cached.extend(coalesce(in_cache));
-                    mapped.extend(in_processes.into_iter().filter(|page| shard.claim_unmap(*page)));
-                });
-            }
-            let claimed_any = !cached.is_empty() || !mapped.is_empty();
-            self.processes.unmap(mapped, UnmapTo::Staging, &mut deferred);
-            self.peers.flush();
-            cached.into_iter().for_each(|run| self.cache.revoke(run, &mut deferred));
-            self.execute(&mut deferred);
-            if !found_any {
-                return;
-            }
-            if !claimed_any {
-                // Other threads are revoking the remaining pages.
-                self.cache.wait_for_progress();
-            }
-        }
-    }
-
-    /// Makes the kernel write back a file's writable pages, without revoking its permission. Blocks. Returns
-    /// the pages that it has left to an invalidation in progress, by shard.
-    pub(super) fn flush_page_cache(self: &Arc<Self>, file: &Arc<File>) -> Vec<Vec<PageId>> {
-        let mut skipped = Vec::new();
-        let writable = |mapper, mode| mapper == MapperId::FILE && mode == Mode::Write;
-        self.run(|deferred| {
-            for index in 0..SHARDS {
-                let (invalidating, pages): (Vec<_>, Vec<_>) = self.shards.with(index, deferred, |shard| {
-                    let (pages, _) = find_mapped(shard, &segments(file.inode()), writable);
-                    pages.into_iter().partition(|page| shard.is_invalidating(*page))
-                });
-                skipped.push(invalidating);
-                coalesce(pages).into_iter().for_each(|run| self.cache.invalidate(run, Some(file)));
-            }
-        });
-        skipped
     }
 
     pub(super) fn stop_timers(&self) {
@@ -291,21 +237,4 @@ impl Dispatcher {
         self.load_thread.stop();
         self.repair_thread.stop();
     }
-}
-
-/// Returns the pages with a matching permission in the page cache, and those with one in processes.
-fn find_mapped(
-    shard: &ShardContext<'_>,
-    segments: &RangeInclusive<SegmentId>,
-    matches: impl Fn(MapperId, Mode) -> bool,
-) -> (Vec<PageId>, Vec<PageId>) {
-    let (mut in_cache, mut in_processes) = (Vec::new(), Vec::new());
-    for view in shard.engine().into_iter().flat_map(|engine| engine.pages_in(pages_of(segments))) {
-        for (id, pages) in [(MapperId::VM, &mut in_processes), (MapperId::FILE, &mut in_cache)] {
-            if view.mappers.iter().any(|&(mapper, mode)| mapper == id && matches(mapper, mode)) {
-                pages.push(view.page);
-            }
-        }
-    }
-    (in_cache, in_processes)
 }

@@ -25,29 +25,28 @@ impl ProcessRevoker {
     pub(super) fn revoke(&self, mut revocations: Vec<ProcessRevocation>, deferred: &mut DeferredActions) {
         revocations.sort_unstable_by_key(|revocation| revocation.page);
         let can_merge = |a: &ProcessRevocation, b: &ProcessRevocation| {
-            a.page.offset_in_extent(1) == Some(b.page) && a.retained == b.retained && a.writable == b.writable
+            a.page.offset_in_extent(1) == Some(b.page) && a.left == b.left && a.is_writable == b.is_writable
         };
-        for run in revocations.chunk_by(can_merge) {
-            let Some(first) = run.first() else { continue };
-            let pages = Run { first: first.page, pages: run.len() as u16 };
+        for batch in revocations.chunk_by(can_merge) {
+            let ProcessRevocation { page: first, left, is_writable } = batch[0];
+            let pages = Run { first, pages: batch.len() as u16 };
             let start = tracing::enabled!(target: "scifs::fault", tracing::Level::TRACE).then(Instant::now);
-            let protected = first.retained.is_none()
-                || !first.writable
-                || self.processes.write_protect(
-                    inode_of(first.page),
-                    first.page.index,
-                    u32::from(pages.pages),
-                );
-            let protect = start.map(|start| start.elapsed());
-            let to = match first.retained {
-                None => Some(UnmapTo::Staging),
-                Some(_) => (!protected).then_some(UnmapTo::Memfd),
+            let to = if left.is_none() {
+                Some(UnmapTo::Staging)
+            } else if is_writable
+                && !self.processes.write_protect(inode_of(first), first.index, pages.pages.into())
+            {
+                Some(UnmapTo::Memfd)
+            } else {
+                None
             };
-            self.release(pages, first.retained, to, deferred);
-            if let (Some(start), Some(protect)) = (start, protect) {
+            let protect = start.map(|start| start.elapsed());
+            self.release(pages, left, to, deferred);
+            if let Some(start) = start
+                && let Some(protect) = protect
+            {
                 let unmap = start.elapsed() - protect;
-                let retained = first.retained;
-                tracing::trace!(target: "scifs::fault", ?pages, ?retained, ?protect, ?unmap, "revoked");
+                tracing::trace!(target: "scifs::fault", ?pages, retained = ?left, ?protect, ?unmap, "revoked");
             }
         }
     }
@@ -59,21 +58,28 @@ impl ProcessRevoker {
         }
     }
 
-    /// Reduces the permission to `retained`. Without `to`, the pages stay mapped.
-    fn release(&self, run: Run, retained: Option<Mode>, to: Option<UnmapTo>, deferred: &mut DeferredActions) {
+    /// Reduces the permission to `left`. Without `to`, the pages stay mapped.
+    fn release(&self, run: Run, left: Option<Mode>, to: Option<UnmapTo>, deferred: &mut DeferredActions) {
         let index = shard_of(run.first);
         let stuck = self.shards.with(index, deferred, |shard| {
-            let stuck = to.map(|to| shard.unmap(run, to)).unwrap_or_default();
+            let stuck = match to {
+                Some(to) => shard.unmap(run, to),
+                None => Vec::new(),
+            };
             if stuck.is_empty() {
-                shard.finish_unmap(run, retained);
+                shard.finish_unmap(run, left);
             } else {
-                shard.drain_staging(&[]);
+                // The shard is about to be unlocked, and other threads look for these pages in their frames.
+                shard.frames().drain_staging(&[]);
             }
             stuck
         });
-        if !stuck.is_empty() {
-            stuck.iter().for_each(|page| self.processes.kill_mappers(inode_of(*page), page.index));
-            self.shards.with(index, deferred, |shard| shard.finish_unmap(run, retained));
+        if stuck.is_empty() {
+            return;
         }
+        for page in stuck {
+            self.processes.kill_mappers(inode_of(page), page.index);
+        }
+        self.shards.with(index, deferred, |shard| shard.finish_unmap(run, left));
     }
 }

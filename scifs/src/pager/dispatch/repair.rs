@@ -11,21 +11,24 @@ use scios::limits::PAGE_BYTES;
 use scios::memory::SpillBlock;
 
 use super::Dispatcher;
-use crate::coherence::PageId;
+use crate::pager::file::SpilledPage;
 use crate::pager::limits::{QUERY_RETRY_DELAY, QUERY_TIMEOUT, SPILL_LOAD_PAGES_MAX};
 use crate::pager::net::repair::{CopyQuery, CopyReply, PageBytes, PageCopy, WantedCopy};
 use crate::pager::shard::shard_of;
 
 impl Dispatcher {
-    /// Rewrites damaged blocks from intact copies. Returns the contents of each, or `None` if no member has
-    /// them. Returns nothing at all if this node's membership ends first. Blocks.
-    pub(crate) fn repair(&self, damaged: &[(PageId, Arc<SpillBlock>)]) -> Option<Vec<Option<PageBytes>>> {
+    /// Rewrites damaged blocks from intact copies. Blocks.
+    ///
+    /// The result has an entry for each block: its contents, or `None` if no member has them. There is no
+    /// result if this node's membership ends first.
+    pub(crate) fn repair(&self, damaged: &[SpilledPage]) -> Option<Vec<Option<PageBytes>>> {
         let mut contents = Vec::new();
         for batch in damaged.chunks(SPILL_LOAD_PAGES_MAX) {
-            let wanted =
-                batch.iter().map(|(page, block)| WantedCopy { page: *page, checksum: block.checksum() });
+            let wanted = batch
+                .iter()
+                .map(|SpilledPage { page, block }| WantedCopy { page: *page, checksum: block.checksum() });
             let copies = self.fetch_copies(wanted.collect())?;
-            for (_, block) in batch {
+            for SpilledPage { block, .. } in batch {
                 let copy = copies.get(&block.checksum()).cloned();
                 if let Some(copy) = &copy {
                     block.repair(copy);
@@ -43,6 +46,7 @@ impl Dispatcher {
         let mut copies = FxHashMap::default();
         let mut answered = Vec::new();
         loop {
+            // This fails once the membership has ended.
             self.shards.local_member()?;
             let replies = self.peers.query(&query, &answered, QUERY_TIMEOUT);
             let is_complete = replies.iter().all(|(_, reply)| reply.is_some());
@@ -68,27 +72,30 @@ impl Dispatcher {
         done: impl FnOnce(CopyReply) + Send + 'static,
     ) {
         let mut copies = Vec::new();
-        let mut blocks = Vec::new();
+        let mut spilled = Vec::new();
         for &WantedCopy { page, checksum } in &query.0 {
             self.with_shard(shard_of(page), |shard| {
                 let mut bytes = Box::new([0; PAGE_BYTES]);
-                if let Some(block) = shard.block(page) {
+                if let Some(block) = shard.spill().block(page) {
                     if block.checksum() == checksum {
-                        blocks.push(block);
+                        spilled.push(SpilledPage { page, block });
                     }
-                } else if shard.peek(page, &mut bytes) && SpillBlock::checksum_of(&*bytes) == checksum {
+                } else if shard.frames().peek(page, &mut bytes)
+                    && SpillBlock::checksum_of(&*bytes) == checksum
+                {
                     copies.push(PageCopy(bytes));
                 }
             });
         }
-        if blocks.is_empty() {
-            return done(CopyReply(copies));
+        if spilled.is_empty() {
+            done(CopyReply(copies));
+            return;
         }
         // Not on the repair thread, which may be waiting for the requester to answer in turn.
         self.load_thread.execute(move || {
-            let (mut buffer, intact) = SpillBlock::read_all(&Vec::from_iter(blocks.iter().map(Arc::as_ref)));
-            for (bytes, is_intact) in buffer.pages().iter().zip(intact) {
-                if is_intact {
+            let mut contents = SpilledPage::read_all(&spilled);
+            for n in 0..spilled.len() {
+                if let Some(bytes) = contents.get(n) {
                     copies.push(PageCopy(Box::new(*bytes)));
                 }
             }

@@ -5,11 +5,10 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use scios::memory::SpillBlock;
 
 use super::Dispatcher;
 use crate::coherence::PageId;
-use crate::pager::file::inode_of;
+use crate::pager::file::{SpilledPage, inode_of};
 use crate::pager::limits::SPILL_LOAD_PAGES_MAX;
 use crate::pager::net::repair::{ScrubProgress, ScrubQuery};
 use crate::pager::shard::shard_of;
@@ -37,7 +36,7 @@ impl Scrubs {
 
 /// What a scrub has left to read.
 struct Cursor {
-    /// The last is the current file.
+    /// The files, of which the last is being read.
     inodes: Vec<u64>,
     /// The last page that was read of the current file.
     after: Option<PageId>,
@@ -54,7 +53,7 @@ impl Dispatcher {
 
     fn begin_scrub(self: Arc<Self>) {
         let files = self.shards.files().all();
-        let spilled = files.into_iter().filter(|file| file.spilled().count() > 0);
+        let spilled = files.into_iter().filter(|file| file.frames().spilled().count() > 0);
         self.continue_scrub(Cursor { inodes: spilled.map(|file| file.inode()).collect(), after: None });
     }
 
@@ -67,10 +66,11 @@ impl Dispatcher {
             }
             return;
         };
-        let file = self.shards.files().get(inode);
-        let batch = file.map(|file| file.spilled().after(inode, cursor.after, SPILL_LOAD_PAGES_MAX));
-        let batch = batch.unwrap_or_default();
-        cursor.after = batch.last().map(|(page, _)| *page);
+        let batch = match self.shards.files().get(inode) {
+            Some(file) => file.frames().spilled().after(inode, cursor.after, SPILL_LOAD_PAGES_MAX),
+            None => Vec::new(),
+        };
+        cursor.after = batch.last().map(|spilled| spilled.page);
         if batch.is_empty() {
             cursor.inodes.pop();
         }
@@ -78,16 +78,22 @@ impl Dispatcher {
         self.repair_thread.execute(move || this.continue_scrub(cursor));
     }
 
-    fn scrub_blocks(self: &Arc<Self>, mut blocks: Vec<(PageId, Arc<SpillBlock>)>) {
+    fn scrub_blocks(self: &Arc<Self>, mut pages: Vec<SpilledPage>) {
         let files = self.shards.files();
-        blocks.retain(|(page, _)| files.get(inode_of(*page)).is_some_and(|file| !file.is_poisoned(*page)));
-        let (_, intact) = SpillBlock::read_all(&Vec::from_iter(blocks.iter().map(|(_, block)| &**block)));
-        let damaged = blocks.into_iter().zip(intact).filter(|(_, is_intact)| !is_intact);
-        let damaged: Vec<_> = damaged.map(|(spilled, _)| spilled).collect();
+        pages.retain(|SpilledPage { page, .. }| {
+            files.get(inode_of(*page)).is_some_and(|file| !file.frames().is_poisoned(*page))
+        });
+        let mut contents = SpilledPage::read_all(&pages);
+        let mut damaged = Vec::new();
+        for (n, spilled) in pages.into_iter().enumerate() {
+            if contents.get(n).is_none() {
+                damaged.push(spilled);
+            }
+        }
         let Some(copies) = self.repair(&damaged) else { return };
-        for ((page, block), copy) in damaged.iter().zip(copies) {
+        for (spilled, copy) in damaged.iter().zip(copies) {
             if copy.is_none() {
-                self.with_shard(shard_of(*page), |shard| shard.poison_spilled(*page, block));
+                self.with_shard(shard_of(spilled.page), |shard| shard.spill().poison(spilled));
             }
         }
     }

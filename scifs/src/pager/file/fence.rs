@@ -1,4 +1,4 @@
-//! Fences: cutting off the descriptors and mappings of a file, while later opens work.
+//! Fences: cutting off the descriptors and mappings of a file after a rollback, while later opens work.
 //!
 //! A fence is *raised* at once, which invalidates all [`FencingToken`]s. It is *enforced* when the pages that
 //! were mapped have been revoked. No page may be mapped in between.

@@ -1,25 +1,42 @@
 //! Per-file state, and the mapping from file offsets to coherence pages.
+//!
+//! A [`File`] consists of independent parts, each with its own locks: `size`, `generations` and the `frames`
+//! that they guard, `consistency`, `kernel`, `readahead` and `fence`.
 
+mod consistency;
 mod fence;
-mod layout;
+mod frames;
+mod generations;
+mod kernel;
 mod mru;
 mod page_set;
 mod pins;
-mod poison;
 mod readahead;
 mod run;
+mod segment;
+mod size;
+mod sparse_map;
 mod spilled;
 mod state;
 mod table;
 
+pub use consistency::FileConsistency;
 pub use fence::{Fences, FencingToken};
-pub(crate) use layout::inode_of;
-pub(super) use layout::{generation_of, pages_of, segment, segments};
+pub use frames::FileFrames;
+pub(super) use frames::{FrameList, LayoutChange};
+pub use generations::Generations;
+pub use kernel::KernelState;
 pub(crate) use mru::MruList;
 pub(super) use page_set::PageSet;
 pub use page_set::{Extent, PageMask};
-pub(super) use readahead::Prediction;
-pub(super) use run::{Run, coalesce, message_runs};
-pub(super) use state::{FILE_PAGES, Frames, page_range};
-pub use state::{File, Runs};
+pub(super) use readahead::Fetch;
+pub use run::Run;
+pub(super) use run::{coalesce, message_runs};
+pub(crate) use segment::inode_of;
+pub(super) use segment::{
+    ALL_SEGMENTS, FILE_PAGES, generation_of, page_range, pages_in_generation, pages_of, segment, segments,
+};
+pub use size::{CachedSize, LocalExtension};
+pub(super) use spilled::SpilledPage;
+pub use state::File;
 pub use table::FileTable;

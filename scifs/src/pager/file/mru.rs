@@ -31,6 +31,10 @@ impl<T> MruList<T> {
     pub(crate) fn first(&self) -> Option<&T> {
         self.0.first()
     }
+
+    pub(crate) fn first_mut(&mut self) -> Option<&mut T> {
+        self.0.first_mut()
+    }
 }
 
 #[cfg(test)]
@@ -40,7 +44,9 @@ mod tests {
     #[test]
     fn least_recently_used_entry_is_evicted() {
         let mut recent = MruList::default();
-        (0..CAPACITY).for_each(|n| recent.put(n));
+        for n in 0..CAPACITY {
+            recent.put(n);
+        }
         assert_eq!(recent.find(|n| *n == 0), Some(&mut 0));
         recent.put(CAPACITY);
         assert_eq!(recent.first(), Some(&CAPACITY));

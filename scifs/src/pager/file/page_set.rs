@@ -5,7 +5,7 @@ use std::ops::{BitAnd, BitOr, Not, Range, RangeInclusive};
 
 use serde::{Deserialize, Serialize};
 
-use super::layout::{generation_of, inode_of, segment};
+use super::segment::{generation_of, inode_of, segment};
 use crate::coherence::limits::EXTENT_PAGES;
 use crate::coherence::{PageId, SegmentId};
 
@@ -40,8 +40,8 @@ impl PageMask {
     pub fn of_range(extent: Extent, pages: Range<u64>) -> Self {
         Self(std::array::from_fn(|word| {
             let first = u64::from(extent.first_page()) + word as u64 * 64;
-            let below = |page: u64| !u64::MAX.unbounded_shl(page.saturating_sub(first).min(64) as u32);
-            below(pages.end) & !below(pages.start)
+            let bits_below = |page: u64| !u64::MAX.unbounded_shl(page.saturating_sub(first).min(64) as u32);
+            bits_below(pages.end) & !bits_below(pages.start)
         }))
     }
 
@@ -65,11 +65,15 @@ impl PageMask {
 
     /// Iterates in order over the maximal runs of offsets.
     pub fn runs(self) -> impl Iterator<Item = Range<u32>> {
-        let next_run =
-            move |from| self.next_from(from).map(|at| at..(!self).next_from(at).unwrap_or(EXTENT_PAGES));
+        let next_run = move |from| {
+            let start = self.next_from(from)?;
+            let end = (!self).next_from(start).unwrap_or(EXTENT_PAGES);
+            Some(start..end)
+        };
         std::iter::successors(next_run(0), move |run| next_run(run.end))
     }
 
+    /// Returns the first offset in the mask that is at least `from`.
     fn next_from(self, from: u32) -> Option<u32> {
         (from / 64..EXTENT_PAGES / 64).find_map(|word| {
             let bits = self.0[word as usize] & u64::MAX << from.saturating_sub(word * 64);
@@ -80,7 +84,9 @@ impl PageMask {
     /// Removes and returns the first `count` pages, or all if there are fewer.
     pub(in crate::pager) fn take_first(&mut self, count: usize) -> Self {
         let mut first = Self::default();
-        self.offsets().take(count).for_each(|offset| first.insert(offset));
+        for offset in self.offsets().take(count) {
+            first.insert(offset);
+        }
         *self = *self & !first;
         first
     }
@@ -118,7 +124,7 @@ impl Not for PageMask {
     }
 }
 
-/// Contains no empty mask.
+/// A set of pages. It stores no empty mask.
 #[derive(Clone, Debug, Default)]
 pub(in crate::pager) struct PageSet(BTreeMap<Extent, PageMask>);
 
@@ -142,12 +148,18 @@ impl PageSet {
     /// Removes pages, and returns those that were present.
     pub(in crate::pager) fn remove(&mut self, extent: Extent, pages: PageMask) -> PageMask {
         let before = self.0.remove(&extent).unwrap_or_default();
-        self.0.extend(Some((extent, before & !pages)).filter(|(_, left)| !left.is_empty()));
+        let left = before & !pages;
+        if !left.is_empty() {
+            self.0.insert(extent, left);
+        }
         before & pages
     }
 
     pub(in crate::pager) fn remove_segments(&mut self, segments: &RangeInclusive<SegmentId>) {
-        self.0.extract_if(extents_of(segments), |_, _| true).for_each(drop);
+        let extents = extents_of(segments);
+        while let Some((&extent, _)) = self.0.range(extents.clone()).next() {
+            self.0.remove(&extent);
+        }
     }
 
     pub(in crate::pager) fn extents(&self) -> impl Iterator<Item = (Extent, PageMask)> {
@@ -178,10 +190,10 @@ impl FromIterator<PageId> for PageSet {
     fn from_iter<I: IntoIterator<Item = PageId>>(pages: I) -> Self {
         let mut extents = Vec::<(Extent, PageMask)>::new();
         for page in pages {
-            if extents.last().is_none_or(|(last, _)| *last != Extent::of(page)) {
-                extents.push((Extent::of(page), PageMask::default()));
+            match extents.last_mut() {
+                Some((last, mask)) if *last == Extent::of(page) => mask.insert(page.index % EXTENT_PAGES),
+                _ => extents.push((Extent::of(page), PageMask::of(page))),
             }
-            extents.last_mut().into_iter().for_each(|(_, mask)| mask.insert(page.index % EXTENT_PAGES));
         }
         Self(extents.into_iter().collect())
     }

@@ -10,37 +10,57 @@ use crate::pager::limits::PINNED_RANGES_MAX;
 #[derive(Debug, Default)]
 pub(crate) struct Pins(BTreeMap<u32, u32>);
 
+/// Consecutive pages that are all pinned or all unpinned.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct PinRun {
+    pub(crate) is_pinned: bool,
+    pub(crate) pages: u32,
+}
+
 impl Pins {
     pub(super) fn contains(&self, pages: &RangeInclusive<u32>) -> bool {
-        self.0.range(..=pages.start()).next_back().is_some_and(|(_, last)| last >= pages.end())
+        self.starting_by(*pages.start()).is_some_and(|range| range.end() >= pages.end())
     }
 
-    /// Adds a range. With too many ranges it also pins the gap before it, which only costs performance.
-    /// Returns the range including that gap.
+    /// Adds a range. Returns the pages that are pinned as a result, which may be more.
     pub(super) fn insert(&mut self, pages: RangeInclusive<u32>) -> RangeInclusive<u32> {
         let (mut first, mut last) = pages.into_inner();
-        let previous = self.0.range(..=first).next_back().map(|(start, end)| (*start, *end));
-        match previous {
-            _ if self.0.len() < PINNED_RANGES_MAX => {}
-            Some((_, end)) => first = first.min(end),
-            None => last = last.max(self.0.keys().next().copied().unwrap_or(last)),
+        let previous = self.starting_by(first);
+        if self.0.len() >= PINNED_RANGES_MAX {
+            // Also pin the gap to a neighbour, so that the ranges merge. That only costs performance.
+            if let Some(previous) = &previous {
+                first = first.min(*previous.end());
+            } else if let Some(next) = self.0.keys().next() {
+                last = last.max(*next);
+            }
         }
         let added = first..=last;
-        if let Some((start, _)) = previous.filter(|(_, end)| end.saturating_add(1) >= first) {
-            first = start;
+        if let Some(previous) = previous
+            && previous.end().saturating_add(1) >= first
+        {
+            first = *previous.start();
         }
-        let merged = self.0.extract_if(first..=last.saturating_add(1), |_, _| true);
-        last = merged.fold(last, |last, (_, end)| last.max(end));
+        for (_, end) in self.0.extract_if(first..=last.saturating_add(1), |_, _| true) {
+            last = last.max(end);
+        }
         self.0.insert(first, last);
         added
     }
 
-    /// Returns whether `first` is pinned, and how many of the `pages` from there on are alike.
-    pub(super) fn run(&self, first: u32, pages: u32) -> (bool, u32) {
-        match self.0.range(..=first).next_back().filter(|(_, last)| **last >= first) {
-            Some((_, last)) => (true, pages.min((last - first).saturating_add(1))),
-            None => (false, self.0.range(first..).next().map_or(pages, |(next, _)| pages.min(next - first))),
+    /// Returns the longest run of at most `pages_max` pages that starts at `first`.
+    pub(super) fn run(&self, first: u32, pages_max: u32) -> PinRun {
+        if let Some(range) = self.starting_by(first)
+            && *range.end() >= first
+        {
+            return PinRun { is_pinned: true, pages: pages_max.min((range.end() - first).saturating_add(1)) };
         }
+        let gap = self.0.range(first..).next().map_or(u32::MAX, |(next, _)| next - first);
+        PinRun { is_pinned: false, pages: pages_max.min(gap) }
+    }
+
+    /// Returns the last range that starts at or before `page`.
+    fn starting_by(&self, page: u32) -> Option<RangeInclusive<u32>> {
+        self.0.range(..=page).next_back().map(|(first, last)| *first..=*last)
     }
 }
 
@@ -51,12 +71,12 @@ mod tests {
     #[test]
     fn ranges_merge_and_split_runs() {
         let mut pins = Pins::default();
-        [10..=12, 20..=20, 13..=14, 30..=u32::MAX, 19..=25]
-            .into_iter()
-            .for_each(|range| _ = pins.insert(range));
+        for range in [10..=12, 20..=20, 13..=14, 30..=u32::MAX, 19..=25] {
+            pins.insert(range);
+        }
         assert_eq!(pins.0.iter().collect::<Vec<_>>(), [(&10, &14), (&19, &25), (&30, &u32::MAX)]);
         assert!(pins.contains(&(11..=14)) && !pins.contains(&(11..=15)) && !pins.contains(&(0..=0)));
-        let runs = [0, 12, 15, 40].map(|first| pins.run(first, 64));
+        let runs = [0, 12, 15, 40].map(|first| pins.run(first, 64)).map(|run| (run.is_pinned, run.pages));
         assert_eq!(runs, [(false, 10), (true, 3), (false, 4), (true, 64)]);
     }
 
@@ -64,7 +84,9 @@ mod tests {
     fn the_number_of_ranges_is_bounded() {
         let mut pins = Pins::default();
         let pages = || (5..5 + 2 * PINNED_RANGES_MAX as u32).chain([1]).map(|n| 2 * n..=2 * n);
-        pages().for_each(|page| _ = pins.insert(page));
+        for page in pages() {
+            pins.insert(page);
+        }
         assert_eq!(pins.0.len(), PINNED_RANGES_MAX);
         assert!(pages().all(|page| pins.contains(&page)));
     }

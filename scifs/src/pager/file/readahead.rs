@@ -28,24 +28,31 @@ pub(crate) struct Readahead {
     /// The length of the latest backoff. The next one is twice as long.
     last_backoff: u32,
     /// The extents of a lazy file that have had faults or invalidations.
-    extents: FxHashMap<u32, Extent>,
+    extents: FxHashMap<u32, ExtentHistory>,
+}
+
+/// Pages to request before they are accessed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Fetch {
+    pub(crate) first: u32,
+    pub(crate) pages: u32,
 }
 
 /// What to do about a page fault, apart from fetching its page.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Prediction {
-    /// The first page and length of the range to request, and the access to request.
-    pub(crate) fetch: Option<(u32, u32)>,
+    pub(crate) fetch: Option<Fetch>,
+    /// The access with which to fetch.
     pub(crate) mode: Mode,
     /// The pages to map as far as they are available, if the usual fault-around does not apply.
     pub(crate) expected: Option<Range<u32>>,
 }
 
 #[derive(Debug, Default)]
-struct Extent {
+struct ExtentHistory {
     was_invalidated: bool,
-    /// The scattered read and write faults.
-    faults: [u32; 2],
+    scattered_loads: u32,
+    scattered_stores: u32,
 }
 
 /// One sequential reader.
@@ -57,8 +64,8 @@ struct Stream {
     fetched: u32,
     /// The readahead distance in pages. It doubles with each sequential read.
     window: u32,
-    /// The page and access of the first fault, if the stream consists of page faults.
-    origin: Option<(u32, Mode)>,
+    /// The first fault, if the stream consists of page faults.
+    origin: Option<Origin>,
     /// The page of the latest fault.
     last: u32,
     /// The latest fault was a load, and no store to its page has followed.
@@ -69,24 +76,69 @@ struct Stream {
     repeat_end: u32,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Origin {
+    page: u32,
+    mode: Mode,
+}
+
 impl Stream {
     /// Returns the largest useful window. Fetching for writing invalidates the other nodes' copies, so a
     /// stream of stores looks ahead no further than it has come.
     fn window_max(&self) -> u32 {
         match self.origin {
-            Some((first, Mode::Write)) => self.next.saturating_sub(first).min(READAHEAD_PAGES_MAX),
+            Some(Origin { page, mode: Mode::Write }) => {
+                self.next.saturating_sub(page).min(READAHEAD_PAGES_MAX)
+            }
             _ => READAHEAD_PAGES_MAX,
         }
     }
 
     /// Records a fault, and returns the access with which to fetch the following pages.
     fn advance(&mut self, page: u32, mode: Mode) -> Mode {
+        // The previous load was not followed by a store. If its page was fetched for writing, that has
+        // invalidated other copies for nothing.
         if self.is_unwritten {
             self.upgrades =
                 if self.upgrades >= MIGRATORY_AFTER { -MISPREDICTION_PENALTY } else { self.upgrades.min(0) };
         }
-        (self.last, self.is_unwritten) = (page, mode == Mode::Read);
+        self.last = page;
+        self.is_unwritten = mode == Mode::Read;
         if self.upgrades >= MIGRATORY_AFTER { Mode::Write } else { mode }
+    }
+
+    /// Handles a store to the page of the latest load.
+    fn upgrade(&mut self, page: u32) -> Prediction {
+        self.is_unwritten = false;
+        self.upgrades = (self.upgrades + 1).min(MIGRATORY_AFTER);
+        let mut fetch = None;
+        if self.upgrades >= MIGRATORY_AFTER {
+            // The pages that were read ahead will be written too.
+            fetch = Some(Fetch { first: page, pages: self.fetched.max(self.next) - page });
+        }
+        Prediction { fetch, mode: Mode::Write, expected: Some(page..self.next) }
+    }
+
+    /// Handles a fault that equals the stream's first one, by requesting all pages that followed last time.
+    fn start_over(&mut self, page: u32, mode: Mode) -> Prediction {
+        let pages = (self.last.saturating_sub(page) + 1).min(REPEAT_PAGES_MAX);
+        let end = page.saturating_add(pages);
+        self.next = page.saturating_add(1);
+        self.fetched = end;
+        self.window = 0;
+        self.repeat_end = end;
+        let fetch_mode = self.advance(page, mode);
+        let fetch = (pages > 1 || fetch_mode > mode).then_some(Fetch { first: page, pages });
+        // A fault on the last page will show that the whole range was used again.
+        let expected = (pages > 1).then(|| page..end - 1);
+        Prediction { fetch, mode: fetch_mode, expected }
+    }
+
+    /// Handles a fault within the range that `start_over` has requested.
+    fn continue_repeat(&mut self, page: u32, mode: Mode) -> Prediction {
+        self.next = page + 1;
+        let expected = Some(page..(self.repeat_end - 1).max(page + 1));
+        Prediction { fetch: None, mode: self.advance(page, mode), expected }
     }
 }
 
@@ -125,11 +177,12 @@ impl Readahead {
         if let Some(stream) = self.streams.find(|stream| (stream.next..stream.fetched).contains(&page)) {
             self.last_backoff = (self.last_backoff * 2).clamp(*BACKOFF_READS.start(), *BACKOFF_READS.end());
             self.backoff = self.last_backoff;
-            (stream.window, stream.fetched) = (0, stream.next);
+            stream.window = 0;
+            stream.fetched = stream.next;
         }
     }
 
-    fn extent(&mut self, page: u32) -> &mut Extent {
+    fn extent(&mut self, page: u32) -> &mut ExtentHistory {
         if self.extents.len() >= TRACKED_EXTENTS_MAX {
             self.extents.clear();
         }
@@ -150,47 +203,55 @@ impl Readahead {
 
     /// Records a fault on the fast path.
     pub(crate) fn on_fault(&mut self, page: u32, mode: Mode, is_lazy: bool) -> Prediction {
-        let upgrades = |stream: &Stream| mode == Mode::Write && stream.is_unwritten && stream.last == page;
-        if let Some(stream) = self.streams.find(upgrades) {
-            (stream.is_unwritten, stream.upgrades) = (false, (stream.upgrades + 1).min(MIGRATORY_AFTER));
-            let fetch =
-                (stream.upgrades >= MIGRATORY_AFTER).then(|| (page, stream.fetched.max(stream.next) - page));
-            return Prediction { fetch, mode, expected: Some(page..stream.next) };
+        let is_upgrade = |stream: &Stream| mode == Mode::Write && stream.is_unwritten && stream.last == page;
+        if let Some(stream) = self.streams.find(is_upgrade) {
+            return stream.upgrade(page);
         }
         if let Some(stream) = self.streams.find(|stream| stream.next == page && page < stream.repeat_end) {
-            stream.next = page + 1;
-            let expected = Some(page..(stream.repeat_end - 1).max(page + 1));
-            return Prediction { fetch: None, mode: stream.advance(page, mode), expected };
+            return stream.continue_repeat(page, mode);
         }
-        if let Some(stream) = self.streams.find(|stream| stream.origin == Some((page, mode))) {
-            let pages = (stream.last.saturating_sub(page) + 1).min(REPEAT_PAGES_MAX);
-            let end = page.saturating_add(pages);
-            (stream.next, stream.fetched, stream.window, stream.repeat_end) =
-                (page.saturating_add(1), end, 0, end);
-            let fetched = stream.advance(page, mode);
-            let fetch = (pages > 1 || fetched > mode).then_some((page, pages));
-            return Prediction { fetch, mode: fetched, expected: (pages > 1).then(|| page..end - 1) };
+        let origin = Origin { page, mode };
+        if let Some(stream) = self.streams.find(|stream| stream.origin == Some(origin)) {
+            return stream.start_over(page, mode);
         }
         let fetch = self.on_read(page, 1);
-        let Some(stream) = self.streams.find(|_| true) else {
+        // `on_read` has put the fault's stream first.
+        let Some(stream) = self.streams.first_mut() else {
             return Prediction { fetch, mode, expected: None };
         };
-        let is_new = stream.window == 0 && *stream.origin.get_or_insert((page, mode)) == (page, mode);
-        let prediction = Prediction { fetch, mode: stream.advance(page, mode), expected: None };
-        if is_new && is_lazy { self.on_scattered_fault(page, mode).unwrap_or(prediction) } else { prediction }
+        if stream.window == 0 && stream.origin.is_none() {
+            stream.origin = Some(origin);
+        }
+        let is_scattered = stream.window == 0 && stream.origin == Some(origin);
+        let fetch_mode = stream.advance(page, mode);
+        if is_scattered
+            && is_lazy
+            && let Some(whole_extent) = self.on_scattered_fault(page, mode)
+        {
+            return whole_extent;
+        }
+        Prediction { fetch, mode: fetch_mode, expected: None }
     }
 
     /// Fetches the extent whenever the number of its faults has doubled.
     fn on_scattered_fault(&mut self, page: u32, mode: Mode) -> Option<Prediction> {
-        let faults = &mut self.extent(page).faults[usize::from(mode == Mode::Write)];
+        let history = self.extent(page);
+        let faults = match mode {
+            Mode::Read => &mut history.scattered_loads,
+            Mode::Write => &mut history.scattered_stores,
+        };
         *faults = faults.saturating_add(1);
-        let since_fetch = *faults - (DENSE_FAULTS << (*faults / DENSE_FAULTS).checked_ilog2()?);
+        if *faults < DENSE_FAULTS {
+            return None;
+        }
+        let faults_at_fetch = DENSE_FAULTS << (*faults / DENSE_FAULTS).ilog2();
+        let since_fetch = *faults - faults_at_fetch;
+        if since_fetch >= DENSE_MAPPINGS {
+            return None;
+        }
         let first = page - page % EXTENT_PAGES;
-        let (fetch, expected) = (
-            (since_fetch == 0).then_some((first, EXTENT_PAGES)),
-            Some(first..first.saturating_add(EXTENT_PAGES)),
-        );
-        (since_fetch < DENSE_MAPPINGS).then_some(Prediction { fetch, mode, expected })
+        let fetch = (since_fetch == 0).then_some(Fetch { first, pages: EXTENT_PAGES });
+        Some(Prediction { fetch, mode, expected: Some(first..first.saturating_add(EXTENT_PAGES)) })
     }
 
     /// Returns the window of the most recent stream, or 0 if it is not sequential.
@@ -198,8 +259,8 @@ impl Readahead {
         self.streams.first().map_or(0, |stream| stream.window)
     }
 
-    /// Records a read and returns the first page and length of the range to fetch beyond it, if any.
-    pub(crate) fn on_read(&mut self, page: u32, pages: u32) -> Option<(u32, u32)> {
+    /// Records a read and returns the pages to fetch beyond it, if any.
+    pub(crate) fn on_read(&mut self, page: u32, pages: u32) -> Option<Fetch> {
         let end = page.saturating_add(pages);
         let Some(stream) = self.streams.find(|stream| stream.next == page && page > 0) else {
             self.backoff = self.backoff.saturating_sub(1);
@@ -209,10 +270,12 @@ impl Readahead {
         stream.next = end;
         if self.backoff > 0 {
             self.backoff -= 1;
-            (stream.window, stream.fetched) = (0, end);
+            stream.window = 0;
+            stream.fetched = end;
             return None;
         }
         if stream.window == READAHEAD_PAGES_MAX {
+            // The window has grown undisturbed, so the contention is over.
             self.last_backoff = 0;
         }
         stream.window = (stream.window * 2).min(stream.window_max()).max(INITIAL_WINDOW);
@@ -223,7 +286,7 @@ impl Readahead {
             return None;
         }
         stream.fetched = until;
-        Some((from, until - from))
+        Some(Fetch { first: from, pages: until - from })
     }
 }
 
@@ -236,8 +299,8 @@ mod tests {
         let mut readahead = Readahead::default();
         let mut fetched = vec![0, 1];
         for page in 0..5_000 {
-            if let Some((from, pages)) = readahead.on_read(page, 1) {
-                fetched.extend(from..from + pages);
+            if let Some(Fetch { first, pages }) = readahead.on_read(page, 1) {
+                fetched.extend(first..first + pages);
             }
             assert!(page < 2 || fetched.contains(&page), "page {page}");
         }
@@ -251,7 +314,7 @@ mod tests {
     fn stream_stays_sequential_after_fault_around() {
         let mut readahead = Readahead::default();
         readahead.on_read(0, 1);
-        assert_eq!(readahead.on_read(1, 1), Some((2, INITIAL_WINDOW)));
+        assert_eq!(readahead.on_read(1, 1), Some(Fetch { first: 2, pages: INITIAL_WINDOW }));
         readahead.on_mapped(1, 8);
         assert!(readahead.on_read(9, 1).is_some());
     }
@@ -263,7 +326,7 @@ mod tests {
         let mut fetched = 0;
         for page in 0..1_000 {
             for stream in 0..8 {
-                fetched += readahead.on_read(stream * 100_000 + page, 1).map_or(0, |(_, pages)| pages);
+                fetched += readahead.on_read(stream * 100_000 + page, 1).map_or(0, |fetch| fetch.pages);
             }
         }
         assert!(fetched > 8 * 990, "{fetched}");
@@ -272,14 +335,21 @@ mod tests {
     /// Loads and then stores to each page of a range as a process would, if all fetched pages arrive in time.
     /// Returns the faults and the ranges that were fetched for writing.
     fn increment(readahead: &mut Readahead, pages: Range<u32>) -> (usize, Vec<(u32, u32)>) {
-        let (mut page, mut faults, mut fetched) = (pages.start, 0, Vec::new());
+        let mut page = pages.start;
+        let mut faults = 0;
+        let mut fetched = Vec::new();
         while page < pages.end {
             let load = readahead.on_fault(page, Mode::Read, false);
             let mapped = load.expected.map_or(1, |expected| expected.end - page);
             readahead.on_mapped(page, mapped);
-            fetched.extend(load.fetch.filter(|_| load.mode == Mode::Write));
+            if let Some(fetch) = load.fetch
+                && load.mode == Mode::Write
+            {
+                fetched.push((fetch.first, fetch.pages));
+            }
             assert_eq!(readahead.on_fault(page, Mode::Write, false).expected, Some(page..page + mapped));
-            (page, faults) = (page + mapped, faults + 2);
+            page += mapped;
+            faults += 2;
         }
         (faults, fetched)
     }
@@ -304,7 +374,9 @@ mod tests {
     #[test]
     fn a_page_that_is_only_read_is_no_longer_fetched_for_writing() {
         let mut readahead = Readahead::default();
-        (0..3).for_each(|_| _ = increment(&mut readahead, 5..6));
+        for _ in 0..3 {
+            increment(&mut readahead, 5..6);
+        }
         let modes = [(); 3].map(|()| readahead.on_fault(5, Mode::Read, false).mode);
         assert_eq!(modes, [Mode::Write, Mode::Read, Mode::Read]);
     }
@@ -313,8 +385,10 @@ mod tests {
     fn scattered_faults_fetch_a_lazy_extent_ever_more_rarely() {
         for (is_lazy, expected) in [(true, vec![12, 24, 48, 96]), (false, vec![])] {
             let mut readahead = Readahead::default();
-            let fetches =
-                |n: &u32| readahead.on_fault(512 + 3 * n, Mode::Write, is_lazy).fetch == Some((512, 512));
+            let fetches = |n: &u32| {
+                readahead.on_fault(512 + 3 * n, Mode::Write, is_lazy).fetch
+                    == Some(Fetch { first: 512, pages: 512 })
+            };
             assert_eq!((1..150).filter(fetches).collect::<Vec<_>>(), expected);
         }
     }
@@ -324,7 +398,7 @@ mod tests {
         let mut readahead = Readahead::default();
         for length in 1..2_000 {
             let fetch = readahead.on_fault(99 + length, Mode::Write, false).fetch;
-            let taken = fetch.map_or(0, |(first, pages)| first + pages - 100);
+            let taken = fetch.map_or(0, |fetch| fetch.first + fetch.pages - 100);
             assert!(taken <= 2 * length.max(INITIAL_WINDOW), "{taken} pages for {length}");
         }
         assert_eq!(readahead.window(), READAHEAD_PAGES_MAX);
@@ -341,7 +415,7 @@ mod tests {
         let mut readahead = Readahead::default();
         let mut fetches = |pages: std::ops::Range<u32>| {
             let fetched = pages.filter_map(|page| {
-                readahead.on_read(page, 1).map(|(first, _)| readahead.on_page_lost(first))
+                readahead.on_read(page, 1).map(|fetch| readahead.on_page_lost(fetch.first))
             });
             fetched.count()
         };

@@ -4,12 +4,12 @@ use std::ops::Range;
 
 use smallvec::SmallVec;
 
-use crate::coherence::PageId;
 use crate::coherence::limits::RUN_PAGES_MAX;
+use crate::coherence::{Message, PageId};
 
 /// Consecutive pages within one extent.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Run {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Run {
     pub(crate) first: PageId,
     pub(crate) pages: u16,
 }
@@ -17,6 +17,16 @@ pub(crate) struct Run {
 impl Run {
     pub(crate) fn single(page: PageId) -> Self {
         Self { first: page, pages: 1 }
+    }
+
+    pub(crate) fn of_message(message: &Message) -> Self {
+        Self { first: message.page, pages: message.run }
+    }
+
+    /// Returns the last page, unless the run is empty.
+    pub(crate) fn last(self) -> Option<PageId> {
+        let offset = self.pages.checked_sub(1)?;
+        Some(self.first.offset_in_extent(offset.into()).unwrap_or(self.first.extent().last()))
     }
 
     pub(crate) fn iter(self) -> impl Iterator<Item = PageId> {
@@ -27,6 +37,19 @@ impl Run {
     pub(crate) fn frames(self) -> Range<u64> {
         let first = u64::from(self.first.index);
         first..first + u64::from(self.pages)
+    }
+
+    /// Returns the index that follows the run, unless the run ends at the maximum file size.
+    pub(crate) fn next_index(self) -> Option<u32> {
+        self.first.index.checked_add(self.pages.into())
+    }
+
+    /// Returns what is left of the run without its first `pages` pages, if anything.
+    pub(crate) fn skip(self, pages: u16) -> Option<Self> {
+        if pages >= self.pages {
+            return None;
+        }
+        Some(Self { first: self.first.offset_in_extent(pages.into())?, pages: self.pages - pages })
     }
 
     fn from_slice(pages: &[PageId]) -> Option<Self> {

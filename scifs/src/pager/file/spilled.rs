@@ -3,34 +3,69 @@
 //! A frame of such a page, which a request may have reserved, does not have its contents.
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
+use std::ops::{Bound, RangeInclusive};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
-use parking_lot::Mutex;
-use scios::memory::SpillBlock;
+use scios::limits::PAGE_BYTES;
+use scios::memory::{SpillBlock, SpillBuffer};
 
-use super::layout::{generation_of, segment};
+use super::segment::{generation_of, segment};
+use super::sparse_map::SparseMap;
 use crate::coherence::PageId;
 use crate::namespace::Layout;
 
-/// Blocks by page index and generation.
-type Blocks = BTreeMap<(u32, u32), Arc<SpillBlock>>;
+/// A page and the block that has its contents.
+#[derive(Clone)]
+pub(crate) struct SpilledPage {
+    pub(crate) page: PageId,
+    pub(crate) block: Arc<SpillBlock>,
+}
+
+/// The contents of several blocks.
+pub(crate) struct BlockContents {
+    buffer: SpillBuffer,
+    is_intact: Vec<bool>,
+}
+
+impl SpilledPage {
+    /// Reads the blocks of some pages. Blocks, so the caller must hold no shard lock.
+    pub(crate) fn read_all(pages: &[Self]) -> BlockContents {
+        let blocks: Vec<&SpillBlock> = pages.iter().map(|spilled| &*spilled.block).collect();
+        let (buffer, is_intact) = SpillBlock::read_all(&blocks);
+        BlockContents { buffer, is_intact }
+    }
+}
+
+impl BlockContents {
+    /// Returns the contents of the `n`th block, unless it is damaged.
+    pub(crate) fn get(&mut self, n: usize) -> Option<&[u8; PAGE_BYTES]> {
+        if self.is_intact[n] { Some(&self.buffer.pages()[n]) } else { None }
+    }
+}
 
 #[derive(Default)]
-pub(in crate::pager) struct SpilledPages {
-    /// Lets lookups skip the lock in the common case.
-    count: AtomicUsize,
-    blocks: Mutex<Blocks>,
+pub(in crate::pager) struct SpilledPages(SparseMap<Key, Arc<SpillBlock>>);
+
+/// Sorts by index first, so that a truncation finds all generations of a range together.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Key {
+    index: u32,
+    generation: u32,
+}
+
+impl Key {
+    fn of(page: PageId) -> Self {
+        Self { index: page.index, generation: generation_of(page) }
+    }
 }
 
 impl SpilledPages {
     pub(in crate::pager) fn count(&self) -> usize {
-        self.count.load(Ordering::Acquire)
+        self.0.len()
     }
 
     pub(in crate::pager) fn get(&self, page: PageId) -> Option<Arc<SpillBlock>> {
-        (self.count() > 0).then(|| self.blocks.lock().get(&key(page)).cloned()).flatten()
+        self.0.get(&Key::of(page))
     }
 
     /// Returns up to `count` pages that follow `previous`, or the first ones. `inode` is that of this file.
@@ -39,41 +74,39 @@ impl SpilledPages {
         inode: u64,
         previous: Option<PageId>,
         count: usize,
-    ) -> Vec<(PageId, Arc<SpillBlock>)> {
-        let start = previous.map_or(Bound::Unbounded, |page| Bound::Excluded(key(page)));
-        let entry = |(&(index, generation), block)| {
-            (PageId { segment: segment(inode, generation), index }, Arc::clone(block))
-        };
-        self.blocks.lock().range((start, Bound::Unbounded)).take(count).map(entry).collect()
+    ) -> Vec<SpilledPage> {
+        let start = previous.map_or(Bound::Unbounded, |page| Bound::Excluded(Key::of(page)));
+        self.0.read(|blocks| {
+            let mut pages = Vec::new();
+            for (key, block) in blocks.range((start, Bound::Unbounded)).take(count) {
+                let page = PageId { segment: segment(inode, key.generation), index: key.index };
+                pages.push(SpilledPage { page, block: Arc::clone(block) });
+            }
+            pages
+        })
     }
 
     pub(in crate::pager) fn insert(&self, page: PageId, block: Arc<SpillBlock>) {
-        self.change(|blocks| drop(blocks.insert(key(page), block)));
+        self.0.insert(Key::of(page), block);
     }
 
     pub(in crate::pager) fn remove(&self, page: PageId) {
-        if self.count() > 0 {
-            self.change(|blocks| drop(blocks.remove(&key(page))));
-        }
+        self.0.remove(&Key::of(page));
     }
 
-    /// Removes the pages in an inclusive range that `layout` has made stale.
-    pub(super) fn remove_stale(&self, (first, last): (u32, u32), layout: &Layout) {
-        let is_stale = |&(index, generation): &(u32, u32), _: &mut _| generation < layout.generation(index);
-        self.change(|blocks| blocks.extract_if((first, 0)..=(last, u32::MAX), is_stale).for_each(drop));
+    /// Removes the pages at some indexes that `layout` has made stale.
+    pub(super) fn remove_stale(&self, indexes: RangeInclusive<u32>, layout: &Layout) {
+        let first = Key { index: *indexes.start(), generation: 0 };
+        let last = Key { index: *indexes.end(), generation: u32::MAX };
+        let is_stale = |key: &Key, _: &mut _| key.generation < layout.generation(key.index);
+        self.0.change(|blocks| {
+            for stale in blocks.extract_if(first..=last, is_stale) {
+                drop(stale);
+            }
+        });
     }
 
     pub(super) fn clear(&self) {
-        self.change(Blocks::clear);
+        self.0.change(BTreeMap::clear);
     }
-
-    fn change(&self, change: impl FnOnce(&mut Blocks)) {
-        let mut blocks = self.blocks.lock();
-        change(&mut blocks);
-        self.count.store(blocks.len(), Ordering::Release);
-    }
-}
-
-fn key(page: PageId) -> (u32, u32) {
-    (page.index, generation_of(page))
 }

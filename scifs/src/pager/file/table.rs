@@ -61,7 +61,8 @@ impl FileTable {
 
     /// Opens a file's memfd for the fast path. It stays open for as long as the file is referenced.
     pub fn open_memfd(&self, file: &File) -> Result<(), PagerError> {
-        let (inode, limit) = (file.inode(), getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX));
+        let inode = file.inode();
+        let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
         let memfds_max = limit - DESCRIPTOR_RESERVE.min(limit / 2);
         if file.memory().file().is_none() && self.memory.open_memfd_count() as u64 >= memfds_max {
             tracing::error!(inode, "failed to create memfd: the open file limit (ulimit -n) is reached");
@@ -83,12 +84,21 @@ impl FileTable {
         if !self.has_excess_memfds() {
             return;
         }
-        let idle = |inode| Some((self.with_idle(inode, |file| file.memory().resident_pages())?, inode));
-        let mut by_size: Vec<_> = self.memory.open_memfds().into_iter().filter_map(idle).collect();
+        let mut by_size = Vec::new();
+        for inode in self.memory.open_memfds() {
+            if let Some(pages) = self.with_idle(inode, |file| file.memory().resident_pages()) {
+                by_size.push((pages, inode));
+            }
+        }
         by_size.sort_unstable();
-        for (_, inode) in by_size.into_iter().take_while(|_| self.has_excess_memfds()) {
+        for (_, inode) in by_size {
+            if !self.has_excess_memfds() {
+                return;
+            }
+            // Each step copies a few pages, so that a lookup of the file never waits for long.
             let mut from = 0;
-            while let Some(ControlFlow::Continue(next)) = self.with_idle(inode, |file| file.close_memfd(from))
+            while let Some(ControlFlow::Continue(next)) =
+                self.with_idle(inode, |file| file.frames.close_memfd(from))
             {
                 from = next;
             }
@@ -103,12 +113,16 @@ impl FileTable {
     /// Removes the idle files that have no local data.
     pub(in crate::pager) fn remove_disposable(&self) {
         for stripe in &self.stripes {
-            stripe.write().retain(|_, file| !Arc::get_mut(file).is_some_and(File::is_disposable));
+            stripe.write().retain(|_, file| !Arc::get_mut(file).is_some_and(|idle| idle.is_disposable()));
         }
     }
 
     pub fn all(&self) -> Vec<Arc<File>> {
-        self.stripes.iter().flat_map(|stripe| stripe.read().values().cloned().collect::<Vec<_>>()).collect()
+        let mut files = Vec::new();
+        for stripe in &self.stripes {
+            files.extend(stripe.read().values().cloned());
+        }
+        files
     }
 
     /// Removes a file and records that it was deleted.
@@ -131,7 +145,6 @@ impl FileTable {
     }
 
     fn stripe(&self, inode: u64) -> &Stripe {
-        let [first, ..] = &self.stripes;
-        self.stripes.get(inode as usize % STRIPES).unwrap_or(first)
+        &self.stripes[inode as usize % STRIPES]
     }
 }

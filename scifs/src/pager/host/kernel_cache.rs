@@ -12,13 +12,13 @@ pub struct PrefillPages {
     pub offset: u64,
     pub frames: Vec<RegionSlice>,
     /// Prevents reuse of the frames while the kernel copies them.
-    pub(in crate::pager) _pin: Option<ReuseGuard>,
+    pub(in crate::pager) _reuse_guard: Option<ReuseGuard>,
 }
 
 /// Page cache operations, implemented with FUSE notifications.
 pub trait KernelCache: Send + Sync + 'static {
     /// Makes the kernel write back and drop a range. Blocks until it has, so another FUSE worker must be free
-    /// to call `Pager::write_back`.
+    /// to call `PageIo::write_back`.
     fn invalidate(&self, inode: u64, offset: u64, bytes: u64);
 
     /// Invalidates a range of a file that is open for writing, which needs a writeback barrier.

@@ -31,7 +31,9 @@ mod tests {
     #[test]
     fn buffers_have_the_requested_length_and_the_pool_is_bounded() {
         let buffers = BufferPool::default();
-        (0..2 * POOLED_BUFFERS_MAX).for_each(|_| buffers.recycle(vec![7; *BUFFER_BYTES.start()]));
+        for _ in 0..2 * POOLED_BUFFERS_MAX {
+            buffers.recycle(vec![7; *BUFFER_BYTES.start()]);
+        }
         assert_eq!(buffers.0.lock().len(), POOLED_BUFFERS_MAX);
         assert_eq!(buffers.take(5), [0; 5]);
         assert_eq!(buffers.take(*BUFFER_BYTES.end()).len(), *BUFFER_BYTES.end());

@@ -5,15 +5,13 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use scios::limits::PAGE_BYTES;
 
-use super::requests::PageIo;
+use super::PageIo;
 use crate::coherence::Mode;
 use crate::pager::error::PagerError;
 use crate::pager::file::{File, page_range};
 use crate::pager::limits::{PREFETCH_WINDOW_PAGES, PREFETCH_WINDOWS};
-use crate::pager::membership::Gate;
-use crate::pager::request::Access;
+use crate::pager::request::{Access, AccessKind};
 
 /// Schedules a job outside the current call stack. Local pages complete synchronously, so starting the next
 /// window from a completion would recurse without bound.
@@ -31,41 +29,52 @@ type Done = Box<dyn FnOnce(Result<(), PagerError>) + Send>;
 /// Completes when dropped, which is after its last window.
 struct Prefetch {
     io: Arc<PageIo>,
-    gate: Arc<Gate>,
     executor: Arc<PrefetchExecutor>,
     file: Arc<File>,
     state: Mutex<State>,
 }
 
 struct State {
-    /// The first page, last page and mode of the ranges that have not been requested yet.
-    queue: VecDeque<(u32, u32, Mode)>,
+    /// The pages that have not been requested yet.
+    queue: VecDeque<Pages>,
     error: Option<PagerError>,
     done: Option<Done>,
+}
+
+#[derive(Clone, Copy)]
+struct Pages {
+    first: u32,
+    last: u32,
+    mode: Mode,
 }
 
 /// Shared by the accesses of one window. Dropping it schedules the next one.
 struct Window(Arc<Prefetch>);
 
-/// Requests the first windows of some byte ranges.
-pub(crate) fn prefetch(
-    (io, gate): (&Arc<PageIo>, &Arc<Gate>),
-    file: &Arc<File>,
-    ranges: &[PrefetchRange],
-    executor: &Arc<PrefetchExecutor>,
-    done: Done,
-) {
-    let pages = |&PrefetchRange { offset, bytes, mode }| {
-        let (first, last) = page_range(offset, bytes.min(file.size().saturating_sub(offset)))?;
-        Some((first, last, mode))
-    };
-    let state =
-        Mutex::new(State { queue: ranges.iter().filter_map(pages).collect(), error: None, done: Some(done) });
-    let (io, gate, executor, file) =
-        (Arc::clone(io), Arc::clone(gate), Arc::clone(executor), Arc::clone(file));
-    let prefetch = Arc::new(Prefetch { io, gate, executor, file, state });
-    for _ in 0..PREFETCH_WINDOWS {
-        prefetch.request_window();
+impl PageIo {
+    /// Starts fetching byte ranges, clipped to the file size. Stops at the first error or when memory is low.
+    pub fn prefetch(
+        self: &Arc<Self>,
+        file: &Arc<File>,
+        ranges: &[PrefetchRange],
+        executor: &Arc<PrefetchExecutor>,
+        done: impl FnOnce(Result<(), PagerError>) + Send + 'static,
+    ) {
+        let mut queue = VecDeque::new();
+        for &PrefetchRange { offset, bytes, mode } in ranges {
+            if let Some(pages) = page_range(offset, bytes.min(file.size().saturating_sub(offset))) {
+                queue.push_back(Pages { first: *pages.start(), last: *pages.end(), mode });
+            }
+        }
+        let prefetch = Arc::new(Prefetch {
+            io: Arc::clone(self),
+            executor: Arc::clone(executor),
+            file: Arc::clone(file),
+            state: Mutex::new(State { queue, error: None, done: Some(Box::new(done)) }),
+        });
+        for _ in 0..PREFETCH_WINDOWS {
+            prefetch.request_window();
+        }
     }
 }
 
@@ -73,32 +82,38 @@ impl Prefetch {
     fn request_window(self: &Arc<Self>) {
         let window = Arc::new(Window(Arc::clone(self)));
         let mut room = PREFETCH_WINDOW_PAGES;
-        while let Some((first, pages, mode)) = self.take(room) {
-            if !self.io.may_prefetch() {
-                return self.fail(if self.gate.is_open() {
-                    PagerError::Full
-                } else {
-                    PagerError::MembershipEnded
-                });
+        while room > 0
+            && let Some(Pages { first, last, mode }) = self.take(room)
+        {
+            if !self.io.gate.is_open() {
+                self.fail(PagerError::MembershipEnded);
+                return;
             }
-            room -= pages;
+            if !self.io.admission.allows_prefetch() {
+                self.fail(PagerError::Full);
+                return;
+            }
+            room -= last - first + 1;
             let window = Arc::clone(&window);
-            let done = move |result: Result<(), _>, _| result.unwrap_or_else(|error| window.0.fail(error));
-            // An access with an empty buffer acquires the pages without copying anything.
-            let offset = u64::from(first) * PAGE_BYTES as u64;
-            let access = Access::new(&self.file, (mode, mode), offset, Vec::new(), pages, Box::new(done));
-            self.io.submit(&Arc::new(access), first, first + (pages - 1));
+            let done = Box::new(move |result: Result<(), _>, _| {
+                if let Err(error) = result {
+                    window.0.fail(error);
+                }
+            });
+            let access = Access::without_buffer(&self.file, AccessKind::Prefetch(mode), first..=last, done);
+            self.io.submit(&Arc::new(access));
         }
     }
 
-    /// Dequeues up to `room` adjacent pages, and returns the first, their number and their mode.
-    fn take(&self, room: u32) -> Option<(u32, u32, Mode)> {
-        let (further, queue) = (room.checked_sub(1)?, &mut self.state.lock().queue);
-        let (first, last, mode) = queue.pop_front()?;
-        if last - first > further {
-            queue.push_front((first + room, last, mode));
+    /// Dequeues up to `room` adjacent pages.
+    fn take(&self, room: u32) -> Option<Pages> {
+        let mut state = self.state.lock();
+        let mut pages = state.queue.pop_front()?;
+        if pages.last - pages.first >= room {
+            state.queue.push_front(Pages { first: pages.first + room, ..pages });
+            pages.last = pages.first + (room - 1);
         }
-        Some((first, (last - first).min(further) + 1, mode))
+        Some(pages)
     }
 
     fn fail(&self, error: PagerError) {
@@ -119,11 +134,15 @@ impl Drop for Window {
 
 impl Drop for Prefetch {
     fn drop(&mut self) {
-        let State { queue, error, done } = self.state.get_mut();
-        // Pages remain only if the executor has dropped a job.
-        let error = error.or((!queue.is_empty()).then_some(PagerError::Busy));
-        if let Some(done) = done.take() {
-            done(error.map_or(Ok(()), Err));
+        let state = self.state.get_mut();
+        let result = match state.error {
+            Some(error) => Err(error),
+            // Pages remain only if the executor has dropped a job.
+            None if !state.queue.is_empty() => Err(PagerError::Busy),
+            None => Ok(()),
+        };
+        if let Some(done) = state.done.take() {
+            done(result);
         }
     }
 }

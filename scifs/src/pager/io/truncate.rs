@@ -2,7 +2,6 @@
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use scios::limits::PAGE_BYTES;
 
@@ -10,7 +9,7 @@ use crate::coherence::{Mode, PageId, SegmentId};
 use crate::namespace::Layout;
 use crate::pager::dispatch::Dispatcher;
 use crate::pager::error::PagerError;
-use crate::pager::file::{File, FileTable, generation_of, page_range, segment, segments};
+use crate::pager::file::{File, LayoutChange, generation_of, pages_in_generation, segment, segments};
 use crate::pager::limits::SHARDS;
 use crate::pager::shard::{DeferredActions, Shards, shard_of};
 
@@ -19,83 +18,112 @@ pub(crate) fn apply_layout(
     dispatcher: &Arc<Dispatcher>,
     file: &File,
     layout: &Layout,
-    (index, size): (u64, u64),
+    index: u64,
+    size: u64,
 ) {
     // Shrink before the layout changes and grow after it, so that a write to a range that was truncated and
     // extended again always lands in the new generation.
     if size < file.size() {
-        file.update_size(index, size);
+        file.cached_size().update(index, size);
     }
-    if dispatcher.shards().snapshot().exists.load(Ordering::SeqCst) && file.layout() != *layout {
-        let is_discarded = |page: &PageId| layout.generation(page.index) > generation_of(*page);
-        dispatcher.with_each_shard(|shard| shard.preserve_discarded(file.inode(), is_discarded));
-    }
-    let (before, changes) = file.relayout(layout);
-    file.update_size(index, size);
-    if changes.is_empty() {
+    let change = change_layout(dispatcher, file, layout);
+    file.cached_size().update(index, size);
+    let Some(LayoutChange { before, ranges }) = change else { return };
+    if ranges.is_empty() {
         return;
     }
-    let (mut dropped, mut truncated) = (Vec::new(), Vec::new());
-    for (generation, pages) in changes.iter().flat_map(|(first, last)| before.runs(*first..=*last)) {
-        let segment = segment(file.inode(), generation);
-        let page = |index| PageId { segment, index };
-        if layout.has(generation) {
-            truncated.push(page(*pages.start())..=page(*pages.end()));
-        } else {
-            dropped.push(segment..=segment);
+
+    let mut dropped = Vec::new();
+    let mut truncated = Vec::new();
+    for (first, last) in ranges {
+        for (generation, indexes) in before.runs(first..=last) {
+            if layout.has(generation) {
+                truncated.push(pages_in_generation(file.inode(), generation, &indexes));
+            } else {
+                let segment = segment(file.inode(), generation);
+                dropped.push(segment..=segment);
+            }
         }
     }
     discard(dispatcher, &dropped, &truncated);
 }
 
+/// Frees the frames that a layout makes stale, unless the file already has that layout or a newer one.
+fn change_layout(dispatcher: &Arc<Dispatcher>, file: &File, layout: &Layout) -> Option<LayoutChange> {
+    if file.generations().has_layout(layout) {
+        return None;
+    }
+    if dispatcher.shards().snapshot().exists() {
+        let is_discarded = |page: &PageId| layout.generation(page.index) > generation_of(*page);
+        dispatcher.with_each_shard(|shard| shard.snapshot().preserve_discarded(file.inode(), is_discarded));
+    }
+    // An invalidation completes only if this node answers the kernel's pending READ. After the change, that
+    // READ may need a remote page, whose grant the invalidating receive thread could never process.
+    let _no_revocations = file.kernel().block_inline_revocations();
+    file.frames().apply_layout(layout)
+}
+
+pub(crate) fn discard_generations(dispatcher: &Arc<Dispatcher>, inode: u64, dropped: &[RangeInclusive<u32>]) {
+    let dropped: Vec<_> =
+        dropped.iter().map(|range| segment(inode, *range.start())..=segment(inode, *range.end())).collect();
+    discard(dispatcher, &dropped, &[]);
+}
+
 /// Forgets the `dropped` segments, and retries the requests for them and for the `truncated` pages.
-pub(crate) fn discard(
+fn discard(
     dispatcher: &Arc<Dispatcher>,
     dropped: &[RangeInclusive<SegmentId>],
     truncated: &[RangeInclusive<PageId>],
 ) {
     dispatcher.with_each_shard(|shard| {
-        dropped.iter().for_each(|segments| shard.forget(segments.clone(), None));
-        truncated.iter().for_each(|pages| shard.retry_truncated(pages.clone()));
+        for segments in dropped {
+            shard.forget(segments.clone(), None);
+        }
+        for pages in truncated {
+            shard.retry_truncated(pages.clone());
+        }
     });
 }
 
 /// Fails the requests for a deleted file and frees its frames.
-pub(crate) fn delete(dispatcher: &Arc<Dispatcher>, files: &FileTable, inode: u64) {
-    if dispatcher.shards().snapshot().exists.load(Ordering::SeqCst) {
-        dispatcher.with_each_shard(|shard| shard.preserve_discarded(inode, |_| true));
+pub(crate) fn delete(dispatcher: &Arc<Dispatcher>, inode: u64) {
+    let shards = dispatcher.shards();
+    if shards.snapshot().exists() {
+        dispatcher.with_each_shard(|shard| shard.snapshot().preserve_discarded(inode, |_| true));
     }
-    let file = files.remove(inode);
-    file.iter().for_each(|file| file.mark_deleted());
+    let file = shards.files().remove(inode);
+    if let Some(file) = &file {
+        file.mark_deleted();
+    }
     dispatcher.run(|deferred| {
         for index in 0..SHARDS {
-            dispatcher
-                .shards()
-                .with(index, deferred, |shard| shard.forget(segments(inode), Some(PagerError::Deleted)));
+            shards.with(index, deferred, |shard| shard.forget(segments(inode), Some(PagerError::Deleted)));
         }
         // Do not wait for the last reference to be dropped, or the next write could still find memory full.
-        file.iter().for_each(|file| file.reset());
+        if let Some(file) = &file {
+            file.reset();
+        }
     });
 }
 
 /// Zeroes the page tail at `offset` in place if the page cache holds the page writable, since the kernel will
 /// not release it during a truncation. Returns the number of bytes that the caller must still zero.
-pub(crate) fn zero_cached_tail(shards: &Shards, file: &File, offset: u64) -> usize {
+pub(super) fn zero_cached_tail(shards: &Shards, file: &File, offset: u64) -> usize {
     let from = (offset % PAGE_BYTES as u64) as usize;
-    let Some((index, _)) = page_range(offset, 1).filter(|_| from > 0) else {
+    let Ok(index) = u32::try_from(offset / PAGE_BYTES as u64) else { return 0 };
+    if from == 0 {
         return 0;
-    };
+    }
     let page = file.page(index);
     shards.with(shard_of(page), &mut DeferredActions::default(), |shard| {
-        let is_cached = shard.is_cached(page, Mode::Write);
-        if is_cached {
-            shard.create_twin(file, page);
+        if shard.pages().is_cached(page, Mode::Write) {
+            // The zeros must reach the other copies of a lazy page like any other store.
+            shard.twins().create(file, page);
+            if file.frames().zero_tail(page, offset) {
+                file.kernel().set_tail_truncation(offset);
+                return 0;
+            }
         }
-        if is_cached && file.zero_tail(page, offset) {
-            file.set_tail_truncation(offset);
-            0
-        } else {
-            PAGE_BYTES - from
-        }
+        PAGE_BYTES - from
     })
 }

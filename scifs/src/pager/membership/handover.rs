@@ -10,7 +10,6 @@ use std::time::Instant;
 use scios::NodeId;
 use scios::limits::PAGE_BYTES;
 
-use super::gate::Gate;
 use crate::coherence::{HandoverState, Input, MemberNo, PageId};
 use crate::pager::dispatch::Dispatcher;
 use crate::pager::file::{Run, message_runs};
@@ -53,8 +52,8 @@ impl<'a> Handover<'a> {
         Self { dispatcher, peers, recipients, proceed, in_flight: Vec::new(), closed_in: None }
     }
 
-    /// Performs the handover. See `Pager::hand_over`.
-    pub(crate) fn run(mut self, gate: &Gate) -> Option<u64> {
+    /// Performs the handover. See `Lifecycle::hand_over`.
+    pub(crate) fn run(mut self) -> Option<u64> {
         let start = Instant::now();
         self.dispatcher.with_each_shard(|shard| shard.input(Input::Leave));
         let completed_in = self.drain_and_close();
@@ -62,7 +61,7 @@ impl<'a> Handover<'a> {
             tracing::info!(seconds = start.elapsed().as_secs_f64(), "handover complete");
         } else if let Some(epoch) = self.closed_in {
             // A closed home serves no requests until the next epoch.
-            gate.membership().report_message_loss(epoch);
+            self.peers.membership().report_message_loss(epoch);
         }
         completed_in
     }
@@ -86,7 +85,8 @@ impl<'a> Handover<'a> {
         None
     }
 
-    /// Scans all shards once and moves the pages that it finds. Returns their number.
+    /// Scans all shards once and moves the pages that it finds. Returns their number, or `None` on a stall
+    /// or cancellation.
     fn move_pages(&mut self) -> Option<usize> {
         let mut found = 0;
         for index in 0..SHARDS {
@@ -103,7 +103,8 @@ impl<'a> Handover<'a> {
                 self.offer(&pages, 0);
             }
         }
-        self.wait_for_window(0).map(|()| found)
+        self.wait_for_window(0)?;
+        Some(found)
     }
 
     /// Waits until at most `limit` pages are in flight. Returns `None` on a stall or cancellation.
@@ -113,9 +114,11 @@ impl<'a> Handover<'a> {
         while self.in_flight.len() > limit {
             std::thread::sleep(pause);
             let accepted = self.remove_accepted();
-            pause = if accepted > 0 { HANDOVER_POLL_INTERVAL } else { (pause * 2).min(HANDOVER_RETRY_AFTER) };
             if accepted > 0 {
                 last_progress = Instant::now();
+                pause = HANDOVER_POLL_INTERVAL;
+            } else {
+                pause = (pause * 2).min(HANDOVER_RETRY_AFTER);
             }
             if !(self.proceed)((accepted * PAGE_BYTES) as u64)
                 || last_progress.elapsed() > HANDOVER_STALL_TIMEOUT
@@ -185,7 +188,8 @@ impl<'a> Handover<'a> {
     }
 
     fn offer(&mut self, pages: &[PageId], retries: usize) {
-        let (dispatcher, sent_at) = (self.dispatcher, Instant::now());
+        let dispatcher = self.dispatcher;
+        let sent_at = Instant::now();
         dispatcher.run(|deferred| {
             for run in message_runs(pages) {
                 let to = self.choose_recipient(run.pages.into(), retries);
@@ -215,20 +219,27 @@ impl<'a> Handover<'a> {
 
 /// Evicts pages to their remote home. Pages homed here, or not accepted by their home, are offered to `to`.
 fn offer_run(shard: &mut ShardContext<'_>, run: Run, to: Option<MemberNo>, retries: usize) {
-    let remaining: Vec<_> =
-        run.iter().filter_map(|page| Some((page, shard.engine()?.handover_state(page)?))).collect();
-    let needs_recipient = |entry: &&(PageId, HandoverState)| match entry.1 {
-        HandoverState::SoleCopy => true,
-        HandoverState::RemoteHome => retries > 0,
-        HandoverState::Busy => false,
-    };
-    let offered: Vec<_> = remaining.iter().filter(needs_recipient).map(|(page, _)| *page).collect();
+    let Some(engine) = shard.engine() else { return };
+    let mut offered = Vec::new();
+    let mut evicted = Vec::new();
+    for page in run.iter() {
+        match engine.handover_state(page) {
+            Some(HandoverState::SoleCopy) => offered.push(page),
+            Some(HandoverState::RemoteHome) => {
+                evicted.push(page);
+                if retries > 0 {
+                    offered.push(page);
+                }
+            }
+            Some(HandoverState::Busy) | None => {}
+        }
+    }
     if let Some(to) = to {
         for run in message_runs(&offered) {
             shard.input(Input::Offer { page: run.first, run: run.pages, to, is_urgent: false });
         }
     }
-    for (page, _) in remaining.into_iter().filter(|(_, status)| *status == HandoverState::RemoteHome) {
+    for page in evicted {
         shard.input(Input::Evict { page, run: 1 });
     }
 }

@@ -1,30 +1,33 @@
 //! Follows this node's membership: view changes, lease loss, leaving and shutdown.
 
-mod gate;
 mod handover;
+mod lease_gate;
 mod watchdog;
 
+use std::collections::BTreeSet;
+use std::fmt;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use scios::Nanos;
 use scios::limits::PAGE_BYTES;
+use scios::{Nanos, NodeId};
 
-pub(super) use self::gate::Gate;
-pub(super) use self::handover::Handover;
+use self::handover::Handover;
+pub(super) use self::lease_gate::LeaseGate;
 pub(super) use self::watchdog::StallWatchdog;
 use crate::coherence::{Config, Engine, Input, MemberNo, PageId, Retained};
 use crate::namespace::Layout;
 use crate::pager::dispatch::{BackgroundThread, Dispatcher};
-use crate::pager::file::{FILE_PAGES, FileTable, generation_of, inode_of};
+use crate::pager::file::{FILE_PAGES, File, generation_of, inode_of};
 use crate::pager::host::KernelCache;
 use crate::pager::limits::{FLUSH_INTERVAL, SHARDS};
 use crate::pager::memory::ReclaimQueue;
+use crate::pager::query::Capacity;
 use crate::peers::{NodeView, Peers};
 
 /// Applies membership events to the gate, the links and the shards, in the required order.
-pub(super) struct Lifecycle {
-    gate: Arc<Gate>,
+pub struct Lifecycle {
+    gate: Arc<LeaseGate>,
     dispatcher: Arc<Dispatcher>,
     peers: Arc<Peers>,
     reclaim: Arc<ReclaimQueue>,
@@ -36,7 +39,7 @@ pub(super) struct Lifecycle {
 
 impl Lifecycle {
     pub(super) fn new(
-        gate: &Arc<Gate>,
+        gate: &Arc<LeaseGate>,
         dispatcher: &Arc<Dispatcher>,
         peers: &Arc<Peers>,
         reclaim: &Arc<ReclaimQueue>,
@@ -55,10 +58,12 @@ impl Lifecycle {
         }
     }
 
-    pub(super) fn apply_view(&self, view: &NodeView) {
+    /// Applies a membership view. Every view must be applied, in log order.
+    pub fn apply_view(&self, view: &NodeView) {
         let Some(me) = view.number_of(self.peers.local_id()) else { return };
         let roster = self.peers.apply_view(view);
-        let (view, shards) = (view.to_engine(), self.dispatcher.shards());
+        let view = view.to_engine();
+        let shards = self.dispatcher.shards();
         self.dispatcher.run(|deferred| {
             for index in 0..SHARDS {
                 shards.with(index, deferred, |shard| {
@@ -70,41 +75,87 @@ impl Lifecycle {
         self.gate.on_joined();
     }
 
-    /// Closes the gate and revokes all pages in the background.
-    pub(super) fn isolate(&self) {
+    /// Starts or resumes serving requests after this node has obtained a lease.
+    pub fn serve(&self) {
+        self.gate.open();
+    }
+
+    /// Returns whether local requests have to wait because this node has no lease.
+    pub fn lacks_lease(&self) -> bool {
+        !self.gate.admits(self.gate.now())
+    }
+
+    /// Calls `done` with true once requests are served again, or with false after the isolation timeout.
+    pub fn wait_for_lease(&self, done: impl FnOnce(bool) + Send + 'static) {
+        self.gate.hold(Box::new(done));
+    }
+
+    /// Holds back requests until the next `serve`, and revokes all mapped pages in the background.
+    pub fn isolate(&self) {
         self.gate.close();
         let dispatcher = Arc::clone(&self.dispatcher);
         self.isolation_thread.execute(move || dispatcher.revoke_all());
-    }
-
-    /// Closes the gate for good and revokes all pages. Blocks.
-    pub(super) fn stop_requests(&self) {
-        self.gate.close_permanently();
-        self.dispatcher.revoke_all();
     }
 
     /// Resumes the held requests if the lease is back, and fails all requests if it has been gone too long.
     /// Pages that were already requested may still arrive, and are then stored as usual.
     pub(super) fn tick(&self, now: Nanos) {
         self.gate.resume_held();
-        if let Some(mut next_flush) = self.next_flush.try_lock().filter(|next| now >= **next) {
+        if let Some(mut next_flush) = self.next_flush.try_lock()
+            && now >= *next_flush
+        {
             *next_flush = now + FLUSH_INTERVAL;
             self.dispatcher.release_in_background();
         }
         if !self.gate.expire_held(now) {
             return;
         }
-        self.dispatcher.shards().releases().time_out();
+        let shards = self.dispatcher.shards();
+        shards.releases().time_out();
         self.dispatcher.run(|deferred| {
-            let time_out =
-                |index| self.dispatcher.shards().with(index, deferred, |shard| shard.time_out_requests());
-            let accesses: Vec<_> = (0..SHARDS).flat_map(time_out).collect();
-            accesses.iter().for_each(|access| access.abort());
+            let mut accesses = Vec::new();
+            for index in 0..SHARDS {
+                accesses.extend(shards.with(index, deferred, |shard| shard.time_out_requests()));
+            }
+            // An access spans shards, so abort it only after all have cancelled its overwrites.
+            for access in accesses {
+                access.abort();
+            }
         });
     }
+}
 
-    /// Freezes the engines and fails all requests. Later calls do nothing.
-    pub(super) fn end(&self) {
+/// Leaving and ending.
+impl Lifecycle {
+    /// Fails all further local requests and revokes all mappings. Blocks.
+    pub fn stop_requests(&self) {
+        self.gate.close_permanently();
+        self.dispatcher.revoke_all();
+    }
+
+    /// Fails all further local requests and moves this node's pages to other members. Blocks, and regularly
+    /// calls `proceed` with the bytes moved since the previous call.
+    ///
+    /// Returns the epoch in which the handover completed, or `None` if it stalled or `proceed` returned
+    /// false. The node then keeps serving the other members, and may try again.
+    pub fn hand_over(
+        &self,
+        recipients: &[(NodeId, Capacity)],
+        proceed: &mut dyn FnMut(u64) -> bool,
+    ) -> Option<u64> {
+        self.stop_requests();
+        Handover::new(&self.dispatcher, &self.peers, recipients, proceed).run()
+    }
+
+    /// Accepts evictions again after an incomplete handover, without which full members could not read this
+    /// node's pages. Must be repeated, because it affects closed shards only in the next epoch.
+    pub fn suspend_handover(&self) {
+        self.dispatcher.with_each_shard(|shard| shard.input(Input::CancelLeave));
+    }
+
+    /// Ends the membership: all requests fail and the engines stop. `retire` does the blocking cleanup. Later
+    /// calls do nothing.
+    pub fn end(&self) {
         if !self.gate.end() {
             return;
         }
@@ -116,47 +167,88 @@ impl Lifecycle {
         self.dispatcher.stop_timers();
     }
 
-    /// Ends the membership, revokes all mappings and returns the pages, which keep their frames.
-    pub(super) fn retire(&self, files: &FileTable) -> RetainedPages {
+    /// Ends the membership, and returns the files with lazy writes that will never be published. Blocks.
+    pub fn abandon_lazy_writes(&self) -> BTreeSet<u64> {
+        self.end();
+        // Revoking a page compares it with its twin.
+        self.dispatcher.revoke_all();
+        self.dispatcher.shards().releases().take_abandoned()
+    }
+
+    /// Poisons the strict pages of a file that no other node has seen since this node could write them. They
+    /// may hold the unlock of a mutex whose data was abandoned. Must precede `retire`.
+    pub fn poison_unreleased(&self, file: &File) {
+        self.dispatcher.with_each_shard(|shard| shard.twins().poison_unreleased(file));
+    }
+
+    /// Ends the membership, revokes all mappings and returns the pages for the next one. They keep their
+    /// frames. Blocks.
+    pub fn retire(&self) -> RetainedPages {
         self.end();
         // This writes the dirty pages of the page cache back to their frames.
         self.dispatcher.revoke_all();
         let shards = self.dispatcher.with_each_shard(|shard| shard.retire());
-        for file in files.all() {
+        for file in self.dispatcher.shards().files().all() {
             self.cache.invalidate(file.inode(), 0, FILE_PAGES * PAGE_BYTES as u64);
         }
         self.dispatcher.stop_threads();
         self.isolation_thread.stop();
         RetainedPages(shards)
     }
+}
 
-    /// Replaces the pages that the engines will adopt. Must precede the first view.
-    pub(super) fn adopt(&self, pages: RetainedPages) {
+/// Rejoining.
+impl Lifecycle {
+    /// Takes over the pages of an earlier membership, before the first view.
+    pub fn adopt(&self, pages: RetainedPages) {
         let mut shards = pages.0.into_iter();
         self.dispatcher.with_each_shard(|shard| shard.set_retained(shards.next().unwrap_or_default()));
     }
 
-    /// Discards the adopted state of deleted files and truncated segments.
-    pub(super) fn prune_adopted(&self, layout_of: impl Fn(u64) -> Option<Layout>) {
+    /// Frees the adopted pages, before the first view, because they belong to another cluster.
+    pub fn discard_adopted(&self) {
+        self.adopt(RetainedPages::default());
+        for file in self.dispatcher.shards().files().all() {
+            file.reset();
+        }
+    }
+
+    /// Discards the adopted pages of the files and segments that no longer exist according to `layout_of`.
+    pub fn prune_adopted(&self, layout_of: impl Fn(u64) -> Option<Layout>) {
         for index in 0..SHARDS {
             let segments = self.dispatcher.shards().inspect(index, Engine::adopted_segments);
             for segment in segments.unwrap_or_default() {
                 let page = PageId { segment, index: 0 };
-                let (inode, generation) = (inode_of(page), generation_of(page));
-                if layout_of(inode).is_none_or(|layout| !layout.has(generation)) {
+                if layout_of(inode_of(page)).is_none_or(|layout| !layout.has(generation_of(page))) {
                     self.dispatcher.with_shard(index, |shard| shard.forget(segment..=segment, None));
                 }
             }
         }
     }
 
-    /// Looks up the homes of the adopted pages. Returns whether all are known.
-    pub(super) fn locate_adopted(&self) -> bool {
+    /// Looks up the homes of the adopted pages. Returns whether the next epoch change will offer all of them
+    /// to their homes. Must be repeated until it does, after `prune_adopted`.
+    pub fn locate_adopted(&self) -> bool {
         let is_ready = self.dispatcher.with_each_shard(|shard| {
             shard.input(Input::Return);
             shard.engine().is_some_and(Engine::is_ready_to_return)
         });
         !is_ready.contains(&false)
+    }
+
+    /// Returns whether this node has a copy that cannot be judged until an absent member returns.
+    pub fn has_undecided_pages(&self) -> bool {
+        let mut found = false;
+        self.dispatcher.shards().for_each_engine(|engine| {
+            found |= engine.retained_pages().any(|page| engine.page(page).is_none_or(|view| !view.is_kept));
+        });
+        found
+    }
+}
+
+impl fmt::Debug for Lifecycle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Lifecycle").field("is_serving", &self.gate.is_open()).finish_non_exhaustive()
     }
 }
 

@@ -20,13 +20,13 @@ pub struct FreeMemory(Mutex<FxHashMap<u32, Estimate>>);
 pub(crate) enum Room {
     /// So much that it need not evict any pages in turn.
     Ample,
-    /// None, if it has room in its spill file.
+    /// No memory, but room in its spill file.
     Disk,
     /// More than its read reserve.
     Some,
-    /// None, if it is their home.
+    /// The home needs none, since it may have freed memory after its announcement.
     Unknown,
-    /// None. The pages may use most of its read reserve.
+    /// No member needs any, because the pages may use most of its read reserve.
     Reserve,
 }
 
@@ -62,6 +62,10 @@ impl Estimate {
 
     fn fits_extent(&self) -> bool {
         self.announced >= read_reserve(self.budget) + EXTENT_BYTES || self.can_spill_extent()
+    }
+
+    fn assign(&mut self, bytes: u64) {
+        self.assigned[0] = self.assigned[0].saturating_add(bytes);
     }
 
     fn can_spill_extent(&self) -> bool {
@@ -118,15 +122,18 @@ impl FreeMemory {
             };
             has_room && is_candidate(member)
         };
-        home.filter(|home| {
-            members.get(&home.0).map_or_else(|| is_candidate(*home), |free| qualifies(*home, free))
-        })
-        .or_else(|| {
-            let others = members.iter().filter(|(member, free)| qualifies(MemberNo(**member), free));
-            others
-                .max_by_key(|(member, free)| (free.max_free(), **member))
-                .map(|(member, _)| MemberNo(*member))
-        })
+        if let Some(home) = home {
+            let is_suitable = match members.get(&home.0) {
+                Some(free) => qualifies(home, free),
+                None => is_candidate(home),
+            };
+            if is_suitable {
+                return Some(home);
+            }
+        }
+        let qualified = members.iter().filter(|(member, free)| qualifies(MemberNo(**member), free));
+        let (member, _) = qualified.max_by_key(|(member, free)| (free.max_free(), **member))?;
+        Some(MemberNo(*member))
     }
 
     /// Chooses each of the candidates in turn, for when announcements are too old to be of use.
@@ -143,10 +150,9 @@ impl FreeMemory {
 
     /// Records that `bytes` of pages are moving to a member.
     pub(in crate::pager) fn assign(&self, member: MemberNo, bytes: u64) {
-        self.0
-            .lock()
-            .entry(member.0)
-            .and_modify(|free| free.assigned[0] = free.assigned[0].saturating_add(bytes));
+        if let Some(free) = self.0.lock().get_mut(&member.0) {
+            free.assign(bytes);
+        }
     }
 
     /// Assigns `bytes` of replicas to up to `count` of the candidates. Prefers those with room, and then
@@ -159,9 +165,9 @@ impl FreeMemory {
         candidates.sort_by_key(|member| members.get(member).map_or(i128::MAX, shortage));
         candidates.truncate(count);
         for member in &candidates {
-            members
-                .entry(*member)
-                .and_modify(|free| free.assigned[0] = free.assigned[0].saturating_add(bytes));
+            if let Some(free) = members.get_mut(member) {
+                free.assign(bytes);
+            }
         }
         candidates
     }
@@ -192,17 +198,19 @@ impl FirstTouchPlacement {
 impl Placement for FirstTouchPlacement {
     fn home(&self, _: ExtentId, toucher: MemberNo, _: MemberNo) -> MemberNo {
         let mut members = self.free.0.lock();
-        let toucher_has_room = members.get(&toucher.0).is_none_or(Estimate::can_become_home);
-        // Rank by the lower bound. If all members are overcommitted, the upper bound is the best guess.
-        let room = |free: &Estimate| (free.min_free().max(0), free.max_free());
-        let most_free = || members.iter().max_by_key(|(member, free)| (room(free), **member));
-        let home =
-            if toucher_has_room { toucher } else { most_free().map_or(toucher, |(no, _)| MemberNo(*no)) };
+        let mut home = toucher;
+        if members.get(&toucher.0).is_some_and(|free| !free.can_become_home()) {
+            // Rank by the lower bound. If all members are overcommitted, the upper bound is the best guess.
+            let room = |free: &Estimate| (free.min_free().max(0), free.max_free());
+            if let Some((member, _)) = members.iter().max_by_key(|(member, free)| (room(free), **member)) {
+                home = MemberNo(*member);
+            }
+        }
         // Extents are spread evenly over the registrars, so assume that each has assigned as much as this
         // one.
         let registrars = members.len() as u64;
         if let Some(free) = members.get_mut(&home.0) {
-            free.assigned[0] = free.assigned[0].saturating_add(EXTENT_BYTES * registrars);
+            free.assign(EXTENT_BYTES * registrars);
         }
         home
     }
@@ -238,18 +246,23 @@ mod tests {
             |index| placement.home(ExtentId { segment: SegmentId(1), index }, MemberNo(1), MemberNo(0)).0;
         let extents = 20;
         let memory = HEADROOM_BYTES_MIN as u64 + extents * 2 * EXTENT_BYTES;
-        let begin = |member| free.add_member(member, memory + memory / (READ_RESERVE_DIVISOR - 1));
-        (1..=2).for_each(begin);
+        for member in 1..=2 {
+            free.add_member(member, memory + memory / (READ_RESERVE_DIVISOR - 1));
+        }
         let own = (0..).take_while(|index| home(*index) == 1).count() as u64;
         assert_eq!(own, extents + 1, "each member is the registrar of half the extents");
         // The remaining memory of both is assigned evenly.
         let assigned: Vec<u32> = (0..40).map(home).collect();
         assert!((5..35).contains(&assigned.iter().filter(|member| **member == 1).count()), "{assigned:?}");
         // Announcements lag, so an assignment only expires after several of them.
-        (1..=2).for_each(|member| free.set(member, HEADROOM_BYTES_MIN as u64));
+        for member in 1..=2 {
+            free.set(member, HEADROOM_BYTES_MIN as u64);
+        }
         for _ in 1..ANNOUNCEMENT_LAG {
             assert!(free.0.lock()[&1].min_free() < 0);
-            (1..=2).for_each(|member| free.set(member, HEADROOM_BYTES_MIN as u64));
+            for member in 1..=2 {
+                free.set(member, HEADROOM_BYTES_MIN as u64);
+            }
         }
         assert_eq!(free.0.lock()[&1].min_free(), HEADROOM_BYTES_MIN);
     }

@@ -109,6 +109,15 @@ pub(crate) struct Work {
     pub(crate) pass: bool,
 }
 
+/// Who is waiting for a pass. In a background pass, nobody is.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Waiters {
+    /// A local request is parked.
+    pub(crate) requests: bool,
+    /// Other members want to evict pages to this node.
+    pub(crate) peers: bool,
+}
+
 #[derive(Default)]
 pub(crate) struct ReclaimQueue {
     state: Mutex<State>,
@@ -147,13 +156,15 @@ impl ReclaimQueue {
     /// are already running or backing off.
     pub(crate) fn poll_watermark(&self, memory: &Memory) {
         let budget = memory.budget_bytes();
-        let is_due = |state: &State| {
-            !state.is_reclaiming && state.background.not_before.is_none_or(|at| Instant::now() >= at)
-        };
-        if (memory.available_bytes() < high_watermark(budget, memory.spill_status())
-            || memory.target_bytes() < budget)
-            && is_due(&self.state.lock())
-        {
+        let is_short = memory.available_bytes() < high_watermark(budget, memory.spill_status());
+        if !is_short && memory.target_bytes() >= budget {
+            return;
+        }
+        let state = self.state.lock();
+        let is_due =
+            !state.is_reclaiming && state.background.not_before.is_none_or(|at| Instant::now() >= at);
+        drop(state);
+        if is_due {
             self.request_pass();
         }
     }
@@ -171,7 +182,8 @@ impl ReclaimQueue {
     pub(crate) fn request_peer_pass(&self) {
         let mut state = self.state.lock();
         let is_due = state.peers.not_before.is_none_or(|at| Instant::now() >= at);
-        if is_due && !std::mem::replace(&mut state.peers.pending, true) {
+        if is_due && !state.peers.pending {
+            state.peers.pending = true;
             state.pass_requested = true;
             drop(state);
             self.changed.notify_one();
@@ -204,10 +216,9 @@ impl ReclaimQueue {
         Work { stop: state.stopped, trim: std::mem::take(&mut state.trim_requested), pass }
     }
 
-    /// Returns whether a request is parked, and whether this pass is on behalf of peers.
-    pub(crate) fn begin_pass(&self) -> (bool, bool) {
+    pub(crate) fn begin_pass(&self) -> Waiters {
         let mut state = self.state.lock();
-        (!state.parked.is_empty(), std::mem::take(&mut state.peers.pending))
+        Waiters { requests: !state.parked.is_empty(), peers: std::mem::take(&mut state.peers.pending) }
     }
 
     /// Sets the earliest start of the next pass on behalf of peers.

@@ -355,16 +355,17 @@ fn put_report(to: &mut Writer, report: &Report) {
 }
 
 fn get_report(from: &mut Reader<'_>) -> Result<Report, DecodeError> {
-    let (last, wants_ack) = (from.bool()?, from.bool()?);
+    let last = from.bool()?;
+    let wants_ack = from.bool()?;
     let extents = from.list("report extents", REPORT_ITEMS_MAX, |from| {
         let extent = ExtentId { segment: SegmentId(from.u64()?), index: from.u32()? };
-        let (home, has_pages) = (MemberNo(from.u32()?), from.bool()?);
-        let doubt = match from.bool()? {
-            true => {
-                Some(Doubt { since: Epoch(from.u64()?), lost: from.bool()?, new_home: Epoch(from.u64()?) })
-            }
-            false => None,
-        };
+        let home = MemberNo(from.u32()?);
+        let has_pages = from.bool()?;
+        let mut doubt = None;
+        if from.bool()? {
+            doubt =
+                Some(Doubt { since: Epoch(from.u64()?), lost: from.bool()?, new_home: Epoch(from.u64()?) });
+        }
         Ok(ExtentReport { extent, home, doubt, has_pages })
     })?;
     Ok(Report { extents, last, wants_ack })
@@ -386,7 +387,8 @@ fn put_page_report(to: &mut Writer, report: &PageReport) {
 }
 
 fn get_page_report(from: &mut Reader<'_>) -> Result<PageReport, DecodeError> {
-    let (offset, version) = (from.u16()?, from.u64()?);
+    let offset = from.u16()?;
+    let version = from.u64()?;
     let held = match from.u8()? {
         3 => HeldAs::Retained(from.u32()?),
         4 => HeldAs::Backup,

@@ -3,14 +3,15 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use scios::WorkerPool;
 use scios::limits::PAGE_BYTES;
 use scios::memory::Memory;
 use scios::rpc::{Request, Responder};
+use scios::{NodeId, WorkerPool};
 use serde::{Deserialize, Serialize};
 
+use super::Queries;
 use crate::coherence::{Engine, PageId, SegmentId};
-use crate::pager::limits::{CAPACITY_QUERIES_MAX, HELD_SCAN_PAGES_MAX, SHARDS};
+use crate::pager::limits::{CAPACITY_QUERIES_MAX, HELD_SCAN_PAGES_MAX, QUERY_TIMEOUT, SHARDS};
 use crate::pager::memory::watermarks::read_reserve;
 use crate::pager::shard::Shards;
 use crate::peers::MessageKind;
@@ -45,6 +46,60 @@ impl Request for CapacityQuery {
     type Reply = Capacity;
 }
 
+impl Queries {
+    /// Counts this node's pages. Blocks.
+    pub fn usage(&self) -> Usage {
+        usage(self.shards())
+    }
+
+    /// Returns whether this node records the home of any extent.
+    pub fn knows_extents(&self) -> bool {
+        let mut extents = 0;
+        self.shards().for_each_engine(|engine| extents += engine.extents_known());
+        extents > 0
+    }
+
+    /// Returns the capacity of each other member, or `None` if it did not reply in time. `reclaimable` adds
+    /// the memory of redundant copies, which is expensive to count. Blocks.
+    pub fn query_capacity(&self, reclaimable: bool) -> Vec<(NodeId, Option<Capacity>)> {
+        self.peers.query(&CapacityQuery { reclaimable }, &[], QUERY_TIMEOUT)
+    }
+
+    /// Tells the members that query this node's capacity that it is waiting to leave.
+    pub fn announce_stopping(&self) {
+        self.capacity.stopping.store(true, Ordering::Release);
+    }
+
+    /// Returns by how many bytes the cluster is too small if this node's budget were `budget_bytes` and it
+    /// had to store `added_bytes` more. Blocks.
+    pub fn shortage(&self, budget_bytes: u64, added_bytes: u64) -> u64 {
+        let memory = self.shards().files().memory();
+        let status = memory.status();
+        let spill = memory.spill_status();
+        let capacity = budget_bytes + spill.used_bytes + spill.free_bytes;
+        let overhead = status.metadata_bytes + status.reserve_bytes + read_reserve(budget_bytes);
+        let excess = |stored: u64| (stored + added_bytes + overhead).saturating_sub(capacity);
+
+        // Redundant copies can be dropped, but counting them is expensive. So assume that there are none, here
+        // and elsewhere, until that would result in a shortage.
+        let excess_max = excess(status.segments_bytes + spill.used_bytes);
+        if excess_max == 0 || self.room_elsewhere(false) >= excess_max {
+            return 0;
+        }
+        let room = self.room_elsewhere(true);
+        if room >= excess_max {
+            return 0;
+        }
+        excess(self.usage().retained_bytes).saturating_sub(room)
+    }
+
+    /// Returns how many bytes of pages the other members can take over. Blocks.
+    fn room_elsewhere(&self, reclaimable: bool) -> u64 {
+        let replies = self.query_capacity(reclaimable).into_iter().filter_map(|(_, capacity)| capacity);
+        replies.filter(|capacity| !capacity.stopping).map(|capacity| capacity.bytes).sum()
+    }
+}
+
 /// Answers [`CapacityQuery`].
 pub(crate) struct CapacityReporter {
     shards: Arc<Shards>,
@@ -62,10 +117,6 @@ impl CapacityReporter {
             stopping: AtomicBool::new(false),
             scanner: WorkerPool::new("capacity", 1, CAPACITY_QUERIES_MAX),
         }
-    }
-
-    pub(crate) fn set_stopping(&self) {
-        self.stopping.store(true, Ordering::Release);
     }
 
     pub(crate) fn respond(&self, query: CapacityQuery, responder: Responder<CapacityQuery>) {
@@ -108,18 +159,23 @@ impl PageScan {
 }
 
 /// Counts this node's pages.
-pub(crate) fn usage(shards: &Shards) -> Usage {
+fn usage(shards: &Shards) -> Usage {
     let mut usage = Usage::default();
     for index in 0..SHARDS {
         let mut scan = PageScan::new();
         let mut count_batch = |engine: &Engine| {
-            for page in scan.next_batch(engine)? {
-                usage.retained_bytes += u64::from(engine.must_retain(page)) * PAGE_BYTES as u64;
-                usage.handover_bytes += u64::from(engine.handover_state(page).is_some()) * PAGE_BYTES as u64;
+            let Some(pages) = scan.next_batch(engine) else { return false };
+            for page in pages {
+                if engine.must_retain(page) {
+                    usage.retained_bytes += PAGE_BYTES as u64;
+                }
+                if engine.handover_state(page).is_some() {
+                    usage.handover_bytes += PAGE_BYTES as u64;
+                }
             }
-            Some(())
+            true
         };
-        while shards.inspect(index, &mut count_batch).flatten().is_some() {}
+        while shards.inspect(index, &mut count_batch) == Some(true) {}
     }
     usage
 }

@@ -10,7 +10,8 @@ use scios::rpc::{Bounded, Request};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use crate::coherence::{Engine, Holders, PageId, SegmentId};
-use crate::pager::file::{File, inode_of};
+use crate::namespace::Layout;
+use crate::pager::file::{File, inode_of, pages_in_generation};
 use crate::pager::limits::{QUERY_RETRY_DELAY, SCAN_PAGES_MAX, SCAN_RANGES_MAX, SCAN_RUNS_MAX, SHARDS};
 use crate::pager::shard::{Shards, shard_of};
 use crate::peers::{MessageKind, Peers};
@@ -55,8 +56,21 @@ pub(crate) struct DirectoryReply {
     runs: Vec<Pages>,
 }
 
+/// The first matching pages of some ranges.
+pub(super) struct Prefix {
+    /// In ascending order of their first pages.
+    pub(super) runs: Vec<Pages>,
+    /// The last page that the runs account for.
+    pub(super) complete_to: PageId,
+}
+
+/// Returns the pages that a file has at some indexes according to `layout`, in the order of the indexes.
+pub(super) fn current_ranges(inode: u64, layout: &Layout, indexes: RangeInclusive<u32>) -> Vec<Pages> {
+    layout.runs(indexes).map(|(generation, run)| pages_in_generation(inode, generation, &run)).collect()
+}
+
 /// A sequence of queries to all members. A member that misses one deadline is not asked again.
-pub(crate) struct DirectoryScan<'a> {
+pub(super) struct DirectoryScan<'a> {
     shards: &'a Shards,
     peers: &'a Peers,
     timeout: Duration,
@@ -64,7 +78,7 @@ pub(crate) struct DirectoryScan<'a> {
 }
 
 impl<'a> DirectoryScan<'a> {
-    pub(crate) fn new(shards: &'a Shards, peers: &'a Peers, timeout: Duration) -> Self {
+    pub(super) fn new(shards: &'a Shards, peers: &'a Peers, timeout: Duration) -> Self {
         Self { shards, peers, timeout, silent: Vec::new() }
     }
 
@@ -78,10 +92,12 @@ impl<'a> DirectoryScan<'a> {
         let mut all = Vec::new();
         for mut ranges in ranges.chunks(SCAN_RANGES_MAX).map(<[Pages]>::to_vec) {
             while !ranges.is_empty() {
-                let (runs, complete_to) = self.prefix(filter, ranges.clone());
+                let Prefix { runs, complete_to } = self.prefix(filter, ranges.clone());
                 all.extend(runs);
                 ranges.retain(|range| *range.end() > complete_to);
-                if let (Some(range), Some(next)) = (ranges.first_mut(), next_page(complete_to)) {
+                if let Some(range) = ranges.first_mut()
+                    && let Some(next) = next_page(complete_to)
+                {
                     *range = next.max(*range.start())..=*range.end();
                 }
             }
@@ -89,8 +105,8 @@ impl<'a> DirectoryScan<'a> {
         all
     }
 
-    /// Returns the first matching runs in ascending order, and the last page that they account for. Blocks.
-    pub(super) fn prefix(&mut self, filter: Filter, ranges: Vec<Pages>) -> (Vec<Pages>, PageId) {
+    /// Returns as many matching runs as one query yields. Blocks.
+    pub(super) fn prefix(&mut self, filter: Filter, ranges: Vec<Pages>) -> Prefix {
         let first = ranges.first().map_or(LAST_PAGE, |range| *range.start());
         let replies = self.settled_replies(&DirectoryQuery { filter, ranges });
         let complete_to = replies.iter().map(|reply| reply.complete_to).min().unwrap_or(LAST_PAGE).max(first);
@@ -98,7 +114,7 @@ impl<'a> DirectoryScan<'a> {
         let clipped = runs.map(|run| first.max(*run.start())..=complete_to.min(*run.end()));
         let mut runs: Vec<_> = clipped.filter(|run| !run.is_empty()).collect();
         runs.sort_unstable_by_key(|run| *run.start());
-        (runs, complete_to)
+        Prefix { runs, complete_to }
     }
 
     /// Repeats a query until all replies describe the current epoch. Extents change homes between epochs, so
@@ -106,9 +122,11 @@ impl<'a> DirectoryScan<'a> {
     fn settled_replies(&mut self, query: &DirectoryQuery) -> Vec<DirectoryReply> {
         let deadline = Instant::now() + self.timeout;
         loop {
-            let local = (self.peers.local_id(), Some(query.evaluate(self.shards)));
+            let local = query.evaluate(self.shards);
             let mut replies = self.peers.query(query, &self.silent, self.timeout);
-            replies.extend(Some(local).filter(|(node, _)| !self.silent.contains(node)));
+            if !self.silent.contains(&self.peers.local_id()) {
+                replies.push((self.peers.local_id(), Some(local)));
+            }
             let epoch = self.peers.epoch();
             let (settled, missing): (Vec<_>, Vec<_>) = replies.into_iter().partition(|(_, reply)| {
                 reply.as_ref().is_some_and(|reply| reply.settled && reply.epoch == epoch)
@@ -126,25 +144,33 @@ impl DirectoryQuery {
     /// Computes this node's reply.
     pub(crate) fn evaluate(&self, shards: &Shards) -> DirectoryReply {
         let epoch = shards.inspect(0, |engine| engine.epoch().0).unwrap_or_default();
-        let mut reply = DirectoryReply { epoch, settled: false, complete_to: LAST_PAGE, runs: Vec::new() };
+        let mut reply = DirectoryReply { epoch, settled: true, complete_to: LAST_PAGE, runs: Vec::new() };
         let mut by_shard = vec![Vec::new(); SHARDS];
         for range in &self.ranges {
             if range.start().extent() == range.end().extent() {
                 by_shard[shard_of(*range.start())].push(range.clone());
             } else {
-                by_shard.iter_mut().for_each(|ranges| ranges.push(range.clone()));
+                for ranges in &mut by_shard {
+                    ranges.push(range.clone());
+                }
             }
         }
-        reply.settled = by_shard.iter().enumerate().all(|(index, ranges)| {
-            let scan = |engine: &Engine| {
-                let settled = engine.epoch().0 == epoch && !engine.recovering();
-                settled.then(|| reply.scan(engine, self.filter, ranges))
-            };
-            shards.inspect(index, scan).flatten().is_some()
-        });
+        for (index, ranges) in by_shard.iter().enumerate() {
+            let is_scanned = shards.inspect(index, |engine| {
+                let is_settled = engine.epoch().0 == epoch && !engine.recovering();
+                if is_settled {
+                    reply.scan(engine, self.filter, ranges);
+                }
+                is_settled
+            });
+            if is_scanned != Some(true) {
+                reply.settled = false;
+                break;
+            }
+        }
         if matches!(self.filter, Filter::Unavailable | Filter::DamagedSegments) {
             let mut files = shards.files().all();
-            files.retain(|file| file.has_poisoned_pages());
+            files.retain(|file| file.frames().has_poisoned_pages());
             files.sort_unstable_by_key(|file| file.inode());
             reply.add(self.ranges.iter().flat_map(|range| poisoned_copies(shards, &files, range)));
         }
@@ -158,8 +184,8 @@ fn poisoned_copies(shards: &Shards, files: &[Arc<File>], range: &Pages) -> impl 
     let from = files.partition_point(|file| file.inode() < inode_of(*range.start()));
     let files = files[from..].iter().take_while(move |file| file.inode() <= inode_of(last));
     let poisoned = files.flat_map(move |file| {
-        successors(file.first_poisoned_in(range.clone()), move |page| {
-            file.first_poisoned_in(next_page(*page).filter(|next| *next <= last)?..=last)
+        successors(file.frames().first_poisoned_in(range.clone()), move |page| {
+            file.frames().first_poisoned_in(next_page(*page).filter(|next| *next <= last)?..=last)
         })
     });
     poisoned.filter(|page| {
@@ -172,7 +198,8 @@ impl DirectoryReply {
     fn scan(&mut self, engine: &Engine, filter: Filter, ranges: &[Pages]) {
         let ranges = || ranges.iter().cloned();
         if filter == Filter::DamagedSegments {
-            return self.add(ranges().flat_map(|range| first_unavailable_per_segment(engine, range)));
+            self.add(ranges().flat_map(|range| first_unavailable_per_segment(engine, range)));
+            return;
         }
         self.add(ranges().flat_map(|range| engine.unavailable_in(range)));
         if filter != Filter::Unavailable {
@@ -187,7 +214,8 @@ impl DirectoryReply {
 
     /// Appends ascending pages as runs. Lowers `complete_to` if they exceed the limits of one pass.
     fn add(&mut self, pages: impl Iterator<Item = PageId>) {
-        let (mut runs, complete_to) = (Vec::<Pages>::new(), self.complete_to);
+        let mut runs = Vec::<Pages>::new();
+        let complete_to = self.complete_to;
         for (count, page) in (1..).zip(pages.take_while(|page| *page <= complete_to)) {
             match runs.last_mut() {
                 Some(run) if run.end().offset_in_extent(1) == Some(page) => *run = *run.start()..=page,

@@ -7,11 +7,12 @@ use scios::NodeId;
 use scios::rpc::{Bounded, Request};
 use serde::{Deserialize, Serialize};
 
+use super::Queries;
 use crate::coherence::PageId;
 use crate::pager::file::{generation_of, inode_of};
 use crate::pager::limits::{HOT_EVENTS_MIN, HOT_QUERY_PAGES_MAX, HOT_REPLY_PAGES_MAX, QUERY_TIMEOUT};
 use crate::pager::shard::{PageActivity, Shards};
-use crate::peers::{MessageKind, Peers};
+use crate::peers::MessageKind;
 
 /// Asks a member for its hottest pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,33 +41,44 @@ pub struct HotPages {
     pub silent: Vec<NodeId>,
 }
 
-/// Combines the replies of all members. Omits pages that were merely sent to many readers once. Blocks.
-pub(crate) fn hot_pages(shards: &Shards, peers: &Peers, reset: bool) -> HotPages {
-    let members = 1 + peers.roster().others().count();
-    let query =
-        HotQuery { pages_max: (HOT_QUERY_PAGES_MAX / members).min(HOT_REPLY_PAGES_MAX) as u16, reset };
-    let local = (peers.local_id(), Some(query.evaluate(shards)));
-    let (mut by_page, mut silent) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
-    for (node, reply) in peers.query(&query, &[], QUERY_TIMEOUT).into_iter().chain([local]) {
-        silent.extend(reply.is_none().then_some(node));
-        for (page, activity) in reply.into_iter().flat_map(|reply| reply.0) {
-            by_page.entry(page).or_default().push((node, activity));
-        }
-    }
-    by_page.retain(|_, nodes| nodes.iter().any(|(_, seen)| is_contended(seen)));
-    let hot_page = |(page, nodes): (PageId, _)| HotPage {
-        inode: inode_of(page),
-        generation: generation_of(page),
-        index: page.index,
-        nodes,
-    };
-    HotPages { pages: by_page.into_iter().map(hot_page).collect(), silent }
-}
+impl Queries {
+    /// Returns the pages that move most between members. With `reset`, clears all counters first. Blocks.
+    pub fn hot_pages(&self, reset: bool) -> HotPages {
+        let members = 1 + self.peers.roster().others().count();
+        let pages_max = (HOT_QUERY_PAGES_MAX / members).min(HOT_REPLY_PAGES_MAX) as u16;
+        let query = HotQuery { pages_max, reset };
+        let local = query.evaluate(self.shards());
+        let mut replies = self.peers.query(&query, &[], QUERY_TIMEOUT);
+        replies.push((self.peers.local_id(), Some(local)));
 
-/// Returns the inode and index of each page that this node has repeatedly fetched or sent diffs of.
-pub(crate) fn local_hot_pages(shards: &Shards) -> Vec<(u64, u32, PageActivity)> {
-    let pages = shards.hot_pages().into_iter().filter(|(_, seen)| is_contended(seen));
-    pages.map(|(page, seen)| (inode_of(page), page.index, seen)).collect()
+        let mut by_page = BTreeMap::<_, Vec<_>>::new();
+        let mut silent = Vec::new();
+        for (node, reply) in replies {
+            let Some(HotReply(pages)) = reply else {
+                silent.push(node);
+                continue;
+            };
+            for (page, activity) in pages {
+                by_page.entry(page).or_default().push((node, activity));
+            }
+        }
+
+        let mut pages = Vec::new();
+        for (page, nodes) in by_page {
+            // Omit a page that was merely sent to many readers once.
+            if nodes.iter().any(|(_, seen)| is_contended(seen)) {
+                let generation = generation_of(page);
+                pages.push(HotPage { inode: inode_of(page), generation, index: page.index, nodes });
+            }
+        }
+        HotPages { pages, silent }
+    }
+
+    /// Returns the inode and index of each page that this node has repeatedly fetched or sent diffs of.
+    pub fn local_hot_pages(&self) -> Vec<(u64, u32, PageActivity)> {
+        let pages = self.shards().hot_pages().into_iter().filter(|(_, seen)| is_contended(seen));
+        pages.map(|(page, seen)| (inode_of(page), page.index, seen)).collect()
+    }
 }
 
 fn is_contended(seen: &PageActivity) -> bool {

@@ -1,4 +1,6 @@
-//! Read-only queries that combine the state of all members.
+//! Queries about pages and memory. Most combine the state of all members, and none moves a page.
+//!
+//! Each file has the messages of one subject, and the methods of [`Queries`] that send them.
 
 mod capacity;
 mod damage;
@@ -7,13 +9,43 @@ mod hot;
 mod residency;
 mod seek;
 
-pub use capacity::{Capacity, Usage};
-pub(super) use capacity::{CapacityQuery, CapacityReporter, PageScan, usage};
-pub use damage::Damage;
-pub(super) use damage::damage;
-pub(super) use directory::{DirectoryQuery, DirectoryScan};
-pub use hot::{HotPage, HotPages};
-pub(super) use hot::{HotQuery, hot_pages, local_hot_pages};
-pub use residency::FileStat;
-pub(super) use residency::{ResidencyQuery, page_map, residency};
-pub(super) use seek::Seeker;
+use std::fmt;
+use std::sync::Arc;
+
+pub use self::capacity::{Capacity, Usage};
+pub(super) use self::capacity::{CapacityReporter, PageScan};
+pub use self::damage::Damage;
+pub(super) use self::directory::DirectoryQuery;
+pub(super) use self::hot::HotQuery;
+pub use self::hot::{HotPage, HotPages};
+pub use self::residency::FileStat;
+pub(super) use self::residency::ResidencyQuery;
+use super::dispatch::Dispatcher;
+use super::shard::Shards;
+use crate::peers::Peers;
+
+pub struct Queries {
+    dispatcher: Arc<Dispatcher>,
+    peers: Arc<Peers>,
+    capacity: Arc<CapacityReporter>,
+}
+
+impl Queries {
+    pub(super) fn new(
+        dispatcher: &Arc<Dispatcher>,
+        peers: &Arc<Peers>,
+        capacity: &Arc<CapacityReporter>,
+    ) -> Self {
+        Self { dispatcher: Arc::clone(dispatcher), peers: Arc::clone(peers), capacity: Arc::clone(capacity) }
+    }
+
+    fn shards(&self) -> &Shards {
+        self.dispatcher.shards()
+    }
+}
+
+impl fmt::Debug for Queries {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Queries").finish_non_exhaustive()
+    }
+}

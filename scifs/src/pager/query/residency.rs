@@ -2,18 +2,18 @@
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
-use std::ops::RangeInclusive;
 
 use scios::NodeId;
 use scios::rpc::Request;
 use serde::{Deserialize, Serialize};
 
-use super::directory::{PageRanges, Pages};
-use crate::coherence::{Holders, PageId, PageState};
-use crate::pager::file::{File, segment};
+use super::Queries;
+use super::directory::{PageRanges, Pages, current_ranges};
+use crate::coherence::{Holders, PageState};
+use crate::pager::file::File;
 use crate::pager::limits::{QUERY_TIMEOUT, SCAN_RANGES_MAX};
 use crate::pager::shard::Shards;
-use crate::peers::{MessageKind, Peers};
+use crate::peers::MessageKind;
 
 /// Asks a member for its page counts in some ranges.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,41 +54,48 @@ impl Request for ResidencyQuery {
     type Reply = FileStat;
 }
 
-/// Collects the counts of all members. A member that does not reply in time yields `None`.
-pub(crate) fn residency(shards: &Shards, peers: &Peers, file: &File) -> Vec<(NodeId, Option<FileStat>)> {
-    let in_segment = |(generation, run): (u32, RangeInclusive<u32>)| {
-        let page = |index| PageId { segment: segment(file.inode(), generation), index };
-        page(*run.start())..=page(*run.end())
-    };
-    let ranges: Vec<Pages> = file.layout().runs(0..=u32::MAX).map(in_segment).collect();
-    let mut totals = BTreeMap::new();
-    let mut silent = Vec::new();
-    for ranges in ranges.chunks(SCAN_RANGES_MAX) {
-        let query = ResidencyQuery { ranges: ranges.to_vec() };
-        let mut replies = peers.query(&query, &silent, QUERY_TIMEOUT);
-        replies.push((peers.local_id(), Some(query.evaluate(shards))));
-        for (node, reply) in replies {
-            if reply.is_none() {
-                silent.push(node);
+impl Queries {
+    /// Returns each member's page counts for a file, or `None` if it did not reply in time. Blocks.
+    pub fn stat(&self, file: &File) -> Vec<(NodeId, Option<FileStat>)> {
+        let ranges = current_ranges(file.inode(), &file.generations().layout(), 0..=u32::MAX);
+        let mut totals = BTreeMap::new();
+        let mut silent = Vec::new();
+        for ranges in ranges.chunks(SCAN_RANGES_MAX) {
+            let query = ResidencyQuery { ranges: ranges.to_vec() };
+            let mut replies = self.peers.query(&query, &silent, QUERY_TIMEOUT);
+            replies.push((self.peers.local_id(), Some(query.evaluate(self.shards()))));
+            for (node, reply) in replies {
+                let Some(reply) = reply else {
+                    // A partial sum would be misleading.
+                    totals.insert(node, None);
+                    silent.push(node);
+                    continue;
+                };
+                if let Some(total) = totals.entry(node).or_insert(Some(FileStat::default())) {
+                    *total = total.plus(reply);
+                }
             }
-            let total = totals.entry(node).or_insert(Some(FileStat::default()));
-            *total = total.zip(reply).map(|(total, reply)| total.plus(reply));
         }
+        totals.into_iter().collect()
     }
-    totals.into_iter().collect()
-}
 
-/// Counts this node's frames in each of the first `buckets` parts of a file, except for the `spare` ones.
-pub(crate) fn page_map(file: &File, spare: &[u32], bucket_pages: NonZeroU32, buckets: usize) -> Vec<u64> {
-    let width = u64::from(bucket_pages.get());
-    let frames = |at| file.memory().resident_pages_in(at * width..(at + 1) * width);
-    let mut counts: Vec<_> = (0..buckets as u64).map(frames).collect();
-    for &index in spare {
-        if let Some(count) = counts.get_mut((index / bucket_pages) as usize) {
-            *count = count.saturating_sub(file.memory().is_resident(index.into()).into());
+    /// Counts this node's pages in each of the first `buckets` parts of a file, without visiting them.
+    pub fn page_map(&self, inode: u64, bucket_pages: NonZeroU32, buckets: usize) -> Vec<u64> {
+        let Some(file) = self.shards().files().get(inode) else { return vec![0; buckets] };
+        let spare = self.dispatcher.with_each_shard(|shard| shard.frames().spare_indexes(&file)).concat();
+        let width = u64::from(bucket_pages.get());
+        let frames_in = |bucket| file.memory().resident_pages_in(bucket * width..(bucket + 1) * width);
+        let mut counts: Vec<_> = (0..buckets as u64).map(frames_in).collect();
+        // A spare frame is resident, but its page has left.
+        for index in spare {
+            if let Some(count) = counts.get_mut((index / bucket_pages) as usize)
+                && file.memory().is_resident(index.into())
+            {
+                *count = count.saturating_sub(1);
+            }
         }
+        counts
     }
-    counts
 }
 
 impl ResidencyQuery {
@@ -118,7 +125,7 @@ mod tests {
     use scios::rpc::codec::from_bytes;
 
     use super::*;
-    use crate::coherence::SegmentId;
+    use crate::coherence::{PageId, SegmentId};
 
     #[test]
     fn query_has_the_documented_format() {

@@ -24,12 +24,14 @@ pub(super) struct Clock {
 impl Clock {
     /// Moves the hand over the next run of resident pages. Returns `None` if there are none at all.
     pub(super) fn advance(&mut self, files: &FileTable) -> Option<(Arc<File>, Run)> {
-        self.next_run(files).or_else(|| {
-            files.remove_disposable();
-            self.inodes = files.all().iter().map(|file| file.inode()).collect();
-            self.inodes.sort_unstable_by(|a, b| b.cmp(a));
-            self.next_run(files)
-        })
+        if let Some(next) = self.next_run(files) {
+            return Some(next);
+        }
+        // Begin the next revolution.
+        files.remove_disposable();
+        self.inodes = files.all().iter().map(|file| file.inode()).collect();
+        self.inodes.sort_unstable_by(|a, b| b.cmp(a));
+        self.next_run(files)
     }
 
     fn next_run(&mut self, files: &FileTable) -> Option<(Arc<File>, Run)> {
@@ -39,10 +41,10 @@ impl Clock {
             {
                 // The page numbers of a file fit in 32 bits.
                 let last = resident.end.min(resident.start + RECLAIM_RUN_PAGES_MAX) - 1;
-                let (first, pages) = file.chunk(resident.start as u32, last as u32);
-                self.next_page = resident.start + u64::from(pages);
-                self.passed_pages += u64::from(pages);
-                return Some((file, Run { first, pages: pages as u16 }));
+                let run = file.generations().run(resident.start as u32, last as u32);
+                self.next_page = resident.start + u64::from(run.pages);
+                self.passed_pages += u64::from(run.pages);
+                return Some((file, run));
             }
             self.inodes.pop();
             self.next_page = 0;
@@ -58,7 +60,9 @@ impl Clock {
 
     /// Removes the run that was deactivated first.
     pub(super) fn pop(&mut self) -> Option<Run> {
-        self.inactive.pop_front().inspect(|run| self.inactive_pages -= usize::from(run.pages))
+        let run = self.inactive.pop_front()?;
+        self.inactive_pages -= usize::from(run.pages);
+        Some(run)
     }
 
     pub(super) fn inactive_pages(&self) -> usize {

@@ -19,19 +19,27 @@ impl Exchange {
     /// Returns the free bytes that this pass should reach by exchanging pages.
     pub(super) fn begin_pass(&mut self, memory: &Memory) -> u64 {
         let target = read_reserve(memory.budget_bytes()) / EXCHANGE_RESERVE_DIVISOR;
-        self.is_active &= is_critical(memory);
+        if !is_critical(memory) {
+            self.is_active = false;
+        }
         self.is_depleted = memory.available_bytes() < target;
         if self.is_active { target } else { 0 }
     }
 
-    /// Returns whether pages may be offered to members that seem to be full. Ignored offers would count as in
-    /// flight and as refusals, and so hold up an exchange.
+    /// Returns whether pages may be offered to members that seem to be full.
+    ///
+    /// A member that really is full ignores the offer. Reclaim would first wait for it and then avoid that
+    /// member, which delays an exchange that is needed now.
     pub(super) fn allows_probes(&self) -> bool {
         !self.is_depleted
     }
 
     /// Starts exchanging if necessary, after a pass has found nothing to evict. Returns whether it did.
     pub(super) fn try_start(&mut self) -> bool {
-        self.is_depleted && !std::mem::replace(&mut self.is_active, true)
+        if !self.is_depleted || self.is_active {
+            return false;
+        }
+        self.is_active = true;
+        true
     }
 }

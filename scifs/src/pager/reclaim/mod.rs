@@ -17,6 +17,7 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 use scios::limits::PAGE_BYTES;
+use scios::memory::SpillStatus;
 
 use self::clock::Clock;
 use self::exchange::Exchange;
@@ -33,7 +34,7 @@ use super::limits::{
 use super::memory::watermarks::{
     high_watermark, is_exhausted, low_watermark, only_reserve_left, read_reserve,
 };
-use super::memory::{FreeMemory, PASS_INTERVAL, Parked, Progress, ReclaimQueue};
+use super::memory::{FreeMemory, PASS_INTERVAL, Parked, Progress, ReclaimQueue, Waiters};
 use super::shard::{DeferredActions, ShardContext, Shards, shard_of};
 
 pub(super) struct Reclaimer {
@@ -43,7 +44,15 @@ pub(super) struct Reclaimer {
     admission: Arc<Admission>,
     files: Arc<FileTable>,
     free: Arc<FreeMemory>,
-    state: Mutex<(Clock, Transfers, Exchange)>,
+    state: Mutex<State>,
+}
+
+/// What lasts from one pass to the next.
+#[derive(Default)]
+struct State {
+    clock: Clock,
+    transfers: Transfers,
+    exchange: Exchange,
 }
 
 impl Reclaimer {
@@ -69,12 +78,14 @@ impl Reclaimer {
     /// Starts the thread. It exits when the queue is stopped or the reclaimer is dropped.
     pub(super) fn start(self) -> Arc<Self> {
         let reclaimer = Arc::new(self);
-        let (weak, queue) = (Arc::downgrade(&reclaimer), Arc::clone(&reclaimer.queue));
+        let weak = Arc::downgrade(&reclaimer);
+        let queue = Arc::clone(&reclaimer.queue);
         let run = move || loop {
             let work = queue.wait();
             let Some(this) = weak.upgrade() else { return };
             if work.stop {
-                return this.reject_parked(|_| true);
+                this.reject_parked(|_| true);
+                return;
             }
             if work.trim {
                 this.trim(SPARE_FRAMES_MAX);
@@ -116,9 +127,9 @@ impl Reclaimer {
     /// Reclaims memory, then resumes or times out the parked requests.
     fn run_pass(&self) {
         let start = Instant::now();
-        let (is_waiting, for_peers) = self.queue.begin_pass();
-        let progressed = self.reclaim(is_waiting, for_peers);
-        if for_peers {
+        let waiters = self.queue.begin_pass();
+        let progressed = self.reclaim(waiters);
+        if waiters.peers {
             self.queue.end_peer_pass(start.elapsed(), progressed);
         }
         let progress = if progressed {
@@ -132,7 +143,7 @@ impl Reclaimer {
         let has_memory = self.files.memory().available_bytes() > 0;
         if has_memory {
             for request in self.queue.unpark(|parked| self.admission.may_resume(parked)) {
-                self.dispatcher.run(|deferred| self.admission.resume(request, deferred));
+                self.dispatcher.run(|deferred| self.admission.resubmit(request, deferred));
             }
         }
         self.reject_parked(|parked| parked.has_timed_out(progress));
@@ -148,7 +159,8 @@ impl Reclaimer {
     /// Returns whether there were any.
     fn trim(&self, keep: usize) -> bool {
         let step = |shard: &mut ShardContext<'_>| {
-            shard.release_spare(shard.spare_frames().saturating_sub(SPARE_FRAMES_STEP).max(keep))
+            let mut frames = shard.frames();
+            frames.trim_spare(frames.spare_count().saturating_sub(SPARE_FRAMES_STEP).max(keep))
         };
         let mut has_released = false;
         for index in 0..SHARDS {
@@ -160,47 +172,78 @@ impl Reclaimer {
     }
 
     /// Frees frames and starts evictions. Returns whether memory was freed or soon will be.
-    ///
-    /// `is_waiting` means that a request is parked. `for_peers` raises the target, so that this node can
-    /// accept pages from other members.
-    pub(super) fn reclaim(&self, is_waiting: bool, for_peers: bool) -> bool {
-        let (memory, mut state) = (self.files.memory(), self.state.lock());
-        let (clock, transfers, exchange) = &mut *state;
-        let remaining = |run: Run| {
-            let count =
-                |shard: &mut ShardContext<'_>| run.iter().filter(|page| shard.is_unmapped(*page)).count();
-            self.dispatcher.with_shard(shard_of(run.first), count)
-        };
-        let in_flight = transfers.poll(remaining);
+    pub(super) fn reclaim(&self, waiters: Waiters) -> bool {
+        let memory = self.files.memory();
+        let mut state = self.state.lock();
+        let State { clock, transfers, exchange } = &mut *state;
+        let in_flight = transfers.poll(|run| self.pages_left(run));
         // The frames of evicted pages count as free only after a trim.
         let has_released = self.trim(0);
-        let (spill, before) = (memory.spill_status(), memory.budget_bytes());
+        let spill = memory.spill_status();
         // A shrinking budget leaves programs as much memory as they have while reclaim keeps up with them.
-        memory.shrink(low_watermark(before).midpoint(high_watermark(before, spill)));
-        let (budget, reserve) = (memory.budget_bytes(), read_reserve(memory.budget_bytes()));
-        let missing = |target: u64| {
-            let pages = target.saturating_sub(memory.available_bytes()).div_ceil(PAGE_BYTES as u64) as usize;
-            pages.min(EVICTING_PAGES_MAX).saturating_sub(in_flight)
+        let budget = memory.budget_bytes();
+        memory.shrink(low_watermark(budget).midpoint(high_watermark(budget, spill)));
+
+        let demand = self.demand(waiters, in_flight, spill, exchange);
+        let pass = Pass {
+            dispatcher: &self.dispatcher,
+            files: &self.files,
+            free: &self.free,
+            clock,
+            transfers,
+            spills: Spills::new(spill),
+            demand,
+            // Parked requests keep waiting if there is enough memory but new ones take it first.
+            progressed: has_released || demand.pages == 0,
         };
-        let urgent_bytes = (URGENT_RECLAIM_PAGES * PAGE_BYTES as u64).min(reserve);
-        let urgent =
-            if is_waiting || only_reserve_left(memory) { missing(reserve + urgent_bytes) } else { 0 };
-        let pages =
-            missing(high_watermark(budget, spill).max(if for_peers { 2 * reserve } else { 0 })).max(urgent);
-        let (dispatcher, files, free) = (&self.dispatcher, &*self.files, &*self.free);
-        let exchanged = missing(exchange.begin_pass(memory));
-        let probes =
-            if is_waiting && exchange.allows_probes() { FULL_HOME_PROBES_MAX.min(urgent) } else { 0 };
-        let demand = Demand { pages, urgent, probes, exchange: exchanged, is_waiting };
-        // Parked requests keep waiting if there is enough memory but new ones take it first.
-        let progressed = has_released || pages == 0;
-        let spills = Spills::new(spill);
-        let progressed = Pass { dispatcher, files, free, clock, transfers, spills, demand, progressed }.run();
-        let is_stuck = clock.is_exhausted(memory.status().segments_bytes / PAGE_BYTES as u64)
-            && !exchange.try_start()
-            && transfers.is_idle();
-        self.queue.end_pass(!transfers.is_idle(), is_stuck && pages > 0);
+        let progressed = pass.run();
+
+        let mut is_stuck = false;
+        if clock.is_exhausted(memory.status().segments_bytes / PAGE_BYTES as u64) {
+            let has_begun_exchange = exchange.try_start();
+            is_stuck = !has_begun_exchange && transfers.is_idle();
+        }
+        self.queue.end_pass(!transfers.is_idle(), is_stuck && demand.pages > 0);
         progressed || !is_stuck
+    }
+
+    /// Counts the pages of an eviction that have neither left nor been mapped again.
+    fn pages_left(&self, run: Run) -> usize {
+        self.dispatcher.with_shard(shard_of(run.first), |shard| {
+            run.iter().filter(|page| shard.pages().is_unmapped(*page)).count()
+        })
+    }
+
+    /// Decides how many pages a pass should evict, beyond those that are `in_flight`.
+    fn demand(
+        &self,
+        waiters: Waiters,
+        in_flight: usize,
+        spill: SpillStatus,
+        exchange: &mut Exchange,
+    ) -> Demand {
+        let memory = self.files.memory();
+        let budget = memory.budget_bytes();
+        let reserve = read_reserve(budget);
+        let pages_until = |free_bytes: u64| {
+            let pages = free_bytes.saturating_sub(memory.available_bytes()).div_ceil(PAGE_BYTES as u64);
+            (pages as usize).min(EVICTING_PAGES_MAX).saturating_sub(in_flight)
+        };
+
+        let mut urgent = 0;
+        if waiters.requests || only_reserve_left(memory) {
+            urgent = pages_until(reserve + reserve.min(URGENT_RECLAIM_PAGES * PAGE_BYTES as u64));
+        }
+        let mut target = high_watermark(budget, spill);
+        if waiters.peers {
+            // This node accepts pages only while it has more than its reserve.
+            target = target.max(2 * reserve);
+        }
+        let pages = pages_until(target).max(urgent);
+        let exchanged = pages_until(exchange.begin_pass(memory));
+        let may_probe = waiters.requests && exchange.allows_probes();
+        let probes = if may_probe { FULL_HOME_PROBES_MAX.min(urgent) } else { 0 };
+        Demand { pages, urgent, probes, exchange: exchanged, is_waiting: waiters.requests }
     }
 }
 

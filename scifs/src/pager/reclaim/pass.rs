@@ -7,12 +7,12 @@ use scios::limits::PAGE_BYTES;
 use super::clock::Clock;
 use super::spills::Spills;
 use super::transfers::Transfers;
-use crate::coherence::{Input, MemberNo, Mode, PageId, PageState};
+use crate::coherence::{Input, MapperId, MemberNo, Mode, PageId, PageState};
 use crate::pager::dispatch::Dispatcher;
 use crate::pager::file::{File, FileTable, Run, coalesce, inode_of, message_runs};
 use crate::pager::limits::{INACTIVE_DIVISOR, RECLAIM_SCAN_PAGES_MAX};
 use crate::pager::memory::{FreeMemory, Room};
-use crate::pager::shard::{ShardContext, shard_of};
+use crate::pager::shard::{MappedPages, ShardContext, shard_of};
 
 /// The pages that a pass should still evict.
 #[derive(Clone, Copy, Debug)]
@@ -51,17 +51,26 @@ enum Eviction {
     Spill,
 }
 
+/// The member that takes over pages.
+struct Destination {
+    to: MemberNo,
+    /// How much room it needed to qualify.
+    room: Room,
+}
+
 impl Pass<'_> {
     /// Returns the final value of `progressed`.
     pub(super) fn run(mut self) -> bool {
         let status = self.files.memory().status();
-        let [resident, budget] = [status.segments_bytes, status.budget_bytes].map(|n| n / PAGE_BYTES as u64);
+        let resident = status.segments_bytes / PAGE_BYTES as u64;
+        let budget = status.budget_bytes / PAGE_BYTES as u64;
         let mut allowance =
             if self.demand.is_waiting { resident } else { RECLAIM_SCAN_PAGES_MAX.min(resident) };
         while self.demand.pages > 0 {
             // The queue grows gradually, so that no pass has to unmap much.
             let is_short = (self.clock.inactive_pages() as u64) < budget / INACTIVE_DIVISOR;
-            let wanted = self.clock.inactive_pages() + self.demand.pages * (1 + usize::from(is_short));
+            let growth = if is_short { self.demand.pages } else { 0 };
+            let wanted = self.clock.inactive_pages() + self.demand.pages + growth;
             while self.clock.inactive_pages() < wanted
                 && allowance > 0
                 && let Some((file, run)) = self.clock.advance(self.files)
@@ -78,72 +87,96 @@ impl Pass<'_> {
                 self.evict(run);
             }
         }
-        self.spills.write(self.dispatcher, self.files.memory()) || self.progressed
+        let has_spilled = self.spills.write(self.dispatcher, self.files.memory());
+        has_spilled || self.progressed
     }
 
     /// Unmaps the evictable pages of a run and queues them.
     fn deactivate(&mut self, file: &File, run: Run) {
-        let (mut pages, mut cached, mut mapped) = (Vec::new(), Vec::new(), Vec::new());
+        let mut pages = Vec::new();
+        let mut claimed = MappedPages::default();
         let dispatcher = self.dispatcher;
         dispatcher.with_shard(shard_of(run.first), |shard| {
             let can_move = self.spills.has_room() || self.destination(shard, run).is_some();
             for page in run.iter() {
-                let is_evictable = |eviction| can_move || eviction == Eviction::Drop;
-                if !self.classify(shard, file, page).is_some_and(is_evictable) || !shard.deactivate(page) {
+                let Some(eviction) = self.classify(shard, file, page) else { continue };
+                if eviction != Eviction::Drop && !can_move {
                     continue;
                 }
-                // Invalidating an uncached page could block on a READ that is waiting for this pass.
-                let is_cached = shard.is_cached(page, Mode::Read) && shard.claim_invalidation(page);
-                cached.extend(is_cached.then_some(page));
-                mapped
-                    .extend((shard.process_mode(page).is_some() && shard.claim_unmap(page)).then_some(page));
+                if !shard.inactive().insert(page) {
+                    continue;
+                }
                 pages.push(page);
+                // Invalidating an uncached page could block on a READ that is waiting for this pass.
+                if shard.pages().is_cached(page, Mode::Read)
+                    && shard.revocations().claim(page, MapperId::FILE)
+                {
+                    claimed.in_cache.push(page);
+                }
+                if shard.pages().process_mode(page).is_some() && shard.revocations().claim(page, MapperId::VM)
+                {
+                    claimed.in_processes.push(page);
+                }
             }
         });
-        if !cached.is_empty() || !mapped.is_empty() {
-            dispatcher.run(|deferred| dispatcher.revoke_claimed(cached, mapped, deferred));
+        if !claimed.is_empty() {
+            dispatcher.revoke_claimed(claimed);
         }
-        coalesce(pages).into_iter().for_each(|run| self.clock.push(run));
+        for run in coalesce(pages) {
+            self.clock.push(run);
+        }
     }
 
     /// Starts to evict the pages of a run that have not been used since they were deactivated.
     fn evict(&mut self, run: Run) {
-        let (dispatcher, file) = (self.dispatcher, self.files.get(inode_of(run.first)));
+        let dispatcher = self.dispatcher;
+        let file = self.files.get(inode_of(run.first));
         dispatcher.with_shard(shard_of(run.first), |shard| {
-            let (mut dropped, mut moved, mut kept) = (Vec::new(), Vec::new(), Vec::new());
+            let mut dropped = Vec::new();
+            let mut moved = Vec::new();
+            let mut spilled = Vec::new();
             for page in run.iter() {
-                let (true, Some(file)) = (shard.take_inactive(page), &file) else { continue };
-                match self.classify(shard, file, page) {
-                    Some(Eviction::Drop) => dropped.push(page),
-                    Some(Eviction::Move) => moved.push(page),
-                    Some(Eviction::Spill) => kept.push(page),
-                    None => {}
+                // A direct access has removed the mark, and a fault has left a mapper.
+                let is_unused = shard.inactive().remove(page) && shard.pages().is_unmapped(page);
+                if is_unused && let Some(file) = &file {
+                    match self.classify(shard, file, page) {
+                        Some(Eviction::Drop) => dropped.push(page),
+                        Some(Eviction::Move) => moved.push(page),
+                        Some(Eviction::Spill) => spilled.push(page),
+                        None => {}
+                    }
                 }
             }
             for run in message_runs(&dropped) {
                 shard.input(Input::Evict { page: run.first, run: run.pages });
                 self.on_evicted(run, None);
             }
-            message_runs(&kept).for_each(|run| self.spill(run));
+            for run in message_runs(&spilled) {
+                self.spill(run);
+            }
             for run in message_runs(&moved) {
-                let Some((to, room)) = self.destination(shard, run) else {
-                    self.spill(run);
-                    continue;
-                };
-                let is_home = shard.engine().and_then(|engine| engine.home(run.first)) == Some(to);
-                let (page, pages) = (run.first, run.pages);
-                shard.input(if is_home && room != Room::Reserve {
-                    Input::Evict { page, run: pages }
-                } else {
-                    Input::Offer { page, run: pages, to, is_urgent: room == Room::Reserve }
-                });
-                self.free.assign(to, u64::from(pages) * PAGE_BYTES as u64);
-                if room == Room::Unknown {
-                    self.demand.probes = self.demand.probes.saturating_sub(pages.into());
+                match self.destination(shard, run) {
+                    Some(destination) => self.move_to(shard, run, destination),
+                    None => self.spill(run),
                 }
-                self.on_evicted(run, Some(to));
             }
         });
+    }
+
+    fn move_to(&mut self, shard: &mut ShardContext<'_>, run: Run, Destination { to, room }: Destination) {
+        let is_home = shard.engine().and_then(|engine| engine.home(run.first)) == Some(to);
+        // Only an offer can ask for the read reserve.
+        let is_urgent = room == Room::Reserve;
+        if is_home && !is_urgent {
+            shard.input(Input::Evict { page: run.first, run: run.pages });
+        } else {
+            shard.input(Input::Offer { page: run.first, run: run.pages, to, is_urgent });
+        }
+        self.free.assign(to, u64::from(run.pages) * PAGE_BYTES as u64);
+        if room == Room::Unknown {
+            self.demand.probes = self.demand.probes.saturating_sub(run.pages.into());
+        }
+        self.on_evicted(run, Some(to));
     }
 
     fn on_evicted(&mut self, run: Run, to: Option<MemberNo>) {
@@ -162,44 +195,51 @@ impl Pass<'_> {
         self.demand.exchange = self.demand.exchange.saturating_sub(pages.into());
     }
 
-    /// Chooses the member to take over pages, and returns how much room it needed to qualify.
-    fn destination(&self, shard: &ShardContext<'_>, run: Run) -> Option<(MemberNo, Room)> {
+    /// Chooses the member to take over pages.
+    fn destination(&self, shard: &ShardContext<'_>, run: Run) -> Option<Destination> {
         let engine = shard.engine()?;
-        let (me, home) = (engine.me(), engine.home(run.first));
-        let Demand { urgent, probes, exchange, .. } = self.demand;
+        let me = engine.me();
+        let home = engine.home(run.first);
         let is_willing = |member| member != me && !self.transfers.has_refused(member);
-        let choose = |room| match room {
-            Room::Unknown => self.free.choose_recipient(home, room, |member| member != me),
-            Room::Reserve => self.free.choose_in_turn(self.transfers.count, is_willing),
-            Room::Ample | Room::Disk | Room::Some => self.free.choose_recipient(home, room, is_willing),
-        };
-        let rooms = [
-            (Room::Ample, true),
-            (Room::Disk, true),
-            (Room::Some, urgent > 0),
-            (Room::Reserve, exchange > 0),
-            (Room::Unknown, probes > 0),
-        ];
-        // The local disk is better than a member that would have to evict other pages in turn.
-        let tried = if self.spills.has_room() { 1 } else { rooms.len() };
-        let mut allowed = rooms.into_iter().take(tried).filter(|(_, is_allowed)| *is_allowed);
-        allowed.find_map(|(room, _)| Some((choose(room)?, room)))
+        for room in [Room::Ample, Room::Disk, Room::Some, Room::Reserve, Room::Unknown] {
+            let chosen = match room {
+                Room::Ample => self.free.choose_recipient(home, room, is_willing),
+                // The local disk is better than a member that would have to evict other pages in turn.
+                _ if self.spills.has_room() => return None,
+                Room::Disk => self.free.choose_recipient(home, room, is_willing),
+                Room::Some if self.demand.urgent > 0 => self.free.choose_recipient(home, room, is_willing),
+                Room::Reserve if self.demand.exchange > 0 => {
+                    self.free.choose_in_turn(self.transfers.count(), is_willing)
+                }
+                Room::Unknown if self.demand.probes > 0 => {
+                    self.free.choose_recipient(home, room, |member| member != me)
+                }
+                _ => None,
+            };
+            if let Some(to) = chosen {
+                return Some(Destination { to, room });
+            }
+        }
+        None
     }
 
-    /// Returns how a page can be evicted once it is unmapped. If it cannot be, helps it along if possible.
+    /// Returns how a page can be evicted once it is unmapped. If it is waiting for an ack or a flush instead,
+    /// this requests that.
     fn classify(&mut self, shard: &mut ShardContext<'_>, file: &File, page: PageId) -> Option<Eviction> {
-        if shard.tidy_spilled(file, page) {
+        if shard.spill().tidy(file, page) {
+            shard.apply_follow_ups();
             return None;
         }
+        let is_invalidating = shard.revocations().is_invalidating(page);
         let engine = shard.engine()?;
         let Some(view) = engine.page(page) else {
-            file.release(page, 1);
+            // The frame is spare, or a request has reserved it and will be retried.
+            file.frames().free(Run::single(page));
             self.progressed = true;
             return None;
         };
-        let is_idle = !view.busy
-            && matches!(view.state, PageState::Shared | PageState::Exclusive)
-            && !shard.is_invalidating(page);
+        let is_idle =
+            !view.busy && matches!(view.state, PageState::Shared | PageState::Exclusive) && !is_invalidating;
         if view.is_kept {
             let writes = self.dispatcher.shards().writes();
             if writes.is_unflushed(file.inode(), page.index) {
@@ -209,7 +249,8 @@ impl Pass<'_> {
                 return Some(Eviction::Spill);
             }
         } else if let Some(new_owner) = engine.transfer_recipient(page) {
-            shard.request_ack_flush(new_owner, page);
+            // The frame is needed until the new owner acks the transfer.
+            shard.messages().request_ack_flush(new_owner, page);
             self.progressed = true;
         } else if view.busy {
             self.progressed = true;

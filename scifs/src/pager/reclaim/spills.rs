@@ -34,6 +34,7 @@ impl Spills {
 
     /// Writes the pages, and returns whether that has freed memory. Blocks.
     pub(super) fn write(self, dispatcher: &Arc<Dispatcher>, memory: &Memory) -> bool {
-        !self.pages.is_empty() && memory.spill().is_some_and(|file| dispatcher.spill(file, self.pages) > 0)
+        let Some(file) = memory.spill() else { return false };
+        !self.pages.is_empty() && dispatcher.spill(file, self.pages) > 0
     }
 }

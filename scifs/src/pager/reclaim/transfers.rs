@@ -14,7 +14,7 @@ pub(super) struct Transfers {
     /// When each member last ignored an eviction. A full member does so, and announces it only later.
     refusals: FxHashMap<MemberNo, Instant>,
     /// The number of evictions so far.
-    pub(super) count: usize,
+    count: usize,
 }
 
 struct Transfer {
@@ -32,20 +32,26 @@ impl Transfers {
 
     /// Forgets the transfers that have completed or timed out. Returns the pages of the others.
     pub(super) fn poll(&mut self, mut remaining: impl FnMut(Run) -> usize) -> usize {
-        let (now, mut pages) = (Instant::now(), 0);
+        let now = Instant::now();
         self.refusals.retain(|_, at| now - *at < REFUSAL_RETENTION);
-        self.in_flight.retain(|transfer| match remaining(transfer.run) {
-            0 => false,
-            _ if now - transfer.started > EVICTION_TIMEOUT => {
-                self.refusals.extend(transfer.to.map(|member| (member, now)));
-                false
+        let mut pages = 0;
+        for transfer in std::mem::take(&mut self.in_flight) {
+            let left = remaining(transfer.run);
+            if left == 0 {
+                continue;
             }
-            left => {
+            if now - transfer.started <= EVICTION_TIMEOUT {
                 pages += left;
-                true
+                self.in_flight.push(transfer);
+            } else if let Some(member) = transfer.to {
+                self.refusals.insert(member, now);
             }
-        });
+        }
         pages
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.count
     }
 
     pub(super) fn is_idle(&self) -> bool {

@@ -1,6 +1,7 @@
 //! Direct reads and writes, where the daemon itself copies the data as each page becomes accessible.
 
 use std::fmt;
+use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
@@ -9,7 +10,7 @@ use parking_lot::Mutex;
 use scios::limits::PAGE_BYTES;
 use scios::memory::{MemoryError, RegionSlice};
 
-use super::WritePermit;
+use super::{PageRequest, WritePermit};
 use crate::coherence::{MapperId, Mode};
 use crate::pager::error::PagerError;
 use crate::pager::file::File;
@@ -18,67 +19,115 @@ use crate::pager::limits::LONG_READ_BYTES;
 /// A completion callback. It receives the buffer that was written from or read into.
 pub(crate) type AccessDone = Box<dyn FnOnce(Result<(), PagerError>, Vec<u8>) + Send>;
 
-/// An in-flight read or write of a byte range.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum AccessKind {
+    Read,
+    Write,
+    /// A write that may use the read reserve, because the bytes beyond the end of a file must read as zeros
+    /// even when memory is short.
+    ZeroPastEof,
+    /// Counts as a write to each page, so that the cluster has to retain it, but changes no byte.
+    Allocate,
+    /// Only acquires the pages.
+    Prefetch(Mode),
+    /// Fetches the pages and keeps them. Like written pages, they need memory for good.
+    Replicate,
+}
+
+/// An in-flight request for a range of pages, which may copy from or to a buffer.
 pub(crate) struct Access {
     pub(crate) file: Arc<File>,
-    pub(crate) mode: Mode,
-    /// The mode used for memory admission. With `Read`, the access may use the read reserve.
-    pub(crate) admission_mode: Mode,
-    permit: Mutex<Option<WritePermit>>,
-    /// Counts as a write to each page, although it changes no byte.
-    is_allocation: bool,
+    pub(crate) pages: RangeInclusive<u32>,
+    pub(crate) started_at: Instant,
+    kind: AccessKind,
+    /// The byte range of the buffer. Unlike the buffer, it is not affected by a cancellation.
     offset: u64,
     length: usize,
-    bytes: Mutex<Vec<u8>>,
+    buffer: Mutex<Vec<u8>>,
+    permit: Mutex<Option<WritePermit>>,
     /// The number of unfinished pages, plus one until all pages have been submitted.
     remaining: AtomicUsize,
     failed: Mutex<Option<PagerError>>,
     done: Mutex<Option<AccessDone>>,
-    pub(crate) started_at: Instant,
 }
 
 impl Access {
-    /// Creates an access that spans `pages` pages. `bytes` is the source or destination buffer.
+    /// Creates an access to the `pages` that `buffer` covers at `offset`.
     pub(crate) fn new(
         file: &Arc<File>,
-        (mode, admission_mode): (Mode, Mode),
+        kind: AccessKind,
+        pages: RangeInclusive<u32>,
         offset: u64,
-        bytes: Vec<u8>,
-        pages: u32,
+        buffer: Vec<u8>,
         done: AccessDone,
     ) -> Self {
+        let count = (pages.end() - pages.start()) as usize + 1;
         Self {
-            is_allocation: false,
             file: Arc::clone(file),
-            mode,
-            admission_mode,
-            permit: Mutex::new(None),
+            pages,
+            started_at: Instant::now(),
+            kind,
             offset,
-            length: bytes.len(),
-            bytes: Mutex::new(bytes),
-            remaining: AtomicUsize::new(pages as usize + 1),
+            length: buffer.len(),
+            buffer: Mutex::new(buffer),
+            permit: Mutex::new(None),
+            remaining: AtomicUsize::new(count + 1),
             failed: Mutex::new(None),
             done: Mutex::new(Some(done)),
-            started_at: Instant::now(),
         }
     }
 
-    /// Creates an access that gives `pages` pages memory of their own.
-    pub(crate) fn allocation(file: &Arc<File>, pages: u32, done: AccessDone) -> Self {
-        Self {
-            is_allocation: true,
-            ..Self::new(file, (Mode::Write, Mode::Write), 0, Vec::new(), pages, done)
+    pub(crate) fn without_buffer(
+        file: &Arc<File>,
+        kind: AccessKind,
+        pages: RangeInclusive<u32>,
+        done: AccessDone,
+    ) -> Self {
+        Self::new(file, kind, pages, 0, Vec::new(), done)
+    }
+
+    /// Returns the permission that the access needs.
+    pub(crate) fn mode(&self) -> Mode {
+        match self.kind {
+            AccessKind::Read | AccessKind::Replicate => Mode::Read,
+            AccessKind::Write | AccessKind::ZeroPastEof | AccessKind::Allocate => Mode::Write,
+            AccessKind::Prefetch(mode) => mode,
         }
+    }
+
+    /// Returns the mode used for memory admission. With `Read`, the access may use the read reserve.
+    pub(crate) fn admission_mode(&self) -> Mode {
+        match self.kind {
+            AccessKind::ZeroPastEof => Mode::Read,
+            AccessKind::Replicate => Mode::Write,
+            _ => self.mode(),
+        }
+    }
+
+    pub(crate) fn mapper(&self) -> MapperId {
+        match self.kind {
+            AccessKind::Prefetch(_) | AccessKind::Replicate => MapperId::PREFETCH,
+            _ => MapperId::DIRECT,
+        }
+    }
+
+    pub(crate) fn fetches_replicas(&self) -> bool {
+        self.kind == AccessKind::Replicate
+    }
+
+    /// Returns the request for one of the pages.
+    pub(crate) fn part(self: &Arc<Self>, page: u32) -> PageRequest {
+        PageRequest::Access(Arc::clone(self), page)
     }
 
     /// Copies between the buffer and the frame of `page`, in the direction given by the mode. Returns false
-    /// if there was nothing to copy, because the access was aborted or cancelled.
+    /// if there was nothing to copy, because the access has no buffer or was aborted or cancelled.
     pub(crate) fn copy(&self, page: u32, frame: &RegionSlice) -> Result<bool, MemoryError> {
         let Some(part) = part_of(self.offset, self.length, page) else { return Ok(false) };
-        let frame = frame.part(part.in_page, part.bytes)?;
-        let mut bytes = self.bytes.lock();
-        let Some(bytes) = bytes.get_mut(part.in_range..part.in_range + part.bytes) else { return Ok(false) };
-        match self.mode {
+        let frame = frame.part(part.page_offset, part.bytes)?;
+        let mut buffer = self.buffer.lock();
+        let Some(bytes) = buffer.get_mut(part.in_buffer()) else { return Ok(false) };
+        match self.mode() {
             Mode::Read => frame.read_to(bytes)?,
             Mode::Write => frame.write_from(bytes)?,
         }
@@ -86,37 +135,27 @@ impl Access {
     }
 
     /// Reads this access's part of `page` from a copy of the page instead of its frame.
-    pub(crate) fn read_from(&self, page: u32, from: &[u8]) -> Result<(), MemoryError> {
-        let Some(part) = part_of(self.offset, self.length, page) else { return Ok(()) };
-        let mut bytes = self.bytes.lock();
-        let into = bytes.get_mut(part.in_range..part.in_range + part.bytes);
-        if let (Some(into), Some(from)) = (into, from.get(part.in_page..part.in_page + part.bytes)) {
+    pub(crate) fn read_from(&self, page: u32, contents: &[u8]) {
+        if let Some(part) = part_of(self.offset, self.length, page)
+            && let Some(from) = contents.get(part.page_offset..part.page_offset + part.bytes)
+            && let Some(into) = self.buffer.lock().get_mut(part.in_buffer())
+        {
             into.copy_from_slice(from);
         }
-        Ok(())
     }
 
     pub(crate) fn set_permit(&self, permit: WritePermit) {
         *self.permit.lock() = Some(permit);
     }
 
-    /// Returns whether the access fetches replicas, which need memory for good like written pages.
-    pub(crate) fn keeps(&self) -> bool {
-        (self.mode, self.admission_mode) == (Mode::Read, Mode::Write)
-    }
-
-    pub(crate) fn mapper(&self) -> MapperId {
-        if self.length == 0 && !self.is_allocation { MapperId::PREFETCH } else { MapperId::DIRECT }
-    }
-
     /// Returns whether the access overwrites the whole page.
     pub(crate) fn covers(&self, page: u32) -> bool {
-        self.mode == Mode::Write
+        self.mode() == Mode::Write
             && part_of(self.offset, self.length, page).is_some_and(|part| part.bytes == PAGE_BYTES)
     }
 
     pub(crate) fn is_long_read(&self) -> bool {
-        self.mode == Mode::Read && self.length >= LONG_READ_BYTES
+        self.mode() == Mode::Read && self.length >= LONG_READ_BYTES
     }
 
     pub(crate) fn fail(&self, error: PagerError) {
@@ -145,8 +184,8 @@ impl Access {
         // The callback may extend the file, which a freeze must wait for.
         let _permit = self.permit.lock().take().map(WritePermit::without_file);
         let failed = self.failed.lock().take();
-        let bytes = std::mem::take(&mut *self.bytes.lock());
-        done(failed.map_or(Ok(()), Err), bytes);
+        let buffer = std::mem::take(&mut *self.buffer.lock());
+        done(failed.map_or(Ok(()), Err), buffer);
     }
 }
 
@@ -158,14 +197,21 @@ impl PendingWrite {
     /// Discards the data that has not been written yet. Do not cancel a write that covers a whole page: such
     /// a page is fetched without its old contents.
     pub fn cancel(&self) {
-        self.0.bytes.lock().clear();
+        self.0.buffer.lock().clear();
     }
 }
 
+/// The bytes of a buffer that belong to one page.
 pub(crate) struct Part {
-    pub(crate) in_page: usize,
-    pub(crate) in_range: usize,
-    pub(crate) bytes: usize,
+    pub(crate) page_offset: usize,
+    buffer_offset: usize,
+    bytes: usize,
+}
+
+impl Part {
+    pub(crate) fn in_buffer(&self) -> Range<usize> {
+        self.buffer_offset..self.buffer_offset + self.bytes
+    }
 }
 
 /// Intersects a byte range with a page.
@@ -173,11 +219,13 @@ pub(crate) fn part_of(offset: u64, length: usize, page: u32) -> Option<Part> {
     let page_start = u64::from(page) * PAGE_BYTES as u64;
     let start = offset.max(page_start);
     let end = (offset + length as u64).min(page_start + PAGE_BYTES as u64);
-    let bytes = end.checked_sub(start).filter(|bytes| *bytes > 0)?;
+    if start >= end {
+        return None;
+    }
     Some(Part {
-        in_page: (start - page_start) as usize,
-        in_range: (start - offset) as usize,
-        bytes: bytes as usize,
+        page_offset: (start - page_start) as usize,
+        buffer_offset: (start - offset) as usize,
+        bytes: (end - start) as usize,
     })
 }
 
@@ -185,7 +233,7 @@ impl fmt::Debug for Access {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Access")
             .field("file", &self.file)
-            .field("mode", &self.mode)
+            .field("kind", &self.kind)
             .field("offset", &self.offset)
             .field("length", &self.length)
             .finish_non_exhaustive()
@@ -198,8 +246,9 @@ mod tests {
 
     #[test]
     fn range_is_split_at_page_boundaries() {
-        let parts: Vec<_> =
-            (0..4).map(|page| part_of(4000, 5000, page).map(|p| (p.in_page, p.in_range, p.bytes))).collect();
+        let parts: Vec<_> = (0..4)
+            .map(|page| part_of(4000, 5000, page).map(|p| (p.page_offset, p.buffer_offset, p.bytes)))
+            .collect();
         assert_eq!(parts, [Some((4000, 0, 96)), Some((0, 96, 4096)), Some((0, 4192, 808)), None]);
     }
 }

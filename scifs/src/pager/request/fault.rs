@@ -47,6 +47,15 @@ pub(crate) struct ProcessFault {
     pub(crate) done: ProcessFaultDone,
 }
 
+impl ProcessFault {
+    /// Returns the limits for the faulting page and those after it.
+    pub(crate) fn limits(&self) -> FaultRange {
+        let Some(expected) = &self.expected else { return self.range };
+        let page = self.range.page;
+        FaultRange { page, pages_max: expected.end.saturating_sub(page).max(1), shared_max: 1 }
+    }
+}
+
 /// The faulting page and the fault-around limits, which include that page.
 #[derive(Clone, Copy, Debug)]
 pub struct FaultRange {
@@ -89,9 +98,9 @@ impl<'a> ReceivedPage<'a> {
 
     /// Stores the contents now. Returns false if that failed, in which case the frame must not be mapped.
     pub fn store(self) -> bool {
-        let (file, page) = (self.file, self.page);
+        let Self { file, page, .. } = self;
         drop(self);
-        !file.is_poisoned(page)
+        !file.frames().is_poisoned(page)
     }
 
     /// Records that the caller has created the frame with these contents.
@@ -102,6 +111,6 @@ impl<'a> ReceivedPage<'a> {
 
 impl Drop for ReceivedPage<'_> {
     fn drop(&mut self) {
-        self.file.put(self.page, self.bytes);
+        self.file.frames().put(self.page, self.bytes);
     }
 }

@@ -8,7 +8,7 @@ mod write_gate;
 use std::sync::Arc;
 
 pub use access::PendingWrite;
-pub(super) use access::{Access, AccessDone, part_of};
+pub(super) use access::{Access, AccessDone, AccessKind, part_of};
 pub(super) use fault::{CacheFault, ProcessFault};
 pub use fault::{FaultRange, MapGrant, ReceivedPage};
 pub(super) use release::{Release, Releases};
@@ -38,11 +38,11 @@ impl PageRequest {
     }
 
     pub(crate) fn is_write(&self) -> bool {
-        Mode::Write
-            == match self {
-                Self::Access(access, _) => access.mode,
-                Self::Cache(fault) => fault.mode(),
-                Self::Process(fault) => fault.mode,
-            }
+        let mode = match self {
+            Self::Access(access, _) => access.mode(),
+            Self::Cache(fault) => fault.mode(),
+            Self::Process(fault) => fault.mode,
+        };
+        mode == Mode::Write
     }
 }

@@ -1,5 +1,6 @@
 //! Tracks this node's unacked diffs and the releases that wait for them.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -70,10 +71,11 @@ impl Releases {
 
     /// Records that the page cache got write access to a shared copy.
     pub(crate) fn on_cached(&self, file: &Arc<File>) {
-        self.state.lock().cached_files.entry(file.inode()).or_insert_with(|| {
+        let mut state = self.state.lock();
+        if let Entry::Vacant(entry) = state.cached_files.entry(file.inode()) {
             self.unflushed.fetch_add(1, Ordering::SeqCst);
-            Arc::clone(file)
-        });
+            entry.insert(Arc::clone(file));
+        }
     }
 
     /// Returns the files whose dirty pages a release must have the kernel write back.
@@ -96,7 +98,9 @@ impl Releases {
         for same in tokens.chunk_by(PartialEq::eq) {
             let round = same[0].0;
             let left = state.unacked.remove(&round).unwrap_or(0).saturating_sub(same.len());
-            state.unacked.extend((left > 0).then_some((round, left)));
+            if left > 0 {
+                state.unacked.insert(round, left);
+            }
         }
         state.errors += lost;
         self.unflushed.fetch_sub(tokens.len() - lost, Ordering::SeqCst);
@@ -109,14 +113,15 @@ impl Releases {
         let mut state = self.state.lock();
         if state.has_ended {
             drop(state);
-            return release.fail();
+            release.fail();
+            return;
         }
         state.round += 1;
         let round = state.round;
         state.waiting.insert(round, Waiting { release, last_round: None });
     }
 
-    /// Returns the newest release that a scan starting now would serve, unless none needs one.
+    /// Returns the round of the newest release that is still waiting for a scan of the twins.
     pub(crate) fn begin_scan(&self) -> Option<u64> {
         let state = self.state.lock();
         state.waiting.iter().rfind(|(_, waiting)| waiting.last_round.is_none()).map(|(round, _)| *round)
@@ -126,9 +131,13 @@ impl Releases {
     /// `closed` are the cached files that had no writers when the scan began.
     pub(crate) fn end_scan(&self, newest: u64, closed: &[Arc<File>]) {
         let mut state = self.state.lock();
-        let closed = closed.iter().filter(|file| !file.has_writers());
-        let removed = closed.filter_map(|file| state.cached_files.remove(&file.inode())).count();
-        self.unflushed.fetch_sub(removed, Ordering::SeqCst);
+        for file in closed {
+            // A new writer may have cached pages during the scan.
+            if !file.has_writers() && state.cached_files.remove(&file.inode()).is_some() {
+                self.unflushed.fetch_sub(1, Ordering::SeqCst);
+            }
+        }
+        // Later diffs belong to a new round, so that they cannot delay these releases.
         let round = state.round;
         state.round += 1;
         for (_, waiting) in state.waiting.range_mut(..=newest) {
@@ -137,6 +146,7 @@ impl Releases {
         self.complete(state);
     }
 
+    /// Completes the releases whose diffs are all acked, after unlocking.
     fn complete(&self, mut state: MutexGuard<'_, State>) {
         let oldest = state.unacked.keys().next().copied().unwrap_or(u64::MAX);
         let is_done = |_: &u64, waiting: &mut Waiting| waiting.last_round.is_some_and(|last| last < oldest);
@@ -170,7 +180,9 @@ impl Releases {
     pub(crate) fn time_out(&self) {
         let is_request = |_: &u64, waiting: &mut Waiting| matches!(waiting.release, Release::Request(_));
         let requests: Vec<_> = self.state.lock().waiting.extract_if(.., is_request).collect();
-        requests.into_iter().for_each(|(_, waiting)| waiting.release.fail());
+        for (_, waiting) in requests {
+            waiting.release.fail();
+        }
     }
 
     /// Fails all releases from now on. The caller must hold no lock.
@@ -180,7 +192,9 @@ impl Releases {
         let waiting = std::mem::take(&mut state.waiting);
         self.window_open.notify_all();
         drop(state);
-        waiting.into_values().for_each(|waiting| waiting.release.fail());
+        for waiting in waiting.into_values() {
+            waiting.release.fail();
+        }
     }
 
     /// Records that writes to a file will never be flushed.

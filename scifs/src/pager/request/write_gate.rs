@@ -33,12 +33,17 @@ struct State {
     /// The files that have or need a write intent.
     files: FxHashMap<u64, FileWrites>,
     /// Each request belongs to a blocked thread, which bounds the list.
-    parked: Vec<(Arc<File>, Resume)>,
+    parked: Vec<ParkedWrite>,
     /// The files whose intent has not been requested from the cluster yet.
     wanted: Vec<u64>,
     /// The pages that are dirty or being flushed. A page that is both counts twice.
     unflushed_pages: u64,
     has_ended: bool,
+}
+
+struct ParkedWrite {
+    file: Arc<File>,
+    resume: Resume,
 }
 
 #[derive(Default)]
@@ -84,15 +89,19 @@ impl WriteGate {
     pub(crate) fn try_admit(self: &Arc<Self>, file: &File) -> Option<WritePermit> {
         let mut permit = self.try_admit_unreplicated()?;
         if file.is_replicated() {
-            permit.inode = Some(self.state.lock().try_admit(file.inode())?);
+            if !self.state.lock().try_count_permit(file.inode()) {
+                return None;
+            }
+            permit.inode = Some(file.inode());
         }
         Some(permit)
     }
 
     fn try_admit_unreplicated(self: &Arc<Self>) -> Option<WritePermit> {
+        // Count first, so that either this thread sees the freeze or the freezing thread sees the permit.
         self.permits.fetch_add(1, Ordering::SeqCst);
-        Some(WritePermit { gate: Arc::clone(self), inode: None })
-            .filter(|_| !self.frozen.load(Ordering::SeqCst))
+        let permit = WritePermit { gate: Arc::clone(self), inode: None };
+        if self.frozen.load(Ordering::SeqCst) { None } else { Some(permit) }
     }
 
     /// Calls `resume` once the request may proceed, or never will. The caller must hold no lock.
@@ -103,33 +112,38 @@ impl WriteGate {
     ) {
         match self.try_admit(file) {
             Some(permit) => resume(Ok(permit)),
-            None => self.park(Arc::clone(file), Box::new(resume)),
+            None => self.park(ParkedWrite { file: Arc::clone(file), resume: Box::new(resume) }),
         }
     }
 
-    fn park(self: &Arc<Self>, file: Arc<File>, resume: Resume) {
+    /// Tries a request again under the lock, so that no wakeup is missed, and parks it if it must wait.
+    fn park(self: &Arc<Self>, request: ParkedWrite) {
+        let inode = request.file.inode();
         let mut state = self.state.lock();
         let result = match self.try_admit_unreplicated() {
             _ if state.has_ended => Err(PagerError::MembershipEnded),
-            Some(permit) if !file.is_replicated() => Ok(permit),
-            Some(mut permit) if let Some(inode) = state.try_admit(file.inode()) => {
+            Some(permit) if !request.file.is_replicated() => Ok(permit),
+            Some(mut permit) if state.try_count_permit(inode) => {
                 permit.inode = Some(inode);
                 Ok(permit)
             }
             _ => {
-                if file.is_replicated() {
-                    self.request_intent(&mut state, file.inode());
+                if request.file.is_replicated() {
+                    self.request_intent(&mut state, inode);
                 }
-                return state.parked.push((file, resume));
+                state.parked.push(request);
+                return;
             }
         };
         drop(state);
-        resume(result);
+        (request.resume)(result);
     }
 
     fn retry_parked(self: &Arc<Self>) {
         let parked = std::mem::take(&mut self.state.lock().parked);
-        parked.into_iter().for_each(|(file, resume)| self.park(file, resume));
+        for request in parked {
+            self.park(request);
+        }
     }
 
     /// Holds back new write requests until [`Self::thaw`].
@@ -172,8 +186,11 @@ impl WriteGate {
     pub fn wait_for_intent_requests(&self, max: usize) -> Option<Vec<u64>> {
         let mut state = self.state.lock();
         self.intent_wanted.wait_while(&mut state, |state| state.wanted.is_empty() && !state.has_ended);
+        if state.has_ended {
+            return None;
+        }
         let count = state.wanted.len().min(max);
-        (!state.has_ended).then(|| state.wanted.drain(..count).collect())
+        Some(state.wanted.drain(..count).collect())
     }
 
     /// Records the log index at which intents were committed, or that this failed, and resumes the requests.
@@ -182,11 +199,14 @@ impl WriteGate {
         for inode in inodes {
             state.files.entry(*inode).or_default().intent = index.map_or(Intent::None, Intent::Held);
         }
-        let has_failed =
-            |(file, _): &mut (Arc<File>, Resume)| index.is_none() && inodes.contains(&file.inode());
-        let failed: Vec<_> = state.parked.extract_if(.., has_failed).collect();
+        let mut failed = Vec::new();
+        if index.is_none() {
+            failed.extend(state.parked.extract_if(.., |request| inodes.contains(&request.file.inode())));
+        }
         drop(state);
-        failed.into_iter().for_each(|(_, resume)| resume(Err(PagerError::MembershipEnded)));
+        for request in failed {
+            (request.resume)(Err(PagerError::MembershipEnded));
+        }
         self.retry_parked();
     }
 }
@@ -198,7 +218,9 @@ impl WriteGate {
         let mut state = self.state.lock();
         // The request may have been admitted before the file became replicated.
         self.request_intent(&mut state, inode);
-        state.unflushed_pages += u64::from(state.files.entry(inode).or_default().dirty.insert(page));
+        if state.files.entry(inode).or_default().dirty.insert(page) {
+            state.unflushed_pages += 1;
+        }
         // Dirty pages cannot be evicted.
         if state.unflushed_pages * PAGE_BYTES as u64 > available_bytes {
             self.request_flush();
@@ -240,9 +262,11 @@ impl WriteGate {
         Some(file.flushing.insert(std::mem::take(&mut file.dirty)).clone())
     }
 
-    /// Ends a flush. After a failure, its pages are dirty again. If the file is clean, gives up the intent
-    /// and returns the log index at which that began. `recorded` is that index according to the namespace
-    /// before the call, where an intent may remain that an earlier flush has given up.
+    /// Ends a flush. After a failure, its pages are dirty again.
+    ///
+    /// If the file is now clean, this gives up its intent, and returns the log index of the intent that the
+    /// caller must remove from the namespace. An earlier flush may have failed to remove one, so the caller
+    /// passes what the namespace had before this call as `recorded`.
     pub fn end_flush(&self, inode: u64, succeeded: bool, recorded: Option<u64>) -> Option<u64> {
         let mut guard = self.state.lock();
         let state = &mut *guard;
@@ -265,9 +289,14 @@ impl WriteGate {
 }
 
 impl State {
-    fn try_admit(&mut self, inode: u64) -> Option<u64> {
-        self.files.get_mut(&inode).filter(|file| matches!(file.intent, Intent::Held(_)))?.permits += 1;
-        Some(inode)
+    /// Counts a permit for a replicated file. Returns false if this node holds no intent for it.
+    fn try_count_permit(&mut self, inode: u64) -> bool {
+        let Some(file) = self.files.get_mut(&inode) else { return false };
+        let is_held = matches!(file.intent, Intent::Held(_));
+        if is_held {
+            file.permits += 1;
+        }
+        is_held
     }
 }
 
@@ -279,8 +308,10 @@ impl WritePermit {
     }
 
     fn release_file(&mut self) {
-        if let Some(inode) = self.inode.take() {
-            self.gate.state.lock().files.entry(inode).and_modify(|file| file.permits -= 1);
+        if let Some(inode) = self.inode.take()
+            && let Some(file) = self.gate.state.lock().files.get_mut(&inode)
+        {
+            file.permits -= 1;
         }
     }
 }
@@ -309,7 +340,7 @@ mod tests {
 
     fn replicated_file() -> Arc<File> {
         let file = FileTable::new(&scios::memory::Memory::new(1 << 20).unwrap()).get_or_create(7).unwrap();
-        file.set_replicated(1, true);
+        file.consistency().set_replicated(1, true);
         file
     }
 
@@ -321,7 +352,8 @@ mod tests {
 
     #[test]
     fn intent_covers_every_admitted_request_and_dirty_page() {
-        let (gate, file) = (Arc::<WriteGate>::default(), replicated_file());
+        let gate = Arc::<WriteGate>::default();
+        let file = replicated_file();
         let admitted = request(&gate, &file);
         assert!(admitted.is_empty());
         assert_eq!(gate.wait_for_intent_requests(8), Some(vec![7]));
@@ -337,8 +369,9 @@ mod tests {
 
     #[test]
     fn frozen_gate_holds_requests_until_it_thaws_or_ends() {
-        let (gate, file) = (Arc::<WriteGate>::default(), replicated_file());
-        file.set_replicated(2, false);
+        let gate = Arc::<WriteGate>::default();
+        let file = replicated_file();
+        file.consistency().set_replicated(2, false);
         let earlier = request(&gate, &file);
         gate.freeze();
         let later = request(&gate, &file);

@@ -43,9 +43,14 @@ impl IncomingAcks {
 #[derive(Default)]
 pub(super) struct OutgoingAcks {
     /// Acks that the fabric may not have sent yet. Later messages about their pages must not overtake them.
-    delayed: SmallVec<[(MemberNo, PageId, u16); DELAYED_ACKS_MAX]>,
+    delayed: SmallVec<[DelayedAck; DELAYED_ACKS_MAX]>,
     /// Pages whose next ack must be sent immediately.
     urgent: FxHashSet<PageId>,
+}
+
+struct DelayedAck {
+    to: MemberNo,
+    run: Run,
 }
 
 impl OutgoingAcks {
@@ -54,7 +59,7 @@ impl OutgoingAcks {
     }
 
     pub(super) fn delay(&mut self, to: MemberNo, ack: &Message) {
-        self.delayed.push((to, ack.page, ack.run));
+        self.delayed.push(DelayedAck { to, run: Run::of_message(ack) });
     }
 
     pub(super) fn on_flushed(&mut self) {
@@ -63,12 +68,11 @@ impl OutgoingAcks {
 
     /// Returns whether `message` may overtake the acks delayed for `to`. If not, it flushes them.
     pub(super) fn try_overtake(&mut self, to: MemberNo, message: &Message) -> bool {
-        let is_independent = |(member, page, run): &(MemberNo, PageId, u16)| {
-            *member != to || message.may_overtake((*page, *run))
-        };
+        let is_independent =
+            |ack: &DelayedAck| ack.to != to || message.may_overtake((ack.run.first, ack.run.pages));
         let overtakes = message.is_urgent() && !self.is_full() && self.delayed.iter().all(is_independent);
         if !overtakes {
-            self.delayed.retain(|(member, ..)| *member != to);
+            self.delayed.retain(|ack| ack.to != to);
         }
         overtakes
     }
@@ -87,7 +91,14 @@ impl OutgoingAcks {
 
     /// Clears the urgent marks of all pages in `run` and returns whether there were any.
     pub(super) fn take_urgent(&mut self, run: Run) -> bool {
-        !self.urgent.is_empty() && run.iter().filter(|page| self.urgent.remove(page)).count() > 0
+        if self.urgent.is_empty() {
+            return false;
+        }
+        let mut was_urgent = false;
+        for page in run.iter() {
+            was_urgent |= self.urgent.remove(&page);
+        }
+        was_urgent
     }
 }
 

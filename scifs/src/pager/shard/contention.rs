@@ -16,13 +16,13 @@ use scios::limits::PAGE_BYTES;
 use scios::memory::RegionSlice;
 use serde::{Deserialize, Serialize};
 
-use super::{ShardContext, Shards};
 use crate::coherence::{Body, Data, Diff, Grant, LINE_BYTES, Message, Mode, PageId};
 use crate::pager::file::Run;
 use crate::pager::limits::{
     HOT_EVENTS_MIN, HOT_IDLE_TIMEOUT, HOT_RETENTION, HOT_SAMPLE_BURST, HOT_SAMPLE_PERIOD, HOT_SCORE_MAX,
     HOT_SCORE_STEP, HOT_SETS, HOT_WAYS,
 };
+use crate::pager::metrics::Metrics;
 
 /// Bit `i` of word `j` stands for byte `64 * j + i` of a page.
 pub type ByteMask = [u64; PAGE_BYTES / LINE_BYTES];
@@ -72,7 +72,9 @@ impl PageActivity {
         self.samples = self.samples.saturating_add(1);
         if changed.iter().any(|word| *word != 0) {
             let all = self.changed.get_or_insert_with(|| Box::new([0; _]));
-            all.iter_mut().zip(changed).for_each(|(all, word)| *all |= word);
+            for (all, word) in all.iter_mut().zip(changed) {
+                *all |= word;
+            }
         }
     }
 }
@@ -80,7 +82,7 @@ impl PageActivity {
 struct Entry {
     page: PageId,
     score: u32,
-    /// The number of times that the page has kept the set's snapshot until its next event.
+    /// The number of times that the page has kept the set's baseline until its next event.
     turns: u32,
     first: Nanos,
     last: Nanos,
@@ -97,7 +99,7 @@ impl Entry {
     }
 
     /// Selects all events of a page that has just become hot, and short bursts later on.
-    fn wants_snapshot(&self) -> bool {
+    fn wants_baseline(&self) -> bool {
         let events = self.activity.events();
         events >= HOT_EVENTS_MIN
             && self.activity.diffs == 0
@@ -108,30 +110,44 @@ impl Entry {
 #[derive(Default)]
 struct Set {
     entries: Vec<Entry>,
-    /// The contents of one page as of its latest grant.
-    snapshot: Option<(PageId, Box<Contents>)>,
+    baseline: Option<Baseline>,
+}
+
+/// The contents of one page as of its latest grant, with which the next grant is compared.
+struct Baseline {
+    page: PageId,
+    bytes: Box<Contents>,
 }
 
 impl Set {
-    /// Scores an event. Returns the page's entry, unless hotter pages fill the set, and its snapshot.
+    /// Scores an event. Returns the page's entry, unless hotter pages fill the set, and its baseline.
     fn touch(&mut self, page: PageId, now: Nanos) -> Option<(&mut Entry, Option<Box<Contents>>)> {
-        let mut snapshot = self.snapshot.take_if(|(holder, _)| *holder == page).map(|(_, bytes)| bytes);
-        let way = self.entries.iter().position(|entry| entry.page == page);
-        let way = way.or_else(|| self.insert(page, now))?;
+        let mut baseline = self.take_baseline(page);
+        let way = match self.entries.iter().position(|entry| entry.page == page) {
+            Some(way) => way,
+            None => self.insert(page, now)?,
+        };
         let entry = &mut self.entries[way];
         if entry.is_idle(now) {
             // Do not mix the evidence of successive programs.
-            (*entry, snapshot) = (Entry::new(page, now), None);
+            *entry = Entry::new(page, now);
+            baseline = None;
         }
         entry.score = (entry.score + HOT_SCORE_STEP).min(HOT_SCORE_MAX);
-        entry.turns = entry.turns.saturating_add(snapshot.is_some().into());
+        entry.turns = entry.turns.saturating_add(baseline.is_some().into());
         entry.last = now;
-        Some((entry, snapshot))
+        Some((entry, baseline))
+    }
+
+    fn take_baseline(&mut self, page: PageId) -> Option<Box<Contents>> {
+        Some(self.baseline.take_if(|baseline| baseline.page == page)?.bytes)
     }
 
     fn insert(&mut self, page: PageId, now: Nanos) -> Option<usize> {
         if self.entries.len() == HOT_WAYS {
-            self.entries.iter_mut().for_each(|entry| entry.score = entry.score.saturating_sub(1));
+            for entry in &mut self.entries {
+                entry.score = entry.score.saturating_sub(1);
+            }
             let unused = |(_, entry): &(usize, &Entry)| entry.score == 0 || entry.is_idle(now);
             let (way, _) = self.entries.iter().enumerate().filter(unused).min_by_key(|(_, e)| e.score)?;
             self.entries.swap_remove(way);
@@ -140,20 +156,24 @@ impl Set {
         Some(self.entries.len() - 1)
     }
 
-    /// Stores a snapshot. The present one yields if its page is idle, much colder or has had more turns.
+    /// Stores a baseline. The present one yields if its page is idle, much colder or has had more turns.
     fn keep(&mut self, page: PageId, bytes: &Contents, now: Nanos) {
         let entry = |page| self.entries.iter().find(|entry| entry.page == page);
-        let holder = self.snapshot.as_ref().and_then(|(holder, _)| entry(*holder));
-        if holder.zip(entry(page)).is_none_or(|(holder, new)| {
-            holder.is_idle(now) || 2 * holder.score < new.score || holder.turns > new.turns
-        }) {
-            self.snapshot = Some((page, Box::new(*bytes)));
+        if let Some(baseline) = &self.baseline
+            && let Some(holder) = entry(baseline.page)
+            && let Some(new) = entry(page)
+        {
+            let yields = holder.is_idle(now) || 2 * holder.score < new.score || holder.turns > new.turns;
+            if !yields {
+                return;
+            }
         }
+        self.baseline = Some(Baseline { page, bytes: Box::new(*bytes) });
     }
 }
 
 /// Has its own locks, because hot pages tend to be adjacent and therefore in one shard.
-pub(crate) struct ContentionTracker {
+pub(super) struct ContentionTracker {
     sets: Box<[Mutex<Set>]>,
 }
 
@@ -168,11 +188,39 @@ impl ContentionTracker {
         &self.sets[page.extent().hash().wrapping_add(page.index.into()) as usize % HOT_SETS]
     }
 
+    /// Records the pages that an incoming message transfers.
+    pub(super) fn on_received(&self, message: &Message, payload: &[u8], now: Nanos) {
+        let run = Run::of_message(message);
+        if message.body.carries_pages() {
+            let (contents, _poison_flags) = payload.as_chunks();
+            for (page, bytes) in run.iter().zip(contents) {
+                self.record_received(page, bytes, now);
+            }
+        }
+        if let Body::Grant(Grant { data: Data::Omitted, .. }) = message.body {
+            for page in run.iter() {
+                self.record_overwritten(page, now);
+            }
+        }
+    }
+
+    /// Records the pages that an outgoing message transfers.
+    pub(super) fn on_sent(&self, message: &Message, payload: &[RegionSlice], now: Nanos, metrics: &Metrics) {
+        let Body::Grant(Grant { mode, data: Data::Carried | Data::Omitted, .. }) = &message.body else {
+            return;
+        };
+        for (n, page) in Run::of_message(message).iter().enumerate() {
+            if self.record_sent(page, *mode, now, |into| read_page(payload, n, into)) {
+                metrics.pages_compared.increment();
+            }
+        }
+    }
+
     fn record_received(&self, page: PageId, bytes: &Contents, now: Nanos) {
         let mut set = self.set(page).lock();
         let Some((entry, _)) = set.touch(page, now) else { return };
         entry.activity.received = entry.activity.received.saturating_add(1);
-        if entry.wants_snapshot() {
+        if entry.wants_baseline() {
             set.keep(page, bytes, now);
         }
     }
@@ -185,7 +233,7 @@ impl ContentionTracker {
         activity.add_sample(&[u64::MAX; _]);
     }
 
-    /// Records a grant to another node, and returns whether it was compared with a snapshot. Calls `read`
+    /// Records a grant to another node, and returns whether it was compared with a baseline. Calls `read`
     /// only if the page is being sampled.
     fn record_sent(
         &self,
@@ -198,7 +246,7 @@ impl ContentionTracker {
         let Some((entry, mut before)) = set.touch(page, now) else { return false };
         entry.activity.sent = entry.activity.sent.saturating_add(1);
         // After a read grant this node still has a copy, which it can upgrade without receiving data.
-        let keep = mode == Mode::Read && entry.wants_snapshot();
+        let keep = mode == Mode::Read && entry.wants_baseline();
         if !keep && before.is_none() {
             return false;
         }
@@ -215,7 +263,8 @@ impl ContentionTracker {
         before.is_some()
     }
 
-    fn record_diff(&self, page: PageId, changed: &ByteMask, now: Nanos) {
+    /// Records a diff that this node has made of a lazy page.
+    pub(super) fn record_diff(&self, page: PageId, changed: &ByteMask, now: Nanos) {
         let mut set = self.set(page).lock();
         let Some((Entry { activity, .. }, _)) = set.touch(page, now) else { return };
         activity.diffs = activity.diffs.saturating_add(1);
@@ -224,23 +273,29 @@ impl ContentionTracker {
         }
     }
 
-    /// Drops the snapshot of a page that another node's diff has changed.
+    /// Drops the baseline of a page that another node's diff has changed.
     pub(super) fn record_patch(&self, page: PageId) {
-        self.set(page).lock().snapshot.take_if(|(holder, _)| *holder == page);
+        self.set(page).lock().take_baseline(page);
     }
 
-    fn hot_pages(&self, now: Nanos) -> Vec<(PageId, PageActivity)> {
-        let is_hot =
-            |entry: &&Entry| entry.activity.events() >= HOT_EVENTS_MIN && now <= entry.last + HOT_RETENTION;
-        let report = |entry: &Entry| {
-            let (active, idle) = (entry.last.since(entry.first), now.since(entry.last));
-            (entry.page, PageActivity { active, idle, ..entry.activity.clone() })
-        };
+    pub(super) fn hot_pages(&self, now: Nanos) -> Vec<(PageId, PageActivity)> {
         let mut pages = Vec::new();
         for set in &self.sets {
-            pages.extend(set.lock().entries.iter().filter(is_hot).map(report));
+            for entry in &set.lock().entries {
+                if entry.activity.events() >= HOT_EVENTS_MIN && now <= entry.last + HOT_RETENTION {
+                    let active = entry.last.since(entry.first);
+                    let idle = now.since(entry.last);
+                    pages.push((entry.page, PageActivity { active, idle, ..entry.activity.clone() }));
+                }
+            }
         }
         pages
+    }
+
+    pub(super) fn reset(&self) {
+        for set in &self.sets {
+            *set.lock() = Set::default();
+        }
     }
 }
 
@@ -249,47 +304,6 @@ fn read_page(payload: &[RegionSlice], n: usize, into: &mut Contents) -> bool {
     let pages = |slice| (0..RegionSlice::bytes(slice) / PAGE_BYTES).map(move |page| (slice, page));
     let Some((slice, page)) = payload.iter().flat_map(pages).nth(n) else { return false };
     slice.part(page * PAGE_BYTES, PAGE_BYTES).and_then(|frame| frame.read_to(into)).is_ok()
-}
-
-impl ShardContext<'_> {
-    /// Records the pages that an incoming message transfers.
-    pub(super) fn track_received(&mut self, message: &Message, payload: &[u8]) {
-        let run = Run { first: message.page, pages: message.run };
-        for (page, bytes) in run.iter().zip(payload.as_chunks().0).filter(|_| message.body.carries_pages()) {
-            self.env.contention.record_received(page, bytes, self.now());
-        }
-        if let Body::Grant(Grant { data: Data::Omitted, .. }) = message.body {
-            run.iter().for_each(|page| self.env.contention.record_overwritten(page, self.now()));
-        }
-    }
-
-    /// Records a diff that this node has made of a lazy page.
-    pub(super) fn track_diff(&mut self, page: PageId, diff: &Diff) {
-        self.env.contention.record_diff(page, &diff.masks(), self.now());
-    }
-
-    /// Records the pages that an outgoing message transfers.
-    pub(super) fn track_sent(&mut self, message: &Message, payload: &[RegionSlice]) {
-        let Body::Grant(Grant { mode, data: Data::Carried | Data::Omitted, .. }) = &message.body else {
-            return;
-        };
-        for (n, page) in (Run { first: message.page, pages: message.run }).iter().enumerate() {
-            if self.env.contention.record_sent(page, *mode, self.now(), |into| read_page(payload, n, into)) {
-                self.env.metrics.pages_compared.increment();
-            }
-        }
-    }
-}
-
-impl Shards {
-    /// Returns the pages that have recently moved several times, in no particular order.
-    pub(crate) fn hot_pages(&self) -> Vec<(PageId, PageActivity)> {
-        self.env.contention.hot_pages(self.env.peers.now())
-    }
-
-    pub(crate) fn reset_hot_pages(&self) {
-        self.env.contention.sets.iter().for_each(|set| *set.lock() = Set::default());
-    }
 }
 
 #[cfg(test)]
@@ -315,9 +329,13 @@ mod tests {
         for round in 0..rounds {
             let mut bytes = [0; PAGE_BYTES];
             bytes[0] = round as u8;
-            pages.iter().for_each(|page| tracker.record_received(*page, &bytes, now));
+            for page in pages {
+                tracker.record_received(*page, &bytes, now);
+            }
             bytes[at] = 1;
-            pages.iter().for_each(|page| _ = send(tracker, *page, Mode::Write, &bytes, now));
+            for page in pages {
+                send(tracker, *page, Mode::Write, &bytes, now);
+            }
         }
     }
 
@@ -356,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_of_one_set_take_turns_with_the_snapshot() {
+    fn pages_of_one_set_take_turns_with_the_baseline() {
         let tracker = ContentionTracker::default();
         bounce(&tracker, &colliding(&tracker), 9, 40, START);
         let changed: Vec<_> = tracker.hot_pages(START).into_iter().map(|(_, page)| page.changed).collect();
@@ -364,10 +382,12 @@ mod tests {
     }
 
     #[test]
-    fn hot_page_takes_the_snapshot_from_one_that_has_stopped_moving() {
+    fn hot_page_takes_the_baseline_from_one_that_has_stopped_moving() {
         let tracker = ContentionTracker::default();
         let pages = colliding(&tracker);
-        (0..HOT_EVENTS_MIN).for_each(|_| tracker.record_received(pages[0], &[0; PAGE_BYTES], START));
+        for _ in 0..HOT_EVENTS_MIN {
+            tracker.record_received(pages[0], &[0; PAGE_BYTES], START);
+        }
         bounce(&tracker, &pages[1..2], 9, 20, START);
         assert!(tracker.hot_pages(START).iter().any(|(_, page)| page.changed == Some(mask(9))));
     }
@@ -376,7 +396,9 @@ mod tests {
     fn hot_page_enters_a_full_table_and_survives_a_scan() {
         let tracker = ContentionTracker::default();
         let scan = |pages: std::ops::Range<u32>| {
-            pages.for_each(|index| tracker.record_received(page(index), &[0; PAGE_BYTES], START));
+            for index in pages {
+                tracker.record_received(page(index), &[0; PAGE_BYTES], START);
+            }
         };
         scan(1..50_000);
         bounce(&tracker, &[page(0)], 9, 50, START);

@@ -2,32 +2,44 @@
 
 use std::sync::Arc;
 
-use scios::memory::SpillBlock;
 use scios::{Nanos, NodeId};
 use smallvec::SmallVec;
 
 use crate::coherence::{Epoch, Mode, PageId, Token};
 use crate::pager::error::PagerError;
-use crate::pager::file::File;
-use crate::pager::request::{Access, CacheFault, PageRequest, ProcessFault};
+use crate::pager::file::{File, SpilledPage};
+use crate::pager::request::{Access, CacheFault, PageRequest};
 
 /// A page to revoke from the processes on the fast path.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ProcessRevocation {
     pub(crate) page: PageId,
     /// The permission that the processes keep.
-    pub(crate) retained: Option<Mode>,
+    pub(crate) left: Option<Mode>,
     /// Whether the page is currently mapped writable.
-    pub(crate) writable: bool,
+    pub(crate) is_writable: bool,
+}
+
+/// A strict page that may leave this node only after a release.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct HeldBackPage {
+    pub(crate) page: PageId,
+    pub(crate) epoch: Epoch,
+}
+
+/// The end of the minimum hold time of a page.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PageTimer {
+    pub(crate) at: Nanos,
+    pub(crate) shard: usize,
+    pub(crate) page: PageId,
 }
 
 #[derive(Default)]
 pub(crate) struct DeferredActions {
     pub(crate) completed: Vec<Arc<Access>>,
     /// Requests are retried if their page became stale or their frame was reclaimed.
-    pub(crate) access_retries: Vec<(Arc<Access>, u32)>,
-    pub(crate) cache_retries: Vec<CacheFault>,
-    pub(crate) process_retries: Vec<ProcessFault>,
+    pub(crate) retries: Vec<PageRequest>,
     /// Faults that must wait for a write permit.
     pub(crate) gated_faults: Vec<CacheFault>,
     /// Pages to invalidate in the page cache. Each is already claimed in its shard.
@@ -36,16 +48,14 @@ pub(crate) struct DeferredActions {
     pub(crate) file_hint: Option<Arc<File>>,
     pub(crate) process_revocations: Vec<ProcessRevocation>,
     /// Pages to read back from the spill file.
-    pub(crate) loads: Vec<(PageId, Arc<SpillBlock>)>,
+    pub(crate) loads: Vec<SpilledPage>,
     /// The tokens of the diffs that are done, and how many of them were lost.
     pub(crate) finished_diffs: Vec<Token>,
     pub(crate) lost_diffs: usize,
-    /// Strict pages that may leave this node once it has performed a release.
-    pub(crate) flushes: Vec<(PageId, Epoch)>,
+    pub(crate) held_back: Vec<HeldBackPage>,
     /// Peers that violated the protocol.
     pub(crate) disconnects: Vec<NodeId>,
-    /// The deadline, shard index and page of each timer to set.
-    pub(crate) timers: Vec<(Nanos, usize, PageId)>,
+    pub(crate) timers: Vec<PageTimer>,
     /// The shards that have more extents to rebuild.
     pub(crate) recoveries: Vec<usize>,
     /// Whether to flush delayed acks. An invalidation can block on a pending READ, which may in turn depend
@@ -57,15 +67,13 @@ pub(crate) struct DeferredActions {
 impl DeferredActions {
     pub(crate) fn is_empty(&self) -> bool {
         self.completed.is_empty()
-            && self.access_retries.is_empty()
-            && self.cache_retries.is_empty()
-            && self.process_retries.is_empty()
+            && self.retries.is_empty()
             && self.gated_faults.is_empty()
             && self.invalidations.is_empty()
             && self.process_revocations.is_empty()
             && self.loads.is_empty()
             && self.finished_diffs.is_empty()
-            && self.flushes.is_empty()
+            && self.held_back.is_empty()
             && self.disconnects.is_empty()
             && self.timers.is_empty()
             && self.recoveries.is_empty()
@@ -77,14 +85,6 @@ impl DeferredActions {
     pub(crate) fn finish_part(&mut self, access: &Arc<Access>) {
         if access.finish_part() {
             self.completed.push(Arc::clone(access));
-        }
-    }
-
-    pub(super) fn retry(&mut self, request: PageRequest) {
-        match request {
-            PageRequest::Access(access, page) => self.access_retries.push((access, page)),
-            PageRequest::Cache(fault) => self.cache_retries.push(fault),
-            PageRequest::Process(fault) => self.process_retries.push(fault),
         }
     }
 

@@ -1,285 +1,217 @@
-//! Moves page data between messages and frames, and releases the frames of pages that have left.
-//!
-//! A long run is stored with one system call, which avoids a page fault and zeroing for each new frame. Short
-//! runs are copied, because they usually return to frames that are still allocated.
-
-use std::ops::Range;
-use std::sync::Arc;
+//! Follows the contents of pages on their way out: from the memfd to the staging buffer, into a message, and
+//! finally to a spare frame that is freed.
 
 use scios::limits::PAGE_BYTES;
-use smallvec::smallvec;
 
-use super::ShardContext;
-use crate::coherence::{Body, Effect, Grant, Input, MapperId, Message, Mode, PageId};
+use super::page_states::PageStates;
+use super::section::FileCache;
+use super::spare_frames::SpareFrames;
+use super::staging::StagingBuffer;
+use super::{ShardContext, ShardEnv};
+use crate::coherence::{Effect, PageId, PageState};
 use crate::failpoint::{self, Step};
-use crate::pager::file::{File, Frames, Run, coalesce, inode_of};
-use crate::pager::limits::{LENT_PAGES_MIN, SPARE_FRAMES_MAX, SPARE_FRAMES_STEP};
-use crate::pager::net::wire;
-use crate::pager::request::ReceivedPage;
+use crate::pager::file::{File, FrameList, Run, coalesce, inode_of};
+use crate::pager::limits::{LENT_PAGES_MIN, PUNCH_PAGES_MAX, SPARE_FRAMES_MAX, SPARE_FRAMES_STEP};
 
-static ZEROS: [u8; ZERO_PAGES * PAGE_BYTES] = [0; ZERO_PAGES * PAGE_BYTES];
-const ZERO_PAGES: usize = 16;
-
-/// The run length from which one system call is cheaper than copying each page.
-const BATCH_PAGES_MIN: usize = 4;
-
-/// The pages of the current engine step that `fill_batch` has already handled.
-#[derive(Debug, Default)]
-pub(super) struct Filled {
-    pages: Range<u32>,
-    /// Whether the pages were granted read-only, so that their frames still equal the payload.
-    read_only: bool,
+/// Where the contents of a page go when it is unmapped, which takes its frame out of the memfd.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum UnmapTo {
+    /// The page is about to be mapped again.
+    Memfd,
+    /// The page may be about to be sent. Otherwise it returns to the memfd.
+    Staging,
+    /// The page will probably be evicted later. The kernel then has no frame to allocate and free.
+    Pool,
 }
 
-pub(super) fn is_read_grant(input: &Input) -> bool {
-    let Input::Message { message: Message { body: Body::Grant(Grant { mode, .. }), .. }, .. } = input else {
-        return false;
-    };
-    *mode == Mode::Read
+pub(crate) struct FrameHandler<'s, 'a> {
+    env: &'a ShardEnv,
+    pages: &'s PageStates,
+    files: &'s mut FileCache<'a>,
+    staging: &'s mut StagingBuffer,
+    spare: &'s mut SpareFrames,
 }
 
 impl<'a> ShardContext<'a> {
-    pub(super) fn file(&mut self, page: PageId) -> Option<Arc<File>> {
-        self.open_file(page).cloned()
-    }
-
-    /// Returns the page's file, creating it if needed.
-    pub(super) fn open_file(&mut self, page: PageId) -> Option<&Arc<File>> {
-        let inode = inode_of(page);
-        if self.file.as_ref().is_none_or(|file| file.inode() != inode) {
-            self.file = self.env.files.get_or_create(inode).ok();
+    pub(crate) fn frames(&mut self) -> FrameHandler<'_, 'a> {
+        FrameHandler {
+            env: self.env,
+            pages: &self.shard.pages,
+            files: &mut self.files,
+            staging: &mut self.shard.staging,
+            spare: &mut self.shard.spare,
         }
-        self.file.as_ref()
     }
+}
 
-    /// Returns the page's file without creating it.
-    pub(super) fn existing_file(&mut self, page: PageId) -> Option<&Arc<File>> {
-        let inode = inode_of(page);
-        if self.file.as_ref().is_none_or(|file| file.inode() != inode) {
-            self.file = self.env.files.get(inode);
-        }
-        self.file.as_ref()
-    }
-
-    /// Performs the `Fill` or `Zero` effects of a step up front if they form a run. This is safe because such
-    /// a page had no local data that an earlier effect could read.
-    pub(super) fn fill_batch(&mut self, effects: &[Effect], read_only: bool) {
-        self.filled = Filled::default();
-        for effect in effects {
-            if let Effect::Fill { page } | Effect::Zero { page } = effect
-                && let Some(file) = self.existing_file(*page)
-            {
-                file.clear_poison(*page);
+/// Staging and sending.
+impl FrameHandler<'_, '_> {
+    /// Unmaps a run from all processes and returns the pages for which that failed.
+    pub(super) fn punch_out(&mut self, file: &File, run: Run, to: UnmapTo) -> Vec<PageId> {
+        let processes = &self.env.processes;
+        let mut stuck = Vec::new();
+        let mut rest = Some(run);
+        while let Some(run) = rest {
+            let may_be_mapped = |page: &PageId| processes.may_be_mapped(file.inode(), page.index);
+            let mapped = run.iter().take(PUNCH_PAGES_MAX as usize).take_while(may_be_mapped).count() as u32;
+            let mut handled = 0;
+            if mapped > 0 {
+                handled = file.frames().punch_out(run.first, mapped, to == UnmapTo::Pool, |page, bytes| {
+                    processes.on_unmapped(file.inode(), page.index);
+                    to == UnmapTo::Staging && self.staging.put(page, bytes)
+                });
+                if handled == 0 {
+                    stuck.push(run.first);
+                }
             }
+            rest = run.skip(handled.max(1) as u16);
         }
-        if self.payload.is_some_and(|(_, body)| !wire::poison_flags(body).is_empty())
-            || self.postpone_store(effects)
-            || effects.len() < BATCH_PAGES_MIN
-        {
+        self.env.metrics.pages_revoked.add(run.pages.into());
+        stuck
+    }
+
+    /// Moves staged pages back into frames, or discards them if they have left. `effects` are the pending
+    /// effects of the current step.
+    pub(crate) fn drain_staging(&mut self, effects: &[Effect]) {
+        if self.staging.is_empty() {
             return;
         }
-        let mut stores = effects.iter().filter_map(|effect| match effect {
-            Effect::Fill { page } => Some((*page, true)),
-            Effect::Zero { page } => Some((*page, false)),
-            _ => None,
-        });
-        let Some((first, in_payload)) = stores.next() else { return };
-        let follows = |((page, from_payload), n): &((PageId, bool), u32)| {
-            first.offset_in_extent(*n) == Some(*page) && *from_payload == in_payload
-        };
-        let pages = 1 + stores.zip(1..).take_while(follows).count();
-        let Some(file) = self.file(first).filter(|_| pages >= BATCH_PAGES_MIN) else { return };
-        let zero = |at: usize| {
-            let page = PageId { index: first.index + at as u32, ..first };
-            file.fill(page, &ZEROS[..ZERO_PAGES.min(pages - at) * PAGE_BYTES])
-        };
-        let is_stored = match in_payload {
-            true => self.payload_bytes(first, pages).is_some_and(|bytes| file.fill(first, bytes)),
-            false => (0..pages).step_by(ZERO_PAGES).all(zero),
-        };
-        if is_stored {
-            self.env.metrics.pages_received.add(if in_payload { pages as u64 } else { 0 });
-            self.filled =
-                Filled { pages: first.index..first.index + pages as u32, read_only: read_only && in_payload };
-        }
-    }
-
-    /// Postpones storing a single page that has exactly one waiter. The fast path then creates and maps the
-    /// frame in one call, and the FUSE path replies straight from the payload.
-    fn postpone_store(&mut self, effects: &[Effect]) -> bool {
-        let Some((page, in_payload)) = single_waiter_fill(effects) else { return false };
-        let bytes = if in_payload { self.payload_bytes(page, 1) } else { Some(&ZEROS[..PAGE_BYTES]) };
-        let (Some(bytes), Some(file)) = (bytes, self.open_file(page)) else { return false };
-        let reserved = file.memory().populate_from_reserve(u64::from(page.index)).is_ok();
-        if reserved {
-            self.env.metrics.pages_received.add(u64::from(in_payload));
-            self.unstored = Some((page, bytes));
-            self.filled = Filled { pages: page.index..page.index + 1, read_only: false };
-        }
-        reserved
-    }
-
-    /// Stores the page postponed by `postpone_store`, unless its waiter has done so.
-    pub(super) fn store_received_page(&mut self) {
-        if let Some((page, bytes)) = self.unstored.take()
-            && let Some(file) = self.file(page)
-        {
-            drop(ReceivedPage::new(&file, page, bytes));
-        }
-    }
-
-    pub(super) fn zero(&mut self, page: PageId) {
-        self.zeroed = Some(page);
-        if !self.filled.pages.contains(&page.index) {
-            self.store(page, &ZEROS[..PAGE_BYTES]);
-        }
-    }
-
-    pub(super) fn fill(&mut self, page: PageId) {
-        if self.filled.pages.contains(&page.index) {
-            return;
-        }
-        match self.payload_bytes(page, 1) {
-            Some(bytes) => {
-                self.env.metrics.pages_received.increment();
-                self.store(page, bytes);
+        // A single step may both send and free a page. The send then needs it in its frame.
+        let is_sending = effects
+            .iter()
+            .any(|effect| matches!(effect, Effect::Send { message, .. } if message.body.carries_pages()));
+        for page in self.staging.pages() {
+            let state = self.pages.get(page).map(|view| view.state);
+            // A page in transit to a new owner stays staged, in case the transfer fails.
+            if state.is_some_and(PageState::is_in_transfer) {
+                continue;
             }
-            // The sender's copy is poisoned.
-            None => {
-                self.store(page, &ZEROS[..PAGE_BYTES]);
-                self.file(page).iter().for_each(|file| file.poison(page));
+            let Some(staged) = self.staging.take(page) else { continue };
+            let Some(file) = self.env.files.get(inode_of(page)) else { continue };
+            if state.is_none() && !is_sending {
+                file.frames().uncharge(page);
+            } else if is_sending || !effects.contains(&Effect::Free { page }) {
+                let mut bytes = [0; PAGE_BYTES];
+                match staged.read_to(&mut bytes) {
+                    Ok(()) => file.frames().put(page, &bytes),
+                    Err(_) => file.frames().poison(page),
+                }
             }
         }
-    }
-
-    fn store(&mut self, page: PageId, bytes: &[u8]) {
-        let Some(file) = self.file(page) else { return };
-        match file.memory().populate_from_reserve(page.index.into()) {
-            Ok(_) => file.store(page, 0, bytes, Step::Store),
-            Err(_) => file.poison(page),
-        }
-    }
-
-    /// Returns the page's bytes in the payload if they equal its frame. The payload is still in the CPU
-    /// cache, and reading it avoids faulting in the frame.
-    pub(super) fn unchanged_payload(&self, page: PageId) -> Option<&'a [u8]> {
-        let unchanged = self.filled.read_only && self.filled.pages.contains(&page.index);
-        if unchanged { self.payload_bytes(page, 1) } else { None }
-    }
-
-    fn payload_bytes(&self, first: PageId, pages: usize) -> Option<&'a [u8]> {
-        let (start, body) = self.payload?;
-        let skipped = first.index.checked_sub(start.index)? as usize;
-        if wire::poison_flags(body).iter().skip(skipped).take(pages).any(|flag| *flag != 0) {
-            return None;
-        }
-        let offset = skipped * PAGE_BYTES;
-        body.get(offset..offset + pages * PAGE_BYTES).filter(|_| start.segment == first.segment)
     }
 
     /// Collects the payload of an outgoing message from frames and the staging buffer. Returns `None` if a
     /// frame is inaccessible.
-    pub(super) fn gather(&mut self, message: &Message) -> Option<Frames> {
-        self.open_file(message.page);
-        let file = self.file.as_ref().filter(|_| !failpoint::fails(Step::Gather))?;
-        let (zeros, staging) = (&self.env.zeros, &self.shard.staging);
-        let run = Run { first: message.page, pages: message.run };
-        let mut frames = if staging.is_empty() {
-            file.gather(run.first, run.pages, zeros)?
+    pub(super) fn gather(&mut self, run: Run) -> Option<FrameList> {
+        let file = self.files.get_or_create(run.first)?;
+        if failpoint::fails(Step::Gather) {
+            return None;
+        }
+        let frames = file.frames();
+        let mut payload = FrameList::new();
+        if self.staging.is_empty() {
+            payload = frames.gather(run, &self.env.zeros)?;
         } else {
-            let frame = |page: PageId| match staging.get(page).filter(|_| file.is_current(page)) {
-                Some(bytes) => Some(smallvec![bytes.clone()]),
-                None => file.gather(page, 1, zeros),
-            };
-            run.iter().map(frame).collect::<Option<Vec<Frames>>>()?.into_iter().flatten().collect()
-        };
-        if run.iter().any(|page| file.is_poisoned(page)) {
-            frames.extend(run.iter().map(|page| self.env.flags[usize::from(file.is_poisoned(page))].clone()));
+            for page in run.iter() {
+                match self.staging.get(page) {
+                    Some(staged) if file.is_current(page) => payload.push(staged.clone()),
+                    _ => payload.extend(frames.gather(Run::single(page), &self.env.zeros)?),
+                }
+            }
+        }
+        if run.iter().any(|page| frames.is_poisoned(page)) {
+            for page in run.iter() {
+                payload.push(self.env.flags[usize::from(frames.is_poisoned(page))].clone());
+            }
         }
         // The frames of a strict grant do not change while the requester can accept it ("Stable frames" in
         // coherence/PROTOCOL.md). The staging buffer is reused at once.
-        if let [whole] = frames.as_mut_slice()
+        if let [whole] = payload.as_mut_slice()
             && run.pages >= LENT_PAGES_MIN
             && !file.is_lazy()
-            && run.iter().all(|page| staging.get(page).is_none())
+            && run.iter().all(|page| self.staging.get(page).is_none())
         {
             *whole = file.memory().lend(whole.clone());
         }
         self.env.metrics.pages_sent.add(run.pages.into());
-        Some(frames)
+        Some(payload)
     }
 
-    pub(super) fn free(&mut self, page: PageId) {
+    /// Copies whatever this node has in memory of a page, without any permission. The bytes may be outdated
+    /// or torn, so only a checksum can tell what they are worth. Returns false if there are none.
+    pub(crate) fn peek(&mut self, page: PageId, into: &mut [u8; PAGE_BYTES]) -> bool {
+        if let Some(staged) = self.staging.get(page) {
+            return staged.read_to(into).is_ok();
+        }
+        // A spare frame counts, because the write that finds a block damaged may have invalidated this copy.
+        if !self.pages.has_data(page) && !self.spare.contains(page) {
+            return false;
+        }
+        let Some(file) = self.files.get(page) else { return false };
+        file.memory().is_resident(page.index.into()) && file.frames().read(page, into)
+    }
+}
+
+/// Spare frames.
+impl FrameHandler<'_, '_> {
+    /// Performs a `Free` effect. The frame becomes spare, since a contended page is likely to return soon.
+    pub(super) fn on_page_left(&mut self, page: PageId) {
         // Do not recreate a deleted file.
-        if let Some(file) = self.existing_file(page) {
+        let Some(file) = self.files.get(page) else { return };
+        if file.is_lazy() {
             // Readahead in a lazy file takes no pages from other nodes, so it need not back off.
-            match file.is_lazy() {
-                true => file.readahead().on_invalidated(page.index),
-                false => file.readahead().on_page_lost(page.index),
-            }
-            if file.memory().is_resident(page.index.into()) {
-                self.freed.push(page);
-            }
+            file.readahead().on_invalidated(page.index);
+        } else {
+            file.readahead().on_page_lost(page.index);
+        }
+        if file.memory().is_resident(page.index.into()) {
+            self.spare.push(page);
         }
     }
 
-    /// Moves the freed frames to the spare list, since a contended page is likely to return soon.
-    pub(crate) fn retire_freed_frames(&mut self) {
-        if self.freed.is_empty() {
+    /// Keeps the spare list short. Runs when the critical section ends, and no effect can need a frame.
+    pub(super) fn limit_spare(&mut self) {
+        if !self.spare.take_has_grown() {
             return;
         }
-        for page in std::mem::take(&mut self.freed) {
-            self.shard.spare.push(page);
-        }
-        let spare = self.shard.spare.len();
-        if spare > 2 * SPARE_FRAMES_MAX {
+        let count = self.spare.len();
+        if count > 2 * SPARE_FRAMES_MAX {
             // The reclaim thread is falling behind, possibly because it needs these frames.
-            self.release_spare(spare - SPARE_FRAMES_STEP);
-        } else if spare > SPARE_FRAMES_MAX + SPARE_FRAMES_STEP {
+            self.trim_spare(count - SPARE_FRAMES_STEP);
+        } else if count > SPARE_FRAMES_MAX + SPARE_FRAMES_STEP {
             self.env.reclaim.request_trim();
         }
     }
 
-    pub(crate) fn spare_frames(&self) -> usize {
-        self.shard.spare.len()
+    pub(crate) fn spare_count(&self) -> usize {
+        self.spare.len()
     }
 
-    /// Returns the indices at which a file has frames although the pages have left.
-    pub(crate) fn spare_frames_of(&self, file: &File) -> Vec<u32> {
-        let pages = self.shard.spare.iter().filter(|page| inode_of(*page) == file.inode());
-        pages.filter(|page| self.is_unused(*page) && file.is_current(*page)).map(|page| page.index).collect()
+    /// Returns the indexes at which a file has frames although the pages have left.
+    pub(crate) fn spare_indexes(&self, file: &File) -> Vec<u32> {
+        let is_spare = |page: &PageId| {
+            inode_of(*page) == file.inode() && self.pages.get(*page).is_none() && file.is_current(*page)
+        };
+        self.spare.iter().filter(is_spare).map(|page| page.index).collect()
     }
 
-    fn is_unused(&self, page: PageId) -> bool {
-        self.engine().is_none_or(|engine| engine.page(page).is_none())
-    }
-
-    /// Shrinks the spare list to `keep` entries, oldest first, and returns the number removed. A frame is
-    /// only released if its page has not returned.
-    pub(crate) fn release_spare(&mut self, keep: usize) -> usize {
-        let excess = self.shard.spare.len().saturating_sub(keep);
-        let oldest: Vec<PageId> = (0..excess).map_while(|_| self.shard.spare.pop()).collect();
-        for run in coalesce(oldest.into_iter().filter(|page| self.is_unused(*page)).collect::<Vec<_>>()) {
+    /// Shrinks the spare list to `keep` entries, oldest first, and returns the number removed.
+    pub(crate) fn trim_spare(&mut self, keep: usize) -> usize {
+        let excess = self.spare.len().saturating_sub(keep);
+        let mut unused = Vec::new();
+        for _ in 0..excess {
+            // A page that has returned stays in the list, so its frame may be in use again.
+            if let Some(page) = self.spare.pop()
+                && self.pages.get(page).is_none()
+            {
+                unused.push(page);
+            }
+        }
+        for run in coalesce(unused) {
             if let Some(file) = self.env.files.get(inode_of(run.first)) {
-                file.release(run.first, run.pages.into());
+                file.frames().free(run);
             }
         }
         excess
     }
-}
-
-/// Matches a step that only fills one page, installs it for one waiting fault and sends acks. Returns the
-/// page, and whether its data is in the payload rather than zeros.
-fn single_waiter_fill(effects: &[Effect]) -> Option<(PageId, bool)> {
-    let (mut filled, mut installed) = (None, 0);
-    for effect in effects {
-        match effect {
-            Effect::Fill { page } if filled.is_none() => filled = Some((*page, true)),
-            Effect::Zero { page } if filled.is_none() => filled = Some((*page, false)),
-            Effect::Install { mapper: MapperId::VM | MapperId::FILE, token: Some(_), .. } => installed += 1,
-            Effect::Send { message, .. } if !message.body.carries_pages() => {}
-            _ => return None,
-        }
-    }
-    filled.filter(|_| installed == 1)
 }

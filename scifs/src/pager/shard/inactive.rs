@@ -1,29 +1,32 @@
-//! Records which pages have not been used since reclaim deactivated them.
+//! Records which pages have had no direct access since reclaim deactivated them.
+//!
+//! A page fault needs no such record, because it leaves a mapper behind.
 
-use super::ShardContext;
+use rustc_hash::FxHashSet;
+
 use crate::coherence::PageId;
 use crate::pager::file::Run;
 
-impl ShardContext<'_> {
+#[derive(Default)]
+pub(crate) struct InactivePages(FxHashSet<PageId>);
+
+impl InactivePages {
     /// Returns false if the page is already inactive.
-    pub(crate) fn deactivate(&mut self, page: PageId) -> bool {
-        self.shard.inactive.insert(page)
+    pub(crate) fn insert(&mut self, page: PageId) -> bool {
+        self.0.insert(page)
     }
 
-    /// Records a direct access, which leaves no mapper behind.
-    pub(super) fn activate(&mut self, run: Run) {
-        if !self.shard.inactive.is_empty() {
-            run.iter().for_each(|page| _ = self.shard.inactive.remove(&page));
+    /// Returns whether the page was still inactive.
+    pub(crate) fn remove(&mut self, page: PageId) -> bool {
+        self.0.remove(&page)
+    }
+
+    pub(super) fn on_access(&mut self, run: Run) {
+        if self.0.is_empty() {
+            return;
         }
-    }
-
-    /// Returns whether a deactivated page is still unused, and forgets that it was deactivated.
-    pub(crate) fn take_inactive(&mut self, page: PageId) -> bool {
-        self.shard.inactive.remove(&page) && self.is_unmapped(page)
-    }
-
-    /// Returns whether this node holds a page that has no mapper.
-    pub(crate) fn is_unmapped(&self, page: PageId) -> bool {
-        self.engine().and_then(|engine| engine.page(page)).is_some_and(|view| view.mappers.is_empty())
+        for page in run.iter() {
+            self.0.remove(&page);
+        }
     }
 }

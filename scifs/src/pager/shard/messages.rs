@@ -1,84 +1,178 @@
 //! Filters the coherence messages that a shard receives, and sends those that its engine produces.
 
-use scios::NodeId;
-use scios::rpc::SendOrder;
+use std::sync::Arc;
 
-use super::{Shard, ShardContext};
+use scios::NodeId;
+use scios::memory::RegionSlice;
+use scios::rpc::{EarlyMessages, SendOrder};
+
+use super::acks::{IncomingAcks, OutgoingAcks};
+use super::page_states::PageStates;
+use super::section::{Clock, FileCache};
+use super::{DeferredActions, ShardContext, ShardEnv};
 use crate::coherence::{Body, Input, MemberNo, Message, PageId};
-use crate::pager::file::{Frames, Run, generation_of, inode_of};
+use crate::pager::file::{Run, generation_of, inode_of};
+use crate::pager::limits::EARLY_MESSAGES_MAX;
 use crate::pager::memory::watermarks;
 use crate::pager::net::wire::FlushAcks;
-use crate::peers::OutgoingMessage;
+use crate::peers::{OutgoingMessage, Roster};
+
+/// The messages that wait in a shard, and the members with which it exchanges them.
+#[derive(Default)]
+pub(super) struct Mailbox {
+    /// The members of the view that the engine has.
+    roster: Arc<Roster>,
+    /// Messages from nodes that have not appeared in a view yet, in arrival order.
+    early: EarlyMessages<NodeId, Message, EARLY_MESSAGES_MAX>,
+    incoming_acks: IncomingAcks,
+    outgoing_acks: OutgoingAcks,
+}
+
+pub(crate) struct MessageHandler<'s, 'a> {
+    env: &'a ShardEnv,
+    shard_index: usize,
+    pages: &'s PageStates,
+    clock: &'s Clock<'a>,
+    files: &'s mut FileCache<'a>,
+    mailbox: &'s mut Mailbox,
+    deferred: &'s mut DeferredActions,
+}
 
 /// Returns whether a message concerns a whole shard. Its page index then holds the shard index.
 pub(super) fn is_shard_wide(message: &Message) -> bool {
     matches!(message.body, Body::Report(_) | Body::ReportAck | Body::Leave(_) | Body::LeaveAck)
 }
 
-impl Shard {
+/// Returns whether a message asks this node to take over pages.
+fn is_eviction(message: &Message) -> bool {
+    matches!(message.body, Body::Put | Body::Offer { .. })
+}
+
+impl Mailbox {
+    pub(super) fn set_roster(&mut self, roster: &Arc<Roster>) {
+        self.roster = Arc::clone(roster);
+    }
+
+    pub(super) fn discard_early_messages(&mut self) {
+        self.early.take();
+    }
+
     /// Returns whether `message` is an ack that nothing waits for and that fits in the current batch.
-    pub(super) fn may_queue(&self, message: &Message) -> bool {
+    pub(super) fn may_queue(&self, message: &Message, pages: &PageStates) -> bool {
         message.is_deferrable_ack()
             && message.run == 1
             && !self.outgoing_acks.is_urgent(message.page)
-            && self.engine.as_ref().is_some_and(|engine| !engine.awaits_ack(message.page))
+            && pages.engine().is_some_and(|engine| !engine.awaits_ack(message.page))
             && !self.incoming_acks.is_full()
+    }
+
+    pub(super) fn queue_ack(&mut self, node: NodeId, ack: Message) {
+        self.incoming_acks.push(node, ack);
+    }
+
+    pub(super) fn has_queued_acks(&self) -> bool {
+        !self.incoming_acks.is_empty()
     }
 }
 
-impl ShardContext<'_> {
-    pub(super) fn on_message(&mut self, node: NodeId, mut message: Message, body: &[u8]) {
-        if self.shard.ended {
-            return;
-        }
-        let member = self.shard.roster.member(node).filter(|_| self.shard.engine.is_some());
-        let Some((from, link)) = member else { return self.queue_early_message(node, message, body) };
-        let Some(link) = link else { return };
-        if !link.accept(message.epoch.0) || self.strip_obsolete(&mut message) {
-            return;
-        }
-        if matches!(message.body, Body::Grant(_)) && self.open_file(message.page).is_none() {
-            return self.abort_transfer(from, message.page);
-        }
-        let is_offer = matches!(message.body, Body::Put | Body::Offer { .. });
-        if is_offer && !self.reserve_offered_frames(from, &message) {
-            return;
-        }
-        self.track_received(&message, body);
-        let (first, run) = (message.page, u32::from(message.run));
-        self.input(Input::Message { from, message });
-        if is_offer {
-            self.freed.extend((0..run).filter_map(|n| first.offset_in_extent(n)));
+impl<'a> ShardContext<'a> {
+    pub(crate) fn messages(&mut self) -> MessageHandler<'_, 'a> {
+        MessageHandler {
+            env: self.env,
+            shard_index: self.index,
+            pages: &self.shard.pages,
+            clock: &self.clock,
+            files: &mut self.files,
+            mailbox: &mut self.shard.mailbox,
+            deferred: self.deferred,
         }
     }
 
-    /// Keeps a message until its sender appears in a view.
-    fn queue_early_message(&mut self, node: NodeId, message: Message, body: &[u8]) {
-        // This shard has seen all members of earlier epochs, so such a sender has already left.
-        if self.engine().is_some_and(|engine| message.epoch < engine.epoch()) {
-            return;
-        }
-        // Page data is only sent on request, and this node has requested nothing from a non-member.
-        if !body.is_empty() || self.shard.early_messages.push(node, message).is_err() {
-            tracing::warn!(%node, "non-member exceeded the message limit; disconnecting");
-            self.deferred.disconnects.push(node);
+    pub(super) fn on_message(&mut self, node: NodeId, message: Message, payload: &[u8]) {
+        let Some((from, message)) = self.messages().accept(node, message, payload) else { return };
+        self.env.contention.on_received(&message, payload, self.clock.now());
+        let offered = is_eviction(&message).then_some(Run::of_message(&message));
+        self.input(Input::Message { from, message });
+        // The engine may not want the pages, and then nothing else would free their reserved frames.
+        if let Some(run) = offered {
+            for page in run.iter() {
+                self.shard.spare.push(page);
+            }
         }
     }
 
     /// Retries the early messages after a view change. Those from unknown senders are queued again.
     pub(crate) fn replay_early_messages(&mut self) {
-        for (node, message) in self.shard.early_messages.take() {
+        for (node, message) in self.shard.mailbox.early.take() {
             self.on_message(node, message, &[]);
         }
     }
 
     /// Processes the whole batch of queued acks if any of them concerns `scope`.
     pub(super) fn process_queued_acks(&mut self, scope: Option<Run>) {
-        if self.shard.incoming_acks.overlaps(scope) {
-            let mut acks = std::mem::take(&mut self.shard.incoming_acks);
-            acks.drain().for_each(|(node, ack)| self.on_message(node, ack, &[]));
-            // Reuse the allocation.
-            self.shard.incoming_acks = acks;
+        if !self.shard.mailbox.incoming_acks.overlaps(scope) {
+            return;
+        }
+        let mut acks = std::mem::take(&mut self.shard.mailbox.incoming_acks);
+        for (node, ack) in acks.drain() {
+            self.on_message(node, ack, &[]);
+        }
+        // Reuse the allocation.
+        self.shard.mailbox.incoming_acks = acks;
+    }
+
+    /// Performs a `Send` effect.
+    pub(super) fn send(&mut self, to: MemberNo, message: Message) {
+        if !message.body.carries_pages() {
+            self.messages().send(to, message, &[]);
+            return;
+        }
+        // A concurrent truncation must not let another page reuse the frames during the send.
+        let _reuse_guard = self.env.files.memory().defer_reuse();
+        match self.frames().gather(Run::of_message(&message)) {
+            Some(payload) => self.messages().send(to, message, &payload),
+            None => self.messages().abort_transfer(to, message.page),
+        }
+    }
+}
+
+/// Receiving.
+impl MessageHandler<'_, '_> {
+    /// Returns a message and its sender if the engine should get it now.
+    fn accept(&mut self, node: NodeId, mut message: Message, payload: &[u8]) -> Option<(MemberNo, Message)> {
+        if self.pages.has_ended() {
+            return None;
+        }
+        let (from, link) = match self.mailbox.roster.member(node) {
+            Some(member) if self.pages.engine().is_some() => member,
+            _ => {
+                self.queue_early_message(node, message, payload);
+                return None;
+            }
+        };
+        if !link?.accept(message.epoch.0) || self.strip_obsolete(&mut message) {
+            return None;
+        }
+        if matches!(message.body, Body::Grant(_)) && self.files.get_or_create(message.page).is_none() {
+            self.abort_transfer(from, message.page);
+            return None;
+        }
+        if is_eviction(&message) && !self.reserve_offered_frames(from, &message) {
+            return None;
+        }
+        Some((from, message))
+    }
+
+    /// Keeps a message until its sender appears in a view.
+    fn queue_early_message(&mut self, node: NodeId, message: Message, payload: &[u8]) {
+        // This shard has seen all members of earlier epochs, so such a sender has already left.
+        if self.pages.engine().is_some_and(|engine| message.epoch < engine.epoch()) {
+            return;
+        }
+        // Page data is only sent on request, and this node has requested nothing from a non-member.
+        if !payload.is_empty() || self.mailbox.early.push(node, message).is_err() {
+            tracing::warn!(%node, "non-member exceeded the message limit; disconnecting");
+            self.deferred.disconnects.push(node);
         }
     }
 
@@ -97,77 +191,77 @@ impl ShardContext<'_> {
 
     /// Returns whether the page's file was deleted or its whole segment truncated away.
     fn is_obsolete(&mut self, page: PageId) -> bool {
-        match self.existing_file(page) {
-            Some(file) => file.has_dropped(generation_of(page)),
+        match self.files.get(page) {
+            Some(file) => file.generations().has_dropped(generation_of(page)),
             None => self.env.files.was_recently_deleted(inode_of(page)),
         }
     }
 
     /// Reserves frames for pages that a peer wants to evict to this node. If this fails, the offer is ignored
-    /// and the peer will repeat it. Such pages stay here, so they must not use the read reserve. An urgent
-    /// offer may use most of it, so that the members of a full cluster can still exchange pages.
+    /// and the peer will repeat it.
     fn reserve_offered_frames(&mut self, from: MemberNo, offer: &Message) -> bool {
-        let Some(file) = self.file(offer.page) else { return false };
+        let Some(file) = self.files.get_or_create(offer.page) else { return false };
+        let Some(engine) = self.pages.engine() else { return false };
+        // The pages stay here, so they must not use the read reserve. An urgent offer may use most of it, so
+        // that the members of a full cluster can still exchange pages.
         let is_full = match offer.body {
             Body::Offer { is_urgent: true } => watermarks::is_exhausted(self.env.files.memory()),
             _ => watermarks::only_reserve_left(self.env.files.memory()),
         };
-        (0..u32::from(offer.run)).filter_map(|n| offer.page.offset_in_extent(n)).all(|page| {
-            let index = u64::from(page.index);
-            if offer.body == Body::Put && self.engine().is_some_and(|engine| engine.can_drop(page, from)) {
-                return true;
+        let is_put = offer.body == Body::Put;
+        for page in Run::of_message(offer).iter() {
+            // The peer only wants to drop a redundant copy.
+            if is_put && engine.can_drop(page, from) {
+                continue;
             }
             if is_full {
-                let charged =
-                    self.engine().is_some_and(|engine| watermarks::is_already_charged(&file, engine, page));
-                if !charged {
-                    self.env.reclaim.request_peer_pass();
+                if watermarks::is_already_charged(file, engine, page) {
+                    continue;
                 }
-                return charged;
+                self.env.reclaim.request_peer_pass();
+                return false;
             }
-            let reserved = if offer.body == Body::Put {
-                file.memory().populate_from_reserve(index)
+            let reserved = if is_put {
+                file.memory().populate_from_reserve(page.index.into())
             } else {
-                file.memory().try_populate(index)
+                file.memory().try_populate(page.index.into())
             };
-            reserved.is_ok()
-        })
+            if reserved.is_err() {
+                return false;
+            }
+        }
+        true
     }
 
     pub(super) fn on_protocol_violation(&mut self, peer: MemberNo, page: PageId, reason: &str) {
-        let Some(link) = self.shard.roster.link(peer) else { return };
+        let Some(link) = self.mailbox.roster.link(peer) else { return };
         self.env.metrics.protocol_violations.increment();
         tracing::warn!(node = %link.node, ?page, reason, "coherence protocol violation; disconnecting");
         self.deferred.disconnects.push(link.node);
     }
+}
 
-    pub(super) fn send(&mut self, to: MemberNo, mut message: Message) {
-        let has_payload = message.body.carries_pages();
-        // A concurrent truncation must not let another page reuse the frames during the send.
-        let _pin = has_payload.then(|| self.env.files.memory().defer_reuse());
-        let body = if has_payload { self.gather(&message) } else { Some(Frames::new()) };
-        let Some(body) = body else { return self.abort_transfer(to, message.page) };
+/// Sending.
+impl MessageHandler<'_, '_> {
+    fn send(&mut self, to: MemberNo, mut message: Message, payload: &[RegionSlice]) {
         if is_shard_wide(&message) {
-            message.page.index = self.index as u32;
+            message.page.index = self.shard_index as u32;
         }
         let order = self.send_order(to, &message);
-        let Some(link) = self.shard.roster.link(to) else {
+        let Some(link) = self.mailbox.roster.link(to) else {
             tracing::debug!(?to, "dropped a message for a former member");
             return;
         };
         let is_paced = matches!(message.body, Body::Diffs(_));
-        self.env.peers.send(
-            link,
-            message.epoch.0,
-            OutgoingMessage { message: &message, body: &body, order, is_paced },
-        );
-        self.track_sent(&message, &body);
+        let outgoing = OutgoingMessage { message: &message, body: payload, order, is_paced };
+        self.env.peers.send(link, message.epoch.0, outgoing);
+        self.env.contention.on_sent(&message, payload, self.clock.now(), &self.env.metrics);
     }
 
     /// Treats a grant that cannot be sent or accepted as lost in transit. The previous owner keeps the page,
     /// and the requester retries in the next epoch.
     fn abort_transfer(&self, peer: MemberNo, page: PageId) {
-        if let Some(link) = self.shard.roster.link(peer)
+        if let Some(link) = self.mailbox.roster.link(peer)
             && !self.env.files.was_recently_deleted(inode_of(page))
         {
             link.mark_lost(&"failed to access the frames of a grant", self.env.peers.epoch());
@@ -177,7 +271,7 @@ impl ShardContext<'_> {
     /// Decides whether a message is piggybacked, overtakes the delayed acks, or flushes them.
     fn send_order(&mut self, to: MemberNo, message: &Message) -> SendOrder {
         let may_delay = self.may_delay(message);
-        let acks = &mut self.shard.outgoing_acks;
+        let acks = &mut self.mailbox.outgoing_acks;
         if may_delay {
             if acks.is_full() {
                 // Messages of other shards have probably carried most of them already. A flush makes sure.
@@ -199,40 +293,30 @@ impl ShardContext<'_> {
             // A page without a hold time was accepted as an eviction, and its previous owner needs the ack to
             // free the frame.
             Body::GrantAck => {
-                let now = self.now();
-                let page = self.engine().and_then(|engine| engine.page(message.page));
-                page.is_some_and(|page| page.hold_until > now)
+                self.pages.get(message.page).is_some_and(|view| view.hold_until > self.clock.now())
             }
             _ => return false,
         };
-        let is_urgent = self.shard.outgoing_acks.take_urgent(Run { first: message.page, pages: message.run });
+        let is_urgent = self.mailbox.outgoing_acks.take_urgent(Run::of_message(message));
         may_delay && !is_urgent
     }
 
     /// Asks `member`, which may be this node, not to delay its acks for `page`.
     pub(crate) fn request_ack_flush(&mut self, member: MemberNo, page: PageId) {
-        let Some(engine) = self.engine() else { return };
-        let (me, epoch) = (engine.me(), engine.epoch().0);
-        if member == me {
+        let Some(engine) = self.pages.engine() else { return };
+        if member == engine.me() {
             self.flush_acks(page);
-        } else if let Some(link) = self.shard.roster.link(member) {
-            self.env.peers.send(
-                link,
-                epoch,
-                OutgoingMessage {
-                    message: &FlushAcks { page },
-                    body: &[],
-                    order: SendOrder::InOrder,
-                    is_paced: false,
-                },
-            );
+        } else if let Some(link) = self.mailbox.roster.link(member) {
+            let message = &FlushAcks { page };
+            let outgoing = OutgoingMessage { message, body: &[], order: SendOrder::InOrder, is_paced: false };
+            self.env.peers.send(link, engine.epoch().0, outgoing);
         }
     }
 
     /// Sends all delayed acks. If a transfer of `page` is still in progress, its ack will not be delayed.
     pub(crate) fn flush_acks(&mut self, page: PageId) {
-        if self.engine().and_then(|engine| engine.page(page)).is_some_and(|page| page.busy) {
-            self.shard.outgoing_acks.mark_urgent(page);
+        if self.pages.get(page).is_some_and(|view| view.busy) {
+            self.mailbox.outgoing_acks.mark_urgent(page);
         }
         self.env.peers.flush();
     }

@@ -1,21 +1,33 @@
 //! The engine shards and everything that runs under a shard lock.
 //!
-//! Extents are hashed to shards. [`Shards`] locks one and lends it out as a [`ShardContext`], which steps the
-//! engine and performs its effects (`effects`), exchanges messages (`messages`), stores page data (`frames`)
-//! and serves the mappers (`direct`, `page_cache`, `processes`, `spill`), whose lazy writes it tracks
-//! (`twins`). It never calls a higher layer of the pager, and records such work in [`DeferredActions`]
-//! instead.
+//! Extents are hashed to shards. [`Shards`] locks one and lends it out as a [`ShardContext`]. The work is
+//! divided as follows:
+//!
+//! - The parts of a `Shard` own its state, and keep their fields private.
+//! - A *handler* borrows the few parts that one concern needs. It cannot step the engine, so it never causes
+//!   an effect, and it is never reentered.
+//! - The methods of `ShardContext` step the engine and pass its effects to the handlers (`effects`). Any of
+//!   them may change any part.
+//!
+//! A shard never calls a higher layer of the pager, and records such work in [`DeferredActions`] instead.
+//! `../DESIGN.md` lists the states that a page can have.
 
 mod acks;
+mod arrival;
 mod contention;
 mod deferred;
 mod direct;
 mod effects;
 mod frames;
 mod inactive;
+mod lifecycle;
 mod messages;
 mod page_cache;
+mod page_states;
+mod pending;
 mod processes;
+mod revocations;
+mod section;
 mod snapshot;
 mod spare_frames;
 mod spill;
@@ -25,108 +37,89 @@ mod twins;
 mod writeback;
 mod writes;
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::{Mutex, MutexGuard};
-use rustc_hash::{FxHashMap, FxHashSet};
+use scios::NodeId;
 use scios::limits::PAGE_BYTES;
 use scios::memory::{MemoryError, MetadataCharge, Region, RegionSlice};
-use scios::rpc::EarlyMessages;
-use scios::{Nanos, NodeId};
-use smallvec::SmallVec;
 
-use self::acks::{IncomingAcks, OutgoingAcks};
-pub(super) use self::contention::ContentionTracker;
+use self::arrival::Arrival;
+use self::contention::ContentionTracker;
 pub use self::contention::{ByteMask, PageActivity};
-pub(super) use self::deferred::{DeferredActions, ProcessRevocation};
-pub(super) use self::processes::UnmapTo;
-use self::snapshot::SnapshotFlags;
-pub(super) use self::snapshot::{Batch, SnapshotId};
+pub(super) use self::deferred::{DeferredActions, HeldBackPage, PageTimer, ProcessRevocation};
+pub(super) use self::frames::UnmapTo;
+use self::inactive::InactivePages;
+use self::messages::Mailbox;
+pub(super) use self::page_states::MappedPages;
+use self::page_states::PageStates;
+use self::pending::PendingFaults;
+use self::processes::GrantedFault;
+use self::revocations::Revocations;
+use self::section::{Clock, FileCache, FollowUps};
+pub(super) use self::snapshot::Batch;
+pub use self::snapshot::SnapshotId;
+use self::snapshot::{ShardSnapshot, SnapshotFlags};
 use self::spare_frames::SpareFrames;
 use self::staging::StagingBuffer;
-use self::tokens::TokenSlab;
+use self::twins::Twins;
 use self::writeback::{Writeback, WritebackQueue};
-use crate::coherence::{Engine, Input, MemberNo, Message, PageId, Retained};
+use crate::coherence::{Engine, MemberNo, Message, PageId};
 use crate::pager::error::PagerError;
 use crate::pager::file::{File, FileTable, Run, page_range};
 use crate::pager::host::ProcessMappings;
-use crate::pager::limits::{EARLY_MESSAGES_MAX, FRAME_INDEX_BYTES, SHARDS, STAGING_PAGES};
+use crate::pager::limits::{FRAME_INDEX_BYTES, SHARDS, STAGING_PAGES};
 use crate::pager::memory::ReclaimQueue;
 use crate::pager::metrics::Metrics;
-use crate::pager::request::{PageRequest, ProcessFault, Releases, WriteGate, part_of};
-use crate::peers::{Peers, Roster};
+use crate::pager::request::{Releases, WriteGate, part_of};
+use crate::peers::Peers;
 
 /// The state behind one shard lock.
 #[derive(Default)]
 struct Shard {
-    /// Exists from the first view that contains this node until its pages are retired.
-    engine: Option<Engine>,
-    /// The pages of earlier memberships, until the engine adopts them.
-    retained: Retained,
-    ended: bool,
-    /// The faults pending in the engine. A speculative fault has no request.
-    waiting: TokenSlab<Option<PageRequest>>,
-    roster: Arc<Roster>,
-    /// Messages from nodes that have not appeared in a view yet, in arrival order.
-    early_messages: EarlyMessages<NodeId, Message, EARLY_MESSAGES_MAX>,
-    incoming_acks: IncomingAcks,
-    outgoing_acks: OutgoingAcks,
-    /// Pages being invalidated in the page cache, and whether the kernel has reread each since.
-    invalidating: FxHashMap<PageId, bool>,
-    /// Pages being revoked from processes, each by one thread. They cannot be mapped until it finishes.
-    unmapping: FxHashSet<PageId>,
-    /// The pages in the queue of the reclaim thread that have had no direct access since.
-    inactive: FxHashSet<PageId>,
+    pages: PageStates,
+    pending: PendingFaults,
+    mailbox: Mailbox,
+    revocations: Revocations,
+    inactive: InactivePages,
     spare: SpareFrames,
     staging: StagingBuffer,
-    twins: twins::Twins,
-    tracking: snapshot::Tracking,
+    twins: Twins,
+    snapshot: ShardSnapshot,
 }
 
 /// The services that may be used under a shard lock.
-pub(super) struct ShardEnv {
-    pub(super) files: Arc<FileTable>,
-    pub(super) peers: Arc<Peers>,
-    pub(super) processes: Arc<dyn ProcessMappings>,
-    pub(super) reclaim: Arc<ReclaimQueue>,
-    pub(super) metrics: Arc<Metrics>,
-    pub(super) releases: Arc<Releases>,
-    pub(super) writes: Arc<WriteGate>,
-    pub(super) snapshot: SnapshotFlags,
+struct ShardEnv {
+    files: Arc<FileTable>,
+    peers: Arc<Peers>,
+    processes: Arc<dyn ProcessMappings>,
+    reclaim: Arc<ReclaimQueue>,
+    metrics: Arc<Metrics>,
+    releases: Releases,
+    writes: Arc<WriteGate>,
+    snapshot: SnapshotFlags,
     /// Whether each shard has twins. Changed under its lock.
-    pub(super) has_twins: [AtomicBool; SHARDS],
-    pub(super) contention: ContentionTracker,
+    has_twins: [AtomicBool; SHARDS],
+    contention: ContentionTracker,
     /// One page of zeros, sent in place of stale pages.
-    pub(super) zeros: RegionSlice,
+    zeros: RegionSlice,
     /// The bytes 0 and 1, from which the poison flags of a message are gathered.
-    pub(super) flags: [RegionSlice; 2],
+    flags: [RegionSlice; 2],
 }
 
-/// A locked shard, and the scratch state of that critical section.
+/// A locked shard, and the state that lasts for that critical section.
 pub(super) struct ShardContext<'a> {
     env: &'a ShardEnv,
     index: usize,
     shard: &'a mut Shard,
     deferred: &'a mut DeferredActions,
-    /// The time, read on first use.
-    now: Option<Nanos>,
-    /// The most recently used file.
-    file: Option<Arc<File>>,
-    /// The first page and the payload of the message being handled.
-    payload: Option<(PageId, &'a [u8])>,
-    /// Inputs caused by effects. They are applied after all effects of the current step.
-    follow_ups: VecDeque<Input>,
-    /// Pages whose frames become spare when the critical section ends.
-    freed: SmallVec<[PageId; 2]>,
-    filled: frames::Filled,
-    /// The page that was zeroed last, until a direct access uses it.
-    zeroed: Option<PageId>,
-    /// A received page that is passed to its only waiter before it is stored in a frame.
-    unstored: Option<(PageId, &'a [u8])>,
+    clock: Clock<'a>,
+    files: FileCache<'a>,
+    arrival: Arrival<'a>,
+    follow_ups: FollowUps,
     /// Granted faults that may map several pages. They complete after all effects of the current step.
-    fault_arounds: Vec<(PageId, ProcessFault)>,
+    fault_arounds: Vec<GrantedFault>,
 }
 
 /// All shards of this node.
@@ -145,18 +138,67 @@ pub(super) fn shard_of(page: PageId) -> usize {
     page.extent().hash() as usize % SHARDS
 }
 
+impl Shard {
+    fn heap_bytes(&self) -> usize {
+        let engine_bytes = self.pages.engine().map_or(0, |engine| engine.heap_bytes(FRAME_INDEX_BYTES));
+        engine_bytes + self.twins.heap_bytes() + self.snapshot.heap_bytes()
+    }
+}
+
+impl ShardContext<'_> {
+    pub(super) fn engine(&self) -> Option<&Engine> {
+        self.shard.pages.engine()
+    }
+
+    pub(super) fn pages(&self) -> &PageStates {
+        &self.shard.pages
+    }
+
+    pub(super) fn revocations(&mut self) -> &mut Revocations {
+        &mut self.shard.revocations
+    }
+
+    pub(super) fn inactive(&mut self) -> &mut InactivePages {
+        &mut self.shard.inactive
+    }
+}
+
 impl Shards {
-    pub(super) fn new(env: ShardEnv) -> Result<Self, MemoryError> {
-        let bytes = STAGING_PAGES * PAGE_BYTES;
-        let region = Region::new("scifs-staging", (SHARDS * bytes) as u64)?;
-        let shard = |index: usize| {
-            let staging = StagingBuffer::new(&region.slice((index * bytes) as u64, bytes)?);
-            Ok(Mutex::new(Shard { staging, ..Shard::default() }))
+    pub(super) fn new(
+        files: &Arc<FileTable>,
+        peers: &Arc<Peers>,
+        processes: &Arc<dyn ProcessMappings>,
+        reclaim: &Arc<ReclaimQueue>,
+        metrics: &Arc<Metrics>,
+    ) -> Result<Self, MemoryError> {
+        // The fabric sends only from regions, so even constants need one.
+        let constants = Region::new("scifs-constants", 2 * PAGE_BYTES as u64)?.whole();
+        constants.write_at(PAGE_BYTES, &[1])?;
+        let env = ShardEnv {
+            files: Arc::clone(files),
+            peers: Arc::clone(peers),
+            processes: Arc::clone(processes),
+            reclaim: Arc::clone(reclaim),
+            metrics: Arc::clone(metrics),
+            releases: Releases::default(),
+            writes: Arc::default(),
+            snapshot: SnapshotFlags::default(),
+            has_twins: [const { AtomicBool::new(false) }; SHARDS],
+            contention: ContentionTracker::default(),
+            zeros: constants.part(0, PAGE_BYTES)?,
+            flags: [constants.part(0, 1)?, constants.part(PAGE_BYTES, 1)?],
         };
-        let shards = (0..SHARDS).map(shard).collect::<Result<_, MemoryError>>()?;
+
+        let staging_bytes = STAGING_PAGES * PAGE_BYTES;
+        let region = Region::new("scifs-staging", (SHARDS * staging_bytes) as u64)?;
+        let mut shards = Vec::with_capacity(SHARDS);
+        for index in 0..SHARDS {
+            let staging = StagingBuffer::new(&region.slice((index * staging_bytes) as u64, staging_bytes)?);
+            shards.push(Mutex::new(Shard { staging, ..Shard::default() }));
+        }
         Ok(Self {
-            shards,
-            charges: (0..SHARDS).map(|_| env.files.memory().charge_metadata(0)).collect(),
+            shards: shards.into(),
+            charges: (0..SHARDS).map(|_| files.memory().charge_metadata(0)).collect(),
             writebacks: (0..SHARDS).map(|_| WritebackQueue::default()).collect(),
             entered: [const { AtomicBool::new(false) }; SHARDS],
             env,
@@ -184,6 +226,7 @@ impl Shards {
         self.enter(self.shards[index].lock(), index, Some(run), None, deferred, f)
     }
 
+    /// Runs a critical section. `scope` limits it to some pages, and `payload` has their contents.
     fn enter<T>(
         &self,
         mut shard: MutexGuard<'_, Shard>,
@@ -202,36 +245,37 @@ impl Shards {
             index,
             shard: &mut shard,
             deferred,
-            now: None,
-            file: None,
-            payload: None,
-            follow_ups: VecDeque::new(),
-            freed: SmallVec::new(),
-            filled: Default::default(),
-            zeroed: None,
-            unstored: None,
+            clock: Clock::new(&self.env.peers),
+            files: FileCache::new(&self.env.files),
+            arrival: Arrival::new(&self.env.metrics),
+            follow_ups: FollowUps::default(),
             fault_arounds: Vec::new(),
         };
+        // The kernel considers these writebacks complete, so nothing may see the frames without them.
         for Writeback { file, page, offset, bytes } in self.writebacks[index].take() {
             context.apply_writeback(&file, page, offset, &bytes);
         }
         context.process_queued_acks(scope);
-        context.payload = scope.map(|run| run.first).zip(payload);
+        // Only now, so that no effect of an ack can mistake the payload for its own.
+        if let Some(run) = scope
+            && let Some(payload) = payload
+        {
+            context.arrival.set_payload(run.first, payload);
+        }
+
         let result = f(&mut context);
-        context.retire_freed_frames();
-        let engine_bytes = context.engine().map_or(0, |engine| engine.heap_bytes(FRAME_INDEX_BYTES));
-        let Shard { twins, tracking, .. } = &context.shard;
-        self.charges[index].set(engine_bytes + twins.len() * PAGE_BYTES + tracking.heap_bytes());
+
+        context.frames().limit_spare();
+        self.charges[index].set(context.shard.heap_bytes());
         if !context.deferred.invalidations.is_empty() {
-            context.deferred.file_hint = context.file.take();
+            context.deferred.file_hint = context.files.replace(None);
         }
         result
     }
 
     /// Inspects a shard's engine, if it is serving, without applying queued work.
     pub(super) fn inspect<T>(&self, index: usize, f: impl FnOnce(&Engine) -> T) -> Option<T> {
-        let shard = self.shards[index].lock();
-        shard.engine.as_ref().filter(|_| !shard.ended).map(f)
+        self.shards[index].lock().pages.serving_engine().map(f)
     }
 
     pub(super) fn for_each_engine(&self, mut f: impl FnMut(&Engine)) {
@@ -258,6 +302,15 @@ impl Shards {
 
     pub(super) fn has_twins(&self, index: usize) -> bool {
         self.env.has_twins[index].load(Ordering::SeqCst)
+    }
+
+    /// Returns the pages that have recently moved several times, in no particular order.
+    pub(super) fn hot_pages(&self) -> Vec<(PageId, PageActivity)> {
+        self.env.contention.hot_pages(self.env.peers.now())
+    }
+
+    pub(super) fn reset_hot_pages(&self) {
+        self.env.contention.reset();
     }
 
     pub(super) fn local_member(&self) -> Option<MemberNo> {
@@ -287,10 +340,12 @@ impl Shards {
             shard_of(message.page)
         };
         let mut shard = self.shards[index].lock();
-        if shard.may_queue(&message) {
-            return shard.incoming_acks.push(node, message);
+        if shard.mailbox.may_queue(&message, &shard.pages) {
+            shard.mailbox.queue_ack(node, message);
+            return;
         }
-        let scope = message.is_urgent().then_some(Run { first: message.page, pages: message.run });
+        // Only an urgent message may overtake the queued acks.
+        let scope = message.is_urgent().then_some(Run::of_message(&message));
         self.enter(shard, index, scope, Some(payload), deferred, |shard| {
             shard.on_message(node, message, payload)
         });
@@ -299,7 +354,9 @@ impl Shards {
     /// Processes the queued acks of every shard that can be locked without blocking.
     pub(super) fn process_queued_acks(&self, deferred: &mut DeferredActions) {
         for (index, shard) in self.shards.iter().enumerate() {
-            if let Some(shard) = shard.try_lock().filter(|shard| !shard.incoming_acks.is_empty()) {
+            if let Some(shard) = shard.try_lock()
+                && shard.mailbox.has_queued_acks()
+            {
                 self.enter(shard, index, None, None, deferred, |_| {});
             }
         }
@@ -307,24 +364,28 @@ impl Shards {
 
     /// Stores data that the kernel wrote back. Waits for a shard lock only if its writeback queue is full.
     pub(super) fn write_back(&self, file: &Arc<File>, offset: u64, data: &[u8]) -> Result<(), PagerError> {
-        let (first, last) = page_range(offset, data.len() as u64).ok_or(PagerError::Range)?;
-        for index in first..=last {
-            let Some(part) = part_of(offset, data.len(), index) else { continue };
-            let Some(bytes) = data.get(part.in_range..part.in_range + part.bytes) else { continue };
-            let page = file.page(index);
-            let index = shard_of(page);
-            let deferred = &mut DeferredActions::default();
-            let apply = |shard: &mut ShardContext<'_>| shard.apply_writeback(file, page, part.in_page, bytes);
-            if let Some(shard) = self.shards[index].try_lock() {
-                self.enter(shard, index, Some(Run::single(page)), None, deferred, apply);
-                continue;
-            }
-            let writeback =
-                Writeback { file: Arc::clone(file), page, offset: part.in_page, bytes: bytes.to_vec() };
-            if !self.writebacks[index].push(writeback) {
-                self.with(index, deferred, apply);
+        for index in page_range(offset, data.len() as u64).ok_or(PagerError::Range)? {
+            if let Some(part) = part_of(offset, data.len(), index)
+                && let Some(bytes) = data.get(part.in_buffer())
+            {
+                self.write_back_page(file, file.page(index), part.page_offset, bytes);
             }
         }
         Ok(())
+    }
+
+    fn write_back_page(&self, file: &Arc<File>, page: PageId, offset: usize, bytes: &[u8]) {
+        let index = shard_of(page);
+        // A writeback defers nothing, and neither do the queued acks, because nothing waits for them.
+        let deferred = &mut DeferredActions::default();
+        let apply = |shard: &mut ShardContext<'_>| shard.apply_writeback(file, page, offset, bytes);
+        if let Some(shard) = self.shards[index].try_lock() {
+            self.enter(shard, index, Some(Run::single(page)), None, deferred, apply);
+            return;
+        }
+        let writeback = Writeback { file: Arc::clone(file), page, offset, bytes: bytes.to_vec() };
+        if !self.writebacks[index].push(writeback) {
+            self.with(index, deferred, apply);
+        }
     }
 }

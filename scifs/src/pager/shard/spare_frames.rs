@@ -1,4 +1,6 @@
 //! An LRU list of frames that are still allocated although their page has left this node.
+//!
+//! An entry is only a hint. The page may have returned since, or may never have had a frame.
 
 use std::collections::VecDeque;
 
@@ -12,6 +14,7 @@ pub(super) struct SpareFrames {
     /// Entries in insertion order. One is stale unless its sequence number matches `latest`.
     queue: VecDeque<(u64, PageId)>,
     latest: FxHashMap<PageId, u64>,
+    has_grown: bool,
 }
 
 /// The queue is compacted when stale entries outnumber live ones by more than this.
@@ -31,12 +34,18 @@ impl SpareFrames {
     }
 
     pub(super) fn push(&mut self, page: PageId) {
+        self.has_grown = true;
         self.sequence += 1;
         self.queue.push_back((self.sequence, page));
         self.latest.insert(page, self.sequence);
         if self.queue.len() > 2 * self.latest.len() + STALE_MAX {
             self.queue.retain(|(sequence, page)| self.latest.get(page) == Some(sequence));
         }
+    }
+
+    /// Returns whether a page was pushed since the previous call.
+    pub(super) fn take_has_grown(&mut self) -> bool {
+        std::mem::take(&mut self.has_grown)
     }
 
     /// Removes the oldest entry.
@@ -60,11 +69,15 @@ mod tests {
     fn pushing_a_page_again_moves_it_to_the_back() {
         let page = |index| PageId { segment: SegmentId(1), index };
         let mut spare = SpareFrames::default();
-        [1, 2, 3, 1].map(page).into_iter().for_each(|page| spare.push(page));
+        for index in [1, 2, 3, 1] {
+            spare.push(page(index));
+        }
         assert_eq!(spare.len(), 3);
         assert_eq!([2, 3, 1].map(|index| Some(page(index))), [(); 3].map(|()| spare.pop()));
         assert_eq!((spare.pop(), spare.len()), (None, 0));
-        (0..10_000).for_each(|n| spare.push(page(n % 2)));
+        for n in 0..10_000 {
+            spare.push(page(n % 2));
+        }
         assert!(spare.queue.len() <= 4 + STALE_MAX);
         assert_eq!([spare.pop(), spare.pop(), spare.pop()], [Some(page(0)), Some(page(1)), None]);
     }

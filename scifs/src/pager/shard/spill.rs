@@ -1,4 +1,4 @@
-//! Tracks the pages that are in the spill file, under the shard lock (`MapperId::DISK`).
+//! Moves pages to and from the spill file, under the shard lock (`MapperId::DISK`).
 //!
 //! The engine revokes this mapper before anything else may use a page. Its frame stays valid while it is
 //! being written, so a revocation then only cancels the spill. Afterwards it has to read the page back.
@@ -8,131 +8,143 @@ use std::sync::Arc;
 use scios::limits::PAGE_BYTES;
 use scios::memory::SpillBlock;
 
-use super::ShardContext;
+use super::page_states::PageStates;
+use super::section::{FileCache, FollowUps};
+use super::{DeferredActions, ShardContext, ShardEnv};
 use crate::coherence::{Effect, MapperId, Mode, PageId};
-use crate::pager::file::{File, Run, coalesce};
+use crate::pager::file::{File, Run, SpilledPage, coalesce};
 
-impl ShardContext<'_> {
-    /// Returns the block that has the page's contents, if its frame does not.
-    pub(crate) fn block(&mut self, page: PageId) -> Option<Arc<SpillBlock>> {
-        self.existing_file(page)?.spilled().get(page)
+/// The caller must apply the follow-up inputs after `finish_spill`, `finish_load` and `tidy`.
+pub(crate) struct SpillHandler<'s, 'a> {
+    env: &'a ShardEnv,
+    pages: &'s PageStates,
+    files: &'s mut FileCache<'a>,
+    follow_ups: &'s mut FollowUps,
+    deferred: &'s mut DeferredActions,
+}
+
+impl<'a> ShardContext<'a> {
+    pub(crate) fn spill(&mut self) -> SpillHandler<'_, 'a> {
+        SpillHandler {
+            env: self.env,
+            pages: &self.shard.pages,
+            files: &mut self.files,
+            follow_ups: &mut self.follow_ups,
+            deferred: self.deferred,
+        }
     }
 
     /// Gives the idle pages of a run to the disk. Returns them, with their contents at the start of `copies`.
     pub(crate) fn begin_spill(&mut self, run: Run, copies: &mut [[u8; PAGE_BYTES]]) -> Vec<PageId> {
-        let (Some(file), mut pages) = (self.existing_file(run.first).cloned(), Vec::new()) else {
-            return Vec::new();
-        };
-        self.drain_staging(&[]);
+        let mut pages = Vec::new();
+        let Some(file) = self.files.get(run.first).cloned() else { return pages };
+        self.frames().drain_staging(&[]);
         for page in run.iter() {
-            let is_idle = self
-                .serving_engine()
-                .is_some_and(|engine| engine.is_accessible(page, MapperId::DISK, Mode::Read))
-                && self.is_unmapped(page)
-                && !self.shard.twins.contains_key(&page);
+            let is_idle = self.shard.pages.is_accessible(page, MapperId::DISK, Mode::Read)
+                && self.shard.pages.is_unmapped(page)
+                && !self.shard.twins.contains(page);
+            if !is_idle {
+                continue;
+            }
             // A poisoned page stays poisoned, whatever its block contains.
-            if is_idle
-                && (file.is_poisoned(page)
-                    || file.with_frame(page, |frame| frame.read_to(&mut copies[pages.len()])).is_some())
-            {
+            if file.frames().is_poisoned(page) || file.frames().read(page, &mut copies[pages.len()]) {
                 pages.push(page);
             }
         }
-        coalesce(&mut pages)
-            .into_iter()
-            .for_each(|run| self.speculative_fault(run, MapperId::DISK, Mode::Read));
+        for run in coalesce(&mut pages) {
+            self.speculative_fault(run, MapperId::DISK, Mode::Read);
+        }
         pages
     }
+}
 
-    /// Replaces the frames of the pages from `begin_spill` with their blocks, unless the spill was cancelled.
-    /// Pages beyond the last block stay in memory. Returns the number of frames freed.
+impl SpillHandler<'_, '_> {
+    /// Returns the block that has the page's contents, if its frame does not.
+    pub(crate) fn block(&mut self, page: PageId) -> Option<Arc<SpillBlock>> {
+        self.files.get(page)?.frames().spilled().get(page)
+    }
+
+    /// Replaces the frames of the pages from `begin_spill` with their blocks. Returns the number of frames
+    /// freed.
     pub(crate) fn finish_spill(&mut self, pages: &[PageId], blocks: &[Arc<SpillBlock>]) -> usize {
-        let Some(file) = pages.first().and_then(|page| self.existing_file(*page)).cloned() else { return 0 };
+        let Some(first) = pages.first() else { return 0 };
+        let Some(file) = self.files.get(*first) else { return 0 };
+        let frames = file.frames();
         let mut spilled = Vec::new();
-        for (&page, block) in
-            pages.iter().zip(blocks).filter(|(page, _)| self.mode_of(**page, MapperId::DISK).is_some())
-        {
-            file.while_current(page, 1, |_| {
-                file.spilled().insert(page, Arc::clone(block));
+        for (&page, block) in pages.iter().zip(blocks) {
+            // A revocation has cancelled the spill, and the block may be outdated.
+            if self.pages.mode_of(page, MapperId::DISK).is_none() {
+                continue;
+            }
+            frames.while_current(page, 1, |_| {
+                frames.spilled().insert(page, Arc::clone(block));
                 spilled.push(page);
             });
         }
-        coalesce(&mut spilled).into_iter().for_each(|run| file.release(run.first, run.pages.into()));
-        pages.iter().skip(blocks.len()).for_each(|page| self.queue_release(*page, MapperId::DISK, None));
-        self.apply_follow_ups();
+        for run in coalesce(&mut spilled) {
+            frames.free(run);
+        }
+        // The pages that could not be written stay in memory.
+        for page in pages.iter().skip(blocks.len()) {
+            self.follow_ups.released(*page, MapperId::DISK, None);
+        }
         spilled.len()
     }
 
     /// Handles a page that reclaim has found with a frame. Returns whether the disk had it.
-    pub(crate) fn tidy_spilled(&mut self, file: &File, page: PageId) -> bool {
-        let view = self.engine().and_then(|engine| engine.page(page));
-        if !view.is_some_and(|view| view.is_spilled() && !view.busy) {
+    pub(crate) fn tidy(&mut self, file: &File, page: PageId) -> bool {
+        if !self.pages.get(page).is_some_and(|view| view.is_spilled() && !view.busy) {
             return false;
         }
-        if file.spilled().get(page).is_some() {
+        if file.frames().spilled().get(page).is_some() {
             // A request reserved the frame and did not use it.
-            file.release(page, 1);
+            file.frames().free(Run::single(page));
         } else {
             // A grant has replaced a retained copy.
-            self.queue_release(page, MapperId::DISK, None);
-            self.apply_follow_ups();
+            self.follow_ups.released(page, MapperId::DISK, None);
         }
         true
     }
 
-    pub(super) fn revoke_from_disk(&mut self, page: PageId) {
+    pub(super) fn revoke(&mut self, page: PageId) {
         match self.block(page) {
-            Some(block) => self.deferred.loads.push((page, block)),
-            None => self.queue_release(page, MapperId::DISK, None),
+            Some(block) => self.deferred.loads.push(SpilledPage { page, block }),
+            None => self.follow_ups.released(page, MapperId::DISK, None),
         }
     }
 
-    /// Moves a page from its block to a frame, or poisons it if there are no `bytes`. The caller must then
-    /// apply the follow-up inputs.
-    pub(crate) fn finish_load(&mut self, page: PageId, block: &Arc<SpillBlock>, bytes: Option<&[u8]>) {
+    /// Moves a page from its block to a frame, or poisons it if there are no `bytes`.
+    pub(crate) fn finish_load(&mut self, loaded: &SpilledPage, bytes: Option<&[u8]>) {
         // The pages of a retired engine, with their blocks, belong to the next membership.
-        let Some(file) = self.existing_file(page).cloned().filter(|_| self.engine().is_some()) else {
+        if self.pages.engine().is_none() {
             return;
-        };
-        match file.spilled().get(page) {
-            Some(current) if !Arc::ptr_eq(&current, block) => return,
+        }
+        let page = loaded.page;
+        let Some(file) = self.files.get(page) else { return };
+        let frames = file.frames();
+        match frames.spilled().get(page) {
+            // The page was spilled again meanwhile.
+            Some(block) if !Arc::ptr_eq(&block, &loaded.block) => return,
             Some(_) => {
-                file.put(page, bytes.unwrap_or(&[0; PAGE_BYTES]));
+                frames.put(page, bytes.unwrap_or(&[0; PAGE_BYTES]));
                 if bytes.is_none() {
-                    file.poison(page);
+                    frames.poison(page);
                 }
-                file.spilled().remove(page);
+                frames.spilled().remove(page);
             }
             // The page was truncated meanwhile.
             None => {}
         }
-        self.queue_release(page, MapperId::DISK, None);
+        self.follow_ups.released(page, MapperId::DISK, None);
     }
 
     /// Poisons a page whose block cannot be repaired, unless the page has left that block meanwhile.
-    pub(crate) fn poison_spilled(&mut self, page: PageId, block: &Arc<SpillBlock>) {
-        if self.block(page).is_some_and(|current| Arc::ptr_eq(&current, block))
-            && let Some(file) = self.existing_file(page)
+    pub(crate) fn poison(&mut self, damaged: &SpilledPage) {
+        if self.block(damaged.page).is_some_and(|block| Arc::ptr_eq(&block, &damaged.block))
+            && let Some(file) = self.files.get(damaged.page)
         {
-            file.poison(page);
+            file.frames().poison(damaged.page);
         }
-    }
-
-    /// Copies whatever this node has in memory of a page, without any permission. The bytes may be outdated
-    /// or torn, so only a checksum can tell what they are worth. Returns false if there are none.
-    pub(crate) fn peek(&mut self, page: PageId, into: &mut [u8; PAGE_BYTES]) -> bool {
-        if let Some(staged) = self.shard.staging.get(page) {
-            return staged.read_to(into).is_ok();
-        }
-        // The write that finds a block damaged may already have invalidated this copy.
-        let view = self.engine().and_then(|engine| engine.page(page));
-        let has_frame = view.is_some_and(|view| view.state.has_frame() || view.is_retained)
-            || self.shard.spare.contains(page);
-        has_frame
-            && self.existing_file(page).is_some_and(|file| {
-                file.memory().is_resident(page.index.into())
-                    && file.with_frame(page, |frame| frame.read_to(into)).is_some()
-            })
     }
 
     /// Prepares for the effects that change a retained copy, for which the engine revokes no mapper.
@@ -143,11 +155,17 @@ impl ShardContext<'_> {
         for effect in effects {
             match *effect {
                 Effect::Fill { page } | Effect::Zero { page } | Effect::Free { page } => {
-                    self.existing_file(page).iter().for_each(|file| file.spilled().remove(page));
+                    if let Some(file) = self.files.get(page) {
+                        file.frames().spilled().remove(page);
+                    }
                 }
-                // Recovery replays a diff, which cannot wait for the disk and must not be missing.
-                Effect::Patch { page, .. } if self.block(page).is_some() => {
-                    self.existing_file(page).iter().for_each(|file| file.poison(page));
+                Effect::Patch { page, .. } => {
+                    // Recovery replays a diff, which cannot wait for the disk and must not be missing.
+                    if let Some(file) = self.files.get(page)
+                        && file.frames().spilled().get(page).is_some()
+                    {
+                        file.frames().poison(page);
+                    }
                 }
                 _ => {}
             }

@@ -11,41 +11,50 @@ use crate::coherence::PageId;
 #[derive(Debug, Default)]
 pub(super) struct StagingBuffer {
     free_slots: Vec<RegionSlice>,
-    pages: Vec<(PageId, RegionSlice)>,
+    staged: Vec<StagedPage>,
+}
+
+#[derive(Debug)]
+struct StagedPage {
+    page: PageId,
+    slot: RegionSlice,
 }
 
 impl StagingBuffer {
     /// Divides `memory` into page-sized slots.
     pub(super) fn new(memory: &RegionSlice) -> Self {
         let slots = (0..memory.bytes() / PAGE_BYTES).map(|n| memory.part(n * PAGE_BYTES, PAGE_BYTES));
-        Self { free_slots: slots.filter_map(Result::ok).collect(), pages: Vec::new() }
+        Self { free_slots: slots.filter_map(Result::ok).collect(), staged: Vec::new() }
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.pages.is_empty()
+        self.staged.is_empty()
     }
 
-    /// Stages a page. Returns false if the buffer is full.
+    /// Stages a page. Returns false if the caller must store it elsewhere.
     pub(super) fn put(&mut self, page: PageId, bytes: &[u8]) -> bool {
         let Some(slot) = self.free_slots.pop() else { return false };
-        let put = slot.write_from(bytes).is_ok();
-        self.pages.push((page, slot));
-        put
+        if slot.write_from(bytes).is_err() {
+            self.free_slots.push(slot);
+            return false;
+        }
+        self.staged.push(StagedPage { page, slot });
+        true
     }
 
     pub(super) fn get(&self, page: PageId) -> Option<&RegionSlice> {
-        self.pages.iter().find(|(staged, _)| *staged == page).map(|(_, bytes)| bytes)
+        self.staged.iter().find(|staged| staged.page == page).map(|staged| &staged.slot)
     }
 
-    pub(super) fn pages(&self) -> impl Iterator<Item = PageId> {
-        self.pages.iter().map(|(page, _)| *page)
+    pub(super) fn pages(&self) -> Vec<PageId> {
+        self.staged.iter().map(|staged| staged.page).collect()
     }
 
     /// Removes a page. The returned slice is valid until the next `put`.
     pub(super) fn take(&mut self, page: PageId) -> Option<RegionSlice> {
-        let at = self.pages.iter().position(|(staged, _)| *staged == page)?;
-        let (_, bytes) = self.pages.swap_remove(at);
-        self.free_slots.push(bytes.clone());
-        Some(bytes)
+        let position = self.staged.iter().position(|staged| staged.page == page)?;
+        let slot = self.staged.swap_remove(position).slot;
+        self.free_slots.push(slot.clone());
+        Some(slot)
     }
 }

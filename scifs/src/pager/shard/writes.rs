@@ -1,41 +1,31 @@
-//! Tracks write access to pages, and keeps the pages of replicated files.
+//! Reports write access to the snapshot and to replication, and takes it away again.
 
 use super::ShardContext;
-use crate::coherence::{Input, MapperId, Mode, PageId, Protection};
+use crate::coherence::{Input, PageId, Protection};
 use crate::pager::file::inode_of;
 
 impl ShardContext<'_> {
     /// Runs before a mapper first stores to a page under a new permission, and before each direct write.
+    /// This is the only source of both records of dirty pages.
     pub(super) fn on_write(&mut self, page: PageId) {
-        self.track_write(page);
-        if self.open_file(page).is_some_and(|file| file.is_replicated()) {
-            self.keep(page);
+        self.snapshot().on_write(page);
+        if self.files.get_or_create(page).is_some_and(|file| file.is_replicated()) {
+            // A flush needs the page here, even if another node writes it first.
+            self.shard.pages.keep(page);
             self.env.writes.mark_dirty(inode_of(page), page.index, self.env.files.memory().available_bytes());
         }
     }
 
-    pub(super) fn keep(&mut self, page: PageId) {
-        self.shard.engine.iter_mut().for_each(|engine| engine.keep(page));
-    }
-
-    pub(crate) fn is_kept(&self, page: PageId) -> bool {
-        self.engine().and_then(|engine| engine.page(page)).is_some_and(|view| view.is_kept)
-    }
-
     /// Stops keeping a page, unless this node has unflushed writes to it.
     pub(crate) fn unkeep(&mut self, page: PageId) {
-        if self.is_kept(page) && !self.env.writes.is_unflushed(inode_of(page), page.index) {
+        if self.shard.pages.is_kept(page) && !self.env.writes.is_unflushed(inode_of(page), page.index) {
             self.input(Input::Unkeep { page });
         }
     }
 
-    pub(crate) fn is_writable(&self, page: PageId) -> bool {
-        [MapperId::VM, MapperId::FILE].iter().any(|mapper| self.mode_of(page, *mapper) == Some(Mode::Write))
-    }
-
     /// Starts to revoke the write access to a page. Returns whether a mapper had it.
     pub(crate) fn protect(&mut self, page: PageId) -> bool {
-        let is_writable = self.is_writable(page);
+        let is_writable = self.shard.pages.is_writable(page);
         if is_writable {
             self.input(Input::Protect { page, scope: Protection::All });
         }
@@ -44,6 +34,8 @@ impl ShardContext<'_> {
 
     /// Returns whether a revocation of write access is in progress.
     pub(crate) fn is_protecting(&self, page: PageId) -> bool {
-        (self.shard.unmapping.contains(&page) || self.is_invalidating(page)) && self.is_writable(page)
+        let revocations = &self.shard.revocations;
+        let is_claimed = revocations.is_unmapping(page) || revocations.is_invalidating(page);
+        is_claimed && self.shard.pages.is_writable(page)
     }
 }

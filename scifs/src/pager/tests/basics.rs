@@ -9,7 +9,8 @@ const PAGE: u64 = PAGE_BYTES as u64;
 #[test]
 fn writes_are_visible_remotely_across_page_and_extent_boundaries() {
     let cluster = Cluster::new(&ClusterOptions::default());
-    let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let a = &cluster.nodes[0];
+    let b = &cluster.nodes[1];
     let data: Vec<u8> = (0..5 * PAGE_BYTES as u32 / 4).flat_map(u32::to_le_bytes).collect();
     for offset in [0, 100, 511 * PAGE - 7, (1 << 40) - 3] {
         a.write(7, offset, &data).unwrap();
@@ -24,7 +25,8 @@ fn writes_are_visible_remotely_across_page_and_extent_boundaries() {
 #[test]
 fn mappings_are_coherent_with_reads_and_writes() {
     let cluster = Cluster::new(&ClusterOptions::default());
-    let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let a = &cluster.nodes[0];
+    let b = &cluster.nodes[1];
     a.open(7);
     b.open(7);
     for round in 0..20 {
@@ -42,7 +44,8 @@ fn mappings_are_coherent_with_reads_and_writes() {
 #[test]
 fn opening_for_write_revokes_read_only_cached_pages() {
     let cluster = Cluster::new(&ClusterOptions::default());
-    let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let a = &cluster.nodes[0];
+    let b = &cluster.nodes[1];
     a.write(7, 0, &5u64.to_le_bytes()).unwrap();
     assert_eq!((a.load(7, 0), b.load(7, 0)), (5, 5), "shared by readers");
     a.open(7);
@@ -53,7 +56,8 @@ fn opening_for_write_revokes_read_only_cached_pages() {
 #[test]
 fn page_reclaimed_by_the_kernel_can_be_reread() {
     let cluster = Cluster::new(&ClusterOptions::default());
-    let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let a = &cluster.nodes[0];
+    let b = &cluster.nodes[1];
     a.open(7);
     assert_eq!(a.increment(7, 0), 0);
     a.kernel.shrink(7, 0);
@@ -66,7 +70,8 @@ fn page_reclaimed_by_the_kernel_can_be_reread() {
 #[test]
 fn single_fuse_worker_does_not_deadlock() {
     let cluster = Cluster::new(&ClusterOptions { workers: 1, ..ClusterOptions::default() });
-    let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let a = &cluster.nodes[0];
+    let b = &cluster.nodes[1];
     a.open(7);
     for round in 0..10 {
         assert_eq!(a.increment(7, 0), 2 * round);
@@ -87,18 +92,18 @@ fn seek_and_stat_combine_all_homes() {
     for node in [a, b, c] {
         let file = node.file(7);
         // Members connect on demand, so these queries also exercise dialing.
-        let data = |page| node.pager.next_data(&file, page, 10_000).unwrap();
-        let hole = |page| node.pager.next_hole(&file, page, 10_000).unwrap();
+        let data = |page| node.pager.queries().next_data(&file, page, 10_000).unwrap();
+        let hole = |page| node.pager.queries().next_hole(&file, page, 10_000).unwrap();
         assert_eq!(
             [data(0), data(4), data(5), data(601), data(5_001)],
             [Some(3), Some(4), Some(600), Some(5_000), None]
         );
         assert_eq!([hole(0), hole(3), hole(4), hole(600), hole(5_000)], [0, 5, 5, 601, 5_001]);
-        assert_eq!(node.pager.next_hole(&file, 5_000, 5_000).unwrap(), 5_001);
+        assert_eq!(node.pager.queries().next_hole(&file, 5_000, 5_000).unwrap(), 5_001);
     }
     for node in [a, b, c] {
         let stats: Vec<_> =
-            node.pager.stat(&node.file(7)).into_iter().map(|(_, stat)| stat.unwrap()).collect();
+            node.pager.queries().stat(&node.file(7)).into_iter().map(|(_, stat)| stat.unwrap()).collect();
         let homes: u64 = stats.iter().map(|stat| stat.pages_home).sum();
         let exclusive: u64 = stats.iter().map(|stat| stat.pages_exclusive).sum();
         assert_eq!((stats.len(), homes, exclusive), (3, 4, 4), "{stats:?}");
@@ -108,10 +113,13 @@ fn seek_and_stat_combine_all_homes() {
 #[test]
 fn sequential_loads_prefill_the_cache_with_revocable_pages() {
     let cluster = Cluster::new(&ClusterOptions::default());
-    let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let a = &cluster.nodes[0];
+    let b = &cluster.nodes[1];
     let number = |page: u32| u64::from(page).to_le_bytes();
-    (0..64).for_each(|page| a.write(7, u64::from(page) * PAGE, &number(page)).unwrap());
-    b.file(7).update_size(1, 64 * PAGE);
+    for page in 0..64 {
+        a.write(7, u64::from(page) * PAGE, &number(page)).unwrap();
+    }
+    b.file(7).cached_size().update(1, 64 * PAGE);
     b.read(7, 0, 64 * PAGE_BYTES).unwrap();
     assert_eq!((b.load(7, 0), b.load(7, 1)), (0, 1));
     assert!(b.kernel.cached() > 2, "no page was prefilled");
@@ -128,10 +136,11 @@ fn sequential_loads_prefill_the_cache_with_revocable_pages() {
 #[test]
 fn unaligned_sequential_reads_trigger_readahead() {
     let cluster = Cluster::new(&ClusterOptions::default());
-    let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let a = &cluster.nodes[0];
+    let b = &cluster.nodes[1];
     let data: Vec<u8> = (0..64 * PAGE_BYTES as u32 / 4).flat_map(u32::to_le_bytes).collect();
     a.write(7, 0, &data).unwrap();
-    b.file(7).update_size(1, 64 * PAGE);
+    b.file(7).cached_size().update(1, 64 * PAGE);
     for (n, part) in data.chunks(6_000).enumerate() {
         assert_eq!(b.read(7, n as u64 * 6_000, part.len()).unwrap(), part);
     }
@@ -142,10 +151,13 @@ fn unaligned_sequential_reads_trigger_readahead() {
 #[test]
 fn sequential_partial_writes_prefetch_remote_pages_but_not_holes() {
     let cluster = Cluster::new(&ClusterOptions::default());
-    let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let a = &cluster.nodes[0];
+    let b = &cluster.nodes[1];
     let write = |node: &Node, pages: u64| {
-        node.file(7).update_size(1, 64 * PAGE);
-        (0..2 * pages).for_each(|half| node.write(7, half * PAGE / 2, &[1; PAGE_BYTES / 2]).unwrap());
+        node.file(7).cached_size().update(1, 64 * PAGE);
+        for half in 0..2 * pages {
+            node.write(7, half * PAGE / 2, &[1; PAGE_BYTES / 2]).unwrap();
+        }
     };
     write(a, 32);
     assert_eq!(a.pager.metrics().readahead_pages.get(), 0);

@@ -91,7 +91,8 @@ pub(super) struct ClusterOptions {
 impl Default for ClusterOptions {
     fn default() -> Self {
         let hold_min = crate::pager::limits::HOLD_MIN;
-        let (processes, isolation_timeout) = (Arc::new(NoProcesses), crate::pager::limits::ISOLATION_TIMEOUT);
+        let processes = Arc::new(NoProcesses);
+        let isolation_timeout = crate::pager::limits::ISOLATION_TIMEOUT;
         Self { nodes: 2, memory_bytes: 64 << 20, workers: 3, hold_min, processes, isolation_timeout }
     }
 }
@@ -108,13 +109,15 @@ impl Cluster {
             while let Ok(Event::View(view, listeners)) = receiver.recv() {
                 for (_, pager) in listeners {
                     if let Some(pager) = pager.upgrade() {
-                        pager.apply_view(&view);
+                        pager.lifecycle().apply_view(&view);
                     }
                 }
             }
         });
         let mut cluster = Self { nodes: Vec::new(), coordinator };
-        (0..options.nodes).for_each(|_| cluster.add(options));
+        for _ in 0..options.nodes {
+            cluster.add(options);
+        }
         cluster
     }
 
@@ -135,7 +138,7 @@ impl Cluster {
         let pager = Pager::new(config).unwrap();
         kernel.mount(&pager);
         rpc.start().unwrap();
-        pager.serve();
+        pager.lifecycle().serve();
         self.coordinator.change(|state| {
             let number = state.view.members.iter().map(|m| m.number + 1).max().unwrap_or(0);
             let address = rpc.fabric().address();
@@ -179,7 +182,7 @@ impl Cluster {
             handover_valid = handed_over_at == Some(state.view.departures);
             let departed =
                 state.view.members.iter().find(|member| member.node == id).map(|member| member.number);
-            state.view.handed_over = departed.filter(|_| handover_valid);
+            state.view.handed_over = if handover_valid { departed } else { None };
             state.view.departures += 1;
             if !handover_valid {
                 state.view.last_absent = Some(state.view.departures);
@@ -212,12 +215,12 @@ impl Node {
     pub(super) fn hand_over(&self, mut on_poll: impl FnMut()) -> Option<u64> {
         let mut recipients = None;
         eventually("all members report their capacity", || {
-            let replies = self.pager.query_capacity(true).into_iter();
+            let replies = self.pager.queries().query_capacity(true).into_iter();
             recipients = replies.map(|(id, reply)| Some((id, reply?))).collect::<Option<Vec<_>>>();
             recipients.is_some()
         });
         let deadline = Instant::now() + TIMEOUT;
-        self.pager.hand_over(&recipients?, &mut |_| {
+        self.pager.lifecycle().hand_over(&recipients?, &mut |_| {
             on_poll();
             Instant::now() < deadline
         })
@@ -245,23 +248,24 @@ impl Node {
         let (sender, receiver) = unbounded();
         let file = self.file(inode);
         self.kernel.request(move |pager| {
-            pager.read(&file, offset, bytes, move |result| sender.send(result).unwrap_or_default())
+            pager.io().read(&file, offset, bytes, move |result| sender.send(result).unwrap_or_default())
         });
         receiver.recv_timeout(TIMEOUT).expect("read timed out")
     }
 
     pub(super) fn write(&self, inode: u64, offset: u64, data: &[u8]) -> Result<(), crate::pager::PagerError> {
         let (sender, receiver) = unbounded();
-        let (file, data) = (self.file(inode), data.to_vec());
+        let file = self.file(inode);
+        let data = data.to_vec();
         self.kernel.request(move |pager| {
-            pager.write(&file, offset, data, move |result| sender.send(result).unwrap_or_default())
+            pager.io().write(&file, offset, data, move |result| sender.send(result).unwrap_or_default())
         });
         receiver.recv_timeout(TIMEOUT).expect("write timed out")
     }
 
     /// Opens a file for writing.
     pub(super) fn open(&self, inode: u64) {
-        self.pager.begin_writing(&self.file(inode));
+        self.pager.io().begin_writing(&self.file(inode));
     }
 
     /// Loads the counter at the start of a mapped page.
@@ -287,8 +291,8 @@ impl Drop for Node {
     /// Stops the node in a way that looks like a crash to its peers.
     fn drop(&mut self) {
         self.rpc.stop();
-        self.pager.end();
-        self.pager.retire();
+        self.pager.lifecycle().end();
+        self.pager.lifecycle().retire();
         self.kernel.unmount();
     }
 }

@@ -52,7 +52,9 @@ fn leave_preserves_data_and_holes() {
 fn leave_loses_no_concurrent_increments() {
     const PAGES: u32 = 16;
     let mut cluster = Cluster::new(&ClusterOptions { nodes: 3, ..ClusterOptions::default() });
-    cluster.nodes.iter().for_each(|node| node.open(7));
+    for node in &cluster.nodes {
+        node.open(7);
+    }
     for page in 0..PAGES {
         cluster.nodes[2].increment(7, page);
     }
@@ -87,7 +89,8 @@ fn leave_loses_no_concurrent_increments() {
 #[test]
 fn concurrently_deleted_file_is_not_handed_over() {
     let cluster = Cluster::new(&ClusterOptions::default());
-    let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let a = &cluster.nodes[0];
+    let b = &cluster.nodes[1];
     b.write(7, 0, b"only here").unwrap();
     a.pager.file(7).unwrap();
     a.pager.delete_file(7);
@@ -119,7 +122,9 @@ fn peers_evict_redundant_copies_to_accept_a_handover() {
     };
     check(&cluster, 9, 600);
     assert!(cluster.leave(2));
-    (7..10).for_each(|inode| check(&cluster, inode, PAGES));
+    for inode in 7..10 {
+        check(&cluster, inode, PAGES);
+    }
 }
 
 #[test]
@@ -135,7 +140,7 @@ fn stalled_handover_keeps_serving_and_resumes_when_a_node_joins() {
         }
     };
     assert_eq!(cluster.nodes[0].hand_over(|| ()), None);
-    cluster.nodes[0].pager.suspend_handover();
+    cluster.nodes[0].pager.lifecycle().suspend_handover();
     assert!(cluster.nodes[0].read(7, 0, 8).is_err(), "local requests must fail rather than hang");
     check(&cluster.nodes[1]);
     cluster.add(&ClusterOptions::default());

@@ -53,7 +53,8 @@ impl Kernel {
             prefilling: RwLock::default(),
         });
         for _ in 0..workers {
-            let (queue, kernel) = (queue.clone(), Arc::downgrade(&kernel));
+            let queue = queue.clone();
+            let kernel = Arc::downgrade(&kernel);
             std::thread::spawn(move || work(&queue, &kernel));
         }
         kernel
@@ -93,7 +94,7 @@ impl Kernel {
             let (sender, receiver) = bounded(1);
             self.request(move |pager| {
                 let file = pager.file(inode).unwrap();
-                pager.cache_fault(&file, page, pager.now(), move |result| {
+                pager.io().cache_fault(&file, page, pager.now(), move |result| {
                     let bytes = result.map(|bytes| Box::new(*bytes.first_chunk::<PAGE_BYTES>().unwrap()));
                     sender.send(bytes).unwrap();
                 });
@@ -113,7 +114,7 @@ impl Kernel {
             self.request(move |pager| {
                 if let Some(file) = pager.files().get(inode) {
                     let offset = u64::from(page) * PAGE_BYTES as u64;
-                    pager.write_back(&file, offset, &bytes[..]).unwrap();
+                    pager.io().write_back(&file, offset, &bytes[..]).unwrap();
                 }
                 sender.send(()).unwrap();
             });
@@ -185,7 +186,9 @@ impl KernelCache for Kernel {
 fn work(queue: &Receiver<Request>, kernel: &Weak<Kernel>) {
     IS_WORKER.set(true);
     for request in queue {
-        let Some(pager) = kernel.upgrade().and_then(|kernel| kernel.pager.read().upgrade()) else { return };
+        let Some(pager) = kernel.upgrade().and_then(|kernel| kernel.pager.read().upgrade()) else {
+            return;
+        };
         request(&pager);
     }
 }

@@ -50,7 +50,7 @@ fn map_writable(node: &Node, page: u32) {
     let (sender, receiver) = unbounded();
     let range = FaultRange { page, pages_max: 1, shared_max: 1 };
     let done = move |granted: Result<crate::pager::MapGrant<'_>, _>| sender.send(granted.is_ok()).unwrap();
-    node.pager.process_fault(&node.file(LAZY), range, Mode::Write, done);
+    node.pager.io().process_fault(&node.file(LAZY), range, Mode::Write, done);
     assert_eq!(receiver.recv_timeout(TIMEOUT), Ok(true));
 }
 
@@ -61,14 +61,18 @@ fn state(node: &Node, page: u32) -> Option<PageState> {
 
 #[test]
 fn three_nodes_write_adjacent_bytes_while_connections_break() {
-    let (cluster, barrier) = (cluster(3, 20), Barrier::new(3));
+    let cluster = cluster(3, 20);
+    let barrier = Barrier::new(3);
     std::thread::scope(|threads| {
         for (number, node) in cluster.nodes.iter().enumerate() {
-            let (barrier, next) = (&barrier, cluster.nodes[(number + 1) % 3].id);
+            let barrier = &barrier;
+            let next = cluster.nodes[(number + 1) % 3].id;
             threads.spawn(move || {
                 let mut seen = Vec::new();
                 for round in 1..=60 {
-                    (0..20).for_each(|page| store(node, page, (number + usize::from(round)) % 3, round));
+                    for page in 0..20 {
+                        store(node, page, (number + usize::from(round)) % 3, round);
+                    }
                     let released = begin_release(node);
                     if usize::from(round) % 20 == 5 * number + 1 {
                         node.rpc.fabric().disconnect(next);
@@ -88,12 +92,16 @@ fn three_nodes_write_adjacent_bytes_while_connections_break() {
 #[test]
 fn a_release_waits_for_the_writeback_of_a_page_that_is_being_invalidated() {
     let cluster = cluster(2, 1);
-    let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let a = &cluster.nodes[0];
+    let b = &cluster.nodes[1];
     store(b, 0, 1, 2);
     store(a, 0, 0, 1);
-    let (blocked, page) = (b.kernel.block_invalidations(), b.file(LAZY).page(0));
+    let blocked = b.kernel.block_invalidations();
+    let page = b.file(LAZY).page(0);
     let first = begin_release(a);
-    eventually("the update arrives", || b.with_shard(page, |shard| shard.is_invalidating(page)));
+    eventually("the update arrives", || {
+        b.with_shard(page, |shard| shard.revocations().is_invalidating(page))
+    });
     let second = begin_release(b);
     assert!(second.recv_timeout(Duration::from_millis(100)).is_err());
     drop(blocked);
@@ -104,7 +112,8 @@ fn a_release_waits_for_the_writeback_of_a_page_that_is_being_invalidated() {
 #[test]
 fn a_store_to_a_strict_page_is_a_release() {
     let cluster = cluster(2, 1);
-    let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let a = &cluster.nodes[0];
+    let b = &cluster.nodes[1];
     for round in 1..=50 {
         assert_eq!(load(b, 0), [round - 1]);
         store(a, 0, 0, round);
@@ -120,7 +129,11 @@ fn increments_of_a_pinned_page_are_atomic() {
         for node in &cluster.nodes[..2] {
             load::<1>(node, 0);
             node.pager.pin(&node.file(LAZY), 0..=0).unwrap();
-            threads.spawn(|| (0..2_000).for_each(|_| _ = node.increment(LAZY, 0)));
+            threads.spawn(|| {
+                for _ in 0..2_000 {
+                    node.increment(LAZY, 0);
+                }
+            });
         }
         for value in 0..=200 {
             store(&cluster.nodes[2], 0, 8, value);
@@ -133,7 +146,8 @@ fn increments_of_a_pinned_page_are_atomic() {
 #[test]
 fn a_sole_writer_becomes_the_owner_and_other_pages_stay_cached() {
     let cluster = cluster(2, 2);
-    let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let a = &cluster.nodes[0];
+    let b = &cluster.nodes[1];
     load::<1>(b, 0);
     store(b, 1, 0, 1);
     release(b);
@@ -153,9 +167,13 @@ fn a_sole_writer_becomes_the_owner_and_other_pages_stay_cached() {
 fn pages_that_are_no_longer_written_leave_nothing_to_release() {
     let cluster = cluster(2, 8);
     let b = &cluster.nodes[1];
-    (0..8).for_each(|page| map_writable(b, page));
+    for page in 0..8 {
+        map_writable(b, page);
+    }
     assert!(b.pager.metrics().twins.get() >= 8);
-    (0..TWIN_IDLE_FLUSHES).for_each(|_| release(b));
+    for _ in 0..TWIN_IDLE_FLUSHES {
+        release(b);
+    }
     eventually("the twins are gone", || b.shards().releases().count() == 0);
     assert_eq!(state(b, 0), Some(PageState::Shared));
 }
@@ -164,17 +182,22 @@ fn pages_that_are_no_longer_written_leave_nothing_to_release() {
 fn a_leaving_node_flushes_its_writes() {
     for leaving in 0..2 {
         let mut cluster = cluster(3, 1);
-        cluster.nodes.iter().for_each(|node| _ = load::<1>(node, 0));
+        for node in &cluster.nodes {
+            load::<1>(node, 0);
+        }
         store(&cluster.nodes[leaving], 0, 0, 1);
         assert!(cluster.leave(leaving));
-        cluster.nodes.iter().for_each(|node| assert_eq!(load(node, 0), [1]));
+        for node in &cluster.nodes {
+            assert_eq!(load(node, 0), [1]);
+        }
     }
 }
 
 #[test]
 fn a_release_waits_for_every_copy_and_ends_with_the_file() {
     let cluster = cluster(2, 1);
-    let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let a = &cluster.nodes[0];
+    let b = &cluster.nodes[1];
     load::<1>(b, 0);
     load::<1>(a, 0);
     let blocked = a.kernel.block_invalidations();
@@ -191,13 +214,14 @@ fn a_release_waits_for_every_copy_and_ends_with_the_file() {
 #[test]
 fn an_expelled_node_reports_the_writes_that_it_could_not_flush() {
     let cluster = cluster(2, 1);
-    let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let a = &cluster.nodes[0];
+    let b = &cluster.nodes[1];
     load::<1>(b, 0);
     load::<1>(a, 0);
     let blocked = a.kernel.block_invalidations();
     store(b, 0, 0, 1);
     let released = begin_release(b);
-    assert_eq!(b.pager.abandon_lazy_writes(), [LAZY].into());
+    assert_eq!(b.pager.lifecycle().abandon_lazy_writes(), [LAZY].into());
     assert_eq!(released.recv_timeout(TIMEOUT), Ok(Err(PagerError::MembershipEnded)));
     drop(blocked);
 }

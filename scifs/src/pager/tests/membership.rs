@@ -10,7 +10,8 @@ fn crash_loses_only_pages_without_another_copy() {
     cluster.nodes[2].write(7, 4096, b"lost").unwrap();
     assert_eq!(cluster.nodes[1].read(7, 0, 4).unwrap(), b"kept");
     cluster.kill(2);
-    let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let a = &cluster.nodes[0];
+    let b = &cluster.nodes[1];
     assert_eq!(b.read(7, 0, 4).unwrap(), b"kept");
     assert_eq!(a.read(7, 4096, 4), Err(PagerError::Lost));
     a.write(7, 4096, &[7; 4096]).unwrap();
@@ -20,7 +21,8 @@ fn crash_loses_only_pages_without_another_copy() {
 #[test]
 fn broken_connection_advances_the_epoch_without_data_loss() {
     let cluster = Cluster::new(&ClusterOptions::default());
-    let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let a = &cluster.nodes[0];
+    let b = &cluster.nodes[1];
     a.open(7);
     b.open(7);
     for round in 0..5 {
@@ -36,17 +38,18 @@ fn broken_connection_advances_the_epoch_without_data_loss() {
 #[test]
 fn isolated_node_holds_requests_and_empties_its_page_cache() {
     let cluster = Cluster::new(&ClusterOptions::default());
-    let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let a = &cluster.nodes[0];
+    let b = &cluster.nodes[1];
     a.open(7);
     a.increment(7, 0);
-    a.pager.isolate();
+    a.pager.lifecycle().isolate();
     eventually("the page cache is empty", || a.kernel.cached() == 0);
     let (sender, receiver) = crossbeam_channel::unbounded();
-    a.pager.read(&a.file(7), 0, 8, move |result| sender.send(result).unwrap());
+    a.pager.io().read(&a.file(7), 0, 8, move |result| sender.send(result).unwrap());
     assert_eq!(b.read(7, 0, 8).unwrap(), 1u64.to_le_bytes(), "peers are still answered");
     b.write(7, 0, &9u64.to_le_bytes()).unwrap();
     assert!(receiver.try_recv().is_err());
-    a.pager.serve();
+    a.pager.lifecycle().serve();
     assert_eq!(receiver.recv_timeout(super::kernel::TIMEOUT).unwrap().unwrap(), 9u64.to_le_bytes());
 }
 
@@ -54,23 +57,24 @@ fn isolated_node_holds_requests_and_empties_its_page_cache() {
 fn ending_the_membership_fails_requests_and_keeps_only_the_frames_with_data() {
     let mut cluster = Cluster::new(&ClusterOptions { nodes: 3, ..ClusterOptions::default() });
     cluster.nodes[2].write(7, 0, b"alone").unwrap();
-    let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let a = &cluster.nodes[0];
+    let b = &cluster.nodes[1];
     a.open(8);
     a.increment(8, 0);
     // This read stays pending: the page's owner has stopped but has not been declared dead.
     cluster.nodes[2].rpc.stop();
     let (sender, receiver) = crossbeam_channel::unbounded();
-    b.pager.read(&b.file(7), 0, 5, move |result| sender.send(result).unwrap());
-    b.pager.end();
+    b.pager.io().read(&b.file(7), 0, 5, move |result| sender.send(result).unwrap());
+    b.pager.lifecycle().end();
     assert_eq!(receiver.recv_timeout(super::kernel::TIMEOUT).unwrap(), Err(PagerError::MembershipEnded));
-    b.pager.read(&b.file(7), 0, 5, |result| assert_eq!(result, Err(PagerError::MembershipEnded)));
-    a.pager.end();
-    a.pager.retire();
+    b.pager.io().read(&b.file(7), 0, 5, |result| assert_eq!(result, Err(PagerError::MembershipEnded)));
+    a.pager.lifecycle().end();
+    a.pager.lifecycle().retire();
     assert_eq!(a.kernel.cached(), 0);
     assert!(a.file(8).memory().is_resident(0));
-    b.pager.retire();
+    b.pager.lifecycle().retire();
     assert!(!b.file(7).memory().is_resident(0));
-    a.pager.discard_adopted();
+    a.pager.lifecycle().discard_adopted();
     assert_eq!(a.pager.memory().status().segments_bytes, 0);
     cluster.nodes.clear();
 }

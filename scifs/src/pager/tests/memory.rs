@@ -5,6 +5,7 @@ use scios::limits::PAGE_BYTES;
 use super::cluster::{Cluster, ClusterOptions, eventually};
 use crate::namespace::{Layout, Piece};
 use crate::pager::PagerError;
+use crate::pager::memory::Waiters;
 use crate::pager::memory::watermarks::is_already_charged;
 use crate::pager::shard::shard_of;
 
@@ -43,12 +44,13 @@ fn full_node_rejects_writes_without_losing_data() {
 #[test]
 fn spare_frame_does_not_count_as_charged() {
     let cluster = Cluster::new(&ClusterOptions::default());
-    let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let a = &cluster.nodes[0];
+    let b = &cluster.nodes[1];
     a.write(7, 0, &[1; 2 * PAGE_BYTES]).unwrap();
     b.write(7, 0, b"lent").unwrap();
     let file = a.file(7);
     let state = |index| {
-        let (page, _) = file.chunk(index, index);
+        let page = file.page(index);
         a.shards()
             .inspect(shard_of(page), |engine| {
                 (engine.page(page).is_some(), is_already_charged(&file, engine, page))
@@ -63,7 +65,8 @@ fn spare_frame_does_not_count_as_charged() {
 #[test]
 fn full_node_evicts_pages_to_their_home() {
     let cluster = Cluster::new(&ClusterOptions { memory_bytes: 8 << 20, ..ClusterOptions::default() });
-    let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let a = &cluster.nodes[0];
+    let b = &cluster.nodes[1];
     // File 7 is homed on a and owned by b. Together with file 8, it exceeds b's memory.
     for page in 0..1_200u64 {
         a.write(7, page * PAGE, b"touched").unwrap();
@@ -85,15 +88,20 @@ fn pages_in_use_stay_while_a_scan_evicts_the_others() {
     let mut cluster =
         Cluster::new(&ClusterOptions { nodes: 1, memory_bytes: 16 << 20, ..ClusterOptions::default() });
     cluster.add(&ClusterOptions { memory_bytes: 128 << 20, ..ClusterOptions::default() });
-    let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
-    let (pages, hot) = (16_000, || (0..64).map(|n| n * 31));
-    (0..pages).for_each(|page| b.write(7, page * PAGE, &page.to_le_bytes()).unwrap());
-    let (read, mut refetched) =
-        (|page: u64| assert_eq!(a.read(7, page * PAGE, 8).unwrap(), page.to_le_bytes()), 0);
+    let a = &cluster.nodes[0];
+    let b = &cluster.nodes[1];
+    let pages = 16_000;
+    let hot = || (0..64).map(|n| n * 31);
+    for page in 0..pages {
+        b.write(7, page * PAGE, &page.to_le_bytes()).unwrap();
+    }
+    let read = |page: u64| assert_eq!(a.read(7, page * PAGE, 8).unwrap(), page.to_le_bytes());
+    let mut refetched = 0;
     for (page, hot_page) in (0..pages).zip(hot().cycle()) {
         // The queue of inactive pages has its full length after one revolution.
         refetched += usize::from(page > pages / 2 && !a.file(7).memory().is_resident(hot_page));
-        [page, hot_page].into_iter().for_each(read);
+        read(page);
+        read(hot_page);
     }
     assert_eq!(refetched, 0);
 }
@@ -104,7 +112,7 @@ fn pages_in_use_stay_while_a_scan_evicts_the_others() {
 fn reclaim_reports_progress_when_memory_is_already_free() {
     let cluster = Cluster::new(&ClusterOptions { nodes: 1, ..ClusterOptions::default() });
     cluster.nodes[0].write(7, 0, b"an unevictable page").unwrap();
-    assert!(cluster.nodes[0].pager.reclaimer().reclaim(false, false));
+    assert!(cluster.nodes[0].pager.reclaimer().reclaim(Waiters::default()));
 }
 
 /// Writes to a file until memory is full and returns the number of pages written.
@@ -121,7 +129,8 @@ fn fill(node: &super::cluster::Node, inode: u64) -> u64 {
 #[test]
 fn full_home_can_read_all_remote_pages() {
     let cluster = Cluster::new(&ClusterOptions { memory_bytes: 8 << 20, ..ClusterOptions::default() });
-    let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let a = &cluster.nodes[0];
+    let b = &cluster.nodes[1];
     for page in 0..600u64 {
         a.write(7, page * PAGE, b"touched").unwrap();
     }
@@ -175,7 +184,8 @@ fn reader_does_not_inherit_the_pages_of_a_full_writer() {
 #[test]
 fn mapped_pages_are_evicted_as_a_last_resort() {
     let cluster = Cluster::new(&ClusterOptions { memory_bytes: 8 << 20, ..ClusterOptions::default() });
-    let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let a = &cluster.nodes[0];
+    let b = &cluster.nodes[1];
     let pages = fill(a, 7);
     for page in 0..600 {
         b.write(7, page * PAGE, b"stays").unwrap();
@@ -190,7 +200,8 @@ fn mapped_pages_are_evicted_as_a_last_resort() {
 #[test]
 fn full_home_spills_to_other_members() {
     let cluster = Cluster::new(&ClusterOptions { memory_bytes: 8 << 20, ..ClusterOptions::default() });
-    let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let a = &cluster.nodes[0];
+    let b = &cluster.nodes[1];
     let full = fill(a, 7);
     a.pager.free_memory().set(1, 8 << 20);
     for page in full..full + 1_000 {
@@ -216,14 +227,15 @@ fn zero_pages_from_reading_holes_are_evictable() {
 #[test]
 fn truncated_range_reads_as_zeros_and_can_be_rewritten() {
     let cluster = Cluster::new(&ClusterOptions::default());
-    let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let a = &cluster.nodes[0];
+    let b = &cluster.nodes[1];
     a.write(7, 0, &[7; 8 * PAGE_BYTES]).unwrap();
     b.write(7, 4 * PAGE, &[8; PAGE_BYTES]).unwrap();
     let truncated = layout(&[(0, 0), (3, 1)]);
     // One node applies the layout and writes to the new generation before the other has seen it.
-    a.pager.apply_layout(&a.file(7), &truncated, (1, 3 * PAGE));
+    a.pager.apply_layout(&a.file(7), &truncated, 1, 3 * PAGE);
     a.write(7, 4 * PAGE, b"new").unwrap();
-    b.pager.apply_layout(&b.file(7), &truncated, (1, 3 * PAGE));
+    b.pager.apply_layout(&b.file(7), &truncated, 1, 3 * PAGE);
     assert_eq!(b.read(7, 4 * PAGE, 4).unwrap(), b"new\0");
     for node in [a, b] {
         assert_eq!(node.read(7, 3 * PAGE - 1, 2).unwrap(), [7, 0]);
@@ -232,7 +244,7 @@ fn truncated_range_reads_as_zeros_and_can_be_rewritten() {
     // Truncate to zero repeatedly, which drops whole segments.
     for generation in 2..5 {
         for node in [b, a] {
-            node.pager.apply_layout(&node.file(7), &layout(&[(0, generation)]), (0, 0));
+            node.pager.apply_layout(&node.file(7), &layout(&[(0, generation)]), 0, 0);
         }
         assert_eq!(b.read(7, 0, 2 * PAGE_BYTES).unwrap(), vec![0; 2 * PAGE_BYTES]);
         a.write(7, 1, &[generation as u8]).unwrap();
@@ -245,22 +257,25 @@ fn truncated_range_reads_as_zeros_and_can_be_rewritten() {
 #[test]
 fn truncation_waits_for_inline_revocations() {
     let cluster = Cluster::new(&ClusterOptions::default());
-    let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let a = &cluster.nodes[0];
+    let b = &cluster.nodes[1];
     let file = a.file(7);
     a.open(7);
     a.increment(7, 0);
-    b.pager.apply_layout(&b.file(7), &layout(&[(0, 0), (1, 1)]), (1, 2 * PAGE));
+    b.pager.apply_layout(&b.file(7), &layout(&[(0, 0), (1, 1)]), 1, 2 * PAGE);
     b.write(7, PAGE, b"has the new generation").unwrap();
     let blocked = a.kernel.block_invalidations();
     std::thread::scope(|threads| {
         let remote = threads.spawn(|| b.read(7, 0, 1).unwrap());
-        eventually("the revocation starts", || file.inline_revocation_state().0);
+        eventually("the revocation starts", || file.kernel().is_revoking_inline());
         let local = threads.spawn(|| {
-            a.pager.apply_layout(&file, &layout(&[(0, 1)]), (2, PAGE));
+            a.pager.apply_layout(&file, &layout(&[(0, 1)]), 2, PAGE);
             a.kernel.shrink(7, 0);
             a.load(7, 0)
         });
-        eventually("the truncation blocks", || file.inline_revocation_state().1 || a.kernel.is_filling(7, 0));
+        eventually("the truncation blocks", || {
+            file.kernel().is_blocking_inline_revocations() || a.kernel.is_filling(7, 0)
+        });
         drop(blocked);
         assert_eq!((remote.join().unwrap(), local.join().unwrap()), (vec![1], 0));
     });
@@ -271,19 +286,22 @@ fn truncation_waits_for_inline_revocations() {
 #[test]
 fn fault_on_a_truncated_page_does_not_wait_for_its_owner() {
     let cluster = Cluster::new(&ClusterOptions::default());
-    let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let a = &cluster.nodes[0];
+    let b = &cluster.nodes[1];
     let truncated = layout(&[(0, 0), (1, 1)]);
     a.open(7);
     b.open(7);
     a.increment(7, 3);
-    assert!(a.file(7).prepare_resize());
+    assert!(a.file(7).kernel().prepare_resize());
     let blocked = a.kernel.block_invalidations();
     std::thread::scope(|threads| {
         let reader = threads.spawn(|| b.load(7, 3));
         let page = a.file(7).page(3);
-        eventually("the revocation starts", || a.with_shard(page, |shard| shard.is_invalidating(page)));
+        eventually("the revocation starts", || {
+            a.with_shard(page, |shard| shard.revocations().is_invalidating(page))
+        });
         for node in [a, b] {
-            node.pager.apply_layout(&node.file(7), &truncated, (1, 100));
+            node.pager.apply_layout(&node.file(7), &truncated, 1, 100);
         }
         assert_eq!(reader.join().unwrap(), 0);
         drop(blocked);
@@ -295,7 +313,8 @@ fn fault_on_a_truncated_page_does_not_wait_for_its_owner() {
 #[test]
 fn registrar_forgets_stale_segments_of_unopened_files() {
     let cluster = Cluster::new(&ClusterOptions::default());
-    let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let a = &cluster.nodes[0];
+    let b = &cluster.nodes[1];
     let known = || {
         let mut extents = 0;
         for node in [a, b] {
@@ -306,7 +325,7 @@ fn registrar_forgets_stale_segments_of_unopened_files() {
     let before = known();
     for generation in 1..100 {
         let layout = layout(&[(0, generation)]);
-        a.pager.apply_layout(&a.file(7), &layout, (u64::from(generation), PAGE));
+        a.pager.apply_layout(&a.file(7), &layout, u64::from(generation), PAGE);
         b.pager.discard_generations(7, &[0..=generation - 1]);
         a.write(7, 0, b"anew").unwrap();
     }
@@ -316,10 +335,11 @@ fn registrar_forgets_stale_segments_of_unopened_files() {
 #[test]
 fn cached_tail_page_is_truncated_without_revocation() {
     let cluster = Cluster::new(&ClusterOptions::default());
-    let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let a = &cluster.nodes[0];
+    let b = &cluster.nodes[1];
     let truncate = |node: &super::cluster::Node| {
         let (sender, receiver) = crossbeam_channel::unbounded();
-        node.pager.truncate_tail(&node.file(7), 100, move |result| sender.send(result).unwrap());
+        node.pager.io().truncate_tail(&node.file(7), 100, move |result| sender.send(result).unwrap());
         receiver.recv_timeout(super::kernel::TIMEOUT).unwrap().unwrap();
     };
     a.write(7, 0, &[1; PAGE_BYTES]).unwrap();
@@ -336,12 +356,13 @@ fn cached_tail_page_is_truncated_without_revocation() {
 #[test]
 fn rereading_the_tail_page_clears_its_pending_truncation() {
     let cluster = Cluster::new(&ClusterOptions::default());
-    let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let a = &cluster.nodes[0];
+    let b = &cluster.nodes[1];
     a.open(7);
     a.increment(7, 0);
     // The kernel reclaims the page without notifying the daemon.
     a.kernel.shrink(7, 0);
-    a.pager.truncate_tail(&a.file(7), 100, |result| result.unwrap());
+    a.pager.io().truncate_tail(&a.file(7), 100, |result| result.unwrap());
     a.kernel.with(7, 0, |bytes| (bytes[200] = 9, true)).unwrap();
     a.kernel.shrink(7, 0);
     assert_eq!(b.read(7, 199, 3).unwrap(), [0, 9, 0]);
@@ -350,7 +371,8 @@ fn rereading_the_tail_page_clears_its_pending_truncation() {
 #[test]
 fn deleted_file_leaves_no_state_on_any_node() {
     let cluster = Cluster::new(&ClusterOptions::default());
-    let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let a = &cluster.nodes[0];
+    let b = &cluster.nodes[1];
     let used = |node: &super::cluster::Node| node.pager.memory().status().segments_bytes;
     for inode in 100..200 {
         a.write(inode, 0, &[1; 4 * PAGE_BYTES]).unwrap();
@@ -359,7 +381,7 @@ fn deleted_file_leaves_no_state_on_any_node() {
         // Node b has not seen the deletion and sends a request to a home that has.
         let (sender, receiver) = crossbeam_channel::unbounded();
         let file = b.file(inode);
-        b.pager.write(&file, 0, b"late".to_vec(), move |result| sender.send(result).unwrap());
+        b.pager.io().write(&file, 0, b"late".to_vec(), move |result| sender.send(result).unwrap());
         b.pager.delete_file(inode);
         let late = receiver.recv_timeout(super::kernel::TIMEOUT).expect("late write timed out");
         assert!(matches!(late, Ok(()) | Err(PagerError::Deleted)));

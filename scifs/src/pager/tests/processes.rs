@@ -10,7 +10,7 @@ use scios::limits::PAGE_BYTES;
 
 use super::cluster::{Cluster, ClusterOptions, Node, eventually};
 use super::kernel::TIMEOUT;
-use crate::coherence::{Input, MapperId, Mode, PageState};
+use crate::coherence::{MapperId, Mode, PageState};
 use crate::namespace::{Layout, Piece};
 use crate::pager::file::segments;
 use crate::pager::shard::ShardContext;
@@ -43,7 +43,7 @@ impl BlockingMappings {
 fn store(node: &Node, inode: u64, page: u32) -> Result<Mode, PagerError> {
     let (sender, receiver) = unbounded();
     let range = FaultRange { page, pages_max: 1, shared_max: 1 };
-    node.pager.process_fault(&node.file(inode), range, Mode::Write, move |granted| {
+    node.pager.io().process_fault(&node.file(inode), range, Mode::Write, move |granted| {
         sender.send(granted.map(|granted| granted.mode)).unwrap();
     });
     receiver.recv_timeout(TIMEOUT).expect("fault timed out")
@@ -102,43 +102,23 @@ fn only_one_thread_revokes_a_page_at_a_time() {
     if !processes.may_be_mapped(7, 0) {
         processes.map(node, 7).unwrap();
     }
-    let (page, _) = node.file(7).chunk(0, 0);
-    let mode = node.with_shard(page, |shard| shard.process_mode(page));
+    let page = node.file(7).page(0);
+    let mode = node.with_shard(page, |shard| shard.pages().process_mode(page));
     assert_eq!(mode, Some(Mode::Write), "the engine must know about the writable mapping");
-}
-
-/// Otherwise the pages written by an exited process would be sent one at a time.
-#[test]
-fn adjacent_releases_are_merged() {
-    let cluster = Cluster::new(&ClusterOptions { nodes: 1, ..ClusterOptions::default() });
-    let node = &cluster.nodes[0];
-    let (first, _) = node.file(7).chunk(0, 0);
-    let releases = node.with_shard(first, |shard| {
-        for n in [0, 1, 2, 5, 6] {
-            shard.queue_release(first.offset_in_extent(n).unwrap(), MapperId::VM, None);
-        }
-        shard.take_follow_ups()
-    });
-    let run = |n, run| Input::Released {
-        page: first.offset_in_extent(n).unwrap(),
-        run,
-        mapper: MapperId::VM,
-        left: None,
-    };
-    assert_eq!(releases, [run(0, 3), run(5, 2)]);
 }
 
 /// Without readahead, each write fault would cost a round trip.
 #[test]
 fn sequential_stores_upgrade_shared_pages_in_advance() {
     let cluster = Cluster::new(&ClusterOptions::default());
-    let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let a = &cluster.nodes[0];
+    let b = &cluster.nodes[1];
     let data = vec![1; 64 * PAGE_BYTES];
     a.write(7, 0, &data).unwrap();
     assert_eq!(b.read(7, 0, data.len()).unwrap(), data);
-    b.file(7).update_size(1, data.len() as u64);
+    b.file(7).cached_size().update(1, data.len() as u64);
     assert!((0..8).all(|page| store(b, 7, page) == Ok(Mode::Write)));
-    let (later, _) = b.file(7).chunk(12, 12);
+    let later = b.file(7).page(12);
     let state = |shard: &mut ShardContext<'_>| shard.engine().unwrap().page(later).map(|page| page.state);
     eventually("a later page is exclusive", || b.with_shard(later, state) == Some(PageState::Exclusive));
     assert_eq!(a.read(7, 12 * PAGE_BYTES as u64, 1).unwrap(), [1]);
@@ -151,26 +131,28 @@ fn fault_around_skips_pages_that_are_not_held() {
     let (sender, receiver) = unbounded();
     // On the second fault, the node holds the first page but not the next.
     for _ in 0..2 {
-        let (sender, range) = (sender.clone(), FaultRange { page: 0, pages_max: 8, shared_max: 8 });
-        node.pager.process_fault(&node.file(7), range, Mode::Read, move |granted| {
+        let sender = sender.clone();
+        let range = FaultRange { page: 0, pages_max: 8, shared_max: 8 };
+        node.pager.io().process_fault(&node.file(7), range, Mode::Read, move |granted| {
             sender.send(granted.map(|granted| granted.pages)).unwrap();
         });
         assert_eq!(receiver.recv_timeout(TIMEOUT), Ok(Ok(1)));
     }
-    let (next, _) = node.file(7).chunk(1, 1);
-    assert_eq!(node.with_shard(next, |shard| shard.process_mode(next)), None);
+    let next = node.file(7).page(1);
+    assert_eq!(node.with_shard(next, |shard| shard.pages().process_mode(next)), None);
 }
 
 #[test]
 fn fault_around_at_the_end_of_a_hole_preserves_the_next_page() {
     let cluster = Cluster::new(&ClusterOptions { nodes: 1, ..ClusterOptions::default() });
-    let (node, next) = (&cluster.nodes[0], 4 * PAGE_BYTES as u64);
+    let node = &cluster.nodes[0];
+    let next = 4 * PAGE_BYTES as u64;
     node.write(7, next, b"kept").unwrap();
     let hole = Layout::new(&[Piece { first_page: 0, generation: 1 }, Piece { first_page: 4, generation: 0 }]);
-    node.pager.apply_layout(&node.file(7), &hole, (1, 2 * next));
+    node.pager.apply_layout(&node.file(7), &hole, 1, 2 * next);
     let (sender, receiver) = unbounded();
     let range = FaultRange { page: 3, pages_max: 8, shared_max: 8 };
-    node.pager.process_fault(&node.file(7), range, Mode::Write, move |granted| {
+    node.pager.io().process_fault(&node.file(7), range, Mode::Write, move |granted| {
         sender.send(granted.map(|granted| granted.pages)).unwrap();
     });
     assert_eq!(receiver.recv_timeout(TIMEOUT), Ok(Ok(1)));

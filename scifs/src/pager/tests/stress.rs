@@ -42,7 +42,8 @@ impl Counters {
         let page = random.below(u64::from(PAGES)) as u32;
         let at = u64::from(page) * PAGE_BYTES as u64;
         let other = random.below(self.written[0].len() as u64) as usize;
-        let (stored, written) = (&self.stored[page as usize], &self.written[page as usize]);
+        let stored = &self.stored[page as usize];
+        let written = &self.written[page as usize];
         let number = |bytes: Vec<u8>| u64::from_le_bytes(bytes.try_into().unwrap());
         match random.below(6) {
             0 => stored.increment(|| {
@@ -97,7 +98,8 @@ fn hammer_with(
         scope.spawn(move || while Instant::now() < deadline && disturb() {});
         for (n, node) in cluster.nodes.iter().enumerate() {
             for t in 0..threads {
-                let (counters, thread) = (&counters, n * threads + t);
+                let counters = &counters;
+                let thread = n * threads + t;
                 scope.spawn(move || {
                     let mut random = Random(seed * 1_000 + thread as u64 + 1);
                     // Timing affects only the number of steps, not the checks.
@@ -116,9 +118,10 @@ fn hammer_with(
 fn sequential_loads_are_never_stale() {
     const FILE_PAGES: u32 = 48;
     let cluster = Cluster::new(&ClusterOptions::default());
-    let (a, b) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let a = &cluster.nodes[0];
+    let b = &cluster.nodes[1];
     a.open(INODE);
-    b.file(INODE).update_size(1, u64::from(FILE_PAGES) * PAGE_BYTES as u64);
+    b.file(INODE).cached_size().update(1, u64::from(FILE_PAGES) * PAGE_BYTES as u64);
     let numbers: Vec<CounterOracle> = (0..FILE_PAGES).map(|_| CounterOracle::default()).collect();
     let deadline = Instant::now() + Duration::from_secs(2);
     std::thread::scope(|scope| {
@@ -149,7 +152,9 @@ fn sequential_loads_are_never_stale() {
 #[test]
 fn no_stale_data_on_two_nodes() {
     let cluster = Cluster::new(&ClusterOptions::default());
-    cluster.nodes.iter().for_each(|node| node.open(INODE));
+    for node in &cluster.nodes {
+        node.open(INODE);
+    }
     hammer(&cluster, 3, Duration::from_secs(2), 1).check(&cluster);
 }
 
@@ -157,18 +162,22 @@ fn no_stale_data_on_two_nodes() {
 fn no_stale_data_on_four_nodes_with_one_worker_each() {
     let options = ClusterOptions { nodes: 4, workers: 1, ..ClusterOptions::default() };
     let cluster = Cluster::new(&options);
-    cluster.nodes.iter().for_each(|node| node.open(INODE));
+    for node in &cluster.nodes {
+        node.open(INODE);
+    }
     hammer(&cluster, 2, Duration::from_secs(2), 2).check(&cluster);
 }
 
 #[test]
 fn two_writers_of_one_page_both_make_progress() {
     let cluster = Cluster::new(&ClusterOptions::default());
-    cluster.nodes.iter().for_each(|node| node.open(INODE));
+    for node in &cluster.nodes {
+        node.open(INODE);
+    }
     // The ratio depends on the scheduler, but neither writer may starve while the other keeps running.
     const ENOUGH: u64 = 100;
-    let (counts, deadline) =
-        ([AtomicU64::new(0), AtomicU64::new(0)], Instant::now() + super::kernel::TIMEOUT);
+    let counts = [AtomicU64::new(0), AtomicU64::new(0)];
+    let deadline = Instant::now() + super::kernel::TIMEOUT;
     let get = |count: &AtomicU64| count.load(Ordering::SeqCst);
     std::thread::scope(|scope| {
         for (node, own) in cluster.nodes.iter().zip(&counts) {
@@ -188,8 +197,12 @@ fn two_writers_of_one_page_both_make_progress() {
 #[test]
 fn no_stale_data_while_connections_break() {
     let cluster = Cluster::new(&ClusterOptions { nodes: 3, ..ClusterOptions::default() });
-    cluster.nodes.iter().for_each(|node| node.open(INODE));
-    let (a, b, before) = (&cluster.nodes[0], &cluster.nodes[1], cluster.departures());
+    for node in &cluster.nodes {
+        node.open(INODE);
+    }
+    let a = &cluster.nodes[0];
+    let b = &cluster.nodes[1];
+    let before = cluster.departures();
     let breaks = || {
         let epoch = cluster.departures();
         eventually("the connection is broken", || {
@@ -213,9 +226,12 @@ const PRESSURE_PAGES: u64 = 1_500;
 fn no_stale_data_under_memory_pressure() {
     let mut cluster = Cluster::new(&ClusterOptions::default());
     cluster.add(&ClusterOptions { memory_bytes: 4 << 20, ..ClusterOptions::default() });
-    cluster.nodes.iter().for_each(|node| node.open(INODE));
+    for node in &cluster.nodes {
+        node.open(INODE);
+    }
     // The third node keeps reading pages homed on the first, so it must evict continuously.
-    let (a, c) = (&cluster.nodes[0], &cluster.nodes[2]);
+    let a = &cluster.nodes[0];
+    let c = &cluster.nodes[2];
     for page in 0..PRESSURE_PAGES {
         a.write(8, page * PAGE_BYTES as u64, &[1]).unwrap();
     }
@@ -236,15 +252,19 @@ fn truncated_data_never_reappears() {
     // For each page, the newest generation that all nodes have applied. Writers store this value in the page,
     // but never during a truncation.
     let generations: [AtomicU64; 3] = Default::default();
-    let (gate, stop) = (RwLock::new(()), AtomicBool::new(false));
+    let gate = RwLock::new(());
+    let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
         for (n, node) in cluster.nodes.iter().enumerate() {
-            let (generations, gate, stop) = (&generations, &gate, &stop);
+            let generations = &generations;
+            let gate = &gate;
+            let stop = &stop;
             scope.spawn(move || {
                 let mut random = Random(n as u64 + 77);
                 while !stop.load(Ordering::SeqCst) {
                     let page = random.below(3);
-                    let (at, applied) = (page * PAGE_BYTES as u64, &generations[page as usize]);
+                    let at = page * PAGE_BYTES as u64;
+                    let applied = &generations[page as usize];
                     let min = applied.load(Ordering::SeqCst);
                     let seen = u64::from_le_bytes(node.read(INODE, at, 8).unwrap().try_into().unwrap());
                     assert!(seen == 0 || seen >= min, "page {page}: saw {seen} in generation {min}");
@@ -264,10 +284,12 @@ fn truncated_data_never_reappears() {
                 if from == 2 { Layout::new(&[first, Piece { first_page: 1, generation }]) } else { layout };
             let _exclusive = gate.write();
             for node in &cluster.nodes {
-                node.pager.apply_layout(&node.file(INODE), &layout, (0, 0));
+                node.pager.apply_layout(&node.file(INODE), &layout, 0, 0);
             }
             let applied = generations.iter().skip(from.min(1) as usize);
-            applied.for_each(|applied| applied.store(u64::from(generation), Ordering::SeqCst));
+            for applied in applied {
+                applied.store(u64::from(generation), Ordering::SeqCst);
+            }
         }
         stop.store(true, Ordering::SeqCst);
     });

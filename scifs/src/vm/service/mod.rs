@@ -282,7 +282,7 @@ impl Vm {
             if self.table.is_shared(location.inode) { SHARED_PAGES_MAX.min(location.pages) } else { 1 };
         let fault_range = FaultRange { page: location.page, pages_max, shared_max };
         let requested = tracing::enabled!(target: TRACE, tracing::Level::TRACE).then(Instant::now);
-        pager.process_fault(&file, fault_range, mode, move |result| {
+        pager.io().process_fault(&file, fault_range, mode, move |result| {
             if let Some(vm) = vm.upgrade() {
                 let granted = requested.map(|_| Instant::now());
                 vm.complete_fault(&process, fault, location, &shared, result);
@@ -319,10 +319,10 @@ impl Vm {
                 }
                 let options = (mode == Mode::Write, self.has_fuse_mappings());
                 let mut outcome = process.install(location, &fault, options, arrived);
-                if outcome == MapOutcome::NoFrame && shared.file.allocate_frame(location.page) {
+                if outcome == MapOutcome::NoFrame && shared.file.frames().allocate_frame(location.page) {
                     outcome = process.install(location, &fault, options, None);
                 }
-                if outcome == MapOutcome::WriteProtected && shared.file.unmap_frame(location.page) {
+                if outcome == MapOutcome::WriteProtected && shared.file.frames().unmap_frame(location.page) {
                     let fault = PageFault { protected: false, ..fault };
                     outcome = process.install(location, &fault, (true, true), None);
                 }

@@ -15,7 +15,7 @@ use crate::peers::Membership;
 /// Called with true if the request may proceed, or with false if it timed out.
 type HeldRequest = Box<dyn FnOnce(bool) + Send>;
 
-pub(crate) struct Gate {
+pub(crate) struct LeaseGate {
     membership: Arc<dyn Membership>,
     clock: Arc<dyn Fabric>,
     timeout: Duration,
@@ -36,7 +36,7 @@ struct State {
     lease_lost_at: Mutex<Option<Nanos>>,
 }
 
-impl Gate {
+impl LeaseGate {
     pub(crate) fn new(membership: &Arc<dyn Membership>, clock: &Arc<dyn Fabric>, timeout: Duration) -> Self {
         Self {
             membership: Arc::clone(membership),
@@ -49,10 +49,6 @@ impl Gate {
     /// Reads the clock on which the lease is measured.
     pub(crate) fn now(&self) -> Nanos {
         self.clock.now()
-    }
-
-    pub(super) fn membership(&self) -> &dyn Membership {
-        &*self.membership
     }
 
     pub(crate) fn is_open(&self) -> bool {
@@ -104,9 +100,9 @@ impl Gate {
     pub(super) fn resume_held(&self) {
         if self.state.has_held.load(Ordering::Acquire) && self.admits(self.now()) {
             self.state.has_held.store(false, Ordering::Release);
-            self.release(true);
+            self.finish_held(true);
         } else if self.state.leaving.load(Ordering::Acquire) {
-            self.release(false);
+            self.finish_held(false);
         }
     }
 
@@ -114,17 +110,23 @@ impl Gate {
     pub(super) fn expire_held(&self, now: Nanos) -> bool {
         let has_lease = self.has_ended() || self.membership.may_act(now);
         let mut lost_at = self.state.lease_lost_at.lock();
-        *lost_at = if has_lease { None } else { lost_at.or(Some(now)) };
+        if has_lease {
+            *lost_at = None;
+        } else if lost_at.is_none() {
+            *lost_at = Some(now);
+        }
         let expired = lost_at.is_some_and(|lost_at| now.since(lost_at) >= self.timeout);
         drop(lost_at);
         if expired {
-            self.release(false);
+            self.finish_held(false);
         }
         expired
     }
 
-    fn release(&self, admitted: bool) {
+    fn finish_held(&self, admitted: bool) {
         let held = std::mem::take(&mut *self.state.held.lock());
-        held.into_iter().for_each(|request| request(admitted));
+        for request in held {
+            request(admitted);
+        }
     }
 }

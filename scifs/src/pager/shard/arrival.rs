@@ -1,0 +1,276 @@
+//! Stores the pages that arrive in a step of the engine: the `Fill` and `Zero` effects.
+//!
+//! A long run is stored with one system call, which avoids a page fault and zeroing for each new frame. Short
+//! runs are copied, because they usually return to frames that are still allocated.
+
+use std::ops::Range;
+
+use scios::limits::PAGE_BYTES;
+
+use super::section::FileCache;
+use crate::coherence::{Body, Effect, Grant, Input, MapperId, Message, Mode, PageId};
+use crate::failpoint::Step;
+use crate::pager::file::File;
+use crate::pager::metrics::Metrics;
+use crate::pager::net::wire;
+use crate::pager::request::ReceivedPage;
+
+static ZEROS: [u8; ZERO_PAGES * PAGE_BYTES] = [0; ZERO_PAGES * PAGE_BYTES];
+const ZERO_PAGES: usize = 16;
+
+/// The run length from which one system call is cheaper than copying each page.
+const BATCH_PAGES_MIN: usize = 4;
+
+pub(super) struct Arrival<'a> {
+    metrics: &'a Metrics,
+    /// The payload of the message being handled.
+    payload: Option<Contents<'a>>,
+    /// The indexes of the pages of the current step that `prepare` has already dealt with.
+    prepared: Range<u32>,
+    /// Whether those pages were granted read-only, so that their frames still equal the payload.
+    is_unchanged: bool,
+    /// The page that was zeroed last, until a direct access uses it.
+    zeroed: Option<PageId>,
+    /// A page that is passed to its only waiter before it is stored in a frame.
+    postponed: Option<Contents<'a>>,
+}
+
+/// The contents of one or more consecutive pages.
+#[derive(Clone, Copy)]
+struct Contents<'a> {
+    first: PageId,
+    bytes: &'a [u8],
+}
+
+/// A `Fill` or `Zero` effect.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Store {
+    page: PageId,
+    source: Source,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Source {
+    Payload,
+    Zeros,
+}
+
+impl Store {
+    fn of(effect: &Effect) -> Option<Self> {
+        match *effect {
+            Effect::Fill { page } => Some(Self { page, source: Source::Payload }),
+            Effect::Zero { page } => Some(Self { page, source: Source::Zeros }),
+            _ => None,
+        }
+    }
+}
+
+pub(super) fn is_read_grant(input: &Input) -> bool {
+    matches!(
+        input,
+        Input::Message { message: Message { body: Body::Grant(Grant { mode: Mode::Read, .. }), .. }, .. }
+    )
+}
+
+impl<'a> Arrival<'a> {
+    pub(super) fn new(metrics: &'a Metrics) -> Self {
+        Self { metrics, payload: None, prepared: 0..0, is_unchanged: false, zeroed: None, postponed: None }
+    }
+
+    pub(super) fn set_payload(&mut self, first: PageId, bytes: &'a [u8]) {
+        self.payload = Some(Contents { first, bytes });
+    }
+
+    /// Performs the `Fill` or `Zero` effects of a step up front if they form a run. This is safe because such
+    /// a page had no local data that an earlier effect could read.
+    pub(super) fn prepare(&mut self, files: &mut FileCache<'_>, effects: &[Effect], is_read_grant: bool) {
+        self.forget_prepared();
+        for store in effects.iter().filter_map(Store::of) {
+            if let Some(file) = files.get(store.page) {
+                file.frames().clear_poison(store.page);
+            }
+        }
+        // Poisoned pages are rare, and are handled one by one.
+        if self.payload.is_some_and(|payload| !wire::poison_flags(payload.bytes).is_empty()) {
+            return;
+        }
+        if let Some(store) = single_waiter_store(effects)
+            && self.try_postpone(files, store)
+        {
+            return;
+        }
+        if effects.len() >= BATCH_PAGES_MIN {
+            self.store_run(files, effects, is_read_grant);
+        }
+    }
+
+    /// Must follow the effects of a step, since `prepared` says nothing about those of the next.
+    pub(super) fn forget_prepared(&mut self) {
+        self.prepared = 0..0;
+        self.is_unchanged = false;
+    }
+
+    fn store_run(&mut self, files: &mut FileCache<'_>, effects: &[Effect], is_read_grant: bool) {
+        let mut stores = effects.iter().filter_map(Store::of);
+        let Some(Store { page: first, source }) = stores.next() else { return };
+        let mut pages = 1;
+        for store in stores {
+            if first.offset_in_extent(pages as u32) != Some(store.page) || store.source != source {
+                break;
+            }
+            pages += 1;
+        }
+        let Some(file) = files.get_or_create(first) else { return };
+        if pages < BATCH_PAGES_MIN {
+            return;
+        }
+        let is_stored = match source {
+            Source::Payload => {
+                self.payload_bytes(first, pages).is_some_and(|bytes| file.frames().fill(first, bytes))
+            }
+            Source::Zeros => fill_with_zeros(file, first, pages),
+        };
+        if !is_stored {
+            return;
+        }
+        self.prepared = first.index..first.index + pages as u32;
+        if source == Source::Payload {
+            self.metrics.pages_received.add(pages as u64);
+            self.is_unchanged = is_read_grant;
+        }
+    }
+
+    /// Postpones storing a page. The fast path then creates and maps the frame in one call, and the FUSE path
+    /// replies straight from the payload.
+    fn try_postpone(&mut self, files: &mut FileCache<'_>, Store { page, source }: Store) -> bool {
+        let bytes = match source {
+            Source::Payload => self.payload_bytes(page, 1),
+            Source::Zeros => Some(&ZEROS[..PAGE_BYTES]),
+        };
+        let Some(file) = files.get_or_create(page) else { return false };
+        let Some(bytes) = bytes else { return false };
+        if file.memory().populate_from_reserve(page.index.into()).is_err() {
+            return false;
+        }
+        if source == Source::Payload {
+            self.metrics.pages_received.increment();
+        }
+        self.postponed = Some(Contents { first: page, bytes });
+        self.prepared = page.index..page.index + 1;
+        true
+    }
+
+    /// Returns the contents of a page if they are not in its frame yet.
+    pub(super) fn postponed(&self, page: PageId) -> Option<&'a [u8]> {
+        let postponed = self.postponed?;
+        (postponed.first == page).then_some(postponed.bytes)
+    }
+
+    /// Works like `postponed`, and makes the result responsible for storing the page.
+    pub(super) fn take_postponed<'f>(&mut self, file: &'f File, page: PageId) -> Option<ReceivedPage<'f>>
+    where
+        'a: 'f,
+    {
+        let postponed = self.postponed.take_if(|postponed| postponed.first == page)?;
+        Some(ReceivedPage::new(file, page, postponed.bytes))
+    }
+
+    /// Stores the postponed page, unless its waiter has done so.
+    pub(super) fn store_postponed(&mut self, files: &mut FileCache<'_>) {
+        if let Some(Contents { first: page, bytes }) = self.postponed.take()
+            && let Some(file) = files.get_or_create(page)
+        {
+            file.frames().put(page, bytes);
+        }
+    }
+
+    /// Performs a `Zero` effect.
+    pub(super) fn zero(&mut self, files: &mut FileCache<'_>, page: PageId) {
+        self.zeroed = Some(page);
+        if !self.prepared.contains(&page.index)
+            && let Some(file) = files.get_or_create(page)
+        {
+            store(file, page, &ZEROS[..PAGE_BYTES]);
+        }
+    }
+
+    /// Returns whether the page is the one that was zeroed last. Later calls return false.
+    pub(super) fn take_zeroed(&mut self, page: PageId) -> bool {
+        self.zeroed.take() == Some(page)
+    }
+
+    /// Performs a `Fill` effect.
+    pub(super) fn fill(&mut self, files: &mut FileCache<'_>, page: PageId) {
+        if self.prepared.contains(&page.index) {
+            return;
+        }
+        let Some(file) = files.get_or_create(page) else { return };
+        match self.payload_bytes(page, 1) {
+            Some(bytes) => {
+                self.metrics.pages_received.increment();
+                store(file, page, bytes);
+            }
+            // The sender's copy is poisoned.
+            None => {
+                store(file, page, &ZEROS[..PAGE_BYTES]);
+                file.frames().poison(page);
+            }
+        }
+    }
+
+    /// Returns the page's bytes in the payload if they equal its frame. The payload is still in the CPU
+    /// cache, and reading it avoids faulting in the frame.
+    pub(super) fn unchanged_payload(&self, page: PageId) -> Option<&'a [u8]> {
+        if self.is_unchanged && self.prepared.contains(&page.index) {
+            self.payload_bytes(page, 1)
+        } else {
+            None
+        }
+    }
+
+    /// Returns some pages of the payload, unless one of them is missing or poisoned.
+    fn payload_bytes(&self, first: PageId, pages: usize) -> Option<&'a [u8]> {
+        let payload = self.payload?;
+        if payload.first.segment != first.segment {
+            return None;
+        }
+        let skipped = first.index.checked_sub(payload.first.index)? as usize;
+        if wire::poison_flags(payload.bytes).iter().skip(skipped).take(pages).any(|flag| *flag != 0) {
+            return None;
+        }
+        payload.bytes.get(skipped * PAGE_BYTES..(skipped + pages) * PAGE_BYTES)
+    }
+}
+
+fn store(file: &File, page: PageId, bytes: &[u8]) {
+    match file.memory().populate_from_reserve(page.index.into()) {
+        Ok(_) => file.frames().store(page, 0, bytes, Step::Store),
+        Err(_) => file.frames().poison(page),
+    }
+}
+
+/// Returns false if that was not possible for all pages.
+fn fill_with_zeros(file: &File, first: PageId, pages: usize) -> bool {
+    for done in (0..pages).step_by(ZERO_PAGES) {
+        let page = PageId { index: first.index + done as u32, ..first };
+        if !file.frames().fill(page, &ZEROS[..ZERO_PAGES.min(pages - done) * PAGE_BYTES]) {
+            return false;
+        }
+    }
+    true
+}
+
+/// Matches a step that only stores one page, installs it for one waiting fault and sends acks.
+fn single_waiter_store(effects: &[Effect]) -> Option<Store> {
+    let mut store = None;
+    let mut waiters = 0;
+    for effect in effects {
+        match effect {
+            Effect::Fill { .. } | Effect::Zero { .. } if store.is_none() => store = Store::of(effect),
+            Effect::Install { mapper: MapperId::VM | MapperId::FILE, token: Some(_), .. } => waiters += 1,
+            Effect::Send { message, .. } if !message.body.carries_pages() => {}
+            _ => return None,
+        }
+    }
+    if waiters == 1 { store } else { None }
+}
