@@ -16,10 +16,10 @@ use super::coordinator;
 use super::error::IoContext;
 use super::jvm::{Jvm, KILL_TIMEOUT, Template};
 use super::protocol::{self, Cluster, Failure, Instruction, Job, Outcome, Report, Start};
-use crate::process::Process;
 use scifs::exit::Exit;
 use scifs::tools::SELF_EXE;
 use scifs_command::CliError;
+use scifs_command::Process;
 
 /// How long a rank other than 0 lets the job continue after a signal. mpirun signals all ranks at once.
 const SIGNAL_GRACE: Duration = Duration::from_secs(10);

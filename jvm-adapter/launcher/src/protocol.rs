@@ -8,10 +8,10 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::process::Process;
 use scifs::exit::Exit;
 use scifs::namespace::Consistency;
 use scifs_command::CliError;
+use scifs_command::Process;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Job {

@@ -18,7 +18,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::dev::{down, up};
-use super::{exec, nbd, secret};
+use super::{exec, nbd};
 use scifs::exit::Exit;
 use scifs::tools;
 use scifs_command::{CliError, CommandError, installed, print, text};

@@ -10,7 +10,8 @@ use std::process::{Child, Command, Stdio};
 
 use rustix::mount::UnmountFlags;
 use rustix::process::{Pid, Signal, kill_process};
-use scifs::daemon::control;
+use scifs::daemon::DamageDetail;
+use scifs::daemon::control::Client;
 use serde_json::Value;
 
 use super::Result;
@@ -134,7 +135,7 @@ impl Cluster {
 
     pub(super) fn leader(&self) -> Result<Host> {
         let leads = |host: &Host| {
-            let status = self.request(*host, "status").unwrap_or_default();
+            let status = self.status(*host).unwrap_or_default();
             let mut members = status["members"].as_array().into_iter().flatten();
             members.any(|member| member["leads"] == true && member["id"] == status["id"])
         };
@@ -166,7 +167,7 @@ impl Cluster {
 
     /// Fails the run if the daemons that have started belong to different clusters.
     pub(super) fn check_one_cluster(&self) {
-        let statuses = self.daemons.keys().filter_map(|host| self.request(*host, "status").ok());
+        let statuses = self.daemons.keys().filter_map(|host| self.status(*host).ok());
         let clusters: BTreeSet<_> =
             statuses.filter_map(|status| status["cluster"].as_str().map(String::from)).collect();
         if clusters.len() > 1 {
@@ -177,7 +178,7 @@ impl Cluster {
     /// Waits until `scifs status` shows nothing as under-replicated.
     pub(super) fn wait_for_replicas(&self) -> Result {
         self.daemons.keys().try_for_each(|host| {
-            self.abort.retry(|| match &self.request(*host, "status")?["replication"] {
+            self.abort.retry(|| match &self.status(*host)?["replication"] {
                 totals if totals["under_replicated_files"] == 0 => Ok(()),
                 totals => Err(format!("{host} reports missing replicas: {totals}").into()),
             })
@@ -185,7 +186,7 @@ impl Cluster {
     }
 
     fn epoch(&self, host: Host) -> Result<u64> {
-        let status = self.request(host, "status")?;
+        let status = self.status(host)?;
         let (standing, voters) = (&status["standing"], &status["voters_settled"]);
         let members = status["members"].as_array().map_or(0, Vec::len);
         let settled = standing == "serving" && voters == true && members == self.daemons.len();
@@ -195,7 +196,7 @@ impl Cluster {
     }
 
     fn unavailable(&self, host: Host) -> Result<u64> {
-        let report = self.request(host, "unavailable")?;
+        let report = serde_json::to_value(self.client(host).damage(DamageDetail::Count)?)?;
         let pages = report["unavailable_pages"].as_u64().filter(|_| report["silent"][0].is_null());
         pages.ok_or_else(|| format!("{host} cannot query all members: {report}").into())
     }
@@ -211,8 +212,12 @@ impl Cluster {
         Err(format!("scifs check failed on {host}:\n{}", String::from_utf8_lossy(&text).trim_end()).into())
     }
 
-    fn request(&self, host: Host, request: &str) -> Result<Value> {
-        Ok(control::request(&format!("{}/{host}.sock", self.paths.runtime().display()), request)?)
+    fn client(&self, host: Host) -> Client {
+        Client::new(self.paths.runtime().join(format!("{host}.sock")))
+    }
+
+    fn status(&self, host: Host) -> Result<Value> {
+        Ok(serde_json::to_value(self.client(host).status()?)?)
     }
 
     /// Prepares a command in its own process group, which Ctrl-C does not reach.

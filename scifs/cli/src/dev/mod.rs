@@ -1,8 +1,8 @@
 //! `scifs dev`: a single-host development cluster, with one process and one mount per node.
 
-mod down;
+pub(crate) mod down;
 mod state;
-mod up;
+pub(crate) mod up;
 
 use std::io;
 use std::os::unix::fs::MetadataExt;

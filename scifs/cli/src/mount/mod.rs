@@ -17,7 +17,7 @@ use scifs::daemon::{MountConfig, Startup};
 use scifs::fuse::KernelMountOptions;
 use scifs::options::{Access, HostPort, Options};
 use scifs::tools::SELF_EXE;
-use scifs_command::CliError;
+use scifs_command::{CliError, print};
 
 pub(super) use guard::{GuardArgs, run as guard};
 use mountpoint::MountpointError;
@@ -66,7 +66,7 @@ pub(super) fn run(args: Args) -> Result<(), CliError> {
     if args.foreground || args.debug {
         scios::logging::init(args.debug)?;
         return serve::run(plan, &Startup::new(|_| {}), |line| {
-            super::print(&format!("scifs: {line}"));
+            print(&format!("scifs: {line}"));
             Ok(())
         });
     }

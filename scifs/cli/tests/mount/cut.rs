@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::process::{Gid, Signal, Uid};
 use scifs::checkpoint::source::{Cut, CutError, ExportedBody, ExportedInode, Inode, PageStream, Source};
-use scifs::daemon::control::{RemoteSource, request};
+use scifs::daemon::control::{Client, RemoteSource};
 
 use super::process::Process;
 use super::support::{Cluster, PAGE};
@@ -370,14 +370,10 @@ fn writers_resume_if_the_coordinator_stops() {
         cluster.status(2);
         cluster.signal(2, Signal::STOP);
         let written = file.write_all_at(&[2], 0);
-        let status = request(&socket(&cluster, 1), "status");
+        let status = Client::new(socket(&cluster, 1)).status();
         cluster.signal(2, Signal::CONT);
         written.unwrap();
-        assert_eq!(
-            status.unwrap()["members"].as_array().unwrap().len(),
-            3,
-            "the write waited for an expulsion"
-        );
+        assert_eq!(status.unwrap().node.members.len(), 3, "the write waited for an expulsion");
     }
 }
 
