@@ -19,7 +19,7 @@ use super::{Departure, StartError, spill_dir};
 use crate::checkpoint::cut::ClusterSource;
 use crate::checkpoint::image::{Image, ImageError};
 use crate::namespace::replicas::ReplicationTotals;
-use crate::namespace::{Namespace, RootAttrs, Time};
+use crate::namespace::{RootAttrs, Time};
 use crate::services::NodeServices;
 
 /// The request timeout as a multiple of the failure timeout. Long enough to elect a new leader.
@@ -169,7 +169,7 @@ impl Donor {
     /// Returns what is under-replicated, according to the local namespace replica, unless the node is
     /// rejoining.
     pub fn replication(&self) -> Option<ReplicationTotals> {
-        Some(self.hooks.service()?.current()?.namespace.read(Namespace::replication))
+        Some(self.hooks.service()?.current()?.namespace.read(|namespace| namespace.replicas().totals()))
     }
 
     pub(super) fn lease_until(&self) -> scios::Nanos {

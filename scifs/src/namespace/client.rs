@@ -392,17 +392,18 @@ impl NamespaceClient {
 
     /// Returns the files whose size is delegated to `member`, according to the local replica.
     pub fn delegated_to(&self, member: u32) -> Vec<Inode> {
-        self.shared.namespace.read().delegated_to(member).collect()
+        self.shared.namespace.read().delegations.held_by(member).collect()
     }
 
     /// Returns whether this node holds the file's size delegation, according to the local replica.
     pub fn holds_delegation(&self, inode: Inode) -> bool {
-        self.member().is_some_and(|member| self.shared.namespace.read().holds_delegation(inode, member))
+        self.member().is_some_and(|member| self.shared.namespace.read().delegations.is_held_by(inode, member))
     }
 
     /// Returns the orphans that this node has not released. Used to resynchronize after `Event::Restored`.
     pub fn orphans(&self) -> Vec<Inode> {
-        self.member().map_or_else(Vec::new, |member| self.shared.namespace.read().held_by(member).collect())
+        self.member()
+            .map_or_else(Vec::new, |member| self.shared.namespace.read().orphans.held_by(member).collect())
     }
 
     pub(crate) fn cluster(&self, operation: &'static str) -> Result<Arc<AnyCluster>, NamespaceError> {

@@ -31,6 +31,16 @@ pub enum NewInode {
     },
 }
 
+impl NewInode {
+    /// Returns the member that requests the size delegation of a new file.
+    pub(super) fn delegate(&self) -> Option<u32> {
+        match self {
+            Self::File { delegate, .. } => *delegate,
+            _ => None,
+        }
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Special {
     Fifo,

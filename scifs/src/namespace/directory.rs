@@ -51,6 +51,10 @@ impl Directory {
         self.entries.get(name).map(|slot| slot.inode)
     }
 
+    pub(super) fn names(&self) -> impl Iterator<Item = &[u8]> {
+        self.entries.keys().map(|name| &name[..])
+    }
+
     /// Adds an entry. `name` must not exist.
     pub(super) fn add(&mut self, name: &[u8], inode: Inode) {
         let name: Arc<[u8]> = Arc::from(name);

@@ -34,7 +34,7 @@ impl Namespace {
     /// Returns all inodes except orphans, in ascending order.
     pub fn export(&self) -> Vec<ExportedInode> {
         let linked = self.inodes.iter().filter(|(_, node)| node.links > 0);
-        linked.map(|(inode, node)| export(*inode, node)).collect()
+        linked.map(|(inode, node)| export(inode, node)).collect()
     }
 }
 

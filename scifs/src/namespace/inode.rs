@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::attr::{Attr, Consistency, Inode, Kind, Time};
-use super::command::Special;
+use super::command::{AttrChanges, Special};
 use super::directory::Directory;
 use super::error::FsError;
 use super::fields;
@@ -59,6 +59,24 @@ pub(super) const MODE_BITS: u32 = 0o7777;
 const DIRECTORY_BYTES: u64 = 4096;
 
 impl InodeData {
+    /// Creates an inode that has one name.
+    pub(super) fn new(body: Body, mode: u32, uid: u32, gid: u32, now: Time) -> Self {
+        Self {
+            mode: mode & MODE_BITS,
+            uid,
+            gid,
+            // A directory also links to itself, as ".".
+            links: if matches!(body, Body::Directory(_)) { 2 } else { 1 },
+            atime: now,
+            mtime: now,
+            ctime: now,
+            mtime_set_at: now,
+            birth: now,
+            xattrs: BTreeMap::new(),
+            body,
+        }
+    }
+
     pub(super) fn attr(&self, inode: Inode) -> Attr {
         Attr {
             inode,
@@ -135,8 +153,28 @@ impl InodeData {
         self.ctime = self.ctime.max(now);
     }
 
+    /// Applies chmod, chown and utimes, and updates the timestamps. The caller has already set the size.
+    pub(super) fn change_attrs(&mut self, changes: &AttrChanges, now: Time) {
+        let changes_owner = changes.uid.is_some() || changes.gid.is_some();
+        if changes.drop_privileges || (changes_owner && changes.mode.is_none()) {
+            self.drop_privileges();
+        }
+        self.mode = changes.mode.map_or(self.mode, |mode| mode & MODE_BITS);
+        self.uid = changes.uid.unwrap_or(self.uid);
+        self.gid = changes.gid.unwrap_or(self.gid);
+        self.ctime = now;
+        if changes.size.is_some() {
+            self.mtime = now;
+        }
+        if changes.size.is_some() || changes.mtime.is_some() {
+            self.mtime_set_at = now;
+        }
+        self.atime = changes.atime.unwrap_or(self.atime);
+        self.mtime = changes.mtime.unwrap_or(self.mtime);
+    }
+
     /// Clears the setuid and setgid bits as Linux does after a chown or write.
-    pub(super) fn drop_privileges(&mut self) {
+    fn drop_privileges(&mut self) {
         if self.is_directory() {
             return;
         }
@@ -151,12 +189,13 @@ impl InodeData {
         usize::from(self.is_directory()) + usize::from(!self.xattrs.is_empty())
     }
 
-    /// Returns the bytes charged to the snapshot budget for this inode, excluding its directory entries.
+    /// Returns the bytes charged to the snapshot budget for this inode, including a directory's entries.
     pub(super) fn weight(&self) -> usize {
         let xattrs: usize = self.xattrs.iter().map(|(name, value)| xattr_weight(name, value)).sum();
         let body = match &self.body {
             Body::File(file) => file.layout.piece_count() * PIECE_WEIGHT,
-            Body::Directory(_) | Body::Special { .. } => 0,
+            Body::Directory(directory) => directory.names().map(entry_weight).sum(),
+            Body::Special { .. } => 0,
             Body::SymLink(target) => target.len(),
         };
         INODE_WEIGHT + xattrs + body

@@ -6,6 +6,10 @@
 //!   local replica.
 //! - Each node's `Observer` receives the events of the local replica.
 //!
+//! The state is divided into tables with private fields: `Inodes`, `Addresses`, `Orphans`, `Delegations` and
+//! `ReplicaTable`. A command that spans several of them runs in a handler, which borrows only the tables that
+//! it needs: `Tree` for directory entries, `Files` for sizes and addresses, and `ReplicaEditor`.
+//!
 //! A file's virtual address is either specified at creation or assigned on first use, and then stays fixed.
 //! Files that are never mapped by address consume no address space. `WIRE.md` describes the encodings.
 
@@ -13,6 +17,7 @@ mod addresses;
 mod attr;
 mod barrier;
 mod barrier_tracker;
+mod budget;
 mod client;
 mod command;
 mod delegations;
@@ -21,18 +26,17 @@ mod error;
 mod event;
 mod export;
 mod fields;
+mod files;
 mod inode;
+mod inodes;
 mod layout;
 pub mod limits;
 mod lookup;
 mod orphans;
 mod persistent_set;
 mod query;
-mod rename;
 mod replica;
 pub mod replicas;
-mod setattr;
-mod sizes;
 mod snapshot;
 mod state;
 mod tree;

@@ -4,63 +4,65 @@
 //! sends `ReleaseOrphans` or leaves the cluster. No holder is ever added, because an orphan cannot be looked
 //! up.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
 
 use super::attr::Inode;
-use super::event::Event;
-use super::inode::Body;
-use super::state::Namespace;
 
-impl Namespace {
-    pub(super) fn release_orphans(&mut self, member: u32, inodes: &[Inode]) {
-        for inode in inodes {
-            if let Some(holders) = self.orphans.get_mut(inode) {
-                holders.remove(&member);
-                self.delete_if_free(*inode);
-            }
-        }
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Orphans {
+    /// The members that may still have each orphan open.
+    holders: BTreeMap<Inode, BTreeSet<u32>>,
+}
+
+impl Orphans {
+    pub(super) fn len(&self) -> usize {
+        self.holders.len()
     }
 
-    /// Updates the member set and releases the orphans and replicas of departed members.
-    pub fn set_members(&mut self, members: BTreeSet<u32>) -> Vec<Event> {
-        let has_failed = !self.members.is_subset(&members);
-        self.members = members;
-        if has_failed {
-            self.roll_back_unflushed();
-        }
-        let mut free = Vec::new();
-        for (inode, holders) in &mut self.orphans {
-            holders.retain(|holder| self.members.contains(holder));
-            if holders.is_empty() {
-                free.push(*inode);
-            }
-        }
-        for inode in free {
-            self.delete_if_free(inode);
-        }
-        self.take_events()
+    pub(super) fn contains(&self, inode: Inode) -> bool {
+        self.holders.contains_key(&inode)
     }
 
-    pub(super) fn delete_if_free(&mut self, inode: Inode) {
-        if self.orphans.get(&inode).is_none_or(|holders| !holders.is_empty()) {
-            return;
-        }
-        self.orphans.remove(&inode);
-        self.delegations.remove(&inode);
-        self.replicas.remove_file(inode);
-        let Some(node) = self.inodes.remove(&inode) else { return };
-        self.weight -= node.weight();
-        self.maps -= node.maps();
-        if let Body::File(file) = &node.body
-            && let Some(address) = file.address
-        {
-            self.addresses.release(address);
-        }
-        self.emit(Event::Deleted { inode });
+    pub(super) fn inodes(&self) -> impl Iterator<Item = Inode> {
+        self.holders.keys().copied()
     }
 
     /// Iterates over the orphans that `member` has not released.
-    pub fn held_by(&self, member: u32) -> impl Iterator<Item = Inode> {
-        self.orphans.iter().filter(move |(_, holders)| holders.contains(&member)).map(|(inode, _)| *inode)
+    pub(super) fn held_by(&self, member: u32) -> impl Iterator<Item = Inode> {
+        self.holders.iter().filter(move |(_, holders)| holders.contains(&member)).map(|(inode, _)| *inode)
+    }
+
+    /// Returns the largest number of holders that any orphan has.
+    pub(super) fn most_holders(&self) -> usize {
+        self.holders.values().map(BTreeSet::len).max().unwrap_or(0)
+    }
+
+    pub(super) fn insert(&mut self, inode: Inode, holders: BTreeSet<u32>) {
+        self.holders.insert(inode, holders);
+    }
+
+    pub(super) fn remove(&mut self, inode: Inode) {
+        self.holders.remove(&inode);
+    }
+
+    /// Removes a holder. Returns whether `inode` is an orphan that no member holds any more.
+    pub(super) fn release(&mut self, inode: Inode, member: u32) -> bool {
+        let Some(holders) = self.holders.get_mut(&inode) else { return false };
+        holders.remove(&member);
+        holders.is_empty()
+    }
+
+    /// Removes the holders that are not `members`. Returns the orphans that no member holds any more.
+    pub(super) fn retain_holders(&mut self, members: &BTreeSet<u32>) -> Vec<Inode> {
+        let mut released = Vec::new();
+        for (inode, holders) in &mut self.holders {
+            holders.retain(|holder| members.contains(holder));
+            if holders.is_empty() {
+                released.push(*inode);
+            }
+        }
+        released
     }
 }

@@ -84,14 +84,16 @@ impl StateMachine for Replica {
         if namespace.members != members {
             namespace.skip(index);
         }
-        view.handed_over.into_iter().for_each(|member| namespace.on_handed_over(member));
+        if let Some(member) = view.handed_over {
+            namespace.on_handed_over(member);
+        }
         let events = namespace.set_members(members);
         drop(namespace);
         self.0.emit(index, events);
     }
 
     fn recovered(&mut self) {
-        self.0.namespace.write().skip_identifiers();
+        self.0.namespace.write().on_forced_recovery();
     }
 
     fn snapshot(&self) -> Vec<u8> {
@@ -102,7 +104,7 @@ impl StateMachine for Replica {
         let namespace = Namespace::from_snapshot(snapshot)
             .map_err(|error| format!("invalid namespace snapshot: {error}"))?;
         let index = namespace.applied();
-        let events = namespace.past_rollbacks().chain([Event::Restored]).collect();
+        let events = namespace.replicas().past_rollbacks().chain([Event::Restored]).collect();
         *self.0.namespace.write() = namespace;
         self.0.emit(index, events);
         Ok(())

@@ -7,10 +7,13 @@ use scios::limits::MEMBERS_MAX;
 use scios::rpc::codec::{DecodeError, Reader, Writer};
 use serde::{Deserialize, Serialize};
 
+use super::addresses::Addresses;
 use super::attr::{Inode, ROOT, Time};
-use super::delegations::Delegation;
-use super::inode::{Body, File, InodeData, MODE_BITS, entry_weight};
+use super::delegations::{Delegations, is_delegable};
+use super::inode::{Body, File, InodeData, MODE_BITS};
+use super::inodes::Inodes;
 use super::limits::{FILE_BYTES_MAX, GENERATION_MAX, INODE_MAX, XATTR_NAME_BYTES_MAX, XATTR_VALUE_BYTES_MAX};
+use super::orphans::Orphans;
 use super::replicas::ReplicaTable;
 use super::state::Namespace;
 
@@ -22,8 +25,8 @@ struct Header<'a> {
     applied: u64,
     next_inode: Inode,
     members: Cow<'a, BTreeSet<u32>>,
-    orphans: Cow<'a, BTreeMap<Inode, BTreeSet<u32>>>,
-    delegations: Cow<'a, BTreeMap<Inode, Delegation>>,
+    orphans: Cow<'a, Orphans>,
+    delegations: Cow<'a, Delegations>,
     replicas: Cow<'a, ReplicaTable>,
     /// The number of [`InodeRecord`]s that follow.
     inode_count: u64,
@@ -50,15 +53,15 @@ impl Namespace {
         writer.serialize(&VERSION);
         writer.serialize(&Header {
             applied: self.applied,
-            next_inode: self.next_inode,
+            next_inode: self.inodes.next_number(),
             members: Cow::Borrowed(&self.members),
             orphans: Cow::Borrowed(&self.orphans),
             delegations: Cow::Borrowed(&self.delegations),
             replicas: Cow::Borrowed(&self.replicas),
             inode_count: self.inodes.len() as u64,
         });
-        for (inode, node) in &self.inodes {
-            writer.serialize(&InodeRecord::new(*inode, node));
+        for (inode, node) in self.inodes.iter() {
+            writer.serialize(&InodeRecord::new(inode, node));
         }
         // Cannot fail: the state machine enforces the same length limits as the encoder.
         writer.finish().unwrap_or_default().to_vec()
@@ -73,105 +76,106 @@ impl Namespace {
         }
         let header: Header<'_> = reader.deserialize()?;
         header.check()?;
-        let mut namespace = Self::empty(header.next_inode);
-        namespace.applied = header.applied;
-        namespace.members = header.members.into_owned();
-        namespace.orphans = header.orphans.into_owned();
-        namespace.delegations = header.delegations.into_owned();
-        namespace.replicas = header.replicas.into_owned();
+        let mut inodes = Inodes::new(header.next_inode);
+        let mut addresses = Addresses::new();
         let mut previous = 0;
         for _ in 0..header.inode_count {
             let record: InodeRecord<'_> = reader.deserialize()?;
-            if record.inode <= previous || record.inode >= namespace.next_inode || !record.is_within_limits()
-            {
-                return Err(invalid("inode", record.inode));
+            let inode = record.inode;
+            if inode <= previous || inode >= header.next_inode || !record.is_within_limits() {
+                return Err(invalid("inode", inode));
             }
-            previous = record.inode;
-            namespace.restore_inode(record.inode, record.into_data())?;
+            previous = inode;
+            if let Body::File(File { address: Some(address), size, .. }) = *record.body {
+                addresses.claim(inode, address, size).map_err(|_| invalid("address", address))?;
+            }
+            inodes.insert(inode, record.into_data());
         }
         reader.end()?;
+        let namespace = Self {
+            inodes,
+            addresses,
+            orphans: header.orphans.into_owned(),
+            delegations: header.delegations.into_owned(),
+            replicas: header.replicas.into_owned(),
+            members: header.members.into_owned(),
+            applied: header.applied,
+            events: Vec::new(),
+        };
         namespace.check()?;
         Ok(namespace)
     }
 
-    fn restore_inode(&mut self, inode: Inode, node: InodeData) -> Result<(), DecodeError> {
-        match &node.body {
-            Body::File(File { address: Some(address), size, .. }) => {
-                let claimed = self.addresses.claim(inode, *address, *size);
-                claimed.map_err(|_| invalid("address", *address))?;
-            }
-            Body::Directory(directory) => {
-                self.weight += directory.after(0).map(|(_, name, _)| entry_weight(name)).sum::<usize>();
-            }
-            _ => {}
-        }
-        self.insert_inode(inode, node);
-        Ok(())
-    }
-
-    /// Checks the state machine's invariants: a connected tree, correct link counts, and consistent orphans
-    /// and delegations.
+    /// Checks the state machine's invariants: a valid tree, and tables that agree with it.
     fn check(&self) -> Result<(), DecodeError> {
-        if !self.inodes.get(&ROOT).is_some_and(|root| root.is_directory()) {
-            return Err(invalid("root", ROOT));
-        }
-        let mut link_counts: BTreeMap<Inode, u32> = BTreeMap::new();
-        for (inode, node) in &self.inodes {
-            let Body::Directory(directory) = &node.body else { continue };
-            let mut subdirectories = 0u32;
-            for (_, _, entry) in directory.after(0) {
-                let Some(node) = self.inodes.get(&entry) else { return Err(invalid("entry", entry)) };
-                *link_counts.entry(entry).or_default() += 1;
-                if let Body::Directory(child) = &node.body {
-                    subdirectories += 1;
-                    if child.parent != *inode {
-                        return Err(invalid("parent", child.parent));
-                    }
-                }
-            }
-            let alive = node.links == subdirectories.saturating_add(2);
-            if !alive && (node.links != 0 || !directory.is_empty()) {
-                return Err(invalid("links", node.links));
-            }
-        }
-        for (inode, node) in &self.inodes {
-            let count = link_counts.get(inode).copied().unwrap_or(0);
-            let expected = match (node.is_directory(), node.links) {
-                (true, 0) => 0,
-                (true, _) => u32::from(*inode != ROOT),
-                (false, links) => links,
-            };
-            if count != expected || (node.links == 0) != self.orphans.contains_key(inode) {
-                return Err(invalid("links", *inode));
-            }
-        }
-        let directories = self.inodes.values().filter(|node| node.is_directory() && node.links > 0);
-        if directories.count() != self.reachable() {
-            return Err(invalid("tree", self.inodes.len() as u64));
-        }
-        if !self.orphans.keys().all(|inode| self.inodes.contains_key(inode)) {
+        check_tree(&self.inodes, &self.orphans)?;
+        if !self.orphans.inodes().all(|inode| self.inodes.contains(inode)) {
             return Err(invalid("orphans", self.orphans.len() as u64));
         }
-        if !self.delegations.keys().all(|inode| self.is_delegable(*inode)) {
-            return Err(invalid("delegations", self.delegations.len() as u64));
+        if !self.delegations.inodes().all(|inode| is_delegable(&self.inodes, inode)) {
+            return Err(invalid("delegations", self.delegations.inodes().count() as u64));
         }
-        if !self.has_valid_replicas() {
+        if !self.replicas().is_valid(&self.members) {
             return Err(invalid("replica table", self.replicas.weight() as u64));
         }
         Ok(())
     }
+}
 
-    /// Counts the directories reachable from the root, inclusive. Terminates because each has only one link.
-    fn reachable(&self) -> usize {
-        let (mut open, mut count) = (vec![ROOT], 0);
-        while let Some(inode) = open.pop() {
-            if let Some(Body::Directory(directory)) = self.inodes.get(&inode).map(|node| &node.body) {
-                count += 1;
-                open.extend(directory.after(0).map(|(_, _, entry)| entry));
+/// Checks that the directories form one tree, that the link counts are correct, and that exactly the inodes
+/// without links are orphans.
+fn check_tree(inodes: &Inodes, orphans: &Orphans) -> Result<(), DecodeError> {
+    if !inodes.get(ROOT).is_ok_and(|root| root.is_directory()) {
+        return Err(invalid("root", ROOT));
+    }
+    let mut link_counts: BTreeMap<Inode, u32> = BTreeMap::new();
+    for (inode, node) in inodes.iter() {
+        let Body::Directory(directory) = &node.body else { continue };
+        let mut subdirectories = 0u32;
+        for (_, _, entry) in directory.after(0) {
+            let Ok(node) = inodes.get(entry) else { return Err(invalid("entry", entry)) };
+            *link_counts.entry(entry).or_default() += 1;
+            if let Body::Directory(child) = &node.body {
+                subdirectories += 1;
+                if child.parent != inode {
+                    return Err(invalid("parent", child.parent));
+                }
             }
         }
-        count
+        let alive = node.links == subdirectories.saturating_add(2);
+        if !alive && (node.links != 0 || !directory.is_empty()) {
+            return Err(invalid("links", node.links));
+        }
     }
+    for (inode, node) in inodes.iter() {
+        let count = link_counts.get(&inode).copied().unwrap_or(0);
+        let expected = match (node.is_directory(), node.links) {
+            (true, 0) => 0,
+            (true, _) => u32::from(inode != ROOT),
+            (false, links) => links,
+        };
+        if count != expected || (node.links == 0) != orphans.contains(inode) {
+            return Err(invalid("links", inode));
+        }
+    }
+    let directories = inodes.iter().filter(|(_, node)| node.is_directory() && node.links > 0);
+    if directories.count() != count_reachable(inodes) {
+        return Err(invalid("tree", inodes.len() as u64));
+    }
+    Ok(())
+}
+
+/// Counts the directories reachable from the root, inclusive. Terminates because each has only one link.
+fn count_reachable(inodes: &Inodes) -> usize {
+    let mut open = vec![ROOT];
+    let mut count = 0;
+    while let Some(inode) = open.pop() {
+        if let Ok(Body::Directory(directory)) = inodes.get(inode).map(|node| &node.body) {
+            count += 1;
+            open.extend(directory.after(0).map(|(_, _, entry)| entry));
+        }
+    }
+    count
 }
 
 impl Header<'_> {
@@ -179,10 +183,11 @@ impl Header<'_> {
         if self.next_inode > INODE_MAX {
             return Err(invalid("next inode", self.next_inode));
         }
-        match self.orphans.values().chain([&*self.members]).find(|members| members.len() > MEMBERS_MAX) {
-            Some(members) => Err(invalid("member count", members.len() as u64)),
-            None => Ok(()),
+        let member_count = self.members.len().max(self.orphans.most_holders());
+        if member_count > MEMBERS_MAX {
+            return Err(invalid("member count", member_count as u64));
         }
+        Ok(())
     }
 }
 
@@ -190,14 +195,16 @@ impl<'a> InodeRecord<'a> {
     fn new(inode: Inode, node: &'a InodeData) -> Self {
         let InodeData { mode, uid, gid, links, ctime, mtime, atime, birth, mtime_set_at, .. } = *node;
         let other_times = [mtime, atime, birth, mtime_set_at].map(|time| (time != ctime).then_some(time));
-        let (xattrs, body) = (Cow::Borrowed(&node.xattrs), Cow::Borrowed(&node.body));
+        let xattrs = Cow::Borrowed(&node.xattrs);
+        let body = Cow::Borrowed(&node.body);
         Self { inode, mode, uid, gid, links, ctime, other_times, xattrs, body }
     }
 
     fn into_data(self) -> InodeData {
         let Self { mode, uid, gid, links, ctime, .. } = self;
         let [mtime, atime, birth, mtime_set_at] = self.other_times.map(|time| time.unwrap_or(ctime));
-        let (xattrs, body) = (self.xattrs.into_owned(), self.body.into_owned());
+        let xattrs = self.xattrs.into_owned();
+        let body = self.body.into_owned();
         InodeData { mode, uid, gid, links, atime, mtime, ctime, mtime_set_at, birth, xattrs, body }
     }
 

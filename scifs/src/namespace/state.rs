@@ -1,21 +1,23 @@
 //! The replicated state machine. Each command is fully validated before it modifies any state, so a failed
 //! command has no effect.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::addresses::Addresses;
-use super::attr::{Inode, ROOT, Time};
-use super::command::{Command, CommandResult};
-use super::delegations::Delegation;
+use super::attr::{Attr, Inode, ROOT, Time};
+use super::budget;
+use super::command::{Command, CommandResult, XattrMode};
+use super::delegations::Delegations;
 use super::directory::Directory;
 use super::error::FsError;
 use super::event::Event;
-use super::inode::{Body, File, InodeData, MODE_BITS};
-use super::limits::{
-    GENERATION_MAX, HEAP_BYTES_PER_WEIGHT, INODE_MAX, INODES_MAX, MAP_HEAP_BYTES, RECOVERY_GENERATION_GAP,
-    RECOVERY_INODE_GAP, STATE_BYTES_MAX,
-};
-use super::replicas::ReplicaTable;
+use super::files::Files;
+use super::inode::{Body, File, InodeData};
+use super::inodes::Inodes;
+use super::orphans::Orphans;
+use super::replicas::{ReplicaEditor, ReplicaTable, Replicas};
+use super::tree::{CreateArgs, Name, Tree, Unlinked};
+use super::xattrs::{self, Property};
 
 /// The attributes of a new cluster's root directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,23 +31,16 @@ pub struct RootAttrs {
 /// The namespace state. Identical on all members that have applied the same log entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Namespace {
-    /// Boxed, because ascending inode numbers leave the nodes half empty.
-    pub(super) inodes: BTreeMap<Inode, Box<InodeData>>,
-    pub(super) next_inode: Inode,
+    pub(super) inodes: Inodes,
     pub(super) addresses: Addresses,
-    /// Unlinked inodes and the members that may still have them open.
-    pub(super) orphans: BTreeMap<Inode, BTreeSet<u32>>,
-    pub(super) members: BTreeSet<u32>,
-    /// The files whose size is delegated to a member.
-    pub(super) delegations: BTreeMap<Inode, Delegation>,
+    pub(super) orphans: Orphans,
+    pub(super) delegations: Delegations,
     pub(super) replicas: ReplicaTable,
+    pub(super) members: BTreeSet<u32>,
     /// Log index of the last applied command.
     pub(super) applied: u64,
-    /// The bytes charged to the snapshot budget, `STATE_BYTES_MAX`.
-    pub(super) weight: usize,
-    /// The sum of `InodeData::maps`.
-    pub(super) maps: usize,
-    events: Vec<Event>,
+    /// The events of the command that is being applied. Empty between commands.
+    pub(super) events: Vec<Event>,
 }
 
 /// The result and events of one command.
@@ -57,39 +52,33 @@ pub struct ApplyResult {
 
 impl Namespace {
     pub fn new(root_attrs: &RootAttrs) -> Self {
-        let root = InodeData {
-            mode: root_attrs.mode & MODE_BITS,
-            uid: root_attrs.uid,
-            gid: root_attrs.gid,
-            links: 2,
-            atime: root_attrs.now,
-            mtime: root_attrs.now,
-            ctime: root_attrs.now,
-            mtime_set_at: root_attrs.now,
-            birth: root_attrs.now,
-            xattrs: BTreeMap::new(),
-            body: Body::Directory(Directory::new(ROOT)),
-        };
-        let mut namespace = Self::empty(ROOT + 1);
-        namespace.insert_inode(ROOT, root);
-        namespace
-    }
-
-    /// Creates a namespace without a root, to be filled by the caller.
-    pub(super) fn empty(next_inode: Inode) -> Self {
+        let RootAttrs { uid, gid, mode, now } = *root_attrs;
+        let mut inodes = Inodes::new(ROOT);
+        inodes.insert(ROOT, InodeData::new(Body::Directory(Directory::new(ROOT)), mode, uid, gid, now));
         Self {
-            inodes: BTreeMap::new(),
-            next_inode,
+            inodes,
             addresses: Addresses::new(),
-            orphans: BTreeMap::new(),
-            members: BTreeSet::new(),
-            delegations: BTreeMap::new(),
+            orphans: Orphans::default(),
+            delegations: Delegations::default(),
             replicas: ReplicaTable::default(),
+            members: BTreeSet::new(),
             applied: 0,
-            weight: 0,
-            maps: 0,
             events: Vec::new(),
         }
+    }
+
+    /// Returns the log index of the last applied command.
+    pub fn applied(&self) -> u64 {
+        self.applied
+    }
+
+    /// Estimates the heap memory that the namespace occupies on each member.
+    pub fn heap_bytes(&self) -> usize {
+        budget::heap_bytes(&self.inodes, &self.replicas)
+    }
+
+    pub fn replicas(&self) -> Replicas<'_> {
+        Replicas::new(&self.replicas, &self.inodes)
     }
 
     /// Applies the command at log index `index`.
@@ -104,132 +93,179 @@ impl Namespace {
         self.applied = index;
     }
 
-    /// Skips the inode numbers and generations that commands lost in a forced recovery may have allocated.
-    /// Survivors can hold pages under them, which must not appear in other files.
-    pub(super) fn skip_identifiers(&mut self) {
-        self.next_inode = INODE_MAX.min(self.next_inode + RECOVERY_INODE_GAP);
-        for file in self.inodes.values_mut().filter_map(|node| node.file_mut().ok()) {
-            file.generation = GENERATION_MAX.min(file.generation + RECOVERY_GENERATION_GAP);
+    /// Updates the member set and releases the orphans and replicas of departed members.
+    pub fn set_members(&mut self, members: BTreeSet<u32>) -> Vec<Event> {
+        let has_failed = !self.members.is_subset(&members);
+        self.members = members;
+        if has_failed {
+            self.replica_editor().roll_back_unflushed();
         }
-        // The lost commands may also have included write intents.
-        self.inodes
-            .keys()
-            .copied()
-            .collect::<Vec<_>>()
-            .into_iter()
-            .for_each(|inode| self.require_resync(inode));
-    }
-
-    /// Returns the log index of the last applied command.
-    pub fn applied(&self) -> u64 {
-        self.applied
-    }
-
-    /// Estimates the heap memory that the namespace occupies on each member.
-    pub fn heap_bytes(&self) -> usize {
-        (self.weight + self.replicas.weight()) * HEAP_BYTES_PER_WEIGHT + self.maps * MAP_HEAP_BYTES
-    }
-
-    pub(super) fn insert_inode(&mut self, inode: Inode, node: InodeData) {
-        self.weight += node.weight();
-        self.maps += node.maps();
-        self.inodes.insert(inode, Box::new(node));
-    }
-
-    fn execute(&mut self, command: &Command) -> Result<CommandResult, FsError> {
-        match command {
-            Command::Create { parent, name, kind, mode, uid, gid, now } => {
-                let new = super::tree::CreateArgs { kind, mode: *mode, uid: *uid, gid: *gid };
-                self.create(*parent, name, &new, *now)
-            }
-            Command::Link { inode, parent, name, now } => self.link(*inode, *parent, name, *now),
-            Command::Unlink { parent, name, now } => self.unlink(*parent, name, *now),
-            Command::RmDir { parent, name, now } => self.remove_directory(*parent, name, *now),
-            Command::Rename { parent, name, new_parent, new_name, mode, now } => {
-                self.rename((*parent, name), (*new_parent, new_name), *mode, *now)
-            }
-            Command::SetAttr { inode, changes, now } => self.set_attr(*inode, changes, *now),
-            Command::Grow { inode, size, delegate, now } => self.grow(*inode, *size, *delegate, *now),
-            Command::Punch { inode, first_page, pages, now } => self.punch(*inode, *first_page, *pages, *now),
-            Command::SetXattr { inode, name, value, mode, now } => {
-                self.set_xattr(*inode, name, value, *mode, *now)
-            }
-            Command::RemoveXattr { inode, name, now } => self.remove_xattr(*inode, name, *now),
-            Command::AssignAddress { inode } => self.assign_address(*inode),
-            Command::ReleaseOrphans { member, inodes } => {
-                self.release_orphans(*member, inodes);
-                Ok(CommandResult::Done)
-            }
-            Command::ReportWrites { member, files } => {
-                self.report_writes(*member, files);
-                Ok(CommandResult::Done)
-            }
-            Command::ChangeReplicas(changes) => {
-                changes.iter().for_each(|change| self.change_replicas(change));
-                Ok(CommandResult::Done)
-            }
+        for inode in self.orphans.retain_holders(&self.members) {
+            self.delete(inode);
         }
-    }
-
-    pub(super) fn emit(&mut self, event: Event) {
-        self.events.push(event);
-    }
-
-    pub(super) fn take_events(&mut self) -> Vec<Event> {
         std::mem::take(&mut self.events)
     }
 
-    pub(super) fn node(&self, inode: Inode) -> Result<&InodeData, FsError> {
-        self.inodes.get(&inode).map(Box::as_ref).ok_or(FsError::Stale)
+    /// Records that a member has left after handing over its pages, so that its changes survive.
+    pub fn on_handed_over(&mut self, member: u32) {
+        if self.members.remove(&member) {
+            self.replica_editor().forget_departed_members();
+        }
     }
 
-    pub(super) fn node_mut(&mut self, inode: Inode) -> Result<&mut InodeData, FsError> {
-        self.inodes.get_mut(&inode).map(Box::as_mut).ok_or(FsError::Stale)
+    /// Allows for the commands that a forced recovery may have lost. They may have allocated identifiers,
+    /// and begun write intents.
+    pub(super) fn on_forced_recovery(&mut self) {
+        self.inodes.skip_identifiers();
+        self.replica_editor().require_resync_of_all();
     }
 
-    pub(super) fn file_mut(&mut self, inode: Inode) -> Result<&mut File, FsError> {
-        self.node_mut(inode)?.file_mut()
-    }
-
-    pub(super) fn attr(&self, inode: Inode) -> Result<CommandResult, FsError> {
-        Ok(CommandResult::Attr(self.node(inode)?.attr(inode)))
-    }
-
-    /// Returns a directory, or `NotFound` if it has been removed.
-    pub(super) fn directory(&self, inode: Inode) -> Result<&Directory, FsError> {
-        let node = self.node(inode)?;
-        let directory = node.directory()?;
-        if node.links == 0 { Err(FsError::NotFound) } else { Ok(directory) }
-    }
-
-    /// Modifies a directory's entries and updates its timestamps.
-    pub(super) fn edit(&mut self, inode: Inode, now: Time, edit: impl FnOnce(&mut Directory)) {
-        if let Some(node) = self.inodes.get_mut(&inode) {
-            if let Body::Directory(directory) = &mut node.body {
-                edit(directory);
+    fn execute(&mut self, command: &Command) -> Result<CommandResult, FsError> {
+        match *command {
+            Command::Create { parent, ref name, ref kind, mode, uid, gid, now } => {
+                let attr = self.tree().create(parent, name, &CreateArgs { kind, mode, uid, gid }, now)?;
+                self.files().grant_delegation(attr.inode, kind.delegate());
+                Ok(CommandResult::Attr(attr))
             }
-            node.mark_modified(now);
+            Command::Link { inode, parent, ref name, now } => {
+                self.tree().link(inode, parent, name, now).map(CommandResult::Attr)
+            }
+            Command::Unlink { parent, ref name, now } => {
+                let unlinked = self.tree().unlink(parent, name, now)?;
+                Ok(CommandResult::Attr(self.finish_unlink(unlinked)))
+            }
+            Command::RmDir { parent, ref name, now } => {
+                let unlinked = self.tree().remove_directory(parent, name, now)?;
+                Ok(CommandResult::Attr(self.finish_unlink(unlinked)))
+            }
+            Command::Rename { parent, ref name, new_parent, ref new_name, mode, now } => {
+                let from = Name { parent, name };
+                let to = Name { parent: new_parent, name: new_name };
+                let unlinked = self.tree().rename(from, to, mode, now)?;
+                Ok(CommandResult::Attr(self.finish_unlink(unlinked)))
+            }
+            Command::SetAttr { inode, ref changes, now } => {
+                if let Some(size) = changes.size {
+                    self.files().truncate(inode, size)?;
+                }
+                self.inodes.get_mut(inode)?.change_attrs(changes, now);
+                self.inodes.attr(inode).map(CommandResult::Attr)
+            }
+            Command::Grow { inode, size, delegate, now } => {
+                self.files().grow(inode, size, delegate, now).map(CommandResult::Attr)
+            }
+            Command::Punch { inode, first_page, pages, now } => {
+                self.files().punch(inode, first_page, pages, now).map(CommandResult::Attr)
+            }
+            Command::SetXattr { inode, ref name, ref value, mode, now } => {
+                self.set_xattr(inode, name, value, mode)?;
+                self.inodes.get_mut(inode)?.ctime = now;
+                Ok(CommandResult::Done)
+            }
+            Command::RemoveXattr { inode, ref name, now } => {
+                xattrs::check_removable(self.inodes.get(inode)?, name)?;
+                self.inodes.remove_xattr(inode, name)?;
+                self.inodes.get_mut(inode)?.ctime = now;
+                Ok(CommandResult::Done)
+            }
+            Command::AssignAddress { inode } => {
+                self.files().assign_address(inode).map(CommandResult::Address)
+            }
+            Command::ReleaseOrphans { member, ref inodes } => {
+                for &inode in inodes {
+                    if self.orphans.release(inode, member) {
+                        self.delete(inode);
+                    }
+                }
+                Ok(CommandResult::Done)
+            }
+            Command::ReportWrites { member, ref files } => {
+                for report in files {
+                    self.files().report_writes(member, report);
+                }
+                Ok(CommandResult::Done)
+            }
+            Command::ChangeReplicas(ref changes) => {
+                for change in changes {
+                    self.replica_editor().apply(change);
+                }
+                Ok(CommandResult::Done)
+            }
         }
     }
 
-    pub(super) fn change_links(&mut self, inode: Inode, by: i32) {
-        if let Some(node) = self.inodes.get_mut(&inode) {
-            node.links = node.links.saturating_add_signed(by);
+    /// Stores an extended attribute, or sets the property that it exposes.
+    fn set_xattr(&mut self, inode: Inode, name: &[u8], value: &[u8], mode: XattrMode) -> Result<(), FsError> {
+        let node = self.inodes.get(inode)?;
+        xattrs::check_namespace(name)?;
+        if !xattrs::is_property(node, name) {
+            let growth = xattrs::check_storable(node, name, value, mode)?;
+            budget::check(&self.inodes, &self.replicas, growth)?;
+            return self.inodes.set_xattr(inode, name, value);
+        }
+        // Only regular files have properties.
+        node.file()?;
+        match Property::parse(name, value, mode)? {
+            Property::Address => self.files().set_address(inode, value, mode)?,
+            Property::Consistency(consistency) => self.inodes.file_mut(inode)?.consistency = consistency,
+            Property::Replicas(wanted) => self.replica_editor().set_wanted(inode, wanted),
+        }
+        Ok(())
+    }
+
+    /// Makes an orphan of the inode that has lost its last link, if any. Returns the command's result.
+    fn finish_unlink(&mut self, unlinked: Unlinked) -> Attr {
+        if let Some(inode) = unlinked.orphan {
+            self.events.push(Event::Orphaned { inode });
+            self.orphans.insert(inode, self.members.clone());
+            if self.members.is_empty() {
+                self.delete(inode);
+            }
+        }
+        unlinked.attr
+    }
+
+    /// Removes an orphan that no member holds from all tables.
+    fn delete(&mut self, inode: Inode) {
+        self.orphans.remove(inode);
+        self.delegations.remove(inode);
+        self.replicas.remove_file(inode);
+        let Some(node) = self.inodes.remove(inode) else { return };
+        if let Body::File(File { address: Some(address), .. }) = node.body {
+            self.addresses.release(address);
+        }
+        self.events.push(Event::Deleted { inode });
+    }
+
+    fn tree(&mut self) -> Tree<'_> {
+        Tree {
+            inodes: &mut self.inodes,
+            addresses: &mut self.addresses,
+            events: &mut self.events,
+            orphans: &self.orphans,
+            replicas: &self.replicas,
         }
     }
 
-    /// Checks that `more` additional bytes fit in the snapshot budget.
-    pub(super) fn check_budget(&self, more: usize) -> Result<(), FsError> {
-        if (self.weight + self.replicas.weight()).saturating_add(more) > STATE_BYTES_MAX {
-            Err(FsError::StateFull)
-        } else {
-            Ok(())
+    fn files(&mut self) -> Files<'_> {
+        Files {
+            inodes: &mut self.inodes,
+            addresses: &mut self.addresses,
+            delegations: &mut self.delegations,
+            replicas: &mut self.replicas,
+            events: &mut self.events,
+            members: &self.members,
+            index: self.applied,
         }
     }
 
-    pub(super) fn check_inode_limit(&self) -> Result<(), FsError> {
-        // Orphans are not counted, because users can neither see nor delete them.
-        let named = self.inodes.len() - self.orphans.len();
-        if named >= INODES_MAX { Err(FsError::TooManyInodes) } else { Ok(()) }
+    fn replica_editor(&mut self) -> ReplicaEditor<'_> {
+        ReplicaEditor {
+            table: &mut self.replicas,
+            inodes: &mut self.inodes,
+            events: &mut self.events,
+            members: &self.members,
+            index: self.applied,
+        }
     }
 }

@@ -2,12 +2,11 @@
 //! regular file. A directory stores the consistency model and the number of replicas, and new entries inherit
 //! them.
 
-use super::attr::{Consistency, Inode, Time};
-use super::command::{CommandResult, XattrMode};
+use super::attr::Consistency;
+use super::command::XattrMode;
 use super::error::FsError;
-use super::inode::{InodeData, xattr_weight};
+use super::inode::{Body, InodeData, xattr_weight};
 use super::limits::{REPLICAS_MAX, XATTRS_BYTES_MAX};
-use super::state::Namespace;
 
 pub const XATTR_ADDRESS: &[u8] = b"user.scifs.address";
 pub const XATTR_CONSISTENCY: &[u8] = b"user.scifs.consistency";
@@ -35,115 +34,73 @@ pub fn parse_replicas(text: &[u8]) -> Option<u8> {
     std::str::from_utf8(text).ok()?.parse().ok().filter(|replicas| (1..=REPLICAS_MAX).contains(replicas))
 }
 
-impl Namespace {
-    pub(super) fn set_xattr(
-        &mut self,
-        inode: Inode,
-        name: &[u8],
-        value: &[u8],
-        mode: XattrMode,
-        now: Time,
-    ) -> Result<CommandResult, FsError> {
-        let node = self.node(inode)?;
-        check_namespace(name)?;
-        if is_inherited(node, name) && name == XATTR_REPLICAS {
-            parse_replicas(value).ok_or(FsError::BadReplicas)?;
-        } else if is_inherited(node, name) {
-            Consistency::from_name(value).ok_or(FsError::BadConsistency)?;
-        } else if name.starts_with(PROPERTY_PREFIX) {
-            return self.set_property(inode, name, value, mode, now);
-        }
-        let before = node.xattrs.get(name).map(|old| xattr_weight(name, old));
-        check_mode(before.is_some(), mode)?;
-        let (before, after) = (before.unwrap_or(0), xattr_weight(name, value));
-        if total_xattr_weight(node) - before + after > XATTRS_BYTES_MAX {
-            return Err(FsError::XattrsFull);
-        }
-        self.check_budget(after.saturating_sub(before))?;
-        self.maps += usize::from(node.xattrs.is_empty());
-        self.weight = self.weight + after - before;
-        let node = self.node_mut(inode)?;
-        node.xattrs.insert(name.to_vec(), value.to_vec());
-        node.ctime = now;
-        Ok(CommandResult::Done)
-    }
+/// A new value for a property of a regular file.
+pub(super) enum Property {
+    /// Not parsed here, because the size delegation is recalled before the value is checked.
+    Address,
+    Consistency(Consistency),
+    Replicas(u8),
+}
 
-    pub(super) fn remove_xattr(
-        &mut self,
-        inode: Inode,
-        name: &[u8],
-        now: Time,
-    ) -> Result<CommandResult, FsError> {
-        let node = self.node_mut(inode)?;
-        check_namespace(name)?;
-        if name.starts_with(PROPERTY_PREFIX) && !is_inherited(node, name) {
-            return Err(FsError::XattrFixed);
-        }
-        let value = node.xattrs.remove(name).ok_or(FsError::NoXattr)?;
-        node.ctime = now;
-        if node.xattrs.is_empty() {
-            // An emptied B-tree keeps its root node.
-            node.xattrs.clear();
-            self.maps -= 1;
-        }
-        self.weight -= xattr_weight(name, &value);
-        Ok(CommandResult::Done)
-    }
-
-    /// Sets a `user.scifs.*` property of a regular file.
-    fn set_property(
-        &mut self,
-        inode: Inode,
-        name: &[u8],
-        value: &[u8],
-        mode: XattrMode,
-        now: Time,
-    ) -> Result<CommandResult, FsError> {
-        let file = self.node(inode)?.file()?;
-        let (empty, old) = (file.size == 0, file.address);
-        match name {
-            XATTR_ADDRESS => {
-                self.require_undelegated(inode)?;
-                let address = parse_address(value).ok_or(FsError::BadAddress)?;
-                check_mode(old.is_some(), mode)?;
-                if !empty {
-                    return Err(FsError::NotEmptyFile);
-                }
-                self.addresses.check(address, 0, old)?;
-                if let Some(old) = old {
-                    self.addresses.release(old);
-                }
-                self.addresses.claim(inode, address, 0)?;
-                self.file_mut(inode)?.address = Some(address);
-            }
+impl Property {
+    pub(super) fn parse(name: &[u8], value: &[u8], mode: XattrMode) -> Result<Self, FsError> {
+        let property = match name {
+            XATTR_ADDRESS => return Ok(Self::Address),
             XATTR_CONSISTENCY => {
-                let consistency = Consistency::from_name(value).ok_or(FsError::BadConsistency)?;
-                check_mode(true, mode)?;
-                self.file_mut(inode)?.consistency = consistency;
+                Self::Consistency(Consistency::from_name(value).ok_or(FsError::BadConsistency)?)
             }
-            XATTR_REPLICAS => {
-                let replicas = parse_replicas(value).ok_or(FsError::BadReplicas)?;
-                check_mode(true, mode)?;
-                self.set_wanted_replicas(inode, replicas);
-            }
+            XATTR_REPLICAS => Self::Replicas(parse_replicas(value).ok_or(FsError::BadReplicas)?),
             _ => return Err(FsError::UnknownProperty),
-        }
-        self.node_mut(inode)?.ctime = now;
-        Ok(CommandResult::Done)
+        };
+        // Every file has these two properties.
+        check_mode(true, mode)?;
+        Ok(property)
     }
+}
 
-    /// Returns a file's address, assigning one if it has none.
-    pub(super) fn assign_address(&mut self, inode: Inode) -> Result<CommandResult, FsError> {
-        let file = self.node(inode)?.file()?;
-        if let Some(address) = file.address {
-            return Ok(CommandResult::Address(address));
+/// Returns the value of a stored attribute or of a property.
+pub(super) fn get(node: &InodeData, name: &[u8]) -> Result<Vec<u8>, FsError> {
+    check_namespace(name)?;
+    match (name, &node.body) {
+        (XATTR_ADDRESS, Body::File(file)) => {
+            let address = file.address.ok_or(FsError::NoXattr)?;
+            Ok(address_text(address).into_bytes())
         }
-        let size = file.size;
-        self.require_undelegated(inode)?;
-        let address = self.addresses.allocate(inode, size)?;
-        self.file_mut(inode)?.address = Some(address);
-        Ok(CommandResult::Address(address))
+        (XATTR_CONSISTENCY, Body::File(file)) => Ok(file.consistency.name().into()),
+        (XATTR_REPLICAS, Body::File(file)) => Ok(file.replicas.to_string().into()),
+        _ => node.xattrs.get(name).cloned().ok_or(FsError::NoXattr),
     }
+}
+
+/// Checks that an attribute can be stored verbatim. Returns by how much the inode's weight would grow.
+pub(super) fn check_storable(
+    node: &InodeData,
+    name: &[u8],
+    value: &[u8],
+    mode: XattrMode,
+) -> Result<usize, FsError> {
+    if is_inherited(node, name) {
+        // New files will parse the value.
+        Property::parse(name, value, XattrMode::Either)?;
+    }
+    let old = node.xattrs.get(name);
+    check_mode(old.is_some(), mode)?;
+    let before = old.map_or(0, |old| xattr_weight(name, old));
+    let after = xattr_weight(name, value);
+    if total_xattr_weight(node) - before + after > XATTRS_BYTES_MAX {
+        return Err(FsError::XattrsFull);
+    }
+    Ok(after.saturating_sub(before))
+}
+
+pub(super) fn check_removable(node: &InodeData, name: &[u8]) -> Result<(), FsError> {
+    check_namespace(name)?;
+    if is_property(node, name) { Err(FsError::XattrFixed) } else { Ok(()) }
+}
+
+/// Returns whether `name` is reserved for a property, so that the inode cannot store it.
+pub(super) fn is_property(node: &InodeData, name: &[u8]) -> bool {
+    name.starts_with(PROPERTY_PREFIX) && !is_inherited(node, name)
 }
 
 fn is_inherited(node: &InodeData, name: &[u8]) -> bool {
@@ -158,8 +115,11 @@ pub(super) fn inherit_properties(parent: &InodeData, node: &mut InodeData) {
             stored(XATTR_CONSISTENCY).and_then(Consistency::from_name).unwrap_or(file.consistency);
         file.replicas = stored(XATTR_REPLICAS).and_then(parse_replicas).unwrap_or(file.replicas);
     } else if node.is_directory() {
-        let inherited = |name: &'static [u8]| Some((name.to_vec(), stored(name)?.to_vec()));
-        node.xattrs.extend([XATTR_CONSISTENCY, XATTR_REPLICAS].into_iter().filter_map(inherited));
+        for name in [XATTR_CONSISTENCY, XATTR_REPLICAS] {
+            if let Some(value) = stored(name) {
+                node.xattrs.insert(name.to_vec(), value.to_vec());
+            }
+        }
     }
 }
 
@@ -174,7 +134,7 @@ pub(super) fn check_namespace(name: &[u8]) -> Result<(), FsError> {
     }
 }
 
-fn check_mode(exists: bool, mode: XattrMode) -> Result<(), FsError> {
+pub(super) fn check_mode(exists: bool, mode: XattrMode) -> Result<(), FsError> {
     match (exists, mode) {
         (true, XattrMode::Create) => Err(FsError::XattrExists),
         (false, XattrMode::Replace) => Err(FsError::NoXattr),

@@ -27,7 +27,8 @@ impl Job<'_> {
         let mut ended = Vec::new();
         for (inode, pages) in dirty {
             let succeeded = result.as_ref().is_ok_and(|failures| !failures.contains_key(&inode));
-            let since = writes.end_flush(inode, succeeded, self.read(|n| n.intent(inode, self.me)));
+            let since =
+                writes.end_flush(inode, succeeded, self.read(|n| n.replicas().intent(inode, self.me)));
             ended.extend(since.map(|since| (inode, ReplicaOp::EndWrites { member: self.me, since })));
             if let Some(file) = pager.files().get(inode).filter(|_| succeeded) {
                 self.store.unkeep(&file, &pages, self.me);
@@ -57,8 +58,8 @@ impl Job<'_> {
         while !pending.is_empty() {
             // A replica that is added after this point fetches the pages itself.
             self.store.namespace.catch_up()?;
-            let is_new = |job: &Self, extent: &FileExtent| job.read(|n| !n.is_recorded(*extent));
-            let is_wanted = |job: &Self, extent: &FileExtent| job.read(|n| n.wanted_replicas(extent.0) > 1);
+            let is_new = |job: &Self, extent: &FileExtent| job.read(|n| !n.replicas().is_recorded(*extent));
+            let is_wanted = |job: &Self, extent: &FileExtent| job.read(|n| n.replicas().wanted(extent.0) > 1);
             pending.retain(|extent, _| is_wanted(self, extent));
             // A concurrent truncation may remove the replicas of an extent as soon as they are placed.
             let mut unplaced: Vec<_> = pending.iter().filter(|(extent, _)| is_new(self, extent)).collect();
@@ -101,8 +102,9 @@ impl Job<'_> {
 
     /// Copies all data of the files that may have changes without a write intent.
     pub(super) fn resync(&mut self, inodes: &[Inode]) -> Result<Failures, ReplicationError> {
-        let resyncs: Vec<_> =
-            self.read(|n| inodes.iter().filter_map(|inode| Some((*inode, n.resync(*inode)?))).collect());
+        let resyncs: Vec<_> = self.read(|n| {
+            inodes.iter().filter_map(|inode| Some((*inode, n.replicas().resync(*inode)?))).collect()
+        });
         // After the barrier, every member tracks its writes to a file that has just become replicated.
         if let Some(index) = resyncs.iter().filter(|(_, r)| r.is_initial).map(|(_, r)| r.since).max() {
             self.store.namespace.barrier(index)?;
@@ -126,7 +128,7 @@ impl Job<'_> {
     /// Returns once every completed write to a file is on as many nodes as the file wants.
     pub(super) fn sync(&mut self, inode: Inode) -> Outcome {
         self.store.namespace.catch_up()?;
-        let mut writers: Vec<_> = self.read(|namespace| namespace.writers(inode).collect());
+        let mut writers: Vec<_> = self.read(|namespace| namespace.replicas().writers(inode).collect());
         // Writes that began before the file became replicated may still be waiting for their intent.
         writers.extend((!writers.contains(&self.me)).then_some(self.me));
         while !writers.is_empty() {
@@ -135,7 +137,7 @@ impl Job<'_> {
         let is_lacking = |replicas: &[_], wanted| copies(replicas) < wanted;
         // The first round finds nothing to do, unless a member has failed.
         for is_last in [false, true] {
-            if self.read(|namespace| namespace.resync(inode).is_some()) {
+            if self.read(|namespace| namespace.replicas().resync(inode).is_some()) {
                 first_failure(self.resync(&[inode]))?;
             }
             let lacking = self.find_extents(inode..=inode, is_lacking);
@@ -167,7 +169,7 @@ impl Job<'_> {
             self.pause()?;
         }
         // An intent ends with a flush, or with its member, which starts a resync.
-        silent.retain(|member| self.read(|namespace| namespace.intent(inode, *member).is_some()));
+        silent.retain(|member| self.read(|namespace| namespace.replicas().intent(inode, *member).is_some()));
         Ok(silent)
     }
 

@@ -62,7 +62,7 @@ impl<'a> Job<'a> {
     }
 
     pub(super) fn replicas_of(&self, extent: FileExtent) -> Vec<Replica> {
-        self.read(|namespace| namespace.replicas_of(extent).to_vec())
+        self.read(|namespace| namespace.replicas().of_extent(extent).to_vec())
     }
 
     pub(super) fn view(&self) -> Result<Arc<View>, ReplicationError> {
@@ -112,7 +112,7 @@ impl<'a> Job<'a> {
         let mut changes = Vec::new();
         for (&extent, runs) in extents {
             let replicas = self.replicas_of(extent);
-            let count = missing(&replicas, self.read(|namespace| namespace.wanted_replicas(extent.0)));
+            let count = missing(&replicas, self.read(|namespace| namespace.replicas().wanted(extent.0)));
             let is_candidate = |member: &u32| {
                 !self.declined.contains_key(member) && replicas.iter().all(|r| r.member != *member)
             };

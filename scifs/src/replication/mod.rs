@@ -28,6 +28,6 @@ use crate::peers::View;
 /// The namespace applies a change of members before the pager does, so it already reflects `view`.
 impl Replicas for NamespaceClient {
     fn is_recoverable(&self, extent: ExtentId, _: &View) -> bool {
-        self.read(|namespace| namespace.is_recoverable((inode_of(extent.first()), extent.index)))
+        self.read(|namespace| namespace.replicas().is_recoverable((inode_of(extent.first()), extent.index)))
     }
 }

@@ -19,9 +19,9 @@ impl Job<'_> {
     ) -> Vec<FileExtent> {
         self.read(|namespace| {
             let is_selected = |(extent, replicas): &(FileExtent, &[Replica])| {
-                select(replicas, namespace.wanted_replicas(extent.0).into())
+                select(replicas, namespace.replicas().wanted(extent.0).into())
             };
-            namespace.replicated_extents(inodes).filter(is_selected).map(|(extent, _)| extent).collect()
+            namespace.replicas().extents(inodes).filter(is_selected).map(|(extent, _)| extent).collect()
         })
     }
 
@@ -102,7 +102,7 @@ impl Job<'_> {
         };
         let mut found = Pages::new();
         for (inode, mut data) in data {
-            let is_damaged = |page| !self.read(|n| n.is_recoverable((inode, page / EXTENT_PAGES)));
+            let is_damaged = |page| !self.read(|n| n.replicas().is_recoverable((inode, page / EXTENT_PAGES)));
             // The pages past EOF are marked lost with the rest of their extent, but nothing can overwrite
             // them.
             if data.max().is_some_and(is_damaged)

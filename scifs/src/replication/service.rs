@@ -205,7 +205,7 @@ fn repair_all(job: &mut Job<'_>) -> Result<Failures, ReplicationError> {
     if view.members().map(|member| member.number).min() != Some(job.me) {
         return Ok(failures);
     }
-    let resyncing: Vec<_> = job.read(|namespace| namespace.resyncing_files().collect());
+    let resyncing: Vec<_> = job.read(|namespace| namespace.replicas().resyncing_files().collect());
     for inodes in resyncing.chunks(REPAIR_EXTENTS_MAX) {
         failures.extend(job.resync(inodes)?);
     }

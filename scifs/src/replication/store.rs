@@ -73,7 +73,8 @@ impl Store {
     /// Applies a file's number of replicas. If it has just become replicated, makes all further stores to it
     /// fault, and publishes the earlier ones. Blocks.
     pub(super) fn track_writes(&self, inode: Inode) {
-        let is_initial = self.namespace.read(|n| n.resync(inode).is_some_and(|resync| resync.is_initial));
+        let is_initial =
+            self.namespace.read(|n| n.replicas().resync(inode).is_some_and(|resync| resync.is_initial));
         if self.pager.files().get(inode).is_some() && matches!(self.file(inode), Ok(Some(_))) && is_initial {
             self.pager.replicas().protect_file(inode);
             // This fails only at the end of the membership.
@@ -83,7 +84,12 @@ impl Store {
 
     pub(super) fn state_of(&self, extent: FileExtent, member: u32) -> Option<ReplicaState> {
         self.namespace.read(|namespace| {
-            namespace.replicas_of(extent).iter().find(|replica| replica.member == member).map(|r| r.state)
+            namespace
+                .replicas()
+                .of_extent(extent)
+                .iter()
+                .find(|replica| replica.member == member)
+                .map(|r| r.state)
         })
     }
 

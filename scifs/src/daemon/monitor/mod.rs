@@ -33,8 +33,8 @@ use self::paths::{Paths, Viewer};
 use self::throttle::Throttle;
 use super::damage::{DamageDetail, DamageReport};
 use crate::checkpoint::cut::Credentials;
+use crate::namespace::Inode;
 use crate::namespace::replicas::ReplicationTotals;
-use crate::namespace::{Inode, Namespace};
 use crate::services::{NodeServices, Services};
 
 /// The files that a client asks to see.
@@ -149,7 +149,7 @@ impl Monitor {
         let view = services.cluster.view();
 
         let (throttle, replication) = &mut *self.replication.lock();
-        throttle.run(|| *replication = services.namespace.read(Namespace::replication));
+        throttle.run(|| *replication = services.namespace.read(|namespace| namespace.replicas().totals()));
         let (throttle, unavailable_pages) = &mut *self.unavailable_pages.lock();
         if view.absent.is_empty() {
             *unavailable_pages = 0;

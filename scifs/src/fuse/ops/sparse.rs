@@ -86,7 +86,7 @@ fn allocate(services: &Services, handle: &Handle, range: Range<u64>, reached: &m
     services.metadata.refresh(handle.inode)?;
     let pages = page_of(range.start)?..=page_of(range.end.saturating_sub(1))?;
     let holes = services.pager.queries().unallocated_pages(&handle.file, pages).map_err(pager_errno)?;
-    let replicas = services.namespace.read(|namespace| namespace.wanted_replicas(handle.inode));
+    let replicas = services.namespace.read(|namespace| namespace.replicas().wanted(handle.inode));
     services.capacity.allocate(&handle.file, holes, replicas.max(1), |last| {
         *reached = range.end.min((u64::from(last) + 1) * PAGE);
     })

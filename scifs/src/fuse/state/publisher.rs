@@ -55,7 +55,7 @@ impl Publisher {
         }
         // A commit is only on a majority of the voters, which may be fewer nodes than the file wants.
         let (index, wanted) =
-            services.namespace.read(|namespace| (namespace.applied(), namespace.wanted_replicas(inode)));
+            services.namespace.read(|namespace| (namespace.applied(), namespace.replicas().wanted(inode)));
         let majority = services.cluster.status().voters.len() / 2 + 1;
         if usize::from(wanted) > majority {
             services.namespace.barrier(index).map_err(namespace_errno)?;

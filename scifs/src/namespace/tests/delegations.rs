@@ -49,7 +49,7 @@ fn size_report_from_a_non_holder_is_ignored() {
     })
     .unwrap();
     assert_eq!(query_size(&log, inode, 1), Ok(0));
-    assert!(log.namespace.holds_delegation(inode, 1));
+    assert!(log.namespace.delegations.is_held_by(inode, 1));
 }
 
 #[test]
@@ -63,7 +63,7 @@ fn address_and_delegation_are_mutually_exclusive() {
     log.run(&Command::AssignAddress { inode }).unwrap();
     let now = log.now();
     log.attr(&Command::Grow { inode, size: 1, delegate: Some(1), now });
-    assert!(!log.namespace.holds_delegation(inode, 1));
+    assert!(!log.namespace.delegations.is_held_by(inode, 1));
 }
 
 /// Creates a file of `PAGE + 1` bytes whose delegation holder, member 2, has been expelled.
@@ -74,7 +74,7 @@ fn suspended_file(log: &mut Log) -> Inode {
     let other = log.create_in(ROOT, "g", delegated_file(1));
     assert_eq!(log.namespace.set_members([1].into()), []);
     assert_eq!(query_size(log, inode, 1), Ok(PAGE + 1));
-    assert!(log.info(inode).has_suspended_delegation && log.namespace.holds_delegation(other, 1));
+    assert!(log.info(inode).has_suspended_delegation && log.namespace.delegations.is_held_by(other, 1));
     inode
 }
 
@@ -120,7 +120,7 @@ fn delegation_request_does_not_displace_the_holder() {
     let inode = log.create_in(ROOT, "f", delegated_file(1));
     let now = log.now();
     log.attr(&Command::Grow { inode, size: 0, delegate: Some(2), now });
-    assert!(log.namespace.holds_delegation(inode, 1));
+    assert!(log.namespace.delegations.is_held_by(inode, 1));
     let punch = Command::Punch { inode, first_page: 0, pages: 0, now };
     assert_eq!(
         log.run(&punch),
@@ -137,5 +137,5 @@ fn deletion_ends_the_delegation() {
     for member in [1, 2] {
         log.run(&Command::ReleaseOrphans { member, inodes: vec![inode] }).unwrap();
     }
-    assert!(!log.namespace.holds_delegation(inode, 1));
+    assert!(!log.namespace.delegations.is_held_by(inode, 1));
 }

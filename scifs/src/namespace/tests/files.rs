@@ -189,7 +189,7 @@ fn late_write_report_does_not_override_newer_timestamps() {
 fn link_count_is_limited() {
     let mut log = Log::new();
     let inode = log.file("f");
-    log.namespace.node_mut(inode).unwrap().links = LINKS_MAX;
+    log.namespace.inodes.get_mut(inode).unwrap().links = LINKS_MAX;
     let now = log.now();
     let link = Command::Link { inode, parent: ROOT, name: b"g".to_vec(), now };
     assert_eq!(log.run(&link), Err(FsError::TooManyLinks));
@@ -200,7 +200,7 @@ fn full_snapshot_budget_rejects_additions_until_a_file_is_deleted() {
     let mut log = Log::new();
     log.create_in(ROOT, "old", NewInode::SymLink { target: vec![b't'; TARGET_BYTES_MAX] });
     // Simulate a nearly full namespace.
-    log.namespace.weight = STATE_BYTES_MAX - 1000;
+    log.namespace.inodes.set_weight(STATE_BYTES_MAX - 1000);
     let (name, now, target) = (b"new".to_vec(), log.now(), vec![b't'; 1000]);
     let kind = NewInode::SymLink { target };
     let create = Command::Create { parent: ROOT, name, kind, mode: 0o777, uid: 0, gid: 0, now };
@@ -214,15 +214,16 @@ fn full_snapshot_budget_rejects_additions_until_a_file_is_deleted() {
 #[test]
 fn recovery_does_not_reuse_the_identifiers_of_lost_commands() {
     let truncate = |log: &mut Log, inode| {
-        log.namespace.discard_past_eof(inode).unwrap();
-        log.namespace.file_mut(inode).unwrap().layout.generation(0)
+        let now = log.now();
+        log.attr(&Command::Punch { inode, first_page: 0, pages: 0, now });
+        log.info(inode).layout.generation(0)
     };
     let mut log = Log::new();
     let shared = log.file("shared");
     let lagging = log.namespace.clone();
     let (lost_inode, lost_generation) = (log.file("lost"), truncate(&mut log, shared));
     log.namespace = lagging;
-    log.namespace.skip_identifiers();
+    log.namespace.on_forced_recovery();
     assert!(log.file("new") > lost_inode);
     assert!(truncate(&mut log, shared) > lost_generation);
 }

@@ -14,7 +14,7 @@ fn orphan_survives_until_every_member_releases_it() {
     log.run(&release_orphans(2)).unwrap();
     log.run(&release_orphans(2)).unwrap();
     assert!(log.events.is_empty());
-    assert_eq!(log.namespace.held_by(1).collect::<Vec<_>>(), [inode]);
+    assert_eq!(log.namespace.orphans.held_by(1).collect::<Vec<_>>(), [inode]);
     log.run(&release_orphans(1)).unwrap();
     assert_eq!(log.events, [Event::Deleted { inode }]);
     assert_eq!(log.get_attr(inode), Err(FsError::Stale));

@@ -25,7 +25,12 @@ impl Log {
     }
 
     fn replicas(&self, inode: Inode) -> Vec<(u32, ReplicaState)> {
-        self.namespace.replicas_of((inode, 0)).iter().map(|replica| (replica.member, replica.state)).collect()
+        self.namespace
+            .replicas()
+            .of_extent((inode, 0))
+            .iter()
+            .map(|replica| (replica.member, replica.state))
+            .collect()
     }
 }
 
@@ -49,7 +54,7 @@ fn graceful_leave_never_rolls_back() {
     log.change(inode, ReplicaOp::BeginWrites { member: 1 });
     log.namespace.on_handed_over(1);
     assert_eq!(log.namespace.set_members([2, 3, 4].into()), []);
-    assert!(log.namespace.resync(inode).is_some());
+    assert!(log.namespace.replicas().resync(inode).is_some());
 }
 
 #[test]
@@ -72,21 +77,24 @@ fn extent_is_unrecoverable_without_a_complete_replica() {
     log.place(inode, &[1, 2]);
     log.namespace.set_members([2, 3, 4].into());
     log.place(inode, &[3]);
-    assert!(log.namespace.is_recoverable((inode, 0)));
-    assert_eq!(log.namespace.replication().under_replicated_bytes, 2 << 20);
+    assert!(log.namespace.replicas().is_recoverable((inode, 0)));
+    assert_eq!(log.namespace.replicas().totals().under_replicated_bytes, 2 << 20);
     log.namespace.set_members([3, 4].into());
-    assert!(!log.namespace.is_recoverable((inode, 0)) && log.namespace.is_recoverable((inode, 1)));
+    assert!(
+        !log.namespace.replicas().is_recoverable((inode, 0))
+            && log.namespace.replicas().is_recoverable((inode, 1))
+    );
     log.resize(inode, 0).unwrap();
-    assert!(log.namespace.is_recoverable((inode, 0)));
+    assert!(log.namespace.replicas().is_recoverable((inode, 0)));
 }
 
 #[test]
 fn newly_replicated_file_is_unprotected_until_its_resync() {
     let (mut log, inode) = Log::with_replicated_file(1);
     log.set_xattr(inode, XATTR_REPLICAS, b"3").unwrap();
-    assert!(!log.namespace.is_recoverable((inode, 0)));
+    assert!(!log.namespace.replicas().is_recoverable((inode, 0)));
     log.change(inode, ReplicaOp::EndResync { since: log.index });
-    assert!(log.namespace.is_recoverable((inode, 0)));
+    assert!(log.namespace.replicas().is_recoverable((inode, 0)));
     log.place(inode, &[1, 2, 3]);
     log.set_xattr(inode, XATTR_REPLICAS, b"2").unwrap();
     assert_eq!(log.replicas(inode).len(), 2);

@@ -52,7 +52,7 @@ fn restored_state_is_equal_and_behaves_identically() {
 #[test]
 fn snapshot_fits_its_accounted_size() {
     let log = sample();
-    assert!(log.namespace.snapshot().len() < log.namespace.weight);
+    assert!(log.namespace.snapshot().len() < log.namespace.inodes.weight());
 }
 
 #[test]
@@ -121,11 +121,14 @@ fn unreachable_directory_cycle_is_rejected() {
     let b = log.create_in(a, "b", NewInode::Directory);
     // Detach a from the root, and make a and b contain each other.
     let now = log.now();
-    log.namespace.edit(ROOT, now, |root| root.remove(b"a"));
-    log.namespace.change_links(ROOT, -1);
-    log.namespace.edit(b, now, |b| b.add(b"a", a));
-    log.namespace.change_links(b, 1);
-    log.namespace.edit(a, now, |a| a.parent = b);
+    log.namespace.inodes.remove_entry(ROOT, b"a", now);
+    log.namespace.inodes.change_links(ROOT, -1);
+    log.namespace.inodes.add_entry(b, b"a", a, now);
+    log.namespace.inodes.change_links(b, 1);
+    let inode::Body::Directory(directory) = &mut log.namespace.inodes.get_mut(a).unwrap().body else {
+        panic!("a is a directory")
+    };
+    directory.parent = b;
     assert!(Namespace::from_snapshot(&log.namespace.snapshot()).is_err());
 }
 
@@ -142,16 +145,19 @@ fn snapshot_is_compact_and_a_million_files_fit() {
     }
     let bytes = namespace.snapshot();
     assert!(bytes.len() < 60 * made as usize, "{} bytes per file", bytes.len() as u64 / made);
-    assert!(namespace.weight as u64 / made * 1_000_000 < STATE_BYTES_MAX as u64, "a million files must fit");
+    assert!(
+        namespace.inodes.weight() as u64 / made * 1_000_000 < STATE_BYTES_MAX as u64,
+        "a million files must fit"
+    );
     assert_eq!(Namespace::from_snapshot(&bytes).unwrap(), namespace);
 }
 
 #[test]
 fn inode_with_the_widest_varints_fits_its_weight() {
     let mut log = Log::new();
-    log.namespace.next_inode = INODE_MAX - 1;
+    log.namespace.inodes.set_next_number(INODE_MAX - 1);
     let inode = log.file("f");
-    let mut node = log.namespace.inodes.remove(&inode).unwrap();
+    let mut node = log.namespace.inodes.remove(inode).unwrap();
     let without = log.namespace.snapshot().len();
     // Users can set only atime and mtime freely. The other times come from a clock.
     let time = |seconds| Time { seconds, nanos: 999_999_999 };
@@ -180,7 +186,7 @@ fn inode_that_exceeds_a_limit_is_rejected() {
     for (case, corrupt) in corruptions.into_iter().enumerate() {
         let mut log = Log::new();
         let inode = log.file("f");
-        corrupt(log.namespace.node_mut(inode).unwrap());
+        corrupt(log.namespace.inodes.get_mut(inode).unwrap());
         assert!(Namespace::from_snapshot(&log.namespace.snapshot()).is_err(), "case {case}");
     }
 }

@@ -1,0 +1,203 @@
+//! The inode table. It allocates inode numbers and tracks how much of the snapshot budget the inodes use.
+
+use std::collections::BTreeMap;
+
+use super::attr::{Attr, Inode, Time};
+use super::directory::Directory;
+use super::error::FsError;
+use super::inode::{Body, File, InodeData, PIECE_WEIGHT, entry_weight, xattr_weight};
+use super::layout::Layout;
+use super::limits::{GENERATION_MAX, INODE_MAX, RECOVERY_GENERATION_GAP, RECOVERY_INODE_GAP};
+
+/// Directory entries, xattrs and layouts count towards the budget. Change them with the methods of this
+/// type, not through `get_mut`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Inodes {
+    /// Boxed, because ascending inode numbers leave the B-tree nodes half empty.
+    nodes: BTreeMap<Inode, Box<InodeData>>,
+    next_number: Inode,
+    /// The sum of `InodeData::weight`.
+    weight: usize,
+    /// The sum of `InodeData::maps`.
+    maps: usize,
+}
+
+impl Inodes {
+    pub(super) fn new(next_number: Inode) -> Self {
+        Self { nodes: BTreeMap::new(), next_number, weight: 0, maps: 0 }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.nodes.len()
+    }
+
+    /// Returns the number that the next new inode gets.
+    pub(super) fn next_number(&self) -> Inode {
+        self.next_number
+    }
+
+    pub(super) fn weight(&self) -> usize {
+        self.weight
+    }
+
+    pub(super) fn maps(&self) -> usize {
+        self.maps
+    }
+
+    /// Iterates over the inodes in ascending order.
+    pub(super) fn iter(&self) -> impl Iterator<Item = (Inode, &InodeData)> {
+        self.nodes.iter().map(|(inode, node)| (*inode, node.as_ref()))
+    }
+
+    pub(super) fn contains(&self, inode: Inode) -> bool {
+        self.nodes.contains_key(&inode)
+    }
+
+    pub(super) fn get(&self, inode: Inode) -> Result<&InodeData, FsError> {
+        self.nodes.get(&inode).map(Box::as_ref).ok_or(FsError::Stale)
+    }
+
+    pub(super) fn get_mut(&mut self, inode: Inode) -> Result<&mut InodeData, FsError> {
+        self.nodes.get_mut(&inode).map(Box::as_mut).ok_or(FsError::Stale)
+    }
+
+    pub(super) fn attr(&self, inode: Inode) -> Result<Attr, FsError> {
+        Ok(self.get(inode)?.attr(inode))
+    }
+
+    pub(super) fn file(&self, inode: Inode) -> Result<&File, FsError> {
+        self.get(inode)?.file()
+    }
+
+    pub(super) fn file_mut(&mut self, inode: Inode) -> Result<&mut File, FsError> {
+        self.get_mut(inode)?.file_mut()
+    }
+
+    /// Returns a directory, or `NotFound` if it has been removed.
+    pub(super) fn directory(&self, inode: Inode) -> Result<&Directory, FsError> {
+        let node = self.get(inode)?;
+        let directory = node.directory()?;
+        if node.links == 0 { Err(FsError::NotFound) } else { Ok(directory) }
+    }
+
+    /// Returns the inode that a directory entry refers to.
+    pub(super) fn lookup(&self, parent: Inode, name: &[u8]) -> Result<Inode, FsError> {
+        self.directory(parent)?.get(name).ok_or(FsError::NotFound)
+    }
+
+    /// Adds an inode. Its number is never allocated again.
+    pub(super) fn insert(&mut self, inode: Inode, node: InodeData) {
+        self.next_number = self.next_number.max(inode + 1);
+        self.weight += node.weight();
+        self.maps += node.maps();
+        self.nodes.insert(inode, Box::new(node));
+    }
+
+    pub(super) fn remove(&mut self, inode: Inode) -> Option<InodeData> {
+        let node = self.nodes.remove(&inode)?;
+        self.weight -= node.weight();
+        self.maps -= node.maps();
+        Some(*node)
+    }
+
+    /// Skips the inode numbers and generations that commands lost in a forced recovery may have allocated.
+    /// Survivors can hold pages under them, which must not appear in other files.
+    pub(super) fn skip_identifiers(&mut self) {
+        self.next_number = INODE_MAX.min(self.next_number + RECOVERY_INODE_GAP);
+        for node in self.nodes.values_mut() {
+            if let Body::File(file) = &mut node.body {
+                file.generation = GENERATION_MAX.min(file.generation + RECOVERY_GENERATION_GAP);
+            }
+        }
+    }
+
+    pub(super) fn change_links(&mut self, inode: Inode, by: i32) {
+        if let Some(node) = self.nodes.get_mut(&inode) {
+            node.links = node.links.saturating_add_signed(by);
+        }
+    }
+
+    /// Adds a directory entry. `name` must not exist.
+    pub(super) fn add_entry(&mut self, parent: Inode, name: &[u8], inode: Inode, now: Time) {
+        self.weight += entry_weight(name);
+        self.edit_directory(parent, now, |directory| directory.add(name, inode));
+    }
+
+    /// Removes a directory entry. `name` must exist.
+    pub(super) fn remove_entry(&mut self, parent: Inode, name: &[u8], now: Time) {
+        self.weight -= entry_weight(name);
+        self.edit_directory(parent, now, |directory| directory.remove(name));
+    }
+
+    /// Renames an entry within its directory. `from` must exist, and `to` must not.
+    pub(super) fn rename_entry(&mut self, parent: Inode, from: &[u8], to: &[u8], now: Time) {
+        self.weight = self.weight + entry_weight(to) - entry_weight(from);
+        self.edit_directory(parent, now, |directory| directory.rename(from, to));
+    }
+
+    /// Points an existing entry at another inode.
+    pub(super) fn retarget_entry(&mut self, parent: Inode, name: &[u8], inode: Inode, now: Time) {
+        self.edit_directory(parent, now, |directory| directory.retarget(name, inode));
+    }
+
+    /// Modifies a directory's entries and updates its timestamps.
+    fn edit_directory(&mut self, inode: Inode, now: Time, edit: impl FnOnce(&mut Directory)) {
+        if let Some(node) = self.nodes.get_mut(&inode) {
+            if let Body::Directory(directory) = &mut node.body {
+                edit(directory);
+            }
+            node.mark_modified(now);
+        }
+    }
+
+    pub(super) fn set_xattr(&mut self, inode: Inode, name: &[u8], value: &[u8]) -> Result<(), FsError> {
+        let node = self.nodes.get_mut(&inode).ok_or(FsError::Stale)?;
+        if node.xattrs.is_empty() {
+            self.maps += 1;
+        }
+        self.weight += xattr_weight(name, value);
+        if let Some(old) = node.xattrs.insert(name.to_vec(), value.to_vec()) {
+            self.weight -= xattr_weight(name, &old);
+        }
+        Ok(())
+    }
+
+    pub(super) fn remove_xattr(&mut self, inode: Inode, name: &[u8]) -> Result<(), FsError> {
+        let node = self.nodes.get_mut(&inode).ok_or(FsError::Stale)?;
+        let value = node.xattrs.remove(name).ok_or(FsError::NoXattr)?;
+        if node.xattrs.is_empty() {
+            // An emptied B-tree keeps its root node.
+            node.xattrs.clear();
+            self.maps -= 1;
+        }
+        self.weight -= xattr_weight(name, &value);
+        Ok(())
+    }
+
+    /// Replaces a file's layout with one whose newest generation is `generation`.
+    pub(super) fn set_layout(
+        &mut self,
+        inode: Inode,
+        layout: Layout,
+        generation: u32,
+    ) -> Result<(), FsError> {
+        let file = self.nodes.get_mut(&inode).ok_or(FsError::Stale)?.file_mut()?;
+        self.weight += layout.piece_count() * PIECE_WEIGHT;
+        self.weight -= file.layout.piece_count() * PIECE_WEIGHT;
+        file.layout = layout;
+        file.generation = generation;
+        Ok(())
+    }
+}
+
+/// Shortcuts to states that would take too many commands to reach.
+#[cfg(test)]
+impl Inodes {
+    pub(super) fn set_weight(&mut self, weight: usize) {
+        self.weight = weight;
+    }
+
+    pub(super) fn set_next_number(&mut self, inode: Inode) {
+        self.next_number = inode;
+    }
+}

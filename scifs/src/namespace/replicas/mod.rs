@@ -1,0 +1,261 @@
+//! Records which members have the data of each replicated file, and which may have changes that no replica
+//! has. `replication/DESIGN.md` describes how the nodes use this table.
+
+mod editor;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+
+use scios::rpc::codec::Bounded;
+use serde::{Deserialize, Serialize};
+
+pub(super) use self::editor::ReplicaEditor;
+use super::attr::{Inode, pages};
+use super::event::Event;
+use super::fields;
+use super::inodes::Inodes;
+use super::limits::{EXTENT_REPLICAS_MAX, REPLICA_RECORD_WEIGHT, REPLICAS_MAX};
+use crate::coherence::limits::EXTENT_PAGES;
+
+/// An inode and the index of one of its extents.
+pub type FileExtent = (Inode, u32);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ReplicaTable {
+    /// An extent has no entry until its first flush. An entry without a complete replica means data loss.
+    extents: BTreeMap<FileExtent, Vec<Replica>>,
+    /// The write intents by inode and member, with the log index at which each began.
+    intents: BTreeMap<(Inode, u32), u64>,
+    resyncs: BTreeMap<Inode, Resync>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Replica {
+    pub member: u32,
+    /// The log index at which it was added.
+    pub since: u64,
+    pub state: ReplicaState,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum ReplicaState {
+    /// Takes part in flushes, but may lack the data of earlier ones.
+    Joining,
+    Complete,
+    /// Complete, and removed as soon as enough others are.
+    Retiring,
+}
+
+/// The file may have changes that no write intent covers, so all of it must be copied to its replicas.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Resync {
+    /// The log index of the cause.
+    pub since: u64,
+    /// The file has just become replicated, so its replicas lack even synced data.
+    pub is_initial: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplicaChange {
+    #[serde(deserialize_with = "fields::inode")]
+    pub inode: Inode,
+    pub op: ReplicaOp,
+}
+
+/// An operation on the table. It is ignored if its `since` is outdated.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ReplicaOp {
+    BeginWrites {
+        member: u32,
+    },
+    EndWrites {
+        member: u32,
+        since: u64,
+    },
+    /// Adds as many of the members as the extent lacks.
+    Place {
+        extent: u32,
+        #[serde(with = "Bounded::<{ REPLICAS_MAX as usize }>")]
+        members: Vec<u32>,
+    },
+    Complete {
+        extent: u32,
+        member: u32,
+        since: u64,
+    },
+    /// Asks for a replica to be replaced.
+    Retire {
+        extent: u32,
+        member: u32,
+    },
+    Remove {
+        extent: u32,
+        member: u32,
+    },
+    EndResync {
+        since: u64,
+    },
+}
+
+/// The state of all replicated files. The field names appear in `scifs status --json`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplicationTotals {
+    /// The files that have replicas.
+    pub files: u64,
+    pub under_replicated_files: u64,
+    /// Counted in whole extents, up to the end of each file.
+    pub under_replicated_bytes: u64,
+    /// The files that may have writes which their replicas lack, and so would roll back.
+    pub unflushed_files: u64,
+}
+
+impl ReplicaTable {
+    /// Returns the bytes charged to the snapshot budget.
+    pub(super) fn weight(&self) -> usize {
+        self.extents.len() * REPLICA_RECORD_WEIGHT
+    }
+
+    /// Drops the records of the extents that lie wholly past a file's new size.
+    pub(super) fn truncate(&mut self, inode: Inode, size: u64) {
+        let first = pages(size).div_ceil(EXTENT_PAGES.into()) as u32;
+        remove_range(&mut self.extents, (inode, first)..=(inode, u32::MAX));
+    }
+
+    pub(super) fn remove_file(&mut self, inode: Inode) {
+        remove_range(&mut self.extents, of_file(inode));
+        remove_range(&mut self.intents, of_file(inode));
+        self.resyncs.remove(&inode);
+    }
+}
+
+fn remove_range<K: Ord, V>(map: &mut BTreeMap<K, V>, keys: RangeInclusive<K>) {
+    // `extract_if` removes only the entries that it has yielded.
+    for _removed in map.extract_if(keys, |_, _| true) {}
+}
+
+fn of_file(inode: Inode) -> RangeInclusive<(Inode, u32)> {
+    (inode, 0)..=(inode, u32::MAX)
+}
+
+/// Counts the replicas that have all flushed data.
+pub fn copies(replicas: &[Replica]) -> usize {
+    replicas.iter().filter(|replica| replica.state != ReplicaState::Joining).count()
+}
+
+/// Counts the replicas that must be added to reach `wanted`.
+pub fn missing(replicas: &[Replica], wanted: u8) -> usize {
+    let staying = replicas.iter().filter(|replica| replica.state != ReplicaState::Retiring).count();
+    usize::from(wanted).saturating_sub(staying)
+}
+
+/// Answers queries about replicas.
+#[derive(Clone, Copy, Debug)]
+pub struct Replicas<'a> {
+    table: &'a ReplicaTable,
+    inodes: &'a Inodes,
+}
+
+impl<'a> Replicas<'a> {
+    pub(super) fn new(table: &'a ReplicaTable, inodes: &'a Inodes) -> Self {
+        Self { table, inodes }
+    }
+
+    /// Returns how many nodes should have a file's data. A deleted file needs no replicas.
+    pub fn wanted(self, inode: Inode) -> u8 {
+        self.inodes.file(inode).map_or(1, |file| file.replicas)
+    }
+
+    pub fn of_extent(self, extent: FileExtent) -> &'a [Replica] {
+        self.table.extents.get(&extent).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns whether an extent has been flushed at least once.
+    pub fn is_recorded(self, extent: FileExtent) -> bool {
+        self.table.extents.contains_key(&extent)
+    }
+
+    /// Iterates over the extents of some files that have been flushed at least once.
+    pub fn extents(
+        self,
+        inodes: RangeInclusive<Inode>,
+    ) -> impl DoubleEndedIterator<Item = (FileExtent, &'a [Replica])> {
+        let extents = self.table.extents.range((*inodes.start(), 0)..=(*inodes.end(), u32::MAX));
+        extents.map(|(extent, replicas)| (*extent, replicas.as_slice()))
+    }
+
+    /// Returns whether the members have all flushed writes to an extent of a replicated file.
+    pub fn is_recoverable(self, extent: FileExtent) -> bool {
+        self.wanted(extent.0) > 1
+            && self.resync(extent.0).is_none_or(|resync| !resync.is_initial)
+            && self.table.extents.get(&extent).is_none_or(|replicas| copies(replicas) > 0)
+    }
+
+    /// Iterates over the members that have a write intent on a file.
+    pub fn writers(self, inode: Inode) -> impl Iterator<Item = u32> {
+        self.table.intents.range(of_file(inode)).map(|((_, member), _)| *member)
+    }
+
+    /// Returns the log index at which a member's write intent on a file began.
+    pub fn intent(self, inode: Inode, member: u32) -> Option<u64> {
+        self.table.intents.get(&(inode, member)).copied()
+    }
+
+    pub fn resync(self, inode: Inode) -> Option<Resync> {
+        self.table.resyncs.get(&inode).copied()
+    }
+
+    pub fn resyncing_files(self) -> impl Iterator<Item = Inode> {
+        self.table.resyncs.keys().copied()
+    }
+
+    /// Repeats the last rollback of each file, for a member that may have missed it.
+    pub(super) fn past_rollbacks(self) -> impl Iterator<Item = Event> {
+        self.inodes.iter().filter_map(|(inode, node)| {
+            let rollbacks = node.file().ok()?.rollbacks;
+            (rollbacks > 0).then_some(Event::RolledBack { inode, rollbacks })
+        })
+    }
+
+    pub fn totals(self) -> ReplicationTotals {
+        const EXTENT_BYTES: u64 = EXTENT_PAGES as u64 * scios::limits::PAGE_BYTES as u64;
+        let size = |inode| self.inodes.attr(inode).map_or(0, |attr| attr.size);
+        // The bytes of each file that have too few replicas. A file that needs a resync counts in full.
+        let mut lacking: BTreeMap<_, _> = self.resyncing_files().map(|inode| (inode, size(inode))).collect();
+        let mut files = lacking.len() as u64;
+        let mut previous = None;
+        for (&(inode, extent), replicas) in &self.table.extents {
+            if self.resync(inode).is_some() {
+                continue;
+            }
+            if previous != Some(inode) {
+                previous = Some(inode);
+                files += 1;
+            }
+            if copies(replicas) < self.wanted(inode).into() {
+                let bytes = size(inode).saturating_sub(u64::from(extent) * EXTENT_BYTES);
+                *lacking.entry(inode).or_default() += bytes.min(EXTENT_BYTES);
+            }
+        }
+        let under_replicated_bytes = lacking.values().fold(0, |sum, bytes| bytes.saturating_add(sum));
+        let unflushed: BTreeSet<_> = self.table.intents.keys().map(|(inode, _)| inode).collect();
+        ReplicationTotals {
+            files,
+            under_replicated_files: lacking.len() as u64,
+            under_replicated_bytes,
+            unflushed_files: unflushed.len() as u64,
+        }
+    }
+
+    /// Returns whether a restored table is consistent with the files and members.
+    pub(super) fn is_valid(self, members: &BTreeSet<u32>) -> bool {
+        let ReplicaTable { extents, intents, resyncs } = self.table;
+        let are_extents_valid = extents.iter().all(|(&(inode, _), replicas)| {
+            self.wanted(inode) > 1
+                && replicas.len() <= EXTENT_REPLICAS_MAX
+                && replicas.iter().all(|replica| members.contains(&replica.member))
+        });
+        are_extents_valid
+            && resyncs.keys().all(|inode| self.wanted(*inode) > 1)
+            && intents.keys().all(|(inode, member)| self.inodes.contains(*inode) && members.contains(member))
+    }
+}
