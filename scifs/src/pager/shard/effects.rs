@@ -130,8 +130,12 @@ impl ShardContext<'_> {
         }
         let Some(token) = token else { return };
         let Some(request) = self.shard.pending.take(token) else { return };
-        if mode == Mode::Read && mapper == MapperId::PREFETCH && request.is_write() {
-            // This completes `check_for_hole`.
+        // A fault on the FUSE path stops being a write when the file's last writer closes it. It must be
+        // retried all the same, because the engine has not granted the page to the page cache.
+        let is_hole_check = mapper == MapperId::PREFETCH
+            && mode == Mode::Read
+            && (request.is_write() || matches!(request, PageRequest::Cache(_)));
+        if is_hole_check {
             self.deferred.retries.push(request);
             return;
         }

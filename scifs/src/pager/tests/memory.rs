@@ -3,10 +3,13 @@
 use scios::limits::PAGE_BYTES;
 
 use super::cluster::{Cluster, ClusterOptions, eventually};
+use super::kernel::TIMEOUT;
+use crate::coherence::Mode;
 use crate::namespace::{Layout, Piece};
 use crate::pager::PagerError;
 use crate::pager::memory::Waiters;
 use crate::pager::memory::watermarks::is_already_charged;
+use crate::pager::request::{CacheFault, PageRequest};
 use crate::pager::shard::shard_of;
 
 const PAGE: u64 = PAGE_BYTES as u64;
@@ -393,4 +396,22 @@ fn deleted_file_leaves_no_state_on_any_node() {
         node.shards().for_each_engine(|engine| pages += engine.pages().count());
         assert!(pages < 10, "{pages} pages are still tracked");
     }
+}
+
+/// A fault that waits for memory as a write turns into a read if the file's last writer closes it meanwhile.
+/// The engine must still learn that the page is cached, or it would never invalidate it.
+#[test]
+fn a_fault_that_loses_its_writer_during_the_hole_check_is_known_to_the_engine() {
+    let cluster = Cluster::new(&ClusterOptions { nodes: 1, ..ClusterOptions::default() });
+    let node = &cluster.nodes[0];
+    node.write(7, 0, b"data").unwrap();
+    let file = node.file(7);
+    let page = file.page(0);
+    let (sender, receiver) = crossbeam_channel::unbounded();
+    let done = Box::new(move |reply: Result<&[u8], PagerError>| sender.send(reply.is_ok()).unwrap());
+    let fault = CacheFault { file, page: 0, started_at: node.pager.now(), local: true, permit: None, done };
+    let request = PageRequest::Cache(fault);
+    node.pager.dispatcher().with_shard(shard_of(page), |shard| shard.check_for_hole(page, request));
+    assert_eq!(receiver.recv_timeout(TIMEOUT), Ok(true));
+    assert!(node.with_shard(page, |shard| shard.pages().is_cached(page, Mode::Read)));
 }
