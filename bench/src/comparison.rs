@@ -55,7 +55,8 @@ impl Common {
         if self.json {
             println!("{}", serde_json::to_string_pretty(report)?);
         } else {
-            print!("{report}");
+            let tables: Vec<_> = report.tables().iter().map(ToString::to_string).collect();
+            print!("{}", tables.join("\n"));
         }
         if self.check && report.misses_targets() {
             eprintln!("scifs-bench: a result missed its threshold; see `target` in the --json output");

@@ -11,12 +11,13 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use rustix::fs::XattrFlags;
 use scifs_client::{Access, Segment};
+use scifs_harness::Cluster;
 
-use crate::cluster::{self, Cluster, ClusterError};
 use crate::comparison::Common;
+use crate::error::BenchError;
 use crate::report::{Bound, Report, Row, Series, Unit};
 use crate::sweep::{Measurement, PAGE_BYTES};
-use crate::worker::{Interrupts, WorkerError};
+use crate::testbed::{Testbed, TestbedOptions, output_of};
 
 const MIB: usize = 1 << 20;
 const REPLICATED_MIB: usize = 1024;
@@ -36,65 +37,47 @@ pub(crate) struct Options {
     /// A directory on the disk to measure.
     #[arg(long, default_value = "/var/tmp")]
     dir: PathBuf,
-    /// The scifs binary to benchmark [default: the one in this executable's directory].
-    #[arg(long, value_name = "PATH")]
-    scifs: Option<PathBuf>,
-}
-
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum DurabilityError {
-    #[error(transparent)]
-    Worker(#[from] WorkerError),
-    #[error(transparent)]
-    Cluster(#[from] ClusterError),
-    #[error(transparent)]
-    Segment(#[from] scifs_client::Error),
-    #[error("I/O failed during the benchmark: {0}")]
-    Io(#[from] io::Error),
-    #[error("cannot encode JSON: {0}")]
-    Json(#[from] serde_json::Error),
-    #[error("cannot measure the fast path: the mapping fell back to FUSE: {0:?}")]
-    NotFastPath(scifs_client::Why),
-    #[error("dd failed with {0}; does --dir have enough space?")]
-    Dd(std::process::ExitStatus),
+    #[command(flatten)]
+    testbed: TestbedOptions,
 }
 
 struct Benchmark<'a> {
     options: &'a Options,
-    scifs: PathBuf,
-    interrupts: Interrupts,
+    testbed: Testbed,
 }
 
-pub(crate) fn compare(options: &Options) -> Result<ExitCode, DurabilityError> {
-    let (common, scifs) = (&options.common, cluster::scifs_binary(options.scifs.as_deref())?);
-    let benchmark = Benchmark { options, scifs, interrupts: Interrupts::install()? };
-    let [replicated, half] =
-        [REPLICATED_MIB, CHECKPOINT_MIB / 2].map(|mib| mib * common.effort as usize / 100);
+pub(crate) fn compare(options: &Options) -> Result<ExitCode, BenchError> {
+    let common = &options.common;
+    let benchmark = Benchmark { options, testbed: Testbed::new(&options.testbed)? };
+    let replicated = REPLICATED_MIB * common.effort as usize / 100;
+    let half = CHECKPOINT_MIB / 2 * common.effort as usize / 100;
     let title = format!("two nodes, {replicated} MiB replicated, checkpoints of {} MiB", 2 * half);
     let mut report = Report::new(title, common.rounds);
     if common.wants(REPLICAS) {
         report.add(benchmark.replicas(replicated)?);
     }
-    let names = [FULL, INCREMENTAL, PAUSE];
-    if names.iter().any(|name| common.wants(name)) {
-        let rows = names.into_iter().zip(benchmark.checkpoints(half)?);
-        rows.filter(|(name, _)| common.wants(name)).for_each(|(_, row)| report.add(row));
+    if [FULL, INCREMENTAL, PAUSE].iter().any(|name| common.wants(name)) {
+        for row in benchmark.checkpoints(half)? {
+            if common.wants(row.workload()) {
+                report.add(row);
+            }
+        }
     }
     Ok(common.finish(&report)?)
 }
 
 impl Benchmark<'_> {
     /// Starts two nodes that each have room for `mib` of data, and for a copy of it during a checkpoint.
-    fn cluster(&self, mib: usize) -> Result<Cluster, ClusterError> {
-        cluster::start(&self.scifs, 2, &format!("memory={}M", 2 * mib + mib / 4 + 256), &self.interrupts)
+    fn cluster(&self, mib: usize) -> Result<Cluster, BenchError> {
+        self.testbed.cluster(2, &format!("memory={}M", 2 * mib + mib / 4 + 256))
     }
 
-    fn replicas(&self, mib: usize) -> Result<Row, DurabilityError> {
+    fn replicas(&self, mib: usize) -> Result<Row, BenchError> {
         let mut row = Row::new(REPLICAS.into(), None, Unit::Milliseconds, Some(Bound::Baseline(3.0)));
         for _ in self.options.common.rounds_with_progress(REPLICAS.into()) {
             for (series, replicas) in [(&mut row.baseline, b"1"), (&mut row.subject, b"2")] {
                 let cluster = self.cluster(mib)?;
-                let file = File::create(format!("{}/data", cluster.mounts[0]))?;
+                let file = File::create(cluster.path(0, "data"))?;
                 rustix::fs::fsetxattr(&file, "user.scifs.replicas", replicas, XattrFlags::empty())
                     .map_err(io::Error::from)?;
                 record(series, timed(|| self.fill(&file, 0, mib))?, 1);
@@ -103,26 +86,26 @@ impl Benchmark<'_> {
         Ok(row)
     }
 
-    fn checkpoints(&self, mib_per_node: usize) -> Result<[Row; 3], DurabilityError> {
+    fn checkpoints(&self, mib_per_node: usize) -> Result<[Row; 3], BenchError> {
         let mut full = Row::new(FULL.into(), None, Unit::Rate, Some(Bound::Baseline(0.5)));
         let mut incremental =
             Row::new(INCREMENTAL.into(), None, Unit::Milliseconds, Some(Bound::Baseline(0.15)));
         let mut pause =
             Row::new(PAUSE.into(), None, Unit::Milliseconds, Some(Bound::Microseconds(250_000.0)));
-        let (cluster, dir) = (
-            self.cluster(mib_per_node)?,
-            tempfile::TempDir::with_prefix_in("scifs-bench-", &self.options.dir)?,
-        );
-        let paths = [0, 1].map(|node| format!("{}/data{node}", cluster.mounts[node]));
+        let cluster = self.cluster(mib_per_node)?;
+        let dir = tempfile::TempDir::with_prefix_in("scifs-bench-", &self.options.dir)?;
+        let paths = [0, 1].map(|node| cluster.path(node, &format!("data{node}")));
         let files = [File::create(&paths[0])?, File::create(&paths[1])?];
-        (0..).zip(&files).try_for_each(|(node, file)| self.fill(file, node * mib_per_node, mib_per_node))?;
-        let (image, bytes) = (dir.path().join("image"), 2 * mib_per_node * MIB);
+        for (node, file) in files.iter().enumerate() {
+            self.fill(file, node * mib_per_node, mib_per_node)?;
+        }
+        let image = dir.path().join("image");
+        let bytes = 2 * mib_per_node * MIB;
         let checkpoint = || {
-            self.interrupts.check()?;
-            timed(|| {
-                Ok(cluster::run(&self.scifs, &["checkpoint", &cluster.mounts[0], &image.to_string_lossy()])
-                    .map(drop)?)
-            })
+            self.testbed.interrupts.check()?;
+            let mut command = cluster.sandbox().command(&["checkpoint"]);
+            command.arg(cluster.mountpoint(0)).arg(&image);
+            timed(|| output_of(&mut command).map(drop))
         };
         for round in self.options.common.rounds_with_progress("checkpoints".into()) {
             record(&mut full.baseline, timed(|| dd(&image, bytes / MIB))?, bytes);
@@ -131,19 +114,20 @@ impl Benchmark<'_> {
             record(&mut full.subject, time, bytes);
             record(&mut incremental.baseline, time, 1);
             for file in &files {
-                let mut pages = (0..mib_per_node * MIB / PAGE_BYTES).step_by(CHANGE_INTERVAL);
-                pages.try_for_each(|page| {
-                    file.write_all_at(&round.to_le_bytes(), (page * PAGE_BYTES + 16) as u64)
-                })?;
+                for page in (0..mib_per_node * MIB / PAGE_BYTES).step_by(CHANGE_INTERVAL) {
+                    file.write_all_at(&round.to_le_bytes(), (page * PAGE_BYTES + 16) as u64)?;
+                }
             }
             record(&mut incremental.subject, checkpoint()?, 1);
             remove(&image)?;
 
             let segment = Segment::map(&paths[1], Access::ReadWrite)?;
             if let Some(why) = segment.by_kernel() {
-                return Err(DurabilityError::NotFastPath(why));
+                return Err(BenchError::NotFastPath(why));
             }
-            (0..segment.length()).step_by(PAGE_BYTES).try_for_each(|offset| store(&segment, offset))?;
+            for offset in (0..segment.length()).step_by(PAGE_BYTES) {
+                store(&segment, offset)?;
+            }
             let (longest, time) = longest_store(&segment, checkpoint)?;
             record(&mut pause.subject, longest, 1);
             let (longest, _) = longest_store(&segment, || {
@@ -159,10 +143,10 @@ impl Benchmark<'_> {
     }
 
     /// Writes and syncs pages that are all different, numbered from the MiB `first`.
-    fn fill(&self, mut file: &File, first: usize, mib: usize) -> Result<(), DurabilityError> {
+    fn fill(&self, mut file: &File, first: usize, mib: usize) -> Result<(), BenchError> {
         let mut chunk = vec![0x5a; MIB];
         for number in first..first + mib {
-            self.interrupts.check()?;
+            self.testbed.interrupts.check()?;
             for (offset, page) in (number * MIB..).step_by(PAGE_BYTES).zip(chunk.chunks_mut(PAGE_BYTES)) {
                 page[..size_of::<usize>()].copy_from_slice(&offset.to_le_bytes());
             }
@@ -172,7 +156,7 @@ impl Benchmark<'_> {
     }
 }
 
-fn timed(work: impl FnOnce() -> Result<(), DurabilityError>) -> Result<Duration, DurabilityError> {
+fn timed(work: impl FnOnce() -> Result<(), BenchError>) -> Result<Duration, BenchError> {
     let start = Instant::now();
     work().map(|()| start.elapsed())
 }
@@ -181,11 +165,11 @@ fn record(series: &mut Series, time: Duration, units: usize) {
     series.push(Measurement { typical: time.as_nanos() as f64 / units as f64, p99: None });
 }
 
-fn dd(path: &Path, mib: usize) -> Result<(), DurabilityError> {
+fn dd(path: &Path, mib: usize) -> Result<(), BenchError> {
     let mut command = Command::new("dd");
     command.args(["if=/dev/zero", "bs=1M", "conv=fsync", "status=none"]);
-    let status = command.args([format!("of={}", path.display()), format!("count={mib}")]).status()?;
-    if status.success() { Ok(()) } else { Err(DurabilityError::Dd(status)) }
+    output_of(command.args([format!("of={}", path.display()), format!("count={mib}")]))?;
+    Ok(())
 }
 
 /// Removes a file, and waits for the disk so that freeing its blocks does not delay the next measurement.
@@ -195,17 +179,20 @@ fn remove(path: &Path) -> io::Result<()> {
 }
 
 fn store(segment: &Segment, page_offset: usize) -> Result<(), scifs_client::Error> {
-    segment.long_word(page_offset + 8).map(|word| _ = word.fetch_add(1, Ordering::Relaxed))
+    segment.long_word(page_offset + 8)?.fetch_add(1, Ordering::Relaxed);
+    Ok(())
 }
 
 /// Stores to each page in turn while `task` runs. Returns the longest time between two stores, and the
 /// result.
 fn longest_store(
     segment: &Segment,
-    task: impl FnOnce() -> Result<Duration, DurabilityError> + Send,
-) -> Result<(Duration, Duration), DurabilityError> {
+    task: impl FnOnce() -> Result<Duration, BenchError> + Send,
+) -> Result<(Duration, Duration), BenchError> {
     std::thread::scope(|scope| {
-        let (task, mut last, mut longest) = (scope.spawn(task), Instant::now(), Duration::ZERO);
+        let task = scope.spawn(task);
+        let mut last = Instant::now();
+        let mut longest = Duration::ZERO;
         for offset in (0..segment.length()).step_by(PAGE_BYTES).cycle().take_while(|_| !task.is_finished()) {
             store(segment, offset)?;
             let previous = std::mem::replace(&mut last, Instant::now());

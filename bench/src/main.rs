@@ -1,9 +1,10 @@
-//! `scifs-bench`: measures SciFS against baselines, minimal programs that do the same work.
+//! `scifs-bench`: measures SciFS against baselines, such as raw sockets, tmpfs and MPI, in the same run.
 
 mod apps;
-mod cluster;
+mod baseline;
 mod comparison;
 mod durability;
+mod error;
 mod fabric;
 mod heap;
 mod mapped;
@@ -13,17 +14,23 @@ mod mode;
 mod mount;
 mod nbd;
 mod report;
+mod rpc;
 mod sweep;
+mod testbed;
 mod vm;
-mod wire;
 mod worker;
 
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
+use crate::error::BenchError;
+
 #[derive(Debug, Parser)]
-#[command(name = "scifs-bench", about = "Compares SciFS with minimal programs that do the same work")]
+#[command(
+    name = "scifs-bench",
+    about = "Compares SciFS with raw sockets, raw verbs, tmpfs and other systems"
+)]
 struct Arguments {
     #[command(subcommand)]
     command: Command,
@@ -35,9 +42,11 @@ enum Command {
     Apps(apps::Options),
     /// Compare a fabric with raw sockets or raw verbs: latency and throughput.
     Fabric(fabric::Options),
-    /// Compare the FUSE path with a minimal FUSE file system: faults, migrations, locks, reads and writes.
+    /// Measure the CPU time that the RPC layer adds to a round trip.
+    Rpc(comparison::Common),
+    /// Compare the FUSE path with raw TCP and tmpfs: faults, migrations, locks, reads and writes.
     Mount(mount::Options),
-    /// Compare the fast path with a minimal userfaultfd program: faults, migrations and upgrades.
+    /// Compare the fast path with raw TCP or raw verbs, and tmpfs: faults, migrations and upgrades.
     Vm(vm::Options),
     /// Measure the longest stall of unrelated I/O while an empty node joins and leaves.
     Membership(membership::Options),
@@ -55,37 +64,12 @@ enum Command {
     /// Internal: the server of the fabric benchmark.
     #[command(hide = true)]
     Serve(fabric::ServeOptions),
-    /// Internal: a worker of the mount benchmark.
-    #[command(hide = true, name = mount::COMMAND)]
-    MountWorker(mount::WorkerOptions),
-    /// Internal: a worker of the vm benchmark.
-    #[command(hide = true, name = vm::COMMAND)]
-    VmWorker(vm::WorkerOptions),
-    /// Internal: the worker that manages the SciFS cluster.
-    #[command(hide = true)]
-    Cluster(cluster::Options),
-}
-
-#[derive(Debug, thiserror::Error)]
-enum Error {
-    #[error(transparent)]
-    Apps(#[from] apps::AppsError),
-    #[error(transparent)]
-    Fabric(#[from] fabric::BenchError),
-    #[error(transparent)]
-    Mount(#[from] mount::MountBenchError),
-    #[error(transparent)]
-    Cluster(#[from] cluster::ClusterError),
-    #[error(transparent)]
-    Vm(#[from] vm::VmBenchError),
-    #[error(transparent)]
-    Membership(#[from] membership::MembershipError),
-    #[error(transparent)]
-    Heap(#[from] heap::HeapBenchError),
-    #[error(transparent)]
-    Durability(#[from] durability::DurabilityError),
-    #[error(transparent)]
-    Nbd(#[from] nbd::NbdBenchError),
+    /// Internal: the load generator of the mount benchmark.
+    #[command(hide = true, name = mount::load::COMMAND)]
+    MountWorker(mount::load::Options),
+    /// Internal: a load generator of the vm benchmark.
+    #[command(hide = true, name = vm::generator::COMMAND)]
+    VmWorker(vm::generator::Options),
 }
 
 fn main() -> ExitCode {
@@ -98,24 +82,21 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(command: &Command) -> Result<ExitCode, Error> {
-    Ok(match command {
-        Command::Apps(options) => apps::compare(options)?,
-        Command::Fabric(options) => fabric::compare(options)?,
-        Command::Mount(options) => mount::compare(options)?,
-        Command::Serve(options) => fabric::serve(options)?,
-        Command::MountWorker(options) => mount::worker(options)?,
-        Command::Vm(options) => vm::compare(options)?,
-        Command::Membership(options) => membership::compare(options)?,
-        Command::Memory(options) => memory::compare(options)?,
-        Command::Heap(options) => heap::compare(options)?,
-        Command::Durability(options) => durability::compare(options)?,
-        Command::Nbd(options) => nbd::compare(options)?,
-        Command::HeapWorker(options) => heap::pauses::run_worker(options)?,
-        Command::VmWorker(options) => vm::worker(options)?,
-        Command::Cluster(options) => {
-            cluster::run_worker(options)?;
-            ExitCode::SUCCESS
-        }
-    })
+fn run(command: &Command) -> Result<ExitCode, BenchError> {
+    match command {
+        Command::Apps(options) => apps::compare(options),
+        Command::Fabric(options) => Ok(fabric::compare(options)?),
+        Command::Rpc(common) => rpc::compare(common),
+        Command::Mount(options) => mount::compare(options),
+        Command::Vm(options) => vm::compare(options),
+        Command::Membership(options) => membership::compare(options),
+        Command::Memory(options) => memory::compare(options),
+        Command::Heap(options) => heap::compare(options),
+        Command::Durability(options) => durability::compare(options),
+        Command::Nbd(options) => nbd::compare(options),
+        Command::HeapWorker(options) => heap::pauses::run_worker(options),
+        Command::Serve(options) => Ok(fabric::serve(options)?),
+        Command::MountWorker(options) => mount::load::run_worker(options),
+        Command::VmWorker(options) => vm::generator::run_worker(options),
+    }
 }

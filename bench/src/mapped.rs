@@ -32,10 +32,6 @@ impl Mapping {
         }?;
         Ok(Self { map, pages, access })
     }
-
-    pub(crate) fn address(&self) -> usize {
-        self.map.as_ptr().addr()
-    }
 }
 
 impl Words for Mapping {

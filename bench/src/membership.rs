@@ -4,20 +4,20 @@
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use clap::Args;
 use indicatif::{ProgressIterator, ProgressStyle};
-use scifs::options::{Amount, Size};
+use scifs_harness::Cluster;
 
-use crate::cluster::{self, ClusterError};
 use crate::comparison::Common;
+use crate::error::BenchError;
 use crate::report::{Bound, Report, Row, Unit};
 use crate::sweep::Measurement;
-use crate::worker::{Interrupts, MountDir, WorkerError};
+use crate::testbed::{Testbed, TestbedOptions, output_of};
+use crate::worker::Interrupts;
 
 const REQUIRED_MS: f64 = 250.0;
 const GOAL_MS: f64 = 20.0;
@@ -36,30 +36,26 @@ pub(crate) struct Options {
     /// The amount of data that n2 holds, such as 256M or 12G.
     #[arg(long, default_value = "12G", value_parser = parse_size)]
     size: u64,
-    /// The scifs binary to benchmark [default: the one in this executable's directory].
-    #[arg(long, value_name = "PATH")]
-    scifs: Option<PathBuf>,
+    #[command(flatten)]
+    testbed: TestbedOptions,
 }
 
-fn parse_size(text: &str) -> Result<u64, String> {
-    match Size::parse(text).map_err(|error| error.to_string())?.amount() {
-        Amount::Bytes(bytes) => Ok(bytes),
-        Amount::Millionths(_) => Err("specify a size in bytes, such as 12G".into()),
+/// Parses a number with an optional binary unit, such as `256M` or `1.5GiB`.
+fn parse_size(text: &str) -> Result<u64, &'static str> {
+    const HINT: &str = "specify a size in bytes, such as 12G";
+    let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
+    let shift = match unit.to_ascii_uppercase().trim_end_matches(['I', 'B']) {
+        "" => 0,
+        "K" => 10,
+        "M" => 20,
+        "G" => 30,
+        "T" => 40,
+        _ => return Err(HINT),
+    };
+    match number.trim().parse::<f64>() {
+        Ok(number) if number > 0.0 => Ok((number * (1_u64 << shift) as f64) as u64),
+        _ => Err(HINT),
     }
-}
-
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum MembershipError {
-    #[error(transparent)]
-    Worker(#[from] WorkerError),
-    #[error(transparent)]
-    Cluster(#[from] ClusterError),
-    #[error("I/O failed during the benchmark: {0}")]
-    Io(#[from] io::Error),
-    #[error("cannot encode or decode JSON: {0}")]
-    Json(#[from] serde_json::Error),
-    #[error("the benchmark needs {needed} MiB of memory, but {available} MiB are available; lower --size")]
-    Memory { needed: u64, available: u64 },
 }
 
 #[derive(Clone, Copy)]
@@ -75,47 +71,47 @@ enum Probe {
 const PROBES: [(Probe, &str); 3] =
     [(Probe::Local, "local pages"), (Probe::Remote, "remote faults"), (Probe::NewExtent, "new extents")];
 
-pub(crate) fn compare(options: &Options) -> Result<ExitCode, MembershipError> {
+pub(crate) fn compare(options: &Options) -> Result<ExitCode, BenchError> {
     let Options { common, size, .. } = options;
     let title = format!(
         "longest stall with {} MiB held on n2 (required: {REQUIRED_MS} ms, goal: {GOAL_MS} ms)",
         size >> 20
     );
     let mut report = Report::new(title, common.rounds);
-    let names = ["join", "leave"].map(|change| PROBES.map(|(_, probe)| format!("{change}: {probe}")));
-    if names.as_flattened().iter().any(|name| common.wants(name)) {
-        let bound = Some(Bound::Microseconds(REQUIRED_MS * 1000.0));
-        let mut rows =
-            names.clone().map(|names| names.map(|name| Row::new(name, None, Unit::Latency, bound)));
+    let bound = Some(Bound::Microseconds(REQUIRED_MS * 1000.0));
+    let mut rows = ["join", "leave"].map(|change| {
+        PROBES.map(|(_, probe)| Row::new(format!("{change}: {probe}"), None, Unit::Latency, bound))
+    });
+    if rows.as_flattened().iter().any(|row| common.wants(row.workload())) {
         measure(options, &mut rows)?;
-        let rows = names.as_flattened().iter().zip(rows.into_iter().flatten());
-        rows.filter(|(name, _)| common.wants(name)).for_each(|(_, row)| report.add(row));
+    }
+    for row in rows.into_iter().flatten() {
+        if common.wants(row.workload()) {
+            report.add(row);
+        }
     }
     Ok(common.finish(&report)?)
 }
 
-fn measure(options: &Options, [join, leave]: &mut [[Row; PROBES.len()]; 2]) -> Result<(), MembershipError> {
-    let (scifs, interrupts) = (cluster::scifs_binary(options.scifs.as_deref())?, Interrupts::install()?);
+fn measure(options: &Options, [join, leave]: &mut [[Row; PROBES.len()]; 2]) -> Result<(), BenchError> {
+    let testbed = Testbed::new(&options.testbed)?;
     // The headroom keeps n2 from moving pages to n1.
     let memory_mib = (options.size >> 20) * 9 / 8 + 512;
     check_memory(memory_mib)?;
-    let cluster = cluster::start(&scifs, 2, &format!("memory={memory_mib}M"), &interrupts)?;
-    let [n1, n2] = cluster.mounts.as_slice() else { return Err(ClusterError::Mounts.into()) };
-    fill(&File::create(format!("{n2}/held"))?, options.size, &interrupts)?;
+    let cluster = testbed.cluster(2, &format!("memory={memory_mib}M"))?;
+    let sandbox = cluster.sandbox();
+    fill(&File::create(cluster.path(1, "held"))?, options.size, &testbed.interrupts)?;
 
-    let status: serde_json::Value =
-        serde_json::from_slice(&cluster::run(&scifs, &["status", n1, "--json"])?)?;
-    let address = status["address"].as_str().unwrap_or_default();
-    let visitor = Visitor { scifs: &scifs, dir: MountDir::new("n3")? };
-    let mountpoint = visitor.dir.path().to_string_lossy();
+    let address = cluster.nodes()[0].address.as_str();
+    let mountpoint = sandbox.mkdir("n3");
     let mount = [address, &mountpoint, "-o", "listen=127.0.0.1:0,memory=256M"];
     let tail = TAIL * options.common.effort / 100;
     for _ in options.common.rounds_with_progress("join and leave".into()) {
         for (rows, command) in [(&mut *join, &mount[..]), (&mut *leave, &["umount", &mountpoint])] {
-            interrupts.check()?;
+            testbed.interrupts.check()?;
             let (stalls, duration) =
-                longest_stalls([n1, n2], tail, || cluster::run(&scifs, command).map(drop))?;
-            let (baseline, _) = longest_stalls([n1, n2], duration, || Ok(()))?;
+                longest_stalls(&cluster, tail, || output_of(&mut sandbox.command(command)).map(drop))?;
+            let (baseline, _) = longest_stalls(&cluster, duration, || Ok(()))?;
             for (row, (stall, baseline)) in rows.iter_mut().zip(stalls.into_iter().zip(baseline)) {
                 row.subject.push(stall);
                 row.baseline.push(baseline);
@@ -123,33 +119,22 @@ fn measure(options: &Options, [join, leave]: &mut [[Row; PROBES.len()]; 2]) -> R
         }
     }
     // A short stall means nothing if data was lost.
-    cluster::run(&scifs, &["check", n1])?;
+    output_of(sandbox.command(&["check"]).arg(cluster.mountpoint(0)))?;
     Ok(())
 }
 
-/// The mountpoint of the node that joins and leaves. Dropping it stops the node.
-struct Visitor<'a> {
-    scifs: &'a Path,
-    dir: MountDir,
-}
-
-impl Drop for Visitor<'_> {
-    fn drop(&mut self) {
-        // Nothing is mounted unless the benchmark ended in the middle of a round.
-        let _ = cluster::run(self.scifs, &["umount", "--force", &self.dir.path().to_string_lossy()]);
-    }
-}
-
-fn check_memory(needed: u64) -> Result<(), MembershipError> {
+fn check_memory(needed: u64) -> Result<(), BenchError> {
     let meminfo = std::fs::read_to_string("/proc/meminfo")?;
     let kib = meminfo.split_whitespace().skip_while(|word| *word != "MemAvailable:").nth(1);
     match kib.and_then(|kib| kib.parse::<u64>().ok()).map(|kib| kib >> 10) {
-        Some(available) if available < needed => Err(MembershipError::Memory { needed, available }),
+        Some(available) if available < needed => Err(BenchError::Failed(format!(
+            "the benchmark needs {needed} MiB of memory, but {available} MiB are available; lower --size"
+        ))),
         _ => Ok(()),
     }
 }
 
-fn fill(file: &File, size: u64, interrupts: &Interrupts) -> Result<(), MembershipError> {
+fn fill(file: &File, size: u64, interrupts: &Interrupts) -> Result<(), BenchError> {
     let style = ProgressStyle::with_template("{msg:46} {bar:20} {pos}/{len} MiB").expect("valid template");
     let chunk = vec![1; 1 << 20];
     file.set_len(size)?;
@@ -162,13 +147,14 @@ fn fill(file: &File, size: u64, interrupts: &Interrupts) -> Result<(), Membershi
 
 /// Runs all probes during `change` and for `tail` afterwards. Returns their longest steps and the total time.
 fn longest_stalls(
-    mounts: [&String; 2],
+    cluster: &Cluster,
     tail: Duration,
-    change: impl FnOnce() -> Result<(), ClusterError>,
-) -> Result<(Vec<Measurement>, Duration), MembershipError> {
-    let probers = PROBES.iter().map(|(probe, name)| Prober::new(*probe, name, mounts));
+    change: impl FnOnce() -> Result<(), BenchError>,
+) -> Result<(Vec<Measurement>, Duration), BenchError> {
+    let probers = PROBES.iter().map(|(probe, name)| Prober::new(*probe, name, cluster));
     let probers = probers.collect::<io::Result<Vec<_>>>()?;
-    let (stop, start) = (&AtomicBool::new(false), Instant::now());
+    let stop = &AtomicBool::new(false);
+    let start = Instant::now();
     std::thread::scope(|scope| {
         let threads: Vec<_> = probers.iter().map(|prober| scope.spawn(move || prober.run(stop))).collect();
         let changed = change();
@@ -187,13 +173,15 @@ struct Prober {
 }
 
 impl Prober {
-    fn new(probe: Probe, name: &str, [n1, n2]: [&String; 2]) -> io::Result<Self> {
-        let open = |dir| {
-            File::options().read(true).write(true).create(true).truncate(true).open(format!("{dir}/{name}"))
+    fn new(probe: Probe, name: &str, cluster: &Cluster) -> io::Result<Self> {
+        let open = |node| {
+            File::options().read(true).write(true).create(true).truncate(true).open(cluster.path(node, name))
         };
-        let prober = Self { probe, files: [open(n1)?, open(n2)?] };
+        let prober = Self { probe, files: [open(0)?, open(1)?] };
         prober.files[0].set_len(1 << 40)?;
-        (0..PROBE_EXTENTS).try_for_each(|number| prober.step(number))?;
+        for number in 0..PROBE_EXTENTS {
+            prober.step(number)?;
+        }
         Ok(prober)
     }
 
@@ -216,7 +204,8 @@ impl Prober {
             Probe::Remote => (node, 1 - node, number % PROBE_EXTENTS),
             Probe::NewExtent => (node, 1 - node, number),
         };
-        let (offset, mut found) = (extent * EXTENT_BYTES, [0; 8]);
+        let offset = extent * EXTENT_BYTES;
+        let mut found = [0; 8];
         self.files[writer].write_all_at(&number.to_ne_bytes(), offset)?;
         self.files[reader].read_exact_at(&mut found, offset)?;
         if found == number.to_ne_bytes() { Ok(()) } else { Err(io::Error::other("a probe read stale data")) }

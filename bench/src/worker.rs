@@ -1,12 +1,10 @@
-//! Worker processes: this executable, restarted with a hidden subcommand.
+//! Load generators: this executable, restarted with a hidden subcommand.
 //!
-//! A worker prints a ready line and runs until its stdin closes, which also happens if the parent is killed.
-//! It then removes its mounts and directories. Workers have their own process groups, so Ctrl-C does not
-//! interrupt the cleanup.
+//! A worker prints a ready line and answers each job with one line, until its stdin closes. It is killed on
+//! drop and when its parent dies. Workers have their own process groups, so Ctrl-C reaches only the parent.
 
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufRead, BufReader, Write};
 use std::os::unix::process::CommandExt;
-use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -40,8 +38,6 @@ pub(crate) enum WorkerError {
     Timeout { name: String, seconds: u64 },
     #[error("cannot write to worker `{name}`: {source}")]
     Send { name: String, source: std::io::Error },
-    #[error("cannot create a temporary directory: {0}")]
-    TempDir(std::io::Error),
 }
 
 /// Records whether a termination signal has arrived.
@@ -62,39 +58,28 @@ impl Interrupts {
     }
 }
 
-/// Determines how a worker is stopped on drop.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Role {
-    /// Owns mounts, and is given time to clean up.
-    Server,
-    /// Has nothing to clean up, and is killed. If it is blocked in a FUSE request, it exits only when the
-    /// file system is shut down, which happens next.
-    LoadGenerator,
-}
-
 pub(crate) struct Worker {
     /// The command line, for error messages.
     name: String,
-    role: Role,
     child: Child,
     lines: Receiver<String>,
     interrupts: Interrupts,
-    ready_fields: Vec<String>,
 }
 
 impl Worker {
+    /// Starts a worker and waits until it is ready for jobs.
     pub(crate) fn start(arguments: &[String], interrupts: &Interrupts) -> Result<Self, WorkerError> {
-        Self::spawn(arguments, interrupts, Role::Server)?.ready()
-    }
-
-    /// Starts a load generator and waits until it is ready for jobs.
-    pub(crate) fn start_load(arguments: &[String], interrupts: &Interrupts) -> Result<Self, WorkerError> {
-        Self::spawn(arguments, interrupts, Role::LoadGenerator)?.ready()
+        let mut worker = Self::spawn(arguments, interrupts)?;
+        let line = worker.line()?;
+        if line != READY {
+            return Err(WorkerError::Unexpected { name: worker.name.clone(), output: line });
+        }
+        Ok(worker)
     }
 
     /// Runs a one-shot load generator and returns its line of output.
     pub(crate) fn run(arguments: &[String], interrupts: &Interrupts) -> Result<String, WorkerError> {
-        Self::spawn(arguments, interrupts, Role::LoadGenerator)?.line()
+        Self::spawn(arguments, interrupts)?.line()
     }
 
     /// Sends a job, which the worker answers with one line.
@@ -103,17 +88,6 @@ impl Worker {
         let result =
             input.map_or(Err(std::io::ErrorKind::BrokenPipe.into()), |input| writeln!(input, "{job}"));
         result.map_err(|source| WorkerError::Send { name: self.name.clone(), source })
-    }
-
-    /// Returns the first `N` fields of the ready line.
-    pub(crate) fn ready_fields<const N: usize>(&self) -> Result<&[String; N], WorkerError> {
-        let too_few =
-            || WorkerError::Unexpected { name: self.name.clone(), output: self.ready_fields.join(" ") };
-        self.ready_fields.first_chunk().ok_or_else(too_few)
-    }
-
-    pub(crate) fn all_ready_fields(&self) -> &[String] {
-        &self.ready_fields
     }
 
     /// Closes the worker's stdin and checks that it exits successfully.
@@ -128,17 +102,7 @@ impl Worker {
         }
     }
 
-    fn ready(mut self) -> Result<Self, WorkerError> {
-        let line = self.line()?;
-        let mut fields = line.split('\t').map(str::to_owned);
-        if fields.next().as_deref() != Some(READY) {
-            return Err(WorkerError::Unexpected { name: self.name.clone(), output: line });
-        }
-        self.ready_fields = fields.collect();
-        Ok(self)
-    }
-
-    fn spawn(arguments: &[String], interrupts: &Interrupts, role: Role) -> Result<Self, WorkerError> {
+    fn spawn(arguments: &[String], interrupts: &Interrupts) -> Result<Self, WorkerError> {
         interrupts.check()?;
         let binary = std::env::current_exe().map_err(WorkerError::Spawn)?;
         let mut command = Command::new(binary);
@@ -149,18 +113,14 @@ impl Worker {
         if let Some(output) = child.stdout.take() {
             // The thread exits when the worker closes its stdout.
             std::thread::spawn(move || {
-                let lines = BufReader::new(output).lines();
-                lines.map_while(Result::ok).try_for_each(|line| sender.send(line))
+                for line in BufReader::new(output).lines().map_while(Result::ok) {
+                    if sender.send(line).is_err() {
+                        break;
+                    }
+                }
             });
         }
-        Ok(Self {
-            name: arguments.join(" "),
-            role,
-            child,
-            lines,
-            interrupts: interrupts.clone(),
-            ready_fields: Vec::new(),
-        })
+        Ok(Self { name: arguments.join(" "), child, lines, interrupts: interrupts.clone() })
     }
 
     /// Waits for the next line of output.
@@ -197,15 +157,9 @@ impl Worker {
 
 impl Drop for Worker {
     fn drop(&mut self) {
-        drop(self.child.stdin.take());
-        if self.role == Role::LoadGenerator {
-            let _ = self.child.kill();
-            self.wait_until(Instant::now() + KILL_TIMEOUT);
-        } else if self.wait_until(Instant::now() + EXIT_TIMEOUT).is_none() {
-            eprintln!("scifs-bench: killing unresponsive worker `{}`; check for leftover mounts", self.name);
-            let _ = self.child.kill();
-            self.wait_until(Instant::now() + KILL_TIMEOUT);
-        }
+        let _ = self.child.kill();
+        // A worker that is blocked in a FUSE request exits only when the cluster is dropped, which happens next.
+        self.wait_until(Instant::now() + KILL_TIMEOUT);
     }
 }
 
@@ -217,36 +171,6 @@ pub(crate) fn exit_with_parent() -> std::io::Result<()> {
 }
 
 /// Prints the calling worker's ready line.
-pub(crate) fn print_ready(fields: &[String]) {
-    println!("{READY}\t{}", fields.join("\t"));
-}
-
-/// Prints the ready line and blocks until stdin closes.
-pub(crate) fn serve_until_eof(fields: &[String]) {
-    print_ready(fields);
-    // Treat a read error like EOF.
-    let _ = std::io::stdin().read_to_end(&mut Vec::new());
-}
-
-/// A temporary directory for mounts. Unlike `TempDir`, it is removed non-recursively, which is safe even if
-/// unmounting failed.
-pub(crate) struct MountDir(PathBuf);
-
-impl MountDir {
-    pub(crate) fn new(name: &str) -> Result<Self, WorkerError> {
-        let dir = tempfile::Builder::new().prefix("scifs-bench-").suffix(&format!("-{name}")).tempdir();
-        Ok(Self(dir.map_err(WorkerError::TempDir)?.keep()))
-    }
-
-    pub(crate) fn path(&self) -> &Path {
-        &self.0
-    }
-}
-
-impl Drop for MountDir {
-    fn drop(&mut self) {
-        if let Err(error) = std::fs::remove_dir(&self.0) {
-            eprintln!("scifs-bench: cannot remove {}: {error}", self.0.display());
-        }
-    }
+pub(crate) fn print_ready() {
+    println!("{READY}");
 }

@@ -27,9 +27,11 @@ enum Benchmark {
     Apps,
     /// The fabrics, compared with raw sockets and raw verbs
     Fabric,
-    /// The FUSE path, compared with a minimal FUSE and TCP program
+    /// The CPU time of the RPC layer, compared with the fabric alone
+    Rpc,
+    /// The FUSE path, compared with raw TCP and tmpfs
     Mount,
-    /// The fast path, compared with a minimal userfaultfd and TCP program
+    /// The fast path, compared with raw TCP or raw verbs, and tmpfs
     Vm,
     /// The longest stall of I/O while a node joins and leaves; holds 12 GiB unless given `-- --size SIZE`
     Membership,
@@ -58,6 +60,7 @@ const BENCHMARKS: &[(Benchmark, Fabric)] = &[
     (Benchmark::Apps, Fabric::Tcp),
     (Benchmark::Fabric, Fabric::Tcp),
     (Benchmark::Fabric, Fabric::Rdma),
+    (Benchmark::Rpc, Fabric::Tcp),
     (Benchmark::Mount, Fabric::Tcp),
     (Benchmark::Vm, Fabric::Tcp),
     (Benchmark::Vm, Fabric::Rdma),
@@ -85,7 +88,8 @@ pub(crate) fn run(options: &Options) -> Result<u8, Error> {
     if wanted.is_empty() {
         return Err(Error::Usage("this benchmark supports only TCP; omit --fabric".into()));
     }
-    if wanted.iter().any(|(benchmark, fabric)| *benchmark != Benchmark::Fabric && *fabric == Fabric::Tcp) {
+    let mounts = |benchmark| !matches!(benchmark, Benchmark::Fabric | Benchmark::Rpc);
+    if wanted.iter().any(|(benchmark, fabric)| mounts(*benchmark) && *fabric == Fabric::Tcp) {
         setup::ensure(&[Capability::Fuse])?;
     }
     let includes = |only| wanted.iter().any(|(benchmark, _)| *benchmark == only);
@@ -123,6 +127,7 @@ fn command_of(benchmark: Benchmark, fabric: Fabric) -> Result<Command, Error> {
     let name = match benchmark {
         Benchmark::Apps => return Ok(apps_command()),
         Benchmark::Fabric => "fabric",
+        Benchmark::Rpc => "rpc",
         Benchmark::Mount => "mount",
         Benchmark::Vm => "vm",
         Benchmark::Membership => "membership",

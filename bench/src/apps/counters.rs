@@ -1,12 +1,10 @@
 //! Reads the daemons' counters.
 
-use std::path::Path;
-
+use scifs_harness::Cluster;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::AppsError;
-use crate::cluster::{self, Cluster};
+use crate::error::BenchError;
 
 /// Sums over all nodes.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
@@ -21,10 +19,10 @@ pub(super) struct Counters {
 }
 
 impl Counters {
-    pub(super) fn read(scifs: &Path, cluster: &Cluster) -> Result<Self, AppsError> {
+    pub(super) fn read(cluster: &Cluster) -> Result<Self, BenchError> {
         let mut total = Self::default();
-        for mount in &cluster.mounts {
-            let status: Value = serde_json::from_slice(&cluster::run(scifs, &["status", mount, "--json"])?)?;
+        for node in cluster.nodes() {
+            let status = node.try_status()?;
             total.faults += sum(&status, "scifs_fault_ns", None)?;
             total.remote_faults += sum(&status, "scifs_fault_ns", Some("elsewhere"))?;
             total.messages += sum(&status, "scifs_rpc_messages_total", None)?;
@@ -46,10 +44,10 @@ impl Counters {
 }
 
 /// Adds up the series of a counter, or the sample counts of a histogram, optionally for one `page` label.
-fn sum(status: &Value, name: &str, page: Option<&str>) -> Result<u64, AppsError> {
+fn sum(status: &Value, name: &str, page: Option<&str>) -> Result<u64, BenchError> {
     let mut families = status["metrics"]["families"].as_array().into_iter().flatten();
     let series = families.find(|family| family["name"] == name).and_then(|found| found["series"].as_array());
-    let series = series.ok_or_else(|| AppsError::Failed(format!("the daemon has no metric {name}")))?;
+    let series = series.ok_or_else(|| BenchError::Failed(format!("the daemon has no metric {name}")))?;
     let wanted = series.iter().filter(|one| page.is_none_or(|page| one["labels"]["page"] == page));
     Ok(wanted.filter_map(|one| one["value"].as_u64().or(one["value"]["count"].as_u64())).sum())
 }

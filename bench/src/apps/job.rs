@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::Receiver;
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::AppsError;
+use crate::error::BenchError;
 use crate::worker::Interrupts;
 
 /// Detects a hang. Programs with much false sharing take a minute under strict coherence.
@@ -39,13 +39,13 @@ impl<'a> Job<'a> {
         name: String,
         commands: impl IntoIterator<Item = Command>,
         interrupts: &'a Interrupts,
-    ) -> Result<Self, AppsError> {
+    ) -> Result<Self, BenchError> {
         let (sender, lines) = crossbeam_channel::unbounded();
         let mut job =
             Self { name, children: Vec::new(), lines, deadline: Instant::now() + TIMEOUT, interrupts };
         for mut command in commands {
             command.env("APP_SUPERVISED", "1").stdin(Stdio::piped()).stdout(Stdio::piped());
-            job.children.push(command.spawn().map_err(|source| AppsError::spawn(&command, source))?);
+            job.children.push(command.spawn().map_err(|source| BenchError::spawn(&command, source))?);
         }
         if let Some(output) = job.children[0].stdout.take() {
             std::thread::spawn(move || {
@@ -58,8 +58,8 @@ impl<'a> Job<'a> {
     /// Calls `sample` just before and just after the computation, while all ranks wait.
     pub(super) fn supervise(
         &mut self,
-        mut sample: impl FnMut() -> Result<(), AppsError>,
-    ) -> Result<Outcome, AppsError> {
+        mut sample: impl FnMut() -> Result<(), BenchError>,
+    ) -> Result<Outcome, BenchError> {
         for _ in 0..2 {
             let line = self.line()?;
             if line != "paused" {
@@ -76,14 +76,14 @@ impl<'a> Job<'a> {
     }
 
     /// Waits until every process has exited successfully.
-    pub(super) fn finish(mut self) -> Result<(), AppsError> {
+    pub(super) fn finish(mut self) -> Result<(), BenchError> {
         while self.is_running()? {
             std::thread::sleep(EXIT_POLL_INTERVAL);
         }
         Ok(())
     }
 
-    fn line(&mut self) -> Result<String, AppsError> {
+    fn line(&mut self) -> Result<String, BenchError> {
         loop {
             match self.lines.recv_timeout(POLL_INTERVAL) {
                 Ok(line) => return Ok(line),
@@ -95,7 +95,7 @@ impl<'a> Job<'a> {
     }
 
     /// Checks whether any process is left. Fails if one has failed, or after an interrupt or the deadline.
-    fn is_running(&mut self) -> Result<bool, AppsError> {
+    fn is_running(&mut self) -> Result<bool, BenchError> {
         self.interrupts.check()?;
         if Instant::now() > self.deadline {
             return Err(self.failure(format!("timed out after {} s", TIMEOUT.as_secs())));
@@ -107,8 +107,8 @@ impl<'a> Job<'a> {
         }
     }
 
-    fn failure(&self, what: String) -> AppsError {
-        AppsError::Failed(format!("{} {what}", self.name))
+    fn failure(&self, what: String) -> BenchError {
+        BenchError::Failed(format!("{} {what}", self.name))
     }
 }
 

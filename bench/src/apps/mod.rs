@@ -4,24 +4,24 @@
 mod counters;
 mod job;
 mod programs;
-mod table;
+mod results;
 mod watcher;
 
-use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
 use clap::builder::RangedU64ValueParser;
 use clap::{Args, ValueEnum};
+use scifs_harness::Cluster;
 use tempfile::TempDir;
 
 use self::counters::Counters;
 use self::job::{Job, Outcome};
 use self::programs::{Build, PROGRAMS, Problem, Program, ROUND_TRIP};
-use self::table::{Comparison, Line, Table, WATCHED};
-use crate::cluster::{self, Cluster, ClusterError};
+use self::results::{Comparison, Line, Results, WATCHED};
 use crate::comparison::{self, Common};
-use crate::worker::{Interrupts, WorkerError};
+use crate::error::BenchError;
+use crate::testbed::{self, Testbed, TestbedOptions, output_of};
 
 /// With more nodes, a small machine would measure its scheduler, so only the counters are reported.
 const TIMED_NODES: usize = 2;
@@ -59,10 +59,8 @@ pub(crate) struct Options {
     /// The jar of bench/java, which measures the baseline of `roundtrip`.
     #[arg(long, value_name = "JAR")]
     rmi: Option<PathBuf>,
-    /// The scifs binary to benchmark, next to its libraries [default: the one in this executable's
-    /// directory].
-    #[arg(long, value_name = "PATH")]
-    scifs: Option<PathBuf>,
+    #[command(flatten)]
+    testbed: TestbedOptions,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -98,28 +96,6 @@ impl AccessPath {
             Self::Libscifs => (Build::Libscifs, Build::Pthread),
             Self::Mmap => (Build::Fcntl, Build::Fcntl),
         }
-    }
-}
-
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum AppsError {
-    #[error(transparent)]
-    Worker(#[from] WorkerError),
-    #[error(transparent)]
-    Cluster(#[from] ClusterError),
-    #[error("cannot run {program}: {source}; `cargo xtask setup languages mpi java` installs the tools")]
-    Spawn { program: String, source: io::Error },
-    #[error("I/O failed during the benchmark: {0}")]
-    Io(#[from] io::Error),
-    #[error("cannot encode or decode JSON: {0}")]
-    Json(#[from] serde_json::Error),
-    #[error("{0}")]
-    Failed(String),
-}
-
-impl AppsError {
-    fn spawn(command: &Command, source: io::Error) -> Self {
-        Self::Spawn { program: command.get_program().display().to_string(), source }
     }
 }
 
@@ -182,40 +158,44 @@ struct Run {
 
 struct Runner<'a> {
     options: &'a Options,
-    scifs: PathBuf,
+    testbed: Testbed,
     binaries: TempDir,
     tmpfs: TempDir,
-    interrupts: Interrupts,
 }
 
-pub(crate) fn compare(options: &Options) -> Result<ExitCode, AppsError> {
+pub(crate) fn compare(options: &Options) -> Result<ExitCode, BenchError> {
     let runner = Runner {
         options,
-        scifs: std::path::absolute(cluster::scifs_binary(options.scifs.as_deref())?)?,
+        testbed: Testbed::new(&options.testbed)?,
         binaries: TempDir::with_prefix("scifs-bench-")?,
-        tmpfs: TempDir::with_prefix_in("scifs-bench-", "/dev/shm")?,
-        interrupts: Interrupts::install()?,
+        tmpfs: testbed::tmpfs_dir()?,
     };
     let programs: Vec<_> = PROGRAMS.iter().filter(|program| options.common.wants(program.name)).collect();
     let mut comparisons = Vec::new();
-    for &nodes in options.nodes.iter().filter(|_| !programs.is_empty()) {
-        let clusters = runner.start_clusters(nodes)?;
-        for program in &programs {
-            comparisons.push(runner.measure(runner.case(program, nodes), &clusters)?);
+    if !programs.is_empty() {
+        for &nodes in &options.nodes {
+            let clusters = runner.start_clusters(nodes)?;
+            for program in &programs {
+                comparisons.push(runner.measure(runner.case(program, nodes), &clusters)?);
+            }
         }
     }
-    let path = format!("{:?}", options.path).to_lowercase();
-    let (rounds, watching_ratio) = (options.common.rounds, table::watching_ratio(&comparisons));
-    Ok(options.common.finish(&Table { path, rounds, comparisons, watching_ratio })?)
+    let results = Results {
+        path: format!("{:?}", options.path).to_lowercase(),
+        rounds: options.common.rounds,
+        watching_ratio: results::watching_ratio(&comparisons),
+        comparisons,
+    };
+    Ok(options.common.finish(&results)?)
 }
 
 impl Runner<'_> {
     /// Starts one cluster for each consistency model.
-    fn start_clusters(&self, nodes: usize) -> Result<Vec<(Consistency, Cluster)>, AppsError> {
+    fn start_clusters(&self, nodes: usize) -> Result<Vec<(Consistency, Cluster)>, BenchError> {
         let start = |&consistency: &Consistency| {
             let own = format!("memory=1G,consistency={}", consistency.name());
             let options = [&[own][..], &self.options.mount_options].concat().join(",");
-            Ok((consistency, cluster::start(&self.scifs, nodes, &options, &self.interrupts)?))
+            Ok((consistency, self.testbed.cluster(nodes, &options)?))
         };
         self.options.consistency.iter().map(start).collect()
     }
@@ -230,17 +210,22 @@ impl Runner<'_> {
         Case { program, problem: Problem { size, steps }, nodes }
     }
 
-    fn measure(&self, case: Case<'_>, clusters: &[(Consistency, Cluster)]) -> Result<Comparison, AppsError> {
-        let (Case { program, problem, nodes }, is_timed) = (case, case.nodes == TIMED_NODES);
+    fn measure(&self, case: Case<'_>, clusters: &[(Consistency, Cluster)]) -> Result<Comparison, BenchError> {
+        let Case { program, problem, nodes } = case;
+        let is_timed = nodes == TIMED_NODES;
         let mut platforms = Vec::new();
         if is_timed {
             platforms.push(Platform::Tmpfs);
-            platforms.extend(program.has_mpi.then_some(Platform::Mpi));
+            if program.has_mpi {
+                platforms.push(Platform::Mpi);
+            }
         }
         for (consistency, cluster) in clusters {
             let platform = |is_watched| Platform::Scifs { consistency: *consistency, cluster, is_watched };
             platforms.push(platform(false));
-            platforms.extend(self.options.watch.then_some(platform(true)));
+            if self.options.watch {
+                platforms.push(platform(true));
+            }
         }
         let rounds = if is_timed { self.options.common.rounds } else { 1 };
 
@@ -253,13 +238,13 @@ impl Runner<'_> {
                 progress.set_message(case.label(platform));
                 let run = match platform {
                     Platform::Scifs { cluster, is_watched: true, .. } => {
-                        watcher::while_watching(&self.scifs, &cluster.mounts[0], || self.run(case, platform))?
+                        watcher::while_watching(cluster, || self.run(case, platform))?
                     }
                     _ => self.run(case, platform)?,
                 };
                 let (found, expected) = (&run.outcome.checksum, &sequential.outcome.checksum);
                 if found != expected {
-                    return Err(AppsError::Failed(format!(
+                    return Err(BenchError::Failed(format!(
                         "{} computed a wrong result: checksum {found}, expected {expected}",
                         case.label(platform)
                     )));
@@ -269,25 +254,33 @@ impl Runner<'_> {
             }
         }
 
-        let mut lines = Vec::from_iter(is_timed.then(|| case.line(Platform::Sequential, vec![sequential])));
-        let (is_full, is_round_trip) = (is_timed && problem == program.full, program.name == ROUND_TRIP);
-        if let Some(jar) = self.options.rmi.as_ref().filter(|_| is_full && is_round_trip) {
+        let mut lines = Vec::new();
+        if is_timed {
+            lines.push(case.line(Platform::Sequential, vec![sequential]));
+        }
+        let is_full = is_timed && problem == program.full;
+        let is_round_trip = program.name == ROUND_TRIP;
+        if let Some(jar) = &self.options.rmi
+            && is_full
+            && is_round_trip
+        {
             progress.set_message("roundtrip (RMI)");
             lines.push(measure_rmi(jar)?);
         }
         lines.extend(platforms.into_iter().zip(runs).map(|(platform, runs)| case.line(platform, runs)));
-        let target = program.target.filter(|_| is_full);
+        let target = if is_full { program.target } else { None };
         let mut comparison = Comparison { program: program.name, nodes, problem, target, lines };
         comparison.divide_by(if is_round_trip { "RMI" } else { Platform::Tmpfs.name() });
         Ok(comparison)
     }
 
-    fn run(&self, case: Case<'_>, platform: Platform<'_>) -> Result<Run, AppsError> {
-        let mut job = Job::start(case.label(platform), self.commands(case, platform)?, &self.interrupts)?;
+    fn run(&self, case: Case<'_>, platform: Platform<'_>) -> Result<Run, BenchError> {
+        let mut job =
+            Job::start(case.label(platform), self.commands(case, platform)?, &self.testbed.interrupts)?;
         let mut samples = Vec::new();
         let outcome = job.supervise(|| {
             if let Platform::Scifs { cluster, .. } = platform {
-                samples.push(Counters::read(&self.scifs, cluster)?);
+                samples.push(Counters::read(cluster)?);
             }
             Ok(())
         })?;
@@ -297,7 +290,7 @@ impl Runner<'_> {
         }
         let [before, after] = samples[..] else { return Ok(Run { outcome, counters: None }) };
         if self.options.path != AccessPath::Mmap && after.fast_path_faults == 0 {
-            return Err(AppsError::Failed(format!(
+            return Err(BenchError::Failed(format!(
                 "{} did not use the fast path; `scifs exec --verbose` shows why",
                 case.label(platform)
             )));
@@ -306,16 +299,18 @@ impl Runner<'_> {
     }
 
     /// Prepares the command of each rank, or that of the MPI launcher.
-    fn commands(&self, case: Case<'_>, platform: Platform<'_>) -> Result<Vec<Command>, AppsError> {
-        let ((on_scifs, on_tmpfs), tmpfs) = (self.options.path.builds(), self.tmpfs.path());
+    fn commands(&self, case: Case<'_>, platform: Platform<'_>) -> Result<Vec<Command>, BenchError> {
+        let (on_scifs, on_tmpfs) = self.options.path.builds();
+        let tmpfs = self.tmpfs.path();
         let (build, dirs) = match platform {
             Platform::Sequential => (on_tmpfs, vec![tmpfs]),
             Platform::Tmpfs => (on_tmpfs, vec![tmpfs; case.nodes]),
             Platform::Mpi => (Build::Mpi, vec![tmpfs]),
-            Platform::Scifs { cluster, .. } => (on_scifs, cluster.mounts.iter().map(Path::new).collect()),
+            Platform::Scifs { cluster, .. } => {
+                (on_scifs, (0..case.nodes).map(|node| cluster.mountpoint(node)).collect())
+            }
         };
-        let libraries = self.scifs.parent().unwrap_or(&self.scifs);
-        let binary = case.program.compile(build, self.binaries.path(), libraries)?;
+        let binary = case.program.compile(build, self.binaries.path(), self.testbed.libraries())?;
         let command = |(rank, dir): (usize, &&Path)| {
             let mut command;
             match (platform, build) {
@@ -324,9 +319,9 @@ impl Runner<'_> {
                     command.envs(MPI_OVER_TCP).args(["-launcher", "fork", "-hosts", "127.0.0.1", "-n"]);
                     command.arg(case.nodes.to_string()).arg(&binary);
                 }
-                (Platform::Scifs { .. }, Build::Pthread) => {
-                    command = Command::new(&self.scifs);
-                    command.args(["exec", "--"]).arg(&binary);
+                (Platform::Scifs { cluster, .. }, Build::Pthread) => {
+                    command = cluster.sandbox().command(&["exec", "--"]);
+                    command.arg(&binary);
                 }
                 _ => command = Command::new(&binary),
             }
@@ -338,20 +333,11 @@ impl Runner<'_> {
 }
 
 /// Measures `java.rmi` with an `int[320][320]` as the argument and the result.
-fn measure_rmi(jar: &Path) -> Result<Line, AppsError> {
+fn measure_rmi(jar: &Path) -> Result<Line, BenchError> {
     let mut java = Command::new("java");
     let output = output_of(java.args(["-Xmn64m", "-cp"]).arg(jar).args(["bench.MatrixRoundTrip", "rmi"]))?;
     let fields = output.lines().find_map(|line| line.strip_prefix(RMI_RESULT));
     let nanos = fields.and_then(|fields| fields.split('\t').next()?.parse::<f64>().ok());
-    let nanos = nanos.ok_or_else(|| AppsError::Failed(format!("{java:?} did not print {RMI_RESULT:?}")))?;
+    let nanos = nanos.ok_or_else(|| BenchError::Failed(format!("{java:?} did not print {RMI_RESULT:?}")))?;
     Ok(Line { name: "RMI", milliseconds: Some(nanos / 1e6), ratio: None, range: None, counters: None })
-}
-
-fn output_of(command: &mut Command) -> Result<String, AppsError> {
-    let output = command.output().map_err(|source| AppsError::spawn(command, source))?;
-    if output.status.success() {
-        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
-    }
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    Err(AppsError::Failed(format!("{command:?} failed ({}): {}", output.status, stderr.trim())))
 }

@@ -5,7 +5,8 @@ use std::process::Command;
 
 use serde::Serialize;
 
-use super::{AppsError, output_of};
+use crate::error::BenchError;
+use crate::testbed::output_of;
 
 /// Limits on the time of the better protocol on two nodes, as multiples of the baseline.
 #[derive(Clone, Copy, Debug, Serialize)]
@@ -83,7 +84,7 @@ pub(super) enum Build {
 
 impl Program {
     /// Compiles the program in `dir`, unless it is there already. `libraries` contains libscifs.so.
-    pub(super) fn compile(&self, build: Build, dir: &Path, libraries: &Path) -> Result<PathBuf, AppsError> {
+    pub(super) fn compile(&self, build: Build, dir: &Path, libraries: &Path) -> Result<PathBuf, BenchError> {
         let (source, binary) = (format!("{}.c", self.name), dir.join(format!("{}-{build:?}", self.name)));
         if binary.exists() {
             return Ok(binary);

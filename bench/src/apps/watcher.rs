@@ -2,31 +2,31 @@
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
-use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::time::Duration;
 
-use super::AppsError;
+use scifs_harness::Cluster;
+
+use crate::error::BenchError;
 
 /// The default of `scifs dashboard` and `scifs top`.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs `work` while a dashboard samples the cluster, and its page and a page map are fetched.
 pub(super) fn while_watching<T>(
-    scifs: &Path,
-    mountpoint: &str,
-    work: impl FnOnce() -> Result<T, AppsError>,
-) -> Result<T, AppsError> {
-    let mut command = Command::new(scifs);
-    command.args(["dashboard", mountpoint]).stdout(Stdio::piped());
-    let mut dashboard = command.spawn().map_err(|source| AppsError::spawn(&command, source))?;
+    cluster: &Cluster,
+    work: impl FnOnce() -> Result<T, BenchError>,
+) -> Result<T, BenchError> {
+    let mut command = cluster.sandbox().command(&["dashboard"]);
+    command.arg(cluster.mountpoint(0)).stdout(Stdio::piped());
+    let mut dashboard = command.spawn().map_err(|source| BenchError::spawn(&command, source))?;
     let url = dashboard.stdout.take().and_then(|output| BufReader::new(output).lines().next()?.ok());
     let result = std::thread::scope(|scope| {
         let (address, path) = url
             .as_deref()
             .and_then(|url| url.strip_prefix("http://")?.split_once('/'))
-            .ok_or_else(|| AppsError::Failed(format!("{command:?} printed no URL")))?;
+            .ok_or_else(|| BenchError::Failed(format!("{command:?} printed no URL")))?;
         let (stop, stopped) = mpsc::channel();
         let browser = scope.spawn(move || browse(address, path, &stopped));
         let result = work();

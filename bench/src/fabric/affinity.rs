@@ -3,7 +3,7 @@
 
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
-use super::BenchError;
+use super::FabricBenchError;
 
 pub(super) struct Affinity {
     client: CpuSet,
@@ -12,7 +12,7 @@ pub(super) struct Affinity {
 
 impl Affinity {
     /// Splits the CPUs available to this process. A single CPU is shared.
-    pub(super) fn halves() -> Result<Self, BenchError> {
+    pub(super) fn halves() -> Result<Self, FabricBenchError> {
         let all = sched_getaffinity(None).map_err(failed)?;
         let usable: Vec<usize> = (0..CpuSet::MAX_CPU).filter(|cpu| all.is_set(*cpu)).collect();
         let (client, server) = usable.split_at(usable.len() / 2);
@@ -23,11 +23,11 @@ impl Affinity {
     }
 
     /// Pins the calling thread to the client's CPUs. New threads and processes inherit the affinity.
-    pub(super) fn pin_client(&self) -> Result<(), BenchError> {
+    pub(super) fn pin_client(&self) -> Result<(), FabricBenchError> {
         sched_setaffinity(None, &self.client).map_err(failed)
     }
 
-    pub(super) fn pin_server(&self) -> Result<(), BenchError> {
+    pub(super) fn pin_server(&self) -> Result<(), FabricBenchError> {
         sched_setaffinity(None, &self.server).map_err(failed)
     }
 }
@@ -38,6 +38,6 @@ fn set_of(cpus: &[usize]) -> CpuSet {
     set
 }
 
-fn failed(error: rustix::io::Errno) -> BenchError {
-    BenchError::Affinity(error.into())
+fn failed(error: rustix::io::Errno) -> FabricBenchError {
+    FabricBenchError::Affinity(error.into())
 }

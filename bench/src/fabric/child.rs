@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
-use super::BenchError;
+use super::FabricBenchError;
 use super::transport::Transport;
 use crate::mode::Mode;
 
@@ -13,16 +13,17 @@ pub(super) struct Child {
 }
 
 impl Child {
-    pub(super) fn start(transport: Transport, mode: Mode) -> Result<Self, BenchError> {
-        let mut command = transport.server_command(mode).map_err(BenchError::Spawn)?;
+    pub(super) fn start(transport: Transport, mode: Mode) -> Result<Self, FabricBenchError> {
+        let mut command = transport.server_command(mode).map_err(FabricBenchError::Spawn)?;
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut child = Self { process: command.spawn().map_err(BenchError::Spawn)?, address: String::new() };
+        let mut child =
+            Self { process: command.spawn().map_err(FabricBenchError::Spawn)?, address: String::new() };
         let mut output = String::new();
         if let Some(out) = child.process.stdout.take() {
-            BufReader::new(out).read_line(&mut output).map_err(BenchError::Spawn)?;
+            BufReader::new(out).read_line(&mut output).map_err(FabricBenchError::Spawn)?;
         }
         let address = output.strip_prefix("ready ").map(|address| address.trim().to_owned());
-        child.address = address.ok_or(BenchError::Child(output))?;
+        child.address = address.ok_or(FabricBenchError::Child(output))?;
         Ok(child)
     }
 }

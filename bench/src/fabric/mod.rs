@@ -67,7 +67,7 @@ impl FabricName {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum BenchError {
+pub(crate) enum FabricBenchError {
     #[error("cannot start a benchmark process: {0}")]
     Spawn(std::io::Error),
     #[error("a benchmark process exited early or printed unexpected output: {0:?}")]
@@ -88,7 +88,7 @@ pub(crate) enum BenchError {
     Report(#[from] serde_json::Error),
 }
 
-pub(crate) fn compare(options: &Options) -> Result<ExitCode, BenchError> {
+pub(crate) fn compare(options: &Options) -> Result<ExitCode, FabricBenchError> {
     let (baseline, subject) = options.fabric.transports(options.encrypted);
     let (max, min) = options.fabric.targets();
     let affinity = Affinity::halves()?;
@@ -127,7 +127,7 @@ fn measure(
     mode: Mode,
     workload: Workload,
     effort: u32,
-) -> Result<Measurement, BenchError> {
+) -> Result<Measurement, FabricBenchError> {
     affinity.pin_server()?;
     let child = Child::start(transport, mode)?;
     affinity.pin_client()?;
@@ -136,17 +136,17 @@ fn measure(
 }
 
 /// Measures a raw TCP round trip with a 64-byte request and a one-page reply.
-pub(crate) fn raw_page_round_trip(mode: Mode, effort: u32) -> Result<Measurement, BenchError> {
+pub(crate) fn raw_page_round_trip(mode: Mode, effort: u32) -> Result<Measurement, FabricBenchError> {
     raw(mode, Workload::RoundTrip { reply_bytes: PAGE_BYTES }, effort)
 }
 
 /// Measures the time per byte of a raw TCP stream.
-pub(crate) fn raw_stream(mode: Mode, effort: u32) -> Result<Measurement, BenchError> {
+pub(crate) fn raw_stream(mode: Mode, effort: u32) -> Result<Measurement, FabricBenchError> {
     raw(mode, Workload::Stream { message_bytes: 16 * PAGE_BYTES }, effort)
 }
 
 /// Measures a one-sided RDMA READ of one page over raw verbs.
-pub(crate) fn raw_page_read(mode: Mode, effort: u32) -> Result<Measurement, BenchError> {
+pub(crate) fn raw_page_read(mode: Mode, effort: u32) -> Result<Measurement, FabricBenchError> {
     let child = Child::start(Transport::RdmaBaseline, mode)?;
     let repeats = Workload::RoundTrip { reply_bytes: PAGE_BYTES }.repeats(effort);
     Ok(Measurement { typical: rdma_baseline::read_pages(&child.address, mode, repeats)?, p99: None })
@@ -154,13 +154,13 @@ pub(crate) fn raw_page_read(mode: Mode, effort: u32) -> Result<Measurement, Benc
 
 /// Measures raw TCP without CPU pinning, like the mounts it is compared with. This matters because a blocked
 /// receiver wakes faster on the sender's CPU.
-fn raw(mode: Mode, workload: Workload, effort: u32) -> Result<Measurement, BenchError> {
+fn raw(mode: Mode, workload: Workload, effort: u32) -> Result<Measurement, FabricBenchError> {
     let child = Child::start(Transport::TcpLoop, mode)?;
     let typical = Transport::TcpLoop.run_client(&child.address, mode, workload, workload.repeats(effort))?;
     Ok(Measurement { typical, p99: None })
 }
 
-pub(crate) fn serve(options: &ServeOptions) -> Result<ExitCode, BenchError> {
+pub(crate) fn serve(options: &ServeOptions) -> Result<ExitCode, FabricBenchError> {
     options.transport.serve(options.mode, |address| {
         println!("ready {address}");
         // Block until the parent closes stdin or exits.

@@ -13,7 +13,7 @@ use scios::verbs::rdma::ffi::{
     RemoteAccess, Sge, VerbsError, Window, WorkKind, WorkRequest,
 };
 
-use super::BenchError;
+use super::FabricBenchError;
 use super::workload::{REQUEST_BYTES, WARM_UP, Workload};
 use crate::mode::Mode;
 use crate::report::median;
@@ -45,21 +45,21 @@ struct Verbs {
     pending: std::collections::VecDeque<Completion>,
 }
 
-fn verbs_error(error: VerbsError) -> BenchError {
-    BenchError::Fabric(scios::verbs::FabricError::Verbs { what: error.to_string() })
+fn verbs_error(error: VerbsError) -> FabricBenchError {
+    FabricBenchError::Fabric(scios::verbs::FabricError::Verbs { what: error.to_string() })
 }
 
-fn socket_error(what: &'static str) -> impl Fn(std::io::Error) -> BenchError {
-    move |source| BenchError::Socket { what, source }
+fn socket_error(what: &'static str) -> impl Fn(std::io::Error) -> FabricBenchError {
+    move |source| FabricBenchError::Socket { what, source }
 }
 
-fn unexpected(what: &str) -> BenchError {
-    BenchError::Event(what.into())
+fn unexpected(what: &str) -> FabricBenchError {
+    FabricBenchError::Event(what.into())
 }
 
 impl Verbs {
     /// Exchanges addresses over the socket and connects.
-    fn connect(socket: &mut TcpStream, mode: Mode) -> Result<Self, BenchError> {
+    fn connect(socket: &mut TcpStream, mode: Mode) -> Result<Self, FabricBenchError> {
         let device = Library::load().and_then(|library| library.devices()).map_err(verbs_error)?.remove(0);
         let (port, gid) = find_port(&device).map_err(verbs_error)?;
         let mut this = Self::new(&device, mode).map_err(verbs_error)?;
@@ -93,7 +93,7 @@ impl Verbs {
     }
 
     /// Grants the peer read access to the local buffer.
-    fn expose_page(&mut self) -> Result<Remote, BenchError> {
+    fn expose_page(&mut self) -> Result<Remote, FabricBenchError> {
         let kind = WorkKind::Bind { window: &self.window, access: RemoteAccess::Read };
         let work = WorkRequest { id: 0, signaled: true, kind, payload: Payload::Gather(&[]) };
         self.queue_pair.post(&work).map_err(verbs_error)?;
@@ -101,7 +101,7 @@ impl Verbs {
         Ok(self.window.remote())
     }
 
-    fn read_page(&mut self) -> Result<(), BenchError> {
+    fn read_page(&mut self) -> Result<(), FabricBenchError> {
         let sges = [self.message(PAGE_BYTES)?];
         let kind = WorkKind::Read { from: self.page };
         let work = WorkRequest { id: 0, signaled: true, kind, payload: Payload::Gather(&sges) };
@@ -110,10 +110,10 @@ impl Verbs {
     }
 
     /// Waits for the only outstanding work request to complete.
-    fn wait_for_completion(&mut self) -> Result<(), BenchError> {
+    fn wait_for_completion(&mut self) -> Result<(), FabricBenchError> {
         match self.next()?.outcome {
             Outcome::Done(CompletionKind::Sent) => Ok(()),
-            other => Err(BenchError::Event(format!("{other:?}"))),
+            other => Err(FabricBenchError::Event(format!("{other:?}"))),
         }
     }
 
@@ -143,7 +143,7 @@ impl Verbs {
         })
     }
 
-    fn next(&mut self) -> Result<Completion, BenchError> {
+    fn next(&mut self) -> Result<Completion, FabricBenchError> {
         loop {
             if let Some(first) = self.pending.pop_front() {
                 return Ok(first);
@@ -160,13 +160,13 @@ impl Verbs {
         }
     }
 
-    fn poll(&mut self) -> Result<usize, BenchError> {
+    fn poll(&mut self) -> Result<usize, FabricBenchError> {
         let pending = &mut self.pending;
         self.completions.poll(|completion| pending.push_back(completion)).map_err(verbs_error)
     }
 
     /// Receives a message and returns its first eight bytes and its length.
-    fn receive(&mut self) -> Result<(u64, usize), BenchError> {
+    fn receive(&mut self) -> Result<(u64, usize), FabricBenchError> {
         loop {
             let next = self.next()?;
             match next.outcome {
@@ -178,19 +178,19 @@ impl Verbs {
                     return Ok((header, bytes));
                 }
                 Outcome::Done(_) => self.acknowledged = next.id,
-                other => return Err(BenchError::Event(format!("{other:?}"))),
+                other => return Err(FabricBenchError::Event(format!("{other:?}"))),
             }
         }
     }
 
-    fn send(&mut self, payload: Payload<'_>) -> Result<(), BenchError> {
+    fn send(&mut self, payload: Payload<'_>) -> Result<(), FabricBenchError> {
         self.posted += 1;
         let signaled = self.posted.is_multiple_of(SIGNAL_EVERY);
         let work = WorkRequest { id: self.posted, signaled, kind: WorkKind::Send { imm: 0 }, payload };
         self.queue_pair.post(&work).map_err(verbs_error)
     }
 
-    fn send_request(&mut self, what: u64) -> Result<(), BenchError> {
+    fn send_request(&mut self, what: u64) -> Result<(), FabricBenchError> {
         let mut request = [0; REQUEST_BYTES];
         if let Some(first) = request.first_chunk_mut() {
             *first = what.to_le_bytes();
@@ -198,7 +198,7 @@ impl Verbs {
         self.send(Payload::Inline(&request))
     }
 
-    fn message(&self, bytes: usize) -> Result<Sge, BenchError> {
+    fn message(&self, bytes: usize) -> Result<Sge, FabricBenchError> {
         let part = self.message.slice().part(0, bytes)?;
         self.message.sge(&part).ok_or_else(|| unexpected("unregistered memory"))
     }
@@ -213,10 +213,10 @@ fn find_port(device: &Device) -> Result<(Port, Gid), VerbsError> {
     .ok_or_else(|| VerbsError::NoPort { what: device.name().into() })
 }
 
-pub(super) fn serve(mode: Mode, ready: impl FnOnce(&str)) -> Result<(), BenchError> {
+pub(super) fn serve(mode: Mode, ready: impl FnOnce(&str)) -> Result<(), FabricBenchError> {
     let listener = TcpListener::bind("127.0.0.1:0").map_err(socket_error("bind"))?;
     let address = listener.local_addr().map_err(socket_error("bind"))?.to_string();
-    std::thread::spawn(move || -> Result<(), BenchError> {
+    std::thread::spawn(move || -> Result<(), FabricBenchError> {
         let (mut socket, _) = listener.accept().map_err(socket_error("accept"))?;
         let mut verbs = Verbs::connect(&mut socket, mode)?;
         loop {
@@ -240,7 +240,7 @@ pub(super) fn run_client(
     mode: Mode,
     workload: Workload,
     repeats: usize,
-) -> Result<f64, BenchError> {
+) -> Result<f64, FabricBenchError> {
     let mut socket = TcpStream::connect(address).map_err(socket_error("connect"))?;
     let mut verbs = Verbs::connect(&mut socket, mode)?;
     match workload {
@@ -256,7 +256,7 @@ pub(super) fn run_client(
 }
 
 /// Returns the median latency, in nanoseconds, of a one-sided READ of one page.
-pub(super) fn read_pages(address: &str, mode: Mode, repeats: usize) -> Result<f64, BenchError> {
+pub(super) fn read_pages(address: &str, mode: Mode, repeats: usize) -> Result<f64, FabricBenchError> {
     let mut socket = TcpStream::connect(address).map_err(socket_error("connect"))?;
     let mut verbs = Verbs::connect(&mut socket, mode)?;
     median_latency(repeats, || verbs.read_page())
@@ -264,8 +264,8 @@ pub(super) fn read_pages(address: &str, mode: Mode, repeats: usize) -> Result<f6
 
 fn median_latency(
     repeats: usize,
-    mut operation: impl FnMut() -> Result<(), BenchError>,
-) -> Result<f64, BenchError> {
+    mut operation: impl FnMut() -> Result<(), FabricBenchError>,
+) -> Result<f64, FabricBenchError> {
     let mut times = Vec::with_capacity(repeats);
     for round in 0..WARM_UP + repeats {
         let started = Instant::now();
@@ -277,7 +277,7 @@ fn median_latency(
     Ok(median(&mut times))
 }
 
-fn time_stream(verbs: &mut Verbs, message_bytes: usize, repeats: usize) -> Result<f64, BenchError> {
+fn time_stream(verbs: &mut Verbs, message_bytes: usize, repeats: usize) -> Result<f64, FabricBenchError> {
     let sges = [verbs.message(message_bytes)?];
     let started = Instant::now();
     for _ in 0..repeats {
@@ -285,7 +285,7 @@ fn time_stream(verbs: &mut Verbs, message_bytes: usize, repeats: usize) -> Resul
             let next = verbs.next()?;
             match next.outcome {
                 Outcome::Done(_) => verbs.acknowledged = next.id,
-                other => return Err(BenchError::Event(format!("{other:?}"))),
+                other => return Err(FabricBenchError::Event(format!("{other:?}"))),
             }
         }
         verbs.send(Payload::Gather(&sges))?;

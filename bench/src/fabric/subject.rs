@@ -10,7 +10,7 @@ use scios::NodeId;
 use scios::memory::{Region, RegionSlice};
 use scios::verbs::{Event, Fabric, Handler, SendError};
 
-use super::BenchError;
+use super::FabricBenchError;
 use super::workload::{REQUEST_BYTES, WARM_UP, Workload};
 use crate::report::median;
 use crate::sweep::PAGE_BYTES;
@@ -47,7 +47,7 @@ impl Handler for Server {
     }
 }
 
-pub(super) fn serve(fabric: Arc<dyn Fabric>, ready: impl FnOnce(&str)) -> Result<(), BenchError> {
+pub(super) fn serve(fabric: Arc<dyn Fabric>, ready: impl FnOnce(&str)) -> Result<(), FabricBenchError> {
     let page = [Region::new("bench", PAGE_BYTES as u64)?.whole()];
     fabric.start(Arc::new(Server { fabric: Arc::clone(&fabric), page }))?;
     ready(&fabric.address());
@@ -124,22 +124,22 @@ impl Client {
     }
 
     /// Waits until `condition` returns `Some`.
-    fn wait<T>(&self, condition: impl Fn(&mut Progress) -> Option<T>) -> Result<T, BenchError> {
+    fn wait<T>(&self, condition: impl Fn(&mut Progress) -> Option<T>) -> Result<T, FabricBenchError> {
         let mut progress = self.progress.lock();
         loop {
             if let Some(error) = progress.error.take() {
-                return Err(BenchError::Event(error));
+                return Err(FabricBenchError::Event(error));
             }
             if let Some(found) = condition(&mut progress) {
                 return Ok(found);
             }
             if self.changed.wait_for(&mut progress, Duration::from_secs(TIMEOUT_S)).timed_out() {
-                return Err(BenchError::Timeout(TIMEOUT_S));
+                return Err(FabricBenchError::Timeout(TIMEOUT_S));
             }
         }
     }
 
-    fn finished(&self) -> Result<(), BenchError> {
+    fn finished(&self) -> Result<(), FabricBenchError> {
         self.wait(|progress| {
             let finished = progress.finished > 0;
             progress.finished = 0;
@@ -147,19 +147,24 @@ impl Client {
         })
     }
 
-    fn send_blocking(&self, peer: NodeId, head: &[u8], body: &[RegionSlice]) -> Result<(), BenchError> {
+    fn send_blocking(&self, peer: NodeId, head: &[u8], body: &[RegionSlice]) -> Result<(), FabricBenchError> {
         loop {
             match self.fabric.send(peer, head, body) {
                 Ok(()) => return Ok(()),
                 Err(SendError::Full) => {
                     self.wait(|progress| std::mem::take(&mut progress.writable).then_some(()))?;
                 }
-                Err(error) => return Err(BenchError::Event(error.to_string())),
+                Err(error) => return Err(FabricBenchError::Event(error.to_string())),
             }
         }
     }
 
-    fn time_stream(&self, peer: NodeId, message_bytes: usize, repeats: usize) -> Result<f64, BenchError> {
+    fn time_stream(
+        &self,
+        peer: NodeId,
+        message_bytes: usize,
+        repeats: usize,
+    ) -> Result<f64, FabricBenchError> {
         let body = [Region::new("bench", message_bytes as u64)?.whole()];
         body.iter().try_for_each(|slice| slice.write_from(&vec![STREAM; message_bytes]))?;
         let started = Instant::now();
@@ -177,7 +182,7 @@ pub(super) fn run_client(
     address: &str,
     workload: Workload,
     repeats: usize,
-) -> Result<f64, BenchError> {
+) -> Result<f64, FabricBenchError> {
     let rounds = WARM_UP + repeats;
     let client = Arc::new(Client {
         fabric: Arc::clone(&fabric),
@@ -193,7 +198,9 @@ pub(super) fn run_client(
     let measured = match workload {
         Workload::RoundTrip { reply_bytes } => {
             client.times.lock().started = Instant::now();
-            client.send_request(peer, reply_bytes).map_err(|error| BenchError::Event(error.to_string()))?;
+            client
+                .send_request(peer, reply_bytes)
+                .map_err(|error| FabricBenchError::Event(error.to_string()))?;
             client.finished()?;
             let mut times = client.times.lock();
             median(times.all.get_mut(WARM_UP..).unwrap_or_default())

@@ -7,7 +7,7 @@ use std::time::Instant;
 use rustix::io::Errno;
 use rustix::net::{RecvFlags, SendFlags};
 
-use super::BenchError;
+use super::FabricBenchError;
 use super::workload::{REQUEST_BYTES, WARM_UP, Workload};
 use crate::mode::Mode;
 use crate::report::median;
@@ -24,12 +24,12 @@ struct Socket {
     flags: RecvFlags,
 }
 
-fn socket_error(what: &'static str) -> impl Fn(std::io::Error) -> BenchError {
-    move |source| BenchError::Socket { what, source }
+fn socket_error(what: &'static str) -> impl Fn(std::io::Error) -> FabricBenchError {
+    move |source| FabricBenchError::Socket { what, source }
 }
 
 impl Socket {
-    fn new(stream: TcpStream, mode: Mode) -> Result<Self, BenchError> {
+    fn new(stream: TcpStream, mode: Mode) -> Result<Self, FabricBenchError> {
         stream.set_nodelay(true).map_err(socket_error("TCP_NODELAY"))?;
         let flags = match mode {
             Mode::Spinning => RecvFlags::DONTWAIT,
@@ -39,7 +39,7 @@ impl Socket {
     }
 
     /// Returns the byte count of one successful `recv`, or 0 at EOF.
-    fn receive(&self, into: &mut [u8]) -> Result<usize, BenchError> {
+    fn receive(&self, into: &mut [u8]) -> Result<usize, FabricBenchError> {
         loop {
             match rustix::net::recv(&self.stream, &mut *into, self.flags) {
                 Ok((received, _)) => return Ok(received),
@@ -50,7 +50,7 @@ impl Socket {
     }
 
     /// Fills `into`. Returns false at EOF.
-    fn receive_all(&self, into: &mut [u8]) -> Result<bool, BenchError> {
+    fn receive_all(&self, into: &mut [u8]) -> Result<bool, FabricBenchError> {
         let mut filled = 0;
         while filled < into.len() {
             match self.receive(into.get_mut(filled..).unwrap_or_default())? {
@@ -61,7 +61,7 @@ impl Socket {
         Ok(true)
     }
 
-    fn send(&self, bytes: &[u8]) -> Result<(), BenchError> {
+    fn send(&self, bytes: &[u8]) -> Result<(), FabricBenchError> {
         let mut rest = bytes;
         while !rest.is_empty() {
             let sent = rustix::net::send(&self.stream, rest, SendFlags::NOSIGNAL)
@@ -72,7 +72,7 @@ impl Socket {
     }
 }
 
-pub(super) fn serve(mode: Mode, ready: impl FnOnce(&str)) -> Result<(), BenchError> {
+pub(super) fn serve(mode: Mode, ready: impl FnOnce(&str)) -> Result<(), FabricBenchError> {
     let listener = TcpListener::bind("127.0.0.1:0").map_err(socket_error("bind"))?;
     let address = listener.local_addr().map_err(socket_error("bind"))?.to_string();
     std::thread::spawn(move || {
@@ -87,7 +87,7 @@ pub(super) fn serve(mode: Mode, ready: impl FnOnce(&str)) -> Result<(), BenchErr
 #[repr(align(4096))]
 struct Page([u8; PAGE_BYTES]);
 
-fn reply(socket: &Socket) -> Result<(), BenchError> {
+fn reply(socket: &Socket) -> Result<(), FabricBenchError> {
     let mut request = [0u8; REQUEST_BYTES];
     let Page(page) = &*Box::new(Page([7; PAGE_BYTES]));
     let mut buffer = vec![0u8; BUFFER_BYTES];
@@ -115,7 +115,7 @@ pub(super) fn run_client(
     mode: Mode,
     workload: Workload,
     repeats: usize,
-) -> Result<f64, BenchError> {
+) -> Result<f64, FabricBenchError> {
     let stream = TcpStream::connect(address).map_err(socket_error("connect"))?;
     let socket = Socket::new(stream, mode)?;
     match workload {
@@ -127,7 +127,7 @@ pub(super) fn run_client(
     }
 }
 
-fn round_trips(socket: &Socket, reply_bytes: usize, repeats: usize) -> Result<f64, BenchError> {
+fn round_trips(socket: &Socket, reply_bytes: usize, repeats: usize) -> Result<f64, FabricBenchError> {
     let mut request = [0u8; REQUEST_BYTES];
     if let Some(first) = request.first_chunk_mut() {
         *first = (reply_bytes as u64).to_le_bytes();
@@ -145,7 +145,7 @@ fn round_trips(socket: &Socket, reply_bytes: usize, repeats: usize) -> Result<f6
     Ok(median(&mut times))
 }
 
-fn time_stream(socket: &Socket, message_bytes: usize, repeats: usize) -> Result<f64, BenchError> {
+fn time_stream(socket: &Socket, message_bytes: usize, repeats: usize) -> Result<f64, FabricBenchError> {
     let bytes = message_bytes * repeats;
     let mut request = [0u8; REQUEST_BYTES];
     if let Some(first) = request.first_chunk_mut() {

@@ -11,7 +11,7 @@ use scios::verbs::tcp::TcpFabric;
 use scios::verbs::{FabricConfig, FabricError};
 
 use super::workload::Workload;
-use super::{BenchError, rdma_baseline, subject, tcp_baseline, tcp_loop};
+use super::{FabricBenchError, rdma_baseline, subject, tcp_baseline, tcp_loop};
 use crate::mode::Mode;
 
 /// Longer than any gap within a measurement, so a spinning receiver never blocks.
@@ -50,9 +50,9 @@ impl Transport {
     }
 
     /// Runs the server. Calls `ready` with the listening address and stops when it returns.
-    pub(super) fn serve(self, mode: Mode, ready: impl FnOnce(&str)) -> Result<(), BenchError> {
+    pub(super) fn serve(self, mode: Mode, ready: impl FnOnce(&str)) -> Result<(), FabricBenchError> {
         match self {
-            Self::TcpBaseline => Err(BenchError::Spawn(std::io::ErrorKind::Unsupported.into())),
+            Self::TcpBaseline => Err(FabricBenchError::Spawn(std::io::ErrorKind::Unsupported.into())),
             Self::TcpLoop => tcp_loop::serve(mode, ready),
             Self::RdmaBaseline => rdma_baseline::serve(mode, ready),
             Self::Rdma => subject::serve(RdmaFabric::new(config(mode, false)?, &Registry::new())?, ready),
@@ -68,7 +68,7 @@ impl Transport {
         mode: Mode,
         workload: Workload,
         repeats: usize,
-    ) -> Result<f64, BenchError> {
+    ) -> Result<f64, FabricBenchError> {
         match self {
             Self::TcpBaseline => tcp_baseline::run_client(address, mode, workload, repeats),
             Self::TcpLoop => tcp_loop::run_client(address, mode, workload, repeats),

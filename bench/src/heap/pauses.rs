@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use scifs_heap::{Elements, Handle, Heap, Layout, Mutator, Runtime, Type};
 
-use super::HeapBenchError;
 use crate::comparison::Common;
+use crate::error::BenchError;
 use crate::report::{Bound, Report, Row, Unit};
 use crate::sweep::Measurement;
 use crate::worker::{self, Interrupts, Worker};
@@ -34,21 +34,23 @@ pub(crate) struct Options {
 
 pub(super) fn measure(
     common: &Common,
-    paths: &[String],
+    paths: &[PathBuf],
     interrupts: &Interrupts,
     report: &mut Report,
-) -> Result<(), HeapBenchError> {
+) -> Result<(), BenchError> {
     let objects = LIVE_OBJECTS / 100 * common.effort;
     let name = format!("longest pause with {objects} live objects");
     if !common.wants(&name) {
         return Ok(());
     }
-    let start = |path: &String| {
-        Worker::start_load(&[COMMAND.into(), path.clone(), (objects / 2).to_string()], interrupts)
+    let start = |path: &PathBuf| {
+        Worker::start(&[COMMAND.into(), path.display().to_string(), (objects / 2).to_string()], interrupts)
     };
     let mut workers = paths.iter().map(start).collect::<Result<Vec<_>, _>>()?;
-    let mut run = |job: String| -> Result<[Measurement; 2], HeapBenchError> {
-        workers.iter_mut().try_for_each(|worker| worker.send(&job))?;
+    let mut run = |job: String| -> Result<[Measurement; 2], BenchError> {
+        for worker in &mut workers {
+            worker.send(&job)?;
+        }
         let mut longest = [0.0_f64; 2];
         for worker in &mut workers {
             let times: [f64; 2] = serde_json::from_str(&worker.line()?)?;
@@ -77,10 +79,12 @@ fn replace_list(
     lists: &Handle<'_>,
     index: u32,
 ) -> Result<Duration, scifs_heap::Error> {
-    let (offset, mut longest) = (index as usize * 8, Duration::ZERO);
+    let offset = index as usize * 8;
+    let mut longest = Duration::ZERO;
     let mut head = None;
     for _ in 0..LIST_LENGTH {
-        let (start, object) = (Instant::now(), mutator.allocate(cell, 0)?);
+        let start = Instant::now();
+        let object = mutator.allocate(cell, 0)?;
         object.set(0, head.as_ref())?;
         lists.set(offset, Some(&object))?;
         head = Some(object);
@@ -90,7 +94,7 @@ fn replace_list(
 }
 
 /// Answers each job, `collect` or a time in nanoseconds, with the longest delay and the duration.
-pub(crate) fn run_worker(options: &Options) -> Result<ExitCode, HeapBenchError> {
+pub(crate) fn run_worker(options: &Options) -> Result<ExitCode, BenchError> {
     worker::exit_with_parent()?;
     let heap = Heap::open(&options.path, HEAP_BYTES)?;
     let cell = heap.define_type("cell", &Layout { size: 16, references: vec![0], ..Layout::default() })?;
@@ -100,12 +104,15 @@ pub(crate) fn run_worker(options: &Options) -> Result<ExitCode, HeapBenchError> 
     let lists = mutator.allocate(array, (options.objects / LIST_LENGTH).max(1))?;
     let mut indexes = (0..lists.length()).cycle();
     let mut step = || replace_list(&mutator, cell, &lists, indexes.next().unwrap_or_default());
-    (0..lists.length()).try_for_each(|_| step().map(drop))?;
+    for _ in 0..lists.length() {
+        step()?;
+    }
     runtime.collect()?;
-    worker::print_ready(&[]);
+    worker::print_ready();
     for job in std::io::stdin().lines() {
-        let (time, start, mut longest) =
-            (job?.parse().map(Duration::from_nanos), Instant::now(), Duration::ZERO);
+        let time = job?.parse().map(Duration::from_nanos);
+        let start = Instant::now();
+        let mut longest = Duration::ZERO;
         std::thread::scope(|scope| {
             let task = scope.spawn(|| time.map(std::thread::sleep).or_else(|_| runtime.collect().map(drop)));
             while !task.is_finished() {

@@ -1,21 +1,20 @@
 //! Measures a program whose working set is three times the memory of its node.
 
-use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 
 use clap::Args;
 
-use crate::cluster;
 use crate::comparison::Common;
-use crate::heap::{HeapBenchError, output_of};
+use crate::error::BenchError;
 use crate::report::{Bound, Report, Row, Unit};
-use crate::sweep::Measurement;
-use crate::worker::Interrupts;
+use crate::sweep::{Measurement, PAGE_BYTES};
+use crate::testbed::{self, Testbed, TestbedOptions, output_of};
 
 const NODES: usize = 4;
 const NODE_MIB: u64 = 256;
+const FILE_MIB: u64 = 3 * NODE_MIB;
+const HOT_MIB: u64 = NODE_MIB / 4;
 const ACCESSES: u64 = 600_000;
-const PAGE_BYTES: f64 = 4096.0;
 
 /// The figures that `workloads.c` prints, in order.
 const ROWS: [(&str, Unit, Bound); 5] = [
@@ -30,52 +29,50 @@ const ROWS: [(&str, Unit, Bound); 5] = [
 pub(crate) struct Options {
     #[command(flatten)]
     common: Common,
-    /// The scifs binary to benchmark, next to its libraries [default: the one in this executable's
-    /// directory].
-    #[arg(long, value_name = "PATH")]
-    scifs: Option<PathBuf>,
+    #[command(flatten)]
+    testbed: TestbedOptions,
 }
 
-pub(crate) fn compare(options: &Options) -> Result<ExitCode, HeapBenchError> {
-    let (common, interrupts) = (&options.common, Interrupts::install()?);
-    let scifs = std::path::absolute(cluster::scifs_binary(options.scifs.as_deref())?)?;
-    let dir = tempfile::TempDir::with_prefix_in("scifs-bench-", "/dev/shm")?;
+pub(crate) fn compare(options: &Options) -> Result<ExitCode, BenchError> {
+    let common = &options.common;
+    let testbed = Testbed::new(&options.testbed)?;
+    let tmpfs = testbed::tmpfs_dir()?;
     let build = tempfile::TempDir::with_prefix("scifs-bench-")?;
     std::fs::write(build.path().join("workloads.c"), include_str!("workloads.c"))?;
-    output_of(Command::new("cc").current_dir(&build).args([
-        "-O2",
-        "-Wall",
-        "-Wextra",
-        "-Werror",
-        "workloads.c",
-    ]))?;
+    let mut cc = Command::new("cc");
+    output_of(cc.current_dir(&build).args(["-O2", "-Wall", "-Wextra", "-Werror", "workloads.c"]))?;
     let program = build.path().join("a.out");
-    let sizes = [3 * NODE_MIB, NODE_MIB / 4, (ACCESSES * u64::from(common.effort) / 100).max(1)]
-        .map(|n| n.to_string());
-    let run = |command: &mut Command| -> Result<[f64; ROWS.len()], HeapBenchError> {
-        let mut nanos: [f64; ROWS.len()] = serde_json::from_slice(&output_of(command.args(&sizes))?)?;
-        nanos[0] /= PAGE_BYTES;
-        Ok(nanos)
-    };
+
+    let accesses = (ACCESSES * u64::from(common.effort) / 100).max(1);
     let mut rows = ROWS.map(|(name, unit, bound)| Row::new(name.into(), None, unit, Some(bound)));
     for _ in common.rounds_with_progress("a working set beyond one node".into()) {
-        interrupts.check()?;
-        let baseline = run(Command::new(&program).arg(dir.path().join("file")))?;
-        // The members announce freed memory only after some seconds.
-        let cluster = cluster::start(&scifs, NODES, &format!("memory={NODE_MIB}M"), &interrupts)?;
-        let file = format!("{}/file", cluster.mounts[0]);
-        let subject = run(Command::new(&scifs).args(["exec", "--"]).arg(&program).arg(file))?;
-        for (row, (baseline, subject)) in rows.iter_mut().zip(baseline.into_iter().zip(subject)) {
-            row.baseline.push(Measurement { typical: baseline, p99: None });
-            row.subject.push(Measurement { typical: subject, p99: None });
+        testbed.interrupts.check()?;
+        let baseline = measure(Command::new(&program).arg(tmpfs.path().join("file")), accesses)?;
+        // Each round needs a new cluster, because members announce freed memory only after some seconds.
+        let cluster = testbed.cluster(NODES, &format!("memory={NODE_MIB}M"))?;
+        let mut exec = cluster.sandbox().command(&["exec", "--"]);
+        let subject = measure(exec.arg(&program).arg(cluster.path(0, "file")), accesses)?;
+        for (index, row) in rows.iter_mut().enumerate() {
+            row.baseline.push(baseline[index]);
+            row.subject.push(subject[index]);
         }
     }
-    let title =
-        format!("one mapping of {} MiB on {NODES} nodes of {NODE_MIB} MiB, against tmpfs", 3 * NODE_MIB);
+
+    let title = format!("one mapping of {FILE_MIB} MiB on {NODES} nodes of {NODE_MIB} MiB, against tmpfs");
     let mut report = Report::new(title, common.rounds);
-    rows.into_iter()
-        .zip(ROWS)
-        .filter(|(_, (name, ..))| common.wants(name))
-        .for_each(|(row, _)| report.add(row));
+    for row in rows {
+        if common.wants(row.workload()) {
+            report.add(row);
+        }
+    }
     Ok(common.finish(&report)?)
+}
+
+/// Runs `workloads.c`, given a command that ends with its file.
+fn measure(command: &mut Command, accesses: u64) -> Result<[Measurement; ROWS.len()], BenchError> {
+    command.args([FILE_MIB, HOT_MIB, accesses].map(|number| number.to_string()));
+    let mut nanos: [f64; ROWS.len()] = serde_json::from_str(&output_of(command)?)?;
+    // The program reports the fill per page, but a rate needs the time per byte.
+    nanos[0] /= PAGE_BYTES as f64;
+    Ok(nanos.map(|typical| Measurement { typical, p99: None }))
 }

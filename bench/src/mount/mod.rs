@@ -1,190 +1,94 @@
-//! Benchmarks the FUSE path: runs the same load generator on two SciFS mounts and on two mounts of a minimal
-//! file system. Each component is a separate process. Rounds alternate so that noise affects both equally.
+//! Benchmarks the FUSE path: runs a load generator on two SciFS mounts. Its rounds alternate with those of the
+//! baseline, so that noise affects both equally.
 
-mod baseline;
-mod load;
+pub(crate) mod load;
 mod workload;
 
-use std::path::PathBuf;
+use std::path::Path;
 use std::process::ExitCode;
-use std::time::Duration;
 
-use clap::{Args, Subcommand};
+use clap::Args;
+use scifs_harness::Cluster;
 
-use self::workload::{Reference, WORKLOADS, Workload};
-use crate::cluster::{self, Cluster, ClusterError};
+use self::workload::{WORKLOADS, Workload};
 use crate::comparison::Common;
-use crate::fabric;
+use crate::error::BenchError;
 use crate::mode::{MODES, Mode};
-use crate::report::{Report, Row, Series};
+use crate::report::{Report, Row};
 use crate::sweep::Measurement;
-use crate::worker::{Interrupts, Worker, WorkerError};
+use crate::testbed::{self, Testbed, TestbedOptions};
+use crate::worker::Worker;
 
 #[derive(Debug, Args)]
 pub(crate) struct Options {
     #[command(flatten)]
     common: Common,
-    /// Microseconds that receivers poll before blocking, in spinning mode. Also applies to the baseline.
+    /// Microseconds that receivers poll before blocking, in spinning mode.
     #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     spin_us: u64,
-    /// The scifs binary to benchmark [default: the one in this executable's directory].
-    #[arg(long, value_name = "PATH")]
-    scifs: Option<PathBuf>,
+    #[command(flatten)]
+    testbed: TestbedOptions,
 }
 
-/// Hidden subcommand that runs this benchmark's workers.
-pub(crate) const COMMAND: &str = "mount-part";
-
-#[derive(Debug, Args)]
-pub(crate) struct WorkerOptions {
-    #[command(subcommand)]
-    worker: WorkerCommand,
-}
-
-#[derive(Debug, Subcommand)]
-enum WorkerCommand {
-    Load(load::Options),
-    BaselineFirst {
-        #[arg(long)]
-        pages: usize,
-        #[arg(long)]
-        spin_us: u64,
-    },
-    BaselineSecond {
-        #[arg(long)]
-        pages: usize,
-        #[arg(long)]
-        spin_us: u64,
-        address: String,
-    },
-    BaselineBoth {
-        #[arg(long)]
-        pages: usize,
-    },
-}
-
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum MountBenchError {
-    #[error(transparent)]
-    Worker(#[from] WorkerError),
-    #[error(transparent)]
-    Cluster(#[from] ClusterError),
-    #[error("cannot {what} a TCP connection on loopback: {source}")]
-    Socket { what: &'static str, source: std::io::Error },
-    #[error(transparent)]
-    Mount(#[from] scifs::fuse::MountError),
-    #[error(transparent)]
-    Options(#[from] scifs::options::OptionsError),
-    #[error(transparent)]
-    Raw(#[from] fabric::BenchError),
-    #[error("cannot encode or decode results: {0}")]
-    Json(#[from] serde_json::Error),
-}
-
-impl MountBenchError {
-    fn socket(what: &'static str) -> impl Fn(std::io::Error) -> Self {
-        move |source| Self::Socket { what, source }
-    }
-}
-
-pub(crate) fn compare(options: &Options) -> Result<ExitCode, MountBenchError> {
-    let (scifs, interrupts) = (cluster::scifs_binary(options.scifs.as_deref())?, Interrupts::install()?);
-    let title =
-        format!("two mounts of scifs beside a minimal program on FUSE and TCP, spin_us={}", options.spin_us);
-    let mut report = Report::new(title, options.common.rounds);
+pub(crate) fn compare(options: &Options) -> Result<ExitCode, BenchError> {
+    let common = &options.common;
+    let testbed = Testbed::new(&options.testbed)?;
+    let mut report = Report::new(format!("two mounts of scifs, spin_us={}", options.spin_us), common.rounds);
     for mode in MODES {
-        let is_wanted = |workload: &Workload| options.common.wants(&mode.label(workload.name()));
+        let is_wanted = |workload: &Workload| common.wants(&mode.label(workload.name()));
         let wanted: Vec<_> = WORKLOADS.into_iter().filter(is_wanted).collect();
         if wanted.is_empty() {
             continue;
         }
-        let mount_options = cluster::mount_options(mode.spin_us(options.spin_us));
-        let subject = cluster::start(&scifs, 2, &mount_options, &interrupts)?;
-        let bench = Bench { options, mode, interrupts: &interrupts, subject };
+        let cluster = testbed.cluster(2, &testbed::mount_options(mode.spin_us(options.spin_us)))?;
+        let bench = Bench { common, testbed: &testbed, mode, cluster };
         for workload in wanted {
             report.add(bench.row(workload)?);
         }
     }
-    Ok(options.common.finish(&report)?)
+    Ok(common.finish(&report)?)
 }
 
 /// State shared by all workloads of one mode.
 struct Bench<'a> {
-    options: &'a Options,
+    common: &'a Common,
+    testbed: &'a Testbed,
     mode: Mode,
-    interrupts: &'a Interrupts,
-    /// The SciFS cluster is reused across rounds, whereas the baseline is restarted for each.
-    subject: Cluster,
+    cluster: Cluster,
 }
 
 impl Bench<'_> {
-    fn row(&self, workload: Workload) -> Result<Row, MountBenchError> {
+    fn row(&self, workload: Workload) -> Result<Row, BenchError> {
+        let baseline = workload.baseline();
         let mut row =
             Row::new(workload.name().into(), Some(self.mode.name()), workload.unit(), workload.bound());
-        row.references.extend(workload.references().iter().map(|which| (which.name(), Series::default())));
-        for round in self.options.common.rounds_with_progress(self.mode.label(workload.name())) {
-            row.baseline.push(self.baseline(workload)?);
-            row.subject.push(self.subject(workload, round)?);
-            for (which, (_, series)) in workload.references().iter().zip(&mut row.references) {
-                series.push(self.reference(*which, workload)?);
-            }
+        row.baseline_name = Some(baseline.name());
+        for round in self.common.rounds_with_progress(self.mode.label(workload.name())) {
+            row.baseline.push(baseline.measure(self.mode, self.common.effort, || self.on_tmpfs(workload))?);
+            row.subject.push(self.on_scifs(workload, round)?);
         }
         Ok(row)
     }
 
-    fn load(&self, workload: Workload, first: &str, second: &str) -> Result<Measurement, MountBenchError> {
-        let effort = format!("--effort={}", self.options.common.effort);
-        let arguments =
-            [COMMAND.into(), "load".into(), workload.argument(), first.to_owned(), second.to_owned(), effort];
-        Ok(serde_json::from_str(&Worker::run(&arguments, self.interrupts)?)?)
-    }
-
-    fn subject(&self, workload: Workload, round: u32) -> Result<Measurement, MountBenchError> {
-        let [first, second] = self.subject.mounts.as_slice() else { return Err(ClusterError::Mounts.into()) };
+    fn on_scifs(&self, workload: Workload, round: u32) -> Result<Measurement, BenchError> {
         let name = format!("{}-{round}", workload.argument());
-        self.load(workload, &format!("{first}/{name}"), &format!("{second}/{name}"))
+        self.load(workload, &self.cluster.path(0, &name), &self.cluster.path(1, &name))
     }
 
-    fn baseline(&self, workload: Workload) -> Result<Measurement, MountBenchError> {
-        let pages = format!("--pages={}", workload.pages(self.options.common.effort));
-        let spin = format!("--spin-us={}", self.mode.spin_us(self.options.spin_us));
-        let first = self.spawn(&["baseline-first", &pages, &spin])?;
-        let [first_file, address] = first.ready_fields()?;
-        let second = self.spawn(&["baseline-second", &pages, &spin, address])?;
-        let [second_file] = second.ready_fields()?;
-        self.load(workload, first_file, second_file)
+    fn on_tmpfs(&self, workload: Workload) -> Result<Measurement, BenchError> {
+        let dir = testbed::tmpfs_dir()?;
+        let file = dir.path().join("file");
+        self.load(workload, &file, &file)
     }
 
-    fn reference(&self, which: Reference, workload: Workload) -> Result<Measurement, MountBenchError> {
-        self.interrupts.check()?;
-        match which {
-            Reference::RoundTrip => Ok(fabric::raw_page_round_trip(self.mode, self.options.common.effort)?),
-            Reference::Stream => Ok(fabric::raw_stream(self.mode, self.options.common.effort)?),
-            Reference::InProcess => {
-                let pages = format!("--pages={}", workload.pages(self.options.common.effort));
-                let both = self.spawn(&["baseline-both", &pages])?;
-                let [first, second] = both.ready_fields()?;
-                self.load(workload, first, second)
-            }
-        }
+    fn load(&self, workload: Workload, first: &Path, second: &Path) -> Result<Measurement, BenchError> {
+        let arguments = [
+            load::COMMAND.into(),
+            workload.argument(),
+            first.display().to_string(),
+            second.display().to_string(),
+            format!("--effort={}", self.common.effort),
+        ];
+        Ok(serde_json::from_str(&Worker::run(&arguments, &self.testbed.interrupts)?)?)
     }
-
-    fn spawn(&self, arguments: &[&str]) -> Result<Worker, WorkerError> {
-        let arguments: Vec<String> = [COMMAND].iter().chain(arguments).map(ToString::to_string).collect();
-        Worker::start(&arguments, self.interrupts)
-    }
-}
-
-pub(crate) fn worker(options: &WorkerOptions) -> Result<ExitCode, MountBenchError> {
-    match &options.worker {
-        WorkerCommand::Load(options) => return Ok(load::main(options)),
-        WorkerCommand::BaselineFirst { pages, spin_us } => {
-            baseline::first(*pages, Duration::from_micros(*spin_us))
-        }
-        WorkerCommand::BaselineSecond { pages, spin_us, address } => {
-            baseline::second(*pages, Duration::from_micros(*spin_us), address)
-        }
-        WorkerCommand::BaselineBoth { pages } => baseline::both(*pages),
-    }?;
-    Ok(ExitCode::SUCCESS)
 }

@@ -1,7 +1,8 @@
-//! Workloads of the mount benchmark, with their sizes and reference measurements.
+//! Workloads of the mount benchmark, with their sizes and baselines.
 
 use clap::ValueEnum;
 
+use crate::baseline::Baseline;
 use crate::report::{Bound, Unit};
 use crate::sweep::PAGE_BYTES;
 
@@ -51,42 +52,32 @@ const MIGRATIONS: usize = 4096;
 const REQUESTS: usize = 10_000;
 const SEQUENTIAL_PAGES: usize = (256 << 20) / PAGE_BYTES;
 
-/// An additional measurement that isolates the cost of FUSE or of TCP.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Reference {
-    InProcess,
-    RoundTrip,
-    Stream,
-}
-
-impl Reference {
-    pub(super) fn name(self) -> &'static str {
-        match self {
-            Self::InProcess => "both mounts in one process",
-            Self::RoundTrip => "raw TCP, 64 B for 4 KiB",
-            Self::Stream => "raw TCP, one stream",
-        }
-    }
-}
-
-/// `--check` threshold for migration latency, relative to the sum of the references.
-const MAX_MIGRATION_RATIO: f64 = 1.3;
 /// `--check` threshold for sequential throughput, relative to raw TCP.
 const MIN_SEQUENTIAL_RATIO: f64 = 0.3;
 
 impl Workload {
-    pub(super) fn references(self) -> &'static [Reference] {
+    pub(super) fn baseline(self) -> Baseline {
         match self {
-            Self::DirtyMigration => &[Reference::InProcess, Reference::RoundTrip],
-            Self::ReadSequential | Self::MapSequential => &[Reference::Stream],
-            _ => &[],
+            Self::ColdFault
+            | Self::DirtyMigration
+            | Self::PingPong
+            | Self::CleanMigration
+            | Self::WriteUpgrade
+            | Self::LockHandOver => Baseline::RoundTrip,
+            Self::ReadSequential | Self::MapSequential => Baseline::Stream,
+            // These stay on one node.
+            Self::LockAgain
+            | Self::ReadSmall
+            | Self::ReadPage
+            | Self::WriteSmall
+            | Self::WritePage
+            | Self::AppendPage => Baseline::Tmpfs,
         }
     }
 
     pub(super) fn bound(self) -> Option<Bound> {
         match self {
-            Self::DirtyMigration => Some(Bound::References(MAX_MIGRATION_RATIO)),
-            Self::ReadSequential | Self::MapSequential => Some(Bound::References(MIN_SEQUENTIAL_RATIO)),
+            Self::ReadSequential | Self::MapSequential => Some(Bound::Baseline(MIN_SEQUENTIAL_RATIO)),
             _ => None,
         }
     }

@@ -1,6 +1,7 @@
 //! Workloads of the fast-path benchmark: the jobs that each process runs, and which of them are timed.
 
 use super::job::{Job, Operation};
+use crate::baseline::Baseline;
 use crate::fabric::FabricName;
 use crate::report::{Bound, Unit};
 
@@ -39,8 +40,6 @@ pub(super) const WORKLOADS: [Workload; 13] = [
     Workload::CpuTime,
 ];
 
-/// `--check` threshold for miss latency, relative to the baseline.
-const MAX_MISS_RATIO: f64 = 1.3;
 /// `--check` threshold for a fault on a local page.
 const MAX_LOCAL_US: f64 = 10.0;
 /// `--check` threshold for sequential throughput, relative to raw TCP.
@@ -53,6 +52,28 @@ const MIGRATIONS: usize = 4096;
 /// Enough misses to measure CPU time, which /proc reports in 10 ms ticks.
 const MANY_MISSES: usize = 16_384;
 const SEQUENTIAL_PAGES: usize = 32_768;
+
+/// A job and the index of the process that runs it.
+pub(super) struct Assignment {
+    pub(super) process: usize,
+    pub(super) job: Job,
+}
+
+/// Jobs that run concurrently.
+pub(super) struct Step {
+    pub(super) assignments: Vec<Assignment>,
+    pub(super) is_timed: bool,
+}
+
+impl Step {
+    fn timed(process: usize, job: Job) -> Self {
+        Self { assignments: vec![Assignment { process, job }], is_timed: true }
+    }
+
+    fn untimed(process: usize, job: Job) -> Self {
+        Self { assignments: vec![Assignment { process, job }], is_timed: false }
+    }
+}
 
 impl Workload {
     pub(super) fn name(self) -> String {
@@ -78,12 +99,22 @@ impl Workload {
         }
     }
 
-    pub(super) fn bound(self, fabric: FabricName) -> Option<Bound> {
+    pub(super) fn baseline(self, fabric: FabricName) -> Baseline {
         match self {
-            Self::ReadMiss if fabric == FabricName::Rdma => Some(Bound::References(MAX_MISS_RATIO)),
-            Self::ReadMiss | Self::Migration => Some(Bound::Baseline(MAX_MISS_RATIO)),
+            Self::ReadMiss if fabric == FabricName::Rdma => Baseline::RdmaRead,
+            Self::ReadMiss | Self::Migration | Self::WriteUpgrade | Self::Threads(_) | Self::Nodes(_) => {
+                Baseline::RoundTrip
+            }
+            Self::Sequential | Self::SequentialWrite => Baseline::Stream,
+            // The first two transfer no pages, and the raw transports do not report their CPU time.
+            Self::LocalFault | Self::SequentialUpgrade | Self::CpuTime => Baseline::Tmpfs,
+        }
+    }
+
+    pub(super) fn bound(self) -> Option<Bound> {
+        match self {
             Self::LocalFault => Some(Bound::Microseconds(MAX_LOCAL_US)),
-            Self::Sequential => Some(Bound::References(MIN_SEQUENTIAL_RATIO)),
+            Self::Sequential => Some(Bound::Baseline(MIN_SEQUENTIAL_RATIO)),
             _ => None,
         }
     }
@@ -110,52 +141,64 @@ impl Workload {
         }
     }
 
-    /// Returns whether the baseline, which supports only two nodes over TCP, can run this workload.
-    pub(super) fn has_baseline(self, fabric: FabricName) -> bool {
-        fabric == FabricName::Tcp && !matches!(self, Self::Nodes(nodes) if nodes > 2)
-    }
-
-    /// Returns the untimed jobs that place each page on its initial owner.
-    pub(super) fn preparation(self, effort: u32) -> Vec<(usize, Job)> {
+    /// Returns the size of the cluster.
+    pub(super) fn nodes(self) -> usize {
         match self {
-            Self::Nodes(nodes) => self.partitions(nodes, Operation::Write, effort),
-            _ => vec![(0, Job::new(Operation::Write, 0, 0..self.pages(effort)))],
+            Self::Nodes(nodes) => nodes,
+            _ => 2,
         }
     }
 
-    /// Returns the steps. Each has concurrent `(process, job)` pairs and a flag for whether it is timed.
-    pub(super) fn steps(self, effort: u32) -> Vec<(Vec<(usize, Job)>, bool)> {
-        let all = 0..self.pages(effort);
-        let load = |stores| Job::new(Operation::Load, stores, all.clone());
-        let store = |stores| Job::new(Operation::Store, stores, all.clone());
+    /// Returns the untimed jobs that place each page on its initial owner.
+    pub(super) fn preparation(self, effort: u32) -> Vec<Assignment> {
+        match self {
+            Self::Nodes(nodes) => self.partitions(nodes, Operation::Write, effort),
+            _ => vec![Assignment { process: 0, job: Job::new(Operation::Write, 0, 0..self.pages(effort)) }],
+        }
+    }
+
+    pub(super) fn steps(self, effort: u32) -> Vec<Step> {
+        let job = |operation, stores| Job::new(operation, stores, 0..self.pages(effort));
         let sweeps = 0..percent(MIGRATIONS, effort).div_ceil(SWEEP_PAGES) as u64;
         match self {
-            Self::ReadMiss | Self::LocalFault | Self::CpuTime => vec![(vec![(1, load(0))], true)],
+            Self::ReadMiss | Self::LocalFault | Self::CpuTime => {
+                vec![Step::timed(1, job(Operation::Load, 0))]
+            }
             Self::Migration => {
-                let pass = |stores: u64| (vec![((stores as usize + 1) % 2, store(stores))], true);
+                let pass =
+                    |stores: u64| Step::timed((stores as usize + 1) % 2, job(Operation::Store, stores));
                 sweeps.map(pass).collect()
             }
             Self::WriteUpgrade => {
-                let pass = |stores| [(vec![(1, load(stores))], false), (vec![(0, store(stores))], true)];
-                sweeps.flat_map(pass).collect()
+                let mut steps = Vec::new();
+                for stores in sweeps {
+                    steps.push(Step::untimed(1, job(Operation::Load, stores)));
+                    steps.push(Step::timed(0, job(Operation::Store, stores)));
+                }
+                steps
             }
-            Self::Sequential => vec![(vec![(1, Job::new(Operation::Fetch, 0, all.clone()))], true)],
-            Self::SequentialWrite => vec![(vec![(1, Job::new(Operation::Fill, 0, all.clone()))], true)],
-            Self::SequentialUpgrade => vec![
-                (vec![(1, Job::new(Operation::Fetch, 0, all.clone()))], false),
-                (vec![(1, Job::new(Operation::Fill, 0, all.clone()))], true),
-            ],
-            Self::Threads(threads) => vec![(vec![(1, load(0).with_threads(threads))], true)],
-            Self::Nodes(nodes) => vec![(self.partitions(nodes, Operation::Load, effort), true)],
+            Self::Sequential => vec![Step::timed(1, job(Operation::Fetch, 0))],
+            Self::SequentialWrite => vec![Step::timed(1, job(Operation::Fill, 0))],
+            Self::SequentialUpgrade => {
+                vec![Step::untimed(1, job(Operation::Fetch, 0)), Step::timed(1, job(Operation::Fill, 0))]
+            }
+            Self::Threads(threads) => vec![Step::timed(1, job(Operation::Load, 0).with_threads(threads))],
+            Self::Nodes(nodes) => {
+                vec![Step { assignments: self.partitions(nodes, Operation::Load, effort), is_timed: true }]
+            }
         }
     }
 
     /// Builds one job per node, which writes the node's own partition or loads the next node's.
-    fn partitions(self, nodes: usize, operation: Operation, effort: u32) -> Vec<(usize, Job)> {
-        let partition = self.pages(effort) / nodes;
-        let of = |node: usize| node * partition..(node + 1) * partition;
-        let owner = |node: usize| if operation == Operation::Write { node } else { (node + 1) % nodes };
-        (0..nodes).map(|node| (node, Job::new(operation, 0, of(owner(node))))).collect()
+    fn partitions(self, nodes: usize, operation: Operation, effort: u32) -> Vec<Assignment> {
+        let size = self.pages(effort) / nodes;
+        let mut assignments = Vec::new();
+        for process in 0..nodes {
+            let owner = if operation == Operation::Write { process } else { (process + 1) % nodes };
+            let job = Job::new(operation, 0, owner * size..(owner + 1) * size);
+            assignments.push(Assignment { process, job });
+        }
+        assignments
     }
 }
 
@@ -172,9 +215,9 @@ mod tests {
         for effort in [1, 100, 1000] {
             for workload in WORKLOADS {
                 let mut seen = vec![None; workload.pages(effort)];
-                let steps = workload.steps(effort).into_iter().flat_map(|(jobs, _)| jobs);
-                for (index, job) in workload.preparation(effort).into_iter().chain(steps) {
-                    assert!(index < workload.placement().len());
+                let steps = workload.steps(effort).into_iter().flat_map(|step| step.assignments);
+                for Assignment { process, job } in workload.preparation(effort).into_iter().chain(steps) {
+                    assert!(process < workload.placement().len());
                     for stores in &mut seen[job.pages()] {
                         match job.operation {
                             Operation::Write | Operation::Fill => *stores = Some(0),

@@ -13,8 +13,12 @@ use std::process::ExitCode;
 use clap::Args;
 
 use super::workload::Workload;
-use crate::sweep::{Measurement, Mismatch, PAGE_BYTES, expected};
+use crate::error::{BenchError, io_error};
+use crate::sweep::{Measurement, PAGE_BYTES, expected};
 use crate::worker::exit_with_parent;
+
+/// Hidden subcommand that runs the load generator.
+pub(crate) const COMMAND: &str = "mount-worker";
 
 #[derive(Debug, Args)]
 pub(crate) struct Options {
@@ -27,38 +31,13 @@ pub(crate) struct Options {
     effort: u32,
 }
 
-#[derive(Debug, thiserror::Error)]
-pub(super) enum LoadError {
-    #[error("cannot {what} {path}: {source}")]
-    File { what: &'static str, path: PathBuf, source: std::io::Error },
-    #[error("{what}: {source}")]
-    Call { what: &'static str, source: std::io::Error },
-    #[error(transparent)]
-    Mismatch(#[from] Mismatch),
-}
-
-fn io_error<E: Into<std::io::Error>>(what: &'static str) -> impl Fn(E) -> LoadError {
-    move |error| LoadError::Call { what, source: error.into() }
-}
-
 /// Runs the workload and prints the measurement as JSON.
-pub(super) fn main(options: &Options) -> ExitCode {
-    match measure(options).map(|measured| serde_json::to_string(&measured)) {
-        Ok(Ok(line)) => {
-            println!("{line}");
-            ExitCode::SUCCESS
-        }
-        Ok(Err(error)) => fail(&error),
-        Err(error) => fail(&error),
-    }
+pub(crate) fn run_worker(options: &Options) -> Result<ExitCode, BenchError> {
+    println!("{}", serde_json::to_string(&measure(options)?)?);
+    Ok(ExitCode::SUCCESS)
 }
 
-fn fail(error: &dyn std::error::Error) -> ExitCode {
-    eprintln!("scifs-bench: {error}");
-    ExitCode::FAILURE
-}
-
-fn measure(options: &Options) -> Result<Measurement, LoadError> {
+fn measure(options: &Options) -> Result<Measurement, BenchError> {
     exit_with_parent().map_err(io_error("set the parent-death signal"))?;
     let shared = SharedFile::new(options)?;
     let measured = match options.workload {
@@ -75,12 +54,7 @@ fn measure(options: &Options) -> Result<Measurement, LoadError> {
             requests::writes(&shared, options.workload)
         }
     }?;
-    let path = &options.first;
-    std::fs::remove_file(path).map_err(|source| LoadError::File {
-        what: "remove",
-        path: path.clone(),
-        source,
-    })?;
+    std::fs::remove_file(&options.first).map_err(io_error("remove the file"))?;
     Ok(measured)
 }
 
@@ -93,7 +67,7 @@ struct SharedFile<'a> {
 
 impl<'a> SharedFile<'a> {
     /// Fills the file through the first mount. Each page starts with its page number plus one.
-    fn new(options: &'a Options) -> Result<Self, LoadError> {
+    fn new(options: &'a Options) -> Result<Self, BenchError> {
         let Options { workload, effort, .. } = *options;
         let shared = Self { options, pages: workload.pages(effort), repeats: workload.repeats(effort) };
         let file = shared.first(OpenOptions::new().read(true).write(true).create(true))?;
@@ -110,11 +84,11 @@ impl<'a> SharedFile<'a> {
         Ok(shared)
     }
 
-    fn first(&self, flags: &OpenOptions) -> Result<File, LoadError> {
+    fn first(&self, flags: &OpenOptions) -> Result<File, BenchError> {
         open(&self.options.first, flags)
     }
 
-    fn second(&self, flags: &OpenOptions) -> Result<File, LoadError> {
+    fn second(&self, flags: &OpenOptions) -> Result<File, BenchError> {
         open(&self.options.second, flags)
     }
 }
@@ -122,8 +96,8 @@ impl<'a> SharedFile<'a> {
 /// Pages per read(2) or write(2) when transferring a whole file.
 const CHUNK_PAGES: usize = (1 << 20) / PAGE_BYTES;
 
-fn open(path: &std::path::Path, flags: &OpenOptions) -> Result<File, LoadError> {
-    flags.open(path).map_err(|source| LoadError::File { what: "open", path: path.into(), source })
+fn open(path: &std::path::Path, flags: &OpenOptions) -> Result<File, BenchError> {
+    flags.open(path).map_err(|source| BenchError::Call { what: format!("open {}", path.display()), source })
 }
 
 fn for_reading() -> OpenOptions {

@@ -1,15 +1,16 @@
 //! Page-fault workloads: loads and stores through mappings on both mounts.
 
-use super::{LoadError, SharedFile, for_reading, for_writing, io_error};
+use super::{SharedFile, for_reading, for_writing};
+use crate::error::{BenchError, io_error};
 use crate::mapped::{Access, Mapping};
 use crate::sweep::{Measurement, Samples, load_all, store_all, strided};
 
 impl SharedFile<'_> {
-    fn first_mapped(&self) -> Result<Mapping, LoadError> {
+    fn first_mapped(&self) -> Result<Mapping, BenchError> {
         Mapping::new(&self.first(&for_writing())?, self.pages, Access::ReadWrite).map_err(io_error("mmap"))
     }
 
-    fn second_mapped(&self, access: Access) -> Result<Mapping, LoadError> {
+    fn second_mapped(&self, access: Access) -> Result<Mapping, BenchError> {
         let flags = if access == Access::Read { for_reading() } else { for_writing() };
         Mapping::new(&self.second(&flags)?, self.pages, access).map_err(io_error("mmap"))
     }
@@ -25,7 +26,7 @@ impl SharedFile<'_> {
 }
 
 /// Times loads on the second node from pages that only the first holds.
-pub(super) fn cold_faults(shared: &SharedFile<'_>) -> Result<Measurement, LoadError> {
+pub(super) fn cold_faults(shared: &SharedFile<'_>) -> Result<Measurement, BenchError> {
     let second = shared.second_mapped(Access::Read)?;
     let mut times = Samples::new(shared.repeats);
     load_all(&second, shared.order(), 0, &mut times)?;
@@ -33,7 +34,7 @@ pub(super) fn cold_faults(shared: &SharedFile<'_>) -> Result<Measurement, LoadEr
 }
 
 /// Times stores to every page, switching mounts after each pass.
-pub(super) fn dirty_migrations(shared: &SharedFile<'_>) -> Result<Measurement, LoadError> {
+pub(super) fn dirty_migrations(shared: &SharedFile<'_>) -> Result<Measurement, BenchError> {
     let (first, second) = (shared.first_mapped()?, shared.second_mapped(Access::ReadWrite)?);
     let mut times = Samples::new(shared.repeats);
     // Untimed: the pages are still local in this pass.
@@ -45,7 +46,7 @@ pub(super) fn dirty_migrations(shared: &SharedFile<'_>) -> Result<Measurement, L
 }
 
 /// Times loads on alternating mounts. Both mappings are writable, so each load migrates the page.
-pub(super) fn clean_migrations(shared: &SharedFile<'_>) -> Result<Measurement, LoadError> {
+pub(super) fn clean_migrations(shared: &SharedFile<'_>) -> Result<Measurement, BenchError> {
     let (first, second) = (shared.first_mapped()?, shared.second_mapped(Access::ReadWrite)?);
     let mut times = Samples::new(shared.repeats);
     load_all(&first, shared.order(), 0, &mut Samples::new(shared.pages))?;
@@ -56,7 +57,7 @@ pub(super) fn clean_migrations(shared: &SharedFile<'_>) -> Result<Measurement, L
 }
 
 /// Times stores on the first mount to pages that the second shares read-only.
-pub(super) fn write_upgrades(shared: &SharedFile<'_>) -> Result<Measurement, LoadError> {
+pub(super) fn write_upgrades(shared: &SharedFile<'_>) -> Result<Measurement, BenchError> {
     let (first, second) = (shared.first_mapped()?, shared.second_mapped(Access::Read)?);
     let mut times = Samples::new(shared.repeats);
     for sweep in 0..shared.sweeps() {

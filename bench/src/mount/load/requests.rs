@@ -5,23 +5,24 @@ use std::os::unix::fs::FileExt;
 
 use rustix::fs::{FlockOperation, flock};
 
-use super::{LoadError, SharedFile, for_writing, io_error};
+use super::{SharedFile, for_writing};
+use crate::error::{BenchError, io_error};
 use crate::mount::workload::{SMALL_BYTES, Workload};
 use crate::sweep::{Measurement, PAGE_BYTES, Samples};
 
 /// Times acquiring a lock that the same node held last.
-pub(super) fn lock_again(shared: &SharedFile<'_>) -> Result<Measurement, LoadError> {
+pub(super) fn lock_again(shared: &SharedFile<'_>) -> Result<Measurement, BenchError> {
     let file = shared.first(&for_writing())?;
     lock_alternately(&[file], shared.repeats)
 }
 
 /// Times acquiring a lock that the other node has just released.
-pub(super) fn lock_hand_over(shared: &SharedFile<'_>) -> Result<Measurement, LoadError> {
+pub(super) fn lock_hand_over(shared: &SharedFile<'_>) -> Result<Measurement, BenchError> {
     let files = [shared.first(&for_writing())?, shared.second(&for_writing())?];
     lock_alternately(&files, shared.repeats)
 }
 
-fn lock_alternately(files: &[File], repeats: usize) -> Result<Measurement, LoadError> {
+fn lock_alternately(files: &[File], repeats: usize) -> Result<Measurement, BenchError> {
     let mut times = Samples::new(repeats);
     for file in files.iter().cycle().take(repeats) {
         times.time(|| flock(file, FlockOperation::LockExclusive)).map_err(io_error("lock"))?;
@@ -37,7 +38,7 @@ fn bytes_of(workload: Workload) -> Vec<u8> {
     }
 }
 
-pub(super) fn reads(shared: &SharedFile<'_>, workload: Workload) -> Result<Measurement, LoadError> {
+pub(super) fn reads(shared: &SharedFile<'_>, workload: Workload) -> Result<Measurement, BenchError> {
     let file = shared.first(&for_writing())?;
     let (mut times, mut bytes) = (Samples::new(shared.repeats), bytes_of(workload));
     for _ in 0..shared.repeats {
@@ -46,12 +47,12 @@ pub(super) fn reads(shared: &SharedFile<'_>, workload: Workload) -> Result<Measu
     Ok(times.measured())
 }
 
-pub(super) fn writes(shared: &SharedFile<'_>, workload: Workload) -> Result<Measurement, LoadError> {
+pub(super) fn writes(shared: &SharedFile<'_>, workload: Workload) -> Result<Measurement, BenchError> {
     let file = shared.first(&for_writing())?;
     let (mut times, bytes) = (Samples::new(shared.repeats), bytes_of(workload));
     let mut step = 0;
     if workload == Workload::AppendPage {
-        // After truncation every write extends the file, except on the baseline, whose size is fixed.
+        // After truncation every write extends the file.
         file.set_len(0).map_err(io_error("truncate the file"))?;
         step = bytes.len();
     }

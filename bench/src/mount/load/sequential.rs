@@ -3,11 +3,12 @@
 use std::os::unix::fs::FileExt;
 use std::time::Instant;
 
-use super::{CHUNK_PAGES, LoadError, SharedFile, for_reading, io_error};
+use super::{CHUNK_PAGES, SharedFile, for_reading};
+use crate::error::{BenchError, io_error};
 use crate::mapped::{Access, Mapping};
 use crate::sweep::{Measurement, PAGE_BYTES, check, expected, per_byte, read_all};
 
-pub(super) fn by_read(shared: &SharedFile<'_>) -> Result<Measurement, LoadError> {
+pub(super) fn by_read(shared: &SharedFile<'_>) -> Result<Measurement, BenchError> {
     let file = shared.second(&for_reading())?;
     let mut chunk = vec![0; CHUNK_PAGES * PAGE_BYTES];
     let started = Instant::now();
@@ -23,7 +24,7 @@ pub(super) fn by_read(shared: &SharedFile<'_>) -> Result<Measurement, LoadError>
     Ok(per_byte(started, shared.pages))
 }
 
-pub(super) fn by_map(shared: &SharedFile<'_>) -> Result<Measurement, LoadError> {
+pub(super) fn by_map(shared: &SharedFile<'_>) -> Result<Measurement, BenchError> {
     let file = shared.second(&for_reading())?;
     let mapped = Mapping::new(&file, shared.pages, Access::Read).map_err(io_error("mmap"))?;
     let started = Instant::now();

@@ -1,9 +1,10 @@
 //! Summarizes measurements as a table or as JSON.
 
-use std::fmt;
+pub(crate) mod table;
 
 use serde::Serialize;
 
+use self::table::{Table, number, optional, range};
 use crate::sweep::Measurement;
 
 /// How a result is displayed. All measurements are taken in nanoseconds, per operation or per byte.
@@ -48,8 +49,6 @@ impl Unit {
 pub(crate) enum Bound {
     /// A multiple of the baseline.
     Baseline(f64),
-    /// A multiple of the sum of the references.
-    References(f64),
     Microseconds(f64),
 }
 
@@ -71,9 +70,12 @@ impl Series {
     }
 
     fn summary(&self, unit: Unit) -> Option<Summary> {
+        if self.typical.is_empty() {
+            return None;
+        }
         let mut p99: Vec<f64> = self.p99.iter().map(|nanos| unit.convert(*nanos)).collect();
-        let p99 = (!p99.is_empty()).then(|| median(&mut p99));
-        (!self.typical.is_empty()).then(|| Summary { median: median(&mut self.convert(unit)), p99 })
+        let p99 = if p99.is_empty() { None } else { Some(median(&mut p99)) };
+        Some(Summary { median: median(&mut self.convert(unit)), p99 })
     }
 }
 
@@ -84,9 +86,11 @@ pub(crate) struct Row {
     mode: Option<&'static str>,
     unit: Unit,
     bound: Option<Bound>,
+    /// Set if the rows of the report have different baselines.
+    pub(crate) baseline_name: Option<&'static str>,
     pub(crate) baseline: Series,
     pub(crate) subject: Series,
-    /// Additional measurements from the same rounds, such as raw TCP.
+    /// Additional measurements from the same rounds, such as a second baseline.
     pub(crate) references: Vec<(&'static str, Series)>,
 }
 
@@ -101,6 +105,8 @@ struct Line {
     workload: String,
     mode: Option<&'static str>,
     unit: &'static str,
+    #[serde(rename = "floor_name", skip_serializing_if = "Option::is_none")]
+    baseline_name: Option<&'static str>,
     #[serde(rename = "floor")]
     baseline: Option<Summary>,
     scifs: Summary,
@@ -133,23 +139,46 @@ impl Row {
         unit: Unit,
         bound: Option<Bound>,
     ) -> Self {
-        let (baseline, subject, references) = (Series::default(), Series::default(), Vec::new());
-        Self { workload, mode, unit, bound, baseline, subject, references }
+        Self {
+            workload,
+            mode,
+            unit,
+            bound,
+            baseline_name: None,
+            baseline: Series::default(),
+            subject: Series::default(),
+            references: Vec::new(),
+        }
+    }
+
+    pub(crate) fn workload(&self) -> &str {
+        &self.workload
     }
 
     fn line(self) -> Option<Line> {
         let unit = self.unit;
-        let (baseline, scifs) = (self.baseline.summary(unit), self.subject.summary(unit)?);
+        let baseline = self.baseline.summary(unit);
+        let scifs = self.subject.summary(unit)?;
         let references: Vec<_> = self
             .references
             .iter()
             .filter_map(|(name, series)| series.summary(unit).map(|summary| (*name, summary)))
             .collect();
-        let target = self.bound.and_then(|bound| target(bound, unit, scifs, baseline, &references));
+        let target = self.bound.and_then(|bound| target(bound, unit, scifs, baseline));
         let ratio = baseline
             .map(|baseline| ratio(unit, &self.subject, &self.baseline, scifs.median / baseline.median));
-        let Self { workload, mode, .. } = self;
-        Some(Line { workload, mode, unit: unit.name(), baseline, scifs, ratio, references, target })
+        let Self { workload, mode, baseline_name, .. } = self;
+        Some(Line {
+            workload,
+            mode,
+            unit: unit.name(),
+            baseline_name,
+            baseline,
+            scifs,
+            ratio,
+            references,
+            target,
+        })
     }
 }
 
@@ -161,18 +190,9 @@ fn ratio(unit: Unit, subject: &Series, baseline: &Series, median: f64) -> Ratio 
     Ratio { median, min: end(ratios.first()), max: end(ratios.last()) }
 }
 
-fn target(
-    bound: Bound,
-    unit: Unit,
-    scifs: Summary,
-    baseline: Option<Summary>,
-    references: &[(&str, Summary)],
-) -> Option<Target> {
+fn target(bound: Bound, unit: Unit, scifs: Summary, baseline: Option<Summary>) -> Option<Target> {
     let bound = match bound {
         Bound::Baseline(factor) => baseline?.median * factor,
-        Bound::References(factor) => {
-            references.iter().map(|(_, summary)| summary.median).sum::<f64>() * factor
-        }
         Bound::Microseconds(max) => unit.convert(max * 1000.0),
     };
     let reached = match unit {
@@ -187,8 +207,9 @@ pub(crate) fn median(values: &mut [f64]) -> f64 {
     values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
 }
 
-/// The output of a benchmark, as a table or as JSON.
-pub(crate) trait Findings: fmt::Display + Serialize {
+/// The output of a benchmark, as tables or as JSON.
+pub(crate) trait Findings: Serialize {
+    fn tables(&self) -> Vec<Table>;
     fn is_empty(&self) -> bool;
     fn misses_targets(&self) -> bool;
 }
@@ -212,6 +233,24 @@ impl Report {
 }
 
 impl Findings for Report {
+    fn tables(&self) -> Vec<Table> {
+        let title = format!("{}, medians of {} alternating rounds", self.title, self.rounds);
+        let figures = ["", "baseline", "p99", "scifs", "p99", "ratio", "ratio range"];
+        let mut table = Table::new(title, &["", ""], &figures);
+        for line in &self.lines {
+            table.push(line.cells());
+            for (name, summary) in &line.references {
+                table.push(vec![
+                    format!("  {name}"),
+                    String::new(),
+                    line.unit.into(),
+                    number(summary.median),
+                ]);
+            }
+        }
+        vec![table]
+    }
+
     fn is_empty(&self) -> bool {
         self.lines.is_empty()
     }
@@ -221,61 +260,23 @@ impl Findings for Report {
     }
 }
 
-impl fmt::Display for Summary {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:>9.1}", self.median)?;
-        match self.p99 {
-            Some(p99) => write!(f, " {p99:>9.1}"),
-            None => write!(f, " {:>9}", ""),
-        }
-    }
-}
-
-impl fmt::Display for Ratio {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:>7.2} {:>7.2}-{:<7.2}", self.median, self.min, self.max)
-    }
-}
-
-/// Displays the value, or the given number of spaces if there is none.
-struct Blank<T>(Option<T>, usize);
-
-impl<T: fmt::Display> fmt::Display for Blank<T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.0 {
-            Some(value) => value.fmt(f),
-            None => write!(f, "{:width$}", "", width = self.1),
-        }
-    }
-}
-
-const FIGURE_WIDTH: usize = 19;
-const RATIO_WIDTH: usize = 23;
-
-impl fmt::Display for Line {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+impl Line {
+    fn cells(&self) -> Vec<String> {
         let name = match self.mode {
             Some(mode) => format!("{} {mode}", self.workload),
             None => self.workload.clone(),
         };
-        let (baseline, ratio) = (Blank(self.baseline, FIGURE_WIDTH), Blank(self.ratio, RATIO_WIDTH));
-        writeln!(f, "{name:<44} {:>6} {baseline} {} {ratio}", self.unit, self.scifs)?;
-        for (name, summary) in &self.references {
-            writeln!(f, "  {name:<42} {:>6} {summary}", self.unit)?;
-        }
-        Ok(())
-    }
-}
-
-impl fmt::Display for Report {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "{}, medians of {} alternating rounds", self.title, self.rounds)?;
-        writeln!(
-            f,
-            "{:<44} {:>6} {:>9} {:>9} {:>9} {:>9} {:>7} {:>15}",
-            "", "", "baseline", "p99", "scifs", "p99", "ratio", "ratio range"
-        )?;
-        self.lines.iter().try_for_each(|line| line.fmt(f))
+        vec![
+            name,
+            self.baseline_name.map(|name| format!("against {name}")).unwrap_or_default(),
+            self.unit.into(),
+            optional(self.baseline.map(|baseline| baseline.median)),
+            optional(self.baseline.and_then(|baseline| baseline.p99)),
+            number(self.scifs.median),
+            optional(self.scifs.p99),
+            optional(self.ratio.map(|ratio| ratio.median)),
+            self.ratio.map(|ratio| range(ratio.min, ratio.max)).unwrap_or_default(),
+        ]
     }
 }
 
@@ -283,32 +284,25 @@ impl fmt::Display for Report {
 mod tests {
     use super::*;
 
-    fn target_of(unit: Unit, bound: Bound, subject: f64, references: &[f64]) -> Option<bool> {
+    fn target_of(unit: Unit, bound: Bound, subject: f64) -> Option<bool> {
         let mut row = Row::new("work".into(), None, unit, Some(bound));
         let at = |typical| Measurement { typical, p99: None };
         row.baseline.push(at(1000.0));
         row.subject.push(at(subject));
-        for typical in references {
-            let mut series = Series::default();
-            series.push(at(*typical));
-            row.references.push(("reference", series));
-        }
         row.line()?.target.map(|target| target.reached)
     }
 
     #[test]
     fn threshold_is_a_maximum_for_latency_and_a_minimum_for_rates() {
-        let max = |nanos| target_of(Unit::Latency, Bound::Baseline(1.3), nanos, &[]);
+        let max = |nanos| target_of(Unit::Latency, Bound::Baseline(1.3), nanos);
         assert_eq!((max(1300.0), max(1301.0)), (Some(true), Some(false)));
-        let min = |nanos| target_of(Unit::Rate, Bound::Baseline(0.5), nanos, &[]);
+        let min = |nanos| target_of(Unit::Rate, Bound::Baseline(0.5), nanos);
         assert_eq!((min(2000.0), min(2001.0)), (Some(true), Some(false)));
     }
 
     #[test]
-    fn threshold_can_be_relative_to_references_or_absolute() {
-        let sum = |nanos| target_of(Unit::Latency, Bound::References(1.3), nanos, &[30_000.0, 10_000.0]);
-        assert_eq!((sum(52_000.0), sum(52_100.0)), (Some(true), Some(false)));
-        let absolute = |nanos| target_of(Unit::Latency, Bound::Microseconds(10.0), nanos, &[]);
+    fn threshold_can_be_absolute() {
+        let absolute = |nanos| target_of(Unit::Latency, Bound::Microseconds(10.0), nanos);
         assert_eq!((absolute(10_000.0), absolute(10_001.0)), (Some(true), Some(false)));
     }
 

@@ -1,28 +1,12 @@
 //! Runs the programs of the apps benchmark on real mounts. The benchmark fails if a result is wrong.
 
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Output};
-use std::sync::OnceLock;
 
 use serde_json::Value;
 
-const BENCH: &str = env!("CARGO_BIN_EXE_scifs-bench");
-
-/// Builds `scifs` and its libraries, unless `cargo xtask test` has done so, and returns its path.
-fn scifs() -> &'static Path {
-    static BUILT: OnceLock<PathBuf> = OnceLock::new();
-    BUILT.get_or_init(|| {
-        let scifs = Path::new(BENCH).with_file_name("scifs");
-        if std::env::var_os("SCIFS_PREBUILT").is_none() {
-            let mut build = Command::new(env!("CARGO"));
-            build.args(["build", "--quiet", "-pscifs-cli", "-pscifs-c", "-pscifs-preload"]);
-            build.args(scifs.ends_with("release/scifs").then_some("--release"));
-            assert!(build.status().unwrap().success(), "cannot build scifs");
-        }
-        scifs
-    })
-}
+use crate::{BENCH, scifs};
 
 fn run(scifs: &Path, arguments: &str) -> Output {
     let mut command = Command::new(BENCH);

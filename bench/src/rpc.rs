@@ -4,11 +4,10 @@
 //!
 //! - `raw`: the baseline, which passes a request and a reply through the fabric only.
 //! - `rpc`: the same exchange through the codec, session and driver on both sides.
-//!
-//! `cargo bench -p scios --bench rpc` prints the medians of interleaved rounds.
 
 use std::cell::RefCell;
 use std::hint::black_box;
+use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -21,7 +20,11 @@ use scios::verbs::{Event, Fabric, FabricError, Handler, SendError};
 use scios::{Epoch, Nanos, NodeId};
 use serde::{Deserialize, Serialize};
 
-const ROUNDS: usize = 15;
+use crate::comparison::Common;
+use crate::error::BenchError;
+use crate::report::{Report, Row, Unit};
+use crate::sweep::Measurement;
+
 const CALLS: u32 = 20_000;
 
 /// A fabric that delivers a message by calling the peer's handler.
@@ -172,46 +175,43 @@ fn copy_frame(message: &Writer, into: &mut Vec<u8>) {
     into.extend_from_slice(message.frame());
 }
 
-type Work = Box<dyn FnMut()>;
-
 /// Returns the CPU time of this thread, which excludes time spent preempted.
 fn thread_ns() -> f64 {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
     time.tv_sec as f64 * 1e9 + time.tv_nsec as f64
 }
 
-fn measure(work: &mut dyn FnMut()) -> f64 {
+/// Measures the mean CPU time of a round trip.
+fn measure(round_trip: &mut impl FnMut(), calls: u32) -> Measurement {
     let start = thread_ns();
-    for _ in 0..CALLS {
-        work();
+    for _ in 0..calls {
+        round_trip();
     }
-    (thread_ns() - start) / f64::from(CALLS)
+    Measurement { typical: (thread_ns() - start) / f64::from(calls), p99: None }
 }
 
-fn median(mut values: Vec<f64>) -> f64 {
-    values.sort_by(f64::total_cmp);
-    values[values.len() / 2]
+/// Measures one workload, unless `--only` excludes it.
+fn row(common: &Common, name: &str, mut baseline: impl FnMut(), mut subject: impl FnMut()) -> Row {
+    let mut row = Row::new(name.into(), None, Unit::Nanoseconds, None);
+    if !common.wants(name) {
+        return row;
+    }
+    let calls = CALLS * common.effort / 100;
+    // The first calls allocate buffers and warm the caches.
+    measure(&mut baseline, calls);
+    measure(&mut subject, calls);
+    for _ in common.rounds_with_progress(name.into()) {
+        row.baseline.push(measure(&mut baseline, calls));
+        row.subject.push(measure(&mut subject, calls));
+    }
+    row
 }
 
-fn main() {
+pub(crate) fn compare(common: &Common) -> Result<ExitCode, BenchError> {
     let page = [Region::new("bench", 4096).expect("memory").whole()];
-    let mut workloads: [(&str, Work); 5] = [
-        ("sessions and codec only, 64 B -> 64 B", Box::new(sessions())),
-        ("raw fabric, 64 B -> 64 B", Box::new(raw(&[]))),
-        ("rpc, 64 B -> 64 B", Box::new(rpc(&[]))),
-        ("raw fabric, 64 B -> 4 KiB", Box::new(raw(&page))),
-        ("rpc, 64 B -> 4 KiB", Box::new(rpc(&page))),
-    ];
-    let mut times = vec![Vec::new(); workloads.len()];
-    for round in 0..=ROUNDS {
-        for ((_, work), times) in workloads.iter_mut().zip(&mut times) {
-            let time = measure(work.as_mut());
-            if round > 0 {
-                times.push(time);
-            }
-        }
-    }
-    for ((name, _), times) in workloads.iter().zip(times) {
-        println!("{name:<40} {:>8.0} ns per round trip", median(times));
-    }
+    let mut report = Report::new("CPU time of a round trip, against the raw fabric".into(), common.rounds);
+    report.add(row(common, "sessions and codec only, 64 B -> 64 B", raw(&[]), sessions()));
+    report.add(row(common, "rpc, 64 B -> 64 B", raw(&[]), rpc(&[])));
+    report.add(row(common, "rpc, 64 B -> 4 KiB", raw(&page), rpc(&page)));
+    Ok(common.finish(&report)?)
 }

@@ -1,12 +1,11 @@
 //! The results, as a table or as JSON.
 
-use std::fmt;
-
 use serde::Serialize;
 
 use super::counters::Counters;
 use super::programs::{Problem, Target};
 use crate::report::Findings;
+use crate::report::table::{Table, number, optional, range};
 
 /// The name of a line that repeats the previous one while the cluster is being watched.
 pub(super) const WATCHED: &str = "+ watched";
@@ -63,14 +62,27 @@ pub(super) fn watching_ratio(comparisons: &[Comparison]) -> Option<f64> {
 }
 
 #[derive(Debug, Serialize)]
-pub(super) struct Table {
+pub(super) struct Results {
     pub(super) path: String,
     pub(super) rounds: u32,
     pub(super) comparisons: Vec<Comparison>,
     pub(super) watching_ratio: Option<f64>,
 }
 
-impl Findings for Table {
+impl Findings for Results {
+    fn tables(&self) -> Vec<Table> {
+        let groups = self.comparisons.chunk_by(|a, b| a.nodes == b.nodes);
+        let mut tables: Vec<_> = groups.map(|group| self.table(group)).collect();
+        if let Some(ratio) = self.watching_ratio {
+            let title = "cost of watching, geometric mean".into();
+            let mut table = Table::new(title, &[""], &["ratio", "required"]);
+            let required = format!("below {WATCHING_RATIO_MAX}");
+            table.push(vec!["watched / unwatched".into(), format!("{ratio:.3}"), required]);
+            tables.push(table);
+        }
+        tables
+    }
+
     fn is_empty(&self) -> bool {
         self.comparisons.is_empty()
     }
@@ -81,77 +93,62 @@ impl Findings for Table {
     }
 }
 
-const TIME_COLUMNS: [(&str, usize); 5] =
-    [("ms", 10), ("range", 18), ("ratio", 8), ("required", 9), ("goal", 6)];
-const COUNTER_COLUMNS: [(&str, usize); 4] = [("faults", 9), ("remote", 9), ("messages", 9), ("MiB", 8)];
+const TIME_COLUMNS: [&str; 5] = ["ms", "range", "ratio", "required", "goal"];
+const COUNTER_COLUMNS: [&str; 4] = ["faults", "remote", "messages", "MiB"];
 
-/// Formats a number with at least three significant digits, if it is 1 or more.
-fn number(value: f64) -> String {
-    let decimals = usize::from(value < 100.0) + usize::from(value < 10.0);
-    format!("{value:.decimals$}")
+impl Results {
+    /// Lays out the comparisons of one cluster size.
+    fn table(&self, group: &[Comparison]) -> Table {
+        let is_timed = group[0].lines[0].milliseconds.is_some();
+        let mut method = "one round".to_owned();
+        let mut figures = Vec::new();
+        if is_timed {
+            method = format!("medians of {} alternating rounds", self.rounds);
+            figures.extend(TIME_COLUMNS);
+        }
+        figures.extend(COUNTER_COLUMNS);
+        let title = format!("{} nodes, access path {}, {method}", group[0].nodes, self.path);
+        let mut table = Table::new(title, &["program, size x steps", ""], &figures);
+        for Comparison { program, problem, target, lines, .. } in group {
+            let mut label = match problem {
+                Problem { size, steps: 0 } => format!("{program} {size}"),
+                Problem { size, steps } => format!("{program} {size} x {steps}"),
+            };
+            for line in lines {
+                // Only the first line of a program is labelled.
+                let mut cells = vec![std::mem::take(&mut label), line.name.into()];
+                if is_timed {
+                    cells.extend(time_cells(line, *target));
+                }
+                if let Some(counters) = line.counters {
+                    cells.extend(counter_cells(counters));
+                }
+                table.push(cells);
+            }
+        }
+        table
+    }
 }
 
 fn time_cells(line: &Line, target: Option<Target>) -> [String; 5] {
-    let target = target.filter(|_| line.counters.is_some() && line.ratio.is_some());
+    // The target is a ratio, and applies only to runs on SciFS.
+    let target = if line.counters.is_some() && line.ratio.is_some() { target } else { None };
     [
-        line.milliseconds.map(number),
-        line.range.map(|(min, max)| format!("{}-{}", number(min), number(max))),
-        line.ratio.map(number),
-        target.map(|target| target.required.to_string()),
-        target.map(|target| target.goal.to_string()),
+        optional(line.milliseconds),
+        line.range.map(|(min, max)| range(min, max)).unwrap_or_default(),
+        optional(line.ratio),
+        target.map(|target| target.required.to_string()).unwrap_or_default(),
+        target.map(|target| target.goal.to_string()).unwrap_or_default(),
     ]
-    .map(Option::unwrap_or_default)
 }
 
-fn counter_cells(line: &Line) -> [String; 4] {
-    let Some(Counters { faults, remote_faults, messages, bytes, .. }) = line.counters else {
-        return Default::default();
-    };
-    let mebibytes = number(bytes as f64 / f64::from(1 << 20));
-    [faults.to_string(), remote_faults.to_string(), messages.to_string(), mebibytes]
-}
-
-fn write_row(
-    f: &mut fmt::Formatter<'_>,
-    label: &str,
-    columns: &[(&str, usize)],
-    cells: impl IntoIterator<Item = String>,
-) -> fmt::Result {
-    let cells = columns.iter().zip(cells).map(|((_, width), cell)| format!(" {cell:>0$}", width - 1));
-    writeln!(f, "{}", format!("{label:<32}{}", cells.collect::<String>()).trim_end())
-}
-
-impl fmt::Display for Table {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (index, group) in self.comparisons.chunk_by(|a, b| a.nodes == b.nodes).enumerate() {
-            let is_timed = group[0].lines[0].milliseconds.is_some();
-            let (time_columns, method) = if is_timed {
-                (&TIME_COLUMNS[..], format!("medians of {} alternating rounds", self.rounds))
-            } else {
-                (&[][..], "one round".into())
-            };
-            let (columns, gap) = ([time_columns, &COUNTER_COLUMNS].concat(), "\n".repeat(index.min(1)));
-            writeln!(f, "{gap}{} nodes, access path {}, {method}", group[0].nodes, self.path)?;
-            write_row(f, "program, size x steps", &columns, columns.iter().map(|(name, _)| (*name).into()))?;
-            for Comparison { program, problem, target, lines, .. } in group {
-                let mut title = match problem {
-                    Problem { size, steps: 0 } => format!("{program} {size}"),
-                    Problem { size, steps } => format!("{program} {size} x {steps}"),
-                };
-                for line in lines {
-                    let label = format!("{:<21} {}", std::mem::take(&mut title), line.name);
-                    let times = time_cells(line, *target).into_iter().take(time_columns.len());
-                    write_row(f, &label, &columns, times.chain(counter_cells(line)))?;
-                }
-            }
-        }
-        self.watching_ratio.map_or(Ok(()), |ratio| {
-            writeln!(
-                f,
-                "\nwatched / unwatched: {ratio:.3} (geometric mean; required: below {WATCHING_RATIO_MAX})"
-            )
-        })
-    }
+fn counter_cells(counters: Counters) -> [String; 4] {
+    [
+        counters.faults.to_string(),
+        counters.remote_faults.to_string(),
+        counters.messages.to_string(),
+        number(counters.bytes as f64 / f64::from(1 << 20)),
+    ]
 }
 
 #[cfg(test)]

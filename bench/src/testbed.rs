@@ -1,0 +1,73 @@
+//! The system under test: a `scifs` binary, and the local clusters that it runs.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use clap::Args;
+use scifs_harness::{Cluster, Sandbox};
+
+use crate::error::BenchError;
+use crate::worker::Interrupts;
+
+/// Detects a hang. Checkpoints and the workloads in C take minutes with a high `--effort`.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(3600);
+
+#[derive(Debug, Args)]
+pub(crate) struct TestbedOptions {
+    /// The scifs binary to benchmark, next to its libraries [default: the one in this executable's
+    /// directory].
+    #[arg(long, value_name = "PATH")]
+    scifs: Option<PathBuf>,
+}
+
+pub(crate) struct Testbed {
+    scifs: PathBuf,
+    pub(crate) interrupts: Interrupts,
+}
+
+impl Testbed {
+    pub(crate) fn new(options: &TestbedOptions) -> Result<Self, BenchError> {
+        let scifs = match &options.scifs {
+            Some(path) => std::path::absolute(path)?,
+            None => scifs_harness::binary("scifs")?,
+        };
+        Ok(Self { scifs, interrupts: Interrupts::install()? })
+    }
+
+    /// Returns the directory that contains libscifs.so.
+    pub(crate) fn libraries(&self) -> &Path {
+        self.scifs.parent().unwrap_or(&self.scifs)
+    }
+
+    pub(crate) fn cluster(&self, nodes: usize, options: &str) -> Result<Cluster, BenchError> {
+        self.interrupts.check()?;
+        Ok(Cluster::start(Sandbox::with_program(&self.scifs, "bench")?, nodes, options)?)
+    }
+}
+
+/// Returns the mount options of the `mount` and `vm` benchmarks. The memory holds twice their largest file,
+/// with headroom for a file that is being deleted.
+pub(crate) fn mount_options(spin_us: u64) -> String {
+    format!("memory=1G,spin_us={spin_us}")
+}
+
+/// Creates a directory on tmpfs, for baselines in local shared memory.
+pub(crate) fn tmpfs_dir() -> io::Result<tempfile::TempDir> {
+    tempfile::TempDir::with_prefix_in("scifs-bench-", "/dev/shm")
+}
+
+/// Runs a command that must succeed, and returns its standard output.
+pub(crate) fn output_of(command: &mut Command) -> Result<String, BenchError> {
+    Ok(scifs_harness::run_within(command, COMMAND_TIMEOUT)?)
+}
+
+/// Returns a process's user plus system time at clock-tick resolution, or `None` if it has exited.
+pub(crate) fn cpu_time_ns(pid: u32) -> Option<f64> {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    // `comm` may contain any character. The state and ten other fields lie between it and `utime`.
+    let fields = stat.rsplit_once(')')?.1.split_whitespace().skip(11);
+    let ticks: u64 = fields.take(2).map_while(|field| field.parse::<u64>().ok()).sum();
+    Some(ticks as f64 * 1e9 / rustix::param::clock_ticks_per_second() as f64)
+}
