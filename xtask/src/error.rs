@@ -41,6 +41,9 @@ pub(crate) enum Error {
     #[error("cannot unpack the kernel image {path}: {reason}; remove its directory to fetch it again")]
     KernelImage { path: PathBuf, reason: String },
 
+    #[error(transparent)]
+    Harness(#[from] scifs_harness::Error),
+
     #[error("{0}")]
     Usage(String),
 

@@ -13,7 +13,7 @@ fn main() -> ExitCode {
         eprintln!("usage: toucher file|vm FILE < requests");
         return ExitCode::from(2);
     };
-    match scifs_tests::hostile::toucher::serve(mode, path.as_ref()) {
+    match scifs_tests::toucher::serve(mode, path.as_ref()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("toucher: {error}");

@@ -4,9 +4,9 @@ use std::fmt;
 use std::process::Command;
 
 use rustix::mount::MountFlags;
+use scifs_harness::run;
 
 use super::Result;
-use crate::hostile::cluster::run;
 
 /// A simulated machine, numbered from zero. Its name also identifies its namespace and bridge port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,14 +1,15 @@
 //! The coordinator. Each round injects one fault, heals it, waits for the cluster and verifies the files.
 
+use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime};
-use std::{fmt, fs};
 
 use clap::{ValueEnum, value_parser};
 use indicatif::{ProgressBar, ProgressStyle};
 use rustix::process::Signal;
+use scifs_harness::Sandbox;
 use serde::Serialize;
 
 use super::Result;
@@ -91,9 +92,12 @@ enum Outage {
 }
 
 impl Outage {
-    fn set(self, cluster: &Cluster, active: bool) -> Result {
+    fn set(self, cluster: &Cluster<'_>, active: bool) -> Result {
         match self {
-            Self::Pause(host) => cluster.signal(host, if active { Signal::STOP } else { Signal::CONT }),
+            Self::Pause(host) => {
+                cluster.signal(host, if active { Signal::STOP } else { Signal::CONT });
+                Ok(())
+            }
             Self::Partition(host) => host.set_connected(!active),
             Self::PartialPartition(host, peer) => host.set_reachable(peer, !active),
         }
@@ -155,13 +159,13 @@ pub fn run(options: &Options) -> Result<Report> {
     abort.catch_signals()?;
     let scifs = options.scifs.clone().unwrap_or(std::env::current_exe()?.with_file_name("scifs"));
     let scifs = scifs.canonicalize().map_err(|error| format!("{}: {error}; see --scifs", scifs.display()))?;
-    let paths = Paths { scifs, dir: tempfile::TempDir::with_prefix("scifs-chaos-")?.keep() };
+    let sandbox = Sandbox::with_program(&scifs, "chaos")?;
     let seed = options.seed.unwrap_or_else(|| unix_time().subsec_micros().into());
     eprintln!("chaos: {} faults on {} nodes, seed {seed}", options.faults, options.nodes);
 
     let mut report = Report { seed, ..Report::default() };
     // The result is recorded before the teardown, which makes the remaining clients fail.
-    match Coordinator::new(options, &paths, &abort, &counts, &mut report) {
+    match Coordinator::new(options, &sandbox, &abort, &counts, &mut report) {
         Ok(mut coordinator) => coordinator.run().unwrap_or_else(|error| abort.fail(error.to_string())),
         Err(error) => abort.fail(error.to_string()),
     }
@@ -169,9 +173,8 @@ pub fn run(options: &Options) -> Result<Report> {
     report.operations = counts.succeeded.load(Ordering::SeqCst);
     report.failed_operations = counts.failed.load(Ordering::SeqCst);
     report.seconds = start.elapsed().as_secs();
-    match report.failure {
-        Some(_) => report.logs = Some(paths.dir),
-        None => fs::remove_dir_all(paths.dir)?,
+    if report.failure.is_some() {
+        report.logs = Some(sandbox.keep_logs());
     }
     Ok(report)
 }
@@ -181,7 +184,7 @@ struct Coordinator<'a> {
     abort: &'a Abort,
     report: &'a mut Report,
     /// Dropped before the workload, because clients cannot exit while their daemon is paused.
-    cluster: Cluster,
+    cluster: Cluster<'a>,
     workload: Workload,
     applications: Applications,
     /// Ordered by the time of their last fault.
@@ -196,18 +199,19 @@ struct Coordinator<'a> {
 impl<'a> Coordinator<'a> {
     fn new(
         options: &'a Options,
-        paths: &Paths,
+        sandbox: &'a Sandbox,
         abort: &'a Abort,
         counts: &Arc<Counts>,
         report: &'a mut Report,
     ) -> Result<Self> {
         let mut members: Vec<_> = (0..=options.nodes.into()).map(Host).collect();
         network::create(&members)?;
-        let mut cluster = Cluster::new(paths, options.failure_timeout_ms, options.replicas, abort)?;
+        let mut cluster = Cluster::new(sandbox, options.failure_timeout_ms, options.replicas, abort);
         for count in 0..options.nodes.into() {
             cluster.start(members[count], &members[..count])?;
             cluster.settle()?;
         }
+        let paths = &Paths { scifs: sandbox.program().into(), dir: sandbox.dir.clone() };
         let mut rng = Rng::new(report.seed);
         let workload = Workload::create(
             paths,
@@ -254,9 +258,9 @@ impl<'a> Coordinator<'a> {
                 let mut previous = cluster.settle()?;
                 abort.retry(|| {
                     abort.sleep(POLL_INTERVAL.max(timeout / 8))?;
-                    let state @ (_, unavailable) = cluster.settle()?;
+                    let state = cluster.settle()?;
                     let stable = std::mem::replace(&mut previous, state) == state;
-                    let done = stable && (unavailable == 0 || Instant::now() > deadline);
+                    let done = stable && (state.unavailable_pages == 0 || Instant::now() > deadline);
                     done.then_some(()).ok_or("the view is still changing".into())
                 })?;
                 cluster.check(host)?;
@@ -339,8 +343,9 @@ impl<'a> Coordinator<'a> {
                 self.begin(away, 2 * short + long / 2)?;
                 self.abort.sleep(2 * short)?;
                 self.record(format!("{second} leaves"));
-                let heal =
-                    |cluster: &Cluster| self.abort.sleep(long / 2).and_then(|()| away.set(cluster, false));
+                let heal = |cluster: &Cluster<'_>| {
+                    self.abort.sleep(long / 2).and_then(|()| away.set(cluster, false))
+                };
                 self.cluster.leave(second, heal)
             }
             Kind::FounderRestart => self.restart_founder(victim, 2 * long),
@@ -364,7 +369,7 @@ impl<'a> Coordinator<'a> {
         for &victim in victims {
             self.record(format!("kill {victim}"));
             self.workload.prepare_kill(victim);
-            self.cluster.signal(victim, Signal::KILL)?;
+            self.cluster.signal(victim, Signal::KILL);
             self.abort.sleep(interval)?;
         }
         self.members.retain(|member| !victims.contains(member));

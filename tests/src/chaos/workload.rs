@@ -18,7 +18,6 @@ use super::cluster::Paths;
 use super::network::Host;
 use super::oracle::{History, Log, Phase, is_outage};
 use crate::cluster::Rng;
-use crate::hostile::cluster::run;
 
 const EXTENT_PAGES: usize = 512;
 /// The sparse file has one region per extent. Each round uses a window of them, half of which are new.
@@ -147,7 +146,9 @@ impl Workload {
         };
         if is_replicated {
             let path = paths.mountpoint(hosts[0]).join(LAZY_FILE);
-            run(Command::new(&paths.scifs).args(["create", "--consistency=lazy", "--size=1M"]).arg(path))?;
+            scifs_harness::run(
+                Command::new(&paths.scifs).args(["create", "--consistency=lazy", "--size=1M"]).arg(path),
+            )?;
         }
         let strict = shared.regions().filter(|region| region.file != LAZY_FILE);
         let sizes = strict.map(|region| (&region.file, region.readable.end));

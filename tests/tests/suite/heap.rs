@@ -3,9 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use scifs_tests::hostile::cluster::{Cluster, binary};
+use scifs_harness::{Cluster, binary};
 use scifs_tests::model::random::Random;
-use scifs_tests::shared::map_mode::MapMode;
 use scifs_tests::shared::subprocess::Worker;
 use scios::sample_size;
 use serde::de::DeserializeOwned;
@@ -32,8 +31,8 @@ impl Fixture {
         let seed =
             std::env::var("SCIFS_SEED").map_or(std::process::id().into(), |seed| seed.parse().unwrap());
         println!("SCIFS_SEED={seed}");
-        let cluster = Cluster::up(MapMode::Vm, NODES, "memory=256M,failure_timeout_ms=10000").unwrap();
-        std::fs::write(cluster.dir(0).join("board"), [0; 8192]).unwrap();
+        let cluster = Cluster::with_options(NODES, "memory=256M");
+        std::fs::write(cluster.path(0, "board"), [0; 8192]).unwrap();
         let mut fixture = Self { workers: Vec::new(), cluster, random: Random::new(seed) };
         fixture.workers = (0..NODES).map(|node| fixture.spawn(node)).collect();
         fixture
@@ -41,7 +40,8 @@ impl Fixture {
 
     fn spawn(&mut self, node: usize) -> Worker {
         let seed = self.random.below(u64::MAX);
-        let arguments = [self.cluster.dir(node).display().to_string(), node.to_string(), seed.to_string()];
+        let arguments =
+            [self.cluster.mountpoint(node).display().to_string(), node.to_string(), seed.to_string()];
         Worker::spawn(&binary("mutator").unwrap(), &arguments).unwrap()
     }
 
@@ -51,15 +51,16 @@ impl Fixture {
     }
 
     fn ask_all<T: DeserializeOwned>(&mut self, request: &str) -> Vec<T> {
-        self.workers.iter_mut().for_each(|worker| worker.send(request));
+        for worker in &mut self.workers {
+            worker.send(request);
+        }
         self.workers.iter_mut().map(receive).collect()
     }
 
     /// Runs `scifs heap COMMAND`, which must succeed.
     fn heap(&self, command: &str) -> Value {
-        let path = self.cluster.dir(0).join("heap").display().to_string();
-        serde_json::from_slice(&self.cluster.scifs(&["heap", command, &path, "--json"]).unwrap().stdout)
-            .unwrap()
+        let path = self.cluster.path(0, "heap").display().to_string();
+        self.cluster.sandbox().json(&["heap", command, &path])
     }
 
     /// Waits until every activity of every worker has made progress, and returns the deaths they were told
@@ -119,7 +120,7 @@ fn many_times_the_heap_size_passes_through_it_and_the_memory_is_returned() {
     let stat = fixture.heap("stat");
     println!("{count} typed and as many manual allocations, {} collections", stat["collections"]);
     assert_eq!((&stat["objects"], &fixture.heap("check")["ok"]), (&0.into(), &true.into()));
-    let pages = |node| fixture.cluster.status(node).unwrap()["memory"]["segments_bytes"].as_u64().unwrap();
+    let pages = |node| fixture.cluster.status(node)["memory"]["segments_bytes"].as_u64().unwrap();
     let deadline = Instant::now() + Duration::from_secs(60);
     while (0..NODES).map(pages).sum::<u64>() > 16 << 20 {
         assert!(Instant::now() < deadline, "the memory was not returned: {stat}");

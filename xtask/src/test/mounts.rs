@@ -4,19 +4,17 @@
 
 use std::env;
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use scifs_harness::{Cluster, Sandbox};
+
 use super::Scale;
 use super::tally::{Tally, count};
-use crate::error::{Context, Error, output_of};
+use crate::error::{Context, Error};
 use crate::paths;
 
 const DIRS_VARIABLE: &str = "SCIFS_TEST_DIRS";
-
-/// These steps kill no node, so a long timeout only prevents expulsions on a busy machine.
-const FAILURE_TIMEOUT: &str = "failure_timeout_ms=10000";
 
 /// The time limit of one test program.
 const TIMEOUT_SECONDS: u64 = 1800;
@@ -24,8 +22,8 @@ const TIMEOUT_SECONDS: u64 = 1800;
 pub(super) struct Mounts {
     /// The same empty directory, as seen from each node.
     pub(super) dirs: Vec<PathBuf>,
-    /// The directory of `scifs dev up`, if this value started the cluster.
-    cluster: Option<PathBuf>,
+    /// Absent if the directories already existed.
+    cluster: Option<Cluster>,
 }
 
 impl Mounts {
@@ -36,15 +34,8 @@ impl Mounts {
             return Self { dirs: given.into_iter().cycle().take(nodes).collect(), cluster: None }
                 .with_test_dir();
         }
-        // It will contain mounts, so it must not be removed recursively.
-        let cluster =
-            tempfile::TempDir::with_prefix("scifs-test-").context(|| "create a directory".into())?.keep();
-        fs::set_permissions(&cluster, fs::Permissions::from_mode(0o755))
-            .context(|| "make it accessible".into())?;
-        let options = format!("{options},{FAILURE_TIMEOUT}");
-        let mut up = scifs(&["dev", "up", "--nodes", &nodes.to_string(), "-o", &options]);
-        output_of(up.arg(&cluster))?;
-        let dirs = (1..=nodes).map(|node| cluster.join(format!("n{node}"))).collect();
+        let cluster = Cluster::start(Sandbox::with_program(&scifs_program(), "test")?, nodes, options)?;
+        let dirs = (0..nodes).map(|node| cluster.mountpoint(node).to_owned()).collect();
         Self { dirs, cluster: Some(cluster) }.with_test_dir()
     }
 
@@ -54,7 +45,9 @@ impl Mounts {
             fs::create_dir_all(first.join(&name))
                 .context(|| format!("create a directory in {}", first.display()))?;
         }
-        self.dirs.iter_mut().for_each(|dir| dir.push(&name));
+        for dir in &mut self.dirs {
+            dir.push(&name);
+        }
         Ok(self)
     }
 
@@ -72,27 +65,14 @@ impl Mounts {
 
 impl Drop for Mounts {
     fn drop(&mut self) {
-        if let Some(dir) = self.dirs.first() {
+        // The files of a temporary cluster disappear with it.
+        if self.cluster.is_none()
+            && let Some(dir) = self.dirs.first()
+        {
             // This fails if the test broke the mount, which the test has already reported.
             let _broken = fs::remove_dir_all(dir);
         }
-        if let Some(cluster) = &self.cluster
-            && let Err(error) = stop_cluster(cluster)
-        {
-            crate::report(&error);
-        }
     }
-}
-
-fn stop_cluster(dir: &Path) -> Result<(), Error> {
-    output_of(scifs(&["dev", "down"]).arg(dir))?;
-    fs::remove_dir(dir).context(|| format!("remove {}", dir.display()))
-}
-
-fn scifs(arguments: &[&str]) -> Command {
-    let mut command = with_timeout(&scifs_program());
-    command.args(arguments);
-    command
 }
 
 pub(super) fn scifs_program() -> PathBuf {
