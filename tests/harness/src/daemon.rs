@@ -102,6 +102,11 @@ impl Daemon {
         self.process.id()
     }
 
+    /// Returns the path of the control socket.
+    pub fn socket(&self) -> &Path {
+        &self.socket
+    }
+
     #[track_caller]
     pub fn mountpoint(&self) -> &Path {
         self.mountpoint.as_deref().expect("the node has a mount")

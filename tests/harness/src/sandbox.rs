@@ -163,13 +163,19 @@ impl Sandbox {
         self.mount(name, &format!("join={},{options}", self.address(member)))
     }
 
-    /// Mounts a cluster whose nodes are called `prefix` and a number, from 0.
-    pub fn cluster<const NODES: usize>(&self, prefix: &str, options: &str) -> [String; NODES] {
+    /// Mounts a cluster whose nodes are called `prefix` and a number, from 0. Returns the mountpoints.
+    pub fn mount_nodes(&self, prefix: &str, nodes: usize, options: &str) -> Vec<String> {
         let founder = format!("{prefix}0");
-        std::array::from_fn(|node| match node {
-            0 => self.mount(&founder, options),
-            _ => self.join(&format!("{prefix}{node}"), &founder, options),
-        })
+        let mut mountpoints = vec![self.mount(&founder, options)];
+        for node in 1..nodes {
+            mountpoints.push(self.join(&format!("{prefix}{node}"), &founder, options));
+        }
+        mountpoints
+    }
+
+    /// Like [`Self::mount_nodes`], for a caller that names each mountpoint.
+    pub fn cluster<const NODES: usize>(&self, prefix: &str, options: &str) -> [String; NODES] {
+        self.mount_nodes(prefix, NODES, options).try_into().unwrap()
     }
 
     /// Starts a node without a mount, and waits until it has joined.

@@ -3,7 +3,7 @@
 
 use std::process::{Command, Stdio};
 
-use super::support::{CLOSED_PORT, ChildGuard, NODE_OPTIONS, Sandbox, assert_success, is_mounted};
+use scifs_harness::{CLOSED_PORT, ChildGuard, NODE_OPTIONS, Sandbox, assert_success, is_mounted};
 
 const USAGE: i32 = 1;
 const FAILED: i32 = 32;

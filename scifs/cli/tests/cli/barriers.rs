@@ -4,9 +4,9 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use rustix::process::Signal;
+use scifs_harness::{Sandbox, signal, wait_for};
 
 use super::programs::{Driver, Linkage, PROT_READ_WRITE, compile};
-use super::support::{Sandbox, signal, wait_for};
 
 struct Nodes {
     sandbox: Sandbox,
@@ -17,9 +17,7 @@ struct Nodes {
 impl Nodes {
     fn new(test: &str, count: usize, options: &str) -> Self {
         let sandbox = Sandbox::new(test);
-        let mut mounts = vec![sandbox.mount("n0", options)];
-        let options = format!("{options},join={}", sandbox.address("n0"));
-        mounts.extend((1..count).map(|node| sandbox.mount(&format!("n{node}"), &options)));
+        let mounts = sandbox.mount_nodes("n", count, options);
         for mount in &mounts {
             wait_for("a stable voter set", || {
                 (sandbox.status(mount)["voters_settled"] == true && sandbox.members(mount) == count)

@@ -6,16 +6,15 @@ use std::process::Command;
 
 use rustix::fs::{FallocateFlags, SeekFrom, fallocate, seek};
 use rustix::process::Signal;
+use scifs_harness::{Sandbox, signal, wait_for};
 use serde_json::{Value, json};
-
-use super::support::{Sandbox, signal, wait_for};
 
 const PAGE: u64 = 4096;
 const FAILED: Option<i32> = Some(32);
 
 fn two_nodes(sandbox: &Sandbox, options: &str) -> (String, String) {
     let ant = sandbox.mount("ant", options);
-    (ant, sandbox.mount("bee", &format!("{options},join={}", sandbox.address("ant"))))
+    (ant, sandbox.join("bee", "ant", options))
 }
 
 /// Calls `write` with the mountpoint of one of two nodes, kills that node, and returns the other mountpoint.

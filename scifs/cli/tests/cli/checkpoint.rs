@@ -11,11 +11,11 @@ use rustix::fs::{FallocateFlags, SeekFrom, fallocate};
 use rustix::process::Signal;
 use scifs::checkpoint::image::{self, WriteOptions};
 use scifs::daemon::control::RemoteSource;
+use scifs_harness::{ChildGuard, NODE_OPTIONS, Sandbox, assert_success, signal, wait_for};
 use serde_json::Value;
 
 use super::heap::build;
 use super::programs::{Driver, install};
-use super::support::{ChildGuard, Sandbox, assert_success, signal, wait_for};
 
 pub(crate) const MIB: usize = 1 << 20;
 const PAGE: usize = 4096;
@@ -109,50 +109,11 @@ fn contents(file: &File) -> String {
     format!(" {:x}", hasher.finish())
 }
 
-impl Sandbox {
-    /// Mounts a cluster whose nodes are called `prefix` and a number.
-    pub(super) fn cluster<const NODES: usize>(&self, prefix: &str, options: &str) -> [String; NODES] {
-        std::array::from_fn(|node| {
-            let join = if node == 0 {
-                String::new()
-            } else {
-                format!("join={}", self.address(&format!("{prefix}0")))
-            };
-            self.mount(&format!("{prefix}{node}"), &format!("{options},{join}"))
-        })
-    }
-
-    /// Mounts a tmpfs on the directory `disk`, or changes its size.
-    pub(crate) fn disk(&self, options: &str) -> String {
-        let path = self.mkdir("disk");
-        assert_success(
-            &Command::new("mount").args(["-t", "tmpfs", "-o", options, "tmpfs", &path]).output().unwrap(),
-            "mount",
-        );
-        path
-    }
-
-    fn json(&self, arguments: &[&str]) -> Value {
-        serde_json::from_str(&self.ok(&[arguments, &["--json"]].concat())).unwrap()
-    }
-
-    #[track_caller]
-    pub(crate) fn fails(&self, arguments: &[&str], code: i32, message: &str) {
-        let output = self.scifs(arguments);
-        let stderr = String::from_utf8_lossy(&output.stderr);
-        assert!(
-            output.status.code() == Some(code) && stderr.contains(message),
-            "{}: {stderr}",
-            output.status
-        );
-    }
-
-    /// Restores an image on a new cluster and describes it.
-    fn restored(&self, name: &str, image: &str) -> BTreeMap<PathBuf, String> {
-        let mountpoint = self.mount(name, "");
-        self.ok(&["restore", image, &mountpoint]);
-        describe(&mountpoint)
-    }
+/// Restores an image on a new cluster and describes it.
+fn restored(sandbox: &Sandbox, name: &str, image: &str) -> BTreeMap<PathBuf, String> {
+    let mountpoint = sandbox.mount(name, "");
+    sandbox.ok(&["restore", image, &mountpoint]);
+    describe(&mountpoint)
 }
 
 fn names(mountpoint: &str) -> Vec<std::ffi::OsString> {
@@ -246,7 +207,7 @@ fn a_repeated_checkpoint_writes_only_what_changed() {
     let written_pages = |summary: &Value| summary["written_bytes"].as_u64().unwrap() / PAGE as u64;
     assert_eq!(written_pages(&summary), 3 + catalog_pages, "{summary}");
     assert!(fs::metadata(&image).unwrap().blocks() * 512 < 5 * MIB as u64);
-    assert_eq!(sandbox.restored("copy", &image), expected);
+    assert_eq!(restored(&sandbox, "copy", &image), expected);
     let summary = sandbox.json(&["checkpoint", "copy", &image]);
     assert!(summary["incremental"] == false && written_pages(&summary) <= catalog_pages, "{summary}");
 }
@@ -269,8 +230,7 @@ fn data_spreads_over_the_cluster_or_is_refused_if_it_does_not_fit() {
             });
         }
     });
-    let [_, other] =
-        ["b", "c"].map(|name| sandbox.mount(name, &format!("memory=32M,join={}", sandbox.address(&small))));
+    let [_, other] = ["b", "c"].map(|name| sandbox.join(name, &small, "memory=32M"));
     sandbox.ok(&["restore", &image, &small]);
     assert_eq!(describe(&other), expected);
 }
@@ -323,10 +283,10 @@ fn a_full_disk_leaves_the_previous_checkpoint() {
         .unwrap();
     sandbox.fails(&["checkpoint", &mountpoint, &image], 32, "No space left on device");
     assert!(fs::metadata(&image).unwrap().len() < (2 * MIB + 8 * PAGE) as u64, "the space must be released");
-    assert_eq!(sandbox.restored("before", &image), before);
+    assert_eq!(restored(&sandbox, "before", &image), before);
     sandbox.disk("remount,size=5M");
     sandbox.ok(&["checkpoint", &mountpoint, &image]);
-    assert_eq!(sandbox.restored("after", &image), describe(&mountpoint));
+    assert_eq!(restored(&sandbox, "after", &image), describe(&mountpoint));
 }
 
 #[test]
@@ -358,7 +318,7 @@ fn a_kill_during_a_checkpoint_leaves_the_previous_one() {
     command.args(["checkpoint", &mountpoint, &image]).env("SCIFS_RUNTIME_DIR", sandbox.runtime());
     assert_eq!(ChildGuard(command.spawn().unwrap()).wait_for_exit(), None);
     assert_eq!(fs::metadata(&image).unwrap().len(), 24 * MIB as u64);
-    assert_eq!(sandbox.restored("first", &image), before);
+    assert_eq!(restored(&sandbox, "first", &image), before);
     sandbox.ok(&["checkpoint", &mountpoint, &image]);
     let before = describe(&mountpoint);
 
@@ -379,7 +339,7 @@ fn a_kill_during_a_checkpoint_leaves_the_previous_one() {
         &mut kill,
     );
     assert!(result.unwrap_err().to_string().contains("cannot get a checkpoint from the node"));
-    assert_eq!(sandbox.restored("second", &image), before);
+    assert_eq!(restored(&sandbox, "second", &image), before);
 }
 
 #[test]
@@ -443,7 +403,7 @@ fn a_user_can_neither_save_nor_create_the_files_of_others() {
         command.env("SCIFS_RUNTIME_DIR", format!("{home}/run")).stdin(Stdio::null());
         command
     };
-    let options = format!("name=user,{},secret={secret}", super::support::NODE_OPTIONS);
+    let options = format!("name=user,{},secret={secret}", NODE_OPTIONS);
     let _node = ChildGuard(as_nobody(&["node", &sandbox.address("root"), "-o", &options]).spawn().unwrap());
     wait_for("the node", || sandbox.scifs(&["status", &socket]).status.success().then_some(()));
     let root_socket = sandbox.socket("root").display().to_string();

@@ -2,8 +2,9 @@
 
 use std::process::Command;
 
+use scifs_harness::{NODE_OPTIONS, Sandbox, assert_success};
+
 use super::programs::{Driver, Linkage, PROT_READ_WRITE, Pair, assert_shared, command, compile, install};
-use super::support::{NODE_OPTIONS, Sandbox, assert_success};
 use crate::mount::process::{EAGAIN, Process};
 
 /// Binds an abstract name, and reports the first connection.

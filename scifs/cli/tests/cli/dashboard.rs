@@ -10,11 +10,11 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 use rustix::process::{Pid, Signal, kill_process_group};
+use scifs_harness::{ChildGuard, Sandbox, TIMEOUT, signal, wait_for};
 use serde_json::{Value, json};
 
 use super::hot::alternate;
 use super::programs::{Driver, Pair};
-use super::support::{ChildGuard, Sandbox, TIMEOUT, signal, wait_for};
 use super::top::{hold_flock, without_capabilities};
 
 const HOSTILE_NAME: &str = "'\"><img src=x onerror=document.title='owned'><script>&amp;";
@@ -174,8 +174,7 @@ impl Drop for Browser {
 fn page_follows_a_live_cluster_in_which_a_node_dies() {
     let sandbox = Sandbox::new("dashboard");
     let ant = sandbox.mount("ant", "");
-    let [bee, cat] =
-        ["bee", "cat"].map(|name| sandbox.mount(name, &format!("join={}", sandbox.address("ant"))));
+    let [bee, cat] = ["bee", "cat"].map(|name| sandbox.join(name, "ant", ""));
     let (server, address, token) = serve(sandbox.command(&["dashboard", &ant, "--interval", "0.5"]));
     let mut browser = Browser::open(&sandbox, &format!("http://{address}/{token}/"));
     browser.wait_for("#health", "HEALTHY");

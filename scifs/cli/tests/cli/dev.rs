@@ -1,8 +1,7 @@
 //! Tests of `scifs dev up` and `scifs dev down`.
 
 use rustix::process::Signal;
-
-use super::support::{Sandbox, is_mounted, is_running, signal};
+use scifs_harness::{Sandbox, is_mounted, is_running, signal};
 
 #[test]
 fn dev_up_starts_a_cluster_and_dev_down_cleans_up() {

@@ -2,8 +2,9 @@
 
 use std::process::{Command, Output};
 
+use scifs_harness::{Sandbox, assert_success};
+
 use super::programs::{Driver, Linkage, Pair, compile, libraries};
-use super::support::{Sandbox, assert_success};
 
 const MAP_SHARED: i32 = 1;
 const MAP_PRIVATE: i32 = 2;

@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use super::support::{NODE_OPTIONS, Sandbox};
+use scifs_harness::{NODE_OPTIONS, Sandbox};
 
 /// Closed files must not hold one of the daemon's descriptors.
 #[test]
@@ -43,7 +43,7 @@ fn node_handles_more_files_than_its_descriptor_limit() {
 fn created_file_has_the_same_size_and_address_on_every_node() {
     let sandbox = Sandbox::new("create");
     let ant = sandbox.mount("ant", "");
-    let bee = sandbox.mount("bee", &format!("join={}", sandbox.address("ant")));
+    let bee = sandbox.join("bee", "ant", "");
     let stat = |path: &str| -> serde_json::Value {
         serde_json::from_str(&sandbox.ok(&["stat", path, "--json"])).unwrap()
     };
@@ -214,7 +214,7 @@ fn maximum_file_size_is_16_tib() {
     const LAST: u64 = (16 << 40) - 1;
     let sandbox = Sandbox::new("largest");
     let ant = sandbox.mount("ant", "");
-    let bee = sandbox.mount("bee", &format!("join={}", sandbox.address("ant")));
+    let bee = sandbox.join("bee", "ant", "");
     let file = std::fs::File::create(format!("{ant}/file")).unwrap();
     file.write_all_at(b"x", LAST).unwrap();
     let error = file.write_all_at(b"x", LAST + 1).unwrap_err();

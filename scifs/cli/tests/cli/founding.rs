@@ -4,8 +4,7 @@ use std::fs::{self, File};
 use std::process::Stdio;
 
 use rustix::process::Signal;
-
-use super::support::{ChildGuard, Sandbox, free_port, is_mounted, is_running, signal, wait_for};
+use scifs_harness::{ChildGuard, Sandbox, free_port, is_mounted, is_running, signal, wait_for};
 
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 

@@ -6,10 +6,10 @@ use std::process::Command;
 use std::time::Duration;
 
 use rustix::process::Signal;
+use scifs_harness::{Sandbox, assert_success, signal, wait_for};
 use serde_json::Value;
 
 use super::programs::{Driver, Pair, libraries};
-use super::support::{Sandbox, assert_success, signal, wait_for};
 
 const MIB: u64 = 1 << 20;
 const MILLISECOND: u64 = 1_000_000;
@@ -299,7 +299,7 @@ fn the_next_locker_is_told_when_a_node_dies() {
     let mut fixture = Fixture::new("sync-node");
     let sandbox = &fixture.pair.sandbox;
     // The other two nodes keep a majority.
-    fixture.pair.bee = sandbox.mount("cat", &format!("join={}", sandbox.address("ant")));
+    fixture.pair.bee = sandbox.join("cat", "ant", "");
     let (mut ant, mut cat, shared) = fixture.with_objects();
     ok(&mut cat, &format!("lock {shared}"));
     assert_error(&ant.call(&format!("trylock {shared}")), libc::EBUSY, "the lock is held");
@@ -312,7 +312,7 @@ fn the_next_locker_is_told_when_a_node_dies() {
 fn a_process_on_an_expelled_node_loses_its_lock_and_can_reopen_the_heap() {
     let mut fixture = Fixture::new("sync-expelled");
     let sandbox = &fixture.pair.sandbox;
-    fixture.pair.bee = sandbox.mount("cat", &format!("join={}", sandbox.address("ant")));
+    fixture.pair.bee = sandbox.join("cat", "ant", "");
     let (mut ant, mut cat, shared) = fixture.with_objects();
     cat.number("alloc 1");
     ok(&mut cat, &format!("lock {shared}"));

@@ -5,10 +5,10 @@ use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::process::Command;
 
 use rustix::process::Signal;
+use scifs_harness::{Sandbox, assert_success, signal, wait_for};
 use serde_json::{Value, json};
 
 use super::programs::{Driver, Linkage, PROT_READ_WRITE, Pair, compile, install};
-use super::support::{Sandbox, assert_success, signal, wait_for};
 
 const PAGE: u64 = 4096;
 const ROUNDS: u64 = 30;
@@ -120,7 +120,7 @@ fn lazy_pages_are_classified_by_their_diffs() {
 #[test]
 fn readers_are_not_reported_as_writers() {
     let pair = Pair::new("hot-readers");
-    let cat = pair.sandbox.mount("cat", &format!("join={}", pair.sandbox.address("ant")));
+    let cat = pair.sandbox.join("cat", "ant", "");
     let writer = File::options().write(true).open(&pair.files()[1]).unwrap();
     let readers = [&pair.ant, &cat].map(|mountpoint| File::open(format!("{mountpoint}/file")).unwrap());
     for round in 1..=ROUNDS {
@@ -225,7 +225,7 @@ fn unprivileged_users_learn_nothing_about_files_that_they_cannot_read() {
 fn paused_member_is_named_and_prevents_a_verdict() {
     let sandbox = Sandbox::new("hot-paused");
     let ant = sandbox.mount("ant", "failure_timeout_ms=60000");
-    let bee = sandbox.mount("bee", &format!("failure_timeout_ms=60000,join={}", sandbox.address("ant")));
+    let bee = sandbox.join("bee", "ant", "failure_timeout_ms=60000");
     fs::write(format!("{ant}/file"), [0; 16]).unwrap();
     alternate(&[&ant, &bee].map(|mountpoint| format!("{mountpoint}/file")), [0, 8], 8);
     signal(sandbox.pid("bee").unwrap(), Signal::STOP);

@@ -10,8 +10,7 @@ use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, Signal, kill_process_group};
-
-use super::support::{ChildGuard, Sandbox, assert_success, signal, wait_for};
+use scifs_harness::{ChildGuard, Sandbox, assert_success, signal, wait_for};
 
 const FAILED: i32 = 32;
 const FAILURE_TIMEOUT: Duration = Duration::from_secs(4);
@@ -37,7 +36,7 @@ impl Fixture {
         let options = format!("memory=256M,failure_timeout_ms={}", failure_timeout.as_millis());
         self.0.mount("n0", &options);
         for node in 1..nodes {
-            self.0.mount(&format!("n{node}"), &format!("{options},join={}", self.0.address("n0")));
+            self.0.join(&format!("n{node}"), "n0", &options);
         }
         wait_for("the voters", || (self.0.status("n0")["voters_settled"] == true).then_some(()));
     }
@@ -434,7 +433,7 @@ fn an_object_graph_under_a_named_root_survives_a_shutdown() {
     for (round, nodes) in [2, 1].into_iter().enumerate() {
         fixture.0.mount("n0", &format!("memory=256M,state={}", fixture.0.path("state")));
         for node in 1..nodes {
-            fixture.0.mount(&format!("n{node}"), &format!("memory=256M,join={}", fixture.0.address("n0")));
+            fixture.0.join(&format!("n{node}"), "n0", "memory=256M");
         }
         let arguments = format!("--heap-file graph.heap -cp classes:api.jar Graph run{round}");
         let mut ranks: Vec<_> = (0..nodes).map(|rank| fixture.rank(rank, nodes, &arguments)).collect();

@@ -7,10 +7,10 @@ use std::sync::atomic::Ordering::SeqCst;
 use rustix::fs::XattrFlags;
 use rustix::io::Errno;
 use scifs_client::{Access, Error, Segment};
+use scifs_harness::{ChildGuard, Sandbox, wait_for};
 
 use super::heap::build;
 use super::programs::{Driver, Linkage, Pair, compile, libraries};
-use super::support::{ChildGuard, Sandbox, wait_for};
 
 const XATTR: &str = "user.scifs.consistency";
 
@@ -32,7 +32,7 @@ fn map(path: &str) -> Segment {
 fn file_overrides_directory_which_overrides_mount() {
     let sandbox = Sandbox::new("lazy-select");
     let strict = sandbox.mount("ant", "");
-    let lazy = sandbox.mount("bee", &format!("consistency=lazy,join={}", sandbox.address("ant")));
+    let lazy = sandbox.join("bee", "ant", "consistency=lazy");
     let create = |mount: &str, name: &str, options: &[&str]| {
         sandbox.ok(&[&["create", &format!("{mount}/{name}"), "--size", "4K"], options].concat());
         let shown = model(&sandbox, &format!("{strict}/{name}")).unwrap();
@@ -145,7 +145,7 @@ use Path::{Exec, ExecLocked, Library, Plain};
 /// Runs each scenario with each of its paths. `objects` is the model of the file that holds the locks.
 fn check(test: &str, objects: &str, runs: &[(&[&str], &[Path])]) {
     let Pair { sandbox, ant, bee } = &Pair::new(test);
-    let cat = sandbox.mount("cat", &format!("join={}", sandbox.address("ant")));
+    let cat = sandbox.join("cat", "ant", "");
     set_model(ant, "lazy").unwrap();
     let program = build(sandbox, "gcc", "scifs/cli/tests/cli/lazy.c");
     for (scenarios, paths) in runs {

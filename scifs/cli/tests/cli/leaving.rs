@@ -4,8 +4,7 @@ use std::os::unix::fs::FileExt;
 use std::process::{Command, Stdio};
 
 use rustix::process::Signal;
-
-use super::support::{Sandbox, assert_success, is_mounted, is_running, signal, wait_for};
+use scifs_harness::{Sandbox, assert_success, is_mounted, is_running, signal, wait_for};
 
 const MIB: usize = 1 << 20;
 

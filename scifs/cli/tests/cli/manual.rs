@@ -2,7 +2,7 @@
 
 use std::process::{Command, Stdio};
 
-use super::support::{Sandbox, assert_success};
+use scifs_harness::{Sandbox, assert_success};
 
 #[test]
 fn manual_page_renders_without_warnings() {

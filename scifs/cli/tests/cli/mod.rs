@@ -27,7 +27,6 @@ mod restart;
 mod security;
 mod segment;
 mod services;
-pub(crate) mod support;
 mod syscalls;
 mod top;
 mod unprivileged;

@@ -5,8 +5,7 @@ use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
 use rustix::process::Signal;
-
-use super::support::{
+use scifs_harness::{
     ChildGuard, NODE_OPTIONS, Sandbox, assert_success, is_mounted, is_running, signal, wait_for,
 };
 

@@ -7,11 +7,10 @@ use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
 use rustix::fs::{CWD, FileType, Mode, XattrFlags, mknodat, setxattr};
+use scifs_harness::{ChildGuard, Cluster, Sandbox, assert_success, wait_for};
 use serde_json::Value;
 
 use super::programs::libraries;
-use super::support::{ChildGuard, Sandbox, assert_success, wait_for};
-use crate::mount::support::Cluster;
 
 const MIB: u64 = 1 << 20;
 

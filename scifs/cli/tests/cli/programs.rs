@@ -7,8 +7,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, unbounded};
-
-use super::support::{Sandbox, TIMEOUT, assert_success};
+use scifs_harness::{Sandbox, TIMEOUT, assert_success};
 
 pub(crate) const PROT_READ: &str = "1";
 pub(crate) const PROT_READ_WRITE: &str = "3";
@@ -228,7 +227,7 @@ impl Pair {
     pub(crate) fn new(test: &str) -> Self {
         let sandbox = Sandbox::new(test);
         let ant = sandbox.mount("ant", "allow_other");
-        let bee = sandbox.mount("bee", &format!("allow_other,join={}", sandbox.address("ant")));
+        let bee = sandbox.join("bee", "ant", "allow_other");
         sandbox.ok(&["create", &format!("{ant}/file"), "--size", "64K"]);
         Self { sandbox, ant, bee }
     }

@@ -4,9 +4,9 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, Stdio};
 
 use rustix::process::Signal;
+use scifs_harness::{ChildGuard, Sandbox, TIMEOUT, signal, wait_for};
 
 use super::programs::{Driver, Pair, compile_program, libraries};
-use super::support::{ChildGuard, Sandbox, TIMEOUT, signal, wait_for};
 
 const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli");
 

@@ -5,15 +5,11 @@ use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
 use rustix::process::Signal;
-
-use super::support::{Sandbox, signal, wait_for};
+use scifs_harness::{Sandbox, signal, wait_for};
 
 /// Mounts nodes named n0, n1 and so on, and returns their mountpoints.
 fn cluster(sandbox: &Sandbox, nodes: usize) -> Vec<String> {
-    let options = "failure_timeout_ms=3000,voters=5";
-    let mut mounts = vec![sandbox.mount("n0", options)];
-    let options = format!("{options},join={}", sandbox.address("n0"));
-    mounts.extend((1..nodes).map(|node| sandbox.mount(&format!("n{node}"), &options)));
+    let mounts = sandbox.mount_nodes("n", nodes, "failure_timeout_ms=3000,voters=5");
     let settled = |mount: &String| sandbox.status(mount)["failures_tolerated"] == (nodes - 1) / 2;
     wait_for("the voters", || mounts.iter().all(settled).then_some(()));
     mounts

@@ -6,34 +6,29 @@ use std::os::unix::fs::FileExt;
 use std::process::Command;
 
 use rustix::process::Signal;
+use scifs_harness::{
+    ChildGuard, NODE_OPTIONS, Sandbox, assert_success, free_port, is_mounted, is_running, signal, wait_for,
+};
 use serde_json::Value;
 
 use super::checkpoint::{MIB, describe, pattern, populate};
-use super::support::{
-    ChildGuard, NODE_OPTIONS, Sandbox, assert_success, free_port, is_mounted, is_running, signal, wait_for,
-};
 
-impl Sandbox {
-    fn join(&self, name: &str, member: &str, options: &str) -> String {
-        self.mount(name, &format!("join={},{options}", self.address(member)))
-    }
+/// Returns the options of a node that saves its files in the sandbox's directory `name`.
+fn state_in(sandbox: &Sandbox, name: &str) -> String {
+    format!("state={},checkpoint_s=0", sandbox.path(name))
+}
 
-    fn state(&self, name: &str) -> String {
-        format!("state={},checkpoint_s=0", self.path(name))
-    }
-
-    #[track_caller]
-    fn mount_fails(&self, options: &str, code: i32, message: &str) {
-        self.fails(&[&self.mkdir("refused"), "-o", &format!("{NODE_OPTIONS},{options}")], code, message);
-    }
+#[track_caller]
+fn assert_mount_fails(sandbox: &Sandbox, options: &str, code: i32, message: &str) {
+    sandbox.fails(&[&sandbox.mkdir("refused"), "-o", &format!("{NODE_OPTIONS},{options}")], code, message);
 }
 
 #[test]
 fn a_shutdown_stops_all_nodes_and_each_state_directory_restarts_the_cluster() {
     let sandbox = Sandbox::new("restart-shutdown");
-    let first = sandbox.mount("a", &sandbox.state("state-a"));
+    let first = sandbox.mount("a", &state_in(&sandbox, "state-a"));
     let second = sandbox.join("b", "a", "");
-    let options = format!("name=c,{NODE_OPTIONS},{}", sandbox.state("state-c"));
+    let options = format!("name=c,{NODE_OPTIONS},{}", state_in(&sandbox, "state-c"));
     let mut donor = sandbox.command(&["node", &sandbox.address("a"), "-o", &options]);
     let mut donor = ChildGuard(donor.spawn().unwrap());
     wait_for("the third node", || sandbox.scifs(&["status", "c"]).status.success().then_some(()));
@@ -46,19 +41,19 @@ fn a_shutdown_stops_all_nodes_and_each_state_directory_restarts_the_cluster() {
     assert!(!pids.into_iter().any(is_running) && !is_mounted(&first) && !is_mounted(&second));
     assert_eq!(donor.wait_for_exit(), Some(0));
 
-    assert_eq!(describe(&sandbox.mount("c", &sandbox.state("state-c"))), before);
+    assert_eq!(describe(&sandbox.mount("c", &state_in(&sandbox, "state-c"))), before);
     assert!(sandbox.ok(&["status", "c"]).contains("17 inodes and 3.02 MiB of data"));
-    sandbox.join("a", "c", &sandbox.state("state-a"));
+    sandbox.join("a", "c", &state_in(&sandbox, "state-a"));
     fs::write(format!("{first}/later"), "later").unwrap();
     let before = describe(&first);
     assert!(sandbox.ok(&["shutdown", "c"]).starts_with("stopped 2 nodes; the files are saved in"));
-    assert_eq!(describe(&sandbox.mount("a", &sandbox.state("state-a"))), before);
+    assert_eq!(describe(&sandbox.mount("a", &state_in(&sandbox, "state-a"))), before);
 }
 
 #[test]
 fn a_shutdown_keeps_every_write_that_succeeded() {
     let sandbox = Sandbox::new("restart-busy");
-    let first = sandbox.mount("a", &sandbox.state("state"));
+    let first = sandbox.mount("a", &state_in(&sandbox, "state"));
     let mut file = File::create(format!("{}/log", sandbox.join("b", "a", ""))).unwrap();
     let written = std::thread::scope(|scope| {
         let slow_write = move |_: &u64| {
@@ -69,7 +64,7 @@ fn a_shutdown_keeps_every_write_that_succeeded() {
         sandbox.ok(&["shutdown", &first]);
         writer.join().unwrap()
     });
-    sandbox.mount("a", &sandbox.state("state"));
+    sandbox.mount("a", &state_in(&sandbox, "state"));
     assert_eq!(fs::read_to_string(format!("{first}/log")).unwrap(), "x".repeat(written));
 }
 
@@ -95,12 +90,12 @@ fn a_periodic_checkpoint_survives_the_crash_of_all_nodes() {
 #[test]
 fn unmounting_the_last_node_saves_the_files() {
     let sandbox = Sandbox::new("restart-umount");
-    let first = sandbox.mount("a", &sandbox.state("state"));
+    let first = sandbox.mount("a", &state_in(&sandbox, "state"));
     let second = sandbox.join("b", "a", "");
     fs::write(format!("{second}/file"), "first").unwrap();
     sandbox.ok(&["umount", &second]);
     assert_success(&Command::new("umount").arg(&first).output().unwrap(), "umount");
-    sandbox.mount("a", &sandbox.state("state"));
+    sandbox.mount("a", &state_in(&sandbox, "state"));
     assert_eq!(fs::read_to_string(format!("{first}/file")).unwrap(), "first");
 
     // A node that is not the last saves the files as they are when it leaves.
@@ -108,7 +103,7 @@ fn unmounting_the_last_node_saves_the_files() {
     fs::write(format!("{second}/file"), "second").unwrap();
     sandbox.ok(&["umount", &first]);
     assert!(sandbox.ok(&["shutdown", &second]).contains("discarded the files"));
-    sandbox.mount("a", &sandbox.state("state"));
+    sandbox.mount("a", &state_in(&sandbox, "state"));
     assert_eq!(fs::read_to_string(format!("{first}/file")).unwrap(), "second");
 }
 
@@ -116,7 +111,7 @@ fn unmounting_the_last_node_saves_the_files() {
 fn the_cluster_outlives_a_final_checkpoint_that_fails() {
     let sandbox = Sandbox::new("restart-full");
     sandbox.disk("size=1M");
-    let (first, second) = (sandbox.mount("a", &sandbox.state("disk")), sandbox.join("b", "a", ""));
+    let (first, second) = (sandbox.mount("a", &state_in(&sandbox, "disk")), sandbox.join("b", "a", ""));
     fs::write(format!("{second}/file"), pattern(1, 2 * MIB)).unwrap();
     sandbox.fails(&["shutdown", &second], 32, "keeps running: the checkpoint on a failed");
     assert!(sandbox.ok(&["status", &first]).contains("CHECKPOINT FAILED: cannot write"));
@@ -126,7 +121,7 @@ fn the_cluster_outlives_a_final_checkpoint_that_fails() {
     assert_eq!(sandbox.status("a")["leaving"]["blocker"]["reason"], "checkpoint");
     sandbox.disk("remount,size=4M");
     wait_for("the node to exit", || (!is_running(pid)).then_some(()));
-    assert_eq!(describe(&sandbox.mount("a", &sandbox.state("disk"))), before);
+    assert_eq!(describe(&sandbox.mount("a", &state_in(&sandbox, "disk"))), before);
 }
 
 #[test]
@@ -134,7 +129,7 @@ fn a_shutdown_discards_nothing_if_the_node_with_the_state_directory_dies() {
     let (sandbox, options) = (Sandbox::new("restart-killed"), "replicas=2,failure_timeout_ms=2000");
     let first = sandbox.mount("a", options);
     sandbox.join("b", "a", options);
-    let saving = format!("{options},{}", sandbox.state("state"));
+    let saving = format!("{options},{}", state_in(&sandbox, "state"));
     sandbox.join("c", "a", &saving);
     wait_for("the voters", || (sandbox.status("a")["failures_tolerated"] == 1).then_some(()));
     let pid = sandbox.pid("c").unwrap();
@@ -153,7 +148,7 @@ fn a_shutdown_discards_nothing_if_the_node_with_the_state_directory_dies() {
 fn the_last_node_keeps_the_files_if_the_node_with_the_state_directory_has_died() {
     let (sandbox, options) = (Sandbox::new("restart-unsaved"), "failure_timeout_ms=2000");
     let first = sandbox.mount("a", options);
-    let saving = format!("{options},{}", sandbox.state("state"));
+    let saving = format!("{options},{}", state_in(&sandbox, "state"));
     sandbox.join("b", "a", &saving);
     fs::write(format!("{first}/file"), "unsaved").unwrap();
     wait_for("the announcement", || (sandbox.status("a")["members"][1]["has_state"] == true).then_some(()));
@@ -179,23 +174,24 @@ fn files_are_restored_even_if_their_replicas_do_not_fit() {
 #[test]
 fn a_node_with_a_newer_image_than_the_founders_does_not_join() {
     let sandbox = Sandbox::new("restart-newer");
-    let first = sandbox.mount("a", &sandbox.state("newer"));
-    let second = sandbox.join("b", "a", &sandbox.state("older"));
+    let first = sandbox.mount("a", &state_in(&sandbox, "newer"));
+    let second = sandbox.join("b", "a", &state_in(&sandbox, "older"));
     sandbox.ok(&["umount", &second]);
     fs::write(format!("{first}/file"), "only in the newer image").unwrap();
     sandbox.ok(&["shutdown", &first]);
-    sandbox.mount("b", &sandbox.state("older"));
-    sandbox.mount_fails(
-        &format!("{},join={}", sandbox.state("newer"), sandbox.address("b")),
+    sandbox.mount("b", &state_in(&sandbox, "older"));
+    assert_mount_fails(
+        &sandbox,
+        &format!("{},join={}", state_in(&sandbox, "newer"), sandbox.address("b")),
         32,
         "is newer than",
     );
     sandbox.ok(&["leave", "b", "--force"]);
 
     // An image that the running cluster wrote is no obstacle.
-    sandbox.mount("a", &sandbox.state("newer"));
+    sandbox.mount("a", &state_in(&sandbox, "newer"));
     for _ in 0..2 {
-        sandbox.join("c", "a", &sandbox.state("third"));
+        sandbox.join("c", "a", &state_in(&sandbox, "third"));
         fs::write(format!("{first}/later"), "later").unwrap();
         sandbox.ok(&["umount", &sandbox.path("c")]);
     }
@@ -205,22 +201,22 @@ fn a_node_with_a_newer_image_than_the_founders_does_not_join() {
 #[test]
 fn an_image_that_has_diverged_is_kept_although_the_other_has_later_times() {
     let sandbox = Sandbox::new("restart-diverged");
-    let first = sandbox.mount("a", &sandbox.state("state-a"));
-    let second = sandbox.join("b", "a", &sandbox.state("state-b"));
+    let first = sandbox.mount("a", &state_in(&sandbox, "state-a"));
+    let second = sandbox.join("b", "a", &state_in(&sandbox, "state-b"));
     sandbox.ok(&["umount", &first]);
     fs::write(format!("{second}/file"), "only on b").unwrap();
     sandbox.ok(&["umount", &second]);
     let alone =
-        sandbox.scifs(&[&first, "-o", &format!("name=a,{NODE_OPTIONS},{}", sandbox.state("state-a"))]);
+        sandbox.scifs(&[&first, "-o", &format!("name=a,{NODE_OPTIONS},{}", state_in(&sandbox, "state-a"))]);
     assert!(
         alone.status.success() && String::from_utf8_lossy(&alone.stderr).contains("may have a newer one")
     );
     fs::write(format!("{first}/touched"), "later").unwrap();
     sandbox.ok(&["umount", &first]);
 
-    sandbox.mount("a", &sandbox.state("state-a"));
-    let options = format!("{},join={}", sandbox.state("state-b"), sandbox.address("a"));
-    sandbox.mount_fails(&options, 32, "has changes that this cluster lacks");
+    sandbox.mount("a", &state_in(&sandbox, "state-a"));
+    let options = format!("{},join={}", state_in(&sandbox, "state-b"), sandbox.address("a"));
+    assert_mount_fails(&sandbox, &options, 32, "has changes that this cluster lacks");
     sandbox.ok(&["restore", &sandbox.path("state-b/checkpoint.img"), &first]);
     assert_eq!(fs::read_to_string(format!("{first}/file")).unwrap(), "only on b");
 }
@@ -228,18 +224,18 @@ fn an_image_that_has_diverged_is_kept_although_the_other_has_later_times() {
 #[test]
 fn a_restarted_founder_without_join_finds_the_members_that_it_remembers() {
     let sandbox = Sandbox::new("restart-remembered");
-    let first = sandbox.mount("a", &sandbox.state("state"));
+    let first = sandbox.mount("a", &state_in(&sandbox, "state"));
     let second = sandbox.join("b", "a", "");
     sandbox.ok(&["umount", &first]);
     fs::write(format!("{second}/file"), "not in the image").unwrap();
-    sandbox.mount("a", &sandbox.state("state"));
+    sandbox.mount("a", &state_in(&sandbox, "state"));
     assert_eq!(fs::read_to_string(format!("{first}/file")).unwrap(), "not in the image");
 }
 
 #[test]
 fn a_development_cluster_with_a_state_directory_keeps_its_files() {
     let sandbox = Sandbox::new("restart-dev");
-    let (dir, state) = (sandbox.mkdir("cluster"), sandbox.state("state"));
+    let (dir, state) = (sandbox.mkdir("cluster"), state_in(&sandbox, "state"));
     let up = ["dev", "up", "--nodes", "2", &dir, "-o", &state, "-o", "memory=64M"];
     // No node can hold this alone.
     let data = pattern(1, 70 * MIB);
@@ -254,38 +250,43 @@ fn a_development_cluster_with_a_state_directory_keeps_its_files() {
 #[test]
 fn a_checkpoint_that_cannot_be_restored_is_never_replaced() {
     let sandbox = Sandbox::new("restart-refused");
-    let (state, image) = (sandbox.state("state"), sandbox.path("state/checkpoint.img"));
+    let (state, image) = (state_in(&sandbox, "state"), sandbox.path("state/checkpoint.img"));
     let mountpoint = sandbox.mount("a", &state);
     fs::write(format!("{mountpoint}/file"), pattern(1, 40 * MIB)).unwrap();
-    sandbox.mount_fails(&state, 1, "in use by a running cluster");
-    sandbox.mount_fails(&sandbox.state("a/state"), 1, "would end with its cluster");
-    sandbox.mount_fails(&sandbox.state("refused/state"), 1, "would end with its cluster");
-    sandbox.mount_fails("checkpoint_s=5", 1, "needs state=");
+    assert_mount_fails(&sandbox, &state, 1, "in use by a running cluster");
+    assert_mount_fails(&sandbox, &state_in(&sandbox, "a/state"), 1, "would end with its cluster");
+    assert_mount_fails(&sandbox, &state_in(&sandbox, "refused/state"), 1, "would end with its cluster");
+    assert_mount_fails(&sandbox, "checkpoint_s=5", 1, "needs state=");
     sandbox.ok(&["shutdown", &mountpoint]);
     let good = fs::read(&image).unwrap();
-    sandbox.mount_fails(&format!("{state},memory=32M,failure_timeout_ms=500"), 32, "do not fit");
+    assert_mount_fails(&sandbox, &format!("{state},memory=32M,failure_timeout_ms=500"), 32, "do not fit");
     sandbox.mount("other", "");
-    sandbox.mount_fails(&format!("{state},join={}", sandbox.address("other")), 32, "another file system");
+    assert_mount_fails(
+        &sandbox,
+        &format!("{state},join={}", sandbox.address("other")),
+        32,
+        "another file system",
+    );
     assert_eq!(sandbox.members("other"), 1);
     let file = File::options().write(true).open(&image).unwrap();
     file.write_all_at(b"rot", MIB as u64).unwrap();
-    sandbox.mount_fails(&state, 32, "has a wrong checksum");
+    assert_mount_fails(&sandbox, &state, 32, "has a wrong checksum");
     file.write_all_at(&good[MIB..][..3], MIB as u64).unwrap();
     assert!(fs::read(&image).unwrap() == good);
     file.set_len(MIB as u64).unwrap();
-    sandbox.mount_fails(&state, 32, "is truncated");
+    assert_mount_fails(&sandbox, &state, 32, "is truncated");
 }
 
 #[test]
 fn the_founder_waits_for_the_memory_of_members_that_wait_for_the_restore() {
     let sandbox = Sandbox::new("restart-large");
-    let first = sandbox.mount("a", &format!("memory=128M,{}", sandbox.state("state")));
+    let first = sandbox.mount("a", &format!("memory=128M,{}", state_in(&sandbox, "state")));
     fs::write(format!("{first}/file"), pattern(1, 70 * MIB)).unwrap();
     let before = describe(&first);
     sandbox.ok(&["shutdown", &first]);
     let address = free_port();
     std::thread::scope(|scope| {
-        scope.spawn(|| sandbox.mount("a", &format!("listen={address},{}", sandbox.state("state"))));
+        scope.spawn(|| sandbox.mount("a", &format!("listen={address},{}", state_in(&sandbox, "state"))));
         assert_eq!(describe(&sandbox.mount("b", &format!("join={address}"))), before);
     });
 }
@@ -294,7 +295,7 @@ fn the_founder_waits_for_the_memory_of_members_that_wait_for_the_restore() {
 fn a_new_mount_rescues_the_files_after_a_final_checkpoint_has_failed() {
     let sandbox = Sandbox::new("restart-rescue");
     sandbox.disk("size=1M");
-    let options = format!("replicas=2,{}", sandbox.state("disk"));
+    let options = format!("replicas=2,{}", state_in(&sandbox, "disk"));
     let mountpoint = sandbox.mount("a", &options);
     fs::write(format!("{mountpoint}/file"), pattern(1, 2 * MIB)).unwrap();
     let (before, pid) = (describe(&mountpoint), sandbox.pid("a").unwrap());

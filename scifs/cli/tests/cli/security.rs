@@ -7,8 +7,8 @@ use std::process::{Command, Output};
 
 use rustix::fs::StatVfsMountFlags;
 use scifs_client::abi;
+use scifs_harness::{NODE_OPTIONS, Sandbox, assert_success, wait_for};
 
-use super::support::{NODE_OPTIONS, Sandbox, assert_success, wait_for};
 use crate::mount::process::{EBADF, EINVAL, ETIMEDOUT, Process, Reply, TIMEOUT, value};
 
 const NOBODY: u32 = 65534;
@@ -124,7 +124,7 @@ fn set_id_bits_and_devices_require_an_explicit_option() {
 fn only_a_read_write_descriptor_gets_a_ticket() {
     let sandbox = Sandbox::new("ticket");
     let writable = sandbox.mount("ant", "");
-    let read_only = sandbox.mount("bee", &format!("ro,join={}", sandbox.address("ant")));
+    let read_only = sandbox.join("bee", "ant", "ro");
     let bound = sandbox.mkdir("bound");
     assert_success(
         &Command::new("mount").args(["-o", "bind,ro", &writable, &bound]).output().unwrap(),
@@ -206,7 +206,7 @@ fn the_daemon_takes_only_a_socket_pair_of_a_user_with_a_ticket() {
 fn barrier_names_are_scoped_by_user() {
     let sandbox = Sandbox::new("barrier-users");
     let ant = sandbox.mount("ant", "allow_other");
-    let bee = sandbox.mount("bee", &format!("allow_other,join={}", sandbox.address("ant")));
+    let bee = sandbox.join("bee", "ant", "allow_other");
     let [mut first, mut second, mut intruder] = [(1, &ant), (1, &bee), (NOBODY, &bee)].map(|(uid, mount)| {
         let mut process = process_of(uid, mount);
         process.open_as(".", "r");

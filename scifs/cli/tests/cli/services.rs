@@ -6,8 +6,7 @@ use std::os::unix::net::UnixDatagram;
 use std::process::Stdio;
 
 use rustix::process::Signal;
-
-use super::support::{ChildGuard, NODE_OPTIONS, Sandbox, TIMEOUT, free_port, is_mounted, signal};
+use scifs_harness::{ChildGuard, NODE_OPTIONS, Sandbox, TIMEOUT, free_port, is_mounted, signal};
 
 fn message(socket: &UnixDatagram) -> String {
     let mut bytes = [0; 1024];

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::process::Command;
 
+use scifs_harness::{Sandbox, assert_success};
+
 use super::programs::{compile_program, libraries};
-use super::support::{Sandbox, assert_success};
 
 /// Known limitations: the case name, its fast-path result and its FUSE-path result.
 const EXCEPTIONS: [(&str, &str, &str); 4] = [
@@ -25,7 +26,7 @@ fn system_calls_work_on_shared_memory_or_fail_as_documented_and_never_hang() {
     libraries();
     let sandbox = Sandbox::new("syscalls");
     let ant = sandbox.mount("ant", "");
-    let bee = sandbox.mount("bee", &format!("join={}", sandbox.address("ant")));
+    let bee = sandbox.join("bee", "ant", "");
     let program = compile_program(&sandbox, "syscalls", "-lpthread");
     for (file, via_fuse) in [("fast", false), ("slow", true)] {
         sandbox.ok(&["create", &format!("{ant}/{file}"), "--size", "1M"]);

@@ -5,11 +5,11 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
 use rustix::process::Signal;
+use scifs_harness::{Sandbox, assert_success, free_port, signal, wait_for};
 use serde_json::{Value, json};
 
 use super::hot::alternate;
 use super::programs::{Driver, LOCK_READ, LOCK_WRITE, PROT_READ_WRITE, Pair};
-use super::support::{Sandbox, assert_success, free_port, signal, wait_for};
 
 /// Tries to set the terminal's title, to clear its screen and to reverse the text after it.
 const HOSTILE_NAME: &str = "\u{1b}]2;owned\u{7}\u{9b}2J\u{202e}";
@@ -196,7 +196,7 @@ impl Drop for Tmux<'_> {
 fn screen_follows_paused_nodes_and_is_restored_on_exit() {
     let sandbox = Sandbox::new("top-screen");
     let ant = sandbox.mount("ant", "failure_timeout_ms=60000");
-    let bee = sandbox.mount("bee", &format!("failure_timeout_ms=60000,join={}", sandbox.address("ant")));
+    let bee = sandbox.join("bee", "ant", "failure_timeout_ms=60000");
     let holder = hold_flock(&format!("{bee}/{HOSTILE_NAME}"));
     let tmux = Tmux(&sandbox);
     let top = format!("{} top {ant} --interval 0.1", env!("CARGO_BIN_EXE_scifs"));

@@ -5,10 +5,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
 use rustix::process::Signal;
+use scifs_harness::{Sandbox, assert_success, signal, wait_for};
 
 use super::exec::{CLOSES_EVERYTHING, THREADS};
 use super::programs::{Driver, Linkage, PROT_READ_WRITE, Pair, assert_shared, command, compile, install};
-use super::support::{Sandbox, assert_success, signal, wait_for};
 
 pub(super) const AS_NOBODY: &str = "setpriv --reuid=65534 --regid=65534 --clear-groups";
 const EFAULT: &str = "error 14 Bad address";
@@ -21,7 +21,7 @@ fn root_daemons(test: &str) -> Pair {
     assert!(sysctl == "0\n" && !is_open, "requires vm.unprivileged_userfaultfd=0 and /dev/userfaultfd 0600");
     let sandbox = Sandbox::new(test);
     let ant = sandbox.mount("ant", "allow_other,fast_path_users=nobody");
-    let bee = sandbox.mount("bee", &format!("join={}", sandbox.address("ant")));
+    let bee = sandbox.join("bee", "ant", "");
     let file = format!("{ant}/file");
     sandbox.ok(&["create", &file, "--size", "64K"]);
     std::fs::set_permissions(&file, Permissions::from_mode(0o666)).unwrap();

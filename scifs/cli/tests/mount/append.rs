@@ -7,8 +7,9 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
 use rustix::fs::{FallocateFlags, fallocate};
+use scifs_harness::Cluster;
 
-use super::support::{Cluster, Map, PAGE, open};
+use super::map::{Map, PAGE};
 
 fn open_append(path: PathBuf) -> File {
     OpenOptions::new().append(true).create(true).open(path).unwrap()
@@ -42,7 +43,7 @@ fn growth_is_visible_through_existing_descriptors_and_mappings() {
     for round in 0..10 {
         log.write_all(&pattern(round, PAGE)).unwrap();
     }
-    let remote = open(&cluster.path(1, "log"));
+    let remote = cluster.open(1, "log");
     let map = Map::new(&remote, 200 * PAGE);
     for round in 10..150 {
         log.write_all(&pattern(round, PAGE)).unwrap();
@@ -116,7 +117,7 @@ impl ModelTest<'_> {
             match self.random(4) {
                 0 => assert_eq!(fs::metadata(&path).unwrap().len(), self.model.len() as u64),
                 1 => assert!(fs::read(&path).unwrap() == self.model),
-                _ => self.open[node] = Some(open(&path)),
+                _ => self.open[node] = Some(self.cluster.open(node, Self::NAME)),
             }
             return;
         };
@@ -169,7 +170,7 @@ fn random_sequential_operations_match_the_model() {
     const NODES: usize = 3;
     let cluster = Cluster::new(NODES);
     for seed in 0..scios::sample_size(3, 8) {
-        let file = open(&cluster.path(seed as usize % NODES, ModelTest::NAME));
+        let file = cluster.open(seed as usize % NODES, ModelTest::NAME);
         let mut test =
             ModelTest { cluster: &cluster, nodes: NODES, open: Vec::new(), model: Vec::new(), random: seed };
         test.open.resize_with(NODES, || None);

@@ -6,10 +6,9 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use rustix::io::Errno;
 use rustix::process::Signal;
 use scifs_client::abi::CONTROL_NAME;
+use scifs_harness::{Cluster, wait_for};
 
-use super::process::{EAGAIN, EBADF, EINVAL, EIO, ENOTTY, Process, Reply, SIGBUS, TIMEOUT, value};
-use super::support::Cluster;
-use crate::cli::support::wait_for;
+use super::process::{EAGAIN, EBADF, EINVAL, EIO, ENOTTY, Process, Reply, SIGBUS, Spawn, TIMEOUT, value};
 
 const EACCES: Reply = Reply::Errno(13);
 const ENOLCK: Reply = Reply::Errno(37);

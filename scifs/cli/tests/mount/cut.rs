@@ -9,10 +9,10 @@ use rustix::fs::{FallocateFlags, fallocate};
 use rustix::process::{Gid, Signal, Uid};
 use scifs::checkpoint::source::{Cut, CutError, ExportedBody, ExportedInode, Inode, PageStream, Source};
 use scifs::daemon::control::{Client, RemoteSource};
+use scifs_harness::{ChildGuard, Cluster, NODE_OPTIONS, Sandbox, assert_success, wait_for};
 
-use super::process::Process;
-use super::support::{Cluster, PAGE};
-use crate::cli::support::{ChildGuard, NODE_OPTIONS, Sandbox, assert_success, wait_for};
+use super::map::PAGE;
+use super::process::{Process, Spawn};
 
 /// More than a node reads ahead of a client.
 const BALLAST_BYTES: usize = 8 << 20;
@@ -91,8 +91,7 @@ fn key(node: &ExportedInode, page: u32) -> (Inode, u32, u32) {
 }
 
 fn socket(cluster: &Cluster, node: usize) -> String {
-    let name = format!("t{}-{node}.sock", std::process::id());
-    cluster.mountpoint(node).with_file_name(name).display().to_string()
+    cluster.nodes()[node].socket().display().to_string()
 }
 
 fn source(cluster: &Cluster, node: usize) -> RemoteSource {

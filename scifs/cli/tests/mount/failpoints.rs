@@ -1,7 +1,8 @@
 //! Internal errors must end in a retry, EIO or SIGBUS, and never in wrong data.
 
-use super::process::{EIO, Process, SIGBUS, value};
-use super::support::Cluster;
+use scifs_harness::Cluster;
+
+use super::process::{EIO, Process, SIGBUS, Spawn, value};
 
 fn cluster_with(failpoints: &str) -> Cluster {
     Cluster::in_environment(2, "memory=128M", &[("SCIFS_WITHHELD", failpoints)])

@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use rustix::process::Signal;
+use scifs_harness::{Cluster, wait_for};
 
-use super::process::{Process, Reply, TIMEOUT, value};
-use super::support::Cluster;
-use crate::cli::support::wait_for;
+use super::process::{Process, Reply, Spawn, TIMEOUT, value};
 
 const OPTIONS: &str = "memory=128M,failure_timeout_ms=3000";
 

@@ -6,10 +6,10 @@ use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
+use scifs_harness::Cluster;
 use scios::sample_size;
 
-use super::process::{Reply, TIMEOUT};
-use super::support::Cluster;
+use super::process::{Reply, Spawn, TIMEOUT};
 
 const MIB: u64 = 1 << 20;
 

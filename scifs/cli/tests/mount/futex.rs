@@ -3,9 +3,12 @@
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
+use scifs_harness::Cluster;
 
-use super::process::{EAGAIN, EBADF, EINTR, EINVAL, ENOTTY, ETIMEDOUT, Process, Reply, TIMEOUT, value};
-use super::support::{Cluster, PAGE};
+use super::map::PAGE;
+use super::process::{
+    EAGAIN, EBADF, EINTR, EINVAL, ENOTTY, ETIMEDOUT, Process, Reply, Spawn, TIMEOUT, value,
+};
 
 /// Starts a process on each of `nodes` with a zero-filled file open.
 fn start_processes(cluster: &Cluster, nodes: &[usize]) -> Vec<Process> {

@@ -4,9 +4,9 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 use scifs_client::abi::CONTROL_NAME;
+use scifs_harness::Cluster;
 
-use super::process::{EBADF, EINTR, EINVAL, EIO, ENOTTY, Process, Reply, TIMEOUT};
-use super::support::Cluster;
+use super::process::{EBADF, EINTR, EINVAL, EIO, ENOTTY, Process, Reply, Spawn, TIMEOUT};
 
 fn info_field(process: &mut Process, file: &str, name: &str) -> u64 {
     let info = process.run(&format!("info {file}"));

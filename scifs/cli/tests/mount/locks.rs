@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use rustix::process::Signal;
+use scifs_harness::Cluster;
 
-use super::process::{EAGAIN, EDEADLK, EINTR, Process, Reply, TIMEOUT, value};
-use super::support::Cluster;
+use super::process::{EAGAIN, EDEADLK, EINTR, Process, Reply, Spawn, TIMEOUT, value};
 
 /// Starts a process on each of `nodes` and opens `file` in it.
 fn start_processes(cluster: &Cluster, nodes: &[usize], file: &str) -> Vec<Process> {

@@ -8,9 +8,10 @@ use std::process::{Command, Stdio};
 use std::time::Instant;
 
 use rustix::fs::{FlockOperation, flock};
+use scifs_harness::Cluster;
 
-use super::process::{Reply, TIMEOUT, value};
-use super::support::{Cluster, Map, PAGE};
+use super::map::{Map, PAGE};
+use super::process::{Reply, Spawn, TIMEOUT, value};
 
 #[test]
 fn namespace_and_data_changes_are_visible_on_all_nodes() {

@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 
 use rustix::fs::XattrFlags;
 use rustix::process::Signal;
+use scifs_harness::{Cluster, wait_for};
 
-use super::process::{EAGAIN, EIO, Process, Reply, SIGBUS, TIMEOUT, value};
-use super::support::{Cluster, PAGE};
-use crate::cli::support::wait_for;
+use super::map::PAGE;
+use super::process::{EAGAIN, EIO, Process, Reply, SIGBUS, Spawn, TIMEOUT, value};
 
 const OPTIONS: &str = "memory=64M,failure_timeout_ms=4000";
 /// An upper bound for accessing a resident page, even on a loaded machine.

@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
+use scifs_harness::{Cluster, wait_for};
 
-use super::process::{ENOSPC, Process, Reply, SIGBUS, TIMEOUT, value};
-use super::support::{Cluster, PAGE};
-use crate::cli::support::wait_for;
+use super::map::PAGE;
+use super::process::{ENOSPC, Process, Reply, SIGBUS, Spawn, TIMEOUT, value};
 
 /// The memory budget of one node.
 const NODE_PAGES: usize = 4096;

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, unbounded};
 use rustix::process::{Pid, Signal, kill_process};
+use scifs_harness::Cluster;
 
 /// An upper bound for any operation, even on a heavily loaded machine.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(180);
@@ -44,6 +45,17 @@ pub(crate) const SIGBUS: Reply = Reply::Killed(7);
 
 pub(crate) fn value(value: impl ToString) -> Reply {
     Reply::Ok(value.to_string())
+}
+
+pub(crate) trait Spawn {
+    /// Starts a scripted process that uses a node's mount.
+    fn spawn(&self, node: usize) -> Process;
+}
+
+impl Spawn for Cluster {
+    fn spawn(&self, node: usize) -> Process {
+        Process::start(self.mountpoint(node))
+    }
 }
 
 impl Process {

@@ -7,9 +7,9 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use rustix::fs::{FallocateFlags, XattrFlags, fallocate, setxattr};
 use rustix::io::Errno;
 use rustix::process::Signal;
+use scifs_harness::{Cluster, wait_for};
 
-use super::support::{Cluster, Map, PAGE};
-use crate::cli::support::wait_for;
+use super::map::{Map, PAGE};
 
 const MIB: usize = 1 << 20;
 

@@ -1,10 +1,10 @@
 //! `scifs resize` on nodes that hold data.
 
+use scifs_harness::{Cluster, assert_success, wait_for};
 use serde_json::{Value, json};
 
-use super::process::{TIMEOUT, value};
-use super::support::{Cluster, PAGE};
-use crate::cli::support::{assert_success, wait_for};
+use super::map::PAGE;
+use super::process::{Spawn, TIMEOUT, value};
 
 const MIB: usize = 1 << 20;
 

@@ -2,10 +2,10 @@
 
 use rustix::process::Signal;
 use scifs_client::abi::CONTROL_NAME;
+use scifs_harness::{Cluster, wait_for};
 
-use super::process::{EAGAIN, EIO, Process, Reply, SIGBUS, TIMEOUT, value};
-use super::support::{Cluster, PAGE};
-use crate::cli::support::wait_for;
+use super::map::PAGE;
+use super::process::{EAGAIN, EIO, Process, Reply, SIGBUS, Spawn, TIMEOUT, value};
 
 const OPTIONS: &str = "memory=64M,failure_timeout_ms=4000,replicas=2";
 const NO_BACKGROUND_FLUSH: &str = "replicate_ms=3600000";

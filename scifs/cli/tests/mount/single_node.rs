@@ -5,7 +5,9 @@ use std::io::{Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::time::{Duration, UNIX_EPOCH};
 
-use super::support::{Cluster, Map, PAGE};
+use scifs_harness::Cluster;
+
+use super::map::{Map, PAGE};
 
 #[test]
 fn file_can_be_created_written_read_and_removed() {
@@ -133,5 +135,5 @@ fn hole_of_2_mib_frees_its_memory() {
     let before = used();
     let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
     fallocate(cluster.open(0, "file"), flags, HOLE, HOLE).unwrap();
-    crate::cli::support::wait_for("the memory to be freed", || (used() <= before - HOLE).then_some(()));
+    scifs_harness::wait_for("the memory to be freed", || (used() <= before - HOLE).then_some(()));
 }

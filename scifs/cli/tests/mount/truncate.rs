@@ -9,9 +9,10 @@ use std::os::unix::fs::FileExt;
 use std::sync::Barrier;
 
 use rustix::fs::{FallocateFlags, fallocate};
+use scifs_harness::Cluster;
 
-use super::process::{TIMEOUT, value};
-use super::support::{Cluster, Map, PAGE};
+use super::map::{Map, PAGE};
+use super::process::{Spawn, TIMEOUT, value};
 
 const ROUNDS: usize = 60;
 

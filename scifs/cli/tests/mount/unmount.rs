@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 use rustix::io::Errno;
 use rustix::mount::{UnmountFlags, unmount};
 use rustix::process::Signal;
+use scifs_harness::Cluster;
 
-use super::process::{Process, Reply, SIGBUS, TIMEOUT};
-use super::support::Cluster;
+use super::process::{Process, Reply, SIGBUS, Spawn, TIMEOUT};
 
 /// Starts a process on node 1 with a dirty mapping of a file whose home is node 0.
 fn start_dirty_mapper(cluster: &Cluster) -> Process {
@@ -55,7 +55,7 @@ fn start_contenders(cluster: &Cluster) -> [Process; 2] {
     });
     let deadline = Instant::now() + TIMEOUT;
     let mut stored = 0;
-    while stored < 100 || cfg!(debug_assertions) && !(0..2).all(|node| cluster.has_open(node, "file")) {
+    while stored < 100 || cfg!(debug_assertions) && !(0..2).all(|node| has_open(&cluster, node, "file")) {
         for process in &mut processes {
             assert_eq!(process.run("load file 3"), stored.to_string());
             stored += 1;
@@ -120,4 +120,11 @@ fn forced_unmount_stops_the_daemon_and_mapped_accesses_raise_sigbus() {
     wait_for_exit(&mut cluster, 1);
     assert_eq!(process.try_run("store file 5 5"), SIGBUS);
     check_survivor(&cluster);
+}
+
+/// Returns whether a daemon has a file of its own mount open.
+fn has_open(cluster: &Cluster, node: usize, name: &str) -> bool {
+    let expected = std::path::Path::new("/").join(name);
+    let mut files = std::fs::read_dir(cluster.proc_dir(node).join("fd")).unwrap().flatten();
+    files.any(|file| std::fs::read_link(file.path()).is_ok_and(|target| target == expected))
 }

@@ -4,7 +4,7 @@ use std::io::Write;
 use std::net::TcpListener;
 use std::sync::Arc;
 
-use super::support::Sandbox;
+use scifs_harness::{CLOSED_PORT, Sandbox};
 use scios::NodeId;
 use scios::auth::Secret;
 use scios::verbs::tcp::TcpFabric;
@@ -65,10 +65,8 @@ fn bind_error_names_the_address() {
 #[test]
 fn join_error_names_the_unreachable_member() {
     let sandbox = Sandbox::new("unreachable");
-    // Use a privileged port, because another test could bind a free ephemeral one.
-    let closed = "127.0.0.1:1";
     let fast = "memory=64M,listen=127.0.0.1:0,failure_timeout_ms=500";
-    assert_fails(&sandbox, &format!("{fast},join={closed}"), FAILED, &[closed]);
+    assert_fails(&sandbox, &format!("{fast},join={CLOSED_PORT}"), FAILED, &[CLOSED_PORT]);
     assert_fails(
         &sandbox,
         &format!("{fast},join=no-such-host.invalid:7000"),

@@ -1,7 +1,7 @@
 //! Membership tests with `scifs node` processes that join, leave, die and rejoin.
 
-use super::support::{Sandbox, wait_for};
 use rustix::process::Signal;
+use scifs_harness::{Sandbox, wait_for};
 
 /// A failure timeout long enough to avoid false positives on a loaded host.
 const LONG_TIMEOUT: &str = "listen=127.0.0.1:0,failure_timeout_ms=10000";
@@ -46,8 +46,7 @@ fn a_killed_node_is_declared_dead_and_its_name_can_be_used_again() {
     let mut cat = sandbox.node("cat", &join);
     wait_for("three members", || (bee.members().len() == 3).then_some(()));
     let before = bee.status()["epoch"].as_u64().unwrap();
-    cat.child.kill().unwrap();
-    cat.child.wait().unwrap();
+    cat.kill();
     for node in [&ant, &bee] {
         wait_for("the dead node's removal", || (node.members() == ["ant", "bee"]).then_some(()));
     }

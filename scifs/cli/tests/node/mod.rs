@@ -2,4 +2,3 @@
 
 mod bad_input;
 mod cluster;
-mod support;

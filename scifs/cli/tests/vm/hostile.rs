@@ -1,9 +1,9 @@
 //! Misbehaving clients must not affect other processes.
 
 use rustix::process::Signal;
+use scifs_harness::Cluster;
 
-use crate::mount::process::{Process, Reply, value};
-use crate::mount::support::Cluster;
+use crate::mount::process::{Process, Reply, Spawn, value};
 
 const CLOSED: &str = "closed";
 const EINVAL: &str = "1600000000000000";

@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
+use scifs_harness::Cluster;
 
-use crate::mount::process::{Process, Reply, SIGBUS, TIMEOUT, value};
-use crate::mount::support::Cluster;
+use crate::mount::process::{Process, Reply, SIGBUS, Spawn, TIMEOUT, value};
 
 fn attached_process(cluster: &Cluster, node: usize, pages: usize) -> Process {
     let mut process = cluster.spawn(node);

@@ -1,7 +1,8 @@
 //! Revocation when the kernel refuses or blocks it. A process must never keep access to a revoked page.
 
-use crate::mount::process::{Process, Reply, TIMEOUT, value};
-use crate::mount::support::Cluster;
+use scifs_harness::Cluster;
+
+use crate::mount::process::{Process, Reply, Spawn, TIMEOUT, value};
 
 /// Terminated by SIGKILL.
 const KILLED: Reply = Reply::Killed(9);

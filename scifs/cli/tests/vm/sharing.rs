@@ -2,8 +2,9 @@
 
 use std::collections::HashMap;
 
-use crate::mount::process::{Process, value};
-use crate::mount::support::Cluster;
+use scifs_harness::Cluster;
+
+use crate::mount::process::{Process, Spawn, value};
 
 /// Starts a process that has opened, but not mapped, a file of `pages` pages.
 fn with_file(cluster: &Cluster, node: usize, pages: usize) -> Process {
