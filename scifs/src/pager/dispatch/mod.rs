@@ -178,7 +178,8 @@ impl Dispatcher {
     }
 
     fn submit_when_admitted(self: &Arc<Self>, mut fault: CacheFault) {
-        let (this, file) = (Arc::clone(self), Arc::clone(&fault.file));
+        let this = Arc::clone(self);
+        let file = Arc::clone(&fault.file);
         self.shards.writes().admit(&file, move |permit| match permit {
             Ok(permit) => {
                 fault.permit = Some(permit);

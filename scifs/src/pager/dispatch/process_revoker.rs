@@ -46,7 +46,8 @@ impl ProcessRevoker {
                 && let Some(protect) = protect
             {
                 let unmap = start.elapsed() - protect;
-                tracing::trace!(target: "scifs::fault", ?pages, retained = ?left, ?protect, ?unmap, "revoked");
+                let retained = left;
+                tracing::trace!(target: "scifs::fault", ?pages, ?retained, ?protect, ?unmap, "revoked");
             }
         }
     }

@@ -80,8 +80,8 @@ impl Queries {
         let overhead = status.metadata_bytes + status.reserve_bytes + read_reserve(budget_bytes);
         let excess = |stored: u64| (stored + added_bytes + overhead).saturating_sub(capacity);
 
-        // Redundant copies can be dropped, but counting them is expensive. So assume that there are none, here
-        // and elsewhere, until that would result in a shortage.
+        // Redundant copies can be dropped, but counting them is expensive. So assume that there are none,
+        // here and elsewhere, until that would result in a shortage.
         let excess_max = excess(status.segments_bytes + spill.used_bytes);
         if excess_max == 0 || self.room_elsewhere(false) >= excess_max {
             return 0;
@@ -128,7 +128,8 @@ impl CapacityReporter {
             Capacity { bytes: free.saturating_sub(read_reserve(status.budget_bytes)), stopping }
         };
         if !query.reclaimable {
-            return responder.reply(&capacity(0));
+            responder.reply(&capacity(0));
+            return;
         }
         let shards = Arc::clone(&self.shards);
         responder.reply_from(&self.scanner, move || {

@@ -204,7 +204,8 @@ impl ShardContext<'_> {
         }
     }
 
-    /// Fetches a page for reading, and then retries a request to write it.
+    /// Fetches a page for reading, and then retries a request to write it. Admission then knows whether the
+    /// page is a hole.
     pub(crate) fn check_for_hole(&mut self, page: PageId, request: PageRequest) {
         if self.shard.pages.serving_engine().is_none() {
             self.deferred.fail(request, PagerError::MembershipEnded);

@@ -20,8 +20,8 @@ pub(crate) struct Revocations {
 
 #[derive(Default)]
 struct Claim {
-    /// The kernel has read the page again, possibly after it was invalidated. Processes cannot map a claimed
-    /// page, but a READ must be answered, because the invalidation may be waiting for it.
+    /// The kernel has read the page again, possibly after it was invalidated. Unlike a fault of a process
+    /// during its revocation, a READ must be answered, because the invalidation may be waiting for it.
     was_reread: bool,
 }
 
