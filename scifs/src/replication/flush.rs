@@ -4,15 +4,24 @@ use std::collections::BTreeSet;
 
 use roaring::RoaringBitmap;
 
-use super::job::{Failures, Job, Pages, add_pages, reply_to};
+use super::job::{Failures, Job, Pages, Target, add_pages, reply_to};
 use super::limits::PLACEMENT_ATTEMPTS;
 use super::wire::{Flush, Outcome, ReplicationError};
 use crate::namespace::Inode;
-use crate::namespace::replicas::{FileExtent, ReplicaOp, ReplicaState, copies};
+use crate::namespace::replicas::{FileExtent, ReplicaChange, ReplicaOp, ReplicaState, copies};
+
+/// The dirty pages that a flush has taken from a file.
+struct TakenPages {
+    inode: Inode,
+    pages: RoaringBitmap,
+}
 
 /// Converts the result of a job on several files into one outcome.
 pub(super) fn first_failure(result: Result<Failures, ReplicationError>) -> Outcome {
-    result?.into_values().next().map_or(Ok(()), Err)
+    match result?.into_values().next() {
+        Some(error) => Err(error),
+        None => Ok(()),
+    }
 }
 
 impl Job<'_> {
@@ -20,98 +29,132 @@ impl Job<'_> {
     /// that is already being flushed is skipped, unless `wait` is set, which needs the inodes in ascending
     /// order.
     pub(super) fn flush(&mut self, inodes: &[Inode], wait: bool) -> Result<Failures, ReplicationError> {
-        let (pager, writes) = (&self.store.pager, self.store.pager.writes());
-        let begin = |inode: &Inode| Some((*inode, writes.begin_flush(*inode, wait)?));
-        let dirty: Vec<_> = inodes.iter().filter_map(begin).collect();
-        let result = self.flush_pages(&dirty);
-        let mut ended = Vec::new();
-        for (inode, pages) in dirty {
+        let pager = &self.store.pager;
+        let mut taken = Vec::new();
+        for &inode in inodes {
+            if let Some(pages) = pager.writes().begin_flush(inode, wait) {
+                taken.push(TakenPages { inode, pages });
+            }
+        }
+        // Every flush that has begun must end, so an error is returned only after that.
+        let result = self.flush_pages(&taken);
+        let mut ended_intents = Vec::new();
+        for TakenPages { inode, pages } in taken {
             let succeeded = result.as_ref().is_ok_and(|failures| !failures.contains_key(&inode));
-            let since =
-                writes.end_flush(inode, succeeded, self.read(|n| n.replicas().intent(inode, self.me)));
-            ended.extend(since.map(|since| (inode, ReplicaOp::EndWrites { member: self.me, since })));
-            if let Some(file) = pager.files().get(inode).filter(|_| succeeded) {
+            let recorded = self.read(|namespace| namespace.replicas().intent(inode, self.me));
+            if let Some(since) = pager.writes().end_flush(inode, succeeded, recorded) {
+                let op = ReplicaOp::EndWrites { member: self.me, since };
+                ended_intents.push(ReplicaChange { inode, op });
+            }
+            if succeeded && let Some(file) = pager.files().get(inode) {
                 self.store.unkeep(&file, &pages, self.me);
             }
         }
-        self.commit(ended)?;
+        self.commit(&ended_intents)?;
         result
     }
 
-    fn flush_pages(&mut self, dirty: &[(Inode, RoaringBitmap)]) -> Result<Failures, ReplicationError> {
-        let (pager, mut pages) = (&self.store.pager, Pages::new());
-        for (inode, dirty) in dirty {
+    fn flush_pages(&mut self, taken: &[TakenPages]) -> Result<Failures, ReplicationError> {
+        let pager = &self.store.pager;
+        let mut protected = Pages::new();
+        for TakenPages { inode, pages } in taken {
             if let Some(file) = pager.files().get(*inode) {
-                add_pages(&mut pages, *inode, pager.replicas().protect(&file, dirty));
+                add_pages(&mut protected, *inode, pager.replicas().protect(&file, pages));
             }
         }
-        if !pages.is_empty() {
+        if !protected.is_empty() {
+            // A replica can fetch the stores to a lazy page only after they have been published.
             pager.release_and_wait()?;
         }
-        self.replicate(pages)
+        self.replicate(protected)
     }
 
     /// Has all replicas fetch the pages. Those that run out of memory are replaced.
     fn replicate(&mut self, mut pending: Pages) -> Result<Failures, ReplicationError> {
-        let (mut failures, mut replaced) = (Failures::new(), BTreeSet::new());
+        let mut failures = Failures::new();
+        let mut replaced = BTreeSet::new();
         self.on_progress();
         while !pending.is_empty() {
             // A replica that is added after this point fetches the pages itself.
             self.store.namespace.catch_up()?;
-            let is_new = |job: &Self, extent: &FileExtent| job.read(|n| !n.replicas().is_recorded(*extent));
-            let is_wanted = |job: &Self, extent: &FileExtent| job.read(|n| n.replicas().wanted(extent.0) > 1);
-            pending.retain(|extent, _| is_wanted(self, extent));
-            // A concurrent truncation may remove the replicas of an extent as soon as they are placed.
-            let mut unplaced: Vec<_> = pending.iter().filter(|(extent, _)| is_new(self, extent)).collect();
-            for _ in 0..PLACEMENT_ATTEMPTS {
-                self.place(unplaced.iter().copied(), true)?;
-                unplaced.retain(|(extent, _)| is_new(self, extent) && is_wanted(self, extent));
+            pending.retain(|extent, _| self.is_replicated(extent.inode));
+            for extent in self.place_new(&pending)? {
+                // No member is a candidate, or the namespace is full.
+                failures.insert(extent.inode, ReplicationError::Full);
             }
-            // No member is a candidate, or the namespace is full.
-            failures.extend(unplaced.iter().map(|(extent, _)| (extent.0, ReplicationError::Full)));
             let mut targets = Vec::new();
-            for extent in pending.keys() {
-                targets.extend(self.replicas_of(*extent).iter().map(|replica| (*extent, replica.member)));
-            }
-            let (mut changes, mut retry, mut lacking) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
-            for ((extent, member), error) in self.fetch(&pending, targets) {
-                match error {
-                    ReplicationError::Unreachable => {}
-                    ReplicationError::Full | ReplicationError::Leaving
-                        if replaced.insert((extent, member)) =>
-                    {
-                        changes.push((extent.0, self.decline(extent.1, member, error)));
-                        lacking.insert(extent);
-                    }
-                    _ => drop(failures.insert(extent.0, error)),
+            for &extent in pending.keys() {
+                for replica in self.replicas_of(extent) {
+                    targets.push(Target { extent, member: replica.member });
                 }
-                retry.insert(extent);
             }
-            if retry.len() < pending.len() {
+
+            let mut changes = Vec::new();
+            let mut incomplete = BTreeSet::new();
+            let mut lacking = BTreeSet::new();
+            for (target, error) in self.fetch(&pending, &targets) {
+                incomplete.insert(target.extent);
+                if error == ReplicationError::Unreachable {
+                    continue;
+                }
+                // A replica that declines twice is still there because no member could replace it.
+                let has_declined = matches!(error, ReplicationError::Full | ReplicationError::Leaving);
+                if has_declined && replaced.insert(target) {
+                    changes.push(self.decline(target, error));
+                    lacking.insert(target.extent);
+                } else {
+                    failures.insert(target.extent.inode, error);
+                }
+            }
+
+            if incomplete.len() < pending.len() {
                 self.on_progress();
             }
-            pending.retain(|extent, _| retry.contains(extent) && !failures.contains_key(&extent.0));
+            pending.retain(|extent, _| incomplete.contains(extent) && !failures.contains_key(&extent.inode));
             if changes.is_empty() && !pending.is_empty() {
                 self.pause()?;
             }
-            self.commit(changes)?;
+            self.commit(&changes)?;
             failures.extend(self.repair(&Vec::from_iter(lacking))?);
         }
         Ok(failures)
     }
 
+    fn is_replicated(&self, inode: Inode) -> bool {
+        self.read(|namespace| namespace.replicas().wanted(inode) > 1)
+    }
+
+    /// Places the replicas of the extents that have never been flushed. Returns those that still have none.
+    fn place_new(&self, pages: &Pages) -> Result<Vec<FileExtent>, ReplicationError> {
+        let is_new = |extent: &FileExtent| !self.read(|namespace| namespace.replicas().is_recorded(*extent));
+        let mut unplaced: Vec<_> = pages.keys().copied().filter(is_new).collect();
+        // A concurrent truncation may remove the replicas of an extent as soon as they are placed.
+        for _ in 0..PLACEMENT_ATTEMPTS {
+            self.place(&unplaced, pages, true)?;
+            unplaced.retain(|extent| is_new(extent) && self.is_replicated(extent.inode));
+        }
+        Ok(unplaced)
+    }
+
     /// Copies all data of the files that may have changes without a write intent.
     pub(super) fn resync(&mut self, inodes: &[Inode]) -> Result<Failures, ReplicationError> {
-        let resyncs: Vec<_> = self.read(|n| {
-            inodes.iter().filter_map(|inode| Some((*inode, n.replicas().resync(*inode)?))).collect()
+        let mut resyncs = Vec::new();
+        self.read(|namespace| {
+            for &inode in inodes {
+                if let Some(resync) = namespace.replicas().resync(inode) {
+                    resyncs.push((inode, resync));
+                }
+            }
         });
         // After the barrier, every member tracks its writes to a file that has just become replicated.
-        if let Some(index) = resyncs.iter().filter(|(_, r)| r.is_initial).map(|(_, r)| r.since).max() {
+        let initial: Vec<_> = resyncs.iter().filter(|(_, resync)| resync.is_initial).collect();
+        if let Some(index) = initial.iter().map(|(_, resync)| resync.since).max() {
             self.store.namespace.barrier(index)?;
-            for (inode, _) in resyncs.iter().filter(|(_, resync)| resync.is_initial) {
+            for (inode, _) in initial {
                 self.store.track_writes(*inode);
             }
         }
+
         let ranges: Vec<_> = resyncs.iter().map(|(inode, _)| (*inode, 0..=u32::MAX)).collect();
         self.on_progress();
         let pages = loop {
@@ -120,8 +163,14 @@ impl Job<'_> {
             }
         };
         let failures = self.replicate(pages)?;
-        let done = resyncs.iter().filter(|(inode, _)| !failures.contains_key(inode));
-        self.commit(done.map(|(inode, r)| (*inode, ReplicaOp::EndResync { since: r.since })).collect())?;
+
+        let mut ended = Vec::new();
+        for (inode, resync) in resyncs {
+            if !failures.contains_key(&inode) {
+                ended.push(ReplicaChange { inode, op: ReplicaOp::EndResync { since: resync.since } });
+            }
+        }
+        self.commit(&ended)?;
         Ok(failures)
     }
 
@@ -130,31 +179,37 @@ impl Job<'_> {
         self.store.namespace.catch_up()?;
         let mut writers: Vec<_> = self.read(|namespace| namespace.replicas().writers(inode).collect());
         // Writes that began before the file became replicated may still be waiting for their intent.
-        writers.extend((!writers.contains(&self.me)).then_some(self.me));
+        if !writers.contains(&self.me) {
+            writers.push(self.me);
+        }
         while !writers.is_empty() {
             writers = self.flush_on(&writers, inode)?;
         }
-        let is_lacking = |replicas: &[_], wanted| copies(replicas) < wanted;
-        // The first round finds nothing to do, unless a member has failed.
-        for is_last in [false, true] {
-            if self.read(|namespace| namespace.replicas().resync(inode).is_some()) {
-                first_failure(self.resync(&[inode]))?;
-            }
-            let lacking = self.find_extents(inode..=inode, is_lacking);
-            if lacking.is_empty() {
-                return Ok(());
-            }
-            if !is_last {
-                first_failure(self.repair(&lacking))?;
-            }
+        // There is nothing more to do unless a member has failed.
+        let lacking = self.resync_and_find_lacking(inode)?;
+        if lacking.is_empty() {
+            return Ok(());
         }
-        Err(self.shortage())
+        first_failure(self.repair(&lacking))?;
+        if self.resync_and_find_lacking(inode)?.is_empty() { Ok(()) } else { Err(self.shortage()) }
+    }
+
+    /// Resyncs a file if it needs that, and returns its extents that have too few copies.
+    fn resync_and_find_lacking(&mut self, inode: Inode) -> Result<Vec<FileExtent>, ReplicationError> {
+        if self.read(|namespace| namespace.replicas().resync(inode).is_some()) {
+            first_failure(self.resync(&[inode]))?;
+        }
+        Ok(self.find_extents(inode..=inode, |replicas, wanted| copies(replicas) < wanted))
     }
 
     /// Has members flush a file. Returns those that must be asked again.
     fn flush_on(&mut self, members: &[u32], inode: Inode) -> Result<Vec<u32>, ReplicationError> {
-        let others = members.iter().filter(|member| **member != self.me);
-        let calls: Vec<_> = others.map(|member| (*member, self.call(*member, &Flush(inode)))).collect();
+        let mut calls = Vec::new();
+        for &member in members {
+            if member != self.me {
+                calls.push((member, self.call(member, &Flush(inode))));
+            }
+        }
         if members.contains(&self.me) {
             first_failure(self.flush(&[inode], true))?;
         }
@@ -177,7 +232,8 @@ impl Job<'_> {
     pub(super) fn evacuate(&mut self) -> Outcome {
         self.replace_own_replicas()?;
         self.store.close();
-        let mut dirty: Vec<_> = self.store.pager.writes().dirty_files().iter().map(|file| file.0).collect();
+        let mut dirty: Vec<_> =
+            self.store.pager.writes().dirty_files().iter().map(|file| file.inode).collect();
         dirty.sort_unstable();
         first_failure(self.flush(&dirty, true))?;
         self.replace_own_replicas()
@@ -186,23 +242,32 @@ impl Job<'_> {
     fn replace_own_replicas(&mut self) -> Outcome {
         let member = self.me;
         self.store.namespace.catch_up()?;
-        let own = |job: &Self| job.find_extents(0..=Inode::MAX, |r, _| r.iter().any(|r| r.member == member));
-        let extents = own(self);
-        self.commit(
-            extents.iter().map(|&(inode, extent)| (inode, ReplicaOp::Retire { extent, member })).collect(),
-        )?;
-        // Lost pages stay lost wherever their extent goes.
+        let extents = self.own_extents();
+        self.change_each(&extents, |extent| ReplicaOp::Retire { extent, member })?;
+        // The failures are ignored, because lost pages stay lost wherever their extent goes.
         self.repair(&extents)?;
-        let remaining = own(self);
+        let remaining = self.own_extents();
         let is_needed =
             |extent: &FileExtent| self.store.state_of(*extent, member) == Some(ReplicaState::Retiring);
         if self.shortage() == ReplicationError::Full && remaining.iter().any(is_needed) {
             return Err(ReplicationError::Full);
         }
         // Every other member already has these extents.
-        self.commit(
-            remaining.iter().map(|&(inode, extent)| (inode, ReplicaOp::Remove { extent, member })).collect(),
-        )
-        .map(drop)
+        self.change_each(&remaining, |extent| ReplicaOp::Remove { extent, member })
+    }
+
+    /// Returns the extents of which this node is a replica.
+    fn own_extents(&self) -> Vec<FileExtent> {
+        self.find_extents(0..=Inode::MAX, |replicas, _| {
+            replicas.iter().any(|replica| replica.member == self.me)
+        })
+    }
+
+    /// Commits an operation for each extent. `op` gets the extent's index.
+    fn change_each(&self, extents: &[FileExtent], op: impl Fn(u32) -> ReplicaOp) -> Outcome {
+        let change = |extent: &FileExtent| ReplicaChange { inode: extent.inode, op: op(extent.index) };
+        let changes: Vec<_> = extents.iter().map(change).collect();
+        self.commit(&changes)?;
+        Ok(())
     }
 }

@@ -14,7 +14,6 @@ use scios::rpc::{PendingCall, Request};
 use super::limits::{FETCH_PAGES_MAX, FETCHES_MAX, RETRY_DELAY};
 use super::store::Store;
 use super::wire::{Fetch, FetchReply, Outcome, PageRun, ReplicationError};
-use crate::coherence::limits::EXTENT_PAGES;
 use crate::namespace::limits::REPLICA_CHANGES_MAX;
 use crate::namespace::replicas::{FileExtent, Replica, ReplicaChange, ReplicaOp, missing};
 use crate::namespace::{Command, Inode, Namespace};
@@ -27,13 +26,28 @@ pub(super) type Pages = BTreeMap<FileExtent, Vec<PageRun>>;
 /// The files for which a job has failed.
 pub(super) type Failures = BTreeMap<Inode, ReplicationError>;
 
+/// A member that is to fetch pages of an extent.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Target {
+    pub(super) extent: FileExtent,
+    pub(super) member: u32,
+}
+
+/// The pages of one [`Fetch`], and the member that gets it.
+struct FetchBatch {
+    member: u32,
+    runs: Vec<PageRun>,
+    /// The number of pages that still fit.
+    room: usize,
+}
+
 /// Adds pages of a file that lie past those already in `to`.
 pub(super) fn add_pages(to: &mut Pages, inode: Inode, ascending: impl IntoIterator<Item = u32>) {
     for page in ascending {
-        let runs = to.entry((inode, page / EXTENT_PAGES)).or_default();
-        match runs.last_mut().filter(|run| run.last + 1 == page) {
-            Some(run) => run.last = page,
-            None => runs.push(PageRun { inode, first: page, last: page }),
+        let runs = to.entry(FileExtent::of_page(inode, page)).or_default();
+        match runs.last_mut() {
+            Some(run) if run.last + 1 == page => run.last = page,
+            _ => runs.push(PageRun { inode, first: page, last: page }),
         }
     }
 }
@@ -70,11 +84,12 @@ impl<'a> Job<'a> {
     }
 
     /// Commits changes to the replica table, and returns the last log index.
-    pub(super) fn commit(&self, changes: Vec<(Inode, ReplicaOp)>) -> Result<u64, ReplicationError> {
-        let changes: Vec<_> = changes.into_iter().map(|(inode, op)| ReplicaChange { inode, op }).collect();
-        changes.chunks(REPLICA_CHANGES_MAX).try_fold(0, |_, changes| {
-            Ok(self.store.namespace.run(&Command::ChangeReplicas(changes.to_vec()))?.index)
-        })
+    pub(super) fn commit(&self, changes: &[ReplicaChange]) -> Result<u64, ReplicationError> {
+        let mut index = 0;
+        for changes in changes.chunks(REPLICA_CHANGES_MAX) {
+            index = self.store.namespace.run(&Command::ChangeReplicas(changes.to_vec()))?.index;
+        }
+        Ok(index)
     }
 
     /// Sleeps before another attempt. Fails if an unreachable member should have been expelled by now.
@@ -93,70 +108,76 @@ impl<'a> Job<'a> {
     }
 
     /// Records that a member cannot serve as a replica, and returns the change that starts its replacement.
-    pub(super) fn decline(&mut self, extent: u32, member: u32, error: ReplicationError) -> ReplicaOp {
+    pub(super) fn decline(&mut self, target: Target, error: ReplicationError) -> ReplicaChange {
+        let Target { extent, member } = target;
         self.declined.insert(member, error);
-        match error {
+        let op = match error {
             // It accepts pages until it has replaced all replicas that hold any.
-            ReplicationError::Leaving => ReplicaOp::Remove { extent, member },
-            _ => ReplicaOp::Retire { extent, member },
-        }
+            ReplicationError::Leaving => ReplicaOp::Remove { extent: extent.index, member },
+            _ => ReplicaOp::Retire { extent: extent.index, member },
+        };
+        ReplicaChange { inode: extent.inode, op }
     }
 
-    /// Adds the replicas that extents lack. A writer prefers itself, because it already has the pages.
-    pub(super) fn place<'p>(
-        &self,
-        extents: impl Iterator<Item = (&'p FileExtent, &'p Vec<PageRun>)>,
-        is_writer: bool,
-    ) -> Outcome {
+    /// Adds the replicas that extents lack, on members that have room for their `pages`.
+    pub(super) fn place(&self, extents: &[FileExtent], pages: &Pages, is_writer: bool) -> Outcome {
         let view = self.view()?;
         let mut changes = Vec::new();
-        for (&extent, runs) in extents {
+        for &extent in extents {
             let replicas = self.replicas_of(extent);
-            let count = missing(&replicas, self.read(|namespace| namespace.replicas().wanted(extent.0)));
-            let is_candidate = |member: &u32| {
-                !self.declined.contains_key(member) && replicas.iter().all(|r| r.member != *member)
-            };
-            let mut candidates: Vec<_> = view.members().map(|m| m.number).filter(is_candidate).collect();
+            let count = missing(&replicas, self.read(|namespace| namespace.replicas().wanted(extent.inode)));
+            let mut candidates = Vec::new();
+            for member in view.members() {
+                let is_replica = replicas.iter().any(|replica| replica.member == member.number);
+                if !is_replica && !self.declined.contains_key(&member.number) {
+                    candidates.push(member.number);
+                }
+            }
+            // A writer prefers itself, because it already has the pages. The hash spreads the other replicas.
             let hash = |member| FxBuildHasher.hash_one(FxBuildHasher.hash_one((extent, member)));
             candidates.sort_by_key(|member| (!is_writer || *member != self.me, hash(*member)));
-            let bytes = (runs.iter().map(PageRun::pages).sum::<usize>() * PAGE_BYTES) as u64;
+
+            let page_count: usize = pages.get(&extent).into_iter().flatten().map(PageRun::pages).sum();
+            let bytes = (page_count * PAGE_BYTES) as u64;
             let members = self.store.pager.free_memory().assign_replicas(candidates, count, bytes);
             if !members.is_empty() {
-                changes.push((extent.0, ReplicaOp::Place { extent: extent.1, members }));
+                let op = ReplicaOp::Place { extent: extent.index, members };
+                changes.push(ReplicaChange { inode: extent.inode, op });
             }
         }
-        self.commit(changes).map(drop)
+        self.commit(&changes)?;
+        Ok(())
     }
 
-    /// Has members fetch pages. Returns the failures by extent and member.
-    pub(super) fn fetch(
-        &mut self,
-        pages: &Pages,
-        targets: impl IntoIterator<Item = (FileExtent, u32)>,
-    ) -> BTreeMap<(FileExtent, u32), ReplicationError> {
-        let mut requests = batch(pages, targets).into_iter();
+    /// Has members fetch pages. Returns the failures.
+    pub(super) fn fetch(&mut self, pages: &Pages, targets: &[Target]) -> BTreeMap<Target, ReplicationError> {
+        let mut unsent = batches(pages, targets).into_iter();
         let index = self.read(Namespace::applied);
         let mut in_flight = VecDeque::new();
         let mut failures = BTreeMap::new();
         let mut unreachable = BTreeSet::new();
         loop {
-            for (member, runs) in requests.by_ref().take(FETCHES_MAX - in_flight.len()) {
+            while in_flight.len() < FETCHES_MAX
+                && let Some(batch) = unsent.next()
+            {
                 // Do not wait for the same member's timeout again and again.
-                let reply = if unreachable.contains(&member) {
+                let reply = if unreachable.contains(&batch.member) {
                     FetchInFlight::NotSent
                 } else {
-                    self.send_fetch(member, Fetch { index, runs: runs.clone() })
+                    self.send_fetch(batch.member, Fetch { index, runs: batch.runs.clone() })
                 };
-                in_flight.push_back((member, runs, reply));
+                in_flight.push_back((batch, reply));
             }
-            let Some((member, runs, reply)) = in_flight.pop_front() else { return failures };
+            let Some((FetchBatch { member, runs, .. }, reply)) = in_flight.pop_front() else {
+                return failures;
+            };
             let outcomes = match reply.wait() {
                 Some(FetchReply(outcomes)) if outcomes.len() == runs.len() => outcomes,
                 _ => vec![Err(ReplicationError::Unreachable); runs.len()],
             };
             for (run, outcome) in runs.iter().zip(outcomes) {
                 let Err(error) = outcome else { continue };
-                failures.insert((run.extent(), member), error);
+                failures.insert(Target { extent: run.extent(), member }, error);
                 if error == ReplicationError::Unreachable {
                     unreachable.insert(member);
                 }
@@ -211,23 +232,22 @@ impl FetchInFlight {
 }
 
 /// Divides the targets' pages into requests, in an order that alternates between the members.
-fn batch(pages: &Pages, targets: impl IntoIterator<Item = (FileExtent, u32)>) -> Vec<(u32, Vec<PageRun>)> {
-    let mut requests = Vec::<(u32, Vec<PageRun>)>::new();
-    // The index of the latest request to each member, and the pages that it still has room for.
-    let mut open = BTreeMap::new();
-    for (extent, member) in targets {
+fn batches(pages: &Pages, targets: &[Target]) -> Vec<FetchBatch> {
+    let mut batches = Vec::<FetchBatch>::new();
+    // The position of each member's latest batch.
+    let mut latest = BTreeMap::<u32, usize>::new();
+    for &Target { extent, member } in targets {
         for run in pages.get(&extent).into_iter().flatten() {
-            let (at, room) = open.entry(member).or_insert((0, 0));
-            if *room < run.pages() {
-                *at = requests.len();
-                *room = FETCH_PAGES_MAX;
-                requests.push((member, Vec::new()));
+            if latest.get(&member).is_none_or(|position| batches[*position].room < run.pages()) {
+                latest.insert(member, batches.len());
+                batches.push(FetchBatch { member, runs: Vec::new(), room: FETCH_PAGES_MAX });
             }
-            *room -= run.pages();
-            requests[*at].1.push(*run);
+            let batch = &mut batches[latest[&member]];
+            batch.room -= run.pages();
+            batch.runs.push(*run);
         }
     }
-    requests
+    batches
 }
 
 #[cfg(test)]
@@ -238,10 +258,12 @@ mod tests {
     fn requests_are_valid_and_cover_each_page_once_per_member() {
         let mut pages = Pages::new();
         add_pages(&mut pages, 7, (100..3000).chain((3000..6000).step_by(2)).chain([u32::MAX]));
-        let requests = batch(&pages, pages.keys().flat_map(|extent| [(*extent, 1), (*extent, 2)]));
-        assert!(requests.iter().all(|(_, runs)| Fetch { index: 0, runs: runs.clone() }.is_valid()));
+        let both_members = |&extent| [1, 2].map(|member| Target { extent, member });
+        let targets: Vec<_> = pages.keys().flat_map(both_members).collect();
+        let batches = batches(&pages, &targets);
+        assert!(batches.iter().all(|batch| Fetch { index: 0, runs: batch.runs.clone() }.is_valid()));
         for member in [1, 2] {
-            let runs = requests.iter().filter(|(to, _)| *to == member).flat_map(|(_, runs)| runs);
+            let runs = batches.iter().filter(|batch| batch.member == member).flat_map(|batch| &batch.runs);
             assert_eq!(runs.map(PageRun::pages).sum::<usize>(), 2900 + 1500 + 1);
         }
     }

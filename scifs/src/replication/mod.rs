@@ -22,12 +22,14 @@ pub use wire::ReplicationError;
 
 use crate::coherence::{ExtentId, Replicas};
 use crate::namespace::NamespaceClient;
+use crate::namespace::replicas::FileExtent;
 use crate::pager::inode_of;
 use crate::peers::View;
 
 /// The namespace applies a change of members before the pager does, so it already reflects `view`.
 impl Replicas for NamespaceClient {
     fn is_recoverable(&self, extent: ExtentId, _: &View) -> bool {
-        self.read(|namespace| namespace.replicas().is_recoverable((inode_of(extent.first()), extent.index)))
+        let extent = FileExtent::new(inode_of(extent.first()), extent.index);
+        self.read(|namespace| namespace.replicas().is_recoverable(extent))
     }
 }

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
-use super::job::{Failures, Job, Pages, add_pages};
+use super::job::{Failures, Job, Pages, Target, add_pages};
 use super::limits::REPAIR_EXTENTS_MAX;
-use super::wire::{ReplicationError, pages_of};
-use crate::coherence::limits::EXTENT_PAGES;
-use crate::namespace::replicas::{FileExtent, Replica, ReplicaOp, ReplicaState};
+use super::wire::ReplicationError;
+use crate::namespace::replicas::{FileExtent, Replica, ReplicaChange, ReplicaOp, ReplicaState};
 use crate::namespace::{Inode, Query, QueryResult, pages};
 
 impl Job<'_> {
@@ -17,12 +17,15 @@ impl Job<'_> {
         inodes: RangeInclusive<Inode>,
         select: impl Fn(&[Replica], usize) -> bool,
     ) -> Vec<FileExtent> {
+        let mut selected = Vec::new();
         self.read(|namespace| {
-            let is_selected = |(extent, replicas): &(FileExtent, &[Replica])| {
-                select(replicas, namespace.replicas().wanted(extent.0).into())
-            };
-            namespace.replicas().extents(inodes).filter(is_selected).map(|(extent, _)| extent).collect()
-        })
+            for (extent, replicas) in namespace.replicas().extents(inodes) {
+                if select(replicas, namespace.replicas().wanted(extent.inode).into()) {
+                    selected.push(extent);
+                }
+            }
+        });
+        selected
     }
 
     /// Gives sorted extents as many complete replicas as they want, or as the members can provide. Returns
@@ -46,42 +49,54 @@ impl Job<'_> {
         failures: &mut Failures,
     ) -> Result<Vec<FileExtent>, ReplicationError> {
         let Some(estimate) = self.try_data_pages(extents)? else { return Ok(extents.to_vec()) };
-        let none = Vec::new();
-        self.place(extents.iter().map(|extent| (extent, estimate.get(extent).unwrap_or(&none))), false)?;
-        let joining_of = |extent: &FileExtent| {
-            let (extent, replicas) = (*extent, self.replicas_of(*extent).into_iter());
-            replicas.filter(|replica| replica.state == ReplicaState::Joining).map(move |r| (extent, r))
-        };
-        let joining: Vec<_> = extents.iter().flat_map(joining_of).collect();
+        self.place(extents, &estimate, false)?;
+        // The joining replicas, and the log index at which each was added.
+        let mut joining = Vec::new();
+        for &extent in extents {
+            for Replica { member, since, state } in self.replicas_of(extent) {
+                if state == ReplicaState::Joining {
+                    joining.push((Target { extent, member }, since));
+                }
+            }
+        }
         if joining.is_empty() {
             return Ok(Vec::new());
         }
+
         // Every flush that omits the new replicas began before this query, so it finds that flush's pages.
         let Some(pages) = self.try_data_pages(extents)? else { return Ok(extents.to_vec()) };
-        let failed = self.fetch(&pages, joining.iter().map(|(extent, replica)| (*extent, replica.member)));
-        let (mut changes, mut pending) = (Vec::new(), Vec::new());
-        for ((inode, extent), Replica { member, since, .. }) in joining {
-            match failed.get(&((inode, extent), member)).copied() {
-                None => changes.push((inode, ReplicaOp::Complete { extent, member, since })),
-                Some(ReplicationError::Lost) => drop(failures.insert(inode, ReplicationError::Lost)),
-                Some(ReplicationError::Unreachable) => pending.push((inode, extent)),
-                Some(error) => {
-                    changes.push((inode, self.decline(extent, member, error)));
-                    pending.push((inode, extent));
+        let targets: Vec<_> = joining.iter().map(|(target, _)| *target).collect();
+        let failed = self.fetch(&pages, &targets);
+        let mut changes = Vec::new();
+        let mut pending = Vec::new();
+        for (target, since) in joining {
+            let Target { extent, member } = target;
+            match failed.get(&target) {
+                None => {
+                    let op = ReplicaOp::Complete { extent: extent.index, member, since };
+                    changes.push(ReplicaChange { inode: extent.inode, op });
+                }
+                Some(ReplicationError::Lost) => {
+                    failures.insert(extent.inode, ReplicationError::Lost);
+                }
+                Some(ReplicationError::Unreachable) => pending.push(extent),
+                Some(&error) => {
+                    changes.push(self.decline(target, error));
+                    pending.push(extent);
                 }
             }
         }
         if changes.is_empty() && !pending.is_empty() {
             self.pause()?;
         }
-        self.commit(changes)?;
+        self.commit(&changes)?;
         pending.dedup();
         Ok(pending)
     }
 
     /// Returns the pages of some extents that hold data, or pauses if a member does not respond.
     fn try_data_pages(&self, extents: &[FileExtent]) -> Result<Option<Pages>, ReplicationError> {
-        let ranges: Vec<_> = extents.iter().map(|(inode, extent)| (*inode, pages_of(*extent))).collect();
+        let ranges: Vec<_> = extents.iter().map(|extent| (extent.inode, extent.pages())).collect();
         self.try_data_pages_in(&ranges)
     }
 
@@ -90,19 +105,26 @@ impl Job<'_> {
         &self,
         ranges: &[(Inode, RangeInclusive<u32>)],
     ) -> Result<Option<Pages>, ReplicationError> {
-        let (mut files, mut wanted) = (BTreeMap::new(), Vec::new());
+        let mut files = BTreeMap::new();
+        let mut wanted = Vec::new();
         for (inode, range) in ranges {
             if !files.contains_key(inode) {
                 files.insert(*inode, self.store.file(*inode)?);
             }
-            wanted.extend(files[inode].clone().map(|file| (file, range.clone())));
+            // A deleted file has no data.
+            if let Some(file) = &files[inode] {
+                wanted.push((Arc::clone(file), range.clone()));
+            }
         }
         let Ok(data) = self.store.pager.queries().data_pages(&wanted) else {
-            return self.pause().map(|()| None);
+            self.pause()?;
+            return Ok(None);
         };
         let mut found = Pages::new();
         for (inode, mut data) in data {
-            let is_damaged = |page| !self.read(|n| n.replicas().is_recoverable((inode, page / EXTENT_PAGES)));
+            let is_damaged = |page| {
+                !self.read(|namespace| namespace.replicas().is_recoverable(FileExtent::of_page(inode, page)))
+            };
             // The pages past EOF are marked lost with the rest of their extent, but nothing can overwrite
             // them.
             if data.max().is_some_and(is_damaged)

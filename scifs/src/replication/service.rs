@@ -16,10 +16,10 @@ use super::limits::{
     FLUSH_BATCH_PAGES, FLUSHES_MAX, QUEUED_REQUESTS_MAX, REPAIR_EXTENTS_MAX, REPAIR_INTERVAL,
 };
 use super::store::Store;
-use super::wire::{Fetch, Flush, ReplicationError, pages_of};
+use super::wire::{Fetch, Flush, ReplicationError};
 use crate::coherence::limits::EXTENT_PAGES;
 use crate::namespace::limits::{INODE_MAX, REPLICA_CHANGES_MAX};
-use crate::namespace::replicas::{FileExtent, Replica, ReplicaOp, ReplicaState, copies};
+use crate::namespace::replicas::{FileExtent, Replica, ReplicaChange, ReplicaOp, ReplicaState, copies};
 use crate::namespace::{Inode, NamespaceClient};
 use crate::pager::Pager;
 
@@ -48,14 +48,16 @@ impl Replicator {
 
     fn on_fetch(self: &Arc<Self>, fetch: Fetch, responder: Responder<Fetch>) {
         if !fetch.is_valid() {
-            return responder.malformed("invalid page runs");
+            responder.malformed("invalid page runs");
+            return;
         }
         self.store.submit(fetch, move |reply| responder.reply(&reply));
     }
 
     fn on_flush(self: &Arc<Self>, Flush(inode): Flush, responder: Responder<Flush>) {
         if inode >= INODE_MAX {
-            return responder.malformed("invalid inode");
+            responder.malformed("invalid inode");
+            return;
         }
         let store = Arc::clone(&self.store);
         responder.reply_from(&self.pool, move || first_failure(Job::new(&store)?.flush(&[inode], true)));
@@ -93,16 +95,14 @@ impl Replicator {
         let Ok(job) = Job::new(&self.store) else { return 0 };
         let members = job.view().map_or(usize::MAX, |view| view.len());
         let extent_bytes = u64::from(EXTENT_PAGES) * PAGE_BYTES as u64;
-        let bytes = |(inode, extent): FileExtent| {
-            let size = self.store.pager.files().get(inode).map_or(0, |file| file.size());
-            size.next_multiple_of(PAGE_BYTES as u64)
-                .saturating_sub(u64::from(extent) * extent_bytes)
-                .min(extent_bytes)
-        };
-        job.find_extents(0..=Inode::MAX, |replicas, _| copies(replicas) >= members)
-            .into_iter()
-            .map(bytes)
-            .sum()
+        let mut bytes = 0;
+        for extent in job.find_extents(0..=Inode::MAX, |replicas, _| copies(replicas) >= members) {
+            let Some(file) = self.store.pager.files().get(extent.inode) else { continue };
+            let file_bytes = file.size().next_multiple_of(PAGE_BYTES as u64);
+            let start = u64::from(extent.index) * extent_bytes;
+            bytes += file_bytes.saturating_sub(start).min(extent_bytes);
+        }
+        bytes
     }
 
     /// Starts to look for extents that lack replicas.
@@ -114,7 +114,8 @@ impl Replicator {
     pub fn on_replicas_wanted(&self, inode: Inode, done: impl FnOnce() + Send + 'static) {
         self.request_repair();
         if self.store.pager.files().get(inode).is_none() {
-            return done();
+            done();
+            return;
         }
         let store = Arc::clone(&self.store);
         let job = move || {
@@ -127,33 +128,35 @@ impl Replicator {
     }
 
     /// Frees the pages of an extent if this node is the replica that was removed.
-    pub fn on_replica_removed(&self, (inode, extent): FileExtent, member: u32) {
+    pub fn on_replica_removed(&self, extent: FileExtent, member: u32) {
         if self.store.namespace.member() == Some(member)
-            && let Some(file) = self.store.pager.files().get(inode)
+            && let Some(file) = self.store.pager.files().get(extent.inode)
         {
-            self.store.unkeep(&file, &pages_of(extent).collect(), member);
+            self.store.unkeep(&file, &extent.pages().collect(), member);
         }
     }
 
     /// Stops keeping the flushed pages of all extents of which this node is not a replica.
     pub fn unkeep_removed(&self) {
         let Some(me) = self.store.namespace.member() else { return };
-        self.store
-            .pager
-            .replicas()
-            .unkeep_all(|inode, extent| self.store.state_of((inode, extent), me).is_some());
+        let is_replica = |inode, index| self.store.state_of(FileExtent::new(inode, index), me).is_some();
+        self.store.pager.replicas().unkeep_all(is_replica);
     }
 
     fn record_intents(&self) {
         let writes = self.store.pager.writes();
         while let Some(inodes) = writes.wait_for_intent_requests(REPLICA_CHANGES_MAX) {
-            let index = Job::new(&self.store).and_then(|job| {
-                job.commit(
-                    inodes.iter().map(|inode| (*inode, ReplicaOp::BeginWrites { member: job.me })).collect(),
-                )
-            });
+            let index = self.commit_intents(&inodes);
             writes.on_intents(&inodes, index.ok());
         }
+    }
+
+    /// Returns the log index of the commit.
+    fn commit_intents(&self, inodes: &[Inode]) -> Result<u64, ReplicationError> {
+        let job = Job::new(&self.store)?;
+        let begin = |&inode| ReplicaChange { inode, op: ReplicaOp::BeginWrites { member: job.me } };
+        let changes: Vec<_> = inodes.iter().map(begin).collect();
+        job.commit(&changes)
     }
 
     /// Runs `work` after each request or interval. Warns when it starts to fail.
@@ -182,17 +185,20 @@ impl Replicator {
 }
 
 fn flush_all(job: &mut Job<'_>) -> Result<Failures, ReplicationError> {
-    let mut files = job.store.pager.writes().dirty_files().into_iter().peekable();
     let mut failures = Failures::new();
-    while files.peek().is_some() {
-        let mut batch = Vec::new();
-        let mut pages = 0;
-        while let Some((inode, dirty)) =
-            files.next_if(|file| batch.is_empty() || pages + file.1 < FLUSH_BATCH_PAGES)
-        {
-            batch.push(inode);
-            pages += dirty.max(1);
+    let mut batch = Vec::new();
+    let mut pages = 0;
+    for file in job.store.pager.writes().dirty_files() {
+        if !batch.is_empty() && pages + file.pages >= FLUSH_BATCH_PAGES {
+            failures.extend(job.flush(&batch, false)?);
+            batch.clear();
+            pages = 0;
         }
+        batch.push(file.inode);
+        // A clean file counts too, which bounds the number of files in a batch.
+        pages += file.pages.max(1);
+    }
+    if !batch.is_empty() {
         failures.extend(job.flush(&batch, false)?);
     }
     Ok(failures)

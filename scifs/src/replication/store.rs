@@ -25,6 +25,13 @@ pub(super) struct Store {
     pool: WorkerPool,
 }
 
+/// The result of fetching the run at `position` in a request.
+struct FetchedRun {
+    position: usize,
+    file: Arc<File>,
+    result: Result<(), PagerError>,
+}
+
 impl Store {
     pub(super) fn new(pager: &Arc<Pager>, namespace: &Arc<NamespaceClient>) -> Arc<Self> {
         Arc::new(Self {
@@ -73,9 +80,13 @@ impl Store {
     /// Applies a file's number of replicas. If it has just become replicated, makes all further stores to it
     /// fault, and publishes the earlier ones. Blocks.
     pub(super) fn track_writes(&self, inode: Inode) {
-        let is_initial =
-            self.namespace.read(|n| n.replicas().resync(inode).is_some_and(|resync| resync.is_initial));
-        if self.pager.files().get(inode).is_some() && matches!(self.file(inode), Ok(Some(_))) && is_initial {
+        let resync = self.namespace.read(|namespace| namespace.replicas().resync(inode));
+        // Without local state, the file has no writers here, and its first open applies the number.
+        if self.pager.files().get(inode).is_none() {
+            return;
+        }
+        let Ok(Some(_)) = self.file(inode) else { return };
+        if resync.is_some_and(|resync| resync.is_initial) {
             self.pager.replicas().protect_file(inode);
             // This fails only at the end of the membership.
             let _ = self.pager.release_and_wait();
@@ -84,28 +95,26 @@ impl Store {
 
     pub(super) fn state_of(&self, extent: FileExtent, member: u32) -> Option<ReplicaState> {
         self.namespace.read(|namespace| {
-            namespace
-                .replicas()
-                .of_extent(extent)
-                .iter()
-                .find(|replica| replica.member == member)
-                .map(|r| r.state)
+            let replicas = namespace.replicas().of_extent(extent);
+            replicas.iter().find(|replica| replica.member == member).map(|replica| replica.state)
         })
     }
 
     /// Stops keeping the flushed pages among `pages`, except where `me` is a replica.
     pub(super) fn unkeep(&self, file: &File, pages: &RoaringBitmap, me: u32) {
-        self.pager
-            .replicas()
-            .unkeep(file, pages, |extent| self.state_of((file.inode(), extent), me).is_some());
+        let is_replica = |index| self.state_of(FileExtent::new(file.inode(), index), me).is_some();
+        self.pager.replicas().unkeep(file, pages, is_replica);
     }
 
     /// Serves a valid request on another thread. Drops `done` if too many are waiting.
     pub(super) fn submit(self: &Arc<Self>, fetch: Fetch, done: impl FnOnce(FetchReply) + Send + 'static) {
         let this = Arc::clone(self);
         let job = move || {
-            let failed = |error| vec![Err(error); fetch.runs.len()];
-            done(FetchReply(this.fetch(&fetch).unwrap_or_else(failed)));
+            let outcomes = match this.fetch(&fetch) {
+                Ok(outcomes) => outcomes,
+                Err(error) => vec![Err(error); fetch.runs.len()],
+            };
+            done(FetchReply(outcomes));
         };
         if let Err(error) = self.pool.execute(job) {
             tracing::debug!(%error, "rejected a request to fetch replicas");
@@ -117,23 +126,32 @@ impl Store {
         let me = self.namespace.member().ok_or(ReplicationError::Unreachable)?;
         let mut outcomes = vec![Ok(()); runs.len()];
         let (sender, receiver) = bounded(runs.len());
-        for (at, run) in runs.iter().enumerate() {
+        for (position, run) in runs.iter().enumerate() {
             match self.file_to_fetch(run, me) {
                 Ok(Some(file)) => {
-                    outcomes[at] = Err(ReplicationError::Unreachable);
-                    let (sender, held) = (sender.clone(), Arc::clone(&file));
-                    let done = move |result| drop(sender.send((at, held, result)));
+                    // This outcome remains if the pager drops the request.
+                    outcomes[position] = Err(ReplicationError::Unreachable);
+                    let sender = sender.clone();
+                    let held = Arc::clone(&file);
+                    let done = move |result| drop(sender.send(FetchedRun { position, file: held, result }));
                     self.pager.io().fetch_replicas(&file, run.first..=run.last, done);
                 }
                 Ok(None) => {}
-                Err(error) => outcomes[at] = Err(error),
+                Err(error) => outcomes[position] = Err(error),
             }
         }
         drop(sender);
-        for (at, file, result) in receiver {
-            let run = &runs[at];
-            outcomes[at] = result.or_else(|error| if file.is_deleted() { Ok(()) } else { Err(error.into()) });
-            self.fetched_pages.add(if result.is_ok() { run.pages() as u64 } else { 0 });
+        for FetchedRun { position, file, result } in receiver {
+            let run = &runs[position];
+            outcomes[position] = match result {
+                Ok(()) => {
+                    self.fetched_pages.add(run.pages() as u64);
+                    Ok(())
+                }
+                // A deleted file needs no replicas.
+                Err(_) if file.is_deleted() => Ok(()),
+                Err(error) => Err(error.into()),
+            };
             // The event that removed this replica may have preceded the arrival of the pages.
             if self.state_of(run.extent(), me).is_none() {
                 self.unkeep(&file, &(run.first..=run.last).collect(), me);

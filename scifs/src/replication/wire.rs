@@ -1,13 +1,10 @@
 //! The RPC messages of replication. See "Messages" in `DESIGN.md`.
 
-use std::ops::RangeInclusive;
-
 use scios::rpc::{Bounded, Request};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::limits::FETCH_PAGES_MAX;
-use crate::coherence::limits::EXTENT_PAGES;
 use crate::namespace::limits::INODE_MAX;
 use crate::namespace::replicas::FileExtent;
 use crate::namespace::{Inode, NamespaceError};
@@ -85,7 +82,7 @@ impl Request for Flush {
 
 impl PageRun {
     pub(super) fn extent(&self) -> FileExtent {
-        (self.inode, self.first / EXTENT_PAGES)
+        FileExtent::of_page(self.inode, self.first)
     }
 
     pub(super) fn pages(&self) -> usize {
@@ -96,17 +93,11 @@ impl PageRun {
 impl Fetch {
     pub(super) fn is_valid(&self) -> bool {
         let is_valid = |run: &PageRun| {
-            run.inode < INODE_MAX && run.first <= run.last && run.last / EXTENT_PAGES == run.extent().1
+            run.inode < INODE_MAX && run.first <= run.last && run.extent().pages().contains(&run.last)
         };
         self.runs.iter().all(is_valid)
             && self.runs.iter().map(PageRun::pages).sum::<usize>() <= FETCH_PAGES_MAX
     }
-}
-
-/// Returns the pages of the extent with this index.
-pub(super) fn pages_of(extent: u32) -> RangeInclusive<u32> {
-    let first = extent.saturating_mul(EXTENT_PAGES);
-    first..=first.saturating_add(EXTENT_PAGES - 1)
 }
 
 #[cfg(test)]

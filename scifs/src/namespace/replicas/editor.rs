@@ -45,29 +45,31 @@ impl ReplicaEditor<'_> {
                     self.table.resyncs.remove(&inode);
                 }
             }
-            ReplicaOp::Place { extent, ref members } => self.place((inode, extent), members),
+            ReplicaOp::Place { extent, ref members } => self.place(FileExtent::new(inode, extent), members),
             ReplicaOp::Complete { extent, member, since } => {
                 let joining = Replica { member, since, state: ReplicaState::Joining };
-                self.edit((inode, extent), |replica| {
+                self.edit(FileExtent::new(inode, extent), |replica| {
                     Some(if replica == joining { ReplicaState::Complete } else { replica.state })
                 });
             }
             ReplicaOp::Retire { extent, member } => {
-                self.edit((inode, extent), |replica| match replica.state {
+                self.edit(FileExtent::new(inode, extent), |replica| match replica.state {
                     state if replica.member != member => Some(state),
                     ReplicaState::Joining => None,
                     _ => Some(ReplicaState::Retiring),
                 });
             }
             ReplicaOp::Remove { extent, member } => {
-                self.edit((inode, extent), |replica| (replica.member != member).then_some(replica.state));
+                self.edit(FileExtent::new(inode, extent), |replica| {
+                    (replica.member != member).then_some(replica.state)
+                });
                 self.events.push(Event::ReplicasWanted { inode });
             }
         }
     }
 
     fn place(&mut self, extent: FileExtent, candidates: &[u32]) {
-        let wanted = self.replicas().wanted(extent.0);
+        let wanted = self.replicas().wanted(extent.inode);
         let candidates: Vec<_> = candidates.iter().filter(|member| self.members.contains(member)).collect();
         if wanted == 1 || candidates.is_empty() {
             return;
@@ -90,7 +92,7 @@ impl ReplicaEditor<'_> {
     /// Gives each replica of an extent the state that `new_state` returns, or removes it for `None`. Then
     /// removes the replicas that are not needed.
     fn edit(&mut self, extent: FileExtent, new_state: impl Fn(Replica) -> Option<ReplicaState>) {
-        let wanted = usize::from(self.replicas().wanted(extent.0));
+        let wanted = usize::from(self.replicas().wanted(extent.inode));
         let Some(replicas) = self.table.extents.get_mut(&extent) else { return };
         let before = std::mem::take(replicas);
         for &old in &before {
@@ -146,7 +148,7 @@ impl ReplicaEditor<'_> {
         let members = self.members;
         let ended = self.table.intents.extract_if(.., |(_, member), _| !members.contains(member));
         let mut needs_resync: Vec<_> = ended.map(|((inode, _), _)| inode).collect();
-        for (&(inode, _), replicas) in &mut self.table.extents {
+        for (&FileExtent { inode, .. }, replicas) in &mut self.table.extents {
             let had_copies = copies(replicas) > 0;
             replicas.retain(|replica| members.contains(&replica.member));
             // Without replicas, an expelled writer can return with the changes that were rolled back.

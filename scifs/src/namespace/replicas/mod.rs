@@ -17,8 +17,27 @@ use super::inodes::Inodes;
 use super::limits::{EXTENT_REPLICAS_MAX, REPLICA_RECORD_WEIGHT, REPLICAS_MAX};
 use crate::coherence::limits::EXTENT_PAGES;
 
-/// An inode and the index of one of its extents.
-pub type FileExtent = (Inode, u32);
+/// The extent at one position of a file, in whichever generation is current there.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct FileExtent {
+    pub inode: Inode,
+    pub index: u32,
+}
+
+impl FileExtent {
+    pub fn new(inode: Inode, index: u32) -> Self {
+        Self { inode, index }
+    }
+
+    pub fn of_page(inode: Inode, page: u32) -> Self {
+        Self { inode, index: page / EXTENT_PAGES }
+    }
+
+    pub fn pages(self) -> RangeInclusive<u32> {
+        let first = self.index.saturating_mul(EXTENT_PAGES);
+        first..=first.saturating_add(EXTENT_PAGES - 1)
+    }
+}
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ReplicaTable {
@@ -118,11 +137,11 @@ impl ReplicaTable {
     /// Drops the records of the extents that lie wholly past a file's new size.
     pub(super) fn truncate(&mut self, inode: Inode, size: u64) {
         let first = pages(size).div_ceil(EXTENT_PAGES.into()) as u32;
-        remove_range(&mut self.extents, (inode, first)..=(inode, u32::MAX));
+        remove_range(&mut self.extents, FileExtent::new(inode, first)..=FileExtent::new(inode, u32::MAX));
     }
 
     pub(super) fn remove_file(&mut self, inode: Inode) {
-        remove_range(&mut self.extents, of_file(inode));
+        self.truncate(inode, 0);
         remove_range(&mut self.intents, of_file(inode));
         self.resyncs.remove(&inode);
     }
@@ -179,14 +198,14 @@ impl<'a> Replicas<'a> {
         self,
         inodes: RangeInclusive<Inode>,
     ) -> impl DoubleEndedIterator<Item = (FileExtent, &'a [Replica])> {
-        let extents = self.table.extents.range((*inodes.start(), 0)..=(*inodes.end(), u32::MAX));
-        extents.map(|(extent, replicas)| (*extent, replicas.as_slice()))
+        let range = FileExtent::new(*inodes.start(), 0)..=FileExtent::new(*inodes.end(), u32::MAX);
+        self.table.extents.range(range).map(|(extent, replicas)| (*extent, replicas.as_slice()))
     }
 
     /// Returns whether the members have all flushed writes to an extent of a replicated file.
     pub fn is_recoverable(self, extent: FileExtent) -> bool {
-        self.wanted(extent.0) > 1
-            && self.resync(extent.0).is_none_or(|resync| !resync.is_initial)
+        self.wanted(extent.inode) > 1
+            && self.resync(extent.inode).is_none_or(|resync| !resync.is_initial)
             && self.table.extents.get(&extent).is_none_or(|replicas| copies(replicas) > 0)
     }
 
@@ -223,7 +242,7 @@ impl<'a> Replicas<'a> {
         let mut lacking: BTreeMap<_, _> = self.resyncing_files().map(|inode| (inode, size(inode))).collect();
         let mut files = lacking.len() as u64;
         let mut previous = None;
-        for (&(inode, extent), replicas) in &self.table.extents {
+        for (&FileExtent { inode, index }, replicas) in &self.table.extents {
             if self.resync(inode).is_some() {
                 continue;
             }
@@ -232,7 +251,7 @@ impl<'a> Replicas<'a> {
                 files += 1;
             }
             if copies(replicas) < self.wanted(inode).into() {
-                let bytes = size(inode).saturating_sub(u64::from(extent) * EXTENT_BYTES);
+                let bytes = size(inode).saturating_sub(u64::from(index) * EXTENT_BYTES);
                 *lacking.entry(inode).or_default() += bytes.min(EXTENT_BYTES);
             }
         }
@@ -249,8 +268,8 @@ impl<'a> Replicas<'a> {
     /// Returns whether a restored table is consistent with the files and members.
     pub(super) fn is_valid(self, members: &BTreeSet<u32>) -> bool {
         let ReplicaTable { extents, intents, resyncs } = self.table;
-        let are_extents_valid = extents.iter().all(|(&(inode, _), replicas)| {
-            self.wanted(inode) > 1
+        let are_extents_valid = extents.iter().all(|(extent, replicas)| {
+            self.wanted(extent.inode) > 1
                 && replicas.len() <= EXTENT_REPLICAS_MAX
                 && replicas.iter().all(|replica| members.contains(&replica.member))
         });

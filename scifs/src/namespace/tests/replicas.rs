@@ -1,7 +1,7 @@
 //! Tests of the replica table: placement, replacement, write intents and rollbacks.
 
 use super::*;
-use crate::namespace::replicas::{ReplicaChange, ReplicaOp, ReplicaState};
+use crate::namespace::replicas::{FileExtent, ReplicaChange, ReplicaOp, ReplicaState};
 
 impl Log {
     fn with_replicated_file(replicas: u8) -> (Self, Inode) {
@@ -27,7 +27,7 @@ impl Log {
     fn replicas(&self, inode: Inode) -> Vec<(u32, ReplicaState)> {
         self.namespace
             .replicas()
-            .of_extent((inode, 0))
+            .of_extent(FileExtent::new(inode, 0))
             .iter()
             .map(|replica| (replica.member, replica.state))
             .collect()
@@ -68,7 +68,7 @@ fn retiring_replica_stays_until_its_replacement_is_complete() {
     assert_eq!(log.replicas(inode), [(1, Retiring), (2, Complete), (3, Joining)]);
     log.change(inode, ReplicaOp::Complete { extent: 0, member: 3, since });
     assert_eq!(log.replicas(inode), [(2, Complete), (3, Complete)]);
-    assert_eq!(log.events, [Event::ReplicaRemoved { extent: (inode, 0), member: 1 }]);
+    assert_eq!(log.events, [Event::ReplicaRemoved { extent: FileExtent::new(inode, 0), member: 1 }]);
 }
 
 #[test]
@@ -77,24 +77,24 @@ fn extent_is_unrecoverable_without_a_complete_replica() {
     log.place(inode, &[1, 2]);
     log.namespace.set_members([2, 3, 4].into());
     log.place(inode, &[3]);
-    assert!(log.namespace.replicas().is_recoverable((inode, 0)));
+    assert!(log.namespace.replicas().is_recoverable(FileExtent::new(inode, 0)));
     assert_eq!(log.namespace.replicas().totals().under_replicated_bytes, 2 << 20);
     log.namespace.set_members([3, 4].into());
     assert!(
-        !log.namespace.replicas().is_recoverable((inode, 0))
-            && log.namespace.replicas().is_recoverable((inode, 1))
+        !log.namespace.replicas().is_recoverable(FileExtent::new(inode, 0))
+            && log.namespace.replicas().is_recoverable(FileExtent::new(inode, 1))
     );
     log.resize(inode, 0).unwrap();
-    assert!(log.namespace.replicas().is_recoverable((inode, 0)));
+    assert!(log.namespace.replicas().is_recoverable(FileExtent::new(inode, 0)));
 }
 
 #[test]
 fn newly_replicated_file_is_unprotected_until_its_resync() {
     let (mut log, inode) = Log::with_replicated_file(1);
     log.set_xattr(inode, XATTR_REPLICAS, b"3").unwrap();
-    assert!(!log.namespace.replicas().is_recoverable((inode, 0)));
+    assert!(!log.namespace.replicas().is_recoverable(FileExtent::new(inode, 0)));
     log.change(inode, ReplicaOp::EndResync { since: log.index });
-    assert!(log.namespace.replicas().is_recoverable((inode, 0)));
+    assert!(log.namespace.replicas().is_recoverable(FileExtent::new(inode, 0)));
     log.place(inode, &[1, 2, 3]);
     log.set_xattr(inode, XATTR_REPLICAS, b"2").unwrap();
     assert_eq!(log.replicas(inode).len(), 2);

@@ -12,8 +12,8 @@ pub(super) use access::{Access, AccessDone, AccessKind, part_of};
 pub(super) use fault::{CacheFault, ProcessFault};
 pub use fault::{FaultRange, MapGrant, ReceivedPage};
 pub(super) use release::{Release, Releases};
-pub use write_gate::WriteGate;
 pub(super) use write_gate::WritePermit;
+pub use write_gate::{DirtyFile, WriteGate};
 
 use super::file::File;
 use crate::coherence::Mode;

@@ -41,6 +41,13 @@ struct State {
     has_ended: bool,
 }
 
+/// A file with a write intent. It may have no dirty pages, in which case a flush ends the intent.
+#[derive(Clone, Copy, Debug)]
+pub struct DirtyFile {
+    pub inode: u64,
+    pub pages: u64,
+}
+
 struct ParkedWrite {
     file: Arc<File>,
     resume: Resume,
@@ -244,9 +251,10 @@ impl WriteGate {
         &self.flush_task
     }
 
-    /// Returns the files that need a flush, and the number of dirty pages of each.
-    pub fn dirty_files(&self) -> Vec<(u64, u64)> {
-        self.state.lock().files.iter().map(|(inode, file)| (*inode, file.dirty.len())).collect()
+    /// Returns the files that need a flush.
+    pub fn dirty_files(&self) -> Vec<DirtyFile> {
+        let state = self.state.lock();
+        state.files.iter().map(|(&inode, file)| DirtyFile { inode, pages: file.dirty.len() }).collect()
     }
 
     /// Takes a file's dirty pages for a flush. If another flush is running, waits for it or returns `None`.
