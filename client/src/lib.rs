@@ -11,7 +11,6 @@
 //! - [`lazy`] publishes stores to lazily consistent files, and pins their pages.
 //! - [`abi`] defines the interface to the daemon.
 
-pub mod abi;
 pub mod attach;
 mod barriers;
 mod control;
@@ -24,7 +23,6 @@ mod mapping;
 mod memory;
 mod mount;
 mod node;
-pub mod packets;
 mod pinned;
 pub mod primitives;
 pub mod ranges;
@@ -44,5 +42,7 @@ pub use mapping::is_scifs_file;
 pub use node::{info, is_on_mount};
 pub use registry::init;
 pub use rustix::io::Errno;
+pub use scifs_abi as abi;
+pub use scifs_abi::packets;
 pub use segment::{Access, Guard, Segment};
 pub use sync::{Woken, barrier};

@@ -17,7 +17,7 @@ const RECHECK_MAX: Duration = Duration::from_millis(800);
 pub struct ProcessId(u64);
 
 impl ProcessId {
-    pub const BITS: u32 = 40;
+    pub const BITS: u32 = scifs_abi::mutex::PROCESS_BITS;
 
     /// Uses the low [`Self::BITS`] bits, unless they are zero. That value is reserved.
     pub fn new(bits: u64) -> Option<Self> {
@@ -34,8 +34,7 @@ impl ProcessId {
 pub struct ThreadId(pub(super) u64);
 
 impl ThreadId {
-    /// Linux thread IDs are positive and below 2^22.
-    pub(super) const PROCESS_SHIFT: u32 = 23;
+    pub(super) const PROCESS_SHIFT: u32 = scifs_abi::mutex::PROCESS_SHIFT;
 
     pub fn new(process: ProcessId, tid: u32) -> Self {
         Self(process.0 << Self::PROCESS_SHIFT | (u64::from(tid) << 1) & ((1 << Self::PROCESS_SHIFT) - 1))

@@ -17,7 +17,7 @@ const SLEEPERS: u64 = 1;
 const STARVING: u64 = 1 << 63;
 const OWNER: u64 = !(SLEEPERS | STARVING);
 /// The bits of the owner that hold its TID.
-const THREAD: u64 = (1 << ThreadId::PROCESS_SHIFT) - 2;
+const THREAD: u64 = scifs_abi::mutex::THREAD_MASK;
 /// The owner of a mutex whose thread exited while holding it.
 const ABANDONED: u64 = 4;
 
@@ -66,7 +66,7 @@ impl Mutex {
 
     /// Returns the process that owns a mutex whose word has this value.
     pub fn owner_in(word: u64) -> Option<ProcessId> {
-        ProcessId::new(word >> ThreadId::PROCESS_SHIFT).filter(|_| !is_reserved(word))
+        scifs_abi::mutex::owner(word).and_then(ProcessId::new)
     }
 
     pub fn is_owned_by(&self, thread: ThreadId) -> bool {

@@ -6,7 +6,6 @@ mod fork;
 pub(crate) mod ioctl;
 mod memory;
 mod record_lock;
-mod socket;
 mod userfault;
 
 pub use cancel::without_cancellation;
@@ -16,7 +15,6 @@ pub use fork::{init, is_vfork_child};
 pub(crate) use memory::{Range, dont_fork, protect, unmap};
 pub use memory::{Request, map};
 pub(crate) use record_lock::{Kind, set_lock};
-pub(crate) use socket::netns_cookie;
 pub use userfault::{USER_MODE_ONLY_VARIABLE, allow_user_mode_only};
 pub(crate) use userfault::{allows_user_mode_only, userfault};
 

@@ -22,7 +22,7 @@ pub fn send(
     flags.set(SendFlags::DONTWAIT, !wait);
     retry_on_intr(|| {
         let mut control = SendAncillaryBuffer::new(&mut space);
-        if !file.as_slice().is_empty() {
+        if file.is_some() {
             control.push(SendAncillaryMessage::ScmRights(file.as_slice()));
         }
         sendmsg(socket, &[IoSlice::new(packet)], &mut control, flags)
