@@ -96,6 +96,21 @@ pub enum Error {
 }
 
 impl Error {
+    /// Returns a function for `map_err` that names the request to the daemon that failed.
+    pub(crate) fn node(what: &'static str) -> impl Fn(Errno) -> Self {
+        move |errno| Self::Node { what, errno }
+    }
+
+    /// Works like [`Self::node`] for an ioctl that may block, or that an older daemon may lack.
+    pub(crate) fn ioctl(what: &'static str) -> impl Fn(Errno) -> Self {
+        move |errno| match errno {
+            Errno::NOTTY | Errno::NOSYS => Self::NotOffered { what },
+            Errno::INTR => Self::Interrupted,
+            Errno::TIMEDOUT => Self::TimedOut,
+            errno => Self::Node { what, errno },
+        }
+    }
+
     /// Returns the `errno` value that the C API reports.
     pub fn errno(&self) -> Errno {
         match self {
@@ -132,6 +147,55 @@ impl Error {
             | Self::Argument { .. }
             | Self::Parties => Errno::INVAL,
         }
+    }
+}
+
+/// The reason a mapping uses the FUSE path, which is slower but equally coherent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+pub enum Why {
+    #[error("the daemon does not support the fast path ({0}); it may be an older version")]
+    NotOffered(Errno),
+    #[error("the fast path requires write permission and a descriptor opened with O_RDWR")]
+    ReadOnly,
+    #[error(
+        "this user may not use the fast path; mount with fast_path_users=USER and, as root, run \
+         chmod 666 /dev/userfaultfd"
+    )]
+    Untrusted,
+    #[error(
+        "this user cannot create a userfaultfd; as root, run setfacl -m user:USER:rw /dev/userfaultfd, or \
+         chmod 666 /dev/userfaultfd if you trust all users; or, if the program passes no mapped memory to \
+         system calls, use scifs exec --user-mode-only or set SCIFS_USER_MODE_ONLY=1"
+    )]
+    NoUserfault,
+    #[error(
+        "the daemon lacks CAP_SYS_PTRACE, which it needs to track forks; run it as root, or use \
+         scifs exec --user-mode-only with /proc mounted"
+    )]
+    Forks,
+    #[error(
+        "the daemon is in another network namespace and cannot take a socket from this process ({0}); run \
+         it as root, or share its network namespace"
+    )]
+    Namespace(Errno),
+    #[error("the mapping was requested with {0}")]
+    Asked(&'static str),
+    #[error("this process shares its parent's address space (vfork)")]
+    Borrowed,
+    #[error("a signal handler called mmap during another mmap")]
+    Interrupted,
+    #[error("the daemon uses a different ABI version; install matching versions of scifs and libscifs")]
+    Version,
+    #[error("the daemon closed the connection")]
+    Lost,
+    #[error("cannot {doing}: {errno}")]
+    Failed { doing: &'static str, errno: Errno },
+}
+
+impl Why {
+    /// Returns a function for `map_err` that names the step that failed.
+    pub(crate) fn failed(doing: &'static str) -> impl Fn(Errno) -> Self {
+        move |errno| Self::Failed { doing, errno }
     }
 }
 

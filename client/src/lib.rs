@@ -10,39 +10,48 @@
 //! - [`primitives`] has the mutexes and other objects that can be stored in a mapping.
 //! - [`lazy`] publishes stores to lazily consistent files, and pins their pages.
 //! - [`abi`] defines the interface to the daemon.
+//!
+//! # Layers
+//!
+//! Each layer uses only those below it.
+//!
+//! | Layer | Contents |
+//! |---|---|
+//! | `api` | [`Segment`] and the other entry points |
+//! | `sync` | Futexes, barriers, range locks and lazy releases; binds the primitives to threads |
+//! | `process` | The state that needs locks, their order, and the one fork handler |
+//! | `mapping` | The table of mappings, the control file and the attach protocol |
+//! | [`primitives`] | Algorithms on atomic words, which know nothing of files or the daemon |
+//! | [`sys`], `error` | System calls and error types |
+//!
+//! The preload library runs this code inside arbitrary programs: from malloc, in signal handlers and after
+//! fork. Looking up an address and waking a sleeper therefore neither lock nor allocate, and mappings are made
+//! with raw system calls, because libc's mmap is interposed.
 
-pub mod attach;
-mod barriers;
-mod control;
-mod descriptor;
+mod api;
 mod error;
-mod inherit;
-pub mod lazy;
-mod locks;
 mod mapping;
-mod memory;
-mod mount;
-mod node;
-mod pinned;
 pub mod primitives;
-pub mod ranges;
-pub mod raw;
-mod registry;
-mod segment;
-mod session;
+mod process;
 mod sync;
 pub mod sys;
-pub mod threads;
 
-pub use attach::Why;
-pub use error::{Error, advice};
-pub use inherit::recreates_mappings;
-pub use locks::Mode;
-pub use mapping::is_scifs_file;
-pub use node::{info, is_on_mount};
-pub use registry::init;
+pub use api::map::is_scifs_file;
+pub use api::node::{info, is_on_mount};
+pub use api::segment::{Access, Guard, Segment};
+pub use api::{attach, ranges, raw, threads};
+pub use error::{Error, Why, advice};
+pub use mapping::inherit::recreates_mappings;
+pub use primitives::Woken;
+pub use process::range_locks::Mode;
+pub use process::{ForkHooks, set_fork_hooks};
 pub use rustix::io::Errno;
 pub use scifs_abi as abi;
 pub use scifs_abi::packets;
-pub use segment::{Access, Guard, Segment};
-pub use sync::{Woken, barrier};
+pub use sync::barrier::barrier;
+pub use sync::lazy;
+
+/// Installs the handlers for fork and thread exit. Idempotent, and implied by the first mapping.
+pub fn init() {
+    threads::init();
+}

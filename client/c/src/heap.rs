@@ -12,8 +12,9 @@ use std::ffi::{CStr, c_char, c_int, c_void};
 use std::os::unix::fs::MetadataExt;
 use std::ptr::{NonNull, null_mut};
 use std::sync::atomic::{AtomicPtr, AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard, Once, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use scifs_client::ForkHooks;
 use scifs_heap::{Error, Heap};
 
 use crate::calls::path;
@@ -41,21 +42,18 @@ fn lock_opens() -> OpensGuard {
     thread_local! {
         static FORK_GUARD: Cell<Option<OpensGuard>> = const { Cell::new(None) };
     }
-    extern "C" fn before_fork() {
-        let _ = FORK_GUARD.try_with(|guard| guard.set(Some(lock_opens())));
+    fn before_fork() {
+        let _ = FORK_GUARD.try_with(|guard| guard.set(Some(lock())));
     }
-    extern "C" fn after_fork() {
+    fn after_fork() {
         let _ = FORK_GUARD.try_with(Cell::take);
     }
-    static HANDLERS: Once = Once::new();
-    HANDLERS.call_once(|| {
-        // The handler that is registered last runs first, as the lock order requires.
-        scifs_client::threads::init();
-        scifs_client::init();
-        // SAFETY: the handlers belong to this library, which is never unloaded.
-        unsafe { nix::libc::pthread_atfork(Some(before_fork), Some(after_fork), Some(after_fork)) };
-    });
-    OPENS.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock() -> OpensGuard {
+        OPENS.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+    // Setting the hooks every time needs no `Once`, which a fork could leave incomplete in the child.
+    scifs_client::set_fork_hooks(ForkHooks { prepare: before_fork, parent: after_fork, child: after_fork });
+    lock()
 }
 
 pub(crate) fn is_heap(address: *const c_void) -> bool {

@@ -21,7 +21,7 @@ mod verbose;
 use std::panic::catch_unwind;
 
 use nix::errno::Errno;
-use scifs_client::{ranges, threads};
+use scifs_client::ranges;
 
 /// Initializes the library at load time, so that a vfork child cannot be the first to do so. Fork handlers
 /// that the application registers later may then lock SciFS mutexes.
@@ -31,7 +31,6 @@ static INIT: extern "C" fn() = init;
 
 extern "C" fn init() {
     let _ = catch_unwind(|| {
-        threads::init();
         scifs_client::init();
         pthread::init();
         shm::directory();
@@ -40,7 +39,7 @@ extern "C" fn init() {
 
 /// Shares the table of mappings with libscifs.
 #[unsafe(no_mangle)]
-extern "C" fn scifs_preload_ranges_v2() -> &'static ranges::Table {
+extern "C" fn scifs_preload_ranges_v3() -> &'static ranges::Table {
     ranges::own_table()
 }
 

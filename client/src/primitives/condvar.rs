@@ -4,9 +4,9 @@
 //! The notifier lowers the bound, not the woken thread. A waiter that dies therefore costs one needless
 //! system call, and the memory may be reused as soon as the last waiter has been notified.
 
-use super::host::{Clock, Host, Limit, Waiter};
+use super::host::{Clock, Host, Limit, Waiter, Woken};
 use super::word::{Half, Word};
-use crate::{Error, Woken};
+use crate::error::Error;
 
 const ONE_WAITER: u64 = 1 << 32;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use rustix::time::{ClockId, clock_gettime};
 
 use super::word::{Half, Word};
-use crate::{Error, Woken};
+use crate::error::Error;
 
 /// A sleeper first rechecks after this long, in case the thread that should wake it has died.
 pub(super) const RECHECK_FIRST: Duration = Duration::from_millis(50);
@@ -21,7 +21,8 @@ impl ProcessId {
 
     /// Uses the low [`Self::BITS`] bits, unless they are zero. That value is reserved.
     pub fn new(bits: u64) -> Option<Self> {
-        Some(Self(bits & ((1 << Self::BITS) - 1))).filter(|id| id.0 != 0)
+        let id = bits & ((1 << Self::BITS) - 1);
+        (id != 0).then_some(Self(id))
     }
 
     pub fn get(self) -> u64 {
@@ -85,6 +86,16 @@ impl Limit {
     }
 }
 
+/// The outcome of a futex wait. Always recheck the futex word afterwards.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Woken {
+    Notified,
+    /// The word did not have the expected value, so the call did not sleep.
+    OtherValue,
+    TimedOut,
+    Interrupted,
+}
+
 /// The services that the primitives use. All addresses are within one mapping.
 pub trait Host {
     /// Sleeps until woken, provided that the 32-bit word at `address` equals `expected`.
@@ -106,7 +117,9 @@ pub trait Host {
 
     /// Sleeps for at most this long. Unlike [`std::thread::sleep`], it is not a cancellation point.
     fn sleep(&self, time: Duration) {
-        let _ = time.try_into().map(|time| rustix::thread::nanosleep(&time));
+        if let Ok(time) = time.try_into() {
+            let _ = rustix::thread::nanosleep(&time);
+        }
     }
 
     fn now(&self, clock: Clock) -> Duration {
@@ -145,13 +158,17 @@ impl<'h, H: Host + ?Sized> Waiter<'h, H> {
 
     /// Sleeps while a half of the word is as in `seen`, but only until the next recheck is due.
     pub(super) fn wait(&mut self, word: &Word, half: Half, seen: u64) -> Result<Woken, Error> {
-        let (remaining, now) = (self.remaining()?, self.host.now(Clock::Monotonic));
+        let remaining = self.remaining()?;
+        let now = self.host.now(Clock::Monotonic);
         let due = self.due.take().unwrap_or(now + self.recheck);
         let woken = match due.checked_sub(now) {
             Some(time) => self.host.wait(word.address(half), half.of(seen), time.min(remaining))?,
             None => Woken::TimedOut,
         };
-        self.due = Some(due).filter(|_| woken == Woken::Interrupted);
+        if woken == Woken::Interrupted {
+            // Frequent signals must not postpone the recheck for ever.
+            self.due = Some(due);
+        }
         if woken == Woken::TimedOut {
             self.recheck = (self.recheck * 2).min(RECHECK_MAX);
         }
@@ -159,6 +176,7 @@ impl<'h, H: Host + ?Sized> Waiter<'h, H> {
     }
 
     pub(super) fn sleep(&self, time: Duration) -> Result<(), Error> {
-        self.remaining().map(|left| self.host.sleep(left.min(time)))
+        self.host.sleep(self.remaining()?.min(time));
+        Ok(())
     }
 }

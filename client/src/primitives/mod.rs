@@ -15,7 +15,7 @@ mod tests;
 mod word;
 
 pub use condvar::{Condvar, Ticket};
-pub use host::{Clock, Host, Limit, ProcessId, ThreadId};
+pub use host::{Clock, Host, Limit, ProcessId, ThreadId, Woken};
 pub use mutex::{Acquired, Mutex, Robustness};
 pub use rwlock::{RwLock, Share};
 pub use semaphore::Semaphore;

@@ -7,9 +7,9 @@
 
 use std::time::Duration;
 
-use super::host::{Host, Limit, ProcessId, ThreadId, Waiter};
+use super::host::{Host, Limit, ProcessId, ThreadId, Waiter, Woken};
 use super::word::{Half, Word};
-use crate::{Error, Woken};
+use crate::error::Error;
 
 /// Threads may be waiting on the low half.
 const SLEEPERS: u64 = 1;

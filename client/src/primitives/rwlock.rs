@@ -7,10 +7,10 @@
 
 use std::time::Duration;
 
-use super::host::{Host, Limit, ProcessId, ThreadId, Waiter};
+use super::host::{Host, Limit, ProcessId, ThreadId, Waiter, Woken};
 use super::mutex::{Acquired, Mutex, Robustness};
 use super::word::{Half, Word};
-use crate::{Error, Woken};
+use crate::error::Error;
 
 /// In `state`: a writer has passed all readers and has not unlocked yet.
 const WRITING: u64 = 1;

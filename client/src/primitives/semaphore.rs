@@ -1,9 +1,9 @@
 //! A counting semaphore in one word: the value in the low half and the number of waiters in the high half. A
 //! waiter that dies stays counted, which only costs system calls.
 
-use super::host::{Host, Limit, Waiter};
+use super::host::{Host, Limit, Waiter, Woken};
 use super::word::{Half, Word};
-use crate::{Error, Woken};
+use crate::error::Error;
 
 const ONE_WAITER: u64 = 1 << 32;
 

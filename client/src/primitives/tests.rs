@@ -10,7 +10,7 @@ use scifs_interleave as sim;
 
 use super::Robustness::{Robust, Stalled};
 use super::*;
-use crate::{Error, Woken};
+use crate::error::Error;
 
 const MICROSECOND: Duration = Duration::from_micros(1);
 

@@ -5,9 +5,17 @@
 use std::os::fd::{AsRawFd, BorrowedFd};
 
 use rustix::io::Errno;
+use scifs_abi as abi;
+use zerocopy::FromZeros;
 
 use super::from_nix;
-use crate::abi;
+
+/// The outcome of an ioctl that fills a structure.
+pub(crate) struct Reply<T> {
+    /// The return value of ioctl(2).
+    pub(crate) result: i32,
+    pub(crate) data: T,
+}
 
 macro_rules! none_ioctl {
     ($name:ident, $code:expr) => {
@@ -21,12 +29,12 @@ macro_rules! none_ioctl {
 
 macro_rules! read_ioctl {
     ($name:ident, $code:expr, $reply:ty) => {
-        pub(crate) fn $name(file: BorrowedFd<'_>) -> Result<(i32, [u8; <$reply>::BYTES]), Errno> {
-            nix::ioctl_read_bad!(raw, $code, u8);
-            let mut bytes = [0; <$reply>::BYTES];
-            // SAFETY: the buffer has the size encoded in the ioctl number.
-            let result = unsafe { raw(file.as_raw_fd(), bytes.as_mut_ptr()) }.map_err(from_nix)?;
-            Ok((result, bytes))
+        pub(crate) fn $name(file: BorrowedFd<'_>) -> Result<Reply<$reply>, Errno> {
+            nix::ioctl_read_bad!(raw, $code, $reply);
+            let mut data = <$reply>::new_zeroed();
+            // SAFETY: the structure has the size encoded in the ioctl number, and any contents are valid.
+            let result = unsafe { raw(file.as_raw_fd(), &mut data) }.map_err(from_nix)?;
+            Ok(Reply { result, data })
         }
     };
 }
@@ -34,10 +42,9 @@ macro_rules! read_ioctl {
 macro_rules! write_ioctl {
     ($name:ident, $code:expr, $request:ty) => {
         pub(crate) fn $name(file: BorrowedFd<'_>, request: &$request) -> Result<u32, Errno> {
-            nix::ioctl_write_ptr_bad!(raw, $code, u8);
-            let bytes = request.to_bytes();
-            // SAFETY: the buffer has the size encoded in the ioctl number.
-            unsafe { raw(file.as_raw_fd(), bytes.as_ptr()) }.map(i32::unsigned_abs).map_err(from_nix)
+            nix::ioctl_write_ptr_bad!(raw, $code, $request);
+            // SAFETY: the structure has the size encoded in the ioctl number.
+            unsafe { raw(file.as_raw_fd(), request) }.map(i32::unsigned_abs).map_err(from_nix)
         }
     };
 }

@@ -19,6 +19,10 @@ pub struct Request {
     pub offset: u64,
 }
 
+pub(crate) fn page_bytes() -> usize {
+    rustix::param::page_size()
+}
+
 /// Calls mmap(2).
 ///
 /// # Safety

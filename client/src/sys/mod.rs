@@ -1,19 +1,25 @@
-//! System call wrappers.
+//! System call wrappers, and descriptors that survive in an arbitrary program.
 
 mod cancel;
+mod descriptor;
 mod exit;
 mod fork;
 pub(crate) mod ioctl;
+mod lock;
 mod memory;
+mod mountinfo;
 mod record_lock;
 mod userfault;
 
 pub use cancel::without_cancellation;
+pub(crate) use descriptor::{Descriptor, Identity, move_to_high_number};
 pub(crate) use exit::on_successful_exit;
-pub(crate) use fork::{AtFork, close_inherited, set_handlers};
-pub use fork::{init, is_vfork_child};
-pub(crate) use memory::{Range, dont_fork, protect, unmap};
+pub use fork::is_vfork_child;
+pub(crate) use fork::{at_fork, close_inherited, record_pid};
+pub(crate) use lock::Lock;
+pub(crate) use memory::{Range, dont_fork, page_bytes, protect, unmap};
 pub use memory::{Request, map};
+pub(crate) use mountinfo::find_mount;
 pub(crate) use record_lock::{Kind, set_lock};
 pub use userfault::{USER_MODE_ONLY_VARIABLE, allow_user_mode_only};
 pub(crate) use userfault::{allows_user_mode_only, userfault};

@@ -6,6 +6,7 @@
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::sync::OnceLock;
 
+use linux_raw_sys::general::{UFFD_USER_MODE_ONLY, USERFAULTFD_IOC};
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 use rustix::mm::UserfaultfdFlags;
@@ -13,7 +14,6 @@ use rustix::mm::UserfaultfdFlags;
 const DEVICE: &str = "/dev/userfaultfd";
 /// The environment variable that opts in to UFFD_USER_MODE_ONLY if its value is 1.
 pub const USER_MODE_ONLY_VARIABLE: &str = "SCIFS_USER_MODE_ONLY";
-const UFFD_USER_MODE_ONLY: UserfaultfdFlags = UserfaultfdFlags::from_bits_retain(1);
 
 static ALLOWED: OnceLock<bool> = OnceLock::new();
 
@@ -36,7 +36,9 @@ pub(crate) fn userfault() -> Result<OwnedFd, Errno> {
         other => other,
     };
     match full {
-        Err(Errno::PERM) if allows_user_mode_only() => create(UFFD_USER_MODE_ONLY),
+        Err(Errno::PERM) if allows_user_mode_only() => {
+            create(UserfaultfdFlags::from_bits_retain(UFFD_USER_MODE_ONLY))
+        }
         other => other,
     }
 }
@@ -49,7 +51,7 @@ fn create(flags: UserfaultfdFlags) -> Result<OwnedFd, Errno> {
 fn open_through_device() -> Result<OwnedFd, Errno> {
     let device = rustix::fs::open(DEVICE, OFlags::RDWR | OFlags::CLOEXEC, Mode::empty());
     let device = device.map_err(|_| Errno::PERM)?;
-    nix::ioctl_write_int_bad!(userfaultfd_ioc_new, nix::request_code_none!(0xAA, 0x00));
+    nix::ioctl_write_int_bad!(userfaultfd_ioc_new, nix::request_code_none!(USERFAULTFD_IOC, 0));
     // SAFETY: the argument is an integer, not a pointer.
     let new = unsafe { userfaultfd_ioc_new(device.as_raw_fd(), libc::O_CLOEXEC | libc::O_NONBLOCK) };
     let new = new.map_err(super::from_nix)?;

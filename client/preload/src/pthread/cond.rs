@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicI32};
 use libc::{
     PTHREAD_MUTEX_INITIALIZER, clockid_t, pthread_cond_t, pthread_condattr_t, pthread_mutex_t, timespec,
 };
+use scifs_client::ForkHooks;
 use scifs_client::primitives::Condvar;
 use scifs_client::threads::Context;
 
@@ -63,14 +64,13 @@ fn proxy() -> AnyMutex {
     AnyMutex(PROXY.mutex.get())
 }
 
-/// Registers a fork handler that resets the proxy, which another thread of the parent may hold.
+/// Makes a forked child reset the proxy, which another thread of the parent may hold.
 pub(crate) fn init() {
-    extern "C" fn in_child() {
+    fn in_child() {
         // SAFETY: the child has only one thread.
         unsafe { PROXY.mutex.get().write(PTHREAD_MUTEX_INITIALIZER) };
     }
-    // SAFETY: the handler belongs to this library, which is never unloaded.
-    unsafe { libc::pthread_atfork(None, None, Some(in_child)) };
+    scifs_client::set_fork_hooks(ForkHooks { prepare: || {}, parent: || {}, child: in_child });
 }
 
 /// Waits on a condition variable of either kind. `glibc` repeats the application's call with a given mutex,

@@ -9,16 +9,16 @@ use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::time::Duration;
 
 use rustix::fs::FallocateFlags;
+use scifs_abi::{DiffUnit, Info};
 
-use crate::abi::Info;
-use crate::attach::Why;
-use crate::error::Error;
-use crate::locks::{self, Mode};
-use crate::mapping::{self, Part};
-use crate::primitives::Object;
-use crate::registry::Mapping;
-use crate::sync::{self, Woken};
-use crate::{lazy, memory, node, raw};
+use super::map::{self, Part};
+use super::{memory, node, prefetch, raw};
+use crate::error::{Error, Why};
+use crate::mapping::open::Mapping;
+use crate::primitives::{Object, Woken};
+use crate::process::range_locks::Mode;
+use crate::sync::{futex, lazy, range_lock};
+use crate::sys;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
@@ -51,32 +51,32 @@ pub struct Segment {
 impl Segment {
     /// Maps the whole file at its cluster-wide address.
     pub fn map(path: impl AsRef<Path>, access: Access) -> Result<Self, Error> {
-        mapping::map(path.as_ref(), access.protection()).map(|mapping| Self { mapping })
+        map::map(path.as_ref(), access.protection()).map(|mapping| Self { mapping })
     }
 
     /// Works like [`Self::map`] on a file that is open already. `path` only names it in errors.
     pub fn map_file(path: impl AsRef<Path>, file: OwnedFd, access: Access) -> Result<Self, Error> {
-        mapping::map_file(path.as_ref(), file, access.protection()).map(|mapping| Self { mapping })
+        map::map_file(path.as_ref(), file, access.protection()).map(|mapping| Self { mapping })
     }
 
     /// Maps the whole file at an address chosen by the kernel. Suitable for data without pointers.
     pub fn map_anywhere(path: impl AsRef<Path>, access: Access) -> Result<Self, Error> {
         let part = Part { address: None, offset: 0, length: None };
-        mapping::map_at(path.as_ref(), access.protection(), part).map(|mapping| Self { mapping })
+        map::map_at(path.as_ref(), access.protection(), part).map(|mapping| Self { mapping })
     }
 
     pub fn address(&self) -> usize {
-        self.mapping.address
+        self.mapping.address()
     }
 
     /// Returns the length of the mapping, which is the size the file had when it was mapped.
     pub fn length(&self) -> usize {
-        self.mapping.length
+        self.mapping.length()
     }
 
     /// Returns a pointer to the first byte, valid until the segment is dropped.
     pub fn as_ptr(&self) -> *mut u8 {
-        std::ptr::with_exposed_provenance_mut(self.mapping.address)
+        std::ptr::with_exposed_provenance_mut(self.mapping.address())
     }
 
     /// Returns why the mapping uses the slower FUSE path, or `None` if it uses the fast path.
@@ -96,7 +96,7 @@ impl Segment {
 
     /// Borrows the mutex or other object of [`crate::primitives`] at `offset`. The mapping must be writable.
     pub fn object<T: Object>(&self, offset: usize) -> Result<&T, Error> {
-        if !self.mapping.writable() {
+        if !self.mapping.is_writable() {
             return Err(Error::Protection);
         }
         let object = memory::object(&self.mapping, offset)?;
@@ -108,7 +108,7 @@ impl Segment {
 
     /// Returns whether the file is lazily consistent.
     pub fn is_lazy(&self) -> bool {
-        self.mapping.is_lazy
+        self.mapping.file.is_lazy
     }
 
     /// Makes the pages of a range strictly coherent on this node, so that atomic instructions work there.
@@ -121,9 +121,9 @@ impl Segment {
     /// Racing stores to a word then leave one of their values, but nodes must not write different parts of
     /// it.
     pub fn set_diff_unit(&self, offset: usize, length: usize, unit: u32) -> Result<(), Error> {
-        let request = crate::abi::DiffUnit { offset: offset as u64, bytes: length as u64, unit, reserved: 0 };
-        let set = self.mapping.file.get().and_then(|file| crate::sys::ioctl::diff_unit(file, &request));
-        set.map(drop).map_err(|errno| Error::Node { what: "setting the unit of diffs", errno })
+        let request = DiffUnit { offset: offset as u64, bytes: length as u64, unit, reserved: 0 };
+        let set = self.mapping.descriptor().and_then(|file| sys::ioctl::diff_unit(file, &request));
+        set.map(drop).map_err(Error::node("setting the unit of diffs"))
     }
 
     /// Blocks until earlier stores to lazy files are visible on all nodes; see [`lazy::release`].
@@ -133,8 +133,8 @@ impl Segment {
 
     /// Blocks until earlier stores have reached the file's replicas, like msync(2) with MS_SYNC.
     pub fn sync(&self) -> Result<(), Error> {
-        let synced = self.mapping.file.get().and_then(rustix::fs::fsync);
-        synced.map_err(|errno| Error::Node { what: "syncing the file", errno })
+        let synced = self.mapping.descriptor().and_then(rustix::fs::fsync);
+        synced.map_err(Error::node("syncing the file"))
     }
 
     /// Orders later loads after a release that the caller has learned of. It is only a fence.
@@ -162,7 +162,7 @@ impl Segment {
 
     fn lock_range(&self, offset: usize, length: usize, mode: Mode, wait: bool) -> Result<Guard<'_>, Error> {
         let address = self.at(offset);
-        locks::lock(address, length, mode, wait)?;
+        range_lock::lock(address, length, mode, wait)?;
         Ok(Guard { _segment: self, address, length, mode })
     }
 
@@ -183,7 +183,7 @@ impl Segment {
         width: usize,
         timeout: Option<Duration>,
     ) -> Result<Woken, Error> {
-        match sync::wait(self.at(offset), expected, width, timeout) {
+        match futex::wait(self.at(offset), expected, width, timeout) {
             Ok(()) => Ok(Woken::Notified),
             Err(Error::OtherValue) => Ok(Woken::OtherValue),
             Err(Error::TimedOut) => Ok(Woken::TimedOut),
@@ -194,37 +194,35 @@ impl Segment {
 
     /// Wakes up to `count` waiters on the futex word and returns the number woken.
     pub fn notify(&self, offset: usize, count: u32) -> Result<u32, Error> {
-        sync::notify(self.at(offset), count)
+        futex::notify(self.at(offset), count)
     }
 
     /// Starts fetching pages to this node, without waiting for them.
     pub fn prefetch(&self, offset: usize, length: usize, mode: Mode) -> Result<(), Error> {
-        sync::prefetch(self.at(offset), length, mode)
+        prefetch::prefetch(self.at(offset), length, mode)
     }
 
     /// Fetches ranges, given as offset, length and mode, concurrently. Blocks until all have arrived.
     pub fn prefetch_vectored(&self, ranges: &[(usize, usize, Mode)]) -> Result<(), Error> {
-        sync::prefetch_vectored(ranges.iter().map(|&(offset, length, mode)| (self.at(offset), length, mode)))
+        let ranges: Vec<_> =
+            ranges.iter().map(|&(offset, length, mode)| (self.at(offset), length, mode)).collect();
+        prefetch::prefetch_vectored(&ranges)
     }
 
     /// Frees the memory of a range on all nodes. It then reads as zeros.
     pub fn punch_hole(&self, offset: usize, length: usize) -> Result<(), Error> {
-        let (flags, offset) = (FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, offset as u64);
-        let punch = |file| rustix::fs::fallocate(file, flags, offset, length as u64);
-        self.mapping
-            .file
-            .get()
-            .and_then(punch)
-            .map_err(|errno| Error::Node { what: "punching a hole", errno })
+        let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+        let punch = |file| rustix::fs::fallocate(file, flags, offset as u64, length as u64);
+        self.mapping.descriptor().and_then(punch).map_err(Error::node("punching a hole"))
     }
 
     /// Returns the statistics of the node through which the file is mapped.
     pub fn info(&self) -> Result<Info, Error> {
-        node::info_of(self.mapping.file.get())
+        node::info_of(self.mapping.descriptor())
     }
 
     fn at(&self, offset: usize) -> usize {
-        self.mapping.address.saturating_add(offset)
+        self.mapping.address().saturating_add(offset)
     }
 }
 
@@ -232,7 +230,7 @@ impl Drop for Segment {
     fn drop(&mut self) {
         // Call `release` first to learn whether publishing lazy stores fails.
         // SAFETY: all references into the mapping borrow from `self`.
-        let _ = unsafe { mapping::unmap(self.mapping.address) };
+        let _ = unsafe { map::unmap(self.mapping.address()) };
     }
 }
 
@@ -248,6 +246,6 @@ pub struct Guard<'s> {
 impl Drop for Guard<'_> {
     fn drop(&mut self) {
         // If the daemon has exited, the lock is already released.
-        let _ = locks::unlock(self.address, self.length, self.mode);
+        let _ = range_lock::unlock(self.address, self.length, self.mode);
     }
 }

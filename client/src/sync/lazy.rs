@@ -8,28 +8,32 @@ use std::os::fd::BorrowedFd;
 use std::sync::atomic::{Ordering, fence};
 
 use rustix::io::Errno;
+use scifs_abi::{KeyedPin, Pin};
 
-use crate::abi::{KeyedPin, Pin};
 use crate::error::Error;
-use crate::pinned::PAGE_BYTES;
-use crate::ranges::{self, File, Range};
-use crate::registry::registry;
-use crate::{control, sys, threads};
+use crate::mapping::control;
+use crate::mapping::open::Mapping;
+use crate::mapping::pinned::PAGE_BYTES;
+use crate::mapping::table::{self, File, Range};
+use crate::{process, sys};
 
 /// Returns whether atomic instructions on a non-empty part of `range` are known to work across nodes.
 /// Async-signal-safe.
 #[inline]
 pub(crate) fn is_strict(range: &Range, address: usize, bytes: usize) -> bool {
-    let is_pinned = |address| ranges::pinned().contains(address);
-    !range.file.is_lazy || bytes <= PAGE_BYTES && is_pinned(address) && is_pinned(address + bytes - 1)
+    if !range.file.is_lazy {
+        return true;
+    }
+    // The cache records only the first and the last page of a request.
+    bytes <= PAGE_BYTES && table::pinned().contains(address) && table::pinned().contains(address + bytes - 1)
 }
 
-/// Makes a range within one mapping strictly coherent on this node.
+/// Makes the pages of a range within one mapping strictly coherent on this node.
 pub(crate) fn pin(address: usize, bytes: usize) -> Result<(), Error> {
     if bytes == 0 {
         return Err(Error::NoLength);
     }
-    let range = ranges::require(address)?;
+    let range = process::require_range(address)?;
     if bytes > range.end - address {
         return Err(Error::NotMapped { address });
     }
@@ -37,8 +41,12 @@ pub(crate) fn pin(address: usize, bytes: usize) -> Result<(), Error> {
         return Ok(());
     }
     // The control file is out of reach if only the file itself is mounted, as in a container.
-    let mapping = registry().containing(address, bytes).ok();
-    request_pin(&range, address, bytes, mapping.as_ref().and_then(|mapping| mapping.file.get().ok()))
+    let mapping = process::current().mapping_of(&range.file);
+    request_pin(&range, address, bytes, descriptor_of(mapping.as_deref()))
+}
+
+fn descriptor_of(mapping: Option<&Mapping>) -> Option<BorrowedFd<'_>> {
+    mapping?.descriptor().ok()
 }
 
 /// Pins through a descriptor of the file, or else the control file. Async-signal-safe.
@@ -55,9 +63,9 @@ pub(crate) fn request_pin(
         Some(file) => sys::ioctl::pin(file, &pin),
         None => control::call(range.file.device, |control| sys::ioctl::keyed_pin(control, &keyed)),
     };
-    pinned.map_err(|errno| Error::Node { what: "making a page strict", errno })?;
-    ranges::pinned().insert(address);
-    ranges::pinned().insert(address + bytes - 1);
+    pinned.map_err(Error::node("making a page strict"))?;
+    table::pinned().insert(address);
+    table::pinned().insert(address + bytes - 1);
     Ok(())
 }
 
@@ -65,18 +73,18 @@ pub(crate) fn request_pin(
 /// through this library or under `scifs exec`, and is only a fence if none of them is lazy.
 pub fn release() -> Result<(), Error> {
     fence(Ordering::SeqCst);
-    threads::init();
+    let process = process::current();
+    // A release covers a whole mount, so one for each device is enough.
     let mut released = Vec::new();
     while let Some(range) =
-        ranges::search(|range| range.file.is_lazy && !released.contains(&range.file.device))
+        table::search(|range| range.file.is_lazy && !released.contains(&range.file.device))
     {
         let device = range.file.device;
-        let mapping = registry()
-            .mappings
-            .values()
-            .find(|mapping| mapping.is_lazy && mapping.file.device() == device)
-            .cloned();
-        release_through(range.file, mapping.as_ref().and_then(|mapping| mapping.file.get().ok()))?;
+        let files = process.files.lock();
+        let mapping =
+            files.mappings.iter().find(|open| open.file.is_lazy && open.file.device == device).cloned();
+        drop(files);
+        release_through(range.file, descriptor_of(mapping.as_deref()))?;
         released.push(device);
     }
     Ok(())
@@ -84,21 +92,25 @@ pub fn release() -> Result<(), Error> {
 
 /// Performs a release on the mount of a lazy file, through one of its files or else its control file.
 pub(crate) fn release_through(lazy: File, file: Option<BorrowedFd<'_>>) -> Result<(), Error> {
-    let keyed =
-        || control::call(lazy.device, |control| sys::ioctl::keyed_release(control, &lazy.key).map(drop));
-    let released = file.map_or_else(keyed, sys::ioctl::release);
-    released.map_err(|errno| Error::Node { what: "publishing stores", errno })
+    let released = match file {
+        Some(file) => sys::ioctl::release(file),
+        None => control::call(lazy.device, |control| sys::ioctl::keyed_release(control, &lazy.key)).map(drop),
+    };
+    released.map_err(Error::node("publishing stores"))
 }
 
 /// Performs a release on the mount of each lazy mapping that overlaps `start..end`. Async-signal-safe.
 pub fn release_range(start: usize, mut end: usize) -> Result<(), Errno> {
-    let mut released = None;
-    while let Some(Range { start: next, file, .. }) = ranges::overlapping(start, end).filter(|_| start < end)
+    // A set of devices would allocate, so only adjacent repetitions are skipped.
+    let mut last_released = None;
+    while start < end
+        && let Some(range) = table::overlapping(start, end)
     {
-        if file.is_lazy && released.replace(file.device) != Some(file.device) {
-            release_through(file, None).map_err(|_| Errno::IO)?;
+        if range.file.is_lazy && last_released != Some(range.file.device) {
+            release_through(range.file, None).map_err(|_| Errno::IO)?;
+            last_released = Some(range.file.device);
         }
-        end = next;
+        end = range.start;
     }
     Ok(())
 }
@@ -109,26 +121,28 @@ pub fn msync(start: usize, mut end: usize, flags: i32) -> Result<(), Errno> {
     if flags & libc::MS_SYNC == 0 {
         return release_range(start, end);
     }
-    let mut synced = None;
-    while let Some(Range { start: next, file, .. }) = ranges::overlapping(start, end).filter(|_| start < end)
+    let mut last_synced = None;
+    while start < end
+        && let Some(range) = table::overlapping(start, end)
     {
-        if synced.replace(file) != Some(file) {
-            sync(file, next).map_err(|_| Errno::IO)?;
+        if last_synced != Some(range.file.key) {
+            sync(range.file).map_err(|_| Errno::IO)?;
+            last_synced = Some(range.file.key);
         }
-        end = next;
+        end = range.start;
     }
     Ok(())
 }
 
-/// Syncs the file that is mapped at `address`.
-fn sync(file: File, address: usize) -> Result<(), Errno> {
+fn sync(file: File) -> Result<(), Errno> {
     match control::call(file.device, |control| sys::ioctl::keyed_sync(control, &file.key)) {
+        Ok(_) => Ok(()),
         // No part of the mount is accessible, for example after chroot(2).
         Err(Errno::NODEV | Errno::NOTDIR) => {
-            let mapping = registry().containing(address, 1).map_err(|_| Errno::IO)?;
-            rustix::fs::fsync(mapping.file.get()?)
+            let mapping = process::current().mapping_of(&file).ok_or(Errno::IO)?;
+            rustix::fs::fsync(mapping.descriptor()?)
         }
-        result => result.map(drop),
+        Err(errno) => Err(errno),
     }
 }
 
@@ -136,6 +150,6 @@ fn sync(file: File, address: usize) -> Result<(), Errno> {
 pub fn release_on_exit(file: File) {
     if file.is_lazy {
         // After a failure, the daemon's periodic release publishes the stores.
-        let _ = control::RELEASING.call(file.device, |_| Ok(()));
+        let _ = control::release_on_close(file.device);
     }
 }

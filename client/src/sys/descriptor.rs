@@ -5,15 +5,31 @@
 
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, IntoRawFd, OwnedFd, RawFd};
 
+use rustix::fs::{AtFlags, StatxFlags};
 use rustix::io::Errno;
-
-use crate::control::identity;
+use scifs_abi::INODE_BITS;
 
 const HIGH_NUMBER_MIN: RawFd = 900;
 
 /// Renumbers a descriptor if possible, since applications may rely on low numbers.
 pub(crate) fn move_to_high_number(file: OwnedFd) -> OwnedFd {
     rustix::io::fcntl_dupfd_cloexec(&file, HIGH_NUMBER_MIN).unwrap_or(file)
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Identity {
+    pub(crate) device: u64,
+    pub(crate) inode: u64,
+}
+
+impl Identity {
+    /// Reads the cached attributes, which avoids a FUSE request.
+    pub(crate) fn of(file: BorrowedFd<'_>) -> Result<Self, Errno> {
+        let flags = AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC;
+        let stat = rustix::fs::statx(file, c"", flags, StatxFlags::INO)?;
+        let device = rustix::fs::makedev(stat.stx_dev_major, stat.stx_dev_minor);
+        Ok(Self { device, inode: stat.stx_ino % (1 << INODE_BITS) })
+    }
 }
 
 #[derive(Debug)]
@@ -23,22 +39,22 @@ pub(crate) struct Descriptor {
     identity: Identity,
 }
 
-type Identity = (u64, u64);
-
 impl Descriptor {
     pub(crate) fn new(file: OwnedFd) -> Result<Self, Errno> {
-        let identity = identity(file.as_fd())?;
+        let identity = Identity::of(file.as_fd())?;
         Ok(Self { file: Some(file), identity })
     }
 
     /// Borrows the descriptor, or fails with EBADF if the application has closed it.
     pub(crate) fn get(&self) -> Result<BorrowedFd<'_>, Errno> {
-        let valid = self.file.as_ref().filter(|file| identity(file.as_fd()) == Ok(self.identity));
-        valid.map(AsFd::as_fd).ok_or(Errno::BADF)
+        match &self.file {
+            Some(file) if Identity::of(file.as_fd()) == Ok(self.identity) => Ok(file.as_fd()),
+            _ => Err(Errno::BADF),
+        }
     }
 
     pub(crate) fn device(&self) -> u64 {
-        self.identity.0
+        self.identity.device
     }
 
     /// Returns the raw descriptor without validating it.
@@ -65,10 +81,11 @@ mod tests {
     #[test]
     fn a_reused_descriptor_number_is_neither_used_nor_closed() {
         let memory = || rustix::fs::memfd_create("test", rustix::fs::MemfdFlags::CLOEXEC).unwrap();
-        let (valid, unrelated) = (Descriptor::new(memory()).unwrap(), memory());
+        let valid = Descriptor::new(memory()).unwrap();
+        let unrelated = memory();
         assert!(valid.get().is_ok());
         let number = valid.number().unwrap();
-        let identity = (0, 0);
+        let identity = Identity { device: 0, inode: 0 };
         let reused = Descriptor { file: Some(unrelated), identity };
         let other = reused.number().unwrap();
         assert_eq!(reused.get().map(drop), Err(Errno::BADF));

@@ -18,35 +18,47 @@ const STRIDE: usize = 10_127;
 #[repr(transparent)]
 pub(crate) struct PinnedPages([AtomicU64; ENTRIES]);
 
+/// Where the cache records one page.
+struct Slot<'cache> {
+    entry: &'cache AtomicU64,
+    tag: u64,
+    bit: u64,
+}
+
 impl PinnedPages {
     pub(crate) const fn new() -> Self {
         Self([const { AtomicU64::new(0) }; ENTRIES])
     }
 
-    /// Returns the entry, the tag and the bit of an address.
     #[inline]
-    fn locate(&self, address: usize) -> (&AtomicU64, u64, u64) {
+    fn locate(&self, address: usize) -> Slot<'_> {
         let page = address / PAGE_BYTES;
         let group = page / PAGES_PER_ENTRY;
         let tag = group / ENTRIES;
-        (&self.0[(group + tag * STRIDE) % ENTRIES], tag as u64, 1 << (page % PAGES_PER_ENTRY))
+        let entry = &self.0[(group + tag * STRIDE) % ENTRIES];
+        Slot { entry, tag: tag as u64, bit: 1 << (page % PAGES_PER_ENTRY) }
     }
 
     #[inline]
     pub(crate) fn contains(&self, address: usize) -> bool {
-        let (entry, tag, bit) = self.locate(address);
+        let Slot { entry, tag, bit } = self.locate(address);
         let entry = entry.load(Acquire);
         entry >> 32 == tag && entry & bit != 0
     }
 
     pub(crate) fn insert(&self, address: usize) {
-        let (entry, tag, bit) = self.locate(address);
+        let Slot { entry, tag, bit } = self.locate(address);
         let add = |old: u64| Some(if old >> 32 == tag { old } else { tag << 32 } | bit);
         let _ = entry.fetch_update(Release, Relaxed, add);
     }
 
     pub(crate) fn clear(&self) {
-        self.0.iter().filter(|entry| entry.load(Relaxed) != 0).for_each(|entry| entry.store(0, Relaxed));
+        for entry in &self.0 {
+            // A store to every entry would make the kernel allocate the whole array.
+            if entry.load(Relaxed) != 0 {
+                entry.store(0, Relaxed);
+            }
+        }
     }
 }
 

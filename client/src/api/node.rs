@@ -4,14 +4,15 @@ use std::os::fd::BorrowedFd;
 
 use nix::sys::statfs::{FUSE_SUPER_MAGIC, fstatfs};
 use rustix::io::Errno;
+use scifs_abi::{self as abi, Info};
 
-use crate::abi::{self, Info};
 use crate::error::Error;
-use crate::{mount, sys};
+use crate::process::{self, default_mount};
+use crate::sys;
 
 /// Returns the statistics of the default mount's node.
 pub fn info() -> Result<Info, Error> {
-    info_of(mount::default_mount()?.get())
+    info_of(default_mount::open(process::current())?.get())
 }
 
 /// Returns whether a file or directory is on a SciFS mount.
@@ -20,11 +21,11 @@ pub fn is_on_mount(file: BorrowedFd<'_>) -> bool {
     is_fuse && !matches!(sys::ioctl::info(file), Err(Errno::NOTTY | Errno::NOSYS | Errno::INVAL))
 }
 
-pub(crate) fn info_of(file: Result<BorrowedFd<'_>, Errno>) -> Result<Info, Error> {
-    let (_, reply) = file.and_then(sys::ioctl::info).map_err(|errno| match errno {
+pub(super) fn info_of(file: Result<BorrowedFd<'_>, Errno>) -> Result<Info, Error> {
+    let reply = file.and_then(sys::ioctl::info).map_err(|errno| match errno {
         Errno::NOTTY | Errno::NOSYS => Error::NotOffered { what: "statistics" },
         errno => Error::Node { what: "reading node statistics", errno },
     })?;
-    let info = Info::from_bytes(&reply).map_err(|_| Error::Version)?;
+    let info = reply.data;
     if info.version == abi::VERSION { Ok(info) } else { Err(Error::Version) }
 }

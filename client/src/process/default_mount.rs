@@ -10,9 +10,10 @@ use std::sync::Arc;
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 
-use crate::control;
+use super::state::Process;
 use crate::error::Error;
-use crate::registry::{Mapping, registry};
+use crate::mapping::open::Mapping;
+use crate::sys;
 
 const VARIABLE: &str = "SCIFS_MOUNT";
 
@@ -26,15 +27,15 @@ pub(crate) enum MountHandle {
 impl MountHandle {
     pub(crate) fn get(&self) -> Result<BorrowedFd<'_>, Errno> {
         match self {
-            Self::Mapped(mapping) => mapping.file.get(),
+            Self::Mapped(mapping) => mapping.descriptor(),
             Self::Directory(directory) => Ok(directory.as_fd()),
         }
     }
 }
 
-pub(crate) fn default_mount() -> Result<MountHandle, Error> {
-    let mapped = registry().mappings.values().min_by_key(|mapping| mapping.number).cloned();
-    if let Some(mapping) = mapped {
+pub(crate) fn open(process: &Process) -> Result<MountHandle, Error> {
+    let oldest = process.files.lock().mappings.iter().next().cloned();
+    if let Some(mapping) = oldest {
         return Ok(MountHandle::Mapped(mapping));
     }
     let path = match std::env::var_os(VARIABLE) {
@@ -47,20 +48,29 @@ pub(crate) fn default_mount() -> Result<MountHandle, Error> {
     Ok(MountHandle::Directory(directory))
 }
 
-/// Returns the device and path of each SciFS mount.
-fn mounts() -> Vec<(u64, PathBuf)> {
+#[derive(Clone, Debug)]
+struct MountPoint {
+    device: u64,
+    path: PathBuf,
+}
+
+fn mounts() -> Vec<MountPoint> {
     let mut mounts = Vec::new();
-    control::find_mount(|device, path| {
-        mounts.push((device, PathBuf::from(OsStr::from_bytes(path.to_bytes()))));
+    sys::find_mount(|mount| {
+        let path = PathBuf::from(OsStr::from_bytes(mount.path.to_bytes()));
+        mounts.push(MountPoint { device: mount.device, path });
         None::<()>
     });
     mounts
 }
 
 /// Returns the path of the only mount. Bind mounts count once.
-fn single_mount(mut mounts: Vec<(u64, PathBuf)>) -> Result<PathBuf, Error> {
-    let (device, path) = mounts.pop().ok_or(Error::NoMount)?;
-    if mounts.iter().all(|(other, _)| *other == device) { Ok(path) } else { Err(Error::WhichMount) }
+fn single_mount(mut mounts: Vec<MountPoint>) -> Result<PathBuf, Error> {
+    let last = mounts.pop().ok_or(Error::NoMount)?;
+    if mounts.iter().any(|other| other.device != last.device) {
+        return Err(Error::WhichMount);
+    }
+    Ok(last.path)
 }
 
 #[cfg(test)]
@@ -69,10 +79,11 @@ mod tests {
 
     #[test]
     fn the_default_mount_must_be_the_only_one_apart_from_bind_mounts() {
-        let mut mounts = vec![(53, "/a b".into()), (53, "/bound".into())];
+        let mount = |device, path: &str| MountPoint { device, path: path.into() };
+        let mut mounts = vec![mount(53, "/a b"), mount(53, "/bound")];
         assert_eq!(single_mount(mounts.clone()), Ok("/bound".into()));
         assert_eq!(single_mount(Vec::new()), Err(Error::NoMount));
-        mounts.push((61, "/c".into()));
+        mounts.push(mount(61, "/c"));
         assert_eq!(single_mount(mounts), Err(Error::WhichMount));
     }
 }

@@ -7,18 +7,18 @@ use rustix::io::Errno;
 use rustix::net::sockopt::{Timeout, set_socket_timeout, socket_cookie};
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
 use rustix::rand::{GetRandomFlags, getrandom};
-
-use crate::abi::{
-    self, Connect, Done, Fork, ForkKey, Forked, Hello, Inherit, Inherited, Map, Name, Segment, Ticket,
-    Welcome, kind,
+use scifs_abi::{
+    self as abi, Connect, Done, Fork, ForkKey, Forked, Hello, Inherit, Inherited, Map, Name, Segment, Ticket,
+    Welcome, kind, packets,
 };
-use crate::attach::Why;
-use crate::descriptor::{Descriptor, move_to_high_number};
-use crate::packets;
-use crate::sys;
+
+use crate::error::Why;
+use crate::sys::{self, Descriptor, Request, move_to_high_number};
 
 /// Send and receive timeout.
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// The step that fails if a request or its reply is not delivered.
+pub(super) const COMMUNICATING: &str = "communicate with the daemon";
 
 #[derive(Debug)]
 pub(crate) struct Session {
@@ -60,8 +60,8 @@ impl Session {
     fn start(name: Name, socket: Descriptor, userfault: &OwnedFd) -> Result<Self, Why> {
         let mut session = Self { name, socket: Some(socket), follows_forks: false, fork_key: None };
         let hello = Hello { kind: kind::HELLO, version: abi::VERSION };
-        let (reply, _) = session.call(&hello.to_bytes(), Some(userfault.as_fd()))?;
-        let welcome = Welcome::from_bytes(&reply).map_err(|_| Why::Version)?;
+        let reply = session.call(&hello.to_bytes(), Some(userfault.as_fd()))?;
+        let welcome = Welcome::from_bytes(&reply.packet).map_err(|_| Why::Version)?;
         check_status("pass the userfaultfd", welcome.errno)?;
         session.follows_forks = welcome.flags & abi::FOLLOWS_FORKS != 0;
         Ok(session)
@@ -74,18 +74,38 @@ impl Session {
     /// Exchanges a ticket for the file's memfd.
     pub(crate) fn segment(&mut self, ticket: Ticket) -> Result<OwnedFd, Why> {
         let request = Segment { kind: kind::SEGMENT, reserved: 0, ticket };
-        let (reply, memory) = self.call(&request.to_bytes(), None)?;
-        let done = Done::from_bytes(&reply).map_err(|_| Why::Version)?;
+        let reply = self.call(&request.to_bytes(), None)?;
+        let done = Done::from_bytes(&reply.packet).map_err(|_| Why::Version)?;
         check_status("obtain the memfd", done.errno)?;
-        memory.ok_or(Why::Version)
+        reply.file.ok_or(Why::Version)
     }
 
-    /// Asks the daemon to serve faults in this range.
-    pub(crate) fn map(&mut self, inode: u64, address: usize, bytes: u64, offset: u64) -> Result<(), Why> {
-        let request = Map { kind: kind::MAP, reserved: 0, inode, address: address as u64, bytes, offset };
-        let (reply, _) = self.call(&request.to_bytes(), None)?;
-        let done = Done::from_bytes(&reply).map_err(|_| Why::Version)?;
-        check_status("register the mapping", done.errno)
+    /// Registers a PROT_NONE mapping of a file's memfd with the daemon, and gives it the requested
+    /// protection.
+    ///
+    /// # Safety
+    /// The caller must own the range, and there must be no references into it.
+    #[allow(unsafe_code)]
+    pub(crate) unsafe fn activate(&mut self, inode: u64, request: &Request) -> Result<(), Why> {
+        let Request { address, length, protection, offset, .. } = *request;
+        let map = Map {
+            kind: kind::MAP,
+            reserved: 0,
+            inode,
+            address: address as u64,
+            bytes: length as u64,
+            offset,
+        };
+        let reply = self.call(&map.to_bytes(), None)?;
+        let done = Done::from_bytes(&reply.packet).map_err(|_| Why::Version)?;
+        check_status("register the mapping", done.errno)?;
+        if !self.follows_forks {
+            // A child would access the memfd without a userfaultfd, and so bypass the protocol.
+            sys::dont_fork(address, length).map_err(Why::failed("set MADV_DONTFORK"))?;
+        }
+        // SAFETY: guaranteed by the caller.
+        unsafe { sys::protect(address, length, protection) }
+            .map_err(Why::failed("set the mapping's protection"))
     }
 
     pub(crate) fn has_fork_key(&self) -> bool {
@@ -95,8 +115,8 @@ impl Session {
     /// Enables [`Self::prepare_fork`].
     pub(crate) fn register_fork_key(&mut self) -> Result<(), Why> {
         let request = ForkKey { kind: kind::FORK_KEY, reserved: 0, key: random()?, proof: random()? };
-        let (reply, _) = self.call(&request.to_bytes(), None)?;
-        let done = Done::from_bytes(&reply).map_err(|_| Why::Version)?;
+        let reply = self.call(&request.to_bytes(), None)?;
+        let done = Done::from_bytes(&reply.packet).map_err(|_| Why::Version)?;
         check_status("register a fork key", done.errno)?;
         self.fork_key = Some(request);
         Ok(())
@@ -106,34 +126,53 @@ impl Session {
     pub(crate) fn prepare_fork(&mut self) -> Result<ChildConnection, Why> {
         let ForkKey { key, proof, .. } = self.fork_key.ok_or(Why::Forks)?;
         let request = Fork { kind: kind::FORK, reserved: 0, key }.to_bytes();
-        let (reply, socket) = match self.call(&request, None) {
+        let reply = match self.call(&request, None) {
+            // The application has closed the socket. The key identifies this process on a new one.
             Err(Why::Lost) => call(&connect_by_name(&self.name).map_err(connect_failed)?, &request, None)?,
             result => result?,
         };
-        let forked = Forked::from_bytes(&reply).map_err(|_| Why::Version)?;
+        let forked = Forked::from_bytes(&reply.packet).map_err(|_| Why::Version)?;
         check_status("prepare for a fork", forked.errno)?;
-        let socket = socket.filter(|_| forked.proof == proof).ok_or(Why::Lost)?;
+        if forked.proof != proof {
+            // The daemon has exited, and another process has bound its name.
+            return Err(Why::Lost);
+        }
+        let socket = reply.file.ok_or(Why::Lost)?;
         Ok(ChildConnection { name: self.name, socket: configure(socket).map_err(connect_failed)? })
     }
 
-    /// Returns the inode and memfd of the next file that the parent had mapped.
-    pub(crate) fn inherit(&mut self) -> Result<Option<(u64, OwnedFd)>, Why> {
-        let (reply, memory) = self.call(&Inherit { kind: kind::INHERIT, reserved: 0 }.to_bytes(), None)?;
-        let inherited = Inherited::from_bytes(&reply).map_err(|_| Why::Version)?;
+    /// Returns the next file that the parent had mapped.
+    pub(crate) fn inherit(&mut self) -> Result<Option<InheritedFile>, Why> {
+        let reply = self.call(&Inherit { kind: kind::INHERIT, reserved: 0 }.to_bytes(), None)?;
+        let inherited = Inherited::from_bytes(&reply.packet).map_err(|_| Why::Version)?;
         if inherited.errno == libc::ENOENT {
             return Ok(None);
         }
         check_status("obtain the memfd", inherited.errno)?;
-        Ok(Some((inherited.inode, memory.ok_or(Why::Version)?)))
+        let memfd = reply.file.ok_or(Why::Version)?;
+        Ok(Some(InheritedFile { inode: inherited.inode, memfd }))
     }
 
     fn call(&mut self, request: &[u8], file: Option<BorrowedFd<'_>>) -> Result<Reply, Why> {
-        call(self.socket.as_ref().ok_or(Why::Lost)?, request, file).inspect_err(|_| self.socket = None)
+        let socket = self.socket.as_ref().ok_or(Why::Lost)?;
+        let reply = call(socket, request, file);
+        if reply.is_err() {
+            self.socket = None;
+        }
+        reply
     }
 }
 
-/// A packet and its descriptor.
-type Reply = (Vec<u8>, Option<OwnedFd>);
+#[derive(Debug)]
+pub(crate) struct InheritedFile {
+    pub(crate) inode: u64,
+    pub(crate) memfd: OwnedFd,
+}
+
+struct Reply {
+    packet: Vec<u8>,
+    file: Option<OwnedFd>,
+}
 
 fn call(socket: &Descriptor, request: &[u8], file: Option<BorrowedFd<'_>>) -> Result<Reply, Why> {
     let reply = socket.get().and_then(|socket| {
@@ -142,7 +181,7 @@ fn call(socket: &Descriptor, request: &[u8], file: Option<BorrowedFd<'_>>) -> Re
     });
     reply.map_err(|errno| match errno {
         Errno::BADF | Errno::PIPE | Errno::CONNRESET | Errno::NOTCONN => Why::Lost,
-        errno => Why::Failed { doing: "communicate with the daemon", errno },
+        errno => Why::Failed { doing: COMMUNICATING, errno },
     })
 }
 
@@ -156,8 +195,8 @@ fn userfault() -> Result<OwnedFd, Why> {
 fn random() -> Result<Ticket, Why> {
     let mut secret = Ticket::default();
     // Requests of up to 256 bytes are never short.
-    let result = getrandom(&mut secret, GetRandomFlags::empty());
-    result.map(|_| secret).map_err(|errno| Why::Failed { doing: "generate a fork key", errno })
+    getrandom(&mut secret, GetRandomFlags::empty()).map_err(Why::failed("generate a fork key"))?;
+    Ok(secret)
 }
 
 fn check_status(doing: &'static str, errno: i32) -> Result<(), Why> {
@@ -206,7 +245,7 @@ fn receive(socket: BorrowedFd<'_>) -> Result<Reply, Errno> {
     let (length, mut files) = packets::receive(socket, &mut packet, true)?;
     match packet.get(..length) {
         None | Some([]) => Err(Errno::PIPE),
-        Some(bytes) => Ok((bytes.to_vec(), files.pop())),
+        Some(bytes) => Ok(Reply { packet: bytes.to_vec(), file: files.pop() }),
     }
 }
 
@@ -225,11 +264,11 @@ mod tests {
         let file = rustix::fs::memfd_create("test", rustix::fs::MemfdFlags::CLOEXEC).unwrap();
         packets::send(client.as_fd(), b"with", Some(file.as_fd()), true).unwrap();
         packets::send(client.as_fd(), b"without", None, true).unwrap();
-        let (packet, got) = receive(daemon.as_fd()).unwrap();
+        let Reply { packet, file: got } = receive(daemon.as_fd()).unwrap();
         assert_eq!(packet, b"with");
         let inode = |file: &OwnedFd| rustix::fs::fstat(file).unwrap().st_ino;
         assert_eq!(inode(&got.unwrap()), inode(&file));
-        assert!(matches!(receive(daemon.as_fd()), Ok((packet, None)) if packet == b"without"));
+        assert!(matches!(receive(daemon.as_fd()), Ok(Reply { packet, file: None }) if packet == b"without"));
     }
 
     #[test]
@@ -239,7 +278,8 @@ mod tests {
             let (client, daemon) = pair();
             let reply = Forked { errno: 0, reserved: 0, proof }.to_bytes();
             packets::send(daemon.as_fd(), &reply, Some(pair().0.as_fd()), true).unwrap();
-            let (name, socket) = ([0; abi::NAME_BYTES], Descriptor::new(client).ok());
+            let name = [0; abi::NAME_BYTES];
+            let socket = Descriptor::new(client).ok();
             let mut session = Session { name, socket, follows_forks: false, fork_key: Some(fork_key) };
             assert_eq!(session.prepare_fork().map(drop), expected);
         }

@@ -12,8 +12,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use rustix::fs::MemfdFlags;
 use rustix::io::Errno;
 
-use crate::attach::{self, Why};
-use crate::session::{ChildConnection, Session};
+use super::session::{ChildConnection, Session};
+use crate::error::Why;
 use crate::sys::{self, Range, Request};
 
 /// Unlike `/proc/self/maps`, this is not empty after the main thread has exited.
@@ -54,15 +54,24 @@ impl Area {
     fn parse(line: &str) -> Option<Self> {
         let mut fields = line.split_ascii_whitespace();
         let (start, end) = fields.next()?.split_once('-')?;
-        let (permissions, offset, memfd) = (fields.next()?, fields.next()?, fields.nth(1)?);
-        fields.next().filter(|name| name.starts_with("/memfd:scifs-"))?;
-        let bits = [('r', libc::PROT_READ), ('w', libc::PROT_WRITE), ('x', libc::PROT_EXEC)];
-        let granted = bits.iter().filter(|(letter, _)| permissions.contains(*letter));
+        let permissions = fields.next()?;
+        let offset = fields.next()?;
+        let _device = fields.next()?;
+        let memfd = fields.next()?;
+        if !fields.next()?.starts_with("/memfd:scifs-") {
+            return None;
+        }
+        let mut protection = libc::PROT_NONE;
+        for (letter, bit) in [('r', libc::PROT_READ), ('w', libc::PROT_WRITE), ('x', libc::PROT_EXEC)] {
+            if permissions.contains(letter) {
+                protection |= bit;
+            }
+        }
         let address = usize::from_str_radix(start, 16).ok()?;
         let request = Request {
             address,
             length: usize::from_str_radix(end, 16).ok()?.checked_sub(address)?,
-            protection: granted.map(|(_, bit)| bit).sum(),
+            protection,
             flags: libc::MAP_SHARED | libc::MAP_FIXED,
             offset: u64::from_str_radix(offset, 16).ok()?,
         };
@@ -103,8 +112,12 @@ impl Inheritance {
             }
         };
         let areas: Vec<_> = String::from_utf8_lossy(&maps).lines().filter_map(Area::parse).collect();
-        let needed = sessions.iter_mut().filter(|session| session.has_fork_key() && !areas.is_empty());
-        let connections = needed.map(Session::prepare_fork).collect();
+        let mut connections = Vec::new();
+        for session in sessions {
+            if session.has_fork_key() && !areas.is_empty() {
+                connections.push(session.prepare_fork());
+            }
+        }
         Self { areas, connections }
     }
 
@@ -118,16 +131,14 @@ impl Inheritance {
         }
         let mut failure = None;
         for connection in self.connections {
-            let restored = connection.and_then(ChildConnection::open).and_then(|mut session| {
-                let result = remap(&mut session, &mut self.areas);
-                sessions.push(session);
-                result
-            });
+            let restored = restore_session(connection, &mut self.areas, sessions);
             failure = failure.or(restored.err());
         }
         // Without a failure, the remaining areas belong to libscifs, which remaps them itself.
         let Some(why) = failure else { return };
-        self.areas.into_iter().for_each(Area::poison);
+        for area in self.areas {
+            area.poison();
+        }
         if std::env::var_os("SCIFS_VERBOSE").is_some() {
             let line = format!("scifs[{}]: mappings were lost in fork, since {why}\n", std::process::id());
             // Standard error may be closed.
@@ -136,18 +147,35 @@ impl Inheritance {
     }
 }
 
+fn restore_session(
+    connection: Result<ChildConnection, Why>,
+    areas: &mut [Area],
+    sessions: &mut Vec<Session>,
+) -> Result<(), Why> {
+    let mut session = connection?.open()?;
+    let result = remap(&mut session, areas);
+    // Even after a failure, the session serves the areas that it has recreated.
+    sessions.push(session);
+    result
+}
+
 /// Recreates the areas of every file that the session inherits.
 fn remap(session: &mut Session, areas: &mut [Area]) -> Result<(), Why> {
-    let failed = |errno| Why::Failed { doing: "map the memfd", errno };
-    while let Some((inode, memory)) = session.inherit()? {
-        let memfd = rustix::fs::fstat(&memory).map_err(failed)?.st_ino;
-        for area in areas.iter_mut().filter(|area| area.memfd == memfd && area.reservation.is_some()) {
+    let failed = Why::failed("map the memfd");
+    while let Some(file) = session.inherit()? {
+        let memfd = rustix::fs::fstat(&file.memfd).map_err(&failed)?.st_ino;
+        for area in areas.iter_mut() {
+            if area.memfd != memfd || area.reservation.is_none() {
+                continue;
+            }
             let inaccessible = Request { protection: libc::PROT_NONE, ..area.request };
             // SAFETY: the range is our reservation.
-            unsafe { sys::map(&inaccessible, memory.as_fd()) }.map_err(failed)?;
+            unsafe { sys::map(&inaccessible, file.memfd.as_fd()) }.map_err(&failed)?;
             // SAFETY: as above. The application does not run until fork returns.
-            unsafe { attach::activate(session, inode, &area.request) }?;
-            area.reservation.take().into_iter().for_each(Range::leak);
+            unsafe { session.activate(file.inode, &area.request) }?;
+            if let Some(reservation) = area.reservation.take() {
+                reservation.leak();
+            }
         }
     }
     Ok(())

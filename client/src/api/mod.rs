@@ -1,0 +1,11 @@
+//! The entry points of applications, libscifs and the preload library.
+
+pub mod attach;
+pub(crate) mod map;
+mod memory;
+pub(crate) mod node;
+mod prefetch;
+pub mod ranges;
+pub mod raw;
+pub(crate) mod segment;
+pub mod threads;
