@@ -47,7 +47,6 @@ pub use process::range_locks::Mode;
 pub use process::{ForkHooks, set_fork_hooks};
 pub use rustix::io::Errno;
 pub use scifs_abi as abi;
-pub use scifs_abi::packets;
 pub use sync::barrier::barrier;
 pub use sync::lazy;
 

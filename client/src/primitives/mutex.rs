@@ -64,11 +64,6 @@ impl Mutex {
         self.word.replace(me.0, 0).is_ok()
     }
 
-    /// Returns the process that owns a mutex whose word has this value.
-    pub fn owner_in(word: u64) -> Option<ProcessId> {
-        scifs_abi::mutex::owner(word).and_then(ProcessId::new)
-    }
-
     pub fn is_owned_by(&self, thread: ThreadId) -> bool {
         self.word.load() & OWNER == thread.0
     }

@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use fuser::{FileAttr, FileType, INodeNo, TimeOrNow};
-use scifs_client::abi::INODE_BITS;
+use scifs_abi::INODE_BITS;
 use scios::limits::PAGE_BYTES;
 
 use crate::namespace::{Attr, Inode, Kind, Time};

@@ -16,7 +16,7 @@ use fuser::{
 };
 use nix::libc::{O_APPEND, O_DSYNC};
 use rustix::io::Errno;
-use scifs_client::abi::CONTROL_NAME;
+use scifs_abi::CONTROL_NAME;
 
 use super::convert::{self, entry_attr, file_attr, inode_of};
 use super::ops::dir::Entry;

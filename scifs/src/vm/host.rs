@@ -4,7 +4,7 @@ use std::fmt::{self, Debug};
 use std::sync::Arc;
 
 use rustix::io::Errno;
-use scifs_client::abi;
+use scifs_abi as abi;
 
 use crate::pager::{FencingToken, File, Pager};
 

@@ -12,7 +12,7 @@ use crossbeam_channel::unbounded;
 use rustix::fs::{Mode, OFlags, open, openat};
 use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsmount, fsopen};
 use rustix::process::{Signal, getppid, set_parent_process_death_signal};
-use scifs_client::packets;
+use scifs_abi::packets;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use std::ffi::OsString;

@@ -3,7 +3,7 @@
 use std::os::fd::BorrowedFd;
 use std::time::Duration;
 
-use scifs_client::packets;
+use scifs_abi::packets;
 use scios::Nanos;
 
 pub(super) const INTERVAL_MAX: Duration = Duration::from_millis(100);

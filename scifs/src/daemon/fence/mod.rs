@@ -16,7 +16,7 @@ use std::os::fd::BorrowedFd;
 use std::time::Duration;
 
 use rustix::process::Pid;
-use scifs_client::packets;
+use scifs_abi::packets;
 use scios::Nanos;
 
 pub use self::heartbeat::send_deadlines;

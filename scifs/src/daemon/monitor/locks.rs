@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use scifs_client::primitives::Mutex;
+use scifs_abi::mutex;
 use serde::{Deserialize, Serialize};
 
 use super::member::MemberSample;
@@ -83,8 +83,7 @@ pub(super) fn rows(members: &[(&str, &MemberSample)]) -> Vec<LockRow> {
     let mut holders = BTreeMap::new();
     for (_, wait) in &waits {
         if let WaitTarget::Word(word) = wait.target
-            && let Some(holder) =
-                Mutex::owner_in(wait.value).and_then(|id| claims.get(&(word.inode, id.get())))
+            && let Some(holder) = mutex::owner(wait.value).and_then(|id| claims.get(&(word.inode, id)))
         {
             holders.entry(mutex_at(word)).or_insert(*holder);
         }

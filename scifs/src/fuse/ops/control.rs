@@ -9,7 +9,7 @@ use std::time::UNIX_EPOCH;
 use fuser::{FileAttr, FileHandle, FileType, FopenFlags, INodeNo, ReplyEmpty, ReplyIoctl, ReplyOpen};
 use nix::libc::{O_ACCMODE, O_RDONLY, O_SYNC};
 use rustix::io::Errno;
-use scifs_client::abi;
+use scifs_abi as abi;
 
 use super::ioctl::Caller;
 use super::{lazy, lock};

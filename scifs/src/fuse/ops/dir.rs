@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt;
 use fuser::{INodeNo, Owner, RenameFlags, ReplyDirectory};
 use rustix::fs::FileType;
 use rustix::io::Errno;
-use scifs_client::abi::CONTROL_NAME;
+use scifs_abi::CONTROL_NAME;
 
 use super::control;
 use crate::fuse::convert::file_type;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use fuser::ReplyIoctl;
 use rustix::io::Errno;
-use scifs_client::abi;
+use scifs_abi as abi;
 
 use super::ioctl::Caller;
 use super::lazy;

@@ -1,10 +1,10 @@
-//! The ioctls defined in [`scifs_client::abi`].
+//! The ioctls defined in [`scifs_abi`].
 
 use std::sync::{Arc, Weak};
 
 use fuser::ReplyIoctl;
 use rustix::io::Errno;
-use scifs_client::abi;
+use scifs_abi as abi;
 
 use super::{control, futex, lazy, open, prefetch};
 use crate::fuse::reply::Reply;

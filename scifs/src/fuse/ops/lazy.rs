@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use fuser::{ReplyEmpty, ReplyIoctl};
 use rustix::io::Errno;
-use scifs_client::abi;
+use scifs_abi as abi;
 
 use crate::fuse::convert::PAGE;
 use crate::fuse::reply::{Reply, SendError};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use fuser::ReplyIoctl;
 use rustix::io::Errno;
-use scifs_client::abi;
+use scifs_abi as abi;
 
 use crate::coherence::Mode;
 use crate::fuse::reply::Reply;

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
-use scifs_client::abi::FileKey;
+use scifs_abi::FileKey;
 
 use crate::namespace::Inode;
 use crate::sync::futex::BarrierName;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 use rustix::net::{AddressFamily, Shutdown, SocketFlags, SocketType, shutdown, socketpair};
-use scifs_client::packets;
+use scifs_abi::packets;
 use scios::WorkerPool;
 
 use crate::vm::limits::PENDING_CLOSES_MAX;

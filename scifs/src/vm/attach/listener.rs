@@ -8,7 +8,7 @@ use rustix::event::{EventfdFlags, eventfd};
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, bind, socket_with};
 use rustix::rand::{GetRandomFlags, getrandom};
-use scifs_client::abi;
+use scifs_abi as abi;
 
 use crate::vm::host::ConnectRequest;
 

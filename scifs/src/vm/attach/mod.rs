@@ -1,4 +1,4 @@
-//! The attach socket: one connection per process, carrying the packets defined in `scifs_client::abi`.
+//! The attach socket: one connection per process, carrying the packets defined in `scifs_abi`.
 //!
 //! Any local process can connect, but the server reads only from users that hold a ticket or a fork key.
 
@@ -18,10 +18,9 @@ use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
 use rustix::io::Errno;
 use rustix::net::sockopt::{socket_cookie, socket_domain, socket_type};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, accept_with, socketpair};
-use scifs_client::abi::{
-    self, Done, Fork, ForkKey, Forked, Hello, Inherit, Inherited, Map, Segment, Welcome, kind,
+use scifs_abi::{
+    self as abi, Done, Fork, ForkKey, Forked, Hello, Inherit, Inherited, Map, Segment, Welcome, kind, packets,
 };
-use scifs_client::packets;
 use scios::limits::{PAGE_BYTES, SEGMENT_BYTES_MAX};
 
 use self::closer::{Closer, discard, is_userfaultfd};

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 use rustix::io::Errno;
 use rustix::rand::{GetRandomFlags, getrandom};
-use scifs_client::abi::Ticket;
+use scifs_abi::Ticket;
 
 use crate::vm::limits::{TICKET_LIFETIME, TICKETS_MAX, TICKETS_PER_USER_MAX};
 

@@ -9,7 +9,7 @@ use rustix::event::Timespec;
 use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
-use scifs_client::packets;
+use scifs_abi::packets;
 use scios::limits::{PAGE_BYTES, SEGMENT_BYTES_MAX};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 

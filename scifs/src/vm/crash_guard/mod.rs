@@ -12,7 +12,7 @@ use std::process::Child;
 
 use parking_lot::Mutex;
 use rustix::io::Errno;
-use scifs_client::packets;
+use scifs_abi::packets;
 
 use crate::tools::start_companion;
 

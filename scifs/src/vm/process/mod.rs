@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 use rustix::io::Errno;
-use scifs_client::abi;
+use scifs_abi as abi;
 use scios::limits::PAGE_BYTES;
 
 use super::limits::{POISONED_MAX, RANGES_MAX, STALL_RESET_TIME};

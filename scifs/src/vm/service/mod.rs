@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use rustc_hash::FxHashSet;
 use rustix::io::Errno;
-use scifs_client::abi;
+use scifs_abi as abi;
 use scios::Nanos;
 use scios::limits::PAGE_BYTES;
 use scios::metrics::Registry;
