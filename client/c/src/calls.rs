@@ -4,14 +4,12 @@
 // The safety contracts are in scifs.h.
 #![allow(clippy::missing_safety_doc)]
 
-use std::ffi::{CStr, OsStr, c_char, c_int, c_void};
-use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
+use std::ffi::{c_char, c_int, c_void};
 use std::ptr::null_mut;
-use std::time::Duration;
 
 use scifs_client::{Error, Mode, lazy, raw};
 
+use crate::arguments::{path, timeout};
 use crate::errors::{ffi_call, message, return_string};
 
 const WRITE: c_int = 1;
@@ -43,28 +41,12 @@ pub struct Range {
     pub mode: c_int,
 }
 
-/// # Safety
-/// `path` must be null or point to a NUL-terminated string.
-pub(crate) unsafe fn path<'a>(path: *const c_char) -> Result<&'a Path, Error> {
-    if path.is_null() {
-        return Err(Error::Argument { what: "the path is a null pointer" });
-    }
-    // SAFETY: guaranteed by the caller.
-    let bytes = unsafe { CStr::from_ptr(path) }.to_bytes();
-    Ok(Path::new(OsStr::from_bytes(bytes)))
-}
-
 fn mode(mode: c_int, flags: c_int) -> Result<Mode, Error> {
     match mode & !flags {
         0 => Ok(Mode::Read),
         WRITE => Ok(Mode::Write),
         _ => Err(Error::Mode),
     }
-}
-
-/// Converts a C timeout, where a negative value means no timeout.
-pub(crate) fn timeout(timeout_ns: i64) -> Option<Duration> {
-    u64::try_from(timeout_ns).ok().map(Duration::from_nanos)
 }
 
 #[unsafe(no_mangle)]

@@ -17,7 +17,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use scifs_client::ForkHooks;
 use scifs_heap::{Error, Heap};
 
-use crate::calls::path;
+use crate::arguments::path;
 use crate::errors::heap_call;
 
 const HEAPS_MAX: usize = 256;
@@ -28,14 +28,24 @@ struct Slot {
     heap: AtomicPtr<Heap>,
 }
 
-/// The device and inode of a slot's file, and how often it is open.
-type Opens = Option<((u64, u64), usize)>;
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct FileId {
+    device: u64,
+    inode: u64,
+}
+
+/// The file of a slot, and how often it is open.
+#[derive(Clone, Copy)]
+struct Open {
+    file: FileId,
+    count: usize,
+}
 
 static SLOTS: [Slot; HEAPS_MAX] =
     [const { Slot { address: AtomicUsize::new(0), heap: AtomicPtr::new(null_mut()) } }; HEAPS_MAX];
-static OPENS: Mutex<[Opens; HEAPS_MAX]> = Mutex::new([None; HEAPS_MAX]);
+static OPENS: Mutex<[Option<Open>; HEAPS_MAX]> = Mutex::new([None; HEAPS_MAX]);
 
-type OpensGuard = MutexGuard<'static, [Opens; HEAPS_MAX]>;
+type OpensGuard = MutexGuard<'static, [Option<Open>; HEAPS_MAX]>;
 
 /// Locks `OPENS`, which is also held across fork so that a child can open and close heaps.
 fn lock_opens() -> OpensGuard {
@@ -64,7 +74,11 @@ pub(crate) fn is_heap(address: *const c_void) -> bool {
 fn index_of(handle: *const c_void) -> Result<usize, Error> {
     let what = "the heap is not open in this process; pass a result of scifs_heap_open";
     let index = SLOTS.iter().position(|slot| slot.address.load(Ordering::Acquire) == handle as usize);
-    index.filter(|_| !handle.is_null()).ok_or_else(|| scifs_client::Error::Argument { what }.into())
+    match index {
+        // A null handle matches every free slot.
+        Some(index) if !handle.is_null() => Ok(index),
+        _ => Err(scifs_client::Error::Argument { what }.into()),
+    }
 }
 
 /// Calls `call` with the heap, and returns `failed` on an error.
@@ -87,11 +101,14 @@ pub unsafe extern "C" fn scifs_heap_open(name: *const c_char, size_max: usize) -
     heap_call(null_mut(), || {
         // SAFETY: the C API requires a NUL-terminated string.
         let path = unsafe { path(name) }?;
-        let identity = || path.metadata().ok().map(|file| (file.dev(), file.ino()));
-        let (mut opens, file) = (lock_opens(), identity());
+        let identity = || path.metadata().ok().map(|file| FileId { device: file.dev(), inode: file.ino() });
+        let mut opens = lock_opens();
+        let file = identity();
         for (slot, open) in SLOTS.iter().zip(&mut *opens) {
-            if let Some((_, count)) = open.as_mut().filter(|(open, _)| Some(*open) == file) {
-                *count += 1;
+            if let Some(open) = open
+                && Some(open.file) == file
+            {
+                open.count += 1;
                 return Ok(slot.address.load(Ordering::Relaxed) as *mut c_void);
             }
         }
@@ -99,7 +116,7 @@ pub unsafe extern "C" fn scifs_heap_open(name: *const c_char, size_max: usize) -
         let index = index.ok_or(Error::Limit { what: "open heaps per process", limit: HEAPS_MAX })?;
         let heap = Heap::open(path, size_max as u64)?;
         let address = heap.address();
-        opens[index] = Some((identity().unwrap_or_default(), 1));
+        opens[index] = Some(Open { file: identity().unwrap_or_default(), count: 1 });
         SLOTS[index].heap.store(Box::into_raw(Box::new(heap)), Ordering::Relaxed);
         SLOTS[index].address.store(address, Ordering::Release);
         Ok(address as *mut c_void)
@@ -111,8 +128,12 @@ pub unsafe extern "C" fn scifs_heap_close(handle: *mut c_void) -> c_int {
     heap_call(-1, || {
         let mut opens = lock_opens();
         let index = index_of(handle)?;
-        opens[index] = opens[index].map(|(file, count)| (file, count - 1)).filter(|(_, count)| *count > 0);
-        if opens[index].is_none() {
+        if let Some(open) = &mut opens[index]
+            && open.count > 1
+        {
+            open.count -= 1;
+        } else {
+            opens[index] = None;
             SLOTS[index].address.store(0, Ordering::Release);
             // SAFETY: scifs_heap_open created the box, and the C API forbids closing a heap that is in use.
             let heap = unsafe { Box::from_raw(SLOTS[index].heap.swap(null_mut(), Ordering::Relaxed)) };

@@ -27,7 +27,7 @@ unsafe fn borrow<'a, T>(object: *const T) -> Result<&'a T, Error> {
 }
 
 fn after(timeout_ns: i64) -> Limit {
-    Limit::after(crate::calls::timeout(timeout_ns))
+    Limit::after(crate::arguments::timeout(timeout_ns))
 }
 
 #[inline]

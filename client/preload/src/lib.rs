@@ -60,3 +60,8 @@ fn setting_errno<T>(failure: T, call: impl FnOnce() -> Result<T, rustix::io::Err
         failure
     })
 }
+
+/// Converts the result of syscall(2).
+fn check(result: std::ffi::c_long) -> Result<usize, rustix::io::Errno> {
+    usize::try_from(result).map_err(|_| rustix::io::Errno::from_raw_os_error(Errno::last_raw()))
+}

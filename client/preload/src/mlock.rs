@@ -10,7 +10,7 @@ use std::ops::Range;
 use rustix::io::Errno;
 use scifs_client::sys::without_cancellation;
 
-use crate::mman::check;
+use crate::check;
 
 /// Unlocks `source` if growing it by `growth` bytes would fault in pages, and returns whether it did. Like
 /// mremap, it fails with EAGAIN if the new pages would exceed RLIMIT_MEMLOCK.

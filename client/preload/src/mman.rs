@@ -18,7 +18,7 @@ use scifs_client::sys::{Request, without_cancellation};
 use scifs_client::{lazy, threads};
 
 use crate::interpose::interpose;
-use crate::{mlock, setting_errno, verbose};
+use crate::{check, mlock, setting_errno, verbose};
 
 /// Interposes mmap(2).
 ///
@@ -35,7 +35,7 @@ pub(crate) unsafe extern "C" fn mmap(
 ) -> *mut c_void {
     setting_errno(MAP_FAILED, || {
         let request = Request { address, length, protection, flags, offset: offset as u64 };
-        let fuse_file = shared_fuse_file(flags, file).filter(|_| offset >= 0);
+        let fuse_file = if offset >= 0 { shared_fuse_file(flags, file) } else { None };
         // SAFETY: guaranteed by the caller.
         let start = match fuse_file.and_then(|file| unsafe { try_fast_path(file, &request) }) {
             Some(start) => start,
@@ -45,23 +45,42 @@ pub(crate) unsafe extern "C" fn mmap(
             })?,
         };
         let end = end_of(start, length);
-        let file = fuse_file.map_or(Ok(None), identify);
-        let range = |file| Range { start, end, offset: request.offset, file };
         let is_replacing = ranges::overlapping(start, end).is_some();
-        let recorded =
-            file.and_then(|file| file.map(range).map_or_else(|| ranges::remove(start, end), ranges::insert));
-        if recorded.is_err() {
-            // Locks in a mapping that is not recorded would silently fail to work across nodes.
-            // SAFETY: the mapping has not been published.
-            unsafe { munmap(start, length) };
-        } else if is_replacing {
+        let file = match record(start, end, request.offset, fuse_file) {
+            Ok(file) => file,
+            Err(errno) => {
+                // Locks in a mapping that is not recorded would silently fail to work across nodes.
+                // SAFETY: the mapping has not been published.
+                unsafe { munmap(start, length) };
+                return Err(errno);
+            }
+        };
+        if is_replacing {
             threads::release_unmapped();
         }
-        if let (Ok(()), Ok(Some(file))) = (recorded, file) {
+        if let Some(file) = file {
             lazy::release_on_exit(file);
         }
-        recorded.map(|()| start as *mut c_void)
+        Ok(start as *mut c_void)
     })
+}
+
+/// Updates the table for a new mapping, and returns its file if that is on a SciFS mount.
+fn record(
+    start: usize,
+    end: usize,
+    offset: u64,
+    fuse_file: Option<BorrowedFd<'_>>,
+) -> Result<Option<File>, Errno> {
+    if let Some(descriptor) = fuse_file
+        && let Some(file) = identify(descriptor)?
+    {
+        ranges::insert(Range { start, end, offset, file })?;
+        return Ok(Some(file));
+    }
+    // With MAP_FIXED, any mapping can replace one of a SciFS file.
+    ranges::remove(start, end)?;
+    Ok(None)
 }
 
 /// Interposes mmap64, which is identical to mmap on 64-bit targets.
@@ -127,7 +146,8 @@ unsafe extern "C" fn mremap(
     let remap =
         |flags: c_int| unsafe { libc::syscall(libc::SYS_mremap, old, old_size, new_size, flags, target) };
     setting_errno(MAP_FAILED, || {
-        let (old_end, kept_end) = (end_of(old, old_size), end_of(old, new_size));
+        let old_end = end_of(old, old_size);
+        let kept_end = end_of(old, new_size);
         // An old size of zero duplicates the mapping.
         let source_end = if old_size == 0 { end_of(old, 1) } else { old_end };
         let sources = recorded(old, source_end);
@@ -175,38 +195,48 @@ fn freeing(start: usize, end: usize, call: impl FnOnce() -> c_long) -> Result<us
     if !freed.is_empty() {
         ranges::remove(start, end)?;
     }
-    check(call()).or_else(|errno| freed.into_iter().try_for_each(ranges::insert).and(Err(errno)))
+    let result = check(call());
+    if result.is_err() {
+        for range in freed {
+            ranges::insert(range)?;
+        }
+    }
+    result
 }
 
 /// Returns the recorded parts of `start..end`. It allocates only if there are any.
-fn recorded(start: usize, end: usize) -> Vec<Range> {
-    let highest_below = |end: usize| {
-        let range = ranges::overlapping(start, end).filter(|_| start < end)?;
-        let start = range.start.max(start);
-        Some(Range { start, end: range.end.min(end), offset: range.offset_of(start), ..range })
-    };
-    std::iter::successors(highest_below(end), |above| highest_below(above.start)).collect()
+fn recorded(start: usize, mut end: usize) -> Vec<Range> {
+    let mut parts = Vec::new();
+    while start < end
+        && let Some(range) = ranges::overlapping(start, end)
+    {
+        let first = range.start.max(start);
+        parts.push(Range { start: first, end: range.end.min(end), offset: range.offset_of(first), ..range });
+        end = first;
+    }
+    parts
 }
 
 /// Returns the end of the pages that a range covers. The range is empty if the kernel would reject it.
 fn end_of(start: usize, length: usize) -> usize {
     // SAFETY: the call only reads a variable. Unlike rustix, it never opens /proc.
     let page = unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as usize;
+    if !start.is_multiple_of(page) {
+        return start;
+    }
     let end = length.checked_next_multiple_of(page).and_then(|length| start.checked_add(length));
-    end.filter(|_| start.is_multiple_of(page)).unwrap_or(start)
-}
-
-pub(crate) fn check(result: c_long) -> Result<usize, Errno> {
-    usize::try_from(result).map_err(|_| Errno::from_raw_os_error(nix::errno::Errno::last_raw()))
+    end.unwrap_or(start)
 }
 
 /// Checks for a shared mapping of a FUSE file. Most requests are ruled out without a system call.
 fn shared_fuse_file<'call>(flags: c_int, file: c_int) -> Option<BorrowedFd<'call>> {
     let is_shared = matches!(flags & libc::MAP_TYPE, libc::MAP_SHARED | libc::MAP_SHARED_VALIDATE);
+    if !is_shared || flags & libc::MAP_ANONYMOUS != 0 || file < 0 {
+        return None;
+    }
     // SAFETY: `file` is not negative. fstatfs fails if it is not open, and otherwise the caller of mmap keeps
     // it open.
-    let borrow = || unsafe { BorrowedFd::borrow_raw(file) };
-    let file = (is_shared && flags & libc::MAP_ANONYMOUS == 0 && file >= 0).then(borrow)?;
+    let file = unsafe { BorrowedFd::borrow_raw(file) };
     fstatfs(file).is_ok_and(|stat| stat.filesystem_type() == FUSE_SUPER_MAGIC).then_some(file)
 }
 

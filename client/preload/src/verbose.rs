@@ -15,7 +15,9 @@ pub(crate) fn log_mapping(file: BorrowedFd<'_>, request: &Request, result: &Resu
         return;
     }
     let path = std::fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd())).unwrap_or_default();
-    let (path, bytes, pid) = (path.display(), request.length, std::process::id());
+    let path = path.display();
+    let bytes = request.length;
+    let pid = std::process::id();
     let line = match result {
         Ok(address) => format!("scifs[{pid}]: {path}: {bytes} bytes at {address:#x} by userfaultfd\n"),
         Err(why) => format!("scifs[{pid}]: {path}: {bytes} bytes by the kernel, since {why}\n"),

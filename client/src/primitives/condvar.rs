@@ -44,8 +44,10 @@ impl Condvar {
                 Ok(Woken::OtherValue) if !is_current(self.word.load()) => return Ok(()),
                 Ok(_) => {}
                 Err(error) => {
-                    let withdrawn =
-                        self.word.update(|old| old.checked_sub(ONE_WAITER).filter(|_| is_current(old)));
+                    // After a notification, the notifier has already lowered the bound.
+                    let withdraw =
+                        |old: u64| if is_current(old) { old.checked_sub(ONE_WAITER) } else { None };
+                    let withdrawn = self.word.update(withdraw);
                     // A thread that may have consumed a notification must not report a timeout.
                     return if withdrawn.is_err() && error == Error::TimedOut { Ok(()) } else { Err(error) };
                 }
@@ -56,7 +58,8 @@ impl Condvar {
     /// Wakes at least `count` waiters, or all if there are fewer.
     pub fn wake<H: Host + ?Sized>(&self, host: &H, count: u32) -> Result<(), Error> {
         let advance = |old| {
-            let (sequence, waiters) = (Half::Low.of(old), Half::High.of(old));
+            let sequence = Half::Low.of(old);
+            let waiters = Half::High.of(old);
             (waiters > 0).then(|| pack(sequence.wrapping_add(2), waiters.saturating_sub(count)))
         };
         if self.word.update(advance).is_ok() {

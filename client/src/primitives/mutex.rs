@@ -143,7 +143,9 @@ impl<H: Host + ?Sized> Contender<'_, H> {
         if self.back_off() {
             return Ok(Acquired::Clean);
         }
-        let (mut queue, mut should_probe) = ((SLEEPERS, Half::Low), true);
+        // The half on which the thread sleeps tells in which queue it is.
+        let mut half = Half::Low;
+        let mut should_probe = true;
         loop {
             let seen = self.word.load();
             if self.waiter.remaining().is_err() {
@@ -157,7 +159,7 @@ impl<H: Host + ?Sized> Contender<'_, H> {
                 continue;
             }
             self.waiter.remaining()?;
-            let (flag, half) = queue;
+            let flag = if half == Half::Low { SLEEPERS } else { STARVING };
             let flagged = seen | self.flags | flag;
             should_probe = false;
             if flagged != seen && self.word.replace(seen, flagged).is_err() {
@@ -173,7 +175,7 @@ impl<H: Host + ?Sized> Contender<'_, H> {
                 if !should_probe && self.back_off() {
                     return Ok(Acquired::Clean);
                 }
-                queue = (STARVING, Half::High);
+                half = Half::High;
             }
         }
     }

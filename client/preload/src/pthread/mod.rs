@@ -68,11 +68,11 @@ fn find_pinned<T>(object: *const T) -> Option<Context> {
         // No error of a pin is one that POSIX specifies.
         let _ = crate::keeping_errno(|| context.pin(object).map_err(errno_or_abort));
     }
-    Context::find(object).inspect(|context| {
-        if !context.is_strict(object) {
-            pin(context, object);
-        }
-    })
+    let context = Context::find(object)?;
+    if !context.is_strict(object) {
+        pin(&context, object);
+    }
+    Some(context)
 }
 
 /// Runs `call` with the convention of pthread functions, which return an error number.

@@ -58,7 +58,12 @@ dispatch! {
     setting_errno;
 
     fn sem_init(semaphore: &Semaphore, _is_shared: c_int, value: c_uint) |_| {
-        (value <= Semaphore::VALUE_MAX).then(|| semaphore.reset(value)).ok_or(Errno::INVAL)
+        if value > Semaphore::VALUE_MAX {
+            Err(Errno::INVAL)
+        } else {
+            semaphore.reset(value);
+            Ok(())
+        }
     }
 
     fn sem_destroy(_semaphore: &Semaphore) |_| {
