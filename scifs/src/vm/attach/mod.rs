@@ -214,7 +214,9 @@ impl Connection {
         let (length, mut files) = packets::receive(self.socket.as_fd(), &mut bytes, false)?;
         let file = files.pop_if(|file| is_userfaultfd(file));
         if !files.is_empty() {
-            files.into_iter().for_each(|file| closer.close(self.peer.uid, file));
+            for file in files {
+                closer.close(self.peer.uid, file);
+            }
             return Err(Errno::PROTO);
         }
         let packet = bytes.get(..length).filter(|packet| !packet.is_empty()).ok_or(Errno::PIPE)?;
@@ -233,23 +235,27 @@ impl Connection {
 
     fn hello(&mut self, handler: &impl AttachHandler, packet: &[u8], file: OwnedFd) -> Result<(), Errno> {
         let hello = Hello::from_bytes(packet).map_err(|_| Errno::PROTO)?;
-        let result = match () {
-            () if hello.version != abi::VERSION => Err(Errno::PROTONOSUPPORT),
-            () if self.process.is_some() => Err(Errno::ALREADY),
-            () => Userfault::initialize(file)
-                .and_then(|(uffd, forks)| Ok((handler.add_process(uffd, self.peer.clone())?, forks))),
-        };
-        let (errno, flags) = match result {
-            Ok((process, forks)) => {
-                self.process = Some(process);
-                (0, if forks { abi::FOLLOWS_FORKS } else { 0 })
-            }
+        let welcome = match self.attach(handler, hello, file) {
+            Ok(flags) => Welcome { errno: 0, flags },
             Err(error) => {
                 tracing::debug!(%error, pid = self.peer.pid, "failed to attach a process");
-                (error.raw_os_error(), 0)
+                Welcome { errno: error.raw_os_error(), flags: 0 }
             }
         };
-        self.reply(&Welcome { errno, flags }.to_bytes(), None)
+        self.reply(&welcome.to_bytes(), None)
+    }
+
+    /// Starts serving the process's userfaultfd, and returns the flags of the [`Welcome`].
+    fn attach(&mut self, handler: &impl AttachHandler, hello: Hello, file: OwnedFd) -> Result<u32, Errno> {
+        if hello.version != abi::VERSION {
+            return Err(Errno::PROTONOSUPPORT);
+        }
+        if self.process.is_some() {
+            return Err(Errno::ALREADY);
+        }
+        let (uffd, follows_forks) = Userfault::initialize(file)?;
+        self.process = Some(handler.add_process(uffd, self.peer.clone())?);
+        Ok(if follows_forks { abi::FOLLOWS_FORKS } else { 0 })
     }
 
     fn segment(&mut self, handler: &impl AttachHandler, packet: &[u8]) -> Result<(), Errno> {
@@ -290,15 +296,22 @@ impl Connection {
 
     fn inherit(&mut self, handler: &impl AttachHandler, packet: &[u8]) -> Result<(), Errno> {
         Inherit::from_bytes(packet).map_err(|_| Errno::PROTO)?;
-        let next =
-            self.process.as_ref().ok_or(Errno::PERM).and_then(|process| {
-                handler.permit_mapping(process, self.inherited.pop().ok_or(Errno::NOENT)?)
-            });
-        let (errno, inode, memory) = match &next {
-            Ok(shared) => (0, shared.file.inode(), shared.file.memory().file()),
-            Err(error) => (error.raw_os_error(), 0, None),
-        };
-        self.reply(&Inherited { errno, reserved: 0, inode }.to_bytes(), memory)
+        match self.next_inherited(handler) {
+            Ok(shared) => {
+                let inherited = Inherited { errno: 0, reserved: 0, inode: shared.file.inode() };
+                self.reply(&inherited.to_bytes(), shared.file.memory().file())
+            }
+            Err(error) => {
+                let refusal = Inherited { errno: error.raw_os_error(), reserved: 0, inode: 0 };
+                self.reply(&refusal.to_bytes(), None)
+            }
+        }
+    }
+
+    fn next_inherited(&mut self, handler: &impl AttachHandler) -> Result<SharedFile, Errno> {
+        let process = self.process.as_ref().ok_or(Errno::PERM)?;
+        let shared = self.inherited.pop().ok_or(Errno::NOENT)?;
+        handler.permit_mapping(process, shared)
     }
 
     fn reply_status(&self, result: Result<(), Errno>) -> Result<(), Errno> {

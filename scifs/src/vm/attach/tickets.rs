@@ -83,7 +83,8 @@ mod tests {
     #[test]
     fn tickets_are_single_use_and_revoked_on_close() {
         let tickets = Tickets::default();
-        let (first, second) = (tickets.issue(1, 0, "a").unwrap(), tickets.issue(2, 0, "b").unwrap());
+        let first = tickets.issue(1, 0, "a").unwrap();
+        let second = tickets.issue(2, 0, "b").unwrap();
         assert_eq!(tickets.take(&first), Some("a"));
         assert_eq!(tickets.take(&first), None);
         tickets.revoke(2);

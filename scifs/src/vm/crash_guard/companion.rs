@@ -62,10 +62,16 @@ impl Descriptors {
 
     fn take_over(mut self) -> Result<(), Errno> {
         let epoll = epoll::create(CreateFlags::CLOEXEC)?;
-        self.processes.iter().for_each(|(id, process)| watch(&epoll, *id, process));
-        self.files.values().for_each(|file| discard_pages(file.as_fd()));
+        for (id, process) in &self.processes {
+            watch(&epoll, *id, process);
+        }
+        for file in self.files.values() {
+            discard_pages(file.as_fd());
+        }
         // Make threads fault again if the daemon read their fault but never resolved it.
-        self.processes.values().for_each(Userfault::wake_all);
+        for process in self.processes.values() {
+            process.wake_all();
+        }
         let mut ready = Vec::with_capacity(READY_MAX);
         let timeout = Timespec { tv_sec: 0, tv_nsec: SWEEP_INTERVAL.subsec_nanos().into() };
         self.processes.retain(|_, process| process.is_alive());

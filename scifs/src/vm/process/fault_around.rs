@@ -21,10 +21,10 @@ impl FaultAround {
     /// Records a fault and returns how many pages to map, starting at `page`.
     pub(super) fn touch(&mut self, inode: u64, page: u32) -> u32 {
         let next = page.saturating_add(1);
-        let continues = |stream: &Stream| (stream.inode, stream.next) == (inode, page) && page > 0;
+        let continues = |stream: &Stream| stream.inode == inode && stream.next == page && page > 0;
         // A store that follows a load does not start a new stream.
         if self.0.find(continues).is_none()
-            && self.0.find(|stream| (stream.inode, stream.last) == (inode, page)).is_some()
+            && self.0.find(|stream| stream.inode == inode && stream.last == page).is_some()
         {
             return 1;
         }
@@ -32,7 +32,8 @@ impl FaultAround {
             self.0.put(Stream { inode, next, pages: 1, last: page });
             return 1;
         };
-        (stream.next, stream.last) = (next, page);
+        stream.next = next;
+        stream.last = page;
         stream.pages = (stream.pages * 2).min(RUN_PAGES_MAX);
         stream.pages
     }
@@ -40,7 +41,7 @@ impl FaultAround {
     /// Advances the stream past the pages that were actually mapped.
     pub(super) fn mapped(&mut self, inode: u64, page: u32, pages: u32) {
         let next = page.saturating_add(1);
-        if let Some(stream) = self.0.find(|stream| (stream.inode, stream.next) == (inode, next)) {
+        if let Some(stream) = self.0.find(|stream| stream.inode == inode && stream.next == next) {
             stream.next = page.saturating_add(pages);
         }
     }
@@ -52,11 +53,14 @@ mod tests {
 
     #[test]
     fn sequential_access_grows_the_window() {
-        let (mut stream, mut page, mut faults) = (FaultAround::default(), 0, 0);
+        let mut stream = FaultAround::default();
+        let mut page = 0;
+        let mut faults = 0;
         while page < 10 * RUN_PAGES_MAX {
             let pages = stream.touch(7, page);
             stream.mapped(7, page, pages);
-            (page, faults) = (page + pages, faults + 1);
+            page += pages;
+            faults += 1;
         }
         assert!(faults < 20, "{faults}");
     }

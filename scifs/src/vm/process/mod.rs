@@ -106,6 +106,30 @@ pub(crate) enum MapOutcome {
     Exited,
 }
 
+/// What a process maps at an address.
+pub(crate) struct MappedPage {
+    pub(super) location: FilePage,
+    pub(super) shared: SharedFile,
+    /// How many pages to map, starting with this one.
+    pub(super) pages_max: u32,
+}
+
+/// How to map a page.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct MapOptions {
+    pub(super) writable: bool,
+    /// Avoids UFFDIO_WRITEPROTECT, which waits for the process's mmap lock.
+    pub(super) nonblocking: bool,
+}
+
+/// A file that has become longer.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Growth {
+    pub(super) inode: u64,
+    /// The new length.
+    pub(super) pages: u32,
+}
+
 /// The events from one call to [`Process::read`] that the caller must act on.
 #[derive(Default)]
 pub(crate) struct EventBatch {
@@ -119,7 +143,9 @@ impl Process {
     pub(super) fn new(id: u64, uffd: Userfault, peer: Peer) -> Arc<Self> {
         let process = Self::with_state(id, uffd, peer, State::default());
         // If the process is still alive, its PID cannot have been reused before the lookup.
-        if let Some(pidfd) = Pidfd::for_thread(process.peer.pid).filter(|_| process.is_alive()) {
+        if let Some(pidfd) = Pidfd::for_thread(process.peer.pid)
+            && process.is_alive()
+        {
             process.pidfd.get_or_init(|| pidfd);
         }
         process
@@ -267,20 +293,20 @@ impl Process {
         Ok(())
     }
 
-    pub(super) fn find(&self, address: u64) -> Option<(FilePage, SharedFile)> {
+    pub(super) fn find(&self, address: u64) -> Option<MappedPage> {
         let state = self.state.lock();
         let location = state.ranges.find(address)?;
         let entry = state.files.get(&location.inode)?;
-        Some((location, entry.shared.clone()))
+        Some(MappedPage { location, shared: entry.shared.clone(), pages_max: 1 })
     }
 
-    /// Resolves a fault address like `find`, and also returns the number of pages to map around it.
-    pub(super) fn record_fault(&self, address: u64) -> Option<(FilePage, SharedFile, u32)> {
+    /// Resolves a fault address like `find`, and asks for more pages if the access is sequential.
+    pub(super) fn record_fault(&self, address: u64) -> Option<MappedPage> {
         let mut state = self.state.lock();
         let location = state.ranges.find(address)?;
-        let pages = state.fault_around.touch(location.inode, location.page).min(location.pages);
+        let pages_max = state.fault_around.touch(location.inode, location.page).min(location.pages);
         let entry = state.files.get(&location.inode)?;
-        Some((location, entry.shared.clone(), pages))
+        Some(MappedPage { location, shared: entry.shared.clone(), pages_max })
     }
 
     /// Looks up an unreported mapping, which mremap creates by growing or duplicating a range. Fails with
@@ -303,7 +329,8 @@ impl Process {
         // Fill only the gap: the known ranges around it are already correct.
         let Ok(first) = u32::try_from(found.offset / PAGE) else { return Ok(false) };
         let unknown = state.ranges.gap(fault.address);
-        let (start, end) = (found.start.max(unknown.start), found.end.min(unknown.end));
+        let start = found.start.max(unknown.start);
+        let end = found.end.min(unknown.end);
         let skipped = ((start - found.start) / PAGE) as u32;
         state.ranges.insert(start, end.saturating_sub(start), inode, first.saturating_add(skipped));
         Ok(state.ranges.find(fault.address).is_some())
@@ -315,25 +342,34 @@ impl Process {
         &self,
         location: FilePage,
         fault: &PageFault,
-        (before, pages): (u32, u32),
-        writable: bool,
-        nonblocking: bool,
+        before: u32,
+        pages: u32,
+        MapOptions { writable, nonblocking }: MapOptions,
     ) {
         let mut state = self.state.lock();
         let FilePage { inode, page, .. } = location;
-        let Some(at) = state.ranges.find(fault.address).filter(|at| (at.inode, at.page) == (inode, page))
+        let Some(at) = state.ranges.find(fault.address).filter(|at| at.inode == inode && at.page == page)
         else {
             return;
         };
         // The range may have shrunk since the fault.
-        let (before, pages) = (before.min(at.pages_before), pages.min(at.pages));
+        let before = before.min(at.pages_before);
+        let pages = pages.min(at.pages);
         let neighbours = (page - before..page).chain((1..pages).map(|n| page + n));
-        let neighbours: Vec<_> = neighbours.map(|index| (index, state.presence.has(inode, index))).collect();
-        for run in neighbours.chunk_by(|a, b| a.0 + 1 == b.0 && a.1 == b.1) {
-            let (first, is_present) = run[0];
+        struct Neighbour {
+            page: u32,
+            is_present: bool,
+        }
+        let neighbours: Vec<_> =
+            neighbours.map(|page| Neighbour { page, is_present: state.presence.has(inode, page) }).collect();
+        // One ioctl maps each run of adjacent pages that are in the same state.
+        for run in neighbours.chunk_by(|a, b| a.page + 1 == b.page && a.is_present == b.is_present) {
+            let Neighbour { page: first, is_present } = run[0];
             let start = fault.address - u64::from(before) * PAGE + u64::from(first - (page - before)) * PAGE;
             let span = Span { start, bytes: run.len() as u64 * PAGE };
-            run.iter().for_each(|(index, _)| state.presence.add(inode, *index));
+            for neighbour in run {
+                state.presence.add(inode, neighbour.page);
+            }
             // The kernel may have unmapped pages that count as present.
             if self.uffd.map(span, writable) == Err(Errno::EXIST) && is_present && writable && !nonblocking {
                 let _ = self.uffd.protect(span, true);
@@ -342,21 +378,17 @@ impl Process {
         state.fault_around.mapped(inode, page, pages);
     }
 
-    /// Maps the frame at the fault address and wakes the thread. With `nonblocking`, avoids
-    /// UFFDIO_WRITEPROTECT, which waits for the process's mmap lock.
+    /// Maps the frame at the fault address and wakes the thread.
     pub(super) fn install(
         &self,
         location: FilePage,
         fault: &PageFault,
-        (writable, nonblocking): (bool, bool),
+        MapOptions { writable, nonblocking }: MapOptions,
         arrived: Option<ReceivedPage<'_>>,
     ) -> MapOutcome {
         let mut state = self.state.lock();
-        if state
-            .ranges
-            .find(fault.address)
-            .is_none_or(|at| (at.inode, at.page) != (location.inode, location.page))
-        {
+        let current = state.ranges.find(fault.address);
+        if current.is_none_or(|at| at.inode != location.inode || at.page != location.page) {
             return if self.gone.load(Ordering::Acquire) { MapOutcome::Exited } else { MapOutcome::Moved };
         }
         let span = Span { start: fault.address, bytes: PAGE };
@@ -413,20 +445,25 @@ impl Process {
         }
     }
 
-    /// Returns up to `max` poisoned pages as synthetic read faults. With `file`, an inode and its new length
-    /// in pages, returns only pages that were beyond the end of that file and no longer are.
-    pub(super) fn poisoned(&self, file: Option<(u64, u32)>, max: usize) -> Vec<PageFault> {
+    /// Returns up to `max` poisoned pages as synthetic read faults. With `growth`, returns only pages that were
+    /// beyond the end of that file and no longer are.
+    pub(super) fn poisoned(&self, growth: Option<Growth>, max: usize) -> Vec<PageFault> {
         let state = self.state.lock();
-        let matches = |(address, beyond_eof): &(&u64, &bool)| match (file, state.ranges.find(**address)) {
-            (Some((inode, end)), Some(location)) => {
-                **beyond_eof && location.inode == inode && location.page < end
+        let mut faults = Vec::new();
+        for (&address, &beyond_eof) in &state.poisoned {
+            if faults.len() == max {
+                break;
             }
-            (None, Some(_)) => true,
-            (_, None) => false,
-        };
-        let all = state.poisoned.iter().filter(matches).take(max);
-        all.map(|(address, _)| PageFault { address: *address, write: false, protected: false, thread: 0 })
-            .collect()
+            let Some(location) = state.ranges.find(address) else { continue };
+            let is_wanted = match growth {
+                Some(file) => beyond_eof && location.inode == file.inode && location.page < file.pages,
+                None => true,
+            };
+            if is_wanted {
+                faults.push(PageFault { address, write: false, protected: false, thread: 0 });
+            }
+        }
+        faults
     }
 
     pub(super) fn wake(&self, address: u64) {
@@ -453,8 +490,8 @@ impl Process {
         }
         for run in present.chunk_by(|a, b| a + 1 == *b) {
             let Some(first) = run.first().copied() else { continue };
-            for (start, bytes) in state.ranges.addresses(inode, first, run.len() as u32) {
-                self.protect_span(Span { start, bytes })?;
+            for span in state.ranges.addresses(inode, first, run.len() as u32) {
+                self.protect_span(span)?;
             }
         }
         Ok(())
@@ -464,8 +501,10 @@ impl Process {
         match self.uffd.protect(span, false) {
             // Older kernels also return ENOENT for a range that spans several VMAs.
             Err(Errno::NOENT) if span.bytes > PAGE => {
-                let page = |n| Span { start: span.start + n * PAGE, bytes: PAGE };
-                (0..span.bytes / PAGE).try_for_each(|n| self.protect_span(page(n)))
+                for index in 0..span.bytes / PAGE {
+                    self.protect_span(Span { start: span.start + index * PAGE, bytes: PAGE })?;
+                }
+                Ok(())
             }
             // The process or mapping is gone, so no stores are possible.
             Err(Errno::SRCH | Errno::NOENT) => Ok(()),
@@ -512,9 +551,9 @@ impl State {
     fn take_poisoned(&mut self, start: u64, end: u64) -> Vec<(u64, bool)> {
         let taken: Vec<_> =
             self.poisoned.range(start..end).map(|(at, beyond_eof)| (*at, *beyond_eof)).collect();
-        taken.iter().for_each(|(at, _)| {
+        for (at, _) in &taken {
             self.poisoned.remove(at);
-        });
+        }
         taken
     }
 

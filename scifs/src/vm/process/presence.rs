@@ -13,7 +13,7 @@ pub(super) struct Presence(FxHashMap<(u64, u32), Bits>);
 
 impl Presence {
     pub(super) fn add(&mut self, inode: u64, page: u32) {
-        let (extent, word, bit) = bit_position(page);
+        let Position { extent, word, bit } = Position::of(page);
         let bits = self.0.entry((inode, extent)).or_default();
         if let Some(word) = bits.get_mut(word) {
             *word |= bit;
@@ -21,13 +21,13 @@ impl Presence {
     }
 
     pub(super) fn has(&self, inode: u64, page: u32) -> bool {
-        let (extent, word, bit) = bit_position(page);
+        let Position { extent, word, bit } = Position::of(page);
         let bits = self.0.get(&(inode, extent)).and_then(|bits| bits.get(word));
         bits.is_some_and(|word| word & bit != 0)
     }
 
     pub(super) fn remove(&mut self, inode: u64, page: u32) {
-        let (extent, word, bit) = bit_position(page);
+        let Position { extent, word, bit } = Position::of(page);
         let Some(bits) = self.0.get_mut(&(inode, extent)) else { return };
         if let Some(word) = bits.get_mut(word) {
             *word &= !bit;
@@ -42,9 +42,18 @@ impl Presence {
     }
 }
 
-fn bit_position(page: u32) -> (u32, usize, u64) {
-    let within = page % EXTENT_PAGES;
-    (page / EXTENT_PAGES, within as usize / 64, 1 << (within % 64))
+/// Where a page is recorded.
+struct Position {
+    extent: u32,
+    word: usize,
+    bit: u64,
+}
+
+impl Position {
+    fn of(page: u32) -> Self {
+        let within = page % EXTENT_PAGES;
+        Self { extent: page / EXTENT_PAGES, word: within as usize / 64, bit: 1 << (within % 64) }
+    }
 }
 
 #[cfg(test)]
@@ -68,8 +77,12 @@ mod tests {
     #[test]
     fn empty_bitmaps_are_freed() {
         let mut presence = Presence::default();
-        (0..10_000).for_each(|page| presence.add(1, page));
-        (0..10_000).for_each(|page| presence.remove(1, page));
+        for page in 0..10_000 {
+            presence.add(1, page);
+        }
+        for page in 0..10_000 {
+            presence.remove(1, page);
+        }
         presence.add(2, 7);
         presence.forget(2);
         assert!(presence.0.is_empty());

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use scios::limits::PAGE_BYTES;
 
+use crate::vm::uffd::Span;
+
 const PAGE: u64 = PAGE_BYTES as u64;
 
 /// An address range that maps consecutive pages of one file.
@@ -98,8 +100,13 @@ impl Ranges {
 
     /// Extends the range that ends at `address` by one page. Returns false if there is none.
     pub(super) fn extend(&mut self, address: u64) -> bool {
-        let before = self.0.range_mut(..=address).next_back().filter(|(_, range)| range.end == address);
-        before.map(|(_, range)| range.end += PAGE).is_some()
+        match self.0.range_mut(..=address).next_back() {
+            Some((_, range)) if range.end == address => {
+                range.end += PAGE;
+                true
+            }
+            _ => false,
+        }
     }
 
     /// Returns the gap between known ranges that contains `address`.
@@ -120,8 +127,8 @@ impl Ranges {
         self.0.values().map(|range| range.inode)
     }
 
-    /// Returns the start address and byte length of every mapping of these pages.
-    pub(super) fn addresses(&self, inode: u64, first: u32, pages: u32) -> impl Iterator<Item = (u64, u64)> {
+    /// Returns the addresses of every mapping of these pages.
+    pub(super) fn addresses(&self, inode: u64, first: u32, pages: u32) -> impl Iterator<Item = Span> {
         let wanted = u64::from(first)..u64::from(first) + u64::from(pages);
         let all = self.0.iter().filter(move |(_, range)| range.inode == inode);
         all.filter_map(move |(start, range)| {
@@ -129,7 +136,7 @@ impl Ranges {
             let from = wanted.start.max(base);
             let until = wanted.end.min(base + (range.end - start) / PAGE);
             let pages = until.checked_sub(from).filter(|pages| *pages > 0)?;
-            Some((start + (from - base) * PAGE, pages * PAGE))
+            Some(Span { start: start + (from - base) * PAGE, bytes: pages * PAGE })
         })
     }
 }
@@ -204,7 +211,7 @@ mod tests {
     #[test]
     fn all_mappings_of_a_page_are_found() {
         let ranges = ranges_of(&[(10, 4, 7, 2), (30, 8, 7, 0), (50, 8, 8, 0)]);
-        let addresses: Vec<_> = ranges.addresses(7, 3, 4).collect();
+        let addresses: Vec<_> = ranges.addresses(7, 3, 4).map(|span| (span.start, span.bytes)).collect();
         assert_eq!(addresses, [(11 * PAGE, 3 * PAGE), (33 * PAGE, 4 * PAGE)]);
         assert_eq!(ranges.addresses(7, 8, 4).count(), 0);
         assert_eq!(ranges.gap(40 * PAGE), 38 * PAGE..50 * PAGE);

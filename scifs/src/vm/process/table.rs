@@ -46,7 +46,9 @@ impl ProcessTable {
     /// user.
     pub(crate) fn add(&self, process: &Arc<Process>, inodes: &[u64]) {
         let mut entries = self.entries.write();
-        inodes.iter().for_each(|inode| entries.link(process, *inode));
+        for inode in inodes {
+            entries.link(process, *inode);
+        }
         entries.all.insert(process.id, Arc::clone(process));
         self.version.fetch_add(inodes.len() as u64, Ordering::Release);
     }
@@ -99,11 +101,9 @@ impl ProcessTable {
         self.entries.read().all.len()
     }
 
-    /// Returns the table's version and the processes that may map the file.
-    pub(crate) fn by_inode(&self, inode: u64) -> (u64, ProcessList) {
-        let entries = self.entries.read();
-        let version = self.version.load(Ordering::Acquire);
-        (version, entries.by_inode.get(&inode).cloned().unwrap_or_default())
+    /// Returns the processes that may map the file.
+    pub(crate) fn by_inode(&self, inode: u64) -> ProcessList {
+        self.entries.read().by_inode.get(&inode).cloned().unwrap_or_default()
     }
 
     pub(crate) fn version(&self) -> u64 {
@@ -113,6 +113,6 @@ impl ProcessTable {
     pub(crate) fn any(&self, inode: u64, predicate: impl Fn(&Process) -> bool) -> bool {
         // Release the table lock first: the predicate takes a process lock, which comes earlier in the lock
         // order.
-        self.by_inode(inode).1.iter().any(|process| predicate(process))
+        self.by_inode(inode).iter().any(|process| predicate(process))
     }
 }

@@ -34,10 +34,15 @@ pub(super) enum Job {
     Sweep,
 }
 
+struct Scheduled {
+    due: Nanos,
+    job: Job,
+}
+
 pub(super) struct Events {
     epoll: OwnedFd,
     kick: OwnedFd,
-    jobs: Mutex<VecDeque<(Nanos, Job)>>,
+    jobs: Mutex<VecDeque<Scheduled>>,
 }
 
 impl Events {
@@ -80,7 +85,7 @@ impl Events {
 
     /// Schedules a job. May be called from any thread.
     pub(super) fn push(&self, job: Job, after: Duration) {
-        self.jobs.lock().push_back((Nanos::monotonic() + after, job));
+        self.jobs.lock().push_back(Scheduled { due: Nanos::monotonic() + after, job });
         self.kick();
     }
 
@@ -92,15 +97,20 @@ impl Events {
     fn take_due(&self) -> Vec<Job> {
         let now = Nanos::monotonic();
         let mut jobs = self.jobs.lock();
-        let (due, later) =
-            std::mem::take(&mut *jobs).into_iter().partition::<VecDeque<_>, _>(|(at, _)| *at <= now);
-        *jobs = later;
-        due.into_iter().map(|(_, job)| job).collect()
+        let mut due = Vec::new();
+        for scheduled in std::mem::take(&mut *jobs) {
+            if scheduled.due <= now {
+                due.push(scheduled.job);
+            } else {
+                jobs.push_back(scheduled);
+            }
+        }
+        due
     }
 
     /// Returns the deadline of the next job or sweep.
     fn next_deadline(&self, sweep_at: Nanos) -> Nanos {
-        self.jobs.lock().iter().map(|(at, _)| *at).min().map_or(sweep_at, |next| next.min(sweep_at))
+        self.jobs.lock().iter().map(|scheduled| scheduled.due).fold(sweep_at, Nanos::min)
     }
 }
 

@@ -37,7 +37,9 @@ use super::limits::{
     FAULT_TIMEOUT, FUSE_MAPPING_LIFETIME, KILL_TIMEOUT, PROCESSES_MAX, PROCESSES_PER_USER_MAX,
     PROTECT_TIMEOUT, RESTORE_PAGES_MAX, RESTORE_TIMEOUT, RETRY_DELAY, SHARED_PAGES_MAX,
 };
-use super::process::{EventBatch, FilePage, MapOutcome, Peer, Process, ProcessTable, SharedFile};
+use super::process::{
+    EventBatch, FilePage, Growth, MapOptions, MapOutcome, MappedPage, Peer, Process, ProcessTable, SharedFile,
+};
 use super::uffd::{self, PageFault, Userfault};
 use crate::coherence::Mode;
 use crate::pager::{self, FaultRange, MapGrant, ProcessMappings};
@@ -116,14 +118,19 @@ impl Vm {
 
     fn on_readable(&self, id: u64) {
         let Some(process) = self.table.get(id) else { return };
-        let faults = self.read(&process);
-        faults.into_iter().for_each(|fault| self.serve(&process, fault));
+        self.serve_all(&process, self.read(&process));
+    }
+
+    fn serve_all(&self, process: &Arc<Process>, faults: Vec<PageFault>) {
+        for fault in faults {
+            self.serve(process, fault);
+        }
     }
 
     /// Applies a process's pending events and returns its faults.
     fn read(&self, process: &Arc<Process>) -> Vec<PageFault> {
-        let (faults, read) = self.try_read(process);
-        if let Err(error) = read {
+        let mut faults = Vec::new();
+        if let Err(error) = self.try_read(process, &mut faults) {
             // Out of descriptors for a fork event. The parent stays blocked until a retry succeeds.
             tracing::warn!(%error, "failed to read userfaultfd events");
             std::thread::sleep(Duration::from_millis(1));
@@ -131,19 +138,21 @@ impl Vm {
         faults
     }
 
-    fn try_read(&self, process: &Arc<Process>) -> (Vec<PageFault>, Result<(), Errno>) {
-        let mut faults = Vec::new();
-        let read = process.read(
+    /// Applies a process's pending events, and stores its faults in `faults` even if it fails.
+    fn try_read(&self, process: &Arc<Process>, faults: &mut Vec<PageFault>) -> Result<(), Errno> {
+        process.read(
             || self.table.next_id(),
-            |batch| {
-                let EventBatch { faults: new, children, unmapped } = batch;
-                faults = new;
+            |batch: EventBatch| {
+                *faults = batch.faults;
                 // Add children first: one may hold the last mapping of a file that the parent unmapped.
-                children.iter().for_each(|child| self.add_child(child));
-                unmapped.iter().for_each(|inode| self.unlink(process, *inode));
+                for child in &batch.children {
+                    self.add_child(child);
+                }
+                for inode in batch.unmapped {
+                    self.unlink(process, inode);
+                }
             },
-        );
-        (faults, read)
+        )
     }
 
     fn add_child(&self, child: &Arc<Process>) {
@@ -158,11 +167,10 @@ impl Vm {
 
     fn run_job(&self, job: Job) {
         match job {
-            Job::Serve(process, faults) => faults.into_iter().for_each(|fault| self.serve(&process, fault)),
+            Job::Serve(process, faults) => self.serve_all(&process, faults),
             Job::Retry(process, address) => {
                 self.metrics.retries.increment();
-                let faults = self.read(&process);
-                faults.into_iter().for_each(|fault| self.serve(&process, fault));
+                self.serve_all(&process, self.read(&process));
                 process.wake(address);
             }
             Job::Sweep => self.sweep(),
@@ -187,11 +195,11 @@ impl Vm {
             }
             for fault in process.poisoned(None, RESTORE_PAGES_MAX) {
                 // Pages beyond the end of the file are retried when it grows.
-                let inside = |(location, shared): &(FilePage, SharedFile)| {
-                    is_within_file(location.page, shared.file.size()) && !shared.token.is_fenced()
-                };
-                if let Some((location, shared)) = process.find(fault.address).filter(inside) {
-                    self.request_page(&process, fault, (location, 1), shared);
+                if let Some(page) = process.find(fault.address)
+                    && is_within_file(page.location.page, page.shared.file.size())
+                    && !page.shared.token.is_fenced()
+                {
+                    self.request_page(&process, fault, page);
                 }
             }
         }
@@ -205,7 +213,7 @@ impl Vm {
             for file in process.files() {
                 self.guard.update(Update::AddFile, file.inode(), file.memory().file())?;
                 // A concurrent removal may have reached the guard before this addition.
-                if self.table.by_inode(file.inode()).1.is_empty() {
+                if self.table.by_inode(file.inode()).is_empty() {
                     self.guard.update(Update::RemoveFile, file.inode(), None)?;
                 }
             }
@@ -220,7 +228,9 @@ impl Vm {
         if let Some(process) = self.table.remove(process.id) {
             self.events.unwatch(&process);
             self.direct_poll.forget(&process);
-            process.detach().into_iter().for_each(|inode| self.unlink(&process, inode));
+            for inode in process.detach() {
+                self.unlink(&process, inode);
+            }
             if let Err(error) = self.guard.update(Update::RemoveProcess, process.id, None) {
                 tracing::warn!(%error, "failed to remove a process from the crash guard");
             }
@@ -229,26 +239,31 @@ impl Vm {
 
     fn serve(&self, process: &Arc<Process>, fault: PageFault) {
         self.metrics.faults.increment();
-        let Some((location, shared, pages)) = process.record_fault(fault.address) else {
+        let Some(page) = process.record_fault(fault.address) else {
             return self.discover_mapping(process, fault);
         };
-        if shared.token.is_fenced() {
-            // A page that is still mapped cannot be poisoned.
-            return match shared.file.fences().is_pending() {
-                true => self.retry(process, fault.address, RETRY_DELAY),
-                false => self.poison(process, &fault, false),
-            };
+        if page.shared.token.is_fenced() {
+            if page.shared.file.fences().is_pending() {
+                // A page that is still mapped cannot be poisoned.
+                self.retry(process, fault.address, RETRY_DELAY);
+            } else {
+                self.poison(process, &fault, false);
+            }
+            return;
         }
-        if is_within_file(location.page, shared.file.size()) {
-            return self.request_page(process, fault, (location, pages), shared);
+        if is_within_file(page.location.page, page.shared.file.size()) {
+            return self.request_page(process, fault, page);
         }
-        let (vm, file, waiting) = (self.this.clone(), Arc::clone(&shared.file), Arc::clone(process));
+        // The cached size may be stale, since another node can extend the file.
+        let vm = self.this.clone();
+        let file = Arc::clone(&page.shared.file);
+        let waiting = Arc::clone(process);
         let process = Arc::clone(process);
         let done = move |size: Result<u64, Errno>| {
             let Some(vm) = vm.upgrade() else { return };
             match size {
-                Ok(size) if is_within_file(location.page, size) => {
-                    vm.request_page(&process, fault, (location, 1), shared)
+                Ok(size) if is_within_file(page.location.page, size) => {
+                    vm.request_page(&process, fault, MappedPage { pages_max: 1, ..page })
                 }
                 Ok(_) => vm.poison(&process, &fault, true),
                 Err(_) => vm.defer(&process, &fault),
@@ -268,15 +283,12 @@ impl Vm {
         }
     }
 
-    fn request_page(
-        &self,
-        process: &Arc<Process>,
-        fault: PageFault,
-        (location, pages_max): (FilePage, u32),
-        shared: SharedFile,
-    ) {
+    fn request_page(&self, process: &Arc<Process>, fault: PageFault, page: MappedPage) {
+        let MappedPage { location, shared, pages_max } = page;
         let Some(pager) = self.host.pager() else { return self.defer(process, &fault) };
-        let (vm, process, mode) = (self.this.clone(), Arc::clone(process), mode_of(&fault));
+        let vm = self.this.clone();
+        let process = Arc::clone(process);
+        let mode = mode_of(&fault);
         let file = Arc::clone(&shared.file);
         let shared_max =
             if self.table.is_shared(location.inode) { SHARED_PAGES_MAX.min(location.pages) } else { 1 };
@@ -286,8 +298,11 @@ impl Vm {
             if let Some(vm) = vm.upgrade() {
                 let granted = requested.map(|_| Instant::now());
                 vm.complete_fault(&process, fault, location, &shared, result);
-                if let (Some(requested), Some(granted)) = (requested, granted) {
-                    let (wait, map) = (granted - requested, granted.elapsed());
+                if let Some(requested) = requested
+                    && let Some(granted) = granted
+                {
+                    let wait = granted - requested;
+                    let map = granted.elapsed();
                     tracing::trace!(target: TRACE, ?location, ?mode, ?wait, ?map, "fast-path fault");
                 }
             }
@@ -308,23 +323,20 @@ impl Vm {
             // The page may have been restored since the fault. The repeated fault fails.
             _ if shared.token.is_fenced() => self.retry(process, fault.address, Duration::ZERO),
             Ok(MapGrant { mode, pages, pages_before, arrived, local }) => {
+                let writable = mode == Mode::Write;
                 if pages_before + pages > 1 {
-                    process.install_around(
-                        location,
-                        &fault,
-                        (pages_before, pages),
-                        mode == Mode::Write,
-                        self.has_fuse_mappings(),
-                    );
+                    let options = MapOptions { writable, nonblocking: self.has_fuse_mappings() };
+                    process.install_around(location, &fault, pages_before, pages, options);
                 }
-                let options = (mode == Mode::Write, self.has_fuse_mappings());
+                let options = MapOptions { writable, nonblocking: self.has_fuse_mappings() };
                 let mut outcome = process.install(location, &fault, options, arrived);
                 if outcome == MapOutcome::NoFrame && shared.file.frames().allocate_frame(location.page) {
                     outcome = process.install(location, &fault, options, None);
                 }
                 if outcome == MapOutcome::WriteProtected && shared.file.frames().unmap_frame(location.page) {
                     let fault = PageFault { protected: false, ..fault };
-                    outcome = process.install(location, &fault, (true, true), None);
+                    let options = MapOptions { writable: true, nonblocking: true };
+                    outcome = process.install(location, &fault, options, None);
                 }
                 if mode == Mode::Write {
                     self.host.mark_written(location.inode);
@@ -379,15 +391,14 @@ impl Vm {
     /// Restores pages poisoned for being beyond the old end of the file, and waits briefly until they are
     /// mapped.
     fn restore_poisoned(&self, inode: u64, size: u64) {
-        let end = u32::try_from(size.div_ceil(PAGE_BYTES as u64)).unwrap_or(u32::MAX);
-        let (_, processes) = self.table.by_inode(inode);
+        let pages = u32::try_from(size.div_ceil(PAGE_BYTES as u64)).unwrap_or(u32::MAX);
+        let growth = Some(Growth { inode, pages });
+        let processes = self.table.by_inode(inode);
         for process in processes.iter() {
-            for fault in process.poisoned(Some((inode, end)), usize::MAX) {
-                self.serve(process, fault);
-            }
+            self.serve_all(process, process.poisoned(growth, usize::MAX));
         }
         let started = Instant::now();
-        let waiting = |process: &Arc<Process>| !process.poisoned(Some((inode, end)), 1).is_empty();
+        let waiting = |process: &Arc<Process>| !process.poisoned(growth, 1).is_empty();
         while processes.iter().any(waiting) && started.elapsed() < RESTORE_TIMEOUT {
             std::thread::sleep(Duration::from_micros(200));
         }
@@ -395,7 +406,7 @@ impl Vm {
 
     /// Write-protects pages in one process. Returns false if mapping changes or a fork delay this for so long
     /// that unmapping the pages is cheaper.
-    fn protect_one(&self, process: &Arc<Process>, inode: u64, (first, pages): (u32, u32)) -> bool {
+    fn protect_one(&self, process: &Arc<Process>, inode: u64, first: u32, pages: u32) -> bool {
         let started = Instant::now();
         while process.protect(inode, first, pages).is_err() {
             self.drain_events(process);
@@ -420,7 +431,8 @@ impl Vm {
     fn kill_process(&self, process: &Arc<Process>, reason: &dyn fmt::Display) {
         tracing::error!(?process, %reason, "failed to revoke a page; killing the process");
         self.metrics.killed.increment();
-        let (started, signaled) = (Instant::now(), process.kill());
+        let started = Instant::now();
+        let signaled = process.kill();
         while process.is_alive() {
             if !signaled || started.elapsed() > KILL_TIMEOUT {
                 return tracing::error!(?process, "failed to kill the process; its stores may be lost");
@@ -497,14 +509,15 @@ impl AttachHandler for Vm {
 impl PollHook for Vm {
     fn poll(&self) -> bool {
         let Some(process) = self.polled_process() else { return false };
-        let (faults, read) = self.try_read(&process);
+        let mut faults = Vec::new();
+        let read = self.try_read(&process, &mut faults);
         let any = !faults.is_empty();
         self.direct_poll.record_poll(&self.events, any);
         if read.is_err() {
             // Leave the retry to the event thread, which is allowed to sleep.
             self.direct_poll.leave(&self.events);
         }
-        faults.into_iter().for_each(|fault| self.serve(&process, fault));
+        self.serve_all(&process, faults);
         any
     }
 
@@ -525,10 +538,12 @@ impl ProcessMappings for Vm {
         self.metrics.protected.add(u64::from(pages));
         let mut done: Vec<u64> = Vec::new();
         loop {
-            let (version, processes) = self.table.by_inode(inode);
+            // Read the version first, so that it changes if the list misses a process.
+            let version = self.table.version();
+            let processes = self.table.by_inode(inode);
             for process in processes.iter() {
                 if !done.contains(&process.id) {
-                    if !self.protect_one(process, inode, (first, pages)) {
+                    if !self.protect_one(process, inode, first, pages) {
                         return false;
                     }
                     done.push(process.id);
@@ -546,7 +561,7 @@ impl ProcessMappings for Vm {
     }
 
     fn kill_mappers(&self, inode: u64, page: u32) {
-        for process in self.table.by_inode(inode).1.iter() {
+        for process in self.table.by_inode(inode).iter() {
             if process.has(inode, page) && process.is_alive() {
                 self.kill_process(process, &"failed to remove the frame from the memfd");
             }
@@ -554,7 +569,9 @@ impl ProcessMappings for Vm {
     }
 
     fn on_unmapped(&self, inode: u64, page: u32) {
-        self.table.by_inode(inode).1.iter().for_each(|process| process.forget(inode, page));
+        for process in self.table.by_inode(inode).iter() {
+            process.forget(inode, page);
+        }
     }
 }
 
@@ -568,19 +585,27 @@ impl Vm {
         }
         let file = Arc::clone(&request.token.file);
         let inode = file.inode();
-        let (flags, ticket) = if !request.writable {
-            // userfaultfd cannot register a mapping of a read-only descriptor, so readers get no ticket.
-            (0, abi::Ticket::default())
-        } else if !request.is_trusted {
-            (abi::UNTRUSTED, abi::Ticket::default())
-        } else {
+        let mut flags = 0;
+        let mut ticket = abi::Ticket::default();
+        // userfaultfd cannot register a mapping of a read-only descriptor, so readers get no ticket.
+        if request.writable && request.is_trusted {
             // Allocate future frames directly in the memfd, so that they need not be moved there.
             file.memory().expose_empty(0..0);
             let shared = SharedFile { file, _open: request.open, token: request.token };
-            (abi::WRITABLE, self.tickets.issue(request.handle, request.uid, shared)?)
-        };
-        let (address, size, socket) = (request.address, request.size, self.endpoint.name);
-        Ok(abi::Attach { version: abi::VERSION, flags, inode, address, size, ticket, socket })
+            flags = abi::WRITABLE;
+            ticket = self.tickets.issue(request.handle, request.uid, shared)?;
+        } else if request.writable {
+            flags = abi::UNTRUSTED;
+        }
+        Ok(abi::Attach {
+            version: abi::VERSION,
+            flags,
+            inode,
+            address: request.address,
+            size: request.size,
+            ticket,
+            socket: self.endpoint.name,
+        })
     }
 
     /// Takes a socket from the caller and serves it as an attach connection. Does not block.

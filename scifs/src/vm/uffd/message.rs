@@ -49,7 +49,9 @@ mod tests {
 
     fn message(kind: u8, words: [u64; 3]) -> Vec<u8> {
         let mut bytes = vec![kind, 0, 0, 0, 0, 0, 0, 0];
-        words.iter().for_each(|word| bytes.extend(word.to_ne_bytes()));
+        for word in words {
+            bytes.extend(word.to_ne_bytes());
+        }
         bytes
     }
 
