@@ -25,7 +25,7 @@ use super::ops::open::OpenRequest;
 use super::ops::{attr, control, dir, io, ioctl, lock, open, sparse, xattr};
 use super::reply::{Reply, RequestMetrics, SendError, SendValue};
 use super::session::negotiate;
-use super::size::extend::{WriteReply, WriteRequest};
+use super::size::extend::{ReplicaSync, WriteReply, WriteRequest};
 use super::state::{MountState, Pool, mark_fuse_worker};
 use super::transfers::{Incoming, Transfer, Transfers};
 use super::workarounds::WritebackBarrier;
@@ -139,7 +139,9 @@ impl Filesystem for SciFs {
         for fh in self.state.handles.numbers() {
             open::release(&self.state, fh, true);
         }
-        self.state.control_files.handles().into_iter().for_each(|fh| control::release(&self.state, fh));
+        for fh in self.state.control_files.handles() {
+            control::release(&self.state, fh);
+        }
     }
 
     /// Cancels a lock, futex, barrier or prefetch wait. All other requests complete in bounded time.
@@ -208,8 +210,10 @@ impl Filesystem for SciFs {
         if ino == control::INODE {
             return reply.error(Errno::PERM);
         }
-        let handle = fh.filter(|_| size.is_some()).and_then(|fh| self.state.handles.get(fh.0).ok());
-        if let Some(handle) = handle {
+        if size.is_some()
+            && let Some(fh) = fh
+            && let Ok(handle) = self.state.handles.get(fh.0)
+        {
             reply = reply.counted(&handle.requests);
             if handle.is_fenced() {
                 return reply.error(Errno::IO);
@@ -316,7 +320,8 @@ impl Filesystem for SciFs {
         reply: ReplyEmpty,
     ) {
         let reply = self.begin(if flags.is_empty() { "rename" } else { "rename2" }, req, reply);
-        let (from, to) = (Entry::new(parent, name), Entry::new(new_parent, new_name));
+        let from = Entry::new(parent, name);
+        let to = Entry::new(new_parent, new_name);
         self.blocking(reply, move |services| dir::rename(services, from, to, flags));
     }
 
@@ -455,7 +460,8 @@ impl Filesystem for SciFs {
                 let append = flags.0 & O_APPEND != 0;
                 let clear_setid = write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID);
                 let is_sync = flags.0 & O_DSYNC != 0 && handle.file.is_replicated();
-                let reply = WriteReply { reply, sync: is_sync.then(|| (Arc::clone(state), handle.inode)) };
+                let sync = is_sync.then(|| ReplicaSync { state: Arc::clone(state), inode: handle.inode });
+                let reply = WriteReply { reply, sync };
                 let request = WriteRequest { handle, offset, append, clear_setid, reply };
                 io::write(state, services, request, data);
             });
@@ -513,7 +519,8 @@ impl Filesystem for SciFs {
     }
 
     fn listxattr(&self, req: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
-        let (reply, is_root) = (self.begin("listxattr", req, reply), req.uid() == Some(0));
+        let reply = self.begin("listxattr", req, reply);
+        let is_root = req.uid() == Some(0);
         if ino == control::INODE {
             return reply.send(Ok((Vec::new(), size)));
         }
@@ -578,8 +585,16 @@ impl Filesystem for SciFs {
         let Ok(kind) = lock::kind(lock_type) else { return reply.error(Errno::INVAL) };
         // The kernel derives its lock owner from the address of the `struct file`, which can be reused before
         // RELEASE arrives. Handles are never reused.
-        let (owner, start, end) = (handle, 0, OFFSET_MAX);
-        let request = LockRequest { space: LockSpace::Flock, owner, pid, start, end, kind, wait, handle };
+        let request = LockRequest {
+            space: LockSpace::Flock,
+            owner: handle,
+            pid,
+            start: 0,
+            end: OFFSET_MAX,
+            kind,
+            wait,
+            handle,
+        };
         lock::set(&self.state, inode_of(ino), request, reply);
     }
 

@@ -25,7 +25,8 @@ pub(crate) fn query<R: SendValue<Value = FileAttr>>(
         Ok(services) => services,
         Err(errno) => return reply.error(errno),
     };
-    let (state, retry) = (Arc::downgrade(state), query.clone());
+    let state = Arc::downgrade(state);
+    let retry = query.clone();
     services.namespace.query_async(&query, move |result| {
         let Some(state) = state.upgrade() else { return reply.error(Errno::IO) };
         match result {

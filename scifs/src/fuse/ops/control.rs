@@ -76,13 +76,17 @@ fn finish_release(state: &MountState, fh: u64) {
         futexes.on_process_died(fh);
     }
     if let Ok(locks) = services.locks() {
-        claimed.into_iter().for_each(|inode| release_claims(locks, inode, fh));
+        for inode in claimed {
+            release_claims(locks, inode, fh);
+        }
     }
 }
 
 /// Releases the claims on a deleted file, which would otherwise accumulate in long-running processes.
 pub(crate) fn forget_claims(state: &MountState, locks: &Locks, inode: Inode) {
-    state.control_files.forget(inode).into_iter().for_each(|fh| release_claims(locks, inode, fh));
+    for fh in state.control_files.forget(inode) {
+        release_claims(locks, inode, fh);
+    }
 }
 
 fn release_claims(locks: &Locks, inode: Inode, fh: u64) {
@@ -119,9 +123,10 @@ pub(super) fn claim(
         Ok(locks) => locks,
         Err(errno) => return reply.error(errno),
     };
-    let (lock_id, space) = (claim_lock_id(key.inode), LockSpace::Posix);
+    let lock_id = claim_lock_id(key.inode);
+    let space = LockSpace::Posix;
     // An exclusive claim stands for a process, which `scifs top` names when it holds a mutex.
-    let pid = (operation == abi::claim::EXCLUSIVE).then(|| process_of(caller.thread)).flatten().unwrap_or(0);
+    let pid = if operation == abi::claim::EXCLUSIVE { process_of(caller.thread).unwrap_or(0) } else { 0 };
     let request =
         LockRequest { space, owner: fh, pid, start: number, end: number, kind, wait: false, handle: fh };
     if operation == abi::claim::TEST {

@@ -45,7 +45,8 @@ pub(crate) fn create(
     mode: u32,
     owner: Owner,
 ) -> Result<Attr, Errno> {
-    let ((parent, name), Owner { uid, gid }) = (entry.into_parts()?, owner);
+    let (parent, name) = entry.into_parts()?;
+    let Owner { uid, gid } = owner;
     let command = Command::Create { parent, name, kind, mode: mode & 0o7777, uid, gid, now: Time::now() };
     Ok(services.metadata.commit_inode(&command)?.0)
 }
@@ -89,7 +90,8 @@ pub(crate) fn rename(services: &Services, from: Entry, to: Entry, flags: RenameF
         _ if flags.is_empty() => RenameMode::Replace,
         _ => return Err(Errno::INVAL),
     };
-    let ((parent, name), (new_parent, new_name)) = (from.into_parts()?, to.into_parts()?);
+    let (parent, name) = from.into_parts()?;
+    let (new_parent, new_name) = to.into_parts()?;
     services
         .metadata
         .commit(&Command::Rename { parent, name, new_parent, new_name, mode, now: Time::now() })

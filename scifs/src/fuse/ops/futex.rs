@@ -27,10 +27,16 @@ pub(super) fn wait(
     wait: abi::Wait,
     reply: Reply<ReplyIoctl>,
 ) {
-    let (services, token) = match (state.incarnations.current(), token) {
-        _ if !is_valid(&wait) => return reply.error(Errno::INVAL),
-        (Ok(services), Ok(token)) => (services, token),
-        (Err(errno), _) | (_, Err(errno)) => return reply.error(errno),
+    if !is_valid(&wait) {
+        return reply.error(Errno::INVAL);
+    }
+    let services = match state.incarnations.current() {
+        Ok(services) => services,
+        Err(errno) => return reply.error(errno),
+    };
+    let token = match token {
+        Ok(token) => token,
+        Err(errno) => return reply.error(errno),
     };
     // This overlaps the flush with the wait, and leaves less for the next release.
     lazy::release_in_background(state, |_| ());
@@ -50,8 +56,10 @@ pub(super) fn notify(
     notify: abi::Notify,
     reply: Reply<ReplyIoctl>,
 ) {
+    if notify.reserved != 0 || !notify.offset.is_multiple_of(4) {
+        return reply.error(Errno::INVAL);
+    }
     match (futexes(state), inode) {
-        _ if notify.reserved != 0 || !notify.offset.is_multiple_of(4) => reply.error(Errno::INVAL),
         (Ok(futexes), Ok(inode)) => {
             let word = FutexWord { inode, offset: notify.offset };
             lazy::release_then(state, reply, move |_, reply| {
@@ -70,17 +78,20 @@ pub(super) fn barrier(
     input: &[u8],
     reply: Reply<ReplyIoctl>,
 ) {
-    let barrier = abi::Barrier::from_bytes(input).ok().filter(|barrier| barrier.reserved == 0);
-    let name =
-        barrier.as_ref().and_then(|barrier| BarrierName::new(caller.uid, abi::text_of(&barrier.name)?));
-    let (Some(barrier), Some(name)) = (barrier, name) else { return reply.error(Errno::INVAL) };
+    let Ok(barrier @ abi::Barrier { reserved: 0, .. }) = abi::Barrier::from_bytes(input) else {
+        return reply.error(Errno::INVAL);
+    };
+    let Some(name) = abi::text_of(&barrier.name).and_then(|text| BarrierName::new(caller.uid, text)) else {
+        return reply.error(Errno::INVAL);
+    };
     let timeout = timeout(barrier.timeout_ns);
     match futexes(state) {
         Ok(_) if control.is_some_and(|fh| state.control_files.take_lost_barrier(fh, name)) => {
             reply.error(Errno::OWNERDEAD);
         }
         Ok(futexes) => lazy::release_then(state, reply, move |state, reply| {
-            let (unique, done) = (reply.id(), list_arrival(state, caller, WaitTarget::Named(name), reply));
+            let unique = reply.id();
+            let done = list_arrival(state, caller, WaitTarget::Named(name), reply);
             futexes.arrive(name, barrier.parties, control, timeout, unique, done);
         }),
         Err(errno) => reply.error(errno),
@@ -95,16 +106,23 @@ pub(super) fn keyed_barrier(
     reply: Reply<ReplyIoctl>,
 ) {
     let abi::KeyedBarrier { key, offset, parties, reserved } = barrier;
-    let name = BarrierName::new(FILE_BARRIER_UID, &format!("{}:{offset}", key.inode));
-    match (futexes(state), name.filter(|_| reserved == 0)) {
-        _ if key != state.control_files.write_key(key.inode) => reply.error(Errno::ACCESS),
-        (Ok(futexes), Some(name)) => lazy::release_then(state, reply, move |state, reply| {
-            let target = WaitTarget::Barrier { inode: key.inode, offset };
-            futexes.arrive(name, parties, None, None, reply.id(), list_arrival(state, caller, target, reply));
-        }),
-        (Err(errno), _) => reply.error(errno),
-        (_, None) => reply.error(Errno::INVAL),
+    if key != state.control_files.write_key(key.inode) {
+        return reply.error(Errno::ACCESS);
     }
+    let futexes = match futexes(state) {
+        Ok(futexes) => futexes,
+        Err(errno) => return reply.error(errno),
+    };
+    if reserved != 0 {
+        return reply.error(Errno::INVAL);
+    }
+    let Some(name) = BarrierName::new(FILE_BARRIER_UID, &format!("{}:{offset}", key.inode)) else {
+        return reply.error(Errno::INVAL);
+    };
+    lazy::release_then(state, reply, move |state, reply| {
+        let target = WaitTarget::Barrier { inode: key.inode, offset };
+        futexes.arrive(name, parties, None, None, reply.id(), list_arrival(state, caller, target, reply));
+    });
 }
 
 /// Lists the caller as waiting, and returns the callback that ends the wait.
@@ -161,7 +179,8 @@ fn start_wait(
     let word = FutexWord { inode: token.file.inode(), offset: wait.offset };
     let pager = Arc::clone(&services.pager);
     let reply = reply.guard(token.clone());
-    let (unique, waits) = (reply.id(), Arc::clone(&services.waits));
+    let unique = reply.id();
+    let waits = Arc::clone(&services.waits);
     let listed = waits.insert(unique, caller.thread, WaitTarget::Word(word));
     let compare: Arc<ValueChecker> = Arc::new(move |done| {
         // A later fence interrupts the wait.
@@ -169,7 +188,8 @@ fn start_wait(
             return done(CheckResult::Failed);
         }
         // A mutex is waited on by halves, and only the whole word names its owner.
-        let (at, waits) = (wait.offset as usize % size_of::<u64>(), Arc::clone(&waits));
+        let at = wait.offset as usize % size_of::<u64>();
+        let waits = Arc::clone(&waits);
         pager.io().read(&token.file, wait.offset - at as u64, size_of::<u64>(), move |bytes| {
             let Some(bytes) = bytes.ok().and_then(|bytes| bytes.first_chunk().copied()) else {
                 return done(CheckResult::Failed);

@@ -150,7 +150,8 @@ pub(crate) fn write(
         return extend::write(state, services, request, data);
     }
     state.mtimes.touch(file.inode());
-    let (state, pager) = (Arc::clone(state), Arc::clone(&services.pager));
+    let state = Arc::clone(state);
+    let pager = Arc::clone(&services.pager);
     pager.io().write_returning_buffer(&file, offset, data, move |result, data| {
         let file = &request.handle.file;
         // A concurrent truncation may have discarded part of the data, so repeat the write after it.

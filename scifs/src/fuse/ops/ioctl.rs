@@ -64,15 +64,11 @@ pub(crate) fn dispatch(
             })
         }
         (abi::KEY, Target::File(fh)) => match key(state, fh) {
-            Ok((key, is_lazy)) => reply.finish().ioctl(is_lazy.into(), &key.to_bytes()),
+            Ok(KeyReply { key, is_lazy }) => reply.finish().ioctl(is_lazy.into(), &key.to_bytes()),
             Err(errno) => reply.error(errno),
         },
         (abi::WRITE_KEY, Target::File(fh)) => {
-            let handle = state
-                .handles
-                .get_live(fh)
-                .and_then(|handle| handle.writable.then_some(handle).ok_or(Errno::BADF));
-            send_output(reply, handle.map(|handle| state.control_files.write_key(handle.inode).to_bytes()));
+            send_output(reply, write_key(state, fh).map(|key| key.to_bytes()))
         }
         (abi::KEYED_BARRIER, _) => {
             with_input(abi::KeyedBarrier::from_bytes(input), reply, |barrier, reply| {
@@ -147,13 +143,24 @@ fn with_input<T>(
 
 fn readable_file(state: &MountState, fh: u64) -> Result<FencingToken, Errno> {
     let handle = state.handles.get_live(fh)?;
-    handle.readable.then(|| handle.token.clone()).ok_or(Errno::BADF)
+    if handle.readable { Ok(handle.token.clone()) } else { Err(Errno::BADF) }
 }
 
-/// Returns the key of an open file, and whether the file is lazy.
-fn key(state: &MountState, fh: u64) -> Result<(abi::FileKey, bool), Errno> {
+struct KeyReply {
+    key: abi::FileKey,
+    is_lazy: bool,
+}
+
+fn key(state: &MountState, fh: u64) -> Result<KeyReply, Errno> {
     let FencingToken { file, fences } = readable_file(state, fh)?;
-    Ok((state.control_files.key(file.inode(), fences), state.open_files.model(file.inode())?.report(&file)))
+    let key = state.control_files.key(file.inode(), fences);
+    let is_lazy = state.open_files.model(file.inode())?.report(&file);
+    Ok(KeyReply { key, is_lazy })
+}
+
+fn write_key(state: &MountState, fh: u64) -> Result<abi::FileKey, Errno> {
+    let handle = state.handles.get_live(fh)?;
+    if handle.writable { Ok(state.control_files.write_key(handle.inode)) } else { Err(Errno::BADF) }
 }
 
 fn send_output(reply: Reply<ReplyIoctl>, output: Result<impl AsRef<[u8]>, Errno>) {

@@ -28,7 +28,10 @@ fn release(state: &MountState, done: impl FnOnce(Result<(), PagerError>) + Send 
     // During a rejoin, the previous incarnation knows whether any stores are unpublished.
     let Ok(services) = state.incarnations.latest() else { return done(Ok(())) };
     services.pager.release(|result| {
-        done(result.inspect_err(|error| tracing::warn!(%error, "failed to publish lazy stores")));
+        if let Err(error) = &result {
+            tracing::warn!(%error, "failed to publish lazy stores");
+        }
+        done(result);
     });
 }
 
@@ -95,8 +98,12 @@ pub(super) fn pin(
     reply: Reply<ReplyIoctl>,
 ) {
     state.reply_from(Pool::Invalidate, reply, move |_, services| {
-        let end = pin.offset.checked_add(pin.bytes).filter(|_| pin.bytes > 0).ok_or(Errno::INVAL)?;
-        let (file, end) = (token?.file, pages(end));
+        if pin.bytes == 0 {
+            return Err(Errno::INVAL);
+        }
+        let end = pin.offset.checked_add(pin.bytes).ok_or(Errno::INVAL)?;
+        let file = token?.file;
+        let end = pages(end);
         if end > pages(file.size()) && end > pages(services.metadata.current_size(file.inode())?) {
             return Err(Errno::INVAL);
         }
@@ -108,16 +115,19 @@ pub(super) fn pin(
 
 /// Sets the unit of diffs. It can make one node's stores overwrite another's, so it needs write access.
 pub(super) fn set_diff_unit(state: &MountState, fh: u64, request: abi::DiffUnit) -> Result<(), Errno> {
-    let handle = Some(state.handles.get_live(fh)?).filter(|handle| handle.writable).ok_or(Errno::BADF)?;
-    let abi::DiffUnit { offset, bytes, unit, reserved } = request;
-    let page = |at: u64| u32::try_from(at / PAGE).ok().filter(|_| at.is_multiple_of(PAGE));
-    let last = offset.checked_add(bytes).and_then(|end| end.checked_sub(PAGE)).filter(|last| *last >= offset);
-    match (page(offset), last.and_then(page), u8::try_from(unit), reserved) {
-        (Some(first), Some(last), Ok(unit), 0) => {
-            handle.file.consistency().set_diff_unit(first..=last, unit).map_err(|_| Errno::INVAL)
-        }
-        _ => Err(Errno::INVAL),
+    let handle = state.handles.get_live(fh)?;
+    if !handle.writable {
+        return Err(Errno::BADF);
     }
+    let abi::DiffUnit { offset, bytes, unit, reserved } = request;
+    if reserved != 0 || bytes == 0 || !offset.is_multiple_of(PAGE) || !bytes.is_multiple_of(PAGE) {
+        return Err(Errno::INVAL);
+    }
+    let end = offset.checked_add(bytes).ok_or(Errno::INVAL)?;
+    let first = u32::try_from(offset / PAGE).map_err(|_| Errno::INVAL)?;
+    let last = u32::try_from(end / PAGE - 1).map_err(|_| Errno::INVAL)?;
+    let unit = u8::try_from(unit).map_err(|_| Errno::INVAL)?;
+    handle.file.consistency().set_diff_unit(first..=last, unit).map_err(|_| Errno::INVAL)
 }
 
 /// A request to set `user.scifs.consistency`.
@@ -158,7 +168,7 @@ impl ModelChange {
             return Err(Errno::BUSY);
         }
         services.metadata.commit(&self.command)?;
-        if let Some(model) = state.open_files.model(self.inode).ok().filter(|_| is_new) {
+        if is_new && let Ok(model) = state.open_files.model(self.inode) {
             model.change(&services.pager, &file, self.consistency);
         }
         Ok(())

@@ -52,7 +52,8 @@ pub(crate) fn set(state: &Arc<MountState>, inode: Inode, request: LockRequest, r
     // timeout.
     match state.incarnations.current() {
         Ok(services) if request.kind.is_some() && services.pager.lifecycle().lacks_lease() => {
-            let (id, shared) = (reply.id(), Arc::clone(state));
+            let id = reply.id();
+            let shared = Arc::clone(state);
             state.uninterruptible.insert(id, move |result| match result {
                 Ok(()) => set(&shared, inode, request, reply),
                 Err(errno) => reply.error(errno),

@@ -60,7 +60,7 @@ pub(crate) fn create(
     let shared = Arc::clone(state);
     let flags = request.flags;
     state.reply_from(pool_for(flags), reply, move |state, services| {
-        let delegate = is_writable(flags).then(|| services.namespace.member()).flatten();
+        let delegate = if is_writable(flags) { services.namespace.member() } else { None };
         let kind = state.new_file(delegate);
         let inode = match dir::create(services, entry.clone(), kind, mode, owner) {
             // Another node created the file first. Opening it here would bypass the permission check, which
@@ -93,7 +93,13 @@ fn open_handle(
 ) -> Result<(Attr, FileHandle), Errno> {
     let inode = inode_of(node);
     state.open_files.add_ref(inode)?;
-    let (file, info) = refresh().inspect_err(|_| state.open_files.drop_ref(inode))?;
+    let (file, info) = match refresh() {
+        Ok(refreshed) => refreshed,
+        Err(errno) => {
+            state.open_files.drop_ref(inode);
+            return Err(errno);
+        }
+    };
     state.on_rollbacks(inode, info.rollbacks);
     let token = FencingToken::new(file);
     if node != node_id(inode, token.fences) {
@@ -103,7 +109,10 @@ fn open_handle(
     }
     if state.open_files.has_rolled_back(inode) {
         // Until the view of the rollback, the caller would see the locks of processes that it has fenced.
-        services.wait_for_view().inspect_err(|_| state.open_files.drop_ref(inode))?;
+        if let Err(errno) = services.wait_for_view() {
+            state.open_files.drop_ref(inode);
+            return Err(errno);
+        }
     }
     if token.file.fences().enforced() < token.fences {
         state.enforce_fences(services, &token.file);

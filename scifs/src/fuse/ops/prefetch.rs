@@ -54,7 +54,8 @@ pub(super) fn start(
                 services.pager.io().prefetch(&handle.file, &ranges, &executor, |_| ());
                 return reply.send(Ok(0));
             }
-            let (state, id) = (Arc::clone(state), reply.id());
+            let state = Arc::clone(state);
+            let id = reply.id();
             state.prefetches.insert(id, |result| reply.send(result.map(|()| 0)));
             services.pager.io().prefetch(&handle.file, &ranges, &executor, move |result| {
                 state.prefetches.complete(id, result.map_err(pager_errno));

@@ -39,14 +39,13 @@ pub(crate) fn fallocate(
         let mut reached = 0;
         let result = apply_mode(&services, &handle, offset..end, mode, &mut reached);
         // As in ext4, the size covers what a failed call has allocated, so that a truncation frees it.
-        match if result.is_ok() { end } else { reached } {
-            size @ 1.. if mode & FALLOC_FL_KEEP_SIZE == 0 => {
-                extend::to_size(state, services, handle.inode, size, reply.id(), move |done| {
-                    reply.send(result.and(done))
-                })
-            }
-            _ => reply.send(result),
+        let size = if result.is_ok() { end } else { reached };
+        if size == 0 || mode & FALLOC_FL_KEEP_SIZE != 0 {
+            return reply.send(result);
         }
+        extend::to_size(state, services, handle.inode, size, reply.id(), move |done| {
+            reply.send(result.and(done))
+        });
     });
 }
 
@@ -97,7 +96,8 @@ fn zero(services: &Services, handle: &Handle, offset: u64, end: u64) -> Result<(
     if offset >= end {
         return Ok(());
     }
-    let (first, last) = (offset.next_multiple_of(PAGE), end / PAGE * PAGE);
+    let first = offset.next_multiple_of(PAGE);
+    let last = end / PAGE * PAGE;
     if first > last {
         // The range lies within one page.
         return write_zeros(services, handle, offset, end);
@@ -106,9 +106,8 @@ fn zero(services: &Services, handle: &Handle, offset: u64, end: u64) -> Result<(
     // Never round up, even at EOF: another process may be appending to the same page.
     write_zeros(services, handle, last, end)?;
     let count = (last - first) / PAGE;
-    let (Ok(first_page), Ok(count_32)) = (u32::try_from(first / PAGE), u32::try_from(count)) else {
-        return Err(Errno::FBIG);
-    };
+    let first_page = u32::try_from(first / PAGE).map_err(|_| Errno::FBIG)?;
+    let count_32 = u32::try_from(count).map_err(|_| Errno::FBIG)?;
     if count > ZEROED_PAGES_MAX {
         return punch(services, handle.inode, first_page, count_32);
     }
@@ -142,7 +141,8 @@ pub(crate) fn seek(services: &Services, handle: &Handle, offset: u64, whence: i3
         return Err(Errno::NXIO);
     }
     let page_of = |at: u64| u32::try_from(at / PAGE).map_err(|_| Errno::NXIO);
-    let (page, last) = (page_of(offset)?, page_of(size - 1)?);
+    let page = page_of(offset)?;
+    let last = page_of(size - 1)?;
     // The result is never before the starting offset.
     let position = |page: u64| offset.max(page * PAGE);
     match whence {

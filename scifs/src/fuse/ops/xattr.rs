@@ -109,7 +109,7 @@ pub(crate) fn set(
     flags: i32,
     reply: Reply<ReplyEmpty>,
 ) {
-    let consistency = Consistency::from_name(&value).filter(|_| name == CONSISTENCY);
+    let consistency = if name == CONSISTENCY { Consistency::from_name(&value) } else { None };
     if name.starts_with(RESERVED_PREFIX)
         && !matches!(&name[..], ADDRESS | XATTR_REPLICAS)
         && consistency.is_none()

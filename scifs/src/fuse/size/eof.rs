@@ -28,7 +28,8 @@ pub(super) fn refresh_for_extension(
     range_for: impl Fn(u64) -> Range<u64>,
 ) -> Result<(Arc<File>, FileInfo), Errno> {
     let (file, info) = services.metadata.refresh(inode)?;
-    let (eof, range) = (info.attr.size, range_for(info.attr.size));
+    let eof = info.attr.size;
+    let range = range_for(info.attr.size);
     if !info.has_suspended_delegation || range.end <= eof {
         return Ok((file, info));
     }

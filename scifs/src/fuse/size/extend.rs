@@ -7,7 +7,7 @@ use fuser::ReplyWrite;
 use rustix::io::Errno;
 
 use super::eof;
-use super::resize::{AttemptError, AttemptResult, Resize};
+use super::resize::{AttemptError, AttemptResult, Resize, Resized};
 use crate::fuse::convert::PAGE;
 use crate::fuse::reply::Reply;
 use crate::fuse::state::{Handle, MountState, Pool};
@@ -36,13 +36,19 @@ pub(crate) struct WriteRequest {
 pub(crate) struct WriteReply {
     pub(crate) reply: Reply<ReplyWrite>,
     /// Set for O_SYNC and O_DSYNC writes to a replicated file. The kernel sends no FSYNC for direct I/O.
-    pub(crate) sync: Option<(Arc<MountState>, Inode)>,
+    pub(crate) sync: Option<ReplicaSync>,
+}
+
+/// The file whose replicas must have the data before a write returns.
+pub(crate) struct ReplicaSync {
+    pub(crate) state: Arc<MountState>,
+    pub(crate) inode: Inode,
 }
 
 impl WriteReply {
     pub(crate) fn send(self, result: Result<usize, Errno>) {
         match (result, self.sync) {
-            (Ok(bytes), Some((state, inode))) => {
+            (Ok(bytes), Some(ReplicaSync { state, inode })) => {
                 state.reply_from(Pool::Replicate, self.reply, move |state, services| {
                     state.publisher.sync_replicas(services, inode).map(|()| bytes)
                 })
@@ -54,7 +60,8 @@ impl WriteReply {
 
 /// Performs a write that may change the size or mode, under a size delegation if possible.
 pub(crate) fn write(state: &Arc<MountState>, services: Arc<Services>, request: WriteRequest, data: Vec<u8>) {
-    let (inode, file) = (request.handle.inode, Arc::clone(&request.handle.file));
+    let inode = request.handle.inode;
+    let file = Arc::clone(&request.handle.file);
     if request.clear_setid && services.metadata.is_setid(inode) {
         return write_with_lock(state, services, request, data);
     }
@@ -69,7 +76,8 @@ pub(crate) fn write(state: &Arc<MountState>, services: Arc<Services>, request: W
         return write_with_lock(state, services, request, data);
     }
     let layout = file.generations().runs(offset, data.len());
-    let (state, pager) = (Arc::clone(state), Arc::clone(&services.pager));
+    let state = Arc::clone(state);
+    let pager = Arc::clone(&services.pager);
     pager.io().write_returning_buffer(&file, offset, data, move |result, data| {
         let file = &request.handle.file;
         if result.is_ok() && file.generations().runs(offset, data.len()) == layout {
@@ -98,7 +106,8 @@ pub(crate) fn to_size(
         if size > info.attr.size {
             eof::prepare_hole(services, &file, info.attr.size, timeout)?;
         }
-        Ok(((), commit_size(services, &file, info.attr.size, size, None)?))
+        let index = commit_size(services, &file, info.attr.size, size, None)?;
+        Ok(Resized { value: (), index })
     };
     Resize::new(inode, request, attempt, |_, result| done(result)).submit(state, services);
 }
@@ -149,7 +158,7 @@ fn attempt_write(
     }
     // A write within one page is atomic.
     let may_have_written = written.is_ok() || offset / PAGE != end.saturating_sub(1) / PAGE;
-    let delegate = handle.should_request_delegation().then(|| services.namespace.member()).flatten();
+    let delegate = if handle.should_request_delegation() { services.namespace.member() } else { None };
     let committed = written.and_then(|()| Ok(commit_size(services, &file, size, end, delegate)?));
     if let Err(AttemptError::Failed(_)) = &committed
         && may_have_written
@@ -157,7 +166,7 @@ fn attempt_write(
     {
         tracing::warn!(inode = handle.inode, %errno, "failed to roll back a partial write beyond EOF");
     }
-    Ok((data.len(), committed?))
+    Ok(Resized { value: data.len(), index: committed? })
 }
 
 fn write_data(

@@ -43,8 +43,14 @@ impl From<Errno> for AttemptError {
     }
 }
 
-/// The value to reply with and, if the size changed, the log index that all nodes must apply first.
-pub(super) type AttemptResult<T> = Result<(T, Option<u64>), AttemptError>;
+pub(super) struct Resized<T> {
+    /// The value to reply with.
+    pub(super) value: T,
+    /// If the size has changed, the log index that all nodes must apply before the reply.
+    pub(super) index: Option<u64>,
+}
+
+pub(super) type AttemptResult<T> = Result<Resized<T>, AttemptError>;
 
 type Attempt<T> = Box<dyn Fn(&MountState, &Services, Duration) -> AttemptResult<T> + Send>;
 type Complete<T> = Box<dyn FnOnce(&MountState, Result<T, Errno>) + Send>;
@@ -105,8 +111,8 @@ impl<T: Send + 'static> Resize<T> {
         drop(guard);
         self.page_timeout = PAGE_TIMEOUT_MAX.min(self.page_timeout * BACKOFF_FACTOR);
         match result {
-            Ok((value, None)) => self.finish(state, Ok(value)),
-            Ok((value, Some(index))) => state.defer(Pool::Invalidate, move |state| {
+            Ok(Resized { value, index: None }) => self.finish(state, Ok(value)),
+            Ok(Resized { value, index: Some(index) }) => state.defer(Pool::Invalidate, move |state| {
                 // Wait until every node has dropped the truncated pages and extended its mappings.
                 let applied = services.namespace.barrier_for_file(index, self.inode).map_err(namespace_errno);
                 if let Ok(is_open_elsewhere) = applied {

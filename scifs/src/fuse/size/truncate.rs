@@ -10,7 +10,7 @@ use fuser::ReplyAttr;
 use rustix::io::Errno;
 
 use super::eof;
-use super::resize::{AttemptError, AttemptResult, Resize};
+use super::resize::{AttemptError, AttemptResult, Resize, Resized};
 use crate::fuse::convert::file_attr;
 use crate::fuse::reply::Reply;
 use crate::fuse::state::{MountState, Pool};
@@ -76,7 +76,8 @@ fn attempt(
     timeout: Duration,
 ) -> AttemptResult<Attr> {
     let (file, info) = eof::refresh_for_extension(services, inode, |eof| eof..changes.size.unwrap_or(eof))?;
-    let (old, new) = (info.attr.size, changes.size.unwrap_or(info.attr.size));
+    let old = info.attr.size;
+    let new = changes.size.unwrap_or(info.attr.size);
     if new != old {
         // The page cannot be revoked from the local page cache now, so only the daemon's frame is zeroed.
         let tail = old.min(new);
@@ -98,7 +99,7 @@ fn attempt(
     state.mtimes.forget(inode);
     let (attr, index) = services.metadata.set_attr(inode, changes)?;
     services.metadata.refresh_local(inode)?;
-    Ok((attr, Some(index)))
+    Ok(Resized { value: attr, index: Some(index) })
 }
 
 fn complete(state: &MountState, inode: Inode, mut result: Result<Attr, Errno>, reply: Reply<ReplyAttr>) {
@@ -112,7 +113,9 @@ fn complete(state: &MountState, inode: Inode, mut result: Result<Attr, Errno>, r
         }
     }
     let guard = state.page_cache.lock_size(inode);
-    if let (Ok(attr), Some(file)) = (&mut result, file) {
+    if let Some(file) = file
+        && let Ok(attr) = &mut result
+    {
         // The reply overwrites `i_size`, and another node may have resized the file since.
         attr.size = file.size();
     }

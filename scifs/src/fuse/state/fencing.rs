@@ -39,7 +39,9 @@ impl MountState {
         file.fences().enforce(|| {
             services.pager.io().revoke_file(file);
             self.page_cache.retire_node(file);
-            services.futexes.get().into_iter().for_each(|futexes| futexes.interrupt_file(file.inode()));
+            if let Some(futexes) = services.futexes.get() {
+                futexes.interrupt_file(file.inode());
+            }
         });
     }
 }

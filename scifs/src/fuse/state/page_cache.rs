@@ -108,7 +108,9 @@ impl PageCache {
     pub(super) fn retire_node(&self, file: &File) {
         // The pager no longer tracks truncated pages.
         self.invalidate_file(file.inode());
-        self.barrier.get().into_iter().for_each(|barrier| barrier.unregister(caching_node(file), || false));
+        if let Some(barrier) = self.barrier.get() {
+            barrier.unregister(caching_node(file), || false);
+        }
     }
 
     fn caching_node(&self, inode: u64) -> u64 {
@@ -118,11 +120,17 @@ impl PageCache {
     /// Calls `done` once pages of the file may enter the cache, or with the reason why stores to them would
     /// be unsafe. Does not block.
     pub(crate) fn prepare_fill(&self, file: &Arc<File>, done: impl FnOnce(io::Result<()>) + Send + 'static) {
-        // A later writer cannot store to this page, because mmap(2) empties the file's page cache.
-        let barrier = self.barrier.get().filter(|barrier| barrier.is_needed() || file.is_lazy());
-        let Some(barrier) = barrier.filter(|_| file.has_writers()) else { return done(Ok(())) };
+        let Some(barrier) = self.barrier.get() else { return done(Ok(())) };
+        if !barrier.is_needed() && !file.is_lazy() {
+            return done(Ok(()));
+        }
+        if !file.has_writers() {
+            // A later writer cannot store to this page, because mmap(2) empties the file's page cache.
+            return done(Ok(()));
+        }
+        let file = Arc::clone(file);
+        let is_needed = barrier.is_needed();
         // Without a descriptor, a release invalidates the pages instead.
-        let (file, is_needed) = (Arc::clone(file), barrier.is_needed());
         let done = move |result| done(if is_needed { result } else { Ok(()) });
         let node = caching_node(&file);
         barrier.register(node, move || file.has_writers() && caching_node(&file) == node, done);
@@ -137,14 +145,18 @@ impl PageCache {
     /// Records the release of a handle that allowed writable mappings.
     pub(crate) fn remove_writer(&self, file: &File) {
         file.kernel().end_writing();
-        if let Some(barrier) = self.barrier.get().filter(|_| !file.has_writers()) {
+        if let Some(barrier) = self.barrier.get()
+            && !file.has_writers()
+        {
             barrier.unregister(caching_node(file), || file.has_writers());
         }
     }
 
     /// Sends a notification whose failure cannot expose stale data, and is therefore only logged.
     fn notify(&self, kind: &str, inode: u64, send: impl FnOnce(&Connection) -> io::Result<()>) {
-        if let Some(Err(error)) = self.connection.get().map(send) {
+        if let Some(connection) = self.connection.get()
+            && let Err(error) = send(connection)
+        {
             tracing::debug!(%error, kind, inode, "FUSE notification failed");
         }
     }
@@ -189,7 +201,9 @@ impl KernelCache for PageCache {
 
     fn invalidate_writable(&self, file: &Arc<File>, offset: u64, bytes: u64) {
         self.invalidate(file.inode(), offset, bytes);
-        if let Some((barrier, connection)) = self.barrier.get().zip(self.connection.get()) {
+        if let Some(barrier) = self.barrier.get()
+            && let Some(connection) = self.connection.get()
+        {
             connection.retry(file.inode(), || barrier.wait(caching_node(file), offset, bytes));
         }
     }

@@ -120,7 +120,9 @@ mod tests {
             let sender = sender.clone();
             Completion::new(Box::new(move || sender.send(id).unwrap()))
         };
-        let (before, during, after) = (done(1), done(2), done(3));
+        let before = done(1);
+        let during = done(2);
+        let after = done(3);
         assert!(truncations.begin_cache_update(7, &before));
         assert!(receiver.try_recv().is_err());
         truncations.begin(7);

@@ -47,7 +47,8 @@ impl SizeExtender {
     /// Raises `i_size` to at least `size`. Does nothing if the kernel has not cached the inode.
     pub(crate) fn extend(&self, inode: u64, size: u64) -> io::Result<()> {
         let Some(last) = size.checked_sub(1) else { return Ok(()) };
-        let (notifier, byte) = (Arc::clone(&self.notifier), self.unreadable_byte.clone());
+        let notifier = Arc::clone(&self.notifier);
+        let byte = self.unreadable_byte.clone();
         let (thread_tx, thread_rx) = bounded(1);
         let (result_tx, result_rx) = bounded(1);
         let store = move || {

@@ -121,7 +121,11 @@ impl WritebackBarrier {
 
     /// Blocks until the daemon has received the dirty pages of a file. Returns false if it cannot tell.
     pub(crate) fn write_back(&self, inode: u64) -> bool {
-        let file = self.files.read().get(&inode).filter(|_| !self.is_needed).cloned();
+        if self.is_needed {
+            // sync_file_range(2) does not wait for the WRITE of a temporary copy.
+            return false;
+        }
+        let file = self.files.read().get(&inode).cloned();
         file.is_some_and(|file| sys::sync_file_range(&*file).is_ok())
     }
 
@@ -163,8 +167,11 @@ impl WritebackBarrier {
 
     /// Blocks until the daemon has received all in-flight writeback for a range that was just invalidated.
     pub(crate) fn wait(&self, inode: u64, offset: u64, bytes: u64) -> io::Result<()> {
+        if !self.is_needed {
+            return Ok(());
+        }
         // Without a descriptor, the kernel has no writable pages of the file.
-        let Some(file) = self.files.read().get(&inode).filter(|_| self.is_needed).cloned() else {
+        let Some(file) = self.files.read().get(&inode).cloned() else {
             return Ok(());
         };
         for page in (offset..offset.saturating_add(bytes)).step_by(PAGE_BYTES) {
@@ -187,7 +194,8 @@ impl WritebackBarrier {
         inode: u64,
         has_writers: impl Fn() -> bool + Send + 'static,
     ) -> io::Result<()> {
-        let (barrier, (sender, result)) = (Arc::clone(self), bounded(1));
+        let barrier = Arc::clone(self);
+        let (sender, result) = bounded(1);
         self.pool
             .execute(move || drop(sender.send(barrier.open(inode, has_writers))))
             .map_err(io::Error::other)?;
