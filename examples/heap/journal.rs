@@ -3,7 +3,7 @@
 //! `journal HEAP TEXT...` appends entries and prints the journal, newest first. `journal HEAP --clear` drops
 //! all entries and reports what the collector freed.
 
-use scifs_heap::{Elements, Error, Heap, Layout, Runtime};
+use scifs_heap::{Elements, Error, Heap, Runtime, TypeLayout};
 
 /// The offset of the reference to the next entry, in the journal's head and in each entry.
 const NEXT: usize = 0;
@@ -12,7 +12,7 @@ const TEXT: usize = 8;
 
 fn run(path: &str, arguments: &[String]) -> Result<(), Error> {
     let heap = Heap::open(path, 1 << 30)?;
-    let layout = Layout {
+    let layout = TypeLayout {
         size: TEXT as u32,
         references: vec![NEXT as u32],
         elements: Elements::Bytes(1),

@@ -12,7 +12,7 @@ use crate::allocator::Allocator;
 use crate::file::{OpenOptions, Writers};
 use crate::region::{Region, Space};
 use crate::table::{Kind, Table, check_name};
-use crate::types::{Layout, Type, Types};
+use crate::types::{Type, TypeLayout, Types};
 use crate::{Error, chunks, file, threading};
 
 /// In the value of a name: it refers to a typed object, which it keeps alive.
@@ -261,7 +261,7 @@ impl Heap {
     }
 
     /// Adds a type to the shared type table, or returns the existing one if it has the same layout.
-    pub fn define_type(&self, name: &str, layout: &Layout) -> Result<&Type, Error> {
+    pub fn define_type(&self, name: &str, layout: &TypeLayout) -> Result<&Type, Error> {
         self.0.types.define(self.region(), name, layout)
     }
 

@@ -7,10 +7,10 @@
 //! - A language runtime with its own roots implements [`gc::Host`] instead.
 //!
 //! ```no_run
-//! use scifs_heap::{Heap, Layout, Runtime};
+//! use scifs_heap::{Heap, TypeLayout, Runtime};
 //!
 //! let heap = Heap::open("/dsm/heap", 1 << 30)?;
-//! let cell = heap.define_type("cell", &Layout { size: 16, references: vec![0], ..Layout::default() })?;
+//! let cell = heap.define_type("cell", &TypeLayout { size: 16, references: vec![0], ..TypeLayout::default() })?;
 //! let runtime = Runtime::attach(&heap)?;
 //! let mutator = runtime.mutator()?;
 //! let head = mutator.allocate(cell, 0)?;
@@ -46,4 +46,4 @@ pub use heap::Heap;
 pub use inspect::{Check, Stat, Usage};
 pub use mutator::{Handle, Mutator, Runtime};
 pub use region::Space;
-pub use types::{Elements, HEADER_BYTES, Layout, Type};
+pub use types::{Elements, HEADER_BYTES, Type, TypeLayout};

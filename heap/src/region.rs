@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use crate::classes::{BLOCK_BYTES, BLOCK_STRIPES, CLASSES, GRANULE_BYTES, SIZES, STRIPE_BYTES};
 use crate::memory::{Memory, Word};
-use crate::{Elements, Error, Layout, threading};
+use crate::{Elements, Error, TypeLayout, threading};
 
 pub(crate) const MAGIC: [u8; 8] = *b"SCIFSHP\0";
 /// The newest version of the format, which lazy heaps have. The others have version 1.
@@ -285,7 +285,7 @@ impl Region {
 
     /// Returns the space for the objects of a layout.
     #[inline]
-    pub(crate) fn space_of(&self, layout: &Layout) -> Space {
+    pub(crate) fn space_of(&self, layout: &TypeLayout) -> Space {
         match (layout.space(), layout.elements) {
             (Space::PointerFree, Elements::Bytes(bytes)) if self.is_lazy() => match bytes.trailing_zeros() {
                 0 => Space::PointerFree,

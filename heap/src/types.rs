@@ -23,7 +23,7 @@ pub enum Elements {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Layout {
+pub struct TypeLayout {
     /// The bytes of the fixed fields, a multiple of 8.
     pub size: u32,
     /// The offsets of the fixed fields that are references: ascending multiples of 8.
@@ -33,7 +33,7 @@ pub struct Layout {
     pub is_immutable: bool,
 }
 
-impl Layout {
+impl TypeLayout {
     fn validate(&self) -> Result<(), Error> {
         let is_field = |offset: &u32| offset.is_multiple_of(8) && *offset < self.size;
         let reason = if !self.size.is_multiple_of(8) {
@@ -117,7 +117,7 @@ impl Layout {
 pub struct Type {
     pub id: u32,
     pub name: String,
-    pub layout: Layout,
+    pub layout: TypeLayout,
 }
 
 type Page = Box<[OnceLock<Type>]>;
@@ -140,7 +140,7 @@ impl Types {
         self.0.get(id as usize / FANOUT)?.get()?[id as usize % FANOUT].get()
     }
 
-    fn cache(&self, id: u64, name: &[u8], layout: Layout) -> Option<&Type> {
+    fn cache(&self, id: u64, name: &[u8], layout: TypeLayout) -> Option<&Type> {
         let slot = &self.0.get(id as usize / FANOUT)?.get_or_init(empty)[id as usize % FANOUT];
         Some(slot.get_or_init(|| Type { id: id as u32, name: String::from_utf8_lossy(name).into(), layout }))
     }
@@ -150,7 +150,7 @@ impl Types {
         let (table, mut types) = (Table::lock(region, Kind::Types)?, Vec::new());
         for record in table.records()? {
             let id = record.value().get();
-            let load = || self.cache(id, &record.key(), Layout::decode(&record.payload())?);
+            let load = || self.cache(id, &record.key(), TypeLayout::decode(&record.payload())?);
             let corrupt = Error::Corrupt { what: "an invalid type", address: record.value().futex() };
             types.push(self.cached(id as u32).or_else(load).ok_or(corrupt)?);
         }
@@ -158,7 +158,7 @@ impl Types {
         Ok(types)
     }
 
-    pub(crate) fn define(&self, region: &Region, name: &str, layout: &Layout) -> Result<&Type, Error> {
+    pub(crate) fn define(&self, region: &Region, name: &str, layout: &TypeLayout) -> Result<&Type, Error> {
         layout.validate()?;
         let (key, payload) = (check_name(name.as_bytes())?, layout.encode());
         let table = Table::lock(region, Kind::Types)?;

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use scifs_heap::{Elements, Handle, Heap, Layout, Mutator, Runtime, Type};
+use scifs_heap::{Elements, Handle, Heap, Mutator, Runtime, Type, TypeLayout};
 
 use crate::comparison::Common;
 use crate::error::BenchError;
@@ -97,8 +97,10 @@ fn replace_list(
 pub(crate) fn run_worker(options: &Options) -> Result<ExitCode, BenchError> {
     worker::exit_with_parent()?;
     let heap = Heap::open(&options.path, HEAP_BYTES)?;
-    let cell = heap.define_type("cell", &Layout { size: 16, references: vec![0], ..Layout::default() })?;
-    let array = heap.define_type("array", &Layout { elements: Elements::References, ..Layout::default() })?;
+    let cell =
+        heap.define_type("cell", &TypeLayout { size: 16, references: vec![0], ..TypeLayout::default() })?;
+    let array =
+        heap.define_type("array", &TypeLayout { elements: Elements::References, ..TypeLayout::default() })?;
     let runtime = Runtime::attach(&heap)?;
     let mutator = runtime.mutator()?;
     let lists = mutator.allocate(array, (options.objects / LIST_LENGTH).max(1))?;

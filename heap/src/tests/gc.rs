@@ -3,18 +3,18 @@
 use super::*;
 use crate::allocator::Allocator;
 use crate::region::LAZY_ZONES;
-use crate::{Elements, Error, Handle, Layout, Mutator, Runtime, Space, Type};
+use crate::{Elements, Error, Handle, Mutator, Runtime, Space, Type, TypeLayout};
 
 /// A node has two references and then a tag, which is derived from its address.
 const TAG: usize = 16;
 
 fn node_type(heap: &Heap, padding: u32) -> &Type {
-    let layout = Layout { size: 24 + padding, references: vec![0, 8], ..Layout::default() };
+    let layout = TypeLayout { size: 24 + padding, references: vec![0, 8], ..TypeLayout::default() };
     heap.define_type(&format!("node {padding}"), &layout).unwrap()
 }
 
 fn array_type(heap: &Heap, is_immutable: bool) -> &Type {
-    let layout = Layout { elements: Elements::Bytes(1), is_immutable, ..Layout::default() };
+    let layout = TypeLayout { elements: Elements::Bytes(1), is_immutable, ..TypeLayout::default() };
     heap.define_type(&format!("bytes {is_immutable}"), &layout).unwrap()
 }
 

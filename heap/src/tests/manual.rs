@@ -5,7 +5,7 @@ use std::ptr::NonNull;
 use std::sync::Mutex;
 
 use super::*;
-use crate::{Elements, Error, Layout, Space};
+use crate::{Elements, Error, Space, TypeLayout};
 
 fn pointer(address: usize) -> NonNull<u8> {
     NonNull::new(address as *mut u8).unwrap()
@@ -164,7 +164,7 @@ fn invalid_frees_are_rejected_and_change_nothing() {
     sim::run(1, || {
         let cluster = Cluster::new(8 << 20);
         let (heap, other) = (cluster.open(1), cluster.open(2));
-        heap.define_type("internal memory", &Layout::default()).unwrap();
+        heap.define_type("internal memory", &TypeLayout::default()).unwrap();
         let internal =
             heap.region().used_chunks(0).find(|(.., space)| *space == Space::Internal).unwrap().0.start();
         for size in [64, 5000, 50_000, 500_000] {
@@ -201,16 +201,20 @@ fn names_and_types_are_shared_between_processes() {
         assert_eq!(second.bind_new("1", objects[0]), Err(Error::Bound { name: "1".into() }));
         assert_eq!((first.lookup(""), first.bind([b'x'; 4097], None)), (Err(Error::Name), Err(Error::Name)));
 
-        let layout =
-            Layout { size: 24, references: vec![0, 16], elements: Elements::Bytes(2), is_immutable: true };
+        let layout = TypeLayout {
+            size: 24,
+            references: vec![0, 16],
+            elements: Elements::Bytes(2),
+            is_immutable: true,
+        };
         assert_eq!(first.define_type("pair", &layout).unwrap(), second.types().unwrap()[0]);
         assert_eq!(second.define_type("pair", &layout).unwrap().id, 1);
         assert_eq!(
-            second.define_type("pair", &Layout::default()),
+            second.define_type("pair", &TypeLayout::default()),
             Err(Error::TypeConflict { name: "pair".into() })
         );
         for references in [vec![4], vec![24], vec![8, 8]] {
-            let invalid = first.define_type("invalid", &Layout { references, ..layout.clone() });
+            let invalid = first.define_type("invalid", &TypeLayout { references, ..layout.clone() });
             assert!(matches!(invalid, Err(Error::Layout { .. })));
         }
     });

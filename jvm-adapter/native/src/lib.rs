@@ -22,7 +22,7 @@ use scifs_client::Mode;
 use scifs_client::primitives::{self, Acquired, Host as _, Limit, Robustness, ThreadId};
 use scifs_client::threads::Context;
 use scifs_heap::gc::{Collector, Host, Local, Phase};
-use scifs_heap::{Elements, Error, Heap, Layout, OpenOptions, Type, Writers};
+use scifs_heap::{Elements, Error, Heap, OpenOptions, Type, TypeLayout, Writers};
 
 use failure::fail;
 
@@ -183,7 +183,7 @@ fn define_type(
         bytes => Elements::Bytes(bytes as u16),
     };
     let references = offsets.into_iter().map(|offset| offset as u32).collect();
-    let layout = Layout { size: size as u32, references, elements, is_immutable };
+    let layout = TypeLayout { size: size as u32, references, elements, is_immutable };
     let defined = attachment().heap.define_type(&name.try_to_string(env)?, &layout);
     Ok(unless_full(defined).map_or(0, |defined| defined.id as jint))
 }

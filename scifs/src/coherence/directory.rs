@@ -8,7 +8,7 @@ use scios::memory::Diff;
 use super::btree::remove_items;
 use super::context::{Environment, mutant};
 use super::copyset::CopySet;
-use super::extents::{Extent, ExtentTable};
+use super::extents::{ExtentState, ExtentTable};
 use super::ids::{PageId, Segments};
 use super::page_map::PageMap;
 use super::protocol::{GetRequest, Holders};
@@ -138,7 +138,7 @@ impl Directory {
     /// Iterates in order over the lost pages in `pages`, which must all belong to `extent`.
     pub(super) fn lost_pages(
         &self,
-        extent: &Extent,
+        extent: &ExtentState,
         pages: RangeInclusive<PageId>,
     ) -> impl Iterator<Item = PageId> {
         let is_lost = |entry: &Entry| entry.holders == Holders::Lost;

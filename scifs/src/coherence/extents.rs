@@ -14,12 +14,12 @@ use crate::peers::{Epoch, MemberNo};
 /// The extents whose home this node knows or is looking up.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct ExtentTable {
-    extents: BTreeMap<ExtentId, Extent>,
+    extents: BTreeMap<ExtentId, ExtentState>,
 }
 
 /// What a node knows about an extent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Extent {
+pub(crate) struct ExtentState {
     /// `None` while the lookup is outstanding.
     pub(super) home: Option<MemberNo>,
     /// On the home: the epoch in which it inherited the extent, or 0.
@@ -30,7 +30,7 @@ pub(crate) struct Extent {
     pub(super) doubt: Option<Doubt>,
 }
 
-impl Extent {
+impl ExtentState {
     /// Returns whether pages without a directory entry are lost rather than untouched.
     pub(super) fn is_lost(&self) -> bool {
         self.doubt.is_some_and(|doubt| doubt.lost)
@@ -47,27 +47,30 @@ impl ExtentTable {
         self.extents.len()
     }
 
-    pub(super) fn get(&self, id: ExtentId) -> Option<&Extent> {
+    pub(super) fn get(&self, id: ExtentId) -> Option<&ExtentState> {
         self.extents.get(&id)
     }
 
-    pub(super) fn get_mut(&mut self, id: ExtentId) -> Option<&mut Extent> {
+    pub(super) fn get_mut(&mut self, id: ExtentId) -> Option<&mut ExtentState> {
         self.extents.get_mut(&id)
     }
 
-    pub(super) fn get_or_default(&mut self, id: ExtentId) -> &mut Extent {
+    pub(super) fn get_or_default(&mut self, id: ExtentId) -> &mut ExtentState {
         self.extents.entry(id).or_default()
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = (ExtentId, &Extent)> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (ExtentId, &ExtentState)> {
         self.extents.iter().map(|(id, extent)| (*id, extent))
     }
 
-    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (ExtentId, &mut Extent)> {
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (ExtentId, &mut ExtentState)> {
         self.extents.iter_mut().map(|(id, extent)| (*id, extent))
     }
 
-    pub(super) fn range(&self, ids: RangeInclusive<ExtentId>) -> impl Iterator<Item = (ExtentId, &Extent)> {
+    pub(super) fn range(
+        &self,
+        ids: RangeInclusive<ExtentId>,
+    ) -> impl Iterator<Item = (ExtentId, &ExtentState)> {
         self.extents.range(ids).map(|(id, extent)| (*id, extent))
     }
 
@@ -83,7 +86,7 @@ impl ExtentTable {
     /// Asks the registrar for an extent's home, unless the home is known or a lookup is outstanding.
     pub(super) fn look_up_home(&mut self, cx: &mut Context, id: ExtentId) {
         if let btree_map::Entry::Vacant(entry) = self.extents.entry(id) {
-            entry.insert(Extent::default());
+            entry.insert(ExtentState::default());
             let registrar = cx.env.registrars().registrar(id);
             cx.send(registrar, id.first(), Body::HomeLookup);
         }

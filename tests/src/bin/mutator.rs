@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use scifs_client::primitives::{Acquired, Limit, Mutex, Robustness};
 use scifs_client::{Access, Segment};
-use scifs_heap::{Elements, Handle, Heap, Layout, Mutator, Runtime, Type};
+use scifs_heap::{Elements, Handle, Heap, Mutator, Runtime, Type, TypeLayout};
 use scifs_tests::model::random::Random;
 use scifs_tests::shared::subprocess::serve;
 use serde_json::json;
@@ -222,9 +222,10 @@ fn main() -> Result<()> {
     let [_, dir, worker, seed] =
         <[String; 4]>::try_from(std::env::args().collect::<Vec<_>>()).map_err(|_| "bad usage")?;
     let heap = Heap::open(Path::new(&dir).join("heap"), HEAP_BYTES)?;
-    let layout = Layout { size: FIELDS as u32, elements: Elements::References, ..Layout::default() };
+    let layout = TypeLayout { size: FIELDS as u32, elements: Elements::References, ..TypeLayout::default() };
     let node = heap.define_type("node", &layout)?;
-    let bytes = heap.define_type("bytes", &Layout { elements: Elements::Bytes(1), ..Layout::default() })?;
+    let bytes =
+        heap.define_type("bytes", &TypeLayout { elements: Elements::Bytes(1), ..TypeLayout::default() })?;
     let (runtime, board) =
         (Runtime::attach(&heap)?, Segment::map(Path::new(&dir).join("board"), Access::ReadWrite)?);
     let graph =

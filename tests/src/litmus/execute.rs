@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use super::control::Control;
-use super::layout::Layout;
+use super::layout::VariableLayout;
 use super::program::{Location, Op, Program, REGISTERS_MAX};
 use super::shapes;
 use crate::model::random::Random;
@@ -24,7 +24,7 @@ pub struct Request {
     pub test: String,
     pub thread: usize,
     pub node: usize,
-    pub layout: Layout,
+    pub layout: VariableLayout,
     pub instances: usize,
     /// Open files read-only if the thread never writes to them.
     pub prefer_read_only: bool,
@@ -62,7 +62,7 @@ impl Request {
             test: tokens.next()?.into(),
             thread: tokens.next()?.parse().ok()?,
             node: tokens.next()?.parse().ok()?,
-            layout: Layout::from_name(tokens.next()?)?,
+            layout: VariableLayout::from_name(tokens.next()?)?,
             instances: tokens.next()?.parse().ok()?,
             prefer_read_only: tokens.next()?.parse().ok()?,
             sabotage: tokens.next()?.parse().ok()?,
@@ -253,7 +253,7 @@ mod tests {
             test: "MP+writes".into(),
             thread: 1,
             node: 3,
-            layout: Layout::Pages,
+            layout: VariableLayout::Pages,
             instances: 250,
             prefer_read_only: true,
             sabotage: false,

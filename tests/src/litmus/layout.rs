@@ -14,22 +14,23 @@ const STEP_BYTES: usize = 16;
 const SCRATCH_OFFSET: usize = INSTANCES_PER_PAGE * LINE_BYTES;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Layout {
+pub enum VariableLayout {
     Line,
     Page,
     Pages,
     Files,
 }
 
-impl Layout {
-    pub const ALL: [Layout; 4] = [Layout::Line, Layout::Page, Layout::Pages, Layout::Files];
+impl VariableLayout {
+    pub const ALL: [VariableLayout; 4] =
+        [VariableLayout::Line, VariableLayout::Page, VariableLayout::Pages, VariableLayout::Files];
 
     pub fn name(self) -> &'static str {
         match self {
-            Layout::Line => "one-line",
-            Layout::Page => "one-page",
-            Layout::Pages => "pages",
-            Layout::Files => "files",
+            VariableLayout::Line => "one-line",
+            VariableLayout::Page => "one-page",
+            VariableLayout::Pages => "pages",
+            VariableLayout::Files => "files",
         }
     }
 
@@ -38,25 +39,25 @@ impl Layout {
     }
 
     pub fn files(self, variables: usize) -> usize {
-        if self == Layout::Files { variables } else { 1 }
+        if self == VariableLayout::Files { variables } else { 1 }
     }
 
     pub fn file_bytes(self, variables: usize, instances: usize) -> usize {
         let pages = instances.div_ceil(INSTANCES_PER_PAGE);
-        PAGE_BYTES * pages * if self == Layout::Pages { variables } else { 1 }
+        PAGE_BYTES * pages * if self == VariableLayout::Pages { variables } else { 1 }
     }
 
     pub fn file_of(self, variable: usize) -> usize {
-        if self == Layout::Files { variable } else { 0 }
+        if self == VariableLayout::Files { variable } else { 0 }
     }
 
     /// Returns the file offset of a variable in the given instance.
     pub fn offset(self, variables: usize, variable: usize, instance: usize) -> usize {
         let slot = instance % INSTANCES_PER_PAGE;
         let inside = match self {
-            Layout::Line => slot * LINE_BYTES + variable * STEP_BYTES,
-            Layout::Page => (variable * INSTANCES_PER_PAGE + slot) * STEP_BYTES,
-            Layout::Pages | Layout::Files => slot * LINE_BYTES,
+            VariableLayout::Line => slot * LINE_BYTES + variable * STEP_BYTES,
+            VariableLayout::Page => (variable * INSTANCES_PER_PAGE + slot) * STEP_BYTES,
+            VariableLayout::Pages | VariableLayout::Files => slot * LINE_BYTES,
         };
         self.page(variables, variable, instance) + inside
     }
@@ -70,7 +71,7 @@ impl Layout {
     fn page(self, variables: usize, variable: usize, instance: usize) -> usize {
         let group = instance / INSTANCES_PER_PAGE;
         match self {
-            Layout::Pages => PAGE_BYTES * (group * variables + variable),
+            VariableLayout::Pages => PAGE_BYTES * (group * variables + variable),
             _ => PAGE_BYTES * group,
         }
     }
@@ -83,7 +84,7 @@ mod tests {
     #[test]
     fn no_two_variables_of_any_instance_share_bytes() {
         let (variables, instances) = (4, 130);
-        for layout in Layout::ALL {
+        for layout in VariableLayout::ALL {
             let mut taken = std::collections::HashSet::new();
             let size = layout.file_bytes(variables, instances);
             for (instance, variable) in (0..instances).flat_map(|i| (0..variables).map(move |v| (i, v))) {

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use super::control::{Control, ROUND_MAX};
 use super::execute::{Request, file_path};
 use super::latency::Latency;
-use super::layout::Layout;
+use super::layout::VariableLayout;
 use super::program::{Program, THREADS_MAX};
 use super::tso::Outcome;
 use super::verdict::Verdict;
@@ -89,10 +89,10 @@ impl<'a> Runner<'a> {
         let mut verdict = Verdict::new(program, self.config.iterations as u64);
         let mut random = Random::new(self.config.seed ^ hash(&program.name));
         let mut left = self.config.iterations;
-        let rounds = Layout::ALL.len() * self.config.modes.rotations();
+        let rounds = VariableLayout::ALL.len() * self.config.modes.rotations();
         let share = left.div_ceil(rounds).clamp(1, ROUND_MAX);
         let most = (self.config.iterations * EXTENSION_FACTOR_MAX) as u64;
-        for (rotation, layout) in Layout::ALL.iter().cycle().enumerate() {
+        for (rotation, layout) in VariableLayout::ALL.iter().cycle().enumerate() {
             if left == 0 && !verdict.is_conclusive() && verdict.iterations() < most {
                 left = share;
             }
@@ -101,7 +101,7 @@ impl<'a> Runner<'a> {
             }
             let round = Round::new(
                 program,
-                rotation / Layout::ALL.len(),
+                rotation / VariableLayout::ALL.len(),
                 *layout,
                 share.min(left),
                 self,
@@ -177,7 +177,7 @@ impl<'a> Runner<'a> {
 /// A batch of iterations on fresh files, with a fixed layout and thread placement.
 struct Round<'a> {
     program: &'a Program,
-    layout: Layout,
+    layout: VariableLayout,
     instances: usize,
     stem: String,
     requests: Vec<Request>,
@@ -191,7 +191,7 @@ impl<'a> Round<'a> {
     fn new(
         program: &'a Program,
         rotation: usize,
-        layout: Layout,
+        layout: VariableLayout,
         instances: usize,
         runner: &mut Runner<'_>,
         random: &mut Random,

@@ -15,7 +15,7 @@ use crate::coherence::context::{Context, mutant};
 use crate::coherence::copyset::CopySet;
 use crate::coherence::diff_log::DiffLog;
 use crate::coherence::directory::{BusyEntry, Transaction};
-use crate::coherence::extents::Extent;
+use crate::coherence::extents::ExtentState;
 use crate::coherence::ids::{ExtentId, PageId, Segments};
 use crate::coherence::input::Effect;
 use crate::coherence::limits::REBUILDS_MAX;
@@ -52,12 +52,12 @@ impl Rebuilds {
     }
 
     /// Returns whether this node has inherited the extent and not rebuilt it yet.
-    pub(super) fn lacks_directory(&self, id: ExtentId, extent: &Extent) -> bool {
+    pub(super) fn lacks_directory(&self, id: ExtentId, extent: &ExtentState) -> bool {
         self.last_accurate.get(&id).is_some_and(|epoch| *epoch < extent.homed_since)
     }
 
     /// Blocks an extent whose entries have been in doubt since the start of epoch `since`.
-    pub(super) fn schedule(&mut self, id: ExtentId, extent: &mut Extent, since: Epoch) {
+    pub(super) fn schedule(&mut self, id: ExtentId, extent: &mut ExtentState, since: Epoch) {
         let before = Epoch(since.0.saturating_sub(1));
         let last_accurate = self.last_accurate.entry(id).or_insert(before);
         *last_accurate = before.min(*last_accurate);
