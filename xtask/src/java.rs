@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 use std::process::Command;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::Mutex;
 
 use crate::error::Error;
 use crate::paths;
@@ -22,11 +22,12 @@ pub(crate) fn maven(pom: &str) -> Command {
 /// Builds the jars of the JVM adapter. Prints nothing, so background steps may call it.
 pub(crate) fn build_adapter() -> Result<(), Error> {
     // Maven takes many seconds even if nothing has changed, and several test steps need the jars.
-    static IS_BUILT: AtomicBool = AtomicBool::new(false);
-    if !IS_BUILT.load(Ordering::Relaxed) {
+    static IS_BUILT: Mutex<bool> = Mutex::new(false);
+    let mut is_built = IS_BUILT.lock().expect("no build has panicked");
+    if !*is_built {
         setup::ensure(&[Capability::Java])?;
         package(ADAPTER_POM, &["--projects", "agent,api"])?;
-        IS_BUILT.store(true, Ordering::Relaxed);
+        *is_built = true;
     }
     Ok(())
 }

@@ -1,30 +1,34 @@
-//! `cargo xtask test`: all tests of the project, as named steps. CI runs the same command.
+//! `cargo xtask test`: all tests of the project, as named steps. CI runs it, and then its `--rest`.
 
 mod mounts;
 mod output;
 mod posix;
 mod python;
 mod readme;
+mod scale;
 mod steps;
 mod tally;
 mod vm;
 
 use std::collections::VecDeque;
-use std::process::Command;
 use std::thread::{self, Scope};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, unbounded};
 
 use crate::error::{Error, output_of};
-use crate::{progress, root};
+use crate::{java, progress, root};
+use scale::Scale;
 use tally::Tally;
 
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// The steps to run (see --list) [default: all; package only with --full]
+    /// The steps to run (see --list)
     steps: Vec<String>,
-    /// Use the full numbers of seeds, iterations and kills instead of a sample; needs an idle machine
+    /// Run the slower tests that a quick run leaves out, instead of the quick run
+    #[arg(long, conflicts_with = "full")]
+    rest: bool,
+    /// Run all tests, with the full numbers of seeds, iterations and kills; needs an idle machine
     #[arg(long)]
     full: bool,
     /// List the steps and exit
@@ -35,30 +39,21 @@ pub(crate) struct Options {
     prepare: bool,
 }
 
-/// Whether to run a sample of each kind of test, or the full counts.
-#[derive(Clone, Copy)]
-struct Scale {
-    full: bool,
-}
-
-impl Scale {
-    fn pick<T>(self, quick: T, full: T) -> T {
-        if self.full { full } else { quick }
-    }
-
-    /// Passes the scale on to Cargo, and to tests that call `scios::sample_size`. A full run uses optimized
-    /// code: it repays the longer build, and the fairness thresholds describe a production daemon.
-    fn export(self, command: &mut Command) -> &mut Command {
+impl Options {
+    fn scale(&self) -> Scale {
         if self.full {
-            command.env("CARGO_PROFILE_DEV_OPT_LEVEL", "3").env("CARGO_INCREMENTAL", "0");
+            Scale::Full
+        } else if self.rest {
+            Scale::Rest
+        } else {
+            Scale::Quick
         }
-        command.env("SCIFS_FULL", self.pick("0", "1"))
     }
 }
 
 type StepFn = fn(Scale) -> Result<Tally, Error>;
 
-/// How a step shares the CPUs in a quick run. A full run executes one step at a time.
+/// How a step shares the CPUs. A full run executes one step at a time.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Load {
     /// Needs all CPUs, or becomes much slower when it has to compete for them.
@@ -86,7 +81,7 @@ impl Step {
         Self { name, about, needs_build: true, load, run }
     }
 
-    fn execute(&self, scale: Scale) -> Tally {
+    fn execute(&self, scale: Scale) -> Outcome {
         let start = Instant::now();
         let tally = (self.run)(scale).unwrap_or_else(|error| {
             let description = error.describe();
@@ -94,36 +89,52 @@ impl Step {
             Tally::failure(description)
         });
         let verdict = if tally.failed == 0 { "ok" } else { "FAILED" };
-        let seconds = start.elapsed().as_secs_f32();
-        output::print(format!("=== {}: {verdict}, {tally}, {seconds:.0} s", self.name));
-        tally
+        let duration = start.elapsed();
+        output::print(format!("=== {}: {verdict}, {tally}, {} s", self.name, duration.as_secs()));
+        Outcome { tally, duration }
     }
+}
+
+struct Outcome {
+    tally: Tally,
+    duration: Duration,
 }
 
 /// The receiving end of a step that runs in the background.
 struct BackgroundStep {
     lines: Receiver<String>,
-    tally: Receiver<Tally>,
+    outcome: Receiver<Outcome>,
 }
 
 impl BackgroundStep {
     /// Runs `steps` in order on a new thread.
     fn start<'a>(scope: &'a Scope<'a, '_>, steps: Vec<&'a Step>, scale: Scale) -> VecDeque<Self> {
-        let (mut jobs, mut started) = (Vec::new(), VecDeque::new());
+        let mut jobs = Vec::new();
+        let mut started = VecDeque::new();
         for step in steps {
-            let ((queue, lines), (done, tally)) = (unbounded(), unbounded());
+            let (queue, lines) = unbounded();
+            let (done, outcome) = unbounded();
             jobs.push(move || done.send(output::redirect(Some(queue), || step.execute(scale))));
-            started.push_back(Self { lines, tally });
+            started.push_back(Self { lines, outcome });
         }
-        scope.spawn(|| jobs.into_iter().try_for_each(|job| job()));
+        scope.spawn(|| {
+            for job in jobs {
+                // Sending fails only if the main thread has given up.
+                if job().is_err() {
+                    break;
+                }
+            }
+        });
         started
     }
 
     /// Prints the step's output, queued and future, and returns its result.
-    fn finish(self, name: &str) -> Tally {
+    fn finish(self, name: &str) -> Outcome {
         let spinner = progress::spinner(name.into());
-        self.lines.iter().for_each(|line| spinner.suspend(|| println!("{line}")));
-        self.tally.recv().expect("the background thread panicked")
+        for line in &self.lines {
+            spinner.suspend(|| println!("{line}"));
+        }
+        self.outcome.recv().expect("the background thread panicked")
     }
 }
 
@@ -145,7 +156,7 @@ pub(crate) fn run(options: &Options) -> Result<u8, Error> {
     if options.prepare {
         return steps::prepare().map(|()| 0);
     }
-    let chosen = choose(&options.steps, options.full)?;
+    let chosen = choose(&options.steps, options.scale())?;
     if chosen.iter().any(|step| step.needs_build) {
         root::rerun("run the tests, which mount file systems, create namespaces and switch users")?;
     }
@@ -153,55 +164,72 @@ pub(crate) fn run(options: &Options) -> Result<u8, Error> {
         if options.steps.is_empty() {
             // Download while the compiler runs. After an error, the step that lacks something tries again and
             // reports it.
-            scope.spawn(|| drop(output_of(&mut crate::command(&["test", "--prepare"]))));
+            scope.spawn(|| {
+                let _ = output_of(&mut crate::command(&["test", "--prepare"]));
+                let _ = java::build_adapter();
+            });
         }
-        run_steps(scope, &chosen, options)
+        run_steps(scope, &chosen, options.scale())
     })
 }
 
-fn run_steps<'a>(scope: &'a Scope<'a, '_>, chosen: &[&'static Step], options: &Options) -> Result<u8, Error> {
-    let scale = Scale { full: options.full };
-    let (mut total, mut failed_steps, mut built) = (Tally::default(), Vec::new(), false);
+fn run_steps<'a>(scope: &'a Scope<'a, '_>, chosen: &[&'static Step], scale: Scale) -> Result<u8, Error> {
+    let start = Instant::now();
+    let mut total = Tally::default();
+    let mut failed_steps = Vec::new();
+    let mut times = Vec::new();
+    let mut built = false;
     let mut background = VecDeque::new();
     for (index, step) in chosen.iter().enumerate() {
         if step.needs_build && !built {
             println!("\n=== building the workspace");
-            let start = Instant::now();
+            let build_start = Instant::now();
             steps::build(scale)?;
-            println!("=== built in {:.0} s", start.elapsed().as_secs_f32());
+            println!("=== built in {} s", build_start.elapsed().as_secs());
+            times.push(time_line("build", build_start.elapsed()));
             built = true;
         }
-        if built && !scale.full && background.is_empty() {
+        if built && scale != Scale::Full && background.is_empty() {
             background = BackgroundStep::start(scope, background_steps(&chosen[index..]), scale);
         }
         println!("\n=== {} ({} of {}): {}", step.name, index + 1, chosen.len(), step.about);
-        let tally = match background.pop_front_if(|_| step.load == Load::Background) {
-            Some(started) => started.finish(step.name),
-            None => step.execute(scale),
-        };
-        if tally.failed > 0 {
+        let outcome;
+        if step.load == Load::Background
+            && let Some(started) = background.pop_front()
+        {
+            outcome = started.finish(step.name);
+            times.push(time_line(step.name, outcome.duration) + ", in the background");
+        } else {
+            outcome = step.execute(scale);
+            times.push(time_line(step.name, outcome.duration));
+        }
+        if outcome.tally.failed > 0 {
             failed_steps.push(step.name);
         }
-        total += tally;
+        total += outcome.tally;
     }
+    times.push(time_line("total", start.elapsed()));
+    println!("\n=== times\n{}", times.join("\n"));
     // Repeat the failures for readers who see only the end of a long log.
     for report in &total.failures {
         println!("\n=== failed: {report}");
     }
     if total.failed > 0 {
-        let full = if options.full { " --full" } else { "" };
-        println!("\nrerun the failed steps with: cargo xtask test{full} {}", failed_steps.join(" "));
+        println!("\nrerun the failed steps with: {} {}", scale.command(), failed_steps.join(" "));
+    } else if scale == Scale::Quick {
+        println!("\nThis was the quick run; --rest runs the slower tests.");
     }
     println!("\n{total}");
     Ok(u8::from(total.failed > 0))
 }
 
-fn choose(names: &[String], is_full: bool) -> Result<Vec<&'static Step>, Error> {
+fn time_line(name: &str, duration: Duration) -> String {
+    format!("{name:<10} {:>5} s", duration.as_secs())
+}
+
+fn choose(names: &[String], scale: Scale) -> Result<Vec<&'static Step>, Error> {
     if names.is_empty() {
-        return Ok(steps::ALL
-            .iter()
-            .filter(|step| is_full || !steps::FULL_ONLY.contains(&step.name))
-            .collect());
+        return Ok(steps::ALL.iter().filter(|step| steps::runs_by_default(step.name, scale)).collect());
     }
     let find = |name: &String| {
         steps::ALL.iter().find(|step| step.name == name).ok_or_else(|| {
@@ -214,12 +242,24 @@ fn choose(names: &[String], is_full: bool) -> Result<Vec<&'static Step>, Error> 
 
 #[cfg(test)]
 mod tests {
+    use std::process::Command;
+
     use super::tally::{check, concurrently};
     use super::*;
 
     fn background_of(names: &[&str]) -> Vec<&'static str> {
         let names: Vec<_> = names.iter().map(|name| name.to_string()).collect();
-        background_steps(&choose(&names, false).unwrap()).iter().map(|step| step.name).collect()
+        background_steps(&choose(&names, Scale::Quick).unwrap()).iter().map(|step| step.name).collect()
+    }
+
+    #[test]
+    fn ci_runs_every_step_except_package() {
+        let quick = choose(&[], Scale::Quick).unwrap();
+        let rest = choose(&[], Scale::Rest).unwrap();
+        for step in steps::ALL {
+            let is_run = quick.iter().chain(&rest).any(|chosen| chosen.name == step.name);
+            assert_eq!(is_run, step.name != "package", "{}", step.name);
+        }
     }
 
     #[test]
@@ -243,9 +283,11 @@ mod tests {
         );
         let fail = Step::on_source("fail", Load::Background, |_| Err(Error::Usage("the cause".into())), "");
         thread::scope(|scope| {
-            let started = BackgroundStep::start(scope, vec![&echo, &fail], Scale { full: false });
-            let results: Vec<_> =
-                started.iter().map(|step| (step.lines.recv().unwrap(), step.tally.recv().unwrap())).collect();
+            let started = BackgroundStep::start(scope, vec![&echo, &fail], Scale::Quick);
+            let results: Vec<_> = started
+                .iter()
+                .map(|step| (step.lines.recv().unwrap(), step.outcome.recv().unwrap().tally))
+                .collect();
             assert_eq!(results[0], ("from a child".into(), Tally::success()));
             assert_eq!(results[1], ("xtask: the cause".into(), Tally::failure("the cause".into())));
         });

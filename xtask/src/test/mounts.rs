@@ -91,10 +91,10 @@ pub(super) fn hammer_options(scale: Scale) -> &'static [&'static str] {
     scale.pick(&["--milliseconds", "700"][..], &["--undisturbed"])
 }
 
-/// A quick run divides the litmus tests between the two cluster sizes.
+/// Except in a full run, the two cluster sizes divide the litmus tests between them.
 pub(super) fn litmus(scale: Scale) -> Result<Tally, Error> {
     let mut tally = Tally::default();
-    for (nodes, shard) in [(2, "1/2"), (4, "2/2")] {
+    for (nodes, shard) in scale.select(&[(2, "1/2")], &[(4, "2/2")]) {
         println!("--- {nodes} nodes");
         let mounts = Mounts::up(nodes, "memory=256M")?;
         let (iterations, shard) = scale.pick(("80", shard), ("1000", "1/1"));

@@ -24,7 +24,7 @@ pub(super) fn python(scale: Scale) -> Result<Tally, Error> {
     mypy.args(["--config-file", &config, "--cache-dir"]).arg(paths::target().join("mypy"));
     tally += check(mypy.arg(format!("{PACKAGE}/python/scifs")).arg(SOURCES[2]))?;
     tally += count(venv.command("pytest").env("SCIFS_BINARY", mounts::scifs_program()).arg(PACKAGE))?;
-    if scale.full {
+    if scale == Scale::Full {
         // The benchmark checks every sum that it reads.
         tally += check(venv.benchmark(&mounts::scifs_program())?.args(["--mib=8", "--rounds=1"]))?;
     }

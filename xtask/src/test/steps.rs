@@ -36,9 +36,18 @@ pub(super) const ALL: &[Step] = &[
     Step::on_build("package", Exclusive, package, "the packages, installed in a new Debian root"),
 ];
 
-/// The steps that a quick run includes only on request. A new machine takes minutes to compile cargo-deny for
-/// the first. The second comes last because it builds with other features.
-pub(super) const FULL_ONLY: [&str; 2] = ["licences", "package"];
+/// Returns whether a run includes a step although no step was named.
+pub(super) fn runs_by_default(name: &str, scale: Scale) -> bool {
+    match name {
+        // These steps divide their tests between the two runs.
+        "host" | "litmus" | "vm" | "jvm" | "hostile" | "chaos" | "verbs" | "verbs-vm" => true,
+        // Each takes a new machine minutes. `host` tests block devices too, but without a guest.
+        "licences" | "lint" | "nbd" => scale.has_rest(),
+        // This step comes last because it builds with other features.
+        "package" => scale == Scale::Full,
+        _ => scale.has_quick(),
+    }
+}
 
 /// A Debian release whose kernel needs the writeback barrier.
 const BARRIER_SUITE: &str = "trixie";
@@ -50,8 +59,7 @@ pub(super) fn prepare() -> Result<(), Error> {
     Venv::ensure()?;
     FSX.ensure()?;
     PJDFSTEST.ensure()?;
-    guest::prepare(None)?;
-    guest::prepare(Some(BARRIER_SUITE)).map(drop)
+    guest::prepare(None).map(drop)
 }
 
 /// Builds everything at once. Selecting single packages would change feature sets and compile crates again.
@@ -90,10 +98,25 @@ fn nextest(scale: Scale, arguments: &[&str]) -> Result<Tally, Error> {
     count(java::export_agent(scale.export(&mut command)).env("SCIFS_PREBUILT", "1").args(arguments))
 }
 
+/// Runs those tests of a filterset that belong to this run. The profile `quick` in `.config/nextest.toml`
+/// divides them.
+fn nextest_part(scale: Scale, filter: &str, options: &[&str]) -> Result<Tally, Error> {
+    let slow = format!("({filter}) & not default()");
+    let mut arguments = match scale {
+        Scale::Quick => vec!["--profile=quick", "-E", filter],
+        Scale::Rest => vec!["--profile=quick", "--ignore-default-filter", "-E", slow.as_str()],
+        Scale::Full => vec!["-E", filter],
+    };
+    arguments.extend_from_slice(options);
+    nextest(scale, &arguments)
+}
+
 fn host(scale: Scale) -> Result<Tally, Error> {
     setup::ensure(&[Capability::Mpi, Capability::Nbd, Capability::Monitoring])?;
-    let mut tally = nextest(scale, &[])?;
-    tally += count(scale.export(&mut cargo(&["test", "--quiet", "--workspace", "--doc"])))?;
+    let mut tally = nextest_part(scale, "all()", &[])?;
+    if scale.has_quick() {
+        tally += count(scale.export(&mut cargo(&["test", "--quiet", "--workspace", "--doc"])))?;
+    }
     Ok(tally)
 }
 
@@ -101,10 +124,15 @@ fn jvm(scale: Scale) -> Result<Tally, Error> {
     setup::ensure(&[Capability::Mpi])?;
     prepare_jvms()?;
     // Each test starts several JVMs, and some measure how soon a failure ends them.
-    let mut tally =
-        nextest(scale, &["--run-ignored=only", "--test-threads=2", "-E", "test(/^cli::java::/)"])?;
+    let mut tally = nextest_part(scale, "test(/^cli::java::/)", &["--run-ignored=only", "--test-threads=2"])?;
     let mut maven = java::maven(java::ADAPTER_POM);
     maven.arg("verify").arg(format!("-Dscifs.binary={}", mounts::scifs_program().display()));
+    if !scale.has_rest() {
+        maven.arg("-DexcludedGroups=slow");
+    }
+    if !scale.has_quick() {
+        maven.arg("-Dgroups=slow");
+    }
     tally += count(java::export_agent(scale.export(&mut maven)))?;
     Ok(tally)
 }
@@ -118,18 +146,24 @@ fn prepare_jvms() -> Result<(), Error> {
 }
 
 fn hostile(scale: Scale) -> Result<Tally, Error> {
-    nextest(scale, &["--run-ignored=only", "--test-threads=1", "-E", "test(/^mount_hostile::/)"])
+    nextest_part(scale, "test(/^mount_hostile::/)", &["--run-ignored=only", "--test-threads=1"])
 }
 
-/// The quick run injects each kind of fault about once. A kill without replicas then shows that the test
-/// detects data loss.
 fn chaos(scale: Scale) -> Result<Tally, Error> {
-    let arguments = scale.pick(&["--faults=15", "--seed=1"][..], &["--faults=200"]);
-    let mut tally = count(crate::chaos::command()?.args(arguments))?;
-    for (replicas, quick) in [("--replicas=2", "--faults=6"), ("--replicas=3", "--faults=3")] {
-        tally += count(crate::chaos::command()?.args([replicas, scale.pick(quick, "--faults=200")]))?;
+    let runs: &[&str] = match scale {
+        Scale::Quick => &["--faults=4 --seed=1"],
+        // The first run injects each kind of fault about once.
+        Scale::Rest => &["--faults=15 --seed=1", "--replicas=2 --faults=6", "--replicas=3 --faults=3"],
+        Scale::Full => &["--faults=200", "--replicas=2 --faults=200", "--replicas=3 --faults=200"],
+    };
+    let mut tally = Tally::default();
+    for arguments in runs {
+        tally += count(crate::chaos::command()?.args(arguments.split(' ')))?;
     }
-    tally += nextest(scale, &["--run-ignored=only", "-E", "test(/^chaos::/)"])?;
+    if scale.has_quick() {
+        // A kill without replicas shows that the test detects data loss.
+        tally += nextest(scale, &["--run-ignored=only", "-E", "test(/^chaos::/)"])?;
+    }
     Ok(tally)
 }
 
@@ -179,17 +213,26 @@ fn rxe(scale: Scale) -> Result<Tally, Error> {
     count(in_guest(scale, &["--wire", "none"]).arg("rxe-setup/test.sh"))
 }
 
-/// Runs the unit tests that need an RDMA device, then the conformance suite without and with packet loss.
+/// Runs the unit tests that need an RDMA device, and the conformance suite with and without packet loss.
 fn verbs(scale: Scale) -> Result<Tally, Error> {
     let suite = paths::debug().join("conformance");
-    let filter = ["verbs::rdma", "--include-ignored", "--test-threads=1"];
-    let mut tally = count(in_guest(scale, &[]).arg(unit_test_binary(scale, "scios")?).args(filter))?;
-    let (mut reliable, mut lossy) = (in_guest(scale, &[]), in_guest(scale, &["--wire", "veth"]));
-    // The lossy run covers ordering, so the sample here is flow control.
-    reliable.arg(&suite).args(["rdma", scale.pick("a_slow_peer", "")]);
-    lossy.arg(&suite).args(["rdma", "--loss", "5"]);
+    let mut tally = Tally::default();
+    let mut suites = Vec::new();
+    if scale.has_quick() {
+        let filter = ["verbs::rdma", "--include-ignored", "--test-threads=1"];
+        tally += count(in_guest(scale, &[]).arg(unit_test_binary(scale, "scios")?).args(filter))?;
+        let mut lossy = in_guest(scale, &["--wire", "veth"]);
+        lossy.arg(&suite).args(["rdma", "--loss", "5"]);
+        suites.push(lossy);
+    }
+    if scale.has_rest() {
+        // The lossy run covers ordering, so the sample here is flow control.
+        let mut reliable = in_guest(scale, &[]);
+        reliable.arg(&suite).args(["rdma", scale.pick("a_slow_peer", "")]);
+        suites.push(reliable);
+    }
     // Each of these guests has one CPU.
-    tally += concurrently(&mut [reliable, lossy], count)?;
+    tally += concurrently(&mut suites, count)?;
     Ok(tally)
 }
 
@@ -197,10 +240,15 @@ fn guest_mounts(scale: Scale) -> Result<Tally, Error> {
     let run = |options: &[&str], script: &str| {
         count(in_guest(scale, options).arg(script).arg(mounts::scifs_program()).arg(paths::debug()))
     };
-    let mut tally = run(&["--cpus", "2"], "tests/guest/programs.sh")?;
-    tally += run(&["--cpus", "2", "--debian", BARRIER_SUITE, "--wire", "none"], "tests/guest/mounts.sh")?;
-    tally += guest_apps(scale)?;
-    tally += guest_java(scale)?;
+    let mut tally = Tally::default();
+    if scale.has_quick() {
+        tally += run(&["--cpus", "2"], "tests/guest/programs.sh")?;
+    }
+    if scale.has_rest() {
+        tally += run(&["--cpus", "2", "--debian", BARRIER_SUITE, "--wire", "none"], "tests/guest/mounts.sh")?;
+        tally += guest_apps(scale)?;
+        tally += guest_java(scale)?;
+    }
     Ok(tally)
 }
 

@@ -9,27 +9,36 @@ use super::tally::Tally;
 use crate::error::Error;
 use crate::tools::FSX;
 
-/// Pairs of access paths and process placement. Litmus threads rotate, so a mix covers both orders. The
-/// `litmus` step covers plain FUSE mappings on different nodes. In a quick run, the mixes of each placement
-/// divide the litmus tests into the given shards.
-const MIXES: [(&str, &str, &str); 5] = [
-    ("vm", "different", "1/2"),
-    ("file,vm", "different", "2/2"),
-    ("vm", "same", "1/3"),
-    ("file,vm", "same", "2/3"),
-    ("file", "same", "3/3"),
+/// A combination of access paths and process placement. Litmus threads rotate, so a mix covers both orders.
+/// The `litmus` step covers plain FUSE mappings on different nodes.
+#[derive(Clone, Copy)]
+struct Mix {
+    surfaces: &'static str,
+    place: &'static str,
+    /// Except in a full run, the mixes of each placement divide the litmus tests between them.
+    shard: &'static str,
+}
+
+const QUICK_MIXES: &[Mix] = &[
+    Mix { surfaces: "vm", place: "different", shard: "1/2" },
+    Mix { surfaces: "file,vm", place: "same", shard: "2/3" },
+];
+const OTHER_MIXES: &[Mix] = &[
+    Mix { surfaces: "file,vm", place: "different", shard: "2/2" },
+    Mix { surfaces: "vm", place: "same", shard: "1/3" },
+    Mix { surfaces: "file", place: "same", shard: "3/3" },
 ];
 
 pub(super) fn vm(scale: Scale) -> Result<Tally, Error> {
     let mounts = Mounts::up(2, "memory=256M")?;
     let mut tally = mixes(&mounts, scale)?;
-    tally += kills(&mounts, scale.pick("200", "10000"))?;
+    tally += kills(&mounts, scale)?;
     tally += files(&mounts, scale)?;
     drop(mounts);
     let mounts = Mounts::up(1, "memory=5G")?;
     // Both counts exceed the default of vm.max_map_count.
     let pages = scale.pick("100000", "1000000");
-    for access in ["--surfaces=vm", "--library"] {
+    for access in scale.select(&["--surfaces=vm"], &["--library"]) {
         println!("--- {pages} scattered pages, {access}");
         tally += run(&mounts, "scattered", &[access, "--pages", pages])?;
     }
@@ -43,7 +52,7 @@ fn run(mounts: &Mounts, program: &str, arguments: &[&str]) -> Result<Tally, Erro
 
 fn mixes(mounts: &Mounts, scale: Scale) -> Result<Tally, Error> {
     let mut tally = Tally::default();
-    for (surfaces, place, shard) in MIXES {
+    for Mix { surfaces, place, shard } in scale.select(QUICK_MIXES, OTHER_MIXES) {
         println!("--- {surfaces}, {place} nodes");
         let mix = ["--surfaces", surfaces, "--place", place];
         // On one node iterations are cheap, and more are needed to observe different interleavings.
@@ -55,9 +64,10 @@ fn mixes(mounts: &Mounts, scale: Scale) -> Result<Tally, Error> {
     Ok(tally)
 }
 
-fn kills(mounts: &Mounts, kills: &str) -> Result<Tally, Error> {
+fn kills(mounts: &Mounts, scale: Scale) -> Result<Tally, Error> {
+    let kills = scale.pick("200", "10000");
     let mut tally = Tally::default();
-    for surfaces in ["vm", "file,vm"] {
+    for surfaces in scale.select(&["file,vm"], &["vm"]) {
         println!("--- {kills} kills, {surfaces}");
         tally += run(mounts, "hammer", &["--surfaces", surfaces, "--only", "storm", "--kills", kills])?;
     }
@@ -66,15 +76,15 @@ fn kills(mounts: &Mounts, kills: &str) -> Result<Tally, Error> {
 
 fn files(mounts: &Mounts, scale: Scale) -> Result<Tally, Error> {
     let mut tally = Tally::default();
-    for more in [
-        ["--surfaces", "vm"].as_slice(),
-        &["--surfaces", "file,vm"],
-        &["--surfaces", "vm", "--processes=false"],
-    ] {
+    let quick: &[&[&str]] = &[&["--surfaces", "file,vm"]];
+    let rest: &[&[&str]] = &[&["--surfaces", "vm"], &["--surfaces", "vm", "--processes=false"]];
+    for more in scale.select(quick, rest) {
         println!("--- random operations, {}", more.join(" "));
         tally += run(mounts, "fsxr", &[&["--ops", "1000", "--seeds", scale.pick("1", "20")], more].concat())?;
     }
-    tally += fsx(mounts.dir(1), scale.pick(1, 3))?;
+    if scale.has_quick() {
+        tally += fsx(mounts.dir(1), scale.pick(1, 3))?;
+    }
     Ok(tally)
 }
 

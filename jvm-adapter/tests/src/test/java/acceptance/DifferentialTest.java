@@ -6,6 +6,7 @@ import static org.junit.jupiter.params.provider.Arguments.arguments;
 
 import java.util.ArrayList;
 import java.util.List;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.Arguments;
 import org.junit.jupiter.params.provider.MethodSource;
@@ -52,15 +53,17 @@ class DifferentialTest {
           JdkStateCases.class,
           Libraries.class,
           ArraySharingCases.class);
+  private static final List<Class<?>> QUICK_PROGRAMS =
+      List.of(ObjectCases.class, MonitorCases.class, ExecutorCases.class);
   private static final List<Integer> SIZES = List.of(2, 4);
   private static final List<String> COLLECTORS = List.of("G1", "Parallel", "Serial", "Z");
   private static final List<String> MODELS = List.of("strict", "lazy");
 
   /**
-   * Runs each program on every JDK, at both sizes and under both models. A quick run has each
-   * program once, with the settings in rotation, and each collector on every JDK.
+   * A full run has each program on every JDK, at both sizes and under both models. Otherwise each
+   * program runs once, with the settings in rotation, and each collector on every JDK.
    */
-  static List<Arguments> combinations() {
+  private static List<Arguments> combinations() {
     List<Arguments> all = new ArrayList<>();
     for (int p = 0; p < PROGRAMS.size(); p++) {
       Class<?> program = PROGRAMS.get(p);
@@ -86,8 +89,16 @@ class DifferentialTest {
     return all;
   }
 
+  static List<Arguments> quickCombinations() {
+    return combinations().stream().filter(row -> QUICK_PROGRAMS.contains(row.get()[0])).toList();
+  }
+
+  static List<Arguments> otherCombinations() {
+    return combinations().stream().filter(row -> !QUICK_PROGRAMS.contains(row.get()[0])).toList();
+  }
+
   @ParameterizedTest(name = "{0}, {1}, {2} nodes, {3}, {4}")
-  @MethodSource("combinations")
+  @MethodSource("quickCombinations")
   void programPrintsTheSame(Class<?> program, Jdk jdk, int nodes, String collector, String model)
       throws Exception {
     Job.Result result =
@@ -97,10 +108,19 @@ class DifferentialTest {
     }
   }
 
+  @Tag("slow")
+  @ParameterizedTest(name = "{0}, {1}, {2} nodes, {3}, {4}")
+  @MethodSource("otherCombinations")
+  void otherProgramPrintsTheSame(Class<?> program, Jdk jdk, int nodes, String gc, String model)
+      throws Exception {
+    programPrintsTheSame(program, jdk, nodes, gc, model);
+  }
+
   static List<Jdk> jdks() {
     return Jdk.ALL;
   }
 
+  @Tag("slow")
   @ParameterizedTest
   @MethodSource("jdks")
   void rewrittenJdkPassesTheVerifier(Jdk jdk) throws Exception {
@@ -114,6 +134,7 @@ class DifferentialTest {
     return Job.FULL ? Jdk.ALL : List.of(Jdk.newest());
   }
 
+  @Tag("slow")
   @ParameterizedTest
   @MethodSource("guavaJdks")
   void guavaSuitesPassOnSharedCollections(Jdk jdk) throws Exception {

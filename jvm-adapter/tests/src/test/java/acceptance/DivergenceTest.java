@@ -10,6 +10,7 @@ import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.List;
 import javax.tools.ToolProvider;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
@@ -40,6 +41,7 @@ class DivergenceTest {
       }
       """;
 
+  @Tag("slow")
   @ParameterizedTest
   @FieldSource("acceptance.Jdk#ALL")
   void socketsAndFilesWorkOnlyOnTheirOwnNode(Jdk jdk) throws Exception {
