@@ -42,7 +42,12 @@ pub(crate) fn remove_dir(dir: &Path) -> Result<(), Error> {
     }
 }
 
-/// Returns the directory of the executables that the tests and the demo run.
+/// Returns the directory of the executables that the tests run.
 pub(crate) fn debug() -> PathBuf {
     target().join("debug")
+}
+
+/// Returns the directory of the executables that the demo runs.
+pub(crate) fn demo() -> PathBuf {
+    target().join("demo")
 }

@@ -17,7 +17,7 @@ impl Cluster {
     pub(super) fn up(nodes: usize) -> Result<Self, Error> {
         let user = rustix::process::getuid().as_raw();
         let dir = std::env::temp_dir().join(format!("scifs-demo-{user}"));
-        let mut cluster = Self { dir, scifs: paths::debug().join("scifs"), up: false };
+        let mut cluster = Self { dir, scifs: paths::demo().join("scifs"), up: false };
         // Stop a cluster left by --keep or by an interrupted demo.
         if cluster.dir.exists() {
             cluster.scifs(&["dev", "down", &cluster.path()])?;

@@ -6,11 +6,11 @@ mod cluster;
 mod programs;
 
 use std::fs::File;
+use std::thread;
 
-use crate::cargo::build_products;
 use crate::error::Error;
 use crate::setup::{self, Capability};
-use crate::{java, root};
+use crate::{cargo, java, root};
 use cluster::Cluster;
 
 #[derive(clap::Args)]
@@ -23,14 +23,28 @@ pub(crate) struct Options {
 const NOTES: u32 = 12;
 const ROUNDS: u32 = 2_000;
 
+/// Installs the packages, and builds the command, its libraries and the JVM adapter.
+fn build() -> Result<(), Error> {
+    setup::ensure(&[Capability::Fuse, Capability::Languages])?;
+    if !root::is_root() {
+        // sudo may ask for a password, and Cargo's output would hide the prompt.
+        setup::ensure(&[Capability::Java])?;
+    }
+    println!("Building scifs and the examples (a few minutes the first time) ...");
+    thread::scope(|scope| {
+        // A new machine downloads the JDK and Maven's plugins while the compiler runs.
+        let adapter = scope.spawn(java::build_adapter);
+        let packages = ["-pscifs-cli", "-pscifs-c", "-pscifs-preload", "-pscifs-client", "-pscifs-jvm"];
+        cargo::build(&[&["--profile=demo", "--lib", "--bins", "--examples"], &packages[..]].concat())?;
+        adapter.join().expect("building the adapter does not panic")
+    })
+}
+
 pub(crate) fn run(options: &Options) -> Result<u8, Error> {
     if File::options().read(true).write(true).open("/dev/fuse").is_err() {
         root::rerun("mount, because this user cannot open /dev/fuse")?;
     }
-    setup::ensure(&[Capability::Fuse, Capability::Languages, Capability::Java])?;
-    println!("Building scifs and the examples (a few minutes the first time) ...");
-    build_products(&[])?;
-    java::build_adapter()?;
+    build()?;
     let programs = programs::build()?;
 
     println!("\nA plain multithreaded Java program renders an image on three JVMs that share its objects:");
@@ -61,7 +75,7 @@ pub(crate) fn run(options: &Options) -> Result<u8, Error> {
     let migration_us = programs.pingpong(&cluster, ROUNDS)?;
     println!("  {migration_us:>7.1} µs  dirty-page migration between n1 and n2 through FUSE");
     println!("  {baseline_us:>7.1} µs  baseline: fetching a page over raw loopback TCP");
-    println!("This is a development build; `cargo xtask bench` measures a release.");
+    println!("This build is not optimized; `cargo xtask bench` measures a release, which is much faster.");
 
     if options.keep {
         return Ok(cluster.keep());

@@ -31,7 +31,7 @@ pub(super) fn build() -> Result<Programs, Error> {
             (programs.source(&format!("{name}.c")), programs.program(&format!("{name}-c")));
         output_of(Command::new("cc").arg("-O2").arg("-o").args([program, source]))?;
     }
-    let (include, libraries) = (paths::workspace().join("client/include"), paths::debug());
+    let (include, libraries) = (paths::workspace().join("client/include"), paths::demo());
     let (source, program) = (programs.source("libscifs/board.c"), programs.program("board-c"));
     let mut board = Command::new("cc");
     board
@@ -60,7 +60,7 @@ impl Programs {
         let (classes, image) = (self.classes.to_string_lossy(), self.program("render.png"));
         let arguments = ["java", "--nodes", "3", "-cp", &classes, "Render", &image.to_string_lossy()];
         println!("  scifs {}", arguments.join(" "));
-        let mut scifs = Command::new(paths::debug().join("scifs"));
+        let mut scifs = Command::new(paths::demo().join("scifs"));
         java::export_agent(&mut scifs).args(arguments);
         Running::start(scifs)?.finish(JAVA_TIMEOUT).map(drop)
     }
@@ -88,11 +88,11 @@ impl Programs {
     pub(super) fn board(&self, cluster: &Cluster) -> Result<(), Error> {
         let mut python = Command::new("python3");
         python.arg(self.source("libscifs/board.py"));
-        python.env("LIBSCIFS", paths::debug().join("libscifs.so"));
+        python.env("LIBSCIFS", paths::demo().join("libscifs.so"));
         let processes = [
             (Command::new(self.program("board-c")), "C on n1"),
             (python, "Python on n2"),
-            (Command::new(paths::debug().join("examples/board")), "Rust on n3"),
+            (Command::new(paths::demo().join("examples/board")), "Rust on n3"),
         ];
         let count = processes.len().to_string();
         let mut running = Vec::new();
