@@ -55,7 +55,7 @@ fn start_contenders(cluster: &Cluster) -> [Process; 2] {
     });
     let deadline = Instant::now() + TIMEOUT;
     let mut stored = 0;
-    while stored < 100 || cfg!(debug_assertions) && !(0..2).all(|node| has_open(&cluster, node, "file")) {
+    while stored < 100 || cfg!(debug_assertions) && !(0..2).all(|node| has_open(cluster, node, "file")) {
         for process in &mut processes {
             assert_eq!(process.run("load file 3"), stored.to_string());
             stored += 1;
