@@ -25,8 +25,8 @@
 //! | [`sys`], `error` | System calls and error types |
 //!
 //! The preload library runs this code inside arbitrary programs: from malloc, in signal handlers and after
-//! fork. Looking up an address and waking a sleeper therefore neither lock nor allocate, and mappings are made
-//! with raw system calls, because libc's mmap is interposed.
+//! fork. Looking up an address and waking a sleeper therefore neither lock nor allocate, and mappings are
+//! made with raw system calls, because libc's mmap is interposed.
 
 mod api;
 mod error;

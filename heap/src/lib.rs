@@ -10,7 +10,8 @@
 //! use scifs_heap::{Heap, TypeLayout, Runtime};
 //!
 //! let heap = Heap::open("/dsm/heap", 1 << 30)?;
-//! let cell = heap.define_type("cell", &TypeLayout { size: 16, references: vec![0], ..TypeLayout::default() })?;
+//! let layout = TypeLayout { size: 16, references: vec![0], ..TypeLayout::default() };
+//! let cell = heap.define_type("cell", &layout)?;
 //! let runtime = Runtime::attach(&heap)?;
 //! let mutator = runtime.mutator()?;
 //! let head = mutator.allocate(cell, 0)?;

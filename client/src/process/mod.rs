@@ -1,7 +1,7 @@
 //! The state of the process and its threads, and what fork(2) does to it.
 //!
-//! [`state`] lists the locks in their order, and [`fork`] has the handler that takes them. Higher layers reach
-//! the locks only through [`current`], so the handler is installed before any of them is held.
+//! [`state`] lists the locks in their order, and [`fork`] has the handler that takes them. Higher layers
+//! reach the locks only through [`current`], so the handler is installed before any of them is held.
 
 mod barrier_files;
 pub(crate) mod default_mount;

@@ -1,5 +1,5 @@
-//! Connects the [`primitives`](crate::primitives) to the daemon, gives each thread its identity in a file, and
-//! abandons the locks of a thread that exits.
+//! Connects the [`primitives`](crate::primitives) to the daemon, gives each thread its identity in a file,
+//! and abandons the locks of a thread that exits.
 
 #![allow(unsafe_code)]
 

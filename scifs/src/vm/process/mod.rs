@@ -445,8 +445,8 @@ impl Process {
         }
     }
 
-    /// Returns up to `max` poisoned pages as synthetic read faults. With `growth`, returns only pages that were
-    /// beyond the end of that file and no longer are.
+    /// Returns up to `max` poisoned pages as synthetic read faults. With `growth`, returns only pages that
+    /// were beyond the end of that file and no longer are.
     pub(super) fn poisoned(&self, growth: Option<Growth>, max: usize) -> Vec<PageFault> {
         let state = self.state.lock();
         let mut faults = Vec::new();
