@@ -84,7 +84,7 @@ const ECHO: Echo = Echo([1 << 50; 5]);
 impl Request for Echo {
     const KIND: u16 = 300;
     const IDEMPOTENT: bool = true;
-    const FENCED: bool = true;
+    const EPOCH_BOUND: bool = true;
     const BODY_BYTES_MAX: usize = 65_536;
     type Reply = Self;
 }
@@ -152,7 +152,7 @@ fn sessions() -> impl FnMut() {
     a.up(now);
     b.up(now);
     let (mut request, mut reply, mut frame) = (Writer::new(), Writer::new(), Vec::new());
-    let spec = CallSpec { kind: 300, fenced: true, idempotent: true, deadline: Duration::from_secs(1) };
+    let spec = CallSpec { kind: 300, epoch_bound: true, idempotent: true, deadline: Duration::from_secs(1) };
     move || {
         request.clear();
         request.serialize(&black_box(ECHO));

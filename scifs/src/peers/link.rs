@@ -87,7 +87,7 @@ impl Link {
         }
     }
 
-    /// Sends or queues an unfenced message. `epoch` is the newest epoch known to this node. Returns whether
+    /// Sends or queues a one-way message. `epoch` is the newest epoch known to this node. Returns whether
     /// the caller must dial the member.
     pub(crate) fn send<M: Message>(
         &self,

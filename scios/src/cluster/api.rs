@@ -145,7 +145,7 @@ pub enum Effect {
         cluster: u64,
         number: u32,
     },
-    /// A new view is in force. Fenced messages from older epochs must be rejected.
+    /// A new view is in force. Epoch-bound messages from older epochs must be rejected.
     View(Arc<View>),
     /// The node may serve until this local time. It must check the clock before every operation.
     Lease {

@@ -24,7 +24,7 @@
 //!
 //! impl Message for Load {
 //!     const KIND: u16 = 300;
-//!     const FENCED: bool = false;
+//!     const EPOCH_BOUND: bool = false;
 //!     fn encode(&self, to: &mut Writer) {
 //!         to.serialize(self);
 //!     }
@@ -61,8 +61,8 @@ pub trait Message: Sized {
     /// The unique number of this message type. SciOS reserves 0..=255.
     const KIND: u16;
     /// Whether the message is delivered only in the sender's membership epoch. Messages that depend on the
-    /// view must be fenced; those that establish it (consensus, join, status) are not.
-    const FENCED: bool;
+    /// view must be epoch-bound; those that establish it (consensus, join, status) are not.
+    const EPOCH_BOUND: bool;
     /// The maximum length of the raw body, which usually holds page data.
     const BODY_BYTES_MAX: usize = 0;
 
@@ -82,7 +82,7 @@ pub trait Request: Serialize + DeserializeOwned + 'static {
     /// Whether repeated execution is harmless. Other requests are never retried if they may have run.
     const IDEMPOTENT: bool;
     /// Whether the request and the reply are delivered only in their sender's membership epoch.
-    const FENCED: bool = false;
+    const EPOCH_BOUND: bool = false;
     /// The maximum length of the raw body that may follow the request or the reply.
     const BODY_BYTES_MAX: usize = 0;
 

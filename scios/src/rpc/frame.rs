@@ -39,7 +39,7 @@ impl FrameType {
     /// Returns the mask of flags that are valid for this type.
     fn flags_allowed(self) -> u8 {
         match self {
-            Self::Request | Self::OneWay | Self::Reply => Flags::MORE | Flags::CONTINUED | Flags::FENCED,
+            Self::Request | Self::OneWay | Self::Reply => Flags::MORE | Flags::CONTINUED | Flags::EPOCH_BOUND,
             Self::Error => Flags::ABOUT_ONE_WAY,
             Self::Cancel => 0,
         }
@@ -55,7 +55,7 @@ impl Flags {
     /// The frame continues the message with the same type and id.
     pub const CONTINUED: u8 = 2;
     /// The message is delivered only if the receiver has the same epoch.
-    pub const FENCED: u8 = 4;
+    pub const EPOCH_BOUND: u8 = 4;
     /// The error refers to a one-way message rather than a request.
     pub const ABOUT_ONE_WAY: u8 = 8;
 
@@ -63,8 +63,8 @@ impl Flags {
         self.0 & flag != 0
     }
 
-    pub fn fenced(fenced: bool) -> Self {
-        Self(if fenced { Self::FENCED } else { 0 })
+    pub fn epoch_bound(epoch_bound: bool) -> Self {
+        Self(if epoch_bound { Self::EPOCH_BOUND } else { 0 })
     }
 }
 
@@ -95,8 +95,8 @@ struct RawHeader {
 }
 
 impl Header {
-    pub fn fenced(&self) -> bool {
-        self.flags.has(Flags::FENCED)
+    pub fn epoch_bound(&self) -> bool {
+        self.flags.has(Flags::EPOCH_BOUND)
     }
 
     #[inline]

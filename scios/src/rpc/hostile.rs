@@ -41,9 +41,13 @@ impl Harness {
 
     fn connect(&mut self) {
         self.session.up(self.now);
-        for fenced in [true, false] {
-            let spec =
-                CallSpec { kind: 300, fenced, idempotent: fenced, deadline: Duration::from_millis(50) };
+        for epoch_bound in [true, false] {
+            let spec = CallSpec {
+                kind: 300,
+                epoch_bound,
+                idempotent: epoch_bound,
+                deadline: Duration::from_millis(50),
+            };
             // Hitting the limit of calls in flight is harmless here.
             let _ = self.session.call(self.now, &spec, &mut Writer::new(), &[], 0);
         }

@@ -20,9 +20,9 @@
 //! - Every call completes exactly once, with a reply or an error, no later than its deadline.
 //! - A request is retransmitted only if it is idempotent and the connection was lost, or if the peer rejected
 //!   it unexecuted because it has not reached the request's epoch. A retransmission keeps the original epoch.
-//! - A fenced message is delivered only in its own epoch. Older messages are rejected and newer ones
+//! - An epoch-bound message is delivered only in its own epoch. Older messages are rejected and newer ones
 //!   deferred.
-//! - Send order is preserved among fenced messages and among unfenced messages.
+//! - Send order is preserved among epoch-bound messages, and among the others.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -121,7 +121,7 @@ pub enum Received<'a, C> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Incoming<'a> {
     pub kind: u16,
-    pub fenced: bool,
+    pub epoch_bound: bool,
     /// The sender's epoch at the time of sending.
     pub epoch: Epoch,
     pub payload: Cow<'a, [u8]>,

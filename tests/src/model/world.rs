@@ -59,7 +59,7 @@ pub struct Scope {
     /// All homes are looked up before exploration starts.
     pub warm: bool,
     /// Delivers messages regardless of their epoch. Otherwise the network drops stale messages and holds back
-    /// future ones, which is equivalent to the engine's own fencing and yields far fewer states.
+    /// future ones, which is equivalent to the engine's epoch check and yields far fewer states.
     pub mixed_epochs: bool,
 }
 

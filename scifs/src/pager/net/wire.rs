@@ -19,7 +19,7 @@ mod tests;
 impl Wire for Message {
     const KIND: u16 = MessageKind::Coherence as u16;
     /// The engine checks its own epoch.
-    const FENCED: bool = false;
+    const EPOCH_BOUND: bool = false;
     const BODY_BYTES_MAX: usize = CARRIED_PAGES_MAX as usize * (PAGE_BYTES + 1);
 
     fn encode(&self, to: &mut Writer) {
@@ -54,7 +54,7 @@ pub(crate) struct FlushAcks {
 impl Wire for FlushAcks {
     const KIND: u16 = MessageKind::FlushAcks as u16;
     /// This hint is harmless in any epoch.
-    const FENCED: bool = false;
+    const EPOCH_BOUND: bool = false;
 
     fn encode(&self, to: &mut Writer) {
         put_page(to, self.page);

@@ -43,7 +43,7 @@ pub trait Protocol: Debug + Default {
     fn on_message(&mut self, cx: &mut Context<Self>, from: MemberNo, body: Self::Body);
     /// Starts recovery. `cx` already reflects the new view.
     fn on_new_epoch(&mut self, cx: &mut Context<Self>);
-    /// Returns whether a test mutation has disabled epoch fencing.
+    /// Returns whether a test mutation has disabled the epoch check.
     fn accepts_stale_messages(&self) -> bool;
 }
 

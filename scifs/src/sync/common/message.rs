@@ -23,8 +23,8 @@ pub trait MessageBody: Clone + Debug + Eq + Serialize + DeserializeOwned {
 
 impl<B: MessageBody> Message for Envelope<B> {
     const KIND: u16 = B::KIND;
-    /// The engine does its own fencing, because it must buffer messages from future epochs.
-    const FENCED: bool = false;
+    /// The engine checks the epoch itself, because it must buffer messages from future epochs.
+    const EPOCH_BOUND: bool = false;
 
     fn encode(&self, writer: &mut Writer) {
         writer.serialize(self);

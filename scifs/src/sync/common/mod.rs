@@ -1,6 +1,6 @@
 //! The machinery shared by the lock and futex protocols.
 //!
-//! A [`Protocol`] supplies state and message handlers. The [`Engine`] adds views, epoch fencing and
+//! A [`Protocol`] supplies state and message handlers. The [`Engine`] adds views, the epoch check and
 //! loopback, still without I/O, so that the simulator can run it. The driver connects the engine to threads,
 //! callbacks and the network.
 

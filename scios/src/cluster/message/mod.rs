@@ -26,7 +26,7 @@ pub struct ClusterMessage {
 impl Message for ClusterMessage {
     const KIND: u16 = 16;
     /// These messages establish epochs, so they must be deliverable across epochs.
-    const FENCED: bool = false;
+    const EPOCH_BOUND: bool = false;
 
     fn encode(&self, to: &mut Writer) {
         to.serialize(self);

@@ -75,7 +75,7 @@ struct Page;
 
 impl Message for Page {
     const KIND: u16 = 300;
-    const FENCED: bool = true;
+    const EPOCH_BOUND: bool = true;
     const BODY_BYTES_MAX: usize = 2;
     fn encode(&self, to: &mut Writer) {
         to.u8(7);

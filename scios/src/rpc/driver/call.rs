@@ -55,8 +55,12 @@ impl Rpc {
         timeout: Duration,
         done: impl FnOnce(Result<Response<'_, R::Reply>, CallError>) + Send + 'static,
     ) -> CallId {
-        let spec =
-            CallSpec { kind: R::KIND, fenced: R::FENCED, idempotent: R::IDEMPOTENT, deadline: timeout };
+        let spec = CallSpec {
+            kind: R::KIND,
+            epoch_bound: R::EPOCH_BOUND,
+            idempotent: R::IDEMPOTENT,
+            deadline: timeout,
+        };
         let done: Completion = Box::new(move |result| match result {
             Ok(reply) => match decode_call::<R, R::Reply>(&reply) {
                 Ok((message, body)) => done(Ok(Response { message, body })),
@@ -100,7 +104,7 @@ impl Rpc {
     ) -> Result<(), CallError> {
         with_writer(|writer| {
             message.encode(writer);
-            self.one_way_written(order, peer, M::KIND, M::FENCED, writer, body)
+            self.one_way_written(order, peer, M::KIND, M::EPOCH_BOUND, writer, body)
         })
     }
 
@@ -109,13 +113,13 @@ impl Rpc {
         &self,
         peer: NodeId,
         kind: u16,
-        fenced: bool,
+        epoch_bound: bool,
         payload: &[u8],
         body: &[RegionSlice],
     ) -> Result<(), CallError> {
         with_writer(|writer| {
             writer.raw(payload);
-            self.one_way_written(SendOrder::InOrder, peer, kind, fenced, writer, body)
+            self.one_way_written(SendOrder::InOrder, peer, kind, epoch_bound, writer, body)
         })
     }
 
@@ -157,13 +161,13 @@ impl Rpc {
         order: SendOrder,
         peer: NodeId,
         kind: u16,
-        fenced: bool,
+        epoch_bound: bool,
         message: &mut Writer,
         body: &[RegionSlice],
     ) -> Result<(), CallError> {
         let peers = self.peers.load();
         let to = peers.get(&peer).ok_or(CallError::PeerLost { may_have_run: false })?;
-        match to.with(|session| session.one_way(kind, fenced, message, body))? {
+        match to.with(|session| session.one_way(kind, epoch_bound, message, body))? {
             Outgoing::Direct => to.send(order, message, body),
             Outgoing::Queued => {
                 to.flush();

@@ -46,7 +46,7 @@ impl<R: Request> Responder<R> {
         let peer = self.peer();
         let sent = with_writer(|writer| {
             writer.serialize(reply);
-            self.request.reply(R::KIND, R::FENCED, writer, body)
+            self.request.reply(R::KIND, R::EPOCH_BOUND, writer, body)
         });
         if let Err(error) = sent {
             tracing::debug!(%peer, %error, request = type_name::<R>(), "failed to send a reply");
@@ -94,12 +94,12 @@ impl OpenRequest {
     fn reply(
         mut self,
         kind: u16,
-        fenced: bool,
+        epoch_bound: bool,
         message: &mut Writer,
         body: &[RegionSlice],
     ) -> Result<(), CallError> {
         self.is_answered = true;
-        let outgoing = self.peer.with(|session| session.reply(self.id, kind, fenced, message, body));
+        let outgoing = self.peer.with(|session| session.reply(self.id, kind, epoch_bound, message, body));
         match outgoing {
             Ok(Outgoing::Direct) => self.peer.send(SendOrder::InOrder, message, body),
             Ok(Outgoing::Queued) => {

@@ -67,7 +67,7 @@ impl Rpc {
     ) {
         let service = Arc::clone(service);
         let handler: Arc<MessageHandler> = Arc::new(move |from, incoming: &Incoming<'_>| {
-            check_header(incoming, M::KIND, M::FENCED)?;
+            check_header(incoming, M::KIND, M::EPOCH_BOUND)?;
             let (message, body) = codec::decode_with_body(&incoming.payload)?;
             handle(&service, from, message, body);
             Ok(())
@@ -104,19 +104,22 @@ impl Rpc {
 pub(super) fn decode_call<'a, R: Request, T: serde::de::DeserializeOwned>(
     incoming: &'a Incoming<'_>,
 ) -> Result<(T, &'a [u8]), DecodeError> {
-    check_header(incoming, R::KIND, R::FENCED)?;
+    check_header(incoming, R::KIND, R::EPOCH_BOUND)?;
     let mut reader = codec::Reader::new(&incoming.payload);
     let value = reader.deserialize()?;
     Ok((value, reader.body(R::BODY_BYTES_MAX)?))
 }
 
-/// Checks the kind and the fenced flag, so that a peer cannot bypass fencing by clearing the flag.
-fn check_header(incoming: &Incoming<'_>, kind: u16, fenced: bool) -> Result<(), DecodeError> {
+/// Checks the kind and the epoch-bound flag, so that a peer cannot bypass the epoch check by clearing it.
+fn check_header(incoming: &Incoming<'_>, kind: u16, epoch_bound: bool) -> Result<(), DecodeError> {
     if incoming.kind != kind {
         return Err(DecodeError::Kind { expected: kind, got: incoming.kind });
     }
-    if incoming.fenced != fenced {
-        return Err(DecodeError::Invalid { what: "fence", value: u64::from(incoming.fenced) });
+    if incoming.epoch_bound != epoch_bound {
+        return Err(DecodeError::Invalid {
+            what: "epoch-bound flag",
+            value: u64::from(incoming.epoch_bound),
+        });
     }
     Ok(())
 }

@@ -4,7 +4,7 @@ use super::*;
 
 const REQUEST: Header = Header {
     frame_type: FrameType::Request,
-    flags: Flags(Flags::FENCED),
+    flags: Flags(Flags::EPOCH_BOUND),
     kind: 0x0102,
     deadline_us: 0x0304_0506,
     id: 0x0708_090a_0b0c_0d0e,

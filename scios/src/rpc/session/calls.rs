@@ -22,7 +22,7 @@ use crate::memory::RegionSlice;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CallSpec {
     pub kind: u16,
-    pub fenced: bool,
+    pub epoch_bound: bool,
     pub idempotent: bool,
     /// Relative to the start of the call, and capped at `RPC_DEADLINE_MAX_MS`.
     pub deadline: Duration,
@@ -165,7 +165,8 @@ mod tests {
     use super::*;
 
     fn call() -> Call<u32> {
-        let spec = CallSpec { kind: 1, fenced: false, idempotent: false, deadline: Duration::from_secs(1) };
+        let spec =
+            CallSpec { kind: 1, epoch_bound: false, idempotent: false, deadline: Duration::from_secs(1) };
         let state = CallState::Sent;
         let deadline = Nanos(1);
         Call {

@@ -101,7 +101,7 @@ impl DeferredMessage {
     }
 }
 
-/// Messages of future epochs, in arrival order. Later fenced messages queue behind them to preserve order.
+/// Messages of future epochs, in arrival order. Later epoch-bound messages must queue behind them.
 #[derive(Debug, Default)]
 pub(super) struct DeferredQueue {
     messages: VecDeque<DeferredMessage>,
@@ -114,9 +114,9 @@ impl DeferredQueue {
     pub(super) fn must_defer(&self, header: &Header, epoch: Epoch) -> bool {
         match header.frame_type {
             FrameType::Error | FrameType::Cancel => false,
-            FrameType::Reply if !header.fenced() => false,
+            FrameType::Reply if !header.epoch_bound() => false,
             _ if self.releasing => true,
-            _ => header.fenced() && (header.epoch > epoch || !self.messages.is_empty()),
+            _ => header.epoch_bound() && (header.epoch > epoch || !self.messages.is_empty()),
         }
     }
 
@@ -141,13 +141,13 @@ impl DeferredQueue {
         self.first_ready(epoch).and_then(|at| self.remove(at))
     }
 
-    /// Finds the first deliverable message. Unfenced messages, which are queued only during a drain, may
-    /// overtake those of future epochs, because they may carry the view change that the others are waiting
-    /// for.
+    /// Finds the first deliverable message. Those that are not epoch-bound are queued only during a drain,
+    /// and may overtake those of future epochs, because they may carry the view change that the others are
+    /// waiting for.
     fn first_ready(&self, epoch: Epoch) -> Option<usize> {
         match self.messages.front() {
-            Some(first) if first.header.epoch <= epoch || !first.header.fenced() => Some(0),
-            _ => self.messages.iter().position(|message| !message.header.fenced()),
+            Some(first) if first.header.epoch <= epoch || !first.header.epoch_bound() => Some(0),
+            _ => self.messages.iter().position(|message| !message.header.epoch_bound()),
         }
     }
 

@@ -65,7 +65,7 @@ impl<C> Session<C> {
     /// Rejects a message that was deferred for too long or does not fit in the queue.
     pub(super) fn reject_deferred(&mut self, header: &Header) -> Received<'static, C> {
         if header.frame_type != FrameType::Reply {
-            let code = if header.fenced() { ErrorCode::FutureEpoch } else { ErrorCode::Busy };
+            let code = if header.epoch_bound() { ErrorCode::FutureEpoch } else { ErrorCode::Busy };
             self.queue_error(header.frame_type, header.id, header.kind, code, "");
             return Received::Nothing;
         }
@@ -80,9 +80,13 @@ impl<C> Session<C> {
         header: &Header,
         payload: Cow<'a, [u8]>,
     ) -> Result<Received<'a, C>, Violation> {
-        let stale = header.fenced() && header.epoch < self.epoch;
-        let message =
-            |payload| Incoming { kind: header.kind, fenced: header.fenced(), epoch: header.epoch, payload };
+        let stale = header.epoch_bound() && header.epoch < self.epoch;
+        let message = |payload| Incoming {
+            kind: header.kind,
+            epoch_bound: header.epoch_bound(),
+            epoch: header.epoch,
+            payload,
+        };
         Ok(match header.frame_type {
             FrameType::Request | FrameType::OneWay if stale => {
                 self.queue_error(header.frame_type, header.id, header.kind, ErrorCode::StaleEpoch, "");
@@ -155,11 +159,11 @@ impl<C> Session<C> {
         }))
     }
 
-    /// Schedules a retry of a call whose epoch the peer has not reached. Only fenced calls are rejected for
-    /// that reason, and they always retain a copy of the request.
+    /// Schedules a retry of a call whose epoch the peer has not reached. Only epoch-bound calls are
+    /// rejected for that reason, and they always retain a copy of the request.
     fn schedule_retry(&mut self, now: Nanos, id: u64) {
         if let Some(call) = self.calls.get_mut(id)
-            && call.spec.fenced
+            && call.spec.epoch_bound
             && call.state == CallState::Sent
         {
             call.state = CallState::Waiting { retry_at: now + RETRY_INTERVAL };

@@ -24,7 +24,7 @@ impl<C> Session<C> {
         body: &[RegionSlice],
         token: C,
     ) -> Result<(u64, Outgoing), Rejected<C>> {
-        let may_retransmit = spec.idempotent || spec.fenced;
+        let may_retransmit = spec.idempotent || spec.epoch_bound;
         let outgoing = match self.choose_send_path(message, body) {
             Ok(_) if may_retransmit && !self.calls.can_retain(frame_bytes(message.frame(), body)) => {
                 Err(CallError::TooManyCalls)
@@ -55,7 +55,7 @@ impl<C> Session<C> {
         };
         let header = Header {
             frame_type: FrameType::Request,
-            flags: Flags::fenced(spec.fenced),
+            flags: Flags::epoch_bound(spec.epoch_bound),
             kind: spec.kind,
             deadline_us: wait.as_micros() as u32,
             id,
@@ -83,7 +83,7 @@ impl<C> Session<C> {
     pub fn one_way(
         &mut self,
         kind: u16,
-        fenced: bool,
+        epoch_bound: bool,
         message: &mut Writer,
         body: &[RegionSlice],
     ) -> Result<Outgoing, CallError> {
@@ -92,7 +92,7 @@ impl<C> Session<C> {
         }
         let outgoing = self.choose_send_path(message, body)?;
         self.one_ways += 1;
-        let (frame_type, flags) = (FrameType::OneWay, Flags::fenced(fenced));
+        let (frame_type, flags) = (FrameType::OneWay, Flags::epoch_bound(epoch_bound));
         self.prepare_frame(
             outgoing,
             Header { frame_type, flags, kind, deadline_us: 0, id: self.one_ways, epoch: self.epoch },
@@ -108,7 +108,7 @@ impl<C> Session<C> {
         &mut self,
         id: u64,
         kind: u16,
-        fenced: bool,
+        epoch_bound: bool,
         message: &mut Writer,
         body: &[RegionSlice],
     ) -> Result<Outgoing, CallError> {
@@ -129,7 +129,7 @@ impl<C> Session<C> {
                 return Err(error);
             }
         };
-        let (frame_type, flags) = (FrameType::Reply, Flags::fenced(fenced));
+        let (frame_type, flags) = (FrameType::Reply, Flags::epoch_bound(epoch_bound));
         self.prepare_frame(
             outgoing,
             Header { frame_type, flags, kind, deadline_us: 0, id, epoch: self.epoch },

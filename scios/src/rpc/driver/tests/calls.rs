@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 
 use super::nodes::{
-    Add, Drop, Fail, FencedNotice, Fetch, Nodes, Page, Park, ParkOnce, Sum, TIMEOUT, UnfencedFetch,
+    Add, BoundNotice, Drop, Fail, Fetch, Nodes, Page, Park, ParkOnce, Sum, TIMEOUT, UnboundFetch,
     Unregistered,
 };
 use crate::rpc::error::{CallError, Refusal};
@@ -94,8 +94,8 @@ fn refusals_and_failures_reach_the_caller() {
 #[test]
 fn malformed_request_is_refused_before_its_handler_runs() {
     let nodes = Nodes::new();
-    let (_, slot) = nodes.call(UnfencedFetch(0), TIMEOUT);
-    let why = Refusal::Malformed("0 is not a valid fence".into());
+    let (_, slot) = nodes.call(UnboundFetch(0), TIMEOUT);
+    let why = Refusal::Malformed("0 is not a valid epoch-bound flag".into());
     assert_eq!(nodes.outcome(&slot), Err(CallError::Refused { why, may_have_run: false }));
     assert!(nodes.b.recorder.take().is_empty());
 }
@@ -109,17 +109,17 @@ fn stale_epoch_is_rejected_and_future_epoch_is_deferred() {
         nodes.outcome(&slot),
         Err(CallError::StaleEpoch { peer_epoch: Epoch(3), may_have_run: false })
     );
-    nodes.a.rpc.one_way(nodes.b.id, &FencedNotice(1), &[]).unwrap();
+    nodes.a.rpc.one_way(nodes.b.id, &BoundNotice(1), &[]).unwrap();
     nodes.run_until(|n| n.a.recorder.has("411 refused: StaleEpoch at epoch 3"));
 
     nodes.a.rpc.set_epoch(Epoch(4));
-    nodes.a.rpc.one_way(nodes.b.id, &FencedNotice(2), &[]).unwrap();
+    nodes.a.rpc.one_way(nodes.b.id, &BoundNotice(2), &[]).unwrap();
     let (_, slot) = nodes.call(Fetch(1), TIMEOUT);
     nodes.net.run_for(TIMEOUT / 2);
     assert_eq!((nodes.b.recorder.take(), slot.lock().take()), (vec![], None));
     nodes.b.rpc.set_epoch(Epoch(4));
     assert_eq!(nodes.outcome(&slot), Ok(Page(1)));
-    assert_eq!(nodes.b.recorder.take(), ["fenced notice 2", "fetch with 0 bytes"]);
+    assert_eq!(nodes.b.recorder.take(), ["epoch-bound notice 2", "fetch with 0 bytes"]);
 }
 
 #[test]

@@ -23,14 +23,14 @@ pub(super) struct Sum(pub u64);
 pub(super) struct Page(pub u64);
 
 macro_rules! request {
-    ($name:ident, $kind:literal, fenced: $fenced:literal, body: $body:literal,
+    ($name:ident, $kind:literal, epoch_bound: $epoch_bound:literal, body: $body:literal,
      reply: $reply:ident, idempotent: $idempotent:literal) => {
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
         pub(super) struct $name(pub u64);
         impl Request for $name {
             const KIND: u16 = $kind;
             const IDEMPOTENT: bool = $idempotent;
-            const FENCED: bool = $fenced;
+            const EPOCH_BOUND: bool = $epoch_bound;
             const BODY_BYTES_MAX: usize = $body;
             type Reply = $reply;
         }
@@ -38,12 +38,12 @@ macro_rules! request {
 }
 
 macro_rules! message {
-    ($name:ident, $kind:literal, fenced: $fenced:literal, body: $body:literal) => {
+    ($name:ident, $kind:literal, epoch_bound: $epoch_bound:literal, body: $body:literal) => {
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub(super) struct $name(pub u64);
         impl Message for $name {
             const KIND: u16 = $kind;
-            const FENCED: bool = $fenced;
+            const EPOCH_BOUND: bool = $epoch_bound;
             const BODY_BYTES_MAX: usize = $body;
             fn encode(&self, to: &mut Writer) {
                 to.u64(self.0);
@@ -55,17 +55,17 @@ macro_rules! message {
     };
 }
 
-request!(Add, 402, fenced: false, body: 0, reply: Sum, idempotent: false);
-request!(Fetch, 403, fenced: true, body: 1_048_576, reply: Page, idempotent: true);
-request!(Park, 404, fenced: false, body: 0, reply: Sum, idempotent: true);
-request!(ParkOnce, 405, fenced: false, body: 0, reply: Sum, idempotent: false);
-request!(Drop, 406, fenced: false, body: 0, reply: Sum, idempotent: false);
-request!(Fail, 407, fenced: false, body: 0, reply: Sum, idempotent: false);
-request!(Unregistered, 900, fenced: false, body: 0, reply: Sum, idempotent: false);
-// Has the kind of `Fetch`, but tries to bypass its fencing.
-request!(UnfencedFetch, 403, fenced: false, body: 0, reply: Page, idempotent: true);
-message!(Notice, 410, fenced: false, body: 66_000);
-message!(FencedNotice, 411, fenced: true, body: 0);
+request!(Add, 402, epoch_bound: false, body: 0, reply: Sum, idempotent: false);
+request!(Fetch, 403, epoch_bound: true, body: 1_048_576, reply: Page, idempotent: true);
+request!(Park, 404, epoch_bound: false, body: 0, reply: Sum, idempotent: true);
+request!(ParkOnce, 405, epoch_bound: false, body: 0, reply: Sum, idempotent: false);
+request!(Drop, 406, epoch_bound: false, body: 0, reply: Sum, idempotent: false);
+request!(Fail, 407, epoch_bound: false, body: 0, reply: Sum, idempotent: false);
+request!(Unregistered, 900, epoch_bound: false, body: 0, reply: Sum, idempotent: false);
+// Has the kind of `Fetch`, but tries to bypass its epoch check.
+request!(UnboundFetch, 403, epoch_bound: false, body: 0, reply: Page, idempotent: true);
+message!(Notice, 410, epoch_bound: false, body: 66_000);
+message!(BoundNotice, 411, epoch_bound: true, body: 0);
 
 pub(super) const TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -106,7 +106,9 @@ impl Recorder {
         rpc.receive(self, |this, _, Notice(number), body| {
             this.record(format!("notice {number} with {} bytes", body.len()));
         });
-        rpc.receive(self, |this, _, FencedNotice(number), _| this.record(format!("fenced notice {number}")));
+        rpc.receive(self, |this, _, BoundNotice(number), _| {
+            this.record(format!("epoch-bound notice {number}"))
+        });
     }
 
     /// Returns whether the caller of a `ParkOnce` has stopped waiting.

@@ -1,8 +1,8 @@
-//! Tests of epoch fencing.
+//! Tests of the epoch check.
 
 use std::time::Duration;
 
-use super::pair::{A, B, Event, FENCED, PLAIN, Pair, done, failed};
+use super::pair::{A, B, EPOCH_BOUND, Event, PLAIN, Pair, done, failed};
 use crate::Epoch;
 use crate::limits::{RPC_HELD_MESSAGES_MAX, RPC_HELD_MS_MAX};
 use crate::rpc::error::CallError;
@@ -10,10 +10,10 @@ use crate::rpc::frame::ErrorCode;
 use crate::rpc::session::{CallSpec, Received, Session};
 
 #[test]
-fn stale_fenced_request_is_rejected_unexecuted() {
+fn stale_epoch_bound_request_is_rejected_unexecuted() {
     let mut pair = Pair::new();
     pair.sides[B].session.set_epoch(Epoch(5));
-    pair.call(A, &FENCED, b"question", 7);
+    pair.call(A, &EPOCH_BOUND, b"question", 7);
     pair.run();
     assert_eq!(pair.take_events(B), []);
     let error = CallError::StaleEpoch { peer_epoch: Epoch(5), may_have_run: false };
@@ -21,7 +21,7 @@ fn stale_fenced_request_is_rejected_unexecuted() {
 }
 
 #[test]
-fn unfenced_message_is_delivered_in_any_epoch() {
+fn unbound_message_is_delivered_in_any_epoch() {
     for (local_epoch, peer_epoch) in [(1, 5), (5, 1)] {
         let mut pair = Pair::new();
         pair.sides[A].session.set_epoch(Epoch(local_epoch));
@@ -40,12 +40,13 @@ fn future_epoch_messages_are_deferred_in_order() {
     let mut pair = Pair::new();
     pair.sides[A].session.set_epoch(Epoch(2));
     pair.one_way(A, true, b"1").unwrap();
-    pair.call(A, &FENCED, b"2", 7);
+    pair.call(A, &EPOCH_BOUND, b"2", 7);
     pair.one_way(A, true, b"3").unwrap();
-    pair.one_way(A, false, b"unfenced").unwrap();
+    pair.one_way(A, false, b"plain").unwrap();
     pair.run();
-    let one_way = |fenced, payload: &[u8]| Event::OneWay { epoch: Epoch(2), fenced, payload: payload.into() };
-    assert_eq!(pair.take_events(B), [one_way(false, b"unfenced")]);
+    let one_way =
+        |epoch_bound, payload: &[u8]| Event::OneWay { epoch: Epoch(2), epoch_bound, payload: payload.into() };
+    assert_eq!(pair.take_events(B), [one_way(false, b"plain")]);
     pair.sides[B].session.set_epoch(Epoch(2));
     pair.advance(Duration::from_millis(10));
     let seen = pair.take_events(B);
@@ -57,7 +58,7 @@ fn future_epoch_messages_are_deferred_in_order() {
 fn deferred_message_is_rejected_if_its_epoch_is_skipped() {
     let mut pair = Pair::new();
     pair.sides[A].session.set_epoch(Epoch(2));
-    pair.call(A, &FENCED, b"question", 7);
+    pair.call(A, &EPOCH_BOUND, b"question", 7);
     pair.one_way(A, true, b"news").unwrap();
     pair.run();
     pair.sides[B].session.set_epoch(Epoch(3));
@@ -74,7 +75,7 @@ fn deferred_message_is_rejected_if_its_epoch_is_skipped() {
 fn request_is_retransmitted_until_the_peer_reaches_its_epoch() {
     let mut pair = Pair::new();
     pair.sides[A].session.set_epoch(Epoch(2));
-    let spec = CallSpec { deadline: Duration::from_secs(60), ..FENCED };
+    let spec = CallSpec { deadline: Duration::from_secs(60), ..EPOCH_BOUND };
     pair.call(A, &spec, b"question", 7);
     pair.run();
     for _ in 0..5 {
@@ -112,7 +113,7 @@ fn deferred_queue_is_bounded() {
 fn cancelled_deferred_request_is_not_executed() {
     let mut pair = Pair::new();
     pair.sides[A].session.set_epoch(Epoch(2));
-    let call = pair.call(A, &FENCED, b"question", 7);
+    let call = pair.call(A, &EPOCH_BOUND, b"question", 7);
     pair.run();
     pair.cancel(A, call);
     pair.run();
@@ -122,7 +123,7 @@ fn cancelled_deferred_request_is_not_executed() {
 }
 
 #[test]
-fn stale_fenced_reply_fails_the_call() {
+fn stale_epoch_bound_reply_fails_the_call() {
     let mut pair = Pair::new();
     pair.call(A, &PLAIN, b"question", 7);
     pair.run();
@@ -170,7 +171,7 @@ fn messages_received_during_a_drain_keep_their_order() {
     }
     pair.run();
     pair.one_way(A, true, b"3").unwrap();
-    pair.one_way(A, false, b"unfenced").unwrap();
+    pair.one_way(A, false, b"plain").unwrap();
     let late: Vec<_> = pair.sides[A].pipe.drain(..).collect();
     let (now, session) = (pair.now, &mut pair.sides[B].session);
     session.set_epoch(Epoch(2));
@@ -186,6 +187,6 @@ fn messages_received_during_a_drain_keep_their_order() {
         assert_eq!(session.receive(|| now, frame), Ok(Received::Nothing));
     }
     (0..4).for_each(|_| release(session));
-    assert_eq!(seen, [&b"1"[..], b"2", b"3", b"unfenced"]);
+    assert_eq!(seen, [&b"1"[..], b"2", b"3", b"plain"]);
     assert!(!session.start_release());
 }

@@ -1,6 +1,6 @@
 //! Checks the frames that sessions send against the layouts in `WIRE.md`.
 
-use super::pair::{A, B, FENCED, PLAIN, Pair};
+use super::pair::{A, B, EPOCH_BOUND, PLAIN, Pair};
 use crate::Epoch;
 use crate::limits::MESSAGE_BYTES_MAX;
 
@@ -18,7 +18,7 @@ const FIRST_ID: [u8; 2] = [0x00, 0x10];
 #[test]
 fn request_reply_and_cancel_match_golden_bytes() {
     let mut pair = Pair::new();
-    let call = pair.call(A, &FENCED, b"?", 7);
+    let call = pair.call(A, &EPOCH_BOUND, b"?", 7);
     let request = [header([1, 4], KIND_300, SECOND_US, FIRST_ID, 1), b"?".to_vec()].concat();
     assert_eq!(pair.sides[A].pipe[0], request);
     pair.run();

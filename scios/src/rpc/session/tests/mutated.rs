@@ -15,19 +15,19 @@ fn frame(frame_type: FrameType, flags: u8, id: u64, epoch: u64, payload: &[u8]) 
 /// Returns valid frames of every type.
 fn corpus() -> Vec<Vec<u8>> {
     let begin = [&200_000u32.to_le_bytes()[..], &[7; 1000]].concat();
-    let fenced = Flags::FENCED;
+    let epoch_bound = Flags::EPOCH_BOUND;
     let mut frames = vec![
         frame(FrameType::Request, 0, 5, 2, b"question"),
-        frame(FrameType::Request, fenced, 6, 2, b"question"),
-        frame(FrameType::Request, fenced, 7, 1, b"old"),
-        frame(FrameType::Request, fenced, 8, 3, b"new"),
+        frame(FrameType::Request, epoch_bound, 6, 2, b"question"),
+        frame(FrameType::Request, epoch_bound, 7, 1, b"old"),
+        frame(FrameType::Request, epoch_bound, 8, 3, b"new"),
         frame(FrameType::OneWay, 0, 1, 2, b"news"),
-        frame(FrameType::OneWay, fenced, 2, 3, &[1; MESSAGE_BYTES_MAX - 24]),
+        frame(FrameType::OneWay, epoch_bound, 2, 3, &[1; MESSAGE_BYTES_MAX - 24]),
         frame(FrameType::OneWay, Flags::MORE, 3, 2, &begin),
         frame(FrameType::OneWay, Flags::MORE | Flags::CONTINUED, 3, 2, &[7; 1000]),
         frame(FrameType::OneWay, Flags::CONTINUED, 3, 2, &[7; 66_000]),
         frame(FrameType::Reply, 0, 0x1000, 2, b"answer"),
-        frame(FrameType::Reply, fenced, 0x1001, 3, b"answer"),
+        frame(FrameType::Reply, epoch_bound, 0x1001, 3, b"answer"),
         frame(FrameType::Cancel, 0, 5, 2, b""),
         frame(FrameType::Cancel, 0, 8, 2, b""),
     ];
@@ -74,7 +74,7 @@ fn mutated_frames_cause_no_panic_and_exceed_no_limit() {
 #[test]
 fn unread_error_frames_use_bounded_memory() {
     let mut harness = Harness::new();
-    let stale = frame(FrameType::OneWay, Flags::FENCED, 1, 1, b"");
+    let stale = frame(FrameType::OneWay, Flags::EPOCH_BOUND, 1, 1, b"");
     for _ in 0..250_000 {
         harness.feed(&stale);
     }

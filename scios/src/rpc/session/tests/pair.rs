@@ -15,15 +15,15 @@ pub(super) const A: usize = 0;
 pub(super) const B: usize = 1;
 
 pub(super) const PLAIN: CallSpec =
-    CallSpec { kind: 300, fenced: false, idempotent: false, deadline: Duration::from_secs(1) };
+    CallSpec { kind: 300, epoch_bound: false, idempotent: false, deadline: Duration::from_secs(1) };
 pub(super) const IDEMPOTENT: CallSpec = CallSpec { idempotent: true, ..PLAIN };
-pub(super) const FENCED: CallSpec = CallSpec { fenced: true, ..PLAIN };
+pub(super) const EPOCH_BOUND: CallSpec = CallSpec { epoch_bound: true, ..PLAIN };
 
 /// An owned copy of a session event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Event {
-    Request { id: u64, epoch: Epoch, fenced: bool, payload: Vec<u8> },
-    OneWay { epoch: Epoch, fenced: bool, payload: Vec<u8> },
+    Request { id: u64, epoch: Epoch, epoch_bound: bool, payload: Vec<u8> },
+    OneWay { epoch: Epoch, epoch_bound: bool, payload: Vec<u8> },
     Done { token: u32, result: Result<Vec<u8>, CallError> },
     Cancelled { id: u64 },
     OneWayRefused { code: ErrorCode, peer_epoch: Epoch },
@@ -97,18 +97,23 @@ impl Pair {
         }
     }
 
-    pub(super) fn one_way(&mut self, from: usize, fenced: bool, payload: &[u8]) -> Result<(), CallError> {
+    pub(super) fn one_way(
+        &mut self,
+        from: usize,
+        epoch_bound: bool,
+        payload: &[u8],
+    ) -> Result<(), CallError> {
         let mut message = written(payload);
-        match self.sides[from].session.one_way(301, fenced, &mut message, &[])? {
+        match self.sides[from].session.one_way(301, epoch_bound, &mut message, &[])? {
             Outgoing::Direct => self.send(from, &message),
             Outgoing::Queued => self.flush(from),
         }
         Ok(())
     }
 
-    pub(super) fn reply(&mut self, from: usize, id: u64, fenced: bool, payload: &[u8]) {
+    pub(super) fn reply(&mut self, from: usize, id: u64, epoch_bound: bool, payload: &[u8]) {
         let mut message = written(payload);
-        match self.sides[from].session.reply(id, 302, fenced, &mut message, &[]) {
+        match self.sides[from].session.reply(id, 302, epoch_bound, &mut message, &[]) {
             Ok(Outgoing::Direct) => self.send(from, &message),
             _ => self.flush(from),
         }
@@ -215,12 +220,14 @@ impl Pair {
             let seen = match one {
                 Received::Nothing => continue,
                 Received::Request { id, message } => {
-                    let (epoch, fenced, payload) = (message.epoch, message.fenced, message.payload.to_vec());
-                    Event::Request { id, epoch, fenced, payload }
+                    let (epoch, epoch_bound, payload) =
+                        (message.epoch, message.epoch_bound, message.payload.to_vec());
+                    Event::Request { id, epoch, epoch_bound, payload }
                 }
                 Received::OneWay(message) => {
-                    let (epoch, fenced, payload) = (message.epoch, message.fenced, message.payload.to_vec());
-                    Event::OneWay { epoch, fenced, payload }
+                    let (epoch, epoch_bound, payload) =
+                        (message.epoch, message.epoch_bound, message.payload.to_vec());
+                    Event::OneWay { epoch, epoch_bound, payload }
                 }
                 Received::Completed { token, result } => {
                     Event::Done { token, result: result.map(|message| message.payload.to_vec()) }

@@ -28,7 +28,7 @@ struct Run {
     next: u32,
     /// Requests that each side is serving: id → token.
     serving: [BTreeMap<u64, u32>; 2],
-    /// The sequence number of the last unfenced and fenced one-way message that each side received.
+    /// The sequence number of the last plain and epoch-bound one-way message that each side received.
     last: [[u32; 2]; 2],
     /// The number of calls per outcome.
     outcomes: BTreeMap<String, u64>,
@@ -101,9 +101,9 @@ impl Run {
     }
 
     fn call(&mut self, side: usize) {
-        let (fenced, idempotent) = (self.rng.flip(), self.rng.flip());
+        let (epoch_bound, idempotent) = (self.rng.flip(), self.rng.flip());
         let deadline = Duration::from_millis(1 + self.rng.below(400));
-        let spec = CallSpec { kind: 300, fenced, idempotent, deadline };
+        let spec = CallSpec { kind: 300, epoch_bound, idempotent, deadline };
         let token = self.next * 2 + side as u32;
         self.next += 1;
         let payload = self.payload(token);
@@ -113,18 +113,18 @@ impl Run {
     }
 
     fn one_way(&mut self, side: usize) {
-        let (fenced, number) = (self.rng.flip(), self.next);
+        let (epoch_bound, number) = (self.rng.flip(), self.next);
         self.next += 1;
         let payload = self.payload(number);
         // One-way messages may be lost, but never reordered or duplicated.
-        let _ = self.pair.one_way(side, fenced, &payload);
+        let _ = self.pair.one_way(side, epoch_bound, &payload);
     }
 
     fn reply(&mut self, side: usize) {
         let Some((id, token)) = self.serving[side].pop_first() else { return };
         let payload = self.payload(token);
-        let fenced = self.rng.below(4) == 0;
-        self.pair.reply(side, id, fenced, &payload);
+        let epoch_bound = self.rng.below(4) == 0;
+        self.pair.reply(side, id, epoch_bound, &payload);
     }
 
     fn cancel(&mut self, side: usize) {
@@ -152,8 +152,11 @@ impl Run {
 
     fn check_event(&mut self, side: usize, seen: Event) {
         match seen {
-            Event::Request { id, epoch, fenced, payload } => {
-                assert!(!fenced || epoch == self.epochs[side], "a fenced request ran in another epoch");
+            Event::Request { id, epoch, epoch_bound, payload } => {
+                assert!(
+                    !epoch_bound || epoch == self.epochs[side],
+                    "an epoch-bound request ran in another epoch"
+                );
                 let token = token_of(&payload);
                 let call = self.calls.get_mut(&token).unwrap();
                 call.runs += 1;
@@ -164,10 +167,13 @@ impl Run {
                 let running = self.serving[side].insert(id, token);
                 assert_eq!(running, None, "{token} ran twice at the same time");
             }
-            Event::OneWay { epoch, fenced, payload } => {
-                assert!(!fenced || epoch == self.epochs[side], "fenced message delivered in the wrong epoch");
+            Event::OneWay { epoch, epoch_bound, payload } => {
+                assert!(
+                    !epoch_bound || epoch == self.epochs[side],
+                    "epoch-bound message delivered in the wrong epoch"
+                );
                 let number = token_of(&payload);
-                let last = &mut self.last[side][usize::from(fenced)];
+                let last = &mut self.last[side][usize::from(epoch_bound)];
                 assert!(number > *last, "message {number} came after {last}");
                 *last = number;
             }
