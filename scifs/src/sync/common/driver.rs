@@ -173,9 +173,9 @@ impl<P: Frontend> Driver<P> {
         self.with_lock(|Locked { state, deferred, .. }| {
             state.shut_down = true;
             state.by_unique.clear();
-            deferred.extend(
-                state.requests.drain().map(|(_, request)| Deferred::Complete(request, Err(Errno::IO))),
-            );
+            for (_, request) in state.requests.drain() {
+                deferred.push(Deferred::Complete(request, Err(Errno::IO)));
+            }
         });
     }
 }

@@ -2,7 +2,7 @@
 //! diagram.
 
 use super::delivery::ReleasedRound;
-use super::ids::{Key, Round, Ticket, Token};
+use super::ids::{Group, Key, RoundId, Ticket, Token};
 use super::input::{CheckResult, WaitError, WaitResult};
 use super::limits::PARTIES_MAX;
 use super::message::{Body, QueueOp, WakeCause};
@@ -23,19 +23,21 @@ impl FutexProtocol {
         if parties == 0 || parties > PARTIES_MAX {
             return cx.complete(token, Err(WaitError::InvalidParties));
         }
-        match process.map(|process| self.participate(cx, process, key, token)).transpose() {
-            Ok(participant) => {
-                let pending =
-                    Pending { parties, process, participant, ..Pending::new(key, Phase::Enqueuing) };
-                self.start_wait(cx, pending, token);
-            }
-            // An owner that is still in the previous epoch could add a replacement to the broken round.
-            Err(reason) => {
-                self.pending
-                    .insert(token, Pending { parties, ..Pending::new(key, Phase::Dequeuing { reason }) });
-                cx.submit(key, QueueOp::Sync { token });
+        let mut participant = None;
+        if let Some(process) = process {
+            match self.participate(cx, process, key, token) {
+                Ok(joined) => participant = Some(joined),
+                Err(reason) => {
+                    // Fail only after a round trip. An owner that is still in the previous epoch could add a
+                    // replacement to the broken round.
+                    let pending = Pending { parties, ..Pending::new(key, Phase::Dequeuing { reason }) };
+                    self.pending.insert(token, pending);
+                    return cx.submit(key, QueueOp::Sync { token });
+                }
             }
         }
+        let pending = Pending { parties, process, participant, ..Pending::new(key, Phase::Enqueuing) };
+        self.start_wait(cx, pending, token);
     }
 
     pub(super) fn start_wait(&mut self, cx: &mut Context, pending: Pending, token: Token) {
@@ -91,12 +93,14 @@ impl FutexProtocol {
     /// Completes the futex waits that were being dequeued when the epoch changed. The new queues do not
     /// contain them, so no `Dequeued` will arrive.
     pub(super) fn finish_dequeuing(&mut self, cx: &mut Context) {
-        let dequeuing = |(token, pending): (&Token, &Pending)| match pending.phase {
-            Phase::Dequeuing { reason } if pending.is_futex() => Some((*token, reason)),
-            _ => None,
-        };
-        for (token, reason) in self.pending.iter().filter_map(dequeuing).collect::<Vec<_>>() {
-            self.finish(cx, token, Err(reason));
+        let tokens: Vec<_> = self.pending.keys().copied().collect();
+        for token in tokens {
+            if let Some(pending) = self.pending.get(&token)
+                && pending.is_futex()
+                && let Phase::Dequeuing { reason } = pending.phase
+            {
+                self.finish(cx, token, Err(reason));
+            }
         }
     }
 
@@ -179,22 +183,22 @@ impl FutexProtocol {
         &mut self,
         cx: &mut Context,
         from: MemberNo,
-        (key, round): (Key, Round),
+        id: RoundId,
         leader: super::WaiterId,
         broken: bool,
         ack: Option<u64>,
     ) {
-        let parties = self.partial_releases.remove(&(key, round)).unwrap_or_default();
+        let parties = self.partial_releases.remove(&id).unwrap_or_default();
         let me = cx.me();
-        self.record_round(me, (key, round), &parties);
+        self.record_round(me, id, &parties);
         for waiter in parties.iter().map(|party| party.waiter).filter(|waiter| waiter.node == me) {
             self.finish(cx, waiter.token, Ok(u32::from(waiter == leader)));
         }
         if broken {
-            self.break_round(cx, (key, Some(round)));
+            self.break_round(cx, Group::of(id));
         }
         if parties.iter().any(|party| party.waiter.node != me) {
-            self.released.insert((key, round), ReleasedRound { leader, parties, broken });
+            self.released.insert(id, ReleasedRound { leader, parties, broken });
         }
         self.ack(cx, from, ack);
     }
@@ -213,9 +217,11 @@ impl FutexProtocol {
         woken: u32,
         acked: bool,
     ) {
-        let Some(pending) = self.pending.get_mut(&token).filter(|pending| !pending.is_waiting()) else {
-            return cx.report_violation(from, Violation::UnsolicitedReply);
+        let pending = match self.pending.get_mut(&token) {
+            Some(pending) if !pending.is_waiting() => pending,
+            _ => return cx.report_violation(from, Violation::UnsolicitedReply),
         };
+        // A notification that was resent in a new epoch gets a second reply, but completes only once.
         let first = pending.phase == Phase::Notifying;
         pending.phase = Phase::AwaitingAcks;
         if acked || mutant!(self, ForgetUnackedNotify) {

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use super::ids::{Key, Party, Round, Token, WaiterId};
+use super::ids::{Key, Party, Round, RoundId, Token, WaiterId};
 use super::limits::LIST_ITEMS_MAX;
 use super::message::{Body, WakeCause};
 use super::protocol::{Context, FutexProtocol};
@@ -74,16 +74,18 @@ impl FutexProtocol {
     pub(super) fn send_release(
         &mut self,
         cx: &mut Context,
-        (key, round): (Key, Round),
-        &ReleasedRound { leader, ref parties, broken }: &ReleasedRound,
+        id: RoundId,
+        released: &ReleasedRound,
         nodes: &BTreeSet<MemberNo>,
         recording_nodes: &BTreeSet<MemberNo>,
     ) {
+        let RoundId { key, round } = id;
+        let ReleasedRound { leader, ref parties, broken } = *released;
         let decision = self.next_sequence();
         // A single node releases its parties atomically, so no acks are needed.
         let single_node = super::ids::nodes(parties).len() < 2;
-        let awaiting: BTreeSet<_> =
-            nodes.iter().copied().filter(|node| *node != cx.me() && !single_node).collect();
+        let mut awaiting = if single_node { BTreeSet::new() } else { nodes.clone() };
+        awaiting.remove(&cx.me());
         let chunk_count = parties.chunks(LIST_ITEMS_MAX).count();
         for node in nodes {
             for (n, chunk) in parties.chunks(LIST_ITEMS_MAX).enumerate() {
@@ -93,10 +95,13 @@ impl FutexProtocol {
                 cx.send(*node, Body::Release { key, round, leader, parties, broken, ack, last });
             }
         }
+        if single_node {
+            return;
+        }
         let recorders = Recorders::Parties { nodes: recording_nodes.clone(), key, round };
-        if awaiting.is_empty() && !single_node {
+        if awaiting.is_empty() {
             self.on_fully_acked(cx, recorders);
-        } else if !single_node {
+        } else {
             self.unacked.insert(decision, Unacked { awaiting, recorders });
         }
     }
@@ -118,18 +123,15 @@ impl FutexProtocol {
     }
 
     pub(super) fn on_ack(&mut self, cx: &mut Context, from: MemberNo, decision: u64) {
-        let progress = self.unacked.get_mut(&decision).map(|unacked| {
-            let expected = unacked.awaiting.remove(&from);
-            (expected, unacked.awaiting.is_empty())
-        });
-        match progress {
-            Some((true, false)) => {}
-            Some((true, true)) => {
-                if let Some(Unacked { recorders, .. }) = self.unacked.remove(&decision) {
-                    self.on_fully_acked(cx, recorders);
-                }
-            }
-            _ => cx.report_violation(from, Violation::UnsolicitedReply),
+        let unacked = match self.unacked.get_mut(&decision) {
+            Some(unacked) if unacked.awaiting.contains(&from) => unacked,
+            _ => return cx.report_violation(from, Violation::UnsolicitedReply),
+        };
+        unacked.awaiting.remove(&from);
+        if unacked.awaiting.is_empty()
+            && let Some(Unacked { recorders, .. }) = self.unacked.remove(&decision)
+        {
+            self.on_fully_acked(cx, recorders);
         }
     }
 

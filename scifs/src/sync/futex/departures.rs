@@ -21,8 +21,12 @@ impl FutexProtocol {
     /// Tells the nodes in a queue which participants are in it, unless they all know each other from their
     /// last round. `newest` has just been inserted, and `was_mixed` describes the queue before that.
     pub(super) fn introduce(&self, cx: &mut Context, key: Key, newest: WaiterId, was_mixed: bool) {
-        let Some(queue) = self.queues.get(&key).filter(|queue| queue.is_mixed()) else { return };
-        for node in queue.nodes().filter(|_| !mutant!(self, SkipIntroductions)) {
+        let Some(queue) = self.queues.get(&key) else { return };
+        if !queue.is_mixed() || mutant!(self, SkipIntroductions) {
+            return;
+        }
+        for node in queue.nodes() {
+            // A node that has been told about the earlier waiters needs to learn only of the newest.
             let is_informed = was_mixed && queue.waiters_on(node).any(|waiter| waiter != newest);
             let peers: Vec<_> = if is_informed {
                 queue.party(newest).participant_id().into_iter().collect()

@@ -57,6 +57,31 @@ pub struct Round {
     pub number: u64,
 }
 
+/// A released round of a particular barrier.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct RoundId {
+    pub(super) key: Key,
+    pub(super) round: Round,
+}
+
+/// The participants that met in one round of a barrier.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Group {
+    pub(super) key: Key,
+    /// `None` for the round that local waiters are queued for.
+    pub(super) round: Option<Round>,
+}
+
+impl Group {
+    pub(super) fn queued(key: Key) -> Self {
+        Self { key, round: None }
+    }
+
+    pub(super) fn of(id: RoundId) -> Self {
+        Self { key: id.key, round: Some(id.round) }
+    }
+}
+
 /// A process that uses a barrier, as described in its arrivals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Participant {

@@ -1,7 +1,9 @@
 //! The wait-queue owner role: enqueues waiters and decides which of them to wake.
 
+use std::collections::BTreeMap;
+
 use super::delivery::ReleasedRound;
-use super::ids::{Key, Round, Ticket, Token, WaiterId};
+use super::ids::{Key, Round, RoundId, Ticket, Token, WaiterId};
 use super::input::WaitError;
 use super::limits::WAITERS_MAX;
 use super::message::{Body, QueueOp, WaiterReport, WakeCause};
@@ -16,16 +18,20 @@ impl FutexProtocol {
             return cx.report_violation(from, Violation::Misrouted);
         }
         if let Some(recovery) = &mut self.recovery {
-            return recovery.ops.push((from, key, op));
+            return recovery.defer(from, key, op);
         }
         match op {
             QueueOp::Enqueue { token, parties, participant } => {
-                let (ticket, asleep, cancelled) = (None, false, false);
-                self.enqueue(
-                    cx,
-                    from,
-                    WaiterReport { key, token, parties, participant, ticket, asleep, cancelled },
-                );
+                let waiter = WaiterReport {
+                    key,
+                    token,
+                    parties,
+                    participant,
+                    ticket: None,
+                    asleep: false,
+                    cancelled: false,
+                };
+                self.enqueue(cx, from, waiter);
             }
             QueueOp::Sleep { token } => self.sleep(cx, key, WaiterId { node: from, token }),
             QueueOp::Dequeue { token } => self.dequeue(cx, key, WaiterId { node: from, token }),
@@ -62,13 +68,11 @@ impl FutexProtocol {
         }
         let ticket = ticket.unwrap_or_else(|| Ticket { epoch: cx.epoch(), number: self.next_sequence() });
         let queue = self.queues.entry(key).or_default();
-        let error = match () {
-            () if queue.len() >= WAITERS_MAX => Some(WaitError::TooManyWaiters),
-            () if !queue.is_empty() && queue.parties != parties => Some(WaitError::InvalidParties),
-            () => None,
-        };
-        if let Some(reason) = error {
-            return cx.send(id.node, Body::Dequeued { token: id.token, reason: Some(reason) });
+        if queue.len() >= WAITERS_MAX {
+            return cx.send(node, Body::Dequeued { token, reason: Some(WaitError::TooManyWaiters) });
+        }
+        if !queue.is_empty() && queue.parties != parties {
+            return cx.send(node, Body::Dequeued { token, reason: Some(WaitError::InvalidParties) });
         }
         queue.parties = parties;
         let was_mixed = queue.is_mixed();
@@ -102,15 +106,17 @@ impl FutexProtocol {
     }
 
     fn dequeue(&mut self, cx: &mut Context, key: Key, id: WaiterId) {
+        let mut was_waiting = false;
+        if let Some(queue) = self.queues.get_mut(&key) {
+            was_waiting = queue.remove(id);
+        }
+        if !was_waiting && let Some(broken) = self.breaks.get_mut(&key) {
+            let before = broken.deferred.len();
+            broken.deferred.retain(|(node, waiter)| WaiterId { node: *node, token: waiter.token } != id);
+            was_waiting = broken.deferred.len() < before;
+        }
         // A missing waiter has already been woken, and its `Wake` or `Release` is in flight.
-        let is_it =
-            |(node, waiter): &mut (MemberNo, WaiterReport)| (*node, waiter.token) == (id.node, id.token);
-        if self.queues.get_mut(&key).is_some_and(|queue| queue.remove(id))
-            || self
-                .breaks
-                .get_mut(&key)
-                .is_some_and(|broken| broken.deferred.extract_if(.., is_it).count() > 0)
-        {
+        if was_waiting {
             cx.send(id.node, Body::Dequeued { token: id.token, reason: None });
         }
     }
@@ -118,11 +124,17 @@ impl FutexProtocol {
     fn on_notify(&mut self, cx: &mut Context, key: Key, notifier: WaiterId, count: u32, retry: bool) {
         let wake_checking = mutant!(self, WakeWhileChecking);
         let retry = retry && !mutant!(self, IgnoreRetryFlag);
-        let (woken, cause) = match self.queues.get_mut(&key) {
-            None => (Vec::new(), WakeCause::Notified),
-            Some(queue) if retry => (queue.take_all(), WakeCause::Spurious),
-            Some(queue) => (queue.wake(count, wake_checking), WakeCause::Notified),
-        };
+        let mut woken = Vec::new();
+        let mut cause = WakeCause::Notified;
+        if let Some(queue) = self.queues.get_mut(&key) {
+            if retry {
+                // Nobody knows whom the first attempt has woken, so every waiter must check for itself.
+                woken = queue.take_all();
+                cause = WakeCause::Spurious;
+            } else {
+                woken = queue.wake(count, wake_checking);
+            }
+        }
         let number = u32::try_from(woken.len()).unwrap_or(u32::MAX).min(count);
         let acked = self.wake(cx, &woken, cause, notifier);
         cx.send(notifier.node, Body::NotifyReply { token: notifier.token, woken: number, acked });
@@ -134,18 +146,13 @@ impl FutexProtocol {
         let parties: Vec<_> = queue.parties().collect();
         let round = Round { epoch: cx.epoch(), number: self.next_sequence() };
         let nodes = super::ids::nodes(&parties);
-        self.send_release(
-            cx,
-            (key, round),
-            &ReleasedRound { leader, parties, broken: false },
-            &nodes,
-            &nodes,
-        );
+        let released = ReleasedRound { leader, parties, broken: false };
+        self.send_release(cx, RoundId { key, round }, &released, &nodes, &nodes);
     }
 
     /// Groups the tokens of `woken` by node, preserving their order.
-    pub(super) fn by_node(woken: &[WaiterId]) -> std::collections::BTreeMap<MemberNo, Vec<Token>> {
-        let mut nodes: std::collections::BTreeMap<MemberNo, Vec<Token>> = Default::default();
+    pub(super) fn by_node(woken: &[WaiterId]) -> BTreeMap<MemberNo, Vec<Token>> {
+        let mut nodes: BTreeMap<MemberNo, Vec<Token>> = Default::default();
         for id in woken {
             nodes.entry(id.node).or_default().push(id.token);
         }

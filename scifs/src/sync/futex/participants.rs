@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::ids::{BarrierName, Key, Participant, Party, Round, Token, WaiterId};
+use super::ids::{BarrierName, Group, Key, Participant, Party, RoundId, Token, WaiterId};
 use super::input::WaitError;
 use super::limits::BARRIERS_PER_PROCESS_MAX;
 use super::message::QueueOp;
@@ -19,9 +19,8 @@ use crate::sync::common::mutant;
 pub(super) struct Participants {
     /// The barriers of each local process.
     local: BTreeMap<u64, BTreeMap<Key, Local>>,
-    /// The participants of each round that is the last one of a local participant. `None` stands for the
-    /// round that local waiters are queued for.
-    peers: BTreeMap<(Key, Option<Round>), BTreeSet<WaiterId>>,
+    /// The members of the groups that local participants were last in, or are queued with.
+    peers: BTreeMap<Group, BTreeSet<WaiterId>>,
     /// Local participants whose departure may not have reached all nodes.
     departures: BTreeMap<Token, Departure>,
 }
@@ -53,16 +52,16 @@ impl Participants {
     }
 
     pub(super) fn add_queued_peers(&mut self, key: Key, peers: Vec<WaiterId>) {
-        self.peers.entry((key, None)).or_default().extend(peers);
+        self.peers.entry(Group::queued(key)).or_default().extend(peers);
     }
 
     /// Removes a participant from a round, and forgets the round unless a local participant remains in it.
-    fn remove_peer(&mut self, me: MemberNo, round: (Key, Option<Round>), peer: WaiterId) {
-        let Some(peers) = self.peers.get_mut(&round) else { return };
+    fn remove_peer(&mut self, me: MemberNo, group: Group, peer: WaiterId) {
+        let Some(peers) = self.peers.get_mut(&group) else { return };
         peers.remove(&peer);
         let first_local = peers.range(WaiterId { node: me, token: Token(0) }..).next();
-        if round.1.is_some() && first_local.is_none_or(|first| first.node != me) {
-            self.peers.remove(&round);
+        if group.round.is_some() && first_local.is_none_or(|first| first.node != me) {
+            self.peers.remove(&group);
         }
     }
 }
@@ -95,8 +94,10 @@ impl FutexProtocol {
     }
 
     fn leave_oldest_barrier(&mut self, cx: &mut Context, process: u64) {
-        let barriers = self.participants.local.get(&process);
-        let Some(barriers) = barriers.filter(|all| all.len() >= BARRIERS_PER_PROCESS_MAX) else { return };
+        let Some(barriers) = self.participants.local.get(&process) else { return };
+        if barriers.len() < BARRIERS_PER_PROCESS_MAX {
+            return;
+        }
         let idle = barriers.iter().filter(|(key, _)| self.arrivals(process, **key).is_empty());
         if let Some((&key, _)) = idle.min_by_key(|(_, local)| local.last_arrival) {
             self.remove_participant(cx, process, Departure { key, died: false, request: None });
@@ -116,14 +117,15 @@ impl FutexProtocol {
 
     /// Forgets the other participants in a queue once it has no local waiter.
     pub(super) fn on_arrival_failed(&mut self, key: Key) {
-        if self.participants.peers.contains_key(&(key, None)) && self.queued(key).next().is_none() {
-            self.participants.peers.remove(&(key, None));
+        if self.participants.peers.contains_key(&Group::queued(key)) && self.queued(key).next().is_none() {
+            self.participants.peers.remove(&Group::queued(key));
         }
     }
 
     /// Makes a round the last one of the local participants that are about to pass it.
-    pub(super) fn record_round(&mut self, me: MemberNo, (key, round): (Key, Round), parties: &[Party]) {
-        self.participants.peers.remove(&(key, None));
+    pub(super) fn record_round(&mut self, me: MemberNo, id: RoundId, parties: &[Party]) {
+        let RoundId { key, round } = id;
+        self.participants.peers.remove(&Group::queued(key));
         for party in parties.iter().filter(|party| party.waiter.node == me) {
             let Some(pending) = self.pending.get(&party.waiter.token) else { continue };
             let Some(local) = pending.process.and_then(|process| self.participants.get_mut(process, key))
@@ -133,21 +135,25 @@ impl FutexProtocol {
             let Some(participant) = &mut local.participant else {
                 // The release has won the race against a break, which the next call must report instead.
                 let was_failing = pending.phase == Phase::Dequeuing { reason: WaitError::PartyDied };
-                local.calls += usize::from(was_failing && !mutant!(self, ForgetBreakOnRelease));
+                if was_failing && !mutant!(self, ForgetBreakOnRelease) {
+                    local.calls += 1;
+                }
                 continue;
             };
             if party.participant != Some(participant.id) {
                 continue;
             }
-            let (id, previous) = (participant.id, participant.last_round.replace(round));
+            let peer = WaiterId { node: me, token: participant.id };
+            let previous = participant.last_round.replace(round);
             if previous == Some(round) {
+                // Another thread of the same process is in this round too.
                 local.calls += 1;
                 continue;
             }
             local.calls = 1;
-            self.participants.remove_peer(me, (key, previous), WaiterId { node: me, token: id });
+            self.participants.remove_peer(me, Group { key, round: previous }, peer);
             let peers = || parties.iter().filter_map(Party::participant_id).collect();
-            self.participants.peers.entry((key, Some(round))).or_insert_with(peers);
+            self.participants.peers.entry(Group::of(id)).or_insert_with(peers);
         }
     }
 
@@ -169,8 +175,14 @@ impl FutexProtocol {
 
     /// Fails a `Leave` request, if `token` is one. Its departures continue.
     pub(super) fn cancel_leave(&mut self, cx: &mut Context, token: Token, reason: WaitError) {
-        let requests = self.participants.departures.values_mut().map(|departure| &mut departure.request);
-        if requests.filter_map(|request| request.take_if(|request| *request == token)).count() > 0 {
+        let mut is_leave = false;
+        for departure in self.participants.departures.values_mut() {
+            if departure.request == Some(token) {
+                departure.request = None;
+                is_leave = true;
+            }
+        }
+        if is_leave {
             cx.complete(token, Err(reason));
         }
     }
@@ -187,8 +199,10 @@ impl FutexProtocol {
     }
 
     fn remove_participant(&mut self, cx: &mut Context, process: u64, departure: Departure) {
-        let local = self.participants.local.get_mut(&process).and_then(|all| all.remove(&departure.key));
-        if let Some(participant) = local.and_then(|local| local.participant) {
+        let Some(barriers) = self.participants.local.get_mut(&process) else { return };
+        let Some(local) = barriers.remove(&departure.key) else { return };
+        // The participant of a broken barrier has already departed.
+        if let Some(participant) = local.participant {
             self.depart(cx, participant.id, departure);
         }
     }
@@ -199,20 +213,23 @@ impl FutexProtocol {
     }
 
     pub(super) fn on_depart_acked(&mut self, cx: &mut Context, participant: Token) {
-        if let Some(token) = self.participants.departures.remove(&participant).and_then(|d| d.request) {
+        let Some(departure) = self.participants.departures.remove(&participant) else { return };
+        if let Some(token) = departure.request {
             self.complete_leave(cx, token);
         }
     }
 
     /// Handles the departure of any participant. The ack follows the requests that a break causes.
     pub(super) fn on_departed(&mut self, cx: &mut Context, key: Key, peer: WaiterId, died: bool) {
-        let rounds = self.participants.peers.range((key, None)..).take_while(|(round, _)| round.0 == key);
-        let rounds: Vec<_> = rounds.filter(|(_, peers)| peers.contains(&peer)).map(|(at, _)| *at).collect();
-        for round in rounds {
+        let groups =
+            self.participants.peers.range(Group::queued(key)..).take_while(|(group, _)| group.key == key);
+        let groups: Vec<_> =
+            groups.filter(|(_, peers)| peers.contains(&peer)).map(|(group, _)| *group).collect();
+        for group in groups {
             if died {
-                self.break_round(cx, round);
+                self.break_round(cx, group);
             } else if !mutant!(self, IgnoreLeave) {
-                self.participants.remove_peer(cx.me(), round, peer);
+                self.participants.remove_peer(cx.me(), group, peer);
             }
         }
     }
@@ -222,17 +239,22 @@ impl FutexProtocol {
         for (&participant, &Departure { key, died, .. }) in &self.participants.departures {
             cx.submit(key, QueueOp::Depart { participant, died });
         }
+        if mutant!(self, IgnoreFailedNodes) {
+            return;
+        }
         let members: BTreeSet<_> = cx.members().collect();
-        let is_dead = |peer: &WaiterId| !members.contains(&peer.node) && !mutant!(self, IgnoreFailedNodes);
+        let is_dead = |peer: &WaiterId| !members.contains(&peer.node);
         let broken = self.participants.peers.iter().filter(|(_, peers)| peers.iter().any(is_dead));
-        for round in broken.map(|(round, _)| *round).collect::<Vec<_>>() {
-            self.break_round(cx, round);
+        let broken: Vec<_> = broken.map(|(group, _)| *group).collect();
+        for group in broken {
+            self.break_round(cx, group);
         }
     }
 
     /// Breaks the barrier for the local parties of a past round, or of the one that they are queued for.
-    pub(super) fn break_round(&mut self, cx: &mut Context, (key, round): (Key, Option<Round>)) {
-        self.participants.peers.remove(&(key, round));
+    pub(super) fn break_round(&mut self, cx: &mut Context, group: Group) {
+        let Group { key, round } = group;
+        self.participants.peers.remove(&group);
         if round.is_none() {
             for (token, process) in self.queued(key).collect::<Vec<_>>() {
                 match process {
@@ -257,9 +279,12 @@ impl FutexProtocol {
         let threads = local.calls.max(arrivals.len());
         arrivals.retain(|token| self.pending.get(token).is_some_and(|pending| !pending.is_dequeuing()));
         if let Some(local) = self.participants.get_mut(process, key) {
+            // The threads whose arrivals do not fail below must fail in their next call.
             local.calls = threads - arrivals.len();
         }
-        arrivals.into_iter().for_each(|token| self.cancel(cx, token, WaitError::PartyDied));
+        for token in arrivals {
+            self.cancel(cx, token, WaitError::PartyDied);
+        }
         self.depart(cx, participant.id, Departure { key, died: true, request: None });
     }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::delivery::{ReleasedRound, Unacked};
 use super::departures::Break;
-use super::ids::{Key, Party, Round, Token};
+use super::ids::{Key, Party, RoundId, Token};
 use super::input::{Input, WaitError};
 use super::limits::PARTIES_MAX;
 use super::message::{Body, QueueOp};
@@ -24,9 +24,9 @@ pub struct FutexProtocol {
     /// The ID of the latest value check.
     pub(super) checks: u64,
     /// Rounds that were released locally but may not have reached all other nodes.
-    pub(super) released: BTreeMap<(Key, Round), ReleasedRound>,
+    pub(super) released: BTreeMap<RoundId, ReleasedRound>,
     /// The parties received so far for each multi-part `Release`.
-    pub(super) partial_releases: BTreeMap<(Key, Round), Vec<Party>>,
+    pub(super) partial_releases: BTreeMap<RoundId, Vec<Party>>,
     pub(super) participants: Participants,
 
     // Queue owner state.
@@ -88,19 +88,22 @@ impl Protocol for FutexProtocol {
             Body::Dequeued { token, reason } => self.on_dequeued(cx, from, token, reason),
             Body::Wake { tokens, cause, ack } => self.on_wake(cx, from, &tokens, cause, ack),
             Body::Release { key, round, leader, parties, broken, ack, last } => {
-                let received = self.partial_releases.entry((key, round)).or_default();
+                let id = RoundId { key, round };
+                let received = self.partial_releases.entry(id).or_default();
                 received.extend(parties);
                 if received.len() > PARTIES_MAX as usize {
-                    self.partial_releases.remove(&(key, round));
+                    self.partial_releases.remove(&id);
                     cx.report_violation(from, Violation::Oversized);
                 } else if last {
-                    self.on_release(cx, from, (key, round), leader, broken, ack);
+                    self.on_release(cx, from, id, leader, broken, ack);
                 }
             }
             Body::Ack { decision } => self.on_ack(cx, from, decision),
             Body::NotifyReply { token, woken, acked } => self.on_notify_reply(cx, from, token, woken, acked),
             Body::NotifyAcked { token } => self.on_notify_acked(token),
-            Body::ReleaseAcked { key, round } => drop(self.released.remove(&(key, round))),
+            Body::ReleaseAcked { key, round } => {
+                self.released.remove(&RoundId { key, round });
+            }
             Body::Report { waiting, released, last } => self.on_report(cx, from, waiting, released, last),
             Body::Peers { key, participants } => self.participants.add_queued_peers(key, participants),
             Body::Departed { key, participant, died, ack } => {

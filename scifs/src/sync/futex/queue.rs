@@ -61,8 +61,11 @@ impl Queue {
     /// Records the participant of the waiter that was inserted last.
     pub(super) fn set_participant(&mut self, id: WaiterId, participant: Option<Participant>) {
         let last_round = participant.and_then(|participant| participant.last_round);
-        self.common_round = last_round.filter(|_| self.len() == 1 || last_round == self.common_round);
-        self.participants.extend(participant.map(|participant| (id, participant.id)));
+        let is_common = self.len() == 1 || last_round == self.common_round;
+        self.common_round = if is_common { last_round } else { None };
+        if let Some(participant) = participant {
+            self.participants.insert(id, participant.id);
+        }
     }
 
     /// Returns whether a barrier's waiters may not know each other from their last round.
@@ -79,7 +82,8 @@ impl Queue {
     }
 
     pub(super) fn waiters_on(&self, node: MemberNo) -> impl Iterator<Item = WaiterId> {
-        let [first, last] = [0, u64::MAX].map(|token| WaiterId { node, token: Token(token) });
+        let first = WaiterId { node, token: Token(0) };
+        let last = WaiterId { node, token: Token(u64::MAX) };
         self.tickets.range(first..=last).map(|(id, _)| *id)
     }
 
@@ -93,7 +97,8 @@ impl Queue {
 
     pub(super) fn remove(&mut self, id: WaiterId) -> bool {
         self.participants.remove(&id);
-        self.tickets.remove(&id).is_some_and(|ticket| self.waiting.remove(&(ticket, id)).is_some())
+        let Some(ticket) = self.tickets.remove(&id) else { return false };
+        self.waiting.remove(&(ticket, id)).is_some()
     }
 
     pub(super) fn sleep(&mut self, id: WaiterId, ignore_race: bool) -> SleepOutcome {

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::delivery::ReleasedRound;
-use super::ids::{Key, Party, Round, Token, WaiterId};
+use super::ids::{Key, Party, RoundId, WaiterId};
 use super::limits::LIST_ITEMS_MAX;
 use super::message::{Body, QueueOp, ReleaseReport, WaiterReport};
 use super::pending::Phase;
@@ -16,8 +16,29 @@ use crate::sync::common::{Violation, mutant};
 pub(super) struct Recovery {
     awaiting: BTreeSet<MemberNo>,
     waiting: Vec<(MemberNo, WaiterReport)>,
-    released: BTreeMap<(Key, Round), MergedRound>,
-    pub(super) ops: Vec<(MemberNo, Key, QueueOp)>,
+    released: BTreeMap<RoundId, MergedRound>,
+    deferred: Vec<DeferredRequest>,
+}
+
+/// A request that arrived before all members had reported.
+#[derive(Debug)]
+struct DeferredRequest {
+    from: MemberNo,
+    key: Key,
+    op: QueueOp,
+}
+
+/// What this node reports to one queue owner.
+#[derive(Default)]
+struct Report {
+    waiting: Vec<WaiterReport>,
+    released: Vec<ReleaseReport>,
+}
+
+impl Recovery {
+    pub(super) fn defer(&mut self, from: MemberNo, key: Key, op: QueueOp) {
+        self.deferred.push(DeferredRequest { from, key, op });
+    }
 }
 
 /// A released barrier round, merged from all reports of it.
@@ -55,32 +76,34 @@ impl FutexProtocol {
     /// node's member number.
     fn remove_dead_parties(&mut self, cx: &Context) {
         let me = cx.me();
-        self.released.retain(|_, released| {
+        for released in self.released.values_mut() {
             let is_dead = |party: &mut Party| cx.members().all(|member| member != party.waiter.node);
             for party in released.parties.extract_if(.., is_dead) {
-                released.broken |= party.participant.is_some();
+                if party.participant.is_some() {
+                    released.broken = true;
+                }
             }
-            released.parties.iter().any(|party| party.waiter.node != me)
-        });
+        }
+        // The record exists only for the sake of parties on other nodes.
+        self.released.retain(|_, released| released.parties.iter().any(|party| party.waiter.node != me));
     }
 
     /// Sends every member the state of the queues it owns, or an empty report if there is none.
     pub(super) fn send_reports(&mut self, cx: &mut Context) {
-        let mut reports: BTreeMap<MemberNo, (Vec<WaiterReport>, Vec<ReleaseReport>)> =
-            cx.members().map(|member| (member, Default::default())).collect();
+        let mut reports: BTreeMap<_, _> = cx.members().map(|member| (member, Report::default())).collect();
         for report in self.waiting_reports() {
-            reports.entry(cx.queue_owner(&report.key)).or_default().0.push(report);
+            reports.entry(cx.queue_owner(&report.key)).or_default().waiting.push(report);
         }
         if !mutant!(self, OmitReleases) {
-            for ((key, round), released) in &self.released {
+            for (&RoundId { key, round }, released) in &self.released {
+                let ReleasedRound { leader, broken, .. } = *released;
                 for parties in released.parties.chunks(LIST_ITEMS_MAX) {
-                    let (key, round, leader, broken) = (*key, *round, released.leader, released.broken);
                     let report = ReleaseReport { key, round, leader, parties: parties.to_vec(), broken };
-                    reports.entry(cx.queue_owner(&key)).or_default().1.push(report);
+                    reports.entry(cx.queue_owner(&key)).or_default().released.push(report);
                 }
             }
         }
-        for (to, (waiting, released)) in reports {
+        for (to, Report { waiting, released }) in reports {
             for chunk in waiting.chunks(LIST_ITEMS_MAX) {
                 cx.send(to, Body::Report { waiting: chunk.to_vec(), released: Vec::new(), last: false });
             }
@@ -92,38 +115,35 @@ impl FutexProtocol {
     }
 
     fn waiting_reports(&self) -> Vec<WaiterReport> {
-        let omit = mutant!(self, OmitWaiters);
-        let waiting = self.pending.iter().filter(|(_, pending)| pending.is_waiting() && !omit);
-        let report = |(token, pending): (&Token, &super::pending::Pending)| WaiterReport {
+        if mutant!(self, OmitWaiters) {
+            return Vec::new();
+        }
+        let waiting = self.pending.iter().filter(|(_, pending)| pending.is_waiting());
+        let reports = waiting.map(|(&token, pending)| WaiterReport {
             key: pending.key,
-            token: *token,
+            token,
             parties: pending.parties,
             participant: pending.participant,
             ticket: pending.ticket,
             asleep: pending.asleep && !mutant!(self, OmitSleepState),
             cancelled: pending.is_dequeuing(),
-        };
-        waiting.map(report).collect()
+        });
+        reports.collect()
     }
 
     /// Resends the operations whose replies were lost with the previous epoch. The report already re-enqueues
     /// or cancels the waiters.
     fn resend_pending(&mut self, cx: &mut Context) {
-        let mut ops = Vec::new();
-        for (token, pending) in &mut self.pending {
-            let token = *token;
+        for (&token, pending) in &mut self.pending {
             match pending.phase {
                 Phase::Enqueuing | Phase::Checking { .. } | Phase::Waiting => {
                     pending.phase = Phase::Enqueuing
                 }
                 Phase::Dequeuing { .. } => {}
                 Phase::Notifying | Phase::AwaitingAcks => {
-                    ops.push((pending.key, QueueOp::Notify { token, count: pending.count, retry: true }));
+                    cx.submit(pending.key, QueueOp::Notify { token, count: pending.count, retry: true });
                 }
             }
-        }
-        for (key, op) in ops {
-            cx.submit(key, op);
         }
     }
 
@@ -144,7 +164,7 @@ impl FutexProtocol {
         let Some(recovery) = &mut self.recovery else { return };
         recovery.waiting.extend(waiting.into_iter().map(|report| (from, report)));
         for ReleaseReport { key, round, leader, parties, broken } in released {
-            let merged = recovery.released.entry((key, round)).or_insert_with(|| MergedRound {
+            let merged = recovery.released.entry(RoundId { key, round }).or_insert_with(|| MergedRound {
                 leader,
                 parties: BTreeMap::new(),
                 broken: false,
@@ -164,14 +184,15 @@ impl FutexProtocol {
 
     fn finish_recovery(&mut self, cx: &mut Context) {
         let Some(mut recovery) = self.recovery.take() else { return };
-        let departures_last = mutant!(self, RecoverDeparturesLast);
         for (round, merged) in std::mem::take(&mut recovery.released) {
             self.repeat_release(cx, round, merged, &mut recovery.waiting);
         }
         // A death defers the arrivals at its barrier, including the reported ones.
-        let is_first = |(.., op): &mut (_, _, _)| matches!(op, QueueOp::Depart { .. }) && !departures_last;
-        for (from, key, op) in recovery.ops.extract_if(.., is_first) {
-            self.on_request(cx, from, key, op);
+        if !mutant!(self, RecoverDeparturesLast) {
+            let is_departure = |request: &mut DeferredRequest| matches!(request.op, QueueOp::Depart { .. });
+            for DeferredRequest { from, key, op } in recovery.deferred.extract_if(.., is_departure) {
+                self.on_request(cx, from, key, op);
+            }
         }
         // Waiters without a ticket go last.
         recovery
@@ -180,7 +201,7 @@ impl FutexProtocol {
         for (node, waiter) in recovery.waiting {
             self.enqueue(cx, node, waiter);
         }
-        for (from, key, op) in recovery.ops {
+        for DeferredRequest { from, key, op } in recovery.deferred {
             self.on_request(cx, from, key, op);
         }
     }
@@ -189,19 +210,18 @@ impl FutexProtocol {
     fn repeat_release(
         &mut self,
         cx: &mut Context,
-        (key, round): (Key, Round),
+        id: RoundId,
         merged: MergedRound,
         waiting: &mut Vec<(MemberNo, WaiterReport)>,
     ) {
         let MergedRound { leader, parties, broken, reporters } = merged;
-        let (in_round, others): (Vec<_>, Vec<_>) =
-            std::mem::take(waiting).into_iter().partition(|(node, report)| {
-                report.key == key && parties.contains_key(&WaiterId { node: *node, token: report.token })
-            });
-        *waiting = others;
-        let blocked_nodes: BTreeSet<_> = in_round.iter().map(|(node, _)| *node).collect();
+        // The release wakes the reported waiters of this round, so they are not enqueued again.
+        let in_round = waiting.extract_if(.., |(node, report)| {
+            report.key == id.key && parties.contains_key(&WaiterId { node: *node, token: report.token })
+        });
+        let blocked_nodes: BTreeSet<_> = in_round.map(|(node, _)| node).collect();
         let recording_nodes: BTreeSet<_> = reporters.union(&blocked_nodes).copied().collect();
         let released = ReleasedRound { leader, parties: parties.into_values().collect(), broken };
-        self.send_release(cx, (key, round), &released, &blocked_nodes, &recording_nodes);
+        self.send_release(cx, id, &released, &blocked_nodes, &recording_nodes);
     }
 }

@@ -65,7 +65,9 @@ impl LockProtocol {
     fn acquire(&mut self, cx: &mut Context, token: Token) {
         let epoch = cx.epoch();
         let Some(pending) = self.pending.get_mut(&token) else { return };
-        (pending.phase, pending.since, pending.cancelled) = (Phase::Acquiring, epoch, false);
+        pending.phase = Phase::Acquiring;
+        pending.since = epoch;
+        pending.cancelled = false;
         self.submit_acquire(cx, token);
     }
 
@@ -95,10 +97,16 @@ impl LockProtocol {
     fn overlapping_requests(&self, token: Token) -> Vec<(Token, Phase)> {
         let Some(Pending { inode, owner, range, .. }) = self.pending.get(&token) else { return Vec::new() };
         let all = self.by_owner.range((*owner, *inode, Token(0))..=(*owner, *inode, Token(u64::MAX)));
-        let others = all.map(|(_, _, other)| *other).filter(|other| *other != token);
-        let overlapping =
-            others.filter_map(|t| Some((t, self.pending.get(&t)?)).filter(|(_, p)| p.range.overlaps(*range)));
-        overlapping.map(|(other, pending)| (other, pending.phase)).collect()
+        let mut overlapping = Vec::new();
+        for &(_, _, other) in all {
+            if other != token
+                && let Some(pending) = self.pending.get(&other)
+                && pending.range.overlaps(*range)
+            {
+                overlapping.push((other, pending.phase));
+            }
+        }
+        overlapping
     }
 
     /// Downgrades the request's range to at most `to`. The local record changes when the operation is sent,
@@ -108,11 +116,15 @@ impl LockProtocol {
         if !self.local_locks.exceeds(inode, owner, range, to) {
             return self.on_downgraded(cx, token, then_acquire);
         }
-        let in_flight: Vec<_> =
-            self.overlapping_requests(token).into_iter().filter(|(_, s)| *s == Phase::Acquiring).collect();
+        // This node could not tell in which order the downgrade and an acquire in flight took effect.
+        let mut in_flight = self.overlapping_requests(token);
+        in_flight.retain(|(_, phase)| *phase == Phase::Acquiring);
         if !in_flight.is_empty() && !mutant!(self, RaceDowngrade) {
             self.set_phase(token, Phase::Deferred { to, then_acquire });
-            return in_flight.iter().for_each(|(other, _)| self.cancel(cx, *other));
+            for (other, _) in in_flight {
+                self.cancel(cx, other);
+            }
+            return;
         }
         if !mutant!(self, HoldUntilAnswered) {
             self.local_locks.downgrade(inode, owner, range, to);
@@ -123,10 +135,12 @@ impl LockProtocol {
 
     fn on_downgraded(&mut self, cx: &mut Context, token: Token, then_acquire: bool) {
         let interrupted = self.pending.get(&token).is_some_and(|p| p.interrupted);
-        match then_acquire {
-            true if interrupted => self.finish(cx, token, Err(LockError::Interrupted)),
-            true => self.acquire(cx, token),
-            false => self.finish(cx, token, Ok(())),
+        if !then_acquire {
+            self.finish(cx, token, Ok(()));
+        } else if interrupted {
+            self.finish(cx, token, Err(LockError::Interrupted));
+        } else {
+            self.acquire(cx, token);
         }
     }
 
@@ -139,15 +153,19 @@ impl LockProtocol {
     /// Cancels an in-flight `Acquire`. The reply shows whether the grant won the race.
     fn cancel(&mut self, cx: &mut Context, token: Token) {
         if let Some(pending) = self.pending.get_mut(&token)
-            && !std::mem::replace(&mut pending.cancelled, true)
+            && !pending.cancelled
         {
+            pending.cancelled = true;
             let inode = pending.inode;
             self.submit(cx, inode, TableOp::Cancel { token });
         }
     }
 
     pub(super) fn interrupt(&mut self, cx: &mut Context, token: Token) {
-        let Some(pending) = self.pending.get_mut(&token).filter(|p| p.wait) else { return };
+        let Some(pending) = self.pending.get_mut(&token) else { return };
+        if !pending.wait {
+            return;
+        }
         pending.interrupted = true;
         match pending.phase {
             Phase::Acquiring => self.cancel(cx, token),
@@ -157,14 +175,17 @@ impl LockProtocol {
     }
 
     pub(super) fn on_abort(&mut self, cx: &mut Context, search: u64, token: Token) {
-        let phase = self.pending.get(&token).map(|p| p.phase);
-        match (phase, self.pending.get_mut(&token)) {
-            (Some(Phase::Acquiring | Phase::Paused), Some(pending)) => pending.aborted_by = Some(search),
-            _ => return cx.send(cx.detector_node(), Body::Resolved { search }),
-        }
-        match phase {
-            Some(Phase::Paused) => self.finish(cx, token, Err(LockError::Deadlock)),
-            _ => self.cancel(cx, token),
+        match self.pending.get_mut(&token) {
+            Some(pending) if pending.phase == Phase::Acquiring => {
+                pending.aborted_by = Some(search);
+                self.cancel(cx, token);
+            }
+            Some(pending) if pending.phase == Phase::Paused => {
+                pending.aborted_by = Some(search);
+                self.finish(cx, token, Err(LockError::Deadlock));
+            }
+            // The request no longer waits, so the cycle is already broken.
+            _ => cx.send(cx.detector_node(), Body::Resolved { search }),
         }
     }
 
@@ -181,7 +202,7 @@ impl LockProtocol {
             }
             (Phase::Downgrading { then_acquire }, OpResult::Done) => {
                 if mutant!(self, HoldUntilAnswered) {
-                    let to = pending.kind.filter(|_| !then_acquire);
+                    let to = if then_acquire { None } else { pending.kind };
                     self.local_locks.downgrade(pending.inode, pending.owner, pending.range, to);
                 }
                 return self.on_downgraded(cx, token, then_acquire);
@@ -197,12 +218,16 @@ impl LockProtocol {
     fn on_granted(&mut self, cx: &mut Context, token: Token, pending: Pending) {
         let Pending { inode, owner, pid, range, kind: Some(kind), .. } = pending else { return };
         self.local_locks.upgrade(inode, owner, pid, range, kind);
-        let waiting: Vec<_> =
-            self.requests_of(owner).filter(|(t, p)| *t != token && p.is_waiting()).map(|(t, _)| t).collect();
-        for token in waiting.into_iter().filter(|_| owner.space == LockSpace::Posix) {
-            let waiter = WaiterId { node: cx.me(), token };
-            cx.send(cx.detector_node(), Body::DeadlockCheck(DeadlockCheck { waiter, owner }));
+        if owner.space == LockSpace::Posix {
+            // Others may now wait for the new lock, which can close a cycle through the owner's other requests.
+            for (other, request) in self.requests_of(owner) {
+                if other != token && request.is_waiting() {
+                    let waiter = WaiterId { node: cx.me(), token: other };
+                    cx.send(cx.detector_node(), Body::DeadlockCheck(DeadlockCheck { waiter, owner }));
+                }
+            }
         }
+        // An `Acquire` never weakens a lock, so converting a write lock takes a second step.
         if kind == Kind::Read && self.local_locks.exceeds(inode, owner, range, Some(kind)) {
             self.downgrade(cx, token, Some(kind), false);
         } else {

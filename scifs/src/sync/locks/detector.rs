@@ -39,6 +39,10 @@ struct Search {
 }
 
 impl Search {
+    fn has_all_replies(&self) -> bool {
+        self.unanswered == 0 && self.lists_received == self.lists_expected
+    }
+
     fn owner(&self) -> Owner {
         Owner { node: self.check.waiter.node, local: self.check.owner }
     }
@@ -103,7 +107,9 @@ impl LockProtocol {
                 new_owners.push(edge.to);
             }
         }
-        search.lists_received += u64::from(last);
+        if last {
+            search.lists_received += 1;
+        }
         for Owner { node, local } in new_owners {
             cx.send(node, Body::QueryWaits { search: pass, owner: local, only: None });
         }
@@ -112,11 +118,7 @@ impl LockProtocol {
 
     fn finish_pass(&mut self, cx: &mut Context) {
         let single_pass = mutant!(self, AbortAfterOnePass);
-        let Some(search) =
-            self.detector.search.take_if(|s| s.unanswered == 0 && s.lists_received == s.lists_expected)
-        else {
-            return;
-        };
+        let Some(search) = self.detector.search.take_if(|search| search.has_all_replies()) else { return };
         let Search { check, ref edges, .. } = *search;
         let owner = search.owner();
         match &search.first {
@@ -131,7 +133,8 @@ impl LockProtocol {
     }
 
     fn resolve(&mut self, cx: &mut Context, search: Search, edges: &[Edge]) {
-        let (owner, check) = (search.owner(), search.check);
+        let owner = search.owner();
+        let check = search.check;
         let held = |edge: &&Edge| matches!(edge.reason, WaitReason::Holds { .. });
         if find_cycle(owner, edges.iter().filter(held)).is_some() {
             let skip_wait = mutant!(self, DontWaitForVictim);
@@ -157,11 +160,12 @@ impl LockProtocol {
     }
 
     pub(super) fn on_resolved(&mut self, cx: &mut Context, pass: u64) {
-        match self.search_for(pass).map(|search| (search.bypassing, search.check)) {
+        let Some(&mut Search { bypassing, check, .. }) = self.search_for(pass) else { return };
+        if bypassing {
             // Search again: another cycle may remain after the bypass.
-            Some((true, check)) => self.begin_pass(cx, check, None),
-            Some((false, _)) => self.next_search(cx),
-            None => {}
+            self.begin_pass(cx, check, None);
+        } else {
+            self.next_search(cx);
         }
     }
 }
@@ -169,7 +173,9 @@ impl LockProtocol {
 /// Finds a cycle through `owner` by breadth-first search.
 fn find_cycle<'a>(owner: Owner, edges: impl Iterator<Item = &'a Edge>) -> Option<Vec<Edge>> {
     let mut from: BTreeMap<Owner, Vec<Edge>> = BTreeMap::new();
-    edges.for_each(|edge| from.entry(edge.from).or_default().push(*edge));
+    for edge in edges {
+        from.entry(edge.from).or_default().push(*edge);
+    }
     let mut incoming: BTreeMap<Owner, Edge> = BTreeMap::new();
     let mut next = VecDeque::from([owner]);
     while let Some(at) = next.pop_front() {

@@ -93,7 +93,8 @@ impl Locks {
     pub fn may_unlock(&self, inode: u64, request: &LockRequest) -> bool {
         let Some(Request { space, owner, range, kind, .. }) = request.validate() else { return false };
         // Converting a `flock` releases it first.
-        let (owner, kept) = (LocalOwner { space, id: owner }, kind.filter(|_| space == LockSpace::Posix));
+        let kept = if space == LockSpace::Posix { kind } else { None };
+        let owner = LocalOwner { space, id: owner };
         kind.is_none() || self.driver.state().protocol().local_locks.exceeds(inode, owner, range, kept)
     }
 

@@ -32,13 +32,16 @@ impl Handles {
 
     /// Removes a handle and returns the owners that have no handle left, whose locks must be released.
     pub(super) fn remove_handle(&mut self, inode: u64, handle: u64) -> Vec<u64> {
-        let mut owners = Vec::from_iter(self.owners.remove(&(inode, handle)).unwrap_or_default());
-        owners.retain(|owner| {
-            let Some(handles) = self.handles.get_mut(&(inode, *owner)) else { return false };
+        let mut released = Vec::new();
+        for owner in self.owners.remove(&(inode, handle)).unwrap_or_default() {
+            let Some(handles) = self.handles.get_mut(&(inode, owner)) else { continue };
             handles.remove(&handle);
-            handles.is_empty() && self.handles.remove(&(inode, *owner)).is_some()
-        });
-        owners
+            if handles.is_empty() {
+                self.handles.remove(&(inode, owner));
+                released.push(owner);
+            }
+        }
+        released
     }
 }
 

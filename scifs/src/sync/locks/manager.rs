@@ -62,60 +62,57 @@ impl LockProtocol {
 
     /// Executes an operation on a local table.
     pub(super) fn execute(&mut self, cx: &mut Context, requester: MemberNo, inode: u64, op: TableOp) {
-        let (me, detector) = (cx.me(), cx.detector_node());
-        if requester == me
+        if requester == cx.me()
             && let Some(token) = op.reply_token()
         {
             self.mark_delivered(token);
         }
-        let unfair = mutant!(self, Overtake);
-        let ignore_cancel = mutant!(self, IgnoreCancel);
         let Some(ManagedTable { table, .. }) = self.tables.get_mut(&inode) else { return };
-        let reply = |token, result| (requester, Body::Reply { token, result });
-        let (message, grants) = match op {
+        let waiter_of = |token| WaiterId { node: requester, token };
+        let owner_of = |local| super::Owner { node: requester, local };
+        // `finish_op` announces the grants, because the table may migrate with them.
+        let mut grants = Vec::new();
+        match op {
             TableOp::Acquire(acquire) => {
-                let id = WaiterId { node: requester, token: acquire.token };
-                match table.acquire(requester, acquire, unfair) {
+                let token = acquire.token;
+                match table.acquire(requester, acquire, mutant!(self, Overtake)) {
                     Outcome::Granted => {
-                        let owner = super::Owner { node: requester, local: acquire.owner };
-                        (None, std::iter::once(id).chain(table.rescan_for(owner)).collect())
+                        grants.push(waiter_of(token));
+                        grants.extend(table.rescan_for(owner_of(acquire.owner)));
                     }
                     Outcome::Failed(reason) => {
-                        (Some(reply(acquire.token, OpResult::Failed(reason))), Vec::new())
+                        cx.send(requester, Body::Reply { token, result: OpResult::Failed(reason) });
                     }
                     Outcome::Queued => {
-                        let deadlock_check =
-                            Body::DeadlockCheck(DeadlockCheck { waiter: id, owner: acquire.owner });
-                        (acquire.deadlock_check.then_some((detector, deadlock_check)), Vec::new())
+                        if acquire.deadlock_check && !mutant!(self, SkipDeadlockCheck) {
+                            let check = DeadlockCheck { waiter: waiter_of(token), owner: acquire.owner };
+                            cx.send(cx.detector_node(), Body::DeadlockCheck(check));
+                        }
                     }
                 }
             }
             TableOp::Downgrade { owner, range, to, token } => {
-                let grants = table.downgrade(super::Owner { node: requester, local: owner }, range, to);
-                (Some(reply(token, OpResult::Done)), grants)
+                grants = table.downgrade(owner_of(owner), range, to);
+                cx.send(requester, Body::Reply { token, result: OpResult::Done });
             }
-            TableOp::Cancel { .. } if ignore_cancel => (None, Vec::new()),
-            TableOp::Cancel { token } => match table.cancel(WaiterId { node: requester, token }) {
-                Some(grants) => (Some(reply(token, OpResult::Cancelled)), grants),
-                None => (None, Vec::new()),
-            },
+            TableOp::Cancel { .. } if mutant!(self, IgnoreCancel) => {}
+            TableOp::Cancel { token } => {
+                // A request that is no longer queued has already had its reply.
+                if let Some(unblocked) = table.cancel(waiter_of(token)) {
+                    grants = unblocked;
+                    cx.send(requester, Body::Reply { token, result: OpResult::Cancelled });
+                }
+            }
             TableOp::Test { owner, range, kind, token } => {
-                let conflict = table.test(super::Owner { node: requester, local: owner }, range, kind);
-                (Some(reply(token, OpResult::Tested(conflict))), Vec::new())
+                let conflict = table.test(owner_of(owner), range, kind);
+                cx.send(requester, Body::Reply { token, result: OpResult::Tested(conflict) });
             }
-            TableOp::Sync { token } => (Some(reply(token, OpResult::Done)), Vec::new()),
+            TableOp::Sync { token } => cx.send(requester, Body::Reply { token, result: OpResult::Done }),
             TableOp::Bypass { search, waiter } => {
-                (Some((detector, Body::Resolved { search })), table.bypass(waiter))
+                grants = table.bypass(waiter);
+                cx.send(cx.detector_node(), Body::Resolved { search });
             }
-            TableOp::Edges { search, token } => {
-                return self.send_edges(cx, inode, search, WaiterId { node: requester, token });
-            }
-        };
-        if let Some((to, body)) = message {
-            let silent = matches!(body, Body::DeadlockCheck(_)) && mutant!(self, SkipDeadlockCheck);
-            if !silent {
-                cx.send(to, body);
-            }
+            TableOp::Edges { search, token } => return self.send_edges(cx, inode, search, waiter_of(token)),
         }
         self.finish_op(cx, inode, &grants);
     }
@@ -141,7 +138,7 @@ impl LockProtocol {
         let movable = !managed.table.holds(cx.me())
             && (managed.previous_manager.is_none() || skip_ack)
             && managed.table.is_transferable();
-        if let (Some(first), true) = (grants.first(), movable) {
+        if movable && let Some(first) = grants.first() {
             return self.transfer_table(cx, inode, first.node, grants);
         }
         for WaiterId { node, token } in grants {
@@ -152,15 +149,16 @@ impl LockProtocol {
 
     fn transfer_table(&mut self, cx: &mut Context, inode: u64, to: MemberNo, grants: &[WaiterId]) {
         let Some(managed) = self.tables.remove(&inode) else { return };
-        self.idle.remove(&managed.idle.unwrap_or(0));
+        if let Some(position) = managed.idle {
+            self.idle.remove(&position);
+        }
         let mut snapshot = managed.table.snapshot();
         self.apply_mutations(&mut snapshot, to);
         self.forwarding.insert(inode, to);
-        let (piggybacked, others): (Vec<&WaiterId>, Vec<&WaiterId>) =
-            grants.iter().partition(|granted| granted.node == to);
-        let granted: Vec<Token> = piggybacked.iter().map(|granted| granted.token).collect();
+        // The new manager's own grants travel with the table.
+        let granted = grants.iter().filter(|grant| grant.node == to).map(|grant| grant.token).collect();
         cx.send(to, Body::Transfer { inode, snapshot, granted });
-        for WaiterId { node, token } in others {
+        for WaiterId { node, token } in grants.iter().filter(|grant| grant.node != to) {
             cx.send(*node, Body::Reply { token: *token, result: OpResult::Granted });
         }
         cx.send(cx.registrar(inode), Body::Transferred { inode, to });
@@ -244,13 +242,12 @@ impl LockProtocol {
         if let Some(to) = self.forwarding.remove(&inode) {
             return cx.send(to, Body::TransferAck { inode });
         }
-        match self.tables.get_mut(&inode) {
-            Some(managed) if managed.previous_manager == Some(from) => managed.previous_manager = None,
+        let managed = match self.tables.get_mut(&inode) {
+            Some(managed) if managed.previous_manager == Some(from) => managed,
             _ => return cx.report_violation(from, Violation::UnexpectedTransfer),
-        }
-        let deferred =
-            self.tables.get_mut(&inode).map(|m| std::mem::take(&mut m.deferred)).unwrap_or_default();
-        for DeferredOp { requester, op } in deferred {
+        };
+        managed.previous_manager = None;
+        for DeferredOp { requester, op } in std::mem::take(&mut managed.deferred) {
             // An operation may migrate the table again, in which case the remaining ones are forwarded.
             self.on_forward(cx, cx.me(), inode, requester, op);
         }

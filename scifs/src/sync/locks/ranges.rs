@@ -152,20 +152,26 @@ mod tests {
     fn ranges_match_a_per_byte_model() {
         for seed in 0..400 {
             let mut state = seed;
-            let (mut ranges, mut model) = (Ranges::default(), [None; BYTES as usize]);
+            let mut ranges = Ranges::default();
+            let mut model = [None; BYTES as usize];
             for _ in 0..60 {
-                let (a, b) = (random(&mut state, BYTES), random(&mut state, BYTES));
+                let a = random(&mut state, BYTES);
+                let b = random(&mut state, BYTES);
                 let range = Range { start: a.min(b), end: a.max(b) };
                 let kind = [None, Some(Kind::Read), Some(Kind::Write)][random(&mut state, 3) as usize];
                 let bytes = &mut model[range.start as usize..=range.end as usize];
                 if let (Some(want), true) = (kind, random(&mut state, 2) == 0) {
                     assert_eq!(ranges.covers(range, want), bytes.iter().all(|held| *held >= kind), "{seed}");
                     ranges.upgrade(range, want);
-                    bytes.iter_mut().for_each(|byte| *byte = (*byte).max(kind));
+                    for byte in bytes.iter_mut() {
+                        *byte = (*byte).max(kind);
+                    }
                 } else {
                     assert_eq!(ranges.exceeds(range, kind), bytes.iter().any(|held| *held > kind), "{seed}");
                     ranges.downgrade(range, kind);
-                    bytes.iter_mut().for_each(|byte| *byte = (*byte).min(kind));
+                    for byte in bytes.iter_mut() {
+                        *byte = (*byte).min(kind);
+                    }
                 }
                 assert_eq!(ranges.iter().collect::<Vec<_>>(), entries(&model), "seed {seed}");
                 let conflict =

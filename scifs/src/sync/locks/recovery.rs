@@ -17,15 +17,30 @@ use crate::sync::common::{Violation, mutant};
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Recovery {
     awaiting: BTreeSet<MemberNo>,
-    pub(super) ops: Vec<(MemberNo, u64, TableOp)>,
+    deferred: Vec<DeferredRequest>,
+}
+
+/// A request that arrived before all members had reported.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct DeferredRequest {
+    from: MemberNo,
+    inode: u64,
+    op: TableOp,
+}
+
+impl Recovery {
+    pub(super) fn defer(&mut self, from: MemberNo, inode: u64, op: TableOp) {
+        self.deferred.push(DeferredRequest { from, inode, op });
+    }
 }
 
 impl LockProtocol {
     pub(super) fn start_recovery(&mut self, cx: &mut Context) {
         self.discard_tables();
-        let awaiting = cx.members().collect();
-        self.recovery =
-            (!mutant!(self, ServeBeforeReports)).then(|| Box::new(Recovery { awaiting, ops: Vec::new() }));
+        if !mutant!(self, ServeBeforeReports) {
+            self.recovery =
+                Some(Box::new(Recovery { awaiting: cx.members().collect(), deferred: Vec::new() }));
+        }
         self.send_suspensions(cx);
         self.send_reports(cx);
         self.resend_pending(cx);
@@ -80,7 +95,9 @@ impl LockProtocol {
     fn resend(&mut self, cx: &mut Context, token: Token) {
         let Some(pending) = self.pending.get_mut(&token) else { return };
         let previous = *pending;
-        (pending.routed, pending.cancelled, pending.aborted_by) = (false, false, None);
+        pending.routed = false;
+        pending.cancelled = false;
+        pending.aborted_by = None;
         match previous.phase {
             _ if mutant!(self, SkipResend) => {}
             Phase::Acquiring if previous.interrupted => self.finish(cx, token, Err(LockError::Interrupted)),
@@ -124,11 +141,11 @@ impl LockProtocol {
         let Some(mut recovery) = self.recovery.take() else { return };
         // The sort must be stable: an owner may have sent an unlock followed by a lock in this epoch.
         let now = cx.epoch();
-        recovery.ops.sort_by_key(|(_, _, op)| match op {
+        recovery.deferred.sort_by_key(|request| match &request.op {
             TableOp::Acquire(acquire) => acquire.since.min(now),
             _ => now,
         });
-        for (from, inode, op) in recovery.ops {
+        for DeferredRequest { from, inode, op } in recovery.deferred {
             self.on_request(cx, from, inode, op);
         }
     }

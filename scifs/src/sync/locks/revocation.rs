@@ -7,7 +7,8 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::input::LockError;
-use super::message::{Body, TableOp};
+use super::manager::DeferredOp;
+use super::message::Body;
 use super::protocol::{Context, LockProtocol};
 use crate::peers::MemberNo;
 use crate::sync::common::mutant;
@@ -19,7 +20,7 @@ pub(super) type Revocations = BTreeMap<u64, u32>;
 #[derive(Debug, Default)]
 pub(super) struct Suspension {
     awaiting: BTreeSet<MemberNo>,
-    pub(super) ops: Vec<(MemberNo, TableOp)>,
+    pub(super) ops: Vec<DeferredOp>,
 }
 
 impl LockProtocol {
@@ -64,7 +65,7 @@ impl LockProtocol {
         let Entry::Occupied(mut suspension) = self.suspensions.entry(inode) else { return };
         suspension.get_mut().awaiting.remove(&from);
         if suspension.get().awaiting.is_empty() {
-            for (requester, op) in suspension.remove().ops {
+            for DeferredOp { requester, op } in suspension.remove().ops {
                 self.on_request(cx, requester, inode, op);
             }
         }

@@ -4,6 +4,7 @@
 //! earlier operations on the file.
 
 use super::ids::Token;
+use super::manager::DeferredOp;
 use super::message::{Body, TableOp};
 use super::protocol::{Context, LockProtocol};
 use crate::peers::MemberNo;
@@ -44,9 +45,11 @@ impl LockProtocol {
     /// Stops counting an operation as in flight, because it was answered or has reached a local table.
     pub(super) fn mark_delivered(&mut self, token: Token) {
         let Some(pending) = self.pending.get_mut(&token) else { return };
-        if std::mem::replace(&mut pending.routed, false)
-            && let Some(count) = self.routed.get_mut(&pending.inode)
-        {
+        if !pending.routed {
+            return;
+        }
+        pending.routed = false;
+        if let Some(count) = self.routed.get_mut(&pending.inode) {
             *count -= 1;
             if *count == 0 {
                 self.routed.remove(&pending.inode);
@@ -59,10 +62,10 @@ impl LockProtocol {
             return cx.report_violation(from, Violation::Misrouted);
         }
         if let Some(recovery) = &mut self.recovery {
-            return recovery.ops.push((from, inode, op));
+            return recovery.defer(from, inode, op);
         }
         if let Some(suspension) = self.suspensions.get_mut(&inode) {
-            return suspension.ops.push((from, op));
+            return suspension.ops.push(DeferredOp { requester: from, op });
         }
         let manager = self.managers.get(&inode).copied().unwrap_or(cx.me());
         cx.send(manager, Body::Forward { inode, requester: from, op });

@@ -175,8 +175,7 @@ impl Table {
         // this saves most of the cost of a handoff.
         let mut covering_writer: Option<Owner> = None;
         let mut next = 0;
-        while let Some((position, waiter)) = self.waiting.range(next..).next() {
-            let (position, waiter) = (*position, *waiter);
+        while let Some((&position, &waiter)) = self.waiting.range(next..).next() {
             next = position + 1;
             let excluded = covering_writer.is_some_and(|writer| {
                 writer != waiter.owner() && writer.local.space == waiter.acquire.owner.space
@@ -202,7 +201,8 @@ impl Table {
 
     /// Returns the owners whose locks conflict with `waiter`.
     fn blockers(&self, waiter: &Waiter) -> impl Iterator<Item = (Owner, &Held)> {
-        let (acquire, requester) = (waiter.acquire, waiter.owner());
+        let acquire = waiter.acquire;
+        let requester = waiter.owner();
         self.held.iter().map(|(owner, held)| (*owner, held)).filter(move |(owner, held)| {
             *owner != requester
                 && owner.local.space == requester.local.space
@@ -212,7 +212,8 @@ impl Table {
 
     /// Returns the conflicting waiters ahead of `position` that `waiter` has to queue behind.
     fn waiters_ahead(&self, waiter: &Waiter, position: u64) -> impl Iterator<Item = (u64, &Waiter)> {
-        let (acquire, requester) = (waiter.acquire, waiter.owner());
+        let acquire = waiter.acquire;
+        let requester = waiter.owner();
         let own_locks = self.held.get(&requester);
         self.waiting.range(..position).map(|(position, earlier)| (*position, earlier)).filter(
             move |(_, earlier)| {
@@ -225,17 +226,19 @@ impl Table {
 
     /// Returns the wait-for edges of a waiter.
     pub(super) fn edges(&self, inode: u64, id: WaiterId) -> Vec<Edge> {
-        let Some((position, waiter)) = self.positions.get(&id).and_then(|p| Some((*p, self.waiting.get(p)?)))
-        else {
-            return Vec::new();
-        };
+        let Some(&position) = self.positions.get(&id) else { return Vec::new() };
+        let Some(waiter) = self.waiting.get(&position) else { return Vec::new() };
         let edge = |to, reason| Edge { inode, waiter: id, from: waiter.owner(), to, reason };
-        let holders =
-            self.blockers(waiter).map(|(owner, held)| edge(owner, WaitReason::Holds { since: held.since }));
-        let waiters_ahead = self.waiters_ahead(waiter, position).filter(|_| !waiter.bypass_queue);
-        holders
-            .chain(waiters_ahead.map(|(position, w)| edge(w.owner(), WaitReason::QueuedAhead { position })))
-            .collect()
+        let mut edges = Vec::new();
+        for (owner, held) in self.blockers(waiter) {
+            edges.push(edge(owner, WaitReason::Holds { since: held.since }));
+        }
+        if !waiter.bypass_queue {
+            for (position, ahead) in self.waiters_ahead(waiter, position) {
+                edges.push(edge(ahead.owner(), WaitReason::QueuedAhead { position }));
+            }
+        }
+        edges
     }
 
     /// Returns the conflicting lock with the lowest start offset.

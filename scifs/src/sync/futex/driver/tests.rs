@@ -192,7 +192,9 @@ fn repeated_release_reports_a_participant_that_died_meanwhile() {
                 _ => nodes[to.0 as usize].on_message(from, message),
             }
         }
-        nodes[..2].iter().for_each(|node| node.on_view(view(2, 2)));
+        for node in &nodes[..2] {
+            node.on_view(view(2, 2));
+        }
         cluster.network.deliver();
         assert_eq!(*survivor.lock(), Some(Ok(0)), "{name}");
         assert_eq!(*cluster.arrive_as(0, Some(1), name, 2, 3).lock(), Some(Err(Errno::OWNERDEAD)), "{name}");

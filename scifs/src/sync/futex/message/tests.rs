@@ -15,10 +15,12 @@ fn examples() -> Vec<Body> {
     let token = Token(9);
     let waiter = WaiterId { node: MemberNo(3), token };
     let other = WaiterId { node: MemberNo(4), token: Token(1) };
-    let (round, ticket) = (Round { epoch: Epoch(2), number: 7 }, Ticket { epoch: Epoch(1), number: 8 });
+    let round = Round { epoch: Epoch(2), number: 7 };
+    let ticket = Ticket { epoch: Epoch(1), number: 8 };
     let participant = Some(Participant { id: Token(3), last_round: Some(round) });
     let report = |key, parties, ticket: Option<Ticket>| {
-        let (asleep, cancelled) = (ticket.is_some(), ticket.is_none());
+        let asleep = ticket.is_some();
+        let cancelled = ticket.is_none();
         WaiterReport { key, token, parties, participant, ticket, asleep, cancelled }
     };
     let parties =
