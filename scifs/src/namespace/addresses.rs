@@ -12,10 +12,29 @@ use super::limits::{ADDRESS_END, ADDRESS_FIRST, ADDRESS_UNIT};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Addresses {
-    /// Maps the start of each allocated range to its end and its inode.
-    ranges: BTreeMap<u64, (u64, Inode)>,
-    /// Free ranges as (length, start). The last one is the largest, with ties going to the lowest address.
-    gaps: BTreeSet<(u64, Reverse<u64>)>,
+    /// The allocated ranges by their start.
+    ranges: BTreeMap<u64, Allocation>,
+    /// The last gap is the largest, with ties going to the lowest address.
+    gaps: BTreeSet<Gap>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Allocation {
+    end: u64,
+    inode: Inode,
+}
+
+/// A free range.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Gap {
+    length: u64,
+    start: Reverse<u64>,
+}
+
+impl Gap {
+    fn new(start: u64, end: u64) -> Self {
+        Self { length: end - start, start: Reverse(start) }
+    }
 }
 
 /// Returns the address space needed for `size` bytes. An empty file gets one unit, so its address is unique.
@@ -25,16 +44,17 @@ pub(super) fn span(size: u64) -> u64 {
 
 impl Addresses {
     pub(super) fn new() -> Self {
-        let all = (ADDRESS_END - ADDRESS_FIRST, Reverse(ADDRESS_FIRST));
+        let all = Gap::new(ADDRESS_FIRST, ADDRESS_END);
         Self { ranges: BTreeMap::new(), gaps: BTreeSet::from([all]) }
     }
 
     /// Allocates a range for a file of `size` bytes and returns its start.
     pub(super) fn allocate(&mut self, inode: Inode, size: u64) -> Result<u64, FsError> {
         let span = span(size);
-        let Some((length, Reverse(start))) = self.gaps.last().copied().filter(|gap| gap.0 >= span) else {
+        let Gap { length, start: Reverse(start) } = *self.gaps.last().ok_or(FsError::NoAddress)?;
+        if length < span {
             return Err(FsError::NoAddress);
-        };
+        }
         let half = length / 2;
         let offset = if span <= length - half { half } else { (length - span) / 2 };
         let address = start + offset / ADDRESS_UNIT * ADDRESS_UNIT;
@@ -49,7 +69,7 @@ impl Addresses {
         self.remove_gap(free_from, free_to);
         self.add_gap(free_from, address);
         self.add_gap(end, free_to);
-        self.ranges.insert(address, (end, inode));
+        self.ranges.insert(address, Allocation { end, inode });
         Ok(())
     }
 
@@ -59,16 +79,21 @@ impl Addresses {
         if !address.is_multiple_of(ADDRESS_UNIT) || address < ADDRESS_FIRST || end > ADDRESS_END {
             return Err(FsError::BadAddress);
         }
-        let others = self.ranges.range(..end).rev().filter(|(start, _)| Some(**start) != except);
-        match others.take(1).find(|(_, (other_end, _))| *other_end > address) {
-            Some((start, (_, inode))) => Err(FsError::Overlaps { address: *start, inode: *inode }),
-            None => Ok(end),
+        // Ranges are disjoint, so only the last one that starts before `end` can overlap.
+        let previous = self.ranges.range(..end).rev().find(|(start, _)| Some(**start) != except);
+        match previous {
+            Some((&start, other)) if other.end > address => {
+                Err(FsError::Overlaps { address: start, inode: other.inode })
+            }
+            _ => Ok(end),
         }
     }
 
     /// Resizes the range that starts at `address` in place.
     pub(super) fn resize(&mut self, address: u64, size: u64) -> Result<(), FsError> {
-        let Some((old_end, inode)) = self.ranges.get(&address).copied() else { return Ok(()) };
+        let Some(Allocation { end: old_end, inode }) = self.ranges.get(&address).copied() else {
+            return Ok(());
+        };
         let end = address.saturating_add(span(size));
         if end == old_end {
             return Ok(());
@@ -76,18 +101,18 @@ impl Addresses {
         let next = self.next_start(old_end);
         if end > next {
             return Err(match self.ranges.get(&next) {
-                Some((_, other)) => FsError::GrowthBlocked { address: next, inode: *other },
+                Some(other) => FsError::GrowthBlocked { address: next, inode: other.inode },
                 None => FsError::EndOfAddresses,
             });
         }
         self.remove_gap(old_end, next);
         self.add_gap(end, next);
-        self.ranges.insert(address, (end, inode));
+        self.ranges.insert(address, Allocation { end, inode });
         Ok(())
     }
 
     pub(super) fn release(&mut self, address: u64) {
-        let Some((end, _)) = self.ranges.remove(&address) else { return };
+        let Some(Allocation { end, .. }) = self.ranges.remove(&address) else { return };
         let (free_from, free_to) = self.gap_around(address);
         self.remove_gap(free_from, address);
         self.remove_gap(end, free_to);
@@ -96,7 +121,7 @@ impl Addresses {
 
     /// Returns the bounds of the gap that contains an unallocated address.
     fn gap_around(&self, address: u64) -> (u64, u64) {
-        let before = self.ranges.range(..address).next_back().map_or(ADDRESS_FIRST, |(_, (end, _))| *end);
+        let before = self.ranges.range(..address).next_back().map_or(ADDRESS_FIRST, |(_, range)| range.end);
         (before, self.next_start(address))
     }
 
@@ -106,13 +131,13 @@ impl Addresses {
 
     fn add_gap(&mut self, from: u64, to: u64) {
         if from < to {
-            self.gaps.insert((to - from, Reverse(from)));
+            self.gaps.insert(Gap::new(from, to));
         }
     }
 
     fn remove_gap(&mut self, from: u64, to: u64) {
         if from < to {
-            self.gaps.remove(&(to - from, Reverse(from)));
+            self.gaps.remove(&Gap::new(from, to));
         }
     }
 }
@@ -125,8 +150,8 @@ mod tests {
 
     /// Asserts that the ranges and gaps partition the address space.
     fn check(addresses: &Addresses) {
-        let gaps = addresses.gaps.iter().map(|(length, start)| (start.0, start.0 + length));
-        let ranges = addresses.ranges.iter().map(|(start, (end, _))| (*start, *end));
+        let gaps = addresses.gaps.iter().map(|gap| (gap.start.0, gap.start.0 + gap.length));
+        let ranges = addresses.ranges.iter().map(|(start, range)| (*start, range.end));
         let mut all: Vec<_> = gaps.chain(ranges).collect();
         all.sort_unstable();
         let mut at = ADDRESS_FIRST;

@@ -69,7 +69,8 @@ impl Attr {
     /// Updates `mtime` and `ctime` for a write, unless `mtime` was set after it.
     pub fn touch(&mut self, written: Time) {
         if written > self.mtime_set_at {
-            (self.mtime, self.mtime_set_at) = (written, written);
+            self.mtime = written;
+            self.mtime_set_at = written;
             self.ctime = self.ctime.max(written);
         }
     }

@@ -59,10 +59,14 @@ impl BarrierTracker {
         if state.waiting.is_empty() {
             return;
         }
-        let waiting = std::mem::take(&mut state.waiting);
-        let (ready, rest): (Vec<_>, Vec<_>) =
-            waiting.into_iter().partition(|(barrier, r)| state.is_complete(barrier.index) || !r.is_pending());
-        state.waiting = rest;
+        let mut ready = Vec::new();
+        for (barrier, responder) in std::mem::take(&mut state.waiting) {
+            if state.is_complete(barrier.index) || !responder.is_pending() {
+                ready.push((barrier, responder));
+            } else {
+                state.waiting.push((barrier, responder));
+            }
+        }
         drop(state);
         for (barrier, responder) in ready {
             responder.reply(&BarrierAck { is_open: is_open(barrier.inode) });

@@ -51,7 +51,8 @@ impl NamespaceClient {
         timeout: Duration,
         observer: Arc<dyn Observer>,
     ) -> Arc<Self> {
-        let (namespace, barriers) = (RwLock::new(Namespace::new(root_attrs)), BarrierTracker::default());
+        let namespace = RwLock::new(Namespace::new(root_attrs));
+        let barriers = BarrierTracker::default();
         let shared = Arc::new(Shared { namespace, barriers, observer });
         let client = Self { rpc: Arc::clone(rpc), shared, cluster: RwLock::default(), timeout };
         let client = Arc::new(client);
@@ -191,7 +192,7 @@ impl NamespaceClient {
                     continue;
                 }
                 Ok(QueryReply::Failed(error)) => {
-                    return self.assign_missing_address(query, Err(error.into()));
+                    return self.on_query_failed(query, error);
                 }
                 Ok(QueryReply::NotLeader) => "the leader has changed".clone_into(&mut last_error),
                 Err(error) => last_error = error.to_string(),
@@ -209,12 +210,13 @@ impl NamespaceClient {
     /// quorum, because it would otherwise be multiplied by the number of calls that a program makes.
     fn outage_time_left(&self, operation: &'static str) -> Result<Duration, NamespaceError> {
         let cluster = self.cluster(operation)?;
-        match (!cluster.has_lease()).then(|| cluster.status().quorum) {
-            Some(Quorum::Lost { since, detail }) => {
-                self.timeout.checked_sub(since).ok_or(NamespaceError::NoQuorum { operation, detail })
-            }
-            _ => Ok(self.timeout),
+        // A lease implies a quorum, and is cheaper to check.
+        if !cluster.has_lease()
+            && let Quorum::Lost { since, detail } = cluster.status().quorum
+        {
+            return self.timeout.checked_sub(since).ok_or(NamespaceError::NoQuorum { operation, detail });
         }
+        Ok(self.timeout)
     }
 
     /// Waits until the local replica reaches `index` in the given cluster's log, which it normally has. The
@@ -251,15 +253,15 @@ impl NamespaceClient {
         // The freshness check must precede the read; see `ClusterNode::is_up_to_date`.
         if cluster.is_up_to_date() {
             let requester = || number_of(&cluster, self.rpc.fabric().id());
-            let found = self
-                .shared
-                .namespace
-                .try_read()
-                .map(|namespace| (namespace.applied(), namespace.query_for(query, requester)));
+            let Some(namespace) = self.shared.namespace.try_read() else { return done(None) };
+            let index = namespace.applied();
+            let found = namespace.query_for(query, requester);
+            drop(namespace);
             return done(match found {
-                Some((index, Ok(found))) => Some(Ok(self.shared.merge_result(index, found))),
-                None | Some((_, Err(FsError::SizeDelegated { .. }))) => None,
-                Some((_, Err(error))) => Some(Err(error.into())),
+                Ok(found) => Some(Ok(self.shared.merge_result(index, found))),
+                // Recalling the delegation would block.
+                Err(FsError::SizeDelegated { .. }) => None,
+                Err(error) => Some(Err(error.into())),
             });
         }
         let Some(leader) = cluster.leader().filter(|leader| *leader != self.rpc.fabric().id()) else {
@@ -309,27 +311,23 @@ impl NamespaceClient {
         self.rpc.call_wait(leader, &QueryRequest(query.clone()), self.rpc_timeout())
     }
 
-    /// Assigns an address on demand if the query failed to read the address xattr of a file without one.
-    fn assign_missing_address(
-        &self,
-        query: &Query,
-        found: Result<(u64, QueryResult), NamespaceError>,
-    ) -> Result<(u64, QueryResult), NamespaceError> {
-        match (query, &found) {
-            (Query::GetXattr { inode, name }, Err(NamespaceError::Fs(FsError::NoXattr)))
-                if name == XATTR_ADDRESS =>
-            {
-                match self.assign_address(*inode) {
-                    Ok((index, address)) => {
-                        Ok((index, QueryResult::Value(address_text(address).into_bytes())))
-                    }
-                    // Only regular files have this attribute.
-                    Err(NamespaceError::Fs(FsError::IsDirectory | FsError::WrongKind)) => found,
-                    Err(error) => Err(error),
+    /// Returns the result of a query that failed with `error`. Reading the address of a file that has none
+    /// assigns one.
+    fn on_query_failed(&self, query: &Query, error: FsError) -> Result<(u64, QueryResult), NamespaceError> {
+        if let Query::GetXattr { inode, name } = query
+            && name == XATTR_ADDRESS
+            && error == FsError::NoXattr
+        {
+            match self.assign_address(*inode) {
+                Ok((index, address)) => {
+                    return Ok((index, QueryResult::Value(address_text(address).into_bytes())));
                 }
+                // Only regular files have this attribute.
+                Err(NamespaceError::Fs(FsError::IsDirectory | FsError::WrongKind)) => {}
+                Err(error) => return Err(error),
             }
-            _ => found,
         }
+        Err(error.into())
     }
 
     /// Returns the file's virtual address, assigning one if necessary. Blocks.
@@ -370,7 +368,8 @@ impl NamespaceClient {
         if self.wait_until_applied(self.cluster(OPERATION)?.view().cluster, index, started) {
             return Ok(());
         }
-        let (waited_ms, error) = (started.elapsed().as_millis() as u64, "the log is incomplete".into());
+        let waited_ms = started.elapsed().as_millis() as u64;
+        let error = "the log is incomplete".into();
         Err(NamespaceError::Timeout { operation: OPERATION, waited_ms, error })
     }
 
@@ -433,9 +432,10 @@ impl NamespaceClient {
     /// Answers a query from `peer`, which may be this node, if the local replica is up to date.
     fn serve_query(&self, peer: NodeId, query: &Query) -> QueryReply {
         // The freshness check must precede the read; see `ClusterNode::is_up_to_date`.
-        let Some(cluster) = self.cluster.read().clone().filter(|cluster| cluster.is_up_to_date()) else {
+        let Some(cluster) = self.cluster.read().clone() else { return QueryReply::NotLeader };
+        if !cluster.is_up_to_date() {
             return QueryReply::NotLeader;
-        };
+        }
         let namespace = self.shared.namespace.read();
         match namespace.query_for(query, || number_of(&cluster, peer)) {
             Ok(found) => QueryReply::Found { index: namespace.applied(), found },

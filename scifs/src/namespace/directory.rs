@@ -148,7 +148,8 @@ mod tests {
     #[test]
     fn renamed_entry_is_not_listed_again() {
         let mut directory = Directory::new(1);
-        [10, 11].into_iter().zip([b"a", b"b"]).for_each(|(inode, name)| directory.add(name, inode));
+        directory.add(b"a", 10);
+        directory.add(b"b", 11);
         directory.rename(b"a", b"c");
         assert_eq!(listed(&directory, 3), [(4, 11)]);
         directory.rename(b"b", b"a");
@@ -165,7 +166,8 @@ mod tests {
         for at in 0..100u64 {
             directory.add(&at.to_le_bytes(), at);
         }
-        let (mut cookie, mut seen) = (0, Vec::new());
+        let mut cookie = 0;
+        let mut seen = Vec::new();
         loop {
             let next = directory.after(cookie).next().map(|(at, name, inode)| (at, Arc::clone(name), inode));
             let Some((next, name, inode)) = next else { break };

@@ -117,12 +117,16 @@ impl Layout {
     pub(super) fn dropped_since(&self, before: &Self) -> Vec<RangeInclusive<u32>> {
         let mut dropped = Vec::new();
         for (first, last) in self.changes(before) {
-            for (generation, _) in before.runs(first..=last).filter(|(old, _)| !self.has(*old)) {
+            for (generation, _) in before.runs(first..=last) {
+                if self.has(generation) {
+                    continue;
+                }
                 // The whole gap also covers changes that a node has skipped with a snapshot.
                 let below = self.by_generation.floor(key(generation, 0)).map(high);
                 let above = self.by_generation.iter_from(key(generation, 0)).next().map(high);
-                dropped
-                    .push(below.map_or(0, |below| below + 1)..=above.map_or(generation, |above| above - 1));
+                let gap_start = below.map_or(0, |below| below + 1);
+                let gap_end = above.map_or(generation, |above| above - 1);
+                dropped.push(gap_start..=gap_end);
             }
         }
         dropped.sort_unstable_by_key(|gap| *gap.start());

@@ -12,7 +12,7 @@ use super::command::Command;
 use super::error::FsError;
 use super::event::{Event, EventStatus, Observer};
 use super::query::QueryResult;
-use super::state::Namespace;
+use super::state::{ApplyResult, Namespace};
 use super::wire::encode_outcome;
 
 /// State shared by a node's replica and client.
@@ -61,16 +61,13 @@ pub(super) struct Replica(pub(super) Arc<Shared>);
 
 impl StateMachine for Replica {
     fn apply(&mut self, index: u64, command: &[u8]) -> Vec<u8> {
-        let (result, events) = match Command::decode(command) {
-            Ok(command) => {
-                let done = self.0.namespace.write().apply(index, &command);
-                (done.result, done.events)
-            }
+        let ApplyResult { result, events } = match Command::decode(command) {
+            Ok(command) => self.0.namespace.write().apply(index, &command),
             // Decoding is deterministic, so every member skips the same commands.
             Err(error) => {
                 tracing::warn!(index, "skipping malformed namespace command: {error}");
                 self.0.namespace.write().skip(index);
-                (Err(FsError::Malformed), Vec::new())
+                ApplyResult { result: Err(FsError::Malformed), events: Vec::new() }
             }
         };
         self.0.emit(index, events);

@@ -54,7 +54,9 @@ impl Counter {
 impl Byte {
     fn allow(&mut self, values: u64) {
         self.restorable |= values;
-        self.flushing.values_mut().for_each(|remaining| *remaining |= values);
+        for remaining in self.flushing.values_mut() {
+            *remaining |= values;
+        }
     }
 }
 
@@ -101,8 +103,11 @@ impl Durability {
 
     pub(super) fn end_flush(&mut self, node: MemberNo, succeeded: bool) {
         for counter in self.counters.values_mut() {
-            let value = counter.flushing.remove(&node).filter(|_| succeeded);
-            counter.flushed = counter.flushed.max(value.unwrap_or(0));
+            if let Some(value) = counter.flushing.remove(&node)
+                && succeeded
+            {
+                counter.flushed = counter.flushed.max(value);
+            }
             counter.unflushed.retain(|_, value| *value > counter.flushed);
         }
         for byte in self.bytes.values_mut() {
@@ -126,7 +131,8 @@ impl Durability {
         for counter in self.counters.values_mut() {
             counter.unflushed.remove(&node);
             if is_recoverable && counter.floor() < counter.highest {
-                (counter.in_doubt_until, counter.was_in_doubt) = (Some(epoch), true);
+                counter.in_doubt_until = Some(epoch);
+                counter.was_in_doubt = true;
             }
         }
         let mut in_doubt = Vec::new();

@@ -22,13 +22,14 @@ impl Sim {
             self.plan_failure(node, self.workload.busy_ns);
         }
         for _ in 0..self.random.between(0, 10) {
-            let (node, after) =
-                (self.random.between(0, nodes as u64), self.random.between(1_000, self.workload.busy_ns));
+            let node = self.random.between(0, nodes as u64);
+            let after = self.random.between(1_000, self.workload.busy_ns);
             self.schedule(after, node as usize, 0, Action::Evict);
         }
         let background = (0..self.workload.background_actions).map(|_| Action::Background);
         for action in background.chain((0..self.workload.spills).map(|_| Action::Spill)) {
-            let (node, after) = (self.random.below(nodes as u64), self.random.below(self.workload.busy_ns));
+            let node = self.random.below(nodes as u64);
+            let after = self.random.below(self.workload.busy_ns);
             self.schedule(after, node as usize, 0, action);
         }
     }
@@ -99,7 +100,8 @@ impl Sim {
             return if self.random.percent(20) { self.hand_over(node) } else { Ok(()) };
         }
         // The membership change commits after a delay.
-        let (incarnation, after) = (self.nodes[node].incarnation, self.random.between(1_000, 200_000));
+        let incarnation = self.nodes[node].incarnation;
+        let after = self.random.between(1_000, 200_000);
         self.schedule(after, node, incarnation, Action::CommitLeave { epoch: epoch.0 });
         Ok(())
     }
@@ -140,7 +142,8 @@ impl Sim {
         self.nodes[node].incarnation += 1;
         self.anchors.retain(|anchor| *anchor != node);
         self.membership.remove(node, removal);
-        let (no, epoch) = (MemberNo(node as u32), self.membership.newest().epoch);
+        let no = MemberNo(node as u32);
+        let epoch = self.membership.newest().epoch;
         self.replication.remove(&mut self.oracle, no, epoch);
         self.oracle.remove(no, removal, epoch);
         self.announce();
@@ -182,7 +185,8 @@ impl Sim {
         self.drop_packets(node, Some(other));
         self.drop_packets(other, Some(node));
         let until = self.membership.newest().epoch.next();
-        let (a, b) = (MemberNo(node as u32), MemberNo(other as u32));
+        let a = MemberNo(node as u32);
+        let b = MemberNo(other as u32);
         self.broken.insert((a, b), until);
         self.broken.insert((b, a), until);
         self.membership.bump_epoch();

@@ -52,7 +52,9 @@ impl History {
     pub fn check_all_pages(&self) -> Result<(), Violation> {
         let order = self.constraints();
         let mut in_degree: Vec<usize> = vec![0; self.0.len()];
-        order.iter().flatten().for_each(|later| in_degree[*later] += 1);
+        for later in order.iter().flatten() {
+            in_degree[*later] += 1;
+        }
         let mut ready: Vec<_> = (0..self.0.len()).filter(|index| in_degree[*index] == 0).collect();
         let mut ordered = 0;
         while let Some(index) = ready.pop() {
@@ -119,7 +121,9 @@ mod tests {
 
     fn history(ops: &[(usize, u64, Observed)]) -> History {
         let mut history = History::default();
-        ops.iter().for_each(|(thread, index, observed)| history.push(*thread, page(*index), *observed));
+        for (thread, index, observed) in ops {
+            history.push(*thread, page(*index), *observed);
+        }
         history
     }
 

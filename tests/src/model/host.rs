@@ -163,7 +163,8 @@ impl Host {
         self.perform(cx, hello, None, &[])?;
         let Some(memory) = memory else { return Ok(()) };
         self.engine.adopt(memory.retained);
-        (self.frames, self.spilled) = (memory.frames, memory.spilled);
+        self.frames = memory.frames;
+        self.spilled = memory.spilled;
         self.feed(cx, Input::Return, &[])
     }
 
@@ -194,7 +195,8 @@ impl Host {
         if self.maps.get(&(page, mapper)).is_some_and(|held| *held >= mode) {
             return self.access(cx, thread, page);
         }
-        let (token, consistency) = (Token(thread as u64), self.lazy.consistency(page, mode));
+        let token = Token(thread as u64);
+        let consistency = self.lazy.consistency(page, mode);
         let ahead = (0..run.into()).map_while(|n| page.offset_in_extent(n));
         let run = ahead.take_while(|page| self.lazy.consistency(*page, mode) == consistency).count() as u16;
         self.handle(
@@ -227,7 +229,9 @@ impl Host {
                     true => self.finish(cx, thread, None),
                     false => self.access_or_fault(cx, thread, 1)?,
                 }
-            } else if let Some(release) = self.ready_release().filter(|_| self.sync_revoke) {
+            } else if self.sync_revoke
+                && let Some(release) = self.ready_release()
+            {
                 self.advance_release(cx, release)?;
             } else {
                 return Ok(());
@@ -252,7 +256,9 @@ impl Host {
     /// Unmaps all pages, and moves the idle ones to the disk.
     pub fn spill(&mut self, cx: &mut Context<'_>) -> Result<(), Violation> {
         self.unmap(cx, |_| true)?;
-        let (mapper, mode, token) = (MapperId::DISK, Mode::Read, Token(0));
+        let mapper = MapperId::DISK;
+        let mode = Mode::Read;
+        let token = Token(0);
         let unmapped = self.engine.pages().filter(|view| view.mappers.is_empty()).map(|view| view.page);
         for page in unmapped.filter(|page| self.engine.is_accessible(*page, mapper, mode)).collect::<Vec<_>>()
         {
@@ -393,7 +399,7 @@ impl Host {
             self.spilled.remove(&page);
         }
         let held = self.maps.remove(&(page, mapper));
-        let left = left.filter(|_| !mapper.has_private_copy() && held.is_some());
+        let left = if mapper.has_private_copy() || held.is_none() { None } else { left };
         if let Some(left) = left {
             self.maps.insert((page, mapper), left);
         }
@@ -529,7 +535,8 @@ impl Host {
     /// Performs a thread's load or store and checks it against the oracle.
     fn access(&mut self, cx: &mut Context<'_>, thread: usize, page: PageId) -> Result<(), Violation> {
         let Thread { mapper, current_op: Some(op), .. } = self.threads[thread] else { return Ok(()) };
-        let (me, epoch) = (self.engine.me(), self.engine.epoch());
+        let me = self.engine.me();
+        let epoch = self.engine.epoch();
         let copies = if mapper.has_private_copy() { &mut self.cache } else { &mut self.frames };
         let copy = copies.get_mut(&page).ok_or(Violation::MissingData(page))?;
         let last = *cx.oracle.last_writes.entry(page).or_default();

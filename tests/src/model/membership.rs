@@ -47,11 +47,13 @@ impl Membership {
             self.absent.push((self.newest().epoch.next(), Some(node)));
         }
         if removal != Removal::Expulsion {
-            self.absent.iter_mut().for_each(|(_, memory)| *memory = memory.filter(|at| *at != node));
+            for (_, memory) in &mut self.absent {
+                *memory = memory.filter(|at| *at != node);
+            }
         }
         self.new_epoch(|view| {
             view.members.retain(|m| m.no != no);
-            view.handed_over = Some(no).filter(|_| removal == Removal::Graceful);
+            view.handed_over = (removal == Removal::Graceful).then_some(no);
         });
     }
 

@@ -76,7 +76,9 @@ impl Oracle {
     pub(super) fn read(&mut self, epoch: Epoch, page: PageId, got: Value) -> Result<(), Violation> {
         self.check_counter(page, got)?;
         self.last_writes.entry(page).or_default().value = got;
-        self.durability.iter_mut().for_each(|durability| durability.access(epoch, page));
+        if let Some(durability) = &mut self.durability {
+            durability.access(epoch, page);
+        }
         Ok(())
     }
 
@@ -96,7 +98,9 @@ impl Oracle {
         byte.last = 1 << value | if byte.is_racy { byte.earlier } else { 0 };
         byte.abandoned |= u64::from(epoch < byte.abandoned_at) << value;
         byte.unreleased.insert(node, BTreeSet::new());
-        self.durability.iter_mut().for_each(|durability| durability.store(node, (page, at), value));
+        if let Some(durability) = &mut self.durability {
+            durability.store(node, (page, at), value);
+        }
     }
 
     /// Records that a node has zeroed all bytes of a page.
@@ -128,7 +132,8 @@ impl Oracle {
         for byte in self.bytes.values_mut() {
             byte.unreleased.retain(|writer, releases| !is_released(*writer, releases));
             if byte.unreleased.is_empty() {
-                (byte.earlier, byte.is_racy) = (0, false);
+                byte.earlier = 0;
+                byte.is_racy = false;
                 if byte.last & byte.abandoned == 0 {
                     (byte.abandoned, byte.abandoned_at) = Default::default();
                 }
@@ -170,7 +175,8 @@ impl Oracle {
     pub(super) fn check_bytes(&self, node: MemberNo, page: PageId, copy: Contents) -> Result<(), Violation> {
         for (&(_, at), byte) in self.bytes.range((page, 0)..(page, Contents::BYTES)) {
             let allowed = byte.visible_to(node);
-            let (got, is_allowed) = (copy.byte(at), |value: &u8| allowed >> value & 1 == 1);
+            let got = copy.byte(at);
+            let is_allowed = |value: &u8| allowed >> value & 1 == 1;
             if !is_allowed(&got) {
                 let expected = (0..VALUES).filter(is_allowed).collect();
                 return Err(Violation::StaleByte { page, at, node, got, expected });
@@ -198,7 +204,9 @@ impl Oracle {
     }
 
     pub(super) fn end_flush(&mut self, node: MemberNo, succeeded: bool) {
-        self.durability.iter_mut().for_each(|durability| durability.end_flush(node, succeeded));
+        if let Some(durability) = &mut self.durability {
+            durability.end_flush(node, succeeded);
+        }
     }
 
     /// Records that the unflushed writes of a removed node may roll back.
@@ -207,7 +215,8 @@ impl Oracle {
             self.durability.iter_mut().flat_map(|d| d.remove(node, epoch, is_recoverable))
         {
             let byte = self.bytes.entry(address).or_default();
-            (byte.abandoned, byte.abandoned_at) = (byte.abandoned | values, epoch);
+            byte.abandoned |= values;
+            byte.abandoned_at = epoch;
         }
     }
 }

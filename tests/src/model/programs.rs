@@ -45,7 +45,9 @@ impl Scope {
 
     /// Adds a thread to the last node.
     fn and_thread(mut self, mapper: MapperId, program: &[Op]) -> Self {
-        self.threads.last_mut().into_iter().for_each(|threads| threads.push(mapper));
+        if let Some(threads) = self.threads.last_mut() {
+            threads.push(mapper);
+        }
         self.programs.push(program.to_vec());
         self
     }

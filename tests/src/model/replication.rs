@@ -168,7 +168,8 @@ impl Replication {
         if !self.is_enabled() {
             return Vec::new();
         }
-        let (me, budget) = (host.engine.me(), self.budget);
+        let me = host.engine.me();
+        let budget = self.budget;
         let state = self.replicas.get(&me).copied();
         let is_missing = self.replicas.len() - self.count(ReplicaState::Retiring) < self.wanted;
         let may_flush = self.dirty.contains_key(&me) && !self.flushes.contains_key(&me);
@@ -184,8 +185,9 @@ impl Replication {
 
     /// Asks all replicas to fetch the pages of a flush whose release has ended.
     pub(super) fn on_released(&mut self, oracle: &mut Oracle, writer: MemberNo, succeeded: bool) {
-        let Some(flush) = self.flushes.get_mut(&writer).filter(|_| succeeded) else {
-            return self.end_flush(oracle, writer, false);
+        let flush = match self.flushes.get_mut(&writer) {
+            Some(flush) if succeeded => flush,
+            _ => return self.end_flush(oracle, writer, false),
         };
         oracle.complete_flush_release(writer);
         flush.phase = Phase::Fetching;
@@ -276,7 +278,8 @@ impl Host {
     }
 
     pub(super) fn replicate(&mut self, cx: &mut Context<'_>, step: ReplicaStep) -> Result<(), Violation> {
-        let (me, table) = (self.engine.me(), &mut *cx.replication);
+        let me = self.engine.me();
+        let table = &mut *cx.replication;
         match step {
             ReplicaStep::Flush => {
                 table.budget.flushes -= 1;
@@ -289,11 +292,15 @@ impl Host {
                 for (fetch, started) in table.fetches.iter_mut().filter(|(fetch, _)| fetch.replica == me) {
                     pages.extend((!std::mem::replace(started, true)).then_some(fetch.page));
                 }
-                pages.into_iter().try_for_each(|page| self.fetch(cx, page))?;
+                for page in pages {
+                    self.fetch(cx, page)?;
+                }
             }
             ReplicaStep::Unkeep => {
                 let pages: Vec<_> = table.needlessly_kept(self).collect();
-                pages.into_iter().try_for_each(|page| self.handle(cx, Input::Unkeep { page }, &[]))?;
+                for page in pages {
+                    self.handle(cx, Input::Unkeep { page }, &[])?;
+                }
             }
             ReplicaStep::Repair => {
                 table.budget.repairs -= 1;
@@ -310,7 +317,8 @@ impl Host {
     }
 
     fn fetch(&mut self, cx: &mut Context<'_>, page: PageId) -> Result<(), Violation> {
-        let (mapper, mode) = (MapperId::PREFETCH, Mode::Read);
+        let mapper = MapperId::PREFETCH;
+        let mode = Mode::Read;
         let consistency = self.lazy.consistency(page, mode);
         let fault =
             Fault { page, mapper, mode, overwrite: false, run: 1, token: FETCH, consistency, keep: true };

@@ -134,7 +134,11 @@ pub fn expelling(scope: Scope, expulsions: u8) -> Scope {
 /// Runs threads only on the given nodes, which keeps scopes with several failures small.
 pub fn threads_on(scope: Scope, nodes: &[usize]) -> Scope {
     let mut threads = scope.threads.clone();
-    threads.iter_mut().enumerate().filter(|(no, _)| !nodes.contains(no)).for_each(|(_, t)| t.clear());
+    for (no, threads) in threads.iter_mut().enumerate() {
+        if !nodes.contains(&no) {
+            threads.clear();
+        }
+    }
     Scope { threads, ..scope }
 }
 

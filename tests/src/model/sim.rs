@@ -278,7 +278,8 @@ impl Setup {
     fn replicated(random: &mut Random, seed: u64) -> Self {
         let mut setup =
             if random.percent(30) { Self::random(random, seed) } else { Self::lazy(random, seed) };
-        (setup.nodes, setup.keeps_an_anchor) = (setup.nodes.max(3), true);
+        setup.nodes = setup.nodes.max(3);
+        setup.keeps_an_anchor = true;
         let first = random.below(setup.nodes.into());
         let replicas: Vec<_> =
             (0..random.between(2, 4)).map(|n| ((first + n) % u64::from(setup.nodes)) as usize).collect();
@@ -440,7 +441,8 @@ impl Sim {
             Action::Begin { .. } if host.is_leaving() => Ok(()),
             Action::Begin { thread } => {
                 let mut random = self.random.clone();
-                let (me, cluster) = (MemberNo(node as u32), self.cluster(false));
+                let me = MemberNo(node as u32);
+                let cluster = self.cluster(false);
                 let op = self.workload.choose(&mut random, &self.pages, me, &cluster);
                 let is_contended = |page, at| !self.oracle.is_race_free(me, page, at);
                 self.summary.adjacent_stores +=
@@ -472,9 +474,11 @@ impl Sim {
             }
             Action::Deliver { from, packet } => {
                 let Some(packet) = self.packets[packet].take() else { return Ok(()) };
-                let (sender, epoch) = (&self.nodes[from.0.0 as usize], packet.message.epoch);
+                let sender = &self.nodes[from.0.0 as usize];
+                let epoch = packet.message.epoch;
                 if self.nodes[node].host.as_ref().is_some_and(|host| host.engine.epoch() == epoch)
-                    && let Some(supplier) = sender.host.as_ref().filter(|_| sender.incarnation == from.1)
+                    && sender.incarnation == from.1
+                    && let Some(supplier) = &sender.host
                 {
                     supplier.check_stable(&packet)?;
                 }

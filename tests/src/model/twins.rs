@@ -106,7 +106,8 @@ impl Host {
 
     /// Returns a page without the stores that this node has not submitted.
     pub(super) fn submitted_contents(&self, page: PageId) -> Option<Contents> {
-        self.lazy.twins.get(&page).filter(|_| self.needs_twin(page)).or(self.frames.get(&page)).copied()
+        let twin = if self.needs_twin(page) { self.lazy.twins.get(&page) } else { None };
+        twin.or(self.frames.get(&page)).copied()
     }
 
     /// Returns a page with an unacked diff, if there is one.
@@ -121,7 +122,9 @@ impl Host {
     }
 
     pub(super) fn create_twin(&mut self, page: PageId) {
-        if let Some(frame) = self.frames.get(&page).filter(|_| self.needs_twin(page)) {
+        if self.needs_twin(page)
+            && let Some(frame) = self.frames.get(&page)
+        {
             self.lazy.twins.entry(page).or_insert(*frame);
         }
     }
@@ -143,7 +146,10 @@ impl Host {
     }
 
     fn take_diff(&mut self, page: PageId) -> Option<(PageId, Diff)> {
-        let frame = *self.frames.get(&page).filter(|_| self.needs_twin(page))?;
+        if !self.needs_twin(page) {
+            return None;
+        }
+        let frame = *self.frames.get(&page)?;
         Some((page, self.lazy.twins.get_mut(&page)?.take_diff(frame)?))
     }
 
@@ -166,7 +172,9 @@ impl Host {
 
     /// Writes back the page cache and submits the changes of all twinned pages.
     fn scan(&mut self, cx: &mut Context<'_>) -> Result<(), Violation> {
-        self.cache.clone().into_keys().for_each(|page| self.write_back(page));
+        for page in self.cache.clone().into_keys() {
+            self.write_back(page);
+        }
         let mut diffs = Vec::new();
         for page in self.lazy.twins.clone().into_keys() {
             diffs.extend(self.take_diff(page));

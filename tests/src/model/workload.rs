@@ -93,7 +93,8 @@ impl Workload {
         node: MemberNo,
         cluster: &ClusterState<'_>,
     ) -> Op {
-        let (page, choice) = (*random.pick(pages), random.below(100));
+        let page = *random.pick(pages);
+        let choice = random.below(100);
         let (locks, races, values) = match self.mix {
             Mix::Counters if choice < 50 => return Op::Read(page),
             Mix::Counters if choice >= 95 => return Op::Overwrite(page),

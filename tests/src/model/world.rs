@@ -186,7 +186,8 @@ impl Scope {
     }
 
     fn new_host(&self, node: usize, view: View) -> (Host, Effects) {
-        let (me, lazy) = (MemberNo(node as u32), self.lazy.clone());
+        let me = MemberNo(node as u32);
+        let lazy = self.lazy.clone();
         Host::new(me, &self.config, view, &self.threads[node], lazy, self.sync_revoke)
     }
 }
@@ -489,7 +490,8 @@ impl World {
         self.nodes[node] = Node::default();
         self.net.retain(|(_, to, _)| to.0 as usize != node);
         Arc::make_mut(&mut self.membership).remove(node, removal);
-        let (no, epoch) = (MemberNo(node as u32), self.membership.newest().epoch);
+        let no = MemberNo(node as u32);
+        let epoch = self.membership.newest().epoch;
         self.replication.remove(&mut self.oracle, no, epoch);
         self.oracle.remove(no, removal, epoch);
     }
@@ -503,7 +505,9 @@ impl World {
             // A program does not run again.
             let done =
                 if scope.ops.is_empty() { u32::MAX } else { scope.ops_per_thread - scope.ops_after_rejoin };
-            host.threads.iter_mut().for_each(|thread| thread.done = done);
+            for thread in &mut host.threads {
+                thread.done = done;
+            }
         }
         self.nodes[node] = Node { is_returning, ..Node::new(host, self.membership.views.len() as u8) };
         self.with(node, |host, cx| host.start(cx, hello, memory))
@@ -532,7 +536,8 @@ impl World {
         node: usize,
         step: impl FnOnce(&mut Host, &mut Context<'_>) -> Result<(), Violation>,
     ) -> Result<(), Violation> {
-        let (from, node) = (MemberNo(node as u32), &mut self.nodes[node]);
+        let from = MemberNo(node as u32);
+        let node = &mut self.nodes[node];
         let Some(host) = node.host.as_mut().map(Arc::make_mut) else { return Ok(()) };
         let mut cx = Context::new(Nanos::ZERO, &mut self.oracle, &mut self.replication);
         step(host, &mut cx)?;

@@ -69,10 +69,14 @@ fn open_ended_punch_discards_only_pages_past_eof() {
 fn layout_matches_a_per_page_model() {
     let mut log = Log::new();
     let inode = log.file("f");
-    let (mut model, mut size, mut seed) = (vec![0u32; 64], 0u64, 7u64);
+    let mut model = vec![0u32; 64];
+    let mut size = 0u64;
+    let mut seed = 7u64;
     for _ in 0..2000 {
         seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        let (kind, a, b) = (seed >> 62, (seed >> 40) % 64, (seed >> 20) % 64);
+        let kind = seed >> 62;
+        let a = (seed >> 40) % 64;
+        let b = (seed >> 20) % 64;
         let before = log.info(inode).layout;
         let mut fresh = [false; 64];
         if kind < 2 {
@@ -169,7 +173,8 @@ fn late_write_report_does_not_override_newer_timestamps() {
     let written = Time { seconds: START + 50, nanos: 1 };
     let attr = report(&mut log, inode, written);
     assert_eq!((attr.mtime, attr.ctime), (written, written));
-    let (set, now) = (Time { seconds: 5, nanos: 5 }, Time { seconds: START + 60, nanos: 0 });
+    let set = Time { seconds: 5, nanos: 5 };
+    let now = Time { seconds: START + 60, nanos: 0 };
     let changes = AttrChanges { mtime: Some(set), ..AttrChanges::default() };
     log.attr(&Command::SetAttr { inode, changes, now });
     let attr = report(&mut log, inode, Time { seconds: START + 55, nanos: 0 });
@@ -201,7 +206,9 @@ fn full_snapshot_budget_rejects_additions_until_a_file_is_deleted() {
     log.create_in(ROOT, "old", NewInode::SymLink { target: vec![b't'; TARGET_BYTES_MAX] });
     // Simulate a nearly full namespace.
     log.namespace.inodes.set_weight(STATE_BYTES_MAX - 1000);
-    let (name, now, target) = (b"new".to_vec(), log.now(), vec![b't'; 1000]);
+    let name = b"new".to_vec();
+    let now = log.now();
+    let target = vec![b't'; 1000];
     let kind = NewInode::SymLink { target };
     let create = Command::Create { parent: ROOT, name, kind, mode: 0o777, uid: 0, gid: 0, now };
     assert_eq!(log.run(&create), Err(FsError::StateFull));
@@ -221,7 +228,8 @@ fn recovery_does_not_reuse_the_identifiers_of_lost_commands() {
     let mut log = Log::new();
     let shared = log.file("shared");
     let lagging = log.namespace.clone();
-    let (lost_inode, lost_generation) = (log.file("lost"), truncate(&mut log, shared));
+    let lost_inode = log.file("lost");
+    let lost_generation = truncate(&mut log, shared);
     log.namespace = lagging;
     log.namespace.on_forced_recovery();
     assert!(log.file("new") > lost_inode);

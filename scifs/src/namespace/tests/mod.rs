@@ -54,7 +54,8 @@ impl Log {
     }
 
     fn create_in(&mut self, parent: Inode, name: &str, kind: NewInode) -> Inode {
-        let (name, now) = (name.into(), self.now());
+        let name = name.into();
+        let now = self.now();
         self.attr(&Command::Create { parent, name, kind, mode: 0o644, uid: 1, gid: 1, now }).inode
     }
 
@@ -63,17 +64,21 @@ impl Log {
     }
 
     fn resize(&mut self, inode: Inode, size: u64) -> Result<CommandResult, FsError> {
-        let (changes, now) = (AttrChanges { size: Some(size), ..AttrChanges::default() }, self.now());
+        let changes = AttrChanges { size: Some(size), ..AttrChanges::default() };
+        let now = self.now();
         self.run(&Command::SetAttr { inode, changes, now })
     }
 
     fn unlink(&mut self, name: &str) -> Result<CommandResult, FsError> {
-        let (name, now) = (name.into(), self.now());
+        let name = name.into();
+        let now = self.now();
         self.run(&Command::Unlink { parent: ROOT, name, now })
     }
 
     fn set_xattr(&mut self, inode: Inode, name: &[u8], value: &[u8]) -> Result<CommandResult, FsError> {
-        let (name, value, now) = (name.to_vec(), value.to_vec(), self.now());
+        let name = name.to_vec();
+        let value = value.to_vec();
+        let now = self.now();
         self.run(&Command::SetXattr { inode, name, value, mode: XattrMode::Either, now })
     }
 

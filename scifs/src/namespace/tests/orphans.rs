@@ -54,9 +54,11 @@ fn orphan_cannot_be_relinked() {
 #[test]
 fn rename_orphans_the_replaced_inode() {
     let mut log = Log::new();
-    let (new, old) = (log.file("new"), log.file("old"));
+    let new = log.file("new");
+    let old = log.file("old");
     let now = log.now();
-    let (name, new_name) = (b"new".to_vec(), b"old".to_vec());
+    let name = b"new".to_vec();
+    let new_name = b"old".to_vec();
     let mode = RenameMode::Replace;
     let rename = Command::Rename { parent: ROOT, name, new_parent: ROOT, new_name, mode, now };
     assert_eq!(log.attr(&rename).inode, new);
@@ -71,7 +73,8 @@ fn removed_directory_is_readable_but_rejects_creation() {
     log.attr(&Command::RmDir { parent: ROOT, name: b"d".to_vec(), now });
     let list = log.namespace.query(&Query::ReadDir { inode: directory, after: 0, max: 9 });
     assert_eq!(list, Ok(QueryResult::Entries(Vec::new())));
-    let (name, kind) = (b"x".to_vec(), empty_file());
+    let name = b"x".to_vec();
+    let kind = empty_file();
     let create = Command::Create { parent: directory, name, kind, mode: 0, uid: 0, gid: 0, now };
     assert_eq!(log.run(&create), Err(FsError::NotFound));
 }

@@ -20,7 +20,8 @@ fn create_at(log: &mut Log, name: &str, address: u64, size: u64) -> Result<Comma
         delegate: None,
         replicas: 1,
     };
-    let (name, now) = (name.into(), log.now());
+    let name = name.into();
+    let now = log.now();
     log.run(&Command::Create { parent: ROOT, name, kind, mode: 0o600, uid: 0, gid: 0, now })
 }
 
@@ -95,7 +96,8 @@ fn new_entries_inherit_the_consistency_model_of_their_directory() {
     log.set_xattr(ROOT, XATTR_CONSISTENCY, b"lazy").unwrap();
     let directory = log.create_in(ROOT, "d", NewInode::Directory);
     log.run(&Command::RemoveXattr { inode: ROOT, name: XATTR_CONSISTENCY.into(), now: log.now() }).unwrap();
-    let (inside, outside) = (log.create_in(directory, "f", empty_file()), log.file("f"));
+    let inside = log.create_in(directory, "f", empty_file());
+    let outside = log.file("f");
     assert_eq!(log.info(inside).consistency, Consistency::Lazy);
     assert_eq!(log.info(outside).consistency, Consistency::Strict);
     // Decoding recomputes the weights.
@@ -155,7 +157,8 @@ fn overlong_and_invalid_names_are_rejected() {
         (b"a/b", FsError::BadName),
         (b"a\0", FsError::BadName),
     ] {
-        let (name, now) = (name.to_vec(), log.now());
+        let name = name.to_vec();
+        let now = log.now();
         assert_eq!(log.run(&Command::Unlink { parent: ROOT, name, now }), Err(error));
     }
 }

@@ -7,7 +7,8 @@ impl Log {
     fn with_replicated_file(replicas: u8) -> (Self, Inode) {
         let mut log = Self::new();
         log.namespace.set_members([1, 2, 3, 4].into());
-        let (consistency, size) = (Consistency::Strict, 5 << 20);
+        let consistency = Consistency::Strict;
+        let size = 5 << 20;
         let kind = NewInode::File { consistency, address: None, size, delegate: None, replicas };
         let inode = log.create_in(ROOT, "f", kind);
         (log, inode)

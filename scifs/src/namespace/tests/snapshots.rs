@@ -43,7 +43,8 @@ fn restored_state_is_equal_and_behaves_identically() {
     let mut log = sample();
     let mut copy = Namespace::from_snapshot(&log.namespace.snapshot()).unwrap();
     assert_eq!(copy, log.namespace);
-    let (name, now) = (b"next".to_vec(), log.now());
+    let name = b"next".to_vec();
+    let now = log.now();
     let create = Command::Create { parent: ROOT, name, kind: empty_file(), mode: 0, uid: 0, gid: 0, now };
     assert_eq!(copy.apply(100, &create), log.namespace.apply(100, &create));
     assert_eq!(copy, log.namespace);
@@ -71,7 +72,8 @@ fn corrupted_snapshot_is_rejected_or_consistent() {
             read += 1;
             // Any accepted state must be usable.
             let now = Time { seconds: 1, nanos: 0 };
-            let (name, new_name) = (b"d".to_vec(), b"e".to_vec());
+            let name = b"d".to_vec();
+            let new_name = b"e".to_vec();
             let mode = RenameMode::Replace;
             let rename = Command::Rename { parent: ROOT, name, new_parent: 2, new_name, mode, now };
             let _ = namespace.apply(1000, &rename);
@@ -161,11 +163,17 @@ fn inode_with_the_widest_varints_fits_its_weight() {
     let without = log.namespace.snapshot().len();
     // Users can set only atime and mtime freely. The other times come from a clock.
     let time = |seconds| Time { seconds, nanos: 999_999_999 };
-    (node.atime, node.mtime) = (time(i64::MIN), time(i64::MAX));
+    node.atime = time(i64::MIN);
+    node.mtime = time(i64::MAX);
     [node.ctime, node.birth, node.mtime_set_at] = [1, 2, 3].map(|n| time((1 << 34) - n));
-    (node.mode, node.uid, node.gid, node.links) = (0o7777, u32::MAX, u32::MAX, LINKS_MAX);
+    node.mode = 0o7777;
+    node.uid = u32::MAX;
+    node.gid = u32::MAX;
+    node.links = LINKS_MAX;
     let file = node.file_mut().unwrap();
-    (file.size, file.address, file.generation) = (FILE_BYTES_MAX, Some(ADDRESS_FIRST), GENERATION_MAX);
+    file.size = FILE_BYTES_MAX;
+    file.address = Some(ADDRESS_FIRST);
+    file.generation = GENERATION_MAX;
     let widest = |number: u32| (u32::MAX - number, GENERATION_MAX);
     file.layout = layout_of(&(0..20_000).map(widest).collect::<Vec<_>>());
     let weight = node.weight();

@@ -67,7 +67,8 @@ fn attr() -> Attr {
 }
 
 fn commands() -> Vec<Command> {
-    let (name, now) = (b"name".to_vec(), NOW);
+    let name = b"name".to_vec();
+    let now = NOW;
     let changes = AttrChanges {
         mode: Some(0o644),
         uid: Some(7),
@@ -94,7 +95,8 @@ fn commands() -> Vec<Command> {
         WriteReport { inode: INODE_MAX - 1, written, size: u64::MAX, index: u64::MAX, keep_delegation: true };
     let place = ReplicaOp::Place { extent: u32::MAX, members: vec![u32::MAX; REPLICAS_MAX.into()] };
     for mode in [RenameMode::Replace, RenameMode::NoReplace, RenameMode::Exchange] {
-        let (name, new_name) = (name.clone(), b"other".to_vec());
+        let name = name.clone();
+        let new_name = b"other".to_vec();
         all.push(Command::Rename { parent: 1, name, new_parent: 2, new_name, mode, now });
     }
     all.extend([

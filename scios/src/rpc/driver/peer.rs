@@ -40,7 +40,8 @@ pub(super) struct Peer {
 impl Peer {
     pub(super) fn new(id: NodeId, fabric: Arc<dyn Fabric>, metrics: Arc<Metrics>, epoch: Epoch) -> Self {
         let session = Mutex::new(Session::new(epoch));
-        let (next_timeout, down_since) = (AtomicU64::new(u64::MAX), AtomicU64::new(u64::MAX));
+        let next_timeout = AtomicU64::new(u64::MAX);
+        let down_since = AtomicU64::new(u64::MAX);
         Self { id, fabric, metrics, received_bytes: AtomicU64::new(0), session, next_timeout, down_since }
     }
 
@@ -78,7 +79,8 @@ impl Peer {
         message: &Writer,
         body: &[RegionSlice],
     ) -> Result<(), CallError> {
-        let (id, frame) = (self.id, message.frame());
+        let id = self.id;
+        let frame = message.frame();
         let result = match order {
             SendOrder::Urgent => self.fabric.send_urgent(id, frame, body),
             SendOrder::Piggybacked if body.is_empty() => self.fabric.send_piggybacked(id, frame),

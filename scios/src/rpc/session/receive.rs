@@ -135,7 +135,8 @@ impl<C> Session<C> {
         payload: &[u8],
     ) -> Result<Received<'static, C>, Violation> {
         let (code, text) = ErrorCode::from_payload(payload)?;
-        let (kind, peer_epoch) = (header.kind, header.epoch);
+        let kind = header.kind;
+        let peer_epoch = header.epoch;
         if header.flags.has(crate::rpc::frame::Flags::ABOUT_ONE_WAY) {
             return Ok(Received::OneWayRefused { kind, peer_epoch, code });
         }

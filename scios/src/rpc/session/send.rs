@@ -92,7 +92,8 @@ impl<C> Session<C> {
         }
         let outgoing = self.choose_send_path(message, body)?;
         self.one_ways += 1;
-        let (frame_type, flags) = (FrameType::OneWay, Flags::epoch_bound(epoch_bound));
+        let frame_type = FrameType::OneWay;
+        let flags = Flags::epoch_bound(epoch_bound);
         self.prepare_frame(
             outgoing,
             Header { frame_type, flags, kind, deadline_us: 0, id: self.one_ways, epoch: self.epoch },
@@ -129,7 +130,8 @@ impl<C> Session<C> {
                 return Err(error);
             }
         };
-        let (frame_type, flags) = (FrameType::Reply, Flags::epoch_bound(epoch_bound));
+        let frame_type = FrameType::Reply;
+        let flags = Flags::epoch_bound(epoch_bound);
         self.prepare_frame(
             outgoing,
             Header { frame_type, flags, kind, deadline_us: 0, id, epoch: self.epoch },
@@ -267,7 +269,8 @@ impl<C> Session<C> {
         if !self.up || call.state != CallState::Sent {
             return;
         }
-        let (frame_type, flags) = (FrameType::Cancel, Flags(0));
+        let frame_type = FrameType::Cancel;
+        let flags = Flags(0);
         let header =
             Header { frame_type, flags, kind: call.spec.kind, deadline_us: 0, id, epoch: self.epoch };
         self.outbox.push_control(header, &[]);

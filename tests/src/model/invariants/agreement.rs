@@ -45,7 +45,8 @@ fn holders(cluster: &ClusterState<'_>, page: PageId) -> Holders {
             .map(|(no, _)| no)
             .collect()
     };
-    let (shared, exclusive) = (with(PageState::Shared), with(PageState::Exclusive));
+    let shared = with(PageState::Shared);
+    let exclusive = with(PageState::Exclusive);
     match (exclusive.first(), shared.is_empty()) {
         (None, true) => Holders::Untouched,
         (Some(owner), true) if exclusive.len() == 1 => Holders::Exclusive(owner),

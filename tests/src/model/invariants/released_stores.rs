@@ -11,7 +11,8 @@ pub(super) fn check(cluster: &ClusterState<'_>) -> Result<(), Violation> {
         for (no, host) in cluster.hosts().filter(|(_, host)| !host.skip_value_checks) {
             let Some(copy) = host.contents(page) else { continue };
             cluster.oracle.check_bytes(no, page, copy)?;
-            if let Some(submitted) = host.submitted_contents(page).filter(|_| cluster.quiescent)
+            if cluster.quiescent
+                && let Some(submitted) = host.submitted_contents(page)
                 && let Some(other) = first.replace(submitted).filter(|other| *other != submitted)
             {
                 return Err(Violation::Diverged { page, copies: [other, submitted] });

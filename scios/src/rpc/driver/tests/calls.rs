@@ -34,7 +34,9 @@ fn service_can_reply_later() {
 fn callback_can_start_another_call() {
     let nodes = Nodes::new();
     let result = Arc::new(Mutex::new(None));
-    let (rpc, peer, slot) = (nodes.a.rpc.clone(), nodes.b.id, result.clone());
+    let rpc = nodes.a.rpc.clone();
+    let peer = nodes.b.id;
+    let slot = result.clone();
     nodes.a.rpc.call(nodes.b.id, &Add(1), TIMEOUT, move |first| {
         let next = Add(first.unwrap().0);
         rpc.call(peer, &next, TIMEOUT, move |second| {
@@ -125,7 +127,8 @@ fn stale_epoch_is_rejected_and_future_epoch_is_deferred() {
 #[test]
 fn blocking_call_returns_the_reply() {
     let nodes = Nodes::new();
-    let (rpc, peer) = (nodes.a.rpc.clone(), nodes.b.id);
+    let rpc = nodes.a.rpc.clone();
+    let peer = nodes.b.id;
     let done = Arc::new(AtomicBool::new(false));
     let finished = done.clone();
     let caller = std::thread::spawn(move || {

@@ -156,7 +156,8 @@ impl Nodes {
     pub(super) fn new() -> Self {
         let net = SimNet::new(1, SimConfig::default());
         let registry = Registry::new();
-        let (a, b) = (node(&net, 1, &registry), node(&net, 2, &Registry::new()));
+        let a = node(&net, 1, &registry);
+        let b = node(&net, 2, &Registry::new());
         let nodes = Self { net, registry, a, b };
         nodes.connect();
         nodes
@@ -204,7 +205,8 @@ pub(super) type ResultSlot<M> = Arc<Mutex<Option<Result<M, CallError>>>>;
 fn node(net: &SimNet, id: u64, registry: &Registry) -> Node {
     let id = NodeId::new(id).unwrap();
     let fabric: Arc<dyn Fabric> = net.add_node(FabricConfig::new(id));
-    let (rpc, recorder) = (Rpc::with_metrics(Arc::clone(&fabric), registry), Arc::new(Recorder::default()));
+    let rpc = Rpc::with_metrics(Arc::clone(&fabric), registry);
+    let recorder = Arc::new(Recorder::default());
     recorder.serve(&rpc);
     rpc.listen(recorder.clone());
     rpc.start().unwrap();

@@ -30,7 +30,8 @@ fn request_and_reply_can_carry_a_page() {
 
 #[test]
 fn large_bodies_are_reassembled_in_both_directions() {
-    let (request_bytes, reply_bytes) = (300_000, 1_000_000);
+    let request_bytes = 300_000;
+    let reply_bytes = 1_000_000;
     assert!(fetch(request_bytes, reply_bytes) == slice(reply_bytes).to_vec());
 }
 

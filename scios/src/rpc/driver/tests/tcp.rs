@@ -24,7 +24,8 @@ impl Listener for UpListener {
 
 fn node(id: u64) -> (Arc<Rpc>, Arc<Recorder>) {
     let fabric = TcpFabric::new(FabricConfig::new(NodeId::new(id).unwrap())).unwrap();
-    let (rpc, recorder) = (Rpc::new(fabric), Arc::new(Recorder::default()));
+    let rpc = Rpc::new(fabric);
+    let recorder = Arc::new(Recorder::default());
     recorder.serve(&rpc);
     (rpc, recorder)
 }

@@ -137,7 +137,8 @@ fn channels() -> [Arc<Channel>; 2] {
 }
 
 fn started(channel: &Arc<Channel>, page: usize) -> (Arc<Rpc>, Arc<Recorder>) {
-    let (rpc, recorder) = (Rpc::new(Arc::new(Arc::clone(channel))), Arc::new(Recorder::default()));
+    let rpc = Rpc::new(Arc::new(Arc::clone(channel)));
+    let recorder = Arc::new(Recorder::default());
     *recorder.page.lock() = Some(slice(page));
     recorder.serve(&rpc);
     rpc.listen(recorder.clone());
@@ -202,7 +203,9 @@ fn notice_number(line: &str) -> Option<u64> {
 #[test]
 fn peer_added_during_an_epoch_change_gets_the_new_epoch() {
     let [channel, _] = channels();
-    let (rpc, known, done) = (Rpc::new(Arc::new(channel)), AtomicU64::new(0), AtomicBool::new(false));
+    let rpc = Rpc::new(Arc::new(channel));
+    let known = AtomicU64::new(0);
+    let done = AtomicBool::new(false);
     let behind = std::thread::scope(|scope| {
         scope.spawn(|| {
             for view in (1..).take_while(|_| !done.load(Ordering::Acquire)) {

@@ -219,7 +219,8 @@ fn pending_incoming_requests_are_bounded() {
     let mut session = Session::<u32>::new(Epoch(1));
     session.up(Nanos(1));
     let request = |id| {
-        let (frame_type, flags) = (FrameType::Request, Flags(0));
+        let frame_type = FrameType::Request;
+        let flags = Flags(0);
         Header { frame_type, flags, kind: 300, deadline_us: 1000, id, epoch: Epoch(1) }.to_bytes()
     };
     for id in 0..RPC_SERVED_MAX as u64 {

@@ -173,7 +173,8 @@ fn messages_received_during_a_drain_keep_their_order() {
     pair.one_way(A, true, b"3").unwrap();
     pair.one_way(A, false, b"plain").unwrap();
     let late: Vec<_> = pair.sides[A].pipe.drain(..).collect();
-    let (now, session) = (pair.now, &mut pair.sides[B].session);
+    let now = pair.now;
+    let session = &mut pair.sides[B].session;
     session.set_epoch(Epoch(2));
     assert!(session.start_release());
     assert!(!session.start_release(), "only one thread may drain the queue");
@@ -186,7 +187,9 @@ fn messages_received_during_a_drain_keep_their_order() {
     for frame in &late {
         assert_eq!(session.receive(|| now, frame), Ok(Received::Nothing));
     }
-    (0..4).for_each(|_| release(session));
+    for _ in 0..4 {
+        release(session);
+    }
     assert_eq!(seen, [&b"1"[..], b"2", b"3", b"plain"]);
     assert!(!session.start_release());
 }

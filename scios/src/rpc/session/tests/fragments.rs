@@ -15,7 +15,8 @@ fn pattern(bytes: usize) -> Vec<u8> {
 fn messages_of_boundary_lengths_are_reassembled() {
     let max = FRAME_PAYLOAD_BYTES_MAX;
     for bytes in [0, 1, max - 1, max, max + 1, 2 * max - 4, 2 * max - 3, RPC_MESSAGE_BYTES_MAX] {
-        let (request, response) = (pattern(bytes), pattern(bytes / 2 + 1));
+        let request = pattern(bytes);
+        let response = pattern(bytes / 2 + 1);
         let mut pair = Pair::new();
         pair.call(A, &PLAIN, &request, 7);
         assert!(pair.sides[A].pipe.iter().all(|frame| frame.len() <= MESSAGE_BYTES_MAX));

@@ -90,7 +90,8 @@ impl Pair {
                 id
             }
             Err(rejected) => {
-                let (token, result) = (rejected.token, Err(rejected.error));
+                let token = rejected.token;
+                let result = Err(rejected.error);
                 self.sides[from].seen.push(Event::Done { token, result });
                 0
             }
@@ -220,13 +221,15 @@ impl Pair {
             let seen = match one {
                 Received::Nothing => continue,
                 Received::Request { id, message } => {
-                    let (epoch, epoch_bound, payload) =
-                        (message.epoch, message.epoch_bound, message.payload.to_vec());
+                    let epoch = message.epoch;
+                    let epoch_bound = message.epoch_bound;
+                    let payload = message.payload.to_vec();
                     Event::Request { id, epoch, epoch_bound, payload }
                 }
                 Received::OneWay(message) => {
-                    let (epoch, epoch_bound, payload) =
-                        (message.epoch, message.epoch_bound, message.payload.to_vec());
+                    let epoch = message.epoch;
+                    let epoch_bound = message.epoch_bound;
+                    let payload = message.payload.to_vec();
                     Event::OneWay { epoch, epoch_bound, payload }
                 }
                 Received::Completed { token, result } => {

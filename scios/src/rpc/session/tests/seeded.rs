@@ -101,7 +101,8 @@ impl Run {
     }
 
     fn call(&mut self, side: usize) {
-        let (epoch_bound, idempotent) = (self.rng.flip(), self.rng.flip());
+        let epoch_bound = self.rng.flip();
+        let idempotent = self.rng.flip();
         let deadline = Duration::from_millis(1 + self.rng.below(400));
         let spec = CallSpec { kind: 300, epoch_bound, idempotent, deadline };
         let token = self.next * 2 + side as u32;
@@ -113,7 +114,8 @@ impl Run {
     }
 
     fn one_way(&mut self, side: usize) {
-        let (epoch_bound, number) = (self.rng.flip(), self.next);
+        let epoch_bound = self.rng.flip();
+        let number = self.next;
         self.next += 1;
         let payload = self.payload(number);
         // One-way messages may be lost, but never reordered or duplicated.
