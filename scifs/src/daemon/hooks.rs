@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use scios::cluster::{NullStateMachine, Standing, StateMachine, Termination, View};
 use scios::memory::Memory;
 use scios::node::{AnyCluster, IncarnationContext, MembershipHooks};
+use scios::timer::poll_until;
 
 use super::REPLICATE_INTERVAL_DEFAULT;
 use super::drain::DrainService;
@@ -100,10 +101,7 @@ impl DaemonHooks {
 
     /// Blocks until the first incarnation is ready, has ended or has used up `timeout`.
     pub(super) fn wait_until_ready(&self, timeout: Duration) {
-        let start = Instant::now();
-        while self.incarnation(0).is_some_and(|first| !first.is_ready()) && start.elapsed() < timeout {
-            std::thread::sleep(POLL_INTERVAL);
-        }
+        poll_until(POLL_INTERVAL, timeout, || self.incarnation(0).is_none_or(|first| first.is_ready()));
     }
 
     pub(super) fn service(&self) -> Option<&NodeServices> {

@@ -2,12 +2,13 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rustix::io::Errno;
 use scios::cluster::Standing;
 use scios::memory::Memory;
 use scios::node::AnyCluster;
+use scios::timer::poll_until;
 
 use super::capacity::Capacity;
 use super::metadata::Metadata;
@@ -93,13 +94,7 @@ impl Services {
     /// Blocks until all services have applied the view that the local replica of the namespace reflects.
     pub(crate) fn wait_for_view(&self) -> Result<(), Errno> {
         let epoch = self.cluster.with(|cluster| cluster.view().epoch.0);
-        let deadline = Instant::now() + VIEW_TIMEOUT;
-        while self.applied_view.load(Ordering::Acquire) < epoch {
-            if Instant::now() > deadline {
-                return Err(Errno::IO);
-            }
-            std::thread::sleep(VIEW_POLL_INTERVAL);
-        }
-        Ok(())
+        let is_applied = || self.applied_view.load(Ordering::Acquire) >= epoch;
+        if poll_until(VIEW_POLL_INTERVAL, VIEW_TIMEOUT, is_applied) { Ok(()) } else { Err(Errno::IO) }
     }
 }

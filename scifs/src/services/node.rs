@@ -6,8 +6,9 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 use std::{fmt, io};
 
-use crossbeam_channel::{RecvTimeoutError, Sender, bounded, unbounded};
+use crossbeam_channel::{Sender, unbounded};
 use parking_lot::Mutex;
+use scios::timer::Task;
 
 use super::events::{EventLoop, Message, NamespaceObserver};
 use super::frontend::{Flush, Frontend};
@@ -29,8 +30,9 @@ pub struct NodeServices {
     state: NodeState,
     frontend: Arc<dyn Frontend>,
     events: Sender<Message>,
-    stop_housekeeping: Sender<()>,
-    threads: Mutex<Vec<JoinHandle<()>>>,
+    housekeeping: Task,
+    /// Absent after the shutdown.
+    event_thread: Mutex<Option<JoinHandle<()>>>,
 }
 
 impl NodeServices {
@@ -40,21 +42,13 @@ impl NodeServices {
         let event_thread =
             thread::Builder::new().name("file-events".into()).spawn(|| event_loop.run(messages))?;
 
-        let (stop_housekeeping, stopped) = bounded(1);
-        let housekeeping = {
+        let housekeeping = Task::default();
+        housekeeping.start("housekeeping", Some(FLUSH_INTERVAL), {
             let state = state.clone();
             let frontend = Arc::clone(&frontend);
-            move || {
-                while stopped.recv_timeout(FLUSH_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                    flush(&state, &*frontend, Flush::Periodic);
-                }
-                flush(&state, &*frontend, Flush::Final);
-            }
-        };
-        let housekeeping_thread = thread::Builder::new().name("housekeeping".into()).spawn(housekeeping)?;
-
-        let threads = Mutex::new(vec![event_thread, housekeeping_thread]);
-        Ok(Self { state, frontend, events, stop_housekeeping, threads })
+            move || flush(&state, &*frontend, Flush::Periodic)
+        })?;
+        Ok(Self { state, frontend, events, housekeeping, event_thread: Mutex::new(Some(event_thread)) })
     }
 
     /// Returns the services of the active incarnation, or `None` while the node is rejoining.
@@ -117,13 +111,15 @@ impl NodeServices {
     pub fn shutdown(&self) {
         // A request that is still in progress may add to the metadata, or wait for an event.
         self.frontend.shutdown();
-        // Sending fails only on a repeated shutdown.
-        let _ = self.stop_housekeeping.try_send(());
+        // A concurrent shutdown waits for this lock, and so for the final flush.
+        let mut event_thread = self.event_thread.lock();
+        let Some(thread) = event_thread.take() else { return };
+        self.housekeeping.stop_and_wait();
+        self.flush_all();
+        // Sending fails only if the thread has panicked.
         let _ = self.events.send(Message::Shutdown);
-        for thread in self.threads.lock().drain(..) {
-            if thread.join().is_err() {
-                tracing::error!("file system thread panicked");
-            }
+        if thread.join().is_err() {
+            tracing::error!("file system thread panicked");
         }
     }
 }

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use scios::NodeId;
 use scios::rpc::{PendingCall, Rpc};
+use scios::timer::poll_until;
 
 use super::access::find_path;
 use super::limits::{BEGIN_TIMEOUT, END_TIMEOUT, RETRY_DELAY, STEP_TIMEOUT};
@@ -73,13 +74,14 @@ impl Members {
     /// Reserves the members in order, so that one of several competing coordinators gets them all.
     pub(super) fn begin(&self) -> Result<(), Failure> {
         let deadline = Instant::now() + BEGIN_TIMEOUT;
-        let remote = || (0..self.count()).filter(|member| !self.is_local(*member));
-        while remote().filter(|member| !self.services.cluster.keep_connected(self.nodes[*member].0)).count()
-            > 0
-            && Instant::now() < deadline
-        {
-            std::thread::sleep(RETRY_DELAY);
-        }
+        // A member that cannot be reached in time makes its first step fail.
+        poll_until(RETRY_DELAY, BEGIN_TIMEOUT, || {
+            let mut are_connected = true;
+            for member in (0..self.count()).filter(|member| !self.is_local(*member)) {
+                are_connected &= self.services.cluster.keep_connected(self.nodes[member].0);
+            }
+            are_connected
+        });
         for member in 0..self.count() {
             while let Err(failure) = self.call(member, Step::Begin) {
                 if failure.error != CutError::Busy || Instant::now() >= deadline {

@@ -4,10 +4,11 @@
 //! the local page cache to be invalidated.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use fuser::ReplyAttr;
 use rustix::io::Errno;
+use scios::timer::poll_until;
 
 use super::eof;
 use super::resize::{AttemptError, AttemptResult, Resize, Resized};
@@ -51,14 +52,11 @@ pub(crate) fn truncate(
 /// Such a thread may be blocked until the reply, while the truncation needs it to make progress. EINTR breaks
 /// the cycle. It occurs at most once per file, since later invalidations use a dedicated thread.
 fn wait_for_inline_invalidations(file: &File) -> Result<(), Errno> {
-    let started = Instant::now();
-    while !file.kernel().prepare_resize() {
-        if started.elapsed() > INVALIDATION_TIMEOUT {
-            return Err(Errno::INTR);
-        }
-        std::thread::sleep(POLL_INTERVAL);
+    if poll_until(POLL_INTERVAL, INVALIDATION_TIMEOUT, || file.kernel().prepare_resize()) {
+        Ok(())
+    } else {
+        Err(Errno::INTR)
     }
-    Ok(())
 }
 
 fn submit(state: &Arc<MountState>, resize: Resize<Attr>) {

@@ -24,6 +24,7 @@ use scifs_abi as abi;
 use scios::Nanos;
 use scios::limits::PAGE_BYTES;
 use scios::metrics::Registry;
+use scios::timer::poll_until;
 use scios::verbs::PollHook;
 use thiserror::Error;
 
@@ -397,11 +398,8 @@ impl Vm {
         for process in processes.iter() {
             self.serve_all(process, process.poisoned(growth, usize::MAX));
         }
-        let started = Instant::now();
-        let waiting = |process: &Arc<Process>| !process.poisoned(growth, 1).is_empty();
-        while processes.iter().any(waiting) && started.elapsed() < RESTORE_TIMEOUT {
-            std::thread::sleep(Duration::from_micros(200));
-        }
+        let is_restored = |process: &Arc<Process>| process.poisoned(growth, 1).is_empty();
+        poll_until(Duration::from_micros(200), RESTORE_TIMEOUT, || processes.iter().all(is_restored));
     }
 
     /// Write-protects pages in one process. Returns false if mapping changes or a fork delay this for so long
