@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use scifs_tests::cluster::{Rng, Setup, SimNode, World};
 use scifs_tests::invariants::Event;
-use scios::cluster::{Cluster, RecoveryState, Termination};
+use scios::cluster::{Cluster, Predecessor, RecoveryState, Termination};
 use scios::verbs::Fabric;
 use scios::verbs::sim::SimConfig;
 
@@ -110,4 +110,26 @@ fn old_cluster_that_kept_running_is_fenced_once_it_is_reachable() {
     assert_eq!(old.cluster.with(Cluster::rejoin_addresses), [new.fabric.address()]);
     assert!(new.has_lease() && commands(new).is_empty());
     world.check(&Event::End).unwrap();
+}
+
+/// Checkpoints are compared by log index, so claiming more would let the majority's image be overwritten.
+#[test]
+fn recovery_claims_the_history_of_the_old_cluster_only_as_far_as_it_was_committed() {
+    let mut world = cluster_of(3);
+    let ids: Vec<_> = world.nodes.iter().map(|node| node.id).collect();
+    assert_eq!(world.leader(), Some(ids[0]));
+    world.run(Duration::from_secs(1), |_| false).unwrap();
+    let old = world.nodes[0].cluster.view().cluster;
+    let committed = world.nodes[0].cluster.applied();
+
+    world.net.partition(&ids[..1], &ids[1..]);
+    for command in 1..=20 {
+        world.nodes[0].propose(command, LONG);
+    }
+    world.crash(ids[1]);
+    world.crash(ids[2]);
+    search(&mut world, 0, Some(RECOVERED));
+    wait_until_recovered(&mut world, RECOVERED);
+    assert_eq!(commands(&world.nodes[0]).len(), 20);
+    assert_eq!(world.nodes[0].cluster.view().predecessors, [Predecessor { cluster: old, index: committed }]);
 }

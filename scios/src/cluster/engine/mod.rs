@@ -337,7 +337,8 @@ impl<M: StateMachine> Cluster<M> {
         raft.force_sole_voter(proposer)?;
         let missing = view.members().filter(|member| !plan.includes(member.id));
         let removals = missing.map(|member| Command::Remove { id: member.id, cause: Cause::Dead });
-        for command in std::iter::once(Command::Recover { cluster: plan.cluster }).chain(removals) {
+        let recover = Command::Recover { cluster: plan.cluster, committed: plan.committed };
+        for command in std::iter::once(recover).chain(removals) {
             let entry = Entry { proposer, sequence: 0, low_watermark: 0, command };
             raft.force_command(entry.encode().map_err(|error| FatalError(error.to_string()))?)?;
         }

@@ -24,8 +24,16 @@ struct Search {
     started_at: Nanos,
     /// When a survivor was last known to hold a lease, or else `started_at`.
     lease_seen_at: Nanos,
-    /// The time and content of each survivor's latest reply.
-    replies: BTreeMap<NodeId, (Nanos, LogPosition, String)>,
+    replies: BTreeMap<NodeId, Reply>,
+}
+
+/// A survivor's latest reply to a probe.
+#[derive(Debug)]
+struct Reply {
+    received_at: Nanos,
+    position: LogPosition,
+    applied: u64,
+    address: String,
 }
 
 #[derive(Debug, Default)]
@@ -92,7 +100,7 @@ impl Recovery {
         let (now, failure) = (cx.now(), cx.timing().failure);
         let search_time = SEARCH_TIME_MIN.max(failure / 4);
         let search = self.search.as_mut()?;
-        search.replies.retain(|_, (at, ..)| now.since(*at) <= search_time);
+        search.replies.retain(|_, reply| now.since(reply.received_at) <= search_time);
         let lease_was_renewed = search.lease_seen_at > search.started_at + failure;
         if lease_was_renewed || raft.is_quorum(search.replies.keys().copied()) {
             (self.search, self.state) = (None, RecoveryState::HasQuorum);
@@ -107,9 +115,11 @@ impl Recovery {
                 .collect()
         };
         self.state = RecoveryState::Planned { survivors: names(true), missing: names(false) };
-        let (position, leader) = replies.iter().map(|(id, (_, position, _))| (*position, *id)).max()?;
-        let survivors = replies.into_iter().map(|(id, (.., address))| Contact { id, address }).collect();
-        Some((leader, RecoveryPlan { cluster: cluster?, position, survivors }))
+        let (position, leader) = replies.iter().map(|(id, reply)| (reply.position, *id)).max()?;
+        let committed = replies.values().map(|reply| reply.applied).max()?;
+        let survivors =
+            replies.into_iter().map(|(id, reply)| Contact { id, address: reply.address }).collect();
+        Some((leader, RecoveryPlan { cluster: cluster?, position, committed, survivors }))
     }
 
     pub(crate) fn on_message(
@@ -125,9 +135,9 @@ impl Recovery {
             RecoveryMessage::Probe if view.contains(cx.id()) => {
                 cx.send(from, Payload::Recovery(reply(cx, raft, lease)));
             }
-            RecoveryMessage::ProbeReply { position, has_lease, address } => {
+            RecoveryMessage::ProbeReply { position, applied, has_lease, address } => {
                 let search = self.search.as_mut().filter(|search| search.replies.len() < MEMBERS_MAX)?;
-                search.replies.insert(from, (cx.now(), position, address));
+                search.replies.insert(from, Reply { received_at: cx.now(), position, applied, address });
                 if has_lease {
                     search.lease_seen_at = cx.now();
                 }
@@ -196,7 +206,12 @@ impl Recovery {
 
 fn reply(cx: &Context, raft: &RaftNode, lease: &MemberLease) -> RecoveryMessage {
     let address = cx.config().address.text.clone();
-    RecoveryMessage::ProbeReply { position: raft.position(), has_lease: lease.is_valid(cx.now()), address }
+    RecoveryMessage::ProbeReply {
+        position: raft.position(),
+        applied: raft.applied(),
+        has_lease: lease.is_valid(cx.now()),
+        address,
+    }
 }
 
 fn broadcast(cx: &mut Context, message: &RecoveryMessage) {

@@ -123,6 +123,7 @@ pub(super) enum RecoveryMessage {
     Probe,
     ProbeReply {
         position: LogPosition,
+        applied: u64,
         has_lease: bool,
         #[serde(with = "Bounded::<ADDRESS_BYTES_MAX>")]
         address: String,
@@ -139,6 +140,8 @@ pub(super) struct RecoveryPlan {
     pub(super) cluster: u64,
     /// The end of the log that the new cluster continues.
     pub(super) position: LogPosition,
+    /// The highest index that a survivor has applied. See `Predecessor::index`.
+    pub(super) committed: u64,
     #[serde(with = "Bounded::<MEMBERS_MAX>")]
     pub(super) survivors: Vec<Contact>,
 }

@@ -49,8 +49,9 @@ fn examples() -> Vec<(Payload, &'static [u8])> {
     let contact = Contact { id: id(5), address: "h".into() };
     let accepted = JoinReply::Accepted { number: 2, contacts: vec![contact.clone()] };
     let position = LogPosition { term: 3, index: 4 };
-    let plan = RecoveryPlan { cluster: 2, position, survivors: vec![contact.clone()] };
-    let probe_reply = RecoveryMessage::ProbeReply { position, has_lease: true, address: "h".into() };
+    let plan = RecoveryPlan { cluster: 2, position, committed: 2, survivors: vec![contact.clone()] };
+    let probe_reply =
+        RecoveryMessage::ProbeReply { position, applied: 2, has_lease: true, address: "h".into() };
     let renew = RenewRequest { sent_at, free: 6, load: 7, spill, cursor, unreachable: vec![id(8)] };
     let inquiry = Inquiry { round: 2, candidate: Some(Address::new("h")), former_cluster: Some(3) };
     let answer = |affiliation| Payload::Answer(Answer { round: 2, address: Address::new("h"), affiliation });
@@ -82,9 +83,9 @@ fn examples() -> Vec<(Payload, &'static [u8])> {
         (Payload::ReadLeaseRevoke, &[14]),
         (Payload::ReadLeaseRevokeAck, &[15]),
         (Payload::Recovery(RecoveryMessage::Probe), &[16, 0]),
-        (Payload::Recovery(probe_reply), &[16, 1, 3, 4, 1, 1, b'h']),
-        (Payload::Recovery(RecoveryMessage::Lead(plan.clone())), &[16, 2, 2, 3, 4, 1, 5, 1, b'h']),
-        (Payload::Recovery(RecoveryMessage::Recovered(plan)), &[16, 3, 2, 3, 4, 1, 5, 1, b'h']),
+        (Payload::Recovery(probe_reply), &[16, 1, 3, 4, 2, 1, 1, b'h']),
+        (Payload::Recovery(RecoveryMessage::Lead(plan.clone())), &[16, 2, 2, 3, 4, 2, 1, 5, 1, b'h']),
+        (Payload::Recovery(RecoveryMessage::Recovered(plan)), &[16, 3, 2, 3, 4, 2, 1, 5, 1, b'h']),
     ]
 }
 
@@ -142,7 +143,7 @@ fn log_entries_match_their_golden_bytes() {
         (Command::Remove { id: id(5), cause: Cause::Left }, &[2, 5, 1]),
         (Command::Machine(vec![5]), &[3, 1, 5]),
         (Command::MessageLoss { departures_seen: 5 }, &[4, 5]),
-        (Command::Recover { cluster: 6 }, &[5, 6]),
+        (Command::Recover { cluster: 6, committed: 7 }, &[5, 6, 7]),
         (Command::Ready { first: 7 }, &[6, 7]),
         (Command::Describe { memory: 8, is_persistent: true }, &[7, 8, 1]),
         (Command::SetPhase { phase: ClusterPhase::Ended, newest: 3 }, &[8, 2, 3]),

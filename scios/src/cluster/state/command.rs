@@ -53,7 +53,8 @@ pub(crate) enum Command {
     /// `departures_seen`.
     MessageLoss { departures_seen: u64 },
     /// Gives the cluster a new ID in a forced recovery. Only the leader of the recovery appends this.
-    Recover { cluster: u64 },
+    /// `committed` becomes `Predecessor::index`.
+    Recover { cluster: u64, committed: u64 },
     /// Marks the proposer as ready. It has the memory of its incarnations from member number `first` on.
     Ready { first: u32 },
     /// Updates the fields of the same names in the proposer's `Member`.

@@ -154,8 +154,8 @@ impl State {
                 self.forget(id);
                 Outcome::Changed
             }
-            Command::Recover { cluster } => {
-                Arc::make_mut(&mut self.view).recover(cluster, index);
+            Command::Recover { cluster, committed } => {
+                Arc::make_mut(&mut self.view).recover(cluster, committed);
                 machine.recovered();
                 Outcome::Changed
             }

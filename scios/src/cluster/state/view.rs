@@ -62,7 +62,8 @@ pub enum ClusterPhase {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Predecessor {
     pub cluster: u64,
-    /// The log index of the recovery. What the old cluster did from there on is lost.
+    /// The last log index that the survivors knew to be committed. Up to it the two clusters have the same
+    /// history. The recovery keeps later entries too, but the old cluster may have replaced those.
     pub index: u64,
 }
 
@@ -163,7 +164,7 @@ impl View {
         self.members.remove(&self.numbers.remove(&id)?)
     }
 
-    /// Gives the cluster a new ID in the forced recovery at the log index `index`.
+    /// Gives the cluster a new ID in a forced recovery. See [`Predecessor::index`].
     pub(super) fn recover(&mut self, cluster: u64, index: u64) {
         if self.predecessors.len() == RECOVERIES_REMEMBERED_MAX {
             self.predecessors.remove(0);
