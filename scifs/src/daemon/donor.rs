@@ -60,7 +60,9 @@ impl Donor {
         let dir = state.map(|state| StateDir::open(state, config.join.is_empty())).transpose()?;
         let image = dir.as_ref().map(StateDir::latest).transpose()?.flatten();
         if let Some(dir) = &dir {
-            config.founding.remembered = dir.remembered()?;
+            let last = dir.last_cluster()?;
+            config.founding.remembered = last.members;
+            config.founding.saved = image.as_ref().and_then(|image| image.save_point(last.ended));
             config.founding.data = image.as_ref().map(Image::version).unwrap_or_default();
         }
         let root_attrs = image.as_ref().map_or_else(empty_root, unrestored_root);

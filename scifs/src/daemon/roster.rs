@@ -1,5 +1,6 @@
 //! Keeps the addresses of the other members in `state=`. After a restart, the node asks them whether the
-//! cluster is still running before it creates another from its image.
+//! cluster is still running before it creates another from its image. Once the cluster has ended, the file
+//! records that instead.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
@@ -14,9 +15,21 @@ use scios::timer::Task;
 
 const FILE_NAME: &str = "members";
 
+/// Precedes the ID of a cluster that has ended.
+const ENDED_PREFIX: &str = "ended=";
+
+/// What a node knew about its cluster when it stopped.
+#[derive(Debug, Default)]
+pub(super) struct LastCluster {
+    /// The addresses of the other members.
+    pub(super) members: Vec<String>,
+    /// The ID of the cluster, if it had ended. There are no members then.
+    pub(super) ended: Option<u64>,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Roster {
-    /// One address per line, according to the latest view.
+    /// The contents of the file, according to the latest view.
     current: Mutex<String>,
     /// Absent without `state=`, and while the node starts. The lock is held while the file is written.
     file: Mutex<Option<RosterFile>>,
@@ -32,13 +45,21 @@ struct RosterFile {
 }
 
 impl Roster {
-    /// Returns the addresses that were saved in `dir`.
-    pub(super) fn read(dir: &Path) -> io::Result<Vec<String>> {
-        match fs::read_to_string(dir.join(FILE_NAME)) {
-            Ok(text) => Ok(text.split_whitespace().map(String::from).collect()),
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
-            Err(error) => Err(error),
+    /// Returns what was saved in `dir`.
+    pub(super) fn read(dir: &Path) -> io::Result<LastCluster> {
+        let text = match fs::read_to_string(dir.join(FILE_NAME)) {
+            Ok(text) => text,
+            Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
+            Err(error) => return Err(error),
+        };
+        let mut last = LastCluster::default();
+        for line in text.split_whitespace() {
+            match line.strip_prefix(ENDED_PREFIX) {
+                Some(cluster) => last.ended = cluster.parse().ok(),
+                None => last.members.push(line.into()),
+            }
         }
+        Ok(last)
     }
 
     /// Saves the addresses in `dir`, now and whenever they change.
@@ -56,8 +77,10 @@ impl Roster {
 
     pub(super) fn on_view(&self, own: NodeId, view: &View) {
         let mut lines = String::new();
-        // A cluster that has ended cannot be running anywhere.
-        if view.phase != ClusterPhase::Ended {
+        if view.phase == ClusterPhase::Ended {
+            // The cluster cannot be running anywhere, but a member that was cut off may still wait for it.
+            lines = format!("{ENDED_PREFIX}{}\n", view.cluster);
+        } else {
             for member in view.members().filter(|member| member.id != own) {
                 lines += &member.address;
                 lines.push('\n');

@@ -18,7 +18,7 @@ use thiserror::Error;
 
 use super::control::mounts;
 use super::incarnation::FOUNDER;
-use super::roster::Roster;
+use super::roster::{LastCluster, Roster};
 use crate::checkpoint::image::{Ancestry, Image, ImageError, XATTR_ANCESTRY};
 use crate::checkpoint::restore::{Restore, RestoreError};
 use crate::namespace::{Attr, Command, Query, QueryResult, ROOT, RootAttrs, Time, XattrMode};
@@ -127,8 +127,7 @@ impl StateDir {
         StateError::Io { dir: self.config.dir.clone(), source }
     }
 
-    /// Returns the addresses of the other members when this node stopped, unless their cluster ended then.
-    pub(super) fn remembered(&self) -> Result<Vec<String>, StateError> {
+    pub(super) fn last_cluster(&self) -> Result<LastCluster, StateError> {
         Roster::read(&self.config.dir).map_err(|error| self.failed(error))
     }
 

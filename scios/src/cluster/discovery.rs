@@ -20,6 +20,8 @@ pub struct Discovery {
     pub dead: Vec<Address>,
     /// The data from which this node would start a cluster.
     pub data: DataVersion,
+    /// Where that data was saved, if it is known.
+    pub saved: Option<SavePoint>,
     /// The cluster that has expelled this node. The node joins no other, because its programs still refer to
     /// that cluster's state.
     pub former_cluster: Option<u64>,
@@ -33,6 +35,17 @@ pub struct DataVersion {
     pub generation: u64,
     /// The log index at which the last of them saved it.
     pub index: u64,
+}
+
+/// The point in a cluster's history at which a node saved its data. It tells a member that was cut off from
+/// that cluster what it has missed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SavePoint {
+    pub cluster: u64,
+    /// A committed index of the cluster's log.
+    pub index: u64,
+    /// The cluster then ended, so the data is complete.
+    pub is_final: bool,
 }
 
 /// A listen address. Nodes may spell the same address differently, so it comes with its resolution.
@@ -94,6 +107,8 @@ pub(super) struct Inquiry {
     pub(super) candidate: Option<Address>,
     /// See [`Discovery::former_cluster`].
     pub(super) former_cluster: Option<u64>,
+    /// See [`Discovery::saved`].
+    pub(super) saved: Option<SavePoint>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -143,4 +158,10 @@ pub(super) enum Obstacle {
          that cluster, stop it with scifs leave --force and start it again"
     )]
     OtherCluster,
+    #[error(
+        "was cut off from its cluster, and lacks changes that this node's checkpoint has; restore its \
+         connection to the voters, or, if they are gone, stop it with scifs leave --force and start it \
+         again, so that the cluster continues from the checkpoint"
+    )]
+    Outdated,
 }

@@ -37,7 +37,7 @@ mod status;
 mod timing;
 
 pub use self::api::{Config, Effect, Input, JoinError, ProposeError, RecoveryState, Standing, Termination};
-pub use self::discovery::{Address, DataVersion, Discovery};
+pub use self::discovery::{Address, DataVersion, Discovery, SavePoint};
 pub use self::driver::{ClusterNode, Decision, Watcher};
 pub use self::engine::Cluster;
 pub use self::message::{Announcement, ClusterMessage};

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::{NodeError, address};
 use crate::NodeId;
 use crate::auth::Secret;
-use crate::cluster::{Address, DataVersion, Discovery};
+use crate::cluster::{Address, DataVersion, Discovery, SavePoint};
 use crate::limits::NODE_NAME_BYTES_MAX;
 use crate::metrics::Registry;
 use crate::verbs::rdma::RdmaFabric;
@@ -61,6 +61,7 @@ pub struct FoundingConfig {
     pub remembered: Vec<String>,
     pub dead: Vec<String>,
     pub data: DataVersion,
+    pub saved: Option<SavePoint>,
 }
 
 impl NodeConfig {
@@ -101,6 +102,7 @@ impl NodeConfig {
             remembered: identify(&self.founding.remembered),
             dead: identify(&self.founding.dead),
             data: self.founding.data,
+            saved: self.founding.saved,
             former_cluster: None,
         }
     }

@@ -160,7 +160,7 @@ impl Run {
         let listed: Vec<_> = nodes.iter().map(|node| Address::new(&node.fabric.address())).collect();
         let dead = if self.plan.ignores_silence { listed.clone() } else { Vec::new() };
         let Disk { remembered, data } = self.disks[host].clone();
-        self.world.restart_with(host, Discovery { listed, remembered, dead, data, former_cluster: None });
+        self.world.restart_with(host, Discovery { listed, remembered, dead, data, ..Discovery::default() });
     }
 
     /// Boots all machines in random order. They must form one cluster, from the newest listed data.

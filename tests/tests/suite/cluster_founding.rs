@@ -5,7 +5,7 @@ use std::time::Duration;
 use scifs_tests::cluster::{Restarts, World, first_failure, run_simulations};
 use scifs_tests::invariants::across_clusters;
 use scios::NodeId;
-use scios::cluster::{Address, ClusterPhase, DataVersion, Discovery, JoinError, Termination};
+use scios::cluster::{Address, ClusterPhase, DataVersion, Discovery, JoinError, SavePoint, Termination};
 use scios::sample_size;
 use scios::verbs::Fabric;
 
@@ -73,6 +73,48 @@ fn a_dead_machine_that_is_declared_on_one_node_holds_up_no_other() {
     world.restart_with(0, Discovery { dead: listed[2..].to_vec(), listed, ..Discovery::default() });
     assert!(world.run(LONG, World::is_converged).unwrap(), "{world:?}");
     assert_eq!(world.nodes[0].cluster.view().member_by_number(1).unwrap().id, world.nodes[1].id);
+}
+
+/// Cuts off the first of three members. The others expel it, save their data and restart.
+fn restart_majority_without_first(is_final: bool) -> World {
+    let mut world = cluster_of(3);
+    let ids = ids(&world);
+    world.net.partition(&ids[..1], &ids[1..]);
+    assert!(world.run(LONG, |world| world.nodes[1].cluster.view().len() == 2).unwrap(), "{world:?}");
+    let cluster = world.nodes[1].cluster.view().cluster;
+    let index = world.nodes[1].cluster.applied();
+    let discovery = Discovery {
+        listed: addresses(&world),
+        data: DataVersion { generation: 1, index },
+        saved: Some(SavePoint { cluster, index, is_final }),
+        ..Discovery::default()
+    };
+    world.invariants = across_clusters();
+    world.restart_with(1, discovery.clone());
+    world.restart_with(2, discovery);
+    world.net.heal();
+    world
+}
+
+#[test]
+fn a_member_that_missed_the_end_of_its_cluster_does_not_hold_up_the_next() {
+    let mut world = restart_majority_without_first(true);
+    let former_cluster = Some(world.nodes[0].cluster.view().cluster);
+    assert!(world.run(LONG, |world| world.nodes[0].end().is_some()).unwrap(), "{world:?}");
+    assert!(matches!(world.nodes[0].end(), Some(Termination::Expelled { .. })), "{world:?}");
+    // The daemon now tries to rejoin.
+    world.restart_with(0, Discovery { listed: addresses(&world), former_cluster, ..Discovery::default() });
+    let is_serving = |world: &World| world.nodes[1..].iter().all(|node| node.has_lease());
+    assert!(world.run(LONG, is_serving).unwrap(), "{world:?}");
+}
+
+#[test]
+fn recovery_is_not_advised_on_a_member_that_missed_a_checkpoint() {
+    let mut world = restart_majority_without_first(false);
+    // The cluster has not ended, so it may be running elsewhere.
+    assert!(!world.run(LONG, |world| world.nodes[0].end().is_some()).unwrap(), "{world:?}");
+    let message = waiting_for(&world, 1);
+    assert!(message.starts_with("sim-1:7000 was cut off") && !message.contains("recover"), "{message}");
 }
 
 #[test]

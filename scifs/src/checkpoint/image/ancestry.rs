@@ -6,7 +6,7 @@
 
 use std::hash::Hasher;
 
-use scios::cluster::{DataVersion, View};
+use scios::cluster::{DataVersion, SavePoint, View};
 use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_64;
 
@@ -107,6 +107,12 @@ impl Ancestry {
         }
         let digest = digest(image);
         self.steps.iter().any(|step| step.digest == Some(digest))
+    }
+
+    /// Returns where a stamped image was written. `ended` is a cluster whose end this node has seen.
+    pub(super) fn save_point(&self, ended: Option<u64>) -> Option<SavePoint> {
+        let Step { cluster, index, .. } = self.place()?;
+        Some(SavePoint { cluster, index, is_final: ended == Some(cluster) })
     }
 
     /// Ranks an image among those of other nodes. Unstamped ones come last, in the order of their `time`.

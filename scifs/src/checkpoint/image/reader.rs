@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{FlockOperation, Mode, OFlags, flock};
 use rustix::io::Errno;
-use scios::cluster::DataVersion;
+use scios::cluster::{DataVersion, SavePoint};
 use scios::limits::PAGE_BYTES;
 
 use super::format::{BLOCK_BYTES, BadHeader, Catalog, HEADER_BYTES, HEADER_COPIES, Header, Page, checksum};
@@ -143,6 +143,11 @@ impl Image {
     /// Ranks the image among those of other nodes, of which the greatest starts the cluster.
     pub fn version(&self) -> DataVersion {
         Ancestry::of(&self.catalog.tree[0]).version(self.time)
+    }
+
+    /// Returns where a node with `state=` wrote the image. `ended` is a cluster whose end that node has seen.
+    pub fn save_point(&self, ended: Option<u64>) -> Option<SavePoint> {
+        Ancestry::of(&self.catalog.tree[0]).save_point(ended)
     }
 
     pub fn catalog(&self) -> &Catalog {

@@ -204,7 +204,7 @@ impl<M: StateMachine> Cluster<M> {
         let ClusterMessage { cluster, payload } = message;
         let (cx, raft, state) = (&mut self.cx, self.raft.as_ref(), self.replica.state());
         match payload {
-            Payload::Inquiry(inquiry) => self.answer(from, &inquiry),
+            Payload::Inquiry(inquiry) => return Ok(self.on_inquiry(from, &inquiry)),
             Payload::Answer(answer) => {
                 return Ok(self.lifecycle.joiner().and_then(|joiner| joiner.on_answer(cx, from, answer)));
             }
@@ -237,18 +237,23 @@ impl<M: StateMachine> Cluster<M> {
         Ok(None)
     }
 
-    /// Tells a starting node whether this one is in a cluster.
-    fn answer(&mut self, to: NodeId, inquiry: &Inquiry) {
+    /// Tells a starting node whether this one is in a cluster, unless the inquiry shows that it no longer is.
+    fn on_inquiry(&mut self, from: NodeId, inquiry: &Inquiry) -> Option<Transition> {
         let affiliation = match self.lifecycle.joiner() {
             Some(joiner) => joiner.on_inquiry(inquiry),
             None => {
                 let view = self.replica.view();
                 let quorum = self.monitor.quorum(self.cx.now(), &self.cx, self.raft.as_ref(), view);
-                membership::member_affiliation(&self.cx, view, &quorum, to, inquiry)
+                if membership::has_missed_end(&self.cx, view, &quorum, inquiry) {
+                    let reason = "the other members saved the files and shut down while it was cut off";
+                    return Some(Transition::End(Lifecycle::expulsion(reason)));
+                }
+                membership::member_affiliation(&self.cx, view, &quorum, self.applied(), from, inquiry)
             }
         };
         let address = self.cx.config().address.clone();
-        self.cx.send(to, Payload::Answer(Answer { round: inquiry.round, address, affiliation }));
+        self.cx.send(from, Payload::Answer(Answer { round: inquiry.round, address, affiliation }));
+        None
     }
 
     fn on_member_message(&mut self, from: NodeId, payload: Payload) -> Result<(), FatalError> {

@@ -90,6 +90,7 @@ impl Census {
             round: self.round,
             candidate: self.is_candidate().then(|| self.address.clone()),
             former_cluster: cx.config().discovery.former_cluster,
+            saved: cx.config().discovery.saved,
         }
     }
 

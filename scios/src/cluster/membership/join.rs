@@ -297,13 +297,18 @@ pub(crate) fn member_affiliation(
     cx: &Context,
     view: &View,
     quorum: &Quorum,
+    applied: u64,
     from: NodeId,
     inquiry: &Inquiry,
 ) -> Affiliation {
+    let has_missed_checkpoint =
+        inquiry.saved.is_some_and(|saved| saved.cluster == view.cluster && saved.index > applied);
     let obstacle = if !view.contains(cx.id()) || view.cluster != cx.cluster() {
         Obstacle::Joining
     } else if inquiry.former_cluster.is_some_and(|former| !view.continues(former)) {
         Obstacle::OtherCluster
+    } else if *quorum != Quorum::Reached && has_missed_checkpoint {
+        Obstacle::Outdated
     } else if view.phase != ClusterPhase::Running && !view.contains(from) {
         Obstacle::Stopping
     } else if *quorum != Quorum::Reached {
@@ -312,6 +317,15 @@ pub(crate) fn member_affiliation(
         return Affiliation::Open { cluster: view.cluster };
     };
     Affiliation::Closed(obstacle)
+}
+
+/// Returns whether an inquiry shows that the cluster has ended without this member. Nobody else is left to
+/// tell it so, and it would keep the sender from founding the next cluster.
+pub(crate) fn has_missed_end(cx: &Context, view: &View, quorum: &Quorum, inquiry: &Inquiry) -> bool {
+    let has_ended = inquiry.saved.is_some_and(|saved| saved.cluster == cx.cluster() && saved.is_final);
+    // A member that takes part in the end may lag, and has no quorum for a moment when the leader leaves.
+    let is_cut_off = matches!(quorum, Quorum::Lost { since, .. } if *since >= cx.timing().failure);
+    has_ended && is_cut_off && view.phase != ClusterPhase::Ended
 }
 
 pub(super) fn timed_out(waited: Duration, why: String) -> Transition {

@@ -3,7 +3,7 @@
 use raft::eraftpb::{self, MessageType};
 
 use super::*;
-use crate::cluster::discovery::{Address, DataVersion, Obstacle, Rank, Seed, SeedKind};
+use crate::cluster::discovery::{Address, DataVersion, Obstacle, Rank, SavePoint, Seed, SeedKind};
 use crate::cluster::raft::Change;
 use crate::cluster::state::{Cause, ClusterPhase, Command, Entry, NullStateMachine, State};
 use crate::rpc::codec::{decode, to_bytes};
@@ -53,13 +53,14 @@ fn examples() -> Vec<(Payload, &'static [u8])> {
     let probe_reply =
         RecoveryMessage::ProbeReply { position, applied: 2, has_lease: true, address: "h".into() };
     let renew = RenewRequest { sent_at, free: 6, load: 7, spill, cursor, unreachable: vec![id(8)] };
-    let inquiry = Inquiry { round: 2, candidate: Some(Address::new("h")), former_cluster: Some(3) };
+    let saved = Some(SavePoint { cluster: 4, index: 5, is_final: true });
+    let inquiry = Inquiry { round: 2, candidate: Some(Address::new("h")), former_cluster: Some(3), saved };
     let answer = |affiliation| Payload::Answer(Answer { round: 2, address: Address::new("h"), affiliation });
     let rank = Some(Rank { data: DataVersion { generation: 3, index: 4 }, is_first: true });
     let address = Address { text: "i".into(), resolved: vec!["10.0.0.1:7".parse().unwrap()] };
     let free = Affiliation::Free { rank, seeds: vec![Seed { address, kind: SeedKind::Dead }] };
     vec![
-        (Payload::Inquiry(inquiry), &[17, 2, 1, 1, b'h', 0, 1, 3]),
+        (Payload::Inquiry(inquiry), &[17, 2, 1, 1, b'h', 0, 1, 3, 1, 4, 5, 1]),
         (answer(free), &[18, 2, 1, b'h', 0, 0, 1, 3, 4, 1, 1, 1, b'i', 1, 0, 10, 0, 0, 1, 7, 2]),
         (answer(Affiliation::Open { cluster: 9 }), &[18, 2, 1, b'h', 0, 1, 9]),
         (answer(Affiliation::Closed(Obstacle::Stopping)), &[18, 2, 1, b'h', 0, 2, 2]),
