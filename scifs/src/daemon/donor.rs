@@ -4,6 +4,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use scios::cluster::Address;
 use scios::node::{Node, NodeConfig};
 
 use super::checkpointer::Checkpointer;
@@ -90,11 +91,12 @@ impl Donor {
         Ok(donor)
     }
 
-    /// Warns a founder without `join=` that its former members, which it did not wait for, may have newer
-    /// data.
+    /// Warns a founder without `join=` that its former members on loopback, which it did not wait for, may
+    /// have newer data.
     fn warn_if_founded_alone(&self, startup: &Startup) {
         let config = self.node.config();
-        let former = &config.founding.remembered;
+        let mut former = config.founding.remembered.clone();
+        former.retain(|address| Address::new(address).is_loopback());
         if config.join.is_empty() && !former.is_empty() && self.node.status().number == Some(FOUNDER) {
             startup.report(&format!(
                 "starting from this node's checkpoint, although its cluster last also ran on {}, which may \

@@ -69,7 +69,7 @@ impl Address {
         self.text == other.text || self.resolved.iter().any(|socket| other.resolved.contains(socket))
     }
 
-    pub(crate) fn is_loopback(&self) -> bool {
+    pub fn is_loopback(&self) -> bool {
         self.resolved.iter().any(|socket| socket.ip().is_loopback())
     }
 }

@@ -59,6 +59,33 @@ fn a_restarted_founder_waits_for_silent_members_and_names_them() {
 }
 
 #[test]
+fn a_founder_without_a_list_waits_for_remembered_members_that_have_been_replaced() {
+    let mut world = cluster_of(2);
+    let remembered = addresses(&world)[1..].to_vec();
+    for host in 0..2 {
+        world.add();
+        assert!(
+            world.run(LONG, |world| world.is_converged() && world.has_all_voters()).unwrap(),
+            "{world:?}"
+        );
+        world.nodes[host].leaving = true;
+        world.nodes[host].cluster.leave(None);
+        assert!(world.run(LONG, |world| world.nodes[host].end().is_some()).unwrap(), "{world:?}");
+        world.crash(world.nodes[host].id);
+    }
+    let cluster = world.nodes[2].cluster.view().cluster;
+    world.invariants = across_clusters();
+    world.restart_with(0, Discovery { remembered, ..Discovery::default() });
+    world.run(LONG, |_| false).unwrap();
+    let message = waiting_for(&world, 0);
+    assert!(message.contains("waiting for sim-2:7000") && message.contains("refused"), "{message}");
+
+    world.restart_with(1, Discovery { listed: addresses(&world)[2..].to_vec(), ..Discovery::default() });
+    assert!(world.run(LONG, World::is_converged).unwrap(), "{world:?}");
+    assert_eq!(world.nodes[0].cluster.view().cluster, cluster);
+}
+
+#[test]
 fn a_dead_machine_that_is_declared_on_one_node_holds_up_no_other() {
     let mut world = cluster_of(3);
     let listed = addresses(&world);

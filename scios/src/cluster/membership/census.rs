@@ -61,10 +61,11 @@ impl Census {
             census.add_seed(address, SeedKind::Required);
         }
         for address in &discovery.remembered {
-            // Nodes with a list start unattended, so they wait for a daemon that starts late. Without one,
-            // the operator starts the others afterwards. Loopback ports are usually ephemeral.
-            let is_required = !discovery.listed.is_empty() && !address.is_loopback();
-            census.add_seed(address, if is_required { SeedKind::Required } else { SeedKind::Optional });
+            // A member that has stopped may have been replaced by one that this node has never seen, so a
+            // refused connection does not show that the cluster is gone. Loopback ports are usually
+            // ephemeral, and no node would ever answer on them.
+            let kind = if address.is_loopback() { SeedKind::Optional } else { SeedKind::Required };
+            census.add_seed(address, kind);
         }
         census
     }
