@@ -28,7 +28,7 @@ use super::session::negotiate;
 use super::size::extend::{ReplicaSync, WriteReply, WriteRequest};
 use super::state::{MountState, Pool, mark_fuse_worker};
 use super::transfers::{Incoming, Transfer, Transfers};
-use super::workarounds::WritebackBarrier;
+use super::workarounds::{WritebackBarrier, device_of};
 use crate::namespace::{AttrChanges, NewInode, Query};
 use crate::services::Services;
 use crate::sync::locks::{LockRequest, LockSpace};
@@ -123,6 +123,8 @@ fn is_unsupported_xattr(ino: INodeNo, name: &OsStr) -> bool {
 impl Filesystem for SciFs {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> std::io::Result<()> {
         negotiate(config)?;
+        let device = device_of(rustix::fs::CWD, &self.mountpoint)?;
+        self.state.device.get_or_init(|| device);
         if !config.capabilities().contains(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP) {
             tracing::warn!(
                 "the kernel is older than Linux 6.6: MAP_SHARED fails with ENODEV, except under \

@@ -43,3 +43,6 @@ pub(super) const DENTRY_INVALIDATIONS: InodePoolLimits =
 /// invalidation of another file until it times out, so there are many threads.
 pub(super) const PAGE_INVALIDATIONS: InodePoolLimits =
     InodePoolLimits { threads: 256, queued_per_inode: 16_384, queued: 65_536 };
+
+/// The descriptors of one process among which a revocation looks for inherited locks. Those have low numbers.
+pub(super) const DESCRIPTORS_INSPECTED_MAX: usize = 256;

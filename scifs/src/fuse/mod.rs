@@ -10,6 +10,7 @@
 //! - `filesystem`: the entry point for the kernel's requests.
 //! - `kernel_updates`: tells the kernel about changes of the namespace.
 //! - `revocation`: what processes lose together with a fenced file or a lock.
+//! - `processes`: the ancestors and the descriptors of a process.
 //! - `ops`: the file system operations.
 //! - `size`: truncation and extension, serialized across the cluster.
 //! - `state`: the state shared by all requests.
@@ -26,6 +27,7 @@ mod kernel_updates;
 mod limits;
 mod mount;
 mod ops;
+mod processes;
 mod reply;
 mod revocation;
 mod service;

@@ -5,12 +5,17 @@
 //! a fenced descriptor must lose all its locks. It must then lose its other files as well, or it could
 //! overwrite the data of the next holder. A fence covers all users of a file on this node, so it may spread
 //! to further processes.
+//!
+//! A process holds a lock if it has taken it, or has opened or inherited a descriptor of the locked file on
+//! which another took it. All its descendants count as working under the lock, like the commands of a script
+//! under flock(1). Other processes are spared, so that one lock does not end every program on the node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::ops::lazy;
+use super::processes;
 use super::state::{Handle, MountState, Pool};
 use crate::coherence::View;
 use crate::namespace::Inode;
@@ -18,6 +23,7 @@ use crate::pager::Pager;
 use crate::services::Services;
 use crate::services::lock_id::{claim_lock_id, claimed_inode, is_internal};
 use crate::sync::locks::{Kind, LocalLock, Locks};
+use crate::vm::Ancestry;
 
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
@@ -26,7 +32,7 @@ const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(1);
 struct Holder {
     /// It has these open or locked, and loses its locks if one of them is fenced.
     used: BTreeSet<Inode>,
-    /// It has these locked, or it or a child has them open for writing. They are fenced if it loses its
+    /// It has these locked, or it or a descendant has them open for writing. They are fenced if it loses its
     /// locks.
     exposed: BTreeSet<Inode>,
 }
@@ -37,8 +43,16 @@ struct Losses {
     files: BTreeSet<Inode>,
 }
 
+/// For each opener of a handle, the processes under whose locks it may work: itself and its ancestors.
+type Lineages = BTreeMap<Ancestry, BTreeSet<u32>>;
+
 /// Finds the processes that hold locks, by PID.
-fn holders(handles: &[Arc<Handle>], locks: &[LocalLock]) -> BTreeMap<u32, Holder> {
+fn holders(
+    state: &MountState,
+    handles: &[Arc<Handle>],
+    lineages: &Lineages,
+    locks: &[LocalLock],
+) -> BTreeMap<u32, Holder> {
     let mut holders = BTreeMap::<u32, Holder>::new();
     let mut locked = BTreeSet::new();
     for lock in locks.iter().filter(|lock| !is_internal(lock.inode)) {
@@ -49,18 +63,25 @@ fn holders(handles: &[Arc<Handle>], locks: &[LocalLock]) -> BTreeMap<u32, Holder
         locked.insert(inode);
     }
     // A shell has flock(1) take the lock on a descriptor that it has opened itself.
+    let mut lock_files = BTreeSet::new();
     for handle in
         handles.iter().filter(|handle| handle.has_requested_lock() && locked.contains(&handle.inode))
     {
         holders.entry(handle.opener.process).or_default().exposed.insert(handle.inode);
+        lock_files.insert(handle.inode);
+    }
+    // A daemon keeps the lock after the process that took it has exited, and is then nobody's descendant.
+    for (process, inodes) in heirs(state, lineages, &lock_files) {
+        let holder = holders.entry(process).or_default();
+        holder.used.extend(&inodes);
+        holder.exposed.extend(&inodes);
     }
     for handle in handles {
         if let Some(holder) = holders.get_mut(&handle.opener.process) {
             holder.used.insert(handle.inode);
         }
-        // A child may work under its parent's lock, as the command of flock(1) does.
-        for process in [handle.opener.process, handle.opener.parent] {
-            if let Some(holder) = holders.get_mut(&process)
+        for process in &lineages[&handle.opener] {
+            if let Some(holder) = holders.get_mut(process)
                 && handle.writable
             {
                 holder.exposed.insert(handle.inode);
@@ -68,6 +89,25 @@ fn holders(handles: &[Arc<Handle>], locks: &[LocalLock]) -> BTreeMap<u32, Holder
         }
     }
     holders
+}
+
+/// Finds the processes that have descriptors of some `files` without having opened them, by PID.
+fn heirs(state: &MountState, lineages: &Lineages, files: &BTreeSet<Inode>) -> BTreeMap<u32, BTreeSet<Inode>> {
+    let mut heirs = BTreeMap::new();
+    let Some(&device) = state.device.get() else { return heirs };
+    if files.is_empty() {
+        return heirs;
+    }
+    let opened: BTreeSet<_> =
+        state.handles.all().iter().map(|handle| (handle.opener.process, handle.inode)).collect();
+    for &process in BTreeSet::from_iter(lineages.values().flatten()) {
+        let mut inodes = processes::open_files(process, device);
+        inodes.retain(|inode| files.contains(inode) && !opened.contains(&(process, *inode)));
+        if !inodes.is_empty() {
+            heirs.insert(process, inodes);
+        }
+    }
+    heirs
 }
 
 /// Follows the fences of some files from process to process.
@@ -102,18 +142,18 @@ fn fence_all(
     let mut handles = state.handles.all();
     // A process may keep the descriptors of an earlier failure, and has recovered from that one.
     handles.retain(|handle| !handle.is_fenced() || lost.contains(&handle.inode));
-    let Losses { processes, files } = spread(lost, &holders(&handles, locks));
+    let mut lineages = Lineages::new();
+    for handle in &handles {
+        lineages.entry(handle.opener).or_insert_with(|| processes::lineage(handle.opener));
+    }
+    let Losses { processes, files } = spread(lost, &holders(state, &handles, &lineages, locks));
     if !processes.is_empty() {
         tracing::error!(?processes, inodes = ?files, "processes lost their locks and files; restart them");
     }
     for handle in handles.iter().filter(|handle| !rolled_back.contains(&handle.inode)) {
         // A file that is only read is not fenced as a whole, which spares the other users of a shared
         // library.
-        let opener = handle.opener;
-        if files.contains(&handle.inode)
-            || processes.contains(&opener.process)
-            || processes.contains(&opener.parent)
-        {
+        if files.contains(&handle.inode) || !lineages[&handle.opener].is_disjoint(&processes) {
             handle.on_lock_lost();
         }
     }

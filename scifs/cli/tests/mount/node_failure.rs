@@ -377,6 +377,34 @@ fn expelled_node_grants_no_queued_waiter_and_its_holders_cannot_write() {
 }
 
 #[test]
+fn descendants_and_heirs_of_an_expelled_lock_holder_cannot_write() {
+    let cluster = Cluster::with_options(3, OPTIONS);
+    let start = |name: &str, wrapper: &[&str]| {
+        let mut process = Process::start_under(wrapper, cluster.mountpoint(2));
+        process.open(name);
+        process.run(&format!("pwrite {name} 0 1"));
+        process
+    };
+    let lock = |name| cluster.path(2, name).display().to_string();
+    // The shell stays between flock(1) and the writer, and neither inherits the descriptor of the lock.
+    let mut grandchild = start("a", &["flock", "--close", &lock("a.lock"), "sh", "-c", "\"$@\"; true", "sh"]);
+    // The ancestors of this writer exit, and its descriptor keeps the lock.
+    let mut daemon = start("b", &["flock", &lock("b.lock"), "setsid", "--fork"]);
+    let mut bystander = start("c", &["env"]);
+    bystander.open("a.lock");
+
+    let mut successor = cluster.spawn(0);
+    successor.open("b.lock");
+    assert_eq!(successor.try_run("flock b.lock exclusive try"), EAGAIN);
+    cluster.signal(2, Signal::STOP);
+    successor.run("flock b.lock exclusive wait");
+    cluster.signal(2, Signal::CONT);
+    wait_until_rejoined(&cluster, 2);
+    assert_eq!([grandchild.try_run("pwrite a 0 2"), daemon.try_run("pwrite b 0 2")], [EIO, EIO]);
+    bystander.run("pwrite c 0 2");
+}
+
+#[test]
 fn mutex_never_returns_without_the_lazy_stores_that_it_protected() {
     let cluster = Cluster::with_options(3, OPTIONS);
     for (name, model) in [("lazy", "lazy"), ("data", "lazy"), ("strict", "strict"), ("unrelated", "strict")] {

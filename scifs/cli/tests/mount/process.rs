@@ -71,6 +71,13 @@ impl Process {
         Self::spawn(command, mountpoint)
     }
 
+    /// Starts a process through a command that runs its further arguments.
+    pub(crate) fn start_under(wrapper: &[&str], mountpoint: &Path) -> Self {
+        let mut command = Command::new(wrapper[0]);
+        command.args(&wrapper[1..]).arg("python3");
+        Self::spawn(command, mountpoint)
+    }
+
     fn spawn(mut python: Command, mountpoint: &Path) -> Self {
         let mut child = python
             .args([

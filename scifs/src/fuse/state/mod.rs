@@ -14,8 +14,8 @@ mod publisher;
 mod truncations;
 mod vm_host;
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
 
 use rustix::io::Errno;
 
@@ -53,6 +53,8 @@ pub struct FuseConfig {
 
 pub(super) struct MountState {
     config: FuseConfig,
+    /// The `st_dev` of the mount, once it exists.
+    pub(super) device: OnceLock<u64>,
     pub(super) files: Arc<FileTable>,
     pub(super) incarnations: Arc<Incarnations>,
     pub(super) pools: Arc<Pools>,
@@ -92,6 +94,7 @@ impl MountState {
         }))?;
         Ok(Self {
             config,
+            device: OnceLock::new(),
             files: Arc::clone(&node.files),
             incarnations: Arc::clone(&node.incarnations),
             pools,

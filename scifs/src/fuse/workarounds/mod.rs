@@ -7,4 +7,4 @@ mod writeback_barrier;
 
 pub(super) use notify_store::StoreNotifier;
 pub(super) use size_extension::SizeExtender;
-pub(super) use writeback_barrier::WritebackBarrier;
+pub(super) use writeback_barrier::{WritebackBarrier, device_of};

@@ -237,7 +237,7 @@ impl WritebackBarrier {
 }
 
 /// Returns `st_dev` without causing a FUSE request.
-fn device_of(directory: impl AsFd, path: &Path) -> io::Result<u64> {
+pub(crate) fn device_of(directory: impl AsFd, path: &Path) -> io::Result<u64> {
     let flags = AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC;
     let stat = statx(directory, path, flags, StatxFlags::empty())?;
     Ok(makedev(stat.stx_dev_major, stat.stx_dev_minor))

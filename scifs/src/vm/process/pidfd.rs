@@ -11,7 +11,7 @@ pub(crate) fn process_of(thread: u32) -> Option<u32> {
 }
 
 /// The PIDs of a process and its parent. Those outside the daemon's PID namespace are 0.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Ancestry {
     pub(crate) process: u32,
     pub(crate) parent: u32,
