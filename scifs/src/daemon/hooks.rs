@@ -13,8 +13,8 @@ use scios::node::{AnyCluster, IncarnationContext, MembershipHooks};
 use scios::timer::poll_until;
 
 use super::REPLICATE_INTERVAL_DEFAULT;
+use super::departure::Expulsions;
 use super::drain::DrainService;
-use super::expulsions::Expulsions;
 use super::incarnation::IncarnationServices;
 use super::monitor::Monitor;
 use super::rejoin::{History, POLL_INTERVAL};
@@ -117,12 +117,8 @@ impl DaemonHooks {
     }
 
     /// Returns the names of the members that were expelled since `start` and have not rejoined.
-    pub(super) fn expelled_since(&self, start: Instant) -> Vec<String> {
-        self.expulsions.lock().since(start)
-    }
-
-    pub(super) fn expelled_with_state(&self) -> Option<String> {
-        self.expulsions.lock().persistent()
+    pub(super) fn expelled_since(&self, start: Instant, view: &View) -> Vec<String> {
+        self.expulsions.lock().since(start, view)
     }
 
     fn shared(&self, memory: &Arc<Memory>) -> Result<&SharedServices, String> {
@@ -180,23 +176,27 @@ impl DaemonHooks {
 
     /// Completes a join in the background. After a rejoin, local requests resume only then.
     fn complete_join(&self, number: u64, incarnation: Arc<IncarnationServices>) {
-        let (Some(services), Some(shared)) = (incarnation.on_lease(), self.shared.get()) else { return };
-        let (history, service) = (Arc::clone(&self.history), Arc::clone(&shared.service));
-        let (member, saved) = (services.namespace.member(), history.lock().clone());
+        let Some(services) = incarnation.on_lease() else { return };
+        let Some(shared) = self.shared.get() else { return };
+        let history = Arc::clone(&self.history);
+        let service = Arc::clone(&shared.service);
+        let member = services.namespace.member();
+        let saved = history.lock().clone();
         let activate = move || {
             history.lock().on_activated(member);
             service.activate_incarnation(number);
         };
-        let activate_later = if number == 0 {
+        // The first incarnation has no pages to return, so its requests need not wait.
+        let is_rejoin = number > 0;
+        if !is_rejoin {
             activate();
-            None
-        } else {
-            Some(activate)
-        };
+        }
         let cluster = Arc::clone(&services.cluster);
         let complete = move || {
             saved.complete_join(&services, || incarnation.is_ready() || incarnation.has_ended());
-            activate_later.filter(|_| !incarnation.has_ended()).into_iter().for_each(|activate| activate());
+            if is_rejoin && !incarnation.has_ended() {
+                activate();
+            }
         };
         if let Err(error) = std::thread::Builder::new().name("join".into()).spawn(complete) {
             tracing::error!(%error, "cannot start a thread to complete the join; joining again");

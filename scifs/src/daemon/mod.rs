@@ -7,7 +7,6 @@ mod damage;
 mod departure;
 mod donor;
 mod drain;
-mod expulsions;
 pub mod fence;
 mod hooks;
 mod hot;

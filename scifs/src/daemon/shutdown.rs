@@ -81,16 +81,22 @@ pub fn checkpoint_members<E: From<Blocker>>(
 #[derive(Debug, Default)]
 pub(super) struct ShutdownService {
     /// Set once the node has started.
-    parts: OnceLock<(Weak<Departure>, Option<Arc<Checkpointer>>)>,
+    parts: OnceLock<NodeParts>,
+}
+
+#[derive(Debug)]
+struct NodeParts {
+    departure: Weak<Departure>,
+    checkpointer: Option<Arc<Checkpointer>>,
 }
 
 impl ShutdownService {
     pub(super) fn connect(&self, departure: &Arc<Departure>, checkpointer: Option<Arc<Checkpointer>>) {
-        self.parts.get_or_init(|| (Arc::downgrade(departure), checkpointer));
+        self.parts.get_or_init(|| NodeParts { departure: Arc::downgrade(departure), checkpointer });
     }
 
     pub(super) fn checkpointer(&self) -> Option<&Checkpointer> {
-        self.parts.get()?.1.as_deref()
+        self.parts.get()?.checkpointer.as_deref()
     }
 
     pub(super) fn on_step(self: &Arc<Self>, step: ShutdownStep, responder: Responder<ShutdownStep>) {
@@ -102,14 +108,25 @@ impl ShutdownService {
 
     /// Returns `None` while the node is starting.
     fn run(&self, step: ShutdownStep, from: NodeId) -> Option<ShutdownReply> {
-        let (departure, checkpointer) = (self.parts.get()?.0.upgrade()?, self.checkpointer());
+        let departure = self.parts.get()?.departure.upgrade()?;
+        let checkpointer = self.checkpointer();
         match step {
             ShutdownStep::Status => {}
-            ShutdownStep::Checkpoint => checkpointer.into_iter().for_each(Checkpointer::request),
-            ShutdownStep::Stop(newest) => departure.start_shutdown(newest, from)?,
+            ShutdownStep::Checkpoint => {
+                if let Some(checkpointer) = checkpointer {
+                    checkpointer.request();
+                }
+            }
+            ShutdownStep::Stop(newest) => {
+                if !departure.start_shutdown(newest, from) {
+                    return None;
+                }
+            }
             ShutdownStep::End => {
-                checkpointer.into_iter().for_each(Checkpointer::stop);
-                departure.set_ending();
+                if let Some(checkpointer) = checkpointer {
+                    checkpointer.stop();
+                }
+                departure.on_cluster_ended();
             }
         }
         Some(ShutdownReply(checkpointer.map(Checkpointer::status)))
@@ -131,9 +148,8 @@ impl ShutdownService {
             report.members.push(member.name.clone());
             report.newest = member.number;
             match replies.remove(&member.id).flatten() {
-                Some(ShutdownReply(state)) => {
-                    report.states.extend(state.map(|state| (member.name.clone(), state)))
-                }
+                Some(ShutdownReply(Some(state))) => report.states.push((member.name.clone(), state)),
+                Some(ShutdownReply(None)) => {}
                 None => report.silent.push(member.name.clone()),
             }
         }

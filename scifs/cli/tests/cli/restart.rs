@@ -159,6 +159,41 @@ fn the_last_node_keeps_the_files_if_the_node_with_the_state_directory_has_died()
 }
 
 #[test]
+fn a_dead_node_with_a_state_directory_is_remembered_after_a_rolling_restart() {
+    let sandbox = Sandbox::new("restart-rolling");
+    let options = "failure_timeout_ms=2000";
+    let first = sandbox.mount("a", options);
+    let saving = format!("{options},{}", state_in(&sandbox, "state"));
+    sandbox.join("b", "a", &saving);
+    fs::write(format!("{first}/file"), "unsaved").unwrap();
+    wait_for("the announcement", || (sandbox.status("a")["members"][1]["has_state"] == true).then_some(()));
+    signal(sandbox.pid("b").unwrap(), Signal::KILL);
+    wait_for("the expulsion", || (sandbox.members("a") == 1).then_some(()));
+    // This node never saw b.
+    let successor = sandbox.join("c", "a", options);
+    sandbox.ok(&["umount", &first]);
+    sandbox.fails(&["umount", &successor], 32, "b has failed, and no other member has state=");
+    assert_eq!(fs::read(format!("{successor}/file")).unwrap(), b"unsaved");
+}
+
+#[test]
+fn the_last_member_keeps_the_files_while_an_expelled_node_may_still_run() {
+    let sandbox = Sandbox::new("restart-away");
+    let options = "failure_timeout_ms=2000";
+    let first = sandbox.mount("a", options);
+    let away = sandbox.join("b", "a", options);
+    let pid = sandbox.pid("b").unwrap();
+    signal(pid, Signal::STOP);
+    wait_for("the expulsion", || (sandbox.members("a") == 1).then_some(()));
+    fs::write(format!("{first}/file"), "kept").unwrap();
+    sandbox.fails(&["umount", &first], 32, "there is no response from b");
+    signal(pid, Signal::CONT);
+    wait_for("the rejoin", || fs::read(format!("{away}/file")).ok());
+    sandbox.ok(&["umount", &first]);
+    assert_eq!(fs::read(format!("{away}/file")).unwrap(), b"kept");
+}
+
+#[test]
 fn files_are_restored_even_if_their_replicas_do_not_fit() {
     let sandbox = Sandbox::new("restart-replicas");
     let (first, image) = (sandbox.mount("a", "replicas=2"), sandbox.path("image"));

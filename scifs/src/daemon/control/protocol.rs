@@ -136,8 +136,8 @@ impl Response {
         socket.write_all(&encode(self)?)
     }
 
-    pub(super) fn read_from(mut socket: &mut dyn BufRead) -> io::Result<Self> {
-        decode(&mut socket, RESPONSE_BYTES_MAX)
+    pub(super) fn read_from(socket: &mut dyn BufRead) -> io::Result<Self> {
+        decode(socket, RESPONSE_BYTES_MAX)
     }
 }
 

@@ -163,7 +163,7 @@ fn log_entries_match_their_golden_bytes() {
 fn snapshots_round_trip_and_inconsistent_ones_are_rejected() {
     let header = [9, 4, 1, 0, 3, 2];
     let members = [1, 5, 1, 1, b'a', 1, b'h', 6, 0, 0, 0, 1, 0];
-    let absent = [1, 8, 1, 1, b'b', 1, b'i', 1];
+    let absent = [1, 8, 1, 1, b'b', 1, b'i', 1, 0, 1];
     let (removed, sessions, machine) = ([1, 8], [1, 5, 1, 1, 1, 2], [0]);
     let predecessors_and_phase = [1, 7, 6, 1];
     let golden =

@@ -223,18 +223,18 @@ impl State {
         self.next_number += 1;
         let view = Arc::make_mut(&mut self.view);
         let joined = view.departures;
-        let (leaving, handed_over_at, ready, is_persistent) = (false, None, false, false);
+        view.record_replacement(&name, &address);
         view.insert(Member {
             id,
             number,
             name,
             address,
             memory,
-            leaving,
-            handed_over_at,
+            leaving: false,
+            handed_over_at: None,
             joined,
-            ready,
-            is_persistent,
+            ready: false,
+            is_persistent: false,
         });
         Ok(number)
     }

@@ -46,6 +46,11 @@ pub struct Absent {
     pub address: String,
     /// `View::departures` after its removal.
     pub since: u64,
+    /// See `Member::is_persistent`.
+    pub is_persistent: bool,
+    /// It was expelled without having asked to leave, and the operator has neither replaced it nor given up
+    /// on it. Members that join later learn this too, so a rolling restart does not forget the node.
+    pub is_awaited: bool,
 }
 
 /// Where a cluster is in its life. Only a running cluster admits nodes.
@@ -150,6 +155,11 @@ impl View {
         self.absent.iter().map(|old| old.name.clone()).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
+    /// Iterates over the expelled members that the operator may still count on, newest first.
+    pub fn awaited(&self) -> impl Iterator<Item = &Absent> {
+        self.absent.iter().rev().filter(|absent| absent.is_awaited)
+    }
+
     /// Returns whether a member has asked to leave, and its handover, if it reported one, is still valid.
     pub(crate) fn may_leave(&self, id: NodeId) -> bool {
         self.member(id).is_some_and(|m| m.leaving && m.handed_over_at.is_none_or(|at| at == self.departures))
@@ -175,12 +185,34 @@ impl View {
 
     /// Records that a member was just removed without a valid handover.
     pub(super) fn record_absence(&mut self, member: Member) {
-        let Member { id, number, name, address, .. } = member;
-        self.absent.push(Absent { id, number, name, address, since: self.departures });
+        if member.leaving && member.handed_over_at.is_none() {
+            // The operator is ending the cluster without the absent members.
+            for absent in &mut self.absent {
+                absent.is_awaited = false;
+            }
+        }
+        self.absent.push(Absent {
+            id: member.id,
+            number: member.number,
+            name: member.name,
+            address: member.address,
+            since: self.departures,
+            is_persistent: member.is_persistent,
+            is_awaited: !member.leaving,
+        });
         if self.absent.len() > ABSENT_MAX {
             self.absent.remove(0);
             // The oldest record now also stands for the dropped ones, so no return may remove it.
             self.absent[0].address.clear();
+        }
+    }
+
+    /// Stops waiting for the expelled members whose place a new member takes.
+    pub(super) fn record_replacement(&mut self, name: &str, address: &str) {
+        for absent in &mut self.absent {
+            if absent.name == name || absent.address == address {
+                absent.is_awaited = false;
+            }
         }
     }
 

@@ -1,0 +1,188 @@
+//! Decides where the pages of a leaving node can go. Planning changes nothing in the cluster.
+
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use scios::NodeId;
+use scios::cluster::View;
+
+use super::state::Purpose;
+use super::{Blocker, absence};
+use crate::pager::Capacity;
+use crate::services::Services;
+
+/// While memory is missing, page counts are repeated after this multiple of their duration.
+const RECOUNT_IDLE_FACTOR: u32 = 50;
+const RECOUNT_INTERVAL_MAX: Duration = Duration::from_secs(10);
+
+/// The other members that have replied, with their free memory.
+pub(super) type Recipients = Vec<(NodeId, Capacity)>;
+
+/// Where the pages of this node will go.
+pub(super) enum Plan {
+    HandOver(Recipients),
+    /// Every member up to this number is stopping, so the data ends with the cluster unless another has
+    /// joined.
+    EndCluster {
+        newest: u32,
+    },
+}
+
+/// The failure of an expensive step, which stands in for repeating the step for a while.
+#[derive(Debug, Default)]
+pub(super) struct Backoff(Mutex<Option<RecentFailure>>);
+
+#[derive(Debug)]
+struct RecentFailure {
+    blocker: Blocker,
+    retry_at: Instant,
+}
+
+impl Backoff {
+    /// Fails until the step is due again.
+    pub(super) fn check(&self) -> Result<(), Blocker> {
+        match &*self.0.lock() {
+            Some(failure) if Instant::now() < failure.retry_at => Err(failure.blocker.clone()),
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn on_failure(&self, blocker: &Blocker, delay: Duration) {
+        *self.0.lock() = Some(RecentFailure { blocker: blocker.clone(), retry_at: Instant::now() + delay });
+    }
+
+    pub(super) fn reset(&self) {
+        *self.0.lock() = None;
+    }
+}
+
+/// What one decision depends on.
+pub(super) struct Planner<'a> {
+    pub(super) services: &'a Services,
+    pub(super) purpose: Purpose,
+    pub(super) is_forced: bool,
+    /// This node has `state=`.
+    pub(super) has_state: bool,
+    /// Returns the members that were expelled after the operator had asked for the departure.
+    pub(super) expelled_meanwhile: &'a dyn Fn(&View) -> Vec<String>,
+    pub(super) shortage: &'a Backoff,
+}
+
+impl Planner<'_> {
+    /// Asks the other members. Blocks.
+    pub(super) fn plan(&self) -> Result<Plan, Blocker> {
+        let view_before = self.services.cluster.view();
+        let replies = self.services.pager.queries().query_capacity(false);
+        // A member that did not reply may have been expelled by now.
+        let view = self.services.cluster.view();
+        let mut recipients = Vec::new();
+        let mut unreachable = Vec::new();
+        for (id, reply) in replies {
+            match reply {
+                Some(capacity) => recipients.push((id, capacity)),
+                None => unreachable.extend(view.member(id).map(|member| member.name.clone())),
+            }
+        }
+        if unreachable.is_empty() && recipients.iter().all(|(_, capacity)| capacity.stopping) {
+            unreachable = self.expected_heirs(&view);
+            if unreachable.is_empty() {
+                self.check_end(&view, &recipients)?;
+                // The view may already have a member that the pager did not ask.
+                let asked = recipients.iter().filter_map(|(id, _)| Some(view_before.member(*id)?.number));
+                let newest = asked.chain(self.services.namespace.member()).max().unwrap_or(0);
+                return Ok(Plan::EndCluster { newest });
+            }
+        }
+        if !unreachable.is_empty() && (recipients.is_empty() || !self.is_forced) {
+            return Err(Blocker::Unreachable { members: unreachable });
+        }
+        if !self.is_forced {
+            self.check_shutdown(&view, &recipients)?;
+            self.check_undecided_pages(&view)?;
+            self.check_memory(&mut recipients)?;
+        }
+        Ok(Plan::HandOver(recipients))
+    }
+
+    /// Returns expelled members that the operator may expect to keep the data once all others have stopped.
+    fn expected_heirs(&self, view: &View) -> Vec<String> {
+        let expelled = (self.expelled_meanwhile)(view);
+        // A shutdown asks for the end of the cluster, a drain never causes it, and an image outlives it.
+        let is_saved = self.has_state || view.members().any(|member| member.is_persistent);
+        if !expelled.is_empty() || self.purpose != Purpose::Leave || is_saved {
+            return expelled;
+        }
+        // A node that is only cut off is still mounted, so nobody has asked to end the cluster.
+        Vec::from_iter(absence::expelled_and_possibly_running(view))
+    }
+
+    /// Fails if the cluster must not end, although all its members are stopping.
+    fn check_end(&self, view: &View, others: &Recipients) -> Result<(), Blocker> {
+        if self.purpose == Purpose::Drain {
+            return Err(Blocker::LastNode);
+        }
+        // With other members, the final checkpoints show whether any has `state=`.
+        if others.is_empty()
+            && !self.has_state
+            && let Some(member) = absence::expelled_with_state(view)
+        {
+            return Err(Blocker::Unsaved { member });
+        }
+        Ok(())
+    }
+
+    /// Fails while members that are part of a shutdown are still mounted.
+    fn check_shutdown(&self, view: &View, others: &Recipients) -> Result<(), Blocker> {
+        let Purpose::Shutdown(shutdown) = &self.purpose else { return Ok(()) };
+        let mut members = Vec::new();
+        for (id, capacity) in others {
+            if !capacity.stopping
+                && let Some(member) = view.member(*id)
+                && member.number <= shutdown.newest
+            {
+                members.push(member.name.clone());
+            }
+        }
+        if members.is_empty() { Ok(()) } else { Err(Blocker::Mounted { members }) }
+    }
+
+    fn check_undecided_pages(&self, view: &View) -> Result<(), Blocker> {
+        let members = view.absent_names();
+        if !members.is_empty() && self.services.pager.lifecycle().has_undecided_pages() {
+            return Err(Blocker::Undecided { members });
+        }
+        Ok(())
+    }
+
+    /// Checks that this node's pages fit. Counts pages, here and then on the recipients, only if necessary.
+    fn check_memory(&self, recipients: &mut Recipients) -> Result<(), Blocker> {
+        let services = self.services;
+        if missing_bytes(services.memory.stored_bytes(), recipients) == 0 {
+            return Ok(());
+        }
+        self.shortage.check()?;
+        let start = Instant::now();
+        let retained_bytes = services.pager.queries().usage().retained_bytes;
+        let needed_bytes = retained_bytes.saturating_sub(services.replicator.bytes_on_all_members());
+        if missing_bytes(needed_bytes, recipients) > 0 {
+            for (id, reply) in services.pager.queries().query_capacity(true) {
+                if let Some(counted) = reply
+                    && let Some((_, capacity)) = recipients.iter_mut().find(|(member, _)| *member == id)
+                {
+                    *capacity = counted;
+                }
+            }
+        }
+        let missing_bytes = missing_bytes(needed_bytes, recipients);
+        if missing_bytes == 0 {
+            return Ok(());
+        }
+        let blocker = Blocker::NoMemory { needed_bytes, missing_bytes };
+        self.shortage.on_failure(&blocker, (start.elapsed() * RECOUNT_IDLE_FACTOR).min(RECOUNT_INTERVAL_MAX));
+        Err(blocker)
+    }
+}
+
+fn missing_bytes(needed_bytes: u64, recipients: &Recipients) -> u64 {
+    recipients.iter().fold(needed_bytes, |rest, (_, capacity)| rest.saturating_sub(capacity.bytes))
+}
