@@ -37,7 +37,8 @@ pub fn separate(mut line: Vec<OsString>) -> Vec<OsString> {
                 || it.get_short().is_some_and(|short| name == format!("-{short}"))
         })
     };
-    let (mut rest, mut java) = (line.split_off(2).into_iter(), Vec::new());
+    let mut rest = line.split_off(2).into_iter();
+    let mut java = Vec::new();
     while let Some(argument) = rest.next() {
         let text = argument.to_string_lossy().into_owned();
         let name = text.split('=').next().unwrap_or_default();

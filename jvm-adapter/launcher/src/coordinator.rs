@@ -135,7 +135,8 @@ struct Arbiter {
 
 impl Arbiter {
     fn new(rank: u32, publish: Sender<Outcome>) -> Self {
-        let (symptoms, failed_nodes) = (Vec::new(), Vec::new());
+        let symptoms = Vec::new();
+        let failed_nodes = Vec::new();
         Self {
             rank,
             publish,

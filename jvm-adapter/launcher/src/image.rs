@@ -28,7 +28,8 @@ pub(crate) fn ensure(jdk: &Jdk, jar: &Path) -> Result<PathBuf, JavaError> {
     let modules = jdk.home.join("lib/modules");
     let modules = modules.metadata().context("look up", &modules)?;
     let version = hash((modules.len(), modules.modified().ok(), fs::read(jar).context("read", jar)?));
-    let (cache, prefix) = (cache_dir()?, hash(&jdk.home));
+    let cache = cache_dir()?;
+    let prefix = hash(&jdk.home);
     let image = cache.join(format!("{prefix}-{version}"));
     if image.exists() {
         return Ok(image);
@@ -88,7 +89,8 @@ fn cache_dir() -> Result<PathBuf, JavaError> {
 /// Creates a writable directory and returns its real path, unless another user could replace its contents.
 /// With sudo, for example, `HOME` may belong to another user.
 fn prepare_private(dir: &Path) -> Option<PathBuf> {
-    let (uid, gid) = (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw());
+    let uid = rustix::process::getuid().as_raw();
+    let gid = rustix::process::getgid().as_raw();
     let is_trusted = |dir: &Path| {
         dir.metadata().is_ok_and(|it| {
             // Many distributions give each user a group of their own, and a umask of 002.

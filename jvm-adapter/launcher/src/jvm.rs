@@ -92,7 +92,10 @@ impl Jvm {
 
     /// Returns the outcome once, after the JVM has exited. `received` lists the signals sent to the job.
     pub(crate) fn reap(&mut self, received: &[i32]) -> Option<Outcome> {
-        let status = self.child.try_wait().ok().flatten().filter(|_| !self.is_reaped)?;
+        if self.is_reaped {
+            return None;
+        }
+        let status = self.child.try_wait().ok().flatten()?;
         self.is_reaped = true;
         remove_performance_data(self.pid());
         let mut report = [0; REPORT_BYTES_MAX];

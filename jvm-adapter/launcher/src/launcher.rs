@@ -155,7 +155,9 @@ impl<'a> Launcher<'a> {
     fn reap(&mut self) {
         let mut outcomes: Vec<_> = self.jvms.iter_mut().filter_map(|jvm| jvm.reap(&self.received)).collect();
         outcomes.sort_by_key(|outcome| !matches!(outcome, Outcome::Failed(_)));
-        outcomes.into_iter().for_each(|outcome| self.report(&Report::Ended(outcome)));
+        for outcome in outcomes {
+            self.report(&Report::Ended(outcome));
+        }
     }
 
     /// Forwards a signal to the JVM of rank 0. Without that JVM, returns the time at which to end the job.
@@ -176,7 +178,8 @@ impl<'a> Launcher<'a> {
     }
 
     fn report_interruption(&self) {
-        let (rank, process) = (self.job.first_rank(), protocol::describe_process(std::process::id()));
+        let rank = self.job.first_rank();
+        let process = protocol::describe_process(std::process::id());
         let signal = protocol::signal_name(self.received.last().copied().unwrap_or(SIGINT));
         let message = format!("the launcher of rank {rank} ({process}) was interrupted by {signal}");
         let error = CliError::Reported { message, exit: Exit::Interrupted };
@@ -185,17 +188,23 @@ impl<'a> Launcher<'a> {
 
     fn stop_jvms(&mut self, is_success: bool) {
         if is_success {
-            self.jvms.iter_mut().for_each(Jvm::close_stdin);
+            for jvm in &mut self.jvms {
+                jvm.close_stdin();
+            }
             self.wait_for_jvms(EXIT_TIMEOUT);
         }
-        self.jvms.iter().for_each(|jvm| jvm.signal(Signal::KILL));
+        for jvm in self.jvms.iter() {
+            jvm.signal(Signal::KILL);
+        }
         self.wait_for_jvms(KILL_TIMEOUT);
     }
 
     fn wait_for_jvms(&mut self, timeout: Duration) {
         let deadline = Some(Instant::now() + timeout);
         loop {
-            self.jvms.iter_mut().for_each(|jvm| drop(jvm.reap(&[])));
+            for jvm in self.jvms.iter_mut() {
+                drop(jvm.reap(&[]));
+            }
             if self.jvms.iter().all(Jvm::is_reaped) || self.next_event(deadline).is_none() {
                 return;
             }

@@ -129,7 +129,8 @@ pub fn run(args: &Args, clusters: &'static dyn TemporaryClusters) -> Result<(), 
         (None, None) => return Err(JavaError::NoCluster.into()),
     };
     let jdk = jdk::Jdk::find()?;
-    let (jar, library) = (find_jar()?, find_library()?);
+    let jar = find_jar()?;
+    let library = find_library()?;
     let image = image::ensure(&jdk, &jar)?;
     let trusts_heap_writers = args.trust_heap_writers;
     let arguments = &args.arguments;
@@ -141,7 +142,9 @@ pub fn run(args: &Args, clusters: &'static dyn TemporaryClusters) -> Result<(), 
 
 /// Looks for everything that a job needs, and describes it.
 pub fn check() -> Result<String, CliError> {
-    let (jdk, jar, _library) = (jdk::Jdk::find()?, find_jar()?, find_library()?);
+    let jdk = jdk::Jdk::find()?;
+    let jar = find_jar()?;
+    let _library = find_library()?;
     Ok(format!("{}, {}", jdk.home.display(), jar.display()))
 }
 

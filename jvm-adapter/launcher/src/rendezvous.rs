@@ -63,10 +63,9 @@ pub(crate) fn take_part(job: &Job, membership: &Membership, events: &Events, out
     let prefix = format!(".scifs-java-{}-", rustix::process::getuid().as_raw());
     if membership.rank == 0 {
         // Reclaim the memory of jobs whose processes were all killed.
-        list(&membership.dir, &prefix)
-            .iter()
-            .filter(|dir| control::is_private_dir(dir))
-            .for_each(|dir| sweep(dir));
+        for dir in list(&membership.dir, &prefix).iter().filter(|dir| control::is_private_dir(dir)) {
+            sweep(dir);
+        }
     }
     let dir = membership.dir.join(format!("{prefix}{}", membership.name));
     let mut rank = Rank { job, membership, dir, node, events, outcomes, ended: None };
@@ -163,7 +162,9 @@ impl Rank<'_> {
     /// Waits for the other ranks and starts the job.
     fn lead(&mut self, own: &RankFile) -> Result<(), JavaError> {
         let (Job { id, .. }, Membership { dir, size, .. }) = (self.job, self.membership);
-        list(&self.dir, HEAP_PREFIX).iter().for_each(|stale| drop(fs::remove_file(stale)));
+        for stale in list(&self.dir, HEAP_PREFIX).iter() {
+            drop(fs::remove_file(stale));
+        }
         own.set(MEMBER, &self.member(Some(id)))?;
         let deadline = Instant::now() + self.membership.timeout;
         let mut arrived = BTreeSet::from([0]);
@@ -222,7 +223,8 @@ impl Rank<'_> {
                 return Ok(());
             }
         };
-        let (run, expected) = (member.run.clone().unwrap_or_default(), member.size);
+        let run = member.run.clone().unwrap_or_default();
+        let expected = member.size;
         own.set(MEMBER, &self.member(Some(&run)))?;
         self.watch(0, Arc::clone(&leader), member);
         loop {
@@ -253,7 +255,8 @@ impl Rank<'_> {
 
     /// Starts a thread that reports the end of another rank.
     fn watch(&self, rank: u32, file: Arc<RankFile>, member: Member) {
-        let (events, local) = (self.events.clone(), self.node.clone());
+        let events = self.events.clone();
+        let local = self.node.clone();
         thread::spawn(move || {
             let rank = format!("rank {rank} ({})", member.launcher);
             let lost = |cause: String| Outcome::Failed(Failure::new(&cause));
@@ -388,10 +391,14 @@ fn rank_of(path: &Path) -> Option<u32> {
 fn sweep(dir: &Path) {
     // A heap that is created after this listing belongs to a new run.
     let heaps = list(dir, HEAP_PREFIX);
-    list(dir, RANK_PREFIX).iter().for_each(|path| drop(RankFile::remove_if_stale(path)));
+    for path in list(dir, RANK_PREFIX).iter() {
+        drop(RankFile::remove_if_stale(path));
+    }
     let is_rank = |entry: io::Result<fs::DirEntry>| entry.map_or(true, |it| rank_of(&it.path()).is_some());
     if fs::read_dir(dir).is_ok_and(|mut entries| !entries.any(is_rank)) {
-        heaps.iter().for_each(|heap| drop(fs::remove_file(heap)));
+        for heap in heaps.iter() {
+            drop(fs::remove_file(heap));
+        }
         let _ = fs::remove_dir(dir);
     }
 }

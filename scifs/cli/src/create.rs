@@ -149,7 +149,10 @@ fn address(text: &str) -> Result<u64, CreateError> {
         None => text.parse(),
     };
     // `parse` alone would accept a leading plus sign.
-    number.ok().filter(|_| !text.contains('+')).ok_or_else(|| CreateError::Address { text: text.into() })
+    match number {
+        Ok(address) if !text.contains('+') => Ok(address),
+        _ => Err(CreateError::Address { text: text.into() }),
+    }
 }
 
 /// Creates the file and returns its address.

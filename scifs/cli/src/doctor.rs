@@ -144,7 +144,9 @@ pub(crate) fn run(args: &Args) -> Result<(), CliError> {
     if args.json {
         print(&format!("{:#}", json!({ "ready": errors.is_empty(), "checks": findings })));
     } else {
-        findings.iter().for_each(|finding| print(&finding.text()));
+        for finding in findings.iter() {
+            print(&finding.text());
+        }
     }
     if errors.is_empty() { Ok(()) } else { Err(NotReady(errors.join(", ")).into()) }
 }
@@ -227,7 +229,8 @@ fn libraries() -> Outcome {
 }
 
 fn rdma() -> Result<String, VerbsError> {
-    let (mut ports, mut is_any_active) = (Vec::new(), false);
+    let mut ports = Vec::new();
+    let mut is_any_active = false;
     for device in Library::load()?.devices()? {
         for port in device.ports()? {
             let state = if port.active { "active" } else { "down" };

@@ -105,7 +105,8 @@ fn check(heap: &Heap, as_json: bool) -> Result<(), HeapError> {
         output["ok"] = is_ok.into();
         print(&format!("{output:#}"));
     } else if is_ok {
-        let (all, typed) = (check.objects, check.reachable_objects);
+        let all = check.objects;
+        let typed = check.reachable_objects;
         print(&format!(
             "ok: checked {all} allocations, including internal ones, and {typed} reachable typed objects"
         ));
@@ -122,7 +123,8 @@ fn describe(stat: &Stat) -> String {
     // Writing to a String cannot fail.
     let _ = writeln!(text, "{:<14}{:>12}{:>12}{:>12}", "", "OBJECTS", "USED", "RESERVED");
     let mut row = |name: &str, usage: &Usage| {
-        let (used, reserved) = (bytes(usage.used_bytes), bytes(usage.reserved_bytes));
+        let used = bytes(usage.used_bytes);
+        let reserved = bytes(usage.reserved_bytes);
         let _ = writeln!(text, "{name:<14}{:>12}{used:>12}{reserved:>12}", usage.objects);
     };
     for (space, usage) in stat.spaces.iter().filter(|(_, usage)| usage.reserved_bytes > 0) {
@@ -135,7 +137,9 @@ fn describe(stat: &Stat) -> String {
         }
     }
     row("total", &stat.total);
-    stat.nodes.iter().for_each(|(node, usage)| row(&format!("  node {node}"), usage));
+    for (node, usage) in stat.nodes.iter() {
+        row(&format!("  node {node}"), usage);
+    }
     let shown: Vec<_> = stat.names.iter().take(NAMES_SHOWN_MAX).map(|name| format!(" {name:?}")).collect();
     let more = if stat.names.len() > shown.len() { " ..." } else { "" };
     let _ = writeln!(text, "\nnames: {}{}{more}", stat.names.len(), shown.concat());

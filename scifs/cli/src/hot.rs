@@ -71,7 +71,8 @@ pub(crate) fn run(args: &Args) -> Result<(), CliError> {
     silent.dedup();
     let total = report.rows.len();
     let mut rows = readable_rows(&root, report.rows);
-    let (hidden, omitted) = (total - rows.len(), rows.len().saturating_sub(args.limit.into()));
+    let hidden = total - rows.len();
+    let omitted = rows.len().saturating_sub(args.limit.into());
     rows.truncate(args.limit.into());
 
     if args.json {

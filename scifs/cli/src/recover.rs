@@ -66,7 +66,8 @@ pub(crate) fn run(args: &Args) -> Result<(), CliError> {
         std::thread::sleep(POLL_INTERVAL);
     };
     drop(spinner);
-    let (several_missing, missing) = (missing.len() > 1, missing.join(", "));
+    let several_missing = missing.len() > 1;
+    let missing = missing.join(", ");
     if !args.force {
         return Err(RecoverError::NotForced { survivors, missing }.into());
     }

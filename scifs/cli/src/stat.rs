@@ -124,7 +124,9 @@ fn table(info: &Value) -> String {
                 for (name, value) in fields {
                     match value {
                         Value::Object(nodes) if name == "nodes" => {
-                            nodes.iter().for_each(|(node, value)| line(&format!("on {node}"), plain(value)));
+                            for (node, value) in nodes.iter() {
+                                line(&format!("on {node}"), plain(value));
+                            }
                         }
                         // Omit empty lists, such as that of unresponsive nodes.
                         Value::Array(items) if items.is_empty() => {}

@@ -70,8 +70,11 @@ impl Donor {
         let donor = Self::join(config, root_attrs, service_config, startup)?;
         startup.on_joined(donor.node.incarnation().address());
         donor.warn_if_founded_alone(startup);
-        spill.into_iter().for_each(|file| donor.node.memory().set_spill(file, donor.node.registry()));
-        let (service, timeout) = (donor.service()?, donor.node.config().failure_timeout);
+        if let Some(file) = spill {
+            donor.node.memory().set_spill(file, donor.node.registry());
+        }
+        let service = donor.service()?;
+        let timeout = donor.node.config().failure_timeout;
         let resumed = dir.as_ref().map_or(Ok(()), |dir| {
             let services = service.current().ok_or(StateError::NotServing)?;
             dir.resume(image.as_ref(), &services, timeout)
@@ -186,7 +189,9 @@ impl Donor {
 
 impl Drop for Donor {
     fn drop(&mut self) {
-        self.hooks.shutdown.checkpointer().into_iter().for_each(Checkpointer::stop);
+        if let Some(checkpointer) = self.hooks.shutdown.checkpointer() {
+            checkpointer.stop();
+        }
         if let Some(service) = self.hooks.service() {
             service.shutdown();
         }
@@ -194,6 +199,7 @@ impl Drop for Donor {
 }
 
 fn empty_root() -> RootAttrs {
-    let (uid, gid) = (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw());
+    let uid = rustix::process::getuid().as_raw();
+    let gid = rustix::process::getgid().as_raw();
     RootAttrs { uid, gid, mode: ROOT_MODE, now: Time::now() }
 }

@@ -151,8 +151,10 @@ impl Classified {
 
 impl HotRow {
     fn new(pages: &[Classified], name_of: impl Fn(NodeId) -> String) -> Self {
-        let (mut nodes, mut overlap) = (BTreeMap::<_, HotNode>::new(), ByteRanges::default());
-        let (mut active, mut idle) = (Duration::from_secs(1), Duration::MAX);
+        let mut nodes = BTreeMap::<_, HotNode>::new();
+        let mut overlap = ByteRanges::default();
+        let mut active = Duration::from_secs(1);
+        let mut idle = Duration::MAX;
         for page in pages {
             overlap.append(page.offset(), &page.overlap, &page.written);
             for (id, seen) in &page.page.nodes {
@@ -164,13 +166,15 @@ impl HotRow {
                 if let Some(changed) = &seen.changed {
                     node.writes.append(page.offset(), changed, &page.written);
                 }
-                (active, idle) = (active.max(seen.active), idle.min(seen.idle));
+                active = active.max(seen.active);
+                idle = idle.min(seen.idle);
             }
         }
         let total = |count: fn(&HotNode) -> u64| nodes.values().map(count).sum::<u64>();
         // Both ends count a transfer, but either may have missed it.
         let transfers = total(|node| node.sent).max(total(|node| node.received));
-        let (diffs, first) = (total(|node| node.diffs), &pages[0]);
+        let diffs = total(|node| node.diffs);
+        let first = &pages[0];
         Self {
             inode: first.page.inode,
             offset: first.offset(),
@@ -228,7 +232,9 @@ mod tests {
     /// Returns a node that has passed a page on ten times, and changed the given bytes.
     fn node(bytes: &[usize]) -> PageActivity {
         let mut mask: ByteMask = [0; _];
-        bytes.iter().for_each(|at| mask[at / 64] |= 1 << (at % 64));
+        for at in bytes.iter() {
+            mask[at / 64] |= 1 << (at % 64);
+        }
         let changed = (!bytes.is_empty()).then(|| Box::new(mask));
         PageActivity { sent: 10, received: 10, samples: 5, changed, ..PageActivity::default() }
     }
@@ -259,7 +265,8 @@ mod tests {
 
     #[test]
     fn adjacent_pages_with_one_verdict_form_a_row() {
-        let (disjoint, same) = ([node(&[0, 4095]), node(&[9])], [node(&[3]), node(&[3])]);
+        let disjoint = [node(&[0, 4095]), node(&[9])];
+        let same = [node(&[3]), node(&[3])];
         let pages = vec![page(0, &same), page(2, &disjoint), page(1, &disjoint), page(4, &disjoint)];
         let rows = rows(pages, |node| node.get().to_string());
         let summary: Vec<_> = rows.iter().map(|row| (row.offset, row.pages, row.transfers)).collect();

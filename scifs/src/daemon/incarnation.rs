@@ -147,7 +147,11 @@ impl IncarnationServices {
 
     /// Returns the services when the incarnation gets its first lease, and `None` for later ones.
     pub(super) fn on_lease(&self) -> Option<Arc<Services>> {
-        self.services.get().filter(|_| !self.has_served.swap(true, Ordering::AcqRel)).cloned()
+        let services = self.services.get()?;
+        if self.has_served.swap(true, Ordering::AcqRel) {
+            return None;
+        }
+        Some(Arc::clone(services))
     }
 
     pub(super) fn is_ready(&self) -> bool {

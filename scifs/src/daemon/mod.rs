@@ -7,7 +7,6 @@ mod damage;
 mod departure;
 mod donor;
 mod drain;
-pub mod fence;
 mod hooks;
 mod hot;
 pub mod http;
@@ -21,6 +20,7 @@ mod shutdown;
 mod spill_dir;
 mod startup;
 mod state_dir;
+pub mod suspender;
 mod transport;
 
 use std::path::{Path, PathBuf};
@@ -139,7 +139,7 @@ impl Mount {
     }
 
     /// Returns the end of the lease under which the mount serves requests. It is zero during a rejoin.
-    /// A new lease lifts the fence, so the mappings of earlier incarnations must have been revoked by then.
+    /// A new lease ends the suspension, so the mappings of earlier incarnations must have been revoked by then.
     pub fn lease_until(&self) -> scios::Nanos {
         self.donor.lease_until()
     }

@@ -65,7 +65,8 @@ impl History {
 
     /// Records that an incarnation starts to serve requests.
     pub(super) fn on_activated(&mut self, member: Option<u32>) {
-        (self.delegate, self.sizes) = (member, BTreeMap::new());
+        self.delegate = member;
+        self.sizes = BTreeMap::new();
     }
 
     /// Returns the saved data to the cluster and makes the incarnation ready. Blocks until `is_done`.
@@ -86,7 +87,9 @@ impl History {
             services.pager.lifecycle().locate_adopted()
         });
         retry(&|| {
-            self.lineage.iter().for_each(|lineage| services.cluster.announce_ready(lineage.first));
+            if let Some(lineage) = self.lineage {
+                services.cluster.announce_ready(lineage.first);
+            }
             false
         });
     }

@@ -187,7 +187,8 @@ mod tests {
                 .unwrap()
                 .0
                 .unwrap();
-        let (last, progress) = (state.last.unwrap(), state.progress.unwrap());
+        let last = state.last.unwrap();
+        let progress = state.progress.unwrap();
         assert_eq!((&*state.image, state.error.as_deref(), last.incremental), ("i", Some("e"), true));
         assert_eq!(
             [

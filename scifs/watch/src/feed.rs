@@ -32,8 +32,10 @@ impl Feed {
         target: &Target,
         notify: impl Fn() + Send + 'static,
     ) -> Result<Arc<Mutex<Self>>, CliError> {
-        let (mut sampler, interval) = (Sampler::new(&target.mountpoint), target.interval);
-        let (report, history) = (Arc::new(sampler.sample()?), VecDeque::new());
+        let mut sampler = Sampler::new(&target.mountpoint);
+        let interval = target.interval;
+        let report = Arc::new(sampler.sample()?);
+        let history = VecDeque::new();
         let feed =
             Arc::new(Mutex::new(Self { interval, report, history, updated: Instant::now(), error: None }));
         let shared = Arc::clone(&feed);

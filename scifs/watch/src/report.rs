@@ -87,7 +87,8 @@ fn increase<K: Copy + Ord>(before: &BTreeMap<K, u64>, now: &BTreeMap<K, u64>) ->
 impl Activity {
     /// Sums up the selected nodes. What they sent is what the others received from them.
     fn of(deltas: &BTreeMap<u32, Delta>, is_selected: impl Fn(u32) -> bool) -> Self {
-        let (mut sum, mut latencies) = (Self::default(), BTreeMap::<u64, u64>::new());
+        let mut sum = Self::default();
+        let mut latencies = BTreeMap::<u64, u64>::new();
         for (number, delta @ Delta { counters, .. }) in deltas {
             let sent = counters.received_bytes.iter().filter(|(sender, _)| is_selected(**sender));
             sum.sent_bytes_per_second += delta.rate(sent.map(|(_, bytes)| bytes).sum());
@@ -97,7 +98,9 @@ impl Activity {
                 sum.faults_per_second += delta.rate(counters.faults);
                 sum.remote_faults_per_second += delta.rate(counters.remote_faults.values().sum());
                 sum.received_bytes_per_second += delta.rate(counters.received_bytes.values().sum());
-                counters.remote_faults.iter().for_each(|(ns, n)| *latencies.entry(*ns).or_default() += n);
+                for (ns, n) in counters.remote_faults.iter() {
+                    *latencies.entry(*ns).or_default() += n;
+                }
             }
         }
         Self { latency_p50_ns: percentile(&latencies, 50), latency_p99_ns: percentile(&latencies, 99), ..sum }
@@ -105,7 +108,8 @@ impl Activity {
 }
 
 fn percentile(buckets: &BTreeMap<u64, u64>, percent: u64) -> Option<u64> {
-    let (rank, mut seen) = ((buckets.values().sum::<u64>() * percent).div_ceil(100).max(1), 0);
+    let rank = (buckets.values().sum::<u64>() * percent).div_ceil(100).max(1);
+    let mut seen = 0;
     buckets.iter().find_map(|(bound, count)| {
         seen += count;
         (seen >= rank).then_some(*bound)
@@ -197,12 +201,14 @@ mod tests {
     /// Returns a sample of two nodes, of which the second receives from the first and has the faults.
     fn sample(seconds: u64, received: u64, latencies: &[(u64, u64)]) -> Sample {
         let node = |number: u32, counters| {
-            let (name, address) = (format!("n{number}"), String::new());
+            let name = format!("n{number}");
+            let address = String::new();
             let node = NodeInfo { number, name, address, state: NodeState::Up, votes: true, leads: false };
             NodeSample { node, counters: Some(counters) }
         };
         let idle = Counters { clock_ns: seconds * 1_000_000_000, ..Counters::default() };
-        let (received_bytes, remote_faults) = ([(1, received)].into(), latencies.iter().copied().collect());
+        let received_bytes = [(1, received)].into();
+        let remote_faults = latencies.iter().copied().collect();
         let busy = Counters { received_bytes, remote_faults, ..idle.clone() };
         Sample { nodes: vec![node(1, idle), node(2, busy)], cluster: <_>::default(), files: <_>::default() }
     }

@@ -79,7 +79,8 @@ pub fn run(args: &Args) -> Result<(), CliError> {
         return Ok(());
     }
     let (sender, events) = unbounded();
-    let (samples, keys) = (sender.clone(), sender.clone());
+    let samples = sender.clone();
+    let keys = sender.clone();
     let feed = Feed::start(&args.target, move || _ = samples.send(Event::Redraw))?;
     let mut signals =
         Signals::new([SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGWINCH]).map_err(CliError::Signals)?;
@@ -105,7 +106,8 @@ fn on_key(key: Key) -> Option<Event> {
 /// Draws until the user quits. Dropping the terminal restores its mode, its contents and its cursor.
 fn display(feed: &Mutex<Feed>, events: &Receiver<Event>) -> io::Result<()> {
     let screen = io::stdout().into_raw_mode()?.into_alternate_screen()?;
-    let (mut terminal, mut scroll) = (Terminal::new(TermionBackend::new(screen))?, 0);
+    let mut terminal = Terminal::new(TermionBackend::new(screen))?;
+    let mut scroll = 0;
     loop {
         let feed = feed.lock().clone();
         terminal.draw(|frame| scroll = draw(frame, &feed, scroll))?;
@@ -130,7 +132,9 @@ fn draw(frame: &mut Frame<'_>, feed: &Feed, scroll: usize) -> usize {
     let areas = Layout::horizontal(vec![Constraint::Fill(1); METRICS.len() - usize::from(!is_wide)])
         .spacing(2)
         .split(charts);
-    METRICS.iter().zip(areas.iter()).for_each(|(metric, area)| draw_chart(frame, *area, metric, feed));
+    for (metric, area) in METRICS.iter().zip(areas.iter()) {
+        draw_chart(frame, *area, metric, feed);
+    }
 
     let tables = all_tables(&feed.report);
     let lines = tables.each_ref().map(|table| table_lines(table, is_wide));
@@ -217,7 +221,8 @@ fn table_lines(table: &Table, is_wide: bool) -> Vec<Line<'static>> {
     for (column, (_, align)) in table.columns.iter().enumerate() {
         let width = rows.iter().map(|row| row[column].width()).max().unwrap_or(0);
         for span in rows.iter_mut().map(|row| &mut row[column]) {
-            let (text, padding) = (&span.content, " ".repeat(width - span.width()));
+            let text = &span.content;
+            let padding = " ".repeat(width - span.width());
             let gap = if is_wide { "  " } else { " " };
             span.content = match align {
                 Align::Left => format!("{text}{padding}{gap}").into(),

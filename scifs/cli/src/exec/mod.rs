@@ -95,7 +95,9 @@ pub(super) fn run(args: &Args) -> Result<(), CliError> {
     let path = program::find(name, env::var_os("PATH").as_deref())
         .ok_or_else(|| ExecError::NotFound { name: name.clone() })?;
     let program = ProgramKind::inspect(&path);
-    if let Some(fallback_reason) = program.fallback_reason().filter(|_| args.verbose) {
+    if args.verbose
+        && let Some(fallback_reason) = program.fallback_reason()
+    {
         eprintln!("scifs: {} {fallback_reason}", path.display());
     }
     let mut command = Command::new(&path);

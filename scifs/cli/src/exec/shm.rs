@@ -8,7 +8,9 @@ use scifs::daemon::control::mounts;
 /// Creates the directory if necessary, and returns its absolute path.
 pub(super) fn prepare(path: &Path) -> io::Result<PathBuf> {
     let path = std::path::absolute(path)?;
-    if let Some(parent) = path.parent().filter(|_| !path.exists()) {
+    if !path.exists()
+        && let Some(parent) = path.parent()
+    {
         resolve(parent)?;
         // A process on another node may be creating it too.
         if let Err(error) = std::fs::create_dir(&path)

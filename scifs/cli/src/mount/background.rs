@@ -97,7 +97,8 @@ fn show_progress(output: &ChildStdout, mountpoint: &Path, start_time: Instant) {
 
 /// Runs the daemon side: mounts, reports to the parent and serves until shutdown.
 pub(super) fn run(plan: impl FnOnce() -> Result<Plan, CliError>) -> Result<(), CliError> {
-    let (mut ready, mut new_log) = (false, None);
+    let mut ready = false;
+    let mut new_log = None;
     let result = plan().and_then(|plan| {
         new_log = init_logging(&plan.mount.node)?;
         // `setsid` fails only for a process group leader, which a newly spawned child is not.

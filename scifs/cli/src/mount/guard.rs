@@ -1,5 +1,5 @@
 //! The mount guard: a process that aborts the FUSE connection when the daemon dies, and implements
-//! `auto_unmount`. It also [fences](scifs::daemon::fence) local processes while the daemon is stopped.
+//! `auto_unmount`. It also [suspends](scifs::daemon::suspender) local processes while the daemon is stopped.
 //!
 //! The kernel normally aborts the connection when `/dev/fuse` is closed, after the daemon's last thread
 //! exits. However, a thread invalidating a page sleeps uninterruptibly until another thread answers a FUSE
@@ -26,7 +26,7 @@ use super::mountpoint;
 use crate::umount;
 use scifs::daemon::Mount;
 use scifs::daemon::control::mounts;
-use scifs::daemon::fence::{Fence, send_deadlines};
+use scifs::daemon::suspender::{Suspender, send_deadlines};
 use scifs::tools::{SELF_EXE, start_companion};
 use scifs_command::CliError;
 
@@ -54,7 +54,7 @@ impl Guard {
             Ok((socket, mut child)) => {
                 drop(sender.send(Ok(Self(socket))));
                 if !child.wait().is_ok_and(|status| status.success()) {
-                    tracing::warn!("the mount guard exited unexpectedly; {UNGUARDED}; {UNFENCED}");
+                    tracing::warn!("the mount guard exited unexpectedly; {UNGUARDED}; {UNSUSPENDED}");
                 }
             }
             Err(error) => drop(sender.send(Err(error))),
@@ -74,7 +74,7 @@ impl Guard {
             std::thread::Builder::new().name("heartbeat".into()).spawn(heartbeat)
         });
         if let Err(error) = started {
-            tracing::warn!(%error, "cannot guard the mount; {UNGUARDED}; {UNFENCED}");
+            tracing::warn!(%error, "cannot guard the mount; {UNGUARDED}; {UNSUSPENDED}");
         }
     }
 
@@ -93,7 +93,7 @@ impl Guard {
 }
 
 const UNGUARDED: &str = "if this node is killed, its mount may hang until `umount -f`";
-const UNFENCED: &str = "if it is stopped, local processes may read stale pages";
+const UNSUSPENDED: &str = "if it is stopped, local processes may read stale pages";
 
 /// Opens the connection's `abort` file. The descriptor keeps working after a lazy unmount, and cannot affect
 /// a later connection that reuses the number.
@@ -126,16 +126,17 @@ fn guard_daemon() -> io::Result<()> {
     // Catch the termination signals too, so that they cannot kill the guard before the daemon.
     let mut signals = Signals::new([PARENT_DEATH_SIGNAL.as_raw(), SIGHUP, SIGINT, SIGTERM])?;
     set_parent_process_death_signal(Some(PARENT_DEATH_SIGNAL))?;
-    let (node, daemon) = (io::stdin(), getppid());
+    let node = io::stdin();
+    let daemon = getppid();
     let mut minor = [0; 4];
     let received = packets::send(node.as_fd(), &[0], None, true)
         .and_then(|()| packets::receive(node.as_fd(), &mut minor, true));
     // An error means that the daemon exited or failed before mounting.
     let (Ok((4, mut files)), Some(daemon)) = (received, daemon) else { return Ok(()) };
     let (exit, exited) = unbounded::<()>();
-    let fencer = std::thread::Builder::new().name("fence".into()).spawn(move || {
-        let mut fence = Fence::new(daemon, u32::from_ne_bytes(minor));
-        while exited.recv_timeout(fence.poll(node.as_fd())).is_err_and(|error| error.is_timeout()) {}
+    let suspender_thread = std::thread::Builder::new().name("suspender".into()).spawn(move || {
+        let mut suspender = Suspender::new(daemon, u32::from_ne_bytes(minor));
+        while exited.recv_timeout(suspender.poll(node.as_fd())).is_err_and(|error| error.is_timeout()) {}
     })?;
     signals.forever().find(|signal| *signal == PARENT_DEATH_SIGNAL.as_raw());
     if let Some(abort) = files.pop() {
@@ -143,5 +144,5 @@ fn guard_daemon() -> io::Result<()> {
         let _ = rustix::io::write(abort, b"1");
     }
     drop(exit);
-    fencer.join().map_err(|_| io::Error::other("the fence thread panicked"))
+    suspender_thread.join().map_err(|_| io::Error::other("the suspender thread panicked"))
 }

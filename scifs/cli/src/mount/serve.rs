@@ -57,7 +57,8 @@ pub(super) fn run(
 
 /// Spawns a thread that sends [`StopReason::Unmounted`] when the file system is unmounted.
 fn watch_unmount(mount: &Arc<Mount>, supervisor: &Supervisor) -> Result<(), CliError> {
-    let (mount, stop) = (Arc::clone(mount), supervisor.stop_sender());
+    let mount = Arc::clone(mount);
+    let stop = supervisor.stop_sender();
     let wait = move || {
         mount.wait();
         // The receiver is gone if the node has already shut down for another reason.

@@ -79,7 +79,8 @@ fn list(viewer: &Viewer<'_>, paths: &mut Paths, directory: Inode, after: u64) ->
         let attr =
             viewer.readable(entry.inode).filter(|attr| matches!(attr.kind, Kind::File | Kind::Directory))?;
         paths.insert(directory, &entry);
-        let (name, size) = (String::from_utf8_lossy(&entry.name).into(), attr.size);
+        let name = String::from_utf8_lossy(&entry.name).into();
+        let size = attr.size;
         Some(ListedEntry { inode: entry.inode, name, size: (attr.kind == Kind::File).then_some(size) })
     });
     Some(Listing { path, parent: (directory != ROOT).then_some(parent), entries: entries.collect(), next })
@@ -100,6 +101,7 @@ fn map(services: &Services, viewer: &Viewer<'_>, paths: &mut Paths, inode: Inode
     let members = query_all(services, &query).into_iter();
     let mut members: Vec<_> = members.map(|(member, map)| (member.name, map.map(|map| map.0))).collect();
     members.sort_by_cached_key(|(name, _)| name_order(name));
-    let (consistency, replicas) = (info.consistency, info.replicas);
+    let consistency = info.consistency;
+    let replicas = info.replicas;
     Some(PageMap { inode, path, size, consistency, replicas, bucket_pages, members })
 }

@@ -47,7 +47,8 @@ impl LockRow {
     }
 
     fn of_file_lock(node: &str, &LocalLock { inode, space, kind, range, pid, waiting }: &LocalLock) -> Self {
-        let (exclusive, last) = (kind == Kind::Write, Some(range.end).filter(|end| *end < i64::MAX as u64));
+        let exclusive = kind == Kind::Write;
+        let last = Some(range.end).filter(|end| *end < i64::MAX as u64);
         let lock = match space {
             LockSpace::Flock => Lock::Flock { exclusive },
             LockSpace::Posix => Lock::Record { first: range.start, last, exclusive },
@@ -71,7 +72,9 @@ pub fn sort_locks(rows: &mut [LockRow]) {
 
 /// Lists the locks of all members, which are given with their names.
 pub(super) fn rows(members: &[(&str, &MemberSample)]) -> Vec<LockRow> {
-    let (mut rows, mut claims, mut waits) = (Vec::new(), BTreeMap::new(), Vec::<(&str, &Wait)>::new());
+    let mut rows = Vec::new();
+    let mut claims = BTreeMap::new();
+    let mut waits = Vec::<(&str, &Wait)>::new();
     for &(node, sample) in members {
         rows.extend(sample.locks.iter().map(|lock| LockRow::of_file_lock(node, lock)));
         claims.extend(sample.claims.iter().map(|claim| ((claim.inode, claim.number), (node, claim.pid))));

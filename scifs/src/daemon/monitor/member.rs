@@ -114,7 +114,8 @@ impl Contention {
 
 impl MemberQuery for SampleQuery {
     fn evaluate(&self, services: &Services) -> MemberSample {
-        let (pager, memory) = (&services.pager, services.memory.status());
+        let pager = &services.pager;
+        let memory = services.memory.status();
         let counters = Counters {
             clock_ns: Nanos::monotonic().0,
             used_bytes: memory.used_bytes(),
@@ -191,13 +192,17 @@ mod tests {
     #[test]
     fn messages_have_the_documented_format_and_bounded_lists() {
         let counters = [1, 2, 3, 4, 1, 5, 6, 1, 7, 8];
-        let (hot, lock) = ([1, 2, 9, 10, 11, 12], [1, 2, 1, 1, 13, 14, 15, 1]);
-        let (wait, claim) = ([1, 1, 2, 16, 17, 18, 19], [1, 2, 20, 21]);
+        let hot = [1, 2, 9, 10, 11, 12];
+        let lock = [1, 2, 1, 1, 13, 14, 15, 1];
+        let wait = [1, 1, 2, 16, 17, 18, 19];
+        let claim = [1, 2, 20, 21];
         let sample: MemberSample = from_bytes(&[&counters[..], &hot, &lock, &wait, &claim].concat()).unwrap();
         let Counters { faults, remote_faults, received_bytes, .. } = &sample.counters;
         assert_eq!((*faults, remote_faults[&5], received_bytes[&7]), (4, 6, 8));
         assert_eq!((sample.hot[0].1.moves_per_second, sample.claims[0].pid), (11, 21));
-        let (space, kind, range) = (LockSpace::Flock, Kind::Write, Range { start: 13, end: 14 });
+        let space = LockSpace::Flock;
+        let kind = Kind::Write;
+        let range = Range { start: 13, end: 14 };
         assert_eq!(sample.locks, [LocalLock { inode: 2, space, kind, range, pid: 15, waiting: true }]);
         let target = WaitTarget::Barrier { inode: 2, offset: 16 };
         assert_eq!(sample.waits, [Wait { target, pid: 17, value: 18, age_us: 19 }]);

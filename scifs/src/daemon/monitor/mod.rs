@@ -142,7 +142,8 @@ impl Monitor {
     /// Samples all members. Returns `None` while this node is rejoining.
     pub fn sample(&self, node: &Node, user: Credentials, access: Access) -> Option<Sample> {
         let services = self.services()?;
-        let (replies, status) = (query_all(&services, &SampleQuery), node.status());
+        let replies = query_all(&services, &SampleQuery);
+        let status = node.status();
         let answers = replies.iter().filter_map(|(member, reply)| Some((&*member.name, reply.as_ref()?)));
         let answers: Vec<_> = answers.collect();
         let files = self.file_activity(&viewer(&services, user, access), &answers);
@@ -176,7 +177,9 @@ impl Monitor {
                 .iter()
                 .all(|known| known.node.name != absent.name && known.node.address != absent.address)
             {
-                let (number, name, address) = (absent.number, absent.name.clone(), absent.address.clone());
+                let number = absent.number;
+                let name = absent.name.clone();
+                let address = absent.address.clone();
                 let node =
                     NodeInfo { number, name, address, state: NodeState::Failed, votes: false, leads: false };
                 nodes.push(NodeSample { node, counters: None });
@@ -212,7 +215,9 @@ impl Monitor {
         let rows = hot.len() + locks.len();
         let hot_file = |(inode, contention)| HotFile { inode, path: paths.get(&inode).cloned(), contention };
         let mut hot_files: Vec<_> = hot.into_iter().map(hot_file).collect();
-        locks.iter_mut().for_each(|row| row.path = row.inode.and_then(|inode| paths.get(&inode).cloned()));
+        for row in locks.iter_mut() {
+            row.path = row.inode.and_then(|inode| paths.get(&inode).cloned());
+        }
         if let Some(user) = &viewer.user {
             hot_files.retain(|file| file.path.is_some());
             locks.retain(|row| match row.lock {

@@ -50,13 +50,16 @@ impl Viewer<'_> {
 
     /// Searches the directories that the user may list. The namespace is unlocked between batches of entries.
     fn search(&self, mut missing: BTreeSet<Inode>) -> BTreeMap<Inode, Names> {
-        let (mut found, mut names, mut pending) =
-            (BTreeMap::new(), Names::new(), vec![(0, Vec::new(), ROOT)]);
+        let mut found = BTreeMap::new();
+        let mut names = Names::new();
+        let mut pending = vec![(0, Vec::new(), ROOT)];
         while let Some((depth, name, directory)) = pending.pop() {
             names.truncate(depth);
             names.push(name);
             let mut cookie = self.readable(directory).map(|_| 0);
-            while let Some(after) = cookie.filter(|_| !missing.is_empty()) {
+            while !missing.is_empty()
+                && let Some(after) = cookie
+            {
                 let entries = self.entries(directory, after, u32::MAX);
                 cookie = entries.last().map(|entry| entry.cookie);
                 for Entry { inode, kind, name, .. } in entries.into_iter().filter(is_child) {

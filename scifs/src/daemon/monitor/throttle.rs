@@ -32,7 +32,8 @@ mod tests {
 
     #[test]
     fn expensive_work_is_not_repeated_at_once() {
-        let (mut throttle, mut runs) = (Throttle::default(), 0);
+        let mut throttle = Throttle::default();
+        let mut runs = 0;
         for _ in 0..2 {
             throttle.run(|| {
                 let end = cpu_time() + Duration::from_millis(300);

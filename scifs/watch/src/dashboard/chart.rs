@@ -62,5 +62,8 @@ fn axis_top(highest: i64, is_binary: bool) -> i64 {
     let highest = highest.unsigned_abs().clamp(2, 1 << 60);
     let decade = 10u64.pow(highest.ilog10());
     let decimal = [1, 2, 4, 6, 8, 10].map(|factor| factor * decade).into_iter().find(|top| *top >= highest);
-    decimal.filter(|_| !is_binary).unwrap_or(highest.next_power_of_two()) as i64
+    match decimal {
+        Some(top) if !is_binary => top as i64,
+        _ => highest.next_power_of_two() as i64,
+    }
 }

@@ -61,7 +61,8 @@ fn entries(listing: &Listing, selected: Option<Inode>) -> Markup {
 }
 
 fn describe(map: &PageMap) -> String {
-    let (name, size) = (file_name(map.path.as_deref(), map.inode), text::bytes(map.size));
+    let name = file_name(map.path.as_deref(), map.inode);
+    let size = text::bytes(map.size);
     let replicas = if map.replicas > 1 { format!(", {} replicas", map.replicas) } else { String::new() };
     let cell = text::bytes(u64::from(map.bucket_pages) * PAGE_BYTES as u64);
     format!("{name} ({size}, {}{replicas}), {cell} per cell", map.consistency.name())
@@ -71,7 +72,9 @@ fn page_map(map: &PageMap) -> Markup {
     let width = u64::from(map.bucket_pages);
     let mut moves = vec![0; pages(map.size).div_ceil(width) as usize];
     for buckets in map.members.iter().filter_map(|(_, buckets)| buckets.as_ref()) {
-        moves.iter_mut().zip(buckets).for_each(|(moves, bucket)| *moves += bucket.moves);
+        for (moves, bucket) in moves.iter_mut().zip(buckets) {
+            *moves += bucket.moves;
+        }
     }
     let resident = |buckets: &[Bucket]| buckets.iter().map(|bucket| bucket.pages).collect::<Vec<_>>();
     html! {

@@ -1,4 +1,4 @@
-//! The daemon's side of fencing: tells the guard until when local processes may run.
+//! The daemon's side: tells the guard until when local processes may run.
 
 use std::os::fd::BorrowedFd;
 use std::time::Duration;
@@ -29,12 +29,12 @@ struct Heartbeat {
     deadline: Nanos,
     last_beat: Nanos,
     /// How long the daemon has been running since it missed the deadline.
-    fenced_for: Duration,
+    suspended_for: Duration,
 }
 
 impl Heartbeat {
     fn new(failure_timeout: Duration) -> Self {
-        Self { failure_timeout, deadline: Nanos::MAX, last_beat: Nanos::ZERO, fenced_for: Duration::ZERO }
+        Self { failure_timeout, deadline: Nanos::MAX, last_beat: Nanos::ZERO, suspended_for: Duration::ZERO }
     }
 
     /// Returns the deadline to send.
@@ -46,15 +46,15 @@ impl Heartbeat {
         // Half the time between the end of a lease and the earliest expulsion.
         let margin = self.failure_timeout / 10;
         if now >= self.deadline {
-            if self.fenced_for.is_zero() {
+            if self.suspended_for.is_zero() {
                 tracing::warn!("the daemon stalled beyond its lease; processes with mappings were suspended");
             }
-            self.fenced_for += now.since(self.last_beat).min(margin);
+            self.suspended_for += now.since(self.last_beat).min(margin);
         }
         self.last_beat = now;
-        if now < self.deadline || now < lease_until || self.fenced_for > self.failure_timeout * 5 {
+        if now < self.deadline || now < lease_until || self.suspended_for > self.failure_timeout * 5 {
             self.deadline = lease_until.max(now + margin);
-            self.fenced_for = Duration::ZERO;
+            self.suspended_for = Duration::ZERO;
         }
         self.deadline
     }
@@ -64,25 +64,25 @@ impl Heartbeat {
 mod tests {
     use super::*;
 
-    fn is_fenced(heartbeat: &mut Heartbeat, now_ms: u64, lease_ms: u64) -> bool {
+    fn is_suspended(heartbeat: &mut Heartbeat, now_ms: u64, lease_ms: u64) -> bool {
         let now = Nanos::from_millis(now_ms);
         heartbeat.beat(now, Nanos::from_millis(lease_ms)) <= now
     }
 
     #[test]
-    fn running_daemon_is_not_fenced_when_its_lease_expires() {
+    fn running_daemon_suspends_nothing_when_its_lease_expires() {
         let mut heartbeat = Heartbeat::new(Duration::from_secs(1));
-        assert!(!(0..9_000).step_by(25).any(|now| is_fenced(&mut heartbeat, now, 800)));
+        assert!(!(0..9_000).step_by(25).any(|now| is_suspended(&mut heartbeat, now, 800)));
     }
 
     #[test]
-    fn fence_lasts_until_a_new_lease_or_five_timeouts_of_running() {
+    fn suspension_lasts_until_a_new_lease_or_five_timeouts_of_running() {
         let mut heartbeat = Heartbeat::new(Duration::from_secs(1));
-        assert!(!is_fenced(&mut heartbeat, 0, 800));
-        assert!(is_fenced(&mut heartbeat, 10_000, 800));
-        assert!(is_fenced(&mut heartbeat, 20_000, 800), "a second stop does not count as running");
-        assert!(!is_fenced(&mut heartbeat, 20_025, 20_800));
-        let lifted = (30_000..40_000).step_by(100).find(|now| !is_fenced(&mut heartbeat, *now, 0));
+        assert!(!is_suspended(&mut heartbeat, 0, 800));
+        assert!(is_suspended(&mut heartbeat, 10_000, 800));
+        assert!(is_suspended(&mut heartbeat, 20_000, 800), "a second stop does not count as running");
+        assert!(!is_suspended(&mut heartbeat, 20_025, 20_800));
+        let lifted = (30_000..40_000).step_by(100).find(|now| !is_suspended(&mut heartbeat, *now, 0));
         assert_eq!(lifted, Some(35_000));
     }
 }

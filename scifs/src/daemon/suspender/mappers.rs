@@ -75,10 +75,11 @@ impl Candidate {
     fn probe(process: Pid, files: &Arc<NodeFiles>, pool: &WorkerPool) -> Option<Self> {
         let (sender, probe_result) = bounded(1);
         let probe_thread = Arc::new(OnceLock::new());
-        let (files, thread) = (Arc::clone(files), Arc::clone(&probe_thread));
+        let files = Arc::clone(files);
+        let thread = Arc::clone(&probe_thread);
         let probe = move || {
             thread.get_or_init(gettid);
-            // The fence may have been lifted in the meantime.
+            // The suspension may have ended in the meantime.
             let _ = sender.send(files.are_mapped_by(process));
         };
         pool.execute(probe).ok()?;
@@ -98,7 +99,7 @@ impl Candidate {
     }
 }
 
-/// The processes seen during one fence. Dropping this resumes the suspended ones.
+/// The processes seen during one suspension. Dropping this resumes the suspended ones.
 pub(super) struct Mappers {
     daemon: Pid,
     files: Arc<NodeFiles>,

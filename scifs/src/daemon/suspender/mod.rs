@@ -22,11 +22,12 @@ use scios::Nanos;
 pub use self::heartbeat::send_deadlines;
 use self::mappers::Mappers;
 
-/// How often the guard looks for new processes and threads while it is fencing.
+/// How often the guard looks for new processes and threads while it suspends them.
 const SCAN_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The guard's side: receives deadlines and fences once the latest has passed. Dropping it lifts the fence.
-pub struct Fence {
+/// The guard's side: receives deadlines, and suspends the processes once the latest has passed. Dropping it
+/// resumes them.
+pub struct Suspender {
     daemon: Pid,
     /// The minor device number of the mount.
     minor: u32,
@@ -34,7 +35,7 @@ pub struct Fence {
     mappers: Option<Mappers>,
 }
 
-impl Fence {
+impl Suspender {
     pub fn new(daemon: Pid, minor: u32) -> Self {
         Self { daemon, minor, deadline: Nanos::MAX, mappers: None }
     }
@@ -56,9 +57,9 @@ impl Fence {
     }
 }
 
-impl fmt::Debug for Fence {
+impl fmt::Debug for Suspender {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Fence").field("deadline", &self.deadline).finish_non_exhaustive()
+        f.debug_struct("Suspender").field("deadline", &self.deadline).finish_non_exhaustive()
     }
 }
 

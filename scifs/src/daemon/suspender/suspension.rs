@@ -37,7 +37,8 @@ impl Drop for Suspension {
 }
 
 fn hold(process: Pid, resumed: &Receiver<()>) {
-    let (mut traced, mut has_signaled) = (HashSet::new(), false);
+    let mut traced = HashSet::new();
+    let mut has_signaled = false;
     loop {
         for thread in pids_in(&format!("/proc/{process}/task")) {
             match state_of(thread) {
