@@ -39,7 +39,8 @@ struct Ring {
 fn map(path: &str) -> Result<*mut Ring, Error> {
     let file = OpenOptions::new().read(true).write(true).open(path)?;
     let bytes = file.metadata()?.len() as usize;
-    let (name, mut text) = (c"user.scifs.address", [0u8; 32]);
+let name = c"user.scifs.address";
+let mut text = [0u8; 32];
     let path = CString::new(path)?;
     // SAFETY: both strings are NUL-terminated, and the length matches the buffer.
     let length = unsafe { getxattr(path.as_ptr(), name.as_ptr(), text.as_mut_ptr().cast(), text.len()) };
@@ -65,9 +66,11 @@ fn put(text: &str, into: &mut [u8]) {
 unsafe fn append(ring: *mut Ring, name: &str) {
     // SAFETY: guaranteed by the caller.
     unsafe {
-        let (mut seen, mut at) = (0, (*ring).first);
+let mut seen = 0;
+let mut at = (*ring).first;
         while !at.is_null() {
-            (seen, at) = (seen + 1, (*at).next);
+seen = seen + 1;
+at = (*at).next;
         }
         let note: *mut Note = if (*ring).free.is_null() { ring.add(1).cast() } else { (*ring).free };
         (*note).next = null_mut();
@@ -97,7 +100,9 @@ fn main() {
         std::process::exit(1);
     };
     let number = |text: &String| text.parse::<u64>().expect("a number");
-    let (me, players, notes) = (number(me), number(players), number(notes));
+let me = number(me);
+let players = number(players);
+let notes = number(notes);
     let ring = map(path).unwrap_or_else(|error| panic!("mapping {path} at its address: {error}"));
     // SAFETY: the ring is never unmapped, and `turn` is only accessed atomically.
     let turn = unsafe { &(*ring).turn };

@@ -128,7 +128,8 @@ fn raw(body: &[RegionSlice]) -> impl FnMut() + use<> {
 
 fn rpc(body: &[RegionSlice]) -> impl FnMut() + use<> {
     let [a, b] = fabric_pair();
-    let (client, server) = (Rpc::new(a.clone()), Rpc::new(b.clone()));
+    let client = Rpc::new(a.clone());
+    let server = Rpc::new(b.clone());
     server.serve(&Arc::new(body.to_vec()), |body, echo: Echo, responder| {
         responder.reply_with_body(&echo, body)
     });
@@ -151,7 +152,9 @@ fn sessions() -> impl FnMut() {
     let [mut a, mut b] = [0, 1].map(|_| Session::<u32>::new(Epoch(1)));
     a.up(now);
     b.up(now);
-    let (mut request, mut reply, mut frame) = (Writer::new(), Writer::new(), Vec::new());
+    let mut request = Writer::new();
+    let mut reply = Writer::new();
+    let mut frame = Vec::new();
     let spec = CallSpec { kind: 300, epoch_bound: true, idempotent: true, deadline: Duration::from_secs(1) };
     move || {
         request.clear();

@@ -72,7 +72,8 @@ impl Board {
     }
 
     fn entries(&self) -> Result<u64, Error> {
-        let (mut entries, mut pointer) = (0, self.get(FIRST)?);
+        let mut entries = 0;
+        let mut pointer = self.get(FIRST)?;
         while pointer != 0 {
             (entries, pointer) = (entries + 1, self.get(self.offset(pointer) + NEXT)?);
         }

@@ -222,9 +222,11 @@ impl Allocator {
     #[inline]
     fn clear_bit(&self, chunk: Chunk<'_>, address: usize) -> bool {
         let Some((stripe, bit)) = chunk.locate(address) else { return false };
-        let (freed_word, allocated_word) = (stripe.freed(), stripe.allocated());
+        let freed_word = stripe.freed();
+        let allocated_word = stripe.allocated();
         loop {
-            let (freed, allocated) = (freed_word.get(), allocated_word.get());
+            let freed = freed_word.get();
+            let allocated = allocated_word.get();
             if (freed ^ allocated) & bit == 0 {
                 return false;
             }
@@ -296,7 +298,8 @@ impl<'r, 'a> Search<'r, 'a> {
             return Ok(Some(block));
         }
         let blocks = self.region.chunk_blocks();
-        let (hint, position) = (self.newest.get(), (cursor & !FINISHED) as usize);
+        let hint = self.newest.get();
+        let position = (cursor & !FINISHED) as usize;
         let newest = self.region.chunk((hint & !BORROWED) as usize % self.region.chunks);
         let first = if position / blocks == newest.index { position % blocks } else { 0 };
         if (hint & BORROWED != 0 || newest.entry() == self.own_entry())
@@ -321,7 +324,8 @@ impl<'r, 'a> Search<'r, 'a> {
     }
 
     fn scan(&mut self, position: usize) -> Result<Option<Block<'r>>, Error> {
-        let (blocks, own) = (self.region.chunk_blocks(), self.own_entry());
+        let blocks = self.region.chunk_blocks();
+        let own = self.own_entry();
         for (chunk, ..) in self.region.used_chunks(position / blocks).filter(|(_, entry, _)| *entry == own) {
             if let Some(block) = self.in_chunk(chunk, position.saturating_sub(chunk.index * blocks), 0)? {
                 return Ok(Some(block));
@@ -374,14 +378,16 @@ impl<'r, 'a> Search<'r, 'a> {
 
     /// Returns a block that has the wanted format and room for an object. Requires the chunk's lock.
     fn choose(&mut self, chunk: Chunk<'r>, first: usize) -> Result<Option<Block<'r>>, Error> {
-        let (mut index, mut vacant) = (0, 0);
+        let mut index = 0;
+        let mut vacant = 0;
         while index < self.region.chunk_blocks() {
             let block = chunk.block(index);
             let format = block.format();
             if let Some((Format::Large { blocks }, _)) = format
                 && block.stripe(0).live() != 0
             {
-                (index, vacant) = (index + blocks, 0);
+                index += blocks;
+                vacant = 0;
                 continue;
             }
             index += 1;

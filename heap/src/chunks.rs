@@ -19,7 +19,8 @@ const RELEASE_BATCH: usize = 32;
 
 /// Iterates over the maximal ranges of free chunks in a zone. Requires the lock of the chunk table.
 fn free_ranges(region: &Region, zone: Zone<'_>) -> impl Iterator<Item = Range<usize>> {
-    let (top, mut next) = (zone.top(), zone.start);
+    let top = zone.top();
+    let mut next = zone.start;
     let is_free = move |index| index >= top || region.chunk(index).entry().space().is_none();
     std::iter::from_fn(move || {
         while !is_free(next) {
@@ -57,7 +58,9 @@ pub(crate) fn acquire<'r>(
     };
     let is_clean = (first..first + length).all(|index| entry(index) == Entry::CLEAN);
     zone.set_top(top.max(first + length));
-    (first + 1..first + length).for_each(|index| region.chunk(index).set_entry(Entry::dirty(region.node)));
+    for index in first + 1..first + length {
+        region.chunk(index).set_entry(Entry::dirty(region.node));
+    }
     region.chunk(first).set_entry(Entry::used(space, region.node, length));
     // The free chunks of one zone must not make the other exceed the heap's size in memory.
     let occupied = || region.touched_chunks(0).filter(|chunk| chunk.entry() != Entry::CLEAN).count();
@@ -91,7 +94,8 @@ pub(crate) fn release_empty<'r>(
 ) -> Result<bool, Error> {
     let is_empty =
         |chunk: &Chunk<'_>| chunk.blocks().all(|block| block.format().is_none() || block.is_empty());
-    let (candidates, mut reaper) = (candidates.filter(is_empty).collect::<Vec<_>>(), Reaper::default());
+    let candidates = candidates.filter(is_empty).collect::<Vec<_>>();
+    let mut reaper = Reaper::default();
     let mut has_released = false;
     for batch in candidates.chunks(RELEASE_BATCH) {
         let _table = region.lock_chunk_table()?;
@@ -134,6 +138,8 @@ fn punch_next(region: &Region, _: &Guard<'_>, first: usize) -> Option<usize> {
     })?;
     let offset = region.chunk(hole.start).start() - region.memory.base();
     region.platform.punch_hole(offset, hole.len() * region.chunk_bytes()).ok()?;
-    hole.clone().for_each(|index| region.chunk(index).set_entry(Entry::CLEAN));
+    for index in hole.clone() {
+        region.chunk(index).set_entry(Entry::CLEAN);
+    }
     Some(hole.end)
 }

@@ -18,7 +18,9 @@ const SMALL_BYTES_MAX: usize = SIZES[CLASSES - 1];
 
 /// Maps a size in granules to its class.
 static CLASS_OF: [u8; SMALL_BYTES_MAX / GRANULE_BYTES + 1] = {
-    let (mut table, mut granules, mut class) = ([0; _], 0, 0);
+    let mut table = [0; _];
+    let mut granules = 0;
+    let mut class = 0;
     while granules * GRANULE_BYTES <= SMALL_BYTES_MAX {
         class += (granules * GRANULE_BYTES > SIZES[class]) as usize;
         table[granules] = class as u8;
@@ -29,7 +31,8 @@ static CLASS_OF: [u8; SMALL_BYTES_MAX / GRANULE_BYTES + 1] = {
 
 /// For each class, a bitmap of the granules at which slots start.
 pub(crate) static SLOTS: [[u64; BLOCK_STRIPES]; CLASSES] = {
-    let (mut table, mut class) = ([[0; BLOCK_STRIPES]; CLASSES], 0);
+    let mut table = [[0; BLOCK_STRIPES]; CLASSES];
+    let mut class = 0;
     while class < CLASSES {
         let mut offset = 0;
         while offset + SIZES[class] <= BLOCK_BYTES {

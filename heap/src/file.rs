@@ -90,7 +90,8 @@ pub(crate) fn open(path: &Path, options: OpenOptions) -> Result<Region, Error> {
             actual: segment.length() as u64,
         });
     }
-    let (address, node) = (segment.address(), segment.info()?.node);
+    let address = segment.address();
+    let node = segment.info()?.node;
     let platform = Box::new(Mounted { context: Context::of(segment.as_ptr())?, segment });
     // SAFETY: the range is mapped until the platform is dropped, and the region owns both.
     #[allow(unsafe_code)]

@@ -92,7 +92,8 @@ impl Heap {
 
     /// Returns the addresses that objects can have.
     pub fn object_addresses(&self) -> Range<usize> {
-        let (region, start) = (self.region(), self.region().chunk(0).start());
+        let region = self.region();
+        let start = self.region().chunk(0).start();
         start..start + region.chunks * region.chunk_bytes()
     }
 
@@ -171,7 +172,8 @@ impl Heap {
     /// Frees memory that any process allocated. It detects a double free unless the memory has been reused.
     #[inline]
     pub fn free(&self, object: NonNull<u8>) -> Result<(), Error> {
-        let (region, address) = (self.region(), object.as_ptr() as usize);
+        let region = self.region();
+        let address = object.as_ptr() as usize;
         match self.with_cached(|allocator| allocator.free_fast(region, address).then_some(())) {
             Some(()) => Ok(()),
             None => self.with_allocator(|allocator| allocator.free(region, address)),

@@ -85,7 +85,8 @@ impl Check {
 impl Heap {
     /// Counts the objects. The figures are approximate while other processes allocate or free.
     pub fn stat(&self) -> Result<Stat, Error> {
-        let (region, control) = (self.region(), Control::new(self.region()));
+        let region = self.region();
+        let control = Control::new(self.region());
         let mut spaces: BTreeMap<_, _> =
             Space::ALL.map(|space| (space.min(Space::PointerFree), Usage::default())).into();
         let (mut total, mut nodes) = (Usage::default(), BTreeMap::<_, Usage>::new());
@@ -131,7 +132,8 @@ impl Heap {
     /// Verifies the allocator's metadata, the tables, and all typed objects that are reachable from them.
     /// Collections wait until it returns. `progress` is called with the units of work done and their total.
     pub fn check(&self, mut progress: impl FnMut(u64, u64)) -> Result<Check, Error> {
-        let (region, mut check) = (self.region(), Check::default());
+        let region = self.region();
+        let mut check = Check::default();
         let _no_collections = Leader::new(region)?;
         let chunks = check_chunk_table(region, &mut check)?;
         let top = chunks.len();
@@ -184,9 +186,11 @@ impl Heap {
 /// Returns the chunks that have been used, except those that continue a run.
 fn check_chunk_table<'r>(region: &'r Region, check: &mut Check) -> Result<Vec<Chunk<'r>>, Error> {
     let _table = region.lock_chunk_table()?;
-    let (mut run_end, mut chunks) = (0, Vec::new());
+    let mut run_end = 0;
+    let mut chunks = Vec::new();
     for chunk in region.touched_chunks(0) {
-        let (entry, is_in_run) = (chunk.entry(), chunk.index < run_end);
+        let entry = chunk.entry();
+        let is_in_run = chunk.index < run_end;
         let is_valid = match entry.space() {
             Some(space) => {
                 let zone = region.zone_of(space);
@@ -208,8 +212,8 @@ fn check_blocks(region: &Region, chunk: Chunk<'_>, entry: Entry, check: &mut Che
     let limit = if entry.space().is_some() { entry.length() * region.chunk_blocks() } else { 0 };
     let mut covered = 0;
     for block in chunk.blocks() {
-        let (is_owned, live) =
-            (block.owner().get() != 0, block.stripes().map(|stripe| stripe.live()).collect::<Vec<_>>());
+        let is_owned = block.owner().get() != 0;
+        let live = block.stripes().map(|stripe| stripe.live()).collect::<Vec<_>>();
         let objects: u32 = live.iter().map(|live| live.count_ones()).sum();
         if objects == 0 && !is_owned {
             continue;

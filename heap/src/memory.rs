@@ -110,11 +110,15 @@ impl Memory {
     }
 
     pub(crate) fn read(&self, address: usize, to: &mut [u8]) {
-        self.bytes(address, to.len()).iter().zip(to).for_each(|(from, to)| *to = from.load(Relaxed));
+        for (from, to) in self.bytes(address, to.len()).iter().zip(to) {
+            *to = from.load(Relaxed);
+        }
     }
 
     pub(crate) fn write(&self, address: usize, from: &[u8]) {
-        self.bytes(address, from.len()).iter().zip(from).for_each(|(to, from)| to.store(*from, Relaxed));
+        for (to, from) in self.bytes(address, from.len()).iter().zip(from) {
+            to.store(*from, Relaxed);
+        }
     }
 
     /// Zeroes an object that has not been published.

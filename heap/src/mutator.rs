@@ -209,7 +209,8 @@ impl<'m> Handle<'m> {
 
     #[inline]
     fn word(&self, offset: usize, is_reference: bool) -> Result<&'m Word, Error> {
-        let (heap, address) = (&self.mutator.runtime.heap, self.aligned(offset, is_reference)?);
+        let heap = &self.mutator.runtime.heap;
+        let address = self.aligned(offset, is_reference)?;
         if !is_reference {
             heap.make_strict(address)?;
         }
@@ -226,7 +227,8 @@ impl<'m> Handle<'m> {
     /// Stores a reference.
     #[inline]
     pub fn set(&self, offset: usize, target: Option<&Handle<'_>>) -> Result<(), Error> {
-        let (field, target) = (self.aligned(offset, true)?, self.mutator.address_of(target)?);
+        let field = self.aligned(offset, true)?;
+        let target = self.mutator.address_of(target)?;
         self.mutator.with(|thread| {
             thread.local.write(field, target);
             Ok(())
@@ -240,7 +242,8 @@ impl<'m> Handle<'m> {
         current: Option<&Handle<'_>>,
         target: Option<&Handle<'_>>,
     ) -> Result<bool, Error> {
-        let (current, target) = (self.mutator.address_of(current)?, self.mutator.address_of(target)?);
+        let current = self.mutator.address_of(current)?;
+        let target = self.mutator.address_of(target)?;
         let field = self.aligned(offset, true)?;
         self.mutator.with(|thread| Ok(thread.local.compare_and_write(field, current, target)))
     }

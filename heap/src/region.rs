@@ -210,9 +210,11 @@ impl Region {
         platform: Box<dyn Platform>,
     ) -> Self {
         let chunk_shift = (size / CHUNKS_WANTED).clamp(CHUNK_BYTES_MIN, CHUNK_BYTES_MAX).ilog2();
-        let (chunk_bytes, bound) = (1 << chunk_shift, size >> chunk_shift);
+        let chunk_bytes = 1 << chunk_shift;
+        let bound = size >> chunk_shift;
         let pages = |bytes: usize| bytes.next_multiple_of(PAGE_BYTES);
-        let (participants, arena_count) = ((size >> 16).clamp(30, 4096), (bound / 8).clamp(4, 256));
+        let participants = (size >> 16).clamp(30, 4096);
+        let arena_count = (bound / 8).clamp(4, 256);
         let metadata_stride = pages(chunk_bytes / BLOCK_BYTES * (DESCRIPTOR_BYTES + 4 * BITMAP_BYTES));
         let arenas = pages(offset::PARTICIPANTS + participants * PARTICIPANT_BYTES);
         let table = arenas + arena_count * zones.min(2) * PAGE_BYTES;
@@ -344,7 +346,8 @@ impl Region {
     /// Takes one of the heap's own locks. Every change under them is committed by a single store, so the
     /// death of an owner needs no repair.
     pub(crate) fn lock(&self, address: usize) -> Result<Guard<'_>, Error> {
-        let (mutex, me) = (self.memory.mutex(address), self.platform.thread()?);
+        let mutex = self.memory.mutex(address);
+        let me = self.platform.thread()?;
         let _ = mutex.acquire(self.platform.host(), me, Limit::Forever, Robustness::Robust)?;
         Ok(Guard { region: self, mutex, me })
     }

@@ -73,7 +73,8 @@ fn probe(region: &Region, array: usize, capacity: usize, hash: u64) -> impl Iter
 
 impl<'r> Record<'r> {
     fn at(region: &'r Region, slot: &'r Word) -> Result<Self, Error> {
-        let (address, what) = ((slot.get() & ADDRESS) as usize, "an invalid table record");
+        let address = (slot.get() & ADDRESS) as usize;
+        let what = "an invalid table record";
         let room = size_at(region, address, what)? - RECORD_HEADER_BYTES;
         let [key_bytes, payload_bytes] =
             [16, 24].map(|offset| region.memory.word(address + offset).get() as usize);
@@ -111,7 +112,8 @@ impl<'r> Table<'r> {
     }
 
     fn capacity(&self) -> Result<usize, Error> {
-        let (address, what) = (self.array.get() as usize, "an invalid table array");
+        let address = self.array.get() as usize;
+        let what = "an invalid table array";
         if address == 0 {
             return Ok(0);
         }
@@ -150,7 +152,8 @@ impl<'r> Table<'r> {
         if self.used.get() as usize >= self.capacity()? / 4 * 3 {
             self.rebuild()?;
         }
-        let (memory, hash) = (&self.region.memory, hash(key));
+        let memory = &self.region.memory;
+        let hash = hash(key);
         let full = Error::Corrupt { what: "a full table", address: self.array.get() as usize };
         let slot = self.slots(hash)?.find(|slot| slot.get() <= TOMBSTONE).ok_or(full)?;
         let record = self.allocate(RECORD_HEADER_BYTES + key.len() + payload.len())?;
@@ -170,7 +173,8 @@ impl<'r> Table<'r> {
 
     /// Replaces the array with one that has no tombstones and is at most half full.
     fn rebuild(&self) -> Result<(), Error> {
-        let (records, old) = (self.records()?, self.array.get() as usize);
+        let records = self.records()?;
+        let old = self.array.get() as usize;
         let capacity = (2 * records.len() + 2).next_power_of_two().max(CAPACITY_MIN) - 1;
         let array = self.allocate(8 + capacity * 8)?;
         self.region.memory.word(array).set(capacity as u64);

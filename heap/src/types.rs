@@ -147,7 +147,8 @@ impl Types {
 
     /// Returns all types, ordered by ID.
     pub(crate) fn all(&self, region: &Region) -> Result<Vec<&Type>, Error> {
-        let (table, mut types) = (Table::lock(region, Kind::Types)?, Vec::new());
+        let table = Table::lock(region, Kind::Types)?;
+        let mut types = Vec::new();
         for record in table.records()? {
             let id = record.value().get();
             let load = || self.cache(id, &record.key(), TypeLayout::decode(&record.payload())?);
@@ -160,7 +161,8 @@ impl Types {
 
     pub(crate) fn define(&self, region: &Region, name: &str, layout: &TypeLayout) -> Result<&Type, Error> {
         layout.validate()?;
-        let (key, payload) = (check_name(name.as_bytes())?, layout.encode());
+        let key = check_name(name.as_bytes())?;
+        let payload = layout.encode();
         let table = Table::lock(region, Kind::Types)?;
         let too_many = Error::Limit { what: "types", limit: FANOUT * FANOUT - 1 };
         let id = match table.find(key)? {
@@ -180,7 +182,8 @@ impl Types {
     #[inline]
     pub(crate) fn of(&self, region: &Region, address: usize) -> Result<(&Type, u32), Error> {
         let header = region.memory.word(address).get();
-        let (id, length) = (header as u32, (header >> 32) as u32);
+        let id = header as u32;
+        let length = (header >> 32) as u32;
         if self.cached(id).is_none() {
             self.all(region)?;
         }

@@ -97,7 +97,8 @@ impl WorkerPool {
     }
 
     fn spawn(&self) -> std::io::Result<JoinHandle<()>> {
-        let (queue, unfinished) = (self.queue.clone(), Arc::clone(&self.unfinished));
+        let queue = self.queue.clone();
+        let unfinished = Arc::clone(&self.unfinished);
         thread::Builder::new().name(self.name.clone()).spawn(move || {
             for job in queue {
                 if catch_unwind(AssertUnwindSafe(job)).is_err() {

@@ -135,7 +135,8 @@ fn mutated_frames(random: &mut Random) {
     let before = ALLOCATOR.allocated();
     let mut inbox = Inbox::default();
     let mut stream = Vec::with_capacity(4 * MESSAGE_BYTES_MAX);
-    let (mut rejections, mut known_malformed) = (0, 0);
+    let mut rejections = 0;
+    let mut known_malformed = 0;
     // A malformed frame is guaranteed to be rejected only if it starts at a frame boundary.
     let mut aligned = true;
     for frame in 0..frames {

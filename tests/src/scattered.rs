@@ -58,7 +58,8 @@ pub fn run(config: &Config) -> io::Result<Stats> {
             return Ok(stats);
         }
         if Instant::now() > deadline {
-            let (attached, bytes) = (now.attached, now.memory_used);
+            let attached = now.attached;
+            let bytes = now.memory_used;
             let message = format!(
                 "leak: {attached} processes attached, {bytes} bytes used (initially {})",
                 before.memory_used
@@ -136,7 +137,8 @@ pub fn serve(mode: MapMode, path: &Path, pages: u64, stride: u64) -> io::Result<
             expect(page, mapping.word(page * stride * PAGE)?.load(Ordering::SeqCst))?;
         }
         let maps = std::fs::read_to_string("/proc/self/maps").map_err(|error| error.to_string())?;
-        let (stores, loads) = (stored - start, stored.elapsed());
+        let stores = stored - start;
+        let loads = stored.elapsed();
         Ok(format!("{} {} {}", maps.lines().count(), stores.as_millis(), loads.as_millis()))
     })
 }

@@ -152,7 +152,8 @@ fn touch(file: &File, mapped: &Mapped, tokens: &[&str]) -> io::Result<u64> {
             Ok(0)
         }
         ["increment", page, milliseconds] => {
-            let (at, end_ns) = (at(page)?, now_ns() + number(milliseconds)? * 1_000_000);
+            let at = at(page)?;
+            let end_ns = now_ns() + number(milliseconds)? * 1_000_000;
             let mut done = 0;
             while now_ns() < end_ns {
                 mapped.add(at, Width::Eight, 1);

@@ -60,7 +60,9 @@ pub(crate) fn run(options: &Options) -> Result<u8, Error> {
         return remove(&prefix);
     }
     copy_files(&build("release")?, &prefix, &prefix)?;
-    FILES.iter().for_each(|(name, _)| println!("  {}", prefix.join(name).display()));
+    for (name, _) in FILES.iter() {
+        println!("  {}", prefix.join(name).display());
+    }
     if prefix.starts_with("/usr") && root::is_root() {
         // Refresh the dynamic loader's cache.
         output_of(&mut Command::new("/sbin/ldconfig"))?;

@@ -23,7 +23,8 @@ impl Venv {
         setup::ensure(&[Capability::Python])?;
         let _lock = paths::lock("python")?;
         let venv = Self { root: paths::target().join("tools/python") };
-        let (wanted, installed) = (paths::workspace().join(REQUIREMENTS), venv.root.join("requirements.txt"));
+        let wanted = paths::workspace().join(REQUIREMENTS);
+        let installed = venv.root.join("requirements.txt");
         let requirements = fs::read(&wanted).context(|| format!("read {}", wanted.display()))?;
         if fs::read(&installed).ok().as_ref() != Some(&requirements) {
             output_of(Command::new("/usr/bin/python3").args(["-m", "venv", "--clear"]).arg(&venv.root))?;

@@ -242,7 +242,8 @@ impl Runner<'_> {
                     }
                     _ => self.run(case, platform)?,
                 };
-                let (found, expected) = (&run.outcome.checksum, &sequential.outcome.checksum);
+                let found = &run.outcome.checksum;
+                let expected = &sequential.outcome.checksum;
                 if found != expected {
                     return Err(BenchError::Failed(format!(
                         "{} computed a wrong result: checksum {found}, expected {expected}",

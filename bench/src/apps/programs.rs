@@ -85,7 +85,8 @@ pub(super) enum Build {
 impl Program {
     /// Compiles the program in `dir`, unless it is there already. `libraries` contains libscifs.so.
     pub(super) fn compile(&self, build: Build, dir: &Path, libraries: &Path) -> Result<PathBuf, BenchError> {
-        let (source, binary) = (format!("{}.c", self.name), dir.join(format!("{}-{build:?}", self.name)));
+        let source = format!("{}.c", self.name);
+        let binary = dir.join(format!("{}-{build:?}", self.name));
         if binary.exists() {
             return Ok(binary);
         }

@@ -42,7 +42,8 @@ pub(super) fn while_watching<T>(
 fn browse(address: &str, path: &str, stopped: &Receiver<()>) -> io::Result<()> {
     loop {
         for part in ["cluster", "files"] {
-            let (mut stream, mut response) = (TcpStream::connect(address)?, String::new());
+            let mut stream = TcpStream::connect(address)?;
+            let mut response = String::new();
             stream.write_all(format!("GET /{path}{part} HTTP/1.1\r\nHost: {address}\r\n\r\n").as_bytes())?;
             stream.read_to_string(&mut response)?;
             if !response.starts_with("HTTP/1.1 200") {

@@ -34,7 +34,9 @@ impl Affinity {
 
 fn set_of(cpus: &[usize]) -> CpuSet {
     let mut set = CpuSet::new();
-    cpus.iter().for_each(|cpu| set.set(*cpu));
+    for cpu in cpus.iter() {
+        set.set(*cpu);
+    }
     set
 }
 

@@ -84,7 +84,8 @@ impl Verbs {
         // This second exchange is also a barrier: afterwards both queue pairs are ready.
         let page = this.expose_page()?;
         let local = [&page.address.to_le_bytes()[..], &page.key.to_le_bytes()].concat();
-        let (mut address, mut key) = ([0; 8], [0; 4]);
+        let mut address = [0; 8];
+        let mut key = [0; 4];
         socket.write_all(&local).map_err(socket_error("exchange"))?;
         socket.read_exact(&mut address).map_err(socket_error("exchange"))?;
         socket.read_exact(&mut key).map_err(socket_error("exchange"))?;
@@ -126,9 +127,11 @@ impl Verbs {
         let queue_pair = QueuePair::new(&domain, &completions, &receives, sizes)?;
         let message =
             Arc::new(Registration::allocate(&domain, "baseline", MESSAGE_BYTES_MAX, Access::Windows)?);
-        let (window, page) = (Window::new(Arc::clone(&message))?, Remote::default());
+        let window = Window::new(Arc::clone(&message))?;
+        let page = Remote::default();
         let pending = std::collections::VecDeque::new();
-        let (posted, acknowledged) = (0, 0);
+        let posted = 0;
+        let acknowledged = 0;
         Ok(Self {
             window,
             queue_pair,

@@ -150,7 +150,8 @@ mod tests {
     fn workload_sizes_give_complete_passes() {
         for effort in [1, 10, 100, 333, 1000] {
             for workload in WORKLOADS {
-                let (pages, repeats) = (workload.pages(effort), workload.repeats(effort));
+                let pages = workload.pages(effort);
+                let repeats = workload.repeats(effort);
                 assert!(pages > 0 && repeats.is_multiple_of(pages), "{workload:?} {effort}");
                 assert!(
                     pages.is_power_of_two()

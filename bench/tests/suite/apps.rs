@@ -70,7 +70,8 @@ fn watched_runs_are_compared_with_unwatched_ones() {
 #[test]
 fn wrong_result_fails_the_benchmark() {
     let dir = tempfile::tempdir().unwrap();
-    let (wrapper, real) = (dir.path().join("scifs"), scifs().display());
+    let wrapper = dir.path().join("scifs");
+    let real = scifs().display();
     // Replaces the last argument of a program, STEPS, with 1.
     let script = format!("#!/bin/bash\n[ $1 = exec ] && set -- \"${{@:1:$#-1}}\" 1\nexec '{real}' \"$@\"\n");
     std::fs::write(&wrapper, script).unwrap();

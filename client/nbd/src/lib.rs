@@ -93,7 +93,8 @@ impl Server for Export {
     }
 
     fn extents(&self, count: u32, offset: u64, flags: Flags, extents: &mut ExtentHandle) -> Result<()> {
-        let (mut at, end) = (offset, offset + u64::from(count));
+        let mut at = offset;
+        let end = offset + u64::from(count);
         // A reply may be short. Each run costs a query of all members.
         for _ in 0..if flags.contains(Flags::REQ_ONE) { 1 } else { RUNS_MAX } {
             let data = self.next_data(at..end)?;

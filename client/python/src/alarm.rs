@@ -50,7 +50,8 @@ impl Alarm {
             event.sigev_notify = libc::SIGEV_THREAD_ID;
             event.sigev_signo = signal;
             event.sigev_notify_thread_id = libc::syscall(libc::SYS_gettid) as c_int;
-            let (mut timer, mut mask) = (null_mut(), zeroed());
+            let mut timer = null_mut();
+            let mut mask = zeroed();
             if libc::timer_create(libc::CLOCK_MONOTONIC, &mut event, &mut timer) != 0 {
                 return Err(failed());
             }

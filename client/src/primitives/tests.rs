@@ -83,7 +83,9 @@ fn in_threads<T: Default + Send + Sync + 'static>(
     body: fn(&Simulated, &T, u64),
 ) -> Arc<(Simulated, T)> {
     let shared = Arc::<(Simulated, T)>::default();
-    (1..=kills).for_each(|process| sim::kill_after(process, sim::random(80)));
+    for process in 1..=kills {
+        sim::kill_after(process, sim::random(80));
+    }
     let spawn = |index| {
         let shared = Arc::clone(&shared);
         sim::spawn(1 + index % 3, move || body(&shared.0, &shared.1, index))
@@ -291,8 +293,12 @@ fn rwlock_admits_more_readers_than_it_has_slots() {
                 while semaphore.acquire(host, Limit::Forever) == Err(Error::Interrupted) {}
             };
             if index == 0 {
-                (0..2).for_each(|_| wait(locked));
-                (0..2).for_each(|_| done.release(host).unwrap());
+                for _ in 0..2 {
+                    wait(locked);
+                }
+                for _ in 0..2 {
+                    done.release(host).unwrap();
+                }
             } else {
                 locked.release(host).unwrap();
                 wait(done);

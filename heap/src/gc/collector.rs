@@ -39,7 +39,8 @@ impl Collector {
     /// Makes this process a participant. It waits for a cycle in progress, so its threads begin in
     /// [`Phase::Idle`].
     pub fn attach(heap: &Heap, host: Arc<dyn Host>) -> Result<Self, Error> {
-        let (region, leader) = (heap.region(), Leader::new(heap.region())?);
+        let region = heap.region();
+        let leader = Leader::new(heap.region())?;
         let control = leader.control;
         let free_slot =
             || (0..region.participants).map(|index| control.slot(index)).find(|slot| slot.process.get() == 0);
@@ -87,14 +88,16 @@ impl Collector {
     fn await_new_cycle(&self) -> Result<Cycle, Error> {
         self.check_process()?;
         let control = self.shared.control();
-        let (started, leader) = (control.started.get(), Leader::new(control.region)?);
+        let started = control.started.get();
+        let leader = Leader::new(control.region)?;
         if control.completed.get() > started { Ok(control.last.get()) } else { leader.collect() }
     }
 
     /// Repeats an operation that fails with [`Error::Exhausted`], with a collection before each retry.
     #[inline]
     pub fn retrying<T>(&self, mut operation: impl FnMut() -> Result<T, Error>) -> Result<T, Error> {
-        let (mut retries, mut futile) = (0, 0);
+        let mut retries = 0;
+        let mut futile = 0;
         loop {
             match operation() {
                 // What other threads allocated during one cycle can only be freed by the next.
@@ -121,7 +124,8 @@ impl Shared {
 
     fn serve(&self, host: &dyn Host) {
         let control = self.control();
-        let (slot, mut worker) = (control.slot(self.slot), Worker::new(&self.heap, host, self.slot));
+        let slot = control.slot(self.slot);
+        let mut worker = Worker::new(&self.heap, host, self.slot);
         let mut done = slot.ack.get();
         loop {
             let command = control.command.get();
@@ -144,7 +148,8 @@ impl Shared {
 
     fn lead_on_request(&self) {
         let control = self.control();
-        let (request, mut has_collected) = (control.slot(self.slot).request, false);
+        let request = control.slot(self.slot).request;
+        let mut has_collected = false;
         // An error recurs in the next allocation that needs a cycle, which reports it.
         while !self.is_leaving.load(Ordering::SeqCst) {
             if request.get() != 0 {
@@ -179,9 +184,13 @@ impl Drop for Collector {
         // If these fail, the threads exit at their next check, and the others evict the process once it is
         // gone.
         let _ = control.wake(request);
-        self.threads.drain(1..).for_each(|join| join());
+        for join in self.threads.drain(1..) {
+            join();
+        }
         let _ = self.shared.leave();
-        self.threads.drain(..).for_each(|join| join());
+        for join in self.threads.drain(..) {
+            join();
+        }
     }
 }
 

@@ -66,7 +66,9 @@ impl Counts<'_> {
 
     pub(crate) fn set(self, cycle: Cycle) {
         let values = [cycle.live_objects, cycle.live_bytes, cycle.freed_objects, cycle.freed_bytes];
-        self.0.iter().zip(values).for_each(|(word, value)| word.set(value));
+        for (word, value) in self.0.iter().zip(values) {
+            word.set(value);
+        }
     }
 }
 
@@ -124,7 +126,8 @@ impl<'r> Control<'r> {
     /// Returns whether enough has been allocated to start a cycle. It starts early enough to finish before
     /// the heap is full.
     pub(crate) fn is_due(self) -> bool {
-        let (region, live) = (self.region, self.last.get().live_bytes);
+        let region = self.region;
+        let live = self.last.get().live_bytes;
         let untyped = region.used_chunks(0).filter(|(.., space)| !space.is_collected());
         let chunks = region.capacity.saturating_sub(untyped.map(|(_, entry, _)| entry.length()).sum());
         let free = ((chunks * region.chunk_bytes()) as u64).saturating_sub(live);

@@ -49,7 +49,8 @@ impl<'r> Leader<'r> {
     /// Waits until every participant has completed the current command or died, and returns whether all
     /// survived.
     fn await_acks(&self) -> Result<bool, Error> {
-        let (control, mut have_all_survived) = (self.control, true);
+        let control = self.control;
+        let mut have_all_survived = true;
         for slot in control.participants() {
             loop {
                 let ack = slot.ack.get();
@@ -76,7 +77,8 @@ impl<'r> Leader<'r> {
 
     /// Performs a phase and sums up the results. Returns `None` if a participant died.
     fn perform(&self, phase: Phase) -> Result<Option<Cycle>, Error> {
-        let (have_all_survived, mut sum) = (self.issue(phase)?, Cycle::default());
+        let have_all_survived = self.issue(phase)?;
+        let mut sum = Cycle::default();
         for slot in self.control.participants() {
             if slot.has_failed.get() != 0 {
                 return Err(Error::Collection);

@@ -49,7 +49,9 @@ impl Local {
     /// Hands over the log and the blocks of an exiting thread. Call it before the host forgets the thread.
     pub fn retire(&mut self) {
         shade(self.heap.region(), &mut self.log);
-        self.allocators.iter_mut().for_each(|allocator| allocator.release(self.heap.region()));
+        for allocator in self.allocators.iter_mut() {
+            allocator.release(self.heap.region());
+        }
         // Another thread starts the collection if this fails.
         let _ = self.report_allocations();
     }
@@ -145,8 +147,10 @@ impl Local {
             _ => None,
         };
         let reason = "only whole elements of an immutable array without references can be interned";
-        let (length, heap) = (length.ok_or(Error::Layout { reason })?, self.heap.clone());
-        let (region, key) = (heap.region(), [&of.id.to_ne_bytes(), bytes].concat());
+        let length = length.ok_or(Error::Layout { reason })?;
+        let heap = self.heap.clone();
+        let region = heap.region();
+        let key = [&of.id.to_ne_bytes(), bytes].concat();
         let table = Table::lock(region, Kind::Interned)?;
         if let Some(record) = table.find(&key)? {
             let object = record.value().get() as usize;

@@ -24,7 +24,8 @@ struct Shares {
 
 impl Shares {
     fn new(control: Control<'_>, me: usize) -> Self {
-        let (mut slots, mut by_node) = (Vec::new(), BTreeMap::new());
+        let mut slots = Vec::new();
+        let mut by_node = BTreeMap::new();
         for slot in control.participants() {
             slots.push(slot.index);
             by_node.entry(slot.node.get() as u32).or_insert(slot.index);
@@ -65,7 +66,8 @@ impl<'h> Worker<'h> {
     }
 
     pub(super) fn perform(&mut self, phase: Phase) -> Result<Cycle, Error> {
-        let (region, mut found) = (self.heap.region(), Vec::new());
+        let region = self.heap.region();
+        let mut found = Vec::new();
         self.host.handshake(phase, &mut found);
         match phase {
             Phase::Idle => {}
@@ -90,11 +92,14 @@ impl<'h> Worker<'h> {
             foreign: Vec::new(),
             marked: 0,
         };
-        logged.into_iter().for_each(|object| marker.visit(object, false));
+        for object in logged {
+            marker.visit(object, false);
+        }
         for chunk in self.shares.chunks(region).filter(|chunk| chunk.has_gray().take() != 0) {
             for stripe in stripes(chunk) {
-                ones(stripe.gray().take())
-                    .for_each(|bit| marker.visit(stripe.start() + bit * GRANULE_BYTES, false));
+                for bit in ones(stripe.gray().take()) {
+                    marker.visit(stripe.start() + bit * GRANULE_BYTES, false);
+                }
             }
             marker.drain()?;
         }
@@ -114,7 +119,9 @@ impl<'h> Worker<'h> {
     }
 
     fn sweep(&self) -> Result<Cycle, Error> {
-        let (region, mut cycle, mut empty) = (self.heap.region(), Cycle::default(), Vec::new());
+        let region = self.heap.region();
+        let mut cycle = Cycle::default();
+        let mut empty = Vec::new();
         for chunk in self.shares.chunks(region) {
             let _chunk = chunk.lock()?;
             if !chunk.entry().space().is_some_and(Space::is_collected) {
@@ -122,7 +129,8 @@ impl<'h> Worker<'h> {
             }
             let live_before = cycle.live_objects;
             for (block, (format, _)) in chunk.blocks().filter_map(|block| Some((block, block.format()?))) {
-                let (mut live_objects, mut freed_objects) = (0, 0);
+                let mut live_objects = 0;
+                let mut freed_objects = 0;
                 for stripe in block.stripes() {
                     // Allocators mark a slot before they use it, so the marks must be read last.
                     let live = stripe.live();

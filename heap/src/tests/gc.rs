@@ -36,7 +36,8 @@ struct Mover<'m> {
 
 impl<'m> Mover<'m> {
     fn create(&self, is_leaf_allowed: bool) -> Handle<'m> {
-        let (heap, mutator) = (self.heap, self.mutator);
+        let heap = self.heap;
+        let mutator = self.mutator;
         let (object, offset) = match sim::random(if is_leaf_allowed { 24 } else { 1 }) {
             1..4 => return mutator.intern(array_type(heap, true), &sim::random(3).to_ne_bytes()).unwrap(),
             4 => (mutator.allocate(array_type(heap, false), pick(&[8, 20_000, 70_000])).unwrap(), 0),
@@ -52,10 +53,12 @@ impl<'m> Mover<'m> {
 
     /// Picks a field near the root.
     fn pick_field(&self, root: &Handle<'m>) -> (Handle<'m>, usize) {
-        let (mut node, mut field) = (root.duplicate().unwrap(), pick(&[0, 8]));
+        let mut node = root.duplicate().unwrap();
+        let mut field = pick(&[0, 8]);
         for _ in 0..sim::random(5) {
             let Some(child) = self.get(&node, field).filter(|child| child.length() == 0) else { break };
-            (node, field) = (child, pick(&[0, 8]));
+            node = child;
+            field = pick(&[0, 8]);
         }
         (node, field)
     }
@@ -112,14 +115,17 @@ fn mutate(heap: &Heap, runtime: &Runtime, is_done: impl Fn() -> bool) {
 /// Runs processes with two mutators each on two nodes. All but the first lead cycles and are killed in turn.
 fn run_graph(kills: u64) {
     const CYCLES: u64 = 20;
-    let (cluster, cycles) =
-        (Cluster::with_zones(8 << 20, pick(&[1, LAZY_ZONES])), Arc::new(AtomicU64::new(0)));
+    let cluster = Cluster::with_zones(8 << 20, pick(&[1, LAZY_ZONES]));
+    let cycles = Arc::new(AtomicU64::new(0));
     let start = |process: u64| {
-        let (heap, cycles) = (cluster.open(1 + process as u32 % 2), Arc::clone(&cycles));
+        let heap = cluster.open(1 + process as u32 % 2);
+        let cycles = Arc::clone(&cycles);
         sim::spawn(process, move || {
             let runtime = Arc::new(Runtime::attach(&heap).unwrap());
             let mutators = [(); 2].map(|()| {
-                let (heap, runtime, cycles) = (heap.clone(), Arc::clone(&runtime), Arc::clone(&cycles));
+                let heap = heap.clone();
+                let runtime = Arc::clone(&runtime);
+                let cycles = Arc::clone(&cycles);
                 sim::spawn(process, move || {
                     // Threads come and go during cycles.
                     while cycles.load(SeqCst) < CYCLES {
@@ -150,7 +156,9 @@ fn run_graph(kills: u64) {
     let live = runtime.collect().unwrap().live_objects;
     let check = heap.check(|_, _| {}).unwrap();
     assert_eq!((check.problems, check.reachable_objects), (Vec::new(), live), "garbage was kept");
-    ["root", "spare"].iter().for_each(|name| heap.bind(name, None).unwrap());
+    for name in ["root", "spare"].iter() {
+        heap.bind(name, None).unwrap();
+    }
     assert_eq!(runtime.collect().unwrap().live_objects, 0);
     let stat = heap.stat().unwrap();
     assert_eq!((stat.total.reserved_bytes, stat.interned), (0, 0));
@@ -192,8 +200,11 @@ fn a_full_heap_is_collected_and_its_memory_returned() {
         let cluster = Cluster::new(1 << 20);
         let heap = cluster.open(1);
         let runtime = Runtime::attach(&heap).unwrap();
-        let (mutator, of) = (runtime.mutator().unwrap(), node_type(&heap, 4000));
-        (0..1000).for_each(|_| drop(mutator.allocate(of, 0).unwrap()));
+        let mutator = runtime.mutator().unwrap();
+        let of = node_type(&heap, 4000);
+        for _ in 0..1000 {
+            drop(mutator.allocate(of, 0).unwrap());
+        }
         let kept: Vec<_> = std::iter::from_fn(|| mutator.allocate(of, 0).ok()).collect();
         assert!(kept.len() > 180, "{}", kept.len());
         assert_eq!(mutator.allocate(of, 0), Err(Error::Exhausted { size: 4040 }));
@@ -209,9 +220,10 @@ fn the_zones_of_a_lazy_heap_share_its_capacity_and_its_memory() {
     sim::run(2, || {
         let cluster = Cluster::with_zones(1 << 20, LAZY_ZONES);
         let heap = cluster.open(1);
-        let (region, runtime) = (heap.region(), Runtime::attach(&heap).unwrap());
-        let (mutator, types) =
-            (runtime.mutator().unwrap(), [array_type(&heap, false), array_type(&heap, true)]);
+        let region = heap.region();
+        let runtime = Runtime::attach(&heap).unwrap();
+        let mutator = runtime.mutator().unwrap();
+        let types = [array_type(&heap, false), array_type(&heap, true)];
         for (of, other) in [(types[0], types[1]), (types[1], types[0]), (types[0], types[1])] {
             let kept: Vec<_> = std::iter::from_fn(|| mutator.allocate(of, 4000).ok()).collect();
             assert!(kept.len() > 180, "{}", kept.len());

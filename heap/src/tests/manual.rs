@@ -24,8 +24,8 @@ struct Model(Mutex<BTreeMap<usize, (usize, u32)>>);
 impl Model {
     fn add(&self, start: usize, size: usize, node: u32) {
         let mut objects = self.0.lock().unwrap();
-        let (first_page, end_page) =
-            (start / PAGE_BYTES * PAGE_BYTES, (start + size).next_multiple_of(PAGE_BYTES));
+        let first_page = start / PAGE_BYTES * PAGE_BYTES;
+        let end_page = (start + size).next_multiple_of(PAGE_BYTES);
         for (other, (end, other_node)) in
             objects.range(..end_page).rev().take_while(|(_, (end, _))| *end > first_page)
         {
@@ -52,7 +52,9 @@ fn churn(heap: &Heap, model: &Model, node: u32) {
                 match heap.alloc_zeroed(size).map(|object| object.as_ptr() as usize) {
                     Ok(start) => {
                         assert_eq!(memory.word(start + size - 8).get(), 0, "not zeroed");
-                        [start, start + size - 8].iter().for_each(|at| memory.word(*at).set(start as u64));
+                        for at in [start, start + size - 8].iter() {
+                            memory.word(*at).set(start as u64);
+                        }
                         model.add(start, size, node);
                     }
                     Err(error) => assert!(matches!(error, Error::Exhausted { .. }), "{error}"),
@@ -81,16 +83,22 @@ fn churn(heap: &Heap, model: &Model, node: u32) {
 
 /// Runs four threads in three processes on two nodes. Returns the number of leaked objects.
 fn run_churn(kills: u64) -> u64 {
-    let (cluster, model) = (Cluster::new(1 << 20), Arc::<Model>::default());
-    (1..=kills).for_each(|process| sim::kill_after(process, sim::random(8000)));
+    let cluster = Cluster::new(1 << 20);
+    let model = Arc::<Model>::default();
+    for process in 1..=kills {
+        sim::kill_after(process, sim::random(8000));
+    }
     let threads = [(1, 1), (2, 2), (3, 1), (3, 1)].map(|(process, node)| {
-        let (heap, model) = (cluster.open(node), Arc::clone(&model));
+        let heap = cluster.open(node);
+        let model = Arc::clone(&model);
         sim::spawn(process, move || churn(&heap, &model, node))
     });
     threads.into_iter().for_each(sim::JoinHandle::join);
     let heap = cluster.open(3);
     assert_consistent(&heap);
-    std::iter::from_fn(|| model.remove_any()).for_each(|start| heap.free(pointer(start)).unwrap());
+    for start in std::iter::from_fn(|| model.remove_any()) {
+        heap.free(pointer(start)).unwrap();
+    }
     heap.trim().unwrap();
     let total = heap.stat().unwrap().total;
     assert!(total.objects > 0 || total.reserved_bytes == 0, "an empty chunk was not released");
@@ -116,7 +124,9 @@ fn freed_memory_serves_any_size_and_any_node() {
             let objects = fill(&heap, size);
             assert!(objects.len() * size > (4 << 20) * 2 / 3, "{} objects of {size} bytes", objects.len());
             assert_consistent(&heap);
-            objects.into_iter().for_each(|object| heap.free(object).unwrap());
+            for object in objects {
+                heap.free(object).unwrap();
+            }
             heap.trim().unwrap();
         }
     });
@@ -138,9 +148,12 @@ fn each_node_fills_its_own_chunks() {
 fn a_full_heap_uses_the_unused_blocks_of_other_nodes() {
     sim::run(1, || {
         let cluster = Cluster::new(1 << 20);
-        let (first, second) = (cluster.open(1), cluster.open(2));
+        let first = cluster.open(1);
+        let second = cluster.open(2);
         let objects = fill(&first, 16 << 10);
-        objects.iter().step_by(2).for_each(|object| first.free(*object).unwrap());
+        for object in objects.iter().step_by(2) {
+            first.free(*object).unwrap();
+        }
         assert_eq!(fill(&second, 4096).len(), objects.len().div_ceil(2) * 4);
     });
 }
@@ -163,7 +176,8 @@ fn steady_churn_does_not_grow_the_heap() {
 fn invalid_frees_are_rejected_and_change_nothing() {
     sim::run(1, || {
         let cluster = Cluster::new(8 << 20);
-        let (heap, other) = (cluster.open(1), cluster.open(2));
+        let heap = cluster.open(1);
+        let other = cluster.open(2);
         heap.define_type("internal memory", &TypeLayout::default()).unwrap();
         let internal =
             heap.region().used_chunks(0).find(|(.., space)| *space == Space::Internal).unwrap().0.start();
@@ -189,7 +203,8 @@ fn invalid_frees_are_rejected_and_change_nothing() {
 fn names_and_types_are_shared_between_processes() {
     sim::run(1, || {
         let cluster = Cluster::new(4 << 20);
-        let (first, second) = (cluster.open(1), cluster.open(2));
+        let first = cluster.open(1);
+        let second = cluster.open(2);
         let objects: Vec<_> = (0..1000).map(|_| first.alloc(1).unwrap()).collect();
         for (index, object) in objects.iter().enumerate() {
             first.bind_new(index.to_string(), *object).unwrap();

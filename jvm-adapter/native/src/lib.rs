@@ -213,7 +213,8 @@ fn bind(
     address: jlong,
     may_replace: jboolean,
 ) -> Outcome<jboolean> {
-    let (name, object) = (name.try_to_string(env)?, Some(address as usize).filter(|address| *address != 0));
+    let name = name.try_to_string(env)?;
+    let object = Some(address as usize).filter(|address| *address != 0);
     let result = attachment().local.lock().bind(name.as_bytes(), object, may_replace);
     Ok(matches!(result, Err(Error::Bound { .. })) || unless_full(result).is_some())
 }

@@ -108,8 +108,9 @@ struct Entry<'a> {
 impl<'a> Restore<'a> {
     pub fn new(image: &'a Image, services: &'a Services, timeout: Duration) -> Self {
         let catalog = image.catalog();
-        let (mut levels, mut parents, mut is_named) =
-            (Vec::new(), vec![TOP], vec![false; catalog.tree.len()]);
+        let mut levels = Vec::new();
+        let mut parents = vec![TOP];
+        let mut is_named = vec![false; catalog.tree.len()];
         while !parents.is_empty() {
             let mut level = Vec::new();
             for parent in parents {
@@ -159,7 +160,8 @@ impl<'a> Restore<'a> {
     /// Restores the image on behalf of the user `uid`. Blocks.
     pub fn run(&self, uid: u32) -> Result<(), RestoreError> {
         let root = self.check(uid)?;
-        let (parent, now) = (ROOT, Time::now());
+        let parent = ROOT;
+        let now = Time::now();
         let name = format!("{STAGING_PREFIX}{}.{:09}", now.seconds, now.nanos);
         let create = Command::Create {
             parent,
@@ -373,7 +375,8 @@ impl<'a> Restore<'a> {
     }
 
     fn link(&self, entry: &Entry<'_>) -> Result<(), RestoreError> {
-        let (inode, parent) = (self.inode(entry.position), self.inode(entry.parent));
+        let inode = self.inode(entry.position);
+        let parent = self.inode(entry.parent);
         self.commit(
             entry.position,
             &Command::Link { inode, parent, name: entry.name.into(), now: Time::now() },
@@ -470,7 +473,8 @@ impl<'a> Restore<'a> {
             else {
                 return Ok(());
             };
-            let (name, now) = (entry.name.into(), Time::now());
+            let name = entry.name.into();
+            let now = Time::now();
             let command = match self.node(entry.position).body {
                 ExportedBody::Directory(_) => Command::RmDir { parent, name, now },
                 _ => Command::Unlink { parent, name, now },
@@ -563,7 +567,8 @@ fn for_each<T: Sync>(
     threads: usize,
     work: impl Fn(&T) -> Result<(), RestoreError> + Sync,
 ) -> Result<(), RestoreError> {
-    let (next, failure) = (AtomicUsize::new(0), OnceLock::new());
+    let next = AtomicUsize::new(0);
+    let failure = OnceLock::new();
     let run = || {
         while let Some(item) =
             items.get(next.fetch_add(1, Ordering::Relaxed)).filter(|_| failure.get().is_none())

@@ -111,7 +111,8 @@ const OPTIONS: &[OptionSpec] = &[
         Ok(())
     }),
     value("failure_timeout_ms", "failure_timeout_ms=2000", |builder, text| {
-        let (min, max) = (FAILURE_TIMEOUT_MS_MIN, FAILURE_TIMEOUT_MS_MAX);
+        let min = FAILURE_TIMEOUT_MS_MIN;
+        let max = FAILURE_TIMEOUT_MS_MAX;
         builder.options.failure_timeout_ms =
             number("failure_timeout_ms", text, min, max, "failure_timeout_ms=2000")?;
         Ok(())

@@ -171,12 +171,16 @@ fn apply_to_both(model: &mut Model, op: &Operation) -> Results {
         Operation::Make { at, kind, mode } => create(model, at, kind, *mode),
         Operation::Link { from, to } => link(model, from, to),
         Operation::Unlink(at) => {
-            let (parent, name, now) = (model.directories[at.0].0, at.1.clone(), model.now());
+            let parent = model.directories[at.0].0;
+            let name = at.1.clone();
+            let now = model.now();
             let actual = check_name(&at.1).and_then(|()| model.apply(&Command::Unlink { parent, name, now }));
             (actual, rustix::fs::unlinkat(&model.directories[at.0].1, &at.1[..], AtFlags::empty()))
         }
         Operation::RmDir(at) => {
-            let (parent, name, now) = (model.directories[at.0].0, at.1.clone(), model.now());
+            let parent = model.directories[at.0].0;
+            let name = at.1.clone();
+            let now = model.now();
             let actual = check_name(&at.1).and_then(|()| model.apply(&Command::RmDir { parent, name, now }));
             (actual, rustix::fs::unlinkat(&model.directories[at.0].1, &at.1[..], AtFlags::REMOVEDIR))
         }
@@ -212,11 +216,16 @@ fn check_name(name: &[u8]) -> Result<(), Errno> {
 }
 
 fn create(model: &mut Model, at: &Location, kind: &NewInode, mode: u32) -> Results {
-    let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
-    let (parent, name, now) = (model.directories[at.0].0, at.1.clone(), model.now());
+    let uid = rustix::process::geteuid().as_raw();
+    let gid = rustix::process::getegid().as_raw();
+    let parent = model.directories[at.0].0;
+    let name = at.1.clone();
+    let now = model.now();
     let command = Command::Create { parent, name, kind: kind.clone(), mode, uid, gid, now };
     let actual = check_name(&at.1).and_then(|()| model.apply(&command));
-    let (fd, name, bits) = (&model.directories[at.0].1, &at.1[..], Mode::from_raw_mode(mode));
+    let fd = &model.directories[at.0].1;
+    let name = &at.1[..];
+    let bits = Mode::from_raw_mode(mode);
     let expected = match kind {
         NewInode::File { .. } => {
             let flags = OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::CLOEXEC;
@@ -238,18 +247,24 @@ fn create(model: &mut Model, at: &Location, kind: &NewInode, mode: u32) -> Resul
 }
 
 fn link(model: &mut Model, from: &Location, to: &Location) -> Results {
-    let (source, parent, now) = (model.directories[from.0].0, model.directories[to.0].0, model.now());
+    let source = model.directories[from.0].0;
+    let parent = model.directories[to.0].0;
+    let now = model.now();
     let actual = check_name(&from.1).and_then(|()| model.lookup(source, &from.1)).and_then(|attr| {
         check_name(&to.1)?;
         model.apply(&Command::Link { inode: attr.inode, parent, name: to.1.clone(), now })
     });
-    let (from_fd, to_fd) = (&model.directories[from.0].1, &model.directories[to.0].1);
+    let from_fd = &model.directories[from.0].1;
+    let to_fd = &model.directories[to.0].1;
     (actual, rustix::fs::linkat(from_fd, &from.1[..], to_fd, &to.1[..], AtFlags::empty()))
 }
 
 fn rename(model: &mut Model, from: &Location, to: &Location, mode: RenameMode) -> Results {
-    let (parent, new_parent, now) = (model.directories[from.0].0, model.directories[to.0].0, model.now());
-    let (name, new_name) = (from.1.clone(), to.1.clone());
+    let parent = model.directories[from.0].0;
+    let new_parent = model.directories[to.0].0;
+    let now = model.now();
+    let name = from.1.clone();
+    let new_name = to.1.clone();
     let command = Command::Rename { parent, name, new_parent, new_name, mode, now };
     let actual = command.check().map_err(|error| error.errno()).and_then(|()| model.apply(&command));
     let flags = match mode {
@@ -257,7 +272,8 @@ fn rename(model: &mut Model, from: &Location, to: &Location, mode: RenameMode) -
         RenameMode::NoReplace => RenameFlags::NOREPLACE,
         RenameMode::Exchange => RenameFlags::EXCHANGE,
     };
-    let (from_fd, to_fd) = (&model.directories[from.0].1, &model.directories[to.0].1);
+    let from_fd = &model.directories[from.0].1;
+    let to_fd = &model.directories[to.0].1;
     (actual, rustix::fs::renameat_with(from_fd, &from.1[..], to_fd, &to.1[..], flags))
 }
 
@@ -290,14 +306,16 @@ fn set_attr(model: &mut Model, at: &Location, changes: AttrChanges) -> Results {
         }
         let now = model.now();
         let actual = model.apply(&Command::SetAttr { inode: attr.inode, changes, now });
-        let (fd, name) = (&model.directories[at.0].1, &at.1[..]);
+        let fd = &model.directories[at.0].1;
+        let name = &at.1[..];
         let expected = if let Some(mode) = changes.mode {
             rustix::fs::chmodat(fd, name, Mode::from_raw_mode(mode), AtFlags::empty())
         } else if let Some(size) = changes.size {
             let file = rustix::fs::open(path, OFlags::WRONLY | OFlags::CLOEXEC, Mode::empty());
             file.and_then(|file| rustix::fs::ftruncate(file, size))
         } else {
-            let (uid, gid) = (changes.uid.map(Uid::from_raw), changes.gid.map(Gid::from_raw));
+            let uid = changes.uid.map(Uid::from_raw);
+            let gid = changes.gid.map(Gid::from_raw);
             rustix::fs::chownat(fd, name, uid, gid, AtFlags::SYMLINK_NOFOLLOW)
         };
         (actual, expected)
@@ -306,8 +324,10 @@ fn set_attr(model: &mut Model, at: &Location, changes: AttrChanges) -> Results {
 
 fn set_xattr(model: &mut Model, at: &Location, name: &[u8], value: &[u8], mode: XattrMode) -> Results {
     with_entry(model, at, |model, attr, path| {
-        let (inode, now) = (attr.inode, model.now());
-        let (name, value) = (name.to_vec(), value.to_vec());
+        let inode = attr.inode;
+        let now = model.now();
+        let name = name.to_vec();
+        let value = value.to_vec();
         let flags = match mode {
             XattrMode::Either => XattrFlags::empty(),
             XattrMode::Create => XattrFlags::CREATE,

@@ -106,7 +106,8 @@ impl Model {
             return Err(format!("directory {inode} is missing"));
         };
         let expected = rustix::fs::fstat(fd).map_err(|error| error.to_string())?;
-        let (actual, expected) = (ComparedAttrs::from(&attr), ComparedAttrs::from(&expected));
+        let actual = ComparedAttrs::from(&attr);
+        let expected = ComparedAttrs::from(&expected);
         if actual == expected {
             Ok(())
         } else {
@@ -139,7 +140,8 @@ impl Model {
     }
 
     fn list(&self, inode: Inode) -> Result<BTreeMap<Vec<u8>, Inode>, String> {
-        let (mut all, mut after) = (BTreeMap::new(), 0);
+        let mut all = BTreeMap::new();
+        let mut after = 0;
         loop {
             let query = Query::ReadDir { inode, after, max: 3 };
             let QueryResult::Entries(entries) = self.query(&query).map_err(|error| error.to_string())? else {

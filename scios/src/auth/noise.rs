@@ -187,7 +187,8 @@ impl Opener {
 #[cfg(test)]
 fn exchanged() -> (Exchange, Exchange) {
     let psk = Psk::derive(&Secret::from_bytes(b"0123456789abcdef"));
-    let (mut a, mut b) = (Exchange::initiator(&psk).unwrap(), Exchange::responder(&psk).unwrap());
+    let mut a = Exchange::initiator(&psk).unwrap();
+    let mut b = Exchange::responder(&psk).unwrap();
     b.read(&a.write(b"").unwrap()).unwrap();
     a.read(&b.write(b"").unwrap()).unwrap();
     (a, b)
@@ -253,7 +254,8 @@ mod tests {
         let (a, b) = exchanged();
         let ((mut sealer, mut own), (_, mut opener)) = (a.finish().unwrap(), b.finish().unwrap());
         let [first, second, third] = [(); 3].map(|()| sealer.seal(&[7; 100]).unwrap());
-        let (plain, failed) = (Ok(vec![7; 100]), Err(RecordError::Open));
+        let plain = Ok(vec![7; 100]);
+        let failed = Err(RecordError::Open);
         assert_eq!(open(&mut own, &first), failed, "reflected");
         assert_eq!(open(&mut opener, &second), failed, "skipped");
         assert_eq!(open(&mut opener, &first), plain);
@@ -273,7 +275,9 @@ mod tests {
         for (sender, receiver) in [exchanged(), (responder, initiator)] {
             let sealed = sender.finish().unwrap().0.seal(&long).unwrap();
             let mut noise = receiver.0.into_transport_mode().unwrap();
-            let (mut rest, mut opened, mut plain) = (sealed.as_slice(), Vec::new(), vec![0; 65_535]);
+            let mut rest = sealed.as_slice();
+            let mut opened = Vec::new();
+            let mut plain = vec![0; 65_535];
             while let Some(bytes) = Opener::record_bytes(rest).unwrap() {
                 let length = noise.read_message(&rest[LENGTH_BYTES..bytes], &mut plain).unwrap();
                 opened.extend_from_slice(&plain[..length]);

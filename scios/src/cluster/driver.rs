@@ -283,7 +283,8 @@ impl<M: StateMachine> ClusterNode<M> {
     }
 
     fn connect(&self, address: &str) {
-        let (me, target) = (Weak::clone(&self.me), address.to_owned());
+        let me = Weak::clone(&self.me);
+        let target = address.to_owned();
         self.rpc.dial(address, move |why| {
             let what = match why {
                 FabricError::Stopped => return,

@@ -78,7 +78,8 @@ impl MetadataCharge {
 
     /// Changes the charge to `bytes`. Calls must not be concurrent.
     pub fn set(&self, bytes: usize) {
-        let (before, bytes) = (self.bytes.load(Ordering::Relaxed), bytes as u64);
+        let before = self.bytes.load(Ordering::Relaxed);
+        let bytes = bytes as u64;
         if bytes != before {
             self.bytes.store(bytes, Ordering::Relaxed);
             self.budget.metadata_bytes.fetch_add(bytes.wrapping_sub(before), Ordering::Relaxed);

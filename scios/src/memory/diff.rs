@@ -81,7 +81,9 @@ impl Diff {
     pub fn masks(&self) -> [u64; PAGE_BYTES / LINE_BYTES] {
         let mut masks = [0; _];
         let (present, changed, _) = split(&self.0).unwrap_or_default();
-        bits(present).zip(changed).for_each(|(index, mask)| masks[index] = u64::from_le_bytes(*mask));
+        for (index, mask) in bits(present).zip(changed) {
+            masks[index] = u64::from_le_bytes(*mask);
+        }
         masks
     }
 
@@ -150,7 +152,8 @@ fn encode(
     mut refresh: impl FnMut(usize, &mut [u8; LINE_BYTES]) -> u64,
     pack: impl Fn(u64, &[u8; LINE_BYTES], &mut [u8; LINE_BYTES]),
 ) -> Option<Diff> {
-    let (mut masks, mut present) = ([0; PAGE_BYTES / LINE_BYTES], 0_u64);
+    let mut masks = [0; PAGE_BYTES / LINE_BYTES];
+    let mut present = 0_u64;
     for (index, (line, mask)) in twin.iter_mut().zip(&mut masks).enumerate() {
         *mask = refresh(index, line);
         present |= u64::from(*mask != 0) << index;
@@ -163,9 +166,9 @@ fn encode(
         [(1, 0x5555_5555_5555_5555_u64), (2, 0x3333_3333_3333_3333), (4, 0x0f0f_0f0f_0f0f_0f0f)]
     {
         if half < unit {
-            masks
-                .iter_mut()
-                .for_each(|mask| *mask |= (*mask & low_halves) << half | (*mask >> half) & low_halves);
+            for mask in masks.iter_mut() {
+                *mask |= (*mask & low_halves) << half | (*mask >> half) & low_halves;
+            }
         }
     }
     let mut encoded = [0; Diff::BYTES_MAX];
@@ -194,7 +197,9 @@ mod portable {
             if changed.iter().fold(0, |any, word| any | word) == 0 {
                 return 0;
             }
-            old.iter_mut().zip(new).for_each(|(old, new)| *old = new.to_ne_bytes());
+            for (old, new) in old.iter_mut().zip(new) {
+                *old = new.to_ne_bytes();
+            }
             u64::from_le_bytes(changed.map(non_zero_bytes))
         };
         encode(twin, unit, refresh, |mask, line, values| {

@@ -27,8 +27,12 @@ pub fn send_gather(
             used += 1;
         }
     };
-    heads.iter().for_each(|head| add(head.as_ptr().cast_mut(), head.len()));
-    slices.iter().take(GATHER_SLICES_MAX).for_each(|slice| add(slice.base(), slice.bytes()));
+    for head in heads.iter() {
+        add(head.as_ptr().cast_mut(), head.len());
+    }
+    for slice in slices.iter().take(GATHER_SLICES_MAX) {
+        add(slice.base(), slice.bytes());
+    }
     if slices.len() <= GATHER_SLICES_MAX {
         add(tail.as_ptr().cast_mut(), tail.len());
     }

@@ -155,7 +155,9 @@ impl Memory {
         if let Some(pool) = &self.pool {
             pool.trim(self.budget.free());
         }
-        self.spill().into_iter().filter(|spill| spill.needs_trim()).for_each(|spill| spill.trim());
+        for spill in self.spill().into_iter().filter(|spill| spill.needs_trim()) {
+            spill.trim();
+        }
     }
 
     pub fn status(&self) -> MemoryStatus {

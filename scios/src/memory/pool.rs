@@ -79,7 +79,8 @@ impl FreeList {
         let trimmed: Vec<u32> = self.warm.drain(..surplus.max(low_watermark)).collect();
         self.low_watermark = self.low_watermark.saturating_sub(trimmed.len());
         if is_due {
-            (self.low_watermark, self.period_start) = (self.warm.len(), now);
+            self.low_watermark = self.warm.len();
+            self.period_start = now;
         }
         trimmed
     }
@@ -123,7 +124,9 @@ impl FreeList {
     fn end_loan(&mut self, frames: &Range<u32>) {
         let Some(at) = self.loans.iter().position(|(lent, _)| lent == frames) else { return };
         let (_, freed) = self.loans.swap_remove(at);
-        freed.into_iter().for_each(|frame| self.free_unless_lent(frame));
+        for frame in freed {
+            self.free_unless_lent(frame);
+        }
     }
 
     fn guard(&mut self) -> u64 {
@@ -262,7 +265,8 @@ impl PooledPages {
     pub(super) fn lend(&self, slice: &RegionSlice, counter: Arc<()>) -> Loan {
         let pool = self.pool.as_ref().filter(|pool| Arc::ptr_eq(&pool.region, slice.region()));
         let pooled = pool.map(|pool| {
-            let (page, end) = (PAGE_BYTES as u64, slice.offset() + slice.bytes() as u64);
+            let page = PAGE_BYTES as u64;
+            let end = slice.offset() + slice.bytes() as u64;
             let frames = (slice.offset() / page) as u32..end.div_ceil(page) as u32;
             pool.frames.lock().loans.push((frames.clone(), Vec::new()));
             (Arc::clone(pool), frames)
@@ -274,8 +278,11 @@ impl PooledPages {
     pub(super) fn remove(&self, pages: Range<u64>) -> u64 {
         let Some(pool) = self.pool.as_ref().filter(|_| !self.is_empty()) else { return 0 };
         let mut frames = self.frames.lock();
-        let (before, mut free) = (frames.len(), pool.frames.lock());
-        pages.filter_map(|page| frames.remove(&page.try_into().ok()?)).for_each(|frame| free.free(frame));
+        let before = frames.len();
+        let mut free = pool.frames.lock();
+        for frame in pages.filter_map(|page| frames.remove(&page.try_into().ok()?)) {
+            free.free(frame);
+        }
         drop(free);
         if frames.capacity() > MAP_CAPACITY_KEPT.max(4 * frames.len()) {
             frames.shrink_to_fit();
@@ -296,7 +303,9 @@ mod tests {
         let begin = Instant::now();
         let mut frames = FreeList::new(8, begin);
         frames.allocate(&[0, 1, 2, 3], |_, _| {});
-        (0..4).for_each(|frame| frames.free(frame));
+        for frame in 0..4 {
+            frames.free(frame);
+        }
         let mut trimmed = |seconds| frames.trim(100, begin + Duration::from_secs(seconds));
         assert!((0..20).all(|seconds| trimmed(seconds).is_empty()));
         assert_eq!(trimmed(20), [0, 1, 2, 3]);

@@ -123,7 +123,9 @@ mod tests {
     #[test]
     fn runs_span_chunks_and_are_clipped_to_the_query() {
         let mut set = ResidentSet::default();
-        (CHUNK_PAGES - 2..2 * CHUNK_PAGES + 2).for_each(|page| assert!(set.insert(page)));
+        for page in CHUNK_PAGES - 2..2 * CHUNK_PAGES + 2 {
+            assert!(set.insert(page));
+        }
         assert_eq!(set.next_run(0..u64::MAX), Some(CHUNK_PAGES - 2..2 * CHUNK_PAGES + 2));
         assert_eq!(set.next_run(0..CHUNK_PAGES + 5), Some(CHUNK_PAGES - 2..CHUNK_PAGES + 5));
         assert_eq!(set.next_run(CHUNK_PAGES..CHUNK_PAGES + 1), Some(CHUNK_PAGES..CHUNK_PAGES + 1));

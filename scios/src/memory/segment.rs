@@ -289,7 +289,9 @@ impl SegmentMemory {
         let charged = missing.is_empty() || self.budget.try_reserve(missing.len() as u64, priority);
         if charged {
             self.assign_pool_frames(&missing);
-            missing.into_iter().for_each(|page| _ = resident.insert(page));
+            for page in missing {
+                let _ = resident.insert(page);
+            }
         }
         charged
     }

@@ -141,7 +141,8 @@ impl SpillFile {
     /// Writes the first `count` pages of a buffer, and returns their blocks. Stops early if the file is full
     /// or a write fails. Blocks.
     pub fn write(self: &Arc<Self>, buffer: &mut SpillBuffer, count: usize) -> Vec<Arc<SpillBlock>> {
-        let (mut rest, mut blocks) = (&buffer.pages()[..count], Vec::new());
+        let mut rest = &buffer.pages()[..count];
+        let mut blocks = Vec::new();
         while !rest.is_empty()
             && let Some(run) = self.allocate(rest.len() as u64)
         {
@@ -210,7 +211,9 @@ impl SpillFile {
         let _ = self.punch(&run);
         let slots = &mut *self.slots.lock();
         self.set_used(slots, slots.used - (run.end - run.start));
-        run.for_each(|slot| _ = slots.holes.insert(slot));
+        for slot in run {
+            let _ = slots.holes.insert(slot);
+        }
         slots.disk_free = 0;
         if !std::mem::replace(&mut slots.is_failing, true) {
             tracing::warn!(%error, "failed to write to the directory of spill=; the pages stay in memory");
@@ -237,14 +240,17 @@ impl SpillFile {
             let is_punched = self.punch(&run).is_ok();
             let slots = &mut *self.slots.lock();
             let free = if is_punched { &mut slots.holes } else { &mut slots.released };
-            run.for_each(|slot| _ = free.insert(slot));
+            for slot in run {
+                let _ = free.insert(slot);
+            }
             if !is_punched {
                 break;
             }
         }
         let free = rustix::fs::fstatvfs(&self.file).map_or(0, |fs| fs.f_bavail.saturating_mul(fs.f_frsize));
         let mut slots = self.slots.lock();
-        (slots.disk_free, slots.trimmed_at) = (free / PAGE, Some(Instant::now()));
+        slots.disk_free = free / PAGE;
+        slots.trimmed_at = Some(Instant::now());
     }
 }
 
@@ -252,7 +258,8 @@ impl SpillBlock {
     /// Reads blocks of one file, with one system call for each run of slots. Also returns whether each page
     /// is intact. Blocks.
     pub fn read_all(blocks: &[&Self]) -> (SpillBuffer, Vec<bool>) {
-        let (mut buffer, mut intact) = (SpillBuffer::new(blocks.len()), Vec::new());
+        let mut buffer = SpillBuffer::new(blocks.len());
+        let mut intact = Vec::new();
         for run in blocks.chunk_by(|a, b| a.slot.checked_add(1) == Some(b.slot)) {
             let pages = &mut buffer.pages()[intact.len()..][..run.len()];
             let spill = &run[0].file;

@@ -44,7 +44,9 @@ fn exposed(memory: &Arc<Memory>) -> SegmentMemory {
 /// Creates a segment that occupies `pages` frames of the budget.
 fn occupy(memory: &Memory, pages: u64) -> SegmentMemory {
     let segment = new_segment(memory);
-    (0..pages).for_each(|page| assert!(segment.populate(page).unwrap()));
+    for page in 0..pages {
+        assert!(segment.populate(page).unwrap());
+    }
     segment
 }
 
@@ -98,7 +100,9 @@ fn closing_a_memfd_moves_its_pages_to_the_pool_unless_a_slice_exists() {
     const PAGES: u64 = 3 * CLOSE_STEP_PAGES_MAX;
     let memory = Memory::new(16 << 20).unwrap();
     let mut segment = exposed(&memory);
-    (0..PAGES).for_each(|page| segment.fill(page, &[page as u8; PAGE_BYTES]).unwrap());
+    for page in 0..PAGES {
+        segment.fill(page, &[page as u8; PAGE_BYTES]).unwrap();
+    }
     let slice = segment.page(7).unwrap();
     assert!(!close_memfd(&mut segment));
     assert_eq!(slice.to_vec(), [7; PAGE_BYTES]);
@@ -181,7 +185,9 @@ fn window_eviction_preserves_data_and_spares_hot_windows() {
     }
     drop(segments);
     let last = SegmentMemory::new(&memory, 0, 2 * PAGE);
-    (0..100).for_each(|page| drop(last.page(page).unwrap()));
+    for page in 0..100 {
+        drop(last.page(page).unwrap());
+    }
     assert!(last.windows_mapped() <= MAX);
 }
 
@@ -190,7 +196,9 @@ fn the_reserve_serves_mandatory_pages_and_is_refilled_by_eviction() {
     let memory = Memory::new(128 * PAGE).unwrap();
     let segment = Arc::new(new_segment(&memory));
     assert_eq!(memory.status().reserve_bytes, 2 * PAGE);
-    (0..126).for_each(|page| assert!(segment.try_populate(page).unwrap()));
+    for page in 0..126 {
+        assert!(segment.try_populate(page).unwrap());
+    }
     assert!(segment.try_populate(126).is_err() && segment.populate(126).is_err());
     assert_eq!((memory.status().available_bytes(), memory.status().free_bytes), (0, 2 * PAGE));
     assert!(segment.populate_from_reserve(200).unwrap() && segment.populate_from_reserve(201).unwrap());
@@ -275,7 +283,9 @@ fn the_evictor_frees_frames_and_is_not_called_recursively() {
     let segment = Arc::new(new_segment(&memory));
     let evictor = Arc::new(ReleaseOne::of(&memory, &segment));
     memory.set_evictor(evictor.clone());
-    (0..4).for_each(|page| assert!(segment.populate(page).unwrap()));
+    for page in 0..4 {
+        assert!(segment.populate(page).unwrap());
+    }
     assert!(segment.populate(9).unwrap(), "a segment can evict its own pages");
     assert!(!segment.is_resident(0) && segment.is_resident(9));
     assert!(
@@ -299,7 +309,8 @@ fn the_budget_is_exported_as_metrics() {
     let registry = Registry::new();
     let memory = Memory::new(8 * PAGE).unwrap();
     memory.register_metrics(&registry);
-    let (segment, charge) = (occupy(&memory, 3), memory.charge_metadata(5 * PAGE_BYTES));
+    let segment = occupy(&memory, 3);
+    let charge = memory.charge_metadata(5 * PAGE_BYTES);
     assert!(segment.populate(3).is_err());
     charge.set(PAGE_BYTES);
     let snapshot = registry.snapshot();
@@ -390,7 +401,8 @@ fn an_extracted_page_stays_charged_until_it_is_uncharged() {
 #[test]
 fn pool_frames_are_reused_until_the_segment_is_exposed() {
     let memory = Memory::new(64 * PAGE).unwrap();
-    let (first, second) = (new_segment(&memory), new_segment(&memory));
+    let first = new_segment(&memory);
+    let second = new_segment(&memory);
     first.fill(0, &[1; 4 * PAGE_BYTES]).unwrap();
     let [before] = run_of(&first, 0, 4).unwrap().try_into().unwrap();
     first.release(0..4).unwrap();
@@ -417,7 +429,9 @@ fn consecutive_pages_get_contiguous_frames_when_frames_are_reused() {
         if is_trimmed {
             memory.pool.as_ref().unwrap().trim(0);
         }
-        (0..32).for_each(|page| assert!(segment.populate(page).unwrap()));
+        for page in 0..32 {
+            assert!(segment.populate(page).unwrap());
+        }
         assert_eq!(run_of(&segment, 0, 32).unwrap().len(), 1);
         (0..32).map(|n| n * 5 % 32).for_each(|page| _ = segment.release(page..page + 1).unwrap());
     }
@@ -428,7 +442,8 @@ fn a_guard_defers_frame_reuse() {
     let memory = Memory::new(64 * PAGE).unwrap();
     let segment = new_segment(&memory);
     segment.fill(0, &[1; PAGE_BYTES]).unwrap();
-    let (page, hold) = (segment.page(0).unwrap(), memory.defer_reuse());
+    let page = segment.page(0).unwrap();
+    let hold = memory.defer_reuse();
     segment.release(0..1).unwrap();
     segment.fill(1, &[2; PAGE_BYTES]).unwrap();
     assert_eq!(page.to_vec(), [1; PAGE_BYTES]);
@@ -443,10 +458,13 @@ fn a_loan_defers_the_reuse_of_only_its_own_frames() {
     let memory = Memory::new(64 * PAGE).unwrap();
     let segment = new_segment(&memory);
     segment.fill(0, &[1; 2 * PAGE_BYTES]).unwrap();
-    let (first, second, guard) = (segment.page(0).unwrap(), segment.page(1).unwrap(), memory.defer_reuse());
+    let first = segment.page(0).unwrap();
+    let second = segment.page(1).unwrap();
+    let guard = memory.defer_reuse();
     // The frames are freed even before the loan begins.
     segment.release(0..2).unwrap();
-    let (lent, again) = (segment.lend(first.clone()), segment.lend(first.clone()));
+    let lent = segment.lend(first.clone());
+    let again = segment.lend(first.clone());
     drop((guard, lent));
     segment.fill(2, &[2; 2 * PAGE_BYTES]).unwrap();
     assert_eq!((first.to_vec()[0], second.to_vec()[0]), (1, 2));
@@ -460,7 +478,8 @@ fn a_loan_defers_the_reuse_of_only_its_own_frames() {
 #[test]
 fn the_pool_is_trimmed_when_memfds_use_the_budget() {
     let memory = Memory::new(64 * PAGE).unwrap();
-    let (segment, others) = (new_segment(&memory), exposed(&memory));
+    let segment = new_segment(&memory);
+    let others = exposed(&memory);
     segment.fill(0, &[1; 40 * PAGE_BYTES]).unwrap();
     let frames = run_of(&segment, 0, 40).unwrap();
     segment.release(0..40).unwrap();

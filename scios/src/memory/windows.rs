@@ -44,7 +44,8 @@ impl Windows {
 
     /// Returns the window containing `offset`, mapping it if necessary, and the offset within it.
     pub(super) fn at(self: &Arc<Self>, offset: u64) -> Result<(Arc<Region>, u64), MemoryError> {
-        let (number, within) = (offset / self.window_bytes, offset % self.window_bytes);
+        let number = offset / self.window_bytes;
+        let within = offset % self.window_bytes;
         if let Some(region) = self.find(number) {
             return Ok((region, within));
         }

@@ -109,7 +109,8 @@ fn bucket_of(value: u64) -> usize {
 }
 
 fn bucket_upper_bound(bucket: usize) -> u64 {
-    let (group, step) = (bucket / SUB_BUCKETS, (bucket % SUB_BUCKETS) as u64);
+    let group = bucket / SUB_BUCKETS;
+    let step = (bucket % SUB_BUCKETS) as u64;
     match group.checked_sub(1) {
         None => step,
         Some(shift) => ((SUB_BUCKETS as u64 + step + 1) << shift) - 1,

@@ -54,7 +54,8 @@ fn encode_family(family: &Family, encoder: &mut DescriptorEncoder<'_>) -> fmt::R
             Value::Gauge(value) if divisor == 1.0 => encoder.encode_gauge(value)?,
             Value::Gauge(value) => encoder.encode_gauge(&(*value as f64 / divisor))?,
             Value::Histogram(summary) => {
-                let (sum, buckets) = (summary.sum as f64 / divisor, buckets(summary, divisor));
+                let sum = summary.sum as f64 / divisor;
+                let buckets = buckets(summary, divisor);
                 encoder.encode_histogram::<NoLabelSet>(sum, summary.count, &buckets, None)?;
             }
         }

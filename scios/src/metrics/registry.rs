@@ -141,7 +141,9 @@ impl Registry {
         }
         let mut labels: Labels = labels.iter().map(|&(key, value)| (key, value.to_owned())).collect();
         if family.series.len() >= METRIC_SERIES_MAX && !family.series.contains_key(&labels) {
-            labels.values_mut().for_each(|value| OTHER.clone_into(value));
+            for value in labels.values_mut() {
+                OTHER.clone_into(value);
+            }
         }
         Some(family.series.entry(labels).or_insert_with(new).clone())
     }

@@ -98,7 +98,8 @@ impl Incarnation {
         let pinger = Pinger::serve(rpc)?;
         rpc.start()?;
         cluster.start(NodeId::random().map_err(NodeError::Random)?.get());
-        let (rpc, cluster) = (Arc::clone(rpc), Arc::clone(cluster));
+        let rpc = Arc::clone(rpc);
+        let cluster = Arc::clone(cluster);
         Ok(Arc::new(Self { number, started: Instant::now(), rpc, cluster, observer, pinger }))
     }
 
@@ -271,7 +272,8 @@ fn log_changes(previous: Option<&View>, view: &View) {
         member.id.set_name(&member.name);
     }
     for member in previous.into_iter().flat_map(View::members).filter(|member| !view.contains(member.id)) {
-        let (name, address) = (&member.name, &member.address);
+        let name = &member.name;
+        let address = &member.address;
         if member.leaving {
             tracing::info!(%address, "{name} left the cluster");
         } else {
@@ -301,7 +303,8 @@ impl Listener for Announcer {
             *due = now + ANNOUNCE_INTERVAL;
         }
         self.cluster.announce(self.memory.available_bytes(), load_per_mille(), self.memory.spill_status());
-        let (memory, view) = (self.memory.target_bytes(), self.cluster.view());
+        let memory = self.memory.target_bytes();
+        let view = self.cluster.view();
         if view
             .member(self.id)
             .is_some_and(|me| (me.memory, me.is_persistent) != (memory, self.is_persistent))

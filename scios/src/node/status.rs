@@ -71,7 +71,8 @@ pub struct MemberStatus {
 
 pub(super) fn collect(config: &NodeConfig, incarnation: &Incarnation, memory: &Memory) -> NodeStatus {
     let cluster = incarnation.cluster().status();
-    let (spill, memory) = (memory.spill().map(|_| memory.spill_status()), memory.status());
+    let spill = memory.spill().map(|_| memory.spill_status());
+    let memory = memory.status();
     let announced = |id| cluster.announcements.iter().find(|a| a.member == id);
     let members = cluster.view.members().map(|member| MemberStatus {
         number: member.number,

@@ -91,7 +91,9 @@ impl State {
     fn end(&mut self, failure: Option<Box<dyn Any + Send>>) {
         self.failure = self.failure.take().or(failure.filter(|failure| !failure.is::<Stop>()));
         self.is_over = true;
-        self.threads.iter().for_each(|thread| thread.turn.notify_one());
+        for thread in self.threads.iter() {
+            thread.turn.notify_one();
+        }
     }
 
     fn wake(&mut self, address: usize, count: u32) -> u32 {
@@ -99,7 +101,10 @@ impl State {
         let mut sleepers: Vec<_> = self.threads.iter_mut().filter(is_waiting).collect();
         sleepers.sort_by_key(|thread| thread.futex);
         sleepers.truncate(count as usize);
-        sleepers.iter_mut().for_each(|thread| (thread.futex, thread.wake_at) = (None, self.now));
+        for thread in sleepers.iter_mut() {
+            thread.futex = None;
+            thread.wake_at = self.now;
+        }
         sleepers.len() as u32
     }
 
@@ -175,7 +180,9 @@ pub fn run(count: u64, main: impl Fn()) {
         let current = Current(Arc::new(Mutex::new(state)), 0);
         current.clone().enter(&main);
         let handles = std::mem::take(&mut current.state().handles);
-        handles.into_iter().for_each(|handle| handle.join().expect("panics are caught"));
+        for handle in handles {
+            handle.join().expect("panics are caught");
+        }
         if let Some(failure) = current.state().failure.take() {
             let message = failure
                 .downcast_ref::<&str>()
@@ -214,7 +221,8 @@ pub fn step() {
         return;
     };
     let mut state = current.state();
-    let (process, slice) = (state.threads[current.1].process, state.slice);
+    let process = state.threads[current.1].process;
+    let slice = state.slice;
     state.now += STEP_TIME;
     match state.doomed.get_mut(&process) {
         Some(0) => {

@@ -62,7 +62,9 @@ fn print(report: &Report) {
     let Report { seed, faults, operations, failed_operations, commits, lock_takeovers, seconds, .. } = report;
     if let Some(logs) = &report.logs {
         println!("fault history:");
-        report.history.iter().for_each(|event| println!("  {event}"));
+        for event in report.history.iter() {
+            println!("  {event}");
+        }
         println!("daemon logs: {}", logs.display());
         println!("to repeat these faults, use the same options and --seed {seed}");
     }

@@ -34,7 +34,8 @@ fn main() -> ExitCode {
 }
 
 fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Options, String> {
-    let (mut names, mut loss_percent) = (Vec::new(), None);
+    let mut names = Vec::new();
+    let mut loss_percent = None;
     while let Some(argument) = arguments.next() {
         if argument == "--loss" {
             let percent = arguments.next().and_then(|percent| percent.parse().ok());
@@ -44,7 +45,8 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Options, String>
         }
     }
     let mut names = names.into_iter();
-    let (fabric, filter) = (names.next().ok_or(USAGE)?, names.next().unwrap_or_default());
+    let fabric = names.next().ok_or(USAGE)?;
+    let filter = names.next().unwrap_or_default();
     Ok(Options { fabric, filter, loss_percent })
 }
 

@@ -90,7 +90,8 @@ fn exercise(options: &Options) -> std::io::Result<usize> {
         Exerciser::new(&dirs, &options.modes, Duration::from_secs(options.timeout_s), processes)?;
     let mut failed = Vec::new();
     for seed in options.seed..options.seed.saturating_add(options.seeds) {
-        let (count, maps) = (options.ops, !options.no_mmap);
+        let count = options.ops;
+        let maps = !options.no_mmap;
         let request = Request { seed, count, maps, kept: (0..count).collect() };
         if let Err(failure) = exerciser.execute(&request)? {
             failed.push(format!("seed {seed}"));

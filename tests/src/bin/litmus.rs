@@ -124,7 +124,9 @@ fn main() -> ExitCode {
 fn litmus(options: &Options) -> Result<bool, String> {
     let tests = select_tests(&options.only, options.shard)?;
     if options.list {
-        tests.iter().for_each(|test| println!("{:<20} {test}", test.name));
+        for test in tests.iter() {
+            println!("{:<20} {test}", test.name);
+        }
         return Ok(true);
     }
     if !cfg!(target_arch = "x86_64") {
@@ -214,11 +216,15 @@ fn print(verdict: &Verdict, config: &Config) {
         return;
     }
     println!("{} FAILED  {}", verdict.name(), verdict.program());
-    verdict.failures.iter().for_each(|failure| println!("    {failure}"));
+    for failure in verdict.failures.iter() {
+        println!("    {failure}");
+    }
     if verdict.failures.is_empty() {
         println!("    inconclusive: the threads communicated in too few iterations");
     }
-    let (name, seed, iterations) = (verdict.name(), config.seed, config.iterations);
+    let name = verdict.name();
+    let seed = config.seed;
+    let iterations = config.iterations;
     let flags = format!("{} {}", config.modes.options(), config.place.option());
     println!("    reproduce: litmus --dirs … {flags} --only ={name} --seed {seed} --iterations {iterations}");
 }

@@ -82,7 +82,8 @@ impl Graph<'_> {
         while go_on() {
             let [from, to] = [(); 2].map(|()| random.below(registers.len() as u64) as usize);
             let node = if random.below(8) == 0 { &root } else { &registers[from] };
-            let (id, index) = (id_of(node)?, random.below(node.length().into()));
+            let id = id_of(node)?;
+            let index = random.below(node.length().into());
             let own = index / WORKERS * WORKERS + self.worker;
             match random.below(16) {
                 0..3 => registers[to] = self.create(&mutator, random.below(u64::MAX) | 2, WORKERS as u32)?,
@@ -128,8 +129,9 @@ impl Graph<'_> {
 
     fn reachable_edges(&self) -> Result<Vec<(u64, u64, u64)>> {
         let mutator = self.runtime.mutator()?;
-        let (mut stack, mut seen, mut edges) =
-            (vec![self.root(&mutator)?], std::collections::BTreeSet::from([ROOT_ID]), Vec::new());
+        let mut stack = vec![self.root(&mutator)?];
+        let mut seen = std::collections::BTreeSet::from([ROOT_ID]);
+        let mut edges = Vec::new();
         while let Some(node) = stack.pop() {
             for index in 0..node.length().into() {
                 let Some(target) = node.get(reference(index))? else { continue };
@@ -146,9 +148,11 @@ impl Graph<'_> {
     /// ones.
     fn flood(&self, count: u64) -> Result<()> {
         let mutator = self.runtime.mutator()?;
-        let (window, mut manual) = (self.create(&mutator, 2, 1024)?, [None; 1024]);
+        let window = self.create(&mutator, 2, 1024)?;
+        let mut manual = [None; 1024];
         for number in 0..count {
-            let (slot, id) = (number % 1024, number + 2);
+            let slot = number % 1024;
+            let id = number + 2;
             if slot == 0
                 && window.get(reference(0))?.as_ref().map(id_of).transpose()? != number.checked_sub(1022)
             {
@@ -187,7 +191,9 @@ fn exchange_objects(heap: &Heap, board: &Segment, mut random: Random) -> Result<
 
 /// Keeps two counters equal, except within the critical section.
 fn count_under_lock(board: &Segment) -> Result<()> {
-    let (mutex, first, second) = (board.object::<Mutex>(0)?, board.long_word(8)?, board.long_word(16)?);
+    let mutex = board.object::<Mutex>(0)?;
+    let first = board.long_word(8)?;
+    let second = board.long_word(16)?;
     while advance(1) {
         if mutex.lock(Limit::Forever, Robustness::Robust)? == Acquired::OwnerDied {
             PROGRESS[4].fetch_add(1, SeqCst);
@@ -226,8 +232,8 @@ fn main() -> Result<()> {
     let node = heap.define_type("node", &layout)?;
     let bytes =
         heap.define_type("bytes", &TypeLayout { elements: Elements::Bytes(1), ..TypeLayout::default() })?;
-    let (runtime, board) =
-        (Runtime::attach(&heap)?, Segment::map(Path::new(&dir).join("board"), Access::ReadWrite)?);
+    let runtime = Runtime::attach(&heap)?;
+    let board = Segment::map(Path::new(&dir).join("board"), Access::ReadWrite)?;
     let graph =
         Graph { heap: &heap, runtime: &runtime, node, bytes, worker: worker.parse()?, seed: seed.parse()? };
     let (graph, board, mut random, mut edges) = (&graph, &board, Random::new(graph.seed), Edges::new());

@@ -212,7 +212,9 @@ impl OpenFile {
             }
             Operation::Write(words, stamp) => {
                 let mapping = self.mapping(access)?;
-                words.for_each(|at| mapping.store(at * WORD_BYTES, Width::Eight, checksum.encode(at, stamp)));
+                for at in words {
+                    mapping.store(at * WORD_BYTES, Width::Eight, checksum.encode(at, stamp));
+                }
             }
             Operation::Append(words, stamp) => {
                 rustix::fs::fcntl_setfl(&self.file, rustix::fs::OFlags::APPEND)?;
@@ -273,7 +275,8 @@ mod tests {
 
     #[test]
     fn corrupt_and_misplaced_words_are_rejected() {
-        let (file, other) = (Checksum::new("file"), Checksum::new("other"));
+        let file = Checksum::new("file");
+        let other = Checksum::new("other");
         let word = file.encode(5, 7);
         assert_eq!((file.decode(5, word).unwrap(), file.decode(5, 0).unwrap()), (7, HOLE));
         assert!(file.decode(5, word ^ 1).is_err() && file.decode(6, word).is_err());

@@ -149,7 +149,8 @@ impl Database {
         let found: BTreeSet<u64> = serde_json::from_str(&program.run("check")?)?;
         let lost: Vec<_> = expected.difference(&found).collect();
         if !lost.is_empty() {
-            let (role, total) = (self.role, expected.len());
+            let role = self.role;
+            let total = expected.len();
             return Err(
                 format!("{role:?} on {host} lacks {} of {total} commits: {lost:?}", lost.len()).into()
             );

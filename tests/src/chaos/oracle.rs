@@ -68,7 +68,9 @@ impl History {
     /// Records the success of a write that began in `phase`.
     pub(super) fn ack_write(&mut self, words: Range<usize>, stamp: Stamp, phase: Phase) {
         self.writes[stamp as usize].end = self.clock;
-        self.words(words).iter_mut().for_each(|word| word.newest = word.newest.max((stamp, phase)));
+        for word in self.words(words).iter_mut() {
+            word.newest = word.newest.max((stamp, phase));
+        }
     }
 
     /// Begins a read or sync. Returns the `before` argument of `check_read` or `ack_sync`.
@@ -96,7 +98,9 @@ impl History {
             let required = &self.writes[expected as usize];
             let seen = self.writes.get(found as usize).ok_or("read data that was never written")?;
             if seen.end < required.start {
-                let (byte, old, new) = (at * WORD_BYTES, &seen.writer, &required.writer);
+                let byte = at * WORD_BYTES;
+                let old = &seen.writer;
+                let new = &required.writer;
                 let kind = if expected == before.synced { "synced" } else { "unsynced" };
                 let message =
                     format!("stale byte {byte}: found write {found} [{old}] after {kind} {expected} [{new}]");
@@ -110,7 +114,9 @@ impl History {
 
     /// Ends the failed writes. No operation may be in progress.
     pub(super) fn on_healed(&mut self) {
-        self.writes.iter_mut().for_each(|write| write.end = write.end.min(self.clock));
+        for write in self.writes.iter_mut() {
+            write.end = write.end.min(self.clock);
+        }
     }
 
     fn words(&mut self, words: Range<usize>) -> &mut [Word] {
@@ -140,9 +146,11 @@ impl Log {
 
     /// Checks the contents. With `may_roll_back`, a failed extension may have added any data.
     pub(super) fn check_read(&self, found: &[Stamp], may_roll_back: bool) -> Result {
-        let (old, new) = (&self.contents, self.attempted.as_ref().unwrap_or(&self.contents));
+        let old = &self.contents;
+        let new = self.attempted.as_ref().unwrap_or(&self.contents);
         if !(old.len().min(new.len())..=old.len().max(new.len())).contains(&found.len()) {
-            let (found, expected) = (found.len() * WORD_BYTES, old.len() * WORD_BYTES);
+            let found = found.len() * WORD_BYTES;
+            let expected = old.len() * WORD_BYTES;
             return Err(format!("the size is {found} bytes instead of {expected}").into());
         }
         // A truncation zeroes the tail of the last page before it changes the size.
@@ -151,7 +159,8 @@ impl Log {
                 || *new.get(at).unwrap_or(&HOLE) == found[at]
         };
         let Some(at) = (0..found.len()).find(|at| !is_valid(*at)) else { return Ok(()) };
-        let (byte, expected) = (at * WORD_BYTES, old.get(at).unwrap_or_else(|| &new[at]));
+        let byte = at * WORD_BYTES;
+        let expected = old.get(at).unwrap_or_else(|| &new[at]);
         Err(format!("wrong byte {byte}: found write {} instead of {expected} (0 is zeros)", found[at]).into())
     }
 
@@ -184,7 +193,8 @@ mod tests {
     fn acknowledged_write_makes_earlier_values_stale() {
         let history = &mut History::new(8..9);
         assert!(may_read(history, HOLE));
-        let (old, new) = (write(history), write(history));
+        let old = write(history);
+        let new = write(history);
         assert_eq!(
             [HOLE, old, new, new + 1].map(|stamp| may_read(history, stamp)),
             [false, false, true, false]
@@ -194,7 +204,8 @@ mod tests {
     #[test]
     fn failed_write_may_take_effect_until_healing_but_is_never_undone() {
         let history = &mut History::new(8..9);
-        let (old, failed) = (write(history), history.begin_write(String::new()));
+        let old = write(history);
+        let failed = history.begin_write(String::new());
         assert_eq!([old, failed, old].map(|stamp| may_read(history, stamp)), [true, true, false]);
         write(history);
         assert!(may_read(history, failed));

@@ -155,7 +155,9 @@ pub fn run(options: &Options) -> Result<Report> {
             format!("a quorum cannot survive the kills; use --nodes {}", 2 * options.replicas - 1).into()
         );
     }
-    let (abort, counts, start) = (Abort::default(), Arc::<Counts>::default(), Instant::now());
+    let abort = Abort::default();
+    let counts = Arc::<Counts>::default();
+    let start = Instant::now();
     abort.catch_signals()?;
     let scifs = options.scifs.clone().unwrap_or(std::env::current_exe()?.with_file_name("scifs"));
     let scifs = scifs.canonicalize().map_err(|error| format!("{}: {error}; see --scifs", scifs.display()))?;
@@ -252,7 +254,9 @@ impl<'a> Coordinator<'a> {
             self.inject(kind)?;
             // The clients keep running while nodes rejoin.
             let deadline = self.cluster.settle().map(|_| Instant::now() + timeout * RESTORE_TIMEOUTS)?;
-            let (cluster, abort, host) = (&mut self.cluster, self.abort, self.members[0]);
+            let cluster = &mut self.cluster;
+            let abort = self.abort;
+            let host = self.members[0];
             self.workload.verify(|| {
                 // An expulsion may be committed just after the fault ends, so the view must also be stable.
                 let mut previous = cluster.settle()?;
@@ -306,9 +310,11 @@ impl<'a> Coordinator<'a> {
     fn inject(&mut self, kind: Kind) -> Result {
         // Preferring the nodes that have been healthy longest avoids the rejoin backoff of flapping nodes.
         self.members.swap(0, within(&mut self.rng, 0..2));
-        let (victim, second) = (self.members[0], self.members[1]);
+        let victim = self.members[0];
+        let second = self.members[1];
         self.members.rotate_left(1);
-        let (short, long) = (self.percent_of_timeout(10, 100), self.percent_of_timeout(110, 250));
+        let short = self.percent_of_timeout(10, 100);
+        let long = self.percent_of_timeout(110, 250);
         let [away, second_away] = [victim, second]
             .map(|host| if self.rng.one_in(2) { Outage::Pause(host) } else { Outage::Partition(host) });
         match kind {
@@ -471,8 +477,9 @@ impl<'a> Coordinator<'a> {
 
     fn record(&mut self, action: String) {
         let now = unix_time();
-        let (hours, minutes, seconds) =
-            (now.as_secs() / 3600 % 24, now.as_secs() / 60 % 60, now.as_secs() % 60);
+        let hours = now.as_secs() / 3600 % 24;
+        let minutes = now.as_secs() / 60 % 60;
+        let seconds = now.as_secs() % 60;
         let time = format!("{hours:02}:{minutes:02}:{seconds:02}.{:03}", now.subsec_millis());
         self.progress.set_message(action.clone());
         let event = Event { fault: self.report.faults + 1, time, action };

@@ -157,7 +157,8 @@ impl Workload {
         for (file, size) in sizes.chain(logs.map(|log| (&log.file, 0))).collect::<BTreeMap<_, _>>() {
             shared.call(&mut client, file, &Operation::Truncate(size))?;
         }
-        let (shared, accesses) = (Arc::new(shared), accesses.to_vec());
+        let shared = Arc::new(shared);
+        let accesses = accesses.to_vec();
         Ok(Self { shared, accesses, clients: BTreeMap::new(), rng: Rng::new(seed) })
     }
 
@@ -166,13 +167,17 @@ impl Workload {
         if self.clients.contains_key(&host) {
             return Ok(());
         }
-        let (stop, mut threads) = (Arc::new(AtomicBool::new(false)), Vec::new());
-        let (mut verifier, cold) = (Client::new(host, Access::Syscall), &self.shared.hosts[host.0].cold);
+        let stop = Arc::new(AtomicBool::new(false));
+        let mut threads = Vec::new();
+        let mut verifier = Client::new(host, Access::Syscall);
+        let cold = &self.shared.hosts[host.0].cold;
         self.shared.hosts[host.0].is_killed.store(false, SeqCst);
         self.shared.overwrite(&mut verifier, cold)?;
         for (index, access) in self.accesses.iter().enumerate() {
-            let (shared, stop) = (Arc::clone(&self.shared), Arc::clone(&stop));
-            let (mut client, mut rng) = (Client::new(host, *access), Rng::new(self.rng.next_u64()));
+            let shared = Arc::clone(&self.shared);
+            let stop = Arc::clone(&stop);
+            let mut client = Client::new(host, *access);
+            let mut rng = Rng::new(self.rng.next_u64());
             threads.push(std::thread::spawn(move || {
                 while !stop.load(SeqCst) && shared.abort.check().is_ok() {
                     if let Err(error) = shared.step(&mut client, host, index, &mut rng) {
@@ -214,7 +219,9 @@ impl Workload {
         let _suspended = shared.abort.retry(suspend)?;
         settle()?;
         shared.phase.store(shared.phase().next_multiple_of(2), SeqCst);
-        shared.regions().for_each(|region| region.history.lock().on_healed());
+        for region in shared.regions() {
+            region.history.lock().on_healed();
+        }
         for region in shared.sparse_window().iter().chain([&shared.contended]) {
             shared.verify(self.verifier(None), region)?;
         }
@@ -308,7 +315,8 @@ impl Shared {
             let size = within(rng, 0..size + 2 * PAGE_WORDS);
             (Operation::Truncate(size), size, HOLE)
         } else {
-            let (end, stamp) = (size + within(rng, 1..2 * PAGE_WORDS), rng.next_u64() as Stamp | 1);
+            let end = size + within(rng, 1..2 * PAGE_WORDS);
+            let stamp = rng.next_u64() as Stamp | 1;
             (Operation::Append(size..end, stamp), end, stamp)
         };
         let is_acked = self.call(client, file, &operation)?.is_some() && self.sync_log(client, file)?;
@@ -321,7 +329,8 @@ impl Shared {
 
     /// Writes, and returns whether that succeeded, like the following functions.
     fn write(&self, client: &mut Client, region: &Region, words: Range<usize>) -> Result<bool> {
-        let (writer, phase) = (format!("{client}, round {}", self.round.load(SeqCst) + 1), self.phase());
+        let writer = format!("{client}, round {}", self.round.load(SeqCst) + 1);
+        let phase = self.phase();
         let stamp = region.history.lock().begin_write(writer);
         let done = self.call(client, &region.file, &Operation::Write(words.clone(), stamp))?;
         Ok(done.map(|_| region.history.lock().ack_write(words, stamp, phase)).is_some())
@@ -334,7 +343,8 @@ impl Shared {
     }
 
     fn read(&self, client: &mut Client, region: &Region, words: Range<usize>) -> Result<bool> {
-        let (phase, before) = (self.phase(), region.history.lock().snapshot(words.clone()));
+        let phase = self.phase();
+        let before = region.history.lock().snapshot(words.clone());
         let Some(done) = self.call(client, &region.file, &Operation::Read(words.clone()))? else {
             return Ok(false);
         };

@@ -103,14 +103,17 @@ impl World {
             let here = self.nodes.iter().enumerate().filter(|(i, _)| (sides >> (i % 64)) & 1 == side);
             here.map(|(_, n)| n.id).collect()
         };
-        let (some, others) = (ids(0), ids(1));
+        let some = ids(0);
+        let others = ids(1);
         self.trace(|| format!("partition between {some:?} and {others:?}"));
         self.net.partition(&some, &others);
     }
 
     pub(super) fn partition_one_way(&mut self) {
-        let (from, to) = (self.pick(), self.pick());
-        let (from, to) = (self.nodes[from].id, self.nodes[to].id);
+        let from = self.pick();
+        let to = self.pick();
+        let from = self.nodes[from].id;
+        let to = self.nodes[to].id;
         self.trace(|| format!("one-way partition from {from} to {to}"));
         self.net.partition_one_way(&[from], &[to]);
     }
@@ -215,7 +218,8 @@ impl World {
 
     /// Makes one member keep a connection to another, as the upper layers do.
     fn pin_connection(&mut self) {
-        let (from, to) = (self.pick(), self.pick());
+        let from = self.pick();
+        let to = self.pick();
         let to = self.nodes[to].id;
         if self.nodes[from].is_live() && !self.nodes[from].paused {
             self.nodes[from].cluster.keep_connected(to);

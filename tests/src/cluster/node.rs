@@ -124,7 +124,9 @@ impl SimNode {
         rpc.start().expect("failed to start the simulated fabric");
         cluster.start(random | 1);
         let journal = journal.clone();
-        let (crashed, paused, leaving) = (false, false, false);
+        let crashed = false;
+        let paused = false;
+        let leaving = false;
         Self { id, name, fabric, cluster, rpc, journal, ended, crashed, paused, leaving }
     }
 

@@ -86,7 +86,8 @@ pub fn run_simulations(test: &str, count: u64, simulate: Simulation<'_>) {
 
 /// Runs seeds on all CPUs until one fails.
 pub fn first_failure(seeds: RangeInclusive<u64>, simulate: Simulation<'_>) -> Option<(u64, Failure)> {
-    let (next, failed) = (AtomicU64::new(*seeds.start()), Mutex::new(None));
+    let next = AtomicU64::new(*seeds.start());
+    let failed = Mutex::new(None);
     let threads = std::thread::available_parallelism().map_or(2, usize::from);
     std::thread::scope(|scope| {
         for _ in 0..threads {

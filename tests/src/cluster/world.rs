@@ -90,7 +90,8 @@ impl World {
 
     pub fn restart_with(&mut self, host: usize, discovery: Discovery) {
         let id = self.fresh_id();
-        let (old, name) = (self.nodes[host].id, self.nodes[host].name.clone());
+        let old = self.nodes[host].id;
+        let name = self.nodes[host].name.clone();
         self.nodes[host].stop();
         let fabric = self.net.restart(old, SimNode::fabric_config(id, &self.setup));
         let random = self.rng.next_u64();
@@ -170,7 +171,8 @@ impl World {
         self.last_crash = Some(self.net.now());
         if let Some(node) = self.nodes.iter_mut().find(|n| n.id == id) {
             node.stop();
-            (node.crashed, node.paused) = (true, false);
+            node.crashed = true;
+            node.paused = false;
         }
     }
 

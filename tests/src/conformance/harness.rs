@@ -61,13 +61,15 @@ impl<'w> Harness<'w> {
 
     /// Creates two connected nodes.
     pub fn pair(&self) -> (Arc<Node>, Arc<Node>) {
-        let (a, b) = (self.node(), self.node());
+        let a = self.node();
+        let b = self.node();
         self.connect(&a, &b);
         (a, b)
     }
 
     pub fn connect(&self, a: &Node, b: &Node) {
-        let (ups_a, ups_b) = (a.ups(b.id), b.ups(a.id));
+        let ups_a = a.ups(b.id);
+        let ups_b = b.ups(a.id);
         a.fabric.connect(&b.fabric.address()).expect("connect");
         self.wait("both to be up", || a.ups(b.id) > ups_a && b.ups(a.id) > ups_b);
     }

@@ -160,7 +160,8 @@ impl GroupWorkload {
     fn start_group(&mut self, cluster: &mut Cluster, mut members: Vec<Pid>, earlier: Vec<Pid>) -> usize {
         let group = self.groups.len();
         for _ in members.len() as u64..cluster.random.between(2, 6) {
-            let (pid, node) = (self.processes.len(), random_node(cluster));
+            let pid = self.processes.len();
+            let node = random_node(cluster);
             self.processes.push(Process { node, status: Status::Running, group, call: None });
             members.push(pid);
             self.after_thinking(cluster, pid, Action::Arrive(pid));
@@ -217,7 +218,9 @@ impl GroupWorkload {
             let coordinator = group.coordinator.filter(|pid| self.processes[*pid].is_alive());
             let earlier = coordinator.map(|_| group.dependencies.clone()).unwrap_or_default();
             let next = self.start_group(cluster, Vec::from_iter(coordinator), earlier);
-            coordinator.into_iter().for_each(|pid| self.enter(cluster, pid, next));
+            if let Some(pid) = coordinator {
+                self.enter(cluster, pid, next);
+            }
         }
         Ok(())
     }
@@ -255,7 +258,8 @@ impl Workload<FutexProtocol> for GroupWorkload {
     fn on_crash(&mut self, node: MemberNo) {
         let on_node = self.processes.iter_mut().filter(|process| process.node == node);
         for process in on_node.filter(|process| process.status != Status::Left) {
-            (process.status, process.call) = (Status::Dead, None);
+            process.status = Status::Dead;
+            process.call = None;
         }
     }
 

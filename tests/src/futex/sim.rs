@@ -107,7 +107,8 @@ fn unblock_all(sim: &mut Sim<FutexProtocol, FutexWorkload>) -> SimResult {
     for (&WaiterId { node, token }, call) in &blocked {
         match *call {
             Call::Wait { word, .. } => {
-                let (value, count) = (sim.workload.value(word) + 1, u32::MAX);
+                let value = sim.workload.value(word) + 1;
+                let count = u32::MAX;
                 let notifier = WaiterId { node, token: sim.cluster.next_token(node) };
                 let call = Call::Notify { word, count, written: Some(value) };
                 sim.workload.values.insert(word, value);

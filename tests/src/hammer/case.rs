@@ -81,7 +81,8 @@ impl<'a> Case<'a> {
     }
 
     pub(super) fn send(&mut self, work: Workload, worker: usize, start_ns: u64, end_ns: u64) {
-        let (node, file) = (self.node_of(worker), self.file.clone());
+        let node = self.node_of(worker);
+        let file = self.file.clone();
         self.workers[worker].send(&Request { work, worker, node, start_ns, end_ns, file }.to_line());
     }
 

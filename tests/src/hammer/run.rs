@@ -55,7 +55,9 @@ pub fn hammer(config: &Config, work: Workload, processes: usize) -> Result<Vec<u
     let mut round = 1;
     loop {
         let done = one_round(config, work, processes)?;
-        all.iter_mut().zip(done).for_each(|(all, done)| *all += done);
+        for (all, done) in all.iter_mut().zip(done) {
+            *all += done;
+        }
         // If the page never migrates, fairness depends only on the kernel's scheduler.
         let migrates = config.place == Placement::Different || config.modes.rotations() > 1;
         if !migrates || !matches!(work, Workload::Add | Workload::Slots) {
@@ -90,8 +92,11 @@ pub fn hammer_and_kill(config: &Config) -> Result<u64, HammerError> {
     let mut case = Case::new(config, processes)?;
     let (start_ns, end_ns) = case.time_window();
     let mut random = Random::new(config.seed);
-    (0..processes).for_each(|worker| case.send(Workload::Wander, worker, start_ns, end_ns));
-    let (mut at_ns, mut killed) = (start_ns, 0);
+    for worker in 0..processes {
+        case.send(Workload::Wander, worker, start_ns, end_ns);
+    }
+    let mut at_ns = start_ns;
+    let mut killed = 0;
     while at_ns < end_ns {
         at_ns += random.between(1_000_000, 60_000_000);
         wait_until(at_ns.min(end_ns));

@@ -37,7 +37,8 @@ pub fn storm(config: &Config, kills: u64, on_progress: impl Fn(&str)) -> Result<
         .map_err(|source| HammerError::Io { operation: "create the control page".into(), source })?;
     let mut survivors = Vec::new();
     for worker in 0..SURVIVORS {
-        let (node, mode) = (case.node_of(worker), config.modes.for_process(worker, case.nodes()));
+        let node = case.node_of(worker);
+        let mode = config.modes.for_process(worker, case.nodes());
         let mut survivor = case.start_on(mode, "storm", &[control.path()])?;
         survivor.send(&format!("survive {node} {}", case.file));
         survivors.push(survivor);
@@ -61,7 +62,8 @@ pub fn storm(config: &Config, kills: u64, on_progress: impl Fn(&str)) -> Result<
         check_no_leaks(config, &before)?;
     }
     let longest_us = control.get(ControlField::LongestNs) / 1000;
-    let (killed, added) = (control.get(ControlField::Killed), control.get(ControlField::Added));
+    let killed = control.get(ControlField::Killed);
+    let added = control.get(ControlField::Added);
     Ok(Stats { killed, added, survivors: survived, longest_us, touched_us })
 }
 
@@ -77,7 +79,8 @@ fn run_killers(
     for node in 0..nodes {
         let mut killer =
             case.start_on(case.config.modes.for_process(nodes + node, nodes), "storm", &[control.path()])?;
-        let (share, seed) = (kills / nodes as u64, case.config.seed << 8 | node as u64);
+        let share = kills / nodes as u64;
+        let seed = case.config.seed << 8 | node as u64;
         killer.send(&format!("kill {node} {} {share} {seed}", case.file));
         killers.push(killer);
     }
@@ -95,14 +98,16 @@ fn wait_for_killer(
     timeout: Duration,
     on_progress: &impl Fn(&str),
 ) -> Result<(), String> {
-    let (mut seen, mut since) = (0, Instant::now());
+    let mut seen = 0;
+    let mut since = Instant::now();
     loop {
         match killer.recv(Instant::now() + POLL_INTERVAL) {
             Ok(reply) => return reply.parse::<u64>().map(drop).map_err(|_| reply),
             Err(RecvError::Timeout) => {
                 let killed = control.get(ControlField::Killed);
                 if killed != seen {
-                    (seen, since) = (killed, Instant::now());
+                    seen = killed;
+                    since = Instant::now();
                     on_progress(&format!("running the storm, {killed} killed"));
                 } else if since.elapsed() > timeout {
                     return Err(format!("no progress for {timeout:?} after {killed} kills"));
@@ -114,7 +119,8 @@ fn wait_for_killer(
 }
 
 fn check_counters(case: &mut Case<'_>, control: &Control, survived: u64) -> Result<(), HammerError> {
-    let (added, killed) = (control.get(ControlField::Added), control.get(ControlField::Killed));
+    let added = control.get(ControlField::Added);
+    let killed = control.get(ControlField::Killed);
     for node in 0..case.config.dirs.len() {
         let found = case.sum(node, SURVIVORS_OFFSET)?;
         if found != survived {

@@ -245,7 +245,8 @@ impl StormWorker<'_> {
         let mapped = open(self.mode, self.dirs, node, file)?.1;
         let mut slowest_ns = 0;
         for page in 0..PAGES {
-            let (at, start_ns) = (page * PAGE + TOUCHED_OFFSET, now_ns());
+            let at = page * PAGE + TOUCHED_OFFSET;
+            let start_ns = now_ns();
             mapped.store(at, Width::Eight, start_ns);
             if mapped.load(at, Width::Eight) != start_ns {
                 return Err(format!("page {page} lost the value just stored"));

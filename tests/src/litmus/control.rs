@@ -63,7 +63,8 @@ impl Control {
 
     /// Waits for all threads to reach this iteration and returns their common start time in ns.
     pub fn barrier(&self, threads: u64, iteration: u64) -> u64 {
-        let (arrived, start) = (self.memory.word(ARRIVED_OFFSET), self.memory.word(START_OFFSET));
+        let arrived = self.memory.word(ARRIVED_OFFSET);
+        let start = self.memory.word(START_OFFSET);
         let sleepers = self.memory.word(SLEEPERS_OFFSET);
         let before = start.load(Ordering::Acquire);
         if arrived.fetch_add(1, Ordering::AcqRel) + 1 == threads * (iteration + 1) {

@@ -83,12 +83,14 @@ mod tests {
 
     #[test]
     fn no_two_variables_of_any_instance_share_bytes() {
-        let (variables, instances) = (4, 130);
+        let variables = 4;
+        let instances = 130;
         for layout in VariableLayout::ALL {
             let mut taken = std::collections::HashSet::new();
             let size = layout.file_bytes(variables, instances);
             for (instance, variable) in (0..instances).flat_map(|i| (0..variables).map(move |v| (i, v))) {
-                let (file, at) = (layout.file_of(variable), layout.offset(variables, variable, instance));
+                let file = layout.file_of(variable);
+                let at = layout.offset(variables, variable, instance);
                 assert!(taken.insert((file, at)) && at % 8 == 0 && at + 8 <= size, "{layout:?}");
                 let scratch = layout.scratch(variables, variable, instance, THREADS_MAX - 1);
                 assert!(scratch / PAGE_BYTES == at / PAGE_BYTES && scratch + 8 <= size, "{layout:?}");

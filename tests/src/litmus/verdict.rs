@@ -128,7 +128,9 @@ mod tests {
         let iterations = outcomes.iter().map(|(_, times)| times).sum();
         let mut verdict = Verdict::new(&Program::parse("", text).unwrap(), iterations);
         for (outcome, times) in outcomes {
-            (0..*times).for_each(|_| _ = verdict.count(outcome.to_vec()));
+            for _ in 0..*times {
+                let _ = verdict.count(outcome.to_vec());
+            }
         }
         verdict
     }

@@ -231,7 +231,8 @@ fn waiters_in_cycles(tables: &[(u64, &Table)], extra: Option<(u64, Waiter)>) -> 
         }
     }
     let reaches = |from: BTreeSet<Owner>, goal: Owner| {
-        let (mut seen, mut next) = (from.clone(), Vec::from_iter(from));
+        let mut seen = from.clone();
+        let mut next = Vec::from_iter(from);
         while let Some(at) = next.pop() {
             next.extend(edges.get(&at).into_iter().flatten().filter(|to| seen.insert(**to)));
         }

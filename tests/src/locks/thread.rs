@@ -42,7 +42,8 @@ impl Thread {
         self.remaining -= 1;
         let flock = self.owner.space == LockSpace::Flock;
         let inode = *random.pick(&self.files);
-        let (a, b) = (random.between(0, BYTES), random.between(0, BYTES));
+        let a = random.between(0, BYTES);
+        let b = random.between(0, BYTES);
         let end = if random.percent(10) { u64::MAX } else { a.max(b) };
         let range = if flock { Range::ALL } else { Range { start: a.min(b), end } };
         let kind = match random.between(0, 10) {

@@ -161,7 +161,8 @@ impl Sim {
         }
         self.membership.join(node);
         self.announce();
-        (self.nodes[node].view_at, self.nodes[node].is_joining) = (self.now, true);
+        self.nodes[node].view_at = self.now;
+        self.nodes[node].is_joining = true;
         self.start(node);
         self.schedule(20_000, node, self.nodes[node].incarnation, Action::PollReady);
     }

@@ -97,7 +97,8 @@ impl Request {
 
     pub fn parse(line: &str) -> Option<Self> {
         let mut tokens = line.split(' ');
-        let (seed, count) = (tokens.next()?.parse().ok()?, tokens.next()?.parse().ok()?);
+        let seed = tokens.next()?.parse().ok()?;
+        let count = tokens.next()?.parse().ok()?;
         let maps = tokens.next()?.parse().ok()?;
         let kept = tokens.next()?.split(',').map(|index| index.parse().ok()).collect::<Option<_>>()?;
         Some(Self { seed, count, maps, kept })
@@ -276,7 +277,8 @@ impl Executor {
     }
 
     fn compare_size(&self, node: usize) -> Result<(), StepError> {
-        let (found, expected) = (self.node(node)?.reader.metadata()?.len(), self.model.size());
+        let found = self.node(node)?.reader.metadata()?.len();
+        let expected = self.model.size();
         if found == expected { Ok(()) } else { Err(StepError::Size { node, found, expected }) }
     }
 

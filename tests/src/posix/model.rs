@@ -41,7 +41,8 @@ impl Model {
             }
             Op::MapWrite => self.fill(step, step.at, step.end().min(self.size())),
             Op::Append => {
-                let (at, end) = (self.size(), self.size() + self.append_len(step));
+                let at = self.size();
+                let end = self.size() + self.append_len(step);
                 self.grow(end);
                 self.fill(step, at, end);
             }

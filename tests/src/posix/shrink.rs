@@ -54,7 +54,8 @@ impl Exerciser {
         let count = if processes { dirs.len() } else { 1 };
         let start = |worker| modes.start(modes.at(worker), "play", &arguments);
         let workers = (0..count).map(start).collect::<Result<_, _>>()?;
-        let (dirs, modes) = (dirs.to_vec(), modes.clone());
+        let dirs = dirs.to_vec();
+        let modes = modes.clone();
         Ok(Self { modes, arguments, dirs, workers, progress, _file: file, timeout, runs: 0 })
     }
 
@@ -101,7 +102,8 @@ impl Exerciser {
             let phase = |node, phase| (node, step.index, Task::Phase { at, phase });
             [phase(step.node, Phase::Execute), phase(step.witness, Phase::Verify)]
         };
-        let (step_count, last) = (steps.len(), steps.last().map_or(0, |step| step.index));
+        let step_count = steps.len();
+        let last = steps.last().map_or(0, |step| step.index);
         let end = |node| (node, last, Task::Phase { at: step_count, phase: Phase::Verify });
         let tasks = all_workers.clone().map(join);
         let tasks = tasks.chain(steps.iter().enumerate().flat_map(step)).chain(all_workers.clone().map(end));
@@ -130,13 +132,15 @@ impl Exerciser {
 
     /// Waits for the worker's reply. The timeout restarts whenever it advances to another step.
     fn recv(&mut self) -> Result<String, RecvError> {
-        let (mut seen, mut since) = (0, Instant::now());
+        let mut seen = 0;
+        let mut since = Instant::now();
         loop {
             match self.workers[0].recv(Instant::now() + POLL_INTERVAL.min(self.timeout)) {
                 Err(RecvError::Timeout) => {
                     let now = self.progress.word(0).load(Ordering::SeqCst);
                     if now != seen {
-                        (seen, since) = (now, Instant::now());
+                        seen = now;
+                        since = Instant::now();
                     } else if since.elapsed() > self.timeout {
                         return Err(RecvError::Timeout);
                     }
@@ -149,7 +153,8 @@ impl Exerciser {
     /// Minimizes a failing sequence: drops the steps after the failure, then tries removing ever smaller
     /// chunks.
     pub fn shrink(&mut self, request: &Request, failure: &Failure) -> io::Result<(Request, Failure)> {
-        let (mut best, mut reason) = (request.clone(), failure.clone());
+        let mut best = request.clone();
+        let mut reason = failure.clone();
         best.kept.retain(|index| *index <= failure.step);
         let mut chunk = best.kept.len() / 2;
         let mut tries = 0;
@@ -166,7 +171,8 @@ impl Exerciser {
                     Ok(()) => at += chunk,
                     Err(failure) => {
                         shorter.kept.retain(|index| *index <= failure.step);
-                        (best, reason) = (shorter, failure);
+                        best = shorter;
+                        reason = failure;
                     }
                 }
             }

@@ -134,7 +134,9 @@ impl<P: Protocol, A> Cluster<P, A> {
         }
         let effects = self.engine(node).handle(event);
         if self.verbose {
-            effects.iter().for_each(|effect| println!("    {effect:?}"));
+            for effect in effects.iter() {
+                println!("    {effect:?}");
+            }
         }
         effects
     }
@@ -188,7 +190,8 @@ impl<P: Protocol, A> Cluster<P, A> {
         let Faults { count, crash_weight, .. } = self.faults;
         for _ in 0..count {
             let mut random_node = || MemberNo(self.random.between(0, self.nodes.len() as u64) as u32);
-            let (node, peer) = (random_node(), random_node());
+            let node = random_node();
+            let peer = random_node();
             let fault = match self.random.between(0, crash_weight + 2) {
                 roll if roll < crash_weight => Step::Crash,
                 roll if roll == crash_weight && node != peer => Step::Disconnect(peer),

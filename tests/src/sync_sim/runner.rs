@@ -28,7 +28,9 @@ pub fn run_seeds(run: fn(u64) -> SimResult<Stats>, expected_events: &[&str]) {
     });
     let mut total = Stats::default();
     for stats in workers.into_iter().flat_map(|worker| worker.join().expect("a seed failed")) {
-        stats.0.into_iter().for_each(|(name, count)| total.add(name, count));
+        for (name, count) in stats.0 {
+            total.add(name, count);
+        }
     }
     println!("{seeds} seeds: {total:?}");
     assert!(total.get("crashes") > seeds / 10 && total.get("disconnects") > 0, "too few faults: {total:?}");

@@ -20,9 +20,9 @@ pub(crate) fn cluster_of(nodes: usize) -> World {
 }
 
 pub(crate) fn formed(mut world: World, nodes: usize) -> World {
-    (0..nodes).for_each(|_| {
+    for _ in 0..nodes {
         world.add();
-    });
+    }
     let formed = world.run(LONG, |w| w.is_converged() && w.has_all_voters()).unwrap();
     assert!(formed, "{world:?}");
     world
@@ -79,9 +79,9 @@ fn cluster_survives_a_founder_crash_once_voters_are_settled() {
     for seed in 0..scios::sample_size(20, 50) {
         let mut world = World::new(seed, SimConfig { tick_ms: 10, ..SimConfig::default() }, Setup::default());
         let founder = world.add();
-        (0..2).for_each(|_| {
+        for _ in 0..2 {
             world.add();
-        });
+        }
         let settled = |w: &World| {
             w.nodes.iter().map(|n| n.cluster.status()).all(|s| s.voters_settled && s.view.len() == 3)
         };
@@ -154,7 +154,9 @@ fn cluster_survives_a_leadership_transfer_to_its_crashed_last_candidate() {
         let voters = world.nodes[0].cluster.status().voters;
         let mut candidates: Vec<_> = voters.into_iter().filter(|id| *id != world.nodes[0].id).collect();
         world.crash(candidates.remove(successor));
-        candidates.iter().for_each(|id| world.node(*id).cluster.leave(None));
+        for id in candidates.iter() {
+            world.node(*id).cluster.leave(None);
+        }
         let only_the_learner_remains = |w: &World| w.nodes.iter().filter(|n| n.is_live()).count() == 1;
         let recovered = world.run(LONG, |w| only_the_learner_remains(w) && w.is_converged());
         assert!(recovered.unwrap(), "{successor}: {world:?}");
@@ -217,7 +219,8 @@ fn partial_partition_expels_the_newer_member() {
     let leader = world.nodes.iter().position(|node| node.cluster.status().leader == Some(node.id)).unwrap();
     let mut others: Vec<_> = (0..4).filter(|at| *at != leader).collect();
     others.sort_by_key(|at| world.nodes[leader].cluster.view().member(ids[*at]).unwrap().number);
-    let (older, younger) = (others[0], others[2]);
+    let older = others[0];
+    let younger = others[2];
     world.nodes[older].cluster.keep_connected(ids[younger]);
     world.run(Duration::from_secs(1), |_| false).unwrap();
     // A brief partition expels neither.
@@ -311,7 +314,8 @@ fn successive_leaders_leave_gracefully_down_to_the_last_member() {
 fn member_with_an_outdated_handover_stays_until_it_repeats_it() {
     for host in 0..4 {
         let mut world = cluster_of(4);
-        let (leaver, other) = (world.nodes[host].id, world.nodes[(host + 1) % 4].id);
+        let leaver = world.nodes[host].id;
+        let other = world.nodes[(host + 1) % 4].id;
         let view = world.node(leaver).cluster.view();
         world.node(leaver).cluster.report_message_loss(view.departures);
         world.node(leaver).cluster.leave(Some(view.departures));
@@ -426,12 +430,15 @@ fn slow_snapshot_extends_the_join_timeout_and_delays_serving() {
     let mut world = World::new(7, slow, setup);
     let first = world.add();
     assert!(world.run(LONG, World::is_converged).unwrap());
-    let (began, term) = (world.net.now(), world.node(first).cluster.with(|c| c.leader_term()));
+    let began = world.net.now();
+    let term = world.node(first).cluster.with(|c| c.leader_term());
     let late = world.add();
     let has_state = |w: &World| !w.node(late).cluster.with(|c| c.machine().commands().is_empty());
     // Propose more entries than the log normally retains. Compaction must not invalidate the snapshot.
     for burst in 0..150 {
-        (1..=40).for_each(|n| world.node(first).propose(burst * 40 + n, Duration::from_secs(1)));
+        for n in 1..=40 {
+            world.node(first).propose(burst * 40 + n, Duration::from_secs(1));
+        }
         world.run(Duration::from_millis(10), |_| false).unwrap();
     }
     assert!(!has_state(&world), "the snapshot arrived too early for this test");

@@ -59,9 +59,13 @@ fn survivors_continue_from_their_most_advanced_log() {
         if victims.len() > 1 && rng.one_in(2) {
             world.node(*victims[1]).cluster.leave(None);
         }
-        (1..=3).for_each(|command| world.nodes[0].propose(command, LONG));
+        for command in 1..=3 {
+            world.nodes[0].propose(command, LONG);
+        }
         world.run(Duration::from_micros(rng.between(0, 40_000)), |_| false).unwrap();
-        victims.into_iter().for_each(|id| world.crash(*id));
+        for id in victims {
+            world.crash(*id);
+        }
         let longest = world.nodes.iter().filter(|n| !n.crashed).map(commands).max().unwrap();
 
         // A second operator may run the command on another survivor.
@@ -104,7 +108,8 @@ fn old_cluster_that_kept_running_is_fenced_once_it_is_reachable() {
 
     world.net.heal();
     assert!(world.run(LONG, |w| w.diverged[0].end().is_some()).unwrap());
-    let (old, new) = (&world.diverged[0], &world.nodes[0]);
+    let old = &world.diverged[0];
+    let new = &world.nodes[0];
     assert!(matches!(old.end(), Some(Termination::Expelled { why }) if why.contains("scifs recover")));
     assert_ne!(old.cluster.view().cluster, RECOVERED);
     assert_eq!(old.cluster.with(Cluster::rejoin_addresses), [new.fabric.address()]);

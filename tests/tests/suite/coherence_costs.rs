@@ -66,7 +66,9 @@ impl Net {
         let mut net = Self { consistency: Consistency::lazy(credit), ..Self::new(nodes) };
         for node in 0..nodes as usize {
             let mode = if node == 0 { Mode::Write } else { Mode::Read };
-            (0..512).for_each(|index| net.fault(node, page(index), mode, 1));
+            for index in 0..512 {
+                net.fault(node, page(index), mode, 1);
+            }
         }
         net.count();
         net
@@ -74,7 +76,9 @@ impl Net {
 
     /// Stores to pages and performs a release. Returns the number of diffs.
     fn store_and_release(&mut self, node: usize, pages: &[PageId]) -> usize {
-        pages.iter().for_each(|page| self.fault(node, *page, Mode::Write, 1));
+        for page in pages.iter() {
+            self.fault(node, *page, Mode::Write, 1);
+        }
         let twinned = pages.iter().filter(|page| self.engines[node].needs_twin(**page));
         let diffs: Vec<_> = twinned.map(|page| (*page, one_byte_diff())).collect();
         let submitted = diffs.len();
@@ -165,7 +169,9 @@ impl Net {
         let members = (0..self.engines.len() as u32).map(member).collect();
         let epoch = self.engines[0].epoch().next();
         let view = View { last_absent: Some(epoch), ..View::new(epoch, members) };
-        (0..self.engines.len()).for_each(|node| self.feed(node, Input::View(view.clone())));
+        for node in 0..self.engines.len() {
+            self.feed(node, Input::View(view.clone()));
+        }
         assert!(!self.engines.iter().any(Engine::recovering));
         self.messages.iter().fold((0, 0), |(extents, pages), (.., message)| match &message.body {
             Body::Report(report) => (extents + report.extents.len(), pages),
@@ -239,7 +245,9 @@ fn a_fault_waits_for_three_messages_at_most() {
 fn leaving_home_allows_eviction_of_all_but_the_last_remote_copy() {
     let mut net = Net::new(4);
     net.fault(0, page(0), Mode::Write, 1);
-    (1..4).for_each(|node| net.fault(node, page(0), Mode::Read, 1));
+    for node in 1..4 {
+        net.fault(node, page(0), Mode::Read, 1);
+    }
     net.feed(0, Input::Leave);
     for node in 1..4 {
         net.feed(node, Input::Released { page: page(0), run: 1, mapper: PROCESS, left: None });
@@ -258,7 +266,8 @@ fn deferred_acks_never_stall_a_fault() {
         number ^= number << 13;
         number ^= number >> 7;
         number ^= number << 17;
-        let (node, page) = (number as usize % 4, page((number >> 8) as u32 % 3));
+        let node = number as usize % 4;
+        let page = page((number >> 8) as u32 % 3);
         let mode = if number >> 16 & 1 == 0 { Mode::Read } else { Mode::Write };
         net.installed.clear();
         net.fault(node, page, mode, 1);
@@ -325,7 +334,9 @@ fn a_sole_writer_owns_its_pages_once_the_readers_credit_is_used_up() {
     let pages: Vec<_> = (0..8).map(page).collect();
     for credit in [0, 3] {
         let mut net = Net::sharing_lazily(3, credit);
-        (0..=credit).for_each(|_| assert_eq!(net.store_and_release(1, &pages), pages.len()));
+        for _ in 0..=credit {
+            assert_eq!(net.store_and_release(1, &pages), pages.len());
+        }
         net.count();
         assert_eq!((net.store_and_release(1, &pages), net.count()), (0, 0));
     }
@@ -357,7 +368,8 @@ fn random_messages_are_rejected_without_panic() {
         let data = [Data::Upgrade, Data::Zero, Data::Carried, Data::Omitted][random(4) as usize];
         let confirm = [Confirm::None, Confirm::PreviousOwner, Confirm::Home][random(3) as usize];
         let to = MemberNo(random(70_000) as u32);
-        let (acks, version) = (random(70_000) as u16, random(u64::MAX));
+        let acks = random(70_000) as u16;
+        let version = random(u64::MAX);
         let body = match random(23) {
             0 => Body::HomeLookup,
             1 => Body::HomeReply { home: to },
@@ -379,7 +391,8 @@ fn random_messages_are_rejected_without_panic() {
             17 => Body::GetLazy,
             21 => Body::Refetch { version },
             18..21 => {
-                let (diff, flag) = (one_byte_diff(), random(2) == 0);
+                let diff = one_byte_diff();
+                let flag = random(2) == 0;
                 let item = match random(8) {
                     0 => DiffMessage::Diff(diff),
                     1 => DiffMessage::Update { diff, version, may_drop: flag },

@@ -129,7 +129,8 @@ impl Chaos {
         }
         self.net.run_for(Duration::from_secs(12));
         for (from, to) in pairs() {
-            let (id, peer) = (self.members[from].fabric.id(), self.members[to].fabric.id());
+            let id = self.members[from].fabric.id();
+            let peer = self.members[to].fabric.id();
             self.members[from].fabric.send(peer, b"after all", &[]).unwrap_or_else(|error| {
                 panic!("{id} cannot send to {peer}: {error}; events: {:?}", self.members[from].recorder)
             });

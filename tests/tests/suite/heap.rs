@@ -66,7 +66,8 @@ impl Fixture {
     /// Waits until every activity of every worker has made progress, and returns the deaths they were told
     /// of.
     fn await_progress(&mut self) -> u64 {
-        let (before, deadline) = (self.ask_all::<[u64; 5]>("progress"), Instant::now() + TIMEOUT);
+        let before = self.ask_all::<[u64; 5]>("progress");
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let now = self.ask_all::<[u64; 5]>("progress");
             if now.iter().zip(&before).all(|(now, before)| (0..4).all(|index| now[index] > before[index])) {
@@ -83,7 +84,9 @@ type Edge = (u64, u64, u64);
 
 /// Returns the nodes and edges that are reachable from node 1.
 fn reachable(edges: &BTreeSet<Edge>) -> (BTreeSet<u64>, BTreeSet<Edge>) {
-    let (mut nodes, mut stack, mut used) = (BTreeSet::from([1]), vec![1], BTreeSet::new());
+    let mut nodes = BTreeSet::from([1]);
+    let mut stack = vec![1];
+    let mut used = BTreeSet::new();
     while let Some(node) = stack.pop() {
         for edge in edges.range((node, 0, 0)..=(node, u64::MAX, u64::MAX)) {
             used.insert(*edge);
@@ -96,7 +99,8 @@ fn reachable(edges: &BTreeSet<Edge>) -> (BTreeSet<u64>, BTreeSet<Edge>) {
 #[test]
 fn graph_mutated_from_three_nodes_during_collections_matches_its_model() {
     let mut fixture = Fixture::new();
-    let (mut operations, mut garbage_edges) = (0, 0);
+    let mut operations = 0;
+    let mut garbage_edges = 0;
     for round in 0..sample_size(4, 60) {
         operations += fixture.ask_all::<u64>("mutate 15").iter().sum::<u64>();
         let model: BTreeSet<_> = fixture.ask_all::<Vec<Edge>>("model").into_iter().flatten().collect();
@@ -132,7 +136,8 @@ fn many_times_the_heap_size_passes_through_it_and_the_memory_is_returned() {
 fn survivors_continue_while_processes_are_killed_as_they_allocate_lock_and_collect() {
     let mut fixture = Fixture::new();
     fixture.ask_all::<()>("start");
-    let (kills, mut deaths_reported) = (sample_size(60, 1000), 0);
+    let kills = sample_size(60, 1000);
+    let mut deaths_reported = 0;
     for kill in 1..=kills {
         let mut victim = fixture.spawn(kill % NODES);
         victim.send("start");

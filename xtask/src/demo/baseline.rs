@@ -17,7 +17,8 @@ pub(super) fn page_over_tcp_us(rounds: u32) -> Result<f64, Error> {
     let server = std::thread::spawn(move || serve(&listener));
     let mut stream = TcpStream::connect(address).context(context)?;
     stream.set_nodelay(true).context(context)?;
-    let (request, mut page) = ([0; REQUEST_BYTES], [0; PAGE_BYTES]);
+    let request = [0; REQUEST_BYTES];
+    let mut page = [0; PAGE_BYTES];
     let mut times_us = Vec::new();
     for _ in 0..rounds {
         let start = Instant::now();
@@ -34,7 +35,8 @@ pub(super) fn page_over_tcp_us(rounds: u32) -> Result<f64, Error> {
 fn serve(listener: &TcpListener) -> std::io::Result<()> {
     let (mut stream, _) = listener.accept()?;
     stream.set_nodelay(true)?;
-    let (mut request, page) = ([0; REQUEST_BYTES], [0; PAGE_BYTES]);
+    let mut request = [0; REQUEST_BYTES];
+    let page = [0; PAGE_BYTES];
     loop {
         stream.read_exact(&mut request)?;
         stream.write_all(&page)?;

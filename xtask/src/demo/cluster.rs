@@ -57,7 +57,8 @@ impl Cluster {
     /// Leaves the cluster running and prints commands to try.
     pub(super) fn keep(mut self) -> u8 {
         self.up = false;
-        let (dir, scifs) = (self.path(), self.scifs.display().to_string());
+        let dir = self.path();
+        let scifs = self.scifs.display().to_string();
         let user = if root::is_root() { " as root" } else { "" };
         println!(
             "\nThe cluster is still running. Try{user}:\n  \

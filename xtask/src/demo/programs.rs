@@ -27,12 +27,14 @@ pub(super) fn build() -> Result<Programs, Error> {
     let classes = java::compile("examples/java/Render.java")?;
     let programs = Programs { classes, dir, sources: paths::workspace().join("examples") };
     for name in ["ring", "pingpong"] {
-        let (source, program) =
-            (programs.source(&format!("{name}.c")), programs.program(&format!("{name}-c")));
+        let source = programs.source(&format!("{name}.c"));
+        let program = programs.program(&format!("{name}-c"));
         output_of(Command::new("cc").arg("-O2").arg("-o").args([program, source]))?;
     }
-    let (include, libraries) = (paths::workspace().join("client/include"), paths::demo());
-    let (source, program) = (programs.source("libscifs/board.c"), programs.program("board-c"));
+    let include = paths::workspace().join("client/include");
+    let libraries = paths::demo();
+    let source = programs.source("libscifs/board.c");
+    let program = programs.program("board-c");
     let mut board = Command::new("cc");
     board
         .args(["-O2", "-Wall", "-Wextra", "-pedantic", "-std=c99", "-I"])
@@ -41,7 +43,8 @@ pub(super) fn build() -> Result<Programs, Error> {
         .args([program, source]);
     board.arg("-L").arg(&libraries).arg("-lscifs").arg(format!("-Wl,-rpath,{}", libraries.display()));
     output_of(&mut board)?;
-    let (source, program) = (programs.source("ring.rs"), programs.program("ring-rust"));
+    let source = programs.source("ring.rs");
+    let program = programs.program("ring-rust");
     output_of(Command::new("rustc").args(["-O", "--edition", "2024", "-o"]).args([program, source]))?;
     Ok(programs)
 }
@@ -57,7 +60,8 @@ impl Programs {
 
     /// Runs the Java example on a temporary cluster.
     pub(super) fn render(&self) -> Result<(), Error> {
-        let (classes, image) = (self.classes.to_string_lossy(), self.program("render.png"));
+        let classes = self.classes.to_string_lossy();
+        let image = self.program("render.png");
         let arguments = ["java", "--nodes", "3", "-cp", &classes, "Render", &image.to_string_lossy()];
         println!("  scifs {}", arguments.join(" "));
         let mut scifs = Command::new(paths::demo().join("scifs"));

@@ -118,7 +118,8 @@ fn copy_modules(kernel: &Kernel, all: &Path, root: &Path) -> Result<String, Erro
     }
     let modules = PathBuf::from("lib/modules").join(&kernel.release);
     for list in ["modules.builtin", "modules.order"] {
-        let (from, to) = (all.join(&modules).join(list), root.join(&modules).join(list));
+        let from = all.join(&modules).join(list);
+        let to = root.join(&modules).join(list);
         fs::copy(&from, &to).context(|| format!("copy {}", from.display()))?;
     }
     output_of(Command::new(super::tool("depmod")).arg("-b").arg(root).arg(&kernel.release))?;

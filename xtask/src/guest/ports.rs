@@ -57,7 +57,8 @@ fn spawn_copy<W: Write + Send + 'static>(
     end: &str,
     events: &Sender<(usize, Event)>,
 ) {
-    let (end, events) = (end.as_bytes().to_vec(), events.clone());
+    let end = end.as_bytes().to_vec();
+    let events = events.clone();
     thread::spawn(move || {
         let event = match prefix {
             Some(prefix) => copy(port, &end, &mut Prefixed::new(prefix, to)),

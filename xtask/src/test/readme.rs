@@ -18,7 +18,8 @@ pub(super) fn readme(_: Scale) -> Result<Tally, Error> {
     let text = read("README.md")?;
     let prefix = tempfile::tempdir().context(|| "create a temporary directory".into())?;
     install::copy_files(&paths::debug(), prefix.path(), prefix.path())?;
-    let (mut tally, mut sessions) = (Tally::default(), 0);
+    let mut tally = Tally::default();
+    let mut sessions = 0;
     for [prose, block] in text.split("```").collect::<Vec<_>>().as_chunks().0 {
         let (language, code) = block.split_once('\n').unwrap_or_default();
         if language == "console" {

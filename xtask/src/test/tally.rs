@@ -128,7 +128,8 @@ fn run(command: &mut Command, mut on_line: impl FnMut(&str)) -> Result<(bool, St
         lines.try_for_each(|line| sender.send(String::from_utf8_lossy(&line).trim_end().to_owned()))
     });
     let spinner = output::spinner(name.clone());
-    let (mut tail, mut exited) = (VecDeque::new(), false);
+    let mut tail = VecDeque::new();
+    let mut exited = false;
     loop {
         match lines.recv_timeout(DRAIN_TIMEOUT) {
             Ok(line) => {

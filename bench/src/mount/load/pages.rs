@@ -35,7 +35,8 @@ pub(super) fn cold_faults(shared: &SharedFile<'_>) -> Result<Measurement, BenchE
 
 /// Times stores to every page, switching mounts after each pass.
 pub(super) fn dirty_migrations(shared: &SharedFile<'_>) -> Result<Measurement, BenchError> {
-    let (first, second) = (shared.first_mapped()?, shared.second_mapped(Access::ReadWrite)?);
+    let first = shared.first_mapped()?;
+    let second = shared.second_mapped(Access::ReadWrite)?;
     let mut times = Samples::new(shared.repeats);
     // Untimed: the pages are still local in this pass.
     store_all(&first, shared.order(), 0, &mut Samples::new(shared.pages))?;
@@ -47,7 +48,8 @@ pub(super) fn dirty_migrations(shared: &SharedFile<'_>) -> Result<Measurement, B
 
 /// Times loads on alternating mounts. Both mappings are writable, so each load migrates the page.
 pub(super) fn clean_migrations(shared: &SharedFile<'_>) -> Result<Measurement, BenchError> {
-    let (first, second) = (shared.first_mapped()?, shared.second_mapped(Access::ReadWrite)?);
+    let first = shared.first_mapped()?;
+    let second = shared.second_mapped(Access::ReadWrite)?;
     let mut times = Samples::new(shared.repeats);
     load_all(&first, shared.order(), 0, &mut Samples::new(shared.pages))?;
     for (_, mount) in (0..shared.sweeps()).zip([&second, &first].into_iter().cycle()) {
@@ -58,7 +60,8 @@ pub(super) fn clean_migrations(shared: &SharedFile<'_>) -> Result<Measurement, B
 
 /// Times stores on the first mount to pages that the second shares read-only.
 pub(super) fn write_upgrades(shared: &SharedFile<'_>) -> Result<Measurement, BenchError> {
-    let (first, second) = (shared.first_mapped()?, shared.second_mapped(Access::Read)?);
+    let first = shared.first_mapped()?;
+    let second = shared.second_mapped(Access::Read)?;
     let mut times = Samples::new(shared.repeats);
     for sweep in 0..shared.sweeps() {
         load_all(&second, shared.order(), sweep, &mut Samples::new(shared.pages))?;

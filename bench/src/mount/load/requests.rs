@@ -40,7 +40,8 @@ fn bytes_of(workload: Workload) -> Vec<u8> {
 
 pub(super) fn reads(shared: &SharedFile<'_>, workload: Workload) -> Result<Measurement, BenchError> {
     let file = shared.first(&for_writing())?;
-    let (mut times, mut bytes) = (Samples::new(shared.repeats), bytes_of(workload));
+    let mut times = Samples::new(shared.repeats);
+    let mut bytes = bytes_of(workload);
     for _ in 0..shared.repeats {
         times.time(|| file.read_exact_at(&mut bytes, 0)).map_err(io_error("read"))?;
     }
@@ -49,7 +50,8 @@ pub(super) fn reads(shared: &SharedFile<'_>, workload: Workload) -> Result<Measu
 
 pub(super) fn writes(shared: &SharedFile<'_>, workload: Workload) -> Result<Measurement, BenchError> {
     let file = shared.first(&for_writing())?;
-    let (mut times, bytes) = (Samples::new(shared.repeats), bytes_of(workload));
+    let mut times = Samples::new(shared.repeats);
+    let bytes = bytes_of(workload);
     let mut step = 0;
     if workload == Workload::AppendPage {
         // After truncation every write extends the file.

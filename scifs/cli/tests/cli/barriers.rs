@@ -48,7 +48,9 @@ impl Nodes {
 
 /// Runs one round and checks that it has one leader.
 fn meet<const N: usize>(name: &str, mut parties: [&mut Driver; N]) {
-    parties.iter_mut().for_each(|party| party.send(&format!("barrier {name} {N}")));
+    for party in parties.iter_mut() {
+        party.send(&format!("barrier {name} {N}"));
+    }
     let mut results = parties.map(Driver::recv);
     results.sort();
     assert!(results[N - 1] == "1" && results[..N - 1].iter().all(|result| result == "0"), "{results:?}");
@@ -83,8 +85,12 @@ fn barrier_breaks_when_a_process_dies() {
             victim.kill()
         }
         let responses = [early.recv(), late.call("barrier phase 3")];
-        child.into_iter().for_each(|child| signal(child as u32, Signal::KILL));
-        responses.iter().for_each(|response| assert_broken(response));
+        if let Some(child) = child {
+            signal(child as u32, Signal::KILL);
+        }
+        for response in responses.iter() {
+            assert_broken(response);
+        }
         meet("phase", [&mut early, &mut late]);
     }
 }
@@ -138,7 +144,9 @@ fn barrier_breaks_when_a_node_is_killed_or_expelled() {
         nodes.block(0, &mut early, NAMES[0], 3);
         let mut first_rounds = NAMES.map(|name| {
             let mut pair = [1, 2].map(|node| nodes.start(node));
-            pair.iter_mut().for_each(|party| party.send(&format!("barrier first-{name} 3")));
+            for party in pair.iter_mut() {
+                party.send(&format!("barrier first-{name} 3"));
+            }
             pair
         });
         for mount in &nodes.mounts[1..] {
@@ -156,7 +164,9 @@ fn barrier_breaks_when_a_node_is_killed_or_expelled() {
 
         signal(daemon, failure);
         assert_broken(&early.recv());
-        first_rounds.iter_mut().for_each(|[survivor, _]| assert_broken(&survivor.recv()));
+        for [survivor, _] in first_rounds.iter_mut() {
+            assert_broken(&survivor.recv());
+        }
         for name in NAMES {
             assert_broken(&late.call(&format!("barrier {name} 3")));
         }
@@ -164,9 +174,9 @@ fn barrier_breaks_when_a_node_is_killed_or_expelled() {
         meet("intact", bystanders.each_mut());
         if failure == Signal::STOP {
             signal(daemon, Signal::CONT);
-            first_rounds
-                .iter_mut()
-                .for_each(|[_, expelled]| assert!(expelled.recv().starts_with("error 5 ")));
+            for [_, expelled] in first_rounds.iter_mut() {
+                assert!(expelled.recv().starts_with("error 5 "));
+            }
             wait_for("the rejoin", || (victim.call("nodes") == "3").then_some(()));
             assert_broken(&victim.call("barrier a 3"));
             meet("a", [&mut early, &mut late, &mut victim]);

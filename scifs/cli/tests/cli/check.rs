@@ -40,7 +40,8 @@ fn damage_is_reported_within_size_and_layout_until_it_is_repaired() {
         fs::write(format!("{bee}/small"), [1; 100]).unwrap();
         assert_eq!(sandbox.ok(&["check", bee]), "0 damaged files, 0 unavailable pages\n");
     });
-    let (large, small) = (format!("{ant}/dir/large"), format!("{ant}/small"));
+    let large = format!("{ant}/dir/large");
+    let small = format!("{ant}/small");
     fs::write(format!("{ant}/intact"), "data").unwrap();
 
     let output = sandbox.scifs(&["check", &ant]);
@@ -88,10 +89,14 @@ fn damage_that_exceeds_one_reply_is_listed_completely() {
     let files = scios::sample_size(20, 10_000);
     let ant = write_and_crash(&sandbox, |bee| {
         fs::write(format!("{bee}/striped"), vec![1; 1024 * PAGE as usize]).unwrap();
-        (0..files).for_each(|number| fs::write(format!("{bee}/{number}"), "data").unwrap());
+        for number in 0..files {
+            fs::write(format!("{bee}/{number}"), "data").unwrap();
+        }
     });
     let file = File::options().write(true).open(format!("{ant}/striped")).unwrap();
-    (0..512).for_each(|pair| file.write_all_at(&[2; PAGE as usize], 2 * pair * PAGE).unwrap());
+    for pair in 0..512 {
+        file.write_all_at(&[2; PAGE as usize], 2 * pair * PAGE).unwrap();
+    }
     let (_, report) = check(&sandbox, &ant);
     assert_eq!(report["unavailable_pages"], files + 512);
     assert_eq!(report["damaged_files"][files]["ranges"].as_array().unwrap().len(), 512);

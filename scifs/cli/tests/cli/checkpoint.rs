@@ -59,7 +59,9 @@ pub(super) fn populate(mountpoint: &str) {
 
 /// Describes each path of a tree. Reading the address of a file assigns one.
 pub(super) fn describe(root: &str) -> BTreeMap<PathBuf, String> {
-    let (mut tree, mut first_names, mut pending) = (BTreeMap::new(), BTreeMap::new(), vec![PathBuf::new()]);
+    let mut tree = BTreeMap::new();
+    let mut first_names = BTreeMap::new();
+    let mut pending = vec![PathBuf::new()];
     while let Some(name) = pending.pop() {
         let path = Path::new(root).join(&name);
         let it = path.symlink_metadata().unwrap();
@@ -99,11 +101,15 @@ fn xattrs(path: &Path) -> BTreeMap<String, String> {
 
 /// Hashes the pages that are not zeros. It skips holes, and would take hours if those of `sparse` were lost.
 fn contents(file: &File) -> String {
-    let (mut hasher, mut end, mut buffer) = (DefaultHasher::new(), 0, vec![0; MIB]);
+    let mut hasher = DefaultHasher::new();
+    let mut end = 0;
+    let mut buffer = vec![0; MIB];
     while let Ok(start) = rustix::fs::seek(file, SeekFrom::Data(end)) {
         let length = file.read_at(&mut buffer, start).unwrap();
         let pages = (start..).step_by(PAGE).zip(buffer[..length].chunks(PAGE));
-        pages.filter(|(_, page)| *page != &[0; PAGE][..page.len()]).for_each(|page| page.hash(&mut hasher));
+        for page in pages.filter(|(_, page)| *page != &[0; PAGE][..page.len()]) {
+            page.hash(&mut hasher);
+        }
         end = start + length as u64;
     }
     format!(" {:x}", hasher.finish())
@@ -197,7 +203,9 @@ fn a_repeated_checkpoint_writes_only_what_changed() {
     assert_eq!(sandbox.json(&["checkpoint", &first, &image])["incremental"], false);
     let open = |name| File::options().write(true).open(format!("{second}/{name}")).unwrap();
     open("edited").write_all_at(b"changed", MIB as u64).unwrap();
-    [100, 2 * MIB as u64].into_iter().for_each(|size| open("truncated").set_len(size).unwrap());
+    for size in [100, 2 * MIB as u64] {
+        open("truncated").set_len(size).unwrap();
+    }
     fs::remove_file(format!("{first}/deleted")).unwrap();
     fs::write(format!("{first}/new"), "new").unwrap();
     let expected = describe(&first);
@@ -215,8 +223,8 @@ fn a_repeated_checkpoint_writes_only_what_changed() {
 #[test]
 fn data_spreads_over_the_cluster_or_is_refused_if_it_does_not_fit() {
     let sandbox = Sandbox::new("checkpoint-spread");
-    let (source, image) =
-        (sandbox.mount("source", "memory=128M"), format!("{}/image", sandbox.disk("size=128M")));
+    let source = sandbox.mount("source", "memory=128M");
+    let image = format!("{}/image", sandbox.disk("size=128M"));
     fs::write(format!("{source}/large"), pattern(1, 62 * MIB)).unwrap();
     let expected = describe(&source);
     sandbox.ok(&["checkpoint", &source, &image]);
@@ -238,7 +246,8 @@ fn data_spreads_over_the_cluster_or_is_refused_if_it_does_not_fit() {
 #[test]
 fn a_restore_that_meets_an_occupied_address_leaves_nothing_behind() {
     let sandbox = Sandbox::new("checkpoint-address");
-    let (mountpoint, image) = (sandbox.mount("n", ""), sandbox.path("image"));
+    let mountpoint = sandbox.mount("n", "");
+    let image = sandbox.path("image");
     fs::create_dir_all(format!("{mountpoint}/dir/inner")).unwrap();
     fs::write(format!("{mountpoint}/dir/inner/file"), "data").unwrap();
     let before = describe(&mountpoint);
@@ -254,24 +263,30 @@ fn a_restore_that_meets_an_occupied_address_leaves_nothing_behind() {
 #[test]
 fn many_files_are_restored() {
     let sandbox = Sandbox::new("checkpoint-many");
-    let (source, image) = (sandbox.mount("source", "memory=1G"), sandbox.path("image"));
+    let source = sandbox.mount("source", "memory=1G");
+    let image = sandbox.path("image");
     let path = |root: &str, number: usize| format!("{root}/{}/{number}", number % 10);
     let files = 0..scios::sample_size(1000, 100_000);
-    (0..10).for_each(|dir| fs::create_dir(format!("{source}/{dir}")).unwrap());
-    files.clone().for_each(|number| fs::write(path(&source, number), number.to_string()).unwrap());
+    for dir in 0..10 {
+        fs::create_dir(format!("{source}/{dir}")).unwrap();
+    }
+    for number in files.clone() {
+        fs::write(path(&source, number), number.to_string()).unwrap();
+    }
     println!("{}", sandbox.ok(&["checkpoint", &source, &image]));
     let [target, other] = sandbox.cluster("n", "memory=1G");
     println!("{}", sandbox.ok(&["restore", &image, &target]));
     assert_eq!((0..10).map(|dir| names(&format!("{other}/{dir}")).len()).sum::<usize>(), files.len());
-    files
-        .step_by(7)
-        .for_each(|number| assert_eq!(fs::read_to_string(path(&other, number)).unwrap(), number.to_string()));
+    for number in files.step_by(7) {
+        assert_eq!(fs::read_to_string(path(&other, number)).unwrap(), number.to_string());
+    }
 }
 
 #[test]
 fn a_full_disk_leaves_the_previous_checkpoint() {
     let sandbox = Sandbox::new("checkpoint-full");
-    let (mountpoint, image) = (sandbox.mount("n", ""), format!("{}/image", sandbox.disk("size=3M")));
+    let mountpoint = sandbox.mount("n", "");
+    let image = format!("{}/image", sandbox.disk("size=3M"));
     fs::write(format!("{mountpoint}/file"), pattern(1, 2 * MIB)).unwrap();
     let before = describe(&mountpoint);
     sandbox.ok(&["checkpoint", &mountpoint, &image]);
@@ -292,7 +307,8 @@ fn a_full_disk_leaves_the_previous_checkpoint() {
 #[test]
 fn a_kill_during_a_checkpoint_leaves_the_previous_one() {
     let sandbox = Sandbox::new("checkpoint-kill");
-    let (mountpoint, image) = (sandbox.mount("n", ""), format!("{}/image", sandbox.disk("size=128M")));
+    let mountpoint = sandbox.mount("n", "");
+    let image = format!("{}/image", sandbox.disk("size=128M"));
     fs::write(format!("{mountpoint}/file"), pattern(1, 16 * MIB)).unwrap();
     let before = describe(&mountpoint);
     sandbox.ok(&["checkpoint", &mountpoint, &image]);
@@ -345,18 +361,19 @@ fn a_kill_during_a_checkpoint_leaves_the_previous_one() {
 #[test]
 fn damaged_images_and_wrong_paths_are_refused_before_anything_changes() {
     let sandbox = Sandbox::new("checkpoint-damage");
-    let (source, target, image, bad) = (
-        sandbox.mount("source", ""),
-        sandbox.mount("target", ""),
-        sandbox.path("image"),
-        sandbox.path("bad"),
-    );
+    let source = sandbox.mount("source", "");
+    let target = sandbox.mount("target", "");
+    let image = sandbox.path("image");
+    let bad = sandbox.path("bad");
     fs::write(format!("{source}/file"), pattern(1, MIB)).unwrap();
     sandbox.ok(&["checkpoint", &source, &image]);
-    let (good, untouched) = (fs::read(&image).unwrap(), describe(&target));
+    let good = fs::read(&image).unwrap();
+    let untouched = describe(&target);
     let flipped = |offsets: &[usize]| {
         let mut bytes = good.clone();
-        offsets.iter().for_each(|offset| bytes[*offset] ^= 1);
+        for offset in offsets.iter() {
+            bytes[*offset] ^= 1;
+        }
         bytes
     };
     for (bytes, code, message) in [
@@ -386,16 +403,19 @@ fn damaged_images_and_wrong_paths_are_refused_before_anything_changes() {
 #[test]
 fn a_user_can_neither_save_nor_create_the_files_of_others() {
     let sandbox = Sandbox::new("checkpoint-user");
-    let (mountpoint, home, scifs) = (sandbox.mount("root", ""), sandbox.mkdir("home"), install(&sandbox));
-    let (secret, image, socket) =
-        (format!("{home}/secret"), format!("{home}/image"), format!("{home}/run/user.sock"));
+    let mountpoint = sandbox.mount("root", "");
+    let home = sandbox.mkdir("home");
+    let scifs = install(&sandbox);
+    let secret = format!("{home}/secret");
+    let image = format!("{home}/image");
+    let socket = format!("{home}/run/user.sock");
     fs::write(format!("{mountpoint}/private"), "secret").unwrap();
     rustix::fs::chmod(format!("{mountpoint}/private"), 0o600.into()).unwrap();
     sandbox.ok(&["checkpoint", &mountpoint, &image]);
     fs::copy(sandbox.status("root")["secret_file"].as_str().unwrap(), &secret).unwrap();
-    [&home, &secret, &image]
-        .into_iter()
-        .for_each(|path| std::os::unix::fs::chown(path, Some(65534), None).unwrap());
+    for path in [&home, &secret, &image] {
+        std::os::unix::fs::chown(path, Some(65534), None).unwrap();
+    }
     sandbox.fails(&["checkpoint", &mountpoint, &image], 1, "belongs to another user");
     let as_nobody = |arguments: &[&str]| {
         let mut command = Command::new("setpriv");
@@ -423,7 +443,8 @@ fn a_user_can_neither_save_nor_create_the_files_of_others() {
 #[test]
 fn a_heap_is_usable_after_its_processes_and_nodes_are_gone() {
     let sandbox = Sandbox::new("checkpoint-heap");
-    let (program, image) = (build(&sandbox, "gcc", "scifs/cli/tests/cli/heap.c"), sandbox.path("image"));
+    let program = build(&sandbox, "gcc", "scifs/cli/tests/cli/heap.c");
+    let image = sandbox.path("image");
     let open = |mountpoint: &str| {
         let mut driver = Driver::start(Command::new(&program));
         driver.number(&format!("open {mountpoint}/heap {}", 32 * MIB));
@@ -431,7 +452,8 @@ fn a_heap_is_usable_after_its_processes_and_nodes_are_gone() {
     };
     let [first, second] = sandbox.cluster("old", "");
     let mut owner = open(&second);
-    let (list, mutex) = (owner.number("chain 20000 1000"), owner.number("alloc 256"));
+    let list = owner.number("chain 20000 1000");
+    let mutex = owner.number("alloc 256");
     assert_eq!([owner.call(&format!("bind list {list}")), owner.call(&format!("lock {mutex}"))], ["0", "0"]);
     sandbox.ok(&["checkpoint", &first, &image]);
 

@@ -42,11 +42,14 @@ fn preloaded(sandbox: &Sandbox) -> String {
 #[test]
 fn processes_in_containers_use_the_fast_path() {
     let pair = Pair::new("container");
-    let (directory, target) = (format!("{}/volume", pair.ant), pair.sandbox.mkdir("target"));
+    let directory = format!("{}/volume", pair.ant);
+    let target = pair.sandbox.mkdir("target");
     std::fs::create_dir(&directory).unwrap();
-    let (outside, inside) = (format!("{directory}/file"), format!("{target}/file"));
+    let outside = format!("{directory}/file");
+    let inside = format!("{target}/file");
     pair.sandbox.ok(&["create", &outside, "--size", "64K"]);
-    let (plain, linked) = (preloaded(&pair.sandbox), compile(&pair.sandbox, Linkage::Archive));
+    let plain = preloaded(&pair.sandbox);
+    let linked = compile(&pair.sandbox, Linkage::Archive);
     let mut remote = Driver::start(command(&plain));
     let there = remote.mmap_fast(&format!("{}/volume/file", pair.bee));
     for (line, uses_libscifs) in [(plain.as_str(), false), (linked.to_str().unwrap(), true)] {
@@ -102,7 +105,8 @@ fn msync_and_munmap_work_on_a_bind_mounted_file_and_keep_its_locks() {
 #[test]
 fn a_forked_child_in_a_container_can_grow_a_mapping() {
     let pair = Pair::new("container-mremap");
-    let (line, target) = (preloaded(&pair.sandbox), pair.sandbox.mkdir("target"));
+    let line = preloaded(&pair.sandbox);
+    let target = pair.sandbox.mkdir("target");
     let mut remote = Driver::start(command(&line));
     let there = remote.mmap_fast(&pair.files()[1]);
     let mut driver = Driver::start(in_container(&pair.ant, &target, &line));
@@ -122,7 +126,8 @@ fn a_process_never_connects_to_the_daemons_name_in_another_namespace() {
         ("ant", "", "userfaultfd"),
         ("bee", "--bounding-set -sys_ptrace", "the kernel, since the daemon is in another network namespace"),
     ] {
-        let (mountpoint, scifs) = (sandbox.mkdir(name), env!("CARGO_BIN_EXE_scifs"));
+        let mountpoint = sandbox.mkdir(name);
+        let scifs = env!("CARGO_BIN_EXE_scifs");
         let mut mount = command(&format!("setpriv {privileges}"));
         mount.args([scifs, &mountpoint, "-o", &format!("name={name},{NODE_OPTIONS}")]);
         assert_success(&mount.env("SCIFS_RUNTIME_DIR", sandbox.runtime()).output().unwrap(), "mount");

@@ -21,7 +21,8 @@ const HOSTILE_NAME: &str = "'\"><img src=x onerror=document.title='owned'><scrip
 
 /// Sends a request, and returns the whole response.
 fn fetch(address: &str, host: &str, method_and_path: &str) -> String {
-    let (mut stream, mut response) = (TcpStream::connect(address).unwrap(), String::new());
+    let mut stream = TcpStream::connect(address).unwrap();
+    let mut response = String::new();
     write!(stream, "{method_and_path} HTTP/1.1\r\nHost: {host}\r\n\r\n").unwrap();
     stream.read_to_string(&mut response).unwrap();
     response
@@ -80,7 +81,9 @@ fn listings_and_maps_are_bounded_and_omit_what_the_user_cannot_read() {
     let inode = |name: &str| fs::metadata(format!("{ant}/{name}")).unwrap().ino();
     let (private, secret) = (inode("private"), inode("private/secret"));
     fs::set_permissions(format!("{ant}/private"), PermissionsExt::from_mode(0o100)).unwrap();
-    (0..120).for_each(|number| fs::write(format!("{ant}/filler{number}"), "").unwrap());
+    for number in 0..120 {
+        fs::write(format!("{ant}/filler{number}"), "").unwrap();
+    }
 
     let (_server, address, token) = serve(without_capabilities(sandbox, &["dashboard", ant]));
     let files = |query: String| fetch(&address, &address, &format!("GET /{token}/files?{query}"));
@@ -155,7 +158,8 @@ impl Browser {
 
     /// Waits until a visible element that matches `selector` contains `text`.
     fn wait_for(&mut self, selector: &str, text: &str) {
-        let (selector, text) = (json!(selector), json!(text));
+        let selector = json!(selector);
+        let text = json!(text);
         let test = format!(
             "[...document.querySelectorAll({selector})]
                 .some(e => e.checkVisibility() && (e.innerText ?? '').includes({text}))"

@@ -31,7 +31,8 @@ fn dev_down_works_after_nodes_were_killed_stopped_or_unmounted() {
         let status = sandbox.status(&format!("{dir}/{name}"));
         u32::try_from(status["pid"].as_u64().unwrap()).unwrap()
     };
-    let (killed, stopped) = (pid("n2"), pid("n3"));
+    let killed = pid("n2");
+    let stopped = pid("n3");
     sandbox.ok(&["umount", &format!("{dir}/n4")]);
     signal(killed, Signal::KILL);
     signal(stopped, Signal::STOP);

@@ -95,7 +95,8 @@ fn c_programs_share_a_file_across_nodes_with_mmap_semantics() {
     let pair = Pair::new("exec-c");
     let program = compile(&pair.sandbox, Linkage::Plain);
     let start = || Driver::start(exec(&pair.sandbox, &["--", program.to_str().unwrap()]));
-    let (mut ant, mut bee) = (start(), start());
+    let mut ant = start();
+    let mut bee = start();
     let [local, remote] = pair.files();
     let ant_addr = ant.number(&mmap(&local, O_RDWR, READ_WRITE, MAP_SHARED));
     let bee_addr = bee.number(&mmap(&remote, O_RDWR, READ_WRITE, MAP_SHARED));

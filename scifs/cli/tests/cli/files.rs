@@ -24,7 +24,9 @@ fn node_handles_more_files_than_its_descriptor_limit() {
     let ant = mount("ant", "");
     let bee = mount("bee", &format!(",join={}", sandbox.address("ant")));
     let bytes = |number: usize| number.to_string().repeat(1 + number % 3 * 700);
-    (0..1200).for_each(|number| fs::write(ant.join(number.to_string()), bytes(number)).unwrap());
+    for number in 0..1200 {
+        fs::write(ant.join(number.to_string()), bytes(number)).unwrap();
+    }
     for mountpoint in [&bee, &ant] {
         for number in 0..1200 {
             assert!(
@@ -33,7 +35,9 @@ fn node_handles_more_files_than_its_descriptor_limit() {
             );
         }
     }
-    (0..1200).for_each(|number| fs::write(bee.join(number.to_string()), "changed").unwrap());
+    for number in 0..1200 {
+        fs::write(bee.join(number.to_string()), "changed").unwrap();
+    }
     for number in 0..1200 {
         assert_eq!(fs::read_to_string(ant.join(number.to_string())).unwrap(), "changed", "{number}");
     }

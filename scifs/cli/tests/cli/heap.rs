@@ -16,7 +16,8 @@ const MILLISECOND: u64 = 1_000_000;
 const FOREVER: i64 = -1;
 
 pub(super) fn build(sandbox: &Sandbox, compiler: &str, source: &str) -> PathBuf {
-    let (root, program) = (concat!(env!("CARGO_MANIFEST_DIR"), "/../.."), sandbox.dir.join("program"));
+    let root = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
+    let program = sandbox.dir.join("program");
     let mut command = Command::new(compiler);
     command
         .args(["-Wall", "-Wextra", "-Werror", "-pthread", &format!("{root}/{source}"), "-o"])
@@ -54,7 +55,8 @@ impl Fixture {
 
     /// Returns a process on each node, and the address of zeroed synchronization objects.
     fn with_objects(&self) -> (Driver, Driver, u64) {
-        let (mut ant, bee) = (self.open(0), self.open(1));
+        let mut ant = self.open(0);
+        let bee = self.open(1);
         let shared = ant.number("alloc 256");
         (ant, bee, shared)
     }
@@ -89,7 +91,9 @@ fn objects_outlive_their_process_and_are_freed_from_any_node() {
         driver
     });
     let address = drivers[0].recv();
-    drivers[1..].iter_mut().for_each(|driver| assert_eq!(driver.recv(), address));
+    for driver in drivers[1..].iter_mut() {
+        assert_eq!(driver.recv(), address);
+    }
     let [mut ant, mut bee, others @ ..] = drivers;
     drop(others);
     assert_eq!(ant.call(&format!("open {} 0", fixture.path(0))), address);
@@ -121,7 +125,8 @@ fn forked_child_allocates_separately_and_inherits_no_lock() {
     let (mut ant, _, shared) = fixture.with_objects();
     let before = ant.number("chain 10 64");
     ok(&mut ant, "child list");
-    let (after, list) = (ant.number("chain 100 64"), ant.number("lookup list"));
+    let after = ant.number("chain 100 64");
+    let list = ant.number("lookup list");
     assert_eq!([before, list, after].map(|chain| ant.number(&format!("free_chain {chain}"))), [10, 100, 100]);
     ok(&mut ant, &format!("lock {shared}"));
     assert_eq!(ant.number(&format!("child unlock {shared}")), libc::EPERM as u64);
@@ -146,7 +151,8 @@ fn misuse_gets_clear_errors_and_damages_nothing() {
     bee.number(&format!("alloc {}", 20 * MIB));
     assert_eq!(fixture.heap("check")["ok"], true);
 
-    let (dir, mut other) = (&fixture.pair.ant, fixture.start());
+    let dir = &fixture.pair.ant;
+    let mut other = fixture.start();
     let mut header = [0; 4096];
     std::fs::File::open(fixture.path(0)).unwrap().read_exact_at(&mut header, 0).unwrap();
     std::fs::write(format!("{dir}/short"), header).unwrap();
@@ -250,7 +256,9 @@ fn a_node_that_relocks_at_once_does_not_starve_the_other() {
     let fixture = Fixture::new("sync-starve");
     let (mut ant, mut bee, shared) = fixture.with_objects();
     ok(&mut ant, &format!("hog {shared} 20"));
-    (0..20).for_each(|_| ok(&mut bee, &format!("visit {shared}")));
+    for _ in 0..20 {
+        ok(&mut bee, &format!("visit {shared}"));
+    }
     assert_eq!(ant.recv(), "0");
 }
 
@@ -282,7 +290,9 @@ fn the_next_locker_is_told_when_a_thread_or_process_dies() {
     let (mut ant, mut bee, shared) = fixture.with_objects();
     let recover = |driver: &mut Driver| {
         assert_error(&driver.recv(), libc::EOWNERDEAD, "previous owner died");
-        ["unlock", "lock", "unlock"].iter().for_each(|verb| ok(driver, &format!("{verb} {shared}")));
+        for verb in ["unlock", "lock", "unlock"].iter() {
+            ok(driver, &format!("{verb} {shared}"));
+        }
     };
     ok(&mut ant, &format!("thread_lock {shared}"));
     bee.send(&format!("trylock {shared}"));
@@ -339,9 +349,9 @@ fn rwlock_admits_any_number_of_readers_and_survives_their_death() {
     let (mut ant, mut bee, shared) = fixture.with_objects();
     let mut readers: Vec<_> = (0..16).map(|index| fixture.open(index % 2)).collect();
     for reader in &mut readers {
-        ["rdlock", "rdlock", "rwunlock"]
-            .iter()
-            .for_each(|verb| ok(reader, &format!("{verb} {shared} {FOREVER}")));
+        for verb in ["rdlock", "rdlock", "rwunlock"].iter() {
+            ok(reader, &format!("{verb} {shared} {FOREVER}"));
+        }
     }
     // The last reader found no free slot.
     readers.drain(..15).for_each(Driver::kill);

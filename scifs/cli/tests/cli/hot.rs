@@ -125,7 +125,9 @@ fn readers_are_not_reported_as_writers() {
     let readers = [&pair.ant, &cat].map(|mountpoint| File::open(format!("{mountpoint}/file")).unwrap());
     for round in 1..=ROUNDS {
         writer.write_all_at(&word(round).to_ne_bytes(), 100).unwrap();
-        readers.iter().for_each(|reader| reader.read_exact_at(&mut [0; 8], 100).unwrap());
+        for reader in readers.iter() {
+            reader.read_exact_at(&mut [0; 8], 100).unwrap();
+        }
     }
     let row = only_row(&pair);
     assert_eq!((&row["sharing"], &row["nodes"]["bee"]["writes"]), (&json!("one-writer"), &bytes(100, 8)));
@@ -139,7 +141,9 @@ fn readers_are_not_reported_as_writers() {
 fn stores_that_change_nothing_give_no_verdict() {
     let pair = Pair::new("hot-unknown");
     let files = pair.files().map(|path| File::options().write(true).open(path).unwrap());
-    files.iter().cycle().take(20).for_each(|file| file.write_all_at(&[0], 0).unwrap());
+    for file in files.iter().cycle().take(20) {
+        file.write_all_at(&[0], 0).unwrap();
+    }
     assert_eq!(only_row(&pair)["sharing"], "unknown");
 }
 
@@ -174,7 +178,8 @@ fn idle_cluster_has_no_rows_and_duration_discards_earlier_activity() {
 #[test]
 fn invalid_arguments_are_usage_errors() {
     let sandbox = Sandbox::new("hot-usage");
-    let (plain, missing) = (sandbox.mkdir("plain"), sandbox.path("missing"));
+    let plain = sandbox.mkdir("plain");
+    let missing = sandbox.path("missing");
     let cases: [(&[&str], &str); 4] = [
         (&["hot", &plain], "is not on a SciFS mount"),
         (&["hot", &missing, "--json"], "is not on a SciFS mount"),

@@ -216,7 +216,9 @@ fn shutdown_hooks_run_while_the_other_jvms_are_alive() {
     // mpirun signals all ranks.
     fixture.mount(2, Duration::from_secs(10));
     let [mut first, mut second] = fixture.waiting_ranks();
-    [&second, &first].into_iter().for_each(|rank| signal(rank.pid(), Signal::TERM));
+    for rank in [&second, &first] {
+        signal(rank.pid(), Signal::TERM);
+    }
     first.expect_exit(143, "hook saw 2 processes\n");
     second.expect_exit(0, "");
     fixture.assert_clean(&["n0"]);
@@ -235,7 +237,9 @@ fn killing_any_process_of_a_temporary_cluster_ends_the_job_and_leaves_nothing() 
         ("--nodes", ""),
     ] {
         let mut launcher = fixture.waiting_nodes();
-        let (jvms, victim, start) = (fixture.processes("scifs.rank="), fixture.process(word), Instant::now());
+        let jvms = fixture.processes("scifs.rank=");
+        let victim = fixture.process(word);
+        let start = Instant::now();
         signal(victim, Signal::KILL);
         if victim != launcher.pid() {
             launcher.expect_error(FAILED, &format!("the job failed: {name} (pid {victim} on "));
@@ -276,7 +280,8 @@ fn all_ranks_name_a_killed_node_in_time_even_without_a_quorum() {
         let fixture = Fixture::new("java-node");
         fixture.mount(2, FAILURE_TIMEOUT);
         let mut ranks = fixture.waiting_ranks::<2>();
-        let (pid, start) = (fixture.0.pid(victim).unwrap(), Instant::now());
+        let pid = fixture.0.pid(victim).unwrap();
+        let start = Instant::now();
         signal(pid, Signal::KILL);
         for (rank, node) in ranks.iter_mut().zip(["n0", "n1"]) {
             let own = format!("node {victim} (pid {pid} on ");
@@ -320,7 +325,9 @@ fn a_job_name_can_be_reused_after_a_crash_and_after_a_normal_end() {
     let coordinators = fixture.processes("java-coordinator");
     // Stopping both first keeps the second from cleaning up.
     for step in [Signal::STOP, Signal::KILL] {
-        coordinators.iter().for_each(|pid| signal(*pid, step));
+        for pid in coordinators.iter() {
+            signal(*pid, step);
+        }
     }
     for mut rank in ranks {
         rank.expect_error(FAILED, "the coordinator");
@@ -348,7 +355,8 @@ fn a_heap_file_keeps_the_consistency_that_it_was_created_with() {
     for (file, option) in [("lazy", "lazy"), ("strict", "strict"), ("lazy", "strict")] {
         let line = format!("scifs java --mount n0 --heap-file {file} --consistency {option} Job count");
         fixture.spawn(&line).expect_exit(0, "1 processes\n");
-        let (path, mut value) = (fixture.0.path(&format!("n0/{file}")), [0; 16]);
+        let path = fixture.0.path(&format!("n0/{file}"));
+        let mut value = [0; 16];
         let length = rustix::fs::getxattr(path, "user.scifs.consistency", &mut value).unwrap();
         assert_eq!(&value[..length], file.as_bytes());
     }
@@ -425,7 +433,8 @@ fn mpirun_starts_a_job() {
 #[test]
 #[ignore = "needs the JVM adapter"]
 fn an_object_graph_under_a_named_root_survives_a_shutdown() {
-    let (fixture, root) = (Fixture::new("java-restart"), Path::new(env!("CARGO_MANIFEST_DIR")));
+    let fixture = Fixture::new("java-restart");
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     fs::copy(root.join("../../jvm-adapter/api/target/scifs-api.jar"), fixture.0.path("api.jar")).unwrap();
     let mut javac = fixture.command("javac --release 17 -Xlint:all -Werror -cp api.jar -d classes");
     assert_success(&javac.arg(root.join("tests/cli/Graph.java")).output().unwrap(), "javac");
@@ -439,7 +448,9 @@ fn an_object_graph_under_a_named_root_survives_a_shutdown() {
         let mut ranks: Vec<_> = (0..nodes).map(|rank| fixture.rank(rank, nodes, &arguments)).collect();
         expected.insert_str(0, &format!("run{round} {round}.5 true\n"));
         ranks[0].expect_exit(0, &expected);
-        ranks[1..].iter_mut().for_each(|rank| rank.expect_exit(0, ""));
+        for rank in ranks[1..].iter_mut() {
+            rank.expect_exit(0, "");
+        }
         fixture.0.ok(&["shutdown", "n0"]);
     }
 }

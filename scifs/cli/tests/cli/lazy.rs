@@ -47,7 +47,8 @@ fn file_overrides_directory_which_overrides_mount() {
     assert_eq!(create(&lazy, "d", &["--consistency", "strict"]), "strict");
 
     for (name, other, mount) in [("lazy", "strict", &strict), ("strict", "lazy", &lazy)] {
-        let (outer, inner) = (format!("{mount}/{name}"), format!("{mount}/{name}/inner"));
+        let outer = format!("{mount}/{name}");
+        let inner = format!("{mount}/{name}/inner");
         fs::create_dir(&outer).unwrap();
         assert_eq!(model(&sandbox, &outer), None);
         set_model(&outer, name).unwrap();
@@ -112,7 +113,9 @@ fn segment_releases_data_and_keeps_atomics_atomic() {
     set_model(&local, "lazy").unwrap();
     let segments = [map(&local), map(&remote)];
     for round in 1..5 {
-        segments.iter().enumerate().for_each(|(at, segment)| segment.write(at, &[round]).unwrap());
+        for (at, segment) in segments.iter().enumerate() {
+            segment.write(at, &[round]).unwrap();
+        }
         segments[0].release().unwrap();
         for segment in &segments {
             let mut seen = [0; 2];
@@ -123,7 +126,9 @@ fn segment_releases_data_and_keeps_atomics_atomic() {
     }
     for round in 0..10 {
         assert_eq!(segments[round % 2].long_word(4096).unwrap().fetch_add(1, SeqCst), round as u64);
-        segments.iter().for_each(|segment| segment.read(4096, &mut [0]).unwrap());
+        for segment in segments.iter() {
+            segment.read(4096, &mut [0]).unwrap();
+        }
     }
     let ant = &segments[0];
     assert_eq!(ant.make_strict(0, 0), Err(Error::NoLength));

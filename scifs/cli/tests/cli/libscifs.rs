@@ -79,7 +79,8 @@ fn static_library_works_from_cxx() {
 fn errors_set_errno_and_suggest_a_fix() {
     let pair = Pair::new("lib-errors");
     let [mut ant, _] = pair.programs();
-    let (file, dir) = (&pair.files()[0], &pair.ant);
+    let file = &pair.files()[0];
+    let dir = &pair.ant;
     std::fs::write(format!("{dir}/empty"), "").unwrap();
     let addr = ant.number(&format!("map {file} {PROT_READ}"));
     for (request, errno, expected) in [
@@ -119,11 +120,13 @@ fn errors_set_errno_and_suggest_a_fix() {
 fn failed_second_mapping_does_not_leak_the_file() {
     let pair = Pair::new("lib-twice");
     let [mut ant, _] = pair.programs();
-    let (file, used) =
-        (&pair.files()[0], || pair.sandbox.status(&pair.ant)["memory"]["segments_bytes"].as_u64().unwrap());
+    let file = &pair.files()[0];
+    let used = || pair.sandbox.status(&pair.ant)["memory"]["segments_bytes"].as_u64().unwrap();
     let before = used();
     let addr = ant.number(&format!("map {file} {PROT_READ_WRITE}"));
-    (0..16).for_each(|page| assert_eq!(ant.call(&format!("store {} 1", addr + page * 4096)), "0"));
+    for page in 0..16 {
+        assert_eq!(ant.call(&format!("store {} 1", addr + page * 4096)), "0");
+    }
     assert!(used() >= before + 16 * 4096);
     assert!(ant.call(&format!("map {file} {PROT_READ_WRITE}")).starts_with("error 17 "));
     assert_eq!(ant.call(&format!("unmap {addr}")), "0");
@@ -258,7 +261,8 @@ fn futex_waits_and_barriers_work_across_nodes() {
     for _ in 0..3 {
         ant.send("barrier phase 2");
         assert!(ant.is_silent(Duration::from_millis(50)));
-        let (one, other) = (bee.number("barrier phase 2"), ant.recv());
+        let one = bee.number("barrier phase 2");
+        let other = ant.recv();
         assert_eq!(one + other.parse::<u64>().unwrap(), 1, "exactly one party must get 1");
     }
     let deadline = Instant::now() + TIMEOUT;
@@ -295,7 +299,8 @@ fn other_users_fall_back_to_fuse_with_a_hint() {
     if rustix::process::geteuid().is_root() {
         user.uid(NOBODY).gid(NOBODY);
     }
-    let (mut user, mut other) = (Driver::start(user), Driver::start(Command::new(&program)));
+    let mut user = Driver::start(user);
+    let mut other = Driver::start(Command::new(&program));
     let addr = user.number(&format!("map {local} {PROT_READ_WRITE}"));
     other.number(&format!("map {remote} {PROT_READ_WRITE}"));
     let how = user.call(&format!("how {addr}"));
@@ -335,7 +340,8 @@ fn forked_children_share_mappings_without_fork_events() {
     let file = format!("{mountpoint}/file");
     sandbox.ok(&["create", &file, "--size", "64K"]);
     let program = compile(&sandbox, Linkage::Shared);
-    let (mut one, mut other) = (Driver::start(Command::new(&program)), Driver::start(Command::new(&program)));
+    let mut one = Driver::start(Command::new(&program));
+    let mut other = Driver::start(Command::new(&program));
     let addr = one.number(&format!("map {file} {PROT_READ_WRITE}"));
     assert_eq!(one.call(&format!("how {addr}")), FAST);
     other.number(&format!("map {file} {PROT_READ_WRITE}"));

@@ -90,7 +90,8 @@ fn create(cluster: &Cluster, name: &str, bytes: u64) {
 
 #[test]
 fn lists_and_serves_only_the_regular_files_of_the_directory() {
-    let (sandbox, cluster) = (Sandbox::new("nbd-names"), Cluster::new(1));
+    let sandbox = Sandbox::new("nbd-names");
+    let cluster = Cluster::new(1);
     fs::create_dir_all(cluster.path(0, "disks/sub")).unwrap();
     let server = Server::start(&sandbox, &cluster.path(0, "disks"), &["--socket", &sandbox.path("nbd")]);
     assert_eq!(fs::metadata(&server.endpoint).unwrap().mode() & 0o777, 0o600);
@@ -130,9 +131,11 @@ fn lists_and_serves_only_the_regular_files_of_the_directory() {
 
 #[test]
 fn bad_arguments_are_explained_and_destroy_nothing() {
-    let (sandbox, cluster) = (Sandbox::new("nbd-arguments"), Cluster::new(1));
+    let sandbox = Sandbox::new("nbd-arguments");
+    let cluster = Cluster::new(1);
     let server = Server::of(&sandbox, &cluster, 0);
-    let (dir, file) = (cluster.mountpoint(0).to_str().unwrap(), sandbox.path("file"));
+    let dir = cluster.mountpoint(0).to_str().unwrap();
+    let file = sandbox.path("file");
     fs::write(&file, "precious").unwrap();
     create(&cluster, "disk", MIB);
     for (arguments, code, message) in [
@@ -157,9 +160,11 @@ fn bad_arguments_are_explained_and_destroy_nothing() {
 
 #[test]
 fn nbdcopy_and_qemu_img_copy_a_sparse_image_that_exceeds_the_memory() {
-    let (sandbox, cluster) = (Sandbox::new("nbd-copy"), Cluster::with_options(2, "memory=64M"));
+    let sandbox = Sandbox::new("nbd-copy");
+    let cluster = Cluster::with_options(2, "memory=64M");
     let servers = [0, 1].map(|node| Server::of(&sandbox, &cluster, node));
-    let (image, copy) = (sandbox.path("image"), sandbox.path("copy"));
+    let image = sandbox.path("image");
+    let copy = sandbox.path("copy");
     let file = fs::File::create(&image).unwrap();
     file.set_len(512 * MIB).unwrap();
     for offset in [0, 100 * MIB + 513, 509 * MIB] {
@@ -178,7 +183,8 @@ fn nbdcopy_and_qemu_img_copy_a_sparse_image_that_exceeds_the_memory() {
 
 #[test]
 fn fio_verifies_concurrent_clients_of_two_nodes() {
-    let (sandbox, cluster) = (Sandbox::new("nbd-fio"), Cluster::new(2));
+    let sandbox = Sandbox::new("nbd-fio");
+    let cluster = Cluster::new(2);
     let servers = [0, 1].map(|node| Server::of(&sandbox, &cluster, node));
     let size = scios::sample_size(4, 24) * MIB;
     create(&cluster, "disk", 4 * size);
@@ -198,7 +204,8 @@ fn fio_verifies_concurrent_clients_of_two_nodes() {
 
 #[test]
 fn exports_of_one_file_on_two_nodes_are_coherent() {
-    let (sandbox, cluster) = (Sandbox::new("nbd-coherent"), Cluster::new(2));
+    let sandbox = Sandbox::new("nbd-coherent");
+    let cluster = Cluster::new(2);
     let servers = [0, 1].map(|node| Server::of(&sandbox, &cluster, node));
     for model in ["strict", "lazy"] {
         fs::create_dir(cluster.path(0, "dir")).unwrap();
@@ -214,7 +221,8 @@ fn exports_of_one_file_on_two_nodes_are_coherent() {
 #[test]
 fn flushed_and_fua_writes_survive_a_crash_of_the_exporting_node() {
     let options = "memory=64M,replicas=2,replicate_ms=600000,failure_timeout_ms=3000";
-    let (sandbox, mut cluster) = (Sandbox::new("nbd-durable"), Cluster::with_options(3, options));
+    let sandbox = Sandbox::new("nbd-durable");
+    let mut cluster = Cluster::with_options(3, options);
     let server = Server::of(&sandbox, &cluster, 2);
     let clients = ["flush", "fua"].map(|how| {
         create(&cluster, how, 4 * MIB);
@@ -233,7 +241,8 @@ fn flushed_and_fua_writes_survive_a_crash_of_the_exporting_node() {
 
 #[test]
 fn trims_free_memory_and_never_allocate_it() {
-    let (sandbox, cluster) = (Sandbox::new("nbd-trim"), Cluster::with_options(1, "memory=64M"));
+    let sandbox = Sandbox::new("nbd-trim");
+    let cluster = Cluster::with_options(1, "memory=64M");
     let server = Server::of(&sandbox, &cluster, 0);
     let used = || cluster.status(0)["memory"]["segments_bytes"].as_u64().unwrap();
     create(&cluster, "disk", 1024 * MIB);
@@ -248,7 +257,8 @@ fn trims_free_memory_and_never_allocate_it() {
 
 #[test]
 fn trim_and_zero_succeed_when_the_namespace_has_no_room_for_more_holes() {
-    let (sandbox, cluster) = (Sandbox::new("nbd-layout"), Cluster::with_options(1, "memory=64M"));
+    let sandbox = Sandbox::new("nbd-layout");
+    let cluster = Cluster::with_options(1, "memory=64M");
     let server = Server::of(&sandbox, &cluster, 0);
     create(&cluster, "disk", 64 << 30);
     Scenario::start(&["full_layout", &server.uri("disk"), cluster.path(0, "disk").to_str().unwrap()])
@@ -257,7 +267,8 @@ fn trim_and_zero_succeed_when_the_namespace_has_no_room_for_more_holes() {
 
 #[test]
 fn full_memory_and_truncation_fail_only_the_affected_requests() {
-    let (sandbox, cluster) = (Sandbox::new("nbd-errors"), Cluster::with_options(1, "memory=64M"));
+    let sandbox = Sandbox::new("nbd-errors");
+    let cluster = Cluster::with_options(1, "memory=64M");
     let server = Server::of(&sandbox, &cluster, 0);
     create(&cluster, "disk", 256 * MIB);
     Scenario::start(&["errors", &server.uri("disk"), cluster.path(0, "disk").to_str().unwrap()]).finish();
@@ -265,7 +276,8 @@ fn full_memory_and_truncation_fail_only_the_affected_requests() {
 
 #[test]
 fn malformed_requests_close_only_their_own_connection() {
-    let (sandbox, cluster) = (Sandbox::new("nbd-malformed"), Cluster::new(1));
+    let sandbox = Sandbox::new("nbd-malformed");
+    let cluster = Cluster::new(1);
     let mut server = Server::of(&sandbox, &cluster, 0);
     create(&cluster, "disk", 8 << 30);
     Scenario::start(&["malformed", &server.uri("disk")]).finish();
@@ -283,18 +295,21 @@ fn assert_authenticates(server: &Server, parameter: &str, credentials: [&str; 2]
 
 #[test]
 fn tls_admits_only_clients_with_a_key_or_a_certificate() {
-    let (sandbox, cluster) = (Sandbox::new("nbd-tls"), Cluster::new(1));
+    let sandbox = Sandbox::new("nbd-tls");
+    let cluster = Cluster::new(1);
     fs::write(cluster.path(0, "disk"), "contents").unwrap();
     let start = |option, path| {
         Server::start(&sandbox, cluster.mountpoint(0), &["--listen=127.0.0.1:0", option, path])
     };
 
-    let (key, wrong) = (sandbox.path("key.psk"), sandbox.path("wrong.psk"));
+    let key = sandbox.path("key.psk");
+    let wrong = sandbox.path("wrong.psk");
     fs::write(&key, format!("alice:{}\n", "12".repeat(32))).unwrap();
     fs::write(&wrong, format!("alice:{}\n", "34".repeat(32))).unwrap();
     assert_authenticates(&start("--tls-psk", &key), "tls-psk-file", [&key, &wrong]);
 
-    let (pki, anonymous) = (sandbox.mkdir("pki"), sandbox.mkdir("anonymous"));
+    let pki = sandbox.mkdir("pki");
+    let anonymous = sandbox.mkdir("anonymous");
     let signed = format!(
         "-CA {pki}/ca-cert.pem -CAkey {pki}/ca-key.pem -addext subjectAltName=IP:127.0.0.1 \
          -addext basicConstraints=CA:FALSE"

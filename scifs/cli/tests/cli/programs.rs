@@ -54,8 +54,8 @@ pub(crate) enum Linkage {
 
 /// Compiles `NAME.c`, which does not use libscifs, into the test directory and returns the executable's path.
 pub(crate) fn compile_program(sandbox: &Sandbox, name: &str, library: &str) -> String {
-    let (program, source) =
-        (sandbox.path(name), format!("{}/tests/cli/{name}.c", env!("CARGO_MANIFEST_DIR")));
+    let program = sandbox.path(name);
+    let source = format!("{}/tests/cli/{name}.c", env!("CARGO_MANIFEST_DIR"));
     let mut compile = Command::new("gcc");
     compile.args(["-Wall", "-Wextra", "-Werror", "-O1", "-std=gnu11", "-o", &program, &source, library]);
     assert_success(&compile.output().unwrap(), "gcc");

@@ -23,7 +23,8 @@ fn spawn(mut command: Command) -> ChildGuard {
 fn run(command: Command) -> String {
     let description = format!("{command:?}");
     let mut child = spawn(command);
-    let (code, stderr) = (child.wait_for_exit(), child.stderr());
+    let code = child.wait_for_exit();
+    let stderr = child.stderr();
     assert_eq!(code, Some(0), "{description}: {stderr}");
     stderr
 }
@@ -32,7 +33,8 @@ fn run(command: Command) -> String {
 /// files, with and without the preload library, which shows that it expects glibc's behaviour.
 fn check(scenario: &str) -> String {
     let Pair { sandbox, ant, bee } = &Pair::new(scenario);
-    let (program, local) = (compile_program(sandbox, "pthreads", "-lpthread"), sandbox.mkdir("local"));
+    let program = compile_program(sandbox, "pthreads", "-lpthread");
+    let local = sandbox.mkdir("local");
     let mut native = Command::new(&program);
     native.args([scenario, &local, &local]);
     run(native);
@@ -125,7 +127,9 @@ fn lmdb_serializes_writers_on_two_nodes_and_survives_a_killed_one() {
     let mut crash = exec(sandbox, &[&program, bee, "crash", "1"]);
     let crashed = crash.stdin(std::fs::File::open("/dev/zero").unwrap()).output().unwrap();
     assert_eq!(crashed.status.signal(), Some(libc::SIGKILL), "{crashed:?}");
-    drivers.iter_mut().for_each(|driver| driver.send(""));
+    for driver in drivers.iter_mut() {
+        driver.send("");
+    }
     let [first, second, reader] = drivers.map(|mut driver| driver.recv());
     assert!(reader == "400" && (first == "400" || second == "400"), "{first} {second} {reader}");
     assert_eq!(open(ant, "read", "400").call(""), "400");

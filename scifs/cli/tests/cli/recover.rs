@@ -25,7 +25,8 @@ fn assert_refused(sandbox: &Sandbox, arguments: &[&str], reason: &str) {
 fn survivor_of_two_keeps_its_open_files_and_fences_the_founder() {
     let sandbox = Sandbox::new("recover-two");
     let mounts = cluster(&sandbox, 2);
-    let (survivor, data) = (mounts[1].as_str(), vec![7; 100_000]);
+    let survivor = mounts[1].as_str();
+    let data = vec![7; 100_000];
     fs::write(format!("{survivor}/file"), &data).unwrap();
     fs::write(format!("{}/lost", mounts[0]), "lost").unwrap();
     let file = File::open(format!("{survivor}/file")).unwrap();
@@ -68,12 +69,13 @@ fn two_survivors_of_five_keep_their_pages() {
 #[test]
 fn synced_files_survive_the_loss_of_the_quorum() {
     let sandbox = Sandbox::new("recover-replicas");
-    let (mounts, data) = (cluster(&sandbox, 2), vec![7; 5_000_000]);
+    let mounts = cluster(&sandbox, 2);
+    let data = vec![7; 5_000_000];
     rustix::fs::setxattr(&mounts[0], "user.scifs.replicas", b"2", rustix::fs::XattrFlags::empty()).unwrap();
     let file = fs::File::create(format!("{}/file", mounts[0])).unwrap();
-    data.chunks(100_000)
-        .enumerate()
-        .for_each(|(at, chunk)| file.write_all_at(chunk, at as u64 * 100_000).unwrap());
+    for (at, chunk) in data.chunks(100_000).enumerate() {
+        file.write_all_at(chunk, at as u64 * 100_000).unwrap();
+    }
     file.sync_all().unwrap();
     signal(sandbox.pid("n0").unwrap(), Signal::KILL);
     sandbox.ok(&["recover", &mounts[1], "--force"]);
@@ -85,7 +87,8 @@ fn three_second_pause_does_not_expel_a_node_by_default() {
     let sandbox = Sandbox::new("pause");
     let dir = sandbox.mkdir("cluster");
     sandbox.ok(&["dev", "up", "--nodes", "2", &dir, "-o", "memory=64M"]);
-    let (founder, paused) = (format!("{dir}/n1"), sandbox.status(&format!("{dir}/n2")));
+    let founder = format!("{dir}/n1");
+    let paused = sandbox.status(&format!("{dir}/n2"));
     let pid = paused["pid"].as_u64().unwrap() as u32;
     signal(pid, Signal::STOP);
     std::thread::sleep(Duration::from_secs(3));

@@ -33,7 +33,8 @@ fn a_shutdown_stops_all_nodes_and_each_state_directory_restarts_the_cluster() {
     let mut donor = ChildGuard(donor.spawn().unwrap());
     wait_for("the third node", || sandbox.scifs(&["status", "c"]).status.success().then_some(()));
     populate(&second);
-    let (before, pids) = (describe(&first), ["a", "b", "c"].map(|name| sandbox.pid(name).unwrap()));
+    let before = describe(&first);
+    let pids = ["a", "b", "c"].map(|name| sandbox.pid(name).unwrap());
     assert!(sandbox.ok(&["status", "a"]).contains("no checkpoint yet in"));
     let result: Value = serde_json::from_str(&sandbox.ok(&["shutdown", &second, "--json"])).unwrap();
     assert_eq!(result["members"], serde_json::json!(["a", "b", "c"]));
@@ -72,7 +73,8 @@ fn a_shutdown_keeps_every_write_that_succeeded() {
 fn a_periodic_checkpoint_survives_the_crash_of_all_nodes() {
     let sandbox = Sandbox::new("restart-crash");
     let options = format!("state={},checkpoint_s=1", sandbox.path("state"));
-    let (first, second) = (sandbox.mount("a", &options), sandbox.join("b", "a", ""));
+    let first = sandbox.mount("a", &options);
+    let second = sandbox.join("b", "a", "");
     populate(&second);
     let before = describe(&first);
     let now = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
@@ -83,7 +85,9 @@ fn a_periodic_checkpoint_survives_the_crash_of_all_nodes() {
     };
     // The first of these may have started before the last change.
     taken(taken(now));
-    ["a", "b"].map(|name| sandbox.pid(name).unwrap()).into_iter().for_each(|pid| signal(pid, Signal::KILL));
+    for pid in ["a", "b"].map(|name| sandbox.pid(name).unwrap()) {
+        signal(pid, Signal::KILL);
+    }
     assert_eq!(describe(&sandbox.mount("c", &options)), before);
 }
 
@@ -111,11 +115,13 @@ fn unmounting_the_last_node_saves_the_files() {
 fn the_cluster_outlives_a_final_checkpoint_that_fails() {
     let sandbox = Sandbox::new("restart-full");
     sandbox.disk("size=1M");
-    let (first, second) = (sandbox.mount("a", &state_in(&sandbox, "disk")), sandbox.join("b", "a", ""));
+    let first = sandbox.mount("a", &state_in(&sandbox, "disk"));
+    let second = sandbox.join("b", "a", "");
     fs::write(format!("{second}/file"), pattern(1, 2 * MIB)).unwrap();
     sandbox.fails(&["shutdown", &second], 32, "keeps running: the checkpoint on a failed");
     assert!(sandbox.ok(&["status", &first]).contains("CHECKPOINT FAILED: cannot write"));
-    let (before, pid) = (describe(&first), sandbox.pid("a").unwrap());
+    let before = describe(&first);
+    let pid = sandbox.pid("a").unwrap();
     sandbox.ok(&["umount", &second]);
     sandbox.fails(&["umount", &first], 32, "No space left on device");
     assert_eq!(sandbox.status("a")["leaving"]["blocker"]["reason"], "checkpoint");
@@ -126,7 +132,8 @@ fn the_cluster_outlives_a_final_checkpoint_that_fails() {
 
 #[test]
 fn a_shutdown_discards_nothing_if_the_node_with_the_state_directory_dies() {
-    let (sandbox, options) = (Sandbox::new("restart-killed"), "replicas=2,failure_timeout_ms=2000");
+    let sandbox = Sandbox::new("restart-killed");
+    let options = "replicas=2,failure_timeout_ms=2000";
     let first = sandbox.mount("a", options);
     sandbox.join("b", "a", options);
     let saving = format!("{options},{}", state_in(&sandbox, "state"));
@@ -146,7 +153,8 @@ fn a_shutdown_discards_nothing_if_the_node_with_the_state_directory_dies() {
 
 #[test]
 fn the_last_node_keeps_the_files_if_the_node_with_the_state_directory_has_died() {
-    let (sandbox, options) = (Sandbox::new("restart-unsaved"), "failure_timeout_ms=2000");
+    let sandbox = Sandbox::new("restart-unsaved");
+    let options = "failure_timeout_ms=2000";
     let first = sandbox.mount("a", options);
     let saving = format!("{options},{}", state_in(&sandbox, "state"));
     sandbox.join("b", "a", &saving);
@@ -196,7 +204,8 @@ fn the_last_member_keeps_the_files_while_an_expelled_node_may_still_run() {
 #[test]
 fn files_are_restored_even_if_their_replicas_do_not_fit() {
     let sandbox = Sandbox::new("restart-replicas");
-    let (first, image) = (sandbox.mount("a", "replicas=2"), sandbox.path("image"));
+    let first = sandbox.mount("a", "replicas=2");
+    let image = sandbox.path("image");
     fs::write(format!("{first}/file"), pattern(1, 40 * MIB)).unwrap();
     sandbox.ok(&["checkpoint", &first, &image]);
     let other = sandbox.mount("b", "memory=32M");
@@ -270,7 +279,8 @@ fn a_restarted_founder_without_join_finds_the_members_that_it_remembers() {
 #[test]
 fn a_development_cluster_with_a_state_directory_keeps_its_files() {
     let sandbox = Sandbox::new("restart-dev");
-    let (dir, state) = (sandbox.mkdir("cluster"), state_in(&sandbox, "state"));
+    let dir = sandbox.mkdir("cluster");
+    let state = state_in(&sandbox, "state");
     let up = ["dev", "up", "--nodes", "2", &dir, "-o", &state, "-o", "memory=64M"];
     // No node can hold this alone.
     let data = pattern(1, 70 * MIB);
@@ -333,7 +343,8 @@ fn a_new_mount_rescues_the_files_after_a_final_checkpoint_has_failed() {
     let options = format!("replicas=2,{}", state_in(&sandbox, "disk"));
     let mountpoint = sandbox.mount("a", &options);
     fs::write(format!("{mountpoint}/file"), pattern(1, 2 * MIB)).unwrap();
-    let (before, pid) = (describe(&mountpoint), sandbox.pid("a").unwrap());
+    let before = describe(&mountpoint);
+    let pid = sandbox.pid("a").unwrap();
     sandbox.fails(&["umount", &mountpoint], 32, "No space left on device");
     sandbox.ok(&["checkpoint", "a", &sandbox.path("image")]);
     sandbox.mount("a", &options);

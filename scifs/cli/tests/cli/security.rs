@@ -109,7 +109,8 @@ fn the_control_socket_refuses_other_users_whatever_its_mode() {
 #[test]
 fn set_id_bits_and_devices_require_an_explicit_option() {
     let sandbox = Sandbox::new("suid");
-    let (nosuid, nodev) = (StatVfsMountFlags::NOSUID, StatVfsMountFlags::NODEV);
+    let nosuid = StatVfsMountFlags::NOSUID;
+    let nodev = StatVfsMountFlags::NODEV;
     for (name, options, expected) in [
         ("ant", "", nosuid | nodev),
         ("bee", "allow_suid,dev,suid", nodev),
@@ -221,7 +222,8 @@ fn barrier_names_are_scoped_by_user() {
 #[test]
 fn dev_commands_reject_a_directory_prepared_by_another_user() {
     let sandbox = Sandbox::new("dev-foreign");
-    let (dir, victim) = (sandbox.mkdir("tmp/dsm"), sandbox.mkdir("victim"));
+    let dir = sandbox.mkdir("tmp/dsm");
+    let victim = sandbox.mkdir("victim");
     chmod(sandbox.path("tmp"), 0o1777);
     let state = format!("{dir}/.scifs-dev.json");
     fs::write(&state, format!(r#"{{"made_folder":false,"runtime":"{victim}","nodes":[]}}"#)).unwrap();

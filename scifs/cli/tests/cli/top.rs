@@ -49,13 +49,15 @@ fn wait_for_locks(pair: &Pair, expected: &[(&Value, bool, &str, u32)]) {
 #[test]
 fn holders_and_waiters_of_each_kind_of_lock_are_listed_with_node_and_pid() {
     let pair = Pair::new("top-locks");
-    let (holder, waiter) = (hold_flock(&pair.files()[1]), flock(&pair.files()[0]));
+    let holder = hold_flock(&pair.files()[1]);
+    let waiter = flock(&pair.files()[0]);
     let lock = json!({ "type": "flock", "exclusive": true });
     wait_for_locks(&pair, &[(&lock, false, "bee", holder.pid()), (&lock, true, "ant", waiter.pid())]);
     drop((waiter, holder));
 
     let [mut ant, mut bee] = pair.programs();
-    let (ant_pid, bee_pid) = (ant.pid(), bee.pid());
+    let ant_pid = ant.pid();
+    let bee_pid = bee.pid();
     let at = ant.number(&format!("map {} {PROT_READ_WRITE}", pair.files()[0]));
     assert_eq!(bee.number(&format!("map {} {PROT_READ_WRITE}", pair.files()[1])), at);
     ant.call(&format!("lock {} 100 {LOCK_READ}", at + 50));
@@ -103,7 +105,8 @@ fn faults_traffic_and_hot_files_of_other_nodes_are_reported() {
             })
         })
     });
-    let (bee, hot) = (&report["nodes"][1], &report["hot_files"][0]);
+    let bee = &report["nodes"][1];
+    let hot = &report["hot_files"][0];
     let number = |value: &Value| value.as_f64().unwrap_or_else(|| panic!("{report:#}"));
     // Each fault brings a page, although it may be counted in the next sample.
     let faults = number(&bee["activity"]["remote_faults_per_second"]);
@@ -213,7 +216,9 @@ fn screen_follows_paused_nodes_and_is_restored_on_exit() {
     let pause = |node, expected: &[&str]| {
         let daemon = sandbox.pid(node).unwrap();
         signal(daemon, Signal::STOP);
-        expected.iter().for_each(|words| tmux.wait_for(words));
+        for words in expected.iter() {
+            tmux.wait_for(words);
+        }
         signal(daemon, Signal::CONT);
         tmux.wait_for("HEALTHY");
     };

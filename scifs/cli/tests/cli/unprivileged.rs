@@ -56,7 +56,9 @@ fn system_calls_on_inaccessible_pages_fail_without_changing_them() {
     let ([local, remote], line) = (pair.files(), opted_in(&pair.sandbox));
     let [mut user, mut neighbor, mut other] =
         [AS_NOBODY, "", ""].map(|prefix| Driver::start(command(&format!("{prefix} {line}"))));
-    let (here, near, there) = (user.mmap_fast(&local), neighbor.mmap_fast(&local), other.mmap_fast(&remote));
+    let here = user.mmap_fast(&local);
+    let near = neighbor.mmap_fast(&local);
+    let there = other.mmap_fast(&remote);
     for _generation in 0..2 {
         // The page is on another node.
         other.call(&format!("store {there} 5"));
@@ -96,7 +98,8 @@ struct OwnCluster {
 impl OwnCluster {
     fn new(test: &str) -> Self {
         let sandbox = Sandbox::new(test);
-        let (driver, dir) = (opted_in(&sandbox), sandbox.dir.display());
+        let driver = opted_in(&sandbox);
+        let dir = sandbox.dir.display();
         let mut shell = command("unshare --mount sh -ec");
         shell.current_dir(&sandbox.dir).env("SCIFS_RUNTIME_DIR", sandbox.runtime()).arg(format!(
             "umount -alc -t fuse.scifs 2>/dev/null || true

@@ -22,7 +22,8 @@ fn pattern(seed: usize, count: usize) -> Vec<u8> {
 #[test]
 fn appends_are_immediately_visible_on_other_nodes() {
     let cluster = Cluster::new(3);
-    let (mut log, mut expected) = (open_append(cluster.path(0, "log")), Vec::new());
+    let mut log = open_append(cluster.path(0, "log"));
+    let mut expected = Vec::new();
     for round in 0..120 {
         let data = pattern(round, 1 + round * 97 % 9000);
         log.write_all(&data).unwrap();
@@ -59,7 +60,9 @@ fn appended_data_survives_the_writers_unmount() {
     let mut cluster = Cluster::new(2);
     let expected = {
         let mut log = open_append(cluster.path(1, "log"));
-        (0..50).for_each(|round| log.write_all(&pattern(round, 1000)).unwrap());
+        for round in 0..50 {
+            log.write_all(&pattern(round, 1000)).unwrap();
+        }
         (0..50).flat_map(|round| pattern(round, 1000)).collect::<Vec<u8>>()
     };
     assert!(cluster.unmount(1));
@@ -70,9 +73,13 @@ fn appended_data_survives_the_writers_unmount() {
 fn file_keeps_its_synced_size_when_the_delegation_holder_dies() {
     let mut cluster = Cluster::with_options(3, "memory=64M,failure_timeout_ms=1500");
     let mut log = open_append(cluster.path(2, "log"));
-    (0..20).for_each(|round| log.write_all(&pattern(round, 1000)).unwrap());
+    for round in 0..20 {
+        log.write_all(&pattern(round, 1000)).unwrap();
+    }
     log.sync_all().unwrap();
-    (0..20).for_each(|round| log.write_all(&pattern(round, 1000)).unwrap());
+    for round in 0..20 {
+        log.write_all(&pattern(round, 1000)).unwrap();
+    }
     cluster.kill(2);
     let length = fs::metadata(cluster.path(0, "log")).unwrap().len();
     assert!((20_000..=40_000).contains(&length), "{length}");
@@ -139,9 +146,11 @@ impl ModelTest<'_> {
                 self.model.resize(new, 0);
             }
             9 if length > 0 => {
-                let (from, to) = (self.random(length), self.random(length) + 1);
+                let from = self.random(length);
+                let to = self.random(length) + 1;
                 if from < to {
-                    let (at, count) = (from as u64, (to - from) as u64);
+                    let at = from as u64;
+                    let count = (to - from) as u64;
                     fallocate(&file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, at, count)
                         .unwrap();
                     self.model[from..to].fill(0);
@@ -154,7 +163,8 @@ impl ModelTest<'_> {
             }
             11 => file.sync_all().unwrap(),
             12 => {
-                let (at, mut rest) = (length.saturating_sub(100), [0; 300]);
+                let at = length.saturating_sub(100);
+                let mut rest = [0; 300];
                 let read = file.read_at(&mut rest, at as u64).unwrap();
                 assert_eq!(rest[..read], self.model[at..]);
             }
@@ -195,7 +205,9 @@ fn truncate_is_not_undone_by_a_late_size_extension() {
             let remote = cluster.path(1, name);
             let writer = scope.spawn(move || {
                 for _ in 0..scios::sample_size(150, 600) {
-                    (0..4).for_each(|n| file.write_all_at(&[1; 5000], n * 5000).unwrap());
+                    for n in 0..4 {
+                        file.write_all_at(&[1; 5000], n * 5000).unwrap();
+                    }
                     file.set_len(7000).unwrap();
                     assert_eq!(file.metadata().unwrap().len(), 7000);
                     assert_eq!(file.seek(SeekFrom::End(0)).unwrap(), 7000);

@@ -31,7 +31,8 @@ fn wait_for_reply(process: &mut Process, command: &str, expected: &Reply) {
 #[test]
 fn control_file_exists_in_every_directory_and_cannot_be_changed() {
     let cluster = Cluster::new(1);
-    let (directory, file) = (cluster.path(0, "directory"), cluster.path(0, "file"));
+    let directory = cluster.path(0, "directory");
+    let file = cluster.path(0, "file");
     fs::create_dir(&directory).unwrap();
     fs::write(&file, "data").unwrap();
     let control = directory.join(CONTROL_NAME);

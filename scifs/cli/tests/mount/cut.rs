@@ -81,7 +81,9 @@ impl Image {
 
     fn assert_equals(&self, files: &BTreeMap<String, Vec<u8>>) {
         assert!(self.entries().keys().eq(files.keys()), "{:?}", self.entries().keys());
-        files.iter().for_each(|(name, contents)| assert!(self.read(name) == *contents, "{name} differs"));
+        for (name, contents) in files.iter() {
+            assert!(self.read(name) == *contents, "{name} differs");
+        }
     }
 }
 
@@ -173,7 +175,8 @@ fn assert_relay_is_cut_consistently(consistency: &str) {
 
         let logs = [0, 1, 2].map(|node| image.words(&format!("log{node}")));
         let logged = logs.iter().map(Vec::len).sum::<usize>() as u64;
-        let (data, flag) = (image.words("data"), image.words("flag")[0]);
+        let data = image.words("data");
+        let flag = image.words("flag")[0];
         let stored = *data.iter().max().unwrap();
         let turn = image.entries().keys().find_map(|name| name.strip_prefix("turn-")?.parse().ok()).unwrap();
         let steps = [stored, logged, turn, flag];
@@ -207,7 +210,8 @@ fn cut_contains_a_prefix_of_the_stores_to_pages_that_keep_moving() {
         process
     };
     let _processes = [0, 1].map(start);
-    let (mut image, mut cuts) = (Image::default(), 0);
+    let mut image = Image::default();
+    let mut cuts = 0;
     wait_for("enough cuts and sweeps", || {
         image.update(&source(&cluster, cuts / 4 % 2));
         let words = image.words("file");
@@ -225,9 +229,9 @@ fn changes_during_a_cut_appear_only_in_the_next() {
     let cluster = Cluster::new(3);
     add_ballast(&cluster, 3);
     let names = ["written", "mapped", "shared", "lazy", "truncated", "punched", "deleted"];
-    names
-        .iter()
-        .for_each(|name| create(&cluster, name, 1024, if *name == "lazy" { "lazy" } else { "strict" }));
+    for name in names.iter() {
+        create(&cluster, name, 1024, if *name == "lazy" { "lazy" } else { "strict" });
+    }
     let mut writer = spawn(&cluster, 1, None, &["written", "truncated", "punched", "deleted"], 0);
     for name in ["written", "truncated", "punched", "deleted"] {
         writer.run(&format!("fill {name} 0 600 1"));
@@ -245,7 +249,8 @@ fn changes_during_a_cut_appear_only_in_the_next() {
     store_all(1);
     let before = read_files(&cluster, 1);
 
-    let (source, mut image) = (source(&cluster, 0), Image::default());
+    let source = source(&cluster, 0);
+    let mut image = Image::default();
     let opened = image.open(&source);
     store_all(2);
     writer.run("fill written 0 300 2");
@@ -279,9 +284,12 @@ fn cut_keeps_spilled_pages_that_change_while_it_is_read() {
     }
     let before = read_files(&cluster, 0);
     // Only these pages are in memory now.
-    (0..2).for_each(|_| drop(writer.run("check filler 0 6000 1")));
+    for _ in 0..2 {
+        drop(writer.run("check filler 0 6000 1"));
+    }
 
-    let (source, mut image) = (source(&cluster, 0), Image::default());
+    let source = source(&cluster, 0);
+    let mut image = Image::default();
     let opened = image.open(&source);
     writer.run("fill written 0 64 2");
     writer.run("truncate truncated 0");
@@ -299,7 +307,9 @@ fn cut_omits_holes_and_covers_more_extents_than_one_message() {
     let cluster = Cluster::new(2);
     let file = cluster.open(1, "sparse");
     file.set_len(1 << 40).unwrap();
-    (0..EXTENTS).for_each(|extent| file.write_all_at(&extent.to_le_bytes(), extent << 21).unwrap());
+    for extent in 0..EXTENTS {
+        file.write_all_at(&extent.to_le_bytes(), extent << 21).unwrap();
+    }
     let mut image = Image::default();
     assert_eq!(image.update(&source(&cluster, 0)), (false, EXTENTS as usize));
     assert!(image.pages.iter().all(|((.., page), data)| data[..4] == (page / 512).to_le_bytes()));
@@ -310,7 +320,8 @@ fn cut_omits_holes_and_covers_more_extents_than_one_message() {
 fn abandoned_cuts_block_no_later_one_and_lose_no_changes() {
     let mut cluster = Cluster::new(2);
     add_ballast(&cluster, 2);
-    let (coordinator, mut image) = (source(&cluster, 0), Image::default());
+    let coordinator = source(&cluster, 0);
+    let mut image = Image::default();
     image.update(&coordinator);
     for round in 0..10 {
         cluster.open(1, "ballast1").write_all_at(&[9; PAGE], round * PAGE as u64).unwrap();
@@ -416,7 +427,8 @@ fn cut_needs_little_memory_while_it_is_read_faster_than_the_file_changes() {
 fn user_cannot_cut_files_that_they_cannot_read() {
     const NOBODY: u32 = 65534;
     let sandbox = Sandbox::new("cut-denied");
-    let (home, secret) = (sandbox.mkdir("home"), sandbox.path("secret"));
+    let home = sandbox.mkdir("home");
+    let secret = sandbox.path("secret");
     for (path, owner) in [(&secret, 0), (&format!("{home}/secret"), NOBODY)] {
         fs::write(path, [7; 32]).unwrap();
         fs::set_permissions(path, Permissions::from_mode(0o600)).unwrap();
@@ -440,7 +452,8 @@ fn user_cannot_cut_files_that_they_cannot_read() {
     let source = RemoteSource::new(format!("{home}/own.sock"));
     wait_for("the node", || source.open(None).ok());
 
-    let (directory, file) = (format!("{root}/dir"), format!("{root}/dir/file"));
+    let directory = format!("{root}/dir");
+    let file = format!("{root}/dir/file");
     fs::create_dir(&directory).unwrap();
     fs::write(&file, "private").unwrap();
     chown(&file, None, Some(NOBODY)).unwrap();

@@ -58,7 +58,9 @@ fn fenced_processes_keep_their_stores_and_can_be_killed() {
     let mut bystander = cluster.spawn(0);
     bystander.open("map");
     cluster.signal(0, Signal::STOP);
-    fenced.iter().for_each(|(_, pid)| wait_until_suspended(pid));
+    for (_, pid) in fenced.iter() {
+        wait_until_suspended(pid);
+    }
     wait_until_suspended(&victim_pid);
     assert!(victim.kill());
     bystander.run("pid");

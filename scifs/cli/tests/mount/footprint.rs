@@ -51,7 +51,8 @@ fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
 }
 
 fn assert_within_budget(cluster: &Cluster, node: usize) {
-    let (used, budget) = (used_bytes(cluster, node), reported(cluster, node, "budget_bytes"));
+    let used = used_bytes(cluster, node);
+    let budget = reported(cluster, node, "budget_bytes");
     assert!(used <= budget, "node {node} uses {used} of {budget} bytes");
     let resident = resident_bytes(cluster, node);
     assert!(resident <= used + OVERHEAD_BYTES_MAX, "node {node}: {resident} bytes resident, {used} reported");
@@ -97,11 +98,13 @@ fn status_accounts_for_small_files_and_they_hold_no_descriptors() {
     let files = sample_size(2000, 100_000);
     let cluster = Cluster::with_options(3, "memory=1G");
     let before = [0, 1, 2].map(|node| resident_bytes(&cluster, node));
-    (0..files).for_each(|number| write(&cluster, 0, number).unwrap());
+    for number in 0..files {
+        write(&cluster, 0, number).unwrap();
+    }
     check(&cluster, 1, files);
     for (node, before) in before.into_iter().enumerate() {
-        let (grown, used) =
-            (resident_bytes(&cluster, node).saturating_sub(before), used_bytes(&cluster, node));
+        let grown = resident_bytes(&cluster, node).saturating_sub(before);
+        let used = used_bytes(&cluster, node);
         assert!(grown <= used + 12 * MIB, "node {node} grew by {grown} bytes and reports {used}");
         assert!(descriptors(&cluster, node) <= DESCRIPTORS_MAX, "node {node}");
         assert!(reported(&cluster, node, "metadata_bytes") >= 500 * files as u64, "node {node}");
@@ -114,7 +117,8 @@ fn status_accounts_for_small_files_and_they_hold_no_descriptors() {
 fn status_accounts_for_the_page_metadata_of_a_large_file() {
     let bytes = sample_size(32, 900) * MIB;
     let cluster = Cluster::with_options(1, "memory=1G");
-    let (file, block) = (cluster.open(0, "large"), vec![7; MIB as usize]);
+    let file = cluster.open(0, "large");
+    let block = vec![7; MIB as usize];
     (0..bytes).step_by(block.len()).for_each(|offset| file.write_all_at(&block, offset).unwrap());
     drop(file);
     assert!((bytes / 50..bytes / 20).contains(&reported(&cluster, 0, "metadata_bytes")));
@@ -140,7 +144,8 @@ fn small_files_fill_a_node_without_loss_until_they_are_deleted() {
 #[test]
 fn namespace_never_outgrows_the_smallest_member() {
     let mut cluster = Cluster::with_options(1, "memory=16M");
-    let (filler, block) = (cluster.open(0, "filler"), vec![7; 1 << 16]);
+    let filler = cluster.open(0, "filler");
+    let block = vec![7; 1 << 16];
     let blocks = create_until_full(|number| filler.write_all_at(&block, (number * block.len()) as u64));
     drop(filler);
     cluster.set_options("memory=256M");
@@ -159,7 +164,8 @@ fn namespace_never_outgrows_the_smallest_member() {
 #[test]
 fn files_release_their_descriptor_after_leaving_the_fast_path() {
     let cluster = Cluster::new(1);
-    let (mut process, files) = (cluster.spawn(0), 2 * DESCRIPTORS_MAX);
+    let mut process = cluster.spawn(0);
+    let files = 2 * DESCRIPTORS_MAX;
     for number in 0..files {
         process.open(&number.to_string());
         for command in ["truncate # 4096", "share # 1", "store # 0 #", "unmap # 0 1", "close #"] {

@@ -25,7 +25,8 @@ fn start_processes(cluster: &Cluster, nodes: &[usize]) -> Vec<Process> {
 /// Notifies until `count` waiters have been woken. A new waiter cannot be woken until it has checked the
 /// value.
 fn wake(process: &mut Process, offset: usize, count: u32) {
-    let (deadline, mut remaining) = (Instant::now() + TIMEOUT, count);
+    let deadline = Instant::now() + TIMEOUT;
+    let mut remaining = count;
     while remaining > 0 {
         assert!(Instant::now() < deadline, "{remaining} of {count} waiters were not woken");
         remaining -= process.run(&format!("notify file {offset} {remaining}")).parse::<u32>().unwrap();

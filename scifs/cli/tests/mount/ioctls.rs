@@ -35,7 +35,9 @@ fn prefetch_transfers_pages_before_they_are_accessed() {
     const PAGES: u64 = 5_000;
     let cluster = Cluster::new(2);
     let mut both = [cluster.spawn(0), cluster.spawn(1)];
-    both.iter_mut().for_each(|process| process.open("file"));
+    for process in both.iter_mut() {
+        process.open("file");
+    }
     both[0].run(&format!("truncate file {}", PAGES * 4096));
     both[0].run(&format!("fill file 0 {PAGES} 7"));
     let before = info_field(&mut both[1], "file", "received");
@@ -59,7 +61,8 @@ fn prefetch_transfers_pages_before_they_are_accessed() {
 /// Returns two nodes and a process on the first, which has opened a file that the second has written.
 fn with_remote_pages(options: &str, pages: u64) -> (Cluster, Process) {
     let cluster = Cluster::with_options(2, options);
-    let (mut reader, mut writer) = (cluster.spawn(0), cluster.spawn(1));
+    let mut reader = cluster.spawn(0);
+    let mut writer = cluster.spawn(1);
     writer.open("file");
     writer.run(&format!("fill file 0 {pages} 7"));
     writer.run("close file");
@@ -90,7 +93,8 @@ fn blocked_prefetch_is_interruptible_and_reports_lost_pages() {
 #[test]
 fn pin_needs_read_access_and_pages_within_the_file() {
     let cluster = Cluster::with_options(2, "memory=128M,consistency=lazy");
-    let (mut reader, mut writer) = (cluster.spawn(0), cluster.spawn(1));
+    let mut reader = cluster.spawn(0);
+    let mut writer = cluster.spawn(1);
     writer.open("file");
     writer.open_as("file", "w");
     reader.open_as("file", "r");
@@ -111,7 +115,8 @@ fn pin_needs_read_access_and_pages_within_the_file() {
 #[test]
 fn release_fails_if_the_stores_cannot_reach_their_home() {
     let cluster = Cluster::with_options(2, "memory=128M,consistency=lazy,failure_timeout_ms=1000");
-    let (mut home, mut writer) = (cluster.spawn(0), cluster.spawn(1));
+    let mut home = cluster.spawn(0);
+    let mut writer = cluster.spawn(1);
     for name in ["earlier", "file"] {
         home.open(name);
         home.run(&format!("fill {name} 0 1 7"));

@@ -93,7 +93,9 @@ fn flock_is_available_immediately_after_close() {
 fn request_closing_a_two_file_cycle_gets_edeadlk() {
     let cluster = Cluster::new(2);
     let mut both = start_processes(&cluster, &[0, 1], "a");
-    both.iter_mut().for_each(|process| process.open("b"));
+    for process in both.iter_mut() {
+        process.open("b");
+    }
     both[0].run("lock a posix try write 0 1");
     both[1].run("lock b posix try write 0 1");
     enqueue(&cluster, 0, &mut both[0], "lock b posix wait write 0 1");

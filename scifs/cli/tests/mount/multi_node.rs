@@ -29,9 +29,11 @@ fn namespace_and_data_changes_are_visible_on_all_nodes() {
 #[test]
 fn stores_to_one_page_are_coherent_across_nodes() {
     let cluster = Cluster::new(2);
-    let (a, b) = (cluster.open(0, "file"), cluster.open(1, "file"));
+    let a = cluster.open(0, "file");
+    let b = cluster.open(1, "file");
     a.set_len(4 * PAGE as u64).unwrap();
-    let (local, remote) = (Map::new(&a, 4 * PAGE), Map::new(&b, 4 * PAGE));
+    let local = Map::new(&a, 4 * PAGE);
+    let remote = Map::new(&b, 4 * PAGE);
     for round in 0..50_u32 {
         local.store(PAGE + 8, &round.to_ne_bytes());
         assert_eq!(remote.load(PAGE + 8, 4), round.to_ne_bytes());
@@ -62,7 +64,8 @@ fn atomic_increments_from_three_nodes_are_not_lost() {
 #[test]
 fn read_and_write_are_coherent_with_a_remote_mapping() {
     let cluster = Cluster::new(2);
-    let (a, b) = (cluster.open(0, "file"), cluster.open(1, "file"));
+    let a = cluster.open(0, "file");
+    let b = cluster.open(1, "file");
     a.set_len(PAGE as u64).unwrap();
     let remote = Map::new(&b, PAGE);
     for round in 0..20_u32 {
@@ -78,9 +81,11 @@ fn read_and_write_are_coherent_with_a_remote_mapping() {
 #[test]
 fn truncate_and_extend_apply_to_remote_mappings() {
     let cluster = Cluster::new(2);
-    let (a, b) = (cluster.open(0, "file"), cluster.open(1, "file"));
+    let a = cluster.open(0, "file");
+    let b = cluster.open(1, "file");
     a.set_len(4 * PAGE as u64).unwrap();
-    let (local, remote) = (Map::new(&a, 4 * PAGE), Map::new(&b, 4 * PAGE));
+    let local = Map::new(&a, 4 * PAGE);
+    let remote = Map::new(&b, 4 * PAGE);
     local.store(100, &[1; 100]);
     remote.store(3 * PAGE, &[2; 100]);
     a.set_len(150).unwrap();
@@ -97,7 +102,8 @@ fn truncate_and_extend_apply_to_remote_mappings() {
 #[test]
 fn an_unlinked_file_lives_while_any_node_has_it_open() {
     let cluster = Cluster::new(2);
-    let (a, b) = (cluster.open(0, "file"), cluster.open(1, "file"));
+    let a = cluster.open(0, "file");
+    let b = cluster.open(1, "file");
     a.write_all_at(b"still here", 0).unwrap();
     fs::remove_file(cluster.path(0, "file")).unwrap();
     drop(a);
@@ -115,7 +121,9 @@ fn concurrent_appends_are_atomic() {
             let path = cluster.path(node, "log");
             scope.spawn(move || {
                 let mut log = OpenOptions::new().append(true).create(true).open(path).unwrap();
-                (0..50).for_each(|line| log.write_all(format!("{node} {line:04}\n").as_bytes()).unwrap());
+                for line in 0..50 {
+                    log.write_all(format!("{node} {line:04}\n").as_bytes()).unwrap();
+                }
             });
         }
     });
@@ -130,7 +138,8 @@ fn concurrent_appends_are_atomic() {
 #[test]
 fn flock_excludes_other_nodes_and_is_handed_off() {
     let cluster = Cluster::new(2);
-    let (a, b) = (cluster.open(0, "file"), cluster.open(1, "file"));
+    let a = cluster.open(0, "file");
+    let b = cluster.open(1, "file");
     flock(&a, FlockOperation::LockExclusive).unwrap();
     assert!(flock(&b, FlockOperation::NonBlockingLockExclusive).is_err());
     std::thread::scope(|scope| {

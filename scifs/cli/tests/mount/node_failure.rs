@@ -121,7 +121,9 @@ fn expelled_node_returns_its_pages_unless_they_were_replaced() {
     }
     // Only the victim has this file open, so it extends it without telling the cluster.
     victim.open("appended");
-    (0..8).for_each(|page| drop(victim.run(&format!("fill appended {page} 1 1"))));
+    for page in 0..8 {
+        drop(victim.run(&format!("fill appended {page} 1 1")));
+    }
 
     cluster.signal(2, Signal::STOP);
     // This completes when the victim has been expelled.
@@ -170,7 +172,9 @@ fn pages_return_although_another_node_has_crashed_meanwhile() {
 fn failed_accesses_do_not_damage_the_data_of_expelled_nodes() {
     let cluster = Cluster::with_options(5, OPTIONS);
     let [mut other, mut holder, mut home] = [0, 3, 4].map(|node| cluster.spawn(node));
-    [&mut home, &mut holder, &mut other].into_iter().for_each(|process| process.open("file"));
+    for process in [&mut home, &mut holder, &mut other] {
+        process.open("file");
+    }
     home.run("pwrite file 4 14");
     holder.run("pwrite file 3 13");
     // The truncation publishes a size within a page. The append is not published.
@@ -201,7 +205,9 @@ fn failed_accesses_do_not_damage_the_data_of_expelled_nodes() {
 fn pages_lost_with_a_stopped_node_can_be_overwritten() {
     let cluster = Cluster::with_options(3, OPTIONS);
     let mut all = start_processes(&cluster, 3);
-    (0..4).for_each(|page| drop(all[2].run(&format!("store file {page} 22"))));
+    for page in 0..4 {
+        drop(all[2].run(&format!("store file {page} 22")));
+    }
     all[2].run("flock file exclusive try");
     let mut sharer = cluster.spawn(2);
     sharer.open("file");
@@ -300,7 +306,9 @@ fn node_without_quorum_blocks_until_its_peers_return() {
     // The blocked load succeeds, or raises SIGBUS if a node was expelled.
     let outcome = all[2].recv(TIMEOUT);
     assert!([value(11), Reply::Killed(7)].contains(&outcome), "{outcome:?}");
-    (0..3).for_each(|node| wait_until_rejoined(&cluster, node));
+    for node in 0..3 {
+        wait_until_rejoined(&cluster, node);
+    }
     let mut fresh = start_processes(&cluster, 3);
     fresh[0].run("store file 1 100");
     assert_eq!(fresh[1].run("load file 1"), "100");

@@ -59,7 +59,8 @@ fn file_larger_than_one_node_spills_to_other_nodes() {
 fn slow_writer_spills_to_other_nodes() {
     let cluster = Cluster::with_options(2, "memory=256M");
     let mut writer = start_process(&cluster, 0, "file");
-    let (step, steps) = (1024, 92);
+    let step = 1024;
+    let steps = 92;
     set_size(&mut writer, "file", step * steps);
     for number in 0..steps {
         assert_eq!(
@@ -281,7 +282,9 @@ fn allocated_pages_can_be_written_from_any_node_of_a_full_cluster() {
     allocate(&cluster, 0, "reserved", FallocateFlags::empty(), pages).unwrap();
     allocate(&cluster, 1, "appended", FallocateFlags::KEEP_SIZE, 300).unwrap();
     assert_eq!(processes[2].try_run("check reserved 0 8 1"), value(8));
-    processes.iter_mut().for_each(|process| process.open("filler"));
+    for process in processes.iter_mut() {
+        process.open("filler");
+    }
     set_size(&mut processes[0], "filler", 4 * NODE_PAGES);
     let filled = processes.iter_mut().fold(0, |filled, process| filled + fill_up(process, filled));
     assert!(filled + pages < 3 * NODE_PAGES, "{filled} pages were written besides the allocated ones");
@@ -316,7 +319,8 @@ fn overwriting_whole_pages_does_not_fetch_them() {
     let mut expected = vec![1; 600 * PAGE];
     std::fs::write(cluster.path(0, "file"), &expected).unwrap();
     cluster.open(2, "file").read_exact_at(&mut [0; 8 * PAGE], 0).unwrap();
-    let (file, single_pages) = (cluster.open(1, "file"), (0..40).map(|page| (page * PAGE, PAGE)));
+    let file = cluster.open(1, "file");
+    let single_pages = (0..40).map(|page| (page * PAGE, PAGE));
     for (offset, bytes) in single_pages.chain([(40 * PAGE, 200 * PAGE), (400 * PAGE + 1, 100 * PAGE)]) {
         file.write_all_at(&vec![2; bytes], offset as u64).unwrap();
         expected[offset..offset + bytes].fill(2);

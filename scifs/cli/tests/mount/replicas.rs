@@ -91,7 +91,8 @@ fn losing_all_replicas_gives_errors_until_the_file_is_overwritten() {
     cluster.kill(4);
     cluster.kill(3);
     wait_for_state(&cluster, 0, 3, 1);
-    let (file, mut lost) = (cluster.open(0, "file"), 0);
+    let file = cluster.open(0, "file");
+    let mut lost = 0;
     for (at, expected) in data.chunks(MIB).enumerate() {
         let mut found = vec![0; expected.len()];
         match file.read_exact_at(&mut found, (at * MIB) as u64) {

@@ -21,7 +21,9 @@ fn cluster(options: &str) -> Cluster {
 fn start(cluster: &Cluster, node: usize, commands: &[&str]) -> Process {
     let mut process = cluster.spawn(node);
     process.open("file");
-    commands.iter().for_each(|command| drop(process.run(command)));
+    for command in commands.iter() {
+        drop(process.run(command));
+    }
     process
 }
 
@@ -34,7 +36,8 @@ fn start_writer(cluster: &Cluster) -> Process {
 /// Waits until some nodes serve in a view that has no other member.
 fn wait_for_members(cluster: &Cluster, nodes: &[usize]) {
     for node in nodes {
-        let (mut process, expected) = (cluster.spawn(*node), format!("nodes={} ", nodes.len()));
+        let mut process = cluster.spawn(*node);
+        let expected = format!("nodes={} ", nodes.len());
         let open = format!("open control {} r", cluster.path(*node, CONTROL_NAME).display());
         wait_for("the node to serve", || (process.try_run(&open) != EIO).then_some(()));
         wait_for("the view to change", || {
@@ -125,7 +128,9 @@ fn accesses_that_wait_for_the_failed_node_never_see_the_restored_page() {
     writer.run("pwrite file 1 21");
     cluster.kill(VICTIM);
     for processes in &mut readers {
-        processes.iter_mut().zip(accesses).for_each(|(process, (_, access))| process.send(access));
+        for (process, (_, access)) in processes.iter_mut().zip(accesses) {
+            process.send(access);
+        }
     }
     for processes in &mut readers {
         assert_eq!(processes.each_mut().map(|process| process.recv(TIMEOUT)), [EIO, SIGBUS, SIGBUS]);
@@ -263,7 +268,9 @@ fn sqlite_keeps_every_acknowledged_commit_when_its_node_dies() {
         }
         let mut writer = cluster.spawn(VICTIM);
         writer.send(&format!("sqlite_write {} {journal}", cluster.path(VICTIM, "db").display()));
-        (1..=30).for_each(|commit| assert_eq!(writer.recv(TIMEOUT), value(commit)));
+        for commit in 1..=30 {
+            assert_eq!(writer.recv(TIMEOUT), value(commit));
+        }
         cluster.kill(VICTIM);
         let acked =
             30 + std::iter::from_fn(|| matches!(writer.recv(TIMEOUT), Reply::Ok(_)).then_some(())).count();

@@ -98,14 +98,16 @@ fn sort_of_three_times_the_memory_of_a_node_verifies() {
 
 #[test]
 fn sort_of_twice_the_memory_of_the_cluster_verifies() {
-    let (sandbox, mib) = (Sandbox::new("sort-spill"), scios::sample_size(16, 512));
+    let sandbox = Sandbox::new("sort-spill");
+    let mib = scios::sample_size(16, 512);
     let cluster = Cluster::with_options(2, &format!("memory={mib}M,spill={}", sandbox.mkdir("spill")));
     sort(&sandbox, cluster.mountpoint(0).to_str().unwrap(), 4 * mib);
 }
 
 #[test]
 fn spilled_pages_are_coherent_on_all_paths_and_nodes() {
-    let (sandbox, pages) = (Sandbox::new("spill-paths"), 3 * NODE_PAGES);
+    let sandbox = Sandbox::new("spill-paths");
+    let pages = 3 * NODE_PAGES;
     let cluster = start(2, &sandbox.mkdir("spill"), "");
     drop(create(&cluster, 0, "file", pages));
     assert!(spilled_pages(&cluster, 0) + spilled_pages(&cluster, 1) > NODE_PAGES);
@@ -121,7 +123,8 @@ fn spilled_pages_are_coherent_on_all_paths_and_nodes() {
 
 #[test]
 fn lazy_writes_reach_spilled_copies() {
-    let (sandbox, pages) = (Sandbox::new("spill-lazy"), 3 * NODE_PAGES);
+    let sandbox = Sandbox::new("spill-lazy");
+    let pages = 3 * NODE_PAGES;
     let cluster = start(2, &sandbox.mkdir("spill"), "consistency=lazy");
     drop(create(&cluster, 1, "ballast", pages));
     wait_for("node 0 to learn that node 1 is full", || {
@@ -146,7 +149,8 @@ fn lazy_writes_reach_spilled_copies() {
 
 #[test]
 fn a_donor_spills_for_a_node_without_a_disk() {
-    let (sandbox, mib) = (Sandbox::new("spill-donor"), 48);
+    let sandbox = Sandbox::new("spill-donor");
+    let mib = 48;
     let mountpoint = sandbox.mount("ant", "memory=16M");
     let options = format!("name=bee,{NODE_OPTIONS},memory=16M,spill={}", sandbox.mkdir("spill"));
     let mut donor = sandbox.command(&["node", &sandbox.address("ant"), "-o", &options]);
@@ -171,7 +175,8 @@ fn a_full_disk_gives_enospc_and_loses_nothing() {
     let sandbox = Sandbox::new("spill-full");
     let disk = sandbox.disk("size=24M");
     let cluster = start(2, &disk, "");
-    let (mut writer, pages) = (open(&cluster, 0, "file"), 8 * NODE_PAGES);
+    let mut writer = open(&cluster, 0, "file");
+    let pages = 8 * NODE_PAGES;
     writer.run(&format!("truncate file {}", pages * PAGE));
     let reply = writer.run(&format!("fill file 0 {pages} 1"));
     let filled: usize = reply.strip_suffix(" errno 28").unwrap_or_else(|| panic!("{reply}")).parse().unwrap();
@@ -179,7 +184,9 @@ fn a_full_disk_gives_enospc_and_loses_nothing() {
     let mut victim = open(&cluster, 1, "file");
     victim.run(&format!("map file {pages}"));
     assert_eq!(victim.try_run(&format!("store_all file {filled} {} 1", pages - filled)), SIGBUS);
-    (0..2).for_each(|node| check(&cluster, node, "file", filled, 1));
+    for node in 0..2 {
+        check(&cluster, node, "file", filled, 1);
+    }
 
     let disk_used = || rustix::fs::statvfs(&disk).map(|fs| (fs.f_blocks - fs.f_bfree) * fs.f_frsize).unwrap();
     writer.run(&format!("truncate file {}", NODE_PAGES * PAGE));
@@ -189,13 +196,16 @@ fn a_full_disk_gives_enospc_and_loses_nothing() {
     check(&cluster, 1, "file", NODE_PAGES, 1);
     check(&cluster, 0, "other", NODE_PAGES, 2);
     drop((writer, other));
-    ["file", "other"].into_iter().for_each(|name| fs::remove_file(cluster.path(0, name)).unwrap());
+    for name in ["file", "other"] {
+        fs::remove_file(cluster.path(0, name)).unwrap();
+    }
     wait_for("the disk to be freed", || (disk_used() == 0).then_some(()));
 }
 
 #[test]
 fn damaged_blocks_give_errors_until_their_pages_are_overwritten() {
-    let (sandbox, pages) = (Sandbox::new("spill-damage"), 2 * NODE_PAGES);
+    let sandbox = Sandbox::new("spill-damage");
+    let pages = 2 * NODE_PAGES;
     let dir = sandbox.mkdir("spill");
     let mut cluster = start(1, &dir, "");
     let mut process = create(&cluster, 0, "file", pages);
@@ -204,7 +214,9 @@ fn damaged_blocks_give_errors_until_their_pages_are_overwritten() {
     assert_eq!((metadata.mode() & 0o777, metadata.nlink()), (0o600, 0));
     // The first pages were the coldest. Some get a wrong byte, and the others become unreadable.
     let spill = File::options().write(true).open(path).unwrap();
-    (0..8).for_each(|slot| spill.write_all_at(b"wrong", slot * PAGE as u64 + 77).unwrap());
+    for slot in 0..8 {
+        spill.write_all_at(b"wrong", slot * PAGE as u64 + 77).unwrap();
+    }
     spill.set_len(2048 * PAGE as u64).unwrap();
     spill.sync_all().unwrap();
     cluster.assert_fails("checkpoint", &[&sandbox.path("image")], "has pages that were lost");
@@ -305,12 +317,14 @@ fn a_checkpoint_repairs_damaged_blocks_from_a_replica() {
 
 #[test]
 fn holes_and_truncation_discard_spilled_pages() {
-    let (sandbox, pages) = (Sandbox::new("spill-holes"), 3 * NODE_PAGES);
+    let sandbox = Sandbox::new("spill-holes");
+    let pages = 3 * NODE_PAGES;
     let cluster = start(1, &sandbox.mkdir("spill"), "");
     // Nothing but its spilled pages keeps the state of this file alive.
     drop(create(&cluster, 0, "idle", 16));
     let mut process = create(&cluster, 0, "file", pages);
-    let (file, before) = (cluster.open(0, "file"), spilled_pages(&cluster, 0));
+    let file = cluster.open(0, "file");
+    let before = spilled_pages(&cluster, 0);
     assert_eq!(file.metadata().unwrap().blocks() as usize * 512, pages * PAGE);
     let stat = sandbox.ok(&["stat", cluster.path(0, "file").to_str().unwrap()]);
     assert!(stat.contains(&format!("exclusive {pages}")), "{stat}");
@@ -331,7 +345,8 @@ fn holes_and_truncation_discard_spilled_pages() {
 
 #[test]
 fn a_leaving_node_hands_over_its_spilled_pages_if_they_fit() {
-    let (sandbox, pages) = (Sandbox::new("spill-leave"), 3 * NODE_PAGES);
+    let sandbox = Sandbox::new("spill-leave");
+    let pages = 3 * NODE_PAGES;
     let dir = sandbox.mkdir("spill");
     let mut cluster = start(1, &dir, "");
     drop(create(&cluster, 0, "file", pages));
@@ -347,10 +362,13 @@ fn a_leaving_node_hands_over_its_spilled_pages_if_they_fit() {
 
 #[test]
 fn an_expelled_node_returns_its_spilled_pages_unless_they_were_replaced() {
-    let (sandbox, pages) = (Sandbox::new("spill-rejoin"), 2 * NODE_PAGES);
+    let sandbox = Sandbox::new("spill-rejoin");
+    let pages = 2 * NODE_PAGES;
     let mut cluster = start(1, &sandbox.mkdir("spill"), "failure_timeout_ms=4000");
     drop(create(&cluster, 0, "file", pages));
-    (0..2).for_each(|_| cluster.add());
+    for _ in 0..2 {
+        cluster.add();
+    }
     wait_for("the voters", || (cluster.status(1)["failures_tolerated"] == 1).then_some(()));
     let mut other = open(&cluster, 1, "file");
     cluster.signal(0, Signal::STOP);
@@ -368,7 +386,8 @@ fn an_expelled_node_returns_its_spilled_pages_unless_they_were_replaced() {
 
 #[test]
 fn spilled_replicas_survive_a_crash_of_the_writer() {
-    let (sandbox, pages) = (Sandbox::new("spill-replicas"), 2 * NODE_PAGES);
+    let sandbox = Sandbox::new("spill-replicas");
+    let pages = 2 * NODE_PAGES;
     let mut cluster = start(3, &sandbox.mkdir("spill"), "replicas=2,failure_timeout_ms=4000");
     let mut writer = create(&cluster, 2, "file", pages);
     writer.run("fsync file");
@@ -383,7 +402,8 @@ fn spilled_replicas_survive_a_crash_of_the_writer() {
 fn a_cluster_restarts_with_more_data_than_memory() {
     let sandbox = Sandbox::new("spill-restart");
     let options = format!("memory=16M,spill={},state={}", sandbox.mkdir("spill"), sandbox.path("state"));
-    let (mountpoint, data) = (sandbox.mount("ant", &options), pattern(1, 40 * MIB));
+    let mountpoint = sandbox.mount("ant", &options);
+    let data = pattern(1, 40 * MIB);
     fs::write(format!("{mountpoint}/file"), &data).unwrap();
     sandbox.ok(&["shutdown", &mountpoint]);
     sandbox.mount("ant", &options);
@@ -393,7 +413,8 @@ fn a_cluster_restarts_with_more_data_than_memory() {
 #[test]
 fn unusable_directories_are_refused() {
     let sandbox = Sandbox::new("spill-bad");
-    let (on_scifs, mountpoint) = (sandbox.mount("ant", ""), sandbox.mkdir("bee"));
+    let on_scifs = sandbox.mount("ant", "");
+    let mountpoint = sandbox.mkdir("bee");
     fs::write(sandbox.path("file"), "").unwrap();
     for (dir, message) in [
         (sandbox.path("missing"), "No such file or directory"),

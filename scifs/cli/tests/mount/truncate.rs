@@ -122,7 +122,9 @@ fn check_serializable(nodes: usize, seed: u64, changes: impl Fn(&mut Rng) -> Vec
         let numbers: Vec<usize> = (0..changes.len()).collect();
         let serializable = permutations(&numbers).into_iter().any(|order| {
             let mut file = before.clone();
-            order.into_iter().for_each(|n| changes[n].apply_to_model(&mut file, clients[n].fill));
+            for n in order {
+                changes[n].apply_to_model(&mut file, clients[n].fill);
+            }
             let right_size = file.len() == size;
             file.resize(EXTENDED_SIZE, 0);
             right_size && file == contents
@@ -170,7 +172,8 @@ fn append_truncate_and_write_are_serializable() {
 #[test]
 fn write_racing_with_truncate_leaves_no_data_beyond_eof() {
     check_serializable(2, 3, |rng| {
-        let (size, at) = (1 + rng.below(INITIAL_SIZE - 1), rng.below(INITIAL_SIZE - 600));
+        let size = 1 + rng.below(INITIAL_SIZE - 1);
+        let at = rng.below(INITIAL_SIZE - 600);
         vec![Change::Resize(size), Change::Write { at, bytes: 1 + rng.below(600) }]
     });
 }
@@ -201,7 +204,9 @@ fn check_growth_is_mappable(from_pages: usize) {
         process.open("file");
         process.send(&format!("follow_growth file {end}"));
     }
-    (from_pages + 1..=end).for_each(|pages| file.set_len((pages * PAGE) as u64).unwrap());
+    for pages in from_pages + 1..=end {
+        file.set_len((pages * PAGE) as u64).unwrap();
+    }
     for process in &mut processes {
         assert_eq!(process.recv(TIMEOUT), value(end));
     }

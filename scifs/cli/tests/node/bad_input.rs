@@ -112,7 +112,8 @@ fn version_mismatch_reports_both_versions() {
     let address = newer.address();
     let options =
         format!("memory=64M,listen=127.0.0.1:0,failure_timeout_ms=4000,secret={secret},join={address}");
-    let (local, remote) = (PROTOCOL_VERSION.to_string(), (PROTOCOL_VERSION + 1).to_string());
+    let local = PROTOCOL_VERSION.to_string();
+    let remote = (PROTOCOL_VERSION + 1).to_string();
     assert_fails(&sandbox, &options, FAILED, &["version", &local, &remote]);
     newer.stop();
 }

@@ -52,7 +52,8 @@ fn malformed_packets_are_rejected_and_existing_mappings_keep_working() {
 #[test]
 fn clients_cannot_truncate_the_memfd() {
     let cluster = Cluster::new(1);
-    let (mut good, mut bad) = (attached_process(&cluster), attached_process(&cluster));
+    let mut good = attached_process(&cluster);
+    let mut bad = attached_process(&cluster);
     good.run("store file 0 3");
     assert_eq!(bad.try_run("shrink file"), Reply::Errno(1));
     assert_eq!(good.try_run("load file 0"), value(3));
@@ -61,7 +62,8 @@ fn clients_cannot_truncate_the_memfd() {
 #[test]
 fn a_user_without_a_ticket_can_neither_attach_nor_block_the_socket() {
     let cluster = Cluster::new(1);
-    let (mut good, mut bad) = (attached_process(&cluster), cluster.spawn(0));
+    let mut good = attached_process(&cluster);
+    let mut bad = cluster.spawn(0);
     let server = good.run("server file");
     bad.run("become 65534");
     assert_eq!(bad.try_run(&format!("fill_slots {server} 10")), value(0));

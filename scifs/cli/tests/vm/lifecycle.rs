@@ -18,7 +18,8 @@ fn attached_process(cluster: &Cluster, node: usize, pages: usize) -> Process {
 #[test]
 fn truncated_pages_raise_sigbus_until_the_file_grows() {
     let cluster = Cluster::new(2);
-    let (mut a, mut b) = (attached_process(&cluster, 0, 16), attached_process(&cluster, 1, 16));
+    let mut a = attached_process(&cluster, 0, 16);
+    let mut b = attached_process(&cluster, 1, 16);
     a.run("store file 10 10");
     assert_eq!(b.try_run("load file 10"), value(10));
     b.run("truncate file 8192");
@@ -70,7 +71,8 @@ fn killed_processes_are_detached_and_block_no_pages() {
 #[test]
 fn pages_are_revoked_from_a_stopped_process() {
     let cluster = Cluster::new(2);
-    let (mut a, mut b) = (attached_process(&cluster, 0, 4), attached_process(&cluster, 1, 4));
+    let mut a = attached_process(&cluster, 0, 4);
+    let mut b = attached_process(&cluster, 1, 4);
     a.run("store file 0 5");
     a.signal(Signal::STOP);
     assert_eq!(b.try_run("load file 0"), value(5));
@@ -82,7 +84,8 @@ fn pages_are_revoked_from_a_stopped_process() {
 #[test]
 fn a_peer_failure_yields_correct_data_or_sigbus() {
     let mut cluster = Cluster::with_options(3, "memory=128M,failure_timeout_ms=4000");
-    let (mut a, mut b) = (attached_process(&cluster, 0, 16), attached_process(&cluster, 1, 16));
+    let mut a = attached_process(&cluster, 0, 16);
+    let mut b = attached_process(&cluster, 1, 16);
     for page in 0..16 {
         b.run(&format!("store file {page} {}", page + 100));
     }

@@ -22,8 +22,9 @@ fn cluster_with_failpoints(failpoints: &str) -> Cluster {
 /// Makes revocation fail, and checks that only the process that has the page mapped is killed.
 fn assert_holder_is_killed(failpoints: &str, remote_access: &str, expected: u32) {
     let cluster = cluster_with_failpoints(failpoints);
-    let (mut holder, mut bystander, mut remote) =
-        (attached_process(&cluster, 0), attached_process(&cluster, 0), attached_process(&cluster, 1));
+    let mut holder = attached_process(&cluster, 0);
+    let mut bystander = attached_process(&cluster, 0);
+    let mut remote = attached_process(&cluster, 1);
     bystander.run("store file 7 70");
     holder.run("store file 3 30");
     remote.run(remote_access);
@@ -47,7 +48,8 @@ fn a_failed_invalidation_kills_the_holder() {
 #[test]
 fn failed_write_protection_falls_back_to_unmapping() {
     let cluster = cluster_with_failpoints("protect");
-    let (mut a, mut b) = (attached_process(&cluster, 0), attached_process(&cluster, 1));
+    let mut a = attached_process(&cluster, 0);
+    let mut b = attached_process(&cluster, 1);
     for number in 1..50 {
         a.run(&format!("store file 3 {number}"));
         assert_eq!(b.try_run("load file 3"), value(number));

@@ -31,7 +31,8 @@ fn counts(process: &mut Process) -> HashMap<String, u64> {
 #[test]
 fn stores_are_visible_across_nodes() {
     let cluster = Cluster::new(2);
-    let (mut a, mut b) = (attached_process(&cluster, 0, 16), attached_process(&cluster, 1, 16));
+    let mut a = attached_process(&cluster, 0, 16);
+    let mut b = attached_process(&cluster, 1, 16);
     for round in 0..50 {
         a.run(&format!("store file 3 {round}"));
         assert_eq!(b.try_run("load file 3"), value(round));
@@ -103,9 +104,13 @@ fn fault_around_maps_pages_that_another_local_process_has() {
     let [first, second, remote] = all.as_mut_slice() else { unreachable!() };
     // A scattered order keeps sequential fault-around out of the result.
     let pages = || (0..64).map(|n| n * 37 % 64);
-    pages().for_each(|page| drop(first.run(&format!("store file {page} {page}"))));
+    for page in pages() {
+        drop(first.run(&format!("store file {page} {page}")));
+    }
     let before = counts(second)["faults"];
-    pages().for_each(|page| assert_eq!(second.try_run(&format!("load file {page}")), value(page)));
+    for page in pages() {
+        assert_eq!(second.try_run(&format!("load file {page}")), value(page));
+    }
     assert!(counts(second)["faults"] - before <= 8);
     // Pages mapped by fault-around must be revoked like any others.
     for page in pages() {
@@ -118,8 +123,11 @@ fn fault_around_maps_pages_that_another_local_process_has() {
 #[test]
 fn fault_around_works_next_to_a_vma_split() {
     let cluster = Cluster::new(1);
-    let (mut first, mut second) = (attached_process(&cluster, 0, 32), attached_process(&cluster, 0, 32));
-    (0..32).for_each(|page| drop(first.run(&format!("store file {page} {page}"))));
+    let mut first = attached_process(&cluster, 0, 32);
+    let mut second = attached_process(&cluster, 0, 32);
+    for page in 0..32 {
+        drop(first.run(&format!("store file {page} {page}")));
+    }
     second.run("protect file 16 16 read");
     for page in [15, 8, 31, 16] {
         assert_eq!(second.try_run(&format!("load file {page}")), value(page));
@@ -131,7 +139,8 @@ fn fault_around_works_next_to_a_vma_split() {
 #[test]
 fn forked_children_stay_coherent() {
     let cluster = Cluster::new(2);
-    let (mut a, mut b) = (attached_process(&cluster, 0, 8), attached_process(&cluster, 1, 8));
+    let mut a = attached_process(&cluster, 0, 8);
+    let mut b = attached_process(&cluster, 1, 8);
     a.run("store file 0 1");
     b.run("store file 1 2");
     assert_eq!(a.try_run("child load file 0"), value(1));
@@ -171,7 +180,8 @@ fn two_mappings_in_one_process_are_coherent() {
 #[test]
 fn munmap_mremap_madvise_and_mprotect_preserve_coherence() {
     let cluster = Cluster::new(2);
-    let (mut a, mut b) = (attached_process(&cluster, 0, 32), attached_process(&cluster, 1, 32));
+    let mut a = attached_process(&cluster, 0, 32);
+    let mut b = attached_process(&cluster, 1, 32);
     for page in 0..32 {
         a.run(&format!("store file {page} {page}"));
     }
@@ -218,7 +228,8 @@ fn a_mapping_grown_in_place_is_coherent() {
 #[test]
 fn system_calls_fault_pages_in_and_fail_with_efault_beyond_eof() {
     let cluster = Cluster::new(2);
-    let (mut a, mut b) = (attached_process(&cluster, 0, 4), attached_process(&cluster, 1, 8));
+    let mut a = attached_process(&cluster, 0, 4);
+    let mut b = attached_process(&cluster, 1, 8);
     b.run("store file 2 9");
     assert_eq!(a.try_run("read_into file 2"), value(8));
     assert_eq!(b.try_run("load file 2"), value(0));
@@ -234,13 +245,15 @@ fn scattered_pages_do_not_split_the_vma() {
     let before: usize = a.run("mappings").parse().unwrap();
     // Use batches so that no command times out on a loaded machine.
     for part in 0..10 {
-        let (first, pages) = (part * 3 * total / 10, total / 10);
+        let first = part * 3 * total / 10;
+        let pages = total / 10;
         assert_eq!(a.try_run(&format!("touch file {first} 3 {pages}")), value(pages));
     }
     let after: usize = a.run("mappings").parse().unwrap();
     assert!(after <= before + 2, "{before} mappings, then {after}");
     for part in 0..10 {
-        let (first, pages) = (part * 3 * total / 10, total / 10);
+        let first = part * 3 * total / 10;
+        let pages = total / 10;
         assert_eq!(a.try_run(&format!("sum file {first} 3 {pages}")), value(pages * (pages + 1) / 2));
     }
 }
@@ -249,10 +262,12 @@ fn scattered_pages_do_not_split_the_vma() {
 fn sequential_fault_around_is_coherent() {
     const PAGES: usize = 3_000;
     let cluster = Cluster::new(2);
-    let (mut a, mut b) = (attached_process(&cluster, 0, PAGES), attached_process(&cluster, 1, PAGES));
+    let mut a = attached_process(&cluster, 0, PAGES);
+    let mut b = attached_process(&cluster, 1, PAGES);
     assert_eq!(a.try_run(&format!("touch file 0 1 {PAGES}")), value(PAGES));
     assert_eq!(b.try_run(&format!("sum file 0 1 {PAGES}")), value(PAGES * (PAGES + 1) / 2));
-    let (before, _) = (counts(&mut b)["faults"], b.run(&format!("sum file 0 1 {PAGES}")));
+    let before = counts(&mut b)["faults"];
+    let _ = b.run(&format!("sum file 0 1 {PAGES}"));
     assert_eq!(counts(&mut b)["faults"], before);
     // Pages mapped by fault-around must be revoked like any others.
     for page in [0, 1, 30, 31, 700, 2_999] {

@@ -39,7 +39,8 @@ pub(super) fn find(tree: &[ExportedInode], inode: Inode) -> Option<&ExportedInod
 
 /// Returns the path of a matching inode that is not below another one.
 pub(super) fn find_path(tree: &[ExportedInode], matches: impl Fn(&Attr) -> bool) -> Option<String> {
-    let (mut path, mut pending) = (Vec::new(), vec![(0, &[][..], tree.first()?)]);
+    let mut path = Vec::new();
+    let mut pending = vec![(0, &[][..], tree.first()?)];
     while let Some((depth, name, node)) = pending.pop() {
         path.truncate(depth);
         path.push(name);

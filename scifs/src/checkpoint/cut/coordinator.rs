@@ -146,7 +146,8 @@ fn freeze_and_export(
     epoch: u64,
 ) -> Result<(Vec<ExportedInode>, bool), Failure> {
     let interrupted = |reason: &dyn fmt::Display| CutError::Interrupted(reason.to_string());
-    let (namespace, started) = (&members.services.namespace, Instant::now());
+    let namespace = &members.services.namespace;
+    let started = Instant::now();
     members.round(&Step::Freeze { timeout_ms: timeout.as_millis() as u32 })?;
     let has_base = members.round(arm)?.iter().all(|outcome| *outcome == Outcome::Armed { has_base: true });
     namespace.catch_up().map_err(|error| interrupted(&error))?;
@@ -201,7 +202,8 @@ type Inventory = Vec<(Extent, Holding)>;
 fn list_inventories(members: &Members) -> Result<Vec<(usize, Inventory)>, Failure> {
     let calls: Vec<_> = (0..members.count()).map(|member| members.start(member, Step::Inventory)).collect();
     let list = |(member, call)| {
-        let (mut inventory, mut outcome) = (Inventory::new(), members.finish(call, &mut Vec::new())?);
+        let mut inventory = Inventory::new();
+        let mut outcome = members.finish(call, &mut Vec::new())?;
         while let Outcome::Inventory(part) = outcome {
             inventory.extend(&part);
             outcome = if part.len() < EXTENTS_MAX {

@@ -153,7 +153,9 @@ impl Members {
     /// Keeps the cut alive on all members. A failure shows when a member's pages are read.
     pub(super) fn renew(&self) {
         let local = self.start_all(&Step::Renew, STEP_TIMEOUT).into_iter().take(1);
-        local.for_each(|call| drop(self.finish(call, &mut Vec::new())));
+        for call in local {
+            drop(self.finish(call, &mut Vec::new()));
+        }
     }
 
     pub(super) fn unavailable(&self, inode: Inode) -> CutError {

@@ -49,7 +49,8 @@ impl<'a> Plan<'a> {
 
     /// Gives a member the wanted pages that no earlier one holds. Returns their number, and its other pages.
     pub(super) fn assign(&mut self, inventory: &[(Extent, Holding)]) -> (u64, Pages) {
-        let (mut count, mut skip) = (0, Pages::new());
+        let mut count = 0;
+        let mut skip = Pages::new();
         for &(extent, Holding { held, .. }) in inventory {
             let wanted = self.wanted(extent);
             let assigned = self.assigned.entry(extent).or_default();

@@ -103,7 +103,8 @@ impl CutService {
     fn begin(&self, cut: CutId, coordinator: NodeId) -> Result<(), StepError> {
         let (services, _) = self.incarnation().ok_or(StepError::NotServing)?;
         let snapshot = services.pager.snapshot().ok_or(StepError::Busy)?;
-        let (phase, last_request) = (Mutex::new(Phase::Preparing), Mutex::new(Instant::now()));
+        let phase = Mutex::new(Phase::Preparing);
+        let last_request = Mutex::new(Instant::now());
         let session = Session {
             cut,
             coordinator,

@@ -162,7 +162,8 @@ impl Catalog {
         {
             return Err("a reservation is repeated or has no file");
         }
-        let (mut is_linked, mut pending) = (vec![false; self.tree.len()], vec![ROOT]);
+        let mut is_linked = vec![false; self.tree.len()];
+        let mut pending = vec![ROOT];
         while let Some(inode) = pending.pop() {
             let position = self.position(inode).ok_or("a directory entry has no inode")?;
             let was_linked = std::mem::replace(&mut is_linked[position], true);

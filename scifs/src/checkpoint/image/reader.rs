@@ -136,7 +136,8 @@ impl Image {
 
     /// Describes the checkpoint. The image does not record how it was written.
     pub fn summary(&self) -> Summary {
-        let (inodes, data_bytes) = (self.catalog.tree.len() as u64, self.catalog.data_bytes());
+        let inodes = self.catalog.tree.len() as u64;
+        let data_bytes = self.catalog.data_bytes();
         Summary { time: self.time, inodes, data_bytes, ..Summary::default() }
     }
 
@@ -170,7 +171,8 @@ impl Image {
 
     /// Checks all pages, and reports the progress in bytes.
     pub fn verify(&self, mut on_progress: impl FnMut(Progress)) -> Result<(), ImageError> {
-        let (mut progress, mut buffer) = (Progress { done: 0, total: self.catalog.data_bytes() }, Vec::new());
+        let mut progress = Progress { done: 0, total: self.catalog.data_bytes() };
+        let mut buffer = Vec::new();
         for pages in self.catalog.pages.iter().flat_map(|pages| pages.chunks(VERIFY_PAGES)) {
             self.read(pages, &mut buffer)?;
             progress.done += buffer.len() as u64;

@@ -45,7 +45,8 @@ impl PageStream for Stream {
 impl Source for Model {
     fn open(&self, base: Option<CutId>) -> Result<(Cut, Box<dyn PageStream>), CutError> {
         let mut changes = self.changes.lock();
-        let (last, written) = (changes.0, std::mem::take(&mut changes.1));
+        let last = changes.0;
+        let written = std::mem::take(&mut changes.1);
         changes.0 += 1;
         let is_incremental = base == Some(CutId(last));
         let pages: Vec<_> =
@@ -126,7 +127,8 @@ impl Model {
 }
 
 fn read(path: &Path) -> Result<BTreeMap<u32, Vec<u8>>, ImageError> {
-    let (image, mut data) = (Image::open(path)?, Vec::new());
+    let image = Image::open(path)?;
+    let mut data = Vec::new();
     let pages = &image.catalog().pages[1];
     image.read(pages, &mut data)?;
     Ok(pages.iter().zip(data.chunks(PAGE_BYTES)).map(|(page, data)| (page.index, data.to_vec())).collect())
@@ -146,7 +148,9 @@ fn allocated_pages(path: &Path) -> u64 {
 #[test]
 fn holes_and_zero_pages_take_no_space() {
     let ((_dir, path), mut model) = (temp_image(), Model::new(1 << 44, 10));
-    (10..500).for_each(|page| model.set(page, 0));
+    for page in 10..500 {
+        model.set(page, 0);
+    }
     model.set(u32::MAX, 7);
     assert_eq!(model.write(&path).unwrap().data_bytes, 11 * PAGE);
     model.assert_matches(&path);
@@ -188,7 +192,9 @@ fn repeated_checkpoints_write_only_changes_and_reuse_space() {
     model.write(&path).unwrap();
     assert_eq!(model.write(&path).unwrap().written_bytes, 0);
     for round in 0..30 {
-        (0..10).for_each(|step| model.set((round * 7 + step * 19) % 200, (1000 + round * 10 + step) as u16));
+        for step in 0..10 {
+            model.set((round * 7 + step * 19) % 200, (1000 + round * 10 + step) as u16);
+        }
         let summary = model.write(&path).unwrap();
         assert!(summary.incremental && summary.written_bytes / PAGE == 10, "{summary:?}");
         model.assert_matches(&path);
@@ -224,7 +230,9 @@ fn a_failed_checkpoint_leaves_the_previous_one() {
     assert!(matches!(Image::open(&path), Err(ImageError::Empty(_))));
     model.write(&path).unwrap();
     let before = model.contents();
-    (0..50).for_each(|page| model.set(page, 99));
+    for page in 0..50 {
+        model.set(page, 99);
+    }
     fail(&model, CutError::Connection("closed".into()));
     model.write(&path).unwrap_err();
     assert!(read(&path).unwrap() == before);
@@ -256,7 +264,8 @@ fn no_corruption_or_truncation_yields_wrong_data() {
     model.write(&path).unwrap();
     model.set(1, 99);
     model.write(&path).unwrap();
-    let (good, mut errors) = (std::fs::read(&path).unwrap(), [0, 0]);
+    let good = std::fs::read(&path).unwrap();
+    let mut errors = [0, 0];
     for offset in (0..good.len()).filter(|offset| offset % PAGE_BYTES < 200 || offset % 509 == 0) {
         let mut flipped = good.clone();
         flipped[offset] ^= 1 << (offset % 8);
@@ -363,8 +372,9 @@ fn the_format_is_stable() {
     let pages = vec![vec![Page { index: 1, block: 2, checksum: 3 }]];
     let mut catalog = Catalog { tree, pages, reserved: Vec::new() };
     let attr = [2, 0, 3, 4, 5, 6, 7, 8, 2, 1, 2, 2, 2, 3, 2, 4, 2, 5];
-    let (xattrs, body, pages) =
-        ([1, 1, b'n', 1, b'v'], [0, 1, 9, 1, 0, 0], [1, 1, 1, 2, 3, 0, 0, 0, 0, 0, 0, 0]);
+    let xattrs = [1, 1, b'n', 1, b'v'];
+    let body = [0, 1, 9, 1, 0, 0];
+    let pages = [1, 1, 1, 2, 3, 0, 0, 0, 0, 0, 0, 0];
     let bytes = [&[1][..], &attr, &xattrs, &body, &pages].concat();
     assert_eq!(catalog.encode().unwrap(), bytes);
     assert_eq!(Catalog::decode(&bytes).unwrap(), catalog);

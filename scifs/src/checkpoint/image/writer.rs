@@ -60,7 +60,8 @@ pub fn write(
     options: WriteOptions,
     on_progress: &mut dyn FnMut(Progress),
 ) -> Result<Summary, ImageError> {
-    let (base, start) = (Base::open(path)?, Instant::now());
+    let base = Base::open(path)?;
+    let start = Instant::now();
     let (header, catalog, summary) = loop {
         let error = match base.write_cut(source, options, on_progress) {
             Ok(written) => break written,
@@ -178,7 +179,8 @@ impl Base {
         {
             self.check_descent(root)?;
         }
-        let (id, total) = (cut.id, cut.estimated_pages.saturating_mul(BLOCK_BYTES));
+        let id = cut.id;
+        let total = cut.estimated_pages.saturating_mul(BLOCK_BYTES);
         let mut update = Update::new(self, cut);
         update.receive(stream, |done| on_progress(Progress { done, total: total.max(done) }))?;
         update.finish(id)
@@ -246,8 +248,8 @@ impl<'a> Update<'a> {
     fn store(&mut self, batch: Batch<'_>) -> Result<(), ImageError> {
         let outside = ImageError::InvalidCut("a page is outside its file");
         let Some(position) = self.catalog.position(batch.inode) else { return Err(outside) };
-        let (size, start) =
-            (self.catalog.tree[position].attr.size, u64::from(batch.first_page) * BLOCK_BYTES);
+        let size = self.catalog.tree[position].attr.size;
+        let start = u64::from(batch.first_page) * BLOCK_BYTES;
         let end = start + batch.data.len() as u64;
         if !end.is_multiple_of(BLOCK_BYTES) || end / BLOCK_BYTES > pages(size).min(1 << u32::BITS) {
             return Err(outside);
@@ -317,7 +319,8 @@ impl<'a> Update<'a> {
         let mut header = Header { sequence, cut: cut.0, time: summary.time, ..base.header };
         if catalog != base.catalog {
             let bytes = catalog.encode().map_err(|_| ImageError::InvalidCut("it exceeds a limit"))?;
-            (header.catalog_bytes, header.catalog_checksum) = (bytes.len() as u64, checksum(&bytes));
+            header.catalog_bytes = bytes.len() as u64;
+            header.catalog_checksum = checksum(&bytes);
             header.catalog_block = space.allocate(header.catalog_bytes.div_ceil(BLOCK_BYTES));
             base.write(header.catalog_block, &bytes)?;
             summary.written_bytes += header.catalog_bytes;
@@ -329,7 +332,8 @@ impl<'a> Update<'a> {
 
 /// Returns the pages at a position of the base that have been neither truncated nor punched out since.
 fn surviving_pages(base: &Catalog, position: usize, now: &ExportedInode) -> impl Iterator<Item = Page> {
-    let (before, end) = (&base.tree[position].body, pages(now.attr.size));
+    let before = &base.tree[position].body;
+    let end = pages(now.attr.size);
     base.pages[position].iter().copied().filter(move |page| match (before, &now.body) {
         (ExportedBody::File { layout: old, .. }, ExportedBody::File { layout: new, .. }) => {
             u64::from(page.index) < end && old.generation(page.index) == new.generation(page.index)

@@ -102,7 +102,8 @@ fn echo_server_is_rejected() {
 
 #[test]
 fn replayed_handshake_fails_at_confirm() {
-    let (a, b) = (node(1, SECRET), node(2, SECRET));
+    let a = node(1, SECRET);
+    let b = node(2, SECRET);
     let mut initiator = Handshake::initiator(&a).unwrap();
     let mut responder = Handshake::responder(&b);
     let hello = initiator.take_output();
@@ -119,7 +120,8 @@ fn replayed_handshake_fails_at_confirm() {
 
 #[test]
 fn unexpected_steps_are_rejected() {
-    let (a, b) = (node(1, None), node(2, None));
+    let a = node(1, None);
+    let b = node(2, None);
     let hello = Handshake::initiator(&a).unwrap().take_output();
     let mut responder = Handshake::responder(&b);
     feed(&mut responder, &hello).unwrap();
@@ -136,7 +138,8 @@ fn unexpected_steps_are_rejected() {
 
 #[test]
 fn partial_input_is_buffered_and_trailing_input_is_not_consumed() {
-    let (a, b) = (node(1, SECRET), node(2, SECRET));
+    let a = node(1, SECRET);
+    let b = node(2, SECRET);
     let mut initiator = Handshake::initiator(&a).unwrap();
     let mut responder = Handshake::responder(&b);
     let mut progress = Progress::Waiting;
@@ -154,7 +157,8 @@ fn partial_input_is_buffered_and_trailing_input_is_not_consumed() {
 
 #[test]
 fn corruption_of_any_hello_byte_is_detected() {
-    let (a, b) = (node(1, SECRET), node(2, SECRET));
+    let a = node(1, SECRET);
+    let b = node(2, SECRET);
     let hello = Handshake::initiator(&a).unwrap().take_output();
     for at in 0..hello.len() {
         let mut changed = hello.clone();
@@ -166,7 +170,8 @@ fn corruption_of_any_hello_byte_is_detected() {
 
 #[test]
 fn plain_handshake_matches_golden_bytes() {
-    let (a, b) = (node(1, None), node(2, None));
+    let a = node(1, None);
+    let b = node(2, None);
     let mut initiator = Handshake::initiator(&a).unwrap();
     let mut responder = Handshake::responder(&b);
     let hello = initiator.take_output();

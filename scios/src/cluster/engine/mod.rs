@@ -177,7 +177,8 @@ impl<M: StateMachine> Cluster<M> {
             self.reconcile.request();
             self.replica.tick(cx, raft);
         }
-        let (raft, view) = (self.raft.as_ref(), self.replica.view());
+        let raft = self.raft.as_ref();
+        let view = self.replica.view();
         self.proposals.expire(cx, |cx| match self.monitor.quorum(cx.now(), cx, raft, view) {
             Quorum::Reached => None,
             Quorum::Lost { detail, .. } => Some(detail),
@@ -202,7 +203,9 @@ impl<M: StateMachine> Cluster<M> {
         message: ClusterMessage,
     ) -> Result<Option<Transition>, FatalError> {
         let ClusterMessage { cluster, payload } = message;
-        let (cx, raft, state) = (&mut self.cx, self.raft.as_ref(), self.replica.state());
+        let cx = &mut self.cx;
+        let raft = self.raft.as_ref();
+        let state = self.replica.state();
         match payload {
             Payload::Inquiry(inquiry) => return Ok(self.on_inquiry(from, &inquiry)),
             Payload::Answer(answer) => {
@@ -337,7 +340,8 @@ impl<M: StateMachine> Cluster<M> {
         self.raft.as_mut().map_or(Ok(()), RaftNode::force_new_term)?;
         self.advance()?;
         let Some(raft) = &mut self.raft else { return Ok(()) };
-        let (proposer, view) = (self.cx.id(), self.replica.view());
+        let proposer = self.cx.id();
+        let view = self.replica.view();
         self.recovery.adopt(&mut self.cx, view, plan.clone());
         raft.force_sole_voter(proposer)?;
         let missing = view.members().filter(|member| !plan.includes(member.id));
@@ -419,8 +423,12 @@ impl<M: StateMachine> Cluster<M> {
             self.announcements.remove(removed);
         }
         self.dialer.forget_removed(self.replica.state());
-        views.iter().for_each(|view| self.lifecycle.on_view(&self.cx, view));
-        views.into_iter().for_each(|view| self.cx.emit(Effect::View(view)));
+        for view in views.iter() {
+            self.lifecycle.on_view(&self.cx, view);
+        }
+        for view in views {
+            self.cx.emit(Effect::View(view));
+        }
         if !view.contains(self.cx.id()) {
             self.end(self.lifecycle.removal_outcome(self.cx.now()));
         }
@@ -508,7 +516,8 @@ impl<M: StateMachine> Cluster<M> {
     }
 
     pub fn status(&self, now: Nanos) -> Status {
-        let (raft, view) = (self.raft.as_ref(), self.view());
+        let raft = self.raft.as_ref();
+        let view = self.view();
         let target = membership::voter_count(view.members().filter(|m| !m.leaving).count(), view.voters_max);
         let changing = |raft: &RaftNode| raft.is_joint() || (raft.is_leader() && raft.has_pending_change());
         Status {

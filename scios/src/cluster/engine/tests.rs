@@ -38,7 +38,8 @@ fn request_join(
     cluster_id: u64,
     timing: Timing,
 ) -> Vec<Effect> {
-    let (name, address) = (format!("node-{from}"), format!("h:{from}"));
+    let name = format!("node-{from}");
+    let address = format!("h:{from}");
     let failure_ms = timing.failure.as_millis() as u64;
     let payload = Payload::Join(JoinRequest { name, address, memory: 1, failure_ms });
     cluster.handle(

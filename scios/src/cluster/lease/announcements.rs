@@ -71,8 +71,11 @@ mod tests {
     fn all_updates_are_delivered_in_bounded_batches() {
         let mut all = Announcements::default();
         all.start_term(3);
-        (1..=100).for_each(|n| all.update(announcement(n)));
-        let (mut cursor, mut received) = (Cursor::default(), Vec::new());
+        for n in 1..=100 {
+            all.update(announcement(n));
+        }
+        let mut cursor = Cursor::default();
+        let mut received = Vec::new();
         loop {
             let (next, batch) = all.since(cursor);
             assert!(batch.len() <= ANNOUNCEMENTS_PER_REPLY_MAX);

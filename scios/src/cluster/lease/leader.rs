@@ -116,7 +116,8 @@ impl LeaderLease {
 
     /// Starts a confirmation round if one is due. The leader confirms itself and makes the same promise.
     pub(crate) fn renew(&mut self, cx: &mut Context, raft: &RaftNode, promise: &mut VotePromise) {
-        let (now, term) = (cx.now(), raft.term());
+        let now = cx.now();
+        let term = raft.term();
         if self.relinquished || now < self.next_request {
             return;
         }

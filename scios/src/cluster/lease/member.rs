@@ -62,7 +62,9 @@ impl MemberLease {
     }
 
     pub(crate) fn set_load(&mut self, free: u64, load: u32, spill: SpillStatus) {
-        (self.free, self.load, self.spill) = (free, load, spill);
+        self.free = free;
+        self.load = load;
+        self.spill = spill;
     }
 
     pub(crate) fn set_unreachable(&mut self, now: Nanos, peers: impl Iterator<Item = NodeId>) {
@@ -90,7 +92,8 @@ impl MemberLease {
         leader_lease: &LeaderLease,
         announcements: &mut Announcements,
     ) {
-        let (now, timing) = (cx.now(), cx.timing());
+        let now = cx.now();
+        let timing = cx.timing();
         if now < self.next_renewal {
             return;
         }
@@ -127,7 +130,9 @@ impl MemberLease {
             tracing::trace!(until = %self.until, "lease renewed");
             self.unanswered = 0;
             self.cursor = grant.cursor;
-            grant.announcements.into_iter().for_each(|announcement| announcements.update(announcement));
+            for announcement in grant.announcements {
+                announcements.update(announcement);
+            }
         }
     }
 
@@ -146,7 +151,8 @@ impl MemberLease {
     }
 
     fn send_request(&mut self, cx: &mut Context, to: NodeId) {
-        let (sent_at, unreachable) = (cx.now(), self.unreachable.report(cx));
+        let sent_at = cx.now();
+        let unreachable = self.unreachable.report(cx);
         self.record_request(sent_at);
         let Self { free, load, spill, cursor, .. } = *self;
         cx.send(to, Payload::Renew(RenewRequest { sent_at, free, load, spill, cursor, unreachable }));

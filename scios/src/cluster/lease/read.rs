@@ -47,7 +47,8 @@ impl ReadLease {
     pub(crate) fn on_grant(&mut self, sent_at: Nanos, index: u64, duration_ns: u64) {
         let until = sent_at + Duration::from_nanos(duration_ns);
         if self.requested_at.take_if(|at| *at == sent_at).is_some() && until > self.until {
-            (self.until, self.index) = (until, index);
+            self.until = until;
+            self.index = index;
         }
     }
 
@@ -113,7 +114,9 @@ impl ReadLeaseTable {
             return self.deferred.is_empty();
         }
         if !std::mem::replace(&mut self.revoking, true) {
-            self.holders.keys().for_each(|holder| cx.send(*holder, Payload::ReadLeaseRevoke));
+            for holder in self.holders.keys() {
+                cx.send(*holder, Payload::ReadLeaseRevoke);
+            }
         }
         false
     }

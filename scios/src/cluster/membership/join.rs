@@ -351,7 +351,8 @@ pub(crate) fn on_join_request(
     } else if state.was_removed(from) {
         JoinReply::Rejected(Rejection::NotMember)
     } else if request.failure_ms != failure_ms(cx) {
-        let (cluster_ms, own_ms) = (failure_ms(cx), request.failure_ms);
+        let cluster_ms = failure_ms(cx);
+        let own_ms = request.failure_ms;
         JoinReply::Rejected(Rejection::TimeoutMismatch { cluster_ms, own_ms })
     } else if proposals.is_pending(Origin::Join(from)) {
         JoinReply::Retry(RetryReason::NoQuorum)

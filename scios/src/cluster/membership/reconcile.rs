@@ -127,14 +127,18 @@ impl ReconcileHandler<'_> {
     /// Returns whether all of `voters` have answered a request sent after they were chosen, and sends one if
     /// none is outstanding. Earlier messages prove nothing: a crashed node looks responsive for a while.
     fn probe(&mut self, outstanding: Option<(Vec<NodeId>, Nanos)>, voters: &[NodeId]) -> bool {
-        let (local, now, term) = (self.cx.id(), self.cx.now(), self.raft.term());
+        let local = self.cx.id();
+        let now = self.cx.now();
+        let term = self.raft.term();
         let peers = || voters.iter().copied().filter(|id| *id != local);
         let sent_at = match outstanding {
             Some((probed, sent_at)) if probed == voters && now < sent_at + self.cx.timing().election() => {
                 sent_at
             }
             _ => {
-                peers().for_each(|id| self.cx.send(id, Payload::Confirm { term, sent_at: now }));
+                for id in peers() {
+                    self.cx.send(id, Payload::Confirm { term, sent_at: now });
+                }
                 now
             }
         };
@@ -146,7 +150,8 @@ impl ReconcileHandler<'_> {
     /// Chooses an odd number of voters: the leader, then the current voters, then caught-up learners in join
     /// order. Must not be called during joint consensus.
     fn target_voters(&self) -> Vec<NodeId> {
-        let (local, raft) = (self.cx.id(), &*self.raft);
+        let local = self.cx.id();
+        let raft = &*self.raft;
         let is_dead = |id| self.may_declare_dead() && self.detector.has_timed_out(self.cx, id);
         let staying = || self.view.members().filter(|m| !m.leaving && !is_dead(m.id)).map(|m| m.id);
         let count = voter_count(staying().count(), self.view.voters_max);
@@ -180,7 +185,8 @@ impl ReconcileHandler<'_> {
 
     /// Returns all voter changes needed to reach `voters`, plus a bounded number of learner changes.
     fn changes_towards(&self, voters: &[NodeId]) -> Vec<Change> {
-        let (conf, view) = (self.raft.conf(), self.view);
+        let conf = self.raft.conf();
+        let view = self.view;
         let promoted = voters.iter().copied().filter(|id| !self.raft.is_voter(*id));
         let mut changes: Vec<_> = promoted.map(Change::AddVoter).collect();
         for id in self.raft.voters().filter(|id| !voters.contains(id)) {
@@ -196,7 +202,8 @@ impl ReconcileHandler<'_> {
 
     /// Transfers leadership to the most up-to-date voter if this node is leaving.
     fn transfer_if_leaving(&mut self, voters: &[NodeId]) -> Result<(), FatalError> {
-        let (local, now) = (self.cx.id(), self.cx.now());
+        let local = self.cx.id();
+        let now = self.cx.now();
         let leaving = self.view.member(local).is_some_and(|member| member.leaving);
         if !leaving || now < self.schedule.next_transfer {
             return Ok(());

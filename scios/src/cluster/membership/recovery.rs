@@ -62,7 +62,8 @@ impl Recovery {
         // A dry run must not cancel a recovery in progress.
         let cluster = cluster.or(self.search.as_ref().and_then(|search| search.cluster));
         self.search = Some(Search { cluster, started_at: now, lease_seen_at: now, replies: BTreeMap::new() });
-        (self.state, self.next_round) = (RecoveryState::Searching, now);
+        self.state = RecoveryState::Searching;
+        self.next_round = now;
     }
 
     pub(crate) fn tick(
@@ -97,13 +98,15 @@ impl Recovery {
         raft: &RaftNode,
         view: &View,
     ) -> Option<(NodeId, RecoveryPlan)> {
-        let (now, failure) = (cx.now(), cx.timing().failure);
+        let now = cx.now();
+        let failure = cx.timing().failure;
         let search_time = SEARCH_TIME_MIN.max(failure / 4);
         let search = self.search.as_mut()?;
         search.replies.retain(|_, reply| now.since(reply.received_at) <= search_time);
         let lease_was_renewed = search.lease_seen_at > search.started_at + failure;
         if lease_was_renewed || raft.is_quorum(search.replies.keys().copied()) {
-            (self.search, self.state) = (None, RecoveryState::HasQuorum);
+            self.search = None;
+            self.state = RecoveryState::HasQuorum;
             return None;
         }
         let Search { cluster, replies, .. } =
@@ -174,7 +177,8 @@ impl Recovery {
         let [survivors, missing]: [Vec<_>; 2] =
             [survivors, missing].map(|members| members.iter().map(|m| m.name.clone()).collect());
         tracing::warn!("scifs recover is re-forming the cluster without {}", missing.join(", "));
-        (self.search, self.state) = (None, RecoveryState::Planned { survivors, missing });
+        self.search = None;
+        self.state = RecoveryState::Planned { survivors, missing };
         broadcast(cx, &RecoveryMessage::Recovered(plan.clone()));
         let replaced = cx.cluster();
         cx.set_cluster(plan.cluster);
@@ -199,7 +203,9 @@ impl Recovery {
             self.excluded.retain(|address| !rejoined(address));
         }
         let count = self.excluded.len().min(DIALS_PER_TICK_MAX);
-        self.excluded.iter().take(count).cloned().for_each(|address| cx.emit(Effect::Connect { address }));
+        for address in self.excluded.iter().take(count).cloned() {
+            cx.emit(Effect::Connect { address });
+        }
         self.excluded.rotate_left(count);
     }
 }

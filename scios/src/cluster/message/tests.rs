@@ -25,7 +25,10 @@ fn join(name: &str, address: &str) -> Payload {
 fn raft_append() -> Payload {
     let mut m = eraftpb::Message::default();
     m.set_msg_type(MessageType::MsgAppend);
-    (m.term, m.log_term, m.index, m.commit) = (3, 2, 7, 6);
+    m.term = 3;
+    m.log_term = 2;
+    m.index = 7;
+    m.commit = 6;
     m.entries.push(eraftpb::Entry { term: 3, index: 8, data: vec![0xaa, 0xbb].into(), ..Default::default() });
     Payload::Raft(Box::new(m))
 }
@@ -35,7 +38,8 @@ fn raft_snapshot() -> Payload {
     m.set_msg_type(MessageType::MsgSnapshot);
     m.mut_snapshot().data = vec![0xaa].into();
     let meta = m.mut_snapshot().mut_metadata();
-    (meta.index, meta.term) = (7, 3);
+    meta.index = 7;
+    meta.term = 3;
     let conf = meta.mut_conf_state();
     [conf.voters, conf.learners, conf.voters_outgoing, conf.learners_next] = [4, 5, 6, 8].map(|id| vec![id]);
     Payload::Raft(Box::new(m))
@@ -43,7 +47,8 @@ fn raft_snapshot() -> Payload {
 
 /// Returns an example of each payload with its encoding.
 fn examples() -> Vec<(Payload, &'static [u8])> {
-    let (sent_at, cursor) = (Nanos(5), Cursor { term: 1, version: 2 });
+    let sent_at = Nanos(5);
+    let cursor = Cursor { term: 1, version: 2 };
     let spill = SpillStatus { used_bytes: 3, free_bytes: 4 };
     let announcements = vec![Announcement { member: id(5), free: 6, load: 7, spill }];
     let contact = Contact { id: id(5), address: "h".into() };
@@ -164,7 +169,9 @@ fn snapshots_round_trip_and_inconsistent_ones_are_rejected() {
     let header = [9, 4, 1, 0, 3, 2];
     let members = [1, 5, 1, 1, b'a', 1, b'h', 6, 0, 0, 0, 1, 0];
     let absent = [1, 8, 1, 1, b'b', 1, b'i', 1, 0, 1];
-    let (removed, sessions, machine) = ([1, 8], [1, 5, 1, 1, 1, 2], [0]);
+    let removed = [1, 8];
+    let sessions = [1, 5, 1, 1, 1, 2];
+    let machine = [0];
     let predecessors_and_phase = [1, 7, 6, 1];
     let golden =
         [&header[..], &members, &absent, &removed, &sessions, &predecessors_and_phase, &machine].concat();

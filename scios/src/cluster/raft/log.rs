@@ -39,7 +39,8 @@ impl Log {
     /// Creates a log that starts from `snapshot`.
     pub(super) fn from_snapshot(snapshot: Snapshot) -> Self {
         let mut log = Self::empty();
-        let (index, term) = (snapshot.get_metadata().index, snapshot.get_metadata().term);
+        let index = snapshot.get_metadata().index;
+        let term = snapshot.get_metadata().term;
         log.hard.term = term;
         log.hard.commit = index;
         log.install(snapshot);

@@ -241,7 +241,8 @@ impl RaftNode {
     }
 
     fn force(&mut self, entry: Entry) -> Result<(), FatalError> {
-        let (term, index) = (self.term(), self.position().index + 1);
+        let term = self.term();
+        let index = self.position().index + 1;
         let log = &mut self.node.raft.raft_log;
         catch_panic(|| {
             log.append(&[Entry { term, index, ..entry }]);
@@ -402,8 +403,10 @@ impl RaftNode {
 
     /// Stores `data` as the snapshot at the applied index, and compacts the log if that is due.
     pub(crate) fn store_snapshot(&mut self, data: Vec<u8>) -> Result<(), FatalError> {
-        let (applied, wanted) = (self.applied(), self.snapshot_wanted());
-        let (compact, compaction_index) = (self.needs_compaction(), self.compaction_index());
+        let applied = self.applied();
+        let wanted = self.snapshot_wanted();
+        let compact = self.needs_compaction();
+        let compaction_index = self.compaction_index();
         let log = self.node.mut_store();
         log.set_snapshot(applied, data);
         if compact {

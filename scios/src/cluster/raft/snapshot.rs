@@ -73,7 +73,8 @@ impl SnapshotSender {
     pub(crate) fn resume(&mut self) -> Vec<(NodeId, Outgoing)> {
         let stalled = self.0.iter_mut().filter(|(_, transfer)| transfer.stalled);
         let again = stalled.flat_map(|(to, transfer)| {
-            (transfer.sent, transfer.stalled) = (transfer.acked, false);
+            transfer.sent = transfer.acked;
+            transfer.stalled = false;
             transfer.advance().into_iter().map(|outgoing| (*to, outgoing))
         });
         again.collect()
@@ -164,7 +165,9 @@ mod tests {
     /// Runs a transfer, failing the sends that `lose` selects. Returns the received and the original data.
     fn deliver(bytes: usize, mut lose: impl FnMut(usize) -> bool) -> (Option<Vec<u8>>, Vec<u8>) {
         let (message, data) = snapshot(bytes);
-        let (mut sender, mut chunks, mut count) = (SnapshotSender::default(), SnapshotReceiver::default(), 0);
+        let mut sender = SnapshotSender::default();
+        let mut chunks = SnapshotReceiver::default();
+        let mut count = 0;
         let mut in_flight: std::collections::VecDeque<Outgoing> = sender.send(id(2), message).into();
         for _ in 0..10_000 {
             assert!(in_flight.len() <= SNAPSHOT_PARTS_IN_FLIGHT_MAX);
@@ -212,7 +215,8 @@ mod tests {
     #[test]
     fn transfer_restarts_after_another_sender_interrupts_it() {
         let (message, _) = snapshot(20 * SNAPSHOT_PART_BYTES_MAX);
-        let (mut sender, mut chunks) = (SnapshotSender::default(), SnapshotReceiver::default());
+        let mut sender = SnapshotSender::default();
+        let mut chunks = SnapshotReceiver::default();
         let first = sender.send(id(2), message);
         let Some(Outgoing::Chunk { offset: 0, bytes }) = first.first() else { panic!("{first:?}") };
         let received = chunks.on_chunk(id(1), 0, bytes);

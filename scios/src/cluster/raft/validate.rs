@@ -62,11 +62,13 @@ pub(super) fn check<S: Storage>(node: &RawNode<S>, m: &Message) -> Result<(), In
 fn check_append(m: &Message) -> Result<(), InvalidMessage> {
     require((m.index == 0) == (m.log_term == 0), "inconsistent index and log term")?;
     require(m.log_term <= m.term, "log term exceeds message term")?;
-    let (mut index, mut term) = (m.index, m.log_term);
+    let mut index = m.index;
+    let mut term = m.log_term;
     for entry in m.entries.iter() {
         require(entry.index == index + 1, "entries are not consecutive")?;
         require(entry.term >= term && entry.term > 0 && entry.term <= m.term, "entry term out of range")?;
-        (index, term) = (entry.index, entry.term);
+        index = entry.index;
+        term = entry.term;
     }
     Ok(())
 }
@@ -85,8 +87,10 @@ fn check_conf(me: u64, conf: &ConfState) -> Result<(), InvalidMessage> {
         require(set.len() == list.len() && !set.contains(&0), "duplicate or zero node ID")?;
         Ok(set)
     };
-    let (voters, learners) = (set(&conf.voters)?, set(&conf.learners)?);
-    let (outgoing, next) = (set(&conf.voters_outgoing)?, set(&conf.learners_next)?);
+    let voters = set(&conf.voters)?;
+    let learners = set(&conf.learners)?;
+    let outgoing = set(&conf.voters_outgoing)?;
+    let next = set(&conf.learners_next)?;
     require(!voters.is_empty(), "no voters")?;
     require(learners.is_disjoint(&voters) && learners.is_disjoint(&outgoing), "learner is also a voter")?;
     require(next.is_subset(&outgoing) && next.is_disjoint(&voters), "next learner is not being demoted")?;

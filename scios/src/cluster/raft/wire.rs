@@ -115,7 +115,8 @@ impl<'a> WireEntry<'a> {
     fn into_raft(self) -> Entry {
         let entry_type =
             if self.is_conf_change { EntryType::EntryConfChangeV2 } else { EntryType::EntryNormal };
-        let (data, context) = (self.data.to_vec().into(), self.context.to_vec().into());
+        let data = self.data.to_vec().into();
+        let context = self.context.to_vec().into();
         Entry { entry_type, term: self.term, index: self.index, data, context, ..Entry::default() }
     }
 }
@@ -132,7 +133,8 @@ impl<'a> WireSnapshot<'a> {
     fn into_raft(self) -> Snapshot {
         let mut snapshot = Snapshot { data: self.data.to_vec().into(), ..Snapshot::default() };
         let meta = snapshot.mut_metadata();
-        (meta.index, meta.term) = (self.index, self.term);
+        meta.index = self.index;
+        meta.term = self.term;
         let conf = meta.mut_conf_state();
         [conf.voters, conf.learners, conf.voters_outgoing, conf.learners_next] = self.conf.map(|ids| ids.0);
         conf.auto_leave = self.auto_leave;

@@ -93,7 +93,8 @@ impl Proposals {
         if sequence >= self.low_watermark() + PROPOSALS_IN_FLIGHT_MAX as u64 {
             return origin.fail(cx, ProposeError::TooMany { max: PROPOSALS_IN_FLIGHT_MAX });
         }
-        let (created_at, deadline) = (cx.now(), cx.now() + timeout);
+        let created_at = cx.now();
+        let deadline = cx.now() + timeout;
         self.pending.insert(sequence, Pending { origin, command, created_at, deadline, sent_at: None });
         self.last_sequence = sequence;
     }
@@ -129,7 +130,9 @@ impl Proposals {
 
     /// Marks every command for resending, since the previous leader may have dropped it.
     pub(crate) fn on_leader_change(&mut self) {
-        self.pending.values_mut().for_each(|pending| pending.sent_at = None);
+        for pending in self.pending.values_mut() {
+            pending.sent_at = None;
+        }
     }
 
     /// Sends new and overdue commands to the leader, or appends them if this node is the leader.
@@ -140,7 +143,8 @@ impl Proposals {
         readers: &mut ReadLeaseTable,
     ) -> Result<(), FatalError> {
         let Some(leader) = raft.leader() else { return Ok(()) };
-        let (proposer, low_watermark) = (cx.id(), self.low_watermark());
+        let proposer = cx.id();
+        let low_watermark = self.low_watermark();
         for (&sequence, pending) in &mut self.pending {
             if pending.sent_at.is_some_and(|at| cx.now().since(at) < cx.timing().renew) {
                 continue;

@@ -84,7 +84,8 @@ impl<M: StateMachine> Replica<M> {
         from: NodeId,
         mut message: Message,
     ) -> Result<(), FatalError> {
-        (message.from, message.to) = (from.get(), cx.id().get());
+        message.from = from.get();
+        message.to = cx.id().get();
         if message.get_msg_type() == MessageType::MsgSnapshot {
             self.receiver.complete(from, &mut message);
             let decoded = State::decode(&message.get_snapshot().data);
@@ -214,7 +215,9 @@ impl ApplyBatch {
             },
             Committed::Entry { index, data } => match Entry::decode(data) {
                 Ok(entry) => {
-                    let (proposer, sequence, epoch) = (entry.proposer, entry.sequence, state.view().epoch);
+                    let proposer = entry.proposer;
+                    let sequence = entry.sequence;
+                    let epoch = state.view().epoch;
                     let outcome = state.apply(machine, index, entry);
                     if state.view().epoch != epoch {
                         self.views.push(Arc::clone(state.view()));

@@ -94,7 +94,8 @@ impl State {
         if entry.sequence < session.low_watermark || entry.sequence >= end {
             return Outcome::Rejected(Rejection::Stale);
         }
-        let (proposer, sequence) = (entry.proposer, entry.sequence);
+        let proposer = entry.proposer;
+        let sequence = entry.sequence;
         let outcome = self.execute(machine, index, entry);
         if let Some(session) = self.sessions.get_mut(&proposer) {
             session.outcomes.insert(sequence, outcome.clone());
@@ -128,7 +129,8 @@ impl State {
                                 .handed_over_at
                                 .is_some_and(|old| handed_over_at.is_none_or(|new| new > old)) =>
                     {
-                        (member.leaving, member.handed_over_at) = (true, handed_over_at);
+                        member.leaving = true;
+                        member.handed_over_at = handed_over_at;
                         Outcome::Changed
                     }
                     _ => return Outcome::Changed,

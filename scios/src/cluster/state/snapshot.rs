@@ -76,7 +76,9 @@ impl State {
             return Err(DecodeError::Invalid { what: "number of voters", value: u64::from(voters_max) });
         }
         let mut view = View::new(cluster, voters_max);
-        (view.epoch, view.departures, view.handed_over) = (epoch, departures, handed_over);
+        view.epoch = epoch;
+        view.departures = departures;
+        view.handed_over = handed_over;
         view.absent = snapshot.absent;
         view.predecessors = snapshot.predecessors;
         view.phase = snapshot.phase;

@@ -221,7 +221,8 @@ impl View {
     pub(super) fn set_ready(&mut self, id: NodeId, first: u32) -> bool {
         let Some(member) = self.member_mut(id).filter(|member| !member.ready) else { return false };
         member.ready = true;
-        let (name, address) = (member.name.clone(), member.address.clone());
+        let name = member.name.clone();
+        let address = member.address.clone();
         self.absent.retain(|old| old.number < first || old.name != name || old.address != address);
         true
     }

@@ -47,7 +47,9 @@ impl Adapter {
     pub(super) fn open(listen: &str, one_sided: bool) -> Result<Self, VerbsError> {
         let devices = Library::load()?.devices()?;
         let candidate = select_port(&devices, listen.parse::<SocketAddr>().ok().map(|address| address.ip()))?;
-        let (device, port, gid) = (candidate.device, candidate.port, candidate.gid);
+        let device = candidate.device;
+        let port = candidate.port;
+        let gid = candidate.gid;
         let limits = device.limits()?;
         check_capabilities(&device, &limits)?;
 

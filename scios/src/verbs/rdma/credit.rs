@@ -114,7 +114,8 @@ mod tests {
     use super::*;
 
     fn pair() -> (Credit, Credit) {
-        let (mut a, mut b) = (Credit::new(8), Credit::new(8));
+        let mut a = Credit::new(8);
+        let mut b = Credit::new(8);
         a.open(8);
         b.open(8);
         (a, b)
@@ -138,14 +139,17 @@ mod tests {
             assert!(a.on_ack(b.take_ack() | ACK_ONLY));
             let free = (0..).take_while(|_| a.may_send().then(|| a.on_sent()).is_some()).count();
             assert_eq!(free, 4);
-            (0..4).for_each(|_| b.on_handled(false));
+            for _ in 0..4 {
+                b.on_handled(false);
+            }
             assert!(a.on_ack(b.take_ack()));
         }
     }
 
     #[test]
     fn a_ring_buffer_is_reused_only_after_its_message_is_handled() {
-        let (mut a, mut b) = (Credit::new(64), Credit::new(64));
+        let mut a = Credit::new(64);
+        let mut b = Credit::new(64);
         a.open(64);
         // Exercise counter wraparound.
         for counts in [&mut a.sent, &mut a.peer_handled, &mut b.handled, &mut b.acked] {
@@ -177,7 +181,9 @@ mod tests {
     #[test]
     fn out_of_range_acks_are_rejected() {
         let (mut a, _) = pair();
-        (0..3).for_each(|_| a.on_sent());
+        for _ in 0..3 {
+            a.on_sent();
+        }
         assert!(!a.on_ack(4));
         assert!(a.on_ack(2));
         assert!(!a.on_ack(1));

@@ -161,7 +161,9 @@ impl ControlHandler {
             self.inbox.push(Input::Control { peer, message: ControlMessage::decode(bytes) });
         } else if count == CONTROL_MESSAGES_MAX + 1 {
             tracing::warn!(%peer, "too many control messages; closing the connection");
-            self.control.upgrade().into_iter().for_each(|control| control.disconnect(peer));
+            if let Some(control) = self.control.upgrade() {
+                control.disconnect(peer);
+            }
         }
     }
 }

@@ -217,7 +217,9 @@ impl Link {
     pub(super) fn retire(&mut self, completed: u64) {
         while let Some(done) = self.in_flight.pop_front_if(|first| first.sequence <= completed) {
             self.queued_bytes = self.queued_bytes.saturating_sub(done.cost);
-            done.slot.into_iter().for_each(|slot| slot.release(&mut self.usage));
+            if let Some(slot) = done.slot {
+                slot.release(&mut self.usage);
+            }
         }
     }
 

@@ -72,7 +72,8 @@ impl Shared {
             return;
         }
         while let Some(next) = link.pending.front() {
-            let (copied, is_write) = (next.bytes.len(), next.lent.is_some());
+            let copied = next.bytes.len();
+            let is_write = next.lent.is_some();
             let Some(slot) = self.reserve(peer, link, copied, is_write) else { return };
             let Some(next) = link.pending.pop_front() else { return };
             if self.post_message(peer, link, (&next.bytes, &[]), next.lent, slot).is_err() {

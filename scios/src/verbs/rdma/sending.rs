@@ -41,9 +41,9 @@ impl Shared {
             return Err(SendError::Full);
         }
         link.queued_bytes += bytes + MESSAGE_COST_BYTES;
-        body.iter()
-            .filter(|slice| slice.is_lent())
-            .for_each(|slice| self.lent_copied.add(slice.bytes() as u64));
+        for slice in body.iter().filter(|slice| slice.is_lent()) {
+            self.lent_copied.add(slice.bytes() as u64);
+        }
         if link.pending.is_empty() {
             let mut reclaimed = false;
             let slot = self.reserve(&peer, &mut link, copied, lent.is_some()).or_else(|| {

@@ -70,7 +70,8 @@ impl SlotPool {
         usage: &mut SlotUsage,
     ) -> Option<Slot> {
         let class = usize::from(bytes > RDMA_SEND_BUFFER_SHORT_BYTES);
-        let (holds, count) = (usage.0.get_mut(class)?, COUNTS.get(class)?);
+        let holds = usage.0.get_mut(class)?;
+        let count = COUNTS.get(class)?;
         if *holds >= count / QUOTA_DIVISOR {
             return None;
         }

@@ -99,7 +99,8 @@ fn transfer(sender: &Node, receiver: &Node, in_memfd: bool) {
 #[test]
 #[ignore = "needs an RDMA device"]
 fn lent_pages_are_written_and_survive_being_freed() {
-    let (sender, receiver) = (Node::new(true), Node::new(true));
+    let sender = Node::new(true);
+    let receiver = Node::new(true);
     connect(&sender, &receiver);
     transfer(&sender, &receiver, false);
     transfer(&sender, &receiver, true);
@@ -110,7 +111,8 @@ fn lent_pages_are_written_and_survive_being_freed() {
 #[ignore = "needs an RDMA device"]
 fn lent_pages_are_sent_if_either_node_cannot_use_writes() {
     for is_sender_capable in [false, true] {
-        let (sender, receiver) = (Node::new(is_sender_capable), Node::new(!is_sender_capable));
+        let sender = Node::new(is_sender_capable);
+        let receiver = Node::new(!is_sender_capable);
         connect(&sender, &receiver);
         transfer(&sender, &receiver, false);
         assert_eq!(sender.counters(), (0, usize::from(RUNS) * RUN_BYTES));
@@ -120,7 +122,8 @@ fn lent_pages_are_sent_if_either_node_cannot_use_writes() {
 #[test]
 #[ignore = "needs an RDMA device"]
 fn a_broken_connection_ends_all_loans() {
-    let (sender, receiver) = (Node::new(true), Node::new(true));
+    let sender = Node::new(true);
+    let receiver = Node::new(true);
     connect(&sender, &receiver);
     let memory = Memory::new(4 << 20).unwrap();
     let segment = memory.segment(1);

@@ -22,7 +22,8 @@ impl Net {
     /// Closes one side immediately. `finish_close` delivers its `Down` later.
     pub(super) fn begin_close(&mut self, conn: ConnId, side: Side, reason: DownReason, kind: CloseKind) {
         let Some(endpoint) = self.endpoint_mut(conn, side) else { return };
-        let (node, previous) = (endpoint.node, endpoint.state);
+        let node = endpoint.node;
+        let previous = endpoint.state;
         if matches!(previous, State::Closing | State::Closed) {
             return;
         }
@@ -94,7 +95,8 @@ impl Net {
     /// alive while it is running and the path from it is not blocked.
     pub(super) fn update_liveness(&mut self, conn: ConnId, side: Side) {
         let Some(connection) = self.conn(conn) else { return };
-        let (endpoint, other) = (connection.endpoint(side), connection.endpoint(side.other()));
+        let endpoint = connection.endpoint(side);
+        let other = connection.endpoint(side.other());
         if endpoint.state != State::Up {
             return;
         }

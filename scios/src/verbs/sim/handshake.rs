@@ -62,8 +62,8 @@ impl Net {
 
     pub(super) fn on_hello(&mut self, conn: ConnId) {
         let Some(connection) = self.conn(conn) else { return };
-        let (dialer, host) =
-            (connection.endpoint(Side::Dialer).node, connection.endpoint(Side::Listener).host);
+        let dialer = connection.endpoint(Side::Dialer).node;
+        let host = connection.endpoint(Side::Listener).host;
         let listener = self.hosts.get(host).map(|host| host.node);
         let address = connection.address.clone();
         let refusal = match listener {
@@ -82,7 +82,9 @@ impl Net {
         }
         let id = self.nodes[listener].id;
         if let Some(endpoint) = self.endpoint_mut(conn, Side::Listener) {
-            (endpoint.node, endpoint.id, endpoint.state) = (listener, id, State::Accepted);
+            endpoint.node = listener;
+            endpoint.id = id;
+            endpoint.state = State::Accepted;
         }
         self.transmit(conn, Side::Listener, FRAME_BYTES, Frame::Accept);
     }
@@ -146,8 +148,10 @@ impl Net {
 
     fn establish(&mut self, conn: ConnId, side: Side) {
         let Some(connection) = self.conn(conn) else { return };
-        let (node, other) = (connection.endpoint(side).node, connection.endpoint(side.other()));
-        let (peer, host) = (other.id, other.host);
+        let node = connection.endpoint(side).node;
+        let other = connection.endpoint(side.other());
+        let peer = other.id;
+        let host = other.host;
         let Some(address) = self.hosts.get(host).map(|host| host.address.clone()) else { return };
         if let Some(&(old, old_side)) = self.nodes[node].peers.get(&peer) {
             let lost = DownReason::Lost("replaced by a new connection".into());
@@ -191,7 +195,8 @@ impl Net {
     /// Handles a close by the peer during the handshake.
     pub(super) fn on_handshake_aborted(&mut self, conn: ConnId, reason: &DownReason) {
         let Some(connection) = self.conn(conn) else { return };
-        let (node, address) = (connection.endpoint(Side::Dialer).node, connection.address.clone());
+        let node = connection.endpoint(Side::Dialer).node;
+        let address = connection.address.clone();
         if let Some(endpoint) = self.endpoint_mut(conn, Side::Dialer) {
             endpoint.state = State::Closed;
         }
@@ -220,8 +225,8 @@ impl Net {
     /// Closes the endpoints that have not completed the handshake by the deadline.
     pub(super) fn on_handshake_timeout(&mut self, conn: ConnId) {
         let Some(connection) = self.conn(conn) else { return };
-        let (dialer, listener) =
-            (connection.endpoint(Side::Dialer).state, connection.endpoint(Side::Listener).state);
+        let dialer = connection.endpoint(Side::Dialer).state;
+        let listener = connection.endpoint(Side::Listener).state;
         let late = DownReason::Lost("handshake timed out".into());
         if matches!(listener, State::Listening | State::Accepted) {
             self.begin_close(conn, Side::Listener, late.clone(), CloseKind::Reset(late.clone()));
@@ -238,7 +243,8 @@ fn refused(address: String) -> ConnectError {
 
 /// Checks that two nodes are compatible. A version mismatch takes precedence over a secret mismatch.
 fn mismatch(dialer: &Node, listener: &Node, address: String) -> Option<ConnectError> {
-    let (ours, theirs) = (dialer.config.version, listener.config.version);
+    let ours = dialer.config.version;
+    let theirs = listener.config.version;
     if ours != theirs {
         return Some(ConnectError::Version { address, ours, theirs });
     }

@@ -140,7 +140,8 @@ impl SimNet {
 
     /// Blocks traffic between two groups in both directions.
     pub fn partition(&self, some: &[NodeId], others: &[NodeId]) {
-        let (some, others) = (self.hosts(some), self.hosts(others));
+        let some = self.hosts(some);
+        let others = self.hosts(others);
         let mut net = self.net.lock();
         net.block(&some, &others);
         net.block(&others, &some);
@@ -148,13 +149,15 @@ impl SimNet {
 
     /// Blocks traffic from one group to the other, leaving the reverse direction unchanged.
     pub fn partition_one_way(&self, from: &[NodeId], to: &[NodeId]) {
-        let (from, to) = (self.hosts(from), self.hosts(to));
+        let from = self.hosts(from);
+        let to = self.hosts(to);
         self.net.lock().block(&from, &to);
     }
 
     /// Unblocks traffic between two groups in both directions.
     pub fn heal_between(&self, some: &[NodeId], others: &[NodeId]) {
-        let (some, others) = (self.hosts(some), self.hosts(others));
+        let some = self.hosts(some);
+        let others = self.hosts(others);
         let mut net = self.net.lock();
         net.open(&some, &others);
         net.open(&others, &some);
@@ -213,7 +216,8 @@ impl SimNet {
         let mut net = self.net.lock();
         let id = config.id;
         assert!(net.nodes.iter().all(|node| node.id != id), "node {id} exists already");
-        let (skew, drift) = (net.config.skew_ms_max, u64::from(net.config.drift_ppm_max));
+        let skew = net.config.skew_ms_max;
+        let drift = u64::from(net.config.drift_ppm_max);
         let reading = Nanos(net.now.0 + net.random.up_to(skew * 1_000_000));
         let drift = net.random.up_to(2 * drift) as i64 - drift as i64;
         let clock = Clock::new(reading, net.now, drift);

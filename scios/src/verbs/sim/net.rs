@@ -110,7 +110,8 @@ impl Net {
         let Some(node) = self.nodes.get(node) else { return };
         if let Some(handler) = &node.handler {
             event.record(&mut self.trace);
-            let (handler, running) = (Arc::clone(handler), Arc::clone(&node.running));
+            let handler = Arc::clone(handler);
+            let running = Arc::clone(&node.running);
             self.calls.push(Call { handler, running, event });
         }
     }
@@ -181,7 +182,8 @@ impl Net {
 
     fn emit_writable(&mut self, conn: ConnId, side: Side) {
         let Some(connection) = self.conn(conn) else { return };
-        let (endpoint, peer) = (connection.endpoint(side), connection.endpoint(side.other()).id);
+        let endpoint = connection.endpoint(side);
+        let peer = connection.endpoint(side.other()).id;
         if endpoint.state == State::Up {
             self.emit(endpoint.node, OwnedEvent::Writable { peer });
         }
@@ -190,7 +192,8 @@ impl Net {
     /// Returns true if the path is not partitioned and the destination can accept the channel's next frame.
     fn can_deliver(&self, conn: ConnId, from: Side) -> bool {
         let Some(connection) = self.conn(conn) else { return false };
-        let (sender, receiver) = (connection.endpoint(from), connection.endpoint(from.other()));
+        let sender = connection.endpoint(from);
+        let receiver = connection.endpoint(from.other());
         // A connection request goes to the node that currently listens on the address.
         let listening = receiver.state == State::Listening;
         let node = if listening {

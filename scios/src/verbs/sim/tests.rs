@@ -176,7 +176,8 @@ fn a_restarted_node_has_the_same_address_and_a_new_id() {
 fn clocks_drift_and_jump_apart() {
     let (net, a, b) = pair(SimConfig::default());
     net.set_drift(id(2), 1_000);
-    let (a0, b0) = (a.fabric.now(), b.fabric.now());
+    let a0 = a.fabric.now();
+    let b0 = b.fabric.now();
     net.run_for(Duration::from_secs(10));
     assert_eq!(a.fabric.now().since(a0), Duration::from_secs(10));
     assert_eq!(b.fabric.now().since(b0), Duration::from_millis(10_010));

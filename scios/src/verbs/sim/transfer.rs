@@ -32,7 +32,9 @@ impl Net {
         }
         endpoint.queued_bytes += FRAME_BYTES + bytes;
         let mut message = head.to_vec();
-        body.iter().for_each(|slice| message.extend(slice.to_vec()));
+        for slice in body.iter() {
+            message.extend(slice.to_vec());
+        }
         self.transmit(conn, side, FRAME_BYTES + bytes, Frame::Message(message));
         Ok(())
     }
@@ -46,7 +48,8 @@ impl Net {
             Frame::Close(reason) => self.closed_by_peer(conn, side, reason),
             Frame::Message(bytes) => {
                 let Some(connection) = self.conn(conn) else { return };
-                let (endpoint, peer) = (connection.endpoint(side), connection.endpoint(side.other()).id);
+                let endpoint = connection.endpoint(side);
+                let peer = connection.endpoint(side.other()).id;
                 if endpoint.state == State::Up {
                     self.emit(endpoint.node, OwnedEvent::Message { peer, bytes });
                 }

@@ -73,7 +73,8 @@ impl Inbox {
     pub fn filled(&mut self, bytes: usize) {
         self.received = (self.received + bytes).min(self.buffer.len());
         if self.opener.is_none() {
-            (self.end, self.sealed) = (self.received, self.received);
+            self.end = self.received;
+            self.sealed = self.received;
         }
     }
 
@@ -178,8 +179,9 @@ mod tests {
         {
             let (mut sealer, opener) = crate::auth::record_layer();
             let stream: Vec<u8> = plain.chunks(record).flat_map(|part| sealer.seal(part).unwrap()).collect();
-            let (mut inbox, mut rest, mut expected) =
-                (Inbox::new(Some(opener)), stream.as_slice(), sizes.iter());
+            let mut inbox = Inbox::new(Some(opener));
+            let mut rest = stream.as_slice();
+            let mut expected = sizes.iter();
             while !rest.is_empty() {
                 let put = inbox.put(&rest[..rest.len().min(segment)]);
                 assert!(put > 0, "buffer is full but yields no frame");

@@ -68,7 +68,9 @@ impl Frames<'_> {
         };
         let copy =
             |part: &[u8], (from, to): (usize, &mut [u8])| to.copy_from_slice(&part[from..][..to.len()]);
-        self.heads.iter().for_each(|head| copy(head, advance(head.len())));
+        for head in self.heads.iter() {
+            copy(head, advance(head.len()));
+        }
         for slice in self.body {
             let (from, to) = advance(slice.bytes());
             // Cannot fail: the range is within the slice.

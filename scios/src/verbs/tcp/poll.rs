@@ -102,7 +102,8 @@ impl Poller {
         // EINTR is the only possible error on a valid epoll instance, and the caller retries.
         let Ok(count) = epoll::wait(&self.epoll, &mut events, timeout) else { return };
         for event in events.iter().take(count) {
-            let (flags, data) = (event.flags, event.data);
+            let flags = event.flags;
+            let data = event.data;
             if data.u64() == WAKER {
                 let mut count = [0u8; 8];
                 let _ = rustix::io::read(&self.wake, &mut count);

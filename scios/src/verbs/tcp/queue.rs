@@ -45,7 +45,8 @@ impl SendQueue {
 
     /// Appends `frames`, omitting the first `skip` bytes, which have already been sent.
     pub(super) fn push_frames(&mut self, frames: Frames<'_>, skip: usize) {
-        let (mut offset, end) = (skip, frames.bytes());
+        let mut offset = skip;
+        let end = frames.bytes();
         while offset < end {
             let tail_space = self.tail_space();
             let bytes = tail_space.len().min(end - offset);

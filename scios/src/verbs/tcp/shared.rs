@@ -66,7 +66,9 @@ impl Shared {
 
     /// Sends the deferred frames of all connections.
     pub(super) fn flush_deferred(&self) {
-        self.peers.load().values().for_each(|link| link.flush_deferred());
+        for link in self.peers.load().values() {
+            link.flush_deferred();
+        }
     }
 
     pub(super) fn command(&self, command: Command) {

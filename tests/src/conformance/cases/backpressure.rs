@@ -17,7 +17,8 @@ fn long_timeout_pair(harness: &Harness<'_>) -> (Arc<Node>, Arc<Node>) {
         config.liveness_timeout_ms = 600_000;
         harness.node_with(config)
     };
-    let (a, b) = (make_node(), make_node());
+    let a = make_node();
+    let b = make_node();
     harness.connect(&a, &b);
     (a, b)
 }

@@ -71,7 +71,8 @@ pub(super) fn a_node_does_not_connect_to_itself(harness: &Harness<'_>) {
 }
 
 pub(super) fn a_closed_port_is_unreachable(harness: &Harness<'_>) {
-    let (node, closed_port) = (harness.node(), harness.closed_port());
+    let node = harness.node();
+    let closed_port = harness.closed_port();
     let reason = connect_error(harness, &node, &closed_port.address);
     assert!(matches!(&reason, ConnectError::Refused { .. }), "{reason:?}");
     assert!(reason.to_string().contains(&closed_port.address), "{reason}");
@@ -90,13 +91,15 @@ pub(super) fn an_invalid_address_fails_synchronously(harness: &Harness<'_>) {
 }
 
 pub(super) fn a_non_scifs_server_is_detected(harness: &Harness<'_>) {
-    let (node, foreign_server) = (harness.node(), harness.foreign_server());
+    let node = harness.node();
+    let foreign_server = harness.foreign_server();
     let reason = connect_error(harness, &node, &foreign_server.address);
     assert!(matches!(&reason, ConnectError::NotSciFs { .. }), "{reason:?}");
 }
 
 pub(super) fn an_unresponsive_server_times_out(harness: &Harness<'_>) {
-    let (node, silent_server) = (harness.node(), harness.silent_server());
+    let node = harness.node();
+    let silent_server = harness.silent_server();
     let reason = connect_error(harness, &node, &silent_server.address);
     let address = silent_server.address.clone();
     assert_eq!(reason, ConnectError::Timeout { address, timeout_ms: HANDSHAKE_TIMEOUT_MS });

@@ -90,7 +90,8 @@ pub(super) fn buffers_are_reusable_when_send_returns(harness: &Harness<'_>) {
 }
 
 pub(super) fn send_requires_a_connected_peer(harness: &Harness<'_>) {
-    let (a, b) = (harness.node(), harness.node());
+    let a = harness.node();
+    let b = harness.node();
     assert_eq!(a.fabric.send(b.id, b"too early", &[]), Err(SendError::NotConnected(b.id)));
     harness.connect(&a, &b);
     a.fabric.disconnect(b.id);
@@ -103,7 +104,8 @@ pub(super) fn a_handler_can_reply_inline(harness: &Harness<'_>) {
     let (a, b) = harness.pair();
     let threads = Arc::new(Mutex::new(Vec::new()));
     for node in [&a, &b] {
-        let (fabric, threads) = (Arc::clone(&node.fabric), Arc::clone(&threads));
+        let fabric = Arc::clone(&node.fabric);
+        let threads = Arc::clone(&threads);
         node.set_callback(move |event| {
             if let Event::Message { peer, bytes: [left, rest @ ..] } = event {
                 threads.lock().push((fabric.id(), std::thread::current().id()));
@@ -126,7 +128,8 @@ pub(super) fn a_handler_can_reply_inline(harness: &Harness<'_>) {
 pub(super) fn a_handler_can_reenter_the_fabric(harness: &Harness<'_>) {
     let (a, b) = harness.pair();
     let c = harness.node();
-    let (fabric, elsewhere) = (Arc::clone(&b.fabric), c.fabric.address());
+    let fabric = Arc::clone(&b.fabric);
+    let elsewhere = c.fabric.address();
     b.set_callback(move |event| {
         if let Event::Message { peer, bytes: b"everything" } = event {
             fabric.connect(&elsewhere).expect("connect");

@@ -59,7 +59,8 @@ pub(super) fn concurrent_senders_keep_per_thread_order(harness: &Harness<'_>) {
     let c = harness.node();
     harness.connect(&c, &a);
     // Node a forwards c's messages to b from its receive thread.
-    let (fabric, to) = (Arc::clone(&a.fabric), b.id);
+    let fabric = Arc::clone(&a.fabric);
+    let to = b.id;
     let from_c = c.id;
     a.set_callback(move |event| {
         if let Event::Message { peer, bytes } = event
@@ -90,7 +91,8 @@ pub(super) fn concurrent_senders_keep_per_thread_order(harness: &Harness<'_>) {
 pub(super) fn piggybacked_messages_keep_order_and_are_flushed(harness: &Harness<'_>) {
     const ANSWERS: u64 = 302;
     let (a, b) = harness.pair();
-    let (fabric, to) = (Arc::clone(&a.fabric), b.id);
+    let fabric = Arc::clone(&a.fabric);
+    let to = b.id;
     a.set_callback(move |event| {
         let Event::Message { bytes, .. } = event else { return };
         let n = u64::from_le_bytes(bytes[..8].try_into().expect("eight bytes"));

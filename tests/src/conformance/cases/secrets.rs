@@ -19,7 +19,8 @@ const SECRET_B: Option<&[u8]> = Some(b"a different, equally long one");
 
 /// Returns the dialer's error and the listener's address, and checks that the listener gets no events.
 fn refusal(harness: &Harness<'_>, dialer: Option<&[u8]>, listener: Option<&[u8]>) -> (ConnectError, String) {
-    let (a, b) = (node_with(harness, dialer), node_with(harness, listener));
+    let a = node_with(harness, dialer);
+    let b = node_with(harness, listener);
     let reason = connect_error(harness, &a, &b.fabric.address());
     harness.wait_idle(&b);
     assert_eq!(b.recorder.log(), []);
@@ -27,7 +28,8 @@ fn refusal(harness: &Harness<'_>, dialer: Option<&[u8]>, listener: Option<&[u8]>
 }
 
 pub(super) fn matching_secrets_connect(harness: &Harness<'_>) {
-    let (a, b) = (node_with(harness, SECRET_A), node_with(harness, SECRET_A));
+    let a = node_with(harness, SECRET_A);
+    let b = node_with(harness, SECRET_A);
     harness.connect(&a, &b);
     harness.round_trip(&a, &b);
 }
@@ -50,9 +52,12 @@ pub(super) fn an_unexpected_secret_is_rejected(harness: &Harness<'_>) {
 pub(super) fn a_version_mismatch_reports_both_versions(harness: &Harness<'_>) {
     let mut newer = harness.config();
     newer.version = PROTOCOL_VERSION + 1;
-    let (a, b) = (harness.node(), harness.node_with(newer));
+    let a = harness.node();
+    let b = harness.node_with(newer);
     let reason = connect_error(harness, &a, &b.fabric.address());
-    let (ours, theirs, address) = (PROTOCOL_VERSION, PROTOCOL_VERSION + 1, b.fabric.address());
+    let ours = PROTOCOL_VERSION;
+    let theirs = PROTOCOL_VERSION + 1;
+    let address = b.fabric.address();
     assert_eq!(reason, ConnectError::Version { address, ours, theirs });
     let reason = connect_error(harness, &b, &a.fabric.address());
     let address = a.fabric.address();
@@ -60,7 +65,8 @@ pub(super) fn a_version_mismatch_reports_both_versions(harness: &Harness<'_>) {
 }
 
 pub(super) fn a_rejected_node_does_not_affect_other_connections(harness: &Harness<'_>) {
-    let (a, b) = (node_with(harness, SECRET_A), node_with(harness, SECRET_A));
+    let a = node_with(harness, SECRET_A);
+    let b = node_with(harness, SECRET_A);
     harness.connect(&a, &b);
     let outsider = node_with(harness, SECRET_B);
     connect_error(harness, &outsider, &a.fabric.address());

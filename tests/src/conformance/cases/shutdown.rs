@@ -46,7 +46,8 @@ pub(super) fn a_stopped_fabric_refuses_everything(harness: &Harness<'_>) {
 }
 
 pub(super) fn disconnecting_an_unknown_peer_is_a_no_op(harness: &Harness<'_>) {
-    let (a, b) = (harness.node(), harness.node());
+    let a = harness.node();
+    let b = harness.node();
     a.fabric.disconnect(b.id);
     a.fabric.disconnect(a.id);
     harness.connect(&a, &b);

@@ -47,7 +47,8 @@ impl TestCluster {
         for (raw, node) in &mut self.nodes {
             let wire = &mut self.wire;
             let send = |to: NodeId, mut m: Message| {
-                (m.from, m.to) = (*raw, to.get());
+                m.from = *raw;
+                m.to = to.get();
                 wire.push_back(m);
             };
             node.process_ready(|_| {}, send).unwrap();

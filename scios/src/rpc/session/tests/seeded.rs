@@ -61,7 +61,8 @@ fn every_call_completes_once_with_an_accurate_result() {
 
 impl Run {
     fn new(seed: u64) -> Self {
-        let (epochs, last) = ([Epoch(1); 2], [[0; 2]; 2]);
+        let epochs = [Epoch(1); 2];
+        let last = [[0; 2]; 2];
         let (serving, calls) = Default::default();
         let outcomes = BTreeMap::new();
         Self { pair: Pair::new(), rng: Random::new(seed), epochs, calls, next: 1, serving, last, outcomes }

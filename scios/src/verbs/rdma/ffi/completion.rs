@@ -167,7 +167,8 @@ impl CompletionQueue {
     /// Reads and acknowledges all pending channel events.
     pub fn drain_events(&self) {
         let verbs = self.channel.device.library().verbs();
-        let (mut cq, mut context) = (std::ptr::null_mut(), std::ptr::null_mut());
+        let mut cq = std::ptr::null_mut();
+        let mut context = std::ptr::null_mut();
         // SAFETY: both out-pointers are valid, and the channel is non-blocking.
         while unsafe { verbs.ibv_get_cq_event(self.channel.channel.as_ptr(), &mut cq, &mut context) } == 0 {
             // SAFETY: `cq` is this queue, the only one on the channel. An unacknowledged event would block

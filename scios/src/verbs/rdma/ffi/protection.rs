@@ -125,7 +125,8 @@ impl Registration {
 
     /// Returns true if `slice` lies entirely within this registration.
     fn covers(&self, slice: &RegionSlice) -> bool {
-        let (outer, inner) = (&self.slice, slice);
+        let outer = &self.slice;
+        let inner = slice;
         Arc::ptr_eq(outer.region(), inner.region())
             && outer.offset() <= inner.offset()
             && inner.offset() + inner.bytes() as u64 <= outer.offset() + outer.bytes() as u64

@@ -187,7 +187,8 @@ impl QueuePair {
     pub fn post(&self, work: &WorkRequest<'_>) -> Result<(), VerbsError> {
         const OPERATION: &str = "posting a work request";
         let post = self.domain.device().ops().post_send.ok_or_else(|| unsupported(OPERATION))?;
-        let (mut request, mut inline) = (bindings::ibv_send_wr::default(), bindings::ibv_sge::default());
+        let mut request = bindings::ibv_send_wr::default();
+        let mut inline = bindings::ibv_sge::default();
         work.fill(&mut request, &mut inline);
         let mut bad = std::ptr::null_mut();
         // SAFETY: the request, gather list and inline data outlive the call, which copies them. Later DMA

@@ -129,7 +129,9 @@ fn messages_arrive_in_shared_buffers_in_order() {
     };
     // Send more messages than there are buffers, to exercise reposting.
     for _ in 0..10 {
-        [small, large].iter().for_each(|work| pair.queue_pairs[0].post(work).unwrap());
+        for work in [small, large].iter() {
+            pair.queue_pairs[0].post(work).unwrap();
+        }
         for (bytes, text) in [(5, b"small"), (5000, b"large")] {
             let got = pair.next();
             assert_eq!(got.outcome, Outcome::Done(CompletionKind::Received { bytes, imm: 9 }));

@@ -106,14 +106,16 @@ mod tests {
 
     #[test]
     fn short_yields_do_not_pause_polling() {
-        let (mut backoff, now) = (SpinBackoff::default(), Nanos(1 << 40));
+        let mut backoff = SpinBackoff::default();
+        let now = Nanos(1 << 40);
         assert!(backoff.record_yield(now, now + LONG_YIELD));
         assert!(!backoff.is_paused_at(now + LONG_YIELD));
     }
 
     #[test]
     fn pauses_double_under_sustained_load() {
-        let (mut backoff, mut now) = (SpinBackoff::default(), Nanos(1 << 40));
+        let mut backoff = SpinBackoff::default();
+        let mut now = Nanos(1 << 40);
         for doubled in 0..4 {
             assert_eq!(pause_after_slice(&mut backoff, &mut now), SLICE * PAUSE_FACTOR * (1 << doubled));
         }
@@ -124,7 +126,8 @@ mod tests {
 
     /// Returns the number of contended yields after which polling pauses.
     fn yields_until_pause(finds_work: bool) -> Option<u32> {
-        let (mut backoff, now) = (SpinBackoff::default(), Nanos(1 << 40));
+        let mut backoff = SpinBackoff::default();
+        let now = Nanos(1 << 40);
         (0..1000).find(|_| {
             backoff.update_contention();
             let pauses = !backoff.record_yield(now, now + CONTENDED_YIELD * 2);
@@ -143,7 +146,8 @@ mod tests {
 
     #[test]
     fn backoff_resets_after_an_uncontended_period() {
-        let (mut backoff, mut now) = (SpinBackoff::default(), Nanos(1 << 40));
+        let mut backoff = SpinBackoff::default();
+        let mut now = Nanos(1 << 40);
         let first = pause_after_slice(&mut backoff, &mut now);
         let second = pause_after_slice(&mut backoff, &mut now);
         assert!(second > first);

@@ -71,14 +71,16 @@ mod tests {
 
     #[test]
     fn only_a_fast_stream_is_coalesced() {
-        let (mut coalescer, mut now) = (Coalescer::default(), Nanos(1 << 40));
+        let mut coalescer = Coalescer::default();
+        let mut now = Nanos(1 << 40);
         assert_eq!(receives_until_active(&mut coalescer, &mut now, STREAM_GAP), None);
         assert_eq!(receives_until_active(&mut coalescer, &mut now, STREAM_GAP / 2), Some(STREAK as usize));
     }
 
     #[test]
     fn request_response_traffic_is_not_coalesced() {
-        let (mut coalescer, mut now) = (Coalescer::default(), Nanos(1 << 40));
+        let mut coalescer = Coalescer::default();
+        let mut now = Nanos(1 << 40);
         for _ in 0..100 {
             now = now + STREAM_GAP / 2;
             coalescer.on_one_way_traffic(now);
@@ -89,7 +91,8 @@ mod tests {
 
     #[test]
     fn coalescing_stops_when_the_stream_slows_down() {
-        let (mut coalescer, mut now) = (Coalescer::default(), Nanos(1 << 40));
+        let mut coalescer = Coalescer::default();
+        let mut now = Nanos(1 << 40);
         assert!(receives_until_active(&mut coalescer, &mut now, STREAM_GAP / 2).is_some());
         coalescer.on_one_way_traffic(now + 2 * DELAY);
         assert!(coalescer.should_delay());

@@ -127,7 +127,8 @@ impl Receiver {
 
     pub(super) fn run(mut self) {
         reader::enter();
-        let (mut ready, mut consecutive_polls) = (Vec::new(), 0);
+        let mut ready = Vec::new();
+        let mut consecutive_polls = 0;
         while !self.has_stopped() {
             if self.shared.poller.take_work() {
                 self.commands();

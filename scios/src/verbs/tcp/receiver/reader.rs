@@ -99,7 +99,9 @@ fn spawn_reader(up: &mut Up, shared: &Arc<Shared>, handler: &Arc<dyn Handler>) -
     stream.blocking = true;
     // Pass the stream through a shared cell so that it can be recovered if spawning fails.
     let cell = Arc::new(Mutex::new(Some(stream)));
-    let (thread_cell, shared, handler) = (Arc::clone(&cell), Arc::clone(shared), Arc::clone(handler));
+    let thread_cell = Arc::clone(&cell);
+    let shared = Arc::clone(shared);
+    let handler = Arc::clone(handler);
     let name = format!("scifs-recv-{:04x}", up.link.peer.get() as u16);
     let spawned = std::thread::Builder::new().name(name).spawn(move || {
         let stream = thread_cell.lock().take();
@@ -126,7 +128,8 @@ fn run(mut stream: Stream, shared: &Shared, handler: Arc<dyn Handler>) {
     enter();
     // Best effort: failure only lengthens the coalescing delay.
     let _ = rustix::thread::set_current_timer_slack(TIMER_SLACK_NS);
-    let (mut coalescer, mut hook_poller) = (Coalescer::default(), HookPoller { shared, messages: 0 });
+    let mut coalescer = Coalescer::default();
+    let mut hook_poller = HookPoller { shared, messages: 0 };
     let cause = loop {
         if coalescer.should_delay() && !stream.link.expects_reply() {
             std::thread::sleep(coalesce::DELAY);

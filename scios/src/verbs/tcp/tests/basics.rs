@@ -80,7 +80,8 @@ fn graceful_close_is_reported_on_both_sides_and_allows_reconnecting() {
 #[test]
 fn simultaneous_connect_delivers_one_up_event() {
     for round in 0..20 {
-        let (a, b) = (Node::new(Mode::PLAIN), Node::new(Mode::PLAIN));
+        let a = Node::new(Mode::PLAIN);
+        let b = Node::new(Mode::PLAIN);
         a.fabric.connect(&b.fabric.address()).unwrap();
         b.fabric.connect(&a.fabric.address()).unwrap();
         a.expect(Recorded::Up(b.id()));

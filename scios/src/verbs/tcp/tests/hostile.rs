@@ -27,7 +27,8 @@ fn connect(node: &Node) -> TcpStream {
 
 /// Completes the handshake on a raw socket, so that the test can send arbitrary frames.
 fn raw_peer(node: &Node) -> (TcpStream, NodeId) {
-    let (mut stream, local) = (connect(node), local(None));
+    let mut stream = connect(node);
+    let local = local(None);
     let mut handshake = Handshake::initiator(&local).unwrap();
     loop {
         stream.write_all(&handshake.take_output()).unwrap();
@@ -98,7 +99,8 @@ fn a_frame_truncated_by_eof_is_not_delivered() {
 
 #[test]
 fn a_secret_mismatch_is_reported_to_the_initiator() {
-    let (with, without) = (Some(SECRET), None);
+    let with = Some(SECRET);
+    let without = None;
     let other = Some("another secret of some length");
     type Expected = fn(String) -> ConnectError;
     let cases: [(_, _, Expected); 3] = [
@@ -122,7 +124,8 @@ fn a_version_mismatch_reports_both_versions() {
             config.version = 99;
             config.secret = secret.map(|secret| Secret::from_bytes(secret.as_bytes()));
         };
-        let (a, b) = (Node::new(Mode { secret, spin_us: 50 }), Node::with(newer));
+        let a = Node::new(Mode { secret, spin_us: 50 });
+        let b = Node::with(newer);
         a.fabric.connect(&b.fabric.address()).unwrap();
         let address = b.fabric.address();
         a.expect(Recorded::ConnectFailed(ConnectError::Version {
@@ -248,11 +251,13 @@ fn tampering_closes_an_encrypted_connection() {
     let node = Node::new(Mode { secret: Some(SECRET), spin_us: 0 });
     let peer = Node::new(Mode { secret: Some(SECRET), spin_us: 0 });
     let proxy = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (address, to) = (proxy.local_addr().unwrap().to_string(), node.fabric.address());
+    let address = proxy.local_addr().unwrap().to_string();
+    let to = node.fabric.address();
     let proxy_thread = std::thread::spawn(move || {
         let mut from_peer = proxy.accept().unwrap().0;
         let mut to_node = TcpStream::connect(to).unwrap();
-        let (mut back_from, mut back_to) = (to_node.try_clone().unwrap(), from_peer.try_clone().unwrap());
+        let mut back_from = to_node.try_clone().unwrap();
+        let mut back_to = from_peer.try_clone().unwrap();
         let back = std::thread::spawn(move || std::io::copy(&mut back_from, &mut back_to).map(drop));
         let mut buffer = [0; 65_536];
         while let Ok(got) = from_peer.read(&mut buffer) {
@@ -296,7 +301,8 @@ fn an_unresponsive_peer_times_out() {
 #[test]
 fn pings_keep_an_idle_connection_up() {
     let quick = |config: &mut crate::verbs::FabricConfig| config.liveness_timeout_ms = 200;
-    let (a, b) = (Node::with(quick), Node::with(quick));
+    let a = Node::with(quick);
+    let b = Node::with(quick);
     a.fabric.connect(&b.fabric.address()).unwrap();
     a.expect(Recorded::Up(b.id()));
     b.expect(Recorded::Up(a.id()));

@@ -134,7 +134,8 @@ impl Debug for Node {
 
 /// Creates two connected nodes.
 pub(super) fn pair(mode: Mode) -> (Node, Node) {
-    let (a, b) = (Node::new(mode), Node::new(mode));
+    let a = Node::new(mode);
+    let b = Node::new(mode);
     a.fabric.connect(&b.fabric.address()).unwrap();
     a.expect(Recorded::Up(b.id()));
     b.expect(Recorded::Up(a.id()));

@@ -36,7 +36,9 @@ impl Doorbell {
     fn at(node: &Node, peer: NodeId) -> Arc<Self> {
         let eventfd = Arc::new(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK).unwrap());
         let fabric: Arc<dyn Fabric> = Arc::clone(&node.fabric) as _;
-        let (fabric, owner, released) = (Arc::downgrade(&fabric), Mutex::default(), Condvar::new());
+        let fabric = Arc::downgrade(&fabric);
+        let owner = Mutex::default();
+        let released = Condvar::new();
         let doorbell = Arc::new(Self { eventfd, fabric, peer, owner, released });
         let hook: Weak<Self> = Arc::downgrade(&doorbell);
         node.fabric.set_poll_hook(hook);
@@ -74,7 +76,8 @@ impl PollHook for Doorbell {
     }
 
     fn watch(&self) -> Option<Arc<dyn AsFd + Send + Sync>> {
-        let (mut owner, me) = (self.owner.lock(), Ownership::Thread(std::thread::current().id()));
+        let mut owner = self.owner.lock();
+        let me = Ownership::Thread(std::thread::current().id());
         if *owner == Ownership::Unclaimed {
             *owner = me;
         }
