@@ -570,8 +570,8 @@ fn for_each<T: Sync>(
     let next = AtomicUsize::new(0);
     let failure = OnceLock::new();
     let run = || {
-        while let Some(item) =
-            items.get(next.fetch_add(1, Ordering::Relaxed)).filter(|_| failure.get().is_none())
+        while failure.get().is_none()
+            && let Some(item) = items.get(next.fetch_add(1, Ordering::Relaxed))
         {
             if let Err(error) = work(item) {
                 failure.get_or_init(|| error);

@@ -69,7 +69,7 @@ impl ClusterSource {
         let arm = Step::Arm { base: base.map(|base| base.0), keep };
         let (tree, has_base) = freeze_and_export(&members, freeze_timeout, &arm, epoch)?;
         self.reader.iter().try_for_each(|reader| reader.check(&tree))?;
-        let base_sizes = base_sizes.filter(|_| has_base);
+        let base_sizes = if has_base { base_sizes } else { None };
         let inventories = list_inventories(&members)?;
         let allocated = allocated_pages(&tree, inventories.iter().flat_map(|(_, inventory)| inventory));
         let pages = assign_pages(&members, inventories, &tree, base_sizes.as_deref())?;

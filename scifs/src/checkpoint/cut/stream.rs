@@ -70,7 +70,8 @@ impl Stream {
 
 impl PageStream for Stream {
     fn next(&mut self) -> Result<Option<Batch<'_>>, CutError> {
-        if let Some(members) = self.members.as_ref().ok().filter(|_| self.renewed.elapsed() > RENEW_INTERVAL)
+        if let Ok(members) = &self.members
+            && self.renewed.elapsed() > RENEW_INTERVAL
         {
             members.renew();
             self.renewed = Instant::now();

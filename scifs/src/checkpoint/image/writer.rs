@@ -200,7 +200,8 @@ struct Update<'a> {
 
 impl<'a> Update<'a> {
     fn new(base: &'a Base, cut: Cut) -> Self {
-        let known = base.catalog.pages.iter().filter(|_| !cut.is_incremental).flatten();
+        let known_files = if cut.is_incremental { &[] } else { base.catalog.pages.as_slice() };
+        let known = known_files.iter().flatten();
         let time = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
         let inodes = cut.tree.len() as u64;
         Self {
@@ -266,8 +267,11 @@ impl<'a> Update<'a> {
 
     fn store_pages(&mut self, position: usize, first_page: u32, data: &[u8]) -> Result<(), ImageError> {
         let base = &self.base.catalog;
-        let in_base =
-            base.position(self.catalog.tree[position].attr.inode).filter(|_| self.summary.incremental);
+        let in_base = if self.summary.incremental {
+            base.position(self.catalog.tree[position].attr.inode)
+        } else {
+            None
+        };
         let old_pages = in_base.map_or(&[][..], |position| &base.pages[position]);
         // The offset in `data` and the block of each page to write.
         let mut writes = Vec::new();
@@ -308,7 +312,9 @@ impl<'a> Update<'a> {
         let Self { base, mut catalog, mut space, mut summary, .. } = self;
         for (node, pages) in catalog.tree.iter().zip(&mut catalog.pages) {
             pages.sort_by_key(|page| page.index);
-            if let Some(old) = base.catalog.position(node.attr.inode).filter(|_| summary.incremental) {
+            if summary.incremental
+                && let Some(old) = base.catalog.position(node.attr.inode)
+            {
                 *pages = merge(pages, surviving_pages(&base.catalog, old, node));
             }
         }
