@@ -181,6 +181,8 @@ impl Departure {
                 Err(_) if self.node.incarnation().cluster().status().standing == Standing::Left => {
                     return self.finish();
                 }
+                // The other members of an ended cluster may be gone, so the quorum need not return.
+                Err(Blocker::NoQuorum) if self.is_ending() => return self.finish(),
                 // There is nothing to lose, but a failover may have needed this node's vote.
                 Err(blocker)
                     if was_unused
