@@ -6,7 +6,8 @@
 //!
 //! The delegation of an expelled member is *suspended*. Other members see the last reported size, and the
 //! holder may still report the true size when it rejoins. If another member needs to extend the file first,
-//! the delegation ends and the data beyond EOF is discarded.
+//! the delegation ends and the data beyond EOF is discarded. A rollback of the file also makes
+//! the last reported size final.
 
 use std::collections::{BTreeMap, BTreeSet};
 

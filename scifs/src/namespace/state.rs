@@ -98,7 +98,13 @@ impl Namespace {
         let has_failed = !self.members.is_subset(&members);
         self.members = members;
         if has_failed {
-            self.replica_editor().roll_back_unflushed();
+            for inode in self.replica_editor().roll_back_unflushed() {
+                // The failed holder's appends are gone. If it could still report their size when it rejoins,
+                // the file would gain zeros after applications had recovered it.
+                if self.delegations.is_suspended(inode, &self.members) {
+                    self.delegations.invalidate_reports(inode, self.applied);
+                }
+            }
         }
         for inode in self.orphans.retain_holders(&self.members) {
             self.delete(inode);

@@ -129,9 +129,11 @@ impl ReplicaEditor<'_> {
         self.events.push(Event::ReplicasWanted { inode });
     }
 
-    /// Handles the failure of members. Any file with changes that no replica has may roll back.
-    pub(crate) fn roll_back_unflushed(&mut self) {
+    /// Handles the failure of members. Any file with changes that no replica has may roll back. Returns
+    /// those files.
+    pub(crate) fn roll_back_unflushed(&mut self) -> Vec<Inode> {
         self.forget_departed_members();
+        let mut rolled_back = Vec::new();
         for (&inode, resync) in &self.table.resyncs {
             // Until its first resync, a file loses pages instead.
             if !resync.is_initial
@@ -139,8 +141,10 @@ impl ReplicaEditor<'_> {
             {
                 file.rollbacks = file.rollbacks.wrapping_add(1);
                 self.events.push(Event::RolledBack { inode, rollbacks: file.rollbacks });
+                rolled_back.push(inode);
             }
         }
+        rolled_back
     }
 
     /// Removes the replicas and write intents of nodes that are no longer members.

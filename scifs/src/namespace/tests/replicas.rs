@@ -50,6 +50,28 @@ fn only_a_failure_with_a_write_intent_rolls_back() {
 }
 
 #[test]
+fn rejoining_writer_does_not_extend_a_file_by_appends_that_were_rolled_back() {
+    const COMMITTED: u64 = 6 << 20;
+    const APPENDED: u64 = COMMITTED + 100;
+    for (has_unflushed_writes, expected_size) in [(true, COMMITTED), (false, APPENDED)] {
+        let (mut log, inode) = Log::with_replicated_file(2);
+        let now = log.now();
+        log.attr(&Command::Grow { inode, size: COMMITTED, delegate: Some(1), now });
+        if has_unflushed_writes {
+            log.change(inode, ReplicaOp::BeginWrites { member: 1 });
+        }
+        let report =
+            WriteReport { inode, written: None, size: APPENDED, index: log.index, keep_delegation: false };
+        // The removal of a member has a log entry of its own.
+        log.index += 1;
+        log.namespace.skip(log.index);
+        log.namespace.set_members([2, 3, 4].into());
+        log.run(&Command::ReportWrites { member: 1, files: vec![report] }).unwrap();
+        assert_eq!(log.get_attr(inode).unwrap().size, expected_size);
+    }
+}
+
+#[test]
 fn graceful_leave_never_rolls_back() {
     let (mut log, inode) = Log::with_replicated_file(2);
     log.change(inode, ReplicaOp::BeginWrites { member: 1 });
