@@ -1,7 +1,7 @@
 //! Asks /proc which processes may work under a lock that another process has taken. FUSE reports neither
 //! fork(2) nor the inheritance of descriptors.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
 use fuser::INodeNo;
@@ -29,17 +29,17 @@ pub(super) fn lineage(opener: Ancestry) -> BTreeSet<u32> {
     lineage
 }
 
-/// Returns the files for which a process has descriptors, in the mount whose `st_dev` is `device`. Causes no
+/// Counts the descriptors that a process has for each file in the mount whose `st_dev` is `device`. Causes no
 /// FUSE request.
-pub(super) fn open_files(process: u32, device: u64) -> BTreeSet<Inode> {
-    let mut inodes = BTreeSet::new();
+pub(super) fn open_files(process: u32, device: u64) -> BTreeMap<Inode, usize> {
+    let mut inodes = BTreeMap::new();
     let Ok(descriptors) = fs::read_dir(format!("/proc/{process}/fd")) else { return inodes };
     for descriptor in descriptors.flatten().take(DESCRIPTORS_INSPECTED_MAX) {
         if let Ok(stat) = statx(CWD, descriptor.path(), AtFlags::STATX_DONT_SYNC, StatxFlags::INO)
             && makedev(stat.stx_dev_major, stat.stx_dev_minor) == device
         {
             // The kernel may have the node ID; see `convert::entry_attr`.
-            inodes.insert(inode_of(INodeNo(stat.stx_ino)));
+            *inodes.entry(inode_of(INodeNo(stat.stx_ino))).or_default() += 1;
         }
     }
     inodes

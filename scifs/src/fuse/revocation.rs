@@ -91,20 +91,24 @@ fn holders(
     holders
 }
 
-/// Finds the processes that have descriptors of some `files` without having opened them, by PID.
+/// Finds the processes that have more descriptors of some `files` than they have opened, by PID.
 fn heirs(state: &MountState, lineages: &Lineages, files: &BTreeSet<Inode>) -> BTreeMap<u32, BTreeSet<Inode>> {
-    let mut heirs = BTreeMap::new();
+    let mut heirs = BTreeMap::<u32, BTreeSet<Inode>>::new();
     let Some(&device) = state.device.get() else { return heirs };
     if files.is_empty() {
         return heirs;
     }
-    let opened: BTreeSet<_> =
-        state.handles.all().iter().map(|handle| (handle.opener.process, handle.inode)).collect();
+    let mut opens = BTreeMap::<(u32, Inode), usize>::new();
+    for handle in state.handles.all() {
+        *opens.entry((handle.opener.process, handle.inode)).or_default() += 1;
+    }
     for &process in BTreeSet::from_iter(lineages.values().flatten()) {
-        let mut inodes = processes::open_files(process, device);
-        inodes.retain(|inode| files.contains(inode) && !opened.contains(&(process, *inode)));
-        if !inodes.is_empty() {
-            heirs.insert(process, inodes);
+        for (inode, descriptors) in processes::open_files(process, device) {
+            // An heir may also open the file itself, for example to write its PID. A duplicated descriptor
+            // looks the same as an inherited one, which errs on the safe side.
+            if files.contains(&inode) && descriptors > opens.get(&(process, inode)).copied().unwrap_or(0) {
+                heirs.entry(process).or_default().insert(inode);
+            }
         }
     }
     heirs

@@ -398,6 +398,8 @@ fn descendants_and_heirs_of_an_expelled_lock_holder_cannot_write() {
     let mut grandchild = start("a", &["flock", "--close", &lock("a.lock"), "sh", "-c", "\"$@\"; true", "sh"]);
     // The ancestors of this writer exit, and its descriptor keeps the lock.
     let mut daemon = start("b", &["flock", &lock("b.lock"), "setsid", "--fork"]);
+    let mut daemon_with_pid_file = start("d", &["flock", &lock("d.lock"), "setsid", "--fork"]);
+    daemon_with_pid_file.open("d.lock");
     let mut bystander = start("c", &["env"]);
     bystander.open("a.lock");
 
@@ -409,6 +411,7 @@ fn descendants_and_heirs_of_an_expelled_lock_holder_cannot_write() {
     cluster.signal(2, Signal::CONT);
     wait_until_rejoined(&cluster, 2);
     assert_eq!([grandchild.try_run("pwrite a 0 2"), daemon.try_run("pwrite b 0 2")], [EIO, EIO]);
+    assert_eq!(daemon_with_pid_file.try_run("pwrite d 0 2"), EIO);
     bystander.run("pwrite c 0 2");
 }
 
