@@ -7,7 +7,7 @@ use serde_json::json;
 use super::checkpoint::with_bar;
 use super::leave::LeavingNode;
 use scifs::daemon::control::{Client, ControlError};
-use scifs::daemon::{Blocker, LeaveOutcome, ShutdownStep, checkpoint_members};
+use scifs::daemon::{Blocker, LeaveOutcome, ShutdownStep, StopRequest, checkpoint_members};
 use scifs::exit::Exit;
 use scifs_command::text::count;
 use scifs_command::{CliError, CommandError, Process, nodes, print, print_json};
@@ -68,7 +68,8 @@ pub(crate) fn run(args: &Args) -> Result<(), CliError> {
     let report = with_bar("writing a checkpoint", |on_progress| checkpoint_members(run_step, on_progress))?;
     let processes = local_processes(&node.status()?.node.cluster);
     let outcome = leaving.start_and_follow(false, || {
-        run_step(ShutdownStep::Stop(report.newest))?;
+        let request = StopRequest { newest: report.newest, must_save: !report.states.is_empty() };
+        run_step(ShutdownStep::Stop(request))?;
         Ok(())
     })?;
     if outcome != LeaveOutcome::Ended {

@@ -43,7 +43,7 @@ pub use donor::Donor;
 pub use drain::{DrainState, DrainStep};
 pub use hot::{ByteRange, ByteRanges, HotNode, HotReport, HotRow, Sharing};
 pub use resize::ResizeError;
-pub use shutdown::{ShutdownReport, ShutdownStep, checkpoint_members};
+pub use shutdown::{ShutdownReport, ShutdownStep, StopRequest, checkpoint_members};
 pub use spill_dir::SpillError;
 pub use startup::Startup;
 pub use state_dir::{StateConfig, StateError};

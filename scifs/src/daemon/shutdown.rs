@@ -23,10 +23,18 @@ pub enum ShutdownStep {
     Status,
     /// Starts a checkpoint on a member with `state=`.
     Checkpoint,
-    /// Makes the member unmount, and keep its pages until all members up to this number have unmounted.
-    Stop(u32),
+    /// Makes the member unmount, and keep its pages until the other members have unmounted.
+    Stop(StopRequest),
     /// Announces that the final checkpoints are complete, and that members may now discard their pages.
     End,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StopRequest {
+    /// The members up to this number are shutting down, and so must not receive pages.
+    pub newest: u32,
+    /// A member had `state=` when the shutdown began, so the cluster must not end without a final checkpoint.
+    pub must_save: bool,
 }
 
 /// The checkpoints of a member, if it has `state=`.
@@ -117,8 +125,8 @@ impl ShutdownService {
                     checkpointer.request();
                 }
             }
-            ShutdownStep::Stop(newest) => {
-                if !departure.start_shutdown(newest, from) {
+            ShutdownStep::Stop(request) => {
+                if !departure.start_shutdown(request, from) {
                     return None;
                 }
             }
@@ -178,7 +186,8 @@ mod tests {
     #[test]
     fn messages_have_their_documented_encoding() {
         use ShutdownStep::{Checkpoint, End, Status, Stop};
-        for (bytes, step) in [(&[0][..], Status), (&[1], Checkpoint), (&[2, 7], Stop(7)), (&[3], End)] {
+        let stop = Stop(StopRequest { newest: 7, must_save: true });
+        for (bytes, step) in [(&[0][..], Status), (&[1], Checkpoint), (&[2, 7, 1], stop), (&[3], End)] {
             assert_eq!(from_bytes(bytes), Ok(step));
         }
         assert!(from_bytes::<ShutdownStep>(&[4]).is_err());

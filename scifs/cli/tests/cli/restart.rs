@@ -4,8 +4,11 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::process::Command;
+use std::time::Duration;
 
 use rustix::process::Signal;
+use scifs::daemon::control::Client;
+use scifs::daemon::{Blocker, ShutdownStep, StopRequest};
 use scifs_harness::{
     ChildGuard, NODE_OPTIONS, Sandbox, assert_success, free_port, is_mounted, is_running, signal, wait_for,
 };
@@ -167,6 +170,28 @@ fn the_last_node_keeps_the_files_if_the_node_with_the_state_directory_has_died()
 }
 
 #[test]
+fn a_node_with_a_state_directory_stays_for_the_files_although_it_has_no_pages() {
+    let sandbox = Sandbox::new("restart-empty");
+    let options = "failure_timeout_ms=2000,replicas=2";
+    let first = sandbox.mount("a", options);
+    sandbox.join("b", "a", options);
+    fs::write(format!("{first}/file"), "saved").unwrap();
+    File::open(format!("{first}/file")).unwrap().sync_all().unwrap();
+    sandbox.join("c", "a", options);
+    sandbox.join("d", "a", &format!("{options},{}", state_in(&sandbox, "state")));
+    wait_for("the voters", || (sandbox.status("a")["failures_tolerated"] == 1).then_some(()));
+    let stopping = ["a", "b", "d"].map(|name| sandbox.pid(name).unwrap());
+    signal(sandbox.pid("c").unwrap(), Signal::KILL);
+    for pid in stopping {
+        signal(pid, Signal::TERM);
+    }
+    // A node that is not needed gives up after three failure timeouts.
+    std::thread::sleep(Duration::from_secs(9));
+    assert!(is_running(stopping[2]));
+    assert_eq!(fs::read(format!("{}/file", sandbox.join("e", "d", options))).unwrap(), b"saved");
+}
+
+#[test]
 fn a_dead_node_with_a_state_directory_is_remembered_after_a_rolling_restart() {
     let sandbox = Sandbox::new("restart-rolling");
     let options = "failure_timeout_ms=2000";
@@ -182,6 +207,44 @@ fn a_dead_node_with_a_state_directory_is_remembered_after_a_rolling_restart() {
     sandbox.ok(&["umount", &first]);
     sandbox.fails(&["umount", &successor], 32, "b has failed, and no other member has state=");
     assert_eq!(fs::read(format!("{successor}/file")).unwrap(), b"unsaved");
+}
+
+#[test]
+fn an_idle_node_that_leaves_does_not_make_the_others_forget_a_dead_one() {
+    let sandbox = Sandbox::new("restart-idle");
+    let options = "failure_timeout_ms=2000";
+    let first = sandbox.mount("a", options);
+    fs::write(format!("{first}/file"), "unsaved").unwrap();
+    sandbox.join("b", "a", &format!("{options},{}", state_in(&sandbox, "state")));
+    wait_for("the announcement", || (sandbox.status("a")["members"][1]["has_state"] == true).then_some(()));
+    signal(sandbox.pid("b").unwrap(), Signal::KILL);
+    wait_for("the expulsion", || (sandbox.members("a") == 1).then_some(()));
+    // Members that have joined after the oldest three know nothing about any page.
+    for name in ["c", "d", "idle"] {
+        sandbox.join(name, "a", options);
+    }
+    let idle = sandbox.pid("idle").unwrap();
+    sandbox.fails(&["shutdown", &first], 32, "b has failed, and no other member has state=");
+    wait_for("the idle node to exit", || (!is_running(idle)).then_some(()));
+    let saving = sandbox.join("e", "a", &format!("{options},{}", state_in(&sandbox, "state")));
+    assert_eq!(fs::read(format!("{saving}/file")).unwrap(), b"unsaved");
+}
+
+#[test]
+fn a_shutdown_discards_nothing_if_the_node_with_the_state_directory_has_just_left() {
+    let sandbox = Sandbox::new("restart-left");
+    let first = sandbox.mount("a", "");
+    let saving = sandbox.join("b", "a", &state_in(&sandbox, "state"));
+    // These are the steps of `scifs shutdown`, with the departure between them.
+    let client = Client::new(sandbox.socket("a"));
+    let report = client.shutdown(ShutdownStep::Checkpoint).unwrap();
+    sandbox.ok(&["umount", &saving]);
+    fs::write(format!("{first}/file"), "late").unwrap();
+    client.shutdown(ShutdownStep::Stop(StopRequest { newest: report.newest, must_save: true })).unwrap();
+    let blocker = wait_for("the blocker", || client.leave_progress().unwrap()?.blocker);
+    assert_eq!(blocker, Blocker::StateLeft);
+    let saving = sandbox.join("c", "a", &state_in(&sandbox, "state"));
+    assert_eq!(fs::read(format!("{saving}/file")).unwrap(), b"late");
 }
 
 #[test]

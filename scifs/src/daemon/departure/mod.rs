@@ -28,7 +28,7 @@ use super::checkpointer::StateStatus;
 use super::cluster_link::EPOCH_FIRST;
 use super::hooks::DaemonHooks;
 use super::notify;
-use super::shutdown::{ShutdownReport, ShutdownStep, checkpoint_members};
+use super::shutdown::{ShutdownReport, ShutdownStep, StopRequest, checkpoint_members};
 use crate::services::{NodeServices, Services};
 
 pub(super) use absence::Expulsions;
@@ -91,7 +91,7 @@ impl Departure {
         self.shortage.reset();
         let plan = self.services().and_then(|services| self.plan(&services, requested_at));
         let blocker = match plan {
-            Err(blocker) if !self.is_unused() => Some(blocker),
+            Err(blocker) if !self.is_unused() || self.is_needed_despite(&blocker) => Some(blocker),
             _ => None,
         };
         LeaveProgress { grace_ms: self.grace_ms(blocker.as_ref()), blocker, ..LeaveProgress::default() }
@@ -127,18 +127,17 @@ impl Departure {
         }
     }
 
-    /// Stops this node as part of a shutdown of the members up to `newest`. Returns false if it is starting
-    /// or already exiting.
-    pub(super) fn start_shutdown(&self, newest: u32, coordinator: NodeId) -> bool {
+    /// Stops this node as part of a shutdown. Returns false if it is starting or already exiting.
+    pub(super) fn start_shutdown(&self, request: StopRequest, coordinator: NodeId) -> bool {
         if self.stop.get().is_none() {
             return false;
         }
         self.final_checkpoints.reset();
-        let must_stop = self.state.lock().on_shutdown(newest, coordinator, Instant::now());
+        let must_stop = self.state.lock().on_shutdown(request, coordinator, Instant::now());
         if must_stop && !self.request_stop() {
             return false;
         }
-        self.node.incarnation().cluster().set_phase(ClusterPhase::Stopping, newest);
+        self.node.incarnation().cluster().set_phase(ClusterPhase::Stopping, request.newest);
         true
     }
 
@@ -186,7 +185,7 @@ impl Departure {
                 // There is nothing to lose, but a failover may have needed this node's vote.
                 Err(blocker)
                     if was_unused
-                        && !matches!(blocker, Blocker::Checkpoint { .. } | Blocker::Mounted { .. })
+                        && !self.is_needed_despite(&blocker)
                         && requested_at.elapsed() > self.failover_time()
                         && self.is_unused() =>
                 {
@@ -199,6 +198,17 @@ impl Departure {
                     self.wait(blocker);
                 }
             }
+        }
+    }
+
+    /// Returns whether even a node without pages must wait for `blocker` to clear.
+    fn is_needed_despite(&self, blocker: &Blocker) -> bool {
+        match blocker {
+            Blocker::Checkpoint { .. } | Blocker::Mounted { .. } => true,
+            // The others will expel the node, and then know that its `state=` is missing.
+            Blocker::NoQuorum => false,
+            // The node may have to save the files of the others.
+            _ => self.has_state(),
         }
     }
 
@@ -218,7 +228,10 @@ impl Departure {
             progress.blocker.take_if(|blocker| {
                 !matches!(
                     blocker,
-                    Blocker::Stalled { .. } | Blocker::Checkpoint { .. } | Blocker::Unsaved { .. }
+                    Blocker::Stalled { .. }
+                        | Blocker::Checkpoint { .. }
+                        | Blocker::Unsaved { .. }
+                        | Blocker::StateLeft
                 )
             });
         });
@@ -227,7 +240,7 @@ impl Departure {
         loop {
             match self.plan(&services, requested_at)? {
                 // A checkpoint takes long enough for the plan to become stale.
-                Plan::HandOver(_) if !*has_checkpointed && self.state_status().is_some() => {
+                Plan::HandOver(_) if !*has_checkpointed && self.has_state() => {
                     *has_checkpointed = true;
                     self.checkpoint_before_handover();
                 }
@@ -296,13 +309,16 @@ impl Departure {
         saved.map(drop)
     }
 
-    /// Fails if no member has `state=` only because that member was expelled.
+    /// Fails if no member has `state=` only because that member was expelled or has just left.
     fn check_files_may_be_discarded(&self, view: &View) -> Result<(), Blocker> {
         if let Some(member) = absence::expelled_with_state(view) {
             return Err(Blocker::Unsaved { member });
         }
-        // A member that had only just joined may not have announced `state=`.
         let Some(shutdown) = self.shutdown() else { return Ok(()) };
+        if shutdown.request.must_save {
+            return Err(Blocker::StateLeft);
+        }
+        // A member that had only just joined may not have announced `state=`.
         let members = self.hooks.expelled_since(shutdown.began, view);
         if members.is_empty() { Ok(()) } else { Err(Blocker::Unreachable { members }) }
     }
@@ -319,7 +335,7 @@ impl Departure {
             services,
             purpose,
             is_forced: self.is_forced(),
-            has_state: self.hooks.shutdown.checkpointer().is_some(),
+            has_state: self.has_state(),
             expelled_meanwhile: &|view| self.hooks.expelled_since(requested_at, view),
             shortage: &self.shortage,
         };
@@ -484,6 +500,10 @@ impl Departure {
         is_announced || self.node.incarnation().cluster().view().phase == ClusterPhase::Ended
     }
 
+    fn has_state(&self) -> bool {
+        self.hooks.shutdown.checkpointer().is_some()
+    }
+
     fn is_forced(&self) -> bool {
         self.state.lock().is_forced()
     }
@@ -504,7 +524,9 @@ impl Departure {
 
     fn grace_ms(&self, blocker: Option<&Blocker>) -> u64 {
         let grace = match blocker {
-            None | Some(Blocker::Checkpoint { .. } | Blocker::Unsaved { .. }) => Duration::ZERO,
+            None | Some(Blocker::Checkpoint { .. } | Blocker::Unsaved { .. } | Blocker::StateLeft) => {
+                Duration::ZERO
+            }
             Some(Blocker::Mounted { .. }) => self.failover_time() + UNMOUNT_DELAY_MAX,
             Some(Blocker::NoMemory { .. }) => DELETION_DELAY_MAX,
             Some(_) if self.is_unused() => self.failover_time() * 2,

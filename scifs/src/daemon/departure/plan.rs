@@ -138,7 +138,7 @@ impl Planner<'_> {
         for (id, capacity) in others {
             if !capacity.stopping
                 && let Some(member) = view.member(*id)
-                && member.number <= shutdown.newest
+                && member.number <= shutdown.request.newest
             {
                 members.push(member.name.clone());
             }

@@ -24,6 +24,11 @@ pub enum Blocker {
         "{member} has failed, and no other member has state= to save the files; start a node with state="
     )]
     Unsaved { member: String },
+    #[error(
+        "the member with state= has left during the shutdown, and its checkpoint lacks the latest changes; \
+         start a node with state="
+    )]
+    StateLeft,
     #[error("there is no response from {}; restore the connection", members.join(", "))]
     Unreachable { members: Vec<String> },
     #[error(

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use scios::NodeId;
 
-use super::LeaveProgress;
+use super::{LeaveProgress, StopRequest};
 
 /// How far a departure has come. It only moves forward.
 #[derive(Debug, Default)]
@@ -33,8 +33,7 @@ pub(super) enum Purpose {
 /// A request of `scifs shutdown`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Shutdown {
-    /// The members up to this number are shutting down, and so must not receive pages.
-    pub(super) newest: u32,
+    pub(super) request: StopRequest,
     pub(super) began: Instant,
     /// The members on which the command is running. They outlast the others, to report their end.
     pub(super) coordinators: BTreeSet<NodeId>,
@@ -60,12 +59,12 @@ impl State {
     }
 
     /// Returns whether the node has to be stopped for the shutdown. A shutdown replaces any other purpose.
-    pub(super) fn on_shutdown(&mut self, newest: u32, coordinator: NodeId, now: Instant) -> bool {
+    pub(super) fn on_shutdown(&mut self, request: StopRequest, coordinator: NodeId, now: Instant) -> bool {
         let mut coordinators = BTreeSet::from([coordinator]);
         if let Purpose::Shutdown(earlier) = &mut self.purpose {
             coordinators.append(&mut earlier.coordinators);
         }
-        self.purpose = Purpose::Shutdown(Shutdown { newest, began: now, coordinators });
+        self.purpose = Purpose::Shutdown(Shutdown { request, began: now, coordinators });
         let Some(progress) = self.progress_mut() else { return true };
         // The command would otherwise fail at once, with a blocker that the shutdown may remove.
         progress.blocker = None;
@@ -125,6 +124,8 @@ mod tests {
     use super::super::Blocker;
     use super::*;
 
+    const STOP: StopRequest = StopRequest { newest: 3, must_save: false };
+
     fn node() -> NodeId {
         NodeId::random().unwrap()
     }
@@ -141,7 +142,7 @@ mod tests {
         assert_eq!(unmounted.purpose(), &Purpose::Leave);
 
         let mut shutting_down = State::default();
-        assert!(shutting_down.on_shutdown(3, node(), Instant::now()));
+        assert!(shutting_down.on_shutdown(STOP, node(), Instant::now()));
         assert!(!shutting_down.on_drain());
         assert!(shutting_down.shutdown().is_some());
     }
@@ -154,7 +155,7 @@ mod tests {
         state.progress_mut().unwrap().blocker = Some(Blocker::LastNode);
         let coordinators = BTreeSet::from([node(), node()]);
         for &coordinator in &coordinators {
-            assert!(!state.on_shutdown(3, coordinator, Instant::now()));
+            assert!(!state.on_shutdown(STOP, coordinator, Instant::now()));
         }
         assert_eq!(state.progress().unwrap().blocker, None);
         assert_eq!(state.shutdown().unwrap().coordinators, coordinators);
@@ -165,7 +166,7 @@ mod tests {
         let mut state = State::default();
         state.on_cluster_ended();
         state.on_unmounted();
-        state.on_shutdown(3, node(), Instant::now());
+        state.on_shutdown(STOP, node(), Instant::now());
         assert!(state.is_ending());
     }
 }

@@ -225,7 +225,8 @@ impl State {
         self.next_number += 1;
         let view = Arc::make_mut(&mut self.view);
         let joined = view.departures;
-        view.record_replacement(&name, &address);
+        // This holds until the member describes itself, in case it fails again before that.
+        let is_persistent = view.record_replacement(&name, &address);
         view.insert(Member {
             id,
             number,
@@ -236,7 +237,7 @@ impl State {
             handed_over_at: None,
             joined,
             ready: false,
-            is_persistent: false,
+            is_persistent,
         });
         Ok(number)
     }

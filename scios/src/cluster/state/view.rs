@@ -48,8 +48,8 @@ pub struct Absent {
     pub since: u64,
     /// See `Member::is_persistent`.
     pub is_persistent: bool,
-    /// It was expelled without having asked to leave, and the operator has neither replaced it nor given up
-    /// on it. Members that join later learn this too, so a rolling restart does not forget the node.
+    /// It was expelled without having asked to leave, and no node has taken its name or address since.
+    /// Members that join later learn this too, so a rolling restart does not forget the node.
     pub is_awaited: bool,
 }
 
@@ -185,12 +185,6 @@ impl View {
 
     /// Records that a member was just removed without a valid handover.
     pub(super) fn record_absence(&mut self, member: Member) {
-        if member.leaving && member.handed_over_at.is_none() {
-            // The operator is ending the cluster without the absent members.
-            for absent in &mut self.absent {
-                absent.is_awaited = false;
-            }
-        }
         self.absent.push(Absent {
             id: member.id,
             number: member.number,
@@ -207,13 +201,17 @@ impl View {
         }
     }
 
-    /// Stops waiting for the expelled members whose place a new member takes.
-    pub(super) fn record_replacement(&mut self, name: &str, address: &str) {
+    /// Stops waiting for the expelled members whose place a new member takes. Returns whether one of them was
+    /// persistent.
+    pub(super) fn record_replacement(&mut self, name: &str, address: &str) -> bool {
+        let mut was_persistent = false;
         for absent in &mut self.absent {
-            if absent.name == name || absent.address == address {
+            if absent.is_awaited && (absent.name == name || absent.address == address) {
                 absent.is_awaited = false;
+                was_persistent |= absent.is_persistent;
             }
         }
+        was_persistent
     }
 
     /// Marks a member as ready, and ends the absence of its incarnations from member number `first` on.
