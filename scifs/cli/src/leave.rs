@@ -110,7 +110,9 @@ impl LeavingNode {
         match start() {
             Ok(()) => self.follow(force),
             // Requests also fail if the node has left in the meantime.
-            Err(_) if let Some(exit) = self.exit.wait(POLL_INTERVAL) => self.on_exit(exit),
+            Err(_) if let Some(exit @ NodeExit::Left(_)) = self.exit.wait(POLL_INTERVAL) => {
+                self.on_exit(exit)
+            }
             Err(error) => Err(error),
         }
     }

@@ -157,6 +157,9 @@ fn decode<T: DeserializeOwned>(socket: impl BufRead, bytes_max: u64) -> io::Resu
     } else if line.len() as u64 == bytes_max {
         Err(io::Error::new(io::ErrorKind::InvalidData, format!("it is longer than {bytes_max} bytes")))
     } else {
-        Err(io::Error::new(io::ErrorKind::UnexpectedEof, "it has closed the connection"))
+        Err(io::Error::new(
+            io::ErrorKind::UnexpectedEof,
+            "it has closed the connection; if it runs another version of scifs, stop it with SIGTERM",
+        ))
     }
 }
