@@ -250,3 +250,41 @@ impl State {
         self.removed.push_back(id);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn admit(state: &mut State) -> NodeId {
+        let id = NodeId::random().unwrap();
+        state.add(id, "n1".into(), "n1:7000".into(), 0).unwrap();
+        id
+    }
+
+    fn execute(state: &mut State, proposer: NodeId, command: Command) {
+        state.execute(&mut NullStateMachine, 1, Entry { proposer, sequence: 0, low_watermark: 0, command });
+    }
+
+    fn awaits_a_persistent_member(state: &State) -> bool {
+        state.view().awaited().any(|absent| absent.is_persistent)
+    }
+
+    #[test]
+    fn a_persistent_member_is_awaited_until_its_successor_has_described_itself() {
+        let mut state = State::empty(1);
+        let first = admit(&mut state);
+        execute(&mut state, first, Command::Describe { memory: 0, is_persistent: true });
+        execute(&mut state, first, Command::Remove { id: first, cause: Cause::Dead });
+        assert!(awaits_a_persistent_member(&state));
+
+        let second = admit(&mut state);
+        assert_eq!(state.view().awaited().count(), 0);
+        execute(&mut state, second, Command::Remove { id: second, cause: Cause::Dead });
+        assert!(awaits_a_persistent_member(&state));
+
+        let third = admit(&mut state);
+        execute(&mut state, third, Command::Describe { memory: 0, is_persistent: false });
+        execute(&mut state, third, Command::Remove { id: third, cause: Cause::Dead });
+        assert!(!awaits_a_persistent_member(&state));
+    }
+}
