@@ -10,6 +10,8 @@
   <modules>
     <module>agent</module>
     <module>api</module>
+    <module>applications/libraries</module>
+    <module>applications/spring-boot</module>
     <module>tests</module>
   </modules>
 
