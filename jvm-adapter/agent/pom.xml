@@ -65,6 +65,7 @@
           <archive>
             <manifestEntries>
               <Premain-Class>scifs.jvm.Agent</Premain-Class>
+              <Can-Set-Native-Method-Prefix>true</Can-Set-Native-Method-Prefix>
             </manifestEntries>
           </archive>
         </configuration>

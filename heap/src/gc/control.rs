@@ -25,10 +25,14 @@ pub enum Phase {
     Mark,
     /// Unmarked objects are freed. Threads stop logging.
     Sweep,
+    /// Follows the last round of tracing. A host can see which of the objects that it has withheld from its
+    /// roots are marked, and report the others now. Tracing then resumes.
+    Revive,
 }
 
 impl Phase {
-    pub const ALL: [Self; 6] = [Self::Idle, Self::Clear, Self::Arm, Self::Roots, Self::Mark, Self::Sweep];
+    pub const ALL: [Self; 7] =
+        [Self::Idle, Self::Clear, Self::Arm, Self::Roots, Self::Mark, Self::Sweep, Self::Revive];
 }
 
 /// A phase and a sequence number, which together fit a futex word.

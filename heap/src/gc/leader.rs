@@ -114,13 +114,25 @@ impl<'r> Leader<'r> {
             }
         }
         shade(region, &mut named_objects(region)?);
-        let mut quiet = 0;
-        while quiet < QUIET_ROUNDS {
-            let Some(round) = self.perform(Phase::Mark)? else { return Ok(None) };
-            quiet = if round.live_objects == 0 { quiet + 1 } else { 0 };
+        if !self.trace()? {
+            return Ok(None);
+        }
+        let Some(revived) = self.perform(Phase::Revive)? else { return Ok(None) };
+        if revived.live_objects > 0 && !self.trace()? {
+            return Ok(None);
         }
         purge_interned(region)?;
         self.perform(Phase::Sweep)
+    }
+
+    /// Marks until nothing is left, and returns whether all participants survived.
+    fn trace(&self) -> Result<bool, Error> {
+        let mut quiet = 0;
+        while quiet < QUIET_ROUNDS {
+            let Some(round) = self.perform(Phase::Mark)? else { return Ok(false) };
+            quiet = if round.live_objects == 0 { quiet + 1 } else { 0 };
+        }
+        Ok(true)
     }
 }
 
@@ -130,13 +142,16 @@ pub(crate) fn named_objects(region: &Region) -> Result<Vec<usize>, Error> {
     Ok(values.filter(|value| value & TYPED != 0).map(|value| (value & !TYPED) as usize).collect())
 }
 
+pub(super) fn is_marked(region: &Region, object: usize) -> bool {
+    let place = region.chunk_of(object).and_then(|chunk| chunk.locate(object));
+    place.is_some_and(|(stripe, bit)| stripe.marks().get() & bit != 0)
+}
+
 /// Removes the interned objects that are about to be freed.
 fn purge_interned(region: &Region) -> Result<(), Error> {
     let table = Table::lock(region, Kind::Interned)?;
     for record in table.records()? {
-        let object = record.value().get() as usize;
-        let place = region.chunk_of(object).and_then(|chunk| chunk.locate(object));
-        if place.is_none_or(|(stripe, bit)| stripe.marks().get() & bit == 0) {
+        if !is_marked(region, record.value().get() as usize) {
             table.remove(record)?;
         }
     }

@@ -107,7 +107,7 @@ impl Local {
 
     #[inline]
     fn is_logging(&self) -> bool {
-        (Phase::Arm..=Phase::Mark).contains(&self.phase)
+        matches!(self.phase, Phase::Arm | Phase::Roots | Phase::Mark | Phase::Revive)
     }
 
     fn log(&mut self, object: usize) {
@@ -117,6 +117,11 @@ impl Local {
                 shade(self.heap.region(), &mut self.log);
             }
         }
+    }
+
+    /// Returns whether tracing has reached an object. The answer has a meaning only in [`Phase::Revive`].
+    pub fn is_marked(&self, object: usize) -> bool {
+        super::leader::is_marked(self.heap.region(), object)
     }
 
     /// Makes an object a named root, or unbinds the name. Without `may_replace`, a bound name is an error.

@@ -77,6 +77,11 @@ impl<'h> Worker<'h> {
             }
             Phase::Arm | Phase::Roots => shade(region, &mut found),
             Phase::Mark => return Ok(Cycle { live_objects: self.mark(found)?, ..Cycle::default() }),
+            Phase::Revive => {
+                let live_objects = found.len() as u64;
+                shade(region, &mut found);
+                return Ok(Cycle { live_objects, ..Cycle::default() });
+            }
             Phase::Sweep => return self.sweep(),
         }
         Ok(Cycle::default())

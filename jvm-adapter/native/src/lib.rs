@@ -95,6 +95,8 @@ export! {
     fn lazy_start() -> jlong;
     fn make_strict(address: jlong);
     fn prefetch(address: jlong, bytes: jlong);
+    fn prefetch_for_writing(address: jlong, bytes: jlong);
+    fn is_marked(address: jlong) -> jboolean;
     fn abort(reason: JString);
     fn define_type(name: JString, size: jint, references: jint[], element_bytes: jint, is_immutable: jboolean) -> jint;
     fn type_name(address: jlong) -> JString;
@@ -160,6 +162,16 @@ fn prefetch(_: &mut Env<'_>, _: JClass<'_>, address: jlong, bytes: jlong) -> Out
     // After a failure, the access faults the pages in or reports the error.
     let _ = scifs_client::raw::prefetch_vectored(&[(address as usize, bytes as usize, Mode::Read)]);
     Ok(())
+}
+
+fn prefetch_for_writing(_: &mut Env<'_>, _: JClass<'_>, address: jlong, bytes: jlong) -> Outcome<()> {
+    // After a failure, the access faults the pages in or reports the error.
+    let _ = scifs_client::raw::prefetch_vectored(&[(address as usize, bytes as usize, Mode::Write)]);
+    Ok(())
+}
+
+fn is_marked(_: &mut Env<'_>, _: JClass<'_>, address: jlong) -> Outcome<jboolean> {
+    Ok(attachment().local.lock().is_marked(address as usize))
 }
 
 fn abort(env: &mut Env<'_>, _: JClass<'_>, reason: JString<'_>) -> Outcome<()> {

@@ -15,11 +15,13 @@ import programs.ArraySharingCases;
 import programs.CollectionCases;
 import programs.ConcurrentCases;
 import programs.ExecutorCases;
+import programs.FileCases;
 import programs.IoCases;
 import programs.JdkStateCases;
 import programs.LanguageCases;
 import programs.LoopCases;
 import programs.MonitorCases;
+import programs.NetworkCases;
 import programs.ObjectCases;
 import programs.ReflectionCases;
 import programs.StaticCases;
@@ -52,7 +54,9 @@ class DifferentialTest {
           LoopCases.class,
           JdkStateCases.class,
           Libraries.class,
-          ArraySharingCases.class);
+          ArraySharingCases.class,
+          FileCases.class,
+          NetworkCases.class);
   private static final List<Class<?>> QUICK_PROGRAMS =
       List.of(ObjectCases.class, MonitorCases.class, ExecutorCases.class);
   private static final List<Integer> SIZES = List.of(2, 4);
@@ -103,6 +107,9 @@ class DifferentialTest {
       throws Exception {
     Job.Result result =
         compare(jdk, nodes, model, List.of("-XX:+Use" + collector + "GC", Job.program(program)));
+    if (program == NetworkCases.class) {
+      assertEquals(nodes, result.processes("handlers"), result::toString);
+    }
     if (program == ExecutorCases.class) {
       assertEquals(nodes, result.processes("pool"), result::toString);
     }

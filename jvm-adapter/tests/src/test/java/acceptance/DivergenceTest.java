@@ -44,15 +44,13 @@ class DivergenceTest {
   @Tag("slow")
   @ParameterizedTest
   @FieldSource("acceptance.Jdk#ALL")
-  void socketsAndFilesWorkOnlyOnTheirOwnNode(Jdk jdk) throws Exception {
+  void memoryOfOneProcessIsRefusedElsewhere(Jdk jdk) throws Exception {
     Job.Result result = Job.distributed(jdk, 2, Job.program(Unshareable.class)).assertExit(0);
     assertLinesMatch(
         List.of(
-            "file: elsewhere refused: (?=.*java.io.FileOutputStream)(?=.*journal).*",
-            "file: at home [2]",
-            "socket: elsewhere refused: (?=.*java.net.Socket)(?=.*connection).*",
-            "socket: at home 2 1 true",
-            "cases run: 2"),
+            "writableMapping: elsewhere refused: (?=.*mapping of /)(?=.*READ_ONLY).*",
+            "writableMapping: at home 2",
+            "cases run: 1"),
         result.out().lines().toList(),
         result::toString);
   }

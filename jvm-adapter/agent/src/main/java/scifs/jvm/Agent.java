@@ -3,7 +3,9 @@ package scifs.jvm;
 import java.lang.instrument.ClassFileTransformer;
 import java.lang.instrument.Instrumentation;
 import java.security.ProtectionDomain;
+import scifs.jvm.gateway.Gateway;
 import scifs.jvm.job.Startup;
+import scifs.jvm.rewrite.Names;
 import scifs.jvm.runtime.jdk.Loading;
 
 /**
@@ -14,8 +16,10 @@ public final class Agent implements ClassFileTransformer {
   private Agent() {}
 
   public static void premain(String options, Instrumentation instrumentation) {
-    Startup.run();
-    instrumentation.addTransformer(new Agent());
+    Startup.run(Gateway::start);
+    Agent agent = new Agent();
+    instrumentation.addTransformer(agent);
+    instrumentation.setNativeMethodPrefix(agent, Names.NATIVE_PREFIX);
   }
 
   @Override

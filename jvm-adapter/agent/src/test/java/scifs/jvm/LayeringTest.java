@@ -39,6 +39,7 @@ class LayeringTest {
           "runtime.barrier",
           "runtime.jdk",
           "job",
+          "gateway",
           "image",
           "");
 

@@ -125,11 +125,15 @@ public final class ImageBuilder extends Hierarchy {
   }
 
   private static boolean hasHooks(String name) {
-    return name.startsWith(Names.RUNTIME) || name.startsWith("scifs/jvm/job/");
+    return name.startsWith(Names.RUNTIME) || usesSharedObjects(name);
   }
 
   private static boolean isRewritten(String name) {
-    return !name.startsWith("scifs/") || name.startsWith("scifs/jvm/job/");
+    return !name.startsWith("scifs/") || usesSharedObjects(name);
+  }
+
+  private static boolean usesSharedObjects(String name) {
+    return name.startsWith("scifs/jvm/job/") || name.startsWith(Names.GATEWAY);
   }
 
   private byte[] rewrite(String name, Patches patches) {

@@ -28,8 +28,12 @@ final class PatchTable {
       }
     }
     // An interception returns from its target, which must not call the hooks for returning.
-    lines.sort(java.util.Comparator.comparing(line -> line.startsWith("Intercept")));
+    lines.sort(java.util.Comparator.comparing(PatchTable::mayReturn));
     return String.join("\n", lines);
+  }
+
+  private static boolean mayReturn(String line) {
+    return line.startsWith("Intercept") || line.startsWith("Forward");
   }
 
   private static void addLines(

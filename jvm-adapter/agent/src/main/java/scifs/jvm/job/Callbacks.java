@@ -10,6 +10,15 @@ import scifs.jvm.runtime.mirror.Promotion;
 public final class Callbacks {
   private Callbacks() {}
 
+  /** Unlike a callback, a pool is usually an instance of one of the JDK's classes. */
+  @OnArguments({
+    "jdk/internal/net/http/HttpClientBuilderImpl.executor",
+    "sun/net/httpserver/ServerImpl.setExecutor"
+  })
+  public static void shareExecutor(Object executor) {
+    Promotion.share(executor);
+  }
+
   @OnArguments({
     "com/sun/jmx/mbeanserver/JmxMBeanServer.registerMBean",
     "java/awt/AWTEventMulticaster.addInternal",

@@ -1,6 +1,7 @@
 package scifs.jvm.job;
 
 import java.util.ArrayList;
+import java.util.Arrays;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
@@ -11,7 +12,7 @@ import scifs.jvm.runtime.jdk.Updates;
 import scifs.jvm.runtime.mirror.NamedObjects;
 
 /** The state that all JVMs of a job share. */
-final class Job {
+public final class Job {
   private static final long POLL_MILLIS = 2;
 
   private static Job current;
@@ -83,7 +84,7 @@ final class Job {
     NamedObjects.bind(name, null, true);
   }
 
-  static boolean isActive() {
+  public static boolean isActive() {
     return current != null;
   }
 
@@ -91,7 +92,7 @@ final class Job {
     return current;
   }
 
-  static int rank() {
+  public static int rank() {
     return rank;
   }
 
@@ -100,20 +101,30 @@ final class Job {
     return salt;
   }
 
-  static int size() {
+  public static int size() {
     return size;
   }
 
-  static Node here() {
+  public static Node here() {
     return here;
   }
 
-  static Node first() {
+  public static Node first() {
     return current.nodes[0];
   }
 
+  /** Returns the rank of a JVM, or -1 if it belongs to another job that uses the same heap. */
+  public static int rankOf(Node node) {
+    return Arrays.asList(current.nodes).indexOf(node);
+  }
+
+  /** Returns the first candidate that any JVM has offered under this name. */
+  public static Object shared(String key, Object candidate) {
+    return current.singleton(key, candidate);
+  }
+
   /** Runs a task in every JVM, and returns the results in the order of the ranks. */
-  static <T> List<T> callEverywhere(Node.Task<T> task) {
+  public static <T> List<T> callEverywhere(Node.Task<T> task) {
     List<T> results = new ArrayList<>();
     for (Node node : current.nodes) {
       results.add(node.call(task));
@@ -121,14 +132,13 @@ final class Job {
     return results;
   }
 
-  /** Returns the first candidate that any JVM has offered under this name. */
   synchronized Object singleton(String key, Object candidate) {
     Object existing = singletons.putIfAbsent(key, candidate);
     return existing != null ? existing : candidate;
   }
 
   /** Waits on a monitor that the caller holds, and returns whether it was interrupted. */
-  static boolean waitUninterruptibly(Object monitor) {
+  public static boolean waitUninterruptibly(Object monitor) {
     try {
       monitor.wait();
       return false;
@@ -138,7 +148,7 @@ final class Job {
   }
 
   /** Restores an interrupt that {@link #waitUninterruptibly} has consumed. */
-  static void restoreInterrupt(boolean wasInterrupted) {
+  public static void restoreInterrupt(boolean wasInterrupted) {
     if (wasInterrupted) {
       Threads.interruptHere(Thread.currentThread());
     }

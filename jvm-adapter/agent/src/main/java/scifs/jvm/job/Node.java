@@ -6,8 +6,8 @@ import jdk.internal.misc.Unsafe;
 import scifs.jvm.runtime.heap.ServiceThread;
 
 /** One JVM of a job, as a queue of tasks for it. */
-final class Node {
-  interface Task<T> {
+public final class Node {
+  public interface Task<T> {
     T run() throws Exception;
   }
 
@@ -45,12 +45,12 @@ final class Node {
   private Request first;
   private Request last;
 
-  boolean isHere() {
+  public boolean isHere() {
     return this == Job.here();
   }
 
   /** Has this JVM run a task soon. */
-  void post(Task<?> task) {
+  public void post(Task<?> task) {
     add(new Request(task, false));
   }
 
@@ -58,7 +58,7 @@ final class Node {
    * Runs a task in this JVM. Its exception is thrown in the caller, even if it is a checked one.
    */
   @SuppressWarnings("unchecked")
-  <T> T call(Task<T> task) {
+  public <T> T call(Task<T> task) {
     Request request = new Request(task, true);
     if (isHere()) {
       request.run();

@@ -39,10 +39,14 @@ final class Placement {
     StackTraceElement caller = findCaller(stack);
     boolean isApplication =
         caller == null ? ThreadFields.stateOf(Thread.currentThread()) != null : !isJdk(caller);
-    if (!isApplication) {
-      return ThreadFields.stateOf(thread) == null ? null : Job.here();
+    if (!isApplication && ThreadFields.stateOf(thread) == null) {
+      return null;
     }
-    if (caller != null && !"app".equals(caller.getClassLoaderName())) {
+    // If the JDK submits a task to a shared pool, the worker that this starts is the application's.
+    if (!isApplication && !isStartedByPool(stack)) {
+      return Job.here();
+    }
+    if (isApplication && caller != null && !"app".equals(caller.getClassLoaderName())) {
       warnAboutLoader(caller);
       return Job.here();
     }
@@ -51,9 +55,21 @@ final class Placement {
     for (StackTraceElement frame : stack) {
       isInitializing |= frame.getMethodName().equals("<clinit>");
     }
-    return isInitializing || hasCustomGroup(thread)
-        ? Job.here()
-        : Job.current().nodes[Job.current().threads.nextRank()];
+    if (isInitializing || hasCustomGroup(thread)) {
+      return Job.here();
+    }
+    int preferred = context == null ? -1 : context.preferredNode;
+    return Job.current().nodes[preferred >= 0 ? preferred : Job.current().threads.nextRank()];
+  }
+
+  private static boolean isStartedByPool(StackTraceElement[] stack) {
+    for (StackTraceElement frame : stack) {
+      if (!frame.getClassName().startsWith("java.lang.")
+          && !frame.getClassName().startsWith("jdk.internal.vm.")) {
+        return frame.getClassName().startsWith("java.util.concurrent.");
+      }
+    }
+    return false;
   }
 
   private static synchronized void warnAboutLoader(StackTraceElement caller) {

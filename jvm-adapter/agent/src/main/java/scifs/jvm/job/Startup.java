@@ -28,7 +28,8 @@ public final class Startup {
 
   private Startup() {}
 
-  public static void run() {
+  /** The gateway starts before anything is shared, and takes effect once the job is joined. */
+  public static void run(Runnable startGateway) {
     int rank = Integer.parseInt(take("scifs.rank", "0"));
     int size = Integer.parseInt(take("scifs.size", "1"));
     String name = "rank " + rank + " (process " + pid() + ")";
@@ -45,6 +46,7 @@ public final class Startup {
       if (rank > 0) {
         exitWithLauncher();
       }
+      startGateway.run();
       Streams.initialize(rank);
       Threads.initialize(rank);
       Symbols.define("applicationLoader", ClassLoader.getSystemClassLoader(), false);
@@ -84,7 +86,7 @@ public final class Startup {
   }
 
   /** Reads a property and hides it from the application. */
-  private static String take(String property, String fallback) {
+  public static String take(String property, String fallback) {
     String value = System.clearProperty(property);
     if (value == null && fallback == null) {
       throw new IllegalStateException(property + " is not set; start the JVM with scifs java");

@@ -8,7 +8,7 @@ import scifs.jvm.patch.Bridge;
 import scifs.jvm.runtime.object.Jdk;
 
 /** Reaches into the local state of a thread, whose representation changed in JDK 19. */
-final class ThreadInternals {
+public final class ThreadInternals {
   private static final boolean HAS_HOLDER = Runtime.version().feature() >= 19;
   private static final Unsafe U = Unsafe.getUnsafe();
 
@@ -22,7 +22,7 @@ final class ThreadInternals {
     return U.objectFieldOffset(HAS_HOLDER ? holderOf(thread).getClass() : Thread.class, field);
   }
 
-  static Runnable task(Thread thread) {
+  public static Runnable task(Thread thread) {
     return (Runnable)
         U.getReference(holderOf(thread), offset(thread, HAS_HOLDER ? "task" : "target"));
   }
@@ -46,6 +46,11 @@ final class ThreadInternals {
     U.putLong(holderOf(thread), offset(thread, "stackSize"), state.stackSize);
     U.putInt(holderOf(thread), offset(thread, "priority"), state.priority);
     U.putBoolean(holderOf(thread), offset(thread, "daemon"), state.isDaemon);
+  }
+
+  /** Changes what the threads inherit that a running thread creates. */
+  public static void setDaemon(Thread thread, boolean isDaemon) {
+    U.putBoolean(holderOf(thread), offset(thread, "daemon"), isDaemon);
   }
 
   /** Sets the ID that the next thread of this JVM gets, at least. */
@@ -97,7 +102,7 @@ final class ThreadInternals {
   private static native void removeFromGroup(Object group, Thread thread);
 
   @Bridge("java/lang/Thread.interrupt()")
-  static native void interrupt(Thread thread);
+  public static native void interrupt(Thread thread);
 
   @Bridge("java/lang/Thread.getState")
   static native Thread.State state(Thread thread);

@@ -37,6 +37,9 @@ public final class ClassInfo {
 
   final boolean isBound;
 
+  /** This class or a superclass has the field {@link Names#LINK}. */
+  private final boolean hasLink;
+
   /** The class is initialized once per job, and its static fields are in the shared heap. */
   final boolean hasSharedStatics;
 
@@ -52,9 +55,6 @@ public final class ClassInfo {
     interfaces = reader.getInterfaces();
     isInterface = (reader.getAccess() & ACC_INTERFACE) != 0;
     reader.accept(new Members(), ClassReader.SKIP_CODE | ClassReader.SKIP_DEBUG);
-    if (name.equals("java/lang/Thread")) {
-      fields.add(new FieldInfo(this, 0, Names.THREAD_STATE, "Ljava/lang/Object;", false));
-    }
     String superName = reader.getSuperName();
     boolean isRoot =
         superName == null
@@ -68,8 +68,10 @@ public final class ClassInfo {
             : superName != null && !isInterface && !isOpaque && !Policy.keepsSuperclass(name);
     isBound =
         !isSharedObject
-            || Policy.isBound(name, hasNativeInstanceMethods)
-            || superclass != null && superclass.isBound;
+            || Policy.isBound(name, isJdk && hasNativeInstanceMethods)
+            || superclass != null && superclass.isBound && Policy.bindsSubclasses(superclass.name);
+    boolean inheritsLink = superclass != null && superclass.hasLink;
+    hasLink = inheritsLink || isSharedObject && (isBound || !isJdk && hasNativeInstanceMethods);
     // Each JVM must load the library of native methods, and register a JDBC driver.
     boolean isInitializedLocally =
         hasNativeMethods
@@ -84,9 +86,26 @@ public final class ClassInfo {
         field.mode = isCopied ? FieldInfo.Mode.COPIED : FieldInfo.Mode.SHARED;
       }
     }
+    if (hasLink && !inheritsLink) {
+      inject(Names.LINK);
+    }
+    if (Policy.injectedField(name) != null) {
+      inject(Policy.injectedField(name));
+    }
     instanceBytes =
         place(false, superclass == null ? Names.HEADER_BYTES : superclass.instanceBytes);
     staticBytes = place(true, Names.HEADER_BYTES);
+  }
+
+  private void inject(String fieldName) {
+    FieldInfo field = new FieldInfo(this, 0, fieldName, "Ljava/lang/Object;", false);
+    field.mode = FieldInfo.Mode.COPIED;
+    fields.add(field);
+  }
+
+  /** Returns whether the methods and fields that this class declares follow an object's link. */
+  boolean isForwarded() {
+    return isBound && isSharedObject;
   }
 
   /** Assigns offsets, largest fields first, and returns the end. */
@@ -173,7 +192,8 @@ public final class ClassInfo {
         return null;
       }
       boolean takesArray = Guards.takesArray(name, descriptor, isNative);
-      if (isNative && takesArray) {
+      // The application's native methods get a wrapper, which calls the guard.
+      if (isJdk && isNative && takesArray) {
         guarded.add(method + descriptor);
       }
       // An intrinsic may also read the fields of its receiver directly.

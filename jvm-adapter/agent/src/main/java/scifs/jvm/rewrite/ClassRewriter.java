@@ -100,23 +100,23 @@ public final class ClassRewriter {
 
   private void rewrite(MethodNode method) {
     boolean isNative = (method.access & ACC_NATIVE) != 0;
-    if (method.instructions.size() > 0) {
+    if (isNative && !info.isJdk) {
+      changes.append(method.name).append(method.desc).append('=').append(method.access).append(' ');
+      generated.addAll(NativeWrappers.wrapInApplication(info, method));
+      Forwarding.followLibrary(node.name, method);
+    } else if (isNative && Policy.isWrapped(node.name, method.access)) {
+      generated.add(NativeWrappers.wrapInJdk(info, method));
+    } else if (method.instructions.size() > 0) {
       int access = method.access;
       new MethodRewriter(this, method).rewrite();
       if (method.access != access && !info.isJdk) {
-        changes.append(method.name).append(method.desc).append(' ');
+        changes.append(method.name).append(method.desc).append('=').append(access).append(' ');
       }
-      boolean isCalledOnInstance = (method.access & (ACC_STATIC | ACC_PRIVATE)) == 0;
-      if (info.isBound
-          && info.isSharedObject
-          && isCalledOnInstance
-          && !method.name.equals("<init>")) {
-        Code check = new Code();
-        check.visitVarInsn(ALOAD, 0);
-        check.runtime(Names.BOUND_OBJECTS, "checkLocal", "(L" + Names.SHARED_OBJECT + ";)V");
-        method.instructions.insert(check.instructions);
-      }
-      patches.apply(node.name, method);
+    }
+    patches.apply(node.name, method);
+    boolean isCalledOnInstance = (method.access & ACC_STATIC) == 0 && !method.name.equals("<init>");
+    if (info.isForwarded() && isCalledOnInstance && method.instructions.size() > 0) {
+      Forwarding.followLink(node.name, method);
     }
     if (info.guarded.contains(method.name + method.desc)) {
       generated.add(Guards.guard(info, method, isNative));
@@ -137,6 +137,16 @@ public final class ClassRewriter {
 
   private void addFields() {
     for (FieldInfo field : info.fields) {
+      if (field.isInjected()) {
+        int access = ACC_PUBLIC | ACC_TRANSIENT | ACC_SYNTHETIC;
+        node.fields.add(new FieldNode(access, field.name, field.type.getDescriptor(), null, null));
+      }
+      if (field.isForwarded()) {
+        generated.add(Forwarding.accessor(field, false));
+        if (!field.isFinal()) {
+          generated.add(Forwarding.accessor(field, true));
+        }
+      }
       if (!field.isReadLocally()) {
         generated.add(Accessors.field(field, false));
       }
@@ -145,15 +155,13 @@ public final class ClassRewriter {
         generated.add(Accessors.field(field, true));
       }
     }
-    if (!info.isBound) {
+    if (info.isSharedObject) {
       addConstant(Names.LAYOUT, "Ljava/lang/String;", info.layout(false));
     }
     switch (node.name) {
       case "java/lang/Class" -> addInstanceField(Names.CLASS_SHAPE, "Ljava/lang/Object;");
-      case "java/lang/Thread" -> {
-        addInstanceField(Names.THREAD_STATE, "Ljava/lang/Object;");
-        addInstanceField(Names.THREAD_CONTEXT, "Ljava/lang/Object;");
-      }
+      case "java/lang/Thread" -> addInstanceField(Names.THREAD_CONTEXT, "Ljava/lang/Object;");
+      case "java/io/FileDescriptor" -> addInstanceField(Names.FILE, "Ljava/lang/Object;");
       // The JVM requires the references in this class to be adjacent. This fills the gap in front
       // of the address, where it would put the first of them.
       case "java/lang/ref/Reference" -> addInstanceField(Names.PREFIX + "padding", "I");

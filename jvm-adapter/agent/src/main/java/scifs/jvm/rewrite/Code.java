@@ -117,13 +117,13 @@ public final class Code extends MethodNode {
     place(label, parameters);
   }
 
-  public void place(Label label, Type[] locals) {
+  public void place(Label label, Type[] locals, Object... stack) {
     Object[] types = new Object[locals.length];
     for (int i = 0; i < locals.length; i++) {
       types[i] = frameType(locals[i]);
     }
     visitLabel(label);
-    visitFrame(F_NEW, types.length, types, 0, new Object[0]);
+    visitFrame(F_NEW, types.length, types, stack.length, stack);
   }
 
   /** Places a handler for any exception, at which no local variable is defined. */

@@ -34,6 +34,15 @@ final class FieldInfo {
     return (access & Opcodes.ACC_STATIC) != 0;
   }
 
+  boolean isInjected() {
+    return name.startsWith(Names.PREFIX);
+  }
+
+  /** Returns whether only the JVM that owns the object has the value. */
+  boolean isForwarded() {
+    return owner.isForwarded() && !isStatic() && !isInjected();
+  }
+
   boolean isFinal() {
     return (access & Opcodes.ACC_FINAL) != 0;
   }

@@ -110,18 +110,16 @@ final class Guards {
       boolean isElement = parameters[i].getSort() != Type.ARRAY;
       boolean isRange =
           isElement || hasRanges && isInt(parameters, i + 1) && isInt(parameters, i + 2);
+      String range = "";
       if (isRange) {
         code.loadParameter(i + 1);
-        if (isElement) {
-          code.visitInsn(ICONST_1);
-        } else {
-          code.loadParameter(i + 2);
-        }
+        range = "I";
       }
-      code.runtime(
-          Names.LOAN,
-          "of",
-          "(Ljava/lang/Object;" + (isRange ? "II" : "") + ")L" + Names.LOAN + ";");
+      if (isRange && !isElement) {
+        code.loadParameter(i + 2);
+        range = "II";
+      }
+      code.runtime(Names.LOAN, "of", "(Ljava/lang/Object;" + range + ")L" + Names.LOAN + ";");
       code.visitInsn(DUP);
       code.visitVarInsn(ASTORE, code.firstFreeSlot() + loans++);
       code.visitMethodInsn(INVOKEVIRTUAL, Names.LOAN, "array", "()Ljava/lang/Object;", false);

@@ -86,7 +86,20 @@ final class MethodRewriter {
     } else if (instruction instanceof FieldInsnNode field) {
       return fieldAccess(field);
     }
+    if (opcode == INSTANCEOF && Policy.givesBuffersToKernel(owner.name)) {
+      return testForDirectBuffer((TypeInsnNode) instruction);
+    }
     return instruction instanceof MethodInsnNode call ? call(call) : null;
+  }
+
+  /** Makes a channel copy a direct buffer in the shared heap, as it does with a heap buffer. */
+  private static Code testForDirectBuffer(TypeInsnNode test) {
+    if (!test.desc.equals("sun/nio/ch/DirectBuffer")) {
+      return null;
+    }
+    Code code = new Code();
+    code.runtime(Names.GATEWAY + "Buffers", "isUsableByKernel", "(Ljava/lang/Object;)Z");
+    return code;
   }
 
   private static boolean isSmallConstant(AbstractInsnNode instruction) {
@@ -162,7 +175,13 @@ final class MethodRewriter {
     }
     boolean isGet = opcode == GETFIELD || opcode == GETSTATIC;
     Code code = new Code();
-    if (isGet && field.isReadLocally()) {
+    if (field.isForwarded()) {
+      // An instance method has followed the link already, and a constructor has a new object.
+      boolean isInside = field.owner == owner && (method.access & ACC_STATIC) == 0;
+      if (isInside || context.isHidden || !isGet && field.isFinal()) {
+        return null;
+      }
+    } else if (isGet && field.isReadLocally()) {
       return null;
     } else if (field.mode == FieldInfo.Mode.LOCAL) {
       boolean isConstant = opcode == PUTSTATIC && field.isFinal() && field.isReference();
@@ -229,6 +248,12 @@ final class MethodRewriter {
       }
       code.instructions.add(
           context.arrayBarrier("clone", "(" + erase(receiver) + ")Ljava/lang/Object;"));
+    } else if (call.owner.startsWith("java/nio/")
+        && call.name.equals("checkIndex")
+        && call.desc.equals("(I)I")) {
+      // On JDK 17, an intrinsic reads the buffer's local limit. This overload is equivalent.
+      code.visitInsn(ICONST_1);
+      code.visitMethodInsn(INVOKEVIRTUAL, call.owner, call.name, "(II)I", false);
     } else if (call.owner.equals(Names.UNSAFE) && owner.name.equals(Names.UNSAFE)) {
       return null;
     } else if (call.owner.equals(Names.UNSAFE) && call.desc.startsWith("(Ljava/lang/Object;J")) {
@@ -264,10 +289,6 @@ final class MethodRewriter {
       return null;
     }
     ClassInfo info = isOwn ? owner : context.hierarchy.find(call.owner);
-    // Only native methods of the application are guarded in their subclasses, which are bound too.
-    while (info != null && !info.guarded.contains(call.name + call.desc)) {
-      info = info.isJdk ? null : info.superclass;
-    }
-    return info != null && (!info.isJdk || info.name.equals(call.owner)) ? info : null;
+    return info != null && info.guarded.contains(call.name + call.desc) ? info : null;
   }
 }

@@ -13,8 +13,9 @@ public final class Names {
   public static final String STATIC_LAYOUT = PREFIX + "staticLayout";
 
   /**
-   * A constant that lists the methods that are no longer synchronized, and {@code <clinit>} if that
-   * was added. Each is followed by its descriptor and a space.
+   * A constant that lists the methods that are no longer synchronized or native, and {@code
+   * <clinit>} if that was added. Each is followed by its descriptor, an equals sign and its
+   * original modifiers if it had any, and a space.
    */
   public static final String CHANGES = PREFIX + "changes";
 
@@ -33,11 +34,11 @@ public final class Names {
   public static final String ADDRESSES = RUNTIME + "object/Addresses";
   public static final String MARKS = RUNTIME + "object/Marks";
   public static final String SHARED_OBJECT = RUNTIME + "object/SharedObject";
-  public static final String BOUND_OBJECTS = RUNTIME + "symbol/BoundObjects";
   public static final String CONSTANTS = RUNTIME + "symbol/Constants";
   public static final String HASHES = RUNTIME + "symbol/Hashes";
   public static final String ARRAY_COPIES = RUNTIME + "barrier/ArrayCopies";
   public static final String ELEMENTS = RUNTIME + "barrier/Elements";
+  public static final String FIELD_LOAN = RUNTIME + "barrier/FieldLoan";
   public static final String FINAL_FIELDS = RUNTIME + "barrier/FinalFields";
   public static final String LOAN = RUNTIME + "barrier/Loan";
   public static final String MONITORS = RUNTIME + "barrier/Monitors";
@@ -48,6 +49,24 @@ public final class Names {
   public static final String STATICS = RUNTIME + "barrier/Statics";
   public static final String UNSAFE_ACCESS = RUNTIME + "barrier/UnsafeAccess";
 
+  /** The package that forwards calls. It is rewritten like the JDK. */
+  public static final String GATEWAY = "scifs/jvm/gateway/";
+
+  /** The field of a bound object that says where its calls go, or null if they all stay here. */
+  public static final String LINK = PREFIX + "link";
+
+  /** The field of a direct buffer or a memory segment that describes its memory. */
+  public static final String REGION = PREFIX + "region";
+
+  /** The field of a file descriptor that has the state of read-ahead and write-behind. */
+  public static final String FILE = PREFIX + "file";
+
+  /** Starts the new name of one of the application's native methods. */
+  public static final String NATIVE_PREFIX = PREFIX + "native$";
+
+  /** Precedes the name of a forwarded method that has no receiver. */
+  public static final String STATIC_METHOD = "static ";
+
   static final String ADDRESS = PREFIX + "address";
   static final String STATICS_ADDRESS = PREFIX + "statics";
 
@@ -56,6 +75,7 @@ public final class Names {
   /** Returns the packages that rewritten code calls from outside {@code java.base}. */
   public static List<String> exportedPackages() {
     return List.of(
+        "scifs.jvm.gateway",
         "scifs.jvm.job",
         "scifs.jvm.runtime.barrier",
         "scifs.jvm.runtime.jdk",

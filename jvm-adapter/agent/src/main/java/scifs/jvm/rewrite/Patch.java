@@ -1,7 +1,13 @@
 package scifs.jvm.rewrite;
 
+import static org.objectweb.asm.Opcodes.ACC_PRIVATE;
+import static org.objectweb.asm.Opcodes.ACC_STATIC;
+
 /** One target of an annotation from {@code scifs.jvm.patch}, and the method that it is on. */
 public final class Patch {
+  /** In place of a name, this matches the instance methods that are not private. */
+  private static final String ALL_METHODS = "*";
+
   public final String kind;
   public final String owner;
   public final String name;
@@ -29,7 +35,10 @@ public final class Patch {
     option = words[7];
   }
 
-  boolean matches(String method, String descriptor) {
+  boolean matches(int access, String method, String descriptor) {
+    if (name.equals(ALL_METHODS)) {
+      return !method.startsWith("<") && (access & (ACC_STATIC | ACC_PRIVATE)) == 0;
+    }
     return name.equals(method) && descriptor.startsWith(descriptorPrefix);
   }
 }

@@ -74,7 +74,8 @@ public final class Patches {
   /** Inserts the calls of a method's hooks. */
   void apply(String owner, MethodNode method) {
     for (Patch patch : byOwner.getOrDefault(owner, List.of())) {
-      if (!patch.matches(method.name, method.desc) || method.instructions.size() == 0) {
+      if (!patch.matches(method.access, method.name, method.desc)
+          || method.instructions.size() == 0) {
         continue;
       }
       Type[] parameters = Code.parametersOf(owner, method.access, method.desc);
@@ -84,6 +85,10 @@ public final class Patches {
             call(prologue, parameters, patch, patch.hookName, patch.hookDescriptor, 0);
         case "OnReturn" -> callOnReturn(method, parameters, patch);
         case "Intercept" -> intercept(prologue, method, parameters, patch);
+        case "Forward" -> {
+          call(prologue, parameters, patch, patch.hookName, patch.hookDescriptor, 0);
+          Forwarding.followRoute(prologue, owner, method, new Label());
+        }
         case "OnArguments" -> passArguments(prologue, method, parameters, patch);
         case "FilterArgument" -> filterArguments(prologue, parameters, patch);
         default -> {
@@ -116,6 +121,9 @@ public final class Patches {
             patch.hookName,
             patch.hookDescriptor,
             opcode == RETURN ? 0 : 1);
+        if (!Type.getReturnType(method.desc).equals(Type.getReturnType(patch.hookDescriptor))) {
+          code.cast(Type.getReturnType(method.desc));
+        }
         method.instructions.insertBefore(instruction, code.instructions);
       }
     }
@@ -170,7 +178,7 @@ public final class Patches {
     for (Patch patch : byOwner.getOrDefault(target.name, List.of())) {
       for (MethodNode method :
           patch.kind.equals("Bridge") ? target.methods : List.<MethodNode>of()) {
-        if (patch.matches(method.name, method.desc)) {
+        if (patch.matches(method.access, method.name, method.desc)) {
           target.methods.add(bridge(target.name, method, patch));
           target.access |= ACC_PUBLIC;
           patch.isApplied = true;

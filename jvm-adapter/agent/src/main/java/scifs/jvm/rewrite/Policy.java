@@ -1,11 +1,14 @@
 package scifs.jvm.rewrite;
 
+import static org.objectweb.asm.Opcodes.ACC_PUBLIC;
+import static org.objectweb.asm.Opcodes.ACC_STATIC;
+
 import java.util.Set;
 
 /**
- * Lists the exceptions to the rule that every class can be shared. A <em>bound</em> object works
- * only in the JVM that created it. Classes with native instance methods, and subclasses of bound
- * classes, are bound without being listed.
+ * Lists the exceptions to the rule that every class can be shared. The fields of a <em>bound</em>
+ * object stay in the JVM that created it, and its methods run there. The JDK's classes with native
+ * instance methods, and most subclasses of bound classes, are bound without being listed.
  */
 final class Policy {
   /** These are bound and keep {@code Object} as their superclass, because the JVM depends on it. */
@@ -23,7 +26,8 @@ final class Policy {
 
   private static final String[] BOUND_PREFIXES = {
     "java/lang/Module",
-    "java/lang/Process",
+    "java/lang/ProcessHandleImpl",
+    "java/lang/ProcessImpl",
     "java/lang/ThreadGroup",
     "java/lang/Thread$FieldHolder",
     "java/lang/StackFrameInfo",
@@ -35,15 +39,15 @@ final class Policy {
     "java/lang/reflect/AccessibleObject",
     "java/lang/reflect/Parameter",
     "java/lang/reflect/RecordComponent",
-    "java/nio/MappedByteBuffer",
-    "java/nio/Direct",
     "java/nio/channels/spi/",
     "java/nio/file/FileSystem",
     "java/security/AccessControlContext",
     "java/security/ProtectionDomain",
     "java/security/Provider",
     "java/util/zip/ZipFile",
-    "jdk/internal/foreign/",
+    "jdk/internal/foreign/SegmentFactories$",
+    "jdk/internal/foreign/SystemLookup",
+    "jdk/internal/foreign/abi/",
     "jdk/internal/net/http/",
     "sun/awt/image/SurfaceManager",
     "sun/java2d/SunGraphics2D",
@@ -51,6 +55,12 @@ final class Policy {
     "sun/net/httpserver/",
     "sun/net/www/protocol/http",
     "sun/nio/ch/",
+    "sun/nio/fs/AbstractBasicFileAttributeView",
+    "sun/nio/fs/AbstractUserDefinedFileAttributeView",
+    "sun/nio/fs/AbstractWatch",
+    "sun/nio/fs/UnixDirectoryStream",
+    "sun/nio/fs/UnixFileStore",
+    "sun/nio/fs/UnixSecureDirectoryStream",
     "sun/security/ssl/",
   };
 
@@ -58,15 +68,13 @@ final class Policy {
       Set.of(
           "java/awt/Component",
           "java/io/Console",
-          "java/net/DatagramSocket",
-          "java/net/ServerSocket",
-          "java/net/Socket",
-          "java/net/SocketImpl",
+          "java/io/FileDescriptor",
+          Names.GATEWAY + "Local",
           "java/util/logging/Handler",
           "java/util/logging/LogManager",
           "java/util/logging/Logger");
 
-  /** The runtime knows how to share these despite their native methods. */
+  /** These can be shared despite their package or their native methods. */
   private static final Set<String> SHAREABLE =
       Set.of(
           Names.OBJECT,
@@ -74,7 +82,18 @@ final class Policy {
           "java/lang/String",
           "java/lang/Thread",
           "java/lang/Throwable",
-          "java/lang/ref/Reference");
+          "java/lang/ref/Reference",
+          "sun/nio/ch/ChannelInputStream",
+          "sun/nio/ch/ChannelOutputStream");
+
+  /** These never change once their object is shared, and native code or a hook reads them. */
+  private static final Set<String> COPIED_FIELDS =
+      Set.of(
+          Names.GATEWAY + "Buffers$Place.region",
+          "java/io/File.path",
+          "java/lang/ref/Reference.referent",
+          "java/nio/Buffer.address",
+          "jdk/internal/foreign/NativeMemorySegmentImpl.min");
 
   private static final Set<String> BOXES =
       Set.of(
@@ -104,6 +123,34 @@ final class Policy {
         || startsWithAny(name, BOUND_PREFIXES);
   }
 
+  /**
+   * Returns false if a subclass has shared fields, and runs its own methods in any JVM. A file
+   * stream may stand for one of rank 0 even in the JVM that created it.
+   */
+  static boolean bindsSubclasses(String name) {
+    return !name.startsWith("java/io/");
+  }
+
+  /** Returns whether programs call one of the JDK's native methods on a bound object directly. */
+  static boolean isWrapped(String owner, int access) {
+    boolean isPublicOnInstance = (access & (ACC_PUBLIC | ACC_STATIC)) == ACC_PUBLIC;
+    return isPublicOnInstance && owner.startsWith("java/io/") && !owner.endsWith("FileSystem");
+  }
+
+  /** Returns whether a class passes the memory of direct buffers to system calls. */
+  static boolean givesBuffersToKernel(String name) {
+    return name.equals("sun/nio/ch/IOUtil") || name.equals("sun/nio/ch/DatagramChannelImpl");
+  }
+
+  /** Returns the name of a copied field that the adapter adds to a class, or null. */
+  static String injectedField(String owner) {
+    return switch (owner) {
+      case "java/lang/Thread" -> Names.THREAD_STATE;
+      case "java/nio/Buffer", "jdk/internal/foreign/NativeMemorySegmentImpl" -> Names.REGION;
+      default -> null;
+    };
+  }
+
   static boolean isLambda(String name) {
     return name.endsWith("$$Lambda") || name.contains("$$Lambda$");
   }
@@ -114,21 +161,23 @@ final class Policy {
 
   /** Decides where an instance field of a shareable class lives. */
   static FieldInfo.Mode modeOf(String owner, String field) {
-    if (BOXES.contains(owner) || isLambda(owner)) {
+    if (BOXES.contains(owner) || isLambda(owner) || COPIED_FIELDS.contains(owner + "." + field)) {
       return FieldInfo.Mode.COPIED;
     }
     boolean isLocal;
     switch (owner) {
-      case "java/lang/Thread", "java/lang/ref/Reference" -> {
-        boolean isCopied = field.equals(Names.THREAD_STATE) || field.equals("referent");
-        return isCopied ? FieldInfo.Mode.COPIED : FieldInfo.Mode.LOCAL;
-      }
       case "java/lang/ClassValue",
           "java/lang/String",
+          "java/lang/Thread",
           "java/lang/ref/Cleaner",
+          "java/lang/ref/Reference",
           "java/lang/ref/ReferenceQueue",
           "java/lang/ref/SoftReference" ->
           isLocal = true;
+      case "jdk/internal/foreign/layout/ValueLayouts$AbstractValueLayout" ->
+          isLocal = field.equals("handle");
+      case Names.GATEWAY + "Link" -> isLocal = field.equals("access");
+      case Names.GATEWAY + "Mapping" -> isLocal = field.equals("remapped");
       case "java/awt/Image" -> isLocal = field.equals("surfaceManager");
       case "java/lang/Throwable" -> isLocal = field.equals("backtrace") || field.equals("depth");
       default -> isLocal = false;

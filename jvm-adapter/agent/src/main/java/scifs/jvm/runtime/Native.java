@@ -25,6 +25,12 @@ public final class Native {
   /** Waits until this node has a copy of a range, or has failed to get one. */
   public static native void prefetch(long address, long bytes);
 
+  /** Waits until this node may write a range, or has failed to get it. */
+  public static native void prefetchForWriting(long address, long bytes);
+
+  /** Returns whether the current collection has reached an object. */
+  public static native boolean isMarked(long address);
+
   /** Reports a reason to the launcher and kills this process. */
   public static native void abort(String reason);
 

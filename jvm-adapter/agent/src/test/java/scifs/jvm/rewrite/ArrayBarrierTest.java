@@ -4,6 +4,7 @@ import static org.junit.jupiter.api.Assertions.assertArrayEquals;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertNotEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
 import static org.junit.jupiter.params.provider.Arguments.arguments;
 
 import java.lang.reflect.Array;
@@ -102,15 +103,14 @@ class ArrayBarrierTest {
             """
             class Main {
               static native void hash(byte[] data);
-              static native void seed(long value);
-              static void run(byte[] data) { seed(1); hash(data); }
               static void verify() {}
             }
             """);
-    assertEquals(List.of("seed", "$scifs$guard$hash"), program.calls("Main", "run"));
+    String renamed = Names.NATIVE_PREFIX + "hash";
+    assertTrue(program.calls("Main", "hash").contains(Guards.PREFIX + renamed));
     assertEquals(
-        List.of("isShared", "hash", "of", "array", "hash", "writeBack"),
-        program.calls("Main", "$scifs$guard$hash"));
+        List.of("isShared", renamed, "of", "array", renamed, "writeBack"),
+        program.calls("Main", Guards.PREFIX + renamed));
     new Sandbox(program).call("verify");
   }
 

@@ -1,9 +1,8 @@
 package scifs.jvm.rewrite;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
-import static org.junit.jupiter.api.Assertions.assertNull;
-import static org.junit.jupiter.api.Assertions.assertThrows;
 
+import java.util.List;
 import java.util.Map;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
@@ -11,8 +10,6 @@ import org.objectweb.asm.ClassWriter;
 import org.objectweb.asm.Label;
 import org.objectweb.asm.MethodVisitor;
 import org.objectweb.asm.Opcodes;
-import scifs.jvm.runtime.object.SharedObject;
-import scifs.jvm.runtime.object.States;
 
 /** The rewriter gives a class its address field, its layout and its checks. */
 @ExtendWith(FakeRuntime.class)
@@ -24,13 +21,12 @@ class ClassRewriterTest {
           class Derived extends Base { int extra; }
           class Device {
             int handle = 3;
-            native void reset();
-            int handle() { return handle; }
+            synchronized native long send(char code, double level, byte[] data);
           }
           class Printer extends Device {}
           class Main {
             static Object device() { return new Device(); }
-            static int use(Device device) { return device.handle(); }
+            static long use(Device device) { return device.send('x', 1.5, null); }
           }
           """);
 
@@ -63,18 +59,27 @@ class ClassRewriterTest {
   }
 
   @Test
-  void aNativeInstanceMethodBindsAClassAndItsSubclasses() {
-    assertNull(SHAPES.constant("Device", Names.LAYOUT));
-    assertNull(SHAPES.constant("Printer", Names.LAYOUT));
+  void aClassWithNativeMethodsSharesItsFieldsAndGetsOneLink() {
+    assertEquals("handle;SI32;$scifs$link;CL24;", SHAPES.constant("Device", Names.LAYOUT));
+    assertEquals("", SHAPES.constant("Printer", Names.LAYOUT));
   }
 
   @Test
-  void methodsOfABoundClassRefuseAForeignReceiver() throws Throwable {
+  void aBoundClassSharesOnlyItsLink() {
+    assertEquals("$scifs$link;CL24;", SHAPES.constant("java/io/FileInputStream", Names.LAYOUT));
+  }
+
+  @Test
+  void methodsOfABoundClassStartByAskingForARoute() {
+    assertEquals("route", SHAPES.calls("java/io/FileDescriptor", "valid").get(0));
+    assertEquals("route", SHAPES.calls("java/io/RandomAccessFile", "getFilePointer").get(0));
+  }
+
+  @Test
+  void aNativeMethodPassesItsArgumentsToItsRoute() throws Throwable {
     Sandbox sandbox = new Sandbox(SHAPES);
-    SharedObject device = (SharedObject) sandbox.call("device");
-    assertEquals(3, sandbox.call("use", device));
-    device.$scifs$address = States.FOREIGN;
-    assertThrows(IllegalStateException.class, () -> sandbox.call("use", device));
+    assertEquals(7L, sandbox.call("use", sandbox.call("device")));
+    assertEquals(List.of("Device.send(CD[B)J [x, 1.5, null]"), FakeRuntime.EVENTS);
   }
 
   @Test

@@ -5,6 +5,7 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 import static scifs.jvm.runtime.heap.Heap.U;
 
 import java.util.ArrayList;
+import java.util.Arrays;
 import java.util.HashMap;
 import java.util.HashSet;
 import java.util.List;
@@ -12,10 +13,10 @@ import java.util.Map;
 import java.util.Set;
 import org.junit.jupiter.api.extension.BeforeEachCallback;
 import org.junit.jupiter.api.extension.ExtensionContext;
+import scifs.jvm.gateway.Route;
 import scifs.jvm.runtime.heap.Header;
 import scifs.jvm.runtime.object.Marks;
 import scifs.jvm.runtime.object.SharedObject;
-import scifs.jvm.runtime.object.States;
 
 /**
  * A shared heap in ordinary native memory, and the barriers that a {@link Sandbox} replaces. As an
@@ -138,11 +139,13 @@ public final class FakeRuntime implements BeforeEachCallback {
     EVENTS.add("exit " + ((Token) token).object());
   }
 
-  // In place of BoundObjects.
+  // In place of NativeCode.
 
-  public static void checkLocal(SharedObject object) {
-    if (object.$scifs$address == States.FOREIGN) {
-      throw new IllegalStateException("foreign");
-    }
+  public static Route route(Class<?> declaring, Object link) {
+    return (owner, method, arguments) -> {
+      List<Object> values = Arrays.asList(arguments).subList(1, arguments.length);
+      EVENTS.add(owner.getName() + "." + method + " " + values);
+      return 7L;
+    };
   }
 }

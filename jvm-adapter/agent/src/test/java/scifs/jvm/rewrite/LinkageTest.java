@@ -31,6 +31,7 @@ class LinkageTest {
 
   private static final String APPLICATION =
       """
+      class Device { native void reset(); }
       class Main {
         static final Object LOCK = new Object();
         final int size = 2;
@@ -60,7 +61,7 @@ class LinkageTest {
     List<MethodInsnNode> calls = new ArrayList<>();
     for (MethodNode method : caller.methods) {
       for (AbstractInsnNode instruction : method.instructions) {
-        if (instruction instanceof MethodInsnNode call && call.owner.startsWith(Names.RUNTIME)) {
+        if (instruction instanceof MethodInsnNode call && call.owner.startsWith("scifs/jvm/")) {
           calls.add(call);
         }
       }
@@ -80,6 +81,7 @@ class LinkageTest {
       runtime.put(node.name, node);
     }
     List<ClassNode> callers = new ArrayList<>(generated);
+    callers.add(program.rewritten("Device"));
     callers.add(program.rewritten("Main"));
     for (String name : JDK_CLASSES) {
       callers.add(program.rewritten(name));

@@ -73,7 +73,7 @@ class MonitorRewriterTest {
 
   @Test
   void methodsThatLostTheirModifierAreListedForReflection() {
-    assertEquals(" divide(I)J onClass()V ", LOCKS.constant("Main", Names.CHANGES));
+    assertEquals(" divide(I)J=32 onClass()V=40 ", LOCKS.constant("Main", Names.CHANGES));
   }
 
   @Test

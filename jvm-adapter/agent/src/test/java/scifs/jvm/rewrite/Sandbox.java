@@ -20,7 +20,11 @@ import scifs.jvm.image.ImageParts;
 final class Sandbox extends ClassLoader {
   private static final Set<String> FAKED =
       Set.of(
-          Names.BOUND_OBJECTS, Names.FINAL_FIELDS, Names.MONITORS, Names.REFERENCES, Names.STATICS);
+          Names.GATEWAY + "NativeCode",
+          Names.FINAL_FIELDS,
+          Names.MONITORS,
+          Names.REFERENCES,
+          Names.STATICS);
 
   private static final Remapper TO_FAKES =
       new Remapper(Opcodes.ASM9) {

@@ -4,6 +4,7 @@ import static scifs.jvm.runtime.heap.Heap.U;
 
 import java.lang.ref.Reference;
 import java.lang.reflect.Array;
+import java.util.Objects;
 import scifs.jvm.runtime.object.Jdk;
 import scifs.jvm.runtime.object.Marks;
 import scifs.jvm.runtime.type.Shape;
@@ -26,15 +27,20 @@ public final class Loan {
       return;
     }
     // The native method cannot check the range, because it gets only the copy.
-    if (start < 0 || length < 0 || length > Elements.getLength(array) - start) {
-      throw new ArrayIndexOutOfBoundsException();
-    }
+    Objects.checkFromIndexSize(start, length, Elements.getLength(array));
     copy = ArrayCopies.localCopy(array, start, length);
     twin = ArrayCopies.localCopy(copy, 0, length);
   }
 
   public static Loan of(Object array) {
     return new Loan(array, 0, Elements.length(array));
+  }
+
+  public static Loan of(Object array, int index) {
+    if (Marks.ofArray(array) < 0 && !Elements.isInBounds(index, Elements.getLength(array))) {
+      throw new ArrayIndexOutOfBoundsException();
+    }
+    return new Loan(array, index, 1);
   }
 
   public static Loan of(Object array, int offset, int length) {

@@ -8,7 +8,6 @@ import scifs.jvm.runtime.object.Identities;
 import scifs.jvm.runtime.object.Marks;
 import scifs.jvm.runtime.object.SharedObject;
 import scifs.jvm.runtime.object.States;
-import scifs.jvm.runtime.symbol.BoundObjects;
 import scifs.jvm.runtime.symbol.Symbols;
 
 /**
@@ -67,7 +66,6 @@ public final class Monitors {
       if (state > 0) {
         return state;
       }
-      BoundObjects.checkLocal(s);
       boolean isJobWide =
           state == States.LISTED_WITH_MONITOR || (isApplication && isSymbol(object, state));
       return isJobWide ? Promotion.share(object) : 0;

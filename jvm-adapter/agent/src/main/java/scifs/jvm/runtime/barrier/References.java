@@ -6,6 +6,7 @@ import java.lang.ref.Reference;
 import jdk.internal.vm.annotation.DontInline;
 import jdk.internal.vm.annotation.ForceInline;
 import scifs.jvm.runtime.heap.Header;
+import scifs.jvm.runtime.mirror.Exports;
 import scifs.jvm.runtime.mirror.Materializer;
 import scifs.jvm.runtime.mirror.Mirrors;
 import scifs.jvm.runtime.mirror.Promotion;
@@ -60,8 +61,10 @@ public final class References {
     return value;
   }
 
+  /** Follows every store. */
   @ForceInline
   private static void keepAlive(Object holder, Object value) {
+    Exports.onPublished(value);
     Reference.reachabilityFence(holder);
     Reference.reachabilityFence(value);
   }

@@ -63,6 +63,10 @@ public final class Heap {
     return bytes;
   }
 
+  public static boolean contains(long address) {
+    return address >= lowestAddress && address - lowestAddress < bytes;
+  }
+
   /** Ends the job. The result lets callers write {@code throw}. */
   public static Error fail(String reason) {
     Native.abort(reason);

@@ -6,7 +6,11 @@ import java.io.StringWriter;
 /** A daemon thread of the adapter. It stays in its JVM, and its failure ends the job. */
 public final class ServiceThread extends Thread {
   public ServiceThread(String name, Runnable task) {
-    super(systemGroup(), task, name, 0, false);
+    this(systemGroup(), name, task);
+  }
+
+  public ServiceThread(ThreadGroup group, String name, Runnable task) {
+    super(group, task, name, 0, false);
     setDaemon(true);
   }
 

@@ -35,17 +35,21 @@ public final class Concealment {
     String changes = changesOf(owner);
     if (!changes.isEmpty()) {
       for (Method method : methods) {
-        restoreSynchronized(method, changes);
+        restoreModifiers(method, changes);
       }
     }
     return filter(methods);
   }
 
-  /** Shows a method as synchronized if the rewriter has moved the locking into its body. */
-  private static void restoreSynchronized(Method method, String changes) {
+  /** Shows a method as synchronized or native if it was before it was rewritten. */
+  private static void restoreModifiers(Method method, String changes) {
     MethodType type = MethodType.methodType(method.getReturnType(), method.getParameterTypes());
-    if (changes.contains(" " + method.getName() + type.toMethodDescriptorString() + " ")) {
-      int modifiers = method.getModifiers() | Modifier.SYNCHRONIZED;
+    String key = " " + method.getName() + type.toMethodDescriptorString() + "=";
+    int position = changes.indexOf(key);
+    if (position >= 0) {
+      int start = position + key.length();
+      int original = Integer.parseInt(changes, start, changes.indexOf(' ', start), 10);
+      int modifiers = method.getModifiers() | original & (Modifier.SYNCHRONIZED | Modifier.NATIVE);
       U.putInt(method, Jdk.offset(Method.class, "modifiers"), modifiers);
     }
   }

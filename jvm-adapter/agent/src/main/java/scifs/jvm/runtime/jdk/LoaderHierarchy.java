@@ -81,7 +81,7 @@ final class LoaderHierarchy extends Hierarchy {
     if (isInImage) {
       return GUARDED_IN_IMAGE.contains(owner + "." + method);
     }
-    return descriptor.indexOf('[') >= 0;
+    return isJdk(owner) && descriptor.indexOf('[') >= 0;
   }
 
   @Override

@@ -17,6 +17,7 @@ public final class Collector implements Runnable {
   private static final int CLEAR = 1;
   private static final int ARM = 2;
   private static final int MARK = 4;
+  private static final int REVIVE = 6;
 
   private Collector() {}
 
@@ -46,11 +47,20 @@ public final class Collector implements Runnable {
 
   private static void enter(int phase) {
     synchronized (Heap.LOCK) {
-      boolean isMarking = phase >= ARM && phase <= MARK;
+      boolean isMarking = phase >= ARM && phase <= MARK || phase == REVIVE;
       Longs roots = Roots.takeLog(isMarking);
       if (phase == ARM) {
-        Mirrors.addRoots(roots);
+        Exports.startCycle();
+        Longs mirrors = new Longs();
+        Mirrors.addRoots(mirrors);
+        for (long address : mirrors.toArray()) {
+          if (!Exports.contains(address)) {
+            roots.add(address);
+          }
+        }
         Roots.addPinned(roots);
+      } else if (phase == REVIVE) {
+        Exports.releaseUnmarked(roots);
       }
       Native.enterPhase(phase, roots.toArray());
     }

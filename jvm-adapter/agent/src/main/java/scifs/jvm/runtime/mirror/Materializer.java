@@ -16,8 +16,8 @@ import scifs.jvm.runtime.object.Marks;
 import scifs.jvm.runtime.object.SharedObject;
 import scifs.jvm.runtime.object.States;
 import scifs.jvm.runtime.object.Strings;
-import scifs.jvm.runtime.symbol.BoundObjects;
 import scifs.jvm.runtime.symbol.Members;
+import scifs.jvm.runtime.symbol.Stubs;
 import scifs.jvm.runtime.symbol.Symbols;
 import scifs.jvm.runtime.type.Field;
 import scifs.jvm.runtime.type.HeapType;
@@ -102,7 +102,7 @@ public final class Materializer {
       return createInstance(address, type.shape);
     } else if (kind.isArray()) {
       return createArray(address, type.shape);
-    } else if (kind == Kind.STATICS) {
+    } else if (kind == Kind.STATICS || kind == Kind.MEMORY) {
       return new SharedObject();
     }
     byte[] bytes = new byte[Header.lengthAt(address)];
@@ -111,7 +111,7 @@ public final class Materializer {
       return Symbols.resolve(new String(bytes, StandardCharsets.UTF_8));
     } else if (kind == Kind.STUB) {
       String stub = new String(bytes, StandardCharsets.UTF_8);
-      return BoundObjects.createForeign(stub, U.getInt(address + Header.HASH));
+      throw Stubs.refusal(stub);
     }
     boolean isLatin1 = kind == Kind.LATIN1 || kind == Kind.INTERNED_LATIN1;
     boolean isInterned = kind == Kind.INTERNED_LATIN1 || kind == Kind.INTERNED_UTF16;

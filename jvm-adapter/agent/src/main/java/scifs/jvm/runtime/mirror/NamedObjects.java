@@ -12,6 +12,7 @@ public final class NamedObjects {
   public static void bind(String name, Object value, boolean mayReplace) {
     long address = Promotion.share(value);
     Heap.retrying(() -> Heap.check(Native.bind(name, address, mayReplace) ? 1 : 0));
+    Exports.onPublished(value);
     // Only the mirror keeps the object alive until it has its name.
     Reference.reachabilityFence(value);
   }

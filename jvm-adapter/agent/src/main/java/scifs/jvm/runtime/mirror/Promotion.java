@@ -19,8 +19,8 @@ import scifs.jvm.runtime.object.Marks;
 import scifs.jvm.runtime.object.SharedObject;
 import scifs.jvm.runtime.object.States;
 import scifs.jvm.runtime.object.Strings;
-import scifs.jvm.runtime.symbol.BoundObjects;
 import scifs.jvm.runtime.symbol.Members;
+import scifs.jvm.runtime.symbol.Stubs;
 import scifs.jvm.runtime.symbol.Symbols;
 import scifs.jvm.runtime.type.Allocator;
 import scifs.jvm.runtime.type.Field;
@@ -104,6 +104,7 @@ public final class Promotion implements LongSupplier {
       }
       for (Item item = first; item != null; item = item.next) {
         Mirrors.add(item.address, item.object);
+        Exports.add(item.address, item.object);
       }
       isComplete = true;
       return address;
@@ -124,6 +125,7 @@ public final class Promotion implements LongSupplier {
     // The address of a pending object is negated.
     long known = Math.abs(Addresses.find(object));
     if (known != 0) {
+      Exports.onPublished(object);
       return known;
     }
     if (object instanceof String string) {
@@ -136,7 +138,7 @@ public final class Promotion implements LongSupplier {
     if (symbol != null) {
       long address = Allocator.intern(Kind.SYMBOL, symbol.getBytes(StandardCharsets.UTF_8));
       return list(object, symbol, address);
-    } else if (shape.isBound) {
+    } else if (shape.isBound && shape.link == null) {
       return shareStub(object, shape);
     } else if (object instanceof SharedObject instance) {
       return visitInstance(instance, shape);
@@ -147,7 +149,7 @@ public final class Promotion implements LongSupplier {
   }
 
   private long shareStub(Object object, Shape shape) {
-    String stub = BoundObjects.describe(shape.type, path());
+    String stub = Stubs.describe(shape.type, path());
     long address = Allocator.bytes(Kind.STUB, stub.getBytes(StandardCharsets.UTF_8));
     U.putInt(address + Header.HASH, System.identityHashCode(object));
     // The object cannot be created again from its stub.
@@ -192,6 +194,9 @@ public final class Promotion implements LongSupplier {
   private long visitInstance(SharedObject object, Shape shape) {
     if (shape.customization != null) {
       shape.customization.beforePromotion(object);
+    }
+    if (shape.link != null) {
+      Exports.link(object, shape);
     }
     long address = Allocator.instance(shape);
     Item item = enqueue(object, address);
@@ -289,7 +294,7 @@ public final class Promotion implements LongSupplier {
     if (item.object instanceof SharedObject object) {
       if (isShared) {
         shareIdentity(object, item.address);
-        if (item.previousState == States.OBSERVED) {
+        if (item.previousState == States.OBSERVED && !Exports.contains(item.address)) {
           Referents.retain(object);
         }
       }

@@ -42,7 +42,7 @@ public final class Referents {
     if (referent instanceof SharedObject s && s.$scifs$address == 0) {
       // The object is retained if it is ever promoted.
       s.$scifs$address = States.OBSERVED;
-    } else if (Addresses.isShared(referent)) {
+    } else if (Addresses.isShared(referent) && !Exports.isOwn(referent)) {
       pin(new Pin(reference, referent));
     }
   }

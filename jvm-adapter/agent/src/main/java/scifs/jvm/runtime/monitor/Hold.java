@@ -4,7 +4,9 @@ import scifs.jvm.runtime.heap.Longs;
 
 /** A thread's ownership of a shared monitor. Only that thread uses it. */
 final class Hold {
+  /** Null if the hold is borrowed from the thread on whose behalf this one runs. */
   final Object object;
+
   final long address;
 
   /** The hold that the thread acquired before this one, or null. */

@@ -80,6 +80,15 @@ public final class Parker {
     }
   }
 
+  /** Sleeps until {@link #wake} is called with the current thread's page, or for no reason. */
+  public static void sleep(long page) {
+    await(page + NOTIFICATION, Long.MAX_VALUE);
+  }
+
+  public static void wake(long page) {
+    signal(page, NOTIFICATION);
+  }
+
   /** Makes the permit of the thread with this page available. */
   public static void unpark(long page) {
     signal(page, PERMIT);

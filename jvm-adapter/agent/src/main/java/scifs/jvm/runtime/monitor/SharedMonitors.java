@@ -7,7 +7,9 @@ import scifs.jvm.patch.Redirect;
 import scifs.jvm.runtime.Native;
 import scifs.jvm.runtime.heap.Header;
 import scifs.jvm.runtime.heap.Heap;
+import scifs.jvm.runtime.heap.Longs;
 import scifs.jvm.runtime.heap.Pins;
+import scifs.jvm.runtime.object.Addresses;
 
 /** Locks and unlocks the monitors of shared objects, with the mutex in the object's header. */
 public final class SharedMonitors {
@@ -70,10 +72,46 @@ public final class SharedMonitors {
       return null;
     }
     Hold hold = context.holds;
-    while (hold != null && hold.object != object) {
+    while (hold != null && !isHoldOf(hold, object)) {
       hold = hold.next;
     }
     return hold;
+  }
+
+  private static boolean isHoldOf(Hold hold, Object object) {
+    return hold.object != null ? hold.object == object : hold.address == Addresses.find(object);
+  }
+
+  /** Returns the addresses of the monitors that the current thread holds. */
+  public static long[] held() {
+    Longs addresses = new Longs();
+    for (Hold hold = ThreadContext.of(Thread.currentThread()).holds;
+        hold != null;
+        hold = hold.next) {
+      addresses.add(hold.address);
+    }
+    return addresses.toArray();
+  }
+
+  /** Lets the current thread use the monitors of a thread that waits for it. */
+  public static void borrow(long[] addresses) {
+    ThreadContext context = ThreadContext.of(Thread.currentThread());
+    for (long address : addresses) {
+      context.holds = new Hold(null, address, context.holds);
+    }
+  }
+
+  /** Undoes the latest call of {@link #borrow}, and leaves the mutexes locked. */
+  public static void giveBack(long[] addresses) {
+    ThreadContext context = ThreadContext.of(Thread.currentThread());
+    for (int i = 0; i < addresses.length; i++) {
+      Hold hold = context.holds;
+      while (hold.object != null) {
+        hold = hold.next;
+      }
+      remove(context, hold);
+      wakeNotified(hold);
+    }
   }
 
   private static Hold acquire(ThreadContext context, Object object, long address) {
@@ -88,6 +126,11 @@ public final class SharedMonitors {
     if (hold.depth > 0) {
       return;
     }
+    remove(context, hold);
+    unlock(context, hold);
+  }
+
+  private static void remove(ThreadContext context, Hold hold) {
     if (context.holds == hold) {
       context.holds = hold.next;
     } else {
@@ -98,7 +141,6 @@ public final class SharedMonitors {
         }
       }
     }
-    unlock(context, hold);
   }
 
   /** Locks the mutex itself, whatever the depth of the hold. */
@@ -116,7 +158,7 @@ public final class SharedMonitors {
       Native.unlock(mutex);
       throw Heap.fail(
           "another JVM ended while it held the monitor of a shared "
-              + hold.object.getClass().getTypeName()
+              + (hold.object == null ? "object" : hold.object.getClass().getTypeName())
               + ", whose data may be inconsistent; the monitor is now free");
     }
     context.blockedState = null;
@@ -129,6 +171,10 @@ public final class SharedMonitors {
     if (!U.compareAndSetLong(null, mutex, context.id, 0)) {
       Native.unlock(mutex);
     }
+    wakeNotified(hold);
+  }
+
+  private static void wakeNotified(Hold hold) {
     if (hold.notified != null) {
       long[] pages = hold.notified.toArray();
       hold.notified = null;

@@ -32,6 +32,9 @@ public final class ThreadContext {
   /** The node on which the thread's next start must run it, or -1. */
   public volatile int requestedNode = -1;
 
+  /** The node for the thread if it is free to run on any, or -1. */
+  public volatile int preferredNode = -1;
+
   private ThreadContext() {}
 
   public static ThreadContext of(Thread thread) {

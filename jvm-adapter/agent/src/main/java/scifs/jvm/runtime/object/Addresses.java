@@ -17,7 +17,7 @@ public final class Addresses {
   public static long find(Object object) {
     if (object instanceof SharedObject s) {
       long state = s.$scifs$address;
-      if (state >= 0 || state < States.FOREIGN) {
+      if (state >= 0 || state < States.LISTED_WITH_MONITOR) {
         return state;
       }
       if (state == States.OBSERVED) {

@@ -14,7 +14,7 @@ public class SharedObject {
   protected Object clone() throws CloneNotSupportedException {
     SharedObject copy = (SharedObject) super.clone();
     long state = $scifs$address;
-    if (state > 0 || state == States.FOREIGN) {
+    if (state > 0) {
       Cloner.installed().complete(this, copy);
     } else if (state != 0) {
       // The copy is a new object, which nothing has observed or listed.

@@ -14,8 +14,5 @@ public final class States {
   /** Listed, and even the JDK's code locks it in all JVMs at once. */
   public static final long LISTED_WITH_MONITOR = -3;
 
-  /** Stands for an object that is bound to another JVM. */
-  public static final long FOREIGN = -4;
-
   private States() {}
 }

@@ -15,6 +15,13 @@ import scifs.jvm.runtime.type.HeapType.Kind;
 public final class Allocator {
   private Allocator() {}
 
+  /** Allocates at least this many zeroed bytes after a header. */
+  public static long memory(long bytes) {
+    long units = (bytes + HeapType.MEMORY_UNIT_BYTES - 1) / HeapType.MEMORY_UNIT_BYTES;
+    return Heap.check(
+        Native.allocate(HeapType.ofMemory(), (int) Math.min(units, Integer.MAX_VALUE)));
+  }
+
   public static long instance(Shape shape) {
     return Heap.check(Native.allocate(HeapType.ofInstance(shape), 0));
   }

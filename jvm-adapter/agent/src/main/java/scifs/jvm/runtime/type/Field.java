@@ -70,6 +70,16 @@ public final class Field {
     }
   }
 
+  /** Reads a primitive value of this field's size, from an object or from an address. */
+  public long bitsAt(Object base, long offset) {
+    return switch (bytes) {
+      case 1 -> U.getByte(base, offset);
+      case 2 -> U.getShort(base, offset);
+      case 4 -> U.getInt(base, offset);
+      default -> U.getLong(base, offset);
+    };
+  }
+
   @Override
   public String toString() {
     if (owner.isHidden()) {

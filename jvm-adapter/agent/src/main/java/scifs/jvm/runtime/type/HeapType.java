@@ -25,8 +25,10 @@ public final class HeapType {
     INTERNED_UTF16,
     /** A name for an object of which each JVM has its own. */
     SYMBOL,
-    /** The description of an object that is bound to a JVM. */
-    STUB;
+    /** The description of an object that only one JVM can use. */
+    STUB,
+    /** Raw memory. It counts as immutable only so that its pages are strictly coherent. */
+    MEMORY;
 
     public boolean isArray() {
       return this == ARRAY || this == LARGE_ARRAY;
@@ -44,6 +46,9 @@ public final class HeapType {
 
   /** The part of the header that belongs to the heap, whose sizes and offsets exclude it. */
   private static final int HEAP_HEADER_BYTES = 16;
+
+  /** The length of an object is an int, which in these units exceeds the size of any heap. */
+  static final int MEMORY_UNIT_BYTES = 1024;
 
   /** Stands for references in place of an element size. */
   private static final int REFERENCE_ELEMENTS = -1;
@@ -107,6 +112,15 @@ public final class HeapType {
       BYTE_TYPE_IDS[kind.ordinal()] = define(kind, 0, "", Header.BYTES, new int[0], 1);
     }
     return BYTE_TYPE_IDS[kind.ordinal()];
+  }
+
+  static int ofMemory() {
+    int index = Kind.MEMORY.ordinal();
+    if (BYTE_TYPE_IDS[index] == 0) {
+      BYTE_TYPE_IDS[index] =
+          define(Kind.MEMORY, 0, "", Header.BYTES, new int[0], MEMORY_UNIT_BYTES);
+    }
+    return BYTE_TYPE_IDS[index];
   }
 
   private static int define(Kind kind, Layout layout, String key) {
@@ -178,7 +192,7 @@ public final class HeapType {
   }
 
   private static void checkCompatible(Shape shape, int fingerprint) {
-    if (fingerprint != shape.layout().fingerprint || shape.isBound) {
+    if (fingerprint != shape.layout().fingerprint) {
       throw new IncompatibleClassChangeError(
           "a shared instance of "
               + shape.type.getName()

@@ -43,6 +43,10 @@ public final class Shape {
   public Customization customization;
 
   public boolean isBound;
+
+  /** The field that says which JVM owns an instance, or null if the class has none. */
+  public Field link;
+
   private volatile Layout layout;
 
   private Shape(Class<?> type) {
@@ -78,16 +82,22 @@ public final class Shape {
     Class<?> parent = type.getSuperclass();
     if (parent != null && type != SharedObject.class && !type.isArray()) {
       fields.addAll(List.of(of(parent).layout().fields));
-      // The rewriter describes the fields of shareable classes only.
+      // The rewriter describes no fields of a class that keeps Object as its superclass.
       String declared = constant(Names.LAYOUT);
       isBound = declared == null;
       if (declared != null) {
         fields.addAll(Field.parse(type, declared));
       }
     }
+    for (Field field : fields) {
+      if (field.name.equals(Names.LINK)) {
+        link = field;
+        isBound = true;
+      }
+    }
     customization = Customization.of(type);
     Layout computed = new Layout(fields);
-    // This volatile store also publishes the two fields above.
+    // This volatile store also publishes the fields above.
     layout = computed;
     return computed;
   }

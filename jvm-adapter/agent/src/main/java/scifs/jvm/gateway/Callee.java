@@ -1,0 +1,105 @@
+package scifs.jvm.gateway;
+
+import java.lang.invoke.MethodHandle;
+import java.lang.invoke.MethodType;
+import java.lang.reflect.Method;
+import java.util.Map;
+import java.util.concurrent.ConcurrentHashMap;
+import scifs.jvm.rewrite.Names;
+import scifs.jvm.runtime.heap.Heap;
+import scifs.jvm.runtime.type.DirectHandles;
+
+/** A method that is forwarded. Each JVM has its own instance. */
+final class Callee {
+  private static final ClassValue<Map<String, Callee>> BY_CLASS =
+      new ClassValue<>() {
+        @Override
+        protected Map<String, Callee> computeValue(Class<?> type) {
+          return new ConcurrentHashMap<>();
+        }
+      };
+
+  final Class<?> declaring;
+
+  /** The method as a {@link Route} gets it. */
+  final String key;
+
+  final String name;
+  final String descriptor;
+
+  /** The method belongs to one of the JDK's classes for open files. */
+  final boolean isOfFile;
+
+  /** Null unless the method reads into a buffer or writes from one. */
+  final Transfer transfer;
+
+  private final boolean isStatic;
+  private volatile MethodHandle handle;
+
+  private Callee(Class<?> declaring, String key) {
+    this.declaring = declaring;
+    this.key = key;
+    isStatic = key.startsWith(Names.STATIC_METHOD);
+    name = key.substring(isStatic ? Names.STATIC_METHOD.length() : 0, key.indexOf('('));
+    descriptor = key.substring(key.indexOf('('));
+    isOfFile = Descriptors.isFileClass(declaring);
+    transfer = isStatic ? null : Transfer.of(declaring, name, descriptor);
+  }
+
+  static Callee of(Class<?> declaring, String key) {
+    Map<String, Callee> known = BY_CLASS.get(declaring);
+    Callee callee = known.get(key);
+    if (callee == null) {
+      callee = new Callee(declaring, key);
+      known.put(key, callee);
+    }
+    return callee;
+  }
+
+  /** Returns a static method that is not overloaded. */
+  static Callee named(Class<?> declaring, String name) {
+    Map<String, Callee> known = BY_CLASS.get(declaring);
+    if (!known.containsKey(name)) {
+      for (Method method : declaring.getDeclaredMethods()) {
+        if (method.getName().equals(name)) {
+          MethodType type =
+              MethodType.methodType(method.getReturnType(), method.getParameterTypes());
+          known.put(
+              name, of(declaring, Names.STATIC_METHOD + name + type.toMethodDescriptorString()));
+        }
+      }
+    }
+    return known.get(name);
+  }
+
+  /** Runs the method in this JVM. The caller has dispatched already, so this does not. */
+  Object invoke(Object[] arguments) {
+    try {
+      if (handle == null) {
+        handle = find();
+      }
+      return (Object) handle.invokeExact(arguments);
+    } catch (Throwable e) {
+      throw rethrow(e);
+    }
+  }
+
+  private MethodHandle find() throws ReflectiveOperationException {
+    MethodType type = MethodType.fromMethodDescriptorString(descriptor, declaring.getClassLoader());
+    MethodHandle direct =
+        isStatic
+            ? DirectHandles.trustedLookup().findStatic(declaring, name, type)
+            : DirectHandles.trustedLookup().findSpecial(declaring, name, type, declaring);
+    MethodType generic = direct.type().generic();
+    return direct
+        .asFixedArity()
+        .asType(generic)
+        .asSpreader(Object[].class, generic.parameterCount());
+  }
+
+  /** Throws any exception, even a checked one. The result lets callers write {@code throw}. */
+  static Error rethrow(Throwable exception) {
+    Heap.U.throwException(exception);
+    return new AssertionError(exception);
+  }
+}

@@ -1,0 +1,105 @@
+package scifs.jvm.gateway;
+
+import java.nio.ByteBuffer;
+import java.nio.channels.FileChannel;
+import scifs.jvm.job.Job;
+
+/**
+ * How one JVM uses an open file of rank 0. After a few reads or writes in a row, it switches from
+ * forwarding each call to read-ahead or write-behind.
+ */
+final class FileAccess {
+  /** Small files and random access need neither, and a first write shows most errors at once. */
+  private static final int PLAIN_CALLS = 2;
+
+  /** A program that flushes more often than this is a logger, which must not wait each time. */
+  private static final long FLUSH_INTERVAL_NANOS = 20_000_000;
+
+  /** The result of a call that must be forwarded after all. */
+  private static final Object FORWARD = new Object();
+
+  // Threads may race on these, which affects only the choice between equivalent paths.
+  private int transfersInRow;
+  private OpenFile file;
+  private long lastFlush = System.nanoTime() - FLUSH_INTERVAL_NANOS;
+
+  static FileAccess of(Link link) {
+    FileAccess access = link.access;
+    if (access == null) {
+      access = new FileAccess();
+      link.access = access;
+    }
+    return access;
+  }
+
+  Object call(Callee callee, Object[] arguments) {
+    boolean isOfByte = callee.key.equals("read()I") || callee.key.equals("write(I)V");
+    if (callee.transfer == null && !isOfByte) {
+      if (callee.key.equals("available()I") && file != null && file.available() > 0) {
+        return file.available();
+      }
+      transfersInRow = 0;
+    } else if (transfersInRow < PLAIN_CALLS) {
+      transfersInRow++;
+    } else if (!isClosedByInterrupt(arguments[0])) {
+      if (file == null) {
+        file = (OpenFile) Lines.callStatic(Job.first(), Descriptors.class, "share", arguments[0]);
+      }
+      Object result = isOfByte ? transferByte(arguments) : transfer(callee, arguments);
+      if (result != FORWARD) {
+        return result;
+      }
+    }
+    return Lines.call(Job.first(), callee, arguments);
+  }
+
+  private static boolean isClosedByInterrupt(Object receiver) {
+    return receiver instanceof FileChannel && Thread.currentThread().isInterrupted();
+  }
+
+  private Object transferByte(Object[] arguments) {
+    ByteBuffer[] buffers = {ByteBuffer.allocate(1)};
+    if (arguments.length == 1) {
+      return file.read(buffers) == 1 ? (Object) (buffers[0].get(0) & 0xff) : FORWARD;
+    }
+    buffers[0].put(0, (byte) (int) arguments[1]);
+    return Outbox.get().append(file, buffers) ? null : FORWARD;
+  }
+
+  private Object transfer(Callee callee, Object[] arguments) {
+    ByteBuffer[] buffers = callee.transfer.buffersOf(arguments);
+    // A method without a count, such as readFully, has to report the end of the file itself.
+    if (buffers == null || callee.transfer.isRead && callee.descriptor.endsWith("V")) {
+      return FORWARD;
+    }
+    boolean isPositional = callee.descriptor.startsWith("(Ljava/nio/ByteBuffer;J");
+    int count;
+    if (callee.transfer.isRead) {
+      count = isPositional ? file.readAt(buffers, (long) arguments[2]) : file.read(buffers);
+    } else {
+      count = (int) Transfer.remaining(buffers);
+      if (isPositional || !Outbox.get().append(file, buffers)) {
+        return FORWARD;
+      }
+      Transfer.advance(buffers, count);
+    }
+    if (count == 0) {
+      return FORWARD;
+    }
+    return callee.descriptor.endsWith("J") ? (Object) (long) count : (Object) count;
+  }
+
+  /** Reports the error of a deferred write, and waits for the others unless it did so just now. */
+  void flush() {
+    if (file == null) {
+      return;
+    }
+    long now = System.nanoTime();
+    boolean isFrequent = now - lastFlush < FLUSH_INTERVAL_NANOS;
+    lastFlush = now;
+    if (!isFrequent || file.hasFailed()) {
+      Lines.callStatic(Job.first(), Descriptors.class, "flush", file);
+      lastFlush = System.nanoTime();
+    }
+  }
+}

@@ -1,0 +1,256 @@
+package scifs.jvm.gateway;
+
+import java.io.Closeable;
+import java.io.File;
+import java.io.FileDescriptor;
+import java.io.FileInputStream;
+import java.io.FileOutputStream;
+import java.io.IOException;
+import java.io.RandomAccessFile;
+import java.nio.ByteBuffer;
+import java.nio.channels.ByteChannel;
+import java.nio.channels.Channel;
+import java.nio.channels.ReadableByteChannel;
+import java.nio.channels.WritableByteChannel;
+import java.nio.file.CopyOption;
+import java.nio.file.Path;
+import scifs.jvm.job.Job;
+import scifs.jvm.job.Node;
+import scifs.jvm.patch.Bridge;
+import scifs.jvm.patch.FilterArgument;
+import scifs.jvm.patch.Forward;
+import scifs.jvm.patch.Intercept;
+import scifs.jvm.patch.Redirect;
+
+/** Runs the operations that take a path on rank 0, unless the path is used directly. */
+public final class FileCalls {
+  private static final String FILE = "java/io/File.";
+  private static final String PROVIDER = "sun/nio/fs/UnixFileSystemProvider.";
+  private static final String LINUX_PROVIDER = "sun/nio/fs/LinuxFileSystemProvider.";
+
+  private FileCalls() {}
+
+  /** Returns null if this JVM has the file. */
+  private static Route routeOf(String path) {
+    return Gateway.isActive() && !Directories.isDirect(path) ? Gateway.first() : null;
+  }
+
+  private static boolean isDirect(Path path) {
+    return Directories.isDirect(path.toString());
+  }
+
+  @Forward({
+    FILE + "canExecute",
+    FILE + "canRead",
+    FILE + "canWrite",
+    FILE + "createNewFile",
+    FILE + "delete",
+    FILE + "deleteOnExit",
+    FILE + "exists",
+    FILE + "getCanonicalPath",
+    FILE + "getFreeSpace",
+    FILE + "getTotalSpace",
+    FILE + "getUsableSpace",
+    FILE + "isDirectory",
+    FILE + "isFile",
+    FILE + "lastModified",
+    FILE + "length",
+    FILE + "mkdir",
+    FILE + "mkdirs",
+    FILE + "normalizedList",
+    FILE + "renameTo",
+    FILE + "setExecutable(ZZ",
+    FILE + "setLastModified",
+    FILE + "setReadOnly",
+    FILE + "setReadable(ZZ",
+    FILE + "setWritable(ZZ"
+  })
+  public static Route onFile(File file) {
+    return Gateway.isActive() ? routeOf(file.getPath()) : null;
+  }
+
+  @Forward(FILE + "createTempFile(Ljava/lang/String;Ljava/lang/String;Ljava/io/File;)")
+  public static Route onTemporaryFile(String prefix, String suffix, File directory) {
+    return routeOf(directory != null ? directory.getPath() : System.getProperty("java.io.tmpdir"));
+  }
+
+  @Forward({
+    LINUX_PROVIDER + "getFileAttributeView",
+    LINUX_PROVIDER + "readAttributes",
+    PROVIDER + "checkAccess",
+    PROVIDER + "copy",
+    PROVIDER + "createDirectory",
+    PROVIDER + "createLink",
+    PROVIDER + "createSymbolicLink",
+    PROVIDER + "exists",
+    PROVIDER + "getFileStore(Ljava/nio/file/Path;",
+    PROVIDER + "implDelete",
+    PROVIDER + "isDirectory",
+    PROVIDER + "isExecutable",
+    PROVIDER + "isReadable",
+    PROVIDER + "isRegularFile",
+    PROVIDER + "isSameFile",
+    PROVIDER + "isWritable",
+    PROVIDER + "move",
+    PROVIDER + "newAsynchronousFileChannel",
+    PROVIDER + "newByteChannel",
+    PROVIDER + "newDirectoryStream",
+    PROVIDER + "newFileChannel",
+    PROVIDER + "readAttributesIfExists",
+    PROVIDER + "readSymbolicLink",
+    "sun/nio/fs/AbstractFileSystemProvider.readAttributes",
+    "sun/nio/fs/AbstractFileSystemProvider.setAttribute"
+  })
+  public static Route onProvider(Object provider, Path path) {
+    return path == null ? null : onPath(path);
+  }
+
+  @Forward({"sun/nio/fs/UnixPath.toRealPath", "sun/nio/fs/UnixPath.toUri"})
+  public static Route onPath(Path path) {
+    return Gateway.isActive() ? routeOf(path.toString()) : null;
+  }
+
+  /** A path is resolved by the JVM of the service that watches it. */
+  @Forward({
+    "sun/nio/fs/LinuxFileSystem.newWatchService",
+    "sun/nio/fs/UnixFileSystem.getFileStores",
+    "sun/nio/fs/UnixUserPrincipals.lookupGroup",
+    "sun/nio/fs/UnixUserPrincipals.lookupUser"
+  })
+  public static Route onFileSystem() {
+    return Gateway.first();
+  }
+
+  /** Returns whether two paths are on different machines. */
+  public static boolean areApart(Path source, Path target) {
+    return Gateway.isRemote() && isDirect(source) != isDirect(target);
+  }
+
+  @Intercept(
+      value = "java/nio/file/Files.copy(Ljava/nio/file/Path;Ljava/nio/file/Path;",
+      when = "areApart")
+  public static Path copy(Path source, Path target, CopyOption[] options) throws IOException {
+    copyThroughStreams(source, target, options);
+    return target;
+  }
+
+  @Intercept(value = "java/nio/file/Files.move", when = "areApart")
+  public static Path move(Path source, Path target, CopyOption[] options) throws IOException {
+    moveThroughStreams(source, target, options);
+    return target;
+  }
+
+  public static boolean areFilesApart(File source, File target) {
+    return Gateway.isRemote()
+        && Directories.isDirect(source.getPath()) != Directories.isDirect(target.getPath());
+  }
+
+  /** Fails as a rename between two file systems does. */
+  @Intercept(value = FILE + "renameTo", when = "areFilesApart")
+  public static boolean renameApart() {
+    return false;
+  }
+
+  @Bridge("java/nio/file/CopyMoveHelper.copyToForeignTarget")
+  private static native void copyThroughStreams(Path source, Path target, CopyOption[] options)
+      throws IOException;
+
+  @Bridge("java/nio/file/CopyMoveHelper.moveToForeignTarget")
+  private static native void moveThroughStreams(Path source, Path target, CopyOption[] options)
+      throws IOException;
+
+  /** Returns whether a stream that is being constructed must open its file on rank 0. */
+  public static boolean opensRemotely(Object stream, String path) {
+    return routeOf(path) != null;
+  }
+
+  @Intercept(value = "java/io/FileInputStream.open(", when = "opensRemotely")
+  public static void openInput(Object stream, String path) {
+    Links.delegate(stream, Lines.callStatic(Job.first(), FileCalls.class, "newInput", path));
+  }
+
+  @Intercept(value = "java/io/FileOutputStream.open(", when = "opensRemotely")
+  public static void openOutput(Object stream, String path, boolean appends) {
+    Links.delegate(
+        stream, Lines.callStatic(Job.first(), FileCalls.class, "newOutput", path, appends));
+  }
+
+  @Intercept(value = "java/io/RandomAccessFile.open(", when = "opensRemotely")
+  public static void openRandomAccess(Object file, String path, int flags) {
+    Links.delegate(
+        file, Lines.callStatic(Job.first(), FileCalls.class, "newRandomAccess", path, flags));
+  }
+
+  static Object newInput(String path) throws IOException {
+    return new FileInputStream(path);
+  }
+
+  static Object newOutput(String path, boolean appends) throws IOException {
+    return new FileOutputStream(path, appends);
+  }
+
+  /** The flags are the private constants of {@code RandomAccessFile}. */
+  static Object newRandomAccess(String path, int flags) throws IOException {
+    boolean isReadOnly = (flags & 1) != 0;
+    String sync = (flags & 4) != 0 ? "s" : (flags & 8) != 0 ? "d" : "";
+    return new RandomAccessFile(path, isReadOnly ? "r" : "rw" + sync);
+  }
+
+  /** A stream on another JVM's descriptor stands for a stream of that JVM. */
+  @Redirect("java/io/FileDescriptor.attach")
+  public static void attach(FileDescriptor descriptor, Closeable stream) {
+    if (Gateway.isActive() && Links.isForeign(descriptor)) {
+      Node owner = Links.of(descriptor).owner;
+      boolean isInput = stream instanceof FileInputStream;
+      Links.delegate(stream, Lines.callStatic(owner, FileCalls.class, "wrap", descriptor, isInput));
+    } else {
+      attachHere(descriptor, stream);
+    }
+  }
+
+  @Bridge("java/io/FileDescriptor.attach")
+  private static native void attachHere(FileDescriptor descriptor, Closeable stream);
+
+  static Object wrap(FileDescriptor descriptor, boolean isInput) {
+    return isInput ? new FileInputStream(descriptor) : new FileOutputStream(descriptor);
+  }
+
+  /** Keeps a file channel from giving the descriptor of another JVM's channel to the kernel. */
+  @FilterArgument("sun/nio/ch/FileChannelImpl.transferTo(")
+  public static WritableByteChannel hideTarget(WritableByteChannel target) {
+    return Links.isForeign(target) ? new OpaqueChannel(target) : target;
+  }
+
+  @FilterArgument("sun/nio/ch/FileChannelImpl.transferFrom(")
+  public static ReadableByteChannel hideSource(ReadableByteChannel source) {
+    return Links.isForeign(source) ? new OpaqueChannel(source) : source;
+  }
+
+  private static final class OpaqueChannel implements ByteChannel {
+    private final Channel channel;
+
+    OpaqueChannel(Channel channel) {
+      this.channel = channel;
+    }
+
+    @Override
+    public int read(ByteBuffer buffer) throws IOException {
+      return ((ReadableByteChannel) channel).read(buffer);
+    }
+
+    @Override
+    public int write(ByteBuffer buffer) throws IOException {
+      return ((WritableByteChannel) channel).write(buffer);
+    }
+
+    @Override
+    public boolean isOpen() {
+      return channel.isOpen();
+    }
+
+    @Override
+    public void close() throws IOException {
+      channel.close();
+    }
+  }
+}

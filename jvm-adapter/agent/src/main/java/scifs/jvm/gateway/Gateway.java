@@ -1,0 +1,48 @@
+package scifs.jvm.gateway;
+
+import scifs.jvm.job.Job;
+import scifs.jvm.job.Node;
+
+/** Starts this package, and provides the route to rank 0. */
+public final class Gateway {
+  private Gateway() {}
+
+  /** Must be called before the first object is shared. */
+  public static void start() {
+    Links.install();
+    Buffers.install();
+    Lines.initialize();
+    Directories.initialize();
+    NativeCode.initialize();
+  }
+
+  /** Returns whether the job has several JVMs. */
+  static boolean isActive() {
+    return Job.size() > 1 && Job.isActive();
+  }
+
+  static boolean isRemote() {
+    return Job.rank() > 0 && Job.isActive();
+  }
+
+  /**
+   * Returns the route to rank 0, or null on rank 0. The operation may depend on earlier output, so
+   * rank 0 writes that first.
+   */
+  static Route first() {
+    if (isRemote()) {
+      return to(Job.first());
+    }
+    Descriptors.writeDeferred();
+    return null;
+  }
+
+  static Route to(Node node) {
+    return (declaring, method, arguments) ->
+        Lines.call(node, Callee.of(declaring, method), arguments);
+  }
+
+  static void warn(String message) {
+    System.err.println("scifs: " + message);
+  }
+}

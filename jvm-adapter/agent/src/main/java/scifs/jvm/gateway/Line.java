@@ -1,0 +1,119 @@
+package scifs.jvm.gateway;
+
+import java.nio.ByteBuffer;
+import scifs.jvm.job.Node;
+import scifs.jvm.job.ThreadInternals;
+import scifs.jvm.runtime.monitor.ThreadFields;
+
+/**
+ * One end of a connection between a calling thread and its <em>proxy</em> in another JVM. The proxy
+ * runs the caller's requests with the caller's monitors and interrupts. If it calls back, the
+ * waiting caller runs that request itself, so the two behave like one thread.
+ */
+final class Line {
+  final Node peer;
+  private final Mailbox mailbox;
+
+  /** Null at the caller's end. */
+  private final Interrupts interrupts;
+
+  /** Counts the outermost calls, so that a late interrupt cannot hit the next one. */
+  private long calls;
+
+  /** The number of this end's calls that have not returned. */
+  private int depth;
+
+  /** Creates the caller's end. The proxy starts with the first call. */
+  Line(Node peer) {
+    this.peer = peer;
+    mailbox = new Mailbox(new Memory(Mailbox.BYTES), Mailbox.CLIENT);
+    interrupts = null;
+  }
+
+  /** Creates the proxy's end. */
+  Line(Node peer, Memory memory, Interrupts interrupts) {
+    this.peer = peer;
+    mailbox = new Mailbox(memory, Mailbox.SERVER);
+    this.interrupts = interrupts;
+  }
+
+  /** Runs a method at the other end. */
+  Object call(Callee callee, Object[] arguments) {
+    boolean isOutermost = interrupts == null && depth == 0;
+    ByteBuffer[] buffers = callee.transfer == null ? null : callee.transfer.buffersOf(arguments);
+    boolean hasSentInterrupt = isOutermost && isInterrupted();
+    Message request = mailbox.open();
+    request.putBoolean(true);
+    if (isOutermost) {
+      calls++;
+      request.putLong(calls);
+      request.putBoolean(hasSentInterrupt);
+      request.putBoolean(Thread.currentThread().isDaemon());
+    }
+    Request.write(request, callee, arguments, buffers);
+    if (!mailbox.send(request)) {
+      Lines.startProxy(peer, mailbox.memory);
+    }
+    depth++;
+    Message reply = awaitReply(isOutermost && !hasSentInterrupt);
+    depth--;
+    if (isOutermost) {
+      Interrupts.readOutcome(reply);
+    }
+    return Request.readReply(reply, callee, buffers);
+  }
+
+  /** Serves the other end's requests until it replies. */
+  private Message awaitReply(boolean forwardsInterrupt) {
+    boolean mayForward = forwardsInterrupt;
+    while (true) {
+      if (mayForward && isInterrupted()) {
+        mayForward = false;
+        Lines.interruptProxy(peer, mailbox.memory, calls);
+      }
+      if (!mailbox.awaitMessage()) {
+        continue;
+      }
+      Message message = mailbox.open();
+      boolean isRequest = message.getBoolean();
+      if (!isRequest) {
+        return message;
+      }
+      Request request = Request.read(message);
+      Lines.runFor(this, request);
+      Message reply = mailbox.open();
+      reply.putBoolean(false);
+      request.writeReply(reply);
+      mailbox.send(reply);
+    }
+  }
+
+  /** Runs the proxy, which never ends. The first request has arrived already. */
+  void serve() {
+    while (true) {
+      serveOutermost();
+      while (!mailbox.awaitMessage()) {
+        // The wakeup was spurious.
+      }
+    }
+  }
+
+  private void serveOutermost() {
+    Message message = mailbox.open();
+    message.getBoolean();
+    interrupts.begin(message.getLong(), message.getBoolean());
+    // A thread that the method creates inherits this.
+    ThreadInternals.setDaemon(Thread.currentThread(), message.getBoolean());
+    Request request = Request.read(message);
+    Lines.runFor(this, request);
+    Message reply = mailbox.open();
+    reply.putBoolean(false);
+    interrupts.end(reply);
+    request.writeReply(reply);
+    mailbox.send(reply);
+  }
+
+  private static boolean isInterrupted() {
+    return ThreadFields.isInterrupted(Thread.currentThread());
+  }
+}

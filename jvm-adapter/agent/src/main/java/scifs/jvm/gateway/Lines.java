@@ -1,0 +1,109 @@
+package scifs.jvm.gateway;
+
+import java.util.ArrayDeque;
+import java.util.HashMap;
+import java.util.Map;
+import java.util.concurrent.ConcurrentHashMap;
+import scifs.jvm.job.Job;
+import scifs.jvm.job.Node;
+import scifs.jvm.runtime.heap.ServiceThread;
+import scifs.jvm.runtime.symbol.Stubs;
+
+/** Finds a {@link Line} for each call. There are as many as there have been concurrent calls. */
+final class Lines {
+  /** The caller's ends that are not in use, by the rank of their proxy. */
+  private static final Map<Integer, ArrayDeque<Line>> IDLE = new HashMap<>();
+
+  /** The state of this JVM's proxies, by the address of their mailbox. */
+  private static final Map<Long, Interrupts> PROXIES = new ConcurrentHashMap<>();
+
+  /** The line whose request the current thread is running, or null. */
+  private static final ThreadLocal<Line> SERVED = new ThreadLocal<>();
+
+  private static ThreadGroup mainGroup;
+
+  private Lines() {}
+
+  static void initialize() {
+    mainGroup = Thread.currentThread().getThreadGroup();
+  }
+
+  /** Runs a method in another JVM of this job. */
+  static Object call(Node node, Callee callee, Object[] arguments) {
+    Line served = SERVED.get();
+    if (served != null && served.peer == node) {
+      // Loading a class while the message is written or read may cause another call.
+      SERVED.set(null);
+      try {
+        return served.call(callee, arguments);
+      } finally {
+        SERVED.set(served);
+      }
+    }
+    int rank = Job.rankOf(node);
+    if (rank < 0) {
+      throw Stubs.refusal(
+          callee.declaring.getName()
+              + " works only in the job that created it; create it again in this job");
+    }
+    Line line = takeIdle(rank);
+    if (line == null) {
+      line = new Line(node);
+    }
+    try {
+      return line.call(callee, arguments);
+    } finally {
+      putIdle(rank, line);
+    }
+  }
+
+  /** Runs a static method that is not overloaded in another JVM. */
+  static Object callStatic(Node node, Class<?> declaring, String name, Object... arguments) {
+    return call(node, Callee.named(declaring, name), arguments);
+  }
+
+  private static synchronized Line takeIdle(int rank) {
+    ArrayDeque<Line> lines = IDLE.get(rank);
+    return lines == null ? null : lines.pollLast();
+  }
+
+  private static synchronized void putIdle(int rank, Line line) {
+    IDLE.computeIfAbsent(rank, key -> new ArrayDeque<>()).addLast(line);
+  }
+
+  /** Runs a request that has arrived on a line. */
+  static void runFor(Line line, Request request) {
+    Line outer = SERVED.get();
+    SERVED.set(line);
+    request.run();
+    SERVED.set(outer);
+  }
+
+  /** Returns the JVM on whose behalf the current thread runs, or null. */
+  static Node caller() {
+    Line served = SERVED.get();
+    return served == null ? null : served.peer;
+  }
+
+  static void startProxy(Node node, Memory memory) {
+    Node caller = Job.here();
+    node.post(
+        () -> {
+          Line line = new Line(caller, memory, interruptsOf(memory));
+          new ServiceThread(mainGroup, "scifs-proxy", line::serve).start();
+          return null;
+        });
+  }
+
+  static void interruptProxy(Node node, Memory memory, long call) {
+    node.post(
+        () -> {
+          interruptsOf(memory).interrupt(call);
+          return null;
+        });
+  }
+
+  private static Interrupts interruptsOf(Memory memory) {
+    return PROXIES.computeIfAbsent(memory.address, address -> new Interrupts());
+  }
+}

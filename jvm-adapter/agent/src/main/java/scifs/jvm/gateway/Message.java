@@ -1,0 +1,144 @@
+package scifs.jvm.gateway;
+
+import java.nio.ByteBuffer;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Objects;
+import jdk.internal.misc.Unsafe;
+import scifs.jvm.runtime.mirror.Exports;
+import scifs.jvm.runtime.mirror.Materializer;
+import scifs.jvm.runtime.mirror.Promotion;
+
+/**
+ * Writes or reads the values of a request or a reply, in order. Primitive values and bytes are
+ * copied, and other objects are shared.
+ */
+final class Message {
+  /** More bytes than this travel in memory of their own. */
+  static final int INLINE_BYTES_MAX = 128 << 10;
+
+  private static final Unsafe U = Unsafe.getUnsafe();
+
+  // The kinds of values.
+  private static final int REFERENCE = 0;
+  private static final int BOOLEAN = 1;
+  private static final int BYTE = 2;
+  private static final int CHAR = 3;
+  private static final int SHORT = 4;
+  private static final int INT = 5;
+  private static final int LONG = 6;
+  private static final int FLOAT = 7;
+  private static final int DOUBLE = 8;
+
+  private final Memory memory;
+  private long offset;
+
+  /** The collector does not scan a message, so its writer keeps the objects alive. */
+  private final List<Object> written = new ArrayList<>();
+
+  Message(Memory memory, long offset) {
+    this.memory = memory;
+    this.offset = offset;
+  }
+
+  private long nextWord() {
+    Objects.checkFromIndexSize(offset, Long.BYTES, memory.bytes);
+    offset += Long.BYTES;
+    return memory.address + offset - Long.BYTES;
+  }
+
+  void putLong(long value) {
+    U.putLong(nextWord(), value);
+  }
+
+  long getLong() {
+    return U.getLong(nextWord());
+  }
+
+  void putBoolean(boolean value) {
+    putLong(value ? 1 : 0);
+  }
+
+  boolean getBoolean() {
+    return getLong() != 0;
+  }
+
+  void putValue(Object value) {
+    if (value instanceof Boolean box) {
+      put(BOOLEAN, box ? 1 : 0);
+    } else if (value instanceof Byte box) {
+      put(BYTE, box);
+    } else if (value instanceof Character box) {
+      put(CHAR, box);
+    } else if (value instanceof Short box) {
+      put(SHORT, box);
+    } else if (value instanceof Integer box) {
+      put(INT, box);
+    } else if (value instanceof Long box) {
+      put(LONG, box);
+    } else if (value instanceof Float box) {
+      put(FLOAT, Float.floatToRawIntBits(box));
+    } else if (value instanceof Double box) {
+      put(DOUBLE, Double.doubleToRawLongBits(box));
+    } else {
+      written.add(value);
+      put(REFERENCE, Promotion.share(value));
+    }
+  }
+
+  private void put(int kind, long bits) {
+    putLong(kind);
+    putLong(bits);
+  }
+
+  Object getValue() {
+    int kind = (int) getLong();
+    if (kind == REFERENCE) {
+      return Materializer.load(nextWord());
+    }
+    long bits = getLong();
+    return switch (kind) {
+      case BOOLEAN -> Boolean.valueOf(bits != 0);
+      case BYTE -> Byte.valueOf((byte) bits);
+      case CHAR -> Character.valueOf((char) bits);
+      case SHORT -> Short.valueOf((short) bits);
+      case INT -> Integer.valueOf((int) bits);
+      case LONG -> Long.valueOf(bits);
+      case FLOAT -> Float.valueOf(Float.intBitsToFloat((int) bits));
+      default -> Double.valueOf(Double.longBitsToDouble(bits));
+    };
+  }
+
+  /** Ends the message with this many bytes, and returns the buffer that the caller must fill. */
+  ByteBuffer putBytes(int length) {
+    putLong(length);
+    if (length > INLINE_BYTES_MAX) {
+      Memory own = new Memory(length);
+      putValue(own);
+      own.prepareToWrite(0, length);
+      return own.view(0, length);
+    }
+    memory.prepareToWrite(offset, length);
+    return memory.view(offset, length);
+  }
+
+  /** Returns the bytes at the end of the message. They are valid until the next is written. */
+  ByteBuffer getBytes() {
+    int length = (int) getLong();
+    if (length > INLINE_BYTES_MAX) {
+      Memory own = (Memory) getValue();
+      own.prepareToRead(0, length);
+      return own.view(0, length);
+    }
+    memory.prepareToRead(offset, length);
+    return memory.view(offset, length);
+  }
+
+  /** The writer calls this once the message has been read. */
+  void discard() {
+    for (Object object : written) {
+      Exports.onPublished(object);
+    }
+    written.clear();
+  }
+}

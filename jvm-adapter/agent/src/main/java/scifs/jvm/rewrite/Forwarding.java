@@ -1,0 +1,139 @@
+package scifs.jvm.rewrite;
+
+import static org.objectweb.asm.Opcodes.AASTORE;
+import static org.objectweb.asm.Opcodes.ACC_FINAL;
+import static org.objectweb.asm.Opcodes.ACC_PUBLIC;
+import static org.objectweb.asm.Opcodes.ACC_STATIC;
+import static org.objectweb.asm.Opcodes.ACONST_NULL;
+import static org.objectweb.asm.Opcodes.ALOAD;
+import static org.objectweb.asm.Opcodes.ANEWARRAY;
+import static org.objectweb.asm.Opcodes.CHECKCAST;
+import static org.objectweb.asm.Opcodes.DUP;
+import static org.objectweb.asm.Opcodes.GETFIELD;
+import static org.objectweb.asm.Opcodes.IFNULL;
+import static org.objectweb.asm.Opcodes.INVOKEINTERFACE;
+import static org.objectweb.asm.Opcodes.INVOKESTATIC;
+import static org.objectweb.asm.Opcodes.INVOKEVIRTUAL;
+import static org.objectweb.asm.Opcodes.IRETURN;
+import static org.objectweb.asm.Opcodes.NOP;
+import static org.objectweb.asm.Opcodes.POP;
+import static org.objectweb.asm.Opcodes.PUTFIELD;
+
+import org.objectweb.asm.Label;
+import org.objectweb.asm.Type;
+import org.objectweb.asm.tree.MethodNode;
+
+/**
+ * Generates the code that lets a method run in another JVM. Such a method starts by asking for a
+ * <em>route</em>. If there is one, it passes its receiver and arguments to that in an array.
+ */
+final class Forwarding {
+  static final String ROUTE = Names.GATEWAY + "Route";
+  private static final String LINKS = Names.GATEWAY + "Links";
+  private static final String NATIVE_CODE = Names.GATEWAY + "NativeCode";
+  private static final String OBJECT = "Ljava/lang/Object;";
+
+  /** The names of the box classes, by the sort of their primitive type. */
+  private static final String[] BOXES = {
+    null, "Boolean", "Character", "Byte", "Short", "Integer", "Float", "Long", "Double"
+  };
+
+  private Forwarding() {}
+
+  /** Makes an instance method of a bound class follow the link of its receiver. */
+  static void followLink(String owner, MethodNode method) {
+    Code code = new Code();
+    Label body = new Label();
+    code.visitVarInsn(ALOAD, 0);
+    code.visitFieldInsn(GETFIELD, owner, Names.LINK, OBJECT);
+    code.visitJumpInsn(IFNULL, body);
+    code.visitVarInsn(ALOAD, 0);
+    code.visitFieldInsn(GETFIELD, owner, Names.LINK, OBJECT);
+    code.runtime(LINKS, "route", "(" + OBJECT + ")L" + ROUTE + ";");
+    followRoute(code, owner, method, body);
+    method.instructions.insert(code.instructions);
+  }
+
+  /** Makes the wrapper of one of the application's native methods run where its library is. */
+  static void followLibrary(String owner, MethodNode wrapper) {
+    Code code = new Code();
+    code.visitLdcInsn(Type.getObjectType(owner));
+    if ((wrapper.access & ACC_STATIC) != 0) {
+      code.visitInsn(ACONST_NULL);
+    } else {
+      code.visitVarInsn(ALOAD, 0);
+      code.visitFieldInsn(GETFIELD, owner, Names.LINK, OBJECT);
+    }
+    code.runtime(NATIVE_CODE, "route", "(Ljava/lang/Class;" + OBJECT + ")L" + ROUTE + ";");
+    followRoute(code, owner, wrapper, new Label());
+    wrapper.instructions.insert(code.instructions);
+  }
+
+  /** Consumes a route. Continues at the label, which it places, if the route is null. */
+  static void followRoute(Code code, String owner, MethodNode method, Label body) {
+    Type[] parameters = Code.parametersOf(owner, method.access, method.desc);
+    Label here = new Label();
+    code.visitInsn(DUP);
+    code.visitJumpInsn(IFNULL, here);
+    code.visitLdcInsn(Type.getObjectType(owner));
+    boolean isStatic = (method.access & ACC_STATIC) != 0;
+    code.visitLdcInsn((isStatic ? Names.STATIC_METHOD : "") + method.name + method.desc);
+    pushArguments(code, parameters);
+    String call = "(Ljava/lang/Class;Ljava/lang/String;[" + OBJECT + ")" + OBJECT;
+    code.visitMethodInsn(INVOKEINTERFACE, ROUTE, "call", call, true);
+    returnUnboxed(code, Type.getReturnType(method.desc));
+
+    code.place(here, parameters, ROUTE);
+    code.visitInsn(POP);
+    code.place(body, parameters);
+    // The body may start with a frame of its own.
+    code.visitInsn(NOP);
+  }
+
+  /** Pushes an array with the boxed values of the parameters. */
+  private static void pushArguments(Code code, Type[] parameters) {
+    code.visitLdcInsn(parameters.length);
+    code.visitTypeInsn(ANEWARRAY, Names.OBJECT);
+    for (int i = 0; i < parameters.length; i++) {
+      Type type = parameters[i];
+      code.visitInsn(DUP);
+      code.visitLdcInsn(i);
+      code.load(type, Code.slot(parameters, i));
+      if (type.getSort() < Type.ARRAY) {
+        String box = boxOf(type);
+        String descriptor = "(" + type.getDescriptor() + ")L" + box + ";";
+        code.visitMethodInsn(INVOKESTATIC, box, "valueOf", descriptor, false);
+      }
+      code.visitInsn(AASTORE);
+    }
+  }
+
+  private static void returnUnboxed(Code code, Type type) {
+    if (type.getSort() >= Type.ARRAY) {
+      code.cast(type);
+    } else if (type.getSort() != Type.VOID) {
+      String box = boxOf(type);
+      code.visitTypeInsn(CHECKCAST, box);
+      String getter = type.getClassName() + "Value";
+      code.visitMethodInsn(INVOKEVIRTUAL, box, getter, "()" + type.getDescriptor(), false);
+    }
+    code.visitInsn(type.getOpcode(IRETURN));
+  }
+
+  private static String boxOf(Type type) {
+    return "java/lang/" + BOXES[type.getSort()];
+  }
+
+  /** Generates the method through which other classes access a field of a bound object. */
+  static Code accessor(FieldInfo field, boolean isSetter) {
+    String owner = field.owner.name;
+    String descriptor = isSetter ? field.setterDescriptor() : field.getterDescriptor();
+    Code code = new Code(owner, ACC_PUBLIC | ACC_FINAL, field.accessorName(), descriptor);
+    code.loadParameters(0);
+    int opcode = isSetter ? PUTFIELD : GETFIELD;
+    code.visitFieldInsn(opcode, owner, field.name, field.type.getDescriptor());
+    code.returnValue();
+    followLink(owner, code);
+    return code;
+  }
+}

@@ -1,0 +1,84 @@
+package scifs.jvm.rewrite;
+
+import static org.objectweb.asm.Opcodes.ACC_NATIVE;
+import static org.objectweb.asm.Opcodes.ACC_PRIVATE;
+import static org.objectweb.asm.Opcodes.ACC_STATIC;
+import static org.objectweb.asm.Opcodes.ACC_SYNTHETIC;
+import static org.objectweb.asm.Opcodes.ACONST_NULL;
+import static org.objectweb.asm.Opcodes.ALOAD;
+import static org.objectweb.asm.Opcodes.ASTORE;
+import static org.objectweb.asm.Opcodes.INVOKESPECIAL;
+import static org.objectweb.asm.Opcodes.INVOKESTATIC;
+
+import java.util.ArrayList;
+import java.util.List;
+import org.objectweb.asm.Type;
+import org.objectweb.asm.tree.MethodNode;
+
+/**
+ * Gives a native method a body, so that it can be forwarded. The body calls a new private native
+ * method, which the JVM links to the same function as the original.
+ */
+final class NativeWrappers {
+  private static final String LOAN = "L" + Names.FIELD_LOAN + ";";
+
+  private NativeWrappers() {}
+
+  /**
+   * Wraps a method of the application, and returns the methods to add. The agent tells the JVM to
+   * ignore the prefix of the new name.
+   */
+  static List<MethodNode> wrapInApplication(ClassInfo owner, MethodNode method) {
+    List<MethodNode> added = new ArrayList<>();
+    MethodNode renamed = privateCopy(method, Names.NATIVE_PREFIX + method.name, method.desc);
+    added.add(renamed);
+    Code guard = Guards.guard(owner, renamed, true);
+    added.add(guard);
+
+    Code code = new Code(owner.name, method.access, method.name, method.desc);
+    code.visitInsn(ACONST_NULL);
+    for (int i = 0; i < code.parameters.length; i++) {
+      if (code.parameters[i].getSort() == Type.OBJECT) {
+        code.loadParameter(i);
+        code.runtime(Names.FIELD_LOAN, "add", "(" + LOAN + "Ljava/lang/Object;)" + LOAN);
+      }
+    }
+    code.visitVarInsn(ASTORE, code.firstFreeSlot());
+    code.loadParameters(0);
+    code.visitMethodInsn(INVOKESTATIC, owner.name, guard.name, guard.desc, false);
+    code.visitVarInsn(ALOAD, code.firstFreeSlot());
+    code.runtime(Names.FIELD_LOAN, "writeBack", "(" + LOAN + ")V");
+    code.returnValue();
+    install(code, method);
+    method.maxLocals = code.firstFreeSlot() + 1;
+    new MonitorRewriter(owner, method).rewrite();
+    return added;
+  }
+
+  /**
+   * Wraps a method that the JVM may call before the agent has started, and returns the method to
+   * add. That is an overload, because the name of a JNI function need not include the parameters,
+   * and C ignores an additional argument.
+   */
+  static MethodNode wrapInJdk(ClassInfo owner, MethodNode method) {
+    String descriptor = method.desc.replace(")", "Ljava/lang/Void;)");
+    MethodNode overload = privateCopy(method, method.name, descriptor);
+    Code code = new Code(owner.name, method.access, method.name, method.desc);
+    code.loadParameters(0);
+    code.visitInsn(ACONST_NULL);
+    code.visitMethodInsn(INVOKESPECIAL, owner.name, overload.name, overload.desc, false);
+    code.returnValue();
+    install(code, method);
+    return overload;
+  }
+
+  private static MethodNode privateCopy(MethodNode method, String name, String descriptor) {
+    int access = (method.access & ACC_STATIC) | ACC_PRIVATE | ACC_NATIVE | ACC_SYNTHETIC;
+    return new MethodNode(access, name, descriptor, null, null);
+  }
+
+  private static void install(Code body, MethodNode method) {
+    method.access &= ~ACC_NATIVE;
+    method.instructions = body.instructions;
+  }
+}

@@ -1,0 +1,137 @@
+package scifs.jvm.runtime.mirror;
+
+import static scifs.jvm.runtime.heap.Heap.U;
+
+import java.util.HashMap;
+import java.util.Iterator;
+import java.util.Map;
+import jdk.internal.vm.annotation.DontInline;
+import jdk.internal.vm.annotation.ForceInline;
+import scifs.jvm.runtime.Native;
+import scifs.jvm.runtime.heap.Heap;
+import scifs.jvm.runtime.heap.Longs;
+import scifs.jvm.runtime.object.SharedObject;
+import scifs.jvm.runtime.object.WeakHandle;
+import scifs.jvm.runtime.type.Shape;
+
+/**
+ * The shared objects that are bound to this JVM. Their mirrors cannot be created again, so they are
+ * retained for as long as the shared heap or another JVM refers to them.
+ *
+ * <p>To find that out, a collection first marks without them as roots. One that stays unmarked is
+ * <em>released</em>: from then on only the JVM's own references keep it, until it is stored in the
+ * shared heap again. The table requires {@link Heap#LOCK}.
+ */
+public final class Exports {
+  /** Lets the layer that forwards calls define what the link of an object is. */
+  public interface Linker {
+    /** Returns the link of an object that belongs to this JVM. */
+    Object createLink();
+
+    boolean isOwn(Object link);
+  }
+
+  private static final class Export extends WeakHandle {
+    /** Null while the object is released. */
+    Object retained;
+
+    /** The object was stored during this collection, where marking may have missed it. */
+    boolean isPublished;
+
+    Export(Object object) {
+      super(object);
+    }
+  }
+
+  // Set by install, because this class is initialized while the JVM starts.
+  private static Linker linker;
+  private static Map<Long, Export> byAddress;
+
+  private Exports() {}
+
+  /** Must be called before the first object is shared. */
+  public static void install(Linker installed) {
+    linker = installed;
+    byAddress = new HashMap<>();
+  }
+
+  /** Gives a bound object its link before it is promoted. */
+  static void link(Object object, Shape shape) {
+    if (U.getReference(object, shape.link.localOffset) == null) {
+      U.putReferenceVolatile(object, shape.link.localOffset, linker.createLink());
+    }
+  }
+
+  @ForceInline
+  static boolean isOwn(Object object) {
+    Shape shape = object instanceof SharedObject ? Shape.find(object.getClass()) : null;
+    return shape != null && shape.link != null && hasOwnLink(object, shape);
+  }
+
+  @DontInline
+  private static boolean hasOwnLink(Object object, Shape shape) {
+    Object link = U.getReference(object, shape.link.localOffset);
+    return link != null && linker.isOwn(link);
+  }
+
+  /** Records an object that has just been promoted, if it is bound to this JVM. */
+  static void add(long address, Object object) {
+    if (isOwn(object)) {
+      Export export = new Export(object);
+      byAddress.put(address, export);
+      retain(export, object);
+    }
+  }
+
+  static boolean contains(long address) {
+    return byAddress.containsKey(address);
+  }
+
+  /** Must follow each store of a shared object that lets another JVM find it. */
+  @ForceInline
+  public static void onPublished(Object object) {
+    if (isOwn(object)) {
+      retainAgain((SharedObject) object);
+    }
+  }
+
+  @DontInline
+  private static void retainAgain(SharedObject object) {
+    synchronized (Heap.LOCK) {
+      Export export = byAddress.get(object.$scifs$address);
+      if (export != null) {
+        retain(export, object);
+      }
+    }
+  }
+
+  private static void retain(Export export, Object object) {
+    export.retained = object;
+    export.isPublished = true;
+  }
+
+  static void startCycle() {
+    for (Export export : byAddress.values()) {
+      export.isPublished = false;
+    }
+  }
+
+  /**
+   * Releases the objects that only this JVM refers to, and adds those that still exist as roots.
+   */
+  static void releaseUnmarked(Longs roots) {
+    Iterator<Map.Entry<Long, Export>> entries = byAddress.entrySet().iterator();
+    while (entries.hasNext()) {
+      Map.Entry<Long, Export> entry = entries.next();
+      Export export = entry.getValue();
+      if (export.refersTo(null)) {
+        entries.remove();
+      } else if (!Native.isMarked(entry.getKey())) {
+        roots.add(entry.getKey());
+        if (!export.isPublished) {
+          export.retained = null;
+        }
+      }
+    }
+  }
+}
