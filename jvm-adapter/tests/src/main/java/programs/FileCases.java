@@ -97,6 +97,7 @@ public final class FileCases {
     print(lines.size(), Set.copyOf(lines).size());
   }
 
+  @SuppressWarnings("try")
   public static void writesAreVisibleWithoutFlushOrClose() throws Exception {
     try (FileOutputStream out = new FileOutputStream(file("order"))) {
       for (int round = 0; round < 3; round++) {

@@ -24,6 +24,7 @@ import programs.MonitorCases;
 import programs.NetworkCases;
 import programs.ObjectCases;
 import programs.ReflectionCases;
+import programs.SetupCases;
 import programs.StaticCases;
 import programs.StringCases;
 import programs.ThreadCases;
@@ -56,7 +57,8 @@ class DifferentialTest {
           Libraries.class,
           ArraySharingCases.class,
           FileCases.class,
-          NetworkCases.class);
+          NetworkCases.class,
+          SetupCases.class);
   private static final List<Class<?>> QUICK_PROGRAMS =
       List.of(ObjectCases.class, MonitorCases.class, ExecutorCases.class);
   private static final List<Integer> SIZES = List.of(2, 4);

@@ -25,6 +25,13 @@ public final class Job {
   final Console console = new Console();
   final ThreadTable threads = new ThreadTable();
   final Map<String, ClassRecord> classes = new HashMap<>();
+  final Environment environment = new Environment();
+
+  /** Orders the changes of the JDK's settings, which each JVM applies to its own copy. */
+  final Object settingsLock = new Object();
+
+  /** The same for system properties, which the JDK may change while it applies another setting. */
+  final Object propertiesLock = new Object();
 
   private final String name;
   private final String jdk = Runtime.version().toString();

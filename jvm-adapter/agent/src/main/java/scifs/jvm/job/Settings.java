@@ -10,6 +10,7 @@ import java.nio.file.Path;
 import java.util.HashMap;
 import java.util.Locale;
 import java.util.Map;
+import java.util.Properties;
 import java.util.TimeZone;
 import scifs.jvm.patch.FilterStatic;
 import scifs.jvm.patch.OnReturn;
@@ -31,49 +32,66 @@ public final class Settings {
         });
   }
 
-  @Redirect(value = "java/lang/System.setProperty", applicationOnly = true)
-  public static String setProperty(String key, String value) {
-    return Job.callEverywhere(() -> System.setProperty(key, value)).get(Job.rank());
+  /** Changes a setting in every JVM. All of them apply concurrent changes in the same order. */
+  static void change(Runnable change) {
+    synchronized (Job.current().settingsLock) {
+      everywhere(change);
+    }
   }
 
-  @Redirect(value = "java/lang/System.clearProperty", applicationOnly = true)
-  public static String clearProperty(String key) {
-    return Job.callEverywhere(() -> System.clearProperty(key)).get(Job.rank());
+  /** Like {@link #change}, and returns the result in this JVM. */
+  static <T> T inOrder(Node.Task<T> change) {
+    synchronized (Job.current().settingsLock) {
+      return Job.callEverywhere(change).get(Job.rank());
+    }
+  }
+
+  /** The new properties become a shared object, unless they are the original ones. */
+  @Redirect(value = "java/lang/System.setProperties", applicationOnly = true)
+  public static void setProperties(Properties properties) {
+    Properties chosen =
+        properties != null ? properties : Job.first().call(Settings::resetProperties);
+    change(() -> System.setProperties(chosen));
+  }
+
+  private static Properties resetProperties() {
+    System.setProperties(null);
+    return System.getProperties();
   }
 
   @Redirect(value = "java/lang/System.setIn", applicationOnly = true)
   public static void setIn(InputStream in) {
-    everywhere(() -> System.setIn(in));
+    change(() -> System.setIn(in));
   }
 
   @Redirect(value = "java/lang/System.setOut", applicationOnly = true)
   public static void setOut(PrintStream out) {
-    everywhere(() -> System.setOut(out));
+    change(() -> System.setOut(out));
   }
 
   @Redirect(value = "java/lang/System.setErr", applicationOnly = true)
   public static void setErr(PrintStream err) {
-    everywhere(() -> System.setErr(err));
+    change(() -> System.setErr(err));
   }
 
   @Redirect(value = "java/lang/Thread.setDefaultUncaughtExceptionHandler", applicationOnly = true)
   public static void setDefaultHandler(Thread.UncaughtExceptionHandler handler) {
-    everywhere(() -> Thread.setDefaultUncaughtExceptionHandler(handler));
+    change(() -> Thread.setDefaultUncaughtExceptionHandler(handler));
   }
 
   @Redirect(value = "java/util/Locale.setDefault", applicationOnly = true)
   public static void setLocale(Locale locale) {
-    everywhere(() -> Locale.setDefault(locale));
+    change(() -> Locale.setDefault(locale));
   }
 
   @Redirect(value = "java/util/Locale.setDefault", applicationOnly = true)
   public static void setLocale(Locale.Category category, Locale locale) {
-    everywhere(() -> Locale.setDefault(category, locale));
+    change(() -> Locale.setDefault(category, locale));
   }
 
   @Redirect(value = "java/util/TimeZone.setDefault", applicationOnly = true)
   public static void setTimeZone(TimeZone zone) {
-    everywhere(() -> TimeZone.setDefault(zone));
+    change(() -> TimeZone.setDefault(zone));
   }
 
   /** Every JVM caches final fields. */

@@ -56,6 +56,11 @@ public final class Startup {
       Job.join(take("scifs.job", "job"), rank, size);
       if (rank == 0) {
         Exit.keepAlive();
+      } else {
+        Job.current().environment.adopt();
+      }
+      if (rank == 0 && size > 1) {
+        SystemProperties.replicate();
       }
     } catch (Throwable e) {
       throw ServiceThread.fail("cannot join the job", e);
@@ -136,6 +141,7 @@ public final class Startup {
 
   private static void serveUnlessFirst() {
     if (Job.isActive() && Job.rank() > 0) {
+      SystemProperties.replicate();
       Job.here().serve();
     }
   }

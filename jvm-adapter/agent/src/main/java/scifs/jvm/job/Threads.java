@@ -267,6 +267,15 @@ public final class Threads {
         : state != null && local == Thread.State.NEW ? Thread.State.RUNNABLE : local;
   }
 
+  public static boolean blocksElsewhere(Thread thread) {
+    return thread != null && isElsewhere(thread) && stateOf(thread).phase == Phase.RUNNING;
+  }
+
+  @Intercept(value = "java/util/concurrent/locks/LockSupport.getBlocker", when = "blocksElsewhere")
+  public static Object getBlocker(Thread thread) {
+    return stateOf(thread).node.call(() -> Jdk.get(thread, Thread.class, "parkBlocker"));
+  }
+
   @Redirect("jdk/internal/misc/Unsafe.park")
   public static void park(Unsafe unsafe, boolean isAbsolute, long time) {
     ThreadContext context =

@@ -72,11 +72,8 @@ public final class ClassInfo {
             || superclass != null && superclass.isBound && Policy.bindsSubclasses(superclass.name);
     boolean inheritsLink = superclass != null && superclass.hasLink;
     hasLink = inheritsLink || isSharedObject && (isBound || !isJdk && hasNativeInstanceMethods);
-    // Each JVM must load the library of native methods, and register a JDBC driver.
-    boolean isInitializedLocally =
-        hasNativeMethods
-            || List.of(interfaces).contains("java/sql/Driver")
-            || "java/lang/reflect/Proxy".equals(superName);
+    // Each JVM must load the library of native methods.
+    boolean isInitializedLocally = hasNativeMethods || "java/lang/reflect/Proxy".equals(superName);
     hasSharedStatics = !isJdk && !isHidden && !isInitializedLocally;
     for (FieldInfo field : fields) {
       if (!field.isStatic()) {

@@ -43,7 +43,6 @@ final class Policy {
     "java/nio/file/FileSystem",
     "java/security/AccessControlContext",
     "java/security/ProtectionDomain",
-    "java/security/Provider",
     "java/util/zip/ZipFile",
     "jdk/internal/foreign/SegmentFactories$",
     "jdk/internal/foreign/SystemLookup",
@@ -69,10 +68,7 @@ final class Policy {
           "java/awt/Component",
           "java/io/Console",
           "java/io/FileDescriptor",
-          Names.GATEWAY + "Local",
-          "java/util/logging/Handler",
-          "java/util/logging/LogManager",
-          "java/util/logging/Logger");
+          Names.GATEWAY + "Local");
 
   /** These can be shared despite their package or their native methods. */
   private static final Set<String> SHAREABLE =

@@ -25,6 +25,10 @@ public final class Jdk {
     Unsafe.getUnsafe().putReferenceVolatile(object, offset(owner, field), value);
   }
 
+  public static void setInt(Object object, Class<?> owner, String field, int value) {
+    Unsafe.getUnsafe().putIntVolatile(object, offset(owner, field), value);
+  }
+
   public static void setLong(Object object, Class<?> owner, String field, long value) {
     Unsafe.getUnsafe().putLongVolatile(object, offset(owner, field), value);
   }

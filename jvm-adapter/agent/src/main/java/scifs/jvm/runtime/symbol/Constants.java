@@ -83,7 +83,10 @@ public final class Constants {
     lastEarly = null;
   }
 
-  static Object resolve(String name) {
+  /**
+   * Returns the value of a static final field of the JDK, given a name as for {@link #register}.
+   */
+  public static Object resolve(String name) {
     int dot = name.indexOf('.');
     Class<?> owner = ClassKeys.resolve(name.substring(0, dot).replace('/', '.'));
     U.ensureClassInitialized(owner);

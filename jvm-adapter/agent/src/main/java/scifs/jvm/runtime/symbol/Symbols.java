@@ -10,7 +10,6 @@ import java.lang.reflect.Member;
 import java.nio.file.FileSystem;
 import java.nio.file.FileSystems;
 import java.security.Provider;
-import java.security.Security;
 import java.util.Currency;
 import java.util.Map;
 import java.util.concurrent.ConcurrentHashMap;
@@ -30,9 +29,6 @@ import scifs.jvm.runtime.type.Shape;
  * Constants} have no space.
  */
 public final class Symbols {
-  /** Naming the class would load its module's classes, which need not be present. */
-  private static final String LOGGER = "java.util.logging.Logger";
-
   private Symbols() {}
 
   /** Holds state, which this class must not have while the JVM starts. */
@@ -77,6 +73,9 @@ public final class Symbols {
       int value = object instanceof Character c ? c : ((Number) object).intValue();
       return shape.type.getSimpleName() + " " + value;
     }
+    if (object instanceof Provider || object instanceof Provider.Service) {
+      return Providers.describe(object);
+    }
     return shape.isBound ? describeBound(object, shape.type) : null;
   }
 
@@ -102,19 +101,10 @@ public final class Symbols {
       return "lookup " + ClassKeys.of(lookup.lookupClass());
     } else if (object instanceof Module module && module.getLayer() == ModuleLayer.boot()) {
       return "module " + module.getName();
-    } else if (object instanceof Provider provider && type.getModule().isNamed()) {
-      return "provider " + provider.getName();
-    } else if (object instanceof Provider.Service service
-        && service.getProvider().getClass().getModule().isNamed()) {
-      String provider = service.getProvider().getName();
-      return "service " + provider + " " + service.getType() + " " + service.getAlgorithm();
     } else if (type == FileOutputStream.class || type == FileInputStream.class) {
       return describeStandardStream(Jdk.get(object, type, "fd"));
     } else if (object instanceof FileSystem && object == FileSystems.getDefault()) {
       return "fileSystem default";
-    } else if (type.getName().equals(LOGGER)) {
-      Object name = Jdk.get(object, type, "name");
-      return name == null ? null : "logger " + name;
     }
     return null;
   }
@@ -138,10 +128,6 @@ public final class Symbols {
     };
   }
 
-  private static Object findService(String[] words) {
-    return Security.getProvider(words[0]).getService(words[1], words[2]);
-  }
-
   /** Returns this JVM's equivalent of the object that a symbol describes. */
   public static Object resolve(String symbol) {
     int space = symbol.indexOf(' ');
@@ -160,16 +146,14 @@ public final class Symbols {
         case "lookup" -> DirectHandles.lookupIn(ClassKeys.resolve(details));
         case "methodType" -> DirectHandles.methodType(details);
         case "currency" -> Currency.getInstance(details);
-        case "service" -> findService(details.split(" ", 3));
+        case "service" -> Providers.resolveService(details);
         case "standard" -> openStandardStream(details);
         case "member" -> Members.resolve(details);
         case "handle" -> DirectHandles.resolve(details);
         case "variable" -> VarHandles.resolve(details);
         case "module" -> ModuleLayer.boot().findModule(details).orElseThrow();
-        case "provider" -> Security.getProvider(details);
+        case "provider" -> Providers.resolveProvider(details);
         case "fileSystem" -> FileSystems.getDefault();
-        case "logger" ->
-            ClassKeys.resolve(LOGGER).getMethod("getLogger", String.class).invoke(null, details);
         default -> Defined.BY_SYMBOL.get(symbol);
       };
     } catch (ReflectiveOperationException e) {
