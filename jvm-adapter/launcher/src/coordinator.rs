@@ -13,6 +13,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 use signal_hook::iterator::Signals;
 
 use super::error::{IoContext, JavaError};
+use super::inspection::Inspector;
 use super::monitor::LocalNode;
 use super::protocol::{self, Cluster, Failure, Instruction, Job, Outcome, Report, Start};
 use super::{jvm, rendezvous};
@@ -71,9 +72,14 @@ pub fn run(clusters: &'static dyn TemporaryClusters) -> Result<(), CliError> {
     let (sender, receiver) = unbounded();
     let events = Events(sender);
     let killed = Failure::new(&format!("the launcher of rank {} ({launcher}) was killed", job.first_rank()));
+    let inspector = Inspector::new(job.clone());
+    if let Err(error) = inspector.listen_for_debuggers() {
+        events.fail(error);
+    }
     thread::spawn({
         let events = events.clone();
-        move || forward_reports(reports, killed, &events)
+        let inspector = inspector.clone();
+        move || forward_reports(reports, killed, &events, &inspector)
     });
     let (publish, outcomes) = unbounded();
     let mut arbiter = Arbiter::new(job.first_rank(), publish);
@@ -94,7 +100,9 @@ pub fn run(clusters: &'static dyn TemporaryClusters) -> Result<(), CliError> {
             remove_cluster(clusters, &dir)
         }
         Cluster::Mounted(membership) => {
-            let member = thread::spawn(move || rendezvous::take_part(&job, &membership, &events, &outcomes));
+            let member = thread::spawn(move || {
+                rendezvous::take_part(&job, &membership, &events, &outcomes, &inspector)
+            });
             arbiter.run(&receiver);
             // A request to a mount without a quorum would keep this process and the mount busy.
             if arbiter.is_mount_lost {
@@ -107,11 +115,20 @@ pub fn run(clusters: &'static dyn TemporaryClusters) -> Result<(), CliError> {
     }
 }
 
-fn forward_reports(reports: impl Iterator<Item = Report>, killed: Failure, events: &Events) {
+fn forward_reports(
+    reports: impl Iterator<Item = Report>,
+    killed: Failure,
+    events: &Events,
+    inspector: &Inspector,
+) {
     for report in reports {
         match report {
             Report::Job(_) => {}
-            Report::Spawned(process) => events.send(Event::Spawned(process)),
+            Report::Spawned { rank, process } => {
+                inspector.add_local(rank, process);
+                events.send(Event::Spawned(process));
+            }
+            Report::ThreadsWanted => inspector.print_threads(),
             Report::Ended(outcome) => events.send(Event::Local(outcome)),
         }
     }
@@ -180,7 +197,7 @@ impl Arbiter {
         // The launcher may have been killed.
         for process in jvms {
             process.wait(jvm::KILL_TIMEOUT);
-            jvm::remove_performance_data(process.pid());
+            jvm::remove_tool_files(process.pid());
         }
     }
 

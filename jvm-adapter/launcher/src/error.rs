@@ -26,6 +26,10 @@ pub(crate) enum JavaError {
     Rank { rank: u32, size: u32 },
     #[error("invalid job name {0:?}; use 1 to 200 bytes and no slash")]
     JobName(String),
+    #[error("--debug {port} needs {size} consecutive ports, which must be below 65536; choose a lower port")]
+    DebugPorts { port: u16, size: u32 },
+    #[error("cannot listen for a debugger on 127.0.0.1:{port}: {source}; choose another --debug port")]
+    DebugListener { port: u16, source: io::Error },
     #[error("cannot find a JDK: {0}; install version 17 or later, and set JAVA_HOME or add it to PATH")]
     NoJdk(String),
     #[error("{home} is Java {version}; set JAVA_HOME to a JDK of version 17 or later")]
@@ -71,7 +75,9 @@ fn hint(error: &io::Error) -> &'static str {
 impl CommandError for JavaError {
     fn exit(&self) -> Exit {
         match self {
-            Self::NoAdapter { .. } | Self::NoCache(_) | Self::Io { .. } => Exit::System,
+            Self::NoAdapter { .. } | Self::NoCache(_) | Self::DebugListener { .. } | Self::Io { .. } => {
+                Exit::System
+            }
             Self::Heap(scifs_heap::Error::Size { .. }) => Exit::Usage,
             Self::Image { .. } | Self::Absent { .. } | Self::Heap(_) => Exit::Failed,
             _ => Exit::Usage,

@@ -8,20 +8,17 @@ use std::fs::{self, File};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressFinish};
 use rustix::fs::Access;
 
 use super::error::{IoContext, JavaError};
-use super::jdk::Jdk;
+use super::jdk::{self, Jdk};
 use super::jvm;
 use scifs::daemon::control;
 
 const BUILDER: &str = "scifs.jvm.image.ImageBuilder";
-/// Variables that add options to every JVM. They are meant for the user's program.
-const OPTION_VARIABLES: [&str; 3] = ["JAVA_TOOL_OPTIONS", "JDK_JAVA_OPTIONS", "_JAVA_OPTIONS"];
 
 /// Returns the directory of the image, after building it if necessary.
 pub(crate) fn ensure(jdk: &Jdk, jar: &Path) -> Result<PathBuf, JavaError> {
@@ -61,11 +58,8 @@ fn hash(value: impl Hash) -> String {
 }
 
 fn build(jdk: &Jdk, jar: &Path, dir: &Path) -> Result<(), JavaError> {
-    let mut command = Command::new(jdk.java());
-    command.args(["-XX:-UsePerfData", "-cp"]).arg(jar).arg(BUILDER).arg(dir).stdin(Stdio::null());
-    for variable in OPTION_VARIABLES {
-        command.env_remove(variable);
-    }
+    let mut command = jdk::tool(&jdk.java());
+    command.args(["-XX:-UsePerfData", "-cp"]).arg(jar).arg(BUILDER).arg(dir);
     let output = jvm::tie_to_parent(&mut command, None).output().context("run", jdk.java())?;
     if !output.status.success() {
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).trim_end().to_owned();

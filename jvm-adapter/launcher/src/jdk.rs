@@ -8,6 +8,8 @@ use std::process::{Command, Stdio};
 use super::error::{IoContext, JavaError};
 
 const VERSION_MIN: u32 = 17;
+/// Variables that add options to every JVM. They are meant for the user's program.
+const OPTION_VARIABLES: [&str; 3] = ["JAVA_TOOL_OPTIONS", "JDK_JAVA_OPTIONS", "_JAVA_OPTIONS"];
 
 #[derive(Debug)]
 pub(crate) struct Jdk {
@@ -31,6 +33,20 @@ impl Jdk {
     pub(crate) fn java(&self) -> PathBuf {
         self.home.join("bin/java")
     }
+
+    pub(crate) fn jcmd(&self) -> PathBuf {
+        self.home.join("bin/jcmd")
+    }
+}
+
+/// Prepares a program of the JDK that the launcher runs for its own purposes.
+pub(crate) fn tool(program: &Path) -> Command {
+    let mut command = Command::new(program);
+    command.stdin(Stdio::null());
+    for variable in OPTION_VARIABLES {
+        command.env_remove(variable);
+    }
+    command
 }
 
 fn find_java() -> Result<PathBuf, JavaError> {

@@ -11,7 +11,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, getpid, getppid, kill_process, set_parent_process_death_signal};
 
 use super::error::{IoContext, JavaError};
-use super::protocol::{Failure, Outcome, Start, describe_process, signal_name};
+use super::protocol::{Failure, Job, Outcome, Start, describe_process, signal_name};
 
 /// How long to wait for a JVM after SIGKILL. Without a quorum, closing its files takes several timeouts.
 pub(crate) const KILL_TIMEOUT: Duration = Duration::from_millis(500);
@@ -24,7 +24,9 @@ pub(crate) struct Template<'a> {
     pub(crate) image: PathBuf,
     pub(crate) jar: PathBuf,
     pub(crate) library: PathBuf,
-    pub(crate) trusts_heap_writers: bool,
+    pub(crate) local: &'a [String],
+    pub(crate) cache: &'a [String],
+    pub(crate) native_everywhere: &'a [String],
     pub(crate) arguments: &'a [OsString],
 }
 
@@ -41,6 +43,7 @@ impl Jvm {
     /// Starts a JVM that is killed when the calling thread exits.
     pub(crate) fn spawn(
         template: &Template<'_>,
+        job: &Job,
         start: &Start,
         rank: u32,
         heap: &Path,
@@ -49,6 +52,18 @@ impl Jvm {
         rustix::io::ioctl_fionbio(&report, true).context("configure", "a pipe")?;
         let option = |prefix: &str, path: &Path| [prefix.as_ref(), path.as_os_str()].join(OsStr::new(""));
         let mut command = Command::new(&template.java);
+        if job.debug_port.is_some() {
+            command.args(debug_options(&template.library, &job.debug_socket(rank)));
+        }
+        for (property, values, separator) in [
+            ("local", template.local, "\n"),
+            ("cache", template.cache, "\n"),
+            ("nativeEverywhere", template.native_everywhere, ","),
+        ] {
+            if !values.is_empty() {
+                command.arg(format!("-Dscifs.{property}={}", values.join(separator)));
+            }
+        }
         command
             .arg(option("@", &template.image.join("java.args")))
             .arg("--patch-module")
@@ -56,7 +71,7 @@ impl Jvm {
             .arg(option("-javaagent:", &template.jar))
             .arg(option("-Dscifs.library=", &template.library))
             .arg(option("-Dscifs.heap=", heap))
-            .arg(format!("-Dscifs.trustHeapWriters={}", template.trusts_heap_writers))
+            .arg(format!("-Dscifs.trustHeapWriters={}", job.trusts_heap_writers))
             .arg(format!("-Dscifs.job={}", start.id))
             .arg(format!("-Dscifs.rank={rank}"))
             .arg(format!("-Dscifs.size={}", start.size))
@@ -97,7 +112,7 @@ impl Jvm {
         }
         let status = self.child.try_wait().ok().flatten()?;
         self.is_reaped = true;
-        remove_performance_data(self.pid());
+        remove_tool_files(self.pid());
         let mut report = [0; REPORT_BYTES_MAX];
         let length = self.report.read(&mut report).unwrap_or(0);
         let report = String::from_utf8_lossy(&report[..length]);
@@ -123,10 +138,24 @@ impl Jvm {
     }
 }
 
-/// Removes the file through which jps(1) finds a JVM, which a killed one leaves behind.
-pub(crate) fn remove_performance_data(pid: u32) {
+/// Starts the JDK's debug agent with the adapter's library as its transport. The JDK's own transport listens
+/// on a TCP port, which every user of the machine can reach.
+fn debug_options(library: &Path, socket: &str) -> [String; 2] {
+    // The agent looks for `libNAME.so` on the boot library path, to which the property appends.
+    let dir = library.parent().unwrap_or(library);
+    let stem = library.file_stem().unwrap_or_default().to_string_lossy();
+    let name = stem.strip_prefix("lib").unwrap_or(&stem);
+    [
+        format!("-Dsun.boot.library.path={}", dir.display()),
+        format!("-agentlib:jdwp=transport={name},server=y,suspend=n,quiet=y,address={socket}"),
+    ]
+}
+
+/// Removes the files through which jps(1) and jcmd(1) find a JVM, which a killed one leaves behind.
+pub(crate) fn remove_tool_files(pid: u32) {
+    // HotSpot ignores TMPDIR.
+    let _ = std::fs::remove_file(format!("/tmp/.java_pid{pid}"));
     if let Ok(Some(user)) = nix::unistd::User::from_uid(nix::unistd::geteuid()) {
-        // HotSpot ignores TMPDIR.
         let _ = std::fs::remove_file(format!("/tmp/hsperfdata_{}/{pid}", user.name));
     }
 }

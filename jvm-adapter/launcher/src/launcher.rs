@@ -1,5 +1,6 @@
 //! The launcher: the parent of the coordinator and of the local JVMs.
 
+use std::io::{self, Write};
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 use std::thread;
@@ -115,6 +116,8 @@ impl<'a> Launcher<'a> {
         loop {
             match self.next_event(deadline) {
                 Some(Event::Instruction(Instruction::Start(start))) => self.spawn_jvms(template, &start),
+                Some(Event::Instruction(Instruction::Print(text))) => print_in_background(text),
+                Some(Event::Instruction(Instruction::Warn(text))) => eprintln!("scifs: {text}"),
                 Some(Event::Instruction(Instruction::Stop(result))) => return result,
                 Some(Event::Signal { number: SIGCHLD, .. }) => self.reap(),
                 Some(Event::Signal { number, is_from_kernel }) => {
@@ -138,10 +141,10 @@ impl<'a> Launcher<'a> {
             return;
         }
         for (rank, heap) in (self.job.first_rank()..).zip(&start.heaps) {
-            match Jvm::spawn(template, start, rank, heap) {
+            match Jvm::spawn(template, self.job, start, rank, heap) {
                 Ok(jvm) => {
                     if let Some(process) = Process::from_pid(jvm.pid()) {
-                        self.report(&Report::Spawned(process));
+                        self.report(&Report::Spawned { rank, process });
                     }
                     self.jvms.push(jvm);
                 }
@@ -164,6 +167,9 @@ impl<'a> Launcher<'a> {
     fn on_signal(&mut self, number: i32, is_from_kernel: bool) -> Option<Instant> {
         if !self.received.contains(&number) {
             self.received.push(number);
+        }
+        if number == SIGQUIT && self.job.first_rank() == 0 && !self.jvms.is_empty() {
+            self.report(&Report::ThreadsWanted);
         }
         match self.jvms.first() {
             // The terminal has signalled the whole process group, which includes the JVM.
@@ -223,6 +229,12 @@ impl<'a> Launcher<'a> {
             eprintln!("scifs: {error}");
         }
     }
+}
+
+/// A standard output that nobody reads must not keep the launcher from ending the job.
+fn print_in_background(text: String) {
+    // Like a JVM, the launcher drops a thread dump if the standard output is closed.
+    thread::spawn(move || drop(io::stdout().write_all(text.as_bytes())));
 }
 
 /// Turns signals into events. Those that are ignored, as under nohup(1), stay ignored for the JVMs too.

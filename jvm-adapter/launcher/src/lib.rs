@@ -9,6 +9,7 @@ mod arguments;
 mod coordinator;
 mod error;
 mod image;
+mod inspection;
 mod jdk;
 mod jvm;
 mod launcher;
@@ -21,6 +22,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use clap::ValueHint;
 use error::{IoContext, JavaError};
 use protocol::{Cluster, Job, Membership};
 use scifs::daemon::control::mounts;
@@ -42,9 +44,10 @@ pub trait TemporaryClusters: Sync {
 /// Run a Java program on several JVMs that share their objects
 ///
 /// The threads of an unmodified program are spread over one JVM per rank. Rank 0 runs main and represents the
-/// job: it has the standard streams, receives SIGINT, SIGTERM, SIGHUP and SIGQUIT, and exits with the
-/// program's exit code. If a JVM or its node fails, all ranks exit with code 32. Other ranks exit with 0
-/// otherwise; after a signal they give rank 0 ten seconds to finish.
+/// job: it has the standard streams, the files and the sockets, receives SIGINT, SIGTERM and SIGHUP, and
+/// exits with the program's exit code. On SIGQUIT, it prints the threads of all JVMs. If a JVM or its node
+/// fails, all ranks exit with code 32. Other ranks exit with 0 otherwise; after a signal they give rank 0 ten
+/// seconds to finish.
 ///
 /// With --mount, start the same command once per rank. The rank, size and job name are taken from MPICH, Open
 /// MPI, Slurm or a Kubernetes indexed Job (which needs --size). Without any of them, the job has one JVM.
@@ -96,6 +99,21 @@ pub struct Args {
     /// JVM, as you. Each rank needs this option
     #[arg(long, requires = "heap_file", conflicts_with = "nodes")]
     trust_heap_writers: bool,
+    /// Let each JVM use the files below DIR on its own machine instead of on that of rank 0; may be repeated
+    #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath, value_parser = parse_directory)]
+    local: Vec<String>,
+    /// Declare that the files below DIR do not change once they are read, so that each is copied to the
+    /// cluster's memory only once; may be repeated
+    #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath, value_parser = parse_directory)]
+    cache: Vec<String>,
+    /// Run the native methods of this class or package in every JVM instead of on rank 0, which is safe if
+    /// their library uses no files and has no state that threads share; may be repeated
+    #[arg(long, value_name = "PATTERN", value_parser = parse_class_pattern)]
+    native_everywhere: Vec<String>,
+    /// Let your debugger attach to rank R at 127.0.0.1:(PORT + R) on the machine of rank 0. Each rank needs
+    /// this option
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
+    debug: Option<u16>,
     /// Passed to java unchanged. The options above are recognized only before the class, -jar, -m or @file
     #[arg(required = true, value_name = "JAVA ARGUMENT", allow_hyphen_values = true)]
     arguments: Vec<OsString>,
@@ -105,6 +123,7 @@ const EXAMPLES: &str = "\
 Examples:
   scifs java --nodes 3 -cp app.jar Main input.txt
   scifs java --nodes 2 -o memory=4G --heap 6G -Xmx512m -jar app.jar
+  scifs java --nodes 3 --cache /srv/index --debug 5005 -jar search.jar
   mpirun -n 8 scifs java --mount /dsm -jar app.jar
   scifs java --mount /dsm --job nightly --rank 1 --size 4 -jar app.jar";
 
@@ -119,6 +138,29 @@ fn parse_consistency(text: &str) -> Result<Consistency, &'static str> {
     Consistency::from_name(text.as_bytes()).ok_or("use strict or lazy")
 }
 
+/// Returns an absolute path. It need not exist: the program may create it, and other ranks may lack it.
+fn parse_directory(text: &str) -> Result<String, String> {
+    let path = std::path::absolute(text).map_err(|error| error.to_string())?;
+    if path.exists() && !path.is_dir() {
+        return Err("this is not a directory".into());
+    }
+    // The JVMs receive the paths as the lines of a system property.
+    match path.to_str() {
+        Some(path) if !path.contains('\n') => Ok(path.into()),
+        _ => Err("use a path in UTF-8 without a newline".into()),
+    }
+}
+
+fn parse_class_pattern(text: &str) -> Result<String, &'static str> {
+    let is_identifier =
+        |word: &str| !word.is_empty() && word.chars().all(|c| c.is_alphanumeric() || matches!(c, '_' | '$'));
+    if text.split('.').all(is_identifier) {
+        Ok(text.into())
+    } else {
+        Err("use the name of a class or a package, such as net.jpountz.lz4")
+    }
+}
+
 /// Runs the job and exits with its status. Returns only on failure.
 pub fn run(args: &Args, clusters: &'static dyn TemporaryClusters) -> Result<(), CliError> {
     let id = scifs_command::random().map(u64::from_ne_bytes).context("call", "getrandom")?;
@@ -128,14 +170,34 @@ pub fn run(args: &Args, clusters: &'static dyn TemporaryClusters) -> Result<(), 
         (None, Some(dir)) => Cluster::Mounted(membership(args, dir, &id)?),
         (None, None) => return Err(JavaError::NoCluster.into()),
     };
+    if let Some(port) = args.debug
+        && u64::from(port) + u64::from(cluster.size()) - 1 > u16::MAX.into()
+    {
+        return Err(JavaError::DebugPorts { port, size: cluster.size() }.into());
+    }
     let jdk = jdk::Jdk::find()?;
     let jar = find_jar()?;
     let library = find_library()?;
     let image = image::ensure(&jdk, &jar)?;
-    let trusts_heap_writers = args.trust_heap_writers;
-    let arguments = &args.arguments;
-    let template = jvm::Template { java: jdk.java(), image, jar, library, trusts_heap_writers, arguments };
-    let job = Job { id, heap_bytes: args.heap, consistency: args.consistency, trusts_heap_writers, cluster };
+    let template = jvm::Template {
+        java: jdk.java(),
+        image,
+        jar,
+        library,
+        local: &args.local,
+        cache: &args.cache,
+        native_everywhere: &args.native_everywhere,
+        arguments: &args.arguments,
+    };
+    let job = Job {
+        id,
+        heap_bytes: args.heap,
+        consistency: args.consistency,
+        trusts_heap_writers: args.trust_heap_writers,
+        jcmd: jdk.jcmd(),
+        debug_port: args.debug,
+        cluster,
+    };
     let code = launcher::run(&job, &template, clusters)?;
     std::process::exit(code.into())
 }

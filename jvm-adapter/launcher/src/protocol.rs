@@ -21,6 +21,10 @@ pub(crate) struct Job {
     pub(crate) consistency: Consistency,
     /// The heap may belong to another user, or be writable by one.
     pub(crate) trusts_heap_writers: bool,
+    /// The program that obtains thread dumps.
+    pub(crate) jcmd: PathBuf,
+    /// The port at which a debugger attaches to rank 0.
+    pub(crate) debug_port: Option<u16>,
     pub(crate) cluster: Cluster,
 }
 
@@ -44,7 +48,22 @@ pub(crate) struct Membership {
     pub(crate) heap_file: Option<PathBuf>,
 }
 
+impl Cluster {
+    /// Returns the number of ranks in the job.
+    pub(crate) fn size(&self) -> u32 {
+        match self {
+            Self::Temporary { nodes, .. } => *nodes,
+            Self::Mounted(membership) => membership.size,
+        }
+    }
+}
+
 impl Job {
+    /// Returns the name of the abstract Unix socket at which a local JVM waits for a debugger.
+    pub(crate) fn debug_socket(&self, rank: u32) -> String {
+        format!("scifs-debug-{}-{rank}", self.id)
+    }
+
     /// Returns the lowest rank that this launcher runs.
     pub(crate) fn first_rank(&self) -> u32 {
         match &self.cluster {
@@ -59,7 +78,12 @@ impl Job {
 pub(crate) enum Report {
     /// The first message.
     Job(Job),
-    Spawned(Process),
+    Spawned {
+        rank: u32,
+        process: Process,
+    },
+    /// The launcher of rank 0 has received SIGQUIT.
+    ThreadsWanted,
     Ended(Outcome),
 }
 
@@ -67,6 +91,9 @@ pub(crate) enum Report {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Instruction {
     Start(Start),
+    /// Contains the thread dump of another rank, for the standard output.
+    Print(String),
+    Warn(String),
     /// Contains the exit code of rank 0's JVM, unless the job has failed.
     Stop(Result<u8, Failure>),
 }

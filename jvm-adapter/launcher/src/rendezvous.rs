@@ -26,6 +26,7 @@ use serde::{Deserialize, Serialize};
 
 use super::coordinator::{Event, Events, create_heap};
 use super::error::{IoContext, JavaError};
+use super::inspection::Inspector;
 use super::monitor::LocalNode;
 use super::protocol::{Failure, Job, Membership, Outcome, Start, describe_process};
 use scifs::daemon::control;
@@ -57,7 +58,13 @@ struct Member {
 
 /// Runs the protocol for one rank. The first message in `outcomes` ends the rank. The channel is closed once
 /// its JVM has exited.
-pub(crate) fn take_part(job: &Job, membership: &Membership, events: &Events, outcomes: &Receiver<Outcome>) {
+pub(crate) fn take_part(
+    job: &Job,
+    membership: &Membership,
+    events: &Events,
+    outcomes: &Receiver<Outcome>,
+    inspector: &Inspector,
+) {
     let node = LocalNode::of(&membership.dir);
     node.clone().monitor(events.clone());
     let prefix = format!(".scifs-java-{}-", rustix::process::getuid().as_raw());
@@ -68,7 +75,7 @@ pub(crate) fn take_part(job: &Job, membership: &Membership, events: &Events, out
         }
     }
     let dir = membership.dir.join(format!("{prefix}{}", membership.name));
-    let mut rank = Rank { job, membership, dir, node, events, outcomes, ended: None };
+    let mut rank = Rank { job, membership, dir, node, events, outcomes, inspector, ended: None };
     let file = rank.claim();
     if let Some(file) = &file {
         let started = if membership.rank == 0 { rank.lead(file) } else { rank.follow(file) };
@@ -90,6 +97,7 @@ struct Rank<'a> {
     node: LocalNode,
     events: &'a Events,
     outcomes: &'a Receiver<Outcome>,
+    inspector: &'a Inspector,
     /// Set if the job ended during the rendezvous, to the outcome that must be published.
     ended: Option<Option<Outcome>>,
 }
@@ -178,6 +186,7 @@ impl Rank<'_> {
                         return Err(JavaError::SizeMismatch { rank, size: member.size, expected: *size });
                     }
                     arrived.insert(rank);
+                    self.inspector.add_remote(rank, file.duplicate()?);
                     self.watch(rank, Arc::new(file), member);
                 }
             }
@@ -226,6 +235,7 @@ impl Rank<'_> {
         let run = member.run.clone().unwrap_or_default();
         let expected = member.size;
         own.set(MEMBER, &self.member(Some(&run)))?;
+        self.inspector.serve_first_rank(own.duplicate()?);
         self.watch(0, Arc::clone(&leader), member);
         loop {
             match leader.get::<PathBuf>(HEAP)? {
@@ -304,6 +314,10 @@ impl RankFile {
             Some(file) if file.try_own()? => file.remove(),
             _ => Ok(()),
         }
+    }
+
+    fn duplicate(&self) -> Result<File, JavaError> {
+        self.file.try_clone().context("duplicate the descriptor of", &self.path)
     }
 
     fn is_acquired(&self, result: Result<(), TryLockError>) -> Result<bool, JavaError> {

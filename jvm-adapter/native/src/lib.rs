@@ -9,6 +9,7 @@
 #![allow(unsafe_code)]
 
 mod failure;
+mod jdwp;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;

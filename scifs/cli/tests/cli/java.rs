@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -173,6 +174,11 @@ fn invalid_requests_get_a_clear_error() {
         ("scifs java --nodes 2 --heap lots Main", 1, "use a size such as"),
         ("scifs java --nodes 2 --consistency weak Main", 1, "use strict or lazy"),
         ("scifs java --nodes 2 -o fabrik=tcp Main", 1, "did you mean fabric?"),
+        ("scifs java --nodes 2 --local old/release Main", 1, "this is not a directory"),
+        ("scifs java --nodes 2 --cache a\nb Main", 1, "without a newline"),
+        ("scifs java --nodes 2 --native-everywhere a.*,b Main", 1, "the name of a class or a package"),
+        ("scifs java --nodes 2 --debug 0 Main", 1, "0 is not in 1..="),
+        ("scifs java --nodes 2 --debug 65535 Main", 1, "needs 2 consecutive ports"),
         ("scifs java --mount old --trust-heap-writers Main", 1, "--heap-file"),
         ("scifs java --mount old Main", 1, "old is not on a SciFS mount"),
         ("scifs java --mount old --rank 2 --size 2 Main", 1, "rank 2 is out of range"),
@@ -197,6 +203,35 @@ fn rank_0_has_the_arguments_the_streams_and_the_exit_code() {
     fixture.spawn("scifs java --nodes 2 Absent").expect_error(1, "Could not find or load main class");
     fixture.spawn("scifs java --nodes 2 --wrong Job").expect_error(1, "Unrecognized option: --wrong");
     fixture.spawn("scifs java --nodes 2 --heap 4K Job").expect_error(1, "a heap cannot have 4096 bytes");
+    fixture.assert_clean(&["tmp", "run"]);
+}
+
+#[test]
+#[ignore = "needs the JVM adapter"]
+fn sigquit_prints_the_threads_of_every_jvm_of_a_temporary_cluster() {
+    let fixture = Fixture::new("java-quit");
+    let mut launcher = fixture.waiting_nodes();
+    signal(launcher.pid(), Signal::QUIT);
+    let mut missing = vec!["Job.readLine(", "Threads of rank 1 (pid "];
+    let mut line = String::new();
+    while !missing.is_empty() {
+        line.clear();
+        assert_ne!(launcher.stdout.read_line(&mut line).unwrap(), 0, "the output lacks {missing:?}");
+        missing.retain(|text| !line.contains(text));
+    }
+    launcher.write("");
+    assert_eq!(launcher.finish().0, Some(0));
+    fixture.assert_clean(&["tmp", "run"]);
+}
+
+#[test]
+#[ignore = "needs the JVM adapter"]
+fn a_debug_port_that_is_in_use_is_reported() {
+    let fixture = Fixture::new("java-debug-port");
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = listener.local_addr().unwrap().port();
+    let mut launcher = fixture.spawn(&format!("scifs java --nodes 1 --debug {port} Job count"));
+    launcher.expect_error(2, &format!("cannot listen for a debugger on 127.0.0.1:{port}"));
     fixture.assert_clean(&["tmp", "run"]);
 }
 

@@ -1,0 +1,181 @@
+//! Gives the user of rank 0 the threads of all JVMs, and connects a debugger to any of them.
+//!
+//! The coordinators do this without help from the Java code, because a job is inspected when that hangs or a
+//! debugger has suspended it. Each coordinator reaches the JVMs of its own launcher directly. That of rank 0
+//! reaches the others through a [`tunnel`], so no machine needs another open port.
+
+mod duplex;
+mod loopback;
+mod tunnel;
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io;
+use std::net::{Ipv4Addr, TcpListener, TcpStream};
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixStream};
+use std::sync::Arc;
+use std::thread;
+
+use parking_lot::Mutex;
+use rustix::process::geteuid;
+use serde::{Deserialize, Serialize};
+
+use super::error::JavaError;
+use super::protocol::{self, Instruction, Job, describe_process};
+use super::{jdk, jvm};
+use duplex::Duplex;
+use scifs_command::Process;
+use tunnel::Tunnels;
+
+/// What rank 0 wants from a JVM.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+enum Service {
+    ThreadDump,
+    Debugger,
+}
+
+/// How this coordinator reaches a JVM.
+#[derive(Clone, Debug)]
+enum Route {
+    Local(Process),
+    Remote(Tunnels),
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Inspector {
+    job: Arc<Job>,
+    routes: Arc<Mutex<BTreeMap<u32, Route>>>,
+}
+
+impl Inspector {
+    pub(crate) fn new(job: Job) -> Self {
+        Self { job: Arc::new(job), routes: Arc::default() }
+    }
+
+    pub(crate) fn add_local(&self, rank: u32, jvm: Process) {
+        self.routes.lock().insert(rank, Route::Local(jvm));
+    }
+
+    /// Adds a rank of another launcher, given its file in the rendezvous.
+    pub(crate) fn add_remote(&self, rank: u32, file: File) {
+        self.routes.lock().insert(rank, Route::Remote(Tunnels::new(file)));
+    }
+
+    /// Starts a thread that connects the tunnels of rank 0 to the local JVM, given this rank's file.
+    pub(crate) fn serve_first_rank(&self, file: File) {
+        let inspector = self.clone();
+        let tunnels = Tunnels::new(file);
+        thread::spawn(move || {
+            // An error means that the mount is lost, which the monitor reports.
+            while let Ok((service, tunnel)) = tunnels.accept() {
+                let inspector = inspector.clone();
+                thread::spawn(move || inspector.join(tunnel, inspector.job.first_rank(), service));
+            }
+        });
+    }
+
+    /// Has the launcher print the threads of the ranks from 1 on. The JVM of rank 0 prints its own.
+    pub(crate) fn print_threads(&self) {
+        for rank in 1..self.job.cluster.size() {
+            // A JVM that does not answer must not hide the others.
+            let inspector = self.clone();
+            thread::spawn(move || {
+                match inspector.connect(rank, Service::ThreadDump).and_then(Duplex::into_text) {
+                    Ok(dump) => protocol::send(io::stdout(), &Instruction::Print(dump)),
+                    Err(error) => warn(format!("cannot get the threads of rank {rank}: {error}")),
+                }
+            });
+        }
+    }
+
+    /// Opens the ports of `--debug`, if this is rank 0.
+    pub(crate) fn listen_for_debuggers(&self) -> Result<(), JavaError> {
+        let Some(first_port) = self.job.debug_port else { return Ok(()) };
+        if self.job.first_rank() > 0 {
+            return Ok(());
+        }
+        for (rank, port) in (0..self.job.cluster.size()).zip(first_port..=u16::MAX) {
+            let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))
+                .map_err(|source| JavaError::DebugListener { port, source })?;
+            let inspector = self.clone();
+            thread::spawn(move || inspector.accept_debuggers(&listener, rank));
+        }
+        Ok(())
+    }
+
+    fn accept_debuggers(&self, listener: &TcpListener, rank: u32) {
+        let mut has_refused = false;
+        for stream in listener.incoming().flatten() {
+            match admit(stream) {
+                Ok(debugger) => {
+                    let inspector = self.clone();
+                    thread::spawn(move || inspector.join(debugger, rank, Service::Debugger));
+                }
+                // Another user must not be able to flood the job's log.
+                Err(_) if has_refused => {}
+                Err(error) => {
+                    has_refused = true;
+                    warn(format!("refused a debugger for rank {rank}: {error}"));
+                }
+            }
+        }
+    }
+
+    /// Passes data between a client and a JVM until one of them disconnects.
+    fn join(&self, client: Duplex, rank: u32, service: Service) {
+        match self.connect(rank, service) {
+            Ok(jvm) => client.splice(jvm),
+            Err(error) => warn(format!("cannot inspect rank {rank}: {error}")),
+        }
+    }
+
+    fn connect(&self, rank: u32, service: Service) -> io::Result<Duplex> {
+        let route = self.routes.lock().get(&rank).cloned();
+        match (route, service) {
+            (None, _) => Err(io::Error::other("its JVM has not started yet")),
+            (Some(Route::Remote(tunnels)), _) => tunnels.connect(service),
+            (Some(Route::Local(jvm)), Service::ThreadDump) => Ok(Duplex::of_text(self.dump(rank, jvm))),
+            (Some(Route::Local(_)), Service::Debugger) => self.connect_to_agent(rank),
+        }
+    }
+
+    /// Returns the threads of a local JVM, or the reason why it does not tell them, under a heading.
+    fn dump(&self, rank: u32, jvm: Process) -> String {
+        // SIGQUIT would send the dump to the JVM's own output, which may be on another machine.
+        let mut jcmd = jdk::tool(&self.job.jcmd);
+        jcmd.args(["-J-XX:-UsePerfData", &jvm.pid().to_string(), "Thread.print"]);
+        let text = match jvm::tie_to_parent(&mut jcmd, None).output() {
+            Ok(output) => String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned(),
+            Err(error) => format!("cannot run {}: {error}\n", self.job.jcmd.display()),
+        };
+        let text = text.strip_prefix(&format!("{}:\n", jvm.pid())).unwrap_or(&text);
+        format!("Threads of rank {rank} ({}):\n{text}", describe_process(jvm.pid()))
+    }
+
+    fn connect_to_agent(&self, rank: u32) -> io::Result<Duplex> {
+        if self.job.debug_port.is_none() {
+            return Err(io::Error::other("it was started without --debug; pass that option to every rank"));
+        }
+        let stream = UnixStream::connect_addr(&SocketAddr::from_abstract_name(self.job.debug_socket(rank))?)?;
+        // Any user can bind an abstract name.
+        if rustix::net::sockopt::socket_peercred(&stream)?.uid != geteuid() {
+            return Err(io::Error::other("another user has taken the socket of its debug agent"));
+        }
+        Duplex::of_socket(stream.into())
+    }
+}
+
+/// Refuses the connections of other users, because a debugger can run any code in the job.
+fn admit(stream: TcpStream) -> io::Result<Duplex> {
+    let uid = loopback::peer_uid(&stream)?;
+    if uid != geteuid().as_raw() {
+        return Err(io::Error::other(format!("it belongs to user {uid}, who did not start the job")));
+    }
+    stream.set_nodelay(true)?;
+    Duplex::of_socket(stream.into())
+}
+
+fn warn(message: String) {
+    protocol::send(io::stdout(), &Instruction::Warn(message));
+}
