@@ -12,6 +12,7 @@
     <module>api</module>
     <module>applications/libraries</module>
     <module>applications/spring-boot</module>
+    <module>../examples/search</module>
     <module>tests</module>
   </modules>
 
