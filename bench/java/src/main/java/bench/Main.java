@@ -2,6 +2,9 @@ package bench;
 
 import bench.Report.Row;
 import bench.Report.Target;
+import java.io.File;
+import java.nio.file.Files;
+import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.LinkedHashMap;
 import java.util.List;
@@ -11,9 +14,9 @@ import java.util.concurrent.TimeUnit;
 /** Runs each workload in child processes, with its baseline, and prints the comparison. */
 public final class Main {
   private static final List<String> BENCHMARKS =
-      List.of("overhead", "raytracer", "matrix", "map", "startup");
+      List.of("overhead", "raytracer", "matrix", "map", "stream", "log", "lucene", "startup");
   private static final List<String> MODELS = List.of("strict", "lazy");
-  private static final int TIMEOUT_SECONDS = 120;
+  private static final int TIMEOUT_SECONDS = 600;
   private static final int STARTUP_ROUNDS = 5;
 
   private final String scifs;
@@ -48,6 +51,9 @@ public final class Main {
         case "raytracer" -> main.rayTracer();
         case "matrix" -> main.matrix();
         case "map" -> main.map();
+        case "stream" -> main.inScratchDirectory(main::stream);
+        case "log" -> main.inScratchDirectory(main::log);
+        case "lucene" -> main.inScratchDirectory(main::lucene);
         default -> main.startup();
       }
     }
@@ -111,6 +117,56 @@ public final class Main {
         "ns", hazelcast.get("partitioned"), shared, Target.speedup(2, 20));
     compare(
         "map, 99 % reads / Hazelcast near cache", "ns", hazelcast.get("near-cache"), shared, null);
+  }
+
+  private interface FileBenchmark {
+    void run(Path directory) throws Exception;
+  }
+
+  private void inScratchDirectory(FileBenchmark benchmark) throws Exception {
+    Path directory = Files.createTempDirectory("scifs-bench");
+    try {
+      benchmark.run(directory);
+    } finally {
+      for (File file : directory.toFile().listFiles()) {
+        Files.delete(file.toPath());
+      }
+      Files.delete(directory);
+    }
+  }
+
+  private void stream(Path directory) throws Exception {
+    Path file = directory.resolve("data");
+    FileStream.create(file);
+    compare(
+        "stream 1 GiB on rank 1 / FileInputStream",
+        "ms",
+        plain(FileStream.class, file.toString()).get("stream"),
+        adapted(2, FileStream.class, file.toString()).get("stream"),
+        Target.slowdown(10, 2.5));
+  }
+
+  private void log(Path directory) throws Exception {
+    for (String log : LogLines.LOGS) {
+      String file = directory.resolve(log).toString();
+      compare(
+          "a million remote lines / plain: " + log,
+          "ms",
+          plain(LogLines.class, log, file).get(log),
+          adapted(2, LogLines.class, log, file).get(log),
+          Target.slowdown(10, 2));
+    }
+  }
+
+  private void lucene(Path index) throws Exception {
+    LuceneQueries.createIndex(index);
+    List<String> options = List.of("--cache", index.toString());
+    Result oneJvm = adapted(1, options, LuceneQueries.class, index.toString()).get("query");
+    Result twoJvms = adapted(2, options, LuceneQueries.class, index.toString()).get("query");
+    // The requirement is 0.7 times the rate.
+    compare("Lucene query: two JVMs / one JVM", "us", oneJvm, twoJvms, Target.slowdown(1.42, 1));
+    Result plain = plain(LuceneQueries.class, index.toString()).get("query");
+    compare("Lucene query: two JVMs / plain", "us", plain, twoJvms, null);
   }
 
   private void startup() throws Exception {
