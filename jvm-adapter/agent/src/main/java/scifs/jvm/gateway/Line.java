@@ -37,9 +37,13 @@ final class Line {
     this.interrupts = interrupts;
   }
 
+  boolean isOfProxy() {
+    return interrupts != null;
+  }
+
   /** Runs a method at the other end. */
   Object call(Callee callee, Object[] arguments) {
-    boolean isOutermost = interrupts == null && depth == 0;
+    boolean isOutermost = !isOfProxy() && depth == 0;
     ByteBuffer[] buffers = callee.transfer == null ? null : callee.transfer.buffersOf(arguments);
     boolean hasSentInterrupt = isOutermost && isInterrupted();
     Message request = mailbox.open();

@@ -79,10 +79,10 @@ final class Lines {
     SERVED.set(outer);
   }
 
-  /** Returns the JVM on whose behalf the current thread runs, or null. */
+  /** Returns the JVM of the caller if the current thread is a proxy, or null. */
   static Node caller() {
     Line served = SERVED.get();
-    return served == null ? null : served.peer;
+    return served != null && served.isOfProxy() ? served.peer : null;
   }
 
   static void startProxy(Node node, Memory memory) {

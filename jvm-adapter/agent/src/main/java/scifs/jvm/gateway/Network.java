@@ -1,5 +1,8 @@
 package scifs.jvm.gateway;
 
+import scifs.jvm.runtime.heap.Heap;
+import java.util.Iterator;
+
 import java.net.Inet6Address;
 import java.net.InetAddress;
 import java.net.UnknownHostException;
@@ -75,15 +78,19 @@ public final class Network {
 
   /**
    * A task of the JDK's HTTP server is bound to the server, even if a worker in another JVM runs
-   * it. This returns to that worker for the application's filters and handler.
+   * it. This returns to that worker for the application's handler.
    */
   @Forward("com/sun/net/httpserver/Filter$Chain.doFilter")
   public static Route routeHandler(Object chain) {
     Node worker = Gateway.isActive() ? Lines.caller() : null;
-    if (worker == null || Addresses.isShared(chain)) {
+    if (worker == null) {
       return null;
     }
-    Object handler = Jdk.get(chain, chain.getClass(), "handler");
-    return Jdk.contains(handler.getClass().getModule()) ? null : Gateway.to(worker);
+    Object filters = Heap.U.getReference(chain, Jdk.offset(chain.getClass(), "iter"));
+    Object handler = Heap.U.getReference(chain, Jdk.offset(chain.getClass(), "handler"));
+    if (((Iterator<?>) filters).hasNext() || Jdk.contains(handler.getClass().getModule())) {
+      return null;
+    }
+    return Gateway.to(worker);
   }
 }
