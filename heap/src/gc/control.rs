@@ -26,7 +26,7 @@ pub enum Phase {
     /// Unmarked objects are freed. Threads stop logging.
     Sweep,
     /// Follows the last round of tracing. A host can see which of the objects that it has withheld from its
-    /// roots are marked, and report the others now. Tracing then resumes.
+    /// roots are marked, and report the others now. Tracing then resumes. This happens twice in a cycle.
     Revive,
 }
 

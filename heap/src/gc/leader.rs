@@ -14,6 +14,8 @@ use crate::{Error, chunks};
 const LIVENESS_INTERVAL: Duration = Duration::from_millis(20);
 /// References that are shaded in one round may be marked only in the next.
 const QUIET_ROUNDS: u32 = 2;
+/// A host can withhold two classes of roots, and judge the second once the first has been traced.
+const REVIVALS: u32 = 2;
 
 /// Holds the lock that excludes other leaders, and processes that attach or detach.
 pub(crate) struct Leader<'r> {
@@ -117,9 +119,11 @@ impl<'r> Leader<'r> {
         if !self.trace()? {
             return Ok(None);
         }
-        let Some(revived) = self.perform(Phase::Revive)? else { return Ok(None) };
-        if revived.live_objects > 0 && !self.trace()? {
-            return Ok(None);
+        for _ in 0..REVIVALS {
+            let Some(revived) = self.perform(Phase::Revive)? else { return Ok(None) };
+            if revived.live_objects > 0 && !self.trace()? {
+                return Ok(None);
+            }
         }
         purge_interned(region)?;
         self.perform(Phase::Sweep)

@@ -58,7 +58,8 @@ final class Descriptor implements FileCopies.Copy {
   Descriptor(FileDescriptor descriptor) {
     this.descriptor = descriptor;
     int number = SharedSecrets.getJavaIOFileDescriptorAccess().get(descriptor);
-    link = Path.of("/proc/self/fd/" + number);
+    // Below /proc/self, this would name a descriptor of rank 0.
+    link = Path.of("/proc/thread-self/fd/" + number);
     Object key = null;
     String target = "a closed file";
     try {

@@ -37,6 +37,11 @@ final class Line {
     this.interrupts = interrupts;
   }
 
+  /** Returns false if an error, such as a stack overflow, has abandoned a call in progress. */
+  boolean isIdle() {
+    return depth == 0;
+  }
+
   boolean isOfProxy() {
     return interrupts != null;
   }

@@ -53,7 +53,9 @@ final class Lines {
     try {
       return line.call(callee, arguments);
     } finally {
-      putIdle(rank, line);
+      if (line.isIdle()) {
+        putIdle(rank, line);
+      }
     }
   }
 

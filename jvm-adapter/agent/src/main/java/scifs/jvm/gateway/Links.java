@@ -1,5 +1,7 @@
 package scifs.jvm.gateway;
 
+import java.nio.channels.spi.AbstractSelectionKey;
+
 import scifs.jvm.job.Job;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.mirror.Exports;
@@ -16,6 +18,11 @@ public final class Links {
     @Override
     public boolean isOwn(Object link) {
       return ((Link) link).owner.isHere();
+    }
+
+    @Override
+    public boolean isFinished(Object object) {
+      return object instanceof AbstractSelectionKey key && !key.isValid();
     }
   }
 

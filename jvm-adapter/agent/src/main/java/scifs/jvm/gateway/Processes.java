@@ -1,5 +1,7 @@
 package scifs.jvm.gateway;
 
+import scifs.jvm.job.Streams;
+
 import scifs.jvm.patch.Forward;
 import scifs.jvm.patch.OnEntry;
 import scifs.jvm.patch.OnReturn;
@@ -15,6 +17,8 @@ public final class Processes {
     "java/lang/ProcessHandleImpl.children(J"
   })
   public static Route route() {
+    // A child may inherit the standard output.
+    Streams.writeBuffered();
     return Gateway.first();
   }
 

@@ -1,5 +1,7 @@
 package scifs.jvm.gateway;
 
+import scifs.jvm.job.Streams;
+
 import java.nio.ByteBuffer;
 import java.util.ArrayList;
 import java.util.List;
@@ -82,6 +84,10 @@ final class Request {
     SharedMonitors.borrow(monitors);
     try {
       Descriptors.writeDeferred();
+      if (callee.isOfFile) {
+        // The file may be the standard output under another name.
+        Streams.writeBuffered();
+      }
       result = Buffers.copyIfNative(callee.invoke(arguments));
     } catch (Throwable e) {
       failure = e;

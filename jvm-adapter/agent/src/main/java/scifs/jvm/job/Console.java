@@ -18,7 +18,13 @@ final class Console {
   /** The stream to which the buffered bytes belong. */
   private boolean isError;
 
-  synchronized void append(boolean toError, byte[] bytes, int offset, int length) {
+  // Why the latest write to each stream failed, or null if it succeeded.
+  private String outputFailure;
+  private String errorFailure;
+
+  /** Throws if the previous write to the stream has failed. This one is still attempted. */
+  synchronized void append(boolean toError, byte[] bytes, int offset, int length) throws IOException {
+    String failure = toError ? errorFailure : outputFailure;
     boolean isInterrupted = false;
     while (length > 0) {
       // A write that fits the buffer is never interleaved with another.
@@ -34,6 +40,9 @@ final class Console {
       notifyAll();
     }
     Job.restoreInterrupt(isInterrupted);
+    if (failure != null) {
+      throw new IOException(failure);
+    }
   }
 
   /** Writes the buffered output. Only rank 0 calls this. */
@@ -44,10 +53,16 @@ final class Console {
     synchronized (this) {
       byte[] bytes = new byte[used];
       System.arraycopy(buffer, 0, bytes, 0, bytes.length);
+      String failure = null;
       try {
         writeBytes(isError ? Sinks.ERROR : Sinks.OUTPUT, bytes, 0, bytes.length, false);
       } catch (IOException e) {
-        // As in a PrintStream, output to a closed descriptor is dropped.
+        failure = e.getMessage();
+      }
+      if (isError) {
+        errorFailure = failure;
+      } else {
+        outputFailure = failure;
       }
       used = 0;
       notifyAll();

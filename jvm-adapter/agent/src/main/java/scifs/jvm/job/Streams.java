@@ -35,10 +35,15 @@ public final class Streams {
         || stream.getFD() != FileDescriptor.out && stream.getFD() != FileDescriptor.err) {
       return false;
     }
-    if (Job.rank() == 0) {
+    writeBuffered();
+    return Job.rank() > 0;
+  }
+
+  /** On rank 0, writes what the other JVMs have sent to the standard streams. */
+  public static void writeBuffered() {
+    if (Job.isActive() && Job.rank() == 0) {
       Job.current().console.drain();
     }
-    return Job.rank() > 0;
   }
 
   @Intercept(value = "java/io/FileOutputStream.write([BII)", when = "isForwarded")

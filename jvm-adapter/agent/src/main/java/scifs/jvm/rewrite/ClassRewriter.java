@@ -158,6 +158,9 @@ public final class ClassRewriter {
     if (info.isSharedObject) {
       addConstant(Names.LAYOUT, "Ljava/lang/String;", info.layout(false));
     }
+    if (info.isForwarded()) {
+      addConstant(Names.BOUND, "Ljava/lang/String;", "");
+    }
     switch (node.name) {
       case "java/lang/Class" -> addInstanceField(Names.CLASS_SHAPE, "Ljava/lang/Object;");
       case "java/lang/Thread" -> addInstanceField(Names.THREAD_CONTEXT, "Ljava/lang/Object;");

@@ -55,6 +55,9 @@ public final class Names {
   /** The field of a bound object that says where its calls go, or null if they all stay here. */
   public static final String LINK = PREFIX + "link";
 
+  /** A constant that marks a class whose own fields exist only in the JVM of the object's link. */
+  public static final String BOUND = PREFIX + "bound";
+
   /** The field of a direct buffer or a memory segment that describes its memory. */
   public static final String REGION = PREFIX + "region";
 

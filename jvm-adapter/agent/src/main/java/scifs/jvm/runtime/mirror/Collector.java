@@ -50,7 +50,7 @@ public final class Collector implements Runnable {
       boolean isMarking = phase >= ARM && phase <= MARK || phase == REVIVE;
       Longs roots = Roots.takeLog(isMarking);
       if (phase == ARM) {
-        Exports.startCycle();
+        Exports.startCycle(roots);
         Longs mirrors = new Longs();
         Mirrors.addRoots(mirrors);
         for (long address : mirrors.toArray()) {

@@ -1,5 +1,7 @@
 package scifs.jvm.runtime.mirror;
 
+import scifs.jvm.runtime.type.Field;
+
 import static scifs.jvm.runtime.heap.Heap.U;
 
 import java.util.HashMap;
@@ -18,9 +20,13 @@ import scifs.jvm.runtime.type.Shape;
  * The shared objects that are bound to this JVM. Their mirrors cannot be created again, so they are
  * retained for as long as the shared heap or another JVM refers to them.
  *
- * <p>To find that out, a collection first marks without them as roots. One that stays unmarked is
- * <em>released</em>: from then on only the JVM's own references keep it, until it is stored in the
- * shared heap again. The table requires {@link Heap#LOCK}.
+ * <p>To find that out, a collection first marks from their shared fields, but not from the objects
+ * themselves. One that stays unmarked is <em>released</em>: from then on only the JVM's own
+ * references keep it, until it is stored in the shared heap again.
+ *
+ * <p>The attachment of a selection key usually refers back to the key, which would thus never be
+ * released. The fields of such an object count only in a second step once it is <em>finished</em>,
+ * and the other objects are judged after that step. The table requires {@link Heap#LOCK}.
  */
 public final class Exports {
   /** Lets the layer that forwards calls define what the link of an object is. */
@@ -29,6 +35,9 @@ public final class Exports {
     Object createLink();
 
     boolean isOwn(Object link);
+
+    /** Returns whether an object has been closed, and may be part of a cycle of garbage. */
+    boolean isFinished(Object object);
   }
 
   private static final class Export extends WeakHandle {
@@ -38,6 +47,8 @@ public final class Exports {
     /** The object was stored during this collection, where marking may have missed it. */
     boolean isPublished;
 
+    boolean isFinished;
+
     Export(Object object) {
       super(object);
     }
@@ -46,6 +57,9 @@ public final class Exports {
   // Set by install, because this class is initialized while the JVM starts.
   private static Linker linker;
   private static Map<Long, Export> byAddress;
+
+  /** The current collection has judged the finished objects. */
+  private static boolean isInSecondStep;
 
   private Exports() {}
 
@@ -65,7 +79,7 @@ public final class Exports {
   @ForceInline
   static boolean isOwn(Object object) {
     Shape shape = object instanceof SharedObject ? Shape.find(object.getClass()) : null;
-    return shape != null && shape.link != null && hasOwnLink(object, shape);
+    return shape != null && shape.isBound && hasOwnLink(object, shape);
   }
 
   @DontInline
@@ -110,23 +124,36 @@ public final class Exports {
     export.isPublished = true;
   }
 
-  static void startCycle() {
-    for (Export export : byAddress.values()) {
+  /** Adds what the unfinished objects refer to as roots. */
+  static void startCycle(Longs roots) {
+    isInSecondStep = false;
+    for (Map.Entry<Long, Export> entry : byAddress.entrySet()) {
+      Export export = entry.getValue();
+      Object object = export.get();
       export.isPublished = false;
+      export.isFinished = object == null || linker.isFinished(object);
+      if (export.isFinished) {
+        continue;
+      }
+      for (Field field : Shape.of(object.getClass()).layout().fields) {
+        if (field.isReference) {
+          roots.add(U.getLong(entry.getKey() + field.sharedOffset));
+        }
+      }
     }
   }
 
-  /**
-   * Releases the objects that only this JVM refers to, and adds those that still exist as roots.
-   */
+  /** Releases the unmarked objects of the current step, and adds those that exist as roots. */
   static void releaseUnmarked(Longs roots) {
+    boolean judgesFinished = !isInSecondStep;
+    isInSecondStep = true;
     Iterator<Map.Entry<Long, Export>> entries = byAddress.entrySet().iterator();
     while (entries.hasNext()) {
       Map.Entry<Long, Export> entry = entries.next();
       Export export = entry.getValue();
       if (export.refersTo(null)) {
         entries.remove();
-      } else if (!Native.isMarked(entry.getKey())) {
+      } else if (export.isFinished == judgesFinished && !Native.isMarked(entry.getKey())) {
         roots.add(entry.getKey());
         if (!export.isPublished) {
           export.retained = null;

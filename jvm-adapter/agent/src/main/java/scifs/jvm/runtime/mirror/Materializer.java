@@ -139,6 +139,10 @@ public final class Materializer {
         loadField(field, address, mirror);
       }
     }
+    if (Exports.isOwn(mirror)) {
+      throw Stubs.refusal(
+          "a " + shape.type.getName() + " was collected, because only a cancelled key referred to it");
+    }
     if (shape.customization != null) {
       shape.customization.afterMaterialization(mirror);
     }

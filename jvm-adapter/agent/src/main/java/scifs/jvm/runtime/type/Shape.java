@@ -92,7 +92,7 @@ public final class Shape {
     for (Field field : fields) {
       if (field.name.equals(Names.LINK)) {
         link = field;
-        isBound = true;
+        isBound = of(parent).isBound || constant(Names.BOUND) != null;
       }
     }
     customization = Customization.of(type);

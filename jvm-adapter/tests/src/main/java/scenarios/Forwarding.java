@@ -1,0 +1,114 @@
+package scenarios;
+
+import static programs.Suite.compute;
+import static programs.Suite.print;
+import static programs.Suite.remotely;
+import static programs.Suite.thrown;
+
+import java.io.FileOutputStream;
+import java.io.IOException;
+import java.io.OutputStream;
+import java.lang.ref.WeakReference;
+import java.nio.ByteBuffer;
+import java.nio.channels.FileChannel;
+import java.nio.channels.Pipe;
+import java.nio.channels.SelectionKey;
+import java.nio.channels.Selector;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.nio.file.StandardOpenOption;
+import java.util.zip.Deflater;
+import programs.Suite;
+
+/** Deferred errors, cached files and the collection of forwarded objects. */
+public final class Forwarding {
+  private static final Path DIRECTORY = Path.of(System.getProperty("directory"));
+  private static final int FILE_BYTES_MAX = 1 << 30;
+  private static Object garbage;
+
+  public static void main(String[] args) throws Exception {
+    Suite.run(Forwarding.class, args);
+  }
+
+  /** Returns a stream whose fifth write of 100 bytes exceeds the limit of this process. */
+  private static OutputStream nearlyFull(String name) throws Exception {
+    String limit = "--fsize=" + FILE_BYTES_MAX;
+    new ProcessBuilder("prlimit", limit, "--pid", "" + Suite.pid()).inheritIO().start().waitFor();
+    FileOutputStream out = new FileOutputStream(DIRECTORY.resolve(name).toFile());
+    out.getChannel().position(FILE_BYTES_MAX - 400);
+    return out;
+  }
+
+  private static void writeFiveTimes(OutputStream out) throws IOException {
+    for (int i = 0; i < 5; i++) {
+      out.write(new byte[100]);
+    }
+  }
+
+  public static void deferredErrors() throws Exception {
+    OutputStream flushed = nearlyFull("flushed");
+    remotely(() -> print(thrown(() -> writeFiveTimes(flushed)), thrown(flushed::flush)));
+    OutputStream closed = nearlyFull("closed");
+    remotely(() -> print(thrown(() -> writeFiveTimes(closed)), thrown(closed::close)));
+    FileOutputStream synced = (FileOutputStream) nearlyFull("synced");
+    print(compute(() -> thrown(() -> writeFiveTimes(synced))), thrown(synced.getFD()::sync));
+  }
+
+  public static void unreportedError() throws Exception {
+    OutputStream out = nearlyFull("abandoned");
+    remotely(() -> writeFiveTimes(out));
+  }
+
+  /** Breaks the promise of --cache, to see where the reads come from. */
+  public static void cachedFile() throws Exception {
+    Path path = Files.write(DIRECTORY.resolve("cached"), new byte[] {1, 2, 3, 4, 5, 6});
+    try (FileChannel channel = FileChannel.open(path)) {
+      Suite.Source<byte[]> read =
+          () -> {
+            byte[] bytes = new byte[6];
+            for (int i = 0; i < bytes.length; i++) {
+              channel.read(ByteBuffer.wrap(bytes, i, 1), i);
+            }
+            return bytes;
+          };
+      print(compute(read), compute(() -> channel.map(FileChannel.MapMode.READ_ONLY, 2, 2).get()));
+      Files.write(path, new byte[6], StandardOpenOption.WRITE);
+      print(compute(() -> channel.read(ByteBuffer.allocate(10), 4)), compute(read)[5]);
+    }
+  }
+
+  /** Refers to its key, which refers to it, as in any server. */
+  private static final class Connection {
+    final byte[] buffer = new byte[32 << 10];
+    final Deflater deflater = new Deflater();
+    SelectionKey key;
+  }
+
+  private static void register(Selector selector, Pipe pipe) throws IOException {
+    Connection connection = new Connection();
+    pipe.source().configureBlocking(false);
+    connection.key = pipe.source().register(selector, SelectionKey.OP_READ, connection);
+    garbage = connection;
+  }
+
+  /** The connections take up several times the size of the shared heap. */
+  public static void closedObjectsAreCollected() throws Exception {
+    try (Selector selector = Selector.open()) {
+      // From here on, only the selector's own table leads to this connection.
+      Pipe open = Pipe.open();
+      register(selector, open);
+      WeakReference<Object> first = null;
+      for (int i = 0; i < 3000; i++) {
+        Pipe pipe = Pipe.open();
+        first = first == null ? new WeakReference<>(pipe.source()) : first;
+        register(selector, pipe);
+        pipe.source().close();
+        pipe.sink().close();
+        selector.selectNow();
+      }
+      System.gc();
+      Connection survivor = (Connection) open.source().keyFor(selector).attachment();
+      print(first.get(), survivor.deflater.getAdler(), compute(survivor.key::interestOps));
+    }
+  }
+}

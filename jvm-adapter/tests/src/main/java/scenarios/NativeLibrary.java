@@ -1,0 +1,50 @@
+package scenarios;
+
+import static programs.Suite.compute;
+import static programs.Suite.print;
+
+import java.nio.ByteBuffer;
+import programs.Suite;
+
+/** Calls the C library of {@code ForwardingTest}, which a thread in another JVM loads. */
+public final class NativeLibrary {
+  /** The library keeps the address of a counter in a field. */
+  static final class Counter {
+    long pointer;
+
+    native void create();
+
+    synchronized native int add(int[] values);
+
+    native ByteBuffer view();
+
+    static native long processId();
+  }
+
+  public static void main(String[] args) throws Exception {
+    Suite.run(NativeLibrary.class, args);
+  }
+
+  public static void calls() {
+    Counter counter =
+        compute(
+            () -> {
+              System.load(System.getProperty("library"));
+              Counter created = new Counter();
+              created.create();
+              return created;
+            });
+    int[] values = {1, 2};
+    print(counter.pointer != 0, counter.add(values), values);
+    print(
+        compute(
+            () -> {
+              synchronized (counter) {
+                return counter.add(values);
+              }
+            }),
+        compute(() -> counter.view().get(0)),
+        counter.view().get(0));
+    print(Counter.processId() == Suite.pid(), compute(() -> Counter.processId() == Suite.pid()));
+  }
+}
