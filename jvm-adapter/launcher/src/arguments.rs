@@ -67,9 +67,41 @@ pub fn separate(mut line: Vec<OsString>) -> Vec<OsString> {
     line.into_iter().chain(["--".into()]).chain(java).chain(rest).collect()
 }
 
+/// Returns the arguments of `java` for a rank other than 0, which need not have the application's jar.
+///
+/// With `-jar`, `java` opens the file before it starts the JVM. Without, it takes the file's name for that of
+/// the main class, which only rank 0 loads.
+pub(crate) fn without_jar_option(arguments: &[OsString]) -> Vec<OsString> {
+    let mut arguments = arguments.to_vec();
+    let mut index = 0;
+    while let Some(option) = arguments.get(index).and_then(|argument| argument.to_str()) {
+        if option == "-jar" {
+            arguments.remove(index);
+            break;
+        }
+        if !option.starts_with(['-', '@']) || option == "-m" || option.starts_with("--module=") {
+            break;
+        }
+        index += if OPTIONS_WITH_VALUE.contains(&option) { 2 } else { 1 };
+    }
+    arguments
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_jar_option_of_java_itself_is_removed() {
+        for (line, expected) in [
+            ("-ea --add-opens a/b=c -jar app.jar -jar", "-ea --add-opens a/b=c app.jar -jar"),
+            ("-cp lib Main -jar x", "-cp lib Main -jar x"),
+            ("--module=app -jar x", "--module=app -jar x"),
+        ] {
+            let arguments: Vec<OsString> = line.split(' ').map(Into::into).collect();
+            assert_eq!(without_jar_option(&arguments).join(" ".as_ref()), expected);
+        }
+    }
 
     #[test]
     fn options_are_recognized_only_before_the_program() {

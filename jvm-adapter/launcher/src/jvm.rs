@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, getpid, getppid, kill_process, set_parent_process_death_signal};
 
+use super::arguments::without_jar_option;
 use super::error::{IoContext, JavaError};
 use super::protocol::{Failure, Job, Outcome, Start, describe_process, signal_name};
 
@@ -75,9 +76,11 @@ impl Jvm {
             .arg(format!("-Dscifs.job={}", start.id))
             .arg(format!("-Dscifs.rank={rank}"))
             .arg(format!("-Dscifs.size={}", start.size))
-            .arg(format!("-Dscifs.report={}", writer.as_raw_fd()))
-            .args(template.arguments);
-        if rank > 0 {
+            .arg(format!("-Dscifs.report={}", writer.as_raw_fd()));
+        if rank == 0 {
+            command.args(template.arguments);
+        } else {
+            command.args(without_jar_option(template.arguments));
             // The terminal's signals reach only the foreground process group.
             command.stdin(Stdio::piped()).stdout(io::stderr()).process_group(0);
         }

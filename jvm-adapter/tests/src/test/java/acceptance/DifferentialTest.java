@@ -16,9 +16,11 @@ import programs.CollectionCases;
 import programs.ConcurrentCases;
 import programs.ExecutorCases;
 import programs.FileCases;
+import programs.HandleCases;
 import programs.IoCases;
 import programs.JdkStateCases;
 import programs.LanguageCases;
+import programs.LoaderCases;
 import programs.LoopCases;
 import programs.MonitorCases;
 import programs.NetworkCases;
@@ -58,7 +60,9 @@ class DifferentialTest {
           ArraySharingCases.class,
           FileCases.class,
           NetworkCases.class,
-          SetupCases.class);
+          SetupCases.class,
+          LoaderCases.class,
+          HandleCases.class);
   private static final List<Class<?>> QUICK_PROGRAMS =
       List.of(ObjectCases.class, MonitorCases.class, ExecutorCases.class);
   private static final List<Integer> SIZES = List.of(2, 4);

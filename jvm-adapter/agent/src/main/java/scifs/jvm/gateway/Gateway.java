@@ -10,6 +10,7 @@ public final class Gateway {
   /** Must be called before the first object is shared. */
   public static void start() {
     Links.install();
+    ForwardedHandle.install();
     Buffers.install();
     Lines.initialize();
     Directories.initialize();

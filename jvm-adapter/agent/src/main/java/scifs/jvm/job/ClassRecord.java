@@ -11,19 +11,16 @@ final class ClassRecord implements ClassPool.Entry {
     FAILED
   }
 
-  final int checksum;
-  final int firstRank = Job.rank();
-
   private final String name;
   private Object statics;
   private State state = State.LOADED;
 
-  ClassRecord(String name, int checksum) {
+  ClassRecord(String name) {
     this.name = name;
-    this.checksum = checksum;
   }
 
-  synchronized boolean isInitialized() {
+  @Override
+  public synchronized boolean isInitialized() {
     return state == State.INITIALIZED;
   }
 

@@ -24,7 +24,6 @@ public final class Job {
   final Node[] nodes;
   final Console console = new Console();
   final ThreadTable threads = new ThreadTable();
-  final Map<String, ClassRecord> classes = new HashMap<>();
   final Environment environment = new Environment();
 
   /** Orders the changes of the JDK's settings, which each JVM applies to its own copy. */

@@ -21,8 +21,6 @@ final class Placement {
           "jdk.internal.vm.",
           "scifs.jvm.");
 
-  private static boolean hasWarned;
-
   private Placement() {}
 
   /** Returns null for a thread that the JDK starts for its own purposes. It is not shared. */
@@ -46,17 +44,12 @@ final class Placement {
     if (!isApplication && !isStartedByPool(stack)) {
       return Job.here();
     }
-    if (isApplication && caller != null && !"app".equals(caller.getClassLoaderName())) {
-      warnAboutLoader(caller);
-      return Job.here();
-    }
     // Another JVM could not use an instance of a class whose initializer waits for the thread.
-    boolean isInitializing = false;
     for (StackTraceElement frame : stack) {
-      isInitializing |= frame.getMethodName().equals("<clinit>");
-    }
-    if (isInitializing || hasCustomGroup(thread)) {
-      return Job.here();
+      if (frame.getMethodName().equals("<clinit>")) {
+        warnAboutInitializer(thread, frame.getClassName());
+        return Job.here();
+      }
     }
     int preferred = context == null ? -1 : context.preferredNode;
     return Job.current().nodes[preferred >= 0 ? preferred : Job.current().threads.nextRank()];
@@ -72,13 +65,17 @@ final class Placement {
     return false;
   }
 
-  private static synchronized void warnAboutLoader(StackTraceElement caller) {
-    if (Job.size() > 1 && !hasWarned) {
-      hasWarned = true;
+  private static void warnAboutInitializer(Thread thread, String initialized) {
+    Object first = new Object();
+    if (Job.size() > 1 && Job.current().singleton("initializer warning", first) == first) {
       System.err.println(
-          "scifs: the threads of "
-              + caller.getClassName()
-              + " stay in one JVM, because that class is not on the class path; compile it with javac and pass it with -cp");
+          "scifs: the thread \""
+              + thread.getName()
+              + "\" stays in rank "
+              + Job.rank()
+              + ", because it was started during the static initializer of "
+              + initialized
+              + "; only threads that start outside of initializers are spread");
     }
   }
 

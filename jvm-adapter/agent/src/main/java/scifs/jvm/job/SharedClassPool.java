@@ -1,44 +1,51 @@
 package scifs.jvm.job;
 
-import java.util.Map;
 import scifs.jvm.runtime.type.ClassPool;
 
-/** Keeps the records of classes in the {@link Job}. */
+/** Answers the runtime's questions about classes and their loaders. */
 final class SharedClassPool extends ClassPool {
   @Override
-  protected Entry enter(String name, int checksum) {
-    Map<String, ClassRecord> classes = Job.current().classes;
-    ClassRecord record;
-    synchronized (classes) {
-      record = classes.get(name);
-      if (record == null) {
-        classes.put(name, record = new ClassRecord(name, checksum));
-      }
+  public Entry entryOf(Class<?> type) {
+    if (type.isHidden()) {
+      return HiddenClasses.recordOf(type);
     }
-    if (record.checksum != checksum) {
-      throw new LinkageError(
-          "the class "
-              + name
-              + " differs between rank "
-              + record.firstRank
-              + " and rank "
-              + Job.rank()
-              + "; use the same class files everywhere");
-    }
-    return record;
+    return entryOf(type.getClassLoader(), type.getName());
   }
 
   @Override
-  public boolean isInitialized(String name) {
-    Map<String, ClassRecord> classes = Job.current().classes;
-    synchronized (classes) {
-      ClassRecord record = classes.get(name);
-      return record != null && record.isInitialized();
-    }
+  public Entry entryOf(ClassLoader loader, String name) {
+    Definition definition = Namespace.of(loader).definition(name);
+    return definition == null ? null : definition.record();
   }
 
   @Override
-  public Entry enterPrivate(String name) {
-    return new ClassRecord(name, 0);
+  public byte[] classFile(ClassLoader loader, String name) {
+    Definition definition = Namespace.of(loader).definition(name);
+    return definition == null ? null : definition.localBytes();
+  }
+
+  @Override
+  public String idOf(ClassLoader loader) {
+    return Loaders.idOf(loader);
+  }
+
+  @Override
+  public ClassLoader findLoader(String id) {
+    return Loaders.find(id);
+  }
+
+  @Override
+  public Class<?> findClass(ClassLoader loader, String name) throws ClassNotFoundException {
+    return Namespace.of(loader).findDefined(name);
+  }
+
+  @Override
+  public String idOfHidden(Class<?> type) {
+    return HiddenClasses.idOf(type);
+  }
+
+  @Override
+  public Class<?> findHidden(String id) {
+    return HiddenClasses.find(id);
   }
 }

@@ -7,7 +7,6 @@ import jdk.internal.access.JavaIOFileDescriptorAccess;
 import jdk.internal.access.SharedSecrets;
 import jdk.internal.misc.Unsafe;
 import scifs.jvm.patch.OnEntry;
-import scifs.jvm.patch.OnReturn;
 import scifs.jvm.rewrite.Names;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.heap.Pins;
@@ -23,9 +22,6 @@ import scifs.jvm.runtime.symbol.Symbols;
 
 /** Joins the job that the launcher's system properties describe. */
 public final class Startup {
-  /** The launcher's mode for {@code -jar}. */
-  private static final int JAR_MODE = 2;
-
   private Startup() {}
 
   /** The gateway starts before anything is shared, and takes effect once the job is joined. */
@@ -49,6 +45,7 @@ public final class Startup {
       startGateway.run();
       Streams.initialize(rank);
       Threads.initialize(rank);
+      CallSites.initialize();
       Symbols.define("applicationLoader", ClassLoader.getSystemClassLoader(), false);
       Symbols.define(
           "applicationModule", ClassLoader.getSystemClassLoader().getUnnamedModule(), false);
@@ -126,20 +123,7 @@ public final class Startup {
 
   /** Keeps the other ranks from running {@code main}. */
   @OnEntry("sun/launcher/LauncherHelper.checkAndLoadMain")
-  public static void beforeLoadingMain(boolean printsToStderr, int mode) {
-    if (mode != JAR_MODE) {
-      serveUnlessFirst();
-    }
-  }
-
-  /** A jar's manifest can open modules, so they read that first. */
-  @OnReturn("sun/launcher/LauncherHelper.checkAndLoadMain")
-  public static Class<?> afterLoadingMain(Class<?> main) {
-    serveUnlessFirst();
-    return main;
-  }
-
-  private static void serveUnlessFirst() {
+  public static void beforeLoadingMain() {
     if (Job.isActive() && Job.rank() > 0) {
       SystemProperties.replicate();
       Job.here().serve();

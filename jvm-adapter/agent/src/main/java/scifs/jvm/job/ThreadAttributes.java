@@ -65,6 +65,18 @@ public final class ThreadAttributes {
     }
   }
 
+  @Intercept(value = "java/lang/Thread.getContextClassLoader", when = "isShared")
+  public static ClassLoader getContextLoader(Thread thread) {
+    return stateOf(thread).contextLoader;
+  }
+
+  @OnReturn("java/lang/Thread.setContextClassLoader")
+  public static void setContextLoader(Thread thread, ClassLoader loader) {
+    if (isShared(thread)) {
+      stateOf(thread).contextLoader = loader;
+    }
+  }
+
   @Intercept(value = "java/lang/Thread.getThreadGroup", when = "isShared")
   public static ThreadGroup getGroup(Thread thread) {
     ThreadState state = stateOf(thread);
@@ -89,22 +101,5 @@ public final class ThreadAttributes {
   @OnReturn("java/util/concurrent/locks/LockSupport.getThreadId")
   public static long qualifyId(long id) {
     return id + Job.salt();
-  }
-
-  public static boolean isMainGroup(ThreadGroup group) {
-    return Job.isActive() && group == Threads.mainGroup();
-  }
-
-  @Intercept(value = "java/lang/ThreadGroup.activeCount", when = "isMainGroup")
-  public static int activeCount() {
-    return Job.current().threads.list().length;
-  }
-
-  @Intercept(value = "java/lang/ThreadGroup.enumerate([Ljava/lang/Thread;)", when = "isMainGroup")
-  public static int enumerate(ThreadGroup group, Thread[] into) {
-    Thread[] threads = Job.current().threads.list();
-    int count = Math.min(threads.length, into.length);
-    System.arraycopy(threads, 0, into, 0, count);
-    return count;
   }
 }

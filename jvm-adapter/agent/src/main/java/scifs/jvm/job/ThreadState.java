@@ -23,6 +23,7 @@ final class ThreadState {
   volatile int priority;
   volatile boolean isDaemon;
   volatile Thread.UncaughtExceptionHandler handler;
+  volatile ClassLoader contextLoader;
   long id;
   long stackSize;
   Runnable task;

@@ -43,7 +43,6 @@ public final class Threads {
         ThreadState state = stateOf(thread);
         Jdk.copyFields(new Thread(mainGroup, null, state.name, 0, false), thread, Thread.class);
         ThreadInternals.configure(thread, state);
-        Jdk.set(thread, Thread.class, "contextClassLoader", ClassLoader.getSystemClassLoader());
       }
     }.install();
   }
@@ -64,6 +63,7 @@ public final class Threads {
     state.id = ThreadInternals.id(thread);
     state.handler =
         (Thread.UncaughtExceptionHandler) Jdk.get(thread, Thread.class, "uncaughtExceptionHandler");
+    state.contextLoader = (ClassLoader) Jdk.get(thread, Thread.class, "contextClassLoader");
     state.group = Placement.hasCustomGroup(thread) ? thread.getThreadGroup() : null;
     Thread.State status = ThreadInternals.state(thread);
     ThreadContext context = ThreadContext.of(thread);

@@ -20,6 +20,10 @@ public final class ClassInfo {
   static final String INTRINSIC = "Ljdk/internal/vm/annotation/IntrinsicCandidate;";
 
   final boolean isJdk;
+
+  /** The JDK has generated this hidden class, for example for a lambda or a method handle. */
+  final boolean isGlue;
+
   final List<FieldInfo> fields = new ArrayList<>();
 
   /** The names and descriptors of the methods that bypass the barriers; see {@link Guards}. */
@@ -49,7 +53,8 @@ public final class ClassInfo {
   private boolean hasNativeMethods;
   private boolean hasNativeInstanceMethods;
 
-  ClassInfo(ClassReader reader, boolean isJdk, boolean isHidden, Hierarchy hierarchy) {
+  ClassInfo(ClassReader reader, boolean isJdk, boolean isGlue, Hierarchy hierarchy) {
+    this.isGlue = isGlue;
     this.isJdk = isJdk;
     name = reader.getClassName();
     interfaces = reader.getInterfaces();
@@ -60,7 +65,7 @@ public final class ClassInfo {
         superName == null
             || superName.equals(Names.OBJECT)
             || superName.equals(Names.SHARED_OBJECT);
-    boolean isOpaque = isHidden && !Policy.isLambda(name);
+    boolean isOpaque = isGlue && !Policy.isLambda(name);
     superclass = isRoot || isOpaque ? null : hierarchy.require(superName);
     isSharedObject =
         superclass != null
@@ -74,7 +79,7 @@ public final class ClassInfo {
     hasLink = inheritsLink || isSharedObject && (isBound || !isJdk && hasNativeInstanceMethods);
     // Each JVM must load the library of native methods.
     boolean isInitializedLocally = hasNativeMethods || "java/lang/reflect/Proxy".equals(superName);
-    hasSharedStatics = !isJdk && !isHidden && !isInitializedLocally;
+    hasSharedStatics = !isJdk && !isGlue && !isInitializedLocally;
     for (FieldInfo field : fields) {
       if (!field.isStatic()) {
         field.mode = isBound ? FieldInfo.Mode.LOCAL : Policy.modeOf(name, field.name);
@@ -102,7 +107,7 @@ public final class ClassInfo {
 
   /** Returns whether the methods and fields that this class declares follow an object's link. */
   boolean isForwarded() {
-    return isBound && isSharedObject;
+    return isBound && isSharedObject && !Policy.hasStateInMirrors(name);
   }
 
   /** Assigns offsets, largest fields first, and returns the end. */

@@ -9,6 +9,7 @@ import java.util.Set;
 import org.objectweb.asm.ClassReader;
 import org.objectweb.asm.ClassWriter;
 import org.objectweb.asm.Label;
+import org.objectweb.asm.MethodTooLargeException;
 import org.objectweb.asm.Type;
 import org.objectweb.asm.tree.AbstractInsnNode;
 import org.objectweb.asm.tree.ClassNode;
@@ -28,7 +29,6 @@ public final class ClassRewriter {
   final Hierarchy hierarchy;
   final Patches patches;
   final ClassInfo info;
-  final boolean isHidden;
 
   private final ClassNode node = new ClassNode();
   private final Set<String> arrayBarriers = new HashSet<>();
@@ -38,7 +38,6 @@ public final class ClassRewriter {
   private ClassRewriter(byte[] bytes, boolean isHidden, Hierarchy hierarchy, Patches patches) {
     this.hierarchy = hierarchy;
     this.patches = patches;
-    this.isHidden = isHidden;
     ClassReader reader = new ClassReader(bytes);
     info = hierarchy.define(reader, isHidden);
     if (reader.readUnsignedShort(6) < V1_7) {
@@ -73,9 +72,22 @@ public final class ClassRewriter {
       generated.add(classHashCode());
     }
     node.methods.addAll(generated);
-    ClassWriter writer = new ClassWriter(ClassWriter.COMPUTE_MAXS);
-    node.accept(writer);
-    return writer.toByteArray();
+    return write();
+  }
+
+  private byte[] write() {
+    Outliner outliner = new Outliner(info, node.methods);
+    while (true) {
+      ClassWriter writer = new ClassWriter(ClassWriter.COMPUTE_MAXS);
+      node.accept(writer);
+      try {
+        return writer.toByteArray();
+      } catch (MethodTooLargeException e) {
+        if (!outliner.shrink(e.getMethodName(), e.getDescriptor())) {
+          throw e;
+        }
+      }
+    }
   }
 
   /** Returns null if the field cannot be found. */
@@ -115,8 +127,12 @@ public final class ClassRewriter {
     }
     patches.apply(node.name, method);
     boolean isCalledOnInstance = (method.access & ACC_STATIC) == 0 && !method.name.equals("<init>");
-    if (info.isForwarded() && isCalledOnInstance && method.instructions.size() > 0) {
+    boolean isForwarded = info.isForwarded() || Policy.isForwarded(node.name, method.name);
+    if (isForwarded && isCalledOnInstance && method.instructions.size() > 0) {
       Forwarding.followLink(node.name, method);
+    }
+    if (Combinators.includes(node.name, method)) {
+      Combinators.record(node.name, method);
     }
     if (info.guarded.contains(method.name + method.desc)) {
       generated.add(Guards.guard(info, method, isNative));
@@ -165,6 +181,8 @@ public final class ClassRewriter {
       case "java/lang/Class" -> addInstanceField(Names.CLASS_SHAPE, "Ljava/lang/Object;");
       case "java/lang/Thread" -> addInstanceField(Names.THREAD_CONTEXT, "Ljava/lang/Object;");
       case "java/io/FileDescriptor" -> addInstanceField(Names.FILE, "Ljava/lang/Object;");
+      case "java/lang/invoke/MethodHandle", "java/lang/invoke/VarHandle" ->
+          addInstanceField(Names.RECIPE, "Ljava/lang/Object;");
       // The JVM requires the references in this class to be adjacent. This fills the gap in front
       // of the address, where it would put the first of them.
       case "java/lang/ref/Reference" -> addInstanceField(Names.PREFIX + "padding", "I");

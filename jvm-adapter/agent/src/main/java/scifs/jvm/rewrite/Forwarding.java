@@ -91,7 +91,7 @@ final class Forwarding {
   }
 
   /** Pushes an array with the boxed values of the parameters. */
-  private static void pushArguments(Code code, Type[] parameters) {
+  static void pushArguments(Code code, Type[] parameters) {
     code.visitLdcInsn(parameters.length);
     code.visitTypeInsn(ANEWARRAY, Names.OBJECT);
     for (int i = 0; i < parameters.length; i++) {

@@ -31,6 +31,7 @@ public abstract class Hierarchy {
 
   /** Copies what the hierarchy of a class's defining loader knows about it. */
   protected final void adopt(String name, Hierarchy defining) {
+    defining.classes.remove(name, MISSING);
     ClassInfo info = defining.find(name);
     if (info != null) {
       classes.put(name, info);
@@ -67,7 +68,9 @@ public abstract class Hierarchy {
   }
 
   final ClassInfo define(ClassReader reader, boolean isHidden) {
-    ClassInfo info = new ClassInfo(reader, isJdk(reader.getClassName()), isHidden, this);
+    String name = reader.getClassName();
+    boolean isGlue = isHidden && (isJdk(name) || Names.isGeneratedByJdk(name));
+    ClassInfo info = new ClassInfo(reader, isJdk(name), isGlue, this);
     if (!isHidden) {
       classes.put(info.name, info);
     }

@@ -3,6 +3,7 @@ package scifs.jvm.rewrite;
 import static org.objectweb.asm.Opcodes.*;
 
 import java.util.BitSet;
+import org.objectweb.asm.Handle;
 import org.objectweb.asm.Type;
 import org.objectweb.asm.commons.AnalyzerAdapter;
 import org.objectweb.asm.tree.AbstractInsnNode;
@@ -15,6 +16,10 @@ import org.objectweb.asm.tree.TypeInsnNode;
 
 /** Replaces the instructions of a method that access fields or arrays, or call special methods. */
 final class MethodRewriter {
+  private static final String LINK_DESCRIPTOR =
+      "(Ljava/lang/invoke/MethodHandles$Lookup;Ljava/lang/String;Ljava/lang/invoke/MethodType;"
+          + "Ljava/lang/invoke/MethodHandle;)Ljava/lang/invoke/CallSite;";
+
   private final ClassRewriter context;
   private final ClassInfo owner;
   private final MethodNode method;
@@ -38,7 +43,7 @@ final class MethodRewriter {
   }
 
   void rewrite() {
-    if (!context.isHidden) {
+    if (!owner.isGlue) {
       new LoopRewriter(context, method).rewrite();
     }
     for (AbstractInsnNode instruction : method.instructions.toArray()) {
@@ -134,7 +139,7 @@ final class MethodRewriter {
         owner.name.startsWith("java/util/")
             && (method.access & ACC_STATIC) == 0
             && !method.name.equals("<init>");
-    if (context.isHidden || owner.isJdk && (isPrimitive || !isCollection)) {
+    if (owner.isGlue || owner.isJdk && (isPrimitive || !isCollection)) {
       return null;
     }
     String element =
@@ -166,10 +171,13 @@ final class MethodRewriter {
     int opcode = access.getOpcode();
     boolean isStatic = opcode == GETSTATIC || opcode == PUTSTATIC;
     boolean isOwn = access.owner.equals(owner.name);
-    if (!isOwn && (isStatic || context.isHidden) && context.hierarchy.isJdk(access.owner)) {
+    if (!isOwn && (isStatic || owner.isGlue) && context.hierarchy.isJdk(access.owner)) {
       return null;
     }
     FieldInfo field = context.resolve(access);
+    if (field == null && !owner.isJdk && !context.hierarchy.isJdk(access.owner)) {
+      return linkLater(access, isStatic);
+    }
     if (field == null || field.isStatic() != isStatic) {
       return null;
     }
@@ -178,16 +186,14 @@ final class MethodRewriter {
     if (field.isForwarded()) {
       // An instance method has followed the link already, and a constructor has a new object.
       boolean isInside = field.owner == owner && (method.access & ACC_STATIC) == 0;
-      if (isInside || context.isHidden || !isGet && field.isFinal()) {
+      if (isInside || owner.isGlue || !isGet && field.isFinal()) {
         return null;
       }
     } else if (isGet && field.isReadLocally()) {
       return null;
     } else if (field.mode == FieldInfo.Mode.LOCAL) {
       boolean isConstant = opcode == PUTSTATIC && field.isFinal() && field.isReference();
-      return isConstant && owner.isJdk && !context.isHidden
-          ? registerConstant(access, field)
-          : null;
+      return isConstant && owner.isJdk && !owner.isGlue ? registerConstant(access, field) : null;
     } else if (field.mode == FieldInfo.Mode.COPIED) {
       if (opcode != PUTSTATIC) {
         return null;
@@ -210,6 +216,26 @@ final class MethodRewriter {
         field.accessorName(),
         isGet ? field.getterDescriptor() : field.setterDescriptor(),
         isInterface);
+    return code;
+  }
+
+  /** Leaves it to the JVM to find a field, whose class may not exist yet. */
+  private static Code linkLater(FieldInsnNode access, boolean isStatic) {
+    int kind =
+        switch (access.getOpcode()) {
+          case GETFIELD -> H_GETFIELD;
+          case GETSTATIC -> H_GETSTATIC;
+          case PUTFIELD -> H_PUTFIELD;
+          default -> H_PUTSTATIC;
+        };
+    boolean isGet = kind == H_GETFIELD || kind == H_GETSTATIC;
+    String descriptor = isGet ? "()" + access.desc : "(" + access.desc + ")V";
+    Code code = new Code();
+    code.visitInvokeDynamicInsn(
+        "access",
+        isStatic ? descriptor : Code.withReceiver(access.owner, descriptor),
+        new Handle(H_INVOKESTATIC, Names.LATE_FIELDS, "link", LINK_DESCRIPTOR, false),
+        new Handle(kind, access.owner, access.name, access.desc, false));
     return code;
   }
 

@@ -21,6 +21,8 @@ public final class Names {
 
   public static final String THREAD_STATE = PREFIX + "state";
   public static final String THREAD_CONTEXT = PREFIX + "context";
+  public static final String CALL_SITE_STATE = PREFIX + "site";
+  public static final String RECIPE = PREFIX + "recipe";
   public static final String CLASS_SHAPE = PREFIX + "shape";
 
   /** The bytes before the first field or element of a shared object. */
@@ -36,10 +38,12 @@ public final class Names {
   public static final String SHARED_OBJECT = RUNTIME + "object/SharedObject";
   public static final String CONSTANTS = RUNTIME + "symbol/Constants";
   public static final String HASHES = RUNTIME + "symbol/Hashes";
+  public static final String RECIPES = RUNTIME + "symbol/Recipes";
   public static final String ARRAY_COPIES = RUNTIME + "barrier/ArrayCopies";
   public static final String ELEMENTS = RUNTIME + "barrier/Elements";
   public static final String FIELD_LOAN = RUNTIME + "barrier/FieldLoan";
   public static final String FINAL_FIELDS = RUNTIME + "barrier/FinalFields";
+  static final String LATE_FIELDS = RUNTIME + "barrier/LateFields";
   public static final String LOAN = RUNTIME + "barrier/Loan";
   public static final String MONITORS = RUNTIME + "barrier/Monitors";
   public static final String NEW_ARRAYS = RUNTIME + "barrier/NewArrays";
@@ -74,6 +78,15 @@ public final class Names {
   static final String STATICS_ADDRESS = PREFIX + "statics";
 
   private Names() {}
+
+  /** Returns whether the JDK gives this name to a hidden class outside its own packages. */
+  public static boolean isGeneratedByJdk(String name) {
+    return Policy.isLambda(name)
+        || name.startsWith("jdk/MHProxy")
+        || name.endsWith("$$InjectedInvoker")
+        || name.endsWith("$$StringConcat")
+        || name.endsWith("$$TypeSwitch");
+  }
 
   /** Returns the packages that rewritten code calls from outside {@code java.base}. */
   public static List<String> exportedPackages() {

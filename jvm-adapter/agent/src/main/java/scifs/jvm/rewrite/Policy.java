@@ -28,7 +28,6 @@ final class Policy {
     "java/lang/Module",
     "java/lang/ProcessHandleImpl",
     "java/lang/ProcessImpl",
-    "java/lang/ThreadGroup",
     "java/lang/Thread$FieldHolder",
     "java/lang/StackFrameInfo",
     "java/lang/ClassFrameInfo",
@@ -68,6 +67,7 @@ final class Policy {
           "java/awt/Component",
           "java/io/Console",
           "java/io/FileDescriptor",
+          Names.GATEWAY + "ForwardedHandle",
           Names.GATEWAY + "Local");
 
   /** These can be shared despite their package or their native methods. */
@@ -87,6 +87,8 @@ final class Policy {
       Set.of(
           Names.GATEWAY + "Buffers$Place.region",
           "java/io/File.path",
+          "java/lang/ThreadGroup.name",
+          "java/lang/ThreadGroup.parent",
           "java/lang/ref/Reference.referent",
           "java/nio/Buffer.address",
           "jdk/internal/foreign/NativeMemorySegmentImpl.min");
@@ -105,6 +107,9 @@ final class Policy {
   private Policy() {}
 
   static boolean keepsSuperclass(String name) {
+    if (name.endsWith("CallSite") || name.equals("java/lang/invoke/SwitchPoint")) {
+      return false;
+    }
     return name.equals("java/lang/Class")
         || !isLambda(name) && startsWithAny(name, UNCHANGED_PREFIXES) && !isException(name);
   }
@@ -127,6 +132,20 @@ final class Policy {
     return !name.startsWith("java/io/");
   }
 
+  /**
+   * Returns whether a bound class has fields of its own in each JVM, and runs its methods there.
+   * The JVM uses those of a class loader to keep track of its classes.
+   */
+  static boolean hasStateInMirrors(String name) {
+    return name.equals("java/lang/ClassLoader") || name.equals("java/security/SecureClassLoader");
+  }
+
+  /** Returns whether a method of such a class is forwarded nevertheless. */
+  static boolean isForwarded(String owner, String method) {
+    return owner.equals("java/lang/ClassLoader")
+        && (method.endsWith("AssertionStatus") || method.startsWith("getDefinedPackage"));
+  }
+
   /** Returns whether programs call one of the JDK's native methods on a bound object directly. */
   static boolean isWrapped(String owner, int access) {
     boolean isPublicOnInstance = (access & (ACC_PUBLIC | ACC_STATIC)) == ACC_PUBLIC;
@@ -142,6 +161,7 @@ final class Policy {
   static String injectedField(String owner) {
     return switch (owner) {
       case "java/lang/Thread" -> Names.THREAD_STATE;
+      case "java/lang/invoke/CallSite" -> Names.CALL_SITE_STATE;
       case "java/nio/Buffer", "jdk/internal/foreign/NativeMemorySegmentImpl" -> Names.REGION;
       default -> null;
     };
@@ -165,6 +185,7 @@ final class Policy {
       case "java/lang/ClassValue",
           "java/lang/String",
           "java/lang/Thread",
+          "java/lang/invoke/CallSite",
           "java/lang/ref/Cleaner",
           "java/lang/ref/Reference",
           "java/lang/ref/ReferenceQueue",

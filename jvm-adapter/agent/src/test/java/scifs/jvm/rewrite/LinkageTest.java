@@ -24,6 +24,7 @@ class LinkageTest {
       List.of(
           "java/io/FileOutputStream",
           "java/lang/Class",
+          "java/lang/invoke/MethodHandles",
           "java/net/Socket",
           "java/util/Arrays",
           "java/util/Hashtable",

@@ -87,7 +87,8 @@ public final class Monitors {
 
   /** Returns whether other JVMs may have an equivalent of a local object, and lock that. */
   private static boolean isSymbol(Object object, long state) {
-    if (state == States.LISTED) {
+    // The JVM itself locks a class loader, and would deadlock with a second lock for it.
+    if (state == States.LISTED && !(object instanceof ClassLoader)) {
       return Identities.find(object).symbol != null;
     }
     return object instanceof String || Symbols.isCachedBox(object);

@@ -27,10 +27,7 @@ public final class Statics {
   private static StaticFields attach(Shape shape) {
     Layout layout = shape.computeStaticLayout();
     String name = shape.type.getName();
-    ClassPool.Entry entry = ClassPool.find(shape.type);
-    if (entry == null) {
-      entry = ClassPool.installed().enterPrivate(name);
-    }
+    ClassPool.Entry entry = ClassPool.installed().entryOf(shape.type);
     Object mirror = entry.statics(null);
     if (mirror == null) {
       // Another JVM may do the same meanwhile, in which case the entry returns its object.

@@ -14,8 +14,8 @@ import scifs.jvm.runtime.type.ClassPool;
 /** Lets the rewriter read the classes that one class loader would find. */
 final class LoaderHierarchy extends Hierarchy {
   private static final Set<String> GUARDED_IN_IMAGE = Set.of(guardedNames().split(" "));
-  private static final Hierarchy BOOT = new LoaderHierarchy(null);
-  private static final Map<ClassLoader, Hierarchy> BY_LOADER = new WeakHashMap<>();
+  private static final LoaderHierarchy BOOT = new LoaderHierarchy(null);
+  private static final Map<ClassLoader, LoaderHierarchy> BY_LOADER = new WeakHashMap<>();
 
   /** The JDK's modules by package, in internal form. Null while the JVM starts. */
   private static volatile Map<String, Module> jdkPackages;
@@ -30,12 +30,12 @@ final class LoaderHierarchy extends Hierarchy {
   /** The image builder implements this. */
   private static native String guardedNames();
 
-  static Hierarchy of(ClassLoader loader) {
+  static LoaderHierarchy of(ClassLoader loader) {
     if (loader == null) {
       return BOOT;
     }
     synchronized (BY_LOADER) {
-      Hierarchy hierarchy = BY_LOADER.get(loader);
+      LoaderHierarchy hierarchy = BY_LOADER.get(loader);
       if (hierarchy == null) {
         hierarchy = new LoaderHierarchy(loader);
         BY_LOADER.put(loader, hierarchy);
@@ -72,7 +72,8 @@ final class LoaderHierarchy extends Hierarchy {
 
   @Override
   protected boolean isJdk(String name) {
-    return jdkModuleOf(name) != null;
+    // At first, not even java.base has a module.
+    return isJvmStarting() || jdkModuleOf(name) != null;
   }
 
   @Override
@@ -86,14 +87,25 @@ final class LoaderHierarchy extends Hierarchy {
 
   @Override
   protected boolean isInitialized(String name) {
-    return loader.get() == ClassLoader.getSystemClassLoader()
-        && ClassPool.installed().isInitialized(name.replace('/', '.'));
+    ClassLoader source = (ClassLoader) loader.get();
+    if (source == null || ClassPool.installed() == null) {
+      return false;
+    }
+    ClassPool.Entry entry = ClassPool.installed().entryOf(source, name.replace('/', '.'));
+    return entry != null && entry.isInitialized();
   }
 
   @Override
   protected byte[] read(String name) {
     if (isJvmStarting()) {
       return null;
+    }
+    // A generated class is no resource, and another JVM may have defined and rewritten it.
+    if (loader.get() instanceof ClassLoader source && ClassPool.installed() != null) {
+      byte[] defined = ClassPool.installed().classFile(source, name.replace('/', '.'));
+      if (defined != null) {
+        return defined;
+      }
     }
     String file = name + ".class";
     try (InputStream in = open(jdkModuleOf(name), file)) {
@@ -118,11 +130,7 @@ final class LoaderHierarchy extends Hierarchy {
   protected void load(String name) {
     try {
       Class<?> loaded = Class.forName(name.replace('/', '.'), false, (ClassLoader) loader.get());
-      Hierarchy defining;
-      synchronized (BY_LOADER) {
-        defining = BY_LOADER.getOrDefault(loaded.getClassLoader(), BOOT);
-      }
-      adopt(name, defining);
+      adopt(name, of(loaded.getClassLoader()));
     } catch (ClassNotFoundException e) {
       // The caller reports it.
     }

@@ -1,21 +1,14 @@
 package scifs.jvm.runtime.jdk;
 
-import java.nio.ByteBuffer;
-import java.security.ProtectionDomain;
-import java.util.Arrays;
-import scifs.jvm.patch.Bridge;
-import scifs.jvm.patch.Redirect;
+import org.objectweb.asm.ClassReader;
 import scifs.jvm.rewrite.ClassRewriter;
+import scifs.jvm.rewrite.Names;
 import scifs.jvm.rewrite.Patches;
-import scifs.jvm.runtime.barrier.ArrayCopies;
 import scifs.jvm.runtime.heap.ServiceThread;
 import scifs.jvm.runtime.type.ClassPool;
 
 /** Rewrites every class outside the image as it is defined. */
 public final class Loading {
-  /** The flag of a hidden class in {@code ClassLoader.defineClass0}. */
-  private static final int HIDDEN = 2;
-
   private static final Patches PATCHES = new Patches(patchTable());
 
   private Loading() {}
@@ -31,15 +24,11 @@ public final class Loading {
   /** Rewrites a class of the boot loader from outside the image. */
   public static byte[] rewriteBootClass(String name, byte[] bytes) {
     try {
-      return rewrite(null, bytes, false);
+      return ClassRewriter.rewrite(bytes, false, LoaderHierarchy.of(null), PATCHES);
     } catch (Throwable e) {
       // The JVM would ignore the exception and load the class as it is.
       throw ServiceThread.fail("cannot rewrite " + name, e);
     }
-  }
-
-  private static byte[] rewrite(ClassLoader loader, byte[] bytes, boolean isHidden) {
-    return ClassRewriter.rewrite(bytes, isHidden, LoaderHierarchy.of(loader), PATCHES);
   }
 
   private static boolean isExempt(ClassLoader loader, String name) {
@@ -52,95 +41,47 @@ public final class Loading {
     return name != null && name.startsWith("jdk/internal/reflect/");
   }
 
+  /** Returns whether a class is the application's, and not one that each JVM has for itself. */
+  public static boolean isApplication(ClassLoader loader, String name, boolean isHidden) {
+    if (isExempt(loader, name)) {
+      return false;
+    }
+    if (name == null) {
+      return true;
+    }
+    String internal = name.replace('.', '/');
+    boolean isInJdk = LoaderHierarchy.of(loader).isJdk(internal);
+    if (isHidden) {
+      return !isInJdk && !Names.isGeneratedByJdk(internal);
+    }
+    // A custom loader can have its own version of one of the JDK's packages.
+    return !isInJdk || !ClassPool.isBuiltIn(loader);
+  }
+
   /** Returns the bytes to define, or throws a {@link LinkageError}. */
-  private static byte[] prepare(ClassLoader loader, String name, byte[] bytes, boolean isHidden) {
+  public static byte[] rewrite(ClassLoader loader, String name, byte[] bytes, boolean isHidden) {
     if (!isHidden && isExempt(loader, name)) {
       return bytes;
     }
     try {
-      return rewrite(loader, bytes, isHidden);
+      return ClassRewriter.rewrite(bytes, isHidden, LoaderHierarchy.of(loader), PATCHES);
     } catch (RuntimeException e) {
-      LinkageError error = new ClassFormatError("SciFS cannot rewrite " + name + ": " + e);
-      error.initCause(e);
-      throw error;
+      throw formatError("SciFS cannot rewrite " + name, e);
     }
   }
 
-  @Redirect("java/lang/ClassLoader.defineClass1")
-  public static Class<?> defineClass(
-      ClassLoader loader,
-      String name,
-      byte[] array,
-      int offset,
-      int length,
-      ProtectionDomain domain,
-      String source) {
-    byte[] original = (byte[]) ArrayCopies.localCopy(array, offset, length);
-    byte[] bytes = prepare(loader, name, original, false);
-    ClassPool pool = ClassPool.installed();
-    boolean isFromClassPath =
-        pool != null
-            && loader == ClassLoader.getSystemClassLoader()
-            && source != null
-            && (source.startsWith("file:") || source.startsWith("jar:"));
-    if (isFromClassPath) {
-      pool.add(name, Arrays.hashCode(original));
+  /** Returns the binary name of the class in a class file. */
+  public static String nameOf(byte[] bytes) {
+    try {
+      return new ClassReader(bytes).getClassName().replace('/', '.');
+    } catch (RuntimeException e) {
+      throw formatError("the class file is malformed", e);
     }
-    return defineClass1(loader, name, bytes, 0, bytes.length, domain, source);
   }
 
-  @Redirect("java/lang/ClassLoader.defineClass2")
-  public static Class<?> defineFromBuffer(
-      ClassLoader loader,
-      String name,
-      ByteBuffer buffer,
-      int offset,
-      int length,
-      ProtectionDomain domain,
-      String source) {
-    byte[] bytes = new byte[length];
-    buffer.get(offset, bytes);
-    return defineClass(loader, name, bytes, 0, length, domain, source);
+  private static LinkageError formatError(String message, RuntimeException cause) {
+    LinkageError error = new ClassFormatError(message + ": " + cause);
+    error.initCause(cause);
+    return error;
   }
-
-  @Redirect("java/lang/ClassLoader.defineClass0")
-  public static Class<?> defineThroughLookup(
-      ClassLoader loader,
-      Class<?> lookup,
-      String name,
-      byte[] array,
-      int offset,
-      int length,
-      ProtectionDomain domain,
-      boolean initialize,
-      int flags,
-      Object data) {
-    byte[] original = (byte[]) ArrayCopies.localCopy(array, offset, length);
-    byte[] bytes = prepare(loader, name, original, (flags & HIDDEN) != 0);
-    return defineClass0(
-        loader, lookup, name, bytes, 0, bytes.length, domain, initialize, flags, data);
-  }
-
-  @Bridge("java/lang/ClassLoader.defineClass1")
-  private static native Class<?> defineClass1(
-      ClassLoader loader,
-      String name,
-      byte[] bytes,
-      int offset,
-      int length,
-      ProtectionDomain domain,
-      String source);
-
-  @Bridge("java/lang/ClassLoader.defineClass0")
-  private static native Class<?> defineClass0(
-      ClassLoader loader,
-      Class<?> lookup,
-      String name,
-      byte[] bytes,
-      int offset,
-      int length,
-      ProtectionDomain domain,
-      boolean initialize,
-      int flags,
-      Object data);
 }

@@ -69,6 +69,11 @@ public final class Exports {
     byAddress = new HashMap<>();
   }
 
+  /** Returns a link to this JVM. */
+  public static Object createLink() {
+    return linker.createLink();
+  }
+
   /** Gives a bound object its link before it is promoted. */
   static void link(Object object, Shape shape) {
     if (U.getReference(object, shape.link.localOffset) == null) {

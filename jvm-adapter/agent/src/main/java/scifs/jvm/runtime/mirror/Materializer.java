@@ -17,6 +17,7 @@ import scifs.jvm.runtime.object.SharedObject;
 import scifs.jvm.runtime.object.States;
 import scifs.jvm.runtime.object.Strings;
 import scifs.jvm.runtime.symbol.Members;
+import scifs.jvm.runtime.symbol.Recipes;
 import scifs.jvm.runtime.symbol.Stubs;
 import scifs.jvm.runtime.symbol.Symbols;
 import scifs.jvm.runtime.type.Field;
@@ -104,6 +105,8 @@ public final class Materializer {
       return createArray(address, type.shape);
     } else if (kind == Kind.STATICS || kind == Kind.MEMORY) {
       return new SharedObject();
+    } else if (kind == Kind.RECIPE) {
+      return Recipes.follow((Object[]) load(address + Header.BYTES));
     }
     byte[] bytes = new byte[Header.lengthAt(address)];
     U.copyMemory(null, address + Header.BYTES, bytes, Jdk.ARRAY_BASE, bytes.length);
@@ -196,6 +199,8 @@ public final class Materializer {
     if (type.kind.isPlaceholder()) {
       if (mirror instanceof AccessibleObject member) {
         Members.loadAccessibility(member, address);
+      } else if (type.kind == Kind.RECIPE) {
+        Marks.setHash(mirror, hash);
       }
       Identities.list(mirror, null).address = address;
     } else if (mirror instanceof SharedObject object) {

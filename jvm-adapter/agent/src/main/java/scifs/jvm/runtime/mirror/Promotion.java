@@ -20,6 +20,7 @@ import scifs.jvm.runtime.object.SharedObject;
 import scifs.jvm.runtime.object.States;
 import scifs.jvm.runtime.object.Strings;
 import scifs.jvm.runtime.symbol.Members;
+import scifs.jvm.runtime.symbol.Recipes;
 import scifs.jvm.runtime.symbol.Stubs;
 import scifs.jvm.runtime.symbol.Symbols;
 import scifs.jvm.runtime.type.Allocator;
@@ -42,6 +43,10 @@ public final class Promotion implements LongSupplier {
     Object object;
     long address;
     long previousState;
+
+    /** What the heap gets in place of the object's state, or null. */
+    Object[] recipe;
+
     Item parent;
 
     /** The parent's field, or null for an element. */
@@ -100,7 +105,12 @@ public final class Promotion implements LongSupplier {
       long address = visit(root);
       for (Item item = first; item != null; item = item.next) {
         parent = item;
-        copyState(item.object, item.address);
+        if (item.recipe != null) {
+          field = null;
+          U.putLong(item.address + Header.BYTES, visit(item.recipe));
+        } else {
+          copyState(item.object, item.address);
+        }
       }
       for (Item item = first; item != null; item = item.next) {
         Mirrors.add(item.address, item.object);
@@ -138,6 +148,10 @@ public final class Promotion implements LongSupplier {
     if (symbol != null) {
       long address = Allocator.intern(Kind.SYMBOL, symbol.getBytes(StandardCharsets.UTF_8));
       return list(object, symbol, address);
+    }
+    Object[] recipe = Recipes.describe(object);
+    if (recipe != null) {
+      return visitRecipe(object, recipe);
     } else if (shape.isBound && shape.link == null) {
       return shareStub(object, shape);
     } else if (object instanceof SharedObject instance) {
@@ -202,6 +216,14 @@ public final class Promotion implements LongSupplier {
     Item item = enqueue(object, address);
     item.previousState = object.$scifs$address;
     object.$scifs$address = -address;
+    return address;
+  }
+
+  private long visitRecipe(Object object, Object[] recipe) {
+    long address = Allocator.recipe();
+    U.putInt(address + Header.HASH, System.identityHashCode(object));
+    enqueue(object, address).recipe = recipe;
+    Identities.list(object, null).address = -address;
     return address;
   }
 
@@ -291,6 +313,10 @@ public final class Promotion implements LongSupplier {
 
   /** Makes a pending object shared, or local again. */
   private static void settle(Item item, boolean isShared) {
+    if (item.recipe != null) {
+      Identities.find(item.object).address = isShared ? item.address : 0;
+      return;
+    }
     if (item.object instanceof SharedObject object) {
       if (isShared) {
         shareIdentity(object, item.address);

@@ -16,6 +16,9 @@ public final class Identities {
     /** Zero until the object is first stored in the shared heap; negated during a promotion. */
     public volatile long address;
 
+    /** Tells other JVMs how to create their equivalent of an object without a symbol, or null. */
+    public volatile Object recipe;
+
     private Entry(Object object, String symbol) {
       super(object);
       this.hash = System.identityHashCode(object);
@@ -42,6 +45,17 @@ public final class Identities {
       }
       index = (index + 1) & mask;
     }
+  }
+
+  /**
+   * Like {@link #find}, but avoids the lookups that it can, each of which gives an object a hash.
+   */
+  public static Entry findIfListed(Object object) {
+    boolean mayBeListed =
+        object instanceof SharedObject s
+            ? s.$scifs$address < States.OBSERVED
+            : !Marks.isBlank(Marks.ofArray(object));
+    return mayBeListed ? find(object) : null;
   }
 
   /** Returns the object's entry, which is created with this symbol if there is none. */

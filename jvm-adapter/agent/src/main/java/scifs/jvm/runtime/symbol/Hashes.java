@@ -1,9 +1,12 @@
 package scifs.jvm.runtime.symbol;
 
+import java.lang.reflect.Proxy;
+import java.util.Arrays;
 import scifs.jvm.patch.Intercept;
 import scifs.jvm.patch.Redirect;
 import scifs.jvm.runtime.object.Marks;
 import scifs.jvm.runtime.object.Strings;
+import scifs.jvm.runtime.type.Shape;
 
 /** Gives objects of which each JVM has its own the same hash, or shared maps would lose them. */
 public final class Hashes {
@@ -13,7 +16,7 @@ public final class Hashes {
   public static int hashOf(Class<?> type) {
     String name = type.getName();
     if (Marks.isActive()) {
-      return name.hashCode() & Integer.MAX_VALUE;
+      return stableName(type).hashCode() & Integer.MAX_VALUE;
     }
     // While the JVM starts, String.hashCode would initialize classes in the wrong order.
     int hash = 0;
@@ -21,6 +24,25 @@ public final class Hashes {
       hash = hash * 31 + name.charAt(i);
     }
     return hash & Integer.MAX_VALUE;
+  }
+
+  /** Each JVM numbers the classes that it generates, so their names differ. */
+  private static String stableName(Class<?> type) {
+    boolean isProxy = type.getSuperclass() == Proxy.class;
+    if (!isProxy && !type.isHidden()) {
+      return type.getName();
+    }
+    Shape shape = Shape.of(type);
+    if (shape.stableName == null) {
+      String name = type.getName();
+      if (isProxy) {
+        shape.stableName = Arrays.toString(type.getInterfaces());
+      } else {
+        int lambda = name.lastIndexOf("$$Lambda");
+        shape.stableName = name.substring(0, lambda >= 0 ? lambda : name.indexOf('/'));
+      }
+    }
+    return shape.stableName;
   }
 
   /** Makes {@code Set.of} and {@code Map.of} iterate in the same order in all JVMs. */

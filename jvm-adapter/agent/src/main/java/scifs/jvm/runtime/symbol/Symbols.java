@@ -16,10 +16,8 @@ import java.util.concurrent.ConcurrentHashMap;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.object.Identities;
 import scifs.jvm.runtime.object.Jdk;
-import scifs.jvm.runtime.object.Marks;
-import scifs.jvm.runtime.object.SharedObject;
-import scifs.jvm.runtime.object.States;
 import scifs.jvm.runtime.type.ClassKeys;
+import scifs.jvm.runtime.type.ClassPool;
 import scifs.jvm.runtime.type.DirectHandles;
 import scifs.jvm.runtime.type.Shape;
 
@@ -65,7 +63,7 @@ public final class Symbols {
    * Returns the symbol of an object, or null if it has none. It loads no class of the application.
    */
   public static String describe(Object object, Shape shape) {
-    Identities.Entry entry = mayBeListed(object) ? Identities.find(object) : null;
+    Identities.Entry entry = Identities.findIfListed(object);
     if (entry != null && entry.symbol != null) {
       return entry.symbol;
     }
@@ -79,26 +77,24 @@ public final class Symbols {
     return shape.isBound ? describeBound(object, shape.type) : null;
   }
 
-  /** Avoids lookups in the table, each of which would give the object a hash. */
-  private static boolean mayBeListed(Object object) {
-    if (object instanceof SharedObject s) {
-      return s.$scifs$address < States.OBSERVED;
-    }
-    return !Marks.isBlank(Marks.ofArray(object));
-  }
-
   private static String describeBound(Object object, Class<?> type) {
     if (object instanceof Class<?> described) {
       return "class " + ClassKeys.of(described);
     } else if (object instanceof Member member) {
       return "member " + Members.describe(member);
     } else if (object instanceof MethodHandle handle) {
-      String details = DirectHandles.describe(handle);
+      String details = Recipes.isRecorded(handle) ? null : DirectHandles.describe(handle);
       return details == null ? null : "handle " + details;
     } else if (object instanceof MethodType methodType) {
-      return "methodType " + methodType.toMethodDescriptorString();
-    } else if (object instanceof Lookup lookup && lookup.hasFullPrivilegeAccess()) {
-      return "lookup " + ClassKeys.of(lookup.lookupClass());
+      return "methodType " + DirectHandles.describe(methodType);
+    } else if (object instanceof Lookup lookup) {
+      return "lookup " + DirectHandles.describe(lookup);
+    } else if (object instanceof ClassLoader loader) {
+      return "loader " + ClassPool.installed().idOf(loader);
+    } else if (object instanceof Module module
+        && !module.isNamed()
+        && module.getClassLoader() != null) {
+      return "unnamedModule " + ClassPool.installed().idOf(module.getClassLoader());
     } else if (object instanceof Module module && module.getLayer() == ModuleLayer.boot()) {
       return "module " + module.getName();
     } else if (type == FileOutputStream.class || type == FileInputStream.class) {
@@ -143,14 +139,15 @@ public final class Symbols {
         case "Byte" -> Byte.valueOf(details);
         case "Character" -> Character.valueOf((char) Integer.parseInt(details));
         case "class" -> ClassKeys.resolve(details);
-        case "lookup" -> DirectHandles.lookupIn(ClassKeys.resolve(details));
+        case "lookup" -> DirectHandles.lookup(details);
         case "methodType" -> DirectHandles.methodType(details);
         case "currency" -> Currency.getInstance(details);
         case "service" -> Providers.resolveService(details);
         case "standard" -> openStandardStream(details);
         case "member" -> Members.resolve(details);
         case "handle" -> DirectHandles.resolve(details);
-        case "variable" -> VarHandles.resolve(details);
+        case "loader" -> ClassPool.installed().findLoader(details);
+        case "unnamedModule" -> ClassPool.installed().findLoader(details).getUnnamedModule();
         case "module" -> ModuleLayer.boot().findModule(details).orElseThrow();
         case "provider" -> Providers.resolveProvider(details);
         case "fileSystem" -> FileSystems.getDefault();

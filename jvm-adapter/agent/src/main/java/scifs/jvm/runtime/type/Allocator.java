@@ -36,6 +36,11 @@ public final class Allocator {
     return Heap.check(Native.allocate(HeapType.ofStatics(layout, className), 0));
   }
 
+  /** Allocates an object that has one reference after its header. */
+  public static long recipe() {
+    return Heap.check(Native.allocate(HeapType.ofRecipe(), 0));
+  }
+
   /** Allocates a string or a stub with these contents. */
   public static long bytes(Kind kind, byte[] bytes) {
     long address = Heap.check(Native.allocate(HeapType.ofBytes(kind), bytes.length));

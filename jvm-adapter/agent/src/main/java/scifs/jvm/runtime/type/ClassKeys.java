@@ -6,7 +6,6 @@ import java.util.List;
 import java.util.Map;
 import java.util.concurrent.ConcurrentHashMap;
 import scifs.jvm.runtime.heap.Heap;
-import scifs.jvm.runtime.object.Jdk;
 
 /**
  * Identifies classes across JVMs. The key of a class from the JDK or the class path is its name.
@@ -20,8 +19,11 @@ public final class ClassKeys {
   private static final char LAMBDA = '(';
   private static final char PROXY = '{';
 
-  /** The class has a loader of the application's, so no other JVM can find it. */
-  private static final char PRIVATE = '#';
+  private static final char HIDDEN = '/';
+  private static final char CUSTOM_LOADER = '#';
+
+  /** The JDK has generated the class for its own use, so no other JVM can find it. */
+  private static final char PRIVATE = '!';
 
   private static final Map<String, Class<?>> KNOWN = new ConcurrentHashMap<>();
 
@@ -58,42 +60,30 @@ public final class ClassKeys {
     if (type.isArray()) {
       return ARRAY + of(type.getComponentType());
     }
-    if (shape.lambdaFactory != null && isPortable(Lambdas.hostOf(shape.lambdaFactory))) {
+    if (shape.lambdaFactory != null) {
       return LAMBDA + Lambdas.describe(shape.lambdaFactory);
     }
+    ClassPool pool = ClassPool.installed();
     if (Proxy.isProxyClass(type)) {
-      StringBuilder key = new StringBuilder().append(PROXY);
-      for (Class<?> implemented : type.getInterfaces()) {
-        key.append(of(implemented)).append(' ');
-      }
-      return key.toString();
+      return PROXY + pool.idOf(type.getClassLoader()) + " " + ofAll(List.of(type.getInterfaces()));
     }
-    if (isFoundByName(type)) {
+    if (type.isHidden()) {
+      String id = pool.idOfHidden(type);
+      return id != null ? HIDDEN + id : PRIVATE + Words.join(type.getName(), Heap.jvmName());
+    }
+    if (ClassPool.isBuiltIn(type.getClassLoader())) {
       return type.getName();
     }
-    // Spaces separate keys. The hash tells apart the classes of one name from several loaders.
-    String jvm = Heap.jvmName().replace(' ', '_');
-    return PRIVATE + type.getName() + PRIVATE + jvm + PRIVATE + System.identityHashCode(shape);
+    return CUSTOM_LOADER + Words.join(pool.idOf(type.getClassLoader()), type.getName());
   }
 
-  private static boolean isFoundByName(Class<?> type) {
-    if (type.isHidden()) {
-      return false;
+  /** Returns the keys of several classes as {@link Words}. */
+  public static String ofAll(List<Class<?>> types) {
+    List<String> keys = new ArrayList<>();
+    for (Class<?> type : types) {
+      keys.add(of(type));
     }
-    ClassLoader loader = type.getClassLoader();
-    return loader == null
-        || loader == ClassLoader.getPlatformClassLoader()
-        || ClassPool.find(type) != null
-        || Jdk.contains(type.getModule());
-  }
-
-  private static boolean isPortable(Class<?> type) {
-    return of(type).indexOf(PRIVATE) < 0;
-  }
-
-  /** Returns whether a key is that of a class which only one JVM can load. */
-  public static boolean isPrivate(String key) {
-    return key.charAt(0) == PRIVATE;
+    return Words.join(keys);
   }
 
   /** Loads a class without initializing it. */
@@ -106,44 +96,52 @@ public final class ClassKeys {
   }
 
   private static Class<?> load(String key) {
-    ClassLoader loader = ClassLoader.getSystemClassLoader();
     String details = key.substring(1);
     try {
       return switch (key.charAt(0)) {
         case ARRAY -> resolve(details).arrayType();
         case LAMBDA -> Lambdas.link(details);
-        case PROXY ->
-            Proxy.newProxyInstance(loader, resolveAll(details), (p, m, a) -> null).getClass();
-        case PRIVATE -> throw refusePrivate(details);
-        default -> Class.forName(key, false, loader);
+        case PROXY -> generateProxy(details.split(" ", 2));
+        case HIDDEN -> ClassPool.installed().findHidden(details);
+        case CUSTOM_LOADER -> findInLoader(Words.split(details));
+        case PRIVATE -> throw refusePrivate(Words.split(details));
+        default -> Class.forName(key, false, ClassLoader.getSystemClassLoader());
       };
     } catch (ReflectiveOperationException e) {
-      String name = key.split(" ")[0].replace(String.valueOf(LAMBDA), "a lambda in ");
+      String name = key.charAt(0) == LAMBDA ? "a lambda in " + Words.split(details)[0] : key;
       Error error =
           new NoClassDefFoundError(
-              name + " is missing in " + Heap.jvmName() + "; use the same class path everywhere");
+              name + " is missing in " + Heap.jvmName() + "; add it to the class path of this job");
       error.initCause(e);
       throw error;
     }
   }
 
-  private static RuntimeException refusePrivate(String details) {
-    String[] parts = details.split(String.valueOf(PRIVATE));
-    String name = parts[0];
-    String jvm = parts[1].replace('_', ' ');
-    return new IllegalStateException(
-        name
-            + " cannot be used in "
-            + Heap.jvmName()
-            + ", because a custom class loader defined it in "
-            + jvm
-            + "; put the class on the class path");
+  private static Class<?> generateProxy(String[] loaderAndInterfaces) {
+    ClassLoader loader = ClassPool.installed().findLoader(loaderAndInterfaces[0]);
+    Class<?>[] interfaces = resolveAll(loaderAndInterfaces[1]);
+    return Proxy.newProxyInstance(loader, interfaces, (p, m, a) -> null).getClass();
   }
 
-  /** Resolves keys that are separated by spaces. */
+  private static Class<?> findInLoader(String[] loaderAndName) throws ClassNotFoundException {
+    ClassPool pool = ClassPool.installed();
+    return pool.findClass(pool.findLoader(loaderAndName[0]), loaderAndName[1]);
+  }
+
+  private static RuntimeException refusePrivate(String[] nameAndJvm) {
+    return new IllegalStateException(
+        nameAndJvm[0]
+            + " cannot be used in "
+            + Heap.jvmName()
+            + ", because the JDK generated it in "
+            + nameAndJvm[1]
+            + "; create its instance in the thread that uses it");
+  }
+
+  /** Resolves the result of {@link #ofAll}. */
   public static Class<?>[] resolveAll(String keys) {
     List<Class<?>> types = new ArrayList<>();
-    for (String key : keys.split(" ")) {
+    for (String key : Words.split(keys)) {
       if (!key.isEmpty()) {
         types.add(resolve(key));
       }

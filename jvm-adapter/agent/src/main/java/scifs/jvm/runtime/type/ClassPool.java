@@ -1,10 +1,11 @@
 package scifs.jvm.runtime.type;
 
-import java.util.Map;
-import java.util.concurrent.ConcurrentHashMap;
-
 /**
- * The job's record of its classes. The job installs it before any of the application's code runs.
+ * The job's record of its classes and class loaders. The job installs it before any of the
+ * application's code runs.
+ *
+ * <p>The methods that return an ID may run under the heap's lock. Those that find something may
+ * call another JVM.
  */
 public abstract class ClassPool {
   /** The state of one class that all JVMs share. */
@@ -22,11 +23,12 @@ public abstract class ClassPool {
     boolean claim();
 
     void complete(boolean isSuccessful);
+
+    /** Returns whether the initializer has completed in any JVM. */
+    boolean isInitialized();
   }
 
   private static ClassPool installed;
-
-  private final Map<String, Entry> loaded = new ConcurrentHashMap<>();
 
   protected ClassPool() {}
 
@@ -39,29 +41,34 @@ public abstract class ClassPool {
     return installed;
   }
 
-  /** Records a class from the class path that this JVM is about to define. */
-  public final void add(String name, int checksum) {
-    loaded.put(name, enter(name, checksum));
-  }
-
-  /** Returns the entry of a class, or null if it is not from the class path. */
-  public static Entry find(Class<?> type) {
-    if (type.getClassLoader() != ClassLoader.getSystemClassLoader()) {
-      return null;
+  /** Returns whether every JVM creates this loader as it starts. */
+  public static boolean isBuiltIn(ClassLoader loader) {
+    ClassLoader candidate = ClassLoader.getSystemClassLoader();
+    while (candidate != null && candidate != loader) {
+      candidate = candidate.getParent();
     }
-    return installed.loaded.get(type.getName());
+    return candidate == loader;
   }
 
-  /**
-   * Returns the entry of a class from the class path.
-   *
-   * @throws LinkageError if another JVM has loaded a class of this name with another checksum
-   */
-  protected abstract Entry enter(String name, int checksum);
+  /** Returns the entry of one of the application's classes. */
+  public abstract Entry entryOf(Class<?> type);
 
-  /** Returns whether the initializer of a class from the class path has completed in any JVM. */
-  public abstract boolean isInitialized(String name);
+  /** Returns the entry of a class that a loader has defined in this JVM, or null. */
+  public abstract Entry entryOf(ClassLoader loader, String name);
 
-  /** Returns a new entry for a class that only this JVM can load. */
-  public abstract Entry enterPrivate(String name);
+  /** Returns the rewritten class file of a class that a loader has defined in this JVM, or null. */
+  public abstract byte[] classFile(ClassLoader loader, String name);
+
+  /** Returns a word that identifies a loader, or null for the boot loader, in the whole job. */
+  public abstract String idOf(ClassLoader loader);
+
+  public abstract ClassLoader findLoader(String id);
+
+  /** Returns a class that a loader has defined in any JVM. */
+  public abstract Class<?> findClass(ClassLoader loader, String name) throws ClassNotFoundException;
+
+  /** Returns a word that identifies a hidden class, or null if the JDK has generated that. */
+  public abstract String idOfHidden(Class<?> type);
+
+  public abstract Class<?> findHidden(String id);
 }

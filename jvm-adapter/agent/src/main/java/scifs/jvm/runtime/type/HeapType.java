@@ -18,6 +18,8 @@ public final class HeapType {
     LARGE_ARRAY,
     /** The static fields of a class. */
     STATICS,
+    /** A reference to the call that creates an object again in another JVM. */
+    RECIPE,
     // The remaining kinds are immutable arrays of bytes.
     LATIN1,
     UTF16,
@@ -34,9 +36,9 @@ public final class HeapType {
       return this == ARRAY || this == LARGE_ARRAY;
     }
 
-    /** Returns whether the heap has only a text that stands for the object. */
+    /** Returns whether the heap has only a description that stands for the object. */
     public boolean isPlaceholder() {
-      return this == SYMBOL || this == STUB;
+      return this == RECIPE || this == SYMBOL || this == STUB;
     }
 
     boolean isBytes() {
@@ -54,6 +56,7 @@ public final class HeapType {
   private static final int REFERENCE_ELEMENTS = -1;
 
   private static final int[] BYTE_TYPE_IDS = new int[Kind.values().length];
+  private static int recipeTypeId;
   private static volatile HeapType[] byId = new HeapType[256];
 
   public final Kind kind;
@@ -92,6 +95,14 @@ public final class HeapType {
 
   static int ofStatics(Layout layout, String className) {
     return define(Kind.STATICS, layout, className);
+  }
+
+  static int ofRecipe() {
+    if (recipeTypeId == 0) {
+      int[] references = {Header.BYTES - HEAP_HEADER_BYTES};
+      recipeTypeId = define(Kind.RECIPE, 0, "", Header.BYTES + Long.BYTES, references, 0);
+    }
+    return recipeTypeId;
   }
 
   static int ofArray(Shape shape, int length) {

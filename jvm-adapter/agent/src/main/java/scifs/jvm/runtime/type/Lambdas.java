@@ -7,6 +7,7 @@ import java.lang.invoke.MethodHandleInfo;
 import java.lang.invoke.MethodHandles.Lookup;
 import java.lang.invoke.MethodType;
 import java.util.ArrayList;
+import java.util.Iterator;
 import java.util.List;
 import scifs.jvm.patch.Bridge;
 import scifs.jvm.patch.OnReturn;
@@ -26,50 +27,40 @@ public final class Lambdas {
     return Jdk.get(factory, factory.getClass().getSuperclass(), field);
   }
 
-  static Class<?> hostOf(Object factory) {
-    return (Class<?>) get(factory, "targetClass");
-  }
-
-  /** Returns words that are separated by spaces. Marker interfaces and bridges come last. */
+  /** Returns {@link Words}, of which the types of the bridge methods come last. */
   static String describe(Object factory) {
     Class<?> implementationClass = (Class<?>) get(factory, "implClass");
     MethodHandleInfo implementation = (MethodHandleInfo) get(factory, "implInfo");
     long serializableOffset = Jdk.offset(factory.getClass().getSuperclass(), "isSerializable");
-    StringBuilder words = new StringBuilder(hostOf(factory).getName());
-    words.append(' ').append(DirectHandles.describe(implementationClass, implementation));
-    words.append(' ').append(get(factory, "interfaceMethodName"));
+    List<String> words = new ArrayList<>();
+    words.add(ClassKeys.of((Class<?>) get(factory, "targetClass")));
+    words.add(DirectHandles.describe(implementationClass, implementation));
+    words.add((String) get(factory, "interfaceMethodName"));
     for (String type : List.of("factoryType", "interfaceMethodType", "dynamicMethodType")) {
-      words.append(' ').append(((MethodType) get(factory, type)).toMethodDescriptorString());
+      words.add(DirectHandles.describe((MethodType) get(factory, type)));
     }
-    words.append(' ').append(U.getBoolean(factory, serializableOffset));
-    for (Class<?> marker : (Class<?>[]) get(factory, "altInterfaces")) {
-      words.append(' ').append(marker.getName());
-    }
+    words.add(ClassKeys.ofAll(List.of((Class<?>[]) get(factory, "altInterfaces"))));
+    words.add(String.valueOf(U.getBoolean(factory, serializableOffset)));
     for (MethodType bridge : (MethodType[]) get(factory, "altMethods")) {
-      words.append(' ').append(bridge.toMethodDescriptorString());
+      words.add(DirectHandles.describe(bridge));
     }
-    return words.toString();
+    return Words.join(words);
   }
 
   /** Generates the class that {@link #describe} has described. */
   static Class<?> link(String description) throws ReflectiveOperationException {
-    String[] words = description.split(" ");
-    Lookup lookup = DirectHandles.lookupIn(ClassKeys.resolve(words[0]));
-    MethodHandle implementation = DirectHandles.find(lookup, words, 1);
-    int next = 1 + DirectHandles.WORDS;
-    String interfaceMethodName = words[next++];
-    MethodType factoryType = DirectHandles.methodType(words[next++]);
-    MethodType interfaceMethodType = DirectHandles.methodType(words[next++]);
-    MethodType dynamicMethodType = DirectHandles.methodType(words[next++]);
-    boolean isSerializable = Boolean.parseBoolean(words[next++]);
-    List<Class<?>> markers = new ArrayList<>();
+    Iterator<String> words = List.of(Words.split(description)).iterator();
+    Lookup lookup = DirectHandles.lookupIn(ClassKeys.resolve(words.next()));
+    MethodHandle implementation = DirectHandles.find(lookup, words.next());
+    String interfaceMethodName = words.next();
+    MethodType factoryType = DirectHandles.methodType(words.next());
+    MethodType interfaceMethodType = DirectHandles.methodType(words.next());
+    MethodType dynamicMethodType = DirectHandles.methodType(words.next());
+    Class<?>[] markers = ClassKeys.resolveAll(words.next());
+    boolean isSerializable = Boolean.parseBoolean(words.next());
     List<MethodType> bridges = new ArrayList<>();
-    for (int i = next; i < words.length; i++) {
-      if (words[i].startsWith("(")) {
-        bridges.add(DirectHandles.methodType(words[i]));
-      } else {
-        markers.add(ClassKeys.resolve(words[i]));
-      }
+    while (words.hasNext()) {
+      bridges.add(DirectHandles.methodType(words.next()));
     }
     Object factory =
         createFactory(
@@ -80,7 +71,7 @@ public final class Lambdas {
             implementation,
             dynamicMethodType,
             isSerializable,
-            markers.toArray(new Class<?>[0]),
+            markers,
             bridges.toArray(new MethodType[0]));
     return generate(factory);
   }

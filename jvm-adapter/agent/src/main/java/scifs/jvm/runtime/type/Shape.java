@@ -28,6 +28,12 @@ public final class Shape {
   /** For the class of a lambda: the JDK's object that generated it. */
   volatile Object lambdaFactory;
 
+  /** For a hidden class of the application: what the job needs to define it again. */
+  public volatile Object origin;
+
+  /** For a generated class: a name that is the same in all JVMs, once it has been needed. */
+  public String stableName;
+
   /** Set when the static fields are first used. */
   public volatile StaticFields statics;
 

@@ -1,0 +1,29 @@
+package scifs.jvm.job;
+
+import java.security.CodeSource;
+import java.security.ProtectionDomain;
+import java.util.Arrays;
+import scifs.jvm.runtime.barrier.ArrayCopies;
+import scifs.jvm.runtime.mirror.Promotion;
+
+/**
+ * What another JVM needs to define the same class. It never changes, so it can be promoted while
+ * threads use it.
+ *
+ * @param bytes the rewritten class file
+ * @param checksum that of the original class file
+ */
+record Definition(String name, byte[] bytes, int checksum, CodeSource source, ClassRecord record) {
+  static Definition of(String name, byte[] original, byte[] rewritten, ProtectionDomain domain) {
+    // The record does change, so it must be shared before a second thread can reach it.
+    ClassRecord record = new ClassRecord(name);
+    Promotion.share(record);
+    CodeSource source = domain == null ? null : domain.getCodeSource();
+    return new Definition(name, rewritten, Arrays.hashCode(original), source, record);
+  }
+
+  /** Returns the class file in an array that the JVM and the rewriter can read. */
+  byte[] localBytes() {
+    return (byte[]) ArrayCopies.localCopy(bytes, 0, bytes.length);
+  }
+}

@@ -1,0 +1,213 @@
+package scifs.jvm.job;
+
+import java.security.CodeSource;
+import java.security.ProtectionDomain;
+import java.util.Arrays;
+import java.util.IdentityHashMap;
+import java.util.Map;
+import java.util.concurrent.ConcurrentHashMap;
+import jdk.internal.access.SharedSecrets;
+import scifs.jvm.patch.Bridge;
+import scifs.jvm.runtime.barrier.ArrayCopies;
+import scifs.jvm.runtime.jdk.Loading;
+import scifs.jvm.runtime.object.Jdk;
+import scifs.jvm.runtime.type.ClassPool;
+
+/**
+ * The classes of one loader in this JVM. A namespace is never shared.
+ *
+ * <p>Each class is first rewritten and defined in the JVM that owns its loader, which so decides
+ * what a name means. The other JVMs define a copy when they need one.
+ */
+final class Namespace {
+  /** The package is null in a named module, whose descriptor defines it. */
+  private record Copy(Definition definition, Package definedPackage) {}
+
+  private final ClassLoader loader;
+  private final Node owner;
+  private final Map<String, Definition> definitions = new ConcurrentHashMap<>();
+  private final Map<CodeSource, ProtectionDomain> domains = new IdentityHashMap<>();
+
+  private Namespace(ClassLoader loader, Node owner) {
+    this.loader = loader;
+    this.owner = owner;
+  }
+
+  static Namespace of(ClassLoader loader) {
+    Namespace known = (Namespace) valuesOf(loader).get(Namespace.class);
+    if (known != null) {
+      return known;
+    }
+    return attach(loader, ClassPool.isBuiltIn(loader) ? Job.first() : Job.here());
+  }
+
+  static Namespace attach(ClassLoader loader, Node owner) {
+    Map<Object, Object> values = valuesOf(loader);
+    values.putIfAbsent(Namespace.class, new Namespace(loader, owner));
+    return (Namespace) values.get(Namespace.class);
+  }
+
+  /** Returns the JDK's map for data that lives as long as a loader. */
+  @SuppressWarnings("unchecked")
+  private static Map<Object, Object> valuesOf(ClassLoader loader) {
+    return (Map<Object, Object>)
+        SharedSecrets.getJavaLangAccess().createOrGetClassLoaderValueMap(loader);
+  }
+
+  Node owner() {
+    return owner;
+  }
+
+  /** Returns null unless this JVM has defined the class. */
+  Definition definition(String name) {
+    return definitions.get(name);
+  }
+
+  /** Defines a new class in the job. The expected name may be null. */
+  Class<?> define(String expected, byte[] original, ProtectionDomain domain, String location) {
+    if (!owner.isHere()) {
+      return defineInOwner(expected, original, domain == null ? null : domain.getCodeSource());
+    }
+    byte[] bytes = Loading.rewrite(loader, expected, original, false);
+    String name = Loading.nameOf(bytes);
+    Definition definition = Definition.of(name, original, bytes, domain);
+    // Another thread can initialize the class before the JVM has returned it to this one.
+    definitions.putIfAbsent(name, definition);
+    boolean isDefined = false;
+    try {
+      Class<?> type = defineClass(loader, expected, bytes, 0, bytes.length, domain, location);
+      isDefined = true;
+      definitions.put(name, definition);
+      return type;
+    } finally {
+      if (!isDefined && findLoadedClass(loader, name) == null) {
+        definitions.remove(name);
+      }
+    }
+  }
+
+  private Class<?> defineInOwner(String expected, byte[] original, CodeSource source) {
+    ClassLoader target = loader;
+    boolean isNew = definition(Loading.nameOf(original)) == null;
+    return accept(owner.call(() -> of(target).defineForOther(expected, original, source, isNew)));
+  }
+
+  private Object defineForOther(String expected, byte[] shared, CodeSource source, boolean isNew) {
+    byte[] original = (byte[]) ArrayCopies.localCopy(shared, 0, shared.length);
+    try {
+      return offer(define(expected, original, domainOf(source), locationOf(source)));
+    } catch (LinkageError e) {
+      // A loader's locks exclude only the threads of one JVM, so two JVMs can both find a class
+      // missing and define it.
+      String name = Loading.nameOf(original);
+      Definition existing = definition(name);
+      if (isNew && existing != null && existing.checksum() == Arrays.hashCode(original)) {
+        return offer(findLoadedClass(loader, name));
+      }
+      throw e;
+    }
+  }
+
+  /** Loads a class through the owner, and returns null if that does not find it. */
+  Class<?> load(String name) {
+    Class<?> loaded = findLoadedClass(loader, name);
+    if (loaded != null) {
+      return loaded;
+    }
+    ClassLoader target = loader;
+    return accept(owner.call(() -> of(target).loadForOther(name)));
+  }
+
+  private Object loadForOther(String name) {
+    try {
+      // Unlike loadClass, this makes the JVM remember the answer, so all JVMs get the same one.
+      return offer(Class.forName(name, false, loader));
+    } catch (ClassNotFoundException e) {
+      return null;
+    }
+  }
+
+  /** Returns a class that the owner has loaded already, or null. */
+  Class<?> findLoaded(String name) {
+    Class<?> loaded = findLoadedClass(loader, name);
+    if (loaded != null || owner.isHere()) {
+      return loaded;
+    }
+    ClassLoader target = loader;
+    return accept(owner.call(() -> of(target).offer(findLoadedClass(target, name))));
+  }
+
+  Class<?> findDefined(String name) throws ClassNotFoundException {
+    Class<?> type = findLoaded(name);
+    if (type == null) {
+      throw new ClassNotFoundException(name);
+    }
+    return type;
+  }
+
+  /**
+   * Returns a copy of one of this loader's classes, which saves a second call, or else the class.
+   */
+  private Object offer(Class<?> type) {
+    boolean isOwn = type != null && type.getClassLoader() == loader;
+    Definition definition = isOwn ? definition(type.getName()) : null;
+    if (definition == null) {
+      return type;
+    }
+    return new Copy(definition, type.getModule().isNamed() ? null : type.getPackage());
+  }
+
+  private Class<?> accept(Object offered) {
+    if (!(offered instanceof Copy copy)) {
+      return (Class<?>) offered;
+    }
+    Definition definition = copy.definition();
+    String name = definition.name();
+    definitions.putIfAbsent(name, definition);
+    if (copy.definedPackage() != null) {
+      packages().putIfAbsent(copy.definedPackage().getName(), copy.definedPackage());
+    }
+    byte[] bytes = definition.localBytes();
+    CodeSource source = definition.source();
+    try {
+      return defineClass(
+          loader, name, bytes, 0, bytes.length, domainOf(source), locationOf(source));
+    } catch (LinkageError e) {
+      // Another thread may have been faster.
+      Class<?> loaded = findLoadedClass(loader, name);
+      if (loaded == null) {
+        throw e;
+      }
+      return loaded;
+    }
+  }
+
+  @SuppressWarnings("unchecked")
+  private Map<String, Object> packages() {
+    return (Map<String, Object>) Jdk.get(loader, ClassLoader.class, "packages");
+  }
+
+  private synchronized ProtectionDomain domainOf(CodeSource source) {
+    if (source != null && !domains.containsKey(source)) {
+      domains.put(source, new ProtectionDomain(source, null, loader, null));
+    }
+    return domains.get(source);
+  }
+
+  private static String locationOf(CodeSource source) {
+    return source == null || source.getLocation() == null ? null : source.getLocation().toString();
+  }
+
+  @Bridge("java/lang/ClassLoader.findLoadedClass0")
+  private static native Class<?> findLoadedClass(ClassLoader loader, String name);
+
+  @Bridge("java/lang/ClassLoader.defineClass1")
+  static native Class<?> defineClass(
+      ClassLoader loader,
+      String name,
+      byte[] bytes,
+      int offset,
+      int length,
+      ProtectionDomain domain,
+      String location);
+}

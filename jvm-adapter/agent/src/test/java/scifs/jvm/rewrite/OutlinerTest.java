@@ -1,0 +1,88 @@
+package scifs.jvm.rewrite;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.extension.ExtendWith;
+
+/** A method that the barriers make too large is split, and computes what it did before. */
+@ExtendWith(FakeRuntime.class)
+class OutlinerTest {
+  private static Sandbox compileLarge(String source) {
+    Program program = Program.compile(source);
+    String part = Names.PREFIX + "part";
+    assertTrue(program.calls("Main", "run").stream().anyMatch(name -> name.startsWith(part)));
+    return new Sandbox(program);
+  }
+
+  @Test
+  void movedStoresStillHaveTheirBarriers() throws Throwable {
+    String body = "a[0] += a[1];".repeat(7000);
+    Sandbox sandbox =
+        compileLarge(
+            "class Main { static int run(int[] a) { a[1] = 3; %s return a[0]; } }".formatted(body));
+    int[] shared = new int[0];
+    FakeRuntime.shareArray(shared, 2);
+    assertEquals(21000, sandbox.call("run", shared));
+  }
+
+  @Test
+  void assignmentsAndBranchesKeepTheirOrder() throws Throwable {
+    String body =
+        "x += a[0] * a[1]; y = y * 3 + x - a[1]; if (y > a[0]) { a[0] = a[1] + i++; }".repeat(1200);
+    Sandbox sandbox =
+        compileLarge(
+            "class Main { static long run(long[] a) { int i = 0; long x = 0, y = 0; %s return y; } }"
+                .formatted(body));
+    long[] a = {1, 2};
+    long x = 0;
+    long y = 0;
+    int i = 0;
+    for (int round = 0; round < 1200; round++) {
+      x += a[0] * a[1];
+      y = y * 3 + x - a[1];
+      if (y > a[0]) {
+        a[0] = a[1] + i++;
+      }
+    }
+    assertEquals(y, sandbox.call("run", new long[] {1, 2}));
+  }
+
+  @Test
+  void aHandlerSeesTheAssignmentsBeforeTheException() throws Throwable {
+    String body = "sum += a[0] + a[0] + a[0];".repeat(2000);
+    Sandbox sandbox =
+        compileLarge(
+            """
+            class Main {
+              static int run(int[] a) {
+                int sum = 0;
+                try { %s sum += a[1]; %s } catch (RuntimeException e) { return sum; }
+                return -1;
+              }
+            }
+            """
+                .formatted(body, body));
+    assertEquals(6000, sandbox.call("run", new int[] {1}));
+  }
+
+  @Test
+  void anObjectIsConstructedWhereItIsCreated() throws Throwable {
+    String body = "s.append(new String(a[0] > 0 ? t[a[0]] : t[a[1] + a[1] + a[1]]));".repeat(1400);
+    Sandbox sandbox =
+        compileLarge(
+            """
+            class Main {
+              static String run(int[] a) {
+                String[] t = {"no", "yes"};
+                StringBuilder s = new StringBuilder();
+                %s
+                return s.toString();
+              }
+            }
+            """
+                .formatted(body));
+    assertEquals("yes".repeat(1400), sandbox.call("run", new int[] {1, 0}));
+  }
+}

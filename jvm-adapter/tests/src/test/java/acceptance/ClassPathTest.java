@@ -1,0 +1,80 @@
+package acceptance;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+
+import java.io.IOException;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.util.spi.ToolProvider;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.io.TempDir;
+
+/** Only rank 0 needs the application's files. The other rank gets paths that do not exist. */
+class ClassPathTest {
+  private static final String MAIN =
+      """
+      package app;
+
+      public class Main {
+        public static class Service implements Runnable {
+          public void run() { System.out.println("served"); }
+        }
+
+        public static void main(String[] args) throws Exception {
+          long home = ProcessHandle.current().pid();
+          Thread thread = new Thread(() -> {
+            try (java.io.InputStream in = Main.class.getResourceAsStream("greeting.txt")) {
+              System.out.println(ProcessHandle.current().pid() != home);
+              System.out.println(new String(in.readAllBytes()));
+              java.util.ServiceLoader.load(Runnable.class).forEach(Runnable::run);
+              System.out.println(String.class.getDeclaredField("value").trySetAccessible());
+            } catch (Exception e) {
+              throw new IllegalStateException(e);
+            }
+          });
+          thread.start();
+          thread.join();
+        }
+      }
+      """;
+
+  private static final String OUTPUT = "true\nhello\nserved\ntrue\n";
+
+  @TempDir Path directory;
+
+  private Path write(String name, String contents) throws IOException {
+    Path file = directory.resolve(name);
+    Files.createDirectories(file.getParent());
+    return Files.writeString(file, contents);
+  }
+
+  private static void runTool(String name, Object... arguments) {
+    String[] words = new String[arguments.length];
+    for (int i = 0; i < words.length; i++) {
+      words[i] = arguments[i].toString();
+    }
+    assertEquals(0, ToolProvider.findFirst(name).orElseThrow().run(System.out, System.err, words));
+  }
+
+  private void assertRuns(Object[] first, Object[] second) throws Exception {
+    try (DevCluster cluster = new DevCluster(directory.resolve("cluster"), 2, "256M")) {
+      Job rank0 = cluster.launchRank(Jdk.oldest(), 0, 2, first);
+      Job rank1 = cluster.launchRank(Jdk.oldest(), 1, 2, second);
+      Job.Result result = rank0.await();
+      rank1.await();
+      assertEquals(OUTPUT, result.assertExit(0).out(), result::toString);
+    }
+  }
+
+  @Test
+  void aJarIsReadOnlyByRankZero() throws Exception {
+    Path classes = directory.resolve("classes");
+    runTool("javac", "--release", "17", "-d", classes, write("Main.java", MAIN));
+    write("classes/app/greeting.txt", "hello");
+    write("extra/META-INF/services/java.lang.Runnable", "app.Main$Service");
+    Path manifest = write("manifest", "Class-Path: extra/\nAdd-Opens: java.base/java.lang\n");
+    Path jar = directory.resolve("app.jar");
+    runTool("jar", "-c", "-f", jar, "-e", "app.Main", "-m", manifest, "-C", classes, ".");
+    assertRuns(new Object[] {"-jar", jar}, new Object[] {"-jar", directory.resolve("absent.jar")});
+  }
+}
