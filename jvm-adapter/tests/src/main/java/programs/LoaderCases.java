@@ -152,6 +152,21 @@ public final class LoaderCases {
     print(data, compute(() -> type) == type);
   }
 
+  public static void aClassValueIsComputedOnce() {
+    ClassValue<List<String>> notes =
+        new ClassValue<>() {
+          @Override
+          protected List<String> computeValue(Class<?> type) {
+            return new ArrayList<>();
+          }
+        };
+    notes.get(String.class).add("first");
+    remotely(() -> notes.get(String.class).add("second"));
+    print(notes.get(String.class));
+    remotely(() -> notes.remove(String.class));
+    print(notes.get(String.class));
+  }
+
   public static void theContextLoaderFollowsAThread() throws Exception {
     MemoryLoader loader = new MemoryLoader();
     Thread main = Thread.currentThread();

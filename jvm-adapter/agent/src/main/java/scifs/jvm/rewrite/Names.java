@@ -22,6 +22,7 @@ public final class Names {
   public static final String THREAD_STATE = PREFIX + "state";
   public static final String THREAD_CONTEXT = PREFIX + "context";
   public static final String CALL_SITE_STATE = PREFIX + "site";
+  public static final String CLASS_VALUES = PREFIX + "values";
   public static final String RECIPE = PREFIX + "recipe";
   public static final String CLASS_SHAPE = PREFIX + "shape";
 

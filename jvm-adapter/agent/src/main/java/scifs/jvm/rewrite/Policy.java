@@ -160,6 +160,7 @@ final class Policy {
   /** Returns the name of a copied field that the adapter adds to a class, or null. */
   static String injectedField(String owner) {
     return switch (owner) {
+      case "java/lang/ClassValue" -> Names.CLASS_VALUES;
       case "java/lang/Thread" -> Names.THREAD_STATE;
       case "java/lang/invoke/CallSite" -> Names.CALL_SITE_STATE;
       case "java/nio/Buffer", "jdk/internal/foreign/NativeMemorySegmentImpl" -> Names.REGION;

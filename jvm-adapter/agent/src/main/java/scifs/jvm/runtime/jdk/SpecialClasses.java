@@ -10,8 +10,8 @@ import scifs.jvm.runtime.object.Jdk;
 import scifs.jvm.runtime.type.Customization;
 
 /**
- * Shares exceptions and reference objects. Queues, cleaners and class values work separately in
- * each JVM.
+ * Shares exceptions and reference objects. Queues, cleaners and the JDK's class values work
+ * separately in each JVM.
  */
 public final class SpecialClasses {
   private SpecialClasses() {}
