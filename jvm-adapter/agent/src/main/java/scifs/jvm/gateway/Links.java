@@ -1,7 +1,6 @@
 package scifs.jvm.gateway;
 
 import java.nio.channels.spi.AbstractSelectionKey;
-
 import scifs.jvm.job.Job;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.mirror.Exports;

@@ -1,14 +1,13 @@
 package scifs.jvm.gateway;
 
-import scifs.jvm.runtime.heap.Heap;
-import java.util.Iterator;
-
 import java.net.Inet6Address;
 import java.net.InetAddress;
 import java.net.UnknownHostException;
+import java.util.Iterator;
 import scifs.jvm.job.Node;
 import scifs.jvm.patch.FilterArgument;
 import scifs.jvm.patch.Forward;
+import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.object.Addresses;
 import scifs.jvm.runtime.object.Jdk;
 

@@ -1,7 +1,6 @@
 package scifs.jvm.gateway;
 
 import scifs.jvm.job.Streams;
-
 import scifs.jvm.patch.Forward;
 import scifs.jvm.patch.OnEntry;
 import scifs.jvm.patch.OnReturn;

@@ -1,10 +1,9 @@
 package scifs.jvm.gateway;
 
-import scifs.jvm.job.Streams;
-
 import java.nio.ByteBuffer;
 import java.util.ArrayList;
 import java.util.List;
+import scifs.jvm.job.Streams;
 import scifs.jvm.runtime.monitor.SharedMonitors;
 import scifs.jvm.runtime.object.Addresses;
 

@@ -23,7 +23,8 @@ final class Console {
   private String errorFailure;
 
   /** Throws if the previous write to the stream has failed. This one is still attempted. */
-  synchronized void append(boolean toError, byte[] bytes, int offset, int length) throws IOException {
+  synchronized void append(boolean toError, byte[] bytes, int offset, int length)
+      throws IOException {
     String failure = toError ? errorFailure : outputFailure;
     boolean isInterrupted = false;
     while (length > 0) {

@@ -1,7 +1,5 @@
 package scifs.jvm.runtime.mirror;
 
-import scifs.jvm.runtime.type.Field;
-
 import static scifs.jvm.runtime.heap.Heap.U;
 
 import java.util.HashMap;
@@ -14,6 +12,7 @@ import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.heap.Longs;
 import scifs.jvm.runtime.object.SharedObject;
 import scifs.jvm.runtime.object.WeakHandle;
+import scifs.jvm.runtime.type.Field;
 import scifs.jvm.runtime.type.Shape;
 
 /**

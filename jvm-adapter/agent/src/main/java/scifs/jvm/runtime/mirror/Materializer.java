@@ -144,7 +144,9 @@ public final class Materializer {
     }
     if (Exports.isOwn(mirror)) {
       throw Stubs.refusal(
-          "a " + shape.type.getName() + " was collected, because only a cancelled key referred to it");
+          "a "
+              + shape.type.getName()
+              + " was collected, because only a cancelled key referred to it");
     }
     if (shape.customization != null) {
       shape.customization.afterMaterialization(mirror);
