@@ -10,7 +10,7 @@ import scifs.jvm.runtime.mirror.Promotion;
  * What another JVM needs to define the same class. It never changes, so it can be promoted while
  * threads use it.
  *
- * @param bytes the rewritten class file
+ * @param bytes the rewritten class file, or null if the job has no other JVM
  * @param checksum that of the original class file
  */
 record Definition(String name, byte[] bytes, int checksum, CodeSource source, ClassRecord record) {
@@ -19,7 +19,8 @@ record Definition(String name, byte[] bytes, int checksum, CodeSource source, Cl
     ClassRecord record = new ClassRecord(name);
     Promotion.share(record);
     CodeSource source = domain == null ? null : domain.getCodeSource();
-    return new Definition(name, rewritten, Arrays.hashCode(original), source, record);
+    byte[] kept = Job.size() > 1 ? rewritten : null;
+    return new Definition(name, kept, Arrays.hashCode(original), source, record);
   }
 
   /** Returns the class file in an array that the JVM and the rewriter can read. */

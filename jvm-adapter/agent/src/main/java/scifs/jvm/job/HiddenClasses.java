@@ -25,12 +25,11 @@ final class HiddenClasses {
     byte[] bytes = Loading.rewrite(host.getClassLoader(), name, original, true);
     // The data is like the value of a static field. It could be in use when another JVM asks.
     Promotion.share(data);
-    return define(new Origin(host, Definition.of(name, original, bytes, null), flags, data));
+    return define(new Origin(host, Definition.of(name, original, bytes, null), flags, data), bytes);
   }
 
-  private static Class<?> define(Origin origin) {
+  private static Class<?> define(Origin origin, byte[] bytes) {
     Class<?> host = origin.host();
-    byte[] bytes = origin.definition().localBytes();
     Class<?> type =
         defineClass(
             host.getClassLoader(),
@@ -65,7 +64,7 @@ final class HiddenClasses {
       return known;
     }
     Origin origin = Registry.ownerOf(id).call(() -> originOf(Known.CLASSES.find(id)));
-    return Known.CLASSES.add(id, define(origin));
+    return Known.CLASSES.add(id, define(origin, origin.definition().localBytes()));
   }
 
   @Bridge("java/lang/ClassLoader.defineClass0")

@@ -9,7 +9,12 @@ final class SharedClassPool extends ClassPool {
     if (type.isHidden()) {
       return HiddenClasses.recordOf(type);
     }
-    return entryOf(type.getClassLoader(), type.getName());
+    String name = type.getName();
+    if (type.getClassLoader() == null) {
+      // Each JVM reads what has been appended to the boot class path for itself.
+      return (Entry) Job.current().singleton("class " + name, new ClassRecord(name));
+    }
+    return entryOf(type.getClassLoader(), name);
   }
 
   @Override
@@ -21,7 +26,7 @@ final class SharedClassPool extends ClassPool {
   @Override
   public byte[] classFile(ClassLoader loader, String name) {
     Definition definition = Namespace.of(loader).definition(name);
-    return definition == null ? null : definition.localBytes();
+    return definition == null || Job.size() == 1 ? null : definition.localBytes();
   }
 
   @Override

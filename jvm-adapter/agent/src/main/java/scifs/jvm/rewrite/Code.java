@@ -13,6 +13,11 @@ public final class Code extends MethodNode {
     "Void", "Boolean", "Char", "Byte", "Short", "Int", "Float", "Long", "Double"
   };
 
+  /** The names of the box classes, by the sort of their primitive type. */
+  private static final String[] BOXES = {
+    null, "Boolean", "Character", "Byte", "Short", "Integer", "Float", "Long", "Double"
+  };
+
   /** The types of the receiver, if there is one, and of the arguments. */
   public final Type[] parameters;
 
@@ -88,6 +93,29 @@ public final class Code extends MethodNode {
     if (type.getSort() >= Type.ARRAY && !type.getInternalName().equals(Names.OBJECT)) {
       visitTypeInsn(CHECKCAST, type.getInternalName());
     }
+  }
+
+  /** Turns a value of any type into an object. */
+  void box(Type type) {
+    if (type.getSort() < Type.ARRAY) {
+      String descriptor = "(" + type.getDescriptor() + ")L" + boxOf(type) + ";";
+      visitMethodInsn(INVOKESTATIC, boxOf(type), "valueOf", descriptor, false);
+    }
+  }
+
+  /** Reverses {@link #box}. */
+  void unbox(Type type) {
+    if (type.getSort() >= Type.ARRAY) {
+      cast(type);
+    } else {
+      visitTypeInsn(CHECKCAST, boxOf(type));
+      String getter = type.getClassName() + "Value";
+      visitMethodInsn(INVOKEVIRTUAL, boxOf(type), getter, "()" + type.getDescriptor(), false);
+    }
+  }
+
+  private static String boxOf(Type type) {
+    return "java/lang/" + BOXES[type.getSort()];
   }
 
   /** Calls a static method of one of the runtime's classes in {@link Names}. */

@@ -7,13 +7,10 @@ import static org.objectweb.asm.Opcodes.ACC_STATIC;
 import static org.objectweb.asm.Opcodes.ACONST_NULL;
 import static org.objectweb.asm.Opcodes.ALOAD;
 import static org.objectweb.asm.Opcodes.ANEWARRAY;
-import static org.objectweb.asm.Opcodes.CHECKCAST;
 import static org.objectweb.asm.Opcodes.DUP;
 import static org.objectweb.asm.Opcodes.GETFIELD;
 import static org.objectweb.asm.Opcodes.IFNULL;
 import static org.objectweb.asm.Opcodes.INVOKEINTERFACE;
-import static org.objectweb.asm.Opcodes.INVOKESTATIC;
-import static org.objectweb.asm.Opcodes.INVOKEVIRTUAL;
 import static org.objectweb.asm.Opcodes.IRETURN;
 import static org.objectweb.asm.Opcodes.NOP;
 import static org.objectweb.asm.Opcodes.POP;
@@ -32,11 +29,6 @@ final class Forwarding {
   private static final String LINKS = Names.GATEWAY + "Links";
   private static final String NATIVE_CODE = Names.GATEWAY + "NativeCode";
   private static final String OBJECT = "Ljava/lang/Object;";
-
-  /** The names of the box classes, by the sort of their primitive type. */
-  private static final String[] BOXES = {
-    null, "Boolean", "Character", "Byte", "Short", "Integer", "Float", "Long", "Double"
-  };
 
   private Forwarding() {}
 
@@ -99,29 +91,16 @@ final class Forwarding {
       code.visitInsn(DUP);
       code.visitLdcInsn(i);
       code.load(type, Code.slot(parameters, i));
-      if (type.getSort() < Type.ARRAY) {
-        String box = boxOf(type);
-        String descriptor = "(" + type.getDescriptor() + ")L" + box + ";";
-        code.visitMethodInsn(INVOKESTATIC, box, "valueOf", descriptor, false);
-      }
+      code.box(type);
       code.visitInsn(AASTORE);
     }
   }
 
   private static void returnUnboxed(Code code, Type type) {
-    if (type.getSort() >= Type.ARRAY) {
-      code.cast(type);
-    } else if (type.getSort() != Type.VOID) {
-      String box = boxOf(type);
-      code.visitTypeInsn(CHECKCAST, box);
-      String getter = type.getClassName() + "Value";
-      code.visitMethodInsn(INVOKEVIRTUAL, box, getter, "()" + type.getDescriptor(), false);
+    if (type.getSort() != Type.VOID) {
+      code.unbox(type);
     }
     code.visitInsn(type.getOpcode(IRETURN));
-  }
-
-  private static String boxOf(Type type) {
-    return "java/lang/" + BOXES[type.getSort()];
   }
 
   /** Generates the method through which other classes access a field of a bound object. */

@@ -17,7 +17,8 @@ import org.objectweb.asm.tree.VarInsnNode;
 /**
  * Shrinks a method that the barriers have made larger than the JVM allows. It moves runs of
  * instructions without jumps into static methods. Such a method receives the operands and variables
- * that its run reads, and returns the one value that the run leaves on the stack or in a variable.
+ * that its run reads. It returns the values that the run leaves on the stack and in variables, in
+ * an array if there are several.
  */
 final class Outliner {
   private static final int RUN_STEPS_MAX = 600;
@@ -27,10 +28,10 @@ final class Outliner {
 
   private static final int CALL_BYTES = 3;
 
-  /** What loading or storing a variable takes, apart from the first four and those after 255. */
-  private static final int VARIABLE_BYTES = 2;
+  /** What it takes to get one of several results out of their array. */
+  private static final int UNPACKING_BYTES = 11;
 
-  private static final int NO_VARIABLE = -1;
+  private static final Type RESULTS = Type.getType(Object[].class);
 
   /** A sequence of steps, which grows while the outliner looks for its best end. */
   private static final class Run {
@@ -39,8 +40,7 @@ final class Outliner {
     /** The variables that the run reads before it writes them. */
     final Map<Integer, Type> reads = new LinkedHashMap<>();
 
-    int written = NO_VARIABLE;
-    Type writtenType;
+    final Map<Integer, Type> writes = new LinkedHashMap<>();
 
     /** The number of stack slots that the run leaves untouched. */
     int floor = Integer.MAX_VALUE;
@@ -52,15 +52,11 @@ final class Outliner {
       if (!step.isMovable || step.startsBlock && !steps.isEmpty()) {
         return false;
       }
-      if (step.read != null && step.variable != written) {
+      if (step.read != null && !writes.containsKey(step.variable)) {
         reads.putIfAbsent(step.variable, step.read);
       }
       if (step.written != null) {
-        if (written != NO_VARIABLE && written != step.variable) {
-          return false;
-        }
-        written = step.variable;
-        writtenType = step.written;
+        write(step.variable, step.written);
       }
       steps.add(step);
       floor = Math.min(floor, step.floor);
@@ -68,21 +64,31 @@ final class Outliner {
       return true;
     }
 
+    /** A long or a double takes two slots, and a store into either of them destroys it. */
+    private void write(int variable, Type type) {
+      Type before = writes.get(variable - 1);
+      if (before != null && before.getSize() == 2) {
+        writes.remove(variable - 1);
+      }
+      if (type.getSize() == 2) {
+        writes.remove(variable + 1);
+      }
+      writes.put(variable, type);
+    }
+
     /** Returns the types of the operands, or null if a descriptor cannot name them. */
     List<Type> operands() {
       return Step.typesAbove(steps.get(0).stackBefore, floor);
     }
 
-    /** Returns null if the run has more than one result. */
+    /** Returns null if the run leaves more on the stack than a method can return. */
     Type result() {
       List<Type> left = Step.typesAbove(steps.get(steps.size() - 1).stackAfter, floor);
-      if (left == null) {
+      if (left == null || !left.isEmpty() && left.size() + writes.size() > 1) {
         return null;
       }
-      if (written != NO_VARIABLE) {
-        left.add(writtenType);
-      }
-      return left.isEmpty() ? Type.VOID_TYPE : left.size() == 1 ? left.get(0) : null;
+      left.addAll(writes.values());
+      return left.isEmpty() ? Type.VOID_TYPE : left.size() == 1 ? left.get(0) : RESULTS;
     }
 
     /** Returns by how many bytes a call is shorter, or zero if the run cannot end here. */
@@ -91,8 +97,17 @@ final class Outliner {
       if (operands == null || operands.size() + reads.size() > PARAMETERS_MAX || result() == null) {
         return 0;
       }
-      int variables = reads.size() + (written == NO_VARIABLE ? 0 : 1);
-      return bytes - CALL_BYTES - variables * VARIABLE_BYTES;
+      int unpacking = writes.size() > 1 ? writes.size() * UNPACKING_BYTES : 0;
+      return bytes - CALL_BYTES - accessBytes(reads) - accessBytes(writes) - unpacking;
+    }
+
+    /** Returns what it takes to load or to store these variables. */
+    private static int accessBytes(Map<Integer, Type> variables) {
+      int bytes = 0;
+      for (int variable : variables.keySet()) {
+        bytes += variable < 4 ? 1 : variable < 256 ? 2 : 4;
+      }
+      return bytes;
     }
   }
 
@@ -162,9 +177,7 @@ final class Outliner {
       call.load(read.getValue(), read.getKey());
     }
     call.visitMethodInsn(INVOKESTATIC, owner.name, name, descriptor, owner.isInterface);
-    if (run.written != NO_VARIABLE) {
-      call.store(run.writtenType, run.written);
-    }
+    storeResults(call, run.writes);
     source.instructions.insertBefore(run.steps.get(0).instruction, call.instructions);
     for (Step step : run.steps) {
       source.instructions.remove(step.instruction);
@@ -193,10 +206,43 @@ final class Outliner {
       }
       part.instructions.add(instruction);
     }
-    if (run.written != NO_VARIABLE) {
-      part.load(run.writtenType, run.written + shift);
-    }
+    loadResults(part, run.writes, shift);
     part.returnValue();
     return part;
+  }
+
+  private static void loadResults(Code part, Map<Integer, Type> writes, int shift) {
+    boolean isPacked = writes.size() > 1;
+    if (isPacked) {
+      part.visitIntInsn(SIPUSH, writes.size());
+      part.visitTypeInsn(ANEWARRAY, Names.OBJECT);
+    }
+    int index = 0;
+    for (Map.Entry<Integer, Type> write : writes.entrySet()) {
+      if (isPacked) {
+        part.visitInsn(DUP);
+        part.visitIntInsn(SIPUSH, index++);
+        part.load(write.getValue(), write.getKey() + shift);
+        part.box(write.getValue());
+        part.visitInsn(AASTORE);
+      } else {
+        part.load(write.getValue(), write.getKey() + shift);
+      }
+    }
+  }
+
+  private static void storeResults(Code call, Map<Integer, Type> writes) {
+    int index = 0;
+    for (Map.Entry<Integer, Type> write : writes.entrySet()) {
+      if (writes.size() > 1) {
+        if (index < writes.size() - 1) {
+          call.visitInsn(DUP);
+        }
+        call.visitIntInsn(SIPUSH, index++);
+        call.visitInsn(AALOAD);
+        call.unbox(write.getValue());
+      }
+      call.store(write.getValue(), write.getKey());
+    }
   }
 }

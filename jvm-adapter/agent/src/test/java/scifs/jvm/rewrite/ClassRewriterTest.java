@@ -1,6 +1,7 @@
 package scifs.jvm.rewrite;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
 
 import java.util.List;
 import java.util.Map;
@@ -10,6 +11,10 @@ import org.objectweb.asm.ClassWriter;
 import org.objectweb.asm.Label;
 import org.objectweb.asm.MethodVisitor;
 import org.objectweb.asm.Opcodes;
+import org.objectweb.asm.tree.AbstractInsnNode;
+import org.objectweb.asm.tree.FieldInsnNode;
+import org.objectweb.asm.tree.MethodNode;
+import scifs.jvm.image.ImageParts;
 
 /** The rewriter gives a class its address field, its layout and its checks. */
 @ExtendWith(FakeRuntime.class)
@@ -80,6 +85,27 @@ class ClassRewriterTest {
     Sandbox sandbox = new Sandbox(SHAPES);
     assertEquals(7L, sandbox.call("use", sandbox.call("device")));
     assertEquals(List.of("Device.send(CD[B)J [x, 1.5, null]"), FakeRuntime.EVENTS);
+  }
+
+  @Test
+  void aFieldOfAnUnknownClassIsLinkedWhenItIsUsed() throws Throwable {
+    Program whole =
+        Program.compile(
+            """
+            class Cell { static long total = 4; int value; }
+            class Main {
+              static long use() { Cell cell = new Cell(); cell.value = 3; return cell.value + Cell.total++; }
+            }
+            """);
+    byte[] early = new Program(Map.of("Main", whole.read("Main"))).rewrite("Main");
+    int sites = 0;
+    for (MethodNode method : ImageParts.parse(early).methods) {
+      for (AbstractInsnNode instruction : method.instructions) {
+        assertFalse(instruction instanceof FieldInsnNode, "a field is accessed without a barrier");
+        sites += instruction.getOpcode() == Opcodes.INVOKEDYNAMIC ? 1 : 0;
+      }
+    }
+    assertEquals(4, sites);
   }
 
   @Test

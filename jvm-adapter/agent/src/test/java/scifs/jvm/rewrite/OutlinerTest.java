@@ -50,6 +50,18 @@ class OutlinerTest {
   }
 
   @Test
+  void aRunCanAssignSeveralVariables() throws Throwable {
+    String body =
+        "i = a[j]; j = a[i]; { long w = a[j]; sum += w; } { int p = j, q = a[p]; i = q; }";
+    Sandbox sandbox =
+        compileLarge(
+            "class Main { static int run(int[] a) { int i = 0, j = 0, sum = 0; %s return sum; } }"
+                .formatted(body.repeat(1900)));
+    // The array is a cycle of three, so each round adds the next of 0, 2 and 1.
+    assertEquals(1899, sandbox.call("run", new int[] {1, 2, 0}));
+  }
+
+  @Test
   void aHandlerSeesTheAssignmentsBeforeTheException() throws Throwable {
     String body = "sum += a[0] + a[0] + a[0];".repeat(2000);
     Sandbox sandbox =
