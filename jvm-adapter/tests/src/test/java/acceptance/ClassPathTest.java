@@ -6,10 +6,13 @@ import java.io.IOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.spi.ToolProvider;
-import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.io.TempDir;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.FieldSource;
 
 /** Only rank 0 needs the application's files. The other rank gets paths that do not exist. */
+@Tag("slow")
 class ClassPathTest {
   private static final String MAIN =
       """
@@ -56,18 +59,19 @@ class ClassPathTest {
     assertEquals(0, ToolProvider.findFirst(name).orElseThrow().run(System.out, System.err, words));
   }
 
-  private void assertRuns(Object[] first, Object[] second) throws Exception {
+  private void assertRuns(Jdk jdk, Object[] first, Object[] second) throws Exception {
     try (DevCluster cluster = new DevCluster(directory.resolve("cluster"), 2, "256M")) {
-      Job rank0 = cluster.launchRank(Jdk.oldest(), 0, 2, first);
-      Job rank1 = cluster.launchRank(Jdk.oldest(), 1, 2, second);
+      Job rank0 = cluster.launchRank(jdk, 0, 2, first);
+      Job rank1 = cluster.launchRank(jdk, 1, 2, second);
       Job.Result result = rank0.await();
       rank1.await();
       assertEquals(OUTPUT, result.assertExit(0).out(), result::toString);
     }
   }
 
-  @Test
-  void aJarIsReadOnlyByRankZero() throws Exception {
+  @ParameterizedTest
+  @FieldSource("acceptance.Jdk#ALL")
+  void aJarIsReadOnlyByRankZero(Jdk jdk) throws Exception {
     Path classes = directory.resolve("classes");
     runTool("javac", "--release", "17", "-d", classes, write("Main.java", MAIN));
     write("classes/app/greeting.txt", "hello");
@@ -75,6 +79,22 @@ class ClassPathTest {
     Path manifest = write("manifest", "Class-Path: extra/\nAdd-Opens: java.base/java.lang\n");
     Path jar = directory.resolve("app.jar");
     runTool("jar", "-c", "-f", jar, "-e", "app.Main", "-m", manifest, "-C", classes, ".");
-    assertRuns(new Object[] {"-jar", jar}, new Object[] {"-jar", directory.resolve("absent.jar")});
+    assertRuns(
+        jdk, new Object[] {"-jar", jar}, new Object[] {"-jar", directory.resolve("absent.jar")});
+  }
+
+  @ParameterizedTest
+  @FieldSource("acceptance.Jdk#ALL")
+  void theModulePathIsReadOnlyByRankZero(Jdk jdk) throws Exception {
+    Path module = directory.resolve("app");
+    String descriptor = "module app { uses Runnable; provides Runnable with app.Main.Service; }";
+    Path[] sources = {write("module-info.java", descriptor), write("Main.java", MAIN)};
+    runTool("javac", "--release", "17", "-d", module, sources[0], sources[1]);
+    write("app/app/greeting.txt", "hello");
+    String opens = "--add-opens=java.base/java.lang=app";
+    assertRuns(
+        jdk,
+        new Object[] {opens, "-p", module, "-m", "app/app.Main"},
+        new Object[] {opens, "-p", directory.resolve("absent"), "-m", "app/app.Main"});
   }
 }

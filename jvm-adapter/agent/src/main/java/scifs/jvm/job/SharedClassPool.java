@@ -40,6 +40,11 @@ final class SharedClassPool extends ClassPool {
   }
 
   @Override
+  public Module findModule(String name) {
+    return ModulePath.layer().findModule(name).orElseThrow();
+  }
+
+  @Override
   public Class<?> findClass(ClassLoader loader, String name) throws ClassNotFoundException {
     return Namespace.of(loader).findDefined(name);
   }

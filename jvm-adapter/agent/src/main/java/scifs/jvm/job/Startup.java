@@ -55,6 +55,7 @@ public final class Startup {
         Exit.keepAlive();
       } else {
         Job.current().environment.adopt();
+        ModulePath.definePostponed();
       }
       if (rank == 0 && size > 1) {
         SystemProperties.replicate();

@@ -95,7 +95,9 @@ public final class Symbols {
         && !module.isNamed()
         && module.getClassLoader() != null) {
       return "unnamedModule " + ClassPool.installed().idOf(module.getClassLoader());
-    } else if (object instanceof Module module && module.getLayer() == ModuleLayer.boot()) {
+    } else if (object instanceof Module module
+        && module.getLayer() != null
+        && ClassPool.isBuiltIn(module.getClassLoader())) {
       return "module " + module.getName();
     } else if (type == FileOutputStream.class || type == FileInputStream.class) {
       return describeStandardStream(Jdk.get(object, type, "fd"));
@@ -148,7 +150,7 @@ public final class Symbols {
         case "handle" -> DirectHandles.resolve(details);
         case "loader" -> ClassPool.installed().findLoader(details);
         case "unnamedModule" -> ClassPool.installed().findLoader(details).getUnnamedModule();
-        case "module" -> ModuleLayer.boot().findModule(details).orElseThrow();
+        case "module" -> ClassPool.installed().findModule(details);
         case "provider" -> Providers.resolveProvider(details);
         case "fileSystem" -> FileSystems.getDefault();
         default -> Defined.BY_SYMBOL.get(symbol);

@@ -64,6 +64,9 @@ public abstract class ClassPool {
 
   public abstract ClassLoader findLoader(String id);
 
+  /** Returns a module of a built-in loader. */
+  public abstract Module findModule(String name);
+
   /** Returns a class that a loader has defined in any JVM. */
   public abstract Class<?> findClass(ClassLoader loader, String name) throws ClassNotFoundException;
 
