@@ -14,7 +14,7 @@ public final class NativeLibrary {
 
     native void create();
 
-    synchronized native int add(int[] values);
+    synchronized native int add(Object values);
 
     native ByteBuffer view();
 

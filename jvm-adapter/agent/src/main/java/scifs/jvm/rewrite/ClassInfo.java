@@ -194,7 +194,7 @@ public final class ClassInfo {
         return null;
       }
       boolean takesArray = Guards.takesArray(name, descriptor, isNative);
-      // The application's native methods get a wrapper, which calls the guard.
+      // The application's native methods get a wrapper, which lends their arguments.
       if (isJdk && isNative && takesArray) {
         guarded.add(method + descriptor);
       }

@@ -114,7 +114,7 @@ public final class ClassRewriter {
     boolean isNative = (method.access & ACC_NATIVE) != 0;
     if (isNative && !info.isJdk) {
       changes.append(method.name).append(method.desc).append('=').append(method.access).append(' ');
-      generated.addAll(NativeWrappers.wrapInApplication(info, method));
+      generated.add(NativeWrappers.wrapInApplication(info, method));
       Forwarding.followLibrary(node.name, method);
     } else if (isNative && Policy.isWrapped(node.name, method.access)) {
       generated.add(NativeWrappers.wrapInJdk(info, method));

@@ -42,7 +42,7 @@ public final class Names {
   public static final String RECIPES = RUNTIME + "symbol/Recipes";
   public static final String ARRAY_COPIES = RUNTIME + "barrier/ArrayCopies";
   public static final String ELEMENTS = RUNTIME + "barrier/Elements";
-  public static final String FIELD_LOAN = RUNTIME + "barrier/FieldLoan";
+  public static final String NATIVE_LOANS = RUNTIME + "barrier/NativeLoans";
   public static final String FINAL_FIELDS = RUNTIME + "barrier/FinalFields";
   static final String LATE_FIELDS = RUNTIME + "barrier/LateFields";
   public static final String LOAN = RUNTIME + "barrier/Loan";

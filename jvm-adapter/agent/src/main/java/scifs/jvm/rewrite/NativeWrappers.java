@@ -1,5 +1,9 @@
 package scifs.jvm.rewrite;
 
+import static org.objectweb.asm.Opcodes.INVOKEVIRTUAL;
+import static org.objectweb.asm.Opcodes.DUP;
+import static org.objectweb.asm.Opcodes.NEW;
+
 import static org.objectweb.asm.Opcodes.ACC_NATIVE;
 import static org.objectweb.asm.Opcodes.ACC_PRIVATE;
 import static org.objectweb.asm.Opcodes.ACC_STATIC;
@@ -20,39 +24,40 @@ import org.objectweb.asm.tree.MethodNode;
  * method, which the JVM links to the same function as the original.
  */
 final class NativeWrappers {
-  private static final String LOAN = "L" + Names.FIELD_LOAN + ";";
-
   private NativeWrappers() {}
 
   /**
-   * Wraps a method of the application, and returns the methods to add. The agent tells the JVM to
+   * Wraps a method of the application, and returns the method to add. The agent tells the JVM to
    * ignore the prefix of the new name.
    */
-  static List<MethodNode> wrapInApplication(ClassInfo owner, MethodNode method) {
-    List<MethodNode> added = new ArrayList<>();
+  static MethodNode wrapInApplication(ClassInfo owner, MethodNode method) {
     MethodNode renamed = privateCopy(method, Names.NATIVE_PREFIX + method.name, method.desc);
-    added.add(renamed);
-    Code guard = Guards.guard(owner, renamed, true);
-    added.add(guard);
-
     Code code = new Code(owner.name, method.access, method.name, method.desc);
-    code.visitInsn(ACONST_NULL);
+    int loans = code.firstFreeSlot();
+    code.visitTypeInsn(NEW, Names.NATIVE_LOANS);
+    code.visitInsn(DUP);
+    code.visitMethodInsn(INVOKESPECIAL, Names.NATIVE_LOANS, "<init>", "()V", false);
+    code.visitVarInsn(ASTORE, loans);
     for (int i = 0; i < code.parameters.length; i++) {
-      if (code.parameters[i].getSort() == Type.OBJECT) {
+      if (code.parameters[i].getSort() < Type.ARRAY) {
         code.loadParameter(i);
-        code.runtime(Names.FIELD_LOAN, "add", "(" + LOAN + "Ljava/lang/Object;)" + LOAN);
+        continue;
       }
+      code.visitVarInsn(ALOAD, loans);
+      code.loadParameter(i);
+      String lend = "(Ljava/lang/Object;)Ljava/lang/Object;";
+      code.visitMethodInsn(INVOKEVIRTUAL, Names.NATIVE_LOANS, "lend", lend, false);
+      code.cast(code.parameters[i]);
     }
-    code.visitVarInsn(ASTORE, code.firstFreeSlot());
-    code.loadParameters(0);
-    code.visitMethodInsn(INVOKESTATIC, owner.name, guard.name, guard.desc, false);
-    code.visitVarInsn(ALOAD, code.firstFreeSlot());
-    code.runtime(Names.FIELD_LOAN, "writeBack", "(" + LOAN + ")V");
+    int invoke = (method.access & ACC_STATIC) != 0 ? INVOKESTATIC : INVOKESPECIAL;
+    code.visitMethodInsn(invoke, owner.name, renamed.name, renamed.desc, false);
+    code.visitVarInsn(ALOAD, loans);
+    code.visitMethodInsn(INVOKEVIRTUAL, Names.NATIVE_LOANS, "writeBack", "()V", false);
     code.returnValue();
     install(code, method);
     method.maxLocals = code.firstFreeSlot() + 1;
     new MonitorRewriter(owner, method).rewrite();
-    return added;
+    return renamed;
   }
 
   /**

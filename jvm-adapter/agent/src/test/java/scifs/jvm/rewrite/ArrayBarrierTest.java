@@ -107,10 +107,9 @@ class ArrayBarrierTest {
             }
             """);
     String renamed = Names.NATIVE_PREFIX + "hash";
-    assertTrue(program.calls("Main", "hash").contains(Guards.PREFIX + renamed));
     assertEquals(
-        List.of("isShared", renamed, "of", "array", renamed, "writeBack"),
-        program.calls("Main", Guards.PREFIX + renamed));
+        List.of("route", "call", "<init>", "lend", renamed, "writeBack"),
+        program.calls("Main", "hash"));
     new Sandbox(program).call("verify");
   }
 

@@ -11,18 +11,15 @@ import scifs.jvm.runtime.type.Shape;
  * Lets the application's native code use the fields of a shared argument. JNI accesses the local
  * fields of the mirror, so they are loaded before the call, and changes are stored after it.
  */
-public final class FieldLoan {
+final class FieldLoan {
   private final SharedObject mirror;
   private final Field[] fields;
 
   /** The primitive values at the start of the loan. */
   private final long[] lent;
 
-  private final FieldLoan previous;
-
-  private FieldLoan(SharedObject mirror, FieldLoan previous) {
+  FieldLoan(SharedObject mirror) {
     this.mirror = mirror;
-    this.previous = previous;
     fields = Shape.of(mirror.getClass()).layout().fields;
     lent = new long[fields.length];
     for (int i = 0; i < fields.length; i++) {
@@ -39,19 +36,9 @@ public final class FieldLoan {
     }
   }
 
-  /** Adds an argument to a chain of loans, which is null if it is empty. */
-  public static FieldLoan add(FieldLoan chain, Object argument) {
-    if (argument instanceof SharedObject mirror && mirror.$scifs$address > 0) {
-      return new FieldLoan(mirror, chain);
-    }
-    return chain;
-  }
-
-  public static void writeBack(FieldLoan chain) {
-    for (FieldLoan loan = chain; loan != null; loan = loan.previous) {
-      for (int i = 0; i < loan.fields.length; i++) {
-        loan.writeBackField(i);
-      }
+  void writeBack() {
+    for (int i = 0; i < fields.length; i++) {
+      writeBackField(i);
     }
   }
 
