@@ -37,6 +37,8 @@ pub(crate) enum Capability {
     Nbd,
     /// Run nodes in network namespaces
     Namespaces,
+    /// Put a Java web server under load
+    Load,
     /// Build the Debian package, and test it in a new Debian root
     Packaging,
     /// Test the dashboard in a browser, and scifs top in a terminal
@@ -72,6 +74,7 @@ impl Capability {
                 &["nbdkit", "libnbd-bin", "python3-libnbd", "qemu-utils", "fio", "openssl", "e2fsprogs"]
             }
             Capability::Namespaces => &["iproute2", "util-linux"],
+            Capability::Load => &["wrk"],
             Capability::Packaging => &["binutils", "dpkg-dev", "mmdebstrap"],
             Capability::Monitoring => &["chromium", "tmux"],
         }

@@ -121,7 +121,10 @@ fn host(scale: Scale) -> Result<Tally, Error> {
 }
 
 fn jvm(scale: Scale) -> Result<Tally, Error> {
-    setup::ensure(&[Capability::Mpi])?;
+    setup::ensure(&[Capability::Mpi, Capability::Namespaces])?;
+    if scale == Scale::Full {
+        setup::ensure(&[Capability::Load])?;
+    }
     prepare_jvms()?;
     // Each test starts several JVMs, and some measure how soon a failure ends them.
     let mut tally = nextest_part(scale, "test(/^cli::java::/)", &["--run-ignored=only", "--test-threads=2"])?;

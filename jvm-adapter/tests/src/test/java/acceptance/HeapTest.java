@@ -26,7 +26,7 @@ class HeapTest {
   })
   void smallSharedHeapBehavesAsSmallJavaHeap(
       String scenario, int jdkIndex, String collector, String model) throws Exception {
-    for (Jdk jdk : Job.FULL ? Jdk.ALL : List.of(Jdk.at(jdkIndex))) {
+    for (Jdk jdk : Jdk.allOr(jdkIndex)) {
       List<?> program =
           List.of("-XX:+Use" + collector + "GC", Job.program(HeapUse.class, scenario));
       Job.Result plain = Job.plain(jdk, "-Xmx64m", program).assertExit(0);

@@ -28,6 +28,15 @@ record Jdk(int version, Path home) {
     return ALL.get(index % ALL.size());
   }
 
+  /** Returns every JDK in a full run, and otherwise the one whose turn it is. */
+  static List<Jdk> allOr(int index) {
+    return Job.FULL ? ALL : List.of(at(index));
+  }
+
+  Path tool(String name) {
+    return home.resolve("bin").resolve(name);
+  }
+
   private static List<Jdk> discover() {
     Map<Integer, Jdk> found = new TreeMap<>();
     int own = Runtime.version().feature();

@@ -25,6 +25,7 @@ final class Job implements AutoCloseable {
   static final String CLASS_PATH = System.getProperty("java.class.path");
 
   private static final int TIMEOUT_SECONDS = 150;
+  private static final int POLL_MILLIS = 50;
   private static final int GRACE_SECONDS = 15;
   private static final String INPUT = "standard input\nsecond line\nno newline";
 
@@ -118,7 +119,7 @@ final class Job implements AutoCloseable {
   }
 
   static Result plain(Jdk jdk, Object... arguments) throws Exception {
-    return run(jdk, jdk.home().resolve("bin/java"), List.of(arguments));
+    return run(jdk, jdk.tool("java"), List.of(arguments));
   }
 
   /** Runs on a temporary cluster. */
@@ -126,15 +127,45 @@ final class Job implements AutoCloseable {
     return run(jdk, scifs(), "java", "--nodes", nodes, List.of(arguments));
   }
 
+  long pid() {
+    return process.pid();
+  }
+
+  /** Returns the JVM of a launcher that runs one rank. */
+  ProcessHandle jvm() {
+    return process
+        .children()
+        .filter(child -> child.info().command().orElse("").endsWith("/java"))
+        .findFirst()
+        .orElseThrow();
+  }
+
+  /** Waits until the standard output contains a text, and returns all of it. */
+  String awaitOutput(String text) throws InterruptedException {
+    long deadline = System.nanoTime() + TimeUnit.SECONDS.toNanos(TIMEOUT_SECONDS);
+    while (true) {
+      boolean exited = process.waitFor(POLL_MILLIS, TimeUnit.MILLISECONDS);
+      Result result = soFar();
+      if (result.out().contains(text)) {
+        return result.out();
+      } else if (exited || System.nanoTime() > deadline) {
+        return fail("the output lacks \"" + text + "\": " + result);
+      }
+    }
+  }
+
+  /** Returns what has been printed until now. The exit code is -1 while the process runs. */
+  Result soFar() {
+    return new Result(
+        description,
+        process.isAlive() ? -1 : process.exitValue(),
+        read(directory.resolve("out")),
+        read(directory.resolve("err")));
+  }
+
   Result await() throws InterruptedException {
     boolean exited = process.waitFor(TIMEOUT_SECONDS, TimeUnit.SECONDS);
-    Result result =
-        new Result(
-            description,
-            exited ? process.exitValue() : -1,
-            read(directory.resolve("out")),
-            read(directory.resolve("err")));
-    return exited ? result : fail("timed out: " + result);
+    return exited ? soFar() : fail("timed out: " + soFar());
   }
 
   static String read(Path path) {

@@ -19,7 +19,7 @@ class LifecycleTest {
   })
   void behavesAsOneJvm(String scenario, int jdkIndex, int nodes, int exitCode, String error)
       throws Exception {
-    for (Jdk jdk : Job.FULL ? Jdk.ALL : List.of(Jdk.at(jdkIndex))) {
+    for (Jdk jdk : Jdk.allOr(jdkIndex)) {
       List<String> program = Job.program(Lifecycle.class, scenario);
       Job.Result plain = Job.plain(jdk, program).assertExit(exitCode);
       Job.Result result = Job.distributed(jdk, nodes, program).assertMatches(plain);

@@ -1,0 +1,202 @@
+package acceptance;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assumptions.assumeTrue;
+
+import com.sun.security.auth.module.UnixSystem;
+import java.io.IOException;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.util.ArrayList;
+import java.util.LinkedHashMap;
+import java.util.List;
+import java.util.Map;
+import java.util.UUID;
+
+/**
+ * A cluster of simulated machines, on which an ordinary user runs jobs. Each has a network
+ * namespace, and a mount namespace with its own {@code /tmp} and home directory. Only the first has
+ * the applications. All tests share one cluster, which ends with their JVM.
+ */
+final class Machines {
+  /** The ranks of one job. Closing it ends them. */
+  record Ranks(List<Job> launchers) implements AutoCloseable {
+    Job first() {
+      return launchers.get(0);
+    }
+
+    /** Returns the result of rank 0, and checks that the others have not failed on their own. */
+    Job.Result await() throws InterruptedException {
+      Job.Result result = first().await();
+      for (Job other : launchers.subList(1, launchers.size())) {
+        Job.Result ended = other.await();
+        // The errors of other JVMs are often the cause.
+        assertEquals(0, ended.exitCode(), () -> result + "\n" + ended);
+      }
+      return result;
+    }
+
+    @Override
+    public void close() throws IOException {
+      for (Job launcher : launchers) {
+        launcher.close();
+      }
+    }
+  }
+
+  static final int COUNT = 3;
+  static final int USER = 65534;
+
+  /** The class path of the programs in this module. */
+  static final String TEST_CLASSES = "/mnt/tests";
+
+  static final String LIBRARIES = "/mnt/libraries/*";
+
+  /** The optimizing compiler would use most of the processor time of a short program. */
+  static final List<String> SHORT_RUN = Job.FULL ? List.of() : List.of("-XX:TieredStopAtLevel=1");
+
+  private static final Path ADAPTER = Path.of("..").toAbsolutePath().normalize();
+
+  private static Machines shared;
+
+  private final List<Process> holders = new ArrayList<>();
+  private int jobs;
+
+  private Machines() {}
+
+  static synchronized Machines get() throws Exception {
+    assumeTrue(new UnixSystem().getUid() == 0, "only root can create the machines and their users");
+    if (shared == null) {
+      Machines machines = new Machines();
+      machines.boot();
+      shared = machines;
+    }
+    return shared;
+  }
+
+  private void boot() throws Exception {
+    String secret = UUID.randomUUID().toString();
+    Map<String, Path> installation = installation();
+    for (int machine = 0; machine < COUNT; machine++) {
+      List<String> command = new ArrayList<>(List.of("unshare", "--mount", "--net", "sh"));
+      command.add(ADAPTER.resolve("tests/src/test/resources/machine.sh").toString());
+      command.addAll(List.of("" + machine, machine == 0 ? "" : "" + holders.get(0).pid(), secret));
+      Map<String, Path> files = new LinkedHashMap<>(installation);
+      if (machine == 0) {
+        files.putAll(applications());
+      }
+      for (Map.Entry<String, Path> file : files.entrySet()) {
+        command.addAll(List.of(file.getValue().toString(), file.getKey()));
+      }
+      Process holder = new ProcessBuilder(command).redirectErrorStream(true).start();
+      holders.add(holder);
+      awaitReady(holder);
+    }
+  }
+
+  private static void awaitReady(Process holder) throws IOException {
+    StringBuilder output = new StringBuilder();
+    String line;
+    while (!"ready".equals(line = holder.inputReader().readLine())) {
+      if (line == null) {
+        throw new IOException("cannot start a machine:\n" + output);
+      }
+      output.append(line).append('\n');
+    }
+  }
+
+  /** Returns the files that every machine has, by their paths below {@code /mnt}. */
+  private static Map<String, Path> installation() throws Exception {
+    Path scifs = Path.of(Job.scifs()).toAbsolutePath();
+    Map<String, Path> files = new LinkedHashMap<>();
+    files.put("bin/scifs", scifs);
+    files.put("bin/libscifs_jvm.so", scifs.resolveSibling("libscifs_jvm.so"));
+    files.put("bin/scifs-jvm.jar", ADAPTER.resolve("agent/target/scifs-jvm.jar"));
+    // Each machine would otherwise instrument each JDK again.
+    for (Jdk jdk : Jdk.ALL) {
+      Job.distributed(jdk, 1, "-version").assertExit(0);
+    }
+    String cache =
+        System.getenv().getOrDefault("XDG_CACHE_HOME", System.getProperty("user.home") + "/.cache");
+    if (Files.exists(Path.of(cache, "scifs"))) {
+      files.put("home/.cache/scifs/jvm", Path.of(cache, "scifs/jvm"));
+    }
+    return files;
+  }
+
+  private static Map<String, Path> applications() {
+    return Map.of(
+        "tests", ADAPTER.resolve("tests/target/classes"),
+        "libraries", ADAPTER.resolve("applications/libraries/target/lib"),
+        "scripts", ADAPTER.resolve("applications/libraries/src/main/scripts"),
+        "shop.jar", ADAPTER.resolve("applications/spring-boot/target/shop.jar"),
+        "search.jar", ADAPTER.resolve("../examples/search/target/search.jar"),
+        "docs", ADAPTER.resolve("../docs"),
+        "connections.lua", ADAPTER.resolve("tests/src/test/resources/connections.lua"));
+  }
+
+  /** Returns the arguments of {@code java} that run a class of this module. */
+  static List<String> program(Class<?> main, String... args) {
+    List<String> arguments = new ArrayList<>(List.of("-cp", TEST_CLASSES, main.getName()));
+    arguments.addAll(List.of(args));
+    return arguments;
+  }
+
+  /** Starts a command as the given user. It may begin with assignments to variables. */
+  Job startAs(int user, int machine, Jdk jdk, Object... command) throws IOException {
+    return new Job(
+        jdk,
+        List.of("nsenter", "--mount", "--net", "--target", holders.get(machine).pid()),
+        List.of("setpriv", "--reuid=" + user, "--regid=" + user, "--clear-groups"),
+        // A child of a JVM starts with SIGQUIT blocked.
+        List.of("env", "--ignore-environment", "--default-signal", "--chdir=/tmp"),
+        List.of("PATH=/usr/bin:/bin", "HOME=/mnt/home", "SCIFS_RUNTIME_DIR=/tmp/run"),
+        "JAVA_HOME=" + jdk.home(),
+        List.of(command));
+  }
+
+  Job.Result runAs(int user, int machine, Jdk jdk, Object... command) throws Exception {
+    try (Job job = startAs(user, machine, jdk, command)) {
+      return job.await();
+    }
+  }
+
+  Job.Result run(int machine, Jdk jdk, Object... command) throws Exception {
+    return runAs(USER, machine, jdk, command);
+  }
+
+  /** Runs plain {@code java} where rank 0 would run. */
+  Job.Result plain(Jdk jdk, List<String> variables, Object... arguments) throws Exception {
+    return run(0, jdk, inEmptyDirectory(variables), jdk.tool("java"), List.of(arguments));
+  }
+
+  /** Starts a job in which all ranks have the same arguments. */
+  Ranks launch(Jdk jdk, int size, Object... arguments) throws Exception {
+    return launch(jdk, size, List.of(), List.of(arguments), List.of(arguments));
+  }
+
+  /** Starts a job in which only rank 0 has the given variables. */
+  Ranks launch(Jdk jdk, int size, List<String> variables, List<?> first, List<?> others)
+      throws Exception {
+    String name = "job" + ++jobs;
+    List<Job> launchers = new ArrayList<>();
+    for (int rank = 0; rank < size; rank++) {
+      List<?> launcher =
+          List.of(
+              List.of("/mnt/bin/scifs", "java", "--mount", "/mnt/dsm"),
+              List.of("--job", name, "--rank", rank, "--size", size));
+      launchers.add(
+          rank == 0
+              ? startAs(USER, rank, jdk, inEmptyDirectory(variables), launcher, first)
+              : startAs(USER, rank, jdk, launcher, others));
+    }
+    return new Ranks(launchers);
+  }
+
+  /** Returns the prefix of a command. The directory exists only on the first machine. */
+  private List<?> inEmptyDirectory(List<String> variables) throws Exception {
+    String directory = "/mnt/home/work";
+    run(0, Jdk.oldest(), "sh", "-c", "rm -rf $0 && mkdir $0", directory).assertExit(0);
+    return List.of("env", "--chdir=" + directory, variables);
+  }
+}

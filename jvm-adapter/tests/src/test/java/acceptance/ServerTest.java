@@ -1,0 +1,117 @@
+package acceptance;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+import static org.junit.jupiter.api.Assumptions.assumeTrue;
+
+import java.io.File;
+import java.util.ArrayList;
+import java.util.HashSet;
+import java.util.List;
+import java.util.Set;
+import org.junit.jupiter.api.Tag;
+import org.junit.jupiter.api.Test;
+
+/** Servers answer other processes at the address of the first machine. */
+@Tag("slow")
+class ServerTest {
+  private static final int CONNECTIONS = 100_000;
+  private static final int CONCURRENCY = 16;
+
+  /** Prints the process that has answered, and then the answer. */
+  private static final String QUERY =
+      """
+      import urllib.request
+      response = urllib.request.urlopen("http://127.0.0.1:8080/?lazy+arrays")
+      print(response.headers["Process"], response.read().decode(), sep="\\n")
+      """;
+
+  @Test
+  void searchExampleAnswersOnThreeMachines() throws Exception {
+    Machines machines = Machines.get();
+    List<?> program = List.of("-jar", "/mnt/search.jar", "/mnt/docs", "index", 8080);
+    for (Jdk jdk : Jdk.allOr(0)) {
+      try (Machines.Ranks job =
+          machines.launch(jdk, 3, "--cache", "index", Machines.SHORT_RUN, program)) {
+        job.first().awaitOutput("serving");
+        Set<String> processes = new HashSet<>();
+        Set<String> answers = new HashSet<>();
+        // Each of the first requests starts a thread.
+        for (int i = 0; i < 6; i++) {
+          String response = machines.run(0, jdk, "python3", "-c", QUERY).assertExit(0).out();
+          processes.add(response.substring(0, response.indexOf('\n')));
+          answers.add(response.substring(response.indexOf('\n')));
+        }
+        assertEquals(3, processes.size(), processes::toString);
+        assertEquals(1, answers.size(), answers::toString);
+        assertTrue(answers.iterator().next().contains("[java.md]"), answers::toString);
+      }
+    }
+  }
+
+  /** What a JVM holds on to. */
+  private record Usage(long liveBytes, int descriptors) {
+    static Usage of(Jdk jdk, int rank, Job launcher) throws Exception {
+      long pid = launcher.jvm().pid();
+      Job.Result histogram =
+          Machines.get().run(rank, jdk, jdk.tool("jcmd"), pid, "GC.class_histogram").assertExit(0);
+      String[] words = histogram.out().strip().split("\\s+");
+      int descriptors = new File("/proc/" + pid + "/fd").list().length;
+      return new Usage(Long.parseLong(words[words.length - 1]), descriptors);
+    }
+  }
+
+  /**
+   * A leak in the shared heap exhausts it. A JVM also keeps garbage until that heap is collected,
+   * so the test compares the least usage in the first third of the run with that in the last.
+   */
+  @Test
+  void jettyServesManyConnectionsWithoutErrorsOrGrowth() throws Exception {
+    assumeTrue(Job.FULL, "this takes minutes");
+    Jdk jdk = Jdk.oldest();
+    List<?> program = List.of("-cp", Machines.LIBRARIES, "applications.JettySessions", 8080);
+    try (Machines.Ranks job = Machines.get().launch(jdk, 2, "--heap", "64M", program)) {
+      job.first().awaitOutput("listening");
+      List<List<Usage>> usages = List.of(new ArrayList<>(), new ArrayList<>());
+      for (int served = 0; served < CONNECTIONS || usages.get(0).size() < 9; ) {
+        served += load(job);
+        for (int rank = 0; rank < 2; rank++) {
+          usages.get(rank).add(Usage.of(jdk, rank, job.launchers().get(rank)));
+        }
+      }
+      Job.Result result = job.first().soFar();
+      assertEquals(2, result.processes("work"), result::toString);
+      assertTrue(result.err().lines().allMatch(line -> line.startsWith("pid ")), result::toString);
+      for (List<Usage> samples : usages) {
+        int third = samples.size() / 3;
+        Usage early = least(samples.subList(0, third));
+        Usage late = least(samples.subList(samples.size() - third, samples.size()));
+        // This allows for threads and caches, but not for one object per connection.
+        assertTrue(late.liveBytes() < early.liveBytes() + 64L * CONNECTIONS, samples::toString);
+        assertTrue(late.descriptors() <= early.descriptors() + CONCURRENCY, samples::toString);
+      }
+    }
+  }
+
+  /** Runs wrk for a while, and returns the number of connections that were served. */
+  private static int load(Machines.Ranks job) throws Exception {
+    List<?> options =
+        List.of("-t1", "-c" + CONCURRENCY, "-d10s", "--timeout=60s", "-s/mnt/connections.lua");
+    Job.Result wrk =
+        Machines.get().run(1, Jdk.oldest(), "wrk", options, "http://10.0.0.1:8080/visits");
+    String[] counts = wrk.assertExit(0).out().split("result ")[1].strip().split(" ");
+    int served = Integer.parseInt(counts[0]);
+    int failed = Integer.parseInt(counts[1]);
+    int sessions = Integer.parseInt(counts[2]);
+    // Only the requests that were sent before the first response may lack a session.
+    boolean isCorrect = served > 0 && failed == 0 && sessions <= CONCURRENCY;
+    assertTrue(isCorrect, () -> wrk + "\n" + job.first().soFar());
+    return served;
+  }
+
+  private static Usage least(List<Usage> samples) {
+    return new Usage(
+        samples.stream().mapToLong(Usage::liveBytes).min().orElseThrow(),
+        samples.stream().mapToInt(Usage::descriptors).min().orElseThrow());
+  }
+}
