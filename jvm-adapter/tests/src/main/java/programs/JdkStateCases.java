@@ -14,6 +14,7 @@ import java.io.FileDescriptor;
 import java.io.FileOutputStream;
 import java.io.PrintStream;
 import java.lang.ref.Cleaner;
+import java.lang.ref.PhantomReference;
 import java.lang.ref.WeakReference;
 import java.lang.reflect.Method;
 import java.net.InetAddress;
@@ -21,8 +22,10 @@ import java.net.InetSocketAddress;
 import java.net.Socket;
 import java.util.Currency;
 import java.util.HashMap;
+import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CountDownLatch;
+import java.util.stream.Stream;
 import javax.crypto.Mac;
 import javax.crypto.spec.SecretKeySpec;
 
@@ -146,6 +149,13 @@ public final class JdkStateCases {
     print(compute(() -> reference.get() == referent));
     remotely(reference::clear);
     print(reference.get(), compute(reference::get));
+  }
+
+  public static void phantomReferences() {
+    Object referent = new StringBuilder("referent");
+    List<PhantomReference<Object>> references =
+        Stream.generate(() -> new PhantomReference<>(referent, null)).limit(100).toList();
+    print(compute(() -> references.stream().allMatch(reference -> reference.refersTo(referent))));
   }
 
   public static void accessibilityChangesAfterSharing() throws Exception {

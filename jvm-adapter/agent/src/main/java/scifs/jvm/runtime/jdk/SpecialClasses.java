@@ -8,6 +8,7 @@ import scifs.jvm.patch.Bridge;
 import scifs.jvm.runtime.mirror.Referents;
 import scifs.jvm.runtime.object.Jdk;
 import scifs.jvm.runtime.type.Customization;
+import scifs.jvm.runtime.type.Shape;
 
 /**
  * Shares exceptions and reference objects. Queues, cleaners and the JDK's class values work
@@ -48,7 +49,10 @@ public final class SpecialClasses {
       // A reference without a queue has a special one.
       Object noQueue = Jdk.get(new WeakReference<>(null), Reference.class, "queue");
       Jdk.set(mirror, Reference.class, "queue", noQueue);
-      Referents.observe(mirror, Jdk.get(mirror, Reference.class, "referent"));
+      // The methods of a phantom reference run in its own JVM, which also tracks the referent.
+      if (!Shape.of(mirror.getClass()).isBound) {
+        Referents.observe(mirror, Jdk.get(mirror, Reference.class, "referent"));
+      }
     }
   }
 
