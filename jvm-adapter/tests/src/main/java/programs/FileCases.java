@@ -138,6 +138,22 @@ public final class FileCases {
     }
   }
 
+  public static void longReadStopsInTheMiddle() throws Exception {
+    byte[] expected = noise(24_000_000);
+    try (InputStream in = new FileInputStream(noiseFile("long", expected.length).toFile())) {
+      CRC32 crc = new CRC32();
+      remotely(
+          () -> {
+            byte[] bytes = new byte[100_001];
+            for (int i = 0; i < 150; i++) {
+              crc.update(bytes, 0, in.read(bytes));
+            }
+          });
+      crc.update(in.readAllBytes());
+      print(crc.getValue() == checksum(ByteBuffer.wrap(expected)));
+    }
+  }
+
   public static void readerSeesALaterWrite() throws Exception {
     Path path = Files.write(directory.resolve("changing"), new byte[100_000]);
     try (InputStream in = Files.newInputStream(path);
