@@ -1,9 +1,9 @@
 package scifs.jvm.runtime.barrier;
 
+import java.util.ArrayList;
+import java.util.List;
 import scifs.jvm.runtime.object.Addresses;
 import scifs.jvm.runtime.object.SharedObject;
-import java.util.List;
-import java.util.ArrayList;
 
 /**
  * Lends the shared arguments of one call to the application's native code. Unlike the JDK's, such a
