@@ -7,6 +7,7 @@ import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.spi.ToolProvider;
 import org.junit.jupiter.api.Tag;
+import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.FieldSource;
@@ -59,13 +60,13 @@ class ClassPathTest {
     assertEquals(0, ToolProvider.findFirst(name).orElseThrow().run(System.out, System.err, words));
   }
 
-  private void assertRuns(Jdk jdk, Object[] first, Object[] second) throws Exception {
+  private String run(Jdk jdk, Object[] first, Object[] second) throws Exception {
     try (DevCluster cluster = new DevCluster(directory.resolve("cluster"), 2, "256M")) {
       Job rank0 = cluster.launchRank(jdk, 0, 2, first);
       Job rank1 = cluster.launchRank(jdk, 1, 2, second);
       Job.Result result = rank0.await();
       rank1.await();
-      assertEquals(OUTPUT, result.assertExit(0).out(), result::toString);
+      return result.assertExit(0).out();
     }
   }
 
@@ -79,8 +80,12 @@ class ClassPathTest {
     Path manifest = write("manifest", "Class-Path: extra/\nAdd-Opens: java.base/java.lang\n");
     Path jar = directory.resolve("app.jar");
     runTool("jar", "-c", "-f", jar, "-e", "app.Main", "-m", manifest, "-C", classes, ".");
-    assertRuns(
-        jdk, new Object[] {"-jar", jar}, new Object[] {"-jar", directory.resolve("absent.jar")});
+    assertEquals(
+        OUTPUT,
+        run(
+            jdk,
+            new Object[] {"-jar", jar},
+            new Object[] {"-jar", directory.resolve("absent.jar")}));
   }
 
   @ParameterizedTest
@@ -92,9 +97,42 @@ class ClassPathTest {
     runTool("javac", "--release", "17", "-d", module, sources[0], sources[1]);
     write("app/app/greeting.txt", "hello");
     String opens = "--add-opens=java.base/java.lang=app";
-    assertRuns(
-        jdk,
-        new Object[] {opens, "-p", module, "-m", "app/app.Main"},
-        new Object[] {opens, "-p", directory.resolve("absent"), "-m", "app/app.Main"});
+    assertEquals(
+        OUTPUT,
+        run(
+            jdk,
+            new Object[] {opens, "-p", module, "-m", "app/app.Main"},
+            new Object[] {opens, "-p", directory.resolve("absent"), "-m", "app/app.Main"}));
+  }
+
+  /** Rank 0 has no agent at all, which stands for one that starts later than that of rank 1. */
+  @Test
+  void anAgentAndTheBootClassPathWorkOnAnotherRank() throws Exception {
+    String counter = "public class Counter { public static int count; }";
+    runTool("javac", "-d", directory.resolve("boot"), write("Counter.java", counter));
+    String agent =
+        "public class Agent { public static void premain(String s) { Counter.count++; } }";
+    String main =
+        """
+        public class Main {
+          public static void main(String[] args) throws Exception {
+            Thread thread = new Thread(() -> Counter.count++);
+            thread.start();
+            thread.join();
+            System.out.println(Counter.count);
+          }
+        }
+        """;
+    Path boot = directory.resolve("boot");
+    Path classes = directory.resolve("classes");
+    runTool("javac", "-cp", boot, "-d", directory.resolve("agent"), write("Agent.java", agent));
+    runTool("javac", "-cp", boot, "-d", classes, write("Main.java", main));
+    Path jar = directory.resolve("agent.jar");
+    Path manifest = write("manifest", "Premain-Class: Agent\n");
+    runTool("jar", "-c", "-f", jar, "-m", manifest, "-C", directory.resolve("agent"), ".");
+    String append = "-Xbootclasspath/a:" + boot;
+    Object[] first = {append, "-cp", classes, "Main"};
+    Object[] second = {append, "-javaagent:" + jar, "Main"};
+    assertEquals("2\n", run(Jdk.newest(), first, second));
   }
 }

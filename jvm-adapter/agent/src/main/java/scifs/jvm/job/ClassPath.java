@@ -105,6 +105,22 @@ public final class ClassPath {
     }
   }
 
+  /** An agent can start here before it has been added to the class path of rank 0. */
+  @OnEntry(LOADER + "appendClassPath")
+  public static void appendOnFirst(ClassLoader loader, String path) {
+    if (isRemote(loader)) {
+      Job.first()
+          .call(
+              () -> {
+                appendHere(loader, path);
+                return null;
+              });
+    }
+  }
+
+  @Bridge(LOADER + "appendClassPath")
+  private static native void appendHere(ClassLoader loader, String path);
+
   @Bridge("sun/launcher/LauncherHelper.addExportsOrOpens")
   private static native void addExportsOrOpens(String packages, boolean isOpen);
 

@@ -26,6 +26,19 @@ public abstract class Hierarchy {
     return false;
   }
 
+  /** Returns the hierarchy that reads a class on behalf of this one, or this one. */
+  protected Hierarchy delegateFor(String name) {
+    return this;
+  }
+
+  /**
+   * Returns whether the class files that {@link #read} finds may differ from the classes that the
+   * loader defines.
+   */
+  protected boolean mayGenerateClasses() {
+    return false;
+  }
+
   /** Loads a class that has no class file, which passes it to {@link #define}. */
   protected void load(String name) {}
 
@@ -41,6 +54,9 @@ public abstract class Hierarchy {
   /** Returns a class, or null if it cannot be found. */
   public final ClassInfo find(String name) {
     Object found = classes.get(name);
+    if (found == null && delegateFor(name) != this) {
+      return delegateFor(name).find(name);
+    }
     if (found == null) {
       byte[] bytes = name.startsWith("[") ? null : read(name);
       try {
@@ -70,6 +86,11 @@ public abstract class Hierarchy {
   final ClassInfo define(ClassReader reader, boolean isHidden) {
     String name = reader.getClassName();
     boolean isGlue = isHidden && (isJdk(name) || Names.isGeneratedByJdk(name));
+    String parent = reader.getSuperName();
+    // The JVM is about to load the superclass anyway, and its real layout is the one that counts.
+    if (mayGenerateClasses() && parent != null && !isJdk(parent)) {
+      load(parent);
+    }
     ClassInfo info = new ClassInfo(reader, isJdk(name), isGlue, this);
     if (!isHidden) {
       classes.put(info.name, info);

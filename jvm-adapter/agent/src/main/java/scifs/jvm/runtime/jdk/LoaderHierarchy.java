@@ -15,6 +15,10 @@ import scifs.jvm.runtime.type.ClassPool;
 final class LoaderHierarchy extends Hierarchy {
   private static final Set<String> GUARDED_IN_IMAGE = Set.of(guardedNames().split(" "));
   private static final LoaderHierarchy BOOT = new LoaderHierarchy(null);
+
+  /** Reads the JDK's classes for all other loaders, of which a compiler may create thousands. */
+  private static final Hierarchy JDK = new LoaderHierarchy(null);
+
   private static final Map<ClassLoader, LoaderHierarchy> BY_LOADER = new WeakHashMap<>();
 
   /** The JDK's modules by package, in internal form. Null while the JVM starts. */
@@ -74,6 +78,18 @@ final class LoaderHierarchy extends Hierarchy {
   protected boolean isJdk(String name) {
     // At first, not even java.base has a module.
     return isJvmStarting() || jdkModuleOf(name) != null;
+  }
+
+  @Override
+  protected Hierarchy delegateFor(String name) {
+    return !loader.refersTo(null) && !isJvmStarting() && isJdk(name) ? JDK : this;
+  }
+
+  @Override
+  protected boolean mayGenerateClasses() {
+    return loader.get() instanceof ClassLoader source
+        && !isJvmStarting()
+        && !ClassPool.isBuiltIn(source);
   }
 
   @Override
