@@ -24,7 +24,7 @@ final class Job implements AutoCloseable {
 
   static final String CLASS_PATH = System.getProperty("java.class.path");
 
-  private static final int TIMEOUT_SECONDS = 150;
+  private static final int TIMEOUT_SECONDS = 300;
   private static final int POLL_MILLIS = 50;
   private static final int GRACE_SECONDS = 15;
   private static final String INPUT = "standard input\nsecond line\nno newline";

@@ -112,6 +112,7 @@ final class Machines {
     files.put("bin/scifs", scifs);
     files.put("bin/libscifs_jvm.so", scifs.resolveSibling("libscifs_jvm.so"));
     files.put("bin/scifs-jvm.jar", ADAPTER.resolve("agent/target/scifs-jvm.jar"));
+    files.put("connections.lua", ADAPTER.resolve("tests/src/test/resources/connections.lua"));
     // Each machine would otherwise instrument each JDK again.
     for (Jdk jdk : Jdk.ALL) {
       Job.distributed(jdk, 1, "-version").assertExit(0);
@@ -131,8 +132,7 @@ final class Machines {
         "scripts", ADAPTER.resolve("applications/libraries/src/main/scripts"),
         "shop.jar", ADAPTER.resolve("applications/spring-boot/target/shop.jar"),
         "search.jar", ADAPTER.resolve("../examples/search/target/search.jar"),
-        "docs", ADAPTER.resolve("../docs"),
-        "connections.lua", ADAPTER.resolve("tests/src/test/resources/connections.lua"));
+        "docs", ADAPTER.resolve("../docs"));
   }
 
   /** Returns the arguments of {@code java} that run a class of this module. */

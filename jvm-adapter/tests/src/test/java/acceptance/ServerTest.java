@@ -72,12 +72,17 @@ class ServerTest {
     List<?> program = List.of("-cp", Machines.LIBRARIES, "applications.JettySessions", 8080);
     try (Machines.Ranks job = Machines.get().launch(jdk, 2, "--heap", "64M", program)) {
       job.first().awaitOutput("listening");
+      // The first request loads many classes, which can take longer than a round of the load.
+      String visit = "import urllib.request as http; http.urlopen('http://127.0.0.1:8080/visits')";
+      Machines.get().run(0, jdk, "python3", "-c", visit).assertExit(0);
       List<List<Usage>> usages = List.of(new ArrayList<>(), new ArrayList<>());
       for (int served = 0; served < CONNECTIONS || usages.get(0).size() < 9; ) {
         served += load(job);
         for (int rank = 0; rank < 2; rank++) {
           usages.get(rank).add(Usage.of(jdk, rank, job.launchers().get(rank)));
         }
+        System.out.println(
+            served + " connections, " + last(usages.get(0)) + ", " + last(usages.get(1)));
       }
       Job.Result result = job.first().soFar();
       assertEquals(2, result.processes("work"), result::toString);
@@ -93,12 +98,12 @@ class ServerTest {
     }
   }
 
-  /** Runs wrk for a while, and returns the number of connections that were served. */
+  /** Runs wrk on a third machine, and returns the number of connections that were served. */
   private static int load(Machines.Ranks job) throws Exception {
     List<?> options =
         List.of("-t1", "-c" + CONCURRENCY, "-d10s", "--timeout=60s", "-s/mnt/connections.lua");
     Job.Result wrk =
-        Machines.get().run(1, Jdk.oldest(), "wrk", options, "http://10.0.0.1:8080/visits");
+        Machines.get().run(2, Jdk.oldest(), "wrk", options, "http://10.0.0.1:8080/visits");
     String[] counts = wrk.assertExit(0).out().split("result ")[1].strip().split(" ");
     int served = Integer.parseInt(counts[0]);
     int failed = Integer.parseInt(counts[1]);
@@ -107,6 +112,10 @@ class ServerTest {
     boolean isCorrect = served > 0 && failed == 0 && sessions <= CONCURRENCY;
     assertTrue(isCorrect, () -> wrk + "\n" + job.first().soFar());
     return served;
+  }
+
+  private static Usage last(List<Usage> samples) {
+    return samples.get(samples.size() - 1);
   }
 
   private static Usage least(List<Usage> samples) {
