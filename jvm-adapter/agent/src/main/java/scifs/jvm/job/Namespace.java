@@ -2,8 +2,10 @@ package scifs.jvm.job;
 
 import java.security.CodeSource;
 import java.security.ProtectionDomain;
+import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.IdentityHashMap;
+import java.util.List;
 import java.util.Map;
 import java.util.concurrent.ConcurrentHashMap;
 import jdk.internal.access.SharedSecrets;
@@ -23,10 +25,18 @@ final class Namespace {
   /** The package is null in a named module, whose descriptor defines it. */
   private record Copy(Definition definition, Package definedPackage) {}
 
+  /** The answer is a copy, a class of another loader, or null. */
+  private record Reply(Object answer, List<Copy> neighbours) {}
+
   private final ClassLoader loader;
   private final Node owner;
   private final Map<String, Definition> definitions = new ConcurrentHashMap<>();
   private final Map<CodeSource, ProtectionDomain> domains = new IdentityHashMap<>();
+
+  private final LoadOrder order = new LoadOrder();
+
+  /** The copies that the owner has sent in advance, by name. */
+  private final Map<String, Copy> prefetched = new ConcurrentHashMap<>();
 
   private Namespace(ClassLoader loader, Node owner) {
     this.loader = loader;
@@ -78,6 +88,9 @@ final class Namespace {
       Class<?> type = defineClass(loader, expected, bytes, 0, bytes.length, domain, location);
       isDefined = true;
       definitions.put(name, definition);
+      if (Job.size() > 1) {
+        order.add(type);
+      }
       return type;
     } finally {
       if (!isDefined && findLoadedClass(loader, name) == null) {
@@ -110,31 +123,45 @@ final class Namespace {
 
   /** Loads a class through the owner, and returns null if that does not find it. */
   Class<?> load(String name) {
-    Class<?> loaded = findLoadedClass(loader, name);
-    if (loaded != null) {
-      return loaded;
-    }
-    ClassLoader target = loader;
-    return accept(owner.call(() -> of(target).loadForOther(name)));
-  }
-
-  private Object loadForOther(String name) {
-    try {
-      // Unlike loadClass, this makes the JVM remember the answer, so all JVMs get the same one.
-      return offer(Class.forName(name, false, loader));
-    } catch (ClassNotFoundException e) {
-      return null;
-    }
+    return find(name, true);
   }
 
   /** Returns a class that the owner has loaded already, or null. */
   Class<?> findLoaded(String name) {
+    return find(name, false);
+  }
+
+  private Class<?> find(String name, boolean mayLoad) {
     Class<?> loaded = findLoadedClass(loader, name);
     if (loaded != null || owner.isHere()) {
       return loaded;
     }
+    Copy known = prefetched.get(name);
+    if (known != null) {
+      return accept(known);
+    }
     ClassLoader target = loader;
-    return accept(owner.call(() -> of(target).offer(findLoadedClass(target, name))));
+    int rank = Job.rank();
+    Reply reply = owner.call(() -> of(target).findForOther(name, mayLoad, rank));
+    for (Copy copy : reply.neighbours()) {
+      prefetched.put(copy.definition().name(), copy);
+    }
+    return accept(reply.answer());
+  }
+
+  private Reply findForOther(String name, boolean mayLoad, int rank) {
+    Class<?> type;
+    try {
+      // Unlike loadClass, forName makes the JVM remember the answer, so all JVMs get the same one.
+      type = mayLoad ? Class.forName(name, false, loader) : findLoadedClass(loader, name);
+    } catch (ClassNotFoundException e) {
+      type = null;
+    }
+    List<Copy> neighbours = new ArrayList<>();
+    for (Class<?> neighbour : order.takeNeighbours(type, rank)) {
+      neighbours.add((Copy) offer(neighbour));
+    }
+    return new Reply(offer(type), neighbours);
   }
 
   Class<?> findDefined(String name) throws ClassNotFoundException {
