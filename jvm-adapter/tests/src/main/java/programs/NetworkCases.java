@@ -20,6 +20,7 @@ import java.net.http.HttpClient;
 import java.net.http.HttpRequest;
 import java.net.http.HttpResponse;
 import java.nio.ByteBuffer;
+import java.nio.channels.AsynchronousChannelGroup;
 import java.nio.channels.AsynchronousServerSocketChannel;
 import java.nio.channels.AsynchronousSocketChannel;
 import java.nio.channels.Pipe;
@@ -33,6 +34,7 @@ import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
+import java.util.concurrent.TimeUnit;
 
 /** Sockets, selectors and the JDK's HTTP classes work from every JVM. */
 public final class NetworkCases {
@@ -184,5 +186,13 @@ public final class NetworkCases {
     }
     server.stop(0);
     pool.shutdown();
+  }
+
+  /** The forwarded call takes the lock of a pool that is shared. */
+  public static void groupShutsItsPoolDown() throws Exception {
+    ExecutorService pool = Executors.newFixedThreadPool(2);
+    AsynchronousChannelGroup group = compute(() -> AsynchronousChannelGroup.withThreadPool(pool));
+    remotely(group::shutdownNow);
+    print(group.awaitTermination(1, TimeUnit.MINUTES), pool.isShutdown());
   }
 }

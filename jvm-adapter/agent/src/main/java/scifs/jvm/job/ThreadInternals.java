@@ -51,6 +51,10 @@ public final class ThreadInternals {
   /** Changes what the threads inherit that a running thread creates. */
   public static void setDaemon(Thread thread, boolean isDaemon) {
     U.putBoolean(holderOf(thread), offset(thread, "daemon"), isDaemon);
+    ThreadState state = Threads.stateOf(thread);
+    if (state != null && state.isDaemon != isDaemon) {
+      state.isDaemon = isDaemon;
+    }
   }
 
   /** Sets the ID that the next thread of this JVM gets, at least. */

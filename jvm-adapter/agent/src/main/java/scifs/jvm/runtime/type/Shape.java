@@ -6,6 +6,7 @@ import java.util.ArrayList;
 import java.util.List;
 import scifs.jvm.rewrite.Names;
 import scifs.jvm.runtime.heap.Header;
+import scifs.jvm.runtime.heap.ServiceThread;
 import scifs.jvm.runtime.object.Jdk;
 import scifs.jvm.runtime.object.SharedObject;
 
@@ -90,7 +91,8 @@ public final class Shape {
       fields.addAll(List.of(of(parent).layout().fields));
       // The rewriter describes no fields of a class that keeps Object as its superclass.
       String declared = constant(Names.LAYOUT);
-      isBound = declared == null;
+      // A service thread can own a shared lock or wait for one, so other JVMs must know it.
+      isBound = declared == null && type != ServiceThread.class;
       if (declared != null) {
         fields.addAll(Field.parse(type, declared));
       }
