@@ -1,5 +1,7 @@
 package scifs.jvm.job;
 
+import java.util.ArrayList;
+import java.util.List;
 import java.util.concurrent.Executor;
 import java.util.concurrent.Executors;
 import jdk.internal.misc.Unsafe;
@@ -45,6 +47,9 @@ public final class Node {
   private Request first;
   private Request last;
 
+  /** The changes that this JVM has missed while it was starting, or null once it serves. */
+  private List<Runnable> backlog = new ArrayList<>();
+
   public boolean isHere() {
     return this == Job.here();
   }
@@ -78,6 +83,20 @@ public final class Node {
     return (T) request.result;
   }
 
+  /**
+   * Leaves a change for a JVM that is still starting, and returns whether it has. Waiting instead
+   * could deadlock, because an agent in that JVM may need a lock of the caller.
+   */
+  synchronized boolean postpone(Runnable change) {
+    return backlog != null && backlog.add(change);
+  }
+
+  private synchronized List<Runnable> takeBacklog() {
+    List<Runnable> changes = backlog;
+    backlog = null;
+    return changes;
+  }
+
   private synchronized void add(Request request) {
     if (first == null) {
       first = request;
@@ -101,6 +120,9 @@ public final class Node {
 
   /** Runs this JVM's tasks and never returns. Each gets a thread, because any of them can block. */
   void serve() {
+    for (Runnable change : takeBacklog()) {
+      change.run();
+    }
     Executor pool = Executors.newCachedThreadPool(task -> new ServiceThread("scifs-request", task));
     while (true) {
       pool.execute(take()::run);

@@ -25,11 +25,16 @@ public final class Settings {
   private Settings() {}
 
   static void everywhere(Runnable change) {
-    Job.callEverywhere(
-        () -> {
-          change.run();
-          return null;
-        });
+    for (Node node : Job.current().nodes) {
+      // Rank 0 serves from the start.
+      if (node == Job.first() || node.isHere() || !node.postpone(change)) {
+        node.call(
+            () -> {
+              change.run();
+              return null;
+            });
+      }
+    }
   }
 
   /** Changes a setting in every JVM. All of them apply concurrent changes in the same order. */
