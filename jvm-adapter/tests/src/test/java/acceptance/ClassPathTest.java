@@ -32,6 +32,12 @@ class ClassPathTest {
               System.out.println(new String(in.readAllBytes()));
               java.util.ServiceLoader.load(Runnable.class).forEach(Runnable::run);
               System.out.println(String.class.getDeclaredField("value").trySetAccessible());
+              if (Runtime.version().feature() >= 22 && !Main.class.getModule().isNamed()) {
+                var isEnabled = Module.class.getMethod("isNativeAccessEnabled");
+                if (!(boolean) isEnabled.invoke(Main.class.getModule())) {
+                  System.out.println("no native access");
+                }
+              }
             } catch (Exception e) {
               throw new IllegalStateException(e);
             }
@@ -77,7 +83,10 @@ class ClassPathTest {
     runTool("javac", "--release", "17", "-d", classes, write("Main.java", MAIN));
     write("classes/app/greeting.txt", "hello");
     write("extra/META-INF/services/java.lang.Runnable", "app.Main$Service");
-    Path manifest = write("manifest", "Class-Path: extra/\nAdd-Opens: java.base/java.lang\n");
+    Path manifest =
+        write(
+            "manifest",
+            "Class-Path: extra/\nAdd-Opens: java.base/java.lang\nEnable-Native-Access: ALL-UNNAMED\n");
     Path jar = directory.resolve("app.jar");
     runTool("jar", "-c", "-f", jar, "-e", "app.Main", "-m", manifest, "-C", classes, ".");
     assertEquals(

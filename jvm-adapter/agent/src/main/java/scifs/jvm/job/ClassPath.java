@@ -105,6 +105,29 @@ public final class ClassPath {
     }
   }
 
+  /** The same for {@code Enable-Native-Access}. */
+  @OnEntry({
+    "java/lang/Module.implAddEnableNativeAccessAllUnnamed",
+    "java/lang/Module.implAddEnableNativeAccessToAllUnnamed"
+  })
+  public static void shareNativeAccess() {
+    for (int rank = 1; Job.rank() == 0 && rank < Job.size(); rank++) {
+      Job.current()
+          .nodes[rank]
+          .call(
+              () -> {
+                enableNativeAccess();
+                return null;
+              });
+    }
+  }
+
+  @Bridge({
+    "java/lang/Module.implAddEnableNativeAccessAllUnnamed",
+    "java/lang/Module.implAddEnableNativeAccessToAllUnnamed"
+  })
+  private static native void enableNativeAccess();
+
   /** An agent can start here before it has been added to the class path of rank 0. */
   @OnEntry(LOADER + "appendClassPath")
   public static void appendOnFirst(ClassLoader loader, String path) {
