@@ -11,6 +11,10 @@ public final class NativeLibrary {
   /** The library keeps the address of a counter in a field. */
   static final class Counter {
     long pointer;
+    final int[] table = new int[100];
+
+    /** Doubles the last element of the table. */
+    native void doubleLast();
 
     native void create();
 
@@ -45,6 +49,9 @@ public final class NativeLibrary {
             }),
         compute(() -> counter.view().get(0)),
         counter.view().get(0));
+    counter.table[99] = 21;
+    counter.doubleLast();
+    print(compute(() -> counter.table[99]));
     print(Counter.processId() == Suite.pid(), compute(() -> Counter.processId() == Suite.pid()));
   }
 }

@@ -38,6 +38,14 @@ class ForwardingTest {
         (*env)->SetIntArrayRegion(env, array, 0, 2, values);
         return *counter(env, self) += values[0];
       }
+      void METHOD(doubleLast)(JNIEnv *env, jobject self) {
+        jfieldID field = (*env)->GetFieldID(env, (*env)->GetObjectClass(env, self), "table", "[I");
+        jintArray table = (*env)->GetObjectField(env, self, field);
+        jint value;
+        (*env)->GetIntArrayRegion(env, table, 99, 1, &value);
+        value *= 2;
+        (*env)->SetIntArrayRegion(env, table, 99, 1, &value);
+      }
       jobject METHOD(view)(JNIEnv *env, jobject self) {
         return (*env)->NewDirectByteBuffer(env, counter(env, self), 1);
       }
@@ -85,7 +93,7 @@ class ForwardingTest {
     List<String> includes = List.of("-I" + headers, "-I" + headers.resolve("linux"));
     Job.run(jdk, "cc", "-shared", "-fPIC", includes, "-o", library, source).assertExit(0);
     List<?> program = List.of("-Dlibrary=" + library, Job.program(NativeLibrary.class));
-    String results = "calls: true 3 [3, 2]\ncalls: 8 8 8\n";
+    String results = "calls: true 3 [3, 2]\ncalls: 8 8 8\ncalls: 42\n";
 
     Job.Result first = Job.distributed(jdk, 2, program).assertExit(0);
     assertEquals(results + "calls: true false\ncases run: 1\n", first.out());

@@ -2,7 +2,10 @@ package scifs.jvm.runtime.barrier;
 
 import static scifs.jvm.runtime.heap.Heap.U;
 
+import java.util.ArrayList;
+import java.util.List;
 import scifs.jvm.runtime.object.Addresses;
+import scifs.jvm.runtime.object.Jdk;
 import scifs.jvm.runtime.object.SharedObject;
 import scifs.jvm.runtime.type.Field;
 import scifs.jvm.runtime.type.Shape;
@@ -12,11 +15,16 @@ import scifs.jvm.runtime.type.Shape;
  * fields of the mirror, so they are loaded before the call, and changes are stored after it.
  */
 final class FieldLoan {
+  private static volatile boolean hasWarned;
+
   private final SharedObject mirror;
   private final Field[] fields;
 
   /** The primitive values at the start of the loan. */
   private final long[] lent;
+
+  /** The loans of the fields that refer to primitive arrays. */
+  private final List<BodyLoan> arrays = new ArrayList<>();
 
   FieldLoan(SharedObject mirror) {
     this.mirror = mirror;
@@ -28,7 +36,11 @@ final class FieldLoan {
         continue;
       }
       if (field.isReference) {
-        U.putReference(mirror, field.localOffset, References.get(mirror, slotOf(field)));
+        Object value = References.get(mirror, slotOf(field));
+        U.putReference(mirror, field.localOffset, value);
+        if (value != null && value.getClass().isArray()) {
+          lendArray(field, value);
+        }
       } else {
         field.loadPrimitive(mirror.$scifs$address, mirror);
         lent[i] = field.bitsAt(mirror, field.localOffset);
@@ -36,7 +48,28 @@ final class FieldLoan {
     }
   }
 
+  private void lendArray(Field field, Object array) {
+    // Libraries do not depend on the JDK's private fields, such as the array of a buffer.
+    if (Jdk.contains(field.owner.getModule())) {
+      return;
+    }
+    BodyLoan loan = array instanceof Object[] ? null : BodyLoan.open(array);
+    if (loan != null) {
+      arrays.add(loan);
+    } else if (!hasWarned) {
+      // Most native methods never look at the field, so an exception would be too strict.
+      hasWarned = true;
+      System.err.println(
+          "scifs: if native code uses the shared array in "
+              + field
+              + ", it gets wrong elements; pass that array as an argument instead");
+    }
+  }
+
   void writeBack() {
+    for (BodyLoan array : arrays) {
+      array.close();
+    }
     for (int i = 0; i < fields.length; i++) {
       writeBackField(i);
     }

@@ -34,7 +34,17 @@ public final class Materializer {
   /** The same for an array of references. */
   private static final int CACHED_LENGTH_MAX = 1 << 16;
 
+  /** Once the JVM has native code, a primitive array up to this size has elements after all. */
+  public static final int NATIVE_BODY_BYTES_MAX = 256 << 10;
+
+  private static volatile boolean hasNativeCode;
+
   private Materializer() {}
+
+  /** Lets the application's native code use the arrays that get their mirrors from now on. */
+  public static void prepareForNativeCode() {
+    hasNativeCode = true;
+  }
 
   /** Returns the mirror for an address that has just been read from a slot, or for a newer one. */
   @ForceInline
@@ -126,6 +136,7 @@ public final class Materializer {
     // A body caches references, and makes the length available without a barrier.
     int length = Header.lengthAt(address);
     boolean hasBody = length <= (shape.hasReferenceElements ? CACHED_LENGTH_MAX : BODY_LENGTH_MAX);
+    hasBody |= hasNativeCode && (long) length << shape.elementShift <= NATIVE_BODY_BYTES_MAX;
     return Array.newInstance(shape.type.getComponentType(), hasBody ? length : 0);
   }
 
