@@ -5,6 +5,7 @@ import java.io.FileInputStream;
 import java.io.FileOutputStream;
 import java.io.IOException;
 import java.io.InputStream;
+import java.nio.channels.FileChannel;
 import java.util.Arrays;
 import java.util.Objects;
 import scifs.jvm.patch.Intercept;
@@ -61,6 +62,25 @@ public final class Streams {
   @Intercept(value = "java/io/FileOutputStream.write(I)", when = "isForwarded")
   public static void writeByte(FileOutputStream stream, int value) throws IOException {
     writeArray(stream, new byte[] {(byte) value});
+  }
+
+  public static boolean isRemoteOutput(FileOutputStream stream) throws IOException {
+    return Job.rank() > 0 && isForwarded(stream);
+  }
+
+  @Intercept(value = "java/io/FileOutputStream.getChannel", when = "isRemoteOutput")
+  public static FileChannel outputChannel(FileOutputStream stream) throws IOException {
+    boolean isError = stream.getFD() == FileDescriptor.err;
+    return Job.first()
+        .call(
+            () ->
+                new FileOutputStream(isError ? FileDescriptor.err : FileDescriptor.out)
+                    .getChannel());
+  }
+
+  @Intercept(value = "java/io/FileInputStream.getChannel", when = "isRemote")
+  public static FileChannel inputChannel() {
+    return Job.first().call(() -> new FileInputStream(FileDescriptor.in).getChannel());
   }
 
   public static boolean isRemote(FileInputStream stream) throws IOException {
