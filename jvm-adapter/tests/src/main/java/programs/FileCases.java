@@ -17,12 +17,15 @@ import java.io.InputStream;
 import java.io.OutputStream;
 import java.io.PrintWriter;
 import java.io.RandomAccessFile;
+import java.net.URI;
 import java.nio.ByteBuffer;
 import java.nio.IntBuffer;
 import java.nio.MappedByteBuffer;
 import java.nio.channels.AsynchronousFileChannel;
 import java.nio.channels.FileChannel;
 import java.nio.channels.FileLock;
+import java.nio.file.FileSystem;
+import java.nio.file.FileSystems;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.nio.file.StandardOpenOption;
@@ -33,6 +36,7 @@ import java.nio.file.attribute.PosixFilePermissions;
 import java.util.Arrays;
 import java.util.Comparator;
 import java.util.List;
+import java.util.Map;
 import java.util.Random;
 import java.util.Set;
 import java.util.stream.IntStream;
@@ -175,6 +179,88 @@ public final class FileCases {
             }
           });
       print(compute(readTen));
+    }
+  }
+
+  /** Prints what another JVM reads after a change, from a stream and from a mapping. */
+  private static void readAcross(Path path, Suite.Action change) throws Exception {
+    Files.writeString(path, "a".repeat(100));
+    try (FileInputStream in = new FileInputStream(path.toFile())) {
+      ByteBuffer mapped = in.getChannel().map(FileChannel.MapMode.READ_ONLY, 0, 100);
+      remotely(
+          () -> {
+            print(in.read(), in.read(), in.read(), in.read(), mapped.get(4));
+            change.run();
+            print(in.read(), Files.size(path) == 0 ? "empty" : mapped.get(4));
+          });
+    }
+  }
+
+  public static void readerSeesEveryKindOfWrite() throws Exception {
+    Path path = directory.resolve("rewritten");
+    ProcessBuilder child = new ProcessBuilder("sh", "-c", "echo bbbbbb 1<>$0", path.toString());
+    readAcross(path, () -> child.start().waitFor());
+    readAcross(path, () -> new FileOutputStream(path.toFile()).close());
+    readAcross(path, () -> Files.newOutputStream(path).close());
+    try (RandomAccessFile file = new RandomAccessFile(path.toFile(), "rw");
+        FileChannel source = FileChannel.open(noiseFile("replacement", 100));
+        AsynchronousFileChannel channel =
+            AsynchronousFileChannel.open(path, StandardOpenOption.WRITE)) {
+      readAcross(path, () -> file.writeBytes("cccccc"));
+      readAcross(path, () -> source.transferTo(0, 50, file.getChannel().position(0)));
+      readAcross(path, () -> channel.write(ByteBuffer.wrap(noise(50)), 0).get());
+    }
+  }
+
+  public static void concurrentReadersGetEachRecordOnce() throws Exception {
+    ByteBuffer numbers = ByteBuffer.allocate(10_000 * Long.BYTES);
+    while (numbers.hasRemaining()) {
+      numbers.putLong(numbers.position());
+    }
+    long[] sums = new long[4];
+    try (FileChannel in =
+        FileChannel.open(Files.write(directory.resolve("records"), numbers.array()))) {
+      parallel(
+          sums.length,
+          worker -> {
+            ByteBuffer record = ByteBuffer.allocate(Long.BYTES);
+            for (int i = 1; in.read(record.clear()) > 0; i++) {
+              sums[worker] += record.getLong(0);
+              if (i % 20 == 0) {
+                Thread.sleep(1);
+              }
+            }
+          });
+    }
+    print(Arrays.stream(sums).sum());
+  }
+
+  public static void closedChannelTakesNoWrites() throws Exception {
+    FileChannel channel = new RandomAccessFile(file("closed"), "rw").getChannel();
+    channel.map(FileChannel.MapMode.READ_ONLY, 0, 10);
+    channel.close();
+    remotely(
+        () -> {
+          for (int i = 0; i < 4; i++) {
+            print(thrown(() -> channel.write(ByteBuffer.allocate(1))));
+          }
+        });
+  }
+
+  public static void channelOfTheStandardOutput() {
+    ByteBuffer line = ByteBuffer.wrap("through a channel\n".getBytes());
+    print(compute(() -> new FileOutputStream(FileDescriptor.out).getChannel().write(line)));
+  }
+
+  public static void copyFromADirectPathKeepsTheMode() throws Exception {
+    Path tool = Path.of(System.getProperty("java.home"), "bin/java");
+    print(Files.isExecutable(compute(() -> Files.copy(tool, directory.resolve("tool")))));
+  }
+
+  public static void fileSystemIsFoundByItsUri() throws Exception {
+    URI uri = URI.create("jar:" + directory.resolve("found.zip").toUri());
+    try (FileSystem zip = FileSystems.newFileSystem(uri, Map.of("create", "true"))) {
+      print(compute(() -> FileSystems.getFileSystem(uri) == zip));
     }
   }
 
@@ -365,6 +451,7 @@ public final class FileCases {
     print(Files.readString(file("echo").toPath()).equals("value " + Suite.pid() + "\n"));
 
     Process sleeper = new ProcessBuilder("sleep", "100").start();
+    print(compute(() -> ProcessHandle.current().children().anyMatch(sleeper.toHandle()::equals)));
     Thread waiter = spawn(() -> print(thrown(sleeper::waitFor), Thread.interrupted()));
     Thread.sleep(200);
     waiter.interrupt();

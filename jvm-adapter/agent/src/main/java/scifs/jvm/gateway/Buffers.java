@@ -1,5 +1,6 @@
 package scifs.jvm.gateway;
 
+import java.io.IOException;
 import java.nio.Buffer;
 import java.nio.ByteBuffer;
 import java.nio.channels.FileChannel;
@@ -197,7 +198,8 @@ public final class Buffers {
 
   @OnReturn("sun/nio/ch/FileChannelImpl.map")
   public static Object afterMapping(
-      Object mapped, Object channel, FileChannel.MapMode mode, long offset, long bytes) {
+      Object mapped, Object channel, FileChannel.MapMode mode, long offset, long bytes)
+      throws IOException {
     if (Gateway.isActive() && bytes > 0 && addressOf(mapped) != 0) {
       Mapping mapping =
           new Mapping(addressOf(mapped), Descriptors.of(channel), mode, offset, bytes);

@@ -41,12 +41,19 @@ final class Descriptor implements FileCopies.Copy {
   final Object fileKey;
 
   final String path;
+  final boolean wasEmpty;
 
   /** Null until another JVM asks for it. */
   private volatile OpenFile shared;
 
+  /** This object's monitor guards it. */
+  private boolean isClosing;
+
   /** The descriptor may be ahead of the program. */
   private volatile boolean hasReadAhead;
+
+  /** The threads of this JVM that are about to use the position of the descriptor. */
+  private final Set<Thread> users = ConcurrentHashMap.newKeySet();
 
   /** The error of a deferred write that nobody has been told about. */
   private volatile IOException failure;
@@ -61,16 +68,19 @@ final class Descriptor implements FileCopies.Copy {
     // Below /proc/self, this would name a descriptor of rank 0.
     link = Path.of("/proc/thread-self/fd/" + number);
     Object key = null;
+    boolean isEmpty = false;
     String target = "a closed file";
     try {
       BasicFileAttributes attributes = Files.readAttributes(link, BasicFileAttributes.class);
       key = attributes.isRegularFile() ? attributes.fileKey() : null;
+      isEmpty = attributes.size() == 0;
       target = Files.readSymbolicLink(link).toString();
     } catch (IOException closed) {
       // The next operation on the descriptor reports that.
     }
     fileKey = key;
     path = target;
+    wasEmpty = isEmpty;
   }
 
   synchronized OpenFile share() throws IOException {
@@ -79,7 +89,8 @@ final class Descriptor implements FileCopies.Copy {
     }
     // Other JVMs use a direct file without rank 0, and the standard streams have their own order.
     boolean isStandard = descriptor == FileDescriptor.out || descriptor == FileDescriptor.err;
-    boolean isPlain = fileKey != null && !isStandard && !Directories.isDirect(path);
+    boolean isRegular = fileKey != null && !isClosing;
+    boolean isPlain = isRegular && !isStandard && !Directories.isDirect(path);
     int flags = isPlain ? flags() : 0;
     boolean isReadOnly = (flags & ACCESS_MODE) == READ_ONLY;
     if (isPlain) {
@@ -125,7 +136,6 @@ final class Descriptor implements FileCopies.Copy {
 
   /** Reads into the start of a window, and returns the number of bytes. */
   int readAhead(Memory window, int bytes) throws IOException {
-    startReadAhead();
     byte[] chunk = new byte[Math.min(bytes, COPY_BYTES)];
     int total = 0;
     while (total < bytes) {
@@ -144,17 +154,42 @@ final class Descriptor implements FileCopies.Copy {
 
   /** Moves the descriptor forward to an offset, and returns where it was. */
   long skipTo(long offset) throws IOException {
-    startReadAhead();
     long position = Descriptors.positionOf(input);
     Descriptors.skipDirectly(input, Math.max(0, offset - position));
     return position;
   }
 
-  private void startReadAhead() {
-    if (!hasReadAhead) {
-      hasReadAhead = true;
-      FileCopies.add(fileKey, this);
+  /** Returns false if the descriptor must not be moved now. Requires the shared file's monitor. */
+  boolean startReadAhead() {
+    if (hasReadAhead) {
+      return true;
     }
+    // A user that arrives after this store waits for the monitor, and then undoes the read-ahead.
+    hasReadAhead = true;
+    if (!users.isEmpty()) {
+      hasReadAhead = false;
+      return false;
+    }
+    FileCopies.add(fileKey, link, this);
+    if (Mapping.isWritable(fileKey)) {
+      // Nothing would announce a store to that mapping.
+      undoReadAhead();
+    }
+    return hasReadAhead;
+  }
+
+  /** Gives the current thread the program's position, and keeps read-ahead from moving it. */
+  void beginUse() {
+    users.add(Thread.currentThread());
+    undoReadAhead();
+  }
+
+  void endUse() {
+    users.remove(Thread.currentThread());
+  }
+
+  long inode() throws IOException {
+    return (Long) Files.getAttribute(link, "unix:ino");
   }
 
   @Override
@@ -168,7 +203,6 @@ final class Descriptor implements FileCopies.Copy {
       return;
     }
     synchronized (shared) {
-      hasReadAhead = false;
       FileCopies.remove(this);
       long unread = shared.giveBack();
       try {
@@ -178,6 +212,8 @@ final class Descriptor implements FileCopies.Copy {
       } catch (IOException e) {
         throw ServiceThread.fail("cannot seek in " + path, e);
       }
+      // Other threads use the descriptor as soon as they see this.
+      hasReadAhead = false;
     }
   }
 
@@ -219,8 +255,15 @@ final class Descriptor implements FileCopies.Copy {
     }
   }
 
+  void beforeClosing() {
+    synchronized (this) {
+      isClosing = true;
+    }
+    stopStreaming();
+  }
+
   /** Makes other JVMs forward their calls, and writes what they have deferred. */
-  void stopStreaming() {
+  private void stopStreaming() {
     if (shared != null) {
       shared.stopStreaming();
       DEFERRING.remove(this);

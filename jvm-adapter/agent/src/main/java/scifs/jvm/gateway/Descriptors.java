@@ -24,6 +24,7 @@ public final class Descriptors {
   private static final String OUTPUT = "java/io/FileOutputStream.";
   private static final String RANDOM_ACCESS = "java/io/RandomAccessFile.";
   private static final String CHANNEL = "sun/nio/ch/FileChannelImpl.";
+  private static final String CHILD_OUTPUT = "java.lang.Process$PipeInputStream";
 
   /** Another JVM has asked for one of this JVM's files. Until then, the hooks do nothing. */
   private static volatile boolean isSharing;
@@ -35,7 +36,11 @@ public final class Descriptors {
     static final long OF_OUTPUT = Jdk.offset(FileOutputStream.class, "fd");
     static final long OF_RANDOM_ACCESS = Jdk.offset(RandomAccessFile.class, "fd");
     static final long OF_CHANNEL = Jdk.offset(CHANNEL_CLASS, "fd");
+    static final long POSITION_LOCK = Jdk.offset(CHANNEL_CLASS, "positionLock");
     static final long STATE = Jdk.offset(FileDescriptor.class, Names.FILE);
+
+    /** The state of a file that had none when its close began. */
+    static final Object CLOSING = new Object();
   }
 
   private Descriptors() {}
@@ -65,7 +70,8 @@ public final class Descriptors {
 
   /** Returns null if the file has no state yet. */
   private static Descriptor find(Object file) {
-    return (Descriptor) Heap.U.getReferenceVolatile(fileDescriptorOf(file), Fields.STATE);
+    Object state = Heap.U.getReferenceVolatile(fileDescriptorOf(file), Fields.STATE);
+    return state instanceof Descriptor descriptor ? descriptor : null;
   }
 
   static Descriptor of(Object file) {
@@ -73,13 +79,22 @@ public final class Descriptors {
       FileDescriptor descriptor = fileDescriptorOf(file);
       Heap.U.compareAndSetReference(descriptor, Fields.STATE, null, new Descriptor(descriptor));
     }
-    return find(file);
+    Descriptor found = find(file);
+    // A file that is being closed gets the state of an invalid descriptor.
+    return found != null ? found : new Descriptor(new FileDescriptor());
   }
 
   /** Runs on rank 0 for a JVM that starts to stream from or to a file. */
   static OpenFile share(Object file) throws IOException {
     startSharing();
-    return of(file).share();
+    Descriptor descriptor = of(file);
+    if (descriptor.fileKey != null && Fields.CHANNEL_CLASS.isInstance(file)) {
+      // This waits for a read that began too early to be recorded as a use.
+      synchronized (Heap.U.getReference(file, Fields.POSITION_LOCK)) {
+        return descriptor.share();
+      }
+    }
+    return descriptor.share();
   }
 
   private static synchronized void startSharing() {
@@ -90,6 +105,7 @@ public final class Descriptors {
   }
 
   @OnEntry({
+    "java/lang/ProcessHandleImpl.destroyProcess",
     "sun/nio/ch/DatagramChannelImpl.send(Ljava/nio/ByteBuffer;",
     "sun/nio/ch/IOUtil.write",
     "sun/nio/ch/NioSocketImpl.write"
@@ -109,6 +125,32 @@ public final class Descriptors {
         descriptor.undoReadAhead();
       }
     }
+  }
+
+  @OnEntry({INPUT + "read(", RANDOM_ACCESS + "read(", CHANNEL + "beginBlocking"})
+  public static void beginUse(Object file) {
+    Descriptor descriptor = isSharing ? find(file) : null;
+    if (descriptor != null) {
+      descriptor.beginUse();
+    }
+  }
+
+  @OnEntry(CHANNEL + "endBlocking")
+  public static void endUse(Object file) {
+    Descriptor descriptor = isSharing ? find(file) : null;
+    if (descriptor != null) {
+      descriptor.endUse();
+    }
+  }
+
+  @OnReturn({INPUT + "read(", RANDOM_ACCESS + "read("})
+  public static int afterReading(int result, Object file) {
+    endUse(file);
+    // A child process may be reporting that it has written a file.
+    if (FileCopies.exist() && file.getClass().getName().equals(CHILD_OUTPUT)) {
+      FileCopies.check();
+    }
+    return result;
   }
 
   @OnEntry({
@@ -133,7 +175,8 @@ public final class Descriptors {
     OUTPUT + "write",
     RANDOM_ACCESS + "setLength",
     RANDOM_ACCESS + "write",
-    RANDOM_ACCESS + "writeBytes(["
+    RANDOM_ACCESS + "writeBytes",
+    RANDOM_ACCESS + "writeChars"
   })
   public static void afterWriting(Object file) {
     if (FileCopies.exist()) {
@@ -141,7 +184,52 @@ public final class Descriptors {
     }
   }
 
-  @OnReturn({CHANNEL + "write(Ljava/nio/ByteBuffer;"})
+  /** Opening a file may have truncated it. */
+  @OnReturn(OUTPUT + "open(")
+  public static void afterOpeningOutput(Object stream, String path, boolean appends) {
+    if (FileCopies.exist() && !appends) {
+      updateIfEmpty(fileDescriptorOf(stream));
+    }
+  }
+
+  @OnReturn("sun/nio/fs/UnixChannelFactory.open")
+  public static FileDescriptor afterOpening(FileDescriptor descriptor) {
+    if (FileCopies.exist()) {
+      updateIfEmpty(descriptor);
+    }
+    return descriptor;
+  }
+
+  private static void updateIfEmpty(FileDescriptor opened) {
+    // The state is not kept, because the file may be renamed before anything needs its path.
+    Descriptor descriptor = new Descriptor(opened);
+    if (descriptor.wasEmpty) {
+      FileCopies.update(descriptor.fileKey);
+    }
+  }
+
+  /** Asynchronous channels write through these too. */
+  @OnReturn({
+    "sun/nio/ch/FileDispatcherImpl.pwrite",
+    "sun/nio/ch/FileDispatcherImpl.truncate",
+    "sun/nio/ch/UnixFileDispatcherImpl.pwrite",
+    "sun/nio/ch/UnixFileDispatcherImpl.truncate"
+  })
+  public static int afterDispatching(int result, Object dispatcher, FileDescriptor descriptor) {
+    afterWriting(descriptor);
+    return result;
+  }
+
+  @OnReturn(CHANNEL + "transferTo(")
+  public static long afterTransferring(
+      long count, Object source, long position, long limit, Object target) {
+    if (FileCopies.exist() && Fields.CHANNEL_CLASS.isInstance(target)) {
+      afterWriting(target);
+    }
+    return count;
+  }
+
+  @OnReturn(CHANNEL + "write(Ljava/nio/ByteBuffer;)")
   public static int afterWritingBuffer(int count, Object file) {
     afterWriting(file);
     return count;
@@ -153,12 +241,6 @@ public final class Descriptors {
     return count;
   }
 
-  @OnReturn(CHANNEL + "truncate(J)Ljava/nio/channels/FileChannel;")
-  public static Object afterTruncating(Object channel) {
-    afterWriting(channel);
-    return channel;
-  }
-
   @OnEntry({
     INPUT + "close",
     OUTPUT + "close",
@@ -166,9 +248,14 @@ public final class Descriptors {
     CHANNEL + "implCloseChannel"
   })
   public static void beforeClosing(Object file) {
-    Descriptor descriptor = isSharing ? find(file) : null;
+    if (!Gateway.isActive()) {
+      return;
+    }
+    // Another JVM may be about to ask for the file, and must not defer writes beyond the close.
+    Heap.U.compareAndSetReference(fileDescriptorOf(file), Fields.STATE, null, Fields.CLOSING);
+    Descriptor descriptor = find(file);
     if (descriptor != null) {
-      descriptor.stopStreaming();
+      descriptor.beforeClosing();
     }
   }
 

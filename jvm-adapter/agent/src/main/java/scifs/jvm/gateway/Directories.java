@@ -5,6 +5,8 @@ import java.io.FileInputStream;
 import java.io.IOException;
 import java.io.InputStream;
 import java.nio.charset.StandardCharsets;
+import java.nio.file.Files;
+import java.nio.file.InvalidPathException;
 import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.List;
@@ -81,7 +83,33 @@ final class Directories {
     // A path with a null character is invalid, which rank 0 reports.
     boolean isAbnormal = path.contains("/.") && path.indexOf(0) < 0;
     String normal = isAbnormal ? Path.of(path).normalize().toString() : path;
-    return isBelow(normal, DIRECT) && !isBelow(normal, OF_JOB) || isBypassed();
+    if (isBypassed()) {
+      return true;
+    }
+    if (!isBelow(normal, DIRECT) || isBelow(normal, OF_JOB)) {
+      return false;
+    }
+    return !Gateway.isRemote() || !isOnMount(normal) || !hasLink(path);
+  }
+
+  /** A symbolic link on a mount may lead to a file of rank 0, so that rank must follow it. */
+  private static boolean hasLink(String path) {
+    IS_BYPASSED.set(true);
+    try {
+      Path prefix = Path.of(path);
+      while (prefix != null && !MOUNTS.contains(prefix.toString())) {
+        if (Files.isSymbolicLink(prefix)) {
+          return true;
+        }
+        prefix = prefix.getParent();
+      }
+      return false;
+    } catch (InvalidPathException e) {
+      // The operation itself reports that.
+      return false;
+    } finally {
+      IS_BYPASSED.set(false);
+    }
   }
 
   /** Runs an action for which all paths are direct. */

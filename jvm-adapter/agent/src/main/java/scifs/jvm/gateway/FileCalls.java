@@ -7,12 +7,12 @@ import java.io.FileInputStream;
 import java.io.FileOutputStream;
 import java.io.IOException;
 import java.io.RandomAccessFile;
+import java.net.URI;
 import java.nio.ByteBuffer;
 import java.nio.channels.ByteChannel;
 import java.nio.channels.Channel;
 import java.nio.channels.ReadableByteChannel;
 import java.nio.channels.WritableByteChannel;
-import java.nio.file.CopyOption;
 import java.nio.file.Path;
 import scifs.jvm.job.Job;
 import scifs.jvm.job.Node;
@@ -33,10 +33,6 @@ public final class FileCalls {
   /** Returns null if this JVM has the file. */
   private static Route routeOf(String path) {
     return Gateway.isActive() && !Directories.isDirect(path) ? Gateway.first() : null;
-  }
-
-  private static boolean isDirect(Path path) {
-    return Directories.isDirect(path.toString());
   }
 
   @Forward({
@@ -121,43 +117,26 @@ public final class FileCalls {
     return Gateway.first();
   }
 
-  /** Returns whether two paths are on different machines. */
-  public static boolean areApart(Path source, Path target) {
-    return Gateway.isRemote() && isDirect(source) != isDirect(target);
+  /** A provider keeps a table of the file systems that were opened by their URI. */
+  @Forward({
+    "java/nio/file/FileSystems.getFileSystem",
+    "java/nio/file/FileSystems.newFileSystem(Ljava/net/URI;Ljava/util/Map;L",
+    "java/nio/file/Path.of(Ljava/net/URI;"
+  })
+  public static Route onUri(URI uri) {
+    String scheme = uri == null ? null : uri.getScheme();
+    boolean isOwn = "file".equalsIgnoreCase(scheme) || "jrt".equalsIgnoreCase(scheme);
+    return scheme == null || isOwn ? null : Gateway.first();
   }
 
-  @Intercept(
-      value = "java/nio/file/Files.copy(Ljava/nio/file/Path;Ljava/nio/file/Path;",
-      when = "areApart")
-  public static Path copy(Path source, Path target, CopyOption[] options) throws IOException {
-    copyThroughStreams(source, target, options);
-    return target;
+  /** Preferences lock their files with native code, and cache their values. */
+  @Forward({
+    "java/util/prefs/FileSystemPreferences.getSystemRoot",
+    "java/util/prefs/FileSystemPreferences.getUserRoot"
+  })
+  public static Route onPreferences() {
+    return Gateway.first();
   }
-
-  @Intercept(value = "java/nio/file/Files.move", when = "areApart")
-  public static Path move(Path source, Path target, CopyOption[] options) throws IOException {
-    moveThroughStreams(source, target, options);
-    return target;
-  }
-
-  public static boolean areFilesApart(File source, File target) {
-    return Gateway.isRemote()
-        && Directories.isDirect(source.getPath()) != Directories.isDirect(target.getPath());
-  }
-
-  /** Fails as a rename between two file systems does. */
-  @Intercept(value = FILE + "renameTo", when = "areFilesApart")
-  public static boolean renameApart() {
-    return false;
-  }
-
-  @Bridge("java/nio/file/CopyMoveHelper.copyToForeignTarget")
-  private static native void copyThroughStreams(Path source, Path target, CopyOption[] options)
-      throws IOException;
-
-  @Bridge("java/nio/file/CopyMoveHelper.moveToForeignTarget")
-  private static native void moveThroughStreams(Path source, Path target, CopyOption[] options)
-      throws IOException;
 
   /** Returns whether a stream that is being constructed must open its file on rank 0. */
   public static boolean opensRemotely(Object stream, String path) {

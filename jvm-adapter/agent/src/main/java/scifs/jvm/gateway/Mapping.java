@@ -1,12 +1,18 @@
 package scifs.jvm.gateway;
 
+import static java.nio.file.StandardOpenOption.READ;
+import static java.nio.file.StandardOpenOption.WRITE;
+
 import java.io.File;
 import java.io.IOException;
-import java.io.RandomAccessFile;
 import java.nio.ByteBuffer;
 import java.nio.MappedByteBuffer;
 import java.nio.channels.FileChannel;
+import java.nio.file.NoSuchFileException;
+import java.nio.file.OpenOption;
+import java.nio.file.Path;
 import java.util.Map;
+import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 import scifs.jvm.job.Job;
 import scifs.jvm.job.Node;
@@ -23,7 +29,11 @@ final class Mapping implements Region, FileCopies.Copy {
   /** This JVM's mappings by address, until they are unmapped. */
   private static final Map<Long, Mapping> OWN = new ConcurrentHashMap<>();
 
+  /** A few comparisons are normal for a file that was written just before it was mapped. */
+  private static final int QUIET_COMPARISONS = 3;
+
   private static volatile boolean hasWarned;
+  private static volatile boolean hasWarnedOfStores;
 
   private final Node owner = Job.here();
   private final long address;
@@ -34,15 +44,20 @@ final class Mapping implements Region, FileCopies.Copy {
   private final Object fileKey;
   private final boolean isOnMount;
 
+  /** Identifies a file on SciFS on all machines. */
+  private final long inode;
+
   // This object's monitor guards these.
   private boolean isUnmapped;
   private Memory copy;
+  private int comparisons;
   private volatile long copyAddress;
 
   /** The mapping of a JVM other than the owner. Each JVM has its own value. */
   private MappedByteBuffer remapped;
 
-  Mapping(long address, Descriptor file, FileChannel.MapMode mode, long fileOffset, long bytes) {
+  Mapping(long address, Descriptor file, FileChannel.MapMode mode, long fileOffset, long bytes)
+      throws IOException {
     this.address = address;
     this.fileOffset = fileOffset;
     this.bytes = bytes;
@@ -50,7 +65,36 @@ final class Mapping implements Region, FileCopies.Copy {
     path = file.path;
     fileKey = file.fileKey;
     isOnMount = Directories.isOnMount(path);
+    inode = isOnMount ? file.inode() : 0;
     OWN.put(address, this);
+    if (mode == FileChannel.MapMode.READ_WRITE && FileCopies.exist()) {
+      for (FileCopies.Copy other : FileCopies.of(fileKey)) {
+        other.onFileChanged();
+        if (other instanceof Mapping) {
+          warnOfStores();
+        }
+      }
+    }
+  }
+
+  /** Returns whether this JVM can change a file through a mapping. */
+  static boolean isWritable(Object fileKey) {
+    for (Mapping mapping : OWN.values()) {
+      if (mapping.mode == FileChannel.MapMode.READ_WRITE && fileKey.equals(mapping.fileKey)) {
+        return true;
+      }
+    }
+    return false;
+  }
+
+  private void warnOfStores() {
+    if (!hasWarnedOfStores) {
+      hasWarnedOfStores = true;
+      Gateway.warn(
+          path
+              + " has a writable mapping, and other JVMs read from a copy that can miss further"
+              + " stores to it; keep such a file on a SciFS mount");
+    }
   }
 
   @Override
@@ -59,15 +103,20 @@ final class Mapping implements Region, FileCopies.Copy {
       return address;
     }
     boolean isPrivate = mode == FileChannel.MapMode.PRIVATE;
-    if (isOnMount && !isPrivate && Directories.isOnMount(path) && bytes <= Integer.MAX_VALUE) {
-      return remap();
+    boolean isMappable =
+        isOnMount && !isPrivate && Directories.isOnMount(path) && bytes <= Integer.MAX_VALUE;
+    if (isMappable && remap()) {
+      return Buffers.addressOf(remapped);
     }
-    if (isOnMount || mode != FileChannel.MapMode.READ_ONLY || Job.rankOf(owner) < 0) {
+    // A file on SciFS is copied only if it has lost its name.
+    if (isOnMount && !isMappable
+        || mode != FileChannel.MapMode.READ_ONLY
+        || Job.rankOf(owner) < 0) {
       throw Stubs.refusal(
           "this mapping of "
               + path
               + " works only in the JVM that created it; map it READ_ONLY, or keep the file on a"
-              + " SciFS mount that has the same path on all ranks and map less than 2 GiB at once");
+              + " SciFS mount, under the same path on all ranks, and map less than 2 GiB at once");
     }
     if (copyAddress == 0) {
       Lines.callStatic(owner, Mapping.class, "createCopy", this);
@@ -75,16 +124,22 @@ final class Mapping implements Region, FileCopies.Copy {
     return copyAddress;
   }
 
-  private synchronized long remap() {
-    if (remapped == null) {
+  /** Returns false if the path no longer names the file. */
+  private synchronized boolean remap() {
+    if (remapped == null && copyAddress == 0) {
       boolean isReadOnly = mode == FileChannel.MapMode.READ_ONLY;
-      try (RandomAccessFile file = new RandomAccessFile(path, isReadOnly ? "r" : "rw")) {
-        remapped = file.getChannel().map(mode, fileOffset, bytes);
+      Set<OpenOption> options = isReadOnly ? Set.of(READ) : Set.of(READ, WRITE);
+      try (FileChannel channel = FileChannel.open(Path.of(path), options)) {
+        if (Descriptors.of(channel).inode() == inode) {
+          remapped = channel.map(mode, fileOffset, bytes);
+        }
+      } catch (NoSuchFileException deleted) {
+        return false;
       } catch (IOException e) {
         throw Stubs.refusal("cannot map " + path + " again in " + Heap.jvmName() + ": " + e);
       }
     }
-    return Buffers.addressOf(remapped);
+    return remapped != null;
   }
 
   /** Runs in the owner. */
@@ -103,7 +158,10 @@ final class Mapping implements Region, FileCopies.Copy {
     }
     copy = new Memory(bytes);
     if (fileKey != null) {
-      FileCopies.add(fileKey, this);
+      FileCopies.add(fileKey, Path.of(path), this);
+      if (isWritable(fileKey)) {
+        warnOfStores();
+      }
     }
     for (long offset = 0; offset < bytes; offset += CHUNK_BYTES) {
       long count = Math.min(CHUNK_BYTES, bytes - offset);
@@ -118,7 +176,8 @@ final class Mapping implements Region, FileCopies.Copy {
     if (copy == null) {
       return;
     }
-    if (!hasWarned) {
+    comparisons++;
+    if (comparisons > QUIET_COMPARISONS && !hasWarned) {
       hasWarned = true;
       Gateway.warn(
           path

@@ -102,7 +102,7 @@ final class OpenFile {
 
   /** Runs on rank 0, with the caller's monitor. The window stays empty at the end of the file. */
   static void fill(OpenFile file) {
-    if (!file.mayReadAhead) {
+    if (!file.mayReadAhead || !file.descriptor.get().startReadAhead()) {
       return;
     }
     try {

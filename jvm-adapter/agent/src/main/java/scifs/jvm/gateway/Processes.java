@@ -1,9 +1,14 @@
 package scifs.jvm.gateway;
 
+import java.util.stream.Stream;
+import scifs.jvm.job.Job;
 import scifs.jvm.job.Streams;
+import scifs.jvm.patch.Bridge;
 import scifs.jvm.patch.Forward;
+import scifs.jvm.patch.Intercept;
 import scifs.jvm.patch.OnEntry;
 import scifs.jvm.patch.OnReturn;
+import scifs.jvm.patch.Redirect;
 import scifs.jvm.runtime.mirror.Promotion;
 
 /** Makes child processes those of rank 0. */
@@ -37,5 +42,30 @@ public final class Processes {
     if (Gateway.isActive()) {
       Promotion.share(object);
     }
+  }
+
+  /** Lets all JVMs see what a child has written, before the program learns of its exit. */
+  @Redirect("java/lang/ProcessHandleImpl.waitForProcessExit0")
+  public static int awaitExit(long pid, boolean reaps) {
+    int status = awaitExitNatively(pid, reaps);
+    FileCopies.check();
+    return status;
+  }
+
+  @Bridge("java/lang/ProcessHandleImpl.waitForProcessExit0")
+  private static native int awaitExitNatively(long pid, boolean reaps);
+
+  public static boolean standsForJob(ProcessHandle handle) {
+    return Gateway.isRemote() && handle == ProcessHandle.current();
+  }
+
+  @Intercept(value = "java/lang/ProcessHandleImpl.children()", when = "standsForJob")
+  public static Stream<ProcessHandle> children() {
+    return Job.first().call(() -> ProcessHandle.current().children().toList()).stream();
+  }
+
+  @Intercept(value = "java/lang/ProcessHandleImpl.descendants", when = "standsForJob")
+  public static Stream<ProcessHandle> descendants() {
+    return Job.first().call(() -> ProcessHandle.current().descendants().toList()).stream();
   }
 }

@@ -42,6 +42,7 @@ final class Policy {
     "java/nio/file/FileSystem",
     "java/security/AccessControlContext",
     "java/security/ProtectionDomain",
+    "java/util/prefs/FileSystemPreferences",
     "java/util/zip/ZipFile",
     "jdk/internal/foreign/SegmentFactories$",
     "jdk/internal/foreign/SystemLookup",
