@@ -24,6 +24,8 @@ pub(crate) enum JavaError {
     Variable { variable: &'static str, value: String },
     #[error("rank {rank} is out of range for a job of size {size}; ranks count from 0")]
     Rank { rank: u32, size: u32 },
+    #[error("--place {rule} names a rank that a job of size {size} does not have; ranks count from 0")]
+    PlacementRank { rule: String, size: u32 },
     #[error("invalid job name {0:?}; use 1 to 200 bytes and no slash")]
     JobName(String),
     #[error("--debug {port} needs {size} consecutive ports, which must be below 65536; choose a lower port")]

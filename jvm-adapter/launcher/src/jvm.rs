@@ -28,6 +28,7 @@ pub(crate) struct Template<'a> {
     pub(crate) local: &'a [String],
     pub(crate) cache: &'a [String],
     pub(crate) native_everywhere: &'a [String],
+    pub(crate) place: &'a [String],
     pub(crate) arguments: &'a [OsString],
 }
 
@@ -60,6 +61,7 @@ impl Jvm {
             ("local", template.local, "\n"),
             ("cache", template.cache, "\n"),
             ("nativeEverywhere", template.native_everywhere, ","),
+            ("place", template.place, "\n"),
         ] {
             if !values.is_empty() {
                 command.arg(format!("-Dscifs.{property}={}", values.join(separator)));
@@ -70,6 +72,7 @@ impl Jvm {
             .arg("--patch-module")
             .arg(option("java.base=", &template.image.join("java.base.jar")))
             .arg(option("-javaagent:", &template.jar))
+            .arg(option("-Dscifs.image=", &template.image))
             .arg(option("-Dscifs.library=", &template.library))
             .arg(option("-Dscifs.heap=", heap))
             .arg(format!("-Dscifs.trustHeapWriters={}", job.trusts_heap_writers))

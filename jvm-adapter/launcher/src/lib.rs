@@ -14,6 +14,7 @@ mod jdk;
 mod jvm;
 mod launcher;
 mod monitor;
+mod placement;
 mod protocol;
 mod rank;
 mod rendezvous;
@@ -110,6 +111,10 @@ pub struct Args {
     /// their library uses no files and has no state that threads share; may be repeated
     #[arg(long, value_name = "PATTERN", value_parser = parse_class_pattern)]
     native_everywhere: Vec<String>,
+    /// Start the threads whose name matches PATTERN, in which * stands for any text, on this rank, or spread
+    /// them evenly; may be repeated. Only rank 0 needs this option
+    #[arg(long, value_name = "PATTERN=RANK|spread", value_parser = placement::Rule::parse)]
+    place: Vec<placement::Rule>,
     /// Let your debugger attach to rank R at 127.0.0.1:(PORT + R) on the machine of rank 0. Each rank needs
     /// this option
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
@@ -124,6 +129,7 @@ Examples:
   scifs java --nodes 3 -cp app.jar Main input.txt
   scifs java --nodes 2 -o memory=4G --heap 6G -Xmx512m -jar app.jar
   scifs java --nodes 3 --cache /srv/index --debug 5005 -jar search.jar
+  scifs java --nodes 4 --place 'writer-*=0' --place 'worker-*=spread' -jar app.jar
   mpirun -n 8 scifs java --mount /dsm -jar app.jar
   scifs java --mount /dsm --job nightly --rank 1 --size 4 -jar app.jar";
 
@@ -175,6 +181,7 @@ pub fn run(args: &Args, clusters: &'static dyn TemporaryClusters) -> Result<(), 
     {
         return Err(JavaError::DebugPorts { port, size: cluster.size() }.into());
     }
+    let place = placement::check(&args.place, cluster.size())?;
     let jdk = jdk::Jdk::find()?;
     let jar = find_jar()?;
     let library = find_library()?;
@@ -187,6 +194,7 @@ pub fn run(args: &Args, clusters: &'static dyn TemporaryClusters) -> Result<(), 
         local: &args.local,
         cache: &args.cache,
         native_everywhere: &args.native_everywhere,
+        place: &place,
         arguments: &args.arguments,
     };
     let job = Job {

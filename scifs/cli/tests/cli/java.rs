@@ -177,6 +177,8 @@ fn invalid_requests_get_a_clear_error() {
         ("scifs java --nodes 2 --local old/release Main", 1, "this is not a directory"),
         ("scifs java --nodes 2 --cache a\nb Main", 1, "without a newline"),
         ("scifs java --nodes 2 --native-everywhere a.*,b Main", 1, "the name of a class or a package"),
+        ("scifs java --nodes 2 --place worker Main", 1, "use PATTERN=RANK or PATTERN=spread"),
+        ("scifs java --nodes 2 --place a*=spread --place=b=2 Main", 1, "--place b=2 names a rank that"),
         ("scifs java --nodes 2 --debug 0 Main", 1, "0 is not in 1..="),
         ("scifs java --nodes 2 --debug 65535 Main", 1, "needs 2 consecutive ports"),
         ("scifs java --mount old --trust-heap-writers Main", 1, "--heap-file"),
