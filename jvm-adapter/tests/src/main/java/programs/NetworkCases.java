@@ -23,6 +23,7 @@ import java.nio.ByteBuffer;
 import java.nio.channels.AsynchronousChannelGroup;
 import java.nio.channels.AsynchronousServerSocketChannel;
 import java.nio.channels.AsynchronousSocketChannel;
+import java.nio.channels.CompletionHandler;
 import java.nio.channels.Pipe;
 import java.nio.channels.SelectionKey;
 import java.nio.channels.Selector;
@@ -30,10 +31,12 @@ import java.nio.channels.ServerSocketChannel;
 import java.nio.channels.SocketChannel;
 import java.util.List;
 import java.util.Set;
+import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
+import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.TimeUnit;
 
 /** Sockets, selectors and the JDK's HTTP classes work from every JVM. */
@@ -144,6 +147,38 @@ public final class NetworkCases {
             }
           }
         });
+  }
+
+  /** The thread that runs a forwarded call submits the handler, and takes the pool's locks. */
+  public static void completionHandlersOnSharedPool() throws Exception {
+    ExecutorService pool = Executors.newFixedThreadPool(2);
+    AsynchronousChannelGroup group = AsynchronousChannelGroup.withThreadPool(pool);
+    BlockingQueue<Object> results = new LinkedBlockingQueue<>();
+    CompletionHandler<Integer, Void> handler =
+        new CompletionHandler<>() {
+          @Override
+          public void completed(Integer count, Void attachment) {
+            results.add(count);
+          }
+
+          @Override
+          public void failed(Throwable failure, Void attachment) {
+            results.add(failure);
+          }
+        };
+    try (ServerSocket server = new ServerSocket(0, 1, LOOPBACK);
+        AsynchronousSocketChannel client = AsynchronousSocketChannel.open(group)) {
+      client.connect(server.getLocalSocketAddress()).get();
+      remotely(
+          () -> {
+            for (int count = 1; count <= 5; count++) {
+              client.write(ByteBuffer.allocate(count), null, handler);
+              print(results.take());
+            }
+          });
+    }
+    group.shutdownNow();
+    print(group.awaitTermination(1, TimeUnit.MINUTES));
   }
 
   public static void httpServerAndClient() throws Exception {

@@ -13,6 +13,7 @@ import java.lang.invoke.VarHandle;
 import java.lang.reflect.Array;
 import java.lang.reflect.Field;
 import java.lang.reflect.Method;
+import java.lang.reflect.Parameter;
 import java.lang.reflect.Proxy;
 import java.lang.reflect.RecordComponent;
 import java.nio.ByteOrder;
@@ -236,6 +237,20 @@ public final class ReflectionCases {
                 Target.total,
                 amounts[0],
                 LOOKUP.unreflectGetter(field("number")).invoke(target)));
+  }
+
+  public static void methodsOfArrayClasses() {
+    for (Class<?> type : List.of(Target[].class, Target[][].class, int[].class, int.class)) {
+      print(type.getMethods().length, type.getDeclaredMethods().length);
+    }
+  }
+
+  public static void parametersOfDifferentJvmsAreEqual() throws Exception {
+    Method add = Target.class.getDeclaredMethod("add", int[].class);
+    Parameter local = add.getParameters()[0];
+    Parameter remote =
+        compute(() -> Target.class.getDeclaredMethod("add", int[].class).getParameters()[0]);
+    print(local.equals(remote), remote.equals(local), local.hashCode() == remote.hashCode());
   }
 
   public static void dynamicProxy() {

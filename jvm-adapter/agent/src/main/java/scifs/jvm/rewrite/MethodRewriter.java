@@ -13,6 +13,7 @@ import org.objectweb.asm.tree.MethodInsnNode;
 import org.objectweb.asm.tree.MethodNode;
 import org.objectweb.asm.tree.MultiANewArrayInsnNode;
 import org.objectweb.asm.tree.TypeInsnNode;
+import org.objectweb.asm.tree.VarInsnNode;
 
 /** Replaces the instructions of a method that access fields or arrays, or call special methods. */
 final class MethodRewriter {
@@ -186,7 +187,9 @@ final class MethodRewriter {
     if (field.isForwarded()) {
       // An instance method has followed the link already, and a constructor has a new object.
       boolean isInside = field.owner == owner && (method.access & ACC_STATIC) == 0;
-      if (isInside || owner.isGlue || !isGet && field.isFinal()) {
+      // A method such as equals also reads another instance, which may belong to another JVM.
+      boolean mayReadOther = isGet && !loadsThis(access.getPrevious());
+      if (isInside && !mayReadOther || owner.isGlue || !isGet && field.isFinal()) {
         return null;
       }
     } else if (isGet && field.isReadLocally()) {
@@ -217,6 +220,10 @@ final class MethodRewriter {
         isGet ? field.getterDescriptor() : field.setterDescriptor(),
         isInterface);
     return code;
+  }
+
+  private static boolean loadsThis(AbstractInsnNode instruction) {
+    return instruction instanceof VarInsnNode load && load.getOpcode() == ALOAD && load.var == 0;
   }
 
   /** Leaves it to the JVM to find a field, whose class may not exist yet. */

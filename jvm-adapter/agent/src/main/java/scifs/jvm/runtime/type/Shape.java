@@ -135,6 +135,10 @@ public final class Shape {
 
   /** Returns a string that the rewriter has stored in the class, or null. */
   public String constant(String name) {
+    // The JVM does not check this, and crashes when it searches such a class for a field.
+    if (type.isArray() || type.isPrimitive()) {
+      return null;
+    }
     try {
       return (String) Jdk.get(type, type, name);
     } catch (InternalError noSuchField) {
