@@ -8,6 +8,8 @@ import static programs.Suite.thrown;
 
 import java.io.IOException;
 import java.io.InputStream;
+import java.io.StringReader;
+import java.io.StringWriter;
 import java.io.UncheckedIOException;
 import java.lang.invoke.MethodHandles;
 import java.lang.reflect.Method;
@@ -24,6 +26,10 @@ import java.util.ServiceLoader;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CountDownLatch;
 import java.util.function.Supplier;
+import javax.xml.transform.Templates;
+import javax.xml.transform.TransformerFactory;
+import javax.xml.transform.stream.StreamResult;
+import javax.xml.transform.stream.StreamSource;
 
 /** Classes that custom loaders, or the program itself, define. */
 public final class LoaderCases {
@@ -202,6 +208,29 @@ public final class LoaderCases {
         Files.delete(file);
       }
     }
+  }
+
+  /** A stylesheet is compiled into a module of its own, which uses internals of java.xml. */
+  public static void aModuleOfACustomLayerKeepsItsAccess() throws Exception {
+    String stylesheet =
+        """
+        <stylesheet version="1.0" xmlns="http://www.w3.org/1999/XSL/Transform">
+          <output method="text"/>
+          <template match="/"><value-of select="count(//b)"/></template>
+        </stylesheet>
+        """;
+    Templates templates =
+        TransformerFactory.newDefaultInstance()
+            .newTemplates(new StreamSource(new StringReader(stylesheet)));
+    print(transform(templates, "<b/>"), compute(() -> transform(templates, "<b><b/></b>")));
+  }
+
+  private static String transform(Templates templates, String document) throws Exception {
+    StringWriter result = new StringWriter();
+    templates
+        .newTransformer()
+        .transform(new StreamSource(new StringReader(document)), new StreamResult(result));
+    return result.toString();
   }
 
   public static void threadsOfAGroupAreSpread() throws Exception {

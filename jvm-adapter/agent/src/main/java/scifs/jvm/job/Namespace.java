@@ -23,7 +23,7 @@ import scifs.jvm.runtime.type.ClassPool;
  */
 final class Namespace {
   /** The package is null in a named module, whose descriptor defines it. */
-  private record Copy(Definition definition, Package definedPackage) {}
+  private record Copy(Definition definition, Package definedPackage, List<Grant> grants) {}
 
   /** The answer is a copy, a class of another loader, or null. */
   private record Reply(Object answer, List<Copy> neighbours) {}
@@ -181,7 +181,8 @@ final class Namespace {
     if (definition == null) {
       return type;
     }
-    return new Copy(definition, type.getModule().isNamed() ? null : type.getPackage());
+    Module module = type.getModule();
+    return new Copy(definition, module.isNamed() ? null : type.getPackage(), Grant.to(module));
   }
 
   private Class<?> accept(Object offered) {
@@ -193,6 +194,9 @@ final class Namespace {
     definitions.putIfAbsent(name, definition);
     if (copy.definedPackage() != null) {
       packages().putIfAbsent(copy.definedPackage().getName(), copy.definedPackage());
+    }
+    for (Grant grant : copy.grants()) {
+      grant.repeatFor(loader.getUnnamedModule());
     }
     byte[] bytes = definition.localBytes();
     CodeSource source = definition.source();
