@@ -13,6 +13,8 @@ import java.awt.image.BufferedImage;
 import java.io.FileDescriptor;
 import java.io.FileOutputStream;
 import java.io.PrintStream;
+import java.lang.management.GarbageCollectorMXBean;
+import java.lang.management.ManagementFactory;
 import java.lang.ref.Cleaner;
 import java.lang.ref.PhantomReference;
 import java.lang.ref.WeakReference;
@@ -20,14 +22,18 @@ import java.lang.reflect.Method;
 import java.net.InetAddress;
 import java.net.InetSocketAddress;
 import java.net.Socket;
+import java.nio.file.Files;
+import java.nio.file.Path;
 import java.util.Currency;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CountDownLatch;
+import java.util.prefs.Preferences;
 import java.util.stream.Stream;
 import javax.crypto.Mac;
 import javax.crypto.spec.SecretKeySpec;
+import javax.management.StandardMBean;
 
 /** Objects of the JDK that depend on native code or on the state of one JVM. */
 public final class JdkStateCases {
@@ -48,6 +54,10 @@ public final class JdkStateCases {
     public void run() {
       started.countDown();
     }
+  }
+
+  public interface Gauge {
+    int getValue();
   }
 
   public static void main(String[] args) throws Exception {
@@ -117,6 +127,38 @@ public final class JdkStateCases {
       print(new String(client.getInputStream().readNBytes(12), UTF_8), state);
     } finally {
       server.stop(0);
+    }
+  }
+
+  /** JMX calls a bean through a class of java.base that it defines a second time. */
+  public static void attributeOfAStandardMBean() throws Exception {
+    StandardMBean bean = new StandardMBean(() -> 7, Gauge.class);
+    print(bean.getAttribute("Value"), compute(() -> bean.getAttribute("Value")));
+  }
+
+  public static void collectorBeanOfAnotherJvm() {
+    GarbageCollectorMXBean collector = ManagementFactory.getGarbageCollectorMXBeans().get(0);
+    print(compute(() -> collector.getCollectionCount() >= 0));
+  }
+
+  private static Preferences settings() {
+    return Preferences.userRoot().node("settings");
+  }
+
+  public static void preferences() throws Exception {
+    Path directory = Files.createTempDirectory("scifs-preferences");
+    Files.createDirectories(directory.resolve(".java/.userPrefs"));
+    System.setProperty("java.util.prefs.userRoot", directory.toString());
+    settings().put("first", "1");
+    remotely(
+        () -> {
+          settings().put("second", settings().get("first", "absent"));
+          settings().flush();
+        });
+    print(settings().get("second", "absent"));
+    // The JDK's shutdown hook still needs the files.
+    try (Stream<Path> files = Files.walk(directory)) {
+      files.forEach(file -> file.toFile().deleteOnExit());
     }
   }
 

@@ -48,7 +48,18 @@ public final class ClassRewriter {
 
   public static byte[] rewrite(
       byte[] bytes, boolean isHidden, Hierarchy hierarchy, Patches patches) {
-    return new ClassRewriter(bytes, isHidden, hierarchy, patches).rewrite();
+    ClassRewriter rewriter = new ClassRewriter(bytes, isHidden, hierarchy, patches);
+    return rewriter.isRewritten() ? bytes : rewriter.rewrite();
+  }
+
+  /** The JDK reads a class of the image as a resource, and defines it in a loader of its own. */
+  private boolean isRewritten() {
+    for (FieldNode field : node.fields) {
+      if (field.name.equals(Names.LAYOUT)) {
+        return true;
+      }
+    }
+    return false;
   }
 
   private byte[] rewrite() {

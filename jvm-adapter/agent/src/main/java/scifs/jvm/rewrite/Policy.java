@@ -43,6 +43,7 @@ final class Policy {
     "java/security/AccessControlContext",
     "java/security/ProtectionDomain",
     "java/util/prefs/FileSystemPreferences",
+    "java/util/prefs/FileSystemPreferences",
     "java/util/zip/ZipFile",
     "jdk/internal/foreign/SegmentFactories$",
     "jdk/internal/foreign/SystemLookup",
@@ -150,7 +151,8 @@ final class Policy {
   /** Returns whether programs call one of the JDK's native methods on a bound object directly. */
   static boolean isWrapped(String owner, int access) {
     boolean isPublicOnInstance = (access & (ACC_PUBLIC | ACC_STATIC)) == ACC_PUBLIC;
-    return isPublicOnInstance && owner.startsWith("java/io/") && !owner.endsWith("FileSystem");
+    boolean isFile = owner.startsWith("java/io/") && !owner.endsWith("FileSystem");
+    return isPublicOnInstance && (isFile || owner.equals("sun/management/GarbageCollectorImpl"));
   }
 
   /** Returns whether a class passes the memory of direct buffers to system calls. */
