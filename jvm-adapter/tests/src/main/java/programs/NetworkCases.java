@@ -38,6 +38,7 @@ import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.locks.ReentrantLock;
 
 /** Sockets, selectors and the JDK's HTTP classes work from every JVM. */
 public final class NetworkCases {
@@ -229,5 +230,34 @@ public final class NetworkCases {
     AsynchronousChannelGroup group = compute(() -> AsynchronousChannelGroup.withThreadPool(pool));
     remotely(group::shutdownNow);
     print(group.awaitTermination(1, TimeUnit.MINUTES), pool.isShutdown());
+  }
+
+  public static void selectionActionRunsOnTheCaller() throws Exception {
+    Pipe pipe = Pipe.open();
+    pipe.sink().write(ByteBuffer.allocate(1));
+    ReentrantLock lock = new ReentrantLock();
+    try (Selector selector = Selector.open()) {
+      pipe.source().configureBlocking(false).register(selector, SelectionKey.OP_READ);
+      remotely(
+          () -> {
+            lock.lock();
+            selector.select(key -> print(lock.isHeldByCurrentThread()));
+          });
+    }
+  }
+
+  public static void httpClientUsesTheProgramsExecutor() throws Exception {
+    HttpServer server = HttpServer.create(new InetSocketAddress("127.0.0.1", 0), 0);
+    server.start();
+    ExecutorService pool = Executors.newFixedThreadPool(2);
+    HttpClient client = HttpClient.newBuilder().executor(pool).build();
+    URI uri = URI.create("http://127.0.0.1:" + server.getAddress().getPort());
+    HttpRequest request = HttpRequest.newBuilder(uri).build();
+    Suite.parallel(
+        4,
+        worker -> print(client.send(request, HttpResponse.BodyHandlers.ofString()).statusCode()));
+    print(client.executor().orElseThrow() == pool);
+    server.stop(0);
+    pool.shutdown();
   }
 }

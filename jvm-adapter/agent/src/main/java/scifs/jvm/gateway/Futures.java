@@ -1,6 +1,9 @@
 package scifs.jvm.gateway;
 
+import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.Executor;
+import scifs.jvm.patch.FilterArgument;
 import scifs.jvm.patch.OnReturn;
 import scifs.jvm.runtime.mirror.Promotion;
 
@@ -31,7 +34,37 @@ public final class Futures {
     }
   }
 
+  /** Gives an application's executor tasks that return to their JVM, with nothing else shared. */
+  private static final class HomingExecutor implements Executor {
+    final Executor executor;
+
+    HomingExecutor(Executor executor) {
+      this.executor = executor;
+    }
+
+    @Override
+    public void execute(Runnable task) {
+      Local<Runnable> local = new Local<>(task);
+      executor.execute(() -> local.use(Runnable::run));
+    }
+  }
+
   private Futures() {}
+
+  /** The tasks of an HTTP client refer to futures that its other threads are using. */
+  @FilterArgument("jdk/internal/net/http/HttpClientBuilderImpl.executor")
+  public static Executor keepTasksHome(Executor executor) {
+    // The method's covariant bridge has passed the executor through here already.
+    if (!Gateway.isActive() || executor == null || executor instanceof HomingExecutor) {
+      return executor;
+    }
+    return new HomingExecutor(executor);
+  }
+
+  @OnReturn("jdk/internal/net/http/HttpClientImpl.executor")
+  public static Optional<Executor> revealExecutor(Optional<Executor> used) {
+    return used.orElse(null) instanceof HomingExecutor homing ? Optional.of(homing.executor) : used;
+  }
 
   @OnReturn({
     "java/lang/ProcessHandleImpl.onExit",

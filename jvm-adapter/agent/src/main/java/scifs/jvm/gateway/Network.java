@@ -4,6 +4,7 @@ import java.net.Inet6Address;
 import java.net.InetAddress;
 import java.net.UnknownHostException;
 import java.util.Iterator;
+import java.util.function.Consumer;
 import scifs.jvm.job.Node;
 import scifs.jvm.patch.FilterArgument;
 import scifs.jvm.patch.Forward;
@@ -56,6 +57,20 @@ public final class Network {
   public static Route routeSelector() {
     Affinity.enable();
     return Gateway.first();
+  }
+
+  /** Runs the action of a forwarded selection on the caller, whose locks it may need. */
+  @FilterArgument({"sun/nio/ch/SelectorImpl.select(L", "sun/nio/ch/SelectorImpl.selectNow(L"})
+  public static Consumer<Object> onCaller(Consumer<Object> action) {
+    Node caller = Gateway.isActive() && action != null ? Lines.caller() : null;
+    if (caller == null) {
+      return action;
+    }
+    return key -> Lines.callStatic(caller, Network.class, "accept", action, key);
+  }
+
+  static void accept(Consumer<Object> action, Object key) {
+    action.accept(key);
   }
 
   /** Native code reads the local fields of an address, which a mirror does not fill. */
