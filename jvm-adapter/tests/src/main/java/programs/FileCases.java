@@ -235,6 +235,19 @@ public final class FileCases {
     print(Arrays.stream(sums).sum());
   }
 
+  public static void ownMappingSeesRemoteWrites() throws Exception {
+    try (RandomAccessFile file = new RandomAccessFile(noiseFile("seen", 100).toFile(), "rw")) {
+      ByteBuffer mapped = file.getChannel().map(FileChannel.MapMode.READ_ONLY, 0, 100);
+      remotely(
+          () -> {
+            for (int i = 0; i < 10; i++) {
+              file.write(i);
+            }
+          });
+      print(mapped.get(9));
+    }
+  }
+
   public static void closedChannelTakesNoWrites() throws Exception {
     FileChannel channel = new RandomAccessFile(file("closed"), "rw").getChannel();
     channel.map(FileChannel.MapMode.READ_ONLY, 0, 10);

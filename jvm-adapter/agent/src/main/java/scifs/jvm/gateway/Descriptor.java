@@ -106,7 +106,7 @@ final class Descriptor implements FileCopies.Copy {
     shared = file;
     if (mayDefer) {
       DEFERRING.add(this);
-      if (!FileCopies.of(fileKey).isEmpty()) {
+      if (!FileCopies.of(fileKey).isEmpty() || Mapping.exists(fileKey)) {
         stopDeferring(fileKey);
       }
     }

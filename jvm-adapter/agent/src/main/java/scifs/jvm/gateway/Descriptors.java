@@ -108,7 +108,10 @@ public final class Descriptors {
     "java/lang/ProcessHandleImpl.destroyProcess",
     "sun/nio/ch/DatagramChannelImpl.send(Ljava/nio/ByteBuffer;",
     "sun/nio/ch/IOUtil.write",
-    "sun/nio/ch/NioSocketImpl.write"
+    "sun/nio/ch/NioSocketImpl.write",
+    "sun/nio/ch/SimpleAsynchronousFileChannelImpl.*",
+    "sun/nio/fs/UnixFileAttributeViews$Basic.*",
+    "sun/nio/fs/UnixFileAttributeViews$Posix.*"
   })
   public static void writeDeferred() {
     if (isSharing) {

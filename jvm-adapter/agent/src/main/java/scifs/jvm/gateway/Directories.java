@@ -80,9 +80,13 @@ final class Directories {
    * which depends on the working directory of rank 0.
    */
   static boolean isDirect(String path) {
-    // A path with a null character is invalid, which rank 0 reports.
-    boolean isAbnormal = path.contains("/.") && path.indexOf(0) < 0;
-    String normal = isAbnormal ? Path.of(path).normalize().toString() : path;
+    String normal;
+    try {
+      normal = path.contains("/.") ? Path.of(path).normalize().toString() : path;
+    } catch (InvalidPathException e) {
+      // Rank 0 reports that.
+      return isBypassed();
+    }
     if (isBypassed()) {
       return true;
     }

@@ -67,6 +67,8 @@ final class Mapping implements Region, FileCopies.Copy {
     isOnMount = Directories.isOnMount(path);
     inode = isOnMount ? file.inode() : 0;
     OWN.put(address, this);
+    // A load from the mapping cannot wait for deferred writes.
+    Descriptor.stopDeferring(fileKey);
     if (mode == FileChannel.MapMode.READ_WRITE && FileCopies.exist()) {
       for (FileCopies.Copy other : FileCopies.of(fileKey)) {
         other.onFileChanged();
@@ -75,6 +77,11 @@ final class Mapping implements Region, FileCopies.Copy {
         }
       }
     }
+  }
+
+  /** Returns whether this JVM has mapped a file. */
+  static boolean exists(Object fileKey) {
+    return OWN.values().stream().anyMatch(mapping -> fileKey.equals(mapping.fileKey));
   }
 
   /** Returns whether this JVM can change a file through a mapping. */
