@@ -120,11 +120,11 @@ fn check_sole_writer(file: &OwnedFd, path: &Path) -> Result<(), Error> {
     Ok(())
 }
 
-fn zones_of(version: u64) -> u64 {
+pub(crate) fn zones_of(version: u64) -> u64 {
     if version == VERSION { LAZY_ZONES as u64 } else { 1 }
 }
 
-fn is_valid(size: u64, version: u64) -> bool {
+pub(crate) fn is_valid(size: u64, version: u64) -> bool {
     (SIZE_MIN..=SIZE_MAX / zones_of(version)).contains(&size)
 }
 

@@ -264,7 +264,17 @@ impl Heap {
 
     /// Adds a type to the shared type table, or returns the existing one if it has the same layout.
     pub fn define_type(&self, name: &str, layout: &TypeLayout) -> Result<&Type, Error> {
-        self.0.types.define(self.region(), name, layout)
+        self.define_described_type(name, layout, "")
+    }
+
+    /// Works like [`Self::define_type`], and keeps a text with a new type, which a [`crate::Survey`] returns.
+    pub fn define_described_type(
+        &self,
+        name: &str,
+        layout: &TypeLayout,
+        description: &str,
+    ) -> Result<&Type, Error> {
+        self.0.types.define(self.region(), name, layout, description)
     }
 
     /// Returns a type that this process has defined or encountered.

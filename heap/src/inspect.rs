@@ -143,7 +143,7 @@ impl Heap {
             drop(guard);
             progress(done, top as u64);
         }
-        for kind in [Kind::Names, Kind::Types, Kind::Interned] {
+        for kind in [Kind::Names, Kind::Types, Kind::Interned, Kind::Descriptions] {
             check.absorb(check_table(region, kind))?;
         }
         check.absorb(self.types())?;

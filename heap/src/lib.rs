@@ -5,6 +5,7 @@
 //! - [`Heap`] allocates and frees untyped memory, and keeps named roots and the type table.
 //! - [`Runtime`] and [`Mutator`] allocate typed objects, which are garbage collected.
 //! - A language runtime with its own roots implements [`gc::Host`] instead.
+//! - [`Survey`] tells tools what is at an offset of the file.
 //!
 //! ```no_run
 //! use scifs_heap::{Heap, TypeLayout, Runtime};
@@ -22,7 +23,8 @@
 //! ```
 //!
 //! `DESIGN.md` describes the file format and the algorithms. Each module uses only those after it: `mutator`,
-//! `inspect`, `gc`, `heap`, `file`, `types`, `table`, `allocator`, `chunks`, `region`, `classes`, `memory`.
+//! `survey`, `inspect`, `gc`, `heap`, `file`, `types`, `table`, `allocator`, `chunks`, `region`, `classes`,
+//! `memory`.
 
 mod allocator;
 mod chunks;
@@ -35,6 +37,7 @@ mod inspect;
 mod memory;
 mod mutator;
 mod region;
+mod survey;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -47,4 +50,5 @@ pub use heap::Heap;
 pub use inspect::{Check, Stat, Usage};
 pub use mutator::{Handle, Mutator, Runtime};
 pub use region::Space;
+pub use survey::{Content, DescribedType, Place, Survey};
 pub use types::{Elements, HEADER_BYTES, Type, TypeLayout};

@@ -142,6 +142,14 @@ pub(crate) enum Format {
 }
 
 impl Format {
+    #[inline]
+    pub(crate) fn decode(word: u64) -> Option<Self> {
+        Some(match (word as u32 as usize).checked_sub(1)? {
+            class if class < CLASSES => Self::Small { class },
+            code => Self::Large { blocks: code - CLASSES + 1 },
+        })
+    }
+
     pub(crate) fn object_bytes(self) -> usize {
         match self {
             Self::Small { class } => SIZES[class],
@@ -201,14 +209,23 @@ pub(crate) struct Region {
 const DESCRIPTOR_BYTES: usize = 32;
 const BITMAP_BYTES: usize = BLOCK_STRIPES * 8;
 
-impl Region {
-    pub(crate) fn new(
-        memory: Memory,
-        size: usize,
-        zones: usize,
-        node: u32,
-        platform: Box<dyn Platform>,
-    ) -> Self {
+/// The sizes and file offsets that follow from the header. [`Region`] describes them.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Geometry {
+    pub(crate) chunks: usize,
+    pub(crate) capacity: usize,
+    participants: usize,
+    pub(crate) chunk_shift: u32,
+    arena_count: usize,
+    pub(crate) metadata_stride: usize,
+    pub(crate) arenas: usize,
+    pub(crate) table: usize,
+    pub(crate) metadata: usize,
+    pub(crate) objects: usize,
+}
+
+impl Geometry {
+    pub(crate) fn new(size: usize, zones: usize) -> Self {
         let chunk_shift = (size / CHUNKS_WANTED).clamp(CHUNK_BYTES_MIN, CHUNK_BYTES_MAX).ilog2();
         let chunk_bytes = 1 << chunk_shift;
         let bound = size >> chunk_shift;
@@ -222,6 +239,45 @@ impl Region {
         let capacity = (bound * chunk_bytes - metadata) / (chunk_bytes + metadata_stride);
         let chunks = zones * capacity;
         let objects = (metadata + chunks * metadata_stride).next_multiple_of(chunk_bytes);
+        Self {
+            chunks,
+            capacity,
+            participants,
+            chunk_shift,
+            arena_count,
+            metadata_stride,
+            arenas,
+            table,
+            metadata,
+            objects,
+        }
+    }
+}
+
+/// Returns the offset of a block's format in the metadata of its chunk.
+#[inline]
+pub(crate) fn format_offset(block: usize) -> usize {
+    16 + block * 16
+}
+
+/// Returns the offset of the bitmaps `allocated` and `freed`, whose words alternate, in a chunk's metadata.
+#[inline]
+pub(crate) fn bitmaps_offset(chunk_blocks: usize) -> usize {
+    chunk_blocks * DESCRIPTOR_BYTES
+}
+
+impl Region {
+    pub(crate) fn new(
+        memory: Memory,
+        size: usize,
+        zones: usize,
+        node: u32,
+        platform: Box<dyn Platform>,
+    ) -> Self {
+        let geometry = Geometry::new(size, zones);
+        let Geometry { chunks, capacity, participants, chunk_shift, arena_count, metadata_stride, .. } =
+            geometry;
+        let Geometry { arenas, table, metadata, objects, .. } = geometry;
         let [arenas, table, metadata, objects] =
             [arenas, table, metadata, objects].map(|at| memory.base() + at);
         Self {
@@ -446,12 +502,8 @@ impl<'r> Block<'r> {
 
     /// Returns the format and the node that allocates in the block, or `None` if it has never been used.
     pub(crate) fn format(self) -> Option<(Format, u32)> {
-        let word = self.chunk.word(16 + self.index * 16).get();
-        let format = match (word as u32 as usize).checked_sub(1)? {
-            class if class < CLASSES => Format::Small { class },
-            code => Format::Large { blocks: code - CLASSES + 1 },
-        };
-        Some((format, (word >> 32) as u32))
+        let word = self.chunk.word(format_offset(self.index)).get();
+        Some((Format::decode(word)?, (word >> 32) as u32))
     }
 
     /// Prepares an empty block for this node. Requires the chunk's lock.
@@ -463,7 +515,7 @@ impl<'r> Block<'r> {
             Format::Small { class } => class + 1,
             Format::Large { blocks } => CLASSES + blocks,
         };
-        self.chunk.word(16 + self.index * 16).set(u64::from(self.chunk.region.node) << 32 | code as u64);
+        self.chunk.word(format_offset(self.index)).set(u64::from(self.chunk.region.node) << 32 | code as u64);
     }
 
     /// Returns the word that holds the [`ThreadId`] of the thread that allocates in the block, or zero.
@@ -501,7 +553,7 @@ impl<'r> Stripe<'r> {
     #[inline]
     fn word(self, bitmaps_before: usize, offset: usize) -> &'r Word {
         let blocks = self.chunk.region.chunk_blocks();
-        self.chunk.word(blocks * (DESCRIPTOR_BYTES + bitmaps_before * BITMAP_BYTES) + offset)
+        self.chunk.word(bitmaps_offset(blocks) + blocks * bitmaps_before * BITMAP_BYTES + offset)
     }
 
     pub(crate) fn start(self) -> usize {

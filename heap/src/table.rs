@@ -1,4 +1,5 @@
-//! The hash tables of names, types and interned objects, which map byte strings to a word and a payload.
+//! The hash tables of names, types, descriptions and interned objects, which map byte strings to a word and a
+//! payload.
 //!
 //! A table is an open-addressed array of pointers to records. Each change is committed by one store, so a
 //! crash can only leak a record or an array.
@@ -10,18 +11,27 @@ use crate::region::{Guard, Region, Space, offset};
 
 pub(crate) const NAME_BYTES_MAX: usize = 4096;
 const CAPACITY_MIN: usize = 16;
-const TOMBSTONE: u64 = 1;
+pub(crate) const TOMBSTONE: u64 = 1;
 /// The part of a slot that holds the record's address. The rest repeats the hash, so that a probe does not
 /// fetch the pages of unrelated records.
-const ADDRESS: u64 = (1 << 48) - 1;
+pub(crate) const ADDRESS: u64 = (1 << 48) - 1;
 /// A record starts with its value, its hash, and the lengths of its key and payload.
-const RECORD_HEADER_BYTES: usize = 32;
+pub(crate) const RECORD_HEADER_BYTES: usize = 32;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Names,
     Types,
     Interned,
+    /// What tools show for a type. The key is its ID. Programs never read this table.
+    Descriptions,
+}
+
+impl Kind {
+    /// Returns the file offset of the table's lock, which the address of its array follows.
+    pub(crate) fn offset(self) -> usize {
+        offset::TABLES + self as usize * 64
+    }
 }
 
 /// A locked table.
@@ -105,7 +115,7 @@ impl<'r> Record<'r> {
 
 impl<'r> Table<'r> {
     pub(crate) fn lock(region: &'r Region, kind: Kind) -> Result<Self, Error> {
-        let header = offset::TABLES + kind as usize * 64;
+        let header = kind.offset();
         let guard = region.lock(region.memory.base() + header)?;
         let [array, used, counter] = [8, 16, 24].map(|offset| region.fixed(header + offset));
         Ok(Self { region, guard, array, used, counter })

@@ -58,7 +58,7 @@ impl TypeLayout {
         words.iter().chain(&self.references).flat_map(|word| word.to_ne_bytes()).collect()
     }
 
-    fn decode(bytes: &[u8]) -> Option<Self> {
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let mut words = bytes.as_chunks().0.iter().map(|word| u32::from_ne_bytes(*word));
         let size = words.next()?;
         let elements = match words.next()? {
@@ -159,7 +159,13 @@ impl Types {
         Ok(types)
     }
 
-    pub(crate) fn define(&self, region: &Region, name: &str, layout: &TypeLayout) -> Result<&Type, Error> {
+    pub(crate) fn define(
+        &self,
+        region: &Region,
+        name: &str,
+        layout: &TypeLayout,
+        description: &str,
+    ) -> Result<&Type, Error> {
         layout.validate()?;
         let key = check_name(name.as_bytes())?;
         let payload = layout.encode();
@@ -171,6 +177,13 @@ impl Types {
             None if table.counter.get() + 1 >= (FANOUT * FANOUT) as u64 => return Err(too_many),
             None => {
                 let id = table.counter.fetch_add(1) + 1;
+                if !description.is_empty() {
+                    Table::lock(region, Kind::Descriptions)?.insert(
+                        &id.to_ne_bytes(),
+                        id,
+                        description.as_bytes(),
+                    )?;
+                }
                 table.insert(key, id, &payload)?;
                 id
             }

@@ -2,6 +2,7 @@
 
 mod gc;
 mod manual;
+mod survey;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
