@@ -130,6 +130,8 @@ pub(crate) const ATTRIBUTES: &str = "\
 user.scifs.address      the file's cluster-wide virtual address
 user.scifs.consistency  the consistency model, strict or lazy; on a directory, that of new entries
 user.scifs.home         the nodes holding the coherence directory for its pages (read-only)
+user.scifs.hot          its most contended pages of the last minute (read-only)
+user.scifs.node         the local node's page faults and their total latency, for all files (read-only)
 user.scifs.replicas     the number of nodes that keep its data; on a directory, that of new entries
 user.scifs.stats        cluster-wide page counts, by state and by node (read-only)
 The address can be set while the file is empty, and the model while it is not open or mapped.";

@@ -8,7 +8,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use crate::paths;
-use scifs::daemon::{ByteRanges, HotRow, Sharing};
+use scifs::services::{ByteRanges, HotRow, Sharing};
 use scifs::exit::Exit;
 use scifs_command::nodes::{self, MountedNode};
 use scifs_command::text::{count, file_name};

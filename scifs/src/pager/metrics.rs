@@ -4,6 +4,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use scios::metrics::{Counter, Histogram, Registry};
+use serde::{Deserialize, Serialize};
 
 const FAULT: &str = "scifs_fault_ns";
 const FAULT_HELP: &str = "Page fault latency; here: served locally, elsewhere: needed another node.";
@@ -38,13 +39,17 @@ impl Metrics {
     }
 }
 
-/// Statistics for client processes, counted from the start of this membership.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+/// Statistics for client processes, counted from the start of this membership. Field names are part of
+/// `user.scifs.node`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PageCounts {
     /// Page faults on mappings.
     pub faults: u64,
     /// The faults that needed another node.
     pub remote_faults: u64,
+    /// The sum of the latencies of all faults, and of those that needed another node.
+    pub fault_ns: u64,
+    pub remote_fault_ns: u64,
     pub received: u64,
     pub sent: u64,
     pub revoked: u64,
@@ -54,9 +59,13 @@ impl Metrics {
     pub(super) fn counts(&self) -> PageCounts {
         let faults = |cell: &OnceLock<Histogram>| cell.get().map_or(0, |histogram| histogram.summary().count);
         let remote_faults = faults(&self.remote_latency);
+        let latency = |cell: &OnceLock<Histogram>| cell.get().map_or(0, |histogram| histogram.summary().sum);
+        let remote_fault_ns = latency(&self.remote_latency);
         PageCounts {
             faults: faults(&self.local_latency) + remote_faults,
             remote_faults,
+            fault_ns: latency(&self.local_latency) + remote_fault_ns,
+            remote_fault_ns,
             received: self.pages_received.get(),
             sent: self.pages_sent.get(),
             revoked: self.pages_revoked.get(),

@@ -12,6 +12,7 @@
 //! - `orphans`: releases the inodes that have no links.
 //! - `incarnations`: which incarnation serves requests.
 //! - `cluster_lock`: the internal locks that serialize resizes and departures.
+//! - `hot`: the most contended pages, and how the nodes share them.
 //! - `incarnation`: [`Services`], which gathers the services of one incarnation.
 //! - `metadata`: namespace operations that keep the pager's files up to date.
 //! - `capacity`: the cluster's free memory, and its allocation to files.
@@ -25,6 +26,7 @@ mod cluster_lock;
 pub(crate) mod errno;
 mod events;
 mod frontend;
+mod hot;
 mod incarnation;
 mod incarnations;
 pub(crate) mod lock_id;
@@ -37,6 +39,7 @@ mod waits;
 pub use capacity::{Capacity, ClusterMemory};
 pub use cluster_lock::ClusterLockGuard;
 pub use frontend::{Done, Flush, Frontend, Mappers, NoFrontend};
+pub use hot::{ByteRange, ByteRanges, FileContention, HotNode, HotReport, HotRow, PageContention, Sharing};
 pub use incarnation::Services;
 pub(crate) use incarnations::Incarnations;
 pub use metadata::Metadata;

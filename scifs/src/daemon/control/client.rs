@@ -12,9 +12,10 @@ use super::protocol::{Call, Request, Response, Status};
 use super::{ControlError, EXCHANGE_TIMEOUT};
 use crate::daemon::monitor::{Access, Files, Sample, Selection};
 use crate::daemon::{
-    DamageDetail, DamageReport, DrainState, DrainStep, HotReport, LeaveOutcome, LeaveProgress, MemberScrub,
+    DamageDetail, DamageReport, DrainState, DrainStep, LeaveOutcome, LeaveProgress, MemberScrub,
     ShutdownReport, ShutdownStep,
 };
+use crate::services::HotReport;
 
 /// Sends requests to a node on this host. Each request makes its own connection.
 #[derive(Clone, Debug)]

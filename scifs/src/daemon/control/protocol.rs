@@ -16,10 +16,11 @@ use super::restore::RestoreEvent;
 use crate::checkpoint::source::CutId;
 use crate::daemon::monitor::{Access, Files, Sample, Selection};
 use crate::daemon::{
-    DamageDetail, DamageReport, DrainState, DrainStep, HotReport, LeaveOutcome, LeaveProgress, MemberScrub,
-    MountStatus, ShutdownReport, ShutdownStep, StateStatus,
+    DamageDetail, DamageReport, DrainState, DrainStep, LeaveOutcome, LeaveProgress, MemberScrub, MountStatus,
+    ShutdownReport, ShutdownStep, StateStatus,
 };
 use crate::namespace::replicas::ReplicationTotals;
+use crate::services::HotReport;
 
 /// The maximum length of a request.
 const REQUEST_BYTES_MAX: u64 = 1024;

@@ -1,4 +1,5 @@
-//! Extended attributes. The `user.scifs.` attributes expose a file's address, consistency and placement.
+//! Extended attributes. The `user.scifs.` attributes expose a file's address, consistency, placement and
+//! contention.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,13 +17,15 @@ use crate::namespace::{
     Command, Consistency, Inode, Query, QueryResult, Time, XATTR_REPLICAS, XattrMode, address_text,
 };
 use crate::pager::FileStat;
-use crate::services::Services;
 use crate::services::errno::{namespace_errno, unexpected_response};
+use crate::services::{FileContention, Services};
 
 const RESERVED_PREFIX: &[u8] = b"user.scifs.";
 const ADDRESS: &[u8] = b"user.scifs.address";
 const CONSISTENCY: &[u8] = b"user.scifs.consistency";
 const HOME: &[u8] = b"user.scifs.home";
+const HOT: &[u8] = b"user.scifs.hot";
+const NODE: &[u8] = b"user.scifs.node";
 const STATS: &[u8] = b"user.scifs.stats";
 
 /// Returns whether `name` has a prefix that SciFS does not store. The kernel asks for such attributes during
@@ -35,6 +38,8 @@ pub(crate) fn get(services: &Services, inode: Inode, name: Vec<u8>) -> Result<Ve
     match name.as_slice() {
         ADDRESS => Ok(address_text(services.namespace.address(inode).map_err(namespace_errno)?).into_bytes()),
         HOME | STATS => stats(services, inode, &name),
+        HOT => Ok(json!(FileContention::collect(services, inode)).to_string().into()),
+        NODE => Ok(json!(services.pager.counts()).to_string().into()),
         reserved
             if reserved.starts_with(RESERVED_PREFIX) && !matches!(reserved, CONSISTENCY | XATTR_REPLICAS) =>
         {

@@ -8,13 +8,17 @@ use scios::NodeId;
 use scios::limits::PAGE_BYTES;
 use serde::{Deserialize, Serialize};
 
+use super::Services;
 use crate::namespace::{Consistency, Inode, Query, QueryResult};
 use crate::pager::{ByteMask, HotPage, PageActivity};
-use crate::services::Services;
 
 /// These keep a report within the size limit of a control response.
 const ROWS_MAX: usize = 1024;
 const RANGES_MAX: usize = 16;
+
+/// These keep the value of `user.scifs.hot` below XATTR_SIZE_MAX.
+const PAGE_LIST_BYTES_MAX: usize = 60 << 10;
+const PAGE_RANGES_MAX: usize = 64;
 
 /// A store often leaves some bytes of a word unchanged. Gaps below this size do not split a range.
 const WORD_BYTES: u64 = 8;
@@ -32,7 +36,7 @@ pub struct HotReport {
 }
 
 /// How nodes share a page. Loads are not observed, so this describes only stores.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Sharing {
     /// Several nodes change the page, but no two the same byte.
@@ -43,8 +47,19 @@ pub enum Sharing {
     Unknown,
 }
 
+impl Sharing {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::False => "false",
+            Self::True => "true",
+            Self::OneWriter => "one-writer",
+            Self::Unknown => "unknown",
+        }
+    }
+}
+
 /// Adjacent pages with the same kind of sharing. Field names are part of `scifs hot --json`.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct HotRow {
     pub inode: Inode,
     pub offset: u64,
@@ -61,7 +76,7 @@ pub struct HotRow {
     pub nodes: BTreeMap<String, HotNode>,
 }
 
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct HotNode {
     pub sent: u64,
     pub received: u64,
@@ -72,7 +87,7 @@ pub struct HotNode {
 }
 
 /// The first ranges of a set of file offsets, in ascending order.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct ByteRanges {
     pub ranges: Vec<ByteRange>,
     pub truncated: bool,
@@ -84,9 +99,33 @@ pub struct ByteRange {
     pub length: u64,
 }
 
+/// The value of `user.scifs.hot`. Unlike a [`HotReport`], it is available to every reader of the file.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct FileContention {
+    /// The hottest first.
+    pub pages: Vec<PageContention>,
+    /// The number of members that did not reply in time.
+    pub silent: usize,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct PageContention {
+    pub index: u32,
+    /// Transfers and diffs.
+    pub moves: u64,
+    /// Whether diffs are among them.
+    pub has_diffs: bool,
+    /// The time since the counts started.
+    pub age_ms: u64,
+    pub sharing: Sharing,
+    /// The start and end within the page of the first ranges that any node has changed, and that several have.
+    pub written: Vec<(u16, u16)>,
+    pub overlap: Vec<(u16, u16)>,
+}
+
 impl ByteRanges {
     /// Appends the bytes of the page at `base`. Bridges small gaps unless they contain a byte of `written`.
-    fn append(&mut self, base: u64, bytes: &ByteMask, written: &ByteMask) {
+    fn append(&mut self, base: u64, bytes: &ByteMask, written: &ByteMask, ranges_max: usize) {
         let has =
             |mask: &ByteMask, at: u64| at >= base && mask[(at - base) as usize / 64] >> (at % 64) & 1 != 0;
         for offset in (base..base + PAGE_BYTES as u64).filter(|at| has(bytes, *at)) {
@@ -97,7 +136,7 @@ impl ByteRanges {
             };
             if let Some(last) = self.ranges.last_mut().filter(reaches) {
                 last.length = offset + 1 - last.offset;
-            } else if self.ranges.len() < RANGES_MAX {
+            } else if self.ranges.len() < ranges_max {
                 self.ranges.push(ByteRange { offset, length: 1 });
             } else {
                 self.truncated = true;
@@ -156,7 +195,7 @@ impl HotRow {
         let mut active = Duration::from_secs(1);
         let mut idle = Duration::MAX;
         for page in pages {
-            overlap.append(page.offset(), &page.overlap, &page.written);
+            overlap.append(page.offset(), &page.overlap, &page.written, RANGES_MAX);
             for (id, seen) in &page.page.nodes {
                 let node = nodes.entry(*id).or_default();
                 node.sent += u64::from(seen.sent);
@@ -164,7 +203,7 @@ impl HotRow {
                 node.diffs += u64::from(seen.diffs);
                 node.samples += u64::from(seen.samples);
                 if let Some(changed) = &seen.changed {
-                    node.writes.append(page.offset(), changed, &page.written);
+                    node.writes.append(page.offset(), changed, &page.written, RANGES_MAX);
                 }
                 active = active.max(seen.active);
                 idle = idle.min(seen.idle);
@@ -202,7 +241,7 @@ fn rows(mut pages: Vec<Classified>, name_of: impl Fn(NodeId) -> String) -> Vec<H
 
 impl HotReport {
     /// Queries all members. With `reset`, they clear their counters first.
-    pub(super) fn collect(services: &Services, reset: bool) -> Self {
+    pub(crate) fn collect(services: &Services, reset: bool) -> Self {
         let view = services.cluster.view();
         let name_of = |node| view.member(node).map_or_else(|| node.to_string(), |member| member.name.clone());
         let classify = |page: HotPage| match services
@@ -222,6 +261,56 @@ impl HotReport {
         let mut silent: Vec<_> = hot.silent.into_iter().map(name_of).collect();
         silent.sort_unstable();
         Self { rows: rows(hot.pages.into_iter().filter_map(classify).collect(), name_of), silent }
+    }
+}
+
+impl PageContention {
+    fn new(page: &Classified) -> Self {
+        let nodes = || page.page.nodes.iter().map(|(_, node)| node);
+        let total = |count: fn(&PageActivity) -> u32| nodes().map(count).map(u64::from).sum::<u64>();
+        let transfers = total(|node| node.sent).max(total(|node| node.received));
+        let age = nodes().map(|node| node.active + node.idle).max().unwrap_or_default();
+        let ranges = |mask: &ByteMask| {
+            let mut bytes = ByteRanges::default();
+            bytes.append(0, mask, &page.written, PAGE_RANGES_MAX);
+            bytes
+                .ranges
+                .iter()
+                .map(|range| (range.offset as u16, (range.offset + range.length) as u16))
+                .collect()
+        };
+        Self {
+            index: page.page.index,
+            moves: transfers + total(|node| node.diffs),
+            has_diffs: nodes().any(|node| node.diffs > 0),
+            age_ms: age.as_millis() as u64,
+            sharing: page.sharing,
+            written: ranges(&page.written),
+            overlap: ranges(&page.overlap),
+        }
+    }
+}
+
+impl FileContention {
+    /// Queries all members.
+    pub(crate) fn collect(services: &Services, inode: Inode) -> Self {
+        let hot = services.pager.queries().hot_pages(false);
+        let pages = hot.pages.into_iter().filter(|page| page.inode == inode);
+        Self::new(
+            pages.map(|page| PageContention::new(&Classified::new(page, false))).collect(),
+            hot.silent.len(),
+        )
+    }
+
+    fn new(mut pages: Vec<PageContention>, silent: usize) -> Self {
+        // By rate, so that the pages of a program's earlier phase do not displace those of the present one.
+        pages.sort_by_key(|page| Reverse(page.moves * 1_000_000 / page.age_ms.max(1000)));
+        let mut bytes = 0;
+        pages.retain(|page| {
+            bytes += serde_json::to_vec(page).map_or(0, |json| json.len() + 1);
+            bytes <= PAGE_LIST_BYTES_MAX
+        });
+        Self { pages, silent }
     }
 }
 
@@ -273,6 +362,19 @@ mod tests {
         assert_eq!(summary, [(4096, 2, 40), (0, 1, 20), (16_384, 1, 20)]);
         assert_eq!(pairs(&rows[0].nodes["1"].writes), [(4096, 1), (8191, 2), (12_287, 1)]);
         assert_eq!(pairs(&rows[1].overlap), [(3, 1)]);
+    }
+
+    #[test]
+    fn attribute_has_the_contended_bytes_and_fits_its_limit() {
+        let disjoint = PageContention::new(&page(3, &[node(&[0]), node(&[4095])]));
+        assert_eq!((disjoint.moves, &disjoint.written[..]), (20, &[(0, 1), (4095, 4096)][..]));
+        assert_eq!(PageContention::new(&page(3, &[node(&[0, 99]), node(&[99])])).overlap, [(99, 100)]);
+
+        let mut pages = vec![disjoint; 5000];
+        pages[4000].moves = 21;
+        let file = FileContention::new(pages, 0);
+        assert_eq!(file.pages[0].moves, 21);
+        assert!(serde_json::to_vec(&file).unwrap().len() < 64 << 10);
     }
 
     #[test]
