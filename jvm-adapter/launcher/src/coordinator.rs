@@ -82,7 +82,7 @@ pub fn run(clusters: &'static dyn TemporaryClusters) -> Result<(), CliError> {
         move || forward_reports(reports, killed, &events, &inspector)
     });
     let (publish, outcomes) = unbounded();
-    let mut arbiter = Arbiter::new(job.first_rank(), publish);
+    let mut arbiter = Arbiter::new(job.first_rank(), publish, inspector.clone());
     match job.cluster.clone() {
         Cluster::Temporary { dir, nodes, options } => {
             let starter = thread::spawn({
@@ -124,8 +124,8 @@ fn forward_reports(
     for report in reports {
         match report {
             Report::Job(_) => {}
-            Report::Spawned { rank, process } => {
-                inspector.add_local(rank, process);
+            Report::Spawned { rank, process, heap } => {
+                inspector.add_local(rank, process, heap);
                 events.send(Event::Spawned(process));
             }
             Report::ThreadsWanted => inspector.print_threads(),
@@ -142,6 +142,7 @@ struct Arbiter {
     rank: u32,
     /// Passes the outcome to the other ranks: rank 0 publishes the job's, and the others their own.
     publish: Sender<Outcome>,
+    inspector: Inspector,
     is_decided: bool,
     is_mount_lost: bool,
     symptoms: Vec<String>,
@@ -151,12 +152,13 @@ struct Arbiter {
 }
 
 impl Arbiter {
-    fn new(rank: u32, publish: Sender<Outcome>) -> Self {
+    fn new(rank: u32, publish: Sender<Outcome>, inspector: Inspector) -> Self {
         let symptoms = Vec::new();
         let failed_nodes = Vec::new();
         Self {
             rank,
             publish,
+            inspector,
             is_decided: false,
             is_mount_lost: false,
             symptoms,
@@ -223,6 +225,12 @@ impl Arbiter {
         self.deadline = None;
         if std::mem::replace(&mut self.is_decided, true) {
             return;
+        }
+        // The other ranks can be asked only until they learn the outcome.
+        if result.is_ok()
+            && let Some(profile) = self.inspector.finish_profile()
+        {
+            protocol::send(io::stdout(), &Instruction::Profile(profile));
         }
         if self.rank == 0 && !self.is_mount_lost {
             // A temporary cluster has no other launchers, and so no receiver.

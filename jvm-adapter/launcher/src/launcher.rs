@@ -16,6 +16,7 @@ use super::TemporaryClusters;
 use super::coordinator;
 use super::error::IoContext;
 use super::jvm::{Jvm, KILL_TIMEOUT, Template};
+use super::profile::Profile;
 use super::protocol::{self, Cluster, Failure, Instruction, Job, Outcome, Report, Start};
 use scifs::exit::Exit;
 use scifs::tools::SELF_EXE;
@@ -37,17 +38,24 @@ enum Event {
     CoordinatorExited,
 }
 
-/// Runs the job and returns the exit code of this process.
+pub(crate) struct Ending {
+    /// The exit code of this process.
+    pub(crate) code: u8,
+    pub(crate) profile: Option<Profile>,
+}
+
+/// Runs the job.
 pub(crate) fn run(
     job: &Job,
     template: &Template<'_>,
     clusters: &dyn TemporaryClusters,
-) -> Result<u8, CliError> {
+) -> Result<Ending, CliError> {
     let mut launcher = Launcher::start(job)?;
     let result = launcher.supervise(template);
     launcher.stop_jvms(result.is_ok());
     launcher.clean_up(result.is_ok(), clusters);
-    result.map(|code| if job.first_rank() == 0 { code } else { 0 }).map_err(Failure::into_error)
+    let code = result.map_err(Failure::into_error)?;
+    Ok(Ending { code: if job.first_rank() == 0 { code } else { 0 }, profile: launcher.profile })
 }
 
 struct Launcher<'a> {
@@ -58,6 +66,7 @@ struct Launcher<'a> {
     jvms: Vec<Jvm>,
     /// The distinct signals that were meant for the job.
     received: Vec<i32>,
+    profile: Option<Profile>,
 }
 
 impl<'a> Launcher<'a> {
@@ -89,6 +98,7 @@ impl<'a> Launcher<'a> {
             is_coordinator_running: true,
             jvms: Vec::new(),
             received: Vec::new(),
+            profile: None,
         };
         launcher.report(&Report::Job(job.clone()));
         Ok(launcher)
@@ -118,6 +128,7 @@ impl<'a> Launcher<'a> {
                 Some(Event::Instruction(Instruction::Start(start))) => self.spawn_jvms(template, &start),
                 Some(Event::Instruction(Instruction::Print(text))) => print_in_background(text),
                 Some(Event::Instruction(Instruction::Warn(text))) => eprintln!("scifs: {text}"),
+                Some(Event::Instruction(Instruction::Profile(profile))) => self.profile = Some(profile),
                 Some(Event::Instruction(Instruction::Stop(result))) => return result,
                 Some(Event::Signal { number: SIGCHLD, .. }) => self.reap(),
                 Some(Event::Signal { number, is_from_kernel }) => {
@@ -144,7 +155,7 @@ impl<'a> Launcher<'a> {
             match Jvm::spawn(template, self.job, start, rank, heap) {
                 Ok(jvm) => {
                     if let Some(process) = Process::from_pid(jvm.pid()) {
-                        self.report(&Report::Spawned { rank, process });
+                        self.report(&Report::Spawned { rank, process, heap: heap.clone() });
                     }
                     self.jvms.push(jvm);
                 }

@@ -14,12 +14,16 @@ mod jdk;
 mod jvm;
 mod launcher;
 mod monitor;
+pub mod naming;
 mod placement;
+mod profile;
 mod protocol;
 mod rank;
 mod rendezvous;
 
 use std::ffi::OsString;
+use std::fs::File;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -33,6 +37,7 @@ use scifs_command::{CliError, installed};
 
 pub use arguments::separate as separate_arguments;
 pub use coordinator::run as coordinate;
+pub use profile::advice;
 
 /// Starts and stops the clusters of `--nodes`.
 pub trait TemporaryClusters: Sync {
@@ -115,6 +120,13 @@ pub struct Args {
     /// them evenly; may be repeated. Only rank 0 needs this option
     #[arg(long, value_name = "PATTERN=RANK|spread", value_parser = placement::Rule::parse)]
     place: Vec<placement::Rule>,
+    /// End with a report on the standard error of rank 0: each JVM's time on the CPU and waiting for pages,
+    /// and the most contended fields, arrays and monitors, with advice. Each rank needs this option
+    #[arg(long)]
+    profile: bool,
+    /// Have rank 0 write the profile to FILE as JSON. Each rank needs this option or --profile
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    profile_json: Option<PathBuf>,
     /// Let your debugger attach to rank R at 127.0.0.1:(PORT + R) on the machine of rank 0. Each rank needs
     /// this option
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
@@ -130,6 +142,7 @@ Examples:
   scifs java --nodes 2 -o memory=4G --heap 6G -Xmx512m -jar app.jar
   scifs java --nodes 3 --cache /srv/index --debug 5005 -jar search.jar
   scifs java --nodes 4 --place 'writer-*=0' --place 'worker-*=spread' -jar app.jar
+  scifs java --nodes 2 --profile -jar app.jar
   mpirun -n 8 scifs java --mount /dsm -jar app.jar
   scifs java --mount /dsm --job nightly --rank 1 --size 4 -jar app.jar";
 
@@ -204,9 +217,22 @@ pub fn run(args: &Args, clusters: &'static dyn TemporaryClusters) -> Result<(), 
         trusts_heap_writers: args.trust_heap_writers,
         jcmd: jdk.jcmd(),
         debug_port: args.debug,
+        is_profiled: args.profile || args.profile_json.is_some(),
         cluster,
     };
-    let code = launcher::run(&job, &template, clusters)?;
+    // A wrong path must not waste a long run.
+    let json_path = args.profile_json.as_ref().filter(|_| job.first_rank() == 0);
+    let json_file = json_path.map(|path| File::create(path).context("create", path)).transpose()?;
+    let launcher::Ending { code, profile } = launcher::run(&job, &template, clusters)?;
+    if let Some(profile) = profile {
+        if args.profile {
+            // A closed standard error must not change the program's exit code.
+            let _ = io::stderr().write_all(profile.to_string().as_bytes());
+        }
+        if let Some((path, mut file)) = json_path.zip(json_file) {
+            writeln!(file, "{:#}", serde_json::json!(profile)).context("write", path)?;
+        }
+    }
     std::process::exit(code.into())
 }
 

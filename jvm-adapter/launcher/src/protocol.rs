@@ -8,6 +8,7 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::profile::Profile;
 use scifs::exit::Exit;
 use scifs::namespace::Consistency;
 use scifs_command::CliError;
@@ -25,6 +26,7 @@ pub(crate) struct Job {
     pub(crate) jcmd: PathBuf,
     /// The port at which a debugger attaches to rank 0.
     pub(crate) debug_port: Option<u16>,
+    pub(crate) is_profiled: bool,
     pub(crate) cluster: Cluster,
 }
 
@@ -81,6 +83,7 @@ pub(crate) enum Report {
     Spawned {
         rank: u32,
         process: Process,
+        heap: PathBuf,
     },
     /// The launcher of rank 0 has received SIGQUIT.
     ThreadsWanted,
@@ -94,6 +97,7 @@ pub(crate) enum Instruction {
     /// Contains the thread dump of another rank, for the standard output.
     Print(String),
     Warn(String),
+    Profile(Profile),
     /// Contains the exit code of rank 0's JVM, unless the job has failed.
     Stop(Result<u8, Failure>),
 }

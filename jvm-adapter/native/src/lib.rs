@@ -99,7 +99,7 @@ export! {
     fn prefetch_for_writing(address: jlong, bytes: jlong);
     fn is_marked(address: jlong) -> jboolean;
     fn abort(reason: JString);
-    fn define_type(name: JString, size: jint, references: jint[], element_bytes: jint, is_immutable: jboolean) -> jint;
+    fn define_type(name: JString, description: JString, size: jint, references: jint[], element_bytes: jint, is_immutable: jboolean) -> jint;
     fn type_name(address: jlong) -> JString;
     fn allocate(id: jint, length: jint) -> jlong;
     fn intern(id: jint, bytes: jbyte[]) -> jlong;
@@ -179,10 +179,12 @@ fn abort(env: &mut Env<'_>, _: JClass<'_>, reason: JString<'_>) -> Outcome<()> {
     fail(reason.try_to_string(env)?)
 }
 
+#[expect(clippy::too_many_arguments, reason = "JNI adds two")]
 fn define_type(
     env: &mut Env<'_>,
     _: JClass<'_>,
     name: JString<'_>,
+    description: JString<'_>,
     size: jint,
     references: JIntArray<'_>,
     element_bytes: jint,
@@ -197,7 +199,8 @@ fn define_type(
     };
     let references = offsets.into_iter().map(|offset| offset as u32).collect();
     let layout = TypeLayout { size: size as u32, references, elements, is_immutable };
-    let defined = attachment().heap.define_type(&name.try_to_string(env)?, &layout);
+    let name = name.try_to_string(env)?;
+    let defined = attachment().heap.define_described_type(&name, &layout, &description.try_to_string(env)?);
     Ok(unless_full(defined).map_or(0, |defined| defined.id as jint))
 }
 

@@ -1,4 +1,4 @@
-//! Gives the user of rank 0 the threads of all JVMs, and connects a debugger to any of them.
+//! Gives the user of rank 0 the threads and the profile of all JVMs, and connects a debugger to any of them.
 //!
 //! The coordinators do this without help from the Java code, because a job is inspected when that hangs or a
 //! debugger has suspended it. Each coordinator reaches the JVMs of its own launcher directly. That of rank 0
@@ -14,6 +14,7 @@ use std::io;
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixStream};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread;
 
@@ -22,6 +23,7 @@ use rustix::process::geteuid;
 use serde::{Deserialize, Serialize};
 
 use super::error::JavaError;
+use super::profile::{Profile, Profiler, Usage};
 use super::protocol::{self, Instruction, Job, describe_process};
 use super::{jdk, jvm};
 use duplex::Duplex;
@@ -33,6 +35,7 @@ use tunnel::Tunnels;
 enum Service {
     ThreadDump,
     Debugger,
+    Usage,
 }
 
 /// How this coordinator reaches a JVM.
@@ -46,15 +49,19 @@ enum Route {
 pub(crate) struct Inspector {
     job: Arc<Job>,
     routes: Arc<Mutex<BTreeMap<u32, Route>>>,
+    profiler: Arc<Profiler>,
 }
 
 impl Inspector {
     pub(crate) fn new(job: Job) -> Self {
-        Self { job: Arc::new(job), routes: Arc::default() }
+        Self { job: Arc::new(job), routes: Arc::default(), profiler: Arc::default() }
     }
 
-    pub(crate) fn add_local(&self, rank: u32, jvm: Process) {
+    pub(crate) fn add_local(&self, rank: u32, jvm: Process, heap: PathBuf) {
         self.routes.lock().insert(rank, Route::Local(jvm));
+        if self.job.is_profiled {
+            self.profiler.add_local(rank, jvm, heap);
+        }
     }
 
     /// Adds a rank of another launcher, given its file in the rendezvous.
@@ -87,6 +94,19 @@ impl Inspector {
                 }
             });
         }
+    }
+
+    /// Returns the profile of the job, if this is rank 0 and one was requested.
+    pub(crate) fn finish_profile(&self) -> Option<Profile> {
+        let inspector = self.clone();
+        self.profiler.finish(self.job.cluster.size(), move |rank| inspector.usage_of(rank))
+    }
+
+    fn usage_of(&self, rank: u32) -> io::Result<Usage> {
+        let usage: Option<Usage> = serde_json::from_str(&self.connect(rank, Service::Usage)?.into_text()?)?;
+        usage.ok_or_else(|| {
+            io::Error::other("it was started without --profile; pass that option to every rank")
+        })
     }
 
     /// Opens the ports of `--debug`, if this is rank 0.
@@ -137,6 +157,9 @@ impl Inspector {
             (Some(Route::Remote(tunnels)), _) => tunnels.connect(service),
             (Some(Route::Local(jvm)), Service::ThreadDump) => Ok(Duplex::of_text(self.dump(rank, jvm))),
             (Some(Route::Local(_)), Service::Debugger) => self.connect_to_agent(rank),
+            (Some(Route::Local(_)), Service::Usage) => {
+                Ok(Duplex::of_text(serde_json::to_string(&self.profiler.usage(rank))?))
+            }
         }
     }
 

@@ -7,6 +7,17 @@ import java.util.List;
 
 /** The program that the tests of {@code scifs java} run. The first argument selects what it does. */
 public final class Job {
+  private static final int ROUNDS = 200;
+
+  private static final Turns TURNS = new Turns();
+  private static final double[] SUMS = new double[10_000];
+  private static long total;
+
+  /** Lets two threads alternate. */
+  private static final class Turns {
+    int next;
+  }
+
   private Job() {}
 
   public static void main(String[] args) throws InterruptedException, IOException {
@@ -19,6 +30,14 @@ public final class Job {
       case "wait" -> {
         Runtime.getRuntime().addShutdownHook(new Thread(Job::shutDown));
         countProcesses();
+        System.out.println("ready");
+        readLine();
+      }
+      case "contend" -> {
+        Thread other = new Thread(() -> contend(1));
+        other.start();
+        contend(0);
+        other.join();
         System.out.println("ready");
         readLine();
       }
@@ -42,6 +61,25 @@ public final class Job {
       thread.join();
     }
     return Arrays.stream(pids).distinct().count();
+  }
+
+  /** Writes a field, a static field and ten elements in turn with another thread. */
+  private static void contend(int me) {
+    synchronized (TURNS) {
+      for (int round = 0; round < ROUNDS; round++) {
+        while (TURNS.next != me) {
+          try {
+            TURNS.wait();
+          } catch (InterruptedException e) {
+            throw new AssertionError(e);
+          }
+        }
+        total++;
+        Arrays.fill(SUMS, 10 * me, 10 * me + 10, Math.sqrt(total));
+        TURNS.next = 1 - me;
+        TURNS.notify();
+      }
+    }
   }
 
   private static void shutDown() {

@@ -227,6 +227,22 @@ fn unprivileged_users_learn_nothing_about_files_that_they_cannot_read() {
 }
 
 #[test]
+fn attribute_has_the_contended_pages_of_only_its_file() {
+    let pair = Pair::new("hot-attribute");
+    alternate(&pair.files(), [PAGE + 8, PAGE + 64], 8);
+    let quiet = format!("{}/quiet", pair.ant);
+    File::create(&quiet).unwrap();
+    let pages = |path: &str| {
+        let mut value = [0; 4096];
+        let length = rustix::fs::getxattr(path, "user.scifs.hot", &mut value).unwrap();
+        serde_json::from_slice::<Value>(&value[..length]).unwrap()["pages"].take()
+    };
+    let page = &pages(&pair.files()[0])[0];
+    assert_eq!((&page["index"], &page["written"]), (&json!(1), &json!([[8, 16], [64, 72]])), "{page}");
+    assert_eq!(pages(&quiet), json!([]));
+}
+
+#[test]
 fn paused_member_is_named_and_prevents_a_verdict() {
     let sandbox = Sandbox::new("hot-paused");
     let ant = sandbox.mount("ant", "failure_timeout_ms=60000");

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, Signal, kill_process_group};
 use scifs_harness::{ChildGuard, Sandbox, assert_success, signal, wait_for};
+use serde_json::{Value, json};
 
 const FAILED: i32 = 32;
 const FAILURE_TIMEOUT: Duration = Duration::from_secs(4);
@@ -100,6 +101,19 @@ impl Fixture {
     fn leftovers(&self, dir: &str) -> Vec<String> {
         let entries = fs::read_dir(self.0.path(dir)).unwrap();
         entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect()
+    }
+
+    /// Checks that the file `profile` has plausible times for all ranks, and returns it.
+    fn assert_profile(&self, size: usize) -> Value {
+        let profile: Value = serde_json::from_slice(&fs::read(self.0.path("profile")).unwrap()).unwrap();
+        assert_eq!(profile["warnings"], json!([]));
+        for rank in 0..size {
+            for time in ["cpu/application_seconds", "cpu/compiler_seconds", "faults/remote_seconds"] {
+                let seconds = profile.pointer(&format!("/jvms/{rank}/{time}")).and_then(Value::as_f64);
+                assert!(seconds > Some(0.0), "{time} of rank {rank} in {profile:#}");
+            }
+        }
+        profile
     }
 
     /// Waits until the job's processes are gone, and checks that it has left nothing in `dirs`.
@@ -201,7 +215,8 @@ fn rank_0_has_the_arguments_the_streams_and_the_exit_code() {
     launcher.write("input");
     launcher.expect_exit(7, "[echo, --nodes, 5, -h] yes input\n");
     assert!(fixture.leftovers("tmp").is_empty(), "the launcher must wait for the cleanup");
-    fixture.spawn("scifs java --nodes 3 Job count").expect_exit(0, "3 processes\n");
+    fixture.spawn("scifs java --nodes 3 --profile-json profile Job count").expect_exit(0, "3 processes\n");
+    fixture.assert_profile(3);
     fixture.spawn("scifs java --nodes 2 Absent").expect_error(1, "Could not find or load main class");
     fixture.spawn("scifs java --nodes 2 --wrong Job").expect_error(1, "Unrecognized option: --wrong");
     fixture.spawn("scifs java --nodes 2 --heap 4K Job").expect_error(1, "a heap cannot have 4096 bytes");
@@ -224,6 +239,37 @@ fn sigquit_prints_the_threads_of_every_jvm_of_a_temporary_cluster() {
     launcher.write("");
     assert_eq!(launcher.finish().0, Some(0));
     fixture.assert_clean(&["tmp", "run"]);
+}
+
+#[test]
+#[ignore = "needs the JVM adapter"]
+fn hot_and_the_profile_name_what_the_threads_contend_for() {
+    let fixture = Fixture::new("java-profile");
+    fixture.mount(2, Duration::from_secs(10));
+    let [mut first, mut second] =
+        [0, 1].map(|rank| fixture.rank(rank, 2, "--profile --profile-json profile Job contend"));
+    first.expect_ready();
+    let mount = fixture.0.path("n1");
+    let text = fixture.0.ok(&["hot", &mount]);
+    for name in
+        ["monitor of Job$Turns", "Job$Turns.next", "static Job.total", "n1 writes double[] elements 10-19"]
+    {
+        assert!(text.contains(name), "{name} is not in {text}");
+    }
+    let hot: Value = serde_json::from_str(&fixture.0.ok(&["hot", &mount, "--json"])).unwrap();
+    let array = hot["rows"].as_array().unwrap().iter().find(|row| row["diffs"].as_u64() > Some(100)).unwrap();
+    assert_eq!(array["names"]["writes"]["n0"][0]["elements"], json!({ "start": 0, "end": 9 }), "{array:#}");
+    assert!(array["nodes"]["n0"]["writes"]["ranges"][0]["offset"].is_u64(), "{array:#}");
+
+    first.write("");
+    let (code, _, report) = first.finish();
+    assert_eq!(code, Some(0), "{report}");
+    for expected in ["WAITING FOR PAGES", "static Job.total", "elements of double[10000]", "--place"] {
+        assert!(report.contains(expected), "{expected} is not in {report}");
+    }
+    assert!(fixture.assert_profile(2)["contended"][0]["moves"].as_u64() > Some(100));
+    second.expect_exit(0, "");
+    fixture.assert_clean(&["n0"]);
 }
 
 #[test]

@@ -36,10 +36,15 @@ public final class Native {
 
   /**
    * Returns the ID of a type. Sizes and offsets count from the end of the heap's own 16-byte
-   * header, and a negative element size stands for references.
+   * header, and a negative element size stands for references. Only tools read the description.
    */
   public static native int defineType(
-      String name, int size, int[] references, int elementBytes, boolean isImmutable);
+      String name,
+      String description,
+      int size,
+      int[] references,
+      int elementBytes,
+      boolean isImmutable);
 
   public static native String typeName(long address);
 

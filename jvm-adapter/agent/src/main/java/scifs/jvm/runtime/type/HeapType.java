@@ -10,6 +10,10 @@ import scifs.jvm.runtime.heap.Heap;
 /**
  * An entry of the heap's type table. Its name, {@code java KIND FINGERPRINT CLASS}, tells any JVM
  * how to create a mirror. Defining a type requires {@link Heap#LOCK}.
+ *
+ * <p>Its description is for {@code scifs hot} and {@code --profile}, which parse it in the
+ * launcher's {@code naming/class.rs}. It has a line with the name of the class, and a line {@code
+ * OFFSET BYTES NAME} for each field.
  */
 public final class HeapType {
   public enum Kind {
@@ -88,19 +92,20 @@ public final class HeapType {
 
   static int ofInstance(Shape shape) {
     if (shape.typeId == 0) {
-      shape.typeId = define(Kind.INSTANCE, shape.layout(), ClassKeys.of(shape.type));
+      shape.typeId =
+          define(Kind.INSTANCE, shape.layout(), ClassKeys.of(shape.type), shape.type.getName());
     }
     return shape.typeId;
   }
 
   static int ofStatics(Layout layout, String className) {
-    return define(Kind.STATICS, layout, className);
+    return define(Kind.STATICS, layout, className, className);
   }
 
   static int ofRecipe() {
     if (recipeTypeId == 0) {
       int[] references = {Header.BYTES - HEAP_HEADER_BYTES};
-      recipeTypeId = define(Kind.RECIPE, 0, "", Header.BYTES + Long.BYTES, references, 0);
+      recipeTypeId = define(Kind.RECIPE, 0, "", "", Header.BYTES + Long.BYTES, references, 0);
     }
     return recipeTypeId;
   }
@@ -120,7 +125,7 @@ public final class HeapType {
 
   static int ofBytes(Kind kind) {
     if (BYTE_TYPE_IDS[kind.ordinal()] == 0) {
-      BYTE_TYPE_IDS[kind.ordinal()] = define(kind, 0, "", Header.BYTES, new int[0], 1);
+      BYTE_TYPE_IDS[kind.ordinal()] = define(kind, 0, "", "", Header.BYTES, new int[0], 1);
     }
     return BYTE_TYPE_IDS[kind.ordinal()];
   }
@@ -129,33 +134,45 @@ public final class HeapType {
     int index = Kind.MEMORY.ordinal();
     if (BYTE_TYPE_IDS[index] == 0) {
       BYTE_TYPE_IDS[index] =
-          define(Kind.MEMORY, 0, "", Header.BYTES, new int[0], MEMORY_UNIT_BYTES);
+          define(Kind.MEMORY, 0, "", "", Header.BYTES, new int[0], MEMORY_UNIT_BYTES);
     }
     return BYTE_TYPE_IDS[index];
   }
 
-  private static int define(Kind kind, Layout layout, String key) {
+  private static int define(Kind kind, Layout layout, String key, String className) {
+    StringBuilder description = new StringBuilder(className);
     int[] references = new int[layout.fields.length];
     int count = 0;
     for (Field field : layout.fields) {
+      description.append('\n').append(field.sharedOffset).append(' ').append(field.bytes);
+      description.append(' ').append(field.name);
       if (field.isReference) {
         references[count++] = field.sharedOffset - HEAP_HEADER_BYTES;
       }
     }
     Arrays.sort(references, 0, count);
-    return define(kind, layout.fingerprint, key, layout.bytes, Arrays.copyOf(references, count), 0);
+    references = Arrays.copyOf(references, count);
+    return define(
+        kind, layout.fingerprint, key, description.toString(), layout.bytes, references, 0);
   }
 
   private static int defineArray(Kind kind, Shape shape, int dataOffset) {
     int elementBytes = shape.hasReferenceElements ? REFERENCE_ELEMENTS : 1 << shape.elementShift;
-    return define(kind, 0, ClassKeys.of(shape.type), dataOffset, new int[0], elementBytes);
+    String key = ClassKeys.of(shape.type);
+    return define(kind, 0, key, shape.type.getTypeName(), dataOffset, new int[0], elementBytes);
   }
 
   private static int define(
-      Kind kind, int fingerprint, String key, int bytes, int[] references, int elementBytes) {
+      Kind kind,
+      int fingerprint,
+      String key,
+      String description,
+      int bytes,
+      int[] references,
+      int elementBytes) {
     String name = "java " + kind + " " + Integer.toHexString(fingerprint) + " " + key;
     int size = bytes - HEAP_HEADER_BYTES;
-    int id = Native.defineType(name, size, references, elementBytes, kind.isBytes());
+    int id = Native.defineType(name, description, size, references, elementBytes, kind.isBytes());
     return (int) Heap.check(id);
   }
 

@@ -1,5 +1,8 @@
 //! `scifs hot`: lists the most contended pages and suggests remedies.
 
+mod names;
+
+use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -8,18 +11,21 @@ use serde::Serialize;
 use serde_json::json;
 
 use crate::paths;
-use scifs::services::{ByteRanges, HotRow, Sharing};
+use names::RowNames;
 use scifs::exit::Exit;
+use scifs::services::{ByteRanges, HotRow, Sharing};
 use scifs_command::nodes::{self, MountedNode};
 use scifs_command::text::{count, file_name};
 use scifs_command::{CliError, CommandError, print, print_json};
+use scifs_launcher::naming::Part;
 
 /// List the most contended pages of the cluster, with the bytes that each node writes
 ///
 /// Shows the pages that moved repeatedly between nodes in the last minute, so it also works just after a
 /// program has exited. Sharing is true if several nodes change the same bytes, and false if they change
-/// different bytes of one page. Loads are not observed. Omits files that you cannot read. Exits with
-/// status 32 if a member did not answer.
+/// different bytes of one page. Loads are not observed. In a shared heap, such as that of a running
+/// `scifs java`, it names the classes, fields, monitors and array elements instead of bytes. Omits files that
+/// you cannot read. Exits with status 32 if a member did not answer.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// A SciFS mountpoint, or any path below it
@@ -56,6 +62,9 @@ struct Row {
     #[serde(flatten)]
     hot: HotRow,
     advice: &'static str,
+    /// Present if the file is a heap.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    names: Option<RowNames>,
 }
 
 pub(crate) fn run(args: &Args) -> Result<(), CliError> {
@@ -74,6 +83,10 @@ pub(crate) fn run(args: &Args) -> Result<(), CliError> {
     let hidden = total - rows.len();
     let omitted = rows.len().saturating_sub(args.limit.into());
     rows.truncate(args.limit.into());
+    // Reading a page of a member that does not answer would block.
+    if silent.is_empty() {
+        names::add(&mut rows);
+    }
 
     if args.json {
         let output = json!({
@@ -107,7 +120,7 @@ fn readable_rows(root: &Path, rows: Vec<HotRow>) -> Vec<Row> {
     paths.retain(|_, path| accessat(CWD, &*path, Access::READ_OK, AtFlags::EACCESS).is_ok());
     let readable = |hot: HotRow| {
         let path = paths.get(&hot.inode).map(|path| path.to_string_lossy().into_owned());
-        (path.is_some() || is_privileged).then(|| Row { path, advice: advice(&hot), hot })
+        (path.is_some() || is_privileged).then(|| Row { path, advice: advice(&hot), hot, names: None })
     };
     rows.into_iter().filter_map(readable).collect()
 }
@@ -151,15 +164,6 @@ fn advice(row: &HotRow) -> &'static str {
     }
 }
 
-fn label(sharing: Sharing) -> &'static str {
-    match sharing {
-        Sharing::False => "false",
-        Sharing::True => "true",
-        Sharing::OneWriter => "one-writer",
-        Sharing::Unknown => "unknown",
-    }
-}
-
 /// Formats the rows, followed by each distinct piece of advice.
 fn table(rows: &[Row]) -> Vec<String> {
     let line = |[number, transfers, diffs, rate, idle, sharing, offset, pages, file]: [&str; 9]| {
@@ -169,19 +173,19 @@ fn table(rows: &[Row]) -> Vec<String> {
     let header = line(["#", "TRANSFERS", "DIFFS", "PER SEC", "IDLE", "SHARING", "OFFSET", "PAGES", "FILE"]);
     let mut lines = Vec::from_iter((!rows.is_empty()).then_some(header));
     let mut all_advice = Vec::<(&str, Vec<String>)>::new();
-    for (number, Row { path, hot, advice }) in (1u32..).zip(rows) {
+    for (number, Row { path, hot, advice, names }) in (1u32..).zip(rows) {
         lines.push(line([
             &number.to_string(),
             &hot.transfers.to_string(),
             &hot.diffs.to_string(),
             &format!("{:.0}", hot.per_second),
             &format!("{}s", hot.idle_seconds),
-            label(hot.sharing),
+            hot.sharing.name(),
             &hot.offset.to_string(),
             &hot.pages.to_string(),
             &file_name(path.as_deref(), hot.inode),
         ]));
-        lines.extend(details(hot).iter().map(|detail| format!("      {detail}")));
+        lines.extend(details(hot, names.as_ref()).iter().map(|detail| format!("      {detail}")));
         match all_advice.iter_mut().find(|(text, _)| text == advice) {
             Some((_, numbers)) => numbers.push(format!("#{number}")),
             None => all_advice.push((advice, vec![format!("#{number}")])),
@@ -194,19 +198,44 @@ fn table(rows: &[Row]) -> Vec<String> {
     lines
 }
 
-/// Describes the bytes that each node writes, starting with the writers.
-fn details(row: &HotRow) -> Vec<String> {
+/// Describes what each node writes, starting with the writers.
+fn details(row: &HotRow, names: Option<&RowNames>) -> Vec<String> {
     let (writers, others): (Vec<_>, Vec<_>) =
         row.nodes.iter().partition(|(_, node)| !node.writes.ranges.is_empty());
-    let writers = writers.iter().map(|(name, node)| format!("{name} writes bytes {}", ranges(&node.writes)));
+    let describe = |bytes: &ByteRanges, parts: Option<&Vec<Part>>| match parts.zip(names) {
+        Some((parts, names)) if !parts.is_empty() => list(parts, &names.suspects.parts),
+        _ => format!("bytes {}", ranges(bytes)),
+    };
+    let has_writers = !writers.is_empty();
+    let writers = writers.iter().map(|(name, node)| {
+        format!("{name} writes {}", describe(&node.writes, names.and_then(|names| names.writes.get(*name))))
+    });
     let others = others
         .iter()
         .map(|(name, node)| format!("{name} fetched {}, no writes seen", count(node.received, "page")));
     let mut lines = abbreviate(writers.chain(others).collect(), NODES_SHOWN_MAX);
     if !row.overlap.ranges.is_empty() {
-        lines.push(format!("several nodes write bytes {}", ranges(&row.overlap)));
+        lines.push(format!(
+            "several nodes write {}",
+            describe(&row.overlap, names.map(|names| &names.overlap))
+        ));
+    }
+    if let Some(names) = names
+        && !has_writers
+        && !names.contents.is_empty()
+    {
+        lines.push(format!("holds {}", list(&names.contents, &[])));
     }
     lines
+}
+
+/// Mentions each name once, even if several objects have it, and starts with the suspects.
+fn list(parts: &[Part], suspects: &[Part]) -> String {
+    let first = parts.iter().filter(|part| suspects.contains(part));
+    let mut names: Vec<_> = first.chain(parts).map(Part::to_string).collect();
+    let mut seen = HashSet::new();
+    names.retain(|name| seen.insert(name.clone()));
+    abbreviate(names, RANGES_SHOWN_MAX).join(", ")
 }
 
 fn ranges(bytes: &ByteRanges) -> String {
