@@ -138,9 +138,11 @@ impl Survey {
     pub fn find(&mut self, offset: usize) -> Option<Place> {
         let Geometry { arenas, table, metadata, objects, .. } = self.geometry;
         let (offsets, name) = match offset {
-            ..offset::CHUNK_LOCK => (0..offset::CHUNK_LOCK, "header"),
-            ..offset::TABLES => (offset::CHUNK_LOCK..offset::TABLES, "chunk table"),
-            ..offset::COLLECTOR => (offset::TABLES..offset::COLLECTOR, "tables of types and names"),
+            _ if offset < offset::CHUNK_LOCK => (0..offset::CHUNK_LOCK, "header"),
+            _ if offset < offset::TABLES => (offset::CHUNK_LOCK..offset::TABLES, "chunk table"),
+            _ if offset < offset::COLLECTOR => {
+                (offset::TABLES..offset::COLLECTOR, "tables of types and names")
+            }
             _ if offset < arenas => (offset::COLLECTOR..arenas, "collector"),
             _ if offset < table => (arenas..table, "allocator"),
             _ if offset < metadata => (table..metadata, "chunk table"),
