@@ -282,7 +282,12 @@ public final class Descriptors {
       return;
     }
     Link link = Links.of(file);
-    FileAccess.of(link.delegate == null ? link : Links.of(link.delegate)).flush();
+    Object target = link.delegate == null ? file : link.delegate;
+    if (Links.isForeign(target)) {
+      FileAccess.of(Links.of(target)).flush(target);
+    } else {
+      reportDeferredError(target);
+    }
   }
 
   private static Object fileBehind(OutputStream stream) {
@@ -297,11 +302,6 @@ public final class Descriptors {
     }
     Object channel = Heap.U.getReference(stream, Jdk.offset(type, field));
     return Fields.CHANNEL_CLASS.isInstance(channel) ? channel : null;
-  }
-
-  /** Runs on rank 0, after the deferred writes like every request. */
-  static void flush(OpenFile file) throws IOException {
-    file.descriptor.get().throwFailure();
   }
 
   /** Fails the job if it has lost output without anyone being told. */

@@ -90,15 +90,12 @@ final class FileAccess {
   }
 
   /** Reports the error of a deferred write, and waits for the others unless it did so just now. */
-  void flush() {
-    if (file == null) {
-      return;
-    }
+  void flush(Object target) {
     long now = System.nanoTime();
     boolean isFrequent = now - lastFlush < FLUSH_INTERVAL_NANOS;
     lastFlush = now;
-    if (!isFrequent || file.hasFailed()) {
-      Lines.callStatic(Job.first(), Descriptors.class, "flush", file);
+    if (!isFrequent || (file != null && file.hasFailed())) {
+      Lines.callStatic(Job.first(), Descriptors.class, "reportDeferredError", target);
       lastFlush = System.nanoTime();
     }
   }

@@ -88,13 +88,20 @@ final class Line {
       if (!isRequest) {
         return message;
       }
-      Request request = Request.read(message);
-      Lines.runFor(this, request);
-      Message reply = mailbox.open();
-      reply.putBoolean(false);
-      request.writeReply(reply);
-      mailbox.send(reply);
+      answer(message, false);
     }
+  }
+
+  private void answer(Message message, boolean isOutermost) {
+    Request request = Request.read(message);
+    Lines.runFor(this, request);
+    Message reply = mailbox.open();
+    reply.putBoolean(false);
+    if (isOutermost) {
+      interrupts.end(reply);
+    }
+    request.writeReply(reply);
+    mailbox.send(reply);
   }
 
   /** Runs the proxy, which never ends. The first request has arrived already. */
@@ -113,13 +120,7 @@ final class Line {
     interrupts.begin(message.getLong(), message.getBoolean());
     // A thread that the method creates inherits this.
     ThreadInternals.setDaemon(Thread.currentThread(), message.getBoolean());
-    Request request = Request.read(message);
-    Lines.runFor(this, request);
-    Message reply = mailbox.open();
-    reply.putBoolean(false);
-    interrupts.end(reply);
-    request.writeReply(reply);
-    mailbox.send(reply);
+    answer(message, true);
   }
 
   private static boolean isInterrupted() {

@@ -1,5 +1,9 @@
 package scifs.jvm.job;
 
+import java.nio.file.Path;
+import scifs.jvm.runtime.heap.Heap;
+import java.nio.file.Files;
+
 import java.io.FileDescriptor;
 import java.io.FileOutputStream;
 import java.io.IOException;
@@ -12,20 +16,26 @@ import scifs.jvm.patch.Bridge;
 final class Console {
   private static final int BUFFER_BYTES = 32 << 10;
 
+  // The constants of stat(2).
+  private static final int FILE_TYPE = 0170000;
+  private static final int PIPE = 0010000;
+
   private final byte[] buffer = new byte[BUFFER_BYTES];
   private volatile int used;
 
   /** The stream to which the buffered bytes belong. */
   private boolean isError;
 
-  // Why the latest write to each stream failed, or null if it succeeded.
+  // The failure on each stream that nobody has been told about, or null.
   private String outputFailure;
   private String errorFailure;
 
-  /** Throws if the previous write to the stream has failed. This one is still attempted. */
+  private boolean hasReportedFailure;
+
+  /** Throws if an earlier write to the stream has failed. This one is still attempted. */
   synchronized void append(boolean toError, byte[] bytes, int offset, int length)
       throws IOException {
-    String failure = toError ? errorFailure : outputFailure;
+    String failure = takeFailure(toError);
     boolean isInterrupted = false;
     while (length > 0) {
       // A write that fits the buffer is never interleaved with another.
@@ -42,7 +52,24 @@ final class Console {
     }
     Job.restoreInterrupt(isInterrupted);
     if (failure != null) {
+      hasReportedFailure = true;
       throw new IOException(failure);
+    }
+  }
+
+  private String takeFailure(boolean ofError) {
+    String failure = ofError ? errorFailure : outputFailure;
+    if (failure != null) {
+      setFailure(ofError, null);
+    }
+    return failure;
+  }
+
+  private void setFailure(boolean ofError, String failure) {
+    if (ofError) {
+      errorFailure = failure;
+    } else {
+      outputFailure = failure;
     }
   }
 
@@ -54,19 +81,38 @@ final class Console {
     synchronized (this) {
       byte[] bytes = new byte[used];
       System.arraycopy(buffer, 0, bytes, 0, bytes.length);
-      String failure = null;
       try {
         writeBytes(isError ? Sinks.ERROR : Sinks.OUTPUT, bytes, 0, bytes.length, false);
       } catch (IOException e) {
-        failure = e.getMessage();
-      }
-      if (isError) {
-        errorFailure = failure;
-      } else {
-        outputFailure = failure;
+        setFailure(isError, e.getMessage());
       }
       used = 0;
       notifyAll();
+    }
+  }
+
+  /** Writes the rest, and fails the job if it has lost output without anyone being told. */
+  synchronized void finish() {
+    drain();
+    if (!hasReportedFailure) {
+      failIfLost(outputFailure, "/dev/stdout");
+      failIfLost(errorFailure, "/dev/stderr");
+    }
+  }
+
+  private static void failIfLost(String failure, String path) {
+    // The reader of a pipe, such as head, has chosen not to get the rest.
+    if (failure != null && !isPipe(path)) {
+      throw Heap.fail("output to " + path + " was lost (" + failure + ")");
+    }
+  }
+
+  private static boolean isPipe(String path) {
+    try {
+      int mode = (int) Files.getAttribute(Path.of(path), "unix:mode");
+      return (mode & FILE_TYPE) == PIPE;
+    } catch (IOException e) {
+      return false;
     }
   }
 

@@ -73,7 +73,7 @@ public final class Exit {
   @OnReturn("java/lang/Shutdown.shutdown")
   public static void finish() {
     if (Job.isActive() && Job.rank() == 0) {
-      Job.current().console.drain();
+      Job.current().console.finish();
       Job.current().unbind();
     }
   }

@@ -129,6 +129,14 @@ public final class Job {
     return current.singleton(key, candidate);
   }
 
+  /** Prints a warning, unless any JVM has printed one on this topic. */
+  public static void warnOnce(String topic, String message) {
+    Object first = new Object();
+    if (current.singleton("warning about " + topic, first) == first) {
+      System.err.println("scifs: " + message);
+    }
+  }
+
   /** Runs a task in every JVM, and returns the results in the order of the ranks. */
   public static <T> List<T> callEverywhere(Node.Task<T> task) {
     List<T> results = new ArrayList<>();

@@ -66,10 +66,10 @@ final class Placement {
   }
 
   private static void warnAboutInitializer(Thread thread, String initialized) {
-    Object first = new Object();
-    if (Job.size() > 1 && Job.current().singleton("initializer warning", first) == first) {
-      System.err.println(
-          "scifs: the thread \""
+    if (Job.size() > 1) {
+      Job.warnOnce(
+          "initializers",
+          "the thread \""
               + thread.getName()
               + "\" stays in rank "
               + Job.rank()
