@@ -1,5 +1,13 @@
 package scifs.jvm.image;
 
+import org.objectweb.asm.tree.InsnNode;
+import org.objectweb.asm.tree.AnnotationNode;
+import scifs.jvm.runtime.CalledByC1;
+import org.objectweb.asm.tree.VarInsnNode;
+import org.objectweb.asm.Type;
+import static org.objectweb.asm.Opcodes.ISTORE;
+import static org.objectweb.asm.Opcodes.ICONST_0;
+
 import static org.objectweb.asm.Opcodes.ACC_NATIVE;
 import static org.objectweb.asm.Opcodes.ARETURN;
 
@@ -38,6 +46,9 @@ import scifs.jvm.rewrite.Patches;
  * loaded class. The launcher caches the image and passes it to {@code --patch-module}.
  */
 public final class ImageBuilder extends Hierarchy {
+  /** The default of {@code -XX:C1InlineStackLimit}. */
+  private static final int C1_STACK_LIMIT = 5;
+
   /** The class files by name. */
   private final Map<String, byte[]> classes = new ConcurrentSkipListMap<>();
 
@@ -75,6 +86,9 @@ public final class ImageBuilder extends Hierarchy {
     // The annotation for this has no effect outside the JDK.
     flags.add("-XX:CompileCommand=quiet");
     flags.add("-XX:CompileCommand=inline,*::" + Names.PREFIX + "*");
+    // C2 would spend more time on the rewriter than on most programs. This makes it give up at once.
+    flags.add("-XX:CompileCommand=MaxNodeLimit,scifs/jvm/asm/*.*,1");
+    flags.add("-XX:CompileCommand=MaxNodeLimit,scifs/jvm/rewrite/*.*,1");
     if (Runtime.version().feature() >= 19) {
       // Each virtual thread is then a platform thread, which may block in the adapter.
       flags.add("-XX:+UnlockExperimentalVMOptions");
@@ -113,12 +127,16 @@ public final class ImageBuilder extends Hierarchy {
     for (String name : hooks.keySet()) {
       ClassNode node = parse(image.get(name));
       patches.implementBridges(node);
+      node.methods.forEach(ImageBuilder::applyCalledByC1);
       node.methods.stream()
           .filter(method -> constants.containsKey(method.name))
           .forEach(method -> implement(method, constants.get(method.name)));
       image.put(name, serialize(node));
     }
-    image.put(Names.RAW, serialize(RawMemory.accessors()));
+    ClassNode unsafe = parse(image.get(Names.UNSAFE));
+    RawMemory.allowSubclass(unsafe);
+    image.put(Names.UNSAFE, serialize(unsafe));
+    image.put(Names.RAW, serialize(RawMemory.subclassOfUnsafe()));
     image.put(
         Names.SHARED_UNSAFE, serialize(RawMemory.unsafeWrappers(parse(classes.get(Names.UNSAFE)))));
     return image;
@@ -168,6 +186,19 @@ public final class ImageBuilder extends Hierarchy {
     }
   }
 
+  /** C1 inlines no method with many variables, whereas C2 does not count them. */
+  private static void applyCalledByC1(MethodNode method) {
+    if (method.invisibleAnnotations == null) {
+      return;
+    }
+    for (AnnotationNode annotation : method.invisibleAnnotations) {
+      if (annotation.desc.equals(Type.getDescriptor(CalledByC1.class))) {
+        method.instructions.insert(new VarInsnNode(ISTORE, method.maxLocals + C1_STACK_LIMIT));
+        method.instructions.insert(new InsnNode(ICONST_0));
+      }
+    }
+  }
+
   private static void implement(MethodNode method, String result) {
     method.access &= ~ACC_NATIVE;
     method.visitLdcInsn(result);
@@ -206,6 +237,11 @@ public final class ImageBuilder extends Hierarchy {
   @Override
   protected byte[] read(String name) {
     return classes.get(name);
+  }
+
+  @Override
+  protected boolean isImage() {
+    return true;
   }
 
   @Override

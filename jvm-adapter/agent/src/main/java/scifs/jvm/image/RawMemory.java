@@ -1,5 +1,7 @@
 package scifs.jvm.image;
 
+import static org.objectweb.asm.Opcodes.PUTSTATIC;
+
 import static org.objectweb.asm.Opcodes.ACC_FINAL;
 import static org.objectweb.asm.Opcodes.ACC_PUBLIC;
 import static org.objectweb.asm.Opcodes.ACC_STATIC;
@@ -21,7 +23,7 @@ import org.objectweb.asm.tree.MethodNode;
 import scifs.jvm.rewrite.Code;
 import scifs.jvm.rewrite.Names;
 
-/** Generates the two classes of the runtime that repeat one pattern for every type. */
+/** Generates the two classes of the runtime through which rewritten code uses {@code Unsafe}. */
 final class RawMemory {
   private static final String OBJECT = "Ljava/lang/Object;";
   private static final String BASE_AND_OFFSET = "(" + OBJECT + "J";
@@ -40,57 +42,39 @@ final class RawMemory {
 
   private static Code newMethod(ClassNode owner, String name, String descriptor) {
     Code code = new Code(owner.name, ACC_PUBLIC | ACC_STATIC, name, descriptor);
-    code.forceInline();
     owner.methods.add(code);
     return code;
   }
 
   /**
-   * Generates {@code Raw}. For each type, it has {@code getInt(holder, address)} and {@code putInt}
-   * with their volatile variants, and {@code loadInt(array, mark, index)} and {@code storeInt}.
+   * Generates {@code Raw}, a subclass of {@code Unsafe} in an exported package. Through its one
+   * instance, code outside {@code java.base} can call the inherited intrinsics.
    */
-  static ClassNode accessors() {
+  static ClassNode subclassOfUnsafe() {
     ClassNode node = newClass(Names.RAW);
-    for (String descriptor : List.of("Z", "B", "C", "S", "I", "J", "F", "D", OBJECT)) {
-      for (boolean isWrite : new boolean[] {false, true}) {
-        String rest = isWrite ? descriptor + ")V" : ")" + descriptor;
-        Type type = Type.getType(descriptor);
-        String verb = isWrite ? "put" : "get";
-        for (String order : List.of("", "Volatile")) {
-          Code code = newMethod(node, verb + Code.kind(type) + order, BASE_AND_OFFSET + rest);
-          if (descriptor.equals(OBJECT)) {
-            code.loadParameters(0);
-            code.runtime(Names.REFERENCES, verb + order, code.desc);
-          } else {
-            code.visitMethodInsn(
-                INVOKESTATIC, Names.UNSAFE, "getUnsafe", "()L" + Names.UNSAFE + ";", false);
-            code.visitInsn(ACONST_NULL);
-            code.loadParameters(1);
-            code.visitMethodInsn(INVOKEVIRTUAL, Names.UNSAFE, code.name, code.desc, false);
-            keepAlive(code, 0);
-          }
-          code.returnValue();
-        }
-        Code code =
-            newMethod(
-                node, (isWrite ? "store" : "load") + Code.kind(type), BASE_AND_OFFSET + "I" + rest);
-        code.loadParameter(0);
-        for (int i = 0; i < 3; i++) {
-          code.loadParameter(i);
-        }
-        code.visitLdcInsn(Code.shift(type));
-        code.runtime(Names.ELEMENTS, "address", BASE_AND_OFFSET + "II)J");
-        if (isWrite && descriptor.equals(OBJECT)) {
-          code.loadParameter(0);
-          code.loadParameter(3);
-          code.runtime(Names.ELEMENTS, "checkStore", "(" + OBJECT + OBJECT + ")V");
-        }
-        code.loadParameters(3);
-        code.runtime(Names.RAW, verb + Code.kind(type), BASE_AND_OFFSET + rest);
-        code.returnValue();
+    node.superName = Names.UNSAFE;
+    String descriptor = "L" + Names.RAW + ";";
+    node.visitField(ACC_PUBLIC | ACC_STATIC | ACC_FINAL, "INSTANCE", descriptor, null, null);
+    Code code = new Code(node.name, ACC_STATIC, "<clinit>", "()V");
+    code.runtime(Names.UNSAFE, "getUnsafe", "()L" + Names.UNSAFE + ";");
+    code.visitLdcInsn(Type.getObjectType(Names.RAW));
+    code.visitMethodInsn(
+        INVOKEVIRTUAL, Names.UNSAFE, "allocateInstance", "(Ljava/lang/Class;)" + OBJECT, false);
+    code.cast(Type.getObjectType(Names.RAW));
+    code.visitFieldInsn(PUTSTATIC, Names.RAW, "INSTANCE", descriptor);
+    code.returnValue();
+    node.methods.add(code);
+    return node;
+  }
+
+  /** Lets {@code Unsafe} have a subclass. Its methods become final instead, as the JIT needs. */
+  static void allowSubclass(ClassNode unsafe) {
+    unsafe.access &= ~ACC_FINAL;
+    for (MethodNode method : unsafe.methods) {
+      if ((method.access & ACC_STATIC) == 0 && !method.name.equals("<init>")) {
+        method.access |= ACC_FINAL;
       }
     }
-    return node;
   }
 
   private static void keepAlive(Code code, int parameter) {
@@ -105,16 +89,38 @@ final class RawMemory {
     for (MethodNode method : unsafe.methods) {
       if ((method.access & (ACC_PUBLIC | ACC_STATIC)) == ACC_PUBLIC
           && method.desc.startsWith(BASE_AND_OFFSET)) {
-        Code code = newMethod(node, method.name, Code.withReceiver(Names.UNSAFE, method.desc));
-        if (method.name.startsWith("copy")) {
-          wrapCopy(code, method);
+        String descriptor = Code.withReceiver(Names.UNSAFE, method.desc);
+        Code shared = newMethod(node, method.name + "Shared", descriptor);
+        shared.visitAnnotation("Ljdk/internal/vm/annotation/DontInline;", true);
+        boolean isCopy = method.name.startsWith("copy");
+        if (isCopy) {
+          wrapCopy(shared, method);
         } else {
-          wrapAccess(code, method);
+          wrapAccess(shared, method);
         }
-        code.returnValue();
+        shared.returnValue();
+        dispatch(newMethod(node, method.name, descriptor), method, shared, isCopy);
       }
     }
     return node;
+  }
+
+  /** All callers have one profile here, so even a rare shared path would be compiled into each. */
+  private static void dispatch(Code code, MethodNode local, Code shared, boolean hasTwoBases) {
+    code.forceInline();
+    Label mayBeShared = new Label();
+    for (int base : hasTwoBases ? List.of(1, 3) : List.of(1)) {
+      code.loadParameter(base);
+      code.runtime(Names.UNSAFE_ACCESS, "mayBeShared", "(" + OBJECT + ")Z");
+      code.visitJumpInsn(IFNE, mayBeShared);
+    }
+    code.loadParameters(0);
+    code.visitMethodInsn(INVOKEVIRTUAL, Names.UNSAFE, local.name, local.desc, false);
+    code.returnValue();
+    code.place(mayBeShared);
+    code.loadParameters(0);
+    code.runtime(Names.SHARED_UNSAFE, shared.name, shared.desc);
+    code.returnValue();
   }
 
   private static void wrapCopy(Code code, MethodNode method) {

@@ -17,9 +17,12 @@ final class Accessors {
   /** Arrays of up to this many elements are always created in the JVM's heap. */
   private static final int SMALL_LENGTH_MAX = 4096;
 
+  private static final String LOAD_DESCRIPTOR = "(Ljava/lang/Object;J)Ljava/lang/Object;";
+  private static final String LOAD_ELEMENT_DESCRIPTOR = "([Ljava/lang/Object;IJ)Ljava/lang/Object;";
+
   private Accessors() {}
 
-  static Code field(FieldInfo field, boolean isSetter) {
+  static Code field(FieldInfo field, boolean isSetter, Hierarchy hierarchy) {
     ClassInfo owner = field.owner;
     String descriptor = isSetter ? field.setterDescriptor() : field.getterDescriptor();
     int access = ACC_PUBLIC | (field.isStatic() ? ACC_STATIC : ACC_FINAL);
@@ -29,8 +32,7 @@ final class Accessors {
     }
     Label local = new Label();
     // A final reference is cached in the local field once it has been loaded.
-    boolean isCached = field.isFinal() && !isSetter;
-    if (isCached) {
+    if (field.isFinal() && !isSetter) {
       returnIfCached(code, field);
     }
     if (!field.isStatic()) {
@@ -40,42 +42,14 @@ final class Accessors {
       code.visitInsn(LCMP);
       code.visitJumpInsn(IFLE, local);
     }
-    // Any other reference is cached there too, but each access must validate it.
-    boolean isValidated =
-        field.isReference() && !isSetter && !isCached && !field.isVolatile() && !field.isStatic();
-    if (isValidated) {
-      Label stale = new Label();
-      accessLocal(code, field, GETFIELD);
-      code.visitInsn(DUP);
-      code.store(field.type, code.firstFreeSlot());
-      pushAddress(code, field);
-      returnIfCurrent(code, field.type, code.firstFreeSlot(), stale);
-      code.place(stale);
-      code.loadParameter(0);
-    }
-    if (field.isStatic()) {
-      code.visitLdcInsn(Type.getObjectType(owner.name));
-    } else {
-      code.loadParameter(0);
-    }
-    pushAddress(code, field);
+    Slots slots = new Slots(code, hierarchy);
     if (isSetter) {
-      code.loadParameter(code.parameters.length - 1);
-      code.putShared(field.type, field.isVolatile());
-      if (field.isReadLocally() && !field.isStatic()) {
-        code.loadParameter(0);
-        code.runtime(Names.FINAL_FIELDS, "onChange", "(Ljava/lang/Object;)V");
-      }
-    } else if (isCached) {
-      code.runtime(Names.FINAL_FIELDS, "load", "(Ljava/lang/Object;J)Ljava/lang/Object;");
-      code.cast(field.type);
-    } else if (isValidated) {
-      code.runtime(Names.REFERENCES, "reload", "(Ljava/lang/Object;J)Ljava/lang/Object;");
-      code.cast(field.type);
-      code.visitInsn(DUP_X1);
-      code.visitFieldInsn(PUTFIELD, owner.name, field.name, field.type.getDescriptor());
+      setShared(code, slots, field);
     } else {
-      code.getShared(field.type, field.isVolatile());
+      getShared(code, slots, field);
+    }
+    if (!field.isStatic() && !field.isReference()) {
+      slots.keepHolderAlive();
     }
     code.returnValue();
     if (!field.isStatic()) {
@@ -87,6 +61,44 @@ final class Accessors {
       code.returnValue();
     }
     return code;
+  }
+
+  private static void beginAccess(Code code, Slots slots, FieldInfo field) {
+    slots.begin(field.type, field.isStatic() ? Type.getObjectType(field.owner.name) : null);
+    pushAddress(code, field);
+  }
+
+  private static void setShared(Code code, Slots slots, FieldInfo field) {
+    beginAccess(code, slots, field);
+    code.loadParameter(code.parameters.length - 1);
+    slots.put(field.type, field.isVolatile());
+    if (field.isReadLocally() && !field.isStatic()) {
+      code.loadParameter(0);
+      code.runtime(Names.FINAL_FIELDS, "onChange", "(Ljava/lang/Object;)V");
+    }
+  }
+
+  private static void getShared(Code code, Slots slots, FieldInfo field) {
+    if (field.isFinal()) {
+      beginAccess(code, slots, field);
+      code.runtime(Names.FINAL_FIELDS, "load", LOAD_DESCRIPTOR);
+      code.cast(field.type);
+    } else if (field.isReference() && !field.isVolatile() && !field.isStatic()) {
+      // The local field caches any other reference too, but each access must validate it.
+      Label stale = new Label();
+      accessLocal(code, field, GETFIELD);
+      code.visitInsn(DUP);
+      code.store(field.type, code.firstFreeSlot());
+      pushAddress(code, field);
+      returnIfCurrent(code, field.type, code.firstFreeSlot(), stale);
+      code.place(stale);
+      beginAccess(code, slots, field);
+      code.runtime(Names.REFERENCES, "reload", LOAD_DESCRIPTOR);
+      code.cast(field.type);
+    } else {
+      beginAccess(code, slots, field);
+      slots.get(field.type, field.isVolatile());
+    }
   }
 
   private static void pushAddress(Code code, FieldInfo field) {
@@ -112,31 +124,6 @@ final class Accessors {
     code.returnValue();
   }
 
-  /** Returns an element of a shared array of references, whose local body is a cache. */
-  private static void loadCachedElement(Code code, Type type, int dataSlot) {
-    Label stale = new Label();
-    int variable = code.firstFreeSlot() + 2;
-    code.loadParameter(1);
-    code.loadParameter(0);
-    code.visitInsn(ARRAYLENGTH);
-    code.runtime(Names.ELEMENTS, "isInBounds", "(II)Z");
-    code.visitJumpInsn(IFEQ, stale);
-    code.loadParameter(0);
-    code.loadParameter(1);
-    code.visitInsn(AALOAD);
-    code.visitInsn(DUP);
-    code.store(type, variable);
-    code.load(Type.LONG_TYPE, dataSlot);
-    code.loadParameter(1);
-    code.runtime(Names.ELEMENTS, "slot", "(JI)J");
-    returnIfCurrent(code, type, variable, stale);
-    code.place(stale);
-    code.loadParameter(0);
-    code.loadParameter(1);
-    code.runtime(Names.ELEMENTS, "reload", "([Ljava/lang/Object;I)Ljava/lang/Object;");
-    code.cast(type);
-  }
-
   private static void accessLocal(Code code, FieldInfo field, int opcode) {
     code.loadParameters(0);
     code.visitFieldInsn(opcode, field.owner.name, field.name, field.type.getDescriptor());
@@ -154,9 +141,8 @@ final class Accessors {
   }
 
   /** Stores the mark word of the first parameter in the first free slot, and branches on it. */
-  private static void branchIfLocal(Code code, Label target) {
-    code.loadParameter(0);
-    code.runtime(Names.MARKS, "ofArray", "(Ljava/lang/Object;)J");
+  private static void branchIfLocal(Code code, Slots slots, Label target) {
+    slots.loadMark(target);
     code.visitInsn(DUP2);
     code.store(Type.LONG_TYPE, code.firstFreeSlot());
     code.visitInsn(LCONST_0);
@@ -172,35 +158,41 @@ final class Accessors {
     if (owner.isJdk) {
       code.forceInline();
     }
+    Slots slots = new Slots(code, context.hierarchy);
     switch (operation) {
-      case "element" -> accessElement(code);
-      case "hoisted" -> accessHoisted(code, null);
-      case "hoistedIfShared" -> accessHoisted(code, context);
+      case "element" -> accessElement(code, slots);
+      case "hoisted" -> accessHoisted(code, slots, null);
+      case "hoistedIfShared" -> accessHoisted(code, slots, context);
       case "length" -> getLength(code);
-      case "clone" -> cloneArray(code);
+      case "clone" -> cloneArray(code, slots);
       default -> createArray(code);
     }
     code.returnValue();
     return code;
   }
 
-  private static void accessElement(Code code) {
+  private static void accessElement(Code code, Slots slots) {
     Label local = new Label();
-    branchIfLocal(code, local);
+    branchIfLocal(code, slots, local);
     Type type = Type.getType(code.parameters[0].getDescriptor().substring(1));
     boolean isStore = code.parameters.length == 3;
     int opcode = type.getOpcode(isStore ? IASTORE : IALOAD);
-    code.loadParameter(0);
-    code.load(Type.LONG_TYPE, code.firstFreeSlot());
-    if (opcode == AALOAD) {
-      code.runtime(Names.ELEMENTS, "data", "(Ljava/lang/Object;J)J");
-      code.store(Type.LONG_TYPE, code.firstFreeSlot());
-      loadCachedElement(code, type, code.firstFreeSlot());
+    if (opcode == AASTORE) {
+      code.loadParameters(0);
+      code.runtime(Names.ELEMENTS, "store", "([Ljava/lang/Object;ILjava/lang/Object;)V");
+    } else if (opcode == AALOAD) {
+      code.loadParameters(0);
+      code.load(Type.LONG_TYPE, code.firstFreeSlot());
+      code.runtime(Names.ELEMENTS, "loadByMark", LOAD_ELEMENT_DESCRIPTOR);
+      code.cast(type);
     } else {
-      String rest = code.desc.substring(1 + code.parameters[0].getDescriptor().length());
-      code.loadParameters(1);
-      code.runtime(
-          Names.RAW, (isStore ? "store" : "load") + Code.kind(type), "(Ljava/lang/Object;J" + rest);
+      slots.begin(type, null);
+      code.loadParameter(0);
+      code.load(Type.LONG_TYPE, code.firstFreeSlot());
+      code.loadParameter(1);
+      code.visitInsn(ICONST_0 + Code.shift(type));
+      code.runtime(Names.ELEMENTS, "address", "(Ljava/lang/Object;JII)J");
+      finishElement(code, slots, type, isStore);
     }
     code.returnValue();
     code.place(local);
@@ -208,8 +200,18 @@ final class Accessors {
     code.visitInsn(opcode);
   }
 
+  private static void finishElement(Code code, Slots slots, Type type, boolean isStore) {
+    if (isStore) {
+      code.loadParameter(2);
+      slots.put(type, false);
+    } else {
+      slots.get(type, false);
+    }
+    slots.keepHolderAlive();
+  }
+
   /** The last two parameters are the length, and the address of the elements or zero. */
-  private static void accessHoisted(Code code, ClassRewriter ifMayBecomeShared) {
+  private static void accessHoisted(Code code, Slots slots, ClassRewriter ifMayBecomeShared) {
     int data = code.parameters.length - 1;
     boolean isStore = data == 4;
     Type type = Type.getType(code.parameters[0].getDescriptor().substring(1));
@@ -219,20 +221,19 @@ final class Accessors {
     code.visitInsn(LCMP);
     code.visitJumpInsn(IFLE, local);
     if (type.getSort() >= Type.ARRAY) {
-      loadCachedElement(code, type, code.firstFreeSlot() - 2);
-    } else {
       code.loadParameter(0);
+      code.loadParameter(1);
+      code.loadParameter(data);
+      code.runtime(Names.ELEMENTS, "load", LOAD_ELEMENT_DESCRIPTOR);
+      code.cast(type);
+    } else {
+      slots.begin(type, null);
       code.loadParameter(data);
       code.loadParameter(1);
       code.loadParameter(data - 1);
-      code.visitLdcInsn(Code.shift(type));
+      code.visitInsn(ICONST_0 + Code.shift(type));
       code.runtime(Names.ELEMENTS, "address", "(JIII)J");
-      if (isStore) {
-        code.loadParameter(2);
-        code.putShared(type, false);
-      } else {
-        code.getShared(type, false);
-      }
+      finishElement(code, slots, type, isStore);
     }
     code.returnValue();
     code.place(local);
@@ -261,9 +262,9 @@ final class Accessors {
     code.runtime(Names.ELEMENTS, "length", "(Ljava/lang/Object;)I");
   }
 
-  private static void cloneArray(Code code) {
+  private static void cloneArray(Code code, Slots slots) {
     Label local = new Label();
-    branchIfLocal(code, local);
+    branchIfLocal(code, slots, local);
     code.loadParameter(0);
     code.runtime(Names.ARRAY_COPIES, "copyOf", "(Ljava/lang/Object;)Ljava/lang/Object;");
     code.returnValue();

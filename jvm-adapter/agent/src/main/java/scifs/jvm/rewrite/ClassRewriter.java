@@ -175,11 +175,11 @@ public final class ClassRewriter {
         }
       }
       if (!field.isReadLocally()) {
-        generated.add(Accessors.field(field, false));
+        generated.add(Accessors.field(field, false, hierarchy));
       }
       if (field.mode == FieldInfo.Mode.SHARED
           || field.mode == FieldInfo.Mode.COPIED && field.isStatic()) {
-        generated.add(Accessors.field(field, true));
+        generated.add(Accessors.field(field, true, hierarchy));
       }
     }
     if (info.isSharedObject) {
@@ -270,11 +270,12 @@ public final class ClassRewriter {
     code.visitJumpInsn(IFNE, body);
     for (FieldInfo field : info.fields) {
       if (field.isStatic() && field.mode == FieldInfo.Mode.COPIED) {
-        code.visitInsn(ACONST_NULL);
+        Slots slots = new Slots(code, hierarchy);
+        slots.begin(field.type, self);
         code.visitFieldInsn(GETSTATIC, node.name, Names.STATICS_ADDRESS, "J");
         code.visitLdcInsn((long) field.offset);
         code.visitInsn(LADD);
-        code.getShared(field.type, false);
+        slots.get(field.type, false);
         code.visitFieldInsn(PUTSTATIC, node.name, field.name, field.type.getDescriptor());
       }
     }

@@ -123,23 +123,6 @@ public final class Code extends MethodNode {
     visitMethodInsn(INVOKESTATIC, owner, method, descriptor, false);
   }
 
-  /** Replaces a holder and an address on the stack with the value at that address. */
-  void getShared(Type type, boolean isVolatile) {
-    String descriptor = "(Ljava/lang/Object;J)" + erase(type);
-    runtime(Names.RAW, "get" + kind(type) + (isVolatile ? "Volatile" : ""), descriptor);
-    cast(type);
-  }
-
-  /** Consumes a holder, an address and the value to store there. */
-  void putShared(Type type, boolean isVolatile) {
-    String descriptor = "(Ljava/lang/Object;J" + erase(type) + ")V";
-    runtime(Names.RAW, "put" + kind(type) + (isVolatile ? "Volatile" : ""), descriptor);
-  }
-
-  private static String erase(Type type) {
-    return type.getSort() >= Type.ARRAY ? "Ljava/lang/Object;" : type.getDescriptor();
-  }
-
   /** Places a jump target at which the stack is empty and only the parameters are defined. */
   public void place(Label label) {
     place(label, parameters);

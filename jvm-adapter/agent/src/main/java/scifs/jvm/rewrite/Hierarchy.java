@@ -21,6 +21,11 @@ public abstract class Hierarchy {
   /** Returns false if a call certainly needs no guard, which avoids reading its class. */
   protected abstract boolean mayBeGuarded(String owner, String method, String descriptor);
 
+  /** Returns whether the classes are rewritten for the image. */
+  protected boolean isImage() {
+    return false;
+  }
+
   /** Returns true only if the class's initializer has completed in some JVM. */
   protected boolean isInitialized(String name) {
     return false;

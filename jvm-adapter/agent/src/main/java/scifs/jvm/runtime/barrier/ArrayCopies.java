@@ -116,7 +116,7 @@ public final class ArrayCopies {
     } else {
       // Each element needs a mirror, a promotion or a check of its type.
       for (int i = 0; i < count; i++) {
-        Elements.set((Object[]) to, toIndex + i, Elements.get(references, fromIndex + i));
+        Elements.store((Object[]) to, toIndex + i, Elements.get(references, fromIndex + i));
       }
     }
     Reference.reachabilityFence(from);

@@ -1,5 +1,8 @@
 package scifs.jvm.runtime.barrier;
 
+import scifs.jvm.runtime.object.SharedObject;
+import scifs.jvm.runtime.CalledByC1;
+
 import static scifs.jvm.runtime.heap.Heap.U;
 
 import java.lang.reflect.Array;
@@ -34,7 +37,7 @@ public final class Elements {
   }
 
   /** Returns the address of an element of a shared array. */
-  @ForceInline
+  @CalledByC1
   public static long address(Object array, long mark, int index, int shift) {
     long data = data(array, mark);
     return address(data, index, U.getInt(data - Header.LENGTH_DISTANCE), shift);
@@ -63,7 +66,7 @@ public final class Elements {
 
   // The next three serve accesses that have been moved out of a loop.
 
-  @ForceInline
+  @CalledByC1
   public static long dataIfShared(Object array) {
     long mark = Marks.ofArray(array);
     return mark < 0 ? data(array, mark) : 0;
@@ -83,15 +86,14 @@ public final class Elements {
   }
 
   /** Throws an exception unless a value may be stored in an array. */
-  @ForceInline
-  public static void checkStore(Object array, Object value) {
+  private static void checkStore(Object array, Object value) {
     if (value != null && !array.getClass().getComponentType().isInstance(value)) {
       throw new ArrayStoreException(value.getClass().getName());
     }
   }
 
   /** Returns the length of a shared array, or zero for a local one. */
-  @ForceInline
+  @CalledByC1
   public static int length(Object array) {
     long mark = Marks.ofArray(array);
     return mark < 0 ? U.getInt(data(array, mark) - Header.LENGTH_DISTANCE) : 0;
@@ -104,17 +106,33 @@ public final class Elements {
     return length > 0 ? length : length(array);
   }
 
-  /** Returns the address of a reference, without checking the index. */
+  @CalledByC1
+  public static Object loadByMark(Object[] array, int index, long mark) {
+    return load(array, index, data(array, mark));
+  }
+
+  /** Returns an element of a shared array of references, whose local body is a cache. */
   @ForceInline
-  public static long slot(long data, int index) {
-    return data + 8L * index;
+  public static Object load(Object[] array, int index, long data) {
+    if (index >= 0 && index < array.length) {
+      Object cached = array[index];
+      long slot = data + ((long) index << REFERENCE_SHIFT);
+      boolean isCurrent =
+          cached == null || cached instanceof SharedObject
+              ? References.isCurrent(cached, slot)
+              : References.isCurrentArray(cached, slot);
+      if (isCurrent) {
+        return cached;
+      }
+    }
+    return reload(array, index);
   }
 
   /** Loads an element of a shared array, and caches it if the mirror has a body. */
   @DontInline
-  public static Object reload(Object[] array, int index) {
+  private static Object reload(Object[] array, int index) {
     Object value = get(array, index);
-    if (index < array.length) {
+    if (index < array.length && array[index] != value) {
       array[index] = value;
     }
     return value;
@@ -128,7 +146,8 @@ public final class Elements {
     return References.get(array, address(array, mark, index, REFERENCE_SHIFT));
   }
 
-  static void set(Object[] array, int index, Object value) {
+  @DontInline
+  public static void store(Object[] array, int index, Object value) {
     long mark = Marks.ofArray(array);
     if (mark >= 0) {
       array[index] = value;

@@ -1,5 +1,7 @@
 package scifs.jvm.runtime.barrier;
 
+import scifs.jvm.runtime.CalledByC1;
+
 import static scifs.jvm.runtime.heap.Heap.U;
 
 import java.lang.ref.Reference;
@@ -24,16 +26,9 @@ public final class FinalFields {
   }
 
   /** Loads a reference that is not cached. The holder is the class of a static field. */
-  @ForceInline
+  @CalledByC1
   public static Object load(Object holder, long slot) {
-    return U.getLong(slot) == 0 ? null : loadAndCache(holder, slot);
-  }
-
-  @DontInline
-  private static Object loadAndCache(Object holder, long slot) {
-    Object value = References.get(holder, slot);
-    U.putReference(holder, Shape.fieldAt(holder, slot).localOffset, value);
-    return value;
+    return U.getLong(slot) == 0 ? null : References.reload(holder, slot);
   }
 
   /**

@@ -68,7 +68,7 @@ public final class Loan {
   private void writeBackReferences(Object[] before, Object[] after) {
     for (int i = 0; i < before.length; i++) {
       if (after[i] != before[i]) {
-        Elements.set((Object[]) original, start + i, after[i]);
+        Elements.store((Object[]) original, start + i, after[i]);
       }
     }
   }

@@ -95,7 +95,7 @@ public final class NativeLoans {
   private static void writeBack(Replaced array) {
     for (int i = 0; i < array.copy.length; i++) {
       if (array.copy[i] != array.lent[i]) {
-        Elements.set(array.original, i, array.copy[i]);
+        Elements.store(array.original, i, array.copy[i]);
       }
     }
   }

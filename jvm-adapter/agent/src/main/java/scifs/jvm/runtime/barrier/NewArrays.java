@@ -61,7 +61,7 @@ public final class NewArrays {
     if (level + 1 < lengths.length) {
       for (int i = 0; i < length; i++) {
         Object element = createNested(type.getComponentType(), lengths, level + 1, isShared);
-        Elements.set((Object[]) array, i, element);
+        Elements.store((Object[]) array, i, element);
       }
     }
     return array;

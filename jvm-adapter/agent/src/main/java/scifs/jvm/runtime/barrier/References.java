@@ -1,5 +1,8 @@
 package scifs.jvm.runtime.barrier;
 
+import scifs.jvm.runtime.CalledByC1;
+import scifs.jvm.runtime.type.Shape;
+
 import static scifs.jvm.runtime.heap.Heap.U;
 
 import java.lang.ref.Reference;
@@ -21,7 +24,7 @@ import scifs.jvm.runtime.object.SharedObject;
 public final class References {
   private References() {}
 
-  @ForceInline
+  @CalledByC1
   public static Object get(Object holder, long slot) {
     Object value = Materializer.load(slot);
     Reference.reachabilityFence(holder);
@@ -29,7 +32,7 @@ public final class References {
   }
 
   /** Returns whether a slot refers to the object that a mirror has cached for it. */
-  @ForceInline
+  @CalledByC1
   public static boolean isCurrent(Object cached, long slot) {
     long address = U.getLong(slot);
     if (address == 0) {
@@ -38,23 +41,25 @@ public final class References {
     return cached instanceof SharedObject s && s.$scifs$address == address;
   }
 
-  @ForceInline
+  @CalledByC1
   public static boolean isCurrentArray(Object cached, long slot) {
     long address = U.getLong(slot);
-    if (cached == null) {
-      return address == 0;
-    }
-    long mark = Marks.ofArray(cached);
-    return mark < 0 && Marks.hasAddress(mark) && Header.fromData(Marks.data(mark)) == address;
+    return cached == null ? address == 0 : Marks.isOfArrayAt(U.getLong(cached, 0L), address);
   }
 
-  /** Loads a reference that is not cached. The call keeps the callers' compiled code small. */
+  /** Loads a field whose cache is stale. The call keeps the callers' compiled code small. */
   @DontInline
   public static Object reload(Object holder, long slot) {
-    return get(holder, slot);
+    Object value = get(holder, slot);
+    long cache = Shape.fieldAt(holder, slot).localOffset;
+    // A symbol is never current, and writing it again would slow down other readers.
+    if (U.getReference(holder, cache) != value) {
+      U.putReference(holder, cache, value);
+    }
+    return value;
   }
 
-  @ForceInline
+  @DontInline
   public static Object getVolatile(Object holder, long slot) {
     Object value = Materializer.resolve(slot, U.getLongVolatile(null, slot));
     Reference.reachabilityFence(holder);
@@ -69,13 +74,13 @@ public final class References {
     Reference.reachabilityFence(value);
   }
 
-  @ForceInline
+  @DontInline
   public static void put(Object holder, long slot, Object value) {
     U.putLong(slot, Promotion.share(value, holder, slot));
     keepAlive(holder, value);
   }
 
-  @ForceInline
+  @DontInline
   public static void putVolatile(Object holder, long slot, Object value) {
     U.putLongVolatile(null, slot, Promotion.share(value, holder, slot));
     keepAlive(holder, value);

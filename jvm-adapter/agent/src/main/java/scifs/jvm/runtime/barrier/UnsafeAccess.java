@@ -15,6 +15,15 @@ import scifs.jvm.runtime.type.Shape;
 public final class UnsafeAccess {
   private UnsafeAccess() {}
 
+  /** Returns false if an access is certainly local. Only this test is inlined into the caller. */
+  @ForceInline
+  public static boolean mayBeShared(Object base) {
+    if (base instanceof SharedObject object) {
+      return object.$scifs$address > 0;
+    }
+    return base instanceof Class || Marks.ofArray(base) < 0;
+  }
+
   /** Returns the address in the shared heap, or zero if the access is local. */
   @ForceInline
   public static long locate(Object base, long offset) {

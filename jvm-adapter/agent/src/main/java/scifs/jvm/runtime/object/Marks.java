@@ -1,5 +1,7 @@
 package scifs.jvm.runtime.object;
 
+import scifs.jvm.runtime.heap.Header;
+
 import jdk.internal.misc.Unsafe;
 import jdk.internal.vm.annotation.ForceInline;
 import jdk.internal.vm.annotation.Stable;
@@ -27,7 +29,7 @@ public final class Marks {
   private static final long UNLOCKED = 1;
 
   /** Null until the heap is open. Loading Unsafe too early would break the JVM's start-up. */
-  @Stable private static Unsafe unsafe;
+  @Stable public static Unsafe unsafe;
 
   @Stable private static int hashShift;
 
@@ -79,6 +81,17 @@ public final class Marks {
   @ForceInline
   public static boolean isBlank(long mark) {
     return (mark & LOCK_BITS) == UNLOCKED && mark >>> hashShift == 0;
+  }
+
+  /**
+   * Returns whether a mark word is that of the shared array at an address. No other object can
+   * start where the array would if it were of the other kind, because of their alignment.
+   */
+  @ForceInline
+  public static boolean isOfArrayAt(long mark, long address) {
+    // Other flags than those of a shared array with an address make the distance huge.
+    long distance = (((mark ^ SHARED) >>> (hashShift + 1)) << 3) - address;
+    return distance == Header.BYTES || distance == Header.LARGE_ARRAY_BYTES;
   }
 
   /** Returns the address of the first element. */

@@ -14,6 +14,9 @@ public final class Layout {
   /** For each local offset, the shared one, or zero if the local value is valid. */
   private final int[] translation;
 
+  /** The reference fields, by the word that they occupy in the shared object. */
+  private final Field[] bySlot;
+
   Layout(List<Field> declared) {
     fields = declared.toArray(new Field[0]);
     int end = Header.BYTES;
@@ -29,7 +32,11 @@ public final class Layout {
     bytes = (end + 7) & -8;
     fingerprint = hash;
     translation = new int[(int) localEnd];
+    bySlot = new Field[bytes / 8];
     for (Field field : fields) {
+      if (field.isReference) {
+        bySlot[field.sharedOffset / 8] = field;
+      }
       if (!field.isCopied) {
         translation[(int) field.localOffset] = field.sharedOffset;
       }
@@ -45,13 +52,8 @@ public final class Layout {
     return offset == 0 ? 0 : address + offset;
   }
 
-  /** Returns the field at an offset in the shared object, or null. */
+  /** Returns the reference field at an offset in the shared object, or null. */
   Field fieldAt(long sharedOffset) {
-    for (Field field : fields) {
-      if (field.sharedOffset == sharedOffset) {
-        return field;
-      }
-    }
-    return null;
+    return sharedOffset >= 0 && sharedOffset < bytes ? bySlot[(int) sharedOffset / 8] : null;
   }
 }
