@@ -18,7 +18,7 @@ use crossbeam_channel::{Receiver, Sender};
 use jni::objects::{JByteArray, JClass, JIntArray, JLongArray, JString};
 use jni::sys::{jboolean, jint, jlong};
 use jni::{Env, NativeMethod, native_method};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use scifs_client::Mode;
 use scifs_client::primitives::{self, Acquired, Host as _, Limit, Robustness, ThreadId};
 use scifs_client::threads::Context;
@@ -30,6 +30,8 @@ use failure::fail;
 type Outcome<T> = Result<T, jni::errors::Error>;
 
 const PAGE_BYTES: usize = 4096;
+/// Two for each group of `scifs.jvm.runtime.type.Allocator`. An unused one reserves nothing.
+const ALLOCATORS: usize = 128;
 
 struct Attachment {
     heap: &'static Heap,
@@ -37,8 +39,15 @@ struct Attachment {
     collector: Collector,
     phases: Receiver<Phase>,
     roots: Sender<Vec<usize>>,
-    /// The Java side serializes its calls, so one allocator serves all threads.
-    local: Mutex<Local>,
+    /// The Java side chooses an allocator for each object. No call overlaps a change of the phase.
+    locals: Vec<Mutex<Local>>,
+}
+
+impl Attachment {
+    /// Returns the allocator for the heap's tables.
+    fn first_local(&self) -> MutexGuard<'_, Local> {
+        self.locals[0].lock()
+    }
 }
 
 /// Passes each handshake to a Java thread.
@@ -101,7 +110,7 @@ export! {
     fn abort(reason: JString);
     fn define_type(name: JString, description: JString, size: jint, references: jint[], element_bytes: jint, is_immutable: jboolean) -> jint;
     fn type_name(address: jlong) -> JString;
-    fn allocate(id: jint, length: jint) -> jlong;
+    fn allocate(allocator: jint, id: jint, length: jint) -> jlong;
     fn intern(id: jint, bytes: jbyte[]) -> jlong;
     fn allocate_page() -> jlong;
     fn bind(name: JString, address: jlong, may_replace: jboolean) -> jboolean;
@@ -140,9 +149,9 @@ fn open(
     let (roots, root_receiver) = crossbeam_channel::unbounded();
     let host = Arc::new(Handshakes { phases: phase_sender, roots: root_receiver });
     let collector = or_fail(Collector::attach(heap, host));
-    let local = Mutex::new(or_fail(collector.local(Phase::Idle)));
+    let locals = (0..ALLOCATORS).map(|_| Mutex::new(or_fail(collector.local(Phase::Idle)))).collect();
     let context = or_fail(Context::of(objects.start as *const u8));
-    ATTACHMENT.get_or_init(|| Attachment { heap, context, collector, phases, roots, local });
+    ATTACHMENT.get_or_init(|| Attachment { heap, context, collector, phases, roots, locals });
     Ok(objects.start as jlong)
 }
 
@@ -172,7 +181,7 @@ fn prefetch_for_writing(_: &mut Env<'_>, _: JClass<'_>, address: jlong, bytes: j
 }
 
 fn is_marked(_: &mut Env<'_>, _: JClass<'_>, address: jlong) -> Outcome<jboolean> {
-    Ok(attachment().local.lock().is_marked(address as usize))
+    Ok(attachment().first_local().is_marked(address as usize))
 }
 
 fn abort(env: &mut Env<'_>, _: JClass<'_>, reason: JString<'_>) -> Outcome<()> {
@@ -208,13 +217,13 @@ fn type_name<'l>(env: &mut Env<'l>, _: JClass<'l>, address: jlong) -> Outcome<JS
     JString::from_str(env, &or_fail(attachment().heap.type_of(address as usize)).0.name)
 }
 
-fn allocate(_: &mut Env<'_>, _: JClass<'_>, id: jint, length: jint) -> Outcome<jlong> {
-    let address = attachment().local.lock().allocate(type_by_id(id), length as u32);
+fn allocate(_: &mut Env<'_>, _: JClass<'_>, allocator: jint, id: jint, length: jint) -> Outcome<jlong> {
+    let address = attachment().locals[allocator as usize].lock().allocate(type_by_id(id), length as u32);
     Ok(unless_full(address).unwrap_or(0) as jlong)
 }
 
 fn intern(env: &mut Env<'_>, _: JClass<'_>, id: jint, bytes: JByteArray<'_>) -> Outcome<jlong> {
-    let address = attachment().local.lock().intern(type_by_id(id), &env.convert_byte_array(&bytes)?);
+    let address = attachment().first_local().intern(type_by_id(id), &env.convert_byte_array(&bytes)?);
     Ok(unless_full(address).unwrap_or(0) as jlong)
 }
 
@@ -231,13 +240,13 @@ fn bind(
 ) -> Outcome<jboolean> {
     let name = name.try_to_string(env)?;
     let object = Some(address as usize).filter(|address| *address != 0);
-    let result = attachment().local.lock().bind(name.as_bytes(), object, may_replace);
+    let result = attachment().first_local().bind(name.as_bytes(), object, may_replace);
     Ok(matches!(result, Err(Error::Bound { .. })) || unless_full(result).is_some())
 }
 
 fn lookup(env: &mut Env<'_>, _: JClass<'_>, name: JString<'_>) -> Outcome<jlong> {
     let name = name.try_to_string(env)?;
-    Ok(or_fail(attachment().local.lock().lookup(name.as_bytes())).unwrap_or(0) as jlong)
+    Ok(or_fail(attachment().first_local().lookup(name.as_bytes())).unwrap_or(0) as jlong)
 }
 
 fn collect(_: &mut Env<'_>, _: JClass<'_>) -> Outcome<jlong> {
@@ -252,7 +261,9 @@ fn enter_phase(env: &mut Env<'_>, _: JClass<'_>, phase: jint, roots: JLongArray<
     let mut addresses = vec![0; roots.len(env)?];
     roots.get_region(env, 0, &mut addresses)?;
     let mut found = addresses.into_iter().map(|address| address as usize).collect();
-    attachment().local.lock().enter(Phase::ALL[phase as usize], &mut found);
+    for local in &attachment().locals {
+        local.lock().enter(Phase::ALL[phase as usize], &mut found);
+    }
     or_fail(attachment().roots.send(found));
     Ok(())
 }

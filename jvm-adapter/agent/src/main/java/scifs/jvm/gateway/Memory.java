@@ -1,5 +1,7 @@
 package scifs.jvm.gateway;
 
+import scifs.jvm.runtime.heap.Lane;
+
 import java.nio.ByteBuffer;
 import java.util.Objects;
 import scifs.jvm.runtime.Native;
@@ -26,6 +28,7 @@ final class Memory implements Region {
   Memory(long bytes) {
     long alignment = bytes >= Heap.PAGE_BYTES ? Heap.PAGE_BYTES : CACHE_LINE_BYTES;
     SharedObject mirror = new SharedObject();
+    Mirrors.relievePressure();
     long start = Heap.retrying(() -> allocate(mirror, bytes + alignment)) + Header.BYTES;
     this.address = (start + alignment - 1) & -alignment;
     this.bytes = bytes;
@@ -33,9 +36,8 @@ final class Memory implements Region {
   }
 
   private static long allocate(SharedObject mirror, long bytes) {
-    Mirrors.relievePressure();
     long address = Allocator.memory(bytes);
-    Mirrors.add(address, mirror);
+    Mirrors.add(Lane.current(), address, mirror);
     mirror.$scifs$address = address;
     return address;
   }

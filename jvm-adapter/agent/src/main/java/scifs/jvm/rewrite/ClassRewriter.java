@@ -136,6 +136,9 @@ public final class ClassRewriter {
         changes.append(method.name).append(method.desc).append('=').append(access).append(' ');
       }
     }
+    if (node.name.equals(Names.STRING) && (isNative || method.name.equals("<init>"))) {
+      setConstructed(method, !isNative);
+    }
     patches.apply(node.name, method);
     boolean isCalledOnInstance = (method.access & ACC_STATIC) == 0 && !method.name.equals("<init>");
     boolean isForwarded = info.isForwarded() || Policy.isForwarded(node.name, method.name);
@@ -151,6 +154,15 @@ public final class ClassRewriter {
         generated.add(Guards.duplicate(method));
       }
     }
+  }
+
+  /** Makes a constructor of {@code String} set the flag, or {@code intern} clear it. */
+  private static void setConstructed(MethodNode method, boolean value) {
+    Code code = new Code();
+    code.visitVarInsn(ALOAD, 0);
+    code.visitInsn(value ? ICONST_1 : ICONST_0);
+    code.visitFieldInsn(PUTFIELD, Names.STRING, Names.CONSTRUCTED, "Z");
+    method.instructions.insert(code.instructions);
   }
 
   /** Returns a call of the array barrier with this descriptor, which is generated on first use. */
@@ -190,6 +202,7 @@ public final class ClassRewriter {
     }
     switch (node.name) {
       case "java/lang/Class" -> addInstanceField(Names.CLASS_SHAPE, "Ljava/lang/Object;");
+      case Names.STRING -> addInstanceField(Names.CONSTRUCTED, "Z");
       case "java/lang/Thread" -> addInstanceField(Names.THREAD_CONTEXT, "Ljava/lang/Object;");
       case "java/io/FileDescriptor" -> addInstanceField(Names.FILE, "Ljava/lang/Object;");
       case "java/lang/invoke/MethodHandle", "java/lang/invoke/VarHandle" ->

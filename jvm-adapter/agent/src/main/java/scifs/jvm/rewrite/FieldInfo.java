@@ -60,9 +60,14 @@ final class FieldInfo {
     return mode != Mode.SHARED || isFinal() && !isReference();
   }
 
-  /** Returns C for a copied field, F for a shared final one, and S for any other shared one. */
+  /** Returns C for a copied field. A shared one has F if it is final, V if volatile, or else S. */
   char modeLetter() {
-    return mode == Mode.COPIED ? 'C' : isFinal() ? 'F' : 'S';
+    if (mode == Mode.COPIED) {
+      return 'C';
+    } else if (isFinal()) {
+      return 'F';
+    }
+    return isVolatile() ? 'V' : 'S';
   }
 
   /** Returns the size in the shared heap. */

@@ -23,6 +23,7 @@ public final class Names {
   public static final String THREAD_CONTEXT = PREFIX + "context";
   public static final String CALL_SITE_STATE = PREFIX + "site";
   public static final String CLASS_VALUES = PREFIX + "values";
+  public static final String CONSTRUCTED = PREFIX + "isConstructed";
   public static final String RECIPE = PREFIX + "recipe";
   public static final String CLASS_SHAPE = PREFIX + "shape";
 
@@ -30,6 +31,7 @@ public final class Names {
   public static final int HEADER_BYTES = 24;
 
   public static final String OBJECT = "java/lang/Object";
+  static final String STRING = "java/lang/String";
   public static final String UNSAFE = "jdk/internal/misc/Unsafe";
   public static final String RUNTIME = "scifs/jvm/runtime/";
 
@@ -75,7 +77,7 @@ public final class Names {
   /** Precedes the name of a forwarded method that has no receiver. */
   public static final String STATIC_METHOD = "static ";
 
-  static final String ADDRESS = PREFIX + "address";
+  public static final String ADDRESS = PREFIX + "address";
   static final String STATICS_ADDRESS = PREFIX + "statics";
 
   private Names() {}

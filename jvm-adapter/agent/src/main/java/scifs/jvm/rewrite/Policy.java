@@ -148,8 +148,11 @@ final class Policy {
         && (method.endsWith("AssertionStatus") || method.startsWith("getDefinedPackage"));
   }
 
-  /** Returns whether programs call one of the JDK's native methods on a bound object directly. */
+  /** Returns whether programs call one of the JDK's native methods directly that needs a hook. */
   static boolean isWrapped(String owner, int access) {
+    if (owner.equals(Names.STRING)) {
+      return true;
+    }
     boolean isPublicOnInstance = (access & (ACC_PUBLIC | ACC_STATIC)) == ACC_PUBLIC;
     boolean isFile = owner.startsWith("java/io/") && !owner.endsWith("FileSystem");
     return isPublicOnInstance && (isFile || owner.equals("sun/management/GarbageCollectorImpl"));

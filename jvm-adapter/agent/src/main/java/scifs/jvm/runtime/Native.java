@@ -48,7 +48,8 @@ public final class Native {
 
   public static native String typeName(long address);
 
-  public static native long allocate(int type, int length);
+  /** Objects from different allocators, which any small number names, are on different pages. */
+  public static native long allocate(int allocator, int type, int length);
 
   /** Returns the one array of this type that has these elements. */
   public static native long intern(int type, byte[] bytes);

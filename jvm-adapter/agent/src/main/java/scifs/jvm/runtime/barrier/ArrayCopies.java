@@ -1,5 +1,7 @@
 package scifs.jvm.runtime.barrier;
 
+import scifs.jvm.runtime.heap.Lane;
+
 import static scifs.jvm.runtime.heap.Heap.U;
 
 import java.lang.ref.Reference;
@@ -130,7 +132,8 @@ public final class ArrayCopies {
   }
 
   private static void copyAddresses(long source, long target, long bytes) {
-    synchronized (Heap.LOCK) {
+    Lane lane = Lane.current();
+    synchronized (lane) {
       if (!Roots.isLogging()) {
         U.copyMemory(source, target, bytes);
         return;
@@ -140,7 +143,7 @@ public final class ArrayCopies {
       for (long done = 0; done < bytes; done += 8) {
         long offset = isForward ? done : bytes - 8 - done;
         long address = U.getLong(source + offset);
-        Roots.log(address);
+        Roots.log(lane, address);
         U.putLong(target + offset, address);
       }
     }

@@ -1,5 +1,7 @@
 package scifs.jvm.runtime.barrier;
 
+import scifs.jvm.runtime.heap.Lane;
+
 import java.lang.reflect.Array;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.mirror.Mirrors;
@@ -85,12 +87,12 @@ public final class NewArrays {
   static Object createShared(int length, Class<?> type) {
     Shape shape = Shape.of(type);
     Object mirror = Array.newInstance(type.getComponentType(), 0);
+    Mirrors.relievePressure();
     Heap.retrying(
         () -> {
-          Mirrors.relievePressure();
-          long address = Allocator.array(shape, length);
+          long address = Allocator.array(shape, length, Allocator.ownGroup());
           Marks.setData(mirror, address + shape.dataOffset(length), false);
-          Mirrors.add(address, mirror);
+          Mirrors.add(Lane.current(), address, mirror);
           return address;
         });
     return mirror;

@@ -1,5 +1,7 @@
 package scifs.jvm.runtime.barrier;
 
+import scifs.jvm.runtime.heap.Lane;
+
 import jdk.internal.vm.annotation.ForceInline;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.mirror.Mirrors;
@@ -40,9 +42,8 @@ public final class Statics {
     SharedObject mirror = new SharedObject();
     Heap.retrying(
         () -> {
-          Mirrors.relievePressure();
           long address = Allocator.statics(layout, name);
-          Mirrors.add(address, mirror);
+          Mirrors.add(Lane.current(), address, mirror);
           mirror.$scifs$address = address;
           return address;
         });

@@ -8,12 +8,6 @@ import scifs.jvm.runtime.Native;
 public final class Heap {
   public static final Unsafe U = Unsafe.getUnsafe();
 
-  /**
-   * Serializes allocation, the creation of mirrors and the collector's handshakes. Its holder must
-   * not run the application's code, load its classes or wait for a collection.
-   */
-  public static final Object LOCK = new Object();
-
   public static final int PAGE_SHIFT = 12;
   public static final int PAGE_BYTES = 1 << PAGE_SHIFT;
 
@@ -23,16 +17,17 @@ public final class Heap {
   /** What other threads allocated during one collection can only be freed by the next. */
   private static final int FUTILE_COLLECTIONS_MAX = 2;
 
-  /** Thrown under the lock, which must be released before the thread waits for a collection. */
-  private static final class Full extends RuntimeException {
+  /** Abandons an attempt of {@link #retrying}, whose lane must be released before the next. */
+  private static final class Retry extends RuntimeException {
     private static final long serialVersionUID = 1;
 
-    Full() {
+    Retry() {
       super(null, null, false, false);
     }
   }
 
-  private static final Full FULL = new Full();
+  private static final Retry FULL = new Retry();
+  private static final Retry CONFLICT = new Retry();
 
   /** Distinguishes this JVM from all others that use the heap, in words that a user understands. */
   private static String jvmName;
@@ -84,19 +79,36 @@ public final class Heap {
     return result;
   }
 
-  /** Runs an operation under the lock, and again after a collection if the heap is full. */
+  /** Returns what to throw if another thread is promoting an object that this one needs. */
+  public static RuntimeException conflict() {
+    return CONFLICT;
+  }
+
+  /**
+   * Runs an operation in the thread's {@link Lane}. It is repeated after a collection if the heap
+   * is full, and with all lanes held after a conflict.
+   */
   public static long retrying(LongSupplier operation) {
+    Lane lane = Lane.current();
+    boolean hasConflicted = false;
     int collections = 0;
     int futile = 0;
     while (true) {
       try {
-        synchronized (LOCK) {
+        if (hasConflicted) {
+          return Lane.exclusively(operation);
+        }
+        synchronized (lane) {
           return operation.getAsLong();
         }
-      } catch (Full e) {
-        // Only the outermost operation can release the lock, so that one must be repeated.
-        if (Thread.holdsLock(LOCK)) {
-          throw e;
+      } catch (Retry reason) {
+        // Only the outermost operation can release the lane, so that one must be repeated.
+        if (Thread.holdsLock(lane)) {
+          throw reason;
+        }
+        if (reason == CONFLICT) {
+          hasConflicted = true;
+          continue;
         }
       }
       if (collections == COLLECTIONS_MAX || futile == FUTILE_COLLECTIONS_MAX) {

@@ -1,5 +1,7 @@
 package scifs.jvm.runtime.jdk;
 
+import scifs.jvm.runtime.heap.Lane;
+
 import static scifs.jvm.runtime.heap.Heap.U;
 
 import java.lang.ref.Reference;
@@ -51,8 +53,11 @@ public final class Updates {
    * initializing the object's class.
    */
   public static void refresh(long address) {
-    synchronized (Heap.LOCK) {
-      Object found = Mirrors.find(address);
+    Lane.runExclusively(() -> reload(address));
+  }
+
+  private static void reload(long address) {
+      Object found = Mirrors.find(Lane.current(), address);
       if (found instanceof AccessibleObject member) {
         Members.loadAccessibility(member, address);
       } else if (found instanceof Reference && U.getLong(referentSlot(found)) == 0) {
@@ -62,7 +67,6 @@ public final class Updates {
         Caches.loadFinalPrimitives(mirror, Shape.of(mirror.getClass()), address);
         Caches.clearReferences(mirror);
       }
-    }
   }
 
   /** The referent is the first shared field. */

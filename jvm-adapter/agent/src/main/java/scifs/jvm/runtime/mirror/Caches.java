@@ -13,7 +13,7 @@ public final class Caches {
   private Caches() {}
 
   /**
-   * Loads the primitive final fields, which are read without a barrier. Requires {@link Heap#LOCK},
+   * Loads the primitive final fields, which are read without a barrier. Requires a {@link Lane},
    * so that an update of the fields cannot miss a mirror that is being created.
    */
   public static void loadFinalPrimitives(SharedObject mirror, Shape shape, long address) {

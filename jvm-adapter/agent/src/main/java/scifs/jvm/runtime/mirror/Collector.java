@@ -1,5 +1,7 @@
 package scifs.jvm.runtime.mirror;
 
+import scifs.jvm.runtime.heap.Lane;
+
 import scifs.jvm.runtime.Native;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.heap.Longs;
@@ -33,20 +35,17 @@ public final class Collector implements Runnable {
       if (phase == CLEAR) {
         discardUnusedMirrors();
       }
-      enter(phase);
+      Lane.runExclusively(() -> enter(phase));
     }
   }
 
   private static void discardUnusedMirrors() {
-    synchronized (Heap.LOCK) {
-      Mirrors.weaken();
-    }
+    Lane.runExclusively(Mirrors::weaken);
     Referents.purge();
     System.gc();
   }
 
   private static void enter(int phase) {
-    synchronized (Heap.LOCK) {
       boolean isMarking = phase >= ARM && phase <= MARK || phase == REVIVE;
       Longs roots = Roots.takeLog(isMarking);
       if (phase == ARM) {
@@ -63,6 +62,5 @@ public final class Collector implements Runnable {
         Exports.releaseUnmarked(roots);
       }
       Native.enterPhase(phase, roots.toArray());
-    }
   }
 }

@@ -1,5 +1,8 @@
 package scifs.jvm.runtime.mirror;
 
+import scifs.jvm.runtime.heap.Lane;
+import java.util.concurrent.ConcurrentHashMap;
+
 import static scifs.jvm.runtime.heap.Heap.U;
 
 import java.util.HashMap;
@@ -25,7 +28,7 @@ import scifs.jvm.runtime.type.Shape;
  *
  * <p>The attachment of a selection key usually refers back to the key, which would thus never be
  * released. The fields of such an object count only in a second step once it is <em>finished</em>,
- * and the other objects are judged after that step. The table requires {@link Heap#LOCK}.
+ * and the other objects are judged after that step. The table requires a {@link Lane}.
  */
 public final class Exports {
   /** Lets the layer that forwards calls define what the link of an object is. */
@@ -65,7 +68,7 @@ public final class Exports {
   /** Must be called before the first object is shared. */
   public static void install(Linker installed) {
     linker = installed;
-    byAddress = new HashMap<>();
+    byAddress = new ConcurrentHashMap<>();
   }
 
   /** Returns a link to this JVM. */
@@ -115,7 +118,7 @@ public final class Exports {
 
   @DontInline
   private static void retainAgain(SharedObject object) {
-    synchronized (Heap.LOCK) {
+    synchronized (Lane.current()) {
       Export export = byAddress.get(object.$scifs$address);
       if (export != null) {
         retain(export, object);

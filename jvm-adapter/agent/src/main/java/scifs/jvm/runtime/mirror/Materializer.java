@@ -1,5 +1,7 @@
 package scifs.jvm.runtime.mirror;
 
+import scifs.jvm.runtime.heap.Lane;
+
 import static scifs.jvm.runtime.heap.Heap.U;
 
 import java.lang.reflect.AccessibleObject;
@@ -70,39 +72,41 @@ public final class Materializer {
       // Take the page fault before the lock. The heap stays mapped even if the object is dead.
       U.getIntVolatile(null, address);
     }
-    synchronized (Heap.LOCK) {
+    Mirrors.relievePressure();
+    Lane lane = Lane.current();
+    synchronized (lane) {
       // Only an address that is read under the lock is certain to survive a collection.
       address = U.getLongVolatile(null, slot);
       if (address == 0) {
         return null;
       }
-      Mirrors.relievePressure();
-      Object mirror = Mirrors.find(address);
+      Object mirror = Mirrors.find(lane, address);
       if (mirror != null) {
         return mirror;
       }
       HeapType type = HeapType.cached(address);
       if (type != null && type.isSimple) {
-        return install(address, type, create(address, type));
+        return install(lane, address, type, create(address, type));
       }
-      Roots.pin(address);
+      Roots.pin(lane, address);
     }
-    return materializePinned(address);
+    return materializePinned(lane, address);
   }
 
   /** Returns the mirror of an object, which may run any code, and unpins the object. */
-  static Object materializePinned(long address) {
+  @DontInline
+  static Object materializePinned(Lane lane, long address) {
     try {
       HeapType type = HeapType.resolve(address);
       Object created = create(address, type);
-      synchronized (Heap.LOCK) {
+      synchronized (lane) {
         // Another thread may have been faster.
-        Object mirror = Mirrors.find(address);
-        return mirror != null ? mirror : install(address, type, created);
+        Object mirror = Mirrors.find(lane, address);
+        return mirror != null ? mirror : install(lane, address, type, created);
       }
     } finally {
-      synchronized (Heap.LOCK) {
-        Roots.unpin(address);
+      synchronized (lane) {
+        Roots.unpin(lane, address);
       }
     }
   }
@@ -197,14 +201,13 @@ public final class Materializer {
     return null;
   }
 
-  /** Makes an object the mirror of an address. Requires {@link Heap#LOCK}. */
-  private static Object install(long address, HeapType type, Object mirror) {
+  /** Makes an object the mirror of an address. Returns the one that has become the mirror. */
+  private static Object install(Lane lane, long address, HeapType type, Object mirror) {
     // An object that is also the mirror of an equivalent one keeps that one's address.
     if (Addresses.find(mirror) == 0) {
       recordAddress(address, type, mirror);
     }
-    Mirrors.add(address, mirror);
-    return mirror;
+    return Mirrors.add(lane, address, mirror);
   }
 
   private static void recordAddress(long address, HeapType type, Object mirror) {

@@ -1,5 +1,9 @@
 package scifs.jvm.runtime.mirror;
 
+import scifs.jvm.runtime.heap.Lane;
+import java.util.concurrent.atomic.AtomicLong;
+import jdk.internal.vm.annotation.DontInline;
+
 import static scifs.jvm.runtime.heap.Heap.U;
 
 import java.lang.reflect.Array;
@@ -18,8 +22,8 @@ import scifs.jvm.runtime.type.Shape;
  *
  * <p>The table is indexed by address, like a page table, and holds its entries strongly. Before a
  * collection, or when the entries take up too much of the JVM's heap, they all move to {@link
- * WeakMirrors}. Those that are used again return. Except for {@link #cached}, all methods require
- * {@link Heap#LOCK}.
+ * WeakMirrors}. Those that are used again return. Except for {@link #cached}, all methods require a
+ * {@link Lane}, and those of the collector require all.
  */
 public final class Mirrors {
   /** No object is smaller than this, so no two share an entry. */
@@ -32,6 +36,9 @@ public final class Mirrors {
 
   /** An estimate for a mirror, and for its weak reference later. */
   private static final int MIRROR_BYTES = 96;
+
+  private static final int UNCOUNTED_BYTES_MAX = 16 << 10;
+  private static final int LONGS_PER_CACHE_LINE = 8;
 
   private static final long STRONG_BYTES_MAX = Runtime.getRuntime().maxMemory() / 6;
 
@@ -54,10 +61,13 @@ public final class Mirrors {
   }
 
   /** The addresses of the entries. */
-  private static Longs addresses = new Longs();
+  private static Longs[] addresses = Longs.perLane();
 
   /** An estimate of what the entries take up in the JVM's heap. */
-  private static long bytes;
+  private static final AtomicLong BYTES = new AtomicLong();
+
+  /** What each lane has yet to add to that. */
+  private static final long[] UNCOUNTED = new long[Lane.COUNT * LONGS_PER_CACHE_LINE];
 
   private Mirrors() {}
 
@@ -75,35 +85,58 @@ public final class Mirrors {
   @ForceInline
   public static Object cached(long address) {
     Object[] leaf = Table.ROOT[leafOf(address)];
-    return U.getReference(
-        leaf, Jdk.ARRAY_BASE + (long) entryOf(address) * Unsafe.ARRAY_OBJECT_INDEX_SCALE);
+    return U.getReference(leaf, offsetOf(entryOf(address)));
+  }
+
+  @ForceInline
+  private static long offsetOf(int index) {
+    return Jdk.ARRAY_BASE + (long) index * Unsafe.ARRAY_OBJECT_INDEX_SCALE;
   }
 
   /** Returns the mirror, or null if there is none. */
-  public static Object find(long address) {
+  public static Object find(Lane lane, long address) {
     Object mirror = cached(address);
     if (mirror == null) {
       mirror = WeakMirrors.get(address);
       if (mirror != null) {
-        add(address, mirror);
+        add(lane, address, mirror);
       }
     }
     return mirror;
   }
 
-  public static void add(long address, Object mirror) {
+  /** Returns the address's mirror, which is another object if another thread has been faster. */
+  public static Object add(Lane lane, long address, Object mirror) {
     Object[] leaf = Table.ROOT[leafOf(address)];
     if (leaf == Table.EMPTY) {
-      leaf = new Object[Table.LEAF_ENTRIES];
-      bytes += (long) Table.LEAF_ENTRIES * Unsafe.ARRAY_OBJECT_INDEX_SCALE;
+      leaf = addLeaf(leafOf(address));
     }
-    addresses.add(address);
-    // Readers take no lock, so the mirror must be complete before it is visible.
-    U.storeFence();
-    leaf[entryOf(address)] = mirror;
-    Table.ROOT[leafOf(address)] = leaf;
-    bytes += MIRROR_BYTES + elementBytes(mirror);
-    Roots.log(address);
+    Object other = U.compareAndExchangeReference(leaf, offsetOf(entryOf(address)), null, mirror);
+    if (other != null) {
+      return other;
+    }
+    addresses[lane.number].add(address);
+    count(lane, MIRROR_BYTES + elementBytes(mirror));
+    Roots.log(lane, address);
+    return mirror;
+  }
+
+  @DontInline
+  private static Object[] addLeaf(int index) {
+    Object[] leaf = new Object[Table.LEAF_ENTRIES];
+    if (U.compareAndSetReference(Table.ROOT, offsetOf(index), Table.EMPTY, leaf)) {
+      BYTES.addAndGet((long) Table.LEAF_ENTRIES * Unsafe.ARRAY_OBJECT_INDEX_SCALE);
+    }
+    return (Object[]) U.getReferenceVolatile(Table.ROOT, offsetOf(index));
+  }
+
+  private static void count(Lane lane, long bytes) {
+    int index = lane.number * LONGS_PER_CACHE_LINE;
+    UNCOUNTED[index] += bytes;
+    if (UNCOUNTED[index] > UNCOUNTED_BYTES_MAX) {
+      BYTES.addAndGet(UNCOUNTED[index]);
+      UNCOUNTED[index] = 0;
+    }
   }
 
   /** Returns the memory that the elements of an array or a string take up in the JVM's heap. */
@@ -117,16 +150,30 @@ public final class Mirrors {
 
   /**
    * Lets the JVM reclaim unused mirrors if they take up too much memory. Operations that add
-   * mirrors call this first, while none of their objects is half finished.
+   * mirrors call this before they take their lane.
    */
   public static void relievePressure() {
-    if (bytes > STRONG_BYTES_MAX) {
-      weaken();
+    if (BYTES.get() > STRONG_BYTES_MAX) {
+      weakenIfFull();
     }
   }
 
+  @DontInline
+  private static void weakenIfFull() {
+    // Within another operation, some objects are half finished.
+    if (Thread.holdsLock(Lane.current())) {
+      return;
+    }
+    Lane.runExclusively(
+        () -> {
+          if (BYTES.get() > STRONG_BYTES_MAX) {
+            weaken();
+          }
+        });
+  }
+
   static void weaken() {
-    long[] all = addresses.toArray();
+    long[] all = Longs.concatenate(addresses).toArray();
     for (long address : all) {
       WeakMirrors.put(address, cached(address));
     }
@@ -137,16 +184,14 @@ public final class Mirrors {
     for (long address : all) {
       Table.ROOT[leafOf(address)] = Table.EMPTY;
     }
-    addresses = new Longs();
-    bytes = 0;
+    addresses = Longs.perLane();
+    BYTES.set(0);
     WeakMirrors.clearCaches();
   }
 
   /** Reports the address of every mirror that may be in use. */
   static void addRoots(Longs roots) {
-    for (long address : addresses.toArray()) {
-      roots.add(address);
-    }
+    roots.addAll(Longs.concatenate(addresses));
     WeakMirrors.purge(roots);
   }
 }

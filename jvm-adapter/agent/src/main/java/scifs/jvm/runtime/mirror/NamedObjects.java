@@ -1,5 +1,7 @@
 package scifs.jvm.runtime.mirror;
 
+import scifs.jvm.runtime.heap.Lane;
+
 import java.lang.ref.Reference;
 import scifs.jvm.runtime.Native;
 import scifs.jvm.runtime.heap.Heap;
@@ -20,13 +22,14 @@ public final class NamedObjects {
   /** Returns the object with this name, or null. */
   public static Object lookup(String name) {
     long address;
-    synchronized (Heap.LOCK) {
+    Lane lane = Lane.current();
+    synchronized (lane) {
       address = Native.lookup(name);
       if (address == 0) {
         return null;
       }
-      Roots.pin(address);
+      Roots.pin(lane, address);
     }
-    return Materializer.materializePinned(address);
+    return Materializer.materializePinned(lane, address);
   }
 }

@@ -1,5 +1,8 @@
 package scifs.jvm.runtime.mirror;
 
+import scifs.jvm.runtime.heap.Lane;
+import jdk.internal.vm.annotation.DontInline;
+
 import static scifs.jvm.runtime.heap.Heap.U;
 
 import java.lang.reflect.AccessibleObject;
@@ -33,7 +36,8 @@ import scifs.jvm.runtime.type.Shape;
  * the mirrors, so existing references to them stay valid.
  *
  * <p>Objects with references are <em>pending</em> until all have been copied. If the heap fills up
- * first, they stay local.
+ * first, they stay local. The same happens if two threads meet at an object, which they can only do
+ * through the JDK's own state. One of them then starts again, and keeps all others out.
  */
 public final class Promotion implements LongSupplier {
   private static final int PATH_STEPS_MAX = 12;
@@ -43,6 +47,9 @@ public final class Promotion implements LongSupplier {
     Object object;
     long address;
     long previousState;
+
+    /** The {@link Allocator}'s group for the object and for what is first reached from it. */
+    int group;
 
     /** What the heap gets in place of the object's state, or null. */
     Object[] recipe;
@@ -55,6 +62,10 @@ public final class Promotion implements LongSupplier {
     Item next;
   }
 
+  /** Serializes the promotion of objects whose address cannot be set in one step. */
+  private static final Object LISTING = new Object();
+
+  private final Lane lane = Lane.current();
   private final Object root;
   private final Object holder;
   private final long slot;
@@ -88,15 +99,19 @@ public final class Promotion implements LongSupplier {
     return object == null ? 0 : shareSlowly(object, holder, slot);
   }
 
+  @DontInline
   private static long shareSlowly(Object object, Object holder, long slot) {
     long address = Addresses.find(object);
-    return address > 0 ? address : Heap.retrying(new Promotion(object, holder, slot));
+    if (address > 0) {
+      return address;
+    }
+    Mirrors.relievePressure();
+    return Heap.retrying(new Promotion(object, holder, slot));
   }
 
-  /** Makes one attempt, under {@link Heap#LOCK}. */
+  /** Makes one attempt. */
   @Override
   public long getAsLong() {
-    Mirrors.relievePressure();
     first = null;
     last = null;
     parent = null;
@@ -113,7 +128,7 @@ public final class Promotion implements LongSupplier {
         }
       }
       for (Item item = first; item != null; item = item.next) {
-        Mirrors.add(item.address, item.object);
+        Mirrors.add(lane, item.address, item.object);
         Exports.add(item.address, item.object);
       }
       isComplete = true;
@@ -128,15 +143,14 @@ public final class Promotion implements LongSupplier {
   }
 
   /** Returns the address of an object, which gets one if it has none. */
+  @DontInline
   private long visit(Object object) {
     if (object == null) {
       return 0;
     }
-    // The address of a pending object is negated.
-    long known = Math.abs(Addresses.find(object));
+    long known = Addresses.find(object);
     if (known != 0) {
-      Exports.onPublished(object);
-      return known;
+      return revisit(object, known);
     }
     if (object instanceof String string) {
       return shareString(string);
@@ -144,27 +158,62 @@ public final class Promotion implements LongSupplier {
     Shape shape = Shape.of(object.getClass());
     // This determines whether the class is bound or customized.
     shape.layout();
-    String symbol = Symbols.describe(object, shape);
-    if (symbol != null) {
-      long address = Allocator.intern(Kind.SYMBOL, symbol.getBytes(StandardCharsets.UTF_8));
-      return list(object, symbol, address);
-    }
-    Object[] recipe = Recipes.describe(object);
-    if (recipe != null) {
-      return visitRecipe(object, recipe);
-    } else if (shape.isBound && shape.link == null) {
-      return shareStub(object, shape);
-    } else if (object instanceof SharedObject instance) {
-      return visitInstance(instance, shape);
-    } else if (shape.type.isArray()) {
+    if (object instanceof SharedObject instance) {
+      if (instance.$scifs$address == 0 && !Symbols.mayDescribe(object, shape)) {
+        return visitInstance(instance, shape);
+      }
+    } else if (shape.type.isArray() && Marks.isBlank(Marks.ofArray(object))) {
       return visitArray(object, shape);
     }
-    return sharePlainObject(object, shape);
+    return visitUncommon(object, shape);
   }
 
-  private long shareStub(Object object, Shape shape) {
-    String stub = Stubs.describe(shape.type, path());
-    long address = Allocator.bytes(Kind.STUB, stub.getBytes(StandardCharsets.UTF_8));
+  /** The address of a pending object is negated, and its header names the lane that has it. */
+  private long revisit(Object object, long known) {
+    if (known < 0 && U.getIntVolatile(null, -known + Header.WAITERS) != laneTag()) {
+      throw Heap.conflict();
+    }
+    Exports.onPublished(object);
+    return Math.abs(known);
+  }
+
+  /** Is negative, unlike the waiter that another thread's finished object may have there. */
+  private int laneTag() {
+    return -1 - lane.number;
+  }
+
+  @DontInline
+  private long visitUncommon(Object object, Shape shape) {
+    String symbol = Symbols.describe(object, shape);
+    Object[] recipe = symbol == null ? Recipes.describe(object) : null;
+    boolean isStub = shape.isBound && shape.link == null;
+    if (symbol == null && recipe == null && !isStub && object instanceof SharedObject instance) {
+      return visitInstance(instance, shape);
+    }
+    String stub = isStub && symbol == null ? Stubs.describe(shape.type, path()) : null;
+    synchronized (LISTING) {
+      long known = Addresses.find(object);
+      if (known != 0) {
+        return revisit(object, known);
+      } else if (symbol != null) {
+        long address = Allocator.intern(Kind.SYMBOL, symbol.getBytes(StandardCharsets.UTF_8));
+        return list(object, symbol, address);
+      } else if (recipe != null) {
+        return visitRecipe(object, recipe);
+      } else if (isStub) {
+        return shareStub(object, stub);
+      }
+      return shape.type.isArray() ? visitArray(object, shape) : sharePlainObject(object, shape);
+    }
+  }
+
+  /** Returns the group of the object that is being visited, unless that starts its own. */
+  private int group() {
+    return parent == null ? Allocator.ownGroup() : parent.group;
+  }
+
+  private long shareStub(Object object, String stub) {
+    long address = Allocator.bytes(Kind.STUB, stub.getBytes(StandardCharsets.UTF_8), group());
     U.putInt(address + Header.HASH, System.identityHashCode(object));
     // The object cannot be created again from its stub.
     Referents.retain(object);
@@ -172,94 +221,125 @@ public final class Promotion implements LongSupplier {
   }
 
   /** Records the address of an object's symbol or stub. */
-  private static long list(Object object, String symbol, long address) {
+  private long list(Object object, String symbol, long address) {
     if (object instanceof AccessibleObject member) {
       Members.storeAccessibility(member, address);
     }
-    Identities.list(object, symbol).address = address;
-    Object mirror = Mirrors.find(address);
+    Object mirror = Mirrors.find(lane, address);
     if (mirror == null) {
-      Mirrors.add(address, object);
-    } else {
+      mirror = Mirrors.add(lane, address, object);
+    }
+    if (mirror != object) {
       // An equivalent object is the mirror. It keeps the address valid for this one too.
       Referents.retain(mirror);
     }
+    Identities.list(object, symbol).address = address;
     return address;
   }
 
-  private static long shareString(String string) {
+  private long shareString(String string) {
+    // The compiler does not know that the rewriter changes the superclass of String.
+    SharedObject shared = (SharedObject) (Object) string;
+    long state = shared.$scifs$address;
     byte[] bytes = Strings.bytesOf(string);
     boolean isLatin1 = bytes.length == string.length();
     long address;
     if (Strings.isInterned(string)) {
       address = Allocator.intern(isLatin1 ? Kind.INTERNED_LATIN1 : Kind.INTERNED_UTF16, bytes);
     } else {
-      address = Allocator.bytes(isLatin1 ? Kind.LATIN1 : Kind.UTF16, bytes);
+      address = Allocator.bytes(isLatin1 ? Kind.LATIN1 : Kind.UTF16, bytes, group());
       shareIdentity(string, address);
     }
-    Mirrors.add(address, string);
-    U.storeFence();
-    // The compiler does not know that the rewriter changes the superclass of String.
-    SharedObject shared = (SharedObject) (Object) string;
-    shared.$scifs$address = address;
+    Mirrors.add(lane, address, string);
+    if (state > 0 || !Addresses.replace(shared, state, address)) {
+      throw Heap.conflict();
+    }
     return address;
   }
 
   private long visitInstance(SharedObject object, Shape shape) {
+    int group = group();
+    if ((Object) object instanceof Thread thread) {
+      group = Allocator.groupOf(thread);
+    } else if (shape.isTask) {
+      group = Allocator.nextGroup();
+    }
+    long address = tagged(Allocator.instance(shape, group));
+    long state = object.$scifs$address;
+    boolean isLocal = state <= 0 && state >= States.LISTED_WITH_MONITOR;
+    if (!isLocal || !Addresses.replace(object, state, -address)) {
+      throw Heap.conflict();
+    }
+    enqueue(object, address, group).previousState = state;
+    if (shape.customization != null || shape.link != null) {
+      prepare(object, shape);
+    }
+    return address;
+  }
+
+  @DontInline
+  private static void prepare(SharedObject object, Shape shape) {
     if (shape.customization != null) {
       shape.customization.beforePromotion(object);
     }
     if (shape.link != null) {
       Exports.link(object, shape);
     }
-    long address = Allocator.instance(shape);
-    Item item = enqueue(object, address);
-    item.previousState = object.$scifs$address;
-    object.$scifs$address = -address;
+  }
+
+  private long tagged(long address) {
+    U.putInt(address + Header.WAITERS, laneTag());
     return address;
   }
 
   private long visitRecipe(Object object, Object[] recipe) {
-    long address = Allocator.recipe();
+    long address = tagged(Allocator.recipe());
     U.putInt(address + Header.HASH, System.identityHashCode(object));
-    enqueue(object, address).recipe = recipe;
+    enqueue(object, address, group()).recipe = recipe;
     Identities.list(object, null).address = -address;
     return address;
   }
 
   private long visitArray(Object array, Shape shape) {
     int length = Array.getLength(array);
-    long address = Allocator.array(shape, length);
-    enqueue(array, address);
+    long address = tagged(Allocator.array(shape, length, group()));
     if (!Marks.setData(array, address + shape.dataOffset(length), true)) {
       listInsteadOfMarking(array, address, true);
     }
+    enqueue(array, address, group());
     return address;
   }
 
   /** An instance of {@code Object} itself has no references, so it need not be pending. */
-  private static long sharePlainObject(Object object, Shape shape) {
-    long address = Allocator.instance(shape);
+  private long sharePlainObject(Object object, Shape shape) {
+    long address = Allocator.instance(shape, group());
+    Mirrors.add(lane, address, object);
     if (!Marks.setData(object, address + Header.BYTES, false)) {
       listInsteadOfMarking(object, address, false);
     }
-    Mirrors.add(address, object);
     return address;
   }
 
   /** Records the address of an object whose mark word is taken by a hash or a lock. */
+  @DontInline
   private static void listInsteadOfMarking(Object object, long address, boolean isPending) {
-    U.putInt(address + Header.HASH, System.identityHashCode(object));
-    Identities.Entry entry = Identities.list(object, null);
-    entry.isShared = true;
-    entry.address = isPending ? -address : address;
+    synchronized (LISTING) {
+      if (Addresses.find(object) != 0) {
+        throw Heap.conflict();
+      }
+      U.putInt(address + Header.HASH, System.identityHashCode(object));
+      Identities.Entry entry = Identities.list(object, null);
+      entry.isShared = true;
+      entry.address = isPending ? -address : address;
+    }
     SharedMonitors.adopt(object, address);
   }
 
-  private Item enqueue(Object object, long address) {
+  private Item enqueue(Object object, long address, int group) {
     Item item = new Item();
     item.object = object;
     item.address = address;
+    item.group = group;
     item.parent = parent;
     item.field = field;
     if (last == null) {
@@ -313,6 +393,7 @@ public final class Promotion implements LongSupplier {
 
   /** Makes a pending object shared, or local again. */
   private static void settle(Item item, boolean isShared) {
+    U.putInt(item.address + Header.WAITERS, 0);
     if (item.recipe != null) {
       Identities.find(item.object).address = isShared ? item.address : 0;
       return;

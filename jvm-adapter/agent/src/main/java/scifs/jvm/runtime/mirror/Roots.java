@@ -1,25 +1,27 @@
 package scifs.jvm.runtime.mirror;
 
+import scifs.jvm.runtime.heap.Lane;
+
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.heap.Longs;
 
 /**
  * The addresses that a collection must treat as live although they may have had no mirror at its
- * start. All methods require {@link Heap#LOCK}.
+ * start. Each {@link Lane} has its own lists, and the collector reads them while it holds all.
  */
 public final class Roots {
-  /** Addresses whose mirrors are being created outside the lock. */
-  private static final Longs PINNED = new Longs();
+  /** Addresses whose mirrors are being created outside the lane. */
+  private static final Longs[] PINNED = Longs.perLane();
 
   /** Null outside of marking. */
-  private static Longs logged;
+  private static Longs[] logged;
 
   private Roots() {}
 
   /** Keeps an object alive in the current collection. */
-  public static void log(long address) {
+  public static void log(Lane lane, long address) {
     if (logged != null && address != 0) {
-      logged.add(address);
+      logged[lane.number].add(address);
     }
   }
 
@@ -29,25 +31,23 @@ public final class Roots {
 
   /** Returns what has been logged since the previous call, and starts or stops logging. */
   static Longs takeLog(boolean keepsLogging) {
-    Longs taken = logged == null ? new Longs() : logged;
-    logged = keepsLogging ? new Longs() : null;
+    Longs taken = logged == null ? new Longs() : Longs.concatenate(logged);
+    logged = keepsLogging ? Longs.perLane() : null;
     return taken;
   }
 
   /** Keeps an object alive in every collection until it is unpinned. */
-  static void pin(long address) {
-    PINNED.add(address);
+  static void pin(Lane lane, long address) {
+    PINNED[lane.number].add(address);
     // The current collection may have read the pinned addresses already.
-    log(address);
+    log(lane, address);
   }
 
-  static void unpin(long address) {
-    PINNED.remove(address);
+  static void unpin(Lane lane, long address) {
+    PINNED[lane.number].remove(address);
   }
 
   static void addPinned(Longs roots) {
-    for (long address : PINNED.toArray()) {
-      roots.add(address);
-    }
+    roots.addAll(Longs.concatenate(PINNED));
   }
 }

@@ -7,8 +7,8 @@ import scifs.jvm.runtime.object.Marks;
 import scifs.jvm.runtime.object.WeakHandle;
 
 /**
- * The mirrors that only the application keeps alive, in a hash table by address. All methods
- * require {@link Heap#LOCK}.
+ * The mirrors that only the application keeps alive, in a hash table by address. Reading it
+ * requires a {@link Lane}, and changing it requires all.
  */
 final class WeakMirrors {
   private static final int BUCKETS_MIN = 1024;

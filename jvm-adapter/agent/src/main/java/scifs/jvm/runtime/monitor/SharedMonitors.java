@@ -29,6 +29,7 @@ public final class SharedMonitors {
   }
 
   /** Locks the new shared monitor of an object if this thread holds the JVM's. */
+  @DontInline
   public static void adopt(Object object, long address) {
     if (Thread.holdsLock(object)) {
       ThreadContext context = ThreadContext.of(Thread.currentThread());

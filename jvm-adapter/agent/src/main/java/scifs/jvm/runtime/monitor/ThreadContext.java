@@ -1,5 +1,7 @@
 package scifs.jvm.runtime.monitor;
 
+import scifs.jvm.runtime.heap.Lane;
+
 import static scifs.jvm.runtime.heap.Heap.U;
 
 import java.util.concurrent.TimeUnit;
@@ -107,9 +109,7 @@ public final class ThreadContext {
 
   /** A promotion of the thread either completes before this, or finds it terminated. */
   public void markExited() {
-    synchronized (Heap.LOCK) {
-      hasExited = true;
-    }
+    Lane.runExclusively(() -> hasExited = true);
   }
 
   /** Gives up the page of a thread that is exiting. */

@@ -1,11 +1,24 @@
 package scifs.jvm.runtime.object;
 
+import scifs.jvm.runtime.heap.Heap;
+import scifs.jvm.rewrite.Names;
+
 import jdk.internal.vm.annotation.ForceInline;
 import scifs.jvm.runtime.heap.Header;
 
 /** Maps Java objects to their addresses in the shared heap. */
 public final class Addresses {
   private Addresses() {}
+
+  /** Holds state, which this class must not have while the JVM starts. */
+  private static final class Offsets {
+    static final long ADDRESS = Jdk.offset(SharedObject.class, Names.ADDRESS);
+  }
+
+  /** Replaces the address field of an object, unless another thread has changed it. */
+  public static boolean replace(SharedObject object, long expected, long state) {
+    return Heap.U.compareAndSetLong(object, Offsets.ADDRESS, expected, state);
+  }
 
   /** Returns whether the object's state is in the shared heap. */
   @ForceInline

@@ -59,6 +59,14 @@ public final class Symbols {
     return object instanceof Character box && box == Character.valueOf(box.charValue());
   }
 
+  /** Returns false if an instance that is not listed certainly has no symbol. */
+  public static boolean mayDescribe(Object object, Shape shape) {
+    return shape.isBound
+        || isCachedBox(object)
+        || object instanceof Provider
+        || object instanceof Provider.Service;
+  }
+
   /**
    * Returns the symbol of an object, or null if it has none. It loads no class of the application.
    */

@@ -19,6 +19,7 @@ public final class Field {
    */
   public final boolean isFinal;
 
+  final boolean isVolatile;
   final char descriptor;
   public final boolean isReference;
   final int bytes;
@@ -31,6 +32,7 @@ public final class Field {
     this.name = name;
     isCopied = description.charAt(0) == 'C';
     isFinal = description.charAt(0) == 'F';
+    isVolatile = description.charAt(0) == 'V';
     descriptor = description.charAt(1);
     isReference = descriptor == 'L';
     bytes = 1 << Jdk.sizeShift(descriptor);

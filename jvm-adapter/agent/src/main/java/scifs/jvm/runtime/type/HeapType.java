@@ -1,5 +1,7 @@
 package scifs.jvm.runtime.type;
 
+import jdk.internal.vm.annotation.DontInline;
+
 import static scifs.jvm.runtime.heap.Heap.U;
 
 import java.util.Arrays;
@@ -9,7 +11,7 @@ import scifs.jvm.runtime.heap.Heap;
 
 /**
  * An entry of the heap's type table. Its name, {@code java KIND FINGERPRINT CLASS}, tells any JVM
- * how to create a mirror. Defining a type requires {@link Heap#LOCK}.
+ * how to create a mirror. Types are defined within {@link Heap#retrying}.
  *
  * <p>Its description is for {@code scifs hot} and {@code --profile}, which parse it in the
  * launcher's {@code naming/class.rs}. It has a line with the name of the class, and a line {@code
@@ -43,10 +45,6 @@ public final class HeapType {
     /** Returns whether the heap has only a description that stands for the object. */
     public boolean isPlaceholder() {
       return this == RECIPE || this == SYMBOL || this == STUB;
-    }
-
-    boolean isBytes() {
-      return compareTo(LATIN1) >= 0;
     }
   }
 
@@ -93,9 +91,14 @@ public final class HeapType {
   static int ofInstance(Shape shape) {
     if (shape.typeId == 0) {
       shape.typeId =
-          define(Kind.INSTANCE, shape.layout(), ClassKeys.of(shape.type), shape.type.getName());
+defineInstance(shape);
     }
     return shape.typeId;
+  }
+
+  @DontInline
+  private static int defineInstance(Shape shape) {
+    return define(Kind.INSTANCE, shape.layout(), ClassKeys.of(shape.type), shape.type.getName());
   }
 
   static int ofStatics(Layout layout, String className) {
@@ -105,7 +108,7 @@ public final class HeapType {
   static int ofRecipe() {
     if (recipeTypeId == 0) {
       int[] references = {Header.BYTES - HEAP_HEADER_BYTES};
-      recipeTypeId = define(Kind.RECIPE, 0, "", "", Header.BYTES + Long.BYTES, references, 0);
+      recipeTypeId = define(Kind.RECIPE, 0, "", "", Header.BYTES + Long.BYTES, references, 0, true);
     }
     return recipeTypeId;
   }
@@ -125,7 +128,7 @@ public final class HeapType {
 
   static int ofBytes(Kind kind) {
     if (BYTE_TYPE_IDS[kind.ordinal()] == 0) {
-      BYTE_TYPE_IDS[kind.ordinal()] = define(kind, 0, "", "", Header.BYTES, new int[0], 1);
+      BYTE_TYPE_IDS[kind.ordinal()] = define(kind, 0, "", "", Header.BYTES, new int[0], 1, true);
     }
     return BYTE_TYPE_IDS[kind.ordinal()];
   }
@@ -134,7 +137,7 @@ public final class HeapType {
     int index = Kind.MEMORY.ordinal();
     if (BYTE_TYPE_IDS[index] == 0) {
       BYTE_TYPE_IDS[index] =
-          define(Kind.MEMORY, 0, "", "", Header.BYTES, new int[0], MEMORY_UNIT_BYTES);
+          define(Kind.MEMORY, 0, "", "", Header.BYTES, new int[0], MEMORY_UNIT_BYTES, true);
     }
     return BYTE_TYPE_IDS[index];
   }
@@ -152,16 +155,18 @@ public final class HeapType {
     }
     Arrays.sort(references, 0, count);
     references = Arrays.copyOf(references, count);
-    return define(
-        kind, layout.fingerprint, key, description.toString(), layout.bytes, references, 0);
+    boolean isImmutable = Usage.of(layout.fields) == Usage.CONSTANT;
+    return define(kind, layout.fingerprint, key, description.toString(), layout.bytes, references, 0, isImmutable);
   }
 
+  @DontInline
   private static int defineArray(Kind kind, Shape shape, int dataOffset) {
     int elementBytes = shape.hasReferenceElements ? REFERENCE_ELEMENTS : 1 << shape.elementShift;
     String key = ClassKeys.of(shape.type);
-    return define(kind, 0, key, shape.type.getTypeName(), dataOffset, new int[0], elementBytes);
+    return define(kind, 0, key, shape.type.getTypeName(), dataOffset, new int[0], elementBytes, false);
   }
 
+  @DontInline
   private static int define(
       Kind kind,
       int fingerprint,
@@ -169,10 +174,10 @@ public final class HeapType {
       String description,
       int bytes,
       int[] references,
-      int elementBytes) {
+      int elementBytes, boolean isImmutable) {
     String name = "java " + kind + " " + Integer.toHexString(fingerprint) + " " + key;
     int size = bytes - HEAP_HEADER_BYTES;
-    int id = Native.defineType(name, description, size, references, elementBytes, kind.isBytes());
+    int id = Native.defineType(name, description, size, references, elementBytes, isImmutable);
     return (int) Heap.check(id);
   }
 

@@ -1,5 +1,8 @@
 package scifs.jvm.runtime.type;
 
+import jdk.internal.vm.annotation.DontInline;
+import java.util.concurrent.Callable;
+
 import static scifs.jvm.runtime.heap.Heap.U;
 
 import java.util.ArrayList;
@@ -51,6 +54,11 @@ public final class Shape {
 
   public boolean isBound;
 
+  /** The application's class implements {@code Runnable} or {@code Callable}. */
+  public boolean isTask;
+
+  Usage usage;
+
   /** The field that says which JVM owns an instance, or null if the class has none. */
   public Field link;
 
@@ -65,12 +73,14 @@ public final class Shape {
 
   public static Shape of(Class<?> type) {
     Shape shape = find(type);
-    if (shape == null) {
-      // Of several threads that race, all must continue with the same shape.
-      U.compareAndSetReference(type, SHAPE, null, new Shape(type));
-      shape = (Shape) U.getReferenceVolatile(type, SHAPE);
-    }
-    return shape;
+    return shape != null ? shape : create(type);
+  }
+
+  @DontInline
+  private static Shape create(Class<?> type) {
+    // Of several threads that race, all must continue with the same shape.
+    U.compareAndSetReference(type, SHAPE, null, new Shape(type));
+    return (Shape) U.getReferenceVolatile(type, SHAPE);
   }
 
   /** Returns null if nothing has been recorded about the class. */
@@ -84,6 +94,7 @@ public final class Shape {
     return known != null ? known : computeLayout();
   }
 
+  @DontInline
   private Layout computeLayout() {
     List<Field> fields = new ArrayList<>();
     Class<?> parent = type.getSuperclass();
@@ -105,6 +116,10 @@ public final class Shape {
     }
     customization = Customization.of(type);
     Layout computed = new Layout(fields);
+    usage = Usage.of(computed.fields);
+    boolean isRunnable =
+        Runnable.class.isAssignableFrom(type) || Callable.class.isAssignableFrom(type);
+    isTask = isRunnable && usage != Usage.CONSTANT && type.getClassLoader() != null;
     // This volatile store also publishes the fields above.
     layout = computed;
     return computed;
