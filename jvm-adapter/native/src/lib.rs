@@ -8,6 +8,7 @@
 // The export names that `native_method!` generates, and the mutexes in object headers.
 #![allow(unsafe_code)]
 
+mod cache;
 mod failure;
 mod jdwp;
 
@@ -91,7 +92,7 @@ fn mutex_at(address: jlong) -> &'static primitives::Mutex {
 }
 
 macro_rules! export {
-    ($(fn $name:ident($($parameters:tt)*) $(-> $result:ident)?;)*) => {
+    ($(fn $name:ident($($parameters:tt)*) $(-> $result:tt)?;)*) => {
         $(const _: NativeMethod = native_method! {
             java_type = "scifs.jvm.runtime.Native",
             static extern fn $name($($parameters)*) $(-> $result)?,
@@ -104,6 +105,9 @@ export! {
     fn capacity() -> jlong;
     fn lazy_start() -> jlong;
     fn make_strict(address: jlong);
+    fn publish();
+    fn load_cached(directory: JString, name: JString, input: jbyte[]) -> [jbyte];
+    fn save_cached(directory: JString, name: JString, input: jbyte[], output: jbyte[]) -> JString;
     fn prefetch(address: jlong, bytes: jlong);
     fn prefetch_for_writing(address: jlong, bytes: jlong);
     fn is_marked(address: jlong) -> jboolean;
@@ -166,6 +170,54 @@ fn lazy_start(_: &mut Env<'_>, _: JClass<'_>) -> Outcome<jlong> {
 fn make_strict(_: &mut Env<'_>, _: JClass<'_>, address: jlong) -> Outcome<()> {
     or_fail(attachment().heap.make_strict(address as usize));
     Ok(())
+}
+
+fn publish(_: &mut Env<'_>, _: JClass<'_>) -> Outcome<()> {
+    or_fail(attachment().context.publish());
+    Ok(())
+}
+
+fn cache_entry(
+    env: &mut Env<'_>,
+    directory: &JString<'_>,
+    name: &JString<'_>,
+    input: &JByteArray<'_>,
+) -> Outcome<cache::Entry> {
+    let directory = directory.try_to_string(env)?;
+    Ok(cache::Entry::new(directory.as_ref(), &name.try_to_string(env)?, &env.convert_byte_array(input)?))
+}
+
+fn load_cached<'l>(
+    env: &mut Env<'l>,
+    _: JClass<'l>,
+    directory: JString<'l>,
+    name: JString<'l>,
+    input: JByteArray<'l>,
+) -> Outcome<JByteArray<'l>> {
+    match cache_entry(env, &directory, &name, &input)?.load() {
+        Some(output) => env.byte_array_from_slice(&output),
+        None => Ok(JByteArray::null()),
+    }
+}
+
+fn save_cached<'l>(
+    env: &mut Env<'l>,
+    _: JClass<'l>,
+    directory: JString<'l>,
+    name: JString<'l>,
+    input: JByteArray<'l>,
+    output: JByteArray<'l>,
+) -> Outcome<JString<'l>> {
+    let Err(error) = cache_entry(env, &directory, &name, &input)?.save(&env.convert_byte_array(&output)?)
+    else {
+        return Ok(JString::null());
+    };
+    let warning = format!(
+        "scifs: cannot write to {}: {error}; programs start slowly until you make room there or set \
+         XDG_CACHE_HOME",
+        directory.try_to_string(env)?
+    );
+    JString::from_str(env, warning)
 }
 
 fn prefetch(_: &mut Env<'_>, _: JClass<'_>, address: jlong, bytes: jlong) -> Outcome<()> {

@@ -5,6 +5,8 @@ import java.lang.reflect.Method;
 import java.lang.reflect.Modifier;
 import java.util.Arrays;
 import java.util.Comparator;
+import java.util.concurrent.atomic.AtomicInteger;
+import scifs.Cluster;
 
 /**
  * Runs a program's cases: its public static methods without parameters, in alphabetical order.
@@ -29,12 +31,11 @@ public final class Suite {
   }
 
   private static final class Outcome<T> {
-    boolean ran;
     T value;
     Throwable failure;
   }
 
-  private static final int PLACEMENT_ATTEMPTS = 8;
+  private static final AtomicInteger STARTED = new AtomicInteger();
   private static String currentCase = "";
   private static String reportedPids = "";
 
@@ -105,27 +106,18 @@ public final class Suite {
 
   /** Computes a value on a new thread, in another process if there is one. */
   public static <T> T compute(Source<T> source) {
-    long caller = pid();
     Outcome<T> outcome = new Outcome<>();
-    // Placement is round-robin, so the second thread is remote if the first one is not.
-    for (int attempt = 0; !outcome.ran; attempt++) {
-      boolean last = attempt == 2;
-      Thread thread =
-          new Thread(
-              () -> {
-                if (last || pid() != caller) {
-                  outcome.ran = true;
-                  try {
-                    reportPid("threads");
-                    outcome.value = source.get();
-                  } catch (Throwable e) {
-                    outcome.failure = e;
-                  }
-                }
-              });
-      thread.start();
-      join(thread);
-    }
+    Thread thread =
+        new Thread(
+            () -> {
+              try {
+                reportPid("threads");
+                outcome.value = source.get();
+              } catch (Throwable e) {
+                outcome.failure = e;
+              }
+            });
+    join(start(thread));
     if (outcome.failure != null) {
       throw rethrow(outcome.failure);
     }
@@ -170,15 +162,9 @@ public final class Suite {
 
   /** Starts a thread in another process, if there is one. */
   public static <T extends Thread> T start(T thread) {
-    long caller = pid();
-    long[] probed = {0};
-    // The thread that follows a local one is remote.
-    for (int i = 0; i < PLACEMENT_ATTEMPTS && probed[0] != caller; i++) {
-      Thread probe = new Thread(() -> probed[0] = pid());
-      probe.start();
-      join(probe);
-    }
-    thread.start();
+    int others = Math.max(1, Cluster.size() - 1);
+    int distance = 1 + STARTED.getAndIncrement() % others;
+    Cluster.startAt(thread, (Cluster.node() + distance) % Cluster.size());
     return thread;
   }
 

@@ -33,7 +33,7 @@ public final class Defining {
     if (Job.isActive() && !PROXY.equals(location) && Loading.isApplication(loader, name, false)) {
       return Namespace.of(loader).define(name, original, domain, location);
     }
-    byte[] bytes = Loading.rewrite(loader, name, original, false);
+    byte[] bytes = Loading.rewrite(loader, name, original, location);
     return Namespace.defineClass(loader, name, bytes, 0, bytes.length, domain, location);
   }
 
@@ -66,7 +66,7 @@ public final class Defining {
     byte[] original = (byte[]) ArrayCopies.localCopy(array, offset, length);
     boolean isHidden = (flags & HIDDEN) != 0;
     if (!Job.isActive() || !Loading.isApplication(loader, name, isHidden)) {
-      byte[] bytes = Loading.rewrite(loader, name, original, isHidden);
+      byte[] bytes = isHidden ? Loading.rewriteHidden(loader, name, original) : Loading.rewrite(loader, name, original, null);
       return HiddenClasses.defineClass(
           loader, lookup, name, bytes, 0, bytes.length, domain, initialize, flags, data);
     }

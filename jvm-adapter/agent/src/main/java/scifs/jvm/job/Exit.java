@@ -73,6 +73,7 @@ public final class Exit {
   @OnReturn("java/lang/Shutdown.shutdown")
   public static void finish() {
     if (Job.isActive() && Job.rank() == 0) {
+      PlacementRule.warnAboutUnused();
       Job.current().console.finish();
       Job.current().unbind();
     }

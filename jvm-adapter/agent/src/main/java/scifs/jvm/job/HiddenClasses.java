@@ -22,7 +22,7 @@ final class HiddenClasses {
 
   /** Defines a class without initializing it. */
   static Class<?> define(Class<?> host, String name, byte[] original, int flags, Object data) {
-    byte[] bytes = Loading.rewrite(host.getClassLoader(), name, original, true);
+    byte[] bytes = Loading.rewriteHidden(host.getClassLoader(), name, original);
     // The data is like the value of a static field. It could be in use when another JVM asks.
     Promotion.share(data);
     return define(new Origin(host, Definition.of(name, original, bytes, null), flags, data), bytes);

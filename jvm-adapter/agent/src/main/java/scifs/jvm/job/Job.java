@@ -22,6 +22,8 @@ public final class Job {
   private static Node here;
 
   final Node[] nodes;
+  final Balancer balancer;
+  final PlacementRule[] rules;
   final Console console = new Console();
   final ThreadTable threads = new ThreadTable();
   final Environment environment = new Environment();
@@ -38,8 +40,10 @@ public final class Job {
   private final Map<String, Object> singletons = new HashMap<>();
   private int joined;
 
-  private Job(String name, int size) {
+  private Job(String name, int size, String placement) {
     this.name = name;
+    balancer = new Balancer(size);
+    rules = PlacementRule.parse(placement);
     nodes = new Node[size];
     for (int i = 0; i < size; i++) {
       nodes[i] = new Node();
@@ -49,7 +53,8 @@ public final class Job {
   /** Creates the job on rank 0, or waits until that has happened. */
   static void join(String id, int ownRank, int ownSize) throws InterruptedException {
     String name = "java job " + id;
-    Job job = ownRank == 0 ? new Job(name, ownSize) : null;
+    String placement = Startup.take("scifs.place", "");
+    Job job = ownRank == 0 ? new Job(name, ownSize, placement) : null;
     if (job != null) {
       NamedObjects.bind(name, job, true);
     }

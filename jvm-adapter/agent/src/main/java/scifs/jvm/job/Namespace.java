@@ -78,7 +78,7 @@ final class Namespace {
     if (!owner.isHere()) {
       return defineInOwner(expected, original, domain == null ? null : domain.getCodeSource());
     }
-    byte[] bytes = Loading.rewrite(loader, expected, original, false);
+    byte[] bytes = Loading.rewrite(loader, expected, original, location);
     String name = Loading.nameOf(bytes);
     Definition definition = Definition.of(name, original, bytes, domain);
     // Another thread can initialize the class before the JVM has returned it to this one.

@@ -23,12 +23,26 @@ final class Placement {
 
   private Placement() {}
 
+  /** A thread's rank, and the site for which the {@link Balancer} has counted it. */
+  static final class Seat {
+    final String site;
+    final int rank;
+
+    private Seat(String site, int required) {
+      this.site = site;
+      this.rank = Job.current().balancer.add(site, required);
+    }
+
+    void release() {
+      Job.current().balancer.remove(site, rank);
+    }
+  }
+
   /** Returns null for a thread that the JDK starts for its own purposes. It is not shared. */
-  static Node choose(Thread thread) {
-    ThreadContext context = ThreadContext.find(thread);
-    int requested = context == null ? -1 : context.requestedNode;
-    if (requested >= 0) {
-      return Job.current().nodes[requested];
+  static Seat choose(Thread thread) {
+    ThreadContext context = ThreadContext.of(thread);
+    if (context.requestedNode >= 0) {
+      return new Seat("", context.requestedNode);
     }
     if (thread instanceof ServiceThread) {
       return null;
@@ -41,18 +55,38 @@ final class Placement {
       return null;
     }
     // If the JDK submits a task to a shared pool, the worker that this starts is the application's.
-    if (!isApplication && !isStartedByPool(stack)) {
-      return Job.here();
+    boolean isOfPool = isStartedByPool(stack);
+    if (!isApplication && !isOfPool) {
+      return new Seat("", Job.rank());
+    }
+    String site = isOfPool || caller == null ? withoutNumber(thread.getName()) : caller.toString();
+    PlacementRule rule = PlacementRule.find(thread.getName());
+    if (rule != null) {
+      return new Seat(site, rule.rank);
     }
     // Another JVM could not use an instance of a class whose initializer waits for the thread.
     for (StackTraceElement frame : stack) {
       if (frame.getMethodName().equals("<clinit>")) {
-        warnAboutInitializer(thread, frame.getClassName());
-        return Job.here();
+        String reason = "it was started during the static initializer of " + frame.getClassName();
+        warnAboutStaying("initializers", thread, Job.rank(), reason);
+        return new Seat(site, Job.rank());
       }
     }
-    int preferred = context == null ? -1 : context.preferredNode;
-    return Job.current().nodes[preferred >= 0 ? preferred : Job.current().threads.nextRank()];
+    Seat seat = new Seat(site, context.preferredNode);
+    if (context.preferredNode >= 0 && Job.current().balancer.isUsingOnlyFirstRank()) {
+      String reason = "it uses a selector or a listening socket, and no other JVM has a thread yet";
+      warnAboutStaying("selectors", thread, seat.rank, reason);
+    }
+    return seat;
+  }
+
+  /** Any caller may start a pool's worker, so only its name tells which pool it belongs to. */
+  private static String withoutNumber(String name) {
+    int end = name.length();
+    while (end > 0 && Character.isDigit(name.charAt(end - 1))) {
+      end--;
+    }
+    return name.substring(0, end);
   }
 
   private static boolean isStartedByPool(StackTraceElement[] stack) {
@@ -65,17 +99,16 @@ final class Placement {
     return false;
   }
 
-  private static void warnAboutInitializer(Thread thread, String initialized) {
+  private static void warnAboutStaying(String topic, Thread thread, int rank, String reason) {
     if (Job.size() > 1) {
+      String name = thread.getName();
+      String prefix = withoutNumber(name);
+      String pattern = prefix.equals(name) ? name : prefix.concat("*");
       Job.warnOnce(
-          "initializers",
-          "the thread \""
-              + thread.getName()
-              + "\" stays in rank "
-              + Job.rank()
-              + ", because it was started during the static initializer of "
-              + initialized
-              + "; only threads that start outside of initializers are spread");
+          topic,
+          String.format(
+              "the thread \"%s\" stays in rank %d, because %s; --place '%s=spread' overrides that",
+              name, rank, reason, pattern));
     }
   }
 

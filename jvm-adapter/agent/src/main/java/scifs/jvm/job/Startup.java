@@ -37,6 +37,7 @@ public final class Startup {
         Integer.parseInt(take("scifs.report", "2")),
         name);
     activateRuntime();
+    Loading.useCacheOf(take("scifs.image", null));
     try {
       exportRuntime();
       if (rank > 0) {

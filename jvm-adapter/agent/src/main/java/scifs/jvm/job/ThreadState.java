@@ -16,6 +16,9 @@ final class ThreadState {
   volatile Phase phase = Phase.NEW;
   volatile Node node;
 
+  /** Null unless the thread was shared when it started. */
+  Placement.Seat seat;
+
   /** The thread's page for parking, while it runs. */
   volatile long page;
 

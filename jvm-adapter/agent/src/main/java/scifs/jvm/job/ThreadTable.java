@@ -9,12 +9,7 @@ final class ThreadTable {
   private final Map<Long, Thread> live = new LinkedHashMap<>();
 
   private int nonDaemons;
-  private int lastRank;
   private int unnamed;
-
-  synchronized int nextRank() {
-    return lastRank = (lastRank + 1) % Job.size();
-  }
 
   synchronized int nextNumber() {
     return unnamed++;

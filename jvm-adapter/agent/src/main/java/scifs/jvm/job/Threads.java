@@ -101,8 +101,8 @@ public final class Threads {
       return;
     }
     ThreadContext context = ThreadContext.of(thread);
-    Node node = Placement.choose(thread);
-    if (node == null) {
+    Placement.Seat seat = Placement.choose(thread);
+    if (seat == null) {
       context.isCounted = Job.rank() > 0 && !thread.isDaemon();
       if (context.isCounted) {
         Job.current().threads.add(null, 0, false);
@@ -114,8 +114,11 @@ public final class Threads {
     ThreadState state = stateOf(thread);
     // The caller holds the thread's monitor.
     if (state.phase != Phase.NEW) {
+      seat.release();
       throw new IllegalThreadStateException();
     }
+    Node node = Job.current().nodes[seat.rank];
+    state.seat = seat;
     Job.current().threads.add(thread, state.id, state.isDaemon);
     state.node = node;
     state.phase = Phase.STARTING;
@@ -167,6 +170,9 @@ public final class Threads {
     ThreadContext context = ThreadContext.of(thread);
     context.markExited();
     ThreadState state = stateOf(thread);
+    if (state != null && state.seat != null) {
+      state.seat.release();
+    }
     if (context.isCounted) {
       Job.current().threads.remove(ThreadInternals.id(thread), thread.isDaemon());
     }

@@ -95,10 +95,18 @@ final class Accessors {
       beginAccess(code, slots, field);
       code.runtime(Names.REFERENCES, "reload", LOAD_DESCRIPTOR);
       code.cast(field.type);
+    } else if (field.isVolatile() && isPrimitiveArray(field.type) && !field.owner.isJdk) {
+      beginAccess(code, slots, field);
+      code.runtime(Names.ELEMENTS, "getVolatileArray", LOAD_DESCRIPTOR);
+      code.cast(field.type);
     } else {
       beginAccess(code, slots, field);
       slots.get(field.type, field.isVolatile());
     }
+  }
+
+  private static boolean isPrimitiveArray(Type type) {
+    return type.getSort() == Type.ARRAY && type.getDescriptor().length() == 2;
   }
 
   private static void pushAddress(Code code, FieldInfo field) {

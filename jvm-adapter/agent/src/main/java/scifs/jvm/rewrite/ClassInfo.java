@@ -1,5 +1,7 @@
 package scifs.jvm.rewrite;
 
+import java.util.Arrays;
+
 import static org.objectweb.asm.Opcodes.*;
 
 import java.util.ArrayList;
@@ -18,6 +20,8 @@ import org.objectweb.asm.MethodVisitor;
  */
 public final class ClassInfo {
   static final String INTRINSIC = "Ljdk/internal/vm/annotation/IntrinsicCandidate;";
+
+  private static final long FNV_PRIME = 0x100000001b3L;
 
   final boolean isJdk;
 
@@ -49,6 +53,7 @@ public final class ClassInfo {
 
   private final int instanceBytes;
   private final int staticBytes;
+  private volatile long fingerprint;
   private boolean hasInitializer;
   private boolean hasNativeMethods;
   private boolean hasNativeInstanceMethods;
@@ -157,6 +162,24 @@ public final class ClassInfo {
       }
     }
     return layout.toString();
+  }
+
+  /** Returns a hash of everything on which the rewriting of another class can depend. */
+  long fingerprint() {
+    if (fingerprint == 0) {
+      StringBuilder text = new StringBuilder(name).append(Arrays.toString(interfaces));
+      text.append(isInterface).append(hasInitializer).append(hasLink).append(hasSharedStatics);
+      for (FieldInfo field : fields) {
+        text.append(';').append(field.name).append(field.type.getDescriptor());
+        text.append(field.access).append(field.modeLetter()).append(field.mode.ordinal());
+      }
+      long hash = superclass == null ? 1 : superclass.fingerprint();
+      for (int i = 0; i < text.length(); i++) {
+        hash = (hash ^ text.charAt(i)) * FNV_PRIME;
+      }
+      fingerprint = hash;
+    }
+    return fingerprint;
   }
 
   /** Returns the qualified names of the guarded methods. */

@@ -88,7 +88,7 @@ public abstract class Hierarchy {
     return info;
   }
 
-  final ClassInfo define(ClassReader reader, boolean isHidden) {
+  ClassInfo define(ClassReader reader, boolean isHidden) {
     String name = reader.getClassName();
     boolean isGlue = isHidden && (isJdk(name) || Names.isGeneratedByJdk(name));
     String parent = reader.getSuperName();

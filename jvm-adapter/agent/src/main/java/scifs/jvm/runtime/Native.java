@@ -22,6 +22,16 @@ public final class Native {
   /** Makes the page of an address strictly coherent on this node. */
   public static native void makeStrict(long address);
 
+  /** Waits until this node's stores to lazy pages are visible on all nodes. */
+  public static native void publish();
+
+  /** Returns what has been saved under this name for these very inputs, or null. */
+  public static native byte[] loadCached(String directory, String name, byte[] input);
+
+  /** Saves an output, and returns a warning if that has failed, or else null. */
+  public static native String saveCached(
+      String directory, String name, byte[] input, byte[] output);
+
   /** Waits until this node has a copy of a range, or has failed to get one. */
   public static native void prefetch(long address, long bytes);
 

@@ -1,5 +1,8 @@
 package scifs.jvm.runtime.barrier;
 
+import scifs.jvm.runtime.heap.Heap;
+import scifs.jvm.runtime.heap.Pins;
+
 import scifs.jvm.runtime.object.SharedObject;
 import scifs.jvm.runtime.CalledByC1;
 
@@ -136,6 +139,25 @@ public final class Elements {
       array[index] = value;
     }
     return value;
+  }
+
+  /**
+   * Loads a volatile field that holds an array of primitive values. Programs expect a few flags in
+   * such an array to be volatile too, so their page becomes strict.
+   */
+  @DontInline
+  public static Object getVolatileArray(Object holder, long slot) {
+    Object array = References.getVolatile(holder, slot);
+    long mark = Marks.ofArray(array);
+    if (mark < 0) {
+      long data = data(array, mark);
+      long bytes = (long) length(array) << Shape.of(array.getClass()).elementShift;
+      if (bytes > 0 && bytes <= Heap.PAGE_BYTES) {
+        Pins.pin(data);
+        Pins.pin(data + bytes - 1);
+      }
+    }
+    return array;
   }
 
   static Object get(Object[] array, int index) {

@@ -11,6 +11,9 @@ import scifs.jvm.runtime.type.ClassPool;
 public final class Loading {
   private static final Patches PATCHES = new Patches(patchTable());
 
+  /** Null until the native library is loaded. */
+  private static volatile ClassCache cache;
+
   private Loading() {}
 
   /** The image builder implements this. */
@@ -21,10 +24,14 @@ public final class Loading {
     LoaderHierarchy.indexJdkPackages();
   }
 
+  public static void useCacheOf(String image) {
+    cache = new ClassCache(image, PATCHES);
+  }
+
   /** Rewrites a class of the boot loader from outside the image. */
   public static byte[] rewriteBootClass(String name, byte[] bytes) {
     try {
-      return ClassRewriter.rewrite(bytes, false, LoaderHierarchy.of(null), PATCHES);
+      return rewriteNamed(null, name, bytes, true);
     } catch (Throwable e) {
       // The JVM would ignore the exception and load the class as it is.
       throw ServiceThread.fail("cannot rewrite " + name, e);
@@ -58,13 +65,32 @@ public final class Loading {
     return !isInJdk || !ClassPool.isBuiltIn(loader);
   }
 
-  /** Returns the bytes to define, or throws a {@link LinkageError}. */
-  public static byte[] rewrite(ClassLoader loader, String name, byte[] bytes, boolean isHidden) {
-    if (!isHidden && isExempt(loader, name)) {
+  /**
+   * Returns the bytes to define, or throws a {@link LinkageError}. The location is null for a
+   * generated class, which would fill the cache with names that never recur.
+   */
+  public static byte[] rewrite(ClassLoader loader, String name, byte[] bytes, String location) {
+    if (isExempt(loader, name)) {
       return bytes;
     }
     try {
-      return ClassRewriter.rewrite(bytes, isHidden, LoaderHierarchy.of(loader), PATCHES);
+      return rewriteNamed(loader, name, bytes, location != null && location.contains(":"));
+    } catch (RuntimeException e) {
+      throw formatError("SciFS cannot rewrite " + name, e);
+    }
+  }
+
+  private static byte[] rewriteNamed(
+      ClassLoader loader, String name, byte[] bytes, boolean isWorthCaching) {
+    if (isWorthCaching && name != null && cache != null) {
+      return cache.rewrite(name, bytes, LoaderHierarchy.of(loader));
+    }
+    return ClassRewriter.rewrite(bytes, false, LoaderHierarchy.of(loader), PATCHES);
+  }
+
+  public static byte[] rewriteHidden(ClassLoader loader, String name, byte[] bytes) {
+    try {
+      return ClassRewriter.rewrite(bytes, true, LoaderHierarchy.of(loader), PATCHES);
     } catch (RuntimeException e) {
       throw formatError("SciFS cannot rewrite " + name, e);
     }

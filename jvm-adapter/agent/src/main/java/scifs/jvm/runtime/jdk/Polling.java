@@ -1,0 +1,90 @@
+package scifs.jvm.runtime.jdk;
+
+import scifs.jvm.runtime.Native;
+import scifs.jvm.patch.OnEntry;
+import scifs.jvm.runtime.object.Marks;
+import scifs.jvm.patch.Redirect;
+
+import java.lang.invoke.VarHandle;
+import java.util.concurrent.locks.LockSupport;
+
+/**
+ * Publishes this node's stores to lazy arrays where a program waits for another thread to see them.
+ * The memory model promises nothing here, but programs rely on what real processors do.
+ */
+public final class Polling {
+  /** Calls that follow each other more closely than this belong to one loop. */
+  private static final long LOOP_GAP_NANOS = 20_000;
+
+  /** Within a loop, publishing more often would take a processor from the threads that work. */
+  private static final long INTERVAL_NANOS = 500_000;
+
+  // A race on these only changes when stores are published.
+  private static long lastCall;
+  private static long lastPublished;
+
+  private Polling() {}
+
+  private static void publish() {
+    if (Marks.isActive()) {
+      Native.publish();
+    }
+  }
+
+  private static void publishInLoop() {
+    long now = System.nanoTime();
+    if (now - lastCall > LOOP_GAP_NANOS || now - lastPublished > INTERVAL_NANOS) {
+      publish();
+      now = System.nanoTime();
+      lastPublished = now;
+    }
+    lastCall = now;
+  }
+
+  @Redirect(value = "java/lang/Thread.yield", applicationOnly = true)
+  public static void yield() {
+    publishInLoop();
+    Thread.yield();
+  }
+
+  @Redirect(value = "java/lang/Thread.onSpinWait", applicationOnly = true)
+  public static void onSpinWait() {
+    publishInLoop();
+    Thread.onSpinWait();
+  }
+
+  @Redirect(value = "java/util/concurrent/locks/LockSupport.parkNanos", applicationOnly = true)
+  public static void parkNanos(long nanos) {
+    publishInLoop();
+    LockSupport.parkNanos(nanos);
+  }
+
+  /** Before JDK 21, this method is native and cannot have a hook. */
+  @Redirect(value = "java/lang/Thread.sleep", applicationOnly = true)
+  public static void sleep(long millis) throws InterruptedException {
+    beforeSleeping();
+    Thread.sleep(millis);
+  }
+
+  @OnEntry({"java/lang/Thread.sleep(JI)", "java/lang/Thread.sleep(Ljava/time/Duration;)"})
+  public static void beforeSleeping() {
+    publish();
+  }
+
+  @Redirect(
+      value = {
+        "java/lang/invoke/VarHandle.fullFence",
+        "java/lang/invoke/VarHandle.releaseFence",
+        "java/lang/invoke/VarHandle.storeStoreFence"
+      },
+      applicationOnly = true)
+  public static void fence() {
+    VarHandle.fullFence();
+    publish();
+  }
+
+  @OnEntry({"sun/misc/Unsafe.fullFence", "sun/misc/Unsafe.storeFence"})
+  public static void beforeFence() {
+    publish();
+  }
+}
