@@ -86,7 +86,8 @@ class ServerTest {
       }
       Job.Result result = job.first().soFar();
       assertEquals(2, result.processes("work"), result::toString);
-      assertTrue(result.err().lines().allMatch(line -> line.startsWith("pid ")), result::toString);
+      String expected = "pid .*|scifs: rank 1 has forwarded .*";
+      assertTrue(result.err().lines().allMatch(line -> line.matches(expected)), result::toString);
       for (List<Usage> samples : usages) {
         int third = samples.size() / 3;
         Usage early = least(samples.subList(0, third));

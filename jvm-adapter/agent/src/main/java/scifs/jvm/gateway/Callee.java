@@ -1,5 +1,8 @@
 package scifs.jvm.gateway;
 
+import java.util.concurrent.atomic.AtomicLong;
+import scifs.jvm.job.Job;
+
 import java.lang.invoke.MethodHandle;
 import java.lang.invoke.MethodType;
 import java.lang.reflect.Method;
@@ -11,6 +14,9 @@ import scifs.jvm.runtime.type.DirectHandles;
 
 /** A method that is forwarded. Each JVM has its own instance. */
 final class Callee {
+  /** This many round trips take some ten seconds. */
+  private static final long CALLS_BEFORE_WARNING = 10_000;
+
   private static final ClassValue<Map<String, Callee>> BY_CLASS =
       new ClassValue<>() {
         @Override
@@ -34,6 +40,7 @@ final class Callee {
   final Transfer transfer;
 
   private final boolean isStatic;
+  private final AtomicLong forwarded = new AtomicLong();
   private volatile MethodHandle handle;
 
   private Callee(Class<?> declaring, String key) {
@@ -70,6 +77,26 @@ final class Callee {
       }
     }
     return known.get(name);
+  }
+
+  /** Counts a call from this JVM, and tells the user once if such calls slow the job down. */
+  void countForwarded(int owner) {
+    if (forwarded.incrementAndGet() != CALLS_BEFORE_WARNING || isOfGateway()) {
+      return;
+    }
+    String advice = "keep the threads that call it there with --place PATTERN=" + owner;
+    if (isOfFile) {
+      advice = "use larger buffers, name the directory with --cache or --local, or " + advice;
+    }
+    Job.warnOnce(
+        "forwarded calls",
+        String.format(
+            "rank %d has forwarded %d calls of %s.%s to rank %d, which is slow; %s",
+            Job.rank(), CALLS_BEFORE_WARNING, declaring.getName(), name, owner, advice));
+  }
+
+  private boolean isOfGateway() {
+    return declaring.getPackageName().equals(Callee.class.getPackageName());
   }
 
   /** Runs the method in this JVM. The caller has dispatched already, so this does not. */

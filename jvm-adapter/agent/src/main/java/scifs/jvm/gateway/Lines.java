@@ -46,6 +46,7 @@ final class Lines {
           callee.declaring.getName()
               + " works only in the job that created it; create it again in this job");
     }
+    callee.countForwarded(rank);
     Line line = takeIdle(rank);
     if (line == null) {
       line = new Line(node);

@@ -143,7 +143,7 @@ public final class Code extends MethodNode {
     visitFrame(F_NEW, 0, new Object[0], 1, new Object[] {"java/lang/Throwable"});
   }
 
-  private static Object frameType(Type type) {
+  static Object frameType(Type type) {
     return switch (type.getSort()) {
       case Type.FLOAT -> Opcodes.FLOAT;
       case Type.LONG -> Opcodes.LONG;

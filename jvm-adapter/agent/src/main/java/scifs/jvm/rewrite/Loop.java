@@ -1,5 +1,11 @@
 package scifs.jvm.rewrite;
 
+import java.util.Set;
+import java.util.HashSet;
+import org.objectweb.asm.tree.FieldInsnNode;
+import static org.objectweb.asm.Opcodes.PUTSTATIC;
+import static org.objectweb.asm.Opcodes.PUTFIELD;
+
 import static org.objectweb.asm.Opcodes.ASTORE;
 import static org.objectweb.asm.Opcodes.ISTORE;
 
@@ -20,7 +26,10 @@ import org.objectweb.asm.tree.TableSwitchInsnNode;
 import org.objectweb.asm.tree.TryCatchBlockNode;
 import org.objectweb.asm.tree.VarInsnNode;
 
-/** A range of instructions that ends with a jump to its start, and is entered only there. */
+/**
+ * A range of instructions that is entered only at its start. It ends with a jump there, unless it
+ * is one of the {@link Blocks}, which count as loops that run once.
+ */
 final class Loop {
   final int start;
   final int end;
@@ -29,6 +38,9 @@ final class Loop {
 
   /** The local variables that the loop assigns. */
   final BitSet assigned = new BitSet();
+
+  /** The names of the fields that the loop assigns, in any object. */
+  final Set<String> assignedFields = new HashSet<>();
 
   /** Null for an outermost loop. */
   Loop parent;
@@ -48,7 +60,7 @@ final class Loop {
   }
 
   /** Returns the loops of a method, with each after those that contain it. */
-  static List<Loop> findAll(MethodNode method) {
+  static List<Loop> findAll(MethodNode method, List<LabelNode[]> blocks) {
     InsnList code = method.instructions;
     List<int[]> jumps = new ArrayList<>();
     Map<Integer, Integer> ends = new TreeMap<>();
@@ -60,6 +72,9 @@ final class Loop {
           ends.put(jump[1], jump[0]);
         }
       }
+    }
+    for (LabelNode[] bounds : blocks) {
+      ends.put(code.indexOf(bounds[0]), code.indexOf(bounds[1]));
     }
     for (TryCatchBlockNode block : method.tryCatchBlocks) {
       jumps.add(new int[] {code.indexOf(block.start), code.indexOf(block.handler)});
@@ -114,6 +129,9 @@ final class Loop {
           && store.getOpcode() >= ISTORE
           && store.getOpcode() <= ASTORE) {
         loop.assigned.set(store.var);
+      } else if (code.get(i) instanceof FieldInsnNode field
+          && (field.getOpcode() == PUTFIELD || field.getOpcode() == PUTSTATIC)) {
+        loop.assignedFields.add(field.name);
       }
     }
     return loop;

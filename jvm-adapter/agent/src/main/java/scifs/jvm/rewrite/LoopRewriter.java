@@ -27,13 +27,16 @@ import org.objectweb.asm.tree.VarInsnNode;
  * have evaluated the expression: the checks stay in the loop, where the JIT removes them. The
  * memory model permits this as long as the loop does not synchronize.
  *
+ * <p>The same applies to the primitive fields of {@code this} and of classes, and to long {@link
+ * Blocks} without branches.
+ *
  * <p>The result is ordinary bytecode, to which {@link MethodRewriter} adds the remaining barriers.
  */
 final class LoopRewriter {
   /** Longer methods might exceed the JVM's limit. */
   private static final int INSTRUCTIONS_MAX = 8000;
 
-  /** The new variables of a reference. An array also has its length and its address. */
+  /** The new variables of a value. An array also has its length and its address. */
   private static final class Hoisted {
     Operand operand;
     Hoisted base;
@@ -48,7 +51,13 @@ final class LoopRewriter {
     }
 
     boolean isArray() {
-      return operand.type.startsWith("[");
+      return operand.type != null && operand.type.startsWith("[");
+    }
+
+    Type type() {
+      return operand.type == null
+          ? Type.getType(((FieldInsnNode) operand.producer).desc)
+          : Type.getObjectType(operand.type);
     }
   }
 
@@ -57,32 +66,39 @@ final class LoopRewriter {
   private final Map<Loop, Map<String, Hoisted>> hoisted = new HashMap<>();
   private final Map<AbstractInsnNode, Code> replacements = new HashMap<>();
 
+  /** The first variable is {@code this} throughout the method, and so is never null. */
+  private boolean hasReceiver;
+
   LoopRewriter(ClassRewriter context, MethodNode method) {
     this.context = context;
     this.method = method;
   }
 
   void rewrite() {
-    AbstractInsnNode[] code = method.instructions.toArray();
-    List<Loop> loops =
-        code.length > INSTRUCTIONS_MAX || !accessesArrays(code) ? List.of() : Loop.findAll(method);
+    if (method.instructions.size() > INSTRUCTIONS_MAX || !accessesArrays()) {
+      return;
+    }
+    List<LabelNode[]> blocks = context.info.isJdk ? List.of() : Blocks.mark(context, method);
+    List<Loop> loops = Loop.findAll(method, blocks);
     if (loops.isEmpty()) {
       return;
+    }
+    AbstractInsnNode[] code = method.instructions.toArray();
+    hasReceiver = (method.access & ACC_STATIC) == 0;
+    for (AbstractInsnNode instruction : code) {
+      hasReceiver &= instruction.getOpcode() != ASTORE || ((VarInsnNode) instruction).var != 0;
     }
     Loop[] innermost = new Loop[code.length];
     for (Loop loop : loops) {
       for (int i = loop.start; i <= loop.end; i++) {
         innermost[i] = loop;
-        loop.isPure = loop.isPure && isPure(code[i]);
+        loop.isPure = loop.isPure && isPure(context, code[i]);
       }
     }
     Operands operands = new Operands(context, method);
     for (int i = 0; i < code.length; i++) {
-      int depth = arrayDepth(code[i].getOpcode());
-      Operand array = depth < 0 || innermost[i] == null ? null : operands.peek(depth);
-      if (array != null && array.isInvariantIn(innermost[i])) {
-        replacements.put(
-            code[i], access(code[i].getOpcode(), hoist(array, innermost[i]), innermost[i]));
+      if (innermost[i] != null) {
+        visit(code[i], operands, innermost[i]);
       }
       operands.execute(code[i]);
     }
@@ -98,8 +114,35 @@ final class LoopRewriter {
     }
   }
 
-  private static boolean accessesArrays(AbstractInsnNode[] code) {
-    for (AbstractInsnNode instruction : code) {
+  private void visit(AbstractInsnNode instruction, Operands operands, Loop loop) {
+    int opcode = instruction.getOpcode();
+    if (arrayDepth(opcode) >= 0) {
+      Operand array = operands.peek(arrayDepth(opcode));
+      if (array != null && array.isInvariantIn(loop)) {
+        replacements.put(instruction, access(opcode, hoist(array, loop), loop));
+      }
+    } else if (opcode == GETSTATIC || (opcode == GETFIELD && isReceiver(operands.peek(0)))) {
+      FieldInfo field = context.resolve((FieldInsnNode) instruction);
+      if (field == null || field.isReference() || field.isReadLocally()) {
+        return;
+      }
+      Operand[] inputs = opcode == GETFIELD ? new Operand[] {operands.peek(0)} : new Operand[0];
+      Operand value = new Operand(instruction, null, true, inputs);
+      if (value.isInvariantIn(loop)) {
+        hoist(value, loop);
+      }
+    }
+  }
+
+  private boolean isReceiver(Operand operand) {
+    return hasReceiver
+        && operand != null
+        && operand.producer instanceof VarInsnNode variable
+        && variable.var == 0;
+  }
+
+  private boolean accessesArrays() {
+    for (AbstractInsnNode instruction : method.instructions) {
       if (arrayDepth(instruction.getOpcode()) > 0) {
         return true;
       }
@@ -108,14 +151,15 @@ final class LoopRewriter {
   }
 
   /** Returns the position of the array among an instruction's operands, or -1. */
-  private static int arrayDepth(int opcode) {
+  static int arrayDepth(int opcode) {
     if (opcode >= IASTORE && opcode <= SASTORE && opcode != AASTORE) {
       return opcode == LASTORE || opcode == DASTORE ? 3 : 2;
     }
     return opcode >= IALOAD && opcode <= SALOAD ? 1 : opcode == ARRAYLENGTH ? 0 : -1;
   }
 
-  private boolean isPure(AbstractInsnNode instruction) {
+  /** Returns false if an instruction may synchronize, store a reference or run other code. */
+  static boolean isPure(ClassRewriter context, AbstractInsnNode instruction) {
     int opcode = instruction.getOpcode();
     if (instruction instanceof MethodInsnNode call) {
       return switch (call.owner) {
@@ -143,7 +187,9 @@ final class LoopRewriter {
     while (loop.parent != null && loop.parent.isPure && operand.isInvariantIn(loop.parent)) {
       loop = loop.parent;
     }
-    Hoisted base = operand.inputs.length == 0 ? null : hoist(operand.inputs[0], innermost);
+    boolean isOfReceiver = operand.inputs.length > 0 && isReceiver(operand.inputs[0]);
+    boolean hasBase = operand.inputs.length > 0 && !isOfReceiver;
+    Hoisted base = hasBase ? hoist(operand.inputs[0], innermost) : null;
     hoisted.putIfAbsent(loop, new LinkedHashMap<>());
     Hoisted result = hoisted.get(loop).get(operand.toString());
     if (result == null) {
@@ -151,17 +197,19 @@ final class LoopRewriter {
       result.operand = operand;
       result.base = base;
       result.slot = method.maxLocals;
-      method.maxLocals += result.isArray() ? 4 : 1;
+      method.maxLocals += result.isArray() ? 4 : result.type().getSize();
       hoisted.get(loop).put(operand.toString(), result);
     }
     Code code = new Code();
     if (operand.producer.getOpcode() == AALOAD) {
       code.visitVarInsn(ILOAD, base.lengthSlot());
       code.runtime(Names.ELEMENTS, "check", "(Ljava/lang/Object;II)V");
+    } else if (isOfReceiver) {
+      code.visitInsn(POP);
     } else if (operand.producer.getOpcode() == GETFIELD) {
       checkNotNull(code);
     }
-    code.visitVarInsn(ALOAD, result.slot);
+    code.load(result.type(), result.slot);
     if (!(operand.producer instanceof VarInsnNode)) {
       replacements.put(operand.producer, code);
     }
@@ -195,8 +243,8 @@ final class LoopRewriter {
     List<Hoisted> references = new ArrayList<>(hoisted.get(loop).values());
     Code code = new Code();
     for (Hoisted reference : references) {
-      code.visitInsn(ACONST_NULL);
-      code.visitVarInsn(ASTORE, reference.slot);
+      code.visitInsn(zeroOf(reference.type()));
+      code.store(reference.type(), reference.slot);
       if (reference.isArray()) {
         code.visitInsn(ICONST_0);
         code.visitVarInsn(ISTORE, reference.lengthSlot());
@@ -231,6 +279,16 @@ final class LoopRewriter {
     method.instructions.insert(loop.frame, code.instructions);
   }
 
+  private static int zeroOf(Type type) {
+    return switch (type.getSort()) {
+      case Type.ARRAY, Type.OBJECT -> ACONST_NULL;
+      case Type.LONG -> LCONST_0;
+      case Type.FLOAT -> FCONST_0;
+      case Type.DOUBLE -> DCONST_0;
+      default -> ICONST_0;
+    };
+  }
+
   /** Evaluates a reference into its variables, or skips that if it would throw an exception. */
   private static void load(Code code, Hoisted reference, LabelNode skip) {
     Operand operand = reference.operand;
@@ -245,9 +303,11 @@ final class LoopRewriter {
       code.visitVarInsn(ALOAD, reference.base.slot);
       code.instructions.add(new JumpInsnNode(IFNULL, skip));
       code.visitVarInsn(ALOAD, reference.base.slot);
+    } else if (operand.inputs.length > 0) {
+      code.visitVarInsn(ALOAD, 0);
     }
     code.instructions.add(operand.producer.clone(null));
-    code.visitVarInsn(ASTORE, reference.slot);
+    code.store(reference.type(), reference.slot);
     if (reference.isArray()) {
       code.visitVarInsn(ALOAD, reference.slot);
       code.instructions.add(new JumpInsnNode(IFNULL, skip));
@@ -271,7 +331,7 @@ final class LoopRewriter {
   private static List<Object> declare(List<Object> locals, List<Hoisted> references) {
     List<Object> result = locals;
     for (Hoisted reference : references) {
-      result = Frames.declare(result, reference.slot, reference.operand.type);
+      result = Frames.declare(result, reference.slot, Code.frameType(reference.type()));
       if (reference.isArray()) {
         result = Frames.declare(result, reference.lengthSlot(), INTEGER);
         result = Frames.declare(result, reference.dataSlot(), LONG);

@@ -8,16 +8,16 @@ import org.objectweb.asm.tree.VarInsnNode;
 
 /**
  * An expression on the operand stack that may be invariant in a loop: a variable, a constant,
- * integer arithmetic, or a reference in a field or an element.
+ * integer arithmetic, a field, or a reference in an element.
  */
 final class Operand {
   final AbstractInsnNode producer;
   final Operand[] inputs;
 
-  /** The internal name of a reference's type, or null for an integer. */
+  /** The internal name of a reference's type, or null for a primitive value. */
   final String type;
 
-  /** The producer reads a reference that other code can change. */
+  /** The producer reads a value that other code can change. */
   final boolean readsMutable;
 
   Operand(AbstractInsnNode producer, String type, boolean readsMutable, Operand... inputs) {
@@ -32,6 +32,9 @@ final class Operand {
         producer instanceof VarInsnNode variable
             ? !loop.assigned.get(variable.var)
             : loop.isPure || !readsMutable;
+    if (producer instanceof FieldInsnNode field && loop.assignedFields.contains(field.name)) {
+      return false;
+    }
     for (Operand input : inputs) {
       isInvariant &= input.isInvariantIn(loop);
     }

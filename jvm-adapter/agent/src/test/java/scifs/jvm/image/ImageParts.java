@@ -60,7 +60,7 @@ public final class ImageParts {
   }
 
   public static ClassNode raw() {
-    return RawMemory.accessors();
+    return RawMemory.subclassOfUnsafe();
   }
 
   public static ClassNode sharedUnsafe() {

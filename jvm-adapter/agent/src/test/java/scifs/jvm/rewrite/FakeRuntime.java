@@ -93,9 +93,12 @@ public final class FakeRuntime implements BeforeEachCallback {
     return cached == REFERENCES.get(slot);
   }
 
+  /** Caches the value in the holder's first field. */
   public static Object reload(Object holder, long slot) {
     EVENTS.add("reload");
-    return get(holder, slot);
+    Object value = get(holder, slot);
+    U.putReference(holder, U.objectFieldOffset(holder.getClass().getDeclaredFields()[0]), value);
+    return value;
   }
 
   // In place of FinalFields.

@@ -81,6 +81,8 @@ class LinkageTest {
     for (ClassNode node : generated) {
       runtime.put(node.name, node);
     }
+    // Raw inherits all its methods.
+    runtime.put(Names.RAW, ImageParts.parse(ImageParts.read(Names.UNSAFE)));
     List<ClassNode> callers = new ArrayList<>(generated);
     callers.add(program.rewritten("Device"));
     callers.add(program.rewritten("Main"));

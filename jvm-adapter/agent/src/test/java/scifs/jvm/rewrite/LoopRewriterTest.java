@@ -58,6 +58,24 @@ class LoopRewriterTest {
               for (int i = 0; i < 2; i++) { task.run(); sum += plain[i]; }
               return sum;
             }
+            int stride = 1;
+            static double factor = 2;
+            static double scale(double[] array) { return new Main().scaleAll(array); }
+            double scaleAll(double[] array) {
+              double sum = 0;
+              for (int i = 0; i < 2; i++) sum += factor * array[i * stride];
+              return sum;
+            }
+            static int widen(int[] array) { Main main = new Main(); return main.sumWider(array, main); }
+            int sumWider(int[] array, Main alias) {
+              int sum = 0;
+              for (int i = 0; i < 2; i++) { sum += array[stride]; alias.stride++; }
+              return sum;
+            }
+            static void formulas(int[] a, int[] b) {
+              a[0] = 1; a[1] = a[0] + a[0]; a[2] = a[1] + a[1]; a[3] = a[2] + a[2];
+              b[0] = a[3] + a[0];
+            }
             int sumPublished() {
               int sum = 0;
               for (int i = 0; i < 2; i++) sum += published[i];
@@ -133,6 +151,26 @@ class LoopRewriterTest {
     sandbox.call("fillAndCall", array, shareOnce);
     assertEquals(7, U.getInt(data[0] + 4));
     assertArrayEquals(new int[2], array);
+  }
+
+  @Test
+  void aPrimitiveFieldIsReadOnceUnlessTheLoopAssignsIt() throws Throwable {
+    List<String> calls = LOOPS.calls("Main", "scaleAll");
+    assertEquals(HOISTED, calls.get(calls.size() - 1));
+    assertEquals(6.0, sandbox.call("scale", new double[] {1, 2}));
+    assertEquals(110, sandbox.call("widen", new int[] {1, 10, 100}));
+  }
+
+  @Test
+  void aLongBlockIsHoistedAndFailsAtTheSameAccess() throws Throwable {
+    assertEquals(HOISTED, barrierIn("formulas"));
+    int[] shared = new int[0];
+    long data = FakeRuntime.shareArray(shared, 4);
+    assertThrows(NullPointerException.class, () -> sandbox.call("formulas", shared, null));
+    assertEquals(8, U.getInt(data + 12));
+    int[] result = new int[1];
+    sandbox.call("formulas", shared, result);
+    assertEquals(9, result[0]);
   }
 
   @Test

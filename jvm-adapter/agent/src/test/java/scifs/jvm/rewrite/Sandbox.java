@@ -9,7 +9,9 @@ import org.objectweb.asm.Type;
 import org.objectweb.asm.commons.ClassRemapper;
 import org.objectweb.asm.commons.Remapper;
 import org.objectweb.asm.tree.ClassNode;
-import scifs.jvm.image.ImageParts;
+import org.objectweb.asm.tree.AbstractInsnNode;
+import org.objectweb.asm.tree.FieldInsnNode;
+import org.objectweb.asm.tree.MethodNode;
 
 /**
  * Runs a rewritten program, which the JVM verifies. Each sandbox stands for one JVM of a job.
@@ -30,6 +32,9 @@ final class Sandbox extends ClassLoader {
       new Remapper(Opcodes.ASM9) {
         @Override
         public String map(String name) {
+          if (name.equals(Names.RAW)) {
+            return Names.UNSAFE;
+          }
           return FAKED.contains(name) ? Type.getInternalName(FakeRuntime.class) : name;
         }
       };
@@ -60,18 +65,27 @@ final class Sandbox extends ClassLoader {
     throw new NoSuchMethodException(name);
   }
 
+  /** Outside the image, {@code Unsafe} cannot have a subclass. */
+  private static void useRealUnsafe(ClassNode node) {
+    for (MethodNode method : node.methods) {
+      for (AbstractInsnNode instruction : method.instructions) {
+        if (instruction instanceof FieldInsnNode field && field.owner.equals(Names.RAW)) {
+          field.owner = Names.MARKS;
+          field.name = "unsafe";
+        }
+      }
+    }
+  }
+
   @Override
   protected Class<?> findClass(String binaryName) throws ClassNotFoundException {
     String name = binaryName.replace('.', '/');
-    ClassNode node;
-    if (name.equals(Names.RAW)) {
-      node = ImageParts.raw();
-    } else if (program.contains(name)) {
-      node = program.rewritten(name);
-      program.patches().implementBridges(node);
-    } else {
+    if (!program.contains(name)) {
       throw new ClassNotFoundException(binaryName);
     }
+    ClassNode node = program.rewritten(name);
+    program.patches().implementBridges(node);
+    useRealUnsafe(node);
     // The rewriter's stack map frames are kept, so that the JVM verifies them.
     ClassWriter writer = new ClassWriter(ClassWriter.COMPUTE_MAXS);
     node.accept(new ClassRemapper(writer, TO_FAKES));

@@ -1,6 +1,7 @@
 package scifs.jvm.runtime.heap;
 
-import static scifs.jvm.runtime.heap.Heap.U;
+import jdk.internal.misc.Unsafe;
+
 
 import java.util.function.LongSupplier;
 
@@ -15,6 +16,7 @@ public final class Lane {
   /** A prime, because the threads of one JVM often have IDs with a constant distance. */
   public static final int COUNT = 61;
 
+  private static final Unsafe U = Unsafe.getUnsafe();
   private static final long THREAD_ID = U.objectFieldOffset(Thread.class, "tid");
   private static final Lane[] ALL = new Lane[COUNT];
 
