@@ -2,10 +2,12 @@ package bench;
 
 import bench.Report.Row;
 import bench.Report.Target;
+import bench.libraries.LuceneSearch;
 import java.io.File;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.ArrayList;
+import java.util.Arrays;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
@@ -14,10 +16,12 @@ import java.util.concurrent.TimeUnit;
 /** Runs each workload in child processes, with its baseline, and prints the comparison. */
 public final class Main {
   private static final List<String> BENCHMARKS =
-      List.of("overhead", "raytracer", "matrix", "map", "stream", "log", "lucene", "startup");
+      List.of("programs", "scaling", "matrix", "map", "stream", "log", "startup");
   private static final List<String> MODELS = List.of("strict", "lazy");
   private static final int TIMEOUT_SECONDS = 600;
   private static final int STARTUP_ROUNDS = 5;
+  private static final int ROUNDS = 12;
+  private static final int SCALING_NODES = 8;
 
   private final String scifs;
   private final Report report = new Report();
@@ -47,13 +51,12 @@ public final class Main {
     for (String name : names.isEmpty() ? BENCHMARKS : names) {
       System.err.println("running " + name);
       switch (name) {
-        case "overhead" -> main.overhead();
-        case "raytracer" -> main.rayTracer();
+        case "programs" -> main.inScratchDirectory(main::programs);
+        case "scaling" -> main.inScratchDirectory(main::scaling);
         case "matrix" -> main.matrix();
         case "map" -> main.map();
         case "stream" -> main.inScratchDirectory(main::stream);
         case "log" -> main.inScratchDirectory(main::log);
-        case "lucene" -> main.inScratchDirectory(main::lucene);
         default -> main.startup();
       }
     }
@@ -61,34 +64,84 @@ public final class Main {
     System.exit(check && main.report.missesRequirement() ? 1 : 0);
   }
 
-  private void overhead() throws Exception {
-    double logSum = 0;
+  private void programs(Path directory) throws Exception {
+    List<Row> oneJvm = new ArrayList<>();
     for (String kernel : Kernels.NAMES) {
-      Row row =
-          compare(
-              "one JVM: " + kernel,
-              "ms",
-              plain(Kernels.class, kernel).get(kernel),
-              adapted(1, Kernels.class, kernel).get(kernel),
-              null);
-      logSum += Math.log(row.ratio());
+      Result plain = plain(Kernels.class, kernel).get(kernel);
+      Result adapted = adapted(1, Kernels.class, kernel).get(kernel);
+      oneJvm.add(compare(kernel + ": one JVM", "ms", plain, adapted, null));
     }
-    report.add(
-        new Row(
-            "one JVM: geometric mean",
-            "x",
-            1,
-            Math.exp(logSum / Kernels.NAMES.size()),
-            Target.slowdown(2.5, 1.2)));
+    LuceneSearch.createIndex(directory);
+    List<Row> firstRounds = new ArrayList<>();
+    for (String name : Rounds.LIBRARIES) {
+      ProgramRows rows = program(name, directory.toString(), directory);
+      oneJvm.add(rows.oneJvm());
+      firstRounds.add(rows.firstRound());
+    }
+    program("raytracer", "2", directory);
+    addMean("one JVM", oneJvm, Target.slowdown(1.5, 1.1));
+    addMean("two JVMs, first round", firstRounds, Target.slowdown(2.5, 1.3));
   }
 
-  private void rayTracer() throws Exception {
-    compare(
-        "ray tracer: two JVMs / two threads",
-        "ms",
-        plain(RayTracer.class).get("frame"),
-        adapted(2, RayTracer.class).get("frame"),
-        Target.slowdown(2, 1.1));
+  private record ProgramRows(Row oneJvm, Row firstRound) {}
+
+  private ProgramRows program(String name, String argument, Path directory) throws Exception {
+    System.err.println("  " + name);
+    String[] args = {name, "" + ROUNDS, argument};
+    Path profile = directory.resolve("profile.json");
+    List<String> options = List.of("--cache", "" + directory, "--profile-json", "" + profile);
+    Map<String, Result> plain = plain(Rounds.class, args);
+    Map<String, Result> one = adapted(1, options, Rounds.class, args);
+    Map<String, Result> two = adapted(2, options, Rounds.class, args);
+    Target target =
+        switch (name) {
+          case "ejml", "words", "raytracer" -> Target.slowdown(1.5, 1.1);
+          case "jackson" -> Target.slowdown(4, 1.5);
+          default -> null;
+        };
+    Row oneJvm = compare(name + ": one JVM", "ms", plain.get("steady"), one.get("steady"), null);
+    compare(name + ": two JVMs", "ms", plain.get("steady"), two.get("steady"), target);
+    if (name.equals("lucene")) {
+      // The requirement is 0.7 times the rate.
+      Target rate = Target.slowdown(1.42, 1);
+      compare(name + ": two JVMs / one JVM", "ms", one.get("steady"), two.get("steady"), rate);
+    }
+    Row first =
+        compare(name + ": two JVMs, first round", "ms", plain.get("first"), two.get("first"), null);
+    Costs costs = Costs.sum(Costs.read(profile));
+    report.addExcess(
+        name,
+        new Costs(
+            costs.compiler() - plain.get("compiler").nanos() / 1e9,
+            costs.program() - plain.get("program").nanos() / 1e9,
+            costs.daemon(),
+            costs.waiting()));
+    return new ProgramRows(oneJvm, first);
+  }
+
+  private void addMean(String name, List<Row> rows, Target target) {
+    double meanLog = rows.stream().mapToDouble(row -> Math.log(row.ratio())).average().orElse(0);
+    report.add(new Row(name + ": geometric mean", "x", 1, Math.exp(meanLog), target));
+  }
+
+  /** The difference between a long run and a short one leaves the steady state. */
+  private void scaling(Path directory) throws Exception {
+    Path profile = directory.resolve("profile.json");
+    List<String> options = List.of("-o", "spin_us=0", "--profile-json", "" + profile);
+    double plain = 0;
+    double[] nodes = new double[SCALING_NODES];
+    for (int rounds : List.of(ROUNDS, 3 * ROUNDS)) {
+      String[] args = {"raytracer", "" + rounds, "" + SCALING_NODES};
+      plain = plain(Rounds.class, args).get("program").nanos() / 1e9 - plain;
+      adapted(SCALING_NODES, options, Rounds.class, args);
+      List<Costs> costs = Costs.read(profile);
+      for (int rank = 0; rank < SCALING_NODES; rank++) {
+        nodes[rank] = costs.get(rank).program() + costs.get(rank).daemon() - nodes[rank];
+      }
+    }
+    double busiest = Arrays.stream(nodes).max().orElseThrow();
+    String name = "raytracer: CPU time of the busiest of 8 nodes";
+    report.add(new Row(name, "s", plain, busiest, Target.speedup(4, 7)));
   }
 
   private void matrix() throws Exception {
@@ -142,7 +195,7 @@ public final class Main {
         "stream 1 GiB on rank 1 / FileInputStream",
         "ms",
         plain(FileStream.class, file.toString()).get("stream"),
-        adapted(2, FileStream.class, file.toString()).get("stream"),
+        adapted(2, RemoteWorkers.PLACEMENT, FileStream.class, file.toString()).get("stream"),
         Target.slowdown(10, 2.5));
   }
 
@@ -153,20 +206,9 @@ public final class Main {
           "a million remote lines / plain: " + log,
           "ms",
           plain(LogLines.class, log, file).get(log),
-          adapted(2, LogLines.class, log, file).get(log),
+          adapted(2, RemoteWorkers.PLACEMENT, LogLines.class, log, file).get(log),
           Target.slowdown(10, 2));
     }
-  }
-
-  private void lucene(Path index) throws Exception {
-    LuceneQueries.createIndex(index);
-    List<String> options = List.of("--cache", index.toString());
-    Result oneJvm = adapted(1, options, LuceneQueries.class, index.toString()).get("query");
-    Result twoJvms = adapted(2, options, LuceneQueries.class, index.toString()).get("query");
-    // The requirement is 0.7 times the rate.
-    compare("Lucene query: two JVMs / one JVM", "us", oneJvm, twoJvms, Target.slowdown(1.42, 1));
-    Result plain = plain(LuceneQueries.class, index.toString()).get("query");
-    compare("Lucene query: two JVMs / plain", "us", plain, twoJvms, null);
   }
 
   private void startup() throws Exception {
@@ -182,7 +224,7 @@ public final class Main {
             "s",
             Timing.median(plain),
             Timing.median(adapted),
-            Target.extraSeconds(3, 1)));
+            Target.extraSeconds(1.4, 0.4)));
   }
 
   /** The program whose run time is the cost of starting and ending a job. */

@@ -135,7 +135,7 @@ public final class MatrixRoundTrip {
     }
   }
 
-  /** Starts a second server if round-robin placement put the first one in this process. */
+  /** Starts a second server if placement put the first one in this process. */
   private static Service startServerThread() {
     for (int attempt = 0; ; attempt++) {
       Buffer buffer = new Buffer();

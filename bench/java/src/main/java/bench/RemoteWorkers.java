@@ -10,23 +10,18 @@ import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
 
-/** Threads outside the process of {@code main}, if the job has another one. */
+/** Threads that the options in {@link #PLACEMENT} put outside the process of {@code main}. */
 final class RemoteWorkers implements AutoCloseable {
+  private static final String NAME = "remote";
+  static final List<String> PLACEMENT = List.of("--place", NAME + "=1");
+
   private final List<ExecutorService> workers = new ArrayList<>();
   private final Set<Long> processes = new HashSet<>(Set.of(pid()));
 
   RemoteWorkers(int count) throws InterruptedException, ExecutionException {
     for (int i = 0; i < count; i++) {
-      ExecutorService worker = Executors.newSingleThreadExecutor();
-      // Threads are placed in turn, so the one after a local one is remote.
-      if (worker.submit(RemoteWorkers::pid).get() == pid()) {
-        worker.shutdown();
-        worker = Executors.newSingleThreadExecutor();
-      }
+      ExecutorService worker = Executors.newSingleThreadExecutor(task -> new Thread(task, NAME));
       long process = worker.submit(RemoteWorkers::pid).get();
-      if (i > 0 && processes.size() > 1 && process == pid()) {
-        throw new IllegalStateException("worker " + i + " runs beside main");
-      }
       processes.add(process);
       workers.add(worker);
     }

@@ -2,8 +2,10 @@ package bench;
 
 import java.math.BigDecimal;
 import java.util.ArrayList;
+import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Locale;
+import java.util.Map;
 import java.util.stream.Collectors;
 
 /** Summarizes measurements as a table or as JSON. All values are times, so lower is better. */
@@ -89,9 +91,15 @@ final class Report {
   private static final String TITLE = "JVM adapter on JDK " + Runtime.version().feature();
 
   private final List<Row> rows = new ArrayList<>();
+  private final Map<String, Costs> excess = new LinkedHashMap<>();
 
   void add(Row row) {
     rows.add(row);
+  }
+
+  /** Records what a whole run on two JVMs has cost beyond plain Java. */
+  void addExcess(String workload, Costs costs) {
+    excess.put(workload, costs);
   }
 
   boolean missesRequirement() {
@@ -101,17 +109,41 @@ final class Report {
   String table() {
     String header =
         format(
-            "%s, times after warm-up%n%-53s %10s %10s %8s  %-20s %s%n",
+            "%s, after warm-up except for first rounds%n%-53s %10s %10s %8s  %-20s %s%n",
             TITLE, "", "baseline", "scifs", "ratio", "Required", "Goal");
-    return rows.stream().map(Row::text).collect(Collectors.joining("\n", header, "\n"));
+    return rows.stream().map(Row::text).collect(Collectors.joining("\n", header, "\n"))
+        + excessTable();
+  }
+
+  private String excessTable() {
+    if (excess.isEmpty()) {
+      return "";
+    }
+    StringBuilder table = new StringBuilder("\nSeconds beyond plain Java in a whole run on two JVMs\n");
+    table.append(
+        format("%-12s %12s %12s %12s %18s%n", "", "compilation", "barriers", "daemons", "waiting for pages"));
+    for (Map.Entry<String, Costs> entry : excess.entrySet()) {
+      table.append(format("%-12s %12.1f %12.1f %12.1f %18.1f%n", columns(entry)));
+    }
+    return table.toString();
+  }
+
+  private static Object[] columns(Map.Entry<String, Costs> entry) {
+    Costs costs = entry.getValue();
+    return new Object[] {
+      entry.getKey(), costs.compiler(), costs.program(), costs.daemon(), costs.waiting()
+    };
   }
 
   String json() {
-    return rows.stream()
-        .map(Row::json)
-        .collect(
-            Collectors.joining(
-                ",\n  ", "{\"title\": \"" + TITLE + "\", \"lines\": [\n  ", "\n]}\n"));
+    String pattern =
+        "{\"workload\": \"%s\", \"compilation\": %f, \"barriers\": %f, \"daemons\": %f,"
+            + " \"waiting\": %f}";
+    List<String> lines = rows.stream().map(Row::json).toList();
+    List<String> costs = excess.entrySet().stream().map(it -> format(pattern, columns(it))).toList();
+    return format(
+        "{\"title\": \"%s\", \"lines\": [%n  %s%n], \"excess_seconds\": [%n  %s%n]}%n",
+        TITLE, String.join(",\n  ", lines), String.join(",\n  ", costs));
   }
 
   private static String format(String pattern, Object... values) {
