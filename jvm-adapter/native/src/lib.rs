@@ -127,6 +127,7 @@ export! {
     fn unlock(mutex: jlong);
     fn futex_wait(word: jlong, expected: jint, nanos: jlong) -> jboolean;
     fn futex_wake(word: jlong) -> jboolean;
+    fn has_bad_address() -> jboolean;
 }
 
 fn open(
@@ -138,7 +139,10 @@ fn open(
 ) -> Outcome<jlong> {
     failure::report_to(report);
     // Native methods get copies of shared arrays, so ordinary users can have the fast path too.
-    scifs_client::sys::allow_user_mode_only();
+    // A user whose native code passes direct buffers to the kernel can decline it.
+    if std::env::var_os(scifs_client::sys::USER_MODE_ONLY_VARIABLE).is_none_or(|value| value != "0") {
+        scifs_client::sys::allow_user_mode_only();
+    }
     let writers = if trusts_writers { Writers::Any } else { Writers::OnlyThisUser };
     let options = OpenOptions { size_max: 0, is_lazy: false, writers };
     let heap: &Heap = match Heap::open_with(path.try_to_string(env)?, options) {
@@ -349,4 +353,8 @@ fn futex_wait(
 
 fn futex_wake(_: &mut Env<'_>, _: JClass<'_>, word: jlong) -> Outcome<jboolean> {
     Ok(or_fail(attachment().context.wake(word as usize, 1)) > 0)
+}
+
+fn has_bad_address(_: &mut Env<'_>, _: JClass<'_>) -> Outcome<jboolean> {
+    Ok(std::io::Error::last_os_error().raw_os_error() == Some(libc::EFAULT))
 }

@@ -94,4 +94,7 @@ public final class Native {
 
   /** Wakes the thread that sleeps on a word, and returns whether there was one. */
   public static native boolean futexWake(long word);
+
+  /** Returns whether the last system call that failed in this thread did so with EFAULT. */
+  public static native boolean hasBadAddress();
 }

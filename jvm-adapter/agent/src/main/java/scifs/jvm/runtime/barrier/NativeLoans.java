@@ -2,6 +2,7 @@ package scifs.jvm.runtime.barrier;
 
 import java.util.ArrayList;
 import java.util.List;
+import scifs.jvm.runtime.Native;
 import scifs.jvm.runtime.object.Addresses;
 import scifs.jvm.runtime.object.SharedObject;
 
@@ -25,6 +26,8 @@ public final class NativeLoans {
       copy = lent.clone();
     }
   }
+
+  private static volatile boolean hasWarned;
 
   /** Holds a {@link Loan}, a {@link FieldLoan} or a {@link Replaced} each. Most calls need none. */
   private List<Object> loans;
@@ -78,6 +81,7 @@ public final class NativeLoans {
 
   /** Stores what the native method has changed. */
   public void writeBack() {
+    warnAboutBadAddress();
     if (loans == null) {
       return;
     }
@@ -89,6 +93,17 @@ public final class NativeLoans {
       } else {
         writeBack((Replaced) loan);
       }
+    }
+  }
+
+  /** Libraries report only "Bad address", or retry forever. */
+  private static void warnAboutBadAddress() {
+    if (!hasWarned && Native.hasBadAddress()) {
+      hasWarned = true;
+      System.err.println(
+          "scifs: a system call in native code failed with EFAULT, probably because this user's"
+              + " system calls cannot fetch the pages of a direct buffer; set"
+              + " SCIFS_USER_MODE_ONLY=0, or give the user access to /dev/userfaultfd");
     }
   }
 
