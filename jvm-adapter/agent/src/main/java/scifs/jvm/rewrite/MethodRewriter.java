@@ -35,6 +35,7 @@ final class MethodRewriter {
   private final BitSet initialized = new BitSet();
 
   private boolean isNewArrayOnTop;
+  private Set<AbstractInsnNode> onNewObject;
 
   MethodRewriter(ClassRewriter context, MethodNode method) {
     this.context = context;
@@ -47,6 +48,7 @@ final class MethodRewriter {
     if (!owner.isGlue) {
       new LoopRewriter(context, method).rewrite();
     }
+    onNewObject = NewObject.accessesIn(owner.name, method);
     for (AbstractInsnNode instruction : method.instructions.toArray()) {
       Code code =
           instruction.getOpcode() < 0 || types.stack == null ? null : replacement(instruction);
@@ -90,7 +92,7 @@ final class MethodRewriter {
     } else if (instruction instanceof MultiANewArrayInsnNode array) {
       return owner.isJdk ? null : newArrays(array);
     } else if (instruction instanceof FieldInsnNode field) {
-      return fieldAccess(field);
+      return onNewObject.contains(field) ? null : fieldAccess(field);
     }
     if (opcode == INSTANCEOF && Policy.givesBuffersToKernel(owner.name)) {
       return testForDirectBuffer((TypeInsnNode) instruction);

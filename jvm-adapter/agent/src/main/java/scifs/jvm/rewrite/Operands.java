@@ -42,7 +42,7 @@ final class Operands {
       stack.clear();
     }
     int height = types.stack == null ? 0 : types.stack.size();
-    int kept = opcode < 0 || height == 0 ? height : height - resultSlots(instruction);
+    int kept = opcode < 0 || height == 0 ? height : height - resultSlots(instruction, types);
     while (stack.size() > kept) {
       stack.remove(stack.size() - 1);
     }
@@ -62,7 +62,7 @@ final class Operands {
   }
 
   /** Returns the number of slots on top of the stack that an instruction has written. */
-  private int resultSlots(AbstractInsnNode instruction) {
+  static int resultSlots(AbstractInsnNode instruction, AnalyzerAdapter types) {
     int opcode = instruction.getOpcode();
     String descriptor =
         instruction instanceof MethodInsnNode call
