@@ -9,6 +9,7 @@ import java.lang.invoke.MethodHandles;
 import java.lang.invoke.VarHandle;
 import java.nio.ByteOrder;
 import java.util.Arrays;
+import java.util.List;
 import java.util.concurrent.CyclicBarrier;
 import java.util.concurrent.SynchronousQueue;
 import java.util.concurrent.atomic.AtomicInteger;
@@ -26,6 +27,7 @@ public final class ArraySharingCases {
   }
 
   private static final int ROUNDS = 20;
+  private static final int TURNS = 400;
   private static final int LENGTH = 5000;
   private static final int INCREMENTS = 20_000;
 
@@ -140,6 +142,44 @@ public final class ArraySharingCases {
     }
     Flag[] flags = {new Flag(), new Flag()};
     exchange(polling(id -> flags[id].step++, id -> flags[id].step));
+  }
+
+  /** Only the reference is volatile, but this works on real processors. */
+  public static void adjacentElementsWithVolatileArray() {
+    class Flags {
+      volatile int[] steps = new int[2];
+    }
+    Flags flags = new Flags();
+    exchange(polling(id -> flags.steps[id]++, id -> flags.steps[id]));
+  }
+
+  public static void adjacentElementsWithFences() {
+    int[] steps = new int[OWN_PAGES];
+    IntConsumer arrive =
+        id -> {
+          VarHandle.releaseFence();
+          steps[OWN_PAGES / 2 + id]++;
+        };
+    exchange(polling(arrive, id -> steps[OWN_PAGES / 2 + id]));
+  }
+
+  /** Unless each way of waiting publishes the turn, this takes longer than a job may. */
+  public static void pollingPlainElements() {
+    List<Suite.Action> pauses = List.of(() -> Thread.yield(), () -> Thread.onSpinWait(), () -> Thread.sleep(1));
+    for (Suite.Action pause : pauses) {
+      int[] turns = new int[OWN_PAGES];
+      parallel(
+          2,
+          id -> {
+            for (int turn = id; turn < TURNS; turn += 2) {
+              while (turns[OWN_PAGES / 2] != turn) {
+                pause.run();
+              }
+              turns[OWN_PAGES / 2]++;
+            }
+          });
+      print(turns[OWN_PAGES / 2]);
+    }
   }
 
   public static void adjacentElementsWithAtomicArray() {

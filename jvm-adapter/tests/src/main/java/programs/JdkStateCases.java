@@ -7,6 +7,13 @@ import static programs.Suite.remotely;
 import static programs.Suite.thrown;
 
 import com.sun.net.httpserver.HttpServer;
+import java.time.ZoneId;
+import java.time.zone.ZoneRules;
+import java.util.TreeSet;
+import java.util.Arrays;
+import java.util.concurrent.atomic.AtomicInteger;
+import java.util.stream.IntStream;
+import scifs.Cluster;
 import java.awt.Color;
 import java.awt.Graphics2D;
 import java.awt.image.BufferedImage;
@@ -223,5 +230,35 @@ public final class JdkStateCases {
 
   public static void threadStartedByAnInitializer() {
     print(Singleton.INSTANCE.started.getCount());
+  }
+
+  /** The JDK caches the rules of a zone, so threads of one JVM promote the same objects at once. */
+  public static void threadsShareOneCachedObjectAtOnce() {
+    String[] zones = new TreeSet<>(ZoneId.getAvailableZoneIds()).toArray(new String[0]);
+    ZoneRules[][] found = new ZoneRules[2][zones.length];
+    AtomicInteger arrived = new AtomicInteger();
+    Thread[] threads = new Thread[found.length];
+    for (int i = 0; i < threads.length; i++) {
+      ZoneRules[] own = found[i];
+      threads[i] =
+          Suite.thread(
+              () -> {
+                for (int zone = 0; zone < zones.length; zone++) {
+                  ZoneRules rules = ZoneId.of(zones[zone]).getRules();
+                  arrived.incrementAndGet();
+                  while (arrived.get() < found.length * (zone + 1)) {
+                    Thread.yield();
+                  }
+                  own[zone] = rules;
+                }
+              });
+      Cluster.startAt(threads[i], Cluster.node());
+    }
+    for (Thread thread : threads) {
+      Suite.join(thread);
+    }
+    print(compute(() -> IntStream.range(0, zones.length).allMatch(i -> found[0][i] == found[1][i])));
+    print(compute(() -> Arrays.hashCode(found[0]) == Arrays.hashCode(found[1])));
+    print(compute(() -> Arrays.stream(found[1]).mapToInt(it -> it.getTransitions().size()).sum()));
   }
 }

@@ -10,7 +10,11 @@ import static programs.Suite.thread;
 import static programs.Suite.thrown;
 
 import java.util.HashSet;
+import java.util.Map;
 import java.util.Set;
+import java.util.concurrent.ConcurrentSkipListMap;
+import java.util.concurrent.ConcurrentSkipListSet;
+import java.util.concurrent.CyclicBarrier;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.atomic.AtomicInteger;
 import programs.Suite;
@@ -47,6 +51,28 @@ public final class ClusterApi {
     print(
         pids.size(),
         failure(() -> Cluster.startAt(new Thread(), Cluster.size())) instanceof RuntimeException);
+  }
+
+  /** Starts three kinds of workers in one loop, which taking turns would give a JVM each. */
+  public static void spreading() throws Exception {
+    Map<String, Set<Integer>> nodesByKind = new ConcurrentSkipListMap<>();
+    CyclicBarrier allStarted = new CyclicBarrier(4 * Cluster.size() + 1);
+    Runnable work =
+        () -> {
+          String kind = Thread.currentThread().getName().split("-")[0];
+          nodesByKind.computeIfAbsent(kind, key -> new ConcurrentSkipListSet<>()).add(Cluster.node());
+          failure(allStarted::await);
+        };
+    for (int i = 0; i < Cluster.size(); i++) {
+      new Thread(work, "pinned-" + i).start();
+    }
+    for (int i = 0; i < Cluster.size(); i++) {
+      new Thread(work, "x-" + i).start();
+      new Thread(work, "y-" + i).start();
+      new Thread(work, "z-" + i).start();
+    }
+    allStarted.await();
+    print(nodesByKind);
   }
 
   public static void roots() {

@@ -54,6 +54,10 @@ public final class Forwarding {
     print(compute(() -> thrown(() -> writeFiveTimes(synced))), thrown(synced.getFD()::sync));
   }
 
+  public static void lastLine() {
+    remotely(() -> print("nobody is told if this is lost"));
+  }
+
   public static void unreportedError() throws Exception {
     OutputStream out = nearlyFull("abandoned");
     remotely(() -> writeFiveTimes(out));

@@ -1,6 +1,7 @@
 package acceptance;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.nio.file.Path;
 import java.util.ArrayList;
@@ -11,25 +12,24 @@ import scenarios.ClusterApi;
 
 /** The optional API places threads and shares named roots. */
 class ClusterApiTest {
-  private static final List<String> PROGRAM = Job.program(ClusterApi.class, "placement", "roots");
+  private static final List<String> PROGRAM = Job.program(ClusterApi.class, "placement", "roots", "spreading");
   private static final String ROOTS =
       """
       roots: null
       roots: [2] true java.lang.ClassCastException
       roots: null
       roots: 4
-      cases run: 2
       """;
 
   @Test
   void plainJavaIsAClusterOfOne() throws Exception {
     assertEquals(
-        "placement: 0 1\nplacement: [0, 0]\nplacement: 1 true\n" + ROOTS,
+        "placement: 0 1\nplacement: [0, 0]\nplacement: 1 true\n" + ROOTS + "spreading: {pinned=[0], x=[0], y=[0], z=[0]}\ncases run: 3\n",
         Job.plain(Jdk.oldest(), PROGRAM).assertExit(0).out());
   }
 
   @Test
-  void threadsStartOnTheChosenNode() throws Exception {
+  void threadsStartOnTheChosenNodeAndEachSiteIsSpread() throws Exception {
     String placement =
         """
         placement: 0 3
@@ -38,7 +38,11 @@ class ClusterApiTest {
         placement: [0, 0]
         placement: 3 true
         """;
-    assertEquals(placement + ROOTS, Job.distributed(Jdk.newest(), 3, PROGRAM).assertExit(0).out());
+    String spreading = "spreading: {pinned=[2], x=[0, 1, 2], y=[0, 1, 2], z=[0, 1, 2]}\n";
+    List<String> rules = List.of("--place", "pin*=2", "--place", "absent=spread");
+    Job.Result result = Job.distributed(Jdk.newest(), 3, rules, PROGRAM).assertExit(0);
+    assertEquals(placement + ROOTS + spreading + "cases run: 3\n", result.out());
+    assertTrue(result.err().contains("absent=spread applied to no thread"), result::toString);
   }
 
   @Test

@@ -65,6 +65,19 @@ class DifferentialTest {
           HandleCases.class);
   private static final List<Class<?>> QUICK_PROGRAMS =
       List.of(ObjectCases.class, MonitorCases.class, ExecutorCases.class);
+
+  /** What the optimizing compiler makes of the barriers matters to these. */
+  private static final List<Class<?>> OF_BARRIERS =
+      List.of(
+          ObjectCases.class,
+          ArrayCases.class,
+          StringCases.class,
+          MonitorCases.class,
+          CollectionCases.class,
+          ConcurrentCases.class,
+          LoopCases.class,
+          ArraySharingCases.class);
+
   private static final List<Integer> SIZES = List.of(2, 4);
   private static final List<String> COLLECTORS = List.of("G1", "Parallel", "Serial", "Z");
   private static final List<String> MODELS = List.of("strict", "lazy");
@@ -111,8 +124,9 @@ class DifferentialTest {
   @MethodSource("quickCombinations")
   void programPrintsTheSame(Class<?> program, Jdk jdk, int nodes, String collector, String model)
       throws Exception {
-    Job.Result result =
-        compare(jdk, nodes, model, List.of("-XX:+Use" + collector + "GC", Job.program(program)));
+    List<String> compilers = OF_BARRIERS.contains(program) ? List.of() : Machines.SHORT_RUN;
+    List<?> options = List.of("-XX:+Use" + collector + "GC", compilers);
+    Job.Result result = compare(jdk, nodes, model, List.of(options, Job.program(program)));
     if (program == NetworkCases.class) {
       assertEquals(nodes, result.processes("handlers"), result::toString);
     }

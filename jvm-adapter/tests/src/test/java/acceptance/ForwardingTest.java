@@ -71,6 +71,14 @@ class ForwardingTest {
   }
 
   @Test
+  void losingTheLastLineOfTheStandardOutputFailsTheJob() throws Exception {
+    List<?> job = List.of(Job.scifs(), "java", "--nodes", 2, Job.program(Forwarding.class, "lastLine"));
+    List<String> toFullDisk = List.of("sh", "-c", "exec \"$@\" >/dev/full", "sh");
+    Job.Result result = Job.run(Jdk.oldest(), toFullDisk, job).assertExit(32);
+    assertTrue(result.err().contains("output to /dev/stdout was lost"), result::toString);
+  }
+
+  @Test
   void cachedFilesAreReadFromTheHeapAndClosedObjectsAreCollected() throws Exception {
     List<?> options = List.of("--cache", directory);
     Job.Result result = run(Jdk.newest(), options, "cachedFile", "closedObjectsAreCollected");
