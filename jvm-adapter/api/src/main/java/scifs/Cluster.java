@@ -25,7 +25,7 @@ public final class Cluster {
   }
 
   /**
-   * Starts a thread on the given JVM, instead of on the next one in turn.
+   * Starts a thread on the given JVM, instead of on the least loaded one.
    *
    * @throws IndexOutOfBoundsException if the job has no such node
    */

@@ -1,5 +1,7 @@
 package scifs.jvm.rewrite;
 
+import java.util.Set;
+
 import static org.objectweb.asm.Opcodes.*;
 
 import java.util.BitSet;

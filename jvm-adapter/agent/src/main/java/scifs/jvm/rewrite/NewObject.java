@@ -1,5 +1,20 @@
 package scifs.jvm.rewrite;
 
+import org.objectweb.asm.tree.MethodInsnNode;
+
+import org.objectweb.asm.tree.MethodNode;
+import java.util.BitSet;
+import org.objectweb.asm.tree.AbstractInsnNode;
+import java.util.Set;
+import org.objectweb.asm.commons.AnalyzerAdapter;
+import org.objectweb.asm.tree.FrameNode;
+import java.util.HashSet;
+import org.objectweb.asm.tree.VarInsnNode;
+import static org.objectweb.asm.Opcodes.GETFIELD;
+import static org.objectweb.asm.Opcodes.PUTFIELD;
+import static org.objectweb.asm.Opcodes.ALOAD;
+import static org.objectweb.asm.Opcodes.ASTORE;
+
 import static org.objectweb.asm.Opcodes.DUP;
 import static org.objectweb.asm.Opcodes.DUP2;
 import static org.objectweb.asm.Opcodes.INVOKESPECIAL;
