@@ -165,7 +165,8 @@ public final class ArraySharingCases {
 
   /** Unless each way of waiting publishes the turn, this takes longer than a job may. */
   public static void pollingPlainElements() {
-    List<Suite.Action> pauses = List.of(() -> Thread.yield(), () -> Thread.onSpinWait(), () -> Thread.sleep(1));
+    List<Suite.Action> pauses =
+        List.of(() -> Thread.yield(), () -> Thread.onSpinWait(), () -> Thread.sleep(1));
     for (Suite.Action pause : pauses) {
       int[] turns = new int[OWN_PAGES];
       parallel(

@@ -7,13 +7,6 @@ import static programs.Suite.remotely;
 import static programs.Suite.thrown;
 
 import com.sun.net.httpserver.HttpServer;
-import java.time.ZoneId;
-import java.time.zone.ZoneRules;
-import java.util.TreeSet;
-import java.util.Arrays;
-import java.util.concurrent.atomic.AtomicInteger;
-import java.util.stream.IntStream;
-import scifs.Cluster;
 import java.awt.Color;
 import java.awt.Graphics2D;
 import java.awt.image.BufferedImage;
@@ -31,16 +24,23 @@ import java.net.InetSocketAddress;
 import java.net.Socket;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.time.ZoneId;
+import java.time.zone.ZoneRules;
+import java.util.Arrays;
 import java.util.Currency;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.TreeSet;
 import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.atomic.AtomicInteger;
 import java.util.prefs.Preferences;
+import java.util.stream.IntStream;
 import java.util.stream.Stream;
 import javax.crypto.Mac;
 import javax.crypto.spec.SecretKeySpec;
 import javax.management.StandardMBean;
+import scifs.Cluster;
 
 /** Objects of the JDK that depend on native code or on the state of one JVM. */
 public final class JdkStateCases {
@@ -257,7 +257,8 @@ public final class JdkStateCases {
     for (Thread thread : threads) {
       Suite.join(thread);
     }
-    print(compute(() -> IntStream.range(0, zones.length).allMatch(i -> found[0][i] == found[1][i])));
+    print(
+        compute(() -> IntStream.range(0, zones.length).allMatch(i -> found[0][i] == found[1][i])));
     print(compute(() -> Arrays.hashCode(found[0]) == Arrays.hashCode(found[1])));
     print(compute(() -> Arrays.stream(found[1]).mapToInt(it -> it.getTransitions().size()).sum()));
   }

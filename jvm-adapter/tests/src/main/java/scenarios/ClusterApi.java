@@ -12,10 +12,10 @@ import static programs.Suite.thrown;
 import java.util.HashSet;
 import java.util.Map;
 import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ConcurrentSkipListMap;
 import java.util.concurrent.ConcurrentSkipListSet;
 import java.util.concurrent.CyclicBarrier;
-import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.atomic.AtomicInteger;
 import programs.Suite;
 import scifs.Cluster;
@@ -60,7 +60,9 @@ public final class ClusterApi {
     Runnable work =
         () -> {
           String kind = Thread.currentThread().getName().split("-")[0];
-          nodesByKind.computeIfAbsent(kind, key -> new ConcurrentSkipListSet<>()).add(Cluster.node());
+          nodesByKind
+              .computeIfAbsent(kind, key -> new ConcurrentSkipListSet<>())
+              .add(Cluster.node());
           failure(allStarted::await);
         };
     for (int i = 0; i < Cluster.size(); i++) {

@@ -12,7 +12,8 @@ import scenarios.ClusterApi;
 
 /** The optional API places threads and shares named roots. */
 class ClusterApiTest {
-  private static final List<String> PROGRAM = Job.program(ClusterApi.class, "placement", "roots", "spreading");
+  private static final List<String> PROGRAM =
+      Job.program(ClusterApi.class, "placement", "roots", "spreading");
   private static final String ROOTS =
       """
       roots: null
@@ -24,7 +25,9 @@ class ClusterApiTest {
   @Test
   void plainJavaIsAClusterOfOne() throws Exception {
     assertEquals(
-        "placement: 0 1\nplacement: [0, 0]\nplacement: 1 true\n" + ROOTS + "spreading: {pinned=[0], x=[0], y=[0], z=[0]}\ncases run: 3\n",
+        "placement: 0 1\nplacement: [0, 0]\nplacement: 1 true\n"
+            + ROOTS
+            + "spreading: {pinned=[0], x=[0], y=[0], z=[0]}\ncases run: 3\n",
         Job.plain(Jdk.oldest(), PROGRAM).assertExit(0).out());
   }
 

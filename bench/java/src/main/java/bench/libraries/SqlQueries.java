@@ -9,7 +9,7 @@ import java.sql.Statement;
 
 /** Each thread fills a table in its own in-memory H2 database, and queries it. */
 public final class SqlQueries extends PooledWorkload {
-  private static final int ROWS = 20_000;
+  private static final int ROWS = 5_000;
   private static final int CUSTOMERS = 500;
 
   @Override

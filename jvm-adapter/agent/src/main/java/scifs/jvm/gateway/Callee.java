@@ -1,13 +1,12 @@
 package scifs.jvm.gateway;
 
-import java.util.concurrent.atomic.AtomicLong;
-import scifs.jvm.job.Job;
-
 import java.lang.invoke.MethodHandle;
 import java.lang.invoke.MethodType;
 import java.lang.reflect.Method;
 import java.util.Map;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.atomic.AtomicLong;
+import scifs.jvm.job.Job;
 import scifs.jvm.rewrite.Names;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.type.DirectHandles;

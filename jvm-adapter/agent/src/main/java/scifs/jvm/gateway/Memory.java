@@ -1,12 +1,11 @@
 package scifs.jvm.gateway;
 
-import scifs.jvm.runtime.heap.Lane;
-
 import java.nio.ByteBuffer;
 import java.util.Objects;
 import scifs.jvm.runtime.Native;
 import scifs.jvm.runtime.heap.Header;
 import scifs.jvm.runtime.heap.Heap;
+import scifs.jvm.runtime.heap.Lane;
 import scifs.jvm.runtime.mirror.Mirrors;
 import scifs.jvm.runtime.object.SharedObject;
 import scifs.jvm.runtime.type.Allocator;

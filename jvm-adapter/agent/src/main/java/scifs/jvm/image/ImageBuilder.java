@@ -1,15 +1,9 @@
 package scifs.jvm.image;
 
-import org.objectweb.asm.tree.InsnNode;
-import org.objectweb.asm.tree.AnnotationNode;
-import scifs.jvm.runtime.CalledByC1;
-import org.objectweb.asm.tree.VarInsnNode;
-import org.objectweb.asm.Type;
-import static org.objectweb.asm.Opcodes.ISTORE;
-import static org.objectweb.asm.Opcodes.ICONST_0;
-
 import static org.objectweb.asm.Opcodes.ACC_NATIVE;
 import static org.objectweb.asm.Opcodes.ARETURN;
+import static org.objectweb.asm.Opcodes.ICONST_0;
+import static org.objectweb.asm.Opcodes.ISTORE;
 
 import java.io.BufferedOutputStream;
 import java.io.IOException;
@@ -32,13 +26,18 @@ import java.util.zip.ZipEntry;
 import java.util.zip.ZipOutputStream;
 import org.objectweb.asm.ClassReader;
 import org.objectweb.asm.ClassWriter;
+import org.objectweb.asm.Type;
+import org.objectweb.asm.tree.AnnotationNode;
 import org.objectweb.asm.tree.ClassNode;
+import org.objectweb.asm.tree.InsnNode;
 import org.objectweb.asm.tree.MethodNode;
+import org.objectweb.asm.tree.VarInsnNode;
 import scifs.jvm.rewrite.ClassRewriter;
 import scifs.jvm.rewrite.Hierarchy;
 import scifs.jvm.rewrite.Names;
 import scifs.jvm.rewrite.Patch;
 import scifs.jvm.rewrite.Patches;
+import scifs.jvm.runtime.CalledByC1;
 
 /**
  * Builds the <em>image</em>: the rewritten {@code java.base} of the running JDK, together with the
@@ -83,10 +82,11 @@ public final class ImageBuilder extends Hierarchy {
     // Barriers make methods longer, and calls deeper.
     flags.add("-XX:-DontCompileHugeMethods");
     flags.add("-XX:MaxInlineLevel=24");
-    // The annotation for this has no effect outside the JDK.
+    // C2 otherwise inlines at most 8,000 bytes into a method, and no barrier into a longer one.
+    flags.add("-XX:-ClipInlining");
     flags.add("-XX:CompileCommand=quiet");
-    flags.add("-XX:CompileCommand=inline,*::" + Names.PREFIX + "*");
-    // C2 would spend more time on the rewriter than on most programs. This makes it give up at once.
+    // C2 would spend more time on the rewriter than on most programs. This makes it give up at
+    // once.
     flags.add("-XX:CompileCommand=MaxNodeLimit,scifs/jvm/asm/*.*,1");
     flags.add("-XX:CompileCommand=MaxNodeLimit,scifs/jvm/rewrite/*.*,1");
     if (Runtime.version().feature() >= 19) {

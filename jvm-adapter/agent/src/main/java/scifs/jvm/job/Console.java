@@ -1,13 +1,12 @@
 package scifs.jvm.job;
 
-import java.nio.file.Path;
-import scifs.jvm.runtime.heap.Heap;
-import java.nio.file.Files;
-
 import java.io.FileDescriptor;
 import java.io.FileOutputStream;
 import java.io.IOException;
+import java.nio.file.Files;
+import java.nio.file.Path;
 import scifs.jvm.patch.Bridge;
+import scifs.jvm.runtime.heap.Heap;
 
 /**
  * Carries the output of the other JVMs to rank 0. A write returns once it is in the buffer, and

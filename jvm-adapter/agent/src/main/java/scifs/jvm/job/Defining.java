@@ -66,7 +66,10 @@ public final class Defining {
     byte[] original = (byte[]) ArrayCopies.localCopy(array, offset, length);
     boolean isHidden = (flags & HIDDEN) != 0;
     if (!Job.isActive() || !Loading.isApplication(loader, name, isHidden)) {
-      byte[] bytes = isHidden ? Loading.rewriteHidden(loader, name, original) : Loading.rewrite(loader, name, original, null);
+      byte[] bytes =
+          isHidden
+              ? Loading.rewriteHidden(loader, name, original)
+              : Loading.rewrite(loader, name, original, null);
       return HiddenClasses.defineClass(
           loader, lookup, name, bytes, 0, bytes.length, domain, initialize, flags, data);
     }

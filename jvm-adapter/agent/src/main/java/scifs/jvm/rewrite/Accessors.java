@@ -27,9 +27,6 @@ final class Accessors {
     String descriptor = isSetter ? field.setterDescriptor() : field.getterDescriptor();
     int access = ACC_PUBLIC | (field.isStatic() ? ACC_STATIC : ACC_FINAL);
     Code code = new Code(owner.name, access, field.accessorName(), descriptor);
-    if (owner.isJdk) {
-      code.forceInline();
-    }
     Label local = new Label();
     // A final reference is cached in the local field once it has been loaded.
     if (field.isFinal() && !isSetter) {
@@ -163,9 +160,6 @@ final class Accessors {
     ClassInfo owner = context.info;
     Code code =
         new Code(owner.name, ACC_PRIVATE | ACC_STATIC, Names.PREFIX + operation, descriptor);
-    if (owner.isJdk) {
-      code.forceInline();
-    }
     Slots slots = new Slots(code, context.hierarchy);
     switch (operation) {
       case "element" -> accessElement(code, slots);

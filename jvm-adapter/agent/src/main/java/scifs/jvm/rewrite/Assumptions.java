@@ -1,13 +1,11 @@
 package scifs.jvm.rewrite;
 
-import org.objectweb.asm.ClassReader;
-
+import java.nio.ByteBuffer;
+import java.nio.charset.StandardCharsets;
 import java.util.Arrays;
 import java.util.HashSet;
-import java.nio.ByteBuffer;
 import java.util.Set;
-
-import java.nio.charset.StandardCharsets;
+import org.objectweb.asm.ClassReader;
 
 /**
  * Records what rewriting one class has learned about others. The result can be used again in any

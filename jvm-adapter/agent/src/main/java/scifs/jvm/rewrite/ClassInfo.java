@@ -1,10 +1,9 @@
 package scifs.jvm.rewrite;
 
-import java.util.Arrays;
-
 import static org.objectweb.asm.Opcodes.*;
 
 import java.util.ArrayList;
+import java.util.Arrays;
 import java.util.HashSet;
 import java.util.List;
 import java.util.Set;

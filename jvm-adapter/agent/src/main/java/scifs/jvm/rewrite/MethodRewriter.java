@@ -1,10 +1,9 @@
 package scifs.jvm.rewrite;
 
-import java.util.Set;
-
 import static org.objectweb.asm.Opcodes.*;
 
 import java.util.BitSet;
+import java.util.Set;
 import org.objectweb.asm.Handle;
 import org.objectweb.asm.Type;
 import org.objectweb.asm.commons.AnalyzerAdapter;

@@ -1,23 +1,22 @@
 package scifs.jvm.rewrite;
 
-import org.objectweb.asm.tree.MethodInsnNode;
-
-import org.objectweb.asm.tree.MethodNode;
-import java.util.BitSet;
-import org.objectweb.asm.tree.AbstractInsnNode;
-import java.util.Set;
-import org.objectweb.asm.commons.AnalyzerAdapter;
-import org.objectweb.asm.tree.FrameNode;
-import java.util.HashSet;
-import org.objectweb.asm.tree.VarInsnNode;
-import static org.objectweb.asm.Opcodes.GETFIELD;
-import static org.objectweb.asm.Opcodes.PUTFIELD;
 import static org.objectweb.asm.Opcodes.ALOAD;
 import static org.objectweb.asm.Opcodes.ASTORE;
-
 import static org.objectweb.asm.Opcodes.DUP;
 import static org.objectweb.asm.Opcodes.DUP2;
+import static org.objectweb.asm.Opcodes.GETFIELD;
 import static org.objectweb.asm.Opcodes.INVOKESPECIAL;
+import static org.objectweb.asm.Opcodes.PUTFIELD;
+
+import java.util.BitSet;
+import java.util.HashSet;
+import java.util.Set;
+import org.objectweb.asm.commons.AnalyzerAdapter;
+import org.objectweb.asm.tree.AbstractInsnNode;
+import org.objectweb.asm.tree.FrameNode;
+import org.objectweb.asm.tree.MethodInsnNode;
+import org.objectweb.asm.tree.MethodNode;
+import org.objectweb.asm.tree.VarInsnNode;
 
 /**
  * Finds the accesses that a constructor makes to its object before any other code can have seen it.
@@ -36,7 +35,8 @@ final class NewObject {
     if (!method.name.equals("<init>")) {
       return accesses;
     }
-    AnalyzerAdapter types = new AnalyzerAdapter(owner, method.access, method.name, method.desc, null);
+    AnalyzerAdapter types =
+        new AnalyzerAdapter(owner, method.access, method.name, method.desc, null);
     // The positions of the object on the operand stack.
     BitSet positions = new BitSet();
     for (AbstractInsnNode instruction : method.instructions) {

@@ -1,16 +1,16 @@
 package scifs.jvm.rewrite;
 
-import org.objectweb.asm.Type;
-import org.objectweb.asm.Label;
-import static org.objectweb.asm.Opcodes.IFNULL;
 import static org.objectweb.asm.Opcodes.ACONST_NULL;
-import static org.objectweb.asm.Opcodes.INVOKEVIRTUAL;
-import static org.objectweb.asm.Opcodes.LCONST_0;
+import static org.objectweb.asm.Opcodes.ALOAD;
 import static org.objectweb.asm.Opcodes.ARRAYLENGTH;
 import static org.objectweb.asm.Opcodes.GETSTATIC;
-
-import static org.objectweb.asm.Opcodes.ALOAD;
+import static org.objectweb.asm.Opcodes.IFNULL;
+import static org.objectweb.asm.Opcodes.INVOKEVIRTUAL;
+import static org.objectweb.asm.Opcodes.LCONST_0;
 import static org.objectweb.asm.Opcodes.POP;
+
+import org.objectweb.asm.Label;
+import org.objectweb.asm.Type;
 
 /**
  * Generates accesses to the fields and elements in the shared heap. An access consists of {@link

@@ -1,7 +1,5 @@
 package scifs.jvm.runtime.barrier;
 
-import scifs.jvm.runtime.heap.Lane;
-
 import static scifs.jvm.runtime.heap.Heap.U;
 
 import java.lang.ref.Reference;
@@ -12,7 +10,7 @@ import scifs.jvm.patch.FilterArgument;
 import scifs.jvm.patch.Intercept;
 import scifs.jvm.patch.Redirect;
 import scifs.jvm.runtime.Native;
-import scifs.jvm.runtime.heap.Heap;
+import scifs.jvm.runtime.heap.Lane;
 import scifs.jvm.runtime.mirror.Roots;
 import scifs.jvm.runtime.object.Jdk;
 import scifs.jvm.runtime.object.Marks;

@@ -1,11 +1,5 @@
 package scifs.jvm.runtime.barrier;
 
-import scifs.jvm.runtime.heap.Heap;
-import scifs.jvm.runtime.heap.Pins;
-
-import scifs.jvm.runtime.object.SharedObject;
-import scifs.jvm.runtime.CalledByC1;
-
 import static scifs.jvm.runtime.heap.Heap.U;
 
 import java.lang.reflect.Array;
@@ -15,9 +9,13 @@ import jdk.internal.util.Preconditions;
 import jdk.internal.vm.annotation.DontInline;
 import jdk.internal.vm.annotation.ForceInline;
 import scifs.jvm.patch.Redirect;
+import scifs.jvm.runtime.CalledByC1;
 import scifs.jvm.runtime.heap.Header;
+import scifs.jvm.runtime.heap.Heap;
+import scifs.jvm.runtime.heap.Pins;
 import scifs.jvm.runtime.object.Identities;
 import scifs.jvm.runtime.object.Marks;
+import scifs.jvm.runtime.object.SharedObject;
 import scifs.jvm.runtime.type.Shape;
 
 /** Accesses the elements and the length of shared arrays. */

@@ -1,15 +1,12 @@
 package scifs.jvm.runtime.barrier;
 
-import scifs.jvm.runtime.CalledByC1;
-
 import static scifs.jvm.runtime.heap.Heap.U;
 
 import java.lang.ref.Reference;
 import java.util.function.LongConsumer;
 import jdk.internal.vm.annotation.DontInline;
-import jdk.internal.vm.annotation.ForceInline;
+import scifs.jvm.runtime.CalledByC1;
 import scifs.jvm.runtime.object.Addresses;
-import scifs.jvm.runtime.type.Shape;
 
 /**
  * Caches final fields in mirrors, where reading them costs what it does in plain Java. A mirror

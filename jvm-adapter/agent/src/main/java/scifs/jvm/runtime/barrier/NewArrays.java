@@ -1,9 +1,8 @@
 package scifs.jvm.runtime.barrier;
 
-import scifs.jvm.runtime.heap.Lane;
-
 import java.lang.reflect.Array;
 import scifs.jvm.runtime.heap.Heap;
+import scifs.jvm.runtime.heap.Lane;
 import scifs.jvm.runtime.mirror.Mirrors;
 import scifs.jvm.runtime.object.Addresses;
 import scifs.jvm.runtime.object.Marks;

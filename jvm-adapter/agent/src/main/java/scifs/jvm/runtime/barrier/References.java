@@ -1,14 +1,11 @@
 package scifs.jvm.runtime.barrier;
 
-import scifs.jvm.runtime.CalledByC1;
-import scifs.jvm.runtime.type.Shape;
-
 import static scifs.jvm.runtime.heap.Heap.U;
 
 import java.lang.ref.Reference;
 import jdk.internal.vm.annotation.DontInline;
 import jdk.internal.vm.annotation.ForceInline;
-import scifs.jvm.runtime.heap.Header;
+import scifs.jvm.runtime.CalledByC1;
 import scifs.jvm.runtime.mirror.Exports;
 import scifs.jvm.runtime.mirror.Materializer;
 import scifs.jvm.runtime.mirror.Mirrors;
@@ -16,6 +13,7 @@ import scifs.jvm.runtime.mirror.Promotion;
 import scifs.jvm.runtime.object.Addresses;
 import scifs.jvm.runtime.object.Marks;
 import scifs.jvm.runtime.object.SharedObject;
+import scifs.jvm.runtime.type.Shape;
 
 /**
  * Accesses a reference in the shared heap. The <em>holder</em> is the mirror that contains the

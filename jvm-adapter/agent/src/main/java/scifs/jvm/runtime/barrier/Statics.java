@@ -1,9 +1,8 @@
 package scifs.jvm.runtime.barrier;
 
-import scifs.jvm.runtime.heap.Lane;
-
 import jdk.internal.vm.annotation.ForceInline;
 import scifs.jvm.runtime.heap.Heap;
+import scifs.jvm.runtime.heap.Lane;
 import scifs.jvm.runtime.mirror.Mirrors;
 import scifs.jvm.runtime.object.SharedObject;
 import scifs.jvm.runtime.type.Allocator;

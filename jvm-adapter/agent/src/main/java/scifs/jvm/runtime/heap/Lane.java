@@ -1,9 +1,7 @@
 package scifs.jvm.runtime.heap;
 
-import jdk.internal.misc.Unsafe;
-
-
 import java.util.function.LongSupplier;
+import jdk.internal.misc.Unsafe;
 
 /**
  * The lock that a thread holds while it allocates shared objects or creates mirrors. Threads are

@@ -1,8 +1,7 @@
 package scifs.jvm.runtime.heap;
 
-import jdk.internal.vm.annotation.DontInline;
-
 import java.util.Arrays;
+import jdk.internal.vm.annotation.DontInline;
 
 /** A short-lived list of addresses. */
 public final class Longs {

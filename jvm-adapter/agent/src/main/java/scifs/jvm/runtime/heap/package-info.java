@@ -1,5 +1,5 @@
 /**
- * The shared heap as memory: its mapping, its lock, the header of an object and the coherence of
+ * The shared heap as memory: its mapping, its lanes, the header of an object and the coherence of
  * pages.
  *
  * <p>It knows nothing about Java objects, and uses only {@code Native}.

@@ -1,10 +1,10 @@
 package scifs.jvm.runtime.jdk;
 
-import scifs.jvm.rewrite.Hierarchy;
 import scifs.jvm.rewrite.Assumptions;
+import scifs.jvm.rewrite.ClassRewriter;
+import scifs.jvm.rewrite.Hierarchy;
 import scifs.jvm.rewrite.Patches;
 import scifs.jvm.runtime.Native;
-import scifs.jvm.rewrite.ClassRewriter;
 
 /**
  * Keeps rewritten classes for later runs, and for the other JVMs on this machine. The cache is in

@@ -1,12 +1,11 @@
 package scifs.jvm.runtime.jdk;
 
-import scifs.jvm.runtime.Native;
-import scifs.jvm.patch.OnEntry;
-import scifs.jvm.runtime.object.Marks;
-import scifs.jvm.patch.Redirect;
-
 import java.lang.invoke.VarHandle;
 import java.util.concurrent.locks.LockSupport;
+import scifs.jvm.patch.OnEntry;
+import scifs.jvm.patch.Redirect;
+import scifs.jvm.runtime.Native;
+import scifs.jvm.runtime.object.Marks;
 
 /**
  * Publishes this node's stores to lazy arrays where a program waits for another thread to see them.

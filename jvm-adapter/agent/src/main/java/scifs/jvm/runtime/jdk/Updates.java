@@ -1,7 +1,5 @@
 package scifs.jvm.runtime.jdk;
 
-import scifs.jvm.runtime.heap.Lane;
-
 import static scifs.jvm.runtime.heap.Heap.U;
 
 import java.lang.ref.Reference;
@@ -10,7 +8,7 @@ import scifs.jvm.patch.OnEntry;
 import scifs.jvm.patch.OnReturn;
 import scifs.jvm.runtime.barrier.FinalFields;
 import scifs.jvm.runtime.heap.Header;
-import scifs.jvm.runtime.heap.Heap;
+import scifs.jvm.runtime.heap.Lane;
 import scifs.jvm.runtime.mirror.Caches;
 import scifs.jvm.runtime.mirror.Mirrors;
 import scifs.jvm.runtime.object.Addresses;
@@ -57,16 +55,16 @@ public final class Updates {
   }
 
   private static void reload(long address) {
-      Object found = Mirrors.find(Lane.current(), address);
-      if (found instanceof AccessibleObject member) {
-        Members.loadAccessibility(member, address);
-      } else if (found instanceof Reference && U.getLong(referentSlot(found)) == 0) {
-        Jdk.set(found, Reference.class, "referent", null);
-      }
-      if (found instanceof SharedObject mirror && mirror.$scifs$address > 0) {
-        Caches.loadFinalPrimitives(mirror, Shape.of(mirror.getClass()), address);
-        Caches.clearReferences(mirror);
-      }
+    Object found = Mirrors.find(Lane.current(), address);
+    if (found instanceof AccessibleObject member) {
+      Members.loadAccessibility(member, address);
+    } else if (found instanceof Reference && U.getLong(referentSlot(found)) == 0) {
+      Jdk.set(found, Reference.class, "referent", null);
+    }
+    if (found instanceof SharedObject mirror && mirror.$scifs$address > 0) {
+      Caches.loadFinalPrimitives(mirror, Shape.of(mirror.getClass()), address);
+      Caches.clearReferences(mirror);
+    }
   }
 
   /** The referent is the first shared field. */

@@ -2,7 +2,6 @@ package scifs.jvm.runtime.mirror;
 
 import static scifs.jvm.runtime.heap.Heap.U;
 
-import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.object.Addresses;
 import scifs.jvm.runtime.object.SharedObject;
 import scifs.jvm.runtime.type.Field;
@@ -13,8 +12,8 @@ public final class Caches {
   private Caches() {}
 
   /**
-   * Loads the primitive final fields, which are read without a barrier. Requires a {@link Lane},
-   * so that an update of the fields cannot miss a mirror that is being created.
+   * Loads the primitive final fields, which are read without a barrier. Requires a {@link Lane}, so
+   * that an update of the fields cannot miss a mirror that is being created.
    */
   public static void loadFinalPrimitives(SharedObject mirror, Shape shape, long address) {
     for (Field field : shape.layout().fields) {

@@ -1,9 +1,7 @@
 package scifs.jvm.runtime.mirror;
 
-import scifs.jvm.runtime.heap.Lane;
-
 import scifs.jvm.runtime.Native;
-import scifs.jvm.runtime.heap.Heap;
+import scifs.jvm.runtime.heap.Lane;
 import scifs.jvm.runtime.heap.Longs;
 import scifs.jvm.runtime.heap.ServiceThread;
 
@@ -46,21 +44,21 @@ public final class Collector implements Runnable {
   }
 
   private static void enter(int phase) {
-      boolean isMarking = phase >= ARM && phase <= MARK || phase == REVIVE;
-      Longs roots = Roots.takeLog(isMarking);
-      if (phase == ARM) {
-        Exports.startCycle(roots);
-        Longs mirrors = new Longs();
-        Mirrors.addRoots(mirrors);
-        for (long address : mirrors.toArray()) {
-          if (!Exports.contains(address)) {
-            roots.add(address);
-          }
+    boolean isMarking = phase >= ARM && phase <= MARK || phase == REVIVE;
+    Longs roots = Roots.takeLog(isMarking);
+    if (phase == ARM) {
+      Exports.startCycle(roots);
+      Longs mirrors = new Longs();
+      Mirrors.addRoots(mirrors);
+      for (long address : mirrors.toArray()) {
+        if (!Exports.contains(address)) {
+          roots.add(address);
         }
-        Roots.addPinned(roots);
-      } else if (phase == REVIVE) {
-        Exports.releaseUnmarked(roots);
       }
-      Native.enterPhase(phase, roots.toArray());
+      Roots.addPinned(roots);
+    } else if (phase == REVIVE) {
+      Exports.releaseUnmarked(roots);
+    }
+    Native.enterPhase(phase, roots.toArray());
   }
 }

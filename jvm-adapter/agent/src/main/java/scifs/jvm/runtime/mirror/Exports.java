@@ -1,17 +1,14 @@
 package scifs.jvm.runtime.mirror;
 
-import scifs.jvm.runtime.heap.Lane;
-import java.util.concurrent.ConcurrentHashMap;
-
 import static scifs.jvm.runtime.heap.Heap.U;
 
-import java.util.HashMap;
 import java.util.Iterator;
 import java.util.Map;
+import java.util.concurrent.ConcurrentHashMap;
 import jdk.internal.vm.annotation.DontInline;
 import jdk.internal.vm.annotation.ForceInline;
 import scifs.jvm.runtime.Native;
-import scifs.jvm.runtime.heap.Heap;
+import scifs.jvm.runtime.heap.Lane;
 import scifs.jvm.runtime.heap.Longs;
 import scifs.jvm.runtime.object.SharedObject;
 import scifs.jvm.runtime.object.WeakHandle;

@@ -1,7 +1,5 @@
 package scifs.jvm.runtime.mirror;
 
-import scifs.jvm.runtime.heap.Lane;
-
 import static scifs.jvm.runtime.heap.Heap.U;
 
 import java.lang.reflect.AccessibleObject;
@@ -10,7 +8,7 @@ import java.nio.charset.StandardCharsets;
 import jdk.internal.vm.annotation.DontInline;
 import jdk.internal.vm.annotation.ForceInline;
 import scifs.jvm.runtime.heap.Header;
-import scifs.jvm.runtime.heap.Heap;
+import scifs.jvm.runtime.heap.Lane;
 import scifs.jvm.runtime.object.Addresses;
 import scifs.jvm.runtime.object.Identities;
 import scifs.jvm.runtime.object.Jdk;

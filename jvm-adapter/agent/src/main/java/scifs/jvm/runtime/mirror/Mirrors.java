@@ -1,17 +1,16 @@
 package scifs.jvm.runtime.mirror;
 
-import scifs.jvm.runtime.heap.Lane;
-import java.util.concurrent.atomic.AtomicLong;
-import jdk.internal.vm.annotation.DontInline;
-
 import static scifs.jvm.runtime.heap.Heap.U;
 
 import java.lang.reflect.Array;
 import java.util.Arrays;
+import java.util.concurrent.atomic.AtomicLong;
 import jdk.internal.misc.Unsafe;
+import jdk.internal.vm.annotation.DontInline;
 import jdk.internal.vm.annotation.ForceInline;
 import scifs.jvm.runtime.heap.Header;
 import scifs.jvm.runtime.heap.Heap;
+import scifs.jvm.runtime.heap.Lane;
 import scifs.jvm.runtime.heap.Longs;
 import scifs.jvm.runtime.object.Jdk;
 import scifs.jvm.runtime.object.Strings;

@@ -1,10 +1,9 @@
 package scifs.jvm.runtime.mirror;
 
-import scifs.jvm.runtime.heap.Lane;
-
 import java.lang.ref.Reference;
 import scifs.jvm.runtime.Native;
 import scifs.jvm.runtime.heap.Heap;
+import scifs.jvm.runtime.heap.Lane;
 
 /** The heap's table of names, through which JVMs find their first shared objects. */
 public final class NamedObjects {

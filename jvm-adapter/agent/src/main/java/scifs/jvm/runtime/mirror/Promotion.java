@@ -1,8 +1,5 @@
 package scifs.jvm.runtime.mirror;
 
-import scifs.jvm.runtime.heap.Lane;
-import jdk.internal.vm.annotation.DontInline;
-
 import static scifs.jvm.runtime.heap.Heap.U;
 
 import java.lang.reflect.AccessibleObject;
@@ -11,9 +8,11 @@ import java.nio.charset.StandardCharsets;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.function.LongSupplier;
+import jdk.internal.vm.annotation.DontInline;
 import jdk.internal.vm.annotation.ForceInline;
 import scifs.jvm.runtime.heap.Header;
 import scifs.jvm.runtime.heap.Heap;
+import scifs.jvm.runtime.heap.Lane;
 import scifs.jvm.runtime.monitor.SharedMonitors;
 import scifs.jvm.runtime.object.Addresses;
 import scifs.jvm.runtime.object.Identities;

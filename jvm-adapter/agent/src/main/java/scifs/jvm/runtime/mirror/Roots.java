@@ -1,8 +1,6 @@
 package scifs.jvm.runtime.mirror;
 
 import scifs.jvm.runtime.heap.Lane;
-
-import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.heap.Longs;
 
 /**

@@ -1,12 +1,10 @@
 package scifs.jvm.runtime.monitor;
 
-import scifs.jvm.runtime.heap.Lane;
-
 import static scifs.jvm.runtime.heap.Heap.U;
 
 import java.util.concurrent.TimeUnit;
 import jdk.internal.vm.annotation.ForceInline;
-import scifs.jvm.runtime.heap.Heap;
+import scifs.jvm.runtime.heap.Lane;
 
 /** The state that this JVM keeps for a thread that runs in it. */
 public final class ThreadContext {

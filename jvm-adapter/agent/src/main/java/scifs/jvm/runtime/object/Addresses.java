@@ -1,10 +1,9 @@
 package scifs.jvm.runtime.object;
 
-import scifs.jvm.runtime.heap.Heap;
-import scifs.jvm.rewrite.Names;
-
 import jdk.internal.vm.annotation.ForceInline;
+import scifs.jvm.rewrite.Names;
 import scifs.jvm.runtime.heap.Header;
+import scifs.jvm.runtime.heap.Heap;
 
 /** Maps Java objects to their addresses in the shared heap. */
 public final class Addresses {

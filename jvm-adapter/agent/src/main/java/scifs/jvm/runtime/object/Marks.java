@@ -1,10 +1,9 @@
 package scifs.jvm.runtime.object;
 
-import scifs.jvm.runtime.heap.Header;
-
 import jdk.internal.misc.Unsafe;
 import jdk.internal.vm.annotation.ForceInline;
 import jdk.internal.vm.annotation.Stable;
+import scifs.jvm.runtime.heap.Header;
 import scifs.jvm.runtime.heap.Heap;
 
 /**

@@ -1,10 +1,9 @@
 package scifs.jvm.runtime.object;
 
-import scifs.jvm.rewrite.Names;
-
 import static scifs.jvm.runtime.heap.Heap.U;
 
 import scifs.jvm.patch.Bridge;
+import scifs.jvm.rewrite.Names;
 
 /** Converts between strings and their bytes. Strings are immutable, so each JVM has a copy. */
 public final class Strings {

@@ -1,13 +1,12 @@
 package scifs.jvm.runtime.type;
 
+import static scifs.jvm.runtime.heap.Heap.U;
+
+import scifs.jvm.runtime.Native;
 import scifs.jvm.runtime.heap.Header;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.heap.Lane;
 import scifs.jvm.runtime.object.Jdk;
-import scifs.jvm.runtime.Native;
-
-import static scifs.jvm.runtime.heap.Heap.U;
-
 import scifs.jvm.runtime.type.HeapType.Kind;
 
 /**

@@ -2,7 +2,6 @@ package scifs.jvm.runtime.type;
 
 import java.util.List;
 import java.util.concurrent.CopyOnWriteArrayList;
-import scifs.jvm.runtime.heap.Heap;
 
 /** Extra steps for a class of which the JVM keeps some state, such as threads and exceptions. */
 public abstract class Customization {

@@ -1,10 +1,9 @@
 package scifs.jvm.runtime.type;
 
-import jdk.internal.vm.annotation.DontInline;
-
 import static scifs.jvm.runtime.heap.Heap.U;
 
 import java.util.Arrays;
+import jdk.internal.vm.annotation.DontInline;
 import scifs.jvm.runtime.Native;
 import scifs.jvm.runtime.heap.Header;
 import scifs.jvm.runtime.heap.Heap;
@@ -90,8 +89,7 @@ public final class HeapType {
 
   static int ofInstance(Shape shape) {
     if (shape.typeId == 0) {
-      shape.typeId =
-defineInstance(shape);
+      shape.typeId = defineInstance(shape);
     }
     return shape.typeId;
   }
@@ -156,14 +154,23 @@ defineInstance(shape);
     Arrays.sort(references, 0, count);
     references = Arrays.copyOf(references, count);
     boolean isImmutable = Usage.of(layout.fields) == Usage.CONSTANT;
-    return define(kind, layout.fingerprint, key, description.toString(), layout.bytes, references, 0, isImmutable);
+    return define(
+        kind,
+        layout.fingerprint,
+        key,
+        description.toString(),
+        layout.bytes,
+        references,
+        0,
+        isImmutable);
   }
 
   @DontInline
   private static int defineArray(Kind kind, Shape shape, int dataOffset) {
     int elementBytes = shape.hasReferenceElements ? REFERENCE_ELEMENTS : 1 << shape.elementShift;
     String key = ClassKeys.of(shape.type);
-    return define(kind, 0, key, shape.type.getTypeName(), dataOffset, new int[0], elementBytes, false);
+    return define(
+        kind, 0, key, shape.type.getTypeName(), dataOffset, new int[0], elementBytes, false);
   }
 
   @DontInline
@@ -174,7 +181,8 @@ defineInstance(shape);
       String description,
       int bytes,
       int[] references,
-      int elementBytes, boolean isImmutable) {
+      int elementBytes,
+      boolean isImmutable) {
     String name = "java " + kind + " " + Integer.toHexString(fingerprint) + " " + key;
     int size = bytes - HEAP_HEADER_BYTES;
     int id = Native.defineType(name, description, size, references, elementBytes, isImmutable);

@@ -1,12 +1,11 @@
 package scifs.jvm.runtime.type;
 
-import jdk.internal.vm.annotation.DontInline;
-import java.util.concurrent.Callable;
-
 import static scifs.jvm.runtime.heap.Heap.U;
 
 import java.util.ArrayList;
 import java.util.List;
+import java.util.concurrent.Callable;
+import jdk.internal.vm.annotation.DontInline;
 import scifs.jvm.rewrite.Names;
 import scifs.jvm.runtime.heap.Header;
 import scifs.jvm.runtime.heap.ServiceThread;
