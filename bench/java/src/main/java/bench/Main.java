@@ -87,7 +87,9 @@ public final class Main {
 
   private ProgramRows program(String name, String argument, Path directory) throws Exception {
     System.err.println("  " + name);
-    String[] args = {name, "" + ROUNDS, argument};
+    // Two JVMs on two cores need over half a minute to compile Lucene.
+    int rounds = name.equals("lucene") ? 4 * ROUNDS : ROUNDS;
+    String[] args = {name, "" + rounds, argument};
     Path profile = directory.resolve("profile.json");
     List<String> options = List.of("--cache", "" + directory, "--profile-json", "" + profile);
     Map<String, Result> plain = plain(Rounds.class, args);

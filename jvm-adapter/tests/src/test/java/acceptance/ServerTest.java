@@ -16,6 +16,7 @@ import org.junit.jupiter.api.Test;
 @Tag("slow")
 class ServerTest {
   private static final int CONNECTIONS = 100_000;
+  private static final int CONNECTIONS_WHEN_SPREAD = 2_000;
   private static final int CONCURRENCY = 16;
 
   /** Prints the process that has answered, and then the answer. */
@@ -61,22 +62,35 @@ class ServerTest {
     }
   }
 
+  /** Jetty's own locks and queues then move for every request, which limits the count. */
+  @Test
+  void jettyServesWithItsWholePoolSpread() throws Exception {
+    serve(List.of(), CONNECTIONS_WHEN_SPREAD);
+  }
+
+  /** The one remote thread is among those that the load starts, so it is an ordinary worker. */
+  @Test
+  void jettyServesManyConnectionsWithoutErrorsOrGrowth() throws Exception {
+    Job.Result result =
+        serve(List.of("--place", "jetty-10=1", "--place", "jetty-*=0"), CONNECTIONS);
+    assertTrue(result.err().contains("rank 1 has forwarded 10000 calls"), result::toString);
+  }
+
   /**
    * A leak in the shared heap exhausts it. A JVM also keeps garbage until that heap is collected,
    * so the test compares the least usage in the first third of the run with that in the last.
    */
-  @Test
-  void jettyServesManyConnectionsWithoutErrorsOrGrowth() throws Exception {
+  private static Job.Result serve(List<String> placement, int connections) throws Exception {
     assumeTrue(Job.FULL, "this takes minutes");
     Jdk jdk = Jdk.oldest();
     List<?> program = List.of("-cp", Machines.LIBRARIES, "applications.JettySessions", 8080);
-    try (Machines.Ranks job = Machines.get().launch(jdk, 2, "--heap", "64M", program)) {
+    try (Machines.Ranks job = Machines.get().launch(jdk, 2, "--heap", "64M", placement, program)) {
       job.first().awaitOutput("listening");
       // The first request loads many classes, which can take longer than a round of the load.
       String visit = "import urllib.request as http; http.urlopen('http://127.0.0.1:8080/visits')";
       Machines.get().run(0, jdk, "python3", "-c", visit).assertExit(0);
       List<List<Usage>> usages = List.of(new ArrayList<>(), new ArrayList<>());
-      for (int served = 0; served < CONNECTIONS || usages.get(0).size() < 9; ) {
+      for (int served = 0; served < connections || usages.get(0).size() < 9; ) {
         served += load(job);
         for (int rank = 0; rank < 2; rank++) {
           usages.get(rank).add(Usage.of(jdk, rank, job.launchers().get(rank)));
@@ -96,6 +110,7 @@ class ServerTest {
         assertTrue(late.liveBytes() < early.liveBytes() + 64L * CONNECTIONS, samples::toString);
         assertTrue(late.descriptors() <= early.descriptors() + CONCURRENCY, samples::toString);
       }
+      return result;
     }
   }
 

@@ -10,6 +10,7 @@ import java.util.concurrent.atomic.AtomicInteger;
 import org.eclipse.jetty.ee10.servlet.ServletContextHandler;
 import org.eclipse.jetty.server.Server;
 import org.eclipse.jetty.server.ServerConnector;
+import org.eclipse.jetty.util.thread.QueuedThreadPool;
 
 /** Jetty counts visits in sessions. Given a port, it serves other processes until it is ended. */
 public final class JettySessions {
@@ -39,6 +40,18 @@ public final class JettySessions {
     }
   }
 
+  /** Gives the threads predictable names, for {@code --place}. */
+  private static final class NumberedPool extends QueuedThreadPool {
+    private final AtomicInteger threads = new AtomicInteger();
+
+    @Override
+    public Thread newThread(Runnable task) {
+      Thread thread = super.newThread(task);
+      thread.setName("jetty-" + threads.incrementAndGet());
+      return thread;
+    }
+  }
+
   public static void main(String[] args) throws Exception {
     if (args.length > 0) {
       start(Integer.parseInt(args[0]), new Visits(1));
@@ -60,7 +73,10 @@ public final class JettySessions {
   private static Server start(int port, Visits visits) throws Exception {
     ServletContextHandler context = new ServletContextHandler(ServletContextHandler.SESSIONS);
     context.addServlet(visits, "/visits");
-    Server server = new Server(port);
+    Server server = new Server(new NumberedPool());
+    ServerConnector connector = new ServerConnector(server);
+    connector.setPort(port);
+    server.addConnector(connector);
     server.setHandler(context);
     server.start();
     return server;
