@@ -37,7 +37,7 @@ public final class Names {
 
   // The classes of the runtime that generated code calls.
   public static final String ADDRESSES = RUNTIME + "object/Addresses";
-  public static final String MARKS = RUNTIME + "object/Marks";
+  static final String MARKS = RUNTIME + "object/Marks";
   public static final String SHARED_OBJECT = RUNTIME + "object/SharedObject";
   public static final String CONSTANTS = RUNTIME + "symbol/Constants";
   public static final String HASHES = RUNTIME + "symbol/Hashes";
