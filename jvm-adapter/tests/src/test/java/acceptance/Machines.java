@@ -48,7 +48,7 @@ final class Machines {
   static final int USER = 65534;
 
   /** The class path of the programs in this module. */
-  static final String TEST_CLASSES = "/mnt/tests";
+  static final String TEST_CLASSES = "/mnt/tests:/mnt/api";
 
   static final String LIBRARIES = "/mnt/libraries/*";
 
@@ -128,6 +128,7 @@ final class Machines {
   private static Map<String, Path> applications() {
     return Map.of(
         "tests", ADAPTER.resolve("tests/target/classes"),
+        "api", ADAPTER.resolve("api/target/classes"),
         "libraries", ADAPTER.resolve("applications/libraries/target/lib"),
         "scripts", ADAPTER.resolve("applications/libraries/src/main/scripts"),
         "shop.jar", ADAPTER.resolve("applications/spring-boot/target/shop.jar"),
