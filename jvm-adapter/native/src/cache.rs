@@ -39,7 +39,8 @@ impl Entry {
     /// Writers that race leave either one's file, or one whose checksum is wrong.
     pub(crate) fn save(&self, output: &[u8]) -> io::Result<()> {
         if let Some(directory) = self.path.parent() {
-            fs::create_dir_all(directory)?;
+            // Creating the parent would make a deleted image look present. The write reports any error.
+            let _ = fs::create_dir(directory);
         }
         fs::write(&self.path, [&self.checksum(output), output].concat())
     }

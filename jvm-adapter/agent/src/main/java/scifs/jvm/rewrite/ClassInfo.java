@@ -22,6 +22,10 @@ public final class ClassInfo {
 
   private static final long FNV_PRIME = 0x100000001b3L;
 
+  /** The static methods of {@code Thread} that have a redirection. */
+  private static final Set<String> STATICS_OF_THREAD =
+      Set.of("holdsLock", "onSpinWait", "sleep", "yield");
+
   final boolean isJdk;
 
   /** The JDK has generated this hidden class, for example for a lambda or a method handle. */
@@ -31,6 +35,9 @@ public final class ClassInfo {
 
   /** The names and descriptors of the methods that bypass the barriers; see {@link Guards}. */
   final Set<String> guarded = new HashSet<>();
+
+  /** The names and descriptors of the static methods that may hide one of {@code Thread}. */
+  private final List<String> hidingMethods = new ArrayList<>();
 
   final String name;
   final String[] interfaces;
@@ -140,6 +147,11 @@ public final class ClassInfo {
             && (superclass == null || superclass.isInitializedSilently());
   }
 
+  /** Returns whether the class has or inherits its own version of a method of {@code Thread}. */
+  boolean hides(String method) {
+    return hidingMethods.contains(method) || superclass != null && superclass.hides(method);
+  }
+
   boolean hasStaticFields() {
     return staticBytes > Names.HEADER_BYTES;
   }
@@ -168,6 +180,7 @@ public final class ClassInfo {
     if (fingerprint == 0) {
       StringBuilder text = new StringBuilder(name).append(Arrays.toString(interfaces));
       text.append(isInterface).append(hasInitializer).append(hasLink).append(hasSharedStatics);
+      text.append(hidingMethods);
       for (FieldInfo field : fields) {
         text.append(';').append(field.name).append(field.type.getDescriptor());
         text.append(field.access).append(field.modeLetter()).append(field.mode.ordinal());
@@ -211,6 +224,9 @@ public final class ClassInfo {
       boolean isStatic = (access & ACC_STATIC) != 0;
       hasInitializer |= method.equals("<clinit>");
       hasNativeMethods |= isNative;
+      if (isStatic && !isJdk && STATICS_OF_THREAD.contains(method)) {
+        hidingMethods.add(method + descriptor);
+      }
       hasNativeInstanceMethods |= isNative && !isStatic;
       if (method.startsWith(Names.PREFIX) || !Guards.mayGuard(name, method)) {
         return null;

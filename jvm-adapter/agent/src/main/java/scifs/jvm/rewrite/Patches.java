@@ -47,7 +47,8 @@ public final class Patches {
       if (patch.hookDescriptor.equals(isStatic ? desc : Code.withReceiver(patch.owner, desc))
           && !(caller.isJdk && patch.option.equals("true"))
           && !caller.name.equals(patch.hookOwner)
-          && (owner.equals(patch.owner) || isInherited(hierarchy, owner, patch.owner))) {
+          && (owner.equals(patch.owner)
+              || isInherited(hierarchy, owner, patch.owner, name + desc))) {
         patch.isApplied = true;
         return patch;
       }
@@ -55,9 +56,12 @@ public final class Patches {
     return null;
   }
 
-  private static boolean isInherited(Hierarchy hierarchy, String owner, String declaring) {
-    return (declaring.equals(Names.OBJECT) || declaring.equals("java/lang/Thread"))
-        && hierarchy.isSubclass(owner, declaring);
+  private static boolean isInherited(
+      Hierarchy hierarchy, String owner, String declaring, String method) {
+    if (!declaring.equals("java/lang/Thread")) {
+      return declaring.equals(Names.OBJECT);
+    }
+    return hierarchy.isSubclass(owner, declaring) && !hierarchy.find(owner).hides(method);
   }
 
   /** Returns the filter of a static field, or null. */

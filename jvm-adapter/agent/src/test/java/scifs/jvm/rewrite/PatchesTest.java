@@ -1,6 +1,7 @@
 package scifs.jvm.rewrite;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertThrows;
 
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
@@ -126,5 +127,18 @@ class PatchesTest {
     // As in the image builder, a bridge gets its body only after its target has been found.
     program.rewrite("Target");
     assertEquals(21, new Sandbox(program).call("both"));
+  }
+
+  @Test
+  void aMethodThatHidesOneOfThreadIsNotRedirected() throws Throwable {
+    Sandbox sandbox =
+        Sandbox.compile(
+            """
+            class Quiet extends Thread {
+              public static void sleep(long millis) { throw new IllegalStateException(); }
+            }
+            class Main extends Quiet { static void pause() { sleep(1); } }
+            """);
+    assertThrows(IllegalStateException.class, () -> sandbox.call("pause"));
   }
 }
