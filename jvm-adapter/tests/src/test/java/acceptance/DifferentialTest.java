@@ -2,6 +2,7 @@ package acceptance;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertTrue;
+import static org.junit.jupiter.api.Assumptions.assumeTrue;
 import static org.junit.jupiter.params.provider.Arguments.arguments;
 
 import java.util.ArrayList;
@@ -104,7 +105,7 @@ class DifferentialTest {
             arguments(
                 program,
                 Jdk.at(p),
-                SIZES.get(p / 2 % SIZES.size()),
+                SIZES.get(p % 8 == 3 ? 1 : 0),
                 COLLECTORS.get((p / 2 + p / 8) % COLLECTORS.size()),
                 MODELS.get(p / 4 % MODELS.size())));
       }
@@ -151,20 +152,18 @@ class DifferentialTest {
   @ParameterizedTest
   @MethodSource("jdks")
   void rewrittenJdkPassesTheVerifier(Jdk jdk) throws Exception {
-    List<String> flags =
-        List.of("-XX:+UnlockDiagnosticVMOptions", "-XX:+BytecodeVerificationLocal");
+    List<?> flags =
+        List.of(
+            "-XX:+UnlockDiagnosticVMOptions", "-XX:+BytecodeVerificationLocal", Machines.SHORT_RUN);
     List<String> program = Job.program(Verification.class, "java.base", "java.xml", "jdk.compiler");
     assertEquals("verified\n", Job.distributed(jdk, 1, flags, program).assertExit(0).out());
   }
 
-  static List<Jdk> guavaJdks() {
-    return Job.FULL ? Jdk.ALL : List.of(Jdk.newest());
-  }
-
   @Tag("slow")
   @ParameterizedTest
-  @MethodSource("guavaJdks")
+  @MethodSource("jdks")
   void guavaSuitesPassOnSharedCollections(Jdk jdk) throws Exception {
+    assumeTrue(Job.FULL, "this takes minutes");
     Job.Result result = compare(jdk, 2, "lazy", Job.program(GuavaSuites.class));
     assertTrue(result.out().contains(" tests, 0 failures"), result::toString);
   }

@@ -73,7 +73,13 @@ class ForwardingTest {
   @Test
   void losingTheLastLineOfTheStandardOutputFailsTheJob() throws Exception {
     List<?> job =
-        List.of(Job.scifs(), "java", "--nodes", 2, Job.program(Forwarding.class, "lastLine"));
+        List.of(
+            Job.scifs(),
+            "java",
+            "--nodes",
+            2,
+            "-Ddirectory=" + directory,
+            Job.program(Forwarding.class, "lastLine"));
     List<String> toFullDisk = List.of("sh", "-c", "exec \"$@\" >/dev/full", "sh");
     Job.Result result = Job.run(Jdk.oldest(), toFullDisk, job).assertExit(32);
     assertTrue(result.err().contains("output to /dev/stdout was lost"), result::toString);

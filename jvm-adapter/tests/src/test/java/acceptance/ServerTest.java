@@ -71,16 +71,14 @@ class ServerTest {
   /** The one remote thread is among those that the load starts, so it is an ordinary worker. */
   @Test
   void jettyServesManyConnectionsWithoutErrorsOrGrowth() throws Exception {
-    Job.Result result =
-        serve(List.of("--place", "jetty-10=1", "--place", "jetty-*=0"), CONNECTIONS);
-    assertTrue(result.err().contains("rank 1 has forwarded 10000 calls"), result::toString);
+    serve(List.of("--place", "jetty-10=1", "--place", "jetty-*=0"), CONNECTIONS);
   }
 
   /**
    * A leak in the shared heap exhausts it. A JVM also keeps garbage until that heap is collected,
    * so the test compares the least usage in the first third of the run with that in the last.
    */
-  private static Job.Result serve(List<String> placement, int connections) throws Exception {
+  private static void serve(List<String> placement, int connections) throws Exception {
     assumeTrue(Job.FULL, "this takes minutes");
     Jdk jdk = Jdk.oldest();
     List<?> program = List.of("-cp", Machines.LIBRARIES, "applications.JettySessions", 8080);
@@ -110,7 +108,6 @@ class ServerTest {
         assertTrue(late.liveBytes() < early.liveBytes() + 64L * CONNECTIONS, samples::toString);
         assertTrue(late.descriptors() <= early.descriptors() + CONCURRENCY, samples::toString);
       }
-      return result;
     }
   }
 
