@@ -229,7 +229,8 @@ fn sigquit_prints_the_threads_of_every_jvm_of_a_temporary_cluster() {
     let fixture = Fixture::new("java-quit");
     let mut launcher = fixture.waiting_nodes();
     signal(launcher.pid(), Signal::QUIT);
-    let mut missing = vec!["Job.readLine(", "Threads of rank 1 (pid "];
+    // On a busy machine, the thread may not have got further than printing that it is ready.
+    let mut missing = vec!["Job.main(", "Threads of rank 1 (pid "];
     let mut line = String::new();
     while !missing.is_empty() {
         line.clear();
