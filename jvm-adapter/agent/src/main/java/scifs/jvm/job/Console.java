@@ -29,7 +29,9 @@ final class Console {
   private String outputFailure;
   private String errorFailure;
 
-  private boolean hasReportedFailure;
+  // The program has been told that the stream is broken, so further losses are no news.
+  private boolean hasReportedOutput;
+  private boolean hasReportedError;
 
   /** Throws if an earlier write to the stream has failed. This one is still attempted. */
   synchronized void append(boolean toError, byte[] bytes, int offset, int length)
@@ -51,7 +53,8 @@ final class Console {
     }
     Job.restoreInterrupt(isInterrupted);
     if (failure != null) {
-      hasReportedFailure = true;
+      hasReportedOutput |= !toError;
+      hasReportedError |= toError;
       throw new IOException(failure);
     }
   }
@@ -93,8 +96,10 @@ final class Console {
   /** Writes the rest, and fails the job if it has lost output without anyone being told. */
   synchronized void finish() {
     drain();
-    if (!hasReportedFailure) {
+    if (!hasReportedOutput) {
       failIfLost(outputFailure, "/dev/stdout");
+    }
+    if (!hasReportedError) {
       failIfLost(errorFailure, "/dev/stderr");
     }
   }
