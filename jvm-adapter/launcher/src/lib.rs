@@ -221,7 +221,7 @@ pub fn run(args: &Args, clusters: &'static dyn TemporaryClusters) -> Result<(), 
         cluster,
     };
     // A wrong path must not waste a long run.
-    let json_path = args.profile_json.as_ref().filter(|_| job.first_rank() == 0);
+    let json_path = if job.first_rank() == 0 { args.profile_json.as_ref() } else { None };
     let json_file = json_path.map(|path| File::create(path).context("create", path)).transpose()?;
     let launcher::Ending { code, profile } = launcher::run(&job, &template, clusters)?;
     if let Some(profile) = profile {

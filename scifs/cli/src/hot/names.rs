@@ -49,7 +49,10 @@ impl RowNames {
 
     /// Returns advice in the terms of Java, for the most specific thing that is known about the row.
     fn java_advice(&self, row: &HotRow) -> Option<&'static str> {
-        let part = self.suspects.parts.first().or(self.contents.first()).filter(|_| self.is_java)?;
+        if !self.is_java {
+            return None;
+        }
+        let part = self.suspects.parts.first().or(self.contents.first())?;
         Some(scifs_launcher::advice(part, self.suspects.sharing, row.diffs > 0))
     }
 }

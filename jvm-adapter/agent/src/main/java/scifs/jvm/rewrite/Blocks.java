@@ -3,13 +3,9 @@ package scifs.jvm.rewrite;
 import static org.objectweb.asm.Opcodes.ATHROW;
 import static org.objectweb.asm.Opcodes.DOUBLE;
 import static org.objectweb.asm.Opcodes.F_NEW;
-import static org.objectweb.asm.Opcodes.IFEQ;
-import static org.objectweb.asm.Opcodes.IFNONNULL;
-import static org.objectweb.asm.Opcodes.IFNULL;
 import static org.objectweb.asm.Opcodes.LONG;
 import static org.objectweb.asm.Opcodes.NEW;
 import static org.objectweb.asm.Opcodes.NOP;
-import static org.objectweb.asm.Opcodes.RETURN;
 
 import java.util.ArrayList;
 import java.util.List;
@@ -65,9 +61,7 @@ final class Blocks {
     int opcode = instruction.getOpcode();
     // A frame would have to name the instruction that has created an uninitialized object.
     return instruction instanceof FrameNode
-        || (opcode >= IFEQ && opcode <= RETURN)
-        || opcode == IFNULL
-        || opcode == IFNONNULL
+        || Operands.isBranch(opcode)
         || opcode == ATHROW
         || opcode == NEW;
   }

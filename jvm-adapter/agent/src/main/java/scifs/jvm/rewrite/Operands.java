@@ -61,6 +61,11 @@ final class Operands {
         opcode == DUP || opcode == DUP2 ? first : result(instruction, type, second, first));
   }
 
+  /** Returns whether an instruction is a jump, a switch or a return. */
+  static boolean isBranch(int opcode) {
+    return opcode >= IFEQ && opcode <= RETURN || opcode == IFNULL || opcode == IFNONNULL;
+  }
+
   /** Returns the number of slots on top of the stack that an instruction has written. */
   static int resultSlots(AbstractInsnNode instruction, AnalyzerAdapter types) {
     int opcode = instruction.getOpcode();
@@ -69,9 +74,7 @@ final class Operands {
             ? call.desc
             : instruction instanceof InvokeDynamicInsnNode dynamic ? dynamic.desc : "";
     boolean isStore = opcode >= ISTORE && opcode <= SASTORE;
-    boolean isBranch =
-        opcode >= IFEQ && opcode <= RETURN || opcode == IFNULL || opcode == IFNONNULL;
-    if (isStore || isBranch || descriptor.endsWith(")V")) {
+    if (isStore || isBranch(opcode) || descriptor.endsWith(")V")) {
       return 0;
     }
     return switch (opcode) {
