@@ -47,7 +47,9 @@ fn survivor_of_two_keeps_its_open_files_and_fences_the_founder() {
     signal(founder, Signal::CONT);
     let recovered = sandbox.status(survivor)["cluster"].clone();
     wait_for("the founder to rejoin", || (sandbox.status("n0")["cluster"] == recovered).then_some(()));
-    assert_eq!(fs::read(format!("{}/file", mounts[0])).unwrap(), b"new");
+    // The node reports its new cluster before it has returned its pages. Until then, its mount gives EIO.
+    let read = wait_for("the founder's mount", || fs::read(format!("{}/file", mounts[0])).ok());
+    assert_eq!(read, b"new");
 }
 
 #[test]
