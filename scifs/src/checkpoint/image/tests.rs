@@ -343,6 +343,22 @@ fn a_writer_excludes_other_users_of_the_image_and_makes_it_private() {
 }
 
 #[test]
+fn a_new_image_is_never_seen_without_its_header() {
+    for _ in 0..200 {
+        let (_dir, path) = temp_image();
+        std::thread::scope(|scope| {
+            scope.spawn(|| Model::new(PAGE, 1).write(&path));
+            let length = loop {
+                if let Ok(metadata) = path.metadata() {
+                    break metadata.len();
+                }
+            };
+            assert!(length > PAGE);
+        });
+    }
+}
+
+#[test]
 fn the_format_is_stable() {
     use crate::namespace::{Attr, ExportedBody, ExportedInode, Kind, Layout};
     let header =

@@ -10,6 +10,7 @@ use rustc_hash::FxHashMap;
 use rustix::fs::{Advice, FlockOperation, OFlags};
 use scios::limits::PAGE_BYTES;
 use serde::{Deserialize, Serialize};
+use tempfile::NamedTempFile;
 
 use super::format::{BLOCK_BYTES, Catalog, HEADER_COPIES, Header, Page, checksum};
 use super::reader::LockedFile;
@@ -89,23 +90,30 @@ struct Base {
 
 impl Base {
     fn open(path: &Path) -> Result<Self, ImageError> {
-        let create = OFlags::RDWR | OFlags::CREATE | OFlags::EXCL;
-        match LockedFile::open(path, create, FlockOperation::LockExclusive) {
-            Ok(image) => Self::initialize(image).inspect_err(|_| drop(std::fs::remove_file(path))),
-            Err(ImageError::Io { source, .. }) if source.kind() == ErrorKind::AlreadyExists => {
-                Self::load(LockedFile::open(path, OFlags::RDWR, FlockOperation::NonBlockingLockExclusive)?)
-            }
-            Err(error) => Err(error),
+        if path.symlink_metadata().is_err() {
+            Self::create(path)?;
         }
+        Self::load(LockedFile::open(path, OFlags::RDWR, FlockOperation::NonBlockingLockExclusive)?)
     }
 
-    fn initialize(image: LockedFile) -> Result<Self, ImageError> {
-        let base = Self { image, header: Header::default(), catalog: Catalog::default() };
-        (0..HEADER_COPIES).try_for_each(|block| base.write_header(block, &base.header))?;
-        let parent = base.image.path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    /// Creates an image without a checkpoint, unless another writer does so first. The file gets its name only
+    /// when it has its headers, because readers and writers would otherwise refuse it as a foreign file.
+    fn create(path: &Path) -> Result<(), ImageError> {
+        let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
         let parent = parent.unwrap_or(Path::new("."));
-        File::open(parent).and_then(|parent| parent.sync_all()).map_err(ImageError::io("sync", parent))?;
-        Ok(base)
+        let draft = NamedTempFile::new_in(parent).map_err(ImageError::io("create", path))?;
+        let file = draft.as_file();
+        for block in 0..HEADER_COPIES {
+            file.write_all_at(&Header::default().encode(), block * BLOCK_BYTES)
+                .map_err(ImageError::io("write", path))?;
+        }
+        file.sync_all().map_err(ImageError::io("write", path))?;
+        if let Err(failure) = draft.persist_noclobber(path)
+            && failure.error.kind() != ErrorKind::AlreadyExists
+        {
+            return Err(ImageError::io("create", path)(failure.error));
+        }
+        File::open(parent).and_then(|parent| parent.sync_all()).map_err(ImageError::io("sync", parent))
     }
 
     fn load(image: LockedFile) -> Result<Self, ImageError> {
