@@ -41,6 +41,8 @@ pub enum Input {
     Message { from: MemberNo, message: Message },
     /// A timer set by `SetTimer` has expired.
     Timer { page: PageId },
+    /// Extends the hold time of a page that this node owns.
+    Hold { page: PageId, until: Nanos },
     /// The membership changed.
     View(View),
     /// Starts a graceful leave (see `leave.rs`). No `Fault` may follow.

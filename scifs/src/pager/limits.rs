@@ -10,6 +10,19 @@ pub(super) const SHARDS: usize = 32;
 /// store, but short compared to a page migration.
 pub(super) const HOLD_MIN: Duration = Duration::from_micros(40);
 
+/// A contended page is kept for another step of this length while its processes have changed it in the last
+/// one. It covers their faults on a few other pages.
+pub(super) const TURN_STEP: Duration = Duration::from_millis(1);
+
+/// The longest time for which it is kept.
+pub(super) const TURN_MAX: Duration = Duration::from_millis(15);
+
+/// The transfers from which a page gets turns.
+pub(super) const TURN_EVENTS_MIN: u32 = 64;
+
+/// The pages per shard whose turns are remembered.
+pub(super) const TURN_PAGES_MAX: usize = 256;
+
 /// Timers due within this time are awaited by spinning, which is faster than waking the timer thread.
 pub(super) const SPIN_MAX: Duration = Duration::from_micros(15);
 
@@ -235,6 +248,10 @@ pub(super) const TWIN_MEMORY_DIVISOR: u64 = 8;
 /// A twinned page is write-protected after this many flushes without a change. A flush compares it in a
 /// small fraction of the time of a write fault.
 pub(super) const TWIN_IDLE_FLUSHES: u8 = 16;
+
+/// With many twins, fewer flushes are needed, so that all idle twins together cost at most this many
+/// comparisons. Such pages are written in runs, which share one fault.
+pub(super) const TWIN_IDLE_COMPARISONS_MAX: usize = 4096;
 
 /// Twins compared per acquisition of a shard lock.
 pub(super) const FLUSH_BATCH_PAGES: usize = 64;

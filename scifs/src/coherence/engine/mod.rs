@@ -115,6 +115,7 @@ impl Engine {
                 }
             }
             Input::Timer { page } => roles.holder_handler().timer_expired(cx, page),
+            Input::Hold { page, until } => roles.holder_handler().hold(page, until),
             Input::Message { from, message } => {
                 if message.epoch <= self.env.epoch() {
                     roles.receive(cx, from, message);

@@ -13,7 +13,7 @@ use crate::coherence::ids::{ExtentId, MapperId, Mode, PageId, Token};
 use crate::coherence::input::{Effect, Fault, PageError};
 use crate::coherence::limits::WAITERS_MAX;
 use crate::coherence::message::{Body, Confirm, Data, ForwardKind, ForwardedRequest, Grant};
-use crate::coherence::page_state::PageEvent;
+use crate::coherence::page_state::{PageEvent, PageState};
 use crate::coherence::protocol::Revocation;
 use crate::coherence::version::with_diffs;
 use crate::peers::MemberNo;
@@ -120,6 +120,14 @@ impl HolderHandler<'_> {
             busy.has_timer = false;
         }
         self.advance(cx, page);
+    }
+
+    pub(crate) fn hold(&mut self, page: PageId, until: Nanos) {
+        if let Some(held) = self.holder.pages.get_mut(&page)
+            && held.state == PageState::Exclusive
+        {
+            held.hold_until = held.hold_until.max(until);
+        }
     }
 
     /// Sends the requests that an epoch change has aborted.

@@ -66,7 +66,7 @@ impl Dispatcher {
             let this = Weak::clone(this);
             let on_expiry = move |(index, page)| {
                 if let Some(this) = this.upgrade() {
-                    this.with_shard(index, |shard| shard.input(Input::Timer { page }));
+                    this.with_shard(index, |shard| shard.on_timer(page));
                 }
             };
             Self {
@@ -222,7 +222,7 @@ impl Dispatcher {
             while self.peers.now() < deadline {
                 std::hint::spin_loop();
             }
-            self.shards.with_run(Run::single(page), deferred, |shard| shard.input(Input::Timer { page }));
+            self.shards.with_run(Run::single(page), deferred, |shard| shard.on_timer(page));
         }
     }
 

@@ -20,7 +20,7 @@ use crate::coherence::{Body, Data, Diff, Grant, LINE_BYTES, Message, Mode, PageI
 use crate::pager::file::Run;
 use crate::pager::limits::{
     HOT_EVENTS_MIN, HOT_IDLE_TIMEOUT, HOT_RETENTION, HOT_SAMPLE_BURST, HOT_SAMPLE_PERIOD, HOT_SCORE_MAX,
-    HOT_SCORE_STEP, HOT_SETS, HOT_WAYS,
+    HOT_SCORE_STEP, HOT_SETS, HOT_WAYS, TURN_EVENTS_MIN,
 };
 use crate::pager::metrics::Metrics;
 
@@ -276,6 +276,11 @@ impl ContentionTracker {
     /// Drops the baseline of a page that another node's diff has changed.
     pub(super) fn record_patch(&self, page: PageId) {
         self.set(page).lock().take_baseline(page);
+    }
+
+    pub(super) fn is_hot(&self, page: PageId) -> bool {
+        let set = self.set(page).lock();
+        set.entries.iter().any(|entry| entry.page == page && entry.activity.events() >= TURN_EVENTS_MIN)
     }
 
     pub(super) fn hot_pages(&self, now: Nanos) -> Vec<(PageId, PageActivity)> {

@@ -112,6 +112,7 @@ impl ShardContext<'_> {
                 self.shard.spare.push(page);
             }
             Effect::SetTimer { page, at } => {
+                self.watch_turn(page);
                 self.deferred.timers.push(PageTimer { at, shard: self.index, page });
             }
             Effect::ProtocolViolation { peer, page, why } => {
@@ -147,7 +148,12 @@ impl ShardContext<'_> {
                 self.page_cache().retry_granted(page, fault);
             }
             PageRequest::Cache(fault) => self.page_cache().complete_fault(page, fault),
-            PageRequest::Process(fault) => self.processes().complete_fault(page, fault),
+            PageRequest::Process(fault) => {
+                if mode == Mode::Write && !fault.local {
+                    self.begin_turn(page);
+                }
+                self.processes().complete_fault(page, fault);
+            }
             PageRequest::Access(access, _) => self.copy_page(page, &access),
         }
     }

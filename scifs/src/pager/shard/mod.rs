@@ -33,6 +33,7 @@ mod spare_frames;
 mod spill;
 mod staging;
 mod tokens;
+mod turns;
 mod twins;
 mod writeback;
 mod writes;
@@ -63,6 +64,7 @@ pub use self::snapshot::SnapshotId;
 use self::snapshot::{ShardSnapshot, SnapshotFlags};
 use self::spare_frames::SpareFrames;
 use self::staging::StagingBuffer;
+use self::turns::Turns;
 use self::twins::Twins;
 use self::writeback::{Writeback, WritebackQueue};
 use crate::coherence::{Engine, MemberNo, Message, PageId};
@@ -86,6 +88,7 @@ struct Shard {
     spare: SpareFrames,
     staging: StagingBuffer,
     twins: Twins,
+    turns: Turns,
     snapshot: ShardSnapshot,
 }
 

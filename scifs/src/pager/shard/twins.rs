@@ -15,7 +15,9 @@ use super::section::{Clock, FileCache};
 use super::{ShardContext, ShardEnv};
 use crate::coherence::{Consistency, Diff, Input, MapperId, Mode, PageId, PageState, Protection};
 use crate::pager::file::{File, Run, inode_of, pages_of, segments};
-use crate::pager::limits::{FLUSH_BATCH_PAGES, TWIN_IDLE_FLUSHES, TWIN_MEMORY_DIVISOR};
+use crate::pager::limits::{
+    FLUSH_BATCH_PAGES, TWIN_IDLE_COMPARISONS_MAX, TWIN_IDLE_FLUSHES, TWIN_MEMORY_DIVISOR,
+};
 use crate::pager::memory::watermarks;
 
 #[derive(Default)]
@@ -235,7 +237,10 @@ impl TwinHandler<'_, '_> {
             }
             Some(None) => {
                 twin.idle_flushes = twin.idle_flushes.saturating_add(1);
-                Comparison::Unchanged { is_idle: twin.idle_flushes >= TWIN_IDLE_FLUSHES }
+                let comparisons = usize::from(twin.idle_flushes) * self.env.releases.count();
+                let is_idle =
+                    twin.idle_flushes >= TWIN_IDLE_FLUSHES || comparisons > TWIN_IDLE_COMPARISONS_MAX;
+                Comparison::Unchanged { is_idle }
             }
             None => Comparison::Obsolete,
         }
