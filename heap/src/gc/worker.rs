@@ -7,7 +7,7 @@ use super::control::{Control, Cycle, Phase, shade};
 use crate::classes::GRANULE_BYTES;
 use crate::memory::ones;
 use crate::region::{Chunk, Entry, Region, Space, Stripe};
-use crate::types::HEADER_BYTES;
+use crate::types::{HEADER_BYTES, referent};
 use crate::{Error, Heap, chunks};
 
 /// References to other nodes' objects are handed over in batches of this size.
@@ -198,7 +198,8 @@ impl Marker<'_> {
         while let Some(object) = self.stack.pop() {
             let (of, length) = heap.0.types.of(heap.region(), object)?;
             for offset in of.layout.reference_offsets(length) {
-                self.visit(heap.region().memory.word(object + HEADER_BYTES + offset).get() as usize, false);
+                let reference = heap.region().memory.word(object + HEADER_BYTES + offset).get();
+                self.visit(referent(reference), false);
             }
         }
         Ok(())
