@@ -18,7 +18,7 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, Sender};
 use jni::objects::{JByteArray, JClass, JIntArray, JLongArray, JString};
 use jni::sys::{jboolean, jint, jlong};
-use jni::{Env, NativeMethod, native_method};
+use jni::{Env, EnvUnowned, NativeMethod, native_method};
 use parking_lot::{Mutex, MutexGuard};
 use scifs_client::Mode;
 use scifs_client::primitives::{self, Acquired, Host as _, Limit, Robustness, ThreadId};
@@ -38,7 +38,9 @@ struct Attachment {
     heap: &'static Heap,
     context: Context,
     collector: Collector,
-    phases: Receiver<Phase>,
+    /// `None` ends the Java thread that receives the phases.
+    phases: Receiver<Option<Phase>>,
+    phase_sender: Sender<Option<Phase>>,
     roots: Sender<Vec<usize>>,
     /// The Java side chooses an allocator for each object. No call overlaps a change of the phase.
     locals: Vec<Mutex<Local>>,
@@ -53,13 +55,13 @@ impl Attachment {
 
 /// Passes each handshake to a Java thread.
 struct Handshakes {
-    phases: Sender<Phase>,
+    phases: Sender<Option<Phase>>,
     roots: Receiver<Vec<usize>>,
 }
 
 impl Host for Handshakes {
     fn handshake(&self, phase: Phase, found: &mut Vec<usize>) {
-        or_fail(self.phases.send(phase));
+        or_fail(self.phases.send(Some(phase)));
         found.extend(or_fail(self.roots.recv()));
     }
 }
@@ -92,6 +94,12 @@ fn mutex_at(address: jlong) -> &'static primitives::Mutex {
 }
 
 macro_rules! export {
+    ($(raw fn $name:ident($($parameters:tt)*) -> $result:tt;)*) => {
+        $(const _: NativeMethod = native_method! {
+            java_type = "scifs.jvm.runtime.Native",
+            static raw extern fn $name($($parameters)*) -> $result,
+        };)*
+    };
     ($(fn $name:ident($($parameters:tt)*) $(-> $result:tt)?;)*) => {
         $(const _: NativeMethod = native_method! {
             java_type = "scifs.jvm.runtime.Native",
@@ -114,20 +122,26 @@ export! {
     fn abort(reason: JString);
     fn define_type(name: JString, description: JString, size: jint, references: jint[], element_bytes: jint, is_immutable: jboolean) -> jint;
     fn type_name(address: jlong) -> JString;
-    fn allocate(allocator: jint, id: jint, length: jint) -> jlong;
     fn intern(id: jint, bytes: jbyte[]) -> jlong;
     fn allocate_page() -> jlong;
     fn bind(name: JString, address: jlong, may_replace: jboolean) -> jboolean;
     fn lookup(name: JString) -> jlong;
     fn collect() -> jlong;
     fn await_phase() -> jint;
+    fn stop_awaiting_phases();
     fn enter_phase(phase: jint, roots: jlong[]);
     fn thread_id() -> jlong;
     fn lock(mutex: jlong, thread: jlong) -> jboolean;
     fn unlock(mutex: jlong);
     fn futex_wait(word: jlong, expected: jint, nanos: jlong) -> jboolean;
     fn futex_wake(word: jlong) -> jboolean;
-    fn has_bad_address() -> jboolean;
+}
+
+// These are called for every object or native call. They use no JNI function, and setting up an `Env` would
+// take longer than they do.
+export! {
+    raw fn allocate(allocator: jint, id: jint, length: jint) -> jlong;
+    raw fn has_bad_address() -> jboolean;
 }
 
 fn open(
@@ -155,11 +169,11 @@ fn open(
     failure::guard(heap.address()..objects.end);
     let (phase_sender, phases) = crossbeam_channel::unbounded();
     let (roots, root_receiver) = crossbeam_channel::unbounded();
-    let host = Arc::new(Handshakes { phases: phase_sender, roots: root_receiver });
+    let host = Arc::new(Handshakes { phases: phase_sender.clone(), roots: root_receiver });
     let collector = or_fail(Collector::attach(heap, host));
     let locals = (0..ALLOCATORS).map(|_| Mutex::new(or_fail(collector.local(Phase::Idle)))).collect();
     let context = or_fail(Context::of(objects.start as *const u8));
-    ATTACHMENT.get_or_init(|| Attachment { heap, context, collector, phases, roots, locals });
+    ATTACHMENT.get_or_init(|| Attachment { heap, context, collector, phases, phase_sender, roots, locals });
     Ok(objects.start as jlong)
 }
 
@@ -273,9 +287,9 @@ fn type_name<'l>(env: &mut Env<'l>, _: JClass<'l>, address: jlong) -> Outcome<JS
     JString::from_str(env, &or_fail(attachment().heap.type_of(address as usize)).0.name)
 }
 
-fn allocate(_: &mut Env<'_>, _: JClass<'_>, allocator: jint, id: jint, length: jint) -> Outcome<jlong> {
+fn allocate(_: EnvUnowned<'_>, _: JClass<'_>, allocator: jint, id: jint, length: jint) -> jlong {
     let address = attachment().locals[allocator as usize].lock().allocate(type_by_id(id), length as u32);
-    Ok(unless_full(address).unwrap_or(0) as jlong)
+    unless_full(address).unwrap_or(0) as jlong
 }
 
 fn intern(env: &mut Env<'_>, _: JClass<'_>, id: jint, bytes: JByteArray<'_>) -> Outcome<jlong> {
@@ -310,7 +324,12 @@ fn collect(_: &mut Env<'_>, _: JClass<'_>) -> Outcome<jlong> {
 }
 
 fn await_phase(_: &mut Env<'_>, _: JClass<'_>) -> Outcome<jint> {
-    Ok(or_fail(attachment().phases.recv()) as jint)
+    Ok(or_fail(attachment().phases.recv()).map_or(-1, |phase| phase as jint))
+}
+
+fn stop_awaiting_phases(_: &mut Env<'_>, _: JClass<'_>) -> Outcome<()> {
+    or_fail(attachment().phase_sender.send(None));
+    Ok(())
 }
 
 fn enter_phase(env: &mut Env<'_>, _: JClass<'_>, phase: jint, roots: JLongArray<'_>) -> Outcome<()> {
@@ -355,6 +374,6 @@ fn futex_wake(_: &mut Env<'_>, _: JClass<'_>, word: jlong) -> Outcome<jboolean> 
     Ok(or_fail(attachment().context.wake(word as usize, 1)) > 0)
 }
 
-fn has_bad_address(_: &mut Env<'_>, _: JClass<'_>) -> Outcome<jboolean> {
-    Ok(std::io::Error::last_os_error().raw_os_error() == Some(libc::EFAULT))
+fn has_bad_address(_: EnvUnowned<'_>, _: JClass<'_>) -> jboolean {
+    std::io::Error::last_os_error().raw_os_error() == Some(libc::EFAULT)
 }

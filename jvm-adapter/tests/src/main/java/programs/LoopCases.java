@@ -216,6 +216,28 @@ public final class LoopCases {
     }
   }
 
+  /** Has so many accesses that the adapter splits it. */
+  private static void formulas(int[] a, int[] b, int last) {
+    b[0] = a[0] * a[1] + a[2] * a[3] - a[4] * a[5] + a[6] * a[7] - a[1] * a[2] + a[3] * b[0];
+    b[1] = a[0] * a[1] + a[2] * a[3] - a[4] * a[5] + a[6] * a[7] - a[1] * a[2] + a[3] * b[0];
+    b[2] = a[0] * a[1] + a[2] * a[3] - a[4] * a[5] + a[6] * a[7] - a[1] * a[2] + a[3] * b[0];
+    b[3] = a[0] * a[1] + a[2] * a[3] - a[4] * a[5] + a[6] * a[7] - a[1] * a[2] + a[3] * b[0];
+    b[0] = a[0] * a[1] + a[2] * a[3] - a[4] * a[5] + a[6] * a[7] - a[1] * a[2] + a[3] * b[0];
+    b[1] = a[0] * a[1] + a[2] * a[3] - a[4] * a[5] + a[6] * a[7] - a[1] * a[2] + a[3] * b[0];
+    b[2] = a[0] * a[1] + a[2] * a[3] - a[4] * a[5] + a[6] * a[7] - a[1] * a[2] + a[last] * b[0];
+    b[3] = a[0] * a[1] + a[2] * a[3] - a[4] * a[5] + a[6] * a[7] - a[1] * a[2] + a[3] * b[0];
+    b[0] = a[0] * a[1] + a[2] * a[3] - a[4] * a[5] + a[6] * a[7] - a[1] * a[2] + a[3] * b[0];
+  }
+
+  public static void longFormulasKeepTheirResultsAndLines() {
+    int[] factors = compute(() -> new int[] {1, 2, 3, 4, 5, 6, 7, 8});
+    int[] results = new int[4];
+    formulas(factors, results, 7);
+    print(results);
+    StackTraceElement[] trace = failure(() -> formulas(factors, results, 8)).getStackTrace();
+    print(results, trace[0], trace[1].getLineNumber());
+  }
+
   public static void finalFieldsAreAssignedUnderALock() {
     Guarded guarded = compute(() -> new Guarded(new StringBuilder("lock")));
     print(guarded.number, guarded.text);

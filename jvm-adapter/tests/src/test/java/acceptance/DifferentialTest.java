@@ -29,6 +29,7 @@ import programs.ObjectCases;
 import programs.ReflectionCases;
 import programs.SetupCases;
 import programs.StaticCases;
+import programs.StoreCases;
 import programs.StringCases;
 import programs.ThreadCases;
 import programs.ValueCases;
@@ -63,7 +64,8 @@ class DifferentialTest {
           NetworkCases.class,
           SetupCases.class,
           LoaderCases.class,
-          HandleCases.class);
+          HandleCases.class,
+          StoreCases.class);
   private static final List<Class<?>> QUICK_PROGRAMS =
       List.of(ObjectCases.class, MonitorCases.class, ExecutorCases.class);
 
@@ -77,7 +79,8 @@ class DifferentialTest {
           CollectionCases.class,
           ConcurrentCases.class,
           LoopCases.class,
-          ArraySharingCases.class);
+          ArraySharingCases.class,
+          StoreCases.class);
 
   private static final List<Integer> SIZES = List.of(2, 4);
   private static final List<String> COLLECTORS = List.of("G1", "Parallel", "Serial", "Z");

@@ -123,7 +123,10 @@ public final class ImageBuilder extends Hierarchy {
     Set<String> guarded = new TreeSet<>();
     rewritten.forEach(name -> guarded.addAll(find(name).guardedNames()));
     Map<String, String> constants =
-        Map.of("patchTable", table, "guardedNames", String.join(" ", guarded));
+        Map.of(
+            "patchTable", table,
+            "guardedNames", String.join(" ", guarded),
+            "addedPackageSamples", addedPackageSamples());
     for (String name : hooks.keySet()) {
       ClassNode node = parse(image.get(name));
       patches.implementBridges(node);
@@ -140,6 +143,16 @@ public final class ImageBuilder extends Hierarchy {
     image.put(
         Names.SHARED_UNSAFE, serialize(RawMemory.unsafeWrappers(parse(classes.get(Names.UNSAFE)))));
     return image;
+  }
+
+  private String addedPackageSamples() {
+    Map<String, String> samples = new TreeMap<>();
+    for (String name : classes.keySet()) {
+      if (name.startsWith("scifs/")) {
+        samples.put(name.substring(0, name.lastIndexOf('/')), name + ".class");
+      }
+    }
+    return String.join(" ", samples.values());
   }
 
   private static boolean hasHooks(String name) {

@@ -30,8 +30,11 @@ final class Balancer {
     return counts;
   }
 
-  /** Counts a thread on a rank, or on the least loaded one if that is -1. Returns the rank. */
-  synchronized int add(String site, int required) {
+  /**
+   * Counts a thread on the required rank, or on the least loaded one if that is -1. The suggested
+   * rank wins if the site has no fewer threads on any other. Returns the rank.
+   */
+  synchronized int add(String site, int required, int suggested) {
     if (!bySite.containsKey(site)) {
       bySite.put(site, newCounts(total.length));
     }
@@ -39,6 +42,9 @@ final class Balancer {
     int rank = required;
     if (rank < 0) {
       rank = leastLoaded(ofSite);
+      if (suggested >= 0 && ofSite[suggested].threads == ofSite[rank].threads) {
+        rank = suggested;
+      }
       lastRank = rank;
     }
     ofSite[rank].threads++;

@@ -5,7 +5,10 @@ import scifs.jvm.patch.Intercept;
 import scifs.jvm.patch.OnEntry;
 import scifs.jvm.patch.OnReturn;
 import scifs.jvm.patch.Redirect;
+import scifs.jvm.runtime.Native;
 import scifs.jvm.runtime.heap.ServiceThread;
+import scifs.jvm.runtime.monitor.Parker;
+import scifs.jvm.runtime.monitor.Releases;
 
 /** Makes the exit of rank 0 that of the job. */
 public final class Exit {
@@ -72,10 +75,17 @@ public final class Exit {
   @OnEntry("java/lang/Shutdown.halt(")
   @OnReturn("java/lang/Shutdown.shutdown")
   public static void finish() {
-    if (Job.isActive() && Job.rank() == 0) {
+    if (!Job.isActive()) {
+      return;
+    }
+    Releases.prepare();
+    if (Job.rank() == 0) {
       PlacementRule.warnAboutUnused();
       Job.current().console.finish();
       Job.current().unbind();
     }
+    // HotSpot delays its exit by 300 ms if any thread is in native code.
+    Parker.leaveNativeCode();
+    Native.stopAwaitingPhases();
   }
 }

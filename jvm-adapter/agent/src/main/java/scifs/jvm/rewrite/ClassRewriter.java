@@ -34,6 +34,7 @@ public final class ClassRewriter {
   private final Set<String> arrayBarriers = new HashSet<>();
   private final StringBuilder changes = new StringBuilder();
   private final List<MethodNode> generated = new ArrayList<>();
+  private int suffixes;
 
   private ClassRewriter(byte[] bytes, boolean isHidden, Hierarchy hierarchy, Patches patches) {
     this.hierarchy = hierarchy;
@@ -88,6 +89,11 @@ public final class ClassRewriter {
 
   private byte[] write() {
     Outliner outliner = new Outliner(info, node.methods);
+    if (!info.isJdk) {
+      for (MethodNode method : List.copyOf(node.methods)) {
+        outliner.simplify(method);
+      }
+    }
     while (true) {
       ClassWriter writer = new ClassWriter(ClassWriter.COMPUTE_MAXS);
       node.accept(writer);
@@ -167,11 +173,24 @@ public final class ClassRewriter {
 
   /** Returns a call of the array barrier with this descriptor, which is generated on first use. */
   MethodInsnNode arrayBarrier(String operation, String descriptor) {
-    String name = Names.PREFIX + operation;
+    return arrayBarrier(operation, descriptor, "");
+  }
+
+  /** Each suffix gets its own copy of the barrier, and so its own branch profile. */
+  MethodInsnNode arrayBarrier(String operation, String descriptor, String suffix) {
+    String name = Names.PREFIX + operation + suffix;
     if (arrayBarriers.add(name + descriptor)) {
-      generated.add(Accessors.array(this, operation, descriptor));
+      Code barrier = Accessors.array(this, operation, descriptor);
+      barrier.name = name;
+      generated.add(barrier);
     }
     return new MethodInsnNode(INVOKESTATIC, node.name, name, descriptor, info.isInterface);
+  }
+
+  /** Returns a suffix for barriers that no other has used. */
+  String newSuffix() {
+    suffixes++;
+    return "$" + suffixes;
   }
 
   private void addFields() {

@@ -65,6 +65,7 @@ final class LoopRewriter {
   private final MethodNode method;
   private final Map<Loop, Map<String, Hoisted>> hoisted = new HashMap<>();
   private final Map<AbstractInsnNode, Code> replacements = new HashMap<>();
+  private final Map<String, String> suffixes = new HashMap<>();
 
   /** The first variable is {@code this} throughout the method, and so is never null. */
   private boolean hasReceiver;
@@ -234,9 +235,24 @@ final class LoopRewriter {
     code.visitVarInsn(LLOAD, array.dataSlot());
     String descriptor = "(" + type + (opcode <= SALOAD ? "IIJ)" + element : "I" + element + "IJ)V");
     // In an impure loop, a local array can become shared.
-    code.instructions.add(
-        context.arrayBarrier(loop.isPure ? "hoisted" : "hoistedIfShared", descriptor));
+    String operation = loop.isPure ? "hoisted" : "hoistedIfShared";
+    code.instructions.add(context.arrayBarrier(operation, descriptor, suffixOf(array.operand)));
     return code;
+  }
+
+  /**
+   * Gives each array of a method its own barriers. If a loop uses local and shared arrays, the JIT
+   * would otherwise compile both cases for each access. The JDK's methods get all kinds of arrays.
+   */
+  private String suffixOf(Operand array) {
+    if (context.info.isJdk) {
+      return "";
+    }
+    String expression = array.toString();
+    if (!suffixes.containsKey(expression)) {
+      suffixes.put(expression, context.newSuffix());
+    }
+    return suffixes.get(expression);
   }
 
   private void addPreheader(Loop loop, AbstractInsnNode[] original) {

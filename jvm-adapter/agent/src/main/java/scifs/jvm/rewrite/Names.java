@@ -19,6 +19,9 @@ public final class Names {
    */
   public static final String CHANGES = PREFIX + "changes";
 
+  /** Starts the name of a method that holds some of its caller's instructions. */
+  public static final String PART = PREFIX + "part";
+
   public static final String THREAD_STATE = PREFIX + "state";
   public static final String THREAD_CONTEXT = PREFIX + "context";
   public static final String CALL_SITE_STATE = PREFIX + "site";
@@ -39,6 +42,7 @@ public final class Names {
   public static final String ADDRESSES = RUNTIME + "object/Addresses";
   static final String MARKS = RUNTIME + "object/Marks";
   public static final String SHARED_OBJECT = RUNTIME + "object/SharedObject";
+  public static final String RELEASES = RUNTIME + "monitor/Releases";
   public static final String CONSTANTS = RUNTIME + "symbol/Constants";
   public static final String HASHES = RUNTIME + "symbol/Hashes";
   public static final String RECIPES = RUNTIME + "symbol/Recipes";
@@ -55,6 +59,7 @@ public final class Names {
   public static final String SHARED_UNSAFE = RUNTIME + "barrier/SharedUnsafe";
   public static final String STATICS = RUNTIME + "barrier/Statics";
   public static final String UNSAFE_ACCESS = RUNTIME + "barrier/UnsafeAccess";
+  static final String TEAMS = "scifs/jvm/job/Teams";
 
   /** The package that forwards calls. It is rewritten like the JDK. */
   public static final String GATEWAY = "scifs/jvm/gateway/";

@@ -8,20 +8,30 @@ import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
+import org.objectweb.asm.Label;
 import org.objectweb.asm.Type;
 import org.objectweb.asm.tree.AbstractInsnNode;
 import org.objectweb.asm.tree.IincInsnNode;
+import org.objectweb.asm.tree.InvokeDynamicInsnNode;
+import org.objectweb.asm.tree.LineNumberNode;
+import org.objectweb.asm.tree.MethodInsnNode;
 import org.objectweb.asm.tree.MethodNode;
 import org.objectweb.asm.tree.VarInsnNode;
 
 /**
- * Shrinks a method that the barriers have made larger than the JVM allows. It moves runs of
- * instructions without jumps into static methods. Such a method receives the operands and variables
- * that its run reads. It returns the values that the run leaves on the stack and in variables, in
- * an array if there are several.
+ * Shrinks a method that the barriers have made too large for the JVM or its compilers. It moves
+ * runs of instructions without jumps into static methods. Such a <em>part</em> receives the
+ * operands and variables that its run reads. It returns the values that the run leaves on the stack
+ * and in variables, in an array if there are several.
  */
 final class Outliner {
   private static final int RUN_STEPS_MAX = 600;
+
+  /** The compilers' time grows faster than the number of accesses to arrays in a method. */
+  private static final int METHOD_ACCESSES_MAX = 100;
+
+  /** Fewer accesses do not pay for the call. */
+  private static final int PART_ACCESSES_MIN = 12;
 
   /** A method has at most 255 slots of parameters. */
   private static final int PARAMETERS_MAX = 120;
@@ -32,6 +42,13 @@ final class Outliner {
   private static final int UNPACKING_BYTES = 11;
 
   private static final Type RESULTS = Type.getType(Object[].class);
+
+  private enum Goal {
+    /** Makes the method as small as possible. */
+    SIZE,
+    /** Moves only long formulas, whose parts allocate nothing and call none of the program. */
+    COMPILE_TIME
+  }
 
   /** A sequence of steps, which grows while the outliner looks for its best end. */
   private static final class Run {
@@ -74,6 +91,16 @@ final class Outliner {
         writes.remove(variable + 1);
       }
       writes.put(variable, type);
+    }
+
+    int accesses() {
+      int accesses = 0;
+      for (Step step : steps) {
+        if (isAccess(step.instruction)) {
+          accesses++;
+        }
+      }
+      return accesses;
     }
 
     /** Returns the types of the operands, or null if a descriptor cannot name them. */
@@ -125,23 +152,53 @@ final class Outliner {
   boolean shrink(String name, String descriptor) {
     for (MethodNode method : methods) {
       if (method.name.equals(name) && method.desc.equals(descriptor) && shrunk.add(method)) {
-        shrink(method);
+        shrink(method, Goal.SIZE);
         return true;
       }
     }
     return false;
   }
 
-  private void shrink(MethodNode method) {
+  /** Splits up the formulas of a method if it has too many to be compiled in reasonable time. */
+  void simplify(MethodNode method) {
+    int accesses = 0;
+    for (AbstractInsnNode instruction : method.instructions) {
+      if (isAccess(instruction)) {
+        accesses++;
+      }
+    }
+    if (accesses > METHOD_ACCESSES_MAX && !method.name.startsWith("<")) {
+      shrink(method, Goal.COMPILE_TIME);
+    }
+  }
+
+  private static boolean isAccess(AbstractInsnNode instruction) {
+    return instruction instanceof MethodInsnNode call
+        && (call.name.startsWith(Names.PREFIX + "hoisted")
+            || call.name.startsWith(Names.PREFIX + "element"));
+  }
+
+  private static boolean callsProgram(AbstractInsnNode instruction) {
+    if (instruction instanceof MethodInsnNode call) {
+      return !call.name.startsWith(Names.PREFIX)
+          && !call.owner.startsWith(Names.RUNTIME)
+          && !call.owner.equals(Names.OBJECT)
+          && !call.owner.equals("java/lang/Math");
+    }
+    return instruction instanceof InvokeDynamicInsnNode;
+  }
+
+  private void shrink(MethodNode method, Goal goal) {
     List<Step> steps = Step.analyze(owner, method);
     int start = 0;
     while (start < steps.size()) {
-      int length = bestLength(steps.subList(start, Math.min(steps.size(), start + RUN_STEPS_MAX)));
-      if (length > 0) {
-        Run run = new Run();
-        for (Step step : steps.subList(start, start + length)) {
-          run.add(step);
-        }
+      int end = Math.min(steps.size(), start + RUN_STEPS_MAX);
+      int length = bestLength(steps.subList(start, end), goal);
+      Run run = new Run();
+      for (Step step : steps.subList(start, start + length)) {
+        run.add(step);
+      }
+      if (length > 0 && (goal == Goal.SIZE || run.accesses() >= PART_ACCESSES_MIN)) {
         move(run, method);
       }
       start += Math.max(1, length);
@@ -149,12 +206,15 @@ final class Outliner {
   }
 
   /** Returns the length of the prefix that saves the most, or zero if none saves anything. */
-  private static int bestLength(List<Step> steps) {
+  private static int bestLength(List<Step> steps, Goal goal) {
     Run run = new Run();
     int bestLength = 0;
     int bestSaving = 0;
     for (Step step : steps) {
       if (!run.add(step)) {
+        break;
+      }
+      if (goal == Goal.COMPILE_TIME && (run.writes.size() > 1 || callsProgram(step.instruction))) {
         break;
       }
       int saving = run.savedBytes();
@@ -170,7 +230,7 @@ final class Outliner {
     List<Type> parameters = run.operands();
     parameters.addAll(run.reads.values());
     String descriptor = Type.getMethodDescriptor(run.result(), parameters.toArray(new Type[0]));
-    String name = Names.PREFIX + "part" + methods.size();
+    String name = Names.PART + methods.size();
 
     Code call = new Code();
     for (Map.Entry<Integer, Type> read : run.reads.entrySet()) {
@@ -179,8 +239,14 @@ final class Outliner {
     call.visitMethodInsn(INVOKESTATIC, owner.name, name, descriptor, owner.isInterface);
     storeResults(call, run.writes);
     source.instructions.insertBefore(run.steps.get(0).instruction, call.instructions);
+    LineNumberNode previous = null;
     for (Step step : run.steps) {
       source.instructions.remove(step.instruction);
+      // Of the lines that begin within the run, only the last can have further instructions.
+      if (previous != null && step.line != previous && previous != run.steps.get(0).line) {
+        source.instructions.remove(previous);
+      }
+      previous = step.line;
     }
     methods.add(fill(new Code(owner.name, ACC_PRIVATE | ACC_STATIC, name, descriptor), run));
   }
@@ -197,7 +263,14 @@ final class Outliner {
     for (int i = 0; i < operands; i++) {
       part.loadParameter(i);
     }
+    LineNumberNode line = null;
     for (Step step : run.steps) {
+      if (step.line != line) {
+        line = step.line;
+        Label start = new Label();
+        part.visitLabel(start);
+        part.visitLineNumber(line.line, start);
+      }
       AbstractInsnNode instruction = step.instruction;
       if (instruction instanceof VarInsnNode access) {
         access.var += shift;

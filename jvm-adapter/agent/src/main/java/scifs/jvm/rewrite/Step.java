@@ -14,6 +14,7 @@ import org.objectweb.asm.tree.FieldInsnNode;
 import org.objectweb.asm.tree.FrameNode;
 import org.objectweb.asm.tree.IincInsnNode;
 import org.objectweb.asm.tree.LabelNode;
+import org.objectweb.asm.tree.LineNumberNode;
 import org.objectweb.asm.tree.MethodInsnNode;
 import org.objectweb.asm.tree.MethodNode;
 import org.objectweb.asm.tree.TryCatchBlockNode;
@@ -40,6 +41,9 @@ final class Step {
 
   final AbstractInsnNode instruction;
   int bytes;
+
+  /** The start of the instruction's line in the source, or null. */
+  LineNumberNode line;
 
   /** The instruction would do the same in a static method. */
   boolean isMovable;
@@ -71,14 +75,19 @@ final class Step {
     List<Step> steps = new ArrayList<>();
     int watchingHandlers = 0;
     boolean startsBlock = false;
+    LineNumberNode line = null;
     for (AbstractInsnNode instruction : method.instructions) {
       if (instruction.getOpcode() < 0) {
+        if (instruction instanceof LineNumberNode number) {
+          line = number;
+        }
         startsBlock |= instruction instanceof FrameNode || boundaries.containsKey(instruction);
         watchingHandlers += boundaries.getOrDefault(instruction, 0);
         instruction.accept(types);
         continue;
       }
       Step step = new Step(instruction);
+      step.line = line;
       step.startsBlock = startsBlock;
       startsBlock = false;
       if (types.stack != null && isMovable(owner, instruction)) {

@@ -75,8 +75,10 @@ public final class Native {
   /** Waits for a complete collection, and returns the number of bytes freed. */
   public static native long collect();
 
-  /** Waits until the collector starts a phase. */
+  /** Waits until the collector starts a phase. Returns -1 after {@link #stopAwaitingPhases}. */
   public static native int awaitPhase();
+
+  public static native void stopAwaitingPhases();
 
   /** Completes the handshake of a phase. */
   public static native void enterPhase(int phase, long[] roots);

@@ -11,7 +11,9 @@ import scifs.jvm.patch.Intercept;
 import scifs.jvm.patch.Redirect;
 import scifs.jvm.runtime.Native;
 import scifs.jvm.runtime.heap.Lane;
+import scifs.jvm.runtime.mirror.Flags;
 import scifs.jvm.runtime.mirror.Roots;
+import scifs.jvm.runtime.monitor.Releases;
 import scifs.jvm.runtime.object.Jdk;
 import scifs.jvm.runtime.object.Marks;
 import scifs.jvm.runtime.type.Shape;
@@ -130,6 +132,8 @@ public final class ArrayCopies {
   }
 
   private static void copyAddresses(long source, long target, long bytes) {
+    // Either range may have slots whose values this thread has buffered.
+    Releases.prepare();
     Lane lane = Lane.current();
     synchronized (lane) {
       if (!Roots.isLogging()) {
@@ -140,7 +144,7 @@ public final class ArrayCopies {
       boolean isForward = target <= source;
       for (long done = 0; done < bytes; done += 8) {
         long offset = isForward ? done : bytes - 8 - done;
-        long address = U.getLong(source + offset);
+        long address = Flags.addressOf(U.getLong(source + offset));
         Roots.log(lane, address);
         U.putLong(target + offset, address);
       }

@@ -1,5 +1,6 @@
 package scifs.jvm.runtime.barrier;
 
+import jdk.internal.vm.annotation.DontInline;
 import jdk.internal.vm.annotation.ForceInline;
 import scifs.jvm.runtime.mirror.Promotion;
 import scifs.jvm.runtime.monitor.SharedMonitors;
@@ -50,6 +51,7 @@ public final class Monitors {
     return object instanceof String || object instanceof Number || object instanceof Character;
   }
 
+  @DontInline
   private static Object enterSlowly(Object object, boolean isApplication) {
     // The JVM throws the exception for null.
     if (object == null || !Marks.isActive()) {

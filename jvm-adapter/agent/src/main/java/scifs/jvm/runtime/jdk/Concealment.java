@@ -77,7 +77,30 @@ public final class Concealment {
     "java/lang/StackTraceElement.of([Ljava/lang/StackTraceElement;)"
   })
   public static StackTraceElement[] filterFrames(StackTraceElement[] frames) {
-    return Boolean.getBoolean("scifs.debug") ? frames : filter(frames);
+    if (Boolean.getBoolean("scifs.debug")) {
+      return frames;
+    }
+    for (int i = 0; i + 1 < frames.length; i++) {
+      if (frames[i].getMethodName().startsWith(Names.PART)) {
+        long lineNumber = Jdk.offset(StackTraceElement.class, "lineNumber");
+        U.putInt(frames[i + 1], lineNumber, frames[i].getLineNumber());
+      }
+    }
+    return filter(withoutBoundsCheck(frames));
+  }
+
+  /** Drops the frames of the JDK's method with which a barrier checks an index. */
+  private static StackTraceElement[] withoutBoundsCheck(StackTraceElement[] frames) {
+    int end = 0;
+    for (int i = 0; i < frames.length; i++) {
+      if (frames[i].getClassName().equals("jdk.internal.util.Preconditions")) {
+        end = i + 1;
+      } else if (!isInjected(frames[i])) {
+        break;
+      }
+    }
+    boolean isFromBarrier = end > 0 && end < frames.length && isInjected(frames[end]);
+    return isFromBarrier ? Arrays.copyOfRange(frames, end, frames.length) : frames;
   }
 
   private static <T> T[] filter(T[] items) {

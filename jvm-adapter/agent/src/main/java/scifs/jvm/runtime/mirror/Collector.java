@@ -30,6 +30,9 @@ public final class Collector implements Runnable {
   public void run() {
     while (true) {
       int phase = Native.awaitPhase();
+      if (phase < 0) {
+        return;
+      }
       if (phase == CLEAR) {
         discardUnusedMirrors();
       }

@@ -13,6 +13,7 @@ import jdk.internal.vm.annotation.ForceInline;
 import scifs.jvm.runtime.heap.Header;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.heap.Lane;
+import scifs.jvm.runtime.monitor.Releases;
 import scifs.jvm.runtime.monitor.SharedMonitors;
 import scifs.jvm.runtime.object.Addresses;
 import scifs.jvm.runtime.object.Identities;
@@ -81,8 +82,9 @@ public final class Promotion implements LongSupplier {
     this.slot = slot;
   }
 
-  /** Shares an object and everything that it refers to, and returns its address. */
+  /** Shares an object, so that another thread can be given it, and returns its address. */
   public static long share(Object object) {
+    Releases.prepare();
     return share(object, null, 0);
   }
 

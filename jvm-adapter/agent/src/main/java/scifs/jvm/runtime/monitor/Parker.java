@@ -29,6 +29,10 @@ public final class Parker {
   /** The pages that this JVM has allocated. */
   private static final Set<Long> OWN = ConcurrentHashMap.newKeySet();
 
+  private static final long POLL_NANOS = 50_000_000;
+
+  private static volatile boolean isPolling;
+
   private Parker() {}
 
   static long allocate() {
@@ -63,9 +67,22 @@ public final class Parker {
   /** Sleeps until the word is signalled, the time has passed, or for no reason. */
   static void await(long word, long nanos) {
     if (U.compareAndSetInt(null, word, EMPTY, SLEEPING)) {
-      Native.futexWait(word, SLEEPING, nanos);
+      if (isPolling) {
+        U.park(false, Math.max(1, Math.min(nanos, POLL_NANOS)));
+      } else {
+        Native.futexWait(word, SLEEPING, nanos);
+      }
     }
     U.putIntVolatile(null, word, EMPTY);
+  }
+
+  /** Makes this JVM's threads poll from now on, instead of sleeping in native code. */
+  public static void leaveNativeCode() {
+    isPolling = true;
+    for (long page : OWN) {
+      signal(page, PERMIT);
+      signal(page, NOTIFICATION);
+    }
   }
 
   /** Wakes the thread that sleeps on a word of its page, or keeps it from sleeping next time. */
@@ -86,6 +103,7 @@ public final class Parker {
   }
 
   public static void wake(long page) {
+    Releases.prepare();
     signal(page, NOTIFICATION);
   }
 

@@ -43,6 +43,7 @@ public final class SharedMonitors {
    * Leaves a monitor after the JVM has. The token is a result of {@link #enter}, or an object that
    * was local when the thread locked it.
    */
+  @DontInline
   public static void exit(Object token) {
     ThreadContext context = ThreadContext.find(Thread.currentThread());
     if (token instanceof Hold hold) {
@@ -167,6 +168,7 @@ public final class SharedMonitors {
 
   /** Unlocks the mutex itself, and wakes the threads that have been notified under it. */
   static void unlock(ThreadContext context, Hold hold) {
+    Releases.prepare();
     long mutex = hold.address + Header.MUTEX;
     // The word differs from the ID if other threads wait for the mutex.
     if (!U.compareAndSetLong(null, mutex, context.id, 0)) {
