@@ -203,7 +203,14 @@ mod portable {
             u64::from_le_bytes(changed.map(non_zero_bytes))
         };
         encode(twin, unit, refresh, |mask, line, values| {
-            bits(mask).zip(values).for_each(|(at, value)| *value = line[at])
+            // Numeric programs mostly rewrite whole lines.
+            if mask == u64::MAX {
+                *values = *line;
+                return;
+            }
+            for (at, value) in bits(mask).zip(values) {
+                *value = line[at];
+            }
         })
     }
 
@@ -223,6 +230,13 @@ mod portable {
     /// `page` must be valid for writes to all the lines.
     pub(super) unsafe fn apply<'a>(lines: impl Iterator<Item = Line<'a>>, page: *mut u8) {
         for (index, mut mask, mut values) in lines {
+            if mask == u64::MAX {
+                for (position, word) in values.as_chunks().0.iter().enumerate() {
+                    // SAFETY: guaranteed by the caller.
+                    unsafe { store(page.add(index * LINE_BYTES + 8 * position), u64::from_ne_bytes(*word)) };
+                }
+                continue;
+            }
             while mask != 0 {
                 // A word that changed entirely takes one store, so that a racing load sees all or none of it.
                 let at = mask.trailing_zeros();
