@@ -53,6 +53,8 @@ pub struct PageCounts {
     pub received: u64,
     pub sent: u64,
     pub revoked: u64,
+    /// The diffs of lazy pages that were sent or applied.
+    pub diffs: u64,
 }
 
 impl Metrics {
@@ -69,6 +71,7 @@ impl Metrics {
             received: self.pages_received.get(),
             sent: self.pages_sent.get(),
             revoked: self.pages_revoked.get(),
+            diffs: self.diffs_sent.get() + self.diffs_applied.get(),
         }
     }
 

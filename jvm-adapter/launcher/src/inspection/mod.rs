@@ -23,7 +23,7 @@ use rustix::process::geteuid;
 use serde::{Deserialize, Serialize};
 
 use super::error::JavaError;
-use super::profile::{Profile, Profiler, Usage};
+use super::profile::{Profile, Profiler, Usage, traffic};
 use super::protocol::{self, Instruction, Job, describe_process};
 use super::{jdk, jvm};
 use duplex::Duplex;
@@ -61,6 +61,8 @@ impl Inspector {
         self.routes.lock().insert(rank, Route::Local(jvm));
         if self.job.is_profiled {
             self.profiler.add_local(rank, jvm, heap);
+        } else {
+            traffic::watch(rank, jvm, heap);
         }
     }
 

@@ -8,6 +8,7 @@ mod advice;
 mod contention;
 mod meter;
 mod report;
+pub(crate) mod traffic;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -98,7 +98,7 @@ class ServerTest {
       }
       Job.Result result = job.first().soFar();
       assertEquals(2, result.processes("work"), result::toString);
-      String expected = "pid .*|scifs: rank 1 has forwarded .*";
+      String expected = "pid .*|scifs: rank 1 has forwarded .*|scifs: the job is slowed down .*";
       assertTrue(result.err().lines().allMatch(line -> line.matches(expected)), result::toString);
       for (List<Usage> samples : usages) {
         int third = samples.size() / 3;
