@@ -10,6 +10,7 @@ import java.lang.invoke.MethodHandles;
 import java.lang.invoke.VarHandle;
 import java.nio.ByteBuffer;
 import java.nio.ByteOrder;
+import java.nio.channels.Pipe;
 import java.util.ArrayDeque;
 import java.util.Arrays;
 import java.util.HashMap;
@@ -123,6 +124,46 @@ public final class StoreCases {
             return cell.plainFlag;
           }
         });
+  }
+
+  public static void aPipePublishes() throws Exception {
+    Pipe pipe = Pipe.open();
+    Cell cell = new Cell();
+    Thread reader =
+        spawn(
+            () -> {
+              pipe.source().read(ByteBuffer.allocate(1));
+              print(cell.value);
+              cell.isRead = true;
+            });
+    cell.churn();
+    pipe.sink().write(ByteBuffer.allocate(1));
+    cell.spinUntilRead();
+    reader.join();
+  }
+
+  /** A racing load in the loop drains the reader's own buffer. */
+  public static void aLoopKeepsItsStoresToAnArrayThatWasJustAssigned() {
+    int[][] latest = new int[1][];
+    Cell other = new Cell();
+    Thread writer =
+        spawn(
+            () -> {
+              while (!other.isRead) {
+                other.value = new Value(1);
+              }
+            });
+    for (int i = 0; i < STORES; i++) {
+      latest[0] = new int[8];
+      scratch = new Value(i);
+    }
+    int[] array = latest[0];
+    for (int i = 0; i < array.length; i++) {
+      array[i] = other.value == null ? 1 : other.value.number;
+    }
+    other.isRead = true;
+    Suite.join(writer);
+    print(array);
   }
 
   public static void threadsPublish() {

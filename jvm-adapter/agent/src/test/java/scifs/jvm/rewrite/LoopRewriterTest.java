@@ -89,8 +89,15 @@ class LoopRewriterTest {
   /** Returns the barrier of the last access to an element in a method. */
   private static String barrierIn(String method) {
     Set<String> barriers = Set.of(HOISTED, HOISTED_IF_SHARED, NOT_HOISTED);
-    List<String> calls = LOOPS.calls("Main", method).stream().filter(barriers::contains).toList();
+    List<String> calls = callsIn(method).stream().filter(barriers::contains).toList();
     return calls.get(calls.size() - 1);
+  }
+
+  /** Omits the numbers that tell apart the barriers of different arrays. */
+  private static List<String> callsIn(String method) {
+    return LOOPS.calls("Main", method).stream()
+        .map(name -> name.replaceAll("\\$\\d+$", ""))
+        .toList();
   }
 
   @Test
@@ -155,7 +162,7 @@ class LoopRewriterTest {
 
   @Test
   void aPrimitiveFieldIsReadOnceUnlessTheLoopAssignsIt() throws Throwable {
-    List<String> calls = LOOPS.calls("Main", "scaleAll");
+    List<String> calls = callsIn("scaleAll");
     assertEquals(HOISTED, calls.get(calls.size() - 1));
     assertEquals(6.0, sandbox.call("scale", new double[] {1, 2}));
     assertEquals(110, sandbox.call("widen", new int[] {1, 10, 100}));

@@ -136,10 +136,6 @@ public final class ArrayCopies {
     Releases.prepare();
     Lane lane = Lane.current();
     synchronized (lane) {
-      if (!Roots.isLogging()) {
-        U.copyMemory(source, target, bytes);
-        return;
-      }
       // The ranges may overlap.
       boolean isForward = target <= source;
       for (long done = 0; done < bytes; done += 8) {

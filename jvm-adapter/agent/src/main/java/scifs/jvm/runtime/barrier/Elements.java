@@ -118,12 +118,17 @@ public final class Elements {
   public static Object load(Object[] array, int index, long data) {
     if (index >= 0 && index < array.length) {
       Object cached = array[index];
-      long slot = data + ((long) index << REFERENCE_SHIFT);
-      boolean isCurrent =
-          cached == null || cached instanceof SharedObject
-              ? References.isCurrent(cached, slot)
-              : References.isCurrentArray(cached, slot);
-      if (isCurrent) {
+      long address = U.getLong(data + ((long) index << REFERENCE_SHIFT));
+      // Separate returns keep the JIT from computing a flag and testing it again.
+      if (cached instanceof SharedObject object) {
+        if (object.$scifs$address == address && address != 0) {
+          return cached;
+        }
+      } else if (cached == null) {
+        if (address == 0) {
+          return null;
+        }
+      } else if (Marks.isOfArrayAt(U.getLong(cached, 0L), address)) {
         return cached;
       }
     }

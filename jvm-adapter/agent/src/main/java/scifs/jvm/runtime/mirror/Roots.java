@@ -23,10 +23,6 @@ public final class Roots {
     }
   }
 
-  public static boolean isLogging() {
-    return logged != null;
-  }
-
   /** Returns what has been logged since the previous call, and starts or stops logging. */
   static Longs takeLog(boolean keepsLogging) {
     Longs taken = logged == null ? new Longs() : Longs.concatenate(logged);

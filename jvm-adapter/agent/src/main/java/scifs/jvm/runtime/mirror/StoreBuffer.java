@@ -11,7 +11,7 @@ import scifs.jvm.runtime.heap.Pins;
 import scifs.jvm.runtime.monitor.Releases;
 import scifs.jvm.runtime.monitor.ThreadContext;
 import scifs.jvm.runtime.object.Addresses;
-import scifs.jvm.runtime.object.WeakHandle;
+import scifs.jvm.runtime.object.SharedObject;
 import scifs.jvm.runtime.type.Field;
 import scifs.jvm.runtime.type.Shape;
 
@@ -19,10 +19,10 @@ import scifs.jvm.runtime.type.Shape;
  * Saves a thread the promotion of objects that it soon replaces, such as the temporaries and
  * counters in its own task.
  *
- * <p>While a thread stores new objects at a high rate without synchronizing, it keeps those that
- * overwrite one of its earlier stores here, where they stay local. The slot in the heap gets {@link
- * Flags}. The thread drains the buffer before a release ({@link Releases}), when another thread
- * wants a value, and periodically.
+ * <p>While a thread stores new objects at a high rate without synchronizing, it keeps simple ones
+ * that overwrite one of its earlier stores here, where they stay local. The slot in the heap gets
+ * {@link Flags}. The thread drains the buffer before a release ({@link Releases}), when another
+ * thread wants a value, and periodically.
  */
 public final class StoreBuffer implements Runnable {
   /** The thread decides whether to buffer after each window of this many stores. */
@@ -33,6 +33,7 @@ public final class StoreBuffer implements Runnable {
 
   private static final long DRAIN_INTERVAL_NANOS = TimeUnit.MILLISECONDS.toNanos(50);
   private static final int PATIENCE_MAX = 4096;
+  private static final int VALUE_DEPTH_MAX = 3;
   private static final int CAPACITY_MIN = 64;
   private static final int CAPACITY_MAX = 1 << 17;
 
@@ -59,9 +60,6 @@ public final class StoreBuffer implements Runnable {
   private int storesInWindow;
   private long windowStart;
   private long lastDrain;
-
-  /** The JVM's next collection clears this. Buffered values must not fill its heap. */
-  private WeakHandle canary;
 
   // What has happened since the thread began to buffer.
   private long stores;
@@ -134,6 +132,10 @@ public final class StoreBuffer implements Runnable {
       add(slot);
       return false;
     }
+    if (!isSimple(value, VALUE_DEPTH_MAX)) {
+      forget(slot);
+      return false;
+    }
     long reference = U.getLong(slot);
     boolean isOwn;
     if (entry.value != null) {
@@ -155,6 +157,30 @@ public final class StoreBuffer implements Runnable {
     entry.holder = holder;
     entry.value = value;
     return true;
+  }
+
+  /**
+   * Returns whether an object can never lead to a local array. A drain can happen wherever the JVM
+   * loads a class, but a loop may assume that its local arrays stay local.
+   */
+  private static boolean isSimple(Object value, int depth) {
+    if (value instanceof String) {
+      return true;
+    }
+    if (!(value instanceof SharedObject) || depth == 0) {
+      return false;
+    }
+    Shape shape = Shape.of(value.getClass());
+    for (Field field : shape.layout().fields) {
+      if (field.isReference) {
+        // A final field that is null may not have been assigned yet.
+        Object part = field.isFinal ? U.getReference(value, field.localOffset) : null;
+        if (part == null || !(Addresses.isShared(part) || isSimple(part, depth - 1))) {
+          return false;
+        }
+      }
+    }
+    return !shape.isBound && shape.customization == null;
   }
 
   /** The loads of some fields use the mirror's copy without looking at the slot. */
@@ -198,7 +224,7 @@ public final class StoreBuffer implements Runnable {
       }
     } else if (!isFast) {
       run();
-    } else if (now - lastDrain > DRAIN_INTERVAL_NANOS || canary.refersTo(null)) {
+    } else if (now - lastDrain > DRAIN_INTERVAL_NANOS) {
       drain();
       if (isContended || !hasPaid()) {
         stop();
@@ -214,7 +240,7 @@ public final class StoreBuffer implements Runnable {
     stores = 0;
     saved = 0;
     isContended = false;
-    startInterval();
+    lastDrain = System.nanoTime();
     Releases.countBuffering(1);
   }
 
@@ -252,12 +278,7 @@ public final class StoreBuffer implements Runnable {
     } finally {
       isDraining = false;
     }
-    startInterval();
-  }
-
-  private void startInterval() {
     lastDrain = System.nanoTime();
-    canary = new WeakHandle(new Object());
   }
 
   private void store(Entry entry) {

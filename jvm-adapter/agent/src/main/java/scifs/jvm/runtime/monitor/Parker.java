@@ -29,7 +29,7 @@ public final class Parker {
   /** The pages that this JVM has allocated. */
   private static final Set<Long> OWN = ConcurrentHashMap.newKeySet();
 
-  private static final long POLL_NANOS = 50_000_000;
+  private static final long POLL_NANOS = 200_000_000;
 
   private static volatile boolean isPolling;
 
@@ -67,10 +67,12 @@ public final class Parker {
   /** Sleeps until the word is signalled, the time has passed, or for no reason. */
   static void await(long word, long nanos) {
     if (U.compareAndSetInt(null, word, EMPTY, SLEEPING)) {
-      if (isPolling) {
-        U.park(false, Math.max(1, Math.min(nanos, POLL_NANOS)));
-      } else {
+      if (!isPolling) {
         Native.futexWait(word, SLEEPING, nanos);
+      }
+      // This also keeps the wakeup by leaveNativeCode from reaching the application.
+      if (isPolling) {
+        U.park(false, POLL_NANOS);
       }
     }
     U.putIntVolatile(null, word, EMPTY);
@@ -103,7 +105,6 @@ public final class Parker {
   }
 
   public static void wake(long page) {
-    Releases.prepare();
     signal(page, NOTIFICATION);
   }
 

@@ -31,8 +31,13 @@ public final class Releases {
   @DontInline
   private static void drainOwnBuffer() {
     ThreadContext context = ThreadContext.find(Thread.currentThread());
-    if (context != null && context.storeBuffer != null) {
+    if (context == null || context.storeBuffer == null) {
+      return;
+    }
+    try {
       context.storeBuffer.run();
+    } catch (StackOverflowError e) {
+      // The caller must still leave its monitor. Readers wait for the stores that remain buffered.
     }
   }
 }

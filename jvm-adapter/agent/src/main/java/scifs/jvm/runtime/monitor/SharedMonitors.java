@@ -18,6 +18,8 @@ public final class SharedMonitors {
   /** Locks the monitor at an address, and returns the token for {@link #exit}. */
   @DontInline
   public static Object enter(Object object, long address) {
+    // The thread may block here, and will have to drain its buffer at the exit anyway.
+    Releases.prepare();
     ThreadContext context = ThreadContext.of(Thread.currentThread());
     for (Hold hold = context.holds; hold != null; hold = hold.next) {
       if (hold.address == address) {
