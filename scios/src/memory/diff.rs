@@ -48,6 +48,11 @@ impl Diff {
             // SAFETY: guaranteed by the caller, and the CPU has the instructions.
             return unsafe { avx512::take(twin, page, unit) };
         }
+        #[cfg(target_arch = "x86_64")]
+        if avx2::is_available() {
+            // SAFETY: guaranteed by the caller, and the CPU has the instructions.
+            return unsafe { avx2::take(twin, page, unit) };
+        }
         // SAFETY: guaranteed by the caller.
         unsafe { portable::take(twin, page, unit) }
     }
@@ -72,6 +77,11 @@ impl Diff {
         if avx512::is_available() {
             // SAFETY: the lines are within the page, and the CPU has the instructions.
             return unsafe { avx512::apply(lines, page) };
+        }
+        #[cfg(target_arch = "x86_64")]
+        if avx2::is_available() {
+            // SAFETY: the lines are within the page, and the CPU has the instructions.
+            return unsafe { avx2::apply(lines, page) };
         }
         // SAFETY: the lines are within the page.
         unsafe { portable::apply(lines, page) }
@@ -261,9 +271,176 @@ mod portable {
     ///
     /// # Safety
     /// `to` must be valid for writes of the value's size.
-    unsafe fn store<T>(to: *mut u8, value: T) {
+    pub(super) unsafe fn store<T>(to: *mut u8, value: T) {
         // SAFETY: guaranteed by the caller.
         unsafe { to.cast::<Unaligned<T>>().write_volatile(Unaligned(value)) }
+    }
+}
+
+/// Compares 32 bytes at a time, and moves the changed values of each 8-byte word with one shuffle.
+#[cfg(target_arch = "x86_64")]
+mod avx2 {
+    use std::arch::x86_64::{
+        __m256i, _mm_cvtsi64_si128, _mm_cvtsi128_si64, _mm_shuffle_epi8, _mm256_cmpeq_epi8,
+        _mm256_loadu_si256, _mm256_maskstore_epi32, _mm256_movemask_epi8, _mm256_set1_epi32,
+        _mm256_setr_epi32, _mm256_setr_epi64x, _mm256_sllv_epi32, _mm256_storeu_si256,
+    };
+
+    use super::portable::store;
+    use super::{Diff, LINE_BYTES, Line, bits, encode};
+
+    const VECTOR_BYTES: usize = size_of::<__m256i>();
+    const WORD_BYTES: usize = size_of::<u64>();
+
+    /// The source of each byte of a shuffled word.
+    type Shuffle = [u8; WORD_BYTES];
+
+    /// The shuffles for each bitmap of a word's changed bytes.
+    struct Shuffles {
+        /// Moves the changed bytes to the start of the word.
+        pack: [Shuffle; 256],
+        /// Moves them back.
+        unpack: [Shuffle; 256],
+    }
+
+    static SHUFFLES: Shuffles = {
+        let mut shuffles = Shuffles { pack: [[0; _]; _], unpack: [[0; _]; _] };
+        let mut mask = 0;
+        while mask < 256 {
+            let mut rest: usize = mask;
+            let mut packed = 0;
+            while rest != 0 {
+                let at = rest.trailing_zeros() as usize;
+                shuffles.pack[mask][packed] = at as u8;
+                shuffles.unpack[mask][at] = packed as u8;
+                packed += 1;
+                rest &= rest - 1;
+            }
+            mask += 1;
+        }
+        shuffles
+    };
+
+    pub(super) fn is_available() -> bool {
+        is_x86_feature_detected!("avx2")
+            && is_x86_feature_detected!("bmi1")
+            && is_x86_feature_detected!("popcnt")
+    }
+
+    #[inline]
+    #[target_feature(enable = "avx2")]
+    fn shuffle(word: [u8; WORD_BYTES], sources: Shuffle) -> i64 {
+        let vector = |bytes| _mm_cvtsi64_si128(i64::from_le_bytes(bytes));
+        _mm_cvtsi128_si64(_mm_shuffle_epi8(vector(word), vector(sources)))
+    }
+
+    #[derive(Clone, Copy)]
+    #[repr(C, packed)]
+    struct Unaligned(__m256i);
+
+    /// # Safety
+    /// As for the portable version.
+    #[target_feature(enable = "avx2,bmi1,popcnt")]
+    pub(super) unsafe fn take(twin: &mut [[u8; LINE_BYTES]], page: *const u8, unit: u8) -> Option<Diff> {
+        let refresh = |index: usize, old: &mut [u8; LINE_BYTES]| {
+            let mut mask = 0;
+            for at in [0, VECTOR_BYTES] {
+                // SAFETY: guaranteed by the caller for the page, and `old` has the size of two vectors.
+                unsafe {
+                    let new = page.add(index * LINE_BYTES + at).cast::<Unaligned>().read_volatile().0;
+                    let old = old.as_mut_ptr().add(at).cast();
+                    let changed = !_mm256_movemask_epi8(_mm256_cmpeq_epi8(new, _mm256_loadu_si256(old)));
+                    if changed != 0 {
+                        _mm256_storeu_si256(old, new);
+                    }
+                    mask |= u64::from(changed.cast_unsigned()) << at;
+                }
+            }
+            mask
+        };
+        encode(twin, unit, refresh, |mask, line, values| {
+            if mask == u64::MAX {
+                *values = *line;
+                return;
+            }
+            let mut length = 0;
+            for (word, mask) in line.as_chunks().0.iter().zip(mask.to_le_bytes()) {
+                let packed = shuffle(*word, SHUFFLES.pack[usize::from(mask)]);
+                values[length..length + WORD_BYTES].copy_from_slice(&packed.to_le_bytes());
+                length += mask.count_ones() as usize;
+            }
+        })
+    }
+
+    /// # Safety
+    /// As for the portable version.
+    #[target_feature(enable = "avx2,bmi1,popcnt")]
+    pub(super) unsafe fn apply<'a>(lines: impl Iterator<Item = Line<'a>>, page: *mut u8) {
+        for (index, mask, values) in lines {
+            // SAFETY: guaranteed by the caller. A line that changed entirely has the values of two vectors.
+            unsafe {
+                let line = page.add(index * LINE_BYTES);
+                if mask == u64::MAX {
+                    for at in [0, VECTOR_BYTES] {
+                        store(line.add(at), _mm256_loadu_si256(values.as_ptr().add(at).cast()));
+                    }
+                } else if whole_pairs(mask) == 0 {
+                    // Counters mostly change only in their lowest byte.
+                    let mut rest = mask;
+                    for value in values {
+                        store(line.add(rest.trailing_zeros() as usize), *value);
+                        rest &= rest.wrapping_sub(1);
+                    }
+                } else {
+                    apply_words(mask, values, line);
+                }
+            }
+        }
+    }
+
+    /// Returns the first bit of each aligned pair of bits that are both set.
+    fn whole_pairs(mask: u64) -> u64 {
+        mask & (mask >> 1) & 0x5555_5555_5555_5555
+    }
+
+    /// Stores the changed bytes of a line, with one store for each aligned word that changed entirely. AVX2
+    /// can mask a store only in units of four bytes, so smaller units are stored one by one.
+    ///
+    /// # Safety
+    /// `line` must be valid for writes to a whole line.
+    #[inline]
+    #[target_feature(enable = "avx2,bmi1,popcnt")]
+    unsafe fn apply_words(mask: u64, values: &[u8], line: *mut u8) {
+        let mut padded = [0; LINE_BYTES];
+        padded[..values.len()].copy_from_slice(values);
+        let mut words = [0; LINE_BYTES / WORD_BYTES];
+        let mut used = 0;
+        for (word, mask) in words.iter_mut().zip(mask.to_le_bytes()) {
+            let mut packed = [0; WORD_BYTES];
+            packed.copy_from_slice(&padded[used..used + WORD_BYTES]);
+            *word = shuffle(packed, SHUFFLES.unpack[usize::from(mask)]);
+            used += mask.count_ones() as usize;
+        }
+
+        let pairs = whole_pairs(mask);
+        let quads = pairs & (pairs >> 2) & 0x1111_1111_1111_1111;
+        // The store tests the top bit of each lane.
+        let to_top_bit = _mm256_setr_epi32(31, 27, 23, 19, 15, 11, 7, 3);
+        for (half, &[a, b, c, d]) in words.as_chunks().0.iter().enumerate() {
+            let at = half * VECTOR_BYTES;
+            let lanes = _mm256_sllv_epi32(_mm256_set1_epi32((quads >> at) as i32), to_top_bit);
+            // SAFETY: guaranteed by the caller.
+            unsafe { _mm256_maskstore_epi32(line.add(at).cast(), lanes, _mm256_setr_epi64x(a, b, c, d)) };
+        }
+        let value_at = |at: usize| words[at / WORD_BYTES] >> (at % WORD_BYTES * 8);
+        for at in bits(pairs & !(quads * 0b1111)) {
+            // SAFETY: guaranteed by the caller.
+            unsafe { store(line.add(at), value_at(at) as u16) };
+        }
+        for at in bits(mask & !(pairs * 0b11)) {
+            // SAFETY: guaranteed by the caller.
+            unsafe { store(line.add(at), value_at(at) as u8) };
+        }
     }
 }
 
@@ -353,6 +530,39 @@ mod tests {
             // SAFETY: the target is a whole page.
             unsafe { portable::apply(diff.lines(), others[1].as_mut_ptr()) };
             assert_eq!(others, [std::array::from_fn(|at| if is_changed(at) { page[at] } else { 100 }); 2]);
+        }
+    }
+
+    #[cfg(target_arch = "x86_64")]
+    #[test]
+    fn avx2_agrees_with_the_portable_code() {
+        assert!(avx2::is_available(), "this test needs a CPU with AVX2");
+        let mut state = 1_u64;
+        let mut random = || {
+            state = state.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
+            state ^ (state >> 32)
+        };
+        for unit in [1, 2, 4, 8].repeat(50) {
+            let old: [u8; PAGE_BYTES] = std::array::from_fn(|_| random() as u8);
+            let mut page = old;
+            for (index, line) in page.chunks_mut(LINE_BYTES).enumerate() {
+                let sparse = random() & random() & random();
+                let masks = [0, u64::MAX, random(), sparse, !sparse, random() & 0x9999_9999_9999_9999];
+                for at in bits(masks[(index + usize::from(old[0])) % masks.len()]) {
+                    line[at] ^= random() as u8 | 1;
+                }
+            }
+            let mut twins = [old; 2];
+            let mut targets = [old.map(|byte| !byte); 2];
+            // SAFETY: all buffers are whole pages, and the CPU has the instructions.
+            unsafe {
+                let diff = portable::take(twins[0].as_chunks_mut().0, page.as_ptr(), unit).unwrap();
+                assert_eq!(avx2::take(twins[1].as_chunks_mut().0, page.as_ptr(), unit).as_ref(), Some(&diff));
+                portable::apply(diff.lines(), targets[0].as_mut_ptr());
+                avx2::apply(diff.lines(), targets[1].as_mut_ptr());
+            }
+            assert_eq!(twins, [page; 2]);
+            assert_eq!(targets[0], targets[1]);
         }
     }
 
