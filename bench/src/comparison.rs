@@ -21,8 +21,8 @@ pub(crate) struct Common {
     /// Fail if a result misses its threshold (`target` in the JSON report).
     #[arg(long)]
     check: bool,
-    /// Run only the workloads whose name contains TEXT.
-    #[arg(long, value_name = "TEXT")]
+    /// Run only the workloads whose name contains one of these comma-separated texts.
+    #[arg(long, value_name = "LIST")]
     only: Option<String>,
 }
 
@@ -34,7 +34,7 @@ pub(crate) fn progress_bar(length: u64) -> ProgressBar {
 
 impl Common {
     pub(crate) fn wants(&self, name: &str) -> bool {
-        self.only.as_ref().is_none_or(|only| name.contains(only.as_str()))
+        self.only.as_ref().is_none_or(|only| only.split(',').any(|text| name.contains(text)))
     }
 
     /// Iterates over the rounds of a workload, with a progress bar if stderr is a terminal. The bar is

@@ -40,6 +40,8 @@ struct Arguments {
 enum Command {
     /// Compare whole programs with the same programs on tmpfs: time, faults, messages and bytes.
     Apps(apps::Options),
+    /// Measure the speed-up of whole programs on 1 to 16 nodes, beside that on tmpfs.
+    Scale(apps::scale::Options),
     /// Compare a fabric with raw sockets or raw verbs: latency and throughput.
     Fabric(fabric::Options),
     /// Measure the CPU time that the RPC layer adds to a round trip.
@@ -85,6 +87,7 @@ fn main() -> ExitCode {
 fn run(command: &Command) -> Result<ExitCode, BenchError> {
     match command {
         Command::Apps(options) => apps::compare(options),
+        Command::Scale(options) => apps::scale::compare(options),
         Command::Fabric(options) => Ok(fabric::compare(options)?),
         Command::Rpc(common) => rpc::compare(common),
         Command::Mount(options) => mount::compare(options),

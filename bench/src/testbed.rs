@@ -36,6 +36,10 @@ impl Testbed {
         Ok(Self { scifs, interrupts: Interrupts::install()? })
     }
 
+    pub(crate) fn scifs(&self) -> &Path {
+        &self.scifs
+    }
+
     /// Returns the directory that contains libscifs.so.
     pub(crate) fn libraries(&self) -> &Path {
         self.scifs.parent().unwrap_or(&self.scifs)
@@ -63,11 +67,16 @@ pub(crate) fn output_of(command: &mut Command) -> Result<String, BenchError> {
     Ok(scifs_harness::run_within(command, COMMAND_TIMEOUT)?)
 }
 
-/// Returns a process's user plus system time at clock-tick resolution, or `None` if it has exited.
+/// Returns the CPU time of all threads that a process has had, or `None` if it has been reaped. /proc has that
+/// only in clock ticks, which are too coarse for a node that works for some tens of milliseconds.
+#[allow(unsafe_code)]
 pub(crate) fn cpu_time_ns(pid: u32) -> Option<f64> {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // `comm` may contain any character. The state and ten other fields lie between it and `utime`.
-    let fields = stat.rsplit_once(')')?.1.split_whitespace().skip(11);
-    let ticks: u64 = fields.take(2).map_while(|field| field.parse::<u64>().ok()).sum();
-    Some(ticks as f64 * 1e9 / rustix::param::clock_ticks_per_second() as f64)
+    let pid = pid.try_into().ok()?;
+    let mut clock = 0;
+    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    // SAFETY: each function only writes to the local variable that it is given.
+    let is_read = unsafe {
+        libc::clock_getcpuclockid(pid, &raw mut clock) == 0 && libc::clock_gettime(clock, &raw mut time) == 0
+    };
+    is_read.then_some(time.tv_sec as f64 * 1e9 + time.tv_nsec as f64)
 }

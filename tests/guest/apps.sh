@@ -15,7 +15,8 @@ options=fabric=verbs,memory=64M,failure_timeout_ms=30000,spin_us=0
 "$scifs" 10.5.0.1:7000 "$here/n1" -o "name=bee,listen=10.5.0.2:7000,consistency=lazy,$options"
 
 passed=0
-for program in "matmul 40" "sor 100 6" "radix 4096" "lu 30" "roundtrip 320 3" "nbody 128 2" "tsp 9"; do
+for program in "matmul 40" "sor 100 6" "radix 4096" "lu 30" "roundtrip 320 3" "nbody 128 2" "tsp 9" \
+    "jacobi 100 4" "kmeans 1000 2" "broadcast 300000"; do
     set -- $program
     name=$1
     shift

@@ -25,6 +25,8 @@ pub(crate) struct Options {
 enum Benchmark {
     /// Whole programs in C, compared with tmpfs, MPI and RMI
     Apps,
+    /// The speed-up of those programs on 1 to 16 nodes, emulated or through mpirun or srun
+    Scale,
     /// The fabrics, compared with raw sockets and raw verbs
     Fabric,
     /// The CPU time of the RPC layer, compared with the fabric alone
@@ -58,6 +60,7 @@ enum Fabric {
 /// All benchmarks, in the order they run.
 const BENCHMARKS: &[(Benchmark, Fabric)] = &[
     (Benchmark::Apps, Fabric::Tcp),
+    (Benchmark::Scale, Fabric::Tcp),
     (Benchmark::Fabric, Fabric::Tcp),
     (Benchmark::Fabric, Fabric::Rdma),
     (Benchmark::Rpc, Fabric::Tcp),
@@ -126,6 +129,7 @@ fn program() -> PathBuf {
 fn command_of(benchmark: Benchmark, fabric: Fabric) -> Result<Command, Error> {
     let name = match benchmark {
         Benchmark::Apps => return Ok(apps_command()),
+        Benchmark::Scale => "scale",
         Benchmark::Fabric => "fabric",
         Benchmark::Rpc => "rpc",
         Benchmark::Mount => "mount",

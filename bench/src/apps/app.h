@@ -5,6 +5,8 @@
  *
  * Rank 0 creates FILE, initializes the data and removes FILE at the end. It prints the nanoseconds that the
  * computation took and a checksum of the result, which must equal that of a sequential run (RANKS = 1).
+ * If a program defines EVERY_RANK_INITIALIZES, each rank initializes its own part. If RANK is `auto`, it is
+ * taken from the environment of mpirun or srun.
  *
  * The build selects how ranks share memory and synchronize:
  *
@@ -84,8 +86,15 @@ static void pause_for_supervisor(void) {
     barrier();
 }
 
+/* MPI precedes Slurm, because the children of mpirun inherit the variables of the step that runs its daemons. */
+static int parse_rank(const char *text) {
+    if (!strcmp(text, "auto"))
+        text = getenv("OMPI_COMM_WORLD_RANK") ?: getenv("PMI_RANK") ?: getenv("SLURM_PROCID") ?: "-1";
+    return atoi(text);
+}
+
 int main(int argc, char **argv) {
-    if (argc < 4 || (rank = atoi(argv[2])) < 0 || rank >= (ranks = atoi(argv[3]))) {
+    if (argc < 4 || (rank = parse_rank(argv[2])) < 0 || rank >= (ranks = atoi(argv[3]))) {
         fprintf(stderr, "usage: %s FILE RANK RANKS [SIZE [STEPS]]\n", argv[0]);
         return 2;
     }
@@ -94,7 +103,11 @@ int main(int argc, char **argv) {
     if (getenv("APP_SUPERVISED")) prctl(PR_SET_PDEATHSIG, SIGKILL);
 
     void *data = attach(argv[1]);
+#ifdef EVERY_RANK_INITIALIZES
+    initialize(data);
+#else
     if (rank == 0) initialize(data);
+#endif
     barrier();
     pause_for_supervisor();
     long start = now();

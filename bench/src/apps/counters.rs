@@ -1,32 +1,35 @@
 //! Reads the daemons' counters.
 
-use scifs_harness::Cluster;
+use scifs_harness::Daemon;
 use serde::Serialize;
 use serde_json::Value;
 
 use crate::error::BenchError;
 
-/// Sums over all nodes.
+/// Sums over one or more nodes.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub(super) struct Counters {
     pub(super) faults: u64,
     /// The faults that needed another node.
     pub(super) remote_faults: u64,
+    /// The messages and bytes received.
     pub(super) messages: u64,
     pub(super) bytes: u64,
+    pub(super) pages_sent: u64,
     #[serde(skip)]
     pub(super) fast_path_faults: u64,
 }
 
 impl Counters {
-    pub(super) fn read(cluster: &Cluster) -> Result<Self, BenchError> {
+    pub(super) fn read(nodes: &[Daemon]) -> Result<Self, BenchError> {
         let mut total = Self::default();
-        for node in cluster.nodes() {
+        for node in nodes {
             let status = node.try_status()?;
             total.faults += sum(&status, "scifs_fault_ns", None)?;
             total.remote_faults += sum(&status, "scifs_fault_ns", Some("elsewhere"))?;
             total.messages += sum(&status, "scifs_rpc_messages_total", None)?;
             total.bytes += sum(&status, "scifs_rpc_bytes_total", None)?;
+            total.pages_sent += sum(&status, "scifs_pages_sent_total", None)?;
             total.fast_path_faults += sum(&status, "scifs_program_faults_total", None)?;
         }
         Ok(total)
@@ -38,6 +41,7 @@ impl Counters {
             remote_faults: self.remote_faults - earlier.remote_faults,
             messages: self.messages - earlier.messages,
             bytes: self.bytes - earlier.bytes,
+            pages_sent: self.pages_sent - earlier.pages_sent,
             fast_path_faults: self.fast_path_faults - earlier.fast_path_faults,
         }
     }

@@ -61,13 +61,33 @@ impl<'a> Job<'a> {
         mut sample: impl FnMut() -> Result<(), BenchError>,
     ) -> Result<Outcome, BenchError> {
         for _ in 0..2 {
-            let line = self.line()?;
-            if line != "paused" {
-                return Err(self.failure(format!("printed {line:?}")));
-            }
+            self.wait_for_pause()?;
             sample()?;
-            self.children[0].stdin.as_mut().map_or(Ok(()), |input| writeln!(input))?;
+            self.resume()?;
         }
+        self.outcome()
+    }
+
+    /// Returns the ID of each command's process.
+    pub(super) fn pids(&self) -> Vec<u32> {
+        self.children.iter().map(Child::id).collect()
+    }
+
+    /// Waits until the ranks have reached the start or the end of the computation.
+    pub(super) fn wait_for_pause(&mut self) -> Result<(), BenchError> {
+        let line = self.line()?;
+        if line != "paused" {
+            return Err(self.failure(format!("printed {line:?}")));
+        }
+        Ok(())
+    }
+
+    pub(super) fn resume(&mut self) -> Result<(), BenchError> {
+        Ok(self.children[0].stdin.as_mut().map_or(Ok(()), |input| writeln!(input))?)
+    }
+
+    /// Reads the result, which follows the second pause.
+    pub(super) fn outcome(&mut self) -> Result<Outcome, BenchError> {
         let line = self.line()?;
         let outcome = line.split_once(' ').and_then(|(nanos, checksum)| {
             Some(Outcome { nanos: nanos.parse().ok()?, checksum: checksum.into() })

@@ -5,6 +5,7 @@ mod counters;
 mod job;
 mod programs;
 mod results;
+pub(crate) mod scale;
 mod watcher;
 
 use std::path::{Path, PathBuf};
@@ -201,13 +202,12 @@ impl Runner<'_> {
     }
 
     fn case<'a>(&self, program: &'a Program, nodes: usize) -> Case<'a> {
-        let Problem { size, steps } = match nodes {
+        let problem = match nodes {
             _ if self.options.quick => program.tiny,
             TIMED_NODES => program.full,
             _ => program.reduced,
         };
-        let steps = (steps * self.options.common.effort).div_ceil(100);
-        Case { program, problem: Problem { size, steps }, nodes }
+        Case { program, problem: problem.with_effort(self.options.common.effort), nodes }
     }
 
     fn measure(&self, case: Case<'_>, clusters: &[(Consistency, Cluster)]) -> Result<Comparison, BenchError> {
@@ -242,14 +242,7 @@ impl Runner<'_> {
                     }
                     _ => self.run(case, platform)?,
                 };
-                let found = &run.outcome.checksum;
-                let expected = &sequential.outcome.checksum;
-                if found != expected {
-                    return Err(BenchError::Failed(format!(
-                        "{} computed a wrong result: checksum {found}, expected {expected}",
-                        case.label(platform)
-                    )));
-                }
+                verify(&case.label(platform), &run.outcome.checksum, &sequential.outcome.checksum)?;
                 runs.push(run);
                 progress.inc(1);
             }
@@ -281,7 +274,7 @@ impl Runner<'_> {
         let mut samples = Vec::new();
         let outcome = job.supervise(|| {
             if let Platform::Scifs { cluster, .. } = platform {
-                samples.push(Counters::read(cluster)?);
+                samples.push(Counters::read(cluster.nodes())?);
             }
             Ok(())
         })?;
@@ -331,6 +324,16 @@ impl Runner<'_> {
         };
         Ok(dirs.iter().enumerate().map(command).collect())
     }
+}
+
+/// Compares the checksum of a run with that of the sequential run.
+fn verify(label: &str, found: &str, expected: &str) -> Result<(), BenchError> {
+    if found != expected {
+        return Err(BenchError::Failed(format!(
+            "{label} computed a wrong result: checksum {found}, expected {expected}"
+        )));
+    }
+    Ok(())
 }
 
 /// Measures `java.rmi` with an `int[320][320]` as the argument and the result.

@@ -1,5 +1,6 @@
 //! The programs, their problem sizes and their builds. `app.h` describes their command line.
 
+use std::fmt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -8,7 +9,7 @@ use serde::Serialize;
 use crate::error::BenchError;
 use crate::testbed::output_of;
 
-/// Limits on the time of the better protocol on two nodes, as multiples of the baseline.
+/// The result that `--check` enforces, and the one to aim for.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(super) struct Target {
     pub(super) required: f64,
@@ -22,21 +23,43 @@ pub(super) struct Problem {
     pub(super) steps: u32,
 }
 
+impl Problem {
+    /// Scales the steps by a percentage.
+    pub(super) fn with_effort(self, effort: u32) -> Self {
+        Self { steps: (self.steps * effort).div_ceil(100), ..self }
+    }
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self { size, steps: 0 } => write!(f, "{size}"),
+            Self { size, steps } => write!(f, "{size} x {steps}"),
+        }
+    }
+}
+
 pub(super) struct Program {
     pub(super) name: &'static str,
     source: &'static str,
-    /// For timing, on two nodes.
+    /// For timing.
     pub(super) full: Problem,
-    /// For counting, on more nodes.
+    /// For counting, on more than two nodes.
     pub(super) reduced: Problem,
     /// For `--quick`. Rows and blocks end in the middle of pages.
     pub(super) tiny: Problem,
+    /// Limits on the time of the better protocol on two nodes, as multiples of the baseline.
     pub(super) target: Option<Target>,
     pub(super) has_mpi: bool,
+    /// All ranks write the same pages in every step. The full problem would take minutes on many nodes, so
+    /// `scale` runs the reduced one.
+    pub(super) is_fine_grained: bool,
 }
 
 /// The program that is timed per step and compared with RMI.
 pub(super) const ROUND_TRIP: &str = "roundtrip";
+/// The program whose SIZE is the number of bytes that every rank reads.
+pub(super) const BROADCAST: &str = "broadcast";
 
 macro_rules! program {
     ($name:literal, $full:expr, $reduced:expr, $tiny:expr, $target:expr) => {
@@ -48,6 +71,7 @@ macro_rules! program {
             tiny: Problem { size: $tiny.0, steps: $tiny.1 },
             target: $target,
             has_mpi: false,
+            is_fine_grained: false,
         }
     };
 }
@@ -56,14 +80,24 @@ const fn target(required: f64, goal: f64) -> Option<Target> {
     Some(Target { required, goal })
 }
 
-pub(super) const PROGRAMS: [Program; 7] = [
+pub(super) static PROGRAMS: [Program; 10] = [
     program!("matmul", (1200, 0), (400, 0), (50, 0), target(1.2, 1.05)),
     Program { has_mpi: true, ..program!("sor", (2000, 400), (1000, 40), (70, 10), target(1.5, 1.1)) },
-    Program { has_mpi: true, ..program!("radix", (4 << 20, 0), (1 << 16, 0), (5000, 0), target(8.0, 3.0)) },
-    program!("lu", (600, 0), (150, 0), (40, 0), target(70.0, 15.0)),
-    program!("roundtrip", (320, 200), (320, 32), (70, 6), target(1.0, 0.4)),
+    Program {
+        has_mpi: true,
+        is_fine_grained: true,
+        ..program!("radix", (4 << 20, 0), (1 << 16, 0), (5000, 0), target(8.0, 3.0))
+    },
+    Program { is_fine_grained: true, ..program!("lu", (600, 0), (150, 0), (40, 0), target(70.0, 15.0)) },
+    Program {
+        is_fine_grained: true,
+        ..program!("roundtrip", (320, 200), (320, 32), (70, 6), target(1.0, 0.4))
+    },
     program!("nbody", (4096, 10), (1024, 4), (200, 3), None),
     program!("tsp", (17, 0), (14, 0), (9, 0), None),
+    program!("jacobi", (3900, 30), (1000, 10), (70, 5), None),
+    program!("kmeans", (512 << 10, 10), (64 << 10, 4), (1000, 3), None),
+    program!("broadcast", (32 << 20, 0), (4 << 20, 0), (300_000, 0), None),
 ];
 
 const HEADERS: [(&str, &str); 4] = [

@@ -110,10 +110,7 @@ impl Results {
         let title = format!("{} nodes, access path {}, {method}", group[0].nodes, self.path);
         let mut table = Table::new(title, &["program, size x steps", ""], &figures);
         for Comparison { program, problem, target, lines, .. } in group {
-            let mut label = match problem {
-                Problem { size, steps: 0 } => format!("{program} {size}"),
-                Problem { size, steps } => format!("{program} {size} x {steps}"),
-            };
+            let mut label = format!("{program} {problem}");
             for line in lines {
                 // Only the first line of a program is labelled.
                 let mut cells = vec![std::mem::take(&mut label), line.name.into()];

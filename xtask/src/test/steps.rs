@@ -258,7 +258,8 @@ fn guest_mounts(scale: Scale) -> Result<Tally, Error> {
 fn guest_apps(scale: Scale) -> Result<Tally, Error> {
     let apps = paths::debug().join("apps");
     std::fs::create_dir_all(&apps).context(|| format!("create {}", apps.display()))?;
-    for name in ["matmul", "sor", "radix", "lu", "roundtrip", "nbody", "tsp"] {
+    for name in ["matmul", "sor", "radix", "lu", "roundtrip", "nbody", "tsp", "jacobi", "kmeans", "broadcast"]
+    {
         let source = paths::workspace().join(format!("bench/src/apps/{name}.c"));
         output_of(
             Command::new("cc").args(["-O2", "-pthread", "-o"]).args([apps.join(name), source]).arg("-lm"),
