@@ -2,7 +2,6 @@
 
 mod apps;
 mod comparisons;
-mod scale;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
