@@ -37,7 +37,8 @@ pub(crate) unsafe extern "C" fn mmap(
         let request = Request { address, length, protection, flags, offset: offset as u64 };
         let fuse_file = if offset >= 0 { shared_fuse_file(flags, file) } else { None };
         // SAFETY: guaranteed by the caller.
-        let start = match fuse_file.and_then(|file| unsafe { try_fast_path(file, &request) }) {
+        let fast_start = fuse_file.and_then(|file| unsafe { try_fast_path(file, &request) });
+        let start = match fast_start {
             Some(start) => start,
             // SAFETY: forwards the caller's arguments unchanged.
             None => check(unsafe {
@@ -45,8 +46,8 @@ pub(crate) unsafe extern "C" fn mmap(
             })?,
         };
         let end = end_of(start, length);
-        let is_replacing = ranges::overlapping(start, end).is_some();
-        let file = match record(start, end, request.offset, fuse_file) {
+        let replaced = recorded(start, end);
+        let file = match record(start, end, request.offset, fuse_file, fast_start.is_some()) {
             Ok(file) => file,
             Err(errno) => {
                 // Locks in a mapping that is not recorded would silently fail to work across nodes.
@@ -55,9 +56,7 @@ pub(crate) unsafe extern "C" fn mmap(
                 return Err(errno);
             }
         };
-        if is_replacing {
-            threads::release_unmapped();
-        }
+        on_unmapped(&replaced);
         if let Some(file) = file {
             lazy::release_on_exit(file);
         }
@@ -71,16 +70,30 @@ fn record(
     end: usize,
     offset: u64,
     fuse_file: Option<BorrowedFd<'_>>,
+    is_fast: bool,
 ) -> Result<Option<File>, Errno> {
     if let Some(descriptor) = fuse_file
         && let Some(file) = identify(descriptor)?
     {
-        ranges::insert(Range { start, end, offset, file })?;
+        let range = Range { start, end, offset, file };
+        if is_fast {
+            ranges::insert_anchored(range, descriptor)?;
+        } else {
+            ranges::insert(range)?;
+        }
         return Ok(Some(file));
     }
     // With MAP_FIXED, any mapping can replace one of a SciFS file.
     ranges::remove(start, end)?;
     Ok(None)
+}
+
+/// Releases what the process has kept for ranges that may no longer be mapped.
+fn on_unmapped(former: &[Range]) {
+    if !former.is_empty() {
+        ranges::release_anchors(former);
+        threads::release_unmapped();
+    }
 }
 
 /// Interposes mmap64, which is identical to mmap on 64-bit targets.
@@ -108,13 +121,11 @@ unsafe extern "C" fn mmap64(
 pub(crate) unsafe extern "C" fn munmap(address: usize, length: usize) -> c_int {
     setting_errno(-1, || {
         let end = end_of(address, length);
-        let is_recorded = ranges::overlapping(address, end).is_some();
-        let released = if is_recorded { lazy::release_range(address, end) } else { Ok(()) };
+        let former = recorded(address, end);
+        let released = if former.is_empty() { Ok(()) } else { lazy::release_range(address, end) };
         // SAFETY: forwards the caller's arguments unchanged.
         freeing(address, end, || unsafe { libc::syscall(libc::SYS_munmap, address, length) })?;
-        if is_recorded {
-            threads::release_unmapped();
-        }
+        on_unmapped(&former);
         released.map(|()| 0)
     })
 }
@@ -173,8 +184,8 @@ unsafe extern "C" fn mremap(
         if was_locked {
             mlock::lock(&(start..end));
         }
-        let is_replacing = start != old && ranges::overlapping(start, end).is_some();
-        if is_replacing {
+        let replaced = if start == old { Vec::new() } else { recorded(start, end) };
+        if !replaced.is_empty() {
             ranges::remove(start, end)?;
         }
         for source in sources.iter().filter(|source| source.start < kept_end) {
@@ -182,9 +193,8 @@ unsafe extern "C" fn mremap(
             let end = if source.end == source_end { end } else { moved(source.end) };
             ranges::insert(Range { start: moved(source.start), end, ..*source })?;
         }
-        if is_replacing || !sources.is_empty() {
-            threads::release_unmapped();
-        }
+        on_unmapped(&replaced);
+        on_unmapped(&sources);
         Ok(start as *mut c_void)
     })
 }

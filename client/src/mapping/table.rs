@@ -14,7 +14,6 @@ use std::os::fd::BorrowedFd;
 use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicPtr, AtomicU64, AtomicUsize, fence};
 
-use nix::sys::signal::{SigSet, SigmaskHow};
 use rustix::io::Errno;
 use scifs_abi::FileKey;
 
@@ -26,8 +25,9 @@ const RANGES_MAX: usize = 1 << 16;
 /// A function of the preload library that returns [`own_table`]. The suffix versions the table's layout.
 const EXPORTED_TABLE: &CStr = c"scifs_preload_ranges_v3";
 
-/// Names the descriptor that the library keeps for a mapping of its own. Handles grow with time, and are
-/// unique among all copies of the library that share the table.
+/// Names what keeps a mapping's file open: the descriptor of one of the library's own mappings, or the anchor
+/// of one of the application's. Handles grow with time, and are unique among all copies of the library that
+/// share the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Handle(NonZeroU64);
 
@@ -35,6 +35,10 @@ impl Handle {
     pub(crate) fn allocate() -> Self {
         let earlier = table().handles.fetch_add(1, Relaxed);
         Self(NonZeroU64::MIN.saturating_add(earlier))
+    }
+
+    pub(crate) fn number(self) -> u64 {
+        self.0.get()
     }
 }
 
@@ -46,7 +50,7 @@ pub struct File {
     /// The secret of the key that proves write access, or 0.
     pub(crate) write_secret: u64,
     pub(crate) is_lazy: bool,
-    /// `None` if the application mapped the file itself.
+    /// `None` if the application mapped the file itself, on the FUSE path.
     pub(crate) handle: Option<Handle>,
 }
 
@@ -128,7 +132,7 @@ impl Entry {
 
     fn store(&self, range: Range) {
         let file = range.file;
-        let handle = file.handle.map_or(0, |handle| handle.0.get());
+        let handle = file.handle.map_or(0, Handle::number);
         self.start.store(range.start, Relaxed);
         self.end.store(range.end, Relaxed);
         self.offset.store(range.offset, Relaxed);
@@ -239,12 +243,7 @@ pub fn remove(start: usize, end: usize) -> Result<(), Errno> {
 
 fn replace(start: usize, end: usize, new: Option<Range>) -> Result<(), Errno> {
     // A signal handler that looked up an address would wait for ever for the change to finish.
-    let old_mask = SigSet::all().thread_swap_mask(SigmaskHow::SIG_BLOCK);
-    let result = table().lock().replace(start, end, new);
-    if let Ok(old_mask) = old_mask {
-        let _ = old_mask.thread_set_mask();
-    }
-    result
+    sys::without_signals(|| table().lock().replace(start, end, new))
 }
 
 impl Table {

@@ -7,13 +7,15 @@
 //! 2. `sessions`. A thread holds it while it adds a barrier's descriptor to `files`.
 //! 3. `files`.
 //! 4. `enrolments`. Holders of the earlier locks allocate memory, and malloc may call the interposed munmap.
-//! 5. The writer's lock of the mapping table, whose holder calls nothing else.
+//! 5. `anchors`.
+//! 6. The writer's lock of the mapping table, whose holder calls nothing else.
 
 use std::cell::Cell;
 use std::mem::ManuallyDrop;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, MutexGuard};
 
+use super::anchors::Anchors;
 use super::enrolments::Enrolments;
 use super::state::{Files, PROCESS};
 use super::thread::{THREAD, Thread};
@@ -46,6 +48,7 @@ struct Locks {
     /// `None` if a signal handler forks during mmap or fork. The interrupted code may hold these locks.
     mappings: Option<MappingLocks>,
     enrolments: MutexGuard<'static, Enrolments>,
+    anchors: MutexGuard<'static, Anchors>,
     table: table::Writer<'static>,
 }
 
@@ -77,9 +80,10 @@ pub(super) fn set_hooks(hooks: ForkHooks) {
 extern "C" fn prepare() {
     let mappings = lock_mappings();
     let enrolments = PROCESS.enrolments.lock();
+    let anchors = PROCESS.anchors.lock();
     // If the preload library's table is in use instead, that library's handler locks it.
     let table = table::own_table().lock();
-    LOCKS.set(Some(ManuallyDrop::new(Locks { mappings, enrolments, table })));
+    LOCKS.set(Some(ManuallyDrop::new(Locks { mappings, enrolments, anchors, table })));
 }
 
 fn lock_mappings() -> Option<MappingLocks> {
@@ -97,8 +101,9 @@ fn lock_mappings() -> Option<MappingLocks> {
 
 extern "C" fn in_parent() {
     let Some(locks) = LOCKS.take() else { return };
-    let Locks { mappings, enrolments, table } = ManuallyDrop::into_inner(locks);
+    let Locks { mappings, enrolments, anchors, table } = ManuallyDrop::into_inner(locks);
     drop(table);
+    drop(anchors);
     drop(enrolments);
     let Some(mappings) = mappings else { return };
     let hooks = *mappings.hooks;
@@ -112,8 +117,9 @@ extern "C" fn in_child() {
     sys::record_pid();
     GENERATION.fetch_add(1, Ordering::Relaxed);
     let Some(locks) = LOCKS.take() else { return };
-    let Locks { mappings, mut enrolments, table } = ManuallyDrop::into_inner(locks);
+    let Locks { mappings, mut enrolments, anchors, table } = ManuallyDrop::into_inner(locks);
     drop(table);
+    drop(anchors);
 
     // The child is a new process to the other users of a file, and holds none of the parent's locks.
     enrolments.forget_in_child();

@@ -3,6 +3,7 @@
 //! [`state`] lists the locks in their order, and [`fork`] has the handler that takes them. Higher layers
 //! reach the locks only through [`current`], so the handler is installed before any of them is held.
 
+mod anchors;
 mod barrier_files;
 pub(crate) mod default_mount;
 mod enrolments;

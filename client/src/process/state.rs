@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::anchors::Anchors;
 use super::barrier_files::BarrierFiles;
 use super::enrolments::Enrolments;
 use super::range_locks::RangeLocks;
@@ -22,6 +23,8 @@ pub(crate) struct Process {
     pub(crate) files: Lock<Files>,
     /// Held while a claim is taken.
     pub(crate) enrolments: Lock<Enrolments>,
+    /// Held with all signals blocked.
+    pub(crate) anchors: Lock<Anchors>,
 }
 
 /// The files that the library keeps open. A forked child keeps only those of the mappings.
@@ -40,6 +43,7 @@ pub(super) static PROCESS: Process = Process {
         barriers: BarrierFiles::new(),
     }),
     enrolments: Lock::new(Enrolments::new()),
+    anchors: Lock::new(Anchors::new()),
 };
 
 /// A place in one of the library's own mappings.

@@ -65,6 +65,20 @@ impl Range {
         unsafe { map_any(&empty, -1) }.map(|address| Self { address, length: request.length })
     }
 
+    /// Maps the first page of a file without any access, at `hint` if that address is free.
+    pub(crate) fn inaccessible_page(file: BorrowedFd<'_>, hint: usize) -> Result<Self, Errno> {
+        let length = page_bytes();
+        let request = Request {
+            address: hint,
+            length,
+            protection: libc::PROT_NONE,
+            flags: libc::MAP_PRIVATE,
+            offset: 0,
+        };
+        // SAFETY: without MAP_FIXED, no existing mapping is replaced.
+        unsafe { map(&request, file) }.map(|address| Self { address, length })
+    }
+
     /// # Safety
     /// The caller must have mapped the range and not yet published its address.
     pub(crate) unsafe fn from_raw(address: usize, length: usize) -> Self {

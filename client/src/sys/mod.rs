@@ -9,6 +9,7 @@ mod lock;
 mod memory;
 mod mountinfo;
 mod record_lock;
+mod signals;
 mod userfault;
 
 pub use cancel::without_cancellation;
@@ -21,6 +22,7 @@ pub(crate) use memory::{Range, dont_fork, page_bytes, protect, unmap};
 pub use memory::{Request, map};
 pub(crate) use mountinfo::find_mount;
 pub(crate) use record_lock::{Kind, set_lock};
+pub(crate) use signals::without_signals;
 pub use userfault::{USER_MODE_ONLY_VARIABLE, allow_user_mode_only};
 pub(crate) use userfault::{allows_user_mode_only, userfault};
 

@@ -16,6 +16,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/file.h>
 #include <sys/mman.h>
 #include <sys/prctl.h>
 #include <sys/time.h>
@@ -524,6 +525,40 @@ static void record_locks(void) {
     join_peer(start_peer(find_record_lock), 0);
 }
 
+static void find_description_locks(void) {
+    int file = open(there, O_RDWR);
+    FAILS(flock(file, LOCK_EX | LOCK_NB), EWOULDBLOCK);
+    FAILS(fcntl(file, F_OFD_SETLK, &(struct flock){.l_type = F_WRLCK}), EAGAIN);
+}
+
+static void await_description_locks(void) {
+    int file = open(there, O_RDWR);
+    OK(flock(file, LOCK_EX) || fcntl(file, F_OFD_SETLKW, &(struct flock){.l_type = F_WRLCK}));
+}
+
+/* The locks of an open file description last as long as any part of a mapping that was made through it. Other
+ * mappings of the file, such as `shared`, do not matter. */
+static void description_locks(void) {
+    for (int is_replaced = 0; is_replaced < 2; is_replaced++) {
+        int file = open(here, O_RDWR);
+        OK(flock(file, LOCK_EX));
+        char *memory = mmap(NULL, 2 * PAGE, RW, MAP_SHARED, file, 0);
+        CHECK(memory != MAP_FAILED);
+        OK(fcntl(file, F_OFD_SETLKW, &(struct flock){.l_type = F_WRLCK}) || close(file));
+        join_peer(start_peer(find_description_locks), 0);
+
+        OK(munmap(memory, PAGE));
+        memory = mremap(memory + PAGE, PAGE, BYTES, MREMAP_MAYMOVE);
+        CHECK(memory != MAP_FAILED);
+        join_peer(start_peer(find_description_locks), 0);
+
+        int anonymous = MAP_PRIVATE | MAP_ANONYMOUS | MAP_FIXED;
+        if (is_replaced) CHECK(mmap(memory, BYTES, RW, anonymous, -1, 0) == memory);
+        else OK(munmap(memory, BYTES));
+        join_peer(start_peer(await_description_locks), 0);
+    }
+}
+
 /* Creates nothing in /dev/shm that outlives it, even without a directory of its own. */
 static void names(void) {
     char name[64];
@@ -566,6 +601,7 @@ int main(int count, char **arguments) {
         SCENARIO(exclusion), SCENARIO(types),        SCENARIO(robust),     SCENARIO(conditions),
         SCENARIO(rwlocks),   SCENARIO(barriers),     SCENARIO(semaphores), SCENARIO(cancellation),
         SCENARIO(mappings),  SCENARIO(record_locks), SCENARIO(names),      SCENARIO(deadlock),
+        SCENARIO(description_locks),
     };
     CHECK(count >= 4);
     snprintf(here, sizeof here, "%s/%s-%d", arguments[2], arguments[1], getpid());

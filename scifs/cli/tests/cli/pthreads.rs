@@ -95,6 +95,11 @@ fn record_locks_survive_mapping_locking_and_unmapping() {
 }
 
 #[test]
+fn a_mapping_keeps_the_locks_of_its_closed_descriptor() {
+    check("description_locks");
+}
+
+#[test]
 fn shm_and_semaphore_names_follow_the_rules_of_glibc() {
     check("names");
 }
