@@ -99,7 +99,9 @@ pub fn run(seed: u64, mutation: Option<Mutation>) -> SimResult<Stats> {
         sim.cluster.schedule(1, sim.workload.processes[pid].node, Action::Kill(pid));
         sim.run()?;
     }
-    sim.check_idle(FutexProtocol::requests, |node| node.is_quiescent() && node.queues().next().is_none())?;
+    sim.check_idle(FutexProtocol::requests, |node| {
+        node.is_quiescent() && node.queues().next().is_none() && node.trees().next().is_none()
+    })?;
     Ok(sim.cluster.stats)
 }
 
@@ -307,6 +309,10 @@ impl Workload<FutexProtocol> for GroupWorkload {
         node: MemberNo,
         event: Event<FutexProtocol>,
     ) -> SimResult<Vec<Effect<FutexProtocol>>> {
+        if matches!(event, Event::Local(Input::Died { .. })) {
+            let trees = cluster.engine(node).protocol.trees().count();
+            cluster.stats.add("deaths_in_trees", trees as u64);
+        }
         Ok(cluster.handle(node, event))
     }
 

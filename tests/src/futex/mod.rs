@@ -3,5 +3,6 @@
 mod calls;
 pub mod groups;
 mod oracle;
+pub mod scale;
 pub mod sim;
 mod violation;

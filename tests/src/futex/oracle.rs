@@ -133,6 +133,24 @@ impl Oracle {
         Ok(())
     }
 
+    /// Checks that no barrier has enough waiters for a round. The cluster must be quiescent.
+    pub(super) fn check_arrivals(
+        waiting: &BTreeMap<WaiterId, Call>,
+        parties_of: impl Fn(&Key) -> Option<u32>,
+    ) -> Result<(), Violation> {
+        let mut counts = BTreeMap::<Key, u32>::new();
+        for call in waiting.values() {
+            let Call::Arrive { name, .. } = call else { continue };
+            let key = Key::Barrier(*name);
+            let count = counts.entry(key).or_default();
+            *count += 1;
+            if parties_of(&key) == Some(*count) {
+                return Err(Violation::NotReleased(key));
+            }
+        }
+        Ok(())
+    }
+
     /// Checks that each round released all or none of its surviving parties and had one leader. `survived`
     /// returns whether a request's node stayed up until the end.
     pub(super) fn check_rounds(

@@ -1,13 +1,13 @@
 //! The futex workload: threads that wait, notify, meet at barriers, time out and get interrupted at random,
 //! checked by the oracle.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use scifs::peers::{Epoch, MemberNo};
 use scifs::sync::common::{Effect, Event};
 use scifs::sync::futex::{
     Body, CheckResult, FutexProtocol, FutexWord, Input, Key, Message, Mutation, Party, QueueOp, Round, Token,
-    WaitError, WaitResult, WaiterId,
+    TreeStatus, WaitError, WaitResult, WaiterId,
 };
 
 use super::calls::{Call, CallMix};
@@ -61,11 +61,33 @@ struct FutexWorkload {
     /// The releases that each node has received, by the message's epoch. The engine acts on a message from a
     /// future epoch in a later step.
     received: BTreeMap<(MemberNo, Epoch), Vec<Release>>,
+    /// The arrivals that any node has held for each round of a tree.
+    tree_rounds: BTreeMap<(Key, Round), BTreeSet<WaiterId>>,
+    /// The nodes that are currently inside a tree.
+    inner_nodes: BTreeSet<MemberNo>,
+    inner_node_crashes: u64,
     oracle: Oracle,
+}
+
+/// How the threads choose their calls.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Calls {
+    Random,
+    /// All threads, or all but one, meet at one barrier, which therefore gets a tree.
+    Lockstep,
 }
 
 /// Runs one seed to completion and checks all invariants.
 pub fn run(seed: u64, mutation: Option<Mutation>) -> SimResult<Stats> {
+    simulate(seed, mutation, Calls::Random)
+}
+
+/// Works like [`run`], with threads that keep meeting at one barrier.
+pub fn run_lockstep(seed: u64, mutation: Option<Mutation>) -> SimResult<Stats> {
+    simulate(seed, mutation, Calls::Lockstep)
+}
+
+fn simulate(seed: u64, mutation: Option<Mutation>, calls: Calls) -> SimResult<Stats> {
     let mut random = Random::new(seed);
     let config = Config {
         calls_per_thread: random.between(4, 16) as u32,
@@ -75,22 +97,30 @@ pub fn run(seed: u64, mutation: Option<Mutation>) -> SimResult<Stats> {
     };
     let count = if seed.is_multiple_of(3) { 0 } else { random.between(1, 5) };
     let faults = Faults { count, crash_weight: 3, loss_percent: 60, partial_loss: true };
-    let workload = FutexWorkload {
+    let mut workload = FutexWorkload {
         config,
         mix: CallMix::generate(&mut random),
         mutation,
         pending: BTreeMap::new(),
         values: BTreeMap::new(),
         received: BTreeMap::new(),
+        tree_rounds: BTreeMap::new(),
+        inner_nodes: BTreeSet::new(),
+        inner_node_crashes: 0,
         oracle: Oracle::default(),
     };
-    let mut sim = Sim::start(Cluster::new(random, faults), workload)?;
+    let mut cluster = Cluster::new(random, faults);
+    if calls == Calls::Lockstep {
+        workload.use_one_barrier(&mut cluster);
+    }
+    let mut sim = Sim::start(cluster, workload)?;
     sim.run()?;
     while !sim.workload.pending.is_empty() {
         unblock_all(&mut sim)?;
     }
     sim.check_idle(FutexProtocol::requests, |node| node.is_quiescent() && node.queues().next().is_none())?;
-    let Sim { cluster, workload } = sim;
+    let Sim { mut cluster, workload } = sim;
+    cluster.stats.add("inner_node_crashes", workload.inner_node_crashes);
     workload.oracle.check_rounds(|id| cluster.survived(id), |key| workload.parties_of(key))?;
     if faults.count == 0 {
         workload.oracle.check_counts()?;
@@ -104,6 +134,7 @@ fn unblock_all(sim: &mut Sim<FutexProtocol, FutexWorkload>) -> SimResult {
     let blocked: BTreeMap<_, _> =
         sim.workload.pending.iter().map(|(id, thread)| (*id, thread.call)).collect();
     sim.workload.oracle.check_waiting(&blocked, |word| sim.workload.value(word))?;
+    Oracle::check_arrivals(&blocked, |key| sim.workload.parties_of(key))?;
     for (&WaiterId { node, token }, call) in &blocked {
         match *call {
             Call::Wait { word, .. } => {
@@ -144,6 +175,11 @@ fn releases_in(message: &Message) -> Vec<Release> {
     }
 }
 
+/// Names the round of a tree that follows `passed` others, distinctly from all rounds of the queue.
+fn tree_round(tree: &TreeStatus, passed: u64) -> Round {
+    Round { epoch: tree.planted.epoch, number: tree.planted.number + ((passed + 1) << 32) }
+}
+
 /// Returns the futex word that `event` notifies, unless it is a retry.
 fn notified_word(event: &Event<FutexProtocol>) -> Option<FutexWord> {
     match event {
@@ -167,6 +203,50 @@ fn sleepers(cluster: &Cluster, word: FutexWord) -> Vec<WaiterId> {
 }
 
 impl FutexWorkload {
+    fn use_one_barrier(&mut self, cluster: &mut Cluster) {
+        self.config.threads_per_node = cluster.random.between(1, 3);
+        self.config.calls_per_thread += 8;
+        self.config.cancel_percent /= 5;
+        let threads = cluster.latest_view().members.len() as u32 * self.config.threads_per_node as u32;
+        let spare_threads = u32::from(cluster.random.percent(20));
+        self.mix.barriers = vec![(self.mix.barriers[0].0, threads - spare_threads)];
+        self.mix.barrier_percent = 100;
+        // The first tree is planted after two rounds.
+        cluster.fault_period_ns *= 3;
+    }
+
+    /// Records the arrivals that a node's trees hold, and returns the rounds that they have just released.
+    /// `arrival` is the one that the node has just handled, which the root may have released at once.
+    fn record_trees(
+        &mut self,
+        cluster: &mut Cluster,
+        node: MemberNo,
+        before: &[TreeStatus],
+        arrival: Option<Token>,
+    ) -> Vec<Release> {
+        let id = |token: &Token| WaiterId { node, token: *token };
+        let mut releases = Vec::new();
+        self.inner_nodes.remove(&node);
+        for tree in cluster.engine(node).protocol.trees().collect::<Vec<_>>() {
+            if tree.is_inner {
+                self.inner_nodes.insert(node);
+            }
+            let next = self.tree_rounds.entry((tree.key, tree_round(&tree, tree.passed))).or_default();
+            next.extend(tree.held.iter().map(id));
+            let old = before.iter().find(|old| old.key == tree.key && old.planted == tree.planted);
+            if let Some(old) = old
+                && old.passed < tree.passed
+            {
+                let round = tree_round(&tree, old.passed);
+                let parties = self.tree_rounds.entry((tree.key, round)).or_default();
+                parties.extend(arrival.as_ref().map(id));
+                releases.push((tree.key, round, parties.iter().copied().collect()));
+                cluster.stats.add("tree_releases", 1);
+            }
+        }
+        releases
+    }
+
     fn value(&self, word: FutexWord) -> u64 {
         self.values.get(&word).copied().unwrap_or_default()
     }
@@ -207,9 +287,10 @@ impl FutexWorkload {
         &mut self,
         node: MemberNo,
         epoch: Epoch,
+        mut releases: Vec<Release>,
         effects: &[Effect<FutexProtocol>],
     ) -> SimResult {
-        let mut releases = self.received.get(&(node, epoch)).cloned().unwrap_or_default();
+        releases.extend(self.received.get(&(node, epoch)).into_iter().flatten().cloned());
         let mut passed: BTreeMap<Key, BTreeMap<WaiterId, u32>> = BTreeMap::new();
         for effect in effects {
             match effect {
@@ -243,6 +324,7 @@ impl Workload<FutexProtocol> for FutexWorkload {
     fn on_crash(&mut self, node: MemberNo) {
         self.pending.retain(|id, _| id.node != node);
         self.received.retain(|(receiver, _), _| *receiver != node);
+        self.inner_node_crashes += u64::from(self.inner_nodes.remove(&node));
     }
 
     fn on_action(&mut self, cluster: &mut Cluster, node: MemberNo, action: Action) -> Option<Input> {
@@ -286,11 +368,17 @@ impl Workload<FutexProtocol> for FutexWorkload {
             queues.find(|(key, _)| **key == Key::Word(word)).map(|(_, queue)| queue.clone())
         };
         let before = notified_word(&event).and_then(|word| Some((word, queue(cluster, word)?)));
+        let trees: Vec<_> = cluster.engine(node).protocol.trees().collect();
+        let arrival = match &event {
+            Event::Local(Input::Arrive { token, .. }) => Some(*token),
+            _ => None,
+        };
         let effects = cluster.handle(node, event);
         if let Some((word, before)) = before {
             Oracle::check_wake_order(word, &before, queue(cluster, word).as_ref())?;
         }
-        self.record_barriers(node, cluster.engine(node).epoch(), &effects)?;
+        let tree_releases = self.record_trees(cluster, node, &trees, arrival);
+        self.record_barriers(node, cluster.engine(node).epoch(), tree_releases, &effects)?;
         Ok(effects)
     }
 

@@ -23,6 +23,8 @@ pub(super) enum Violation {
     Incomplete(Round, Key, usize, u32),
     #[error("{0:?} of {1:?} had {2} leaders")]
     LeaderCount(Round, Key, usize),
+    #[error("all parties of {0:?} have arrived, but they still wait")]
+    NotReleased(Key),
     #[error("{0:?} passed {1:?} without a complete round")]
     NoRound(WaiterId, Key),
     #[error("process {0} passed a round that not all members of its group had reached")]

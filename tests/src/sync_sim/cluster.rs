@@ -65,6 +65,8 @@ struct Link {
 pub(crate) struct Cluster<P: Protocol, A> {
     pub(crate) random: Random,
     pub(crate) stats: Stats,
+    /// The faults happen between the start and this time.
+    pub(crate) fault_period_ns: u64,
     faults: Faults,
     verbose: bool,
     now: u64,
@@ -85,6 +87,7 @@ impl<P: Protocol, A> Cluster<P, A> {
         Self {
             random,
             stats: Stats::default(),
+            fault_period_ns: 1_500_000,
             faults,
             verbose: std::env::var_os("SCIFS_VERBOSE").is_some(),
             now: 0,
@@ -141,7 +144,7 @@ impl<P: Protocol, A> Cluster<P, A> {
         effects
     }
 
-    pub(super) fn latest_view(&self) -> View {
+    pub(crate) fn latest_view(&self) -> View {
         self.view.clone()
     }
 
@@ -197,7 +200,7 @@ impl<P: Protocol, A> Cluster<P, A> {
                 roll if roll == crash_weight && node != peer => Step::Disconnect(peer),
                 _ => Step::Restart,
             };
-            let time = self.random.between(0, 1_500_000);
+            let time = self.random.between(0, self.fault_period_ns);
             self.push(time, node, fault);
         }
     }

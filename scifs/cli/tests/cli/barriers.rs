@@ -34,6 +34,14 @@ impl Nodes {
         Driver::start(command)
     }
 
+    /// Returns how many parents and children a node has in barrier trees.
+    fn tree_links(&self, node: usize) -> u64 {
+        let status = self.sandbox.status(&self.mounts[node]);
+        let mut families = status["metrics"]["families"].as_array().unwrap().iter();
+        let family = families.find(|family| family["name"] == "scifs_barrier_tree_links_count").unwrap();
+        family["series"][0]["value"].as_u64().unwrap()
+    }
+
     /// Makes a process on `node` arrive at a barrier, and returns once it is in the queue.
     fn block(&self, node: usize, process: &mut Driver, name: &str, parties: usize) {
         let waiting = || self.sandbox.status(&self.mounts[node]).to_string().contains(r#""waiting":0"#);
@@ -185,4 +193,36 @@ fn barrier_breaks_when_a_node_is_killed_or_expelled() {
             });
         }
     }
+}
+
+#[test]
+fn barrier_tree_survives_timeouts_and_breaks_when_an_inner_node_is_killed() {
+    let nodes = Nodes::new("barrier-tree", 5, "failure_timeout_ms=4000");
+    let mut parties = [0, 1, 2, 3, 4].map(|node| nodes.start(node));
+    for _ in 0..4 {
+        meet("phase", parties.each_mut());
+    }
+    assert!(parties[4].call("barrier_timed phase 5 1000000").starts_with("error 110 "), "ETIMEDOUT");
+    for _ in 0..4 {
+        meet("phase", parties.each_mut());
+    }
+
+    // In a tree of five nodes, one has a parent and two children.
+    let inner = (0..5).find(|node| nodes.tree_links(*node) == 3).expect("the barrier has a tree");
+    let mut survivors = Vec::from(parties);
+    let _victim = survivors.remove(inner);
+    for party in &mut survivors {
+        party.send("barrier phase 5");
+    }
+    signal(nodes.sandbox.pid(&format!("n{inner}")).unwrap(), Signal::KILL);
+    for party in &mut survivors {
+        assert_broken(&party.recv());
+    }
+
+    let survivors: &mut [Driver; 4] = survivors.as_mut_slice().try_into().unwrap();
+    for _ in 0..4 {
+        meet("phase", survivors.each_mut());
+    }
+    let links: u64 = (0..5).filter(|node| *node != inner).map(|node| nodes.tree_links(node)).sum();
+    assert_eq!(links, 2 * 3, "the survivors have a new tree");
 }

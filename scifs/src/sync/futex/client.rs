@@ -37,7 +37,9 @@ impl FutexProtocol {
             }
         }
         let pending = Pending { parties, process, participant, ..Pending::new(key, Phase::Enqueuing) };
-        self.start_wait(cx, pending, token);
+        if !self.combine(cx, pending, token) {
+            self.start_wait(cx, pending, token);
+        }
     }
 
     pub(super) fn start_wait(&mut self, cx: &mut Context, pending: Pending, token: Token) {
@@ -82,7 +84,7 @@ impl FutexProtocol {
         cx.submit(key, QueueOp::Dequeue { token });
     }
 
-    fn finish(&mut self, cx: &mut Context, token: Token, result: WaitResult) {
+    pub(super) fn finish(&mut self, cx: &mut Context, token: Token, result: WaitResult) {
         let Some(pending) = self.pending.remove(&token) else { return };
         if result.is_err() && !pending.is_futex() {
             self.on_arrival_failed(pending.key);
@@ -184,11 +186,10 @@ impl FutexProtocol {
         cx: &mut Context,
         from: MemberNo,
         id: RoundId,
-        leader: super::WaiterId,
-        broken: bool,
+        released: ReleasedRound,
         ack: Option<u64>,
     ) {
-        let parties = self.partial_releases.remove(&id).unwrap_or_default();
+        let ReleasedRound { leader, parties, broken } = released;
         let me = cx.me();
         self.record_round(me, id, &parties);
         for waiter in parties.iter().map(|party| party.waiter).filter(|waiter| waiter.node == me) {

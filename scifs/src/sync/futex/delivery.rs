@@ -3,13 +3,13 @@
 //! The queue owner may crash after informing only some nodes. Other nodes therefore record each decision
 //! until all its recipients have acknowledged it, and replay it during recovery. The notifier records a
 //! notification; every node that released a party records the barrier round; a participant's node records its
-//! departure.
+//! departure; the nodes of a dissolved tree record how many of its rounds they have released.
 
 use std::collections::BTreeSet;
 
 use super::ids::{Key, Party, Round, RoundId, Token, WaiterId};
 use super::limits::LIST_ITEMS_MAX;
-use super::message::{Body, WakeCause};
+use super::message::{Body, TreeOp, WakeCause};
 use super::protocol::{Context, FutexProtocol};
 use crate::peers::MemberNo;
 use crate::sync::common::Violation;
@@ -36,6 +36,7 @@ enum Recorders {
     Notifier { node: MemberNo, token: Token },
     Parties { nodes: BTreeSet<MemberNo>, key: Key, round: Round },
     Departure { key: Key, participant: WaiterId, died: bool },
+    Tree { nodes: BTreeSet<MemberNo>, key: Key, round: Round },
 }
 
 impl FutexProtocol {
@@ -76,6 +77,7 @@ impl FutexProtocol {
         cx: &mut Context,
         id: RoundId,
         released: &ReleasedRound,
+        plants_tree: bool,
         nodes: &BTreeSet<MemberNo>,
         recording_nodes: &BTreeSet<MemberNo>,
     ) {
@@ -92,7 +94,7 @@ impl FutexProtocol {
                 let last = n + 1 == chunk_count;
                 let ack = (last && awaiting.contains(node)).then_some(decision);
                 let parties = chunk.to_vec();
-                cx.send(*node, Body::Release { key, round, leader, parties, broken, ack, last });
+                cx.send(*node, Body::Release { key, round, leader, parties, broken, plants_tree, ack, last });
             }
         }
         if single_node {
@@ -122,6 +124,14 @@ impl FutexProtocol {
         self.unacked.insert(ack, Unacked { awaiting: nodes, recorders });
     }
 
+    /// Returns the ID with which the nodes of a tree must acknowledge its end.
+    pub(super) fn await_dissolution(&mut self, id: RoundId, nodes: BTreeSet<MemberNo>) -> u64 {
+        let decision = self.next_sequence();
+        let recorders = Recorders::Tree { nodes: nodes.clone(), key: id.key, round: id.round };
+        self.unacked.insert(decision, Unacked { awaiting: nodes, recorders });
+        decision
+    }
+
     pub(super) fn on_ack(&mut self, cx: &mut Context, from: MemberNo, decision: u64) {
         let unacked = match self.unacked.get_mut(&decision) {
             Some(unacked) if unacked.awaiting.contains(&from) => unacked,
@@ -146,8 +156,14 @@ impl FutexProtocol {
             Recorders::Departure { key, participant, died } => {
                 cx.send(participant.node, Body::DepartAcked { participant: participant.token });
                 if died {
-                    self.on_death_acked(cx, key);
+                    self.resume_arrivals(cx, key);
                 }
+            }
+            Recorders::Tree { nodes, key, round } => {
+                for node in nodes {
+                    cx.send_in_tree(node, RoundId { key, round }, TreeOp::Forget);
+                }
+                self.resume_arrivals(cx, key);
             }
         }
     }

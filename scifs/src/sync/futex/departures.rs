@@ -1,6 +1,8 @@
 //! The queue owner's part in breaking barriers: introduces queued participants to each other and broadcasts
 //! departures.
 
+use std::collections::VecDeque;
+
 use super::ids::{Key, WaiterId};
 use super::limits::LIST_ITEMS_MAX;
 use super::message::{Body, WaiterReport};
@@ -8,13 +10,13 @@ use super::protocol::{Context, FutexProtocol};
 use crate::peers::MemberNo;
 use crate::sync::common::mutant;
 
-/// A barrier whose break has not been acknowledged by all nodes. New arrivals are deferred meanwhile, so that
-/// they cannot meet those of the broken group.
+/// A barrier at which a death or the end of a tree has not been acknowledged by all nodes. New arrivals are
+/// deferred meanwhile, so that they neither meet those of a broken group nor overtake those in the tree.
 #[derive(Debug, Default)]
-pub(super) struct Break {
-    /// The number of deaths with outstanding acks.
+pub(super) struct Pause {
+    /// The number of deaths and trees with outstanding acks.
     unacked: usize,
-    pub(super) deferred: Vec<(MemberNo, WaiterReport)>,
+    pub(super) deferred: VecDeque<(MemberNo, WaiterReport)>,
 }
 
 impl FutexProtocol {
@@ -40,19 +42,25 @@ impl FutexProtocol {
     }
 
     pub(super) fn on_depart(&mut self, cx: &mut Context, key: Key, participant: WaiterId, died: bool) {
+        self.dissolve_tree_of(cx, key);
         let nodes = cx.members().chain(self.barrier_clients.iter().copied()).collect();
         if died && !mutant!(self, AdmitDuringBreak) {
-            self.breaks.entry(key).or_default().unacked += 1;
+            self.defer_arrivals(key);
         }
         self.send_departure(cx, key, participant, died, nodes);
     }
 
-    /// Admits the deferred arrivals once the last death at a barrier has been acknowledged.
-    pub(super) fn on_death_acked(&mut self, cx: &mut Context, key: Key) {
-        let Some(broken) = self.breaks.get_mut(&key) else { return };
-        broken.unacked -= 1;
-        if broken.unacked == 0 {
-            for (node, waiter) in self.breaks.remove(&key).unwrap_or_default().deferred {
+    /// Defers the arrivals at a barrier until a matching call of [`Self::resume_arrivals`].
+    pub(super) fn defer_arrivals(&mut self, key: Key) {
+        self.pauses.entry(key).or_default().unacked += 1;
+    }
+
+    /// Admits the deferred arrivals, unless there is another reason to defer them.
+    pub(super) fn resume_arrivals(&mut self, cx: &mut Context, key: Key) {
+        let Some(pause) = self.pauses.get_mut(&key) else { return };
+        pause.unacked -= 1;
+        if pause.unacked == 0 {
+            for (node, waiter) in self.pauses.remove(&key).unwrap_or_default().deferred {
                 self.enqueue(cx, node, waiter);
             }
         }

@@ -139,11 +139,22 @@ impl Futexes {
     }
 
     pub fn on_view(&self, view: View) {
-        self.driver.handle(Event::View(view));
+        self.handle(Event::View(view));
     }
 
     pub fn on_message(&self, from: MemberNo, message: Message) {
-        self.driver.handle(Event::Message { from, message });
+        self.handle(Event::Message { from, message });
+    }
+
+    fn handle(&self, event: Event<FutexProtocol>) {
+        self.driver.with_lock(|locked| {
+            locked.handle(event);
+            self.count_tree_links(locked.state.protocol());
+        });
+    }
+
+    fn count_tree_links(&self, protocol: &FutexProtocol) {
+        self.metrics.tree_links.set(protocol.trees.links() as i64);
     }
 
     /// Fails all pending and future requests with `EIO` and stops the timer thread. Returns a process and a
@@ -151,6 +162,7 @@ impl Futexes {
     pub fn shutdown(&self) -> Vec<(u64, BarrierName)> {
         self.driver.shutdown();
         self.timers.stop();
+        self.metrics.tree_links.set(0);
         self.driver.state().protocol().expected_arrivals()
     }
 
@@ -185,6 +197,7 @@ impl Futexes {
                 }
                 input(token)
             });
+            self.count_tree_links(locked.state.protocol());
         });
     }
 }

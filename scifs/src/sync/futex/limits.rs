@@ -25,3 +25,9 @@ pub const LIST_ITEMS_MAX: usize = 512;
 /// Maximum number of value checks for a wait that keeps racing with notifications. It then fails with
 /// `EAGAIN`.
 pub const CHECKS_MAX: u8 = 4;
+
+/// Maximum number of children of a node in a barrier's tree. All nodes must agree on it.
+pub const TREE_FANOUT: usize = 2;
+
+/// Maximum number of barriers for which one owner keeps a tree. Beyond that, it dissolves the oldest.
+pub const TREES_MAX: usize = 256;

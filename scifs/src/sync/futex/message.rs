@@ -15,7 +15,8 @@ impl MessageBody for Body {
     const KIND: u16 = MessageKind::Futex as u16;
 }
 
-/// `Request`, `Ack` and `Report` go from a client to the queue owner; all others go the opposite way.
+/// `Request`, `Ack`, `Report` and `Held` go from a client to the queue owner. Except for `Tree`, all others
+/// go the opposite way.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Body {
     /// Requests an operation on the queue of `key`.
@@ -43,10 +44,12 @@ pub enum Body {
         parties: Vec<Party>,
         /// A participant of the round was on a node that has failed since.
         broken: bool,
+        /// The nodes of these parties combine their next arrivals in a tree, whose root is the sender.
+        plants_tree: bool,
         ack: Option<u64>,
         last: bool,
     },
-    /// Acknowledges a `Wake`, `Release` or `Departed`. `decision` echoes the ID in its `ack` field.
+    /// Acknowledges a `Wake`, `Release`, `Departed` or `Dissolve`. `decision` echoes its `ack` field.
     Ack { decision: u64 },
     /// Replies to `Notify`. Unless `acked` is set, `NotifyAcked` follows.
     NotifyReply { token: Token, woken: u32, acked: bool },
@@ -73,6 +76,25 @@ pub enum Body {
     Departed { key: Key, participant: WaiterId, died: bool, ack: u64 },
     /// Replies to `Depart` once all members have acknowledged `Departed`.
     DepartAcked { participant: Token },
+    /// Concerns the tree that the release of `round` has planted.
+    Tree { key: Key, round: Round, op: TreeOp },
+    /// Precedes the ack of `Dissolve`, once for each arrival that the sender was holding.
+    Held { waiter: WaiterReport },
+}
+
+/// An operation on a barrier's tree.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum TreeOp {
+    /// To the parent: all parties in the sender's subtree have arrived.
+    Arrived,
+    /// To a child: all parties have arrived.
+    Released,
+    /// To the new owner, before the last `Report`: the sender has released `passed` rounds of the tree.
+    Report { passed: u64 },
+    /// From the owner: the tree has ended after `passed` rounds.
+    Dissolve { passed: u64, ack: u64 },
+    /// From the owner: all nodes have acknowledged `Dissolve`.
+    Forget,
 }
 
 /// An operation on a wait queue.

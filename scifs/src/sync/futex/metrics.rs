@@ -10,6 +10,7 @@ pub(super) struct Metrics {
     pub(super) notified: Counter,
     pub(super) arrivals: Counter,
     pub(super) broken: Counter,
+    pub(super) tree_links: Gauge,
 }
 
 impl Metrics {
@@ -28,6 +29,11 @@ impl Metrics {
             broken: counter(
                 "scifs_barrier_broken_total",
                 "Barrier arrivals that failed because a party died.",
+            ),
+            tree_links: registry.gauge(
+                "scifs_barrier_tree_links_count",
+                "Parents and children of this node in the trees that combine barrier arrivals.",
+                &[],
             ),
         }
     }

@@ -3,9 +3,10 @@
 //! Everything except the driver and its metrics is free of I/O. Suggested reading order:
 //! [`Input`], `protocol.rs` (state and dispatch), `client.rs` (local requests), `queue.rs` and `owner.rs`
 //! (wait queues), `delivery.rs` (all-or-nothing wake-ups), `participants.rs` and `departures.rs` (broken
-//! barriers), `recovery.rs` (epoch changes).
+//! barriers), `tree.rs` and `combining.rs` (barrier trees), `recovery.rs` (epoch changes).
 
 mod client;
+mod combining;
 mod delivery;
 mod departures;
 mod driver;
@@ -23,11 +24,13 @@ mod pending;
 mod protocol;
 mod queue;
 mod recovery;
+mod tree;
 
 pub use driver::{Futexes, ValueChecker};
 pub use ids::{BarrierName, FutexWord, Key, Participant, Party, Round, Ticket, Token, WaiterId};
 pub use input::{CheckResult, Input, WaitError, WaitResult};
-pub use message::{Body, Message, QueueOp, ReleaseReport, WaiterReport, WakeCause};
+pub use inspect::TreeStatus;
+pub use message::{Body, Message, QueueOp, ReleaseReport, TreeOp, WaiterReport, WakeCause};
 #[cfg(feature = "mutations")]
 pub use mutation::Mutation;
 pub use protocol::FutexProtocol;

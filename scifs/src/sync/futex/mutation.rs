@@ -40,6 +40,12 @@ pub enum Mutation {
     RecoverDeparturesLast,
     /// Drops the error of a party whose release won the race against a break.
     ForgetBreakOnRelease,
+    /// Reports arrivals to a parent that may not know of the tree yet.
+    ArriveBeforePlanted,
+    /// Returns arrivals to the queue although the dissolved tree has released their round.
+    DissolveWithoutRelease,
+    /// Forgets a dissolved tree before all its nodes know how many rounds it has released.
+    ForgetTreeEarly,
 }
 
 impl Mutation {
@@ -68,4 +74,8 @@ impl Mutation {
         Self::RecoverDeparturesLast,
         Self::ForgetBreakOnRelease,
     ];
+
+    /// The mutations of barrier trees.
+    pub const TREES: [Self; 3] =
+        [Self::ArriveBeforePlanted, Self::DissolveWithoutRelease, Self::ForgetTreeEarly];
 }

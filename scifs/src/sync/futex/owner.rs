@@ -58,8 +58,9 @@ impl FutexProtocol {
         if cancelled {
             return cx.send(node, Body::Dequeued { token, reason: None });
         }
-        if let Some(broken) = self.breaks.get_mut(&key) {
-            return broken.deferred.push((node, waiter));
+        self.dissolve_tree_of(cx, key);
+        if let Some(pause) = self.pauses.get_mut(&key) {
+            return pause.deferred.push_back((node, waiter));
         }
         let id = WaiterId { node, token };
         let barrier = matches!(key, Key::Barrier(_));
@@ -106,16 +107,18 @@ impl FutexProtocol {
     }
 
     fn dequeue(&mut self, cx: &mut Context, key: Key, id: WaiterId) {
+        // A waiter that a tree holds gets its reply when its node returns it.
+        self.dissolve_tree_of(cx, key);
         let mut was_waiting = false;
         if let Some(queue) = self.queues.get_mut(&key) {
             was_waiting = queue.remove(id);
         }
-        if !was_waiting && let Some(broken) = self.breaks.get_mut(&key) {
-            let before = broken.deferred.len();
-            broken.deferred.retain(|(node, waiter)| WaiterId { node: *node, token: waiter.token } != id);
-            was_waiting = broken.deferred.len() < before;
+        if !was_waiting && let Some(pause) = self.pauses.get_mut(&key) {
+            let before = pause.deferred.len();
+            pause.deferred.retain(|(node, waiter)| WaiterId { node: *node, token: waiter.token } != id);
+            was_waiting = pause.deferred.len() < before;
         }
-        // A missing waiter has already been woken, and its `Wake` or `Release` is in flight.
+        // A missing waiter is in a tree, or has been woken and its `Wake` or `Release` is in flight.
         if was_waiting {
             cx.send(id.node, Body::Dequeued { token: id.token, reason: None });
         }
@@ -146,8 +149,16 @@ impl FutexProtocol {
         let parties: Vec<_> = queue.parties().collect();
         let round = Round { epoch: cx.epoch(), number: self.next_sequence() };
         let nodes = super::ids::nodes(&parties);
+        let id = RoundId { key, round };
+        let plants_tree = self.trees.is_stable(key, &parties);
+        if plants_tree {
+            if let Some(oldest) = self.trees.surplus() {
+                self.dissolve_tree_of(cx, oldest);
+            }
+            self.plant(cx, id, cx.me(), leader.node, &parties);
+        }
         let released = ReleasedRound { leader, parties, broken: false };
-        self.send_release(cx, RoundId { key, round }, &released, &nodes, &nodes);
+        self.send_release(cx, id, &released, plants_tree, &nodes, &nodes);
     }
 
     /// Groups the tokens of `woken` by node, preserving their order.

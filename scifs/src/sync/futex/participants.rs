@@ -127,19 +127,13 @@ impl FutexProtocol {
         let RoundId { key, round } = id;
         self.participants.peers.remove(&Group::queued(key));
         for party in parties.iter().filter(|party| party.waiter.node == me) {
+            self.postpone_break(party.waiter.token);
             let Some(pending) = self.pending.get(&party.waiter.token) else { continue };
             let Some(local) = pending.process.and_then(|process| self.participants.get_mut(process, key))
             else {
                 continue;
             };
-            let Some(participant) = &mut local.participant else {
-                // The release has won the race against a break, which the next call must report instead.
-                let was_failing = pending.phase == Phase::Dequeuing { reason: WaitError::PartyDied };
-                if was_failing && !mutant!(self, ForgetBreakOnRelease) {
-                    local.calls += 1;
-                }
-                continue;
-            };
+            let Some(participant) = &mut local.participant else { continue };
             if party.participant != Some(participant.id) {
                 continue;
             }
@@ -154,6 +148,19 @@ impl FutexProtocol {
             self.participants.remove_peer(me, Group { key, round: previous }, peer);
             let peers = || parties.iter().filter_map(Party::participant_id).collect();
             self.participants.peers.entry(Group::of(id)).or_insert_with(peers);
+        }
+    }
+
+    /// Makes the next call report a break, if the release of this arrival has won the race against it.
+    pub(super) fn postpone_break(&mut self, token: Token) {
+        if let Some(pending) = self.pending.get(&token)
+            && pending.phase == (Phase::Dequeuing { reason: WaitError::PartyDied })
+            && let Some(process) = pending.process
+            && let Some(local) = self.participants.get_mut(process, pending.key)
+            && local.participant.is_none()
+            && !mutant!(self, ForgetBreakOnRelease)
+        {
+            local.calls += 1;
         }
     }
 

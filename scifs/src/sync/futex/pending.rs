@@ -7,12 +7,14 @@
 //!                └───────cancel────────┴────▶ Dequeuing ◀────┘   (a racing Wake still succeeds)
 //!
 //!  barrier   Enqueuing ──Enqueued──▶ Waiting ──Release──▶ complete
+//!                └────────Released, if a tree holds it──────▶ complete
 //!
 //!  notify    Notifying ──NotifyReply──▶ complete, but kept as AwaitingAcks until NotifyAcked
 //! ```
 
-use super::ids::{Key, Participant, Ticket};
+use super::ids::{Key, Participant, Ticket, Token};
 use super::input::WaitError;
+use super::message::WaiterReport;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Pending {
@@ -31,6 +33,8 @@ pub(super) struct Pending {
     pub(super) asleep: bool,
     /// The timeout expired before the value check finished. The waiter is dequeued after the check.
     pub(super) timed_out: bool,
+    /// The arrival is in a barrier's tree, and the owner does not know of it.
+    pub(super) is_held: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -55,7 +59,14 @@ impl Pending {
             ticket: None,
             asleep: false,
             timed_out: false,
+            is_held: false,
         }
+    }
+
+    /// Describes the waiter to an owner that does not know it.
+    pub(super) fn report(&self, token: Token) -> WaiterReport {
+        let Self { key, parties, participant, ticket, asleep, .. } = *self;
+        WaiterReport { key, token, parties, participant, ticket, asleep, cancelled: self.is_dequeuing() }
     }
 
     pub(super) fn is_futex(&self) -> bool {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::delivery::{ReleasedRound, Unacked};
-use super::departures::Break;
+use super::departures::Pause;
 use super::ids::{Key, Party, RoundId, Token};
 use super::input::{Input, WaitError};
 use super::limits::PARTIES_MAX;
@@ -12,6 +12,7 @@ use super::participants::Participants;
 use super::pending::{Pending, Phase};
 use super::queue::Queue;
 use super::recovery::Recovery;
+use super::tree::Trees;
 use crate::peers::MemberNo;
 use crate::sync::common::{self, Protocol, Violation, mutant};
 
@@ -28,13 +29,14 @@ pub struct FutexProtocol {
     /// The parties received so far for each multi-part `Release`.
     pub(super) partial_releases: BTreeMap<RoundId, Vec<Party>>,
     pub(super) participants: Participants,
+    pub(super) trees: Trees,
 
     // Queue owner state.
     pub(super) queues: BTreeMap<Key, Queue>,
     /// The counter that numbers tickets, rounds and decisions.
     sequence: u64,
     pub(super) unacked: BTreeMap<u64, Unacked>,
-    pub(super) breaks: BTreeMap<Key, Break>,
+    pub(super) pauses: BTreeMap<Key, Pause>,
     /// The nodes that have arrived at a barrier in this epoch. A new member may not be in the local view yet.
     pub(super) barrier_clients: BTreeSet<MemberNo>,
     /// Set from an epoch change until all members have reported.
@@ -87,7 +89,7 @@ impl Protocol for FutexProtocol {
             Body::SleepAck { token } => self.on_sleep_ack(cx, from, token),
             Body::Dequeued { token, reason } => self.on_dequeued(cx, from, token, reason),
             Body::Wake { tokens, cause, ack } => self.on_wake(cx, from, &tokens, cause, ack),
-            Body::Release { key, round, leader, parties, broken, ack, last } => {
+            Body::Release { key, round, leader, parties, broken, plants_tree, ack, last } => {
                 let id = RoundId { key, round };
                 let received = self.partial_releases.entry(id).or_default();
                 received.extend(parties);
@@ -95,14 +97,21 @@ impl Protocol for FutexProtocol {
                     self.partial_releases.remove(&id);
                     cx.report_violation(from, Violation::Oversized);
                 } else if last {
-                    self.on_release(cx, from, id, leader, broken, ack);
+                    let parties = self.partial_releases.remove(&id).unwrap_or_default();
+                    // The owner has planted the root already.
+                    if plants_tree && from != cx.me() {
+                        self.plant(cx, id, from, leader.node, &parties);
+                    }
+                    self.on_release(cx, from, id, ReleasedRound { leader, parties, broken }, ack);
                 }
             }
             Body::Ack { decision } => self.on_ack(cx, from, decision),
             Body::NotifyReply { token, woken, acked } => self.on_notify_reply(cx, from, token, woken, acked),
             Body::NotifyAcked { token } => self.on_notify_acked(token),
             Body::ReleaseAcked { key, round } => {
-                self.released.remove(&RoundId { key, round });
+                let id = RoundId { key, round };
+                self.released.remove(&id);
+                self.start_branch(cx, id);
             }
             Body::Report { waiting, released, last } => self.on_report(cx, from, waiting, released, last),
             Body::Peers { key, participants } => self.participants.add_queued_peers(key, participants),
@@ -111,6 +120,8 @@ impl Protocol for FutexProtocol {
                 cx.send(from, Body::Ack { decision: ack });
             }
             Body::DepartAcked { participant } => self.on_depart_acked(cx, participant),
+            Body::Tree { key, round, op } => self.on_tree_message(cx, from, RoundId { key, round }, op),
+            Body::Held { waiter } => self.on_held(cx, from, waiter),
         }
     }
 

@@ -1,12 +1,12 @@
-//! Recovery after an epoch change. Every node discards its queues and reports its waiters and unacknowledged
-//! barrier releases to the new queue owners. An owner defers requests until all members have reported.
+//! Recovery after an epoch change. Every node discards its queues and reports its waiters, barrier trees and
+//! unacknowledged releases to the new queue owners. An owner defers requests until all members have reported.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::delivery::ReleasedRound;
 use super::ids::{Key, Party, RoundId, WaiterId};
 use super::limits::LIST_ITEMS_MAX;
-use super::message::{Body, QueueOp, ReleaseReport, WaiterReport};
+use super::message::{Body, QueueOp, ReleaseReport, TreeOp, WaiterReport};
 use super::pending::Phase;
 use super::protocol::{Context, FutexProtocol};
 use crate::peers::MemberNo;
@@ -17,6 +17,7 @@ pub(super) struct Recovery {
     awaiting: BTreeSet<MemberNo>,
     waiting: Vec<(MemberNo, WaiterReport)>,
     released: BTreeMap<RoundId, MergedRound>,
+    trees: BTreeMap<RoundId, MergedTree>,
     deferred: Vec<DeferredRequest>,
 }
 
@@ -50,13 +51,22 @@ struct MergedRound {
     reporters: BTreeSet<MemberNo>,
 }
 
+/// A barrier tree of an earlier epoch, merged from all reports of it.
+#[derive(Debug, Default)]
+struct MergedTree {
+    /// The most rounds that any survivor has released.
+    passed: u64,
+    reporters: BTreeSet<MemberNo>,
+}
+
 impl FutexProtocol {
     pub(super) fn start_recovery(&mut self, cx: &mut Context) {
         if !mutant!(self, KeepQueues) {
             self.queues.clear();
         }
         self.unacked.clear();
-        self.breaks.clear();
+        self.pauses.clear();
+        self.trees.stop_all();
         self.barrier_clients.clear();
         self.partial_releases.clear();
         self.remove_dead_parties(cx);
@@ -103,6 +113,9 @@ impl FutexProtocol {
                 }
             }
         }
+        for (id, branch) in self.trees.iter() {
+            cx.send_in_tree(cx.queue_owner(&id.key), id, TreeOp::Report { passed: branch.passed });
+        }
         for (to, Report { waiting, released }) in reports {
             for chunk in waiting.chunks(LIST_ITEMS_MAX) {
                 cx.send(to, Body::Report { waiting: chunk.to_vec(), released: Vec::new(), last: false });
@@ -118,15 +131,11 @@ impl FutexProtocol {
         if mutant!(self, OmitWaiters) {
             return Vec::new();
         }
-        let waiting = self.pending.iter().filter(|(_, pending)| pending.is_waiting());
+        // The arrivals in a tree follow when the owner dissolves it.
+        let waiting = self.pending.iter().filter(|(_, pending)| pending.is_waiting() && !pending.is_held);
         let reports = waiting.map(|(&token, pending)| WaiterReport {
-            key: pending.key,
-            token,
-            parties: pending.parties,
-            participant: pending.participant,
-            ticket: pending.ticket,
             asleep: pending.asleep && !mutant!(self, OmitSleepState),
-            cancelled: pending.is_dequeuing(),
+            ..pending.report(token)
         });
         reports.collect()
     }
@@ -182,10 +191,23 @@ impl FutexProtocol {
         }
     }
 
+    pub(super) fn on_tree_report(&mut self, cx: &mut Context, from: MemberNo, id: RoundId, passed: u64) {
+        if cx.queue_owner(&id.key) != cx.me() {
+            return cx.report_violation(from, Violation::Misrouted);
+        }
+        let Some(recovery) = &mut self.recovery else { return };
+        let merged = recovery.trees.entry(id).or_default();
+        merged.passed = merged.passed.max(passed);
+        merged.reporters.insert(from);
+    }
+
     fn finish_recovery(&mut self, cx: &mut Context) {
         let Some(mut recovery) = self.recovery.take() else { return };
         for (round, merged) in std::mem::take(&mut recovery.released) {
             self.repeat_release(cx, round, merged, &mut recovery.waiting);
+        }
+        for (id, MergedTree { passed, reporters }) in std::mem::take(&mut recovery.trees) {
+            self.dissolve(cx, id, passed, reporters);
         }
         // A death defers the arrivals at its barrier, including the reported ones.
         if !mutant!(self, RecoverDeparturesLast) {
@@ -222,6 +244,6 @@ impl FutexProtocol {
         let blocked_nodes: BTreeSet<_> = in_round.map(|(node, _)| node).collect();
         let recording_nodes: BTreeSet<_> = reporters.union(&blocked_nodes).copied().collect();
         let released = ReleasedRound { leader, parties: parties.into_values().collect(), broken };
-        self.send_release(cx, id, &released, &blocked_nodes, &recording_nodes);
+        self.send_release(cx, id, &released, false, &blocked_nodes, &recording_nodes);
     }
 }

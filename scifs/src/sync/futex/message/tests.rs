@@ -39,6 +39,7 @@ fn examples() -> Vec<Body> {
             leader: other,
             parties,
             broken: false,
+            plants_tree: true,
             ack: Some(6),
             last: true,
         },
@@ -71,6 +72,15 @@ fn examples() -> Vec<Body> {
     ];
     all.extend(errors.map(|reason| Body::Dequeued { token, reason: Some(reason) }));
     all.push(Body::Request { key: word, op: QueueOp::Sync { token } });
+    let tree_ops = [
+        TreeOp::Arrived,
+        TreeOp::Released,
+        TreeOp::Report { passed: 5 },
+        TreeOp::Dissolve { passed: 5, ack: 6 },
+        TreeOp::Forget,
+    ];
+    all.extend(tree_ops.map(|op| Body::Tree { key: barrier, round, op }));
+    all.push(Body::Held { waiter: report(barrier, 4, None) });
     all
 }
 
@@ -85,7 +95,7 @@ fn wire_format_is_stable() {
     let key = Key::Word(FutexWord { inode: 5, offset: 64 });
     let op = QueueOp::Notify { token: Token(9), count: 2, retry: false };
     assert_eq!(encode(Body::Request { key, op }), [11, 0, 0, 5, 64, 3, 9, 2, 0]);
-    assert_eq!(checksum(examples()), 0xa257_1a6e_cd41_64c6);
+    assert_eq!(checksum(examples()), 0xd875_4954_18fe_00a9);
 }
 
 #[test]
