@@ -80,7 +80,7 @@ const fn target(required: f64, goal: f64) -> Option<Target> {
     Some(Target { required, goal })
 }
 
-pub(super) static PROGRAMS: [Program; 10] = [
+pub(super) static PROGRAMS: [Program; 11] = [
     program!("matmul", (1200, 0), (400, 0), (50, 0), target(1.2, 1.05)),
     Program { has_mpi: true, ..program!("sor", (2000, 400), (1000, 40), (70, 10), target(1.5, 1.1)) },
     Program {
@@ -98,6 +98,7 @@ pub(super) static PROGRAMS: [Program; 10] = [
     program!("jacobi", (3900, 30), (1000, 10), (70, 5), None),
     program!("kmeans", (512 << 10, 10), (64 << 10, 4), (1000, 3), None),
     program!("broadcast", (32 << 20, 0), (4 << 20, 0), (300_000, 0), None),
+    Program { is_fine_grained: true, ..program!("condvar", (1, 2000), (1, 64), (1, 20), target(25.0, 8.0)) },
 ];
 
 const HEADERS: [(&str, &str); 4] = [

@@ -23,7 +23,7 @@ fn comparisons(arguments: &str) -> Vec<Value> {
 fn verify_on_three_nodes(consistency: &str) {
     for path in ["exec", "libscifs", "mmap"] {
         let comparisons = comparisons(&format!("--nodes=3 --consistency={consistency} --path={path}"));
-        assert_eq!(comparisons.len(), 10);
+        assert_eq!(comparisons.len(), 11);
         for comparison in comparisons {
             let line = &comparison["lines"][0];
             assert_eq!(line["name"], consistency);

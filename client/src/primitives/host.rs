@@ -122,6 +122,11 @@ pub trait Host {
         }
     }
 
+    /// Lets other runnable threads use the CPU.
+    fn yield_now(&self) {
+        std::thread::yield_now();
+    }
+
     fn now(&self, clock: Clock) -> Duration {
         clock.now()
     }

@@ -1,5 +1,6 @@
 //! Runs the primitives under random schedules, with and without process deaths.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
@@ -64,6 +65,10 @@ impl Host for Simulated {
 
     fn sleep(&self, time: Duration) {
         sim::sleep(time);
+    }
+
+    fn yield_now(&self) {
+        sim::sleep(MICROSECOND * 100);
     }
 
     fn now(&self, _: Clock) -> Duration {
@@ -360,6 +365,70 @@ fn condvar_waiter_that_times_out_consumes_no_notification() {
         );
         assert!(shared.1.2.load(SeqCst), "the notification was lost");
     });
+}
+
+/// Hosts one waiter, without the scheduler, and notifies it at a given time.
+#[derive(Default)]
+struct Scripted {
+    condvar: Condvar,
+    now: Cell<Duration>,
+    notify_at: Cell<Duration>,
+    has_polled: Cell<bool>,
+    has_called_daemon: Cell<bool>,
+}
+
+impl Host for Scripted {
+    fn wait(&self, _: usize, _: u32, _: Duration) -> Result<Woken, Error> {
+        self.has_called_daemon.set(true);
+        self.now.set(self.notify_at.get());
+        self.condvar.wake(self, 1).map(|()| Woken::Notified)
+    }
+
+    fn wake(&self, _: usize, count: u32) -> Result<u32, Error> {
+        self.has_called_daemon.set(true);
+        Ok(count)
+    }
+
+    fn yield_now(&self) {
+        self.has_polled.set(true);
+        self.now.set(self.now.get() + MICROSECOND * 100);
+        if self.now.get() >= self.notify_at.get() {
+            self.condvar.wake(self, 1).unwrap();
+        }
+    }
+
+    fn now(&self, _: Clock) -> Duration {
+        self.now.get()
+    }
+
+    fn is_alive(&self, _: ProcessId) -> Result<bool, Error> {
+        unreachable!()
+    }
+
+    fn claim(&self, _: usize) -> Result<usize, Error> {
+        unreachable!()
+    }
+
+    fn unclaim(&self, _: usize) {
+        unreachable!()
+    }
+
+    fn is_claimed(&self, _: usize) -> Result<bool, Error> {
+        unreachable!()
+    }
+}
+
+#[test]
+fn condvar_waiter_polls_only_while_its_waits_are_short() {
+    let host = Scripted::default();
+    for (micros, polls, calls_daemon) in
+        [(200, true, false), (10_000, true, true), (200, false, true), (200, true, false)]
+    {
+        host.notify_at.set(host.now.get() + MICROSECOND * micros);
+        let ticket = host.condvar.prepare(&host);
+        host.condvar.sleep(&host, ticket, Limit::Forever).unwrap();
+        assert_eq!((host.has_polled.take(), host.has_called_daemon.take()), (polls, calls_daemon));
+    }
 }
 
 #[test]
