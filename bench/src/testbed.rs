@@ -67,8 +67,8 @@ pub(crate) fn output_of(command: &mut Command) -> Result<String, BenchError> {
     Ok(scifs_harness::run_within(command, COMMAND_TIMEOUT)?)
 }
 
-/// Returns the CPU time of all threads that a process has had, or `None` if it has been reaped. /proc has that
-/// only in clock ticks, which are too coarse for a node that works for some tens of milliseconds.
+/// Returns the CPU time of all threads that a process has had, or `None` if it has been reaped. /proc has
+/// that only in clock ticks, which are too coarse for a node that works for some tens of milliseconds.
 #[allow(unsafe_code)]
 pub(crate) fn cpu_time_ns(pid: u32) -> Option<f64> {
     let pid = pid.try_into().ok()?;

@@ -195,6 +195,13 @@ pub const RPC_SPARE_BYTES_MAX: usize = 16 * 1024;
 /// Maximum segment size: 2^32 pages (16 TiB).
 pub const SEGMENT_BYTES_MAX: u64 = (PAGE_BYTES as u64) << 32;
 
+/// The offset of a segment's first page in its memfd.
+///
+/// The kernel forms a huge page, for MADV_COLLAPSE or in khugepaged, only where a mapping's addresses and
+/// offsets are equal modulo its size. With this displacement, that excludes all but one in 512 addresses, and
+/// among them those that a program would choose for huge pages.
+pub const MEMFD_START: u64 = PAGE_BYTES as u64;
+
 /// Size of the windows in which segments are mapped, and the maximum mapped windows across all segments. The
 /// count is a quarter of the default vm.max_map_count (65,530).
 pub const WINDOW_BYTES: u64 = 1 << 30;

@@ -29,7 +29,18 @@ use zerocopy::{FromBytes, Immutable, IntoBytes};
 pub use netns::namespace_suffix;
 
 /// The ABI version, which must match on both sides.
-pub const VERSION: u32 = 1;
+pub const VERSION: u32 = 2;
+
+/// The offset of a file's first page in its memfd. It keeps the kernel from forming huge pages.
+pub const MEMFD_START: u64 = 4096;
+
+/// Returns whether the kernel can form huge pages in a mapping that has the file offset `offset` at
+/// `address`. Such a mapping is coherent, but revoking the file's pages takes longer.
+pub fn permits_huge_pages(address: u64, offset: u64) -> bool {
+    const HUGE_PAGE_BYTES: u64 = 2 << 20;
+    address.wrapping_sub(offset) % HUGE_PAGE_BYTES == MEMFD_START
+}
+
 /// The `type` field of all SciFS ioctl numbers.
 const IOC_TYPE: u32 = 0xF5;
 
@@ -381,7 +392,8 @@ pub struct Welcome {
 /// The daemon receives fork events. Without this flag, the client must mark its mappings MADV_DONTFORK.
 pub const FOLLOWS_FORKS: u32 = 1;
 
-/// Redeems a ticket. The reply is [`Done`] with the file's memfd, whose offsets equal file offsets.
+/// Redeems a ticket. The reply is [`Done`] with the file's memfd, in which the file begins at
+/// [`MEMFD_START`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, FromBytes, IntoBytes, Immutable)]
 #[repr(C)]
 pub struct Segment {

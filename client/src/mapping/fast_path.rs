@@ -5,6 +5,7 @@
 use std::os::fd::{AsFd, BorrowedFd};
 
 use rustix::fs::OFlags;
+use rustix::io::Errno;
 use scifs_abi::{self as abi, Attach};
 
 use super::session::{COMMUNICATING, Session};
@@ -141,13 +142,11 @@ unsafe fn map_in_session(
     let length =
         request.length.checked_next_multiple_of(page_bytes()).ok_or(Why::Asked("an overflowing length"))?;
     let request = Request { length, ..*request };
+    let offset = request.offset.checked_add(abi::MEMFD_START).ok_or(Why::Asked("an overflowing offset"))?;
     // Reserve addresses first: once a ticket is redeemed, the daemon keeps the file open even if mmap fails.
     let replaces = request.flags & (libc::MAP_FIXED | libc::MAP_FIXED_NOREPLACE) == libc::MAP_FIXED;
-    let reserved = if replaces {
-        None
-    } else {
-        Some(Range::reserve(&request).map_err(Why::failed("reserve address space"))?)
-    };
+    let reserved =
+        if replaces { None } else { Some(reserve(&request).map_err(Why::failed("reserve address space"))?) };
     let memfd = session.segment(attach.ticket)?;
     // Keep the range PROT_NONE until it is registered. An earlier access would allocate a zero page that the
     // daemon would mistake for file data.
@@ -156,6 +155,7 @@ unsafe fn map_in_session(
         address: reserved.as_ref().map_or(request.address, Range::address),
         protection: libc::PROT_NONE,
         flags: flags | libc::MAP_FIXED,
+        offset,
         ..request
     };
     // SAFETY: the range is either our reservation or one that the caller asked to replace.
@@ -166,6 +166,18 @@ unsafe fn map_in_session(
     unsafe { session.activate(attach.inode, &Request { address, ..request }) }?;
     range.leak();
     Ok(FastMapping { address, is_inherited: session.follows_forks })
+}
+
+/// Reserves addresses. If the caller has left the choice open, avoids those that permit huge pages.
+fn reserve(request: &Request) -> Result<Range, Errno> {
+    let range = Range::reserve(request)?;
+    if request.address != 0 || !abi::permits_huge_pages(range.address() as u64, request.offset) {
+        return Ok(range);
+    }
+    // The kernel allocates addresses downwards, so the page below is usually free.
+    let address = range.address() - page_bytes();
+    drop(range);
+    Range::reserve(&Request { address, ..*request })
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use rustix::fs::MemfdFlags;
 use rustix::io::Errno;
+use scifs_abi::MEMFD_START;
 
 use super::session::{ChildConnection, Session};
 use crate::error::Why;
@@ -73,7 +74,7 @@ impl Area {
             length: usize::from_str_radix(end, 16).ok()?.checked_sub(address)?,
             protection,
             flags: libc::MAP_SHARED | libc::MAP_FIXED,
-            offset: u64::from_str_radix(offset, 16).ok()?,
+            offset: u64::from_str_radix(offset, 16).ok()?.checked_sub(MEMFD_START)?,
         };
         Some(Self { request, memfd: memfd.parse().ok()?, reservation: None })
     }
@@ -168,7 +169,8 @@ fn remap(session: &mut Session, areas: &mut [Area]) -> Result<(), Why> {
             if area.memfd != memfd || area.reservation.is_none() {
                 continue;
             }
-            let inaccessible = Request { protection: libc::PROT_NONE, ..area.request };
+            let offset = MEMFD_START + area.request.offset;
+            let inaccessible = Request { protection: libc::PROT_NONE, offset, ..area.request };
             // SAFETY: the range is our reservation.
             unsafe { sys::map(&inaccessible, file.memfd.as_fd()) }.map_err(&failed)?;
             // SAFETY: as above. The application does not run until fork returns.

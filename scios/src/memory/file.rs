@@ -2,8 +2,9 @@
 
 use std::cell::Cell;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use rustix::fs::{FallocateFlags, MemfdFlags, SealFlags};
+use rustix::fs::{FallocateFlags, MemfdFlags, SealFlags, SeekFrom};
 use rustix::io::Errno;
 use rustix::pipe::{PipeFlags, SpliceFlags, pipe_with, splice};
 
@@ -17,29 +18,47 @@ thread_local! {
 
 /// A memfd. Its memory is freed when the last descriptor and mapping are gone.
 #[derive(Debug)]
-pub(super) struct MemoryFile(OwnedFd);
+pub(super) struct MemoryFile {
+    fd: OwnedFd,
+    /// The unused bytes at the start of the memfd. The offsets of all methods exclude them.
+    start: u64,
+    may_have_huge_pages: AtomicBool,
+}
 
 impl MemoryFile {
     /// Creates a memfd that appears as `name` in /proc. Its size is sealed, because a client that shrank it
     /// would cause SIGBUS in every process that maps it.
-    pub(super) fn new(name: &str, bytes: u64) -> Result<Self, MemoryError> {
+    pub(super) fn new(name: &str, start: u64, bytes: u64) -> Result<Self, MemoryError> {
         let create = |source| MemoryError::Create { bytes, source };
         let flags = MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING;
         let file = rustix::fs::memfd_create(name, flags).map_err(create)?;
-        rustix::fs::ftruncate(&file, bytes).map_err(create)?;
+        rustix::fs::ftruncate(&file, start + bytes).map_err(create)?;
         let seals = SealFlags::SHRINK | SealFlags::GROW | SealFlags::SEAL;
         rustix::fs::fcntl_add_seals(&file, seals).map_err(create)?;
-        Ok(Self(file))
+        Ok(Self { start, ..Self::from_fd(file) })
     }
 
-    pub(super) fn from_fd(file: OwnedFd) -> Self {
-        Self(file)
+    pub(super) fn from_fd(fd: OwnedFd) -> Self {
+        Self { fd, start: 0, may_have_huge_pages: AtomicBool::new(false) }
+    }
+
+    /// Returns the offset for system calls on the descriptor.
+    pub(super) fn position(&self, offset: u64) -> u64 {
+        self.start + offset
+    }
+
+    pub(super) fn may_have_huge_pages(&self) -> bool {
+        self.may_have_huge_pages.load(Ordering::Acquire)
+    }
+
+    pub(super) fn expect_huge_pages(&self) {
+        self.may_have_huge_pages.store(true, Ordering::Release);
     }
 
     /// Writes with pwrite, which avoids faulting the pages into this process.
     pub(super) fn write(&self, offset: u64, bytes: &[u8]) -> Result<(), MemoryError> {
         let failed = |source| MemoryError::Write { offset, source };
-        match rustix::io::pwrite(&self.0, bytes, offset).map_err(failed)? {
+        match rustix::io::pwrite(&self.fd, bytes, self.position(offset)).map_err(failed)? {
             written if written == bytes.len() => Ok(()),
             _ => Err(failed(Errno::NOSPC)),
         }
@@ -48,7 +67,7 @@ impl MemoryFile {
     /// Reads pages. The caller must ensure that no process can still store to them.
     pub(super) fn read(&self, offset: u64, bytes: &mut [u8]) -> Result<(), MemoryError> {
         let failed = |source| MemoryError::Read { offset, source };
-        match rustix::io::pread(&self.0, &mut *bytes, offset).map_err(failed)? {
+        match rustix::io::pread(&self.fd, &mut *bytes, self.position(offset)).map_err(failed)? {
             read if read == bytes.len() => Ok(()),
             _ => Err(failed(Errno::IO)),
         }
@@ -58,14 +77,49 @@ impl MemoryFile {
     /// into `bytes`. Returns the bytes removed: at least one page, and at most the capacity of `bytes` or of
     /// a pipe.
     ///
-    /// The pages are spliced into a pipe, punched, and only then read, so the copy includes every store. This
-    /// requires that a concurrent fault cannot allocate a new page, which userfaultfd guarantees.
+    /// If the file may have huge pages, the caller must first stop all stores to the range.
     pub(super) fn take(&self, offset: u64, bytes: &mut [u8]) -> Result<usize, MemoryError> {
+        if !self.may_have_huge_pages() {
+            return self.take_through_pipe(offset, bytes);
+        }
+        // A punch cannot remove part of a huge page that the pipe has pinned. It zeroes that part instead.
+        let mut earlier = vec![0; bytes.len()];
+        self.read(offset, &mut earlier)?;
+        let taken = self.take_through_pipe(offset, bytes)?;
+        let mut has_zeroed_pages = false;
+        for at in (0..taken).step_by(PAGE_BYTES) {
+            if self.has_page(offset + at as u64) {
+                bytes[at..at + PAGE_BYTES].copy_from_slice(&earlier[at..at + PAGE_BYTES]);
+                has_zeroed_pages = true;
+            }
+        }
+        // Now that the pipe is empty, the kernel can split the huge page and free them.
+        if has_zeroed_pages && let Err(error) = self.punch(offset, taken as u64) {
+            tracing::warn!(%error, "failed to free part of a huge page");
+        }
+        Ok(taken)
+    }
+
+    fn has_page(&self, offset: u64) -> bool {
+        let position = self.position(offset);
+        rustix::fs::seek(&self.fd, SeekFrom::Data(position)) == Ok(position)
+    }
+
+    /// Splices pages into a pipe, punches them, and only then reads them, so the copy includes every store.
+    /// This requires that a concurrent fault cannot allocate a new page, which userfaultfd guarantees.
+    fn take_through_pipe(&self, offset: u64, bytes: &mut [u8]) -> Result<usize, MemoryError> {
         let failed = |source| MemoryError::Read { offset, source };
         // After an error the pipe may hold data, so it is cached again only on success.
         let pipe = PIPE.take().map_or_else(|| pipe_with(PipeFlags::CLOEXEC), Ok);
         let (out, into) = pipe.map_err(failed)?;
-        let spliced = splice(&self.0, Some(&mut { offset }), &into, None, bytes.len(), SpliceFlags::empty());
+        let spliced = splice(
+            &self.fd,
+            Some(&mut self.position(offset)),
+            &into,
+            None,
+            bytes.len(),
+            SpliceFlags::empty(),
+        );
         let spliced = spliced.map_err(failed)?;
         let spliced_bytes =
             bytes.get_mut(..spliced).filter(|_| spliced > 0 && spliced.is_multiple_of(PAGE_BYTES));
@@ -81,8 +135,21 @@ impl MemoryFile {
 
     /// Frees a range's memory. All mappings read zeros there afterwards.
     pub(super) fn punch(&self, offset: u64, bytes: u64) -> Result<(), MemoryError> {
+        self.punch_at(self.position(offset), bytes)
+    }
+
+    /// Unmaps all pages from every process, without changing them or taking any process's mmap lock.
+    ///
+    /// Linux has no call for this. But if a hole ends within the first page of a file, `shmem_fallocate`
+    /// passes a length of 0 to `unmap_mapping_range`, which means the whole file.
+    pub(super) fn unmap_all(&self) -> Result<(), MemoryError> {
+        assert!(self.start > 0, "the first byte of the memfd is in use");
+        self.punch_at(0, 1)
+    }
+
+    fn punch_at(&self, offset: u64, bytes: u64) -> Result<(), MemoryError> {
         let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-        rustix::fs::fallocate(&self.0, flags, offset, bytes).map_err(|source| MemoryError::Punch {
+        rustix::fs::fallocate(&self.fd, flags, offset, bytes).map_err(|source| MemoryError::Punch {
             offset,
             bytes,
             source: source.into(),
@@ -92,6 +159,6 @@ impl MemoryFile {
 
 impl AsFd for MemoryFile {
     fn as_fd(&self) -> BorrowedFd<'_> {
-        self.0.as_fd()
+        self.fd.as_fd()
     }
 }

@@ -58,7 +58,7 @@ pub struct Region {
 impl Region {
     /// Creates and maps a memfd of `bytes` (at least 1), which appears as `name` in /proc.
     pub fn new(name: &str, bytes: u64) -> Result<Arc<Self>, MemoryError> {
-        Self::window(&Arc::new(MemoryFile::new(name, bytes)?), 0, bytes)
+        Self::window(&Arc::new(MemoryFile::new(name, 0, bytes)?), 0, bytes)
     }
 
     /// Maps the first `bytes` of a file.
@@ -72,7 +72,8 @@ impl Region {
         file_offset: u64,
         bytes: u64,
     ) -> Result<Arc<Self>, MemoryError> {
-        let map = |options: &mut MmapOptions| options.offset(file_offset).map_raw(&file.as_fd());
+        let map =
+            |options: &mut MmapOptions| options.offset(file.position(file_offset)).map_raw(&file.as_fd());
         Self::mapped(bytes, map, Some(Arc::clone(file)), file_offset)
     }
 

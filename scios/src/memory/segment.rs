@@ -15,14 +15,16 @@ use super::pool::PooledPages;
 use super::resident::ResidentSet;
 use super::windows::{Clock, Windows};
 use super::{Memory, MemoryError, RegionSlice};
-use crate::limits::{CLOSE_STEP_PAGES_MAX, PAGE_BYTES, RELEASE_RUN_PAGES_MAX, SEGMENT_BYTES_MAX};
+use crate::limits::{
+    CLOSE_STEP_PAGES_MAX, MEMFD_START, PAGE_BYTES, RELEASE_RUN_PAGES_MAX, SEGMENT_BYTES_MAX,
+};
 
 const SEGMENT_PAGES: u64 = SEGMENT_BYTES_MAX / PAGE_BYTES as u64;
 
 /// The IDs of the segments whose memfd is open.
 pub(super) type OpenMemfds = Mutex<BTreeSet<u64>>;
 
-/// A sparse memfd of the maximum segment size, in which offsets equal segment offsets.
+/// A sparse memfd of the maximum segment size, in which the segment begins at [`MEMFD_START`].
 ///
 /// Until a client maps the memfd, frames come from the frame pool instead. This is transparent to callers,
 /// except that pages must be [exposed](Self::expose) before a client accesses them. The memfd is created on
@@ -72,7 +74,7 @@ impl SegmentMemory {
         if let Some(mapped) = self.mapped.get() {
             return Ok(mapped);
         }
-        let file = Arc::new(MemoryFile::new(&format!("scifs-{}", self.id), SEGMENT_BYTES_MAX)?);
+        let file = Arc::new(MemoryFile::new(&format!("scifs-{}", self.id), MEMFD_START, SEGMENT_BYTES_MAX)?);
         let windows = Windows::new(Arc::clone(&file), self.window_bytes, &self.clock);
         self.memfds.lock().insert(self.id);
         Ok(self.mapped.get_or_init(|| Mapped { file, windows }))
@@ -86,6 +88,24 @@ impl SegmentMemory {
     /// Returns the memfd, creating it if it is closed.
     pub fn open_memfd(&self) -> Result<BorrowedFd<'_>, MemoryError> {
         Ok((*self.mapped()?.file).as_fd())
+    }
+
+    /// Records that a client maps the memfd at an address where the kernel can form huge pages. This lasts
+    /// until the memfd is closed.
+    pub fn expect_huge_pages(&self) {
+        if let Some(mapped) = self.mapped.get() {
+            mapped.file.expect_huge_pages();
+        }
+    }
+
+    pub fn may_have_huge_pages(&self) -> bool {
+        self.mapped.get().is_some_and(|mapped| mapped.file.may_have_huge_pages())
+    }
+
+    /// Unmaps all pages from every process and keeps their contents. The processes need not cooperate, but
+    /// have to fault on each page again.
+    pub fn unmap_all(&self) -> Result<(), MemoryError> {
+        self.mapped.get().map_or(Ok(()), |mapped| mapped.file.unmap_all())
     }
 
     /// Takes one step towards closing the memfd, which no client may have mapped: moves the next pages at or
@@ -324,6 +344,9 @@ impl SegmentMemory {
     /// Removes resident pages from the memfd, which unmaps them from every process, and copies their final
     /// contents into `bytes`. The pages stay charged. Concurrent stores through userfaultfd mappings are not
     /// lost. Returns the number of pages removed, which is at least one but may not fill `bytes`.
+    ///
+    /// If the segment [may have huge pages](Self::may_have_huge_pages), the caller must first stop the
+    /// stores, by write-protecting the pages or with [`unmap_all`](Self::unmap_all).
     pub fn extract(&self, first: u64, bytes: &mut [u8]) -> Result<usize, MemoryError> {
         let end = first.saturating_add((bytes.len() / PAGE_BYTES) as u64);
         check(end.saturating_sub(1))?;

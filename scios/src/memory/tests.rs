@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use parking_lot::Mutex;
 
 use super::*;
-use crate::limits::CLOSE_STEP_PAGES_MAX;
+use crate::limits::{CLOSE_STEP_PAGES_MAX, MEMFD_START};
 use crate::metrics::Value;
 use crate::testing::Random;
 
@@ -148,7 +148,7 @@ fn runs_are_contiguous_and_offsets_match_in_every_window() {
     assert!(matches!(run_of(&segment, 0, usize::MAX), Err(MemoryError::Range { .. })));
     let client =
         Region::map(segment.open_memfd().unwrap().try_clone_to_owned().unwrap(), 2 * WINDOW_BYTES).unwrap();
-    let word = client.slice(WINDOW_BYTES + 511 * PAGE, 8).unwrap();
+    let word = client.slice(MEMFD_START + WINDOW_BYTES + 511 * PAGE, 8).unwrap();
     assert_eq!(word.to_vec(), window_pages.to_le_bytes());
     assert!(matches!(Memory::new(PAGE - 1), Err(MemoryError::TooSmall { .. })));
 }

@@ -24,7 +24,7 @@ fn info_describes_the_node_and_cluster_for_files_and_directories() {
         for file in ["file", "."] {
             assert_eq!(info_field(&mut process, file, "node"), expected);
             assert_eq!(info_field(&mut process, file, "nodes"), 2);
-            assert_eq!(info_field(&mut process, file, "version"), 1);
+            assert_eq!(info_field(&mut process, file, "version"), 2);
             assert_eq!(info_field(&mut process, file, "budget"), 128 << 20);
         }
     }

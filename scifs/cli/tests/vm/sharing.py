@@ -2,6 +2,7 @@
 
 import array  # noqa: F401 (socket imports it lazily, which may fail after `become`)
 import ctypes
+import errno
 import socket
 import threading
 
@@ -19,7 +20,9 @@ SO_COOKIE = 57
 HELLO, SEGMENT, MAP = 1, 2, 3
 MAP_FIXED_NOREPLACE = 0x100000
 MREMAP_MAYMOVE, MREMAP_FIXED = 1, 2
-DONTNEED = 4
+DONTNEED, HUGEPAGE, COLLAPSE = 4, 14, 25
+ABI_VERSION = 2
+MEMFD_START = 4096
 USER_MODE_ONLY = 1
 attach_socket = None
 
@@ -63,7 +66,7 @@ def connect_daemon(name):
     # Any user can create a userfaultfd that is limited to user-mode faults.
     mode = USER_MODE_ONLY if os.geteuid() else 0
     faults = checked(libc.syscall(SYS_USERFAULTFD, os.O_CLOEXEC | os.O_NONBLOCK | mode))
-    socket.send_fds(attach_socket, [struct.pack("=II", HELLO, 1)], [faults])
+    socket.send_fds(attach_socket, [struct.pack("=II", HELLO, ABI_VERSION)], [faults])
     os.close(faults)
     return receive_reply("=iI")[0]
 
@@ -86,7 +89,8 @@ def share(name, pages, first=0, at=None):
     _, received = receive_reply("=iI")
     offset, length = int(first) * PAGE, int(pages) * PAGE
     target = int(at, 0) if at else address + offset
-    target = checked(libc.mmap(target, length, 3, mmap.MAP_SHARED | MAP_FIXED_NOREPLACE, received[0], offset))
+    flags = mmap.MAP_SHARED | MAP_FIXED_NOREPLACE
+    target = checked(libc.mmap(target, length, 3, flags, received[0], MEMFD_START + offset))
     os.close(received[0])
     attach_socket.send(struct.pack("=IIQQQQ", MAP, 0, inode, target, length, offset))
     receive_reply("=iI")
@@ -179,6 +183,62 @@ def protect(name, first, pages, how):
 
 def dontneed(name, first, pages):
     checked(libc.madvise(*part(name, first, pages), DONTNEED))
+
+
+def map_anywhere(name, first, pages):
+    """Call mmap without an address."""
+    address = libc.mmap(None, int(pages) * PAGE, 3, mmap.MAP_SHARED, files[name], int(first) * PAGE)
+    maps[name] = Memory(checked(address), int(pages))
+
+
+def collapse(name):
+    """Form a huge page at the first possible place in a mapping, and return whether there is one."""
+    whole = part(name, 0, maps[name].pages)
+    checked(libc.madvise(*whole, HUGEPAGE))
+    # The kernel refuses while anything else refers to a page. Once it has formed the huge page, it fails to map
+    # it as one in a range with userfaultfd, so only the page table tells: the collapse has unmapped its parts.
+    while libc.madvise(*whole, COLLAPSE) == -1 and ctypes.get_errno() == errno.EAGAIN:
+        pass
+    with open("/proc/self/pagemap", "rb", buffering=0) as pagemap:
+        entries = os.pread(pagemap.fileno(), 8 * maps[name].pages, whole[0] // PAGE * 8)
+    return sum(entry >> 63 == 0 for entry in array.array("Q", entries)) >= 512
+
+
+def seize(name, page):
+    """Store to the third word of a page without reading it first, and return its first word."""
+    # Assigning to a ctypes integer would read it.
+    ctypes.memset(part(name, page, 1)[0] + 16, 1, 8)
+    return load(name, page)
+
+
+class Counter(threading.Thread):
+    """Increments the second word of a page until it is stopped."""
+
+    def __init__(self, address):
+        super().__init__(daemon=True)
+        self.word = ctypes.c_uint64.from_address(address + 8)
+        self.expected, self.is_stopped, self.is_counting = self.word.value, False, threading.Event()
+
+    def run(self):
+        while not self.is_stopped:
+            for _ in range(1000):
+                self.word.value += 1
+            self.expected += 1000
+            self.is_counting.set()
+
+
+def start_counting(name, page):
+    counter = files["counter"] = Counter(part(name, page, 1)[0])
+    counter.start()
+    counter.is_counting.wait()
+
+
+def stop_counting():
+    """Return the number of increments that were lost."""
+    counter = files.pop("counter")
+    counter.is_stopped = True
+    counter.join()
+    return counter.expected - counter.word.value
 
 
 def sync_mapped(name):
@@ -282,6 +342,8 @@ def offer(name, what):
 
 COMMANDS.update({
     "offer": offer, "offered_inode": lambda: os.fstat(files["offered"].fileno()).st_ino,
+    "map_anywhere": map_anywhere, "collapse": collapse, "seize": seize,
+    "start_counting": start_counting, "stop_counting": stop_counting,
     "become": become, "fill_slots": fill_slots, "send_lingering": send_lingering,
     "server": lambda name: attach(name)[5].decode(),
     "share": share, "unmap": unmap, "move": move, "enlarge": enlarge, "protect": protect, "dontneed": dontneed,

@@ -61,6 +61,13 @@ impl ProcessRevoker {
 
     /// Reduces the permission to `left`. Without `to`, the pages stay mapped.
     fn release(&self, run: Run, left: Option<Mode>, to: Option<UnmapTo>, deferred: &mut DeferredActions) {
+        let inode = inode_of(run.first);
+        if to.is_some()
+            && let Some(file) = self.shards.files().get(inode)
+        {
+            let write_protect = || self.processes.write_protect(inode, run.first.index, run.pages.into());
+            file.frames().stop_stores_to_huge_pages(write_protect);
+        }
         let index = shard_of(run.first);
         let stuck = self.shards.with(index, deferred, |shard| {
             let stuck = match to {

@@ -231,7 +231,22 @@ impl FileFrames {
     /// Unmaps a page from all processes, preserving its contents. Returns whether it may be mapped again.
     pub fn unmap_frame(&self, index: u32) -> bool {
         let page = self.generations.page(index);
+        self.stop_stores_to_huge_pages(|| false);
         self.punch_out(page, 1, false, |_, _| false) == 1 && !self.is_poisoned(page)
+    }
+
+    /// Prepares pages for `punch_out`, which would miss a concurrent store to part of a huge page. The caller
+    /// must keep them from being mapped again in between, and needs no shard lock.
+    ///
+    /// If `write_protect` returns false, the whole file is unmapped, which is slow but waits for no process.
+    pub(in crate::pager) fn stop_stores_to_huge_pages(&self, write_protect: impl FnOnce() -> bool) {
+        if self.memory.may_have_huge_pages()
+            && !write_protect()
+            && let Err(error) = self.memory.unmap_all()
+        {
+            // The punch that follows is refused for the same reason, and its caller handles that.
+            tracing::error!(%error, inode = self.generations.inode(), "failed to unmap a file");
+        }
     }
 
     /// Moves frames into the memfd. If `is_empty`, they hold no data yet.

@@ -129,6 +129,8 @@ impl FrameHandler<'_, '_> {
         if let [whole] = payload.as_mut_slice()
             && run.pages >= LENT_PAGES_MIN
             && !file.is_lazy()
+            // Freeing part of a huge page that the NIC has pinned would zero it before it is read.
+            && !file.memory().may_have_huge_pages()
             && run.iter().all(|page| self.staging.get(page).is_none())
         {
             *whole = file.memory().lend(whole.clone());

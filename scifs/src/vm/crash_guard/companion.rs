@@ -10,7 +10,7 @@ use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
 use scifs_abi::packets;
-use scios::limits::{PAGE_BYTES, SEGMENT_BYTES_MAX};
+use scios::limits::{MEMFD_START, PAGE_BYTES, SEGMENT_BYTES_MAX};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use super::{PACKET_BYTES, Update};
@@ -132,5 +132,5 @@ fn fail_fault(process: &Userfault, fault: &PageFault) {
 fn discard_pages(file: BorrowedFd<'_>) {
     let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
     // The guard has no log to report a failure to.
-    let _ = fallocate(file, flags, 0, SEGMENT_BYTES_MAX);
+    let _ = fallocate(file, flags, 0, MEMFD_START + SEGMENT_BYTES_MAX);
 }

@@ -41,6 +41,8 @@ pub(super) use table::ProcessTable;
 
 const PAGE: u64 = PAGE_BYTES as u64;
 
+const _: () = assert!(abi::MEMFD_START == scios::limits::MEMFD_START);
+
 /// A file that a process may map. Holding this keeps an unlinked file alive.
 #[derive(Clone, Debug)]
 pub(crate) struct SharedFile {
@@ -219,6 +221,7 @@ impl Process {
                 batch.children.push(Self::with_state(next_id(), uffd, self.peer.child(), child));
             }
             Event::Remap { from, to, bytes } => {
+                state.check_placement(from, to);
                 let gone = state.ranges.relocate(from, to, bytes);
                 let moved = state.take_poisoned(from, from.saturating_add(bytes));
                 state.poisoned.extend(moved.into_iter().map(|(at, beyond_eof)| (at - from + to, beyond_eof)));
@@ -290,6 +293,7 @@ impl Process {
         }
         entry.pending_maps = entry.pending_maps.saturating_sub(1);
         state.ranges.insert(span.start, span.bytes, inode, first_page);
+        state.check_placement(span.start, span.start);
         Ok(())
     }
 
@@ -333,6 +337,7 @@ impl Process {
         let end = found.end.min(unknown.end);
         let skipped = ((start - found.start) / PAGE) as u32;
         state.ranges.insert(start, end.saturating_sub(start), inode, first.saturating_add(skipped));
+        state.check_placement(start, start);
         Ok(state.ranges.find(fault.address).is_some())
     }
 
@@ -548,6 +553,22 @@ impl Process {
 }
 
 impl State {
+    /// Warns the file that is mapped at `known` if mapping the same page at `address` permits huge pages. The
+    /// length does not matter, because no event reports that mremap has grown a range in place.
+    fn check_placement(&self, known: u64, address: u64) {
+        let Some(FilePage { inode, page, .. }) = self.ranges.find(known) else { return };
+        let Some(entry) = self.files.get(&inode) else { return };
+        let memory = entry.shared.file.memory();
+        if abi::permits_huge_pages(address, u64::from(page) * PAGE) && !memory.may_have_huge_pages() {
+            tracing::warn!(
+                inode,
+                "a process maps a file at an address that permits huge pages, which slows down revocation; \
+                 map it at another address"
+            );
+            memory.expect_huge_pages();
+        }
+    }
+
     fn take_poisoned(&mut self, start: u64, end: u64) -> Vec<(u64, bool)> {
         let taken: Vec<_> =
             self.poisoned.range(start..end).map(|(at, beyond_eof)| (*at, *beyond_eof)).collect();

@@ -13,6 +13,7 @@ mod metrics;
 
 use std::fmt;
 use std::os::fd::AsFd;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -45,7 +46,7 @@ use super::uffd::{self, PageFault, Userfault};
 use crate::coherence::Mode;
 use crate::pager::{self, FaultRange, MapGrant, ProcessMappings};
 
-const HUGE_PAGES: &str = "/sys/kernel/mm/transparent_hugepage/shmem_enabled";
+const HUGE_PAGES: &str = "/sys/kernel/mm/transparent_hugepage";
 
 /// Log target for per-fault timings.
 const TRACE: &str = "scifs::fault";
@@ -577,8 +578,9 @@ impl ProcessMappings for Vm {
 impl Vm {
     /// Issues a ticket that the caller can redeem for the file's memfd. May block briefly.
     pub fn attach(&self, request: AttachRequest) -> Result<abi::Attach, Errno> {
-        if has_huge_pages() {
-            tracing::warn!("the fast path is unavailable while {HUGE_PAGES} is always, within_size or force");
+        if let Some(setting) = find_huge_page_setting() {
+            let setting = setting.display();
+            tracing::warn!("the fast path is unavailable while {setting} is always, within_size or force");
             return Err(Errno::OPNOTSUPP);
         }
         let file = Arc::clone(&request.token.file);
@@ -652,9 +654,13 @@ fn is_within_file(page: u32, size: u64) -> bool {
     u64::from(page) * (PAGE_BYTES as u64) < size
 }
 
-/// Returns whether memfds may use huge pages. Punching part of a huge page zeroes it in place, which breaks
-/// revocation.
-fn has_huge_pages() -> bool {
-    let setting = std::fs::read_to_string(HUGE_PAGES).unwrap_or_default();
-    ["[always]", "[within_size]", "[force]"].iter().any(|options| setting.contains(options))
+/// Finds a setting under which the kernel allocates huge pages, of any size, for every memfd. Punching part
+/// of a huge page zeroes it in place, so all revocations would have to take the slow way.
+fn find_huge_page_setting() -> Option<PathBuf> {
+    let sizes = std::fs::read_dir(HUGE_PAGES).into_iter().flatten().flatten().map(|entry| entry.path());
+    let mut settings = sizes.chain([HUGE_PAGES.into()]).map(|dir| dir.join("shmem_enabled"));
+    settings.find(|path| {
+        let setting = std::fs::read_to_string(path).unwrap_or_default();
+        ["[always]", "[within_size]", "[force]"].iter().any(|options| setting.contains(options))
+    })
 }

@@ -3,11 +3,13 @@
 use std::io::{BufRead, BufReader};
 use std::os::fd::BorrowedFd;
 
+use scios::limits::MEMFD_START;
+
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Mapping {
     pub(crate) start: u64,
     pub(crate) end: u64,
-    /// File offset of `start`.
+    /// The offset of `start` in the SciFS file.
     pub(crate) offset: u64,
     inode: u64,
 }
@@ -30,7 +32,8 @@ fn parse(line: &str) -> Option<Mapping> {
     let offset = fields.nth(1)?;
     let inode = fields.nth(1)?.parse().ok()?;
     let hex = |text| u64::from_str_radix(text, 16).ok();
-    let mapping = Mapping { start: hex(start)?, end: hex(end)?, offset: hex(offset)?, inode };
+    let offset = hex(offset)?.checked_sub(MEMFD_START)?;
+    let mapping = Mapping { start: hex(start)?, end: hex(end)?, offset, inode };
     line.contains("/memfd:").then_some(mapping)
 }
 
@@ -41,7 +44,7 @@ mod tests {
     #[test]
     fn only_memfd_mappings_are_parsed() {
         let line = "200000000000-200000003000 rw-s 00002000 00:01 1234   /memfd:scifs-7 (deleted)";
-        let found = Mapping { start: 0x2000_0000_0000, end: 0x2000_0000_3000, offset: 0x2000, inode: 1234 };
+        let found = Mapping { start: 0x2000_0000_0000, end: 0x2000_0000_3000, offset: 0x1000, inode: 1234 };
         assert_eq!(parse(line), Some(found));
         assert_eq!(parse("7f00-7f01 r--p 00000000 08:01 99   /usr/lib/libc.so.6"), None);
         assert_eq!(parse("nonsense"), None);
