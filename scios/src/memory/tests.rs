@@ -2,6 +2,7 @@
 
 use std::ops::{ControlFlow, Range};
 use std::os::fd::AsFd;
+use std::os::unix::fs::FileExt;
 use std::sync::Weak;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -396,6 +397,29 @@ fn an_extracted_page_stays_charged_until_it_is_uncharged() {
     segment.uncharge(7);
     segment.uncharge(7);
     assert_eq!((memory.status().segments_bytes, segment.is_resident(7)), (0, false));
+}
+
+/// This relies on undocumented behaviour of the kernel.
+#[test]
+fn unmapping_a_segment_removes_all_page_table_entries_and_keeps_the_data() {
+    let memory = Memory::new(4 * PAGE).unwrap();
+    let segment = exposed(&memory);
+    let pagemap = std::fs::File::open("/proc/self/pagemap").unwrap();
+    let client = Region::map(segment.open_memfd().unwrap().try_clone_to_owned().unwrap(), 1 << 30).unwrap();
+    for page in [0, 100_000] {
+        let offset = MEMFD_START + page * PAGE;
+        let is_mapped = || {
+            let mut entry = [0; 8];
+            pagemap.read_exact_at(&mut entry, (client.base() as u64 + offset) / PAGE * 8).unwrap();
+            u64::from_ne_bytes(entry) >> 63 == 1
+        };
+        segment.populate(page).unwrap();
+        client.slice(offset, 1).unwrap().write_from(&[9]).unwrap();
+        assert!(is_mapped());
+        segment.unmap_all().unwrap();
+        assert!(!is_mapped());
+        assert_eq!(segment.page(page).unwrap().to_vec()[0], 9);
+    }
 }
 
 #[test]
