@@ -2,6 +2,7 @@
 
 mod apps;
 mod comparisons;
+mod scale;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
