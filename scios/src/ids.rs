@@ -1,4 +1,4 @@
-//! Node identifiers and membership epochs.
+//! Node identifiers, lane numbers and membership epochs.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -11,6 +11,15 @@ use crate::limits::NODE_NAMES_MAX;
 
 /// The names of recent members, oldest first. Process-wide, so that even the transports log peers by name.
 static NAMES: RwLock<VecDeque<(NodeId, String)>> = RwLock::new(VecDeque::new());
+
+/// Distinguishes the connections between two nodes. See [`Fabric::lanes`](crate::verbs::Fabric::lanes).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct Lane(pub u8);
+
+impl Lane {
+    /// The connection of the fabric itself. Its lanes are numbered from 1.
+    pub const MAIN: Self = Self(0);
+}
 
 /// Identifies one incarnation of a node. It is chosen at random on startup, so peers cannot confuse a
 /// restarted node, which has lost its memory, with its previous incarnation.

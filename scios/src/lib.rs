@@ -26,7 +26,7 @@ pub mod timer;
 pub mod verbs;
 mod worker_pool;
 
-pub use ids::{Epoch, NodeId};
+pub use ids::{Epoch, Lane, NodeId};
 pub use time::Nanos;
 pub use worker_pool::{PoolError, WorkerPool};
 

@@ -18,8 +18,14 @@ pub const SEND_QUEUE_BYTES_MAX: usize = 4 << 20;
 /// Size of a TCP connection's receive buffer. Holds several messages of maximum size.
 pub const RECEIVE_BUFFER_BYTES: usize = 256 << 10;
 
-/// Maximum connections per node, inbound plus outbound.
-pub const CONNECTIONS_MAX: usize = 4096;
+/// Maximum connections per node, inbound plus outbound. Every lane to every member must fit.
+pub const CONNECTIONS_MAX: usize = 4096 + MEMBERS_MAX * LANES_MAX as usize;
+
+/// Maximum lanes: the connections to each peer besides the main one.
+pub const LANES_MAX: u8 = 32;
+
+/// Interval of `Event::Tick` on a lane, at most. Lanes have no deadlines that would need a finer one.
+pub const LANE_TICK_MS: u64 = 100;
 
 /// Maximum unauthenticated connections. At the limit, a new connection evicts the oldest.
 pub const HANDSHAKES_MAX: usize = 64;
@@ -31,7 +37,10 @@ pub const HANDSHAKE_BYTES_MAX: usize = 1024;
 pub const HANDSHAKE_TIMEOUT_MS: u64 = 5_000;
 
 /// Maximum per-connection reader threads in blocking mode. Further connections share the receive thread.
-pub const RECEIVER_THREADS_MAX: usize = 16;
+pub const RECEIVER_THREADS_MAX: usize = 32;
+
+/// Maximum reader threads, including those that lanes have only while they move bulk data.
+pub const BULK_THREADS_MAX: usize = 128;
 
 /// How long a locally closed connection waits for the peer's FIN, so that the peer can read the close reason.
 pub const LINGER_MS: u64 = 1_000;
@@ -148,6 +157,9 @@ pub const RDMA_RINGS_MAX: usize = 64;
 
 /// Time allowed for a failed queue pair to flush its work requests before it is destroyed.
 pub const RDMA_DRAIN_MS: u64 = 200;
+
+/// The share of RLIMIT_MEMLOCK that must be available for each lane, and for the main connections.
+pub const RDMA_LANE_LOCKED_BYTES: u64 = 32 << 20;
 
 /// How long to wait for the listen address to appear in a device's GID table.
 pub const RDMA_GID_WAIT_MS: u64 = 300;

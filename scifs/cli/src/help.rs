@@ -67,6 +67,10 @@ Node options (-o):
                         repeated. If it is only unreachable, there may be two clusters
   fabric=tcp|verbs      transport (default: tcp); verbs needs rdma-core and an RDMA NIC or
                         soft-RoCE; verbs-send is verbs without one-sided RDMA
+  lanes=N               connections for pages to each member, which use a CPU each during a
+                        transfer (default: half the CPUs, from 1 to 8)
+  encrypt=on|off        off lets the network read and forge pages; must be the same on all
+                        nodes (default: on)
   memory=SIZE           memory to donate, such as 512M, 8G or 50% (default: 50%)
   spill=DIR             move cold pages to a temporary file in DIR when the cluster's memory is
                         full, up to ten times memory= (default: off)

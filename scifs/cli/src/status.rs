@@ -79,10 +79,16 @@ fn describe_node(node: &NodeStatus) -> Vec<String> {
     } else {
         format!("the quorum tolerates {}", count(node.failures_tolerated as u64, "failure"))
     };
+    let lanes = match node.lanes {
+        0 => "the main connection".into(),
+        lanes => count(lanes as u64, "lane"),
+    };
+    let protection = if node.encrypt { "encrypted" } else { "NOT ENCRYPTED (encrypt=off)" };
     vec![
         format!("{name} (member {number}) at {address} over {fabric}, authenticated by {secret}"),
         format!("cluster {cluster}, view {epoch}, {standing}"),
         quorum,
+        format!("pages travel on {lanes}, {protection}"),
         format!(
             "memory {}: {} used ({} for metadata), {} free",
             bytes(memory.budget_bytes),

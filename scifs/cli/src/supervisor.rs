@@ -147,6 +147,8 @@ pub(crate) fn node_config(options: &Options) -> Result<NodeConfig, CliError> {
         memory_bytes: options.memory_bytes,
         secret: Some(secret),
         spin_us: options.spin_us,
+        lanes: options.lanes,
+        encrypts_lanes: options.encrypts_pages,
         failure_timeout: Duration::from_millis(options.failure_timeout_ms),
         voters_max: u8::try_from(options.voters).unwrap_or(u8::MAX),
         is_persistent: options.state.is_some(),

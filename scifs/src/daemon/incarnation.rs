@@ -200,6 +200,7 @@ fn node_view(view: &View) -> NodeView {
         node: member.id,
         address: member.address.clone(),
         joined: if member.number == FOUNDER { 0 } else { member.joined + EPOCH_FIRST },
+        lanes: member.lanes,
     });
     let members = members.collect();
     let last_absent = view.absent.last().map(|absent| absent.since + EPOCH_FIRST);

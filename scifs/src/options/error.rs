@@ -43,6 +43,8 @@ pub enum OptionsError {
     TooManyJoins { max: usize },
     #[error("checkpoint_s= needs state=DIR, the directory for the checkpoints")]
     CheckpointWithoutState,
+    #[error("encrypt=on needs fabric=tcp, because RDMA traffic is never encrypted")]
+    EncryptionOverVerbs,
     #[error("memory={0}")]
     Memory(#[from] SizeError),
     #[error(transparent)]

@@ -42,6 +42,9 @@ pub struct Options {
     /// Dead machines, for which the node does not wait before it creates a cluster.
     pub found_without: Vec<HostPort>,
     pub fabric: FabricKind,
+    /// The connections for pages to each member.
+    pub lanes: u8,
+    pub encrypts_pages: bool,
     /// The frame budget, validated against the host's memory.
     pub memory_bytes: u64,
     /// The directory for the pages that fit in no node's memory.
@@ -132,6 +135,14 @@ fn spin_us_default() -> u64 {
     }
 }
 
+/// Returns the default number of lanes, which leaves half of the CPUs to applications during a transfer.
+fn lanes_default() -> u8 {
+    let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+    (cpus / 2).clamp(1, LANES_DEFAULT_MAX) as u8
+}
+
+const LANES_DEFAULT_MAX: usize = 8;
+
 const CHECKPOINT_S_DEFAULT: u64 = 300;
 
 const SPIN_CPUS_MIN: usize = 2;
@@ -143,6 +154,7 @@ struct OptionsBuilder {
     memory: Size,
     state_dir: Option<PathBuf>,
     checkpoint_s: Option<u64>,
+    encrypt: Option<bool>,
     /// The directory against which relative paths are resolved.
     base: PathBuf,
 }
@@ -155,6 +167,8 @@ impl OptionsBuilder {
             join: Vec::new(),
             found_without: Vec::new(),
             fabric: FabricKind::Tcp,
+            lanes: lanes_default(),
+            encrypts_pages: true,
             memory_bytes: 0,
             spill_dir: None,
             secret: None,
@@ -173,6 +187,7 @@ impl OptionsBuilder {
             memory: Size::parse(MEMORY_DEFAULT)?,
             state_dir: None,
             checkpoint_s: None,
+            encrypt: None,
             base: base.into(),
         })
     }
@@ -189,6 +204,11 @@ impl OptionsBuilder {
         self.options.memory_bytes = self.memory.resolve(machine)?;
         if self.state_dir.is_none() && self.checkpoint_s.is_some() {
             return Err(OptionsError::CheckpointWithoutState);
+        }
+        let can_encrypt = self.options.fabric == FabricKind::Tcp;
+        self.options.encrypts_pages = self.encrypt.unwrap_or(can_encrypt);
+        if self.options.encrypts_pages && !can_encrypt {
+            return Err(OptionsError::EncryptionOverVerbs);
         }
         let seconds = self.checkpoint_s.unwrap_or(CHECKPOINT_S_DEFAULT);
         let interval = (seconds > 0).then(|| Duration::from_secs(seconds));

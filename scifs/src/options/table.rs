@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use scios::limits::{FAILURE_TIMEOUT_MS_MAX, FAILURE_TIMEOUT_MS_MIN, NODE_NAME_BYTES_MAX, SPIN_US_MAX};
+use scios::limits::{
+    FAILURE_TIMEOUT_MS_MAX, FAILURE_TIMEOUT_MS_MIN, LANES_MAX, NODE_NAME_BYTES_MAX, SPIN_US_MAX,
+};
 
 use crate::namespace::Consistency;
 use crate::namespace::limits::REPLICAS_MAX;
@@ -71,6 +73,13 @@ const OPTIONS: &[OptionSpec] = &[
             &[FabricKind::Tcp, FabricKind::Verbs, FabricKind::VerbsSend].map(|kind| (kind.name(), kind)),
         )?;
         Ok(())
+    }),
+    value("lanes", "lanes=4", |builder, text| {
+        builder.options.lanes = number("lanes", text, 1, LANES_MAX.into(), "lanes=4")? as u8;
+        Ok(())
+    }),
+    value("encrypt", "encrypt=off", |builder, text| {
+        set(&mut builder.encrypt, choice("encrypt", text, &[("on", true), ("off", false)]))
     }),
     value("memory", "memory=4G", |builder, text| {
         builder.memory = Size::parse(text)?;

@@ -42,6 +42,7 @@ fn parses_every_node_option() {
     let options = parse(
         "name=n1,listen=0.0.0.0:7001,join=n2,join=[::1]:7003,fabric=verbs,memory=4G,secret=s/key,\
          consistency=lazy,replicas=3,replicate_ms=50,spin_us=0,failure_timeout_ms=500,voters=5,\
+         lanes=3,\
          metrics=127.0.0.1:9100",
     )
     .unwrap();
@@ -52,8 +53,17 @@ fn parses_every_node_option() {
     assert_eq!(options.secret, Some(PathBuf::from("/cwd/s/key")));
     assert_eq!((options.consistency, options.spin_us), (Consistency::Lazy, 0));
     assert_eq!((options.replicas, options.replicate_interval), (3, Duration::from_millis(50)));
-    assert_eq!((options.failure_timeout_ms, options.voters), (500, 5));
+    assert_eq!((options.failure_timeout_ms, options.voters, options.lanes), (500, 5, 3));
     assert_eq!(options.metrics.unwrap().to_string(), "127.0.0.1:9100");
+}
+
+#[test]
+fn pages_are_encrypted_unless_the_user_or_the_fabric_prevents_it() {
+    for (list, is_encrypted) in
+        [("lanes=1", true), ("encrypt=on", true), ("encrypt=off", false), ("fabric=verbs", false)]
+    {
+        assert_eq!(parse(list).unwrap().encrypts_pages, is_encrypted, "{list}");
+    }
 }
 
 /// Covers the options that mount.fuse3 3.14 passes, and a long fstab line.
@@ -206,6 +216,9 @@ fn invalid_options_give_a_one_line_error_and_exit_code_1() {
         ("checkpoint_s=60", "needs state=DIR"),
         ("state=dir,checkpoint_s=1m", "from 0 to 2592000"),
         ("voters=4", "is not one of 3, 5"),
+        ("lanes=0", "from 1 to 32"),
+        ("encrypt=no", "on, off"),
+        ("encrypt=on,fabric=verbs", "needs fabric=tcp"),
         ("spin_us=-1", "from 0 to 1000000"),
         ("spin_us=1000001", "from 0 to 1000000"),
         ("spin_us=+5", "from 0 to 1000000"),

@@ -113,7 +113,7 @@ impl Pager {
         let capacity = Arc::new(CapacityReporter::new(&shards, memory));
         let watchdog = StallWatchdog::new(isolation_timeout);
         let service = PagerService::new(&dispatcher, membership, &lifecycle, &reclaimer, &capacity, watchdog);
-        Arc::new(service).register(peers.rpc());
+        Arc::new(service).register(&peers);
         memory.set_evictor(queue);
         Ok(Arc::new(Self {
             io,

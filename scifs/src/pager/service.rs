@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use scios::rpc::{Listener, Rpc};
+use scios::rpc::Listener;
 use scios::{Nanos, NodeId};
 
 use super::dispatch::Dispatcher;
@@ -13,7 +13,7 @@ use super::query::{CapacityReporter, DirectoryQuery, HotQuery, ResidencyQuery};
 use super::reclaim::Reclaimer;
 use super::shard::shard_of;
 use crate::coherence::Message;
-use crate::peers::Membership;
+use crate::peers::{Membership, Peers};
 
 pub(super) struct PagerService {
     dispatcher: Arc<Dispatcher>,
@@ -44,12 +44,16 @@ impl PagerService {
     }
 
     /// Registers the handlers of all pager messages, and the tick.
-    pub(super) fn register(self: &Arc<Self>, rpc: &Rpc) {
+    pub(super) fn register(self: &Arc<Self>, peers: &Peers) {
         let dispatcher = &self.dispatcher;
-        rpc.receive(self, Self::on_message);
-        rpc.receive(self, |this, _, FlushAcks { page }, _| {
-            this.dispatcher.with_shard(shard_of(page), |shard| shard.messages().flush_acks(page));
-        });
+        // Nothing else may be registered with a lane, because with `encrypt=off` the network could forge it.
+        for endpoint in peers.endpoints() {
+            endpoint.receive(self, Self::on_message);
+            endpoint.receive(self, |this, _, FlushAcks { page }, _| {
+                this.dispatcher.with_shard(shard_of(page), |shard| shard.messages().flush_acks(page));
+            });
+        }
+        let rpc = peers.rpc();
         rpc.serve(dispatcher, |dispatcher, query: DirectoryQuery, responder| {
             responder.reply(&query.evaluate(dispatcher.shards()));
         });

@@ -5,8 +5,13 @@ use std::time::Duration;
 /// Maximum members that record every extent: a majority of the largest voter set.
 pub const ANCHORS_MAX: usize = scios::limits::VOTERS_MAX / 2 + 1;
 
-/// Bytes queued for a disconnected or congested member. On overflow, the messages count as lost.
-pub(super) const LINK_QUEUE_BYTES_MAX: usize = 32 << 20;
+/// Bytes queued on a disconnected or congested link. On overflow, the messages count as lost. One link must
+/// hold the replies to all of a member's readahead and prefetches, which may happen to use the same lane.
+pub(super) const LINK_QUEUE_BYTES_MAX: usize = 64 << 20;
+
+/// If a lane cannot be connected for this long, the main connection is closed too.
+pub(super) const LANE_CONNECT_TIMEOUT: Duration =
+    Duration::from_millis(2 * scios::limits::HANDSHAKE_TIMEOUT_MS);
 
 /// The interval between connection attempts to a member, and between reports of lost messages.
 pub(super) const REDIAL_INTERVAL: Duration = Duration::from_millis(200);

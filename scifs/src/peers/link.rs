@@ -1,4 +1,4 @@
-//! The ordered message stream to one member. A message is sent directly, queued, or dropped if earlier
+//! An ordered message stream to one member. A message is sent directly, queued, or dropped if earlier
 //! messages of its epoch may have been lost.
 //!
 //! ```text
@@ -9,20 +9,23 @@
 
 use std::collections::VecDeque;
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use scios::memory::RegionSlice;
 use scios::rpc::codec::{Message, Writer};
-use scios::rpc::{CallError, Rpc, SendOrder};
+use scios::rpc::{CallError, PeerLoad, Rpc, SendOrder};
 use scios::{Nanos, NodeId};
 
 use super::limits::LINK_QUEUE_BYTES_MAX;
 
 pub(crate) struct Link {
     pub(crate) node: NodeId,
-    pub(crate) address: String,
+    address: String,
+    /// The endpoint of the main connections, or of one lane.
+    rpc: Arc<Rpc>,
     /// Whether the link is connected and its queue is empty. Written under the `state` lock.
     open: AtomicBool,
     /// Messages of lower epochs are dropped, because their predecessors may have been lost.
@@ -38,6 +41,8 @@ struct State {
     queue: VecDeque<Queued>,
     bytes: usize,
     dialed_at: Option<Nanos>,
+    /// When the attempts to connect began.
+    dialing_since: Option<Nanos>,
     reported_at: Option<Nanos>,
 }
 
@@ -59,10 +64,11 @@ struct Queued {
 }
 
 impl Link {
-    pub(crate) fn new(node: NodeId, address: &str) -> Self {
+    pub(crate) fn new(node: NodeId, address: &str, rpc: &Arc<Rpc>) -> Self {
         Self {
             node,
             address: address.into(),
+            rpc: Arc::clone(rpc),
             open: AtomicBool::new(false),
             lost_below: AtomicU64::new(0),
             used: AtomicBool::new(false),
@@ -91,7 +97,6 @@ impl Link {
     /// the caller must dial the member.
     pub(crate) fn send<M: Message>(
         &self,
-        rpc: &Rpc,
         message_epoch: u64,
         outgoing: OutgoingMessage<'_, M>,
         epoch: u64,
@@ -102,7 +107,7 @@ impl Link {
         }
         if self.open.load(Ordering::Acquire) {
             self.mark_used();
-            match rpc.one_way_with_order(order, self.node, message, body) {
+            match self.rpc.one_way_with_order(order, self.node, message, body) {
                 Ok(()) => return false,
                 Err(CallError::Full) => {}
                 Err(error) => {
@@ -111,12 +116,11 @@ impl Link {
                 }
             }
         }
-        self.send_or_queue(rpc, message_epoch, outgoing, epoch)
+        self.send_or_queue(message_epoch, outgoing, epoch)
     }
 
     fn send_or_queue<M: Message>(
         &self,
-        rpc: &Rpc,
         message_epoch: u64,
         outgoing: OutgoingMessage<'_, M>,
         epoch: u64,
@@ -143,16 +147,17 @@ impl Link {
         state.queue.push_back(Queued { epoch: message_epoch, kind: M::KIND, bytes, charged });
         self.open.store(false, Ordering::Release);
         if state.connected {
-            self.drain_locked(&mut state, rpc, epoch);
+            self.drain_locked(&mut state, epoch);
         }
         !state.connected && state.dialed_at.is_none()
     }
 
-    pub(crate) fn up(&self, rpc: &Rpc) {
+    pub(crate) fn up(&self) {
         let mut state = self.state.lock();
         state.connected = true;
         state.dialed_at = None;
-        self.drain_locked(&mut state, rpc, 0);
+        state.dialing_since = None;
+        self.drain_locked(&mut state, 0);
     }
 
     /// Handles a disconnect. If the connection was used, the messages of `epoch` count as lost.
@@ -165,23 +170,23 @@ impl Link {
         }
     }
 
-    pub(crate) fn drain(&self, rpc: &Rpc, epoch: u64) {
+    pub(crate) fn drain(&self, epoch: u64) {
         if self.open.load(Ordering::Acquire) {
             return;
         }
         let mut state = self.state.lock();
         if state.connected {
-            self.drain_locked(&mut state, rpc, epoch);
+            self.drain_locked(&mut state, epoch);
         }
     }
 
     /// Sends the queued messages in order, and enables direct sends once the queue is empty.
-    fn drain_locked(&self, state: &mut State, rpc: &Rpc, epoch: u64) {
+    fn drain_locked(&self, state: &mut State, epoch: u64) {
         while let Some(queued) = state.queue.pop_front() {
             let Queued { epoch: message_epoch, kind, bytes, charged } = &queued;
             if !self.has_lost(*message_epoch) {
                 self.mark_used();
-                match rpc.one_way_bytes(self.node, *kind, false, bytes, &[]) {
+                match self.rpc.one_way_bytes(self.node, *kind, false, bytes, &[]) {
                     Ok(()) => {}
                     Err(CallError::Full) => {
                         state.queue.push_front(queued);
@@ -218,8 +223,26 @@ impl Link {
         let dial = !state.connected && wanted && due;
         if dial {
             state.dialed_at = Some(now);
+            state.dialing_since.get_or_insert(now);
         }
         dial
+    }
+
+    pub(crate) fn dial(&self) {
+        self.rpc.dial(&self.address, |error| tracing::debug!(%error, "failed to connect to member"));
+    }
+
+    /// Returns true, once per `timeout`, while the attempts to connect keep failing.
+    pub(crate) fn take_dial_timeout(&self, now: Nanos, timeout: Duration) -> bool {
+        self.state.lock().dialing_since.take_if(|since| *since + timeout <= now).is_some()
+    }
+
+    pub(crate) fn disconnect(&self) {
+        self.rpc.fabric().disconnect(self.node);
+    }
+
+    pub(crate) fn load(&self) -> Option<PeerLoad> {
+        self.rpc.load(self.node)
     }
 
     /// Returns whether to report message loss in `epoch`. Only a connected member is known to be alive.

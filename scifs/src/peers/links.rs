@@ -1,9 +1,9 @@
 //! The links to all other members.
 //!
-//! The engines require that messages between two members arrive exactly once and in order (except as
-//! `Message::may_overtake` allows), or else that the epoch changes. Messages for a disconnected member are
-//! therefore queued. After a possible loss, the link drops the rest of that epoch in both directions and the
-//! node requests a new epoch.
+//! An engine requires that its messages to another member arrive exactly once and in order (except as
+//! `Message::may_overtake` allows), or else that the epoch changes. It therefore keeps to one link, which
+//! connects on demand and queues messages until then. After a possible loss, the link drops the rest of that
+//! epoch in both directions and the node requests a new epoch.
 
 use std::fmt;
 use std::sync::Arc;
@@ -17,16 +17,16 @@ use scios::rpc::{CallError, Listener, RetryPolicy, Rpc, SendOrder};
 use scios::verbs::DownReason;
 use scios::{Nanos, NodeId};
 
-use super::limits::{QUERY_RETRY_DELAY, REDIAL_INTERVAL};
+use super::limits::{LANE_CONNECT_TIMEOUT, QUERY_RETRY_DELAY, REDIAL_INTERVAL};
 use super::link::{Link, OutgoingMessage};
-use super::membership::{Membership, NodeView};
+use super::membership::{Membership, NodeMember, NodeView};
 use super::view::MemberNo;
 
 /// The links of one incarnation.
 pub struct Peers {
     rpc: Arc<Rpc>,
     membership: Arc<dyn Membership>,
-    links: RwLock<FxHashMap<NodeId, Arc<Link>>>,
+    links: RwLock<FxHashMap<NodeId, Arc<MemberLinks>>>,
     /// The newest epoch known to this node.
     epoch: AtomicU64,
     /// The members of the newest view.
@@ -35,12 +35,42 @@ pub struct Peers {
     dial_due: AtomicBool,
 }
 
+/// The links to one member.
+#[derive(Debug)]
+pub(crate) struct MemberLinks {
+    /// The main link, and then the lanes that both members have.
+    links: Vec<Link>,
+}
+
+impl MemberLinks {
+    fn new(member: &NodeMember, rpc: &Arc<Rpc>) -> Self {
+        let endpoints = std::iter::once(rpc).chain(rpc.lanes().iter().take(member.lanes.into()));
+        Self { links: endpoints.map(|rpc| Link::new(member.node, &member.address, rpc)).collect() }
+    }
+
+    fn main(&self) -> &Link {
+        &self.links[0]
+    }
+
+    fn lanes(&self) -> &[Link] {
+        &self.links[1..]
+    }
+
+    /// Returns the link for the messages of a pager shard. Both members choose the same one.
+    pub(crate) fn lane(&self, shard: usize) -> &Link {
+        match self.lanes() {
+            [] => self.main(),
+            lanes => &lanes[shard % lanes.len()],
+        }
+    }
+}
+
 /// An immutable snapshot of one view's members and their links.
 #[derive(Debug, Default)]
 pub(crate) struct Roster {
-    by_number: FxHashMap<MemberNo, Arc<Link>>,
-    /// This node itself has no link.
-    by_node: FxHashMap<NodeId, (MemberNo, Option<Arc<Link>>)>,
+    by_number: FxHashMap<MemberNo, Arc<MemberLinks>>,
+    /// This node itself has no links.
+    by_node: FxHashMap<NodeId, (MemberNo, Option<Arc<MemberLinks>>)>,
 }
 
 impl Roster {
@@ -48,16 +78,22 @@ impl Roster {
         self.member(node).map(|(number, _)| number)
     }
 
-    pub(crate) fn member(&self, node: NodeId) -> Option<(MemberNo, Option<&Arc<Link>>)> {
-        self.by_node.get(&node).map(|(number, link)| (*number, link.as_ref()))
+    pub(crate) fn member(&self, node: NodeId) -> Option<(MemberNo, Option<&MemberLinks>)> {
+        self.by_node.get(&node).map(|(number, links)| (*number, links.as_deref()))
     }
 
     pub(crate) fn others(&self) -> impl Iterator<Item = NodeId> {
-        self.by_number.values().map(|link| link.node)
+        self.by_number.values().map(|links| links.main().node)
     }
 
-    pub(crate) fn link(&self, member: MemberNo) -> Option<&Arc<Link>> {
-        self.by_number.get(&member)
+    /// Returns the main link to a member.
+    pub(crate) fn link(&self, member: MemberNo) -> Option<&Link> {
+        Some(self.by_number.get(&member)?.main())
+    }
+
+    /// Returns the link that carries the messages of a pager shard to a member.
+    pub(crate) fn lane(&self, member: MemberNo, shard: usize) -> Option<&Link> {
+        Some(self.by_number.get(&member)?.lane(shard))
     }
 }
 
@@ -72,12 +108,20 @@ impl Peers {
             roster: RwLock::default(),
             dial_due: AtomicBool::new(false),
         });
+        for (index, endpoint) in peers.endpoints().enumerate() {
+            endpoint.listen(Arc::new(ConnectionListener { peers: Arc::clone(&peers), index }));
+        }
         rpc.listen(Arc::clone(&peers) as _);
         peers
     }
 
     pub(crate) fn rpc(&self) -> &Arc<Rpc> {
         &self.rpc
+    }
+
+    /// Iterates over the endpoint of the main links and those of the lanes.
+    pub(crate) fn endpoints(&self) -> impl Iterator<Item = &Arc<Rpc>> {
+        std::iter::once(&self.rpc).chain(self.rpc.lanes())
     }
 
     pub(crate) fn membership(&self) -> &Arc<dyn Membership> {
@@ -121,16 +165,16 @@ impl Peers {
                 continue;
             }
             let link =
-                links.entry(member.node).or_insert_with(|| Arc::new(Link::new(member.node, &member.address)));
+                links.entry(member.node).or_insert_with(|| Arc::new(MemberLinks::new(member, &self.rpc)));
             roster.by_number.insert(number, Arc::clone(link));
             roster.by_node.insert(member.node, (number, Some(Arc::clone(link))));
         }
         links.retain(|node, _| roster.by_node.contains_key(node));
         drop(links);
-        for link in roster.by_number.values() {
+        for link in roster.by_number.values().flat_map(|member| &member.links) {
             // The node may have connected before it became a member. `Listener::up` covers later connections.
-            if self.rpc.load(link.node).is_some_and(|load| load.up) {
-                link.up(&self.rpc);
+            if link.load().is_some_and(|load| load.up) {
+                link.up();
             }
         }
         let roster = Arc::new(roster);
@@ -140,7 +184,7 @@ impl Peers {
 
     /// Sends or queues a message without blocking. Call `dial_pending` after releasing the shard lock.
     pub(crate) fn send<M: Message>(&self, link: &Link, message_epoch: u64, outgoing: OutgoingMessage<'_, M>) {
-        if link.send(&self.rpc, message_epoch, outgoing, self.epoch()) {
+        if link.send(message_epoch, outgoing, self.epoch()) {
             self.dial_due.store(true, Ordering::Release);
         }
     }
@@ -175,13 +219,16 @@ impl Peers {
     ) -> Vec<(NodeId, Option<R::Reply>)> {
         let roster = self.roster();
         let members = roster.others().filter(|node| !skip.contains(node));
+        // The answers should reflect the page transfers that have completed here.
+        self.flush();
         self.rpc.call_all(members, request, timeout, self).into_iter().collect()
     }
 
     /// Returns the bytes that this node has received from each connected member.
     pub(crate) fn received_bytes(&self) -> Vec<(u32, u64)> {
-        let received = |(number, link): (&MemberNo, &Arc<Link>)| {
-            Some((number.0, self.rpc.load(link.node)?.received_bytes))
+        let received = |(number, member): (&MemberNo, &Arc<MemberLinks>)| {
+            let loads = member.links.iter().filter_map(Link::load);
+            Some((number.0, loads.map(|load| load.received_bytes).reduce(u64::saturating_add)?))
         };
         self.roster().by_number.iter().filter_map(received).collect()
     }
@@ -190,8 +237,11 @@ impl Peers {
         Arc::clone(&self.roster.read())
     }
 
+    /// Closes all connections to a node, which need not be a member.
     pub(crate) fn disconnect(&self, node: NodeId) {
-        self.rpc.fabric().disconnect(node);
+        for endpoint in self.endpoints() {
+            endpoint.fabric().disconnect(node);
+        }
     }
 
     /// Dials the members whose first message was just queued. The caller must hold no lock.
@@ -203,29 +253,43 @@ impl Peers {
 
     /// Dials the members for which messages are waiting, and returns them.
     fn dial(&self, now: Nanos) -> Vec<NodeId> {
-        let mut links: Vec<_> = self.links.read().values().cloned().collect();
-        links.retain(|link| link.should_dial(now, REDIAL_INTERVAL, false));
-        for link in &links {
-            self.connect(link);
+        let mut dialed = Vec::new();
+        for member in self.members() {
+            for link in &member.links {
+                if link.should_dial(now, REDIAL_INTERVAL, false) {
+                    link.dial();
+                    dialed.push(link.node);
+                }
+            }
         }
-        links.iter().map(|link| link.node).collect()
+        dialed.dedup();
+        dialed
     }
 
     fn dial_member(&self, node: NodeId) {
-        let now = self.now();
-        if let Some(link) = self.link(node)
-            && link.should_dial(now, REDIAL_INTERVAL, true)
+        if let Some(member) = self.member(node)
+            && member.main().should_dial(self.now(), REDIAL_INTERVAL, true)
         {
-            self.connect(&link);
+            member.main().dial();
         }
     }
 
-    fn connect(&self, link: &Link) {
-        self.rpc.dial(&link.address, |error| tracing::debug!(%error, "failed to connect to member"));
+    /// Closes the main connection to a member if one of its lanes cannot be connected. The cluster layer watches
+    /// only that one, and would otherwise never resolve a partition that blocks only new connections.
+    fn check_lanes(&self, node: NodeId, now: Nanos) {
+        let Some(member) = self.member(node) else { return };
+        if member.lanes().iter().any(|lane| lane.take_dial_timeout(now, LANE_CONNECT_TIMEOUT)) {
+            tracing::warn!(%node, "cannot open a lane to a member; closing the main connection too");
+            member.main().disconnect();
+        }
     }
 
-    fn link(&self, node: NodeId) -> Option<Arc<Link>> {
+    fn member(&self, node: NodeId) -> Option<Arc<MemberLinks>> {
         self.links.read().get(&node).cloned()
+    }
+
+    fn members(&self) -> Vec<Arc<MemberLinks>> {
+        self.links.read().values().cloned().collect()
     }
 }
 
@@ -242,37 +306,52 @@ impl RetryPolicy for Peers {
     }
 }
 
-impl Listener for Peers {
-    fn up(&self, node: NodeId, _address: &str) {
-        if let Some(link) = self.link(node) {
-            link.up(&self.rpc);
+/// Passes the connection events of one endpoint to its links.
+struct ConnectionListener {
+    peers: Arc<Peers>,
+    /// The position of the endpoint's link in `MemberLinks::links`.
+    index: usize,
+}
+
+impl ConnectionListener {
+    fn with_link(&self, node: NodeId, apply: impl FnOnce(&Link)) {
+        if let Some(member) = self.peers.member(node)
+            && let Some(link) = member.links.get(self.index)
+        {
+            apply(link);
         }
+    }
+}
+
+impl Listener for ConnectionListener {
+    fn up(&self, node: NodeId, _address: &str) {
+        self.with_link(node, Link::up);
     }
 
     fn down(&self, node: NodeId, _reason: &DownReason) {
-        if let Some(link) = self.link(node) {
-            link.down(self.epoch());
-        }
+        self.with_link(node, |link| link.down(self.peers.epoch()));
     }
 
     fn writable(&self, node: NodeId) {
-        if let Some(link) = self.link(node) {
-            link.drain(&self.rpc, self.epoch());
-        }
+        self.with_link(node, |link| link.drain(self.peers.epoch()));
     }
+}
 
+impl Listener for Peers {
     /// Retries connections and queued messages, and reports the failures to the cluster layer.
     fn tick(&self, now: Nanos) {
         let dialed = self.dial(now);
         let epoch = self.epoch();
-        let links: Vec<_> = self.links.read().values().cloned().collect();
-        for link in &links {
-            link.drain(&self.rpc, epoch);
+        let members = self.members();
+        let links = || members.iter().flat_map(|member| &member.links);
+        for link in links() {
+            link.drain(epoch);
         }
-        if links.iter().any(|link| link.should_report(epoch, now, REDIAL_INTERVAL)) {
+        if links().any(|link| link.should_report(epoch, now, REDIAL_INTERVAL)) {
             self.membership.report_message_loss(epoch);
         }
         for node in dialed {
+            self.check_lanes(node, now);
             self.membership.report_unreachable(node);
         }
     }

@@ -24,6 +24,8 @@ pub struct NodeMember {
     pub address: String,
     /// The epoch in which the member joined.
     pub joined: u64,
+    /// The number of lanes that its fabric has.
+    pub lanes: u8,
 }
 
 /// The lease check and the failure reports that the services need from the cluster layer.

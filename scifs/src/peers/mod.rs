@@ -1,13 +1,14 @@
 //! The other members of the cluster: who they are, and the ordered links to them.
 //!
-//! Pages, locks and futexes share one link to each member. A link failure therefore affects them alike, and
-//! one epoch change recovers all three.
+//! Locks and futexes use the *main* link to a member, whose connection also carries Raft, leases and calls.
+//! Pages use links of their own, the *lanes*. Messages on different links are not ordered. If any link fails,
+//! one epoch change recovers all three services.
 //!
 //! Each module depends only on those listed after it:
 //!
 //! - `inbox`: delivers the messages of a service that starts with the first view.
 //! - `links`: [`Peers`], the links to all members.
-//! - `link`: the message stream to one member.
+//! - `link`: one message stream to a member.
 //! - `membership`: what the services need from the cluster layer.
 //! - `registrars`: assigns keys to members by hashing.
 //! - `view`: member numbers, epochs and views. Engines use only this module and `registrars`, which are pure.
@@ -25,7 +26,7 @@ mod view;
 
 pub(crate) use inbox::{Inbox, Recipient};
 pub(crate) use kind::MessageKind;
-pub(crate) use link::OutgoingMessage;
+pub(crate) use link::{Link, OutgoingMessage};
 pub use links::Peers;
 pub(crate) use links::Roster;
 pub use membership::{Membership, NodeMember, NodeView};

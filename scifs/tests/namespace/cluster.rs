@@ -78,6 +78,8 @@ impl Member {
             memory_bytes: 16 << 20,
             secret: None,
             spin_us: 0,
+            lanes: 0,
+            encrypts_lanes: true,
             failure_timeout: FAILURE_TIMEOUT,
             voters_max: 3,
             is_persistent: false,

@@ -2,14 +2,15 @@
 //!
 //! ```text
 //!   initiator                                            responder
-//!   Hello   { version, id, address }            ─────►
-//!                                               ◄─────   Answer  { version, id, address }
+//!   Hello   { identity, lane }                  ─────►
+//!                                               ◄─────   Answer  { identity }
 //!   Confirm { already connected? }              ─────►
 //!                                               ◄─────   Verdict { accepted or duplicate }
 //! ```
 //!
 //! With a secret, Hello and Answer form a Noise handshake, and Confirm and Verdict are the first encrypted
 //! records. An attacker who replays a Hello receives an Answer, but lacks the keys to produce the Confirm.
+//! The identities say whether lanes are encrypted, so the network cannot change that choice.
 
 use std::sync::Arc;
 
@@ -18,6 +19,7 @@ use thiserror::Error;
 use super::envelope::{self, ENVELOPE_BYTES, Envelope, Mode, Step};
 use super::identity::{Local, PayloadError, Peer};
 use super::noise::{Exchange, Opener, Sealer};
+use crate::Lane;
 
 /// A handshake failure. Both sides log it; the initiator also converts it to a `ConnectError`.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
@@ -32,6 +34,8 @@ pub enum HandshakeError {
     SecretRequired,
     #[error("peer has no secret but this node requires one")]
     SecretUnexpected,
+    #[error("peer has another value of encrypt=; give every node the same one")]
+    Encryption { is_on_here: bool },
     #[error("node connected to itself")]
     SelfConnection,
     #[error("unexpected handshake step: {0}")]
@@ -71,10 +75,12 @@ enum State {
     Failed,
 }
 
-/// A completed handshake. If a secret is set, `records` encrypts and decrypts all subsequent frames.
+/// A completed handshake. `records` encrypts and decrypts all subsequent frames, unless there is no secret or
+/// the connection is a lane that both nodes leave unencrypted.
 #[derive(Debug)]
 pub struct Established {
     pub peer: Peer,
+    pub lane: Lane,
     pub records: Option<(Sealer, Opener)>,
 }
 
@@ -82,6 +88,8 @@ pub struct Handshake {
     local: Arc<Local>,
     state: State,
     peer: Option<Peer>,
+    /// The responder learns it from the Hello.
+    lane: Lane,
     input: Vec<u8>,
     output: Vec<u8>,
 }
@@ -95,8 +103,13 @@ impl std::fmt::Debug for Handshake {
 impl Handshake {
     /// Creates the connecting side. The Hello is immediately available from `take_output`.
     pub fn initiator(local: &Arc<Local>) -> Result<Self, HandshakeError> {
-        let mut this = Self::new(local, State::AwaitAnswer(None));
-        let payload = local.payload();
+        Self::lane_initiator(local, Lane::MAIN)
+    }
+
+    /// Creates the connecting side of a lane.
+    pub fn lane_initiator(local: &Arc<Local>, lane: Lane) -> Result<Self, HandshakeError> {
+        let mut this = Self { lane, ..Self::new(local, State::AwaitAnswer(None)) };
+        let payload = local.payload(lane);
         match &local.psk {
             None => this.send(Step::Hello, &payload),
             Some(psk) => {
@@ -115,11 +128,22 @@ impl Handshake {
     }
 
     fn new(local: &Arc<Local>, state: State) -> Self {
-        Self { local: Arc::clone(local), state, peer: None, input: Vec::new(), output: Vec::new() }
+        Self {
+            local: Arc::clone(local),
+            state,
+            peer: None,
+            lane: Lane::MAIN,
+            input: Vec::new(),
+            output: Vec::new(),
+        }
     }
 
     pub fn peer(&self) -> Option<&Peer> {
         self.peer.as_ref()
+    }
+
+    pub fn lane(&self) -> Lane {
+        self.lane
     }
 
     /// Returns the bytes to send. Call it after an error too: the output may report the cause to the peer.
@@ -191,8 +215,8 @@ impl Handshake {
             (Some(_), Mode::Plain) => return Err(self.reject(HandshakeError::SecretUnexpected)),
             (None, Mode::Noise) => return Err(self.reject(HandshakeError::SecretRequired)),
         };
-        // Respond even if the versions differ, so that the initiator can report both.
-        let ours = local.payload();
+        // Respond even if the versions or settings differ, so that the initiator can report both.
+        let ours = local.payload(Lane::MAIN);
         let records = match exchange {
             None => {
                 self.send(Step::Answer, &ours);
@@ -204,7 +228,7 @@ impl Handshake {
                 Some(exchange.finish().map_err(crypto)?)
             }
         };
-        self.identify(&payload)?;
+        self.lane = self.identify(&payload)?.lane;
         self.state = State::AwaitConfirm(records);
         Ok(Progress::Answered)
     }
@@ -228,7 +252,7 @@ impl Handshake {
         Ok(Progress::Identified)
     }
 
-    fn identify(&mut self, payload: &[u8]) -> Result<(), HandshakeError> {
+    fn identify(&mut self, payload: &[u8]) -> Result<&Peer, HandshakeError> {
         let ours = self.local.version;
         let peer = Peer::read(payload, ours).map_err(|error| match error {
             PayloadError::Version(theirs) => HandshakeError::Version { ours, theirs },
@@ -237,8 +261,10 @@ impl Handshake {
         if peer.id == self.local.id {
             return Err(HandshakeError::SelfConnection);
         }
-        self.peer = Some(peer);
-        Ok(())
+        if peer.encrypts_lanes != self.local.encrypts_lanes() {
+            return Err(HandshakeError::Encryption { is_on_here: self.local.encrypts_lanes() });
+        }
+        Ok(self.peer.insert(peer))
     }
 
     /// Sends the initiator's Confirm after `Identified`, stating whether this peer is already connected.
@@ -267,10 +293,11 @@ impl Handshake {
 
     /// Completes the handshake after `Accepted` or `verdict(true)`.
     pub fn finish(self) -> Result<Established, HandshakeError> {
-        match (self.state, self.peer) {
-            (State::Finished(records), Some(peer)) => Ok(Established { peer, records }),
-            _ => Err(HandshakeError::UnexpectedStep("finish")),
-        }
+        let (State::Finished(records), Some(peer)) = (self.state, self.peer) else {
+            return Err(HandshakeError::UnexpectedStep("finish"));
+        };
+        let is_encrypted = self.lane == Lane::MAIN || self.local.encrypts_lanes();
+        Ok(Established { peer, lane: self.lane, records: if is_encrypted { records } else { None } })
     }
 
     fn send(&mut self, step: Step, body: &[u8]) {

@@ -24,6 +24,8 @@ pub struct Config {
     pub address: Address,
     /// Donated memory in bytes.
     pub memory: u64,
+    /// See `Member::lanes`.
+    pub lanes: u8,
     /// Where to look for the cluster. With the default, the node founds one at once.
     pub discovery: Discovery,
     /// Maximum number of voters: 1, 3 or 5. The first node's value applies to the whole cluster.
@@ -43,6 +45,7 @@ impl Config {
             name: name.into(),
             address: Address::new(address),
             memory: 0,
+            lanes: 0,
             discovery: Discovery::default(),
             voters_max: 3,
             timing,

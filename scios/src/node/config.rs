@@ -47,6 +47,10 @@ pub struct NodeConfig {
     pub memory_bytes: u64,
     pub secret: Option<Secret>,
     pub spin_us: u64,
+    /// See [`FabricConfig::lanes`].
+    pub lanes: u8,
+    /// See [`FabricConfig::encrypts_lanes`].
+    pub encrypts_lanes: bool,
     /// A member is declared dead after this much silence.
     pub failure_timeout: Duration,
     /// Maximum number of voters: 1, 3 or 5.
@@ -112,6 +116,8 @@ impl NodeConfig {
             listen: listen.into(),
             secret: self.secret.clone(),
             spin_us: self.spin_us,
+            lanes: self.lanes,
+            encrypts_lanes: self.encrypts_lanes,
             // Connections time out before members do, which leaves time to reconnect.
             liveness_timeout_ms: (self.failure_timeout.as_millis() as u64 / 2).max(1),
             one_sided: self.fabric != FabricKind::VerbsSend,

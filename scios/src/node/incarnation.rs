@@ -65,6 +65,7 @@ impl Incarnation {
         let address = address::identify(&fabric.address(), true);
         let membership = Config {
             memory: memory.target_bytes(),
+            lanes: rpc.lanes().len() as u8,
             discovery: rejoin.unwrap_or_else(|| config.discovery(&address)),
             address,
             voters_max: config.voters_max,

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::Incarnation;
-use super::config::NodeConfig;
+use super::config::{FabricKind, NodeConfig};
 use crate::cluster::{Cluster, Quorum, RecoveryState, Standing};
 use crate::memory::{Memory, MemoryStatus, SpillStatus};
 
@@ -15,7 +15,11 @@ pub struct NodeStatus {
     pub number: Option<u32>,
     pub address: String,
     pub fabric: String,
-    /// Whether traffic is authenticated and, over TCP, encrypted.
+    /// The connections for pages that this node can have to each member.
+    pub lanes: usize,
+    /// Whether pages are encrypted. They are not with `encrypt=off`, or over RDMA.
+    pub encrypt: bool,
+    /// Whether connections are authenticated.
     pub secret: bool,
     /// The file that other nodes need a copy of in order to join.
     pub secret_file: Option<String>,
@@ -93,6 +97,8 @@ pub(super) fn collect(config: &NodeConfig, incarnation: &Incarnation, memory: &M
         number: cluster.view.member(cluster.id).map(|member| member.number),
         address: incarnation.address(),
         fabric: config.fabric.name().into(),
+        lanes: incarnation.rpc().lanes().len(),
+        encrypt: config.encrypts_lanes && config.secret.is_some() && config.fabric == FabricKind::Tcp,
         secret: config.secret.is_some(),
         secret_file: config.secret.as_ref().and_then(|secret| Some(secret.path()?.display().to_string())),
         cluster: format!("{:016x}", cluster.view.cluster),

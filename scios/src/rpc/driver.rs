@@ -42,6 +42,7 @@ type Peers = FxHashMap<NodeId, Arc<Peer>>;
 /// A node's RPC endpoint. Register handlers with `serve`, `receive` and `listen` before calling `start`.
 pub struct Rpc {
     fabric: Arc<dyn Fabric>,
+    lanes: Vec<Arc<Rpc>>,
     metrics: Arc<Metrics>,
     epoch: AtomicU64,
     peers: ArcSwap<Peers>,
@@ -72,15 +73,28 @@ impl Rpc {
     }
 
     pub fn with_metrics(fabric: Arc<dyn Fabric>, registry: &Registry) -> Arc<Self> {
+        Self::on_fabric(fabric, &Arc::new(Metrics::new(registry)))
+    }
+
+    fn on_fabric(fabric: Arc<dyn Fabric>, metrics: &Arc<Metrics>) -> Arc<Self> {
         Arc::new(Self {
+            lanes: fabric.lanes().into_iter().map(|lane| Self::on_fabric(lane, metrics)).collect(),
             fabric,
-            metrics: Arc::new(Metrics::new(registry)),
+            metrics: Arc::clone(metrics),
             epoch: AtomicU64::new(0),
             peers: ArcSwap::default(),
             handlers: ArcSwap::default(),
             listeners: RwLock::new(Arc::from([])),
             dialing: Mutex::default(),
         })
+    }
+
+    /// Returns an endpoint for each of the [fabric's lanes](Fabric::lanes), which starts and stops with this one.
+    ///
+    /// Each has its own connections, handlers and listeners. A lane thus accepts only the kinds of message that
+    /// were registered with it, which matters if it is not encrypted. Lanes stay in epoch 0.
+    pub fn lanes(&self) -> &[Arc<Self>] {
+        &self.lanes
     }
 
     /// Registers a listener for future events. Listeners are called in registration order.
@@ -91,12 +105,18 @@ impl Rpc {
 
     /// Starts the fabric with this endpoint as its event handler.
     pub fn start(self: &Arc<Self>) -> Result<(), FabricError> {
+        for lane in &self.lanes {
+            lane.start()?;
+        }
         self.fabric.start(Arc::clone(self) as Arc<dyn Handler>)
     }
 
     /// Stops the fabric, fails all calls and drops handlers and listeners. Must not run on a receive thread.
     pub fn stop(&self) {
         self.fabric.stop();
+        for lane in &self.lanes {
+            lane.stop();
+        }
         for peer in self.peers.swap(Arc::default()).values() {
             self.fail_calls(peer, |may_have_run| CallError::Stopped { may_have_run });
         }

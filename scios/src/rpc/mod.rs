@@ -47,7 +47,7 @@ mod listener;
 pub mod session;
 
 pub use codec::{Bounded, BoundedBytes, DecodeError, Message, Reader, Request, Writer};
-pub use driver::{CallId, PendingCall, Responder, Response, RetryPolicy, Rpc, SendOrder};
+pub use driver::{CallId, PeerLoad, PendingCall, Responder, Response, RetryPolicy, Rpc, SendOrder};
 pub use early::{EarlyMessages, TooManyEarlyMessages};
 pub use error::{CallError, Refusal};
 pub use listener::Listener;

@@ -21,6 +21,12 @@
 //! - **Liveness.** A peer goes down after `liveness_timeout_ms` without incoming traffic, regardless of the
 //!   state of the underlying connection.
 //! - **Malformed input.** At worst, invalid input closes the sender's connection. The reason is logged.
+//!
+//! # Lanes
+//!
+//! A fabric may have [lanes](Fabric::lanes), which let one peer's traffic use several cores and keep it out
+//! of the way of the *main* connection. Each lane is a fabric with the same ID, address and guarantees. Its
+//! connections open and break independently, and messages on different lanes are not ordered.
 
 pub mod liveness;
 mod poll_hook;
@@ -52,6 +58,14 @@ pub trait Fabric: Send + Sync + 'static {
 
     /// Reads the clock used for this node's ticks, leases and deadlines.
     fn now(&self) -> Nanos;
+
+    /// Returns the lanes. Lane *n* connects to lane *n* of the peer, which must have that many.
+    ///
+    /// Lanes must be started before this fabric. Its `flush_piggybacked`, `set_poll_hook` and `stop` apply to
+    /// them too. Their ticks may be `LANE_TICK_MS` apart.
+    fn lanes(&self) -> Vec<Arc<dyn Fabric>> {
+        Vec::new()
+    }
 
     /// Starts accepting connections and delivering events. May be called only once.
     fn start(&self, handler: Arc<dyn Handler>) -> Result<(), FabricError>;
@@ -172,6 +186,11 @@ pub enum ConnectError {
     SecretRequired { address: String },
     #[error("{address} has no secret, but this node has one; give every node the same secret=FILE")]
     SecretUnexpected { address: String },
+    #[error(
+        "{address} has encrypt={theirs}, but this node has encrypt={ours}; all nodes must make the same choice, \
+         so start this one with encrypt={theirs}"
+    )]
+    Encryption { address: String, ours: &'static str, theirs: &'static str },
     #[error("{address} did not finish the handshake within {timeout_ms} ms")]
     Timeout { address: String, timeout_ms: u64 },
     #[error("{address} is this node itself; specify another member in join=")]
@@ -228,6 +247,10 @@ pub struct FabricConfig {
     /// How long the receive thread busy-polls after an event before it blocks. 0 disables busy polling.
     pub spin_us: u64,
     pub liveness_timeout_ms: u64,
+    /// The number of lanes, at most `LANES_MAX`. The RDMA backend has fewer if it cannot lock their memory.
+    pub lanes: u8,
+    /// Whether TCP lanes are encrypted after their handshake. Peers that disagree refuse each other.
+    pub encrypts_lanes: bool,
     /// Allows the RDMA backend to send and receive lent slices with RDMA WRITE.
     pub one_sided: bool,
     /// Always `PROTOCOL_VERSION`, except in version mismatch tests.
@@ -235,7 +258,7 @@ pub struct FabricConfig {
 }
 
 impl FabricConfig {
-    /// Returns the defaults: an ephemeral loopback port and no secret.
+    /// Returns the defaults: an ephemeral loopback port, no secret and no lanes.
     pub fn new(id: NodeId) -> Self {
         Self {
             id,
@@ -243,6 +266,8 @@ impl FabricConfig {
             secret: None,
             spin_us: 50,
             liveness_timeout_ms: 2_000,
+            lanes: 0,
+            encrypts_lanes: true,
             one_sided: true,
             version: PROTOCOL_VERSION,
         }

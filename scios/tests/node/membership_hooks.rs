@@ -51,6 +51,8 @@ fn hooks_are_called_in_lifecycle_order() {
         memory_bytes: 16 << 20,
         secret: None,
         spin_us: 0,
+        lanes: 0,
+        encrypts_lanes: true,
         // Long, so that a scheduling stall does not interrupt serving and add events.
         failure_timeout: Duration::from_secs(30),
         voters_max: 1,

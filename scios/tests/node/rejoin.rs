@@ -18,6 +18,8 @@ fn start(name: &str, join: Vec<String>, hooks: Arc<dyn MembershipHooks>) -> Node
         memory_bytes: 16 << 20,
         secret: None,
         spin_us: 0,
+        lanes: 0,
+        encrypts_lanes: true,
         failure_timeout: Duration::from_secs(4),
         voters_max: 3,
         is_persistent: false,

@@ -47,7 +47,7 @@ impl<'a> Cluster<'a> {
         // The nodes are reachable only from their own namespaces, so the secret protects nothing.
         let secret = sandbox.file("run/secret", &[b'x'; 32], 0o600);
         let options = format!(
-            "memory=128M,spin_us=0,voters=5,failure_timeout_ms={failure_timeout_ms},secret={secret},\
+            "memory=128M,spin_us=0,lanes=2,voters=5,failure_timeout_ms={failure_timeout_ms},secret={secret},\
              replicas={replicas},replicate_ms=200,checkpoint_s=0"
         );
         Self { sandbox, options, abort, daemons: BTreeMap::new() }

@@ -10,6 +10,7 @@ mod fencing;
 mod footprint;
 mod futex;
 mod ioctls;
+mod lanes;
 mod locks;
 mod map;
 mod multi_node;

@@ -119,6 +119,14 @@ fn version_mismatch_reports_both_versions() {
 }
 
 #[test]
+fn a_mismatch_of_encryption_names_the_option_to_use() {
+    let sandbox = Sandbox::new("encrypt");
+    let ant = sandbox.node("ant", "listen=127.0.0.1:0,encrypt=off");
+    let options = format!("memory=64M,listen=127.0.0.1:0,join={}", ant.address);
+    assert_fails(&sandbox, &options, FAILED, &[&ant.address, "start this one with encrypt=off"]);
+}
+
+#[test]
 fn rejects_a_duplicate_node_name() {
     let sandbox = Sandbox::new("names");
     let ant = sandbox.node("ant", "listen=127.0.0.1:0");

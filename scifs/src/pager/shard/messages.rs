@@ -15,7 +15,7 @@ use crate::pager::file::{Run, generation_of, inode_of};
 use crate::pager::limits::EARLY_MESSAGES_MAX;
 use crate::pager::memory::watermarks;
 use crate::pager::net::wire::FlushAcks;
-use crate::peers::{OutgoingMessage, Roster};
+use crate::peers::{Link, OutgoingMessage, Roster};
 
 /// The messages that wait in a shard, and the members with which it exchanges them.
 #[derive(Default)]
@@ -143,14 +143,14 @@ impl MessageHandler<'_, '_> {
         if self.pages.has_ended() {
             return None;
         }
-        let (from, link) = match self.mailbox.roster.member(node) {
+        let (from, links) = match self.mailbox.roster.member(node) {
             Some(member) if self.pages.engine().is_some() => member,
             _ => {
                 self.queue_early_message(node, message, payload);
                 return None;
             }
         };
-        if !link?.accept(message.epoch.0) || self.strip_obsolete(&mut message) {
+        if !links?.lane(self.shard_index).accept(message.epoch.0) || self.strip_obsolete(&mut message) {
             return None;
         }
         if matches!(message.body, Body::Grant(_)) && self.files.get_or_create(message.page).is_none() {
@@ -234,7 +234,7 @@ impl MessageHandler<'_, '_> {
     }
 
     pub(super) fn on_protocol_violation(&mut self, peer: MemberNo, page: PageId, reason: &str) {
-        let Some(link) = self.mailbox.roster.link(peer) else { return };
+        let Some(link) = self.link(peer) else { return };
         self.env.metrics.protocol_violations.increment();
         tracing::warn!(node = %link.node, ?page, reason, "coherence protocol violation; disconnecting");
         self.deferred.disconnects.push(link.node);
@@ -243,12 +243,17 @@ impl MessageHandler<'_, '_> {
 
 /// Sending.
 impl MessageHandler<'_, '_> {
+    /// Returns the link for all of this shard's messages to a member, which keeps them in order.
+    fn link(&self, member: MemberNo) -> Option<&Link> {
+        self.mailbox.roster.lane(member, self.shard_index)
+    }
+
     fn send(&mut self, to: MemberNo, mut message: Message, payload: &[RegionSlice]) {
         if is_shard_wide(&message) {
             message.page.index = self.shard_index as u32;
         }
         let order = self.send_order(to, &message);
-        let Some(link) = self.mailbox.roster.link(to) else {
+        let Some(link) = self.link(to) else {
             tracing::debug!(?to, "dropped a message for a former member");
             return;
         };
@@ -261,7 +266,7 @@ impl MessageHandler<'_, '_> {
     /// Treats a grant that cannot be sent or accepted as lost in transit. The previous owner keeps the page,
     /// and the requester retries in the next epoch.
     fn abort_transfer(&self, peer: MemberNo, page: PageId) {
-        if let Some(link) = self.mailbox.roster.link(peer)
+        if let Some(link) = self.link(peer)
             && !self.env.files.was_recently_deleted(inode_of(page))
         {
             link.mark_lost(&"failed to access the frames of a grant", self.env.peers.epoch());
@@ -306,7 +311,7 @@ impl MessageHandler<'_, '_> {
         let Some(engine) = self.pages.engine() else { return };
         if member == engine.me() {
             self.flush_acks(page);
-        } else if let Some(link) = self.mailbox.roster.link(member) {
+        } else if let Some(link) = self.link(member) {
             let message = &FlushAcks { page };
             let outgoing = OutgoingMessage { message, body: &[], order: SendOrder::InOrder, is_paced: false };
             self.env.peers.send(link, engine.epoch().0, outgoing);

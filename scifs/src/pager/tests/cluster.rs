@@ -123,7 +123,9 @@ impl Cluster {
 
     pub(super) fn add(&mut self, options: &ClusterOptions) {
         let id = NodeId::new(IDS.fetch_add(1, Ordering::Relaxed)).unwrap();
-        let fabric = TcpFabric::new(FabricConfig::new(id)).unwrap();
+        // Members need not have the same number of lanes.
+        let lanes = [4, 3, 1, 0][self.nodes.len() % 4];
+        let fabric = TcpFabric::new(FabricConfig { lanes, ..FabricConfig::new(id) }).unwrap();
         let rpc = Rpc::new(fabric as Arc<dyn Fabric>);
         let files = FileTable::new(&Memory::new(options.memory_bytes).unwrap());
         let kernel = Kernel::new(options.workers);
@@ -144,7 +146,7 @@ impl Cluster {
             let address = rpc.fabric().address();
             // Only the founder belongs to epoch 0.
             let joined = if number == 0 { 0 } else { state.view.departures };
-            state.view.members.push(NodeMember { number, node: id, address, joined });
+            state.view.members.push(NodeMember { number, node: id, address, joined, lanes });
             state.listeners.push((id, Arc::downgrade(&pager)));
         });
         self.nodes.push(Node { id, rpc, pager, kernel });
@@ -211,6 +213,13 @@ impl Drop for Cluster {
 }
 
 impl Node {
+    /// Breaks the lanes to `other`, but not the main connection.
+    pub(super) fn break_lanes(&self, other: NodeId) {
+        for lane in self.rpc.lanes() {
+            lane.fabric().disconnect(other);
+        }
+    }
+
     /// Hands all pages over, and calls `on_poll` regularly meanwhile.
     pub(super) fn hand_over(&self, mut on_poll: impl FnMut()) -> Option<u64> {
         let mut recipients = None;

@@ -75,7 +75,7 @@ fn three_nodes_write_adjacent_bytes_while_connections_break() {
                     }
                     let released = begin_release(node);
                     if usize::from(round) % 20 == 5 * number + 1 {
-                        node.rpc.fabric().disconnect(next);
+                        node.break_lanes(next);
                     }
                     let released = released.recv_timeout(TIMEOUT);
                     barrier.wait();

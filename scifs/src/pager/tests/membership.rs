@@ -28,7 +28,7 @@ fn broken_connection_advances_the_epoch_without_data_loss() {
     for round in 0..5 {
         let before = cluster.departures();
         assert_eq!(a.increment(7, 0), 2 * round);
-        a.rpc.fabric().disconnect(b.id);
+        a.break_lanes(b.id);
         assert_eq!(b.increment(7, 0), 2 * round + 1);
         eventually("the message loss is reported", || cluster.departures() > before);
     }

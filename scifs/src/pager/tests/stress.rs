@@ -207,7 +207,7 @@ fn no_stale_data_while_connections_break() {
         let epoch = cluster.departures();
         eventually("the connection is broken", || {
             // Retry, because the nodes may not have reconnected since the last disconnect.
-            a.rpc.fabric().disconnect(b.id);
+            a.break_lanes(b.id);
             cluster.departures() > epoch
         });
         eventually("all nodes see the new epoch", || {

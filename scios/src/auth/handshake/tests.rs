@@ -86,6 +86,39 @@ fn both_sides_report_a_version_mismatch() {
     }
 }
 
+fn with_encryption(id: u64, is_on: bool) -> Arc<Local> {
+    Arc::new(Arc::into_inner(node(id, SECRET)).unwrap().with_lane_encryption(is_on))
+}
+
+#[test]
+fn both_sides_report_a_mismatch_of_encryption() {
+    for is_on in [false, true] {
+        let results = run(&with_encryption(1, is_on), &with_encryption(2, !is_on));
+        assert_eq!(results.0, Err(HandshakeError::Encryption { is_on_here: is_on }));
+        assert_eq!(results.1, Err(HandshakeError::Encryption { is_on_here: !is_on }));
+    }
+}
+
+#[test]
+fn only_lanes_can_be_left_unencrypted() {
+    for (is_on, lane, is_encrypted) in
+        [(true, Lane(3), true), (false, Lane::MAIN, true), (false, Lane(3), false)]
+    {
+        let mut initiator = Handshake::lane_initiator(&with_encryption(1, is_on), lane).unwrap();
+        let mut responder = Handshake::responder(&with_encryption(2, is_on));
+        feed(&mut responder, &initiator.take_output()).unwrap();
+        feed(&mut initiator, &responder.take_output()).unwrap();
+        initiator.confirm(false).unwrap();
+        feed(&mut responder, &initiator.take_output()).unwrap();
+        responder.verdict(true).unwrap();
+        feed(&mut initiator, &responder.take_output()).unwrap();
+        for side in [initiator, responder] {
+            let established = side.finish().unwrap();
+            assert_eq!((established.lane, established.records.is_some()), (lane, is_encrypted));
+        }
+    }
+}
+
 #[test]
 fn self_connection_is_rejected() {
     assert_eq!(run(&node(1, SECRET), &node(1, SECRET)).0, Err(HandshakeError::SelfConnection));
@@ -175,10 +208,10 @@ fn plain_handshake_matches_golden_bytes() {
     let mut initiator = Handshake::initiator(&a).unwrap();
     let mut responder = Handshake::responder(&b);
     let hello = initiator.take_output();
-    assert_eq!(hello, b"ScFS\x01\x01\x11\0\x01\0\x01\0\0\0\0\0\0\0node1:1");
+    assert_eq!(hello, b"ScFS\x01\x01\x13\0\x01\0\x01\0\0\0\0\0\0\0\0\x01node1:1");
     feed(&mut responder, &hello).unwrap();
     let answer = responder.take_output();
-    assert_eq!(answer, b"ScFS\x01\x02\x11\0\x01\0\x02\0\0\0\0\0\0\0node2:1");
+    assert_eq!(answer, b"ScFS\x01\x02\x13\0\x01\0\x02\0\0\0\0\0\0\0\0\x01node2:1");
     feed(&mut initiator, &answer).unwrap();
     initiator.confirm(true).unwrap();
     let confirm = initiator.take_output();

@@ -131,6 +131,7 @@ impl Joiner {
             name: config.name.clone(),
             address: config.address.text.clone(),
             memory: config.memory,
+            lanes: config.lanes,
             failure_ms: failure_ms(cx),
         };
         cx.send_as(target, member, Payload::Join(request));
@@ -357,8 +358,8 @@ pub(crate) fn on_join_request(
     } else if proposals.is_pending(Origin::Join(from)) {
         JoinReply::Retry(RetryReason::NoQuorum)
     } else {
-        let JoinRequest { name, address, memory, .. } = request;
-        let command = Command::Add { id: from, name, address, memory };
+        let JoinRequest { name, address, memory, lanes, .. } = request;
+        let command = Command::Add { id: from, name, address, memory, lanes };
         return proposals.submit_once(cx, Origin::Join(from), command);
     };
     cx.send(from, Payload::JoinReply(reply));

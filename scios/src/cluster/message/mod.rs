@@ -168,6 +168,7 @@ pub(super) struct JoinRequest {
     #[serde(with = "Bounded::<ADDRESS_BYTES_MAX>")]
     pub(super) address: String,
     pub(super) memory: u64,
+    pub(super) lanes: u8,
     /// The node's failure timeout. Leases are safe only if all members use the same one.
     pub(super) failure_ms: u64,
 }

@@ -64,6 +64,7 @@ impl<M: StateMachine> Replica<M> {
             joined: 0,
             ready: true,
             is_persistent: false,
+            lanes: config.lanes,
         };
         self.state = State::bootstrap(cluster, config.voters_max, founder);
         self.machine.members_changed(1, self.state.view());

@@ -42,6 +42,7 @@ pub(crate) enum Command {
         #[serde(with = "Bounded::<ADDRESS_BYTES_MAX>")]
         address: String,
         memory: u64,
+        lanes: u8,
     },
     /// Marks the proposer as leaving. See `Member::handed_over_at`.
     Leave { handed_over_at: Option<u64> },

@@ -116,10 +116,12 @@ impl State {
                     })
                 };
             }
-            Command::Add { id, name, address, memory } => match self.add(id, name, address, memory) {
-                Ok(number) => Outcome::Added(number),
-                Err(known) => return known,
-            },
+            Command::Add { id, name, address, memory, lanes } => {
+                match self.add(id, name, address, memory, lanes) {
+                    Ok(number) => Outcome::Added(number),
+                    Err(known) => return known,
+                }
+            }
             Command::Leave { handed_over_at } => {
                 match Arc::make_mut(&mut self.view).member_mut(entry.proposer) {
                     // Reports can be reordered. `None` gives up on the handover, and is final.
@@ -204,7 +206,14 @@ impl State {
     }
 
     /// Adds a member and returns its number. `Err` carries the outcome if the view is unchanged.
-    fn add(&mut self, id: NodeId, name: String, address: String, memory: u64) -> Result<u32, Outcome> {
+    fn add(
+        &mut self,
+        id: NodeId,
+        name: String,
+        address: String,
+        memory: u64,
+        lanes: u8,
+    ) -> Result<u32, Outcome> {
         if let Some(known) = self.view.member(id) {
             return Err(Outcome::Added(known.number));
         }
@@ -238,6 +247,7 @@ impl State {
             joined,
             ready: false,
             is_persistent,
+            lanes,
         });
         Ok(number)
     }

@@ -33,6 +33,8 @@ pub struct Member {
     pub ready: bool,
     /// The member saves the cluster's data on a disk when the cluster ends.
     pub is_persistent: bool,
+    /// The number of lanes that its fabric has. Two members use as many as both have.
+    pub lanes: u8,
 }
 
 /// A former member that did not hand over its data, and may still have it.

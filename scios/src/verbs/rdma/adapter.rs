@@ -24,6 +24,7 @@ pub(super) struct Adapter {
     pub(super) receives: Arc<ReceiveQueue>,
     pub(super) completions: Arc<CompletionQueue>,
     pub(super) domain: Arc<ProtectionDomain>,
+    device: Arc<Device>,
     pub(super) port: Port,
     pub(super) gid: Gid,
     /// Maximum outstanding work requests across all connections. Prevents completion queue overrun.
@@ -47,9 +48,18 @@ impl Adapter {
     pub(super) fn open(listen: &str, one_sided: bool) -> Result<Self, VerbsError> {
         let devices = Library::load()?.devices()?;
         let candidate = select_port(&devices, listen.parse::<SocketAddr>().ok().map(|address| address.ip()))?;
-        let device = candidate.device;
-        let port = candidate.port;
-        let gid = candidate.gid;
+        Self::on_port(candidate, one_sided)
+    }
+
+    /// Creates separate queues and buffers on the same port, for a lane.
+    pub(super) fn open_again(&self, one_sided: bool) -> Result<Self, VerbsError> {
+        Self::on_port(
+            Candidate { device: Arc::clone(&self.device), port: self.port, gid: self.gid },
+            one_sided,
+        )
+    }
+
+    fn on_port(Candidate { device, port, gid }: Candidate, one_sided: bool) -> Result<Self, VerbsError> {
         let limits = device.limits()?;
         check_capabilities(&device, &limits)?;
 
@@ -78,6 +88,7 @@ impl Adapter {
             receives,
             completions,
             domain,
+            device,
             port,
             gid,
             work_requests_max: completions_max.saturating_sub(receives_max).into(),

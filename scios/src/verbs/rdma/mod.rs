@@ -11,6 +11,9 @@
 //!   report for more than ten seconds.
 //! - `sending`, `posting`, `link`, `credit`: the send path and flow control.
 //! - `receiver`: the receive thread, which polls completions and calls the handler.
+//!
+//! A lane is a complete fabric of this kind, with its own queues, buffers and thread. It manages its connections
+//! over the same lane of the TCP fabric.
 
 mod adapter;
 mod control;
@@ -33,6 +36,7 @@ use std::thread::JoinHandle;
 
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
+use rustix::process::{Resource, geteuid, getrlimit};
 
 use self::adapter::Adapter;
 use self::ffi::VerbsError;
@@ -41,16 +45,17 @@ use self::receiver::Receiver;
 use self::shared::Shared;
 use super::tcp::TcpFabric;
 use super::{Fabric, FabricConfig, FabricError, Handler, PollHook, SendError};
-use crate::limits::CONNECTIONS_MAX;
+use crate::limits::{CONNECTIONS_MAX, RDMA_LANE_LOCKED_BYTES};
 use crate::memory::RegionSlice;
 use crate::metrics::Registry;
-use crate::{Nanos, NodeId};
+use crate::{Lane, Nanos, NodeId};
 
 /// A [`Fabric`] over RDMA verbs.
 #[derive(Debug)]
 pub struct RdmaFabric {
     shared: Arc<Shared>,
     receiver: Mutex<ThreadState>,
+    lanes: Vec<Arc<RdmaFabric>>,
 }
 
 #[derive(Debug)]
@@ -64,14 +69,65 @@ impl RdmaFabric {
     /// Opens the device and binds the control listener. If libibverbs, a device or a GID is missing, the
     /// error explains how to fix that.
     pub fn new(config: FabricConfig, registry: &Registry) -> Result<Arc<Self>, FabricError> {
-        // Control connections carry only a few messages, so busy polling would be wasted.
-        let control = TcpFabric::new(FabricConfig { spin_us: 0, ..config.clone() })?;
+        // Control connections carry only a few messages, so busy polling would be wasted. They are always
+        // encrypted, because those messages give access to the queue pairs.
+        let control = TcpFabric::new(FabricConfig { spin_us: 0, encrypts_lanes: true, ..config.clone() })?;
+        let lane_controls = control.lanes();
+        let adapter = Adapter::open(&control.address(), config.one_sided).map_err(unavailable)?;
+        let mut fabric = Self::with_adapter(&config, Lane::MAIN, control, adapter, registry)?;
+        for (number, control) in (1..=lockable_lanes()).zip(lane_controls) {
+            let adapter = fabric.shared.adapter.open_again(config.one_sided).map_err(unavailable);
+            match adapter
+                .and_then(|adapter| Self::with_adapter(&config, Lane(number), control, adapter, registry))
+            {
+                Ok(lane) => fabric.lanes.push(Arc::new(lane)),
+                Err(error) => {
+                    tracing::warn!(%error, "failed to open lane {number}");
+                    break;
+                }
+            }
+        }
+        if fabric.lanes.len() < config.lanes.into() {
+            let mebibytes = RDMA_LANE_LOCKED_BYTES >> 20;
+            tracing::warn!(
+                "using {} of {} lanes; raise ulimit -l by {mebibytes} MiB for each further one",
+                fabric.lanes.len(),
+                config.lanes
+            );
+        }
+        Ok(Arc::new(fabric))
+    }
+
+    fn with_adapter(
+        config: &FabricConfig,
+        lane: Lane,
+        control: Arc<dyn Fabric>,
+        adapter: Adapter,
+        registry: &Registry,
+    ) -> Result<Self, FabricError> {
         let inbox = Inbox::new()
             .map_err(|source| FabricError::System { operation: "creating an eventfd", source })?;
-        let verbs = |error: VerbsError| FabricError::Verbs { what: error.to_string() };
-        let adapter = Adapter::open(&control.address(), config.one_sided).map_err(verbs)?;
-        let shared = Shared::new(config, control, inbox, adapter, registry).map_err(verbs)?;
-        Ok(Arc::new(Self { shared: Arc::new(shared), receiver: Mutex::new(ThreadState::NotStarted) }))
+        let shared =
+            Shared::new(config.clone(), lane, control, inbox, adapter, registry).map_err(unavailable)?;
+        Ok(Self {
+            shared: Arc::new(shared),
+            receiver: Mutex::new(ThreadState::NotStarted),
+            lanes: Vec::new(),
+        })
+    }
+}
+
+fn unavailable(error: VerbsError) -> FabricError {
+    FabricError::Verbs { what: error.to_string() }
+}
+
+/// Returns how many lanes leave enough lockable memory for the queue pairs that will be created later.
+fn lockable_lanes() -> u8 {
+    match getrlimit(Resource::Memlock).current {
+        Some(limit) if !geteuid().is_root() => {
+            u8::try_from((limit / RDMA_LANE_LOCKED_BYTES).saturating_sub(1)).unwrap_or(u8::MAX)
+        }
+        _ => u8::MAX,
     }
 }
 
@@ -88,6 +144,10 @@ impl Fabric for RdmaFabric {
         Nanos::monotonic()
     }
 
+    fn lanes(&self) -> Vec<Arc<dyn Fabric>> {
+        self.lanes.iter().map(|lane| Arc::clone(lane) as _).collect()
+    }
+
     fn start(&self, handler: Arc<dyn Handler>) -> Result<(), FabricError> {
         let mut state = self.receiver.lock();
         if !matches!(*state, ThreadState::NotStarted) {
@@ -95,10 +155,11 @@ impl Fabric for RdmaFabric {
         }
         let failed = |source| FabricError::System { operation: "starting the receive thread", source };
         let receiver = Receiver::new(Arc::clone(&self.shared), handler).map_err(failed)?;
-        let thread = std::thread::Builder::new()
-            .name("scifs-rdma".into())
-            .spawn(move || receiver.run())
-            .map_err(failed)?;
+        let name = match self.shared.lane {
+            Lane::MAIN => "scifs-rdma".into(),
+            Lane(lane) => format!("scifs-lane-{lane}"),
+        };
+        let thread = std::thread::Builder::new().name(name).spawn(move || receiver.run()).map_err(failed)?;
         *state = ThreadState::Running(thread);
         drop(state);
         self.shared.control.start(Arc::new(ControlHandler {
@@ -134,10 +195,16 @@ impl Fabric for RdmaFabric {
     }
 
     fn set_poll_hook(&self, hook: Weak<dyn PollHook>) {
+        for lane in &self.lanes {
+            lane.set_poll_hook(Weak::clone(&hook));
+        }
         self.shared.hook.set(hook);
     }
 
     fn stop(&self) {
+        for lane in &self.lanes {
+            lane.stop();
+        }
         let state = std::mem::replace(&mut *self.receiver.lock(), ThreadState::Stopped);
         if let ThreadState::Running(thread) = state {
             let from_handler = thread.thread().id() == std::thread::current().id();

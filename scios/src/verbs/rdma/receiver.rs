@@ -17,10 +17,10 @@ use super::ffi::{Completion, CompletionKind, Outcome, ReceiveBuffer, VerbsError}
 use super::lifecycle::CloseMode;
 use super::link::{Link, Peer, parse_work_id};
 use super::shared::{Polled, Shared};
-use crate::Nanos;
-use crate::limits::{MESSAGE_BYTES_MAX, TICK_MS};
+use crate::limits::{LANE_TICK_MS, MESSAGE_BYTES_MAX, TICK_MS};
 use crate::timer::Alarm;
 use crate::verbs::{DownReason, Event, Handler};
+use crate::{Lane, Nanos};
 
 /// `IBV_WC_LOC_LEN_ERR`: a message did not fit in the receive buffer.
 const STATUS_LENGTH: u32 = 1;
@@ -126,7 +126,8 @@ impl Receiver {
             self.advance_transitions(now);
         }
         if now >= self.next_tick {
-            self.next_tick = now + Duration::from_millis(TICK_MS);
+            let interval_ms = if self.shared.lane == Lane::MAIN { TICK_MS } else { LANE_TICK_MS };
+            self.next_tick = now + Duration::from_millis(interval_ms);
             self.deliver(Event::Tick { now });
         }
     }

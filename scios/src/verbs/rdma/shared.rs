@@ -16,13 +16,14 @@ use super::ffi::{Completion, CompletionKind, Outcome, VerbsError};
 use super::inbox::Inbox;
 use super::link::{LINK_NUMBER_MASK, Peer, parse_work_id};
 use super::slots::SlotPool;
-use crate::NodeId;
 use crate::limits::RDMA_BACKLOG;
 use crate::metrics::{Counter, Registry};
 use crate::verbs::{Fabric, FabricConfig, PollHookSlot};
+use crate::{Lane, NodeId};
 
 pub(super) struct Shared {
     pub(super) config: FabricConfig,
+    pub(super) lane: Lane,
     pub(super) control: Arc<dyn Fabric>,
     pub(super) inbox: Arc<Inbox>,
     peers: RwLock<Peers>,
@@ -64,6 +65,7 @@ struct Peers {
 impl Shared {
     pub(super) fn new(
         config: FabricConfig,
+        lane: Lane,
         control: Arc<dyn Fabric>,
         inbox: Arc<Inbox>,
         adapter: Adapter,
@@ -76,6 +78,7 @@ impl Shared {
         };
         Ok(Self {
             config,
+            lane,
             control,
             inbox,
             peers: RwLock::default(),

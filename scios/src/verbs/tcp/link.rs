@@ -10,14 +10,15 @@ use parking_lot::{Mutex, MutexGuard};
 use rustix::io::Errno;
 use rustix::net::{SendFlags, Shutdown};
 
+use super::bulk::BulkMeter;
 use super::frame::{Bye, Header, LEAD_BYTES};
 use super::queue::SendQueue;
-use super::shared::Shared;
-use crate::NodeId;
+use super::shared::{Route, Shared};
 use crate::auth::Sealer;
 use crate::limits::SEND_QUEUE_BYTES_MAX;
 use crate::memory::{RegionSlice, coalesce, send_gather};
 use crate::verbs::SendError;
+use crate::{Lane, NodeId};
 
 /// Maximum size of the frames deferred for piggybacking.
 const DEFERRED_BYTES_MAX: usize = 1024;
@@ -97,7 +98,9 @@ pub(super) fn body_bytes(body: &[RegionSlice]) -> usize {
 #[derive(Debug)]
 pub(super) struct Link {
     pub(super) peer: NodeId,
+    pub(super) lane: Lane,
     pub(super) token: u64,
+    pub(super) bulk: BulkMeter,
     socket: Arc<OwnedFd>,
     shared: Arc<Shared>,
     outbox: Mutex<Outbox>,
@@ -135,7 +138,7 @@ struct Outbox {
 
 impl Link {
     pub(super) fn new(
-        peer: NodeId,
+        route: Route,
         token: u64,
         socket: Arc<OwnedFd>,
         shared: Arc<Shared>,
@@ -143,8 +146,10 @@ impl Link {
     ) -> Self {
         let outbox = Mutex::new(Outbox { sealer, ..Outbox::default() });
         Self {
-            peer,
+            peer: route.peer,
+            lane: route.lane,
             token,
+            bulk: BulkMeter::default(),
             socket,
             shared,
             outbox,
@@ -157,8 +162,14 @@ impl Link {
         }
     }
 
+    pub(super) fn route(&self) -> Route {
+        Route { peer: self.peer, lane: self.lane }
+    }
+
     pub(super) fn send(&self, header: &Header, parts: Parts<'_>, order: Order) -> Result<(), SendError> {
-        let mut outbox = self.admit(parts.bytes())?;
+        let bytes = parts.bytes();
+        let mut outbox = self.admit(bytes)?;
+        self.bulk.on_message(bytes);
         self.transmit_ordered(&mut outbox, header, parts, order);
         Ok(())
     }

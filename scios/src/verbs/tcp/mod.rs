@@ -3,8 +3,12 @@
 //! - [`frame`], [`inbox`]: the wire format (`WIRE.md`) and its decoder.
 //! - `link`: the send path, which runs on the caller's thread. `queue` holds unsent data.
 //! - `receiver`: the receive thread and connection management. `stream` is the per-connection receive path.
+//! - `bulk`: decides when a lane gets a thread.
+//!
+//! All lanes share the listener and the connection table. The handshake names the lane of a connection.
 
 mod address;
+mod bulk;
 pub mod frame;
 pub mod inbox;
 mod link;
@@ -24,18 +28,19 @@ use parking_lot::Mutex;
 use self::frame::Header;
 use self::link::{Link, Order, Parts, body_bytes};
 use self::receiver::Receiver;
-use self::shared::{Command, Shared};
+use self::shared::{Command, Route, Shared, Target};
 use super::{Fabric, FabricConfig, FabricError, Handler, PollHook, SendError};
 use crate::auth::Local;
 use crate::limits::{GATHER_SLICES_MAX, MESSAGE_BYTES_MAX};
 use crate::memory::RegionSlice;
-use crate::{Nanos, NodeId};
+use crate::{Lane, Nanos, NodeId};
 
-/// A [`Fabric`] over TCP.
+/// A [`Fabric`] over TCP, or one of its lanes.
 #[derive(Debug)]
 pub struct TcpFabric {
     shared: Arc<Shared>,
-    /// Moved to the receive thread by `start`.
+    lane: Lane,
+    /// Moved to the receive thread by `start`. A lane has neither.
     listener: Mutex<Option<TcpListener>>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
@@ -51,27 +56,34 @@ impl TcpFabric {
             );
         }
         let poller = poll::Poller::new().map_err(system_error("creating an epoll instance"))?;
-        let local = Local::new(config.id, address, config.version, config.secret.as_ref());
+        let local = Local::new(config.id, address, config.version, config.secret.as_ref())
+            .with_lane_encryption(config.encrypts_lanes);
         let shared = Shared {
             local: Arc::new(local),
             spin_us: config.spin_us,
             liveness_timeout_ms: config.liveness_timeout_ms,
+            lanes: config.lanes,
             poller,
+            lane_handlers: Default::default(),
             peers: Default::default(),
             commands: Default::default(),
             hook: Default::default(),
             stopping: Default::default(),
         };
         let listener = Mutex::new(Some(listener));
-        Ok(Arc::new(Self { shared: Arc::new(shared), listener, thread: Mutex::new(None) }))
+        Ok(Arc::new(Self { shared: Arc::new(shared), lane: Lane::MAIN, listener, thread: Mutex::new(None) }))
     }
 
     fn is_stopped(&self) -> bool {
         self.shared.stopping.load(Ordering::SeqCst)
     }
 
+    fn route(&self, peer: NodeId) -> Route {
+        Route { peer, lane: self.lane }
+    }
+
     fn link(&self, peer: NodeId) -> Result<Arc<Link>, SendError> {
-        self.shared.link(peer).ok_or(SendError::NotConnected(peer))
+        self.shared.link(self.route(peer)).ok_or(SendError::NotConnected(peer))
     }
 
     fn send_ordered(
@@ -82,7 +94,7 @@ impl TcpFabric {
         body: &[RegionSlice],
     ) -> Result<(), SendError> {
         let links = self.shared.peers.load();
-        let link = links.get(&peer).ok_or(SendError::NotConnected(peer))?;
+        let link = links.get(&self.route(peer)).ok_or(SendError::NotConnected(peer))?;
         let bytes = head.len().saturating_add(gather_len(body)?);
         let header = Header::Message { bytes: checked_len(bytes)? };
         link.send(&header, Parts { head, body }, order)
@@ -106,7 +118,27 @@ impl Fabric for TcpFabric {
         Nanos::monotonic()
     }
 
+    fn lanes(&self) -> Vec<Arc<dyn Fabric>> {
+        let mut lanes: Vec<Arc<dyn Fabric>> = Vec::new();
+        if self.lane == Lane::MAIN {
+            for lane in (1..=self.shared.lanes).map(Lane) {
+                let shared = Arc::clone(&self.shared);
+                lanes.push(Arc::new(Self {
+                    shared,
+                    lane,
+                    listener: Mutex::default(),
+                    thread: Mutex::default(),
+                }));
+            }
+        }
+        lanes
+    }
+
     fn start(&self, handler: Arc<dyn Handler>) -> Result<(), FabricError> {
+        if self.lane != Lane::MAIN {
+            self.shared.lane_handlers.insert(self.lane, handler);
+            return Ok(());
+        }
         let mut thread = self.thread.lock();
         let listener = self.listener.lock().take().ok_or(FabricError::Stopped)?;
         let receiver = Receiver::new(Arc::clone(&self.shared), handler, listener)
@@ -124,12 +156,13 @@ impl Fabric for TcpFabric {
             return Err(FabricError::Stopped);
         }
         let resolved = address::resolve(address)?;
-        self.shared.command(Command::Connect { address: address.into(), resolved });
+        let target = Target { address: address.into(), lane: self.lane };
+        self.shared.command(Command::Connect { target, resolved });
         Ok(())
     }
 
     fn disconnect(&self, peer: NodeId) {
-        self.shared.command(Command::Disconnect(peer));
+        self.shared.command(Command::Disconnect(self.route(peer)));
     }
 
     fn send(&self, peer: NodeId, head: &[u8], body: &[RegionSlice]) -> Result<(), SendError> {
@@ -154,6 +187,11 @@ impl Fabric for TcpFabric {
     }
 
     fn stop(&self) {
+        if self.lane != Lane::MAIN {
+            return;
+        }
+        // If the fabric was never started, they would otherwise keep it alive.
+        drop(self.shared.lane_handlers.take());
         self.shared.stopping.store(true, Ordering::SeqCst);
         self.listener.lock().take();
         self.shared.poller.wake();

@@ -1,5 +1,7 @@
 //! State shared between the fabric's callers and its receive thread.
 
+use std::collections::BTreeMap;
+use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -11,22 +13,59 @@ use rustc_hash::FxHashMap;
 use super::link::Link;
 use super::poll::Poller;
 use super::stream::CloseCause;
-use crate::NodeId;
 use crate::auth::Local;
-use crate::verbs::PollHookSlot;
+use crate::verbs::{Handler, PollHookSlot};
+use crate::{Lane, NodeId};
+
+/// Identifies an established connection. There is at most one for each route.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Route {
+    pub(super) peer: NodeId,
+    pub(super) lane: Lane,
+}
+
+/// What a `connect` asks for.
+#[derive(Clone, Debug)]
+pub(super) struct Target {
+    pub(super) address: String,
+    pub(super) lane: Lane,
+}
+
+pub(super) type Handlers = BTreeMap<Lane, Arc<dyn Handler>>;
+
+/// The handlers of the lanes that have been started, until the receive thread takes them.
+#[derive(Default)]
+pub(super) struct LaneHandlers(Mutex<Handlers>);
+
+impl LaneHandlers {
+    pub(super) fn insert(&self, lane: Lane, handler: Arc<dyn Handler>) {
+        self.0.lock().insert(lane, handler);
+    }
+
+    pub(super) fn take(&self) -> Handlers {
+        std::mem::take(&mut *self.0.lock())
+    }
+}
+
+impl fmt::Debug for LaneHandlers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LaneHandlers").finish_non_exhaustive()
+    }
+}
 
 /// Work queued for the receive thread.
 #[derive(Debug)]
 pub(super) enum Command {
     Connect {
-        address: String,
+        target: Target,
         resolved: Vec<SocketAddr>,
     },
-    Disconnect(NodeId),
+    Disconnect(Route),
     /// A reader thread is exiting and returns its connection to the receive thread.
     ReaderExited {
         token: u64,
-        cause: CloseCause,
+        /// `None` if the connection stays open.
+        cause: Option<CloseCause>,
     },
 }
 
@@ -35,28 +74,30 @@ pub(super) struct Shared {
     pub(super) local: Arc<Local>,
     pub(super) spin_us: u64,
     pub(super) liveness_timeout_ms: u64,
+    pub(super) lanes: u8,
     pub(super) poller: Poller,
-    /// The peers that are up.
-    pub(super) peers: ArcSwap<FxHashMap<NodeId, Arc<Link>>>,
+    pub(super) lane_handlers: LaneHandlers,
+    /// The connections that are up.
+    pub(super) peers: ArcSwap<FxHashMap<Route, Arc<Link>>>,
     pub(super) commands: Mutex<Vec<Command>>,
     pub(super) hook: PollHookSlot,
     pub(super) stopping: AtomicBool,
 }
 
 impl Shared {
-    pub(super) fn link(&self, peer: NodeId) -> Option<Arc<Link>> {
-        self.peers.load().get(&peer).cloned()
+    pub(super) fn link(&self, route: Route) -> Option<Arc<Link>> {
+        self.peers.load().get(&route).cloned()
     }
 
     pub(super) fn add_peer(&self, link: &Arc<Link>) {
-        self.change(|peers| peers.insert(link.peer, Arc::clone(link)));
+        self.change(|peers| peers.insert(link.route(), Arc::clone(link)));
     }
 
-    pub(super) fn remove_peer(&self, peer: NodeId) {
-        self.change(|peers| peers.remove(&peer));
+    pub(super) fn remove_peer(&self, route: Route) {
+        self.change(|peers| peers.remove(&route));
     }
 
-    fn change(&self, change: impl Fn(&mut FxHashMap<NodeId, Arc<Link>>) -> Option<Arc<Link>>) {
+    fn change(&self, change: impl Fn(&mut FxHashMap<Route, Arc<Link>>) -> Option<Arc<Link>>) {
         self.peers.rcu(|peers| {
             let mut peers = FxHashMap::clone(peers);
             change(&mut peers);

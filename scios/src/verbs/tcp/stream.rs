@@ -1,5 +1,6 @@
 //! The receive side of an established connection: decodes frames and delivers messages.
 
+use std::fmt;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
@@ -35,30 +36,31 @@ impl From<RecordError> for CloseCause {
     }
 }
 
-#[derive(Debug)]
 pub(super) struct Stream {
     pub(super) link: Arc<Link>,
     /// The stream is owned by a reader thread, and `receive` blocks.
     pub(super) blocking: bool,
     socket: Arc<OwnedFd>,
     inbox: Inbox,
+    handler: Arc<dyn Handler>,
 }
 
 impl Stream {
-    pub(super) fn new(link: Arc<Link>, socket: Arc<OwnedFd>, opener: Option<Opener>) -> Self {
-        Self { link, blocking: false, socket, inbox: Inbox::new(opener) }
+    pub(super) fn new(
+        link: Arc<Link>,
+        socket: Arc<OwnedFd>,
+        opener: Option<Opener>,
+        handler: Arc<dyn Handler>,
+    ) -> Self {
+        Self { link, blocking: false, socket, inbox: Inbox::new(opener), handler }
     }
 
     /// Processes data that was received together with the last handshake message.
-    pub(super) fn process_early_data(
-        &mut self,
-        bytes: &[u8],
-        handler: &dyn Handler,
-    ) -> Result<(), CloseCause> {
+    pub(super) fn process_early_data(&mut self, bytes: &[u8]) -> Result<(), CloseCause> {
         let mut rest = bytes;
         while !rest.is_empty() {
             rest = rest.get(self.inbox.put(rest)..).unwrap_or_default();
-            self.deliver_all(handler)?;
+            self.deliver_all()?;
         }
         Ok(())
     }
@@ -69,27 +71,27 @@ impl Stream {
 
     /// Reads from the socket once and processes all complete frames. Returns false if no data was available.
     #[inline(always)]
-    pub(super) fn receive(&mut self, handler: &dyn Handler) -> Result<bool, CloseCause> {
-        self.receive_with(self.blocking, handler)
+    pub(super) fn receive(&mut self) -> Result<bool, CloseCause> {
+        self.receive_with(self.blocking)
     }
 
     /// Performs a `receive` that never blocks, even on a reader thread.
-    pub(super) fn try_receive(&mut self, handler: &dyn Handler) -> Result<bool, CloseCause> {
-        self.receive_with(false, handler)
+    pub(super) fn try_receive(&mut self) -> Result<bool, CloseCause> {
+        self.receive_with(false)
     }
 
     #[inline(always)]
-    fn receive_with(&mut self, wait: bool, handler: &dyn Handler) -> Result<bool, CloseCause> {
+    fn receive_with(&mut self, wait: bool) -> Result<bool, CloseCause> {
         match self.receive_bytes(wait) {
             Ok(0) => Err(CloseCause::Lost("unexpected EOF".into())),
             Ok(_) => {
                 self.link.mark_received();
                 if !self.blocking {
-                    self.deliver_all(handler)?;
+                    self.deliver_all()?;
                 } else if !self.link.is_closing() {
                     let link = Arc::clone(&self.link);
                     let _delivery = link.delivery();
-                    self.deliver_all(handler)?;
+                    self.deliver_all()?;
                 }
                 Ok(true)
             }
@@ -117,24 +119,33 @@ impl Stream {
         }
     }
 
-    fn deliver_all(&mut self, handler: &dyn Handler) -> Result<(), CloseCause> {
+    fn deliver_all(&mut self) -> Result<(), CloseCause> {
         loop {
             let opened = self.inbox.open_record()?;
-            self.deliver(handler)?;
+            self.deliver()?;
             if !opened {
                 return Ok(());
             }
         }
     }
 
-    fn deliver(&mut self, handler: &dyn Handler) -> Result<(), CloseCause> {
+    fn deliver(&mut self) -> Result<(), CloseCause> {
         while let Some(frame) = self.inbox.next_frame()? {
             match frame {
-                Frame::Message(bytes) => handler.on_event(Event::Message { peer: self.link.peer, bytes }),
+                Frame::Message(bytes) => {
+                    self.link.bulk.on_message(bytes.len());
+                    self.handler.on_event(Event::Message { peer: self.link.peer, bytes });
+                }
                 Frame::Ping => {}
                 Frame::Bye(reason) => return Err(CloseCause::Bye(reason)),
             }
         }
         Ok(())
+    }
+}
+
+impl fmt::Debug for Stream {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Stream").field("link", &self.link).field("inbox", &self.inbox).finish_non_exhaustive()
     }
 }

@@ -14,6 +14,7 @@ use crate::Nanos;
 use crate::auth::Handshake;
 use crate::limits::{CONNECTIONS_MAX, HANDSHAKE_TIMEOUT_MS, HANDSHAKES_MAX};
 use crate::verbs::ConnectError;
+use crate::verbs::tcp::shared::Target;
 
 const ACCEPTS_PER_EVENT: usize = 16;
 
@@ -118,16 +119,18 @@ impl Receiver {
         Ok(token)
     }
 
-    pub(super) fn connect(&mut self, address: String, resolved: Vec<SocketAddr>) {
-        if self.stop_deadline.is_none() && !self.is_up_at(&address) {
-            self.connect_next(address, resolved.into_iter(), Errno::ADDRNOTAVAIL);
+    pub(super) fn connect(&mut self, target: Target, resolved: Vec<SocketAddr>) {
+        if self.stop_deadline.is_none() && !self.is_up_at(&target) {
+            self.connect_next(target, resolved.into_iter(), Errno::ADDRNOTAVAIL);
         }
     }
 
-    /// Returns true if a connected peer advertises `address`, in which case there is no need to dial it.
-    fn is_up_at(&mut self, address: &str) -> bool {
+    /// Returns true if a connected peer advertises the address, in which case there is no need to dial it.
+    fn is_up_at(&mut self, target: &Target) -> bool {
         self.connections.iter_mut().any(|(_, connection)| match &connection.phase {
-            Phase::Up(up) => up.address == address && up.closing.is_none(),
+            Phase::Up(up) => {
+                up.link.lane == target.lane && up.address == target.address && up.closing.is_none()
+            }
             _ => false,
         })
     }
@@ -135,7 +138,7 @@ impl Receiver {
     /// Dials the next resolved address. If none is left, reports `error`, the result of the previous attempt.
     pub(super) fn connect_next(
         &mut self,
-        address: String,
+        target: Target,
         mut fallbacks: std::vec::IntoIter<SocketAddr>,
         mut error: Errno,
     ) {
@@ -146,7 +149,7 @@ impl Receiver {
             }
             match begin_connect(&remote) {
                 Ok(socket) => {
-                    let phase = Phase::Connecting { address: address.clone(), fallbacks: fallbacks.clone() };
+                    let phase = Phase::Connecting { target: target.clone(), fallbacks: fallbacks.clone() };
                     match self.register_socket(socket, Some(remote), phase) {
                         Ok(_) => return,
                         Err(refused) => error = refused,
@@ -155,15 +158,13 @@ impl Receiver {
                 Err(refused) => error = refused,
             }
         }
+        let address = target.address.clone();
         let reason = if error == Errno::CONNREFUSED {
-            ConnectError::Refused { address: address.clone() }
+            ConnectError::Refused { address }
         } else {
-            ConnectError::Unreachable {
-                address: address.clone(),
-                what: std::io::Error::from(error).to_string(),
-            }
+            ConnectError::Unreachable { address, what: std::io::Error::from(error).to_string() }
         };
-        self.connect_failed(&address, reason);
+        self.connect_failed(&target, reason);
     }
 
     /// Handles the completion of a non-blocking `connect`.
@@ -175,26 +176,26 @@ impl Receiver {
             Ok(Err(error)) | Err(error) => Some(error),
         };
         if let Some(error) = error {
-            if let Some(Connection { phase: Phase::Connecting { address, fallbacks }, .. }) =
+            if let Some(Connection { phase: Phase::Connecting { target, fallbacks }, .. }) =
                 self.drop_connection(token)
             {
-                self.connect_next(address, fallbacks, error);
+                self.connect_next(target, fallbacks, error);
             }
             return;
         }
-        let Phase::Connecting { address, .. } = &mut connection.phase else { return };
-        let address = std::mem::take(address);
-        match Handshake::initiator(&self.shared.local) {
+        let Phase::Connecting { target, .. } = &connection.phase else { return };
+        let target = target.clone();
+        match Handshake::lane_initiator(&self.shared.local, target.lane) {
             Ok(handshake) => {
                 let handshake = Box::new(handshake);
-                connection.phase = Phase::Handshaking { handshake, outgoing: Some(address), answered: None };
+                connection.phase = Phase::Handshaking { handshake, outgoing: Some(target), answered: None };
                 let _ = self.shared.poller.watch_writable(&*connection.socket, token, false);
                 self.send_handshake(token);
             }
             Err(error) => {
                 self.drop_connection(token);
-                let reason = super::handshake::connect_error(&address, error);
-                self.connect_failed(&address, reason);
+                let reason = super::handshake::connect_error(&target.address, error);
+                self.connect_failed(&target, reason);
             }
         }
     }

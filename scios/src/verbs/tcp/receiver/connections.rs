@@ -3,14 +3,15 @@
 
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
-use std::thread::JoinHandle;
 use std::vec::IntoIter;
 
+use super::reader::Reader;
 use crate::Nanos;
 use crate::auth::Handshake;
 use crate::verbs::DownReason;
 use crate::verbs::liveness::Liveness;
 use crate::verbs::tcp::link::Link;
+use crate::verbs::tcp::shared::Target;
 use crate::verbs::tcp::stream::Stream;
 
 /// ```text
@@ -21,12 +22,12 @@ use crate::verbs::tcp::stream::Stream;
 pub(super) enum Phase {
     /// A non-blocking `connect` is in progress. `fallbacks` are the fallback addresses.
     Connecting {
-        address: String,
+        target: Target,
         fallbacks: IntoIter<std::net::SocketAddr>,
     },
     Handshaking {
         handshake: Box<Handshake>,
-        outgoing: Option<String>,
+        outgoing: Option<Target>,
         answered: Option<Nanos>,
     },
     Up(Up),
@@ -53,7 +54,7 @@ pub(super) struct Up {
 #[derive(Debug)]
 pub(super) enum ReadMode {
     Inline(Box<Stream>),
-    Thread(JoinHandle<()>),
+    Thread(Reader),
     /// The reader thread has exited.
     Stopped,
 }

@@ -13,6 +13,7 @@ use crate::limits::LINGER_MS;
 use crate::verbs::liveness::Liveness;
 use crate::verbs::tcp::frame::Bye;
 use crate::verbs::tcp::link::Link;
+use crate::verbs::tcp::shared::Route;
 use crate::verbs::tcp::stream::{CloseCause, Stream};
 use crate::verbs::{DownReason, Event};
 
@@ -23,17 +24,19 @@ impl Receiver {
         let Some(handshake) = self.connections.take_handshake(token) else { return };
         let Some(connection) = self.connections.get_mut(token) else { return };
         let socket = Arc::clone(&connection.socket);
-        let Ok(established) = handshake.finish() else {
+        let handler = self.handlers.get(&handshake.lane()).cloned();
+        let (Ok(established), Some(handler)) = (handshake.finish(), handler) else {
             self.drop_connection(token);
             return;
         };
         let peer = established.peer.id;
+        let route = Route { peer, lane: established.lane };
         let address = established.peer.address;
         let (sealer, opener) = established.records.unzip();
         let shared = Arc::clone(&self.shared);
-        let link = Arc::new(Link::new(peer, token, Arc::clone(&socket), shared, sealer));
+        let link = Arc::new(Link::new(route, token, Arc::clone(&socket), shared, sealer));
         let now = Nanos::monotonic();
-        let stream = Stream::new(Arc::clone(&link), socket, opener);
+        let stream = Stream::new(Arc::clone(&link), socket, opener, handler);
         let Some(slot) = self.connections.get_mut(token) else { return };
         slot.phase = Phase::Up(Up {
             link: Arc::clone(&link),
@@ -43,10 +46,10 @@ impl Receiver {
             closing: None,
         });
         slot.since = now;
-        self.deferred.retain(|deferred| deferred.peer != peer);
+        self.deferred.retain(|deferred| deferred.route != route);
         self.shared.add_peer(&link);
-        tracing::info!(%peer, address, "peer up");
-        self.handler.on_event(Event::Up { peer, address: &address });
+        tracing::info!(%peer, address, lane = route.lane.0, "peer up");
+        self.deliver(route.lane, Event::Up { peer, address: &address });
         self.process_early_data(token, rest);
         self.start_reader(token);
     }
@@ -54,7 +57,7 @@ impl Receiver {
     fn process_early_data(&mut self, token: u64, rest: &[u8]) {
         let Some(connection) = self.connections.get_mut(token) else { return };
         let Phase::Up(Up { read_mode: ReadMode::Inline(stream), .. }) = &mut connection.phase else { return };
-        if let Err(cause) = stream.process_early_data(rest, &*self.handler) {
+        if let Err(cause) = stream.process_early_data(rest) {
             self.close(token, cause);
         }
     }
@@ -62,10 +65,7 @@ impl Receiver {
     /// Closes an established connection and reports the peer down.
     pub(super) fn close(&mut self, token: u64, cause: CloseCause) {
         // Busy polling a lingering connection would starve the others.
-        if self.hot == Some(token) {
-            self.hot = None;
-            self.restore_epoll();
-        }
+        self.cool(token);
         let Some(connection) = self.connections.get_mut(token) else { return };
         let Phase::Up(up) = &mut connection.phase else { return };
         let link = Arc::clone(&up.link);
@@ -97,12 +97,13 @@ impl Receiver {
 
     fn down(&mut self, link: &Link, reason: DownReason) {
         let peer = link.peer;
-        self.shared.remove_peer(peer);
+        self.shared.remove_peer(link.route());
+        let lane = link.lane.0;
         match &reason {
-            DownReason::Closed => tracing::info!(%peer, "peer down: {reason}"),
-            _ => tracing::warn!(%peer, "peer down: {reason}"),
+            DownReason::Closed => tracing::info!(%peer, lane, "peer down: {reason}"),
+            _ => tracing::warn!(%peer, lane, "peer down: {reason}"),
         }
-        self.handler.on_event(Event::Down { peer, reason });
+        self.deliver(link.lane, Event::Down { peer, reason });
     }
 
     /// Discards input on a lingering connection and drops the connection at EOF.

@@ -2,8 +2,8 @@
 //!
 //! # Duplicates
 //!
-//! Two nodes keep at most one connection. The initiator's Confirm states whether it is already connected to
-//! the responder, and the responder's verdict accepts or rejects the new connection:
+//! Two nodes keep at most one connection per lane. The initiator's Confirm states whether it already has
+//! one, and the responder's verdict accepts or rejects the new connection:
 //!
 //! - **Already connected.** If the initiator reports no connection, and the existing one was established
 //!   before this handshake's Answer was sent, the existing one is half-open and is replaced. Otherwise the
@@ -11,7 +11,7 @@
 //! - **Simultaneous connect.** Each node is the responder of one handshake and awaits the verdict of the
 //!   other. The connection initiated by the lower node ID wins, unless the initiator reports that it is
 //!   already connected: it has then accepted the other connection, and that verdict is in flight.
-//! - A node has at most one Confirm outstanding per peer.
+//! - A node has at most one Confirm outstanding per peer and lane.
 //!
 //! A `connect` rejected as a duplicate stays pending until the surviving connection is up, or fails on
 //! timeout.
@@ -23,11 +23,12 @@ use rustix::net::{RecvFlags, SendFlags};
 
 use super::connections::Phase;
 use super::{Deferred, Receiver};
-use crate::auth::{HandshakeError, Progress};
+use crate::Nanos;
+use crate::auth::{Handshake, HandshakeError, Progress};
 use crate::limits::{HANDSHAKE_BYTES_MAX, HANDSHAKE_TIMEOUT_MS};
+use crate::verbs::tcp::shared::Route;
 use crate::verbs::tcp::stream::CloseCause;
 use crate::verbs::{ConnectError, DownReason};
-use crate::{Nanos, NodeId};
 
 /// The result of one handshake step.
 enum Outcome {
@@ -85,7 +86,7 @@ impl Receiver {
         match progress {
             Progress::Confirmed { connected } => self.send_verdict(token, connected, rest),
             _ => {
-                if let Some(old) = self.peer_of(token).and_then(|peer| self.shared.link(peer)) {
+                if let Some(old) = self.route_of(token).and_then(|route| self.shared.link(route)) {
                     self.close(old.token, CloseCause::Local(superseded()));
                 }
                 self.establish(token, rest);
@@ -129,12 +130,12 @@ impl Receiver {
 
     /// Sends the initiator's Confirm, unless another connection already awaits a verdict from this peer.
     fn confirm(&mut self, token: u64) {
-        let Some(peer) = self.peer_of(token) else { return };
-        if self.awaits_verdict_of(peer, token) {
+        let Some(route) = self.route_of(token) else { return };
+        if self.awaits_verdict_of(route, token) {
             self.defer(token);
             return;
         }
-        let connected = self.shared.link(peer).is_some();
+        let connected = self.shared.link(route).is_some();
         let Some(connection) = self.connections.get_mut(token) else { return };
         let Phase::Handshaking { handshake, answered, .. } = &mut connection.phase else { return };
         *answered = Some(Nanos::monotonic());
@@ -145,18 +146,18 @@ impl Receiver {
         self.send_handshake(token);
     }
 
-    fn peer_of(&mut self, token: u64) -> Option<NodeId> {
+    fn route_of(&mut self, token: u64) -> Option<Route> {
         match &self.connections.get_mut(token)?.phase {
-            Phase::Handshaking { handshake, .. } => handshake.peer().map(|peer| peer.id),
+            Phase::Handshaking { handshake, .. } => route(handshake),
             _ => None,
         }
     }
 
-    /// Returns true if another outbound handshake with `peer` has sent its Confirm.
-    fn awaits_verdict_of(&mut self, peer: NodeId, except: u64) -> bool {
+    /// Returns true if another outbound handshake on `wanted` has sent its Confirm.
+    fn awaits_verdict_of(&mut self, wanted: Route, except: u64) -> bool {
         self.connections.iter_mut().any(|(token, connection)| match &connection.phase {
             Phase::Handshaking { handshake, outgoing: Some(_), answered: Some(_) } => {
-                token != except && handshake.peer().is_some_and(|known| known.id == peer)
+                token != except && route(handshake) == Some(wanted)
             }
             _ => false,
         })
@@ -164,12 +165,17 @@ impl Receiver {
 
     /// Sends the responder's verdict, following the rules in the module documentation.
     fn send_verdict(&mut self, token: u64, connected: bool, rest: &[u8]) {
-        let Some(peer) = self.peer_of(token) else { return };
-        let up = self.shared.link(peer).map(|link| link.token);
+        let Some(route) = self.route_of(token) else { return };
+        if !self.handlers.contains_key(&route.lane) {
+            let what = format!("this node has no lane {}", route.lane.0);
+            self.on_handshake_outcome(token, Outcome::Lost(what));
+            return;
+        }
+        let up = self.shared.link(route).map(|link| link.token);
         let old = up.map(|old| Existing { is_stale: self.is_stale(old, token) });
         let competing = self
-            .awaits_verdict_of(peer, token)
-            .then_some(Competing { loses_tie_break: peer < self.shared.local.id });
+            .awaits_verdict_of(route, token)
+            .then_some(Competing { loses_tie_break: route.peer < self.shared.local.id });
         let accept = should_accept(old, competing, connected);
         if let Some(old) = up.filter(|_| accept) {
             self.close(old, CloseCause::Local(superseded()));
@@ -184,7 +190,7 @@ impl Receiver {
         if accept {
             self.establish(token, rest);
         } else {
-            tracing::debug!(%peer, "rejecting a duplicate connection");
+            tracing::debug!(?route, "rejecting a duplicate connection");
             self.drop_connection(token);
         }
     }
@@ -200,14 +206,14 @@ impl Receiver {
 
     /// Closes a duplicate outbound connection and keeps the `connect` pending until the surviving one is up.
     fn defer(&mut self, token: u64) {
-        let peer = self.peer_of(token);
+        let route = self.route_of(token);
         let Some(connection) = self.drop_connection(token) else { return };
-        let Phase::Handshaking { outgoing: Some(address), .. } = connection.phase else { return };
-        if let Some(peer) = peer
-            && self.shared.link(peer).is_none()
+        let Phase::Handshaking { outgoing: Some(target), .. } = connection.phase else { return };
+        if let Some(route) = route
+            && self.shared.link(route).is_none()
         {
             let deadline = Nanos::monotonic() + Duration::from_millis(HANDSHAKE_TIMEOUT_MS);
-            self.deferred.push(Deferred { peer, address, deadline });
+            self.deferred.push(Deferred { route, target, deadline });
         }
     }
 
@@ -215,7 +221,7 @@ impl Receiver {
         let Some(connection) = self.drop_connection(token) else { return };
         let Phase::Handshaking { outgoing, .. } = connection.phase else { return };
         match outgoing {
-            Some(address) => self.connect_failed(&address, reason(&address)),
+            Some(target) => self.connect_failed(&target, reason(&target.address)),
             None => {
                 if let Some(suppressed) = self.log_limiter.allow(Nanos::monotonic()) {
                     tracing::warn!(remote = ?connection.remote, what, suppressed, "handshake failed");
@@ -223,6 +229,10 @@ impl Receiver {
             }
         }
     }
+}
+
+fn route(handshake: &Handshake) -> Option<Route> {
+    Some(Route { peer: handshake.peer()?.id, lane: handshake.lane() })
 }
 
 /// An established connection to the same peer.
@@ -259,6 +269,10 @@ pub(super) fn connect_error(address: &str, error: HandshakeError) -> ConnectErro
         HandshakeError::WrongSecret => ConnectError::WrongSecret { address },
         HandshakeError::SecretRequired => ConnectError::SecretRequired { address },
         HandshakeError::SecretUnexpected => ConnectError::SecretUnexpected { address },
+        HandshakeError::Encryption { is_on_here } => {
+            let (ours, theirs) = if is_on_here { ("on", "off") } else { ("off", "on") };
+            ConnectError::Encryption { address, ours, theirs }
+        }
         HandshakeError::SelfConnection => ConnectError::Itself { address },
         HandshakeError::NotSciFs(what) => ConnectError::NotSciFs { address, what: what.into() },
         error @ (HandshakeError::UnexpectedStep(_)

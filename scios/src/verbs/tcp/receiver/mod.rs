@@ -3,7 +3,8 @@
 //!
 //! Other threads send directly and queue all other work as commands in `Shared`. A wakeup costs more than
 //! handling most events, so the thread busy-polls for `spin_us` after an event before it blocks. If `spin_us`
-//! is 0, it delegates reading to per-connection threads (see `reader`).
+//! is 0, it delegates reading to per-connection threads (see `reader`). So it does for lanes while they move
+//! bulk data.
 
 mod accept;
 mod backoff;
@@ -30,12 +31,13 @@ use self::connections::{Connection, Connections, Phase, ReadMode, Up};
 use self::log_limiter::LogLimiter;
 pub(super) use self::reader::is_fabric_thread;
 use super::poll::{self, LISTENER, Poller, Ready, TIMER};
-use super::shared::{Command, Shared};
+use super::shared::{Command, Handlers, Route, Shared, Target};
 use super::stream::CloseCause;
-use crate::Nanos;
 use crate::verbs::{ConnectError, DownReason, Event, Handler};
+use crate::{Lane, Nanos};
 
-/// Empty polls of the hot connection before epoll is checked.
+/// Empty polls of the hot connection before epoll is checked, once it has had a streak. Until then, the next
+/// message is as likely to arrive on another connection, such as another lane to the same peer.
 const EMPTY_POLLS_MAX: u32 = 8;
 
 /// Maximum polls of a busy hot connection before epoll is checked, so that other sockets and the timer do not
@@ -51,7 +53,7 @@ const EPOLL_BYPASS_STREAK: u32 = 16;
 
 pub(super) struct Receiver {
     shared: Arc<Shared>,
-    handler: Arc<dyn Handler>,
+    handlers: Handlers,
     listener: TcpListener,
     listening: bool,
     timer: OwnedFd,
@@ -66,6 +68,8 @@ pub(super) struct Receiver {
     hot: Option<u64>,
     /// Consecutive receives on the hot connection.
     streak: u32,
+    /// The last receive moved bulk data, and so took long enough for other connections to need their turn.
+    moved_bulk: bool,
     coalescer: Coalescer,
     backoff: SpinBackoff,
     /// The hot connection, while it is removed from epoll.
@@ -87,8 +91,8 @@ enum Spin {
 /// A `connect` that was rejected as a duplicate and is waiting for the surviving connection to come up.
 #[derive(Debug)]
 struct Deferred {
-    peer: crate::NodeId,
-    address: String,
+    route: Route,
+    target: Target,
     deadline: Nanos,
 }
 
@@ -102,9 +106,11 @@ impl Receiver {
         shared.poller.add(&timer, TIMER, false)?;
         shared.poller.add(&listener, LISTENER, false)?;
         let now = Nanos::monotonic();
+        let mut handlers = shared.lane_handlers.take();
+        handlers.insert(Lane::MAIN, handler);
         Ok(Self {
             shared,
-            handler,
+            handlers,
             listener,
             listening: true,
             timer,
@@ -115,6 +121,7 @@ impl Receiver {
             reader_count: 0,
             hot: None,
             streak: 0,
+            moved_bulk: false,
             coalescer: Coalescer::default(),
             backoff: SpinBackoff::default(),
             epoll_bypassed: None,
@@ -136,7 +143,7 @@ impl Receiver {
             match self.spin() {
                 Spin::Received(polls) => {
                     consecutive_polls += polls;
-                    if consecutive_polls >= BUSY_POLLS_MAX {
+                    if std::mem::take(&mut self.moved_bulk) || consecutive_polls >= BUSY_POLLS_MAX {
                         consecutive_polls = 0;
                         self.shared.hook.poll();
                         self.shared.poller.try_wait(&mut ready);
@@ -171,7 +178,8 @@ impl Receiver {
                     std::hint::spin_loop();
                 }
             }
-            for polls in 1..=EMPTY_POLLS_MAX {
+            let polls_max = if self.streak >= EPOLL_BYPASS_STREAK { EMPTY_POLLS_MAX } else { 1 };
+            for polls in 1..=polls_max {
                 if self.receive(hot) {
                     return Spin::Received(polls);
                 }
@@ -235,9 +243,12 @@ impl Receiver {
         match &mut connection.phase {
             Phase::Up(Up { read_mode: ReadMode::Thread(_) | ReadMode::Stopped, .. }) => false,
             Phase::Up(Up { read_mode: ReadMode::Inline(stream), link, .. }) => {
-                match stream.receive(&*self.handler) {
+                let bulk_bytes = link.bulk.bytes();
+                match stream.receive() {
                     Ok(false) => false,
                     Ok(true) => {
+                        self.moved_bulk = link.bulk.bytes() != bulk_bytes;
+                        let needs_reader = self.moved_bulk && link.lane != Lane::MAIN && link.bulk.is_busy();
                         if self.shared.spin_us > 0 {
                             self.backoff.on_work();
                             self.was_active = true;
@@ -249,6 +260,9 @@ impl Receiver {
                             } else if self.streak == 0 {
                                 self.set_hot(token);
                             }
+                        }
+                        if needs_reader {
+                            self.start_bulk_reader(token);
                         }
                         true
                     }
@@ -277,6 +291,14 @@ impl Receiver {
         self.hot = Some(token);
     }
 
+    /// Stops busy polling a connection.
+    fn cool(&mut self, token: u64) {
+        if self.hot == Some(token) {
+            self.hot = None;
+            self.restore_epoll();
+        }
+    }
+
     /// Returns the hot connection to epoll if it was removed.
     fn restore_epoll(&mut self) {
         self.streak = 0;
@@ -296,8 +318,9 @@ impl Receiver {
             Phase::Connecting { .. } => self.connected(token),
             Phase::Up(Up { link, .. }) => {
                 if link.flush() {
+                    let link = Arc::clone(link);
                     let _delivery = link.delivery();
-                    self.handler.on_event(Event::Writable { peer: link.peer });
+                    self.deliver(link.lane, Event::Writable { peer: link.peer });
                 }
             }
             Phase::Lingering { link } => {
@@ -311,9 +334,9 @@ impl Receiver {
         let commands = std::mem::take(&mut *self.shared.commands.lock());
         for command in commands {
             match command {
-                Command::Connect { address, resolved } => self.connect(address, resolved),
-                Command::Disconnect(peer) => {
-                    if let Some(link) = self.shared.link(peer) {
+                Command::Connect { target, resolved } => self.connect(target, resolved),
+                Command::Disconnect(route) => {
+                    if let Some(link) = self.shared.link(route) {
                         self.close(link.token, CloseCause::Local(DownReason::Closed));
                     }
                 }
@@ -329,9 +352,16 @@ impl Receiver {
         &self.shared.poller
     }
 
-    fn connect_failed(&self, address: &str, reason: ConnectError) {
-        tracing::debug!(address, %reason, "connecting failed");
-        self.handler.on_event(Event::ConnectFailed { address, reason });
+    fn deliver(&self, lane: Lane, event: Event<'_>) {
+        if let Some(handler) = self.handlers.get(&lane) {
+            handler.on_event(event);
+        }
+    }
+
+    fn connect_failed(&self, target: &Target, reason: ConnectError) {
+        let Target { address, lane } = target;
+        tracing::debug!(address, lane = lane.0, %reason, "connecting failed");
+        self.deliver(*lane, Event::ConnectFailed { address, reason });
     }
 
     /// Removes a connection from the table and from epoll. Dropping the result closes its socket.

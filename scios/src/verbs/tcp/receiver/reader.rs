@@ -1,8 +1,11 @@
-//! Per-connection reader threads, used when busy polling is disabled.
+//! Per-connection reader threads, used when busy polling is disabled, and for lanes that move bulk data.
 //!
 //! A reader thread blocks directly in `recv`, which saves an `epoll_wait` per message. A round trip then
 //! takes 1.1 times as long as on a plain socket, instead of 1.4 times. Up to `RECEIVER_THREADS_MAX`
 //! connections get a reader. The main receive thread reads from the rest and does all other work.
+//!
+//! A busy lane gets a reader in any case, and returns to the receive thread when it is idle again. Single page
+//! faults thus stay on one polling thread whichever lane they use, and idle lanes cost no threads.
 //!
 //! The link's `delivery` lock prevents a reader and the receive thread from calling the handler for the same
 //! peer concurrently. No method that a handler may call takes this lock.
@@ -12,15 +15,17 @@ use std::num::NonZeroU64;
 use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, poll};
+use rustix::net::sockopt::{Timeout, set_socket_timeout};
 
 use super::Receiver;
 use super::coalesce::{self, Coalescer};
 use super::connections::{Connection, Phase, ReadMode, Up};
-use crate::limits::RECEIVER_THREADS_MAX;
-use crate::verbs::Handler;
+use crate::Lane;
+use crate::limits::{BULK_THREADS_MAX, RECEIVER_THREADS_MAX};
 use crate::verbs::tcp::shared::{Command, Shared};
 use crate::verbs::tcp::stream::{CloseCause, Stream};
 
@@ -30,6 +35,19 @@ const HOOK_IDLE_RECEIVES_MAX: u32 = 32;
 
 /// Timer slack for the coalescing sleep. The kernel's default is 50 µs.
 const TIMER_SLACK_NS: Option<NonZeroU64> = NonZeroU64::new(10_000);
+
+/// How often the reader of a silent lane checks whether it is still needed.
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A reader thread, which returns its stream.
+pub(super) type Reader = JoinHandle<Option<Box<Stream>>>;
+
+/// How long a reader keeps its connection.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Tenure {
+    UntilClosed,
+    WhileBusy,
+}
 
 thread_local! {
     /// Set on receive and reader threads.
@@ -47,39 +65,61 @@ pub(in crate::verbs::tcp) fn is_fabric_thread() -> bool {
 }
 
 impl Receiver {
-    pub(super) fn join_reader(&mut self, reader: JoinHandle<()>) {
+    pub(super) fn join_reader(&mut self, reader: Reader) -> Option<Box<Stream>> {
         self.reader_count = self.reader_count.saturating_sub(1);
-        if reader.join().is_err() {
+        reader.join().unwrap_or_else(|_| {
             tracing::error!("a handler panicked on a reader thread");
-        }
+            None
+        })
     }
 
     /// Starts a reader thread for a new connection, if busy polling is off and the thread limit allows it.
     pub(super) fn start_reader(&mut self, token: u64) {
-        if self.shared.spin_us > 0 || self.reader_count >= RECEIVER_THREADS_MAX {
-            return;
+        if self.shared.spin_us == 0 && self.reader_count < RECEIVER_THREADS_MAX {
+            self.hand_over(token, Tenure::UntilClosed);
         }
+    }
+
+    /// Starts a reader thread for a busy lane. A single lane means that the machine has no core for one.
+    pub(super) fn start_bulk_reader(&mut self, token: u64) {
+        if self.shared.lanes > 1 && self.reader_count < BULK_THREADS_MAX {
+            self.cool(token);
+            self.hand_over(token, Tenure::WhileBusy);
+        }
+    }
+
+    fn hand_over(&mut self, token: u64, tenure: Tenure) {
         let Some(Connection { phase: Phase::Up(up), .. }) = self.connections.get_mut(token) else { return };
-        let Err(error) = spawn_reader(up, &self.shared, &self.handler) else {
+        let Err(error) = spawn_reader(up, &self.shared, tenure) else {
             self.reader_count += 1;
             return;
         };
         // The connection stays on the receive thread, which is only slower.
-        tracing::warn!(peer = %up.link.peer, %error, "failed to start a reader thread");
+        if let Some(suppressed) = self.log_limiter.allow(crate::Nanos::monotonic()) {
+            tracing::warn!(peer = %up.link.peer, %error, suppressed, "failed to start a reader thread");
+        }
     }
 
-    /// Joins an exited reader thread and closes its connection.
-    pub(super) fn on_reader_exit(&mut self, token: u64, cause: CloseCause) {
-        let Some(connection) = self.connections.get_mut(token) else { return };
-        let Phase::Up(up) = &mut connection.phase else { return };
-        // Return the socket to epoll to detect the peer's close while lingering. Fails only on a broken
-        // socket.
-        let _ = up.link.set_blocking(false);
-        let cause = if up.closing.is_some() { CloseCause::Lost("closed".into()) } else { cause };
-        if let ReadMode::Thread(reader) = std::mem::replace(&mut up.read_mode, ReadMode::Stopped) {
-            self.join_reader(reader);
+    /// Joins an exited reader thread, and closes its connection or takes it back.
+    pub(super) fn on_reader_exit(&mut self, token: u64, cause: Option<CloseCause>) {
+        let Some(Connection { phase: Phase::Up(up), .. }) = self.connections.get_mut(token) else { return };
+        // The socket returns to epoll even if it is closing, to detect the peer's close while lingering.
+        let failure = up.link.set_blocking(false).err().map(|error| CloseCause::Lost(error.to_string()));
+        let cause =
+            if up.closing.is_some() { Some(CloseCause::Lost("closed".into())) } else { cause.or(failure) };
+        let stream = match std::mem::replace(&mut up.read_mode, ReadMode::Stopped) {
+            ReadMode::Thread(reader) => self.join_reader(reader),
+            ReadMode::Inline(_) | ReadMode::Stopped => None,
+        };
+        if cause.is_none()
+            && let Some(mut stream) = stream
+            && let Some(Connection { phase: Phase::Up(up), .. }) = self.connections.get_mut(token)
+        {
+            stream.blocking = false;
+            up.read_mode = ReadMode::Inline(stream);
+            return;
         }
-        self.close(token, cause);
+        self.close(token, cause.unwrap_or_else(|| CloseCause::Lost("the reader thread failed".into())));
     }
 
     /// Aborts the connections that remain at shutdown and joins their reader threads.
@@ -91,7 +131,12 @@ impl Receiver {
     }
 }
 
-fn spawn_reader(up: &mut Up, shared: &Arc<Shared>, handler: &Arc<dyn Handler>) -> std::io::Result<()> {
+fn spawn_reader(up: &mut Up, shared: &Arc<Shared>, tenure: Tenure) -> std::io::Result<()> {
+    if tenure == Tenure::WhileBusy
+        && let ReadMode::Inline(stream) = &up.read_mode
+    {
+        set_socket_timeout(stream.socket(), Timeout::Recv, Some(IDLE_CHECK_INTERVAL))?;
+    }
     up.link.set_blocking(true)?;
     let ReadMode::Inline(mut stream) = std::mem::replace(&mut up.read_mode, ReadMode::Stopped) else {
         return Ok(());
@@ -101,13 +146,14 @@ fn spawn_reader(up: &mut Up, shared: &Arc<Shared>, handler: &Arc<dyn Handler>) -
     let cell = Arc::new(Mutex::new(Some(stream)));
     let thread_cell = Arc::clone(&cell);
     let shared = Arc::clone(shared);
-    let handler = Arc::clone(handler);
-    let name = format!("scifs-recv-{:04x}", up.link.peer.get() as u16);
+    let name = match up.link.lane {
+        Lane::MAIN => format!("scifs-recv-{:04x}", up.link.peer.get() as u16),
+        Lane(lane) => format!("scifs-lane-{lane}"),
+    };
     let spawned = std::thread::Builder::new().name(name).spawn(move || {
-        let stream = thread_cell.lock().take();
-        if let Some(stream) = stream {
-            run(*stream, &shared, handler);
-        }
+        let mut stream = thread_cell.lock().take()?;
+        run(&mut stream, &shared, tenure);
+        Some(stream)
     });
     match spawned {
         Ok(reader) => up.read_mode = ReadMode::Thread(reader),
@@ -123,7 +169,7 @@ fn spawn_reader(up: &mut Up, shared: &Arc<Shared>, handler: &Arc<dyn Handler>) -
     Ok(())
 }
 
-fn run(mut stream: Stream, shared: &Shared, handler: Arc<dyn Handler>) {
+fn run(stream: &mut Stream, shared: &Shared, tenure: Tenure) {
     let token = stream.link.token;
     enter();
     // Best effort: failure only lengthens the coalescing delay.
@@ -134,9 +180,16 @@ fn run(mut stream: Stream, shared: &Shared, handler: Arc<dyn Handler>) {
         if coalescer.should_delay() && !stream.link.expects_reply() {
             std::thread::sleep(coalesce::DELAY);
         }
-        let received = match shared.hook.watch() {
-            Some(fd) => hook_poller.receive(&mut stream, &*handler, &*fd),
-            None => stream.receive(&*handler),
+        let received = if stream.link.bulk.is_busy() {
+            // This thread has enough to do, so the hook's own thread serves it in parallel.
+            shared.hook.release();
+            stream.receive()
+        } else if tenure == Tenure::WhileBusy {
+            break None;
+        } else if let Some(fd) = shared.hook.watch() {
+            hook_poller.receive(stream, &*fd)
+        } else {
+            stream.receive()
         };
         if !matches!(received, Ok(false)) {
             coalescer.on_receive(&stream.link);
@@ -144,10 +197,10 @@ fn run(mut stream: Stream, shared: &Shared, handler: Arc<dyn Handler>) {
         match received {
             Ok(_) if stream.link.is_closing() => {
                 stream.discard();
-                break CloseCause::Lost("closed".into());
+                break Some(CloseCause::Lost("closed".into()));
             }
             Ok(_) => {}
-            Err(cause) => break cause,
+            Err(cause) => break Some(cause),
         }
     };
     drop(hook_poller);
@@ -163,12 +216,7 @@ struct HookPoller<'a> {
 
 impl HookPoller<'_> {
     /// Waits until the socket or the hook's descriptor is readable, then serves both.
-    fn receive(
-        &mut self,
-        stream: &mut Stream,
-        handler: &dyn Handler,
-        fd: &dyn AsFd,
-    ) -> Result<bool, CloseCause> {
+    fn receive(&mut self, stream: &mut Stream, fd: &dyn AsFd) -> Result<bool, CloseCause> {
         let [socket_ready, hook_ready] = {
             let fd = fd.as_fd();
             let mut fds = [PollFd::new(stream.socket(), PollFlags::IN), PollFd::new(&fd, PollFlags::IN)];
@@ -188,7 +236,7 @@ impl HookPoller<'_> {
             return Ok(false);
         }
         // Try the socket after a hook event too: the reply to its request has often arrived already.
-        stream.try_receive(handler)
+        stream.try_receive()
     }
 }
 

@@ -4,17 +4,18 @@ use std::time::Duration;
 
 use super::Receiver;
 use super::connections::{Connection, Phase};
-use crate::Nanos;
-use crate::limits::{HANDSHAKE_TIMEOUT_MS, TICK_MS};
+use crate::limits::{HANDSHAKE_TIMEOUT_MS, LANE_TICK_MS, TICK_MS};
 use crate::verbs::liveness::Verdict;
+use crate::verbs::tcp::shared::Target;
 use crate::verbs::tcp::stream::CloseCause;
 use crate::verbs::{ConnectError, DownReason, Event};
+use crate::{Lane, Nanos};
 
 /// Scans of the connection table per liveness timeout.
 const SWEEPS_PER_TIMEOUT: u64 = 16;
 
 /// Maximum interval between scans, so that handshake timeouts fire on time.
-const SWEEP_MS_MAX: u64 = 100;
+const SWEEP_MS_MAX: u64 = LANE_TICK_MS;
 
 /// The timeout that a connection has exceeded.
 enum Timeout {
@@ -30,12 +31,17 @@ impl Receiver {
         let now = Nanos::monotonic();
         self.shared.flush_deferred();
         let interval_ms = (self.shared.liveness_timeout_ms / SWEEPS_PER_TIMEOUT).clamp(TICK_MS, SWEEP_MS_MAX);
-        if now.since(self.last_sweep) >= Duration::from_millis(interval_ms) {
+        let is_sweep_due = now.since(self.last_sweep) >= Duration::from_millis(interval_ms);
+        if is_sweep_due {
             self.last_sweep = now;
             self.sweep(now);
         }
         if self.stop_deadline.is_none() {
-            self.handler.on_event(Event::Tick { now });
+            for (lane, handler) in &self.handlers {
+                if *lane == Lane::MAIN || is_sweep_due {
+                    handler.on_event(Event::Tick { now });
+                }
+            }
         }
     }
 
@@ -58,17 +64,17 @@ impl Receiver {
         }
         let expired: Vec<_> = self.deferred.extract_if(.., |deferred| now >= deferred.deadline).collect();
         for deferred in expired {
-            self.timed_out(&deferred.address);
+            self.timed_out(&deferred.target);
         }
     }
 
     fn on_deadline(&mut self, token: u64) {
         let Some(connection) = self.drop_connection(token) else { return };
         match connection.phase {
-            Phase::Connecting { address, fallbacks } => {
-                self.connect_next(address, fallbacks, rustix::io::Errno::TIMEDOUT);
+            Phase::Connecting { target, fallbacks } => {
+                self.connect_next(target, fallbacks, rustix::io::Errno::TIMEDOUT);
             }
-            Phase::Handshaking { outgoing: Some(address), .. } => self.timed_out(&address),
+            Phase::Handshaking { outgoing: Some(target), .. } => self.timed_out(&target),
             Phase::Handshaking { outgoing: None, .. } => {
                 if let Some(suppressed) = self.log_limiter.allow(Nanos::monotonic()) {
                     let remote = connection.remote;
@@ -79,9 +85,9 @@ impl Receiver {
         }
     }
 
-    fn timed_out(&self, address: &str) {
+    fn timed_out(&self, target: &Target) {
         let timeout_ms = HANDSHAKE_TIMEOUT_MS;
-        self.connect_failed(address, ConnectError::Timeout { address: address.into(), timeout_ms });
+        self.connect_failed(target, ConnectError::Timeout { address: target.address.clone(), timeout_ms });
     }
 }
 
@@ -98,6 +104,7 @@ fn check_timeouts(connection: &mut Connection, now: Nanos) -> Option<Timeout> {
         }
         _ => return expired.then_some(Timeout::Deadline),
     };
+    up.link.bulk.on_sweep();
     if up.link.take_received() {
         up.liveness.on_receive(now);
     }

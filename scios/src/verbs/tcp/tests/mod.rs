@@ -3,5 +3,6 @@
 
 mod basics;
 mod hostile;
+mod lanes;
 mod node;
 mod poll_hook;

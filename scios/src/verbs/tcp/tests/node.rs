@@ -28,6 +28,8 @@ pub(super) enum Recorded {
 #[derive(Debug, Default)]
 pub(super) struct Recorder {
     events: Mutex<VecDeque<Recorded>>,
+    /// The name of the thread that delivered the latest message.
+    delivered_by: Mutex<String>,
     ticked: Mutex<Nanos>,
     tick: Condvar,
     more: Condvar,
@@ -39,7 +41,10 @@ impl Handler for Recorder {
             Event::Up { peer, .. } => Recorded::Up(peer),
             Event::Down { peer, reason } => Recorded::Down(peer, reason),
             Event::ConnectFailed { reason, .. } => Recorded::ConnectFailed(reason),
-            Event::Message { bytes, .. } => Recorded::Message(bytes.to_vec()),
+            Event::Message { bytes, .. } => {
+                *self.delivered_by.lock() = std::thread::current().name().unwrap_or_default().into();
+                Recorded::Message(bytes.to_vec())
+            }
             Event::Writable { .. } => Recorded::Writable,
             Event::Tick { now } => {
                 *self.ticked.lock() = now;
@@ -63,7 +68,8 @@ impl Mode {
 }
 
 pub(super) struct Node {
-    pub(super) fabric: Arc<TcpFabric>,
+    pub(super) fabric: Arc<dyn Fabric>,
+    pub(super) lanes: Vec<Node>,
     recorder: Arc<Recorder>,
 }
 
@@ -78,10 +84,14 @@ impl Node {
     pub(super) fn with(set: impl FnOnce(&mut FabricConfig)) -> Self {
         let mut config = FabricConfig::new(NodeId::random().unwrap());
         set(&mut config);
-        let fabric = TcpFabric::new(config).unwrap();
+        Self::start(TcpFabric::new(config).unwrap())
+    }
+
+    fn start(fabric: Arc<dyn Fabric>) -> Self {
+        let lanes = fabric.lanes().into_iter().map(Self::start).collect();
         let recorder = Arc::new(Recorder::default());
         fabric.start(Arc::clone(&recorder) as Arc<dyn Handler>).unwrap();
-        Self { fabric, recorder }
+        Self { fabric, lanes, recorder }
     }
 
     pub(super) fn id(&self) -> NodeId {
@@ -121,6 +131,10 @@ impl Node {
         self.recorder.events.lock()
     }
 
+    pub(super) fn delivered_by(&self) -> String {
+        self.recorder.delivered_by.lock().clone()
+    }
+
     pub(super) fn has_no_events(&self) -> bool {
         self.recorder.events.lock().is_empty()
     }
@@ -136,8 +150,12 @@ impl Debug for Node {
 pub(super) fn pair(mode: Mode) -> (Node, Node) {
     let a = Node::new(mode);
     let b = Node::new(mode);
+    connect(&a, &b);
+    (a, b)
+}
+
+pub(super) fn connect(a: &Node, b: &Node) {
     a.fabric.connect(&b.fabric.address()).unwrap();
     a.expect(Recorded::Up(b.id()));
     b.expect(Recorded::Up(a.id()));
-    (a, b)
 }

@@ -35,7 +35,7 @@ enum Ownership {
 impl Doorbell {
     fn at(node: &Node, peer: NodeId) -> Arc<Self> {
         let eventfd = Arc::new(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK).unwrap());
-        let fabric: Arc<dyn Fabric> = Arc::clone(&node.fabric) as _;
+        let fabric: Arc<dyn Fabric> = Arc::clone(&node.fabric);
         let fabric = Arc::downgrade(&fabric);
         let owner = Mutex::default();
         let released = Condvar::new();
