@@ -2,6 +2,7 @@
 
 mod apps;
 mod baseline;
+mod bulk;
 mod comparison;
 mod durability;
 mod error;
@@ -50,6 +51,8 @@ enum Command {
     Mount(mount::Options),
     /// Compare the fast path with raw TCP or raw verbs, and tmpfs: faults, migrations and upgrades.
     Vm(vm::Options),
+    /// Compare a cold read of a large file with a bare TCP stream, and measure the effects of lanes.
+    Bulk(bulk::Options),
     /// Measure the longest stall of unrelated I/O while an empty node joins and leaves.
     Membership(membership::Options),
     /// Compare a working set of three times the memory of a node with tmpfs.
@@ -92,6 +95,7 @@ fn run(command: &Command) -> Result<ExitCode, BenchError> {
         Command::Rpc(common) => rpc::compare(common),
         Command::Mount(options) => mount::compare(options),
         Command::Vm(options) => vm::compare(options),
+        Command::Bulk(options) => bulk::compare(options),
         Command::Membership(options) => membership::compare(options),
         Command::Memory(options) => memory::compare(options),
         Command::Heap(options) => heap::compare(options),

@@ -35,6 +35,8 @@ enum Benchmark {
     Mount,
     /// The fast path, compared with raw TCP or raw verbs, and tmpfs
     Vm,
+    /// A cold read of 1 GiB, compared with a bare TCP stream, and the effects of lanes
+    Bulk,
     /// The longest stall of I/O while a node joins and leaves; holds 12 GiB unless given `-- --size SIZE`
     Membership,
     /// A working set of three times the memory of a node, compared with tmpfs
@@ -67,6 +69,7 @@ const BENCHMARKS: &[(Benchmark, Fabric)] = &[
     (Benchmark::Mount, Fabric::Tcp),
     (Benchmark::Vm, Fabric::Tcp),
     (Benchmark::Vm, Fabric::Rdma),
+    (Benchmark::Bulk, Fabric::Tcp),
     (Benchmark::Membership, Fabric::Tcp),
     (Benchmark::Memory, Fabric::Tcp),
     (Benchmark::Heap, Fabric::Tcp),
@@ -134,6 +137,7 @@ fn command_of(benchmark: Benchmark, fabric: Fabric) -> Result<Command, Error> {
         Benchmark::Rpc => "rpc",
         Benchmark::Mount => "mount",
         Benchmark::Vm => "vm",
+        Benchmark::Bulk => "bulk",
         Benchmark::Membership => "membership",
         Benchmark::Memory => "memory",
         Benchmark::Heap => "heap",

@@ -20,6 +20,8 @@ pub(crate) enum Unit {
     Rate,
     /// Operations per second.
     Frequency,
+    /// A share, which is measured as a number from 0 to 1 instead.
+    Percent,
 }
 
 impl Unit {
@@ -30,6 +32,7 @@ impl Unit {
             Self::Milliseconds => "ms",
             Self::Rate => "MiB/s",
             Self::Frequency => "1/s",
+            Self::Percent => "%",
         }
     }
 
@@ -40,6 +43,7 @@ impl Unit {
             Self::Milliseconds => nanos / 1e6,
             Self::Rate => 1e9 / nanos / f64::from(1 << 20),
             Self::Frequency => 1e9 / nanos,
+            Self::Percent => nanos * 100.0,
         }
     }
 }
@@ -50,6 +54,7 @@ pub(crate) enum Bound {
     /// A multiple of the baseline.
     Baseline(f64),
     Microseconds(f64),
+    Percent(f64),
 }
 
 /// One measurement per round.
@@ -194,9 +199,10 @@ fn target(bound: Bound, unit: Unit, scifs: Summary, baseline: Option<Summary>) -
     let bound = match bound {
         Bound::Baseline(factor) => baseline?.median * factor,
         Bound::Microseconds(max) => unit.convert(max * 1000.0),
+        Bound::Percent(max) => max,
     };
     let reached = match unit {
-        Unit::Latency | Unit::Nanoseconds | Unit::Milliseconds => scifs.median <= bound,
+        Unit::Latency | Unit::Nanoseconds | Unit::Milliseconds | Unit::Percent => scifs.median <= bound,
         Unit::Rate | Unit::Frequency => scifs.median >= bound,
     };
     Some(Target { bound, reached })

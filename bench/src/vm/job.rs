@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::sweep::{Mismatch, Samples, Words, check, expected, load_all, store_all, strided};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Operation {
+pub(crate) enum Operation {
     /// Initializes each page with its expected value, in strided order.
     Write,
     /// Like `Write`, but sequential.
@@ -21,44 +21,44 @@ pub(super) enum Operation {
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Job {
-    pub(super) operation: Operation,
+pub(crate) struct Job {
+    pub(crate) operation: Operation,
     /// Number of times each page has been incremented so far.
-    pub(super) stores: u64,
+    pub(crate) stores: u64,
     first: usize,
     count: usize,
     threads: usize,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct JobResult {
+pub(crate) struct JobResult {
     /// Per-access latencies, for `Load` and `Store` only.
-    pub(super) nanos: Vec<f64>,
-    pub(super) elapsed_ns: f64,
+    pub(crate) nanos: Vec<f64>,
+    pub(crate) elapsed_ns: f64,
     /// Cumulative CPU time of the process.
-    pub(super) cpu_time_ns: f64,
+    pub(crate) cpu_time_ns: f64,
 }
 
 impl Job {
-    pub(super) fn new(operation: Operation, stores: u64, pages: Range<usize>) -> Self {
+    pub(crate) fn new(operation: Operation, stores: u64, pages: Range<usize>) -> Self {
         Self { operation, stores, first: pages.start, count: pages.len(), threads: 1 }
     }
 
     /// Divides the pages among `threads` threads.
-    pub(super) fn with_threads(self, threads: usize) -> Self {
+    pub(crate) fn with_threads(self, threads: usize) -> Self {
         Self { threads, ..self }
     }
 
     /// Creates an empty job, used to query a process's CPU time.
-    pub(super) fn empty() -> Self {
+    pub(crate) fn empty() -> Self {
         Self::new(Operation::Load, 0, 0..0)
     }
 
-    pub(super) fn pages(&self) -> Range<usize> {
+    pub(crate) fn pages(&self) -> Range<usize> {
         self.first..self.first + self.count
     }
 
-    pub(super) fn run(&self, words: &(impl Words + Sync)) -> Result<JobResult, Mismatch> {
+    pub(crate) fn run(&self, words: &(impl Words + Sync)) -> Result<JobResult, Mismatch> {
         let started = Instant::now();
         let partition = |thread| move || self.run_partition(thread, words);
         let partitions: Vec<Result<Samples, Mismatch>> = match self.threads {

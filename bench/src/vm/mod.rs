@@ -2,7 +2,7 @@
 //! those of the baseline, so that noise affects both equally.
 
 pub(crate) mod generator;
-mod job;
+pub(crate) mod job;
 mod workload;
 
 use std::path::PathBuf;
@@ -164,7 +164,9 @@ impl Round<'_> {
             (Workload::LocalFault, _) => Measurement { p99: times.measured().p99, ..per_access(elapsed_ns) },
             (_, Unit::Latency) => times.measured(),
             (_, Unit::Rate) => per_access(elapsed_ns / PAGE_BYTES as f64),
-            (_, Unit::Frequency | Unit::Nanoseconds | Unit::Milliseconds) => per_access(elapsed_ns),
+            (_, Unit::Frequency | Unit::Nanoseconds | Unit::Milliseconds | Unit::Percent) => {
+                per_access(elapsed_ns)
+            }
         })
     }
 

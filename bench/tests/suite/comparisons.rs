@@ -1,4 +1,4 @@
-//! Runs the mount, vm and rpc benchmarks. Checks the reports, and that no mount or directory is left behind
+//! Runs the mount, vm, bulk and rpc benchmarks. Checks the reports, and that no mount or directory is left behind
 //! however a run ends.
 
 use std::path::Path;
@@ -78,6 +78,24 @@ fn every_mount_workload_reports_a_baseline() {
 fn every_vm_workload_reports_a_baseline() {
     let tmp = TempDir::new("vm");
     assert_eq!(lines_of(&mut tmp.bench(scifs(), &["vm", "--rounds=1", "--only=blocking"])).len(), 13);
+    assert_eq!(tmp.leftovers(), [""; 0]);
+}
+
+#[test]
+fn bulk_workloads_report_their_baselines_and_the_busiest_thread() {
+    let tmp = TempDir::new("bulk");
+    let mut command = tmp.bench(scifs(), &["bulk", "--rounds=1", "--mib=3200", "--json"]);
+    let report: Value = serde_json::from_str(&assert_success(&command.output().unwrap(), "bulk")).unwrap();
+    let lines = report["lines"].as_array().unwrap();
+    assert_eq!(lines.len(), 5);
+    for line in lines {
+        let result = line["scifs"]["median"].as_f64().unwrap();
+        if line["unit"] == "%" {
+            assert!(result > 0.0 && result < 100.0, "{line}");
+        } else {
+            assert!(result > 0.0 && line["floor"]["median"].as_f64().unwrap() > 0.0, "{line}");
+        }
+    }
     assert_eq!(tmp.leftovers(), [""; 0]);
 }
 
