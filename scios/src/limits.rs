@@ -130,7 +130,9 @@ pub const RDMA_RECEIVE_BUFFERS_FEW: u32 = 64;
 /// holds a message of maximum size.
 pub const RDMA_SEND_BUFFERS_SHORT: u32 = 256;
 pub const RDMA_SEND_BUFFER_SHORT_BYTES: usize = PAGE_BYTES + 1024;
-pub const RDMA_SEND_BUFFERS_LONG: u32 = 16;
+pub const RDMA_SEND_BUFFERS_LONG: u32 = 64;
+/// The number that goes with `RDMA_RECEIVE_BUFFERS_FEW`.
+pub const RDMA_SEND_BUFFERS_LONG_FEW: u32 = 16;
 
 /// Requested inline data size; the device may support less. This and the queue depth determine the cache
 /// footprint of the send queue ring: doubling both adds 10% to the round-trip time.
@@ -149,11 +151,6 @@ pub const RDMA_BACKLOG: usize = 32;
 /// Selective signaling: every Nth send requests a completion. Sends from long buffers signal more often.
 pub const RDMA_SIGNAL_EVERY: u32 = 16;
 pub const RDMA_SIGNAL_EVERY_LONG: u32 = 4;
-
-/// Buffers of `MESSAGE_BYTES_MAX` in the ring that receives one peer's RDMA WRITEs.
-pub const RDMA_RING_BUFFERS: usize = 8;
-/// A node with this many connections offers no ring to the next peer. This pins at most 33 MiB.
-pub const RDMA_RINGS_MAX: usize = 64;
 
 /// Time allowed for a failed queue pair to flush its work requests before it is destroyed.
 pub const RDMA_DRAIN_MS: u64 = 200;

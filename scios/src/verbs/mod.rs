@@ -84,8 +84,7 @@ pub trait Fabric: Send + Sync + 'static {
     fn disconnect(&self, peer: NodeId);
 
     /// Sends `head` followed by `body` as one message of at most `MESSAGE_BYTES_MAX`, using a single
-    /// transport operation. The buffers may be reused as soon as this returns, except for a slice that is
-    /// [lent](crate::memory::SegmentMemory::lend), which the fabric may read until the peer has received it.
+    /// transport operation. The buffers may be reused as soon as this returns.
     fn send(&self, peer: NodeId, head: &[u8], body: &[RegionSlice]) -> Result<(), SendError>;
 
     /// Sends a non-urgent message, which may be deferred and piggybacked on the next message to the same
@@ -251,8 +250,6 @@ pub struct FabricConfig {
     pub lanes: u8,
     /// Whether TCP lanes are encrypted after their handshake. Peers that disagree refuse each other.
     pub encrypts_lanes: bool,
-    /// Allows the RDMA backend to send and receive lent slices with RDMA WRITE.
-    pub one_sided: bool,
     /// Always `PROTOCOL_VERSION`, except in version mismatch tests.
     pub version: u16,
 }
@@ -268,7 +265,6 @@ impl FabricConfig {
             liveness_timeout_ms: 2_000,
             lanes: 0,
             encrypts_lanes: true,
-            one_sided: true,
             version: PROTOCOL_VERSION,
         }
     }

@@ -6,18 +6,16 @@ use std::time::{Duration, Instant};
 
 use super::ffi::{
     Channel, CompletionQueue, Device, DeviceLimits, Gid, GidKind, Library, Port, ProtectionDomain, QueuePair,
-    QueuePairSizes, ReceiveQueue, ReceiveRing, VerbsError, Window,
+    QueuePairSizes, ReceiveQueue, VerbsError,
 };
 use crate::limits::{
     MESSAGE_BYTES_MAX, RDMA_COMPLETIONS, RDMA_GID_WAIT_MS, RDMA_INLINE_BYTES_MAX, RDMA_RECEIVE_BUFFERS,
-    RDMA_RECEIVE_BUFFERS_FEW, RDMA_RING_BUFFERS, RDMA_SEND_QUEUE_DEPTH,
+    RDMA_RECEIVE_BUFFERS_FEW, RDMA_SEND_BUFFERS_LONG, RDMA_SEND_BUFFERS_LONG_FEW, RDMA_SEND_QUEUE_DEPTH,
 };
+use crate::metrics::Counter;
 
 /// A peer's credit window is the shared receive queue depth divided by this.
 const WINDOW_DIVISOR: u32 = 4;
-
-/// An RDMA WRITE gathers the head and the lent slice.
-const WRITE_SGES: u32 = 2;
 
 #[derive(Debug)]
 pub(super) struct Adapter {
@@ -31,9 +29,8 @@ pub(super) struct Adapter {
     pub(super) work_requests_max: u64,
     /// Credit window advertised to each peer, in messages.
     pub(super) window: u8,
-    /// Whether this node sends lent slices with RDMA WRITE, and whether it offers rings to receive them.
-    pub(super) sends_writes: bool,
-    receives_writes: bool,
+    /// The number of long send buffers that the limit on locked memory allows.
+    pub(super) long_send_buffers: u32,
 }
 
 /// An active port and one of its GIDs.
@@ -45,42 +42,45 @@ struct Candidate {
 
 impl Adapter {
     /// Opens the port whose GID matches the listen address, or else the first one with a routable GID.
-    pub(super) fn open(listen: &str, one_sided: bool) -> Result<Self, VerbsError> {
+    pub(super) fn open(listen: &str, registrations: &Counter) -> Result<Self, VerbsError> {
         let devices = Library::load()?.devices()?;
         let candidate = select_port(&devices, listen.parse::<SocketAddr>().ok().map(|address| address.ip()))?;
-        Self::on_port(candidate, one_sided)
+        Self::on_port(candidate, registrations)
     }
 
     /// Creates separate queues and buffers on the same port, for a lane.
-    pub(super) fn open_again(&self, one_sided: bool) -> Result<Self, VerbsError> {
+    pub(super) fn open_again(&self, registrations: &Counter) -> Result<Self, VerbsError> {
         Self::on_port(
             Candidate { device: Arc::clone(&self.device), port: self.port, gid: self.gid },
-            one_sided,
+            registrations,
         )
     }
 
-    fn on_port(Candidate { device, port, gid }: Candidate, one_sided: bool) -> Result<Self, VerbsError> {
+    fn on_port(
+        Candidate { device, port, gid }: Candidate,
+        registrations: &Counter,
+    ) -> Result<Self, VerbsError> {
         let limits = device.limits()?;
         check_capabilities(&device, &limits)?;
 
-        let domain = ProtectionDomain::new(&device)?;
+        let domain = ProtectionDomain::with_counter(&device, registrations)?;
         let completions_max = RDMA_COMPLETIONS.min(limits.completions_max);
         let completions = CompletionQueue::new(&Channel::new(&device)?, completions_max)?;
         let receives_max = RDMA_RECEIVE_BUFFERS.min(limits.receives_max);
-        // Under a low RLIMIT_MEMLOCK, rings and pinned frames would use up what new queue pairs need.
-        let (receives, one_sided) = match ReceiveQueue::new(&domain, receives_max, MESSAGE_BYTES_MAX) {
-            Ok(receives) => (receives, one_sided),
-            Err(_) => (ReceiveQueue::new(&domain, RDMA_RECEIVE_BUFFERS_FEW, MESSAGE_BYTES_MAX)?, false),
+        let (receives, long_send_buffers) = match ReceiveQueue::new(&domain, receives_max, MESSAGE_BYTES_MAX)
+        {
+            Ok(receives) => (receives, RDMA_SEND_BUFFERS_LONG),
+            Err(_) => (
+                ReceiveQueue::new(&domain, RDMA_RECEIVE_BUFFERS_FEW, MESSAGE_BYTES_MAX)?,
+                RDMA_SEND_BUFFERS_LONG_FEW,
+            ),
         };
-        let sends_writes = one_sided && limits.gather_max >= WRITE_SGES;
-        let receives_writes = one_sided && limits.windows;
         tracing::info!(
             device = device.name(),
             port = port.number,
             gid = %gid.ip(),
             mtu = port.mtu,
-            sends_writes,
-            receives_writes,
+            receive_buffers = receives.count(),
             "RDMA device"
         );
         Ok(Self {
@@ -92,26 +92,17 @@ impl Adapter {
             port,
             gid,
             work_requests_max: completions_max.saturating_sub(receives_max).into(),
-            sends_writes,
-            receives_writes,
+            long_send_buffers,
         })
     }
 
     pub(super) fn queue_pair(&self) -> Result<QueuePair, VerbsError> {
         let sizes = QueuePairSizes {
             send_queue_depth: RDMA_SEND_QUEUE_DEPTH,
-            max_sge: if self.sends_writes { WRITE_SGES } else { 1 },
+            max_sge: 1,
             inline_bytes: RDMA_INLINE_BYTES_MAX as u32,
         };
         QueuePair::new(&self.domain, &self.completions, &self.receives, sizes)
-    }
-
-    /// Creates a ring for one peer's RDMA WRITEs, or returns `None` if the peer must use SEND.
-    pub(super) fn ring(&self) -> Option<(ReceiveRing, Window)> {
-        let ring = self
-            .receives_writes
-            .then(|| ReceiveRing::new(&self.domain, RDMA_RING_BUFFERS, MESSAGE_BYTES_MAX))?;
-        ring.inspect_err(|error| tracing::info!(%error, "receiving from a peer by SEND only")).ok()
     }
 }
 

@@ -1,11 +1,10 @@
 //! The RDMA backend: reliable-connection queue pairs on an RDMA NIC or soft-RoCE.
 //!
-//! A message is copied to a registered buffer and sent with SEND into the peer's shared receive queue. A
-//! message whose body is a lent slice is sent without that copy, with RDMA WRITE into a ring at the peer.
-//! `WIRE.md` describes both.
+//! A message is copied to a registered buffer and sent with SEND into the peer's shared receive queue. All
+//! buffers are registered at startup, and peers have no one-sided access to any memory. See `WIRE.md`.
 //!
 //! - `ffi`: safe wrappers around libibverbs.
-//! - `adapter`: shared device resources. `slots`: send buffers.
+//! - `adapter`: shared device resources. `slots`: send buffers. `metrics`: the costs of sending.
 //! - `control`, `inbox`, `lifecycle`: connection management over a TCP fabric. That fabric authenticates
 //!   peers, encrypts the setup messages if a secret is set, and detects failures, which a queue pair may not
 //!   report for more than ten seconds.
@@ -22,6 +21,7 @@ pub mod ffi;
 mod inbox;
 mod lifecycle;
 mod link;
+mod metrics;
 mod posting;
 mod receiver;
 mod sending;
@@ -41,6 +41,7 @@ use rustix::process::{Resource, geteuid, getrlimit};
 use self::adapter::Adapter;
 use self::ffi::VerbsError;
 use self::inbox::{ControlHandler, Inbox, Input};
+use self::metrics::Metrics;
 use self::receiver::Receiver;
 use self::shared::Shared;
 use super::tcp::TcpFabric;
@@ -73,12 +74,13 @@ impl RdmaFabric {
         // encrypted, because those messages give access to the queue pairs.
         let control = TcpFabric::new(FabricConfig { spin_us: 0, encrypts_lanes: true, ..config.clone() })?;
         let lane_controls = control.lanes();
-        let adapter = Adapter::open(&control.address(), config.one_sided).map_err(unavailable)?;
-        let mut fabric = Self::with_adapter(&config, Lane::MAIN, control, adapter, registry)?;
+        let metrics = Metrics::new(registry);
+        let adapter = Adapter::open(&control.address(), &metrics.registrations).map_err(unavailable)?;
+        let mut fabric = Self::with_adapter(&config, Lane::MAIN, control, adapter, &metrics)?;
         for (number, control) in (1..=lockable_lanes()).zip(lane_controls) {
-            let adapter = fabric.shared.adapter.open_again(config.one_sided).map_err(unavailable);
+            let adapter = fabric.shared.adapter.open_again(&metrics.registrations).map_err(unavailable);
             match adapter
-                .and_then(|adapter| Self::with_adapter(&config, Lane(number), control, adapter, registry))
+                .and_then(|adapter| Self::with_adapter(&config, Lane(number), control, adapter, &metrics))
             {
                 Ok(lane) => fabric.lanes.push(Arc::new(lane)),
                 Err(error) => {
@@ -103,12 +105,12 @@ impl RdmaFabric {
         lane: Lane,
         control: Arc<dyn Fabric>,
         adapter: Adapter,
-        registry: &Registry,
+        metrics: &Metrics,
     ) -> Result<Self, FabricError> {
         let inbox = Inbox::new()
             .map_err(|source| FabricError::System { operation: "creating an eventfd", source })?;
-        let shared =
-            Shared::new(config.clone(), lane, control, inbox, adapter, registry).map_err(unavailable)?;
+        let shared = Shared::new(config.clone(), lane, control, inbox, adapter, metrics.clone())
+            .map_err(unavailable)?;
         Ok(Self {
             shared: Arc::new(shared),
             receiver: Mutex::new(ThreadState::NotStarted),

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use super::credit::ACK_ONLY;
-use super::ffi::{Payload, Registration, Remote, VerbsError, WorkKind, WorkRequest};
+use super::ffi::{Payload, VerbsError, WorkKind, WorkRequest};
 use super::inbox::Input;
 use super::link::{InFlight, Link, Peer};
 use super::shared::Shared;
@@ -22,23 +22,16 @@ const DRAIN_RESERVE: u64 = 1;
 pub(super) struct Broken;
 
 impl Shared {
-    /// Reserves the resources for a message of which `copied` bytes are not lent. Returns `None` if they are
+    /// Reserves the resources for a message of `bytes`. Returns `None` if they are
     /// unavailable, and `Some(None)` if the message is short enough to be sent inline.
-    pub(super) fn reserve(
-        &self,
-        peer: &Peer,
-        link: &mut Link,
-        copied: usize,
-        is_write: bool,
-    ) -> Option<Option<Slot>> {
-        let has_credit = if is_write { link.credit.may_write() } else { link.credit.may_send() };
-        if !has_credit || !self.may_post(peer, link) {
+    pub(super) fn reserve(&self, peer: &Peer, link: &mut Link, bytes: usize) -> Option<Option<Slot>> {
+        if !link.credit.may_send() || !self.may_post(peer, link) {
             return None;
         }
-        if !is_write && copied <= inline_bytes(link) {
+        if bytes <= inline_bytes(link) {
             return Some(None);
         }
-        self.slots.take(copied, peer.number, &mut link.usage).map(Some)
+        self.slots.take(bytes, peer.number, &mut link.usage).map(Some)
     }
 
     /// Returns true if the send queue and the completion queue have space for another work request.
@@ -72,28 +65,28 @@ impl Shared {
             return;
         }
         while let Some(next) = link.pending.front() {
-            let copied = next.bytes.len();
-            let is_write = next.lent.is_some();
-            let Some(slot) = self.reserve(peer, link, copied, is_write) else { return };
+            let bytes = next.len();
+            let Some(slot) = self.reserve(peer, link, bytes) else { return };
             let Some(next) = link.pending.pop_front() else { return };
-            if self.post_message(peer, link, (&next.bytes, &[]), next.lent, slot).is_err() {
+            if self.post_message(peer, link, &next, &[], slot).is_err() {
                 return;
             }
         }
     }
 
-    /// Copies `head` and `body` to the reserved `slot`, or inline if there is none, and posts the message. If
-    /// it continues with a `lent` slice, it is written to the peer's ring.
+    /// Copies `head` and `body` to the reserved `slot`, or inline if there is none, and posts the message.
     pub(super) fn post_message(
         &self,
         peer: &Peer,
         link: &mut Link,
-        (head, body): (&[u8], &[RegionSlice]),
-        lent: Option<Registration>,
+        head: &[u8],
+        body: &[RegionSlice],
         slot: Option<Slot>,
     ) -> Result<(), Broken> {
         let bytes = head.len() + body.iter().map(RegionSlice::bytes).sum::<usize>();
         let cost = bytes + MESSAGE_COST_BYTES;
+        self.metrics.sent_bytes.add(bytes as u64);
+        self.metrics.copied_bytes.add(bytes as u64);
         let Some(slot) = slot else {
             let mut inline;
             let payload = match body {
@@ -110,19 +103,6 @@ impl Shared {
             return Ok(());
         };
         let copied = self.fail_on_error(peer, fill_slot(&slot, head, body, bytes))?;
-        if let Some(lent) = lent {
-            let target = lent.sge(lent.slice()).zip(link.peer_ring).ok_or_else(size_mismatch);
-            let (pages, ring) = self.fail_on_error(peer, target)?;
-            let into = Remote { address: ring.address.wrapping_add(link.credit.on_written() as u64), ..ring };
-            let kind = WorkKind::Write { into, imm: link.credit.take_ack() };
-            let cost = cost + lent.slice().bytes();
-            self.lent_written.add(lent.slice().bytes() as u64);
-            // Always signaled, because only the completion ends the loan.
-            let work =
-                WorkRequest { id: 0, signaled: true, kind, payload: Payload::Gather(&[copied, pages]) };
-            self.post(peer, link, work, InFlight { sequence: 0, cost, slot: Some(slot), _lent: Some(lent) });
-            return Ok(());
-        }
         // Only a completion frees buffers. Signal more often for the few long buffers, and always when the
         // pool runs low, so that idle connections hold less than half of the pool.
         let every = if slot.is_long() { RDMA_SIGNAL_EVERY_LONG } else { RDMA_SIGNAL_EVERY };
@@ -147,6 +127,7 @@ impl Shared {
     /// Assigns a sequence number and posts the request. It counts as in flight even if posting fails;
     /// teardown then retires it.
     pub(super) fn post(&self, peer: &Peer, link: &mut Link, work: WorkRequest<'_>, held: InFlight) {
+        self.metrics.work_requests.increment();
         link.posted += 1;
         link.unsignaled = if work.signaled { 0 } else { link.unsignaled + 1 };
         self.work_requests.fetch_add(1, Ordering::AcqRel);

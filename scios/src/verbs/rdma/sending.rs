@@ -2,8 +2,6 @@
 
 use std::sync::atomic::Ordering;
 
-use super::ffi::{Access, Registration};
-use super::link::{Peer, Pending};
 use super::posting::{MESSAGE_COST_BYTES, copy_out};
 use super::shared::Shared;
 use crate::NodeId;
@@ -23,9 +21,6 @@ impl Shared {
         }
         let peer = self.peer(peer).ok_or(SendError::NotConnected(peer))?;
         self.sending.store(true, Ordering::Relaxed);
-        // Registration is slow, so do it before locking the link.
-        let lent = self.register_lent(&peer, head, body);
-        let (body, copied) = if lent.is_some() { (&[][..], head.len()) } else { (body, bytes) };
         let mut link = peer.link.lock();
         if !link.pending.is_empty() {
             // Help drain the queue. The receive thread alone would never catch up with an equally fast
@@ -41,18 +36,15 @@ impl Shared {
             return Err(SendError::Full);
         }
         link.queued_bytes += bytes + MESSAGE_COST_BYTES;
-        for slice in body.iter().filter(|slice| slice.is_lent()) {
-            self.lent_copied.add(slice.bytes() as u64);
-        }
         if link.pending.is_empty() {
             let mut reclaimed = false;
-            let slot = self.reserve(&peer, &mut link, copied, lent.is_some()).or_else(|| {
+            let slot = self.reserve(&peer, &mut link, bytes).or_else(|| {
                 self.reclaim(&peer, &mut link);
                 reclaimed = true;
-                self.reserve(&peer, &mut link, copied, lent.is_some())
+                self.reserve(&peer, &mut link, bytes)
             });
             if let Some(slot) = slot {
-                let posted = self.post_message(&peer, &mut link, (head, body), lent, slot);
+                let posted = self.post_message(&peer, &mut link, head, body, slot);
                 // Unlock before waking the receive thread, which needs the link.
                 drop(link);
                 if reclaimed && self.backlog_is_long() {
@@ -61,27 +53,13 @@ impl Shared {
                 return posted.map_err(|_| SendError::NotConnected(peer.id));
             }
         }
-        let mut copy = vec![0; copied];
+        let mut copy = vec![0; bytes];
         copy_out(&mut copy, head, body).map_err(|_| too_long)?;
-        link.pending.push_back(Pending { bytes: copy.into(), lent });
+        self.metrics.copied_bytes.add(bytes as u64);
+        link.pending.push_back(copy.into());
         // Unlock before waking the receive thread, which needs the link.
         drop(link);
         self.watch_completions(&peer);
         Ok(())
-    }
-
-    /// Registers the body of a message that can be sent with RDMA WRITE.
-    ///
-    /// A registration serves one message and is never cached, because punching a hole detaches it from the
-    /// mapping. That suits a single message: the pinned pages keep the contents that they had when it was
-    /// sent.
-    fn register_lent(&self, peer: &Peer, head: &[u8], body: &[RegionSlice]) -> Option<Registration> {
-        let [slice] = body else { return None };
-        // Devices disagree about the meaning of an empty scatter/gather entry.
-        if !slice.is_lent() || head.is_empty() || !peer.link.lock().can_write() {
-            return None;
-        }
-        let registration = Registration::new(&self.adapter.domain, slice, Access::Local);
-        registration.inspect_err(|error| tracing::debug!(%error, "falling back to SEND")).ok()
     }
 }

@@ -15,9 +15,9 @@ use super::adapter::Adapter;
 use super::ffi::{Completion, CompletionKind, Outcome, VerbsError};
 use super::inbox::Inbox;
 use super::link::{LINK_NUMBER_MASK, Peer, parse_work_id};
+use super::metrics::Metrics;
 use super::slots::SlotPool;
 use crate::limits::RDMA_BACKLOG;
-use crate::metrics::{Counter, Registry};
 use crate::verbs::{Fabric, FabricConfig, PollHookSlot};
 use crate::{Lane, NodeId};
 
@@ -41,9 +41,7 @@ pub(super) struct Shared {
     /// Addresses with a `connect` in progress.
     pub(super) connecting: Mutex<FxHashSet<String>>,
     pub(super) hook: PollHookSlot,
-    /// Lent bytes that were sent with RDMA WRITE, and those that fell back to a copy and SEND.
-    pub(super) lent_written: Counter,
-    pub(super) lent_copied: Counter,
+    pub(super) metrics: Metrics,
     pub(super) adapter: Adapter,
 }
 
@@ -69,20 +67,15 @@ impl Shared {
         control: Arc<dyn Fabric>,
         inbox: Arc<Inbox>,
         adapter: Adapter,
-        registry: &Registry,
+        metrics: Metrics,
     ) -> Result<Self, VerbsError> {
-        let lent_bytes = |verb| {
-            let help =
-                "Bytes of bulk page transfers to peers: by RDMA WRITE, or by its fallback, a copy and SEND.";
-            registry.counter("scifs_rdma_bulk_bytes_total", help, &[("verb", verb)])
-        };
         Ok(Self {
             config,
             lane,
             control,
             inbox,
             peers: RwLock::default(),
-            slots: SlotPool::new(&adapter.domain)?,
+            slots: SlotPool::new(&adapter.domain, adapter.long_send_buffers)?,
             work_requests: AtomicU64::new(0),
             sending: AtomicBool::new(false),
             solicited_only: AtomicBool::new(false),
@@ -90,8 +83,7 @@ impl Shared {
             backlog: Mutex::default(),
             connecting: Mutex::default(),
             hook: PollHookSlot::default(),
-            lent_written: lent_bytes("write"),
-            lent_copied: lent_bytes("send"),
+            metrics,
             adapter,
         })
     }
@@ -110,10 +102,6 @@ impl Shared {
 
     pub(super) fn peers(&self) -> Vec<Arc<Peer>> {
         self.peers.read().by_id.values().cloned().collect()
-    }
-
-    pub(super) fn peer_count(&self) -> usize {
-        self.peers.read().by_id.len()
     }
 
     /// Inserts a new connection under an unused number.
@@ -176,10 +164,7 @@ impl Shared {
                     self.work_requests.fetch_sub(completed, Ordering::AcqRel);
                 }),
                 None => self.peer_by_queue_pair(completion.queue_pair).inspect(|peer| {
-                    if let Outcome::Done(
-                        CompletionKind::Received { imm, .. } | CompletionKind::Written { imm, .. },
-                    ) = completion.outcome
-                    {
+                    if let Outcome::Done(CompletionKind::Received { imm, .. }) = completion.outcome {
                         peer.set_latest_ack(imm);
                     }
                 }),

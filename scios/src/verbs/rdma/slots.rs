@@ -9,9 +9,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::ffi::{Access, ProtectionDomain, Registration, Sge, VerbsError};
-use crate::limits::{
-    MESSAGE_BYTES_MAX, RDMA_SEND_BUFFER_SHORT_BYTES, RDMA_SEND_BUFFERS_LONG, RDMA_SEND_BUFFERS_SHORT,
-};
+use crate::limits::{MESSAGE_BYTES_MAX, RDMA_SEND_BUFFER_SHORT_BYTES, RDMA_SEND_BUFFERS_SHORT};
 use crate::memory::RegionSlice;
 
 /// A connection's quota is the number of buffers in a size class divided by this.
@@ -20,6 +18,8 @@ const QUOTA_DIVISOR: u32 = 4;
 #[derive(Debug)]
 pub(super) struct SlotPool {
     registration: Registration,
+    /// The number of buffers per size class.
+    counts: [u32; 2],
     free: Mutex<Free>,
 }
 
@@ -45,19 +45,19 @@ pub(super) struct Slot {
     pub(super) pool_low: bool,
 }
 
-const COUNTS: [u32; 2] = [RDMA_SEND_BUFFERS_SHORT, RDMA_SEND_BUFFERS_LONG];
 const BYTES: [usize; 2] = [RDMA_SEND_BUFFER_SHORT_BYTES, MESSAGE_BYTES_MAX];
 
 impl SlotPool {
-    pub(super) fn new(domain: &Arc<ProtectionDomain>) -> Result<Arc<Self>, VerbsError> {
+    pub(super) fn new(domain: &Arc<ProtectionDomain>, long_buffers: u32) -> Result<Arc<Self>, VerbsError> {
+        let counts = [RDMA_SEND_BUFFERS_SHORT, long_buffers];
         let mut free = Free::default();
         let mut offset = 0;
-        for ((offsets, count), bytes) in free.offsets.iter_mut().zip(COUNTS).zip(BYTES) {
+        for ((offsets, count), bytes) in free.offsets.iter_mut().zip(counts).zip(BYTES) {
             offsets.extend((0..count).map(|index| offset + index * bytes as u32));
             offset += count * bytes as u32;
         }
         let registration = Registration::allocate(domain, "scifs-send", offset as usize, Access::Local)?;
-        Ok(Arc::new(Self { registration, free: Mutex::new(free) }))
+        Ok(Arc::new(Self { registration, counts, free: Mutex::new(free) }))
     }
 
     /// Allocates a buffer of at least `bytes`. Returns `None` if the connection is at its quota, in which
@@ -71,7 +71,7 @@ impl SlotPool {
     ) -> Option<Slot> {
         let class = usize::from(bytes > RDMA_SEND_BUFFER_SHORT_BYTES);
         let holds = usage.0.get_mut(class)?;
-        let count = COUNTS.get(class)?;
+        let count = self.counts.get(class)?;
         if *holds >= count / QUOTA_DIVISOR {
             return None;
         }

@@ -1,6 +1,5 @@
-//! Tests of the choice between RDMA WRITE and SEND, with two in-process nodes on a real device. The
-//! conformance suite covers the rest of the contract. `cargo xtask test` runs them in the guest VM with
-//! `--ignored`.
+//! Tests of lanes and of the costs of sending, with two in-process nodes on a real device. The conformance suite
+//! covers the rest of the contract. `cargo xtask test` runs them in the guest VM with `--ignored`.
 
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
@@ -8,16 +7,15 @@ use std::time::Duration;
 
 use super::RdmaFabric;
 use crate::NodeId;
-use crate::limits::{PAGE_BYTES, RDMA_RING_BUFFERS};
-use crate::memory::{Memory, RegionSlice, SegmentMemory};
+use crate::limits::PAGE_BYTES;
+use crate::memory::Region;
 use crate::metrics::Registry;
 use crate::verbs::{Event, Fabric, FabricConfig, Handler};
 
-const RUN_PAGES: usize = 16;
-const RUN_BYTES: usize = RUN_PAGES * PAGE_BYTES;
+const RUN_BYTES: usize = 16 * PAGE_BYTES;
 
-/// Enough messages that most of them have to wait for the ring.
-const RUNS: u8 = 3 * RDMA_RING_BUFFERS as u8;
+/// More than a connection's share of the long send buffers.
+const RUNS: u8 = 24;
 
 /// Reports messages and changes of the connection. Blocks until the test takes each, which stalls the node.
 struct Rendezvous(SyncSender<Vec<u8>>);
@@ -36,19 +34,24 @@ impl Handler for Rendezvous {
 }
 
 struct Node {
-    /// Dropped first, which unblocks the handler.
+    /// Dropped first, which unblocks the handlers.
     events: Receiver<Vec<u8>>,
+    lanes: Vec<Node>,
     fabric: Arc<RdmaFabric>,
 }
 
 impl Node {
-    fn new(one_sided: bool) -> Self {
+    fn new(lanes: u8) -> Self {
         let id = NodeId::random().unwrap();
-        let config = FabricConfig { one_sided, liveness_timeout_ms: 60_000, ..FabricConfig::new(id) };
-        let fabric = RdmaFabric::new(config, &Registry::new()).unwrap();
+        let config = FabricConfig { lanes, liveness_timeout_ms: 60_000, ..FabricConfig::new(id) };
+        Self::start(RdmaFabric::new(config, &Registry::new()).unwrap())
+    }
+
+    fn start(fabric: Arc<RdmaFabric>) -> Self {
+        let lanes = fabric.lanes.iter().cloned().map(Self::start).collect();
         let (sender, events) = sync_channel(0);
         fabric.start(Arc::new(Rendezvous(sender))).unwrap();
-        Self { events, fabric }
+        Self { events, lanes, fabric }
     }
 
     #[track_caller]
@@ -57,83 +60,63 @@ impl Node {
         assert!(event == bytes, "unexpected event of {} bytes: {:?}", event.len(), event.get(..2));
     }
 
-    /// Returns the lent bytes that were sent with RDMA WRITE, and with SEND.
-    fn counters(&self) -> (usize, usize) {
-        (self.fabric.shared.lent_written.get() as usize, self.fabric.shared.lent_copied.get() as usize)
+    fn connect(&self, peer: &Self) {
+        self.fabric.connect(&peer.fabric.address()).unwrap();
+        self.expect(b"up");
+        peer.expect(b"up");
     }
-}
 
-fn connect(sender: &Node, receiver: &Node) {
-    sender.fabric.connect(&receiver.fabric.address()).unwrap();
-    sender.expect(b"up");
-    receiver.expect(b"up");
-    receiver.fabric.send(sender.fabric.id(), b"request", &[]).unwrap();
-    sender.expect(b"request");
-}
-
-/// Fills the first pages of a segment with `value` and lends them.
-fn lend(segment: &SegmentMemory, value: u8) -> RegionSlice {
-    segment.fill(0, &vec![value; RUN_BYTES]).unwrap();
-    let mut pieces = Vec::new();
-    segment.run(0, RUN_PAGES, |piece| pieces.push(piece)).unwrap();
-    assert_eq!(pieces.len(), 1);
-    segment.lend(pieces.remove(0))
-}
-
-/// Sends lent runs to a stalled receiver, and frees and refills their pages meanwhile, as a truncation would.
-fn transfer(sender: &Node, receiver: &Node, in_memfd: bool) {
-    let memory = Memory::new(4 << 20).unwrap();
-    let segment = memory.segment(1);
-    if in_memfd {
-        segment.expose_empty(0..0);
+    /// Sends long messages, all from the same memory.
+    fn send_runs(&self, peer: &Self) {
+        let pages = Region::new("test", RUN_BYTES as u64).unwrap().whole();
+        for n in 0..RUNS {
+            pages.write_from(&vec![n; RUN_BYTES]).unwrap();
+            self.fabric.send(peer.fabric.id(), &[n], std::slice::from_ref(&pages)).unwrap();
+        }
     }
-    for n in 0..RUNS {
-        sender.fabric.send(receiver.fabric.id(), &[n], &[lend(&segment, n)]).unwrap();
-        segment.release(0..RUN_PAGES as u64).unwrap();
-    }
-    for n in 0..RUNS {
-        receiver.expect(&vec![n; 1 + RUN_BYTES]);
+
+    fn expect_runs(&self) {
+        for n in 0..RUNS {
+            self.expect(&vec![n; 1 + RUN_BYTES]);
+        }
     }
 }
 
 #[test]
 #[ignore = "needs an RDMA device"]
-fn lent_pages_are_written_and_survive_being_freed() {
-    let sender = Node::new(true);
-    let receiver = Node::new(true);
-    connect(&sender, &receiver);
-    transfer(&sender, &receiver, false);
-    transfer(&sender, &receiver, true);
-    assert_eq!(sender.counters(), (2 * usize::from(RUNS) * RUN_BYTES, 0));
+fn a_message_costs_one_work_request_and_no_registration() {
+    let sender = Node::new(0);
+    let receiver = Node::new(0);
+    sender.connect(&receiver);
+    sender.send_runs(&receiver);
+    receiver.expect_runs();
+    let metrics = &sender.fabric.shared.metrics;
+    let bytes = u64::from(RUNS) * (1 + RUN_BYTES as u64);
+    assert_eq!(metrics.registrations.get(), 2, "the send buffers and the receive buffers");
+    assert_eq!((metrics.sent_bytes.get(), metrics.work_requests.get()), (bytes, RUNS.into()));
+    assert!((bytes..2 * bytes).contains(&metrics.copied_bytes.get()));
 }
 
 #[test]
 #[ignore = "needs an RDMA device"]
-fn lent_pages_are_sent_if_either_node_cannot_use_writes() {
-    for is_sender_capable in [false, true] {
-        let sender = Node::new(is_sender_capable);
-        let receiver = Node::new(!is_sender_capable);
-        connect(&sender, &receiver);
-        transfer(&sender, &receiver, false);
-        assert_eq!(sender.counters(), (0, usize::from(RUNS) * RUN_BYTES));
+fn a_blocked_or_broken_lane_leaves_the_others_working() {
+    let a = Node::new(2);
+    let b = Node::new(2);
+    let pairs = [(&a, &b), (&a.lanes[0], &b.lanes[0]), (&a.lanes[1], &b.lanes[1])];
+    for (near, far) in pairs {
+        near.connect(far);
     }
-}
-
-#[test]
-#[ignore = "needs an RDMA device"]
-fn a_broken_connection_ends_all_loans() {
-    let sender = Node::new(true);
-    let receiver = Node::new(true);
-    connect(&sender, &receiver);
-    let memory = Memory::new(4 << 20).unwrap();
-    let segment = memory.segment(1);
-    for _ in 0..RUNS {
-        sender.fabric.send(receiver.fabric.id(), b"head", &[lend(&segment, 7)]).unwrap();
-    }
-    assert!(segment.has_loans());
-    sender.fabric.disconnect(receiver.fabric.id());
-    sender.expect(b"down");
-    assert!(!segment.has_loans());
+    let [main, first, second] = pairs;
+    // The receiver of the first lane is blocked until its messages are taken.
+    first.0.send_runs(first.1);
+    second.0.send_runs(second.1);
+    second.1.expect_runs();
+    second.0.fabric.disconnect(b.fabric.id());
+    second.0.expect(b"down");
+    second.1.expect(b"down");
+    main.0.fabric.send(b.fabric.id(), b"a lease renewal", &[]).unwrap();
+    main.1.expect(b"a lease renewal");
+    first.1.expect_runs();
 }
 
 #[test]

@@ -85,7 +85,7 @@ fn messages() -> Vec<Case> {
         floods_in_both_directions_keep_their_order,
         concurrent_senders_keep_per_thread_order,
         long_and_short_messages_keep_their_order,
-        lent_pages_keep_their_order_among_other_messages,
+        a_page_may_be_reused_after_it_is_sent,
         piggybacked_messages_keep_order_and_are_flushed,
         urgent_messages_overtake_only_piggybacked_ones,
     ));

@@ -154,22 +154,18 @@ pub(super) fn long_and_short_messages_keep_their_order(harness: &Harness<'_>) {
     assert_numbered(&b, &a, size);
 }
 
-/// Over RDMA, lent pages travel by WRITE and all others by SEND. Each is freed and refilled right away.
-pub(super) fn lent_pages_keep_their_order_among_other_messages(harness: &Harness<'_>) {
+/// Each page is freed and refilled as soon as `send` has returned.
+pub(super) fn a_page_may_be_reused_after_it_is_sent(harness: &Harness<'_>) {
     const MESSAGES: u64 = 120;
     let (a, b) = harness.pair();
-    harness.send(&b, a.id, b"request", &[]);
-    harness.wait("the request", || a.message_count(b.id) == 1);
     let memory = Memory::new(4 << 20).expect("memory for the test");
     let segment = memory.segment(1);
     for n in 0..MESSAGES {
         segment.fill(0, &pattern(n, PAGE_BYTES)).expect("in range");
         let page = segment.page(0).expect("in range");
-        let page = if n.is_multiple_of(3) { page } else { segment.lend(page) };
         harness.send(&a, b.id, &n.to_le_bytes(), &[page]);
         segment.release(0..1).expect("in range");
     }
     harness.wait("all messages", || b.message_count(a.id) as u64 == MESSAGES);
     assert_numbered(&b, &a, |_| PAGE_BYTES);
-    harness.wait("the loans to end", || !segment.has_loans());
 }

@@ -5,9 +5,7 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::ptr::NonNull;
 use std::sync::Arc;
 
-use super::bindings::{
-    self, IBV_DEVICE_MEM_WINDOW_TYPE_2B, IBV_GID_TYPE_IB, IBV_GID_TYPE_ROCE_V2, IBV_PORT_ACTIVE,
-};
+use super::bindings::{self, IBV_GID_TYPE_IB, IBV_GID_TYPE_ROCE_V2, IBV_PORT_ACTIVE};
 use super::{Library, VerbsError};
 
 pub struct Device {
@@ -24,11 +22,8 @@ unsafe impl Sync for Device {}
 #[derive(Clone, Copy, Debug)]
 pub struct DeviceLimits {
     pub send_queue_depth_max: u32,
-    pub gather_max: u32,
     pub completions_max: u32,
     pub receives_max: u32,
-    /// Supports type 2B memory windows, which are bound to one queue pair.
-    pub windows: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,10 +94,8 @@ impl Device {
         let count = |value: i32| u32::try_from(value).unwrap_or(0);
         Ok(DeviceLimits {
             send_queue_depth_max: count(attr.max_qp_wr),
-            gather_max: count(attr.max_sge),
             completions_max: count(attr.max_cqe),
             receives_max: count(attr.max_srq_wr),
-            windows: attr.device_cap_flags & IBV_DEVICE_MEM_WINDOW_TYPE_2B != 0,
         })
     }
 

@@ -4,18 +4,17 @@ use std::io;
 use std::ptr::NonNull;
 use std::sync::Arc;
 
-use super::bindings::{
-    self, IBV_ACCESS_LOCAL_WRITE, IBV_ACCESS_MW_BIND, IBV_ACCESS_REMOTE_READ, IBV_ACCESS_REMOTE_WRITE,
-    IBV_MW_TYPE_2,
-};
+use super::bindings::{self, IBV_ACCESS_LOCAL_WRITE, IBV_ACCESS_MW_BIND, IBV_MW_TYPE_2};
 use super::{Device, Remote, Sge, VerbsError};
 use crate::memory::{Region, RegionSlice};
+use crate::metrics::Counter;
 
 /// A protection domain (`ibv_pd`). Objects from different domains cannot be used together.
 #[derive(Debug)]
 pub struct ProtectionDomain {
     pd: NonNull<bindings::ibv_pd>,
     device: Arc<Device>,
+    registrations: Counter,
 }
 
 // SAFETY: libibverbs is thread-safe.
@@ -25,10 +24,15 @@ unsafe impl Sync for ProtectionDomain {}
 
 impl ProtectionDomain {
     pub fn new(device: &Arc<Device>) -> Result<Arc<Self>, VerbsError> {
+        Self::with_counter(device, &Counter::default())
+    }
+
+    /// Creates a domain that counts every [`Registration`] in it.
+    pub fn with_counter(device: &Arc<Device>, registrations: &Counter) -> Result<Arc<Self>, VerbsError> {
         // SAFETY: the device is open.
         let pd = unsafe { device.library().verbs().ibv_alloc_pd(device.raw()) };
         let pd = NonNull::new(pd).ok_or_else(|| VerbsError::last("creating a protection domain"))?;
-        Ok(Arc::new(Self { pd, device: Arc::clone(device) }))
+        Ok(Arc::new(Self { pd, device: Arc::clone(device), registrations: registrations.clone() }))
     }
 
     pub(super) fn raw(&self) -> *mut bindings::ibv_pd {
@@ -98,6 +102,7 @@ impl Registration {
                 _ => VerbsError::Call { operation: OPERATION, source },
             });
         };
+        domain.registrations.increment();
         Ok(Self { mr, slice: slice.clone(), domain: Arc::clone(domain) })
     }
 
@@ -151,9 +156,9 @@ impl Drop for Registration {
     }
 }
 
-/// A type 2 memory window, which grants one peer access to a registration once it is bound
-/// (`WorkKind::Bind`). It always covers the whole registration, because soft-RoCE checks no other bounds.
-/// Dropping it revokes access synchronously. It must be dropped before its queue pair.
+/// A type 2 memory window, which lets one peer read a registration once it is bound (`WorkKind::Bind`). Only
+/// the baseline of the page fault benchmark uses one. It always covers the whole registration, because soft-RoCE
+/// checks no other bounds. It must be dropped before its queue pair.
 #[derive(Debug)]
 pub struct Window {
     mw: NonNull<bindings::ibv_mw>,
@@ -217,20 +222,4 @@ impl Drop for Window {
 
 pub(super) fn unsupported(operation: &'static str) -> VerbsError {
     VerbsError::Call { operation, source: io::Error::from_raw_os_error(libc::EOPNOTSUPP) }
-}
-
-/// What a memory window lets the peer do.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RemoteAccess {
-    Read,
-    Write,
-}
-
-impl RemoteAccess {
-    pub(super) fn flags(self) -> u32 {
-        match self {
-            Self::Read => IBV_ACCESS_REMOTE_READ,
-            Self::Write => IBV_ACCESS_REMOTE_WRITE,
-        }
-    }
 }

@@ -1,0 +1,29 @@
+//! Counts what moving data costs. All lanes add to the same counters.
+
+use crate::metrics::{Counter, Registry};
+
+#[derive(Clone, Debug)]
+pub(super) struct Metrics {
+    pub(super) registrations: Counter,
+    pub(super) sent_bytes: Counter,
+    pub(super) copied_bytes: Counter,
+    pub(super) work_requests: Counter,
+}
+
+impl Metrics {
+    pub(super) fn new(registry: &Registry) -> Self {
+        let counter = |name, help| registry.counter(name, help, &[]);
+        Self {
+            registrations: counter(
+                "scifs_rdma_registrations_total",
+                "Memory regions registered with the NIC.",
+            ),
+            sent_bytes: counter("scifs_rdma_sent_bytes_total", "Bytes of the messages sent over RDMA."),
+            copied_bytes: counter(
+                "scifs_rdma_copied_bytes_total",
+                "Bytes copied to send them: once into a registered buffer, and once more if they wait for one.",
+            ),
+            work_requests: counter("scifs_rdma_work_requests_total", "Work requests posted to send queues."),
+        }
+    }
+}
