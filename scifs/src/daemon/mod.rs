@@ -105,7 +105,12 @@ impl Mount {
     /// Joins or creates the cluster and mounts. The file system is ready when this returns.
     pub fn start(config: MountConfig, startup: &Arc<Startup>) -> Result<Self, StartError> {
         let workers = if config.workers == 0 { WORKERS_DEFAULT } else { config.workers.max(2) };
-        let fuse_config = FuseConfig { consistency: config.consistency, replicas: config.replicas, workers };
+        let fuse_config = FuseConfig {
+            consistency: config.consistency,
+            replicas: config.replicas,
+            workers,
+            fault_threads: config.node.lanes.into(),
+        };
         if let Some(state) = &config.state {
             state.check_outside(&config.mountpoint)?;
         }

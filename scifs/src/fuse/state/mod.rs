@@ -49,6 +49,8 @@ pub struct FuseConfig {
     pub replicas: u8,
     /// The number of FUSE workers.
     pub workers: usize,
+    /// The number of fast-path faults that are served at once.
+    pub fault_threads: usize,
 }
 
 pub(super) struct MountState {
@@ -87,11 +89,12 @@ impl MountState {
         let pools = Arc::new(Pools::new(THREADS_PER_POOL));
         let mtimes = Arc::default();
         let delegations = Arc::default();
-        let fast_path = Vm::start(Box::new(VmHost {
+        let host = VmHost {
             incarnations: Arc::downgrade(&node.incarnations),
             pools: Arc::clone(&pools),
             mtimes: Arc::clone(&mtimes),
-        }))?;
+        };
+        let fast_path = Vm::start(Box::new(host), config.fault_threads)?;
         Ok(Self {
             config,
             device: OnceLock::new(),

@@ -123,10 +123,12 @@ pub(super) fn run(vm: &Weak<Vm>, events: &Events, alarm: Alarm) {
 
 fn serve(vm: &Weak<Vm>, events: &Events, mut alarm: Alarm) -> Result<(), Errno> {
     let mut ready = Vec::with_capacity(READY_MAX);
+    let mut readable = Vec::with_capacity(READY_MAX);
     let mut sweep_at = Nanos::monotonic() + SWEEP_INTERVAL;
     alarm.set(sweep_at)?;
     loop {
         ready.clear();
+        readable.clear();
         match epoll::wait(&events.epoll, rustix::buffer::spare_capacity(&mut ready), None) {
             Ok(_) | Err(Errno::INTR) => {}
             Err(error) => return Err(error),
@@ -141,9 +143,10 @@ fn serve(vm: &Weak<Vm>, events: &Events, mut alarm: Alarm) -> Result<(), Errno> 
                     jobs = true;
                 }
                 ALARM => jobs = true,
-                id => vm.on_readable(id),
+                id => readable.push(id),
             }
         }
+        vm.on_readable(&readable);
         if !jobs {
             continue;
         }

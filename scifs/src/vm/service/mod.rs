@@ -1,6 +1,7 @@
 //! Resolves fast-path faults, and write-protects pages on behalf of the pager.
 //!
 //! 1. The event thread reads a fault, translates its address to a file page and requests it from the pager.
+//!    If it has read several, idle helper threads serve all but the last.
 //! 2. The coherence engine obtains the page, from another node if necessary.
 //! 3. The completion runs on any thread, under the shard lock. It maps the page with UFFDIO_COPY,
 //!    UFFDIO_CONTINUE or UFFDIO_WRITEPROTECT, which wakes the faulting thread.
@@ -22,11 +23,11 @@ use parking_lot::Mutex;
 use rustc_hash::FxHashSet;
 use rustix::io::Errno;
 use scifs_abi as abi;
-use scios::Nanos;
 use scios::limits::PAGE_BYTES;
 use scios::metrics::Registry;
 use scios::timer::poll_until;
 use scios::verbs::PollHook;
+use scios::{Nanos, WorkerPool};
 use thiserror::Error;
 
 use self::direct_poll::DirectPoll;
@@ -65,6 +66,7 @@ pub enum VmError {
 pub struct Vm {
     host: Box<dyn Host>,
     events: Arc<Events>,
+    helpers: WorkerPool,
     direct_poll: DirectPoll,
     table: ProcessTable,
     guard: CrashGuard,
@@ -79,13 +81,15 @@ pub struct Vm {
 }
 
 impl Vm {
-    pub fn start(host: Box<dyn Host>) -> Result<Arc<Self>, VmError> {
+    /// Starts the service, which serves up to `threads` faults at once.
+    pub fn start(host: Box<dyn Host>, threads: usize) -> Result<Arc<Self>, VmError> {
         let (events, alarm) = Events::new().map_err(VmError::Watch)?;
         let events = Arc::new(events);
         let (listener, endpoint) = attach::listen().map_err(VmError::Socket)?;
         let vm = Arc::new_cyclic(|this| Self {
             host,
             events: Arc::clone(&events),
+            helpers: WorkerPool::new("vm-faults", threads.saturating_sub(1), 0),
             direct_poll: DirectPoll::default(),
             table: ProcessTable::default(),
             guard: CrashGuard::default(),
@@ -118,13 +122,38 @@ impl Vm {
         });
     }
 
-    fn on_readable(&self, id: u64) {
-        let Some(process) = self.table.get(id) else { return };
-        self.serve_all(&process, self.read(&process));
+    /// Serves the faults of the processes whose userfaultfds are readable.
+    fn on_readable(&self, ids: &[u64]) {
+        let Some((last, others)) = ids.split_last() else { return };
+        for process in others.iter().filter_map(|id| self.table.get(*id)) {
+            for fault in self.read(&process) {
+                self.share(&process, fault);
+            }
+        }
+        if let Some(process) = self.table.get(*last) {
+            self.serve_all(&process, self.read(&process));
+        }
     }
 
-    fn serve_all(&self, process: &Arc<Process>, faults: Vec<PageFault>) {
+    /// Serves the last fault on this thread, so that a single one never waits for a wakeup.
+    fn serve_all(&self, process: &Arc<Process>, mut faults: Vec<PageFault>) {
+        let Some(last) = faults.pop() else { return };
         for fault in faults {
+            self.share(process, fault);
+        }
+        self.serve(process, last);
+    }
+
+    /// Passes a fault to a helper thread, or serves it if none is idle.
+    fn share(&self, process: &Arc<Process>, fault: PageFault) {
+        let vm = self.this.clone();
+        let faulting = Arc::clone(process);
+        let job = move || {
+            if let Some(vm) = vm.upgrade() {
+                vm.serve(&faulting, fault);
+            }
+        };
+        if self.helpers.execute(job).is_err() {
             self.serve(process, fault);
         }
     }
