@@ -29,8 +29,8 @@ pub(super) const SPIN_MAX: Duration = Duration::from_micros(15);
 /// How long a layout change waits for inline revocations on the file.
 pub(super) const INLINE_REVOCATION_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The shortest grant whose frames are lent to the fabric, which then registers them instead of copying them.
-pub(super) const LENT_PAGES_MIN: u16 = 8;
+/// The shortest grant whose pages are copied with the shard unlocked.
+pub(super) const UNLOCKED_COPY_PAGES_MIN: u16 = 8;
 
 /// The capacity of each shard's staging buffer.
 pub(super) const STAGING_PAGES: usize = 64;

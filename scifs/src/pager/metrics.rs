@@ -15,6 +15,7 @@ pub(super) struct Metrics {
     pub(super) faults: Counter,
     pub(super) pages_sent: Counter,
     pub(super) pages_received: Counter,
+    pub(super) pages_copied_unlocked: Counter,
     /// Pages revoked from the page cache or from processes.
     pub(super) pages_revoked: Counter,
     pub(super) pages_compared: Counter,
@@ -84,6 +85,11 @@ impl Metrics {
             ("scifs_page_faults_total", "Accesses that had to request a page.", &self.faults),
             ("scifs_pages_sent_total", "Pages sent to other members.", &self.pages_sent),
             ("scifs_pages_received_total", "Pages received from other members.", &self.pages_received),
+            (
+                "scifs_pages_copied_unlocked_total",
+                "Pages sent or received without holding a shard lock.",
+                &self.pages_copied_unlocked,
+            ),
             (
                 "scifs_pages_revoked_total",
                 "Pages revoked from the page cache or from processes.",

@@ -6,6 +6,9 @@
 //!      ▲                        │
 //!      └────────down────────────┘   messages may be lost: `lost_below` = current epoch + 1
 //! ```
+//!
+//! A caller that holds a lock can fix a long message's place in the stream at once, and copy and encrypt it after
+//! unlocking: see [`Link::hold`].
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -13,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use scios::memory::RegionSlice;
 use scios::rpc::codec::{Message, Writer};
 use scios::rpc::{CallError, PeerLoad, Rpc, SendOrder};
@@ -32,6 +35,8 @@ pub(crate) struct Link {
     lost_below: AtomicU64,
     /// Whether the current connection has carried a message in either direction.
     used: AtomicBool,
+    /// Serializes the threads in `release`, which send without the `state` lock. Taken before that.
+    releasing: Mutex<()>,
     state: Mutex<State>,
 }
 
@@ -40,6 +45,8 @@ struct State {
     connected: bool,
     queue: VecDeque<Queued>,
     bytes: usize,
+    /// The calls of `hold` without a `release` yet. Meanwhile only `release` sends from the queue.
+    holds: usize,
     dialed_at: Option<Nanos>,
     /// When the attempts to connect began.
     dialing_since: Option<Nanos>,
@@ -59,8 +66,18 @@ struct Queued {
     epoch: u64,
     kind: u16,
     bytes: Vec<u8>,
+    /// The rest of the message, if it has not been copied yet.
+    lent: Vec<RegionSlice>,
     /// The bytes that count towards the queue limit.
     charged: usize,
+}
+
+impl Queued {
+    fn copy_lent(&mut self) {
+        for slice in std::mem::take(&mut self.lent) {
+            self.bytes.extend(slice.to_vec());
+        }
+    }
 }
 
 impl Link {
@@ -72,6 +89,7 @@ impl Link {
             open: AtomicBool::new(false),
             lost_below: AtomicU64::new(0),
             used: AtomicBool::new(false),
+            releasing: Mutex::default(),
             state: Mutex::default(),
         }
     }
@@ -132,24 +150,62 @@ impl Link {
             tracing::error!(kind = M::KIND, "dropped a message that exceeds its size limit");
             return false;
         };
-        let mut bytes = head.to_vec();
-        for slice in body {
-            bytes.extend(slice.to_vec());
+        let charged =
+            if is_paced { 0 } else { head.len() + body.iter().map(RegionSlice::bytes).sum::<usize>() };
+        let mut queued = Queued {
+            epoch: message_epoch,
+            kind: M::KIND,
+            bytes: head.to_vec(),
+            lent: body.to_vec(),
+            charged,
+        };
+        if !body.iter().all(RegionSlice::is_lent) {
+            queued.copy_lent();
         }
         let mut state = self.state.lock();
-        let charged = if is_paced { 0 } else { bytes.len() };
         if state.bytes + charged > LINK_QUEUE_BYTES_MAX {
             drop(state);
             self.mark_lost(&CallError::Full, epoch);
             return false;
         }
         state.bytes += charged;
-        state.queue.push_back(Queued { epoch: message_epoch, kind: M::KIND, bytes, charged });
+        state.queue.push_back(queued);
         self.open.store(false, Ordering::Release);
         if state.connected {
             self.drain_locked(&mut state, epoch);
         }
         !state.connected && state.dialed_at.is_none()
+    }
+
+    /// Queues all messages until [`Self::release`], which must follow without waiting for anything else. A
+    /// [lent](RegionSlice::is_lent) body may be sent only during a hold, and must stay unchanged until its end.
+    pub(crate) fn hold(&self) {
+        let mut state = self.state.lock();
+        state.holds += 1;
+        self.open.store(false, Ordering::Release);
+    }
+
+    /// Ends a hold. When this returns, the messages queued before it have been sent or copied.
+    pub(crate) fn release(&self, epoch: u64) {
+        let _releasing = self.releasing.lock();
+        let mut state = self.state.lock();
+        while state.connected
+            && let Some(queued) = state.queue.pop_front()
+        {
+            // Other threads add messages meanwhile, with their own locks held.
+            let result = MutexGuard::unlocked(&mut state, || self.send_queued(&queued));
+            if !self.on_sent(&mut state, queued, result, epoch) {
+                break;
+            }
+        }
+        for queued in &mut state.queue {
+            queued.copy_lent();
+        }
+        state.holds -= 1;
+        // This also covers a `Writable` event that was ignored during the hold.
+        if state.connected {
+            self.drain_locked(&mut state, epoch);
+        }
     }
 
     pub(crate) fn up(&self) {
@@ -182,26 +238,37 @@ impl Link {
 
     /// Sends the queued messages in order, and enables direct sends once the queue is empty.
     fn drain_locked(&self, state: &mut State, epoch: u64) {
+        if state.holds > 0 {
+            return;
+        }
         while let Some(queued) = state.queue.pop_front() {
-            let Queued { epoch: message_epoch, kind, bytes, charged } = &queued;
-            if !self.has_lost(*message_epoch) {
-                self.mark_used();
-                match self.rpc.one_way_bytes(self.node, *kind, false, bytes, &[]) {
-                    Ok(()) => {}
-                    Err(CallError::Full) => {
-                        state.queue.push_front(queued);
-                        return;
-                    }
-                    Err(error) => {
-                        tracing::debug!(node = %self.node, %error, "failed to send queued messages");
-                        self.mark_lost_locked(state, epoch.max(*message_epoch));
-                        return;
-                    }
-                }
+            let result = self.send_queued(&queued);
+            if !self.on_sent(state, queued, result, epoch) {
+                return;
             }
-            state.bytes = state.bytes.saturating_sub(*charged);
         }
         self.open.store(true, Ordering::Release);
+    }
+
+    fn send_queued(&self, queued: &Queued) -> Result<(), CallError> {
+        if self.has_lost(queued.epoch) {
+            return Ok(());
+        }
+        self.mark_used();
+        self.rpc.one_way_bytes(self.node, queued.kind, false, &queued.bytes, &queued.lent)
+    }
+
+    /// Records the result of `send_queued`, and returns whether the next message may follow.
+    fn on_sent(&self, state: &mut State, queued: Queued, result: Result<(), CallError>, epoch: u64) -> bool {
+        match &result {
+            Ok(()) => state.bytes = state.bytes.saturating_sub(queued.charged),
+            Err(CallError::Full) => state.queue.push_front(queued),
+            Err(error) => {
+                tracing::debug!(node = %self.node, %error, "failed to send queued messages");
+                self.mark_lost_locked(state, epoch.max(queued.epoch));
+            }
+        }
+        result.is_ok()
     }
 
     pub(crate) fn mark_lost(&self, error: &dyn fmt::Display, epoch: u64) {

@@ -87,7 +87,7 @@ impl FreeList {
 
     /// Assigns frames to pages in order until none are left. The frames contain stale data.
     fn allocate(&mut self, pages: &[u64], mut assign: impl FnMut(u64, u32)) {
-        // Hand out ascending frames, so that consecutive pages form one slice, which RDMA can send in place.
+        // Hand out ascending frames, so that consecutive pages form one slice.
         let freed = if self.unsorted >= SORTED_FRAMES_MIN { std::mem::take(&mut self.unsorted) } else { 0 };
         let first = self.warm.len().saturating_sub(freed.max(pages.len()));
         self.warm[first..].sort_unstable_by(|a, b| b.cmp(a));
@@ -196,7 +196,7 @@ impl Drop for ReuseGuard {
 }
 
 /// Keeps the frames of one slice from being reused, if they belong to the pool. Unlike a [`ReuseGuard`], it
-/// holds back no other frames, so it may wait for a slow peer.
+/// holds back no other frames.
 #[derive(Debug)]
 pub(super) struct Loan {
     pooled: Option<(Arc<FramePool>, Range<u32>)>,

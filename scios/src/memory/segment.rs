@@ -172,11 +172,10 @@ impl SegmentMemory {
         Ok(())
     }
 
-    /// Marks a slice from [`run`](Self::run) as stable, so that a fabric may send it without copying it.
+    /// Marks a slice from [`run`](Self::run) as stable, so that it can be queued for sending without a copy.
     ///
-    /// The caller must not modify the frames while the message can still take effect at its recipient. It may
-    /// release them once `Fabric::send` has returned: pool frames are not reused until the last clone of the
-    /// result is dropped, and the fabric pins memfd pages.
+    /// Pool frames are not reused until the last clone of the result is dropped. Until then, the caller must
+    /// neither modify the frames nor remove them from the memfd.
     pub fn lend(&self, frames: RegionSlice) -> RegionSlice {
         let loan = self.pooled.lend(&frames, Arc::clone(&self.loans));
         frames.with_loan(loan)

@@ -75,6 +75,7 @@ impl ProcessRevoker {
                 None => Vec::new(),
             };
             if stuck.is_empty() {
+                shard.allow_late_grants();
                 shard.finish_unmap(run, left);
             } else {
                 // The shard is about to be unlocked, and other threads look for these pages in their frames.

@@ -25,6 +25,8 @@ pub(super) struct Arrival<'a> {
     metrics: &'a Metrics,
     /// The payload of the message being handled.
     payload: Option<Contents<'a>>,
+    /// Whether all of the payload is in its frames already.
+    is_filled: bool,
     /// The indexes of the pages of the current step that `prepare` has already dealt with.
     prepared: Range<u32>,
     /// Whether those pages were granted read-only, so that their frames still equal the payload.
@@ -74,11 +76,23 @@ pub(super) fn is_read_grant(input: &Input) -> bool {
 
 impl<'a> Arrival<'a> {
     pub(super) fn new(metrics: &'a Metrics) -> Self {
-        Self { metrics, payload: None, prepared: 0..0, is_unchanged: false, zeroed: None, postponed: None }
+        Self {
+            metrics,
+            payload: None,
+            is_filled: false,
+            prepared: 0..0,
+            is_unchanged: false,
+            zeroed: None,
+            postponed: None,
+        }
     }
 
     pub(super) fn set_payload(&mut self, first: PageId, bytes: &'a [u8]) {
         self.payload = Some(Contents { first, bytes });
+    }
+
+    pub(super) fn on_filled_early(&mut self) {
+        self.is_filled = true;
     }
 
     /// Performs the `Fill` or `Zero` effects of a step up front if they form a run. This is safe because such
@@ -125,9 +139,9 @@ impl<'a> Arrival<'a> {
             return;
         }
         let is_stored = match source {
-            Source::Payload => {
-                self.payload_bytes(first, pages).is_some_and(|bytes| file.frames().fill(first, bytes))
-            }
+            Source::Payload => self
+                .payload_bytes(first, pages)
+                .is_some_and(|bytes| self.is_filled || file.frames().fill(first, bytes)),
             Source::Zeros => fill_with_zeros(file, first, pages),
         };
         if !is_stored {

@@ -11,7 +11,7 @@ use super::{ShardContext, ShardEnv};
 use crate::coherence::{Effect, PageId, PageState};
 use crate::failpoint::{self, Step};
 use crate::pager::file::{File, FrameList, Run, coalesce, inode_of};
-use crate::pager::limits::{LENT_PAGES_MIN, PUNCH_PAGES_MAX, SPARE_FRAMES_MAX, SPARE_FRAMES_STEP};
+use crate::pager::limits::{PUNCH_PAGES_MAX, SPARE_FRAMES_MAX, SPARE_FRAMES_STEP};
 
 /// Where the contents of a page go when it is unmapped, which takes its frame out of the memfd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -123,17 +123,6 @@ impl FrameHandler<'_, '_> {
             for page in run.iter() {
                 payload.push(self.env.flags[usize::from(frames.is_poisoned(page))].clone());
             }
-        }
-        // The frames of a strict grant do not change while the requester can accept it ("Stable frames" in
-        // coherence/PROTOCOL.md). The staging buffer is reused at once.
-        if let [whole] = payload.as_mut_slice()
-            && run.pages >= LENT_PAGES_MIN
-            && !file.is_lazy()
-            // Freeing part of a huge page that the NIC has pinned would zero it before it is read.
-            && !file.memory().may_have_huge_pages()
-            && run.iter().all(|page| self.staging.get(page).is_none())
-        {
-            *whole = file.memory().lend(whole.clone());
         }
         self.env.metrics.pages_sent.add(run.pages.into());
         Some(payload)

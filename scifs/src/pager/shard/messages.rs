@@ -53,6 +53,10 @@ impl Mailbox {
         self.roster = Arc::clone(roster);
     }
 
+    pub(super) fn roster(&self) -> &Arc<Roster> {
+        &self.roster
+    }
+
     pub(super) fn discard_early_messages(&mut self) {
         self.early.take();
     }
@@ -129,10 +133,19 @@ impl<'a> ShardContext<'a> {
         }
         // A concurrent truncation must not let another page reuse the frames during the send.
         let _reuse_guard = self.env.files.memory().defer_reuse();
-        match self.frames().gather(Run::of_message(&message)) {
-            Some(payload) => self.messages().send(to, message, &payload),
-            None => self.messages().abort_transfer(to, message.page),
+        let run = Run::of_message(&message);
+        let Some(mut payload) = self.frames().gather(run) else {
+            self.messages().abort_transfer(to, message.page);
+            return;
+        };
+        if self.try_send_late(to, run)
+            && let Some(file) = self.files.get(run.first)
+        {
+            for frames in &mut payload {
+                *frames = file.memory().lend(frames.clone());
+            }
         }
+        self.messages().send(to, message, &payload);
     }
 }
 

@@ -15,6 +15,7 @@
 mod acks;
 mod arrival;
 mod contention;
+mod copies;
 mod deferred;
 mod direct;
 mod effects;
@@ -41,7 +42,7 @@ mod writes;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use scios::NodeId;
 use scios::limits::PAGE_BYTES;
 use scios::memory::{MemoryError, MetadataCharge, Region, RegionSlice};
@@ -49,6 +50,7 @@ use scios::memory::{MemoryError, MetadataCharge, Region, RegionSlice};
 use self::arrival::Arrival;
 use self::contention::ContentionTracker;
 pub use self::contention::{ByteMask, PageActivity};
+use self::copies::{Claims, LateGrants};
 pub(super) use self::deferred::{DeferredActions, HeldBackPage, PageTimer, ProcessRevocation};
 pub(super) use self::frames::UnmapTo;
 use self::inactive::InactivePages;
@@ -83,6 +85,7 @@ struct Shard {
     pages: PageStates,
     pending: PendingFaults,
     mailbox: Mailbox,
+    claims: Claims,
     revocations: Revocations,
     inactive: InactivePages,
     spare: SpareFrames,
@@ -121,6 +124,7 @@ pub(super) struct ShardContext<'a> {
     files: FileCache<'a>,
     arrival: Arrival<'a>,
     follow_ups: FollowUps,
+    late: LateGrants,
     /// Granted faults that may map several pages. They complete after all effects of the current step.
     fault_arounds: Vec<GrantedFault>,
 }
@@ -128,6 +132,7 @@ pub(super) struct ShardContext<'a> {
 /// All shards of this node.
 pub(super) struct Shards {
     shards: Box<[Mutex<Shard>]>,
+    claim_ended: [Condvar; SHARDS],
     /// The memory of each engine, updated under its shard lock.
     charges: Vec<MetadataCharge>,
     /// One queue per shard, outside the shard lock.
@@ -201,6 +206,7 @@ impl Shards {
         }
         Ok(Self {
             shards: shards.into(),
+            claim_ended: [const { Condvar::new() }; SHARDS],
             charges: (0..SHARDS).map(|_| files.memory().charge_metadata(0)).collect(),
             writebacks: (0..SHARDS).map(|_| WritebackQueue::default()).collect(),
             entered: [const { AtomicBool::new(false) }; SHARDS],
@@ -239,6 +245,7 @@ impl Shards {
         deferred: &mut DeferredActions,
         f: impl FnOnce(&mut ShardContext<'_>) -> T,
     ) -> T {
+        self.wait_for_claims(&mut shard, index, scope);
         // Load first, to keep the cache line shared.
         if !self.entered[index].load(Ordering::Relaxed) {
             self.entered[index].store(true, Ordering::Relaxed);
@@ -252,6 +259,7 @@ impl Shards {
             files: FileCache::new(&self.env.files),
             arrival: Arrival::new(&self.env.metrics),
             follow_ups: FollowUps::default(),
+            late: LateGrants::default(),
             fault_arounds: Vec::new(),
         };
         // The kernel considers these writebacks complete, so nothing may see the frames without them.
@@ -268,11 +276,16 @@ impl Shards {
 
         let result = f(&mut context);
 
-        context.frames().limit_spare();
+        if context.shard.claims.is_empty() && context.late.is_empty() {
+            context.frames().limit_spare();
+        }
         self.charges[index].set(context.shard.heap_bytes());
         if !context.deferred.invalidations.is_empty() {
             context.deferred.file_hint = context.files.replace(None);
         }
+        let late = std::mem::take(&mut context.late);
+        drop(context);
+        self.send_late_grants(&mut shard, index, late);
         result
     }
 
@@ -325,8 +338,9 @@ impl Shards {
         self.entered[index].swap(false, Ordering::Relaxed)
     }
 
+    /// Returns whether a thread holds the shard's lock, or a claim that others may have to wait for.
     pub(super) fn is_locked(&self, index: usize) -> bool {
-        self.shards[index].try_lock().is_none()
+        self.shards[index].try_lock().is_none_or(|shard| !shard.claims.is_empty())
     }
 
     /// Handles a coherence message, or queues it if it is a non-urgent ack.
@@ -349,7 +363,12 @@ impl Shards {
         }
         // Only an urgent message may overtake the queued acks.
         let scope = message.is_urgent().then_some(Run::of_message(&message));
+        let is_filled = self.fill_early(&mut shard, index, &message, payload);
         self.enter(shard, index, scope, Some(payload), deferred, |shard| {
+            if is_filled {
+                shard.arrival.on_filled_early();
+            }
+            shard.allow_late_grants();
             shard.on_message(node, message, payload)
         });
     }
@@ -359,6 +378,7 @@ impl Shards {
         for (index, shard) in self.shards.iter().enumerate() {
             if let Some(shard) = shard.try_lock()
                 && shard.mailbox.has_queued_acks()
+                && shard.claims.is_empty()
             {
                 self.enter(shard, index, None, None, deferred, |_| {});
             }

@@ -1,5 +1,7 @@
 //! Coherence between reads, writes and mappings, plus queries and readahead.
 
+use std::sync::atomic::{AtomicU8, Ordering};
+
 use scios::limits::PAGE_BYTES;
 
 use super::cluster::{Cluster, ClusterOptions, Node, eventually};
@@ -20,6 +22,33 @@ fn writes_are_visible_remotely_across_page_and_extent_boundaries() {
     }
     assert_eq!(b.read(7, 1 << 30, 10_000).unwrap(), vec![0; 10_000], "holes read as zeros");
     assert_eq!(a.read(8, 0, 1).unwrap(), [0]);
+}
+
+/// Long grants are copied with their shards unlocked, while other threads request the same pages.
+#[test]
+fn long_grants_never_tear_a_page_or_bring_back_an_old_one() {
+    const BYTES: usize = 96 * PAGE_BYTES;
+    let cluster = Cluster::new(&ClusterOptions { nodes: 3, ..ClusterOptions::default() });
+    let published = AtomicU8::new(0);
+    let rounds = scios::sample_size(60, u8::MAX);
+    std::thread::scope(|threads| {
+        for node in &cluster.nodes {
+            let published = &published;
+            threads.spawn(move || {
+                while let oldest = published.load(Ordering::SeqCst)
+                    && oldest < rounds
+                {
+                    for page in node.read(7, 0, BYTES).unwrap().chunks(PAGE_BYTES) {
+                        assert!(page[0] >= oldest && page == [page[0]; PAGE_BYTES], "round {oldest}");
+                    }
+                }
+            });
+        }
+        for round in 1..=rounds {
+            cluster.nodes[usize::from(round) % 3].write(7, 0, &vec![round; BYTES]).unwrap();
+            published.store(round, Ordering::SeqCst);
+        }
+    });
 }
 
 #[test]

@@ -76,6 +76,10 @@ impl ShardSnapshot {
 
     /// Returns whether pages are being protected, so that a fault should make no more of them writable than
     /// it needs.
+    pub(super) fn is_active(&self) -> bool {
+        self.contents.is_some()
+    }
+
     pub(super) fn is_protecting(&self) -> bool {
         self.history.is_protecting()
     }
