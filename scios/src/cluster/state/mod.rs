@@ -267,7 +267,7 @@ mod tests {
 
     fn admit(state: &mut State) -> NodeId {
         let id = NodeId::random().unwrap();
-        state.add(id, "n1".into(), "n1:7000".into(), 0).unwrap();
+        state.add(id, "n1".into(), "n1:7000".into(), 0, 0).unwrap();
         id
     }
 

@@ -3,7 +3,7 @@
 use super::node::{Mode, Node, Recorded, pair};
 use crate::limits::{MESSAGE_BYTES_MAX, SEND_QUEUE_BYTES_MAX};
 use crate::memory::Region;
-use crate::verbs::{DownReason, Fabric, SendError};
+use crate::verbs::{DownReason, SendError};
 
 /// Runs `test` with and without encryption, both with busy polling and with reader threads.
 fn in_all_modes(test: impl Fn(Mode)) {

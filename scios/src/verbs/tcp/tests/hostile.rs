@@ -10,7 +10,7 @@ use crate::NodeId;
 use crate::auth::{Handshake, Local, Progress, Secret};
 use crate::limits::{HANDSHAKES_MAX, MESSAGE_BYTES_MAX};
 use crate::verbs::tcp::frame::Header;
-use crate::verbs::{ConnectError, DownReason, Fabric, FabricError, PROTOCOL_VERSION};
+use crate::verbs::{ConnectError, DownReason, FabricError, PROTOCOL_VERSION};
 
 const SECRET: &str = "a secret of some length";
 
