@@ -1,5 +1,5 @@
-//! The baseline: one thread sends memory over a loopback TCP connection, and another receives it straight into
-//! fresh huge pages. There is no protocol, and encryption uses the fabric's own records.
+//! The baseline: one thread sends memory over a loopback TCP connection, and another receives it straight
+//! into fresh huge pages. There is no protocol, and encryption uses the fabric's own records.
 
 use std::io::{self, Read, Write};
 use std::net::{TcpListener, TcpStream};

@@ -1,5 +1,5 @@
-//! Runs the mount, vm, bulk and rpc benchmarks. Checks the reports, and that no mount or directory is left behind
-//! however a run ends.
+//! Runs the mount, vm, bulk and rpc benchmarks. Checks the reports, and that no mount or directory is left
+//! behind however a run ends.
 
 use std::path::Path;
 use std::process::{Command, Output, Stdio};

@@ -7,8 +7,8 @@
 //!      └────────down────────────┘   messages may be lost: `lost_below` = current epoch + 1
 //! ```
 //!
-//! A caller that holds a lock can fix a long message's place in the stream at once, and copy and encrypt it after
-//! unlocking: see [`Link::hold`].
+//! A caller that holds a lock can fix a long message's place in the stream at once, and copy and encrypt it
+//! after unlocking: see [`Link::hold`].
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -178,7 +178,8 @@ impl Link {
     }
 
     /// Queues all messages until [`Self::release`], which must follow without waiting for anything else. A
-    /// [lent](RegionSlice::is_lent) body may be sent only during a hold, and must stay unchanged until its end.
+    /// [lent](RegionSlice::is_lent) body may be sent only during a hold, and must stay unchanged until its
+    /// end.
     pub(crate) fn hold(&self) {
         let mut state = self.state.lock();
         state.holds += 1;

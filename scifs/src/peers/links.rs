@@ -274,8 +274,8 @@ impl Peers {
         }
     }
 
-    /// Closes the main connection to a member if one of its lanes cannot be connected. The cluster layer watches
-    /// only that one, and would otherwise never resolve a partition that blocks only new connections.
+    /// Closes the main connection to a member if one of its lanes cannot be connected. The cluster layer
+    /// watches only that one, and would otherwise never resolve a partition that blocks only new connections.
     fn check_lanes(&self, node: NodeId, now: Nanos) {
         let Some(member) = self.member(node) else { return };
         if member.lanes().iter().any(|lane| lane.take_dial_timeout(now, LANE_CONNECT_TIMEOUT)) {

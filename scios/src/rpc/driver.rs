@@ -89,10 +89,11 @@ impl Rpc {
         })
     }
 
-    /// Returns an endpoint for each of the [fabric's lanes](Fabric::lanes), which starts and stops with this one.
+    /// Returns an endpoint for each of the [fabric's lanes](Fabric::lanes), which starts and stops with this
+    /// one.
     ///
-    /// Each has its own connections, handlers and listeners. A lane thus accepts only the kinds of message that
-    /// were registered with it, which matters if it is not encrypted. Lanes stay in epoch 0.
+    /// Each has its own connections, handlers and listeners. A lane thus accepts only the kinds of message
+    /// that were registered with it, which matters if it is not encrypted. Lanes stay in epoch 0.
     pub fn lanes(&self) -> &[Arc<Self>] {
         &self.lanes
     }

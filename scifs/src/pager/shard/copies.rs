@@ -1,14 +1,16 @@
 //! Copies the pages of long grants with the shard unlocked.
 //!
-//! A thread *claims* the pages, unlocks the shard, and sends their frames or fills them. A critical section waits
-//! for the claims that overlap its scope before it starts, so those for other pages proceed meanwhile. One without
-//! a scope, such as an epoch change, waits for all claims.
+//! A thread *claims* the pages, unlocks the shard, and sends their frames or fills them. A critical section
+//! waits for the claims that overlap its scope before it starts, so those for other pages proceed meanwhile.
+//! One without a scope, such as an epoch change, waits for all claims.
 //!
 //! A section may reach beyond its scope, but then cannot harm a claimed frame:
 //!
-//! - A page that is being filled has a pending request and no contents, so nothing reads, moves or frees its frame.
-//! - A page that is being sent cannot be written ("Stable frames" in `coherence/PROTOCOL.md`). Fault-around may
-//!   move it into the memfd, but the loan preserves its old frame. Spare frames are not freed during a claim.
+//! - A page that is being filled has a pending request and no contents, so nothing reads, moves or frees its
+//!   frame.
+//! - A page that is being sent cannot be written ("Stable frames" in `coherence/PROTOCOL.md`). Fault-around
+//!   may move it into the memfd, but the loan preserves its old frame. Spare frames are not freed during a
+//!   claim.
 
 use std::sync::Arc;
 
@@ -74,8 +76,8 @@ impl LateGrants {
 }
 
 impl ShardContext<'_> {
-    /// Lets the grants of this critical section leave after it. The rest of the section must only step the engine,
-    /// because unmapping, spilling or freeing a page would destroy its frame before it is sent.
+    /// Lets the grants of this critical section leave after it. The rest of the section must only step the
+    /// engine, because unmapping, spilling or freeing a page would destroy its frame before it is sent.
     pub(crate) fn allow_late_grants(&mut self) {
         self.late.is_allowed = true;
     }
@@ -142,9 +144,9 @@ impl Shards {
         self.claim_ended[index].notify_all();
     }
 
-    /// Stores the payload of a long grant before the engine sees it, and returns whether it has. The caller must
-    /// keep the shard locked until it has handled the message. Should the engine reject that, the frames still
-    /// count as empty.
+    /// Stores the payload of a long grant before the engine sees it, and returns whether it has. The caller
+    /// must keep the shard locked until it has handled the message. Should the engine reject that, the frames
+    /// still count as empty.
     pub(super) fn fill_early(
         &self,
         shard: &mut MutexGuard<'_, Shard>,

@@ -4,8 +4,8 @@
 //! takes 1.1 times as long as on a plain socket, instead of 1.4 times. Up to `RECEIVER_THREADS_MAX`
 //! connections get a reader. The main receive thread reads from the rest and does all other work.
 //!
-//! A busy lane gets a reader in any case, and returns to the receive thread when it is idle again. Single page
-//! faults thus stay on one polling thread whichever lane they use, and idle lanes cost no threads.
+//! A busy lane gets a reader in any case, and returns to the receive thread when it is idle again. Single
+//! page faults thus stay on one polling thread whichever lane they use, and idle lanes cost no threads.
 //!
 //! The link's `delivery` lock prevents a reader and the receive thread from calling the handler for the same
 //! peer concurrently. No method that a handler may call takes this lock.
