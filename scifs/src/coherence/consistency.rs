@@ -21,6 +21,10 @@ impl Consistency {
         Self::Lazy(UpdateCredit(NonZeroU8::MIN.saturating_add(updates)))
     }
 
+    pub fn without_credit(self) -> Self {
+        if self == Self::Strict { self } else { Self::lazy(0) }
+    }
+
     /// Takes one update from the credit. Returns false if none is left.
     pub(super) fn use_credit(&mut self) -> bool {
         let Self::Lazy(UpdateCredit(credit)) = self else { return false };

@@ -9,7 +9,7 @@ use scios::Nanos;
 use smallvec::SmallVec;
 
 use super::effects::Effects;
-use super::ids::{PageId, SegmentId};
+use super::ids::{ExtentId, PageId, SegmentId};
 use super::input::{Effect, Violation};
 use super::limits::REPORT_ITEMS_MAX;
 use super::message::{Body, DiffBatch, DiffMessage, ExtentReport, Message, Report};
@@ -26,6 +26,8 @@ pub(super) const NO_PAGE: PageId = PageId { segment: SegmentId(0), index: 0 };
 pub struct Config {
     /// The minimum time a node keeps a newly granted page. Guarantees progress under contention.
     pub hold_min: Duration,
+    /// The copies from which a lazy page is crowded, normally `limits::CROWD_COPIES`.
+    pub crowd_copies: usize,
     pub placement: Arc<dyn Placement>,
     pub protocol: Arc<dyn Protocol>,
     pub replicas: Arc<dyn Replicas>,
@@ -51,6 +53,12 @@ pub(crate) struct Context<'a> {
     effects: &'a mut Effects,
     /// Messages addressed to this node. They are dispatched before the step ends and bypass the network.
     loopback: Loopback,
+    /// The extents whose homes have been found in this step, and whose requests have not been sent yet.
+    pub(super) found_homes: Vec<ExtentId>,
+    /// The `GrantsSent` messages. They go last, so that they neither split a run of grants nor are split by it.
+    trailing: Option<Box<Effects>>,
+    /// Cleared to check that handling a run at once equals handling each of its pages.
+    pub(super) combines_runs: bool,
 }
 
 type Loopback = SmallVec<[LocalMessage; 2]>;
@@ -152,7 +160,15 @@ impl Hash for Environment {
 
 impl<'a> Context<'a> {
     pub(super) fn new(env: &'a Environment, now: Nanos, effects: &'a mut Effects) -> Self {
-        Self { env, now, effects, loopback: SmallVec::new() }
+        Self {
+            env,
+            now,
+            effects,
+            loopback: SmallVec::new(),
+            found_homes: Vec::new(),
+            trailing: None,
+            combines_runs: true,
+        }
     }
 
     pub(super) fn me(&self) -> MemberNo {
@@ -171,7 +187,32 @@ impl<'a> Context<'a> {
         if to == self.me() {
             self.loopback.push(LocalMessage { page, body });
         } else {
-            self.effects.send(to, Message { epoch: self.env.epoch(), page, run: 1, body });
+            self.send_run(to, page, 1, body);
+        }
+    }
+
+    /// Sends another member the same message for consecutive pages, in as few parts as possible.
+    pub(super) fn send_run(&mut self, to: MemberNo, mut page: PageId, mut pages: u16, body: Body) {
+        let epoch = self.env.epoch();
+        let effects: &mut Effects = if matches!(body, Body::GrantsSent) {
+            self.trailing.get_or_insert_default()
+        } else {
+            self.effects
+        };
+        let run_max = body.run_max();
+        while pages > run_max {
+            effects.send(to, Message { epoch, page, run: run_max, body: body.clone() });
+            page.index += u32::from(run_max);
+            pages -= run_max;
+        }
+        effects.send(to, Message { epoch, page, run: pages, body });
+    }
+
+    /// Emits the messages that wait for the end of the step.
+    pub(super) fn send_trailing(&mut self) {
+        let Some(mut trailing) = self.trailing.take() else { return };
+        for effect in trailing.drain() {
+            self.effects.push(effect);
         }
     }
 

@@ -5,7 +5,7 @@ use std::ops::{RangeBounds, RangeInclusive};
 
 use scios::memory::Diff;
 
-use super::btree::remove_items;
+use super::btree::{copy_membership, remove_items};
 use super::context::{Environment, mutant};
 use super::copyset::CopySet;
 use super::extents::{ExtentState, ExtentTable};
@@ -31,6 +31,8 @@ pub(crate) struct Entry {
     /// The sharer whose copy must be retained. The other sharers only cache the page for reading and have no
     /// memory reserved for holding its last copy.
     pub(super) primary: Option<MemberNo>,
+    /// The last member to read the page ahead. It supplies the next one, if it still has its copy.
+    pub(super) last_reader: Option<MemberNo>,
     pub(super) busy: Option<Box<BusyEntry>>,
 }
 
@@ -155,8 +157,32 @@ impl Directory {
     }
 
     pub(super) fn forget(&mut self, segments: Segments) {
-        self.entries.take(segments.pages());
+        self.entries.forget(segments);
         remove_items(&mut self.blocked, segments.pages());
+    }
+
+    /// Counts the pages from `first` whose entries are equal, and would change alike on the same input.
+    pub(super) fn uniform_pages(&self, first: PageId) -> u16 {
+        // Diffs travel in batches rather than in runs.
+        let has_diffs = |busy: &BusyEntry| busy.update.is_some() || busy.queue.iter().any(Request::is_diff);
+        if self.get(first).and_then(|entry| entry.busy.as_deref()).is_some_and(has_diffs) {
+            return 1;
+        }
+        self.entries.uniform_pages(first)
+    }
+
+    /// Gives the pages of a uniform run the entry that its first page has now.
+    pub(super) fn copy_first(&mut self, first: PageId, pages: u16) {
+        self.entries.copy_first(first, pages);
+        copy_membership(&mut self.blocked, first, pages);
+    }
+
+    pub(super) fn merge_changed(&mut self) {
+        self.entries.merge_changed();
+    }
+
+    pub(super) fn records(&self) -> usize {
+        self.entries.records()
     }
 
     pub(super) fn heap_bytes(&self) -> usize {
@@ -182,6 +208,13 @@ impl Entry {
         let Holders::Shared(sharers) = &self.holders else { return false };
         let is_retained_elsewhere = sharers.len() > 1 && self.primary != Some(member);
         sharers.contains(member) && (is_retained_elsewhere || self.version == NEVER_WRITTEN)
+    }
+
+    /// Returns the sharer that supplies the next reader in a chain of readers, if there is one.
+    pub(super) fn end_of_chain(&self) -> Option<MemberNo> {
+        // Without a primary sharer, the supplier would become it, and a mere reader has no memory for that.
+        self.primary?;
+        self.last_reader.filter(|reader| self.holders.contains(*reader))
     }
 
     /// Makes `successor` the primary sharer in place of `primary`, provided that it has a copy.

@@ -1,7 +1,7 @@
 //! The list of effects produced by one input.
 //!
 //! Messages for consecutive pages are coalesced into runs as they are queued, so the rest of the engine can
-//! work on one page at a time.
+//! work on one page, or one run of equal pages, at a time.
 
 use smallvec::SmallVec;
 
@@ -83,7 +83,7 @@ impl Effects {
                 | Effect::Zero { page }
                 | Effect::Patch { page, .. }
                 | Effect::Install { page, mode: Mode::Write, .. }
-                    if has_data && *page == message.page =>
+                    if has_data && !message.is_disjoint(*page, 1) =>
                 {
                     return false;
                 }
@@ -95,16 +95,15 @@ impl Effects {
     }
 }
 
-/// Adds the page of `next` to `run` if it is the same message for the next page. Returns whether it was.
+/// Adds the pages of `next` to `run` if it is the same message for the next pages. Returns whether it was.
 fn extend(run: &mut Message, next: &Message) -> bool {
-    let is_continuation = run.run < next.body.run_max()
-        && next.run == 1
+    let is_continuation = run.run + next.run <= next.body.run_max()
         && run.epoch == next.epoch
         && run.page.offset_in_extent(u32::from(run.run)) == Some(next.page)
         && !matches!(next.body, Body::Report(_) | Body::Leave(_) | Body::PageList(_))
         && run.body == next.body;
     if is_continuation {
-        run.run += 1;
+        run.run += next.run;
     }
     is_continuation
 }
@@ -121,6 +120,7 @@ impl IntoIterator for Effects {
 #[cfg(test)]
 mod tests {
     use super::super::ids::{MapperId, SegmentId};
+    use super::super::limits::MESSAGE_PAGES_MAX;
     use super::super::message::{Confirm, Data, Grant};
     use super::*;
 
@@ -131,7 +131,7 @@ mod tests {
     #[test]
     fn consecutive_pages_to_one_member_are_coalesced() {
         let mut effects = Effects::default();
-        for index in 0..u32::from(RUN_PAGES_MAX) + 1 {
+        for index in 0..u32::from(MESSAGE_PAGES_MAX) + 1 {
             effects.send(MemberNo(1), message(index, Body::InvAck));
             effects.send(MemberNo(2), message(index, Body::Unblock));
         }
@@ -142,7 +142,7 @@ mod tests {
                 _ => None,
             })
             .collect();
-        let max = RUN_PAGES_MAX;
+        let max = MESSAGE_PAGES_MAX;
         assert_eq!(runs, [(1, 0, max), (2, 0, max), (1, max.into(), 1), (2, max.into(), 1)]);
     }
 

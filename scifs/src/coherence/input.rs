@@ -16,6 +16,8 @@ pub enum Input {
     Fault(Fault),
     /// Several faults, whose messages are coalesced.
     Faults(Vec<Fault>),
+    /// Fetches pages that may be accessed soon. Nothing reports whether they have arrived.
+    ReadAhead(ReadAhead),
     /// Cancels a `Fault`. A full-page overwrite is still answered, because a lost page may already have been
     /// replaced with zeros, but any other page arrives with its contents.
     Cancel { page: PageId, token: Token },
@@ -75,6 +77,18 @@ pub struct Fault {
     pub keep: bool,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct ReadAhead {
+    pub page: PageId,
+    /// The number of pages, including `page`. Clamped to the end of the extent.
+    pub run: u16,
+    pub mode: Mode,
+    /// How this node treats the pages from now on. A lazy page that it already has keeps its credit.
+    pub consistency: Consistency,
+    /// Fetch only the pages that no other member holds.
+    pub is_tentative: bool,
+}
+
 /// Selects the writers that `Input::Protect` downgrades.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Protection {
@@ -114,6 +128,8 @@ pub enum Effect {
     Flush { page: PageId, epoch: Epoch },
     /// Free the page's frame.
     Free { page: PageId },
+    /// The page will not arrive, so the frame that the driver has reserved for it may be unused.
+    Declined { page: PageId },
     /// Fail the request identified by `token`.
     Failed { page: PageId, token: Token, error: PageError },
     /// Deliver `Input::Timer` at time `at`.
@@ -125,6 +141,28 @@ pub enum Effect {
     ProtocolViolation { peer: MemberNo, page: PageId, why: Violation },
     /// A view was skipped, so local pages may be stale. Leave the cluster and rejoin as a new member.
     Rejoin,
+}
+
+impl Effect {
+    /// Returns the page of an effect that concerns exactly one. A `Send` may cover several.
+    pub fn page_mut(&mut self) -> Option<&mut PageId> {
+        match self {
+            Self::FlushAcks { page, .. }
+            | Self::Fill { page }
+            | Self::Zero { page }
+            | Self::Install { page, .. }
+            | Self::Revoke { page, .. }
+            | Self::Downgrade { page, .. }
+            | Self::Patch { page, .. }
+            | Self::Flush { page, .. }
+            | Self::Free { page }
+            | Self::Declined { page }
+            | Self::Failed { page, .. }
+            | Self::SetTimer { page, .. }
+            | Self::ProtocolViolation { page, .. } => Some(page),
+            Self::Send { .. } | Self::DiffDone { .. } | Self::ContinueRecovery | Self::Rejoin => None,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Error)]

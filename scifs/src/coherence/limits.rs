@@ -6,8 +6,16 @@ pub const EXTENT_PAGES: u32 = 512;
 /// Maximum pages of data in one message, bounded by the fabric's `MESSAGE_BYTES_MAX`.
 pub const CARRIED_PAGES_MAX: u16 = 16;
 
-/// Maximum pages covered by one message. Bounds the time for which the receiver holds the shard lock.
+/// Maximum pages covered by a message without data.
+pub const MESSAGE_PAGES_MAX: u16 = EXTENT_PAGES as u16;
+
+/// Maximum pages in an input that the driver makes from single pages. Bounds the time for which it holds the
+/// shard lock.
 pub const RUN_PAGES_MAX: u16 = 64;
+
+/// The copies from which a lazy page is crowded. With fewer, updating all of its writers takes no more
+/// messages than invalidating them and letting them fetch the page again.
+pub const CROWD_COPIES: usize = 6;
 
 /// Maximum size of a batch of diff messages, bounded by `MESSAGE_BYTES_MAX`.
 pub const DIFF_BATCH_BYTES_MAX: usize = 64 << 10;

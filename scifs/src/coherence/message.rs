@@ -1,13 +1,13 @@
 //! Coherence protocol messages. The pager defines their wire encoding.
 //!
-//! A message applies to a run of consecutive pages, which the receiver handles one by one in ascending order.
+//! A message applies to a run of consecutive pages, with the same result as one message per page.
 //! It is followed by `run * PAGE_BYTES` bytes of page data if and only if its body specifies
 //! [`Data::Carried`].
 
 use scios::memory::Diff;
 
 use super::ids::{ExtentId, Mode, PageId};
-use super::limits::{CARRIED_PAGES_MAX, DIFF_BATCH_BYTES_MAX, DIFF_HEADER_BYTES, RUN_PAGES_MAX};
+use super::limits::{CARRIED_PAGES_MAX, DIFF_BATCH_BYTES_MAX, DIFF_HEADER_BYTES, MESSAGE_PAGES_MAX};
 use crate::peers::{Epoch, MemberNo};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -53,6 +53,17 @@ pub enum Body {
     /// Holder to home: request an eviction. The home may ignore it.
     Put,
 
+    // Readahead.
+    /// Requester to home: like a `Get` or `GetLazy`, for pages that no access is waiting for yet. Any sharer
+    /// may supply them. If the request is tentative, the home declines a page that another member holds.
+    GetAhead { mode: Mode, lazy: bool, is_tentative: bool },
+    /// Home to requester: the tentative request is not served.
+    Declined,
+    /// Supplier to requester, after its grants for a `GetAhead`: confirm them to the home together.
+    GrantsSent,
+    /// Requester to home: like `Unblock`, but never deferred, because the next reader is probably waiting.
+    GrantsReceived,
+
     // Lazy pages.
     /// Requester to home: like a `Get` for writing, but a shared copy suffices.
     GetLazy,
@@ -92,8 +103,9 @@ pub enum Body {
 pub enum DiffMessage {
     /// Writer to home: apply this diff to all other copies.
     Diff(Diff),
-    /// Home to holder: apply the diff, or drop the copy if that is allowed.
-    Update { diff: Diff, version: u64, may_drop: bool },
+    /// Home to holder: apply the diff, or drop the copy if that is allowed. If the page is crowded, even
+    /// a writer should drop it.
+    Update { diff: Diff, version: u64, may_drop: bool, is_crowded: bool },
     /// Holder to home: the copy has been patched or dropped.
     UpdateAck { dropped: bool },
     /// Home to writer: all copies have its oldest diff. With `alone`, it is the only sharer left.
@@ -169,6 +181,8 @@ pub struct ForwardedRequest {
     pub version: u64,
     /// The requester will overwrite the whole page, so a transfer needs no data.
     pub overwrite: bool,
+    /// The request is a `GetAhead`, so a shared copy is confirmed through `GrantsSent`.
+    pub is_ahead: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -269,6 +283,13 @@ pub enum HeldAs {
     Backup,
 }
 
+impl ForwardedRequest {
+    /// Creates a request that involves no acks and no options.
+    pub(super) fn new(kind: ForwardKind, to: MemberNo, version: u64) -> Self {
+        Self { kind, to, acks: 0, version, overwrite: false, is_ahead: false }
+    }
+}
+
 impl Report {
     pub fn new(extents: Vec<ExtentReport>, last: bool) -> Self {
         Self { wants_ack: last && !extents.is_empty(), extents, last }
@@ -299,7 +320,10 @@ impl Message {
 
     /// Returns whether this message is on the critical path of a fault.
     pub fn is_urgent(&self) -> bool {
-        matches!(self.body, Body::Get { .. } | Body::GetLazy | Body::Forward(_) | Body::Grant(_))
+        matches!(
+            self.body,
+            Body::Get { .. } | Body::GetLazy | Body::GetAhead { .. } | Body::Forward(_) | Body::Grant(_)
+        )
     }
 
     /// Returns whether this message may be delivered before an earlier deferrable ack for the given run.
@@ -320,12 +344,33 @@ impl Body {
         matches!(self, Self::Grant(Grant { data: Data::Carried, .. }))
     }
 
+    /// Returns whether this message belongs to the fetch or eviction of its pages.
+    pub(super) fn is_part_of_transaction(&self) -> bool {
+        matches!(
+            self,
+            Self::Get { .. }
+                | Self::GetLazy
+                | Self::GetReplica
+                | Self::GetAhead { .. }
+                | Self::Declined
+                | Self::Forward(_)
+                | Self::Grant(_)
+                | Self::GrantsSent
+                | Self::GrantsReceived
+                | Self::InvAck
+                | Self::GrantAck
+                | Self::Unblock
+                | Self::Put
+                | Self::Offer { .. }
+        )
+    }
+
     /// Returns the maximum run length for this kind of message.
     pub fn run_max(&self) -> u16 {
         match self {
             Self::Diffs(_) => 1,
             _ if self.carries_pages() => CARRIED_PAGES_MAX,
-            _ => RUN_PAGES_MAX,
+            _ => MESSAGE_PAGES_MAX,
         }
     }
 }

@@ -54,7 +54,7 @@ pub use copyset::CopySet;
 pub use effects::Effects;
 pub use engine::{Engine, HomeView, PageView};
 pub use ids::{ExtentId, MapperId, Mode, PageId, SegmentId, Token};
-pub use input::{Effect, Fault, Input, PageError, Protection, Violation};
+pub use input::{Effect, Fault, Input, PageError, Protection, ReadAhead, Violation};
 pub use leave::HandoverState;
 pub use message::{
     Body, Confirm, Data, DiffBatch, DiffMessage, Doubt, ExtentReport, ForwardKind, ForwardedRequest, Grant,

@@ -158,6 +158,12 @@ pub enum Mutation {
     DontLogDiffs,
     /// A logged diff is applied to a backup that is newer.
     ReplayOldDiffs,
+    /// A fault that has joined a tentative request is not sent anew when the home declines that.
+    DontRepeatDeclined,
+    /// A run is handled at once although the directory entries of its pages differ.
+    CombineUnlikeEntries,
+    /// A run is handled at once although this node's copies of its pages differ.
+    CombineUnlikeCopies,
 }
 
 impl Mutation {
@@ -245,6 +251,10 @@ impl Mutation {
         Self::DontLogDiffs,
         Self::ReplayOldDiffs,
     ];
+
+    /// The mutations that only affect readahead and runs of pages.
+    pub const RUNS: [Self; 3] =
+        [Self::DontRepeatDeclined, Self::CombineUnlikeEntries, Self::CombineUnlikeCopies];
 
     /// Applies the mutations that affect the home's plan.
     pub(super) fn mutate_plan(self, mut plan: Plan, request: GetRequest) -> Plan {

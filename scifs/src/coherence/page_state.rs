@@ -61,7 +61,7 @@ pub enum PageEvent {
     DataWrite,
     /// The write grant and all invalidation acks have arrived.
     GrantWrite,
-    /// The home reported that the page is lost.
+    /// The home reported that the page is lost, or declined the request.
     Lost,
     /// This node sends a shared copy to a requester.
     Share,

@@ -31,6 +31,25 @@ pub struct GetRequest {
     pub lazy: bool,
     /// The requester keeps its copy, so it becomes the primary sharer.
     pub replica: bool,
+    /// No access is waiting for the page, so it may take a detour through another sharer.
+    pub is_ahead: bool,
+    /// The request is declined if another member holds the page.
+    pub is_tentative: bool,
+}
+
+impl GetRequest {
+    /// Creates the request of a plain `Get`.
+    pub(super) fn new(requester: MemberNo, mode: Mode) -> Self {
+        Self {
+            requester,
+            mode,
+            overwrite: false,
+            lazy: false,
+            replica: false,
+            is_ahead: false,
+            is_tentative: false,
+        }
+    }
 }
 
 /// How the home satisfies a request.

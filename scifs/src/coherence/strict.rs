@@ -117,7 +117,7 @@ mod tests {
     }
 
     fn request(requester: u32, mode: Mode) -> GetRequest {
-        GetRequest { requester: MemberNo(requester), mode, overwrite: false, lazy: false, replica: false }
+        GetRequest::new(MemberNo(requester), mode)
     }
 
     #[test]

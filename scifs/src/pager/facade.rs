@@ -24,6 +24,7 @@ use super::request::{Release, WriteGate};
 use super::service::PagerService;
 use super::shard::Shards;
 use super::snapshot::Snapshot;
+use crate::coherence::limits::CROWD_COPIES;
 use crate::coherence::{Config, NoReplicas, Replicas, Strict};
 use crate::namespace::{FileInfo, Layout};
 use crate::peers::Peers;
@@ -92,6 +93,7 @@ impl Pager {
         let shards = Arc::new(Shards::new(&files, &peers, &processes, &queue, &metrics)?);
         let engine_config = Arc::new(Config {
             hold_min,
+            crowd_copies: CROWD_COPIES,
             placement: Arc::new(FirstTouchPlacement::new(&free)),
             protocol: Arc::new(Strict),
             replicas,

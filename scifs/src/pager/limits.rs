@@ -115,8 +115,20 @@ pub(super) const HOT_RETENTION: Duration = Duration::from_secs(60);
 pub(super) const HOT_REPLY_PAGES_MAX: usize = 1024;
 pub(super) const HOT_QUERY_PAGES_MAX: usize = 16_384;
 
-/// The largest readahead window.
+/// The largest readahead window of most streams.
 pub(super) const READAHEAD_PAGES_MAX: u32 = 512;
+
+/// A stream that keeps receiving pages from other nodes may look further ahead: by the distance that it has
+/// covered, divided by the divisor, up to the maximum. Several shards then work for it at once.
+pub(super) const LONG_READAHEAD_DIVISOR: u32 = 4;
+pub(super) const LONG_READAHEAD_PAGES_MAX: u32 = 2048;
+
+/// The most pages in one request for readahead. A reader can supply the next one only when all have arrived.
+pub(super) const READAHEAD_STEP_PAGES: u32 = 256;
+
+/// Readahead pauses while this many pages of the node are in transit. With the prefetch windows, they must
+/// total less than `LINK_QUEUE_BYTES_MAX`, because one peer may supply them all.
+pub(super) const BUSY_PAGES_MAX: usize = 4096;
 
 /// Writes of more pages than this trigger no readahead.
 pub(super) const READAHEAD_WRITE_PAGES_MAX: u32 = 32;

@@ -5,13 +5,14 @@ use std::sync::Arc;
 
 use scifs::coherence::{
     Body, Config, Data, Effect, Effects, Engine, Fault, Grant, HandoverState, Input, MapperId, MemberNo,
-    Message, Mode, PageId, Retained, Token, View,
+    Message, Mode, PageId, ReadAhead, Retained, Token, View,
 };
 use scios::Nanos;
 
 use super::contents::{Contents, Value};
 use super::oracle::{Oracle, Release};
 use super::replication::{FETCH, Replication};
+use super::runs::handle_checked;
 use super::twins::{LazyPages, LazyState, Waiter};
 use super::violation::Violation;
 
@@ -33,6 +34,8 @@ pub enum Op {
     Load(PageId, u8),
     /// Stores to the byte at a position the value that follows it.
     Store(PageId, u8, u8),
+    /// Requests this page and the next, and does not wait for them.
+    ReadAhead { page: PageId, mode: Mode, is_tentative: bool },
     /// An explicit release. The lock that it belongs to is not modelled, because acquiring needs no action.
     Release,
 }
@@ -176,6 +179,16 @@ impl Host {
                 cx.oracle.begin_release(self.engine.me(), Release::Explicit(thread));
                 self.lazy.begin_release(Waiter::Thread(thread));
             }
+            Op::ReadAhead { page, mode, is_tentative } => {
+                let consistency = self.lazy.consistency(page, mode);
+                let run = self.run_of_one_model(page, mode, run.max(2));
+                self.handle(
+                    cx,
+                    Input::ReadAhead(ReadAhead { page, run, mode, consistency, is_tentative }),
+                    &[],
+                )?;
+                self.finish(cx, thread, None);
+            }
             Op::Write(page) | Op::Overwrite(page)
                 if self.lazy.settings.pages.contains(&page)
                     && self.threads[thread].mapper != MapperId::DIRECT =>
@@ -197,8 +210,7 @@ impl Host {
         }
         let token = Token(thread as u64);
         let consistency = self.lazy.consistency(page, mode);
-        let ahead = (0..run.into()).map_while(|n| page.offset_in_extent(n));
-        let run = ahead.take_while(|page| self.lazy.consistency(*page, mode) == consistency).count() as u16;
+        let run = self.run_of_one_model(page, mode, run);
         self.handle(
             cx,
             Input::Fault(Fault { page, mapper, mode, overwrite, run, token, consistency, keep: false }),
@@ -208,6 +220,13 @@ impl Host {
             Some(Op::CancelledOverwrite(_)) => self.handle(cx, Input::Cancel { page, token }, &[]),
             _ => Ok(()),
         }
+    }
+
+    /// Counts the leading pages of a run that have the same consistency model.
+    fn run_of_one_model(&self, first: PageId, mode: Mode, pages: u16) -> u16 {
+        let consistency = self.lazy.consistency(first, mode);
+        let run = (0..pages.into()).map_while(|n| first.offset_in_extent(n));
+        run.take_while(|page| self.lazy.consistency(*page, mode) == consistency).count() as u16
     }
 
     /// Feeds one input to the engine and performs the effects.
@@ -367,7 +386,7 @@ impl Host {
         };
         self.publish_unflushed();
         cx.replication.publish();
-        let effects = self.engine.handle(cx.now, input);
+        let effects = handle_checked(&mut self.engine, cx.now, input)?;
         let continues = effects.as_slice().contains(&Effect::ContinueRecovery);
         let left = self.perform(cx, effects, base, data)?;
         if continues {
@@ -472,6 +491,8 @@ impl Host {
                 }
                 // The model delays acks in the network, so there is nothing to flush.
                 Effect::FlushAcks { .. } => {}
+                // The model reserves no frames.
+                Effect::Declined { .. } => {}
                 // See `handle`.
                 Effect::ContinueRecovery => {}
                 Effect::ProtocolViolation { peer, page, why } => {
@@ -552,7 +573,7 @@ impl Host {
             cx.oracle.check_bytes(me, page, *copy)?;
         }
         let observed = match op {
-            Op::Load(..) | Op::Release => None,
+            Op::Load(..) | Op::ReadAhead { .. } | Op::Release => None,
             Op::Store(_, at, value) => {
                 copy.store(at, value);
                 cx.oracle.store(me, epoch, page, at, value);
@@ -608,6 +629,7 @@ impl Op {
             Self::Read(page) | Self::Await(page, _) | Self::Load(page, _) => Some((page, Mode::Read, false)),
             Self::Write(page) | Self::Store(page, ..) => Some((page, Mode::Write, false)),
             Self::Overwrite(page) | Self::CancelledOverwrite(page) => Some((page, Mode::Write, true)),
+            Self::ReadAhead { page, mode, .. } => Some((page, mode, false)),
             Self::Release => None,
         }
     }

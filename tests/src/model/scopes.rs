@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use scifs::coherence::limits::CROWD_COPIES;
 use scifs::coherence::{
     Config, ExtentId, FirstTouch, MapperId, MemberNo, Mutation, PageId, Placement, Protocol, SegmentId,
     Strict,
@@ -32,6 +33,7 @@ pub const fn page(segment: u64) -> PageId {
 fn config() -> Arc<Config> {
     Arc::new(Config {
         hold_min: Duration::ZERO,
+        crowd_copies: CROWD_COPIES,
         placement: Arc::new(BySegment),
         protocol: Arc::new(Strict),
         replicas: Arc::new(FromTable),
@@ -161,6 +163,12 @@ pub fn crashing(scope: Scope, nodes: &[usize]) -> Scope {
 /// Allows one graceful leave at any point.
 pub fn leaving(scope: Scope) -> Scope {
     Scope { leaves: 1, ..scope }
+}
+
+/// Treats every shared lazy page as crowded, so that updates invalidate its other writers.
+pub fn crowded(scope: Scope) -> Scope {
+    let config = Config { crowd_copies: 2, ..(*scope.config).clone() };
+    Scope { config: Arc::new(config), ..scope }
 }
 
 /// Allows messages to be delivered across an epoch change.

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use scifs::coherence::limits::CROWD_COPIES;
 use scifs::coherence::{
     Body, Config, DiffMessage, Epoch, FirstTouch, Input, MapperId, MemberNo, Mutation, PageId, Placement,
     SegmentId, Spread, Strict,
@@ -236,6 +237,7 @@ struct Setup {
 fn config(hold_min: Duration, placement: Arc<dyn Placement>) -> Arc<Config> {
     Arc::new(Config {
         hold_min,
+        crowd_copies: CROWD_COPIES,
         placement,
         protocol: Arc::new(Strict),
         replicas: Arc::new(FromTable),
@@ -270,6 +272,9 @@ impl Setup {
         for mapper in setup.mappers.iter_mut().flatten().filter(|mapper| **mapper == MapperId(2)) {
             *mapper = MapperId::VM;
         }
+        // Few runs have enough nodes for the real threshold.
+        let crowd_copies = *random.pick(&[2, 3, CROWD_COPIES, CROWD_COPIES]);
+        setup.config = Arc::new(Config { crowd_copies, ..(*setup.config).clone() });
         let pages_per_extent = random.between(1, 4) as u32;
         setup.pages.retain(|page| page.index < pages_per_extent);
         Self { nodes: random.between(2, 7) as u32, workload: Workload::lazy(random, &setup.pages), ..setup }

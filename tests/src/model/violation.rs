@@ -41,6 +41,8 @@ pub enum Violation {
     Cycle,
     #[error("{page:?}: protocol violation reported for correct peer {peer:?}: {why}")]
     Protocol { peer: MemberNo, page: PageId, why: EngineViolation },
+    #[error("a run of pages was not handled like its single pages: {0}")]
+    RunDiffers(String),
     #[error("a node reported a skipped view")]
     Rejoin,
     #[error("history is not sequentially consistent: {0}")]

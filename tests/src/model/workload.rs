@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use scifs::coherence::{MemberNo, PageId};
+use scifs::coherence::{MemberNo, Mode, PageId};
 
 use super::contents::Contents;
 use super::host::Op;
@@ -11,6 +11,8 @@ use super::invariants::ClusterState;
 use super::oracle::VALUES;
 use super::random::Random;
 use super::twins::LazyPages;
+
+const READAHEAD_PERCENT: u64 = 12;
 
 #[derive(Clone, Debug)]
 pub(super) struct Workload {
@@ -94,6 +96,10 @@ impl Workload {
         cluster: &ClusterState<'_>,
     ) -> Op {
         let page = *random.pick(pages);
+        if !matches!(self.mix, Mix::Writes) && random.percent(READAHEAD_PERCENT) {
+            let mode = *random.pick(&[Mode::Read, Mode::Read, Mode::Write]);
+            return Op::ReadAhead { page, mode, is_tentative: random.percent(30) };
+        }
         let choice = random.below(100);
         let (locks, races, values) = match self.mix {
             Mix::Counters if choice < 50 => return Op::Read(page),

@@ -13,7 +13,7 @@ use crate::model::scopes::{
 };
 use crate::model::violation::Violation;
 use crate::model::world::Scope;
-use crate::model::{programs, replicated};
+use crate::model::{programs, readahead, replicated};
 use protocols::{IgnoreLocalConflicts, ShareWithoutDowngrade};
 
 /// A scope whose engines have one injected bug.
@@ -28,7 +28,8 @@ const STATES_MAX: usize = 2_000_000;
 
 impl Mutant {
     pub fn all() -> Vec<Self> {
-        let mutations = Mutation::ALL.into_iter().chain(Mutation::LAZY).chain(Mutation::REPLICAS);
+        let mutations =
+            Mutation::ALL.into_iter().chain(Mutation::LAZY).chain(Mutation::REPLICAS).chain(Mutation::RUNS);
         let engine_mutants = mutations.map(|mutation| Self {
             name: format!("{mutation:?}"),
             scope: scope(mutation).with_mutation(mutation),
@@ -119,6 +120,9 @@ fn scope(mutation: Mutation) -> Scope {
         M::UndoRollback => non_home_fails(expelling(replicated::first_write(&[0, 1]).with_flushes(0), 1)),
         M::DontLogDiffs => crashing(replicated::invalidated_writer(&[0, 2]), &[0]),
         M::ReplayOldDiffs => crashing(replicated::overwritten_diff(&[0, 2]), &[2]),
+        M::DontRepeatDeclined => readahead::declined_page(),
+        M::CombineUnlikeEntries => readahead::declined_page(),
+        M::CombineUnlikeCopies => readahead::partly_shared_run(),
     }
 }
 

@@ -4,11 +4,13 @@ use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use scifs::coherence::limits::CROWD_COPIES;
 use scifs::coherence::{
-    Body, Config, Confirm, Consistency, Data, Diff, DiffMessage, Effect, Effects, Engine, Epoch, Fault,
-    FirstTouch, ForwardKind, ForwardedRequest, Grant, HeldAs, Input, LINE_BYTES, MapperId, Member, MemberNo,
-    Message, Mode, NoReplicas, PageId, PageReport, SegmentId, Strict, Token, View,
+    Body, Config, Confirm, Consistency, Data, Diff, DiffMessage, Effect, Engine, Epoch, Fault, FirstTouch,
+    ForwardKind, ForwardedRequest, Grant, HeldAs, Input, LINE_BYTES, MapperId, Member, MemberNo, Message,
+    Mode, NoReplicas, PageId, PageReport, ReadAhead, SegmentId, Strict, Token, View,
 };
+use scifs_tests::model::runs::handle_checked;
 use scios::Nanos;
 
 const PROCESS: MapperId = MapperId(1);
@@ -30,6 +32,16 @@ fn page(index: u32) -> PageId {
     PageId { segment: SegmentId(7), index }
 }
 
+fn read_ahead(first: u32, run: u16, mode: Mode, is_tentative: bool) -> Input {
+    Input::ReadAhead(ReadAhead {
+        page: page(first),
+        run,
+        mode,
+        consistency: Consistency::Strict,
+        is_tentative,
+    })
+}
+
 fn one_byte_diff() -> Diff {
     let mut line = [0; LINE_BYTES];
     line[0] = 1;
@@ -42,6 +54,7 @@ impl Net {
         let view = View::new(Epoch(1), members);
         let config = Arc::new(Config {
             hold_min: Duration::ZERO,
+            crowd_copies: CROWD_COPIES,
             placement: Arc::new(FirstTouch),
             protocol: Arc::new(Strict),
             replicas: Arc::new(NoReplicas),
@@ -103,9 +116,13 @@ impl Net {
 
     /// Feeds an input to a node and runs the cluster until it is quiescent.
     fn feed(&mut self, node: usize, input: Input) {
-        let mut todo = VecDeque::from([(node, input)]);
+        self.feed_all(VecDeque::from([(node, input)]));
+    }
+
+    /// Works like `feed` for inputs that occur at the same time.
+    fn feed_all(&mut self, mut todo: VecDeque<(usize, Input)>) {
         while let Some((node, input)) = todo.pop_front() {
-            let effects: Effects = self.engines[node].handle(Nanos::ZERO, input);
+            let effects = handle_checked(&mut self.engines[node], Nanos::ZERO, input).unwrap();
             let mut released: Vec<(PageId, u16, MapperId, Option<Mode>)> = Vec::new();
             let mut release = |page: PageId, mapper: MapperId, left: Option<Mode>| match released.last_mut() {
                 Some((first, run, m, l))
@@ -290,6 +307,96 @@ fn a_run_of_pages_is_one_message_each_way() {
 }
 
 #[test]
+fn no_node_sends_more_than_one_copy_of_a_broadcast() {
+    const PAGES: u16 = 32;
+    for nodes in [64, 256, 1024] {
+        for is_simultaneous in [true, false] {
+            let mut net = Net::new(nodes);
+            net.fault(0, page(0), Mode::Write, PAGES);
+            net.count();
+            // An order that is unrelated to the member numbers.
+            let readers = (1..nodes as usize).map(|n| n * 37 % nodes as usize);
+            let requests = readers.map(|node| (node, read_ahead(0, PAGES, Mode::Read, false)));
+            if is_simultaneous {
+                net.feed_all(requests.collect());
+            } else {
+                for (node, request) in requests {
+                    net.feed(node, request);
+                }
+            }
+            assert!(net.engines.iter().all(|engine| engine.pages().count() == usize::from(PAGES)));
+            let mut pages_sent = vec![0; nodes as usize];
+            for (from, _, message) in &net.messages {
+                if message.body.carries_pages() {
+                    pages_sent[from.0 as usize] += message.run;
+                }
+            }
+            assert_eq!(pages_sent.iter().max(), Some(&PAGES), "{nodes} nodes");
+        }
+    }
+}
+
+#[test]
+fn a_reader_that_another_supplies_costs_the_home_three_messages() {
+    let mut net = Net::new(3);
+    net.fault(0, page(0), Mode::Write, 257);
+    net.feed(1, read_ahead(0, 256, Mode::Read, false));
+    // The supplier's copies differ, because it has mapped some of them.
+    net.fault(1, page(100), Mode::Read, 20);
+    net.fault(2, page(256), Mode::Read, 1);
+    net.count();
+    net.feed(2, read_ahead(0, 256, Mode::Read, false));
+    let at_home = net.messages.iter().filter(|(from, to, _)| from.0 == 0 || to.0 == 0);
+    let bodies: Vec<_> = at_home.map(|(.., message)| &message.body).collect();
+    assert!(
+        matches!(bodies[..], [Body::GetAhead { .. }, Body::Forward(_), Body::GrantsReceived]),
+        "{bodies:?}"
+    );
+}
+
+#[test]
+fn tentative_readahead_takes_only_untouched_pages() {
+    let mut net = Net::new(2);
+    net.fault(0, page(20), Mode::Write, 10);
+    net.feed(1, read_ahead(0, 40, Mode::Write, true));
+    let held = |node: usize| net.engines[node].pages().map(|view| view.page.index).collect::<Vec<_>>();
+    assert_eq!(held(0), Vec::from_iter(20..30));
+    assert_eq!(held(1), Vec::from_iter((0..20).chain(30..40)));
+}
+
+#[test]
+fn a_uniform_extent_takes_one_record_for_each_role() {
+    let mut net = Net::new(2);
+    let records = |net: &Net| [0, 1].map(|node| net.engines[node].records());
+    net.fault(0, page(0), Mode::Write, 512);
+    net.feed(1, read_ahead(0, 512, Mode::Read, false));
+    assert_eq!(records(&net), [2, 1]);
+    net.fault(0, page(7), Mode::Write, 1);
+    assert_eq!(records(&net), [6, 2]);
+    net.feed(0, Input::Released { page: page(0), run: 512, mapper: PROCESS, left: None });
+    net.feed(1, read_ahead(0, 7, Mode::Write, false));
+    net.feed(1, read_ahead(8, 504, Mode::Write, false));
+    assert_eq!(records(&net), [4, 2]);
+}
+
+#[test]
+fn the_updates_of_a_page_grow_linearly_with_its_writers() {
+    for nodes in [8, 32] {
+        let mut net = Net::sharing_lazily(nodes, 64);
+        let writers = 0..nodes as usize;
+        for node in writers.clone() {
+            net.fault(node, page(0), Mode::Write, 1);
+        }
+        net.count();
+        let diff = || Input::Diffs { diffs: vec![(page(0), one_byte_diff())], token: Token(0) };
+        net.feed_all(writers.map(|node| (node, diff())).collect());
+        assert_eq!(net.diffs_done, nodes as usize);
+        let messages = net.count();
+        assert!(messages <= 6 * nodes as usize, "{messages} messages for {nodes} writers");
+    }
+}
+
+#[test]
 fn two_hundred_sharers_are_tracked_and_invalidated() {
     let mut net = Net::new(200);
     net.fault(0, page(0), Mode::Write, 1);
@@ -370,13 +477,20 @@ fn random_messages_are_rejected_without_panic() {
         let to = MemberNo(random(70_000) as u32);
         let acks = random(70_000) as u16;
         let version = random(u64::MAX);
-        let body = match random(23) {
+        let body = match random(27) {
             0 => Body::HomeLookup,
             1 => Body::HomeReply { home: to },
             2 => Body::HomeBackup { home: to },
             3 => Body::HomeBackupAck,
             4 => Body::Get { mode, overwrite: random(2) == 0 },
-            5 => Body::Forward(ForwardedRequest { kind, to, acks, version, overwrite: random(2) == 0 }),
+            5 => Body::Forward(ForwardedRequest {
+                kind,
+                to,
+                acks,
+                version,
+                overwrite: random(2) == 0,
+                is_ahead: random(2) == 0,
+            }),
             6 => Body::Grant(Grant { mode, data, acks, version, confirm }),
             7 => Body::PageLost,
             8 => Body::InvAck,
@@ -390,12 +504,16 @@ fn random_messages_are_rejected_without_panic() {
             16 => Body::Discard,
             17 => Body::GetLazy,
             21 => Body::Refetch { version },
+            22 => Body::GetAhead { mode, lazy: random(2) == 0, is_tentative: random(2) == 0 },
+            23 => Body::Declined,
+            24 => Body::GrantsSent,
+            25 => Body::GrantsReceived,
             18..21 => {
                 let diff = one_byte_diff();
                 let flag = random(2) == 0;
                 let item = match random(8) {
                     0 => DiffMessage::Diff(diff),
-                    1 => DiffMessage::Update { diff, version, may_drop: flag },
+                    1 => DiffMessage::Update { diff, version, may_drop: flag, is_crowded: random(2) == 0 },
                     2 => DiffMessage::UpdateAck { dropped: flag },
                     3 => DiffMessage::DiffAck { version, alone: flag },
                     4 => DiffMessage::DiffLost,

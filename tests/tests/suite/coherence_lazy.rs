@@ -2,7 +2,7 @@
 
 use scifs_tests::model::explore::verify;
 use scifs_tests::model::programs::{large, small};
-use scifs_tests::model::scopes::{bumping, expelling, leaving};
+use scifs_tests::model::scopes::{bumping, crowded, expelling, leaving};
 use scifs_tests::model::world::Scope;
 
 const STATES_MAX: usize = 20_000_000;
@@ -54,4 +54,14 @@ fn a_graceful_leave() {
 #[test]
 fn an_expulsion() {
     check(small(), |scope| expelling(scope, 1));
+}
+
+#[test]
+fn writers_of_a_crowded_page_are_invalidated_without_losing_stores() {
+    check([small(), large()].concat(), |scope| crowded(Scope { sync_revoke: false, ..scope }));
+}
+
+#[test]
+fn a_crash_while_a_page_is_crowded() {
+    check(small(), |scope| crowded(Scope { crashes: 1, ..scope }));
 }

@@ -10,6 +10,7 @@ mod coherence_costs;
 mod coherence_lazy;
 mod coherence_model;
 mod coherence_mutations;
+mod coherence_readahead;
 mod coherence_replicas;
 mod coherence_simulation;
 mod conformance_chaos;

@@ -121,7 +121,7 @@ fn status_accounts_for_the_page_metadata_of_a_large_file() {
     let block = vec![7; MIB as usize];
     (0..bytes).step_by(block.len()).for_each(|offset| file.write_all_at(&block, offset).unwrap());
     drop(file);
-    assert!((bytes / 50..bytes / 20).contains(&reported(&cluster, 0, "metadata_bytes")));
+    assert!((bytes / 200..bytes / 50).contains(&reported(&cluster, 0, "metadata_bytes")));
     assert_within_budget(&cluster, 0);
     delete_all_and_wait(&cluster, 1);
 }

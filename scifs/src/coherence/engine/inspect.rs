@@ -79,6 +79,17 @@ impl Engine {
             + self.roles.registry.heap_bytes()
     }
 
+    /// Returns the number of records for this node's copies and directory entries. Consecutive pages in the
+    /// same state share one.
+    pub fn records(&self) -> usize {
+        self.roles.holder.records() + self.directory().records()
+    }
+
+    /// Returns the number of pages with an outstanding request or revocation.
+    pub fn busy_pages(&self) -> usize {
+        self.roles.holder.active_pages().len()
+    }
+
     fn held(&self, page: PageId) -> Option<&LocalPage> {
         self.roles.holder.get(page)
     }

@@ -16,6 +16,7 @@
 
 mod inspect;
 mod roles;
+mod runs;
 #[cfg(test)]
 mod tests;
 
@@ -63,7 +64,7 @@ impl Engine {
         if Epoch(0) < joined && joined < env.epoch() {
             // The epoch has changed since the join, so this member already is a registrar.
             roles.recovery_handler().begin_exchange(cx);
-            roles.drain_loopback(cx);
+            roles.finish(cx);
         } else {
             // A peer that is still recovering may be waiting for this member's report.
             for peer in env.peers() {
@@ -82,20 +83,38 @@ impl Engine {
 
     /// Handles one input like [`Self::handle`], reusing an empty effect list.
     pub fn step(&mut self, now: Nanos, input: Input, effects: &mut Effects) {
+        self.apply(now, input, effects, true);
+    }
+
+    /// Works like [`Self::handle`], but with one transition per page. The results must be the same.
+    #[cfg(feature = "mutations")]
+    pub fn handle_page_by_page(&mut self, now: Nanos, input: Input) -> Effects {
+        let mut effects = Effects::default();
+        self.apply(now, input, &mut effects, false);
+        effects
+    }
+
+    fn apply(&mut self, now: Nanos, input: Input, effects: &mut Effects, combines_runs: bool) {
         let cx = &mut Context::new(&self.env, now, effects);
+        cx.combines_runs = combines_runs;
         let roles = &mut self.roles;
         match input {
-            Input::Fault(fault) => roles.holder_handler().fault(cx, fault),
+            Input::Fault(fault) => roles.fault(cx, fault),
             Input::Faults(faults) => {
                 for fault in faults {
-                    roles.holder_handler().fault(cx, fault);
+                    roles.fault(cx, fault);
                 }
+            }
+            Input::ReadAhead(request) => {
+                roles.for_each_page(cx, request.page, request.run, &|roles, cx, page| {
+                    roles.holder_handler().read_ahead(cx, page, request);
+                });
             }
             Input::Cancel { page, token } => roles.holder_handler().cancel(cx, page, token),
             Input::Released { page, run, mapper, left } => {
-                for page in page.run(run) {
+                roles.for_each_page(cx, page, run, &|roles, cx, page| {
                     roles.holder_handler().released(cx, page, mapper, left);
-                }
+                });
             }
             Input::Diffs { diffs, token } => {
                 for (page, diff) in diffs {
@@ -110,9 +129,7 @@ impl Engine {
             Input::Protect { page, scope } => roles.holder_handler().protect(cx, page, scope),
             Input::Unkeep { page } => roles.holder.unkeep(cx, page),
             Input::Evict { page, run } => {
-                for page in page.run(run) {
-                    roles.holder_handler().evict(cx, page);
-                }
+                roles.for_each_page(cx, page, run, &|roles, cx, page| roles.holder_handler().evict(cx, page));
             }
             Input::Timer { page } => roles.holder_handler().timer_expired(cx, page),
             Input::Hold { page, until } => roles.holder_handler().hold(page, until),
@@ -137,7 +154,7 @@ impl Engine {
             Input::ContinueRecovery => roles.home_handler().continue_rebuilding(cx),
             Input::Return => roles.rejoin.start(cx, &mut roles.extents),
         }
-        roles.drain_loopback(cx);
+        roles.finish(cx);
     }
 
     fn change_view(&mut self, now: Nanos, view: View, effects: &mut Effects) {
@@ -157,7 +174,7 @@ impl Engine {
             }
             self.future_messages.shrink_to_fit();
         }
-        self.roles.drain_loopback(cx);
+        self.roles.finish(cx);
     }
 
     /// Keeps a page for an access that needed no `Fault` (see [`Engine::is_accessible`]).

@@ -6,7 +6,7 @@ use crate::coherence::extents::ExtentTable;
 use crate::coherence::holder::{Holder, HolderHandler, PendingUpdate};
 use crate::coherence::home::{Home, HomeHandler};
 use crate::coherence::ids::{ExtentId, Mode, PageId};
-use crate::coherence::input::Violation;
+use crate::coherence::input::{Fault, Violation};
 use crate::coherence::leave::{Handover, LeavePhase, on_leave};
 use crate::coherence::message::{Body, DiffMessage, Message};
 use crate::coherence::protocol::GetRequest;
@@ -92,8 +92,22 @@ impl Roles {
             // Large bodies never form runs, so they are not cloned.
             return self.dispatch(cx, from, page, body);
         }
+        if body.is_part_of_transaction() {
+            return self.for_each_page(cx, page, run, &|roles, cx, page| {
+                roles.dispatch(cx, from, page, body.clone());
+            });
+        }
         for page in page.run(run) {
             self.dispatch(cx, from, page, body.clone());
+        }
+    }
+
+    pub(super) fn fault(&mut self, cx: &mut Context, fault: Fault) {
+        self.holder_handler().fault(cx, fault);
+        if let Some(second) = fault.page.offset_in_extent(1) {
+            self.for_each_page(cx, second, fault.run.saturating_sub(1), &|roles, cx, page| {
+                roles.holder_handler().fault_around(cx, page, fault);
+            });
         }
     }
 
@@ -108,7 +122,7 @@ impl Roles {
 
     fn dispatch(&mut self, cx: &mut Context, from: MemberNo, page: PageId, body: Body) {
         let extent = page.extent();
-        let get = |mode| GetRequest { requester: from, mode, overwrite: false, lazy: false, replica: false };
+        let get = |mode| GetRequest::new(from, mode);
         match body {
             Body::HomeLookup => self.registry.on_home_lookup(cx, from, extent),
             Body::HomeBackup { home } => self.registry.on_home_backup(cx, from, extent, home),
@@ -127,14 +141,20 @@ impl Roles {
                 let request = GetRequest { replica: true, ..get(Mode::Read) };
                 self.home_handler().on_request(cx, page, Request::Get(request));
             }
+            Body::GetAhead { mode, lazy, is_tentative } => {
+                let request = GetRequest { lazy, is_ahead: true, is_tentative, ..get(mode) };
+                self.home_handler().on_request(cx, page, Request::Get(request));
+            }
             Body::Put => self.home_handler().on_request(cx, page, Request::Put { holder: from }),
-            Body::Unblock => self.home_handler().on_unblock(cx, from, page),
+            Body::Unblock | Body::GrantsReceived => self.home_handler().on_unblock(cx, from, page),
             Body::PageList(pages) => self.home_handler().on_page_list(cx, from, extent, &pages),
 
             Body::Forward(request) => self.holder_handler().on_forward(cx, from, page, request),
             Body::Grant(grant) => self.holder_handler().on_grant(cx, from, page, grant),
             Body::Refetch { version } => self.holder_handler().on_refetch(cx, from, page, version),
             Body::PageLost => self.holder_handler().on_page_lost(cx, from, page),
+            Body::Declined => self.holder_handler().on_declined(cx, from, page),
+            Body::GrantsSent => self.holder_handler().on_grants_sent(cx, from, page),
             Body::InvAck => self.holder_handler().on_inv_ack(cx, from, page),
             Body::GrantAck => self.holder_handler().on_grant_ack(cx, from, page),
             Body::Offer { .. } => self.holder_handler().on_offer(cx, page),
@@ -180,12 +200,9 @@ impl Roles {
             _ if self.extents.home(page.extent()) != Some(from) => {
                 cx.violation(from, page, Violation::NotHome)
             }
-            DiffMessage::Update { diff, version, may_drop } => {
-                self.holder_handler().on_update(
-                    cx,
-                    page,
-                    PendingUpdate { from, diff, version, drop: may_drop },
-                );
+            DiffMessage::Update { diff, version, may_drop, is_crowded } => {
+                let update = PendingUpdate { from, diff, version, drop: may_drop };
+                self.holder_handler().on_update(cx, page, update, is_crowded);
             }
             DiffMessage::DiffAck { version, alone } => {
                 self.holder_handler().on_diff_ack(cx, from, page, version, alone);
@@ -201,7 +218,7 @@ impl Roles {
         if !self.extents.get_or_default(extent).learn_home(home) {
             return cx.violation(from, extent.first(), Violation::NotHome);
         }
-        self.holder_handler().on_home_found(cx, extent);
+        cx.found_homes.push(extent);
         self.rejoin.continue_lookups(cx, &mut self.extents);
     }
 

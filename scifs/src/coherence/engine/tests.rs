@@ -10,6 +10,7 @@ use crate::coherence::consistency::Consistency;
 use crate::coherence::context::Config;
 use crate::coherence::ids::{MapperId, Mode, PageId, SegmentId, Token};
 use crate::coherence::input::{Effect, Fault, Input};
+use crate::coherence::limits::CROWD_COPIES;
 use crate::coherence::placement::{FirstTouch, NoReplicas};
 use crate::coherence::strict::Strict;
 use crate::peers::{Epoch, Member, MemberNo, View};
@@ -18,6 +19,7 @@ use crate::peers::{Epoch, Member, MemberNo, View};
 fn engine_of(members: &[u32]) -> Engine {
     let config = Config {
         hold_min: Duration::ZERO,
+        crowd_copies: CROWD_COPIES,
         placement: Arc::new(FirstTouch),
         protocol: Arc::new(Strict),
         replicas: Arc::new(NoReplicas),

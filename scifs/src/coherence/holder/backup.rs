@@ -86,6 +86,8 @@ impl Holder {
         {
             held.keep = Keep::Yes;
         }
+        // No step of the engine follows.
+        self.merge_changed();
     }
 
     pub(crate) fn unkeep(&mut self, cx: &mut Context, page: PageId) {

@@ -104,7 +104,13 @@ impl HolderHandler<'_> {
     }
 
     /// Handles another node's diff. The home permits dropping the copy instead if `update.drop` is set.
-    pub(crate) fn on_update(&mut self, cx: &mut Context, page: PageId, mut update: PendingUpdate) {
+    pub(crate) fn on_update(
+        &mut self,
+        cx: &mut Context,
+        page: PageId,
+        mut update: PendingUpdate,
+        is_crowded: bool,
+    ) {
         let held = self.holder.pages.get_or_default(page);
         if !held.state.permits(Mode::Read) || held.has_request_from_home() {
             cx.violation(update.from, page, Violation::Unsolicited);
@@ -112,6 +118,9 @@ impl HolderHandler<'_> {
         }
         if held.is_in_use() {
             update.drop = false;
+        } else if held.is_being_written() {
+            // If all writers of a crowded page kept their copies, each would receive the diffs of all others.
+            update.drop &= is_crowded && !held.keep.is_kept();
         } else {
             // A copy that shows no sign of use lasts as long as its credit.
             let had_credit = held.consistency.use_credit();

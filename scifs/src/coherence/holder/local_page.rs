@@ -103,6 +103,8 @@ pub(crate) struct Waiter {
     /// The overwrite may no longer happen, so the page must not lose its contents.
     pub(super) is_cancelled: bool,
     pub(super) keep: bool,
+    /// The request is dropped if another member holds the page.
+    pub(super) is_tentative: bool,
     /// `None` for a prefetch.
     pub(super) token: Option<Token>,
 }
@@ -169,7 +171,20 @@ impl Keep {
 impl Waiter {
     /// Creates a waiter that no request of the driver depends on.
     pub(crate) fn new(mapper: MapperId, mode: Mode) -> Self {
-        Self { mapper, mode, overwrite: false, is_cancelled: false, keep: false, token: None }
+        Self {
+            mapper,
+            mode,
+            overwrite: false,
+            is_cancelled: false,
+            keep: false,
+            is_tentative: false,
+            token: None,
+        }
+    }
+
+    /// Creates the waiter for a page that is read ahead.
+    pub(crate) fn ahead(mode: Mode, is_tentative: bool) -> Self {
+        Self { is_tentative, ..Self::new(MapperId::PREFETCH, mode) }
     }
 }
 
@@ -206,6 +221,18 @@ impl LocalPage {
             && self.mappers.is_empty()
             && self.retained.is_none()
             && !self.has_diffs
+    }
+
+    /// Returns whether this is all that the node knows about the page, and a step can change nothing else.
+    /// Diffs and retained copies are recorded in further tables, and a token names the request for one page.
+    pub(super) fn is_self_contained(&self) -> bool {
+        let is_plain = |busy: &BusyPage| {
+            busy.update.is_none() && busy.waiters.iter().all(|waiter| waiter.token.is_none() && !waiter.keep)
+        };
+        !self.has_diffs
+            && self.retained.is_none()
+            && !self.keep.is_kept()
+            && self.busy.as_deref().is_none_or(is_plain)
     }
 
     /// Returns whether the page has a mapper other than the disk.
@@ -274,12 +301,16 @@ impl LocalPage {
         self.state.permits(Mode::Read)
     }
 
-    /// Returns whether the copy is known to be needed, so that an update must not drop it.
+    /// Returns whether a request depends on the copy, so that an update must not drop it.
     pub(super) fn is_in_use(&self) -> bool {
+        self.state != PageState::Shared || self.busy.is_some()
+    }
+
+    /// Returns whether this node is known to be writing its copy.
+    pub(super) fn is_being_written(&self) -> bool {
         // Write access by the page cache proves nothing, because it gets that for loads too.
-        let is_written =
-            self.mappers.iter().any(|(mapper, mode)| *mode == Mode::Write && !mapper.has_private_copy());
-        self.state != PageState::Shared || self.has_diffs || self.busy.is_some() || is_written
+        self.has_diffs
+            || self.mappers.iter().any(|(mapper, mode)| *mode == Mode::Write && !mapper.has_private_copy())
     }
 
     /// Builds one request for the strongest mode any waiter needs, which saves a second round trip for an
@@ -288,7 +319,13 @@ impl LocalPage {
         let mode = waiters.iter().map(|waiter| waiter.mode).max().unwrap_or(Mode::Read);
         let needs_ownership =
             |waiter: &Waiter| waiter.mode == Mode::Write && !self.is_lazy_for(waiter.mapper);
+        let is_ahead = |waiter: &Waiter| waiter.mapper == MapperId::PREFETCH && !waiter.keep;
         let body = match mode {
+            _ if self.state == PageState::Invalid && waiters.iter().all(is_ahead) => Body::GetAhead {
+                mode,
+                lazy: mode == Mode::Write && !waiters.iter().any(needs_ownership),
+                is_tentative: waiters.iter().all(|waiter| waiter.is_tentative),
+            },
             Mode::Read if waiters.iter().any(|waiter| waiter.keep) => Body::GetReplica,
             Mode::Read => Body::Get { mode, overwrite: false },
             Mode::Write if self.state == PageState::Invalid && !waiters.iter().any(needs_ownership) => {

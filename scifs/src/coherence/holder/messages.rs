@@ -184,6 +184,26 @@ impl HolderHandler<'_> {
         self.advance(cx, page);
     }
 
+    /// Confirms a shared copy to the home. Its grant has arrived before this message.
+    pub(crate) fn on_grants_sent(&self, cx: &mut Context, from: MemberNo, page: PageId) {
+        if self.holder.get(page).is_some_and(|held| held.state.permits(Mode::Read)) {
+            self.send_home(cx, page, Body::GrantsReceived);
+        } else {
+            cx.violation(from, page, Violation::Unsolicited);
+        }
+    }
+
+    /// Drops the tentative requests for a page. Any that have joined them since are sent anew.
+    pub(crate) fn on_declined(&mut self, cx: &mut Context, from: MemberNo, page: PageId) {
+        if self.holder.transition(cx, from, page, PageEvent::Lost) {
+            self.holder.pages.get_or_default(page).busy().waiters.retain(|waiter| !waiter.is_tentative);
+            cx.emit(Effect::Declined { page });
+        }
+        if !mutant!(cx.env, DontRepeatDeclined) {
+            self.advance(cx, page);
+        }
+    }
+
     /// Fetches a page offered by a member that is leaving or short of memory.
     pub(crate) fn on_offer(&mut self, cx: &mut Context, page: PageId) {
         if !self.is_leaving {

@@ -18,7 +18,7 @@ use smallvec::SmallVec;
 
 use self::local_page::BusyPage;
 pub(super) use self::local_page::{IN_DOUBT, Keep, LocalPage, PendingUpdate, Waiter};
-use crate::coherence::btree::{remove_items, remove_keys};
+use crate::coherence::btree::{copy_membership, remove_items, remove_keys};
 use crate::coherence::context::Context;
 use crate::coherence::diff_log::DiffLog;
 use crate::coherence::directory::Directory;
@@ -117,9 +117,12 @@ impl Holder {
     /// Discards all state of `segments` and returns their pending faults.
     pub(super) fn forget(&mut self, segments: Segments) -> Vec<(PageId, Token)> {
         let mut unanswered = Vec::new();
-        for (page, held) in self.pages.take(segments.pages()) {
-            unanswered.extend(held.pending_faults().map(|token| (page, token)));
+        for page in self.active.range(segments.pages()) {
+            if let Some(held) = self.get(*page) {
+                unanswered.extend(held.pending_faults().map(|token| (*page, token)));
+            }
         }
+        self.pages.forget(segments);
         remove_items(&mut self.active, segments.pages());
         remove_keys(&mut self.retained_counts, segments.extents());
         remove_keys(&mut self.diffs, segments.pages());
@@ -128,7 +131,29 @@ impl Holder {
     }
 
     pub(super) fn heap_bytes(&self, bytes_per_held_page: usize) -> usize {
-        self.pages.heap_bytes() + self.pages.capacity() * bytes_per_held_page
+        self.pages.heap_bytes() + self.pages.len() * bytes_per_held_page
+    }
+
+    /// Counts the pages from `first` whose states are equal, and would change alike on the same input.
+    pub(super) fn uniform_pages(&self, first: PageId) -> u16 {
+        if self.get(first).is_some_and(|held| !held.is_self_contained()) {
+            return 1;
+        }
+        self.pages.uniform_pages(first)
+    }
+
+    /// Gives the pages of a uniform run the state that its first page has now.
+    pub(super) fn copy_first(&mut self, first: PageId, pages: u16) {
+        self.pages.copy_first(first, pages);
+        copy_membership(&mut self.active, first, pages);
+    }
+
+    pub(super) fn merge_changed(&mut self) {
+        self.pages.merge_changed();
+    }
+
+    pub(super) fn records(&self) -> usize {
+        self.pages.records()
     }
 
     /// Returns a page's transient state, if it has any.

@@ -8,9 +8,10 @@ use super::lazy::{may_be_ahead_of_home, must_flush_before_sharing};
 use super::local_page::{
     BusyPage, Conflict, Conflicts, LocalPage, PageRequest, PendingForward, Step, Waiter,
 };
+use crate::coherence::consistency::Consistency;
 use crate::coherence::context::{Context, Environment, mutant};
-use crate::coherence::ids::{ExtentId, MapperId, Mode, PageId, Token};
-use crate::coherence::input::{Effect, Fault, PageError};
+use crate::coherence::ids::{MapperId, Mode, PageId, Token};
+use crate::coherence::input::{Effect, Fault, PageError, ReadAhead};
 use crate::coherence::limits::WAITERS_MAX;
 use crate::coherence::message::{Body, Confirm, Data, ForwardKind, ForwardedRequest, Grant};
 use crate::coherence::page_state::{PageEvent, PageState};
@@ -26,27 +27,43 @@ pub(super) enum Progress {
 }
 
 impl HolderHandler<'_> {
+    /// Handles the first page of a fault.
     pub(crate) fn fault(&mut self, cx: &mut Context, fault: Fault) {
-        let Fault { page, mapper, mode, overwrite, run, token, consistency, keep } = fault;
+        let Fault { page, mapper, mode, overwrite, run: _, token, consistency, keep } = fault;
         self.holder.pages.get_or_default(page).consistency = consistency;
         let waiter = Waiter { overwrite, keep, token: Some(token), ..Waiter::new(mapper, mode) };
         self.request_access(cx, page, waiter);
+    }
 
+    /// Handles one of the further pages of a fault.
+    pub(crate) fn fault_around(&mut self, cx: &mut Context, page: PageId, fault: Fault) {
+        self.holder.pages.get_or_default(page).consistency = fault.consistency;
         // The page cache is filled on demand, so pages prefetched for it are only placed in local frames.
-        let mapper = if mapper.has_private_copy() { MapperId::PREFETCH } else { mapper };
-        let prefetch = Waiter { keep, ..Waiter::new(mapper, mode) };
+        let mapper = if fault.mapper.has_private_copy() { MapperId::PREFETCH } else { fault.mapper };
+        self.prefetch(cx, page, Waiter::new(mapper, fault.mode));
+    }
+
+    /// Handles one page of a readahead.
+    pub(crate) fn read_ahead(&mut self, cx: &mut Context, page: PageId, request: ReadAhead) {
+        let held = self.holder.pages.get_or_default(page);
+        let keeps_credit =
+            held.consistency != Consistency::Strict && request.consistency != Consistency::Strict;
+        if !keeps_credit {
+            held.consistency = request.consistency;
+        }
+        self.prefetch(cx, page, Waiter::ahead(request.mode, request.is_tentative));
+    }
+
+    fn prefetch(&mut self, cx: &mut Context, page: PageId, waiter: Waiter) {
         let is_home_known = self.home_of(page).is_some();
-        for ahead in page.run(run).skip(1) {
-            let held = self.holder.pages.get_or_default(ahead);
-            held.consistency = consistency;
-            if mapper.is_transient() && is_home_known && held.is_unused() {
-                // A prefetch that fails needs no retry, so it needs no waiter either.
-                let request = held.request_for(&[prefetch]);
-                self.send_request(cx, ahead, request);
-                self.holder.active.insert(ahead);
-            } else {
-                self.request_access(cx, ahead, prefetch);
-            }
+        let held = self.holder.pages.get_or_default(page);
+        if waiter.mapper.is_transient() && is_home_known && held.is_unused() {
+            // A prefetch that fails needs no retry, so it needs no waiter either.
+            let request = held.request_for(&[waiter]);
+            self.send_request(cx, page, request);
+            self.holder.active.insert(page);
+        } else {
+            self.request_access(cx, page, waiter);
         }
     }
 
@@ -140,16 +157,8 @@ impl HolderHandler<'_> {
         }
     }
 
-    /// Sends the requests that were waiting for the lookup of an extent's home.
-    pub(crate) fn on_home_found(&mut self, cx: &mut Context, extent: ExtentId) {
-        let waiting: Vec<_> = self.holder.active.range(extent.pages()).copied().collect();
-        for page in waiting {
-            self.advance(cx, page);
-        }
-    }
-
     /// Executes steps for a page until it has to wait.
-    pub(super) fn advance(&mut self, cx: &mut Context, page: PageId) {
+    pub(crate) fn advance(&mut self, cx: &mut Context, page: PageId) {
         while let Some(held) = self.holder.get(page) {
             let progress = match held.next_step(cx.now, cx.env.protocol()) {
                 Step::Nothing => Progress::Wait,
@@ -226,7 +235,7 @@ impl HolderHandler<'_> {
         page: PageId,
         forward: PendingForward,
     ) -> Progress {
-        let ForwardedRequest { kind, to, acks, mut version, overwrite } = forward.request;
+        let ForwardedRequest { kind, to, acks, mut version, overwrite, is_ahead } = forward.request;
         self.holder.pages.get_or_default(page).busy().forward = None;
         if !self.transition_for_forward(cx, forward.from, page, kind) {
             return Progress::Wait;
@@ -241,6 +250,10 @@ impl HolderHandler<'_> {
                     // The home's own copy is retained, so it need not know that the grant has arrived.
                     cx.send(to, page, read_grant(version, Confirm::None));
                     self.send_home(cx, page, Body::Unblock);
+                } else if is_ahead {
+                    // A run takes several grants, but the home should need only one confirmation.
+                    cx.send(to, page, read_grant(version, Confirm::None));
+                    cx.send(to, page, Body::GrantsSent);
                 } else {
                     cx.send(to, page, read_grant(version, Confirm::Home));
                 }

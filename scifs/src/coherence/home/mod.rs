@@ -42,6 +42,10 @@ impl Home {
         &self.directory
     }
 
+    pub(super) fn directory_mut(&mut self) -> &mut Directory {
+        &mut self.directory
+    }
+
     /// Returns whether recovery from an epoch change is incomplete.
     pub(super) fn is_recovering(&self) -> bool {
         self.is_paused || !self.rebuilds.is_empty()

@@ -119,11 +119,22 @@ impl HomeHandler<'_> {
         let env = cx.env;
         let requester = request.requester;
         let entry = self.entry(page);
+        if request.is_tentative && entry.holders != Holders::Untouched && !entry.holders.contains(requester) {
+            cx.send(requester, page, Body::Declined);
+            return None;
+        }
         // A lazy writer needs ownership only of a page that has no data yet.
         if request.lazy && entry.version != NEVER_WRITTEN && entry.holders != Holders::Untouched {
             request.mode = Mode::Read;
         }
-        let plan = env.protocol().plan(&entry.holders, env.me(), request);
+        let mut plan = env.protocol().plan(&entry.holders, env.me(), request);
+        if request.is_ahead && request.mode == Mode::Read && matches!(plan.source, Source::From(_)) {
+            // Each reader supplies the next one, so that no member sends a page to many others.
+            if let Some(reader) = entry.end_of_chain() {
+                plan.source = Source::From(reader);
+            }
+            entry.last_reader = Some(requester);
+        }
         #[cfg(feature = "mutations")]
         let plan = match env.config().mutation {
             Some(mutation) => mutation.mutate_plan(plan, request),
@@ -139,6 +150,7 @@ impl HomeHandler<'_> {
                 entry.version = next_version(entry.version, env.epoch());
             }
             entry.primary = None;
+            entry.last_reader = None;
         } else if let Source::From(supplier) = plan.source {
             if request.replica {
                 entry.primary = Some(requester);
@@ -151,8 +163,7 @@ impl HomeHandler<'_> {
         let version = entry.version;
 
         for sharer in plan.invalidate.iter() {
-            let kind = ForwardKind::Invalidate;
-            let invalidate = ForwardedRequest { kind, to: requester, acks: 0, version, overwrite: false };
+            let invalidate = ForwardedRequest::new(ForwardKind::Invalidate, requester, version);
             cx.send(sharer, page, Body::Forward(invalidate));
         }
         let acks = plan.invalidate.len() as u16;
@@ -162,8 +173,8 @@ impl HomeHandler<'_> {
                     Mode::Read => ForwardKind::FwdGetShared,
                     Mode::Write => ForwardKind::FwdGetExclusive,
                 };
-                let forward =
-                    ForwardedRequest { kind, to: requester, acks, version, overwrite: request.overwrite };
+                let GetRequest { overwrite, is_ahead, .. } = request;
+                let forward = ForwardedRequest { kind, to: requester, acks, version, overwrite, is_ahead };
                 return self.forward(cx, page, supplier, forward);
             }
             Source::Requester => Data::Upgrade,
@@ -196,8 +207,14 @@ impl HomeHandler<'_> {
             return None;
         }
         cx.send(supplier, page, Body::Forward(request));
-        let unblock_from = if is_read && !shares_primary_copy { request.to } else { supplier };
-        Some(Transaction { supplier: Some(supplier), ..Transaction::until_unblock_from(unblock_from) })
+        let requester_confirms = is_read && !shares_primary_copy;
+        let unblock_from = if requester_confirms { request.to } else { supplier };
+        Some(Transaction {
+            supplier: Some(supplier),
+            // `GrantsReceived` is never deferred, so there is nothing to flush.
+            flush_requested: requester_confirms && request.is_ahead,
+            ..Transaction::until_unblock_from(unblock_from)
+        })
     }
 
     /// Handles an eviction request. A redundant copy is dropped. If the copy must be retained, the home's own
@@ -225,9 +242,7 @@ impl HomeHandler<'_> {
             if entry.primary == Some(holder) {
                 entry.primary = None;
             }
-            let kind = ForwardKind::Evict;
-            let evict =
-                ForwardedRequest { kind, to: env.me(), acks: 0, version: entry.version, overwrite: false };
+            let evict = ForwardedRequest::new(ForwardKind::Evict, env.me(), entry.version);
             cx.send(holder, page, Body::Forward(evict));
             return Some(Transaction::until_unblock_from(holder));
         }

@@ -45,6 +45,7 @@ impl HomeHandler<'_> {
         };
         // Other copies may be dropped only if the writer has one, which then is the complete page.
         let may_drop = awaiting.contains(writer) || mutant!(env, DropLastCopyOnUpdate);
+        let is_crowded = awaiting.len() >= env.config().crowd_copies;
         awaiting.remove(writer);
         entry.version = with_diffs(next_version(entry.version, env.epoch()));
         if awaiting.is_empty() {
@@ -53,7 +54,10 @@ impl HomeHandler<'_> {
         }
 
         for holder in awaiting.iter() {
-            let update = DiffMessage::Update { diff: diff.clone(), version: entry.version, may_drop };
+            // The home's copy is the cheapest to update, and then supplies the others in two hops.
+            let is_crowded = is_crowded && holder != env.me();
+            let update =
+                DiffMessage::Update { diff: diff.clone(), version: entry.version, may_drop, is_crowded };
             cx.send_diff_message(holder, page, update);
         }
         entry.busy().update = Some(OpenUpdate { writer, awaiting });

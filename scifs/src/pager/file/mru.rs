@@ -1,7 +1,8 @@
 //! A short list in most-recently-used order.
 
 /// The number of sequential streams tracked per file or process. Each thread may scan its own range.
-const CAPACITY: usize = 16;
+/// There is room for 64 such streams, and as many faults that do not become one.
+const CAPACITY: usize = 128;
 
 #[derive(Clone, Debug)]
 pub(crate) struct MruList<T>(Vec<T>);

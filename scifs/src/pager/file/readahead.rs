@@ -2,6 +2,8 @@
 //!
 //! - A sequential *stream* gets a growing readahead window. If its process writes the pages that it reads,
 //!   they are fetched for writing at once.
+//! - A stream that has not needed the pages of other nodes is *tentative*: its readahead leaves such pages
+//!   alone. In a program that divides a file among nodes, they belong to a neighbour.
 //! - When a stream starts over, as in each iteration of a program, its whole range is requested together.
 //! - In a lazy file, sharing a page does not take it from its writers, so an extent with many scattered
 //!   faults is fetched entirely.
@@ -17,7 +19,8 @@ use super::mru::MruList;
 use crate::coherence::Mode;
 use crate::coherence::limits::EXTENT_PAGES;
 use crate::pager::limits::{
-    DENSE_FAULTS, READAHEAD_PAGES_MAX, REPEAT_PAGES_MAX, TRACKED_EXTENTS_MAX, UPDATE_CREDIT,
+    DENSE_FAULTS, LONG_READAHEAD_DIVISOR, LONG_READAHEAD_PAGES_MAX, READAHEAD_PAGES_MAX,
+    READAHEAD_STEP_PAGES, REPEAT_PAGES_MAX, TRACKED_EXTENTS_MAX, UPDATE_CREDIT,
 };
 
 #[derive(Debug, Default)]
@@ -36,6 +39,8 @@ pub(crate) struct Readahead {
 pub(crate) struct Fetch {
     pub(crate) first: u32,
     pub(crate) pages: u32,
+    /// Only the pages that no other node holds are wanted.
+    pub(crate) is_tentative: bool,
 }
 
 /// What to do about a page fault, apart from fetching its page.
@@ -58,6 +63,10 @@ struct ExtentHistory {
 /// One sequential reader.
 #[derive(Debug, Default)]
 struct Stream {
+    /// The page from which the stream's length is measured.
+    start: u32,
+    /// The end of the pages that other nodes have supplied to the stream, if any.
+    received: Option<u32>,
     /// The page at which the next sequential read starts.
     next: u32,
     /// The end of the range requested so far.
@@ -66,7 +75,7 @@ struct Stream {
     window: u32,
     /// The first fault, if the stream consists of page faults.
     origin: Option<Origin>,
-    /// The page of the latest fault.
+    /// The page of the latest fault or read.
     last: u32,
     /// The latest fault was a load, and no store to its page has followed.
     is_unwritten: bool,
@@ -83,15 +92,38 @@ struct Origin {
 }
 
 impl Stream {
-    /// Returns the largest useful window. Fetching for writing invalidates the other nodes' copies, so a
-    /// stream of stores looks ahead no further than it has come.
+    /// Returns whether the stream has lately found its pages on this node, or untouched.
+    fn is_tentative(&self) -> bool {
+        self.received.is_none_or(|end| self.last > end.saturating_add(INITIAL_WINDOW))
+    }
+
+    /// Returns the largest useful window. The pages beyond the end of a stream are taken from other nodes for
+    /// nothing, so it looks ahead no further than it has come.
     fn window_max(&self) -> u32 {
-        match self.origin {
-            Some(Origin { page, mode: Mode::Write }) => {
-                self.next.saturating_sub(page).min(READAHEAD_PAGES_MAX)
-            }
-            _ => READAHEAD_PAGES_MAX,
+        let length = self.next.saturating_sub(self.start);
+        let window = length.min(READAHEAD_PAGES_MAX);
+        if self.is_tentative() {
+            return window;
         }
+        window.max(length / LONG_READAHEAD_DIVISOR).min(LONG_READAHEAD_PAGES_MAX)
+    }
+
+    /// Widens the window after a sequential read, and returns the pages to request now, if any.
+    fn extend(&mut self) -> Option<Fetch> {
+        self.window = (self.window * 2).min(self.window_max()).max(INITIAL_WINDOW);
+        // Batch the requests, but issue them before the reader catches up.
+        let step = (1 << (self.window / 2).ilog2()).min(READAHEAD_STEP_PAGES);
+        let from = self.fetched.max(self.next);
+        let mut until = self.next.saturating_add(self.window);
+        if self.window > INITIAL_WINDOW {
+            // All readers of a range then request the same runs, which pass between them without splitting.
+            until -= until % step;
+        }
+        if until.saturating_sub(from) < step.min(INITIAL_WINDOW) {
+            return None;
+        }
+        self.fetched = until;
+        Some(Fetch { first: from, pages: until - from, is_tentative: self.is_tentative() })
     }
 
     /// Records a fault, and returns the access with which to fetch the following pages.
@@ -114,7 +146,8 @@ impl Stream {
         let mut fetch = None;
         if self.upgrades >= MIGRATORY_AFTER {
             // The pages that were read ahead will be written too.
-            fetch = Some(Fetch { first: page, pages: self.fetched.max(self.next) - page });
+            let pages = self.fetched.max(self.next) - page;
+            fetch = Some(Fetch { first: page, pages, is_tentative: self.is_tentative() });
         }
         Prediction { fetch, mode: Mode::Write, expected: Some(page..self.next) }
     }
@@ -123,12 +156,14 @@ impl Stream {
     fn start_over(&mut self, page: u32, mode: Mode) -> Prediction {
         let pages = (self.last.saturating_sub(page) + 1).min(REPEAT_PAGES_MAX);
         let end = page.saturating_add(pages);
+        self.start = page;
         self.next = page.saturating_add(1);
         self.fetched = end;
         self.window = 0;
         self.repeat_end = end;
         let fetch_mode = self.advance(page, mode);
-        let fetch = (pages > 1 || fetch_mode > mode).then_some(Fetch { first: page, pages });
+        let fetch =
+            (pages > 1 || fetch_mode > mode).then_some(Fetch { first: page, pages, is_tentative: false });
         // A fault on the last page will show that the whole range was used again.
         let expected = (pages > 1).then(|| page..end - 1);
         Prediction { fetch, mode: fetch_mode, expected }
@@ -164,7 +199,21 @@ impl Readahead {
         }
     }
 
-    /// Records that there was no memory for the pages from `page` on, so that they are requested again.
+    /// Records that another node has supplied pages.
+    pub(crate) fn on_received(&mut self, first: u32, pages: u32) {
+        let awaits = |stream: &Stream| (stream.last..stream.fetched.max(stream.next)).contains(&first);
+        let Some(stream) = self.streams.find(awaits) else { return };
+        if stream.is_tentative() {
+            // The stream has reached the pages of another node, and its readahead of them was declined. Its
+            // length so far says nothing about how many of them it needs.
+            stream.start = stream.last;
+            stream.fetched = stream.next;
+            stream.window = stream.window.min(INITIAL_WINDOW);
+        }
+        stream.received = stream.received.max(Some(first.saturating_add(pages)));
+    }
+
+    /// Records that there was no room for the pages from `page` on, so that they are requested again.
     pub(crate) fn on_postponed(&mut self, page: u32) {
         if let Some(stream) = self.streams.find(|stream| (stream.next..stream.fetched).contains(&page)) {
             stream.fetched = page;
@@ -250,7 +299,7 @@ impl Readahead {
             return None;
         }
         let first = page - page % EXTENT_PAGES;
-        let fetch = (since_fetch == 0).then_some(Fetch { first, pages: EXTENT_PAGES });
+        let fetch = (since_fetch == 0).then_some(Fetch { first, pages: EXTENT_PAGES, is_tentative: false });
         Some(Prediction { fetch, mode, expected: Some(first..first.saturating_add(EXTENT_PAGES)) })
     }
 
@@ -264,9 +313,16 @@ impl Readahead {
         let end = page.saturating_add(pages);
         let Some(stream) = self.streams.find(|stream| stream.next == page && page > 0) else {
             self.backoff = self.backoff.saturating_sub(1);
-            self.streams.put(Stream { next: end, fetched: end, ..Stream::default() });
+            self.streams.put(Stream {
+                start: page,
+                last: page,
+                next: end,
+                fetched: end,
+                ..Stream::default()
+            });
             return None;
         };
+        stream.last = page;
         stream.next = end;
         if self.backoff > 0 {
             self.backoff -= 1;
@@ -274,19 +330,11 @@ impl Readahead {
             stream.fetched = end;
             return None;
         }
-        if stream.window == READAHEAD_PAGES_MAX {
+        if stream.window >= READAHEAD_PAGES_MAX {
             // The window has grown undisturbed, so the contention is over.
             self.last_backoff = 0;
         }
-        stream.window = (stream.window * 2).min(stream.window_max()).max(INITIAL_WINDOW);
-        let from = stream.fetched.max(end);
-        let until = end.saturating_add(stream.window);
-        // Batch the requests, but issue them before the reader catches up.
-        if until.saturating_sub(from) < (stream.window / 2).max(INITIAL_WINDOW) {
-            return None;
-        }
-        stream.fetched = until;
-        Some(Fetch { first: from, pages: until - from })
+        stream.extend()
     }
 }
 
@@ -299,7 +347,7 @@ mod tests {
         let mut readahead = Readahead::default();
         let mut fetched = vec![0, 1];
         for page in 0..5_000 {
-            if let Some(Fetch { first, pages }) = readahead.on_read(page, 1) {
+            if let Some(Fetch { first, pages, .. }) = readahead.on_read(page, 1) {
                 fetched.extend(first..first + pages);
             }
             assert!(page < 2 || fetched.contains(&page), "page {page}");
@@ -314,22 +362,25 @@ mod tests {
     fn stream_stays_sequential_after_fault_around() {
         let mut readahead = Readahead::default();
         readahead.on_read(0, 1);
-        assert_eq!(readahead.on_read(1, 1), Some(Fetch { first: 2, pages: INITIAL_WINDOW }));
+        assert_eq!(
+            readahead.on_read(1, 1),
+            Some(Fetch { first: 2, pages: INITIAL_WINDOW, is_tentative: true })
+        );
         readahead.on_mapped(1, 8);
         assert!(readahead.on_read(9, 1).is_some());
     }
 
-    /// Eight threads that each scan one part of a file must not look like one random reader.
+    /// Threads that each scan one part of a file must not look like one random reader.
     #[test]
     fn interleaved_streams_are_tracked_separately() {
         let mut readahead = Readahead::default();
         let mut fetched = 0;
         for page in 0..1_000 {
-            for stream in 0..8 {
+            for stream in 0..64 {
                 fetched += readahead.on_read(stream * 100_000 + page, 1).map_or(0, |fetch| fetch.pages);
             }
         }
-        assert!(fetched > 8 * 990, "{fetched}");
+        assert!(fetched > 64 * 990, "{fetched}");
     }
 
     /// Loads and then stores to each page of a range as a process would, if all fetched pages arrive in time.
@@ -387,7 +438,7 @@ mod tests {
             let mut readahead = Readahead::default();
             let fetches = |n: &u32| {
                 readahead.on_fault(512 + 3 * n, Mode::Write, is_lazy).fetch
-                    == Some(Fetch { first: 512, pages: 512 })
+                    == Some(Fetch { first: 512, pages: 512, is_tentative: false })
             };
             assert_eq!((1..150).filter(fetches).collect::<Vec<_>>(), expected);
         }
@@ -402,6 +453,35 @@ mod tests {
             assert!(taken <= 2 * length.max(INITIAL_WINDOW), "{taken} pages for {length}");
         }
         assert_eq!(readahead.window(), READAHEAD_PAGES_MAX);
+    }
+
+    /// Reads `pages` one by one, of which other nodes hold `foreign`. Returns how many of those were fetched.
+    fn pages_taken(readahead: &mut Readahead, pages: Range<u32>, foreign: Range<u32>) -> usize {
+        let mut taken = std::collections::BTreeSet::new();
+        for page in pages {
+            let fetch = readahead.on_read(page, 1).filter(|fetch| !fetch.is_tentative);
+            let ahead = fetch.map_or(0..0, |fetch| fetch.first..fetch.first + fetch.pages);
+            for page in std::iter::once(page).chain(ahead) {
+                if foreign.contains(&page) && taken.insert(page) {
+                    readahead.on_received(page, 1);
+                }
+            }
+        }
+        taken.len()
+    }
+
+    #[test]
+    fn a_stream_takes_only_about_as_many_of_a_neighbours_pages_as_it_uses() {
+        assert_eq!(pages_taken(&mut Readahead::default(), 0..2_000, 2_000..9_000), 0);
+        let taken = pages_taken(&mut Readahead::default(), 0..2_008, 2_000..9_000);
+        assert!((8..=8 + INITIAL_WINDOW as usize).contains(&taken), "{taken}");
+    }
+
+    #[test]
+    fn a_long_stream_of_foreign_pages_gets_the_long_window() {
+        let mut readahead = Readahead::default();
+        pages_taken(&mut readahead, 0..20_000, 1_000..u32::MAX);
+        assert_eq!(readahead.window(), LONG_READAHEAD_PAGES_MAX);
     }
 
     #[test]

@@ -2,11 +2,12 @@
 
 use scios::limits::PAGE_BYTES;
 
-use super::{PageIo, next_batch};
+use super::PageIo;
 use crate::coherence::Mode;
-use crate::pager::file::{Fetch, File};
+use crate::coherence::limits::RUN_PAGES_MAX;
+use crate::pager::file::{Fetch, File, Run};
 use crate::pager::host::PrefillPages;
-use crate::pager::limits::PREFILL_PAGES_MAX;
+use crate::pager::limits::{BUSY_PAGES_MAX, PREFILL_PAGES_MAX, READAHEAD_STEP_PAGES};
 use crate::pager::shard::{DeferredActions, shard_of};
 
 /// How readahead for a writer treats pages that are known to be holes.
@@ -18,7 +19,7 @@ pub(super) enum Holes {
 }
 
 impl PageIo {
-    /// Requests pages as far as free memory allows.
+    /// Requests pages as far as free memory and the links allow.
     pub(super) fn read_ahead(&self, file: &File, fetch: Fetch, mode: Mode, holes: Holes) {
         if !self.gate.is_open() {
             return;
@@ -27,7 +28,9 @@ impl PageIo {
         let shards = self.dispatcher.shards();
         self.dispatcher.run(|deferred| {
             let mut next = Some(fetch.first);
-            while let Some(mut run) = next_batch(file, next, last) {
+            while let Some(first) = next.filter(|first| *first <= last) {
+                let end_of_step = first - first % READAHEAD_STEP_PAGES + (READAHEAD_STEP_PAGES - 1);
+                let mut run = file.generations().run(first, last.min(end_of_step));
                 if mode == Mode::Write && holes == Holes::Stop {
                     run.pages = shards
                         .with(shard_of(run.first), deferred, |shard| shard.pages().leading_data_pages(run));
@@ -35,16 +38,37 @@ impl PageIo {
                 if run.pages == 0 {
                     break;
                 }
-                if !self.admission.allows_readahead(run.first)
-                    || !file.memory().try_populate_run(run.frames())
-                {
-                    file.readahead().on_postponed(run.first.index);
+                let admitted = Run { pages: self.admit_readahead(file, run), ..run };
+                if admitted.pages > 0 {
+                    shards.with_run(admitted, deferred, |shard| {
+                        shard.read_ahead(admitted, mode, fetch.is_tentative);
+                    });
+                }
+                if let Some(rest) = run.skip(admitted.pages) {
+                    file.readahead().on_postponed(rest.first.index);
                     break;
                 }
-                shards.with_run(run, deferred, |shard| shard.read_ahead(run, mode));
                 next = run.next_index();
             }
         });
+    }
+
+    /// Reserves frames for the leading pages of a run. Returns how many pages may be requested.
+    fn admit_readahead(&self, file: &File, run: Run) -> u16 {
+        if self.dispatcher.shards().busy_pages() >= BUSY_PAGES_MAX {
+            return 0;
+        }
+        let mut admitted = 0;
+        // Small parts keep readahead from using up the reserve of a small node at once.
+        while let Some(rest) = run.skip(admitted) {
+            let part = Run { pages: rest.pages.min(RUN_PAGES_MAX), ..rest };
+            if !self.admission.allows_readahead(part.first) || !file.memory().try_populate_run(part.frames())
+            {
+                break;
+            }
+            admitted += part.pages;
+        }
+        admitted
     }
 
     /// Stores up to `pages` local pages after `page` in the page cache, saving a sequential reader one READ

@@ -159,6 +159,15 @@ fn put_body(to: &mut Writer, body: &Body) {
             to.u8(24);
             to.u64(*version);
         }
+        Body::GetAhead { mode, lazy, is_tentative } => {
+            to.u8(25);
+            put_mode(to, *mode);
+            to.bool(*lazy);
+            to.bool(*is_tentative);
+        }
+        Body::Declined => to.u8(26),
+        Body::GrantsSent => to.u8(27),
+        Body::GrantsReceived => to.u8(28),
         Body::Diffs(batch) => {
             to.u8(22);
             to.list(
@@ -197,6 +206,10 @@ fn get_body(from: &mut Reader<'_>) -> Result<Body, DecodeError> {
         21 => Body::GetLazy,
         23 => Body::GetReplica,
         24 => Body::Refetch { version: from.u64()? },
+        25 => Body::GetAhead { mode: get_mode(from)?, lazy: from.bool()?, is_tentative: from.bool()? },
+        26 => Body::Declined,
+        27 => Body::GrantsSent,
+        28 => Body::GrantsReceived,
         22 => {
             let items =
                 from.list("diff messages", DIFF_BATCH_BYTES_MAX / DIFF_HEADER_BYTES, get_diff_message)?;
@@ -213,10 +226,11 @@ fn put_diff_message(to: &mut Writer, (offset, message): &(u16, DiffMessage)) {
             to.u8(0);
             put_diff(to, diff);
         }
-        DiffMessage::Update { diff, version, may_drop } => {
+        DiffMessage::Update { diff, version, may_drop, is_crowded } => {
             to.u8(1);
             to.u64(*version);
             to.bool(*may_drop);
+            to.bool(*is_crowded);
             put_diff(to, diff);
         }
         DiffMessage::UpdateAck { dropped } => {
@@ -242,7 +256,12 @@ fn get_diff_message(from: &mut Reader<'_>) -> Result<(u16, DiffMessage), DecodeE
     let offset = from.u16()?;
     let message = match from.u8()? {
         0 => DiffMessage::Diff(get_diff(from)?),
-        1 => DiffMessage::Update { version: from.u64()?, may_drop: from.bool()?, diff: get_diff(from)? },
+        1 => DiffMessage::Update {
+            version: from.u64()?,
+            may_drop: from.bool()?,
+            is_crowded: from.bool()?,
+            diff: get_diff(from)?,
+        },
         2 => DiffMessage::UpdateAck { dropped: from.bool()? },
         3 => DiffMessage::DiffAck { version: from.u64()?, alone: from.bool()? },
         4 => DiffMessage::DiffLost,
@@ -281,6 +300,7 @@ fn put_forward(to: &mut Writer, forward: &ForwardedRequest) {
     to.u16(forward.acks);
     to.u64(forward.version);
     to.bool(forward.overwrite);
+    to.bool(forward.is_ahead);
 }
 
 fn get_forward(from: &mut Reader<'_>) -> Result<ForwardedRequest, DecodeError> {
@@ -299,6 +319,7 @@ fn get_forward(from: &mut Reader<'_>) -> Result<ForwardedRequest, DecodeError> {
         acks: from.u16()?,
         version: from.u64()?,
         overwrite: from.bool()?,
+        is_ahead: from.bool()?,
     })
 }
 

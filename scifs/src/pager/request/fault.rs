@@ -51,8 +51,7 @@ impl ProcessFault {
     /// Returns the limits for the faulting page and those after it.
     pub(crate) fn limits(&self) -> FaultRange {
         let Some(expected) = &self.expected else { return self.range };
-        let page = self.range.page;
-        FaultRange { page, pages_max: expected.end.saturating_sub(page).max(1), shared_max: 1 }
+        FaultRange { pages_max: expected.end.saturating_sub(self.range.page).max(1), ..self.range }
     }
 }
 

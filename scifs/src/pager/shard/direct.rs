@@ -4,9 +4,9 @@
 use std::sync::Arc;
 
 use super::ShardContext;
-use crate::coherence::{Engine, Fault, Input, MapperId, Mode, PageId, PageState, PageView};
+use crate::coherence::{Engine, Fault, Input, MapperId, Mode, PageId, PageState, PageView, ReadAhead};
 use crate::pager::error::PagerError;
-use crate::pager::file::{Run, message_runs};
+use crate::pager::file::{Run, coalesce, message_runs};
 use crate::pager::request::Access;
 
 impl ShardContext<'_> {
@@ -86,12 +86,20 @@ impl ShardContext<'_> {
     }
 
     /// Requests the pages of `run` that are neither usable nor in flight.
-    pub(crate) fn read_ahead(&mut self, run: Run, mode: Mode) {
+    pub(crate) fn read_ahead(&mut self, run: Run, mode: Mode, is_tentative: bool) {
         let Some(engine) = self.shard.pages.serving_engine() else { return };
-        let wanted = pages_to_read_ahead(engine, run, mode);
-        for run in message_runs(&wanted) {
+        for run in coalesce(pages_to_read_ahead(engine, run, mode)) {
             self.env.metrics.readahead_pages.add(run.pages.into());
-            self.speculative_fault(run, MapperId::PREFETCH, mode);
+            // One input has one consistency model, so pinned pages split the run.
+            let mut rest = Some(run);
+            while let Some(run) = rest {
+                let part = self.twins().consistency_run(run, mode);
+                // A guess earns no updates. The page gets its credit when it is mapped.
+                let consistency = part.consistency.without_credit();
+                let request = ReadAhead { page: run.first, run: part.pages, mode, consistency, is_tentative };
+                self.input(Input::ReadAhead(request));
+                rest = run.skip(part.pages);
+            }
         }
     }
 }

@@ -104,6 +104,7 @@ impl ShardContext<'_> {
             }
             Effect::Flush { page, epoch } => self.deferred.held_back.push(HeldBackPage { page, epoch }),
             Effect::Free { page } => self.frames().on_page_left(page),
+            Effect::Declined { page } => self.shard.spare.push(page),
             Effect::Failed { page, token, error } => {
                 if let Some(request) = self.shard.pending.take(token) {
                     self.deferred.fail(request, error.into());

@@ -95,10 +95,17 @@ impl<'a> ShardContext<'a> {
     pub(super) fn on_message(&mut self, node: NodeId, message: Message, payload: &[u8]) {
         let Some((from, message)) = self.messages().accept(node, message, payload) else { return };
         self.env.contention.on_received(&message, payload, self.clock.now());
-        let offered = is_eviction(&message).then_some(Run::of_message(&message));
+        let run = Run::of_message(&message);
+        if message.body.carries_pages()
+            && let Some(file) = self.files.get(run.first)
+        {
+            // Before the engine wakes the reader, whose next fault depends on this.
+            file.readahead().on_received(run.first.index, run.pages.into());
+        }
+        let is_offer = is_eviction(&message);
         self.input(Input::Message { from, message });
         // The engine may not want the pages, and then nothing else would free their reserved frames.
-        if let Some(run) = offered {
+        if is_offer {
             for page in run.iter() {
                 self.shard.spare.push(page);
             }

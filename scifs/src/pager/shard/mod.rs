@@ -40,7 +40,7 @@ mod writeback;
 mod writes;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use scios::NodeId;
@@ -139,6 +139,8 @@ pub(super) struct Shards {
     writebacks: Box<[WritebackQueue]>,
     /// Whether each shard was entered since the last call of [`Self::take_entered`].
     entered: [AtomicBool; SHARDS],
+    /// The pages of each shard that were in transit when it was last unlocked.
+    busy_pages: [AtomicUsize; SHARDS],
     env: ShardEnv,
 }
 
@@ -210,6 +212,7 @@ impl Shards {
             charges: (0..SHARDS).map(|_| files.memory().charge_metadata(0)).collect(),
             writebacks: (0..SHARDS).map(|_| WritebackQueue::default()).collect(),
             entered: [const { AtomicBool::new(false) }; SHARDS],
+            busy_pages: [const { AtomicUsize::new(0) }; SHARDS],
             env,
         })
     }
@@ -280,6 +283,7 @@ impl Shards {
             context.frames().limit_spare();
         }
         self.charges[index].set(context.shard.heap_bytes());
+        self.busy_pages[index].store(context.engine().map_or(0, Engine::busy_pages), Ordering::Relaxed);
         if !context.deferred.invalidations.is_empty() {
             context.deferred.file_hint = context.files.replace(None);
         }
@@ -298,6 +302,11 @@ impl Shards {
         for index in 0..SHARDS {
             self.inspect(index, &mut f);
         }
+    }
+
+    /// Estimates the pages of this node that have an outstanding request or revocation.
+    pub(super) fn busy_pages(&self) -> usize {
+        self.busy_pages.iter().map(|pages| pages.load(Ordering::Relaxed)).sum()
     }
 
     pub(super) fn files(&self) -> &FileTable {

@@ -33,6 +33,7 @@ fn golden_messages() -> Vec<(Body, Vec<u8>)> {
         acks: 6,
         version: 7,
         overwrite: true,
+        is_ahead: false,
     };
     let grant = Grant {
         mode: Mode::Write,
@@ -62,14 +63,14 @@ fn golden_messages() -> Vec<(Body, Vec<u8>)> {
     let diffs = |item, bytes: &[u8]| {
         (Body::Diffs([(258, item)].into_iter().collect()), [&[22, 1, 0, 0, 0, 2, 1], bytes].concat())
     };
-    let update = DiffMessage::Update { diff: diff.clone(), version: 5, may_drop: true };
+    let update = DiffMessage::Update { diff: diff.clone(), version: 5, may_drop: true, is_crowded: false };
     vec![
         (Body::HomeLookup, vec![0]),
         (Body::HomeReply { home: MemberNo(258) }, vec![1, 2, 1, 0, 0]),
         (Body::HomeBackup { home: MemberNo(1) }, vec![2, 1, 0, 0, 0]),
         (Body::HomeBackupAck, vec![3]),
         (Body::Get { mode: Mode::Write, overwrite: true }, vec![4, 1, 1]),
-        (Body::Forward(forward), vec![5, 1, 5, 0, 0, 0, 6, 0, 7, 0, 0, 0, 0, 0, 0, 0, 1]),
+        (Body::Forward(forward), vec![5, 1, 5, 0, 0, 0, 6, 0, 7, 0, 0, 0, 0, 0, 0, 0, 1, 0]),
         (Body::Refetch { version: 7 }, vec![24, 7, 0, 0, 0, 0, 0, 0, 0]),
         (Body::Grant(Grant { data: Data::Omitted, ..grant }), vec![6, 1, 3, 1, 0, 2, 0, 0, 0, 0, 0, 0, 0, 1]),
         (Body::Grant(grant), vec![6, 1, 2, 1, 0, 2, 0, 0, 0, 0, 0, 0, 0, 1]),
@@ -89,10 +90,14 @@ fn golden_messages() -> Vec<(Body, Vec<u8>)> {
         (Body::Discard, vec![20]),
         (Body::GetLazy, vec![21]),
         (Body::GetReplica, vec![23]),
+        (Body::GetAhead { mode: Mode::Write, lazy: false, is_tentative: true }, vec![25, 1, 0, 1]),
+        (Body::Declined, vec![26]),
+        (Body::GrantsSent, vec![27]),
+        (Body::GrantsReceived, vec![28]),
         diffs(DiffMessage::Logged { diff: diff.clone(), version: 5 }, &[&[6], &logged_bytes[..]].concat()),
         diffs(DiffMessage::Replay { diff: diff.clone(), version: 5 }, &[&[7], &logged_bytes[..]].concat()),
         diffs(DiffMessage::Diff(diff), &[&[0][..], &diff_bytes].concat()),
-        diffs(update, &[&[1, 5, 0, 0, 0, 0, 0, 0, 0, 1][..], &diff_bytes].concat()),
+        diffs(update, &[&[1, 5, 0, 0, 0, 0, 0, 0, 0, 1, 0][..], &diff_bytes].concat()),
         diffs(DiffMessage::UpdateAck { dropped: true }, &[2, 1]),
         diffs(DiffMessage::DiffAck { version: 5, alone: true }, &[3, 5, 0, 0, 0, 0, 0, 0, 0, 1]),
         diffs(DiffMessage::DiffLost, &[4]),
@@ -139,7 +144,7 @@ fn largest_report_fits_in_one_message_and_larger_is_rejected() {
 #[test]
 fn empty_and_oversized_runs_are_rejected() {
     let grant = golden_messages().into_iter().find(|(body, _)| body.carries_pages()).unwrap().0;
-    for (run, body) in [(0, Body::InvAck), (65, Body::InvAck), (u16::MAX, Body::InvAck), (17, grant)] {
+    for (run, body) in [(0, Body::InvAck), (513, Body::InvAck), (u16::MAX, Body::InvAck), (17, grant)] {
         let bytes = bytes(&Message { run, ..message(body) });
         assert!(matches!(decode::<Message>(&bytes), Err(DecodeError::Invalid { what: "page run", .. })));
     }
