@@ -36,5 +36,5 @@ for test in $tests; do
 done
 "$scifs" umount "$here/n2"
 "$scifs" umount "$here/n1"
-"$(dirname "$0")/rdma-costs.sh" "$scifs" || failures=$((failures + 1))
+"$(dirname "$0")/one-sided.sh" "$scifs" || failures=$((failures + 1))
 exit "$failures"

@@ -9,8 +9,8 @@ use std::time::Instant;
 use rustix::event::{PollFd, PollFlags};
 use scios::verbs::rdma::ffi::{
     Access, Channel, Completion, CompletionKind, CompletionQueue, Device, Gid, Library, Outcome, PathToPeer,
-    Payload, Port, ProtectionDomain, QueuePair, QueuePairSizes, ReceiveQueue, Registration, Remote, Sge,
-    VerbsError, Window, WorkKind, WorkRequest,
+    Payload, Port, ProtectionDomain, QueuePair, QueuePairSizes, ReceiveQueue, Registration, Remote,
+    RemoteAccess, Sge, VerbsError, Window, WorkKind, WorkRequest,
 };
 
 use super::FabricBenchError;
@@ -95,7 +95,7 @@ impl Verbs {
 
     /// Grants the peer read access to the local buffer.
     fn expose_page(&mut self) -> Result<Remote, FabricBenchError> {
-        let kind = WorkKind::Bind { window: &self.window };
+        let kind = WorkKind::Bind { window: &self.window, access: RemoteAccess::Read };
         let work = WorkRequest { id: 0, signaled: true, kind, payload: Payload::Gather(&[]) };
         self.queue_pair.post(&work).map_err(verbs_error)?;
         self.wait_for_completion()?;

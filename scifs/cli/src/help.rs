@@ -66,7 +66,7 @@ Node options (-o):
                         create the cluster without an answer from this dead machine; may be
                         repeated. If it is only unreachable, there may be two clusters
   fabric=tcp|verbs      transport (default: tcp); verbs needs rdma-core and an RDMA NIC or
-                        soft-RoCE
+                        soft-RoCE; verbs-send is verbs without one-sided RDMA
   lanes=N               connections for pages to each member, which use a CPU each during a
                         transfer (default: half the CPUs, from 1 to 8)
   encrypt=on|off        off lets the network read and forge pages; must be the same on all

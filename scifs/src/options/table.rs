@@ -67,8 +67,11 @@ const OPTIONS: &[OptionSpec] = &[
         Ok(())
     }),
     value("fabric", "fabric=tcp", |builder, text| {
-        builder.options.fabric =
-            choice("fabric", text, &[FabricKind::Tcp, FabricKind::Verbs].map(|kind| (kind.name(), kind)))?;
+        builder.options.fabric = choice(
+            "fabric",
+            text,
+            &[FabricKind::Tcp, FabricKind::Verbs, FabricKind::VerbsSend].map(|kind| (kind.name(), kind)),
+        )?;
         Ok(())
     }),
     value("lanes", "lanes=4", |builder, text| {

@@ -18,6 +18,8 @@ use crate::verbs::{Fabric, FabricConfig, FabricError};
 pub enum FabricKind {
     Tcp,
     Verbs,
+    /// Verbs without one-sided operations.
+    VerbsSend,
 }
 
 impl FabricKind {
@@ -26,6 +28,7 @@ impl FabricKind {
         match self {
             Self::Tcp => "tcp",
             Self::Verbs => "verbs",
+            Self::VerbsSend => "verbs-send",
         }
     }
 }
@@ -117,11 +120,12 @@ impl NodeConfig {
             encrypts_lanes: self.encrypts_lanes,
             // Connections time out before members do, which leaves time to reconnect.
             liveness_timeout_ms: (self.failure_timeout.as_millis() as u64 / 2).max(1),
+            one_sided: self.fabric != FabricKind::VerbsSend,
             ..FabricConfig::new(id)
         };
         Ok(match self.fabric {
             FabricKind::Tcp => TcpFabric::new(config)?,
-            FabricKind::Verbs => RdmaFabric::new(config, registry)?,
+            FabricKind::Verbs | FabricKind::VerbsSend => RdmaFabric::new(config, registry)?,
         })
     }
 }

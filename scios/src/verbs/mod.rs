@@ -250,6 +250,8 @@ pub struct FabricConfig {
     pub lanes: u8,
     /// Whether TCP lanes are encrypted after their handshake. Peers that disagree refuse each other.
     pub encrypts_lanes: bool,
+    /// Allows the RDMA backend to send and receive long messages with RDMA WRITE.
+    pub one_sided: bool,
     /// Always `PROTOCOL_VERSION`, except in version mismatch tests.
     pub version: u16,
 }
@@ -265,6 +267,7 @@ impl FabricConfig {
             liveness_timeout_ms: 2_000,
             lanes: 0,
             encrypts_lanes: true,
+            one_sided: true,
             version: PROTOCOL_VERSION,
         }
     }

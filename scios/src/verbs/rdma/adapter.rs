@@ -6,11 +6,12 @@ use std::time::{Duration, Instant};
 
 use super::ffi::{
     Channel, CompletionQueue, Device, DeviceLimits, Gid, GidKind, Library, Port, ProtectionDomain, QueuePair,
-    QueuePairSizes, ReceiveQueue, VerbsError,
+    QueuePairSizes, ReceiveQueue, ReceiveRing, VerbsError, Window,
 };
 use crate::limits::{
     MESSAGE_BYTES_MAX, RDMA_COMPLETIONS, RDMA_GID_WAIT_MS, RDMA_INLINE_BYTES_MAX, RDMA_RECEIVE_BUFFERS,
-    RDMA_RECEIVE_BUFFERS_FEW, RDMA_SEND_BUFFERS_LONG, RDMA_SEND_BUFFERS_LONG_FEW, RDMA_SEND_QUEUE_DEPTH,
+    RDMA_RECEIVE_BUFFERS_FEW, RDMA_RING_BUFFERS, RDMA_SEND_BUFFERS_LONG, RDMA_SEND_BUFFERS_LONG_FEW,
+    RDMA_SEND_QUEUE_DEPTH,
 };
 use crate::metrics::Counter;
 
@@ -31,6 +32,9 @@ pub(super) struct Adapter {
     pub(super) window: u8,
     /// The number of long send buffers that the limit on locked memory allows.
     pub(super) long_send_buffers: u32,
+    /// Whether this node sends long messages with RDMA WRITE, and whether it offers rings to receive them.
+    pub(super) sends_writes: bool,
+    receives_writes: bool,
 }
 
 /// An active port and one of its GIDs.
@@ -42,22 +46,24 @@ struct Candidate {
 
 impl Adapter {
     /// Opens the port whose GID matches the listen address, or else the first one with a routable GID.
-    pub(super) fn open(listen: &str, registrations: &Counter) -> Result<Self, VerbsError> {
+    pub(super) fn open(listen: &str, one_sided: bool, registrations: &Counter) -> Result<Self, VerbsError> {
         let devices = Library::load()?.devices()?;
         let candidate = select_port(&devices, listen.parse::<SocketAddr>().ok().map(|address| address.ip()))?;
-        Self::on_port(candidate, registrations)
+        Self::on_port(candidate, one_sided, registrations)
     }
 
     /// Creates separate queues and buffers on the same port, for a lane.
-    pub(super) fn open_again(&self, registrations: &Counter) -> Result<Self, VerbsError> {
+    pub(super) fn open_again(&self, one_sided: bool, registrations: &Counter) -> Result<Self, VerbsError> {
         Self::on_port(
             Candidate { device: Arc::clone(&self.device), port: self.port, gid: self.gid },
+            one_sided,
             registrations,
         )
     }
 
     fn on_port(
         Candidate { device, port, gid }: Candidate,
+        one_sided: bool,
         registrations: &Counter,
     ) -> Result<Self, VerbsError> {
         let limits = device.limits()?;
@@ -67,20 +73,22 @@ impl Adapter {
         let completions_max = RDMA_COMPLETIONS.min(limits.completions_max);
         let completions = CompletionQueue::new(&Channel::new(&device)?, completions_max)?;
         let receives_max = RDMA_RECEIVE_BUFFERS.min(limits.receives_max);
-        let (receives, long_send_buffers) = match ReceiveQueue::new(&domain, receives_max, MESSAGE_BYTES_MAX)
-        {
-            Ok(receives) => (receives, RDMA_SEND_BUFFERS_LONG),
-            Err(_) => (
-                ReceiveQueue::new(&domain, RDMA_RECEIVE_BUFFERS_FEW, MESSAGE_BYTES_MAX)?,
-                RDMA_SEND_BUFFERS_LONG_FEW,
-            ),
-        };
+        let all_receives = ReceiveQueue::new(&domain, receives_max, MESSAGE_BYTES_MAX);
+        // Under a low RLIMIT_MEMLOCK, rings and more buffers would use up what new queue pairs need.
+        let one_sided = one_sided && all_receives.is_ok();
+        let long_send_buffers =
+            if all_receives.is_ok() { RDMA_SEND_BUFFERS_LONG } else { RDMA_SEND_BUFFERS_LONG_FEW };
+        let receives = all_receives
+            .or_else(|_| ReceiveQueue::new(&domain, RDMA_RECEIVE_BUFFERS_FEW, MESSAGE_BYTES_MAX))?;
+        let sends_writes = one_sided;
+        let receives_writes = one_sided && limits.windows;
         tracing::info!(
             device = device.name(),
             port = port.number,
             gid = %gid.ip(),
             mtu = port.mtu,
-            receive_buffers = receives.count(),
+            sends_writes,
+            receives_writes,
             "RDMA device"
         );
         Ok(Self {
@@ -93,6 +101,8 @@ impl Adapter {
             gid,
             work_requests_max: completions_max.saturating_sub(receives_max).into(),
             long_send_buffers,
+            sends_writes,
+            receives_writes,
         })
     }
 
@@ -103,6 +113,14 @@ impl Adapter {
             inline_bytes: RDMA_INLINE_BYTES_MAX as u32,
         };
         QueuePair::new(&self.domain, &self.completions, &self.receives, sizes)
+    }
+
+    /// Creates a ring for one peer's RDMA WRITEs, or returns `None` if the peer must use SEND.
+    pub(super) fn ring(&self) -> Option<(ReceiveRing, Window)> {
+        let ring = self
+            .receives_writes
+            .then(|| ReceiveRing::new(&self.domain, RDMA_RING_BUFFERS, MESSAGE_BYTES_MAX))?;
+        ring.inspect_err(|error| tracing::info!(%error, "receiving from a peer by SEND only")).ok()
     }
 }
 

@@ -2,8 +2,10 @@
 //! `WIRE.md` specifies the format.
 
 use thiserror::Error;
-use zerocopy::little_endian::{U16, U32};
+use zerocopy::little_endian::{U16, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes};
+
+use super::ffi::Remote;
 
 const MAGIC: [u8; 4] = *b"SFRV";
 const ENDPOINT: u8 = 1;
@@ -27,9 +29,11 @@ pub(super) struct Endpoint {
     pub(super) psn: u32,
     pub(super) lid: u16,
     pub(super) gid: [u8; 16],
+    /// The sender's ring for RDMA WRITEs, if it has one.
+    pub(super) ring: Option<Remote>,
 }
 
-/// The layout of an [`Endpoint`] on the wire.
+/// The layout of an [`Endpoint`] on the wire. A [`RawRing`] may follow.
 #[derive(FromBytes, IntoBytes, Immutable)]
 #[repr(C)]
 struct RawEndpoint {
@@ -39,6 +43,13 @@ struct RawEndpoint {
     psn: U32,
     lid: U16,
     gid: [u8; 16],
+}
+
+#[derive(FromBytes, IntoBytes, Immutable)]
+#[repr(C)]
+struct RawRing {
+    address: U64,
+    key: U32,
 }
 
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
@@ -86,10 +97,19 @@ impl Endpoint {
             gid: self.gid,
         };
         to.extend(raw.as_bytes());
+        if let Some(ring) = self.ring {
+            to.extend(RawRing { address: ring.address.into(), key: ring.key.into() }.as_bytes());
+        }
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
-        let raw = RawEndpoint::read_from_bytes(bytes).ok()?;
+        let (raw, rest) = RawEndpoint::read_from_prefix(bytes).ok()?;
+        let ring = if rest.is_empty() {
+            None
+        } else {
+            let ring = RawRing::read_from_bytes(rest).ok()?;
+            Some(Remote { address: ring.address.get(), key: ring.key.get() })
+        };
         let endpoint = Self {
             mtu: raw.mtu,
             window: raw.window,
@@ -97,6 +117,7 @@ impl Endpoint {
             psn: raw.psn.get(),
             lid: raw.lid.get(),
             gid: raw.gid,
+            ring,
         };
         let valid = (1..=5).contains(&endpoint.mtu)
             && endpoint.window > 0
@@ -117,7 +138,10 @@ mod tests {
         psn: 0xabcdef,
         lid: 0x0102,
         gid: [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0xff, 0xff, 10, 5, 0, 1],
+        ring: None,
     };
+    const WITH_RING: Endpoint =
+        Endpoint { ring: Some(Remote { address: 0x0708_0000, key: 0x0a0b }), ..SAMPLE };
 
     #[test]
     fn encoding_matches_the_documented_layout() {
@@ -127,11 +151,15 @@ mod tests {
         ];
         assert_eq!(ControlMessage::Endpoint(SAMPLE).encode(), golden);
         assert_eq!(ControlMessage::Ready.encode(), b"SFRV\x02");
+        let ring = [0, 0, 8, 7, 0, 0, 0, 0, 0x0b, 0x0a, 0, 0];
+        assert_eq!(ControlMessage::Endpoint(WITH_RING).encode(), [golden, &ring].concat());
     }
 
     #[test]
     fn messages_round_trip() {
-        for message in [ControlMessage::Endpoint(SAMPLE), ControlMessage::Ready] {
+        for message in
+            [ControlMessage::Endpoint(SAMPLE), ControlMessage::Ready, ControlMessage::Endpoint(WITH_RING)]
+        {
             assert_eq!(ControlMessage::decode(&message.encode()), Ok(message));
         }
     }

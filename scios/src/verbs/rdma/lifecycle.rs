@@ -15,11 +15,11 @@ use std::time::Duration;
 use parking_lot::MutexGuard;
 
 use super::control::{ControlError, ControlMessage, Endpoint, NUMBER_MASK};
-use super::ffi::{PathToPeer, Payload, VerbsError, WorkKind, WorkRequest};
+use super::ffi::{PathToPeer, Payload, RemoteAccess, VerbsError, WorkKind, WorkRequest};
 use super::inbox::Input;
 use super::link::{InFlight, Link, Peer, Phase, Teardown};
 use super::receiver::Receiver;
-use crate::limits::{HANDSHAKE_TIMEOUT_MS, RDMA_DRAIN_MS};
+use crate::limits::{HANDSHAKE_TIMEOUT_MS, RDMA_DRAIN_MS, RDMA_RINGS_MAX};
 use crate::verbs::{ConnectError, DownReason, Event};
 use crate::{Nanos, NodeId};
 
@@ -83,6 +83,7 @@ impl Receiver {
         }
         let adapter = &self.shared.adapter;
         let queue_pair = adapter.queue_pair()?;
+        let ring = if self.shared.peer_count() < RDMA_RINGS_MAX { adapter.ring() } else { None };
         let endpoint = Endpoint {
             mtu: adapter.port.mtu,
             window: adapter.window,
@@ -90,9 +91,11 @@ impl Receiver {
             psn: random_psn()?,
             lid: adapter.port.lid,
             gid: adapter.gid.raw,
+            ring: ring.as_ref().map(|(_, window)| window.remote()),
         };
         let deadline = Nanos::monotonic() + Duration::from_millis(HANDSHAKE_TIMEOUT_MS);
-        let peer = self.shared.add(|number| Peer::new(id, address, number, queue_pair, &endpoint, deadline));
+        let peer =
+            self.shared.add(|number| Peer::new(id, address, number, queue_pair, ring, &endpoint, deadline));
         self.transitioning.insert(peer.number);
         self.send_control(&peer, ControlMessage::Endpoint(endpoint));
         Ok(())
@@ -144,6 +147,13 @@ impl Receiver {
         })?;
         *ready = true;
         link.credit.open(remote.window);
+        link.peer_ring = remote.ring.filter(|_| adapter.sends_writes);
+        if let Some(window) = link.window.take() {
+            let kind = WorkKind::Bind { window: &window, access: RemoteAccess::Write };
+            let bind = WorkRequest { id: 0, signaled: true, kind, payload: Payload::Gather(&[]) };
+            self.shared.post(peer, link, bind, InFlight::default());
+            link.window = Some(window);
+        }
         Ok(())
     }
 
@@ -265,6 +275,7 @@ impl Receiver {
     pub(super) fn finish_teardown(&mut self, peer: &Arc<Peer>) {
         self.transitioning.remove(&peer.number);
         let mut link = peer.link.lock();
+        drop(link.window.take());
         // Destroy the queue pair first, so that DMA has stopped before the messages release their memory.
         drop(link.queue_pair.take());
         link.retire(u64::MAX);

@@ -8,12 +8,21 @@ pub(super) struct Metrics {
     pub(super) sent_bytes: Counter,
     pub(super) copied_bytes: Counter,
     pub(super) work_requests: Counter,
+    /// The bytes of the long messages that were sent with RDMA WRITE, and of those that fell back to SEND.
+    pub(super) bulk_written: Counter,
+    pub(super) bulk_sent: Counter,
 }
 
 impl Metrics {
     pub(super) fn new(registry: &Registry) -> Self {
         let counter = |name, help| registry.counter(name, help, &[]);
+        let bulk_bytes = |verb| {
+            let help = "Bytes of bulk transfers to peers: by RDMA WRITE, or by its fallback, SEND.";
+            registry.counter("scifs_rdma_bulk_bytes_total", help, &[("verb", verb)])
+        };
         Self {
+            bulk_written: bulk_bytes("write"),
+            bulk_sent: bulk_bytes("send"),
             registrations: counter(
                 "scifs_rdma_registrations_total",
                 "Memory regions registered with the NIC.",

@@ -1,7 +1,7 @@
 //! The RDMA backend: reliable-connection queue pairs on an RDMA NIC or soft-RoCE.
 //!
-//! A message is copied to a registered buffer and sent with SEND into the peer's shared receive queue. All
-//! buffers are registered at startup, and peers have no one-sided access to any memory. See `WIRE.md`.
+//! A message is copied to a buffer that was registered at startup. A short one is then sent with SEND into the
+//! peer's shared receive queue, and a long one with RDMA WRITE into a ring at the peer. `WIRE.md` describes both.
 //!
 //! - `ffi`: safe wrappers around libibverbs.
 //! - `adapter`: shared device resources. `slots`: send buffers. `metrics`: the costs of sending.
@@ -75,10 +75,15 @@ impl RdmaFabric {
         let control = TcpFabric::new(FabricConfig { spin_us: 0, encrypts_lanes: true, ..config.clone() })?;
         let lane_controls = control.lanes();
         let metrics = Metrics::new(registry);
-        let adapter = Adapter::open(&control.address(), &metrics.registrations).map_err(unavailable)?;
+        let adapter = Adapter::open(&control.address(), config.one_sided, &metrics.registrations)
+            .map_err(unavailable)?;
         let mut fabric = Self::with_adapter(&config, Lane::MAIN, control, adapter, &metrics)?;
         for (number, control) in (1..=lockable_lanes()).zip(lane_controls) {
-            let adapter = fabric.shared.adapter.open_again(&metrics.registrations).map_err(unavailable);
+            let adapter = fabric
+                .shared
+                .adapter
+                .open_again(config.one_sided, &metrics.registrations)
+                .map_err(unavailable);
             match adapter
                 .and_then(|adapter| Self::with_adapter(&config, Lane(number), control, adapter, &metrics))
             {

@@ -220,12 +220,20 @@ impl Receiver {
     fn deliver_received(&mut self, peer: &Arc<Peer>, buffer: ReceiveBuffer, kind: CompletionKind) {
         let id = peer.id;
         let Some(mut link) = self.on_peer_ready(peer) else { return };
+        link.has_received = true;
         let valid = self.on_ack(peer, &mut link);
+        let was_written = matches!(kind, CompletionKind::Written { .. });
+        let offset = if was_written { link.credit.take_incoming() } else { 0 };
         drop(link);
         let bytes = match kind {
             _ if !valid => Err("peer acknowledged messages that were not sent"),
             CompletionKind::Received { imm, .. } if imm & ACK_ONLY != 0 => return,
             CompletionKind::Received { bytes, .. } => Ok(buffer.bytes(bytes)),
+            CompletionKind::Written { bytes, .. } => peer
+                .ring
+                .as_ref()
+                .and_then(|ring| ring.message(offset, bytes))
+                .ok_or("RDMA WRITE fits no ring buffer"),
             CompletionKind::Sent => {
                 return tracing::error!(peer = %id, "send completion for a receive buffer");
             }
@@ -237,7 +245,7 @@ impl Receiver {
         // Repost the buffer before returning the credit that lets the peer use it.
         drop(buffer);
         let mut link = peer.link.lock();
-        link.credit.on_handled();
+        link.credit.on_handled(was_written);
         self.shared.send_ack_if_due(peer, &mut link);
     }
 

@@ -104,6 +104,10 @@ impl Shared {
         self.peers.read().by_id.values().cloned().collect()
     }
 
+    pub(super) fn peer_count(&self) -> usize {
+        self.peers.read().by_id.len()
+    }
+
     /// Inserts a new connection under an unused number.
     pub(super) fn add(&self, make: impl FnOnce(u32) -> Peer) -> Arc<Peer> {
         let mut peers = self.peers.write();
@@ -164,7 +168,10 @@ impl Shared {
                     self.work_requests.fetch_sub(completed, Ordering::AcqRel);
                 }),
                 None => self.peer_by_queue_pair(completion.queue_pair).inspect(|peer| {
-                    if let Outcome::Done(CompletionKind::Received { imm, .. }) = completion.outcome {
+                    if let Outcome::Done(
+                        CompletionKind::Received { imm, .. } | CompletionKind::Written { imm, .. },
+                    ) = completion.outcome
+                    {
                         peer.set_latest_ack(imm);
                     }
                 }),

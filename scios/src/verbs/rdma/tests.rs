@@ -42,8 +42,12 @@ struct Node {
 
 impl Node {
     fn new(lanes: u8) -> Self {
+        Self::with_writes(lanes, true)
+    }
+
+    fn with_writes(lanes: u8, one_sided: bool) -> Self {
         let id = NodeId::random().unwrap();
-        let config = FabricConfig { lanes, liveness_timeout_ms: 60_000, ..FabricConfig::new(id) };
+        let config = FabricConfig { lanes, one_sided, liveness_timeout_ms: 60_000, ..FabricConfig::new(id) };
         Self::start(RdmaFabric::new(config, &Registry::new()).unwrap())
     }
 
@@ -64,6 +68,9 @@ impl Node {
         self.fabric.connect(&peer.fabric.address()).unwrap();
         self.expect(b"up");
         peer.expect(b"up");
+        // A node writes to a ring only after it has heard from its owner.
+        peer.fabric.send(self.fabric.id(), b"request", &[]).unwrap();
+        self.expect(b"request");
     }
 
     /// Sends long messages, all from the same memory.
@@ -85,16 +92,22 @@ impl Node {
 #[test]
 #[ignore = "needs an RDMA device"]
 fn a_message_costs_one_work_request_and_no_registration() {
-    let sender = Node::new(0);
-    let receiver = Node::new(0);
-    sender.connect(&receiver);
-    sender.send_runs(&receiver);
-    receiver.expect_runs();
-    let metrics = &sender.fabric.shared.metrics;
-    let bytes = u64::from(RUNS) * (1 + RUN_BYTES as u64);
-    assert_eq!(metrics.registrations.get(), 2, "the send buffers and the receive buffers");
-    assert_eq!((metrics.sent_bytes.get(), metrics.work_requests.get()), (bytes, RUNS.into()));
-    assert!((bytes..2 * bytes).contains(&metrics.copied_bytes.get()));
+    for (sender_writes, receiver_writes) in [(true, true), (true, false), (false, true)] {
+        let sender = Node::with_writes(0, sender_writes);
+        let receiver = Node::with_writes(0, receiver_writes);
+        sender.connect(&receiver);
+        let metrics = &sender.fabric.shared.metrics;
+        let registrations = metrics.registrations.get();
+        let work_requests = metrics.work_requests.get();
+        sender.send_runs(&receiver);
+        receiver.expect_runs();
+        let bytes = u64::from(RUNS) * (1 + RUN_BYTES as u64);
+        assert_eq!(metrics.registrations.get(), registrations);
+        assert_eq!(metrics.work_requests.get() - work_requests, u64::from(RUNS));
+        assert!((bytes..2 * bytes).contains(&metrics.copied_bytes.get()));
+        let expected = if sender_writes && receiver_writes { (bytes, 0) } else { (0, bytes) };
+        assert_eq!((metrics.bulk_written.get(), metrics.bulk_sent.get()), expected);
+    }
 }
 
 #[test]

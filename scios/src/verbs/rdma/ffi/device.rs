@@ -5,7 +5,9 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::ptr::NonNull;
 use std::sync::Arc;
 
-use super::bindings::{self, IBV_GID_TYPE_IB, IBV_GID_TYPE_ROCE_V2, IBV_PORT_ACTIVE};
+use super::bindings::{
+    self, IBV_DEVICE_MEM_WINDOW_TYPE_2B, IBV_GID_TYPE_IB, IBV_GID_TYPE_ROCE_V2, IBV_PORT_ACTIVE,
+};
 use super::{Library, VerbsError};
 
 pub struct Device {
@@ -24,6 +26,8 @@ pub struct DeviceLimits {
     pub send_queue_depth_max: u32,
     pub completions_max: u32,
     pub receives_max: u32,
+    /// Supports type 2B memory windows, which are bound to one queue pair.
+    pub windows: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,6 +100,7 @@ impl Device {
             send_queue_depth_max: count(attr.max_qp_wr),
             completions_max: count(attr.max_cqe),
             receives_max: count(attr.max_srq_wr),
+            windows: attr.device_cap_flags & IBV_DEVICE_MEM_WINDOW_TYPE_2B != 0,
         })
     }
 

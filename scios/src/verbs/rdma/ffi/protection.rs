@@ -4,7 +4,10 @@ use std::io;
 use std::ptr::NonNull;
 use std::sync::Arc;
 
-use super::bindings::{self, IBV_ACCESS_LOCAL_WRITE, IBV_ACCESS_MW_BIND, IBV_MW_TYPE_2};
+use super::bindings::{
+    self, IBV_ACCESS_LOCAL_WRITE, IBV_ACCESS_MW_BIND, IBV_ACCESS_REMOTE_READ, IBV_ACCESS_REMOTE_WRITE,
+    IBV_MW_TYPE_2,
+};
 use super::{Device, Remote, Sge, VerbsError};
 use crate::memory::{Region, RegionSlice};
 use crate::metrics::Counter;
@@ -156,9 +159,9 @@ impl Drop for Registration {
     }
 }
 
-/// A type 2 memory window, which lets one peer read a registration once it is bound (`WorkKind::Bind`). Only
-/// the baseline of the page fault benchmark uses one. It always covers the whole registration, because soft-RoCE
-/// checks no other bounds. It must be dropped before its queue pair.
+/// A type 2 memory window, which grants one peer access to a registration once it is bound
+/// (`WorkKind::Bind`). It always covers the whole registration, because soft-RoCE checks no other bounds.
+/// Dropping it revokes access synchronously. It must be dropped before its queue pair.
 #[derive(Debug)]
 pub struct Window {
     mw: NonNull<bindings::ibv_mw>,
@@ -222,4 +225,20 @@ impl Drop for Window {
 
 pub(super) fn unsupported(operation: &'static str) -> VerbsError {
     VerbsError::Call { operation, source: io::Error::from_raw_os_error(libc::EOPNOTSUPP) }
+}
+
+/// What a memory window lets the peer do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RemoteAccess {
+    Read,
+    Write,
+}
+
+impl RemoteAccess {
+    pub(super) fn flags(self) -> u32 {
+        match self {
+            Self::Read => IBV_ACCESS_REMOTE_READ,
+            Self::Write => IBV_ACCESS_REMOTE_WRITE,
+        }
+    }
 }

@@ -4,10 +4,10 @@ use std::ptr::NonNull;
 use std::sync::Arc;
 
 use super::bindings::{
-    self, IBV_ACCESS_REMOTE_READ, IBV_QP_ACCESS_FLAGS, IBV_QP_AV, IBV_QP_DEST_QPN, IBV_QP_MAX_DEST_RD_ATOMIC,
-    IBV_QP_MAX_QP_RD_ATOMIC, IBV_QP_MIN_RNR_TIMER, IBV_QP_PATH_MTU, IBV_QP_PKEY_INDEX, IBV_QP_PORT,
-    IBV_QP_RETRY_CNT, IBV_QP_RNR_RETRY, IBV_QP_RQ_PSN, IBV_QP_SQ_PSN, IBV_QP_STATE, IBV_QP_TIMEOUT,
-    IBV_QPS_ERR, IBV_QPS_INIT, IBV_QPS_RTR, IBV_QPS_RTS, IBV_QPT_RC,
+    self, IBV_ACCESS_REMOTE_READ, IBV_ACCESS_REMOTE_WRITE, IBV_QP_ACCESS_FLAGS, IBV_QP_AV, IBV_QP_DEST_QPN,
+    IBV_QP_MAX_DEST_RD_ATOMIC, IBV_QP_MAX_QP_RD_ATOMIC, IBV_QP_MIN_RNR_TIMER, IBV_QP_PATH_MTU,
+    IBV_QP_PKEY_INDEX, IBV_QP_PORT, IBV_QP_RETRY_CNT, IBV_QP_RNR_RETRY, IBV_QP_RQ_PSN, IBV_QP_SQ_PSN,
+    IBV_QP_STATE, IBV_QP_TIMEOUT, IBV_QPS_ERR, IBV_QPS_INIT, IBV_QPS_RTR, IBV_QPS_RTS, IBV_QPT_RC,
 };
 use super::protection::unsupported;
 use super::{CompletionQueue, ProtectionDomain, ReceiveQueue, VerbsError, WorkRequest};
@@ -43,7 +43,7 @@ pub struct PathToPeer {
     pub gid: [u8; 16],
     pub lid: u16,
     pub mtu: u8,
-    /// Maximum outstanding RDMA READs in each direction. With 0, the peer can do nothing but SEND.
+    /// Maximum outstanding RDMA READs in each direction.
     pub reads_max: u8,
 }
 
@@ -116,8 +116,8 @@ impl QueuePair {
         let mut init = bindings::ibv_qp_attr {
             qp_state: IBV_QPS_INIT,
             port_num: path.local_port,
-            // Even then, only a memory window makes memory readable.
-            qp_access_flags: if path.reads_max > 0 { IBV_ACCESS_REMOTE_READ } else { 0 },
+            // Only memory windows make memory accessible to these operations.
+            qp_access_flags: IBV_ACCESS_REMOTE_READ | IBV_ACCESS_REMOTE_WRITE,
             ..Default::default()
         };
         let mask = IBV_QP_STATE | IBV_QP_PKEY_INDEX | IBV_QP_PORT | IBV_QP_ACCESS_FLAGS;

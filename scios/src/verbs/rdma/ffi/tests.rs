@@ -71,6 +71,14 @@ impl Pair {
         (region, Arc::new(registration))
     }
 
+    /// Grants queue pair 0 access to a new ring of two pages by binding its window on queue pair 1.
+    fn ring(&self) -> (ReceiveRing, Window) {
+        let (ring, window) = ReceiveRing::new(&self.domain, 2, 4096).unwrap();
+        let kind = WorkKind::Bind { window: &window, access: RemoteAccess::Write };
+        assert_eq!(self.run(1, kind, Payload::Gather(&[])), SENT);
+        (ring, window)
+    }
+
     /// Posts a transfer of 64 bytes on one side, and returns whether the other side refused it.
     fn is_refused(&self, side: usize, kind: WorkKind<'_>) -> bool {
         let (region, registration) = self.memory(64);
@@ -137,16 +145,42 @@ fn messages_arrive_in_shared_buffers_in_order() {
 
 #[test]
 #[ignore = "needs an RDMA device"]
-fn a_peer_can_read_memory_only_through_a_bound_window() {
-    for is_bound in [true, false] {
+fn a_write_arrives_in_the_ring_with_its_length_and_immediate_data() {
+    let pair = Pair::new();
+    let (ring, window) = pair.ring();
+    let into = Remote { address: window.remote().address + 4096, ..window.remote() };
+    let kind = WorkKind::Write { into, imm: 0xfedc_ba98 };
+    let work = WorkRequest { id: 3, signaled: false, kind, payload: Payload::Inline(b"written") };
+    pair.queue_pairs[0].post(&work).unwrap();
+    assert_eq!(pair.next().outcome, Outcome::Done(CompletionKind::Written { bytes: 7, imm: 0xfedc_ba98 }));
+    assert_eq!(ring.message(4096, 7), Some(&b"written"[..]));
+    assert_eq!(ring.message(0, 4097), None);
+}
+
+#[test]
+#[ignore = "needs an RDMA device"]
+fn a_ring_admits_only_writes_by_its_peer_within_its_bounds_and_lifetime() {
+    // A refusal breaks the connection, so each attempt needs its own.
+    let is_refused = |attempt: &dyn Fn(&Pair, Window) -> bool| {
         let pair = Pair::new();
-        let memory = Registration::allocate(&pair.domain, "test", 4096, Access::Windows).unwrap();
-        let window = Window::new(Arc::new(memory)).unwrap();
-        if is_bound {
-            assert_eq!(pair.run(1, WorkKind::Bind { window: &window }, Payload::Gather(&[])), SENT);
-        }
-        assert_eq!(pair.is_refused(0, WorkKind::Read { from: window.remote() }), !is_bound);
-    }
+        let (_ring, window) = pair.ring();
+        attempt(&pair, window)
+    };
+    let write = |window: &Window, offset: i64| -> WorkKind<'static> {
+        let Remote { address, key } = window.remote();
+        WorkKind::Write { into: Remote { address: address.wrapping_add_signed(offset), key }, imm: 0 }
+    };
+    assert!(!is_refused(&|pair, window| pair.is_refused(0, write(&window, 8192 - 64))));
+    assert!(is_refused(&|pair, window| pair.is_refused(0, write(&window, 8192 - 63))), "past the end");
+    assert!(is_refused(&|pair, window| pair.is_refused(0, write(&window, -1))), "before the start");
+    assert!(is_refused(&|pair, window| pair.is_refused(1, write(&window, 0))), "another queue pair");
+    assert!(is_refused(&|pair, window| pair.is_refused(0, WorkKind::Read { from: window.remote() })), "read");
+    let after_drop = |pair: &Pair, window: Window| {
+        let late = write(&window, 0);
+        drop(window);
+        pair.is_refused(0, late)
+    };
+    assert!(is_refused(&after_drop), "revoked");
 }
 
 #[test]

@@ -1,10 +1,10 @@
 //! Send work requests and their conversion to `ibv_send_wr`.
 
-use super::Window;
 use super::bindings::{
-    self, IBV_ACCESS_REMOTE_READ, IBV_SEND_INLINE, IBV_SEND_SIGNALED, IBV_SEND_SOLICITED, IBV_WR_BIND_MW,
-    IBV_WR_RDMA_READ, IBV_WR_SEND_WITH_IMM,
+    self, IBV_SEND_INLINE, IBV_SEND_SIGNALED, IBV_SEND_SOLICITED, IBV_WR_BIND_MW, IBV_WR_RDMA_READ,
+    IBV_WR_RDMA_WRITE_WITH_IMM, IBV_WR_SEND_WITH_IMM,
 };
+use super::{RemoteAccess, Window};
 
 /// A scatter/gather entry that refers to registered memory.
 #[derive(Clone, Copy, Debug)]
@@ -35,10 +35,12 @@ pub enum WorkKind<'a> {
     /// A SEND without the solicited flag. It does not wake a receiver that armed its queue with
     /// `arm_solicited`.
     SendUnsolicited { imm: u32 },
+    /// A solicited RDMA WRITE with immediate data. It consumes a receive buffer, but leaves it empty.
+    Write { into: Remote, imm: u32 },
     /// An RDMA READ, which is the baseline of the page fault benchmark.
     Read { from: Remote },
-    /// Binds a memory window, which lets this queue pair's peer read it.
-    Bind { window: &'a Window },
+    /// Binds a memory window, granting access to this queue pair's peer.
+    Bind { window: &'a Window, access: RemoteAccess },
 }
 
 /// The local buffers of a work request.
@@ -89,14 +91,13 @@ impl WorkRequest<'_> {
                 wr.opcode = IBV_WR_SEND_WITH_IMM;
                 wr.__bindgen_anon_1.imm_data = imm.to_be();
             }
-            WorkKind::Read { from } => {
-                wr.opcode = IBV_WR_RDMA_READ;
-                wr.wr.rdma = bindings::ibv_send_wr__bindgen_ty_2__bindgen_ty_1 {
-                    remote_addr: from.address,
-                    rkey: from.key,
-                };
+            WorkKind::Read { from } => Self::transfer(wr, IBV_WR_RDMA_READ, from),
+            WorkKind::Write { into, imm } => {
+                Self::transfer(wr, IBV_WR_RDMA_WRITE_WITH_IMM, into);
+                wr.send_flags |= IBV_SEND_SOLICITED;
+                wr.__bindgen_anon_1.imm_data = imm.to_be();
             }
-            WorkKind::Bind { window } => {
+            WorkKind::Bind { window, access } => {
                 wr.opcode = IBV_WR_BIND_MW;
                 wr.__bindgen_anon_2.bind_mw = bindings::ibv_send_wr__bindgen_ty_4__bindgen_ty_1 {
                     mw: window.raw(),
@@ -105,10 +106,18 @@ impl WorkRequest<'_> {
                         mr: window.registration().raw(),
                         addr: window.remote().address,
                         length: window.registration().slice().bytes() as u64,
-                        mw_access_flags: IBV_ACCESS_REMOTE_READ,
+                        mw_access_flags: access.flags(),
                     },
                 };
             }
         }
+    }
+
+    fn transfer(wr: &mut bindings::ibv_send_wr, opcode: bindings::ibv_wr_opcode, remote: Remote) {
+        wr.opcode = opcode;
+        wr.wr.rdma = bindings::ibv_send_wr__bindgen_ty_2__bindgen_ty_1 {
+            remote_addr: remote.address,
+            rkey: remote.key,
+        };
     }
 }
