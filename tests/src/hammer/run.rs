@@ -72,6 +72,14 @@ pub fn hammer(config: &Config, work: Workload, processes: usize) -> Result<Vec<u
 
 fn one_round(config: &Config, work: Workload, processes: usize) -> Result<Vec<u64>, HammerError> {
     let mut case = Case::new(config, processes)?;
+    // On a slow machine, starting the processes can take longer than the whole window. An empty window
+    // therefore waits until each has mapped the file once.
+    for worker in 0..processes {
+        case.send(work, worker, 0, 0);
+    }
+    for worker in 0..processes {
+        case.recv(worker, 0)?;
+    }
     let (start_ns, end_ns) = case.time_window();
     for worker in 0..processes {
         case.send(work, worker, start_ns, end_ns);
