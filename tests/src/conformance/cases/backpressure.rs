@@ -10,15 +10,17 @@ use crate::conformance::harness::{Harness, Node, pattern};
 /// Allowance for buffering below the fabric's send queue: socket buffers on both sides and posted receives.
 const TRANSPORT_BUFFER_BYTES_MAX: usize = 64 << 20;
 
-/// Creates a connected pair whose liveness timeout is long enough to survive a stalled handler.
+/// Creates a node whose liveness timeout is long enough to survive a stalled handler. Its peers need the same
+/// timeout, because a node derives the interval of its pings from its own.
+fn long_timeout_node(harness: &Harness<'_>) -> Arc<Node> {
+    let mut config = harness.config();
+    config.liveness_timeout_ms = 600_000;
+    harness.node_with(config)
+}
+
 fn long_timeout_pair(harness: &Harness<'_>) -> (Arc<Node>, Arc<Node>) {
-    let make_node = || {
-        let mut config = harness.config();
-        config.liveness_timeout_ms = 600_000;
-        harness.node_with(config)
-    };
-    let a = make_node();
-    let b = make_node();
+    let a = long_timeout_node(harness);
+    let b = long_timeout_node(harness);
     harness.connect(&a, &b);
     (a, b)
 }
@@ -60,7 +62,7 @@ pub(super) fn a_slow_peer_causes_full_and_then_writable(harness: &Harness<'_>) {
 
 pub(super) fn a_slow_peer_does_not_slow_down_others(harness: &Harness<'_>) {
     let (a, b) = long_timeout_pair(harness);
-    let c = harness.node();
+    let c = long_timeout_node(harness);
     harness.connect(&a, &c);
     harness.stall(&b);
     fill(&a, &b, MESSAGE_BYTES_MAX);
