@@ -1,4 +1,4 @@
-//! `cargo xtask test`: all tests of the project, as named steps. CI runs it, and then its `--rest`.
+//! `cargo xtask test`: all tests of the project, as named steps. `.ci/run` says which of them CI runs.
 
 mod mounts;
 mod output;
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn ci_runs_every_step_except_package() {
+    fn the_quick_run_and_the_rest_include_every_step_except_package() {
         let quick = choose(&[], Scale::Quick).unwrap();
         let rest = choose(&[], Scale::Rest).unwrap();
         for step in steps::ALL {
