@@ -20,7 +20,8 @@ use scifs_command::{CliError, CommandError, print, print_json};
 /// List the files that cannot be read completely because pages are unavailable
 ///
 /// Checks the whole file system. Nodes with spill= read their spill files, and repair damaged pages from
-/// intact copies. Exits with status 32 if a file is damaged or a member did not answer.
+/// intact copies, unless another user has mounted it. Then it also lists only the files that you may read.
+/// Exits with status 32 if a file is damaged or a member did not answer.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// A SciFS mountpoint, or any path below it
@@ -101,9 +102,22 @@ fn scrub(node: &Client) -> Result<Vec<String>, CliError> {
     }
 }
 
+fn has_spilled_pages(node: &Client) -> Result<bool, CliError> {
+    let status = node.status()?.node;
+    let mut spills = status.members.iter().filter_map(|member| member.spill).chain(status.spill);
+    Ok(spills.any(|spill| spill.used_bytes > 0))
+}
+
 pub(crate) fn run(args: &Args) -> Result<(), CliError> {
     let MountedNode { mountpoint: root, node } = nodes::of_path(&args.mountpoint)?;
-    let unscrubbed = scrub(&node)?;
+    let mut unscrubbed = Vec::new();
+    if !node.is_observer() {
+        unscrubbed = scrub(&node)?;
+    } else if has_spilled_pages(&node)? {
+        eprintln!(
+            "scifs: spill files are not verified; for that, run this command as the user who mounted it"
+        );
+    }
     let mut report = node.damage(DamageDetail::Ranges)?;
     report.silent.extend(unscrubbed);
     report.silent.sort_unstable();
@@ -127,6 +141,7 @@ pub(crate) fn run(args: &Args) -> Result<(), CliError> {
             "mountpoint": mountpoint,
             "unavailable_pages": report.unavailable_pages,
             "damaged_files": files,
+            "pages_hidden": report.pages_hidden,
             "truncated": report.truncated,
             "silent": report.silent,
         });
@@ -138,7 +153,7 @@ pub(crate) fn run(args: &Args) -> Result<(), CliError> {
     if !report.silent.is_empty() {
         return Err(CheckError::Incomplete(report.silent.join(", ")).into());
     }
-    if files.is_empty() { Ok(()) } else { Err(CheckError::Damaged.into()) }
+    if files.is_empty() && report.pages_hidden == 0 { Ok(()) } else { Err(CheckError::Damaged.into()) }
 }
 
 fn describe(file: &DamagedFile) -> String {
@@ -159,5 +174,9 @@ fn summary(report: &DamageReport, files: usize) -> String {
         (_, true) => " (the list is truncated; check again after repairing these files)",
         _ => "",
     };
-    format!("{files}, {}{note}", count(report.unavailable_pages, "unavailable page"))
+    let mut text = format!("{files}, {}{note}", count(report.unavailable_pages, "unavailable page"));
+    if report.pages_hidden > 0 {
+        text += &format!("; {} in files that you cannot read", report.pages_hidden);
+    }
+    text
 }

@@ -104,7 +104,8 @@ Mount options (-o):
                         (default: 1000)
   allow_other           allow access by other users, subject to file permissions
   fast_path_users=LIST  users besides root and the mount's owner that may use the fast path, as
-                        NAME:NAME:... or all; they are trusted not to stall the node
+                        USER:@GROUP:... or all; they are trusted not to stall the node (default:
+                        @scifs if root mounts)
   allow_suid, allow_dev honour set-ID bits and device files (default: nosuid,nodev); suid and dev
                         have no effect, because mount(8) always passes them
   ro, nosuid, nodev, noexec, noatime, fsname=NAME, auto_unmount

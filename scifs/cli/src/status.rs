@@ -37,7 +37,7 @@ struct Report {
 }
 
 pub(crate) fn run(args: &Args) -> Result<(), CliError> {
-    let node = nodes::resolve_or_only(args.node.as_deref())?;
+    let node = nodes::resolve_or_observe(args.node.as_deref())?;
     let mut report = Report { status: node.status()?, ..Report::default() };
     // This request involves the other members, and fails while the node is rejoining.
     if let Ok(damage) = node.damage(DamageDetail::Count) {
@@ -83,7 +83,11 @@ fn describe_node(node: &NodeStatus) -> Vec<String> {
         0 => "the main connection".into(),
         lanes => count(lanes as u64, "lane"),
     };
-    let protection = if node.encrypt { "encrypted" } else { "NOT ENCRYPTED (encrypt=off)" };
+    let protection = match (node.encrypt, fabric.as_str()) {
+        (true, _) => "encrypted",
+        (false, "tcp") => "NOT ENCRYPTED (encrypt=off)",
+        (false, _) => "NOT ENCRYPTED (only TCP can be)",
+    };
     vec![
         format!("{name} (member {number}) at {address} over {fabric}, authenticated by {secret}"),
         format!("cluster {cluster}, view {epoch}, {standing}"),

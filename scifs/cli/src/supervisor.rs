@@ -1,15 +1,15 @@
 //! Process-level services shared by mounts and `scifs node`: signal handling, the control socket, the metrics
 //! endpoint and shutdown.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
-use scifs::daemon::control::mounts::MountRecord;
-use scifs::daemon::control::{RunningNode, Server};
+use scifs::daemon::control::mounts::{self, MountRecord};
+use scifs::daemon::control::{Observers, RunningNode, Server};
 use scifs::daemon::http::HttpServer;
 use scifs::daemon::{LeaveOutcome, Startup, StopReason};
 use scifs::exit::Exit;
@@ -67,7 +67,23 @@ impl Supervisor {
         Ok(())
     }
 
-    pub(crate) fn socket(&self) -> &std::path::Path {
+    /// Lets other users observe the node if the mount has `allow_other`, until the result is dropped.
+    pub(crate) fn admit_observers(&self, mountpoint: &Path) -> Option<Observers> {
+        let mounted = mounts::scifs_at(mountpoint).ok()?.filter(|mounted| mounted.is_shared)?;
+        match self.server.admit_observers(&mounted) {
+            Ok(observers) => Some(observers),
+            Err(error) => {
+                tracing::warn!(
+                    %error,
+                    "other users cannot run status, top, hot or check; stop the process that holds the socket \
+                     (ss -xlp | grep scifs/observers) and mount again"
+                );
+                None
+            }
+        }
+    }
+
+    pub(crate) fn socket(&self) -> &Path {
         self.server.path()
     }
 

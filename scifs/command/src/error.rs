@@ -68,9 +68,9 @@ pub enum CliError {
     #[error("{0}")]
     NodeSelection(String),
     #[error(
-        "cannot find the node serving {0}; if another user mounted it, run this command as that user (sudo \
-         -u); if it has another XDG_RUNTIME_DIR or SCIFS_RUNTIME_DIR, set the same; if it has died, remove \
-         the mount with: umount {0}"
+        "cannot find the node serving {0}; if another user mounted it without allow_other or in another \
+         network namespace, run this command as that user (sudo -u) or there; if it has another \
+         XDG_RUNTIME_DIR or SCIFS_RUNTIME_DIR, set the same; if it has died, remove the mount with: umount {0}"
     )]
     NotServed(PathBuf),
     #[error(transparent)]

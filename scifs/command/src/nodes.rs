@@ -76,6 +76,38 @@ pub fn unmounted(mountpoint: &Path) -> Option<Client> {
 fn serving(mounted: &MountEntry) -> Result<Client, CliError> {
     match mounts::socket_of(mounted).map(Client::new) {
         Some(node) if node.pid().is_some() => Ok(node),
-        _ => Err(CliError::NotServed(mounted.mountpoint.clone())),
+        _ => observer(mounted).ok_or_else(|| CliError::NotServed(mounted.mountpoint.clone())),
+    }
+}
+
+/// Finds the node of a mount that another user shares.
+fn observer(mounted: &MountEntry) -> Option<Client> {
+    let node = Client::observer(mounted);
+    (mounted.is_shared && node.is_reachable()).then_some(node)
+}
+
+/// Lists the nodes of the mounts that other users share.
+fn shared() -> Vec<(PathBuf, Client)> {
+    let mut table = mounts::all().unwrap_or_default();
+    table.retain(|mounted| mounted.kind == mounts::MOUNT_TYPE);
+    // Bind mounts have the same device.
+    table.sort_by(|a, b| a.device.cmp(&b.device));
+    table.dedup_by(|a, b| a.device == b.device);
+    table.iter().filter_map(|mounted| Some((mounted.mountpoint.clone(), observer(mounted)?))).collect()
+}
+
+/// Works like [`resolve_or_only`], but a user without nodes gets that of the only shared mount.
+pub fn resolve_or_observe(argument: Option<&str>) -> Result<Client, CliError> {
+    if argument.is_some() || !running().is_empty() {
+        return resolve_or_only(argument);
+    }
+    match &shared()[..] {
+        [] => resolve_or_only(None),
+        [(_, node)] => Ok(node.clone()),
+        several => {
+            let paths: Vec<_> = several.iter().map(|(mountpoint, _)| mountpoint.to_string_lossy()).collect();
+            let paths = paths.join(", ");
+            Err(CliError::NodeSelection(format!("no node is running for this user; specify one of: {paths}")))
+        }
     }
 }

@@ -30,6 +30,8 @@ pub struct DamageReport {
     pub ranges: Vec<(Inode, u64, u64)>,
     /// Whether ranges were omitted. The count includes them.
     pub truncated: bool,
+    /// The pages whose ranges were removed because the user may not read their files. The count includes them.
+    pub pages_hidden: u64,
 }
 
 impl DamageReport {
@@ -50,6 +52,7 @@ impl DamageReport {
         Self {
             unavailable_pages: damage.pages(),
             silent,
+            pages_hidden: 0,
             truncated: damage.ranges.len() > ranges_max,
             ranges: damage.ranges.into_iter().take(ranges_max).collect(),
         }

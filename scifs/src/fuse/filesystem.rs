@@ -16,13 +16,14 @@ use fuser::{
 };
 use nix::libc::{O_APPEND, O_DSYNC};
 use rustix::io::Errno;
-use scifs_abi::CONTROL_NAME;
+use scifs_abi::{ATTACH, CONNECT, CONTROL_NAME};
 
 use super::convert::{self, entry_attr, file_attr, inode_of};
 use super::ops::dir::Entry;
 use super::ops::ioctl::Target;
 use super::ops::open::OpenRequest;
 use super::ops::{attr, control, dir, io, ioctl, lock, open, sparse, xattr};
+use super::processes;
 use super::reply::{Reply, RequestMetrics, SendError, SendValue};
 use super::session::negotiate;
 use super::size::extend::{ReplicaSync, WriteReply, WriteRequest};
@@ -437,6 +438,7 @@ impl Filesystem for SciFs {
         }
         self.state.with_handle(fh.0, reply, |services, handle, reply| {
             self.state.fast_path.on_page_cache_fill(fh.0, reply.started());
+            services.slow_path.on_fault(req.pid(), &handle.file, reply.started());
             io::fill(&self.state, services, handle, offset, size, reply);
         });
     }
@@ -612,7 +614,11 @@ impl Filesystem for SciFs {
         reply: ReplyIoctl,
     ) {
         let uid = uid_of(req);
-        let caller = ioctl::Caller { uid, thread: req.pid(), may_attach: self.fast_path_users.contains(uid) };
+        let thread = req.pid();
+        // Looking up the groups is too slow for the ioctls of locks and barriers.
+        let may_attach = matches!(command, ATTACH | CONNECT)
+            && self.fast_path_users.admits(uid, || processes::groups(thread, req.gid()));
+        let caller = ioctl::Caller { uid, thread, may_attach };
         let target = match ino {
             control::INODE => Target::Control(fh.0),
             _ if flags.contains(IoctlFlags::FUSE_IOCTL_DIR) => Target::Directory,

@@ -1,5 +1,5 @@
-//! Asks /proc which processes may work under a lock that another process has taken. FUSE reports neither
-//! fork(2) nor the inheritance of descriptors.
+//! Asks /proc what FUSE does not report: a caller's groups, and which processes may work under a lock that
+//! another process has taken, through fork(2) or an inherited descriptor.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -11,6 +11,16 @@ use super::convert::inode_of;
 use super::limits::DESCRIPTORS_INSPECTED_MAX;
 use crate::namespace::Inode;
 use crate::vm::Ancestry;
+
+/// Returns the groups of a thread that is waiting for a request, whose own group is `primary`. Only that is
+/// known for a thread outside the daemon's PID namespace.
+pub(super) fn groups(thread: u32, primary: Option<u32>) -> Vec<u32> {
+    let status = fs::read(format!("/proc/{thread}/status")).unwrap_or_default();
+    // The kernel escapes line breaks in a thread's name, so the name cannot forge a line.
+    let status = String::from_utf8_lossy(&status);
+    let listed = status.lines().find_map(|line| line.strip_prefix("Groups:")).unwrap_or_default();
+    listed.split_whitespace().filter_map(|group| group.parse().ok()).chain(primary).collect()
+}
 
 /// Returns the PIDs of the process that opened a file and of its ancestors.
 pub(super) fn lineage(opener: Ancestry) -> BTreeSet<u32> {

@@ -28,8 +28,10 @@ pub enum OptionsError {
          starting with a letter or digit, for example name=n1"
     )]
     NodeName { value: String },
-    #[error("unknown user {user:?} in fast_path_users=; use names or user IDs separated by ':', or all")]
+    #[error("unknown user {user:?} in fast_path_users=; use USER or @GROUP separated by ':', or all")]
     User { user: String },
+    #[error("unknown group {group:?} in fast_path_users=; create it with groupadd, or give its ID")]
+    Group { group: String },
     #[error("invalid address in {name}={value}: {source}")]
     Address { name: &'static str, value: String, source: AddressError },
     #[error(

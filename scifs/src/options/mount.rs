@@ -20,7 +20,7 @@ pub struct MountOptions {
     pub exec: bool,
     pub atime: bool,
     pub access: Access,
-    pub fast_path_users: FastPathUsers,
+    pub fast_path_users: Option<FastPathUsers>,
     pub auto_unmount: bool,
     pub fsname: Option<String>,
     /// Options that are accepted but have no effect here, such as `_netdev` and `x-systemd.automount`.
@@ -36,7 +36,7 @@ impl Default for MountOptions {
             exec: true,
             atime: true,
             access: Access::Owner,
-            fast_path_users: FastPathUsers::Listed(Vec::new()),
+            fast_path_users: None,
             auto_unmount: false,
             fsname: None,
             ignored: Vec::new(),

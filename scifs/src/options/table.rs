@@ -134,11 +134,8 @@ const OPTIONS: &[OptionSpec] = &[
         set(&mut builder.options.metrics, address("metrics", text, HostPort::parse_with_port))
     }),
     value("fsname", "fsname=scifs", |builder, text| set(&mut builder.options.mount.fsname, Ok(text.into()))),
-    value("fast_path_users", "fast_path_users=alice:bob", |builder, text| {
-        builder.options.mount.fast_path_users = match text {
-            "all" => FastPathUsers::All,
-            _ => FastPathUsers::Listed(text.split(':').map(user_id).collect::<Result<_, _>>()?),
-        };
+    value("fast_path_users", "fast_path_users=alice:@staff", |builder, text| {
+        builder.options.mount.fast_path_users = Some(fast_path_users(text)?);
         Ok(())
     }),
     flag("rw", |mount| mount.read_only = false),
@@ -335,6 +332,26 @@ fn number(
         Ok(number) if digits_only && (min..=max).contains(&number) => Ok(number),
         _ => Err(OptionsError::Number { name, value: text.into(), min, max, example }),
     }
+}
+
+fn fast_path_users(text: &str) -> Result<FastPathUsers, OptionsError> {
+    if text == "all" {
+        return Ok(FastPathUsers::All);
+    }
+    let mut users = Vec::new();
+    let mut groups = Vec::new();
+    for name in text.split(':') {
+        match name.strip_prefix('@') {
+            Some(group) => groups.push(group_id(group)?),
+            None => users.push(user_id(name)?),
+        }
+    }
+    Ok(FastPathUsers::Listed { users, groups })
+}
+
+fn group_id(group: &str) -> Result<u32, OptionsError> {
+    let by_name = || Some(nix::unistd::Group::from_name(group).ok()??.gid.as_raw());
+    group.parse().ok().or_else(by_name).ok_or_else(|| OptionsError::Group { group: group.into() })
 }
 
 fn user_id(user: &str) -> Result<u32, OptionsError> {

@@ -237,6 +237,7 @@ fn invalid_options_give_a_one_line_error_and_exit_code_1() {
         ("listen=n1:70000", "port \"70000\""),
         ("metrics=n1", "use n1:PORT"),
         ("remount,rw", "unmount, then mount"),
+        ("fast_path_users=@root:@7:@no-such-group", "unknown group \"no-such-group\""),
         ("fast_path_users=root:7:no-such-user", "unknown user \"no-such-user\""),
         ("allow_root", "use allow_other"),
         ("attr_timeout=1", "stale data"),

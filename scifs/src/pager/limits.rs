@@ -17,6 +17,9 @@ pub(super) const TURN_STEP: Duration = Duration::from_millis(1);
 /// The longest time for which it is kept.
 pub(super) const TURN_MAX: Duration = Duration::from_millis(15);
 
+/// The longest time for which a fault waits behind the sweep of another node.
+pub(super) const RIVAL_WAIT_MAX: Duration = Duration::from_millis(30);
+
 /// The transfers from which a page gets turns.
 pub(super) const TURN_EVENTS_MIN: u32 = 64;
 
@@ -134,7 +137,7 @@ pub(super) const BUSY_PAGES_MAX: usize = 4096;
 pub(super) const READAHEAD_WRITE_PAGES_MAX: u32 = 32;
 
 /// The size range of one page cache prefill. A smaller one is not worth the system call.
-pub(super) const PREFILL_PAGES_MAX: u32 = 128;
+pub(crate) const PREFILL_PAGES_MAX: u32 = 128;
 pub(super) const PREFILL_PAGES_MIN: usize = 4;
 
 /// The size and number of concurrent prefetch windows. The replies must total far less than

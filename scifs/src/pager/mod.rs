@@ -57,13 +57,14 @@ mod tests;
 pub use error::{PagerError, SnapshotError};
 pub use facade::{Pager, PagerConfig};
 pub use file::{
-    CachedSize, Extent, Fences, FencingToken, File, FileConsistency, FileFrames, FileTable, Generations,
-    KernelState, LocalExtension, PageMask, Run,
+    CacheTraffic, CachedSize, Extent, Fences, FencingToken, File, FileConsistency, FileFrames, FileTable,
+    Generations, KernelState, LocalExtension, PageMask, Run,
 };
 pub(crate) use file::{MruList, inode_of};
 pub(crate) use host::NoProcesses;
-pub use host::{KernelCache, PrefillPages, ProcessMappings};
+pub use host::{KernelCache, PrefillGrant, PrefillPages, ProcessMappings};
 pub use io::{PageIo, PrefetchExecutor, PrefetchRange};
+pub(crate) use limits::PREFILL_PAGES_MAX;
 pub use membership::{Lifecycle, RetainedPages};
 pub use memory::FreeMemory;
 pub use metrics::PageCounts;

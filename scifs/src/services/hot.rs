@@ -31,6 +31,8 @@ const SAMPLES_MIN: u32 = 2;
 pub struct HotReport {
     /// The hottest first.
     pub rows: Vec<HotRow>,
+    /// The rows that were removed because the user may not read their files.
+    pub rows_hidden: usize,
     /// The members that did not reply in time.
     pub silent: Vec<String>,
 }
@@ -260,7 +262,11 @@ impl HotReport {
         let hot = services.pager.queries().hot_pages(reset);
         let mut silent: Vec<_> = hot.silent.into_iter().map(name_of).collect();
         silent.sort_unstable();
-        Self { rows: rows(hot.pages.into_iter().filter_map(classify).collect(), name_of), silent }
+        Self {
+            rows: rows(hot.pages.into_iter().filter_map(classify).collect(), name_of),
+            rows_hidden: 0,
+            silent,
+        }
     }
 }
 

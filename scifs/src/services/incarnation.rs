@@ -12,6 +12,7 @@ use scios::timer::poll_until;
 
 use super::capacity::Capacity;
 use super::metadata::Metadata;
+use super::slow_path::SlowPath;
 use super::waits::Waits;
 use crate::namespace::NamespaceClient;
 use crate::pager::Pager;
@@ -40,6 +41,7 @@ pub struct Services {
     pub locks: OnceLock<Arc<Locks>>,
     pub futexes: OnceLock<Arc<Futexes>>,
     pub waits: Arc<Waits>,
+    pub slow_path: SlowPath,
     /// The epoch of the last membership view that all services have applied.
     pub applied_view: AtomicU64,
 }
@@ -65,6 +67,7 @@ impl Services {
             locks: OnceLock::new(),
             futexes: OnceLock::new(),
             waits: Arc::default(),
+            slow_path: SlowPath::default(),
             applied_view: AtomicU64::new(0),
         }
     }

@@ -17,6 +17,7 @@
 //! - `metadata`: namespace operations that keep the pager's files up to date.
 //! - `capacity`: the cluster's free memory, and its allocation to files.
 //! - `waits`: the threads that wait on futex words and at barriers.
+//! - `slow_path`: the threads that fault on plain mappings.
 //! - `lock_id`: the IDs of the locks that are not those of an inode.
 //! - `blocking`, `errno`: adapters for the callbacks and errors of the pager and the namespace.
 
@@ -33,6 +34,7 @@ pub(crate) mod lock_id;
 mod metadata;
 mod node;
 mod orphans;
+mod slow_path;
 mod state;
 mod waits;
 
@@ -45,5 +47,6 @@ pub(crate) use incarnations::Incarnations;
 pub use metadata::Metadata;
 pub use node::NodeServices;
 pub(crate) use orphans::Orphans;
+pub use slow_path::{SlowMapping, SlowPath};
 pub use state::NodeState;
 pub use waits::{Wait, WaitTarget, Waits};

@@ -32,19 +32,37 @@ pub trait Host: Send + Sync + 'static {
 /// cannot wait for them with a timeout, so these users are trusted not to stall the node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FastPathUsers {
-    /// These user IDs, root and the daemon's own user.
-    Listed(Vec<u32>),
+    /// These users and the members of these groups, root and the daemon's own user.
+    Listed {
+        users: Vec<u32>,
+        groups: Vec<u32>,
+    },
     All,
 }
 
+/// The group that the package creates.
+const DEFAULT_GROUP: &str = "scifs";
+
 impl FastPathUsers {
-    pub fn contains(&self, uid: u32) -> bool {
-        match self {
-            Self::Listed(uids) => {
-                uid == 0 || uids.contains(&uid) || uid == rustix::process::getuid().as_raw()
-            }
-            Self::All => true,
+    /// Returns the default of `fast_path_users=`. The administrator's group says nothing about whom another
+    /// user trusts.
+    pub fn by_default() -> Self {
+        let mut groups = Vec::new();
+        if rustix::process::getuid().is_root()
+            && let Ok(Some(group)) = nix::unistd::Group::from_name(DEFAULT_GROUP)
+        {
+            groups.push(group.gid.as_raw());
         }
+        Self::Listed { users: Vec::new(), groups }
+    }
+
+    /// Returns whether a user may attach. Calls `groups_of_user` only if the answer depends on it.
+    pub fn admits(&self, uid: u32, groups_of_user: impl FnOnce() -> Vec<u32>) -> bool {
+        let Self::Listed { users, groups } = self else { return true };
+        if uid == 0 || users.contains(&uid) || uid == rustix::process::getuid().as_raw() {
+            return true;
+        }
+        !groups.is_empty() && groups_of_user().iter().any(|group| groups.contains(group))
     }
 }
 

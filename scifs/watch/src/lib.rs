@@ -1,6 +1,7 @@
 //! `scifs top` and `scifs dashboard`, two displays of the same samples (see `scifs::daemon::monitor`).
 //!
 //! - `top`, `dashboard`: the commands.
+//! - `slow_path`: one of their tables, for `scifs hot`.
 //! - `tables`: what both display, as text.
 //! - `feed`: samples in the background and keeps a history.
 //! - `report`: derives rates and health from consecutive samples.
@@ -8,6 +9,7 @@
 pub mod dashboard;
 mod feed;
 mod report;
+mod slow_path;
 mod tables;
 pub mod top;
 
@@ -15,6 +17,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use scifs::daemon::monitor::Access;
+
+pub use slow_path::SlowPath;
 
 #[derive(Debug, clap::Args)]
 struct Target {

@@ -1,7 +1,7 @@
 //! The headline and the tables that all displays share. Names in them are safe to print.
 
 use super::report::{Activity, Health, NodeReport, Report, is_silent};
-use scifs::daemon::monitor::{Contention, HotFile, Lock, LockRow, NodeInfo, NodeState};
+use scifs::daemon::monitor::{Contention, HotFile, Lock, LockRow, NodeInfo, NodeState, SlowPathRow};
 use scifs::namespace::Inode;
 use scifs_command::text;
 use scifs_command::text::{count, file_name, printable};
@@ -245,6 +245,40 @@ pub(crate) fn locks(report: &Report) -> Table {
         note += "; unreadable files are hidden";
     }
     Table { title: "Locks", columns, rows: files.locks.iter().map(row).collect(), note }
+}
+
+/// Returns `None` if no process is on the slow path.
+pub(crate) fn slow_path(mappings: &[SlowPathRow]) -> Option<Table> {
+    if mappings.is_empty() {
+        return None;
+    }
+    let columns = &[
+        ("Node", Align::Left),
+        ("PID", Align::Right),
+        ("Faults", Align::Right),
+        ("Idle", Align::Right),
+        ("Problem", Align::Left),
+        ("File", Align::Left),
+    ];
+    let row = |SlowPathRow { node, path, mapping }: &SlowPathRow| {
+        let problem = match mapping.excludes_readers {
+            true => cell("readers take pages from each other", Look::State(Tone::Warning)),
+            false => plain("-"),
+        };
+        vec![
+            plain(printable(node)),
+            if mapping.pid == 0 { plain("?") } else { plain(mapping.pid) },
+            plain(number(mapping.faults as f64)),
+            plain(format!("{} s", mapping.idle_seconds)),
+            problem,
+            file(path.as_deref(), mapping.inode),
+        ]
+    };
+    let mut note = String::from("run these under scifs exec");
+    if mappings.iter().any(|row| row.mapping.excludes_readers) {
+        note += ", or let readers open the file read-only";
+    }
+    Some(Table { title: "Slow path", columns, rows: mappings.iter().map(row).collect(), note })
 }
 
 fn describe(lock: &Lock) -> String {

@@ -28,8 +28,8 @@ use scifs_command::{CliError, CommandError, print};
 
 /// Watch the nodes, faults, traffic, hot files and locks of the whole cluster
 ///
-/// Lists who holds and who waits for each flock, record lock and contended mutex, with node and PID. A node
-/// that does not answer is shown as silent. Omits files that you cannot read. The arrow keys scroll, and q
+/// Lists who holds and who waits for each flock, record lock and contended mutex, with node and PID, and the
+/// processes whose mappings are on the slow path. A node that does not answer is shown as silent. Omits files that you cannot read. The arrow keys scroll, and q
 /// quits.
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -137,7 +137,7 @@ fn draw(frame: &mut Frame<'_>, feed: &Feed, scroll: usize) -> usize {
     }
 
     let tables = all_tables(&feed.report);
-    let lines = tables.each_ref().map(|table| table_lines(table, is_wide));
+    let lines: Vec<_> = tables.iter().map(|table| table_lines(table, is_wide)).collect();
     // Each table has a title. The tallest ones give up lines until all fit.
     let needed = |limit: usize| lines.iter().map(|lines| limit.min(lines.len() + 1)).sum::<usize>();
     let limit = (0..=rest.height.into()).rfind(|limit| needed(*limit) <= rest.height.into()).unwrap_or(0);
@@ -195,8 +195,10 @@ fn headline(report: &Report, health: Option<Health>, problems: &[String]) -> Vec
     std::iter::once(first).chain(problems).collect()
 }
 
-fn all_tables(report: &Report) -> [Table; 3] {
-    [tables::nodes(report), tables::hot_files(report), tables::locks(report)]
+fn all_tables(report: &Report) -> Vec<Table> {
+    let mut all = vec![tables::nodes(report), tables::hot_files(report), tables::locks(report)];
+    all.extend(tables::slow_path(&report.files.slow_path));
+    all
 }
 
 fn title(table: &Table) -> Line<'static> {
@@ -236,9 +238,21 @@ fn table_lines(table: &Table, is_wide: bool) -> Vec<Line<'static>> {
 fn text(report: &Report) -> String {
     let mut lines = headline(report, Some(report.health), &report.problems);
     lines.extend(METRICS.iter().map(|metric| format!("{}: {}", metric.title, latest(metric, report)).into()));
+    let mut text = plain_text(&lines);
     for table in all_tables(report) {
-        lines.extend([Line::default(), title(&table)].into_iter().chain(table_lines(&table, true)));
+        text += &table_text(&table);
     }
+    text
+}
+
+/// Formats a table after an empty line.
+pub(crate) fn table_text(table: &Table) -> String {
+    let mut lines = vec![Line::default(), title(table)];
+    lines.extend(table_lines(table, true));
+    plain_text(&lines)
+}
+
+fn plain_text(lines: &[Line<'_>]) -> String {
     lines.iter().map(|line| format!("{}\n", line.to_string().trim_end())).collect()
 }
 

@@ -18,14 +18,15 @@ use scifs_command::nodes::{self, MountedNode};
 use scifs_command::text::{count, file_name};
 use scifs_command::{CliError, CommandError, print, print_json};
 use scifs_launcher::naming::Part;
+use scifs_watch::SlowPath;
 
 /// List the most contended pages of the cluster, with the bytes that each node writes
 ///
 /// Shows the pages that moved repeatedly between nodes in the last minute, so it also works just after a
 /// program has exited. Sharing is true if several nodes change the same bytes, and false if they change
 /// different bytes of one page. Loads are not observed. In a shared heap, such as that of a running
-/// `scifs java`, it names the classes, fields, monitors and array elements instead of bytes. Omits files that
-/// you cannot read. Exits with status 32 if a member did not answer.
+/// `scifs java`, it names the classes, fields, monitors and array elements instead of bytes. Also lists the
+/// processes on the slow path. Omits files that you cannot read. Exits with status 32 if a member did not answer.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// A SciFS mountpoint, or any path below it
@@ -33,7 +34,7 @@ pub(crate) struct Args {
     /// Show at most this many rows
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u16).range(1..))]
     limit: u16,
-    /// Clear the counters on all nodes, then measure for this long (1 to 60)
+    /// Clear the counters on all nodes, then measure for this long (1 to 60; only for the mount's owner)
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=60))]
     duration: Option<u64>,
     /// Print JSON, including each node's counts
@@ -78,7 +79,7 @@ pub(crate) fn run(args: &Args) -> Result<(), CliError> {
     silent.extend(report.silent);
     silent.sort_unstable();
     silent.dedup();
-    let total = report.rows.len();
+    let total = report.rows.len() + report.rows_hidden;
     let mut rows = readable_rows(&root, report.rows);
     let hidden = total - rows.len();
     let omitted = rows.len().saturating_sub(args.limit.into());
@@ -88,12 +89,15 @@ pub(crate) fn run(args: &Args) -> Result<(), CliError> {
         names::add(&mut rows);
     }
 
+    let slow_path = SlowPath::sample(&node)?;
+
     if args.json {
         let output = json!({
             "mountpoint": root.to_string_lossy(),
             "rows": rows,
             "rows_over_limit": omitted,
             "rows_hidden": hidden,
+            "slow_path": slow_path.rows(),
             "silent": silent,
         });
         print_json(&output);
@@ -108,6 +112,7 @@ pub(crate) fn run(args: &Args) -> Result<(), CliError> {
         if hidden > 0 {
             lines.push(format!("{} hidden: deleted or unreadable files", count(hidden as u64, "row")));
         }
+        lines.extend(slow_path.text(args.limit.into()));
         print(&lines.join("\n"));
     }
     if silent.is_empty() { Ok(()) } else { Err(Incomplete(silent.join(", ")).into()) }

@@ -17,6 +17,7 @@ use scifs::daemon::{MountConfig, Startup};
 use scifs::fuse::KernelMountOptions;
 use scifs::options::{Access, HostPort, Options};
 use scifs::tools::SELF_EXE;
+use scifs::vm::FastPathUsers;
 use scifs_command::{CliError, print};
 
 pub(super) use guard::{GuardArgs, run as guard};
@@ -114,7 +115,7 @@ fn plan(source: Option<&str>, mountpoint: &Path, lists: &[String]) -> Result<Pla
             spill_dir: options.spill_dir,
             mountpoint,
             kernel_options,
-            fast_path_users: mount.fast_path_users.clone(),
+            fast_path_users: mount.fast_path_users.clone().unwrap_or_else(FastPathUsers::by_default),
             workers: 0,
             consistency: options.consistency,
             replicas: options.replicas,

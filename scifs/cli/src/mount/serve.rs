@@ -33,6 +33,7 @@ pub(super) fn run(
     if let Err(error) = record.as_ref().and(mountpoint_record.as_ref()) {
         tracing::warn!(%error, "cannot record the mountpoint; refer to this node by name in commands");
     }
+    let observers = supervisor.admit_observers(mount.mountpoint());
     watch_unmount(&mount, &supervisor)?;
     let running = Arc::new(RunningNode::Mounted(Arc::clone(&mount)));
     let announced = supervisor.serve(&running, plan.metrics.as_ref()).and_then(|()| {
@@ -50,6 +51,7 @@ pub(super) fn run(
             tracing::warn!("files are still open; further operations on them will fail");
         }
     }
+    drop(observers);
     drop(record);
     let ended = supervisor.leave(running, mountpoint_record.ok());
     announced.and(ended)

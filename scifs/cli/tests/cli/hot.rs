@@ -223,7 +223,7 @@ fn unprivileged_users_learn_nothing_about_files_that_they_cannot_read() {
 
     let output = run(&["--reuid=65534", "--regid=65534", "--clear-groups"]);
     assert_eq!((output.status.code(), &output.stdout[..]), (FAILED, &[][..]), "{output:?}");
-    assert!(String::from_utf8_lossy(&output.stderr).contains("another user"), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("without allow_other"), "{output:?}");
 }
 
 #[test]

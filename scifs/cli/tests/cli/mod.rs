@@ -20,6 +20,7 @@ mod libscifs;
 mod manual;
 mod mounting;
 mod nbd;
+mod observers;
 pub(crate) mod programs;
 mod pthreads;
 mod recover;

@@ -24,12 +24,17 @@ impl Credentials {
             Kind::Directory => 0o5,
             _ => 0,
         };
-        let shift = match attr.uid == self.uid {
+        self.permissions(attr.uid, attr.gid, attr.mode.into()) & needed == needed
+    }
+
+    /// Returns the three bits of a file's mode that apply to the user.
+    pub fn permissions(&self, owner: u32, group: u32, mode: u32) -> u32 {
+        let shift = match owner == self.uid {
             true => 6,
-            false if self.groups.contains(&attr.gid) => 3,
+            false if self.groups.contains(&group) => 3,
             false => 0,
         };
-        attr.mode >> shift & needed == needed
+        mode >> shift & 0o7
     }
 }
 

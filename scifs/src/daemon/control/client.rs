@@ -1,15 +1,19 @@
 //! The client side of the control socket.
 
 use std::io::{self, BufReader};
-use std::os::unix::net::UnixStream;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixStream};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use nix::sys::socket::getsockopt;
+use nix::sys::socket::sockopt::PeerCredentials;
 use rustix::event::{PollFd, PollFlags, poll};
 use scios::node::RoundTrips;
 
+use super::mounts::MountEntry;
 use super::protocol::{Call, Request, Response, Status};
-use super::{ControlError, EXCHANGE_TIMEOUT};
+use super::{ControlError, EXCHANGE_TIMEOUT, observers};
 use crate::daemon::monitor::{Access, Files, Sample, Selection};
 use crate::daemon::{
     DamageDetail, DamageReport, DrainState, DrainStep, LeaveOutcome, LeaveProgress, MemberScrub,
@@ -20,12 +24,23 @@ use crate::services::HotReport;
 /// Sends requests to a node on this host. Each request makes its own connection.
 #[derive(Clone, Debug)]
 pub struct Client {
+    /// For an observer, `@` and the abstract name.
     socket: PathBuf,
+    observed: Option<MountEntry>,
 }
 
 impl Client {
     pub fn new(socket: impl Into<PathBuf>) -> Self {
-        Self { socket: socket.into() }
+        Self { socket: socket.into(), observed: None }
+    }
+
+    /// Returns a client of the observer socket of another user's mount. It can only read.
+    pub fn observer(mounted: &MountEntry) -> Self {
+        Self { socket: format!("@{}", observers::name_of(mounted)).into(), observed: Some(mounted.clone()) }
+    }
+
+    pub fn is_observer(&self) -> bool {
+        self.observed.is_some()
     }
 
     pub fn socket(&self) -> &Path {
@@ -34,7 +49,22 @@ impl Client {
 
     /// Returns the node's process ID. Uses `SO_PEERCRED`, so it works even if the node is hung.
     pub fn pid(&self) -> Option<u32> {
-        pid_of(&self.socket)
+        peer_pid(&self.connect().ok()?)
+    }
+
+    pub fn is_reachable(&self) -> bool {
+        self.connect().is_ok()
+    }
+
+    fn connect(&self) -> io::Result<UnixStream> {
+        let Some(mounted) = &self.observed else { return UnixStream::connect(&self.socket) };
+        let stream = UnixStream::connect_addr(&SocketAddr::from_abstract_name(observers::name_of(mounted))?)?;
+        // Any user can bind an abstract name.
+        let uid = getsockopt(&stream, PeerCredentials)?.uid();
+        if Some(uid) != mounted.owner {
+            return Err(io::Error::other(format!("it belongs to user {uid}, who has not mounted this")));
+        }
+        Ok(stream)
     }
 
     /// Returns what the node knows without asking other members.
@@ -157,15 +187,18 @@ impl Client {
 
     /// Connects and sends a request. Each later read from the connection waits for at most `timeout`.
     pub(super) fn send(&self, request: &Request, timeout: Duration) -> Result<UnixStream, ControlError> {
-        let connection = UnixStream::connect(&self.socket)
-            .map_err(|source| ControlError::NoNode { path: self.socket.clone(), source })?;
+        let connection =
+            self.connect().map_err(|source| ControlError::NoNode { path: self.socket.clone(), source })?;
         let send = || {
             connection.set_read_timeout(Some(timeout))?;
             connection.set_write_timeout(Some(EXCHANGE_TIMEOUT))?;
             request.write_to(&connection)
         };
-        send().map_err(|source| self.failed(source))?;
-        Ok(connection)
+        match send() {
+            // A busy node sends its refusal and closes the connection without reading.
+            Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(self.failed(error)),
+            _ => Ok(connection),
+        }
     }
 
     /// Makes a call, and turns a refusal into an error.
@@ -220,7 +253,11 @@ impl ExitWatch {
 
 /// Returns the PID listening on a control socket. Uses `SO_PEERCRED`, so it works even if the node is hung.
 pub fn pid_of(socket: &Path) -> Option<u32> {
-    let stream = UnixStream::connect(socket).ok()?;
-    let peer = rustix::net::sockopt::socket_peercred(&stream).ok()?;
-    u32::try_from(peer.pid.as_raw_nonzero().get()).ok()
+    peer_pid(&UnixStream::connect(socket).ok()?)
+}
+
+/// Returns `None` for a process outside the caller's PID namespace.
+fn peer_pid(stream: &UnixStream) -> Option<u32> {
+    let pid = getsockopt(stream, PeerCredentials).ok()?.pid();
+    u32::try_from(pid).ok().filter(|pid| *pid != 0)
 }

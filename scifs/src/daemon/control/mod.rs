@@ -1,10 +1,12 @@
 //! The control socket: a Unix socket through which commands talk to a local node.
 //!
-//! The socket lives in a directory private to the node's user, and serves only that user and root.
+//! The socket lives in a directory private to the node's user, and serves only that user and root. Other
+//! users of a mount get the observer socket, which has the same protocol.
 //!
 //! - `client`, `server`: the two ends.
 //! - `cut`, `restore`: both ends of the requests that have a series of responses.
 //! - `listener`: connections and threads.
+//! - `observers`: the same for the observer socket.
 //! - `protocol`: the messages and their framing.
 //! - [`mounts`]: finds the socket of a mount.
 
@@ -12,12 +14,14 @@ mod client;
 mod cut;
 mod listener;
 pub mod mounts;
+mod observers;
 mod protocol;
 mod restore;
 mod server;
 
 pub use client::{Client, ExitWatch, NodeExit, pid_of};
 pub use cut::RemoteSource;
+pub use observers::Observers;
 pub use protocol::{Refusal, Status};
 pub use restore::restore;
 pub use server::{RunningNode, Server};

@@ -28,6 +28,10 @@ pub struct MountEntry {
     pub mountpoint: PathBuf,
     pub kind: String,
     pub source: String,
+    /// The user who mounted a FUSE file system.
+    pub owner: Option<u32>,
+    /// Whether a FUSE file system has `allow_other`.
+    pub is_shared: bool,
 }
 
 /// Lists all mounts visible to this process, oldest first.
@@ -89,7 +93,10 @@ fn parse(line: &[u8]) -> Option<MountEntry> {
     let fields: Vec<&[u8]> = line.split(|byte| *byte == b' ').collect();
     let (head, tail) = fields.split_at(fields.iter().position(|field| *field == b"-")?);
     let text = |field: &&[u8]| String::from_utf8_lossy(&unescape(field)).into_owned();
+    let options = tail.get(3).map(text).unwrap_or_default();
     Some(MountEntry {
+        owner: options.split(',').find_map(|option| option.strip_prefix("user_id=")?.parse().ok()),
+        is_shared: options.split(',').any(|option| option == "allow_other"),
         device: head.get(2).map(text)?,
         mountpoint: PathBuf::from(OsString::from_vec(unescape(head.get(4)?))),
         kind: tail.get(1).map(text)?,
@@ -220,6 +227,7 @@ mod tests {
         assert_eq!(mounted.mountpoint, Path::new("/a b\\c"));
         assert_eq!((mounted.device.as_str(), mounted.kind.as_str()), ("0:53", MOUNT_TYPE));
         assert_eq!(mounted.source, "n1:7000");
+        assert_eq!((mounted.owner, mounted.is_shared), (Some(0), false));
         assert_eq!(parse(b""), None);
         assert_eq!(parse(b"1 2 - x"), None);
         assert_eq!(unescape(b"\\04"), b"\\04");
@@ -245,6 +253,8 @@ mod tests {
             mountpoint: "/dsm".into(),
             kind: MOUNT_TYPE.into(),
             source: "scifs".into(),
+            owner: Some(0),
+            is_shared: false,
         };
         let found = newest_socket(dirs.into_iter(), &mounted);
         assert_eq!(found, Some(dir.join("alive/n.sock")));

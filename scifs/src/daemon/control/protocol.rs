@@ -100,6 +100,10 @@ pub enum Refusal {
     Rejoining,
     #[error("it is exiting")]
     Exiting,
+    #[error("it is serving too many requests of yours or of other users; try again")]
+    Busy,
+    #[error("only root and the user who mounted it may do this; run the command as that user")]
+    ReadOnly,
     #[error("it cannot parse the request ({0}); use the same version of scifs as the node")]
     Malformed(String),
     #[error("{0}")]

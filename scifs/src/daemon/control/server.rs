@@ -12,10 +12,14 @@ use scios::limits::PAGE_BYTES;
 use scios::memory::MachineMemory;
 
 use super::listener::{Connection, Listener};
+use super::mounts::MountEntry;
+use super::observers::Observers;
 use super::protocol::{Call, Refusal, Request, Response, Status};
 use super::{ControlError, cut, restore};
 use crate::checkpoint::cut::{ClusterSource, Credentials};
+use crate::daemon::monitor::Access;
 use crate::daemon::{Donor, LeaveOutcome, Mount, MountStatus, Startup};
+use crate::namespace::pages;
 use crate::size::Size;
 
 /// The node of this process.
@@ -75,6 +79,12 @@ impl Server {
         self.state.node.get_or_init(|| Arc::downgrade(node));
     }
 
+    /// Lets the other users of a mount observe the node until the result is dropped.
+    pub fn admit_observers(&self, mounted: &MountEntry) -> io::Result<Observers> {
+        let state = Arc::clone(&self.state);
+        Observers::start(mounted, Arc::new(move |call, user| observe(call, &*state.node()?, user)))
+    }
+
     /// Sends `outcome` to every [`ExitWatch`](super::ExitWatch).
     pub fn report_exit(&self, outcome: LeaveOutcome) {
         self.state.exit_watchers.lock().report(outcome);
@@ -126,6 +136,31 @@ impl ServerState {
             }),
         }
     }
+}
+
+/// Performs a call that changes nothing, and removes the files that the user may not read from the response.
+fn observe(call: Call, running: &RunningNode, user: Credentials) -> Result<Response, Refusal> {
+    let call = match call {
+        Call::Status | Call::Damage(_) | Call::Hot { reset: false } => call,
+        Call::Sample(_) => Call::Sample(Access::Readable),
+        Call::Browse { selection, .. } => Call::Browse { access: Access::Readable, selection },
+        _ => return Err(Refusal::ReadOnly),
+    };
+    let monitor = running.donor().monitor();
+    let mut response = perform(call, running, user.clone())?;
+    match &mut response {
+        Response::Hot(report) => {
+            let readable = monitor.readable(user, report.rows.iter().map(|row| row.inode).collect());
+            report.rows_hidden = report.rows.extract_if(.., |row| !readable.contains(&row.inode)).count();
+        }
+        Response::Damage(report) => {
+            let readable = monitor.readable(user, report.ranges.iter().map(|(inode, ..)| *inode).collect());
+            let hidden = report.ranges.extract_if(.., |(inode, ..)| !readable.contains(inode));
+            report.pages_hidden = hidden.map(|(_, offset, end)| pages(end - offset)).sum();
+        }
+        _ => {}
+    }
+    Ok(response)
 }
 
 fn perform(call: Call, running: &RunningNode, user: Credentials) -> Result<Response, Refusal> {

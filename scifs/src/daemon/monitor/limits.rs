@@ -15,6 +15,9 @@ pub(super) const HOT_IDLE_MAX: Duration = Duration::from_secs(2);
 pub(super) const MEMBER_LOCKS_MAX: usize = 256;
 pub(super) const LOCK_ROWS_MAX: usize = 512;
 
+/// The mappings on the slow path in a member's reply, and in a sample.
+pub(super) const SLOW_MAPPINGS_MAX: usize = 64;
+
 /// The number of equal parts into which a page map divides a file.
 pub(super) const MAP_BUCKETS_MAX: usize = 128;
 /// The entries in one page of a directory listing.
@@ -28,3 +31,5 @@ pub(super) const PATH_BYTES_MAX: usize = 4096;
 
 /// Work that grows with the file system is followed by a pause of this many times its CPU time.
 pub(super) const PAUSE_FACTOR: u32 = 200;
+/// How long a request that is made only once waits for the end of such a pause.
+pub(super) const PAUSE_WAIT_MAX: Duration = Duration::from_secs(3);

@@ -7,13 +7,13 @@ use scios::Nanos;
 use scios::rpc::codec::{Bounded, Request};
 use serde::{Deserialize, Serialize};
 
-use super::limits::{HOT_FILES_MAX, HOT_IDLE_MAX, MAP_BUCKETS_MAX, MEMBER_LOCKS_MAX};
+use super::limits::{HOT_FILES_MAX, HOT_IDLE_MAX, MAP_BUCKETS_MAX, MEMBER_LOCKS_MAX, SLOW_MAPPINGS_MAX};
 use crate::namespace::Inode;
 use crate::namespace::limits::INODE_MAX;
 use crate::pager::PageActivity;
 use crate::peers::MessageKind;
 use crate::services::lock_id::{claim_lock_id, claimed_inode};
-use crate::services::{Services, Wait};
+use crate::services::{Services, SlowMapping, Wait};
 use crate::sync::locks::LocalLock;
 
 impl Request for SampleQuery {
@@ -47,6 +47,8 @@ pub(super) struct MemberSample {
     pub(super) waits: Vec<Wait>,
     #[serde(with = "Bounded::<MEMBER_LOCKS_MAX>")]
     pub(super) claims: Vec<Claim>,
+    #[serde(with = "Bounded::<SLOW_MAPPINGS_MAX>")]
+    pub(super) slow: Vec<SlowMapping>,
 }
 
 /// A member's totals. Rates are the differences between two samples.
@@ -142,6 +144,7 @@ impl MemberQuery for SampleQuery {
             locks: locks(0..=INODE_MAX),
             waits: services.waits.list(MEMBER_LOCKS_MAX),
             claims: claims.collect(),
+            slow: services.slow_path.list(SLOW_MAPPINGS_MAX, Nanos::monotonic()),
         }
     }
 }
@@ -196,7 +199,11 @@ mod tests {
         let lock = [1, 2, 1, 1, 13, 14, 15, 1];
         let wait = [1, 1, 2, 16, 17, 18, 19];
         let claim = [1, 2, 20, 21];
-        let sample: MemberSample = from_bytes(&[&counters[..], &hot, &lock, &wait, &claim].concat()).unwrap();
+        let slow = [1, 2, 22, 23, 24, 1];
+        let bytes = [&counters[..], &hot, &lock, &wait, &claim, &slow].concat();
+        let sample: MemberSample = from_bytes(&bytes).unwrap();
+        let mapping = SlowMapping { inode: 2, pid: 22, faults: 23, idle_seconds: 24, excludes_readers: true };
+        assert_eq!(sample.slow, [mapping]);
         let Counters { faults, remote_faults, received_bytes, .. } = &sample.counters;
         assert_eq!((*faults, remote_faults[&5], received_bytes[&7]), (4, 6, 8));
         assert_eq!((sample.hot[0].1.moves_per_second, sample.claims[0].pid), (11, 21));

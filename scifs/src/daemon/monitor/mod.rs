@@ -14,7 +14,7 @@ mod member;
 mod paths;
 mod throttle;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock, Weak};
 
 use parking_lot::Mutex;
@@ -25,7 +25,9 @@ use scios::rpc::{Responder, Rpc};
 use serde::{Deserialize, Serialize};
 
 pub use self::browse::{Files, ListedEntry, Listing, PageMap, Selection};
-use self::limits::{LOCK_ROWS_MAX, MEMBER_LOCKS_MAX, QUEUED_QUERIES_MAX, REPLY_TIMEOUT};
+use self::limits::{
+    LOCK_ROWS_MAX, MEMBER_LOCKS_MAX, PAUSE_WAIT_MAX, QUEUED_QUERIES_MAX, REPLY_TIMEOUT, SLOW_MAPPINGS_MAX,
+};
 pub use self::locks::{Lock, LockRow, sort_locks};
 pub use self::member::{Bucket, Contention, Counters};
 use self::member::{MapQuery, MemberQuery, MemberSample, SampleQuery};
@@ -35,7 +37,7 @@ use super::damage::{DamageDetail, DamageReport};
 use crate::checkpoint::cut::Credentials;
 use crate::namespace::Inode;
 use crate::namespace::replicas::ReplicationTotals;
-use crate::services::{NodeServices, Services};
+use crate::services::{NodeServices, Services, SlowMapping};
 
 /// The files that a client asks to see.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -96,8 +98,18 @@ pub struct FileActivity {
     pub locks: Vec<LockRow>,
     /// Whether there may be more locks than a sample has room for.
     pub locks_truncated: bool,
-    /// The hot files and locks that the user may not see.
+    /// The mappings that are not on the fast path and had faults in the last minute, the busiest first.
+    pub slow_path: Vec<SlowPathRow>,
+    /// The rows that the user may not see.
     pub rows_hidden: usize,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SlowPathRow {
+    pub node: String,
+    pub path: Option<String>,
+    #[serde(flatten)]
+    pub mapping: SlowMapping,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -201,6 +213,16 @@ impl Monitor {
         Some(Files::collect(&services, &viewer(&services, user, access), &mut self.paths.lock(), selection))
     }
 
+    /// Returns those of the inodes that a user may read and reach by a path. Blocks briefly.
+    pub fn readable(&self, user: Credentials, inodes: BTreeSet<Inode>) -> BTreeSet<Inode> {
+        let Some(services) = self.services() else { return BTreeSet::new() };
+        if !inodes.is_empty() {
+            let pause = self.paths.lock().pause_left();
+            std::thread::sleep(pause.min(PAUSE_WAIT_MAX));
+        }
+        self.paths.lock().find(&viewer(&services, user, Access::Readable), inodes).into_keys().collect()
+    }
+
     fn file_activity(&self, viewer: &Viewer<'_>, members: &[(&str, &MemberSample)]) -> FileActivity {
         // The members contend for the same pages, so their counts must not be added.
         let hot = Contention::by_file(members.iter().flat_map(|(_, sample)| sample.hot.clone()), u64::max);
@@ -210,22 +232,31 @@ impl Monitor {
             locks.len() > LOCK_ROWS_MAX || members.iter().any(|(_, sample)| is_full(sample));
         locks.truncate(LOCK_ROWS_MAX);
 
-        let inodes = hot.iter().map(|(inode, _)| *inode).chain(locks.iter().filter_map(|row| row.inode));
-        let paths = self.paths.lock().find(viewer, inodes.collect());
-        let rows = hot.len() + locks.len();
+        let mut slow_path = slow_path_rows(members);
+
+        let mut inodes: BTreeSet<_> = hot.iter().map(|(inode, _)| *inode).collect();
+        inodes.extend(locks.iter().filter_map(|row| row.inode));
+        inodes.extend(slow_path.iter().map(|row| row.mapping.inode));
+        let paths = self.paths.lock().find(viewer, inodes);
+        let rows = hot.len() + locks.len() + slow_path.len();
         let hot_file = |(inode, contention)| HotFile { inode, path: paths.get(&inode).cloned(), contention };
         let mut hot_files: Vec<_> = hot.into_iter().map(hot_file).collect();
         for row in locks.iter_mut() {
             row.path = row.inode.and_then(|inode| paths.get(&inode).cloned());
         }
+        for row in &mut slow_path {
+            row.path = paths.get(&row.mapping.inode).cloned();
+        }
         if let Some(user) = &viewer.user {
+            slow_path.retain(|row| row.path.is_some());
             hot_files.retain(|file| file.path.is_some());
             locks.retain(|row| match row.lock {
                 Lock::NamedBarrier { uid, .. } => uid == user.uid,
                 _ => row.path.is_some(),
             });
         }
-        FileActivity { rows_hidden: rows - hot_files.len() - locks.len(), hot_files, locks, locks_truncated }
+        let rows_hidden = rows - hot_files.len() - locks.len() - slow_path.len();
+        FileActivity { hot_files, locks, locks_truncated, slow_path, rows_hidden }
     }
 
     fn services(&self) -> Option<Arc<Services>> {
@@ -236,6 +267,19 @@ impl Monitor {
         let Some(services) = self.services() else { return responder.fail("it is still joining") };
         responder.reply_from(&self.pool, move || query.evaluate(&services));
     }
+}
+
+/// Lists the busiest mappings of all members, without their paths.
+fn slow_path_rows(members: &[(&str, &MemberSample)]) -> Vec<SlowPathRow> {
+    let mut rows = Vec::new();
+    for &(node, sample) in members {
+        for &mapping in &sample.slow {
+            rows.push(SlowPathRow { node: node.into(), path: None, mapping });
+        }
+    }
+    rows.sort_by_key(|row| std::cmp::Reverse(row.mapping.faults));
+    rows.truncate(SLOW_MAPPINGS_MAX);
+    rows
 }
 
 fn viewer(services: &Services, user: Credentials, access: Access) -> Viewer<'_> {

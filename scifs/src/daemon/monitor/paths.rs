@@ -5,6 +5,7 @@
 //! before each use.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use super::limits::{CACHED_PATHS_MAX, PATH_BYTES_MAX, PATH_DEPTH_MAX};
 use super::throttle::Throttle;
@@ -105,6 +106,11 @@ impl Paths {
             paths.extend(self.cached(viewer, &inodes));
         }
         paths
+    }
+
+    /// Returns the time until [`Self::find`] searches for new inodes again.
+    pub(super) fn pause_left(&self) -> Duration {
+        self.searches.pause_left()
     }
 
     /// Caches the path of an entry of a known directory, which saves a search if it is selected.

@@ -12,6 +12,10 @@ pub(super) struct Throttle {
 }
 
 impl Throttle {
+    pub(super) fn pause_left(&self) -> Duration {
+        self.paused_until.map_or(Duration::ZERO, |until| until.saturating_duration_since(Instant::now()))
+    }
+
     /// Runs `work`, unless the pause after the previous run still lasts.
     pub(super) fn run(&mut self, work: impl FnOnce()) {
         if self.paused_until.is_none_or(|until| Instant::now() >= until) {

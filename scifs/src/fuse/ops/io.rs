@@ -9,6 +9,7 @@ use crate::fuse::convert::PAGE;
 use crate::fuse::reply::Reply;
 use crate::fuse::size::extend::{self, WriteRequest};
 use crate::fuse::state::{Handle, MountState, Pool};
+use crate::fuse::workarounds::PendingRead;
 use crate::namespace::limits::FILE_BYTES_MAX;
 use crate::pager::File;
 use crate::services::Services;
@@ -84,8 +85,15 @@ fn fill_page(
     reply: Reply<ReplyData>,
 ) {
     let file = Arc::clone(&handle.file);
+    let pending = match state.page_cache.prefills.on_read(handle.inode, page) {
+        Ok(pending) => pending,
+        Err(error) => {
+            tracing::error!(%error, inode = handle.inode, "refused to map a page: cannot stop a prefill of it");
+            return reply.error(Errno::IO);
+        }
+    };
     state.page_cache.prepare_fill(&handle.file, move |prepared| match prepared {
-        Ok(()) => fetch_page(&services, &file, page, reply),
+        Ok(()) => fetch_page(&services, &file, page, pending, reply),
         Err(error) => {
             tracing::error!(
                 %error,
@@ -99,12 +107,22 @@ fn fill_page(
     });
 }
 
-fn fetch_page(services: &Services, file: &Arc<File>, page: u32, reply: Reply<ReplyData>) {
-    services.pager.io().cache_fault(file, page, reply.started(), move |result| match result {
-        Ok(data) => reply.data(data),
-        Err(error) => {
-            tracing::warn!(%error, page, "failed to fetch a mapped page");
-            reply.error(Errno::IO);
+fn fetch_page(
+    services: &Services,
+    file: &Arc<File>,
+    page: u32,
+    pending: PendingRead,
+    reply: Reply<ReplyData>,
+) {
+    services.pager.io().cache_fault(file, page, reply.started(), move |result| {
+        // This runs under the shard lock, so a prefill that starts from now on sees the page as cached.
+        drop(pending);
+        match result {
+            Ok(data) => reply.data(data),
+            Err(error) => {
+                tracing::warn!(%error, page, "failed to fetch a mapped page");
+                reply.error(Errno::IO);
+            }
         }
     });
 }

@@ -21,7 +21,7 @@ pub(crate) struct Caller {
     pub(crate) uid: u32,
     /// The TID in the daemon's PID namespace, or 0 if it has none there.
     pub(crate) thread: u32,
-    /// The user is trusted with the fast path.
+    /// The user asks for the fast path, and is trusted with it.
     pub(crate) may_attach: bool,
 }
 

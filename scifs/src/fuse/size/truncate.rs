@@ -22,6 +22,8 @@ use crate::services::Services;
 
 /// Exceeds the duration of an invalidation that is not blocked.
 const INVALIDATION_TIMEOUT: Duration = Duration::from_millis(20);
+/// Exceeds the duration of a prefill that is not blocked, even on a busy machine.
+const PREFILL_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_micros(100);
 
 pub(crate) fn truncate(
@@ -31,17 +33,22 @@ pub(crate) fn truncate(
     reply: Reply<ReplyAttr>,
 ) {
     state.truncations.begin(inode);
+    // A prefill could extend the file again, or wait for writeback, which the kernel has suspended.
+    let pause = state.page_cache.prefills.pause(inode);
     let resize = Resize::new(
         inode,
         reply.id(),
         move |state, services, timeout| attempt(state, services, inode, changes(), timeout),
-        move |state, result| complete(state, inode, result, reply),
+        move |state, result| {
+            complete(state, inode, result, reply);
+            drop(pause);
+        },
     );
     // This check also stops new inline invalidations of the file, so it comes as early as possible.
     let Some(file) = state.files.get(inode).filter(|file| !file.kernel().prepare_resize()) else {
         return submit(state, resize);
     };
-    state.defer(Pool::Invalidate, move |state| match wait_for_inline_invalidations(&file) {
+    state.defer(Pool::Invalidate, move |state| match wait_for_inline_invalidations(state, &file) {
         Ok(()) => submit(state, resize),
         Err(errno) => resize.finish(state, Err(errno)),
     });
@@ -50,9 +57,13 @@ pub(crate) fn truncate(
 /// Waits for invalidations that started on a receive thread or FUSE worker before the truncation arrived.
 ///
 /// Such a thread may be blocked until the reply, while the truncation needs it to make progress. EINTR breaks
-/// the cycle. It occurs at most once per file, since later invalidations use a dedicated thread.
-fn wait_for_inline_invalidations(file: &File) -> Result<(), Errno> {
-    if poll_until(POLL_INTERVAL, INVALIDATION_TIMEOUT, || file.kernel().prepare_resize()) {
+/// the cycle. It occurs at most once per file, since later invalidations use a dedicated thread. A prefill is
+/// blocked only if a process has overtaken it and dirtied one of its pages.
+fn wait_for_inline_invalidations(state: &MountState, file: &File) -> Result<(), Errno> {
+    let prefills = &state.page_cache.prefills;
+    if poll_until(POLL_INTERVAL, PREFILL_TIMEOUT, || !prefills.is_running(file.inode()))
+        && poll_until(POLL_INTERVAL, INVALIDATION_TIMEOUT, || file.kernel().prepare_resize())
+    {
         Ok(())
     } else {
         Err(Errno::INTR)

@@ -15,9 +15,9 @@ use fuser::{INodeNo, Notifier};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use crate::failpoint::{self, Step};
-use crate::fuse::convert::{current_node_id, node_id};
-use crate::fuse::workarounds::{SizeExtender, StoreNotifier, WritebackBarrier};
-use crate::pager::{File, FileTable, KernelCache, PrefillPages};
+use crate::fuse::convert::{PAGE, current_node_id, node_id};
+use crate::fuse::workarounds::{Prefills, SizeExtender, StoreNotifier, WritebackBarrier};
+use crate::pager::{File, FileTable, KernelCache, PrefillGrant};
 
 /// Inodes are hashed onto this many locks. A collision causes only a short wait.
 const LOCK_STRIPES: usize = 64;
@@ -49,6 +49,7 @@ pub(crate) struct PageCache {
     /// Held shared during a prefill, so that an invalidation can wait for it.
     prefill_locks: [RwLock<()>; LOCK_STRIPES],
     size_locks: [Mutex<()>; LOCK_STRIPES],
+    pub(crate) prefills: Arc<Prefills>,
 }
 
 impl PageCache {
@@ -60,6 +61,7 @@ impl PageCache {
             fuse_workers,
             prefill_locks: std::array::from_fn(|_| RwLock::default()),
             size_locks: std::array::from_fn(|_| Mutex::default()),
+            prefills: Arc::default(),
         }
     }
 
@@ -212,12 +214,22 @@ impl KernelCache for PageCache {
         self.barrier.get().is_some_and(|barrier| barrier.write_back(self.caching_node(inode)))
     }
 
-    fn prefill(&self, inode: u64, grant: &mut dyn FnMut() -> Option<PrefillPages>) {
+    fn prefill(&self, inode: u64, first: u32, grant: &mut PrefillGrant<'_>) {
         self.notify("store", inode, |connection| {
             // A pending invalidation has priority.
             let Some(_guard) = stripe(&self.prefill_locks, inode).try_read() else { return Ok(()) };
-            let Some(pages) = grant() else { return Ok(()) };
-            connection.store.store(self.caching_node(inode), pages.offset, &pages.frames)
+            let Some(prefill) = self.prefills.begin(inode, first) else { return Ok(()) };
+            let Some(pages) = grant(prefill.pages_max()) else { return Ok(()) };
+            let node = self.caching_node(inode);
+            let offset = u64::from(first) * PAGE;
+            if !pages.is_writable {
+                return connection.store.store(node, offset, &pages.frames);
+            }
+            // The file's first writer may have come after `prepare_fill`.
+            if !self.barrier.get().is_some_and(|barrier| barrier.protects(node)) {
+                return Ok(());
+            }
+            connection.store.store(node, offset, &[prefill.make_withdrawable(&pages.frames)?])
         });
     }
 

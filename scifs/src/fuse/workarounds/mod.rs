@@ -1,10 +1,12 @@
 //! Workarounds for limitations of the kernel's FUSE driver and of `fuser`. Each module explains its own.
 
 mod notify_store;
+mod prefills;
 mod size_extension;
 mod sys;
 mod writeback_barrier;
 
 pub(super) use notify_store::StoreNotifier;
+pub(super) use prefills::{PendingRead, Prefills};
 pub(super) use size_extension::SizeExtender;
 pub(super) use writeback_barrier::{WritebackBarrier, device_of};

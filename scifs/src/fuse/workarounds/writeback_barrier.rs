@@ -185,6 +185,11 @@ impl WritebackBarrier {
         Ok(())
     }
 
+    /// Returns whether stores to cached pages of a file are safe.
+    pub(crate) fn protects(&self, inode: u64) -> bool {
+        !self.is_needed || self.is_open(inode)
+    }
+
     fn is_open(&self, inode: u64) -> bool {
         self.files.read().contains_key(&inode)
     }

@@ -14,7 +14,7 @@ use smallvec::SmallVec;
 
 use crate::coherence::PageId;
 use crate::pager::file::{File, FileTable, Run, coalesce, inode_of};
-use crate::pager::host::{KernelCache, PrefillPages};
+use crate::pager::host::{KernelCache, PrefillGrant};
 use crate::pager::metrics::Metrics;
 use crate::pager::shard::{DeferredActions, Shards};
 
@@ -131,12 +131,12 @@ impl CacheRevoker {
     ///
     /// Like an invalidation, this waits for pending READs of the pages and needs a permit. A receive thread
     /// never prefills, because such a READ may depend on a message that it has yet to receive.
-    pub(crate) fn try_prefill(&self, file: &File, mut grant: impl FnMut() -> Option<PrefillPages>) {
+    pub(crate) fn try_prefill(&self, file: &File, first: u32, grant: &mut PrefillGrant<'_>) {
         if !self.cache.is_worker() {
             return;
         }
         if let Some(_permit) = self.try_acquire_permit() {
-            file.kernel().try_revoke_inline(|| self.cache.prefill(file.inode(), &mut grant));
+            file.kernel().try_prefill(|| self.cache.prefill(file.inode(), first, grant));
         }
     }
 }

@@ -4,6 +4,7 @@ mod admission;
 mod background;
 mod cache_revoker;
 mod flusher;
+mod postponed;
 mod process_revoker;
 mod repair;
 mod revoke;
@@ -12,12 +13,14 @@ mod spill;
 
 use std::sync::{Arc, Weak};
 
+use scios::Nanos;
 use scios::timer::Timers;
 use smallvec::SmallVec;
 
 pub(super) use self::admission::Admission;
 pub(super) use self::background::BackgroundThread;
 pub(super) use self::cache_revoker::CacheRevoker;
+use self::postponed::Postponed;
 pub(super) use self::process_revoker::ProcessRevoker;
 use self::scrub::Scrubs;
 use crate::coherence::{Input, PageId};
@@ -27,6 +30,18 @@ use crate::pager::request::{Access, CacheFault};
 use crate::pager::shard::{DeferredActions, PageTimer, ShardContext, Shards, shard_of};
 use crate::peers::{Membership, Peers};
 
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Timer {
+    /// The end of the minimum hold time of a contended page.
+    Hold {
+        shard: usize,
+        page: PageId,
+    },
+    Postponed {
+        id: u64,
+    },
+}
+
 /// Executes [`DeferredActions`], on the calling thread wherever that is safe.
 pub(super) struct Dispatcher {
     shards: Arc<Shards>,
@@ -35,8 +50,8 @@ pub(super) struct Dispatcher {
     admission: Arc<Admission>,
     cache: Arc<CacheRevoker>,
     processes: ProcessRevoker,
-    /// The ends of the minimum hold times of contended pages, by shard index and page.
-    timers: Timers<(usize, PageId)>,
+    timers: Timers<Timer>,
+    postponed: Postponed,
     /// Runs the invalidations on which the calling thread must not block.
     revoke_thread: BackgroundThread,
     /// Copies large read replies to the kernel, so that the receive thread can continue.
@@ -64,9 +79,11 @@ impl Dispatcher {
     ) -> Arc<Self> {
         Arc::new_cyclic(|this: &Weak<Self>| {
             let this = Weak::clone(this);
-            let on_expiry = move |(index, page)| {
-                if let Some(this) = this.upgrade() {
-                    this.with_shard(index, |shard| shard.on_timer(page));
+            let on_expiry = move |timer| {
+                let Some(this) = this.upgrade() else { return };
+                match timer {
+                    Timer::Hold { shard, page } => this.with_shard(shard, |shard| shard.on_timer(page)),
+                    Timer::Postponed { id } => this.postponed.run(id),
                 }
             };
             Self {
@@ -77,6 +94,7 @@ impl Dispatcher {
                 cache: Arc::clone(cache),
                 processes,
                 timers: Timers::start("page-timers", on_expiry),
+                postponed: Postponed::default(),
                 revoke_thread: BackgroundThread::start("revoker"),
                 reply_thread: BackgroundThread::start("read-replies"),
                 recovery_thread: BackgroundThread::start("recovery"),
@@ -216,7 +234,7 @@ impl Dispatcher {
     fn set_timers(&self, timers: Vec<PageTimer>, deferred: &mut DeferredActions) {
         for PageTimer { at: deadline, shard, page } in timers {
             if deadline.since(self.peers.now()) > SPIN_MAX {
-                self.timers.set(deadline, (shard, page));
+                self.timers.set(deadline, Timer::Hold { shard, page });
                 continue;
             }
             while self.peers.now() < deadline {
@@ -226,8 +244,17 @@ impl Dispatcher {
         }
     }
 
+    /// Runs `job` on the timer thread at the given time, or earlier if the timers stop.
+    pub(super) fn postpone(&self, until: Nanos, job: impl FnOnce() + Send + 'static) {
+        match self.postponed.insert(Box::new(job)) {
+            Ok(id) => self.timers.set(until, Timer::Postponed { id }),
+            Err(job) => job(),
+        }
+    }
+
     pub(super) fn stop_timers(&self) {
         self.timers.stop();
+        self.postponed.close();
     }
 
     pub(super) fn stop_threads(&self) {

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 use scios::limits::PAGE_BYTES;
 
+use crate::coherence::Mode;
 use crate::pager::limits::INLINE_REVOCATION_TIMEOUT;
 
 /// An offset beyond the maximum file size.
@@ -22,6 +23,17 @@ pub struct KernelState {
     inline_revocations: RwLock<()>,
     /// The offset at which a page was truncated while in the page cache, or `NO_TRUNCATION`.
     tail_truncation: AtomicU64,
+    /// The fields of [`CacheTraffic`].
+    surrendered: AtomicU32,
+    written_back: AtomicU32,
+}
+
+/// Counts what became of a file's writable pages in the page cache. The counts wrap around.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct CacheTraffic {
+    /// The pages of a strict file that were invalidated because another node asked for them.
+    pub surrendered: u32,
+    pub written_back: u32,
 }
 
 impl Default for KernelState {
@@ -32,6 +44,8 @@ impl Default for KernelState {
             resizing: AtomicBool::new(false),
             inline_revocations: RwLock::default(),
             tail_truncation: AtomicU64::new(NO_TRUNCATION),
+            surrendered: AtomicU32::new(0),
+            written_back: AtomicU32::new(0),
         }
     }
 }
@@ -39,6 +53,27 @@ impl Default for KernelState {
 impl KernelState {
     pub(super) fn has_writers(&self) -> bool {
         self.writers.load(Ordering::SeqCst) > 0
+    }
+
+    /// Returns the permission that the page cache needs. The kernel does not report stores to cached pages, so
+    /// all cached pages of a file that is open for writing must be held exclusively.
+    pub(in crate::pager) fn cache_mode(&self) -> Mode {
+        if self.has_writers() { Mode::Write } else { Mode::Read }
+    }
+
+    pub(in crate::pager) fn on_surrendered(&self, pages: u16) {
+        self.surrendered.fetch_add(pages.into(), Ordering::Relaxed);
+    }
+
+    pub(in crate::pager) fn on_written_back(&self) {
+        self.written_back.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub fn cache_traffic(&self) -> CacheTraffic {
+        CacheTraffic {
+            surrendered: self.surrendered.load(Ordering::Relaxed),
+            written_back: self.written_back.load(Ordering::Relaxed),
+        }
     }
 
     /// Counts a new writer. The first one runs `on_first`, and later ones wait until it has returned.
@@ -80,6 +115,14 @@ impl KernelState {
         }
         revoke();
         true
+    }
+
+    /// Runs `prefill` unless the layout is changing. It counts as an inline revocation, but remains possible
+    /// after a resize, because the cache pauses prefills during one.
+    pub(in crate::pager) fn try_prefill(&self, prefill: impl FnOnce()) {
+        if let Some(_guard) = self.inline_revocations.try_read() {
+            prefill();
+        }
     }
 
     /// Waits for the inline revocations that are running, and prevents new ones while the guard exists.

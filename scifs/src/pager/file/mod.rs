@@ -1,7 +1,7 @@
 //! Per-file state, and the mapping from file offsets to coherence pages.
 //!
 //! A [`File`] consists of independent parts, each with its own locks: `size`, `generations` and the `frames`
-//! that they guard, `consistency`, `kernel`, `readahead` and `fence`.
+//! that they guard, `consistency`, `kernel`, `readahead`, `rival` and `fence`.
 
 mod consistency;
 mod fence;
@@ -12,6 +12,7 @@ mod mru;
 mod page_set;
 mod pins;
 mod readahead;
+mod rival;
 mod run;
 mod segment;
 mod size;
@@ -25,7 +26,7 @@ pub use fence::{Fences, FencingToken};
 pub use frames::FileFrames;
 pub(super) use frames::{FrameList, LayoutChange};
 pub use generations::Generations;
-pub use kernel::KernelState;
+pub use kernel::{CacheTraffic, KernelState};
 pub(crate) use mru::MruList;
 pub(super) use page_set::PageSet;
 pub use page_set::{Extent, PageMask};

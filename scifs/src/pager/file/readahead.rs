@@ -231,6 +231,12 @@ impl Readahead {
         }
     }
 
+    /// Ends a backoff, because the nodes now take turns instead of stealing each other's next pages.
+    pub(crate) fn end_backoff(&mut self) {
+        self.backoff = 0;
+        self.last_backoff = 0;
+    }
+
     fn extent(&mut self, page: u32) -> &mut ExtentHistory {
         if self.extents.len() >= TRACKED_EXTENTS_MAX {
             self.extents.clear();

@@ -12,6 +12,7 @@ use super::frames::FileFrames;
 use super::generations::Generations;
 use super::kernel::KernelState;
 use super::readahead::Readahead;
+use super::rival::Rival;
 use super::size::CachedSize;
 use crate::coherence::PageId;
 
@@ -22,6 +23,7 @@ pub struct File {
     consistency: FileConsistency,
     kernel: KernelState,
     readahead: Mutex<Readahead>,
+    rival: Mutex<Rival>,
     fences: Fences,
     /// A deleted file can still be open here, through a handle from an earlier membership.
     deleted: AtomicBool,
@@ -37,6 +39,7 @@ impl File {
             consistency: FileConsistency::default(),
             kernel: KernelState::default(),
             readahead: Mutex::default(),
+            rival: Mutex::default(),
             fences: Fences::default(),
             deleted: AtomicBool::new(false),
         }
@@ -72,6 +75,10 @@ impl File {
 
     pub(in crate::pager) fn readahead(&self) -> MutexGuard<'_, Readahead> {
         self.readahead.lock()
+    }
+
+    pub(in crate::pager) fn rival(&self) -> MutexGuard<'_, Rival> {
+        self.rival.lock()
     }
 
     pub fn is_deleted(&self) -> bool {

@@ -9,11 +9,15 @@ use crate::pager::file::File;
 /// Consecutive pages to store in the page cache.
 #[derive(Debug)]
 pub struct PrefillPages {
-    pub offset: u64,
+    /// Processes may store to the pages as soon as they are in the cache.
+    pub is_writable: bool,
     pub frames: Vec<RegionSlice>,
     /// Prevents reuse of the frames while the kernel copies them.
     pub(in crate::pager) _reuse_guard: Option<ReuseGuard>,
 }
+
+/// Obtains the permission to cache at most the given number of pages, and returns them.
+pub type PrefillGrant<'a> = dyn FnMut(u32) -> Option<PrefillPages> + 'a;
 
 /// Page cache operations, implemented with FUSE notifications.
 pub trait KernelCache: Send + Sync + 'static {
@@ -32,11 +36,11 @@ pub trait KernelCache: Send + Sync + 'static {
         false
     }
 
-    /// Stores pages in the cache before the kernel requests them. Blocks while one of them is being read.
+    /// Stores the pages from `first` on in the cache before the kernel requests them. May block.
     ///
-    /// `grant` obtains the engine's permission and returns the pages. Any later invalidation of them must
-    /// wait until they are stored. An implementation that does not prefill must not call `grant`.
-    fn prefill(&self, _inode: u64, _grant: &mut dyn FnMut() -> Option<PrefillPages>) {}
+    /// Any invalidation that follows `grant` must wait until the pages are stored. A writable page must not be
+    /// stored once the kernel has read it, because it may be dirty. The cache need not store every granted page.
+    fn prefill(&self, _inode: u64, _first: u32, _grant: &mut PrefillGrant<'_>) {}
 
     /// Returns whether the calling thread is a FUSE worker.
     fn is_worker(&self) -> bool;

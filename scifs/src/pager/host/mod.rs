@@ -3,6 +3,6 @@
 mod kernel_cache;
 mod processes;
 
-pub use kernel_cache::{KernelCache, PrefillPages};
+pub use kernel_cache::{KernelCache, PrefillGrant, PrefillPages};
 pub(crate) use processes::NoProcesses;
 pub use processes::ProcessMappings;

@@ -9,8 +9,11 @@ use super::{PageIo, Permitted};
 use crate::coherence::{MapperId, Mode};
 use crate::pager::error::PagerError;
 use crate::pager::file::{File, segments};
+use crate::pager::limits::RIVAL_WAIT_MAX;
 use crate::pager::request::{CacheFault, FaultRange, MapGrant, ProcessFault};
 use crate::pager::shard::shard_of;
+
+type Start = Box<dyn FnOnce(&Arc<PageIo>, Nanos) + Send>;
 
 impl PageIo {
     /// Serves a page cache READ that arrived at `started_at`. `done` runs once, possibly under a shard lock.
@@ -24,16 +27,64 @@ impl PageIo {
     ) {
         let file = Arc::clone(file);
         let done = Box::new(done);
-        self.start_cache_fault(CacheFault { file, page, started_at, local: true, permit: None, done });
+        let fault = CacheFault { file, page, started_at, local: true, permit: None, done };
+        let file = Arc::clone(&fault.file);
+        self.behind_rival(&file, page, started_at, move |io, now| io.start_cache_fault(fault, now));
     }
 
-    fn start_cache_fault(self: &Arc<Self>, fault: CacheFault) {
-        let Some(fault) = self.serve_reread_without_lease(fault) else { return };
+    /// Starts a fault that arrived at `now`, unless it would overtake the sweep of another node. It then waits
+    /// briefly. `start` receives the time at which it is called.
+    fn behind_rival(
+        self: &Arc<Self>,
+        file: &Arc<File>,
+        page: u32,
+        now: Nanos,
+        start: impl FnOnce(&Arc<Self>, Nanos) + Send + 'static,
+    ) {
+        let mut rival = file.rival();
+        let until = rival.on_fault(page, now);
+        let is_competing = rival.is_competing(now);
+        drop(rival);
+        if is_competing {
+            file.readahead().end_backoff();
+        }
+        match until {
+            Some(until) => {
+                self.wait_for_rival(Arc::clone(file), page, until, now + RIVAL_WAIT_MAX, Box::new(start))
+            }
+            None => start(self, now),
+        }
+    }
+
+    fn wait_for_rival(
+        self: &Arc<Self>,
+        file: Arc<File>,
+        page: u32,
+        until: Nanos,
+        deadline: Nanos,
+        start: Start,
+    ) {
+        let this = Arc::clone(self);
+        self.dispatcher.postpone(until.min(deadline), move || {
+            let now = this.gate.now();
+            let later = file.rival().on_fault(page, now);
+            match later {
+                // A job runs early only when the pager stops.
+                Some(later) if until <= now && now < deadline => {
+                    this.wait_for_rival(file, page, later, deadline, start)
+                }
+                _ => start(&this, now),
+            }
+        });
+    }
+
+    fn start_cache_fault(self: &Arc<Self>, fault: CacheFault, now: Nanos) {
+        let Some(fault) = self.serve_reread_without_lease(fault, now) else { return };
         let mut readahead = fault.file.readahead();
         let fetch = readahead.on_read(fault.page, 1);
         let window = readahead.window();
         drop(readahead);
-        self.when_leased(fault.started_at, move |this| {
+        self.when_leased(now, move |this| {
             let Some(this) = this else {
                 (fault.done)(Err(PagerError::MembershipEnded));
                 return;
@@ -51,8 +102,8 @@ impl PageIo {
 
     /// Serves a reread of an already granted page if there is no lease. It reveals nothing new, and an
     /// invalidation may be blocked on it. Returns any other fault.
-    fn serve_reread_without_lease(&self, fault: CacheFault) -> Option<CacheFault> {
-        if self.gate.admits(fault.started_at) {
+    fn serve_reread_without_lease(&self, fault: CacheFault, now: Nanos) -> Option<CacheFault> {
+        if self.gate.admits(now) {
             return Some(fault);
         }
         let page = fault.file.generations().page_for_request(fault.page);
@@ -75,24 +126,31 @@ impl PageIo {
         done: impl FnOnce(Result<MapGrant<'_>, PagerError>) + Send + 'static,
     ) {
         let started_at = self.gate.now();
-        let prediction = file.readahead().on_fault(range.page, mode, file.is_lazy());
-        let mut fault = ProcessFault {
+        let fault = ProcessFault {
             file: Arc::clone(file),
             range,
-            expected: prediction.expected,
+            expected: None,
             mode,
             started_at,
             local: true,
             permit: None,
             done: Box::new(done),
         };
+        self.behind_rival(file, range.page, started_at, move |io, now| io.start_process_fault(fault, now));
+    }
+
+    fn start_process_fault(self: &Arc<Self>, mut fault: ProcessFault, now: Nanos) {
+        let ProcessFault { range, mode, .. } = fault;
+        let file = &Arc::clone(&fault.file);
+        let prediction = file.readahead().on_fault(range.page, mode, file.is_lazy());
+        fault.expected = prediction.expected;
         // A range that includes the faulting page goes first, so that one request covers both.
         if let Some(fetch) = prediction.fetch
             && fetch.first <= range.page
         {
             self.read_ahead(file, fetch, prediction.mode, Holes::Fetch);
         }
-        self.when_permitted(file, mode, started_at, move |permitted| match permitted {
+        self.when_permitted(file, mode, now, move |permitted| match permitted {
             Some(Permitted { io, permit }) => {
                 fault.permit = permit;
                 io.dispatcher.run(|deferred| io.admission.submit_process_fault(fault, deferred));

@@ -1,5 +1,7 @@
 //! Fetches the pages that `file::readahead` has predicted, and stores them in the page cache.
 
+use std::sync::Arc;
+
 use scios::limits::PAGE_BYTES;
 
 use super::PageIo;
@@ -24,7 +26,18 @@ impl PageIo {
         if !self.gate.is_open() {
             return;
         }
-        let last = fetch.first.saturating_add(fetch.pages - 1).min(file.cached_size().last_page());
+        let mut last = fetch.first.saturating_add(fetch.pages - 1).min(file.cached_size().last_page());
+        let reserved = file.rival().reserved(self.gate.now());
+        if let Some(reserved) = reserved
+            && reserved.start <= last
+            && fetch.first < reserved.end
+        {
+            file.readahead().on_postponed(fetch.first.max(reserved.start));
+            if reserved.start <= fetch.first {
+                return;
+            }
+            last = reserved.start - 1;
+        }
         let shards = self.dispatcher.shards();
         self.dispatcher.run(|deferred| {
             let mut next = Some(fetch.first);
@@ -71,21 +84,19 @@ impl PageIo {
         admitted
     }
 
-    /// Stores up to `pages` local pages after `page` in the page cache, saving a sequential reader one READ
+    /// Stores up to `pages` local pages after `page` in the page cache, saving a sequential access one READ
     /// each.
-    pub(super) fn prefill(&self, file: &File, page: u32, pages: u32) {
-        // The cached pages of such a file must be held exclusively.
-        if file.has_writers() {
-            return;
-        }
+    pub(super) fn prefill(&self, file: &Arc<File>, page: u32, pages: u32) {
+        let Some(first) = page.checked_add(1) else { return };
         self.dispatcher.run(|deferred| {
-            self.cache.try_prefill(file, || self.grant_prefill(file, page, pages, deferred));
+            let mut grant = |pages_max: u32| self.grant_prefill(file, page, pages.min(pages_max), deferred);
+            self.cache.try_prefill(file, first, &mut grant);
         });
     }
 
     fn grant_prefill(
         &self,
-        file: &File,
+        file: &Arc<File>,
         page: u32,
         pages: u32,
         deferred: &mut DeferredActions,
@@ -99,13 +110,13 @@ impl PageIo {
         let run = file.generations().run(page + 1, last);
         // A concurrent truncation must not let another page reuse the frames while the kernel copies them.
         let reuse_guard = self.memory.defer_reuse();
-        let grant = self.dispatcher.shards().with(shard_of(run.first), deferred, |shard| {
+        let granted = self.dispatcher.shards().with(shard_of(run.first), deferred, |shard| {
             if self.gate.is_open() { shard.grant_prefill(file, run) } else { None }
         })?;
-        file.readahead().on_mapped(page, u32::from(grant.pages) + 1);
+        file.readahead().on_mapped(page, u32::from(granted.pages) + 1);
         Some(PrefillPages {
-            offset: u64::from(run.first.index) * PAGE_BYTES as u64,
-            frames: grant.frames.into_vec(),
+            is_writable: granted.mode == Mode::Write,
+            frames: granted.frames.into_vec(),
             _reuse_guard: reuse_guard,
         })
     }

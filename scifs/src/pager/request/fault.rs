@@ -25,10 +25,9 @@ pub(crate) struct CacheFault {
 }
 
 impl CacheFault {
-    /// Returns the permission to request. The kernel does not report stores to cached pages, so all cached
-    /// pages of a file that is open for writing must be held exclusively.
+    /// Returns the permission to request.
     pub(crate) fn mode(&self) -> Mode {
-        if self.file.has_writers() { Mode::Write } else { Mode::Read }
+        self.file.kernel().cache_mode()
     }
 }
 

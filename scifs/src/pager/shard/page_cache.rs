@@ -28,7 +28,8 @@ pub(crate) struct PageCacheHandler<'s, 'a> {
 }
 
 /// The leading pages of a run that the cache may have before the kernel requests them.
-pub(crate) struct PrefillGrant {
+pub(crate) struct GrantedPrefill {
+    pub(crate) mode: Mode,
     pub(crate) pages: u16,
     pub(crate) frames: FrameList,
 }
@@ -75,20 +76,40 @@ impl<'a> ShardContext<'a> {
         self.deferred.flush_acks |= is_pending && self.shard.revocations.is_invalidating_any();
     }
 
-    /// Grants the cache read access to the leading pages that are available locally. Returns `None` if a
-    /// prefill is not worthwhile.
-    pub(crate) fn grant_prefill(&mut self, file: &File, run: Run) -> Option<PrefillGrant> {
+    /// Grants the cache the leading pages that are available locally. Returns `None` if a prefill is not
+    /// worthwhile.
+    pub(crate) fn grant_prefill(&mut self, file: &Arc<File>, run: Run) -> Option<GrantedPrefill> {
+        let mode = file.kernel().cache_mode();
+        let _permit = match mode {
+            Mode::Read => None,
+            // A snapshot would have to copy pages that may never be written.
+            Mode::Write if self.shard.snapshot.is_protecting() => return None,
+            Mode::Write => Some(self.env.writes.try_admit(file)?),
+        };
         let handler = self.page_cache();
-        let pages = run.iter().take_while(|page| handler.may_prefill(file, *page)).count();
-        if pages < PREFILL_PAGES_MIN || file.has_writers() || file.fences().is_pending() {
+        let available = run.iter().take_while(|page| handler.may_prefill(file, *page, mode)).count();
+        if available < PREFILL_PAGES_MIN || file.fences().is_pending() {
             return None;
         }
-        let run = Run { pages: pages as u16, ..run };
-        for page in run.iter() {
-            self.speculative_fault(Run::single(page), MapperId::FILE, Mode::Read);
+        let mut pages = 0;
+        for page in run.iter().take(available) {
+            self.speculative_fault(Run::single(page), MapperId::FILE, mode);
+            // A lazy page that has become strict must be requested first.
+            if !self.shard.pages.is_cached(page, mode) {
+                break;
+            }
+            // As after a READ, later writebacks contain only stores made after the truncation.
+            if mode == Mode::Write {
+                file.kernel().take_tail_truncation(page.index);
+            }
+            pages += 1;
         }
-        self.env.metrics.prefilled_pages.add(pages as u64);
-        Some(PrefillGrant { pages: run.pages, frames: file.frames().gather(run, &self.env.zeros)? })
+        if pages == 0 {
+            return None;
+        }
+        self.env.metrics.prefilled_pages.add(pages.into());
+        let frames = file.frames().gather(Run { pages, ..run }, &self.env.zeros)?;
+        Some(GrantedPrefill { mode, pages, frames })
     }
 
     pub(super) fn apply_writeback(&mut self, file: &File, page: PageId, offset: usize, bytes: &[u8]) {
@@ -96,6 +117,7 @@ impl<'a> ShardContext<'a> {
             tracing::debug!(?page, "ignored writeback of a page that the cache no longer owns");
             return;
         }
+        file.kernel().on_written_back();
         self.twins().create(file, page);
         file.frames().store(page, offset, bytes, Step::Writeback);
         // The kernel's copy still had the bytes that a truncation has removed.
@@ -114,7 +136,14 @@ impl<'a> ShardContext<'a> {
             return false;
         }
         self.shard.revocations.finish(run, MapperId::FILE);
+        let was_writable = self.shard.pages.is_cached(run.first, Mode::Write);
         self.input(Input::Released { page: run.first, run: run.pages, mapper: MapperId::FILE, left: None });
+        if was_writable
+            && let Some(file) = file
+            && self.note_if_surrendered(file, run)
+        {
+            file.kernel().on_surrendered(run.pages);
+        }
         true
     }
 }
@@ -156,8 +185,14 @@ impl PageCacheHandler<'_, '_> {
         self.deferred.retries.push(PageRequest::Cache(fault));
     }
 
-    fn may_prefill(&self, file: &File, page: PageId) -> bool {
-        self.pages.is_accessible(page, MapperId::FILE, Mode::Read)
+    fn may_prefill(&self, file: &File, page: PageId, mode: Mode) -> bool {
+        // A copy that is or becomes writable may be newer than the frame.
+        let may_be_dirty = match self.pages.mode_of(page, MapperId::FILE) {
+            Some(cached) => cached == Mode::Write || mode == Mode::Write,
+            None => false,
+        };
+        !may_be_dirty
+            && self.pages.is_accessible(page, MapperId::FILE, mode)
             && !self.revocations.is_invalidating(page)
             && file.is_current(page)
             && !file.frames().is_poisoned(page)

@@ -151,7 +151,11 @@ impl<'a> ShardContext<'a> {
     /// Reports a finished revocation to the engine and allows the pages to be mapped again.
     pub(crate) fn finish_unmap(&mut self, run: Run, left: Option<Mode>) {
         self.shard.revocations.finish(run, MapperId::VM);
+        let was_writable = self.shard.pages.process_mode(run.first) == Some(Mode::Write);
         self.input(Input::Released { page: run.first, run: run.pages, mapper: MapperId::VM, left });
+        if was_writable && let Some(file) = self.files.get(run.first).cloned() {
+            self.note_if_surrendered(&file, run);
+        }
     }
 }
 

@@ -12,7 +12,8 @@ use scios::Nanos;
 use scios::limits::PAGE_BYTES;
 
 use super::ShardContext;
-use crate::coherence::{Input, PageId};
+use crate::coherence::{Input, MapperId, Mode, PageId};
+use crate::pager::file::{File, Run};
 use crate::pager::limits::{TURN_MAX, TURN_PAGES_MAX, TURN_STEP};
 
 /// The extensions from which a turn was worth its delay. The first may be due to the faulting store alone.
@@ -97,6 +98,17 @@ impl ShardContext<'_> {
         if let Some(until) = self.shard.turns.begin(page, self.clock.now()) {
             self.follow_ups.push_front(Input::Hold { page, until });
         }
+    }
+
+    /// Returns whether a writable run of a strict file was just revoked for another node, and records that.
+    pub(super) fn note_if_surrendered(&mut self, file: &File, run: Run) -> bool {
+        // After a revocation for a local reason, this node can still write the page.
+        if file.is_lazy() || self.shard.pages.is_accessible(run.first, MapperId::DIRECT, Mode::Write) {
+            return false;
+        }
+        let first = run.first.index;
+        file.rival().on_surrendered(first..first.saturating_add(run.pages.into()), self.clock.now());
+        true
     }
 
     /// Notes the contents of a page for which a request has to wait.

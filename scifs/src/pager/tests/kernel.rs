@@ -4,6 +4,7 @@
 
 use std::cell::Cell;
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use parking_lot::{Mutex, RwLock};
 use scios::limits::PAGE_BYTES;
 use scios::memory::RegionSlice;
 
-use crate::pager::{KernelCache, Pager, PagerError, PrefillPages};
+use crate::pager::{KernelCache, Pager, PagerError, PrefillGrant};
 
 pub(super) type Bytes = [u8; PAGE_BYTES];
 type Request = Box<dyn FnOnce(&Arc<Pager>) + Send>;
@@ -36,6 +37,7 @@ pub(super) struct Kernel {
     workers: usize,
     /// Read-locked during a prefill, which invalidations must wait for.
     prefilling: RwLock<()>,
+    answered_reads: AtomicU64,
 }
 
 thread_local! {
@@ -51,6 +53,7 @@ impl Kernel {
             pager: RwLock::default(),
             workers,
             prefilling: RwLock::default(),
+            answered_reads: AtomicU64::new(0),
         });
         for _ in 0..workers {
             let queue = queue.clone();
@@ -100,6 +103,7 @@ impl Kernel {
                 });
             });
             slot.bytes = Some(receiver.recv_timeout(TIMEOUT).expect("READ timed out")?);
+            self.answered_reads.fetch_add(1, Ordering::SeqCst);
         }
         let Slot { bytes, dirty } = &mut *slot;
         let (result, changed) = access(bytes.as_mut().unwrap());
@@ -162,15 +166,19 @@ impl KernelCache for Kernel {
         }
     }
 
-    fn prefill(&self, inode: u64, grant: &mut dyn FnMut() -> Option<PrefillPages>) {
+    fn prefill(&self, inode: u64, first: u32, grant: &mut PrefillGrant<'_>) {
         let Some(_prefilling) = self.prefilling.try_read() else { return };
-        let Some(pages) = grant() else { return };
-        let first = (pages.offset / PAGE_BYTES as u64) as u32;
+        let reads_before = self.answered_reads.load(Ordering::SeqCst);
+        let Some(pages) = grant(u32::MAX) else { return };
         let bytes: Vec<u8> = pages.frames.iter().flat_map(RegionSlice::to_vec).collect();
         for (page, bytes) in (first..).zip(bytes.chunks_exact(PAGE_BYTES)) {
-            // This blocks while a READ of the page is pending.
             let slot = self.slot(inode, page);
-            slot.lock().bytes = Some(Box::new(*bytes.first_chunk().unwrap()));
+            // A READ ends the prefill, since a store may follow it.
+            let Some(mut slot) = slot.try_lock() else { return };
+            if pages.is_writable && self.answered_reads.load(Ordering::SeqCst) != reads_before {
+                return;
+            }
+            slot.bytes = Some(Box::new(*bytes.first_chunk().unwrap()));
         }
     }
 

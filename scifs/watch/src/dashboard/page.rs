@@ -49,6 +49,7 @@ pub(super) fn cluster(feed: &Feed) -> Markup {
         (card("traffic", "Traffic between nodes", "from row to column", traffic(report)))
         (table_card("hot", &tables::hot_files(report)))
         (table_card("locks", &tables::locks(report)))
+        @if let Some(table) = tables::slow_path(&report.files.slow_path) { (table_card("slow", &table)) }
     }
 }
 
