@@ -14,6 +14,7 @@ mod memory;
 mod mode;
 mod mount;
 mod nbd;
+mod plain;
 mod report;
 mod rpc;
 mod sweep;
@@ -49,6 +50,8 @@ enum Command {
     Rpc(comparison::Common),
     /// Compare the FUSE path with raw TCP and tmpfs: faults, migrations, locks, reads and writes.
     Mount(mount::Options),
+    /// Compare plain mappings with tmpfs and the fast path: a fill, a cold read, and fairness.
+    Plain(plain::Options),
     /// Compare the fast path with raw TCP or raw verbs, and tmpfs: faults, migrations and upgrades.
     Vm(vm::Options),
     /// Compare a cold read of a large file with a bare TCP stream, and measure the effects of lanes.
@@ -94,6 +97,7 @@ fn run(command: &Command) -> Result<ExitCode, BenchError> {
         Command::Fabric(options) => Ok(fabric::compare(options)?),
         Command::Rpc(common) => rpc::compare(common),
         Command::Mount(options) => mount::compare(options),
+        Command::Plain(options) => plain::compare(options),
         Command::Vm(options) => vm::compare(options),
         Command::Bulk(options) => bulk::compare(options),
         Command::Membership(options) => membership::compare(options),

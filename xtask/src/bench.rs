@@ -33,6 +33,8 @@ enum Benchmark {
     Rpc,
     /// The FUSE path, compared with raw TCP and tmpfs
     Mount,
+    /// Sweeps over plain mappings, compared with tmpfs and the fast path
+    Plain,
     /// The fast path, compared with raw TCP or raw verbs, and tmpfs
     Vm,
     /// A cold read of 1 GiB, compared with a bare TCP stream, and the effects of lanes
@@ -67,6 +69,7 @@ const BENCHMARKS: &[(Benchmark, Fabric)] = &[
     (Benchmark::Fabric, Fabric::Rdma),
     (Benchmark::Rpc, Fabric::Tcp),
     (Benchmark::Mount, Fabric::Tcp),
+    (Benchmark::Plain, Fabric::Tcp),
     (Benchmark::Vm, Fabric::Tcp),
     (Benchmark::Vm, Fabric::Rdma),
     (Benchmark::Bulk, Fabric::Tcp),
@@ -136,6 +139,7 @@ fn command_of(benchmark: Benchmark, fabric: Fabric) -> Result<Command, Error> {
         Benchmark::Fabric => "fabric",
         Benchmark::Rpc => "rpc",
         Benchmark::Mount => "mount",
+        Benchmark::Plain => "plain",
         Benchmark::Vm => "vm",
         Benchmark::Bulk => "bulk",
         Benchmark::Membership => "membership",

@@ -63,6 +63,13 @@ fn lines_of(command: &mut Command) -> Vec<Value> {
 }
 
 #[test]
+fn every_workload_on_plain_mappings_reports_a_baseline() {
+    let tmp = TempDir::new("plain");
+    assert_eq!(lines_of(&mut tmp.bench(scifs(), &["plain", "--rounds=1"])).len(), 3);
+    assert_eq!(tmp.leftovers(), Vec::<String>::new());
+}
+
+#[test]
 fn every_mount_workload_reports_a_baseline() {
     let tmp = TempDir::new("mount");
     let lines = lines_of(&mut tmp.bench(scifs(), &["mount", "--rounds=2"]));
