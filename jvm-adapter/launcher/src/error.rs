@@ -11,6 +11,8 @@ use scifs_command::CommandError;
 pub(crate) enum JavaError {
     #[error("pass --nodes N for a temporary cluster on this machine, or --mount DIR for an existing cluster")]
     NoCluster,
+    #[error("-o applies only to the nodes of --nodes N; pass it to the command that mounts $SCIFS_MOUNT")]
+    OptionsWithoutNodes,
     #[error(
         "{path} is not on a SciFS mount; mount one with `scifs DIR`, pass DIR/n1 after `scifs dev up DIR`, or \
          use --nodes N instead"
@@ -18,16 +20,8 @@ pub(crate) enum JavaError {
     NotMounted { path: PathBuf },
     #[error("--heap-file {path} is outside {dir}; choose a path in the directory of --mount")]
     HeapOutside { path: PathBuf, dir: PathBuf },
-    #[error("cannot tell the {what} from the environment; pass {option}")]
-    Incomplete { what: &'static str, option: &'static str },
-    #[error("{variable}={value} is not a number; pass --rank and --size")]
-    Variable { variable: &'static str, value: String },
-    #[error("rank {rank} is out of range for a job of size {size}; ranks count from 0")]
-    Rank { rank: u32, size: u32 },
     #[error("--place {rule} names a rank that a job of size {size} does not have; ranks count from 0")]
     PlacementRank { rule: String, size: u32 },
-    #[error("invalid job name {0:?}; use 1 to 200 bytes and no slash")]
-    JobName(String),
     #[error("--debug {port} needs {size} consecutive ports, which must be below 65536; choose a lower port")]
     DebugPorts { port: u16, size: u32 },
     #[error("cannot listen for a debugger on 127.0.0.1:{port}: {source}; choose another --debug port")]

@@ -15,7 +15,7 @@ use rustix::fs::Access;
 
 use super::error::{IoContext, JavaError};
 use super::jdk::{self, Jdk};
-use super::jvm;
+use super::sys;
 use scifs::daemon::control;
 
 const BUILDER: &str = "scifs.jvm.image.ImageBuilder";
@@ -60,7 +60,7 @@ fn hash(value: impl Hash) -> String {
 fn build(jdk: &Jdk, jar: &Path, dir: &Path) -> Result<(), JavaError> {
     let mut command = jdk::tool(&jdk.java());
     command.args(["-XX:-UsePerfData", "-cp"]).arg(jar).arg(BUILDER).arg(dir);
-    let output = jvm::tie_to_parent(&mut command, None).output().context("run", jdk.java())?;
+    let output = sys::tie_to_parent(&mut command, None).output().context("run", jdk.java())?;
     if !output.status.success() {
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).trim_end().to_owned();
         return Err(JavaError::Image { home: jdk.home.clone(), status: output.status, output: text });

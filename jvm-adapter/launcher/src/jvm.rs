@@ -2,17 +2,18 @@
 
 use std::ffi::{OsStr, OsString};
 use std::io::{self, PipeReader, Read};
-use std::os::fd::{AsRawFd, RawFd};
+use std::os::fd::AsRawFd;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, getpid, getppid, kill_process, set_parent_process_death_signal};
+use rustix::process::{Pid, Signal, kill_process};
 
 use super::arguments::without_jar_option;
 use super::error::{IoContext, JavaError};
 use super::protocol::{Failure, Job, Outcome, Start, describe_process, signal_name};
+use super::sys::tie_to_parent;
 
 /// How long to wait for a JVM after SIGKILL. Without a quorum, closing its files takes several timeouts.
 pub(crate) const KILL_TIMEOUT: Duration = Duration::from_millis(500);
@@ -164,20 +165,4 @@ pub(crate) fn remove_tool_files(pid: u32) {
     if let Ok(Some(user)) = nix::unistd::User::from_uid(nix::unistd::geteuid()) {
         let _ = std::fs::remove_file(format!("/tmp/hsperfdata_{}/{pid}", user.name));
     }
-}
-
-/// Makes the child receive SIGKILL when the calling thread exits, and lets it inherit a descriptor.
-#[allow(unsafe_code)]
-pub(crate) fn tie_to_parent(command: &mut Command, inherited: Option<RawFd>) -> &mut Command {
-    let parent = getpid();
-    let prepare = move || {
-        set_parent_process_death_signal(Some(Signal::KILL))?;
-        // SAFETY: F_SETFD takes an integer, and fails if the descriptor is closed.
-        if inherited.is_some_and(|fd| unsafe { libc::fcntl(fd, libc::F_SETFD, 0) } < 0) {
-            return Err(io::Error::last_os_error());
-        }
-        if getppid() == Some(parent) { Ok(()) } else { Err(rustix::io::Errno::SRCH.into()) }
-    };
-    // SAFETY: the closure only makes system calls, which are async-signal-safe.
-    unsafe { command.pre_exec(prepare) }
 }

@@ -18,6 +18,7 @@ use super::error::IoContext;
 use super::jvm::{Jvm, KILL_TIMEOUT, Template};
 use super::profile::Profile;
 use super::protocol::{self, Cluster, Failure, Instruction, Job, Outcome, Report, Start};
+use super::sys;
 use scifs::exit::Exit;
 use scifs::tools::SELF_EXE;
 use scifs_command::CliError;
@@ -250,11 +251,8 @@ fn print_in_background(text: String) {
 
 /// Turns signals into events. Those that are ignored, as under nohup(1), stay ignored for the JVMs too.
 fn watch_signals(events: Sender<Event>) -> Result<(), CliError> {
-    let status = std::fs::read_to_string("/proc/self/status").map_err(CliError::Signals)?;
-    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let ignored = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0);
-    let terminating = [SIGHUP, SIGINT, SIGTERM].into_iter().filter(|signal| ignored >> (signal - 1) & 1 == 0);
-    let mut signals = SignalsInfo::<WithRawSiginfo>::new(terminating.chain([SIGQUIT, SIGCHLD]))
+    let terminating = sys::unless_ignored(&[SIGHUP, SIGINT, SIGTERM]).map_err(CliError::Signals)?;
+    let mut signals = SignalsInfo::<WithRawSiginfo>::new(terminating.into_iter().chain([SIGQUIT, SIGCHLD]))
         .map_err(CliError::Signals)?;
     thread::spawn(move || {
         for info in signals.forever() {

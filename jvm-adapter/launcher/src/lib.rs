@@ -4,6 +4,9 @@
 //! status. It never accesses the mount, because a process cannot exit while a FUSE request is blocked. Its
 //! child, the [`coordinator`], starts the temporary cluster or meets the other ranks, decides how the job
 //! ended and cleans up, even after the launcher was killed. They exchange the messages of [`protocol`].
+//!
+//! [`with_cluster`] runs any command, such as `scifs java`, on a cluster that the ranks of a job form
+//! themselves. [`job_cluster`] forms it. Both commands find their [`rank`] in the same way.
 
 mod arguments;
 mod coordinator;
@@ -11,6 +14,7 @@ mod error;
 mod image;
 mod inspection;
 mod jdk;
+mod job_cluster;
 mod jvm;
 mod launcher;
 mod monitor;
@@ -20,6 +24,8 @@ mod profile;
 mod protocol;
 mod rank;
 mod rendezvous;
+mod sys;
+pub mod with_cluster;
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -75,7 +81,7 @@ pub struct Args {
     /// Mount options for the nodes of --nodes (by default, they share half of the machine's memory)
     #[arg(short, value_name = "OPTIONS", conflicts_with = "mount")]
     options: Vec<String>,
-    /// Run one rank of a job in this writable directory on a SciFS mount
+    /// Run one rank of a job in this writable directory on a SciFS mount (default: $SCIFS_MOUNT)
     #[arg(long, value_name = "DIR")]
     mount: Option<PathBuf>,
     /// The name under which the ranks find each other; concurrent jobs need different names
@@ -144,6 +150,7 @@ Examples:
   scifs java --nodes 4 --place 'writer-*=0' --place 'worker-*=spread' -jar app.jar
   scifs java --nodes 2 --profile -jar app.jar
   mpirun -n 8 scifs java --mount /dsm -jar app.jar
+  srun -n 8 scifs with-cluster -- scifs java -jar app.jar
   scifs java --mount /dsm --job nightly --rank 1 --size 4 -jar app.jar";
 
 fn parse_bytes(text: &str) -> Result<u64, String> {
@@ -184,8 +191,10 @@ fn parse_class_pattern(text: &str) -> Result<String, &'static str> {
 pub fn run(args: &Args, clusters: &'static dyn TemporaryClusters) -> Result<(), CliError> {
     let id = scifs_command::random().map(u64::from_ne_bytes).context("call", "getrandom")?;
     let id = format!("{id:016x}");
-    let cluster = match (args.nodes, &args.mount) {
+    let inherited = std::env::var_os(with_cluster::MOUNT_VARIABLE).filter(|dir| !dir.is_empty());
+    let cluster = match (args.nodes, &args.mount.clone().or(inherited.map(PathBuf::from))) {
         (Some(nodes), _) => temporary_cluster(args, nodes, &id)?,
+        (None, Some(_)) if !args.options.is_empty() => return Err(JavaError::OptionsWithoutNodes.into()),
         (None, Some(dir)) => Cluster::Mounted(membership(args, dir, &id)?),
         (None, None) => return Err(JavaError::NoCluster.into()),
     };

@@ -2,7 +2,8 @@
 
 use std::fs;
 
-use super::error::JavaError;
+use scifs::exit::Exit;
+use scifs_command::CommandError;
 
 /// The variables that hold the rank and the size. MPI precedes Slurm, because the children of mpirun inherit
 /// the variables of the Slurm step that runs its daemons.
@@ -16,6 +17,25 @@ const VARIABLES: [(&str, Option<&str>); 5] = [
 
 /// Leaves room for a prefix in a file name.
 const NAME_BYTES_MAX: usize = 200;
+const RANKS_SHOWN_MAX: usize = 8;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RankError {
+    #[error("cannot tell the {what} from the environment; pass {option}")]
+    Incomplete { what: &'static str, option: &'static str },
+    #[error("{variable}={value} is not a number; pass --rank and --size")]
+    Variable { variable: &'static str, value: String },
+    #[error("rank {rank} is out of range for a job of size {size}; ranks count from 0")]
+    Rank { rank: u32, size: u32 },
+    #[error("invalid job name {0:?}; use 1 to 200 bytes and no slash")]
+    JobName(String),
+}
+
+impl CommandError for RankError {
+    fn exit(&self) -> Exit {
+        Exit::Usage
+    }
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct Partial {
@@ -26,11 +46,11 @@ pub(crate) struct Partial {
 
 impl Partial {
     /// Takes the missing values from the environment.
-    pub(crate) fn or_environment(self) -> Result<Self, JavaError> {
+    pub(crate) fn or_environment(self) -> Result<Self, RankError> {
         self.or_variables(|name| std::env::var(name).ok())
     }
 
-    fn or_variables(mut self, get: impl Fn(&str) -> Option<String>) -> Result<Self, JavaError> {
+    fn or_variables(mut self, get: impl Fn(&str) -> Option<String>) -> Result<Self, RankError> {
         // A batch script has SLURM_PROCID too, but is not one of several tasks.
         let is_set = |(rank, size): &(&str, Option<&str>)| {
             get(rank).is_some() && (*rank != "SLURM_PROCID" || size.and_then(&get).is_some())
@@ -38,7 +58,7 @@ impl Partial {
         let Some((rank, size)) = VARIABLES.into_iter().find(is_set) else { return Ok(self) };
         let number = |given: Option<u32>, variable: Option<&'static str>| match (given, variable) {
             (None, Some(variable)) if let Some(value) = get(variable) => {
-                value.parse().map(Some).map_err(|_| JavaError::Variable { variable, value })
+                value.parse().map(Some).map_err(|_| RankError::Variable { variable, value })
             }
             _ => Ok(given),
         };
@@ -57,25 +77,34 @@ impl Partial {
         Ok(self)
     }
 
-    /// Returns the name, the rank and the size. A job of one JVM is named `unique` by default.
-    pub(crate) fn complete(self, unique: &str) -> Result<(String, u32, u32), JavaError> {
-        let missing = |what, option| Err(JavaError::Incomplete { what, option });
+    /// Returns the name, the rank and the size. A job of one rank is named `unique` by default.
+    pub(crate) fn complete(self, unique: &str) -> Result<(String, u32, u32), RankError> {
+        let missing = |what, option| Err(RankError::Incomplete { what, option });
         let (rank, size) = match (self.rank, self.size) {
             (Some(rank), Some(size)) if rank < size => (rank, size),
-            (Some(rank), Some(size)) => return Err(JavaError::Rank { rank, size }),
+            (Some(rank), Some(size)) => return Err(RankError::Rank { rank, size }),
             (None, None | Some(1)) => (0, 1),
             (None, Some(_)) => return missing("rank", "--rank R"),
             (Some(_), None) => return missing("number of ranks", "--size N"),
         };
         match self.job {
             Some(name) if name.contains('/') || !(1..=NAME_BYTES_MAX).contains(&name.len()) => {
-                Err(JavaError::JobName(name))
+                Err(RankError::JobName(name))
             }
             Some(name) => Ok((name, rank, size)),
             None if size == 1 => Ok((unique.into(), rank, size)),
             None => missing("job's name", "the same --job NAME to all ranks"),
         }
     }
+}
+
+/// Lists ranks for a message, as in "ranks 1, 4".
+pub(crate) fn describe_ranks(ranks: impl Iterator<Item = u32>) -> String {
+    let mut ranks: Vec<_> = ranks.take(RANKS_SHOWN_MAX + 1).map(|rank| rank.to_string()).collect();
+    if let Some(excess) = ranks.get_mut(RANKS_SHOWN_MAX) {
+        *excess = "...".into();
+    }
+    format!("{} {}", if ranks.len() == 1 { "rank" } else { "ranks" }, ranks.join(", "))
 }
 
 /// Identifies a job of MPICH's mpirun by the address on which it listens. No variable names the job, but the

@@ -29,6 +29,7 @@ use super::error::{IoContext, JavaError};
 use super::inspection::Inspector;
 use super::monitor::LocalNode;
 use super::protocol::{Failure, Job, Membership, Outcome, Start, describe_process};
+use super::rank::describe_ranks;
 use scifs::daemon::control;
 
 /// Holds a [`Member`].
@@ -45,7 +46,6 @@ const HEAP_PREFIX: &str = "heap-";
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How long to wait for the same rank of the job's previous run to exit.
 const PREDECESSOR_TIMEOUT: Duration = Duration::from_secs(5);
-const RANKS_SHOWN_MAX: usize = 8;
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Member {
@@ -254,13 +254,8 @@ impl Rank<'_> {
     }
 
     fn absent(&self, ranks: impl Iterator<Item = u32>) -> JavaError {
-        let mut ranks: Vec<_> = ranks.take(RANKS_SHOWN_MAX + 1).map(|rank| rank.to_string()).collect();
-        if let Some(excess) = ranks.get_mut(RANKS_SHOWN_MAX) {
-            *excess = "...".into();
-        }
-        let ranks = format!("{} {}", if ranks.len() == 1 { "rank" } else { "ranks" }, ranks.join(", "));
         let Membership { name, timeout, .. } = self.membership;
-        JavaError::Absent { ranks, name: name.clone(), seconds: timeout.as_secs() }
+        JavaError::Absent { ranks: describe_ranks(ranks), name: name.clone(), seconds: timeout.as_secs() }
     }
 
     /// Starts a thread that reports the end of another rank.

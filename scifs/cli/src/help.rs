@@ -49,6 +49,9 @@ Examples:
   Find the pages that a slow program moves between nodes most often:
     scifs hot /dsm
 
+  Give a Slurm or MPI job a cluster of its own, mounted at $SCIFS_MOUNT:
+    srun --nodes 4 scifs with-cluster -- python3 job.py
+
   Run the threads of a Java program on several JVMs:
     scifs java --nodes 3 -jar app.jar      on a temporary cluster on this machine
     mpirun -n 8 scifs java --mount /dsm -jar app.jar";
@@ -144,7 +147,7 @@ The address can be set while the file is empty, and the model while it is not op
 pub(crate) const ENVIRONMENT: &str = "\
 SCIFS_LOG          log level (error, warn, info, debug, trace) or filter (warn,scios::verbs=debug)
 SCIFS_RUNTIME_DIR  overrides the directory for control sockets and logs
-SCIFS_MOUNT        the mount that libscifs uses for calls not tied to a mapped file
+SCIFS_MOUNT        the default mount of libscifs and scifs java; scifs with-cluster sets it
 SCIFS_PRELOAD      overrides the path of the library that scifs exec preloads
 SCIFS_NBD_PLUGIN   overrides the path of the nbdkit plugin that scifs nbd loads (libscifs_nbd.so)
 SCIFS_JVM_JAR      overrides the path of the agent that scifs java loads (scifs-jvm.jar)

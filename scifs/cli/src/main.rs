@@ -68,6 +68,7 @@ enum Command {
     Create(create::Args),
     Exec(exec::Args),
     Java(scifs_launcher::Args),
+    WithCluster(scifs_launcher::with_cluster::Args),
     Nbd(nbd::Args),
     /// Inspect a shared heap
     #[command(subcommand)]
@@ -147,6 +148,9 @@ fn run() -> Exit {
         Some(Command::Create(args)) => create::run(&args),
         Some(Command::Exec(args)) => exec::run(&args),
         Some(Command::Java(args)) => scifs_launcher::run(&args, &dev::DevClusters),
+        Some(Command::WithCluster(args)) => {
+            scifs_launcher::with_cluster::run(&args, |mountpoint| Ok(umount::detach(mountpoint)?))
+        }
         Some(Command::Nbd(args)) => nbd::run(&args),
         Some(Command::Heap(command)) => heap::run(&command),
         Some(Command::Ping(args)) => ping::run(&args),

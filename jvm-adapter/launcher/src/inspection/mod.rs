@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 use super::error::JavaError;
 use super::profile::{Profile, Profiler, Usage, traffic};
 use super::protocol::{self, Instruction, Job, describe_process};
-use super::{jdk, jvm};
+use super::{jdk, sys};
 use duplex::Duplex;
 use scifs_command::Process;
 use tunnel::Tunnels;
@@ -170,7 +170,7 @@ impl Inspector {
         // SIGQUIT would send the dump to the JVM's own output, which may be on another machine.
         let mut jcmd = jdk::tool(&self.job.jcmd);
         jcmd.args(["-J-XX:-UsePerfData", &jvm.pid().to_string(), "Thread.print"]);
-        let text = match jvm::tie_to_parent(&mut jcmd, None).output() {
+        let text = match sys::tie_to_parent(&mut jcmd, None).output() {
             Ok(output) => String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned(),
             Err(error) => format!("cannot run {}: {error}\n", self.job.jcmd.display()),
         };

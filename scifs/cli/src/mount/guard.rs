@@ -30,7 +30,8 @@ use scifs::daemon::suspender::{Suspender, send_deadlines};
 use scifs::tools::{SELF_EXE, start_companion};
 use scifs_command::CliError;
 
-const PARENT_DEATH_SIGNAL: Signal = Signal::USR1;
+/// Not SIGUSR1 or SIGUSR2, which batch systems send to every process of a job that is to keep running.
+const PARENT_DEATH_SIGNAL: Signal = Signal::POWER;
 
 /// The conventional mountpoint of `fusectl`, which has one directory per FUSE connection.
 const CONNECTIONS: &str = "/sys/fs/fuse/connections";

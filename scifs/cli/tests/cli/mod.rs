@@ -31,3 +31,4 @@ mod services;
 mod syscalls;
 mod top;
 mod unprivileged;
+mod with_cluster;

@@ -1,0 +1,176 @@
+//! `scifs with-cluster`: runs a command on a private cluster that lasts as long as the job.
+//!
+//! Each rank is two processes, so that either can clean up if the other is killed. The launcher, which srun or
+//! mpirun has started, only passes signals to its child through a pipe and exits with its status. That child,
+//! the [`supervisor`], has the [`JobCluster`](crate::job_cluster::JobCluster) and runs the command.
+
+mod children;
+mod supervisor;
+
+use std::ffi::OsString;
+use std::io::{self, Write};
+use std::os::fd::{AsRawFd, RawFd};
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::path::PathBuf;
+use std::process::{Command, ExitStatus};
+use std::time::Duration;
+
+use clap::ValueHint;
+use scifs::exit::Exit;
+use scifs::tools::SELF_EXE;
+use scifs_command::CliError;
+use serde::{Deserialize, Serialize};
+use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
+use signal_hook::iterator::SignalsInfo;
+use signal_hook::iterator::exfiltrator::WithRawSiginfo;
+
+use crate::job_cluster::{self, Config};
+use crate::{protocol, rank, sys};
+
+pub use crate::job_cluster::Detach;
+
+pub(crate) const MOUNT_VARIABLE: &str = "SCIFS_MOUNT";
+
+/// The signals that users and batch systems send to a job.
+const JOB_SIGNALS: [i32; 6] = [SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2];
+
+/// Run a command on a private cluster that lasts as long as a Slurm or MPI job
+///
+/// Start it once per rank, with srun or mpirun. The ranks form a cluster with one node per host and a random
+/// secret. Each then runs COMMAND, with the mountpoint in SCIFS_MOUNT, and its rank and the number of ranks
+/// in SCIFS_RANK and SCIFS_SIZE. When all commands have exited, the cluster ends and ITS FILES ARE DISCARDED.
+/// Without a launcher, the job has one rank.
+///
+/// It needs no administrator and no configuration: only access to /dev/fuse, the fuse3 package, and a
+/// directory that the hosts share, which by default is your home.
+///
+/// If a command or a node fails, or a rank receives SIGTERM, all commands get SIGTERM, and all ranks exit
+/// with the status of that failure. SIGINT, SIGHUP, SIGQUIT, SIGUSR1 and SIGUSR2 are passed to the command.
+/// Processes that a command leaves behind are killed when the job ends.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES, arg_required_else_help = true)]
+pub struct Args {
+    /// Mount options for every node; see scifs --help. By default, a node uses up to half of the memory that
+    /// the job may use on its host
+    #[arg(short, value_name = "OPTIONS")]
+    options: Vec<String>,
+    /// A directory that all hosts share, in which rank 0 briefly leaves its address (default: $HOME)
+    #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
+    shared_dir: Option<PathBuf>,
+    /// Connect the nodes through the network of this interface of rank 0, such as ib0 (default: the network
+    /// of its host name, or else any that works)
+    #[arg(long, value_name = "NAME")]
+    interface: Option<String>,
+    /// How long to wait for the other ranks to arrive, and then for their nodes to mount
+    #[arg(long, value_name = "SECONDS", default_value_t = 60, value_parser = clap::value_parser!(u32).range(1..))]
+    timeout: u32,
+    /// How long the commands may run after SIGTERM before they are killed. Keep it below Slurm's KillWait
+    #[arg(long, value_name = "SECONDS", default_value_t = 20)]
+    grace: u32,
+    /// Let the other commands continue if this rank's command fails, and exit with its own status
+    #[arg(long)]
+    keep_going: bool,
+    /// The name under which the ranks find each other (default: from the launcher)
+    #[arg(long, value_name = "NAME")]
+    job: Option<String>,
+    /// The number of this rank, from 0 (default: from the launcher)
+    #[arg(long, value_name = "R")]
+    rank: Option<u32>,
+    /// The number of ranks in the job (default: from the launcher)
+    #[arg(long, value_name = "N")]
+    size: Option<u32>,
+    /// Run as the supervisor, which reads the launcher's signals from this descriptor (internal)
+    #[arg(long, hide = true)]
+    supervisor: Option<RawFd>,
+    /// The program and its arguments
+    #[arg(required = true, trailing_var_arg = true, value_hint = ValueHint::CommandWithArguments)]
+    command: Vec<OsString>,
+}
+
+const EXAMPLES: &str = "\
+Examples:
+  srun --nodes 4 scifs with-cluster -- python3 train.py
+  srun --nodes 4 scifs with-cluster -o memory=32G -- sh -c 'scifs exec ./solver $SCIFS_MOUNT/grid'
+  mpirun -n 8 scifs with-cluster -- scifs java -jar app.jar
+  scifs with-cluster -- bash
+  scifs with-cluster --job nightly --rank 1 --size 4 -- ./worker";
+
+/// The launcher's message to the supervisor.
+#[derive(Debug, Serialize, Deserialize)]
+struct ReceivedSignal {
+    number: i32,
+    /// The terminal has sent it to the whole process group, which includes the command.
+    is_from_terminal: bool,
+}
+
+/// Runs this rank and exits with its status. Returns only on failure.
+pub fn run(args: &Args, detach: Detach) -> Result<(), CliError> {
+    let launcher = args.supervisor.map(sys::take_descriptor).transpose().map_err(CliError::Signals)?;
+    let given = rank::Partial { job: args.job.clone(), rank: args.rank, size: args.size };
+    let (name, rank, size) = given.or_environment()?.complete("single")?;
+    let config = Config {
+        name,
+        rank,
+        size,
+        shared_dir: args.shared_dir.clone().or_else(std::env::home_dir),
+        interface: args.interface.clone(),
+        timeout: Duration::from_secs(args.timeout.into()),
+        options: args.options.clone(),
+        detach,
+    };
+    children::adopt_orphans()?;
+    let code = match launcher {
+        Some(pipe) => supervisor::run(args, config, pipe.into())?,
+        None => {
+            config.check()?;
+            launch(&config)?
+        }
+    };
+    std::process::exit(code.into())
+}
+
+/// Runs the supervisor, and returns its exit code.
+fn launch(config: &Config) -> Result<u8, CliError> {
+    let mut watched = sys::unless_ignored(&JOB_SIGNALS).map_err(CliError::Signals)?;
+    watched.push(SIGCHLD);
+    let mut signals = SignalsInfo::<WithRawSiginfo>::new(watched).map_err(CliError::Signals)?;
+    let (reader, writer) = io::pipe().map_err(CliError::Signals)?;
+    let mut command = Command::new(SELF_EXE);
+    command.arg0("scifs").args(["with-cluster", "--supervisor", &reader.as_raw_fd().to_string()]);
+    // mpirun kills the process group of a rank.
+    command.args(std::env::args_os().skip(2)).process_group(0);
+    let spawned = sys::pass_descriptor(&mut command, reader.as_raw_fd()).spawn();
+    let mut supervisor =
+        spawned.map_err(|source| CliError::Background { program: SELF_EXE.into(), source })?;
+    drop(reader);
+    let status = loop {
+        if let Some(status) = supervisor.try_wait().map_err(CliError::Signals)? {
+            break status;
+        }
+        for info in signals.wait().filter(|info| info.si_signo != SIGCHLD) {
+            let is_from_terminal = info.si_code == libc::SI_KERNEL && info.si_signo != SIGHUP;
+            protocol::send(&writer, &ReceivedSignal { number: info.si_signo, is_from_terminal });
+        }
+    };
+    let Some(signal) = status.signal() else { return Ok(exit_code(status)) };
+    job_cluster::remove_abandoned(config.detach);
+    children::kill_all();
+    let signal = protocol::signal_name(signal);
+    let message = format!("the supervisor of {} was killed by {signal}", config.describe_rank());
+    Err(CliError::Reported { message, exit: Exit::Failed })
+}
+
+/// Converts a status as a shell does.
+fn exit_code(status: ExitStatus) -> u8 {
+    status.signal().map_or_else(|| status.code().unwrap_or_default() as u8, signal_code)
+}
+
+fn signal_code(signal: i32) -> u8 {
+    128 + signal as u8
+}
+
+/// Prints a line with one write, because the ranks share their standard error.
+fn complain(message: &str) {
+    // A closed standard error must not prevent the cleanup.
+    let _ = io::stderr().write_all(format!("scifs: {message}\n").as_bytes());
+}
