@@ -6,6 +6,7 @@ mod posix;
 mod python;
 mod readme;
 mod scale;
+mod slurm;
 mod steps;
 mod tally;
 mod vm;
