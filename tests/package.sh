@@ -17,6 +17,7 @@ mount -t tmpfs -o mode=755 none "$root"
 mmdebstrap --quiet --mode=root --variant=apt "$suite" "$root" "deb ${mirror:?run apt-get update} $suite main"
 mount -t proc proc "$root/proc"
 mknod -m 666 "$root/dev/fuse" c 10 229
+mknod -m 600 "$root/dev/userfaultfd" c 10 "$(awk '$2 == "userfaultfd" { print $1 }' /proc/misc)"
 cp "$packages"/* "$(dirname "$0")/../examples/readme/counter.c" "$root/tmp"
 
 chroot "$root" env -i PATH=/usr/sbin:/usr/bin DEBIAN_FRONTEND=noninteractive sh -eux -c '
@@ -29,17 +30,33 @@ install ./scifs_*.deb
 test -z "$(dpkg --verify scifs)"
 scifs doctor --require kernel,userfaultfd,mount-helper,libraries
 mkdir /dsm
-mount -t fuse scifs /dsm
+mount -t fuse scifs /dsm -o allow_other
 echo hello > /dsm/greeting
 test "$(cat /dsm/greeting)" = hello
 
 install gcc libc6-dev pkgconf nbdkit default-jre-headless
-scifs doctor --require java,nbd
+scifs doctor --require java,nbd,pkg-config
+test "$(pkg-config --libs scifs | xargs)" = -lscifs
 cc counter.c -o counter $(pkg-config --cflags --libs scifs)
 scifs create /dsm/counter --size 4K
 ./counter /dsm/counter &
 ./counter /dsm/counter | grep -x 2000
 wait $!
+
+# The package creates an empty system group, and an upgrade keeps its members.
+getent group scifs | grep -Ex "scifs:x:[0-9]{3}:"
+useradd --groups scifs member
+dpkg --install scifs_*.deb
+getent group scifs | grep ":member$"
+
+# No udev runs here, so its test mode applies the rule. systemd-sysusers creates the group without dpkg.
+install udev systemd-standalone-sysusers
+mount -t sysfs -o ro sysfs /sys
+udevadm test /sys/class/misc/userfaultfd > udev.log 2>&1
+test "$(stat --format=%G:%a /dev/userfaultfd)" = scifs:660
+mkdir -p empty/etc
+systemd-sysusers --root="$PWD/empty" - < /usr/lib/sysusers.d/scifs.conf
+grep ^scifs: empty/etc/group
 
 install python3-numpy
 python3 -m zipfile --extract scifs-*.whl .

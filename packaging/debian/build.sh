@@ -1,7 +1,7 @@
 #!/bin/sh
 # Usage: build.sh VERSION OUTPUT_DIR
 # Adapts the installation in ./debian/scifs/usr to Debian's policy, and builds the package. It is run by
-# `cargo xtask package`. There are no maintainer scripts: restarting a node on an upgrade could lose data.
+# `cargo xtask package`.
 set -eu
 umask 022
 version=$1 out=$2
@@ -38,4 +38,5 @@ dpkg-gencontrol -P$tree
 (cd $tree && find usr -type f -print0 | sort -z | xargs -0 md5sum > DEBIAN/md5sums)
 find $tree -type d -exec chmod 00755 {} + -o -exec chmod 644 {} +
 chmod 755 $tree/usr/bin/scifs
+install -m 755 "$here/postinst" $tree/DEBIAN
 dpkg-deb --root-owner-group --build $tree "$out"

@@ -20,7 +20,7 @@ pub(crate) struct Options {
 }
 
 /// Each installed path, relative to the prefix, and the source of its contents.
-const FILES: [(&str, Origin); 17] = [
+const FILES: [(&str, Origin); 19] = [
     ("bin/scifs", Origin::Built),
     ("lib/libscifs.so", Origin::Built),
     ("lib/libscifs.a", Origin::Built),
@@ -38,6 +38,8 @@ const FILES: [(&str, Origin); 17] = [
     ("share/fish/vendor_completions.d/scifs.fish", Origin::Generated(&["completions", "fish"])),
     ("lib/systemd/system/scifs@.service", Origin::Template("scifs@.service")),
     ("lib/systemd/system/scifs-node.service", Origin::Template("scifs-node.service")),
+    ("lib/sysusers.d/scifs.conf", Origin::Source("packaging/scifs.sysusers")),
+    ("lib/udev/rules.d/60-scifs.rules", Origin::Source("packaging/scifs.rules")),
 ];
 
 enum Origin {
@@ -66,9 +68,24 @@ pub(crate) fn run(options: &Options) -> Result<u8, Error> {
     if prefix.starts_with("/usr") && root::is_root() {
         // Refresh the dynamic loader's cache.
         output_of(&mut Command::new("/sbin/ldconfig"))?;
+        create_group()?;
+    }
+    if !prefix.starts_with("/usr") {
+        let prefix = prefix.display();
+        println!("Run: export PATH={prefix}/bin:$PATH PKG_CONFIG_PATH={prefix}/lib/pkgconfig");
     }
     println!("Try: scifs doctor; mount -t fuse scifs /mnt && scifs status /mnt; man scifs");
     Ok(0)
+}
+
+/// Creates the group whose members get the fast path, as the Debian package does.
+fn create_group() -> Result<(), Error> {
+    let mut script = Command::new(paths::workspace().join("packaging/debian/postinst"));
+    // sudo and su may leave the directories of groupadd and udevadm out.
+    let output = output_of(script.arg("configure").env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin"))?;
+    eprint!("{}", String::from_utf8_lossy(&output.stderr));
+    println!("To give a user the fast path (see SECURITY.md): usermod --append --groups scifs USER");
+    Ok(())
 }
 
 /// Builds everything that is installed, and returns the directory of Cargo's products.
@@ -104,7 +121,9 @@ fn content(name: &str, origin: &Origin, built: &Path, prefix: &Path) -> Result<V
         Origin::Template(name) => {
             let path = paths::workspace().join("packaging").join(name);
             let text = fs::read_to_string(&path).context(|| format!("read {}", path.display()))?;
-            let text = text.replace("@PREFIX@", &prefix.to_string_lossy());
+            // Only /usr/lib is on the dynamic loader's path everywhere. Other programs record the directory.
+            let rpath = if prefix == Path::new("/usr") { "" } else { "-Wl,-rpath,${libdir} " };
+            let text = text.replace("@PREFIX@", &prefix.to_string_lossy()).replace("@RPATH@", rpath);
             Ok(text.replace("@VERSION@", env!("CARGO_PKG_VERSION")).into_bytes())
         }
     }
@@ -151,6 +170,15 @@ mod tests {
                 text.contains(expected) && !text.contains("@PREFIX@") && !text.contains("@VERSION@"),
                 "{text}"
             );
+        }
+    }
+
+    #[test]
+    fn programs_record_the_library_directory_unless_the_prefix_is_usr() {
+        for (prefix, flags) in [("/usr", ""), ("/usr/local", "-Wl,-rpath,${libdir} ")] {
+            let file = content("", &Origin::Template("scifs.pc"), &paths::debug(), Path::new(prefix));
+            let text = String::from_utf8(file.unwrap()).unwrap();
+            assert!(text.contains(&format!("Libs: -L${{libdir}} {flags}-lscifs\n")), "{text}");
         }
     }
 }

@@ -62,7 +62,8 @@ fn run(script: &str, prefix: &Path) -> Result<String, Error> {
     let path = format!("{}/bin:{}", prefix.display(), std::env::var("PATH").unwrap_or_default());
     let mut shell = with_timeout(Path::new("sh"));
     shell.args(["-ec", script]).current_dir(&dir).env("PATH", path);
-    shell.env("PKG_CONFIG_PATH", prefix.join("lib/pkgconfig")).env("LD_LIBRARY_PATH", prefix.join("lib"));
+    // `cargo run` puts the build directory on the loader's path, which users do not have.
+    shell.env("PKG_CONFIG_PATH", prefix.join("lib/pkgconfig")).env_remove("LD_LIBRARY_PATH");
     let output = output_of(&mut shell);
     // A script that failed may have left its cluster running. Otherwise there is none, which is an error.
     let _ = output_of(Command::new(scifs_program()).args(["dev", "down"]).arg(dir.path().join("dsm")));

@@ -5,7 +5,7 @@ use std::process::{Command, Output};
 use scifs_harness::{Sandbox, assert_success};
 use serde_json::Value;
 
-use super::programs::install;
+use super::programs::{install, libraries};
 use super::unprivileged::AS_NOBODY;
 
 /// Lets other users mount, as udev does on most hosts.
@@ -78,5 +78,27 @@ fn each_obstacle_to_mounting_is_an_error_with_its_fix() {
         let report = report(&format!("{prefix} ./scifs doctor --json"), 2);
         assert_check(&report, "fuse", "error", fix);
         assert_check(&report, "kernel", "warning", "fix fuse first");
+    }
+}
+
+#[test]
+fn pkg_config_passes_only_if_a_program_built_with_it_loads_this_library() {
+    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
+    let built = libraries().display();
+    let rpath = "-Wl,-rpath,${libdir} ";
+    for (flags, environment, status, fix) in [
+        (rpath, "", "ok", ""),
+        ("", "", "warning", "LD_LIBRARY_PATH"),
+        (rpath, "PKG_CONFIG_LIBDIR=/nowhere", "warning", "lib/pkgconfig to PKG_CONFIG_PATH"),
+        (rpath, &format!("LD_LIBRARY_PATH={built}"), "warning", "remove the other installation"),
+    ] {
+        let script = format!(
+            "mkdir -p bin include lib/pkgconfig; mv scifs bin
+            cp {built}/libscifs.so lib; cp {source}/client/include/scifs.h include
+            sed -e s,@PREFIX@,$PWD, -e 's|@RPATH@|{flags}|' {source}/packaging/scifs.pc > lib/pkgconfig/scifs.pc
+            unset LD_LIBRARY_PATH PKG_CONFIG_PATH
+            env PKG_CONFIG_LIBDIR=$PWD/lib/pkgconfig {environment} bin/scifs doctor --json"
+        );
+        assert_check(&report(&script, 0), "pkg-config", status, fix);
     }
 }

@@ -2,11 +2,13 @@
 //!
 //! Each check runs the code that the feature itself uses, so the advice is that of its error message.
 
+mod pkg_config;
+
 use std::fmt::Display;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use clap::ValueEnum;
 use rustix::process::{Resource, getrlimit};
@@ -46,6 +48,7 @@ enum Check {
     Userfaultfd,
     MountHelper,
     Libraries,
+    PkgConfig,
     Java,
     Nbd,
     Rdma,
@@ -64,6 +67,7 @@ impl Check {
             Self::Userfaultfd => "the fast path",
             Self::MountHelper => "mount(8) and fstab",
             Self::Libraries => "scifs exec and libscifs",
+            Self::PkgConfig => "building C and C++ programs",
             Self::Java => "scifs java",
             Self::Nbd => "scifs nbd",
             Self::Rdma | Self::Memlock => "fabric=verbs",
@@ -129,6 +133,7 @@ pub(crate) fn run(args: &Args) -> Result<(), CliError> {
     let mut outcomes = vec![
         (Check::MountHelper, mount_helper()),
         (Check::Libraries, libraries()),
+        (Check::PkgConfig, pkg_config::check()),
         (Check::Java, scifs_launcher::check().map_err(message)),
         (Check::Nbd, nbd::check().map_err(message)),
         (Check::Rdma, rdma().map_err(message)),
@@ -172,12 +177,17 @@ fn mount_checks() -> [(Check, Outcome); 3] {
     [(Check::Fuse, fuse), (Check::Kernel, kernel), (Check::Userfaultfd, userfaultfd)]
 }
 
-fn with_temporary_mount<T>(probe: impl FnOnce(&Path) -> io::Result<T>) -> Result<T, String> {
+fn create_temporary_dir() -> Result<PathBuf, String> {
     let id = scifs_command::random().map(u64::from_ne_bytes).map_err(message)?;
     let dir = std::env::temp_dir().join(format!("scifs-doctor-{id:016x}"));
     fs::DirBuilder::new().mode(0o700).create(&dir).map_err(|error| {
         format!("cannot create {}: {error}; set TMPDIR to a writable directory", dir.display())
     })?;
+    Ok(dir)
+}
+
+fn with_temporary_mount<T>(probe: impl FnOnce(&Path) -> io::Result<T>) -> Result<T, String> {
+    let dir = create_temporary_dir()?;
     let cluster = up::Args { nodes: 1, dir: dir.clone(), options: Vec::new() };
     let probed = up::start(&cluster).map_err(message).and_then(|mountpoints| {
         let probed = probe(&mountpoints[0]).map_err(|error| format!("cannot create a file: {error}"));
@@ -222,10 +232,13 @@ fn mount_helper() -> Outcome {
 
 fn libraries() -> Outcome {
     let preload = exec::find_library().map_err(message)?;
-    let library = installed::find("libscifs.so", "LIBSCIFS", &installed::LIBRARY_DIRS).map_err(|paths| {
+    Ok(format!("{}, {}", find_libscifs()?.display(), preload.display()))
+}
+
+fn find_libscifs() -> Result<PathBuf, String> {
+    installed::find("libscifs.so", "LIBSCIFS", &installed::LIBRARY_DIRS).map_err(|paths| {
         format!("cannot find libscifs.so (tried {paths}); install it with `cargo xtask install`")
-    })?;
-    Ok(format!("{}, {}", library.display(), preload.display()))
+    })
 }
 
 fn rdma() -> Result<String, VerbsError> {
