@@ -9,6 +9,7 @@ mod chaos;
 mod demo;
 mod error;
 mod guest;
+mod image;
 mod install;
 mod java;
 mod package;
@@ -47,7 +48,7 @@ enum Command {
     Chaos(chaos::Options),
     /// Install the command, its libraries, the JVM adapter, the manual page and systemd units
     Install(install::Options),
-    /// Build the Debian package, the Python wheel and the Java API jar
+    /// Build the Debian package, the container image, the Python wheel and the Java API jar
     Package(package::Options),
     /// Install the Debian packages that the other commands need
     Setup(setup::Options),

@@ -32,6 +32,7 @@ pub(crate) fn run(options: &Options) -> Result<u8, Error> {
     fs::create_dir_all(&out).context(|| format!("create {}", out.display()))?;
     let built = install::build(&options.profile)?;
     build_deb(&built, &out)?;
+    crate::image::build(&built, &out)?;
     build_wheel(&options.profile, &out)?;
     let jar = out.join(concat!("scifs-api-", env!("CARGO_PKG_VERSION"), ".jar"));
     write_atomically(&jar, &read(&paths::workspace().join(java::API_JAR))?, 0o644)?;
@@ -61,7 +62,7 @@ fn build_wheel(profile: &str, out: &Path) -> Result<(), Error> {
 }
 
 /// Collects the licence texts of the crates that are linked into the products, each distinct text once.
-fn licences() -> Result<String, Error> {
+pub(crate) fn licences() -> Result<String, Error> {
     let tree = ["tree", "--locked", "--edges=normal,no-proc-macro", "--prefix=none"];
     let tree = String::from_utf8_lossy(&output_of(cargo(&tree).args(PRODUCTS))?.stdout).into_owned();
     let linked: BTreeSet<_> = tree.lines().collect();

@@ -41,6 +41,10 @@ pub(crate) enum Capability {
     Load,
     /// Build the Debian package, and test it in a new Debian root
     Packaging,
+    /// Build the container image
+    Image,
+    /// Run the container image and the pods of the Helm chart
+    Containers,
     /// Test the dashboard in a browser, and scifs top in a terminal
     Monitoring,
 }
@@ -76,6 +80,8 @@ impl Capability {
             Capability::Namespaces => &["iproute2", "util-linux"],
             Capability::Load => &["wrk"],
             Capability::Packaging => &["binutils", "dpkg-dev", "mmdebstrap"],
+            Capability::Image => &["binutils", "busybox-static", "gcc", "libc6-dev"],
+            Capability::Containers => &["podman", "crun", "dnsmasq-base", "iproute2"],
             Capability::Monitoring => &["chromium", "tmux"],
         }
     }

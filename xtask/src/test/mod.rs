@@ -1,5 +1,6 @@
 //! `cargo xtask test`: all tests of the project, as named steps. `.ci/run` says which of them CI runs.
 
+mod containers;
 mod mounts;
 mod output;
 mod posix;

@@ -34,6 +34,8 @@ pub(super) const ALL: &[Step] = &[
     Step::on_source("rxe", Background, rxe, "the soft-RoCE scripts, in the guest"),
     Step::on_build("verbs", Background, verbs, "fabric conformance over real verbs, in the guest"),
     Step::on_build("verbs-vm", Background, guest_mounts, "mounts and Java on verbs, old kernels, in a guest"),
+    Step::on_build("containers", Exclusive, super::containers::containers, "the image and the chart's pods"),
+    Step::on_source("chart", Exclusive, super::containers::chart, "the Helm chart, on a real API server"),
     Step::on_build("package", Exclusive, package, "the packages, installed in a new Debian root"),
 ];
 
