@@ -155,17 +155,19 @@ impl Error {
 pub enum Why {
     #[error("the daemon does not support the fast path ({0}); it may be an older version")]
     NotOffered(Errno),
-    #[error("the fast path requires write permission and a descriptor opened with O_RDWR")]
+    #[error(
+        "the fast path requires write permission, even for reading; make the file writable for this user"
+    )]
     ReadOnly,
     #[error(
-        "this user may not use the fast path; mount with fast_path_users=USER and, as root, run \
-         chmod 666 /dev/userfaultfd"
+        "this user may not use the fast path; ask the administrator to add you to the group scifs, and log in \
+         again; or to mount with fast_path_users=@GROUP and give that group access to /dev/userfaultfd"
     )]
     Untrusted,
     #[error(
-        "this user cannot create a userfaultfd; as root, run setfacl -m user:USER:rw /dev/userfaultfd, or \
-         chmod 666 /dev/userfaultfd if you trust all users; or, if the program passes no mapped memory to \
-         system calls, use scifs exec --user-mode-only or set SCIFS_USER_MODE_ONLY=1"
+        "this user cannot create a userfaultfd; ask the administrator to add you to the group scifs, and log in \
+         again; or to run setfacl -m user:USER:rw /dev/userfaultfd; or, if the program passes no mapped memory \
+         to system calls, use scifs exec --user-mode-only or set SCIFS_USER_MODE_ONLY=1"
     )]
     NoUserfault,
     #[error(
@@ -178,6 +180,17 @@ pub enum Why {
          it as root, or share its network namespace"
     )]
     Namespace(Errno),
+    #[error(
+        "the daemon lacks CAP_SYS_PTRACE, which it needs to track the forks of a static or musl program; run \
+         it as root, or link the program dynamically against glibc"
+    )]
+    StaticForks,
+    #[error(
+        "scifs exec cannot trace this thread ({0}); attach debuggers after the program has mapped its files"
+    )]
+    Traced(Errno),
+    #[error("the program has restricted itself with {0}; turn its sandbox off")]
+    Sandboxed(&'static str),
     #[error("the mapping was requested with {0}")]
     Asked(&'static str),
     #[error("this process shares its parent's address space (vfork)")]
@@ -194,7 +207,7 @@ pub enum Why {
 
 impl Why {
     /// Returns a function for `map_err` that names the step that failed.
-    pub(crate) fn failed(doing: &'static str) -> impl Fn(Errno) -> Self {
+    pub fn failed(doing: &'static str) -> impl Fn(Errno) -> Self {
         move |errno| Self::Failed { doing, errno }
     }
 }

@@ -7,6 +7,7 @@
 //! - Rust applications use [`Segment`].
 //! - C applications use `include/scifs.h`, which the `scifs-c` package implements on top of [`raw`].
 //! - Unmodified applications run under `scifs exec`, whose `scifs-preload` library uses [`attach`].
+//!   Its interceptor uses [`remote`] for the programs that [`program`] finds to bypass that library.
 //! - [`primitives`] has the mutexes and other objects that can be stored in a mapping.
 //! - [`lazy`] publishes stores to lazily consistent files, and pins their pages.
 //! - [`abi`] defines the interface to the daemon.
@@ -39,7 +40,7 @@ pub mod sys;
 pub use api::map::is_scifs_file;
 pub use api::node::{info, is_on_mount};
 pub use api::segment::{Access, Guard, Segment};
-pub use api::{attach, ranges, raw, threads};
+pub use api::{attach, program, ranges, raw, remote, threads};
 pub use error::{Error, Why, advice};
 pub use mapping::inherit::recreates_mappings;
 pub use primitives::Woken;

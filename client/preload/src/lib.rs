@@ -2,6 +2,7 @@
 //!
 //! - [`mman`] moves shared mappings of SciFS files to the fast path, and records their addresses.
 //! - [`pthread`] makes the mutexes and other objects at those addresses work across nodes.
+//! - [`exec`] gives an interceptor to the children that would bypass this library.
 //! - [`shm`] moves the names of shm_open(3) and sem_open(3) into a directory on a mount.
 //!
 //! The interposed functions can be called from malloc, the dynamic loader or a signal handler. They must
@@ -10,6 +11,7 @@
 
 #![allow(unsafe_code)]
 
+mod exec;
 mod interpose;
 mod madvise;
 mod mlock;
@@ -34,6 +36,7 @@ extern "C" fn init() {
         scifs_client::init();
         pthread::init();
         shm::directory();
+        exec::command();
     });
 }
 

@@ -1,6 +1,7 @@
-//! Interposes mmap, munmap, mremap and msync. Shared mappings of SciFS files use the fast path if possible,
-//! and are recorded in [`ranges`] on either path. On the fast path, the kernel reports neither msync nor
-//! munmap to the file system, so this library syncs files and performs the releases for lazy ones.
+//! Interposes mmap, munmap, mremap, msync and mprotect. Shared mappings of SciFS files use the fast path if
+//! possible, and are recorded in [`ranges`] on either path. On the fast path, the kernel reports neither msync
+//! nor munmap to the file system, so this library syncs files and performs the releases for lazy ones. It also
+//! keeps the mappings of read-only descriptors from becoming writable.
 //!
 //! A range is forgotten before the kernel frees its addresses, because another thread may reuse them at once.
 //! The system calls are made directly, since the libc wrappers would resolve to these functions.
@@ -12,9 +13,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use libc::{MAP_FAILED, MREMAP_DONTUNMAP, MREMAP_FIXED, MREMAP_MAYMOVE, off_t};
 use nix::sys::statfs::{FUSE_SUPER_MAGIC, fstatfs};
 use rustix::io::{Errno, retry_on_intr};
-use scifs_client::attach::{self, Forks};
+use scifs_client::attach::{self, Forks, Why};
 use scifs_client::ranges::{self, File, Range};
-use scifs_client::sys::{Request, without_cancellation};
+use scifs_client::sys::{Request, interceptor, without_cancellation};
 use scifs_client::{lazy, threads};
 
 use crate::interpose::interpose;
@@ -37,7 +38,10 @@ pub(crate) unsafe extern "C" fn mmap(
         let request = Request { address, length, protection, flags, offset: offset as u64 };
         let fuse_file = if offset >= 0 { shared_fuse_file(flags, file) } else { None };
         // SAFETY: guaranteed by the caller.
-        let fast_start = fuse_file.and_then(|file| unsafe { try_fast_path(file, &request) });
+        let outcome = fuse_file.and_then(|file| unsafe { try_fast_path(file, &request) });
+        let fast_start = outcome.and_then(Result::ok);
+        // An interceptor would only try the same again.
+        let file = interceptor::marked(file);
         let start = match fast_start {
             Some(start) => start,
             // SAFETY: forwards the caller's arguments unchanged.
@@ -59,6 +63,9 @@ pub(crate) unsafe extern "C" fn mmap(
         on_unmapped(&replaced);
         if let Some(file) = file {
             lazy::release_on_exit(file);
+            if let (Some(descriptor), Some(outcome)) = (fuse_file, outcome) {
+                without_cancellation(|| verbose::report_mapping(descriptor, length, outcome));
+            }
         }
         Ok(start as *mut c_void)
     })
@@ -137,6 +144,45 @@ interpose! {
             failed => failed,
         }
     }
+}
+
+/// Interposes mprotect(2).
+///
+/// # Safety
+/// Same as mprotect(2).
+#[unsafe(no_mangle)]
+unsafe extern "C" fn mprotect(address: usize, length: usize, protection: c_int) -> c_int {
+    setting_errno(-1, || {
+        check_protection(address, length, protection)?;
+        // SAFETY: forwards the caller's arguments unchanged.
+        check(unsafe { libc::syscall(libc::SYS_mprotect, address, length, protection) }).map(|_| 0)
+    })
+}
+
+interpose! {
+    fn pkey_mprotect(address: usize, length: usize, protection: c_int, key: c_int) -> c_int {
+        match check_protection(address, length, protection) {
+            Ok(()) => pkey_mprotect::glibc(address, length, protection, key),
+            Err(errno) => setting_errno(-1, || Err(errno)),
+        }
+    }
+}
+
+/// Refuses write access to a mapping of a read-only descriptor, as the kernel does on the FUSE path.
+fn check_protection(start: usize, length: usize, protection: c_int) -> Result<(), Errno> {
+    if protection & libc::PROT_WRITE == 0 {
+        return Ok(());
+    }
+    let mut end = end_of(start, length);
+    while start < end
+        && let Some(range) = ranges::overlapping(start, end)
+    {
+        if !range.file.is_writable() {
+            return Err(Errno::ACCESS);
+        }
+        end = range.start;
+    }
+    Ok(())
 }
 
 /// Interposes mremap(2). The last argument is variadic, which on Linux is passed like a fixed one.
@@ -258,17 +304,12 @@ fn identify(file: BorrowedFd<'_>) -> Result<Option<File>, Errno> {
     }
 }
 
-/// Tries to create a fast-path mapping and returns its address.
+/// Tries to create a fast-path mapping and returns its address, or `None` after a panic.
 ///
 /// # Safety
 /// Same as mmap(2).
-unsafe fn try_fast_path(file: BorrowedFd<'_>, request: &Request) -> Option<usize> {
-    let attempt = || {
-        // SAFETY: guaranteed by the caller.
-        let result = unsafe { attach::map(file, request, Forks::Needed) };
-        let result = result.map(|mapping| mapping.address);
-        verbose::log_mapping(file, request, &result);
-        result.ok()
-    };
-    without_cancellation(|| catch_unwind(AssertUnwindSafe(attempt)).unwrap_or(None))
+unsafe fn try_fast_path(file: BorrowedFd<'_>, request: &Request) -> Option<Result<usize, Why>> {
+    // SAFETY: guaranteed by the caller.
+    let attempt = || unsafe { attach::map(file, request, Forks::Needed) }.map(|mapping| mapping.address);
+    without_cancellation(|| catch_unwind(AssertUnwindSafe(attempt)).ok())
 }

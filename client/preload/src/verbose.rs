@@ -1,27 +1,25 @@
-//! Implements `scifs exec --verbose`: logs each mapping of a SciFS file to standard error.
+//! Reports mappings of SciFS files on standard error: all with `scifs exec --verbose`, and otherwise the first
+//! that takes the slow path.
 
 use std::os::fd::{AsRawFd, BorrowedFd};
 use std::sync::OnceLock;
 
 use scifs_client::Why;
-use scifs_client::sys::Request;
+use scifs_client::attach::{Report, VERBOSE_VARIABLE};
 
-/// Set by `scifs exec --verbose`.
-const VARIABLE: &str = "SCIFS_VERBOSE";
-
-pub(crate) fn log_mapping(file: BorrowedFd<'_>, request: &Request, result: &Result<usize, Why>) {
-    static ENABLED: OnceLock<bool> = OnceLock::new();
-    if !ENABLED.get_or_init(|| std::env::var_os(VARIABLE).is_some()) || !scifs_client::is_scifs_file(file) {
+pub(crate) fn report_mapping(file: BorrowedFd<'_>, bytes: usize, outcome: Result<usize, Why>) {
+    static IS_VERBOSE: OnceLock<bool> = OnceLock::new();
+    let is_verbose = *IS_VERBOSE.get_or_init(|| std::env::var_os(VERBOSE_VARIABLE).is_some());
+    if outcome.is_ok() && !is_verbose {
         return;
     }
-    let path = std::fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd())).unwrap_or_default();
-    let path = path.display();
-    let bytes = request.length;
-    let pid = std::process::id();
-    let line = match result {
-        Ok(address) => format!("scifs[{pid}]: {path}: {bytes} bytes at {address:#x} by userfaultfd\n"),
-        Err(why) => format!("scifs[{pid}]: {path}: {bytes} bytes by the kernel, since {why}\n"),
-    };
-    // A single write keeps lines from different processes intact. Standard error may be closed.
-    let _ = rustix::io::write(rustix::stdio::stderr(), line.as_bytes());
+    let path = std::fs::read_link(format!("/proc/thread-self/fd/{}", file.as_raw_fd()));
+    let path = path.unwrap_or_else(|_| "a file".into());
+    let report = Report { pid: std::process::id(), path: &path, bytes, outcome };
+    if is_verbose {
+        // A single write keeps lines from different processes intact. Standard error may be closed.
+        let _ = rustix::io::write(rustix::stdio::stderr(), report.to_string().as_bytes());
+    } else {
+        report.warn_once();
+    }
 }

@@ -5,6 +5,7 @@ use std::os::fd::BorrowedFd;
 pub use crate::error::Why;
 use crate::mapping::fast_path;
 pub use crate::mapping::fast_path::{FastMapping, Forks};
+pub use crate::mapping::report::{Report, VERBOSE_VARIABLE};
 use crate::process;
 use crate::sys::Request;
 

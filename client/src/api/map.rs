@@ -54,17 +54,11 @@ fn open(path: &Path, protection: i32) -> Result<OwnedFd, Error> {
         _ => return Err(Error::Protection),
     };
     // Without O_NONBLOCK, opening a FIFO would block.
-    let open = |access| rustix::fs::open(path, access | OFlags::CLOEXEC | OFlags::NONBLOCK, Mode::empty());
-    // The fast path needs O_RDWR even for loads. On the FUSE path it would stop nodes from sharing pages.
-    if access == OFlags::RDONLY
-        && sys::userfault().is_ok()
-        && let Ok(file) = open(OFlags::RDWR)
-    {
-        return Ok(file);
-    }
-    open(access).map_err(|errno| match errno {
-        Errno::ISDIR => Error::Folder { path: path.into() },
-        errno => Error::Open { path: path.into(), errno },
+    rustix::fs::open(path, access | OFlags::CLOEXEC | OFlags::NONBLOCK, Mode::empty()).map_err(|errno| {
+        match errno {
+            Errno::ISDIR => Error::Folder { path: path.into() },
+            errno => Error::Open { path: path.into(), errno },
+        }
     })
 }
 

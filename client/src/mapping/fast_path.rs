@@ -4,10 +4,10 @@
 
 use std::os::fd::{AsFd, BorrowedFd};
 
-use rustix::fs::OFlags;
 use rustix::io::Errno;
 use scifs_abi::{self as abi, Attach};
 
+use super::permit::Permit;
 use super::session::{COMMUNICATING, Session};
 use super::{inherit, reentry};
 use crate::error::Why;
@@ -33,45 +33,6 @@ pub struct FastMapping {
     pub is_inherited: bool,
 }
 
-/// Obtains a ticket with the ATTACH ioctl.
-fn request_ticket(file: BorrowedFd<'_>) -> Result<Attach, Why> {
-    let attach = sys::ioctl::attach(file).map_err(Why::NotOffered)?.data;
-    if attach.version != abi::VERSION {
-        return Err(Why::Version);
-    }
-    if attach.flags & abi::UNTRUSTED != 0 {
-        return Err(Why::Untrusted);
-    }
-    if attach.flags & abi::WRITABLE == 0 {
-        return Err(Why::ReadOnly);
-    }
-    Ok(attach)
-}
-
-/// Returns the reason, if any, why the mmap arguments or open flags rule out the fast path.
-fn unsupported_reason(request: &Request, file: BorrowedFd<'_>) -> Option<Why> {
-    let unsupported_flags = [
-        (request.flags & libc::MAP_LOCKED, "MAP_LOCKED"),
-        (request.flags & libc::MAP_HUGETLB, "MAP_HUGETLB"),
-        (request.flags & libc::MAP_GROWSDOWN, "MAP_GROWSDOWN"),
-        (request.flags & libc::MAP_SYNC, "MAP_SYNC"),
-        (request.protection & libc::PROT_EXEC, "PROT_EXEC"),
-    ];
-    if let Some((_, what)) = unsupported_flags.iter().find(|(bits, _)| *bits != 0) {
-        return Some(Why::Asked(what));
-    }
-    let Ok(flags) = rustix::fs::fcntl_getfl(file) else { return Some(Why::Asked("an invalid descriptor")) };
-    if flags.contains(OFlags::DIRECT) {
-        return Some(Why::Asked("O_DIRECT"));
-    }
-    // Fall back for invalid requests, so that the kernel reports the usual error.
-    let access = flags & OFlags::RWMODE;
-    let denied =
-        access == OFlags::WRONLY || (request.protection & libc::PROT_WRITE != 0 && access != OFlags::RDWR);
-    let invalid = request.length == 0 || !request.offset.is_multiple_of(page_bytes() as u64);
-    (denied || invalid).then_some(Why::Asked("invalid arguments"))
-}
-
 /// Implements [`crate::attach::map`].
 ///
 /// # Safety
@@ -82,9 +43,6 @@ pub(crate) unsafe fn map(
     request: &Request,
     forks: Forks,
 ) -> Result<FastMapping, Why> {
-    if let Some(why) = unsupported_reason(request, file) {
-        return Err(why);
-    }
     if sys::is_vfork_child() {
         return Err(Why::Borrowed);
     }
@@ -107,7 +65,8 @@ unsafe fn try_map(
     forks: Forks,
 ) -> Result<FastMapping, Why> {
     // Unlike requests on the socket, the ioctl has no timeout, so it runs before the lock is taken.
-    let attach = request_ticket(file)?;
+    let permit = Permit::request(file, request)?;
+    let attach = permit.attach;
     let mut sessions = sessions.lock();
     let index = match sessions.iter().position(|session| session.is_connected_to(&attach.socket)) {
         Some(index) => index,
@@ -178,42 +137,4 @@ fn reserve(request: &Request) -> Result<Range, Errno> {
     let address = range.address() - page_bytes();
     drop(range);
     Range::reserve(&Request { address, ..*request })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn unsupported_requests_fall_back_to_the_fuse_path() {
-        let file = rustix::fs::memfd_create("test", rustix::fs::MemfdFlags::CLOEXEC).unwrap();
-        let plain = Request {
-            address: 0,
-            length: 4096,
-            protection: libc::PROT_READ | libc::PROT_WRITE,
-            flags: libc::MAP_SHARED,
-            offset: 0,
-        };
-        assert_eq!(unsupported_reason(&plain, file.as_fd()), None);
-        for invalid in [
-            Request { length: 0, ..plain },
-            Request { offset: 7, ..plain },
-            Request { protection: libc::PROT_EXEC, ..plain },
-            Request { flags: libc::MAP_SHARED | libc::MAP_LOCKED, ..plain },
-        ] {
-            assert!(matches!(unsupported_reason(&invalid, file.as_fd()), Some(Why::Asked(_))), "{invalid:?}");
-        }
-        let reading = std::fs::File::open("/proc/self/status").unwrap();
-        assert!(unsupported_reason(&plain, reading.as_fd()).is_some());
-        assert_eq!(
-            unsupported_reason(&Request { protection: libc::PROT_READ, ..plain }, reading.as_fd()),
-            None
-        );
-    }
-
-    #[test]
-    fn files_outside_scifs_get_no_ticket() {
-        let file = rustix::fs::memfd_create("test", rustix::fs::MemfdFlags::CLOEXEC).unwrap();
-        assert!(matches!(request_ticket(file.as_fd()), Err(Why::NotOffered(_))));
-    }
 }

@@ -140,7 +140,7 @@ impl Inheritance {
         for area in self.areas {
             area.poison();
         }
-        if std::env::var_os("SCIFS_VERBOSE").is_some() {
+        if std::env::var_os(super::report::VERBOSE_VARIABLE).is_some() {
             let line = format!("scifs[{}]: mappings were lost in fork, since {why}\n", std::process::id());
             // Standard error may be closed.
             let _ = rustix::io::write(rustix::stdio::stderr(), line.as_bytes());

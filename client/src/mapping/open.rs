@@ -13,6 +13,7 @@ use std::sync::Arc;
 use rustix::io::Errno;
 
 use super::fast_path::{self, Forks, Sessions};
+use super::report::Report;
 use super::table::{self, File, Handle, Range};
 use crate::error::{Error, Why};
 use crate::sys::{self, Descriptor, Request};
@@ -140,7 +141,10 @@ fn map_with_fallback(
     };
     // SAFETY: as above.
     match unsafe { sys::map(request, file) } {
-        Ok(address) => Ok(Mapped { address, backend: Backend::Kernel(why) }),
+        Ok(address) => {
+            Report { pid: std::process::id(), path, bytes: request.length, outcome: Err(why) }.warn_once();
+            Ok(Mapped { address, backend: Backend::Kernel(why) })
+        }
         Err(Errno::EXIST) => Err(Error::Taken { path: path.into(), address: request.address }),
         Err(errno) => Err(Error::Map { path: path.into(), errno }),
     }

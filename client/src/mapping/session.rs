@@ -57,6 +57,11 @@ impl Session {
         Self::start(*name, socket, &userfault)
     }
 
+    /// Works like [`Self::open`] with the socket and the userfaultfd of another process.
+    pub(crate) fn adopt(name: &Name, socket: OwnedFd, userfault: &OwnedFd) -> Result<Self, Why> {
+        Self::start(*name, configure(socket).map_err(connect_failed)?, userfault)
+    }
+
     fn start(name: Name, socket: Descriptor, userfault: &OwnedFd) -> Result<Self, Why> {
         let mut session = Self { name, socket: Some(socket), follows_forks: false, fork_key: None };
         let hello = Hello { kind: kind::HELLO, version: abi::VERSION };
@@ -67,8 +72,12 @@ impl Session {
         Ok(session)
     }
 
+    pub(crate) fn is_open(&self) -> bool {
+        self.socket.as_ref().is_some_and(|socket| socket.get().is_ok())
+    }
+
     pub(crate) fn is_connected_to(&self, name: &Name) -> bool {
-        self.name == *name && self.socket.as_ref().is_some_and(|socket| socket.get().is_ok())
+        self.name == *name && self.is_open()
     }
 
     /// Exchanges a ticket for the file's memfd.
@@ -80,14 +89,9 @@ impl Session {
         reply.file.ok_or(Why::Version)
     }
 
-    /// Registers a PROT_NONE mapping of a file's memfd with the daemon, and gives it the requested
-    /// protection.
-    ///
-    /// # Safety
-    /// The caller must own the range, and there must be no references into it.
-    #[allow(unsafe_code)]
-    pub(crate) unsafe fn activate(&mut self, inode: u64, request: &Request) -> Result<(), Why> {
-        let Request { address, length, protection, offset, .. } = *request;
+    /// Registers a PROT_NONE mapping of a file's memfd with the daemon.
+    pub(crate) fn register(&mut self, inode: u64, request: &Request) -> Result<(), Why> {
+        let Request { address, length, offset, .. } = *request;
         let map = Map {
             kind: kind::MAP,
             reserved: 0,
@@ -98,7 +102,17 @@ impl Session {
         };
         let reply = self.call(&map.to_bytes(), None)?;
         let done = Done::from_bytes(&reply.packet).map_err(|_| Why::Version)?;
-        check_status("register the mapping", done.errno)?;
+        check_status("register the mapping", done.errno)
+    }
+
+    /// Registers a PROT_NONE mapping of this process, and gives it the requested protection.
+    ///
+    /// # Safety
+    /// The caller must own the range, and there must be no references into it.
+    #[allow(unsafe_code)]
+    pub(crate) unsafe fn activate(&mut self, inode: u64, request: &Request) -> Result<(), Why> {
+        self.register(inode, request)?;
+        let Request { address, length, protection, .. } = *request;
         if !self.follows_forks {
             // A child would access the memfd without a userfaultfd, and so bypass the protocol.
             sys::dont_fork(address, length).map_err(Why::failed("set MADV_DONTFORK"))?;

@@ -58,9 +58,27 @@ impl File {
     /// Identifies an open file. Fails if it is not on a SciFS mount.
     pub fn of(file: BorrowedFd<'_>) -> Result<Self, Errno> {
         let key = sys::ioctl::key(file)?;
-        let write_secret = sys::ioctl::write_key(file).map_or(0, |reply| reply.data.secret);
+        let write_secret = match sys::ioctl::write_key(file) {
+            Ok(reply) => reply.data.secret,
+            Err(Errno::INTR) => return Err(Errno::INTR),
+            Err(_) => 0,
+        };
         let device = Identity::of(file)?.device;
         Ok(Self { device, key: key.data, write_secret, is_lazy: key.result != 0, handle: None })
+    }
+
+    /// Returns whether the descriptor was open for writing.
+    pub fn is_writable(&self) -> bool {
+        self.write_secret != 0
+    }
+
+    pub fn is_lazy(&self) -> bool {
+        self.is_lazy
+    }
+
+    /// Returns the device number of the mount.
+    pub fn device(&self) -> u64 {
+        self.device
     }
 }
 

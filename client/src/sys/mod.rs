@@ -4,6 +4,8 @@ mod cancel;
 mod descriptor;
 mod exit;
 mod fork;
+mod helper;
+pub mod interceptor;
 pub(crate) mod ioctl;
 mod lock;
 mod memory;
@@ -17,14 +19,15 @@ pub(crate) use descriptor::{Descriptor, Identity, move_to_high_number};
 pub(crate) use exit::on_successful_exit;
 pub use fork::is_vfork_child;
 pub(crate) use fork::{at_fork, close_inherited, record_pid};
+pub(crate) use helper::with_own_descriptors;
 pub(crate) use lock::Lock;
 pub(crate) use memory::{Range, dont_fork, page_bytes, protect, unmap};
 pub use memory::{Request, map};
 pub(crate) use mountinfo::find_mount;
 pub(crate) use record_lock::{Kind, set_lock};
 pub(crate) use signals::without_signals;
-pub use userfault::{USER_MODE_ONLY_VARIABLE, allow_user_mode_only};
-pub(crate) use userfault::{allows_user_mode_only, userfault};
+pub(crate) use userfault::userfault;
+pub use userfault::{USER_MODE_ONLY_VARIABLE, allow_user_mode_only, allows_user_mode_only};
 
 fn from_nix(errno: nix::errno::Errno) -> rustix::io::Errno {
     match errno {

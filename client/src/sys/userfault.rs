@@ -24,7 +24,7 @@ pub fn allow_user_mode_only() {
 
 /// Returns whether the user has opted in. The first result is cached, so that forked children agree with
 /// their parent.
-pub(crate) fn allows_user_mode_only() -> bool {
+pub fn allows_user_mode_only() -> bool {
     *ALLOWED.get_or_init(|| std::env::var_os(USER_MODE_ONLY_VARIABLE).is_some_and(|value| value == "1"))
 }
 

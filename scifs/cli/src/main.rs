@@ -90,6 +90,9 @@ enum Command {
     Manual(manual::Args),
     #[command(hide = true)]
     Guard(mount::GuardArgs),
+    /// Relay signals and the exit status for a set-user-ID program that the interceptor has started
+    #[command(hide = true)]
+    ExecStandIn(exec::StandInArgs),
     /// Run the crash guard, which makes fast-path mappings raise SIGBUS after the daemon exits
     #[command(name = "keeper", hide = true)]
     CrashGuard,
@@ -167,6 +170,7 @@ fn run() -> Exit {
         Some(Command::Completions(args)) => completions::run(&args),
         Some(Command::Manual(_)) => manual::run(),
         Some(Command::Guard(args)) => mount::guard(&args),
+        Some(Command::ExecStandIn(args)) => exec::stand_in(&args),
         Some(Command::CrashGuard) => crash_guard::run().map_err(CliError::CrashGuard),
         Some(Command::JavaCoordinator) => scifs_launcher::coordinate(&dev::DevClusters),
     };

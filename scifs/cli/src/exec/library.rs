@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use super::ExecError;
 use scifs_command::installed;
 
-const NAME: &str = "libscifs_preload.so";
+pub(super) const NAME: &str = "libscifs_preload.so";
 const OVERRIDE_ENV: &str = "SCIFS_PRELOAD";
 
 pub(crate) fn find() -> Result<PathBuf, ExecError> {

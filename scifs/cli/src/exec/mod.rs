@@ -1,32 +1,37 @@
-//! `scifs exec`: executes a command with an `LD_PRELOAD` library that moves its SciFS mappings to the fast
-//! path (userfaultfd).
+//! `scifs exec`: executes a command so that its SciFS mappings take the fast path (userfaultfd). Programs that
+//! call glibc get an `LD_PRELOAD` library, and all others an [`interceptor`].
 
+mod interceptor;
 mod library;
-mod program;
+mod process;
 mod shm;
 
 use std::env;
-use std::ffi::{OsStr, OsString};
+use std::ffi::{CStr, OsStr, OsString};
 use std::io;
-use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
-use std::process::Command;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
 
-use program::ProgramKind;
 use scifs::exit::Exit;
+use scifs_client::attach::VERBOSE_VARIABLE;
+use scifs_client::program::{self, ProgramKind};
+use scifs_client::sys::USER_MODE_ONLY_VARIABLE;
+use scifs_client::sys::interceptor::{COMMAND_VARIABLE, is_active};
 use scifs_command::{CliError, CommandError};
 
+pub(super) use interceptor::stand_in::Args as StandInArgs;
 pub(super) use library::find as find_library;
 
 /// Run a program with its SciFS mappings on the fast path
 ///
 /// Shared mappings of SciFS files are served through userfaultfd instead of the page cache. This is faster,
 /// and lets several nodes read a page concurrently even if the file is open for writing. It works for
-/// dynamically linked programs and their children. Static or setuid programs, and users without access to
-/// userfaultfd, fall back to FUSE, which is slower but equally coherent. The exit code is the program's.
+/// programs in any language, including Go, static and musl executables, and for their children. If a privilege
+/// is missing, the program falls back to FUSE, which is slower but equally coherent, and a warning names the
+/// fix. The exit code is the program's.
 ///
 /// pthread mutexes, condition variables, rwlocks, barriers and semaphores in those mappings work across
-/// nodes. Every process that uses such an object must be dynamically linked and run under scifs exec.
+/// nodes. Every process that uses such an object must use glibc dynamically and run under scifs exec.
 ///
 /// Example: scifs exec -- python3 job.py /dsm/data
 #[derive(Debug, clap::Args)]
@@ -48,6 +53,15 @@ pub(super) struct Args {
     /// not from a raw clone(2). Sets SCIFS_USER_MODE_ONLY=1, which libscifs honors too.
     #[arg(long)]
     user_mode_only: bool,
+    /// Intercept the system calls of a program that is dynamically linked against glibc too
+    ///
+    /// Use this if the program, or one of its children, calls mmap(2) without going through glibc, as the Rust
+    /// crate rustix does. Go, static and musl programs are recognized without it.
+    #[arg(long)]
+    intercept: bool,
+    /// For the preload library: execute this file instead of COMMAND, and add nothing to the environment
+    #[arg(long, hide = true, allow_hyphen_values = true)]
+    path: Option<PathBuf>,
     /// The program and its arguments
     #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true, value_name = "COMMAND")]
     command: Vec<OsString>,
@@ -69,6 +83,8 @@ pub(crate) enum ExecError {
     NotFound { name: OsString },
     #[error("cannot run {path}: {source}")]
     Run { path: PathBuf, source: io::Error },
+    #[error("lost contact with the program that this process stands in for: {0}")]
+    StandIn(rustix::io::Errno),
     #[error("cannot use {path} for --shm: {source}; pass a directory on a SciFS mount, such as /dsm/shm")]
     Shm { path: PathBuf, source: io::Error },
 }
@@ -76,50 +92,98 @@ pub(crate) enum ExecError {
 impl CommandError for ExecError {
     fn exit(&self) -> Exit {
         match self {
-            Self::NoLibrary { .. } | Self::BadPath { .. } | Self::Run { .. } => Exit::System,
+            Self::NoLibrary { .. } | Self::BadPath { .. } | Self::Run { .. } | Self::StandIn(_) => {
+                Exit::System
+            }
             Self::NotFound { .. } | Self::Shm { .. } => Exit::Usage,
         }
     }
 }
 
 const PRELOAD: &str = "LD_PRELOAD";
-/// Enables diagnostics in the preload library.
-const VERBOSE: &str = "SCIFS_VERBOSE";
 /// Tells the preload library the directory of `--shm`.
 const SHM: &str = "SCIFS_SHM";
 
 /// Replaces this process with the command. Returns only on failure.
 pub(super) fn run(args: &Args) -> Result<(), CliError> {
-    let Some((name, arguments)) = args.command.split_first() else { return Ok(()) };
-    let library = library::find()?;
-    let path = program::find(name, env::var_os("PATH").as_deref())
-        .ok_or_else(|| ExecError::NotFound { name: name.clone() })?;
-    let program = ProgramKind::inspect(&path);
-    if args.verbose
-        && let Some(fallback_reason) = program.fallback_reason()
-    {
-        eprintln!("scifs: {} {fallback_reason}", path.display());
+    let Some(name) = args.command.first() else { return Ok(()) };
+    let path = match &args.path {
+        Some(path) => process::c_string(path.as_os_str()),
+        None => {
+            let directories = env::var_os("PATH");
+            program::find(
+                &process::c_string(name),
+                directories.as_deref().map(OsStr::as_bytes),
+                CStr::to_owned,
+            )
+            .ok_or_else(|| ExecError::NotFound { name: name.clone() })?
+        }
+    };
+    let kind = ProgramKind::inspect(&path);
+    let display = PathBuf::from(OsStr::from_bytes(path.to_bytes()));
+    let cannot_run = |source| ExecError::Run { path: display.clone(), source };
+    let command = env::current_exe().map_err(cannot_run)?;
+    if args.path.is_none() {
+        export(args, &command)?;
     }
-    let mut command = Command::new(&path);
-    command.arg0(name).args(arguments);
-    if program.tolerates_preload() {
-        command.env(PRELOAD, prepend_preload(&library, env::var_os(PRELOAD).as_deref()));
+    // Even a program that ignores the library passes it on to its children, but these two would fail to load it.
+    if matches!(kind, ProgramKind::Musl | ProgramKind::Foreign) {
+        process::set_variable(
+            PRELOAD,
+            env::var_os(PRELOAD).and_then(|list| remove_preload(&list)).as_deref(),
+        );
     }
+
+    let slow_path_reason = match kind {
+        ProgramKind::Privileged => {
+            Some("it is set-user-ID, set-group-ID or has capabilities; call scifs_map".into())
+        }
+        ProgramKind::Foreign => Some("it is built for another architecture".into()),
+        _ if (kind.needs_interceptor() || args.intercept) && !is_active() => {
+            interceptor::start(&command).err().map(|unavailable| unavailable.to_string())
+        }
+        _ => None,
+    };
+    if let Some(reason) = slow_path_reason {
+        eprintln!("scifs: warning: {} maps files on the slow path, since {reason}", display.display());
+    }
+    Err(cannot_run(process::exec(&path, &args.command)).into())
+}
+
+/// Sets the variables through which the preload library and the interceptor get their options.
+fn export(args: &Args, command: &Path) -> Result<(), ExecError> {
+    let set = |name, value: &OsStr| process::set_variable(name, Some(value));
+    set(PRELOAD, &prepend_preload(&library::find()?, env::var_os(PRELOAD).as_deref()));
+    set(COMMAND_VARIABLE, command.as_os_str());
     if args.verbose {
-        command.env(VERBOSE, "1");
+        set(VERBOSE_VARIABLE, "1".as_ref());
     }
     if let Some(path) = &args.shm {
-        command.env(SHM, shm::prepare(path).map_err(|source| ExecError::Shm { path: path.clone(), source })?);
+        set(
+            SHM,
+            shm::prepare(path).map_err(|source| ExecError::Shm { path: path.clone(), source })?.as_os_str(),
+        );
     }
     if args.user_mode_only {
-        command.env(scifs_client::sys::USER_MODE_ONLY_VARIABLE, "1");
+        set(USER_MODE_ONLY_VARIABLE, "1".as_ref());
     }
-    let source = command.exec();
-    Err(ExecError::Run { path, source }.into())
+    Ok(())
+}
+
+/// Implements the hidden subcommand of a stand-in. Returns only on failure.
+pub(super) fn stand_in(args: &StandInArgs) -> Result<(), CliError> {
+    Err(ExecError::StandIn(interceptor::stand_in::run(args)).into())
+}
+
+/// Returns the other libraries in an `LD_PRELOAD` value, if there are any.
+fn remove_preload(list: &OsStr) -> Option<OsString> {
+    let own = library::find().ok();
+    let is_other = |path: &PathBuf| !path.ends_with(library::NAME) && Some(path) != own.as_ref();
+    env::join_paths(env::split_paths(list).filter(is_other)).ok().filter(|others| !others.is_empty())
 }
 
 /// Prepends `library` to an existing `LD_PRELOAD` value, unless the value is exactly that library.
-fn prepend_preload(library: &std::path::Path, existing: Option<&OsStr>) -> OsString {
+fn prepend_preload(library: &Path, existing: Option<&OsStr>) -> OsString {
     let mut list = library.as_os_str().to_owned();
     if let Some(existing) =
         existing.filter(|existing| !existing.is_empty() && *existing != library.as_os_str())
@@ -140,5 +204,7 @@ mod tests {
         assert_eq!(prepend_preload(library, None), "/a/b.so");
         assert_eq!(prepend_preload(library, Some(OsStr::new("/a/b.so"))), "/a/b.so");
         assert_eq!(prepend_preload(library, Some(OsStr::new("x.so y.so"))), "/a/b.so:x.so y.so");
+        assert_eq!(remove_preload(OsStr::new("/a/libscifs_preload.so:x.so y.so")).unwrap(), "x.so y.so");
+        assert_eq!(remove_preload(OsStr::new("/a/libscifs_preload.so")), None);
     }
 }

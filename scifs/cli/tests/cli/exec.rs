@@ -4,7 +4,7 @@ use std::process::{Command, Output};
 
 use scifs_harness::{Sandbox, assert_success};
 
-use super::programs::{Driver, Linkage, Pair, compile, libraries};
+use super::programs::{Driver, Linkage, Pair, assert_shared, compile, libraries};
 
 const MAP_SHARED: i32 = 1;
 const MAP_PRIVATE: i32 = 2;
@@ -21,6 +21,22 @@ memory = mmap.mmap(fd, 0)
 os.close(fd)
 memory[0] += 1
 print(memory[0])
+";
+
+/// Checks that a read-only mapping is on the fast path, and that reopening the file has not released a lock.
+const READS_UNDER_LOCK: &str = "
+import fcntl, mmap, os, sys
+fd = os.open(sys.argv[1], os.O_RDONLY)
+fcntl.lockf(fd, fcntl.LOCK_SH)
+memory = mmap.mmap(fd, 0, access=mmap.ACCESS_READ)
+assert any(' r--s ' in line and '/memfd:scifs-' in line for line in open('/proc/self/maps'))
+if os.fork() == 0:
+    try:
+        fcntl.lockf(os.open(sys.argv[1], os.O_RDWR), fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        os._exit(0)
+    os._exit(1)
+assert os.wait()[1] == 0, 'the lock was released'
 ";
 
 /// Closes all descriptors and reuses their numbers, as daemons do at startup.
@@ -138,8 +154,14 @@ fn c_programs_share_a_file_across_nodes_with_mmap_semantics() {
 fn mmap_errors_match_those_without_preloading() {
     let pair = Pair::new("exec-errors");
     let program = compile(&pair.sandbox, Linkage::Plain);
-    let mut native = Driver::start(Command::new(&program));
-    let mut preloaded = Driver::start(exec(&pair.sandbox, &[program.to_str().unwrap()]));
+    for options in [&[][..], &["--intercept", "env", "-u", "LD_PRELOAD"]] {
+        check_mmap_errors(&pair, program.to_str().unwrap(), options);
+    }
+}
+
+fn check_mmap_errors(pair: &Pair, program: &str, options: &[&str]) {
+    let mut native = Driver::start(Command::new(program));
+    let mut preloaded = Driver::start(exec(&pair.sandbox, &[options, &[program]].concat()));
     let file = &pair.files()[0];
     for request in [
         mmap(file, O_RDONLY, READ_WRITE, MAP_SHARED),
@@ -158,6 +180,7 @@ fn mmap_errors_match_those_without_preloading() {
     assert!(native.call(&twice).starts_with("error 17") && preloaded.call(&twice).starts_with("error 17"));
     // MAP_FIXED replaces it.
     assert_eq!(preloaded.number(&format!("mmap {file} 2 3 0x11 8192 4096 0x10000000")), 0x1000_0000);
+    assert_eq!(preloaded.call("backing 0x10000000"), "rw-s fast");
     preloaded.call("store 0x10000000 3");
     assert_eq!(native.call(&format!("mmap {file} 2 3 0x11 8192 4096 0x10000000")), "0x10000000");
     assert_eq!(native.number("load 0x10000000"), 3);
@@ -197,23 +220,30 @@ fn mappings_survive_closing_all_descriptors_and_forking_from_threads() {
 }
 
 #[test]
-fn static_program_falls_back_to_fuse_and_verbose_reports_it() {
+fn static_programs_use_the_fast_path_also_as_children_of_a_shell() {
     let pair = Pair::new("exec-static");
     let program = compile(&pair.sandbox, Linkage::Static);
     let program = program.to_str().unwrap();
-    let verbose = exec(&pair.sandbox, &["-v", program]).output().unwrap();
-    assert!(stderr_of(&verbose).contains("is statically linked"), "{}", stderr_of(&verbose));
     let [local, remote] = pair.files();
-    let mut driver = Driver::start(exec(&pair.sandbox, &[program]));
-    let mut other =
-        Driver::start(exec(&pair.sandbox, &[compile(&pair.sandbox, Linkage::Plain).to_str().unwrap()]));
-    let addr = driver.number(&mmap(&local, O_RDWR, READ_WRITE, MAP_SHARED));
-    let remote = other.number(&mmap(&remote, O_RDWR, READ_WRITE, MAP_SHARED));
-    for round in 1..20 {
-        driver.call(&format!("store {addr} {round}"));
-        assert_eq!(other.number(&format!("load {remote}")), round);
-        other.call(&format!("store {remote} {}", round + 100));
-        assert_eq!(driver.number(&format!("load {addr}")), round + 100);
+    let mut direct = Driver::start(exec(&pair.sandbox, &[program]));
+    let mut child = Driver::start(exec(&pair.sandbox, &["sh", "-c", &format!("{program}; true")]));
+    let here = direct.mmap_fast(&local);
+    let there = child.mmap_fast(&remote);
+    assert_shared((&mut direct, here), (&mut child, there));
+}
+
+#[test]
+fn read_only_mappings_use_the_fast_path_and_keep_record_locks() {
+    let pair = Pair::new("exec-read-only");
+    let [local, _] = pair.files();
+    let script = pair.sandbox.file("read.py", READS_UNDER_LOCK.as_bytes(), 0o644);
+    assert_success(&exec(&pair.sandbox, &["python3", &script, &local]).output().unwrap(), "python3");
+    for linkage in [Linkage::Plain, Linkage::Static] {
+        let program = compile(&pair.sandbox, linkage);
+        let mut driver = Driver::start(exec(&pair.sandbox, &[program.to_str().unwrap()]));
+        let address = driver.number(&mmap(&local, O_RDONLY, READ, MAP_SHARED));
+        assert_eq!(driver.call(&format!("backing {address}")), "r--s fast");
+        assert!(driver.call(&format!("mprotect {address} 4096 {READ_WRITE}")).starts_with("error 13 "));
     }
 }
 

@@ -304,7 +304,7 @@ fn other_users_fall_back_to_fuse_with_a_hint() {
     let addr = user.number(&format!("map {local} {PROT_READ_WRITE}"));
     other.number(&format!("map {remote} {PROT_READ_WRITE}"));
     let how = user.call(&format!("how {addr}"));
-    assert!(how.contains("fast_path_users=") && how.contains("chmod 666 /dev/userfaultfd"), "{how}");
+    assert!(how.contains("group scifs") && how.contains("fast_path_users=@GROUP"), "{how}");
     for round in 1..10 {
         user.call(&format!("store {addr} {round}"));
         assert_eq!(other.number(&format!("load {addr}")), round);

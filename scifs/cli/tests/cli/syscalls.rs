@@ -28,11 +28,13 @@ fn system_calls_work_on_shared_memory_or_fail_as_documented_and_never_hang() {
     let ant = sandbox.mount("ant", "");
     let bee = sandbox.join("bee", "ant", "");
     let program = compile_program(&sandbox, "syscalls", "-lpthread");
-    for (file, via_fuse) in [("fast", false), ("slow", true)] {
+    for file in ["preloaded", "intercepted", "slow"] {
+        let via_fuse = file == "slow";
         sandbox.ok(&["create", &format!("{ant}/{file}"), "--size", "1M"]);
-        let mut command = match via_fuse {
-            true => Command::new(&program),
-            false => sandbox.command(&["exec", &program]),
+        let mut command = match file {
+            "preloaded" => sandbox.command(&["exec", &program]),
+            "intercepted" => sandbox.command(&["exec", "--intercept", "env", "-u", "LD_PRELOAD", &program]),
+            _ => Command::new(&program),
         };
         command.args([format!("{ant}/{file}"), format!("{bee}/{file}"), sandbox.path("plain")]);
         let output = assert_success(&command.output().unwrap(), file);
