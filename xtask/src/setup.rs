@@ -21,6 +21,8 @@ pub(crate) enum Capability {
     Fuse,
     /// Build and run the example programs and the test applications
     Languages,
+    /// Build Go and musl programs, and debug them under scifs exec
+    Exec,
     /// Run SQLite and LMDB in the chaos test
     Databases,
     /// Build and run the JVM adapter
@@ -67,6 +69,7 @@ impl Capability {
             Capability::Rdma => &["iproute2", "kmod", "libibverbs1", "ibverbs-providers", "librdmacm1"],
             Capability::Fuse => &["fuse3"],
             Capability::Languages => &["gcc", "g++", "libc6-dev", "liblmdb-dev", "pkgconf", "python3"],
+            Capability::Exec => &["golang-go", "musl-tools", "gdb", "strace", "libatomic1", "util-linux"],
             Capability::Databases => &["python3", "python3-lmdb"],
             Capability::Java => &["default-jdk-headless", "maven"],
             Capability::Python => &["python3", "python3-venv"],
@@ -128,8 +131,8 @@ fn missing_packages(wanted: &[Capability]) -> Result<Vec<&'static str>, Error> {
     let mut packages: Vec<&'static str> = wanted.iter().flat_map(|c| c.packages()).copied().collect();
     packages.sort_unstable();
     packages.dedup();
-    // A JDK and Maven are often installed without apt.
-    for (package, program) in [("default-jdk-headless", "javac"), ("maven", "mvn")] {
+    // A JDK, Maven and Go are often installed without apt.
+    for (package, program) in [("default-jdk-headless", "javac"), ("maven", "mvn"), ("golang-go", "go")] {
         let path = std::env::var_os("PATH").unwrap_or_default();
         if std::env::split_paths(&path).any(|dir| dir.join(program).is_file()) {
             packages.retain(|wanted| *wanted != package);

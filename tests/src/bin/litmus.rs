@@ -34,6 +34,8 @@ enum WorkerCommand {
     Execute {
         #[arg(long = "surface")]
         mode: MapMode,
+        #[arg(long)]
+        delegate: Option<PathBuf>,
         control: PathBuf,
         dirs: Vec<PathBuf>,
     },
@@ -53,6 +55,9 @@ struct Options {
     dirs: Vec<PathBuf>,
     #[command(flatten)]
     modes: MapModes,
+    /// Let this program, one of those in tests/delegates, map the files and access them
+    #[arg(long, value_name = "PROGRAM")]
+    delegate: Option<PathBuf>,
     /// Placement of a test's threads on nodes
     #[arg(long, default_value = "different")]
     place: Placement,
@@ -104,8 +109,10 @@ fn parse_shard(text: &str) -> Result<Shard, &'static str> {
 fn main() -> ExitCode {
     let cli = Cli::parse();
     let result = match cli.subcommand {
-        Some(WorkerCommand::Execute { mode, control, dirs }) => {
-            execute::serve(mode, &control, &dirs).map(|()| true).map_err(|error| error.to_string())
+        Some(WorkerCommand::Execute { mode, delegate, control, dirs }) => {
+            execute::serve(mode, delegate.as_deref(), &control, &dirs)
+                .map(|()| true)
+                .map_err(|error| error.to_string())
         }
         Some(WorkerCommand::Latency { mode, dirs }) => {
             latency::serve(mode, &dirs).map(|()| true).map_err(|error| error.to_string())
@@ -135,6 +142,7 @@ fn litmus(options: &Options) -> Result<bool, String> {
     let config = Config {
         dirs: canonical_dirs(&options.dirs)?,
         modes: options.modes.clone(),
+        delegate: options.delegate.clone(),
         place: options.place,
         iterations: options.iterations,
         seed: options.seed,

@@ -6,6 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use super::control::Control;
+use super::delegate::{Delegate, Memory};
 use super::layout::VariableLayout;
 use super::program::{Location, Op, Program, REGISTERS_MAX};
 use super::shapes;
@@ -79,22 +80,34 @@ pub fn file_path(dir: &Path, stem: &str, file: usize) -> PathBuf {
 }
 
 /// Runs the worker loop, executing one round per request.
-pub fn serve(mode: MapMode, control: &Path, dirs: &[PathBuf]) -> std::io::Result<()> {
+pub fn serve(
+    mode: MapMode,
+    delegate: Option<&Path>,
+    control: &Path,
+    dirs: &[PathBuf],
+) -> std::io::Result<()> {
+    let delegate = delegate.map(Delegate::start).transpose()?;
     let control = Control::open(control)?;
     subprocess::serve(|line| {
         let request = Request::parse(line).ok_or_else(|| format!("invalid request: {line}"))?;
         let program = shapes::find(&request.test).ok_or_else(|| format!("unknown test {}", request.test))?;
         let dir = dirs.get(request.node).ok_or("no such node")?;
-        let files = Files::open(mode, &program, &request, dir)?;
+        let files = Files::open(mode, delegate.as_ref(), &program, &request, dir)?;
         Executor { control: &control, program: &program, request: &request, files: &files }.execute()?;
         Ok("done".into())
     })
 }
 
-struct Files(Vec<(File, Mapped, bool)>);
+struct Files<'a>(Vec<(File, Memory<'a>, bool)>);
 
-impl Files {
-    fn open(mode: MapMode, program: &Program, request: &Request, dir: &Path) -> Result<Self, String> {
+impl<'a> Files<'a> {
+    fn open(
+        mode: MapMode,
+        delegate: Option<&'a Delegate>,
+        program: &Program,
+        request: &Request,
+        dir: &Path,
+    ) -> Result<Self, String> {
         let variables = program.variables();
         let bytes = request.layout.file_bytes(variables, request.instances);
         let open = |index: usize| {
@@ -106,7 +119,11 @@ impl Files {
             let with_context = |error: std::io::Error| format!("{}: {error}", path.display());
             let access = if writable { Access::ReadWrite } else { Access::Read };
             let file = mode.open(&path, access).map_err(with_context)?;
-            let mapped = mode.map(&file, bytes, access).map_err(with_context)?;
+            let mapped = match delegate {
+                Some(delegate) => delegate.map(mode, &path, bytes, access),
+                None => mode.map(&file, bytes, access).map(Memory::Own),
+            };
+            let mapped = mapped.map_err(with_context)?;
             Ok::<_, String>((file, mapped, writable))
         };
         Ok(Self((0..request.layout.files(variables)).map(open).collect::<Result<_, _>>()?))
@@ -130,7 +147,7 @@ struct Executor<'a> {
     control: &'a Control,
     program: &'a Program,
     request: &'a Request,
-    files: &'a Files,
+    files: &'a Files<'a>,
 }
 
 impl Executor<'_> {
@@ -232,7 +249,7 @@ impl Executor<'_> {
         Ok(())
     }
 
-    fn at(&self, location: Location, iteration: usize) -> (&File, &Mapped, usize) {
+    fn at(&self, location: Location, iteration: usize) -> (&File, &Memory<'_>, usize) {
         let layout = self.request.layout;
         let (file, mapped, _) = &self.files.0[layout.file_of(location.variable)];
         (

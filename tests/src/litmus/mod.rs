@@ -8,6 +8,7 @@
 //!   outcomes.
 
 pub mod control;
+pub mod delegate;
 pub mod execute;
 pub mod latency;
 pub mod layout;

@@ -28,6 +28,8 @@ const EXTENSION_FACTOR_MAX: usize = 10;
 pub struct Config {
     pub dirs: Vec<PathBuf>,
     pub modes: MapModes,
+    /// A program that maps the files and accesses them for each worker; see [`super::delegate`].
+    pub delegate: Option<PathBuf>,
     pub place: Placement,
     pub iterations: usize,
     pub seed: u64,
@@ -67,6 +69,9 @@ impl<'a> Runner<'a> {
     fn start_workers(&mut self) -> io::Result<()> {
         let mut arguments = vec![self.control_path.display().to_string()];
         arguments.extend(self.config.dirs.iter().map(|dir| dir.display().to_string()));
+        if let Some(program) = &self.config.delegate {
+            arguments.push(format!("--delegate={}", program.display()));
+        }
         self.workers.clear();
         for mode in self.config.modes.distinct() {
             let start = |_| self.config.modes.start(mode, "play", &arguments);

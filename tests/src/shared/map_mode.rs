@@ -28,7 +28,7 @@ impl MapMode {
         }
     }
 
-    /// Opens a file so that it can be mapped in this mode. The fast path always requires O_RDWR.
+    /// Opens a file so that it can be mapped in this mode. With O_RDONLY, `scifs exec` would reopen it.
     pub fn open(self, path: &std::path::Path, access: Access) -> io::Result<File> {
         File::options()
             .read(true)
@@ -44,7 +44,12 @@ impl MapMode {
     }
 
     pub fn check(self, address: usize) -> io::Result<()> {
-        let seen = VmaInfo::find(address, BufReader::new(File::open("/proc/self/smaps")?))?;
+        self.check_in("self", address)
+    }
+
+    /// Verifies the mode of a mapping of the process whose directory in `/proc` has the given name.
+    pub fn check_in(self, process: &str, address: usize) -> io::Result<()> {
+        let seen = VmaInfo::find(address, BufReader::new(File::open(format!("/proc/{process}/smaps"))?))?;
         let matches = match self {
             MapMode::File => !seen.is_memfd,
             MapMode::Vm => seen.is_memfd && seen.has_uffd,

@@ -1,6 +1,7 @@
 //! `cargo xtask test`: all tests of the project, as named steps. `.ci/run` says which of them CI runs.
 
 mod containers;
+mod exec;
 mod mounts;
 mod output;
 mod posix;

@@ -21,6 +21,7 @@ pub(super) const ALL: &[Step] = &[
     Step::on_build("fuzz", Exclusive, fuzz, "a smoke test of the fuzz targets"),
     Step::on_build("litmus", Exclusive, mounts::litmus, "litmus and stress tests on two and four nodes"),
     Step::on_build("vm", Exclusive, vm::vm, "litmus and stress tests, fsx and kills on the fast path"),
+    Step::on_build("exec", Exclusive, super::exec::exec, "Go, static, musl and Python under scifs exec"),
     Step::on_build("jvm", Exclusive, jvm, "the JVM adapter and its launcher"),
     Step::on_build("python", Light, python::python, "the Python package: ruff, mypy and pytest"),
     Step::on_build("readme", Light, readme::readme, "the examples of the README"),
@@ -96,7 +97,7 @@ fn licences(_: Scale) -> Result<Tally, Error> {
     ))
 }
 
-fn nextest(scale: Scale, arguments: &[&str]) -> Result<Tally, Error> {
+pub(super) fn nextest(scale: Scale, arguments: &[&str]) -> Result<Tally, Error> {
     let mut command = cargo_tool(NEXTEST.ensure()?, &["nextest", "run", "--workspace", "--color=never"]);
     count(java::export_agent(scale.export(&mut command)).env("SCIFS_PREBUILT", "1").args(arguments))
 }

@@ -13,6 +13,7 @@ mod files;
 mod founding;
 mod heap;
 mod hot;
+mod intercept;
 mod java;
 mod lazy;
 mod leaving;
