@@ -53,6 +53,8 @@ enum Benchmark {
     Jvm,
     /// A NumPy array of 1 GiB that two nodes share, compared with Dask and Redis
     Python,
+    /// Two Go processes that read one mapping under scifs exec, compared with tmpfs
+    Go,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -80,9 +82,10 @@ const BENCHMARKS: &[(Benchmark, Fabric)] = &[
     (Benchmark::Nbd, Fabric::Tcp),
     (Benchmark::Jvm, Fabric::Tcp),
     (Benchmark::Python, Fabric::Tcp),
+    (Benchmark::Go, Fabric::Tcp),
 ];
 
-/// The options of the other benchmarks that the `jvm` and `python` benchmarks also accept.
+/// The options of the other benchmarks that the `jvm`, `python` and `go` benchmarks also accept.
 const COMMON_OPTIONS: [&str; 2] = ["--json", "--check"];
 
 /// Each of the two polling receive threads needs its own CPU.
@@ -120,7 +123,9 @@ pub(crate) fn run(options: &Options) -> Result<u8, Error> {
     let mut worst = 0;
     for (benchmark, fabric) in wanted {
         let mut arguments = options.arguments.clone();
-        if matches!(benchmark, Benchmark::Jvm | Benchmark::Python) && options.benchmark.is_none() {
+        if matches!(benchmark, Benchmark::Jvm | Benchmark::Python | Benchmark::Go)
+            && options.benchmark.is_none()
+        {
             arguments.retain(|argument| COMMON_OPTIONS.contains(&argument.as_str()));
         }
         worst = worst.max(run_benchmark(command_of(*benchmark, *fabric)?, &arguments)?);
@@ -149,6 +154,7 @@ fn command_of(benchmark: Benchmark, fabric: Fabric) -> Result<Command, Error> {
         Benchmark::Nbd => "nbd",
         Benchmark::Jvm => return Ok(java_command()),
         Benchmark::Python => return python_command(),
+        Benchmark::Go => return go_command(),
     };
     Ok(match fabric {
         Fabric::Tcp => {
@@ -186,6 +192,14 @@ fn python_command() -> Result<Command, Error> {
     let venv = Venv::ensure()?;
     venv.install("release")?;
     venv.benchmark(&paths::target().join("release/scifs"))
+}
+
+fn go_command() -> Result<Command, Error> {
+    setup::ensure(&[Capability::Exec])?;
+    let mut command = Command::new("go");
+    command.arg("run").arg(paths::workspace().join("bench/go/readers.go"));
+    command.arg("--scifs").arg(paths::target().join("release/scifs"));
+    Ok(command)
 }
 
 fn run_benchmark(mut command: Command, arguments: &[String]) -> Result<u8, Error> {
