@@ -1,6 +1,6 @@
 //! `cargo xtask bench`: runs the benchmarks on a release build, over TCP on the host and verbs in the guest.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use crate::cargo::build_products;
@@ -55,6 +55,8 @@ enum Benchmark {
     Python,
     /// Two Go processes that read one mapping under scifs exec, compared with tmpfs
     Go,
+    /// The first read and random rows of a remote array of 512 MiB, compared with Ray's object store
+    Ray,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -83,9 +85,10 @@ const BENCHMARKS: &[(Benchmark, Fabric)] = &[
     (Benchmark::Jvm, Fabric::Tcp),
     (Benchmark::Python, Fabric::Tcp),
     (Benchmark::Go, Fabric::Tcp),
+    (Benchmark::Ray, Fabric::Tcp),
 ];
 
-/// The options of the other benchmarks that the `jvm`, `python` and `go` benchmarks also accept.
+/// The options of the other benchmarks that the `jvm`, `python`, `go` and `ray` benchmarks also accept.
 const COMMON_OPTIONS: [&str; 2] = ["--json", "--check"];
 
 /// Each of the two polling receive threads needs its own CPU.
@@ -123,7 +126,7 @@ pub(crate) fn run(options: &Options) -> Result<u8, Error> {
     let mut worst = 0;
     for (benchmark, fabric) in wanted {
         let mut arguments = options.arguments.clone();
-        if matches!(benchmark, Benchmark::Jvm | Benchmark::Python | Benchmark::Go)
+        if matches!(benchmark, Benchmark::Jvm | Benchmark::Python | Benchmark::Go | Benchmark::Ray)
             && options.benchmark.is_none()
         {
             arguments.retain(|argument| COMMON_OPTIONS.contains(&argument.as_str()));
@@ -153,7 +156,8 @@ fn command_of(benchmark: Benchmark, fabric: Fabric) -> Result<Command, Error> {
         Benchmark::Durability => "durability",
         Benchmark::Nbd => "nbd",
         Benchmark::Jvm => return Ok(java_command()),
-        Benchmark::Python => return python_command(),
+        Benchmark::Python => return python_command(Venv::benchmark),
+        Benchmark::Ray => return python_command(Venv::ray_benchmark),
         Benchmark::Go => return go_command(),
     };
     Ok(match fabric {
@@ -187,11 +191,11 @@ fn java_command() -> Command {
     command
 }
 
-fn python_command() -> Result<Command, Error> {
+fn python_command(prepare: fn(&Venv, &Path) -> Result<Command, Error>) -> Result<Command, Error> {
     let _spinner = progress::announce("installing the Python package".into());
     let venv = Venv::ensure()?;
-    venv.install("release")?;
-    venv.benchmark(&paths::target().join("release/scifs"))
+    venv.install("release", &paths::target().join("release"))?;
+    prepare(&venv, &paths::target().join("release/scifs"))
 }
 
 fn go_command() -> Result<Command, Error> {

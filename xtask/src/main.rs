@@ -20,6 +20,7 @@ mod root;
 mod setup;
 mod test;
 mod tools;
+mod wheel;
 
 use std::process::ExitCode;
 

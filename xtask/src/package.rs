@@ -8,7 +8,6 @@ use std::process::Command;
 use crate::cargo::{PRODUCTS, cargo};
 use crate::error::{Context, Error, output_of};
 use crate::install::{self, read, write_atomically};
-use crate::python::{self, Venv};
 use crate::setup::{self, Capability};
 use crate::{java, paths, progress};
 
@@ -33,7 +32,7 @@ pub(crate) fn run(options: &Options) -> Result<u8, Error> {
     let built = install::build(&options.profile)?;
     build_deb(&built, &out)?;
     crate::image::build(&built, &out)?;
-    build_wheel(&options.profile, &out)?;
+    crate::wheel::build(&options.profile, &built, &licences()?, &out)?;
     let jar = out.join(concat!("scifs-api-", env!("CARGO_PKG_VERSION"), ".jar"));
     write_atomically(&jar, &read(&paths::workspace().join(java::API_JAR))?, 0o644)?;
     println!("The packages are in {}:", out.display());
@@ -52,13 +51,6 @@ fn build_deb(built: &Path, out: &Path) -> Result<(), Error> {
     write_atomically(&usr.join("share/doc/scifs/third-party-licences"), licences()?.as_bytes(), 0o644)?;
     let mut script = Command::new(paths::workspace().join("packaging/debian/build.sh"));
     output_of(script.current_dir(work.path()).arg(env!("CARGO_PKG_VERSION")).arg(out)).map(drop)
-}
-
-fn build_wheel(profile: &str, out: &Path) -> Result<(), Error> {
-    let _progress = progress::announce("building the Python wheel".into());
-    let mut maturin = Venv::ensure()?.command("maturin");
-    maturin.args(["build", "--locked", "--strip", "--profile", profile, "--out"]).arg(out);
-    output_of(maturin.current_dir(paths::workspace().join(python::PACKAGE))).map(drop)
 }
 
 /// Collects the licence texts of the crates that are linked into the products, each distinct text once.

@@ -12,6 +12,7 @@ use crate::setup::{self, Capability};
 /// The directory of the package.
 pub(crate) const PACKAGE: &str = "client/python";
 const REQUIREMENTS: &str = "client/python/requirements-dev.txt";
+const RAY_REQUIREMENTS: &str = "client/python/requirements-ray.txt";
 
 pub(crate) struct Venv {
     root: PathBuf,
@@ -53,12 +54,36 @@ impl Venv {
         Ok(command)
     }
 
-    /// Builds the package with a Cargo profile, and installs it.
-    pub(crate) fn install(&self, profile: &str) -> Result<(), Error> {
+    /// Installs Ray, and prepares the comparison of the installed package with its object store.
+    pub(crate) fn ray_benchmark(&self, scifs: &Path) -> Result<Command, Error> {
+        output_of(self.command("pip").args(["install", "--no-compile", "--requirement", RAY_REQUIREMENTS]))?;
+        let mut command = self.command("python");
+        command.arg("bench/python/object_store.py").env("SCIFS_BINARY", scifs);
+        Ok(command)
+    }
+
+    /// Returns a directory with the wheels of the pinned tools and Ray, for installing without a network.
+    pub(crate) fn download(&self) -> Result<PathBuf, Error> {
+        let wheels = self.root.join("wheels");
+        let mut pip = self.command("pip");
+        pip.args(["download", "--no-deps", "--requirement", REQUIREMENTS, "--requirement", RAY_REQUIREMENTS]);
+        output_of(pip.arg("--dest").arg(&wheels))?;
+        Ok(wheels)
+    }
+
+    /// Prepares `pip install` or `pip wheel` for the package. It compiles the native module with a Cargo
+    /// profile, and takes the command and the libraries from `built`.
+    pub(crate) fn build_command(&self, subcommand: &str, profile: &str, built: &Path) -> Command {
         let mut pip = self.command("pip");
         // Without isolation, pip uses the pinned maturin and needs no network.
-        pip.args(["install", "--no-build-isolation", "--force-reinstall", "--no-deps"]);
-        pip.env("MATURIN_PEP517_ARGS", format!("--profile {profile}"));
-        output_of(pip.arg(paths::workspace().join(PACKAGE))).map(drop)
+        pip.args([subcommand, "--no-build-isolation", "--no-deps"]).arg(paths::workspace().join(PACKAGE));
+        pip.arg(format!("--config-settings=products={}", built.display()));
+        pip.env("MATURIN_PEP517_ARGS", format!("--locked --strip --profile {profile}"));
+        pip
+    }
+
+    /// Builds the package as [`Self::build_command`] does, and installs it.
+    pub(crate) fn install(&self, profile: &str, built: &Path) -> Result<(), Error> {
+        output_of(self.build_command("install", profile, built).arg("--force-reinstall")).map(drop)
     }
 }

@@ -6,6 +6,7 @@
 #![cfg(feature = "extension")]
 
 mod alarm;
+mod pagemap;
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -15,6 +16,7 @@ use pyo3::prelude::*;
 use scifs_client::{Access, Error, Mode, Segment, raw};
 
 use crate::alarm::Alarm;
+use crate::pagemap::PageMap;
 
 /// Python picks the subclass of `OSError` from the errno.
 fn os_error(error: Error) -> PyErr {
@@ -123,6 +125,18 @@ impl Mapping {
         let ranges: Vec<_> =
             ranges.into_iter().map(|(offset, length)| (offset, length, mode(write))).collect();
         blocking(py, None, |_| self.0.prefetch_vectored(&ranges))?.map_err(os_error)
+    }
+
+    /// Like `fetch` for reading, but omits the ranges that are mapped already. Asking the daemon about one
+    /// takes several times as long as asking the kernel.
+    fn fetch_absent(&self, py: Python<'_>, mut ranges: Vec<(usize, usize)>) -> PyResult<()> {
+        py.detach(|| {
+            // A process that is not dumpable cannot open its page map. It requests all ranges.
+            if let Ok(map) = PageMap::open() {
+                ranges.retain(|&(offset, length)| !map.is_present(self.at(offset), length).unwrap_or(false));
+            }
+        });
+        self.fetch(py, ranges, false)
     }
 
     fn release(&self, py: Python<'_>) -> PyResult<()> {

@@ -1,4 +1,4 @@
-"""Fixtures. The tests need the scifs command on PATH or in SCIFS_BINARY."""
+"""Fixtures. The tests use the package's scifs command, or the one in SCIFS_BINARY."""
 
 import multiprocessing
 import tempfile

@@ -208,3 +208,30 @@ def test_a_damaged_header_raises_value_error(dirs, descr, shape):
         np.lib.format.write_array_header_1_0(file, dict(descr=descr, fortran_order=False, shape=shape))
     with pytest.raises(ValueError, match=r"not a \.npy file"):
         scifs.array(dirs[1] / "a")
+
+
+@pytest.mark.parametrize("order", ["C", "F"])
+def test_gather_equals_indexing(dirs, order):
+    expected = np.arange(600_000.0).reshape(2000, 300)
+    scifs.array(dirs[0] / "a", expected.shape, order=order)[:] = expected
+    a = scifs.array(dirs[1] / "a", readonly=True)
+    many = np.random.default_rng(0).integers(-1000, 1000, 3000)
+    for view in np.s_[:], np.s_[::-2, 5:9], np.s_[:, 7]:
+        mask = np.arange(len(a[view])) % 7 == 0
+        for rows in many, 3, [], [[1, -1], [1, 0]], np.array([255], "u1"), mask:
+            wanted = expected[view][rows]
+            np.testing.assert_array_equal(a[view].gather(rows), wanted, strict=True)
+            out = np.zeros(wanted.shape, order=order)
+            assert a[view].gather(rows, out=out) is out
+            np.testing.assert_array_equal(out, wanted)
+
+
+def test_gather_checks_its_arguments_and_allows_overlap(dirs):
+    a = scifs.array(dirs[0] / "a", (3, 2))
+    for rows in [3], [-4], [0.5], [True], (0, 1):
+        with pytest.raises(IndexError):
+            a.gather(rows)
+    with pytest.raises(ValueError, match="out must have"):
+        a.gather([0], out=np.zeros((1, 2), "f4"))
+    a[:, 0] = 1, 2, 3
+    assert list(a.gather([2, 1, 0], out=a)[:, 0]) == [3, 2, 1]

@@ -19,7 +19,7 @@ import scifs
 
 CLONE_NEWNS = 0x20000
 PR_SET_DUMPABLE = 4
-BINARY = shutil.which(os.environ.get("SCIFS_BINARY", "scifs"))
+BINARY = scifs._command.find()
 
 
 def is_gone(directory):
@@ -61,8 +61,7 @@ def test_a_cluster_that_cannot_start_says_why(monkeypatch, tmp_path):
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     with pytest.raises(OSError, match="did you mean fabric"), scifs.local_cluster(fabrik="tcp"):
         pass
-    monkeypatch.delenv("SCIFS_BINARY", raising=False)
-    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setenv("SCIFS_BINARY", str(tmp_path / "absent"))
     with pytest.raises(FileNotFoundError, match="SCIFS_BINARY"), scifs.local_cluster():
         pass
     assert not os.listdir(tmp_path)

@@ -12,6 +12,7 @@ mod slurm;
 mod steps;
 mod tally;
 mod vm;
+mod wheel;
 
 use std::collections::VecDeque;
 use std::thread::{self, Scope};

@@ -6,27 +6,37 @@ use crate::error::Error;
 use crate::paths;
 use crate::python::{PACKAGE, Venv};
 
-const SOURCES: [&str; 3] = [PACKAGE, "bench/python", "examples/shared_array.py"];
+const TESTS_AND_BENCHMARKS: [&str; 3] = ["client/python/tests", "tests/wheel", "bench/python"];
+/// The sources that mypy checks too.
+const TYPED: [&str; 4] = [
+    "client/python/python/scifs",
+    "client/python/backend",
+    "examples/shared_array.py",
+    "examples/ray_embeddings.py",
+];
 
 pub(super) fn python(scale: Scale) -> Result<Tally, Error> {
     let spinner = output::spinner("installing the Python package".into());
     let venv = Venv::ensure()?;
-    venv.install("dev")?;
+    venv.install("dev", &paths::debug())?;
     drop(spinner);
 
     let config = format!("{PACKAGE}/pyproject.toml");
     let mut tally = Tally::default();
     for ruff in [&["check"][..], &["format", "--check"]] {
-        tally +=
-            check(venv.command("ruff").args(ruff).args(["--no-cache", "--config", &config]).args(SOURCES))?;
+        let mut command = venv.command("ruff");
+        command.args(ruff).args(["--no-cache", "--config", &config]);
+        tally += check(command.args(TYPED).args(TESTS_AND_BENCHMARKS))?;
     }
     let mut mypy = venv.command("mypy");
     mypy.args(["--config-file", &config, "--cache-dir"]).arg(paths::target().join("mypy"));
-    tally += check(mypy.arg(format!("{PACKAGE}/python/scifs")).arg(SOURCES[2]))?;
+    tally += check(mypy.args(TYPED))?;
     tally += count(venv.command("pytest").env("SCIFS_BINARY", mounts::scifs_program()).arg(PACKAGE))?;
     if scale == Scale::Full {
-        // The benchmark checks every sum that it reads.
-        tally += check(venv.benchmark(&mounts::scifs_program())?.args(["--mib=8", "--rounds=1"]))?;
+        // The benchmarks check every sum that they read.
+        for prepare in [Venv::benchmark, Venv::ray_benchmark] {
+            tally += check(prepare(&venv, &mounts::scifs_program())?.args(["--mib=8", "--rounds=1"]))?;
+        }
     }
     Ok(tally)
 }

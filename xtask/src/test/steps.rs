@@ -24,6 +24,7 @@ pub(super) const ALL: &[Step] = &[
     Step::on_build("exec", Exclusive, super::exec::exec, "Go, static, musl and Python under scifs exec"),
     Step::on_build("jvm", Exclusive, jvm, "the JVM adapter and its launcher"),
     Step::on_build("python", Light, python::python, "the Python package: ruff, mypy and pytest"),
+    Step::on_build("wheel", Light, super::wheel::wheel, "the wheel as an ordinary user, with Ray and Dask"),
     Step::on_build("readme", Light, readme::readme, "the examples of the README"),
     Step::on_build("slurm", Light, super::slurm::slurm, "jobs under Slurm and Open MPI, as an ordinary user"),
     Step::on_build("hostile", Light, hostile, "stopping and killing nodes and processes"),

@@ -12,12 +12,14 @@ from . import _dask
 from ._array import SharedArray, array
 from ._barrier import Barrier
 from ._cluster import local_cluster
+from ._hosted import Cluster, on_dask, on_ray
 from ._locks import Condition, Lock, RLock
 from ._native import __version__
 
 __all__ = [
     "Barrier",
     "BrokenBarrierError",
+    "Cluster",
     "Condition",
     "Lock",
     "RLock",
@@ -25,6 +27,8 @@ __all__ = [
     "__version__",
     "array",
     "local_cluster",
+    "on_dask",
+    "on_ray",
 ]
 
 _dask.install()

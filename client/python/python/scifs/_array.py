@@ -5,15 +5,18 @@ from __future__ import annotations
 import contextlib
 import errno
 import itertools
+import math
 import operator
 import os
 import pickle
-from collections.abc import Iterable
+import warnings
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, SupportsIndex, cast
 
 import numpy as np
-from numpy.typing import DTypeLike, NDArray
+from numpy.typing import ArrayLike, DTypeLike, NDArray
 
 from . import _npy
 from ._file import PAGE, File, StrPath, creating, naming, resolve
@@ -22,6 +25,10 @@ if TYPE_CHECKING:
     _Base = np.ndarray[Any, np.dtype[Any]]
 else:
     _Base = np.ndarray
+
+# The pages that `gather` requests at once. It starts with the maximum, and halves it if the node has no room.
+_BATCH_PAGES_MAX = 2048
+_BATCH_PAGES_MIN = 128
 
 
 class _Memory:
@@ -53,6 +60,93 @@ def _unpickle(
     view = memory.view(offset, shape, dtype, strides=strides)
     view.flags.writeable = writable
     return view
+
+
+@dataclass(frozen=True)
+class _Pieces:
+    """The byte ranges that hold the elements of a view, relative to its first element."""
+
+    starts: NDArray[np.intp]
+    length: int
+
+    @classmethod
+    def of(cls, shape: tuple[int, ...], strides: tuple[int, ...], itemsize: int) -> _Pieces:
+        # Merge the inner axes into one range, as long as that includes no page without an element.
+        starts, length = np.zeros(1, np.intp), itemsize
+        for count, stride in sorted(zip(shape, strides, strict=True), key=lambda axis: abs(axis[1])):
+            starts += min(0, (count - 1) * stride)
+            if abs(stride) - length < PAGE:
+                length += (count - 1) * abs(stride)
+            else:
+                starts = np.add.outer(np.arange(count) * abs(stride), starts).ravel()
+        return cls(starts, length)
+
+    @property
+    def pages_max(self) -> int:
+        return len(self.starts) * (math.ceil(self.length / PAGE) + 1)
+
+    def ranges(self, offsets: NDArray[np.intp]) -> list[tuple[int, int]]:
+        """Return the offset and length of the pieces of all views that start at `offsets`."""
+        starts = np.sort(np.add.outer(offsets, self.starts), axis=None)
+        ends = starts + self.length
+        # Merge the pieces that are in the same or in adjacent pages.
+        gaps = np.flatnonzero(starts[1:] // PAGE > (ends[:-1] - 1) // PAGE + 1)
+        starts, ends = starts[np.append(0, gaps + 1)], ends[np.append(gaps, -1)]
+        return list(zip(starts.tolist(), (ends - starts).tolist(), strict=True))
+
+
+def _require_size(file: File, ranges: list[tuple[int, int]]) -> None:
+    """Check that sorted ranges exist. Call this after a fetch, which explains a dead daemon's error."""
+    offset, length = ranges[-1]
+    if offset + length > os.fstat(file.descriptor).st_size:
+        raise OSError(errno.EIO, "the file has been truncated; open it again", str(file.path))
+
+
+def _row_numbers(rows: ArrayLike, shape: tuple[int, ...]) -> NDArray[np.intp]:
+    """Check an index of the first axis as NumPy does, and return it without negative numbers."""
+    if not shape or isinstance(rows, tuple):
+        raise IndexError(
+            "gather indexes one axis; pass a list or an array of rows, to an array that has rows"
+        )
+    index, count = np.asarray(rows), shape[0]
+    if index.dtype == bool:
+        if index.shape != (count,):
+            raise IndexError(f"the mask has shape {index.shape}, but axis 0 has size {count}")
+        return np.flatnonzero(index)
+    # An empty list has floating-point type.
+    if index.dtype.kind not in "iu" and (index.size or isinstance(rows, np.ndarray)):
+        raise IndexError(f"the rows must be integers or booleans, not {index.dtype}")
+    for extreme in (int(index.min()), int(index.max())) if index.size else ():
+        if not -count <= extreme < count:
+            raise IndexError(f"index {extreme} is out of bounds for axis 0 with size {count}")
+    index = index.astype(np.intp)
+    return np.where(index < 0, index + count, index)
+
+
+def _fetch_in_batches(file: File, pieces: _Pieces, offsets: NDArray[np.intp]) -> Iterator[slice]:
+    """Fetch the rows at `offsets`, and yield each batch for copying before the next can displace it."""
+    step = max(1, _BATCH_PAGES_MAX // pieces.pages_max)
+    start = unfetched = 0
+    while start < len(offsets):
+        batch = slice(start, start + step)
+        ranges = pieces.ranges(offsets[batch])
+        try:
+            file.mapping.fetch_absent(ranges)
+        except OSError as error:
+            if error.errno not in (errno.ENOSPC, errno.EAGAIN):
+                raise
+            if step > 1 and step * pieces.pages_max > _BATCH_PAGES_MIN:
+                step //= 2
+                continue
+            # Unlike a prefetch, the faults of the copy wait until the node has made room.
+            unfetched += len(offsets[batch])
+        _require_size(file, ranges)
+        yield batch
+        start = batch.stop
+    # A full node refuses some batches whenever reclaim lags behind, which costs little.
+    if unfetched > len(offsets) / 2:
+        message = "gather fetched most rows one by one, because this node is short of memory; raise memory="
+        warnings.warn(message, RuntimeWarning, stacklevel=3)
 
 
 class SharedArray(_Base):
@@ -103,19 +197,46 @@ class SharedArray(_Base):
             raise ValueError("the array is read-only; omit write=True")
         if file is None or self.nbytes == 0:
             return
-        # Merge the inner axes into one range, as long as that includes no page without an element.
-        starts, length = np.array([self._offset(file)]), self.itemsize
-        for count, stride in sorted(
-            zip(self.shape, self.strides, strict=True), key=lambda axis: abs(axis[1])
-        ):
-            starts += min(0, (count - 1) * stride)
-            if abs(stride) - length < PAGE:
-                length += (count - 1) * abs(stride)
+        pieces = _Pieces.of(self.shape, self.strides, self.itemsize)
+        ranges = pieces.ranges(np.array([self._offset(file)]))
+        file.mapping.fetch(ranges, write)
+        _require_size(file, ranges)
+
+    def gather(self, rows: ArrayLike, *, out: NDArray[Any] | None = None) -> NDArray[Any]:
+        """Return a copy of `self[rows]`, and request its pages together instead of one fault at a time.
+
+        `rows` has integers in any shape, or is a boolean mask of the first axis. `out` must have the shape
+        and the dtype of the result. Raises OSError if a row was lost with a node or truncated away.
+        """
+        index = _row_numbers(rows, self.shape)
+        plain, shape = self.view(np.ndarray), index.shape + self.shape[1:]
+        if out is None:
+            out = np.empty(shape, self.dtype)
+        elif out.shape != shape or out.dtype != self.dtype:
+            raise ValueError(
+                f"out must have shape {shape} and dtype {self.dtype}, not {out.shape} and {out.dtype}"
+            )
+        elif not out.flags.writeable:
+            raise ValueError("out is read-only")
+        elif not out.flags.c_contiguous or np.may_share_memory(out, plain):
+            out[...] = self.gather(index)
+            return out
+        if out.nbytes == 0:
+            return out
+        file, index = self._file, index.ravel()
+        flat = out.view(np.ndarray).reshape(index.shape + self.shape[1:])
+        pieces = _Pieces.of(self.shape[1:], self.strides[1:], self.itemsize)
+        batches: Iterable[slice] = [slice(None)]
+        if file:
+            batches = _fetch_in_batches(file, pieces, self._offset(file) + index * self.strides[0])
+        for batch in batches:
+            if plain.flags.c_contiguous and plain.flags.aligned:
+                # The default mode would copy through a buffer.
+                plain.take(index[batch], axis=0, out=flat[batch], mode="clip")
             else:
-                starts = np.add.outer(np.arange(count) * abs(stride), starts).ravel()
-        file.mapping.fetch([(start, length) for start in starts.tolist()], write)
-        if starts.max() + length > os.fstat(file.descriptor).st_size:
-            raise OSError(errno.EIO, "the file has been truncated; open it again", str(file.path))
+                # take would first copy the whole array.
+                flat[batch] = plain[index[batch]]
+        return out
 
     def flush(self) -> None:
         """Block until earlier stores are visible on all nodes and have reached the file's replicas."""

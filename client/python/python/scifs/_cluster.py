@@ -4,22 +4,15 @@ from __future__ import annotations
 
 import contextlib
 import os
-import shutil
 import subprocess
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
+from . import _command
+
 # Stops the cluster when standard input closes, which it also does if the Python process is killed.
 _GUARD = 'read _; "$0" dev down "$1/cluster"; status=$?; rmdir "$1"; exit $status'
-
-
-def _binary() -> str:
-    name = os.environ.get("SCIFS_BINARY", "scifs")
-    if path := shutil.which(name):
-        return os.path.abspath(path)
-    advice = "install SciFS (the .deb, or cargo xtask install), or set SCIFS_BINARY to the command's path"
-    raise FileNotFoundError(f"cannot find the command {name!r}; {advice}")
 
 
 @contextlib.contextmanager
@@ -29,9 +22,8 @@ def local_cluster(n: int = 2, *, memory: int | str = "1G", **options: object) ->
     `memory` is the limit of each node, and further keyword arguments are mount options, with True for a flag.
     The files are gone after the block, so copy what you need; accessing a shared array then raises SIGBUS.
     """
-    binary = _binary()
-    given = {name: value for name, value in {"memory": memory, **options}.items() if value is not False}
-    settings = ",".join(name if value is True else f"{name}={value}" for name, value in given.items())
+    binary = _command.find()
+    settings = _command.format_options({"memory": memory, **options})
     directory = tempfile.mkdtemp(prefix="scifs-")
     # In its own session, the guard is not interrupted by Ctrl-C.
     guard = subprocess.Popen(

@@ -7,6 +7,7 @@ import errno
 import os
 import pickle
 import stat
+import time
 import uuid
 import weakref
 from collections.abc import Iterator
@@ -14,6 +15,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any, TypeVar, cast
 
+from . import _node
 from ._native import Mapping
 
 StrPath = str | os.PathLike[str]
@@ -22,6 +24,8 @@ F = TypeVar("F", bound="File")
 PAGE = 4096
 # Holds the kind of object and a random ID. Unlike the file's pages, it survives the loss of a node.
 _TAG = "user.python.object"
+# The seconds that a Ray task waits for its host to mount.
+_MOUNT_TIMEOUT = 30
 
 # Each file is mapped once per process, however often it is opened or unpickled.
 _mapped: weakref.WeakValueDictionary[tuple[object, ...], File] = weakref.WeakValueDictionary()
@@ -147,8 +151,18 @@ def _close(descriptor: int) -> None:
         os.close(descriptor)
 
 
+def _wait_for_mount(mountpoint: Path) -> None:
+    """Give `on_ray` time to mount. Ray sends tasks to a new node before the driver has heard of it."""
+    deadline = time.monotonic() + _MOUNT_TIMEOUT
+    while not _node.is_mounted(mountpoint) and time.monotonic() < deadline:
+        time.sleep(_node.POLL_SECONDS)
+
+
 def _reopen(cls: type[F], mountpoint: str, name: str, writable: bool, identity: tuple[int, str | None]) -> F:
     """Open a pickled file through the mount that SCIFS_MOUNT names, or else under its original path."""
+    # Ray sets this variable in its workers.
+    if "RAY_RAYLET_PID" in os.environ and "SCIFS_MOUNT" not in os.environ:
+        _wait_for_mount(Path(mountpoint))
     for root in filter(None, (os.environ.get("SCIFS_MOUNT"), mountpoint)):
         path = resolve(Path(root, name))
         with contextlib.suppress(FileNotFoundError):

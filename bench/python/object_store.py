@@ -1,0 +1,195 @@
+"""Reads a remote NumPy array through SciFS and through Ray's object store, both unencrypted.
+
+Each system has two nodes on this machine, with a producer on one and a consumer on the other. SCIFS_BINARY
+selects the daemon. docs/performance.md describes the method.
+"""
+
+import argparse
+import contextlib
+import json
+import multiprocessing
+import os
+import secrets
+import statistics
+import sys
+import tempfile
+import time
+from concurrent.futures import ProcessPoolExecutor
+
+import numpy as np
+
+import scifs
+
+# A row has 1 KiB, as in an embedding table.
+COLUMNS = 128
+LOOKUP_ROWS = 1000
+UPDATED_ROWS = 100
+# The name of each workload, and the required and desired speed-up over Ray.
+WORKLOADS = [
+    ("first full read", 1, 2),
+    ("the same, of a second array after the first was freed", None, None),
+    (f"{LOOKUP_ROWS} random rows of a new array, by indexing", None, None),
+    (f"{LOOKUP_ROWS} random rows of a new array, by gather", None, None),
+    (f"update {UPDATED_ROWS} of those rows, and gather again", None, None),
+]
+# What the consumer process keeps between reads.
+kept = {}
+
+
+def total(array, rows):
+    return int((array if rows is None else array[rows]).sum())
+
+
+def scifs_read(path, rows, gather):
+    if path not in kept:
+        kept[path] = scifs.array(path, readonly=True)
+    return total(kept[path].gather(rows), None) if gather else total(kept[path], rows)
+
+
+def scifs_forget():
+    kept.clear()
+
+
+class SciFS:
+    def __init__(self, stack, mib):
+        self.mounts = stack.enter_context(scifs.local_cluster(2, memory=f"{mib * 2 + 256}M", encrypt="off"))
+        self.consumer = stack.enter_context(ProcessPoolExecutor(1, multiprocessing.get_context("spawn")))
+        self.consumer.submit(scifs_forget).result()
+
+    def publish(self, values):
+        self.name = f"{secrets.token_hex(4)}.npy"
+        self.array = scifs.array(self.mounts[0] / self.name, values.shape, values.dtype)
+        if self.array.fallback:
+            print(f"warning: SciFS is measured on the slow path: {self.array.fallback}", file=sys.stderr)
+        self.array[:] = values
+
+    def update(self, values, rows):
+        self.array[rows] = values[rows]
+
+    def read(self, rows=None, gather=False):
+        return self.consumer.submit(scifs_read, self.mounts[1] / self.name, rows, gather).result()
+
+    def free(self):
+        self.consumer.submit(scifs_forget).result()
+        self.array.path.unlink()
+        del self.array
+
+
+class Ray:
+    """The driver puts the array into the head's store. The consumer maps it from the other node's store."""
+
+    def __init__(self, stack, mib):
+        # Ray reads these when it is imported. The first makes it listen on the loopback interface only.
+        os.environ.update(RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER="0", RAY_USAGE_STATS_ENABLED="0")
+        os.environ.setdefault("RAY_AUTH_TOKEN", secrets.token_hex(32))
+        import ray
+        from ray.cluster_utils import Cluster
+
+        # An update needs room for two versions, or Ray would spill one to disk.
+        node = {"num_cpus": 1, "object_store_memory": (mib * 2 + 256) << 20}
+        os.environ["RAY_TMPDIR"] = stack.enter_context(tempfile.TemporaryDirectory())
+        cluster = Cluster()
+        stack.callback(cluster.shutdown)
+        cluster.add_node(include_dashboard=False, **node)
+        cluster.add_node(resources={"consumer": 1}, **node)
+        stack.enter_context(ray.init(cluster.address, logging_level="error"))
+
+        @ray.remote(resources={"consumer": 1})
+        class Consumer:
+            def read(self, array, rows):
+                return total(array, rows)
+
+        self.ray, self.consumer = ray, Consumer.remote()
+        self.publish(np.zeros(1 << 17))
+        self.read()
+        self.free()
+
+    def publish(self, values):
+        self.reference = self.ray.put(values)
+
+    def update(self, values, rows):
+        # Objects are immutable.
+        self.publish(values)
+
+    def read(self, rows=None, gather=False):
+        # Ray transfers whole objects, so it has only one way to get rows.
+        return self.ray.get(self.consumer.read.remote(self.reference, rows))
+
+    def free(self):
+        del self.reference
+
+
+def measure(system, values, random):
+    """Return the seconds of each workload, and check every sum."""
+    times = []
+    rows = random.choice(len(values), LOOKUP_ROWS, replace=False)
+
+    def time_read(rows=None, gather=False, changed=None):
+        start = time.perf_counter()
+        if changed is not None:
+            values[changed] += 1
+            system.update(values, changed)
+        result = system.read(rows, gather)
+        times.append(time.perf_counter() - start)
+        if result != total(values, rows):
+            sys.exit(f"{type(system).__name__} returned a wrong sum for: {WORKLOADS[len(times) - 1][0]}")
+
+    for selection in None, None, rows:
+        system.publish(values)
+        time_read(selection)
+        system.free()
+        # Both systems free memory in the background, which must not count against the next read.
+        time.sleep(1)
+    system.publish(values)
+    time_read(rows, gather=True)
+    time_read(rows, gather=True, changed=rows[:UPDATED_ROWS])
+    system.free()
+    return times
+
+
+def compare(options):
+    values = np.arange(options.mib * 1024 * COLUMNS, dtype=np.int64).reshape(-1, COLUMNS)
+    systems = {"scifs": SciFS, "ray": Ray}
+    times = {name: [] for name in systems}
+    for number in range(options.rounds):
+        # The systems alternate, so that noise affects both. Only one of them runs at a time.
+        for name, system in systems.items():
+            with contextlib.ExitStack() as stack:
+                times[name].append(measure(system(stack, options.mib), values, np.random.default_rng(number)))
+    lines = []
+    for index, (workload, required, goal) in enumerate(WORKLOADS):
+        line = {
+            name: 1000 * statistics.median(row[index] for row in rounds) for name, rounds in times.items()
+        }
+        speedup = line["ray"] / line["scifs"]
+        lines.append({"workload": workload, **line, "speedup": speedup, "required": required, "goal": goal})
+    return lines
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--mib", type=int, default=512, help="size of the array (default: %(default)s)")
+    parser.add_argument("--rounds", type=int, default=5, help="number of rounds (default: %(default)s)")
+    parser.add_argument("--json", action="store_true", help="print the report as JSON")
+    parser.add_argument("--check", action="store_true", help="fail if a result misses its requirement")
+    options = parser.parse_args()
+    if min(options.mib, options.rounds) < 1:
+        parser.error("--mib and --rounds must be at least 1")
+    lines = compare(options)
+    title = f"reading a remote NumPy array of {options.mib} MiB, unencrypted"
+    if options.json:
+        print(json.dumps({"title": title, "rounds": options.rounds, "unit": "ms", "lines": lines}, indent=2))
+    else:
+        print(f"{title}; medians of {options.rounds} rounds in ms")
+        row = "{:<55}" + "{:>10}" * 5
+        print(row.format("Workload", "SciFS", "Ray", "Speed-up", "Required", "Goal"))
+        for line in lines:
+            times = (f"{line[name]:.0f}" for name in ("scifs", "ray"))
+            factors = (f"{line[name]:.3g}x" if line[name] else "" for name in ("speedup", "required", "goal"))
+            print(row.format(line["workload"], *times, *factors).rstrip())
+    if options.check and any(line["speedup"] < (line["required"] or 0) for line in lines):
+        sys.exit("a result missed its requirement")
+
+
+if __name__ == "__main__":
+    main()

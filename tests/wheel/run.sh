@@ -1,0 +1,34 @@
+#!/bin/sh
+# Installs WHEEL as an ordinary user in a new virtual environment, and runs the tests of this directory.
+#   tests/wheel/run.sh WHEEL DEPENDENCIES [PYTEST ARGUMENT]...
+# DEPENDENCIES is a directory with the wheels of client/python/requirements-*.txt. The script needs root. Its
+# mounts, processes and networks are in private namespaces, so they end with it.
+set -eu
+if [ $$ != 1 ]; then
+    exec unshare --mount --net --pid --fork --kill-child --mount-proc "$0" "$@"
+fi
+wheel=$(realpath "$1") dependencies=$(realpath "$2") source=$(realpath "$(dirname "$0")/../..")
+shift 2
+
+# The user may be unable to reach the source tree, and each host gets a /tmp of its own.
+mount -t tmpfs -o mode=755 none /run
+mkdir -p /run/home/wheels
+cp "$wheel" "$dependencies"/*.whl /run/home/wheels
+cd "$source"
+cp -r tests/wheel /run/home/tests
+cp client/python/tests/support.py /run/home/tests
+cp examples/shared_array.py examples/ray_embeddings.py client/python/requirements-*.txt /run/home
+cd /run/home
+chown -R nobody: .
+# udev lets every user open the device, but containers and small virtual machines may not.
+mknod -m 666 /run/fuse c 10 229
+mount --bind /run/fuse /dev/fuse
+
+clean() { env -i HOME=/run/home PATH=/usr/sbin:/usr/bin:/sbin:/bin "$@"; }
+as_user() { clean setpriv --reuid=nobody --regid=nogroup --clear-groups "$@"; }
+as_user python3 -m venv venv
+as_user venv/bin/pip install --quiet --no-compile --no-index --find-links wheels \
+    --constraint requirements-dev.txt --constraint requirements-ray.txt \
+    "wheels/$(basename "$wheel")" auditwheel distributed pytest pytest-timeout ray
+# This shell stays process 1, and reaps the orphans.
+clean venv/bin/pytest -p no:cacheprovider --timeout=300 tests "$@"

@@ -1,0 +1,44 @@
+"""The wheel is all that an ordinary user needs."""
+
+import json
+import re
+import zipfile
+from pathlib import Path
+
+import pytest
+from hosts import BIN
+
+(WHEEL,) = Path.home().glob("wheels/scifs-*.whl")
+
+
+@pytest.fixture(scope="module")
+def host(new_host):
+    return new_host()
+
+
+def test_the_binaries_need_no_more_than_the_manylinux_tag_promises(host):
+    report = json.loads(host.run("auditwheel", "show", "--json", WHEEL))
+    assert re.fullmatch(r"manylinux_2_\d+_\w+", report["overall_tag"])
+    assert report["overall_tag"] in WHEEL.stem.split("-")[-1].split(".")
+
+
+def test_the_wheel_has_the_licences():
+    names = {Path(name).name for name in zipfile.ZipFile(WHEEL).namelist()}
+    assert {"LICENSE-MIT", "LICENSE-APACHE", "third-party-licences"} <= names
+
+
+def test_the_example_of_the_readme_runs(host):
+    assert host.run("python", "shared_array.py").splitlines()[-1] == "10001.0"
+    assert not host.traces()
+
+
+def test_the_example_names_a_missing_fuse_device(host):
+    with host.without_fuse(), pytest.raises(AssertionError, match=r"OSError: .*/dev/fuse is missing"):
+        host.run("python", "shared_array.py")
+    assert not host.traces()
+
+
+def test_exec_finds_the_preload_library(host):
+    assert f"{BIN.parent}/lib/scifs/libscifs_preload.so" in host.run(
+        "scifs", "exec", "cat", "/proc/self/maps"
+    )
