@@ -188,8 +188,8 @@ END
 
 job="scifs with-cluster -o memory=256M"
 java="scifs java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -cp ."
-mpirun="salloc -N 3 mpirun.openmpi --mca pml ob1 --mca btl self,tcp --mca btl_tcp_if_include eth0 \
-    --mca oob_tcp_if_include eth0 --map-by node --bind-to none"
+mpirun="salloc -N 3 mpirun.openmpi --mca pml ob1 --mca btl self,tcp --mca btl_tcp_if_include 10.6.0.0/24 \
+    --mca oob_tcp_if_include 10.6.0.0/24 --map-by node --bind-to none"
 
 test_srun_with_two_ranks_per_host() {
     expect 0 "srun -N 3 -n 6 $job -- sh gather.sh" '^ada sees n1 n1 n2 n2 n3 n3$' \
