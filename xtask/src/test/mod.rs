@@ -257,12 +257,12 @@ mod tests {
     }
 
     #[test]
-    fn the_quick_run_and_the_rest_include_every_step_except_package() {
+    fn the_quick_run_and_the_rest_include_every_step_except_chart_and_package() {
         let quick = choose(&[], Scale::Quick).unwrap();
         let rest = choose(&[], Scale::Rest).unwrap();
         for step in steps::ALL {
             let is_run = quick.iter().chain(&rest).any(|chosen| chosen.name == step.name);
-            assert_eq!(is_run, step.name != "package", "{}", step.name);
+            assert_eq!(is_run, !matches!(step.name, "chart" | "package"), "{}", step.name);
         }
     }
 

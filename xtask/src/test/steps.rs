@@ -27,6 +27,8 @@ pub(super) const ALL: &[Step] = &[
     Step::on_build("wheel", Light, super::wheel::wheel, "the wheel as an ordinary user, with Ray and Dask"),
     Step::on_build("readme", Light, readme::readme, "the examples of the README"),
     Step::on_build("slurm", Light, super::slurm::slurm, "jobs under Slurm and Open MPI, as an ordinary user"),
+    Step::on_build("containers", Light, super::containers::containers, "the image and the chart's pods"),
+    Step::on_source("chart", Light, super::containers::chart, "the Helm chart, on a real API server"),
     Step::on_build("hostile", Light, hostile, "stopping and killing nodes and processes"),
     Step::on_build("chaos", Light, chaos, "pauses, partitions, joins, leaves and kills under a checked load"),
     Step::on_build("posix", Light, posix::posix, "pjdfstest, fsx and fio on mounts"),
@@ -36,8 +38,6 @@ pub(super) const ALL: &[Step] = &[
     Step::on_source("rxe", Background, rxe, "the soft-RoCE scripts, in the guest"),
     Step::on_build("verbs", Background, verbs, "fabric conformance over real verbs, in the guest"),
     Step::on_build("verbs-vm", Background, guest_mounts, "mounts and Java on verbs, old kernels, in a guest"),
-    Step::on_build("containers", Exclusive, super::containers::containers, "the image and the chart's pods"),
-    Step::on_source("chart", Exclusive, super::containers::chart, "the Helm chart, on a real API server"),
     Step::on_build("package", Exclusive, package, "the packages, installed in a new Debian root"),
 ];
 
@@ -48,8 +48,10 @@ pub(super) fn runs_by_default(name: &str, scale: Scale) -> bool {
         "host" | "litmus" | "vm" | "jvm" | "hostile" | "chaos" | "verbs" | "verbs-vm" => true,
         // Each takes a new machine minutes. `host` tests block devices too, but without a guest.
         "licences" | "lint" | "nbd" => scale.has_rest(),
-        // This step comes last because it builds with other features.
-        "package" => scale == Scale::Full,
+        // These install large third-party packages.
+        "exec" | "wheel" | "slurm" | "containers" => scale.has_rest(),
+        // `chart` needs conda-forge. `package` comes last because it builds with other features.
+        "chart" | "package" => scale == Scale::Full,
         _ => scale.has_quick(),
     }
 }
