@@ -126,12 +126,14 @@ pub(super) fn run(args: &Args) -> Result<(), CliError> {
     if args.path.is_none() {
         export(args, &command)?;
     }
-    // Even a program that ignores the library passes it on to its children, but these two would fail to load it.
-    if matches!(kind, ProgramKind::Musl | ProgramKind::Foreign) {
-        process::set_variable(
-            PRELOAD,
-            env::var_os(PRELOAD).and_then(|list| remove_preload(&list)).as_deref(),
-        );
+    // A program that ignores the library still passes it on, and cannot remove it for a child that uses musl.
+    let wants_interceptor = kind.needs_interceptor() || args.intercept;
+    if let Some(list) = env::var_os(PRELOAD) {
+        if kind == ProgramKind::Foreign {
+            process::set_variable(PRELOAD, replace_preload(&list, |_| None).as_deref());
+        } else if wants_interceptor || is_active() {
+            process::set_variable(PRELOAD, replace_preload(&list, hide_from_musl).as_deref());
+        }
     }
 
     let slow_path_reason = match kind {
@@ -139,7 +141,7 @@ pub(super) fn run(args: &Args) -> Result<(), CliError> {
             Some("it is set-user-ID, set-group-ID or has capabilities; call scifs_map".into())
         }
         ProgramKind::Foreign => Some("it is built for another architecture".into()),
-        _ if (kind.needs_interceptor() || args.intercept) && !is_active() => {
+        _ if wants_interceptor && !is_active() => {
             interceptor::start(&command).err().map(|unavailable| unavailable.to_string())
         }
         _ => None,
@@ -175,11 +177,24 @@ pub(super) fn stand_in(args: &StandInArgs) -> Result<(), CliError> {
     Err(ExecError::StandIn(interceptor::stand_in::run(args)).into())
 }
 
-/// Returns the other libraries in an `LD_PRELOAD` value, if there are any.
-fn remove_preload(list: &OsStr) -> Option<OsString> {
+/// Replaces or removes the preload library in an `LD_PRELOAD` value. Returns `None` if no library is left.
+fn replace_preload(list: &OsStr, replace: fn(&Path) -> Option<PathBuf>) -> Option<OsString> {
     let own = library::find().ok();
-    let is_other = |path: &PathBuf| !path.ends_with(library::NAME) && Some(path) != own.as_ref();
-    env::join_paths(env::split_paths(list).filter(is_other)).ok().filter(|others| !others.is_empty())
+    let libraries = env::split_paths(list).filter_map(|path| {
+        let is_own = path.ends_with(library::NAME) || Some(&path) == own.as_ref();
+        if is_own { replace(&path) } else { Some(path) }
+    });
+    env::join_paths(libraries).ok().filter(|libraries| !libraries.is_empty())
+}
+
+/// Returns a path under which only glibc's loader finds a library. A program that uses musl would not start
+/// with a library built for glibc, but its loader skips one that does not exist, and does not expand `$LIB`.
+fn hide_from_musl(library: &Path) -> Option<PathBuf> {
+    const GLIBC_ROOT: &str = "/$LIB/../../../..";
+    if library.starts_with(GLIBC_ROOT) {
+        return Some(library.to_owned());
+    }
+    Some(Path::new(GLIBC_ROOT).join(library.strip_prefix("/").ok()?))
 }
 
 /// Prepends `library` to an existing `LD_PRELOAD` value, unless the value is exactly that library.
@@ -204,7 +219,10 @@ mod tests {
         assert_eq!(prepend_preload(library, None), "/a/b.so");
         assert_eq!(prepend_preload(library, Some(OsStr::new("/a/b.so"))), "/a/b.so");
         assert_eq!(prepend_preload(library, Some(OsStr::new("x.so y.so"))), "/a/b.so:x.so y.so");
-        assert_eq!(remove_preload(OsStr::new("/a/libscifs_preload.so:x.so y.so")).unwrap(), "x.so y.so");
-        assert_eq!(remove_preload(OsStr::new("/a/libscifs_preload.so")), None);
+        assert_eq!(
+            replace_preload(OsStr::new("/a/libscifs_preload.so:x.so y.so"), |_| None).unwrap(),
+            "x.so y.so"
+        );
+        assert_eq!(replace_preload(OsStr::new("/a/libscifs_preload.so"), |_| None), None);
     }
 }

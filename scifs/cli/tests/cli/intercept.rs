@@ -294,11 +294,8 @@ fn threads_map_concurrently_and_children_in_every_language_get_the_fast_path() {
         let fast = site.warnings().iter().filter(|line| line.ends_with("by userfaultfd")).count();
         assert!(fast as u64 >= 2 * THREADS * ROUNDS, "{parent}: {fast}");
 
-        // A musl program has no preload library to pass on, but its children have its interceptor.
         for child in &programs {
-            // Only a program that calls glibc can remove the preload library for a musl child; see programs.md.
-            let needs_env = child.ends_with("Musl") && (parent.ends_with("Go") || parent.ends_with("Static"));
-            driver.number(&format!("run {} {child}", if needs_env { "/usr/bin/env" } else { "" }));
+            driver.number(&format!("run {child}"));
             site.check_mapping(&mut driver, true);
             assert_eq!(driver.number("exit 3"), 3 << 8, "{parent} runs {child}");
         }
