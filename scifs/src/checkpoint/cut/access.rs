@@ -24,7 +24,7 @@ impl Credentials {
             Kind::Directory => 0o5,
             _ => 0,
         };
-        self.permissions(attr.uid, attr.gid, attr.mode.into()) & needed == needed
+        self.permissions(attr.uid, attr.gid, attr.mode) & needed == needed
     }
 
     /// Returns the three bits of a file's mode that apply to the user.
