@@ -49,6 +49,10 @@ impl Permit {
     }
 
     fn reopen(file: BorrowedFd<'_>) -> Result<Self, Why> {
+        // Breaking the lease would send the process SIGIO, which kills it by default.
+        if sys::has_lease(file) {
+            return Err(Why::Asked("a descriptor that has a lease; open the file with O_RDWR"));
+        }
         let thread = rustix::fs::readlink(c"/proc/thread-self", Vec::new())
             .map_err(Why::failed("reopen the file through /proc"))?;
         let path = format!("/proc/{}/fd/{}", thread.to_string_lossy(), file.as_raw_fd());

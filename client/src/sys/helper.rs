@@ -1,8 +1,9 @@
-//! Runs a function in a thread that has a descriptor table of its own.
+//! Supports reopening a file: runs a function in a thread that has its own descriptor table, and finds leases.
 
 #![allow(unsafe_code)]
 
 use std::ffi::{c_int, c_uint, c_void};
+use std::os::fd::{AsRawFd, BorrowedFd};
 
 use rustix::io::Errno;
 
@@ -41,4 +42,11 @@ pub(crate) fn with_own_descriptors<T>(call: impl FnOnce() -> T) -> Result<T, Err
     });
     started.map_err(super::from_nix)?;
     result
+}
+
+/// Returns whether an open file has a lease; see fcntl(2).
+pub(crate) fn has_lease(file: BorrowedFd<'_>) -> bool {
+    // SAFETY: the command takes no argument and changes nothing.
+    let lease = unsafe { libc::fcntl(file.as_raw_fd(), libc::F_GETLEASE) };
+    matches!(lease, libc::F_RDLCK | libc::F_WRLCK)
 }

@@ -19,7 +19,7 @@ pub(crate) use descriptor::{Descriptor, Identity, move_to_high_number};
 pub(crate) use exit::on_successful_exit;
 pub use fork::is_vfork_child;
 pub(crate) use fork::{at_fork, close_inherited, record_pid};
-pub(crate) use helper::with_own_descriptors;
+pub(crate) use helper::{has_lease, with_own_descriptors};
 pub(crate) use lock::Lock;
 pub(crate) use memory::{Range, dont_fork, page_bytes, protect, unmap};
 pub use memory::{Request, map};

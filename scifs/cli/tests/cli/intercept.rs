@@ -88,6 +88,19 @@ impl Site {
         program
     }
 
+    /// Builds `intercept.c` as a static program, and returns the command line of one of its scenarios.
+    fn scenario(&self, name: &str) -> String {
+        let program = self.sandbox.path("scenarios");
+        if !fs::exists(&program).unwrap() {
+            let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/intercept.c");
+            run(&mut command(&format!(
+                "gcc -Wall -Wextra -Werror -O1 -static -pthread -o {program} {source}"
+            )))
+            .unwrap();
+        }
+        format!("{program} {name} {}", self.files.join(" "))
+    }
+
     fn as_root(&self, line: &str) -> Command {
         let mut command = command(&format!("nsenter --mount --target {} {line}", self.shell.pid()));
         command.env("PATH", "/usr/sbin:/usr/bin");
@@ -534,4 +547,50 @@ fn msync_munmap_and_exit_release_the_stores_to_a_lazy_file() {
         }
         assert_eq!(reader.number(&format!("load {there} 1")), value, "{release}");
     }
+}
+
+/// Runs a command that could hang, and returns its standard error.
+#[track_caller]
+fn stderr_of(site: &Site, line: &str) -> String {
+    let output = site.as_root(&format!("timeout -s KILL 120 {line}")).output().unwrap();
+    assert_success(&output, line);
+    String::from_utf8_lossy(&output.stderr).into_owned()
+}
+
+#[test]
+#[ignore = "needs Go and musl"]
+fn locks_and_releases_work_at_the_address_of_a_file_and_in_a_process_that_is_not_dumpable() {
+    let site = Site::with("intercept-address", "consistency=lazy", "");
+    let exec = format!("{AS_NOBODY} {} exec", site.scifs);
+    assert_eq!(stderr_of(&site, &format!("{exec} {}", site.scenario("own-address"))), "");
+    let warning = stderr_of(&site, &format!("{exec} {}", site.scenario("not-dumpable")));
+    assert!(warning.contains("PR_SET_DUMPABLE"), "{warning}");
+}
+
+#[test]
+#[ignore = "needs Go and musl"]
+fn programs_survive_exec_during_mmap_a_lease_and_being_pid_1() {
+    let site = Site::new("intercept-survive");
+    let scifs = &site.scifs;
+    let warning = stderr_of(&site, &format!("{scifs} exec {}", site.scenario("lease")));
+    assert!(warning.contains("has a lease"), "{warning}");
+    for _ in 0..20 {
+        stderr_of(&site, &format!("{AS_NOBODY} {scifs} exec {}", site.scenario("exec-while-mapping")));
+    }
+    let unshare = "unshare --pid --fork --kill-child --mount-proc";
+    assert_eq!(stderr_of(&site, &format!("{unshare} {scifs} exec {}", site.scenario("wait-for-all"))), "");
+}
+
+#[test]
+#[ignore = "needs Go and musl"]
+fn the_interceptor_lends_no_privileges() {
+    let copy = "cp /usr/bin/grep tmp; chown 65534 tmp/grep; chmod u+s tmp/grep";
+    let site = Site::with("intercept-lend", "", copy);
+    let scifs = &site.scifs;
+    stderr_of(&site, &format!("{scifs} exec {}", site.scenario("overwritten-syscall")));
+
+    let grant = format!("{AS_NOBODY} --inh-caps +dac_override --ambient-caps +dac_override");
+    let give_up = "setpriv --inh-caps -all --ambient-caps -all";
+    let check = format!("{} -q CapEff:.0*$ /proc/self/status", site.sandbox.path("tmp/grep"));
+    stderr_of(&site, &format!("{grant} {scifs} exec --intercept {give_up} {check}"));
 }

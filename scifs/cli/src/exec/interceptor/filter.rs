@@ -13,7 +13,7 @@ use scifs_client::sys::interceptor::{MARK, PROBE_ERRNO, PROBE_FLAGS};
 
 use super::{check, layout};
 
-const AUDIT_ARCH_X86_64: u32 = 0xc000_003e;
+pub(super) const AUDIT_ARCH_X86_64: u32 = 0xc000_003e;
 const ALLOW: u32 = libc::SECCOMP_RET_ALLOW;
 const NOTIFY: u32 = libc::SECCOMP_RET_USER_NOTIF;
 
@@ -85,18 +85,23 @@ impl Program {
         program.rule(&probe, libc::SECCOMP_RET_ERRNO | PROBE_ERRNO as u32);
 
         let flags = Word::low(3);
-        let [above, below] = address_in(layout::WINDOWS);
         program
             .notify(libc::SYS_mmap, &[flags.has(libc::MAP_SHARED), flags.has(libc::MAP_ANONYMOUS).negated()]);
-        program.notify(libc::SYS_mmap, &[flags.has(libc::MAP_FIXED), above, below]);
-        program.notify(libc::SYS_munmap, &[above, below]);
-        program.notify(libc::SYS_mremap, &[above, below]);
+        for watched in layout::WATCHED {
+            let [above, below] = address_in(watched);
+            program.notify(libc::SYS_mmap, &[flags.has(libc::MAP_FIXED), above, below]);
+            program.notify(libc::SYS_munmap, &[above, below]);
+            program.notify(libc::SYS_mremap, &[above, below]);
+        }
         program.notify(libc::SYS_msync, &[]);
         program.notify(libc::SYS_madvise, &[Word::low(2).equals(libc::MADV_REMOVE as u32)]);
         let [above, below] = address_in(layout::READ_ONLY);
         for number in [libc::SYS_mprotect, libc::SYS_pkey_mprotect] {
             program.notify(number, &[Word::low(2).has(libc::PROT_WRITE), above, below]);
         }
+
+        let sets_dumpable = Word::low(0).equals(libc::PR_SET_DUMPABLE as u32);
+        program.notify(libc::SYS_prctl, &[sets_dumpable, Word::low(1).equals(0)]);
 
         // The interceptor must not do for a process what that has forbidden itself.
         program.notify(libc::SYS_landlock_restrict_self, &[]);

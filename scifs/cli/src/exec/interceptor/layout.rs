@@ -4,11 +4,14 @@
 //! space, and the filter lets all calls of munmap, mremap and mprotect pass that concern other memory. The
 //! windows lie between the kernel's choices under `ulimit -s unlimited` and the addresses of SciFS files.
 //!
-//! Each mapping in a window has a *shadow*: an inaccessible mapping of the file itself, at a fixed distance. It
-//! keeps the open file description alive, and so its locks, also across fork. The interceptor repeats munmap
-//! and mremap on it, and thus needs no record of a process's mappings.
+//! The filter also stops the calls for the addresses of SciFS files. Each mapping in these *watched* ranges
+//! has a *shadow*: an inaccessible mapping of the file itself, at a fixed distance. It keeps the open file
+//! description alive, and so its locks, also across fork. The interceptor repeats munmap and mremap on it,
+//! and thus needs no record of a process's mappings.
 
 use std::ops::Range;
+
+use scifs::namespace::limits::{ADDRESS_END, ADDRESS_FIRST};
 
 pub(super) const PAGE: u64 = 4096;
 const HUGE_PAGE: u64 = 2 << 20;
@@ -17,6 +20,9 @@ pub(super) const WINDOWS: Range<u64> = 0x1600_0000_0000..0x1a00_0000_0000;
 /// For mappings of read-only descriptors, which mprotect must not make writable.
 pub(super) const READ_ONLY: Range<u64> = 0x1800_0000_0000..WINDOWS.end;
 pub(super) const WRITABLE: Range<u64> = WINDOWS.start..READ_ONLY.start;
+const FILE_ADDRESSES: Range<u64> = ADDRESS_FIRST..ADDRESS_END;
+/// Each is followed by as many addresses for its shadows.
+pub(super) const WATCHED: [Range<u64>; 2] = [WINDOWS, FILE_ADDRESSES];
 /// For the arguments of injected calls. Elsewhere, they could fill a gap that the program is about to map.
 pub(super) const SCRATCH: u64 = 0x1e00_0000_0000;
 
@@ -28,8 +34,20 @@ pub(super) fn window(is_read_only: bool) -> Range<u64> {
     if is_read_only { READ_ONLY } else { WRITABLE }
 }
 
-pub(super) fn shadow_of(address: u64) -> u64 {
-    address + (WINDOWS.end - WINDOWS.start)
+/// Returns the address of the shadow, if `address` is watched.
+pub(super) fn shadow_of(address: u64) -> Option<u64> {
+    let watched = WATCHED.into_iter().find(|watched| watched.contains(&address))?;
+    Some(address + (watched.end - watched.start))
+}
+
+/// Returns the shadows of the watched parts of a range.
+pub(super) fn shadows_of(range: &Range<u64>) -> Vec<Range<u64>> {
+    let shadow_of_part = |watched: &Range<u64>| {
+        let part = intersection(range, watched)?;
+        let start = shadow_of(part.start)?;
+        Some(start..start + (part.end - part.start))
+    };
+    WATCHED.iter().filter_map(shadow_of_part).collect()
 }
 
 /// Returns the pages that a call refers to, unless the kernel rejects its arguments.
@@ -67,6 +85,6 @@ mod tests {
             }
         }
         assert_eq!(candidates(READ_ONLY, 1 << 41, 0).count(), 0);
-        assert_eq!(shadow_of(WINDOWS.end), SCRATCH);
+        assert_eq!(shadow_of(WINDOWS.end - PAGE), Some(SCRATCH - PAGE));
     }
 }

@@ -41,7 +41,7 @@ pub(super) fn mmap(server: &Server, target: &Target, call: &mut Call) -> Result<
     let request = Request { address: address as usize, length: length as usize, protection, flags, offset };
     let mut old_shadows = Vec::new();
     if let Some(pages) = replaced_pages(&request)
-        && layout::intersection(&pages, &layout::WINDOWS).is_some()
+        && !layout::shadows_of(&pages).is_empty()
     {
         old_shadows = target.areas()?.shadows(&pages);
     }
@@ -64,8 +64,11 @@ pub(super) fn mmap(server: &Server, target: &Target, call: &mut Call) -> Result<
     let mut tracee = match Tracee::seize(target, call) {
         Ok(tracee) => tracee,
         Err(errno) => {
-            let why = mapping.err().unwrap_or(Why::Traced(errno));
-            server.report(target, &mut process, &link, &request, Err(why));
+            // These errors mean that the thread has been killed, for example by another one's execve.
+            if !matches!(errno, Errno::SRCH | Errno::NOENT | Errno::CHILD) {
+                let why = mapping.err().unwrap_or(Why::Traced(errno));
+                server.report(target, &mut process, &link, &request, Err(why));
+            }
             return Ok(());
         }
     };
@@ -177,17 +180,10 @@ impl Mapping {
             tracee.unmap(address, self.length);
             return Err(why);
         }
-        if layout::WINDOWS.contains(&address) {
+        if let Some(shadow) = layout::shadow_of(address) {
             // This fails if a debugger has kept the interceptor from removing an earlier shadow, which then stays.
             let flags = libc::MAP_PRIVATE | libc::MAP_NORESERVE | libc::MAP_FIXED_NOREPLACE;
-            let _ = tracee.map(
-                layout::shadow_of(address),
-                self.length,
-                libc::PROT_NONE,
-                flags,
-                self.descriptor,
-                0,
-            );
+            let _ = tracee.map(shadow, self.length, libc::PROT_NONE, flags, self.descriptor, 0);
         }
         if self.file.is_lazy() {
             // After a failure, the daemon's periodic release publishes the stores.
@@ -204,11 +200,13 @@ impl Mapping {
         let failed = Why::failed("reserve address space");
         let demands = flags & (libc::MAP_FIXED | libc::MAP_FIXED_NOREPLACE | libc::MAP_32BIT);
         if address == 0 && demands == 0 {
-            match reserve_in(tracee, layout::window(is_read_only), self.length, offset) {
-                // The kernel may still find room for a very large mapping.
-                Err(Errno::NOMEM) if !is_read_only => {}
-                result => return result.map_err(failed),
-            }
+            return reserve_in(tracee, layout::window(is_read_only), self.length, offset).map_err(failed);
+        }
+        // Elsewhere, the mapping could not keep the file's locks, and munmap would not release lazy stores.
+        if layout::shadow_of(address).is_none() {
+            return Err(Why::Asked(
+                "an address that scifs exec does not watch; pass no address, or the one that scifs stat prints",
+            ));
         }
         if layout::READ_ONLY.contains(&address) != is_read_only {
             return Err(Why::Asked("an address and a read-only descriptor; open the file with O_RDWR"));
@@ -216,8 +214,12 @@ impl Mapping {
         if replaced_pages(&self.request).is_some() {
             return Ok(address);
         }
-        let demands = if is_read_only { demands | libc::MAP_FIXED_NOREPLACE } else { demands };
-        tracee.map(address, self.length, libc::PROT_NONE, RESERVATION | demands, -1, 0).map_err(failed)
+        match reserve_at(tracee, address, self.length) {
+            // The address was only a hint.
+            Err(_) if demands == 0 => reserve_in(tracee, layout::window(is_read_only), self.length, offset),
+            result => result,
+        }
+        .map_err(failed)
     }
 
     fn map_at(

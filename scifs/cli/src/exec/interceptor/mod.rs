@@ -53,7 +53,7 @@ pub(super) enum Unavailable {
 /// Starts an interceptor for the program that the caller is about to execute. The caller must have one thread.
 ///
 /// The function normally returns in the calling process. Where Yama lets a process trace only its descendants,
-/// it returns in a descendant of the interceptor, and the calling process becomes its stand-in.
+/// and in PID 1, it returns in a descendant of the interceptor, and the calling process becomes its stand-in.
 pub(super) fn start(command: &Path) -> Result<(), Unavailable> {
     if std::fs::read_link("/proc/self").ok() != Some(std::process::id().to_string().into()) {
         return Err(Unavailable::Proc);
@@ -62,10 +62,13 @@ pub(super) fn start(command: &Path) -> Result<(), Unavailable> {
     let scope = std::fs::read_to_string(PTRACE_SCOPE).unwrap_or_default();
     let may_trace_all = capabilities.contains(CapabilitySet::SYS_PTRACE);
     let (program_end, interceptor_end) = pair()?;
+    // The interceptor would become a child of such a program, which could then wait for it for ever.
+    let adopts_orphans = process::getpid().is_init() || process::child_subreaper()?.is_some();
     match scope.trim() {
         "1" if !may_trace_all => start_as_ancestor(interceptor_end, command)?,
         "2" if !may_trace_all => return Err(Unavailable::Yama),
         "3" => return Err(Unavailable::Yama),
+        _ if adopts_orphans => start_as_ancestor(interceptor_end, command)?,
         _ => start_as_orphan(interceptor_end, command)?,
     }
     // Without an interceptor, the filter would make its calls fail with ENOSYS.

@@ -25,6 +25,8 @@ use super::{check, fork, pair, pointers, stand_in, to_errno};
 /// What must be the same for the process and the interceptor, so that the program escapes no restriction.
 const CONTEXT: [&str; 9] =
     ["ns/user", "ns/mnt", "ns/pid", "ns/net", "ns/ipc", "ns/uts", "ns/cgroup", "root", "cgroup"];
+/// The capability sets that a program would get from the interceptor.
+const INHERITED_CAPABILITIES: [&str; 3] = ["CapBnd", "CapInh", "CapAmb"];
 /// RLIM_NLIMITS
 const RESOURCES: u32 = 16;
 const SIGNALS: i32 = 64;
@@ -76,7 +78,7 @@ pub(super) fn exec(server: &Server, target: &Target, call: &mut Call) -> Result<
     }
     let is_restricted = server.has_own_filter(target)
         || server.may_be_denied_access(target)
-        || target.field("CapBnd") != server.own.field("CapBnd")
+        || INHERITED_CAPABILITIES.into_iter().any(|name| target.field(name) != server.own.field(name))
         || !CONTEXT.into_iter().all(|name| target.shares(&server.own, name));
     if is_restricted {
         let warning = format!(
@@ -166,6 +168,8 @@ struct Launch {
     limits: Vec<libc::rlimit>,
     group: Option<Pid>,
     umask: Mode,
+    cpus: thread::CpuSet,
+    niceness: i32,
     blocked_signals: u64,
     ignored_signals: u64,
 }
@@ -190,6 +194,8 @@ impl Launch {
             limits: limits(target),
             group: getpgid(Some(target.process)).ok(),
             umask: Mode::from_raw_mode(target.number("Umask", 8) as u32),
+            cpus: thread::sched_getaffinity(Some(target.thread))?,
+            niceness: rustix::process::getpriority_process(Some(target.thread))?,
             blocked_signals: target.number("SigBlk", 16),
             ignored_signals: target.number("SigIgn", 16),
         })
@@ -235,6 +241,9 @@ impl Launch {
         }
         rustix::process::fchdir(&self.directory)?;
         rustix::process::umask(self.umask);
+        thread::sched_setaffinity(None, &self.cpus)?;
+        // This fails only if the process has a higher priority than the interceptor may take.
+        let _ = rustix::process::setpriority_process(None, self.niceness);
         // SAFETY: guaranteed by the caller. The other calls read only the values that they are given.
         unsafe {
             check(libc::syscall(libc::SYS_close_range, 0, u32::MAX, libc::CLOSE_RANGE_CLOEXEC))?;

@@ -10,6 +10,7 @@ use std::thread::Scope;
 use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
 use rustix::io::Errno;
 use rustix::process::{PidfdFlags, getpid, pidfd_open};
+use rustix::thread::CapabilitySet;
 use scifs_client::Why;
 use scifs_client::attach::{Report, VERBOSE_VARIABLE};
 use scifs_client::remote::File;
@@ -107,11 +108,28 @@ impl Server {
             libc::SYS_madvise => ranges::refuse(&target, &mut call, Errno::OPNOTSUPP),
             libc::SYS_mprotect | libc::SYS_pkey_mprotect => ranges::refuse(&target, &mut call, Errno::ACCESS),
             libc::SYS_execve | libc::SYS_execveat => privileged::exec(self, &target, &mut call),
+            libc::SYS_prctl if call.arguments[0] as i32 == libc::PR_SET_DUMPABLE => {
+                self.warn_of_hiding(&target)
+            }
             _ => {
                 self.has_sandbox.store(true, Ordering::SeqCst);
                 Ok(())
             }
         }
+    }
+
+    /// Warns a process that is about to become not dumpable. Afterwards, even its standard error is out of reach.
+    fn warn_of_hiding(&self, target: &Target) -> Result<(), Errno> {
+        if !rustix::thread::capabilities(None)?.effective.contains(CapabilitySet::SYS_PTRACE) {
+            let warning = format!(
+                "scifs[{}]: warning: this process turns off PR_SET_DUMPABLE, so its further mappings take the \
+                 slow path and its set-user-ID children get no privileges; leave it on, or link the program \
+                 dynamically against glibc\n",
+                target.pid()
+            );
+            target.print(&self.own, &warning);
+        }
+        Ok(())
     }
 
     pub(super) fn process(&self, target: &Target) -> Result<Arc<Mutex<Process>>, Errno> {
@@ -139,6 +157,10 @@ impl Server {
     pub(super) fn files(&self, memfds: &[u64]) -> Vec<File> {
         let files = lock(&self.files);
         memfds.iter().filter_map(|memfd| files.get(memfd).copied()).collect()
+    }
+
+    pub(super) fn all_files(&self) -> Vec<File> {
+        lock(&self.files).values().copied().collect()
     }
 
     /// Returns whether the target has added a seccomp filter to that of the interceptor.

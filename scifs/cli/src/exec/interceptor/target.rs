@@ -70,6 +70,11 @@ impl Areas {
         self.0.iter().filter_map(clip).collect()
     }
 
+    /// Returns the whole mapping that contains an address.
+    pub(super) fn around(&self, address: u64) -> Option<Range<u64>> {
+        self.0.iter().map(|area| area.range.clone()).find(|range| range.contains(&address))
+    }
+
     /// Returns the memfds that are mapped in a range.
     pub(super) fn memfds(&self, range: &Range<u64>) -> Vec<u64> {
         let mut memfds = Vec::new();
@@ -85,10 +90,9 @@ impl Areas {
 
     /// Returns the shadows of a range.
     pub(super) fn shadows(&self, range: &Range<u64>) -> Vec<Range<u64>> {
-        let Some(range) = layout::intersection(range, &layout::WINDOWS) else { return Vec::new() };
-        let areas = self.within(&(layout::shadow_of(range.start)..layout::shadow_of(range.end)));
-        areas
-            .into_iter()
+        layout::shadows_of(range)
+            .iter()
+            .flat_map(|shadows| self.within(shadows))
             .filter(|area| area.kind == AreaKind::InaccessibleFile)
             .map(|area| area.range)
             .collect()

@@ -9,11 +9,12 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd, RawFd};
 
 use libc::{c_long, c_uint, user_regs_struct};
 use rustix::io::Errno;
+use rustix::process::{Signal, kill_process};
 use scifs_abi::packets;
 use scifs_client::sys::interceptor::MARK;
 
 use super::check;
-use super::filter::{Call, marked_argument};
+use super::filter::{AUDIT_ARCH_X86_64, Call, marked_argument};
 use super::layout::{PAGE, SCRATCH};
 use super::target::{Memory, Target};
 
@@ -46,14 +47,14 @@ impl<'a> Tracee<'a> {
         request(target, libc::PTRACE_SEIZE, 0, options as usize)?;
         request(target, libc::PTRACE_INTERRUPT, 0, 0)?;
         let answered = call.fail(Errno::NOMEM);
-        let mut signal = wait(target)?.pending_signal();
+        let mut signal = wait()?.pending_signal();
         if let Err(errno) = answered {
             request(target, libc::PTRACE_DETACH, 0, signal)?;
             return Err(errno);
         }
         while signal != 0 {
             request(target, libc::PTRACE_CONT, 0, signal)?;
-            signal = wait(target)?.pending_signal();
+            signal = wait()?.pending_signal();
         }
         let mut signal_mask = 0_u64;
         request(target, libc::PTRACE_GETSIGMASK, size_of::<u64>(), (&raw mut signal_mask) as usize)?;
@@ -72,6 +73,7 @@ impl<'a> Tracee<'a> {
         loop {
             set_registers(self.target, &self.registers_for(number, all))?;
             self.run_to_syscall_stop()?;
+            self.check_entry(number)?;
             self.run_to_syscall_stop()?;
             let result = registers(self.target)?.rax;
             match result.cast_signed().wrapping_neg() {
@@ -81,6 +83,21 @@ impl<'a> Tracee<'a> {
                 _ => return Ok(result),
             }
         }
+    }
+
+    /// Kills the process unless the thread is entering the injected call. Another thread can overwrite the
+    /// `syscall` instruction with code that executes a set-user-ID program. Under root's interceptor that program
+    /// would keep its privileges, and then get the registers that the caller chose.
+    fn check_entry(&self, number: c_long) -> Result<(), Errno> {
+        // SAFETY: the structure consists of integers.
+        let mut info: libc::ptrace_syscall_info = unsafe { std::mem::zeroed() };
+        request(self.target, libc::PTRACE_GET_SYSCALL_INFO, size_of_val(&info), (&raw mut info) as usize)?;
+        let is_native_entry = info.op == libc::PTRACE_SYSCALL_INFO_ENTRY && info.arch == AUDIT_ARCH_X86_64;
+        if is_native_entry && registers(self.target)?.orig_rax == number as u64 {
+            return Ok(());
+        }
+        kill_process(self.target.process, Signal::KILL)?;
+        Err(Errno::SRCH)
     }
 
     /// Performs the intercepted call itself.
@@ -197,7 +214,7 @@ impl<'a> Tracee<'a> {
         let mut signal = 0;
         loop {
             request(self.target, libc::PTRACE_SYSCALL, 0, signal)?;
-            match wait(self.target)? {
+            match wait()? {
                 Stop::Syscall => return Ok(()),
                 stop => signal = stop.pending_signal(),
             }
@@ -234,12 +251,13 @@ impl Stop {
     }
 }
 
-/// Waits for the next stop. Fails with ESRCH if the thread has been killed.
-fn wait(target: &Target) -> Result<Stop, Errno> {
+/// Waits for the next stop of the one thread that the calling thread traces. Fails if that has been killed.
+fn wait() -> Result<Stop, Errno> {
     let mut status = 0;
+    // A wait for the thread's ID would never end if another thread took that over in execve.
+    let options = libc::__WALL | libc::__WNOTHREAD;
     // SAFETY: the call writes only the status.
-    let mut wait =
-        || check(unsafe { libc::waitpid(target.thread.as_raw_pid(), &raw mut status, libc::__WALL) });
+    let mut wait = || check(unsafe { libc::waitpid(-1, &raw mut status, options) });
     rustix::io::retry_on_intr(&mut wait)?;
     if !libc::WIFSTOPPED(status) {
         return Err(Errno::SRCH);
