@@ -14,7 +14,9 @@ pub(super) enum JobError {
     NoSharedDir,
     #[error("cannot use {path}: {source}; pass --shared-dir with a writable directory that all hosts share")]
     SharedDir { path: PathBuf, source: io::Error },
-    #[error("{0} is not private to this user; remove it, or choose another --shared-dir")]
+    #[error(
+        "{0} is not private to this user, or belongs to another job; remove it, or choose another --shared-dir"
+    )]
     ForeignInvitation(PathBuf),
     #[error("rank 0 has no address on --interface {name}; choose one of: {available}")]
     Interface { name: String, available: String },

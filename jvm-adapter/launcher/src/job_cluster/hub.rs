@@ -9,19 +9,18 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Instant;
 
-use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
+use crossbeam_channel::{Receiver, Sender, unbounded};
+use parking_lot::Mutex;
 use rustix::io::Errno;
 
 use super::channel::Channel;
 use super::error::JobError;
+use super::handshakes::Handshakes;
 use super::invitation::{Invitation, Published};
 use super::messages::{Arrival, Failure, Instruction, Key, NodePlan, Report};
 use super::{Config, host_name, random};
 use crate::rank::describe_ranks;
 use crate::sys::interface_addresses;
-
-/// Bounds the threads that strangers can occupy. A rank that is turned away tries again.
-const HANDSHAKES_MAX: usize = 128;
 
 #[derive(Debug)]
 pub(super) struct Hub(JoinHandle<()>);
@@ -30,7 +29,7 @@ impl Hub {
     /// Starts the hub, and returns it with the channel of rank 0. It runs until that channel is closed.
     pub(super) fn open(config: &Config) -> Result<(Self, Channel), JobError> {
         let (listener, addresses) = listen(config)?;
-        let invitation = Invitation { addresses, key: Key(random()?) };
+        let invitation = Invitation { job: config.name.clone(), addresses, key: Key(random()?) };
         let (sender, inputs) = unbounded();
         let listener = Arc::new(listener);
         thread::spawn({
@@ -121,8 +120,8 @@ enum Input {
 
 /// Authenticates connections until the [`Door`] closes. Sending fails only after the hub has ended.
 fn accept_ranks(listener: &TcpListener, key: Key, inputs: &Sender<Input>) {
-    let (occupy, vacate) = bounded(HANDSHAKES_MAX);
-    for stream in listener.incoming() {
+    let handshakes = Arc::new(Mutex::new(Handshakes::default()));
+    for (id, stream) in listener.incoming().enumerate() {
         let stream = match stream {
             Ok(stream) => stream,
             Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => continue,
@@ -132,16 +131,17 @@ fn accept_ranks(listener: &TcpListener, key: Key, inputs: &Sender<Input>) {
                 return;
             }
         };
-        if occupy.try_send(()).is_err() {
+        if !handshakes.lock().begin(id, &stream, Instant::now()) {
             continue;
         }
-        let vacate = vacate.clone();
+        let handshakes = Arc::clone(&handshakes);
         let inputs = inputs.clone();
         thread::spawn(move || {
-            if let Ok((channel, Report::Arrived(arrival))) = Channel::accept(stream, &key) {
+            let accepted = Channel::accept(stream, &key);
+            handshakes.lock().end(id);
+            if let Ok((channel, Report::Arrived(arrival))) = accepted {
                 let _ = inputs.send(Input::Arrived(channel, arrival));
             }
-            let _ = vacate.recv();
         });
     }
 }

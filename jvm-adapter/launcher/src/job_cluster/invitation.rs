@@ -25,6 +25,8 @@ const POLL_INTERVAL_MAX: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Invitation {
+    /// The name of the job. Another user could rename the invitation of another job, or link to it.
+    pub(super) job: String,
     /// The addresses of the hub, in order of preference.
     pub(super) addresses: Vec<SocketAddr>,
     pub(super) key: Key,
@@ -107,6 +109,9 @@ pub(super) fn accept(config: &Config) -> Result<Channel, JobError> {
     let mut failed_attempts = None;
     loop {
         if let Some(invitation) = Invitation::read(dir, &file_name(config))? {
+            if invitation.job != config.name {
+                return Err(JobError::ForeignInvitation(dir.join(file_name(config))));
+            }
             match invitation.connect() {
                 Ok(channel) => return Ok(channel),
                 Err(attempts) => failed_attempts = Some(attempts),

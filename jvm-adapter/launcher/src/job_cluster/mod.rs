@@ -12,6 +12,7 @@
 mod channel;
 mod directory;
 mod error;
+mod handshakes;
 mod hub;
 mod invitation;
 mod messages;

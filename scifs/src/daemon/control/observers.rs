@@ -6,7 +6,7 @@
 
 #![allow(unsafe_code)]
 
-use std::io::{self, BufReader};
+use std::io::{self, BufReader, Read};
 use std::os::fd::AsRawFd;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::fs::MetadataExt;
@@ -14,7 +14,7 @@ use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use nix::libc;
 use nix::sys::socket::getsockopt;
@@ -33,7 +33,7 @@ use crate::checkpoint::cut::Credentials;
 const CONNECTIONS_MAX: usize = 32;
 const USER_CONNECTIONS_MAX: usize = 4;
 
-/// The timeout of each read and write.
+/// The time for sending the whole request, and for each write of the response.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The kernel's limit on the supplementary groups of a process.
@@ -139,10 +139,10 @@ fn admit(socket: UnixStream, service: &Arc<Service>, pool: &WorkerPool) -> io::R
 
 impl Service {
     fn serve(&self, socket: &UnixStream) -> io::Result<()> {
-        socket.set_read_timeout(Some(TIMEOUT))?;
         socket.set_write_timeout(Some(TIMEOUT))?;
         let user = credentials(socket)?;
-        let result = match Request::read_from(BufReader::new(socket)) {
+        let reader = TimedReader { socket, deadline: Instant::now() + TIMEOUT };
+        let result = match Request::read_from(BufReader::new(reader)) {
             Ok(_) if !may_reach(&self.mountpoint, &user) => {
                 Err(Refusal::Failed("you may not search a directory above its mountpoint".into()))
             }
@@ -154,6 +154,23 @@ impl Service {
             Err(error) => return Err(error),
         };
         result.unwrap_or_else(Response::Refused).write_to(socket)
+    }
+}
+
+/// Reads until a deadline, so that a client cannot keep its slot by sending a byte now and then.
+struct TimedReader<'a> {
+    socket: &'a UnixStream,
+    deadline: Instant,
+}
+
+impl Read for TimedReader<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let remaining = self.deadline.saturating_duration_since(Instant::now());
+        if remaining.is_zero() {
+            return Err(io::ErrorKind::TimedOut.into());
+        }
+        self.socket.set_read_timeout(Some(remaining))?;
+        self.socket.read(buffer)
     }
 }
 
