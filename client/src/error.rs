@@ -171,8 +171,8 @@ pub enum Why {
     )]
     NoUserfault,
     #[error(
-        "the daemon lacks CAP_SYS_PTRACE, which it needs to track forks; run it as root, or use \
-         scifs exec --user-mode-only with /proc mounted"
+        "the daemon lacks CAP_SYS_PTRACE, which it needs to track forks; use scifs exec \
+         --user-mode-only, which follows fork(3) through /proc instead, or run the daemon as root"
     )]
     Forks,
     #[error(

@@ -142,6 +142,8 @@ fn map_with_fallback(
     // SAFETY: as above.
     match unsafe { sys::map(request, file) } {
         Ok(address) => {
+            // The caller may have named the file by a link in /proc.
+            let path = &path.canonicalize().unwrap_or_else(|_| path.into());
             Report { pid: std::process::id(), path, bytes: request.length, outcome: Err(why) }.warn_once();
             Ok(Mapped { address, backend: Backend::Kernel(why) })
         }

@@ -1,6 +1,7 @@
 //! Process-level services shared by mounts and `scifs node`: signal handling, the control socket, the metrics
 //! endpoint and shutdown.
 
+use std::net::ToSocketAddrs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -151,6 +152,7 @@ pub(crate) fn node_config(options: &Options) -> Result<NodeConfig, CliError> {
         Some(path) => Secret::load(path)?,
         None => super::secret::load_default()?,
     };
+    warn_if_host_resolves_to_loopback(&options.join);
     Ok(NodeConfig {
         name: options.name.clone().unwrap_or_else(default_name),
         listen: options.listen.as_ref().map(ToString::to_string),
@@ -169,6 +171,23 @@ pub(crate) fn node_config(options: &Options) -> Result<NodeConfig, CliError> {
         voters_max: u8::try_from(options.voters).unwrap_or(u8::MAX),
         is_persistent: options.state.is_some(),
     })
+}
+
+/// Debian maps the host name to 127.0.1.1. A node then does not find itself in `join=`, and waits for itself.
+fn warn_if_host_resolves_to_loopback(join: &[HostPort]) {
+    let system = rustix::system::uname();
+    let own = system.nodename().to_string_lossy();
+    let is_own = |host: &str| host.split('.').next() == own.split('.').next();
+    let Some(entry) = join.iter().find(|entry| is_own(entry.host())) else { return };
+    let has_other_hosts = join.iter().any(|other| other.host() != entry.host());
+    let addresses = (entry.host(), entry.port()).to_socket_addrs();
+    if has_other_hosts && addresses.is_ok_and(|mut all| all.all(|address| address.ip().is_loopback())) {
+        eprintln!(
+            "scifs: warning: {} in join= resolves to a loopback address on this machine, so the cluster may not \
+             start; remove that line from /etc/hosts, or list addresses instead of names",
+            entry.host()
+        );
+    }
 }
 
 /// Builds a node name from the short host name and the PID, to distinguish nodes on the same host.

@@ -58,7 +58,7 @@ fn missing_optional_features_are_warnings_unless_required() {
     let lenient = report(&format!("{user} ./scifs doctor --json"), 0);
     assert_check(&lenient, "fuse", "ok", "");
     assert_check(&lenient, "kernel", "ok", "");
-    assert_check(&lenient, "userfaultfd", "warning", "chmod 666 /dev/userfaultfd");
+    assert_check(&lenient, "userfaultfd", "warning", "group scifs");
     assert_check(&lenient, "java", "warning", "install version 17 or later");
     assert_check(&lenient, "nbd", "warning", "cargo xtask install");
     assert_check(&lenient, "memlock", "warning", "memlock unlimited");

@@ -170,8 +170,8 @@ fn idle_cluster_has_no_rows_and_duration_discards_earlier_activity() {
     assert_eq!(pair.sandbox.ok(&["hot", &pair.ant]), "no contended pages\n");
     alternate(&pair.files(), [0, 8], 8);
     only_row(&pair);
-    let empty =
-        json!({ "mountpoint": pair.ant, "rows": [], "rows_over_limit": 0, "rows_hidden": 0, "silent": [] });
+    let empty = json!({ "mountpoint": pair.ant, "rows": [], "rows_over_limit": 0, "rows_hidden": 0, "silent": [],
+        "slow_path": [] });
     assert_eq!(hot(&pair, &["--duration", "1"]), empty);
 }
 
@@ -221,9 +221,11 @@ fn unprivileged_users_learn_nothing_about_files_that_they_cannot_read() {
     assert_eq!((report["rows"].as_array().unwrap().len(), &report["rows_hidden"]), (1, &json!(3)));
     assert_eq!(report["rows"][0]["path"], pair.files()[0]);
 
-    let output = run(&["--reuid=65534", "--regid=65534", "--clear-groups"]);
-    assert_eq!((output.status.code(), &output.stdout[..]), (FAILED, &[][..]), "{output:?}");
-    assert!(String::from_utf8_lossy(&output.stderr).contains("without allow_other"), "{output:?}");
+    // Another user, for whom the daemon filters the report.
+    let output = assert_success(&run(&["--reuid=65534", "--regid=65534", "--clear-groups"]), "scifs hot");
+    let report: Value = serde_json::from_str(&output).unwrap();
+    assert_eq!((report["rows"].as_array().unwrap().len(), &report["rows_hidden"]), (1, &json!(3)));
+    assert_eq!(report["rows"][0]["path"], pair.files()[0]);
 }
 
 #[test]
