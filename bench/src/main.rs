@@ -56,7 +56,7 @@ enum Command {
     Vm(vm::Options),
     /// Compare a cold read of a large file with a bare TCP stream, and measure the effects of lanes.
     Bulk(bulk::Options),
-    /// Measure the longest stall of unrelated I/O while an empty node joins and leaves.
+    /// Measure the longest stall of unrelated I/O while an empty node joins and leaves, and the time to join.
     Membership(membership::Options),
     /// Compare a working set of three times the memory of a node with tmpfs.
     Memory(memory::Options),

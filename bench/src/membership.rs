@@ -1,5 +1,6 @@
 //! Measures how long unrelated I/O stalls while an empty node joins and leaves a cluster that holds much
-//! data. The baseline is the same I/O for the same time without a membership change.
+//! data. The baseline is the same I/O for the same time without a membership change. Also measures
+//! how long the join itself takes.
 
 use std::fs::File;
 use std::io;
@@ -21,6 +22,10 @@ use crate::worker::Interrupts;
 
 const REQUIRED_MS: f64 = 250.0;
 const GOAL_MS: f64 = 20.0;
+
+const JOIN_TIME: &str = "time to join, against the 240 ms of Plurix";
+/// The time in which a Plurix node boots and joins its cluster, as published by its authors.
+const PLURIX_JOIN: Duration = Duration::from_millis(240);
 
 const EXTENT_BYTES: u64 = 2 << 20;
 /// The probes cycle through this many extents, so that they visit nearly all shards and registrars.
@@ -82,10 +87,11 @@ pub(crate) fn compare(options: &Options) -> Result<ExitCode, BenchError> {
     let mut rows = ["join", "leave"].map(|change| {
         PROBES.map(|(_, probe)| Row::new(format!("{change}: {probe}"), None, Unit::Latency, bound))
     });
-    if rows.as_flattened().iter().any(|row| common.wants(row.workload())) {
-        measure(options, &mut rows)?;
+    let mut join_time = Row::new(JOIN_TIME.into(), None, Unit::Milliseconds, None);
+    if rows.as_flattened().iter().chain([&join_time]).any(|row| common.wants(row.workload())) {
+        measure(options, &mut rows, &mut join_time)?;
     }
-    for row in rows.into_iter().flatten() {
+    for row in rows.into_iter().flatten().chain([join_time]) {
         if common.wants(row.workload()) {
             report.add(row);
         }
@@ -93,7 +99,11 @@ pub(crate) fn compare(options: &Options) -> Result<ExitCode, BenchError> {
     Ok(common.finish(&report)?)
 }
 
-fn measure(options: &Options, [join, leave]: &mut [[Row; PROBES.len()]; 2]) -> Result<(), BenchError> {
+fn measure(
+    options: &Options,
+    [join, leave]: &mut [[Row; PROBES.len()]; 2],
+    join_time: &mut Row,
+) -> Result<(), BenchError> {
     let testbed = Testbed::new(&options.testbed)?;
     // The headroom keeps n2 from moving pages to n1.
     let memory_mib = (options.size >> 20) * 9 / 8 + 512;
@@ -107,6 +117,17 @@ fn measure(options: &Options, [join, leave]: &mut [[Row; PROBES.len()]; 2]) -> R
     let mount = [address, &mountpoint, "-o", "listen=127.0.0.1:0,memory=256M"];
     let tail = TAIL * options.common.effort / 100;
     for _ in options.common.rounds_with_progress("join and leave".into()) {
+        // The probes would compete for the CPUs, so the join is timed without them.
+        let start = Instant::now();
+        output_of(&mut sandbox.command(&mount))?;
+        File::open(format!("{mountpoint}/held"))?.read_exact_at(&mut [0], 0)?;
+        for (series, time) in
+            [(&mut join_time.subject, start.elapsed()), (&mut join_time.baseline, PLURIX_JOIN)]
+        {
+            series.push(Measurement { typical: time.as_nanos() as f64, p99: None });
+        }
+        output_of(&mut sandbox.command(&["umount", &mountpoint]))?;
+
         for (rows, command) in [(&mut *join, &mount[..]), (&mut *leave, &["umount", &mountpoint])] {
             testbed.interrupts.check()?;
             let (stalls, duration) =

@@ -2,13 +2,18 @@
 //!
 //! The tree is built in a staging directory that only root can enter, and moved into the root directory once
 //! it is complete. A restore that fails before then removes it.
+//!
+//! No step waits for another node once per file. Commands are committed in batches, many writes are in flight,
+//! and files are flushed to their replicas together.
 
+use std::collections::VecDeque;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use crossbeam_channel::Receiver;
 use indicatif::HumanBytes;
 use roaring::RoaringBitmap;
 use rustix::io::Errno;
@@ -17,6 +22,7 @@ use thiserror::Error;
 
 use super::image::{Catalog, Image, ImageError, Page, Progress, XATTR_ANCESTRY};
 use super::source::PageRange;
+use crate::namespace::limits::{BATCH_COMMANDS_MAX, REPLICA_CHANGES_MAX};
 use crate::namespace::{
     Attr, AttrChanges, Command, CommandResult, Consistency, ExportedBody, ExportedInode, FsError, Inode,
     Kind, NamespaceError, NewInode, Query, QueryResult, ROOT, RenameMode, Special, Time, XATTR_CONSISTENCY,
@@ -26,10 +32,12 @@ use crate::pager::PagerError;
 use crate::replication::ReplicationError;
 use crate::services::Services;
 
-/// Concurrent namespace commands, which Raft commits in batches.
-const COMMAND_THREADS: usize = 16;
+/// Concurrent commands while an incomplete restore is removed.
+const REMOVE_THREADS: usize = 16;
 const WRITE_THREADS: usize = 4;
 const WRITE_PAGES_MAX: usize = 64;
+/// A thread starts writes until it has this many pages in flight.
+const WRITE_WINDOW_PAGES: usize = 256;
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 const STAGING_PREFIX: &str = ".scifs-restore-";
@@ -105,6 +113,27 @@ struct Entry<'a> {
     is_link: bool,
 }
 
+/// A command, and the position of the inode that it concerns.
+struct Step {
+    position: usize,
+    command: Command,
+}
+
+impl Step {
+    fn is_creation(&self) -> bool {
+        matches!(self.command, Command::Create { .. })
+    }
+}
+
+/// Consecutive pages of the file at `position`.
+#[derive(Clone, Copy)]
+struct Run<'a> {
+    position: usize,
+    pages: &'a [Page],
+}
+
+type WriteInFlight = Receiver<Result<(), PagerError>>;
+
 impl<'a> Restore<'a> {
     pub fn new(image: &'a Image, services: &'a Services, timeout: Duration) -> Self {
         let catalog = image.catalog();
@@ -172,7 +201,8 @@ impl<'a> Restore<'a> {
             gid: 0,
             now,
         };
-        let staging = self.create_inode(TOP, &create)?;
+        self.commit_step(&Step { position: TOP, command: create })?;
+        let staging = self.inode(TOP);
         let remove_staging =
             || self.commit(TOP, &Command::RmDir { parent, name: name.clone().into(), now: Time::now() });
         if let Err(error) = self.build(staging) {
@@ -185,7 +215,7 @@ impl<'a> Restore<'a> {
         published
             .map_err(|source| RestoreError::Incomplete { staging: name.clone(), source: source.into() })?;
         match root {
-            Some(root) if uid == 0 || uid == root.uid => self.set_attributes(TOP, ROOT),
+            Some(root) if uid == 0 || uid == root.uid => self.commit_all(self.attribute_steps(TOP, ROOT)),
             _ => Ok(()),
         }
     }
@@ -252,13 +282,15 @@ impl<'a> Restore<'a> {
         }
     }
 
+    fn check_cancelled(&self) -> Result<(), RestoreError> {
+        if self.is_cancelled.load(Ordering::Relaxed) { Err(RestoreError::Cancelled) } else { Ok(()) }
+    }
+
     /// Repeats a step while it lacks memory or addresses, which deleted files release only after a delay.
     fn retry<T>(&self, mut step: impl FnMut() -> Result<T, RestoreError>) -> Result<T, RestoreError> {
         let start = Instant::now();
         loop {
-            if self.is_cancelled.load(Ordering::Relaxed) {
-                return Err(RestoreError::Cancelled);
-            }
+            self.check_cancelled()?;
             match step() {
                 Err(RestoreError::NoMemory { .. } | RestoreError::Address { .. })
                     if start.elapsed() < self.timeout =>
@@ -282,29 +314,59 @@ impl<'a> Restore<'a> {
                 Err(error) => return Err(self.failed(TOP, error)),
             }
         }
-        let links: Vec<_> = self.entries().filter(|entry| entry.is_link).collect();
         for level in &self.levels {
-            for_each(level, COMMAND_THREADS, |entry| {
-                if entry.is_link { Ok(()) } else { self.retry(|| self.create(entry)) }
-            })?;
+            let mut steps = Vec::new();
+            for entry in level.iter().filter(|entry| !entry.is_link) {
+                steps.push(self.create_step(entry)?);
+            }
+            self.commit_all(steps)?;
         }
-        for_each(&links, COMMAND_THREADS, |entry| self.retry(|| self.link(entry)))?;
-        let runs = self.catalog.pages.iter().enumerate().flat_map(|(position, pages)| {
-            let runs = pages.chunk_by(|a, b| a.index + 1 == b.index);
-            runs.flat_map(|run| run.chunks(WRITE_PAGES_MAX)).map(move |run| (position, run))
-        });
-        for_each(&runs.collect::<Vec<_>>(), WRITE_THREADS, |(position, run)| {
-            self.retry(|| self.write(*position, run))
-        })?;
-        let positions: Vec<_> = (TOP + 1..self.inodes.len()).collect();
-        for_each(&positions, COMMAND_THREADS, |position| match self.data_pages(*position) {
-            0 => Ok(()),
-            _ => self.retry(|| self.sync(*position)).map(drop),
-        })?;
+        self.commit_all(self.entries().filter(|entry| entry.is_link).map(|entry| self.link_step(entry)))?;
+        for_each(&self.write_windows(), WRITE_THREADS, |window| self.write_all(window))?;
+        self.flush_all()?;
         // The data and its replicas have had the first claim on the memory.
         self.reserve_all()?;
-        for_each(&positions, COMMAND_THREADS, |position| {
-            self.set_attributes(*position, self.inode(*position))
+        let positions = TOP + 1..self.inodes.len();
+        self.commit_all(positions.flat_map(|position| self.attribute_steps(position, self.inode(position))))
+    }
+
+    /// Divides the data into the groups of writes that are in flight together.
+    fn write_windows(&self) -> Vec<Vec<Run<'a>>> {
+        let mut windows = Vec::new();
+        let mut window = Vec::new();
+        let mut window_pages = 0;
+        for (position, pages) in self.catalog.pages.iter().enumerate() {
+            let consecutive = pages.chunk_by(|a, b| a.index + 1 == b.index);
+            for pages in consecutive.flat_map(|pages| pages.chunks(WRITE_PAGES_MAX)) {
+                window.push(Run { position, pages });
+                window_pages += pages.len();
+                if window_pages >= WRITE_WINDOW_PAGES {
+                    windows.push(std::mem::take(&mut window));
+                    window_pages = 0;
+                }
+            }
+        }
+        windows.push(window);
+        windows
+    }
+
+    /// Copies the data to as many replicas as the cluster can provide.
+    fn flush_all(&self) -> Result<(), RestoreError> {
+        let is_replicated = |position| self.data_pages(position) > 0 && replicas(self.node(position)) > 1;
+        let positions = (0..self.inodes.len()).filter(|position| is_replicated(*position));
+        let mut inodes: Vec<_> = positions.map(|position| self.inode(position)).collect();
+        inodes.sort_unstable();
+        let batches: Vec<_> = inodes.chunks(REPLICA_CHANGES_MAX).collect();
+        for_each(&batches, WRITE_THREADS, |inodes| {
+            self.check_cancelled()?;
+            let failures = self.services.replicator.flush(inodes).map_err(|error| self.failed(TOP, error))?;
+            for (inode, error) in failures {
+                if !matches!(error, ReplicationError::TooFewNodes | ReplicationError::Full) {
+                    let position = self.inodes.iter().position(|other| other.get() == Some(&inode));
+                    return Err(self.failed(position.unwrap_or(TOP), error));
+                }
+            }
+            Ok(())
         })
     }
 
@@ -349,7 +411,7 @@ impl<'a> Restore<'a> {
         }
     }
 
-    fn create(&self, entry: &Entry<'_>) -> Result<(), RestoreError> {
+    fn create_step(&self, entry: &Entry<'_>) -> Result<Step, RestoreError> {
         let node = self.node(entry.position);
         let mut kind = new_inode(node).ok_or_else(|| self.failed(entry.position, FsError::WrongKind))?;
         if let (NewInode::File { replicas, .. }, true) =
@@ -359,32 +421,34 @@ impl<'a> Restore<'a> {
         }
         let (parent, name, Attr { mode, uid, gid, birth, .. }) =
             (self.inode(entry.parent), entry.name.into(), node.attr);
-        self.create_inode(
-            entry.position,
-            &Command::Create { parent, name, kind, mode, uid, gid, now: birth },
-        )?;
-        self.done_pages.fetch_add(1, Ordering::Relaxed);
+        let command = Command::Create { parent, name, kind, mode, uid, gid, now: birth };
+        Ok(Step { position: entry.position, command })
+    }
+
+    fn link_step(&self, entry: &Entry<'_>) -> Step {
+        let inode = self.inode(entry.position);
+        let parent = self.inode(entry.parent);
+        let command = Command::Link { inode, parent, name: entry.name.into(), now: Time::now() };
+        Step { position: entry.position, command }
+    }
+
+    fn write_all(&self, runs: &[Run<'_>]) -> Result<(), RestoreError> {
+        self.check_cancelled()?;
+        let mut in_flight = Vec::new();
+        for run in runs {
+            in_flight.push(self.start_write(run)?);
+        }
+        for (run, write) in runs.iter().zip(in_flight) {
+            let mut first_attempt = Some(write);
+            self.retry(|| {
+                let write = first_attempt.take().map_or_else(|| self.start_write(run), Ok)?;
+                self.finish_write(run, &write)
+            })?;
+        }
         Ok(())
     }
 
-    fn create_inode(&self, position: usize, command: &Command) -> Result<Inode, RestoreError> {
-        match self.commit(position, command)? {
-            CommandResult::Attr(attr) => Ok(*self.inodes[position].get_or_init(|| attr.inode)),
-            _ => Err(self.failed(position, FsError::Malformed)),
-        }
-    }
-
-    fn link(&self, entry: &Entry<'_>) -> Result<(), RestoreError> {
-        let inode = self.inode(entry.position);
-        let parent = self.inode(entry.parent);
-        self.commit(
-            entry.position,
-            &Command::Link { inode, parent, name: entry.name.into(), now: Time::now() },
-        )
-        .map(drop)
-    }
-
-    fn write(&self, position: usize, pages: &[Page]) -> Result<(), RestoreError> {
+    fn start_write(&self, &Run { position, pages }: &Run<'_>) -> Result<WriteInFlight, RestoreError> {
         let mut data = Vec::new();
         self.image.read(pages, &mut data)?;
         let offset = u64::from(pages[0].index) * PAGE_BYTES as u64;
@@ -396,10 +460,14 @@ impl<'a> Restore<'a> {
             .map_err(|errno| self.failed(position, errno))?;
         let (sender, receiver) = crossbeam_channel::bounded(1);
         self.services.pager.io().write(&file, offset, data, move |result| _ = sender.send(result));
-        match receiver.recv().unwrap_or(Err(PagerError::MembershipEnded)) {
-            Ok(()) => self.done_pages.fetch_add(pages.len() as u64, Ordering::Relaxed),
+        Ok(receiver)
+    }
+
+    fn finish_write(&self, run: &Run<'_>, write: &WriteInFlight) -> Result<(), RestoreError> {
+        match write.recv().unwrap_or(Err(PagerError::MembershipEnded)) {
+            Ok(()) => self.done_pages.fetch_add(run.pages.len() as u64, Ordering::Relaxed),
             Err(PagerError::Full) => return Err(self.no_memory()),
-            Err(error) => return Err(self.failed(position, error)),
+            Err(error) => return Err(self.failed(run.position, error)),
         };
         Ok(())
     }
@@ -426,19 +494,18 @@ impl<'a> Restore<'a> {
         }
     }
 
-    fn set_attributes(&self, position: usize, inode: Inode) -> Result<(), RestoreError> {
+    fn attribute_steps(&self, position: usize, inode: Inode) -> Vec<Step> {
         let ExportedInode { attr, xattrs, .. } = self.node(position);
         let is_deferred = self.defers_replicas.load(Ordering::Relaxed);
         let is_set = |name: &[u8]| {
             attr.kind == Kind::File && (name == XATTR_CONSISTENCY || name == XATTR_REPLICAS && !is_deferred)
         };
+        let mut steps = Vec::new();
         for (name, value) in
             xattrs.iter().filter(|(name, _)| !is_set(name) && name != XATTR_ANCESTRY).cloned()
         {
-            self.commit(
-                position,
-                &Command::SetXattr { inode, name, value, mode: XattrMode::Either, now: attr.ctime },
-            )?;
+            let command = Command::SetXattr { inode, name, value, mode: XattrMode::Either, now: attr.ctime };
+            steps.push(Step { position, command });
         }
         let changes = AttrChanges {
             mode: Some(attr.mode),
@@ -448,12 +515,14 @@ impl<'a> Restore<'a> {
             mtime: Some(attr.mtime),
             ..AttrChanges::default()
         };
-        self.commit(position, &Command::SetAttr { inode, changes, now: attr.ctime }).map(drop)
+        steps.push(Step { position, command: Command::SetAttr { inode, changes, now: attr.ctime } });
+        steps
     }
 
     fn publish(&self, staging: Inode) -> Result<(), RestoreError> {
-        for_each(&self.levels[0], COMMAND_THREADS, |entry| {
-            let rename = Command::Rename {
+        let mut steps = VecDeque::new();
+        for entry in &self.levels[0] {
+            let command = Command::Rename {
                 parent: staging,
                 name: entry.name.into(),
                 new_parent: ROOT,
@@ -461,8 +530,13 @@ impl<'a> Restore<'a> {
                 mode: RenameMode::NoReplace,
                 now: self.node(entry.position).attr.ctime,
             };
-            self.commit(entry.position, &rename).map(drop)
-        })
+            steps.push_back(Step { position: entry.position, command });
+        }
+        // A cancellation would now leave half of the files behind.
+        while !steps.is_empty() {
+            self.commit_leading(&mut steps)?;
+        }
+        Ok(())
     }
 
     /// Empties the staging directory.
@@ -484,14 +558,63 @@ impl<'a> Restore<'a> {
                 Err(error) => Err(self.failed(entry.position, error)),
             }
         };
-        self.levels.iter().rev().try_for_each(|level| for_each(level, COMMAND_THREADS, remove))
+        self.levels.iter().rev().try_for_each(|level| for_each(level, REMOVE_THREADS, remove))
+    }
+
+    /// Commits steps in order, with as few log entries as possible.
+    fn commit_all(&self, steps: impl IntoIterator<Item = Step>) -> Result<(), RestoreError> {
+        let mut steps = steps.into_iter();
+        let mut pending = VecDeque::new();
+        loop {
+            pending.extend(steps.by_ref().take(BATCH_COMMANDS_MAX - pending.len()));
+            if pending.is_empty() {
+                return Ok(());
+            }
+            self.retry(|| self.commit_leading(&mut pending))?;
+        }
+    }
+
+    /// Commits at least the first of the steps, and removes those that it has committed.
+    fn commit_leading(&self, steps: &mut VecDeque<Step>) -> Result<(), RestoreError> {
+        let Some(first) = steps.front() else { return Ok(()) };
+        if let Some(growing) = steps.iter().take(BATCH_COMMANDS_MAX).find(|step| step.command.needs_room()) {
+            self.admit(&growing.command)?;
+        }
+        let batch = Command::batch(steps.iter().map(|step| &step.command));
+        let result = self.commit(first.position, &batch)?;
+        let CommandResult::Batch { applied, first_inode } = result else {
+            return Err(self.failed(first.position, FsError::Malformed));
+        };
+        if applied == 0 {
+            // A batch does not report why a command has failed.
+            self.commit_step(first)?;
+            steps.pop_front();
+        }
+        let creations = steps.drain(..applied as usize).filter(Step::is_creation);
+        for (step, inode) in creations.zip(first_inode..) {
+            self.on_created(step.position, inode);
+        }
+        Ok(())
+    }
+
+    fn commit_step(&self, step: &Step) -> Result<(), RestoreError> {
+        if let CommandResult::Attr(attr) = self.commit(step.position, &step.command)?
+            && step.is_creation()
+        {
+            self.on_created(step.position, attr.inode);
+        }
+        Ok(())
+    }
+
+    fn on_created(&self, position: usize, inode: Inode) {
+        self.inodes[position].get_or_init(|| inode);
+        if position != TOP {
+            self.done_pages.fetch_add(1, Ordering::Relaxed);
+        }
     }
 
     fn commit(&self, position: usize, command: &Command) -> Result<CommandResult, RestoreError> {
-        self.services
-            .metadata
-            .admit(command)
-            .map_err(|_| RestoreError::NoMetadataMemory(self.inodes.len()))?;
+        self.admit(command)?;
         match (self.services.namespace.run(command), &self.node(position).body) {
             (Ok(applied), _) => Ok(applied.result),
             (
@@ -500,6 +623,10 @@ impl<'a> Restore<'a> {
             ) => Err(RestoreError::Address { path: self.path(position), address, inode }),
             (Err(error), _) => Err(self.failed(position, error)),
         }
+    }
+
+    fn admit(&self, command: &Command) -> Result<(), RestoreError> {
+        self.services.metadata.admit(command).map_err(|_| RestoreError::NoMetadataMemory(self.inodes.len()))
     }
 
     fn entries(&self) -> impl DoubleEndedIterator<Item = &Entry<'a>> {

@@ -196,6 +196,16 @@ pub enum Command {
         inodes: Vec<Inode>,
     },
     ChangeReplicas(#[serde(with = "fields::ReplicaChanges")] Vec<ReplicaChange>),
+    /// Applies encoded commands in order until one fails, and returns `Batch`. Unlike other commands, it may
+    /// thus take effect in part. [`Command::batch`] creates one.
+    Batch(#[serde(with = "fields::BatchedCommands")] Vec<Vec<u8>>),
+}
+
+impl Command {
+    /// Returns whether the command adds an inode, a name or an attribute to every member's replica.
+    pub fn needs_room(&self) -> bool {
+        matches!(self, Self::Create { .. } | Self::Link { .. } | Self::SetXattr { .. })
+    }
 }
 
 /// A member's report of its writes to one file.
@@ -219,6 +229,11 @@ pub enum CommandResult {
     Done,
     Attr(Attr),
     Address(u64),
+    /// The first `applied` commands have succeeded. The inodes that they created have consecutive numbers.
+    Batch {
+        applied: u32,
+        first_inode: Inode,
+    },
 }
 
 /// A command's result and its log index, which can be passed to `NamespaceClient::barrier`.

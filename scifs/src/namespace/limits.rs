@@ -59,6 +59,9 @@ pub const RELEASE_ORPHANS_MAX: usize = 2048;
 /// Maximum files in one `ReportWrites` command.
 pub const WRITE_REPORTS_MAX: usize = 512;
 
+/// Maximum commands in one `Batch`. Every member applies them under its cluster lock.
+pub const BATCH_COMMANDS_MAX: usize = 512;
+
 /// Maximum number of nodes that a file can be replicated on.
 pub const REPLICAS_MAX: u8 = 8;
 

@@ -197,7 +197,23 @@ impl Namespace {
                 }
                 Ok(CommandResult::Done)
             }
+            Command::Batch(ref commands) => Ok(self.execute_batch(commands)),
         }
+    }
+
+    fn execute_batch(&mut self, commands: &[Vec<u8>]) -> CommandResult {
+        let first_inode = self.inodes.next_number();
+        let mut applied = 0;
+        for bytes in commands {
+            let Ok(command) = Command::decode(bytes) else { break };
+            // Nesting would let a sender choose the depth of the stack.
+            let is_nested = matches!(command, Command::Batch(_));
+            if is_nested || command.check().and_then(|()| self.execute(&command)).is_err() {
+                break;
+            }
+            applied += 1;
+        }
+        CommandResult::Batch { applied, first_inode }
     }
 
     /// Stores an extended attribute, or sets the property that it exposes.

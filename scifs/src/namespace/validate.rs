@@ -3,8 +3,8 @@
 use super::command::{Command, NewInode};
 use super::error::FsError;
 use super::limits::{
-    NAME_BYTES_MAX, RELEASE_ORPHANS_MAX, REPLICA_CHANGES_MAX, TARGET_BYTES_MAX, WRITE_REPORTS_MAX,
-    XATTR_NAME_BYTES_MAX, XATTR_VALUE_BYTES_MAX,
+    BATCH_COMMANDS_MAX, NAME_BYTES_MAX, RELEASE_ORPHANS_MAX, REPLICA_CHANGES_MAX, TARGET_BYTES_MAX,
+    WRITE_REPORTS_MAX, XATTR_NAME_BYTES_MAX, XATTR_VALUE_BYTES_MAX,
 };
 use super::query::Query;
 
@@ -32,6 +32,7 @@ impl Command {
             }
             Self::ReportWrites { files, .. } if files.len() > WRITE_REPORTS_MAX => Err(FsError::Malformed),
             Self::ChangeReplicas(changes) if changes.len() > REPLICA_CHANGES_MAX => Err(FsError::Malformed),
+            Self::Batch(commands) if commands.len() > BATCH_COMMANDS_MAX => Err(FsError::Malformed),
             _ => Ok(()),
         }
     }

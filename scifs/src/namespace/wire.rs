@@ -1,5 +1,6 @@
 //! The namespace's RPC messages and the postcard encoding of its log entries. See `WIRE.md`.
 
+use scios::limits::COMMAND_BYTES_MAX;
 use scios::rpc::codec::{DecodeError, EncodeError, Request, from_bytes, to_bytes};
 use serde::{Deserialize, Serialize};
 
@@ -7,6 +8,7 @@ use super::attr::Inode;
 use super::command::{Command, CommandResult};
 use super::error::FsError;
 use super::fields;
+use super::limits::BATCH_COMMANDS_MAX;
 use super::query::{Query, QueryResult};
 use crate::peers::MessageKind;
 
@@ -74,6 +76,23 @@ impl Command {
 
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         from_bytes(bytes)
+    }
+
+    /// Combines as many leading commands as can be encoded in one log entry.
+    pub fn batch<'a>(commands: impl IntoIterator<Item = &'a Self>) -> Self {
+        /// Bounds the encoding of a variant or a length within a command.
+        const PREFIX_BYTES: usize = 3;
+        let mut total_bytes = 2 * PREFIX_BYTES;
+        let mut encoded = Vec::new();
+        for command in commands.into_iter().take(BATCH_COMMANDS_MAX) {
+            let Ok(bytes) = command.encode() else { break };
+            total_bytes += PREFIX_BYTES + bytes.len();
+            if total_bytes > COMMAND_BYTES_MAX {
+                break;
+            }
+            encoded.push(bytes);
+        }
+        Self::Batch(encoded)
     }
 }
 

@@ -1,5 +1,6 @@
 //! The replication service of one incarnation: its background threads, and its handlers for RPCs and events.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -80,6 +81,12 @@ impl Replicator {
     /// Blocks until every completed write to a file, from any node, is on as many nodes as the file wants.
     pub fn sync(&self, inode: Inode) -> Result<(), ReplicationError> {
         Job::new(&self.store)?.sync(inode)
+    }
+
+    /// Flushes this node's writes to some files together, and returns the files for which that failed.
+    /// `inodes` must be in ascending order. Blocks.
+    pub fn flush(&self, inodes: &[Inode]) -> Result<BTreeMap<Inode, ReplicationError>, ReplicationError> {
+        Job::new(&self.store)?.flush(inodes, true)
     }
 
     /// Prepares a handover: moves this node's replicas, stops its requests and flushes its writes. Blocks.

@@ -45,7 +45,7 @@ impl Metadata {
     /// node has room, a full member can move pages here.
     pub(crate) fn admit(&self, command: &Command) -> Result<(), Errno> {
         match command {
-            Command::Create { .. } | Command::Link { .. } | Command::SetXattr { .. } => {
+            _ if command.needs_room() => {
                 self.check_namespace_share()?;
                 self.pager.wait_for_metadata_room().map_err(pager_errno)
             }

@@ -235,3 +235,29 @@ fn recovery_does_not_reuse_the_identifiers_of_lost_commands() {
     assert!(log.file("new") > lost_inode);
     assert!(truncate(&mut log, shared) > lost_generation);
 }
+
+#[test]
+fn batch_fits_in_a_log_entry_and_stops_at_the_first_command_that_fails() {
+    let mut log = Log::new();
+    let now = log.now();
+    let create = |name: &str| Command::Create {
+        parent: ROOT,
+        name: name.into(),
+        kind: empty_file(),
+        mode: 0o644,
+        uid: 1,
+        gid: 1,
+        now,
+    };
+    let result = log.run(&Command::batch(&["a", "b", "a", "c"].map(create)));
+    assert_eq!(result, Ok(CommandResult::Batch { applied: 2, first_inode: 2 }));
+    let lookup = |name: &[u8]| log.namespace.inodes.lookup(ROOT, name);
+    assert_eq!([lookup(b"a"), lookup(b"b"), lookup(b"c")], [Ok(2), Ok(3), Err(FsError::NotFound)]);
+
+    let nested = Command::batch(&[Command::batch(&[create("c")])]);
+    for invalid in [nested, Command::Batch(vec![vec![0xff]]), Command::batch(&[create("a/b")])] {
+        assert_eq!(log.run(&invalid), Ok(CommandResult::Batch { applied: 0, first_inode: 4 }));
+    }
+    let full = Command::batch(std::iter::repeat(&create(&"n".repeat(255)))).encode().unwrap();
+    assert!((30_000..=scios::limits::COMMAND_BYTES_MAX).contains(&full.len()));
+}

@@ -119,6 +119,7 @@ fn commands() -> Vec<Command> {
         Command::ReportWrites { member: 2, files: vec![report; WRITE_REPORTS_MAX] },
         Command::ChangeReplicas(vec![ReplicaChange { inode: INODE_MAX - 1, op: place }; REPLICA_CHANGES_MAX]),
     ]);
+    all.push(Command::batch(std::iter::repeat(&all[0])));
     all
 }
 
@@ -299,7 +300,7 @@ fn encodings_match_golden_bytes() {
     .concat();
     assert_eq!(create.encode().unwrap(), golden);
     let variants: Vec<_> = commands().iter().map(|command| command.encode().unwrap()[0]).collect();
-    assert_eq!(variants, [0, 0, 0, 0, 4, 4, 4, 1, 2, 3, 5, 6, 7, 9, 10, 11, 12, 8, 13]);
+    assert_eq!(variants, [0, 0, 0, 0, 4, 4, 4, 1, 2, 3, 5, 6, 7, 9, 10, 11, 12, 8, 13, 14]);
     assert_eq!(encode_outcome(258, &Ok(CommandResult::Done)).unwrap(), [0x82, 2, 0, 0]);
     assert_eq!(encode_outcome(1, &Err(FsError::Exists)).unwrap(), [1, 1, 2]);
     assert_eq!(bytes_of(&QueryRequest(Query::ReadDir { inode: 1, after: 2, max: 3 })), [2, 1, 2, 3]);
