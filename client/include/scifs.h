@@ -132,7 +132,8 @@ typedef struct scifs_heap scifs_heap_t;
  *
  * EINVAL: the file is not a heap, or size_max is out of range.
  * EPROTO: the heap has another format version.
- * EUCLEAN: the file was truncated, or is a copy of a heap. */
+ * EUCLEAN: the file was truncated, is a copy of a heap, or has rolled back to a mixture of pages.
+ * EIO: pages of the heap were lost with a node. */
 scifs_heap_t *scifs_heap_open(const char *path, size_t size_max);
 
 /* Undoes one scifs_heap_open. The last call unmaps the heap. The objects remain in the file. */

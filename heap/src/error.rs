@@ -35,6 +35,16 @@ pub enum Error {
     #[error("{path} has {actual} bytes, but the heap in it has {expected}; it was truncated or damaged")]
     Truncated { path: PathBuf, expected: u64, actual: u64 },
     #[error(
+        "the heap {path} is damaged: the failure of a node has left a mixture of older and newer pages; rebuild \
+         it in a new file, or salvage its contents after `setfattr -n user.scifs.torn -v 0`"
+    )]
+    Torn { path: PathBuf },
+    #[error(
+        "{pages} pages of the heap {path} are unavailable; if a node is paused or disconnected, let it rejoin; \
+         if it has crashed, rebuild the heap in a new file, with replicas"
+    )]
+    Unavailable { path: PathBuf, pages: u64 },
+    #[error(
         "the heap in {path} was created at address {created:#x}, but the file's address is {actual:#x}; a \
          copy of a heap cannot be used, because its pointers refer to the original"
     )]
@@ -89,6 +99,8 @@ impl Error {
             Self::Create { errno, .. } | Self::Thread(errno) => *errno,
             Self::OtherWriters { .. } => Errno::PERM,
             Self::Version { .. } => Errno::PROTO,
+            Self::Torn { .. } => Errno::UCLEAN,
+            Self::Unavailable { .. } => Errno::IO,
             Self::Exhausted { .. } | Self::Limit { .. } => Errno::NOMEM,
             Self::Missing { .. } | Self::Unbound { .. } => Errno::NOENT,
             Self::Mapped { .. } | Self::Bound { .. } | Self::TypeConflict { .. } => Errno::EXIST,

@@ -15,6 +15,11 @@ use crate::region::{LAZY_ZONES, MAGIC, PAGE_BYTES, Platform, Region, SIZE_MAX, S
 /// The magic number, the version and the size.
 const HEADER_BYTES: usize = 24;
 const CONSISTENCY: &str = "user.scifs.consistency";
+const ROLLBACK: &str = "user.scifs.rollback";
+const STATS: &str = "user.scifs.stats";
+const TORN: &str = "user.scifs.torn";
+/// The kernel's limit on the size of an attribute value.
+const ATTRIBUTE_BYTES_MAX: usize = 64 * 1024;
 
 #[derive(Debug)]
 struct Mounted {
@@ -75,6 +80,7 @@ pub(crate) fn open(path: &Path, options: OpenOptions) -> Result<Region, Error> {
     if options.writers == Writers::OnlyThisUser {
         check_sole_writer(&file, path)?;
     }
+    check_intact(&file, path)?;
     let failed = |errno| Error::Create { path: path.into(), errno };
     rustix::io::retry_on_intr(|| rustix::fs::flock(&file, FlockOperation::LockExclusive)).map_err(failed)?;
     let prepared = prepare(&file, path, size, version);
@@ -118,6 +124,29 @@ fn check_sole_writer(file: &OwnedFd, path: &Path) -> Result<(), Error> {
         });
     }
     Ok(())
+}
+
+/// Refuses a heap that the failure of a node has damaged. Its metadata may look correct all the same.
+fn check_intact(file: &OwnedFd, path: &Path) -> Result<(), Error> {
+    let attribute = |name| {
+        let mut value = vec![0; ATTRIBUTE_BYTES_MAX];
+        let length = rustix::fs::fgetxattr(file, name, &mut value)
+            .map_err(|errno| scifs_client::Error::Open { path: path.into(), errno })?;
+        Ok::<_, Error>(String::from_utf8_lossy(&value[..length]).into_owned())
+    };
+    if attribute(TORN)? == "1" {
+        return Err(Error::Torn { path: path.into() });
+    }
+    match unavailable_pages(&attribute(STATS)?) {
+        Some(pages @ 1..) => Err(Error::Unavailable { path: path.into(), pages }),
+        _ => Ok(()),
+    }
+}
+
+/// Extracts one number from the JSON object in `user.scifs.stats`.
+fn unavailable_pages(stats: &str) -> Option<u64> {
+    let (_, rest) = stats.rsplit_once("\"unavailable_pages\":")?;
+    rest.split(|character: char| !character.is_ascii_digit()).next()?.parse().ok()
 }
 
 pub(crate) fn zones_of(version: u64) -> u64 {
@@ -183,6 +212,8 @@ fn prepare(file: &OwnedFd, path: &Path, wanted: u64, version: u64) -> Result<(us
         if !is_valid(wanted, version) {
             return Err(Error::Size { size: wanted });
         }
+        // A cut looks as if all processes had been killed, which a heap survives. This is free without replicas.
+        rustix::fs::fsetxattr(file, ROLLBACK, b"consistent", XattrFlags::empty()).map_err(failed)?;
         let header = [MAGIC, version.to_ne_bytes(), (wanted - wanted % PAGE_BYTES as u64).to_ne_bytes()];
         rustix::io::pwrite(file, header.as_flattened(), 0).map_err(failed)?;
     }

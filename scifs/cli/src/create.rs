@@ -36,6 +36,10 @@ pub(crate) struct Args {
     /// Number of nodes that keep the data (default: the directory's setting, or else the mount's)
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=i64::from(REPLICAS_MAX)))]
     replicas: Option<u8>,
+    /// What a replicated file returns to after a crash: a mixture of pages, or a state that existed (default: the
+    /// directory's setting, or else the mount's)
+    #[arg(long, value_name = "KIND", value_parser = ["pages", "consistent"])]
+    rollback: Option<String>,
     /// Virtual address, decimal or 0x hex: a multiple of 2 MiB in [0x200000000000, 0x400000000000)
     #[arg(long)]
     address: Option<String>,
@@ -62,6 +66,8 @@ pub(crate) enum CreateError {
     Consistency { value: String, source: io::Error },
     #[error("cannot set the number of replicas: {source}")]
     Replicas { source: io::Error },
+    #[error("cannot set the kind of rollback: {source}")]
+    Rollback { source: io::Error },
     #[error(
         "the range at {value} overlaps another file (see its user.scifs.address); choose another \
          address or omit --address"
@@ -116,12 +122,14 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const ADDRESS: &str = "user.scifs.address";
 const CONSISTENCY: &str = "user.scifs.consistency";
 const REPLICAS: &str = "user.scifs.replicas";
+const ROLLBACK: &str = "user.scifs.rollback";
 
 struct FileSpec {
     size: String,
     size_bytes: u64,
     consistency: Option<String>,
     replicas: Option<u8>,
+    rollback: Option<String>,
     address: Option<u64>,
 }
 
@@ -138,6 +146,7 @@ impl FileSpec {
             size_bytes,
             consistency: args.consistency.clone(),
             replicas: args.replicas,
+            rollback: args.rollback.clone(),
             address,
         })
     }
@@ -229,6 +238,9 @@ fn apply_spec(temp: &TempFile, spec: &FileSpec) -> Result<(), CreateError> {
     let set = |name: &str, value: &str| {
         rustix::fs::fsetxattr(&temp.file, name, value.as_bytes(), XattrFlags::empty())
     };
+    if let Some(value) = &spec.rollback {
+        set(ROLLBACK, value).map_err(|errno| CreateError::Rollback { source: errno.into() })?;
+    }
     if let Some(value) = &spec.consistency {
         set(CONSISTENCY, value)
             .map_err(|errno| CreateError::Consistency { value: value.clone(), source: errno.into() })?;

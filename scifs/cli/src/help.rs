@@ -103,6 +103,9 @@ Mount options (-o):
                         this mount, unless their directory sets user.scifs.consistency
   replicas=N            keep the data of files created through this mount on N nodes, from 1
                         (default) to 8, unless their directory sets user.scifs.replicas
+  rollback=KIND         what replicated files created through this mount return to after a crash:
+                        pages (default), a mixture of synced and later pages, or consistent, a
+                        state that existed; unless their directory sets user.scifs.rollback
   replicate_ms=N        interval at which changes that were not synced are copied to the replicas
                         (default: 1000)
   allow_other           allow access by other users, subject to file permissions
@@ -141,7 +144,9 @@ user.scifs.home         the nodes holding the coherence directory for its pages 
 user.scifs.hot          its most contended pages of the last minute (read-only)
 user.scifs.node         the local node's page faults and their total latency, for all files (read-only)
 user.scifs.replicas     the number of nodes that keep its data; on a directory, that of new entries
+user.scifs.rollback     what it returns to after a crash, pages or consistent; on a directory, likewise
 user.scifs.stats        cluster-wide page counts, by state and by node (read-only)
+user.scifs.torn         1 if a crash may have left a mixture of older and newer pages; can be reset to 0
 The address can be set while the file is empty, and the model while it is not open or mapped.";
 
 pub(crate) const ENVIRONMENT: &str = "\

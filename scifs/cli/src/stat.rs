@@ -44,12 +44,14 @@ impl CommandError for StatError {
 }
 
 /// Output keys and the extended attributes that they come from.
-const ATTRIBUTES: [(&str, &str); 5] = [
+const ATTRIBUTES: [(&str, &str); 7] = [
     ("address", "user.scifs.address"),
     ("consistency", "user.scifs.consistency"),
     ("home", "user.scifs.home"),
     ("replicas", "user.scifs.replicas"),
+    ("rollback", "user.scifs.rollback"),
     ("stats", "user.scifs.stats"),
+    ("torn", "user.scifs.torn"),
 ];
 
 /// The kernel's limit on the size of an attribute value.
@@ -71,8 +73,9 @@ fn read_info(path: &Path) -> Result<Value, StatError> {
     info.insert("mountpoint".into(), mounted.mountpoint.to_string_lossy().into());
     info.insert("inode".into(), metadata.ino().into());
     info.insert("size_bytes".into(), metadata.len().into());
-    let applies =
-        |key: &str| metadata.is_file() || metadata.is_dir() && matches!(key, "consistency" | "replicas");
+    let applies = |key: &str| {
+        metadata.is_file() || metadata.is_dir() && matches!(key, "consistency" | "replicas" | "rollback")
+    };
     for (key, name) in ATTRIBUTES.into_iter().filter(|(key, _)| applies(key)) {
         match attribute(path, name) {
             Ok(text) => {
@@ -103,7 +106,8 @@ pub(crate) fn attribute(path: &Path, name: &str) -> Result<String, Errno> {
 /// Parses an attribute as JSON if possible. Addresses stay strings, since JSON parsers round large numbers.
 fn value(key: &str, text: &str) -> Value {
     match key {
-        "address" | "consistency" => text.into(),
+        "address" | "consistency" | "rollback" => text.into(),
+        "torn" => (text == "1").into(),
         _ => serde_json::from_str(text).unwrap_or_else(|_| json!(text)),
     }
 }

@@ -25,8 +25,8 @@ use super::source::PageRange;
 use crate::namespace::limits::{BATCH_COMMANDS_MAX, REPLICA_CHANGES_MAX};
 use crate::namespace::{
     Attr, AttrChanges, Command, CommandResult, Consistency, ExportedBody, ExportedInode, FsError, Inode,
-    Kind, NamespaceError, NewInode, Query, QueryResult, ROOT, RenameMode, Special, Time, XATTR_CONSISTENCY,
-    XATTR_REPLICAS, XattrMode, parse_replicas,
+    Kind, NamespaceError, NewInode, Query, QueryResult, ROOT, RenameMode, Rollback, Special, Time,
+    XATTR_CONSISTENCY, XATTR_REPLICAS, XATTR_ROLLBACK, XattrMode, parse_replicas,
 };
 use crate::pager::PagerError;
 use crate::replication::ReplicationError;
@@ -304,7 +304,7 @@ impl<'a> Restore<'a> {
 
     fn build(&self, staging: Inode) -> Result<(), RestoreError> {
         // Directories get their properties last, so that no file inherits one.
-        for name in [XATTR_CONSISTENCY, XATTR_REPLICAS] {
+        for name in [XATTR_CONSISTENCY, XATTR_REPLICAS, XATTR_ROLLBACK] {
             match self.services.namespace.run(&Command::RemoveXattr {
                 inode: staging,
                 name: name.into(),
@@ -323,11 +323,15 @@ impl<'a> Restore<'a> {
         }
         self.commit_all(self.entries().filter(|entry| entry.is_link).map(|entry| self.link_step(entry)))?;
         for_each(&self.write_windows(), WRITE_THREADS, |window| self.write_all(window))?;
-        self.flush_all()?;
+        self.flush_all(|position| self.data_pages(position) > 0)?;
         // The data and its replicas have had the first claim on the memory.
         self.reserve_all()?;
         let positions = TOP + 1..self.inodes.len();
-        self.commit_all(positions.flat_map(|position| self.attribute_steps(position, self.inode(position))))
+        self.commit_all(positions.flat_map(|position| self.attribute_steps(position, self.inode(position))))?;
+        self.flush_all(|position| {
+            let node = self.node(position);
+            node.attr.kind == Kind::File && property(node, XATTR_ROLLBACK).is_some()
+        })
     }
 
     /// Divides the data into the groups of writes that are in flight together.
@@ -350,9 +354,9 @@ impl<'a> Restore<'a> {
         windows
     }
 
-    /// Copies the data to as many replicas as the cluster can provide.
-    fn flush_all(&self) -> Result<(), RestoreError> {
-        let is_replicated = |position| self.data_pages(position) > 0 && replicas(self.node(position)) > 1;
+    /// Copies the files at the selected positions to as many replicas as the cluster can provide.
+    fn flush_all(&self, select: impl Fn(usize) -> bool) -> Result<(), RestoreError> {
+        let is_replicated = |position| select(position) && replicas(self.node(position)) > 1;
         let positions = (0..self.inodes.len()).filter(|position| is_replicated(*position));
         let mut inodes: Vec<_> = positions.map(|position| self.inode(position)).collect();
         inodes.sort_unstable();
@@ -677,6 +681,8 @@ fn new_inode(node: &ExportedInode) -> Option<NewInode> {
             size: node.attr.size,
             delegate: None,
             replicas: replicas(node),
+            // The attribute follows the data, which then needs only one cut.
+            rollback: Rollback::Pages,
         },
         (ExportedBody::Directory(_), Kind::Directory) => NewInode::Directory,
         (ExportedBody::SymLink(target), Kind::SymLink) => NewInode::SymLink { target: target.clone() },

@@ -149,7 +149,10 @@ impl DaemonHooks {
         let settings = (&self.root_attrs, self.timeout);
         let services = IncarnationServices::new(context, shared.service.files(), mappers, observer, settings)
             .map_err(|error| error.to_string())?;
-        services.replicator().start(self.config.replicate_interval).map_err(|error| {
+        let node = Arc::downgrade(&shared.service);
+        let has_fenced_users =
+            Box::new(move |inode| node.upgrade().is_some_and(|node| node.frontend().has_fenced_users(inode)));
+        services.replicator().start(self.config.replicate_interval, has_fenced_users).map_err(|error| {
             services.shutdown();
             format!("cannot start a thread: {error}")
         })?;

@@ -32,7 +32,7 @@ use thiserror::Error;
 
 use self::hooks::{ServiceConfig, StartFrontend};
 use crate::fuse::{FuseConfig, FuseService, FuseStatus, KernelMountOptions, MountError, Session};
-use crate::namespace::Consistency;
+use crate::namespace::{Consistency, Rollback};
 use crate::vm::FastPathUsers;
 
 pub use checkpointer::StateStatus;
@@ -61,6 +61,8 @@ pub struct MountConfig {
     pub consistency: Consistency,
     /// The number of replicas of new files in directories that set none.
     pub replicas: u8,
+    /// The kind of rollback of new files in directories that set none.
+    pub rollback: Rollback,
     /// How often changes to replicated files are flushed in the background.
     pub replicate_interval: Duration,
 }
@@ -108,6 +110,7 @@ impl Mount {
         let fuse_config = FuseConfig {
             consistency: config.consistency,
             replicas: config.replicas,
+            rollback: config.rollback,
             workers,
             fault_threads: config.node.lanes.into(),
         };

@@ -143,6 +143,10 @@ impl Frontend for FuseService {
         });
     }
 
+    fn has_fenced_users(&self, inode: Inode) -> bool {
+        self.state.has_fenced_users(inode)
+    }
+
     fn on_start(&self, context: &IncarnationContext<'_>) -> Mappers {
         let fast_path = &self.state.fast_path;
         fast_path.register_metrics(context.registry);

@@ -101,6 +101,33 @@ impl Consistency {
     }
 }
 
+/// What a replicated file returns to when a node fails with unflushed writes to it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Rollback {
+    /// Each page returns by itself, so the file may be a mixture of synced and later pages.
+    #[default]
+    Pages,
+    /// The whole file returns to its last cut.
+    Consistent,
+}
+
+impl Rollback {
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Pages => "pages",
+            Self::Consistent => "consistent",
+        }
+    }
+
+    pub fn from_name(name: &[u8]) -> Option<Self> {
+        match name {
+            b"pages" => Some(Self::Pages),
+            b"consistent" => Some(Self::Consistent),
+            _ => None,
+        }
+    }
+}
+
 /// Returns the number of pages in a file of `size` bytes.
 pub const fn pages(size: u64) -> u64 {
     size.div_ceil(PAGE_BYTES as u64)

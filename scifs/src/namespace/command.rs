@@ -2,7 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::attr::{Attr, Consistency, Inode, Time};
+use super::attr::{Attr, Consistency, Inode, Rollback, Time};
+use super::cuts::CutOp;
 use super::fields;
 use super::replicas::ReplicaChange;
 
@@ -10,8 +11,8 @@ use super::replicas::ReplicaChange;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NewInode {
     /// A regular file of `size` zero bytes. Without an `address`, one is assigned on first use. `delegate`
-    /// requests the size delegation for a member. `consistency` and `replicas` apply unless the directory
-    /// sets them.
+    /// requests the size delegation for a member. `consistency`, `replicas` and `rollback` apply unless the
+    /// directory sets them.
     File {
         consistency: Consistency,
         address: Option<u64>,
@@ -19,6 +20,7 @@ pub enum NewInode {
         delegate: Option<u32>,
         #[serde(deserialize_with = "fields::replicas")]
         replicas: u8,
+        rollback: Rollback,
     },
     Directory,
     SymLink {
@@ -199,6 +201,12 @@ pub enum Command {
     /// Applies encoded commands in order until one fails, and returns `Batch`. Unlike other commands, it may
     /// thus take effect in part. [`Command::batch`] creates one.
     Batch(#[serde(with = "fields::BatchedCommands")] Vec<Vec<u8>>),
+    /// Changes a file's cuts. The proposer reads the effect from its replica.
+    Cut {
+        #[serde(deserialize_with = "fields::inode")]
+        inode: Inode,
+        op: CutOp,
+    },
 }
 
 impl Command {

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::attr::Inode;
+use super::attr::{Inode, Rollback};
 use super::inodes::Inodes;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,9 +29,9 @@ struct Delegation {
 }
 
 /// Returns whether a file's size may be delegated. That of a file with an address may not, because a
-/// neighbouring address range can prevent it from growing.
+/// neighbouring address range can prevent it from growing. A cut takes the size from the namespace.
 pub(super) fn is_delegable(inodes: &Inodes, inode: Inode) -> bool {
-    inodes.file(inode).is_ok_and(|file| file.address.is_none())
+    inodes.file(inode).is_ok_and(|file| file.address.is_none() && file.rollback == Rollback::Pages)
 }
 
 impl Delegations {

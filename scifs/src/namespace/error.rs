@@ -62,7 +62,9 @@ pub enum FsError {
     XattrsFull,
     #[error("this extended attribute cannot be removed")]
     XattrFixed,
-    #[error("unknown property; only user.scifs.address, .consistency and .replicas can be set")]
+    #[error(
+        "unknown property; only user.scifs.address, .consistency, .replicas, .rollback and .torn can be set"
+    )]
     UnknownProperty,
     #[error("consistency must be \"strict\" or \"lazy\"")]
     BadConsistency,
@@ -90,6 +92,12 @@ pub enum FsError {
     Malformed,
     #[error("the number of replicas must be 1 to {REPLICAS_MAX}")]
     BadReplicas,
+    #[error("rollback must be \"pages\" or \"consistent\"")]
+    BadRollback,
+    #[error("torn must be 0 or 1")]
+    BadTorn,
+    #[error("the file is returning to its last cut; open it to wait for that")]
+    RollingBack,
 }
 
 impl FsError {
@@ -108,6 +116,8 @@ impl FsError {
             | Self::UnknownProperty
             | Self::BadConsistency
             | Self::BadReplicas
+            | Self::BadRollback
+            | Self::BadTorn
             | Self::BadAddress => Errno::INVAL,
             Self::LinkToDirectory | Self::XattrFixed => Errno::PERM,
             Self::TooManyLinks => Errno::MLINK,
@@ -119,7 +129,7 @@ impl FsError {
             Self::XattrUnsupported => Errno::OPNOTSUPP,
             Self::XattrName => Errno::RANGE,
             Self::XattrTooLong => Errno::TOOBIG,
-            Self::NotEmptyFile => Errno::BUSY,
+            Self::NotEmptyFile | Self::RollingBack => Errno::BUSY,
             Self::Overlaps { .. } => Errno::ADDRINUSE,
             Self::SizeDelegated { .. } => Errno::AGAIN,
             Self::Malformed => Errno::IO,

@@ -31,6 +31,8 @@ pub enum Event {
     ReplicasWanted { inode: Inode },
     /// A member no longer needs to keep the pages of an extent.
     ReplicaRemoved { extent: FileExtent, member: u32 },
+    /// A claim on the file's cuts was committed, released or voided, so its writers can resume.
+    CutEnded { inode: Inode },
     /// The replica was restored from a snapshot, so earlier events may have been missed.
     Restored,
 }

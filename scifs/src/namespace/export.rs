@@ -2,11 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::attr::{Attr, Inode};
+use super::attr::{Attr, Inode, Rollback};
 use super::inode::{Body, InodeData};
 use super::layout::Layout;
 use super::state::Namespace;
-use super::xattrs::{XATTR_CONSISTENCY, XATTR_REPLICAS};
+use super::xattrs::{XATTR_CONSISTENCY, XATTR_REPLICAS, XATTR_ROLLBACK, XATTR_TORN};
 
 /// An inode that has at least one link.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,7 +31,7 @@ pub enum ExportedBody {
 }
 
 impl Namespace {
-    /// Returns all inodes except orphans, in ascending order.
+    /// Returns all inodes except orphans and the slots of cuts, in ascending order.
     pub fn export(&self) -> Vec<ExportedInode> {
         let linked = self.inodes.iter().filter(|(_, node)| node.links > 0);
         linked.map(|(inode, node)| export(inode, node)).collect()
@@ -44,6 +44,13 @@ fn export(inode: Inode, node: &InodeData) -> ExportedInode {
         Body::File(file) => {
             xattrs.push((XATTR_CONSISTENCY.into(), file.consistency.name().into()));
             xattrs.push((XATTR_REPLICAS.into(), file.replicas.to_string().into()));
+            // Few files have these two, and each attribute takes room in an image.
+            if file.rollback != Rollback::default() {
+                xattrs.push((XATTR_ROLLBACK.into(), file.rollback.name().into()));
+            }
+            if file.is_torn {
+                xattrs.push((XATTR_TORN.into(), b"1".into()));
+            }
             ExportedBody::File { address: file.address, layout: file.layout.clone() }
         }
         Body::Directory(directory) => ExportedBody::Directory(

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use super::addresses::Addresses;
-use super::attr::{Attr, Inode, Time, pages};
+use super::attr::{Attr, Inode, Rollback, Time, pages};
 use super::budget;
 use super::command::{WriteReport, XattrMode};
 use super::delegations::{Delegations, is_delegable};
@@ -39,6 +39,7 @@ impl Files<'_> {
         delegate: Option<u32>,
         now: Time,
     ) -> Result<Attr, FsError> {
+        self.check_not_restoring(inode)?;
         if size > self.inodes.file(inode)?.size {
             self.set_size(inode, size)?;
         }
@@ -50,9 +51,43 @@ impl Files<'_> {
     /// Sets the size as truncate(2) does, which overrides the size that a delegation's holder has not yet
     /// reported. The caller updates the timestamps.
     pub(super) fn truncate(&mut self, inode: Inode, size: u64) -> Result<(), FsError> {
+        self.check_not_restoring(inode)?;
         self.set_size(inode, size)?;
         self.delegations.invalidate_reports(inode, self.index);
+        if size == 0 {
+            self.inodes.file_mut(inode)?.is_torn = false;
+        }
         Ok(())
+    }
+
+    /// Discards all pages of a file that is returning to its last cut, and sets its size.
+    pub(super) fn clear(&mut self, inode: Inode, size: u64) -> Result<(), FsError> {
+        let dropped = self.start_generation(inode, 0..=u32::MAX)?;
+        self.replicas.truncate(inode, 0);
+        let file = self.inodes.file_mut(inode)?;
+        // Another file may have taken the range that this one has given up since the cut.
+        if let Some(address) = file.address
+            && self.addresses.resize(address, size).is_err()
+        {
+            self.addresses.release(address);
+            file.address = None;
+        }
+        file.size = size;
+        self.events.push(Event::LayoutChanged { inode, size, layout: file.layout.clone(), dropped });
+        Ok(())
+    }
+
+    pub(super) fn set_rollback(&mut self, inode: Inode, rollback: Rollback) -> Result<(), FsError> {
+        match rollback {
+            Rollback::Pages => self.check_not_restoring(inode)?,
+            Rollback::Consistent => self.require_undelegated(inode)?,
+        }
+        self.inodes.file_mut(inode)?.rollback = rollback;
+        Ok(())
+    }
+
+    pub(super) fn check_not_restoring(&self, inode: Inode) -> Result<(), FsError> {
+        if self.replicas.cuts.is_restoring(inode) { Err(FsError::RollingBack) } else { Ok(()) }
     }
 
     pub(super) fn grant_delegation(&mut self, inode: Inode, delegate: Option<u32>) {
@@ -175,6 +210,7 @@ impl Files<'_> {
         count: u32,
         now: Time,
     ) -> Result<Attr, FsError> {
+        self.check_not_restoring(inode)?;
         let end_page = u32::try_from(pages(self.inodes.file(inode)?.size)).unwrap_or(u32::MAX);
         if count == 0 {
             self.require_undelegated(inode)?;
@@ -194,7 +230,7 @@ impl Files<'_> {
     }
 
     /// Discards pages without changing the size.
-    fn discard(&mut self, inode: Inode, pages: RangeInclusive<u32>) -> Result<(), FsError> {
+    pub(super) fn discard(&mut self, inode: Inode, pages: RangeInclusive<u32>) -> Result<(), FsError> {
         let dropped = self.start_generation(inode, pages)?;
         let file = self.inodes.file(inode)?;
         self.events.push(Event::LayoutChanged {

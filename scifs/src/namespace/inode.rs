@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::attr::{Attr, Consistency, Inode, Kind, Time};
+use super::attr::{Attr, Consistency, Inode, Kind, Rollback, Time};
 use super::command::{AttrChanges, Special};
 use super::directory::Directory;
 use super::error::FsError;
@@ -48,6 +48,9 @@ pub(super) struct File {
     #[serde(deserialize_with = "fields::replicas")]
     pub(super) replicas: u8,
     pub(super) rollbacks: u32,
+    pub(super) rollback: Rollback,
+    /// A rollback may have left a mixture of older and newer pages.
+    pub(super) is_torn: bool,
 }
 
 pub(super) const SET_UID: u32 = 0o4000;

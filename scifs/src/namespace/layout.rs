@@ -98,8 +98,13 @@ impl Layout {
 
     /// Returns the inclusive page ranges whose generation differs from an earlier layout of the file.
     pub fn changes(&self, before: &Self) -> Vec<(u32, u32)> {
+        self.changes_since(before.newest())
+    }
+
+    /// Works like `changes`, given the newest generation of the earlier layout.
+    pub fn changes_since(&self, generation: u32) -> Vec<(u32, u32)> {
         // Each change assigns a generation that exceeds all earlier ones.
-        let newer = self.by_generation.iter_from(key(before.newest().saturating_add(1), 0));
+        let newer = self.by_generation.iter_from(key(generation.saturating_add(1), 0));
         let mut first_pages: Vec<u32> = newer.map(low).collect();
         first_pages.sort_unstable();
         let mut changes: Vec<(u32, u32)> = Vec::new();

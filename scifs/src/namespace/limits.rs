@@ -74,6 +74,13 @@ pub const REPLICA_CHANGES_MAX: usize = 512;
 /// The bytes charged to the snapshot budget for the replicas of one extent.
 pub(super) const REPLICA_RECORD_WEIGHT: usize = 48;
 
+/// Maximum page groups in one operation on a file's cuts.
+pub const CUT_GROUPS_MAX: usize = 1024;
+
+/// The bytes charged to the snapshot budget for a file that has cuts, and for each of its page groups.
+pub(super) const CUT_RECORD_WEIGHT: usize = 72;
+pub(super) const PAGE_GROUP_WEIGHT: usize = 24;
+
 /// The bounds and alignment of the virtual addresses assigned to files.
 pub const ADDRESS_FIRST: u64 = 0x2000_0000_0000;
 pub const ADDRESS_END: u64 = 0x4000_0000_0000;

@@ -8,7 +8,7 @@
 //!
 //! The state is divided into tables with private fields: `Inodes`, `Addresses`, `Orphans`, `Delegations` and
 //! `ReplicaTable`. A command that spans several of them runs in a handler, which borrows only the tables that
-//! it needs: `Tree` for directory entries, `Files` for sizes and addresses, and `ReplicaEditor`.
+//! it needs: `Tree` for directory entries, `Files` for sizes and addresses, `ReplicaEditor` and `CutEditor`.
 //!
 //! A file's virtual address is either specified at creation or assigned on first use, and then stays fixed.
 //! Files that are never mapped by address consume no address space. `WIRE.md` describes the encodings.
@@ -20,6 +20,7 @@ mod barrier_tracker;
 mod budget;
 mod client;
 mod command;
+pub mod cuts;
 mod delegations;
 mod directory;
 mod error;
@@ -44,7 +45,7 @@ mod validate;
 mod wire;
 mod xattrs;
 
-pub use attr::{Attr, Consistency, FileInfo, Inode, Kind, ROOT, Time, pages};
+pub use attr::{Attr, Consistency, FileInfo, Inode, Kind, ROOT, Rollback, Time, pages};
 pub use client::NamespaceClient;
 pub use command::{
     Applied, AttrChanges, Command, CommandResult, NewInode, RenameMode, Special, WriteReport, XattrMode,
@@ -56,7 +57,8 @@ pub use layout::{Layout, Piece};
 pub use query::{Entry, Query, QueryResult, Totals};
 pub use state::{ApplyResult, Namespace, RootAttrs};
 pub use xattrs::{
-    XATTR_ADDRESS, XATTR_CONSISTENCY, XATTR_REPLICAS, address_text, parse_address, parse_replicas,
+    XATTR_ADDRESS, XATTR_CONSISTENCY, XATTR_REPLICAS, XATTR_ROLLBACK, XATTR_TORN, address_text,
+    parse_address, parse_replicas,
 };
 
 #[cfg(test)]

@@ -18,7 +18,7 @@ use super::replicas::ReplicaTable;
 use super::state::Namespace;
 
 /// Must be incremented whenever the format changes.
-const VERSION: u8 = 4;
+const VERSION: u8 = 5;
 
 #[derive(Serialize, Deserialize)]
 struct Header<'a> {
@@ -108,7 +108,7 @@ impl Namespace {
 
     /// Checks the state machine's invariants: a valid tree, and tables that agree with it.
     fn check(&self) -> Result<(), DecodeError> {
-        check_tree(&self.inodes, &self.orphans)?;
+        check_tree(&self.inodes, &self.orphans, &self.replicas.cuts.slot_owners())?;
         if !self.orphans.inodes().all(|inode| self.inodes.contains(inode)) {
             return Err(invalid("orphans", self.orphans.len() as u64));
         }
@@ -123,8 +123,8 @@ impl Namespace {
 }
 
 /// Checks that the directories form one tree, that the link counts are correct, and that exactly the inodes
-/// without links are orphans.
-fn check_tree(inodes: &Inodes, orphans: &Orphans) -> Result<(), DecodeError> {
+/// without links are orphans or the slots of cuts.
+fn check_tree(inodes: &Inodes, orphans: &Orphans, slots: &BTreeMap<Inode, Inode>) -> Result<(), DecodeError> {
     if !inodes.get(ROOT).is_ok_and(|root| root.is_directory()) {
         return Err(invalid("root", ROOT));
     }
@@ -154,7 +154,7 @@ fn check_tree(inodes: &Inodes, orphans: &Orphans) -> Result<(), DecodeError> {
             (true, _) => u32::from(inode != ROOT),
             (false, links) => links,
         };
-        if count != expected || (node.links == 0) != orphans.contains(inode) {
+        if count != expected || (node.links == 0) != (orphans.contains(inode) || slots.contains_key(&inode)) {
             return Err(invalid("links", inode));
         }
     }

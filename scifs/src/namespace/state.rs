@@ -7,6 +7,7 @@ use super::addresses::Addresses;
 use super::attr::{Attr, Inode, ROOT, Time};
 use super::budget;
 use super::command::{Command, CommandResult, XattrMode};
+use super::cuts::CutEditor;
 use super::delegations::Delegations;
 use super::directory::Directory;
 use super::error::FsError;
@@ -98,7 +99,10 @@ impl Namespace {
         let has_failed = !self.members.is_subset(&members);
         self.members = members;
         if has_failed {
+            self.replica_editor().forget_departed_members();
+            self.cut_editor().forget_lost_cuts();
             for inode in self.replica_editor().roll_back_unflushed() {
+                self.cut_editor().on_rollback(inode);
                 // The failed holder's appends are gone. If it could still report their size when it rejoins,
                 // the file would gain zeros after applications had recovered it.
                 if self.delegations.is_suspended(inode, &self.members) {
@@ -131,6 +135,7 @@ impl Namespace {
             Command::Create { parent, ref name, ref kind, mode, uid, gid, now } => {
                 let attr = self.tree().create(parent, name, &CreateArgs { kind, mode, uid, gid }, now)?;
                 self.files().grant_delegation(attr.inode, kind.delegate());
+                self.cut_editor().on_created(attr.inode, attr.size);
                 Ok(CommandResult::Attr(attr))
             }
             Command::Link { inode, parent, ref name, now } => {
@@ -197,6 +202,9 @@ impl Namespace {
                 }
                 Ok(CommandResult::Done)
             }
+            Command::Cut { inode, ref op } => {
+                self.cut_editor().apply(inode, op).map(|()| CommandResult::Done)
+            }
             Command::Batch(ref commands) => Ok(self.execute_batch(commands)),
         }
     }
@@ -206,9 +214,9 @@ impl Namespace {
         let mut applied = 0;
         for bytes in commands {
             let Ok(command) = Command::decode(bytes) else { break };
-            // Nesting would let a sender choose the depth of the stack.
-            let is_nested = matches!(command, Command::Batch(_));
-            if is_nested || command.check().and_then(|()| self.execute(&command)).is_err() {
+            // Nesting would let a sender choose the depth of the stack, and a claim needs its own log index.
+            let is_excluded = matches!(command, Command::Batch(_) | Command::Cut { .. });
+            if is_excluded || command.check().and_then(|()| self.execute(&command)).is_err() {
                 break;
             }
             applied += 1;
@@ -230,7 +238,18 @@ impl Namespace {
         match Property::parse(name, value, mode)? {
             Property::Address => self.files().set_address(inode, value, mode)?,
             Property::Consistency(consistency) => self.inodes.file_mut(inode)?.consistency = consistency,
-            Property::Replicas(wanted) => self.replica_editor().set_wanted(inode, wanted),
+            Property::Replicas(wanted) => {
+                if wanted == 1 {
+                    self.files().check_not_restoring(inode)?;
+                }
+                self.replica_editor().set_wanted(inode, wanted);
+                self.cut_editor().on_properties_changed(inode);
+            }
+            Property::Rollback(rollback) => {
+                self.files().set_rollback(inode, rollback)?;
+                self.cut_editor().on_properties_changed(inode);
+            }
+            Property::Torn(is_torn) => self.inodes.file_mut(inode)?.is_torn = is_torn,
         }
         Ok(())
     }
@@ -251,6 +270,7 @@ impl Namespace {
     fn delete(&mut self, inode: Inode) {
         self.orphans.remove(inode);
         self.delegations.remove(inode);
+        self.cut_editor().remove(inode);
         self.replicas.remove_file(inode);
         let Some(node) = self.inodes.remove(inode) else { return };
         if let Body::File(File { address: Some(address), .. }) = node.body {
@@ -279,6 +299,10 @@ impl Namespace {
             members: &self.members,
             index: self.applied,
         }
+    }
+
+    fn cut_editor(&mut self) -> CutEditor<'_> {
+        CutEditor { files: self.files() }
     }
 
     fn replica_editor(&mut self) -> ReplicaEditor<'_> {

@@ -1,8 +1,8 @@
 //! Extended attributes. Most are stored verbatim; those that start with `user.scifs.` expose properties of a
-//! regular file. A directory stores the consistency model and the number of replicas, and new entries inherit
-//! them.
+//! regular file. A directory stores the consistency model, the number of replicas and the kind of rollback,
+//! and new entries inherit them.
 
-use super::attr::Consistency;
+use super::attr::{Consistency, Rollback};
 use super::command::XattrMode;
 use super::error::FsError;
 use super::inode::{Body, InodeData, xattr_weight};
@@ -11,6 +11,8 @@ use super::limits::{REPLICAS_MAX, XATTRS_BYTES_MAX};
 pub const XATTR_ADDRESS: &[u8] = b"user.scifs.address";
 pub const XATTR_CONSISTENCY: &[u8] = b"user.scifs.consistency";
 pub const XATTR_REPLICAS: &[u8] = b"user.scifs.replicas";
+pub const XATTR_ROLLBACK: &[u8] = b"user.scifs.rollback";
+pub const XATTR_TORN: &[u8] = b"user.scifs.torn";
 const PROPERTY_PREFIX: &[u8] = b"user.scifs.";
 
 /// Formats an address as the value of `user.scifs.address`.
@@ -40,6 +42,8 @@ pub(super) enum Property {
     Address,
     Consistency(Consistency),
     Replicas(u8),
+    Rollback(Rollback),
+    Torn(bool),
 }
 
 impl Property {
@@ -50,9 +54,12 @@ impl Property {
                 Self::Consistency(Consistency::from_name(value).ok_or(FsError::BadConsistency)?)
             }
             XATTR_REPLICAS => Self::Replicas(parse_replicas(value).ok_or(FsError::BadReplicas)?),
+            XATTR_ROLLBACK => Self::Rollback(Rollback::from_name(value).ok_or(FsError::BadRollback)?),
+            XATTR_TORN if matches!(value, b"0" | b"1") => Self::Torn(value == b"1"),
+            XATTR_TORN => return Err(FsError::BadTorn),
             _ => return Err(FsError::UnknownProperty),
         };
-        // Every file has these two properties.
+        // Every file has these properties.
         check_mode(true, mode)?;
         Ok(property)
     }
@@ -68,6 +75,8 @@ pub(super) fn get(node: &InodeData, name: &[u8]) -> Result<Vec<u8>, FsError> {
         }
         (XATTR_CONSISTENCY, Body::File(file)) => Ok(file.consistency.name().into()),
         (XATTR_REPLICAS, Body::File(file)) => Ok(file.replicas.to_string().into()),
+        (XATTR_ROLLBACK, Body::File(file)) => Ok(file.rollback.name().into()),
+        (XATTR_TORN, Body::File(file)) => Ok(u8::from(file.is_torn).to_string().into()),
         _ => node.xattrs.get(name).cloned().ok_or(FsError::NoXattr),
     }
 }
@@ -104,7 +113,7 @@ pub(super) fn is_property(node: &InodeData, name: &[u8]) -> bool {
 }
 
 fn is_inherited(node: &InodeData, name: &[u8]) -> bool {
-    node.is_directory() && matches!(name, XATTR_CONSISTENCY | XATTR_REPLICAS)
+    node.is_directory() && matches!(name, XATTR_CONSISTENCY | XATTR_REPLICAS | XATTR_ROLLBACK)
 }
 
 /// Gives a new file or directory the properties that its parent sets.
@@ -114,8 +123,9 @@ pub(super) fn inherit_properties(parent: &InodeData, node: &mut InodeData) {
         file.consistency =
             stored(XATTR_CONSISTENCY).and_then(Consistency::from_name).unwrap_or(file.consistency);
         file.replicas = stored(XATTR_REPLICAS).and_then(parse_replicas).unwrap_or(file.replicas);
+        file.rollback = stored(XATTR_ROLLBACK).and_then(Rollback::from_name).unwrap_or(file.rollback);
     } else if node.is_directory() {
-        for name in [XATTR_CONSISTENCY, XATTR_REPLICAS] {
+        for name in [XATTR_CONSISTENCY, XATTR_REPLICAS, XATTR_ROLLBACK] {
             if let Some(value) = stored(name) {
                 node.xattrs.insert(name.to_vec(), value.to_vec());
             }

@@ -24,7 +24,7 @@ pub use error::OptionsError;
 pub use mount::{Access, MountOptions};
 
 use crate::daemon::{REPLICATE_INTERVAL_DEFAULT, StateConfig};
-use crate::namespace::Consistency;
+use crate::namespace::{Consistency, Rollback};
 pub use crate::size::{Amount, Size, SizeError};
 
 use list::Entry;
@@ -54,6 +54,8 @@ pub struct Options {
     pub consistency: Consistency,
     /// The number of replicas of new files in directories that set none.
     pub replicas: u8,
+    /// The kind of rollback of new files in directories that set none.
+    pub rollback: Rollback,
     /// How often changes to replicated files are flushed in the background.
     pub replicate_interval: Duration,
     pub state: Option<StateConfig>,
@@ -174,6 +176,7 @@ impl OptionsBuilder {
             secret: None,
             consistency: Consistency::Strict,
             replicas: 1,
+            rollback: Rollback::Pages,
             replicate_interval: REPLICATE_INTERVAL_DEFAULT,
             state: None,
             spin_us: spin_us_default(),

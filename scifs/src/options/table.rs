@@ -6,8 +6,8 @@ use scios::limits::{
     FAILURE_TIMEOUT_MS_MAX, FAILURE_TIMEOUT_MS_MIN, LANES_MAX, NODE_NAME_BYTES_MAX, SPIN_US_MAX,
 };
 
-use crate::namespace::Consistency;
 use crate::namespace::limits::REPLICAS_MAX;
+use crate::namespace::{Consistency, Rollback};
 use crate::vm::FastPathUsers;
 
 use super::list::Entry;
@@ -101,6 +101,11 @@ const OPTIONS: &[OptionSpec] = &[
     }),
     value("replicas", "replicas=2", |builder, text| {
         builder.options.replicas = number("replicas", text, 1, REPLICAS_MAX.into(), "replicas=2")? as u8;
+        Ok(())
+    }),
+    value("rollback", "rollback=consistent", |builder, text| {
+        let choices = [Rollback::Pages, Rollback::Consistent].map(|rollback| (rollback.name(), rollback));
+        builder.options.rollback = choice("rollback", text, &choices)?;
         Ok(())
     }),
     value("replicate_ms", "replicate_ms=1000", |builder, text| {

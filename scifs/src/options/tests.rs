@@ -210,6 +210,7 @@ fn invalid_options_give_a_one_line_error_and_exit_code_1() {
         ("fabric=rdma", "one of tcp, verbs"),
         ("fabric=verb", "did you mean verbs?"),
         ("consistency=srict", "did you mean strict?"),
+        ("rollback=consistant", "did you mean consistent?"),
         ("replicas=0", "from 1 to 8"),
         ("replicas=258", "from 1 to 8"),
         ("replicate_ms=0", "from 10 to 3600000"),

@@ -24,6 +24,7 @@ pub(crate) enum MessageKind {
     // See `replication/DESIGN.md`.
     FetchReplicas = 320,
     FlushReplicas = 322,
+    FileCutStep = 324,
     // See `checkpoint/WIRE.md`.
     CutStep = 352,
     // See `daemon/WIRE.md`.

@@ -16,6 +16,14 @@ struct TakenPages {
     pages: RoaringBitmap,
 }
 
+/// What becomes of this node's write intents on the files that a flush leaves clean.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Intents {
+    End,
+    /// More writes will follow soon.
+    Keep,
+}
+
 /// Converts the result of a job on several files into one outcome.
 pub(super) fn first_failure(result: Result<Failures, ReplicationError>) -> Outcome {
     match result?.into_values().next() {
@@ -27,22 +35,61 @@ pub(super) fn first_failure(result: Result<Failures, ReplicationError>) -> Outco
 impl Job<'_> {
     /// Flushes this node's writes to some files, and ends its intent on those that are then clean. A file
     /// that is already being flushed is skipped, unless `wait` is set, which needs the inodes in ascending
-    /// order.
+    /// order. The flush of a file that rolls back consistently is a cut.
     pub(super) fn flush(&mut self, inodes: &[Inode], wait: bool) -> Result<Failures, ReplicationError> {
         let pager = &self.store.pager;
         let mut taken = Vec::new();
+        let mut with_cuts = Vec::new();
         for &inode in inodes {
-            if let Some(pages) = pager.writes().begin_flush(inode, wait) {
+            let Some(pages) = pager.writes().begin_flush(inode, wait) else { continue };
+            // Checked only now, because the first cut of a file waits for the flushes that have begun.
+            if self.has_cuts(inode) {
+                pager.writes().end_flush_keeping_intent(inode, false);
+                with_cuts.push(inode);
+            } else {
                 taken.push(TakenPages { inode, pages });
             }
         }
+        let mut failures = self.flush_taken(taken, Pages::new(), Intents::End)?;
+        for inode in with_cuts {
+            match self.save(inode, wait) {
+                Ok(true) => {}
+                Ok(false) => failures.extend(self.flush(&[inode], wait)?),
+                Err(error) => _ = failures.insert(inode, error),
+            }
+        }
+        Ok(failures)
+    }
+
+    /// Flushes this node's writes to some files without taking cuts, together with `others`, which are
+    /// write-protected already. The inodes must be in ascending order.
+    pub(super) fn flush_by_pages(
+        &mut self,
+        inodes: &[Inode],
+        others: Pages,
+        intents: Intents,
+    ) -> Result<Failures, ReplicationError> {
+        let writes = self.store.pager.writes();
+        let take = |&inode| Some(TakenPages { inode, pages: writes.begin_flush(inode, true)? });
+        self.flush_taken(inodes.iter().filter_map(take).collect(), others, intents)
+    }
+
+    fn flush_taken(
+        &mut self,
+        taken: Vec<TakenPages>,
+        others: Pages,
+        intents: Intents,
+    ) -> Result<Failures, ReplicationError> {
+        let pager = &self.store.pager;
         // Every flush that has begun must end, so an error is returned only after that.
-        let result = self.flush_pages(&taken);
+        let result = self.flush_pages(&taken, others);
         let mut ended_intents = Vec::new();
         for TakenPages { inode, pages } in taken {
             let succeeded = result.as_ref().is_ok_and(|failures| !failures.contains_key(&inode));
             let recorded = self.read(|namespace| namespace.replicas().intent(inode, self.me));
-            if let Some(since) = pager.writes().end_flush(inode, succeeded, recorded) {
+            if intents == Intents::Keep {
+                pager.writes().end_flush_keeping_intent(inode, succeeded);
+            } else if let Some(since) = pager.writes().end_flush(inode, succeeded, recorded) {
                 let op = ReplicaOp::EndWrites { member: self.me, since };
                 ended_intents.push(ReplicaChange { inode, op });
             }
@@ -54,9 +101,12 @@ impl Job<'_> {
         result
     }
 
-    fn flush_pages(&mut self, taken: &[TakenPages]) -> Result<Failures, ReplicationError> {
+    fn flush_pages(
+        &mut self,
+        taken: &[TakenPages],
+        mut protected: Pages,
+    ) -> Result<Failures, ReplicationError> {
         let pager = &self.store.pager;
-        let mut protected = Pages::new();
         for TakenPages { inode, pages } in taken {
             if let Some(file) = pager.files().get(*inode) {
                 add_pages(&mut protected, *inode, pager.replicas().protect(&file, pages));
@@ -176,6 +226,17 @@ impl Job<'_> {
 
     /// Returns once every completed write to a file is on as many nodes as the file wants.
     pub(super) fn sync(&mut self, inode: Inode) -> Outcome {
+        if !self.save(inode, true)? {
+            self.flush_on_writers(inode)?;
+        }
+        let slots = self.read(|namespace| namespace.replicas().cuts(inode)?.slots);
+        for inode in slots.into_iter().flatten().chain([inode]) {
+            self.complete_replicas(inode)?;
+        }
+        Ok(())
+    }
+
+    fn flush_on_writers(&mut self, inode: Inode) -> Outcome {
         self.store.namespace.catch_up()?;
         let mut writers: Vec<_> = self.read(|namespace| namespace.replicas().writers(inode).collect());
         // Writes that began before the file became replicated may still be waiting for their intent.
@@ -185,7 +246,11 @@ impl Job<'_> {
         while !writers.is_empty() {
             writers = self.flush_on(&writers, inode)?;
         }
-        // There is nothing more to do unless a member has failed.
+        Ok(())
+    }
+
+    /// Gives a file all its replicas. There is nothing to do unless a member has failed.
+    fn complete_replicas(&mut self, inode: Inode) -> Outcome {
         let lacking = self.resync_and_find_lacking(inode)?;
         if lacking.is_empty() {
             return Ok(());
@@ -235,7 +300,12 @@ impl Job<'_> {
         let mut dirty: Vec<_> =
             self.store.pager.writes().dirty_files().iter().map(|file| file.inode).collect();
         dirty.sort_unstable();
-        first_failure(self.flush(&dirty, true))?;
+        let (with_cuts, others): (Vec<_>, Vec<_>) =
+            dirty.into_iter().partition(|inode| self.has_cuts(*inode));
+        for inode in with_cuts {
+            self.save_elsewhere(inode)?;
+        }
+        first_failure(self.flush(&others, true))?;
         self.replace_own_replicas()
     }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::BuildHasher;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, bounded};
 use rustc_hash::FxBuildHasher;
@@ -201,12 +201,21 @@ impl<'a> Job<'a> {
 
     /// Starts a call to another member. Returns `None` if that member or this node has left.
     pub(super) fn call<R: Request>(&self, member: u32, request: &R) -> Option<PendingCall<R::Reply>> {
+        self.call_within(member, request, self.store.namespace.timeout())
+    }
+
+    pub(super) fn call_within<R: Request>(
+        &self,
+        member: u32,
+        request: &R,
+        timeout: Duration,
+    ) -> Option<PendingCall<R::Reply>> {
         let namespace = &self.store.namespace;
         let cluster = namespace.cluster(OPERATION).ok()?;
         let peer = cluster.view().member_by_number(member)?.id;
         // Connections are established on demand.
         cluster.keep_connected(peer);
-        Some(namespace.rpc().start_call(peer, request, namespace.timeout()))
+        Some(namespace.rpc().start_call(peer, request, timeout))
     }
 }
 

@@ -28,3 +28,24 @@ pub(super) const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// How often a flush tries to find replicas for an extent before it reports that there is no room.
 pub(super) const PLACEMENT_ATTEMPTS: usize = 8;
+
+/// Maximum pages that a member lists in one reply to the coordinator of a cut.
+pub(super) const CUT_LIST_PAGES_MAX: usize = 1 << 16;
+
+/// Maximum steps of cuts that a member performs at once.
+pub(super) const CUT_STEPS_MAX: usize = 16;
+
+/// The pages that a cut or a restoration copies and flushes together, and the most in one read or write.
+pub(super) const CUT_BATCH_PAGES: usize = 4096;
+pub(super) const CUT_RUN_PAGES_MAX: usize = 256;
+
+/// A cut copies pages while the writers run, until this few are left or for this many rounds.
+pub(super) const CUT_FROZEN_PAGES_TARGET: u64 = 256;
+pub(super) const CUT_PRECOPY_ROUNDS_MAX: usize = 3;
+
+/// How long the first attempt at a cut waits for a member's step. Each further attempt waits twice as long.
+pub(super) const CUT_STEP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The bounds of the interval at which a thread checks on a cut that it waits for.
+pub(super) const CUT_POLL_INTERVAL_MIN: Duration = Duration::from_micros(100);
+pub(super) const CUT_POLL_INTERVAL_MAX: Duration = Duration::from_millis(5);

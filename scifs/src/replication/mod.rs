@@ -4,19 +4,24 @@
 //!
 //! - `service`: [`Replicator`], with its background threads and its RPC service.
 //! - `flush`: copies dirty pages to the replicas of their extents.
+//! - `cut`: saves and restores the files that roll back consistently (`CUTS.md`). It and `flush` use each other.
 //! - `repair`: adds and replaces replicas.
 //! - `job`: the steps that flushes and repairs have in common.
 //! - `store`: the replica's side, which fetches and keeps pages.
+//! - `participant`: a member's part in the cuts that others coordinate.
 //! - `wire`, `limits`.
 
+mod cut;
 mod flush;
 mod job;
 mod limits;
+mod participant;
 mod repair;
 mod service;
 mod store;
 mod wire;
 
+pub use participant::FencedUsers;
 pub use service::Replicator;
 pub use wire::ReplicationError;
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use scios::WorkerPool;
@@ -16,12 +17,13 @@ use super::job::{Failures, Job};
 use super::limits::{
     FLUSH_BATCH_PAGES, FLUSHES_MAX, QUEUED_REQUESTS_MAX, REPAIR_EXTENTS_MAX, REPAIR_INTERVAL,
 };
+use super::participant::FencedUsers;
 use super::store::Store;
-use super::wire::{Fetch, Flush, ReplicationError};
+use super::wire::{CutStep, Fetch, Flush, ReplicationError};
 use crate::coherence::limits::EXTENT_PAGES;
 use crate::namespace::limits::{INODE_MAX, REPLICA_CHANGES_MAX};
 use crate::namespace::replicas::{FileExtent, Replica, ReplicaChange, ReplicaOp, ReplicaState, copies};
-use crate::namespace::{Inode, NamespaceClient};
+use crate::namespace::{Inode, Namespace, NamespaceClient};
 use crate::pager::Pager;
 
 /// Methods documented as blocking must not be called from a FUSE worker or a receive thread.
@@ -44,6 +46,7 @@ impl Replicator {
         registry.register_counter("scifs_replicated_pages_total", help, &[], &this.store.fetched_pages);
         namespace.rpc().serve(&this, Self::on_fetch);
         namespace.rpc().serve(&this, Self::on_flush);
+        namespace.rpc().serve(&this, Self::on_cut_step);
         this
     }
 
@@ -64,8 +67,17 @@ impl Replicator {
         responder.reply_from(&self.pool, move || first_failure(Job::new(&store)?.flush(&[inode], true)));
     }
 
+    fn on_cut_step(self: &Arc<Self>, step: CutStep, responder: Responder<CutStep>) {
+        if step.inode >= INODE_MAX {
+            responder.malformed("invalid inode");
+            return;
+        }
+        self.store.participant.submit(step, move |reply| responder.reply(&reply));
+    }
+
     /// Starts the background threads. Dirty pages are flushed every `interval`.
-    pub fn start(self: &Arc<Self>, interval: Duration) -> std::io::Result<()> {
+    pub fn start(self: &Arc<Self>, interval: Duration, has_fenced_users: FencedUsers) -> std::io::Result<()> {
+        self.store.participant.start(has_fenced_users);
         let this = Arc::clone(self);
         std::thread::Builder::new().name("replica-intent".into()).spawn(move || this.record_intents())?;
         self.start_task(self.store.pager.writes().flush_task(), "replica-flush", interval, flush_all)?;
@@ -87,6 +99,21 @@ impl Replicator {
     /// `inodes` must be in ascending order. Blocks.
     pub fn flush(&self, inodes: &[Inode]) -> Result<BTreeMap<Inode, ReplicationError>, ReplicationError> {
         Job::new(&self.store)?.flush(inodes, true)
+    }
+
+    /// Blocks until a file that has rolled back consistently has returned to its last cut.
+    pub fn finish_rollback(&self, inode: Inode) -> Result<(), ReplicationError> {
+        Job::new(&self.store)?.restore(inode, true)
+    }
+
+    /// Works like `finish_rollback` for all files, and returns those for which that failed.
+    pub fn finish_rollbacks(&self) -> Result<BTreeMap<Inode, ReplicationError>, ReplicationError> {
+        Ok(Job::new(&self.store)?.restore_all(true))
+    }
+
+    /// Resumes a file's writers if this node has taken part in a cut that is over.
+    pub fn on_cut_ended(&self, inode: Inode) {
+        self.store.participant.on_cut_ended(inode);
     }
 
     /// Prepares a handover: moves this node's replicas, stops its requests and flushes its writes. Blocks.
@@ -195,7 +222,13 @@ fn flush_all(job: &mut Job<'_>) -> Result<Failures, ReplicationError> {
     let mut failures = Failures::new();
     let mut batch = Vec::new();
     let mut pages = 0;
+    let previous_index = job.store.last_flush_index.load(Ordering::Relaxed);
     for file in job.store.pager.writes().dirty_files() {
+        // A cut pauses all writers of the file, so they must not each take one per interval.
+        let saved = job.read(|namespace| namespace.replicas().cuts(file.inode)?.saved);
+        if saved.is_some_and(|saved| saved.index > previous_index) {
+            continue;
+        }
         if !batch.is_empty() && pages + file.pages >= FLUSH_BATCH_PAGES {
             failures.extend(job.flush(&batch, false)?);
             batch.clear();
@@ -208,16 +241,19 @@ fn flush_all(job: &mut Job<'_>) -> Result<Failures, ReplicationError> {
     if !batch.is_empty() {
         failures.extend(job.flush(&batch, false)?);
     }
+    job.store.last_flush_index.store(job.read(Namespace::applied), Ordering::Relaxed);
     Ok(failures)
 }
 
-/// Does nothing except on the oldest member.
+/// Only the oldest member restores and repairs files.
 fn repair_all(job: &mut Job<'_>) -> Result<Failures, ReplicationError> {
+    job.release_stale_claims()?;
     let view = job.view()?;
-    let mut failures = Failures::new();
     if view.members().map(|member| member.number).min() != Some(job.me) {
-        return Ok(failures);
+        return Ok(Failures::new());
     }
+    // This comes first, because programs are waiting for it, and it replaces all replicas of these files.
+    let mut failures = job.restore_all(true);
     let resyncing: Vec<_> = job.read(|namespace| namespace.replicas().resyncing_files().collect());
     for inodes in resyncing.chunks(REPAIR_EXTENTS_MAX) {
         failures.extend(job.resync(inodes)?);
@@ -228,6 +264,7 @@ fn repair_all(job: &mut Job<'_>) -> Result<Failures, ReplicationError> {
             && (replicas.len() < view.len() || count(ReplicaState::Joining) > 0)
     };
     failures.extend(job.repair(&job.find_extents(0..=Inode::MAX, can_improve))?);
+    failures.extend(job.save_idle_files());
     Ok(failures)
 }
 

@@ -1,14 +1,16 @@
 //! The replica's side of replication: fetches pages, and keeps them for as long as it is their replica.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use crossbeam_channel::bounded;
 use roaring::RoaringBitmap;
 use scios::WorkerPool;
 use scios::metrics::Counter;
 
+use super::cut::LocalClaims;
 use super::limits::{FETCHES_MAX, QUEUED_REQUESTS_MAX};
+use super::participant::Participant;
 use super::wire::{Fetch, FetchReply, Outcome, PageRun, ReplicationError};
 use crate::namespace::replicas::{FileExtent, ReplicaState};
 use crate::namespace::{Inode, NamespaceClient, Query, QueryResult};
@@ -17,6 +19,10 @@ use crate::pager::{File, Pager, PagerError};
 pub(super) struct Store {
     pub(super) pager: Arc<Pager>,
     pub(super) namespace: Arc<NamespaceClient>,
+    pub(super) participant: Arc<Participant>,
+    pub(super) local_claims: LocalClaims,
+    /// The log index at which the previous background flush ended.
+    pub(super) last_flush_index: AtomicU64,
     pub(super) fetched_pages: Counter,
     /// This node takes on no further extents.
     is_leaving: AtomicBool,
@@ -37,6 +43,9 @@ impl Store {
         Arc::new(Self {
             pager: Arc::clone(pager),
             namespace: Arc::clone(namespace),
+            participant: Participant::new(pager, namespace),
+            local_claims: LocalClaims::default(),
+            last_flush_index: AtomicU64::new(0),
             fetched_pages: Counter::default(),
             is_leaving: AtomicBool::new(false),
             is_closed: AtomicBool::new(false),
@@ -50,6 +59,10 @@ impl Store {
 
     pub(super) fn is_leaving(&self) -> bool {
         self.is_leaving.load(Ordering::SeqCst)
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.is_closed.load(Ordering::SeqCst)
     }
 
     /// Refuses all further fetches and local requests. Blocks.
@@ -164,7 +177,7 @@ impl Store {
     fn file_to_fetch(&self, run: &PageRun, me: u32) -> Result<Option<Arc<File>>, ReplicationError> {
         match self.state_of(run.extent(), me) {
             None => Ok(None),
-            Some(_) if self.is_closed.load(Ordering::SeqCst) => Err(ReplicationError::Leaving),
+            Some(_) if self.is_closed() => Err(ReplicationError::Leaving),
             Some(ReplicaState::Joining) if self.is_leaving() => Err(ReplicationError::Leaving),
             Some(_) => Ok(self.file(run.inode)?),
         }

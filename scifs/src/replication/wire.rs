@@ -4,10 +4,10 @@ use scios::rpc::{Bounded, Request};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::limits::FETCH_PAGES_MAX;
+use super::limits::{CUT_LIST_PAGES_MAX, FETCH_PAGES_MAX};
 use crate::namespace::limits::INODE_MAX;
 use crate::namespace::replicas::FileExtent;
-use crate::namespace::{Inode, NamespaceError};
+use crate::namespace::{FsError, Inode, NamespaceError};
 use crate::pager::PagerError;
 use crate::peers::MessageKind;
 
@@ -23,6 +23,8 @@ pub enum ReplicationError {
     Leaving,
     #[error("a member did not respond in time; see `scifs status`")]
     Unreachable,
+    #[error("a node has failed with unflushed writes to the file, which is rolling back; reopen it")]
+    RolledBack,
 }
 
 impl From<PagerError> for ReplicationError {
@@ -37,6 +39,9 @@ impl From<PagerError> for ReplicationError {
 
 impl From<NamespaceError> for ReplicationError {
     fn from(error: NamespaceError) -> Self {
+        if error == NamespaceError::Fs(FsError::StateFull) {
+            return Self::Full;
+        }
         tracing::debug!(%error, "replication failed to reach the namespace");
         Self::Unreachable
     }
@@ -67,6 +72,40 @@ pub(super) struct FetchReply(#[serde(with = "Bounded::<FETCH_PAGES_MAX>")] pub(s
 /// Asks a member with a write intent to flush a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Flush(pub(super) Inode);
+
+/// Asks a member for its part in the work of the claim that began at log index `since`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct CutStep {
+    pub(super) inode: Inode,
+    pub(super) since: u64,
+    pub(super) action: CutAction,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum CutAction {
+    /// Write-protects and lists the dirty pages from page `from` on. With `freeze`, first stops the file's
+    /// writers until the claim ends.
+    Collect { from: u32, freeze: bool },
+    /// Waits until the descriptors and mappings that a rollback has fenced can no longer change the file.
+    Settle,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct CollectedPages {
+    #[serde(with = "Bounded::<CUT_LIST_PAGES_MAX>")]
+    pub(super) pages: Vec<u32>,
+    /// Where to continue, if the list is incomplete.
+    pub(super) next: Option<u32>,
+}
+
+pub(super) type CutReply = Result<CollectedPages, ReplicationError>;
+
+/// Not idempotent, because a member lists each dirty page only once.
+impl Request for CutStep {
+    const KIND: u16 = MessageKind::FileCutStep as u16;
+    const IDEMPOTENT: bool = false;
+    type Reply = CutReply;
+}
 
 impl Request for Fetch {
     const KIND: u16 = MessageKind::FetchReplicas as u16;
@@ -113,6 +152,10 @@ mod tests {
         assert_eq!(from_bytes(&[2, 0, 1, 1]), Ok(FetchReply(vec![Ok(()), Err(ReplicationError::Lost)])));
         assert_eq!(from_bytes(&[7]), Ok(Flush(7)));
         assert_eq!(from_bytes::<Outcome>(&[1, 4]), Ok(Err(ReplicationError::Unreachable)));
+        let action = CutAction::Collect { from: 3, freeze: true };
+        assert_eq!(from_bytes(&[7, 9, 0, 3, 1]), Ok(CutStep { inode: 7, since: 9, action }));
+        let collected = CollectedPages { pages: vec![3, 4], next: Some(8) };
+        assert_eq!(from_bytes::<CutReply>(&[0, 2, 3, 4, 1, 8]), Ok(Ok(collected)));
     }
 
     #[test]

@@ -188,6 +188,7 @@ impl EventLoop {
             Event::ReplicaRemoved { extent, member } => {
                 services.replicator.on_replica_removed(extent, member)
             }
+            Event::CutEnded { inode } => services.replicator.on_cut_ended(inode),
             Event::Restored => self.resynchronize(services),
             Event::Moved { parent, name } => self.frontend.on_directory_moved(parent, name),
         }
@@ -246,6 +247,9 @@ impl EventLoop {
                 Ok(_) => {}
                 Err(_) => self.delete(services, inode),
             }
+        }
+        for file in services.pager.writes().dirty_files() {
+            services.replicator.on_cut_ended(file.inode);
         }
         services.replicator.unkeep_removed();
         // Every member must release an orphan, even one that it has never seen.

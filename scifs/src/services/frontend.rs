@@ -72,6 +72,13 @@ pub trait Frontend: Send + Sync + 'static {
     /// Refreshes the open files after the replica was restored from a snapshot.
     fn on_snapshot(&self, _services: &Arc<Services>) {}
 
+    // A restoration polls this.
+
+    /// Returns whether fenced descriptors or mappings of a file may still change it.
+    fn has_fenced_users(&self, _inode: Inode) -> bool {
+        false
+    }
+
     // These follow the life of an incarnation.
 
     /// Attaches to a new incarnation, and returns the mappers for its pager.

@@ -97,6 +97,7 @@ impl Member {
             size: 0,
             delegate: None,
             replicas: 1,
+            rollback: scifs::namespace::Rollback::Pages,
         };
         let name = name.into();
         let create = Command::Create { parent: ROOT, name, kind, mode: 0o644, uid: 0, gid: 0, now: NOW };

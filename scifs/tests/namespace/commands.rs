@@ -53,6 +53,7 @@ pub(crate) fn random(model: &mut Model) -> Operation {
                 size: 0,
                 delegate: None,
                 replicas: 1,
+                rollback: scifs::namespace::Rollback::Pages,
             };
             Operation::Make { at: location, kind, mode }
         }

@@ -119,6 +119,7 @@ fn plan(source: Option<&str>, mountpoint: &Path, lists: &[String]) -> Result<Pla
             workers: 0,
             consistency: options.consistency,
             replicas: options.replicas,
+            rollback: options.rollback,
             replicate_interval: options.replicate_interval,
         },
         auto_unmount: mount.auto_unmount,

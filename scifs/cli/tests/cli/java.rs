@@ -33,6 +33,14 @@ impl Fixture {
         Self(sandbox)
     }
 
+    /// Compiles a program that needs the class path `classes:api.jar`.
+    fn compile_with_api(&self, source: &str) {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+        fs::copy(root.join("../../jvm-adapter/api/target/scifs-api.jar"), self.0.path("api.jar")).unwrap();
+        let mut javac = self.command("javac --release 17 -Xlint:all -Werror -cp api.jar -d classes");
+        assert_success(&javac.arg(root.join("tests/cli").join(source)).output().unwrap(), "javac");
+    }
+
     /// Mounts a cluster on `n0`, `n1` and so on, and waits until it has chosen its voters.
     fn mount(&self, nodes: usize, failure_timeout: Duration) {
         let options = format!("memory=256M,failure_timeout_ms={}", failure_timeout.as_millis());
@@ -518,10 +526,7 @@ fn mpirun_starts_a_job() {
 #[ignore = "needs the JVM adapter"]
 fn an_object_graph_under_a_named_root_survives_a_shutdown() {
     let fixture = Fixture::new("java-restart");
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    fs::copy(root.join("../../jvm-adapter/api/target/scifs-api.jar"), fixture.0.path("api.jar")).unwrap();
-    let mut javac = fixture.command("javac --release 17 -Xlint:all -Werror -cp api.jar -d classes");
-    assert_success(&javac.arg(root.join("tests/cli/Graph.java")).output().unwrap(), "javac");
+    fixture.compile_with_api("Graph.java");
     let mut expected = String::new();
     for (round, nodes) in [2, 1].into_iter().enumerate() {
         fixture.0.mount("n0", &format!("memory=256M,state={}", fixture.0.path("state")));
@@ -536,5 +541,52 @@ fn an_object_graph_under_a_named_root_survives_a_shutdown() {
             rank.expect_exit(0, "");
         }
         fixture.0.ok(&["shutdown", "n0"]);
+    }
+}
+
+#[test]
+#[ignore = "needs the JVM adapter"]
+fn a_replicated_heap_file_keeps_its_synced_entries_when_a_node_crashes() {
+    const OPTIONS: &str = "memory=256M,failure_timeout_ms=4000,replicas=2,replicate_ms=100";
+    const LEDGER: &str = "--heap-file ledger.heap -cp classes:api.jar Ledger";
+    let fixture = Fixture::new("java-crashes");
+    fixture.compile_with_api("Ledger.java");
+    let mut nodes = vec!["n0".to_owned()];
+    fixture.0.mount("n0", OPTIONS);
+    for round in 0..scios::sample_size(2, 100) {
+        while nodes.len() < 3 {
+            let name = format!("n{}", round + nodes.len());
+            fixture.0.join(&name, &nodes[0], OPTIONS);
+            nodes.push(name);
+        }
+        wait_for("the voters and replicas", || {
+            let status = fixture.0.status(&nodes[0]);
+            (status["voters_settled"] == true && status["replication"]["under_replicated_files"] == 0)
+                .then_some(())
+        });
+        let mut ranks = [0, 1].map(|rank| {
+            let node = &nodes[rank];
+            let job = format!("--job add{round} --rank {rank} --size 2");
+            fixture.spawn(&format!("scifs java --mount {node} {job} {LEDGER} add {node}/ledger.heap"))
+        });
+        let mut synced = String::new();
+        for _ in 0..3 + round % 5 {
+            assert!(ranks[0].stdout.read_line(&mut synced).unwrap() > 0, "{:?}", ranks[0].finish());
+        }
+        signal(fixture.0.pid(&nodes.remove(round % 2)).unwrap(), Signal::KILL);
+        synced += &ranks[0].finish().1;
+        ranks[1].finish();
+        wait_for("the view", || (fixture.0.members(&nodes[0]) == 2).then_some(()));
+
+        let check = || fixture.spawn(&format!("scifs java --mount {} {LEDGER} check", nodes[0])).finish();
+        let (mut code, mut found, mut errors) = check();
+        // As after a kill, the first job to enter a monitor that was held at the cut fails, and frees it.
+        if errors.contains("ended while it held the monitor") {
+            (code, found, errors) = check();
+        }
+        assert_eq!(code, Some(0), "round {round}: {errors}");
+        let last = |text: &str| text.lines().rev().find_map(|line| line.parse::<u64>().ok()).unwrap();
+        assert!(last(&found) >= last(&synced), "round {round}: found {found} after syncing {synced}");
+        fixture.0.ok(&["heap", "check", &format!("{}/ledger.heap", fixture.0.path(&nodes[1]))]);
     }
 }

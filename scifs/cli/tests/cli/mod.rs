@@ -5,6 +5,7 @@ mod barriers;
 mod check;
 pub(crate) mod checkpoint;
 mod containers;
+mod crashes;
 mod dashboard;
 mod dev;
 mod doctor;

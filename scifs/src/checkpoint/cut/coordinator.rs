@@ -20,6 +20,7 @@ use super::wire::{Outcome, Step};
 use crate::checkpoint::source::{Cut, CutError, CutId, ExportedInode, PageStream, Source};
 use crate::namespace::{Namespace, Query, QueryResult};
 use crate::pager::{Extent, Holding};
+use crate::replication::ReplicationError;
 use crate::services::Services;
 
 /// Takes cuts with this node as the coordinator.
@@ -61,6 +62,7 @@ impl ClusterSource {
         // A user who will be refused must not pause the writers.
         self.reader.iter().try_for_each(|reader| reader.check(&namespace.read(Namespace::export)))?;
         let epoch = members.services.pager.epoch();
+        finish_rollbacks(&members)?;
         check_availability(&members)?;
         members.begin()?;
         let (base_sizes, keep) = self.select_base(base);
@@ -107,6 +109,21 @@ impl Source for ClusterSource {
             }
         }
         result.map(|(cut, stream)| (cut, Box::new(stream) as _)).map_err(|failure| failure.error)
+    }
+}
+
+/// Waits until the files that have rolled back in this or an earlier epoch have their contents again.
+fn finish_rollbacks(members: &Members) -> Result<(), CutError> {
+    let interrupted = |error: ReplicationError| CutError::Interrupted(error.to_string());
+    let is_linked = |inode| {
+        let attr = members.services.namespace.query_local(&Query::GetAttr { inode });
+        matches!(attr, Ok(QueryResult::Attr(attr)) if attr.links > 0)
+    };
+    let failures = members.services.replicator.finish_rollbacks().map_err(interrupted)?;
+    match failures.into_iter().find(|(inode, _)| is_linked(*inode)) {
+        Some((inode, ReplicationError::Lost)) => Err(members.unavailable(inode)),
+        Some((_, error)) => Err(interrupted(error)),
+        None => Ok(()),
     }
 }
 

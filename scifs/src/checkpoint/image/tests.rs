@@ -80,6 +80,7 @@ impl Model {
             size,
             delegate: None,
             replicas: 1,
+            rollback: crate::namespace::Rollback::Pages,
         };
         model.run(&Command::Create {
             parent: ROOT,

@@ -13,9 +13,13 @@ use crate::fuse::reply::{Reply, SendValue};
 use crate::fuse::state::{Handle, MountState, Pool};
 use crate::namespace::{Attr, FileInfo, Inode};
 use crate::pager::{FencingToken, File};
+use crate::replication::ReplicationError;
 use crate::services::Services;
 use crate::sync::locks::LockSpace;
 use crate::vm::Ancestry;
+
+/// The error of [`open_handle`] for a file that has yet to return to its last cut.
+const ROLLING_BACK: Errno = Errno::INPROGRESS;
 
 #[derive(Clone, Copy)]
 pub(crate) struct OpenRequest {
@@ -45,7 +49,31 @@ pub(crate) fn open(state: &Arc<MountState>, node: INodeNo, request: OpenRequest,
         let open = |services: Arc<Services>| {
             open_handle(state, &services, node, request, || services.metadata.refresh(inode))
         };
-        reply.send(state.incarnations.current().and_then(open).map(|(_, fh)| fh));
+        match state.incarnations.current().and_then(open) {
+            Err(ROLLING_BACK) => open_after_rollback(state, node, request, reply),
+            opened => reply.send(opened.map(|(_, fh)| fh)),
+        }
+    });
+}
+
+fn open_after_rollback(
+    state: &Arc<MountState>,
+    node: INodeNo,
+    request: OpenRequest,
+    reply: Reply<ReplyOpen>,
+) {
+    let inode = inode_of(node);
+    state.defer(Pool::Rollback, move |state| {
+        let restored = state.incarnations.current().and_then(|services| {
+            services.replicator.finish_rollback(inode).map_err(|error| {
+                tracing::error!(inode, "failed to return a file to its last cut: {error}");
+                if error == ReplicationError::Full { Errno::NOSPC } else { Errno::IO }
+            })
+        });
+        match restored {
+            Ok(()) => open(state, node, request, reply),
+            Err(errno) => reply.error(errno),
+        }
     });
 }
 
@@ -102,6 +130,11 @@ fn open_handle(
     };
     state.on_rollbacks(inode, info.rollbacks);
     let token = FencingToken::new(file);
+    // This follows the token, which any later rollback fences.
+    if services.namespace.read(|namespace| namespace.replicas().is_restoring(inode)) {
+        state.open_files.drop_ref(inode);
+        return Err(ROLLING_BACK);
+    }
     if node != node_id(inode, token.fences) {
         // This makes the kernel repeat the lookup, which finds the new node ID.
         state.open_files.drop_ref(inode);

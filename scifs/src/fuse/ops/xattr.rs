@@ -14,7 +14,8 @@ use super::lazy::ModelChange;
 use crate::fuse::reply::Reply;
 use crate::fuse::state::{MountState, Pool};
 use crate::namespace::{
-    Command, Consistency, Inode, Query, QueryResult, Time, XATTR_REPLICAS, XattrMode, address_text,
+    Command, Consistency, Inode, Query, QueryResult, Time, XATTR_REPLICAS, XATTR_ROLLBACK, XATTR_TORN,
+    XattrMode, address_text,
 };
 use crate::pager::FileStat;
 use crate::services::errno::{namespace_errno, unexpected_response};
@@ -41,7 +42,8 @@ pub(crate) fn get(services: &Services, inode: Inode, name: Vec<u8>) -> Result<Ve
         HOT => Ok(json!(FileContention::collect(services, inode)).to_string().into()),
         NODE => Ok(json!(services.pager.counts()).to_string().into()),
         reserved
-            if reserved.starts_with(RESERVED_PREFIX) && !matches!(reserved, CONSISTENCY | XATTR_REPLICAS) =>
+            if reserved.starts_with(RESERVED_PREFIX)
+                && !matches!(reserved, CONSISTENCY | XATTR_REPLICAS | XATTR_ROLLBACK | XATTR_TORN) =>
         {
             Err(Errno::INVAL)
         }
@@ -116,7 +118,7 @@ pub(crate) fn set(
 ) {
     let consistency = if name == CONSISTENCY { Consistency::from_name(&value) } else { None };
     if name.starts_with(RESERVED_PREFIX)
-        && !matches!(&name[..], ADDRESS | XATTR_REPLICAS)
+        && !matches!(&name[..], ADDRESS | XATTR_REPLICAS | XATTR_ROLLBACK | XATTR_TORN)
         && consistency.is_none()
     {
         return reply.error(Errno::INVAL);
@@ -127,23 +129,41 @@ pub(crate) fn set(
         XATTR_REPLACE => XattrMode::Replace,
         _ => return reply.error(Errno::INVAL),
     };
-    let is_replicas = name == XATTR_REPLICAS;
+    let affects_replication = matches!(&name[..], XATTR_REPLICAS | XATTR_ROLLBACK);
     let command = Command::SetXattr { inode, name, value, mode, now: Time::now() };
     match consistency {
         Some(consistency) => {
             ModelChange { inode, consistency, command, started: Instant::now() }.submit(state, reply)
         }
         // After the call, a sync on any node must know that the file is replicated.
-        None if is_replicas => state.reply_from(Pool::Replicate, reply, move |state, services| {
+        None if affects_replication => state.reply_from(Pool::Replicate, reply, move |state, services| {
             let index = services.metadata.commit(&command)?;
             if state.files.get(inode).is_some() {
                 services.metadata.refresh_local(inode)?;
             }
-            services.namespace.barrier(index).map_err(namespace_errno)
+            services.namespace.barrier(index).map_err(namespace_errno)?;
+            take_first_cut(services, inode);
+            Ok(())
         }),
         None => state.reply_from(Pool::Namespace, reply, move |_, services| {
             services.metadata.commit(&command).map(drop)
         }),
+    }
+}
+
+/// Gives a file that has begun to roll back consistently a cut to return to.
+fn take_first_cut(services: &Services, inode: Inode) {
+    let lacks_cut = services
+        .namespace
+        .read(|namespace| namespace.replicas().cuts(inode).is_some_and(|cuts| cuts.saved.is_none()));
+    if !lacks_cut {
+        return;
+    }
+    // The attribute is set in any case. The cut is repeated in the background, and a sync reports its error.
+    let failure =
+        services.replicator.flush(&[inode]).map_or_else(Some, |mut failures| failures.remove(&inode));
+    if let Some(error) = failure {
+        tracing::warn!(inode, "failed to take the first cut of a file: {error}");
     }
 }
 

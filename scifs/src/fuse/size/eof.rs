@@ -28,6 +28,10 @@ pub(super) fn refresh_for_extension(
     range_for: impl Fn(u64) -> Range<u64>,
 ) -> Result<(Arc<File>, FileInfo), Errno> {
     let (file, info) = services.metadata.refresh(inode)?;
+    // Only truncate(2) gets here without a fenced descriptor. It must not zero part of a restored page.
+    if services.namespace.read(|namespace| namespace.replicas().is_restoring(inode)) {
+        return Err(Errno::BUSY);
+    }
     let eof = info.attr.size;
     let range = range_for(info.attr.size);
     if !info.has_suspended_delegation || range.end <= eof {

@@ -9,7 +9,7 @@
 
 use std::sync::Arc;
 
-use super::{MountState, Pool};
+use super::{Handle, MountState, Pool};
 use crate::namespace::Inode;
 use crate::pager::File;
 use crate::services::Services;
@@ -32,6 +32,15 @@ impl MountState {
                 state.enforce_fences(&services, &file);
             }
         });
+    }
+
+    /// Returns whether fenced mappings of a file may have pages, or fenced descriptors have requests in progress.
+    pub(crate) fn has_fenced_users(&self, inode: Inode) -> bool {
+        let is_busy = |handle: &Arc<Handle>| {
+            handle.inode == inode && handle.token.is_fenced() && !handle.requests.is_zero()
+        };
+        self.files.get(inode).is_some_and(|file| file.fences().is_pending())
+            || self.handles.all().iter().any(is_busy)
     }
 
     /// Blocks until the fenced mappings of a file have no pages, and no fenced process sleeps on a futex.

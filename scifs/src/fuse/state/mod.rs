@@ -36,7 +36,7 @@ use self::truncations::Truncations;
 use self::vm_host::VmHost;
 use super::limits::THREADS_PER_POOL;
 use super::reply::{Reply, SendError, SendValue};
-use crate::namespace::{Consistency, NewInode};
+use crate::namespace::{Consistency, NewInode, Rollback};
 use crate::pager::{File, FileTable};
 use crate::services::{Incarnations, NodeState, Services};
 use crate::vm::{Vm, VmError};
@@ -47,6 +47,8 @@ pub struct FuseConfig {
     pub consistency: Consistency,
     /// The number of replicas of new files in directories that set none.
     pub replicas: u8,
+    /// The kind of rollback of new files in directories that set none.
+    pub rollback: Rollback,
     /// The number of FUSE workers.
     pub workers: usize,
     /// The number of fast-path faults that are served at once.
@@ -124,6 +126,7 @@ impl MountState {
             size: 0,
             delegate,
             replicas: self.config.replicas,
+            rollback: self.config.rollback,
         }
     }
 

@@ -20,20 +20,30 @@ pub(crate) enum Pool {
     Invalidate,
     /// Also waits for other nodes to flush their writes and to fetch replicas.
     Replicate,
+    /// Also waits for a file to return to its last cut, which waits for the requests of its fenced descriptors.
+    Rollback,
 }
 
-pub(crate) struct Pools([WorkerPool; 5]);
+pub(crate) struct Pools([WorkerPool; 6]);
 
 impl Pools {
     pub(super) fn new(threads_per_pool: usize) -> Self {
-        let names = ["fuse-publish", "fuse-namespace", "fuse-resize", "fuse-inval", "fuse-replicate"];
+        let names = [
+            "fuse-publish",
+            "fuse-namespace",
+            "fuse-resize",
+            "fuse-inval",
+            "fuse-replicate",
+            "fuse-rollback",
+        ];
         Self(names.map(|name| WorkerPool::new(name, threads_per_pool, QUEUED_MAX)))
     }
 
     /// Starts one thread in each pool. A pool that could start none later would drop a job, possibly in the
     /// middle of a resize.
     pub(crate) fn prestart(&self) -> std::io::Result<()> {
-        for pool in &self.0 {
+        // The last pool is rarely needed, and only fails an open.
+        for pool in &self.0[..Pool::Rollback as usize] {
             pool.prestart()?;
         }
         Ok(())

@@ -129,10 +129,9 @@ impl ReplicaEditor<'_> {
         self.events.push(Event::ReplicasWanted { inode });
     }
 
-    /// Handles the failure of members. Any file with changes that no replica has may roll back. Returns
-    /// those files.
+    /// Handles the failure of members, once they are forgotten. Any file with changes that no replica has may
+    /// roll back. Returns those files.
     pub(crate) fn roll_back_unflushed(&mut self) -> Vec<Inode> {
-        self.forget_departed_members();
         let mut rolled_back = Vec::new();
         for (&inode, resync) in &self.table.resyncs {
             // Until its first resync, a file loses pages instead.
@@ -147,9 +146,10 @@ impl ReplicaEditor<'_> {
         rolled_back
     }
 
-    /// Removes the replicas and write intents of nodes that are no longer members.
+    /// Removes the replicas, write intents and claims of nodes that are no longer members.
     pub(crate) fn forget_departed_members(&mut self) {
         let members = self.members;
+        self.table.cuts.retain_claims(members, self.events);
         let ended = self.table.intents.extract_if(.., |(_, member), _| !members.contains(member));
         let mut needs_resync: Vec<_> = ended.map(|((inode, _), _)| inode).collect();
         for (&FileExtent { inode, .. }, replicas) in &mut self.table.extents {
@@ -180,6 +180,7 @@ impl ReplicaEditor<'_> {
         if self.replicas().wanted(inode) > 1 {
             let is_initial = self.replicas().resync(inode).is_some_and(|resync| resync.is_initial);
             self.table.resyncs.insert(inode, Resync { since: self.index, is_initial });
+            self.table.cuts.on_untracked_changes(inode, self.events);
         }
     }
 }

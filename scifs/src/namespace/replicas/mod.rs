@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 pub(super) use self::editor::ReplicaEditor;
 use super::attr::{Inode, pages};
+use super::cuts::{CutTable, FileCuts};
 use super::event::Event;
 use super::fields;
 use super::inodes::Inodes;
@@ -46,6 +47,7 @@ pub(crate) struct ReplicaTable {
     /// The write intents by inode and member, with the log index at which each began.
     intents: BTreeMap<(Inode, u32), u64>,
     resyncs: BTreeMap<Inode, Resync>,
+    pub(super) cuts: CutTable,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -131,7 +133,7 @@ pub struct ReplicationTotals {
 impl ReplicaTable {
     /// Returns the bytes charged to the snapshot budget.
     pub(super) fn weight(&self) -> usize {
-        self.extents.len() * REPLICA_RECORD_WEIGHT
+        self.extents.len() * REPLICA_RECORD_WEIGHT + self.cuts.weight()
     }
 
     /// Drops the records of the extents that lie wholly past a file's new size.
@@ -142,7 +144,15 @@ impl ReplicaTable {
 
     pub(super) fn remove_file(&mut self, inode: Inode) {
         self.truncate(inode, 0);
+        self.end_intents(inode);
+        self.cancel_resync(inode);
+    }
+
+    pub(super) fn end_intents(&mut self, inode: Inode) {
         remove_range(&mut self.intents, of_file(inode));
+    }
+
+    pub(super) fn cancel_resync(&mut self, inode: Inode) {
         self.resyncs.remove(&inode);
     }
 }
@@ -227,6 +237,37 @@ impl<'a> Replicas<'a> {
         self.table.resyncs.keys().copied()
     }
 
+    /// Returns the cuts of a file, if it is replicated and rolls back consistently.
+    pub fn cuts(self, inode: Inode) -> Option<&'a FileCuts> {
+        self.table.cuts.get(inode)
+    }
+
+    pub fn all_cuts(self) -> impl Iterator<Item = (Inode, &'a FileCuts)> {
+        self.table.cuts.iter()
+    }
+
+    /// Returns whether a file must return to its last cut before it can be used.
+    pub fn is_restoring(self, inode: Inode) -> bool {
+        self.table.cuts.is_restoring(inode)
+    }
+
+    /// Returns whether a file has not changed since its last cut.
+    pub fn equals_last_cut(self, inode: Inode) -> bool {
+        let (Some(cuts), Ok(file)) = (self.cuts(inode), self.inodes.file(inode)) else { return false };
+        cuts.is_tracked
+            && cuts
+                .saved
+                .is_some_and(|saved| saved.size == file.size && saved.generation == file.layout.newest())
+            && self.writers(inode).next().is_none()
+    }
+
+    /// Returns whether some pages of a file's last cut may have lost all their replicas.
+    pub fn has_lost_cut(self, inode: Inode) -> bool {
+        let Some([first, second]) = self.cuts(inode).and_then(|cuts| cuts.slots) else { return false };
+        let mut extents = self.extents(first..=first).chain(self.extents(second..=second));
+        extents.any(|(_, replicas)| copies(replicas) == 0)
+    }
+
     /// Repeats the last rollback of each file, for a member that may have missed it.
     pub(super) fn past_rollbacks(self) -> impl Iterator<Item = Event> {
         self.inodes.iter().filter_map(|(inode, node)| {
@@ -238,25 +279,32 @@ impl<'a> Replicas<'a> {
     pub fn totals(self) -> ReplicationTotals {
         const EXTENT_BYTES: u64 = EXTENT_PAGES as u64 * scios::limits::PAGE_BYTES as u64;
         let size = |inode| self.inodes.attr(inode).map_or(0, |attr| attr.size);
-        // The bytes of each file that have too few replicas. A file that needs a resync counts in full.
-        let mut lacking: BTreeMap<_, _> = self.resyncing_files().map(|inode| (inode, size(inode))).collect();
-        let mut files = lacking.len() as u64;
+        // The slots of a file's cuts count as part of that file.
+        let owners = self.table.cuts.slot_owners();
+        let owner = |inode| owners.get(&inode).copied().unwrap_or(inode);
+        // The bytes of each file that have too few replicas. A file that needs a resync or is being restored
+        // counts in full.
+        let restoring = self.all_cuts().filter(|(_, cuts)| cuts.is_restoring).map(|(inode, _)| inode);
+        let whole: BTreeSet<_> = self.resyncing_files().map(owner).chain(restoring).collect();
+        let mut lacking: BTreeMap<_, _> = whole.iter().map(|inode| (*inode, size(*inode))).collect();
+        let mut files = whole.len() as u64;
         let mut previous = None;
         for (&FileExtent { inode, index }, replicas) in &self.table.extents {
-            if self.resync(inode).is_some() {
+            if whole.contains(&owner(inode)) {
                 continue;
             }
-            if previous != Some(inode) {
+            if previous != Some(inode) && owner(inode) == inode {
                 previous = Some(inode);
                 files += 1;
             }
             if copies(replicas) < self.wanted(inode).into() {
-                let bytes = size(inode).saturating_sub(u64::from(index) * EXTENT_BYTES);
-                *lacking.entry(inode).or_default() += bytes.min(EXTENT_BYTES);
+                let bytes = size(owner(inode)).saturating_sub(u64::from(index) * EXTENT_BYTES);
+                *lacking.entry(owner(inode)).or_default() += bytes.min(EXTENT_BYTES);
             }
         }
         let under_replicated_bytes = lacking.values().fold(0, |sum, bytes| bytes.saturating_add(sum));
-        let unflushed: BTreeSet<_> = self.table.intents.keys().map(|(inode, _)| inode).collect();
+        let written = self.table.intents.keys().map(|(inode, _)| inode);
+        let unflushed: BTreeSet<_> = written.filter(|inode| !owners.contains_key(inode)).collect();
         ReplicationTotals {
             files,
             under_replicated_files: lacking.len() as u64,
@@ -267,13 +315,14 @@ impl<'a> Replicas<'a> {
 
     /// Returns whether a restored table is consistent with the files and members.
     pub(super) fn is_valid(self, members: &BTreeSet<u32>) -> bool {
-        let ReplicaTable { extents, intents, resyncs } = self.table;
+        let ReplicaTable { extents, intents, resyncs, cuts } = self.table;
         let are_extents_valid = extents.iter().all(|(extent, replicas)| {
             self.wanted(extent.inode) > 1
                 && replicas.len() <= EXTENT_REPLICAS_MAX
                 && replicas.iter().all(|replica| members.contains(&replica.member))
         });
         are_extents_valid
+            && cuts.is_valid(self.inodes, members)
             && resyncs.keys().all(|inode| self.wanted(*inode) > 1)
             && intents.keys().all(|(inode, member)| self.inodes.contains(*inode) && members.contains(member))
     }

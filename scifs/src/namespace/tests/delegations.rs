@@ -11,6 +11,7 @@ fn delegated_file(delegate: u32) -> NewInode {
         size: 0,
         delegate: Some(delegate),
         replicas: 1,
+        rollback: Rollback::Pages,
     }
 }
 

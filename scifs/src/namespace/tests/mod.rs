@@ -2,6 +2,7 @@
 
 use super::*;
 
+mod cuts;
 mod delegations;
 mod files;
 mod orphans;
@@ -98,7 +99,14 @@ impl Log {
 }
 
 fn empty_file() -> NewInode {
-    NewInode::File { consistency: Consistency::Strict, address: None, size: 0, delegate: None, replicas: 1 }
+    NewInode::File {
+        consistency: Consistency::Strict,
+        address: None,
+        size: 0,
+        delegate: None,
+        replicas: 1,
+        rollback: Rollback::Pages,
+    }
 }
 
 fn layout_of(pieces: &[(u32, u32)]) -> Layout {

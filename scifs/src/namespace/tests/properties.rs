@@ -19,6 +19,7 @@ fn create_at(log: &mut Log, name: &str, address: u64, size: u64) -> Result<Comma
         size,
         delegate: None,
         replicas: 1,
+        rollback: Rollback::Pages,
     };
     let name = name.into();
     let now = log.now();

@@ -9,7 +9,14 @@ impl Log {
         log.namespace.set_members([1, 2, 3, 4].into());
         let consistency = Consistency::Strict;
         let size = 5 << 20;
-        let kind = NewInode::File { consistency, address: None, size, delegate: None, replicas };
+        let kind = NewInode::File {
+            consistency,
+            address: None,
+            size,
+            delegate: None,
+            replicas,
+            rollback: Rollback::Pages,
+        };
         let inode = log.create_in(ROOT, "f", kind);
         (log, inode)
     }

@@ -30,6 +30,7 @@ fn sample() -> Log {
             size: 0,
             delegate: Some(2),
             replicas: 1,
+            rollback: Rollback::Pages,
         },
     );
     let gone = log.create_in(directory, "gone", NewInode::Directory);
@@ -95,22 +96,24 @@ fn encoding_matches_golden_bytes() {
         size: 300,
         delegate: None,
         replicas: 1,
+        rollback: Rollback::Pages,
     };
     let create =
         Command::Create { parent: ROOT, name: b"ab".to_vec(), kind, mode: 0o644, uid: 5, gid: 6, now };
     namespace.apply(9, &create).result.unwrap();
     let golden: Vec<u8> = [
-        // Version, applied index, next inode, members {1}, no orphans, no delegations, no replicas, two
-        // inodes.
-        &[4, 9, 3, 1, 1, 0, 0, 0, 0, 0, 2][..],
+        // Version, applied index, next inode, members {1}, no orphans, no delegations, no replicas, no
+        // cuts, two inodes.
+        &[5, 9, 3, 1, 1, 0, 0, 0, 0, 0, 0, 0, 2][..],
         // Inode 1: mode 0o700, uid, gid, links, ctime, four times equal to ctime, no xattrs.
         &[1, 0xc0, 3, 1, 2, 2, 6, 4, 0, 0, 0, 0, 0],
         // A directory: parent, next cookie, one entry (cookie 3, "ab", inode 2).
         &[1, 1, 4, 1, 3, 2, b'a', b'b', 2],
         // Inode 2, with the same fields as inode 1.
         &[2, 0xa4, 3, 5, 6, 1, 6, 4, 0, 0, 0, 0, 0],
-        // A file: 300 bytes, lazy, its address, one piece, generation 0, one replica, no rollbacks.
-        &[0, 0xac, 2, 1, 1, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 8, 1, 0, 0, 0, 1, 0],
+        // A file: 300 bytes, lazy, its address, one piece, generation 0, one replica, no rollbacks, rollback
+        // by pages, not torn.
+        &[0, 0xac, 2, 1, 1, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 8, 1, 0, 0, 0, 1, 0, 0, 0],
     ]
     .concat();
     assert_eq!(namespace.snapshot(), golden);

@@ -1,8 +1,9 @@
 //! Round-trip, size, golden and fuzz tests of the wire encodings.
 
-use scios::limits::{COMMAND_BYTES_MAX, RESULT_BYTES_MAX, RPC_MESSAGE_BYTES_MAX};
+use scios::limits::{COMMAND_BYTES_MAX, MEMBERS_MAX, RESULT_BYTES_MAX, RPC_MESSAGE_BYTES_MAX};
 use scios::rpc::codec::{Request, from_bytes, to_bytes};
 
+use crate::namespace::cuts::{CutOp, PageGroup};
 use crate::namespace::limits::*;
 use crate::namespace::replicas::{ReplicaChange, ReplicaOp};
 use crate::namespace::wire::*;
@@ -83,6 +84,7 @@ fn commands() -> Vec<Command> {
         size: 1 << 40,
         delegate: Some(3),
         replicas: 1,
+        rollback: Rollback::Pages,
     };
     let device = NewInode::Special { kind: Special::BlockDevice, device: 0x0803 };
     let kinds = [file, NewInode::Directory, NewInode::SymLink { target: b"to".to_vec() }, device];
@@ -120,6 +122,16 @@ fn commands() -> Vec<Command> {
         Command::ChangeReplicas(vec![ReplicaChange { inode: INODE_MAX - 1, op: place }; REPLICA_CHANGES_MAX]),
     ]);
     all.push(Command::batch(std::iter::repeat(&all[0])));
+    let mut group = PageGroup::default();
+    group.set_slot(62, Some(0));
+    group.set_slot(63, Some(1));
+    let op = CutOp::Commit {
+        since: u64::MAX,
+        generation: u32::MAX,
+        frozen: vec![u32::MAX; MEMBERS_MAX],
+        groups: vec![(u32::MAX, group); CUT_GROUPS_MAX],
+    };
+    all.push(Command::Cut { inode: INODE_MAX - 1, op });
     all
 }
 
@@ -283,6 +295,7 @@ fn encodings_match_golden_bytes() {
             size: 3,
             delegate: Some(9),
             replicas: 1,
+            rollback: Rollback::Pages,
         },
         mode: 0o644,
         uid: 4,
@@ -292,15 +305,15 @@ fn encodings_match_golden_bytes() {
     let golden = [
         // Variant, parent, name.
         &[0, 2, 2, b'a', b'b'][..],
-        // A file: strict, no address, 3 bytes, delegated to member 9, one replica.
-        &[0, 0, 0, 3, 1, 9, 1],
+        // A file: strict, no address, 3 bytes, delegated to member 9, one replica, rollback by pages.
+        &[0, 0, 0, 3, 1, 9, 1, 0],
         // Mode, uid, gid, time.
         &[0xa4, 3, 4, 5, 12, 7],
     ]
     .concat();
     assert_eq!(create.encode().unwrap(), golden);
     let variants: Vec<_> = commands().iter().map(|command| command.encode().unwrap()[0]).collect();
-    assert_eq!(variants, [0, 0, 0, 0, 4, 4, 4, 1, 2, 3, 5, 6, 7, 9, 10, 11, 12, 8, 13, 14]);
+    assert_eq!(variants, [0, 0, 0, 0, 4, 4, 4, 1, 2, 3, 5, 6, 7, 9, 10, 11, 12, 8, 13, 14, 15]);
     assert_eq!(encode_outcome(258, &Ok(CommandResult::Done)).unwrap(), [0x82, 2, 0, 0]);
     assert_eq!(encode_outcome(1, &Err(FsError::Exists)).unwrap(), [1, 1, 2]);
     assert_eq!(bytes_of(&QueryRequest(Query::ReadDir { inode: 1, after: 2, max: 3 })), [2, 1, 2, 3]);

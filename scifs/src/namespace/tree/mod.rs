@@ -86,7 +86,7 @@ impl Tree<'_> {
 
     fn new_body(&mut self, inode: Inode, parent: Inode, kind: &NewInode) -> Result<Body, FsError> {
         Ok(match *kind {
-            NewInode::File { consistency, address, size, replicas, delegate: _ } => {
+            NewInode::File { consistency, address, size, replicas, rollback, delegate: _ } => {
                 if size > FILE_BYTES_MAX {
                     return Err(FsError::FileTooLarge);
                 }
@@ -94,7 +94,17 @@ impl Tree<'_> {
                     self.addresses.claim(inode, address, size)?;
                 }
                 let layout = Layout::default();
-                Body::File(File { size, consistency, address, layout, generation: 0, replicas, rollbacks: 0 })
+                Body::File(File {
+                    size,
+                    consistency,
+                    address,
+                    layout,
+                    generation: 0,
+                    replicas,
+                    rollbacks: 0,
+                    rollback,
+                    is_torn: false,
+                })
             }
             NewInode::Directory => Body::Directory(Directory::new(parent)),
             NewInode::SymLink { ref target } => Body::SymLink(target.clone()),

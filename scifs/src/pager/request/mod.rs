@@ -13,7 +13,7 @@ pub(super) use fault::{CacheFault, ProcessFault};
 pub use fault::{FaultRange, MapGrant, ReceivedPage};
 pub(super) use release::{Release, Releases};
 pub(super) use write_gate::WritePermit;
-pub use write_gate::{DirtyFile, WriteGate};
+pub use write_gate::{CutPages, DirtyFile, WriteGate};
 
 use super::file::File;
 use crate::coherence::Mode;

@@ -1,7 +1,8 @@
 //! Admits write requests, and tracks the pages of replicated files that they have dirtied.
 //!
 //! A request holds a [`WritePermit`] until it completes. None is issued while the gate is frozen, or for a
-//! replicated file on which the cluster has not recorded this node's write intent.
+//! replicated file on which the cluster has not recorded this node's write intent, or whose cut has frozen
+//! this node.
 
 use std::fmt;
 use std::sync::Arc;
@@ -36,7 +37,7 @@ struct State {
     parked: Vec<ParkedWrite>,
     /// The files whose intent has not been requested from the cluster yet.
     wanted: Vec<u64>,
-    /// The pages that are dirty or being flushed. A page that is both counts twice.
+    /// The pages that are dirty, being flushed or taken by a cut. A page counts once for each.
     unflushed_pages: u64,
     has_ended: bool,
 }
@@ -60,6 +61,29 @@ struct FileWrites {
     /// The pages that got write access since the last flush began.
     dirty: RoaringBitmap,
     flushing: Option<RoaringBitmap>,
+    cut: Option<JoinedCut>,
+}
+
+/// This node's part in a cut of one file.
+struct JoinedCut {
+    /// The log index of the coordinator's claim.
+    since: u64,
+    is_frozen: bool,
+    /// The dirty pages that the coordinator has been told about.
+    taken: RoaringBitmap,
+}
+
+/// The result of [`WriteGate::take_for_cut`].
+#[derive(Debug, PartialEq)]
+pub enum CutPages {
+    /// `next` is the first dirty page that did not fit.
+    Taken {
+        pages: RoaringBitmap,
+        next: Option<u32>,
+    },
+    /// A write, a flush or the commit of an intent must complete first.
+    Busy,
+    Ended,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -135,7 +159,9 @@ impl WriteGate {
                 Ok(permit)
             }
             _ => {
-                if request.file.is_replicated() {
+                // The commit of the cut would end an intent that began now, without this node noticing.
+                let is_frozen = state.files.get(&inode).is_some_and(FileWrites::is_frozen);
+                if request.file.is_replicated() && !is_frozen {
                     self.request_intent(&mut state, inode);
                 }
                 state.parked.push(request);
@@ -146,7 +172,8 @@ impl WriteGate {
         (request.resume)(result);
     }
 
-    fn retry_parked(self: &Arc<Self>) {
+    /// Resumes the held requests that can proceed on this thread, which must hold no lock.
+    pub fn retry_parked(self: &Arc<Self>) {
         let parked = std::mem::take(&mut self.state.lock().parked);
         for request in parked {
             self.park(request);
@@ -234,10 +261,12 @@ impl WriteGate {
         }
     }
 
-    /// Returns whether a page is dirty or being flushed.
+    /// Returns whether a page is dirty, being flushed or taken by a cut.
     pub(crate) fn is_unflushed(&self, inode: u64, page: u32) -> bool {
         self.state.lock().files.get(&inode).is_some_and(|file| {
-            file.dirty.contains(page) || file.flushing.as_ref().is_some_and(|pages| pages.contains(page))
+            file.dirty.contains(page)
+                || file.flushing.as_ref().is_some_and(|pages| pages.contains(page))
+                || file.cut.as_ref().is_some_and(|cut| cut.taken.contains(page))
         })
     }
 
@@ -276,35 +305,127 @@ impl WriteGate {
     /// caller must remove from the namespace. An earlier flush may have failed to remove one, so the caller
     /// passes what the namespace had before this call as `recorded`.
     pub fn end_flush(&self, inode: u64, succeeded: bool, recorded: Option<u64>) -> Option<u64> {
-        let mut guard = self.state.lock();
-        let state = &mut *guard;
-        let file = state.files.get_mut(&inode)?;
-        let flushed = file.flushing.take().unwrap_or_default();
+        let mut state = self.state.lock();
         self.flush_ended.notify_all();
-        state.unflushed_pages -= flushed.len() + file.dirty.len();
-        if !succeeded {
-            file.dirty |= flushed;
-        }
-        state.unflushed_pages += file.dirty.len();
-        if !file.dirty.is_empty() || file.permits > 0 || file.intent == Intent::Requested {
-            return None;
-        }
+        state.end_flush(inode, succeeded)?;
         match state.files.remove(&inode)?.intent {
             Intent::Held(since) => Some(since),
             _ => recorded,
         }
     }
+
+    /// Works like `end_flush`, but leaves the intent to a later flush or cut.
+    pub fn end_flush_keeping_intent(&self, inode: u64, succeeded: bool) {
+        let mut state = self.state.lock();
+        self.flush_ended.notify_all();
+        state.end_flush(inode, succeeded);
+        state.remove_if_unused(inode);
+    }
+}
+
+/// Cuts of single files. `replication/CUTS.md` describes the protocol.
+impl WriteGate {
+    /// Takes part in the cut that began at log index `since`, after leaving any earlier one. With `freeze`, holds
+    /// back the file's write requests until the cut is left.
+    pub fn join_cut(&self, inode: u64, since: u64, freeze: bool) {
+        let mut state = self.state.lock();
+        let joined = &mut state.files.entry(inode).or_default().cut;
+        let cut = joined.get_or_insert(JoinedCut { since, is_frozen: false, taken: RoaringBitmap::new() });
+        cut.is_frozen |= freeze;
+    }
+
+    /// Returns the log index at which the joined cut of a file began.
+    pub fn joined_cut(&self, inode: u64) -> Option<u64> {
+        Some(self.state.lock().files.get(&inode)?.cut.as_ref()?.since)
+    }
+
+    /// Hands up to `pages_max` dirty pages, from page `from` on, to the joined cut.
+    pub fn take_for_cut(&self, inode: u64, since: u64, from: u32, pages_max: usize) -> CutPages {
+        let mut guard = self.state.lock();
+        let state = &mut *guard;
+        let Some(file) = state.files.get_mut(&inode) else { return CutPages::Ended };
+        let Some(cut) = file.cut.as_mut().filter(|cut| cut.since == since) else { return CutPages::Ended };
+        let is_writing = file.permits > 0 || file.intent == Intent::Requested;
+        if file.flushing.is_some() || (cut.is_frozen && is_writing) {
+            return CutPages::Busy;
+        }
+        let mut dirty = file.dirty.iter().skip_while(|page| *page < from);
+        let pages: RoaringBitmap = dirty.by_ref().take(pages_max).collect();
+        let next = dirty.next();
+        file.dirty -= &pages;
+        state.unflushed_pages -= cut.taken.intersection_len(&pages);
+        cut.taken |= &pages;
+        CutPages::Taken { pages, next }
+    }
+
+    /// Leaves a cut that has ended, and returns the pages that it has saved. The caller must then retry the
+    /// parked requests.
+    ///
+    /// `has_intent` tells whether the namespace still has this node's intent. The commit of a cut ends it.
+    pub fn leave_cut(&self, inode: u64, has_intent: bool) -> RoaringBitmap {
+        let mut guard = self.state.lock();
+        let state = &mut *guard;
+        let Some(file) = state.files.get_mut(&inode) else { return RoaringBitmap::new() };
+        let Some(JoinedCut { is_frozen, taken: mut saved, .. }) = file.cut.take() else {
+            return RoaringBitmap::new();
+        };
+        state.unflushed_pages -= saved.len() + file.dirty.len();
+        if has_intent || !is_frozen {
+            file.dirty |= std::mem::take(&mut saved);
+        } else if file.intent != Intent::Requested {
+            file.intent = Intent::None;
+        }
+        state.unflushed_pages += file.dirty.len();
+        if !file.dirty.is_empty() {
+            self.request_intent(state, inode);
+        }
+        state.remove_if_unused(inode);
+        saved
+    }
 }
 
 impl State {
-    /// Counts a permit for a replicated file. Returns false if this node holds no intent for it.
+    /// Counts a permit for a replicated file. Returns false if this node holds no intent for it or is frozen.
     fn try_count_permit(&mut self, inode: u64) -> bool {
         let Some(file) = self.files.get_mut(&inode) else { return false };
-        let is_held = matches!(file.intent, Intent::Held(_));
-        if is_held {
+        let may_write = matches!(file.intent, Intent::Held(_)) && !file.is_frozen();
+        if may_write {
             file.permits += 1;
         }
-        is_held
+        may_write
+    }
+
+    /// Ends a flush, and returns the file's state if it is now clean.
+    fn end_flush(&mut self, inode: u64, succeeded: bool) -> Option<&FileWrites> {
+        let file = self.files.get_mut(&inode)?;
+        let flushed = file.flushing.take().unwrap_or_default();
+        self.unflushed_pages -= flushed.len() + file.dirty.len();
+        if !succeeded {
+            file.dirty |= flushed;
+        }
+        self.unflushed_pages += file.dirty.len();
+        file.is_clean().then_some(file)
+    }
+
+    fn remove_if_unused(&mut self, inode: u64) {
+        if self.files.get(&inode).is_some_and(|file| file.is_clean() && file.intent == Intent::None) {
+            self.files.remove(&inode);
+        }
+    }
+}
+
+impl FileWrites {
+    fn is_frozen(&self) -> bool {
+        self.cut.as_ref().is_some_and(|cut| cut.is_frozen)
+    }
+
+    /// Returns whether nothing needs the file's intent.
+    fn is_clean(&self) -> bool {
+        self.dirty.is_empty()
+            && self.permits == 0
+            && self.intent != Intent::Requested
+            && self.flushing.is_none()
+            && self.cut.is_none()
     }
 }
 
@@ -373,6 +494,37 @@ mod tests {
         drop(admitted.recv());
         assert_eq!([flush(false), flush(true)], [(1, None), (1, Some(5))]);
         assert!(gate.try_admit(&file).is_none() && gate.dirty_files().is_empty());
+    }
+
+    #[test]
+    fn cut_holds_back_writes_and_keeps_its_pages_dirty_unless_it_ends_the_intent() {
+        let gate = Arc::<WriteGate>::default();
+        let file = replicated_file();
+        gate.on_intents(&[7], Some(5));
+        let taken = |pages: &[u32], next| CutPages::Taken { pages: pages.iter().collect(), next };
+        let earlier = request(&gate, &file);
+        gate.mark_dirty(7, 3, ROOM);
+        gate.join_cut(7, 10, false);
+        assert_eq!(gate.take_for_cut(7, 10, 0, 8), taken(&[3], None));
+        gate.join_cut(7, 10, true);
+        assert_eq!(gate.take_for_cut(7, 10, 0, 8), CutPages::Busy);
+        for page in [3, 4] {
+            gate.mark_dirty(7, page, ROOM);
+        }
+        drop(earlier.recv());
+        assert_eq!(gate.take_for_cut(7, 10, 0, 1), taken(&[3], Some(4)));
+        assert!(gate.is_unflushed(7, 3) && gate.try_admit(&file).is_none());
+        assert!(gate.leave_cut(7, true).is_empty(), "the cut was not committed");
+        assert_eq!(gate.take_for_cut(7, 10, 0, 8), CutPages::Ended);
+
+        gate.join_cut(7, 20, true);
+        let later = request(&gate, &file);
+        assert_eq!(gate.take_for_cut(7, 20, 0, 8), taken(&[3, 4], None));
+        assert_eq!(gate.leave_cut(7, false).len(), 2);
+        assert_eq!(gate.state.lock().unflushed_pages, 0);
+        gate.retry_parked();
+        assert!(later.is_empty(), "the request needs a new intent");
+        assert_eq!(gate.wait_for_intent_requests(8), Some(vec![7]));
     }
 
     #[test]

@@ -1,0 +1,246 @@
+//! Takes the cuts of files that roll back consistently, and restores them. `CUTS.md` describes the protocol.
+//!
+//! This file decides when a member needs a file's claim, and obtains it. `coordinator` does the work.
+
+mod coordinator;
+mod copy;
+mod plan;
+#[cfg(test)]
+mod tests;
+
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use rustc_hash::FxHashSet;
+
+use self::coordinator::Coordinator;
+use super::flush::first_failure;
+use super::job::{Failures, Job, reply_to};
+use super::limits::{CUT_POLL_INTERVAL_MAX, CUT_POLL_INTERVAL_MIN, CUT_STEP_TIMEOUT, RETRY_DELAY};
+use super::wire::{Flush, Outcome, ReplicationError};
+use crate::namespace::cuts::{CutOp, FileCuts};
+use crate::namespace::replicas::Replicas;
+use crate::namespace::{Command, Inode, Namespace};
+
+/// The files whose claim a thread of this node has or is obtaining. The namespace excludes only other members.
+#[derive(Default)]
+pub(super) struct LocalClaims(Mutex<FxHashSet<Inode>>);
+
+struct LocalClaim<'a> {
+    claims: &'a LocalClaims,
+    inode: Inode,
+}
+
+impl LocalClaims {
+    fn try_claim(&self, inode: Inode) -> Option<LocalClaim<'_>> {
+        let is_new = self.0.lock().insert(inode);
+        is_new.then(|| LocalClaim { claims: self, inode })
+    }
+}
+
+impl Drop for LocalClaim<'_> {
+    fn drop(&mut self) {
+        self.claims.0.lock().remove(&self.inode);
+    }
+}
+
+/// What a thread needs a file's claim for.
+#[derive(Clone, Copy)]
+enum Goal {
+    /// A cut contains all writes that completed before the log reached this index.
+    Saved {
+        index: u64,
+    },
+    Restored,
+}
+
+impl Goal {
+    /// Any member's work counts, which is how concurrent syncs share a cut.
+    fn is_reached(self, replicas: Replicas<'_>, inode: Inode) -> Result<bool, ReplicationError> {
+        let Some(cuts) = replicas.cuts(inode) else { return Ok(true) };
+        match self {
+            Self::Saved { .. } if cuts.is_restoring => Err(ReplicationError::RolledBack),
+            Self::Saved { index } => {
+                Ok(cuts.saved.is_some_and(|saved| saved.index > index) || replicas.equals_last_cut(inode))
+            }
+            Self::Restored if cuts.is_restoring && replicas.has_lost_cut(inode) => {
+                Err(ReplicationError::Lost)
+            }
+            Self::Restored => Ok(!cuts.is_restoring),
+        }
+    }
+}
+
+impl Job<'_> {
+    pub(super) fn has_cuts(&self, inode: Inode) -> bool {
+        self.read(|namespace| namespace.replicas().cuts(inode).is_some())
+    }
+
+    /// Makes sure that a cut contains every completed write to a file. Returns false if the file has no cuts.
+    /// Without `wait`, does nothing while the claim is taken or the file is being restored.
+    pub(super) fn save(&mut self, inode: Inode, wait: bool) -> Result<bool, ReplicationError> {
+        if !self.has_cuts(inode) {
+            return Ok(false);
+        }
+        self.store.namespace.catch_up()?;
+        let index = self.read(Namespace::applied);
+        // Until then, some members may write without tracking their pages.
+        if self.read(|namespace| namespace.replicas().resync(inode).is_some_and(|resync| resync.is_initial)) {
+            first_failure(self.resync(&[inode]))?;
+        }
+        match self.reach(inode, Goal::Saved { index }, wait) {
+            Err(ReplicationError::RolledBack) if !wait => {}
+            outcome => outcome?,
+        }
+        Ok(self.has_cuts(inode))
+    }
+
+    /// Has another member take a cut, because this one has stopped its requests.
+    pub(super) fn save_elsewhere(&mut self, inode: Inode) -> Outcome {
+        // The last member has nobody to save the file for.
+        let mut outcome = Ok(());
+        for member in self.view()?.members().map(|member| member.number).filter(|member| *member != self.me) {
+            let reply = self.call(member, &Flush(inode)).and_then(reply_to);
+            outcome = reply.unwrap_or(Err(ReplicationError::Unreachable));
+            if outcome.is_ok() {
+                break;
+            }
+        }
+        self.store.namespace.catch_up()?;
+        self.store.participant.leave_if_ended(inode);
+        outcome
+    }
+
+    /// Returns a file to its last cut if it has rolled back. Without `wait`, does nothing while the claim is
+    /// taken.
+    pub(super) fn restore(&mut self, inode: Inode, wait: bool) -> Outcome {
+        self.reach(inode, Goal::Restored, wait)
+    }
+
+    /// Restores all files that have rolled back.
+    pub(super) fn restore_all(&mut self, wait: bool) -> Failures {
+        let mut failures = Failures::new();
+        for inode in self.find_cuts(|_, _, cuts| cuts.is_restoring) {
+            if let Err(error) = self.restore(inode, wait) {
+                failures.insert(inode, error);
+            }
+        }
+        failures
+    }
+
+    /// Takes cuts of the files that have changed but have no writer who would, such as after a truncation.
+    pub(super) fn save_idle_files(&mut self) -> Failures {
+        let mut failures = Failures::new();
+        let is_due = |replicas: Replicas<'_>, inode, _: &FileCuts| {
+            !replicas.equals_last_cut(inode) && replicas.writers(inode).next().is_none()
+        };
+        for inode in self.find_cuts(is_due) {
+            if let Err(error) = self.save(inode, false) {
+                failures.insert(inode, error);
+            }
+        }
+        failures
+    }
+
+    /// Releases the claims that this node has been left with by commands that timed out.
+    pub(super) fn release_stale_claims(&self) -> Outcome {
+        for inode in self.find_cuts(|_, _, cuts| cuts.claim.is_some_and(|claim| claim.member == self.me)) {
+            if let Some(_local) = self.store.local_claims.try_claim(inode) {
+                self.release(inode)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn find_cuts(&self, select: impl Fn(Replicas<'_>, Inode, &FileCuts) -> bool) -> Vec<Inode> {
+        self.read(|namespace| {
+            let replicas = namespace.replicas();
+            let selected = replicas.all_cuts().filter(|(inode, cuts)| select(replicas, *inode, cuts));
+            selected.map(|(inode, _)| inode).collect()
+        })
+    }
+
+    fn reach(&mut self, inode: Inode, goal: Goal, wait: bool) -> Outcome {
+        let started = Instant::now();
+        let timeout = self.store.namespace.timeout();
+        let mut step_timeout = CUT_STEP_TIMEOUT;
+        let mut first_failed_at = None;
+        let mut caught_up_at = started;
+        while !self.read(|namespace| goal.is_reached(namespace.replicas(), inode))? {
+            match self.attempt(inode, goal, step_timeout) {
+                Ok(true) => {}
+                Ok(false) if !wait => break,
+                Ok(false) => {
+                    // The holder may take arbitrarily long, but this fails once there is no quorum.
+                    if caught_up_at.elapsed() > CUT_STEP_TIMEOUT {
+                        self.store.namespace.catch_up()?;
+                        caught_up_at = Instant::now();
+                    }
+                    std::thread::sleep(
+                        (started.elapsed() / 16).clamp(CUT_POLL_INTERVAL_MIN, CUT_POLL_INTERVAL_MAX),
+                    );
+                }
+                // A member that stays unreachable is expelled within the timeout.
+                Err(ReplicationError::Unreachable)
+                    if first_failed_at.get_or_insert_with(Instant::now).elapsed() < timeout
+                        && self.store.namespace.member().is_some() =>
+                {
+                    step_timeout = timeout.min(2 * step_timeout);
+                    std::thread::sleep(RETRY_DELAY);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    /// Works towards a goal with the file's claim. Returns false if another thread or member has that.
+    fn attempt(
+        &mut self,
+        inode: Inode,
+        goal: Goal,
+        step_timeout: Duration,
+    ) -> Result<bool, ReplicationError> {
+        let store = self.store;
+        if store.is_closed() {
+            return Err(ReplicationError::Leaving);
+        }
+        let Some(_local) = store.local_claims.try_claim(inode) else { return Ok(false) };
+        let claim = |job: &Self| job.read(|namespace| namespace.replicas().cuts(inode)?.claim);
+        if claim(self).is_some_and(|claim| claim.member != self.me) {
+            return Ok(false);
+        }
+        let since = self.change_cuts(inode, CutOp::Claim { member: self.me })?;
+        if claim(self).is_none_or(|claim| claim.since != since) {
+            return Ok(false);
+        }
+        let outcome = match self.read(|namespace| goal.is_reached(namespace.replicas(), inode)) {
+            Ok(false) => {
+                Coordinator::new(self, inode, since, step_timeout).and_then(|coordinator| match goal {
+                    Goal::Saved { .. } => coordinator.save(),
+                    Goal::Restored => coordinator.restore(),
+                })
+            }
+            reached => reached.map(drop),
+        };
+        let released = self.release(inode);
+        // The event does the same, but the next write of this thread's caller would wait for it.
+        store.participant.leave_if_ended(inode);
+        outcome.and(released).map(|()| true)
+    }
+
+    /// Releases the file's claim if this node has it. The caller must have the local claim.
+    fn release(&self, inode: Inode) -> Outcome {
+        if let Some(claim) = self.read(|namespace| namespace.replicas().cuts(inode)?.claim)
+            && claim.member == self.me
+        {
+            self.change_cuts(inode, CutOp::Release { since: claim.since })?;
+        }
+        Ok(())
+    }
+
+    /// Commits an operation, and returns its log index.
+    fn change_cuts(&self, inode: Inode, op: CutOp) -> Result<u64, ReplicationError> {
+        Ok(self.store.namespace.run(&Command::Cut { inode, op })?.index)
+    }
+}
