@@ -323,15 +323,27 @@ impl<'a> Restore<'a> {
         }
         self.commit_all(self.entries().filter(|entry| entry.is_link).map(|entry| self.link_step(entry)))?;
         for_each(&self.write_windows(), WRITE_THREADS, |window| self.write_all(window))?;
-        self.flush_all(|position| self.data_pages(position) > 0)?;
+        self.flush_all()?;
         // The data and its replicas have had the first claim on the memory.
         self.reserve_all()?;
         let positions = TOP + 1..self.inodes.len();
         self.commit_all(positions.flat_map(|position| self.attribute_steps(position, self.inode(position))))?;
-        self.flush_all(|position| {
-            let node = self.node(position);
-            node.attr.kind == Kind::File && property(node, XATTR_ROLLBACK).is_some()
-        })
+        self.take_first_cuts()
+    }
+
+    /// Gives the files that roll back consistently a cut to return to, as far as the cluster has room.
+    fn take_first_cuts(&self) -> Result<(), RestoreError> {
+        for position in TOP + 1..self.inodes.len() {
+            if property(self.node(position), XATTR_ROLLBACK).is_none() {
+                continue;
+            }
+            self.check_cancelled()?;
+            match self.services.replicator.save(self.inode(position)) {
+                Ok(()) | Err(ReplicationError::TooFewNodes | ReplicationError::Full) => {}
+                Err(error) => return Err(self.failed(position, error)),
+            }
+        }
+        Ok(())
     }
 
     /// Divides the data into the groups of writes that are in flight together.
@@ -354,9 +366,9 @@ impl<'a> Restore<'a> {
         windows
     }
 
-    /// Copies the files at the selected positions to as many replicas as the cluster can provide.
-    fn flush_all(&self, select: impl Fn(usize) -> bool) -> Result<(), RestoreError> {
-        let is_replicated = |position| select(position) && replicas(self.node(position)) > 1;
+    /// Copies the data to as many replicas as the cluster can provide.
+    fn flush_all(&self) -> Result<(), RestoreError> {
+        let is_replicated = |position| self.data_pages(position) > 0 && replicas(self.node(position)) > 1;
         let positions = (0..self.inodes.len()).filter(|position| is_replicated(*position));
         let mut inodes: Vec<_> = positions.map(|position| self.inode(position)).collect();
         inodes.sort_unstable();

@@ -17,11 +17,13 @@ struct TakenPages {
 }
 
 /// What becomes of this node's write intents on the files that a flush leaves clean.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy)]
 pub(super) enum Intents {
     End,
     /// More writes will follow soon.
     Keep,
+    /// Those on files with cuts last until the next cut.
+    EndUnlessCut,
 }
 
 /// Converts the result of a job on several files into one outcome.
@@ -33,62 +35,39 @@ pub(super) fn first_failure(result: Result<Failures, ReplicationError>) -> Outco
 }
 
 impl Job<'_> {
-    /// Flushes this node's writes to some files, and ends its intent on those that are then clean. A file
-    /// that is already being flushed is skipped, unless `wait` is set, which needs the inodes in ascending
-    /// order. The flush of a file that rolls back consistently is a cut.
+    /// Flushes this node's writes to some files, and ends its intent on those that are then clean and have no
+    /// cuts. A file that is already being flushed is skipped, unless `wait` is set, which needs the inodes in
+    /// ascending order.
     pub(super) fn flush(&mut self, inodes: &[Inode], wait: bool) -> Result<Failures, ReplicationError> {
+        self.flush_with(inodes, wait, Intents::EndUnlessCut)
+    }
+
+    pub(super) fn flush_with(
+        &mut self,
+        inodes: &[Inode],
+        wait: bool,
+        intents: Intents,
+    ) -> Result<Failures, ReplicationError> {
         let pager = &self.store.pager;
         let mut taken = Vec::new();
-        let mut with_cuts = Vec::new();
         for &inode in inodes {
-            let Some(pages) = pager.writes().begin_flush(inode, wait) else { continue };
-            // Checked only now, because the first cut of a file waits for the flushes that have begun.
-            if self.has_cuts(inode) {
-                pager.writes().end_flush_keeping_intent(inode, false);
-                with_cuts.push(inode);
-            } else {
+            if let Some(pages) = pager.writes().begin_flush(inode, wait) {
                 taken.push(TakenPages { inode, pages });
             }
         }
-        let mut failures = self.flush_taken(taken, Pages::new(), Intents::End)?;
-        for inode in with_cuts {
-            match self.save(inode, wait) {
-                Ok(true) => {}
-                Ok(false) => failures.extend(self.flush(&[inode], wait)?),
-                Err(error) => _ = failures.insert(inode, error),
-            }
-        }
-        Ok(failures)
-    }
-
-    /// Flushes this node's writes to some files without taking cuts, together with `others`, which are
-    /// write-protected already. The inodes must be in ascending order.
-    pub(super) fn flush_by_pages(
-        &mut self,
-        inodes: &[Inode],
-        others: Pages,
-        intents: Intents,
-    ) -> Result<Failures, ReplicationError> {
-        let writes = self.store.pager.writes();
-        let take = |&inode| Some(TakenPages { inode, pages: writes.begin_flush(inode, true)? });
-        self.flush_taken(inodes.iter().filter_map(take).collect(), others, intents)
-    }
-
-    fn flush_taken(
-        &mut self,
-        taken: Vec<TakenPages>,
-        others: Pages,
-        intents: Intents,
-    ) -> Result<Failures, ReplicationError> {
-        let pager = &self.store.pager;
         // Every flush that has begun must end, so an error is returned only after that.
-        let result = self.flush_pages(&taken, others);
+        let result = self.flush_pages(&mut taken);
         let mut ended_intents = Vec::new();
         for TakenPages { inode, pages } in taken {
             let succeeded = result.as_ref().is_ok_and(|failures| !failures.contains_key(&inode));
             let recorded = self.read(|namespace| namespace.replicas().intent(inode, self.me));
-            if intents == Intents::Keep {
-                pager.writes().end_flush_keeping_intent(inode, succeeded);
+            let keeps_intent = match intents {
+                Intents::End => false,
+                Intents::Keep => true,
+                Intents::EndUnlessCut => self.has_cuts(inode),
+            };
+            if keeps_intent {
+                pager.writes().end_flush_keeping_intent(inode, succeeded.then_some(&pages));
             } else if let Some(since) = pager.writes().end_flush(inode, succeeded, recorded) {
                 let op = ReplicaOp::EndWrites { member: self.me, since };
                 ended_intents.push(ReplicaChange { inode, op });
@@ -101,15 +80,14 @@ impl Job<'_> {
         result
     }
 
-    fn flush_pages(
-        &mut self,
-        taken: &[TakenPages],
-        mut protected: Pages,
-    ) -> Result<Failures, ReplicationError> {
+    /// Also removes the pages that have been truncated from `taken`.
+    fn flush_pages(&mut self, taken: &mut [TakenPages]) -> Result<Failures, ReplicationError> {
         let pager = &self.store.pager;
+        let mut protected = Pages::new();
         for TakenPages { inode, pages } in taken {
             if let Some(file) = pager.files().get(*inode) {
-                add_pages(&mut protected, *inode, pager.replicas().protect(&file, pages));
+                *pages = pager.replicas().protect(&file, pages);
+                add_pages(&mut protected, *inode, pages.iter());
             }
         }
         if !protected.is_empty() {
@@ -296,16 +274,15 @@ impl Job<'_> {
     /// Replaces this node's replicas, stops its requests and flushes its writes.
     pub(super) fn evacuate(&mut self) -> Outcome {
         self.replace_own_replicas()?;
+        // If this node leaves with an intent, the file's next cut is merely a full one.
+        if let Err(error) = first_failure(Ok(self.save_written_files(u64::MAX, true))) {
+            tracing::debug!(%error, "failed to take a cut before leaving");
+        }
         self.store.close();
         let mut dirty: Vec<_> =
             self.store.pager.writes().dirty_files().iter().map(|file| file.inode).collect();
         dirty.sort_unstable();
-        let (with_cuts, others): (Vec<_>, Vec<_>) =
-            dirty.into_iter().partition(|inode| self.has_cuts(*inode));
-        for inode in with_cuts {
-            self.save_elsewhere(inode)?;
-        }
-        first_failure(self.flush(&others, true))?;
+        first_failure(self.flush(&dirty, true))?;
         self.replace_own_replicas()
     }
 

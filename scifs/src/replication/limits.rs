@@ -36,14 +36,14 @@ pub(super) const CUT_LIST_PAGES_MAX: usize = 1 << 16;
 pub(super) const CUT_STEPS_MAX: usize = 16;
 
 /// The pages that a cut or a restoration copies and flushes together, and the most in one read or write.
-pub(super) const CUT_BATCH_PAGES: usize = 4096;
+pub(super) const CUT_BATCH_PAGES: usize = 2048;
 pub(super) const CUT_RUN_PAGES_MAX: usize = 256;
 
 /// A cut copies pages while the writers run, until this few are left or for this many rounds.
 pub(super) const CUT_FROZEN_PAGES_TARGET: u64 = 256;
 pub(super) const CUT_PRECOPY_ROUNDS_MAX: usize = 3;
 
-/// How long the first attempt at a cut waits for a member's step. Each further attempt waits twice as long.
+/// How long the first attempt at a cut waits for a member to freeze. Each further one waits twice as long.
 pub(super) const CUT_STEP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The bounds of the interval at which a thread checks on a cut that it waits for.

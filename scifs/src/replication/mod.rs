@@ -1,14 +1,14 @@
 //! Keeps the data of replicated files on several nodes. `DESIGN.md` describes the protocol.
 //!
-//! Each module depends only on those listed after it:
+//! Each module depends only on those listed after it, except that syncs and cuts consist of flushes:
 //!
 //! - `service`: [`Replicator`], with its background threads and its RPC service.
 //! - `flush`: copies dirty pages to the replicas of their extents.
-//! - `cut`: saves and restores the files that roll back consistently (`CUTS.md`). It and `flush` use each other.
+//! - `cut`: saves and restores the files that roll back consistently (`CUTS.md`).
+//! - `participant`: a member's part in a cut.
 //! - `repair`: adds and replaces replicas.
 //! - `job`: the steps that flushes and repairs have in common.
 //! - `store`: the replica's side, which fetches and keeps pages.
-//! - `participant`: a member's part in the cuts that others coordinate.
 //! - `wire`, `limits`.
 
 mod cut;

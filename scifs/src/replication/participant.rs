@@ -5,9 +5,11 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use scios::WorkerPool;
 
+use super::flush::first_failure;
+use super::job::Job;
 use super::limits::{CUT_LIST_PAGES_MAX, CUT_POLL_INTERVAL_MIN, CUT_STEPS_MAX, QUEUED_REQUESTS_MAX};
-use super::wire::{CollectedPages, CutAction, CutReply, CutStep, ReplicationError};
-use crate::namespace::replicas::FileExtent;
+use super::store::Store;
+use super::wire::{CollectedPages, CutAction, CutReply, CutStep, Outcome, ReplicationError};
 use crate::namespace::{Inode, Namespace, NamespaceClient};
 use crate::pager::{CutPages, Pager};
 
@@ -48,9 +50,14 @@ impl Participant {
     }
 
     /// Performs a step on another thread. Drops `done` if too many are waiting.
-    pub(super) fn submit(self: &Arc<Self>, step: CutStep, done: impl FnOnce(CutReply) + Send + 'static) {
-        let this = Arc::clone(self);
-        if let Err(error) = self.steps.execute(move || done(this.perform(step))) {
+    pub(super) fn submit(
+        &self,
+        store: &Arc<Store>,
+        step: CutStep,
+        done: impl FnOnce(CutReply) + Send + 'static,
+    ) {
+        let store = Arc::clone(store);
+        if let Err(error) = self.steps.execute(move || done(store.participant.perform(&store, step))) {
             tracing::debug!(%error, "rejected a step of a cut");
         }
     }
@@ -67,7 +74,7 @@ impl Participant {
         }
     }
 
-    /// Resumes a file's writers if the cut that this node has joined is over. Blocks.
+    /// Resumes a file's writers if the cut that this node has joined is over. The caller must hold no lock.
     pub(super) fn leave_if_ended(&self, inode: Inode) {
         let writes = self.pager.writes();
         let Some(me) = self.namespace.member() else { return };
@@ -77,34 +84,26 @@ impl Participant {
             return;
         }
         let has_intent = self.namespace.read(|namespace| namespace.replicas().intent(inode, me).is_some());
-        let saved = writes.leave_cut(inode, has_intent);
+        writes.leave_cut(inode, has_intent);
         drop(transition);
         writes.retry_parked();
-        if let Some(file) = self.pager.files().get(inode) {
-            self.pager.replicas().unkeep(&file, &saved, |index| {
-                self.namespace.read(|namespace| {
-                    let replicas = namespace.replicas().of_extent(FileExtent::new(inode, index));
-                    replicas.iter().any(|replica| replica.member == me)
-                })
-            });
-        }
     }
 
     fn is_running(&self, inode: Inode, since: u64) -> bool {
         self.namespace.read(|namespace| is_running(namespace, inode, since))
     }
 
-    fn perform(&self, CutStep { inode, since, action }: CutStep) -> CutReply {
+    fn perform(&self, store: &Arc<Store>, CutStep { inode, since, action }: CutStep) -> CutReply {
         self.namespace.wait_for_index(since)?;
         // Any earlier claim has ended by now.
         self.leave_if_ended(inode);
         match action {
-            CutAction::Collect { from, freeze } => self.collect(inode, since, from, freeze),
+            CutAction::Collect { from, freeze } => self.collect(store, inode, since, from, freeze),
             CutAction::Settle => self.settle(inode, since),
         }
     }
 
-    fn collect(&self, inode: Inode, since: u64, from: u32, freeze: bool) -> CutReply {
+    fn collect(&self, store: &Arc<Store>, inode: Inode, since: u64, from: u32, freeze: bool) -> CutReply {
         let writes = self.pager.writes();
         let transition = self.transition.lock();
         if !self.is_running(inode, since) || writes.joined_cut(inode).is_some_and(|joined| joined != since) {
@@ -113,31 +112,34 @@ impl Participant {
         writes.join_cut(inode, since, freeze);
         drop(transition);
 
-        let (taken, next) = loop {
-            match writes.take_for_cut(inode, since, from, CUT_LIST_PAGES_MAX) {
-                CutPages::Taken { pages, next } => break (pages, next),
-                CutPages::Busy if self.namespace.member().is_some() => {
-                    std::thread::sleep(CUT_POLL_INTERVAL_MIN)
-                }
-                _ => return Err(ReplicationError::Unreachable),
-            }
-        };
-        let Some(file) = self.pager.files().get(inode).filter(|_| !taken.is_empty()) else {
-            return Ok(CollectedPages { pages: Vec::new(), next });
-        };
-        let pages = self.pager.replicas().protect(&file, &taken);
-        // The coordinator can read the stores to a lazy page only after they have been published.
-        self.pager.release_and_wait()?;
-        Ok(CollectedPages { pages: pages.iter().collect(), next })
+        if freeze {
+            self.wait_while(inode, since, || writes.is_writing(inode))?;
+        }
+        // This also write-protects the pages, and publishes the stores to lazy ones.
+        if from == 0 {
+            first_failure(Job::new(store)?.flush(&[inode], true))?;
+        }
+        let CutPages { pages, next } = writes
+            .take_for_cut(inode, since, from, CUT_LIST_PAGES_MAX)
+            .ok_or(ReplicationError::Unreachable)?;
+        Ok(CollectedPages { pages, next })
     }
 
     fn settle(&self, inode: Inode, since: u64) -> CutReply {
-        while self.has_fenced_users.get().is_some_and(|has_fenced_users| has_fenced_users(inode)) {
+        self.wait_while(inode, since, || {
+            self.has_fenced_users.get().is_some_and(|has_users| has_users(inode))
+        })?;
+        Ok(CollectedPages::default())
+    }
+
+    /// Polls a condition. Fails when the claim ends.
+    fn wait_while(&self, inode: Inode, since: u64, condition: impl Fn() -> bool) -> Outcome {
+        while condition() {
             if !self.is_running(inode, since) || self.namespace.member().is_none() {
                 return Err(ReplicationError::Unreachable);
             }
             std::thread::sleep(CUT_POLL_INTERVAL_MIN);
         }
-        Ok(CollectedPages::default())
+        Ok(())
     }
 }

@@ -31,6 +31,8 @@ pub struct Replicator {
     store: Arc<Store>,
     /// Serves flush requests and events. A job may wait for the store's pool, on any member.
     pool: WorkerPool,
+    /// Separate from the background flush, which frees the memory that a cut may be waiting for.
+    cut_task: Task,
     repair_task: Task,
 }
 
@@ -40,6 +42,7 @@ impl Replicator {
         let this = Arc::new(Self {
             store: Store::new(pager, namespace),
             pool: WorkerPool::new("replica-sync", FLUSHES_MAX, QUEUED_REQUESTS_MAX),
+            cut_task: Task::default(),
             repair_task: Task::default(),
         });
         let help = "Pages that this node has stored or confirmed as a replica.";
@@ -72,7 +75,7 @@ impl Replicator {
             responder.malformed("invalid inode");
             return;
         }
-        self.store.participant.submit(step, move |reply| responder.reply(&reply));
+        self.store.participant.submit(&self.store, step, move |reply| responder.reply(&reply));
     }
 
     /// Starts the background threads. Dirty pages are flushed every `interval`.
@@ -81,12 +84,14 @@ impl Replicator {
         let this = Arc::clone(self);
         std::thread::Builder::new().name("replica-intent".into()).spawn(move || this.record_intents())?;
         self.start_task(self.store.pager.writes().flush_task(), "replica-flush", interval, flush_all)?;
+        self.start_task(&self.cut_task, "replica-save", interval, save_all)?;
         self.start_task(&self.repair_task, "replica-repair", REPAIR_INTERVAL, repair_all)
     }
 
     /// Lets the threads exit. The pager must end next.
     pub fn end(&self) {
         self.store.pager.writes().flush_task().stop();
+        self.cut_task.stop();
         self.repair_task.stop();
     }
 
@@ -99,6 +104,11 @@ impl Replicator {
     /// `inodes` must be in ascending order. Blocks.
     pub fn flush(&self, inodes: &[Inode]) -> Result<BTreeMap<Inode, ReplicationError>, ReplicationError> {
         Job::new(&self.store)?.flush(inodes, true)
+    }
+
+    /// Makes sure that a file which rolls back consistently has a cut with every completed write. Blocks.
+    pub fn save(&self, inode: Inode) -> Result<(), ReplicationError> {
+        Job::new(&self.store)?.save(inode, true).map(drop)
     }
 
     /// Blocks until a file that has rolled back consistently has returned to its last cut.
@@ -222,13 +232,7 @@ fn flush_all(job: &mut Job<'_>) -> Result<Failures, ReplicationError> {
     let mut failures = Failures::new();
     let mut batch = Vec::new();
     let mut pages = 0;
-    let previous_index = job.store.last_flush_index.load(Ordering::Relaxed);
     for file in job.store.pager.writes().dirty_files() {
-        // A cut pauses all writers of the file, so they must not each take one per interval.
-        let saved = job.read(|namespace| namespace.replicas().cuts(file.inode)?.saved);
-        if saved.is_some_and(|saved| saved.index > previous_index) {
-            continue;
-        }
         if !batch.is_empty() && pages + file.pages >= FLUSH_BATCH_PAGES {
             failures.extend(job.flush(&batch, false)?);
             batch.clear();
@@ -241,7 +245,13 @@ fn flush_all(job: &mut Job<'_>) -> Result<Failures, ReplicationError> {
     if !batch.is_empty() {
         failures.extend(job.flush(&batch, false)?);
     }
-    job.store.last_flush_index.store(job.read(Namespace::applied), Ordering::Relaxed);
+    Ok(failures)
+}
+
+fn save_all(job: &mut Job<'_>) -> Result<Failures, ReplicationError> {
+    // A cut pauses all writers of its file, so they must not each take one per interval.
+    let failures = job.save_written_files(job.store.background_cuts_index.load(Ordering::Relaxed), false);
+    job.store.background_cuts_index.store(job.read(Namespace::applied), Ordering::Relaxed);
     Ok(failures)
 }
 

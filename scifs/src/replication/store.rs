@@ -21,8 +21,8 @@ pub(super) struct Store {
     pub(super) namespace: Arc<NamespaceClient>,
     pub(super) participant: Arc<Participant>,
     pub(super) local_claims: LocalClaims,
-    /// The log index at which the previous background flush ended.
-    pub(super) last_flush_index: AtomicU64,
+    /// The log index at which the previous round of background cuts ended.
+    pub(super) background_cuts_index: AtomicU64,
     pub(super) fetched_pages: Counter,
     /// This node takes on no further extents.
     is_leaving: AtomicBool,
@@ -45,7 +45,7 @@ impl Store {
             namespace: Arc::clone(namespace),
             participant: Participant::new(pager, namespace),
             local_claims: LocalClaims::default(),
-            last_flush_index: AtomicU64::new(0),
+            background_cuts_index: AtomicU64::new(0),
             fetched_pages: Counter::default(),
             is_leaving: AtomicBool::new(false),
             is_closed: AtomicBool::new(false),

@@ -83,8 +83,8 @@ pub(super) struct CutStep {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum CutAction {
-    /// Write-protects and lists the dirty pages from page `from` on. With `freeze`, first stops the file's
-    /// writers until the claim ends.
+    /// Flushes the file, and lists the pages from `from` on that were written since they were last listed. With
+    /// `freeze`, first stops the file's writers until the claim ends.
     Collect { from: u32, freeze: bool },
     /// Waits until the descriptors and mappings that a rollback has fenced can no longer change the file.
     Settle,
@@ -100,7 +100,7 @@ pub(super) struct CollectedPages {
 
 pub(super) type CutReply = Result<CollectedPages, ReplicationError>;
 
-/// Not idempotent, because a member lists each dirty page only once.
+/// Not idempotent, because a member lists each written page only once.
 impl Request for CutStep {
     const KIND: u16 = MessageKind::FileCutStep as u16;
     const IDEMPOTENT: bool = false;

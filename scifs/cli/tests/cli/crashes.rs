@@ -232,6 +232,21 @@ fn nothing_is_fenced_if_the_writers_have_left_or_had_synced() {
 }
 
 #[test]
+fn file_that_exceeds_the_memory_of_its_writer_is_saved_and_restored() {
+    let mut cluster = Cluster::with_options(2, &format!("{OPTIONS},memory=256M"));
+    cluster.set_options(&format!("{OPTIONS},{ON_SYNC_ONLY},memory=32M"));
+    cluster.add();
+    let expected = pattern(1, 40 * MIB);
+    let file = cluster.open(2, "file");
+    file.write_all_at(&expected, 0).unwrap();
+    file.sync_all().unwrap();
+    file.write_all_at(b"lost", 0).unwrap();
+    cluster.kill(2);
+    wait_for_members(&cluster, &[0, 1]);
+    assert_contents(&cluster, 1, &expected);
+}
+
+#[test]
 fn file_from_a_checkpoint_has_a_cut_to_return_to() {
     let mut cluster = Cluster::with_options(3, &format!("{OPTIONS},replicate_ms=3600000"));
     let sandbox = cluster.sandbox();

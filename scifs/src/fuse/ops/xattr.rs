@@ -160,9 +160,7 @@ fn take_first_cut(services: &Services, inode: Inode) {
         return;
     }
     // The attribute is set in any case. The cut is repeated in the background, and a sync reports its error.
-    let failure =
-        services.replicator.flush(&[inode]).map_or_else(Some, |mut failures| failures.remove(&inode));
-    if let Some(error) = failure {
+    if let Err(error) = services.replicator.save(inode) {
         tracing::warn!(inode, "failed to take the first cut of a file: {error}");
     }
 }

@@ -37,7 +37,7 @@ struct State {
     parked: Vec<ParkedWrite>,
     /// The files whose intent has not been requested from the cluster yet.
     wanted: Vec<u64>,
-    /// The pages that are dirty, being flushed or taken by a cut. A page counts once for each.
+    /// The pages that are dirty or being flushed. A page that is both counts twice.
     unflushed_pages: u64,
     has_ended: bool,
 }
@@ -61,6 +61,8 @@ struct FileWrites {
     /// The pages that got write access since the last flush began.
     dirty: RoaringBitmap,
     flushing: Option<RoaringBitmap>,
+    /// The pages that were flushed without ending the intent. No cut of the file has listed them yet.
+    uncut: RoaringBitmap,
     cut: Option<JoinedCut>,
 }
 
@@ -69,21 +71,16 @@ struct JoinedCut {
     /// The log index of the coordinator's claim.
     since: u64,
     is_frozen: bool,
-    /// The dirty pages that the coordinator has been told about.
+    /// The pages that the coordinator has been told about.
     taken: RoaringBitmap,
 }
 
 /// The result of [`WriteGate::take_for_cut`].
-#[derive(Debug, PartialEq)]
-pub enum CutPages {
-    /// `next` is the first dirty page that did not fit.
-    Taken {
-        pages: RoaringBitmap,
-        next: Option<u32>,
-    },
-    /// A write, a flush or the commit of an intent must complete first.
-    Busy,
-    Ended,
+#[derive(Debug, PartialEq, Eq)]
+pub struct CutPages {
+    pub pages: Vec<u32>,
+    /// The first page that did not fit.
+    pub next: Option<u32>,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -261,12 +258,10 @@ impl WriteGate {
         }
     }
 
-    /// Returns whether a page is dirty, being flushed or taken by a cut.
+    /// Returns whether a page is dirty or being flushed.
     pub(crate) fn is_unflushed(&self, inode: u64, page: u32) -> bool {
         self.state.lock().files.get(&inode).is_some_and(|file| {
-            file.dirty.contains(page)
-                || file.flushing.as_ref().is_some_and(|pages| pages.contains(page))
-                || file.cut.as_ref().is_some_and(|cut| cut.taken.contains(page))
+            file.dirty.contains(page) || file.flushing.as_ref().is_some_and(|pages| pages.contains(page))
         })
     }
 
@@ -307,18 +302,27 @@ impl WriteGate {
     pub fn end_flush(&self, inode: u64, succeeded: bool, recorded: Option<u64>) -> Option<u64> {
         let mut state = self.state.lock();
         self.flush_ended.notify_all();
-        state.end_flush(inode, succeeded)?;
+        let file = state.end_flush(inode, succeeded)?;
+        file.uncut.clear();
+        if !file.is_clean() {
+            return None;
+        }
         match state.files.remove(&inode)?.intent {
             Intent::Held(since) => Some(since),
             _ => recorded,
         }
     }
 
-    /// Works like `end_flush`, but leaves the intent to a later flush or cut.
-    pub fn end_flush_keeping_intent(&self, inode: u64, succeeded: bool) {
+    /// Works like `end_flush`, but leaves the intent to a later flush or cut. `flushed` has the pages that a cut
+    /// must list, or is `None` after a failure.
+    pub fn end_flush_keeping_intent(&self, inode: u64, flushed: Option<&RoaringBitmap>) {
         let mut state = self.state.lock();
         self.flush_ended.notify_all();
-        state.end_flush(inode, succeeded);
+        if let Some(file) = state.end_flush(inode, flushed.is_some())
+            && let Some(flushed) = flushed
+        {
+            file.uncut |= flushed;
+        }
         state.remove_if_unused(inode);
     }
 }
@@ -339,48 +343,44 @@ impl WriteGate {
         Some(self.state.lock().files.get(&inode)?.cut.as_ref()?.since)
     }
 
-    /// Hands up to `pages_max` dirty pages, from page `from` on, to the joined cut.
-    pub fn take_for_cut(&self, inode: u64, since: u64, from: u32, pages_max: usize) -> CutPages {
-        let mut guard = self.state.lock();
-        let state = &mut *guard;
-        let Some(file) = state.files.get_mut(&inode) else { return CutPages::Ended };
-        let Some(cut) = file.cut.as_mut().filter(|cut| cut.since == since) else { return CutPages::Ended };
-        let is_writing = file.permits > 0 || file.intent == Intent::Requested;
-        if file.flushing.is_some() || (cut.is_frozen && is_writing) {
-            return CutPages::Busy;
-        }
-        let mut dirty = file.dirty.iter().skip_while(|page| *page < from);
-        let pages: RoaringBitmap = dirty.by_ref().take(pages_max).collect();
-        let next = dirty.next();
-        file.dirty -= &pages;
-        state.unflushed_pages -= cut.taken.intersection_len(&pages);
-        cut.taken |= &pages;
-        CutPages::Taken { pages, next }
+    /// Returns whether a write to a file, or the commit of its intent, is in progress.
+    pub fn is_writing(&self, inode: u64) -> bool {
+        self.state
+            .lock()
+            .files
+            .get(&inode)
+            .is_some_and(|file| file.permits > 0 || file.intent == Intent::Requested)
     }
 
-    /// Leaves a cut that has ended, and returns the pages that it has saved. The caller must then retry the
-    /// parked requests.
+    /// Hands up to `pages_max` flushed pages, from page `from` on, to a cut. Returns `None` if it has been left.
+    pub fn take_for_cut(&self, inode: u64, since: u64, from: u32, pages_max: usize) -> Option<CutPages> {
+        let mut state = self.state.lock();
+        let file = state.files.get_mut(&inode)?;
+        let cut = file.cut.as_mut().filter(|cut| cut.since == since)?;
+        let mut uncut = file.uncut.range(from..);
+        let pages: RoaringBitmap = uncut.by_ref().take(pages_max).collect();
+        let next = uncut.next();
+        file.uncut -= &pages;
+        cut.taken |= &pages;
+        Some(CutPages { pages: pages.iter().collect(), next })
+    }
+
+    /// Leaves a cut that has ended. The caller must then retry the parked requests.
     ///
     /// `has_intent` tells whether the namespace still has this node's intent. The commit of a cut ends it.
-    pub fn leave_cut(&self, inode: u64, has_intent: bool) -> RoaringBitmap {
-        let mut guard = self.state.lock();
-        let state = &mut *guard;
-        let Some(file) = state.files.get_mut(&inode) else { return RoaringBitmap::new() };
-        let Some(JoinedCut { is_frozen, taken: mut saved, .. }) = file.cut.take() else {
-            return RoaringBitmap::new();
-        };
-        state.unflushed_pages -= saved.len() + file.dirty.len();
-        if has_intent || !is_frozen {
-            file.dirty |= std::mem::take(&mut saved);
+    pub fn leave_cut(&self, inode: u64, has_intent: bool) {
+        let mut state = self.state.lock();
+        let Some(file) = state.files.get_mut(&inode) else { return };
+        let Some(cut) = file.cut.take() else { return };
+        if has_intent || !cut.is_frozen {
+            file.uncut |= cut.taken;
         } else if file.intent != Intent::Requested {
             file.intent = Intent::None;
         }
-        state.unflushed_pages += file.dirty.len();
-        if !file.dirty.is_empty() {
-            self.request_intent(state, inode);
+        if !file.dirty.is_empty() || !file.uncut.is_empty() {
+            self.request_intent(&mut state, inode);
         }
         state.remove_if_unused(inode);
-        saved
     }
 }
 
@@ -395,8 +395,8 @@ impl State {
         may_write
     }
 
-    /// Ends a flush, and returns the file's state if it is now clean.
-    fn end_flush(&mut self, inode: u64, succeeded: bool) -> Option<&FileWrites> {
+    /// Ends a flush, and returns the file's state.
+    fn end_flush(&mut self, inode: u64, succeeded: bool) -> Option<&mut FileWrites> {
         let file = self.files.get_mut(&inode)?;
         let flushed = file.flushing.take().unwrap_or_default();
         self.unflushed_pages -= flushed.len() + file.dirty.len();
@@ -404,7 +404,7 @@ impl State {
             file.dirty |= flushed;
         }
         self.unflushed_pages += file.dirty.len();
-        file.is_clean().then_some(file)
+        Some(file)
     }
 
     fn remove_if_unused(&mut self, inode: u64) {
@@ -422,6 +422,7 @@ impl FileWrites {
     /// Returns whether nothing needs the file's intent.
     fn is_clean(&self) -> bool {
         self.dirty.is_empty()
+            && self.uncut.is_empty()
             && self.permits == 0
             && self.intent != Intent::Requested
             && self.flushing.is_none()
@@ -497,31 +498,29 @@ mod tests {
     }
 
     #[test]
-    fn cut_holds_back_writes_and_keeps_its_pages_dirty_unless_it_ends_the_intent() {
+    fn cut_holds_back_writes_and_lists_its_pages_again_unless_it_ends_the_intent() {
         let gate = Arc::<WriteGate>::default();
         let file = replicated_file();
         gate.on_intents(&[7], Some(5));
-        let taken = |pages: &[u32], next| CutPages::Taken { pages: pages.iter().collect(), next };
+        let taken = |pages: &[u32], next| Some(CutPages { pages: pages.to_vec(), next });
         let earlier = request(&gate, &file);
-        gate.mark_dirty(7, 3, ROOM);
-        gate.join_cut(7, 10, false);
-        assert_eq!(gate.take_for_cut(7, 10, 0, 8), taken(&[3], None));
         gate.join_cut(7, 10, true);
-        assert_eq!(gate.take_for_cut(7, 10, 0, 8), CutPages::Busy);
+        assert!(gate.is_writing(7) && gate.try_admit(&file).is_none());
         for page in [3, 4] {
             gate.mark_dirty(7, page, ROOM);
         }
         drop(earlier.recv());
+        gate.end_flush_keeping_intent(7, gate.begin_flush(7, true).as_ref());
+        assert!(!gate.is_writing(7) && !gate.is_unflushed(7, 3), "the pages can be evicted");
         assert_eq!(gate.take_for_cut(7, 10, 0, 1), taken(&[3], Some(4)));
-        assert!(gate.is_unflushed(7, 3) && gate.try_admit(&file).is_none());
-        assert!(gate.leave_cut(7, true).is_empty(), "the cut was not committed");
-        assert_eq!(gate.take_for_cut(7, 10, 0, 8), CutPages::Ended);
+        gate.leave_cut(7, true);
+        assert_eq!(gate.take_for_cut(7, 10, 0, 8), None);
 
         gate.join_cut(7, 20, true);
         let later = request(&gate, &file);
         assert_eq!(gate.take_for_cut(7, 20, 0, 8), taken(&[3, 4], None));
-        assert_eq!(gate.leave_cut(7, false).len(), 2);
-        assert_eq!(gate.state.lock().unflushed_pages, 0);
+        gate.leave_cut(7, false);
+        assert!(gate.dirty_files().is_empty());
         gate.retry_parked();
         assert!(later.is_empty(), "the request needs a new intent");
         assert_eq!(gate.wait_for_intent_requests(8), Some(vec![7]));

@@ -15,7 +15,7 @@ use crate::namespace::limits::CUT_GROUPS_MAX;
 use crate::namespace::{Inode, Layout, Query, QueryResult, pages};
 use crate::pager::File;
 use crate::replication::flush::{Intents, first_failure};
-use crate::replication::job::{Job, Pages, add_pages, reply_to};
+use crate::replication::job::{Job, reply_to};
 use crate::replication::limits::{CUT_BATCH_PAGES, CUT_FROZEN_PAGES_TARGET, CUT_PRECOPY_ROUNDS_MAX};
 use crate::replication::participant::is_running;
 use crate::replication::wire::{CutAction, CutStep, Outcome, ReplicationError};
@@ -70,10 +70,15 @@ impl<'j, 'a> Coordinator<'j, 'a> {
         members: &BTreeSet<u32>,
         action: CutAction,
     ) -> Result<RoaringBitmap, ReplicationError> {
+        // A flush may take long, which is harmless while the writers run.
+        let timeout = match action {
+            CutAction::Collect { freeze: false, .. } => self.job.store.namespace.timeout(),
+            _ => self.step_timeout,
+        };
         let mut listed = RoaringBitmap::new();
         let mut pending: Vec<_> = members.iter().map(|member| (*member, action)).collect();
         while !pending.is_empty() {
-            let deadline = Instant::now() + self.step_timeout;
+            let deadline = Instant::now() + timeout;
             let (sender, local_reply) = bounded(1);
             let mut calls = Vec::new();
             for (member, action) in std::mem::take(&mut pending) {
@@ -81,10 +86,11 @@ impl<'j, 'a> Coordinator<'j, 'a> {
                 if member == self.job.me {
                     // A step may wait for a frozen writer, and this thread must then be able to give up.
                     let sender = sender.clone();
-                    self.job.store.participant.submit(step, move |reply| drop(sender.send(reply)));
+                    let store = self.job.store;
+                    store.participant.submit(store, step, move |reply| drop(sender.send(reply)));
                     calls.push((member, None));
                 } else {
-                    let call = self.job.call_within(member, &step, self.step_timeout).ok_or(RETRY)?;
+                    let call = self.job.call_within(member, &step, timeout).ok_or(RETRY)?;
                     calls.push((member, Some(call)));
                 }
             }
@@ -127,7 +133,7 @@ impl Coordinator<'_, '_> {
         let mut plan = self.read_cuts(|cuts| Plan::new(cuts, layout))?;
         let mut pending = RoaringBitmap::new();
         if plan.is_full() {
-            // A member may still be in an ordinary flush, whose pages it would not list.
+            // A member may still be in a flush that ends its intent, and whose pages it would not list.
             pending |= self.collect(&self.members()?, false)?;
             pending |= self.data_pages()?;
         }
@@ -167,7 +173,7 @@ impl Coordinator<'_, '_> {
         Ok(pages)
     }
 
-    /// Copies pages to their spare slots, and both the pages and the slots to their replicas.
+    /// Copies pages to their spare slots, and flushes those.
     fn copy(&mut self, plan: &mut Plan, mut pages: RoaringBitmap) -> Outcome {
         pages |= plan.update_layout(self.layout()?);
         let pager = &self.job.store.pager;
@@ -179,10 +185,7 @@ impl Coordinator<'_, '_> {
                 pager.io().recycle_buffer(run.data);
             }
             write_runs(pager, writes.into_iter().map(|(slot, run)| (&self.slots[slot], run)))?;
-            // With these, the failure of a member that has not written since needs no rollback.
-            let mut originals = Pages::new();
-            add_pages(&mut originals, self.inode, batch.iter().copied());
-            first_failure(self.job.flush_by_pages(&slots, originals, Intents::Keep))?;
+            first_failure(self.job.flush_with(&slots, true, Intents::Keep))?;
         }
         Ok(())
     }
@@ -259,7 +262,7 @@ impl Coordinator<'_, '_> {
     }
 
     fn flush_restored(&mut self, intents: Intents) -> Outcome {
-        match first_failure(self.job.flush_by_pages(&[self.inode], Pages::new(), intents)) {
+        match first_failure(self.job.flush_with(&[self.inode], true, intents)) {
             // The file is usable without replicas. This node's intent remains, and the slots have the data.
             Err(ReplicationError::Full) => Ok(()),
             outcome => outcome,

@@ -15,9 +15,9 @@ use rustc_hash::FxHashSet;
 
 use self::coordinator::Coordinator;
 use super::flush::first_failure;
-use super::job::{Failures, Job, reply_to};
+use super::job::{Failures, Job};
 use super::limits::{CUT_POLL_INTERVAL_MAX, CUT_POLL_INTERVAL_MIN, CUT_STEP_TIMEOUT, RETRY_DELAY};
-use super::wire::{Flush, Outcome, ReplicationError};
+use super::wire::{Outcome, ReplicationError};
 use crate::namespace::cuts::{CutOp, FileCuts};
 use crate::namespace::replicas::Replicas;
 use crate::namespace::{Command, Inode, Namespace};
@@ -95,20 +95,18 @@ impl Job<'_> {
         Ok(self.has_cuts(inode))
     }
 
-    /// Has another member take a cut, because this one has stopped its requests.
-    pub(super) fn save_elsewhere(&mut self, inode: Inode) -> Outcome {
-        // The last member has nobody to save the file for.
-        let mut outcome = Ok(());
-        for member in self.view()?.members().map(|member| member.number).filter(|member| *member != self.me) {
-            let reply = self.call(member, &Flush(inode)).and_then(reply_to);
-            outcome = reply.unwrap_or(Err(ReplicationError::Unreachable));
-            if outcome.is_ok() {
-                break;
+    /// Takes cuts of the files that this node has written, unless they have had one after log index `index`.
+    pub(super) fn save_written_files(&mut self, index: u64, wait: bool) -> Failures {
+        let mut failures = Failures::new();
+        for file in self.store.pager.writes().dirty_files() {
+            let saved = self.read(|namespace| namespace.replicas().cuts(file.inode)?.saved);
+            if saved.is_none_or(|saved| saved.index <= index)
+                && let Err(error) = self.save(file.inode, wait)
+            {
+                failures.insert(file.inode, error);
             }
         }
-        self.store.namespace.catch_up()?;
-        self.store.participant.leave_if_ended(inode);
-        outcome
+        failures
     }
 
     /// Returns a file to its last cut if it has rolled back. Without `wait`, does nothing while the claim is

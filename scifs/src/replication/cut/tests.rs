@@ -161,7 +161,7 @@ impl World {
     fn step(&mut self) -> Result<(), &'static str> {
         let number = self.any_member();
         let page = PAGES[self.below(PAGES.len())];
-        match self.below(100) {
+        match self.below(200) {
             0..20 => self.store(number, page),
             20..22 => {
                 let size = Some(u64::from(page + 1) * PAGE_BYTES as u64);
@@ -170,7 +170,7 @@ impl World {
             }
             22..24 => _ = self.run(&Command::Punch { inode: FILE, first_page: page, pages: 512, now: NOW }),
             24 => self.replace(number),
-            25..35 => self.leave_if_ended(number),
+            25..45 => self.leave_if_ended(number),
             _ => self.coordinate(number)?,
         }
         let cuts = self.cuts();
@@ -274,8 +274,8 @@ impl World {
             return false;
         }
         match self.below(8) {
-            choice @ 0..5 => self.collect(work, choice > 0),
-            5 => {
+            choice @ 0..4 => self.collect(work, choice > 0),
+            4..6 => {
                 let outdated = work.plan.update_layout(self.info(FILE).layout);
                 if self.bug != Some(Bug::KeepsCopiesOfDiscardedPages) {
                     work.pending |= outdated;
@@ -350,7 +350,7 @@ fn simulate(seed: u64, bug: Option<Bug>) -> Result<World, String> {
 
 #[test]
 fn file_returns_to_its_last_commit_whenever_members_fail() {
-    let seeds = scios::sample_size(300, 30_000);
+    let seeds = scios::sample_size(200, 20_000);
     let mut commits = 0;
     let mut restorations = 0;
     for seed in 0..seeds {
