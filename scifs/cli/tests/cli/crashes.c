@@ -12,7 +12,10 @@
 #include <sys/mman.h>
 #include <unistd.h>
 
-enum { PAGE = 4096, WRITERS = 3, SYNC_INTERVAL = 8 };
+enum { PAGE = 4096, WRITERS = 3, SYNC_INTERVAL = 16 };
+
+/* Without this, the writers would spend their time in syncs, and most cuts would fall between two steps. */
+static void linger(void) { usleep(500); }
 
 #define require(condition) \
     do { \
@@ -53,8 +56,10 @@ static long push(struct list *list) {
     long step = list->steps = list->head ? list->head->step[0] : 0;
     step++;
     for (int word = 0; word < PAYLOAD; word++) node->step[word] = step;
+    linger();
     node->next = list->head;
     list->head = node;
+    linger();
     list->steps = step;
     for (int length = 1; node && length < LIST_LENGTH; length++) node = node->next;
     while (node && node->next) {
@@ -110,6 +115,7 @@ static long load(int writer, int page) {
 }
 
 static void store(int writer, int page, long value) {
+    linger();
     if (mapping) *(volatile long *)(mapping + offset(writer, page)) = value;
     else require(pwrite(file, &value, sizeof value, offset(writer, page)) == sizeof value);
 }
