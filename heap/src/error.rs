@@ -89,6 +89,64 @@ pub enum Error {
     Collection,
     #[error("the heap is corrupt: {what} at {address:#x}; a process wrote outside its objects")]
     Corrupt { what: &'static str, address: usize },
+    #[error("this attempt of the transaction is over; return the error from the body, which then runs again")]
+    Restart,
+    #[error(
+        "the {length} bytes at {address:#x} are outside the heap of the transaction; access only memory that \
+         was allocated from that heap"
+    )]
+    Outside { address: usize, length: usize },
+    #[error("the word at {address:#x} is not aligned to 8 bytes; read or write it as a byte range")]
+    Misaligned { address: usize },
+    #[error(
+        "{address:#x} is on a lazy page, which a transaction cannot access; use manually allocated memory, \
+         which is always strict"
+    )]
+    Lazy { address: usize },
+    #[error("{address:#x} is not manually allocated memory, so a transaction cannot write it")]
+    NotManual { address: usize },
+    #[error("the transaction is too large: it may {verb} at most {limit} bytes, in words of 8; split it up")]
+    TooLarge { verb: &'static str, limit: usize },
+    #[error(
+        "the transaction is too large: the heap has no room for its log of {size} bytes; split it up, or \
+         free objects"
+    )]
+    NoRoomForLog { size: usize },
+    #[error("a nested transaction cannot use another heap; keep data that changes together in one heap")]
+    OtherHeap,
+    #[error("the transaction would sleep for ever, because it has read nothing before its retry")]
+    EndlessRetry,
+    #[error(
+        "a durable transaction needs a heap with replicas; run setfattr -n user.scifs.replicas -v 2 on its \
+         file"
+    )]
+    NoReplicas,
+    #[error(
+        "the transaction has committed, but may not be on the replicas: {0}; check scifs status, then close \
+         the heap and open it again"
+    )]
+    NotDurable(Errno),
+    #[error(
+        "the heap is unavailable, because it was rolled back, a node has failed or the cluster is out of \
+         memory; close it, open it again, and check whether the last transaction has committed"
+    )]
+    Faulted,
+    #[error("the heap {path} is in use; stop the programs that have it open, on all nodes")]
+    InUse { path: PathBuf },
+    #[error(
+        "the heap has {count} manually allocated objects and {names} names for such memory; the pointers in \
+         them are unknown, so only a heap of typed objects can be compacted"
+    )]
+    ManualObjects { count: usize, names: usize },
+    #[error("{path} has several hard links, which would keep the old heap; remove the others first")]
+    HardLinks { path: PathBuf },
+    #[error("the heap is damaged: it has {problem}; see scifs heap check")]
+    Damaged { problem: String },
+    #[error(
+        "cannot replace {path}, which is unchanged: {errno}; this needs the heap's owner, write access to \
+         its directory, and memory for the copy"
+    )]
+    Replace { path: PathBuf, errno: Errno },
 }
 
 impl Error {
@@ -98,6 +156,17 @@ impl Error {
             Self::Client(error) => error.errno(),
             Self::Create { errno, .. } | Self::Thread(errno) => *errno,
             Self::OtherWriters { .. } => Errno::PERM,
+            Self::InUse { .. } => Errno::BUSY,
+            Self::HardLinks { .. } => Errno::MLINK,
+            Self::Damaged { .. } => Errno::UCLEAN,
+            Self::Replace { errno, .. } => *errno,
+            Self::Restart => Errno::AGAIN,
+            Self::Outside { .. } => Errno::FAULT,
+            Self::TooLarge { .. } | Self::NoRoomForLog { .. } => Errno::TOOBIG,
+            Self::OtherHeap => Errno::XDEV,
+            Self::EndlessRetry => Errno::DEADLK,
+            Self::NoReplicas => Errno::OPNOTSUPP,
+            Self::NotDurable(_) | Self::Faulted => Errno::IO,
             Self::Version { .. } => Errno::PROTO,
             Self::Torn { .. } => Errno::UCLEAN,
             Self::Unavailable { .. } => Errno::IO,
@@ -111,6 +180,10 @@ impl Error {
             | Self::Size { .. }
             | Self::Foreign { .. }
             | Self::NotAllocated { .. }
+            | Self::ManualObjects { .. }
+            | Self::Misaligned { .. }
+            | Self::Lazy { .. }
+            | Self::NotManual { .. }
             | Self::Name
             | Self::Untyped { .. }
             | Self::Layout { .. }

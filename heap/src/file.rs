@@ -2,9 +2,11 @@
 
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::Path;
+use std::time::Duration;
 
 use rustix::fs::{FileType, FlockOperation, Mode, OFlags, XattrFlags};
 use scifs_client::primitives::{Host, ThreadId};
+use scifs_client::sys::{Kind, set_lock};
 use scifs_client::threads::Context;
 use scifs_client::{Access, Errno, Segment};
 
@@ -47,6 +49,14 @@ impl Platform for Mounted {
     fn set_diff_unit(&self, offset: usize, bytes: usize, unit: u32) -> Result<(), scifs_client::Error> {
         self.segment.set_diff_unit(offset, bytes, unit)
     }
+
+    fn replicas(&self) -> Result<u32, Error> {
+        Ok(self.segment.replicas()?)
+    }
+
+    fn sync(&self) -> Result<(), scifs_client::Error> {
+        self.segment.sync()
+    }
 }
 
 /// Who may be able to write a heap's file. A heap holds pointers, so its writers control its users.
@@ -68,15 +78,54 @@ pub struct OpenOptions {
     pub writers: Writers,
 }
 
+/// Whether other processes may have a heap open too.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Use {
+    Shared,
+    Exclusive,
+}
+
+/// Locks a byte far beyond the end of the file for as long as the descriptor is open or mapped.
+fn declare_use(file: &OwnedFd, path: &Path, how: Use) -> Result<(), Error> {
+    const OFFSET: u64 = 1 << 60;
+    // The kernel closes the files of a process that has exited asynchronously.
+    const PAUSES: u32 = 20;
+    const PAUSE: Duration = Duration::from_millis(50);
+    let failed = |errno| scifs_client::Error::Open { path: path.into(), errno }.into();
+    if how == Use::Shared {
+        return rustix::io::retry_on_intr(|| set_lock(file.as_fd(), Kind::Read, OFFSET, 1, true))
+            .map_err(failed);
+    }
+    for _ in 0..PAUSES {
+        match set_lock(file.as_fd(), Kind::Write, OFFSET, 1, false) {
+            Err(Errno::AGAIN | Errno::ACCESS) => std::thread::sleep(PAUSE),
+            result => return result.map_err(failed),
+        }
+    }
+    Err(Error::InUse { path: path.into() })
+}
+
+/// Opens the file that the path names once no compaction is about to replace it.
+fn open_current(path: &Path, options: OpenOptions, how: Use) -> Result<OwnedFd, Error> {
+    loop {
+        let file = open_file(path, options).map_err(explain)?;
+        declare_use(&file, path, how)?;
+        match (rustix::fs::fstat(&file), rustix::fs::stat(path)) {
+            (Ok(opened), Ok(named)) if opened.st_ino != named.st_ino => {}
+            _ => return Ok(file),
+        }
+    }
+}
+
 /// Maps a heap. If the file is absent or empty and the size is not zero, it creates one of that size.
-pub(crate) fn open(path: &Path, options: OpenOptions) -> Result<Region, Error> {
+pub(crate) fn open(path: &Path, options: OpenOptions, how: Use) -> Result<Region, Error> {
     let size = options.size_max;
     let version = if options.is_lazy { VERSION } else { 1 };
     if size != 0 && !is_valid(size, version) && !path.exists() {
         return Err(Error::Size { size });
     }
     // Everything below uses this descriptor, because another user may be able to replace the path.
-    let file = open_file(path, options).map_err(explain)?;
+    let file = open_current(path, options, how)?;
     if options.writers == Writers::OnlyThisUser {
         check_sole_writer(&file, path)?;
     }
@@ -104,11 +153,15 @@ pub(crate) fn open(path: &Path, options: OpenOptions) -> Result<Region, Error> {
     let region = Region::new(unsafe { Memory::new(address, bytes) }, size, zones, node, platform);
     region.configure_zones()?;
     let created = region.fixed(offset::ADDRESS);
-    if created.get() == 0 {
-        created.replace(0, address as u64);
-    }
-    if created.get() != address as u64 {
-        return Err(Error::Moved { path: path.into(), created: created.get(), actual: address });
+    let created = crate::fault::catch(&region.memory, || {
+        if created.get() == 0 {
+            created.replace(0, address as u64);
+        }
+        created.get()
+    });
+    let created = created.ok_or(Error::Faulted)?;
+    if created != address as u64 {
+        return Err(Error::Moved { path: path.into(), created, actual: address });
     }
     Ok(region)
 }

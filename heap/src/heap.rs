@@ -4,16 +4,18 @@ use std::cell::RefCell;
 use std::ops::Range;
 use std::path::Path;
 use std::ptr::NonNull;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
+use scifs_client::Errno;
 use scifs_client::threads::fork_generation;
 
 use crate::allocator::Allocator;
-use crate::file::{OpenOptions, Writers};
+use crate::file::{OpenOptions, Use, Writers};
 use crate::region::{Region, Space};
 use crate::table::{Kind, Table, check_name};
 use crate::types::{Type, TypeLayout, Types};
-use crate::{Error, chunks, file, threading};
+use crate::{Error, chunks, fault, file, threading};
 
 /// In the value of a name: it refers to a typed object, which it keeps alive.
 pub(crate) const TYPED: u64 = 1 << 63;
@@ -29,6 +31,8 @@ pub struct Heap(pub(crate) Arc<Shared>);
 pub(crate) struct Shared {
     pub(crate) region: Region,
     pub(crate) types: Types,
+    /// An access has failed with `EIO`. The mapping may be fenced, and a lock may have been left held.
+    has_faulted: AtomicBool,
 }
 
 /// A thread's allocator for one heap.
@@ -49,7 +53,8 @@ impl Drop for ThreadCache {
         if let Some(heap) = self.heap.upgrade().filter(|_| self.fork_generation == fork_generation())
             && !threading::is_stopping()
         {
-            self.allocator.release(&heap.region);
+            // A survivor of a rollback must be able to exit.
+            fault::catch(&heap.region.memory, || self.allocator.release(&heap.region));
         }
     }
 }
@@ -73,11 +78,13 @@ impl Heap {
 
     /// Works like [`Self::open`], and can also refuse a heap that other users may write.
     pub fn open_with(path: impl AsRef<Path>, options: OpenOptions) -> Result<Self, Error> {
-        file::open(path.as_ref(), options).map(Self::new)
+        let heap = Self::new(file::open(path.as_ref(), options, Use::Shared)?);
+        heap.catch(|| heap.finish_commit())?;
+        Ok(heap)
     }
 
     pub(crate) fn new(region: Region) -> Self {
-        Self(Arc::new(Shared { region, types: Types::new() }))
+        Self(Arc::new(Shared { region, types: Types::new(), has_faulted: AtomicBool::new(false) }))
     }
 
     #[inline]
@@ -86,6 +93,7 @@ impl Heap {
     }
 
     /// Returns the address of the heap's first byte, which is the same in all processes.
+    #[inline]
     pub fn address(&self) -> usize {
         self.region().memory.base()
     }
@@ -112,6 +120,23 @@ impl Heap {
         Ok(())
     }
 
+    /// Runs `access`, and fails if it touches an unavailable page; see [`fault::catch`].
+    #[inline]
+    pub(crate) fn catch<T>(&self, access: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
+        let result = fault::catch(&self.region().memory, access).unwrap_or(Err(Error::Faulted));
+        if let Err(error) = &result
+            && error.errno() == Errno::IO
+        {
+            self.0.has_faulted.store(true, Ordering::Relaxed);
+        }
+        result
+    }
+
+    #[inline]
+    pub(crate) fn check_available(&self) -> Result<(), Error> {
+        if self.0.has_faulted.load(Ordering::Relaxed) { Err(Error::Faulted) } else { Ok(()) }
+    }
+
     #[inline]
     fn owns(&self, cache: &ThreadCache) -> bool {
         cache.heap.as_ptr() == Arc::as_ptr(&self.0) && cache.fork_generation == fork_generation()
@@ -128,7 +153,10 @@ impl Heap {
     }
 
     #[cold]
-    fn with_allocator<T>(&self, call: impl Fn(&mut Allocator) -> Result<T, Error>) -> Result<T, Error> {
+    pub(crate) fn with_allocator<T>(
+        &self,
+        call: impl Fn(&mut Allocator) -> Result<T, Error>,
+    ) -> Result<T, Error> {
         if let Some(result) = self.with_cached(|allocator| Some(call(allocator))) {
             return result;
         }
@@ -190,6 +218,17 @@ impl Heap {
         }
     }
 
+    /// Returns the number of copies that the heap's file is meant to have, which is 1 if it is not
+    /// replicated.
+    pub fn replicas(&self) -> Result<u32, Error> {
+        self.region().platform.replicas()
+    }
+
+    /// Blocks until the present state of the heap is on the replicas of its file.
+    pub fn sync(&self) -> Result<(), Error> {
+        Ok(self.region().platform.sync()?)
+    }
+
     /// Returns the memory of all chunks that hold no object to the cluster.
     pub fn trim(&self) -> Result<(), Error> {
         self.release_empty(|_| true)?;
@@ -202,6 +241,9 @@ impl Heap {
     pub fn close(self) -> Result<(), Error> {
         let region = self.region();
         let Some(me) = self.with_cached(|allocator| Some(allocator.me)) else { return Ok(()) };
+        if self.check_available().is_err() {
+            return Ok(());
+        }
         if region.is_alive(me.process().get())? && self.release_empty(|node| node == region.node)? {
             chunks::trim(region)?;
         }
@@ -230,7 +272,10 @@ impl Heap {
     }
 
     pub fn lookup(&self, name: impl AsRef<[u8]>) -> Result<Option<NonNull<u8>>, Error> {
-        Ok(self.get_name(name.as_ref())?.and_then(|value| pointer((value & !TYPED) as usize)))
+        // A survivor may look up its roots while another rollback is on its way.
+        let name = name.as_ref();
+        self.check_available()?;
+        Ok(self.catch(|| self.get_name(name))?.and_then(|value| pointer((value & !TYPED) as usize)))
     }
 
     fn manual_address(&self, target: NonNull<u8>) -> Result<u64, Error> {

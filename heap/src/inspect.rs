@@ -151,12 +151,23 @@ impl Heap {
         Ok(check)
     }
 
-    fn check_graph(&self, check: &mut Check, mut progress: impl FnMut(u64, u64)) -> Result<(), Error> {
+    fn check_graph(&self, check: &mut Check, progress: impl FnMut(u64, u64)) -> Result<(), Error> {
         let region = self.region();
         let mut stack = check.absorb(named_objects(region))?;
         let table = Table::lock(region, Kind::Interned)?;
         stack.extend(check.absorb(table.records())?.iter().map(|record| record.value().get() as usize));
         drop(table);
+        self.trace(stack, check, progress).map(drop)
+    }
+
+    /// Checks and returns the objects that are reachable from those on the stack.
+    pub(crate) fn trace(
+        &self,
+        mut stack: Vec<usize>,
+        check: &mut Check,
+        mut progress: impl FnMut(u64, u64),
+    ) -> Result<HashSet<usize>, Error> {
+        let region = self.region();
         let mut visited = HashSet::new();
         while let Some(address) = stack.pop() {
             if address == 0 || !visited.insert(address) {
@@ -179,7 +190,7 @@ impl Heap {
                 progress(check.reachable_objects >> 12, check.objects >> 12);
             }
         }
-        Ok(())
+        Ok(visited)
     }
 }
 

@@ -3,6 +3,7 @@
 //! others.
 //!
 //! - [`Heap`] allocates and frees untyped memory, and keeps named roots and the type table.
+//! - [`Heap::transaction`] changes that memory atomically, even if the process dies.
 //! - [`Runtime`] and [`Mutator`] allocate typed objects, which are garbage collected.
 //! - A language runtime with its own roots implements [`gc::Host`] instead.
 //! - [`Survey`] tells tools what is at an offset of the file.
@@ -23,13 +24,15 @@
 //! ```
 //!
 //! `DESIGN.md` describes the file format and the algorithms. Each module uses only those after it: `mutator`,
-//! `survey`, `inspect`, `gc`, `heap`, `file`, `types`, `table`, `allocator`, `chunks`, `region`, `classes`,
-//! `memory`.
+//! `survey`, `compact`, `inspect`, `gc`, `transaction`, `heap`, `file`, `types`, `table`, `allocator`,
+//! `chunks`, `region`, `classes`, `fault`, `memory`.
 
 mod allocator;
 mod chunks;
 mod classes;
+mod compact;
 mod error;
+mod fault;
 mod file;
 pub mod gc;
 mod heap;
@@ -42,8 +45,10 @@ mod table;
 #[cfg(test)]
 mod tests;
 mod threading;
+mod transaction;
 mod types;
 
+pub use compact::{Compaction, Conventions, Fixups};
 pub use error::Error;
 pub use file::{OpenOptions, Writers};
 pub use heap::Heap;
@@ -51,4 +56,5 @@ pub use inspect::{Check, Stat, Usage};
 pub use mutator::{Handle, Mutator, Runtime};
 pub use region::Space;
 pub use survey::{Content, DescribedType, Place, Survey};
+pub use transaction::{Transaction, TransactionOptions};
 pub use types::{Elements, HEADER_BYTES, Type, TypeLayout};

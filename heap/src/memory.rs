@@ -43,6 +43,7 @@ impl Word {
     }
 
     /// Returns the value and leaves zero.
+    #[inline]
     pub(crate) fn take(&self) -> u64 {
         if self.get() == 0 { 0 } else { self.step().swap(0, SeqCst) }
     }
@@ -75,6 +76,7 @@ impl Memory {
         Self { base, bytes }
     }
 
+    #[inline]
     pub(crate) fn base(&self) -> usize {
         self.base
     }
@@ -97,6 +99,7 @@ impl Memory {
         unsafe { &*(address as *const Word) }
     }
 
+    #[inline]
     pub(crate) fn mutex(&self, address: usize) -> &Mutex {
         const { assert!(size_of::<Mutex>() == size_of::<Word>()) };
         // SAFETY: a mutex is one atomic word.

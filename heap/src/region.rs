@@ -9,6 +9,7 @@ use serde::Serialize;
 
 use crate::classes::{BLOCK_BYTES, BLOCK_STRIPES, CLASSES, GRANULE_BYTES, SIZES, STRIPE_BYTES};
 use crate::memory::{Memory, Word};
+use crate::transaction::Bug;
 use crate::{Elements, Error, TypeLayout, threading};
 
 pub(crate) const MAGIC: [u8; 8] = *b"SCIFSHP\0";
@@ -30,6 +31,8 @@ const CHUNK_BYTES_MAX: usize = 2 << 20;
 pub(crate) mod offset {
     /// The magic number, version and size precede it.
     pub(crate) const ADDRESS: usize = 24;
+    /// The commit lock and the redo log take the rest of the header's page, which nothing else writes.
+    pub(crate) const TRANSACTIONS: usize = 0x200;
     pub(crate) const CHUNK_LOCK: usize = 0x1000;
     /// For each zone, the number of its chunks that have ever been used.
     pub(crate) const CHUNK_TOPS: usize = 0x1008;
@@ -49,6 +52,14 @@ pub(crate) trait Platform: Debug + Send + Sync {
     fn make_strict(&self, offset: usize, bytes: usize) -> Result<(), scifs_client::Error>;
     /// Makes this node publish its stores to a range in whole words.
     fn set_diff_unit(&self, offset: usize, bytes: usize, unit: u32) -> Result<(), scifs_client::Error>;
+    /// Returns the number of copies that the file is meant to have.
+    fn replicas(&self) -> Result<u32, Error>;
+    /// Blocks until the present state of the file is on its replicas.
+    fn sync(&self) -> Result<(), scifs_client::Error>;
+
+    fn seeded_bug(&self) -> Option<Bug> {
+        None
+    }
 }
 
 /// What a chunk holds. Objects of different spaces never share a page.
@@ -298,6 +309,7 @@ impl Region {
         }
     }
 
+    #[inline]
     pub(crate) fn fixed(&self, offset: usize) -> &Word {
         self.memory.word(self.memory.base() + offset)
     }

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::time::Duration;
 
 use rustix::fs::FallocateFlags;
+use rustix::io::Errno;
 use scifs_abi::{DiffUnit, Info};
 
 use super::map::{self, Part};
@@ -135,6 +136,17 @@ impl Segment {
     pub fn sync(&self) -> Result<(), Error> {
         let synced = self.mapping.descriptor().and_then(rustix::fs::fsync);
         synced.map_err(Error::node("syncing the file"))
+    }
+
+    /// Returns the number of copies that the file is meant to have, which is 1 if it is not replicated.
+    pub fn replicas(&self) -> Result<u32, Error> {
+        let mut text = [0; 8];
+        let read = |file| rustix::fs::fgetxattr(file, "user.scifs.replicas", &mut text);
+        let length = self.mapping.descriptor().and_then(read);
+        let count = length.and_then(|length| {
+            str::from_utf8(&text[..length]).ok().and_then(|text| text.parse().ok()).ok_or(Errno::PROTO)
+        });
+        count.map_err(Error::node("reading the number of replicas"))
     }
 
     /// Orders later loads after a release that the caller has learned of. It is only a fence.

@@ -24,7 +24,7 @@ pub(crate) use lock::Lock;
 pub(crate) use memory::{Range, dont_fork, page_bytes, protect, unmap};
 pub use memory::{Request, map};
 pub(crate) use mountinfo::find_mount;
-pub(crate) use record_lock::{Kind, set_lock};
+pub use record_lock::{Kind, set_lock};
 pub(crate) use signals::without_signals;
 pub(crate) use userfault::userfault;
 pub use userfault::{USER_MODE_ONLY_VARIABLE, allow_user_mode_only, allows_user_mode_only};

@@ -6,14 +6,14 @@ use nix::fcntl::{FcntlArg, fcntl};
 use rustix::io::Errno;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub enum Kind {
     Read,
     Write,
     Unlock,
 }
 
 /// Locks or unlocks a byte range, blocking if `wait` is set.
-pub(crate) fn set_lock(
+pub fn set_lock(
     file: BorrowedFd<'_>,
     kind: Kind,
     offset: u64,

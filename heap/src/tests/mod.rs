@@ -3,6 +3,7 @@
 mod gc;
 mod manual;
 mod survey;
+mod transactions;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
@@ -16,9 +17,14 @@ use scifs_interleave as sim;
 use crate::Heap;
 use crate::memory::Memory;
 use crate::region::{PAGE_BYTES, Platform, Region};
+use crate::transaction::Bug;
+
+fn is_full() -> bool {
+    std::env::var("SCIFS_FULL").is_ok_and(|full| full == "1")
+}
 
 fn seeds(quick: u64) -> u64 {
-    if std::env::var("SCIFS_FULL").is_ok_and(|full| full == "1") { 20 * quick } else { quick }
+    if is_full() { 20 * quick } else { quick }
 }
 
 /// The file and the daemons.
@@ -29,6 +35,9 @@ struct Cluster {
     zones: usize,
     punched_bytes: Arc<AtomicU64>,
     pinned_offset: Arc<AtomicU64>,
+    replicas: u32,
+    syncs: Arc<AtomicU64>,
+    bug: Option<Bug>,
 }
 
 impl Cluster {
@@ -38,7 +47,16 @@ impl Cluster {
 
     fn with_zones(size: usize, zones: usize) -> Self {
         let words = (0..(zones * size + PAGE_BYTES) / 8).map(|_| AtomicU64::new(0)).collect();
-        Self { words, size, zones, punched_bytes: Arc::default(), pinned_offset: Arc::default() }
+        Self {
+            words,
+            size,
+            zones,
+            punched_bytes: Arc::default(),
+            pinned_offset: Arc::default(),
+            replicas: 1,
+            syncs: Arc::default(),
+            bug: None,
+        }
     }
 
     #[allow(unsafe_code)]
@@ -79,6 +97,19 @@ impl Platform for Cluster {
     fn make_strict(&self, offset: usize, _: usize) -> Result<(), Error> {
         self.pinned_offset.store(offset as u64, SeqCst);
         Ok(())
+    }
+
+    fn replicas(&self) -> Result<u32, crate::Error> {
+        Ok(self.replicas)
+    }
+
+    fn sync(&self) -> Result<(), Error> {
+        self.syncs.fetch_add(1, SeqCst);
+        Ok(())
+    }
+
+    fn seeded_bug(&self) -> Option<Bug> {
+        self.bug
     }
 }
 
