@@ -26,8 +26,10 @@
 #ifndef SCIFS_H
 #define SCIFS_H
 
+#include <stdarg.h>
 #include <stddef.h>
 #include <stdint.h>
+#include <stdio.h>
 #include <sys/mman.h>
 
 #ifdef __cplusplus
@@ -163,6 +165,100 @@ int scifs_heap_bind_new(scifs_heap_t *heap, const char *name, void *object);
 
 /* Returns the address that a name is bound to, or fails with ENOENT. */
 void *scifs_heap_lookup(scifs_heap_t *heap, const char *name);
+
+/* ---- Transactions ----
+ *
+ * A transaction changes a heap in one atomic step, without locks in the program. Transactions are
+ * serializable, never see an inconsistent state and do not starve. Each is all or nothing if its process
+ * dies, and in a file with replicas also if its node dies. One that only reads writes no shared memory.
+ *
+ *     static int transfer(scifs_tx_t *tx, void *arg) {
+ *         struct order *order = arg;
+ *         uint64_t balance = scifs_tx_load(tx, order->from);
+ *         if (balance < order->amount) return 1;
+ *         scifs_tx_store(tx, order->from, balance - order->amount);
+ *         scifs_tx_store(tx, order->to, scifs_tx_load(tx, order->to) + order->amount);
+ *         return 0;
+ *     }
+ *
+ * Data that transactions may be changing must be accessed only through the functions below. */
+
+typedef struct scifs_tx scifs_tx_t;
+
+/* Makes scifs_tx_run wait until the transaction, and all that it has read, is on the replicas. */
+#define SCIFS_TX_DURABLE 1
+
+/* Runs `body`. If it returns 0, the transaction commits and the result is 0. Any other value aborts it and is
+ * returned; avoid -1, which reports an error. A call within a body is a nested transaction: aborting it
+ * undoes only its own changes, and it commits with the outermost one.
+ *
+ * The body runs again after a conflict, so it must have no other effects that cannot be repeated, and must
+ * not wait for other threads. On a conflict or an error, the functions that take `tx` DO NOT RETURN. They
+ * unwind the stack like pthread_cancel: C++ destructors run, but memory from malloc is not freed. The body
+ * thus needs unwind tables, which compilers emit by default. It must not be noexcept, swallow the unwinding
+ * with catch (...), throw, longjmp or exit its thread. `tx` is valid only in the body and on its thread.
+ *
+ * After these errors, nothing has changed:
+ *
+ * EFAULT: an address is outside the heap.
+ * EINVAL: a word is misaligned or on a lazy page, a store is to a typed object, or a free is invalid.
+ * E2BIG: the transaction writes more than 8 MiB or reads more than 128 MiB, counted in words, or the heap has
+ *     no room for its log, which is twice as large as what it writes.
+ * ENOMEM: the heap has no room for an allocation.
+ * EXDEV: the call is nested in a transaction on another heap, which continues.
+ * EOPNOTSUPP: SCIFS_TX_DURABLE was given, but the file has no replicas.
+ * EDEADLK: scifs_tx_retry was called before anything was read.
+ *
+ * After EIO, the transaction has taken effect completely or not at all. The heap was rolled back, a page is
+ * unavailable, or the replicas could not be written; close the heap and open it again. To report this, the
+ * first transaction installs a handler for SIGBUS, which passes all other signals on to the previous one. */
+int scifs_tx_run(scifs_heap_t *heap, int (*body)(scifs_tx_t *tx, void *arg), void *arg, int flags);
+
+/* Load and store an aligned word. A transaction sees its own stores; others see them after the commit. */
+uint64_t scifs_tx_load(scifs_tx_t *tx, const uint64_t *address);
+void scifs_tx_store(scifs_tx_t *tx, uint64_t *address, uint64_t value);
+
+/* The same for a pointer of any type, given its address. */
+static __inline__ void *scifs_tx_load_pointer(scifs_tx_t *tx, const void *address) {
+    return (void *)(uintptr_t)scifs_tx_load(tx, (const uint64_t *)address);
+}
+static __inline__ void scifs_tx_store_pointer(scifs_tx_t *tx, void *address, const void *pointer) {
+    scifs_tx_store(tx, (uint64_t *)address, (uintptr_t)pointer);
+}
+
+/* Like memcpy, copy any bytes from the heap to private memory, and from private memory to the heap. */
+void scifs_tx_read(scifs_tx_t *tx, void *to, const void *from, size_t length);
+void scifs_tx_write(scifs_tx_t *tx, void *to, const void *from, size_t length);
+
+/* Allocates zeroed memory, which is freed again unless the transaction commits. It never returns NULL. If the
+ * process is killed before the commit, the memory stays allocated. */
+void *scifs_tx_alloc(scifs_tx_t *tx, size_t size);
+
+/* Frees an object when the transaction commits. NULL is ignored. */
+void scifs_tx_free(scifs_tx_t *tx, void *object);
+
+/* Abandons the attempt, sleeps until a commit has changed something that it has read, and runs the outermost
+ * body again. Signals do not interrupt the sleep. */
+__attribute__((__noreturn__)) void scifs_tx_retry(scifs_tx_t *tx);
+
+/* Defer an action or output until the transaction has committed, and is durable if that was requested. They
+ * happen at most once, in order, before scifs_tx_run returns, and never for an attempt that was restarted or
+ * aborted. An action may run transactions. Output is copied at once, and flushed when it is written;
+ * ferror(3) reports failures. The printf forms return its length. */
+void scifs_tx_on_commit(scifs_tx_t *tx, void (*action)(void *arg), void *arg);
+void scifs_tx_fwrite(scifs_tx_t *tx, FILE *stream, const void *data, size_t length);
+int scifs_tx_vfprintf(scifs_tx_t *tx, FILE *stream, const char *format, va_list arguments);
+
+__attribute__((__format__(__printf__, 3, 4)))
+static __inline__ int scifs_tx_fprintf(scifs_tx_t *tx, FILE *stream, const char *format, ...) {
+    va_list arguments;
+    int length;
+    va_start(arguments, format);
+    length = scifs_tx_vfprintf(tx, stream, format, arguments);
+    va_end(arguments);
+    return length;
+}
+#define scifs_tx_printf(tx, ...) scifs_tx_fprintf(tx, stdout, __VA_ARGS__)
 
 /* ---- Range locks, which also exclude fcntl locks; each call is a system call ---- */
 

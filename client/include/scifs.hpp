@@ -13,10 +13,12 @@
 #include <cerrno>
 #include <cstdio>
 #include <cstdlib>
+#include <exception>
 #include <functional>
 #include <limits>
 #include <map>
 #include <new>
+#include <optional>
 #include <scoped_allocator>
 #include <string>
 #include <system_error>
@@ -106,6 +108,46 @@ T *find_or_create(scifs_heap_t *heap, const char *name, const Arguments &...argu
         destroy(heap, object);
         if (error != EEXIST) throw std::system_error(error, std::generic_category(), scifs_strerror(error));
     }
+}
+
+// Runs `body(tx)` as a transaction and returns its result; see scifs_tx_run. A std::exception aborts the
+// transaction and is rethrown. The body must throw nothing else. Errors are thrown as std::system_error.
+template <class Body> auto atomically(scifs_heap_t *heap, Body body, int flags = 0) {
+    using Result = std::decay_t<std::invoke_result_t<Body &, scifs_tx_t *>>;
+    struct Call {
+        Body &body;
+        std::optional<std::conditional_t<std::is_void_v<Result>, bool, Result>> result;
+        std::exception_ptr exception;
+    } call{body, {}, {}};
+    auto run = [](scifs_tx_t *tx, void *argument) {
+        Call &state = *static_cast<Call *>(argument);
+        try {
+            if constexpr (std::is_void_v<Result>) state.body(tx);
+            else state.result.emplace(state.body(tx));
+            return 0;
+        } catch (const std::exception &) {
+            state.exception = std::current_exception();
+            return 1;
+        }
+    };
+    int status = scifs_tx_run(heap, run, &call, flags), error = errno;
+    if (status == 1) std::rethrow_exception(call.exception);
+    if (status != 0) throw std::system_error(error, std::generic_category(), scifs_strerror(error));
+    if constexpr (!std::is_void_v<Result>) return std::move(*call.result);
+}
+
+// Reads an object of the heap in a transaction.
+template <class T> T load(scifs_tx_t *tx, const T &object) {
+    static_assert(std::is_trivially_copyable_v<T>, "a transaction copies bytes");
+    T value;
+    scifs_tx_read(tx, &value, &object, sizeof(T));
+    return value;
+}
+
+// Writes an object of the heap in a transaction.
+template <class T> void store(scifs_tx_t *tx, T &object, const std::remove_cv_t<T> &value) {
+    static_assert(std::is_trivially_copyable_v<T>, "a transaction copies bytes");
+    scifs_tx_write(tx, &object, &value, sizeof(T));
 }
 
 // Fetches ranges concurrently and waits for them, even across signals; see scifs_prefetchv.

@@ -83,7 +83,11 @@ fn index_of(handle: *const c_void) -> Result<usize, Error> {
 
 /// Calls `call` with the heap, and returns `failed` on an error.
 #[inline]
-fn with_heap<T>(handle: *const c_void, failed: T, call: impl FnOnce(&Heap) -> Result<T, Error>) -> T {
+pub(crate) fn with_heap<T>(
+    handle: *const c_void,
+    failed: T,
+    call: impl FnOnce(&Heap) -> Result<T, Error>,
+) -> T {
     // SAFETY: the slot has a heap while it has an address, and the C API forbids closing a heap that is in
     // use.
     heap_call(failed, || call(unsafe { &*SLOTS[index_of(handle)?].heap.load(Ordering::Relaxed) }))

@@ -1,8 +1,10 @@
 //! The C API declared in `scifs.h`. Each function validates its arguments, calls `scifs_client` or
-//! `scifs_heap` and reports failure through `errno` and `scifs_strerror`. Panics never unwind into C.
+//! `scifs_heap` and reports failure through `errno` and `scifs_strerror`. Only a transaction's body is
+//! unwound.
 
 mod arguments;
 pub mod calls;
 mod errors;
 pub mod heap;
 pub mod primitives;
+pub mod transactions;

@@ -77,7 +77,7 @@ fn ok(driver: &mut Driver, request: &str) {
 }
 
 #[track_caller]
-fn assert_error(response: &str, errno: i32, text: &str) {
+pub(super) fn assert_error(response: &str, errno: i32, text: &str) {
     assert!(response.starts_with(&format!("error {errno} ")) && response.contains(text), "{response}");
 }
 

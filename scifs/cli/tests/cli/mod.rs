@@ -32,5 +32,6 @@ mod segment;
 mod services;
 mod syscalls;
 mod top;
+mod transactions;
 mod unprivileged;
 mod with_cluster;

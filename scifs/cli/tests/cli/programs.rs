@@ -194,6 +194,12 @@ impl Driver {
     pub(crate) fn kill(mut self) {
         self.child.kill().unwrap();
     }
+
+    /// Kills the driver, and returns the lines that have not been received yet.
+    pub(crate) fn kill_and_drain(mut self) -> Vec<String> {
+        self.child.kill().unwrap();
+        self.responses.iter().collect()
+    }
 }
 
 impl Drop for Driver {
