@@ -1,11 +1,13 @@
-//! `scifs heap`: inspects a shared heap.
+//! `scifs heap`: inspects or compacts a shared heap.
+
+mod java;
 
 use std::fmt::Write;
 use std::path::PathBuf;
 
 use indicatif::{ProgressBar, ProgressStyle};
 use nix::sys::signal::{SigHandler, Signal, signal};
-use scifs_heap::{Error, Heap, Space, Stat, Usage};
+use scifs_heap::{Compaction, Error, Heap, Space, Stat, Usage};
 use serde_json::json;
 
 use scifs::exit::Exit;
@@ -24,6 +26,12 @@ pub(crate) enum Command {
     /// Programs may keep running, but collections wait for the check. Exits with status 32 if the heap is
     /// damaged. Memory that a killed process had allocated is not an error.
     Check(Args),
+    /// Copy the reachable objects of a typed heap, such as Java's, into a new file that then replaces it
+    ///
+    /// This returns the memory that scattered objects keep in use. No program may have the heap open, and
+    /// those that open it meanwhile wait. The cluster needs room for the copy. A heap with manually allocated
+    /// objects is refused. If the command fails or is killed, the heap is unchanged.
+    Compact(Args),
 }
 
 #[derive(Debug, clap::Args)]
@@ -61,19 +69,20 @@ impl CommandError for HeapError {
 }
 
 pub(crate) fn run(command: &Command) -> Result<(), CliError> {
-    let (Command::Stat(args) | Command::Check(args)) = command;
+    let (Command::Stat(args) | Command::Check(args) | Command::Compact(args)) = command;
     report_sigbus();
     if let pages @ 1.. = super::check::unavailable_pages(&args.path) {
         return Err(HeapError::Unavailable(pages).into());
     }
-    let heap = Heap::open(&args.path, 0).map_err(HeapError::from)?;
+    let open = || Heap::open(&args.path, 0).map_err(HeapError::from);
     match command {
         Command::Stat(_) => {
-            let stat = heap.stat().map_err(HeapError::from)?;
+            let stat = open()?.stat().map_err(HeapError::from)?;
             print(&if args.json { format!("{:#}", json!(stat)) } else { describe(&stat) });
             Ok(())
         }
-        Command::Check(_) => Ok(check(&heap, args.json)?),
+        Command::Check(_) => Ok(check(&open()?, args.json)?),
+        Command::Compact(_) => Ok(compact(args)?),
     }
 }
 
@@ -114,6 +123,32 @@ fn check(heap: &Heap, as_json: bool) -> Result<(), HeapError> {
         print(&check.problems.join("\n"));
     }
     if is_ok { Ok(()) } else { Err(HeapError::Damaged) }
+}
+
+fn compact(args: &Args) -> Result<(), HeapError> {
+    let style = ProgressStyle::with_template("compacting {bar:30} {percent}%").expect("valid template");
+    let bar = ProgressBar::new(1).with_style(style);
+    bar.tick();
+    let compaction = Heap::compact(&args.path, &java::Java, |done, total| {
+        bar.set_length(total);
+        bar.set_position(done);
+    });
+    bar.finish_and_clear();
+    let compaction = compaction?;
+    if args.json {
+        print(&format!("{:#}", json!(compaction)));
+    } else {
+        let Compaction { before, after } = compaction;
+        print(&format!(
+            "kept {} of {} objects, which use {}; the heap reserves {} instead of {}",
+            after.objects,
+            before.objects,
+            bytes(after.used_bytes),
+            bytes(after.reserved_bytes),
+            bytes(before.reserved_bytes)
+        ));
+    }
+    Ok(())
 }
 
 fn describe(stat: &Stat) -> String {

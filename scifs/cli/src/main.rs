@@ -70,7 +70,7 @@ enum Command {
     Java(scifs_launcher::Args),
     WithCluster(scifs_launcher::with_cluster::Args),
     Nbd(nbd::Args),
-    /// Inspect a shared heap
+    /// Inspect or compact a shared heap
     #[command(subcommand)]
     Heap(heap::Command),
     Ping(ping::Args),

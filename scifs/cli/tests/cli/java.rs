@@ -524,6 +524,27 @@ fn mpirun_starts_a_job() {
 
 #[test]
 #[ignore = "needs the JVM adapter"]
+fn a_compacted_heap_keeps_identity_hashes_symbols_and_direct_buffers() {
+    let fixture = Fixture::new("java-compact");
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    fs::copy(root.join("../../jvm-adapter/api/target/scifs-api.jar"), fixture.0.path("api.jar")).unwrap();
+    let mut javac = fixture.command("javac --release 17 -Xlint:all -Werror -cp api.jar -d classes");
+    assert_success(&javac.arg(root.join("tests/cli/Keepsakes.java")).output().unwrap(), "javac");
+    // A job of one rank would keep its direct buffers to itself.
+    fixture.0.mount("n0", "memory=256M");
+    fixture.0.join("n1", "n0", "memory=256M");
+    for step in ["fill", "verify"] {
+        let arguments = format!("--heap-file kept.heap -cp classes:api.jar Keepsakes {step}");
+        let mut ranks = [0, 1].map(|rank| fixture.rank(rank, 2, &arguments));
+        ranks[0].expect_exit(0, "500 42 true\n");
+        ranks[1].expect_exit(0, "");
+        let result = fixture.0.json(&["heap", "compact", &fixture.0.path("n0/kept.heap")]);
+        assert!(result["after"]["used_bytes"].as_u64() < result["before"]["used_bytes"].as_u64(), "{result}");
+    }
+}
+
+#[test]
+#[ignore = "needs the JVM adapter"]
 fn an_object_graph_under_a_named_root_survives_a_shutdown() {
     let fixture = Fixture::new("java-restart");
     fixture.compile_with_api("Graph.java");

@@ -4,6 +4,7 @@ mod bad_input;
 mod barriers;
 mod check;
 pub(crate) mod checkpoint;
+mod compact;
 mod containers;
 mod crashes;
 mod dashboard;
