@@ -1,11 +1,13 @@
-//! `scifs._native`: mappings, range locks and futexes for the Python package. `_native.pyi` has the types.
+//! `scifs._native`: mappings, range locks, futexes and heaps for the Python package. `_native.pyi` has the
+//! types.
 //!
-//! No call touches mapped memory, so none can raise SIGBUS. Calls that block release the GIL and run
-//! Python's signal handlers when they are interrupted.
+//! No call on a mapping touches its memory, so none can raise SIGBUS. Calls that block release the GIL and
+//! run Python's signal handlers when they are interrupted.
 
 #![cfg(feature = "extension")]
 
 mod alarm;
+mod heap;
 mod pagemap;
 
 use std::path::PathBuf;
@@ -156,5 +158,6 @@ impl Mapping {
 #[pymodule]
 fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add("__version__", env!("CARGO_PKG_VERSION"))?;
+    module.add_class::<heap::Heap>()?;
     module.add_class::<Mapping>()
 }

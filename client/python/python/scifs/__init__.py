@@ -12,6 +12,7 @@ from . import _dask
 from ._array import SharedArray, array
 from ._barrier import Barrier
 from ._cluster import local_cluster
+from ._heap import Heap, Transaction
 from ._hosted import Cluster, on_dask, on_ray
 from ._locks import Condition, Lock, RLock
 from ._native import __version__
@@ -21,9 +22,11 @@ __all__ = [
     "BrokenBarrierError",
     "Cluster",
     "Condition",
+    "Heap",
     "Lock",
     "RLock",
     "SharedArray",
+    "Transaction",
     "__version__",
     "array",
     "local_cluster",

@@ -32,9 +32,9 @@ _BATCH_PAGES_MIN = 128
 
 
 class _Memory:
-    """The base of all views of a file, which keeps it mapped."""
+    """The base of all views of a file, which keeps it mapped. A heap has no header."""
 
-    def __init__(self, file: File, header: _npy.Header) -> None:
+    def __init__(self, file: File, header: _npy.Header | None) -> None:
         self.file, self.header = file, header
         data = (file.mapping.address, not file.writable)
         self.__array_interface__ = dict(version=3, typestr="|u1", shape=(file.mapping.length,), data=data)
@@ -46,10 +46,10 @@ class _Memory:
         return _check_header, (self.file, self.header)
 
 
-def _check_header(file: File, header: _npy.Header) -> _Memory:
+def _check_header(file: File, header: _npy.Header | None) -> _Memory:
     # numpy.save rewrites a file without replacing it.
     with contextlib.suppress(ValueError), naming(file.path):
-        if _npy.read(file) == header:
+        if header is None or _npy.read(file) == header:
             return _Memory(file, header)
     raise pickle.UnpicklingError(f"{file.path} has been rewritten since it was opened; open it again")
 

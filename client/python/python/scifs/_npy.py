@@ -50,15 +50,15 @@ def encode(shape: tuple[int, ...], dtype: np.dtype[Any], is_fortran: bool) -> by
     return magic + struct.pack("<I", length) + text.ljust(length - 1) + b"\n"
 
 
-def read(file: File) -> Header:
+def read(file: File, offset: int = 0) -> Header:
     """Read the header with system calls, which report a lost page as an error instead of SIGBUS."""
     try:
-        start = io.BytesIO(os.pread(file.descriptor, 12, 0))
+        start = io.BytesIO(os.pread(file.descriptor, 12, offset))
         major, _ = npy.read_magic(start)
         length = int.from_bytes(start.read(2 if major == 1 else 4), "little")
         if major not in (1, 2, 3) or length > _HEADER_MAX:
             raise ValueError(f"unsupported header of version {major} and {length} bytes")
-        text = os.pread(file.descriptor, length, start.tell())
+        text = os.pread(file.descriptor, length, offset + start.tell())
         if major == 3:
             # This version differs only in its encoding, but NumPy has no public function to read it.
             text = text.decode().encode("ascii", "backslashreplace")
@@ -69,7 +69,7 @@ def read(file: File) -> Header:
     except _PARSE_ERRORS as error:
         raise ValueError(f"{file.path} is not a .npy file ({error}); choose another path") from error
     check_dtype(dtype)
-    header = Header(shape, dtype, is_fortran, start.tell() + length)
+    header = Header(shape, dtype, is_fortran, offset + start.tell() + length)
     if header.file_size > file.mapping.length:
         sizes = f"{file.mapping.length} of {header.file_size} bytes"
         raise ValueError(f"{file.path} has only {sizes}; it was truncated or is still being written")
