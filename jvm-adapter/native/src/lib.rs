@@ -114,6 +114,8 @@ export! {
     fn lazy_start() -> jlong;
     fn make_strict(address: jlong);
     fn publish();
+    fn replicas() -> jint;
+    fn sync();
     fn load_cached(directory: JString, name: JString, input: jbyte[]) -> [jbyte];
     fn save_cached(directory: JString, name: JString, input: jbyte[], output: jbyte[]) -> JString;
     fn prefetch(address: jlong, bytes: jlong);
@@ -192,6 +194,15 @@ fn make_strict(_: &mut Env<'_>, _: JClass<'_>, address: jlong) -> Outcome<()> {
 
 fn publish(_: &mut Env<'_>, _: JClass<'_>) -> Outcome<()> {
     or_fail(attachment().context.publish());
+    Ok(())
+}
+
+fn replicas(_: &mut Env<'_>, _: JClass<'_>) -> Outcome<jint> {
+    Ok(or_fail(attachment().heap.replicas()) as jint)
+}
+
+fn sync(_: &mut Env<'_>, _: JClass<'_>) -> Outcome<()> {
+    or_fail(attachment().heap.sync());
     Ok(())
 }
 

@@ -4,6 +4,7 @@ import java.nio.charset.StandardCharsets;
 import java.util.HashMap;
 import java.util.Map;
 import java.util.Objects;
+import java.util.function.Supplier;
 
 /**
  * Optional control over a program that runs under {@code scifs java}. Under plain {@code java}, the
@@ -67,6 +68,64 @@ public final class Cluster {
     return type.cast(exchange(check(name), null, false));
   }
 
+  /**
+   * Runs a body that uses {@link Cell}s as one atomic step, and returns its result. Transactions
+   * are serializable, never see an inconsistent state, and are all or nothing if their JVM dies.
+   *
+   * <p>An exception aborts the transaction. The body runs again after a conflict, so it must leave
+   * other effects to {@link #afterCommit}, and must not catch {@code Error}. A nested call commits
+   * with the outermost one, and aborting it undoes only its own changes.
+   */
+  public static <T> T atomically(Supplier<T> body) {
+    return Transaction.run(body, false);
+  }
+
+  /** Works like {@link #atomically(Supplier)}, without a result. */
+  public static void atomically(Runnable body) {
+    Transaction.run(withoutResult(body), false);
+  }
+
+  /**
+   * Works like {@link #atomically(Supplier)}, and returns once the transaction is on the replicas
+   * of the heap.
+   *
+   * @throws IllegalStateException if the heap has no replicas
+   */
+  public static <T> T durably(Supplier<T> body) {
+    return Transaction.run(body, true);
+  }
+
+  /** Works like {@link #durably(Supplier)}, without a result. */
+  public static void durably(Runnable body) {
+    Transaction.run(withoutResult(body), true);
+  }
+
+  /**
+   * Abandons the current attempt of a transaction, which runs again once a cell that it has read
+   * has been written. If the thread is interrupted, the transaction throws {@link
+   * java.util.concurrent.CancellationException}, and the thread stays interrupted.
+   *
+   * @return never; the type lets the call stand for any value
+   */
+  public static <T> T retry() {
+    throw Transaction.require("retry").retry();
+  }
+
+  /**
+   * Runs an action, such as output, once the current transaction has committed, and is durable if
+   * that was requested. Actions run in order, and never for an attempt that has not committed.
+   */
+  public static void afterCommit(Runnable action) {
+    Transaction.require("afterCommit").afterCommit(Objects.requireNonNull(action));
+  }
+
+  private static Supplier<Void> withoutResult(Runnable body) {
+    return () -> {
+      body.run();
+      return null;
+    };
+  }
+
   private static String check(String name) {
     if (name.getBytes(StandardCharsets.UTF_8).length > NAME_BYTES_MAX) {
       throw new IllegalArgumentException("a name can have at most " + NAME_BYTES_MAX + " bytes");
@@ -75,6 +134,14 @@ public final class Cluster {
   }
 
   // The adapter replaces node(), size() and the following methods.
+
+  static int replicas() {
+    return 1;
+  }
+
+  static void sync() {
+    throw new IllegalStateException("only the heap of scifs java can be synced");
+  }
 
   private static void start(Thread thread, int node) {
     thread.start();

@@ -1,6 +1,7 @@
 package scifs.jvm.job;
 
 import scifs.jvm.patch.Intercept;
+import scifs.jvm.runtime.Native;
 import scifs.jvm.runtime.mirror.NamedObjects;
 import scifs.jvm.runtime.monitor.ThreadContext;
 
@@ -16,6 +17,16 @@ public final class Api {
   @Intercept("scifs/Cluster.size")
   public static int size() {
     return Job.size();
+  }
+
+  @Intercept("scifs/Cluster.replicas")
+  public static int replicas() {
+    return Native.replicas();
+  }
+
+  @Intercept("scifs/Cluster.sync")
+  public static void sync() {
+    Native.sync();
   }
 
   @Intercept("scifs/Cluster.start(")

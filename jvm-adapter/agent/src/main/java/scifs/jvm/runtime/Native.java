@@ -25,6 +25,12 @@ public final class Native {
   /** Waits until this node's stores to lazy pages are visible on all nodes. */
   public static native void publish();
 
+  /** Returns the number of copies that the heap's file is meant to have. */
+  public static native int replicas();
+
+  /** Waits until the present state of the heap is on its replicas. */
+  public static native void sync();
+
   /** Returns what has been saved under this name for these very inputs, or null. */
   public static native byte[] loadCached(String directory, String name, byte[] input);
 
