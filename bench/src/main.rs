@@ -62,6 +62,8 @@ enum Command {
     Memory(memory::Options),
     /// Compare the mutex and the shared heap with glibc, and measure collector pauses.
     Heap(heap::Options),
+    /// Compare transactions with the mutex, the reader-writer lock and msync.
+    Transactions(heap::Options),
     /// Compare replicas with a single copy and checkpoints with dd, and measure the pauses of a writer.
     Durability(durability::Options),
     /// Compare scifs nbd with the memory plugin of nbdkit: reads and writes of resident pages.
@@ -103,6 +105,7 @@ fn run(command: &Command) -> Result<ExitCode, BenchError> {
         Command::Membership(options) => membership::compare(options),
         Command::Memory(options) => memory::compare(options),
         Command::Heap(options) => heap::compare(options),
+        Command::Transactions(options) => heap::transactions::compare(options),
         Command::Durability(options) => durability::compare(options),
         Command::Nbd(options) => nbd::compare(options),
         Command::HeapWorker(options) => heap::pauses::run_worker(options),

@@ -45,6 +45,8 @@ enum Benchmark {
     Memory,
     /// The mutex and the shared heap, compared with glibc, and collector pauses
     Heap,
+    /// Transactions, compared with the mutex, the reader-writer lock and msync
+    Transactions,
     /// Replicas, compared with a single copy, and checkpoints of 4 GiB, compared with dd
     Durability,
     /// Block device exports, compared with the memory plugin of nbdkit
@@ -80,6 +82,7 @@ const BENCHMARKS: &[(Benchmark, Fabric)] = &[
     (Benchmark::Membership, Fabric::Tcp),
     (Benchmark::Memory, Fabric::Tcp),
     (Benchmark::Heap, Fabric::Tcp),
+    (Benchmark::Transactions, Fabric::Tcp),
     (Benchmark::Durability, Fabric::Tcp),
     (Benchmark::Nbd, Fabric::Tcp),
     (Benchmark::Jvm, Fabric::Tcp),
@@ -153,6 +156,7 @@ fn command_of(benchmark: Benchmark, fabric: Fabric) -> Result<Command, Error> {
         Benchmark::Membership => "membership",
         Benchmark::Memory => "memory",
         Benchmark::Heap => "heap",
+        Benchmark::Transactions => "transactions",
         Benchmark::Durability => "durability",
         Benchmark::Nbd => "nbd",
         Benchmark::Jvm => return Ok(java_command()),

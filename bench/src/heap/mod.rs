@@ -1,6 +1,7 @@
 //! Compares the mutex and the allocator of libscifs with those of glibc, and measures collector pauses.
 
 pub(crate) mod pauses;
+pub(crate) mod transactions;
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
@@ -34,7 +35,7 @@ pub(crate) fn compare(options: &Options) -> Result<ExitCode, BenchError> {
     let common = &options.common;
     let testbed = Testbed::new(&options.testbed)?;
     let dir = tempfile::TempDir::with_prefix("scifs-bench-")?;
-    let program = compile(dir.path(), testbed.libraries())?;
+    let program = compile(dir.path(), testbed.libraries(), include_str!("workloads.c"))?;
     let cluster = testbed.cluster(2, "memory=1G")?;
     let paths = [0, 1].map(|node| cluster.path(node, "heap"));
     let mut report = Report::new("two nodes against glibc on one machine".into(), common.rounds);
@@ -57,8 +58,8 @@ pub(crate) fn compare(options: &Options) -> Result<ExitCode, BenchError> {
     Ok(common.finish(&report)?)
 }
 
-fn compile(dir: &Path, libraries: &Path) -> Result<PathBuf, BenchError> {
-    std::fs::write(dir.join("workloads.c"), include_str!("workloads.c"))?;
+fn compile(dir: &Path, libraries: &Path, source: &str) -> Result<PathBuf, BenchError> {
+    std::fs::write(dir.join("workloads.c"), source)?;
     std::fs::write(dir.join("scifs.h"), include_str!("../../../client/include/scifs.h"))?;
     let mut cc = Command::new("cc");
     cc.current_dir(dir).args([

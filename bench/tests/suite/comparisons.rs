@@ -70,6 +70,13 @@ fn every_workload_on_plain_mappings_reports_a_baseline() {
 }
 
 #[test]
+fn every_transaction_workload_reports_a_baseline() {
+    let tmp = TempDir::new("transactions");
+    assert_eq!(lines_of(&mut tmp.bench(scifs(), &["transactions", "--rounds=1"])).len(), 3);
+    assert_eq!(tmp.leftovers(), [""; 0]);
+}
+
+#[test]
 fn every_mount_workload_reports_a_baseline() {
     let tmp = TempDir::new("mount");
     let lines = lines_of(&mut tmp.bench(scifs(), &["mount", "--rounds=2"]));
