@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use scifs_harness::{ChildGuard, Cluster, assert_success};
+use scifs_harness::{ChildGuard, Cluster, assert_success, wait_for};
 use scios::sample_size;
 
 use super::heap::{assert_error, build};
@@ -115,6 +115,35 @@ fn bank_keeps_its_total_and_its_commits_while_processes_are_killed() {
     // The bank and two receipts. A kill leaks the receipt that was being allocated or freed, if any.
     let objects = bank.check();
     assert!((3..=4 + kills as u64).contains(&objects), "{objects} objects");
+}
+
+#[test]
+fn bank_keeps_its_total_and_its_durable_commits_while_nodes_are_killed() {
+    let mut bank = Bank::new(3, "memory=128M,replicas=2,failure_timeout_ms=4000", DURABLE);
+    let mut survivor = bank.start_worker(0, 0);
+    // Each victim is the older of the two other nodes, and is replaced.
+    for node in 1..=sample_size(1, 100) {
+        let mut other = bank.start_worker(node + 1, 2);
+        let victim = bank.start_worker(node, 1);
+        std::thread::sleep(Duration::from_micros(node as u64 * 977 % 20_000));
+        bank.cluster.kill(node);
+        wait_for("the view", || (bank.cluster.status(0)["members"].as_array()?.len() == 2).then_some(()));
+        // The first of these may have been durable before the crash. The second follows the rollback.
+        for _ in 0..2 {
+            survivor.await_commit();
+            other.await_commit();
+        }
+        bank.kill_and_audit(victim, 0);
+        bank.kill_and_audit(other, node + 1);
+        bank.cluster.add();
+        wait_for("the repair", || {
+            let status = bank.cluster.status(0);
+            (status["voters_settled"] == true && status["replication"]["under_replicated_files"] == 0)
+                .then_some(())
+        });
+    }
+    bank.kill_and_audit(survivor, 0);
+    bank.check();
 }
 
 #[test]
