@@ -35,13 +35,13 @@ pub enum Error {
     #[error("{path} has {actual} bytes, but the heap in it has {expected}; it was truncated or damaged")]
     Truncated { path: PathBuf, expected: u64, actual: u64 },
     #[error(
-        "the heap {path} is damaged: the failure of a node has left a mixture of older and newer pages; rebuild \
-         it in a new file, or salvage its contents after `setfattr -n user.scifs.torn -v 0`"
+        "the heap {path} is damaged: the failure of a node has left a mixture of older and newer pages; \
+         rebuild it in a new file, or salvage its contents after `setfattr -n user.scifs.torn -v 0`"
     )]
     Torn { path: PathBuf },
     #[error(
-        "{pages} pages of the heap {path} are unavailable; if a node is paused or disconnected, let it rejoin; \
-         if it has crashed, rebuild the heap in a new file, with replicas"
+        "{pages} pages of the heap {path} are unavailable; if a node is paused or disconnected, let it \
+         rejoin; if it has crashed, rebuild the heap in a new file, with replicas"
     )]
     Unavailable { path: PathBuf, pages: u64 },
     #[error(

@@ -265,7 +265,8 @@ fn prepare(file: &OwnedFd, path: &Path, wanted: u64, version: u64) -> Result<(us
         if !is_valid(wanted, version) {
             return Err(Error::Size { size: wanted });
         }
-        // A cut looks as if all processes had been killed, which a heap survives. This is free without replicas.
+        // A cut looks as if all processes had been killed, which a heap survives. This is free without
+        // replicas.
         rustix::fs::fsetxattr(file, ROLLBACK, b"consistent", XattrFlags::empty()).map_err(failed)?;
         let header = [MAGIC, version.to_ne_bytes(), (wanted - wanted % PAGE_BYTES as u64).to_ne_bytes()];
         rustix::io::pwrite(file, header.as_flattened(), 0).map_err(failed)?;

@@ -36,8 +36,8 @@ pub(crate) struct Args {
     /// Number of nodes that keep the data (default: the directory's setting, or else the mount's)
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=i64::from(REPLICAS_MAX)))]
     replicas: Option<u8>,
-    /// What a replicated file returns to after a crash: a mixture of pages, or a state that existed (default: the
-    /// directory's setting, or else the mount's)
+    /// What a replicated file returns to after a crash: a mixture of pages, or a state that existed (default:
+    /// the directory's setting, or else the mount's)
     #[arg(long, value_name = "KIND", value_parser = ["pages", "consistent"])]
     rollback: Option<String>,
     /// Virtual address, decimal or 0x hex: a multiple of 2 MiB in [0x200000000000, 0x400000000000)

@@ -3,8 +3,8 @@
 //! The tree is built in a staging directory that only root can enter, and moved into the root directory once
 //! it is complete. A restore that fails before then removes it.
 //!
-//! No step waits for another node once per file. Commands are committed in batches, many writes are in flight,
-//! and files are flushed to their replicas together.
+//! No step waits for another node once per file. Commands are committed in batches, many writes are in
+//! flight, and files are flushed to their replicas together.
 
 use std::collections::VecDeque;
 use std::os::unix::ffi::OsStrExt;

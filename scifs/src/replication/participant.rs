@@ -20,7 +20,8 @@ pub(super) struct Participant {
     pager: Arc<Pager>,
     namespace: Arc<NamespaceClient>,
     has_fenced_users: OnceLock<FencedUsers>,
-    /// Held from reading a claim until the write gate reflects it, so that no cut is joined after it was left.
+    /// Held from reading a claim until the write gate reflects it, so that no cut is joined after it was
+    /// left.
     transition: Mutex<()>,
     steps: WorkerPool,
     /// Separate from `steps`, because a step may be waiting for a frozen writer.

@@ -83,8 +83,8 @@ pub(super) struct CutStep {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum CutAction {
-    /// Flushes the file, and lists the pages from `from` on that were written since they were last listed. With
-    /// `freeze`, first stops the file's writers until the claim ends.
+    /// Flushes the file, and lists the pages from `from` on that were written since they were last listed.
+    /// With `freeze`, first stops the file's writers until the claim ends.
     Collect { from: u32, freeze: bool },
     /// Waits until the descriptors and mappings that a rollback has fenced can no longer change the file.
     Settle,

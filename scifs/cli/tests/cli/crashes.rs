@@ -1,5 +1,5 @@
-//! Heaps and other files that roll back consistently: after a crash, they are in a state that existed and is no
-//! older than their last sync. A heap that is damaged all the same says so.
+//! Heaps and other files that roll back consistently: after a crash, they are in a state that existed and is
+//! no older than their last sync. A heap that is damaged all the same says so.
 
 use std::fs;
 use std::os::unix::fs::FileExt;

@@ -34,7 +34,8 @@ impl MountState {
         });
     }
 
-    /// Returns whether fenced mappings of a file may have pages, or fenced descriptors have requests in progress.
+    /// Returns whether fenced mappings of a file may have pages, or fenced descriptors have requests in
+    /// progress.
     pub(crate) fn has_fenced_users(&self, inode: Inode) -> bool {
         let is_busy = |handle: &Arc<Handle>| {
             handle.inode == inode && handle.token.is_fenced() && !handle.requests.is_zero()

@@ -20,7 +20,8 @@ pub(crate) enum Pool {
     Invalidate,
     /// Also waits for other nodes to flush their writes and to fetch replicas.
     Replicate,
-    /// Also waits for a file to return to its last cut, which waits for the requests of its fenced descriptors.
+    /// Also waits for a file to return to its last cut, which waits for the requests of its fenced
+    /// descriptors.
     Rollback,
 }
 

@@ -208,8 +208,8 @@ impl CutEditor<'_> {
         }
     }
 
-    /// Starts over for the files whose slots have lost all replicas of an extent. A file that is being restored
-    /// has no other contents to fall back on, and stays unavailable.
+    /// Starts over for the files whose slots have lost all replicas of an extent. A file that is being
+    /// restored has no other contents to fall back on, and stays unavailable.
     pub(in crate::namespace) fn forget_lost_cuts(&mut self) {
         let replicas = self.replicas();
         let is_lost = |inode, cuts: &FileCuts| !cuts.is_restoring && replicas.has_lost_cut(inode);

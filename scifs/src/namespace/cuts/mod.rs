@@ -29,8 +29,8 @@ pub struct PageGroup([u64; 2]);
 /// The state of one file's cuts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileCuts {
-    /// Two files without a name, which are replicated in the ordinary way. Each page of the saved cut is in one
-    /// of them, at its own offset, and the next cut writes it to the other. The first claim creates them.
+    /// Two files without a name, which are replicated in the ordinary way. Each page of the saved cut is in
+    /// one of them, at its own offset, and the next cut writes it to the other. The first claim creates them.
     pub slots: Option<[Inode; 2]>,
     pub saved: Option<SavedCut>,
     /// The pages of the saved cut. No group is empty.

@@ -313,8 +313,8 @@ impl WriteGate {
         }
     }
 
-    /// Works like `end_flush`, but leaves the intent to a later flush or cut. `flushed` has the pages that a cut
-    /// must list, or is `None` after a failure.
+    /// Works like `end_flush`, but leaves the intent to a later flush or cut. `flushed` has the pages that a
+    /// cut must list, or is `None` after a failure.
     pub fn end_flush_keeping_intent(&self, inode: u64, flushed: Option<&RoaringBitmap>) {
         let mut state = self.state.lock();
         self.flush_ended.notify_all();
@@ -329,8 +329,8 @@ impl WriteGate {
 
 /// Cuts of single files. `replication/CUTS.md` describes the protocol.
 impl WriteGate {
-    /// Takes part in the cut that began at log index `since`, after leaving any earlier one. With `freeze`, holds
-    /// back the file's write requests until the cut is left.
+    /// Takes part in the cut that began at log index `since`, after leaving any earlier one. With `freeze`,
+    /// holds back the file's write requests until the cut is left.
     pub fn join_cut(&self, inode: u64, since: u64, freeze: bool) {
         let mut state = self.state.lock();
         let joined = &mut state.files.entry(inode).or_default().cut;
@@ -352,7 +352,8 @@ impl WriteGate {
             .is_some_and(|file| file.permits > 0 || file.intent == Intent::Requested)
     }
 
-    /// Hands up to `pages_max` flushed pages, from page `from` on, to a cut. Returns `None` if it has been left.
+    /// Hands up to `pages_max` flushed pages, from page `from` on, to a cut. Returns `None` if it has been
+    /// left.
     pub fn take_for_cut(&self, inode: u64, since: u64, from: u32, pages_max: usize) -> Option<CutPages> {
         let mut state = self.state.lock();
         let file = state.files.get_mut(&inode)?;

@@ -22,7 +22,8 @@ use crate::namespace::cuts::{CutOp, FileCuts};
 use crate::namespace::replicas::Replicas;
 use crate::namespace::{Command, Inode, Namespace};
 
-/// The files whose claim a thread of this node has or is obtaining. The namespace excludes only other members.
+/// The files whose claim a thread of this node has or is obtaining. The namespace excludes only other
+/// members.
 #[derive(Default)]
 pub(super) struct LocalClaims(Mutex<FxHashSet<Inode>>);
 

@@ -57,8 +57,8 @@ impl Plan {
         (!self.zeros.contains(page)).then_some(spare)
     }
 
-    /// Returns the groups that differ from the saved cut. A later result has all groups of an earlier one, so it
-    /// replaces what has been staged.
+    /// Returns the groups that differ from the saved cut. A later result has all groups of an earlier one, so
+    /// it replaces what has been staged.
     pub(super) fn groups(&self, cuts: &FileCuts) -> Vec<(u32, PageGroup)> {
         let discarded = match cuts.saved {
             Some(saved) if !self.is_full => self.layout.changes_since(saved.generation),
