@@ -287,6 +287,7 @@ mod tests {
             size_bytes: 4096,
             consistency: None,
             replicas: None,
+            rollback: None,
             address: None,
         };
         assert!(matches!(create(&dir.path().join("file"), &spec), Err(CreateError::NotScifs { .. })));
