@@ -169,21 +169,21 @@ fn check_mmap_errors(pair: &Pair, program: &str, options: &[&str]) {
         format!("mmap {file} 2 3 1 0 0 0"),
         format!("mmap {file} 2 3 1 4096 100 0"),
         format!("mmap {file} 2 3 0 4096 0 0"),
-        format!("mmap {file} 2 3 0x100001 4096 0 0x10000000"),
+        format!("mmap {file} 2 3 0x100001 4096 0 0x3f0000000000"),
         format!("mmap {} 0 3 1 4096 0 0", pair.ant),
         "munmap 1 4096".into(),
     ] {
         assert_eq!(native.call(&request), preloaded.call(&request), "{request}");
     }
     // MAP_FIXED_NOREPLACE fails on the range mapped above.
-    let twice = format!("mmap {file} 2 3 0x100001 8192 0 0x10000000");
+    let twice = format!("mmap {file} 2 3 0x100001 8192 0 0x3f0000000000");
     assert!(native.call(&twice).starts_with("error 17") && preloaded.call(&twice).starts_with("error 17"));
     // MAP_FIXED replaces it.
-    assert_eq!(preloaded.number(&format!("mmap {file} 2 3 0x11 8192 4096 0x10000000")), 0x1000_0000);
-    assert_eq!(preloaded.call("backing 0x10000000"), "rw-s fast");
-    preloaded.call("store 0x10000000 3");
-    assert_eq!(native.call(&format!("mmap {file} 2 3 0x11 8192 4096 0x10000000")), "0x10000000");
-    assert_eq!(native.number("load 0x10000000"), 3);
+    assert_eq!(preloaded.number(&format!("mmap {file} 2 3 0x11 8192 4096 0x3f0000000000")), 0x3f00_0000_0000);
+    assert_eq!(preloaded.call("backing 0x3f0000000000"), "rw-s fast");
+    preloaded.call("store 0x3f0000000000 3");
+    assert_eq!(native.call(&format!("mmap {file} 2 3 0x11 8192 4096 0x3f0000000000")), "0x3f0000000000");
+    assert_eq!(native.number("load 0x3f0000000000"), 3);
 }
 
 #[test]
