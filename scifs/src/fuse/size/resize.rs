@@ -99,7 +99,7 @@ impl<T: Send + 'static> Resize<T> {
 
     /// Fails the resize from a pool thread, because its completion may block in the kernel.
     pub(super) fn fail(self, state: &Arc<MountState>, errno: Errno) {
-        state.defer(Pool::Invalidate, move |state| self.finish(state, Err(errno)));
+        state.defer(Pool::Resized, move |state| self.finish(state, Err(errno)));
     }
 
     pub(super) fn finish(self, state: &MountState, result: Result<T, Errno>) {
@@ -112,7 +112,7 @@ impl<T: Send + 'static> Resize<T> {
         self.page_timeout = PAGE_TIMEOUT_MAX.min(self.page_timeout * BACKOFF_FACTOR);
         match result {
             Ok(Resized { value, index: None }) => self.finish(state, Ok(value)),
-            Ok(Resized { value, index: Some(index) }) => state.defer(Pool::Invalidate, move |state| {
+            Ok(Resized { value, index: Some(index) }) => state.defer(Pool::Resized, move |state| {
                 // Wait until every node has dropped the truncated pages and extended its mappings.
                 let applied = services.namespace.barrier_for_file(index, self.inode).map_err(namespace_errno);
                 if let Ok(is_open_elsewhere) = applied {
@@ -125,7 +125,7 @@ impl<T: Send + 'static> Resize<T> {
                 self.finish(state, Err(Errno::IO));
             }
             Err(AttemptError::Stalled(None)) => self.submit(state, services),
-            Err(AttemptError::Stalled(Some(in_flight))) => state.defer(Pool::Invalidate, move |state| {
+            Err(AttemptError::Stalled(Some(in_flight))) => state.defer(Pool::Resized, move |state| {
                 // The next attempt repeats the write and reports any error.
                 let _ = in_flight.recv_timeout(PAGER_TIMEOUT);
                 self.submit(state, services);

@@ -26,6 +26,14 @@ const INVALIDATION_TIMEOUT: Duration = Duration::from_millis(20);
 const PREFILL_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_micros(100);
 
+/// The kernel's size and cached pages of a file after a truncation.
+#[derive(PartialEq, Eq)]
+enum KernelView {
+    Current,
+    /// The truncation has failed, or the kernel has missed an update meanwhile.
+    Outdated,
+}
+
 pub(crate) fn truncate(
     state: &Arc<MountState>,
     inode: Inode,
@@ -35,20 +43,26 @@ pub(crate) fn truncate(
     state.truncations.begin(inode);
     // A prefill could extend the file again, or wait for writeback, which the kernel has suspended.
     let pause = state.page_cache.prefills.pause(inode);
+    let shared = Arc::clone(state);
     let resize = Resize::new(
         inode,
         reply.id(),
         move |state, services, timeout| attempt(state, services, inode, changes(), timeout),
         move |state, result| {
-            complete(state, inode, result, reply);
-            drop(pause);
+            if complete(state, inode, result, reply) == KernelView::Outdated {
+                // This may wait for the reply to the file's next truncation, which needs the present pool.
+                shared.defer(Pool::Invalidate, move |state| {
+                    resynchronize(state, inode);
+                    drop(pause);
+                });
+            }
         },
     );
     // This check also stops new inline invalidations of the file, so it comes as early as possible.
     let Some(file) = state.files.get(inode).filter(|file| !file.kernel().prepare_resize()) else {
         return submit(state, resize);
     };
-    state.defer(Pool::Invalidate, move |state| match wait_for_inline_invalidations(state, &file) {
+    state.defer(Pool::Resized, move |state| match wait_for_inline_invalidations(state, &file) {
         Ok(()) => submit(state, resize),
         Err(errno) => resize.finish(state, Err(errno)),
     });
@@ -111,7 +125,12 @@ fn attempt(
     Ok(Resized { value: attr, index: Some(index) })
 }
 
-fn complete(state: &MountState, inode: Inode, mut result: Result<Attr, Errno>, reply: Reply<ReplyAttr>) {
+fn complete(
+    state: &MountState,
+    inode: Inode,
+    mut result: Result<Attr, Errno>,
+    reply: Reply<ReplyAttr>,
+) -> KernelView {
     let failed = result.is_err();
     let file = state.files.get(inode);
     if let Some(file) = &file {
@@ -130,11 +149,12 @@ fn complete(state: &MountState, inode: Inode, mut result: Result<Attr, Errno>, r
     }
     reply.send(result.map(|attr| file_attr(&attr, &state.files)));
     drop(guard);
-    // Resynchronize the kernel if it missed an update during the truncation, or if the truncation failed.
     let missed_update = state.truncations.end(inode);
-    if (missed_update || failed)
-        && let Some(file) = state.files.get(inode)
-    {
+    if missed_update || failed { KernelView::Outdated } else { KernelView::Current }
+}
+
+fn resynchronize(state: &MountState, inode: Inode) {
+    if let Some(file) = state.files.get(inode) {
         state.page_cache.invalidate_file(inode);
         state.extend_mappings(&file);
     }

@@ -15,6 +15,9 @@ pub(crate) enum Pool {
     Namespace,
     /// Also waits for pages, while holding a file's resize lock.
     Resize,
+    /// Completes a resize, for which it waits until the other nodes have applied it. The kernel suspends the
+    /// file's writeback meanwhile, so any number of invalidations may be waiting for such a job.
+    Resized,
     /// Also waits for page-cache invalidation on any node. That may wait for a READ that is querying the
     /// size, or for a truncation that is waiting for the resize lock.
     Invalidate,
@@ -25,7 +28,7 @@ pub(crate) enum Pool {
     Rollback,
 }
 
-pub(crate) struct Pools([WorkerPool; 6]);
+pub(crate) struct Pools([WorkerPool; 7]);
 
 impl Pools {
     pub(super) fn new(threads_per_pool: usize) -> Self {
@@ -33,6 +36,7 @@ impl Pools {
             "fuse-publish",
             "fuse-namespace",
             "fuse-resize",
+            "fuse-resized",
             "fuse-inval",
             "fuse-replicate",
             "fuse-rollback",
