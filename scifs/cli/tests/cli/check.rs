@@ -124,6 +124,8 @@ fn names_in_unreadable_directories_are_not_revealed() {
 fn paused_member_fails_the_check_and_does_not_block_status() {
     let sandbox = Sandbox::new("check-paused");
     let (ant, _) = two_nodes(&sandbox, "failure_timeout_ms=60000");
+    // Until the recovery after the join has ended, a node counts itself as silent too.
+    wait_for("the recovery", || (sandbox.status(&ant)["silent"] == json!([])).then_some(()));
     signal(sandbox.pid("bee").unwrap(), Signal::STOP);
     wait_for("the pause", || (sandbox.status(&ant)["silent"] == json!(["bee"])).then_some(()));
     assert!(sandbox.ok(&["status", &ant]).contains("no answer from bee"));
