@@ -13,16 +13,13 @@ use serde::Serialize;
 
 use crate::allocator::Allocator;
 use crate::classes::GRANULE_BYTES;
-use crate::file::{self, OpenOptions, Use, Writers};
+use crate::file::{self, ATTRIBUTE_BYTES_MAX, OpenOptions, Use, Writers};
 use crate::heap::TYPED;
 use crate::memory::ones;
 use crate::region::{Region, Space};
 use crate::table::{Kind, Table};
 use crate::types::{HEADER_BYTES, referent};
 use crate::{Check, Error, Heap, Type, Usage};
-
-/// The kernel's limit on the size of an attribute, and on that of their list.
-const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
 
 /// The objects that are copied between two reports.
 const PROGRESS_INTERVAL: u64 = 1024;
@@ -138,7 +135,8 @@ impl Heap {
         conventions: &dyn Conventions,
         mut progress: impl FnMut(u64, u64),
     ) -> Result<(), Error> {
-        let (from, to) = (self.region(), new.region());
+        let from = self.region();
+        let to = new.region();
         let moves = Moves { old: live, new: self.allocate_copies(to, live)? };
         let descriptions = entries(from, Kind::Descriptions)?;
         let mut fixups = BTreeMap::new();

@@ -20,8 +20,8 @@ const CONSISTENCY: &str = "user.scifs.consistency";
 const ROLLBACK: &str = "user.scifs.rollback";
 const STATS: &str = "user.scifs.stats";
 const TORN: &str = "user.scifs.torn";
-/// The kernel's limit on the size of an attribute value.
-const ATTRIBUTE_BYTES_MAX: usize = 64 * 1024;
+/// The kernel's limit on the size of an attribute value, and on that of the list of names.
+pub(crate) const ATTRIBUTE_BYTES_MAX: usize = 64 * 1024;
 
 #[derive(Debug)]
 struct Mounted {

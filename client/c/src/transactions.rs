@@ -68,7 +68,9 @@ pub unsafe extern "C-unwind" fn scifs_tx_run(
     let mut must_leave_outer = false;
     let status = with_heap(handle, -1, |heap| {
         let what = "a transaction needs a body, and its flags must be 0 or SCIFS_TX_DURABLE";
-        let body = body.filter(|_| flags & !DURABLE == 0).ok_or(scifs_client::Error::Argument { what })?;
+        let (Some(body), 0 | DURABLE) = (body, flags) else {
+            return Err(scifs_client::Error::Argument { what }.into());
+        };
         let options = TransactionOptions { is_durable: flags == DURABLE, is_interrupted: None };
         let result = heap.transaction_with(options, |tx| {
             // SAFETY: the C API requires a function of this type.

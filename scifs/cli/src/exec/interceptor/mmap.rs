@@ -37,7 +37,9 @@ struct Mapping {
 
 pub(super) fn mmap(server: &Server, target: &Target, call: &mut Call) -> Result<(), Errno> {
     let [address, length, protection, flags, descriptor, offset] = call.arguments;
-    let (protection, flags, descriptor) = (protection as i32, flags as i32, descriptor as RawFd);
+    let protection = protection as i32;
+    let flags = flags as i32;
+    let descriptor = descriptor as RawFd;
     let request = Request { address: address as usize, length: length as usize, protection, flags, offset };
     let mut old_shadows = Vec::new();
     if let Some(pages) = replaced_pages(&request)
@@ -123,7 +125,7 @@ pub(super) fn reserve_in(
 
 fn replaced_pages(request: &Request) -> Option<Range<u64>> {
     let replaces = request.flags & (libc::MAP_FIXED | libc::MAP_FIXED_NOREPLACE) == libc::MAP_FIXED;
-    layout::pages(request.address as u64, request.length as u64).filter(|_| replaces)
+    if replaces { layout::pages(request.address as u64, request.length as u64) } else { None }
 }
 
 /// Examines a link in `/proc/PID/fd`, which works even where ptrace(2) does not.
