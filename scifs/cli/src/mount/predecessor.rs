@@ -4,27 +4,42 @@
 
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use scios::limits::NODE_NAME_BYTES_MAX;
 use scios::node::NodeConfig;
 
 use crate::leave::LeavingNode;
-use scifs::daemon::control::{Client, mounts};
+use scifs::daemon::control::{Client, ControlError, Refusal, mounts};
 
-/// Exceeds the time that a node takes to notice an unmount.
-const UNMOUNT_DELAY_MAX: Duration = Duration::from_millis(100);
+/// How long a node may take to notice an unmount. After `umount -l`, it does so only when the last file is
+/// closed.
+const UNMOUNT_DELAY_MAX: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Waits until the previous nodes of `mountpoint` have exited or are blocked.
 pub(super) fn wait(mountpoint: &Path) {
     for socket in mounts::sockets_for(mountpoint) {
-        std::thread::sleep(UNMOUNT_DELAY_MAX);
         let node = Client::new(&socket);
         let Ok(leaving) = LeavingNode::connect(&node, &socket.to_string_lossy()) else { continue };
-        if matches!(node.leave_progress(), Ok(Some(_))) && leaving.follow(false).is_err() {
+        if wait_for_departure(&node, mountpoint) && leaving.follow(false).is_err() {
             // This clears the progress bar.
             drop(leaving);
             eprintln!("scifs: the previous node still holds pages; see: scifs status {}", socket.display());
+        }
+    }
+}
+
+/// Returns whether the node has started to leave. umount(8) returns before the node has noticed it.
+fn wait_for_departure(node: &Client, mountpoint: &Path) -> bool {
+    // The node may serve the same path in another mount namespace.
+    let is_mounted = node.pid().is_some_and(|pid| mounts::is_mounted_for(pid, mountpoint));
+    let deadline = Instant::now() + UNMOUNT_DELAY_MAX;
+    loop {
+        match node.leave_progress() {
+            Ok(Some(_)) | Err(ControlError::Refused(Refusal::Exiting)) => return true,
+            Ok(None) if !is_mounted && Instant::now() < deadline => std::thread::sleep(POLL_INTERVAL),
+            Ok(None) | Err(_) => return false,
         }
     }
 }

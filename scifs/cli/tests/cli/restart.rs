@@ -115,6 +115,23 @@ fn unmounting_the_last_node_saves_the_files() {
 }
 
 #[test]
+fn a_mount_waits_for_a_previous_node_that_has_not_noticed_its_unmount() {
+    let sandbox = Sandbox::new("restart-remount");
+    let mountpoint = sandbox.mount("a", &state_in(&sandbox, "state"));
+    let mut file = File::create(format!("{mountpoint}/file")).unwrap();
+    // The open file keeps the connection to the kernel alive.
+    assert_success(&Command::new("umount").args(["-l", &mountpoint]).output().unwrap(), "umount");
+    std::thread::scope(|scope| {
+        scope.spawn(move || {
+            std::thread::sleep(Duration::from_millis(500));
+            file.write_all(b"late").unwrap();
+        });
+        sandbox.mount("a", &state_in(&sandbox, "state"));
+    });
+    assert_eq!(fs::read_to_string(format!("{mountpoint}/file")).unwrap(), "late");
+}
+
+#[test]
 fn the_cluster_outlives_a_final_checkpoint_that_fails() {
     let sandbox = Sandbox::new("restart-full");
     sandbox.disk("size=1M");

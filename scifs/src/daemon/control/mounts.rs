@@ -36,8 +36,18 @@ pub struct MountEntry {
 
 /// Lists all mounts visible to this process, oldest first.
 pub fn all() -> io::Result<Vec<MountEntry>> {
-    let table = std::fs::read(MOUNTINFO)?;
+    read_table(MOUNTINFO)
+}
+
+fn read_table(path: &str) -> io::Result<Vec<MountEntry>> {
+    let table = std::fs::read(path)?;
     Ok(table.split(|byte| *byte == b'\n').filter_map(parse).collect())
+}
+
+/// Returns whether a process sees a SciFS mount at `mountpoint`, which must be a canonical path.
+pub fn is_mounted_for(pid: u32, mountpoint: &Path) -> bool {
+    let table = read_table(&format!("/proc/{pid}/mountinfo")).unwrap_or_default();
+    table.iter().any(|mounted| mounted.kind == MOUNT_TYPE && mounted.mountpoint == mountpoint)
 }
 
 /// Returns the topmost mount at exactly `path`.
