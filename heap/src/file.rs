@@ -1,5 +1,6 @@
 //! Creates, validates and maps a heap file.
 
+use std::io::Write;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::Path;
 use std::time::Duration;
@@ -9,6 +10,7 @@ use scifs_client::primitives::{Host, ThreadId};
 use scifs_client::sys::{Kind, set_lock};
 use scifs_client::threads::Context;
 use scifs_client::{Access, Errno, Segment};
+use serde::Deserialize;
 
 use crate::Error;
 use crate::memory::Memory;
@@ -17,6 +19,7 @@ use crate::region::{LAZY_ZONES, MAGIC, PAGE_BYTES, Platform, Region, SIZE_MAX, S
 /// The magic number, the version and the size.
 const HEADER_BYTES: usize = 24;
 const CONSISTENCY: &str = "user.scifs.consistency";
+const REPLICAS: &str = "user.scifs.replicas";
 const ROLLBACK: &str = "user.scifs.rollback";
 const STATS: &str = "user.scifs.stats";
 const TORN: &str = "user.scifs.torn";
@@ -136,6 +139,7 @@ pub(crate) fn open(path: &Path, options: OpenOptions, how: Use) -> Result<Region
     // Closing is not enough, because a forked child may have inherited the descriptor.
     rustix::fs::flock(&file, FlockOperation::Unlock).map_err(failed)?;
     let (size, zones) = prepared?;
+    warn_if_rolled_back_by_pages(&file, path)?;
     let segment = Segment::map_file(path, file, Access::ReadWrite).map_err(explain)?;
     let bytes = zones * size;
     if segment.length() < bytes {
@@ -179,27 +183,44 @@ fn check_sole_writer(file: &OwnedFd, path: &Path) -> Result<(), Error> {
     Ok(())
 }
 
+/// The part of `user.scifs.stats` that concerns a heap.
+#[derive(Deserialize)]
+struct Stats {
+    unavailable_pages: u64,
+}
+
+fn attribute(file: &OwnedFd, path: &Path, name: &str) -> Result<Vec<u8>, Error> {
+    let mut value = vec![0; ATTRIBUTE_BYTES_MAX];
+    let length = rustix::fs::fgetxattr(file, name, &mut value)
+        .map_err(|errno| scifs_client::Error::Open { path: path.into(), errno })?;
+    value.truncate(length);
+    Ok(value)
+}
+
 /// Refuses a heap that the failure of a node has damaged. Its metadata may look correct all the same.
 fn check_intact(file: &OwnedFd, path: &Path) -> Result<(), Error> {
-    let attribute = |name| {
-        let mut value = vec![0; ATTRIBUTE_BYTES_MAX];
-        let length = rustix::fs::fgetxattr(file, name, &mut value)
-            .map_err(|errno| scifs_client::Error::Open { path: path.into(), errno })?;
-        Ok::<_, Error>(String::from_utf8_lossy(&value[..length]).into_owned())
-    };
-    if attribute(TORN)? == "1" {
+    if attribute(file, path, TORN)? == b"1" {
         return Err(Error::Torn { path: path.into() });
     }
-    match unavailable_pages(&attribute(STATS)?) {
-        Some(pages @ 1..) => Err(Error::Unavailable { path: path.into(), pages }),
-        _ => Ok(()),
+    match serde_json::from_slice(&attribute(file, path, STATS)?) {
+        Ok(Stats { unavailable_pages: 0 }) => Ok(()),
+        Ok(Stats { unavailable_pages: pages }) => Err(Error::Unavailable { path: path.into(), pages }),
+        Err(_) => Err(scifs_client::Error::Open { path: path.into(), errno: Errno::PROTO }.into()),
     }
 }
 
-/// Extracts one number from the JSON object in `user.scifs.stats`.
-fn unavailable_pages(stats: &str) -> Option<u64> {
-    let (_, rest) = stats.rsplit_once("\"unavailable_pages\":")?;
-    rest.split(|character: char| !character.is_ascii_digit()).next()?.parse().ok()
+/// Warns about a heap that its replicas do not protect, such as a copy that has lost its attributes.
+fn warn_if_rolled_back_by_pages(file: &OwnedFd, path: &Path) -> Result<(), Error> {
+    if attribute(file, path, ROLLBACK)? == b"pages" && attribute(file, path, REPLICAS)? != b"1" {
+        let path = path.display();
+        let warning = format!(
+            "scifs: warning: the failure of a node would damage the heap {path} despite its replicas; run: \
+             setfattr -n {ROLLBACK} -v consistent {path}\n"
+        );
+        // The heap is usable without a standard error.
+        let _ = std::io::stderr().write_all(warning.as_bytes());
+    }
+    Ok(())
 }
 
 pub(crate) fn zones_of(version: u64) -> u64 {

@@ -284,6 +284,12 @@ fn heap_that_is_torn_or_has_lost_pages_says_so() {
         writer.number("chain 100 1000");
         writers.push(writer);
     }
+    for (name, is_warned) in [("torn", true), ("lost", false)] {
+        let output =
+            cluster.sandbox().command(&["heap", "stat"]).arg(cluster.path(2, name)).output().unwrap();
+        let warning = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(warning.contains("user.scifs.rollback -v consistent"), is_warned, "{output:?}");
+    }
     cluster.kill(2);
     wait_for_members(&cluster, &[0, 1]);
     for (name, _, _, errno, text) in damages {
