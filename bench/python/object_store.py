@@ -4,18 +4,16 @@ Each system has two nodes on this machine, with a producer on one and a consumer
 selects the daemon. docs/performance.md describes the method.
 """
 
-import argparse
 import contextlib
-import json
 import multiprocessing
 import os
 import secrets
-import statistics
 import sys
 import tempfile
 import time
 from concurrent.futures import ProcessPoolExecutor
 
+import comparison
 import numpy as np
 
 import scifs
@@ -156,39 +154,13 @@ def compare(options):
         for name, system in systems.items():
             with contextlib.ExitStack() as stack:
                 times[name].append(measure(system(stack, options.mib), values, np.random.default_rng(number)))
-    lines = []
-    for index, (workload, required, goal) in enumerate(WORKLOADS):
-        line = {
-            name: 1000 * statistics.median(row[index] for row in rounds) for name, rounds in times.items()
-        }
-        speedup = line["ray"] / line["scifs"]
-        lines.append({"workload": workload, **line, "speedup": speedup, "required": required, "goal": goal})
-    return lines
+    return times
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--mib", type=int, default=512, help="size of the array (default: %(default)s)")
-    parser.add_argument("--rounds", type=int, default=5, help="number of rounds (default: %(default)s)")
-    parser.add_argument("--json", action="store_true", help="print the report as JSON")
-    parser.add_argument("--check", action="store_true", help="fail if a result misses its requirement")
-    options = parser.parse_args()
-    if min(options.mib, options.rounds) < 1:
-        parser.error("--mib and --rounds must be at least 1")
-    lines = compare(options)
+    options = comparison.parse_options(__doc__, mib=512)
     title = f"reading a remote NumPy array of {options.mib} MiB, unencrypted"
-    if options.json:
-        print(json.dumps({"title": title, "rounds": options.rounds, "unit": "ms", "lines": lines}, indent=2))
-    else:
-        print(f"{title}; medians of {options.rounds} rounds in ms")
-        row = "{:<55}" + "{:>10}" * 5
-        print(row.format("Workload", "SciFS", "Ray", "Speed-up", "Required", "Goal"))
-        for line in lines:
-            times = (f"{line[name]:.0f}" for name in ("scifs", "ray"))
-            factors = (f"{line[name]:.3g}x" if line[name] else "" for name in ("speedup", "required", "goal"))
-            print(row.format(line["workload"], *times, *factors).rstrip())
-    if options.check and any(line["speedup"] < (line["required"] or 0) for line in lines):
-        sys.exit("a result missed its requirement")
+    comparison.report(title, WORKLOADS, compare(options), options)
 
 
 if __name__ == "__main__":

@@ -4,18 +4,16 @@ The producer fills the array, and the consumer sums it. The producer then change
 consumer sums it again. docs/performance.md describes the method.
 """
 
-import argparse
 import contextlib
-import json
 import multiprocessing
 import shutil
 import socket
-import statistics
 import subprocess
 import sys
 import time
 from concurrent.futures import ProcessPoolExecutor
 
+import comparison
 import numpy as np
 import redis
 from distributed import Client, LocalCluster
@@ -179,39 +177,13 @@ def compare(options):
                 times[name].append(
                     measure(system(stack, consumer, options), shape, np.random.default_rng(number))
                 )
-    lines = []
-    for index, (workload, required, goal) in enumerate(WORKLOADS):
-        line = {
-            name: 1000 * statistics.median(row[index] for row in rounds) for name, rounds in times.items()
-        }
-        speedup = min(line["dask"], line["redis"]) / line["scifs"]
-        lines.append({"workload": workload, **line, "speedup": speedup, "required": required, "goal": goal})
-    return lines
+    return times
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--mib", type=int, default=1024, help="size of the array (default: %(default)s)")
-    parser.add_argument("--rounds", type=int, default=5, help="number of rounds (default: %(default)s)")
-    parser.add_argument("--json", action="store_true", help="print the report as JSON")
-    parser.add_argument("--check", action="store_true", help="fail if a result misses its requirement")
-    options = parser.parse_args()
-    if min(options.mib, options.rounds) < 1:
-        parser.error("--mib and --rounds must be at least 1")
-    lines = compare(options)
+    options = comparison.parse_options(__doc__, mib=1024)
     title = f"sharing a NumPy array of {options.mib} MiB between two nodes"
-    if options.json:
-        print(json.dumps({"title": title, "rounds": options.rounds, "unit": "ms", "lines": lines}, indent=2))
-    else:
-        print(f"{title}; medians of {options.rounds} rounds in ms, and the speed-up over the faster peer")
-        row = "{:<50}" + "{:>10}" * 6
-        print(row.format("Workload", "SciFS", "Dask", "Redis", "Speed-up", "Required", "Goal"))
-        for line in lines:
-            times = (f"{line[name]:.0f}" for name in ("scifs", "dask", "redis"))
-            factors = (f"{line[name]:.3g}x" if line[name] else "" for name in ("speedup", "required", "goal"))
-            print(row.format(line["workload"], *times, *factors).rstrip())
-    if options.check and any(line["speedup"] < (line["required"] or 0) for line in lines):
-        sys.exit("a result missed its requirement")
+    comparison.report(title, WORKLOADS, compare(options), options)
 
 
 if __name__ == "__main__":
