@@ -1,13 +1,13 @@
 //! Compaction: copies the reachable objects of a typed heap into a new file, which then replaces it.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io;
-use std::ops::Range;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
-use std::path::{Path, PathBuf};
+use std::ffi::{OsStr, OsString};
+use std::ops::{ControlFlow, Range};
+use std::os::fd::OwnedFd;
+use std::path::Path;
+use std::time::SystemTime;
 
-use rustix::fs::XattrFlags;
+use rustix::fs::{AtFlags, Dir, Gid, Mode, OFlags, Stat, Uid, XattrFlags, fstat};
 use scifs_client::Errno;
 use serde::Serialize;
 
@@ -19,7 +19,7 @@ use crate::memory::ones;
 use crate::region::{Region, Space};
 use crate::table::{Kind, Table};
 use crate::types::{HEADER_BYTES, referent};
-use crate::{Check, Error, Heap, Type, Usage};
+use crate::{Check, Error, Heap, Type, Usage, fault};
 
 /// The objects that are copied between two reports.
 const PROGRESS_INTERVAL: u64 = 1024;
@@ -49,55 +49,102 @@ pub struct Compaction {
 }
 
 /// The file that becomes the new heap. It is removed unless it has been renamed.
-struct Successor(PathBuf);
+///
+/// Root may compact a heap in another user's directory, who can replace any name at any time. Names are
+/// therefore used only relative to the open directory, and never followed.
+struct Successor {
+    directory: OwnedFd,
+    name: OsString,
+    file: OwnedFd,
+}
+
+impl Successor {
+    /// Creates the successor of the file `old` in a directory, with the same owner.
+    fn create(directory: &Path, old: &Stat) -> Result<Self, Errno> {
+        let directory = rustix::fs::open(directory, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
+        let prefix = format!(".scifs-compact-{}-", old.st_ino);
+        // The lock on the old heap excludes other compactions, so these were left by killed ones.
+        for entry in Dir::read_from(&directory)? {
+            let entry = entry?;
+            if entry.file_name().to_bytes().starts_with(prefix.as_bytes()) {
+                // In a sticky directory, the file may be another user's.
+                let _ = rustix::fs::unlinkat(&directory, entry.file_name(), AtFlags::empty());
+            }
+        }
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let name = OsString::from(format!("{prefix}{:x}", now.as_nanos()));
+        let flags = OFlags::RDWR | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+        let file = rustix::fs::openat(&directory, &name, flags, Mode::RUSR | Mode::WUSR)?;
+        let successor = Self { directory, name, file };
+        rustix::fs::fchown(
+            &successor.file,
+            Some(Uid::from_raw(old.st_uid)),
+            Some(Gid::from_raw(old.st_gid)),
+        )?;
+        Ok(successor)
+    }
+
+    /// Replaces the file `old`. Returns false if that no longer has the name.
+    fn replace(&self, name: &OsStr, old: &Stat) -> Result<bool, Errno> {
+        rustix::fs::fchmod(&self.file, Mode::from_raw_mode(old.st_mode))?;
+        match rustix::fs::statat(&self.directory, name, AtFlags::SYMLINK_NOFOLLOW) {
+            Ok(named) if named.st_dev == old.st_dev && named.st_ino == old.st_ino => {}
+            Ok(_) | Err(Errno::NOENT) => return Ok(false),
+            Err(errno) => return Err(errno),
+        }
+        rustix::fs::renameat(&self.directory, &self.name, &self.directory, name)?;
+        Ok(true)
+    }
+}
 
 impl Drop for Successor {
     fn drop(&mut self) {
         // If this fails, the next compaction removes the file.
-        let _ = fs::remove_file(&self.0);
+        let _ = rustix::fs::unlinkat(&self.directory, &self.name, AtFlags::empty());
     }
 }
 
 impl Heap {
     /// Replaces a heap that no process has open with one that holds only its reachable objects, side by side.
     /// Their addresses change. The old heap stays intact until one rename replaces it. `progress` is called
-    /// with the number of objects copied and their total.
+    /// with the number of objects copied and their total, and can end the compaction with `EINTR`.
     pub fn compact(
         path: impl AsRef<Path>,
         conventions: &dyn Conventions,
-        progress: impl FnMut(u64, u64),
+        progress: impl FnMut(u64, u64) -> ControlFlow<()>,
     ) -> Result<Compaction, Error> {
         // A symbolic link must keep leading to the heap.
-        let path = &fs::canonicalize(&path).unwrap_or_else(|_| path.as_ref().into());
-        let failed = |error: io::Error| Error::Replace {
-            path: path.into(),
-            errno: Errno::from_io_error(&error).unwrap_or(Errno::IO),
-        };
+        let path = &std::fs::canonicalize(&path).unwrap_or_else(|_| path.as_ref().into());
+        let failed = |errno| Error::Replace { path: path.into(), errno };
+        let duplicate = |file: &OwnedFd| rustix::io::fcntl_dupfd_cloexec(file, 0).map_err(failed);
         let options = OpenOptions { size_max: 0, is_lazy: false, writers: Writers::Any };
-        let old = Self::new(file::open(path, options, Use::Exclusive)?);
+        let old_file = file::open_current(path, options, Use::Exclusive)?;
+        let old = Self::new(file::map(duplicate(&old_file)?, path, options)?);
         old.finish_commit()?;
-        let metadata = fs::metadata(path).map_err(failed)?;
-        if metadata.nlink() > 1 {
+        let stat = fstat(&old_file).map_err(failed)?;
+        if stat.st_nlink > 1 {
             return Err(Error::HardLinks { path: path.into() });
         }
         let live = old.movable_objects(conventions)?;
 
-        // The lock on the old heap excludes other compactions, so the name can be fixed.
-        let successor = Successor(path.with_file_name(format!(".scifs-compact-{}", metadata.ino())));
-        let _ = fs::remove_file(&successor.0);
-        let mut create = File::options();
-        let file = create.write(true).create_new(true).mode(0o600).open(&successor.0).map_err(failed)?;
-        copy_attributes(path, &file).map_err(|errno| failed(errno.into()))?;
-        fchown(&file, Some(metadata.uid()), Some(metadata.gid())).map_err(failed)?;
+        let (Some(directory), Some(name)) = (path.parent(), path.file_name()) else {
+            return Err(failed(Errno::INVAL));
+        };
+        let successor = Successor::create(directory, &stat).map_err(failed)?;
+        copy_attributes(&old_file, &successor.file).map_err(failed)?;
         let region = old.region();
         let options = OpenOptions { size_max: region.size as u64, is_lazy: region.is_lazy(), ..options };
-        let new = Self::open_with(&successor.0, options)?;
-        old.copy_into(&new, &live, conventions, progress)?;
-        trim_tails(new.region()).map_err(|errno| failed(errno.into()))?;
-        let compaction = Compaction { before: old.stat()?.total, after: new.stat()?.total };
+        // A full cluster must not end the process before it has removed the copy.
+        fault::install_handler();
+        let new = Self::new(file::map(duplicate(&successor.file)?, path, options)?);
+        let copied = fault::catch(&new.region().memory, || old.copy_into(&new, &live, conventions, progress));
+        copied.ok_or_else(|| failed(Errno::NOSPC))??;
+        trim_tails(new.region()).map_err(failed)?;
+        let compaction = Compaction { before: old.stat()?.total, after: new.catch(|| new.stat())?.total };
         new.sync()?;
-        file.set_permissions(metadata.permissions()).map_err(failed)?;
-        fs::rename(&successor.0, path).map_err(failed)?;
+        if !successor.replace(name, &stat).map_err(failed)? {
+            return Err(Error::Renamed { path: path.into() });
+        }
         Ok(compaction)
     }
 
@@ -133,7 +180,7 @@ impl Heap {
         new: &Self,
         live: &[usize],
         conventions: &dyn Conventions,
-        mut progress: impl FnMut(u64, u64),
+        mut progress: impl FnMut(u64, u64) -> ControlFlow<()>,
     ) -> Result<(), Error> {
         let from = self.region();
         let to = new.region();
@@ -159,8 +206,8 @@ impl Heap {
             for range in &fixups.cleared {
                 to.memory.zero(target + range.start, range.len());
             }
-            if done % PROGRESS_INTERVAL == 0 {
-                progress(done, live.len() as u64);
+            if done % PROGRESS_INTERVAL == 0 && progress(done, live.len() as u64).is_break() {
+                return Err(scifs_client::Error::Interrupted.into());
             }
         }
         copy_table(from, to, Kind::Types, Some)?;
@@ -250,14 +297,14 @@ fn trim_tails(region: &Region) -> Result<(), Errno> {
 }
 
 /// Copies the user's attributes, and those of SciFS that are settings.
-fn copy_attributes(from: &Path, to: &File) -> Result<(), Errno> {
+fn copy_attributes(from: &OwnedFd, to: &OwnedFd) -> Result<(), Errno> {
     let mut list = vec![0; ATTRIBUTE_BYTES_MAX];
-    let length = rustix::fs::listxattr(from, &mut list[..])?;
+    let length = rustix::fs::flistxattr(from, &mut list[..])?;
     let listed = list[..length].split(|byte| *byte == 0);
     let own = listed.filter(|name| !name.is_empty() && !name.starts_with(b"user.scifs."));
     let mut value = vec![0; ATTRIBUTE_BYTES_MAX];
     for name in [&b"user.scifs.consistency"[..], b"user.scifs.replicas"].into_iter().chain(own) {
-        let length = rustix::fs::getxattr(from, name, &mut value[..])?;
+        let length = rustix::fs::fgetxattr(from, name, &mut value[..])?;
         rustix::fs::fsetxattr(to, name, &value[..length], XattrFlags::empty())?;
     }
     Ok(())

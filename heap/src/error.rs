@@ -114,6 +114,11 @@ pub enum Error {
     NoRoomForLog { size: usize },
     #[error("a nested transaction cannot use another heap; keep data that changes together in one heap")]
     OtherHeap,
+    #[error(
+        "this thread has called fork or exit within a transaction, which therefore cannot commit; do that \
+         outside the transaction, or in an action that follows its commit"
+    )]
+    Abandoned,
     #[error("the transaction would sleep for ever, because it has read nothing before its retry")]
     EndlessRetry,
     #[error(
@@ -131,6 +136,11 @@ pub enum Error {
          memory; close it, open it again, and check whether the last transaction has committed"
     )]
     Faulted,
+    #[error(
+        "the heap {path} has failed, but other threads of this process still have it open; close it in all of \
+         them, and then open it again"
+    )]
+    StillOpen { path: PathBuf },
     #[error("the heap {path} is in use; stop the programs that have it open, on all nodes")]
     InUse { path: PathBuf },
     #[error(
@@ -140,6 +150,8 @@ pub enum Error {
     ManualObjects { count: usize, names: usize },
     #[error("{path} has several hard links, which would keep the old heap; remove the others first")]
     HardLinks { path: PathBuf },
+    #[error("{path} was renamed or replaced during the compaction, which has changed nothing; run it again")]
+    Renamed { path: PathBuf },
     #[error("the heap is damaged: it has {problem}; see scifs heap check")]
     Damaged { problem: String },
     #[error(
@@ -156,7 +168,9 @@ impl Error {
             Self::Client(error) => error.errno(),
             Self::Create { errno, .. } | Self::Thread(errno) => *errno,
             Self::OtherWriters { .. } => Errno::PERM,
-            Self::InUse { .. } => Errno::BUSY,
+            Self::InUse { .. } | Self::StillOpen { .. } => Errno::BUSY,
+            Self::Renamed { .. } => Errno::STALE,
+            Self::Abandoned => Errno::CANCELED,
             Self::HardLinks { .. } => Errno::MLINK,
             Self::Damaged { .. } => Errno::UCLEAN,
             Self::Replace { errno, .. } => *errno,

@@ -81,6 +81,13 @@ pub struct OpenOptions {
     pub writers: Writers,
 }
 
+impl OpenOptions {
+    /// Returns the format version of a new heap.
+    fn version(self) -> u64 {
+        if self.is_lazy { VERSION } else { 1 }
+    }
+}
+
 /// Whether other processes may have a heap open too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Use {
@@ -109,7 +116,7 @@ fn declare_use(file: &OwnedFd, path: &Path, how: Use) -> Result<(), Error> {
 }
 
 /// Opens the file that the path names once no compaction is about to replace it.
-fn open_current(path: &Path, options: OpenOptions, how: Use) -> Result<OwnedFd, Error> {
+pub(crate) fn open_current(path: &Path, options: OpenOptions, how: Use) -> Result<OwnedFd, Error> {
     loop {
         let file = open_file(path, options).map_err(explain)?;
         declare_use(&file, path, how)?;
@@ -121,21 +128,24 @@ fn open_current(path: &Path, options: OpenOptions, how: Use) -> Result<OwnedFd, 
 }
 
 /// Maps a heap. If the file is absent or empty and the size is not zero, it creates one of that size.
-pub(crate) fn open(path: &Path, options: OpenOptions, how: Use) -> Result<Region, Error> {
+pub(crate) fn open(path: &Path, options: OpenOptions) -> Result<Region, Error> {
     let size = options.size_max;
-    let version = if options.is_lazy { VERSION } else { 1 };
-    if size != 0 && !is_valid(size, version) && !path.exists() {
+    if size != 0 && !is_valid(size, options.version()) && !path.exists() {
         return Err(Error::Size { size });
     }
-    // Everything below uses this descriptor, because another user may be able to replace the path.
-    let file = open_current(path, options, how)?;
+    map(open_current(path, options, Use::Shared)?, path, options)
+}
+
+/// Maps the heap in an open file. The path is only for messages, because another user may be able to replace
+/// it.
+pub(crate) fn map(file: OwnedFd, path: &Path, options: OpenOptions) -> Result<Region, Error> {
     if options.writers == Writers::OnlyThisUser {
         check_sole_writer(&file, path)?;
     }
     check_intact(&file, path)?;
     let failed = |errno| Error::Create { path: path.into(), errno };
     rustix::io::retry_on_intr(|| rustix::fs::flock(&file, FlockOperation::LockExclusive)).map_err(failed)?;
-    let prepared = prepare(&file, path, size, version);
+    let prepared = prepare(&file, path, options.size_max, options.version());
     // Closing is not enough, because a forked child may have inherited the descriptor.
     rustix::fs::flock(&file, FlockOperation::Unlock).map_err(failed)?;
     let (size, zones) = prepared?;

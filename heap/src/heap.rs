@@ -11,7 +11,7 @@ use scifs_client::Errno;
 use scifs_client::threads::fork_generation;
 
 use crate::allocator::Allocator;
-use crate::file::{OpenOptions, Use, Writers};
+use crate::file::{OpenOptions, Writers};
 use crate::region::{Region, Space};
 use crate::table::{Kind, Table, check_name};
 use crate::types::{Type, TypeLayout, Types};
@@ -78,7 +78,7 @@ impl Heap {
 
     /// Works like [`Self::open`], and can also refuse a heap that other users may write.
     pub fn open_with(path: impl AsRef<Path>, options: OpenOptions) -> Result<Self, Error> {
-        let heap = Self::new(file::open(path.as_ref(), options, Use::Shared)?);
+        let heap = Self::new(file::open(path.as_ref(), options)?);
         heap.catch(|| heap.finish_commit())?;
         Ok(heap)
     }
@@ -124,17 +124,29 @@ impl Heap {
     #[inline]
     pub(crate) fn catch<T>(&self, access: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
         let result = fault::catch(&self.region().memory, access).unwrap_or(Err(Error::Faulted));
-        if let Err(error) = &result
-            && error.errno() == Errno::IO
-        {
+        result.map_err(|error| self.note_failure(error))
+    }
+
+    #[cold]
+    fn note_failure(&self, error: Error) -> Error {
+        // The death of the node looks like this to a system call, and like a fault to a load.
+        let error =
+            if matches!(error.errno(), Errno::CONNABORTED | Errno::NOTCONN) { Error::Faulted } else { error };
+        if error.errno() == Errno::IO {
             self.0.has_faulted.store(true, Ordering::Relaxed);
         }
-        result
+        error
+    }
+
+    /// Returns whether a transaction has failed with `EIO`, so that all others do until the heap is closed.
+    #[inline]
+    pub fn has_faulted(&self) -> bool {
+        self.0.has_faulted.load(Ordering::Relaxed)
     }
 
     #[inline]
     pub(crate) fn check_available(&self) -> Result<(), Error> {
-        if self.0.has_faulted.load(Ordering::Relaxed) { Err(Error::Faulted) } else { Ok(()) }
+        if self.has_faulted() { Err(Error::Faulted) } else { Ok(()) }
     }
 
     #[inline]

@@ -3,12 +3,17 @@
 mod java;
 
 use std::fmt::Write;
+use std::ops::ControlFlow;
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use indicatif::{ProgressBar, ProgressStyle};
 use nix::sys::signal::{SigHandler, Signal, signal};
 use scifs_heap::{Compaction, Error, Heap, Space, Stat, Usage};
 use serde_json::json;
+use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::flag;
 
 use scifs::exit::Exit;
 use scifs_command::text::bytes;
@@ -54,11 +59,14 @@ enum HeapError {
          has crashed, rebuild the heap in a new file"
     )]
     Unavailable(u64),
+    #[error("cannot handle signals: {0}")]
+    Signals(std::io::Error),
 }
 
 impl CommandError for HeapError {
     fn exit(&self) -> Exit {
         match self {
+            Self::Heap(Error::Client(scifs_client::Error::Interrupted)) => Exit::Interrupted,
             Self::Heap(Error::Missing { .. } | Error::NotAHeap { .. }) => Exit::Usage,
             Self::Heap(Error::Client(error)) if !matches!(error, scifs_client::Error::Node { .. }) => {
                 Exit::Usage
@@ -129,9 +137,22 @@ fn compact(args: &Args) -> Result<(), HeapError> {
     let style = ProgressStyle::with_template("compacting {bar:30} {percent}%").expect("valid template");
     let bar = ProgressBar::new(1).with_style(style);
     bar.tick();
+    // The first signal lets the compaction remove its copy. The second ends the process.
+    let is_interrupted = Arc::new(AtomicBool::new(false));
+    for signal in [SIGINT, SIGTERM] {
+        let status = Exit::Interrupted.code().into();
+        flag::register_conditional_shutdown(signal, status, Arc::clone(&is_interrupted))
+            .and_then(|_| flag::register(signal, Arc::clone(&is_interrupted)))
+            .map_err(HeapError::Signals)?;
+    }
     let compaction = Heap::compact(&args.path, &java::Java, |done, total| {
         bar.set_length(total);
         bar.set_position(done);
+        if is_interrupted.load(Ordering::Relaxed) {
+            ControlFlow::Break(())
+        } else {
+            ControlFlow::Continue(())
+        }
     });
     bar.finish_and_clear();
     let compaction = compaction?;

@@ -1,11 +1,13 @@
 //! Tests of `scifs heap compact`. Those for Java's heaps are in `java.rs`.
 
 use std::fs::{self, Permissions};
+use std::ops::ControlFlow;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
+use rustix::io::Errno;
 use scifs_harness::{Cluster, wait_for};
-use scifs_heap::{Elements, Heap, Runtime, TypeLayout};
+use scifs_heap::{Conventions, Elements, Error, Fixups, Heap, Runtime, Type, TypeLayout};
 
 const HEAP_BYTES: u64 = 128 << 20;
 /// The memory of any heap, because its node allocates pages ahead of the first writes to the metadata.
@@ -69,6 +71,41 @@ fn compaction_shrinks_a_typed_heap_and_leaves_others_alone() {
     cluster.sandbox().ok(&["create", cluster.path(0, "first").to_str().unwrap(), "--size", "64K"]);
     assert_objects_and_settings_are_kept_in_little_memory(&cluster);
     assert_heap_in_use_or_with_manual_objects_is_refused(&cluster);
+    assert_interference_harms_no_file_and_leaves_no_copy(&cluster);
+}
+
+struct NoConventions;
+
+impl Conventions for NoConventions {
+    fn fixups(&self, _: &Type, _: &str) -> Fixups {
+        Fixups::default()
+    }
+
+    fn is_leftover(&self, _: &[&Type], _: usize) -> bool {
+        false
+    }
+}
+
+fn assert_interference_harms_no_file_and_leaves_no_copy(cluster: &Cluster) {
+    let path = cluster.path(0, "heap");
+    let moved = cluster.path(0, "moved");
+    let count_files = || fs::read_dir(cluster.mountpoint(0)).unwrap().count();
+    let files = count_files();
+    let interrupted = Heap::compact(&path, &NoConventions, |_, _| ControlFlow::Break(()));
+    assert_eq!(interrupted.unwrap_err().errno(), Errno::INTR);
+    assert_eq!(count_files(), files);
+
+    let replace = |_, _| {
+        if !moved.exists() {
+            fs::rename(&path, &moved).unwrap();
+            fs::write(&path, "another file").unwrap();
+        }
+        ControlFlow::Continue(())
+    };
+    assert!(matches!(Heap::compact(&path, &NoConventions, replace), Err(Error::Renamed { .. })));
+    assert_eq!(fs::read_to_string(&path).unwrap(), "another file");
+    assert_eq!(count_files(), files + 1);
+    verify(&Heap::open(&moved, 0).unwrap());
 }
 
 fn assert_objects_and_settings_are_kept_in_little_memory(cluster: &Cluster) {
