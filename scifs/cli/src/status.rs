@@ -145,9 +145,15 @@ pub(crate) fn check_command(status: &Status) -> String {
 }
 
 fn describe_replication(totals: ReplicationTotals) -> Option<String> {
-    let ReplicationTotals { files, under_replicated_files, under_replicated_bytes, .. } = totals;
+    let ReplicationTotals { files, under_replicated_files, under_replicated_bytes, unflushed_files } = totals;
     if files == 0 {
         return None;
+    }
+    if under_replicated_files == 0 && unflushed_files > 0 {
+        return Some(format!(
+            "replicated files {files}, {unflushed_files} with writes that a crash would lose; if that lasts \
+             after the writers have stopped, add a node or free memory"
+        ));
     }
     if under_replicated_files == 0 {
         return Some(format!("replicated files {files}, none under-replicated"));
@@ -251,6 +257,18 @@ mod tests {
         assert!(!show(0, 0, 0).contains("replicated"));
         assert!(show(3, 0, 0).contains("replicated files 3, none under-replicated"));
         assert!(show(3, 2, 4 << 20).contains("UNDER-REPLICATED 2 (4.0 MiB)"));
+    }
+
+    #[test]
+    fn does_not_call_a_file_safe_whose_writes_are_not_on_the_replicas() {
+        let totals = ReplicationTotals {
+            files: 3,
+            under_replicated_files: 0,
+            under_replicated_bytes: 0,
+            unflushed_files: 1,
+        };
+        let line = describe_replication(totals).unwrap();
+        assert!(line.contains("1 with writes that a crash would lose") && !line.contains("none"), "{line}");
     }
 
     #[test]
