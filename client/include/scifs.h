@@ -135,7 +135,8 @@ typedef struct scifs_heap scifs_heap_t;
  * EINVAL: the file is not a heap, or size_max is out of range.
  * EPROTO: the heap has another format version.
  * EUCLEAN: the file was truncated, is a copy of a heap, or has rolled back to a mixture of pages.
- * EIO: pages of the heap were lost with a node. */
+ * EIO: pages of the heap were lost with a node.
+ * EBUSY: a transaction has failed with EIO, and other threads have not closed the heap within ten seconds. */
 scifs_heap_t *scifs_heap_open(const char *path, size_t size_max);
 
 /* Undoes one scifs_heap_open. The last call unmaps the heap. The objects remain in the file. */
@@ -208,6 +209,7 @@ typedef struct scifs_tx scifs_tx_t;
  * EXDEV: the call is nested in a transaction on another heap, which continues.
  * EOPNOTSUPP: SCIFS_TX_DURABLE was given, but the file has no replicas.
  * EDEADLK: scifs_tx_retry was called before anything was read.
+ * ECANCELED: a body has called exit or fork, and this is an exit handler or the child.
  *
  * After EIO, the transaction has taken effect completely or not at all. The heap was rolled back, a page is
  * unavailable, or the replicas could not be written; close the heap and open it again. To report this, the

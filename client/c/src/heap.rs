@@ -13,6 +13,7 @@ use std::os::unix::fs::MetadataExt;
 use std::ptr::{NonNull, null_mut};
 use std::sync::atomic::{AtomicPtr, AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use scifs_client::ForkHooks;
 use scifs_heap::{Error, Heap};
@@ -21,6 +22,9 @@ use crate::arguments::path;
 use crate::errors::heap_call;
 
 const HEAPS_MAX: usize = 256;
+/// How long an open waits for other threads to close a heap that has failed.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
+const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// An open heap, or zeros. Allocation reads the slots without a lock.
 struct Slot {
@@ -100,14 +104,31 @@ unsafe fn bytes<'a>(name: *const c_char) -> &'a [u8] {
     if name.is_null() { &[] } else { unsafe { CStr::from_ptr(name) }.to_bytes() }
 }
 
+/// Locks `OPENS` once the other threads have closed a heap in this file that has failed, since sharing it
+/// would keep it open for ever. Returns `None` if they do not.
+fn lock_without_faulted(file: Option<FileId>) -> Option<OpensGuard> {
+    let deadline = Instant::now() + CLOSE_TIMEOUT;
+    while Instant::now() < deadline {
+        let opens = lock_opens();
+        let index = opens.iter().position(|open| open.is_some_and(|open| Some(open.file) == file));
+        // SAFETY: the slot of an open file has a heap, and closing that takes the lock.
+        if !index.is_some_and(|index| unsafe { &*SLOTS[index].heap.load(Ordering::Relaxed) }.has_faulted()) {
+            return Some(opens);
+        }
+        drop(opens);
+        std::thread::sleep(CLOSE_POLL_INTERVAL);
+    }
+    None
+}
+
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn scifs_heap_open(name: *const c_char, size_max: usize) -> *mut c_void {
     heap_call(null_mut(), || {
         // SAFETY: the C API requires a NUL-terminated string.
         let path = unsafe { path(name) }?;
         let identity = || path.metadata().ok().map(|file| FileId { device: file.dev(), inode: file.ino() });
-        let mut opens = lock_opens();
         let file = identity();
+        let mut opens = lock_without_faulted(file).ok_or_else(|| Error::StillOpen { path: path.into() })?;
         for (slot, open) in SLOTS.iter().zip(&mut *opens) {
             if let Some(open) = open
                 && Some(open.file) == file

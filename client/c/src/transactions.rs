@@ -18,12 +18,14 @@ use scifs_heap::{Error, Transaction, TransactionOptions};
 use crate::heap::with_heap;
 
 const DURABLE: c_int = 1;
+const PTHREAD_CANCEL_DISABLE: c_int = 1;
 
 type Body = unsafe extern "C-unwind" fn(&Transaction<'_>, *mut c_void) -> c_int;
 
 unsafe extern "C" {
     /// A `va_list` is passed as a pointer on x86-64 and AArch64.
     fn vasprintf(text: *mut *mut c_char, format: *const c_char, arguments: *mut c_void) -> c_int;
+    fn pthread_setcancelstate(state: c_int, old: *mut c_int) -> c_int;
 }
 
 /// The payload that unwinds a body. The transaction remembers the reason.
@@ -174,8 +176,12 @@ pub unsafe extern "C" fn scifs_tx_fwrite(
     let data = unsafe { std::slice::from_raw_parts(data, length) }.to_vec();
     // SAFETY: the C API requires the stream to stay open. It records errors for ferror(3).
     tx.on_commit(move || unsafe {
+        // These are cancellation points, and glibc aborts if a cancellation unwinds this library.
+        let mut state = 0;
+        pthread_setcancelstate(PTHREAD_CANCEL_DISABLE, &raw mut state);
         libc::fwrite(data.as_ptr().cast(), 1, data.len(), stream);
         libc::fflush(stream);
+        pthread_setcancelstate(state, &raw mut state);
     });
 }
 

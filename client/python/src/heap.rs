@@ -26,6 +26,16 @@ fn exception(error: Error) -> PyErr {
     }
 }
 
+/// Runs the signal handlers while a transaction sleeps.
+fn handle_signals(py: Python<'_>) -> PyResult<()> {
+    match py.check_signals() {
+        Err(error) if error.is_instance_of::<Restart>(py) => Err(PyRuntimeError::new_err(
+            "a signal handler cannot run a transaction; let it set a flag instead",
+        )),
+        result => result,
+    }
+}
+
 enum Failure {
     Raised(PyErr),
     Heap(Error),
@@ -110,7 +120,7 @@ impl Heap {
             // A restart discards the body's exception, but must not lose one like KeyboardInterrupt.
             let urgent = RefCell::new(None);
             let is_interrupted = || {
-                if let Err(error) = Python::attach(|py| py.check_signals()) {
+                if let Err(error) = Python::attach(handle_signals) {
                     urgent.replace(Some(error));
                 }
                 urgent.borrow().is_some()

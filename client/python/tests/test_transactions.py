@@ -1,5 +1,6 @@
 """Transactions over the arrays of a heap."""
 
+import asyncio
 import errno
 import os
 import pickle
@@ -146,6 +147,7 @@ def test_misuse_raises_clear_errors_and_changes_nothing(dirs, heap):
         (lambda _: heap.array("b"), KeyError, "no array"),
         (lambda _: heap.array("a", 2), ValueError, "has shape"),
         (lambda _: heap.atomically(print, durable=True), OSError, "replicas"),
+        (lambda _: heap.atomically(asyncio.sleep), TypeError, "plain function"),
     ]:
         with pytest.raises(error, match=text):
             heap.atomically(body, misuse)

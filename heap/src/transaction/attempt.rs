@@ -13,7 +13,7 @@ use crate::region::{Region, Space};
 /// The most words that a transaction may write, and the most loads that it may perform.
 const STORES_MAX: usize = if cfg!(test) { 1 << 10 } else { 1 << 20 };
 const LOADS_MAX: usize = if cfg!(test) { 1 << 12 } else { 1 << 24 };
-/// After this many validations, a transaction takes the commit lock. Nothing can disturb it from then on.
+/// After this many setbacks, a transaction takes the commit lock. Nothing can disturb it from then on.
 pub(crate) const SETBACKS_MAX: u32 = if cfg!(test) { 3 } else { 8 };
 
 #[derive(Clone, Copy, Debug)]
@@ -53,7 +53,7 @@ pub(super) struct Attempt {
     /// The objects to free if the attempt fails, and those to free if it commits.
     pub(super) allocations: Vec<usize>,
     pub(super) frees: Vec<usize>,
-    /// Counts the validations of this attempt and of the earlier ones.
+    /// Counts the restarts, and the validations that another commit has overtaken.
     pub(super) setbacks: u32,
     /// Set while the thread holds the commit lock or is about to.
     locker: Option<ThreadId>,
@@ -136,14 +136,15 @@ impl Attempt {
     #[cold]
     fn validate(&mut self, region: &Region) -> Result<(), Error> {
         loop {
-            self.setbacks += 1;
             let sequence = self.even_sequence(region)?;
-            if !self.are_loads_current(region) {
-                return Err(Error::Restart);
-            }
-            if Log(region).sequence().get() == sequence {
+            let is_current = self.are_loads_current(region);
+            if is_current && Log(region).sequence().get() == sequence {
                 self.snapshot = sequence;
                 return Ok(());
+            }
+            self.setbacks += 1;
+            if !is_current {
+                return Err(Error::Restart);
             }
         }
     }
@@ -154,13 +155,18 @@ impl Attempt {
         if self.loads.len() == LOADS_MAX {
             return Err(Error::TooLarge { verb: "read", limit: LOADS_MAX * 8 });
         }
+        let mut has_validated = false;
         loop {
             let value = region.memory.word(address).get();
             if Log(region).sequence().get() == self.snapshot || has_bug(region, Bug::UncheckedLoads) {
                 self.loads.push(Load { address, value });
                 return Ok(value);
             }
+            if has_validated {
+                self.setbacks += 1;
+            }
             self.validate(region)?;
+            has_validated = true;
         }
     }
 

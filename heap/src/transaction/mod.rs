@@ -13,6 +13,8 @@ use std::cell::RefCell;
 use std::fmt;
 use std::mem::ManuallyDrop;
 
+use scifs_client::threads::fork_generation;
+
 use self::attempt::Attempt;
 #[cfg(test)]
 pub(crate) use self::attempt::SETBACKS_MAX;
@@ -96,6 +98,8 @@ struct State {
     actions: Vec<Action>,
     is_durable: bool,
     has_cleanup: bool,
+    /// The process in which the transaction can commit, or `None` once the thread is exiting within it.
+    fork_generation: Option<u64>,
 }
 
 /// Frees the buffers of an exiting thread.
@@ -104,10 +108,11 @@ struct Cleanup;
 impl Drop for Cleanup {
     fn drop(&mut self) {
         STATE.with(|state| {
-            if let Ok(mut state) = state.try_borrow_mut()
-                && state.heap.is_none()
-            {
-                state.attempt = Attempt::new();
+            if let Ok(mut state) = state.try_borrow_mut() {
+                state.fork_generation = None;
+                if state.heap.is_none() {
+                    state.attempt = Attempt::new();
+                }
             }
         });
     }
@@ -123,6 +128,7 @@ thread_local! {
             actions: Vec::new(),
             is_durable: false,
             has_cleanup: false,
+            fork_generation: None,
         }))
     };
     static CLEANUP: Cleanup = const { Cleanup };
@@ -164,6 +170,10 @@ impl Heap {
     ) -> Result<T, E> {
         STATE.with(|state| {
             let running = state.borrow().heap;
+            // A nested transaction would report a success that never takes effect.
+            if running.is_some() && state.borrow().is_abandoned() {
+                return Err(Error::Abandoned.into());
+            }
             if running.is_some_and(|heap| heap != self.address()) {
                 return Err(Error::OtherHeap.into());
             }
@@ -287,6 +297,9 @@ impl Transaction<'_> {
         let value = loop {
             self.begin(options.is_durable)?;
             let result = body(self);
+            if self.state.borrow().is_abandoned() {
+                return Err(Error::Abandoned.into());
+            }
             if result.is_ok() {
                 // The reason for a failure is in the state.
                 let _ = self.step(Attempt::commit);
@@ -346,6 +359,10 @@ impl Transaction<'_> {
     #[inline]
     fn discard(&self) {
         let mut state = self.state.borrow_mut();
+        if state.is_abandoned() {
+            // The lock and the allocations are the parent's.
+            state.attempt = Attempt::new();
+        }
         if state.attempt.may_hold_lock() && !threading::is_stopping() {
             // If the lock's page is unavailable, closing the heap releases the lock.
             let _ = self.heap.catch(|| {
@@ -365,6 +382,9 @@ impl Transaction<'_> {
 
     fn free_allocations(&self, kept: usize) {
         let allocations = self.state.borrow_mut().attempt.allocations.split_off(kept);
+        if self.state.borrow().is_abandoned() {
+            return;
+        }
         let region = self.heap.region();
         for address in allocations {
             if self.heap.check_available().is_ok() && !threading::is_stopping() {
@@ -398,6 +418,12 @@ impl Transaction<'_> {
 }
 
 impl State {
+    /// Returns whether the body has called exit, or fork and this is the child.
+    #[inline]
+    fn is_abandoned(&self) -> bool {
+        self.fork_generation != Some(fork_generation())
+    }
+
     #[cold]
     fn stop(&mut self, error: Error) -> Error {
         self.stop = Some(if error == Error::Restart { Stop::Conflict } else { Stop::Failure(error.clone()) });
@@ -415,6 +441,7 @@ impl<'a> Outermost<'a> {
         let mut state = transaction.state.borrow_mut();
         state.heap = Some(transaction.heap.address());
         state.attempt.setbacks = 0;
+        state.fork_generation = Some(fork_generation());
         if !state.has_cleanup {
             state.has_cleanup = true;
             // This fails while the thread is exiting, which leaks the buffers.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import inspect
 import os
 import threading
 import weakref
@@ -215,6 +216,8 @@ class Heap:
 
         Raises OSError with EIO after a rollback; open the heap and its arrays again then.
         """
+        if inspect.iscoroutinefunction(function) or inspect.isgeneratorfunction(function):
+            raise TypeError("a transaction cannot be suspended; pass a plain function")
         outer = _thread.transaction
 
         def attempt() -> tuple[T, Transaction]:

@@ -9,6 +9,7 @@
 #include <string.h>
 #include <sys/prctl.h>
 #include <sys/syscall.h>
+#include <sys/wait.h>
 #include <unistd.h>
 
 enum { ACCOUNTS = 10000, BALANCE = 1000, WORKERS = 8, REGISTERS = 6, HEAP_BYTES = 64 << 20 };
@@ -162,6 +163,28 @@ static int misuse(scifs_tx_t *tx, void *argument) {
     return 0;
 }
 
+static void transfer_at_exit(void) {
+    run(transfer, 0);
+}
+
+/* Runs a transaction in a child, and then in an exit handler. */
+static int abandon(scifs_tx_t *tx, void *unused) {
+    scifs_tx_store(tx, &bank->accounts[0], 1 << 30);
+    if (fork() == 0) {
+        run(transfer, 0);
+        return 0;
+    }
+    wait(NULL);
+    atexit(transfer_at_exit);
+    exit(unused != NULL);
+}
+
+static void *close_later(void *handle) {
+    usleep(200000);
+    scifs_heap_close(handle);
+    return NULL;
+}
+
 int main(void) {
     char line[4200], name[32], word[4096];
     setvbuf(stdout, NULL, _IOLBF, 0);
@@ -186,6 +209,14 @@ int main(void) {
             pthread_join(thread, NULL);
             scifs_stats(&after);
             printf("%ld %ld\n", count, (long)(after.faults - before.faults));
+        } else if (!strcmp(name, "hold")) {
+            respond(scifs_heap_open(path, 0) == NULL, 0);
+        } else if (!strcmp(name, "release")) {
+            pthread_t thread;
+            respond(pthread_create(&thread, NULL, close_later, heap), 0);
+        } else if (!strcmp(name, "abandon")) {
+            respond(scifs_tx_run(heap, abandon, NULL, 0) == -1, 0);
+            _exit(0);
         } else if (!strcmp(name, "watch")) {
             long total;
             while (scifs_tx_run(heap, audit, &total, 0) == 0) usleep(1000);

@@ -152,6 +152,7 @@ fn survivors_of_a_rollback_get_an_error_and_find_the_durable_commit_when_they_re
         Bank::new(3, "memory=128M,replicas=2,replicate_ms=3600000,failure_timeout_ms=3000", DURABLE);
     let [mut reader, mut sleeper, mut plain, mut doomed] = [0, 1, 0, 2].map(|node| bank.open(node));
     assert_eq!(reader.number(&format!("transfer 0 {DURABLE}")), 1);
+    assert_eq!(reader.call("hold"), "0");
     sleeper.send("await");
     assert_eq!(doomed.number(&format!("transfer 1 {DURABLE}")), 1);
     assert_eq!(plain.number("audit"), TOTAL);
@@ -165,6 +166,8 @@ fn survivors_of_a_rollback_get_an_error_and_find_the_durable_commit_when_they_re
     plain.send("peek");
     assert_eq!(plain.wait().signal(), Some(libc::SIGBUS));
 
+    // The process has opened the heap twice, and another thread is slow to close it.
+    assert_eq!(reader.call("release"), "0");
     bank.reopen(&mut reader, 0);
     assert_eq!(reader.number("audit"), TOTAL);
     assert!(reader.number("commits 1") >= 1);
@@ -292,6 +295,20 @@ fn misuse_and_aborts_get_clear_results_and_change_nothing() {
     assert!(sleeper.is_silent(Duration::from_millis(100)));
     assert_eq!(driver.call("set 6 0"), "0");
     assert_eq!(sleeper.recv(), "6");
+}
+
+#[test]
+fn transactions_fail_after_a_fork_or_an_exit_in_a_body() {
+    let bank = Bank::new(1, "memory=128M", 0);
+    let mut driver = bank.open(0);
+    driver.send("abandon");
+    // The child's own transaction, the one that it has inherited, and that of the parent's exit handler.
+    for _ in 0..3 {
+        assert_error(&driver.recv(), libc::ECANCELED, "fork or exit");
+    }
+    let mut auditor = bank.open(0);
+    assert_eq!(auditor.number("audit"), TOTAL);
+    assert_eq!(auditor.number("commits 0"), 0);
 }
 
 #[test]
