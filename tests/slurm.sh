@@ -1,5 +1,5 @@
 #!/bin/bash
-# Runs `scifs with-cluster` and `scifs java` under Slurm and Open MPI on three hosts, as an ordinary user.
+# Runs `scifs with-cluster`, `java` and `run` under Slurm and Open MPI on three hosts, as an ordinary user.
 #   tests/slurm.sh PACKAGES BINARIES CLASSES [COMMAND...]
 # `cargo xtask test slurm` provides the directories: the unpacked packages, the build, and the compiled
 # scifs/cli/tests/cli/Job.java. With a COMMAND, it runs that as root on the login host instead of the tests.
@@ -52,7 +52,7 @@ create_login_host() {
     mount -t overlay -o "lowerdir=$packages/etc:/etc,upperdir=$work/etc,workdir=$work/overlay" none /etc
     ldconfig -X
     # The user may be unable to reach the originals.
-    cp "$binaries"/{scifs,libscifs_jvm.so,libscifs_preload.so} "$SCIFS_JVM_JAR" $work/bin
+    cp "$binaries"/{scifs,libscifs.so,libscifs_jvm.so,libscifs_preload.so} "$SCIFS_JVM_JAR" $work/bin
     cp "$classes"/Job*.class $home
     mount --bind "$jdk" $work/jdk
     mount -t tmpfs none /tmp
@@ -169,6 +169,24 @@ until [ "$(ls host.* | wc -l)" = "$SCIFS_SIZE" ]; do sleep 0.1; done
 echo "$(id -un) sees" $(cat host.*)
 echo "nodes at" $(scifs status --json . | grep -o '10\.6\.0\.[0-9]*' | sort -u)
 END
+    # After a checkpoint, rank 0 kills the process that the job's launcher has started on its host.
+    cat > $home/crash.py <<'END'
+import ctypes, os, pathlib, signal, socket
+rank = os.environ["SCIFS_RANK"]
+saved = pathlib.Path(os.environ["SCIFS_STATE"], rank)
+if saved.exists():
+    print("rank", rank, saved.read_text(), "on", socket.gethostname())
+    raise SystemExit
+saved.write_text("resumes")
+print("rank", rank, "saves", flush=True)
+assert ctypes.CDLL("/run/work/bin/libscifs.so").scifs_checkpoint() == 0
+if rank == "0":
+    pid = os.getpid()
+    for _ in range(4):
+        pid = int(pathlib.Path(f"/proc/{pid}/stat").read_text().split()[3])
+    os.kill(pid, signal.SIGKILL)
+signal.pause()
+END
     # The command can still use MPI, here to order its accesses to a shared mapping.
     cat > $home/mpi.py <<'END'
 import ctypes, mmap, os
@@ -190,6 +208,9 @@ job="scifs with-cluster -o memory=256M"
 java="scifs java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -cp ."
 mpirun="salloc -N 3 mpirun.openmpi --mca pml ob1 --mca btl self,tcp --mca btl_tcp_if_include 10.6.0.0/24 \
     --mca oob_tcp_if_include 10.6.0.0/24 --map-by node --bind-to none"
+
+restartable="$job -o failure_timeout_ms=4000 -- scifs run --state job --hold-output -- python3 crash.py"
+restarted=('restarting the job' '^rank 0 saves$' '^rank 0 resumes on n[23]$' '^rank 2 resumes on n3$')
 
 test_srun_with_two_ranks_per_host() {
     expect 0 "srun -N 3 -n 6 $job -- sh gather.sh" '^ada sees n1 n1 n2 n2 n3 n3$' \
@@ -228,6 +249,14 @@ test_scancel_lets_the_commands_read_the_mount() {
 test_the_next_job_cleans_up_after_scancel_with_sigkill() {
     expect 137 "$(cancel true 'scancel --signal KILL $(squeue --noheader --name victim --format %i).0')"
     expect 0 "srun -N 3 $job -- true"
+}
+
+test_a_restartable_job_survives_a_host_under_srun() {
+    expect 137 "srun -N 3 --kill-on-bad-exit=0 --no-kill --wait=0 $restartable" "${restarted[@]}"
+}
+
+test_a_restartable_job_survives_a_host_under_open_mpi() {
+    expect '0|137' "$mpirun -n 3 --enable-recovery $restartable" "${restarted[@]}"
 }
 
 create_login_host

@@ -16,6 +16,7 @@ mod mount;
 mod nbd;
 mod plain;
 mod report;
+mod restart;
 mod rpc;
 mod sweep;
 mod testbed;
@@ -66,11 +67,16 @@ enum Command {
     Transactions(heap::Options),
     /// Compare replicas with a single copy and checkpoints with dd, and measure the pauses of a writer.
     Durability(durability::Options),
+    /// Measure the checkpoint of a job, and its restart after the failure of a node.
+    Restart(restart::Options),
     /// Compare scifs nbd with the memory plugin of nbdkit: reads and writes of resident pages.
     Nbd(nbd::Options),
     /// Internal: a mutator of the heap benchmark.
     #[command(hide = true, name = heap::pauses::COMMAND)]
     HeapWorker(heap::pauses::Options),
+    /// Internal: a rank of the restart benchmark.
+    #[command(hide = true, name = restart::COMMAND)]
+    RestartWorker(restart::WorkerOptions),
     /// Internal: the server of the fabric benchmark.
     #[command(hide = true)]
     Serve(fabric::ServeOptions),
@@ -107,6 +113,8 @@ fn run(command: &Command) -> Result<ExitCode, BenchError> {
         Command::Heap(options) => heap::compare(options),
         Command::Transactions(options) => heap::transactions::compare(options),
         Command::Durability(options) => durability::compare(options),
+        Command::Restart(options) => restart::compare(options),
+        Command::RestartWorker(options) => restart::run_worker(options),
         Command::Nbd(options) => nbd::compare(options),
         Command::HeapWorker(options) => heap::pauses::run_worker(options),
         Command::Serve(options) => Ok(fabric::serve(options)?),

@@ -46,7 +46,7 @@ pub(crate) struct Options {
 }
 
 /// Parses a number with an optional binary unit, such as `256M` or `1.5GiB`.
-fn parse_size(text: &str) -> Result<u64, &'static str> {
+pub(crate) fn parse_size(text: &str) -> Result<u64, &'static str> {
     const HINT: &str = "specify a size in bytes, such as 12G";
     let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
     let shift = match unit.to_ascii_uppercase().trim_end_matches(['I', 'B']) {

@@ -339,6 +339,19 @@ int scifs_wait(const void *address, uint64_t expected, size_t width, int64_t tim
 /* Wakes up to `count` threads waiting on the word and returns the number woken. */
 int scifs_notify(const void *address, uint32_t count);
 
+/* ---- Restartable jobs ---- */
+
+/* Saves the job's state directory, $SCIFS_STATE, to which `scifs run` returns after a failure. Every rank
+ * must call it equally often. It flushes all stdio streams, waits for the other ranks, and returns 0 once the
+ * checkpoint would survive the loss of any one node. The job's other threads and processes are paused
+ * meanwhile. If the checkpoint cannot be taken, the job restarts from the previous one instead.
+ *
+ * No stacks or registers are saved: a restarted rank begins in main, and finds its progress in the files.
+ *
+ * ENOTSUP: the process was not started by `scifs run`.
+ * ECANCELED: the launcher is gone. */
+int scifs_checkpoint(void);
+
 /* ---- Prefetching and diagnostics ---- */
 
 /* Starts fetching the range to this node, with write access for SCIFS_WRITE. This is a hint: the call does

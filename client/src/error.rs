@@ -89,6 +89,10 @@ pub enum Error {
     Node { what: &'static str, errno: Errno },
     #[error("unexpected reply from the daemon; install matching versions of scifs and libscifs")]
     Version,
+    #[error("this process is not part of a restartable job; start it with scifs run or scifs java --state")]
+    NoJob,
+    #[error("cannot take a checkpoint, because the job's launcher is gone or is stopping this rank")]
+    JobEnded,
     #[error("{what}; see scifs.h")]
     Argument { what: &'static str },
     #[error("internal error in libscifs; please report it with steps to reproduce")]
@@ -133,7 +137,8 @@ impl Error {
             Self::Overflow => Errno::OVERFLOW,
             Self::TimedOut => Errno::TIMEDOUT,
             Self::Interrupted => Errno::INTR,
-            Self::NotOffered { .. } => Errno::OPNOTSUPP,
+            Self::NotOffered { .. } | Self::NoJob => Errno::OPNOTSUPP,
+            Self::JobEnded => Errno::CANCELED,
             Self::Version => Errno::PROTO,
             Self::Bug => Errno::NOTRECOVERABLE,
             Self::Empty { .. }

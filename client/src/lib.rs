@@ -37,6 +37,7 @@ mod process;
 mod sync;
 pub mod sys;
 
+pub use api::checkpoint::{JOB_VARIABLE, checkpoint};
 pub use api::map::is_scifs_file;
 pub use api::node::{info, is_on_mount};
 pub use api::segment::{Access, Guard, Segment};

@@ -49,6 +49,8 @@ enum Benchmark {
     Transactions,
     /// Replicas, compared with a single copy, and checkpoints of 4 GiB, compared with dd
     Durability,
+    /// The restart of a job with 1 GiB of state after the failure of a node
+    Restart,
     /// Block device exports, compared with the memory plugin of nbdkit
     Nbd,
     /// Java programs on the JVM adapter, compared with plain java, RMI and Hazelcast
@@ -84,6 +86,7 @@ const BENCHMARKS: &[(Benchmark, Fabric)] = &[
     (Benchmark::Heap, Fabric::Tcp),
     (Benchmark::Transactions, Fabric::Tcp),
     (Benchmark::Durability, Fabric::Tcp),
+    (Benchmark::Restart, Fabric::Tcp),
     (Benchmark::Nbd, Fabric::Tcp),
     (Benchmark::Jvm, Fabric::Tcp),
     (Benchmark::Python, Fabric::Tcp),
@@ -158,6 +161,7 @@ fn command_of(benchmark: Benchmark, fabric: Fabric) -> Result<Command, Error> {
         Benchmark::Heap => "heap",
         Benchmark::Transactions => "transactions",
         Benchmark::Durability => "durability",
+        Benchmark::Restart => "restart",
         Benchmark::Nbd => "nbd",
         Benchmark::Jvm => return Ok(java_command()),
         Benchmark::Python => return python_command(Venv::benchmark),

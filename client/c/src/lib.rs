@@ -4,6 +4,7 @@
 
 mod arguments;
 pub mod calls;
+pub mod checkpoint;
 mod errors;
 pub mod heap;
 pub mod primitives;

@@ -155,9 +155,15 @@ impl Mapping {
     }
 }
 
+#[pyfunction]
+fn checkpoint(py: Python<'_>) -> PyResult<()> {
+    py.detach(scifs_client::checkpoint).map_err(os_error)
+}
+
 #[pymodule]
 fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add("__version__", env!("CARGO_PKG_VERSION"))?;
+    module.add_function(wrap_pyfunction!(checkpoint, module)?)?;
     module.add_class::<heap::Heap>()?;
     module.add_class::<Mapping>()
 }

@@ -1,6 +1,7 @@
 //! The entry points of applications, libscifs and the preload library.
 
 pub mod attach;
+pub(crate) mod checkpoint;
 pub(crate) mod map;
 mod memory;
 pub(crate) mod node;

@@ -240,7 +240,7 @@ impl Arbiter {
     }
 }
 
-fn start_cluster(
+pub(crate) fn start_cluster(
     clusters: &dyn TemporaryClusters,
     dir: &Path,
     nodes: u32,

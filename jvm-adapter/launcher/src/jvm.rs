@@ -12,7 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::arguments::without_jar_option;
 use super::error::{IoContext, JavaError};
-use super::protocol::{Failure, Job, Outcome, Start, describe_process, signal_name};
+use super::protocol::{Cluster, Failure, Job, Outcome, Start, describe_process, signal_name};
 use super::sys::tie_to_parent;
 
 /// How long to wait for a JVM after SIGKILL. Without a quorum, closing its files takes several timeouts.
@@ -81,6 +81,10 @@ impl Jvm {
             .arg(format!("-Dscifs.rank={rank}"))
             .arg(format!("-Dscifs.size={}", start.size))
             .arg(format!("-Dscifs.report={}", writer.as_raw_fd()));
+        // A restartable job replicates all its files when it succeeds.
+        if matches!(&job.cluster, Cluster::Mounted(it) if it.heap_file.is_some() && !it.is_supervised) {
+            command.arg("-Dscifs.syncAtExit=true");
+        }
         if rank == 0 {
             command.args(template.arguments);
         } else {

@@ -6,9 +6,11 @@
 //! ended and cleans up, even after the launcher was killed. They exchange the messages of [`protocol`].
 //!
 //! [`with_cluster`] runs any command, such as `scifs java`, on a cluster that the ranks of a job form
-//! themselves. [`job_cluster`] forms it. Both commands find their [`rank`] in the same way.
+//! themselves. [`job_cluster`] forms it. [`restart`] runs any command again after a failure, and is
+//! also behind `scifs java --state`. All commands find their [`rank`] in the same way.
 
 mod arguments;
+mod children;
 mod coordinator;
 mod error;
 mod image;
@@ -23,7 +25,10 @@ mod placement;
 mod profile;
 mod protocol;
 mod rank;
+mod rank_file;
+mod relay;
 mod rendezvous;
+pub mod restart;
 mod sys;
 pub mod with_cluster;
 
@@ -63,6 +68,9 @@ pub trait TemporaryClusters: Sync {
 ///
 /// With --mount, start the same command once per rank. The rank, size and job name are taken from MPICH, Open
 /// MPI, Slurm or a Kubernetes indexed Job (which needs --size). Without any of them, the job has one JVM.
+///
+/// With --state, the job restarts after a failure, like that of scifs run. Its heap is then in that directory,
+/// and main starts again with the named roots of the last Cluster.checkpoint().
 ///
 /// JAVA_HOME selects the JDK, which must be version 17 or later. The first run on a JDK takes some seconds to
 /// instrument its class library, which is then kept in ~/.cache/scifs/jvm.
@@ -137,6 +145,15 @@ pub struct Args {
     /// this option
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     debug: Option<u16>,
+    /// Restart the job after a failure, from the last checkpoint of this directory, which has the heap. It
+    /// is on a SciFS mount or relative to that of --mount, and must be empty or belong to this job
+    #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
+    state: Option<PathBuf>,
+    #[command(flatten)]
+    restart: restart::Policy,
+    /// Run as a rank of a restartable job, with the heap at this path in its state directory (internal)
+    #[arg(long, hide = true)]
+    restartable_heap: Option<PathBuf>,
     /// Passed to java unchanged. The options above are recognized only before the class, -jar, -m or @file
     #[arg(required = true, value_name = "JAVA ARGUMENT", allow_hyphen_values = true)]
     arguments: Vec<OsString>,
@@ -151,6 +168,7 @@ Examples:
   scifs java --nodes 2 --profile -jar app.jar
   mpirun -n 8 scifs java --mount /dsm -jar app.jar
   srun -n 8 scifs with-cluster -- scifs java -jar app.jar
+  srun -n 8 --kill-on-bad-exit=0 --no-kill scifs java --state /dsm/job --restarts 5 -jar app.jar
   scifs java --mount /dsm --job nightly --rank 1 --size 4 -jar app.jar";
 
 fn parse_bytes(text: &str) -> Result<u64, String> {
@@ -189,11 +207,20 @@ fn parse_class_pattern(text: &str) -> Result<String, &'static str> {
 
 /// Runs the job and exits with its status. Returns only on failure.
 pub fn run(args: &Args, clusters: &'static dyn TemporaryClusters) -> Result<(), CliError> {
-    let id = scifs_command::random().map(u64::from_ne_bytes).context("call", "getrandom")?;
-    let id = format!("{id:016x}");
-    let inherited = std::env::var_os(with_cluster::MOUNT_VARIABLE).filter(|dir| !dir.is_empty());
-    let cluster = match (args.nodes, &args.mount.clone().or(inherited.map(PathBuf::from))) {
-        (Some(nodes), _) => temporary_cluster(args, nodes, &id)?,
+    let id = format!("{:016x}", random_id()?);
+    if let Some(state) = &args.state
+        && args.restartable_heap.is_none()
+    {
+        return restart::java::run(args, state, clusters);
+    }
+    let cluster = match (args.nodes, &args.mount.clone().or_else(inherited_mount)) {
+        _ if let Some(heap) = &args.restartable_heap => {
+            Cluster::Mounted(restart::java::membership(args, heap)?)
+        }
+        (Some(nodes), _) => {
+            let dir = std::env::temp_dir().join(format!("scifs-java-{id}"));
+            Cluster::Temporary { dir, nodes, options: temporary_options(&args.options, nodes)? }
+        }
         (None, Some(_)) if !args.options.is_empty() => return Err(JavaError::OptionsWithoutNodes.into()),
         (None, Some(dir)) => Cluster::Mounted(membership(args, dir, &id)?),
         (None, None) => return Err(JavaError::NoCluster.into()),
@@ -253,11 +280,19 @@ pub fn check() -> Result<String, CliError> {
     Ok(format!("{}, {}", jdk.home.display(), jar.display()))
 }
 
-fn temporary_cluster(args: &Args, nodes: u32, id: &str) -> Result<Cluster, CliError> {
+fn random_id() -> Result<u64, JavaError> {
+    scifs_command::random().map(u64::from_ne_bytes).context("call", "getrandom")
+}
+
+fn inherited_mount() -> Option<PathBuf> {
+    std::env::var_os(with_cluster::MOUNT_VARIABLE).filter(|dir| !dir.is_empty()).map(PathBuf::from)
+}
+
+/// Returns the mount options for the nodes of a temporary cluster.
+fn temporary_options(given: &[String], nodes: u32) -> Result<Vec<String>, CliError> {
+    Options::load(given, None)?;
     let memory = format!("memory={:.3}%", 50.0 / f64::from(nodes));
-    let options = [&[memory], &args.options[..]].concat();
-    Options::load(&args.options, None)?;
-    Ok(Cluster::Temporary { dir: std::env::temp_dir().join(format!("scifs-java-{id}")), nodes, options })
+    Ok([&[memory], given].concat())
 }
 
 fn membership(args: &Args, dir: &Path, id: &str) -> Result<Membership, CliError> {
@@ -272,7 +307,8 @@ fn membership(args: &Args, dir: &Path, id: &str) -> Result<Membership, CliError>
         Err(_) => Err(JavaError::HeapOutside { path: path.clone(), dir: dir.clone() }),
     };
     let heap_file = args.heap_file.as_ref().map(relative).transpose()?;
-    Ok(Membership { dir, name, rank, size, timeout: Duration::from_secs(args.timeout.into()), heap_file })
+    let timeout = Duration::from_secs(args.timeout.into());
+    Ok(Membership { dir, name, rank, size, timeout, heap_file, is_supervised: false })
 }
 
 fn find_jar() -> Result<PathBuf, JavaError> {

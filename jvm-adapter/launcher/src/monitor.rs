@@ -46,17 +46,22 @@ impl LocalNode {
     /// Starts a thread that reports failed nodes and the loss of the mount.
     pub(crate) fn monitor(self, events: Events) {
         thread::spawn(move || {
-            let cause = match (&self.control, self.status()) {
-                (Some(control), Some(status)) => poll_status(control, &status, &events),
-                _ => poll_mount(self.dir),
-            };
+            let cause = self.wait_for_loss(|name| events.send(Event::NodeFailed(name.into())));
             events.send(Event::MountLost(cause));
         });
+    }
+
+    /// Returns the cause once the mount is lost. Until then, reports the other nodes that fail.
+    pub(crate) fn wait_for_loss(self, on_failed_node: impl Fn(&str)) -> String {
+        match (&self.control, self.status()) {
+            (Some(control), Some(status)) => poll_status(control, &status, on_failed_node),
+            _ => poll_mount(self.dir),
+        }
     }
 }
 
 /// Returns the cause once the node has stopped serving.
-fn poll_status(control: &Client, first: &Status, events: &Events) -> String {
+fn poll_status(control: &Client, first: &Status, on_failed_node: impl Fn(&str)) -> String {
     let node = format!("node {} ({})", first.node.name, describe_process(first.pid));
     let mut previous = first.node.clone();
     let mut answered = Instant::now();
@@ -86,7 +91,7 @@ fn poll_status(control: &Client, first: &Status, events: &Events) -> String {
         }
         for name in &status.absent {
             if !previous.absent.contains(name) {
-                events.send(Event::NodeFailed(name.clone()));
+                on_failed_node(name);
             }
         }
         previous = status;

@@ -48,6 +48,8 @@ pub(crate) struct Membership {
     pub(crate) timeout: Duration,
     /// A persistent heap, relative to `dir`.
     pub(crate) heap_file: Option<PathBuf>,
+    /// The launcher of a restartable job watches the node. This one may be paused for a checkpoint.
+    pub(crate) is_supervised: bool,
 }
 
 impl Cluster {

@@ -98,6 +98,11 @@ impl Partial {
     }
 }
 
+/// Returns the variables of this process in which a job launcher has put its rank.
+pub(crate) fn inherited_variables() -> impl Iterator<Item = &'static str> {
+    VARIABLES.into_iter().map(|(rank, _)| rank).filter(|rank| std::env::var_os(rank).is_some())
+}
+
 /// Lists ranks for a message, as in "ranks 1, 4".
 pub(crate) fn describe_ranks(ranks: impl Iterator<Item = u32>) -> String {
     let mut ranks: Vec<_> = ranks.take(RANKS_SHOWN_MAX + 1).map(|rank| rank.to_string()).collect();

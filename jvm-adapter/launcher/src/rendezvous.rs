@@ -1,7 +1,6 @@
 //! Lets the ranks of a job find and watch each other through a directory on the mount.
 //!
-//! Each rank creates the file `rank-R` and locks it for as long as it runs, so an unlocked file is stale. The
-//! data is in extended attributes, which are replicated and thus survive the writer's node.
+//! Each rank creates the [`RankFile`] `rank-R`.
 //!
 //! 1. Rank 0 sets [`MEMBER`] with the run's random id.
 //! 2. The other ranks copy the id into their own [`MEMBER`]. Files of other runs therefore never count.
@@ -10,18 +9,15 @@
 //!    all others, and they wait for that of rank 0. The last one removes the heap and the directory.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File, TryLockError};
+use std::fs;
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
-use rustix::fs::XattrFlags;
-use rustix::io::Errno;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::coordinator::{Event, Events, create_heap};
@@ -30,6 +26,7 @@ use super::inspection::Inspector;
 use super::monitor::LocalNode;
 use super::protocol::{Failure, Job, Membership, Outcome, Start, describe_process};
 use super::rank::describe_ranks;
+use super::rank_file::{RankFile, check_private, unless_gone};
 use scifs::daemon::control;
 
 /// Holds a [`Member`].
@@ -38,7 +35,6 @@ const MEMBER: &str = "user.member";
 const HEAP: &str = "user.heap";
 /// Holds an [`Outcome`].
 const OUTCOME: &str = "user.outcome";
-const ATTRIBUTE_BYTES_MAX: usize = 24 << 10;
 
 const RANK_PREFIX: &str = "rank-";
 const HEAP_PREFIX: &str = "heap-";
@@ -66,7 +62,9 @@ pub(crate) fn take_part(
     inspector: &Inspector,
 ) {
     let node = LocalNode::of(&membership.dir);
-    node.clone().monitor(events.clone());
+    if !membership.is_supervised {
+        node.clone().monitor(events.clone());
+    }
     let prefix = format!(".scifs-java-{}-", rustix::process::getuid().as_raw());
     if membership.rank == 0 {
         // Reclaim the memory of jobs whose processes were all killed.
@@ -131,7 +129,7 @@ impl Rank<'_> {
                 Ok(Some(file)) => return Some(file),
                 Err(error) => break error,
                 Ok(None) if Instant::now() < deadline => {}
-                Ok(None) if let Ok(Some((_, holder))) = RankFile::open_live(&path) => {
+                Ok(None) if let Ok(Some((_, holder))) = open_live(&path) => {
                     let holder = holder.launcher;
                     break JavaError::Duplicate { rank: *rank, name: name.clone(), holder };
                 }
@@ -156,15 +154,7 @@ impl Rank<'_> {
             return Ok(None);
         };
         check_private(&self.dir, &metadata)?;
-        RankFile::remove_if_stale(path)?;
-        let file = match File::options().read(true).write(true).create_new(true).mode(0o600).open(path) {
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => None,
-            result => unless_gone(result).context("create", path)?,
-        };
-        match file.map(|file| RankFile { file, path: path.into() }) {
-            Some(file) if file.try_own()? => Ok(Some(file)),
-            _ => Ok(None),
-        }
+        RankFile::try_create(path)
     }
 
     /// Waits for the other ranks and starts the job.
@@ -179,7 +169,7 @@ impl Rank<'_> {
         loop {
             for path in list(&self.dir, RANK_PREFIX) {
                 if let Some(rank) = rank_of(&path).filter(|rank| !arrived.contains(rank))
-                    && let Some((file, member)) = RankFile::open_live(&path)?
+                    && let Some((file, member)) = open_live(&path)?
                     && member.run.as_ref() == Some(id)
                 {
                     if member.size != *size {
@@ -213,7 +203,7 @@ impl Rank<'_> {
         let deadline = Instant::now() + timeout;
         let mut started_size = None;
         let (leader, member) = loop {
-            match RankFile::open_live(&self.path_of(0))? {
+            match open_live(&self.path_of(0))? {
                 Some((file, member)) if file.get::<PathBuf>(HEAP)?.is_none() => {
                     break (Arc::new(file), member);
                 }
@@ -265,7 +255,7 @@ impl Rank<'_> {
         thread::spawn(move || {
             let rank = format!("rank {rank} ({})", member.launcher);
             let lost = |cause: String| Outcome::Failed(Failure::new(&cause));
-            events.send(Event::Remote(match (file.wait_for_outcome(), member.node) {
+            events.send(Event::Remote(match (wait_for_outcome(&file), member.node) {
                 (Ok(Some(outcome)), _) => outcome,
                 (Ok(None), Some(node)) if local.has_failed(&node) => {
                     lost(format!("node {node} has failed, and with it {rank}"))
@@ -278,115 +268,20 @@ impl Rank<'_> {
     }
 }
 
-/// An open `rank-R` file. Only the holder of its exclusive lock may unlink it.
-#[derive(Debug)]
-struct RankFile {
-    file: File,
-    path: PathBuf,
+/// Opens the file of a running rank.
+fn open_live(path: &Path) -> Result<Option<(RankFile, Member)>, JavaError> {
+    let Some(file) = RankFile::open(path)? else { return Ok(None) };
+    let Some(member) = file.get(MEMBER)? else { return Ok(None) };
+    Ok(file.is_owned()?.then_some((file, member)))
 }
 
-impl RankFile {
-    fn open(path: &Path) -> Result<Option<Self>, JavaError> {
-        let Some(file) = unless_gone(File::open(path)).context("open", path)? else { return Ok(None) };
-        // Whoever can write the directory of `--mount` may have replaced the job's directory since it was
-        // checked, and a forged file would choose this rank's heap.
-        check_private(path, &file.metadata().context("look up", path)?)?;
-        Ok(Some(Self { file, path: path.into() }))
-    }
-
-    /// Opens the file of a running rank.
-    fn open_live(path: &Path) -> Result<Option<(Self, Member)>, JavaError> {
-        let Some(file) = Self::open(path)? else { return Ok(None) };
-        let Some(member) = file.get(MEMBER)? else { return Ok(None) };
-        if file.is_acquired(file.file.try_lock_shared())? {
-            return file.unlock().map(|()| None);
-        }
-        Ok(Some((file, member)))
-    }
-
-    fn remove_if_stale(path: &Path) -> Result<(), JavaError> {
-        match Self::open(path)? {
-            Some(file) if file.try_own()? => file.remove(),
-            _ => Ok(()),
-        }
-    }
-
-    fn duplicate(&self) -> Result<File, JavaError> {
-        self.file.try_clone().context("duplicate the descriptor of", &self.path)
-    }
-
-    fn is_acquired(&self, result: Result<(), TryLockError>) -> Result<bool, JavaError> {
-        match result {
-            Ok(()) => Ok(true),
-            Err(TryLockError::WouldBlock) => Ok(false),
-            Err(TryLockError::Error(error)) => Err(error).context("lock", &self.path),
-        }
-    }
-
-    /// Takes the exclusive lock, and checks that the previous holder has not unlinked the file.
-    fn try_own(&self) -> Result<bool, JavaError> {
-        if !self.is_acquired(self.file.try_lock())? {
-            return Ok(false);
-        }
-        let linked = unless_gone(self.path.metadata()).context("look up", &self.path)?;
-        let own = self.file.metadata().context("look up", &self.path)?;
-        Ok(linked.is_some_and(|linked| linked.ino() == own.ino()))
-    }
-
-    /// Releases the lock immediately. FUSE closes files asynchronously.
-    fn unlock(&self) -> Result<(), JavaError> {
-        self.file.unlock().context("unlock", &self.path)
-    }
-
-    fn remove(self) -> Result<(), JavaError> {
-        fs::remove_file(&self.path).context("remove", &self.path)?;
-        self.unlock()
-    }
-
-    /// Blocks until the rank has ended. Returns `None` if it was killed.
-    fn wait_for_outcome(&self) -> Result<Option<Outcome>, JavaError> {
-        rustix::io::retry_on_intr(|| rustix::fs::flock(&self.file, rustix::fs::FlockOperation::LockShared))
-            .context("lock", &self.path)?;
-        self.unlock()?;
-        self.get(OUTCOME)
-    }
-
-    fn get<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, JavaError> {
-        let mut value = [0; ATTRIBUTE_BYTES_MAX];
-        match rustix::fs::fgetxattr(&self.file, name, &mut value) {
-            Ok(length) => serde_json::from_slice(&value[..length]).map(Some).context("parse", &self.path),
-            Err(Errno::NODATA) => Ok(None),
-            Err(errno) => Err(errno).context("read", &self.path),
-        }
-    }
-
-    fn set(&self, name: &str, value: &impl Serialize) -> Result<(), JavaError> {
-        let value = serde_json::to_vec(value).context("write", &self.path)?;
-        rustix::fs::fsetxattr(&self.file, name, &value, XattrFlags::empty()).context("write", &self.path)
-    }
+/// Blocks until a rank has ended. Returns `None` if it was killed.
+fn wait_for_outcome(file: &RankFile) -> Result<Option<Outcome>, JavaError> {
+    file.wait_for_unlock()?;
+    file.get(OUTCOME)
 }
 
-/// Refuses a file or directory of the job that another user owns or can write.
-fn check_private(path: &Path, metadata: &fs::Metadata) -> Result<(), JavaError> {
-    if metadata.uid() != rustix::process::getuid().as_raw() || metadata.mode() & 0o022 != 0 {
-        return Err(JavaError::ForeignJob(path.into()));
-    }
-    Ok(())
-}
-
-/// Maps the errors that follow from a concurrent removal to `None`.
-fn unless_gone<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error)
-            if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::StaleNetworkFileHandle) =>
-        {
-            Ok(None)
-        }
-        result => result.map(Some),
-    }
-}
-
-fn list(dir: &Path, prefix: &str) -> Vec<PathBuf> {
+pub(crate) fn list(dir: &Path, prefix: &str) -> Vec<PathBuf> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     entries.filter(|it| it.file_name().to_string_lossy().starts_with(prefix)).map(|it| it.path()).collect()
 }

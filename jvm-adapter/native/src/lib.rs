@@ -12,6 +12,7 @@ mod cache;
 mod failure;
 mod jdwp;
 
+use std::io::Write;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -116,6 +117,9 @@ export! {
     fn publish();
     fn replicas() -> jint;
     fn sync();
+    fn sync_before_exit();
+    fn is_restartable() -> jboolean;
+    fn checkpoint();
     fn load_cached(directory: JString, name: JString, input: jbyte[]) -> [jbyte];
     fn save_cached(directory: JString, name: JString, input: jbyte[], output: jbyte[]) -> JString;
     fn prefetch(address: jlong, bytes: jlong);
@@ -203,6 +207,28 @@ fn replicas(_: &mut Env<'_>, _: JClass<'_>) -> Outcome<jint> {
 
 fn sync(_: &mut Env<'_>, _: JClass<'_>) -> Outcome<()> {
     or_fail(attachment().heap.sync());
+    Ok(())
+}
+
+fn sync_before_exit(_: &mut Env<'_>, _: JClass<'_>) -> Outcome<()> {
+    let heap = attachment().heap;
+    // The program's work is done, and is in the heap even if the cluster has too few nodes to protect it.
+    if or_fail(heap.replicas()) > 1
+        && let Err(error) = heap.sync()
+    {
+        let warning = format!("scifs: the job's last changes may not survive a node's failure: {error}\n");
+        // A closed standard error must not change the program's exit code.
+        let _ = std::io::stderr().write_all(warning.as_bytes());
+    }
+    Ok(())
+}
+
+fn is_restartable(_: &mut Env<'_>, _: JClass<'_>) -> Outcome<jboolean> {
+    Ok(std::env::var_os(scifs_client::JOB_VARIABLE).is_some())
+}
+
+fn checkpoint(_: &mut Env<'_>, _: JClass<'_>) -> Outcome<()> {
+    or_fail(scifs_client::checkpoint());
     Ok(())
 }
 

@@ -68,6 +68,7 @@ enum Command {
     Create(create::Args),
     Exec(exec::Args),
     Java(scifs_launcher::Args),
+    Run(scifs_launcher::restart::Args),
     WithCluster(scifs_launcher::with_cluster::Args),
     Nbd(nbd::Args),
     /// Inspect or compact a shared heap
@@ -99,6 +100,9 @@ enum Command {
     /// Run the coordinator of a Java job for the parent process
     #[command(hide = true)]
     JavaCoordinator,
+    /// Run one of the processes behind scifs run for the parent process
+    #[command(hide = true)]
+    RunHelper(scifs_launcher::restart::HelperArgs),
 }
 
 #[global_allocator]
@@ -151,6 +155,7 @@ fn run() -> Exit {
         Some(Command::Create(args)) => create::run(&args),
         Some(Command::Exec(args)) => exec::run(&args),
         Some(Command::Java(args)) => scifs_launcher::run(&args, &dev::DevClusters),
+        Some(Command::Run(args)) => scifs_launcher::restart::run(&args, &dev::DevClusters),
         Some(Command::WithCluster(args)) => {
             scifs_launcher::with_cluster::run(&args, |mountpoint| Ok(umount::detach(mountpoint)?))
         }
@@ -172,6 +177,7 @@ fn run() -> Exit {
         Some(Command::Guard(args)) => mount::guard(&args),
         Some(Command::ExecStandIn(args)) => exec::stand_in(&args),
         Some(Command::CrashGuard) => crash_guard::run().map_err(CliError::CrashGuard),
+        Some(Command::RunHelper(args)) => scifs_launcher::restart::help(&args, &dev::DevClusters),
         Some(Command::JavaCoordinator) => scifs_launcher::coordinate(&dev::DevClusters),
     };
     match result {

@@ -173,6 +173,14 @@ impl Namespace {
                 self.inodes.get_mut(inode)?.ctime = now;
                 Ok(CommandResult::Done)
             }
+            // A deleted file lasts until every member has closed it, but its successor may need the address.
+            Command::RemoveXattr { inode, ref name, .. }
+                if name == xattrs::XATTR_ADDRESS && self.orphans.contains(inode) =>
+            {
+                let address = self.inodes.file_mut(inode)?.address.take().ok_or(FsError::NoXattr)?;
+                self.addresses.release(address);
+                Ok(CommandResult::Done)
+            }
             Command::RemoveXattr { inode, ref name, now } => {
                 xattrs::check_removable(self.inodes.get(inode)?, name)?;
                 self.inodes.remove_xattr(inode, name)?;

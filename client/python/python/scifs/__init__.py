@@ -14,6 +14,7 @@ from ._barrier import Barrier
 from ._cluster import local_cluster
 from ._heap import Heap, Transaction
 from ._hosted import Cluster, on_dask, on_ray
+from ._job import checkpoint
 from ._locks import Condition, Lock, RLock
 from ._native import __version__
 
@@ -29,6 +30,7 @@ __all__ = [
     "Transaction",
     "__version__",
     "array",
+    "checkpoint",
     "local_cluster",
     "on_dask",
     "on_ray",

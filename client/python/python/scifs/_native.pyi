@@ -1,10 +1,12 @@
 from collections.abc import Callable
 from typing import TypeVar, final
 
-__all__ = ["Heap", "Mapping", "__version__"]
+__all__ = ["Heap", "Mapping", "__version__", "checkpoint"]
 __version__: str
 
 _T = TypeVar("_T")
+
+def checkpoint() -> None: ...
 
 @final
 class Heap:

@@ -6,10 +6,11 @@ use std::fs;
 use std::net::IpAddr;
 
 use rustix::thread::{CpuSet, sched_getaffinity};
-use scifs_command::CliError;
+use scifs_command::CommandError;
 use serde::{Deserialize, Serialize};
 
 use super::Config;
+use super::error::JobError;
 
 /// A message from a rank.
 #[derive(Debug, Serialize, Deserialize)]
@@ -105,11 +106,13 @@ pub(crate) struct Failure {
     pub(crate) message: String,
     /// The exit code of all ranks.
     pub(crate) code: u8,
+    /// A rank or a node is gone, which the rest of the job may be able to survive.
+    pub(crate) is_loss: bool,
 }
 
 impl Failure {
-    pub(crate) fn from_error(error: impl Into<CliError>) -> Self {
-        let error = error.into();
-        Self { message: error.to_string(), code: error.exit().code() }
+    pub(super) fn from_error(error: JobError) -> Self {
+        let is_loss = matches!(error, JobError::Node { .. } | JobError::RankLost { .. } | JobError::HubLost);
+        Self { message: error.to_string(), code: error.exit().code(), is_loss }
     }
 }

@@ -1,38 +1,30 @@
 //! `scifs with-cluster`: runs a command on a private cluster that lasts as long as the job.
 //!
-//! Each rank is two processes, so that either can clean up if the other is killed. The launcher, which srun or
-//! mpirun has started, only passes signals to its child through a pipe and exits with its status. That child,
-//! the [`supervisor`], has the [`JobCluster`](crate::job_cluster::JobCluster) and runs the command.
+//! Each rank is a launcher and a [`supervisor`], which a [`Relay`] connects. The supervisor has the
+//! [`JobCluster`](crate::job_cluster::JobCluster) and runs the command.
 
-mod children;
 mod supervisor;
 
 use std::ffi::OsString;
-use std::io::{self, Write};
-use std::os::fd::{AsRawFd, RawFd};
-use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::os::fd::RawFd;
+use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
-use std::process::{Command, ExitStatus};
 use std::time::Duration;
 
 use clap::ValueHint;
 use scifs::exit::Exit;
-use scifs::tools::SELF_EXE;
 use scifs_command::CliError;
-use serde::{Deserialize, Serialize};
-use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
-use signal_hook::iterator::SignalsInfo;
-use signal_hook::iterator::exfiltrator::WithRawSiginfo;
 
 use crate::job_cluster::{self, Config};
-use crate::{protocol, rank, sys};
+use crate::relay::{self, Relay};
+use crate::{children, protocol, rank, sys};
 
 pub use crate::job_cluster::Detach;
 
 pub(crate) const MOUNT_VARIABLE: &str = "SCIFS_MOUNT";
 
-/// The signals that users and batch systems send to a job.
-const JOB_SIGNALS: [i32; 6] = [SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2];
+/// Names a file to which a command appends a byte to declare that it survives the loss of ranks and nodes.
+pub(crate) const SURVIVOR_VARIABLE: &str = "SCIFS_SURVIVOR_FILE";
 
 /// Run a command on a private cluster that lasts as long as a Slurm or MPI job
 ///
@@ -46,7 +38,8 @@ const JOB_SIGNALS: [i32; 6] = [SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR
 ///
 /// If a command or a node fails, or a rank receives SIGTERM, all commands get SIGTERM, and all ranks exit
 /// with the status of that failure. SIGINT, SIGHUP, SIGQUIT, SIGUSR1 and SIGUSR2 are passed to the command.
-/// Processes that a command leaves behind are killed when the job ends.
+/// Processes that a command leaves behind are killed when the job ends. If the command is scifs run or scifs
+/// java --state, the job continues without the ranks and nodes that fail.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES, arg_required_else_help = true)]
 pub struct Args {
@@ -95,14 +88,6 @@ Examples:
   scifs with-cluster -- bash
   scifs with-cluster --job nightly --rank 1 --size 4 -- ./worker";
 
-/// The launcher's message to the supervisor.
-#[derive(Debug, Serialize, Deserialize)]
-struct ReceivedSignal {
-    number: i32,
-    /// The terminal has sent it to the whole process group, which includes the command.
-    is_from_terminal: bool,
-}
-
 /// Runs this rank and exits with its status. Returns only on failure.
 pub fn run(args: &Args, detach: Detach) -> Result<(), CliError> {
     let launcher = args.supervisor.map(sys::take_descriptor).transpose().map_err(CliError::Signals)?;
@@ -131,46 +116,13 @@ pub fn run(args: &Args, detach: Detach) -> Result<(), CliError> {
 
 /// Runs the supervisor, and returns its exit code.
 fn launch(config: &Config) -> Result<u8, CliError> {
-    let mut watched = sys::unless_ignored(&JOB_SIGNALS).map_err(CliError::Signals)?;
-    watched.push(SIGCHLD);
-    let mut signals = SignalsInfo::<WithRawSiginfo>::new(watched).map_err(CliError::Signals)?;
-    let (reader, writer) = io::pipe().map_err(CliError::Signals)?;
-    let mut command = Command::new(SELF_EXE);
-    command.arg0("scifs").args(["with-cluster", "--supervisor", &reader.as_raw_fd().to_string()]);
-    // mpirun kills the process group of a rank.
-    command.args(std::env::args_os().skip(2)).process_group(0);
-    let spawned = sys::pass_descriptor(&mut command, reader.as_raw_fd()).spawn();
-    let mut supervisor =
-        spawned.map_err(|source| CliError::Background { program: SELF_EXE.into(), source })?;
-    drop(reader);
-    let status = loop {
-        if let Some(status) = supervisor.try_wait().map_err(CliError::Signals)? {
-            break status;
-        }
-        for info in signals.wait().filter(|info| info.si_signo != SIGCHLD) {
-            let is_from_terminal = info.si_code == libc::SI_KERNEL && info.si_signo != SIGHUP;
-            protocol::send(&writer, &ReceivedSignal { number: info.si_signo, is_from_terminal });
-        }
-    };
-    let Some(signal) = status.signal() else { return Ok(exit_code(status)) };
+    let signals = relay::catch_signals()?;
+    let arguments: Vec<_> = std::env::args_os().skip(2).collect();
+    let status = Relay::spawn("with-cluster", &arguments)?.wait(signals)?;
+    let Some(signal) = status.signal() else { return Ok(relay::exit_code(status)) };
     job_cluster::remove_abandoned(config.detach);
     children::kill_all();
     let signal = protocol::signal_name(signal);
     let message = format!("the supervisor of {} was killed by {signal}", config.describe_rank());
     Err(CliError::Reported { message, exit: Exit::Failed })
-}
-
-/// Converts a status as a shell does.
-fn exit_code(status: ExitStatus) -> u8 {
-    status.signal().map_or_else(|| status.code().unwrap_or_default() as u8, signal_code)
-}
-
-fn signal_code(signal: i32) -> u8 {
-    128 + signal as u8
-}
-
-/// Prints a line with one write, because the ranks share their standard error.
-fn complain(message: &str) {
-    // A closed standard error must not prevent the cleanup.
-    let _ = io::stderr().write_all(format!("scifs: {message}\n").as_bytes());
 }

@@ -3,36 +3,28 @@
 //! It never accesses the mount, so it cannot be blocked by a cluster that has failed.
 
 use std::fs::File;
-use std::io;
+use std::os::fd::AsRawFd;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Child, Command, ExitStatus};
-use std::thread;
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, at, never, select, unbounded};
+use crossbeam_channel::{Receiver, at, never, select};
 use nix::unistd::{getpgid, getppid};
+use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::process::{Pid, Signal, kill_process};
 use scifs::exit::Exit;
 use scifs_command::CliError;
-use signal_hook::consts::{SIGCHLD, SIGTERM, SIGUSR1, SIGUSR2};
-use signal_hook::iterator::Signals;
+use signal_hook::consts::{SIGTERM, SIGUSR1, SIGUSR2};
 
-use super::{Args, JOB_SIGNALS, MOUNT_VARIABLE, ReceivedSignal, children, complain, exit_code, signal_code};
+use super::{Args, MOUNT_VARIABLE, SURVIVOR_VARIABLE};
+use crate::error::IoContext;
 use crate::job_cluster::{Config, Event, Failure, JobCluster, Paths};
-use crate::protocol::{self, signal_name};
-use crate::sys;
+use crate::protocol::signal_name;
+use crate::relay::{self, Notice, ReceivedSignal, complain, exit_code, signal_code};
+use crate::{children, sys};
 
 /// How long the mount stays for killed processes. One that is blocked on it exits only after the node.
 const KILL_TIMEOUT: Duration = Duration::from_millis(500);
-/// The exit codes of a shell for a command that it cannot run.
-const NOT_EXECUTABLE: u8 = 126;
-const NOT_FOUND: u8 = 127;
-
-enum Notice {
-    Signal(ReceivedSignal),
-    ChildExited,
-    LauncherKilled,
-}
 
 /// The life cycle of the command.
 enum Stage {
@@ -44,10 +36,13 @@ enum Stage {
 
 /// Runs the rank, and returns its exit code.
 pub(super) fn run(args: &Args, config: Config, launcher: File) -> Result<u8, CliError> {
-    let notices = watch(launcher)?;
+    let notices = relay::watch(launcher)?;
     let mut supervisor = Supervisor {
         args,
         launcher_group: getpgid(Some(getppid())).map_err(|errno| CliError::Signals(errno.into()))?.as_raw(),
+        survivor_file: memfd_create("scifs-survivor", MemfdFlags::CLOEXEC)
+            .context("call", "memfd_create")?
+            .into(),
         cluster: JobCluster::form(config.clone())?,
         config,
         stage: Stage::Waiting,
@@ -56,30 +51,6 @@ pub(super) fn run(args: &Args, config: Config, launcher: File) -> Result<u8, Cli
     };
     supervisor.supervise(&notices);
     supervisor.clean_up()
-}
-
-fn watch(launcher: File) -> Result<Receiver<Notice>, CliError> {
-    // Batch systems signal every process of a job, but only the signals of the launcher count.
-    let mut caught = sys::unless_ignored(&JOB_SIGNALS).map_err(CliError::Signals)?;
-    caught.push(SIGCHLD);
-    let mut signals = Signals::new(caught).map_err(CliError::Signals)?;
-    // The receiver is gone only if the process is about to exit.
-    let (sender, notices) = unbounded();
-    thread::spawn({
-        let sender = sender.clone();
-        move || {
-            for _ in signals.forever().filter(|signal| *signal == SIGCHLD) {
-                let _ = sender.send(Notice::ChildExited);
-            }
-        }
-    });
-    thread::spawn(move || {
-        for signal in protocol::receive(launcher) {
-            let _ = sender.send(Notice::Signal(signal));
-        }
-        let _ = sender.send(Notice::LauncherKilled);
-    });
-    Ok(notices)
 }
 
 /// The first failure of the job.
@@ -94,6 +65,8 @@ struct Supervisor<'a> {
     config: Config,
     /// The command runs in the launcher's process group, which may be that of a terminal.
     launcher_group: i32,
+    /// The file of [`SURVIVOR_VARIABLE`].
+    survivor_file: File,
     cluster: JobCluster,
     stage: Stage,
     /// Other ranks may still use this host's node.
@@ -118,7 +91,7 @@ impl Supervisor<'_> {
                     Ok(Notice::LauncherKilled) | Err(_) => {
                         // Whatever has killed the launcher may kill this process next, so there is no grace.
                         let message = format!("{} was killed", self.config.describe_rank());
-                        return self.fail(Failure { message, code: Exit::Failed.code() });
+                        return self.fail(Failure { message, code: Exit::Failed.code(), is_loss: true });
                     }
                 },
                 recv(deadline) -> _ => {
@@ -136,17 +109,25 @@ impl Supervisor<'_> {
         match event {
             Event::Ready(paths) if matches!(self.stage, Stage::Waiting) => self.start_command(&paths),
             Event::Ready(_) => {}
+            Event::Failed(failure) if failure.is_loss && self.is_survivor() => complain(&failure.message),
             Event::Failed(failure) => self.fail(failure),
             Event::Ended => self.is_cluster_needed = false,
         }
     }
 
+    /// Returns whether the command has declared that it handles failures itself.
+    fn is_survivor(&self) -> bool {
+        self.survivor_file.metadata().is_ok_and(|metadata| metadata.len() > 0)
+    }
+
     fn start_command(&mut self, paths: &Paths) {
+        let survivor_path = format!("/proc/{}/fd/{}", std::process::id(), self.survivor_file.as_raw_fd());
         let program = &self.args.command[0];
         let mut command = Command::new(program);
         command
             .args(&self.args.command[1..])
             .env(MOUNT_VARIABLE, &paths.mountpoint)
+            .env(SURVIVOR_VARIABLE, survivor_path)
             .env("SCIFS_RUNTIME_DIR", &paths.runtime)
             .env("SCIFS_RANK", self.config.rank.to_string())
             .env("SCIFS_SIZE", self.config.size.to_string())
@@ -154,10 +135,10 @@ impl Supervisor<'_> {
         match sys::tie_to_parent(&mut command, None).spawn() {
             Ok(child) => self.stage = Stage::Running(child),
             Err(error) => {
-                let code = if error.kind() == io::ErrorKind::NotFound { NOT_FOUND } else { NOT_EXECUTABLE };
+                let code = relay::spawn_error_code(&error);
                 let message =
                     format!("{} cannot run {}: {error}", self.config.describe_rank(), program.display());
-                self.fail(Failure { message, code });
+                self.fail(Failure { message, code, is_loss: false });
             }
         }
     }
@@ -175,7 +156,7 @@ impl Supervisor<'_> {
             number => {
                 let rank = self.config.describe_rank();
                 let message = format!("the job was cancelled: {rank} received {}", signal_name(number));
-                self.fail(Failure { message, code: signal_code(number) });
+                self.fail(Failure { message, code: signal_code(number), is_loss: false });
             }
         }
     }
@@ -212,9 +193,10 @@ impl Supervisor<'_> {
         };
         if let Some(cause) = cause
             && !self.args.keep_going
+            && !self.is_survivor()
         {
             let message = format!("the command of {} {cause}", self.config.describe_rank());
-            self.fail(Failure { message, code });
+            self.fail(Failure { message, code, is_loss: false });
         }
         self.is_cluster_needed = self.cluster.finish();
     }

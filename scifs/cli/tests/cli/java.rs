@@ -611,3 +611,36 @@ fn a_replicated_heap_file_keeps_its_synced_entries_when_a_node_crashes() {
         fixture.0.ok(&["heap", "check", &format!("{}/ledger.heap", fixture.0.path(&nodes[1]))]);
     }
 }
+
+#[test]
+#[ignore = "needs the JVM adapter"]
+fn a_job_syncs_its_heap_file_when_it_ends() {
+    const LEDGER: &str = "--heap-file ledger.heap -cp classes:api.jar Ledger check";
+    let fixture = Fixture::new("java-sync");
+    fixture.compile_with_api("Ledger.java");
+    fixture.0.mount_nodes("n", 2, "memory=256M,replicas=2,replicate_ms=3600000");
+    fixture.spawn(&format!("scifs java --mount n1 {LEDGER}")).expect_exit(0, "0\n");
+    assert_eq!(fixture.0.status("n0")["replication"]["unflushed_files"], 0);
+}
+
+#[test]
+#[ignore = "needs the JVM adapter"]
+fn a_restarted_job_can_use_the_monitors_and_buffers_of_its_checkpoint() {
+    let fixture = Fixture::new("java-leftovers");
+    fixture.compile_with_api("Leftovers.java");
+    let line = "scifs java --nodes 2 --state job --restarts 1 --hold-output -cp classes:api.jar Leftovers";
+    let (code, output, errors) = fixture.spawn(line).finish();
+    assert_eq!((code, output.as_str()), (Some(0), "saving\nentered\n42\n"), "{errors}");
+    fixture.assert_clean(&["tmp"]);
+}
+
+#[test]
+#[ignore = "needs the JVM adapter"]
+fn solver_in_java_prints_the_same_with_and_without_node_kills() {
+    let kills = scios::sample_size(1, 20);
+    let fixture = Fixture::new("java-solver");
+    fixture.compile_with_api("../../../../examples/restart/Heat.java");
+    let classes = format!("{}:{}", fixture.0.path("classes"), fixture.0.path("api.jar"));
+    let solver = format!("-XX:TieredStopAtLevel=1 -cp {classes} Heat 200 {} 2", 20 + kills * 20);
+    super::jobs::Site::new("java-kills", 3).assert_kills_change_nothing("java", &solver, kills);
+}

@@ -17,6 +17,7 @@ mod heap;
 mod hot;
 mod intercept;
 mod java;
+mod jobs;
 mod lazy;
 mod leaving;
 mod libscifs;

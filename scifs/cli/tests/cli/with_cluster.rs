@@ -360,3 +360,22 @@ fn invalid_requests_get_a_clear_error() {
     job.sandbox.fails(&["with-cluster", "--interface=none0", "true"], 1, "choose one of: lo (127.0.0.1)");
     job.sandbox.fails(&["with-cluster", "-o", "memory=64M", "/nowhere"], 127, "cannot run /nowhere");
 }
+
+#[test]
+fn restartable_job_survives_the_loss_of_the_host_of_rank_0() {
+    let job = Job::new("job-survive", 3);
+    let script = "exec $1 run --state job -- sh -c '
+        echo $SCIFS_RESTARTS $SCIFS_RANK $SLURM_PROCID; [ $SCIFS_RESTARTS = 1 ] || sleep 1000'";
+    let start = |host, rank| job.start(host, rank, "-o failure_timeout_ms=4000", script);
+    let [mut first, mut second, mut third] = [start("a", 0), start("b", 1), start("c", 2)];
+    assert_eq!([first.line(), second.line(), third.line()], ["0 0 0", "0 1 1", "0 2 2"]);
+    kill_process_group(Pid::from_child(&first.child.0), Signal::KILL).unwrap();
+    let mut lines = Vec::new();
+    for rank in [&mut second, &mut third] {
+        rank.expect_exit(0, "rank 0 on");
+        lines.extend((&mut rank.stdout).lines().map(Result::unwrap));
+    }
+    lines.sort();
+    assert_eq!(lines, ["1 0 0", "1 1 1", "1 2 2"]);
+    job.assert_nothing_is_left();
+}

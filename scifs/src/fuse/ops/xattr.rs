@@ -23,6 +23,8 @@ use crate::services::{FileContention, Services};
 
 const RESERVED_PREFIX: &[u8] = b"user.scifs.";
 const ADDRESS: &[u8] = b"user.scifs.address";
+/// The address of a file that has one. Unlike `ADDRESS`, reading it assigns none.
+const ASSIGNED_ADDRESS: &[u8] = b"user.scifs.assigned_address";
 const CONSISTENCY: &[u8] = b"user.scifs.consistency";
 const HOME: &[u8] = b"user.scifs.home";
 const HOT: &[u8] = b"user.scifs.hot";
@@ -38,6 +40,7 @@ pub(crate) fn is_unsupported(name: &[u8]) -> bool {
 pub(crate) fn get(services: &Services, inode: Inode, name: Vec<u8>) -> Result<Vec<u8>, Errno> {
     match name.as_slice() {
         ADDRESS => Ok(address_text(services.namespace.address(inode).map_err(namespace_errno)?).into_bytes()),
+        ASSIGNED_ADDRESS => stored(services, inode, ADDRESS.into()),
         HOME | STATS => stats(services, inode, &name),
         HOT => Ok(json!(FileContention::collect(services, inode)).to_string().into()),
         NODE => Ok(json!(services.pager.counts()).to_string().into()),
@@ -47,10 +50,14 @@ pub(crate) fn get(services: &Services, inode: Inode, name: Vec<u8>) -> Result<Ve
         {
             Err(Errno::INVAL)
         }
-        _ => match services.metadata.query(&Query::GetXattr { inode, name })? {
-            QueryResult::Value(value) => Ok(value),
-            _ => Err(unexpected_response("getxattr")),
-        },
+        _ => stored(services, inode, name),
+    }
+}
+
+fn stored(services: &Services, inode: Inode, name: Vec<u8>) -> Result<Vec<u8>, Errno> {
+    match services.metadata.query(&Query::GetXattr { inode, name })? {
+        QueryResult::Value(value) => Ok(value),
+        _ => Err(unexpected_response("getxattr")),
     }
 }
 

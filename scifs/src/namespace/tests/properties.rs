@@ -74,6 +74,17 @@ fn deletion_frees_the_address_range() {
 }
 
 #[test]
+fn deleted_file_can_give_up_its_address_while_it_is_still_open() {
+    let mut log = Log::new();
+    let inode = log.file("old");
+    let address = assign_address(&mut log, inode).unwrap();
+    log.unlink("old").unwrap();
+    assert_eq!(create_at(&mut log, "new", address, 1), Err(FsError::Overlaps { address, inode }));
+    log.run(&Command::RemoveXattr { inode, name: XATTR_ADDRESS.into(), now: log.now() }).unwrap();
+    create_at(&mut log, "new", address, 1).unwrap();
+}
+
+#[test]
 fn only_the_address_is_fixed_once_a_file_has_data() {
     let mut log = Log::new();
     let inode = log.file("f");

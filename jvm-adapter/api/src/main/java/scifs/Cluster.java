@@ -119,6 +119,24 @@ public final class Cluster {
     Transaction.require("afterCommit").afterCommit(Objects.requireNonNull(action));
   }
 
+  /**
+   * Saves the heap and the other files in the directory of {@code scifs java --state}, and returns
+   * once they would survive the loss of any one node. After a failure, {@code main} starts again
+   * and finds the named objects as they are now. Threads and static fields are not saved.
+   *
+   * <p>One thread calls this for the whole job, at a time when the named objects are consistent.
+   * All threads are paused meanwhile. Monitors are free after a restart, but a {@code Lock} that
+   * was held stays locked.
+   *
+   * @throws IllegalStateException if the job was started without {@code --state}
+   */
+  public static void checkpoint() {
+    if (!isRestartable()) {
+      throw new IllegalStateException("only a job of scifs java --state DIR can take checkpoints");
+    }
+    saveState();
+  }
+
   private static Supplier<Void> withoutResult(Runnable body) {
     return () -> {
       body.run();
@@ -141,6 +159,14 @@ public final class Cluster {
 
   static void sync() {
     throw new IllegalStateException("only the heap of scifs java can be synced");
+  }
+
+  private static boolean isRestartable() {
+    return false;
+  }
+
+  private static void saveState() {
+    throw new IllegalStateException("only the state of scifs java can be saved");
   }
 
   private static void start(Thread thread, int node) {

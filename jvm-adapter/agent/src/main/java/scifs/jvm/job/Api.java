@@ -29,6 +29,16 @@ public final class Api {
     Native.sync();
   }
 
+  @Intercept("scifs/Cluster.isRestartable")
+  public static boolean isRestartable() {
+    return Native.isRestartable();
+  }
+
+  @Intercept("scifs/Cluster.saveState")
+  public static void saveState() {
+    Checkpoints.take();
+  }
+
   @Intercept("scifs/Cluster.start(")
   public static void start(Thread thread, int node) {
     ThreadContext context = ThreadContext.of(thread);

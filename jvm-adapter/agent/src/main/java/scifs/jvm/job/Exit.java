@@ -14,7 +14,14 @@ import scifs.jvm.runtime.monitor.Releases;
 public final class Exit {
   private static volatile boolean isLeaving;
 
+  /** Set until the heap has been synced, if it outlives the job. */
+  private static volatile boolean mustSync;
+
   private Exit() {}
+
+  static void syncAtExit(boolean isWanted) {
+    mustSync = isWanted;
+  }
 
   /** Keeps rank 0 running until the last thread that is not a daemon has ended in any JVM. */
   static void keepAlive() {
@@ -83,6 +90,10 @@ public final class Exit {
       PlacementRule.warnAboutUnused();
       Job.current().console.finish();
       Job.current().unbind();
+      if (mustSync) {
+        Native.syncBeforeExit();
+        mustSync = false;
+      }
     }
     // HotSpot delays its exit by 300 ms if any thread is in native code.
     Parker.leaveNativeCode();

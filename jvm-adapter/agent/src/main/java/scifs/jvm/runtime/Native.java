@@ -31,6 +31,15 @@ public final class Native {
   /** Waits until the present state of the heap is on its replicas. */
   public static native void sync();
 
+  /** Syncs a heap that has replicas. If that fails, it prints a warning. */
+  public static native void syncBeforeExit();
+
+  /** Returns whether the job is restarted after a failure. */
+  public static native boolean isRestartable();
+
+  /** Waits until the launchers of a restartable job have saved its state directory. */
+  public static native void checkpoint();
+
   /** Returns what has been saved under this name for these very inputs, or null. */
   public static native byte[] loadCached(String directory, String name, byte[] input);
 

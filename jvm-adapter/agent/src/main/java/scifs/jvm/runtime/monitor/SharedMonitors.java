@@ -13,7 +13,14 @@ import scifs.jvm.runtime.object.Addresses;
 
 /** Locks and unlocks the monitors of shared objects, with the mutex in the object's header. */
 public final class SharedMonitors {
+  private static boolean acceptsAbandoned;
+
   private SharedMonitors() {}
+
+  /** Lets threads enter the monitors that were held at the checkpoint from which the job starts. */
+  public static void acceptAbandoned() {
+    acceptsAbandoned = true;
+  }
 
   /** Locks the monitor at an address, and returns the token for {@link #exit}. */
   @DontInline
@@ -158,7 +165,7 @@ public final class SharedMonitors {
       return;
     }
     context.blockedState = Thread.State.BLOCKED;
-    if (!Native.lock(mutex, context.id)) {
+    if (!Native.lock(mutex, context.id) && !acceptsAbandoned) {
       Native.unlock(mutex);
       throw Heap.fail(
           "another JVM ended while it held the monitor of a shared "

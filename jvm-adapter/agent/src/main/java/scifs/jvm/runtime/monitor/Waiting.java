@@ -12,7 +12,17 @@ import scifs.jvm.runtime.object.Addresses;
 public final class Waiting {
   private static final long FOREVER = Long.MAX_VALUE;
 
+  private static boolean mayHaveDeadWaiters;
+
   private Waiting() {}
+
+  /**
+   * Makes {@code notify} wake all waiters, because the oldest may be a thread of the job that took
+   * the checkpoint. To the others, that is a spurious wakeup.
+   */
+  public static void expectDeadWaiters() {
+    mayHaveDeadWaiters = true;
+  }
 
   /** Returns the current thread's hold, or null if the JVM's monitor applies. */
   private static Hold require(Object object) {
@@ -28,6 +38,10 @@ public final class Waiting {
     Hold hold = require(object);
     if (hold == null) {
       object.notify();
+      return;
+    }
+    if (mayHaveDeadWaiters) {
+      notifyEach(object);
       return;
     }
     long page = WaitSet.remove(hold.address, 0);

@@ -1,0 +1,369 @@
+//! Tests of `scifs run`, whose launchers run as an ordinary user. `java.rs` has those of `scifs java --state`.
+
+use std::fs::{self, File, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+use std::time::Duration;
+
+use rustix::mount::{UnmountFlags, unmount};
+use rustix::process::Signal;
+use scifs_harness::{ChildGuard, Sandbox, assert_success, is_running, signal, wait_for};
+
+use super::heap::build;
+use super::programs::{install, libraries};
+use super::unprivileged::AS_NOBODY;
+
+const OPTIONS: &str = "memory=256M,failure_timeout_ms=4000,allow_other,fast_path_users=nobody";
+const RESTART: &str = "restarting the job from its last checkpoint";
+const FAILED: i32 = 32;
+
+/// A cluster, on which launchers append to the files `stdout` and `stderr` as they would under srun.
+pub(super) struct Site {
+    pub(super) sandbox: Sandbox,
+    /// The name of each rank's node.
+    nodes: Vec<String>,
+    mounted: usize,
+    /// The command line that runs `scifs`.
+    scifs: String,
+}
+
+impl Site {
+    /// The launchers run as root, who can read the build directory.
+    pub(super) fn new(test: &str, nodes: usize) -> Self {
+        let sandbox = Sandbox::new(test);
+        let mountpoints = sandbox.mount_nodes("n", nodes, OPTIONS);
+        if let Some(first) = mountpoints.first() {
+            fs::set_permissions(first, Permissions::from_mode(0o1777)).unwrap();
+        }
+        let scifs = sandbox.program().display().to_string();
+        let site = Self {
+            sandbox,
+            nodes: (0..nodes).map(|node| format!("n{node}")).collect(),
+            mounted: nodes,
+            scifs,
+        };
+        site.wait_until_repaired();
+        site
+    }
+
+    /// The launchers run as nobody, and `source` is compiled to `program`.
+    fn for_nobody(test: &str, nodes: usize, source: &str) -> Self {
+        let mut site = Self::new(test, nodes);
+        site.scifs = format!("{AS_NOBODY} {}", install(&site.sandbox));
+        build(&site.sandbox, "gcc", source);
+        let copied = Command::new("cp").arg(libraries().join("libscifs.so")).arg(&site.sandbox.dir).output();
+        assert_success(&copied.unwrap(), "cp");
+        site
+    }
+
+    fn for_scripts(test: &str, nodes: usize) -> Self {
+        Self::for_nobody(test, nodes, "scifs/cli/tests/cli/jobs.c")
+    }
+
+    fn wait_until_repaired(&self) {
+        for node in &self.nodes {
+            wait_for("the voters and replicas", || {
+                let status = self.sandbox.status(node);
+                let is_complete = status["members"].as_array()?.len() == self.nodes.len();
+                let is_replicated = status["replication"]["under_replicated_files"] == 0;
+                (is_complete && is_replicated && status["voters_settled"] == true).then_some(())
+            });
+        }
+    }
+
+    /// Starts `scifs ARGUMENTS`. In a script, `checkpoint` takes one.
+    fn spawn(&self, arguments: &str, script: Option<&str>) -> ChildGuard {
+        let mut command = self.sandbox.external("env");
+        // The launcher leaves signals ignored if the test runner does.
+        command.arg("--default-signal").args(self.scifs.split(' ')).args(arguments.split_whitespace());
+        if let Some(script) = script {
+            let prelude =
+                format!("set -e; alias checkpoint={}; cd $SCIFS_STATE\n", self.sandbox.path("program"));
+            command.args(["--", "sh", "-c", &(prelude + script)]);
+        }
+        let log = |name| File::options().append(true).create(true).open(self.sandbox.path(name)).unwrap();
+        command.env("LD_LIBRARY_PATH", &self.sandbox.dir).env("SANDBOX", &self.sandbox.dir);
+        command.current_dir(&self.sandbox.dir).stdout(log("stdout")).stderr(log("stderr")).process_group(0);
+        ChildGuard(command.spawn().unwrap())
+    }
+
+    /// Starts the launcher of a rank. `line` has the subcommand and its further arguments.
+    fn launch(&self, rank: usize, line: &str, script: Option<&str>) -> ChildGuard {
+        let (subcommand, rest) = line.split_once(' ').unwrap();
+        let (node, size) = (&self.nodes[rank], self.nodes.len());
+        self.spawn(
+            &format!("{subcommand} --mount {node} --job test --rank {rank} --size {size} {rest}"),
+            script,
+        )
+    }
+
+    fn launch_all(&self, line: &str, script: Option<&str>) -> Vec<ChildGuard> {
+        (0..self.nodes.len()).map(|rank| self.launch(rank, line, script)).collect()
+    }
+
+    fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.sandbox.path(name)).unwrap_or_default()
+    }
+
+    /// Waits for launchers, and takes their standard output and error.
+    #[track_caller]
+    fn finish(&self, launchers: impl IntoIterator<Item = ChildGuard>, code: i32) -> (String, String) {
+        for mut launcher in launchers {
+            // Only a job that makes no progress counts as hung.
+            let status = loop {
+                let printed = self.read("stdout").len();
+                let outcome = || match launcher.0.try_wait().unwrap() {
+                    None if self.read("stdout").len() == printed => None,
+                    status => Some(status),
+                };
+                if let Some(status) = self.wait_for("the launcher", outcome) {
+                    break status;
+                }
+            };
+            assert_eq!(status.code(), Some(code), "{}", self.read("stderr"));
+        }
+        let take = |name| {
+            let text = self.read(name);
+            fs::remove_file(self.sandbox.path(name)).unwrap();
+            text
+        };
+        (take("stdout"), take("stderr"))
+    }
+
+    #[track_caller]
+    fn wait_for<T>(&self, what: &str, poll: impl FnMut() -> Option<T>) -> T {
+        scifs_harness::try_wait_for(what, poll)
+            .unwrap_or_else(|error| panic!("{error}: {}", self.read("stderr")))
+    }
+
+    #[track_caller]
+    fn wait_for_text(&self, name: &str, text: &str, count: usize) {
+        self.wait_for(text, || (self.read(name).matches(text).count() >= count).then_some(()));
+    }
+
+    /// Runs a job with a rank on each node, and returns its standard output and error.
+    #[track_caller]
+    pub(super) fn run(&self, line: &str, script: Option<&str>, code: i32) -> (String, String) {
+        self.finish(self.launch_all(line, script), code)
+    }
+
+    fn kill_node(&self, rank: usize) {
+        signal(self.sandbox.pid(&self.nodes[rank]).unwrap(), Signal::KILL);
+        let survivor = &self.nodes[(rank + 1) % self.nodes.len()];
+        wait_for("the view", || (self.sandbox.members(survivor) < self.nodes.len()).then_some(()));
+    }
+
+    /// Checks that a solver prints the same with and without kills of nodes. It must print at each checkpoint.
+    pub(super) fn assert_kills_change_nothing(&mut self, subcommand: &str, solver: &str, kills: usize) {
+        let line = |job: usize| format!("{subcommand} --state job{job} --restarts 99 --hold-output {solver}");
+        let (expected, errors) = self.run(&line(0), None, 0);
+        assert!(expected.contains("result: ") && !errors.contains(RESTART), "{expected}{errors}");
+        let mut killed = 0;
+        // A job may finish before it has had all the kills.
+        for job in 1.. {
+            let mut launchers = self.launch_all(&line(job), None);
+            let killed_before = killed;
+            while killed < kills && self.let_job_advance(&expected) {
+                // This varies the phase in which the node dies. Some kills follow each other closely.
+                std::thread::sleep(Duration::from_millis(killed as u64 * 37 % 150));
+                let victim = killed % self.nodes.len();
+                // Half of the launchers die with their node, and the others are left waiting for it.
+                if killed % 2 == 0 {
+                    signal(launchers[victim].0.id(), Signal::KILL);
+                }
+                self.kill_node(victim);
+                self.nodes[victim] = format!("n{}", self.mounted);
+                self.mounted += 1;
+                self.sandbox.join(&self.nodes[victim], &self.nodes[(victim + 1) % self.nodes.len()], OPTIONS);
+                launchers[victim] = self.launch(victim, &line(job), None);
+                self.wait_until_repaired();
+                killed += 1;
+            }
+            // The latest launcher may have come too late for the job.
+            let latest = (killed > killed_before).then(|| launchers.remove((killed - 1) % self.nodes.len()));
+            let (output, errors) = self.finish(launchers, 0);
+            drop(latest);
+            println!("job {job} had {} kills:\n{errors}", killed - killed_before);
+            assert!(killed == killed_before || errors.contains(RESTART));
+            // A node that dies at the instant of a release sends that output to the standard error instead.
+            let is_in_doubt = |line: &&str| errors.contains(*line) && !output.contains(*line);
+            assert_eq!(
+                output,
+                expected.split_inclusive('\n').filter(|line| !is_in_doubt(line)).collect::<String>()
+            );
+            if killed == kills {
+                break;
+            }
+        }
+    }
+
+    /// Waits for more output. Returns false if the job is about to end.
+    fn let_job_advance(&self, expected: &str) -> bool {
+        let is_late = |output: &str| output.lines().count() + 10 > expected.lines().count();
+        let before = self.read("stdout");
+        let advanced = || Some(self.read("stdout")).filter(|now| *now != before || is_late(now));
+        !is_late(&self.wait_for("a checkpoint", advanced))
+    }
+}
+
+#[test]
+fn solver_in_c_prints_the_same_with_and_without_node_kills() {
+    let kills = scios::sample_size(2, 20);
+    let mut site = Site::for_nobody("job-solver", 3, "examples/restart/heat.c");
+    site.assert_kills_change_nothing("run", &format!("-- ./program 400 {} 3", kills * 60), kills);
+}
+
+#[test]
+fn rollback_restores_all_names_and_attributes_and_nothing_outside() {
+    let site = Site::for_scripts("job-rollback", 2);
+    let script = r#"
+        describe() {
+            find . -mindepth 1 -name .scifs-job -prune -o -printf '%p %y %m %n %l %T@\n' | sort
+            cksum big dir/* sparse
+            python3 -c 'import os; print(os.getxattr("big", "user.note"), os.getxattr("lazy", "user.scifs.consistency"))'
+        }
+        if [ $SCIFS_RANK = 1 ]; then [ $SCIFS_RESTARTS = 1 ] || checkpoint; exit; fi
+        if [ $SCIFS_RESTARTS = 1 ]; then describe | diff ../expected -; cat ../outside; exit; fi
+        head -c 9000000 /dev/urandom > big
+        mkdir -p dir .hidden/empty; echo one > dir/renamed; echo two > "dir/$(printf 'odd\377')"; chmod 400 dir/odd*
+        ln big link; ln -s big symlink; mkfifo fifo; chmod 500 .hidden
+        truncate -s 40M sparse; echo end >> sparse
+        $SANDBOX/scifs create lazy --size 4K --consistency lazy > /dev/null
+        python3 -c 'import os; os.setxattr("big", "user.note", b"kept")'
+        describe > ../expected
+        checkpoint
+        truncate -s 5 big; rm link sparse lazy; mv dir/renamed moved; mkdir -p new/dir; chmod 500 new; echo 3 > dir/3
+        echo outside > ../outside
+        exit 3"#;
+    let (output, errors) = site.run("run --state job --restarts 1", Some(script), 0);
+    assert_eq!(output, "outside\n");
+    assert!(errors.contains("exited with status 3") && errors.matches(RESTART).count() == 1, "{errors}");
+    let stat = site.sandbox.json(&["stat", &site.sandbox.path("n1/job/big")]);
+    assert_eq!(stat["replicas"], 2, "the results are replicated");
+}
+
+#[test]
+fn checkpoint_is_atomic_although_threads_and_children_keep_writing() {
+    let site = Site::for_scripts("job-writers", 1);
+    let (output, errors) = site.run("run --state job --restarts 5 -- ./program 5", None, 0);
+    assert_eq!(output, "consistent\n".repeat(5));
+    assert_eq!(errors.matches("the cluster has only one node").count(), 1, "{errors}");
+}
+
+#[test]
+fn exhausted_restarts_keep_the_checkpoint_and_its_output_for_the_next_run() {
+    let site = Site::for_scripts("job-exhausted", 2);
+    let script = "
+        [ -e $SCIFS_RANK ] || { echo first $SCIFS_RANK; echo saved > $SCIFS_RANK; checkpoint; }
+        echo second $SCIFS_RANK $(cat $SCIFS_RANK) > /dev/stdout
+        echo changed > $SCIFS_RANK
+        [ -e ../repaired ] || exit 7";
+    let line = "run --state job --restarts 2 --hold-output";
+    let (output, errors) = site.run(line, Some(script), 7);
+    assert_eq!(output, "first 0\nfirst 1\n");
+    assert!(errors.matches(RESTART).count() == 2 && errors.contains("no restarts left"), "{errors}");
+    assert_eq!(site.read("n0/job/1"), "saved\n");
+    fs::write(site.sandbox.path("n0/repaired"), "").unwrap();
+    assert_eq!(site.run(line, Some(script), 0).0, "second 0 saved\nsecond 1 saved\n");
+    let after_success = site.run(line, Some(script), 0).0;
+    assert_eq!(after_success, "second 0 changed\nsecond 1 changed\n", "results are never rolled back");
+}
+
+#[test]
+fn failures_during_a_rollback_lead_to_another() {
+    let mut site = Site::for_scripts("job-twice", 3);
+    let script = "
+        [ -e $SCIFS_RANK ] || { mkdir $SCIFS_RANK; seq 200 | (cd $SCIFS_RANK; split -l 2); checkpoint; }
+        echo running $SCIFS_RANK $(cat $SCIFS_RANK/* | cksum)
+        [ $SCIFS_RESTARTS -ge 2 ] || sleep 1000";
+    let mut launchers = site.launch_all("run --state job", Some(script));
+    site.wait_for_text("stdout", "running", 3);
+    drop(launchers.pop());
+    site.wait_for("the rollback", || {
+        let files = fs::read_dir(site.sandbox.path("n1/job/0")).map_or(0, Iterator::count);
+        (files < 100 || site.read("stdout").lines().count() > 3).then_some(())
+    });
+    // This is the node of the launcher that leads the job and replaces the files.
+    site.kill_node(0);
+    site.nodes.remove(0);
+    let (output, errors) = site.finish(launchers.pop(), 0);
+    let mut lines: Vec<_> = output.lines().collect();
+    lines.sort_unstable();
+    lines.dedup();
+    assert!(lines.len() == 3 && output.lines().count() >= 6, "{output}{errors}");
+}
+
+#[test]
+fn launcher_rejoins_after_its_node_is_expelled_or_mounted_again() {
+    let site = Site::for_scripts("job-rejoin", 3);
+    let script = "echo started; until [ -e ../done ]; do sleep 0.1; done";
+    let launchers = site.launch_all("run --state job --restarts 9", Some(script));
+    site.wait_for_text("stdout", "started", 3);
+    let daemon = site.sandbox.pid("n0").unwrap();
+    signal(daemon, Signal::STOP);
+    site.wait_for_text("stdout", "started", 6);
+    signal(daemon, Signal::CONT);
+    site.wait_for_text("stderr", "rank 0 has rejoined", 1);
+    site.wait_until_repaired();
+    site.kill_node(1);
+    unmount(site.sandbox.path("n1"), UnmountFlags::DETACH).unwrap();
+    site.sandbox.join("n1", "n2", OPTIONS);
+    site.wait_for_text("stderr", "rank 1 has rejoined", 1);
+    fs::write(site.sandbox.path("n2/done"), "").unwrap();
+    site.finish(launchers, 0);
+}
+
+#[test]
+fn directories_of_others_are_refused_and_stay_unchanged() {
+    let site = Site::for_scripts("job-refusals", 1);
+    let refuse = |line: &str, message: &str| {
+        let (_, errors) = site.finish([site.spawn(line, None)], 1);
+        assert!(errors.contains(message), "{line}: {errors}");
+    };
+    fs::write(site.sandbox.mkdir("n0/full") + "/file", "").unwrap();
+    refuse("run --state n0/full -- true", "is not empty");
+    assert_eq!(fs::read_dir(site.sandbox.path("n0/full")).unwrap().count(), 1);
+    refuse("run --state local -- true", "is not on a SciFS mount");
+    refuse("run --nodes 2 --state /job -- true", "pass a relative path");
+    refuse("java --mount n0 --restarts 2 Main", "--state");
+    refuse("java --mount n0 --state job --heap-file heap Main", "would not be rolled back");
+    let alone = Command::new(site.sandbox.path("program")).output().unwrap();
+    assert!(String::from_utf8_lossy(&alone.stderr).contains("start it with scifs run"), "{alone:?}");
+
+    let script = "echo mine > file; sleep 1000 & echo $! > ../pid; wait";
+    let running = site.launch(0, "run --state job", Some(script));
+    site.wait_for_text("n0/pid", "\n", 1);
+    refuse("run --state n0/job --timeout 1 -- true", "is in use by rank 0 of job test");
+    refuse("run --state n0/job --timeout 1 --job test -- true", "is in use by rank 0 of job test");
+    signal(running.0.id(), Signal::TERM);
+    assert_eq!(ChildGuard::wait_for_exit(&mut { running }), Some(143));
+    assert!(!is_running(site.read("n0/pid").trim().parse().unwrap()));
+    refuse("run --state n0/job -- true", "pass --job test");
+    assert_eq!(site.read("n0/job/file"), "mine\n");
+}
+
+#[test]
+fn mistakes_that_a_restart_cannot_fix_end_the_job_at_once() {
+    let site = Site::for_scripts("job-mistakes", 2);
+    for (line, script, code, message) in [
+        ("run --state a -- ./missing", None, 127, "cannot run ./missing"),
+        ("run --state b", Some("[ $SCIFS_RANK = 0 ] || checkpoint"), FAILED, "equally often"),
+    ] {
+        let (_, errors) = site.run(line, script, code);
+        assert!(errors.contains(message) && !errors.contains(RESTART), "{errors}");
+    }
+    let (_, errors) = site.finish([site.launch(0, "run --state c --timeout 1 -- true", None)], FAILED);
+    assert!(errors.contains("rank 1 of job test did not arrive"), "{errors}");
+}
+
+#[test]
+fn temporary_cluster_runs_a_rank_on_each_node_and_is_removed() {
+    let sandbox = Sandbox::new("job-nodes");
+    let script = "[ $SCIFS_RESTARTS = 1 ] && echo $SCIFS_RANK/$SCIFS_SIZE ${SCIFS_STATE#$TMPDIR/*/}";
+    let mut command =
+        sandbox.command(&["run", "--nodes=2", "-o", "memory=64M", "--state=job", "--hold-output"]);
+    let output = command.args(["--", "sh", "-c", script]).env("TMPDIR", sandbox.mkdir("tmp")).output();
+    assert_eq!(assert_success(&output.unwrap(), "scifs run"), "0/2 n1/job\n1/2 n2/job\n");
+    assert_eq!(fs::read_dir(sandbox.path("tmp")).unwrap().count(), 0);
+}
