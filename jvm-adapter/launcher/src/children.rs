@@ -75,6 +75,13 @@ fn is_halted(pid: Pid) -> bool {
 #[derive(Debug)]
 pub(crate) struct Paused(Vec<Pid>);
 
+impl Paused {
+    /// Returns whether none of the processes can run.
+    pub(crate) fn is_halted(&self) -> bool {
+        self.0.iter().all(|pid| is_halted(*pid))
+    }
+}
+
 impl Drop for Paused {
     fn drop(&mut self) {
         // Children come first, so that a shell does not find them stopped.
@@ -92,7 +99,7 @@ pub(crate) fn pause(spared: &[u32], timeout: Duration) -> io::Result<Option<Paus
     let mut paused = Paused(Vec::new());
     loop {
         // The listing is complete only if no process could fork while it was made.
-        let were_halted = paused.0.iter().all(|pid| is_halted(*pid));
+        let were_halted = paused.is_halted();
         let mut running = descendants(spared);
         running.retain(|pid| !paused.0.contains(pid));
         if were_halted && running.is_empty() {

@@ -81,9 +81,8 @@ impl Jvm {
             .arg(format!("-Dscifs.rank={rank}"))
             .arg(format!("-Dscifs.size={}", start.size))
             .arg(format!("-Dscifs.report={}", writer.as_raw_fd()));
-        // A restartable job replicates all its files when it succeeds.
-        if matches!(&job.cluster, Cluster::Mounted(it) if it.heap_file.is_some() && !it.is_supervised) {
-            command.arg("-Dscifs.syncAtExit=true");
+        if matches!(&job.cluster, Cluster::Mounted(it) if it.heap_file.is_some()) {
+            command.arg("-Dscifs.lastingHeap=true");
         }
         if rank == 0 {
             command.args(template.arguments);

@@ -76,6 +76,10 @@ pub(super) enum Order {
         step: u64,
         is_final: bool,
     },
+    /// Report the step as done if the ranks have stayed paused.
+    Confirm {
+        step: u64,
+    },
     Warn(String),
     /// The agent exits, and another may be able to continue.
     Lost {
@@ -418,7 +422,11 @@ impl Agent<'_> {
                     send(&Order::Warn(warning.into()));
                 }
             }
-            Phase::Saving(checkpoint) => store.save(checkpoint, ranks, &std::mem::take(&mut self.outputs))?,
+            Phase::Saving(checkpoint) => {
+                store.save(checkpoint, ranks, &std::mem::take(&mut self.outputs))?;
+                send(&Order::Confirm { step });
+                return Ok(false);
+            }
             _ => {}
         }
         Ok(true)

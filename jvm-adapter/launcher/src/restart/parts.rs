@@ -21,6 +21,10 @@ use crate::error::IoContext;
 
 /// The size of an extent, which has its own home and replicas.
 const PIECE_BYTES: u64 = 2 << 20;
+/// Reading this many bytes of holes takes about as long as asking all nodes where they end.
+const READ_UNIT_BYTES: u64 = 256 << 10;
+/// Blocks of this many zeros become holes.
+const BLOCK_BYTES: usize = 32 << 10;
 /// Enough to overlap the transfer of pieces with the copying of others.
 const RESTORE_THREADS: usize = 4;
 
@@ -57,7 +61,6 @@ pub(super) fn save(
     let mut pieces = Vec::new();
     let mut offset_in_part = 0;
     let mut buffer = vec![0; PIECE_BYTES as usize];
-    let zeros = buffer.clone();
     for (index, entry) in tree.entries.iter().enumerate() {
         let Kind::File { size, .. } = entry.kind else { continue };
         let mut rest = slice(index, size, rank, ranks);
@@ -71,10 +74,16 @@ pub(super) fn save(
                 let length = PIECE_BYTES.min(data.end - offset);
                 let bytes = &mut buffer[..length as usize];
                 file.read_exact_at(bytes, offset).context("read", &path)?;
-                if *bytes != zeros[..bytes.len()] {
-                    guard()?;
-                    part.write_all(bytes).context("write", part_path)?;
-                    pieces.push(Piece { entry: index, offset, length, offset_in_part });
+                guard()?;
+                for run in non_zero_runs(bytes) {
+                    let length = run.len() as u64;
+                    pieces.push(Piece {
+                        entry: index,
+                        offset: offset + run.start as u64,
+                        length,
+                        offset_in_part,
+                    });
+                    part.write_all(&bytes[run]).context("write", part_path)?;
                     offset_in_part += length;
                 }
             }
@@ -86,6 +95,20 @@ pub(super) fn save(
     Ok(part.write_all(&trailer).and_then(|()| part.sync_all()).context("write", part_path)?)
 }
 
+/// Returns the runs of blocks that contain more than zeros.
+fn non_zero_runs(bytes: &[u8]) -> Vec<Range<usize>> {
+    static ZEROS: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
+    let mut runs = Vec::<Range<usize>>::new();
+    for (start, block) in (0..).step_by(BLOCK_BYTES).zip(bytes.chunks(BLOCK_BYTES)) {
+        match runs.last_mut() {
+            _ if *block == ZEROS[..block.len()] => {}
+            Some(last) if last.end == start => last.end += block.len(),
+            _ => runs.push(start..start + block.len()),
+        }
+    }
+    runs
+}
+
 /// Returns the first bytes within a range that are not a hole.
 fn next_data(file: &File, range: &Range<u64>) -> Result<Option<Range<u64>>, Errno> {
     if range.is_empty() {
@@ -93,9 +116,8 @@ fn next_data(file: &File, range: &Range<u64>) -> Result<Option<Range<u64>>, Errn
     }
     match seek(file, SeekFrom::Data(range.start)) {
         Ok(start) if start < range.end => {
-            // Reading a few holes is cheaper than asking all nodes about each.
             let hole = seek(file, SeekFrom::Hole(start))?;
-            Ok(Some(start..hole.next_multiple_of(PIECE_BYTES).max(start + 1).min(range.end)))
+            Ok(Some(start..hole.next_multiple_of(READ_UNIT_BYTES).max(start + 1).min(range.end)))
         }
         Ok(_) | Err(Errno::NXIO) => Ok(None),
         Err(errno) => Err(errno),
@@ -153,6 +175,15 @@ pub(super) fn in_parallel<T: Send>(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_blocks_of_zeros_are_left_out() {
+        let mut bytes = vec![0; 4 * BLOCK_BYTES + 3];
+        for at in [BLOCK_BYTES, 3 * BLOCK_BYTES - 1, 4 * BLOCK_BYTES + 2] {
+            bytes[at] = 1;
+        }
+        assert_eq!(non_zero_runs(&bytes), [BLOCK_BYTES..3 * BLOCK_BYTES, 4 * BLOCK_BYTES..bytes.len()]);
+    }
 
     #[test]
     fn slices_cover_each_byte_once() {

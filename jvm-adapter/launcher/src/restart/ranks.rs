@@ -194,6 +194,11 @@ impl Ranks {
         Ok(self.paused.is_some())
     }
 
+    /// Returns whether somebody else has continued a process since the pause.
+    pub(super) fn has_escaped(&self) -> bool {
+        self.paused.as_ref().is_some_and(|paused| !paused.is_halted())
+    }
+
     /// Returns the files with all that the ranks have printed since the last checkpoint.
     pub(super) fn collect_output(&self) -> Result<Vec<(u32, PathBuf)>, JavaError> {
         let mut files = Vec::new();

@@ -33,6 +33,7 @@ const SIGNAL_GRACE: Duration = Duration::from_secs(10);
 const FAREWELL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long one attempt at killing or pausing the ranks may keep the supervisor from other events.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(500);
+const PAUSE_TIMEOUT_MAX: Duration = Duration::from_secs(16);
 /// The time between such attempts, and between those at reaching the mount again.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -47,6 +48,7 @@ pub(super) fn run(plan: &Plan, notices: &Receiver<Notice>) -> Result<u8, CliErro
         run: None,
         ranks: None,
         duty: Duty::None,
+        pause_timeout: ATTEMPT_TIMEOUT,
         cancellation: None,
         loss: None,
         timers: Vec::new(),
@@ -102,6 +104,7 @@ struct Supervisor<'a> {
     run: Option<u64>,
     ranks: Option<Ranks>,
     duty: Duty,
+    pause_timeout: Duration,
     /// Set after a signal that ends the job.
     cancellation: Option<Failure>,
     /// The reason why the launcher is not part of the job at present.
@@ -232,6 +235,10 @@ impl Supervisor<'_> {
                 self.duty = Duty::Pause { step, is_final };
                 self.do_duty();
             }
+            Order::Confirm { .. } if self.ranks.as_ref().is_some_and(Ranks::has_escaped) => {
+                self.fail(Failure::new("a process of the job received SIGCONT during a checkpoint".into()));
+            }
+            Order::Confirm { step } => self.tell(&Note::Progress(Progress { step, ..Progress::default() })),
             Order::Warn(text) => complain(&text),
             Order::Lost { cause, is_unmounted } => self.on_loss(cause, is_unmounted),
             Order::End(failure) => {
@@ -277,7 +284,11 @@ impl Supervisor<'_> {
         let is_quiet = if is_final {
             children::kill(&self.agent_pids, ATTEMPT_TIMEOUT).is_empty()
         } else {
-            ranks.pause(&self.agent_pids, ATTEMPT_TIMEOUT)?
+            let is_paused = ranks.pause(&self.agent_pids, self.pause_timeout)?;
+            // A process stops only after its system call, which may be a long write.
+            self.pause_timeout =
+                if is_paused { ATTEMPT_TIMEOUT } else { PAUSE_TIMEOUT_MAX.min(2 * self.pause_timeout) };
+            is_paused
         };
         if is_quiet {
             for (rank, path) in ranks.collect_output()? {

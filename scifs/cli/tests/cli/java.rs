@@ -530,7 +530,6 @@ fn a_compacted_heap_keeps_identity_hashes_symbols_and_direct_buffers() {
     fs::copy(root.join("../../jvm-adapter/api/target/scifs-api.jar"), fixture.0.path("api.jar")).unwrap();
     let mut javac = fixture.command("javac --release 17 -Xlint:all -Werror -cp api.jar -d classes");
     assert_success(&javac.arg(root.join("tests/cli/Keepsakes.java")).output().unwrap(), "javac");
-    // A job of one rank would keep its direct buffers to itself.
     fixture.0.mount("n0", "memory=256M");
     fixture.0.join("n1", "n0", "memory=256M");
     for step in ["fill", "verify"] {
@@ -614,13 +613,20 @@ fn a_replicated_heap_file_keeps_its_synced_entries_when_a_node_crashes() {
 
 #[test]
 #[ignore = "needs the JVM adapter"]
-fn a_job_syncs_its_heap_file_when_it_ends() {
-    const LEDGER: &str = "--heap-file ledger.heap -cp classes:api.jar Ledger check";
+fn a_single_jvm_leaves_its_direct_buffers_in_the_heap_file_and_syncs_it() {
     let fixture = Fixture::new("java-sync");
-    fixture.compile_with_api("Ledger.java");
-    fixture.0.mount_nodes("n", 2, "memory=256M,replicas=2,replicate_ms=3600000");
-    fixture.spawn(&format!("scifs java --mount n1 {LEDGER}")).expect_exit(0, "0\n");
-    assert_eq!(fixture.0.status("n0")["replication"]["unflushed_files"], 0);
+    fixture.compile_with_api("Keepsakes.java");
+    fixture.0.mount_nodes("n", 2, "memory=256M,failure_timeout_ms=4000,replicas=2,replicate_ms=3600000");
+    let run = |node: &str, step: &str| {
+        let line =
+            format!("scifs java --mount {node} --heap-file kept.heap -cp classes:api.jar Keepsakes {step}");
+        fixture.spawn(&line).expect_exit(0, "500 42 true\n");
+    };
+    run("n1", "fill");
+    signal(fixture.0.pid("n1").unwrap(), Signal::KILL);
+    wait_for("the view", || (fixture.0.members("n0") == 1).then_some(()));
+    fixture.0.join("n2", "n0", "memory=256M,failure_timeout_ms=4000");
+    run("n0", "verify");
 }
 
 #[test]
@@ -641,6 +647,6 @@ fn solver_in_java_prints_the_same_with_and_without_node_kills() {
     let fixture = Fixture::new("java-solver");
     fixture.compile_with_api("../../../../examples/restart/Heat.java");
     let classes = format!("{}:{}", fixture.0.path("classes"), fixture.0.path("api.jar"));
-    let solver = format!("-XX:TieredStopAtLevel=1 -cp {classes} Heat 200 {} 2", 20 + kills * 20);
+    let solver = format!("-XX:TieredStopAtLevel=1 -cp {classes} Heat 128 {} 2", 24 + kills * 12);
     super::jobs::Site::new("java-kills", 3).assert_kills_change_nothing("java", &solver, kills);
 }

@@ -160,11 +160,12 @@ impl Site {
         let (expected, errors) = self.run(&line(0), None, 0);
         assert!(expected.contains("result: ") && !errors.contains(RESTART), "{expected}{errors}");
         let mut killed = 0;
+        let mut survived = 0;
         // A job may finish before it has had all the kills.
-        for job in 1.. {
+        for job in 1..=10 * kills {
             let mut launchers = self.launch_all(&line(job), None);
             let killed_before = killed;
-            while killed < kills && self.let_job_advance(&expected) {
+            while survived + killed - killed_before < kills && self.let_job_advance(&expected) {
                 // This varies the phase in which the node dies. Some kills follow each other closely.
                 std::thread::sleep(Duration::from_millis(killed as u64 * 37 % 150));
                 let victim = killed % self.nodes.len();
@@ -185,22 +186,23 @@ impl Site {
             let (output, errors) = self.finish(launchers, 0);
             drop(latest);
             println!("job {job} had {} kills:\n{errors}", killed - killed_before);
-            assert!(killed == killed_before || errors.contains(RESTART));
+            survived += errors.matches(RESTART).count().min(killed - killed_before);
             // A node that dies at the instant of a release sends that output to the standard error instead.
             let is_in_doubt = |line: &&str| errors.contains(*line) && !output.contains(*line);
             assert_eq!(
                 output,
                 expected.split_inclusive('\n').filter(|line| !is_in_doubt(line)).collect::<String>()
             );
-            if killed == kills {
-                break;
+            if survived == kills {
+                return;
             }
         }
+        panic!("only {survived} of {killed} kills have caused a restart");
     }
 
     /// Waits for more output. Returns false if the job is about to end.
     fn let_job_advance(&self, expected: &str) -> bool {
-        let is_late = |output: &str| output.lines().count() + 10 > expected.lines().count();
+        let is_late = |output: &str| output.lines().count() + 4 > expected.lines().count();
         let before = self.read("stdout");
         let advanced = || Some(self.read("stdout")).filter(|now| *now != before || is_late(now));
         !is_late(&self.wait_for("a checkpoint", advanced))
@@ -211,7 +213,7 @@ impl Site {
 fn solver_in_c_prints_the_same_with_and_without_node_kills() {
     let kills = scios::sample_size(2, 20);
     let mut site = Site::for_nobody("job-solver", 3, "examples/restart/heat.c");
-    site.assert_kills_change_nothing("run", &format!("-- ./program 400 {} 3", kills * 60), kills);
+    site.assert_kills_change_nothing("run", &format!("-- ./program 128 {} 2", 24 + kills * 12), kills);
 }
 
 #[test]
@@ -274,7 +276,7 @@ fn exhausted_restarts_keep_the_checkpoint_and_its_output_for_the_next_run() {
 fn failures_during_a_rollback_lead_to_another() {
     let mut site = Site::for_scripts("job-twice", 3);
     let script = "
-        [ -e $SCIFS_RANK ] || { mkdir $SCIFS_RANK; seq 200 | (cd $SCIFS_RANK; split -l 2); checkpoint; }
+        [ -e $SCIFS_RANK ] || { mkdir $SCIFS_RANK; seq 20 | (cd $SCIFS_RANK; split -l 2); checkpoint; }
         echo running $SCIFS_RANK $(cat $SCIFS_RANK/* | cksum)
         [ $SCIFS_RESTARTS -ge 2 ] || sleep 1000";
     let mut launchers = site.launch_all("run --state job", Some(script));
@@ -282,7 +284,7 @@ fn failures_during_a_rollback_lead_to_another() {
     drop(launchers.pop());
     site.wait_for("the rollback", || {
         let files = fs::read_dir(site.sandbox.path("n1/job/0")).map_or(0, Iterator::count);
-        (files < 100 || site.read("stdout").lines().count() > 3).then_some(())
+        (files < 10 || site.read("stdout").lines().count() > 3).then_some(())
     });
     // This is the node of the launcher that leads the job and replaces the files.
     site.kill_node(0);

@@ -160,10 +160,15 @@ public final class Buffers {
   private static native ByteBuffer newDirectBuffer(
       long address, int length, Object attachment, Object segment);
 
+  /** Even the buffers of a single JVM are of use to others if its heap outlives it. */
+  private static boolean areInHeap() {
+    return Gateway.isActive() || (Job.isActive() && Job.hasLastingHeap());
+  }
+
   /** The JDK's own buffers are mostly for system calls, and stay in their JVM. */
   @Redirect(value = "java/nio/ByteBuffer.allocateDirect", applicationOnly = true)
   public static ByteBuffer allocateDirect(int capacity) {
-    if (!Gateway.isActive() || capacity <= 0) {
+    if (!areInHeap() || capacity <= 0) {
       return ByteBuffer.allocateDirect(capacity);
     }
     return new Memory(capacity).view(0, capacity);
@@ -193,7 +198,7 @@ public final class Buffers {
     if (!((Buffer) buffer).isDirect()) {
       return false;
     }
-    return !Gateway.isActive() || !Heap.contains(addressOf(buffer));
+    return !areInHeap() || !Heap.contains(addressOf(buffer));
   }
 
   @OnReturn("sun/nio/ch/FileChannelImpl.map")

@@ -13,15 +13,9 @@ import scifs.jvm.runtime.monitor.Releases;
 /** Makes the exit of rank 0 that of the job. */
 public final class Exit {
   private static volatile boolean isLeaving;
-
-  /** Set until the heap has been synced, if it outlives the job. */
-  private static volatile boolean mustSync;
+  private static volatile boolean hasSynced;
 
   private Exit() {}
-
-  static void syncAtExit(boolean isWanted) {
-    mustSync = isWanted;
-  }
 
   /** Keeps rank 0 running until the last thread that is not a daemon has ended in any JVM. */
   static void keepAlive() {
@@ -90,9 +84,10 @@ public final class Exit {
       PlacementRule.warnAboutUnused();
       Job.current().console.finish();
       Job.current().unbind();
-      if (mustSync) {
+      // A restartable job replicates all its files when it succeeds.
+      if (Job.hasLastingHeap() && !Native.isRestartable() && !hasSynced) {
         Native.syncBeforeExit();
-        mustSync = false;
+        hasSynced = true;
       }
     }
     // HotSpot delays its exit by 300 ms if any thread is in native code.

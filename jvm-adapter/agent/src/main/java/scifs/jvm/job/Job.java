@@ -20,6 +20,7 @@ public final class Job {
   private static int size;
   private static long salt;
   private static Node here;
+  private static boolean hasLastingHeap;
 
   final Node[] nodes;
   final Balancer balancer;
@@ -72,6 +73,7 @@ public final class Job {
               + "; set JAVA_HOME to the same JDK everywhere");
     }
     Clock.synchronize(job.clockOrigin);
+    hasLastingHeap = Boolean.parseBoolean(Startup.take("scifs.lastingHeap", "false"));
     rank = ownRank;
     size = ownSize;
     salt = (long) id.hashCode() << 44;
@@ -97,6 +99,11 @@ public final class Job {
 
   public static boolean isActive() {
     return current != null;
+  }
+
+  /** Returns whether other jobs may use the heap, at the same time or later. */
+  public static boolean hasLastingHeap() {
+    return hasLastingHeap;
   }
 
   static Job current() {

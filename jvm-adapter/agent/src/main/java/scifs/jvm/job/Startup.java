@@ -51,7 +51,6 @@ public final class Startup {
       Symbols.define(
           "applicationModule", ClassLoader.getSystemClassLoader().getUnnamedModule(), false);
       Symbols.define("platformLoader", ClassLoader.getPlatformClassLoader(), false);
-      Exit.syncAtExit(Boolean.parseBoolean(take("scifs.syncAtExit", "false")));
       Checkpoints.initialize();
       Job.join(take("scifs.job", "job"), rank, size);
       if (rank == 0) {
