@@ -21,8 +21,6 @@ use crate::error::IoContext;
 
 /// The size of an extent, which has its own home and replicas.
 const PIECE_BYTES: u64 = 2 << 20;
-/// Reading this many bytes of holes takes about as long as asking all nodes where they end.
-const READ_UNIT_BYTES: u64 = 256 << 10;
 /// Blocks of this many zeros become holes.
 const BLOCK_BYTES: usize = 32 << 10;
 /// Enough to overlap the transfer of pieces with the copying of others.
@@ -109,7 +107,8 @@ fn non_zero_runs(bytes: &[u8]) -> Vec<Range<usize>> {
     runs
 }
 
-/// Returns the first bytes within a range that are not a hole.
+/// Returns the first bytes within a range that are not a hole. A hole that was read would take memory, and
+/// count as data in the next checkpoint.
 fn next_data(file: &File, range: &Range<u64>) -> Result<Option<Range<u64>>, Errno> {
     if range.is_empty() {
         return Ok(None);
@@ -117,7 +116,7 @@ fn next_data(file: &File, range: &Range<u64>) -> Result<Option<Range<u64>>, Errn
     match seek(file, SeekFrom::Data(range.start)) {
         Ok(start) if start < range.end => {
             let hole = seek(file, SeekFrom::Hole(start))?;
-            Ok(Some(start..hole.next_multiple_of(READ_UNIT_BYTES).max(start + 1).min(range.end)))
+            Ok(Some(start..hole.max(start + 1).min(range.end)))
         }
         Ok(_) | Err(Errno::NXIO) => Ok(None),
         Err(errno) => Err(errno),

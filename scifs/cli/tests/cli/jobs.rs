@@ -254,6 +254,17 @@ fn checkpoint_is_atomic_although_threads_and_children_keep_writing() {
 }
 
 #[test]
+fn checkpoints_and_rollbacks_do_not_fill_the_holes_of_a_sparse_file() {
+    let site = Site::for_scripts("job-sparse", 1);
+    let script = "
+        [ -e sparse ] || { truncate -s 100G sparse; head -c 20M /dev/urandom 1<> sparse; }
+        for round in 1 2 3; do checkpoint; done
+        python3 -c 'import os; print(os.lseek(os.open(\"sparse\", 0), 0, os.SEEK_HOLE) >> 20)'
+        [ $SCIFS_RESTARTS = 1 ]";
+    assert_eq!(site.run("run --state job", Some(script), 0).0, "20\n20\n");
+}
+
+#[test]
 fn exhausted_restarts_keep_the_checkpoint_and_its_output_for_the_next_run() {
     let site = Site::for_scripts("job-exhausted", 2);
     let script = "

@@ -29,6 +29,10 @@ impl<T> MruList<T> {
         self.0.insert(0, new);
     }
 
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &T> {
+        self.0.iter()
+    }
+
     pub(crate) fn first(&self) -> Option<&T> {
         self.0.first()
     }

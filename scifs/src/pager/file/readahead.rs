@@ -32,6 +32,8 @@ pub(crate) struct Readahead {
     last_backoff: u32,
     /// The extents of a lazy file that have had faults or invalidations.
     extents: FxHashMap<u32, ExtentHistory>,
+    /// The first pages of the holes that SEEK_HOLE has found lately.
+    holes: MruList<u32>,
 }
 
 /// Pages to request before they are accessed.
@@ -314,6 +316,19 @@ impl Readahead {
         self.streams.first().map_or(0, |stream| stream.window)
     }
 
+    /// Records that a program has been told of a hole, which it is going to skip.
+    pub(crate) fn on_hole_found(&mut self, page: u32) {
+        self.holes.put(page);
+    }
+
+    /// Ends the readahead of a read that starts at `page` at the next known hole. Fetching a hole would take
+    /// memory and turn it into data, so each copy of a sparse file would make the next one larger.
+    pub(crate) fn stop_at_hole(&self, page: u32, fetch: Fetch) -> Option<Fetch> {
+        let Some(hole) = self.holes.iter().filter(|hole| **hole > page).min() else { return Some(fetch) };
+        let pages = fetch.pages.min(hole.saturating_sub(fetch.first));
+        (pages > 0).then_some(Fetch { pages, ..fetch })
+    }
+
     /// Records a read and returns the pages to fetch beyond it, if any.
     pub(crate) fn on_read(&mut self, page: u32, pages: u32) -> Option<Fetch> {
         let end = page.saturating_add(pages);
@@ -494,6 +509,16 @@ mod tests {
     fn random_reads_trigger_no_readahead() {
         let mut readahead = Readahead::default();
         assert!((0..1_000).all(|n| readahead.on_read(n * 7_919 % 10_007, 1).is_none()));
+    }
+
+    #[test]
+    fn readahead_stops_at_a_hole_that_the_reader_has_found() {
+        let mut readahead = Readahead::default();
+        readahead.on_hole_found(100);
+        let fetch = |first, pages| Fetch { first, pages, is_tentative: false };
+        assert_eq!(readahead.stop_at_hole(80, fetch(90, 64)), Some(fetch(90, 10)));
+        assert_eq!(readahead.stop_at_hole(90, fetch(100, 64)), None);
+        assert_eq!(readahead.stop_at_hole(100, fetch(110, 64)), Some(fetch(110, 64)));
     }
 
     #[test]

@@ -159,7 +159,9 @@ impl PageIo {
         let counted = u32::from(!offset.is_multiple_of(PAGE_BYTES as u64));
         let mut fetch = None;
         if benefits && count > counted {
-            fetch = file.readahead().on_read(first + counted, count - counted);
+            let mut readahead = file.readahead();
+            fetch = readahead.on_read(first + counted, count - counted);
+            fetch = fetch.and_then(|fetch| readahead.stop_at_hole(first, fetch));
         }
 
         self.submit_when_permitted(Arc::clone(&access));

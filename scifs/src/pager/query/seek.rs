@@ -61,6 +61,7 @@ impl Queries {
                 return Ok(u64::from(last) + 1);
             }
             if data_end <= u64::from(data.complete_to) {
+                file.readahead().on_hole_found(data_end as u32);
                 return Ok(data_end);
             }
             // The data may continue beyond the replies.
