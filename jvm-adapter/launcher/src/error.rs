@@ -61,7 +61,7 @@ pub(crate) enum JavaError {
 fn hint(error: &io::Error) -> &'static str {
     match error.kind() {
         io::ErrorKind::PermissionDenied => {
-            "; another user's mount needs -o allow_other and a writable directory"
+            "; check its permissions; another user's mount also needs -o allow_other"
         }
         io::ErrorKind::NotConnected => "; the mount's daemon has exited, so unmount it and mount it again",
         _ => "",

@@ -85,7 +85,7 @@ impl RankFile {
     }
 
     /// Takes the exclusive lock, and checks that the previous holder has not unlinked the file.
-    fn try_own(&self) -> Result<bool, JavaError> {
+    pub(crate) fn try_own(&self) -> Result<bool, JavaError> {
         if !self.try_lock()? {
             return Ok(false);
         }

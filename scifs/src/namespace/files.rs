@@ -16,6 +16,7 @@ use super::event::Event;
 use super::inode::{File, PIECE_WEIGHT};
 use super::inodes::Inodes;
 use super::limits::{FILE_BYTES_MAX, GENERATION_MAX};
+use super::orphans::Orphans;
 use super::replicas::ReplicaTable;
 use super::xattrs::{check_mode, parse_address};
 
@@ -27,6 +28,7 @@ pub(super) struct Files<'a> {
     pub(super) replicas: &'a mut ReplicaTable,
     pub(super) events: &'a mut Vec<Event>,
     pub(super) members: &'a BTreeSet<u32>,
+    pub(super) orphans: &'a Orphans,
     /// The log index of the command.
     pub(super) index: u64,
 }
@@ -161,6 +163,17 @@ impl Files<'_> {
         check_mode(old.is_some(), mode)?;
         if size != 0 {
             return Err(FsError::NotEmptyFile);
+        }
+        // A deleted file lasts until every member has closed it. Handing its address over in one step lets
+        // its owner replace it without another file taking the address in between.
+        let uid = self.inodes.get(inode)?.uid;
+        if let Err(FsError::Overlaps { address: start, inode: holder }) =
+            self.addresses.check(address, 0, old)
+            && self.orphans.contains(holder)
+            && (uid == 0 || uid == self.inodes.get(holder)?.uid)
+        {
+            self.inodes.file_mut(holder)?.address = None;
+            self.addresses.release(start);
         }
         // Check first, so that the file keeps its old range if the new one is taken.
         self.addresses.check(address, 0, old)?;

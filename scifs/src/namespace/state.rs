@@ -173,14 +173,6 @@ impl Namespace {
                 self.inodes.get_mut(inode)?.ctime = now;
                 Ok(CommandResult::Done)
             }
-            // A deleted file lasts until every member has closed it, but its successor may need the address.
-            Command::RemoveXattr { inode, ref name, .. }
-                if name == xattrs::XATTR_ADDRESS && self.orphans.contains(inode) =>
-            {
-                let address = self.inodes.file_mut(inode)?.address.take().ok_or(FsError::NoXattr)?;
-                self.addresses.release(address);
-                Ok(CommandResult::Done)
-            }
             Command::RemoveXattr { inode, ref name, now } => {
                 xattrs::check_removable(self.inodes.get(inode)?, name)?;
                 self.inodes.remove_xattr(inode, name)?;
@@ -305,6 +297,7 @@ impl Namespace {
             replicas: &mut self.replicas,
             events: &mut self.events,
             members: &self.members,
+            orphans: &self.orphans,
             index: self.applied,
         }
     }

@@ -3,7 +3,7 @@
 //!
 //! Its supervisor replaces it after any error of the mount, and the successor joins the job as a new launcher.
 
-use std::io::{self, Write};
+use std::io;
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
@@ -12,6 +12,8 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, unbounded};
 use parking_lot::Mutex;
+use rustix::event::{PollFd, PollFlags, poll};
+use rustix::io::Errno;
 use scifs::daemon::control::mounts;
 use scifs_command::CliError;
 use serde::{Deserialize, Serialize};
@@ -141,6 +143,26 @@ fn send(order: &Order) {
     }
 }
 
+/// Has the supervisor print a message.
+pub(super) fn warn(text: String) {
+    send(&Order::Warn(text));
+}
+
+/// Writes to the standard output, even if another process has made it non-blocking.
+fn print(mut text: &[u8]) -> io::Result<()> {
+    let output = io::stdout();
+    while !text.is_empty() {
+        match rustix::io::write(&output, text) {
+            Ok(written) => text = &text[written..],
+            // After a signal, the next write finds out whether there is room.
+            Err(Errno::AGAIN) => _ = poll(&mut [PollFd::new(&output, PollFlags::OUT)], None),
+            Err(Errno::INTR) => {}
+            Err(errno) => return Err(errno.into()),
+        }
+    }
+    Ok(())
+}
+
 fn exit() -> ! {
     let _printed = PRINTING.lock();
     std::process::exit(0)
@@ -222,7 +244,7 @@ impl<'a> Agent<'a> {
     fn check_run(&self, run: u64) -> Result<u64, RunError> {
         match self.board.record()? {
             Some(record) if record.run == run => Ok(run),
-            _ => Err(RunError::Gone(self.plan.state.clone())),
+            _ => Err(RunError::Gone),
         }
     }
 
@@ -281,15 +303,15 @@ impl Agent<'_> {
         let mut is_leader = false;
         loop {
             let record = self.board.record()?.filter(|record| Some(record.run) == self.report.run);
-            let record = record.ok_or(RunError::Gone(self.plan.state.clone()))?;
+            let record = record.ok_or(RunError::Gone)?;
             if record.phase == Phase::Ended {
                 return self.end(&record);
             }
             self.take_part(&record)?;
             self.active_at = Instant::now();
             while self.board.step()? == record.step {
-                // Without its lock, this launcher is dead to the others.
-                if !self.seat.try_lock()? {
+                // Without its file and its lock, this launcher is dead to the others.
+                if !self.seat.try_own()? {
                     return Err(RunError::Superseded);
                 }
                 is_leader = is_leader || leader_file.try_lock()?;
@@ -309,7 +331,7 @@ impl Agent<'_> {
             if self.board.propose(&decision.record)?
                 && let Some(text) = decision.announcement
             {
-                send(&Order::Warn(text));
+                warn(text);
             }
         } else if record.phase == Phase::Gathering && Instant::now() > gathering_deadline {
             self.board.propose(&record.abort(Failure::fatal(self.absent(&record.absent_ranks(&reports)))))?;
@@ -394,7 +416,7 @@ impl Agent<'_> {
             // No further checkpoint can be committed before this, which keeps the output in order.
             self.release_output(record)?;
         }
-        let store = Store::new(&self.plan.state, &self.board, record);
+        let store = Store::new(&self.board, record);
         match record.phase {
             Phase::Running => {
                 send(&Order::Run { step, attempt, restarts, ranks: ranks.into() });
@@ -407,11 +429,7 @@ impl Agent<'_> {
                 send(&Order::Pause { step, is_final });
                 return Ok(false);
             }
-            Phase::Clearing if is_first => {
-                for warning in store.clear()? {
-                    send(&Order::Warn(warning));
-                }
-            }
+            Phase::Clearing if is_first => store.clear()?,
             Phase::Restoring => store.restore(ranks)?,
             Phase::Sealing if is_first => store.seal()?,
             Phase::Listing(checkpoint) if is_first => {
@@ -419,7 +437,7 @@ impl Agent<'_> {
                 if replicas == 1 && !std::mem::replace(&mut self.has_warned_of_single_node, true) {
                     let warning = "the cluster has only one node, so the job's checkpoints will not survive \
                                    its failure; add nodes to protect them";
-                    send(&Order::Warn(warning.into()));
+                    warn(warning.into());
                 }
             }
             Phase::Saving(checkpoint) => {
@@ -432,36 +450,27 @@ impl Agent<'_> {
         Ok(true)
     }
 
-    /// Prints the output that belongs to the last checkpoint, unless another launcher has claimed it.
+    /// Prints the output that belongs to the last checkpoint, unless another launcher has done so.
     fn release_output(&mut self, record: &Record) -> Result<(), RunError> {
         if self.released == record.checkpoint {
             return Ok(());
         }
-        let store = Store::new(&self.plan.state, &self.board, record);
+        let store = Store::new(&self.board, record);
         let text = store.unreleased_output()?;
         if !text.is_empty() {
             let _printing = PRINTING.lock();
-            match store.claim_output() {
-                Ok(true) => {
-                    if let Err(error) = io::stdout().write_all(&text).and_then(|()| io::stdout().flush()) {
-                        let failure = Failure::fatal(JavaError::Io {
-                            operation: "write to",
-                            path: "the standard output".into(),
-                            source: error,
-                        });
-                        return self.fail(failure);
-                    }
-                }
-                Ok(false) => {}
-                Err(error) => {
-                    // Nobody can tell this launcher whether its claim has reached the other nodes.
-                    let text = String::from_utf8_lossy(&text);
-                    send(&Order::Warn(format!(
-                        "this node has failed while it was releasing output, which may thus be missing:\n{text}"
-                    )));
-                    return Err(error);
-                }
+            if !store.claim_output()? {
+                let text = String::from_utf8_lossy(&text);
+                warn(format!(
+                    "a launcher has failed while it printed this output, which may be missing:\n{text}"
+                ));
+            } else if let Err(source) = print(&text) {
+                let error =
+                    JavaError::Io { operation: "write to", path: "the standard output".into(), source };
+                self.released = record.checkpoint;
+                return self.fail(Failure::fatal(error));
             }
+            store.mark_output_printed()?;
         }
         self.released = record.checkpoint;
         Ok(())
@@ -477,7 +486,7 @@ impl Agent<'_> {
             self.wait()?;
         }
         self.release_output(record)?;
-        Store::new(&self.plan.state, &self.board, record).remove_obsolete()?;
+        Store::new(&self.board, record).remove_obsolete()?;
         send(&Order::End(record.failure.clone().or(self.report.failure.take())));
         self.seat.remove()?;
         // A job's own nodes end with their launchers, and the others need a quorum to learn the result.

@@ -6,7 +6,8 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::fd::AsFd;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{XattrFlags, fgetxattr, flistxattr, fremovexattr, fsetxattr};
@@ -35,31 +36,35 @@ pub(super) struct Board {
 }
 
 impl Board {
-    /// Marks a state directory, unless it has a mark or other files already.
+    /// Enters a state directory, and marks it unless it has a mark or other files already.
     pub(super) fn create(state: &Path) -> Result<Self, RunError> {
-        fs::create_dir_all(state).context("create", state)?;
-        let path = state.join(CONTROL_DIR);
+        fs::DirBuilder::new().recursive(true).mode(0o775).create(state).context("create", state)?;
+        enter(state)?;
+        let path = Path::new(CONTROL_DIR);
         // The mark precedes all files of a job, so it must be looked up after them.
-        if fs::read_dir(state).context("list", state)?.next().is_some() && !path.exists() {
+        if fs::read_dir(".").context("list", state)?.next().is_some() && !path.exists() {
             return Err(RunError::NotEmpty(state.into()));
         }
-        match fs::DirBuilder::new().mode(0o700).create(&path) {
+        match fs::DirBuilder::new().mode(0o700).create(path) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-            result => result.context("create", &path)?,
+            result => result.context("create", state.join(path))?,
         }
-        let board = Self::open(state)?;
-        let leader = path.join(LEADER_FILE);
-        File::options().append(true).create(true).mode(0o600).open(&leader).context("create", &leader)?;
-        Ok(board)
+        Self::open_entered(state)
     }
 
+    /// Enters a state directory that has been marked.
     pub(super) fn open(state: &Path) -> Result<Self, RunError> {
-        let path = state.join(CONTROL_DIR);
+        enter(state)?;
+        Self::open_entered(state)
+    }
+
+    fn open_entered(state: &Path) -> Result<Self, RunError> {
+        let shown = state.join(CONTROL_DIR);
         let opened =
-            File::options().read(true).custom_flags(libc::O_DIRECTORY | libc::O_NOFOLLOW).open(&path);
-        let dir = unless_gone(opened).context("open", &path)?.ok_or(RunError::Gone(state.into()))?;
-        check_private(&path, &dir.metadata().context("look up", &path)?)?;
-        Ok(Self { path, dir })
+            File::options().read(true).custom_flags(libc::O_DIRECTORY | libc::O_NOFOLLOW).open(CONTROL_DIR);
+        let dir = unless_gone(opened).context("open", &shown)?.ok_or(RunError::Gone)?;
+        check_private(&shown, &dir.metadata().context("look up", &shown)?)?;
+        Ok(Self { path: CONTROL_DIR.into(), dir })
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -112,7 +117,9 @@ impl Board {
 
     /// Opens the file whose lock makes a launcher the one that proposes the steps.
     pub(super) fn leader_file(&self) -> Result<RankFile, RunError> {
-        RankFile::open(&self.path.join(LEADER_FILE))?.ok_or(RunError::Gone(self.path.clone()))
+        let path = self.path.join(LEADER_FILE);
+        File::options().append(true).create(true).mode(0o600).open(&path).context("create", &path)?;
+        RankFile::open(&path)?.ok_or(RunError::Gone)
     }
 
     /// Returns the path of a launcher's file.
@@ -124,6 +131,21 @@ impl Board {
     pub(super) fn sweep(&self) -> Result<(), JavaError> {
         list(&self.path, LAUNCHER_PREFIX).iter().try_for_each(|path| RankFile::remove_if_stale(path))
     }
+}
+
+/// Makes a state directory the working directory. The agent uses only relative paths from then on, so that
+/// renaming the directory or its ancestors cannot lead it to other files.
+fn enter(state: &Path) -> Result<(), RunError> {
+    let dir = File::open(state).context("open", state)?;
+    if !scifs_client::is_on_mount(dir.as_fd()) {
+        return Err(JavaError::NotMounted { path: state.into() }.into());
+    }
+    let metadata = dir.metadata().context("look up", state)?;
+    // Its owner has chosen to trust the group.
+    if metadata.uid() != rustix::process::getuid().as_raw() || metadata.mode() & 0o002 != 0 {
+        return Err(RunError::Shared(state.into()));
+    }
+    Ok(rustix::process::fchdir(&dir).context("enter", state)?)
 }
 
 pub(super) fn publish(seat: &RankFile, report: &Report) -> Result<(), JavaError> {

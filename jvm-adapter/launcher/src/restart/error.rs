@@ -1,5 +1,6 @@
 //! The errors of restartable jobs.
 
+use std::io::ErrorKind;
 use std::path::PathBuf;
 
 use scifs::exit::Exit;
@@ -29,8 +30,16 @@ pub(super) enum RunError {
     OtherOwner { dir: PathBuf, owner: String },
     #[error("{dir} is in use by {holder}; wait until that job has ended, or choose another directory")]
     InUse { dir: PathBuf, holder: String },
-    #[error("the job no longer runs in {0}")]
-    Gone(PathBuf),
+    #[error(
+        "{0} belongs to another user or is writable by everybody, who could redirect a rollback; pass a \
+         directory of your own as --state, or run chmod o-w on it"
+    )]
+    Shared(PathBuf),
+    #[error(
+        "the job's state directory, or {} in it, has been removed or replaced",
+        super::board::CONTROL_DIR
+    )]
+    Gone,
     #[error("{0} is a mountpoint, which cannot be rolled back; unmount it")]
     Mountpoint(PathBuf),
     #[error("{0} is damaged; delete the state directory to start over")]
@@ -45,6 +54,19 @@ pub(super) enum RunError {
     Launch(#[from] JavaError),
 }
 
+impl RunError {
+    /// Returns whether the cause is in the job's files or the cluster's size, instead of a failed node.
+    pub(super) fn would_recur(&self) -> bool {
+        match self {
+            Self::Launch(JavaError::Io { source, .. }) => matches!(
+                source.kind(),
+                ErrorKind::StorageFull | ErrorKind::PermissionDenied | ErrorKind::InvalidFilename
+            ),
+            other => matches!(other, Self::Mountpoint(_)),
+        }
+    }
+}
+
 impl CommandError for RunError {
     fn exit(&self) -> Exit {
         match self {
@@ -52,6 +74,7 @@ impl CommandError for RunError {
             | Self::TooManyRanks
             | Self::HeapOutside(_)
             | Self::NotEmpty(_)
+            | Self::Shared(_)
             | Self::OtherOwner { .. }
             | Self::InUse { .. } => Exit::Usage,
             Self::Launch(error) => error.exit(),

@@ -54,8 +54,8 @@ const RANKS_MAX: u32 = 1000;
 /// SIGINT, SIGTERM and SIGHUP are passed to the commands, and end the job within ten seconds. SIGQUIT, SIGUSR1
 /// and SIGUSR2 are only passed on.
 ///
-/// Tell the job's launcher to spare the survivors: srun --kill-on-bad-exit=0 --no-kill --wait=0, Open MPI's
-/// mpirun --enable-recovery, or MPICH's mpirun -disable-auto-cleanup.
+/// Tell the job's launcher to spare the survivors: srun --kill-on-bad-exit=0 --no-kill --wait=0, or Open MPI's
+/// mpirun --enable-recovery. Under MPICH, use mpirun -disable-auto-cleanup sh -c 'scifs run ...; exit $?'.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES, arg_required_else_help = true)]
 pub struct Args {
@@ -229,6 +229,10 @@ impl Request<'_> {
         }
         let state = self.mount.or_else(crate::inherited_mount).unwrap_or_default().join(self.state);
         plan.state = std::path::absolute(&state).context("resolve", &state)?;
+        // A link that is changed later must not lead restarted ranks to other files.
+        if let Ok(target) = plan.state.canonicalize() {
+            plan.state = target;
+        }
         let mount = mounts::containing(&plan.state).map_err(CliError::MountTable)?;
         plan.mountpoint = mount.ok_or(JavaError::NotMounted { path: plan.state.clone() })?.mountpoint;
         Ok(Assignment::Rank(plan))

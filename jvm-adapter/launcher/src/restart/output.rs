@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io::{self, PipeReader, PipeWriter, Read, Seek, Write};
 use std::os::fd::AsRawFd;
+use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread;
@@ -12,6 +13,7 @@ use rustix::event::{PollFd, PollFlags, poll};
 use rustix::fs::{MemfdFlags, memfd_create};
 
 const CHUNK_BYTES: usize = 64 << 10;
+const TAIL_BYTES: usize = 8 << 10;
 
 pub(super) struct HeldOutput(Arc<Shared>);
 
@@ -46,6 +48,17 @@ impl HeldOutput {
         self.0.drain();
         let descriptor = self.0.file.lock().as_ref().map_err(|kind| *kind)?.as_raw_fd();
         Ok(format!("/proc/{}/fd/{descriptor}", std::process::id()).into())
+    }
+
+    /// Returns the end of the output, for a message, unless there is none.
+    pub(super) fn tail(&self) -> Option<String> {
+        self.0.drain();
+        let file = self.0.file.lock();
+        let file = file.as_ref().ok()?;
+        let mut bytes = [0; TAIL_BYTES];
+        let start = file.metadata().ok()?.len().saturating_sub(TAIL_BYTES as u64);
+        let length = file.read_at(&mut bytes, start).ok()?;
+        (length > 0).then(|| String::from_utf8_lossy(&bytes[..length]).trim_end().into())
     }
 
     /// Forgets the output that was collected. The writers must still be paused.

@@ -11,12 +11,12 @@ use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
-use rustix::fs::{SeekFrom, seek};
+use rustix::fs::{OFlags, SeekFrom, seek};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
 use super::error::RunError;
-use super::tree::{Guard, Kind, Tree};
+use super::tree::{self, Guard, Kind, Tree};
 use crate::error::IoContext;
 
 /// The size of an extent, which has its own home and replicas.
@@ -49,7 +49,6 @@ fn slice(entry: usize, file_bytes: u64, rank: u32, ranks: u32) -> Range<u64> {
 
 /// Writes the part of one of `ranks`, and waits for its replicas.
 pub(super) fn save(
-    state: &Path,
     tree: &Tree,
     (rank, ranks): (u32, u32),
     part_path: &Path,
@@ -65,13 +64,13 @@ pub(super) fn save(
         if rest.is_empty() {
             continue;
         }
-        let path = state.join(&entry.path);
-        let file = File::open(&path).context("open", &path)?;
-        while let Some(data) = next_data(&file, &rest).context("read", &path)? {
+        let path = entry.path();
+        let file = tree::open(path, OFlags::RDONLY)?;
+        while let Some(data) = next_data(&file, &rest).context("read", path)? {
             for offset in data.clone().step_by(PIECE_BYTES as usize) {
                 let length = PIECE_BYTES.min(data.end - offset);
                 let bytes = &mut buffer[..length as usize];
-                file.read_exact_at(bytes, offset).context("read", &path)?;
+                file.read_exact_at(bytes, offset).context("read", path)?;
                 guard()?;
                 for run in non_zero_runs(bytes) {
                     let length = run.len() as u64;
@@ -124,7 +123,7 @@ fn next_data(file: &File, range: &Range<u64>) -> Result<Option<Range<u64>>, Errn
 }
 
 /// Copies a part into the files that [`Tree::create`] has made.
-pub(super) fn restore(state: &Path, tree: &Tree, part_path: &Path, guard: Guard<'_>) -> Result<(), RunError> {
+pub(super) fn restore(tree: &Tree, part_path: &Path, guard: Guard<'_>) -> Result<(), RunError> {
     let part = File::open(part_path).context("open", part_path)?;
     let pieces = read_index(&part, part_path)?;
     let next = AtomicUsize::new(0);
@@ -134,11 +133,11 @@ pub(super) fn restore(state: &Path, tree: &Tree, part_path: &Path, guard: Guard<
         while let Some(piece) = pieces.get(next.fetch_add(1, Ordering::Relaxed)) {
             let bytes = buffer.get_mut(..piece.length as usize).ok_or_else(damaged)?;
             part.read_exact_at(bytes, piece.offset_in_part).context("read", part_path)?;
-            let path = state.join(&tree.entries.get(piece.entry).ok_or_else(damaged)?.path);
-            let file = File::options().write(true).open(&path).context("open", &path)?;
+            let path = tree.entries.get(piece.entry).ok_or_else(damaged)?.path();
+            let file = tree::open(path, OFlags::WRONLY)?;
             // If the step is still current, this is the file that was created for it.
             guard()?;
-            file.write_all_at(bytes, piece.offset).context("write", &path)?;
+            file.write_all_at(bytes, piece.offset).context("write", path)?;
         }
         Ok(())
     };

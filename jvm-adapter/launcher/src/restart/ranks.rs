@@ -210,6 +210,12 @@ impl Ranks {
         Ok(files)
     }
 
+    /// Returns the end of the output of each rank that has any since the last checkpoint.
+    pub(super) fn last_output(&self) -> Vec<(u32, String)> {
+        let tail = |rank: &Rank| Some((rank.number, rank.output.as_ref()?.tail()?));
+        self.ranks.iter().filter_map(tail).collect()
+    }
+
     /// Lets the ranks continue after a checkpoint.
     pub(super) fn resume(&mut self) -> Result<(), JavaError> {
         for rank in &mut self.ranks {

@@ -26,6 +26,8 @@ pub(super) struct Record {
     pub(super) checkpoint: Option<Checkpoint>,
     /// Set once the job has failed for good.
     pub(super) failure: Option<Failure>,
+    /// The files equal the checkpoint, unless the user has changed them since the job gave up.
+    is_rolled_back: bool,
     restarts_max: u32,
     is_collective: bool,
 }
@@ -131,6 +133,7 @@ impl Record {
             restarts: 0,
             checkpoint: previous.and_then(|previous| previous.checkpoint),
             failure: None,
+            is_rolled_back: previous.is_some_and(|previous| previous.is_rolled_back),
             restarts_max: plan.policy.restarts,
             is_collective: plan.is_collective,
         }
@@ -155,7 +158,7 @@ impl Record {
                 self.abort(failure)
             }
             Phase::Gathering if !self.absent_ranks(reports).is_empty() => return None,
-            Phase::Gathering => self.followed_by(Phase::Stopping { rolls_back: true }),
+            Phase::Gathering => return Some(self.resume()),
             // Failures in this phase are part of the one that has caused it.
             Phase::Stopping { .. } if reports.is_empty() || !reports.iter().all(is_done) => return None,
             Phase::Stopping { rolls_back } => self.start_attempt(reports, rolls_back),
@@ -163,7 +166,9 @@ impl Record {
             _ if !hosts.iter().all(|host| is_done(host)) => return None,
             Phase::Clearing => self.followed_by(Phase::Restoring),
             Phase::Restoring => self.followed_by(Phase::Sealing),
-            Phase::Sealing if self.failure.is_some() => self.followed_by(Phase::Ended),
+            Phase::Sealing if self.failure.is_some() => {
+                Self { is_rolled_back: true, ..self.followed_by(Phase::Ended) }
+            }
             Phase::Sealing => self.followed_by(Phase::Running),
             Phase::Running => self.follow_ranks(&hosts)?,
             Phase::Pausing { is_final } => self.begin_checkpoint(is_final),
@@ -185,13 +190,27 @@ impl Record {
         Self { step: self.step + 1, phase, ..self.clone() }
     }
 
+    fn has_copy(&self) -> bool {
+        self.checkpoint.is_some_and(|checkpoint| !checkpoint.is_final)
+    }
+
+    /// Continues from where the previous run has ended. If that has rolled the files back, it keeps the changes
+    /// that the user has made since, such as a corrected input.
+    fn resume(&self) -> Decision {
+        let rolls_back = self.has_copy() && !self.is_rolled_back;
+        let announcement = "resuming the job from its last checkpoint; later changes to its files are undone";
+        Decision {
+            record: self.followed_by(Phase::Stopping { rolls_back }),
+            announcement: rolls_back.then(|| announcement.into()),
+        }
+    }
+
     fn begin_checkpoint(&self, is_final: bool) -> Self {
         self.followed_by(Phase::Listing(Checkpoint { number: self.step + 1, is_final }))
     }
 
     fn start_attempt(&self, reports: &[Report], rolls_back: bool) -> Self {
-        let has_copy = self.checkpoint.is_some_and(|checkpoint| !checkpoint.is_final);
-        let next = if rolls_back && has_copy {
+        let next = if rolls_back && self.has_copy() {
             self.followed_by(Phase::Clearing)
         } else if self.failure.is_some() {
             self.followed_by(Phase::Ended)
@@ -199,7 +218,8 @@ impl Record {
             // The first attempt needs something to return to as well.
             self.begin_checkpoint(false)
         };
-        Self { hosts: assign(self.size, reports), attempt: next.step, ..next }
+        let is_rolled_back = self.is_rolled_back && next.phase == Phase::Ended;
+        Self { hosts: assign(self.size, reports), attempt: next.step, is_rolled_back, ..next }
     }
 
     fn follow_ranks(&self, hosts: &[&Report]) -> Option<Self> {
@@ -299,6 +319,7 @@ mod tests {
             restarts: 0,
             checkpoint: Some(FIRST),
             failure: None,
+            is_rolled_back: false,
             restarts_max: 1,
             is_collective: true,
         }

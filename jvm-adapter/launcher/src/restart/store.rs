@@ -9,6 +9,7 @@ use rustix::fs::{XattrFlags, setxattr};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
+use super::agent::warn;
 use super::board::Board;
 use super::error::RunError;
 use super::parts;
@@ -23,6 +24,8 @@ const MANIFEST: &str = "manifest";
 const OUTPUT_PREFIX: &str = "output-";
 /// An attribute of a checkpoint's directory. The launcher that creates it prints the output.
 const OUTPUT_CLAIM: &str = "user.released";
+/// The attribute that it creates afterwards.
+const OUTPUT_PRINTED: &str = "user.printed";
 const REPLICAS_MIN: u32 = 2;
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -35,14 +38,13 @@ struct Manifest {
 
 /// The work on files in one step of the job.
 pub(super) struct Store<'a> {
-    state: &'a Path,
     board: &'a Board,
     record: &'a Record,
 }
 
 impl<'a> Store<'a> {
-    pub(super) fn new(state: &'a Path, board: &'a Board, record: &'a Record) -> Self {
-        Self { state, board, record }
+    pub(super) fn new(board: &'a Board, record: &'a Record) -> Self {
+        Self { board, record }
     }
 
     fn guard(&self) -> Result<(), RunError> {
@@ -87,7 +89,14 @@ impl Store<'_> {
         ] {
             tree::set_attribute(&dir, name.as_ref(), value.as_bytes())?;
         }
-        let manifest = Manifest { tree: Tree::list(self.state)?, parts: self.record.size, replicas };
+        let tree = match Tree::list() {
+            Err(error) if checkpoint.is_final && error.would_recur() => {
+                warn_of_unprotected_results(&error);
+                Tree::default()
+            }
+            listed => listed?,
+        };
+        let manifest = Manifest { tree, parts: self.record.size, replicas };
         let path = dir.join(MANIFEST);
         write_synced(&path, &serde_json::to_vec(&manifest).context("write", &path)?)?;
         Ok(replicas)
@@ -111,14 +120,21 @@ impl Store<'_> {
         parts::in_parallel(ranks, |&rank| {
             if checkpoint.is_final {
                 let files = tree.entries.iter().filter(|entry| matches!(entry.kind, Kind::File { .. }));
+                let mut first_error = None;
                 for entry in files.skip(rank as usize).step_by(parts as usize) {
                     self.guard()?;
-                    entry.replicate(self.state, replicas)?;
+                    match entry.replicate(replicas).map_err(RunError::from) {
+                        Err(error) if error.would_recur() => first_error = first_error.or(Some(error)),
+                        result => result?,
+                    }
+                }
+                if let Some(error) = first_error {
+                    warn_of_unprotected_results(&error);
                 }
                 return Ok(());
             }
             let path = part_path(&dir, rank);
-            parts::save(self.state, &tree, (rank, parts), &path, &|| self.guard()).inspect_err(|_| {
+            parts::save(&tree, (rank, parts), &path, &|| self.guard()).inspect_err(|_| {
                 // In a full cluster, the failure could not even be reported. The next attempt removes the rest.
                 let _ = fs::remove_file(&path);
             })
@@ -128,36 +144,45 @@ impl Store<'_> {
 
 /// Rolling back.
 impl Store<'_> {
-    /// Gives the state directory the names of the last checkpoint. Returns warnings.
-    pub(super) fn clear(&self) -> Result<Vec<String>, RunError> {
+    /// Gives the state directory the names of the last checkpoint.
+    pub(super) fn clear(&self) -> Result<(), RunError> {
         // Nothing is deleted for a checkpoint that cannot be read.
         let manifest = read_manifest(&self.committed_dir()?)?;
         self.remove_obsolete()?;
-        tree::clear(self.state, &|| self.guard())?;
-        manifest.tree.create(self.state, &|| self.guard())
+        let deleted = tree::clear(&|| self.guard())?;
+        let moved = manifest.tree.create(deleted, &|| self.guard())?;
+        if let Some(first) = moved.first() {
+            warn(format!(
+                "other files have taken the addresses of {} restored file(s), such as {}; that matters only if \
+                 they contain pointers, which stay valid unless the job deletes a file between checkpoints",
+                moved.len(),
+                first.display()
+            ));
+        }
+        Ok(())
     }
 
     pub(super) fn restore(&self, ranks: &[u32]) -> Result<(), RunError> {
         let dir = self.committed_dir()?;
         let Manifest { tree, parts, .. } = read_manifest(&dir)?;
         let own = (0..parts).filter(|part| ranks.contains(&(part % self.record.size)));
-        parts::in_parallel(own, |part| {
-            parts::restore(self.state, &tree, &part_path(&dir, part), &|| self.guard())
-        })
+        parts::in_parallel(own, |part| parts::restore(&tree, &part_path(&dir, part), &|| self.guard()))
     }
 
     pub(super) fn seal(&self) -> Result<(), RunError> {
-        read_manifest(&self.committed_dir()?)?.tree.seal(self.state, &|| self.guard())
+        // The next run continues from the files of a job that gives up.
+        let syncs = self.record.failure.is_some();
+        read_manifest(&self.committed_dir()?)?.tree.seal(syncs, &|| self.guard())
     }
 }
 
 /// Releasing output.
 impl Store<'_> {
-    /// Returns the output of all ranks that belongs to the last checkpoint, unless it has been claimed.
+    /// Returns the output of all ranks that belongs to the last checkpoint, unless it has been printed.
     pub(super) fn unreleased_output(&self) -> Result<Vec<u8>, RunError> {
         let dir = self.committed_dir()?;
         let mut text = Vec::new();
-        if tree::attribute(&dir, OUTPUT_CLAIM.as_ref())?.is_some() {
+        if tree::attribute(&dir, OUTPUT_PRINTED.as_ref())?.is_some() {
             return Ok(text);
         }
         let paths = fs::read_dir(&dir).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
@@ -180,6 +205,17 @@ impl Store<'_> {
             result => Ok(result.map(|()| true).context("set the attributes of", &dir)?),
         }
     }
+
+    pub(super) fn mark_output_printed(&self) -> Result<(), RunError> {
+        Ok(tree::set_attribute(&self.committed_dir()?, OUTPUT_PRINTED.as_ref(), b"")?)
+    }
+}
+
+/// A job that has succeeded keeps its files even if they cannot be replicated.
+fn warn_of_unprotected_results(error: &RunError) {
+    warn(format!(
+        "some of the job's results have no replicas, so copy them to a safe place before a node fails: {error}"
+    ));
 }
 
 fn part_path(dir: &Path, part: u32) -> PathBuf {

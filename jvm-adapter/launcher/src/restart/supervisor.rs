@@ -47,6 +47,7 @@ pub(super) fn run(plan: &Plan, notices: &Receiver<Notice>) -> Result<u8, CliErro
         agent_pids: Vec::new(),
         run: None,
         ranks: None,
+        last_output: Vec::new(),
         duty: Duty::None,
         pause_timeout: ATTEMPT_TIMEOUT,
         cancellation: None,
@@ -59,6 +60,10 @@ pub(super) fn run(plan: &Plan, notices: &Receiver<Notice>) -> Result<u8, CliErro
     // The other launchers roll the files back as soon as the agent is gone.
     supervisor.kill_ranks();
     let Some(failure) = result? else { return Ok(Exit::Success.code()) };
+    // It may well explain the failure.
+    for (rank, text) in &supervisor.last_output {
+        complain(&format!("the output of rank {rank} after its last checkpoint has ended with:\n{text}"));
+    }
     complain(&failure.message);
     Ok(failure.code)
 }
@@ -103,6 +108,8 @@ struct Supervisor<'a> {
     agent_pids: Vec<u32>,
     run: Option<u64>,
     ranks: Option<Ranks>,
+    /// The end of what each rank of the last attempt has printed since its checkpoint.
+    last_output: Vec<(u32, String)>,
     duty: Duty,
     pause_timeout: Duration,
     /// Set after a signal that ends the job.
@@ -274,7 +281,9 @@ impl Supervisor<'_> {
     fn kill_ranks(&mut self) -> bool {
         let are_gone = children::kill(&self.agent_pids, ATTEMPT_TIMEOUT).is_empty();
         // Dropping them earlier would let paused processes continue.
-        self.ranks = None;
+        if let Some(ranks) = self.ranks.take() {
+            self.last_output = ranks.last_output();
+        }
         are_gone
     }
 
@@ -313,6 +322,8 @@ impl Supervisor<'_> {
             self.agent_pids.retain(|agent| *agent != pid.as_raw_pid() as u32);
             let status = ExitStatus::from_raw(status.as_raw());
             match self.ranks.as_mut().and_then(|ranks| ranks.on_exit(pid, status)) {
+                // A program that exits on a signal has not finished its work, whatever its status.
+                Some(Ok(())) if self.cancellation.is_some() => self.report_cancellation(),
                 Some(Ok(())) => self.report_ranks(),
                 Some(Err(failure)) => self.fail(failure),
                 None => {}

@@ -1,4 +1,6 @@
 //! The names and attributes in a state directory: lists them, removes them and creates them again.
+//!
+//! All paths are relative to the working directory, which is the state directory.
 
 use std::collections::HashMap;
 use std::ffi::{OsStr, OsString};
@@ -8,12 +10,15 @@ use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, lchown, symlink};
 use std::path::{Path, PathBuf};
+use std::thread;
+use std::time::{Duration, Instant};
 
 use rustix::fs::{
-    AtFlags, CWD, FileType, Mode, OFlags, Timespec, Timestamps, UTIME_OMIT, XattrFlags, lgetxattr,
-    llistxattr, lsetxattr, mknodat, removexattr, utimensat,
+    AtFlags, CWD, FileType, Mode, OFlags, ResolveFlags, Timespec, Timestamps, UTIME_OMIT, XattrFlags,
+    fsetxattr, lgetxattr, llistxattr, lsetxattr, mknodat, openat2, utimensat,
 };
 use rustix::io::Errno;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde::{Deserialize, Serialize};
 
 use super::board::CONTROL_DIR;
@@ -28,6 +33,11 @@ const ASSIGNED_ADDRESS: &str = "user.scifs.assigned_address";
 /// `XATTR_SIZE_MAX` and `XATTR_LIST_MAX`.
 const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
 const PERMISSION_BITS: u32 = 0o7777;
+/// How long deleted files may take to release their addresses after they have been closed.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
+/// The descriptors that [`clear`] leaves for other uses.
+const SPARE_DESCRIPTORS: u64 = 256;
 
 /// Fails if the job has moved on, so that a launcher that was cut off changes nothing when it returns.
 pub(super) type Guard<'a> = &'a (dyn Fn() -> Result<(), RunError> + Sync);
@@ -70,11 +80,11 @@ pub(super) enum Kind {
 }
 
 impl Tree {
-    pub(super) fn list(state: &Path) -> Result<Self, RunError> {
+    pub(super) fn list() -> Result<Self, RunError> {
         let mut tree = Self::default();
         let mut first_names = HashMap::new();
-        walk(state, &mut |path, metadata| {
-            let relative: OsString = path.strip_prefix(state).unwrap_or(path).into();
+        walk(&mut |path, metadata| {
+            let relative = OsString::from(path);
             let first_name = first_names.entry(metadata.ino()).or_insert_with(|| relative.clone());
             let kind = if *first_name != relative {
                 Kind::HardLink { path: first_name.clone() }
@@ -102,48 +112,58 @@ impl Tree {
     }
 
     /// Creates the entries in an empty state directory. Files consist of holes, and stay writable until
-    /// [`Self::seal`]. Returns warnings.
-    pub(super) fn create(&self, state: &Path, guard: Guard<'_>) -> Result<Vec<String>, RunError> {
-        let mut warnings = Vec::new();
+    /// [`Self::seal`]. Returns those whose address another file has taken.
+    pub(super) fn create(&self, deleted: Deleted, guard: Guard<'_>) -> Result<Vec<&Path>, RunError> {
+        let mut moved = Vec::new();
         for entry in &self.entries {
             guard()?;
-            let path = state.join(&entry.path);
-            let mut file = None;
+            let path = entry.path();
             let created = match &entry.kind {
-                Kind::Directory => fs::DirBuilder::new().mode(0o700).create(&path),
+                Kind::Directory => fs::DirBuilder::new().mode(0o700).create(path),
                 Kind::File { .. } => {
-                    let opened = File::options().write(true).create_new(true).mode(0o600).open(&path);
-                    opened.map(|opened| file = Some(opened))
+                    File::options().write(true).create_new(true).mode(0o600).open(path).map(drop)
                 }
-                Kind::HardLink { path: first } => fs::hard_link(state.join(first), &path),
-                Kind::SymLink { target } => symlink(target, &path),
+                Kind::HardLink { path: first } => fs::hard_link(first, path),
+                Kind::SymLink { target } => symlink(target, path),
                 Kind::Special { device } => {
-                    mknodat(CWD, &path, FileType::from_raw_mode(entry.mode), Mode::empty(), *device)
+                    mknodat(CWD, path, FileType::from_raw_mode(entry.mode), Mode::empty(), *device)
                         .map_err(Into::into)
                 }
             };
-            created.context("create", &path)?;
+            created.context("create", path)?;
             for (name, value) in &entry.attributes {
                 // Most properties are inherited, and setting one involves all nodes.
-                if attribute(&path, name)?.as_ref() != Some(value) {
-                    set_attribute(&path, name, value)?;
+                if attribute(path, name)?.as_ref() != Some(value) {
+                    set_attribute(path, name, value)?;
                 }
             }
-            if let (Kind::File { size, address }, Some(file)) = (&entry.kind, file) {
-                if let Some(address) = address {
-                    warnings.extend(set_address(&path, address)?);
+            if let Kind::File { address: Some(address), .. } = &entry.kind {
+                match lsetxattr(path, ADDRESS, address, XattrFlags::empty()) {
+                    Err(Errno::ADDRINUSE) => moved.push(path),
+                    result => result.context("set the address of", path)?,
                 }
-                file.set_len(*size).context("resize", &path)?;
             }
         }
-        Ok(warnings)
+        drop(deleted);
+        for entry in &self.entries {
+            if let Kind::File { size: size @ 1.., .. } = entry.kind {
+                let file = open(entry.path(), OFlags::WRONLY)?;
+                guard()?;
+                extend(&file, size).context("resize", entry.path())?;
+            }
+        }
+        Ok(moved)
     }
 
-    /// Sets the owners, permissions and times.
-    pub(super) fn seal(&self, state: &Path, guard: Guard<'_>) -> Result<(), RunError> {
+    /// Sets the owners, permissions and times. Directories come after their entries, and so keep other users
+    /// out until then.
+    pub(super) fn seal(&self, syncs: bool, guard: Guard<'_>) -> Result<(), RunError> {
         for entry in self.entries.iter().rev() {
             guard()?;
-            let path = state.join(&entry.path);
+            let path = PathBuf::from(&entry.path);
+            if syncs && matches!(entry.kind, Kind::File { .. }) {
+                open(&path, OFlags::RDONLY)?.sync_all().context("sync", &path)?;
+            }
             let metadata = path.symlink_metadata().context("look up", &path)?;
             if (metadata.uid(), metadata.gid()) != (entry.uid, entry.gid) {
                 match lchown(&path, Some(entry.uid), Some(entry.gid)) {
@@ -166,54 +186,92 @@ impl Tree {
 }
 
 impl Entry {
+    pub(super) fn path(&self) -> &Path {
+        self.path.as_ref()
+    }
+
     /// Gives a regular file at least this many replicas, and waits for them.
-    pub(super) fn replicate(&self, state: &Path, replicas: u32) -> Result<(), JavaError> {
-        let path = state.join(&self.path);
-        if replicas_of(&path)? < replicas {
-            // Setting an attribute needs write permission.
-            set_mode(&path, self.mode | 0o200)?;
-            set_attribute(&path, REPLICAS.as_ref(), replicas.to_string().as_bytes())?;
-            set_mode(&path, self.mode)?;
-        }
-        File::open(&path).and_then(|file| file.sync_all()).context("replicate", &path)
+    pub(super) fn replicate(&self, replicas: u32) -> Result<(), JavaError> {
+        let path = self.path();
+        let file = open(path, OFlags::RDONLY)?;
+        let replicate = |is_lacking| -> io::Result<()> {
+            if is_lacking {
+                // Setting an attribute needs write permission.
+                let permissions = file.metadata()?.permissions();
+                file.set_permissions(Permissions::from_mode(permissions.mode() | 0o200))?;
+                let result = fsetxattr(&file, REPLICAS, replicas.to_string().as_bytes(), XattrFlags::empty());
+                file.set_permissions(permissions)?;
+                result?;
+            }
+            file.sync_all()
+        };
+        replicate(replicas_of(path)? < replicas).context("replicate", path)
     }
 }
+
+/// Opens a file without following links, which whoever can write a subdirectory could put in its place.
+pub(super) fn open(path: &Path, access: OFlags) -> Result<File, JavaError> {
+    let mut flags = access | OFlags::CLOEXEC;
+    if !access.contains(OFlags::PATH) {
+        // A FIFO must not block the agent.
+        flags |= OFlags::NONBLOCK;
+    }
+    let resolve = ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
+    openat2(CWD, path, flags, Mode::empty(), resolve).map(File::from).context("open", path)
+}
+
+/// Sets the size of a new file, whose range of addresses may still contain that of a deleted one.
+fn extend(file: &File, size: u64) -> io::Result<()> {
+    let deadline = Instant::now() + RELEASE_TIMEOUT;
+    loop {
+        match file.set_len(size) {
+            Err(error) if error.kind() == io::ErrorKind::FileTooLarge && Instant::now() < deadline => {
+                thread::sleep(RETRY_DELAY);
+            }
+            result => return result,
+        }
+    }
+}
+
+/// Deleted files that are still open. They keep their addresses until their successors take them over.
+pub(super) struct Deleted(Vec<File>);
 
 /// Removes everything but the control directory. The files are replaced instead of overwritten, so that a
 /// process of an earlier attempt which has survived on an unreachable node cannot write to the new ones.
-pub(super) fn clear(state: &Path, guard: Guard<'_>) -> Result<(), RunError> {
-    let mut found = Vec::new();
-    walk(state, &mut |path, metadata| {
+pub(super) fn clear(guard: Guard<'_>) -> Result<Deleted, RunError> {
+    let limit = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: limit, maximum: limit })
+        .context("raise", "RLIMIT_NOFILE")?;
+    let files_max = limit.unwrap_or(u64::MAX).saturating_sub(SPARE_DESCRIPTORS);
+    let mut deleted = Deleted(Vec::new());
+    let mut top_level = Vec::new();
+    walk(&mut |path, metadata| {
         if metadata.is_dir() && metadata.mode() & 0o700 != 0o700 {
             guard()?;
-            set_mode(path, 0o700)?;
+            let directory = open(path, OFlags::PATH | OFlags::DIRECTORY)?;
+            set_mode(format!("/proc/self/fd/{}", directory.as_raw_fd()).as_ref(), 0o700)?;
         }
-        found.push((PathBuf::from(path), metadata.clone()));
+        if metadata.is_file() && metadata.len() > 0 && (deleted.0.len() as u64) < files_max {
+            // A file that cannot be opened may lose its address, which `Tree::create` then reports.
+            deleted.0.extend(open(path, OFlags::RDONLY).ok());
+        }
+        if path.parent() == Some(Path::new(".")) {
+            top_level.push((PathBuf::from(path), metadata.is_dir()));
+        }
         Ok(())
     })?;
-    for (path, metadata) in found.iter().rev() {
+    for (path, is_dir) in top_level {
         guard()?;
-        if metadata.is_dir() {
-            fs::remove_dir(path).context("remove", path)?;
-            continue;
-        }
-        let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        let handle = rustix::fs::open(path, flags, Mode::empty()).context("open", path)?;
-        fs::remove_file(path).context("remove", path)?;
-        if metadata.is_file() {
-            // The file would keep its address until all processes have closed it. This fails if it has none,
-            // has another name or is gone, and `set_address` finds out whether that matters.
-            let _ = removexattr(format!("/proc/self/fd/{}", handle.as_raw_fd()), ADDRESS);
-        }
+        // This works from descriptors, and so follows no link that appears meanwhile.
+        let removed = if is_dir { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
+        removed.context("remove", &path)?;
     }
-    Ok(())
+    Ok(deleted)
 }
 
 /// Visits all entries but the control directory, and each directory before its entries.
-fn walk(
-    state: &Path,
-    visit: &mut dyn FnMut(&Path, &Metadata) -> Result<(), RunError>,
-) -> Result<(), RunError> {
+fn walk(visit: &mut dyn FnMut(&Path, &Metadata) -> Result<(), RunError>) -> Result<(), RunError> {
+    let state = Path::new(".");
     let device = state.metadata().context("look up", state)?.dev();
     let control = state.join(CONTROL_DIR);
     let mut pending = vec![PathBuf::from(state)];
@@ -234,19 +292,6 @@ fn walk(
         }
     }
     Ok(())
-}
-
-/// Returns a warning if another file has taken the address.
-fn set_address(path: &Path, address: &[u8]) -> Result<Option<String>, JavaError> {
-    match lsetxattr(path, ADDRESS, address, XattrFlags::empty()) {
-        Ok(()) => Ok(None),
-        Err(Errno::ADDRINUSE) => Ok(Some(format!(
-            "{} gets a new address, because another file has taken {}; any pointers into it are now invalid",
-            path.display(),
-            String::from_utf8_lossy(address)
-        ))),
-        Err(errno) => Err(errno).context("set the address of", path),
-    }
 }
 
 fn set_mode(path: &Path, mode: u32) -> Result<(), JavaError> {

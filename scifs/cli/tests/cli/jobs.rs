@@ -3,7 +3,9 @@
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
+use std::path::Path;
 use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use rustix::mount::{UnmountFlags, unmount};
@@ -265,6 +267,77 @@ fn checkpoints_and_rollbacks_do_not_fill_the_holes_of_a_sparse_file() {
 }
 
 #[test]
+fn files_keep_their_addresses_although_they_are_deleted_or_others_create_files() {
+    let site = Site::for_scripts("job-addresses", 1);
+    let script = r#"
+        addresses() { python3 -c 'import os; print([os.getxattr(f"f{n}", "user.scifs.address") for n in range(8)])'; }
+        [ -e f0 ] || { for n in 0 1 2 3 4 5 6 7; do echo data > f$n; done; addresses > ../expected; checkpoint; }
+        addresses | diff ../expected - || touch ../moved
+        [ $SCIFS_RESTARTS = 2 ]"#;
+    let is_done = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            for number in (0..10_000).take_while(|_| !is_done.load(Ordering::Relaxed)) {
+                fs::write(site.sandbox.path(&format!("n0/other{number}")), "").unwrap();
+                std::thread::sleep(Duration::from_millis(5));
+            }
+        });
+        site.run("run --state job", Some(script), 0);
+        is_done.store(true, Ordering::Relaxed);
+    });
+    let script = "[ $SCIFS_RESTARTS = 1 ] || { echo a > f1; echo b > f2; checkpoint; rm f1 f2; exit 1; }";
+    let (_, errors) = site.run("run --state deleter", Some(script), 0);
+    assert!(!errors.contains("addresses") && !Path::new(&site.sandbox.path("n0/moved")).exists(), "{errors}");
+}
+
+#[test]
+fn results_inputs_and_last_words_are_kept() {
+    let site = Site::for_scripts("job-kept", 2);
+    let script =
+        "[ $SCIFS_RANK = 1 ] || { echo result > result; echo x > unreadable; chmod 200 unreadable; }";
+    let (_, errors) = site.run("run --state a", Some(script), 0);
+    assert!(errors.contains("have no replicas") && !errors.contains(RESTART), "{errors}");
+    assert_eq!(site.read("n0/a/result"), "result\n");
+
+    let line = "run --state b --restarts 0 --hold-output";
+    let script = "[ $SCIFS_RANK = 1 ] || cat input 2> /dev/null || { echo no input; exit 5; }";
+    let (output, errors) = site.run(line, Some(script), 5);
+    assert!(output.is_empty() && errors.contains("has ended with:\nno input"), "{output}{errors}");
+    fs::write(site.sandbox.path("n0/b/input"), "supplied\n").unwrap();
+    assert_eq!(site.run(line, Some(script), 0).0, "supplied\n");
+}
+
+#[test]
+fn program_that_exits_cleanly_on_a_signal_has_not_succeeded() {
+    let site = Site::for_scripts("job-preempted", 1);
+    let script = "
+        [ ! -e file ] || { cat file; exit; }
+        echo whole > file; checkpoint
+        trap 'exit 0' TERM; echo half > file; sleep 1000 & echo ready; wait";
+    let launcher = site.launch(0, "run --state job", Some(script));
+    site.wait_for_text("stdout", "ready", 1);
+    signal(launcher.0.id(), Signal::TERM);
+    site.finish([launcher], 143);
+    let (output, errors) = site.run("run --state job", Some(script), 0);
+    assert!(output == "whole\n" && errors.contains("resuming the job"), "{output}{errors}");
+}
+
+#[test]
+fn job_stays_in_its_directory_and_ends_if_its_checkpoint_is_deleted() {
+    let site = Site::for_scripts("job-moved", 1);
+    let script = "
+        [ $SCIFS_RESTARTS = 0 ] || exit 0
+        echo saved > file; checkpoint; echo changed > file
+        mv ../job ../moved; mkdir ../job; echo other > ../job/file; exit 1";
+    site.run("run --state job", Some(script), 0);
+    assert_eq!([site.read("n0/moved/file"), site.read("n0/job/file")], ["saved\n", "other\n"]);
+
+    let (_, errors) =
+        site.run("run --state wiped --restarts 1", Some("find . -type f -delete; sleep 1000"), FAILED);
+    assert!(errors.contains("no restarts left"), "{errors}");
+}
+
+#[test]
 fn exhausted_restarts_keep_the_checkpoint_and_its_output_for_the_next_run() {
     let site = Site::for_scripts("job-exhausted", 2);
     let script = "
@@ -335,6 +408,13 @@ fn directories_of_others_are_refused_and_stay_unchanged() {
         assert!(errors.contains(message), "{line}: {errors}");
     };
     fs::write(site.sandbox.mkdir("n0/full") + "/file", "").unwrap();
+    refuse("run --state n0/full -- true", "belongs to another user");
+    assert_success(
+        &Command::new("chown").arg("nobody").arg(site.sandbox.path("n0/full")).output().unwrap(),
+        "chown",
+    );
+    std::os::unix::fs::symlink(site.sandbox.mkdir("disk"), site.sandbox.path("n0/link")).unwrap();
+    refuse("run --state n0/link -- true", "is not on a SciFS mount");
     refuse("run --state n0/full -- true", "is not empty");
     assert_eq!(fs::read_dir(site.sandbox.path("n0/full")).unwrap().count(), 1);
     refuse("run --state local -- true", "is not on a SciFS mount");

@@ -74,14 +74,18 @@ fn deletion_frees_the_address_range() {
 }
 
 #[test]
-fn deleted_file_can_give_up_its_address_while_it_is_still_open() {
+fn new_file_can_take_the_address_of_a_deleted_one_that_is_still_open() {
     let mut log = Log::new();
-    let inode = log.file("old");
-    let address = assign_address(&mut log, inode).unwrap();
+    let old = log.file("old");
+    let new = log.file("new");
+    let address = assign_address(&mut log, old).unwrap();
+    let text = format!("{address:#x}");
+    let taken = log.set_xattr(new, XATTR_ADDRESS, text.as_bytes());
+    assert_eq!(taken, Err(FsError::Overlaps { address, inode: old }));
     log.unlink("old").unwrap();
-    assert_eq!(create_at(&mut log, "new", address, 1), Err(FsError::Overlaps { address, inode }));
-    log.run(&Command::RemoveXattr { inode, name: XATTR_ADDRESS.into(), now: log.now() }).unwrap();
-    create_at(&mut log, "new", address, 1).unwrap();
+    log.set_xattr(new, XATTR_ADDRESS, text.as_bytes()).unwrap();
+    assert_eq!(assign_address(&mut log, new), Ok(address));
+    assert_ne!(assign_address(&mut log, old), Ok(address));
 }
 
 #[test]

@@ -11,6 +11,8 @@ import java.util.function.Supplier;
  * cluster consists of this JVM.
  */
 public final class Cluster {
+  private static volatile boolean hasWarnedOfCheckpoints;
+
   private static final int NAME_BYTES_MAX = 1024;
 
   private Cluster() {}
@@ -128,13 +130,17 @@ public final class Cluster {
    * All threads are paused meanwhile. Monitors are free after a restart, but a {@code Lock} that
    * was held stays locked.
    *
-   * @throws IllegalStateException if the job was started without {@code --state}
+   * <p>Without {@code --state}, as under plain {@code java}, it only prints a warning once.
    */
   public static void checkpoint() {
-    if (!isRestartable()) {
-      throw new IllegalStateException("only a job of scifs java --state DIR can take checkpoints");
+    if (isRestartable()) {
+      saveState();
+    } else if (!hasWarnedOfCheckpoints) {
+      hasWarnedOfCheckpoints = true;
+      System.err.println(
+          "scifs: warning: Cluster.checkpoint() saves nothing; start the job with scifs java --state"
+              + " DIR");
     }
-    saveState();
   }
 
   private static Supplier<Void> withoutResult(Runnable body) {
