@@ -260,6 +260,68 @@ static __inline__ int scifs_tx_fprintf(scifs_tx_t *tx, FILE *stream, const char 
 }
 #define scifs_tx_printf(tx, ...) scifs_tx_fprintf(tx, stdout, __VA_ARGS__)
 
+/* ---- Messages on shared data ----
+ *
+ * A message goes to the subscriptions whose ranges overlap the range that its sender names, on any nodes.
+ * Whoever receives it sees the sender's earlier stores, also in lazy files. It arrives at most once, and all
+ * subscriptions see the messages of one file in the same order. Ranges are non-empty, and within one mapping.
+ *
+ * No message is lost silently. A subscription gets a *gap* instead if it has fallen 128 KiB behind, if a node
+ * has failed or left, or if the membership changed during a send. Read the shared data again then. */
+
+#define SCIFS_MESSAGE_MAX 1024
+#define SCIFS_TO_ALL 0
+#define SCIFS_TO_ONE 1       /* the subscriptions take turns */
+
+typedef struct scifs_subscription scifs_subscription_t;
+
+struct scifs_message {
+    int is_gap;              /* messages may be missing here; the other fields are zero */
+    int node;                /* the sender's node */
+    void *address;           /* the range that the sender has named, in the subscriber's mapping */
+    size_t length;
+    size_t size;             /* the payload, followed by zeros */
+    unsigned char data[SCIFS_MESSAGE_MAX];
+};
+
+/* Subscribes to the messages that are sent after this call returns, so subscribe first and read the data
+ * afterwards. The subscription outlives the mapping. A forked child shares it, like a descriptor.
+ *
+ * ENOSPC: this node has 512 subscriptions of this user, or 2048 in all. */
+scifs_subscription_t *scifs_subscribe(const void *address, size_t length);
+
+/* Ends a subscription, which no other thread may be using, and discards its messages. NULL is ignored. */
+void scifs_unsubscribe(scifs_subscription_t *subscription);
+
+/* Returns a descriptor that poll, select and epoll report as readable while scifs_receive would not block. Do
+ * not read or close it. */
+int scifs_subscription_fd(scifs_subscription_t *subscription);
+
+/* Takes the next message or gap. With a timeout_ns of 0, it never blocks.
+ *
+ * ETIMEDOUT, EINTR: nothing has arrived in time, or before a signal.
+ * EIO: this node has lost contact with the cluster, which has ended the subscription. */
+int scifs_receive(scifs_subscription_t *subscription, struct scifs_message *message, int64_t timeout_ns);
+
+/* Sends `size` bytes, and returns the number of subscriptions that now have the message or a gap in its
+ * place. It waits for their nodes, but never for their processes. Signals do not interrupt it.
+ *
+ * EMSGSIZE: `size` exceeds SCIFS_MESSAGE_MAX.
+ * EACCES: the mapping is not writable.
+ * EAGAIN: 4096 other threads of this node are sending. */
+int scifs_send(const void *address, size_t length, const void *data, size_t size, int to);
+
+/* Sends a message once the transaction has committed, like its other actions. If the process dies before it
+ * can, the subscribers get a gap. The errors of scifs_send fail the transaction, and so does E2BIG if the
+ * running transactions of the process have 1024 messages. */
+void scifs_tx_send(scifs_tx_t *tx, const void *address, size_t length, const void *data, size_t size, int to);
+
+/* Returns the ID of the node that holds the most pages of a range, which is the best place to compute on it.
+ * Among equals, it prefers the caller's node; see scifs_node_id. It asks every node, and moves no page.
+ *
+ * ENODATA: no node holds a page of the range. */
+int scifs_where(const void *address, size_t length);
+
 /* ---- Range locks, which also exclude fcntl locks; each call is a system call ---- */
 
 /* Acquires a shared (SCIFS_READ) or exclusive (SCIFS_WRITE) lock on a byte range within one mapping.

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use rustix::io::Errno;
+use scifs_abi::messages::{PAYLOAD_BYTES_MAX, PROMISES_MAX, SUBSCRIPTIONS_MAX, SUBSCRIPTIONS_PER_USER_MAX};
 use thiserror::Error;
 
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -79,6 +80,27 @@ pub enum Error {
          barrier with a new group"
     )]
     BarrierBroken,
+    #[error(
+        "the message has {bytes} bytes, but the limit is {PAYLOAD_BYTES_MAX}; store the data in the file, \
+         and send its address"
+    )]
+    MessageTooLong { bytes: usize },
+    #[error("sending a message requires write access to the file; map it with PROT_READ | PROT_WRITE")]
+    SendReadOnly,
+    #[error(
+        "too many subscriptions: a node allows {SUBSCRIPTIONS_PER_USER_MAX} for each user and \
+         {SUBSCRIPTIONS_MAX} in all; end some, or cover several ranges with one"
+    )]
+    TooManySubscriptions,
+    #[error("the running transactions of a process can send {PROMISES_MAX} messages; combine some of them")]
+    TooManyPromises,
+    #[error(
+        "the subscription has ended, because this node has lost contact with the cluster; subscribe again, \
+         and then read the shared data again"
+    )]
+    SubscriptionEnded,
+    #[error("no node holds a page of the range, so any node is as near to it as another")]
+    NoHolder,
     #[error("the daemon does not support {what}; upgrade it to match this library")]
     NotOffered { what: &'static str },
     #[error("there is no SciFS mount on this machine; mount one first: mount -t fuse scifs /dsm")]
@@ -124,7 +146,12 @@ impl Error {
             Self::Taken { .. } => Errno::EXIST,
             Self::BehindEnd { .. } => Errno::NXIO,
             Self::NotMapped { .. } => Errno::FAULT,
-            Self::LockReadOnly => Errno::ACCESS,
+            Self::LockReadOnly | Self::SendReadOnly => Errno::ACCESS,
+            Self::MessageTooLong { .. } => Errno::MSGSIZE,
+            Self::TooManySubscriptions => Errno::NOSPC,
+            Self::TooManyPromises => Errno::TOOBIG,
+            Self::SubscriptionEnded => Errno::IO,
+            Self::NoHolder => Errno::NODATA,
             Self::Locked | Self::OtherValue => Errno::AGAIN,
             Self::NotLocked | Self::NotOwner => Errno::PERM,
             Self::OwnerDied | Self::BarrierBroken => Errno::OWNERDEAD,

@@ -8,6 +8,7 @@ pub mod hammer;
 pub mod invariants;
 pub mod litmus;
 pub mod locks;
+pub mod messages;
 pub mod model;
 pub mod mutations;
 pub mod posix;

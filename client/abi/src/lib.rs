@@ -157,6 +157,9 @@ macro_rules! byte_conversions {
     )*};
 }
 
+// The module follows the macro, which it uses.
+pub mod messages;
+
 byte_conversions! {
     Attach, Info, Wait, Notify, Barrier, Prefetch, PrefetchVector, FileKey, KeyedWait, DiffUnit, KeyedBarrier,
     KeyedNotify, Pin, KeyedPin, Claim, Connect, Hello, Welcome, Segment, Map, Done, ForkKey, Fork, Forked,

@@ -6,5 +6,6 @@ mod arguments;
 pub mod calls;
 mod errors;
 pub mod heap;
+pub mod messages;
 pub mod primitives;
 pub mod transactions;

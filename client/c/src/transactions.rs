@@ -50,7 +50,7 @@ fn leave() {
 }
 
 #[inline]
-fn or_leave<T: Default>(result: Result<T, Error>) -> T {
+pub(crate) fn or_leave<T: Default>(result: Result<T, Error>) -> T {
     result.unwrap_or_else(|error| {
         drop(error);
         leave();

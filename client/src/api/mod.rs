@@ -3,6 +3,7 @@
 pub mod attach;
 pub(crate) mod map;
 mod memory;
+pub mod messages;
 pub(crate) mod node;
 mod prefetch;
 pub mod program;

@@ -22,6 +22,8 @@ const CACHED_MAX: usize = 16;
 static REQUESTS: Cache = Cache::new(OFlags::empty());
 /// Closing one of these descriptors performs a release.
 static RELEASING: Cache = Cache::new(OFlags::SYNC);
+/// The daemon learns of each close of these descriptors, and so of the death of a process with promises.
+static PROMISING: Cache = Cache::new(OFlags::SYNC);
 /// Descriptors of bind-mounted files, which stand in for the control file of a mount that has no directory in
 /// this mount namespace. They are never closed, because that would release the application's POSIX locks on
 /// the file.
@@ -241,9 +243,24 @@ pub(crate) fn release_on_close(device: u64) -> Result<(), Errno> {
     RELEASING.with(device, |_| ())
 }
 
+/// Makes a request to the descriptor that carries this process's promises on a mount.
+pub(crate) fn promising<T>(
+    device: u64,
+    request: impl FnOnce(BorrowedFd<'_>) -> Result<T, Errno>,
+) -> Result<T, Errno> {
+    // Threads that race may each cache a descriptor, but every later search finds the same one.
+    let find = || PROMISING.slots.find(device, |found| found == control_identity(device));
+    if let Some(file) = find() {
+        return request(file);
+    }
+    PROMISING.with(device, |_| ())?;
+    request(find().ok_or(Errno::MFILE)?)
+}
+
 /// Closes the cached descriptors of mounts that are no longer in use, so that they can be unmounted.
 pub(crate) fn close_unused() {
     REQUESTS.close_unused(|device| table::search(|range| range.file.device == device).is_some());
+    PROMISING.close_unused(|device| table::search(|range| range.file.device == device).is_some());
     RELEASING.close_unused(|device| {
         table::search(|range| range.file.device == device && range.file.is_lazy).is_some()
     });

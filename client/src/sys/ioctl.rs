@@ -70,3 +70,19 @@ none_ioctl!(release, abi::RELEASE);
 write_ioctl!(pin, abi::PIN, abi::Pin);
 write_ioctl!(keyed_pin, abi::KEYED_PIN, abi::KeyedPin);
 write_ioctl!(prefetchv, abi::PREFETCHV, abi::PrefetchVector);
+write_ioctl!(subscribe, abi::messages::SUBSCRIBE, abi::messages::Span);
+read_ioctl!(receive, abi::messages::RECEIVE, abi::messages::Received);
+read_ioctl!(try_receive, abi::messages::TRY_RECEIVE, abi::messages::Received);
+write_ioctl!(promise, abi::messages::PROMISE, abi::messages::Destination);
+write_ioctl!(withdraw, abi::messages::WITHDRAW, u32);
+write_ioctl!(send, abi::messages::SEND, abi::messages::Outgoing);
+
+pub(crate) fn locate(
+    file: BorrowedFd<'_>,
+    mut location: abi::messages::Location,
+) -> Result<abi::messages::Location, Errno> {
+    nix::ioctl_readwrite_bad!(raw, abi::messages::LOCATE, abi::messages::Location);
+    // SAFETY: the structure has the size encoded in the ioctl number, and any contents are valid.
+    unsafe { raw(file.as_raw_fd(), &mut location) }.map_err(from_nix)?;
+    Ok(location)
+}

@@ -13,6 +13,8 @@ use std::cell::RefCell;
 use std::fmt;
 use std::mem::ManuallyDrop;
 
+use scifs_client::messages::{Audience, Promise};
+
 use self::attempt::Attempt;
 #[cfg(test)]
 pub(crate) use self::attempt::SETBACKS_MAX;
@@ -255,6 +257,21 @@ impl Transaction<'_> {
     /// in order on this thread, outside the transaction.
     pub fn on_commit(&self, action: impl FnOnce() + 'static) {
         self.state.borrow_mut().actions.push(Box::new(action));
+    }
+
+    /// Sends a message once the transaction has committed, in order with the other actions. If the process
+    /// dies first, or sending fails, the subscribers get a gap. See [`scifs_client::messages::send`].
+    pub fn send(&self, address: usize, length: usize, payload: &[u8], to: Audience) -> Result<(), Error> {
+        self.check()?;
+        let promise = Promise::new(address, length, payload, to).map_err(|error| self.fail(error.into()))?;
+        // The commit stands whatever happens, so only the subscribers need to learn of a failure.
+        self.on_commit(move || drop(promise.send()));
+        Ok(())
+    }
+
+    /// Makes the whole transaction fail, unless its attempt has ended already. Returns the error to pass on.
+    pub fn fail(&self, error: Error) -> Error {
+        self.state.borrow_mut().stop.get_or_insert(Stop::Failure(error)).error()
     }
 
     /// Returns whether this is part of another transaction.

@@ -21,6 +21,7 @@ use crate::replication::Replicator;
 use crate::services::{Frontend, Mappers, Services};
 use crate::sync::futex::Futexes;
 use crate::sync::locks::{LocalLock, Locks};
+use crate::sync::messages::Messages;
 
 /// The services of one incarnation. Created before its RPC endpoint starts.
 pub(super) struct IncarnationServices {
@@ -32,6 +33,7 @@ pub(super) struct IncarnationServices {
     peers: Arc<Peers>,
     lock_inbox: Arc<Inbox<Locks>>,
     futex_inbox: Arc<Inbox<Futexes>>,
+    message_inbox: Arc<Inbox<Messages>>,
     registry: Arc<Registry>,
     me: scios::NodeId,
     services: OnceLock<Arc<Services>>,
@@ -68,6 +70,7 @@ impl IncarnationServices {
             link,
             lock_inbox: Inbox::new(&peers),
             futex_inbox: Inbox::new(&peers),
+            message_inbox: Inbox::new(&peers),
             peers,
             registry: Arc::clone(context.registry),
             me: context.id,
@@ -113,6 +116,11 @@ impl IncarnationServices {
             Some(futexes) => futexes.on_view(view.to_engine()),
             None => self.start_futexes(services, me, &view),
         }
+        match services.messages.get() {
+            Some(messages) => messages.on_view(view.to_engine()),
+            None => self.start_messages(services, me, &view),
+        }
+        self.message_inbox.deliver_early();
         self.lock_inbox.deliver_early();
         self.futex_inbox.deliver_early();
         services.applied_view.store(epoch, Ordering::Release);
@@ -130,6 +138,13 @@ impl IncarnationServices {
         let futexes =
             services.futexes.get_or_init(|| Futexes::new(me, view.to_engine(), transport, &self.registry));
         self.futex_inbox.attach(futexes);
+    }
+
+    fn start_messages(&self, services: &Services, me: MemberNo, view: &NodeView) {
+        let transport = self.transport(Messages::NAME);
+        let messages =
+            services.messages.get_or_init(|| Messages::new(me, view.to_engine(), transport, &self.registry));
+        self.message_inbox.attach(messages);
     }
 
     fn transport(&self, service: &'static str) -> Arc<PeerTransport> {
@@ -187,6 +202,9 @@ impl IncarnationServices {
         }
         if let Some(futexes) = self.services.get().and_then(|services| services.futexes.get()) {
             futexes.shutdown();
+        }
+        if let Some(messages) = self.services.get().and_then(|services| services.messages.get()) {
+            messages.shutdown();
         }
     }
 }

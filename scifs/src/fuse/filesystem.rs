@@ -10,9 +10,9 @@ use std::time::SystemTime;
 
 use fuser::{
     AccessFlags, BsdFileFlags, FileHandle, Filesystem, FopenFlags, INodeNo, InitFlags, IoctlFlags,
-    KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
-    ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs,
-    ReplyWrite, ReplyXattr, Request, RequestId, TimeOrNow, WriteFlags,
+    KernelConfig, LockOwner, OpenFlags, Owner, PollEvents, PollFlags, PollNotifier, RenameFlags, ReplyAttr,
+    ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek,
+    ReplyOpen, ReplyPoll, ReplyStatfs, ReplyWrite, ReplyXattr, Request, RequestId, TimeOrNow, WriteFlags,
 };
 use nix::libc::{O_APPEND, O_DSYNC};
 use rustix::io::Errno;
@@ -22,7 +22,7 @@ use super::convert::{self, entry_attr, file_attr, inode_of};
 use super::ops::dir::Entry;
 use super::ops::ioctl::Target;
 use super::ops::open::OpenRequest;
-use super::ops::{attr, control, dir, io, ioctl, lock, open, sparse, xattr};
+use super::ops::{attr, control, dir, io, ioctl, lock, messages, open, sparse, xattr};
 use super::processes;
 use super::reply::{Reply, RequestMetrics, SendError, SendValue};
 use super::session::negotiate;
@@ -147,7 +147,7 @@ impl Filesystem for SciFs {
         }
     }
 
-    /// Cancels a lock, futex, barrier or prefetch wait. All other requests complete in bounded time.
+    /// Cancels a lock, futex, barrier, message or prefetch wait. All other requests complete in bounded time.
     fn interrupt(&self, _: &Request, RequestId(id): RequestId) -> Result<(), fuser::Errno> {
         self.state.prefetches.complete(id, Err(Errno::INTR));
         if let Ok(services) = self.state.incarnations.current() {
@@ -382,7 +382,7 @@ impl Filesystem for SciFs {
     fn flush(&self, req: &Request, ino: INodeNo, fh: FileHandle, owner: LockOwner, reply: ReplyEmpty) {
         let reply = self.begin("flush", req, reply);
         if ino == control::INODE {
-            return control::flush(&self.state, reply);
+            return control::flush(&self.state, fh.0, reply);
         }
         open::flush(&self.state, inode_of(ino), fh.0, owner.0, reply);
     }
@@ -390,7 +390,7 @@ impl Filesystem for SciFs {
     fn fsync(&self, req: &Request, ino: INodeNo, fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
         let reply = self.begin("fsync", req, reply);
         if ino == control::INODE {
-            return control::flush(&self.state, reply);
+            return control::flush(&self.state, fh.0, reply);
         }
         match self.state.handles.get(fh.0) {
             Ok(handle) => open::fsync(&self.state, handle.token.clone(), reply),
@@ -600,6 +600,28 @@ impl Filesystem for SciFs {
             handle,
         };
         lock::set(&self.state, inode_of(ino), request, reply);
+    }
+
+    /// Reports whether a subscription has a message. Every other file is always ready, but ENOSYS would make
+    /// the kernel assume that for subscriptions too.
+    fn poll(
+        &self,
+        req: &Request,
+        _: INodeNo,
+        fh: FileHandle,
+        notifier: PollNotifier,
+        _: PollEvents,
+        flags: PollFlags,
+        reply: ReplyPoll,
+    ) {
+        let reply = self.begin("poll", req, reply);
+        let notifier = flags.contains(PollFlags::FUSE_POLL_SCHEDULE_NOTIFY).then_some(notifier);
+        let readable = PollEvents::POLLIN | PollEvents::POLLRDNORM;
+        reply.finish().poll(match messages::poll(&self.state, fh.0, notifier) {
+            Some(true) => readable,
+            Some(false) => PollEvents::empty(),
+            None => readable | PollEvents::POLLOUT | PollEvents::POLLWRNORM,
+        });
     }
 
     fn ioctl(

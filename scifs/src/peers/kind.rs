@@ -21,6 +21,7 @@ pub(crate) enum MessageKind {
     // See `sync/WIRE.md`.
     Lock = 288,
     Futex = 304,
+    Message = 464,
     // See `replication/DESIGN.md`.
     FetchReplicas = 320,
     FlushReplicas = 322,

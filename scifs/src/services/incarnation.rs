@@ -20,6 +20,7 @@ use crate::peers::Peers;
 use crate::replication::Replicator;
 use crate::sync::futex::Futexes;
 use crate::sync::locks::Locks;
+use crate::sync::messages::Messages;
 
 /// The services get a view right after the namespace, unless it ends this node's membership.
 const VIEW_TIMEOUT: Duration = Duration::from_secs(10);
@@ -40,6 +41,7 @@ pub struct Services {
     /// Set when the first membership view arrives, like `futexes`.
     pub locks: OnceLock<Arc<Locks>>,
     pub futexes: OnceLock<Arc<Futexes>>,
+    pub messages: OnceLock<Arc<Messages>>,
     pub waits: Arc<Waits>,
     pub slow_path: SlowPath,
     /// The epoch of the last membership view that all services have applied.
@@ -66,6 +68,7 @@ impl Services {
             capacity: Capacity::new(cluster, memory, pager),
             locks: OnceLock::new(),
             futexes: OnceLock::new(),
+            messages: OnceLock::new(),
             waits: Arc::default(),
             slow_path: SlowPath::default(),
             applied_view: AtomicU64::new(0),
@@ -80,9 +83,19 @@ impl Services {
         self.futexes.get().ok_or(Errno::IO)
     }
 
+    pub(crate) fn messages(&self) -> Result<&Arc<Messages>, Errno> {
+        self.messages.get().ok_or(Errno::IO)
+    }
+
     /// Cancels a lock or futex request. That takes a reply, which an isolated node may never get. The request
     /// then fails at once, because not even SIGKILL ends a process that waits for it.
     pub(crate) fn interrupt(&self, unique: u64) {
+        if let Ok(messages) = self.messages()
+            && messages.interrupt(unique)
+            && self.is_isolated()
+        {
+            messages.abandon(unique);
+        }
         let (Ok(locks), Ok(futexes)) = (self.locks(), self.futexes()) else { return };
         if (locks.interrupt(unique) || futexes.interrupt(unique)) && self.is_isolated() {
             locks.abandon(unique);

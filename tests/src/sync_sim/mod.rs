@@ -1,4 +1,4 @@
-//! A deterministic discrete-event simulator for the lock and futex protocols.
+//! A deterministic discrete-event simulator for the lock, futex and message protocols.
 //!
 //! It runs the production engines on 2 to 6 nodes with random message delays, crashes, restarts and broken
 //! connections, all derived from one seed. A `Workload` supplies the requests and checks the protocol's
@@ -36,7 +36,7 @@ impl Stats {
     }
 }
 
-/// Violations of the invariants common to both protocols.
+/// Violations of the invariants common to all protocols.
 #[derive(Debug, Error)]
 pub(crate) enum SimError {
     #[error("{1} requests on {0:?} never completed")]

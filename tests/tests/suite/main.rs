@@ -20,4 +20,5 @@ mod futex_simulation;
 mod heap;
 mod litmus;
 mod locks_simulation;
+mod messages_simulation;
 mod mount_hostile;

@@ -21,6 +21,7 @@ mod lazy;
 mod leaving;
 mod libscifs;
 mod manual;
+mod messages;
 mod mounting;
 mod nbd;
 mod observers;

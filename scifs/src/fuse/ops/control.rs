@@ -12,7 +12,7 @@ use rustix::io::Errno;
 use scifs_abi as abi;
 
 use super::ioctl::Caller;
-use super::{lazy, lock};
+use super::{lazy, lock, messages};
 use crate::fuse::convert::PAGE;
 use crate::fuse::reply::Reply;
 use crate::fuse::state::MountState;
@@ -59,8 +59,12 @@ pub(crate) fn open(state: &MountState, flags: i32, reply: Reply<ReplyOpen>) {
 }
 
 /// Publishes lazy stores when a descriptor with O_SYNC is closed, which makes a process's exit wait for that.
-pub(crate) fn flush(state: &Arc<MountState>, reply: Reply<ReplyEmpty>) {
-    lazy::release_then(state, reply, |_, reply| reply.send(Ok(())));
+pub(crate) fn flush(state: &Arc<MountState>, fh: u64, reply: Reply<ReplyEmpty>) {
+    lazy::release_then(state, reply, move |state, reply| {
+        // A forked child can keep the handle open after the maker of a promise has died.
+        messages::send_gaps(state, state.promises.places(fh));
+        reply.send(Ok(()));
+    });
 }
 
 /// Publishes lazy stores, then releases the claims of a handle and breaks its barriers. Those of an earlier
@@ -70,6 +74,7 @@ pub(crate) fn release(state: &Arc<MountState>, fh: u64) {
 }
 
 fn finish_release(state: &MountState, fh: u64) {
+    messages::release(state, fh);
     let claimed = state.control_files.remove(fh);
     let Ok(services) = state.incarnations.current() else { return };
     if let Ok(futexes) = services.futexes() {

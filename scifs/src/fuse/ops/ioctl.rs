@@ -6,7 +6,7 @@ use fuser::ReplyIoctl;
 use rustix::io::Errno;
 use scifs_abi as abi;
 
-use super::{control, futex, lazy, open, prefetch};
+use super::{control, futex, lazy, messages, open, prefetch};
 use crate::fuse::reply::Reply;
 use crate::fuse::state::{Handle, MountState, Pool};
 use crate::namespace::Inode;
@@ -42,6 +42,9 @@ pub(crate) fn dispatch(
     reply: Reply<ReplyIoctl>,
 ) {
     match (command, target) {
+        _ if abi::messages::ALL.contains(&command) => {
+            messages::dispatch(state, caller, target, command, input, reply);
+        }
         (abi::INFO, _) => send_output(reply, info(state).map(|info| info.to_bytes())),
         (abi::BARRIER, Target::Control(fh)) => futex::barrier(state, caller, Some(fh), input, reply),
         (abi::BARRIER, _) => futex::barrier(state, caller, None, input, reply),

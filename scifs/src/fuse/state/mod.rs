@@ -10,6 +10,7 @@ mod open_files;
 mod page_cache;
 mod pending;
 mod pools;
+mod promises;
 mod publisher;
 mod truncations;
 mod vm_host;
@@ -30,6 +31,7 @@ pub(super) use self::page_cache::{PageCache, mark_fuse_worker};
 use self::pending::PendingRequests;
 pub(super) use self::pools::Pool;
 use self::pools::Pools;
+use self::promises::Promises;
 use self::publisher::Publisher;
 pub(super) use self::truncations::Completion;
 use self::truncations::Truncations;
@@ -67,6 +69,7 @@ pub(super) struct MountState {
     pub(super) handles: Handles,
     pub(super) open_files: OpenFiles,
     pub(super) control_files: ControlFiles,
+    pub(super) promises: Promises,
 
     // How they map pages.
     pub(super) page_cache: Arc<PageCache>,
@@ -106,6 +109,7 @@ impl MountState {
             handles: Handles::default(),
             open_files: OpenFiles::new(&node.orphans),
             control_files: ControlFiles::default(),
+            promises: Promises::default(),
             page_cache: Arc::new(PageCache::new(config.workers, &node.files)),
             fast_path,
             truncations: Truncations::default(),

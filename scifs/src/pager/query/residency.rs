@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
+use std::ops::RangeInclusive;
 
 use scios::NodeId;
 use scios::rpc::Request;
@@ -10,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::Queries;
 use super::directory::{PageRanges, Pages, current_ranges};
 use crate::coherence::{Holders, PageState};
-use crate::pager::file::File;
+use crate::pager::file::{File, page_range};
 use crate::pager::limits::{QUERY_TIMEOUT, SCAN_RANGES_MAX};
 use crate::pager::shard::Shards;
 use crate::peers::MessageKind;
@@ -57,7 +58,21 @@ impl Request for ResidencyQuery {
 impl Queries {
     /// Returns each member's page counts for a file, or `None` if it did not reply in time. Blocks.
     pub fn stat(&self, file: &File) -> Vec<(NodeId, Option<FileStat>)> {
-        let ranges = current_ranges(file.inode(), &file.generations().layout(), 0..=u32::MAX);
+        self.stat_pages(file, 0..=u32::MAX)
+    }
+
+    /// Works like [`Self::stat`] on a byte range. Returns `None` if that is empty or out of bounds.
+    pub fn stat_range(
+        &self,
+        file: &File,
+        offset: u64,
+        bytes: u64,
+    ) -> Option<Vec<(NodeId, Option<FileStat>)>> {
+        Some(self.stat_pages(file, page_range(offset, bytes)?))
+    }
+
+    fn stat_pages(&self, file: &File, indexes: RangeInclusive<u32>) -> Vec<(NodeId, Option<FileStat>)> {
+        let ranges = current_ranges(file.inode(), &file.generations().layout(), indexes);
         let mut totals = BTreeMap::new();
         let mut silent = Vec::new();
         for ranges in ranges.chunks(SCAN_RANGES_MAX) {

@@ -185,6 +185,10 @@ impl<P: Frontend> State<P> {
         &self.engine.protocol
     }
 
+    pub(crate) fn is_shut_down(&self) -> bool {
+        self.shut_down
+    }
+
     pub(crate) fn epoch(&self) -> Epoch {
         self.engine.epoch()
     }

@@ -93,6 +93,7 @@ pub struct Context<P: Protocol> {
     me: MemberNo,
     view: View,
     registrars: Registrars,
+    has_lost_member: bool,
     effects: Vec<Effect<P>>,
     /// Messages to this node, which are handled before [`Engine::handle`] returns.
     loopback: VecDeque<P::Body>,
@@ -109,6 +110,11 @@ impl<P: Protocol> Context<P> {
 
     pub(crate) fn members(&self) -> impl Iterator<Item = MemberNo> {
         self.view.members.iter().map(|member| member.no)
+    }
+
+    /// Returns whether this epoch began with the failure or the leave of a member.
+    pub(crate) fn has_lost_member(&self) -> bool {
+        self.has_lost_member
     }
 
     /// Returns the member responsible for `hash`. Within an epoch, all nodes compute the same result.
@@ -150,7 +156,14 @@ impl<P: Protocol> Engine<P> {
     /// Creates the engine of member `me`, which must be in `view`. The effects announce it to its peers.
     pub fn new(me: MemberNo, view: View) -> (Self, Vec<Effect<P>>) {
         let registrars = Registrars::new(&view);
-        let cx = Context { me, view, registrars, effects: Vec::new(), loopback: VecDeque::new() };
+        let cx = Context {
+            me,
+            view,
+            registrars,
+            has_lost_member: false,
+            effects: Vec::new(),
+            loopback: VecDeque::new(),
+        };
         let mut engine = Self { protocol: P::default(), cx, early_messages: EarlyMessages::default() };
         engine.protocol.on_start(&mut engine.cx);
         let effects = engine.drain();
@@ -200,6 +213,9 @@ impl<P: Protocol> Engine<P> {
         if view.epoch.0 != self.epoch().0 + 1 {
             return self.cx.effects.push(Effect::Rejoin);
         }
+        let remains = |no| view.members.iter().any(|member| member.no == no);
+        let has_lost_member = !self.cx.members().all(remains);
+        self.cx.has_lost_member = has_lost_member;
         self.cx.registrars = Registrars::new(&view);
         self.cx.view = view;
         self.protocol.on_new_epoch(&mut self.cx);

@@ -1,4 +1,4 @@
-//! The machinery shared by the lock and futex protocols.
+//! The machinery shared by the lock, futex and message protocols.
 //!
 //! A [`Protocol`] supplies state and message handlers. The [`Engine`] adds views, the epoch check and
 //! loopback, still without I/O, so that the simulator can run it. The driver connects the engine to threads,
