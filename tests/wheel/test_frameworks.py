@@ -12,6 +12,7 @@ import warnings
 from pathlib import Path
 
 import distributed
+import numpy
 import psutil
 import pytest
 import ray
@@ -49,6 +50,9 @@ class Ray:
         strategy = NodeAffinitySchedulingStrategy(worker, soft=False)
         return ray.get(ray.remote(function).options(scheduling_strategy=strategy).remote(*arguments))
 
+    def submit(self, options, function, *arguments):
+        return ray.get(ray.remote(function).options(**options).remote(*arguments))
+
     def holders(self, host):
         return [p for p in host.processes() if p.words and p.words[0].startswith("ray::SciFSHolder")]
 
@@ -77,6 +81,9 @@ class Dask:
 
     def run(self, worker, function, *arguments):
         return self.client.submit(function, *arguments, workers=[worker], pure=False).result()
+
+    def submit(self, options, function, *arguments):
+        return self.client.submit(function, *arguments, pure=False, **options).result()
 
     def holders(self, host):
         return [p for p in host.processes() if "worker" in p.words]
@@ -228,6 +235,30 @@ def test_a_host_that_joins_without_fuse_causes_a_warning_and_still_runs_tasks(fr
         framework.add_worker(late)
         driver.advance()
     assert not traces(framework)
+
+
+def test_tasks_run_where_their_rows_are(framework, drive, new_host):
+    third = new_host()
+    framework.hosts.append(third)
+    framework.add_worker(third)
+    hosts = [framework.hosts[1], third]
+
+    def driver():
+        workers = [worker_on(framework, host) for host in hosts]
+        with framework.start_scifs() as cluster:
+            halves = numpy.split(scifs.array(cluster.mountpoint / "a.npy", (64, 8192), int), 2)
+            assert cluster.near(halves[1]) == {}
+            for order in 1, -1:
+                owners = [
+                    increment_on(framework, *pair) for pair in zip(workers[::order], halves, strict=True)
+                ]
+                for owner, half in [*zip(owners, halves, strict=True)] * 3:
+                    assert framework.submit(cluster.near(half), lambda _: socket.gethostname(), half) == owner
+        yield
+
+    driver = drive(driver)
+    driver.advance()
+    driver.advance()
 
 
 def test_a_host_that_joins_later_mounts_and_a_node_ends_with_its_last_worker(framework, drive, new_host):

@@ -159,6 +159,18 @@ impl Heap {
         })
     }
 
+    fn send(
+        &self,
+        py: Python<'_>,
+        offset: usize,
+        length: usize,
+        data: &[u8],
+        is_for_one: bool,
+    ) -> PyResult<()> {
+        let audience = crate::messages::audience(is_for_one);
+        self.within(py, |tx, base| tx.send(base.saturating_add(offset), length, data, audience))
+    }
+
     fn retry(&self, py: Python<'_>) -> PyResult<()> {
         self.within(py, |tx, _| tx.retry())
     }

@@ -8,6 +8,7 @@
 
 mod alarm;
 mod heap;
+mod messages;
 mod pagemap;
 
 use std::path::PathBuf;
@@ -149,6 +150,29 @@ impl Mapping {
         py.detach(|| self.0.sync()).map_err(os_error)
     }
 
+    fn send(
+        &self,
+        py: Python<'_>,
+        offset: usize,
+        length: usize,
+        data: &[u8],
+        is_for_one: bool,
+    ) -> PyResult<u32> {
+        let audience = messages::audience(is_for_one);
+        py.detach(|| scifs_client::messages::send(self.at(offset), length, data, audience)).map_err(os_error)
+    }
+
+    /// Returns the nodes that hold pages of a range, each with their number.
+    fn holders(&self, py: Python<'_>, offset: usize, length: usize) -> PyResult<Vec<(u32, u32)>> {
+        let holders =
+            py.detach(|| scifs_client::messages::holders(self.at(offset), length)).map_err(os_error)?;
+        Ok(holders.iter().map(|holder| (holder.node, holder.pages)).collect())
+    }
+
+    fn node(&self, py: Python<'_>) -> PyResult<u32> {
+        py.detach(|| self.0.info()).map(|info| info.node).map_err(os_error)
+    }
+
     /// Raises an exception if the daemon has exited.
     fn ping(&self, py: Python<'_>) -> PyResult<()> {
         py.detach(|| self.0.info()).map(drop).map_err(os_error)
@@ -159,5 +183,6 @@ impl Mapping {
 fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add("__version__", env!("CARGO_PKG_VERSION"))?;
     module.add_class::<heap::Heap>()?;
+    module.add_class::<messages::Subscription>()?;
     module.add_class::<Mapping>()
 }

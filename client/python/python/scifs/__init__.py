@@ -15,6 +15,7 @@ from ._cluster import local_cluster
 from ._heap import Heap, Transaction
 from ._hosted import Cluster, on_dask, on_ray
 from ._locks import Condition, Lock, RLock
+from ._messages import Message, Subscription, node_id, send, subscribe, where
 from ._native import __version__
 
 __all__ = [
@@ -24,14 +25,20 @@ __all__ = [
     "Condition",
     "Heap",
     "Lock",
+    "Message",
     "RLock",
     "SharedArray",
+    "Subscription",
     "Transaction",
     "__version__",
     "array",
     "local_cluster",
+    "node_id",
     "on_dask",
     "on_ray",
+    "send",
+    "subscribe",
+    "where",
 ]
 
 _dask.install()

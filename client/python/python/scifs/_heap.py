@@ -18,6 +18,7 @@ from numpy.typing import ArrayLike, DTypeLike, NDArray
 from . import _native, _npy
 from ._array import SharedArray, _Memory, _shape_of
 from ._file import _TAG, File, StrPath, _attribute, creating, naming, resolve
+from ._messages import _Span
 
 T = TypeVar("T")
 
@@ -140,6 +141,14 @@ class Transaction:
         if starts:
             # Unlike the array's own tobytes, this copies the gaps too.
             self._attachment.native.write(starts, length, buffer.reshape(-1).view(np.uint8).tobytes())
+
+    def send(self, array: NDArray[Any], data: bytes = b"", *, one: bool = False) -> None:
+        """Work like `scifs.send` after the commit. If the process dies first, the subscribers get a gap."""
+        self._require_running()
+        span = _Span.of(array)
+        if span.file.identity != self._attachment.file.identity:
+            raise ValueError(f"the array is not in the heap {self._attachment.file.path}; use Heap.array")
+        self._attachment.native.send(span.offset, span.length, bytes(memoryview(data)), one)
 
     def retry(self) -> NoReturn:
         """Abandon this attempt, and run the function again once something that it has read has changed."""

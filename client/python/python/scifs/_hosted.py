@@ -18,10 +18,12 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from . import _command, _node
 from ._file import StrPath
+from ._messages import _holders
 from ._node import Node, Plan
 
 if TYPE_CHECKING:
     from distributed import Client
+    from numpy.typing import NDArray
 
 _DRIVER = "the driver"
 # The options that are chosen for each node, and what to use instead.
@@ -54,6 +56,9 @@ class Framework(Protocol):
         """Return the name and IP address of each holder, or None if the driver has disconnected."""
 
     def call(self, holder: str, function: Callable[..., Any], *arguments: Any) -> Future[Any]: ...
+
+    def placement(self, holders: list[str]) -> dict[str, Any]:
+        """Return the options that make a task prefer these holders, or none if they cannot run tasks."""
 
     def announce(self, plan: Plan) -> None:
         """Let holders that start from now on attach by themselves, if the framework can."""
@@ -94,6 +99,20 @@ class Cluster:
     def nodes(self) -> dict[str, str]:
         """The name and address of each node. There is one on each host."""
         return {node.name: node.address for node in self._held.copy().values()}
+
+    def near(self, array: NDArray[Any]) -> dict[str, Any]:
+        """Return the options that run a task on the host that holds most of an array or a view.
+
+        Pass them to Ray as `task.options(**options)`, or to Dask as `client.submit(task, **options)`. They
+        are empty if no host with workers holds any of it. If that host goes away, the task runs elsewhere.
+        """
+        held = self._held.copy()
+        held.pop(_DRIVER, None)
+        for wanted in _holders(array):
+            holders = [holder for holder, node in held.items() if node.id == wanted]
+            if options := self._framework.placement(holders):
+                return options
+        return {}
 
     def check(self) -> None:
         """Mount on the hosts that have joined, and raise OSError if a node has failed at any time."""

@@ -66,6 +66,7 @@ class Plan:
 class Node:
     name: str
     address: str
+    id: int
 
     def __str__(self) -> str:
         return f"{self.name} ({self.address})"
@@ -164,8 +165,8 @@ class _Hold:
     def node(self) -> Node | None:
         """Return the node once it has mounted."""
         line = os.pread(self._ready.fileno(), _LOG_BYTES, 0).decode(errors="replace")
-        match = re.match(r"scifs: (\S+) is member .* listens on (\S+) and serves", line)
-        return Node(name=match[1], address=match[2]) if match else None
+        match = re.match(r"scifs: (\S+) is member (\d+) .*listens on (\S+) and serves", line)
+        return Node(name=match[1], id=int(match[2]), address=match[3]) if match else None
 
     def has_ended(self, timeout: float = 0) -> bool:
         poll = select.poll()

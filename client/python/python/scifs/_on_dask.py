@@ -99,6 +99,10 @@ class Dask:
         call: Coroutine[Any, Any, Any] = on_scheduler() if holder == _SCHEDULER else on_worker()
         return asyncio.run_coroutine_threadsafe(call, self._client.loop.asyncio_loop)
 
+    def placement(self, holders: list[str]) -> dict[str, Any]:
+        workers = [holder.removeprefix(_WORKER) for holder in holders if holder != _SCHEDULER]
+        return {"workers": workers, "allow_other_workers": True} if workers else {}
+
     def announce(self, plan: Plan) -> None:
         self._client.register_plugin(_Attach(plan))
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib
+import random
 from collections.abc import Callable
 from concurrent.futures import Future
 from typing import Any
@@ -59,6 +60,13 @@ class Ray:
             self._actors[holder] = self._class.options(scheduling_strategy=strategy).remote()
         future: Future[Any] = self._actors[holder].call.remote(function, *arguments).future()
         return future
+
+    def placement(self, holders: list[str]) -> dict[str, Any]:
+        if not holders:
+            return {}
+        # A strategy names one Ray node, and a host can have several.
+        node = self._node_ids[random.choice(holders)]
+        return {"scheduling_strategy": strategies.NodeAffinitySchedulingStrategy(node, soft=True)}
 
     def announce(self, plan: Plan) -> None:
         """Ray has no hook for new nodes. Their tasks wait for the mount when they unpickle an array."""
