@@ -108,6 +108,9 @@ macro_rules! export {
     };
 }
 
+// The module follows the macro, which it uses.
+mod messages;
+
 export! {
     fn open(path: JString, trusts_writers: jboolean, report: jint) -> jlong;
     fn capacity() -> jlong;

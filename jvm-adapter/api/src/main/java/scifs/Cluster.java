@@ -4,6 +4,8 @@ import java.nio.charset.StandardCharsets;
 import java.util.HashMap;
 import java.util.Map;
 import java.util.Objects;
+import java.util.concurrent.Callable;
+import java.util.concurrent.ExecutorService;
 import java.util.function.Supplier;
 
 /**
@@ -31,11 +33,103 @@ public final class Cluster {
    * @throws IndexOutOfBoundsException if the job has no such node
    */
   public static void startAt(Thread thread, int node) {
+    start(Objects.requireNonNull(thread), checkRank(node));
+  }
+
+  /**
+   * Runs a task in the given JVM, and returns its result or throws its exception. The task runs at
+   * most once, with the caller's monitors and interrupts but not its thread-local variables. If
+   * that JVM dies, the job ends and names it.
+   *
+   * @throws IndexOutOfBoundsException if the job has no such node
+   * @throws IllegalStateException within a transaction, whose body may run again
+   */
+  @SuppressWarnings("unchecked")
+  public static <T> T callAt(int node, Callable<T> task) throws Exception {
+    if (Transaction.current() != null) {
+      throw new IllegalStateException("a transaction cannot use callAt; run it inside the task");
+    }
+    return (T) call(checkRank(node), Objects.requireNonNull(task));
+  }
+
+  /** Works like {@link #callAt(int, Callable)} in the JVM that {@link #nodeOf} returns. */
+  public static <T> T callAt(Object data, Callable<T> task) throws Exception {
+    return callAt(nodeOf(data), task);
+  }
+
+  /**
+   * Returns the rank of the JVM whose node holds most of an array's elements, or an object's own
+   * fields. It does not follow references. Among equals, it prefers the caller's JVM.
+   */
+  public static int nodeOf(Object data) {
+    return locate(Objects.requireNonNull(data));
+  }
+
+  /**
+   * Creates an executor whose tasks run in the given JVM, on as many threads as that has
+   * processors. Shut it down after use, like any thread pool.
+   *
+   * @throws IndexOutOfBoundsException if the job has no such node
+   */
+  public static ExecutorService executorAt(int node) {
+    return NodePools.create(checkRank(node));
+  }
+
+  /** Works like {@link #executorAt(int)} for the JVM that {@link #nodeOf} returns now. */
+  public static ExecutorService executorAt(Object data) {
+    return executorAt(nodeOf(data));
+  }
+
+  /**
+   * Subscribes to the messages that are sent to this very object from now on, by any program that
+   * shares the heap.
+   *
+   * @throws IllegalStateException if this node has too many subscriptions
+   */
+  public static Subscription subscribe(Object target) {
+    return new Subscription(Objects.requireNonNull(target));
+  }
+
+  /**
+   * Sends a message to all subscriptions of an object. Sending happens-before receiving. Within a
+   * transaction, the message is sent after the commit and before the actions.
+   *
+   * @return the number of subscriptions that now have the message or a gap in its place, or zero
+   *     within a transaction
+   * @throws IllegalArgumentException if the payload exceeds {@link Message#PAYLOAD_BYTES_MAX}
+   */
+  public static int send(Object target, byte[] payload) {
+    return post(target, payload, false);
+  }
+
+  /** Works like {@link #send}, for one of the subscriptions. They take turns. */
+  public static int sendToOne(Object target, byte[] payload) {
+    return post(target, payload, true);
+  }
+
+  private static int post(Object target, byte[] payload, boolean isForOne) {
+    Objects.requireNonNull(target);
+    if (payload.length > Message.PAYLOAD_BYTES_MAX) {
+      throw new IllegalArgumentException(
+          "the message has %d bytes, but the limit is %d; store the data in a shared object"
+              .formatted(payload.length, Message.PAYLOAD_BYTES_MAX));
+    }
+    // Native code cannot read an array that is shared, and a new one is not.
+    byte[] copy = payload.clone();
+    Transaction current = Transaction.current();
+    if (current == null) {
+      return Mailboxes.send(target, copy, isForOne);
+    }
+    current.send(target, copy, isForOne);
+    return 0;
+  }
+
+  private static int checkRank(int node) {
     if (node < 0 || node >= size()) {
       throw new IndexOutOfBoundsException(
           "the job has the ranks 0 to " + (size() - 1) + ", not " + node);
     }
-    start(Objects.requireNonNull(thread), node);
+    return node;
   }
 
   /**
@@ -142,6 +236,23 @@ public final class Cluster {
   static void sync() {
     throw new IllegalStateException("only the heap of scifs java can be synced");
   }
+
+  /** Throws the task's exception, even if it is a checked one. */
+  @SuppressWarnings("unchecked")
+  static <E extends Exception> Object call(int node, Callable<?> task) throws E {
+    try {
+      return task.call();
+    } catch (Exception e) {
+      throw (E) e;
+    }
+  }
+
+  private static int locate(Object data) {
+    return 0;
+  }
+
+  /** Chooses the JVM of a thread that the caller is about to start. */
+  static void place(Thread thread, int node) {}
 
   private static void start(Thread thread, int node) {
     thread.start();

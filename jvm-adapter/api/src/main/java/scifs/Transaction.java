@@ -34,11 +34,15 @@ final class Transaction {
     RETRYING
   }
 
+  /** A message that has been promised to its subscribers. */
+  private record Outgoing(long promise, Object target, byte[] payload, boolean isForOne) {}
+
   /** What the outermost body, or one that is nested in it, has done. */
   private static final class Level {
     final Level outer;
     final Map<Cell<?>, Object> writes = new HashMap<>();
     final List<Runnable> actions = new ArrayList<>();
+    final List<Outgoing> messages = new ArrayList<>();
     boolean isDurable;
 
     Level(Level outer, boolean isDurable) {
@@ -49,6 +53,10 @@ final class Transaction {
 
   private final Ledger ledger = Ledger.INSTANCE;
   private final Map<Cell<?>, Cell.Version> reads = new HashMap<>();
+
+  /** The messages of this attempt, including those of nested transactions that were aborted. */
+  private final List<Outgoing> promised = new ArrayList<>();
+
   private Level level;
   private State state;
 
@@ -88,6 +96,9 @@ final class Transaction {
     CURRENT.set(transaction);
     try {
       result = transaction.runUntilCommitted(body, isDurable);
+    } catch (Throwable e) {
+      transaction.settleMessages(List.of());
+      throw e;
     } finally {
       CURRENT.remove();
       transaction.releaseClaim();
@@ -95,6 +106,7 @@ final class Transaction {
     if (transaction.level.isDurable) {
       Cluster.sync();
     }
+    transaction.settleMessages(transaction.level.messages);
     for (Runnable action : transaction.level.actions) {
       action.run();
     }
@@ -120,6 +132,7 @@ final class Transaction {
           throw e;
         }
       }
+      settleMessages(List.of());
       if (state == State.RETRYING) {
         releaseClaim();
         awaitChange();
@@ -153,6 +166,7 @@ final class Transaction {
       T result = body.get();
       outer.writes.putAll(inner.writes);
       outer.actions.addAll(inner.actions);
+      outer.messages.addAll(inner.messages);
       outer.isDurable |= inner.isDurable;
       return result;
     } finally {
@@ -233,6 +247,29 @@ final class Transaction {
 
   void afterCommit(Runnable action) {
     level.actions.add(action);
+  }
+
+  void send(Object target, byte[] payload, boolean isForOne) {
+    checkRunning();
+    long promise = Mailboxes.promise(target, payload, isForOne);
+    Outgoing message = new Outgoing(promise, target, payload, isForOne);
+    promised.add(message);
+    level.messages.add(message);
+  }
+
+  /**
+   * Sends the committed messages, which are in the order of their promises, and withdraws the rest.
+   */
+  private void settleMessages(List<Outgoing> committed) {
+    int next = 0;
+    for (Outgoing message : promised) {
+      boolean isSent = next < committed.size() && committed.get(next) == message;
+      if (isSent) {
+        next++;
+      }
+      Mailboxes.settle(message.promise, isSent, message.target, message.payload, message.isForOne);
+    }
+    promised.clear();
   }
 
   Error retry() {

@@ -40,6 +40,11 @@ public final class Api {
     }
   }
 
+  @Intercept("scifs/Cluster.place")
+  public static void place(Thread thread, int node) {
+    ThreadContext.of(thread).requestedNode = node;
+  }
+
   @Intercept("scifs/Cluster.exchange")
   public static Object exchange(String name, Object value, boolean replace) {
     String root = "java root " + name;

@@ -124,6 +124,10 @@ public final class Job {
     return current.nodes[0];
   }
 
+  public static Node node(int rank) {
+    return current.nodes[rank];
+  }
+
   /** Returns the rank of a JVM, or -1 if it belongs to another job that uses the same heap. */
   public static int rankOf(Node node) {
     return Arrays.asList(current.nodes).indexOf(node);

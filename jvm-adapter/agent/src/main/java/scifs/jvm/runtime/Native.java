@@ -103,6 +103,30 @@ public final class Native {
   /** Wakes the thread that sleeps on a word, and returns whether there was one. */
   public static native boolean futexWake(long word);
 
+  // The following throw IllegalStateException if the daemon refuses, and take no shared arrays.
+
+  /** Subscribes to the messages for an address, under a handle that is not in use. */
+  public static native void subscribe(long handle, long address);
+
+  public static native void unsubscribe(long handle);
+
+  /** Returns a byte and the payload, no bytes for a gap, or null if nothing arrives in time. */
+  public static native byte[] receive(long handle, long nanos);
+
+  /** Returns the number of subscriptions reached. */
+  public static native int send(long address, byte[] payload, boolean isForOne);
+
+  /** Prepares a message. Its subscribers get a gap if this JVM dies before {@link #settle}. */
+  public static native void promise(long handle, long address, byte[] payload, boolean isForOne);
+
+  /** Sends or withdraws a promised message. */
+  public static native void settle(long handle, boolean isSent);
+
+  /** Returns the IDs of the nodes that hold pages of a range, those with the most first. */
+  public static native int[] holders(long address, long bytes);
+
+  public static native int nodeId();
+
   /** Returns whether the last system call that failed in this thread did so with EFAULT. */
   public static native boolean hasBadAddress();
 }
