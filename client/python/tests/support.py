@@ -1,6 +1,7 @@
 """Helpers of the tests."""
 
 import contextlib
+import json
 import os
 import signal
 import time
@@ -62,6 +63,12 @@ def until(condition):
     while not condition():
         assert time.monotonic() < deadline, "the condition never became true"
         time.sleep(0.005)
+
+
+def kill_node(mount):
+    state = json.loads((mount.parent / ".scifs-dev.json").read_text())
+    (pid,) = (node["process"]["pid"] for node in state["nodes"] if node["name"] == mount.name)
+    os.kill(pid, signal.SIGKILL)
 
 
 def hold(lock):

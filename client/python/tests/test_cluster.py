@@ -2,7 +2,6 @@
 
 import ctypes
 import errno
-import json
 import os
 import pickle
 import shutil
@@ -13,7 +12,7 @@ import tempfile
 from pathlib import Path
 
 import pytest
-from support import hold, processes_with, until
+from support import hold, kill_node, processes_with, until
 
 import scifs
 
@@ -26,12 +25,6 @@ def is_gone(directory):
     return not (
         directory.exists() or processes_with(directory) or str(directory) in Path("/proc/mounts").read_text()
     )
-
-
-def kill_node(mount):
-    state = json.loads((mount.parent / ".scifs-dev.json").read_text())
-    (pid,) = (node["process"]["pid"] for node in state["nodes"] if node["name"] == mount.name)
-    os.kill(pid, signal.SIGKILL)
 
 
 def test_a_cluster_is_removed_after_an_exception_and_its_objects_then_raise():

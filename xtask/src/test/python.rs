@@ -5,14 +5,16 @@ use super::{Scale, mounts, output};
 use crate::error::Error;
 use crate::paths;
 use crate::python::{PACKAGE, Venv};
+use crate::setup::{self, Capability};
 
 const TESTS_AND_BENCHMARKS: [&str; 3] = ["client/python/tests", "tests/wheel", "bench/python"];
 /// The sources that mypy checks too.
-const TYPED: [&str; 4] = [
+const TYPED: [&str; 5] = [
     "client/python/python/scifs",
     "client/python/backend",
     "examples/shared_array.py",
     "examples/ray_embeddings.py",
+    "examples/whiteboard",
 ];
 
 pub(super) fn python(scale: Scale) -> Result<Tally, Error> {
@@ -39,4 +41,16 @@ pub(super) fn python(scale: Scale) -> Result<Tally, Error> {
         }
     }
     Ok(tally)
+}
+
+/// Runs the tests that drive Chromium, and leaves their screenshots in `target/whiteboard`.
+pub(super) fn whiteboard(_: Scale) -> Result<Tally, Error> {
+    setup::ensure(&[Capability::Monitoring])?;
+    let venv = Venv::ensure()?;
+    venv.install("dev", &paths::debug())?;
+    let mut pytest = venv.command("pytest");
+    pytest.env("SCIFS_BINARY", mounts::scifs_program());
+    count(
+        pytest.env("SCIFS_SCREENSHOTS", paths::target().join("whiteboard")).args([PACKAGE, "-m", "browser"]),
+    )
 }

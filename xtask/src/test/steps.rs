@@ -24,6 +24,12 @@ pub(super) const ALL: &[Step] = &[
     Step::on_build("exec", Exclusive, super::exec::exec, "Go, static, musl and Python under scifs exec"),
     Step::on_build("jvm", Exclusive, jvm, "the JVM adapter and its launcher"),
     Step::on_build("python", Light, python::python, "the Python package: ruff, mypy and pytest"),
+    Step::on_build(
+        "whiteboard",
+        Light,
+        python::whiteboard,
+        "the whiteboard example, in two Chromium windows",
+    ),
     Step::on_build("wheel", Light, super::wheel::wheel, "the wheel as an ordinary user, with Ray and Dask"),
     Step::on_build("readme", Light, readme::readme, "the examples of the README"),
     Step::on_build("slurm", Light, super::slurm::slurm, "jobs under Slurm and Open MPI, as an ordinary user"),
@@ -49,7 +55,7 @@ pub(super) fn runs_by_default(name: &str, scale: Scale) -> bool {
         // Each takes a new machine minutes. `host` tests block devices too, but without a guest.
         "licences" | "lint" | "nbd" => scale.has_rest(),
         // These install large third-party packages.
-        "exec" | "wheel" | "slurm" | "containers" => scale.has_rest(),
+        "exec" | "whiteboard" | "wheel" | "slurm" | "containers" => scale.has_rest(),
         // `chart` needs conda-forge. `package` comes last because it builds with other features.
         "chart" | "package" => scale == Scale::Full,
         _ => scale.has_quick(),

@@ -9,6 +9,7 @@ mod containers;
 mod crashes;
 mod dashboard;
 mod dev;
+mod directory;
 mod doctor;
 mod exec;
 mod files;
