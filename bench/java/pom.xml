@@ -53,6 +53,7 @@
           <compileSourceRoots>
             <root>${project.basedir}/src/main/java</root>
             <root>${project.basedir}/../../examples/java</root>
+            <root>${project.basedir}/../../jvm-adapter/api/src/main/java</root>
           </compileSourceRoots>
           <compilerArgs>
             <arg>-Xlint:all,-classfile</arg>

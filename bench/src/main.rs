@@ -6,6 +6,7 @@ mod bulk;
 mod comparison;
 mod durability;
 mod error;
+mod events;
 mod fabric;
 mod heap;
 mod mapped;
@@ -64,6 +65,8 @@ enum Command {
     Heap(heap::Options),
     /// Compare transactions with the mutex, the reader-writer lock and msync.
     Transactions(heap::Options),
+    /// Compare messages with Redis publish and subscribe, and the example directory service with LMDB.
+    Events(heap::Options),
     /// Compare replicas with a single copy and checkpoints with dd, and measure the pauses of a writer.
     Durability(durability::Options),
     /// Compare scifs nbd with the memory plugin of nbdkit: reads and writes of resident pages.
@@ -106,6 +109,7 @@ fn run(command: &Command) -> Result<ExitCode, BenchError> {
         Command::Memory(options) => memory::compare(options),
         Command::Heap(options) => heap::compare(options),
         Command::Transactions(options) => heap::transactions::compare(options),
+        Command::Events(options) => events::compare(options),
         Command::Durability(options) => durability::compare(options),
         Command::Nbd(options) => nbd::compare(options),
         Command::HeapWorker(options) => heap::pauses::run_worker(options),

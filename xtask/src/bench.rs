@@ -47,6 +47,8 @@ enum Benchmark {
     Heap,
     /// Transactions, compared with the mutex, the reader-writer lock and msync
     Transactions,
+    /// Messages, compared with Redis, and the example directory service, compared with LMDB
+    Events,
     /// Replicas, compared with a single copy, and checkpoints of 4 GiB, compared with dd
     Durability,
     /// Block device exports, compared with the memory plugin of nbdkit
@@ -83,6 +85,7 @@ const BENCHMARKS: &[(Benchmark, Fabric)] = &[
     (Benchmark::Memory, Fabric::Tcp),
     (Benchmark::Heap, Fabric::Tcp),
     (Benchmark::Transactions, Fabric::Tcp),
+    (Benchmark::Events, Fabric::Tcp),
     (Benchmark::Durability, Fabric::Tcp),
     (Benchmark::Nbd, Fabric::Tcp),
     (Benchmark::Jvm, Fabric::Tcp),
@@ -113,6 +116,9 @@ pub(crate) fn run(options: &Options) -> Result<u8, Error> {
     let includes = |only| wanted.iter().any(|(benchmark, _)| *benchmark == only);
     if includes(Benchmark::Apps) {
         setup::ensure(&[Capability::Mpi, Capability::Java])?;
+    }
+    if includes(Benchmark::Events) {
+        setup::ensure(&[Capability::Redis, Capability::Languages])?;
     }
     if includes(Benchmark::Nbd) {
         setup::ensure(&[Capability::Nbd])?;
@@ -157,6 +163,7 @@ fn command_of(benchmark: Benchmark, fabric: Fabric) -> Result<Command, Error> {
         Benchmark::Memory => "memory",
         Benchmark::Heap => "heap",
         Benchmark::Transactions => "transactions",
+        Benchmark::Events => "events",
         Benchmark::Durability => "durability",
         Benchmark::Nbd => "nbd",
         Benchmark::Jvm => return Ok(java_command()),

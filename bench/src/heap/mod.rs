@@ -26,16 +26,16 @@ const WORKLOADS: [(&str, &str, u64, f64); 5] = [
 #[derive(Debug, Args)]
 pub(crate) struct Options {
     #[command(flatten)]
-    common: Common,
+    pub(crate) common: Common,
     #[command(flatten)]
-    testbed: TestbedOptions,
+    pub(crate) testbed: TestbedOptions,
 }
 
 pub(crate) fn compare(options: &Options) -> Result<ExitCode, BenchError> {
     let common = &options.common;
     let testbed = Testbed::new(&options.testbed)?;
     let dir = tempfile::TempDir::with_prefix("scifs-bench-")?;
-    let program = compile(dir.path(), testbed.libraries(), include_str!("workloads.c"))?;
+    let program = compile(dir.path(), testbed.libraries(), include_str!("workloads.c"), &[])?;
     let cluster = testbed.cluster(2, "memory=1G")?;
     let paths = [0, 1].map(|node| cluster.path(node, "heap"));
     let mut report = Report::new("two nodes against glibc on one machine".into(), common.rounds);
@@ -58,7 +58,13 @@ pub(crate) fn compare(options: &Options) -> Result<ExitCode, BenchError> {
     Ok(common.finish(&report)?)
 }
 
-fn compile(dir: &Path, libraries: &Path, source: &str) -> Result<PathBuf, BenchError> {
+/// Compiles a C program that uses libscifs, with further arguments for the linker.
+pub(crate) fn compile(
+    dir: &Path,
+    libraries: &Path,
+    source: &str,
+    more: &[&str],
+) -> Result<PathBuf, BenchError> {
     std::fs::write(dir.join("workloads.c"), source)?;
     std::fs::write(dir.join("scifs.h"), include_str!("../../../client/include/scifs.h"))?;
     let mut cc = Command::new("cc");
@@ -72,6 +78,6 @@ fn compile(dir: &Path, libraries: &Path, source: &str) -> Result<PathBuf, BenchE
         "-pthread",
         "-lscifs",
     ]);
-    output_of(cc.arg("-L").arg(libraries).arg(format!("-Wl,-rpath,{}", libraries.display())))?;
+    output_of(cc.args(more).arg("-L").arg(libraries).arg(format!("-Wl,-rpath,{}", libraries.display())))?;
     Ok(dir.join("a.out"))
 }

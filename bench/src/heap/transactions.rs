@@ -57,7 +57,7 @@ pub(crate) fn compare(options: &Options) -> Result<ExitCode, BenchError> {
     let common = &options.common;
     let testbed = Testbed::new(&options.testbed)?;
     let dir = tempfile::TempDir::with_prefix("scifs-bench-")?;
-    let program = compile(dir.path(), testbed.libraries(), include_str!("transactions.c"))?;
+    let program = compile(dir.path(), testbed.libraries(), include_str!("transactions.c"), &[])?;
     let milliseconds = (MILLISECONDS * common.effort / 100).to_string();
     let mut report = Report::new("transactions against locks and msync".into(), common.rounds);
     for workload in WORKLOADS.iter().filter(|workload| common.wants(workload.name)) {

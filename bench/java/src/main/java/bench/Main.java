@@ -16,7 +16,7 @@ import java.util.concurrent.TimeUnit;
 /** Runs each workload in child processes, with its baseline, and prints the comparison. */
 public final class Main {
   private static final List<String> BENCHMARKS =
-      List.of("programs", "scaling", "matrix", "map", "stream", "log", "startup");
+      List.of("programs", "scaling", "matrix", "map", "call", "stream", "log", "startup");
   private static final List<String> MODELS = List.of("strict", "lazy");
   private static final int TIMEOUT_SECONDS = 600;
   private static final int STARTUP_ROUNDS = 5;
@@ -55,6 +55,7 @@ public final class Main {
         case "scaling" -> main.inScratchDirectory(main::scaling);
         case "matrix" -> main.matrix();
         case "map" -> main.map();
+        case "call" -> main.call();
         case "stream" -> main.inScratchDirectory(main::stream);
         case "log" -> main.inScratchDirectory(main::log);
         default -> main.startup();
@@ -172,6 +173,12 @@ public final class Main {
         "ns", hazelcast.get("partitioned"), shared, Target.speedup(2, 20));
     compare(
         "map, 99 % reads / Hazelcast near cache", "ns", hazelcast.get("near-cache"), shared, null);
+  }
+
+  private void call() throws Exception {
+    Map<String, Result> sums = adapted(2, RemoteSum.class);
+    String row = "sum of a remote 64 MiB: callAt / fetching";
+    compare(row, "ms", sums.get("fetch"), sums.get("call"), Target.speedup(4, 10));
   }
 
   private interface FileBenchmark {
