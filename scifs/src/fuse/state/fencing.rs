@@ -52,6 +52,9 @@ impl MountState {
             if let Some(futexes) = services.futexes.get() {
                 futexes.interrupt_file(file.inode());
             }
+            if let Some(messages) = services.messages.get() {
+                messages.on_fenced(file.inode());
+            }
         });
     }
 }

@@ -149,6 +149,12 @@ impl Messages {
         self.driver.abandon(unique);
     }
 
+    /// Makes the subscribers of a file read it again. They may have done so after the failure already, but
+    /// from pages that the rollback has since replaced.
+    pub fn on_fenced(&self, inode: u64) {
+        self.driver.handle(Event::Local(Input::Fenced { inode }));
+    }
+
     pub fn on_view(&self, view: View) {
         self.driver.handle(Event::View(view));
     }

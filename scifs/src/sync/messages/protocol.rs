@@ -45,6 +45,10 @@ pub enum Input {
     Interrupt {
         token: Token,
     },
+    /// Gives a gap to this node's subscriptions of a file whose mappings have been fenced.
+    Fenced {
+        inode: u64,
+    },
     /// Completes once the message is in the queues of its subscriptions.
     Send {
         post: Post,
@@ -136,6 +140,7 @@ impl Protocol for MessageProtocol {
             }
             Input::Poll { id, token } => self.subscriptions.poll(cx, id, token),
             Input::Interrupt { token } => self.subscriptions.interrupt(cx, token),
+            Input::Fenced { inode } => self.subscriptions.add_gaps(cx, |place| place.inode == inode),
             Input::Send { post, token } => self.sends.start(cx, post, token),
         }
     }
@@ -162,7 +167,7 @@ impl Protocol for MessageProtocol {
         self.routes.start_recovery(cx);
         // Nobody knows what a departed member was sending.
         if cx.has_lost_member() && !mutant!(self, NoGapAfterDeparture) {
-            self.subscriptions.add_gaps(cx);
+            self.subscriptions.add_gaps(cx, |_| true);
         }
         if !mutant!(self, ForgetSubscriptions) {
             self.subscriptions.repeat(cx);

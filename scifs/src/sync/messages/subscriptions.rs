@@ -194,8 +194,8 @@ impl Subscriptions {
         reached
     }
 
-    pub(super) fn add_gaps(&mut self, cx: &mut Context) {
-        for subscription in self.0.values_mut() {
+    pub(super) fn add_gaps(&mut self, cx: &mut Context, is_affected: impl Fn(&Place) -> bool) {
+        for subscription in self.0.values_mut().filter(|subscription| is_affected(&subscription.place)) {
             subscription.offer(cx, Delivery::Gap);
         }
     }
@@ -205,5 +205,28 @@ impl Subscriptions {
         for (&id, &Subscription { place, .. }) in &self.0 {
             cx.send(cx.router(place.inode), Body::Subscribe { id, place });
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sync::common::testing::view;
+    use crate::sync::common::{Engine, Event};
+    use crate::sync::messages::{Input, MessageProtocol};
+
+    #[test]
+    fn a_fence_gives_a_gap_only_to_the_subscriptions_of_its_file() {
+        let (mut engine, _) = Engine::<MessageProtocol>::new(MemberNo(0), view(1, 1));
+        for inode in [1, 2] {
+            let place = Place { inode, offset: 0, bytes: 1 };
+            let input = Input::Subscribe { id: SubscriptionId(inode), user: 0, place, token: Token(inode) };
+            engine.handle(Event::Local(input));
+        }
+        engine.handle(Event::Local(Input::Fenced { inode: 2 }));
+        assert_eq!(
+            [1, 2].map(|id| engine.protocol.is_readable(SubscriptionId(id))),
+            [Some(false), Some(true)]
+        );
     }
 }
