@@ -6,6 +6,7 @@ mod bulk;
 mod comparison;
 mod durability;
 mod error;
+mod events;
 mod fabric;
 mod heap;
 mod mapped;
@@ -65,6 +66,8 @@ enum Command {
     Heap(heap::Options),
     /// Compare transactions with the mutex, the reader-writer lock and msync.
     Transactions(heap::Options),
+    /// Compare messages with Redis publish and subscribe, and the example directory service with LMDB.
+    Events(heap::Options),
     /// Compare replicas with a single copy and checkpoints with dd, and measure the pauses of a writer.
     Durability(durability::Options),
     /// Measure the checkpoint of a job, and its restart after the failure of a node.
@@ -112,6 +115,7 @@ fn run(command: &Command) -> Result<ExitCode, BenchError> {
         Command::Memory(options) => memory::compare(options),
         Command::Heap(options) => heap::compare(options),
         Command::Transactions(options) => heap::transactions::compare(options),
+        Command::Events(options) => events::compare(options),
         Command::Durability(options) => durability::compare(options),
         Command::Restart(options) => restart::compare(options),
         Command::RestartWorker(options) => restart::run_worker(options),

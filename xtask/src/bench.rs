@@ -47,6 +47,8 @@ enum Benchmark {
     Heap,
     /// Transactions, compared with the mutex, the reader-writer lock and msync
     Transactions,
+    /// Messages, compared with Redis, and the example directory service, compared with LMDB
+    Events,
     /// Replicas, compared with a single copy, and checkpoints of 4 GiB, compared with dd
     Durability,
     /// The restart of a job with 1 GiB of state after the failure of a node
@@ -85,6 +87,7 @@ const BENCHMARKS: &[(Benchmark, Fabric)] = &[
     (Benchmark::Memory, Fabric::Tcp),
     (Benchmark::Heap, Fabric::Tcp),
     (Benchmark::Transactions, Fabric::Tcp),
+    (Benchmark::Events, Fabric::Tcp),
     (Benchmark::Durability, Fabric::Tcp),
     (Benchmark::Restart, Fabric::Tcp),
     (Benchmark::Nbd, Fabric::Tcp),
@@ -116,6 +119,9 @@ pub(crate) fn run(options: &Options) -> Result<u8, Error> {
     let includes = |only| wanted.iter().any(|(benchmark, _)| *benchmark == only);
     if includes(Benchmark::Apps) {
         setup::ensure(&[Capability::Mpi, Capability::Java])?;
+    }
+    if includes(Benchmark::Events) {
+        setup::ensure(&[Capability::Redis, Capability::Languages])?;
     }
     if includes(Benchmark::Nbd) {
         setup::ensure(&[Capability::Nbd])?;
@@ -160,6 +166,7 @@ fn command_of(benchmark: Benchmark, fabric: Fabric) -> Result<Command, Error> {
         Benchmark::Memory => "memory",
         Benchmark::Heap => "heap",
         Benchmark::Transactions => "transactions",
+        Benchmark::Events => "events",
         Benchmark::Durability => "durability",
         Benchmark::Restart => "restart",
         Benchmark::Nbd => "nbd",

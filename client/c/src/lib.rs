@@ -7,5 +7,6 @@ pub mod calls;
 pub mod checkpoint;
 mod errors;
 pub mod heap;
+pub mod messages;
 pub mod primitives;
 pub mod transactions;

@@ -4,6 +4,7 @@ pub mod attach;
 pub(crate) mod checkpoint;
 pub(crate) mod map;
 mod memory;
+pub mod messages;
 pub(crate) mod node;
 mod prefetch;
 pub mod program;

@@ -16,6 +16,7 @@ from ._heap import Heap, Transaction
 from ._hosted import Cluster, on_dask, on_ray
 from ._job import checkpoint
 from ._locks import Condition, Lock, RLock
+from ._messages import Message, Subscription, node_id, send, subscribe, where
 from ._native import __version__
 
 __all__ = [
@@ -25,15 +26,21 @@ __all__ = [
     "Condition",
     "Heap",
     "Lock",
+    "Message",
     "RLock",
     "SharedArray",
+    "Subscription",
     "Transaction",
     "__version__",
     "array",
     "checkpoint",
     "local_cluster",
+    "node_id",
     "on_dask",
     "on_ray",
+    "send",
+    "subscribe",
+    "where",
 ]
 
 _dask.install()
