@@ -74,6 +74,8 @@ Node options (-o):
                         transfer (default: half the CPUs, from 1 to 8)
   encrypt=on|off        off lets the network read and forge pages; must be the same on all
                         nodes (default: on)
+  role=member|client    a client uses the cluster, but never votes or stores pages for others, and
+                        writes its changes back to the members; it needs join= (default: member)
   memory=SIZE           memory to donate, such as 512M, 8G or 50% (default: 50%)
   spill=DIR             move cold pages to a temporary file in DIR when the cluster's memory is
                         full, up to ten times memory= (default: off)

@@ -215,6 +215,8 @@ fn describe_member(member: &MemberStatus) -> String {
         "leader"
     } else if member.votes {
         "voter"
+    } else if member.is_client {
+        "client"
     } else {
         ""
     };

@@ -170,6 +170,7 @@ pub(crate) fn node_config(options: &Options) -> Result<NodeConfig, CliError> {
         failure_timeout: Duration::from_millis(options.failure_timeout_ms),
         voters_max: u8::try_from(options.voters).unwrap_or(u8::MAX),
         is_persistent: options.state.is_some(),
+        is_client: options.is_client,
     })
 }
 

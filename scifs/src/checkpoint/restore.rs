@@ -236,7 +236,7 @@ impl<'a> Restore<'a> {
             return Err(RestoreError::Exists(std::ffi::OsStr::from_bytes(entry.name).into()));
         }
         // Members that are still joining may bring the memory for the reservations and the replicas.
-        let members = || self.services.cluster.view().len();
+        let members = || self.services.cluster.view().contributors().count();
         let all_pages = |position| self.data_pages(position) + self.reserved_pages(position);
         match self.retry(|| self.check_memory(members(), all_pages)) {
             Err(RestoreError::NoMemory { .. }) => {
@@ -414,7 +414,7 @@ impl<'a> Restore<'a> {
         for range in self.catalog.reserved_at(position) {
             holes.insert_range(range.first..=range.last);
         }
-        let members = u8::try_from(self.services.cluster.view().len()).unwrap_or(u8::MAX);
+        let members = u8::try_from(self.services.cluster.view().contributors().count()).unwrap_or(u8::MAX);
         match self.services.capacity.allocate(
             &file,
             holes,

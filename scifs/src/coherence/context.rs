@@ -8,6 +8,7 @@ use std::time::Duration;
 use scios::Nanos;
 use smallvec::SmallVec;
 
+use super::copyset::CopySet;
 use super::effects::Effects;
 use super::ids::{ExtentId, PageId, SegmentId};
 use super::input::{Effect, Violation};
@@ -44,6 +45,7 @@ pub(crate) struct Environment {
     config: Arc<Config>,
     view: Arc<View>,
     registrars: Arc<Registrars>,
+    clients: Arc<CopySet>,
 }
 
 /// Collects the output while one input is handled.
@@ -85,7 +87,8 @@ pub(super) use mutant;
 impl Environment {
     pub(super) fn new(me: MemberNo, config: Arc<Config>, view: View) -> Self {
         let registrars = Arc::new(Registrars::new(&view));
-        Self { me, config, view: Arc::new(view), registrars }
+        let clients = Arc::new(view.clients().collect());
+        Self { me, config, view: Arc::new(view), registrars, clients }
     }
 
     /// Installs the next view and returns the previous environment.
@@ -94,6 +97,7 @@ impl Environment {
         if view.epoch != self.epoch() {
             self.registrars = Arc::new(Registrars::new(&view));
         }
+        self.clients = Arc::new(view.clients().collect());
         self.view = Arc::new(view);
         previous
     }
@@ -136,13 +140,22 @@ impl Environment {
         self.peers().any(|peer| peer == member)
     }
 
+    pub(super) fn is_client(&self, member: MemberNo) -> bool {
+        self.clients.contains(member)
+    }
+
+    /// Returns whether `member` is another member that is not a client.
+    pub(super) fn is_other_contributor(&self, member: MemberNo) -> bool {
+        self.is_peer(member) && !self.is_client(member)
+    }
+
     /// Returns whether `member` has been in the cluster continuously since `epoch`.
     pub(super) fn survives(&self, member: MemberNo, epoch: Epoch) -> bool {
         self.view.members.iter().any(|current| current.no == member && current.joined <= epoch)
     }
 }
 
-/// Ignores the configuration, which is constant, and the registrars, which are derived from the view.
+/// Ignores the configuration, which is constant, and the registrars and clients, which are derived from the view.
 impl PartialEq for Environment {
     fn eq(&self, other: &Self) -> bool {
         self.me == other.me && self.view == other.view

@@ -204,9 +204,16 @@ impl Entry {
     }
 
     /// Returns whether a member's copy can be dropped: another is retained, or the page was never written.
-    pub(super) fn is_redundant(&self, member: MemberNo) -> bool {
+    pub(super) fn is_redundant(&self, env: &Environment, member: MemberNo) -> bool {
         let Holders::Shared(sharers) = &self.holders else { return false };
-        let is_retained_elsewhere = sharers.len() > 1 && self.primary != Some(member);
+        let is_primary = self.primary == Some(member);
+        let has_other_contributor = sharers.iter().any(|sharer| sharer != member && !env.is_client(sharer));
+        // A client may vanish at any time, so its copy never replaces that of a contributor.
+        let is_retained_elsewhere = if env.is_client(member) {
+            has_other_contributor || (sharers.len() > 1 && !is_primary)
+        } else {
+            has_other_contributor && !is_primary
+        };
         sharers.contains(member) && (is_retained_elsewhere || self.version == NEVER_WRITTEN)
     }
 

@@ -193,6 +193,10 @@ impl Handover<'_> {
         match &entry.holders {
             Holders::Untouched | Holders::Lost => true,
             Holders::Exclusive(owner) => self.env.is_peer(*owner),
+            // The copy of a client does not replace this node's.
+            Holders::Shared(sharers) if sharers.contains(self.env.me()) => {
+                sharers.iter().any(|sharer| self.env.is_other_contributor(sharer))
+            }
             Holders::Shared(sharers) => sharers.iter().any(|sharer| self.env.is_peer(sharer)),
         }
     }

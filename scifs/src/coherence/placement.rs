@@ -68,7 +68,7 @@ mod tests {
     use crate::peers::{Epoch, Member};
 
     fn view(epoch: u64, members: &[u32]) -> View {
-        let member = |no: &u32| Member { no: MemberNo(*no), joined: Epoch(0) };
+        let member = |no: &u32| Member::contributor(MemberNo(*no), Epoch(0));
         View::new(Epoch(epoch), members.iter().map(member).collect())
     }
 
@@ -102,7 +102,7 @@ mod tests {
     #[test]
     fn new_members_are_not_registrars_until_the_next_epoch() {
         let mut with = view(1, &[0, 1]);
-        with.members.push(Member { no: MemberNo(2), joined: Epoch(1) });
+        with.members.push(Member::contributor(MemberNo(2), Epoch(1)));
         assert_eq!(Registrars::new(&with), Registrars::new(&view(1, &[0, 1])));
     }
 }

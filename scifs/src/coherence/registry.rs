@@ -93,7 +93,7 @@ impl Registry {
         let env = cx.env;
         let chosen = env.config().placement.home(extent, requester, env.me());
         // The requester may have joined so recently that it is not in this node's view.
-        let home = if env.is_peer(chosen) { chosen } else { env.me() };
+        let home = if env.is_other_contributor(chosen) { chosen } else { env.me() };
         self.homes.insert(extent, home);
         if mutant!(env, SkipAnchors) {
             return home;

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use scios::cluster::{NullStateMachine, Standing, StateMachine, Termination, View};
-use scios::memory::Memory;
+
 use scios::node::{AnyCluster, IncarnationContext, MembershipHooks};
 use scios::timer::poll_until;
 
@@ -121,11 +121,11 @@ impl DaemonHooks {
         self.expulsions.lock().since(start, view)
     }
 
-    fn shared(&self, memory: &Arc<Memory>) -> Result<&SharedServices, String> {
+    fn shared(&self, context: &IncarnationContext<'_>) -> Result<&SharedServices, String> {
         if let Some(shared) = self.shared.get() {
             return Ok(shared);
         }
-        let state = NodeState::new(memory);
+        let state = NodeState::new(context.memory, context.is_client);
         let frontend = (self.config.start_frontend)(&state)?;
         let service = NodeServices::start(state, frontend)
             .map_err(|error| format!("cannot start a thread: {error}"))?;
@@ -138,7 +138,7 @@ impl DaemonHooks {
         &self,
         context: &IncarnationContext<'_>,
     ) -> Result<Arc<IncarnationServices>, String> {
-        let shared = self.shared(context.memory)?;
+        let shared = self.shared(context)?;
         self.retire_ended(shared.service.files());
         let observer = shared.service.namespace_observer(context.number);
         let mappers = shared.service.frontend().on_start(context);

@@ -94,7 +94,7 @@ impl IncarnationServices {
     /// Applies a new membership view. The first view that includes this node starts the lock and futex
     /// services, which need its member number.
     pub(super) fn on_view(&self, view: &View, frontend: &dyn Frontend) {
-        for member in view.members() {
+        for member in view.contributors() {
             self.pager.free_memory().add_member(member.number, member.memory);
         }
         let ready = view.member(self.me).is_some_and(|member| member.ready);
@@ -201,6 +201,7 @@ fn node_view(view: &View) -> NodeView {
         address: member.address.clone(),
         joined: if member.number == FOUNDER { 0 } else { member.joined + EPOCH_FIRST },
         lanes: member.lanes,
+        is_client: member.is_client,
     });
     let members = members.collect();
     let last_absent = view.absent.last().map(|absent| absent.since + EPOCH_FIRST);

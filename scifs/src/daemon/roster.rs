@@ -81,7 +81,7 @@ impl Roster {
             // The cluster cannot be running anywhere, but a member that was cut off may still wait for it.
             lines = format!("{ENDED_PREFIX}{}\n", view.cluster);
         } else {
-            for member in view.members().filter(|member| member.id != own) {
+            for member in view.contributors().filter(|member| member.id != own) {
                 lines += &member.address;
                 lines.push('\n');
             }

@@ -182,9 +182,10 @@ pub(super) fn on_stores_lost(
     locks: &[LocalLock],
 ) {
     for inode in files_with_mutexes(state, files, locks) {
-        // The replicas restore a mutex as of its last flush, which was a release.
+        // The replicas restore a mutex as of its last flush, which was a release. On a client, files
+        // without replicas count as replicated too.
         if let Some(file) = state.files.get(inode)
-            && !file.is_replicated()
+            && (!file.is_replicated() || state.files.is_client())
         {
             pager.lifecycle().poison_unreleased(&file);
         }

@@ -60,7 +60,7 @@ impl Shared {
 pub(super) struct Replica(pub(super) Arc<Shared>);
 
 impl StateMachine for Replica {
-    fn apply(&mut self, index: u64, command: &[u8]) -> Vec<u8> {
+    fn apply(&mut self, index: u64, _proposer: scios::NodeId, command: &[u8]) -> Vec<u8> {
         let ApplyResult { result, events } = match Command::decode(command) {
             Ok(command) => self.0.namespace.write().apply(index, &command),
             // Decoding is deterministic, so every member skips the same commands.

@@ -45,6 +45,10 @@ pub enum OptionsError {
     TooManyJoins { max: usize },
     #[error("checkpoint_s= needs state=DIR, the directory for the checkpoints")]
     CheckpointWithoutState,
+    #[error("a node with role=client cannot create a cluster; name a member with join=")]
+    ClientWithoutJoin,
+    #[error("a node with role=client stores nothing for the cluster; remove state=, or set it on a member")]
+    ClientWithState,
     #[error("encrypt=on needs fabric=tcp, because RDMA traffic is never encrypted")]
     EncryptionOverVerbs,
     #[error("memory={0}")]

@@ -41,6 +41,8 @@ pub struct Options {
     pub join: Vec<HostPort>,
     /// Dead machines, for which the node does not wait before it creates a cluster.
     pub found_without: Vec<HostPort>,
+    /// The node uses the cluster, and contributes nothing to it.
+    pub is_client: bool,
     pub fabric: FabricKind,
     /// The connections for pages to each member.
     pub lanes: u8,
@@ -168,6 +170,7 @@ impl OptionsBuilder {
             listen: None,
             join: Vec::new(),
             found_without: Vec::new(),
+            is_client: false,
             fabric: FabricKind::Tcp,
             lanes: lanes_default(),
             encrypts_pages: true,
@@ -207,6 +210,12 @@ impl OptionsBuilder {
         self.options.memory_bytes = self.memory.resolve(machine)?;
         if self.state_dir.is_none() && self.checkpoint_s.is_some() {
             return Err(OptionsError::CheckpointWithoutState);
+        }
+        if self.options.is_client && self.options.join.is_empty() {
+            return Err(OptionsError::ClientWithoutJoin);
+        }
+        if self.options.is_client && self.state_dir.is_some() {
+            return Err(OptionsError::ClientWithState);
         }
         let can_encrypt = self.options.fabric == FabricKind::Tcp;
         self.options.encrypts_pages = self.encrypt.unwrap_or(can_encrypt);

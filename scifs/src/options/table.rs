@@ -66,6 +66,10 @@ const OPTIONS: &[OptionSpec] = &[
         builder.options.found_without.push(address("found_without", text, HostPort::parse_join)?);
         Ok(())
     }),
+    value("role", "role=client", |builder, text| {
+        builder.options.is_client = choice("role", text, &[("member", false), ("client", true)])?;
+        Ok(())
+    }),
     value("fabric", "fabric=tcp", |builder, text| {
         builder.options.fabric = choice(
             "fabric",

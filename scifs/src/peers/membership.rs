@@ -26,6 +26,7 @@ pub struct NodeMember {
     pub joined: u64,
     /// The number of lanes that its fabric has.
     pub lanes: u8,
+    pub is_client: bool,
 }
 
 /// The lease check and the failure reports that the services need from the cluster layer.
@@ -49,7 +50,11 @@ impl NodeView {
     pub fn to_engine(&self) -> View {
         let mut members = Vec::new();
         for member in &self.members {
-            members.push(Member { no: MemberNo(member.number), joined: Epoch(member.joined) });
+            members.push(Member {
+                no: MemberNo(member.number),
+                joined: Epoch(member.joined),
+                is_client: member.is_client,
+            });
         }
         members.sort_by_key(|member| member.no);
         View {

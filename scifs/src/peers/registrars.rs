@@ -5,7 +5,7 @@ use super::view::{Member, MemberNo, View};
 
 /// Maps keys to their registrars by rendezvous hashing, so that a membership change moves only the keys of the
 /// member concerned. Only members that joined before the current epoch are candidates, because all nodes
-/// agree on that set.
+/// agree on that set. Clients never are.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Registrars {
     /// Oldest first.
@@ -15,7 +15,7 @@ pub(crate) struct Registrars {
 impl Registrars {
     pub(crate) fn new(view: &View) -> Self {
         let mut members = view.members.clone();
-        members.retain(|member| member.joined < view.epoch);
+        members.retain(|member| member.joined < view.epoch && !member.is_client);
         members.sort_by_key(|member| (member.joined, member.no));
         Self { members }
     }

@@ -46,6 +46,11 @@ impl View {
         Self { epoch, members, handed_over: None, last_absent: None }
     }
 
+    /// Iterates over the clients.
+    pub(crate) fn clients(&self) -> impl Iterator<Item = MemberNo> {
+        self.members.iter().filter(|member| member.is_client).map(|member| member.no)
+    }
+
     /// Returns whether every member that failed at or after the start of `epoch` has returned.
     pub(crate) fn all_returned_since(&self, epoch: Epoch) -> bool {
         self.last_absent.is_none_or(|absent| absent < epoch)
@@ -58,4 +63,13 @@ pub struct Member {
     /// The epoch in which the member joined. Distinguishes it from earlier holders of its number, and lets
     /// all nodes agree on an epoch's registrars regardless of when they learn of a join.
     pub joined: Epoch,
+    /// The member is never a registrar, anchor, home or lock manager, and no other member relies on its copies.
+    pub is_client: bool,
+}
+
+impl Member {
+    /// Describes a member that is not a client.
+    pub fn contributor(no: MemberNo, joined: Epoch) -> Self {
+        Self { no, joined, is_client: false }
+    }
 }

@@ -105,7 +105,11 @@ impl Job<'_> {
         while !pending.is_empty() {
             // A replica that is added after this point fetches the pages itself.
             self.store.namespace.catch_up()?;
-            pending.retain(|extent, _| self.is_replicated(extent.inode));
+            let unreplicated =
+                pending.extract_if(.., |extent, _| !self.is_replicated(extent.inode)).collect();
+            if self.store.pager.files().is_client() {
+                failures.extend(self.write_back(unreplicated)?);
+            }
             for extent in self.place_new(&pending)? {
                 // No member is a candidate, or the namespace is full.
                 failures.insert(extent.inode, ReplicationError::Full);

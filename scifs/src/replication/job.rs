@@ -110,7 +110,7 @@ impl<'a> Job<'a> {
     /// Records that a member cannot serve as a replica, and returns the change that starts its replacement.
     pub(super) fn decline(&mut self, target: Target, error: ReplicationError) -> ReplicaChange {
         let Target { extent, member } = target;
-        self.declined.insert(member, error);
+        self.exclude(member, error);
         let op = match error {
             // It accepts pages until it has replaced all replicas that hold any.
             ReplicationError::Leaving => ReplicaOp::Remove { extent: extent.index, member },
@@ -127,15 +127,15 @@ impl<'a> Job<'a> {
             let replicas = self.replicas_of(extent);
             let count = missing(&replicas, self.read(|namespace| namespace.replicas().wanted(extent.inode)));
             let mut candidates = Vec::new();
-            for member in view.members() {
+            for member in view.contributors() {
                 let is_replica = replicas.iter().any(|replica| replica.member == member.number);
                 if !is_replica && !self.declined.contains_key(&member.number) {
                     candidates.push(member.number);
                 }
             }
             // A writer prefers itself, because it already has the pages. The hash spreads the other replicas.
-            let hash = |member| FxBuildHasher.hash_one(FxBuildHasher.hash_one((extent, member)));
-            candidates.sort_by_key(|member| (!is_writer || *member != self.me, hash(*member)));
+
+            candidates.sort_by_key(|member| (!is_writer || *member != self.me, spread(extent, *member)));
 
             let page_count: usize = pages.get(&extent).into_iter().flatten().map(PageRun::pages).sum();
             let bytes = (page_count * PAGE_BYTES) as u64;
@@ -147,6 +147,24 @@ impl<'a> Job<'a> {
         }
         self.commit(&changes)?;
         Ok(())
+    }
+
+    /// Chooses the contributor to which a client writes back some pages of an extent.
+    pub(super) fn choose_contributor(
+        &self,
+        extent: FileExtent,
+        runs: &[PageRun],
+    ) -> Result<Option<u32>, ReplicationError> {
+        let mut candidates: Vec<_> = self.view()?.contributors().map(|member| member.number).collect();
+        candidates.retain(|member| !self.declined.contains_key(member));
+        candidates.sort_by_key(|member| spread(extent, *member));
+        let bytes = runs.iter().map(PageRun::pages).sum::<usize>() * PAGE_BYTES;
+        Ok(self.store.pager.free_memory().assign_replicas(candidates, 1, bytes as u64).pop())
+    }
+
+    /// Records that a member takes no pages from this job.
+    pub(super) fn exclude(&mut self, member: u32, error: ReplicationError) {
+        self.declined.insert(member, error);
     }
 
     /// Has members fetch pages. Returns the failures.
@@ -217,6 +235,11 @@ impl<'a> Job<'a> {
         cluster.keep_connected(peer);
         Some(namespace.rpc().start_call(peer, request, timeout))
     }
+}
+
+/// Ranks a member for an extent, so that different extents prefer different members.
+fn spread(extent: FileExtent, member: u32) -> u64 {
+    FxBuildHasher.hash_one(FxBuildHasher.hash_one((extent, member)))
 }
 
 /// Blocks for the reply to [`Job::call`]. Returns `None` if the call fails.

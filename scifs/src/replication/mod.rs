@@ -20,6 +20,7 @@ mod repair;
 mod service;
 mod store;
 mod wire;
+mod write_back;
 
 pub use participant::FencedUsers;
 pub use service::Replicator;

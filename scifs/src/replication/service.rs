@@ -137,7 +137,7 @@ impl Replicator {
     /// Estimates the bytes that this node could drop when it leaves, because every member is their replica.
     pub fn bytes_on_all_members(&self) -> u64 {
         let Ok(job) = Job::new(&self.store) else { return 0 };
-        let members = job.view().map_or(usize::MAX, |view| view.len());
+        let members = job.view().map_or(usize::MAX, |view| view.contributors().count());
         let extent_bytes = u64::from(EXTENT_PAGES) * PAGE_BYTES as u64;
         let mut bytes = 0;
         for extent in job.find_extents(0..=Inode::MAX, |replicas, _| copies(replicas) >= members) {
@@ -255,11 +255,11 @@ fn save_all(job: &mut Job<'_>) -> Result<Failures, ReplicationError> {
     Ok(failures)
 }
 
-/// Only the oldest member restores and repairs files.
+/// Only the oldest contributor restores and repairs files.
 fn repair_all(job: &mut Job<'_>) -> Result<Failures, ReplicationError> {
     job.release_stale_claims()?;
     let view = job.view()?;
-    if view.members().map(|member| member.number).min() != Some(job.me) {
+    if view.contributors().map(|member| member.number).min() != Some(job.me) {
         return Ok(Failures::new());
     }
     // This comes first, because programs are waiting for it, and it replaces all replicas of these files.
@@ -268,10 +268,11 @@ fn repair_all(job: &mut Job<'_>) -> Result<Failures, ReplicationError> {
     for inodes in resyncing.chunks(REPAIR_EXTENTS_MAX) {
         failures.extend(job.resync(inodes)?);
     }
+    let contributors = view.contributors().count();
     let can_improve = |replicas: &[Replica], wanted: usize| {
         let count = |state| replicas.iter().filter(|replica| replica.state == state).count();
         count(ReplicaState::Complete) < wanted
-            && (replicas.len() < view.len() || count(ReplicaState::Joining) > 0)
+            && (replicas.len() < contributors || count(ReplicaState::Joining) > 0)
     };
     failures.extend(job.repair(&job.find_extents(0..=Inode::MAX, can_improve))?);
     failures.extend(job.save_idle_files());

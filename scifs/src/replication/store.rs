@@ -175,7 +175,11 @@ impl Store {
 
     /// Returns `None` if the run is no longer this node's concern.
     fn file_to_fetch(&self, run: &PageRun, me: u32) -> Result<Option<Arc<File>>, ReplicationError> {
+        // Only a client asks for this, to write its changes back.
+        let is_unreplicated = self.namespace.read(|namespace| namespace.replicas().wanted(run.inode) == 1);
         match self.state_of(run.extent(), me) {
+            None if is_unreplicated && self.is_leaving() => Err(ReplicationError::Leaving),
+            None if is_unreplicated => Ok(self.file(run.inode)?),
             None => Ok(None),
             Some(_) if self.is_closed() => Err(ReplicationError::Leaving),
             Some(ReplicaState::Joining) if self.is_leaving() => Err(ReplicationError::Leaving),

@@ -59,7 +59,7 @@ impl Capacity {
     pub(crate) fn cluster_memory(&self) -> ClusterMemory {
         let status = self.cluster.status();
         let mut sum = ClusterMemory::default();
-        for member in status.view.members() {
+        for member in status.view.contributors() {
             // A member that has announced nothing has only just joined, so it is empty.
             let mut free_bytes = member.memory;
             let mut spill = Default::default();
@@ -82,12 +82,16 @@ impl Capacity {
     pub(super) fn update_free_memory(&self) {
         let status = self.cluster.status();
         for announcement in &status.announcements {
-            if let Some(member) = status.view.member(announcement.member) {
+            if let Some(member) = status.view.member(announcement.member)
+                && !member.is_client
+            {
                 self.pager.free_memory().set(member.number, announcement.free);
                 self.pager.free_memory().set_spill(member.number, announcement.spill);
             }
         }
-        if let Some(local) = status.view.member(status.id) {
+        if let Some(local) = status.view.member(status.id)
+            && !local.is_client
+        {
             self.pager.free_memory().set(local.number, self.memory.status().free_bytes);
         }
     }

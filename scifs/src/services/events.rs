@@ -111,7 +111,10 @@ impl Observer for NamespaceObserver {
     }
 
     fn set_heap_bytes(&self, bytes: usize) {
-        self.charge.set(bytes);
+        // The contributors decide how far the namespace grows, and a client must still have room for pages.
+        if !self.files.is_client() {
+            self.charge.set(bytes);
+        }
     }
 
     fn merge_local_writes(&self, index: u64, attr: &mut Attr) {

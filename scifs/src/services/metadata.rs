@@ -62,7 +62,7 @@ impl Metadata {
     }
 
     fn check_namespace_share(&self) -> Result<(), Errno> {
-        let smallest = self.cluster.view().members().map(|member| member.memory).min();
+        let smallest = self.cluster.view().contributors().map(|member| member.memory).min();
         if smallest.is_some_and(|memory| self.namespace.heap_bytes() as u64 >= memory / MEMORY_SHARE_DIVISOR)
         {
             return Err(Errno::NOSPC);

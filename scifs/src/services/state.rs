@@ -17,7 +17,11 @@ pub struct NodeState {
 }
 
 impl NodeState {
-    pub fn new(memory: &Arc<Memory>) -> Self {
-        Self { files: FileTable::new(memory), incarnations: Arc::default(), orphans: Arc::default() }
+    pub fn new(memory: &Arc<Memory>, is_client: bool) -> Self {
+        Self {
+            files: FileTable::for_role(memory, is_client),
+            incarnations: Arc::default(),
+            orphans: Arc::default(),
+        }
     }
 }

@@ -83,6 +83,7 @@ impl Member {
             failure_timeout: FAILURE_TIMEOUT,
             voters_max: 3,
             is_persistent: false,
+            is_client: false,
             founding: Default::default(),
         };
         let node = Node::start(config, Arc::clone(&hooks) as Arc<dyn MembershipHooks>).expect("start node");

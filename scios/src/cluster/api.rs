@@ -26,6 +26,8 @@ pub struct Config {
     pub memory: u64,
     /// See `Member::lanes`.
     pub lanes: u8,
+    /// See `Member::is_client`.
+    pub is_client: bool,
     /// Where to look for the cluster. With the default, the node founds one at once.
     pub discovery: Discovery,
     /// Maximum number of voters: 1, 3 or 5. The first node's value applies to the whole cluster.
@@ -46,6 +48,7 @@ impl Config {
             address: Address::new(address),
             memory: 0,
             lanes: 0,
+            is_client: false,
             discovery: Discovery::default(),
             voters_max: 3,
             timing,

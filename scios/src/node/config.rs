@@ -57,6 +57,8 @@ pub struct NodeConfig {
     pub voters_max: u8,
     /// See `Member::is_persistent`.
     pub is_persistent: bool,
+    /// See `Member::is_client`.
+    pub is_client: bool,
 }
 
 /// What decides, beside `join`, whether a node founds a cluster. See the fields of [`Discovery`].

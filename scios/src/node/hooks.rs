@@ -17,6 +17,8 @@ pub struct IncarnationContext<'a> {
     /// The incarnation number, from 0. Callbacks carry it so that stale ones can be recognized.
     pub number: u64,
     pub id: NodeId,
+    /// See `Member::is_client`.
+    pub is_client: bool,
     /// Not started yet, so no message arrives before all services are registered.
     pub rpc: &'a Arc<Rpc>,
     pub memory: &'a Arc<Memory>,

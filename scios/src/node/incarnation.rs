@@ -66,6 +66,7 @@ impl Incarnation {
         let membership = Config {
             memory: memory.target_bytes(),
             lanes: rpc.lanes().len() as u8,
+            is_client: config.is_client,
             discovery: rejoin.unwrap_or_else(|| config.discovery(&address)),
             address,
             voters_max: config.voters_max,
@@ -75,7 +76,9 @@ impl Incarnation {
             ..Config::new(id, &config.name, &fabric.address())
         };
         let watcher = Arc::clone(&observer) as Arc<dyn Watcher>;
-        let machine = hooks.on_start(&IncarnationContext { number, id, rpc: &rpc, memory, registry });
+        let is_client = config.is_client;
+        let machine =
+            hooks.on_start(&IncarnationContext { number, id, is_client, rpc: &rpc, memory, registry });
         let cluster = ClusterNode::new(&rpc, membership, machine, watcher);
         hooks.on_cluster(number, &cluster);
         rpc.listen(Arc::new(Announcer {

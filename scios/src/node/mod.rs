@@ -51,6 +51,8 @@ pub enum NodeError {
     Thread(std::io::Error),
     #[error("the membership ended before this node finished joining: {0}")]
     Ended(String),
+    #[error("a node with role=client cannot vote, so it cannot recover the cluster; run this on a member")]
+    RecoveryOnClient,
 }
 
 /// A running node. To its peers, dropping it looks like a crash; use [`Node::leave`] for a graceful exit.
@@ -118,6 +120,9 @@ impl Node {
     /// Starts re-forming a cluster that has lost its quorum, or a dry run unless `force` is set.
     /// [`NodeStatus::recovery`] reports the progress.
     pub fn recover(&self, force: bool) -> Result<(), NodeError> {
+        if self.config().is_client {
+            return Err(NodeError::RecoveryOnClient);
+        }
         let cluster = crate::NodeId::random().map_err(NodeError::Random)?.get();
         self.incarnation().cluster().recover(force.then_some(cluster));
         Ok(())

@@ -65,6 +65,8 @@ pub struct MemberStatus {
     pub memory_bytes: u64,
     /// The member has `state=`.
     pub has_state: bool,
+    /// The member has `role=client`.
+    pub is_client: bool,
     /// The member's last report, or `null` if none has reached this node.
     pub free_bytes: Option<u64>,
     pub load_per_mille: Option<u32>,
@@ -85,6 +87,7 @@ pub(super) fn collect(config: &NodeConfig, incarnation: &Incarnation, memory: &M
         address: member.address.clone(),
         memory_bytes: member.memory,
         has_state: member.is_persistent,
+        is_client: member.is_client,
         free_bytes: announced(member.id).map(|a| a.free),
         load_per_mille: announced(member.id).map(|a| a.load),
         spill: announced(member.id).map(|a| a.spill),

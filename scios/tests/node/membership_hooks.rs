@@ -57,6 +57,7 @@ fn hooks_are_called_in_lifecycle_order() {
         failure_timeout: Duration::from_secs(30),
         voters_max: 1,
         is_persistent: false,
+        is_client: false,
         founding: Default::default(),
     };
     let node = Node::start(config, Arc::clone(&hooks) as Arc<dyn MembershipHooks>).unwrap();

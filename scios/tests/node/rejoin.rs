@@ -23,6 +23,7 @@ fn start(name: &str, join: Vec<String>, hooks: Arc<dyn MembershipHooks>) -> Node
         failure_timeout: Duration::from_secs(4),
         voters_max: 3,
         is_persistent: false,
+        is_client: false,
         founding: Default::default(),
     };
     Node::start(config, hooks).unwrap()

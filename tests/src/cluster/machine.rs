@@ -58,7 +58,7 @@ impl CommandList {
 }
 
 impl StateMachine for CommandList {
-    fn apply(&mut self, index: u64, command: &[u8]) -> Vec<u8> {
+    fn apply(&mut self, index: u64, _proposer: scios::NodeId, command: &[u8]) -> Vec<u8> {
         let command = command.try_into().map_or(0, u64::from_le_bytes);
         self.commands.push(command);
         self.histories.record(index, self.digest());

@@ -66,6 +66,8 @@ pub struct Setup {
     pub timeout: Duration,
     /// The number of `u64`s of padding in each snapshot.
     pub snapshot_padding: usize,
+    /// The nodes that start from now on are clients.
+    pub starts_clients: bool,
 }
 
 impl Default for Setup {
@@ -76,6 +78,7 @@ impl Default for Setup {
             voters_max: 3,
             timeout: Duration::from_secs(600),
             snapshot_padding: 0,
+            starts_clients: false,
         }
     }
 }
@@ -109,6 +112,7 @@ impl SimNode {
         let rpc = Rpc::new(Arc::clone(&fabric) as Arc<dyn Fabric>);
         let config = Config {
             memory: 1 << 30,
+            is_client: setup.starts_clients,
             discovery,
             voters_max: setup.voters_max,
             timing: setup.timing,

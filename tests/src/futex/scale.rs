@@ -24,7 +24,7 @@ pub struct LargeCluster {
 
 impl LargeCluster {
     pub fn new(nodes: u32) -> Self {
-        let members = (0..nodes).map(|no| Member { no: MemberNo(no), joined: Epoch(0) }).collect();
+        let members = (0..nodes).map(|no| Member::contributor(MemberNo(no), Epoch(0))).collect();
         let view = View::new(Epoch(1), members);
         // No node is recovering, so the initial reports are not needed.
         let engines = (0..nodes).map(|no| Engine::new(MemberNo(no), view.clone()).0).collect();

@@ -7,6 +7,7 @@ pub(super) struct Membership {
     pub(super) views: Vec<View>,
     /// The epoch of each failure, and the node that still has the member's memory, if any.
     absent: Vec<(Epoch, Option<usize>)>,
+    clients: Vec<usize>,
 }
 
 /// How a member is removed.
@@ -19,9 +20,15 @@ pub(super) enum Removal {
 }
 
 impl Membership {
-    pub(super) fn new(nodes: usize) -> Self {
-        let members = (0..nodes as u32).map(|no| Member { no: MemberNo(no), joined: Epoch(0) }).collect();
-        Self { views: vec![View::new(Epoch(1), members)], absent: Vec::new() }
+    pub(super) fn new(nodes: usize, clients: &[usize]) -> Self {
+        let member =
+            |node| Member { no: MemberNo(node as u32), joined: Epoch(0), is_client: clients.contains(&node) };
+        let members = (0..nodes).map(member).collect();
+        Self { views: vec![View::new(Epoch(1), members)], absent: Vec::new(), clients: clients.to_vec() }
+    }
+
+    pub(super) fn is_client(&self, node: usize) -> bool {
+        self.clients.contains(&node)
     }
 
     pub(super) fn newest(&self) -> &View {
@@ -36,7 +43,11 @@ impl Membership {
     /// Adds a member that reuses the node's number.
     pub(super) fn join(&mut self, node: usize) {
         let mut view = self.newest().clone();
-        view.members.push(Member { no: MemberNo(node as u32), joined: view.epoch });
+        view.members.push(Member {
+            no: MemberNo(node as u32),
+            joined: view.epoch,
+            is_client: self.clients.contains(&node),
+        });
         view.members.sort_by_key(|m| m.no);
         self.views.push(view);
     }

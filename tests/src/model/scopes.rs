@@ -65,6 +65,8 @@ pub fn failure_free(nodes: usize, pages: u64, ops_per_thread: u32) -> Scope {
         epoch_bumps: 0,
         leaves: 0,
         may_fail: (0..nodes).collect(),
+        clients: Vec::new(),
+        readers: Vec::new(),
         warm: true,
         mixed_epochs: false,
     }

@@ -307,7 +307,7 @@ impl Sim {
             packets: Vec::new(),
             links: BTreeMap::new(),
             broken: BTreeMap::new(),
-            membership: Membership::new(setup.nodes as usize),
+            membership: Membership::new(setup.nodes as usize, &[]),
             anchors: Vec::new(),
             oracle: Oracle::new(setup.replication.is_enabled()),
             replication: setup.replication,

@@ -56,6 +56,10 @@ pub struct Scope {
     pub leaves: u8,
     /// The nodes that may crash, leave or be expelled.
     pub may_fail: Vec<usize>,
+    /// The nodes with `role=client`.
+    pub clients: Vec<usize>,
+    /// The nodes that only read, and whose crash must lose no page.
+    pub readers: Vec<usize>,
     /// All homes are looked up before exploration starts.
     pub warm: bool,
     /// Delivers messages regardless of their epoch. Otherwise the network drops stale messages and holds back
@@ -194,7 +198,7 @@ impl Scope {
 
 impl World {
     pub fn new(scope: &Scope) -> Result<Self, Violation> {
-        let membership = Arc::new(Membership::new(scope.threads.len()));
+        let membership = Arc::new(Membership::new(scope.threads.len(), &scope.clients));
         let view = membership.newest().clone();
         let mut world = Self {
             nodes: Vec::new(),
@@ -349,6 +353,7 @@ impl World {
     /// Returns whether a thread would have acquired the lock that precedes an operation.
     fn may_begin(&self, scope: &Scope, node: usize, op: Op) -> bool {
         match op {
+            _ if scope.readers.contains(&node) => matches!(op, Op::Read(_)),
             Op::Await(page, value) => {
                 self.oracle.last_writes.get(&page).is_some_and(|last| last.value >= value)
             }
@@ -401,7 +406,7 @@ impl World {
                 let must_survive = if self.crash_free { scope.pages() } else { BTreeSet::new() };
                 self.remove(node, must_survive, Removal::Graceful);
             }
-            Step::Crash { node } => self.crash(node),
+            Step::Crash { node } => self.crash(scope, node),
             Step::Restart { node } => {
                 self.restarts -= 1;
                 self.join(scope, node)?;
@@ -453,10 +458,12 @@ impl World {
     }
 
     /// Crashes a node. Messages from it may still arrive; messages to it are dropped.
-    fn crash(&mut self, node: usize) {
+    fn crash(&mut self, scope: &Scope, node: usize) {
+        let is_harmless = self.crash_free && scope.readers.contains(&node);
+        let must_survive = if is_harmless { scope.pages() } else { self.pages_surviving(node) };
         self.crashes -= 1;
         self.crash_free = false;
-        self.remove(node, self.pages_surviving(node), Removal::Crash);
+        self.remove(node, must_survive, Removal::Crash);
     }
 
     fn expel(&mut self, node: usize) -> Result<(), Violation> {
@@ -481,7 +488,8 @@ impl World {
     /// Returns the next live node, which receives the pages that `node` hands over.
     fn successor(&self, node: usize) -> Option<MemberNo> {
         let others = (1..self.nodes.len()).map(|n| (node + n) % self.nodes.len());
-        let successor = { others }.find(|other| self.nodes[*other].host.is_some());
+        let successor =
+            { others }.find(|other| self.nodes[*other].host.is_some() && !self.membership.is_client(*other));
         successor.map(|successor| MemberNo(successor as u32))
     }
 

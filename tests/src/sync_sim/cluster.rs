@@ -83,7 +83,7 @@ pub(crate) struct Cluster<P: Protocol, A> {
 impl<P: Protocol, A> Cluster<P, A> {
     pub(crate) fn new(mut random: Random, faults: Faults) -> Self {
         let size = random.between(2, 7) as u32;
-        let members = (0..size).map(|no| Member { no: MemberNo(no), joined: Epoch(0) }).collect();
+        let members = (0..size).map(|no| Member::contributor(MemberNo(no), Epoch(0))).collect();
         Self {
             random,
             stats: Stats::default(),
@@ -236,7 +236,7 @@ impl<P: Protocol, A> Cluster<P, A> {
         if self.is_up(node) {
             return false;
         }
-        self.view.members.push(Member { no: node, joined: self.view.epoch });
+        self.view.members.push(Member::contributor(node, self.view.epoch));
         self.view.members.sort_by_key(|member| member.no);
         self.publish_view();
         true

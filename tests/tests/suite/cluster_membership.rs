@@ -476,3 +476,40 @@ fn learners_connect_on_demand_and_reconnect_after_a_disconnect() {
     assert!(world.run(LONG, |w| !connected(w)).unwrap());
     assert!(world.run(Duration::from_secs(1), connected).unwrap(), "the nodes did not reconnect");
 }
+
+/// Returns a cluster of `members`, which `clients` have joined after the first of them.
+pub(crate) fn cluster_with_clients(members: usize, clients: usize) -> World {
+    let mut world = cluster_of(1);
+    world.setup.starts_clients = true;
+    let mut world = formed(world, clients);
+    world.setup.starts_clients = false;
+    formed(world, members - 1)
+}
+
+#[test]
+fn clients_never_vote_and_may_all_fail_at_once() {
+    let mut world = cluster_with_clients(3, 4);
+    let ids: Vec<_> = world.nodes.iter().map(|node| node.id).collect();
+    let voters =
+        |world: &World| std::collections::BTreeSet::from_iter(world.nodes[6].cluster.status().voters);
+    assert_eq!(voters(&world), [ids[0], ids[5], ids[6]].into());
+
+    // A client does not replace a voter that has failed.
+    world.crash(ids[0]);
+    assert!(world.run(LONG, |w| w.is_converged() && w.has_all_voters()).unwrap(), "{world:?}");
+    assert!(voters(&world).is_subset(&[ids[5], ids[6]].into()));
+
+    for id in &ids[1..5] {
+        world.crash(*id);
+    }
+    assert!(world.run(LONG, World::is_converged).unwrap(), "{world:?}");
+    let view = world.nodes[6].cluster.view();
+    assert_eq!(Vec::from_iter(view.awaited().map(|absent| absent.id)), [ids[0]]);
+}
+
+#[test]
+fn client_does_not_found_a_cluster() {
+    let mut world = world(Setup { starts_clients: true, ..Setup::default() });
+    let id = world.add();
+    assert!(!world.run(Duration::from_secs(5), |w| standing(w, id) == Standing::Serving).unwrap());
+}

@@ -8,7 +8,7 @@ use scios::cluster::{Cluster, Predecessor, RecoveryState, Termination};
 use scios::verbs::Fabric;
 use scios::verbs::sim::SimConfig;
 
-use super::cluster_membership::{LONG, cluster_of, formed};
+use super::cluster_membership::{LONG, cluster_of, cluster_with_clients, formed};
 
 /// Simulated clusters start with odd IDs.
 const RECOVERED: u64 = 2;
@@ -137,4 +137,21 @@ fn recovery_claims_the_history_of_the_old_cluster_only_as_far_as_it_was_committe
     wait_until_recovered(&mut world, RECOVERED);
     assert_eq!(commands(&world.nodes[0]).len(), 20);
     assert_eq!(world.nodes[0].cluster.view().predecessors, [Predecessor { cluster: old, index: committed }]);
+}
+
+#[test]
+fn client_does_not_lead_a_recovery_even_if_its_log_is_ahead() {
+    let mut world = cluster_with_clients(2, 1);
+    let [voter, client, member] = [0, 1, 2].map(|host| world.nodes[host].id);
+    world.net.partition(&[voter], &[member]);
+    world.nodes[0].propose(1, LONG);
+    assert!(world.run(LONG, |w| commands(w.node(client)) == [1]).unwrap(), "{world:?}");
+    world.crash(voter);
+
+    search(&mut world, 2, Some(RECOVERED));
+    let has_recovered = |w: &World| {
+        let status = w.node(member).cluster.status();
+        status.view.cluster == RECOVERED && status.voters == [member] && w.node(client).end().is_some()
+    };
+    assert!(world.run(LONG, has_recovered).unwrap(), "{world:?}");
 }

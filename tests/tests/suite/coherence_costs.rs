@@ -50,7 +50,7 @@ fn one_byte_diff() -> Diff {
 
 impl Net {
     fn new(nodes: u32) -> Self {
-        let members = (0..nodes).map(|no| Member { no: MemberNo(no), joined: Epoch(0) }).collect();
+        let members = (0..nodes).map(|no| Member::contributor(MemberNo(no), Epoch(0))).collect();
         let view = View::new(Epoch(1), members);
         let config = Arc::new(Config {
             hold_min: Duration::ZERO,
@@ -182,7 +182,7 @@ impl Net {
     fn fail_last_node(&mut self) -> (usize, usize) {
         self.count();
         self.engines.pop();
-        let member = |no| Member { no: MemberNo(no), joined: Epoch(0) };
+        let member = |no| Member::contributor(MemberNo(no), Epoch(0));
         let members = (0..self.engines.len() as u32).map(member).collect();
         let epoch = self.engines[0].epoch().next();
         let view = View { last_absent: Some(epoch), ..View::new(epoch, members) };

@@ -6,6 +6,7 @@ mod cluster_membership;
 mod cluster_mutants;
 mod cluster_recovery;
 mod cluster_sim;
+mod coherence_clients;
 mod coherence_costs;
 mod coherence_lazy;
 mod coherence_model;

@@ -6,6 +6,7 @@ use std::process::Command;
 
 use super::Scale;
 use super::mounts::{Mounts, with_timeout};
+use super::steps::nextest;
 use super::tally::{Tally, check, concurrently, count};
 use crate::error::{Context, Error};
 use crate::paths;
@@ -27,6 +28,8 @@ pub(super) fn posix(scale: Scale) -> Result<Tally, Error> {
         tally += mounts.run("fsxr", &["--ops=1000", "--seeds", scale.pick("1", "5"), seed, mode])?;
     }
     tally += fio(&mounts)?;
+    drop(mounts);
+    tally += nextest(scale, &["--run-ignored=only", "-E", "test(/^mount::clients::/)"])?;
     Ok(tally)
 }
 

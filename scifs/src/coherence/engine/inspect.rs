@@ -164,7 +164,7 @@ impl Engine {
             return true;
         }
         if self.home(page) == Some(self.me()) {
-            return self.directory().get(page).is_none_or(|entry| !entry.is_redundant(self.me()));
+            return self.directory().get(page).is_none_or(|entry| !entry.is_redundant(&self.env, self.me()));
         }
         // Only the home knows the primary sharer, so other nodes use their own estimate.
         held.is_some_and(|held| held.state == PageState::Exclusive || held.keep == Keep::Primary)
@@ -226,7 +226,9 @@ impl Engine {
 
     /// Returns whether `member` holds a redundant copy of an idle page homed on this node.
     pub fn can_drop(&self, page: PageId, member: MemberNo) -> bool {
-        self.directory().get(page).is_some_and(|entry| entry.busy.is_none() && entry.is_redundant(member))
+        self.directory()
+            .get(page)
+            .is_some_and(|entry| entry.busy.is_none() && entry.is_redundant(&self.env, member))
     }
 
     /// Iterates in order over the unavailable pages in `range` that are homed on this node. The range must

@@ -27,7 +27,7 @@ fn engine_of(members: &[u32]) -> Engine {
         #[cfg(feature = "mutations")]
         mutation: None,
     };
-    let member = |no: &u32| Member { no: MemberNo(*no), joined: Epoch(0) };
+    let member = |no: &u32| Member::contributor(MemberNo(*no), Epoch(0));
     let view = View::new(Epoch(1), members.iter().map(member).collect());
     Engine::new(MemberNo(0), Arc::new(config), view).0
 }

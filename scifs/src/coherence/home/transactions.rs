@@ -6,7 +6,7 @@ use crate::coherence::directory::{Request, Transaction};
 use crate::coherence::ids::{Mode, PageId};
 use crate::coherence::input::{Effect, Violation};
 use crate::coherence::message::{Body, Confirm, Data, ForwardKind, ForwardedRequest, Grant};
-use crate::coherence::protocol::{GetRequest, Holders, Source};
+use crate::coherence::protocol::{GetRequest, Holders, Plan, Source};
 use crate::coherence::version::{NEVER_WRITTEN, next_version};
 use crate::peers::MemberNo;
 
@@ -128,12 +128,15 @@ impl HomeHandler<'_> {
             request.mode = Mode::Read;
         }
         let mut plan = env.protocol().plan(&entry.holders, env.me(), request);
+        prefer_contributor_as_supplier(env, &entry.holders, request.mode, &mut plan);
         if request.is_ahead && request.mode == Mode::Read && matches!(plan.source, Source::From(_)) {
             // Each reader supplies the next one, so that no member sends a page to many others.
             if let Some(reader) = entry.end_of_chain() {
                 plan.source = Source::From(reader);
             }
-            entry.last_reader = Some(requester);
+            if !env.is_client(requester) {
+                entry.last_reader = Some(requester);
+            }
         }
         #[cfg(feature = "mutations")]
         let plan = match env.config().mutation {
@@ -223,7 +226,7 @@ impl HomeHandler<'_> {
         let env = cx.env;
         // A leaving home must not end up with the last copy. It still lets others drop redundant copies,
         // which frees memory for the pages that it hands over.
-        if self.leave.is_leaving() && !self.has_other_remote_sharer(env, page, holder) {
+        if self.leave.is_leaving() && !self.may_drop_while_leaving(env, page, holder) {
             return None;
         }
         let entry = self.entry(page);
@@ -231,7 +234,7 @@ impl HomeHandler<'_> {
         if !entry.holders.contains(holder) {
             return None;
         }
-        let is_redundant = entry.is_redundant(holder) || mutant!(env, EvictLastCopy);
+        let is_redundant = entry.is_redundant(env, holder) || mutant!(env, EvictLastCopy);
         if let Holders::Shared(sharers) = &mut entry.holders
             && (is_redundant || (mutant!(env, EvictPrimaryCopy) && sharers.len() > 1))
         {
@@ -252,10 +255,28 @@ impl HomeHandler<'_> {
         None
     }
 
-    /// Returns whether a member other than this node and `holder` has a shared copy.
-    fn has_other_remote_sharer(&self, env: &Environment, page: PageId, holder: MemberNo) -> bool {
+    /// Returns whether the page stays as safe without the copy of `holder`, although this node is leaving.
+    fn may_drop_while_leaving(&self, env: &Environment, page: PageId, holder: MemberNo) -> bool {
         let Some(entry) = self.home.directory.get(page) else { return false };
         let Holders::Shared(sharers) = &entry.holders else { return false };
-        sharers.iter().any(|sharer| sharer != holder && env.is_peer(sharer))
+        // This node hands its own copy over in any case, if only clients share it.
+        let keeps_own_copy = env.is_client(holder) && sharers.contains(env.me());
+        keeps_own_copy || sharers.iter().any(|sharer| sharer != holder && env.is_other_contributor(sharer))
+    }
+}
+
+/// Replaces a client as the supplier if a contributor has the page. A write would otherwise invalidate the contributors'
+/// copies, and lose the page if the client then failed.
+fn prefer_contributor_as_supplier(env: &Environment, holders: &Holders, mode: Mode, plan: &mut Plan) {
+    if let Source::From(client) = plan.source
+        && env.is_client(client)
+        && let Holders::Shared(sharers) = holders
+        && let Some(contributor) = sharers.iter().find(|sharer| !env.is_client(*sharer))
+    {
+        plan.source = Source::From(contributor);
+        if mode == Mode::Write {
+            plan.invalidate.remove(contributor);
+            plan.invalidate.insert(client);
+        }
     }
 }

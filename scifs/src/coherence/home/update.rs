@@ -103,7 +103,13 @@ impl HomeHandler<'_> {
         let stays = |member: &MemberNo| !is_leaving || *member != env.me();
         let entry = self.entry(page);
         let Holders::Shared(sharers) = entry.holders.clone() else { return };
-        let Some(kept) = entry.primary.filter(stays).or_else(|| sharers.iter().find(stays)) else { return };
+        let candidates = entry.primary.into_iter().chain(sharers.iter());
+        let Some(kept) = candidates.min_by_key(|member| (env.is_client(*member), !stays(member))) else {
+            return;
+        };
+        if sharers.len() == 1 && !stays(&kept) {
+            return;
+        }
         entry.primary = Some(kept);
         for holder in sharers.iter() {
             if holder != kept {

@@ -204,7 +204,7 @@ impl Departure {
     /// Returns whether even a node without pages must wait for `blocker` to clear.
     fn is_needed_despite(&self, blocker: &Blocker) -> bool {
         match blocker {
-            Blocker::Checkpoint { .. } | Blocker::Mounted { .. } => true,
+            Blocker::Checkpoint { .. } | Blocker::Mounted { .. } | Blocker::OnlyClients { .. } => true,
             // The others will expel the node, and then know that its `state=` is missing.
             Blocker::NoQuorum => false,
             // The node may have to save the files of the others.

@@ -98,6 +98,17 @@ impl Planner<'_> {
         }
         if !self.is_forced {
             self.check_shutdown(&view, &recipients)?;
+        }
+        let clients =
+            recipients.extract_if(.., |(id, _)| view.member(*id).is_some_and(|member| member.is_client));
+        let clients: Recipients = clients.collect();
+        if recipients.is_empty() {
+            // The cluster cannot continue without this node, and must not end while clients use it.
+            let mounted = clients.iter().filter(|(_, capacity)| !capacity.stopping);
+            let members = mounted.filter_map(|(id, _)| Some(view.member(*id)?.name.clone())).collect();
+            return Err(Blocker::OnlyClients { members });
+        }
+        if !self.is_forced {
             self.check_undecided_pages(&view)?;
             self.check_memory(&mut recipients)?;
         }

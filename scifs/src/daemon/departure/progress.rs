@@ -45,6 +45,8 @@ pub enum Blocker {
     Checkpoint { member: String, error: String },
     #[error("the shutdown is waiting for {} to unmount; repeat scifs shutdown", members.join(", "))]
     Mounted { members: Vec<String> },
+    #[error("only clients would remain ({}); add a member, unmount the clients, or run scifs shutdown", members.join(", "))]
+    OnlyClients { members: Vec<String> },
 }
 
 /// The state of a departure. Field names are part of `scifs status --json`.

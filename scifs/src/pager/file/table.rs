@@ -22,6 +22,7 @@ type Stripe = RwLock<BTreeMap<u64, Arc<File>>>;
 #[derive(Debug)]
 pub struct FileTable {
     memory: Arc<Memory>,
+    is_client: bool,
     stripes: [Stripe; STRIPES],
     deleted: RwLock<RecentlyDeleted>,
 }
@@ -34,9 +35,18 @@ struct RecentlyDeleted {
 
 impl FileTable {
     pub fn new(memory: &Arc<Memory>) -> Arc<Self> {
+        Self::for_role(memory, false)
+    }
+
+    pub fn for_role(memory: &Arc<Memory>, is_client: bool) -> Arc<Self> {
         let stripes = std::array::from_fn(|_| RwLock::default());
         let memory = Arc::clone(memory);
-        Arc::new(Self { memory, stripes, deleted: RwLock::default() })
+        Arc::new(Self { memory, is_client, stripes, deleted: RwLock::default() })
+    }
+
+    /// Returns whether this node has `role=client`, so that it must write its changes back to other members.
+    pub fn is_client(&self) -> bool {
+        self.is_client
     }
 
     pub fn memory(&self) -> &Arc<Memory> {

@@ -63,6 +63,7 @@ impl PageIo {
         let mut queue = VecDeque::new();
         for &PrefetchRange { offset, bytes, mode } in ranges {
             if let Some(pages) = page_range(offset, bytes.min(file.size().saturating_sub(offset))) {
+                let mode = self.speculative_mode(mode);
                 queue.push_back(Pages { first: *pages.start(), last: *pages.end(), mode });
             }
         }

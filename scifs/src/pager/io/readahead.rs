@@ -54,7 +54,7 @@ impl PageIo {
                 let admitted = Run { pages: self.admit_readahead(file, run), ..run };
                 if admitted.pages > 0 {
                     shards.with_run(admitted, deferred, |shard| {
-                        shard.read_ahead(admitted, mode, fetch.is_tentative);
+                        shard.read_ahead(admitted, self.speculative_mode(mode), fetch.is_tentative);
                     });
                 }
                 if let Some(rest) = run.skip(admitted.pages) {
@@ -64,6 +64,12 @@ impl PageIo {
                 next = run.next_index();
             }
         });
+    }
+
+    /// Returns the mode in which to fetch pages that nothing has accessed yet. A client writes back only the
+    /// pages that it has written, so it must not take the last copy of any other.
+    pub(super) fn speculative_mode(&self, wanted: Mode) -> Mode {
+        if self.dispatcher.shards().files().is_client() { Mode::Read } else { wanted }
     }
 
     /// Reserves frames for the leading pages of a run. Returns how many pages may be requested.

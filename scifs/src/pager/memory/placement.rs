@@ -199,7 +199,8 @@ impl Placement for FirstTouchPlacement {
     fn home(&self, _: ExtentId, toucher: MemberNo, _: MemberNo) -> MemberNo {
         let mut members = self.free.0.lock();
         let mut home = toucher;
-        if members.get(&toucher.0).is_some_and(|free| !free.can_become_home()) {
+        // A client has no estimate.
+        if !members.get(&toucher.0).is_some_and(Estimate::can_become_home) {
             // Rank by the lower bound. If all members are overcommitted, the upper bound is the best guess.
             let room = |free: &Estimate| (free.min_free().max(0), free.max_free());
             if let Some((member, _)) = members.iter().max_by_key(|(member, free)| (room(free), **member)) {

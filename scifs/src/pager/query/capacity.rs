@@ -123,6 +123,10 @@ impl CapacityReporter {
         let status = self.memory.status();
         let spill = self.memory.spill_status();
         let stopping = self.stopping.load(Ordering::Acquire);
+        if self.shards.files().is_client() {
+            responder.reply(&Capacity { bytes: 0, stopping });
+            return;
+        }
         let capacity = move |reclaimable: u64| {
             let free = status.available_bytes() + reclaimable + spill.free_bytes;
             Capacity { bytes: free.saturating_sub(read_reserve(status.budget_bytes)), stopping }

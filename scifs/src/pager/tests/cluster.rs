@@ -146,7 +146,14 @@ impl Cluster {
             let address = rpc.fabric().address();
             // Only the founder belongs to epoch 0.
             let joined = if number == 0 { 0 } else { state.view.departures };
-            state.view.members.push(NodeMember { number, node: id, address, joined, lanes });
+            state.view.members.push(NodeMember {
+                number,
+                node: id,
+                address,
+                joined,
+                lanes,
+                is_client: false,
+            });
             state.listeners.push((id, Arc::downgrade(&pager)));
         });
         self.nodes.push(Node { id, rpc, pager, kernel });

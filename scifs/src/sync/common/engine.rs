@@ -111,6 +111,10 @@ impl<P: Protocol> Context<P> {
         self.view.members.iter().map(|member| member.no)
     }
 
+    pub(crate) fn is_client(&self, member: MemberNo) -> bool {
+        self.view.clients().any(|client| client == member)
+    }
+
     /// Returns the member responsible for `hash`. Within an epoch, all nodes compute the same result.
     pub(crate) fn member_for(&self, hash: u64) -> MemberNo {
         self.registrars.of_hash(hash)

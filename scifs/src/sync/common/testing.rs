@@ -99,7 +99,7 @@ impl<N, M: Clone + Send + 'static> Network<N, M> {
 
 /// Builds a view of the members `0..nodes`.
 pub(crate) fn view(epoch: u64, nodes: u32) -> View {
-    let members = (0..nodes).map(|no| Member { no: MemberNo(no), joined: Epoch(0) }).collect();
+    let members = (0..nodes).map(|no| Member::contributor(MemberNo(no), Epoch(0))).collect();
     View::new(Epoch(epoch), members)
 }
 

@@ -138,7 +138,10 @@ impl LockProtocol {
         let movable = !managed.table.holds(cx.me())
             && (managed.previous_manager.is_none() || skip_ack)
             && managed.table.is_transferable();
-        if movable && let Some(first) = grants.first() {
+        if movable
+            && let Some(first) = grants.first()
+            && !cx.is_client(first.node)
+        {
             return self.transfer_table(cx, inode, first.node, grants);
         }
         for WaiterId { node, token } in grants {

@@ -518,7 +518,8 @@ impl<M: StateMachine> Cluster<M> {
     pub fn status(&self, now: Nanos) -> Status {
         let raft = self.raft.as_ref();
         let view = self.view();
-        let target = membership::voter_count(view.members().filter(|m| !m.leaving).count(), view.voters_max);
+        let target =
+            membership::voter_count(view.contributors().filter(|m| !m.leaving).count(), view.voters_max);
         let changing = |raft: &RaftNode| raft.is_joint() || (raft.is_leader() && raft.has_pending_change());
         Status {
             id: self.cx.id(),

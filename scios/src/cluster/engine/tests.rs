@@ -41,7 +41,8 @@ fn request_join(
     let name = format!("node-{from}");
     let address = format!("h:{from}");
     let failure_ms = timing.failure.as_millis() as u64;
-    let payload = Payload::Join(JoinRequest { name, address, memory: 1, lanes: 0, failure_ms });
+    let payload =
+        Payload::Join(JoinRequest { name, address, memory: 1, lanes: 0, is_client: false, failure_ms });
     cluster.handle(
         now,
         Input::Message { from: id(from), message: ClusterMessage { cluster: cluster_id, payload } },

@@ -48,7 +48,7 @@ impl Census {
         let discovery = &config.discovery;
         let mut census = Self {
             address: config.address.clone(),
-            rank: rank(&config.address, discovery),
+            rank: if config.is_client { None } else { rank(&config.address, discovery) },
             seeds: Vec::new(),
             answers: BTreeMap::new(),
             failures: BTreeMap::new(),

@@ -132,6 +132,7 @@ impl Joiner {
             address: config.address.text.clone(),
             memory: config.memory,
             lanes: config.lanes,
+            is_client: config.is_client,
             failure_ms: failure_ms(cx),
         };
         cx.send_as(target, member, Payload::Join(request));
@@ -358,8 +359,8 @@ pub(crate) fn on_join_request(
     } else if proposals.is_pending(Origin::Join(from)) {
         JoinReply::Retry(RetryReason::NoQuorum)
     } else {
-        let JoinRequest { name, address, memory, lanes, .. } = request;
-        let command = Command::Add { id: from, name, address, memory, lanes };
+        let JoinRequest { name, address, memory, lanes, is_client, .. } = request;
+        let command = Command::Add { id: from, name, address, memory, lanes, is_client };
         return proposals.submit_once(cx, Origin::Join(from), command);
     };
     cx.send(from, Payload::JoinReply(reply));

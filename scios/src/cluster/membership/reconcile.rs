@@ -148,12 +148,12 @@ impl ReconcileHandler<'_> {
     }
 
     /// Chooses an odd number of voters: the leader, then the current voters, then caught-up learners in join
-    /// order. Must not be called during joint consensus.
+    /// order. Clients are never chosen. Must not be called during joint consensus.
     fn target_voters(&self) -> Vec<NodeId> {
         let local = self.cx.id();
         let raft = &*self.raft;
         let is_dead = |id| self.may_declare_dead() && self.detector.has_timed_out(self.cx, id);
-        let staying = || self.view.members().filter(|m| !m.leaving && !is_dead(m.id)).map(|m| m.id);
+        let staying = || self.view.contributors().filter(|m| !m.leaving && !is_dead(m.id)).map(|m| m.id);
         let count = voter_count(staying().count(), self.view.voters_max);
         let leader = staying().filter(|&id| id == local && raft.is_voter(id));
         let mut followers: Vec<_> = staying().filter(|&id| id != local && raft.is_voter(id)).collect();

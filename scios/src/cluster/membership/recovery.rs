@@ -109,8 +109,13 @@ impl Recovery {
             self.state = RecoveryState::HasQuorum;
             return None;
         }
-        let Search { cluster, replies, .. } =
+        let Search { cluster, mut replies, .. } =
             self.search.take_if(|search| now >= search.lease_seen_at + search_time)?;
+        // A client must not lead, and nobody can follow a leader whose log is older than its own.
+        let is_client = |id: &NodeId| view.member(*id).is_some_and(|member| member.is_client);
+        let contributors = replies.iter().filter(|(id, _)| !is_client(id));
+        let (position, leader) = contributors.map(|(id, reply)| (reply.position, *id)).max()?;
+        replies.retain(|_, reply| reply.position <= position);
         let names = |survived| {
             view.members()
                 .filter(|m| replies.contains_key(&m.id) == survived)
@@ -118,7 +123,7 @@ impl Recovery {
                 .collect()
         };
         self.state = RecoveryState::Planned { survivors: names(true), missing: names(false) };
-        let (position, leader) = replies.iter().map(|(id, reply)| (reply.position, *id)).max()?;
+
         let committed = replies.values().map(|reply| reply.applied).max()?;
         let survivors =
             replies.into_iter().map(|(id, reply)| Contact { id, address: reply.address }).collect();

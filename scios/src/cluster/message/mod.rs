@@ -169,6 +169,7 @@ pub(super) struct JoinRequest {
     pub(super) address: String,
     pub(super) memory: u64,
     pub(super) lanes: u8,
+    pub(super) is_client: bool,
     /// The node's failure timeout. Leases are safe only if all members use the same one.
     pub(super) failure_ms: u64,
 }

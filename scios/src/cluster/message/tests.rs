@@ -24,6 +24,7 @@ fn join(name: &str, address: &str) -> Payload {
         address: address.into(),
         memory: 4,
         lanes: 3,
+        is_client: true,
         failure_ms: 300,
     })
 }
@@ -75,7 +76,7 @@ fn examples() -> Vec<(Payload, &'static [u8])> {
         (answer(free), &[18, 2, 1, b'h', 0, 0, 1, 3, 4, 1, 1, 1, b'i', 1, 0, 10, 0, 0, 1, 7, 2]),
         (answer(Affiliation::Open { cluster: 9 }), &[18, 2, 1, b'h', 0, 1, 9]),
         (answer(Affiliation::Closed(Obstacle::Stopping)), &[18, 2, 1, b'h', 0, 2, 2]),
-        (join("a", "h"), &[0, 1, b'a', 1, b'h', 4, 3, 0xac, 2]),
+        (join("a", "h"), &[0, 1, b'a', 1, b'h', 4, 3, 1, 0xac, 2]),
         (Payload::JoinReply(accepted), &[1, 0, 2, 1, 5, 1, b'h']),
         (Payload::JoinReply(JoinReply::Retry(RetryReason::Busy)), &[1, 1, 2]),
         (Payload::JoinReply(JoinReply::Rejected(Rejection::Stale)), &[1, 2, 4]),
@@ -148,9 +149,16 @@ fn sender_and_receiver_enforce_the_entry_size_limit() {
 
 #[test]
 fn log_entries_match_their_golden_bytes() {
-    let add = Command::Add { id: id(5), name: "a".into(), address: "h".into(), memory: 6, lanes: 7 };
+    let add = Command::Add {
+        id: id(5),
+        name: "a".into(),
+        address: "h".into(),
+        memory: 6,
+        lanes: 7,
+        is_client: true,
+    };
     for (command, golden) in [
-        (add, &[0, 5, 1, b'a', 1, b'h', 6, 7][..]),
+        (add, &[0, 5, 1, b'a', 1, b'h', 6, 7, 1][..]),
         (Command::Leave { handed_over_at: Some(5) }, &[1, 1, 5]),
         (Command::Remove { id: id(5), cause: Cause::Left }, &[2, 5, 1]),
         (Command::Machine(vec![5]), &[3, 1, 5]),
@@ -173,7 +181,7 @@ fn log_entries_match_their_golden_bytes() {
 #[test]
 fn snapshots_round_trip_and_inconsistent_ones_are_rejected() {
     let header = [9, 4, 1, 0, 3, 2];
-    let members = [1, 5, 1, 1, b'a', 1, b'h', 6, 0, 0, 0, 1, 0, 4];
+    let members = [1, 5, 1, 1, b'a', 1, b'h', 6, 0, 0, 0, 1, 0, 4, 0];
     let absent = [1, 8, 1, 1, b'b', 1, b'i', 1, 0, 1];
     let removed = [1, 8];
     let sessions = [1, 5, 1, 1, 1, 2];

@@ -65,6 +65,7 @@ impl<M: StateMachine> Replica<M> {
             ready: true,
             is_persistent: false,
             lanes: config.lanes,
+            is_client: false,
         };
         self.state = State::bootstrap(cluster, config.voters_max, founder);
         self.machine.members_changed(1, self.state.view());

@@ -43,6 +43,7 @@ pub(crate) enum Command {
         address: String,
         memory: u64,
         lanes: u8,
+        is_client: bool,
     },
     /// Marks the proposer as leaving. See `Member::handed_over_at`.
     Leave { handed_over_at: Option<u64> },

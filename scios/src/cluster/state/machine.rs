@@ -3,12 +3,13 @@
 use std::any::Any;
 
 use super::view::View;
+use crate::NodeId;
 
 /// A replicated state machine, such as the namespace. Every replica applies the same commands in the same
 /// order, so implementations must be deterministic.
 pub trait StateMachine: Any + Send {
     /// Applies a command and returns a result of at most `RESULT_BYTES_MAX` bytes.
-    fn apply(&mut self, index: u64, command: &[u8]) -> Vec<u8>;
+    fn apply(&mut self, index: u64, proposer: NodeId, command: &[u8]) -> Vec<u8>;
 
     /// Handles a view change. Called at the same log position on every replica.
     fn members_changed(&mut self, _index: u64, _view: &View) {}
@@ -25,8 +26,8 @@ pub trait StateMachine: Any + Send {
 }
 
 impl<M: StateMachine + ?Sized> StateMachine for Box<M> {
-    fn apply(&mut self, index: u64, command: &[u8]) -> Vec<u8> {
-        (**self).apply(index, command)
+    fn apply(&mut self, index: u64, proposer: NodeId, command: &[u8]) -> Vec<u8> {
+        (**self).apply(index, proposer, command)
     }
     fn members_changed(&mut self, index: u64, view: &View) {
         (**self).members_changed(index, view);
@@ -47,7 +48,7 @@ impl<M: StateMachine + ?Sized> StateMachine for Box<M> {
 pub struct NullStateMachine;
 
 impl StateMachine for NullStateMachine {
-    fn apply(&mut self, _index: u64, _command: &[u8]) -> Vec<u8> {
+    fn apply(&mut self, _index: u64, _proposer: NodeId, _command: &[u8]) -> Vec<u8> {
         Vec::new()
     }
     fn snapshot(&self) -> Vec<u8> {

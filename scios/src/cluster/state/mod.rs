@@ -106,7 +106,7 @@ impl State {
     fn execute<M: StateMachine>(&mut self, machine: &mut M, index: u64, entry: Entry) -> Outcome {
         let outcome = match entry.command {
             Command::Machine(command) => {
-                let result = machine.apply(index, &command);
+                let result = machine.apply(index, entry.proposer, &command);
                 return if result.len() <= RESULT_BYTES_MAX {
                     Outcome::Value(result)
                 } else {
@@ -116,8 +116,8 @@ impl State {
                     })
                 };
             }
-            Command::Add { id, name, address, memory, lanes } => {
-                match self.add(id, name, address, memory, lanes) {
+            Command::Add { id, name, address, memory, lanes, is_client } => {
+                match self.add(id, name, address, memory, lanes, is_client) {
                     Ok(number) => Outcome::Added(number),
                     Err(known) => return known,
                 }
@@ -213,6 +213,7 @@ impl State {
         address: String,
         memory: u64,
         lanes: u8,
+        is_client: bool,
     ) -> Result<u32, Outcome> {
         if let Some(known) = self.view.member(id) {
             return Err(Outcome::Added(known.number));
@@ -248,6 +249,7 @@ impl State {
             ready: false,
             is_persistent,
             lanes,
+            is_client,
         });
         Ok(number)
     }
@@ -267,7 +269,7 @@ mod tests {
 
     fn admit(state: &mut State) -> NodeId {
         let id = NodeId::random().unwrap();
-        state.add(id, "n1".into(), "n1:7000".into(), 0, 0).unwrap();
+        state.add(id, "n1".into(), "n1:7000".into(), 0, 0, false).unwrap();
         id
     }
 

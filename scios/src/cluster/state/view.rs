@@ -35,6 +35,8 @@ pub struct Member {
     pub is_persistent: bool,
     /// The number of lanes that its fabric has. Two members use as many as both have.
     pub lanes: u8,
+    /// The member only uses the cluster. It never votes or founds one, and its memory is not for others.
+    pub is_client: bool,
 }
 
 /// A former member that did not hand over its data, and may still have it.
@@ -50,7 +52,7 @@ pub struct Absent {
     pub since: u64,
     /// See `Member::is_persistent`.
     pub is_persistent: bool,
-    /// It was expelled without having asked to leave, and no node has taken its name or address since.
+    /// It was a contributor, was expelled without having asked to leave, and no node has taken its name or address.
     /// Members that join later learn this too, so a rolling restart does not forget the node.
     pub is_awaited: bool,
 }
@@ -116,6 +118,11 @@ impl View {
     /// Iterates over the members in join order.
     pub fn members(&self) -> impl Iterator<Item = &Member> {
         self.members.values()
+    }
+
+    /// Iterates in join order over the members that are not clients.
+    pub fn contributors(&self) -> impl Iterator<Item = &Member> {
+        self.members().filter(|member| !member.is_client)
     }
 
     pub fn len(&self) -> usize {
@@ -194,7 +201,7 @@ impl View {
             address: member.address,
             since: self.departures,
             is_persistent: member.is_persistent,
-            is_awaited: !member.leaving,
+            is_awaited: !member.leaving && !member.is_client,
         });
         if self.absent.len() > ABSENT_MAX {
             self.absent.remove(0);

@@ -1,0 +1,234 @@
+//! Nodes with `role=client`, on which the rest of the cluster must not depend.
+
+use std::fs;
+use std::io::Write;
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
+use std::process::Command;
+
+use rustix::fs::{XattrFlags, setxattr, statvfs};
+use rustix::io::Errno;
+use rustix::process::Signal;
+use scifs_harness::{ChildGuard, Cluster, Daemon, Sandbox, binary, wait_for};
+
+use super::map::{Map, PAGE};
+
+const MIB: usize = 1 << 20;
+const TIMEOUT: &str = "failure_timeout_ms=3000";
+
+/// Only a sync or a shortage of memory causes a write-back.
+const NO_FLUSH: &str = "replicate_ms=600000";
+
+/// Starts members with 64 MiB each, followed by clients.
+fn start(members: usize, clients: usize, client_options: &str) -> Cluster {
+    let mut cluster = Cluster::with_options(members, &format!("memory=64M,{TIMEOUT}"));
+    cluster.set_options(&format!("role=client,memory=64M,{TIMEOUT},{client_options}"));
+    for _ in 0..clients {
+        cluster.add();
+    }
+    cluster
+}
+
+fn pattern(bytes: usize, seed: usize) -> Vec<u8> {
+    (0..bytes.div_ceil(8)).flat_map(|word| (word * 31 + seed).to_le_bytes()).take(bytes).collect()
+}
+
+#[track_caller]
+fn assert_contents(cluster: &Cluster, node: usize, name: &str, data: &[u8]) {
+    assert!(fs::read(cluster.path(node, name)).unwrap() == data, "{name} differs");
+}
+
+fn errno<T>(result: std::io::Result<T>) -> Option<Errno> {
+    Errno::from_io_error(&result.err()?)
+}
+
+fn wait_for_members(cluster: &Cluster, count: usize) {
+    wait_for("the members", || (cluster.status(0)["members"].as_array()?.len() == count).then_some(()));
+}
+
+#[test]
+fn client_needs_a_member_and_cannot_keep_state() {
+    let sandbox = Sandbox::new("client-options");
+    let mountpoint = sandbox.mkdir("mount");
+    sandbox.fails(&[&mountpoint, "-o", "role=client"], 2, "name a member with join=");
+    sandbox.fails(&[&mountpoint, "-o", "role=client,join=127.0.0.1:1,state=/var/tmp"], 2, "remove state=");
+}
+
+#[test]
+fn clients_neither_vote_nor_manage_nor_store() {
+    let cluster = start(1, 2, "memory=256M");
+    let status = cluster.status(0);
+    for client in &status["members"].as_array().unwrap()[1..] {
+        assert!(client["is_client"] == true && client["votes"] == false, "{client}");
+    }
+    assert_eq!(statvfs(cluster.mountpoint(1)).unwrap().f_blocks, (64 * MIB / PAGE) as u64);
+    let refusal = cluster.command("recover", 1, &["--force"]);
+    assert!(String::from_utf8_lossy(&refusal.stderr).contains("role=client"), "{refusal:?}");
+
+    fs::write(cluster.path(1, "touched"), pattern(8 * MIB, 1)).unwrap();
+    let stat = cluster.sandbox().json(&["stat", cluster.path(0, "touched").to_str().unwrap()]);
+    assert_eq!(stat["home"], serde_json::json!(["n1"]));
+
+    // Neither a replica nor an evicted page goes to a client, however much memory it has.
+    let mut replicated = cluster.open(0, "replicated");
+    setxattr(cluster.path(0, "replicated"), "user.scifs.replicas", b"2", XattrFlags::empty()).unwrap();
+    replicated.write_all(b"data").unwrap();
+    assert_eq!(errno(replicated.sync_all()), Some(Errno::IO));
+    assert_eq!(errno(fs::write(cluster.path(0, "large"), vec![1; 80 * MIB])), Some(Errno::NOSPC));
+    assert_eq!(cluster.status(2)["memory"]["segments_bytes"], 0);
+}
+
+#[test]
+fn small_client_does_not_limit_the_namespace() {
+    let mut cluster = Cluster::with_options(1, "memory=128M");
+    cluster.set_options("memory=16M,role=client");
+    cluster.add();
+    // Each node counts five times the size of an attribute, which comes to more than the client has.
+    for number in 0..100 {
+        let path = cluster.path(number % 2, &format!("file-{number}"));
+        fs::write(&path, b"data").unwrap();
+        setxattr(&path, "user.padding", &[0; 40_000], XattrFlags::empty()).unwrap();
+    }
+    let data = pattern(24 * MIB, 1);
+    fs::write(cluster.path(1, "large"), &data).unwrap();
+    assert_contents(&cluster, 0, "large", &data);
+    assert_contents(&cluster, 1, "large", &data);
+}
+
+#[test]
+fn crash_of_a_client_damages_only_what_it_has_not_synced() {
+    let mut cluster = start(2, 1, NO_FLUSH);
+    let data = pattern(5 * MIB + 5, 1);
+    fs::write(cluster.path(1, "read"), &data).unwrap();
+    assert_contents(&cluster, 2, "read", &data);
+    cluster.open(0, "sparse").set_len(8 * MIB as u64).unwrap();
+    assert_contents(&cluster, 2, "sparse", &vec![0; 8 * MIB]);
+
+    let mut synced = cluster.open(2, "synced");
+    synced.write_all(&data).unwrap();
+    synced.sync_all().unwrap();
+    fs::create_dir(cluster.path(0, "lazy")).unwrap();
+    setxattr(cluster.path(0, "lazy"), "user.scifs.consistency", b"lazy", XattrFlags::empty()).unwrap();
+    for name in ["mapped", "lazy/mapped"] {
+        fs::write(cluster.path(0, name), [0; 4 * PAGE]).unwrap();
+        let file = cluster.open(2, name);
+        Map::new(&file, 4 * PAGE).store(PAGE, b"stored");
+        file.sync_all().unwrap();
+    }
+    fs::write(cluster.path(2, "unsynced"), &data).unwrap();
+    let lock = cluster.open(2, "read");
+    lock.lock().unwrap();
+
+    cluster.kill(2);
+    cluster.open(0, "read").lock().unwrap();
+    assert_contents(&cluster, 0, "read", &data);
+    assert_contents(&cluster, 0, "sparse", &vec![0; 8 * MIB]);
+    assert_contents(&cluster, 0, "synced", &data);
+    for name in ["mapped", "lazy/mapped"] {
+        let mut stored = [0; 6];
+        cluster.open(1, name).read_exact_at(&mut stored, PAGE as u64).unwrap();
+        assert_eq!(&stored, b"stored");
+    }
+    assert_eq!(errno(fs::read(cluster.path(0, "unsynced"))), Some(Errno::IO));
+}
+
+#[test]
+fn client_writes_its_changes_back_without_a_sync() {
+    let mut cluster = start(1, 1, "");
+    let data = pattern(3 * MIB, 1);
+    fs::write(cluster.path(1, "file"), &data).unwrap();
+    wait_for("the write-back", || (cluster.status(1)["replication"]["unflushed_files"] == 0).then_some(()));
+    cluster.kill(1);
+    assert_contents(&cluster, 0, "file", &data);
+}
+
+#[test]
+fn member_hands_its_pages_to_a_member_although_a_client_has_copies() {
+    let mut cluster = start(2, 1, "");
+    let data = pattern(5 * MIB, 1);
+    fs::write(cluster.path(1, "file"), &data).unwrap();
+    assert_contents(&cluster, 2, "file", &data);
+    assert!(cluster.unmount(1));
+    // The first member must have rebuilt the directory of the second before another node fails.
+    cluster.sandbox().ok(&["check", "n1"]);
+    cluster.kill(2);
+    assert_contents(&cluster, 0, "file", &data);
+}
+
+#[test]
+fn last_member_stays_until_its_clients_have_left() {
+    let mut cluster = start(1, 2, NO_FLUSH);
+    let data = pattern(MIB, 1);
+    fs::write(cluster.path(2, "file"), &data).unwrap();
+    assert!(cluster.unmount(2));
+    cluster.signal(0, Signal::TERM);
+    let log = cluster.sandbox().path("n1.log");
+    wait_for("the refusal", || fs::read_to_string(&log).ok()?.contains("only clients").then_some(()));
+    assert_contents(&cluster, 1, "file", &data);
+    assert!(cluster.unmount(1));
+    wait_for("the member to exit", || (!cluster.is_running(0)).then_some(()));
+}
+
+#[test]
+fn shutdown_stops_the_clients_too() {
+    let mut cluster = start(2, 1, "");
+    fs::write(cluster.path(2, "file"), b"data").unwrap();
+    cluster.sandbox().ok(&["shutdown", "n1"]);
+    wait_for("all nodes to exit", || (0..3).all(|node| !cluster.is_running(node)).then_some(()));
+}
+
+fn fsx() -> PathBuf {
+    let scifs = binary("scifs").unwrap();
+    let tools = fs::read_dir(scifs.ancestors().nth(2).unwrap().join("tools")).into_iter().flatten();
+    let mut candidates = tools.map(|tool| tool.unwrap().path().join("bin/fsx"));
+    candidates.find(|path| path.exists()).expect("fsx is missing; run: cargo xtask setup file-tests")
+}
+
+#[test]
+#[ignore = "needs fsx, which the posix step installs"]
+fn fsx_on_a_member_reports_no_error_while_clients_join_read_and_are_killed() {
+    /// Each batch stalls the member for one failure timeout.
+    const BATCH: usize = 4;
+    let cluster = start(2, 0, "");
+    let sandbox = cluster.sandbox();
+    let config = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/config/fsx.toml");
+    let run_fsx = |seed: usize| {
+        let mut command = Command::new(fsx());
+        command.args(["-q", "-N", "300", "-S", &seed.to_string(), "-f", config, "-P"]).arg(&sandbox.dir);
+        ChildGuard(command.arg(cluster.path(1, "fsx")).spawn().unwrap())
+    };
+    let options =
+        format!("role=client,memory=16M,listen=127.0.0.1:0,{TIMEOUT},join={}", cluster.nodes()[0].address);
+    cluster.open(1, "fsx");
+
+    let use_clients = || {
+        for batch in 0..scios::sample_size(8, 100) / BATCH {
+            let mount =
+                |number| Daemon::mount(sandbox, &format!("c{batch}-{number}"), &options, &[]).unwrap();
+            let mut clients: Vec<_> = (0..BATCH).map(mount).collect();
+            let mut readers = Vec::new();
+            for client in &mut clients {
+                client.wait_until_ready().unwrap();
+                let file = client.mountpoint().join("fsx");
+                fs::read(&file).unwrap();
+                // The kill is to interrupt a read.
+                let script = r#"while cat "$0"; do :; done >/dev/null 2>&1"#;
+                readers.push(ChildGuard(Command::new("sh").args(["-c", script]).arg(file).spawn().unwrap()));
+            }
+            for client in &mut clients {
+                fs::read(client.mountpoint().join("fsx")).unwrap();
+                client.kill();
+            }
+        }
+        wait_for_members(&cluster, 2);
+    };
+    std::thread::scope(|scope| {
+        let clients = scope.spawn(use_clients);
+        let mut seed = 0;
+        while !clients.is_finished() {
+            seed += 1;
+            assert!(run_fsx(seed).0.wait().unwrap().success(), "fsx failed with seed {seed}");
+        }
+    });
+    assert_eq!(cluster.status(0)["unavailable_pages"], 0);
+}

@@ -1,0 +1,47 @@
+//! Model checking of nodes with `role=client`. See "Clients" in `scifs/src/coherence/PROTOCOL.md`.
+
+use scifs_tests::model::explore::{explore, verify};
+use scifs_tests::model::scopes::{cold, crashing, evicting, failure_free, leaving};
+use scifs_tests::model::violation::Violation;
+use scifs_tests::model::world::Scope;
+
+const STATES_MAX: usize = 40_000_000;
+const STATES_SAMPLED: usize = 50_000;
+
+/// Has the lowest number, which the protocol would otherwise prefer as a supplier.
+const READER: usize = 0;
+
+/// Returns scopes in which a node that only reads may crash at any point.
+fn scopes() -> [(&'static str, Scope); 3] {
+    let reading = |nodes, operations| Scope {
+        readers: vec![READER],
+        ..crashing(failure_free(nodes, 1, operations), &[READER])
+    };
+    [
+        ("the reader touches the page first", cold(reading(3, 1))),
+        ("members evict", evicting(reading(3, 1), 2)),
+        ("members read and write", reading(3, 2)),
+    ]
+}
+
+#[test]
+fn crash_of_a_client_that_only_reads_loses_no_page() {
+    for (name, scope) in scopes() {
+        verify(name, &Scope { clients: vec![READER], ..scope }, STATES_SAMPLED, STATES_MAX);
+    }
+}
+
+#[test]
+fn crash_of_a_member_that_only_reads_can_lose_a_page() {
+    for (name, scope) in scopes() {
+        let violation = explore(&scope, STATES_MAX).expect_err(name).violation;
+        assert!(matches!(violation, Violation::SpuriousLoss(_)), "{name}: {violation}");
+    }
+}
+
+#[test]
+fn member_leaves_although_a_client_reads_writes_and_evicts() {
+    let scope = leaving(evicting(failure_free(3, 1, 1), 1));
+    let scope = Scope { clients: vec![READER], may_fail: vec![1, 2], ..scope };
+    verify("a member leaves", &scope, STATES_SAMPLED, STATES_MAX);
+}
