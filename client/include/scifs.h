@@ -337,6 +337,48 @@ int scifs_wait(const void *address, uint64_t expected, size_t width, int64_t tim
 /* Wakes up to `count` threads waiting on the word and returns the number woken. */
 int scifs_notify(const void *address, uint32_t count);
 
+/* ---- Watching files ---- */
+
+#define SCIFS_WATCH_RECURSIVE 1u
+#define SCIFS_SINCE_NOW UINT64_MAX
+#define SCIFS_SINCE_OLDEST UINT64_C(0)
+
+/* Kinds of events. */
+#define SCIFS_EVENT_CREATE 1    /* the path is new, or refers to another file now */
+#define SCIFS_EVENT_REMOVE 2    /* it was removed, or moved out of sight */
+#define SCIFS_EVENT_RENAME 3    /* it was renamed to new_path */
+#define SCIFS_EVENT_EXCHANGE 4  /* it has swapped files with new_path */
+#define SCIFS_EVENT_ATTRIB 5    /* attributes were set, or the file was truncated */
+#define SCIFS_EVENT_WRITE 6     /* the file was written and closed */
+#define SCIFS_EVENT_GAP 7       /* events are missing; list the files again */
+
+/* Flags of events. */
+#define SCIFS_EVENT_DIRECTORY 1u
+#define SCIFS_EVENT_LAST 2u     /* the directory of the watch has been removed */
+
+struct scifs_event {
+    uint64_t revision;          /* the same on all nodes, and higher for later changes */
+    uint64_t inode;
+    uint32_t kind;
+    uint32_t flags;
+    char path[4096];            /* relative to the watched path, which is "" itself */
+    char new_path[4096];
+};
+
+/* Watches a directory, or the name of a file, for changes from all nodes that the caller may list. Returns a
+ * descriptor, which is readable for poll, select and epoll while there is an event. End the watch with close.
+ *
+ * Unless `revision` is NULL, the watch begins with the changes after *revision, and stores there what
+ * SCIFS_SINCE_NOW or SCIFS_SINCE_OLDEST stood for.
+ *
+ * ERANGE: the revision has expired.
+ * ENOSPC: the user has 128 watches on this node, or the node has 1024. */
+int scifs_watch(const char *path, uint32_t flags, uint64_t *revision);
+
+/* Takes the next event of a watch and returns 1, or returns 0 once timeout_ns has elapsed. The timeout may be
+ * 0 or SCIFS_FOREVER. */
+int scifs_watch_read(int watch, struct scifs_event *event, int64_t timeout_ns);
+
 /* ---- Prefetching and diagnostics ---- */
 
 /* Starts fetching the range to this node, with write access for SCIFS_WRITE. This is a hint: the call does

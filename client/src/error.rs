@@ -79,6 +79,17 @@ pub enum Error {
          barrier with a new group"
     )]
     BarrierBroken,
+    #[error(
+        "revision {revision} has expired, or belongs to an earlier cluster; start a watch without a revision, and \
+         then list the files again"
+    )]
+    RevisionExpired { revision: u64 },
+    #[error("the cluster has not reached revision {revision}; pass the revision of an event")]
+    RevisionAhead { revision: u64 },
+    #[error(
+        "this user or this node has too many watches; close some, or watch a common ancestor recursively"
+    )]
+    TooManyWatches,
     #[error("the daemon does not support {what}; upgrade it to match this library")]
     NotOffered { what: &'static str },
     #[error("there is no SciFS mount on this machine; mount one first: mount -t fuse scifs /dsm")]
@@ -129,6 +140,9 @@ impl Error {
             Self::NotLocked | Self::NotOwner => Errno::PERM,
             Self::OwnerDied | Self::BarrierBroken => Errno::OWNERDEAD,
             Self::Busy => Errno::BUSY,
+            Self::RevisionExpired { .. } => Errno::RANGE,
+            Self::RevisionAhead { .. } => Errno::INVAL,
+            Self::TooManyWatches => Errno::NOSPC,
             Self::Deadlock => Errno::DEADLK,
             Self::Overflow => Errno::OVERFLOW,
             Self::TimedOut => Errno::TIMEDOUT,

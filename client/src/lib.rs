@@ -10,6 +10,7 @@
 //!   Its interceptor uses [`remote`] for the programs that [`program`] finds to bypass that library.
 //! - [`primitives`] has the mutexes and other objects that can be stored in a mapping.
 //! - [`lazy`] publishes stores to lazily consistent files, and pins their pages.
+//! - [`watch`] reports the changes to files and directories from all nodes.
 //! - [`abi`] defines the interface to the daemon.
 //!
 //! # Layers
@@ -40,7 +41,7 @@ pub mod sys;
 pub use api::map::is_scifs_file;
 pub use api::node::{info, is_on_mount};
 pub use api::segment::{Access, Guard, Segment};
-pub use api::{attach, program, ranges, raw, remote, threads};
+pub use api::{attach, program, ranges, raw, remote, threads, watch};
 pub use error::{Error, Why, advice};
 pub use mapping::inherit::recreates_mappings;
 pub use primitives::Woken;

@@ -21,12 +21,14 @@
 pub mod mutex;
 mod netns;
 pub mod packets;
+mod watch;
 
 use nix::{request_code_none, request_code_read, request_code_write};
 use thiserror::Error;
 use zerocopy::{FromBytes, Immutable, IntoBytes};
 
 pub use netns::namespace_suffix;
+pub use watch::*;
 
 /// The ABI version, which must match on both sides.
 pub const VERSION: u32 = 2;
@@ -94,7 +96,10 @@ pub const KEYED_RELEASE: u32 = request_code_write!(IOC_TYPE, 20, FileKey::BYTES)
 /// Takes a [`FileKey`] and behaves like fsync(2) on that file.
 pub const KEYED_SYNC: u32 = request_code_write!(IOC_TYPE, 21, FileKey::BYTES) as u32;
 
-pub const ALL: [u32; 21] = [
+pub const ALL: [u32; 24] = [
+    WATCH_KEY,
+    WATCH,
+    WATCH_READ,
     ATTACH,
     INFO,
     WAIT,
@@ -158,6 +163,7 @@ macro_rules! byte_conversions {
 }
 
 byte_conversions! {
+    Watch, WatchEvent,
     Attach, Info, Wait, Notify, Barrier, Prefetch, PrefetchVector, FileKey, KeyedWait, DiffUnit, KeyedBarrier,
     KeyedNotify, Pin, KeyedPin, Claim, Connect, Hello, Welcome, Segment, Map, Done, ForkKey, Fork, Forked,
     Inherit, Inherited

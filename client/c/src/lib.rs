@@ -8,3 +8,4 @@ mod errors;
 pub mod heap;
 pub mod primitives;
 pub mod transactions;
+pub mod watch;

@@ -9,6 +9,7 @@
 mod alarm;
 mod heap;
 mod pagemap;
+mod watch;
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -159,5 +160,6 @@ impl Mapping {
 fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add("__version__", env!("CARGO_PKG_VERSION"))?;
     module.add_class::<heap::Heap>()?;
+    module.add_class::<watch::Watch>()?;
     module.add_class::<Mapping>()
 }

@@ -11,3 +11,4 @@ pub mod raw;
 pub mod remote;
 pub(crate) mod segment;
 pub mod threads;
+pub mod watch;

@@ -70,3 +70,11 @@ none_ioctl!(release, abi::RELEASE);
 write_ioctl!(pin, abi::PIN, abi::Pin);
 write_ioctl!(keyed_pin, abi::KEYED_PIN, abi::KeyedPin);
 write_ioctl!(prefetchv, abi::PREFETCHV, abi::PrefetchVector);
+read_ioctl!(watch_key, abi::WATCH_KEY, abi::FileKey);
+read_ioctl!(watch_read, abi::WATCH_READ, abi::WatchEvent);
+
+pub(crate) fn watch(file: BorrowedFd<'_>, request: &mut abi::Watch) -> Result<(), Errno> {
+    nix::ioctl_readwrite_bad!(raw, abi::WATCH, abi::Watch);
+    // SAFETY: the structure has the size encoded in the ioctl number, and any contents are valid.
+    unsafe { raw(file.as_raw_fd(), request) }.map(drop).map_err(from_nix)
+}

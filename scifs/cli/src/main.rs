@@ -28,6 +28,7 @@ mod stat;
 mod status;
 mod supervisor;
 mod umount;
+mod watch_path;
 
 use std::io::Write;
 use std::process::ExitCode;
@@ -63,6 +64,7 @@ enum Command {
     Stat(stat::Args),
     Check(check::Args),
     Hot(hot::Args),
+    Watch(watch_path::Args),
     Top(scifs_watch::top::Args),
     Dashboard(scifs_watch::dashboard::Args),
     Create(create::Args),
@@ -146,6 +148,7 @@ fn run() -> Exit {
         Some(Command::Stat(args)) => stat::run(&args),
         Some(Command::Check(args)) => check::run(&args),
         Some(Command::Hot(args)) => hot::run(&args),
+        Some(Command::Watch(args)) => watch_path::run(&args),
         Some(Command::Top(args)) => scifs_watch::top::run(&args),
         Some(Command::Dashboard(args)) => scifs_watch::dashboard::run(&args),
         Some(Command::Create(args)) => create::run(&args),

@@ -100,7 +100,7 @@ impl History {
         let report = |&inode: &Inode| {
             let unchanged = LocalExtension { index: services.cluster.applied(), size: 0 };
             let LocalExtension { index, size } = self.sizes.get(&inode).copied().unwrap_or(unchanged);
-            WriteReport { inode, written: None, size, index, keep_delegation: false }
+            WriteReport { inode, written: None, size, index, keep_delegation: false, is_closed: false }
         };
         services.namespace.delegated_to(member).chunks(WRITE_REPORTS_MAX).all(|inodes| {
             let files = inodes.iter().map(report).collect();

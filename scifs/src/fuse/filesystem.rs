@@ -10,9 +10,9 @@ use std::time::SystemTime;
 
 use fuser::{
     AccessFlags, BsdFileFlags, FileHandle, Filesystem, FopenFlags, INodeNo, InitFlags, IoctlFlags,
-    KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
-    ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs,
-    ReplyWrite, ReplyXattr, Request, RequestId, TimeOrNow, WriteFlags,
+    KernelConfig, LockOwner, OpenFlags, Owner, PollEvents, PollFlags, PollNotifier, RenameFlags, ReplyAttr,
+    ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek,
+    ReplyOpen, ReplyPoll, ReplyStatfs, ReplyWrite, ReplyXattr, Request, RequestId, TimeOrNow, WriteFlags,
 };
 use nix::libc::{O_APPEND, O_DSYNC};
 use rustix::io::Errno;
@@ -452,7 +452,7 @@ impl Filesystem for SciFs {
         data: &[u8],
         write_flags: WriteFlags,
         flags: OpenFlags,
-        _: Option<LockOwner>,
+        lock_owner: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
         let reply = self.begin("write", req, reply);
@@ -461,6 +461,7 @@ impl Filesystem for SciFs {
         }
         self.with_data(req, data, reply, move |state, data, reply| {
             state.with_handle(fh.0, reply, |services, handle, reply| {
+                handle.on_write(lock_owner.map_or(0, |owner| owner.0));
                 let append = flags.0 & O_APPEND != 0;
                 let clear_setid = write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID);
                 let is_sync = flags.0 & O_DSYNC != 0 && handle.file.is_replicated();
@@ -602,6 +603,28 @@ impl Filesystem for SciFs {
         lock::set(&self.state, inode_of(ino), request, reply);
     }
 
+    /// Reports whether a watch has an event. Every other file is always ready, but ENOSYS would make the kernel
+    /// assume that for watches too.
+    fn poll(
+        &self,
+        req: &Request,
+        _: INodeNo,
+        fh: FileHandle,
+        notifier: PollNotifier,
+        _: PollEvents,
+        flags: PollFlags,
+        reply: ReplyPoll,
+    ) {
+        let reply = self.begin("poll", req, reply);
+        let notifier = flags.contains(PollFlags::FUSE_POLL_SCHEDULE_NOTIFY).then_some(notifier);
+        let readable = PollEvents::POLLIN | PollEvents::POLLRDNORM;
+        reply.finish().poll(match self.state.watches.poll(fh.0, notifier) {
+            Some(true) => readable,
+            Some(false) => PollEvents::empty(),
+            None => readable | PollEvents::POLLOUT | PollEvents::POLLWRNORM,
+        });
+    }
+
     fn ioctl(
         &self,
         req: &Request,
@@ -618,10 +641,10 @@ impl Filesystem for SciFs {
         // Looking up the groups is too slow for the ioctls of locks and barriers.
         let may_attach = matches!(command, ATTACH | CONNECT)
             && self.fast_path_users.admits(uid, || processes::groups(thread, req.gid()));
-        let caller = ioctl::Caller { uid, thread, may_attach };
+        let caller = ioctl::Caller { uid, gid: req.gid(), thread, may_attach };
         let target = match ino {
             control::INODE => Target::Control(fh.0),
-            _ if flags.contains(IoctlFlags::FUSE_IOCTL_DIR) => Target::Directory,
+            _ if flags.contains(IoctlFlags::FUSE_IOCTL_DIR) => Target::Directory(inode_of(ino)),
             _ => Target::File(fh.0),
         };
         ioctl::dispatch(&self.state, caller, target, command, input, self.begin("ioctl", req, reply));

@@ -46,3 +46,11 @@ pub(super) const PAGE_INVALIDATIONS: InodePoolLimits =
 
 /// The descriptors of one process among which a revocation looks for inherited locks. Those have low numbers.
 pub(super) const DESCRIPTORS_INSPECTED_MAX: usize = 256;
+
+/// The memory for the recent changes of the namespace, which is not charged to `memory=`. A change takes
+/// about 250 bytes.
+pub(super) const JOURNAL_BYTES_MAX: usize = 4 << 20;
+
+/// The watches of one user, and of all users. Each examines every change.
+pub(super) const USER_WATCHES_MAX: usize = 128;
+pub(super) const WATCHES_MAX: usize = 1024;

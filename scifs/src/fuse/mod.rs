@@ -10,10 +10,11 @@
 //! - `filesystem`: the entry point for the kernel's requests.
 //! - `kernel_updates`: tells the kernel about changes of the namespace.
 //! - `revocation`: what processes lose together with a fenced file or a lock.
-//! - `processes`: the ancestors and the descriptors of a process.
 //! - `ops`: the file system operations.
 //! - `size`: truncation and extension, serialized across the cluster.
 //! - `state`: the state shared by all requests.
+//! - `watch`: reports changes of the namespace to the processes that have asked for them.
+//! - `processes`: the credentials, the ancestors and the descriptors of a process.
 //! - `workarounds`: code that compensates for limitations of the kernel or of `fuser`.
 //! - `reply`, `convert`, `session`, `mount`: adapters for `fuser` and mount(2).
 //! - `inode_pool`: threads for kernel notifications that may block.
@@ -35,6 +36,7 @@ mod session;
 mod size;
 mod state;
 mod transfers;
+mod watch;
 mod workarounds;
 
 pub use mount::{KernelMountOptions, MountError};

@@ -6,6 +6,7 @@ use std::fs;
 
 use fuser::INodeNo;
 use rustix::fs::{AtFlags, CWD, StatxFlags, makedev, statx};
+use rustix::thread::CapabilitySet;
 
 use super::convert::inode_of;
 use super::limits::DESCRIPTORS_INSPECTED_MAX;
@@ -15,11 +16,21 @@ use crate::vm::Ancestry;
 /// Returns the groups of a thread that is waiting for a request, whose own group is `primary`. Only that is
 /// known for a thread outside the daemon's PID namespace.
 pub(super) fn groups(thread: u32, primary: Option<u32>) -> Vec<u32> {
-    let status = fs::read(format!("/proc/{thread}/status")).unwrap_or_default();
+    let listed = status_field(thread, "Groups:").unwrap_or_default();
+    listed.split_whitespace().filter_map(|group| group.parse().ok()).chain(primary).collect()
+}
+
+/// Returns the effective capabilities of such a thread, unless it is outside that namespace.
+pub(super) fn capabilities(thread: u32) -> Option<CapabilitySet> {
+    let bits = u64::from_str_radix(status_field(thread, "CapEff:")?.trim(), 16).ok()?;
+    Some(CapabilitySet::from_bits_retain(bits))
+}
+
+fn status_field(thread: u32, prefix: &str) -> Option<String> {
+    let status = fs::read(format!("/proc/{thread}/status")).ok()?;
     // The kernel escapes line breaks in a thread's name, so the name cannot forge a line.
     let status = String::from_utf8_lossy(&status);
-    let listed = status.lines().find_map(|line| line.strip_prefix("Groups:")).unwrap_or_default();
-    listed.split_whitespace().filter_map(|group| group.parse().ok()).chain(primary).collect()
+    status.lines().find_map(|line| line.strip_prefix(prefix)).map(String::from)
 }
 
 /// Returns the PIDs of the process that opened a file and of its ancestors.

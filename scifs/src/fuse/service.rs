@@ -19,7 +19,7 @@ use super::revocation;
 use super::session::Session;
 use super::state::{FuseConfig, MountState, Pool};
 use super::transfers::Transfers;
-use crate::namespace::{Inode, Time};
+use crate::namespace::{Change, Inode, Time};
 use crate::pager::{File, KernelCache, Pager};
 use crate::peers::View;
 use crate::services::{Done, Flush, Frontend, Mappers, NodeState, Services};
@@ -69,6 +69,7 @@ impl FuseService {
     ) -> Result<Session, MountError> {
         let transfers = Transfers::start(registry)
             .map_err(|source| MountError::System { operation: "start the transfer threads", source })?;
+        self.state.watches.register_metrics(registry);
         let filesystem = SciFs {
             transfers,
             state: Arc::clone(&self.state),
@@ -107,6 +108,11 @@ impl Frontend for FuseService {
         self.state.on_rollbacks(inode, rollbacks);
     }
 
+    fn on_changes(&self, revision: u64, changes: Vec<Change>, _is_local: bool) {
+        let changes: Vec<_> = changes.into_iter().map(Arc::new).collect();
+        self.state.watches.append(revision, &changes);
+    }
+
     fn recall_size(&self, services: Arc<Services>, inode: Inode, done: Done) {
         // If the pool is full, the requester repeats the recall.
         self.state.defer(Pool::Publish, move |state| {
@@ -125,6 +131,7 @@ impl Frontend for FuseService {
 
     fn on_deleted(&self, services: &Services, inode: Inode) {
         self.state.mtimes.forget(inode);
+        self.state.mtimes.closes.forget(inode);
         if let Ok(locks) = services.locks() {
             control::forget_claims(&self.state, locks, inode);
         }
@@ -202,6 +209,7 @@ impl Frontend for FuseService {
 
     fn shutdown(&self) {
         self.state.pools.shutdown();
+        self.state.watches.shutdown();
     }
 }
 

@@ -53,7 +53,7 @@ impl NamespaceClient {
     ) -> Arc<Self> {
         let namespace = RwLock::new(Namespace::new(root_attrs));
         let barriers = BarrierTracker::default();
-        let shared = Arc::new(Shared { namespace, barriers, observer });
+        let shared = Arc::new(Shared { local_id: rpc.fabric().id(), namespace, barriers, observer });
         let client = Self { rpc: Arc::clone(rpc), shared, cluster: RwLock::default(), timeout };
         let client = Arc::new(client);
         rpc.serve(&client, |client, QueryRequest(query), responder| {

@@ -229,6 +229,8 @@ pub struct WriteReport {
     pub index: u64,
     /// Whether the member keeps the size delegation.
     pub keep_delegation: bool,
+    /// A descriptor or mapping through which the file was written has been closed.
+    pub is_closed: bool,
 }
 
 /// The result of a successful command.

@@ -51,6 +51,11 @@ impl Directory {
         self.entries.get(name).map(|slot| slot.inode)
     }
 
+    /// Works like `get`, and also returns the stored name.
+    pub(super) fn entry(&self, name: &[u8]) -> Option<(&Arc<[u8]>, Inode)> {
+        self.entries.get_key_value(name).map(|(name, slot)| (name, slot.inode))
+    }
+
     pub(super) fn names(&self) -> impl Iterator<Item = &[u8]> {
         self.entries.keys().map(|name| &name[..])
     }

@@ -3,6 +3,7 @@
 use std::ops::RangeInclusive;
 
 use super::attr::{Attr, Inode};
+use super::change::Change;
 use super::layout::Layout;
 use super::replicas::FileExtent;
 
@@ -41,6 +42,11 @@ pub enum Event {
 /// implementations must not block or call into the cluster or the namespace client.
 pub trait Observer: Send + Sync + 'static {
     fn event(&self, index: u64, event: Event) -> EventStatus;
+
+    /// Reports the changes of a log entry, which `is_local` if this node has proposed it. `revision` is that
+    /// of the replica afterwards, and skips those that a snapshot has replaced. No query can see the entry's
+    /// effect before this returns.
+    fn changed(&self, _revision: u64, _changes: Vec<Change>, _is_local: bool) {}
 
     /// Reports the file's size and returns its delegation, if this node holds it. Calls `done` once that is
     /// committed. Must not block.

@@ -1,6 +1,7 @@
 //! The inode table. It allocates inode numbers and tracks how much of the snapshot budget the inodes use.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use super::attr::{Attr, Inode, Time};
 use super::directory::Directory;
@@ -15,6 +16,8 @@ use super::limits::{GENERATION_MAX, INODE_MAX, RECOVERY_GENERATION_GAP, RECOVERY
 pub(crate) struct Inodes {
     /// Boxed, because ascending inode numbers leave the B-tree nodes half empty.
     nodes: BTreeMap<Inode, Box<InodeData>>,
+    /// The entries of all directories, by the inode to which they refer.
+    links: BTreeSet<Link>,
     next_number: Inode,
     /// The sum of `InodeData::weight`.
     weight: usize,
@@ -22,9 +25,17 @@ pub(crate) struct Inodes {
     maps: usize,
 }
 
+/// A directory entry.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Link {
+    inode: Inode,
+    pub(super) parent: Inode,
+    pub(super) name: Arc<[u8]>,
+}
+
 impl Inodes {
     pub(super) fn new(next_number: Inode) -> Self {
-        Self { nodes: BTreeMap::new(), next_number, weight: 0, maps: 0 }
+        Self { nodes: BTreeMap::new(), links: BTreeSet::new(), next_number, weight: 0, maps: 0 }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -85,11 +96,26 @@ impl Inodes {
         self.directory(parent)?.get(name).ok_or(FsError::NotFound)
     }
 
+    /// Iterates over the directory entries that refer to an inode.
+    pub(super) fn links_to(&self, inode: Inode) -> impl Iterator<Item = &Link> {
+        let first = Link { inode, parent: 0, name: Arc::default() };
+        self.links.range(first..).take_while(move |link| link.inode == inode)
+    }
+
+    fn link(&self, parent: Inode, name: &[u8]) -> Option<Link> {
+        let (name, inode) = self.get(parent).ok()?.directory().ok()?.entry(name)?;
+        Some(Link { inode, parent, name: Arc::clone(name) })
+    }
+
     /// Adds an inode. Its number is never allocated again.
     pub(super) fn insert(&mut self, inode: Inode, node: InodeData) {
         self.next_number = self.next_number.max(inode + 1);
         self.weight += node.weight();
         self.maps += node.maps();
+        if let Ok(directory) = node.directory() {
+            let link = |(_, name, entry)| Link { inode: entry, parent: inode, name: Arc::clone(name) };
+            self.links.extend(directory.after(0).map(link));
+        }
         self.nodes.insert(inode, Box::new(node));
     }
 
@@ -120,34 +146,46 @@ impl Inodes {
     /// Adds a directory entry. `name` must not exist.
     pub(super) fn add_entry(&mut self, parent: Inode, name: &[u8], inode: Inode, now: Time) {
         self.weight += entry_weight(name);
-        self.edit_directory(parent, now, |directory| directory.add(name, inode));
+        self.edit_directory(parent, name, name, now, |directory| directory.add(name, inode));
     }
 
     /// Removes a directory entry. `name` must exist.
     pub(super) fn remove_entry(&mut self, parent: Inode, name: &[u8], now: Time) {
         self.weight -= entry_weight(name);
-        self.edit_directory(parent, now, |directory| directory.remove(name));
+        self.edit_directory(parent, name, name, now, |directory| directory.remove(name));
     }
 
     /// Renames an entry within its directory. `from` must exist, and `to` must not.
     pub(super) fn rename_entry(&mut self, parent: Inode, from: &[u8], to: &[u8], now: Time) {
         self.weight = self.weight + entry_weight(to) - entry_weight(from);
-        self.edit_directory(parent, now, |directory| directory.rename(from, to));
+        self.edit_directory(parent, from, to, now, |directory| directory.rename(from, to));
     }
 
     /// Points an existing entry at another inode.
     pub(super) fn retarget_entry(&mut self, parent: Inode, name: &[u8], inode: Inode, now: Time) {
-        self.edit_directory(parent, now, |directory| directory.retarget(name, inode));
+        self.edit_directory(parent, name, name, now, |directory| directory.retarget(name, inode));
     }
 
-    /// Modifies a directory's entries and updates its timestamps.
-    fn edit_directory(&mut self, inode: Inode, now: Time, edit: impl FnOnce(&mut Directory)) {
+    /// Modifies one entry of a directory, which has the given names before and afterwards if it exists then.
+    /// Updates the directory's timestamps.
+    fn edit_directory(
+        &mut self,
+        inode: Inode,
+        before: &[u8],
+        after: &[u8],
+        now: Time,
+        edit: impl FnOnce(&mut Directory),
+    ) {
+        if let Some(link) = self.link(inode, before) {
+            self.links.remove(&link);
+        }
         if let Some(node) = self.nodes.get_mut(&inode) {
             if let Body::Directory(directory) = &mut node.body {
                 edit(directory);
             }
             node.mark_modified(now);
         }
+        self.links.extend(self.link(inode, after));
     }
 
     pub(super) fn set_xattr(&mut self, inode: Inode, name: &[u8], value: &[u8]) -> Result<(), FsError> {

@@ -91,3 +91,13 @@ pub(super) const RECOVERY_INODE_GAP: u64 = 1 << 24;
 
 /// The generations of each file that a forced recovery skips.
 pub(super) const RECOVERY_GENERATION_GAP: u32 = 1 << 14;
+
+/// The revisions that a forced recovery skips.
+pub(super) const RECOVERY_REVISION_GAP: u64 = 1 << 24;
+
+/// The hard links under which a change to a file is reported. Every member finds their paths under its
+/// cluster lock.
+pub const NAMES_REPORTED_MAX: usize = 16;
+
+/// The directories that are recorded for a change. No deeper path fits in PATH_MAX.
+pub(super) const PATH_COMPONENTS_MAX: usize = 2048;

@@ -18,6 +18,7 @@ mod attr;
 mod barrier;
 mod barrier_tracker;
 mod budget;
+mod change;
 mod client;
 mod command;
 pub mod cuts;
@@ -46,6 +47,7 @@ mod wire;
 mod xattrs;
 
 pub use attr::{Attr, Consistency, FileInfo, Inode, Kind, ROOT, Rollback, Time, pages};
+pub use change::{Change, ChangeKind, Component, InodePath, Paths};
 pub use client::NamespaceClient;
 pub use command::{
     Applied, AttrChanges, Command, CommandResult, NewInode, RenameMode, Special, WriteReport, XattrMode,

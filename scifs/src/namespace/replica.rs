@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use parking_lot::RwLock;
+use scios::NodeId;
 use scios::cluster::{StateMachine, View};
 
 use super::attr::{Attr, Kind};
@@ -17,6 +18,7 @@ use super::wire::encode_outcome;
 
 /// State shared by a node's replica and client.
 pub(super) struct Shared {
+    pub(super) local_id: NodeId,
     pub(super) namespace: RwLock<Namespace>,
     pub(super) barriers: BarrierTracker,
     pub(super) observer: Arc<dyn Observer>,
@@ -60,16 +62,20 @@ impl Shared {
 pub(super) struct Replica(pub(super) Arc<Shared>);
 
 impl StateMachine for Replica {
-    fn apply(&mut self, index: u64, _proposer: scios::NodeId, command: &[u8]) -> Vec<u8> {
-        let ApplyResult { result, events } = match Command::decode(command) {
-            Ok(command) => self.0.namespace.write().apply(index, &command),
+    fn apply(&mut self, index: u64, proposer: NodeId, command: &[u8]) -> Vec<u8> {
+        let command = Command::decode(command);
+        let mut namespace = self.0.namespace.write();
+        let ApplyResult { result, events, changes } = match command {
+            Ok(command) => namespace.apply(index, &command),
             // Decoding is deterministic, so every member skips the same commands.
             Err(error) => {
                 tracing::warn!(index, "skipping malformed namespace command: {error}");
-                self.0.namespace.write().skip(index);
-                ApplyResult { result: Err(FsError::Malformed), events: Vec::new() }
+                namespace.skip(index);
+                ApplyResult { result: Err(FsError::Malformed), events: Vec::new(), changes: Vec::new() }
             }
         };
+        self.0.observer.changed(namespace.revision(), changes, proposer == self.0.local_id);
+        drop(namespace);
         self.0.emit(index, events);
         // Cannot fail: an outcome has no length-limited fields.
         encode_outcome(index, &result).unwrap_or_default()
@@ -85,6 +91,8 @@ impl StateMachine for Replica {
             namespace.on_handed_over(member);
         }
         let events = namespace.set_members(members);
+        // The revision begins with the first view, and jumps in a forced recovery.
+        self.0.observer.changed(namespace.revision(), Vec::new(), false);
         drop(namespace);
         self.0.emit(index, events);
     }
@@ -102,7 +110,10 @@ impl StateMachine for Replica {
             .map_err(|error| format!("invalid namespace snapshot: {error}"))?;
         let index = namespace.applied();
         let events = namespace.replicas().past_rollbacks().chain([Event::Restored]).collect();
-        *self.0.namespace.write() = namespace;
+        let mut current = self.0.namespace.write();
+        *current = namespace;
+        self.0.observer.changed(current.revision(), Vec::new(), false);
+        drop(current);
         self.0.emit(index, events);
         Ok(())
     }

@@ -18,7 +18,7 @@ use super::replicas::ReplicaTable;
 use super::state::Namespace;
 
 /// Must be incremented whenever the format changes.
-const VERSION: u8 = 5;
+const VERSION: u8 = 6;
 
 #[derive(Serialize, Deserialize)]
 struct Header<'a> {
@@ -30,6 +30,7 @@ struct Header<'a> {
     replicas: Cow<'a, ReplicaTable>,
     /// The number of [`InodeRecord`]s that follow.
     inode_count: u64,
+    revision: u64,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -59,6 +60,7 @@ impl Namespace {
             delegations: Cow::Borrowed(&self.delegations),
             replicas: Cow::Borrowed(&self.replicas),
             inode_count: self.inodes.len() as u64,
+            revision: self.revision,
         });
         for (inode, node) in self.inodes.iter() {
             writer.serialize(&InodeRecord::new(inode, node));
@@ -100,7 +102,9 @@ impl Namespace {
             replicas: header.replicas.into_owned(),
             members: header.members.into_owned(),
             applied: header.applied,
+            revision: header.revision,
             events: Vec::new(),
+            changes: Vec::new(),
         };
         namespace.check()?;
         Ok(namespace)

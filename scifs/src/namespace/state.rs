@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use super::addresses::Addresses;
 use super::attr::{Attr, Inode, ROOT, Time};
 use super::budget;
+use super::change::{Change, Paths};
 use super::command::{Command, CommandResult, XattrMode};
 use super::cuts::CutEditor;
 use super::delegations::Delegations;
@@ -15,6 +16,7 @@ use super::event::Event;
 use super::files::Files;
 use super::inode::{Body, File, InodeData};
 use super::inodes::Inodes;
+use super::limits::RECOVERY_REVISION_GAP;
 use super::orphans::Orphans;
 use super::replicas::{ReplicaEditor, ReplicaTable, Replicas};
 use super::tree::{CreateArgs, Name, Tree, Unlinked};
@@ -40,8 +42,12 @@ pub struct Namespace {
     pub(super) members: BTreeSet<u32>,
     /// Log index of the last applied command.
     pub(super) applied: u64,
+    /// Rises by one with each [`Change`] that has a revision.
+    pub(super) revision: u64,
     /// The events of the command that is being applied. Empty between commands.
     pub(super) events: Vec<Event>,
+    /// The same for its changes.
+    pub(super) changes: Vec<Change>,
 }
 
 /// The result and events of one command.
@@ -49,6 +55,7 @@ pub struct Namespace {
 pub struct ApplyResult {
     pub result: Result<CommandResult, FsError>,
     pub events: Vec<Event>,
+    pub changes: Vec<Change>,
 }
 
 impl Namespace {
@@ -64,13 +71,25 @@ impl Namespace {
             replicas: ReplicaTable::default(),
             members: BTreeSet::new(),
             applied: 0,
+            // Starting from the time in microseconds makes the revisions of an earlier cluster count as expired.
+            revision: u64::try_from(now.seconds).unwrap_or(0).saturating_mul(1_000_000),
             events: Vec::new(),
+            changes: Vec::new(),
         }
     }
 
     /// Returns the log index of the last applied command.
     pub fn applied(&self) -> u64 {
         self.applied
+    }
+
+    /// Returns the revision of the last change.
+    pub fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    pub fn paths(&self) -> Paths<'_> {
+        Paths(&self.inodes)
     }
 
     /// Estimates the heap memory that the namespace occupies on each member.
@@ -85,8 +104,12 @@ impl Namespace {
     /// Applies the command at log index `index`.
     pub fn apply(&mut self, index: u64, command: &Command) -> ApplyResult {
         self.applied = index;
-        let result = command.check().and_then(|()| self.execute(command));
-        ApplyResult { result, events: std::mem::take(&mut self.events) }
+        let result = command.check().and_then(|()| self.execute_and_record(command));
+        ApplyResult {
+            result,
+            events: std::mem::take(&mut self.events),
+            changes: std::mem::take(&mut self.changes),
+        }
     }
 
     /// Skips a log entry that is not a valid namespace command.
@@ -127,7 +150,18 @@ impl Namespace {
     /// and begun write intents.
     pub(super) fn on_forced_recovery(&mut self) {
         self.inodes.skip_identifiers();
+        self.revision = self.revision.saturating_add(RECOVERY_REVISION_GAP);
         self.replica_editor().require_resync_of_all();
+    }
+
+    fn execute_and_record(&mut self, command: &Command) -> Result<CommandResult, FsError> {
+        let mut changes = self.paths().changes_before(command);
+        let result = self.execute(command)?;
+        changes.extend(self.paths().changes_after(command));
+        let revisions = changes.iter().filter(|change| change.has_revision()).count();
+        self.revision = self.revision.saturating_add(revisions as u64);
+        self.changes.extend(changes);
+        Ok(result)
     }
 
     fn execute(&mut self, command: &Command) -> Result<CommandResult, FsError> {
@@ -216,7 +250,7 @@ impl Namespace {
             let Ok(command) = Command::decode(bytes) else { break };
             // Nesting would let a sender choose the depth of the stack, and a claim needs its own log index.
             let is_excluded = matches!(command, Command::Batch(_) | Command::Cut { .. });
-            if is_excluded || command.check().and_then(|()| self.execute(&command)).is_err() {
+            if is_excluded || command.check().and_then(|()| self.execute_and_record(&command)).is_err() {
                 break;
             }
             applied += 1;

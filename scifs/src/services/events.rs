@@ -14,7 +14,7 @@ use super::incarnation::Services;
 use super::incarnations::Incarnations;
 use super::lock_id::{claim_lock_id, resize_lock_id};
 use super::state::NodeState;
-use crate::namespace::{Attr, Event, EventStatus, Inode, Layout, Observer, Query, QueryResult};
+use crate::namespace::{Attr, Change, Event, EventStatus, Inode, Layout, Observer, Query, QueryResult};
 use crate::pager::{File, FileTable};
 
 /// An input of the event thread.
@@ -92,6 +92,12 @@ impl Observer for NamespaceObserver {
         match self.events.send(Message::Event { incarnation, index, event }) {
             Ok(()) => status,
             Err(_) => EventStatus::Done,
+        }
+    }
+
+    fn changed(&self, revision: u64, changes: Vec<Change>, is_local: bool) {
+        if let Some(frontend) = self.frontend.upgrade() {
+            frontend.on_changes(revision, changes, is_local);
         }
     }
 

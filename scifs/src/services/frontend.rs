@@ -6,7 +6,7 @@ use std::sync::Arc;
 use scios::node::IncarnationContext;
 
 use super::incarnation::Services;
-use crate::namespace::{Inode, Time};
+use crate::namespace::{Change, Inode, Time};
 use crate::pager::{File, KernelCache, NoProcesses, Pager, ProcessMappings};
 use crate::peers::View;
 use crate::sync::locks::{LocalLock, Locks};
@@ -49,6 +49,9 @@ pub trait Frontend: Send + Sync + 'static {
 
     /// Fences a file if it was opened before its `rollbacks` reached this count.
     fn on_rollback(&self, _inode: Inode, _rollbacks: u32) {}
+
+    /// Passes changes on to watchers. See `Observer::changed`.
+    fn on_changes(&self, _revision: u64, _changes: Vec<Change>, _is_local: bool) {}
 
     /// Publishes the size of a file and returns its delegation.
     fn recall_size(&self, _services: Arc<Services>, _inode: Inode, done: Done) {

@@ -16,22 +16,26 @@ from ._heap import Heap, Transaction
 from ._hosted import Cluster, on_dask, on_ray
 from ._locks import Condition, Lock, RLock
 from ._native import __version__
+from ._watch import Event, Watch, watch
 
 __all__ = [
     "Barrier",
     "BrokenBarrierError",
     "Cluster",
     "Condition",
+    "Event",
     "Heap",
     "Lock",
     "RLock",
     "SharedArray",
     "Transaction",
+    "Watch",
     "__version__",
     "array",
     "local_cluster",
     "on_dask",
     "on_ray",
+    "watch",
 ]
 
 _dask.install()

@@ -35,4 +35,5 @@ mod syscalls;
 mod top;
 mod transactions;
 mod unprivileged;
+mod watch;
 mod with_cluster;

@@ -66,6 +66,7 @@ pub(crate) fn flush(state: &Arc<MountState>, reply: Reply<ReplyEmpty>) {
 /// Publishes lazy stores, then releases the claims of a handle and breaks its barriers. Those of an earlier
 /// incarnation have ended with it.
 pub(crate) fn release(state: &Arc<MountState>, fh: u64) {
+    state.watches.remove(fh);
     lazy::release_in_background(state, move |state| finish_release(state, fh));
 }
 

@@ -6,7 +6,7 @@ use fuser::ReplyIoctl;
 use rustix::io::Errno;
 use scifs_abi as abi;
 
-use super::{control, futex, lazy, open, prefetch};
+use super::{control, futex, lazy, open, prefetch, watch};
 use crate::fuse::reply::Reply;
 use crate::fuse::state::{Handle, MountState, Pool};
 use crate::namespace::Inode;
@@ -19,6 +19,7 @@ use crate::vm::{AttachRequest, ConnectRequest};
 #[derive(Clone, Copy)]
 pub(crate) struct Caller {
     pub(crate) uid: u32,
+    pub(crate) gid: Option<u32>,
     /// The TID in the daemon's PID namespace, or 0 if it has none there.
     pub(crate) thread: u32,
     /// The user asks for the fast path, and is trusted with it.
@@ -30,7 +31,7 @@ pub(crate) struct Caller {
 pub(crate) enum Target {
     File(u64),
     Control(u64),
-    Directory,
+    Directory(Inode),
 }
 
 pub(crate) fn dispatch(
@@ -125,6 +126,20 @@ pub(crate) fn dispatch(
                 control::claim(state, caller, fh, claim, reply);
             })
         }
+        (abi::WATCH_KEY, Target::Directory(inode)) => {
+            send_output(reply, Ok(state.control_files.watch_key(inode).to_bytes()))
+        }
+        (abi::WATCH, Target::Control(fh)) => {
+            with_input(abi::Watch::from_bytes(input), reply, |request, reply| {
+                state.defer(Pool::Namespace, move |state| {
+                    let started = watch::start(state, caller, fh, &request);
+                    send_output(reply, started.map(|since| abi::Watch { since, ..request }.to_bytes()));
+                });
+            })
+        }
+        (abi::WATCH_READ, Target::Control(fh)) => {
+            send_output(reply, state.watches.read(fh).map(|event| event.to_bytes()))
+        }
         _ => reply.error(Errno::NOTTY),
     }
 }
@@ -195,11 +210,15 @@ fn info(state: &MountState) -> Result<abi::Info, Errno> {
 struct InodeRef {
     state: Weak<MountState>,
     inode: Inode,
+    is_writable: bool,
 }
 
 impl Drop for InodeRef {
     fn drop(&mut self) {
         if let Some(state) = self.state.upgrade() {
+            if self.is_writable {
+                state.on_writer_gone(self.inode);
+            }
             state.open_files.drop_ref(self.inode);
         }
     }
@@ -214,7 +233,11 @@ fn attach(
     handle: &Handle,
 ) -> Result<abi::Attach, Errno> {
     state.open_files.add_ref(handle.inode)?;
-    let open = Arc::new(InodeRef { state: Arc::downgrade(state), inode: handle.inode });
+    let open = Arc::new(InodeRef {
+        state: Arc::downgrade(state),
+        inode: handle.inode,
+        is_writable: handle.allows_writable_mapping(),
+    });
     let address = services.namespace.address(handle.inode).map_err(namespace_errno)?;
     let attr = services.metadata.attr(handle.inode)?;
     if handle.allows_writable_mapping() && caller.may_attach {

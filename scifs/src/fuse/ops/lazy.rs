@@ -38,7 +38,7 @@ fn release(state: &MountState, done: impl FnOnce(Result<(), PagerError>) + Send 
 /// Performs a release whose result no process receives. `done` runs on any thread and must not block.
 pub(crate) fn release_in_background(
     state: &Arc<MountState>,
-    done: impl FnOnce(&MountState) + Send + 'static,
+    done: impl FnOnce(&Arc<MountState>) + Send + 'static,
 ) {
     let shared = Arc::clone(state);
     release(state, move |result| {

@@ -14,4 +14,5 @@ pub(super) mod lock;
 pub(super) mod open;
 mod prefetch;
 pub(super) mod sparse;
+mod watch;
 pub(super) mod xattr;

@@ -172,6 +172,9 @@ pub(crate) fn flush(
     let shared = Arc::clone(state);
     lazy::release_for(state, reply.id(), move |released| {
         shared.open_files.begin_close(inode, fh);
+        if shared.handles.get(fh).is_ok_and(|handle| handle.completes_writes(lock_owner)) {
+            shared.mtimes.closes.close(inode);
+        }
         let services = shared.incarnations.current().ok();
         let sync = move || match released {
             Ok(()) if has_lost_writes(&shared, fh) => reply.error(Errno::IO),
@@ -243,7 +246,13 @@ pub(crate) fn release(state: &Arc<MountState>, fh: u64, may_hold_flock: bool) {
     }
     // Stores through a mapping may have followed the last FLUSH.
     state.open_files.begin_release(inode);
-    lazy::release_in_background(state, move |state| finish_release(state, inode, fh, may_hold_flock));
+    let is_writer = handle.writable;
+    lazy::release_in_background(state, move |state| {
+        if is_writer {
+            state.on_writer_gone(inode);
+        }
+        finish_release(state, inode, fh, may_hold_flock);
+    });
 }
 
 fn finish_release(state: &MountState, inode: Inode, fh: u64, may_hold_flock: bool) {

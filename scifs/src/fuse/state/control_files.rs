@@ -47,6 +47,10 @@ impl ControlFiles {
         FileKey { inode, secret: self.key_hasher.hash_one((inode, "write")) }
     }
 
+    pub(crate) fn watch_key(&self, directory: Inode) -> FileKey {
+        FileKey { inode: directory, secret: self.key_hasher.hash_one((directory, "watch")) }
+    }
+
     /// Returns a new handle. Handles are never reused.
     pub(crate) fn open(&self) -> u64 {
         let fh = CONTROL_HANDLE | self.opened.fetch_add(1, Ordering::Relaxed);

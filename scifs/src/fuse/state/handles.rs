@@ -1,7 +1,7 @@
 //! The open file descriptions, by FUSE file handle.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 use parking_lot::RwLock;
 use rustc_hash::FxHashMap;
@@ -27,6 +27,8 @@ pub(crate) struct Handle {
     has_lost_lock: AtomicBool,
     /// The number of writes through this handle that took the resize lock.
     extensions: AtomicU32,
+    /// The lock owner, which stands for the process, of the last write that no close has followed, or 0.
+    last_writer: AtomicU64,
 }
 
 impl Handle {
@@ -42,12 +44,23 @@ impl Handle {
             has_requested_lock: false.into(),
             has_lost_lock: false.into(),
             extensions: 0.into(),
+            last_writer: 0.into(),
         }
     }
 
     /// Returns whether mmap(2) permits a shared writable mapping, which requires O_RDWR.
     pub(crate) fn allows_writable_mapping(&self) -> bool {
         self.readable && self.writable
+    }
+
+    pub(crate) fn on_write(&self, lock_owner: u64) {
+        self.last_writer.store(lock_owner, Ordering::Relaxed);
+    }
+
+    /// Returns whether a process that closes a descriptor has thereby completed its writes. A child that
+    /// closes the descriptor that it has inherited from the writer has not.
+    pub(crate) fn completes_writes(&self, lock_owner: u64) -> bool {
+        self.last_writer.compare_exchange(lock_owner, 0, Ordering::Relaxed, Ordering::Relaxed).is_ok()
     }
 
     pub(crate) fn on_lock_request(&self) {

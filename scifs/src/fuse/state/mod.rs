@@ -1,5 +1,6 @@
 //! The state shared by all requests. Like the mount, it outlives the node's incarnations.
 
+mod closed_writes;
 mod control_files;
 mod delegations;
 mod fencing;
@@ -36,7 +37,8 @@ use self::truncations::Truncations;
 use self::vm_host::VmHost;
 use super::limits::THREADS_PER_POOL;
 use super::reply::{Reply, SendError, SendValue};
-use crate::namespace::{Consistency, NewInode, Rollback};
+use super::watch::Watches;
+use crate::namespace::{Consistency, Inode, NewInode, Rollback};
 use crate::pager::{File, FileTable};
 use crate::services::{Incarnations, NodeState, Services};
 use crate::vm::{Vm, VmError};
@@ -67,6 +69,7 @@ pub(super) struct MountState {
     pub(super) handles: Handles,
     pub(super) open_files: OpenFiles,
     pub(super) control_files: ControlFiles,
+    pub(super) watches: Arc<Watches>,
 
     // How they map pages.
     pub(super) page_cache: Arc<PageCache>,
@@ -106,6 +109,7 @@ impl MountState {
             handles: Handles::default(),
             open_files: OpenFiles::new(&node.orphans),
             control_files: ControlFiles::default(),
+            watches: Arc::default(),
             page_cache: Arc::new(PageCache::new(config.workers, &node.files)),
             fast_path,
             truncations: Truncations::default(),
@@ -165,6 +169,20 @@ impl MountState {
                 operation(services, handle, reply);
             }
             (Err(errno), _) | (_, Err(errno)) => reply.error(errno),
+        }
+    }
+
+    /// Reports writes that no close(2) has reported, such as stores to a mapping, once a writable open file
+    /// or mapping is gone. Does not block.
+    pub(super) fn on_writer_gone(self: &Arc<Self>, inode: Inode) {
+        if self.mtimes.closes.close_if_written(inode) {
+            self.defer(Pool::Publish, move |state| {
+                if let Ok(services) = state.incarnations.current()
+                    && state.publisher.is_dirty(inode)
+                {
+                    state.publisher.flush(&services, &[inode]);
+                }
+            });
         }
     }
 

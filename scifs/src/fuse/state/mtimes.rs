@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 
+use super::closed_writes::ClosedWrites;
 use crate::namespace::{Inode, Time};
 
 /// How long a published time is kept, to correct query results that were already in flight.
@@ -19,11 +20,13 @@ struct LastWrite {
 #[derive(Debug, Default)]
 pub(crate) struct Mtimes {
     by_inode: Mutex<FxHashMap<Inode, LastWrite>>,
+    pub(crate) closes: ClosedWrites,
 }
 
 impl Mtimes {
     pub(crate) fn touch(&self, inode: Inode) {
         self.by_inode.lock().insert(inode, LastWrite { mtime: Time::now(), published: None });
+        self.closes.on_write(inode);
     }
 
     pub(crate) fn is_dirty(&self, inode: Inode) -> bool {

@@ -9,7 +9,7 @@ use rustix::io::Errno;
 use super::delegations::Delegations;
 use super::mtimes::Mtimes;
 use crate::namespace::limits::WRITE_REPORTS_MAX;
-use crate::namespace::{Command, Inode, Query, QueryResult, WriteReport};
+use crate::namespace::{Command, Inode, NamespaceError, Query, QueryResult, WriteReport};
 use crate::pager::{File, FileTable, LocalExtension};
 use crate::services::Services;
 use crate::services::errno::{namespace_errno, replication_errno};
@@ -27,9 +27,9 @@ impl Publisher {
         Self { files: Arc::clone(files), mtimes: Arc::clone(mtimes), delegations: Arc::clone(delegations) }
     }
 
-    /// Returns whether the file has an unpublished size or modification time.
+    /// Returns whether the file has an unpublished size, modification time or close.
     pub(crate) fn is_dirty(&self, inode: Inode) -> bool {
-        self.mtimes.is_dirty(inode) || self.is_size_dirty(inode)
+        self.mtimes.is_dirty(inode) || self.mtimes.closes.is_unreported(inode) || self.is_size_dirty(inode)
     }
 
     pub(crate) fn is_size_dirty(&self, inode: Inode) -> bool {
@@ -40,6 +40,7 @@ impl Publisher {
         let mut candidates = BTreeSet::from_iter(self.mtimes.dirty());
         // A size grows locally only under a delegation.
         candidates.extend(self.delegations.inodes());
+        candidates.extend(self.mtimes.closes.unreported());
         candidates.into_iter().filter(|inode| self.is_dirty(*inode)).collect()
     }
 
@@ -101,11 +102,13 @@ impl Publisher {
 
     /// Describes the buffered metadata of a file. A size of 0 leaves the size unchanged.
     fn report(&self, services: &Services, inode: Inode) -> WriteReport {
+        // This comes first, so that the report has the size and the time of the writes before the close.
+        let is_closed = self.mtimes.closes.take(inode);
         let applied = services.cluster.applied();
         let uncommitted = self.files.get(inode).and_then(|file| file.cached_size().uncommitted());
         let LocalExtension { index, size } =
             uncommitted.unwrap_or(LocalExtension { index: applied, size: 0 });
-        WriteReport { inode, written: self.mtimes.get(inode), size, index, keep_delegation: true }
+        WriteReport { inode, written: self.mtimes.get(inode), size, index, keep_delegation: true, is_closed }
     }
 
     /// Commits one batch. On failure the metadata stays dirty, so a later flush retries it.
@@ -113,9 +116,13 @@ impl Publisher {
         if reports.is_empty() {
             return;
         }
-        let Some(member) = services.namespace.member() else { return };
-        if let Err(error) = services.namespace.run(&Command::ReportWrites { member, files: reports.to_vec() })
-        {
+        let member =
+            services.namespace.member().ok_or(NamespaceError::NotMember { operation: "report writes" });
+        let command = member.map(|member| Command::ReportWrites { member, files: reports.to_vec() });
+        if let Err(error) = command.and_then(|command| services.namespace.run(&command)) {
+            for report in reports.iter().filter(|report| report.is_closed) {
+                self.mtimes.closes.put_back(report.inode);
+            }
             tracing::debug!(%error, "failed to publish sizes and modification times");
             return;
         }

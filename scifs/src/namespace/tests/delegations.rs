@@ -16,7 +16,7 @@ fn delegated_file(delegate: u32) -> NewInode {
 }
 
 fn report(inode: Inode, size: u64, keep_delegation: bool) -> WriteReport {
-    WriteReport { inode, written: None, size, index: u64::MAX, keep_delegation }
+    WriteReport { inode, written: None, size, index: u64::MAX, keep_delegation, is_closed: false }
 }
 
 fn query_size(log: &Log, inode: Inode, member: u32) -> Result<u64, FsError> {

@@ -161,7 +161,14 @@ fn only_regular_files_can_be_resized() {
 }
 
 fn report(log: &mut Log, inode: Inode, written: Time) -> Attr {
-    let report = WriteReport { inode, written: Some(written), size: 0, index: 0, keep_delegation: false };
+    let report = WriteReport {
+        inode,
+        written: Some(written),
+        size: 0,
+        index: 0,
+        keep_delegation: false,
+        is_closed: false,
+    };
     log.run(&Command::ReportWrites { member: 1, files: vec![report] }).unwrap();
     log.get_attr(inode).unwrap()
 }

@@ -67,8 +67,14 @@ fn rejoining_writer_does_not_extend_a_file_by_appends_that_were_rolled_back() {
         if has_unflushed_writes {
             log.change(inode, ReplicaOp::BeginWrites { member: 1 });
         }
-        let report =
-            WriteReport { inode, written: None, size: APPENDED, index: log.index, keep_delegation: false };
+        let report = WriteReport {
+            inode,
+            written: None,
+            size: APPENDED,
+            index: log.index,
+            keep_delegation: false,
+            is_closed: false,
+        };
         // The removal of a member has a log entry of its own.
         log.index += 1;
         log.namespace.skip(log.index);

@@ -93,8 +93,14 @@ fn commands() -> Vec<Command> {
     let mut all: Vec<Command> = kinds.into_iter().map(create).collect();
     // The lists use the widest varints, so that the size checks cover the worst case.
     let written = Some(Time { seconds: i64::MIN, nanos: 999_999_999 });
-    let report =
-        WriteReport { inode: INODE_MAX - 1, written, size: u64::MAX, index: u64::MAX, keep_delegation: true };
+    let report = WriteReport {
+        inode: INODE_MAX - 1,
+        written,
+        size: u64::MAX,
+        index: u64::MAX,
+        keep_delegation: true,
+        is_closed: false,
+    };
     let place = ReplicaOp::Place { extent: u32::MAX, members: vec![u32::MAX; REPLICAS_MAX.into()] };
     for mode in [RenameMode::Replace, RenameMode::NoReplace, RenameMode::Exchange] {
         let name = name.clone();
