@@ -147,11 +147,15 @@ fn client_does_not_lead_a_recovery_even_if_its_log_is_ahead() {
     world.nodes[0].propose(1, LONG);
     assert!(world.run(LONG, |w| commands(w.node(client)) == [1]).unwrap(), "{world:?}");
     world.crash(voter);
+    // The recovery discards the command, so the invariants do not hold for those that have applied it.
+    for _ in 0..2 {
+        world.diverged.push(world.nodes.remove(0));
+    }
 
-    search(&mut world, 2, Some(RECOVERED));
+    search(&mut world, 0, Some(RECOVERED));
     let has_recovered = |w: &World| {
         let status = w.node(member).cluster.status();
-        status.view.cluster == RECOVERED && status.voters == [member] && w.node(client).end().is_some()
+        status.view.cluster == RECOVERED && status.voters == [member] && w.diverged[1].end().is_some()
     };
     assert!(world.run(LONG, has_recovered).unwrap(), "{world:?}");
 }

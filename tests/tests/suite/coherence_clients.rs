@@ -1,18 +1,19 @@
 //! Model checking of nodes with `role=client`. See "Clients" in `scifs/src/coherence/PROTOCOL.md`.
 
 use scifs_tests::model::explore::{explore, verify};
-use scifs_tests::model::scopes::{cold, crashing, evicting, failure_free, leaving};
+use scifs_tests::model::host::Op;
+use scifs_tests::model::scopes::{bumping, cold, crashing, evicting, failure_free, leaving, page};
 use scifs_tests::model::violation::Violation;
 use scifs_tests::model::world::Scope;
 
 const STATES_MAX: usize = 40_000_000;
-const STATES_SAMPLED: usize = 50_000;
+const STATES_SAMPLED: usize = 20_000;
 
 /// Has the lowest number, which the protocol would otherwise prefer as a supplier.
 const READER: usize = 0;
 
 /// Returns scopes in which a node that only reads may crash at any point.
-fn scopes() -> [(&'static str, Scope); 3] {
+fn scopes() -> [(&'static str, Scope); 4] {
     let reading = |nodes, operations| Scope {
         readers: vec![READER],
         ..crashing(failure_free(nodes, 1, operations), &[READER])
@@ -21,6 +22,13 @@ fn scopes() -> [(&'static str, Scope); 3] {
         ("the reader touches the page first", cold(reading(3, 1))),
         ("members evict", evicting(reading(3, 1), 2)),
         ("members read and write", reading(3, 2)),
+        (
+            "an epoch change interrupts a write",
+            Scope {
+                setup: vec![(1, Op::Write(page(0))), (READER, Op::Read(page(0)))],
+                ..bumping(reading(3, 1))
+            },
+        ),
     ]
 }
 

@@ -50,8 +50,8 @@ fn wait_for_members(cluster: &Cluster, count: usize) {
 fn client_needs_a_member_and_cannot_keep_state() {
     let sandbox = Sandbox::new("client-options");
     let mountpoint = sandbox.mkdir("mount");
-    sandbox.fails(&[&mountpoint, "-o", "role=client"], 2, "name a member with join=");
-    sandbox.fails(&[&mountpoint, "-o", "role=client,join=127.0.0.1:1,state=/var/tmp"], 2, "remove state=");
+    sandbox.fails(&[&mountpoint, "-o", "role=client"], 1, "name a member with join=");
+    sandbox.fails(&[&mountpoint, "-o", "role=client,join=127.0.0.1:1,state=/var/tmp"], 1, "remove state=");
 }
 
 #[test]
@@ -87,7 +87,9 @@ fn small_client_does_not_limit_the_namespace() {
     for number in 0..100 {
         let path = cluster.path(number % 2, &format!("file-{number}"));
         fs::write(&path, b"data").unwrap();
-        setxattr(&path, "user.padding", &[0; 40_000], XattrFlags::empty()).unwrap();
+        for name in ["user.a", "user.b", "user.c", "user.d"] {
+            setxattr(&path, name, &[0; 10_000], XattrFlags::empty()).unwrap();
+        }
     }
     let data = pattern(24 * MIB, 1);
     fs::write(cluster.path(1, "large"), &data).unwrap();
@@ -150,7 +152,7 @@ fn member_hands_its_pages_to_a_member_although_a_client_has_copies() {
     assert_contents(&cluster, 2, "file", &data);
     assert!(cluster.unmount(1));
     // The first member must have rebuilt the directory of the second before another node fails.
-    cluster.sandbox().ok(&["check", "n1"]);
+    assert!(cluster.command("check", 0, &[]).status.success());
     cluster.kill(2);
     assert_contents(&cluster, 0, "file", &data);
 }

@@ -63,11 +63,26 @@ impl PageCopy {
 
 impl Evidence<'_> {
     pub(super) fn resolve(&self, old: &Entry) -> Resolution {
-        let version = self.copies.iter().map(|copy| copy.version).fold(old.version, u64::max);
+        let mut version = self.copies.iter().map(|copy| copy.version).fold(old.version, u64::max);
         let previous_owner = self.members_with(HeldAs::InTransfer).next();
         let holders;
         let verdict;
-        if let Some(reported) = self.reported_holders() {
+        let reported = self.reported_holders();
+        if let Some(Holders::Shared(sharers)) = &reported
+            && sharers.iter().all(|sharer| self.env.is_client(sharer))
+        {
+            // A write was about to invalidate these copies, and must not leave the page to them. Nothing has
+            // been written while they are valid, so a copy in transfer is still current.
+            let mut sharers = sharers.clone();
+            if let Some(member) = previous_owner {
+                sharers.insert(member);
+            }
+            holders = Holders::Shared(sharers);
+            verdict = previous_owner.map(|member| Verdict { member, keep: true });
+            if self.copies.iter().all(|copy| copy.version == NEVER_WRITTEN) {
+                version = NEVER_WRITTEN;
+            }
+        } else if let Some(reported) = reported {
             holders = reported;
             // The transfer has arrived, and only its ack was lost.
             verdict = previous_owner.map(|member| Verdict { member, keep: false });

@@ -2,7 +2,7 @@
 
 use super::HomeHandler;
 use crate::coherence::context::{Context, Environment, mutant};
-use crate::coherence::directory::{Request, Transaction};
+use crate::coherence::directory::{Entry, Request, Transaction};
 use crate::coherence::ids::{Mode, PageId};
 use crate::coherence::input::{Effect, Violation};
 use crate::coherence::message::{Body, Confirm, Data, ForwardKind, ForwardedRequest, Grant};
@@ -128,7 +128,7 @@ impl HomeHandler<'_> {
             request.mode = Mode::Read;
         }
         let mut plan = env.protocol().plan(&entry.holders, env.me(), request);
-        prefer_contributor_as_supplier(env, &entry.holders, request.mode, &mut plan);
+        avoid_client_as_supplier(env, entry, request.mode, &mut plan);
         if request.is_ahead && request.mode == Mode::Read && matches!(plan.source, Source::From(_)) {
             // Each reader supplies the next one, so that no member sends a page to many others.
             if let Some(reader) = entry.end_of_chain() {
@@ -265,18 +265,22 @@ impl HomeHandler<'_> {
     }
 }
 
-/// Replaces a client as the supplier if a contributor has the page. A write would otherwise invalidate the contributors'
-/// copies, and lose the page if the client then failed.
-fn prefer_contributor_as_supplier(env: &Environment, holders: &Holders, mode: Mode, plan: &mut Plan) {
-    if let Source::From(client) = plan.source
-        && env.is_client(client)
-        && let Holders::Shared(sharers) = holders
-        && let Some(contributor) = sharers.iter().find(|sharer| !env.is_client(*sharer))
-    {
+/// Avoids a client as the supplier, unless only clients have the page's data. A write would otherwise lose the
+/// page if the client failed.
+fn avoid_client_as_supplier(env: &Environment, entry: &Entry, mode: Mode, plan: &mut Plan) {
+    let (Source::From(client), Holders::Shared(sharers)) = (plan.source, &entry.holders) else { return };
+    if !env.is_client(client) {
+        return;
+    }
+    if let Some(contributor) = sharers.iter().find(|sharer| !env.is_client(*sharer)) {
         plan.source = Source::From(contributor);
-        if mode == Mode::Write {
-            plan.invalidate.remove(contributor);
-            plan.invalidate.insert(client);
-        }
+        plan.invalidate.remove(contributor);
+    } else if entry.version == NEVER_WRITTEN && mode == Mode::Write {
+        plan.source = Source::Zero;
+    } else {
+        return;
+    }
+    if mode == Mode::Write {
+        plan.invalidate.insert(client);
     }
 }
