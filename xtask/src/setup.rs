@@ -49,6 +49,8 @@ pub(crate) enum Capability {
     Containers,
     /// Test the dashboard in a browser, and scifs top in a terminal
     Monitoring,
+    /// Test unmodified programs that watch files
+    Watchers,
 }
 
 impl Capability {
@@ -86,6 +88,7 @@ impl Capability {
             Capability::Image => &["binutils", "busybox-static", "gcc", "libc6-dev"],
             Capability::Containers => &["podman", "crun", "dnsmasq-base", "iproute2"],
             Capability::Monitoring => &["chromium", "tmux"],
+            Capability::Watchers => &["inotify-tools", "entr", "python3-watchdog", "default-jdk-headless"],
         }
     }
 }

@@ -108,6 +108,9 @@ Mount options (-o):
   rollback=KIND         what replicated files created through this mount return to after a crash:
                         pages (default), a mixture of synced and later pages, or consistent, a
                         state that existed; unless their directory sets user.scifs.rollback
+  inotify=auto|all|off  which changes of other nodes inotify reports: those that a process visible
+                        to the daemon watches (default), all, or none; use all if the daemon runs in a
+                        container of its own
   replicate_ms=N        interval at which changes that were not synced are copied to the replicas
                         (default: 1000)
   allow_other           allow access by other users, subject to file permissions

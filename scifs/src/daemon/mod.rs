@@ -31,7 +31,9 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use self::hooks::{ServiceConfig, StartFrontend};
-use crate::fuse::{FuseConfig, FuseService, FuseStatus, KernelMountOptions, MountError, Session};
+use crate::fuse::{
+    FuseConfig, FuseService, FuseStatus, InotifyMode, KernelMountOptions, MountError, Session,
+};
 use crate::namespace::{Consistency, Rollback};
 use crate::vm::FastPathUsers;
 
@@ -63,6 +65,7 @@ pub struct MountConfig {
     pub replicas: u8,
     /// The kind of rollback of new files in directories that set none.
     pub rollback: Rollback,
+    pub inotify: InotifyMode,
     /// How often changes to replicated files are flushed in the background.
     pub replicate_interval: Duration,
 }
@@ -111,6 +114,7 @@ impl Mount {
             consistency: config.consistency,
             replicas: config.replicas,
             rollback: config.rollback,
+            inotify: config.inotify,
             workers,
             fault_threads: config.node.lanes.into(),
         };

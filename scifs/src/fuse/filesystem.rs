@@ -22,7 +22,7 @@ use super::convert::{self, entry_attr, file_attr, inode_of};
 use super::ops::dir::Entry;
 use super::ops::ioctl::Target;
 use super::ops::open::OpenRequest;
-use super::ops::{attr, control, dir, io, ioctl, lock, open, sparse, xattr};
+use super::ops::{attr, control, dir, io, ioctl, lock, open, replay, sparse, xattr};
 use super::processes;
 use super::reply::{Reply, RequestMetrics, SendError, SendValue};
 use super::session::negotiate;
@@ -30,7 +30,7 @@ use super::size::extend::{ReplicaSync, WriteReply, WriteRequest};
 use super::state::{MountState, Pool, mark_fuse_worker};
 use super::transfers::{Incoming, Transfer, Transfers};
 use super::workarounds::{WritebackBarrier, device_of};
-use crate::namespace::{AttrChanges, NewInode, Query};
+use crate::namespace::{AttrChanges, Kind, NewInode, Query};
 use crate::services::Services;
 use crate::sync::locks::{LockRequest, LockSpace};
 use crate::vm::FastPathUsers;
@@ -52,6 +52,11 @@ impl SciFs {
         // `fuser` has no hook that runs when a worker starts.
         mark_fuse_worker();
         self.metrics.track(kind, req.request_id().0, reply)
+    }
+
+    /// Returns whether a request only repeats the change of another node, so that it must have no effect.
+    fn is_replay(&self, req: &Request) -> bool {
+        self.state.inotify.script.is_replay(req.pid())
     }
 
     /// Runs an operation on the namespace pool and replies with its result.
@@ -126,6 +131,7 @@ impl Filesystem for SciFs {
         negotiate(config)?;
         let device = device_of(rustix::fs::CWD, &self.mountpoint)?;
         self.state.device.get_or_init(|| device);
+        self.state.inotify.on_mounted(&self.mountpoint, device);
         if !config.capabilities().contains(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP) {
             tracing::warn!(
                 "the kernel is older than Linux 6.6: MAP_SHARED fails with ENODEV, except under \
@@ -164,6 +170,9 @@ impl Filesystem for SciFs {
 
     fn lookup(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let reply = self.begin("lookup", req, reply);
+        if self.is_replay(req) {
+            return replay::lookup(&self.state, parent, name.as_bytes(), reply);
+        }
         if name == CONTROL_NAME {
             return reply.send(Ok(control::ATTR));
         }
@@ -187,6 +196,10 @@ impl Filesystem for SciFs {
         if self.state.page_cache.is_barrier_open(req.pid()) {
             return reply.send(attr::for_barrier(&self.state, ino));
         }
+        if self.is_replay(req) {
+            return replay::getattr(&self.state, ino, reply);
+        }
+        self.state.inotify.on_getattr(inode_of(ino));
         attr::query(&self.state, Query::GetAttr { inode: inode_of(ino) }, file_attr, reply);
     }
 
@@ -210,6 +223,9 @@ impl Filesystem for SciFs {
         reply: ReplyAttr,
     ) {
         let mut reply = self.begin("setattr", req, reply);
+        if self.is_replay(req) {
+            return replay::setattr(&self.state, ino, reply);
+        }
         if ino == control::INODE {
             return reply.error(Errno::PERM);
         }
@@ -261,6 +277,9 @@ impl Filesystem for SciFs {
         reply: ReplyEntry,
     ) {
         let reply = self.begin("mknod", req, reply);
+        if self.is_replay(req) {
+            return replay::create(&self.state, Kind::File, reply);
+        }
         match dir::mknod_kind(mode, rdev, self.state.new_file(None)) {
             Ok(kind) => self.create_inode(Entry::new(parent, name), kind, mode, owner, reply),
             Err(errno) => reply.error(errno),
@@ -278,6 +297,9 @@ impl Filesystem for SciFs {
         reply: ReplyEntry,
     ) {
         let reply = self.begin("mkdir", req, reply);
+        if self.is_replay(req) {
+            return replay::create(&self.state, Kind::Directory, reply);
+        }
         self.create_inode(Entry::new(parent, name), NewInode::Directory, mode, owner, reply);
     }
 
@@ -302,13 +324,21 @@ impl Filesystem for SciFs {
     }
 
     fn unlink(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let reply = self.begin("unlink", req, reply);
+        if self.is_replay(req) {
+            return reply.send(Ok(()));
+        }
         let entry = Entry::new(parent, name);
-        self.blocking(self.begin("unlink", req, reply), |services| dir::unlink(services, entry));
+        self.blocking(reply, |services| dir::unlink(services, entry));
     }
 
     fn rmdir(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let reply = self.begin("rmdir", req, reply);
+        if self.is_replay(req) {
+            return reply.send(Ok(()));
+        }
         let entry = Entry::new(parent, name);
-        self.blocking(self.begin("rmdir", req, reply), |services| dir::rmdir(services, entry));
+        self.blocking(reply, |services| dir::rmdir(services, entry));
     }
 
     fn rename(
@@ -323,6 +353,9 @@ impl Filesystem for SciFs {
         reply: ReplyEmpty,
     ) {
         let reply = self.begin(if flags.is_empty() { "rename" } else { "rename2" }, req, reply);
+        if self.is_replay(req) {
+            return reply.send(Ok(()));
+        }
         let from = Entry::new(parent, name);
         let to = Entry::new(new_parent, new_name);
         self.blocking(reply, move |services| dir::rename(services, from, to, flags));
@@ -353,6 +386,9 @@ impl Filesystem for SciFs {
 
     fn open(&self, req: &Request, ino: INodeNo, flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
         let reply = self.begin("open", req, reply);
+        if self.is_replay(req) {
+            return replay::open(reply);
+        }
         if ino == control::INODE {
             return control::open(&self.state, flags.0, reply);
         }
@@ -381,6 +417,9 @@ impl Filesystem for SciFs {
 
     fn flush(&self, req: &Request, ino: INodeNo, fh: FileHandle, owner: LockOwner, reply: ReplyEmpty) {
         let reply = self.begin("flush", req, reply);
+        if fh == replay::HANDLE {
+            return reply.send(Ok(()));
+        }
         if ino == control::INODE {
             return control::flush(&self.state, reply);
         }
@@ -483,7 +522,11 @@ impl Filesystem for SciFs {
         mode: i32,
         reply: ReplyEmpty,
     ) {
-        self.state.with_handle(fh.0, self.begin("fallocate", req, reply), |services, handle, reply| {
+        let reply = self.begin("fallocate", req, reply);
+        if fh == replay::HANDLE {
+            return reply.send(Ok(()));
+        }
+        self.state.with_handle(fh.0, reply, |services, handle, reply| {
             sparse::fallocate(&self.state, services, handle, offset, length, mode, reply);
         });
     }
@@ -534,6 +577,9 @@ impl Filesystem for SciFs {
 
     fn removexattr(&self, req: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let reply = self.begin("removexattr", req, reply);
+        if self.is_replay(req) {
+            return reply.send(Ok(()));
+        }
         self.with_xattr(ino, name, reply, move |services, name| xattr::remove(services, inode_of(ino), name));
     }
 

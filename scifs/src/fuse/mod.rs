@@ -13,6 +13,7 @@
 //! - `ops`: the file system operations.
 //! - `size`: truncation and extension, serialized across the cluster.
 //! - `state`: the state shared by all requests.
+//! - `inotify`: replays the changes of other nodes, so that the kernel reports them.
 //! - `watch`: reports changes of the namespace to the processes that have asked for them.
 //! - `processes`: the credentials, the ancestors and the descriptors of a process.
 //! - `workarounds`: code that compensates for limitations of the kernel or of `fuser`.
@@ -24,6 +25,7 @@
 mod convert;
 mod filesystem;
 mod inode_pool;
+mod inotify;
 mod kernel_updates;
 mod limits;
 mod mount;
@@ -39,6 +41,7 @@ mod transfers;
 mod watch;
 mod workarounds;
 
+pub use inotify::InotifyMode;
 pub use mount::{KernelMountOptions, MountError};
 pub use service::{FuseError, FuseService, FuseStatus};
 pub use session::{Session, negotiate};

@@ -70,6 +70,7 @@ impl FuseService {
         let transfers = Transfers::start(registry)
             .map_err(|source| MountError::System { operation: "start the transfer threads", source })?;
         self.state.watches.register_metrics(registry);
+        self.state.inotify.register_metrics(registry);
         let filesystem = SciFs {
             transfers,
             state: Arc::clone(&self.state),
@@ -108,9 +109,15 @@ impl Frontend for FuseService {
         self.state.on_rollbacks(inode, rollbacks);
     }
 
-    fn on_changes(&self, revision: u64, changes: Vec<Change>, _is_local: bool) {
+    fn on_changes(&self, revision: u64, changes: Vec<Change>, is_local: bool) {
         let changes: Vec<_> = changes.into_iter().map(Arc::new).collect();
         self.state.watches.append(revision, &changes);
+        // The kernel has reported the changes of this node itself.
+        if !is_local {
+            for change in changes {
+                self.state.inotify.on_remote_change(change);
+            }
+        }
     }
 
     fn recall_size(&self, services: Arc<Services>, inode: Inode, done: Done) {

@@ -24,6 +24,7 @@ pub use error::OptionsError;
 pub use mount::{Access, MountOptions};
 
 use crate::daemon::{REPLICATE_INTERVAL_DEFAULT, StateConfig};
+use crate::fuse::InotifyMode;
 use crate::namespace::{Consistency, Rollback};
 pub use crate::size::{Amount, Size, SizeError};
 
@@ -58,6 +59,8 @@ pub struct Options {
     pub replicas: u8,
     /// The kind of rollback of new files in directories that set none.
     pub rollback: Rollback,
+    /// Which changes of other nodes are reported to inotify.
+    pub inotify: InotifyMode,
     /// How often changes to replicated files are flushed in the background.
     pub replicate_interval: Duration,
     pub state: Option<StateConfig>,
@@ -180,6 +183,7 @@ impl OptionsBuilder {
             consistency: Consistency::Strict,
             replicas: 1,
             rollback: Rollback::Pages,
+            inotify: InotifyMode::Auto,
             replicate_interval: REPLICATE_INTERVAL_DEFAULT,
             state: None,
             spin_us: spin_us_default(),

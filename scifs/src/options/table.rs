@@ -6,6 +6,7 @@ use scios::limits::{
     FAILURE_TIMEOUT_MS_MAX, FAILURE_TIMEOUT_MS_MIN, LANES_MAX, NODE_NAME_BYTES_MAX, SPIN_US_MAX,
 };
 
+use crate::fuse::InotifyMode;
 use crate::namespace::limits::REPLICAS_MAX;
 use crate::namespace::{Consistency, Rollback};
 use crate::vm::FastPathUsers;
@@ -110,6 +111,11 @@ const OPTIONS: &[OptionSpec] = &[
     value("rollback", "rollback=consistent", |builder, text| {
         let choices = [Rollback::Pages, Rollback::Consistent].map(|rollback| (rollback.name(), rollback));
         builder.options.rollback = choice("rollback", text, &choices)?;
+        Ok(())
+    }),
+    value("inotify", "inotify=all", |builder, text| {
+        let choices = [("auto", InotifyMode::Auto), ("all", InotifyMode::All), ("off", InotifyMode::Off)];
+        builder.options.inotify = choice("inotify", text, &choices)?;
         Ok(())
     }),
     value("replicate_ms", "replicate_ms=1000", |builder, text| {

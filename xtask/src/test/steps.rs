@@ -119,7 +119,7 @@ fn nextest_part(scale: Scale, filter: &str, options: &[&str]) -> Result<Tally, E
 }
 
 fn host(scale: Scale) -> Result<Tally, Error> {
-    setup::ensure(&[Capability::Mpi, Capability::Nbd, Capability::Monitoring])?;
+    setup::ensure(&[Capability::Mpi, Capability::Nbd, Capability::Monitoring, Capability::Watchers])?;
     let mut tally = nextest_part(scale, "all()", &[])?;
     if scale.has_quick() {
         tally += count(scale.export(&mut cargo(&["test", "--quiet", "--workspace", "--doc"])))?;

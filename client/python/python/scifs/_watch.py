@@ -106,7 +106,7 @@ def watch(path: str | os.PathLike[str], *, recursive: bool = False, since: int |
             if event.kind == "write":
                 process(event.path)
 
-    With `since`, the watch begins with the changes after that revision, or raises OSError with errno ERANGE if
-    it has expired. 0 stands for the oldest revision that has not.
+    With `since`, the watch begins with the changes after that revision, or raises OSError with errno ERANGE
+    if it has expired. 0 stands for the oldest revision that has not.
     """
     return Watch(_native.Watch(os.fspath(path), recursive, since))

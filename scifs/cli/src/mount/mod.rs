@@ -120,6 +120,7 @@ fn plan(source: Option<&str>, mountpoint: &Path, lists: &[String]) -> Result<Pla
             consistency: options.consistency,
             replicas: options.replicas,
             rollback: options.rollback,
+            inotify: options.inotify,
             replicate_interval: options.replicate_interval,
         },
         auto_unmount: mount.auto_unmount,

@@ -15,6 +15,7 @@ mod files;
 mod founding;
 mod heap;
 mod hot;
+mod inotify;
 mod intercept;
 mod java;
 mod lazy;

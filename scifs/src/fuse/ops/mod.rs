@@ -13,6 +13,7 @@ pub(super) mod lazy;
 pub(super) mod lock;
 pub(super) mod open;
 mod prefetch;
+pub(super) mod replay;
 pub(super) mod sparse;
 mod watch;
 pub(super) mod xattr;

@@ -51,7 +51,7 @@ pub(crate) fn open(state: &Arc<MountState>, node: INodeNo, request: OpenRequest,
         };
         match state.incarnations.current().and_then(open) {
             Err(ROLLING_BACK) => open_after_rollback(state, node, request, reply),
-            opened => reply.send(opened.map(|(_, fh)| fh)),
+            opened => state.inotify.script.finish_open(inode, move || reply.send(opened.map(|(_, fh)| fh))),
         }
     });
 }

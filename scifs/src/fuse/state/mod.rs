@@ -35,6 +35,7 @@ use self::publisher::Publisher;
 pub(super) use self::truncations::Completion;
 use self::truncations::Truncations;
 use self::vm_host::VmHost;
+use super::inotify::{Inotify, InotifyMode};
 use super::limits::THREADS_PER_POOL;
 use super::reply::{Reply, SendError, SendValue};
 use super::watch::Watches;
@@ -51,6 +52,7 @@ pub struct FuseConfig {
     pub replicas: u8,
     /// The kind of rollback of new files in directories that set none.
     pub rollback: Rollback,
+    pub inotify: InotifyMode,
     /// The number of FUSE workers.
     pub workers: usize,
     /// The number of fast-path faults that are served at once.
@@ -70,6 +72,7 @@ pub(super) struct MountState {
     pub(super) open_files: OpenFiles,
     pub(super) control_files: ControlFiles,
     pub(super) watches: Arc<Watches>,
+    pub(super) inotify: Arc<Inotify>,
 
     // How they map pages.
     pub(super) page_cache: Arc<PageCache>,
@@ -110,6 +113,7 @@ impl MountState {
             open_files: OpenFiles::new(&node.orphans),
             control_files: ControlFiles::default(),
             watches: Arc::default(),
+            inotify: Arc::new(Inotify::new(config.inotify, &node.incarnations)),
             page_cache: Arc::new(PageCache::new(config.workers, &node.files)),
             fast_path,
             truncations: Truncations::default(),

@@ -6,6 +6,7 @@ mod size_extension;
 mod sys;
 mod writeback_barrier;
 
+pub(super) use self::sys::use_own_descriptors;
 pub(super) use notify_store::StoreNotifier;
 pub(super) use prefills::{PendingRead, Prefills};
 pub(super) use size_extension::SizeExtender;

@@ -1,4 +1,4 @@
-//! Safe wrappers for open_by_handle_at(2) and sync_file_range(2), which neither rustix nor nix provides.
+//! Safe wrappers for the system calls that neither rustix nor nix provides.
 #![allow(unsafe_code)]
 
 use std::fs::File;
@@ -40,5 +40,15 @@ pub(super) fn sync_file_range(file: impl AsFd) -> io::Result<()> {
         libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER;
     // SAFETY: the call takes no pointers. A length of 0 extends to the end of the file.
     Errno::result(unsafe { libc::sync_file_range(file.as_fd().as_raw_fd(), 0, 0, flags) })?;
+    Ok(())
+}
+
+/// Gives the calling thread an empty descriptor table of its own. It must not own or use any other descriptor
+/// afterwards. Requires Linux 5.9.
+pub(crate) fn use_own_descriptors() -> io::Result<()> {
+    // SAFETY: the call replaces the table of this thread, and closes none of the process's descriptors.
+    Errno::result(unsafe {
+        libc::syscall(libc::SYS_close_range, 0, libc::c_uint::MAX, libc::CLOSE_RANGE_UNSHARE)
+    })?;
     Ok(())
 }

@@ -1,0 +1,254 @@
+//! Unmodified watchers on the first node, which must see the changes made on the second.
+
+use std::fs::{self, File, Permissions};
+use std::io::Write;
+use std::os::unix::fs::{FileExt, PermissionsExt, symlink};
+use std::path::Path;
+use std::process::Command;
+
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+use rustix::process::Signal;
+use scifs_harness::{Cluster, process::thread_states, wait_for};
+
+use super::programs::Driver;
+use super::unprivileged::AS_NOBODY;
+use crate::mount::map::{Map, PAGE};
+
+const FAILURES: &str = "scifs_inotify_failures_total";
+const REPLAYS: &str = "scifs_inotify_replays_total";
+
+fn start(directory: &Path, script: &str) -> Driver {
+    let mut command = Command::new("bash");
+    command.current_dir(directory).args(["-c", &format!("exec 2>&1; {script}")]);
+    Driver::start(command)
+}
+
+/// Reads lines up to the given one.
+#[track_caller]
+fn skip_to(program: &mut Driver, expected: &str) {
+    while program.recv() != expected {}
+}
+
+#[track_caller]
+fn expect(program: &mut Driver, lines: &[&str]) {
+    for line in lines {
+        assert_eq!(program.recv(), *line);
+    }
+}
+
+fn inotifywait(directory: &Path, prefix: &str, arguments: &str) -> Driver {
+    let mut program =
+        start(directory, &format!("exec {prefix} inotifywait --monitor --format '%e %w%f' {arguments}"));
+    skip_to(&mut program, "Watches established.");
+    program
+}
+
+const NAME_EVENTS: &str = "-e create,delete,move,attrib,close_write,delete_self,move_self";
+
+#[test]
+fn inotifywait_reports_remote_changes_like_local_ones() {
+    let cluster = Cluster::new(2);
+    for directory in ["d", "d/sub", "elsewhere"] {
+        fs::create_dir(cluster.path(0, directory)).unwrap();
+    }
+    let mut watcher = inotifywait(cluster.mountpoint(0), "", &format!("{NAME_EVENTS} d d/sub"));
+    for node in [0, 1] {
+        let path = |name| cluster.path(node, name);
+        fs::write(path("d/a"), "data").unwrap();
+        fs::set_permissions(path("d/a"), Permissions::from_mode(0o600)).unwrap();
+        fs::rename(path("d/a"), path("d/sub/b")).unwrap();
+        fs::hard_link(path("d/sub/b"), path("d/link")).unwrap();
+        fs::remove_file(path("d/link")).unwrap();
+        symlink("/etc/passwd", path("d/link")).unwrap();
+        fs::create_dir(path("d/new")).unwrap();
+        renameat_with(CWD, path("d/link"), CWD, path("d/new"), RenameFlags::EXCHANGE).unwrap();
+        fs::remove_dir(path("d/link")).unwrap();
+        fs::rename(path("d/sub/b"), path("d/new")).unwrap();
+        fs::rename(path("d/new"), path("elsewhere/c")).unwrap();
+
+        expect(
+            &mut watcher,
+            &["CREATE d/a", "CLOSE_WRITE,CLOSE d/a", "ATTRIB d/a", "MOVED_FROM d/a", "MOVED_TO d/sub/b"],
+        );
+        expect(&mut watcher, &["CREATE d/link", "DELETE d/link", "CREATE d/link", "CREATE,ISDIR d/new"]);
+        expect(
+            &mut watcher,
+            &["MOVED_FROM d/link", "MOVED_TO d/new", "MOVED_FROM,ISDIR d/new", "MOVED_TO,ISDIR d/link"],
+        );
+        expect(
+            &mut watcher,
+            &["DELETE,ISDIR d/link", "MOVED_FROM d/sub/b", "MOVED_TO d/new", "MOVED_FROM d/new"],
+        );
+    }
+    fs::remove_dir_all(cluster.path(1, "d")).unwrap();
+    let mut last = [(); 3].map(|()| watcher.recv());
+    last.sort();
+    assert_eq!(last, ["DELETE,ISDIR d/sub", "DELETE_SELF d/", "DELETE_SELF d/sub/"]);
+    assert_eq!(fs::read(cluster.path(0, "elsewhere/c")).unwrap(), b"data");
+    assert_eq!(cluster.counter(0, FAILURES), 0);
+}
+
+#[test]
+fn modification_is_reported_before_the_close() {
+    let cluster = Cluster::new(2);
+    cluster.open(0, "log");
+    let mut watcher = inotifywait(cluster.mountpoint(0), "", "-e modify,close_write,attrib log");
+    let mut log = cluster.open(1, "log");
+    log.write_all(b"line").unwrap();
+    log.sync_all().unwrap();
+    log.set_permissions(Permissions::from_mode(0o600)).unwrap();
+    assert_eq!(watcher.recv(), "MODIFY log");
+    let after = std::iter::repeat_with(|| watcher.recv()).find(|line| line != "MODIFY log");
+    assert_eq!(after.unwrap(), "ATTRIB log");
+    drop(log);
+    skip_to(&mut watcher, "CLOSE_WRITE,CLOSE log");
+}
+
+#[test]
+fn tail_follows_appends_and_a_rotation() {
+    let cluster = Cluster::new(2);
+    fs::write(cluster.path(1, "log"), "first\n").unwrap();
+    let mut tail = start(cluster.mountpoint(0), "exec tail -F log");
+    assert_eq!(tail.recv(), "first");
+    let mut log = File::options().append(true).open(cluster.path(1, "log")).unwrap();
+    log.write_all(b"second\n").unwrap();
+    assert_eq!(tail.recv(), "second");
+    fs::rename(cluster.path(1, "log"), cluster.path(1, "log.1")).unwrap();
+    fs::write(cluster.path(1, "log"), "third\n").unwrap();
+    skip_to(&mut tail, "third");
+}
+
+#[test]
+fn entr_runs_after_a_write_and_after_a_replacement() {
+    let cluster = Cluster::new(2);
+    fs::write(cluster.path(0, "source"), "first\n").unwrap();
+    let mut entr = start(cluster.mountpoint(0), "exec entr -n cat source <<< source");
+    assert_eq!(entr.recv(), "first");
+    // entr ignores the changes that it finds when its command has just exited.
+    let change_until = |entr: &mut Driver, text: &str, change: &dyn Fn(String)| {
+        wait_for(text, || {
+            change(format!("{text}\n"));
+            entr.recv_timeout(std::time::Duration::from_secs(1)).filter(|line| line == text)
+        })
+    };
+    change_until(&mut entr, "second", &|text| fs::write(cluster.path(1, "source"), text).unwrap());
+    change_until(&mut entr, "third", &|text| {
+        fs::write(cluster.path(1, "source.new"), text).unwrap();
+        fs::rename(cluster.path(1, "source.new"), cluster.path(1, "source")).unwrap();
+    });
+}
+
+#[test]
+fn python_watchdog_follows_a_tree() {
+    const PROGRAM: &str = "
+from watchdog.events import FileSystemEventHandler
+from watchdog.observers import Observer
+class Printer(FileSystemEventHandler):
+    def on_any_event(self, event):
+        print(event.event_type, event.src_path, flush=True)
+observer = Observer()
+observer.schedule(Printer(), \".\", recursive=True)
+observer.start()
+print(type(observer).__name__, flush=True)
+observer.join()";
+    let cluster = Cluster::new(2);
+    let mut watchdog = start(cluster.mountpoint(0), &format!("exec /usr/bin/python3 -c '{PROGRAM}'"));
+    skip_to(&mut watchdog, "InotifyObserver");
+    fs::create_dir(cluster.path(1, "d")).unwrap();
+    skip_to(&mut watchdog, "created ./d");
+    fs::write(cluster.path(1, "d/a"), "data").unwrap();
+    fs::rename(cluster.path(1, "d/a"), cluster.path(1, "d/b")).unwrap();
+    fs::remove_dir_all(cluster.path(1, "d")).unwrap();
+    for line in
+        ["created ./d/a", "modified ./d/a", "closed ./d/a", "moved ./d/a", "deleted ./d/b", "deleted ./d"]
+    {
+        skip_to(&mut watchdog, line);
+    }
+}
+
+#[test]
+fn java_watch_service_sees_remote_changes() {
+    let cluster = Cluster::new(2);
+    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/Watcher.java");
+    let mut java = start(cluster.mountpoint(0), &format!("exec java -XX:TieredStopAtLevel=1 {source} ."));
+    skip_to(&mut java, "ready");
+    fs::write(cluster.path(1, "a"), "data").unwrap();
+    expect(&mut java, &["ENTRY_CREATE a", "ENTRY_MODIFY a"]);
+    fs::remove_file(cluster.path(1, "a")).unwrap();
+    skip_to(&mut java, "ENTRY_DELETE a");
+}
+
+#[test]
+fn only_watched_directories_cause_replays() {
+    let cluster = Cluster::with_options(2, "memory=64M,allow_other");
+    for directory in ["watched", "used"] {
+        fs::create_dir(cluster.path(0, directory)).unwrap();
+        fs::read_dir(cluster.path(0, directory)).unwrap();
+    }
+    let mut watcher = inotifywait(cluster.mountpoint(0), AS_NOBODY, "-e create watched");
+    for name in ["used/a", "used/b", "watched/c"] {
+        fs::write(cluster.path(1, name), "data").unwrap();
+    }
+    assert_eq!(watcher.recv(), "CREATE watched/c");
+    assert_eq!(wait_for("the count", || Some(cluster.counter(0, REPLAYS)).filter(|count| *count > 0)), 1);
+}
+
+#[test]
+fn replay_never_reaches_a_file_system_that_is_mounted_on_top() {
+    let cluster = Cluster::new(2);
+    for directory in ["d", "marker"] {
+        fs::create_dir(cluster.path(0, directory)).unwrap();
+    }
+    fs::write(cluster.path(0, "d/file"), "below").unwrap();
+    let mut watcher = inotifywait(cluster.mountpoint(0), "", "-e delete,create d marker");
+    scifs_harness::run(Command::new("mount").args(["-t", "tmpfs", "tmpfs"]).arg(cluster.path(0, "d")))
+        .unwrap();
+    fs::write(cluster.path(0, "d/file"), "above").unwrap();
+
+    fs::remove_file(cluster.path(1, "d/file")).unwrap();
+    fs::create_dir(cluster.path(1, "marker/done")).unwrap();
+    assert_eq!(watcher.recv(), "CREATE,ISDIR marker/done");
+    assert_eq!(fs::read(cluster.path(0, "d/file")).unwrap(), b"above");
+    assert_eq!(cluster.counter(0, FAILURES), 1);
+}
+
+#[test]
+fn replays_lose_no_store_and_do_not_keep_a_killed_daemon_alive() {
+    let rounds = scios::sample_size(100, 2000);
+    let cluster = Cluster::with_options(2, "memory=128M,inotify=all");
+    let remote = cluster.open(1, "grown");
+    let local = cluster.open(0, "grown");
+    let map = Map::new(&local, rounds * PAGE);
+    let replace = |round: usize| {
+        fs::write(cluster.path(1, "new"), round.to_string()).unwrap();
+        fs::rename(cluster.path(1, "new"), cluster.path(1, "current")).unwrap();
+    };
+    for round in 0..rounds {
+        remote.write_all_at(&[1; PAGE], (round * PAGE) as u64).unwrap();
+        remote.set_permissions(Permissions::from_mode(0o644)).unwrap();
+        map.store(round * PAGE, &round.to_le_bytes());
+        replace(round);
+        assert_eq!(fs::read_to_string(cluster.path(0, "current")).unwrap(), round.to_string());
+    }
+    for (round, page) in fs::read(cluster.path(1, "grown")).unwrap().chunks(PAGE).enumerate() {
+        assert!(page[..8] == round.to_le_bytes() && page[8..] == [1; PAGE - 8], "page {round}");
+    }
+    assert_eq!(fs::read_dir(cluster.mountpoint(0)).unwrap().count(), 2);
+    assert!(cluster.counter(0, REPLAYS) > 0);
+
+    // The replaying thread can outlive the others only if it shares their `/dev/fuse`.
+    let threads =
+        fs::read_dir(cluster.proc_dir(0).join("task")).unwrap().map(|thread| thread.unwrap().path());
+    let replayer =
+        { threads }.find(|thread| fs::read(thread.join("comm")).is_ok_and(|name| name == b"fuse-replay\n"));
+    let descriptors = fs::read_dir(replayer.unwrap().join("fd")).unwrap().flatten();
+    assert!(
+        descriptors
+            .filter_map(|entry| fs::read_link(entry.path()).ok())
+            .all(|target| target != Path::new("/dev/fuse"))
+    );
+    drop((map, local));
+    replace(0);
+    cluster.signal(0, Signal::KILL);
+    wait_for("the daemon to exit", || (thread_states(cluster.nodes()[0].pid()) == "Z").then_some(()));
+}

@@ -1,0 +1,109 @@
+//! What the file system tells the thread that replays a change: the names as they were before it.
+
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+
+use parking_lot::Mutex;
+
+use crate::namespace::limits::INODE_MAX;
+use crate::namespace::{Component, Inode, Kind};
+use crate::services::Done;
+
+/// The number of every *stand-in*: an inode that exists only for a replay. The kernel applies some replies
+/// without checking whether they are outdated, and they must not reach a real inode.
+pub(crate) const STAND_IN: Inode = INODE_MAX - 1;
+
+/// One directory entry.
+pub(super) struct Line {
+    pub(super) parent: Inode,
+    pub(super) entry: Component,
+}
+
+#[derive(Default)]
+pub(crate) struct Script {
+    /// The TID of the replaying thread during a call, and otherwise 0.
+    thread: AtomicU32,
+    has_recognized_thread: AtomicBool,
+    stand_ins: AtomicU32,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// All other names do not exist.
+    lines: Vec<Line>,
+    /// The file whose size the kernel is about to take from the reply to a replayed SETATTR.
+    resized: Option<Inode>,
+    /// The replies to its opens.
+    parked: Vec<Done>,
+}
+
+impl Script {
+    /// Answers the requests of `thread` from `lines` while `call` runs.
+    pub(super) fn play<T>(&self, thread: u32, lines: Vec<Line>, call: impl FnOnce() -> T) -> T {
+        self.state.lock().lines = lines;
+        self.thread.store(thread, Ordering::SeqCst);
+        let result = call();
+        self.thread.store(0, Ordering::SeqCst);
+        let State { parked, .. } = std::mem::take(&mut *self.state.lock());
+        for reply in parked {
+            reply();
+        }
+        result
+    }
+
+    /// Returns whether a request comes from the replay. Such a request must never change anything.
+    pub(crate) fn is_replay(&self, pid: u32) -> bool {
+        // The kernel reports 0 for processes outside the mount's PID namespace.
+        let is_replay = pid != 0 && pid == self.thread.load(Ordering::SeqCst);
+        if is_replay {
+            self.has_recognized_thread.store(true, Ordering::SeqCst);
+        }
+        is_replay
+    }
+
+    pub(super) fn has_recognized_thread(&self) -> bool {
+        self.has_recognized_thread.load(Ordering::SeqCst)
+    }
+
+    pub(crate) fn look_up(&self, parent: Inode, name: &[u8]) -> Option<Component> {
+        let state = self.state.lock();
+        let line = state.lines.iter().rfind(|line| line.parent == parent && *line.entry.name == *name)?;
+        Some(line.entry.clone())
+    }
+
+    pub(crate) fn find(&self, inode: Inode) -> Option<Component> {
+        self.state.lock().lines.iter().rfind(|line| line.entry.inode == inode).map(|line| line.entry.clone())
+    }
+
+    /// Returns a number that distinguishes a new stand-in from those that the kernel may still cache.
+    pub(crate) fn next_stand_in(&self) -> u32 {
+        self.stand_ins.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Returns whether a replayed SETATTR may succeed, and if so holds back the opens of the file until the call
+    /// is over. An outdated size in its reply would make the kernel discard the dirty pages past it.
+    pub(crate) fn begin_setattr(&self, inode: Inode, is_open: impl FnOnce() -> bool) -> bool {
+        let mut state = self.state.lock();
+        if is_open() {
+            return false;
+        }
+        state.resized = Some(inode);
+        true
+    }
+
+    /// Sends the reply to an open, which must already count as one, as soon as that is safe.
+    pub(crate) fn finish_open(&self, inode: Inode, reply: impl FnOnce() + Send + 'static) {
+        let mut state = self.state.lock();
+        if state.resized == Some(inode) {
+            state.parked.push(Box::new(reply));
+        } else {
+            drop(state);
+            reply();
+        }
+    }
+}
+
+/// Returns a stand-in with the name and the permissions of a file that is not a directory.
+pub(super) fn stand_in(file: &Component) -> Component {
+    Component { inode: STAND_IN, kind: Kind::File, links: 1, ..file.clone() }
+}
