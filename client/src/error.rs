@@ -80,8 +80,8 @@ pub enum Error {
     )]
     BarrierBroken,
     #[error(
-        "revision {revision} has expired, or belongs to an earlier cluster; start a watch without a revision, and \
-         then list the files again"
+        "revision {revision} has expired, or belongs to an earlier cluster; start a watch without a \
+         revision, and then list the files again"
     )]
     RevisionExpired { revision: u64 },
     #[error("the cluster has not reached revision {revision}; pass the revision of an event")]

@@ -14,8 +14,8 @@ use serde_json::json;
 
 /// Print the changes to a file or directory, from all nodes
 ///
-/// Each line has a revision, an event and a path. All nodes report the same changes in the same order, with the
-/// same revisions. Only the names that you may list are reported. The events are:
+/// Each line has a revision, an event and a path. All nodes report the same changes in the same order, with
+/// the same revisions. Only the names that you may list are reported. The events are:
 ///
 /// create, remove, rename, exchange: as with the system calls. What is moved in or out of sight is created or
 /// removed.

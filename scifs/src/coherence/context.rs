@@ -155,7 +155,8 @@ impl Environment {
     }
 }
 
-/// Ignores the configuration, which is constant, and the registrars and clients, which are derived from the view.
+/// Ignores the configuration, which is constant, and the registrars and clients, which are derived from the
+/// view.
 impl PartialEq for Environment {
     fn eq(&self, other: &Self) -> bool {
         self.me == other.me && self.view == other.view

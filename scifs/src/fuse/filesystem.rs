@@ -649,8 +649,8 @@ impl Filesystem for SciFs {
         lock::set(&self.state, inode_of(ino), request, reply);
     }
 
-    /// Reports whether a watch has an event. Every other file is always ready, but ENOSYS would make the kernel
-    /// assume that for watches too.
+    /// Reports whether a watch has an event. Every other file is always ready, but ENOSYS would make the
+    /// kernel assume that for watches too.
     fn poll(
         &self,
         req: &Request,

@@ -55,5 +55,6 @@ pub(super) const JOURNAL_BYTES_MAX: usize = 4 << 20;
 pub(super) const USER_WATCHES_MAX: usize = 128;
 pub(super) const WATCHES_MAX: usize = 1024;
 
-/// The changes of other nodes that wait to be reported to inotify. This is the default of `max_queued_events`.
+/// The changes of other nodes that wait to be reported to inotify. This is the default of
+/// `max_queued_events`.
 pub(super) const REPLAYS_QUEUED_MAX: usize = 16_384;

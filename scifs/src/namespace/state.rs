@@ -71,7 +71,8 @@ impl Namespace {
             replicas: ReplicaTable::default(),
             members: BTreeSet::new(),
             applied: 0,
-            // Starting from the time in microseconds makes the revisions of an earlier cluster count as expired.
+            // Starting from the time in microseconds makes the revisions of an earlier cluster count as
+            // expired.
             revision: u64::try_from(now.seconds).unwrap_or(0).saturating_mul(1_000_000),
             events: Vec::new(),
             changes: Vec::new(),

@@ -212,7 +212,8 @@ impl Pager {
 
     /// Works like `apply_layout` for all metadata that the pager needs.
     pub fn apply_info(&self, file: &Arc<File>, index: u64, info: &FileInfo) {
-        // A client tracks and flushes its writes to every file, as a contributor does only for replicated ones.
+        // A client tracks and flushes its writes to every file, as a contributor does only for replicated
+        // ones.
         file.consistency().set_replicated(index, info.replicas > 1 || self.files.is_client());
         self.apply_layout(file, &info.layout, index, info.attr.size);
     }

@@ -63,7 +63,8 @@ pub struct Member {
     /// The epoch in which the member joined. Distinguishes it from earlier holders of its number, and lets
     /// all nodes agree on an epoch's registrars regardless of when they learn of a join.
     pub joined: Epoch,
-    /// The member is never a registrar, anchor, home or lock manager, and no other member relies on its copies.
+    /// The member is never a registrar, anchor, home or lock manager, and no other member relies on its
+    /// copies.
     pub is_client: bool,
 }
 

@@ -4,7 +4,8 @@ use super::job::{Failures, Job, Pages, Target};
 use super::wire::ReplicationError;
 
 impl Job<'_> {
-    /// Has one contributor fetch each extent's pages. The home then retains that copy, or moves it to another contributor.
+    /// Has one contributor fetch each extent's pages. The home then retains that copy, or moves it to another
+    /// contributor.
     pub(super) fn write_back(&mut self, mut pending: Pages) -> Result<Failures, ReplicationError> {
         let mut failures = Failures::new();
         while !pending.is_empty() {

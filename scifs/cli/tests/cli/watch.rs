@@ -132,7 +132,8 @@ fn watch_resumes_on_another_node_from_a_revision() {
     let lines = [first.output.recv(), first.output.recv()];
     let inode = fs::metadata(cluster.path(0, "b")).unwrap().ino();
     let expected = serde_json::json!({
-        "revision": first.since + 2, "event": "rename", "path": "./a", "new_path": "./b", "inode": inode, "is_directory": true,
+        "revision": first.since + 2, "event": "rename", "path": "./a", "new_path": "./b",
+        "inode": inode, "is_directory": true,
     });
     assert_eq!(serde_json::from_str::<Value>(&lines[1]).unwrap(), expected);
 

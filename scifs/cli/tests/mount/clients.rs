@@ -173,7 +173,7 @@ fn last_member_stays_until_its_clients_have_left() {
 
 #[test]
 fn shutdown_stops_the_clients_too() {
-    let mut cluster = start(2, 1, "");
+    let mut cluster = start(1, 2, "");
     fs::write(cluster.path(2, "file"), b"data").unwrap();
     cluster.sandbox().ok(&["shutdown", "n1"]);
     wait_for("all nodes to exit", || (0..3).all(|node| !cluster.is_running(node)).then_some(()));

@@ -265,8 +265,8 @@ impl HomeHandler<'_> {
     }
 }
 
-/// Avoids a client as the supplier, unless only clients have the page's data. A write would otherwise lose the
-/// page if the client failed.
+/// Avoids a client as the supplier, unless only clients have the page's data. A write would otherwise lose
+/// the page if the client failed.
 fn avoid_client_as_supplier(env: &Environment, entry: &Entry, mode: Mode, plan: &mut Plan) {
     let (Source::From(client), Holders::Shared(sharers)) = (plan.source, &entry.holders) else { return };
     if !env.is_client(client) {

@@ -235,7 +235,11 @@ impl Departure {
                 )
             });
         });
-        let _lock = services.acquire_leave_lock(|| has_quorum(&services)).ok_or(Blocker::NoQuorum)?;
+        // The member that has ended the cluster keeps the lock until the clients have left.
+        let is_released = || self.node.config().is_client && self.is_ending();
+        let _lock = services
+            .acquire_leave_lock(|| has_quorum(&services) && !is_released())
+            .ok_or(Blocker::NoQuorum)?;
         // Any epoch change before the removal invalidates the handover.
         loop {
             match self.plan(&services, requested_at)? {
@@ -393,6 +397,14 @@ impl Departure {
     fn finish(&self) -> LeaveOutcome {
         let incarnation = self.node.incarnation();
         let view = incarnation.cluster().view();
+        if self.is_ending() && !self.node.config().is_client {
+            // A client cannot take over as the leader, so it must leave first. One that has failed is
+            // expelled.
+            let are_gone = || incarnation.cluster().view().members().all(|member| !member.is_client);
+            if !scios::timer::poll_until(REMOVAL_POLL_INTERVAL, self.failover_time(), are_gone) {
+                tracing::warn!("the cluster has ended, but some clients have not left");
+            }
+        }
         let mut have_stopped = true;
         let is_confirmed = self.node.leave_and_then(|| {
             self.hooks.roster.save();

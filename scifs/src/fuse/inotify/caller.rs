@@ -1,8 +1,8 @@
 //! The thread that makes the system calls of a replay.
 //!
-//! It has a descriptor table of its own. Not even SIGKILL ends a thread that waits for a FUSE reply, so with a
-//! shared table it would keep `/dev/fuse` open after the daemon was killed, and wait forever. It therefore gets
-//! only plain data, and does not log.
+//! It has a descriptor table of its own. Not even SIGKILL ends a thread that waits for a FUSE reply, so with
+//! a shared table it would keep `/dev/fuse` open after the daemon was killed, and wait forever. It therefore
+//! gets only plain data, and does not log.
 
 use std::ffi::OsStr;
 use std::io;

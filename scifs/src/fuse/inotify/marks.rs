@@ -1,7 +1,8 @@
 //! Finds out which inodes of the mount have inotify watches, which the kernel does not tell a file system.
 //!
-//! /proc lists the watches, but reading it takes milliseconds. However, inotify_add_watch(2) checks permissions,
-//! and so causes a GETATTR. A scan is therefore needed only if another node changes an inode that has had one.
+//! /proc lists the watches, but reading it takes milliseconds. However, inotify_add_watch(2) checks
+//! permissions, and so causes a GETATTR. A scan is therefore needed only if another node changes an inode
+//! that has had one.
 
 use std::fs;
 use std::path::Path;

@@ -3,9 +3,9 @@
 //! The kernel reports only its own system calls. The daemon therefore *replays* a remote change to a watched
 //! inode: it makes the same call on its own mount, and answers it without doing anything (`ops/replay.rs`).
 //!
-//! A replay changes no file, for three reasons. Its calls stay on this mount (`caller.rs`). None is made before
-//! the file system has recognized the calling thread once. And the kernel gets the real attributes of every
-//! inode that can still be used (`script.rs`).
+//! A replay changes no file, for three reasons. Its calls stay on this mount (`caller.rs`). None is made
+//! before the file system has recognized the calling thread once. And the kernel gets the real attributes of
+//! every inode that can still be used (`script.rs`).
 //!
 //! Nothing in the daemon or the cluster waits for a replay, which itself waits like any process. Only an open
 //! may be held back, while the replay has its locks already and waits for attributes.
@@ -179,7 +179,7 @@ impl Inotify {
                 services.namespace.read(|namespace| plan::restore_name(namespace.paths(), directory))
                 && let Err(error) = run(plan)
             {
-                tracing::debug!(%error, inode = directory.inode, "failed to look up a directory after a replay");
+                tracing::debug!(%error, inode = directory.inode, "failed to restore a name");
             }
         }
         result
@@ -191,8 +191,8 @@ impl Inotify {
             tracing::debug!(%error, "failed to replay a change");
         } else {
             tracing::warn!(
-                "inotify has missed a change from another node: {error}; the daemon's user needs write access, and \
-                 scifs watch has no such limits; scifs_inotify_failures_total counts further cases"
+                "inotify has missed a change from another node: {error}; the daemon's user needs write \
+                 access, which scifs watch does not; scifs_inotify_failures_total counts further cases"
             );
         }
     }

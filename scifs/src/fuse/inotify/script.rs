@@ -80,8 +80,8 @@ impl Script {
         self.stand_ins.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Returns whether a replayed SETATTR may succeed, and if so holds back the opens of the file until the call
-    /// is over. An outdated size in its reply would make the kernel discard the dirty pages past it.
+    /// Returns whether a replayed SETATTR may succeed, and if so holds back the opens of the file until the
+    /// call is over. An outdated size in its reply would make the kernel discard the dirty pages past it.
     pub(crate) fn begin_setattr(&self, inode: Inode, is_open: impl FnOnce() -> bool) -> bool {
         let mut state = self.state.lock();
         if is_open() {

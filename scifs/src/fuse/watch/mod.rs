@@ -1,8 +1,9 @@
-//! The watches of `scifs watch` and libscifs: handles of the control file that report changes of the namespace.
+//! The watches of `scifs watch` and libscifs: handles of the control file that report changes of the
+//! namespace.
 //!
-//! A watch has no queue, only a position in the node's journal. One that falls behind therefore costs nothing,
-//! and finds a gap when it reads again. Applying a log entry only appends to the journal. A thread of its own
-//! moves each watch past the changes that do not concern it, and wakes those that have an event.
+//! A watch has no queue, only a position in the node's journal. One that falls behind therefore costs
+//! nothing, and finds a gap when it reads again. Applying a log entry only appends to the journal. A thread
+//! of its own moves each watch past the changes that do not concern it, and wakes those that have an event.
 
 mod filter;
 mod journal;
