@@ -11,6 +11,7 @@
 //! - [`primitives`] has the mutexes and other objects that can be stored in a mapping.
 //! - [`lazy`] publishes stores to lazily consistent files, and pins their pages.
 //! - [`messages`] tells other processes about changes, and finds the nodes that hold data.
+//! - [`watch`] reports the changes to files and directories from all nodes.
 //! - [`abi`] defines the interface to the daemon.
 //!
 //! # Layers
@@ -42,7 +43,7 @@ pub use api::checkpoint::{JOB_VARIABLE, checkpoint};
 pub use api::map::is_scifs_file;
 pub use api::node::{info, is_on_mount};
 pub use api::segment::{Access, Guard, Segment};
-pub use api::{attach, messages, program, ranges, raw, remote, threads};
+pub use api::{attach, messages, program, ranges, raw, remote, threads, watch};
 pub use error::{Error, Why, advice};
 pub use mapping::inherit::recreates_mappings;
 pub use primitives::Woken;

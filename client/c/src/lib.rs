@@ -10,3 +10,4 @@ pub mod heap;
 pub mod messages;
 pub mod primitives;
 pub mod transactions;
+pub mod watch;

@@ -10,6 +10,7 @@ mod alarm;
 mod heap;
 mod messages;
 mod pagemap;
+mod watch;
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -190,5 +191,6 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(checkpoint, module)?)?;
     module.add_class::<heap::Heap>()?;
     module.add_class::<messages::Subscription>()?;
+    module.add_class::<watch::Watch>()?;
     module.add_class::<Mapping>()
 }

@@ -13,3 +13,4 @@ pub mod raw;
 pub mod remote;
 pub(crate) mod segment;
 pub mod threads;
+pub mod watch;

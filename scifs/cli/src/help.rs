@@ -74,6 +74,8 @@ Node options (-o):
                         transfer (default: half the CPUs, from 1 to 8)
   encrypt=on|off        off lets the network read and forge pages; must be the same on all
                         nodes (default: on)
+  role=member|client    a client uses the cluster, but never votes or stores pages for others, and
+                        writes its changes back to the members; it needs join= (default: member)
   memory=SIZE           memory to donate, such as 512M, 8G or 50% (default: 50%)
   spill=DIR             move cold pages to a temporary file in DIR when the cluster's memory is
                         full, up to ten times memory= (default: off)
@@ -106,6 +108,9 @@ Mount options (-o):
   rollback=KIND         what replicated files created through this mount return to after a crash:
                         pages (default), a mixture of synced and later pages, or consistent, a
                         state that existed; unless their directory sets user.scifs.rollback
+  inotify=auto|all|off  which changes of other nodes inotify reports: those that a process visible
+                        to the daemon watches (default), all, or none; use all if the daemon runs in a
+                        container of its own
   replicate_ms=N        interval at which changes that were not synced are copied to the replicas
                         (default: 1000)
   allow_other           allow access by other users, subject to file permissions

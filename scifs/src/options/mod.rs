@@ -24,6 +24,7 @@ pub use error::OptionsError;
 pub use mount::{Access, MountOptions};
 
 use crate::daemon::{REPLICATE_INTERVAL_DEFAULT, StateConfig};
+use crate::fuse::InotifyMode;
 use crate::namespace::{Consistency, Rollback};
 pub use crate::size::{Amount, Size, SizeError};
 
@@ -41,6 +42,8 @@ pub struct Options {
     pub join: Vec<HostPort>,
     /// Dead machines, for which the node does not wait before it creates a cluster.
     pub found_without: Vec<HostPort>,
+    /// The node uses the cluster, and contributes nothing to it.
+    pub is_client: bool,
     pub fabric: FabricKind,
     /// The connections for pages to each member.
     pub lanes: u8,
@@ -56,6 +59,8 @@ pub struct Options {
     pub replicas: u8,
     /// The kind of rollback of new files in directories that set none.
     pub rollback: Rollback,
+    /// Which changes of other nodes are reported to inotify.
+    pub inotify: InotifyMode,
     /// How often changes to replicated files are flushed in the background.
     pub replicate_interval: Duration,
     pub state: Option<StateConfig>,
@@ -168,6 +173,7 @@ impl OptionsBuilder {
             listen: None,
             join: Vec::new(),
             found_without: Vec::new(),
+            is_client: false,
             fabric: FabricKind::Tcp,
             lanes: lanes_default(),
             encrypts_pages: true,
@@ -177,6 +183,7 @@ impl OptionsBuilder {
             consistency: Consistency::Strict,
             replicas: 1,
             rollback: Rollback::Pages,
+            inotify: InotifyMode::Auto,
             replicate_interval: REPLICATE_INTERVAL_DEFAULT,
             state: None,
             spin_us: spin_us_default(),
@@ -207,6 +214,12 @@ impl OptionsBuilder {
         self.options.memory_bytes = self.memory.resolve(machine)?;
         if self.state_dir.is_none() && self.checkpoint_s.is_some() {
             return Err(OptionsError::CheckpointWithoutState);
+        }
+        if self.options.is_client && self.options.join.is_empty() {
+            return Err(OptionsError::ClientWithoutJoin);
+        }
+        if self.options.is_client && self.state_dir.is_some() {
+            return Err(OptionsError::ClientWithState);
         }
         let can_encrypt = self.options.fabric == FabricKind::Tcp;
         self.options.encrypts_pages = self.encrypt.unwrap_or(can_encrypt);

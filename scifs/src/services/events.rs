@@ -14,7 +14,7 @@ use super::incarnation::Services;
 use super::incarnations::Incarnations;
 use super::lock_id::{claim_lock_id, resize_lock_id};
 use super::state::NodeState;
-use crate::namespace::{Attr, Event, EventStatus, Inode, Layout, Observer, Query, QueryResult};
+use crate::namespace::{Attr, Change, Event, EventStatus, Inode, Layout, Observer, Query, QueryResult};
 use crate::pager::{File, FileTable};
 
 /// An input of the event thread.
@@ -95,6 +95,12 @@ impl Observer for NamespaceObserver {
         }
     }
 
+    fn changed(&self, revision: u64, changes: Vec<Change>, is_local: bool) {
+        if let Some(frontend) = self.frontend.upgrade() {
+            frontend.on_changes(revision, changes, is_local);
+        }
+    }
+
     fn recall_size(&self, inode: Inode, done: Done) {
         if let Some(frontend) = self.frontend.upgrade()
             && let Some(incarnations) = self.incarnations.upgrade()
@@ -111,7 +117,10 @@ impl Observer for NamespaceObserver {
     }
 
     fn set_heap_bytes(&self, bytes: usize) {
-        self.charge.set(bytes);
+        // The contributors decide how far the namespace grows, and a client must still have room for pages.
+        if !self.files.is_client() {
+            self.charge.set(bytes);
+        }
     }
 
     fn merge_local_writes(&self, index: u64, attr: &mut Attr) {

@@ -18,12 +18,14 @@ from ._job import checkpoint
 from ._locks import Condition, Lock, RLock
 from ._messages import Message, Subscription, node_id, send, subscribe, where
 from ._native import __version__
+from ._watch import Event, Watch, watch
 
 __all__ = [
     "Barrier",
     "BrokenBarrierError",
     "Cluster",
     "Condition",
+    "Event",
     "Heap",
     "Lock",
     "Message",
@@ -31,6 +33,7 @@ __all__ = [
     "SharedArray",
     "Subscription",
     "Transaction",
+    "Watch",
     "__version__",
     "array",
     "checkpoint",
@@ -40,6 +43,7 @@ __all__ = [
     "on_ray",
     "send",
     "subscribe",
+    "watch",
     "where",
 ]
 

@@ -1,5 +1,6 @@
 //! The state shared by all requests. Like the mount, it outlives the node's incarnations.
 
+mod closed_writes;
 mod control_files;
 mod delegations;
 mod fencing;
@@ -36,9 +37,11 @@ use self::publisher::Publisher;
 pub(super) use self::truncations::Completion;
 use self::truncations::Truncations;
 use self::vm_host::VmHost;
+use super::inotify::{Inotify, InotifyMode};
 use super::limits::THREADS_PER_POOL;
 use super::reply::{Reply, SendError, SendValue};
-use crate::namespace::{Consistency, NewInode, Rollback};
+use super::watch::Watches;
+use crate::namespace::{Consistency, Inode, NewInode, Rollback};
 use crate::pager::{File, FileTable};
 use crate::services::{Incarnations, NodeState, Services};
 use crate::vm::{Vm, VmError};
@@ -51,6 +54,7 @@ pub struct FuseConfig {
     pub replicas: u8,
     /// The kind of rollback of new files in directories that set none.
     pub rollback: Rollback,
+    pub inotify: InotifyMode,
     /// The number of FUSE workers.
     pub workers: usize,
     /// The number of fast-path faults that are served at once.
@@ -70,6 +74,8 @@ pub(super) struct MountState {
     pub(super) open_files: OpenFiles,
     pub(super) control_files: ControlFiles,
     pub(super) promises: Promises,
+    pub(super) watches: Arc<Watches>,
+    pub(super) inotify: Arc<Inotify>,
 
     // How they map pages.
     pub(super) page_cache: Arc<PageCache>,
@@ -110,6 +116,8 @@ impl MountState {
             open_files: OpenFiles::new(&node.orphans),
             control_files: ControlFiles::default(),
             promises: Promises::default(),
+            watches: Arc::default(),
+            inotify: Arc::new(Inotify::new(config.inotify, &node.incarnations)),
             page_cache: Arc::new(PageCache::new(config.workers, &node.files)),
             fast_path,
             truncations: Truncations::default(),
@@ -169,6 +177,20 @@ impl MountState {
                 operation(services, handle, reply);
             }
             (Err(errno), _) | (_, Err(errno)) => reply.error(errno),
+        }
+    }
+
+    /// Reports writes that no close(2) has reported, such as stores to a mapping, once a writable open file
+    /// or mapping is gone. Does not block.
+    pub(super) fn on_writer_gone(self: &Arc<Self>, inode: Inode) {
+        if self.mtimes.closes.close_if_written(inode) {
+            self.defer(Pool::Publish, move |state| {
+                if let Ok(services) = state.incarnations.current()
+                    && state.publisher.is_dirty(inode)
+                {
+                    state.publisher.flush(&services, &[inode]);
+                }
+            });
         }
     }
 
