@@ -120,7 +120,7 @@ impl Pager {
         Ok(Arc::new(Self {
             io,
             lifecycle,
-            queries: Queries::new(&dispatcher, &peers, &capacity),
+            queries: Queries::new(&dispatcher, &peers, &capacity, isolation_timeout),
             replicas: ReplicaPages::new(&dispatcher),
             dispatcher,
             reclaimer,

@@ -71,6 +71,7 @@ pub(crate) struct Roster {
     by_number: FxHashMap<MemberNo, Arc<MemberLinks>>,
     /// This node itself has no links.
     by_node: FxHashMap<NodeId, (MemberNo, Option<Arc<MemberLinks>>)>,
+    clients: Vec<NodeId>,
 }
 
 impl Roster {
@@ -84,6 +85,10 @@ impl Roster {
 
     pub(crate) fn others(&self) -> impl Iterator<Item = NodeId> {
         self.by_number.values().map(|links| links.main().node)
+    }
+
+    pub(crate) fn clients(&self) -> &[NodeId] {
+        &self.clients
     }
 
     /// Returns the main link to a member.
@@ -160,6 +165,9 @@ impl Peers {
         let mut links = self.links.write();
         for member in &view.members {
             let number = MemberNo(member.number);
+            if member.is_client {
+                roster.clients.push(member.node);
+            }
             if member.node == me {
                 roster.by_node.insert(me, (number, None));
                 continue;

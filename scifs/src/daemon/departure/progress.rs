@@ -45,7 +45,7 @@ pub enum Blocker {
     Checkpoint { member: String, error: String },
     #[error("the shutdown is waiting for {} to unmount; repeat scifs shutdown", members.join(", "))]
     Mounted { members: Vec<String> },
-    #[error("only clients would remain ({}); add a member, unmount them, or run scifs shutdown", members.join(", "))]
+    #[error("only clients would remain ({}); add a member or unmount them", members.join(", "))]
     OnlyClients { members: Vec<String> },
 }
 

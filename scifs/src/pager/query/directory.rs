@@ -74,12 +74,19 @@ pub(super) struct DirectoryScan<'a> {
     shards: &'a Shards,
     peers: &'a Peers,
     timeout: Duration,
+    /// If set, a query is repeated until this long after the last epoch change, instead of for `timeout`.
+    recovery_timeout: Option<Duration>,
     silent: Vec<NodeId>,
 }
 
 impl<'a> DirectoryScan<'a> {
     pub(super) fn new(shards: &'a Shards, peers: &'a Peers, timeout: Duration) -> Self {
-        Self { shards, peers, timeout, silent: Vec::new() }
+        Self { shards, peers, timeout, recovery_timeout: None, silent: Vec::new() }
+    }
+
+    /// Makes the scan wait until failed members are expelled and the directory is rebuilt.
+    pub(super) fn outlasting_recovery(self, timeout: Duration) -> Self {
+        Self { recovery_timeout: Some(timeout), ..self }
     }
 
     /// Returns the members whose pages are missing from the results.
@@ -120,14 +127,26 @@ impl<'a> DirectoryScan<'a> {
     /// Repeats a query until all replies describe the current epoch. Extents change homes between epochs, so
     /// a mix of replies could omit some.
     fn settled_replies(&mut self, query: &DirectoryQuery) -> Vec<DirectoryReply> {
-        let deadline = Instant::now() + self.timeout;
+        let mut deadline = Instant::now() + self.recovery_timeout.unwrap_or(self.timeout);
+        let mut previous_epoch = self.peers.epoch();
         loop {
+            let mut skipped = self.silent.clone();
+            if matches!(query.filter, Filter::Data | Filter::Written) {
+                // Only homes know these pages.
+                skipped.extend(self.peers.roster().clients());
+            }
             let local = query.evaluate(self.shards);
-            let mut replies = self.peers.query(query, &self.silent, self.timeout);
+            let mut replies = self.peers.query(query, &skipped, self.timeout);
             if !self.silent.contains(&self.peers.local_id()) {
                 replies.push((self.peers.local_id(), Some(local)));
             }
             let epoch = self.peers.epoch();
+            if let Some(timeout) = self.recovery_timeout
+                && epoch != previous_epoch
+            {
+                deadline = Instant::now() + timeout;
+                previous_epoch = epoch;
+            }
             let (settled, missing): (Vec<_>, Vec<_>) = replies.into_iter().partition(|(_, reply)| {
                 reply.as_ref().is_some_and(|reply| reply.settled && reply.epoch == epoch)
             });

@@ -11,6 +11,7 @@ mod seek;
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 pub use self::capacity::{Capacity, Usage};
 pub(super) use self::capacity::{CapacityReporter, PageScan};
@@ -28,6 +29,8 @@ pub struct Queries {
     dispatcher: Arc<Dispatcher>,
     peers: Arc<Peers>,
     capacity: Arc<CapacityReporter>,
+    /// The limit for the queries of system calls, which must outlast the expulsion of a failed member.
+    recovery_timeout: Duration,
 }
 
 impl Queries {
@@ -35,8 +38,14 @@ impl Queries {
         dispatcher: &Arc<Dispatcher>,
         peers: &Arc<Peers>,
         capacity: &Arc<CapacityReporter>,
+        recovery_timeout: Duration,
     ) -> Self {
-        Self { dispatcher: Arc::clone(dispatcher), peers: Arc::clone(peers), capacity: Arc::clone(capacity) }
+        Self {
+            dispatcher: Arc::clone(dispatcher),
+            peers: Arc::clone(peers),
+            capacity: Arc::clone(capacity),
+            recovery_timeout,
+        }
     }
 
     fn shards(&self) -> &Shards {

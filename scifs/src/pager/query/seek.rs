@@ -101,7 +101,8 @@ impl Queries {
             pieces.extend(current_ranges(file.inode(), &file.generations().layout(), pages.clone()));
         }
         pieces.sort_unstable_by_key(|piece| *piece.start());
-        let mut scan = DirectoryScan::new(self.shards(), &self.peers, QUERY_TIMEOUT);
+        let mut scan = DirectoryScan::new(self.shards(), &self.peers, QUERY_TIMEOUT)
+            .outlasting_recovery(self.recovery_timeout);
         let mut data = BTreeMap::<_, RoaringBitmap>::new();
         for run in scan.all(filter, &pieces) {
             data.entry(inode_of(*run.start())).or_default().insert_range(run.start().index..=run.end().index);
@@ -114,7 +115,8 @@ impl Queries {
         let layout = file.generations().layout();
         let last = last.min(layout.piece_end(first)).max(first);
         let range = pages_in_generation(file.inode(), layout.generation(first), &(first..=last));
-        let mut scan = DirectoryScan::new(self.shards(), &self.peers, QUERY_TIMEOUT);
+        let mut scan = DirectoryScan::new(self.shards(), &self.peers, QUERY_TIMEOUT)
+            .outlasting_recovery(self.recovery_timeout);
         let prefix = scan.prefix(Filter::Data, vec![range.clone()]);
         if !scan.silent().is_empty() {
             return Err(PagerError::MembershipEnded);
