@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::process::Command;
 
-use rustix::fs::{XattrFlags, setxattr, statvfs};
+use rustix::fs::{FallocateFlags, XattrFlags, fallocate, setxattr, statvfs};
 use rustix::io::Errno;
 use rustix::process::Signal;
 use scifs_harness::{ChildGuard, Cluster, Daemon, Sandbox, binary, wait_for};
@@ -122,6 +122,8 @@ fn crash_of_a_client_damages_only_what_it_has_not_synced() {
     lock.lock().unwrap();
 
     cluster.kill(2);
+    // This asks every node, and must wait for the expulsion instead of failing.
+    fallocate(cluster.open(0, "read"), FallocateFlags::empty(), 0, PAGE as u64).unwrap();
     cluster.open(0, "read").lock().unwrap();
     assert_contents(&cluster, 0, "read", &data);
     assert_contents(&cluster, 0, "sparse", &vec![0; 8 * MIB]);
@@ -132,6 +134,17 @@ fn crash_of_a_client_damages_only_what_it_has_not_synced() {
         assert_eq!(&stored, b"stored");
     }
     assert_eq!(errno(fs::read(cluster.path(0, "unsynced"))), Some(Errno::IO));
+}
+
+#[test]
+fn truncation_zeroes_the_last_page_although_a_dead_client_shares_it() {
+    let mut cluster = start(1, 1, "");
+    fs::write(cluster.path(0, "file"), [1; PAGE]).unwrap();
+    assert_contents(&cluster, 1, "file", &[1; PAGE]);
+    let file = cluster.open(0, "file");
+    cluster.kill(1);
+    file.set_len(1).unwrap();
+    assert_eq!(Map::new(&file, PAGE).load(0, 2), [1, 0]);
 }
 
 #[test]

@@ -19,11 +19,15 @@ use crate::namespace::limits::FILE_BYTES_MAX;
 use crate::namespace::{Attr, AttrChanges, Inode};
 use crate::pager::File;
 use crate::services::Services;
+use crate::services::errno::namespace_errno;
 
 /// Exceeds the duration of an invalidation that is not blocked.
 const INVALIDATION_TIMEOUT: Duration = Duration::from_millis(20);
 /// Exceeds the duration of a prefill that is not blocked, even on a busy machine.
 const PREFILL_TIMEOUT: Duration = Duration::from_secs(2);
+/// Exceeds the time that a page takes to arrive once a failed member has been expelled.
+const RECOVERY_PAGE_TIMEOUT: Duration = Duration::from_secs(1);
+
 const POLL_INTERVAL: Duration = Duration::from_micros(100);
 
 /// The kernel's size and cached pages of a file after a truncation.
@@ -104,11 +108,13 @@ fn attempt(
     if new != old {
         // The page cannot be revoked from the local page cache now, so only the daemon's frame is zeroed.
         let tail = old.min(new);
-        match eof::zero_tail(tail, timeout, |done| services.pager.io().truncate_tail(&file, tail, done)) {
-            Err(AttemptError::Stalled(_)) if new < old => {
-                tracing::debug!(inode, "deferred zeroing the last page until the file is extended");
-            }
-            result => result?,
+        let zero = |timeout| {
+            eof::zero_tail(tail, timeout, |done| services.pager.io().truncate_tail(&file, tail, done))
+        };
+        if new < old {
+            zero_or_defer(services, inode, timeout, zero)?;
+        } else {
+            zero(timeout)?;
         }
     }
     if new > old {
@@ -123,6 +129,33 @@ fn attempt(
     let (attr, index) = services.metadata.set_attr(inode, changes)?;
     services.metadata.refresh_local(inode)?;
     Ok(Resized { value: attr, index: Some(index) })
+}
+
+/// Zeroes the rest of the last page of a file that shrinks. If another node's truncation may be holding that
+/// page, leaves it to the next extension. Waits for a failed member, since mappings would show old bytes.
+fn zero_or_defer(
+    services: &Services,
+    inode: Inode,
+    mut timeout: Duration,
+    zero: impl Fn(Duration) -> Result<(), AttemptError>,
+) -> Result<(), AttemptError> {
+    let mut is_first_attempt = true;
+    loop {
+        let epoch = services.cluster.view().epoch;
+        match zero(timeout) {
+            Err(AttemptError::Stalled(_)) => {}
+            result => return result,
+        }
+        // This returns once every member has replied or has been expelled.
+        services.namespace.barrier(0).map_err(namespace_errno)?;
+        if services.cluster.view().epoch != epoch {
+            timeout = timeout.max(RECOVERY_PAGE_TIMEOUT);
+        } else if !is_first_attempt {
+            tracing::debug!(inode, "deferred zeroing the last page until the file is extended");
+            return Ok(());
+        }
+        is_first_attempt = false;
+    }
 }
 
 fn complete(
