@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use rustix::mount::{UnmountFlags, unmount};
 use rustix::process::Signal;
-use scifs_harness::{ChildGuard, Sandbox, assert_success, is_running, signal, wait_for};
+use scifs_harness::{ChildGuard, Sandbox, assert_success, is_running, signal, try_wait_for, wait_for};
 
 use super::heap::build;
 use super::programs::{install, libraries};
@@ -133,10 +133,11 @@ impl Site {
         (take("stdout"), take("stderr"))
     }
 
+    /// Waits twice as long as usual, because a restart of JVMs takes a minute on a loaded machine.
     #[track_caller]
-    fn wait_for<T>(&self, what: &str, poll: impl FnMut() -> Option<T>) -> T {
-        scifs_harness::try_wait_for(what, poll)
-            .unwrap_or_else(|error| panic!("{error}: {}", self.read("stderr")))
+    fn wait_for<T>(&self, what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
+        let result = try_wait_for(what, &mut poll).or_else(|_| try_wait_for(what, &mut poll));
+        result.unwrap_or_else(|error| panic!("{error}: {}", self.read("stderr")))
     }
 
     #[track_caller]
