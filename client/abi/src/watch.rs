@@ -1,7 +1,7 @@
 //! Watches, which report the changes to a directory from all nodes.
 //!
-//! [`WATCH_KEY`] on the directory proves access to it, and [`WATCH`] turns a new descriptor of the control file
-//! into a watch. poll(2) reports it as readable while [`WATCH_READ`] has an event.
+//! [`WATCH_KEY`] on the directory proves access to it, and [`WATCH`] turns a new descriptor of the control
+//! file into a watch. poll(2) reports it as readable while [`WATCH_READ`] has an event.
 
 use nix::{request_code_read, request_code_readwrite};
 use zerocopy::{FromBytes, Immutable, IntoBytes};
@@ -12,8 +12,8 @@ use crate::{FileKey, IOC_TYPE};
 pub const WATCH_KEY: u32 = request_code_read!(IOC_TYPE, 30, FileKey::BYTES) as u32;
 
 /// Takes a [`Watch`], and returns it with the revision in `since` after which changes are reported. Control
-/// file only. Fails with ERANGE if that revision has expired, with EOVERFLOW if the cluster has not reached it,
-/// and with ENOSPC if there are too many watches.
+/// file only. Fails with ERANGE if that revision has expired, with EOVERFLOW if the cluster has not reached
+/// it, and with ENOSPC if there are too many watches.
 pub const WATCH: u32 = request_code_readwrite!(IOC_TYPE, 31, Watch::BYTES) as u32;
 
 /// Returns the next [`WatchEvent`], or fails with EAGAIN.

@@ -52,8 +52,8 @@ pub struct Absent {
     pub since: u64,
     /// See `Member::is_persistent`.
     pub is_persistent: bool,
-    /// It was a contributor, was expelled without having asked to leave, and no node has taken its name or address.
-    /// Members that join later learn this too, so a rolling restart does not forget the node.
+    /// It was a contributor, was expelled without having asked to leave, and no node has taken its name or
+    /// address. Members that join later learn this too, so a rolling restart does not forget the node.
     pub is_awaited: bool,
 }
 
