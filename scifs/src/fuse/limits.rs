@@ -58,3 +58,5 @@ pub(super) const WATCHES_MAX: usize = 1024;
 /// The changes of other nodes that wait to be reported to inotify. This is the default of
 /// `max_queued_events`.
 pub(super) const REPLAYS_QUEUED_MAX: usize = 16_384;
+/// Their memory, which grows with the depth of their paths.
+pub(super) const REPLAYS_QUEUED_BYTES_MAX: usize = 16 << 20;

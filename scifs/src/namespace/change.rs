@@ -73,6 +73,13 @@ impl InodePath {
 }
 
 impl Change {
+    /// Estimates the memory of a change. The names of directories count too, because it may keep them alive.
+    pub fn heap_bytes(&self) -> usize {
+        let components = self.paths().flat_map(|path| path.components());
+        size_of::<Self>()
+            + components.map(|component| size_of::<Component>() + component.name.len()).sum::<usize>()
+    }
+
     /// Returns whether the change has a revision. A stream of appends would displace all others from the
     /// history.
     pub fn has_revision(&self) -> bool {

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::process::Command;
 
 use rustix::fs::{CWD, RenameFlags, renameat_with};
+use rustix::mount::{UnmountFlags, unmount};
 use rustix::process::Signal;
 use scifs_harness::{Cluster, process::thread_states, wait_for};
 
@@ -210,6 +211,30 @@ fn replay_never_reaches_a_file_system_that_is_mounted_on_top() {
     assert_eq!(watcher.recv(), "CREATE,ISDIR marker/done");
     assert_eq!(fs::read(cluster.path(0, "d/file")).unwrap(), b"above");
     assert_eq!(cluster.counter(0, FAILURES), 1);
+}
+
+#[test]
+fn replay_never_reaches_a_file_system_that_replaces_the_mount() {
+    let mut cluster = Cluster::with_options(1, "inotify=all");
+    // The client keeps the first node running after its unmount.
+    cluster.set_options("role=client");
+    cluster.add();
+    fs::write(cluster.path(1, "file"), "below").unwrap();
+    assert_eq!(fs::read(cluster.path(0, "file")).unwrap(), b"below");
+    fs::create_dir(cluster.path(1, "marker")).unwrap();
+    wait_for("a replay", || (cluster.counter(0, REPLAYS) > 0).then_some(()));
+    // A replay may be using the mount.
+    wait_for("the unmount", || unmount(cluster.mountpoint(0), UnmountFlags::empty()).ok());
+    // This usually gets the same device number.
+    scifs_harness::run(Command::new("mount").args(["-t", "tmpfs", "tmpfs"]).arg(cluster.mountpoint(0)))
+        .unwrap();
+    fs::write(cluster.path(0, "file"), "above").unwrap();
+
+    let failures = cluster.counter(0, FAILURES);
+    fs::remove_file(cluster.path(1, "file")).unwrap();
+    wait_for("the refusal", || (cluster.counter(0, FAILURES) > failures).then_some(()));
+    assert_eq!(fs::read(cluster.path(0, "file")).unwrap(), b"above");
+    unmount(cluster.mountpoint(0), UnmountFlags::DETACH).unwrap();
 }
 
 #[test]

@@ -10,6 +10,7 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 use rustix::fs::{
@@ -56,8 +57,9 @@ pub(super) struct Caller {
 
 impl Caller {
     /// Starts the thread, which ends when this is dropped. `device` is the `st_dev` of the mount.
-    pub(super) fn start(mountpoint: &Path, device: u64) -> io::Result<Self> {
-        let mount = Mount { mountpoint: mountpoint.into(), device };
+    /// The file system must set `was_recognized` whenever it gets a request from the thread.
+    pub(super) fn start(mountpoint: &Path, device: u64, was_recognized: Arc<AtomicBool>) -> io::Result<Self> {
+        let mount = Mount { mountpoint: mountpoint.into(), device, was_recognized };
         let (calls, requested) = bounded(1);
         let (finished, results) = bounded(1);
         let (started, thread) = bounded(1);
@@ -80,6 +82,7 @@ impl Caller {
 struct Mount {
     mountpoint: PathBuf,
     device: u64,
+    was_recognized: Arc<AtomicBool>,
 }
 
 const NOW: Timespec = Timespec { tv_sec: 0, tv_nsec: UTIME_NOW };
@@ -143,6 +146,13 @@ impl Mount {
             if device_of(&file, Path::new(""))? == self.device { Ok(file) } else { Err(Errno::XDEV.into()) }
         };
         let mut file = step(CWD, self.mountpoint.join(".").as_os_str())?;
+        // After an unmount, another file system can have the same path and device number. Only a request that
+        // arrives proves that this is ours. The descriptor then keeps the number from being reused.
+        self.was_recognized.store(false, Ordering::SeqCst);
+        stat(&file)?;
+        if !self.was_recognized.load(Ordering::SeqCst) {
+            return Err(io::Error::other("the mount is gone, or belongs to another PID namespace"));
+        }
         for name in path {
             file = step(file.as_fd(), OsStr::from_bytes(name))?;
         }

@@ -3,8 +3,8 @@
 //! The kernel reports only its own system calls. The daemon therefore *replays* a remote change to a watched
 //! inode: it makes the same call on its own mount, and answers it without doing anything (`ops/replay.rs`).
 //!
-//! A replay changes no file, for three reasons. Its calls stay on this mount (`caller.rs`). None is made
-//! before the file system has recognized the calling thread once. And the kernel gets the real attributes of
+//! A replay changes no file, for three reasons. Its calls stay on this mount (`caller.rs`). Each is made
+//! only after the file system has recognized the calling thread. And the kernel gets the real attributes of
 //! every inode that can still be used (`script.rs`).
 //!
 //! Nothing in the daemon or the cluster waits for a replay, which itself waits like any process. Only an open
@@ -17,7 +17,7 @@ mod script;
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use libc::{IN_ALL_EVENTS, IN_ATTRIB, IN_CLOSE_WRITE, IN_MODIFY};
@@ -26,11 +26,11 @@ use rustc_hash::FxHashMap;
 use scios::metrics::{Counter, Registry};
 use scios::{Nanos, WorkerPool};
 
-use self::caller::{Call, Caller};
+use self::caller::Caller;
 use self::marks::Marks;
 use self::plan::Plan;
 pub(super) use self::script::{STAND_IN, Script};
-use super::limits::REPLAYS_QUEUED_MAX;
+use super::limits::{REPLAYS_QUEUED_BYTES_MAX, REPLAYS_QUEUED_MAX};
 use crate::namespace::{Change, ChangeKind, Inode, Kind};
 use crate::services::Incarnations;
 
@@ -52,6 +52,7 @@ pub(super) struct Inotify {
     pub(super) script: Script,
     /// One thread, which takes the changes in order.
     queue: WorkerPool,
+    queued_bytes: AtomicUsize,
     /// The files and their directories for which a modification is queued, and when the last one arrived.
     modified: Mutex<FxHashMap<(Inode, Inode), Nanos>>,
     /// Starts with the first replay.
@@ -75,6 +76,7 @@ impl Inotify {
             marks: Marks::new(),
             script: Script::default(),
             queue: WorkerPool::new("fuse-inotify", 1, REPLAYS_QUEUED_MAX),
+            queued_bytes: AtomicUsize::new(0),
             modified: Mutex::default(),
             caller: Mutex::default(),
             replayed: Counter::default(),
@@ -112,12 +114,23 @@ impl Inotify {
             return;
         }
         let this = Arc::clone(self);
-        if let Err(error) = self.queue.execute(move || this.process(&change, arrived)) {
+        let bytes = change.heap_bytes();
+        let process = move || {
+            this.process(&change, arrived);
+            this.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
+        };
+        let queued = if self.queued_bytes.fetch_add(bytes, Ordering::Relaxed) < REPLAYS_QUEUED_BYTES_MAX {
+            self.queue.execute(process).map_err(io::Error::other)
+        } else {
+            Err(io::Error::other("too many changes are waiting"))
+        };
+        if let Err(error) = queued {
+            self.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
             if let Some(file) = modified {
                 self.modified.lock().remove(&file);
             }
             if self.mode == InotifyMode::All || self.marks.has_any() {
-                self.on_failure(&io::Error::other(error));
+                self.on_failure(&error);
             }
         }
     }
@@ -162,16 +175,11 @@ impl Inotify {
         let mut caller = self.caller.lock();
         let caller = match &mut *caller {
             Some(caller) => caller,
-            absent => absent.insert(Caller::start(&mount.mountpoint, mount.device)?),
+            absent => {
+                absent.insert(Caller::start(&mount.mountpoint, mount.device, self.script.recognition_flag())?)
+            }
         };
         let run = |Plan { call, lines }| self.script.play(caller.thread, lines, || caller.call(call));
-        if !self.script.has_recognized_thread() {
-            run(Plan { call: Call::Stat(Vec::new()), lines: Vec::new() })?;
-        }
-        if !self.script.has_recognized_thread() {
-            return Err(io::Error::other("the mount belongs to another PID namespace than the daemon"));
-        }
-
         let plan = services.namespace.read(|namespace| plan::replay(namespace.paths(), change));
         let result = run(plan.ok_or(rustix::io::Errno::NAMETOOLONG)?);
         for directory in change.paths().map(|path| &path.last).filter(|file| file.kind == Kind::Directory) {

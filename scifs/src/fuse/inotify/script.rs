@@ -1,5 +1,6 @@
 //! What the file system tells the thread that replays a change: the names as they were before it.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use parking_lot::Mutex;
@@ -22,7 +23,8 @@ pub(super) struct Line {
 pub(crate) struct Script {
     /// The TID of the replaying thread during a call, and otherwise 0.
     thread: AtomicU32,
-    has_recognized_thread: AtomicBool,
+    /// Set by each request of that thread.
+    was_recognized: Arc<AtomicBool>,
     stand_ins: AtomicU32,
     state: Mutex<State>,
 }
@@ -56,13 +58,13 @@ impl Script {
         // The kernel reports 0 for processes outside the mount's PID namespace.
         let is_replay = pid != 0 && pid == self.thread.load(Ordering::SeqCst);
         if is_replay {
-            self.has_recognized_thread.store(true, Ordering::SeqCst);
+            self.was_recognized.store(true, Ordering::SeqCst);
         }
         is_replay
     }
 
-    pub(super) fn has_recognized_thread(&self) -> bool {
-        self.has_recognized_thread.load(Ordering::SeqCst)
+    pub(super) fn recognition_flag(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.was_recognized)
     }
 
     pub(crate) fn look_up(&self, parent: Inode, name: &[u8]) -> Option<Component> {

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use crate::fuse::limits::JOURNAL_BYTES_MAX;
-use crate::namespace::{Change, Component};
+use crate::namespace::Change;
 
 #[derive(Debug, Default)]
 pub(super) struct Journal {
@@ -24,13 +24,13 @@ impl Journal {
         }
         self.newest = revision;
         for change in numbered() {
-            self.bytes += heap_bytes(change);
+            self.bytes += change.heap_bytes();
             self.changes.push_back(Arc::clone(change));
         }
         while self.bytes > JOURNAL_BYTES_MAX
             && let Some(oldest) = self.changes.pop_front()
         {
-            self.bytes -= heap_bytes(&oldest);
+            self.bytes -= oldest.heap_bytes();
         }
     }
 
@@ -44,11 +44,4 @@ impl Journal {
         let span = self.span();
         span.contains(&revision).then(|| self.changes.range((revision - span.start()) as usize..))
     }
-}
-
-/// Estimates the memory of a change. The names of directories count too, because it may keep them alive.
-fn heap_bytes(change: &Change) -> usize {
-    let components = change.paths().flat_map(|path| path.components());
-    size_of::<Change>()
-        + components.map(|component| size_of::<Component>() + component.name.len()).sum::<usize>()
 }
