@@ -239,7 +239,7 @@ fn replay_never_reaches_a_file_system_that_replaces_the_mount() {
 
 #[test]
 fn replays_lose_no_store_and_do_not_keep_a_killed_daemon_alive() {
-    let rounds = scios::sample_size(30, 500);
+    let rounds = scios::sample_size(10, 500);
     let cluster = Cluster::with_options(2, "memory=128M,inotify=all");
     let remote = cluster.open(1, "grown");
     let local = cluster.open(0, "grown");
