@@ -66,8 +66,8 @@ pub(super) fn mmap(server: &Server, target: &Target, call: &mut Call) -> Result<
     let mut tracee = match Tracee::seize(target, call) {
         Ok(tracee) => tracee,
         Err(errno) => {
-            // These errors mean that the thread has been killed, for example by another one's execve.
-            if !matches!(errno, Errno::SRCH | Errno::NOENT | Errno::CHILD) {
+            // The thread may have been killed, for example by another one's execve.
+            if call.check_waiting().is_ok() {
                 let why = mapping.err().unwrap_or(Why::Traced(errno));
                 server.report(target, &mut process, &link, &request, Err(why));
             }

@@ -42,9 +42,11 @@ impl<'a> Tracee<'a> {
     /// call stays unanswered.
     pub(super) fn seize(target: &'a Target, call: &mut Call) -> Result<Self, Errno> {
         let memory = target.memory()?;
-        // A thread that is left between two injected calls must not continue.
-        let options = libc::PTRACE_O_TRACESYSGOOD | libc::PTRACE_O_EXITKILL;
-        request(target, libc::PTRACE_SEIZE, 0, options as usize)?;
+        call.check_waiting()?;
+        request(target, libc::PTRACE_SEIZE, 0, 0)?;
+        // After another thread's execve, the ID is the new program's, which may be waiting for the interceptor
+        // and so would never stop. It is detached when the calling thread exits.
+        call.check_waiting()?;
         request(target, libc::PTRACE_INTERRUPT, 0, 0)?;
         let answered = call.fail(Errno::NOMEM);
         let mut signal = wait()?.pending_signal();
@@ -56,6 +58,9 @@ impl<'a> Tracee<'a> {
             request(target, libc::PTRACE_CONT, 0, signal)?;
             signal = wait()?.pending_signal();
         }
+        // A thread that is left between two injected calls must not continue.
+        let options = libc::PTRACE_O_TRACESYSGOOD | libc::PTRACE_O_EXITKILL;
+        request(target, libc::PTRACE_SETOPTIONS, 0, options as usize)?;
         let mut signal_mask = 0_u64;
         request(target, libc::PTRACE_GETSIGMASK, size_of::<u64>(), (&raw mut signal_mask) as usize)?;
         set_signal_mask(target, u64::MAX)?;
