@@ -188,8 +188,8 @@ impl Call {
     /// Fails with ENOENT if the thread has been killed, so that its ID may belong to another.
     pub(super) fn check_waiting(&self) -> Result<(), Errno> {
         let listener = self.listener.as_raw_fd();
-        // SAFETY: the ioctl reads a `u64`.
         let ask = || {
+            // SAFETY: the ioctl reads a `u64`.
             check(unsafe { libc::ioctl(listener, libc::SECCOMP_IOCTL_NOTIF_ID_VALID, &raw const self.id) })
         };
         rustix::io::retry_on_intr(ask).map(drop)
