@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
 import collections
+import contextlib
 from dataclasses import dataclass
 from typing import Any
 
@@ -13,6 +13,7 @@ from numpy.typing import NDArray
 from . import _native
 from ._array import SharedArray, _Pieces
 from ._file import File
+from ._readable import until_readable
 
 # Each range costs a query to all nodes, so `where` samples a view that has more.
 _SAMPLES_MAX = 16
@@ -110,19 +111,12 @@ class Subscription:
         return self
 
     async def __anext__(self) -> Message:
-        loop = asyncio.get_running_loop()
         # This keeps the descriptor open while the loop watches it.
         native = self._open()
         while True:
-            try:
+            with contextlib.suppress(TimeoutError):
                 return self.receive(0)
-            except TimeoutError:
-                readable = asyncio.Event()
-            loop.add_reader(native.fileno(), readable.set)
-            try:
-                await readable.wait()
-            finally:
-                loop.remove_reader(native.fileno())
+            await until_readable(native.fileno())
 
     def __reduce__(self) -> tuple[Any, ...]:
         raise TypeError("a subscription cannot be sent to another process; subscribe there")

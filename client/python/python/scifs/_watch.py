@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from . import _native
+from ._readable import until_readable
 
 
 class Event(NamedTuple):
@@ -86,16 +87,10 @@ class Watch:
 
         # A stream of events must not starve the other tasks.
         await asyncio.sleep(0)
-        loop = asyncio.get_running_loop()
         while (native := self._native) is not None:
             if (event := self.read(0)) is not None:
                 return event
-            readable = asyncio.Event()
-            loop.add_reader(native.fileno(), readable.set)
-            try:
-                await readable.wait()
-            finally:
-                loop.remove_reader(native.fileno())
+            await until_readable(native.fileno())
         raise StopAsyncIteration
 
 
