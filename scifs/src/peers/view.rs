@@ -51,6 +51,14 @@ impl View {
         self.members.iter().filter(|member| member.is_client).map(|member| member.no)
     }
 
+    /// Returns whether the epoch is a later one than that in which a member joined. This can be true of the
+    /// member's first view, which comes from a snapshot. It is false for the founders, which have nothing to
+    /// recover.
+    pub(crate) fn has_epoch_changed_since_join(&self, no: MemberNo) -> bool {
+        let member = self.members.iter().find(|member| member.no == no);
+        member.is_some_and(|member| Epoch(0) < member.joined && member.joined < self.epoch)
+    }
+
     /// Returns whether every member that failed at or after the start of `epoch` has returned.
     pub(crate) fn all_returned_since(&self, epoch: Epoch) -> bool {
         self.last_absent.is_none_or(|absent| absent < epoch)

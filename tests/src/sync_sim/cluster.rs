@@ -239,6 +239,12 @@ impl<P: Protocol, A> Cluster<P, A> {
         self.view.members.push(Member::contributor(node, self.view.epoch));
         self.view.members.sort_by_key(|member| member.no);
         self.publish_view();
+        // The node's first view comes from a snapshot, which may include a later epoch change.
+        if self.random.percent(30) {
+            self.stats.add("late starts", 1);
+            self.view.epoch.0 += 1;
+            self.publish_view();
+        }
         true
     }
 

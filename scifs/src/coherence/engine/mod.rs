@@ -35,7 +35,7 @@ use crate::coherence::input::{Effect, Input, Violation};
 use crate::coherence::limits::FUTURE_MESSAGES_MAX;
 use crate::coherence::message::{Body, Message};
 use crate::coherence::rejoin::Retained;
-use crate::peers::{Epoch, MemberNo, View};
+use crate::peers::{MemberNo, View};
 
 /// The coherence state of one shard. Equal engines behave identically, which the model checker relies on.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -55,13 +55,12 @@ struct FutureMessage {
 impl Engine {
     /// Creates an empty engine for member `me` of `view`. The effects send its empty report to the peers.
     pub fn new(me: MemberNo, config: Arc<Config>, view: View) -> (Self, Effects) {
-        let joined =
-            view.members.iter().find(|member| member.no == me).map_or(Epoch(0), |member| member.joined);
+        let has_missed_epoch_change = view.has_epoch_changed_since_join(me);
         let env = Environment::new(me, config, view);
         let mut roles = Roles::default();
         let mut effects = Effects::default();
         let cx = &mut Context::new(&env, Nanos::ZERO, &mut effects);
-        if Epoch(0) < joined && joined < env.epoch() {
+        if has_missed_epoch_change {
             // The epoch has changed since the join, so this member already is a registrar.
             roles.recovery_handler().begin_exchange(cx);
             roles.finish(cx);

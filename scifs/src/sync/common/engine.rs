@@ -160,6 +160,7 @@ impl<P: Protocol> Engine<P> {
     /// Creates the engine of member `me`, which must be in `view`. The effects announce it to its peers.
     pub fn new(me: MemberNo, view: View) -> (Self, Vec<Effect<P>>) {
         let registrars = Registrars::new(&view);
+        let has_missed_epoch_change = view.has_epoch_changed_since_join(me);
         let cx = Context {
             me,
             view,
@@ -169,7 +170,12 @@ impl<P: Protocol> Engine<P> {
             loopback: VecDeque::new(),
         };
         let mut engine = Self { protocol: P::default(), cx, early_messages: EarlyMessages::default() };
-        engine.protocol.on_start(&mut engine.cx);
+        if has_missed_epoch_change {
+            // The others already count this member as a registrar, and are sending it their state.
+            engine.protocol.on_new_epoch(&mut engine.cx);
+        } else {
+            engine.protocol.on_start(&mut engine.cx);
+        }
         let effects = engine.drain();
         (engine, effects)
     }

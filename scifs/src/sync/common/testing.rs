@@ -79,6 +79,13 @@ impl<N, M: Clone + Send + 'static> Network<N, M> {
         network
     }
 
+    /// Adds a node with the next member number.
+    pub(crate) fn add(&mut self, create: impl FnOnce(MemberNo, Arc<dyn Transport<M>>) -> Arc<N>) {
+        let me = MemberNo(self.nodes.len() as u32);
+        let endpoint = Endpoint { me, lease: Arc::clone(&self.lease), queue: Arc::clone(&self.queue) };
+        self.nodes.push(create(me, Arc::new(endpoint)));
+    }
+
     /// Sets the state of the lease, and ends the waits for it. Without a lease, they have timed out.
     pub(crate) fn set_lease(&self, is_valid: bool) {
         let lease = Lease { has_lapsed: !is_valid, waiting: Vec::new() };

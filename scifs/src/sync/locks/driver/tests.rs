@@ -192,3 +192,25 @@ fn revoked_locks_pass_on_only_after_their_holders_are_fenced() {
     cluster.deliver();
     assert_eq!(*conflict.lock(), Some(Ok(None)));
 }
+
+#[test]
+fn member_that_starts_after_an_epoch_change_knows_the_locks_that_are_held() {
+    const FILES: std::ops::Range<u64> = 1..20;
+    let mut cluster = Cluster::start(2);
+    for inode in FILES {
+        cluster.nodes[0].set(inode, flock(1, Some(Kind::Write), true), inode, |_| ());
+    }
+    cluster.deliver();
+    let mut later = view(2, 3);
+    later.members[2].joined = Epoch(1);
+    for node in &cluster.nodes {
+        node.on_view(later.clone(), |_| Vec::new());
+    }
+    cluster.add(|me, transport| Locks::new(me, later, transport));
+    for inode in FILES {
+        let (result, done) = completion();
+        cluster.nodes[1].set(inode, flock(2, Some(Kind::Write), false), inode, done);
+        cluster.deliver();
+        assert_eq!(*result.lock(), Some(Err(Errno::AGAIN)), "inode {inode}");
+    }
+}
