@@ -1,7 +1,8 @@
 //! Limits each emulated node to a tenth of a CPU, with the bandwidth control of cgroup v1 or v2.
 
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+use std::{fs, io};
 
 use tempfile::TempDir;
 
@@ -10,6 +11,8 @@ use crate::error::BenchError;
 /// The kernel's smallest quota. A short period resembles a slow CPU more closely than a long one.
 const QUOTA_US: u32 = 1_000;
 const PERIOD_US: u32 = 10_000;
+
+const EXIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Copy)]
 enum Version {
@@ -76,9 +79,22 @@ impl Quotas {
 impl Drop for Quotas {
     fn drop(&mut self) {
         for group in &self.groups {
-            if let Err(error) = fs::remove_dir(group) {
+            if let Err(error) = remove_when_empty(group) {
                 eprintln!("scifs-bench: cannot remove the cgroup {}: {error}", group.display());
             }
+        }
+    }
+}
+
+/// Removes a cgroup. The children of a daemon inherit its cgroup, and exit only after it.
+fn remove_when_empty(group: &Path) -> io::Result<()> {
+    let deadline = Instant::now() + EXIT_TIMEOUT;
+    loop {
+        match fs::remove_dir(group) {
+            Err(error) if error.kind() == io::ErrorKind::ResourceBusy && Instant::now() < deadline => {
+                std::thread::sleep(Duration::from_millis(10));
+            }
+            result => return result,
         }
     }
 }

@@ -52,7 +52,11 @@ static long await_readable(long timeout_ms) {
     int poller = epoll_create1(0);
     struct epoll_event event = {.events = EPOLLIN | EPOLLOUT};
     if (epoll_ctl(poller, EPOLL_CTL_ADD, scifs_subscription_fd(subscription), &event) != 0) return -1;
-    int count = epoll_wait(poller, &event, 1, timeout_ms);
+    /* Linux fails epoll_wait when the process is stopped, as it is while its node has no lease. */
+    int count;
+    do {
+        count = epoll_wait(poller, &event, 1, timeout_ms);
+    } while (count < 0 && errno == EINTR);
     close(poller);
     return count;
 }
