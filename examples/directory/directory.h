@@ -54,15 +54,22 @@ struct directory_call {
 
 /* ---- The tree ---- */
 
+/* Works like strcmp. It reads no more than it needs, because a transaction must remember what it has read. */
+static inline int tree_compare(scifs_tx_t *tx, const char *stored, const char *key) {
+    for (char part[16];; stored += sizeof part, key += sizeof part) {
+        scifs_tx_read(tx, part, stored, sizeof part);
+        int order = strncmp(part, key, sizeof part);
+        if (order != 0 || memchr(part, 0, sizeof part)) return order;
+    }
+}
+
 /* Returns the number of entries whose keys are below `key`, and tells whether the next one equals it. */
 static inline int tree_rank(scifs_tx_t *tx, struct directory_node *node, const char *key, int *is_equal) {
     int low = 0, high = (int)scifs_tx_load(tx, &node->count);
     *is_equal = 0;
     while (low < high) {
         int middle = (low + high) / 2;
-        char found[DIRECTORY_KEY_BYTES];
-        scifs_tx_read(tx, found, node->entries[middle].key, sizeof found);
-        int order = strcmp(found, key);
+        int order = tree_compare(tx, node->entries[middle].key, key);
         if (order == 0) *is_equal = 1;
         if (order < 0) low = middle + 1;
         else high = middle;

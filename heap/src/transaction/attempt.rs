@@ -191,6 +191,15 @@ impl Attempt {
             return Ok(());
         }
         check_range(region, address, to.len())?;
+        // Whole words are the usual case, and several times cheaper than pieces of unknown length.
+        if address.is_multiple_of(8)
+            && let (words, []) = to.as_chunks_mut()
+        {
+            for (index, word) in words.iter_mut().enumerate() {
+                *word = self.load_bytes(region, address + index * 8, Store::WHOLE)?.to_ne_bytes();
+            }
+            return Ok(());
+        }
         for piece in Piece::all(address, to.len()) {
             let word = self.load_bytes(region, piece.word, piece.mask())?;
             to[piece.in_range].copy_from_slice(&word.to_ne_bytes()[piece.in_word]);
