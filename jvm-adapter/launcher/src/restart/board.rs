@@ -129,7 +129,10 @@ impl Board {
 
     /// Removes the files of dead launchers.
     pub(super) fn sweep(&self) -> Result<(), JavaError> {
-        list(&self.path, LAUNCHER_PREFIX).iter().try_for_each(|path| RankFile::remove_if_stale(path))
+        for path in list(&self.path, LAUNCHER_PREFIX) {
+            RankFile::remove_if_stale(&path)?;
+        }
+        Ok(())
     }
 }
 

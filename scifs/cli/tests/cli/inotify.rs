@@ -180,6 +180,18 @@ fn java_watch_service_sees_remote_changes() {
 }
 
 #[test]
+fn program_in_a_watched_directory_runs_right_after_another_node_has_written_it() {
+    let cluster = Cluster::new(2);
+    let _watcher = inotifywait(cluster.mountpoint(0), "", ".");
+    let script = r#"for i in $(seq 200); do cp /bin/true "$1/$i" && "$0/$i" || exit; done"#;
+    let mut shell = Command::new("sh");
+    shell.args(["-c", script]).args([cluster.mountpoint(0), cluster.mountpoint(1)]);
+    assert!(shell.status().unwrap().success());
+    assert!(cluster.counter(0, REPLAYS) > 0);
+    assert_eq!(cluster.counter(0, FAILURES), 0);
+}
+
+#[test]
 fn only_watched_directories_cause_replays() {
     let cluster = Cluster::with_options(2, "memory=64M,allow_other");
     for directory in ["watched", "used"] {

@@ -164,6 +164,9 @@ fn user_sees_only_what_they_may_list() {
     chown(remote("private"), Some(1), Some(1)).unwrap();
     chown(remote("unlisted"), Some(1), Some(1)).unwrap();
     chmod(remote("closed"), 0o700);
+    fs::create_dir_all(remote("removed/inner")).unwrap();
+    chmod(remote("removed"), 0o700);
+    fs::remove_dir_all(remote("removed")).unwrap();
     chown(remote("closed"), Some(1), Some(1)).unwrap();
 
     let strangers =

@@ -8,7 +8,7 @@
 //! every inode that can still be used (`script.rs`).
 //!
 //! Nothing in the daemon or the cluster waits for a replay, which itself waits like any process. Only an open
-//! may be held back, while the replay has its locks already and waits for attributes.
+//! may be held back, during which its process has no lock that the replay needs.
 
 mod caller;
 mod marks;
@@ -26,7 +26,7 @@ use rustc_hash::FxHashMap;
 use scios::metrics::{Counter, Registry};
 use scios::{Nanos, WorkerPool};
 
-use self::caller::Caller;
+use self::caller::{Call, Caller};
 use self::marks::Marks;
 use self::plan::Plan;
 pub(super) use self::script::{STAND_IN, Script};
@@ -181,7 +181,14 @@ impl Inotify {
         };
         let run = |Plan { call, lines }| self.script.play(caller.thread, lines, || caller.call(call));
         let plan = services.namespace.read(|namespace| plan::replay(namespace.paths(), change));
-        let result = run(plan.ok_or(rustix::io::Errno::NAMETOOLONG)?);
+        let mut plan = plan.ok_or(rustix::io::Errno::NAMETOOLONG)?;
+        if let Call::Modify(path) | Call::Close(path) = &plan.call
+            && !self.script.begin_writing(change.path.last.inode)
+        {
+            // A running program cannot be opened for writing, so this is the closest event.
+            plan.call = Call::SetAttributes(path.clone());
+        }
+        let result = run(plan);
         for directory in change.paths().map(|path| &path.last).filter(|file| file.kind == Kind::Directory) {
             if let Some(plan) =
                 services.namespace.read(|namespace| plan::restore_name(namespace.paths(), directory))
@@ -217,6 +224,8 @@ fn observed_inodes(change: &Change) -> impl Iterator<Item = Inode> {
 }
 
 fn modified_file(change: &Change) -> Option<(Inode, Inode)> {
-    let parent = change.path.parent().filter(|_| change.kind == ChangeKind::Modified)?;
-    Some((change.path.last.inode, parent.inode))
+    if change.kind != ChangeKind::Modified {
+        return None;
+    }
+    Some((change.path.last.inode, change.path.parent()?.inode))
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use parking_lot::Mutex;
+use rustc_hash::FxHashMap;
 
 use crate::namespace::limits::INODE_MAX;
 use crate::namespace::{Component, Inode, Kind};
@@ -27,6 +28,8 @@ pub(crate) struct Script {
     was_recognized: Arc<AtomicBool>,
     stand_ins: AtomicU32,
     state: Mutex<State>,
+    /// The files that execve(2) has opened, by handle. Locked after `state`.
+    programs: Mutex<FxHashMap<u64, Inode>>,
 }
 
 #[derive(Default)]
@@ -35,7 +38,9 @@ struct State {
     lines: Vec<Line>,
     /// The file whose size the kernel is about to take from the reply to a replayed SETATTR.
     resized: Option<Inode>,
-    /// The replies to its opens.
+    /// The file that the replay may open for writing, during which execve(2) would fail with ETXTBSY.
+    written: Option<Inode>,
+    /// The replies to the opens that must wait for either.
     parked: Vec<Done>,
 }
 
@@ -93,10 +98,34 @@ impl Script {
         true
     }
 
-    /// Sends the reply to an open, which must already count as one, as soon as that is safe.
-    pub(crate) fn finish_open(&self, inode: Inode, reply: impl FnOnce() + Send + 'static) {
+    /// Returns whether the next call may open a file for writing, and if so keeps it from being executed until
+    /// that call is over.
+    pub(super) fn begin_writing(&self, inode: Inode) -> bool {
         let mut state = self.state.lock();
-        if state.resized == Some(inode) {
+        if self.programs.lock().values().any(|program| *program == inode) {
+            return false;
+        }
+        state.written = Some(inode);
+        true
+    }
+
+    pub(crate) fn on_release(&self, fh: u64) {
+        self.programs.lock().remove(&fh);
+    }
+
+    /// Sends the reply to an open, which must already count as one, as soon as that is safe. `program` is its
+    /// handle if it comes from execve(2).
+    pub(crate) fn finish_open(
+        &self,
+        inode: Inode,
+        program: Option<u64>,
+        reply: impl FnOnce() + Send + 'static,
+    ) {
+        let mut state = self.state.lock();
+        if let Some(fh) = program {
+            self.programs.lock().insert(fh, inode);
+        }
+        if state.resized == Some(inode) || (program.is_some() && state.written == Some(inode)) {
             state.parked.push(Box::new(reply));
         } else {
             drop(state);

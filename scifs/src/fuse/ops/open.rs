@@ -28,6 +28,9 @@ pub(crate) struct OpenRequest {
     pub(crate) thread: u32,
 }
 
+/// The flag that the kernel adds to the open of execve(2).
+const FMODE_EXEC: i32 = 0x20;
+
 fn is_readable(flags: i32) -> bool {
     matches!(flags & O_ACCMODE, O_RDONLY | O_RDWR)
 }
@@ -51,7 +54,11 @@ pub(crate) fn open(state: &Arc<MountState>, node: INodeNo, request: OpenRequest,
         };
         match state.incarnations.current().and_then(open) {
             Err(ROLLING_BACK) => open_after_rollback(state, node, request, reply),
-            opened => state.inotify.script.finish_open(inode, move || reply.send(opened.map(|(_, fh)| fh))),
+            Err(errno) => reply.error(errno),
+            Ok((_, fh)) => {
+                let program = (request.flags & FMODE_EXEC != 0).then_some(fh.0);
+                state.inotify.script.finish_open(inode, program, move || reply.send(Ok(fh)));
+            }
         }
     });
 }
@@ -241,6 +248,7 @@ pub(crate) fn release(state: &Arc<MountState>, fh: u64, may_hold_flock: bool) {
     let Some(handle) = state.handles.remove(fh) else { return };
     let inode = handle.inode;
     state.fast_path.on_release(fh);
+    state.inotify.script.on_release(fh);
     if handle.allows_writable_mapping() {
         state.page_cache.remove_writer(&handle.file);
     }

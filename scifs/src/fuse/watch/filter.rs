@@ -3,7 +3,7 @@
 //! This is a security boundary. A name is reported only if the user could list every directory from the
 //! watched one down to it, and reach the watched one, when the change happened.
 
-use rustc_hash::FxHashSet;
+use rustc_hash::{FxHashMap, FxHashSet};
 use rustix::io::Errno;
 use scifs_abi::{self as abi, WatchEvent, event_kind};
 
@@ -39,7 +39,7 @@ enum Relative {
     TooLong,
 }
 
-fn permissions(directory: &Component) -> Permissions {
+pub(super) fn permissions(directory: &Component) -> Permissions {
     Permissions { mode: directory.mode, uid: directory.uid, gid: directory.gid }
 }
 
@@ -60,22 +60,23 @@ impl Filter {
         Ok(Self { directory, scope, viewer, bypassed, closed: FxHashSet::default(), history_end: 0 })
     }
 
-    /// Hides the changes up to revision `end` in those of `directories` that have been closed to the user
-    /// since. Their owner expects chmod(2) to conceal the names that are already there.
+    /// Hides the changes of a history in those directories that have been closed to the user since. Their
+    /// owner expects chmod(2) to conceal the names that are already there.
     pub(crate) fn protect_history(
         &mut self,
         namespace: &Namespace,
-        mut directories: FxHashSet<Inode>,
+        directories: FxHashMap<Inode, Permissions>,
         end: u64,
     ) {
-        directories.retain(|&inode| match namespace.query(&Query::GetAttr { inode }) {
-            Ok(QueryResult::Attr(attr)) => {
-                !self.viewer.may_list(Permissions { mode: attr.mode, uid: attr.uid, gid: attr.gid })
+        for (inode, last_recorded) in directories {
+            let latest = match namespace.query(&Query::GetAttr { inode }) {
+                Ok(QueryResult::Attr(attr)) => Permissions { mode: attr.mode, uid: attr.uid, gid: attr.gid },
+                _ => last_recorded,
+            };
+            if !self.viewer.may_list(latest) {
+                self.closed.insert(inode);
             }
-            _ => false,
-        });
-        directories.shrink_to_fit();
-        self.closed = directories;
+        }
         self.history_end = end;
     }
 

@@ -15,7 +15,7 @@ use std::sync::{Arc, Weak};
 
 use fuser::PollNotifier;
 use parking_lot::Mutex;
-use rustc_hash::FxHashSet;
+use rustc_hash::FxHashMap;
 use rustix::io::Errno;
 use scifs_abi::{self as abi, WatchEvent};
 use scios::metrics::{Counter, Registry};
@@ -24,9 +24,10 @@ use scios::timer::Task;
 use self::filter::Event;
 pub(super) use self::filter::Filter;
 use self::journal::Journal;
+use self::viewer::Permissions;
 pub(super) use self::viewer::Viewer;
 use super::limits::{USER_WATCHES_MAX, WATCHES_MAX};
-use crate::namespace::{Change, Inode};
+use crate::namespace::{Change, ChangeKind, Inode, InodePath, Kind};
 
 #[derive(Default)]
 pub(super) struct Watches {
@@ -60,9 +61,21 @@ pub(super) struct History {
 }
 
 impl History {
-    pub(super) fn directories(&self) -> FxHashSet<Inode> {
-        let paths = self.changes.iter().flat_map(|change| change.paths());
-        paths.flat_map(|path| &path.ancestors).map(|directory| directory.inode).collect()
+    /// Returns the directories in the changes, each with the last permissions that were recorded for it.
+    pub(super) fn directories(&self) -> FxHashMap<Inode, Permissions> {
+        let mut directories = FxHashMap::default();
+        for change in &self.changes {
+            let replaced = match &change.kind {
+                ChangeKind::Renamed { replaced, .. } => replaced.as_deref(),
+                _ => None,
+            };
+            for component in change.paths().flat_map(InodePath::components).chain(replaced) {
+                if component.kind == Kind::Directory {
+                    directories.insert(component.inode, filter::permissions(component));
+                }
+            }
+        }
+        directories
     }
 }
 

@@ -19,7 +19,7 @@ pub(crate) struct Viewer {
 
 /// The permissions of a directory.
 #[derive(Clone, Copy)]
-pub(super) struct Permissions {
+pub(crate) struct Permissions {
     pub(super) mode: u32,
     pub(super) uid: u32,
     pub(super) gid: u32,
