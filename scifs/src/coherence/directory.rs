@@ -33,7 +33,17 @@ pub(crate) struct Entry {
     pub(super) primary: Option<MemberNo>,
     /// The last member to read the page ahead. It supplies the next one, if it still has its copy.
     pub(super) last_reader: Option<MemberNo>,
+    /// Set from a client's write until a contributor has the page again.
+    pub(super) fallback: Option<Fallback>,
     pub(super) busy: Option<Box<BusyEntry>>,
+}
+
+/// The contents that a page had before clients wrote it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Fallback {
+    Zeros,
+    /// This contributor has retained the frame of its last copy.
+    KeptBy(MemberNo),
 }
 
 /// State that is allocated only while a transaction is open or requests are queued.
@@ -71,6 +81,8 @@ pub(crate) struct Transaction {
     pub(super) overwrites_lost: bool,
     /// This is a `Resolve` telling `unblock_from` that its in-transfer or retained copy is current.
     pub(super) restores_copy: bool,
+    /// The contributor that receives the page, which makes the entry's fallback obsolete.
+    pub(super) replaces_fallback: Option<MemberNo>,
     /// `FlushAcks` has already been emitted for this transaction.
     pub(super) flush_requested: bool,
 }
@@ -287,6 +299,7 @@ impl Transaction {
             supplier: None,
             overwrites_lost: false,
             restores_copy: false,
+            replaces_fallback: None,
             flush_requested: false,
         }
     }

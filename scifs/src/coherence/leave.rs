@@ -134,9 +134,18 @@ impl LeavePhase {
     }
 }
 
+/// Returns whether a frame may vanish with a leaving member. Waiting for the client's write-back instead could
+/// deadlock, because a closed home serves no requests.
+fn is_idle_fallback(held: &LocalPage) -> bool {
+    held.is_fallback() && !held.is_active() && !held.has_diffs
+}
+
 impl Handover<'_> {
     /// Returns why a page prevents this member from leaving, or `None` if it does not.
     pub(super) fn state_of(&self, page: PageId, held: &LocalPage) -> Option<HandoverState> {
+        if is_idle_fallback(held) {
+            return None;
+        }
         if held.has_diffs || self.awaits_decision(held) {
             return Some(HandoverState::Busy);
         }
@@ -166,7 +175,8 @@ impl Handover<'_> {
         if self.directory.blocked_entries().any(moves_page) || self.holder.has_unacked_diffs() {
             return false;
         }
-        self.holder.range(..).all(|(page, held)| {
+        let mut needed = self.holder.range(..).filter(|(_, held)| !is_idle_fallback(held));
+        needed.all(|(page, held)| {
             self.is_homed_here(page) && held.state != PageState::InTransfer && !self.awaits_decision(held)
         })
     }

@@ -183,6 +183,8 @@ pub struct ForwardedRequest {
     pub overwrite: bool,
     /// The request is a `GetAhead`, so a shared copy is confirmed through `GrantsSent`.
     pub is_ahead: bool,
+    /// The requester is a client, so the holder retains the frame of the copy that it loses.
+    pub keeps_fallback: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -286,7 +288,7 @@ pub enum HeldAs {
 impl ForwardedRequest {
     /// Creates a request that involves no acks and no options.
     pub(super) fn new(kind: ForwardKind, to: MemberNo, version: u64) -> Self {
-        Self { kind, to, acks: 0, version, overwrite: false, is_ahead: false }
+        Self { kind, to, acks: 0, version, overwrite: false, is_ahead: false, keeps_fallback: false }
     }
 }
 

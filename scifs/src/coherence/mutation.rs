@@ -158,6 +158,10 @@ pub enum Mutation {
     DontLogDiffs,
     /// A logged diff is applied to a backup that is newer.
     ReplayOldDiffs,
+    /// A client takes the only copy of a page, and no contributor retains its frame.
+    KeepNoFallback,
+    /// A page rolls back to its fallback, although a contributor that has failed may have written it since.
+    FallBackPastContributor,
     /// A fault that has joined a tentative request is not sent anew when the home declines that.
     DontRepeatDeclined,
     /// A run is handled at once although the directory entries of its pages differ.
@@ -242,7 +246,7 @@ impl Mutation {
     ];
 
     /// The mutations that only affect kept pages.
-    pub const REPLICAS: [Self; 7] = [
+    pub const REPLICAS: [Self; 9] = [
         Self::FreeKeptFrame,
         Self::DiscardBackup,
         Self::UnkeepOfferedBackup,
@@ -250,6 +254,8 @@ impl Mutation {
         Self::UndoRollback,
         Self::DontLogDiffs,
         Self::ReplayOldDiffs,
+        Self::KeepNoFallback,
+        Self::FallBackPastContributor,
     ];
 
     /// The mutations that only affect readahead and runs of pages.

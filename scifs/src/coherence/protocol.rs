@@ -99,6 +99,15 @@ impl Holders {
         if let Self::Exclusive(owner) = self { Some(*owner) } else { None }
     }
 
+    /// Returns whether the page has holders, and all of them satisfy `predicate`.
+    pub(super) fn are_all(&self, predicate: impl Fn(MemberNo) -> bool) -> bool {
+        match self {
+            Self::Untouched | Self::Lost => false,
+            Self::Shared(set) => set.iter().all(predicate),
+            Self::Exclusive(owner) => predicate(*owner),
+        }
+    }
+
     pub fn contains(&self, member: MemberNo) -> bool {
         match self {
             Self::Untouched | Self::Lost => false,

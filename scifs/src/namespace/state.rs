@@ -123,9 +123,9 @@ impl Namespace {
         let has_failed = !self.members.is_subset(&members);
         self.members = members;
         if has_failed {
-            self.replica_editor().forget_departed_members();
+            let unflushed = self.replica_editor().forget_departed_members();
             self.cut_editor().forget_lost_cuts();
-            for inode in self.replica_editor().roll_back_unflushed() {
+            for inode in self.replica_editor().roll_back_unflushed(&unflushed) {
                 self.cut_editor().on_rollback(inode);
                 // The failed holder's appends are gone. If it could still report their size when it rejoins,
                 // the file would gain zeros after applications had recovered it.

@@ -18,6 +18,13 @@ impl Scope {
         Self { replication: Replication::new(replicas, self.pages(), budget), ..self }
     }
 
+    /// Makes these nodes clients that write back to node `target`, and allows one flush at any point.
+    pub fn with_writing_clients(self, clients: &[usize], target: usize) -> Self {
+        let budget = Budget { flushes: 1, ..Budget::default() };
+        let replication = Replication::writing_back(clients, target, budget);
+        Self { replication, clients: clients.to_vec(), ..self }
+    }
+
     pub fn with_flushes(mut self, flushes: u8) -> Self {
         self.replication.budget.flushes = flushes;
         self
@@ -92,4 +99,31 @@ pub fn overwritten_diff(replicas: &[usize]) -> Scope {
 pub fn invalidated_writers() -> Scope {
     let scope = running(&[&[], &[Store(X, 0, 1)], &[Store(X, 1, 1)], &[Store(X, 2, 1)]]);
     scope.through(3, MapperId::DIRECT).shared(X, &[1, 2]).replicated_on(&[0, 1]).with_flushes(0)
+}
+
+/// Creates a scope without replicas, with a strict page that node 1 has written. The later nodes are clients.
+fn with_clients(programs: &[&[Op]]) -> Scope {
+    let clients = Vec::from_iter(2..programs.len());
+    Scope { setup: vec![(1, Write(X))], ..strict(programs) }.with_writing_clients(&clients, 1)
+}
+
+/// A client writes a page twice, and the home reads it.
+pub fn client_writes() -> Scope {
+    with_clients(&[&[Read(X)], &[], &[Write(X), Write(X)]])
+}
+
+/// A client and node 1 write a page that the home has written before.
+pub fn client_and_contributor_write() -> Scope {
+    Scope { setup: vec![(0, Write(X))], ..with_clients(&[&[], &[Write(X)], &[Write(X)]]) }
+}
+
+/// One client writes a page, and another reads and then writes it.
+pub fn two_clients_write() -> Scope {
+    with_clients(&[&[], &[], &[Write(X)], &[Read(X), Write(X)]])
+}
+
+/// A client stores twice to a lazy page that it shares with node 1.
+pub fn client_stores_lazily() -> Scope {
+    let scope = running(&[&[], &[], &[Store(X, 0, 1), Release, Store(X, 0, 2)]]);
+    scope.shared(X, &[1, 2]).with_writing_clients(&[2], 1)
 }

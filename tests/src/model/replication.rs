@@ -41,10 +41,19 @@ pub struct Replication {
     pages: Arc<Vec<PageId>>,
     wanted: usize,
     replicas: BTreeMap<MemberNo, ReplicaState>,
+    write_back: Option<WriteBack>,
     dirty: BTreeMap<MemberNo, BTreeSet<PageId>>,
     flushes: BTreeMap<MemberNo, Flush>,
     /// The outstanding fetches, and whether each has reached its engine.
     fetches: BTreeMap<Fetch, bool>,
+}
+
+/// Takes the place of the replicas for pages that have none, and that clients write.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct WriteBack {
+    clients: BTreeSet<MemberNo>,
+    /// The contributor that fetches the flushed pages. No flush begins after it has departed.
+    target: MemberNo,
 }
 
 /// How many more steps of each kind may happen.
@@ -109,8 +118,23 @@ impl Replication {
         }
     }
 
+    /// Has clients write their changes back to one contributor.
+    pub fn writing_back(clients: &[usize], target: usize, budget: Budget) -> Self {
+        let clients = clients.iter().map(|node| MemberNo(*node as u32)).collect();
+        let write_back = WriteBack { clients, target: MemberNo(target as u32) };
+        Self { budget, write_back: Some(write_back), ..Self::default() }
+    }
+
     pub(super) fn is_enabled(&self) -> bool {
-        self.wanted > 0
+        self.wanted > 0 || self.write_back.is_some()
+    }
+
+    fn is_client(&self, node: MemberNo) -> bool {
+        self.write_back.as_ref().is_some_and(|write_back| write_back.clients.contains(&node))
+    }
+
+    fn write_back_target(&self) -> Option<MemberNo> {
+        self.write_back.as_ref().map(|write_back| write_back.target)
     }
 
     /// Iterates over the replicas that have all flushed writes.
@@ -191,7 +215,8 @@ impl Replication {
         };
         oracle.complete_flush_release(writer);
         flush.phase = Phase::Fetching;
-        for &replica in self.replicas.keys() {
+        let target = self.write_back.as_ref().map(|write_back| &write_back.target);
+        for &replica in self.replicas.keys().chain(target) {
             let fetches = flush.pages.iter().map(|&page| Fetch { replica, page, writer: Some(writer) });
             self.fetches.extend(fetches.map(|fetch| (fetch, false)));
         }
@@ -262,8 +287,14 @@ impl Replication {
         self.dirty.remove(&node);
         self.flushes.remove(&node);
         self.fetches.retain(|fetch, _| fetch.writer != Some(node));
+        if self.write_back_target() == Some(node) {
+            self.budget.flushes = 0;
+            for writer in Vec::from_iter(self.flushes.keys().copied()) {
+                self.end_flush(oracle, writer, false);
+            }
+        }
         self.remove_replica(node);
-        oracle.lose_unflushed(node, epoch, self.is_recoverable());
+        oracle.lose_unflushed(node, epoch, self.is_recoverable() || self.is_client(node));
         self.complete_fetched(oracle);
     }
 }
@@ -271,7 +302,7 @@ impl Replication {
 impl Host {
     /// Keeps a page and marks it dirty, before the first store under a new permission.
     pub(super) fn on_write(&mut self, cx: &mut Context<'_>, page: PageId) {
-        if cx.replication.is_enabled() {
+        if cx.replication.wanted > 0 || cx.replication.is_client(self.engine.me()) {
             self.engine.keep(page);
             cx.replication.dirty.entry(self.engine.me()).or_default().insert(page);
         }

@@ -120,6 +120,8 @@ fn scope(mutation: Mutation) -> Scope {
         M::UndoRollback => non_home_fails(expelling(replicated::first_write(&[0, 1]).with_flushes(0), 1)),
         M::DontLogDiffs => crashing(replicated::invalidated_writer(&[0, 2]), &[0]),
         M::ReplayOldDiffs => crashing(replicated::overwritten_diff(&[0, 2]), &[2]),
+        M::KeepNoFallback => crashing(replicated::client_writes(), &[2]),
+        M::FallBackPastContributor => crashing(replicated::client_and_contributor_write(), &[1]),
         M::DontRepeatDeclined => readahead::declined_page(),
         M::CombineUnlikeEntries => readahead::declined_page(),
         M::CombineUnlikeCopies => readahead::partly_shared_run(),

@@ -2,7 +2,10 @@
 
 use scifs_tests::model::explore::{explore, verify};
 use scifs_tests::model::host::Op;
-use scifs_tests::model::scopes::{bumping, cold, crashing, evicting, failure_free, leaving, page};
+use scifs_tests::model::replicated::{
+    client_and_contributor_write, client_stores_lazily, client_writes, two_clients_write,
+};
+use scifs_tests::model::scopes::{bumping, cold, crashing, evicting, expelling, failure_free, leaving, page};
 use scifs_tests::model::violation::Violation;
 use scifs_tests::model::world::Scope;
 
@@ -52,4 +55,29 @@ fn member_leaves_although_a_client_reads_writes_and_evicts() {
     let scope = leaving(evicting(failure_free(3, 1, 1), 1));
     let scope = Scope { clients: vec![READER], may_fail: vec![1, 2], ..scope };
     verify("a member leaves", &scope, STATES_SAMPLED, STATES_MAX);
+}
+
+#[test]
+fn failure_of_a_writing_client_rolls_back_only_its_unflushed_writes() {
+    let scopes = [
+        ("a client writes", client_writes()),
+        ("a first write", Scope { setup: Vec::new(), ..client_writes() }),
+        ("a contributor writes too", client_and_contributor_write()),
+        ("a lazy page", client_stores_lazily()),
+    ];
+    for (name, scope) in scopes {
+        let scope = crashing(scope, &[2]);
+        verify(name, &bumping(scope.clone()), STATES_SAMPLED, STATES_MAX);
+        verify(name, &expelling(Scope { crashes: 0, ..scope }, 1), STATES_SAMPLED, STATES_MAX);
+    }
+    let both_crash = Scope { crashes: 2, ..crashing(two_clients_write(), &[2, 3]) };
+    verify("two clients", &both_crash, STATES_SAMPLED, STATES_MAX);
+}
+
+#[test]
+fn departure_of_a_contributor_never_exposes_a_fallback() {
+    let scope = crashing(client_and_contributor_write(), &[0, 1]);
+    verify("a contributor crashes", &scope, STATES_SAMPLED, STATES_MAX);
+    let scope = leaving(Scope { crashes: 0, ..scope.with_flushes(0) });
+    verify("a contributor leaves", &scope, STATES_SAMPLED, STATES_MAX);
 }

@@ -490,6 +490,7 @@ fn random_messages_are_rejected_without_panic() {
                 version,
                 overwrite: random(2) == 0,
                 is_ahead: random(2) == 0,
+                keeps_fallback: random(2) == 0,
             }),
             6 => Body::Grant(Grant { mode, data, acks, version, confirm }),
             7 => Body::PageLost,

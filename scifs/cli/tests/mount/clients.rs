@@ -133,7 +133,43 @@ fn crash_of_a_client_damages_only_what_it_has_not_synced() {
         cluster.open(1, name).read_exact_at(&mut stored, PAGE as u64).unwrap();
         assert_eq!(&stored, b"stored");
     }
-    assert_eq!(errno(fs::read(cluster.path(0, "unsynced"))), Some(Errno::IO));
+    assert!(fs::read(cluster.path(0, "unsynced")).unwrap().iter().all(|byte| *byte == 0));
+}
+
+#[test]
+fn crash_of_a_client_rolls_the_pages_that_it_was_writing_back_to_their_last_sync() {
+    let mut cluster = start(2, 1, NO_FLUSH);
+    let data = pattern(3 * MIB, 1);
+    fs::create_dir(cluster.path(0, "lazy")).unwrap();
+    setxattr(cluster.path(0, "lazy"), "user.scifs.consistency", b"lazy", XattrFlags::empty()).unwrap();
+    let mut maps = Vec::new();
+    for name in ["overwritten", "loaded", "lazy/stored"] {
+        fs::write(cluster.path(1, name), &data).unwrap();
+    }
+    cluster.open(2, "overwritten").write_all(&pattern(3 * MIB, 2)).unwrap();
+    // A load through a plain mapping takes write access if the file is open for writing.
+    for name in ["loaded", "lazy/stored"] {
+        let map = Map::new(&cluster.open(2, name), data.len());
+        assert!(map.load(0, data.len()) == data);
+        maps.push(map);
+    }
+    maps[1].store(PAGE, &data[PAGE..2 * PAGE]);
+    let mut log = cluster.open(2, "log");
+    log.write_all(b"synced\n").unwrap();
+    log.sync_all().unwrap();
+    log.write_all(b"not synced\n").unwrap();
+    let opened_before = cluster.open(0, "overwritten");
+
+    cluster.kill(2);
+    wait_for_members(&cluster, 2);
+    for name in ["overwritten", "loaded", "lazy/stored"] {
+        assert_contents(&cluster, 0, name, &data);
+    }
+    let log = fs::read(cluster.path(1, "log")).unwrap();
+    assert_eq!(&log[..7], b"synced\n");
+    // Its process may have relied on the writes that are now undone.
+    assert_eq!(errno(opened_before.read_at(&mut [0], 0)), Some(Errno::IO));
+    assert_eq!(cluster.status(0)["unavailable_pages"], 0);
 }
 
 #[test]

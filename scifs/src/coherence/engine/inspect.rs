@@ -254,7 +254,7 @@ impl Engine {
     pub fn retained_pages(&self) -> impl Iterator<Item = PageId> {
         let holder = &self.roles.holder;
         let retained = holder.retained_extents().flat_map(|extent| holder.retained_in(extent));
-        retained.filter(|(_, held)| held.keep != Keep::Backup).map(|(page, _)| page)
+        retained.filter(|(_, held)| held.keep != Keep::Backup && !held.is_fallback()).map(|(page, _)| page)
     }
 
     /// Returns the segments of the adopted state. The driver must `forget` those that no longer exist.

@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 use scios::memory::Diff;
 
 use super::Holder;
-use super::local_page::{IN_DOUBT, Keep, LocalPage};
+use super::local_page::{FALLBACK, IN_DOUBT, Keep, LocalPage};
 use crate::coherence::context::{Context, Environment, mutant};
 use crate::coherence::ids::{ExtentId, PageId};
 use crate::coherence::input::Effect;
@@ -33,6 +33,28 @@ impl Holder {
             *self.retained_counts.entry(page.extent()).or_default() += 1;
         }
         held.retained = Some(IN_DOUBT);
+    }
+
+    /// Retains the frame of a copy that this node has lost to a client. Only the home can end that.
+    pub(super) fn retain_as_fallback(&mut self, page: PageId) {
+        self.retain_in_doubt(page);
+        self.pages.get_or_default(page).retained = Some(FALLBACK);
+    }
+
+    /// Forgets the recipient of a page that was in transfer. Returns whether the frame is to be a fallback.
+    pub(super) fn end_transfer(&mut self, page: PageId) -> bool {
+        let busy = self.pages.get_or_default(page).busy();
+        busy.recipient = None;
+        std::mem::take(&mut busy.keeps_fallback)
+    }
+
+    /// Disposes of the frame of a copy that has passed to another member.
+    pub(super) fn give_up_frame(&mut self, cx: &mut Context, page: PageId, keeps_fallback: bool) {
+        if keeps_fallback {
+            self.retain_as_fallback(page);
+        } else {
+            self.drop_frame(cx, page);
+        }
     }
 
     /// Stops treating a page's frame as a retained copy, because it is being restored, replaced or freed.

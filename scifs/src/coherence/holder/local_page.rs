@@ -21,6 +21,9 @@ use crate::peers::MemberNo;
 /// first, so the copy is not known to have been current in any.
 pub(crate) const IN_DOUBT: NonZeroU32 = NonZeroU32::MIN;
 
+/// The value of `LocalPage::retained` for a copy that a client has taken away to write it.
+pub(super) const FALLBACK: NonZeroU32 = NonZeroU32::MAX;
+
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct LocalPage {
     pub(crate) state: PageState,
@@ -80,6 +83,8 @@ pub(super) struct BusyPage {
     pub(super) acks: u16,
     /// The member to which the page was transferred. The frame is retained until its `GrantAck` arrives.
     pub(super) recipient: Option<MemberNo>,
+    /// The recipient is a client, so the frame becomes a fallback when the transfer ends.
+    pub(super) keeps_fallback: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -255,6 +260,11 @@ impl LocalPage {
     /// Returns whether the frame holds a retained copy of a kept page.
     pub(super) fn is_backup(&self) -> bool {
         self.retained.is_some() && self.keep.is_kept()
+    }
+
+    /// Returns whether the frame holds the contents from before the writes of clients.
+    pub(crate) fn is_fallback(&self) -> bool {
+        self.retained == Some(FALLBACK)
     }
 
     /// Returns the member whose `GrantAck` is outstanding.

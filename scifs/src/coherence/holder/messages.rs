@@ -158,8 +158,8 @@ impl HolderHandler<'_> {
         if self.holder.pages.get_or_default(page).recipient() != Some(from) {
             cx.violation(from, page, Violation::Unsolicited);
         } else if self.holder.transition(cx, from, page, PageEvent::Release) {
-            self.holder.pages.get_or_default(page).busy().recipient = None;
-            self.holder.drop_frame(cx, page);
+            let keeps_fallback = self.holder.end_transfer(page);
+            self.holder.give_up_frame(cx, page, keeps_fallback);
             if !mutant!(cx.env, SkipUnblock) {
                 self.send_home(cx, page, Body::Unblock);
             }
@@ -224,13 +224,13 @@ impl HolderHandler<'_> {
             PageEvent::Keep
         };
         if self.holder.transition(cx, from, page, event) {
-            self.holder.pages.get_or_default(page).busy().recipient = None;
+            let keeps_fallback = self.holder.end_transfer(page);
             if keep {
                 self.holder.end_retention(page);
                 // This is now the only copy.
                 self.holder.pages.get_or_default(page).keep.set_primary(true);
             } else {
-                self.holder.drop_frame(cx, page);
+                self.holder.give_up_frame(cx, page, keeps_fallback);
             }
             self.send_home(cx, page, Body::Unblock);
         }

@@ -146,6 +146,10 @@ impl Holder {
     pub(super) fn copy_first(&mut self, first: PageId, pages: u16) {
         self.pages.copy_first(first, pages);
         copy_membership(&mut self.active, first, pages);
+        // The run had no retained copies before, and only the first page has been counted.
+        if self.is_retained(first) {
+            *self.retained_counts.entry(first.extent()).or_default() += u32::from(pages) - 1;
+        }
     }
 
     pub(super) fn merge_changed(&mut self) {

@@ -35,6 +35,7 @@ impl Holder {
     fn abort_page(&mut self, env: &Environment, page: PageId, ended: Epoch) {
         let held = self.pages.get_or_default(page);
         let live_recipient = held.recipient().filter(|recipient| env.survives(*recipient, ended));
+        let keeps_fallback = held.busy.as_ref().is_some_and(|busy| busy.keeps_fallback);
         held.state = held.state.on(PageEvent::Abort).unwrap_or(held.state);
         if let Some(busy) = &mut held.busy {
             // Keep only what this node's driver will still answer.
@@ -43,6 +44,7 @@ impl Holder {
                 revoking: std::mem::take(&mut busy.revoking),
                 has_timer: busy.has_timer,
                 recipient: live_recipient,
+                keeps_fallback: keeps_fallback && live_recipient.is_some(),
                 ..BusyPage::default()
             };
         }
@@ -52,7 +54,11 @@ impl Holder {
             } else if live_recipient.is_none() {
                 // The recipient may or may not have modified the page. That becomes known if it rejoins.
                 held.state = PageState::Invalid;
-                self.retain_in_doubt(page);
+                if keeps_fallback {
+                    self.retain_as_fallback(page);
+                } else {
+                    self.retain_in_doubt(page);
+                }
             }
         }
         self.tidy(page);
@@ -97,7 +103,13 @@ impl Holder {
         let valid_until = u32::try_from(valid_until.0).ok().and_then(NonZeroU32::new).unwrap_or(IN_DOUBT);
         let mut pages = self.pages;
         for held in pages.values_mut() {
-            let retained = if held.state.has_frame() { Some(valid_until) } else { held.retained };
+            let retained = if held.state.has_frame() {
+                Some(valid_until)
+            } else if held.is_fallback() {
+                Some(IN_DOUBT)
+            } else {
+                held.retained
+            };
             let mut mappers = std::mem::take(&mut held.mappers);
             // A spilled copy stays on the disk.
             mappers.retain(|(mapper, _)| *mapper == MapperId::DISK && retained.is_some());
@@ -119,7 +131,7 @@ fn held_as(env: &Environment, held: &LocalPage) -> Option<HeldAs> {
         PageState::Shared | PageState::UpgradePending => Some(HeldAs::Shared),
         PageState::Exclusive => Some(HeldAs::Exclusive),
         PageState::InTransfer => Some(HeldAs::InTransfer),
-        _ if held.is_backup() => Some(HeldAs::Backup),
+        _ if held.is_backup() || held.is_fallback() => Some(HeldAs::Backup),
         _ => {
             let valid_until = held.retained?.get();
             Some(HeldAs::Retained(if mutant!(env, RestoreStaleCopy) { u32::MAX } else { valid_until }))

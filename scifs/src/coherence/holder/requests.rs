@@ -235,7 +235,8 @@ impl HolderHandler<'_> {
         page: PageId,
         forward: PendingForward,
     ) -> Progress {
-        let ForwardedRequest { kind, to, acks, mut version, overwrite, is_ahead } = forward.request;
+        let ForwardedRequest { kind, to, acks, mut version, overwrite, is_ahead, keeps_fallback } =
+            forward.request;
         self.holder.pages.get_or_default(page).busy().forward = None;
         if !self.transition_for_forward(cx, forward.from, page, kind) {
             return Progress::Wait;
@@ -263,10 +264,11 @@ impl HolderHandler<'_> {
                 cx.send(to, page, transfer_grant(data, acks, version));
                 let busy = self.holder.pages.get_or_default(page).busy();
                 busy.recipient = Some(to);
+                busy.keeps_fallback = keeps_fallback;
                 flush_grant_ack(cx, page, busy);
             }
             ForwardKind::Invalidate => {
-                self.holder.drop_frame(cx, page);
+                self.holder.give_up_frame(cx, page, keeps_fallback);
                 self.ack_invalidation(cx, page, to);
             }
             ForwardKind::Evict => {

@@ -3,6 +3,7 @@
 //! [`Home`] owns the directory and knows which parts of it can be trusted. [`HomeHandler`] serves requests
 //! (`transactions.rs`), orders diffs (`update.rs`) and rebuilds entries after an epoch change (`rebuild.rs`).
 
+mod fallback;
 mod rebuild;
 mod resolution;
 mod transactions;

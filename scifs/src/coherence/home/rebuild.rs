@@ -14,14 +14,14 @@ use crate::coherence::btree::{remove_items, remove_keys};
 use crate::coherence::context::{Context, mutant};
 use crate::coherence::copyset::CopySet;
 use crate::coherence::diff_log::DiffLog;
-use crate::coherence::directory::{BusyEntry, Transaction};
+use crate::coherence::directory::{BusyEntry, Fallback, Transaction};
 use crate::coherence::extents::ExtentState;
 use crate::coherence::ids::{ExtentId, PageId, Segments};
 use crate::coherence::input::Effect;
 use crate::coherence::limits::REBUILDS_MAX;
 use crate::coherence::message::{Body, DiffMessage, Doubt, PageReport};
 use crate::coherence::protocol::Holders;
-use crate::coherence::version::contains_diffs;
+use crate::coherence::version::{NEVER_WRITTEN, contains_diffs};
 use crate::peers::{Epoch, MemberNo};
 
 /// The extents homed here whose directory entries cannot be trusted.
@@ -170,7 +170,19 @@ impl HomeHandler<'_> {
                 // This entry was created for a queued request, possibly before the loss was reported.
                 self.entry(page).holders = Holders::Lost;
             }
-            let evidence = Evidence { env, copies, last_accurate, homed_since, all_returned, is_replicated };
+            if !self.entry(page).has_fallback(env, last_accurate, copies) {
+                self.entry(page).fallback = None;
+            }
+            // A fallback does for one page what a complete replica does for an extent.
+            let has_fallback = self.entry(page).fallback.is_some();
+            let evidence = Evidence {
+                env,
+                copies,
+                last_accurate,
+                homed_since,
+                all_returned: all_returned || has_fallback,
+                is_replicated: is_replicated || has_fallback,
+            };
             self.rebuild_entry(cx, page, &evidence, &query.log);
             if self.entry(page).holders == Holders::Lost {
                 has_lost_pages = true;
@@ -188,7 +200,14 @@ impl HomeHandler<'_> {
     /// Replaces a page's entry, and tells the members with undecided copies what to do with them.
     fn rebuild_entry(&mut self, cx: &mut Context, page: PageId, evidence: &Evidence<'_>, log: &DiffLog) {
         let entry = self.entry(page);
-        let Resolution { holders, mut version, verdict, discard } = evidence.resolve(entry);
+        let Resolution { holders, mut version, verdict, mut discard } = evidence.resolve(entry);
+        let is_only_on_clients = holders.are_all(|holder| evidence.env.is_client(holder));
+        if !is_only_on_clients {
+            entry.fallback = None;
+        }
+        if let Some(Fallback::KeptBy(keeper)) = entry.fallback {
+            discard.remove(keeper);
+        }
         let mut transaction = None;
         if let Some(Verdict { member, keep }) = verdict {
             if keep && let Some(copy) = evidence.retained_copy_of(member) {
@@ -214,6 +233,11 @@ impl HomeHandler<'_> {
         let may_differ = evidence.copies.iter().any(|copy| contains_diffs(copy.version));
         if may_differ && !mutant!(cx.env, KeepDivergentCopies) {
             self.reconcile_copies(cx.env, page);
+        }
+        // The client that would have written the page back may be gone, and mere readers never do.
+        let is_shared = matches!(self.entry(page).holders, Holders::Shared(_));
+        if is_only_on_clients && is_shared && version != NEVER_WRITTEN && !self.leave.is_leaving() {
+            self.local_holder().take_over(cx, page);
         }
     }
 }

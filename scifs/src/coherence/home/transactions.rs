@@ -49,6 +49,9 @@ impl HomeHandler<'_> {
             // The restored copy has replaced the member's request.
             busy.queue.retain(|request| !matches!(request, Request::Get(get) if get.requester == from));
         }
+        if transaction.replaces_fallback.is_some() {
+            self.end_fallback(cx, page);
+        }
         if transaction.overwrites_lost {
             // The page has new contents, so the retained copies of the old ones must never be restored.
             for user in self.extents.users(page.extent()).iter() {
@@ -105,7 +108,10 @@ impl HomeHandler<'_> {
     /// Executes a request, and blocks the entry if it has to wait for other members.
     fn begin(&mut self, cx: &mut Context, page: PageId, request: Request) {
         let transaction = match request {
-            Request::Get(request) => self.begin_get(cx, page, request),
+            Request::Get(request) => {
+                let transaction = self.begin_get(cx, page, request);
+                self.replace_fallback(cx, page, request.requester, transaction)
+            }
             Request::Put { holder } => self.begin_put(cx, page, holder),
             Request::Diff { writer, diff } => self.begin_update(cx, page, writer, &diff),
         };
@@ -148,7 +154,11 @@ impl HomeHandler<'_> {
             return None;
         }
 
+        let mut keeper = None;
         if request.mode == Mode::Write {
+            if env.is_client(requester) && !mutant!(env, KeepNoFallback) {
+                keeper = entry.choose_fallback(env, &plan);
+            }
             if !mutant!(env, ReuseVersion) {
                 entry.version = next_version(entry.version, env.epoch());
             }
@@ -166,7 +176,8 @@ impl HomeHandler<'_> {
         let version = entry.version;
 
         for sharer in plan.invalidate.iter() {
-            let invalidate = ForwardedRequest::new(ForwardKind::Invalidate, requester, version);
+            let mut invalidate = ForwardedRequest::new(ForwardKind::Invalidate, requester, version);
+            invalidate.keeps_fallback = keeper == Some(sharer);
             cx.send(sharer, page, Body::Forward(invalidate));
         }
         let acks = plan.invalidate.len() as u16;
@@ -177,7 +188,13 @@ impl HomeHandler<'_> {
                     Mode::Write => ForwardKind::FwdGetExclusive,
                 };
                 let GetRequest { overwrite, is_ahead, .. } = request;
-                let forward = ForwardedRequest { kind, to: requester, acks, version, overwrite, is_ahead };
+                let forward = ForwardedRequest {
+                    acks,
+                    overwrite,
+                    is_ahead,
+                    keeps_fallback: keeper == Some(supplier),
+                    ..ForwardedRequest::new(kind, requester, version)
+                };
                 return self.forward(cx, page, supplier, forward);
             }
             Source::Requester => Data::Upgrade,

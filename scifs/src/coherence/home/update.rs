@@ -34,6 +34,10 @@ impl HomeHandler<'_> {
         diff: &Diff,
     ) -> Option<Transaction> {
         let env = cx.env;
+        if !env.is_client(writer) {
+            // A rollback must not undo a contributor's stores.
+            self.end_fallback(cx, page);
+        }
         let entry = self.entry(page);
         let mut awaiting = match &entry.holders {
             Holders::Shared(sharers) => sharers.clone(),
@@ -56,6 +60,8 @@ impl HomeHandler<'_> {
         for holder in awaiting.iter() {
             // The home's copy is the cheapest to update, and then supplies the others in two hops.
             let is_crowded = is_crowded && holder != env.me();
+            // A client's copy never replaces that of a contributor.
+            let may_drop = may_drop && (env.is_client(holder) || !env.is_client(writer));
             let update =
                 DiffMessage::Update { diff: diff.clone(), version: entry.version, may_drop, is_crowded };
             cx.send_diff_message(holder, page, update);

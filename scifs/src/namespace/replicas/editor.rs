@@ -130,28 +130,31 @@ impl ReplicaEditor<'_> {
     }
 
     /// Handles the failure of members, once they are forgotten. Any file with changes that no replica has may
-    /// roll back. Returns those files.
-    pub(crate) fn roll_back_unflushed(&mut self) -> Vec<Inode> {
-        let mut rolled_back = Vec::new();
-        for (&inode, resync) in &self.table.resyncs {
-            // Until its first resync, a file loses pages instead.
-            if !resync.is_initial
-                && let Ok(file) = self.inodes.file_mut(inode)
-            {
+    /// roll back. `unflushed` are the files on which they had write intents. Returns the files that roll back.
+    pub(crate) fn roll_back_unflushed(&mut self, unflushed: &[Inode]) -> BTreeSet<Inode> {
+        // Until its first resync, a file loses pages instead.
+        let resyncs = self.table.resyncs.iter().filter(|(_, resync)| !resync.is_initial);
+        let mut rolled_back: BTreeSet<_> = resyncs.map(|(inode, _)| *inode).collect();
+        // The pages that a client has written return to their fallbacks, even without replicas.
+        rolled_back.extend(unflushed.iter().filter(|inode| self.replicas().wanted(**inode) == 1));
+        rolled_back.retain(|inode| self.inodes.file(*inode).is_ok());
+        for &inode in &rolled_back {
+            if let Ok(file) = self.inodes.file_mut(inode) {
                 file.rollbacks = file.rollbacks.wrapping_add(1);
                 self.events.push(Event::RolledBack { inode, rollbacks: file.rollbacks });
-                rolled_back.push(inode);
             }
         }
         rolled_back
     }
 
-    /// Removes the replicas, write intents and claims of nodes that are no longer members.
-    pub(crate) fn forget_departed_members(&mut self) {
+    /// Removes the replicas, write intents and claims of nodes that are no longer members. Returns the files
+    /// on which they had write intents.
+    pub(crate) fn forget_departed_members(&mut self) -> Vec<Inode> {
         let members = self.members;
         self.table.cuts.retain_claims(members, self.events);
         let ended = self.table.intents.extract_if(.., |(_, member), _| !members.contains(member));
-        let mut needs_resync: Vec<_> = ended.map(|((inode, _), _)| inode).collect();
+        let unflushed: Vec<_> = ended.map(|((inode, _), _)| inode).collect();
+        let mut needs_resync = unflushed.clone();
         for (&FileExtent { inode, .. }, replicas) in &mut self.table.extents {
             let had_copies = copies(replicas) > 0;
             replicas.retain(|replica| members.contains(&replica.member));
@@ -166,6 +169,7 @@ impl ReplicaEditor<'_> {
         for inode in needs_resync {
             self.require_resync(inode);
         }
+        unflushed
     }
 
     pub(crate) fn require_resync_of_all(&mut self) {

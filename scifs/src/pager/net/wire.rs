@@ -301,6 +301,7 @@ fn put_forward(to: &mut Writer, forward: &ForwardedRequest) {
     to.u64(forward.version);
     to.bool(forward.overwrite);
     to.bool(forward.is_ahead);
+    to.bool(forward.keeps_fallback);
 }
 
 fn get_forward(from: &mut Reader<'_>) -> Result<ForwardedRequest, DecodeError> {
@@ -320,6 +321,7 @@ fn get_forward(from: &mut Reader<'_>) -> Result<ForwardedRequest, DecodeError> {
         version: from.u64()?,
         overwrite: from.bool()?,
         is_ahead: from.bool()?,
+        keeps_fallback: from.bool()?,
     })
 }
 

@@ -34,6 +34,7 @@ fn golden_messages() -> Vec<(Body, Vec<u8>)> {
         version: 7,
         overwrite: true,
         is_ahead: false,
+        keeps_fallback: true,
     };
     let grant = Grant {
         mode: Mode::Write,
@@ -70,7 +71,7 @@ fn golden_messages() -> Vec<(Body, Vec<u8>)> {
         (Body::HomeBackup { home: MemberNo(1) }, vec![2, 1, 0, 0, 0]),
         (Body::HomeBackupAck, vec![3]),
         (Body::Get { mode: Mode::Write, overwrite: true }, vec![4, 1, 1]),
-        (Body::Forward(forward), vec![5, 1, 5, 0, 0, 0, 6, 0, 7, 0, 0, 0, 0, 0, 0, 0, 1, 0]),
+        (Body::Forward(forward), vec![5, 1, 5, 0, 0, 0, 6, 0, 7, 0, 0, 0, 0, 0, 0, 0, 1, 0, 1]),
         (Body::Refetch { version: 7 }, vec![24, 7, 0, 0, 0, 0, 0, 0, 0]),
         (Body::Grant(Grant { data: Data::Omitted, ..grant }), vec![6, 1, 3, 1, 0, 2, 0, 0, 0, 0, 0, 0, 0, 1]),
         (Body::Grant(grant), vec![6, 1, 2, 1, 0, 2, 0, 0, 0, 0, 0, 0, 0, 1]),
