@@ -104,7 +104,7 @@ impl IncarnationServices {
         let epoch = view.epoch.0;
         let view = node_view(view);
         self.pager.lifecycle().apply_view(&view);
-        self.replicator.request_repair();
+        self.replicator.on_view();
         let Some(me) = view.members.iter().find(|member| member.node == self.me) else { return };
         let Some(services) = self.services.get() else { return };
         let me = MemberNo(me.number);

@@ -106,6 +106,11 @@ impl Replicator {
         Job::new(&self.store)?.flush(inodes, true)
     }
 
+    /// Flushes all of this node's writes. Blocks.
+    pub fn flush_own_writes(&self) -> Result<(), ReplicationError> {
+        Job::new(&self.store)?.flush_own_writes()
+    }
+
     /// Makes sure that a file which rolls back consistently has a cut with every completed write. Blocks.
     pub fn save(&self, inode: Inode) -> Result<(), ReplicationError> {
         Job::new(&self.store)?.save(inode, true).map(drop)
@@ -149,14 +154,18 @@ impl Replicator {
         bytes
     }
 
-    /// Starts to look for extents that lack replicas.
-    pub fn request_repair(&self) {
+    /// Starts to replace the copies that a change of the membership may have taken away.
+    pub fn on_view(&self) {
         self.repair_task.request();
+        if self.store.pager.files().is_client() {
+            // Until this flush, the dirty pages may have no fallbacks.
+            self.store.pager.writes().flush_task().request();
+        }
     }
 
     /// Handles a change of a file's number of replicas. Calls `done` once all further writes are tracked.
     pub fn on_replicas_wanted(&self, inode: Inode, done: impl FnOnce() + Send + 'static) {
-        self.request_repair();
+        self.repair_task.request();
         if self.store.pager.files().get(inode).is_none() {
             done();
             return;

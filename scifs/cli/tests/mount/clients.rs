@@ -173,6 +173,35 @@ fn crash_of_a_client_rolls_the_pages_that_it_was_writing_back_to_their_last_sync
 }
 
 #[test]
+fn sync_on_a_member_and_its_departure_save_the_writes_of_a_client() {
+    let mut cluster = start(2, 1, NO_FLUSH);
+    let data = pattern(MIB, 2);
+    for name in ["synced", "handed-over"] {
+        fs::write(cluster.path(1, name), pattern(MIB, 1)).unwrap();
+        cluster.open(2, name).write_all(&data).unwrap();
+    }
+    cluster.open(0, "synced").sync_all().unwrap();
+    wait_for("the write-back", || (cluster.status(2)["replication"]["unflushed_files"] == 1).then_some(()));
+    assert!(cluster.unmount(1));
+    assert!(cluster.command("check", 0, &[]).status.success());
+    cluster.kill(2);
+    assert_contents(&cluster, 0, "synced", &data);
+    assert_contents(&cluster, 0, "handed-over", &data);
+}
+
+#[test]
+fn hole_that_has_rolled_back_survives_a_second_client() {
+    let mut cluster = start(1, 2, NO_FLUSH);
+    cluster.open(0, "file").set_len(4 * PAGE as u64).unwrap();
+    cluster.open(1, "file").write_all(&[1; 4 * PAGE]).unwrap();
+    cluster.kill(1);
+    wait_for_members(&cluster, 2);
+    assert_contents(&cluster, 2, "file", &[0; 4 * PAGE]);
+    cluster.kill(2);
+    assert_contents(&cluster, 0, "file", &[0; 4 * PAGE]);
+}
+
+#[test]
 fn truncation_zeroes_the_last_page_although_a_dead_client_shares_it() {
     let mut cluster = start(1, 1, "");
     fs::write(cluster.path(0, "file"), [1; PAGE]).unwrap();

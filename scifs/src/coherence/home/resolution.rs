@@ -181,8 +181,8 @@ impl Evidence<'_> {
         }
         if !is_lost {
             // A newer copy of an untouched page exists if all witnesses of the extent were away at once, so
-            // that it was registered again.
-            return copy.version > old.version;
+            // that it was registered again. That of a client has been rolled back, which a new home cannot tell.
+            return copy.version > old.version && !self.env.is_client(copy.member);
         }
         if mutant!(self.env, RestoreOverwritten) {
             return copy.valid_until() > Some(Epoch(1));

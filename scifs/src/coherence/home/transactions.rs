@@ -2,7 +2,7 @@
 
 use super::HomeHandler;
 use crate::coherence::context::{Context, Environment, mutant};
-use crate::coherence::directory::{Entry, Request, Transaction};
+use crate::coherence::directory::{Entry, Fallback, Request, Transaction};
 use crate::coherence::ids::{Mode, PageId};
 use crate::coherence::input::{Effect, Violation};
 use crate::coherence::message::{Body, Confirm, Data, ForwardKind, ForwardedRequest, Grant};
@@ -164,6 +164,11 @@ impl HomeHandler<'_> {
             }
             entry.primary = None;
             entry.last_reader = None;
+        } else if env.is_client(requester) && entry.holders == Holders::Untouched {
+            // After a rollback to zeros, the version no longer shows that the page needs no copy.
+            if entry.version != NEVER_WRITTEN {
+                entry.fallback = Some(Fallback::Zeros);
+            }
         } else if let Source::From(supplier) = plan.source {
             if request.replica {
                 entry.primary = Some(requester);

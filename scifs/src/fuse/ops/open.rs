@@ -212,7 +212,11 @@ pub(crate) fn fsync<R: SendValue<Value: Default>>(
 ) {
     let inode = token.file.inode();
     lazy::release_then(state, reply.guard(token), move |state, reply| {
-        if !state.files.get(inode).is_some_and(|file| file.is_replicated()) {
+        let is_replicated = state.files.get(inode).is_some_and(|file| file.is_replicated());
+        // A client may have writes that no contributor has yet.
+        let has_clients = (state.incarnations.current())
+            .is_ok_and(|services| services.cluster.view().members().any(|member| member.is_client));
+        if !is_replicated && !has_clients {
             return sync_metadata(state, inode, false, reply);
         }
         state.reply_from(Pool::Replicate, reply, move |state, services| {
