@@ -11,6 +11,9 @@ from typing import NamedTuple
 from . import _native
 from ._readable import until_readable
 
+# poll(2) takes its milliseconds as an int, so a longer wait needs several calls.
+_POLL_SECONDS_MAX = 86_400
+
 
 class Event(NamedTuple):
     """One change. `kind` is create, remove, rename, exchange, attrib, write or gap.
@@ -51,7 +54,7 @@ class Watch:
                 break
             poller = select.poll()
             poller.register(native.fileno(), select.POLLIN)
-            poller.poll(None if left is None else left * 1000)
+            poller.poll(None if left is None else min(left, _POLL_SECONDS_MAX) * 1000)
         return None
 
     def fileno(self) -> int:

@@ -62,7 +62,7 @@ fn command_reports_each_kind_of_change_within_its_scope() {
     let scifs = install(cluster.sandbox());
     let remote = |name| cluster.path(1, name);
     fs::create_dir(remote("d")).unwrap();
-    fs::write(remote("d/b"), "").unwrap();
+    fs::write(remote("d/b"), "old").unwrap();
     let mut tree = Watcher::start(cluster.mountpoint(0), &format!("{scifs} watch --recursive d"));
     let mut flat = Watcher::start(cluster.mountpoint(1), &format!("{scifs} watch d"));
     let mut file = Watcher::start(cluster.mountpoint(0), &format!("{scifs} watch d/b"));
@@ -120,6 +120,9 @@ fn write_is_reported_when_its_writer_closes_or_unmaps_the_file() {
     segment.long_word(0).unwrap().store(7, Ordering::SeqCst);
     drop(segment);
     expect_only(&[Kind::Write]);
+
+    drop(cluster.open(1, "marker"));
+    expect_only(&[Kind::Create, Kind::Write]);
 }
 
 #[test]
@@ -174,7 +177,7 @@ fn user_sees_only_what_they_may_list() {
     let strangers = strangers.map(|prefix| as_user(prefix, "--recursive ."));
     let mut colleague = as_user("setpriv --reuid=65534 --regid=65534 --groups=4242", "--recursive .");
     for directory in ["private", "unlisted", "team", "closed"] {
-        fs::write(remote(&format!("{directory}/inner/secret")), "").unwrap();
+        fs::write(remote(&format!("{directory}/inner/secret")), "data").unwrap();
     }
     fs::remove_file(remote("private/inner/secret")).unwrap();
     fs::rename(remote("private/inner"), remote("published")).unwrap();
@@ -186,7 +189,7 @@ fn user_sees_only_what_they_may_list() {
     for mut stranger in strangers {
         stranger.expect(&public);
     }
-    colleague.expect(&["create ./team/inner/secret"]);
+    colleague.expect(&["create ./team/inner/secret", "write ./team/inner/secret"]);
     colleague.expect(&public);
 
     // The history reveals neither what was private at the time, nor what is private now.

@@ -17,7 +17,7 @@ struct Files {
 }
 
 impl ClosedWrites {
-    pub(super) fn on_write(&self, inode: Inode) {
+    pub(crate) fn on_write(&self, inode: Inode) {
         self.0.lock().written.insert(inode);
     }
 
