@@ -54,9 +54,17 @@ public final class Cluster {
     return (T) call(checkRank(node), Objects.requireNonNull(task));
   }
 
-  /** Works like {@link #callAt(int, Callable)} in the JVM that {@link #nodeOf} returns. */
+  /**
+   * Works like {@link #callAt(int, Callable)} in the JVM that {@link #nodeOf} returns. An {@code
+   * Integer} is taken as a rank.
+   */
   public static <T> T callAt(Object data, Callable<T> task) throws Exception {
-    return callAt(nodeOf(data), task);
+    return callAt(rankFor(data), task);
+  }
+
+  /** The compiler prefers the overloads for an {@code Object} to unboxing. */
+  private static int rankFor(Object data) {
+    return data instanceof Integer rank ? rank : nodeOf(data);
   }
 
   /**
@@ -77,9 +85,12 @@ public final class Cluster {
     return NodePools.create(checkRank(node));
   }
 
-  /** Works like {@link #executorAt(int)} for the JVM that {@link #nodeOf} returns now. */
+  /**
+   * Works like {@link #executorAt(int)} for the JVM that {@link #nodeOf} returns now. An {@code
+   * Integer} is taken as a rank.
+   */
   public static ExecutorService executorAt(Object data) {
-    return executorAt(nodeOf(data));
+    return executorAt(rankFor(data));
   }
 
   /**

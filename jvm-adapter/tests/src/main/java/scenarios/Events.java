@@ -136,7 +136,8 @@ public final class Events {
     for (int node : new int[] {last(), 0, last()}) {
       long[] data = Cluster.callAt(node, () -> LongStream.rangeClosed(1, 100_000).toArray());
       long sum = Cluster.callAt(data, () -> Cluster.node() == node ? Arrays.stream(data).sum() : 0);
-      print(sum, Cluster.nodeOf(data) == node);
+      Integer boxed = node;
+      print(sum, Cluster.nodeOf(data) == node && Cluster.callAt(boxed, Cluster::node) == node);
     }
   }
 
