@@ -276,6 +276,9 @@ fn heap_that_is_torn_or_has_lost_pages_says_so() {
         ("torn", "user.scifs.rollback", "pages", libc::EUCLEAN, "a mixture of older and newer pages"),
         ("lost", "user.scifs.replicas", "1", libc::EIO, "are unavailable"),
     ];
+    // A file that has been written with replicas would roll back although it has none any more.
+    cluster.open(2, "lost");
+    setxattr(cluster.path(2, "lost"), "user.scifs.replicas", b"1", XattrFlags::empty()).unwrap();
     let mut writers = Vec::new();
     for (name, attribute, value, ..) in damages {
         let mut writer = start();

@@ -284,7 +284,8 @@ fn replays_lose_no_store_and_do_not_keep_a_killed_daemon_alive() {
             .filter_map(|entry| fs::read_link(entry.path()).ok())
             .all(|target| target != Path::new("/dev/fuse"))
     );
-    drop((map, local));
+    // After the kill, the other node has no quorum, and a close would wait for one.
+    drop((map, local, remote));
     replace(0);
     cluster.signal(0, Signal::KILL);
     wait_for("the daemon to exit", || (thread_states(cluster.nodes()[0].pid()) == "Z").then_some(()));

@@ -250,6 +250,17 @@ fn last_member_stays_until_its_clients_have_left() {
 }
 
 #[test]
+fn client_that_has_overwritten_pages_can_leave_a_full_cluster() {
+    let mut cluster = start(1, 1, NO_FLUSH);
+    let data = pattern(8 * MIB, 2);
+    fs::write(cluster.path(0, "file"), pattern(8 * MIB, 1)).unwrap();
+    cluster.open(1, "file").write_all(&data).unwrap();
+    assert_eq!(errno(fs::write(cluster.path(0, "filler"), vec![1; 64 * MIB])), Some(Errno::NOSPC));
+    assert!(cluster.unmount(1));
+    assert_contents(&cluster, 0, "file", &data);
+}
+
+#[test]
 fn shutdown_stops_the_clients_too() {
     let mut cluster = start(1, 2, "");
     fs::write(cluster.path(2, "file"), b"data").unwrap();

@@ -222,13 +222,6 @@ impl Departure {
         if purpose != Purpose::Drain {
             services.pager.queries().announce_stopping();
         }
-        // A write-back reuses the frames of the fallbacks, for which the plan would demand free memory.
-        if self.node.config().is_client
-            && has_quorum(&services)
-            && let Err(error) = services.replicator.flush_own_writes()
-        {
-            tracing::debug!(%error, "failed to write back before leaving");
-        }
         self.plan(&services, requested_at)?;
         self.update(|progress| {
             // These are over only when pages move again or the node leaves.

@@ -1,4 +1,4 @@
-//! Decides where the pages of a leaving node can go. Planning changes nothing in the cluster.
+//! Decides where the pages of a leaving node can go. Planning gives up no page and no duty.
 
 use std::time::{Duration, Instant};
 
@@ -110,6 +110,12 @@ impl Planner<'_> {
         }
         if !self.is_forced {
             self.check_undecided_pages(&view)?;
+            // A client's write-back reuses the frames of the fallbacks, so its dirty pages need no free memory.
+            if self.services.pager.files().is_client()
+                && let Err(error) = self.services.replicator.flush_own_writes()
+            {
+                tracing::debug!(%error, "failed to write back before leaving");
+            }
             self.check_memory(&mut recipients)?;
         }
         Ok(Plan::HandOver(recipients))
