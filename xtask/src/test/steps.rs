@@ -11,18 +11,20 @@ use crate::cargo::{cargo, cargo_tool};
 use crate::error::{Context, Error, output_of};
 use crate::python::Venv;
 use crate::setup::{self, Capability};
-use crate::tools::{DENY, FSX, NEXTEST, PJDFSTEST};
+use crate::tools::{DENY, NEXTEST};
 use crate::{guest, java, paths};
 
 pub(super) const ALL: &[Step] = &[
     Step::on_source("format", Exclusive, format, "rustfmt"),
     Step::on_source("licences", Exclusive, licences, "licences and sources of dependencies (cargo-deny)"),
-    Step::on_build("host", Exclusive, host, "unit, model-checking, simulation and integration tests"),
+    Step::on_build("host", Exclusive, host, "unit tests, and some model checks and integration tests"),
+    Step::on_build("scenarios", Exclusive, scenarios, "more model checks, simulations and integration tests"),
     Step::on_build("fuzz", Exclusive, fuzz, "a smoke test of the fuzz targets"),
     Step::on_build("litmus", Exclusive, mounts::litmus, "litmus and stress tests on two and four nodes"),
     Step::on_build("vm", Exclusive, vm::vm, "litmus and stress tests, fsx and kills on the fast path"),
     Step::on_build("exec", Exclusive, super::exec::exec, "Go, static, musl and Python under scifs exec"),
-    Step::on_build("jvm", Exclusive, jvm, "the JVM adapter and its launcher"),
+    Step::on_build("jvm", Exclusive, jvm, "the launcher of Java jobs"),
+    Step::on_build("junit", Exclusive, junit, "the JVM adapter, compared with plain java"),
     Step::on_build("python", Light, python::python, "the Python package: ruff, mypy and pytest"),
     Step::on_build(
         "whiteboard",
@@ -51,9 +53,13 @@ pub(super) const ALL: &[Step] = &[
 pub(super) fn runs_by_default(name: &str, scale: Scale) -> bool {
     match name {
         // These steps divide their tests between the two runs.
-        "host" | "litmus" | "vm" | "jvm" | "hostile" | "chaos" | "verbs" | "verbs-vm" => true,
+        "host" | "litmus" | "jvm" | "hostile" | "chaos" | "verbs" => true,
+        // The quick run has no time for the first parts of these, which `.ci/run` therefore names.
+        "vm" | "junit" | "verbs-vm" => scale.has_rest(),
+        // In a full run, `host` includes these tests.
+        "scenarios" => scale == Scale::Rest,
         // Each takes a new machine minutes. `host` tests block devices too, but without a guest.
-        "licences" | "lint" | "nbd" => scale.has_rest(),
+        "licences" | "lint" | "nbd" | "posix" => scale.has_rest(),
         // These install large third-party packages.
         "exec" | "whiteboard" | "wheel" | "slurm" | "containers" => scale.has_rest(),
         // `chart` needs conda-forge. `package` comes last because it builds with other features.
@@ -70,8 +76,6 @@ pub(super) fn prepare() -> Result<(), Error> {
     NEXTEST.ensure()?;
     setup::ensure(Capability::value_variants())?;
     Venv::ensure()?;
-    FSX.ensure()?;
-    PJDFSTEST.ensure()?;
     guest::prepare(None).map(drop)
 }
 
@@ -124,9 +128,26 @@ fn nextest_part(scale: Scale, filter: &str, options: &[&str]) -> Result<Tally, E
     nextest(scale, &arguments)
 }
 
+/// The tests of the profile `quick` that the step `scenarios` runs instead of `host`: those that start clusters
+/// or explore protocols, except for a sample.
+const SCENARIOS: &str = "\
+    (package(scifs-tests) | package(scifs-bench) | binary_id(scifs-cli::integration)) \
+    - test(/^cli::(bad_input|checkpoint|exec|files|heap|libscifs|messages|mounting|security|watch)::/) \
+    - test(/^mount::(multi_node|unmount)::/) \
+    - test(/^(cluster_membership|cluster_sim)::|^coherence_model::three_nodes/)";
+
+const HOST_CAPABILITIES: &[Capability] =
+    &[Capability::Mpi, Capability::Nbd, Capability::Monitoring, Capability::Watchers];
+
+fn scenarios(scale: Scale) -> Result<Tally, Error> {
+    setup::ensure(HOST_CAPABILITIES)?;
+    nextest_part(scale.pick(Scale::Quick, Scale::Full), SCENARIOS, &[])
+}
+
 fn host(scale: Scale) -> Result<Tally, Error> {
-    setup::ensure(&[Capability::Mpi, Capability::Nbd, Capability::Monitoring, Capability::Watchers])?;
-    let mut tally = nextest_part(scale, "all()", &[])?;
+    setup::ensure(HOST_CAPABILITIES)?;
+    let filter = if scale == Scale::Quick { format!("not ({SCENARIOS})") } else { "all()".into() };
+    let mut tally = nextest_part(scale, &filter, &[])?;
     if scale.has_quick() {
         tally += count(scale.export(&mut cargo(&["test", "--quiet", "--workspace", "--doc"])))?;
     }
@@ -134,13 +155,13 @@ fn host(scale: Scale) -> Result<Tally, Error> {
 }
 
 fn jvm(scale: Scale) -> Result<Tally, Error> {
-    setup::ensure(&[Capability::Mpi, Capability::Namespaces])?;
-    if scale == Scale::Full {
-        setup::ensure(&[Capability::Load])?;
-    }
-    prepare_jvms()?;
+    prepare_jvm_tests(scale)?;
     // Each test starts several JVMs, and some measure how soon a failure ends them.
-    let mut tally = nextest_part(scale, "test(/^cli::java::/)", &["--run-ignored=only", "--test-threads=2"])?;
+    nextest_part(scale, "test(/^cli::java::/)", &["--run-ignored=only", "--test-threads=2"])
+}
+
+fn junit(scale: Scale) -> Result<Tally, Error> {
+    prepare_jvm_tests(scale)?;
     let mut maven = java::maven(java::ADAPTER_POM);
     maven.arg("verify").arg(format!("-Dscifs.binary={}", mounts::scifs_program().display()));
     if !scale.has_rest() {
@@ -149,8 +170,15 @@ fn jvm(scale: Scale) -> Result<Tally, Error> {
     if !scale.has_quick() {
         maven.arg("-Dgroups=slow");
     }
-    tally += count(java::export_agent(scale.export(&mut maven)))?;
-    Ok(tally)
+    count(java::export_agent(scale.export(&mut maven)))
+}
+
+fn prepare_jvm_tests(scale: Scale) -> Result<(), Error> {
+    setup::ensure(&[Capability::Mpi, Capability::Namespaces])?;
+    if scale == Scale::Full {
+        setup::ensure(&[Capability::Load])?;
+    }
+    prepare_jvms()
 }
 
 /// Builds the adapter and lets it instrument the JDK, which would be slow in a guest and delay a test.
