@@ -1,9 +1,10 @@
 //! Limits each emulated node to a tenth of a CPU, with the bandwidth control of cgroup v1 or v2.
 
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use std::{fs, io};
 
+use scios::timer::poll_until;
 use tempfile::TempDir;
 
 use crate::error::BenchError;
@@ -12,6 +13,7 @@ use crate::error::BenchError;
 const QUOTA_US: u32 = 1_000;
 const PERIOD_US: u32 = 10_000;
 
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const EXIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Copy)]
@@ -88,15 +90,12 @@ impl Drop for Quotas {
 
 /// Removes a cgroup. The children of a daemon inherit its cgroup, and exit only after it.
 fn remove_when_empty(group: &Path) -> io::Result<()> {
-    let deadline = Instant::now() + EXIT_TIMEOUT;
-    loop {
-        match fs::remove_dir(group) {
-            Err(error) if error.kind() == io::ErrorKind::ResourceBusy && Instant::now() < deadline => {
-                std::thread::sleep(Duration::from_millis(10));
-            }
-            result => return result,
-        }
-    }
+    let mut result = Ok(());
+    poll_until(EXIT_POLL_INTERVAL, EXIT_TIMEOUT, || {
+        result = fs::remove_dir(group);
+        !matches!(&result, Err(error) if error.kind() == io::ErrorKind::ResourceBusy)
+    });
+    result
 }
 
 fn write(path: &Path, value: &str) -> Result<(), BenchError> {
