@@ -86,6 +86,14 @@ impl Change {
         self.kind != ChangeKind::Modified
     }
 
+    /// Returns the file that a rename has replaced.
+    pub fn replaced(&self) -> Option<&Component> {
+        match &self.kind {
+            ChangeKind::Renamed { replaced, .. } => replaced.as_deref(),
+            _ => None,
+        }
+    }
+
     /// Iterates over the path, and the second one of a rename.
     pub fn paths(&self) -> impl Iterator<Item = &InodePath> {
         let second = match &self.kind {

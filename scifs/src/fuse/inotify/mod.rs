@@ -215,12 +215,8 @@ impl Inotify {
 
 /// Iterates over the inodes whose watches can see a change.
 fn observed_inodes(change: &Change) -> impl Iterator<Item = Inode> {
-    let replaced = match &change.kind {
-        ChangeKind::Renamed { replaced, .. } => replaced.as_deref(),
-        _ => None,
-    };
     let named = change.paths().flat_map(|path| path.parent().into_iter().chain([&path.last]));
-    named.chain(replaced).map(|component| component.inode)
+    named.chain(change.replaced()).map(|component| component.inode)
 }
 
 fn modified_file(change: &Change) -> Option<(Inode, Inode)> {

@@ -136,8 +136,7 @@ impl Filter {
     fn removed_directory<'a>(&self, change: &'a Change) -> Option<&'a Component> {
         let removed = match &change.kind {
             ChangeKind::Removed => &change.path.last,
-            ChangeKind::Renamed { replaced: Some(replaced), .. } => replaced,
-            _ => return None,
+            _ => change.replaced()?,
         };
         (removed.inode == self.directory).then_some(removed)
     }

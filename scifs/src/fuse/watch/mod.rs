@@ -27,7 +27,7 @@ use self::journal::Journal;
 use self::viewer::Permissions;
 pub(super) use self::viewer::Viewer;
 use super::limits::{USER_WATCHES_MAX, WATCHES_MAX};
-use crate::namespace::{Change, ChangeKind, Inode, InodePath, Kind};
+use crate::namespace::{Change, Inode, InodePath, Kind};
 
 #[derive(Default)]
 pub(super) struct Watches {
@@ -65,11 +65,7 @@ impl History {
     pub(super) fn directories(&self) -> FxHashMap<Inode, Permissions> {
         let mut directories = FxHashMap::default();
         for change in &self.changes {
-            let replaced = match &change.kind {
-                ChangeKind::Renamed { replaced, .. } => replaced.as_deref(),
-                _ => None,
-            };
-            for component in change.paths().flat_map(InodePath::components).chain(replaced) {
+            for component in change.paths().flat_map(InodePath::components).chain(change.replaced()) {
                 if component.kind == Kind::Directory {
                     directories.insert(component.inode, filter::permissions(component));
                 }

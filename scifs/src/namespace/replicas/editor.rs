@@ -131,17 +131,18 @@ impl ReplicaEditor<'_> {
 
     /// Handles the failure of members, once they are forgotten. Any file with changes that no replica has may
     /// roll back. `unflushed` are the files on which they had write intents. Returns the files that roll back.
-    pub(crate) fn roll_back_unflushed(&mut self, unflushed: &[Inode]) -> BTreeSet<Inode> {
+    pub(crate) fn roll_back_unflushed(&mut self, unflushed: &[Inode]) -> Vec<Inode> {
         // Until its first resync, a file loses pages instead.
         let resyncs = self.table.resyncs.iter().filter(|(_, resync)| !resync.is_initial);
-        let mut rolled_back: BTreeSet<_> = resyncs.map(|(inode, _)| *inode).collect();
+        let mut candidates: BTreeSet<_> = resyncs.map(|(inode, _)| *inode).collect();
         // The pages that a client has written return to their fallbacks, even without replicas.
-        rolled_back.extend(unflushed.iter().filter(|inode| self.replicas().wanted(**inode) == 1));
-        rolled_back.retain(|inode| self.inodes.file(*inode).is_ok());
-        for &inode in &rolled_back {
+        candidates.extend(unflushed.iter().filter(|inode| self.replicas().wanted(**inode) == 1));
+        let mut rolled_back = Vec::new();
+        for inode in candidates {
             if let Ok(file) = self.inodes.file_mut(inode) {
                 file.rollbacks = file.rollbacks.wrapping_add(1);
                 self.events.push(Event::RolledBack { inode, rollbacks: file.rollbacks });
+                rolled_back.push(inode);
             }
         }
         rolled_back
