@@ -7,7 +7,7 @@ use std::io;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process_group};
 
@@ -25,25 +25,34 @@ done
 
 /// A waiting janitor. Dropping it ends the wait without cleaning up.
 #[derive(Debug)]
-pub(crate) struct Janitor(Child);
+pub(crate) struct Janitor {
+    shell: Child,
+    expiry: Option<Instant>,
+}
 
 impl Janitor {
     /// Starts a janitor. After `lifetime` it kills the daemons, which unblocks an owner that hangs on a mount.
     pub(crate) fn start(dir: &Path, lifetime: Option<Duration>) -> io::Result<Self> {
         let seconds = lifetime.map_or(0, |lifetime| lifetime.as_secs());
+        let expiry = lifetime.map(|lifetime| Instant::now() + lifetime);
         let mut shell = Command::new("sh");
         shell.args(["-c", SCRIPT, "janitor"]).arg(dir).arg(seconds.to_string());
         shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
         // Its own process group shields it from Ctrl-C, and from a test runner that kills the test's group.
-        Ok(Self(shell.current_dir("/").process_group(0).spawn()?))
+        Ok(Self { shell: shell.current_dir("/").process_group(0).spawn()?, expiry })
+    }
+
+    /// Returns whether the lifetime has ended.
+    pub(crate) fn has_expired(&self) -> bool {
+        self.expiry.is_some_and(|expiry| Instant::now() >= expiry)
     }
 }
 
 impl Drop for Janitor {
     fn drop(&mut self) {
         // The ID cannot have been reused, because the leader has not been reaped.
-        let _ = kill_process_group(Pid::from_child(&self.0), Signal::KILL);
-        let _ = self.0.wait();
+        let _ = kill_process_group(Pid::from_child(&self.shell), Signal::KILL);
+        let _ = self.shell.wait();
     }
 }
 
@@ -67,7 +76,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut sleeper = sleeper(dir.path());
         let mut janitor = Janitor::start(dir.path(), None).unwrap();
-        drop(janitor.0.stdin.take());
+        drop(janitor.shell.stdin.take());
         assert_eq!(sleeper.wait().unwrap().signal(), Some(Signal::KILL.as_raw()));
         wait_for("the deletion", || (!dir.path().exists()).then_some(()));
     }
@@ -76,8 +85,9 @@ mod tests {
     fn the_end_of_the_lifetime_kills_the_daemons() {
         let dir = tempfile::tempdir().unwrap();
         let mut sleeper = sleeper(dir.path());
-        let _janitor = Janitor::start(dir.path(), Some(Duration::from_secs(1))).unwrap();
+        let janitor = Janitor::start(dir.path(), Some(Duration::from_secs(1))).unwrap();
         assert_eq!(sleeper.wait().unwrap().signal(), Some(Signal::KILL.as_raw()));
+        assert!(janitor.has_expired());
         assert!(dir.path().exists());
     }
 }

@@ -20,8 +20,8 @@ pub const NODE_OPTIONS: &str = "memory=64M,listen=127.0.0.1:0,failure_timeout_ms
 
 /// The time after which a test counts as hung.
 const TEST_LIFETIME: Duration = Duration::from_secs(900);
-/// The same with `SCIFS_FULL=1`, where the longest test needs a quarter of an hour beside the model checker.
-const FULL_TEST_LIFETIME: Duration = Duration::from_secs(1750);
+/// The same with `SCIFS_FULL=1`, where a test that replaces 100 nodes can take most of an hour.
+const FULL_TEST_LIFETIME: Duration = Duration::from_secs(7200);
 
 /// A directory for mountpoints, logs and other files, with a private runtime directory for control sockets.
 /// Dropping it kills its daemons, detaches its mounts and deletes it.
@@ -29,7 +29,7 @@ const FULL_TEST_LIFETIME: Duration = Duration::from_secs(1750);
 pub struct Sandbox {
     pub dir: PathBuf,
     program: PathBuf,
-    _janitor: Janitor,
+    janitor: Janitor,
     keeps_logs: bool,
 }
 
@@ -57,7 +57,7 @@ impl Sandbox {
             fs::DirBuilder::new().mode(0o700).create(dir.path().join("run"))?;
             let janitor = Janitor::start(dir.path(), lifetime)?;
             // `TempDir` would descend into live mounts, so `Drop` deletes the directory instead.
-            Ok(Self { dir: dir.keep(), program: scifs.into(), _janitor: janitor, keeps_logs: false })
+            Ok(Self { dir: dir.keep(), program: scifs.into(), janitor, keeps_logs: false })
         };
         create().map_err(Error::io("create a temporary directory"))
     }
@@ -224,6 +224,14 @@ impl Drop for Sandbox {
         let is_unmounted = mounts::detach_below(&self.dir);
         if std::thread::panicking() {
             self.print_logs();
+        }
+        // Otherwise the test's own message blames whichever access failed first.
+        if self.janitor.has_expired() {
+            eprintln!(
+                "the test exceeded its time limit, so its daemons were killed and its mounts aborted; \
+                 if it was making progress, raise the limit in {}",
+                file!()
+            );
         }
         if !is_unmounted {
             eprintln!("cannot detach the mounts below {}; use umount -f", self.dir.display());
