@@ -199,7 +199,7 @@ impl Filesystem for SciFs {
         if self.is_replay(req) {
             return replay::getattr(&self.state, ino, reply);
         }
-        self.state.inotify.on_getattr(inode_of(ino));
+        self.state.inotify.on_getattr(inode_of(ino), req);
         attr::query(&self.state, Query::GetAttr { inode: inode_of(ino) }, file_attr, reply);
     }
 

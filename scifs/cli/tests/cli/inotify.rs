@@ -9,7 +9,7 @@ use std::process::Command;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::mount::{UnmountFlags, unmount};
 use rustix::process::Signal;
-use scifs_harness::{Cluster, process::thread_states, wait_for};
+use scifs_harness::{Cluster, Daemon, process::thread_states, wait_for};
 
 use super::programs::Driver;
 use super::unprivileged::AS_NOBODY;
@@ -204,6 +204,36 @@ fn only_watched_directories_cause_replays() {
     }
     assert_eq!(watcher.recv(), "CREATE watched/c");
     assert_eq!(wait_for("the count", || Some(cluster.counter(0, REPLAYS)).filter(|count| *count > 0)), 1);
+}
+
+/// Adds a node whose daemon has a PID namespace of its own, as in a container.
+fn mount_in_pid_namespace(cluster: &Cluster, options: &str) -> Daemon {
+    let wrapper = ["unshare", "--pid", "--kill-child"].map(String::from);
+    let options = format!("memory=64M,listen=127.0.0.1:0,join={},{options}", cluster.nodes()[0].address);
+    let mut daemon = Daemon::mount(cluster.sandbox(), "contained", &options, &wrapper).unwrap();
+    daemon.wait_until_ready().unwrap();
+    daemon
+}
+
+#[test]
+fn daemon_warns_that_it_cannot_see_watchers_outside_its_pid_namespace() {
+    let cluster = Cluster::with_options(1, "memory=64M");
+    let daemon = mount_in_pid_namespace(&cluster, "inotify=auto");
+    fs::read_dir(daemon.mountpoint()).unwrap();
+    fs::write(cluster.path(0, "file"), "data").unwrap();
+    wait_for("the warning", || {
+        let log = fs::read_to_string(cluster.sandbox().path("contained.log")).unwrap();
+        log.contains("mount with inotify=all").then_some(())
+    });
+}
+
+#[test]
+fn inotify_all_serves_watchers_outside_the_pid_namespace_of_the_daemon() {
+    let cluster = Cluster::with_options(1, "memory=64M");
+    let daemon = mount_in_pid_namespace(&cluster, "inotify=all");
+    let mut watcher = inotifywait(daemon.mountpoint(), "", "-e create .");
+    fs::write(cluster.path(0, "file"), "data").unwrap();
+    assert_eq!(watcher.recv(), "CREATE ./file");
 }
 
 #[test]

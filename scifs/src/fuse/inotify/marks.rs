@@ -6,13 +6,15 @@
 
 use std::fs;
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::Once;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use fuser::INodeNo;
+use fuser::{INodeNo, Request};
 use parking_lot::RwLock;
 use rustc_hash::FxHashMap;
 use rustix::fs::{major, minor};
+use rustix::process::{Uid, geteuid};
 use rustix::time::{ClockId, clock_gettime};
 use scios::Nanos;
 
@@ -93,6 +95,41 @@ impl Marks {
         let masks = find_watches(device);
         let next_allowed = Nanos::monotonic() + cpu_time().saturating_sub(cpu_before) * IDLE_FACTOR;
         *self.scan.write() = Scan { masks, began, next_allowed };
+    }
+}
+
+/// Notices processes that use the mount, but whose watches a scan cannot find.
+pub(super) struct HiddenUsers {
+    daemon: Uid,
+    exist: AtomicBool,
+    warning: Once,
+}
+
+impl HiddenUsers {
+    pub(super) fn new() -> Self {
+        Self { daemon: geteuid(), exist: AtomicBool::new(false), warning: Once::new() }
+    }
+
+    pub(super) fn on_request(&self, request: &Request) {
+        // The kernel reports a process outside the daemon's PID namespace as 0.
+        let is_outside = request.pid() == 0;
+        let is_private = !self.daemon.is_root() && request.uid() != Some(self.daemon.as_raw());
+        if is_outside || is_private {
+            self.exist.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Warns that a change for which no watch was found may nevertheless have one.
+    pub(super) fn warn_once(&self) {
+        if self.exist.load(Ordering::Relaxed) {
+            self.warning.call_once(|| {
+                tracing::warn!(
+                    "inotify does not report the changes of other nodes to processes of other users or PID \
+                     namespaces, which the daemon cannot inspect; mount with inotify=all if they watch \
+                     files, or with inotify=off if nothing does"
+                );
+            });
+        }
     }
 }
 

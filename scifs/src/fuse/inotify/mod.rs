@@ -20,6 +20,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use fuser::Request;
 use libc::{IN_ALL_EVENTS, IN_ATTRIB, IN_CLOSE_WRITE, IN_MODIFY};
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
@@ -27,7 +28,7 @@ use scios::metrics::{Counter, Registry};
 use scios::{Nanos, WorkerPool};
 
 use self::caller::{Call, Caller};
-use self::marks::Marks;
+use self::marks::{HiddenUsers, Marks};
 use self::plan::Plan;
 pub(super) use self::script::{STAND_IN, Script};
 use super::limits::{REPLAYS_QUEUED_BYTES_MAX, REPLAYS_QUEUED_MAX};
@@ -49,6 +50,7 @@ pub(super) struct Inotify {
     incarnations: Arc<Incarnations>,
     mount: OnceLock<MountPlace>,
     marks: Marks,
+    hidden_users: HiddenUsers,
     pub(super) script: Script,
     /// One thread, which takes the changes in order.
     queue: WorkerPool,
@@ -74,6 +76,7 @@ impl Inotify {
             incarnations: Arc::clone(incarnations),
             mount: OnceLock::new(),
             marks: Marks::new(),
+            hidden_users: HiddenUsers::new(),
             script: Script::default(),
             queue: WorkerPool::new("fuse-inotify", 1, REPLAYS_QUEUED_MAX),
             queued_bytes: AtomicUsize::new(0),
@@ -96,8 +99,9 @@ impl Inotify {
         self.mount.get_or_init(|| MountPlace { mountpoint: mountpoint.into(), device });
     }
 
-    pub(super) fn on_getattr(&self, inode: Inode) {
+    pub(super) fn on_getattr(&self, inode: Inode, request: &Request) {
         self.marks.on_getattr(inode);
+        self.hidden_users.on_request(request);
     }
 
     /// Queues a change of another node if it may be watched. Does not block.
@@ -161,6 +165,7 @@ impl Inotify {
                 self.marks.update(arrived, mount.device);
             }
             if !self.is_watched(change) {
+                self.hidden_users.warn_once();
                 return;
             }
         }
