@@ -5,6 +5,7 @@ use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::process::Command;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use rustix::fs::{FallocateFlags, XattrFlags, fallocate, setxattr, statvfs};
 use rustix::io::Errno;
@@ -292,6 +293,7 @@ fn fsx_on_a_member_reports_no_error_while_clients_join_read_and_are_killed() {
         format!("role=client,memory=16M,listen=127.0.0.1:0,{TIMEOUT},join={}", cluster.nodes()[0].address);
     cluster.open(1, "fsx");
 
+    let finished_runs = AtomicUsize::new(0);
     let use_clients = || {
         for batch in 0..scios::sample_size(8, 100) / BATCH {
             let mount =
@@ -306,6 +308,8 @@ fn fsx_on_a_member_reports_no_error_while_clients_join_read_and_are_killed() {
                 let script = r#"while cat "$0"; do :; done >/dev/null 2>&1"#;
                 readers.push(ChildGuard(Command::new("sh").args(["-c", script]).arg(file).spawn().unwrap()));
             }
+            // Without this, fsx would spend the whole test stalled by one batch after another.
+            wait_for("a run of fsx", || (finished_runs.load(Ordering::Relaxed) > batch).then_some(()));
             for client in &mut clients {
                 fs::read(client.mountpoint().join("fsx")).unwrap();
                 client.kill();
@@ -319,6 +323,7 @@ fn fsx_on_a_member_reports_no_error_while_clients_join_read_and_are_killed() {
         while !clients.is_finished() {
             seed += 1;
             assert!(run_fsx(seed).0.wait().unwrap().success(), "fsx failed with seed {seed}");
+            finished_runs.store(seed, Ordering::Relaxed);
         }
     });
     assert_eq!(cluster.status(0)["unavailable_pages"], 0);
