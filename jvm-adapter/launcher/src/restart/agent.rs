@@ -359,6 +359,8 @@ impl Agent<'_> {
             // The failures until now are those of the ranks that have just been killed.
             Some((step, Phase::Stopping { .. })) if step == progress.step => {
                 self.report.failure.take_if(|failure| !failure.is_fatal);
+                // A slow pause can name its files until now. Their descriptors are about to be reused.
+                self.outputs.clear();
             }
             // Other nodes are about to read what the ranks have stored.
             Some((step, Phase::Pausing { .. })) if step == progress.step => self.seat.release_stores()?,
@@ -384,7 +386,6 @@ impl Agent<'_> {
         let step = record.step;
         self.current = Some((step, record.phase));
         if matches!(record.phase, Phase::Stopping { .. }) {
-            self.outputs.clear();
             send(&Order::Stop { step });
             return Ok(());
         }

@@ -8,6 +8,7 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use rustix::fs::{getxattr, listxattr};
 use rustix::mount::{UnmountFlags, unmount};
 use rustix::process::Signal;
 use scifs_harness::{ChildGuard, Sandbox, assert_success, is_running, signal, try_wait_for, wait_for};
@@ -143,6 +144,21 @@ impl Site {
     #[track_caller]
     fn wait_for_text(&self, name: &str, text: &str, count: usize) {
         self.wait_for(text, || (self.read(name).matches(text).count() >= count).then_some(()));
+    }
+
+    /// Waits until an attribute of a file in the control directory of `job` contains `text`.
+    #[track_caller]
+    fn wait_for_attribute(&self, name: &str, text: &str) {
+        let path = self.sandbox.path(&format!("n0/job/.scifs-job/{name}"));
+        self.wait_for(text, || {
+            let mut names = [0; 4096];
+            let length = listxattr(&path, &mut names).ok()?;
+            names[..length].split(|byte| *byte == 0).find_map(|name| {
+                let mut value = [0; 4096];
+                let length = getxattr(&path, name, &mut value).ok()?;
+                String::from_utf8_lossy(&value[..length]).contains(text).then_some(())
+            })
+        });
     }
 
     /// Runs a job with a rank on each node, and returns its standard output and error.
@@ -379,6 +395,34 @@ fn failures_during_a_rollback_lead_to_another() {
     lines.sort_unstable();
     lines.dedup();
     assert!(lines.len() == 3 && output.lines().count() >= 6, "{output}{errors}");
+}
+
+#[test]
+fn output_appears_once_although_a_pause_ends_after_the_job_has_failed() {
+    /// Many times the interval at which an agent polls. A shorter wait could only make the test pass.
+    const AGENT_DELAY: Duration = Duration::from_millis(500);
+    let site = Site::for_scripts("job-late-pause", 2);
+    let script = r#"
+        case $SCIFS_RESTARTS/$SCIFS_RANK in
+            0/0) until [ -e ../go ]; do sleep 0.1; done ;;
+            0/1) echo $PPID > ../supervisor ;;
+            1/0) echo once ;;
+        esac
+        checkpoint"#;
+    let mut launchers = site.launch_all("run --state job --restarts 1 --hold-output", Some(script));
+    site.wait_for_attribute("launcher-rank-1", r#""waiting":1"#);
+    let supervisor = site.read("n0/supervisor").trim().parse().unwrap();
+    signal(supervisor, Signal::STOP);
+    fs::write(site.sandbox.path("n0/go"), "").unwrap();
+    site.wait_for_attribute(".", "Pausing");
+    std::thread::sleep(AGENT_DELAY);
+    // The other launcher takes rank 0 over.
+    drop(launchers.remove(0));
+    site.wait_for_attribute(".", "Stopping");
+    std::thread::sleep(AGENT_DELAY);
+    signal(supervisor, Signal::CONT);
+    let (output, errors) = site.finish(launchers, 0);
+    assert_eq!(output, "once\n", "{errors}");
 }
 
 #[test]
