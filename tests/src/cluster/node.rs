@@ -92,6 +92,8 @@ pub struct SimNode {
     rpc: Arc<Rpc>,
     journal: Journal,
     ended: Arc<Mutex<Option<Termination>>>,
+    /// The node is in its own `join=` list.
+    pub is_listed: bool,
     pub crashed: bool,
     pub paused: bool,
     /// The node was asked to leave.
@@ -110,6 +112,7 @@ impl SimNode {
     ) -> Self {
         let id = fabric.id();
         let rpc = Rpc::new(Arc::clone(&fabric) as Arc<dyn Fabric>);
+        let is_listed = discovery.listed.iter().any(|address| address.text == fabric.address());
         let config = Config {
             memory: 1 << 30,
             is_client: setup.starts_clients,
@@ -131,7 +134,7 @@ impl SimNode {
         let crashed = false;
         let paused = false;
         let leaving = false;
-        Self { id, name, fabric, cluster, rpc, journal, ended, crashed, paused, leaving }
+        Self { id, name, fabric, cluster, rpc, journal, ended, is_listed, crashed, paused, leaving }
     }
 
     /// Configures connections to time out before members do, as in production.
