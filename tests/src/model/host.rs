@@ -336,6 +336,13 @@ impl Host {
         Ok(Expelled { retained: self.engine.into_retained(), frames: self.frames, spilled: self.spilled })
     }
 
+    /// Returns whether an overwrite waits for the disk to release a page. If that was lost, it has zeros
+    /// meanwhile, which nothing can read.
+    pub fn is_overwriting_spilled(&self, page: PageId) -> bool {
+        self.threads.iter().any(|thread| thread.current_op == Some(Op::Overwrite(page)))
+            && self.revoking.contains_key(&(page, MapperId::DISK))
+    }
+
     pub fn is_leaving(&self) -> bool {
         self.handover.is_some()
     }

@@ -10,6 +10,9 @@ pub(super) fn check(cluster: &ClusterState<'_>) -> Result<(), Violation> {
         let mut first = None;
         for (no, host) in cluster.hosts().filter(|(_, host)| !host.skip_value_checks) {
             let Some(copy) = host.contents(page) else { continue };
+            if host.is_overwriting_spilled(page) {
+                continue;
+            }
             cluster.oracle.check_bytes(no, page, copy)?;
             if cluster.quiescent
                 && let Some(submitted) = host.submitted_contents(page)
