@@ -165,7 +165,22 @@ final class Job implements AutoCloseable {
 
   Result await() throws InterruptedException {
     boolean exited = process.waitFor(TIMEOUT_SECONDS, TimeUnit.SECONDS);
-    return exited ? soFar() : fail("timed out: " + soFar());
+    if (exited) {
+      return soFar();
+    }
+    Result result = soFar();
+    return fail("timed out: " + result + "\nthreads:\n" + dumpThreads(result.out().length()));
+  }
+
+  /** A hang may be too rare to repeat. Both java and the launcher list the threads on SIGQUIT. */
+  private String dumpThreads(int outputLength) throws InterruptedException {
+    try {
+      new ProcessBuilder("sh", "-c", "kill -QUIT " + pid()).start().waitFor();
+    } catch (IOException e) {
+      throw new UncheckedIOException(e);
+    }
+    process.waitFor(GRACE_SECONDS, TimeUnit.SECONDS);
+    return soFar().out().substring(outputLength);
   }
 
   static String read(Path path) {
