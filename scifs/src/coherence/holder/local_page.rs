@@ -356,7 +356,9 @@ impl LocalPage {
 
     /// Returns whether a copy can be sent immediately: the page is idle and no mapper needs a downgrade.
     pub(super) fn can_share_now(&self, now: Nanos, protocol: &dyn Protocol) -> bool {
-        self.busy.is_none()
+        // An upgrade can be pending without a waiter. If the home has just granted it to itself, a copy that
+        // overtook that grant would leave a sharer beside an exclusive owner.
+        !self.is_active()
             && now >= self.hold_until
             && self.state.on(PageEvent::Share).is_ok()
             && self.forward_conflicts(ForwardKind::FwdGetShared, protocol).is_empty()
