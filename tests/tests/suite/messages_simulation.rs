@@ -10,6 +10,11 @@ fn messages_arrive_once_and_in_one_order_or_leave_a_gap() {
 }
 
 #[test]
+fn a_subscription_is_not_confirmed_while_a_member_sends_in_the_previous_epoch() {
+    run(2627, None).unwrap_or_else(|error| panic!("{error}"));
+}
+
+#[test]
 fn every_mutation_is_caught() {
     use Mutation::{AcceptOldEpoch, ForgetSends, ForgetSubscriptions, NoGapAfterDeparture};
     assert_mutations_caught(

@@ -41,7 +41,10 @@ impl Routes {
             return cx.report_violation(node, Violation::Misrouted);
         }
         self.by_inode.entry(place.inode).or_default().push_back(Route { node, id, place });
-        cx.send(node, Body::Subscribed { id, is_late: self.awaited.is_empty() });
+        // A member that has not reported may still be sending through the router of the previous epoch.
+        if self.awaited.is_empty() {
+            cx.send(node, Body::Subscribed { id, is_late: true });
+        }
     }
 
     pub(super) fn remove(&mut self, node: MemberNo, id: SubscriptionId, inode: u64) {
@@ -90,6 +93,9 @@ impl Routes {
     pub(super) fn on_reported(&mut self, cx: &mut Context, from: MemberNo) {
         if !self.awaited.remove(&from) || !self.awaited.is_empty() {
             return;
+        }
+        for route in self.by_inode.values().flatten() {
+            cx.send(route.node, Body::Subscribed { id: route.id, is_late: false });
         }
         let mut deferred = std::mem::take(&mut self.deferred);
         // Gaps stand for messages of the previous epoch, so they precede all those of this one.
