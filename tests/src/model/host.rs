@@ -519,12 +519,12 @@ impl Host {
         pages.map(|page| self.frames.get(&page).copied().ok_or(Violation::MissingData(page))).collect()
     }
 
-    /// Checks that the fabric could have read the strict pages of a grant from this host as late as now.
-    pub(super) fn check_stable(&self, sent: &Packet) -> Result<(), Violation> {
+    /// Checks that the fabric could have read the strict pages of a grant from this host as late as now. Those
+    /// that any node treats as lazy may have received a diff, which then follows the grant as an update.
+    pub(super) fn check_stable(&self, sent: &Packet, lazy: &BTreeSet<PageId>) -> Result<(), Violation> {
         let pages = (0..).map_while(|n| sent.message.page.offset_in_extent(n));
         let changed = pages.zip(&sent.data).find(|(page, data)| {
-            !self.lazy.settings.pages.contains(page)
-                && self.frames.get(page).is_some_and(|frame| frame != *data)
+            !lazy.contains(page) && self.frames.get(page).is_some_and(|frame| frame != *data)
         });
         changed.map_or(Ok(()), |(page, _)| Err(Violation::UnstableFrame(page)))
     }

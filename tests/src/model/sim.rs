@@ -139,6 +139,8 @@ pub struct Sim {
     /// Maps (node, incarnation, thread) to the thread's ID in the history.
     thread_ids: BTreeMap<(usize, u32, usize), usize>,
     pub(super) pages: Vec<PageId>,
+    /// The pages that some node has treated as lazy.
+    lazy_anywhere: BTreeSet<PageId>,
     /// Thread configurations, with one mapper per thread. Each node picks one.
     mappers: Vec<Vec<MapperId>>,
     pub(super) workload: Workload,
@@ -316,6 +318,7 @@ impl Sim {
             history: History::default(),
             thread_ids: BTreeMap::new(),
             pages: setup.pages,
+            lazy_anywhere: BTreeSet::new(),
             mappers: setup.mappers,
             workload: setup.workload,
             keeps_an_anchor: setup.keeps_an_anchor,
@@ -335,6 +338,7 @@ impl Sim {
         let view = self.membership.newest().clone();
         let mappers = self.random.pick(&self.mappers).clone();
         let lazy = self.workload.lazy_pages(&mut self.random, &self.pages);
+        self.lazy_anywhere.extend(&lazy.pages);
         let (mut host, hello) = Host::new(MemberNo(node as u32), &self.config, view, &mappers, lazy, false);
         host.skip_value_checks = !self.keeps_an_anchor;
         let memory = self.nodes[node].expelled.take();
@@ -485,7 +489,7 @@ impl Sim {
                     && sender.incarnation == from.1
                     && let Some(supplier) = &sender.host
                 {
-                    supplier.check_stable(&packet)?;
+                    supplier.check_stable(&packet, &self.lazy_anywhere)?;
                 }
                 let input = Input::Message { from: from.0, message: packet.message };
                 self.with(node, |host, cx| host.feed(cx, input, &packet.data))
