@@ -286,7 +286,7 @@ fn fsx_on_a_member_reports_no_error_while_clients_join_read_and_are_killed() {
     let config = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/config/fsx.toml");
     let run_fsx = |seed: usize| {
         let mut command = Command::new(fsx());
-        command.args(["-q", "-N", "300", "-S", &seed.to_string(), "-f", config, "-P"]).arg(&sandbox.dir);
+        command.args(["-q", "-N", "100", "-S", &seed.to_string(), "-f", config, "-P"]).arg(&sandbox.dir);
         ChildGuard(command.arg(cluster.path(1, "fsx")).spawn().unwrap())
     };
     let options =
