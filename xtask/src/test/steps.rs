@@ -113,8 +113,7 @@ fn licences(_: Scale) -> Result<Tally, Error> {
 pub(super) fn nextest(scale: Scale, arguments: &[&str]) -> Result<Tally, Error> {
     let mut command = cargo_tool(NEXTEST.ensure()?, &["nextest", "run", "--workspace", "--color=never"]);
     if scale == Scale::Full {
-        // The end of such a run can be an hour away.
-        command.arg("--failure-output=immediate-final");
+        command.arg("--profile=full");
     }
     count(java::export_agent(scale.export(&mut command)).env("SCIFS_PREBUILT", "1").args(arguments))
 }
