@@ -124,20 +124,19 @@ impl Durability {
         &mut self,
         node: MemberNo,
         epoch: Epoch,
-        is_recoverable: bool,
+        may_roll_back: bool,
     ) -> Vec<(Address, u64)> {
         self.end_flush(node, false);
-        self.has_lost_replicas |= !is_recoverable;
         for counter in self.counters.values_mut() {
             counter.unflushed.remove(&node);
-            if is_recoverable && counter.floor() < counter.highest {
+            if may_roll_back && counter.floor() < counter.highest {
                 counter.in_doubt_until = Some(epoch);
                 counter.was_in_doubt = true;
             }
         }
         let mut in_doubt = Vec::new();
         for (address, byte) in &mut self.bytes {
-            if byte.dirty.remove(&node) && is_recoverable {
+            if byte.dirty.remove(&node) && may_roll_back {
                 byte.allow(byte.restorable);
                 in_doubt.push((*address, byte.restorable));
             }

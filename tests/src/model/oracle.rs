@@ -209,10 +209,16 @@ impl Oracle {
         }
     }
 
+    /// Records that no replica is complete.
+    pub(super) fn lose_replicas(&mut self) {
+        if let Some(durability) = &mut self.durability {
+            durability.has_lost_replicas = true;
+        }
+    }
+
     /// Records that the unflushed writes of a removed node may roll back.
-    pub(super) fn lose_unflushed(&mut self, node: MemberNo, epoch: Epoch, is_recoverable: bool) {
-        for (address, values) in
-            self.durability.iter_mut().flat_map(|d| d.remove(node, epoch, is_recoverable))
+    pub(super) fn lose_unflushed(&mut self, node: MemberNo, epoch: Epoch, may_roll_back: bool) {
+        for (address, values) in self.durability.iter_mut().flat_map(|d| d.remove(node, epoch, may_roll_back))
         {
             let byte = self.bytes.entry(address).or_default();
             byte.abandoned |= values;

@@ -294,7 +294,13 @@ impl Replication {
             }
         }
         self.remove_replica(node);
-        oracle.lose_unflushed(node, epoch, self.is_recoverable() || self.is_client(node));
+        if !self.is_recoverable() && !self.is_client(node) {
+            oracle.lose_replicas();
+        }
+        // A joining replica counts too. It may have fetched a page before the node's last write, and be
+        // complete by the time the home decides.
+        let may_roll_back = !self.replicas.is_empty() || self.is_client(node);
+        oracle.lose_unflushed(node, epoch, may_roll_back);
         self.complete_fetched(oracle);
     }
 }
