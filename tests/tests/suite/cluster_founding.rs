@@ -102,6 +102,22 @@ fn a_dead_machine_that_is_declared_on_one_node_holds_up_no_other() {
     assert_eq!(world.nodes[0].cluster.view().member_by_number(1).unwrap().id, world.nodes[1].id);
 }
 
+#[test]
+fn a_node_advises_declaring_only_machines_that_are_not_declared_dead_yet() {
+    let mut world = cluster_of(3);
+    let listed = addresses(&world);
+    let ids = ids(&world);
+    world.net.partition(&ids[..1], &ids[1..]);
+    world.restart_with(0, Discovery { dead: vec![listed[1].clone()], listed, ..Discovery::default() });
+    let names_dead_machine = |world: &World| {
+        let message = world.nodes[0].cluster.with(|cluster| cluster.waiting_for());
+        message.is_some_and(|message| message.contains("found_without=sim-2:7000"))
+    };
+    assert!(!world.run(LONG, names_dead_machine).unwrap());
+    let message = waiting_for(&world, 0);
+    assert!(message.contains("found_without=sim-3:7000"), "{message}");
+}
+
 /// Cuts off the first of three members. The others expel it, save their data and restart.
 fn restart_majority_without_first(is_final: bool) -> World {
     let mut world = cluster_of(3);

@@ -19,6 +19,8 @@ pub(super) enum Verdict<'a> {
     Closed { member: &'a Address, obstacle: Obstacle },
     /// These nodes have not answered, so a cluster may exist.
     Silent(Vec<&'a Address>),
+    /// This node has been declared dead, but no attempt to connect to it has failed yet.
+    PresumedDead(&'a Address),
     /// There is no cluster, and this node is to found it.
     Found,
     /// There is no cluster, and another node is to found it.
@@ -188,10 +190,22 @@ impl Census {
             return Verdict::Closed { member: &answer.address, obstacle };
         }
         let unanswered = self.unanswered();
-        let silent = unanswered.iter().filter(|seed| !self.is_excused(seed, &unanswered));
-        let silent: Vec<_> = silent.map(|seed| &seed.address).collect();
+        let mut silent = Vec::new();
+        let mut presumed_dead = None;
+        for seed in &unanswered {
+            if !is_declared_dead(seed, &unanswered) {
+                if !self.is_excused(seed) {
+                    silent.push(&seed.address);
+                }
+            } else if self.failure(&seed.address).is_none() {
+                presumed_dead = Some(&seed.address);
+            }
+        }
         if !silent.is_empty() {
             return Verdict::Silent(silent);
+        }
+        if let Some(address) = presumed_dead {
+            return Verdict::PresumedDead(address);
         }
         let candidates = self.rivals().chain(self.rank.map(|rank| (rank, &self.address)));
         match candidates.max_by_key(|(rank, address)| (*rank, Reverse(&address.text))) {
@@ -201,12 +215,9 @@ impl Census {
         }
     }
 
-    /// Returns whether a cluster may be founded without an answer from `seed`.
-    fn is_excused(&self, seed: &Seed, all: &[&Seed]) -> bool {
+    /// Returns whether a cluster may be founded without an answer from `seed`, although it may be alive.
+    fn is_excused(&self, seed: &Seed) -> bool {
         let Some(failure) = self.failure(&seed.address) else { return false };
-        if all.iter().any(|other| other.kind == SeedKind::Dead && other.address.is_same(&seed.address)) {
-            return true;
-        }
         let no_node_listens = match failure {
             ConnectError::Refused { .. } | ConnectError::NotSciFs { .. } => true,
             // A node of another user has been given the port. Elsewhere, this node's secret may be wrong.
@@ -215,6 +226,11 @@ impl Census {
         };
         seed.kind == SeedKind::Optional && no_node_listens
     }
+}
+
+/// Returns whether any node has declared the seed dead, under any spelling of its address.
+fn is_declared_dead(seed: &Seed, all: &[&Seed]) -> bool {
+    all.iter().any(|other| other.kind == SeedKind::Dead && other.address.is_same(&seed.address))
 }
 
 /// Returns the rank of a node that may found a cluster.

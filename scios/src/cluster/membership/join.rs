@@ -207,6 +207,8 @@ impl Joiner {
         match self.census.verdict() {
             Verdict::Closed { member, obstacle } => format!("{member} {obstacle}"),
             Verdict::Silent(addresses) => self.describe_silence(cx, &addresses),
+            // Advice to declare it dead would make the operator, or a script, restart this node in vain.
+            Verdict::PresumedDead(address) => format!("checking that {address} cannot be reached"),
             Verdict::Found => "creating the cluster".into(),
             Verdict::Outranked(founder) => format!("waiting for {founder} to create the cluster"),
             Verdict::NoCandidate => RetryReason::NotMember.to_string(),
