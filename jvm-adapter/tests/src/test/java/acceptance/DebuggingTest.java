@@ -31,7 +31,7 @@ class DebuggingTest {
   void sigquitPrintsTheThreadsOfAllJvms() throws Exception {
     try (Machines.Ranks job = Machines.get().launch(Jdk.newest(), 2, PROGRAM)) {
       job.first().awaitOutput("ready");
-      Job.run(Jdk.oldest(), "sh", "-c", "kill -QUIT " + job.first().pid()).assertExit(0);
+      job.first().requestThreadDump();
       job.first().awaitOutput("scenarios.Stuck.ticking(");
       String dumps = job.first().awaitOutput("scenarios.Stuck.tick(");
       long pid = job.launchers().get(1).jvm().pid();

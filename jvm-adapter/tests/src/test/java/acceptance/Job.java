@@ -24,6 +24,9 @@ final class Job implements AutoCloseable {
 
   static final String CLASS_PATH = System.getProperty("java.class.path");
 
+  /** The prefix of a command. A child of a JVM would start with SIGQUIT blocked. */
+  static final List<String> UNBLOCK_SIGNALS = List.of("env", "--default-signal");
+
   private static final int TIMEOUT_SECONDS = 300;
   private static final int POLL_MILLIS = 50;
   private static final int GRACE_SECONDS = 15;
@@ -124,7 +127,7 @@ final class Job implements AutoCloseable {
 
   /** Runs on a temporary cluster. */
   static Result distributed(Jdk jdk, int nodes, Object... arguments) throws Exception {
-    return run(jdk, scifs(), "java", "--nodes", nodes, List.of(arguments));
+    return run(jdk, UNBLOCK_SIGNALS, scifs(), "java", "--nodes", nodes, List.of(arguments));
   }
 
   long pid() {
@@ -168,19 +171,21 @@ final class Job implements AutoCloseable {
     if (exited) {
       return soFar();
     }
+    // A hang may be too rare to repeat, so the failure shows where the threads are.
     Result result = soFar();
-    return fail("timed out: " + result + "\nthreads:\n" + dumpThreads(result.out().length()));
+    requestThreadDump();
+    process.waitFor(GRACE_SECONDS, TimeUnit.SECONDS);
+    String threads = soFar().out().substring(result.out().length());
+    return fail("timed out: " + result + "\nthreads:\n" + threads);
   }
 
-  /** A hang may be too rare to repeat. Both java and the launcher list the threads on SIGQUIT. */
-  private String dumpThreads(int outputLength) throws InterruptedException {
+  /** Sends SIGQUIT, on which both java and the launcher print their threads. */
+  void requestThreadDump() throws InterruptedException {
     try {
       new ProcessBuilder("sh", "-c", "kill -QUIT " + pid()).start().waitFor();
     } catch (IOException e) {
       throw new UncheckedIOException(e);
     }
-    process.waitFor(GRACE_SECONDS, TimeUnit.SECONDS);
-    return soFar().out().substring(outputLength);
   }
 
   static String read(Path path) {

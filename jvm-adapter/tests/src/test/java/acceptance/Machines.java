@@ -149,8 +149,8 @@ final class Machines {
         jdk,
         List.of("nsenter", "--mount", "--net", "--target", holders.get(machine).pid()),
         List.of("setpriv", "--reuid=" + user, "--regid=" + user, "--clear-groups"),
-        // A child of a JVM starts with SIGQUIT blocked.
-        List.of("env", "--ignore-environment", "--default-signal", "--chdir=/tmp"),
+        Job.UNBLOCK_SIGNALS,
+        List.of("env", "--ignore-environment", "--chdir=/tmp"),
         List.of("PATH=/usr/bin:/bin", "HOME=/mnt/home", "SCIFS_RUNTIME_DIR=/tmp/run"),
         "JAVA_HOME=" + jdk.home(),
         List.of(command));
