@@ -2,9 +2,11 @@
 
 use std::sync::atomic::{AtomicU8, Ordering};
 
+use crossbeam_channel::unbounded;
 use scios::limits::PAGE_BYTES;
 
 use super::cluster::{Cluster, ClusterOptions, Node, eventually};
+use super::kernel::TIMEOUT;
 
 const PAGE: u64 = PAGE_BYTES as u64;
 
@@ -68,6 +70,30 @@ fn mappings_are_coherent_with_reads_and_writes() {
         assert_eq!(a.increment(7, 3), 4 * round + 3);
         assert_eq!(a.read(7, 3 * PAGE, 8).unwrap(), (4 * round + 4).to_le_bytes(), "on the same node");
     }
+}
+
+/// The invalidation may be waiting for the page lock of a READ that has been postponed.
+#[test]
+fn postponed_faults_start_while_an_invalidation_from_the_timer_thread_blocks() {
+    let cluster = Cluster::new(&ClusterOptions::default());
+    let a = &cluster.nodes[0];
+    a.open(7);
+    a.increment(7, 0);
+    let blocked = a.kernel.block_invalidations();
+    let file = a.file(7);
+    let page = file.page(0);
+    let pager = a.pager.clone();
+    let write = move || pager.io().write(&file, 0, vec![9], |result| result.unwrap());
+    a.pager.dispatcher().postpone(a.pager.now(), write);
+    eventually("the invalidation starts", || {
+        a.with_shard(page, |shard| shard.revocations().is_invalidating(page))
+    });
+
+    let (sender, started) = unbounded();
+    a.pager.dispatcher().postpone(a.pager.now(), move || sender.send(()).unwrap());
+    assert_eq!(started.recv_timeout(TIMEOUT), Ok(()));
+    drop(blocked);
+    eventually("the write completes", || a.load(7, 0) == 9);
 }
 
 #[test]
