@@ -190,22 +190,15 @@ impl Census {
             return Verdict::Closed { member: &answer.address, obstacle };
         }
         let unanswered = self.unanswered();
-        let mut silent = Vec::new();
-        let mut presumed_dead = None;
-        for seed in &unanswered {
-            if !is_declared_dead(seed, &unanswered) {
-                if !self.is_excused(seed) {
-                    silent.push(&seed.address);
-                }
-            } else if self.failure(&seed.address).is_none() {
-                presumed_dead = Some(&seed.address);
-            }
-        }
+        let (dead, undeclared): (Vec<&Seed>, Vec<&Seed>) =
+            unanswered.iter().partition(|seed| is_declared_dead(seed, &unanswered));
+        let silent: Vec<_> =
+            undeclared.iter().filter(|seed| !self.is_excused(seed)).map(|seed| &seed.address).collect();
         if !silent.is_empty() {
             return Verdict::Silent(silent);
         }
-        if let Some(address) = presumed_dead {
-            return Verdict::PresumedDead(address);
+        if let Some(seed) = dead.iter().find(|seed| self.failure(&seed.address).is_none()) {
+            return Verdict::PresumedDead(&seed.address);
         }
         let candidates = self.rivals().chain(self.rank.map(|rank| (rank, &self.address)));
         match candidates.max_by_key(|(rank, address)| (*rank, Reverse(&address.text))) {
