@@ -4,6 +4,7 @@
 //! blocks until a FUSE worker has handled the resulting writeback, so one worker must always stay free.
 //! Workers therefore need a permit to block, and there is one permit fewer than there are workers.
 
+use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -20,6 +21,15 @@ use crate::pager::shard::{DeferredActions, Shards};
 
 /// Bounds the delay if `wait_for_progress` misses a notification.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+thread_local! {
+    static IS_TIMER_THREAD: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Declares that the calling thread runs the page timers.
+pub(super) fn mark_timer_thread() {
+    IS_TIMER_THREAD.set(true);
+}
 
 struct Permit<'a>(&'a AtomicUsize);
 
@@ -77,6 +87,11 @@ impl CacheRevoker {
         file: Option<Arc<File>>,
         deferred: &mut DeferredActions,
     ) -> bool {
+        // A postponed READ keeps its page locked until the timer thread starts it, so an invalidation on that
+        // thread could wait for ever.
+        if IS_TIMER_THREAD.get() {
+            return false;
+        }
         let is_worker = self.cache.is_worker();
         let permit = if is_worker { self.try_acquire_permit() } else { None };
         if is_worker && permit.is_none() {

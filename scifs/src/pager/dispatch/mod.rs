@@ -11,7 +11,6 @@ mod revoke;
 mod scrub;
 mod spill;
 
-use std::cell::Cell;
 use std::sync::{Arc, Weak};
 
 use scios::Nanos;
@@ -41,10 +40,6 @@ enum Timer {
     Postponed {
         id: u64,
     },
-}
-
-thread_local! {
-    static IS_TIMER_THREAD: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Executes [`DeferredActions`], on the calling thread wherever that is safe.
@@ -86,7 +81,7 @@ impl Dispatcher {
             let this = Weak::clone(this);
             let on_expiry = move |timer| {
                 let Some(this) = this.upgrade() else { return };
-                IS_TIMER_THREAD.set(true);
+                cache_revoker::mark_timer_thread();
                 match timer {
                     Timer::Hold { shard, page } => this.with_shard(shard, |shard| shard.on_timer(page)),
                     Timer::Postponed { id } => this.postponed.run(id),
@@ -227,12 +222,9 @@ impl Dispatcher {
         mut file_hint: Option<Arc<File>>,
         deferred: &mut DeferredActions,
     ) {
-        // A postponed READ keeps its page locked until the timer thread starts it, so an invalidation on that
-        // thread could wait for ever.
-        let may_block = !IS_TIMER_THREAD.get();
         for run in coalesce(pages) {
             let file = file_hint.take_if(|file| file.inode() == inode_of(run.first));
-            if !may_block || !self.cache.try_revoke_inline(run, file, deferred) {
+            if !self.cache.try_revoke_inline(run, file, deferred) {
                 let this = Arc::clone(self);
                 self.revoke_thread.execute(move || this.run(|deferred| this.cache.revoke(run, deferred)));
             }
