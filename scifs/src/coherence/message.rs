@@ -35,7 +35,7 @@ pub enum Body {
 
     // Page transactions.
     /// Requester to home: request access. A lost page is granted only for a full-page overwrite.
-    Get { mode: Mode, overwrite: bool },
+    Get { mode: Mode, overwrite: bool, is_for_cache: bool },
     /// Home to holder: a forwarded request.
     Forward(ForwardedRequest),
     /// Holder or home to requester: access is granted.
@@ -185,6 +185,8 @@ pub struct ForwardedRequest {
     pub is_ahead: bool,
     /// The requester is a client, so the holder retains the frame of the copy that it loses.
     pub keeps_fallback: bool,
+    /// The requester's page cache waits to write the page. This affects nothing but the hold time.
+    pub is_for_cache: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -288,7 +290,16 @@ pub enum HeldAs {
 impl ForwardedRequest {
     /// Creates a request that involves no acks and no options.
     pub(super) fn new(kind: ForwardKind, to: MemberNo, version: u64) -> Self {
-        Self { kind, to, acks: 0, version, overwrite: false, is_ahead: false, keeps_fallback: false }
+        Self {
+            kind,
+            to,
+            acks: 0,
+            version,
+            overwrite: false,
+            is_ahead: false,
+            keeps_fallback: false,
+            is_for_cache: false,
+        }
     }
 }
 

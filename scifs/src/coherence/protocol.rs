@@ -35,6 +35,8 @@ pub struct GetRequest {
     pub is_ahead: bool,
     /// The request is declined if another member holds the page.
     pub is_tentative: bool,
+    /// The requester's page cache waits to write the page.
+    pub is_for_cache: bool,
 }
 
 impl GetRequest {
@@ -48,6 +50,7 @@ impl GetRequest {
             replica: false,
             is_ahead: false,
             is_tentative: false,
+            is_for_cache: false,
         }
     }
 }

@@ -482,7 +482,7 @@ fn random_messages_are_rejected_without_panic() {
             1 => Body::HomeReply { home: to },
             2 => Body::HomeBackup { home: to },
             3 => Body::HomeBackupAck,
-            4 => Body::Get { mode, overwrite: random(2) == 0 },
+            4 => Body::Get { mode, overwrite: random(2) == 0, is_for_cache: random(2) == 0 },
             5 => Body::Forward(ForwardedRequest {
                 kind,
                 to,
@@ -491,6 +491,7 @@ fn random_messages_are_rejected_without_panic() {
                 overwrite: random(2) == 0,
                 is_ahead: random(2) == 0,
                 keeps_fallback: random(2) == 0,
+                is_for_cache: random(2) == 0,
             }),
             6 => Body::Grant(Grant { mode, data, acks, version, confirm }),
             7 => Body::PageLost,

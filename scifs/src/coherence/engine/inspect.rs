@@ -152,6 +152,11 @@ impl Engine {
         self.held(page).is_some_and(LocalPage::needs_twin)
     }
 
+    /// Returns whether the page cache of this or another member is waiting to write the page.
+    pub fn is_awaited_by_cache(&self, page: PageId) -> bool {
+        self.held(page).is_some_and(LocalPage::is_awaited_by_cache)
+    }
+
     /// Iterates over the unacked diffs for a range of pages.
     pub fn unacked_diffs(&self, pages: RangeInclusive<PageId>) -> impl Iterator<Item = (PageId, Token)> {
         self.roles.holder.unacked_diffs(pages)

@@ -129,8 +129,8 @@ impl Roles {
             Body::HomeBackupAck => self.registry.on_home_backup_ack(cx, from, extent),
             Body::HomeReply { home } => self.on_home_reply(cx, from, extent, home),
 
-            Body::Get { mode, overwrite } => {
-                let request = GetRequest { overwrite, ..get(mode) };
+            Body::Get { mode, overwrite, is_for_cache } => {
+                let request = GetRequest { overwrite, is_for_cache, ..get(mode) };
                 self.home_handler().on_request(cx, page, Request::Get(request));
             }
             Body::GetLazy => {

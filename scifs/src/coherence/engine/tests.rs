@@ -1,5 +1,6 @@
 //! Tests of the queries and of `forget`. The model checker and the simulator test the protocol itself.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +18,10 @@ use crate::peers::{Epoch, Member, MemberNo, View};
 
 /// Creates the engine of member 0 in a cluster of `members`, with no hold time.
 fn engine_of(members: &[u32]) -> Engine {
+    engine_at(0, members)
+}
+
+fn engine_at(me: u32, members: &[u32]) -> Engine {
     let config = Config {
         hold_min: Duration::ZERO,
         crowd_copies: CROWD_COPIES,
@@ -29,22 +34,51 @@ fn engine_of(members: &[u32]) -> Engine {
     };
     let member = |no: &u32| Member::contributor(MemberNo(*no), Epoch(0));
     let view = View::new(Epoch(1), members.iter().map(member).collect());
-    Engine::new(MemberNo(0), Arc::new(config), view).0
+    Engine::new(MemberNo(me), Arc::new(config), view).0
 }
 
 fn fault(segment: u64, token: u64) -> Input {
+    fault_of(MapperId::FILE, segment, token)
+}
+
+fn fault_of(mapper: MapperId, segment: u64, token: u64) -> Input {
     let page = PageId { segment: SegmentId(segment), index: 7 };
     let token = Token(token);
     Input::Fault(Fault {
         consistency: Consistency::Strict,
         page,
-        mapper: MapperId::FILE,
+        mapper,
         mode: Mode::Write,
         overwrite: false,
         keep: false,
         run: 1,
         token,
     })
+}
+
+/// Gives a member an input, and delivers the resulting messages until none is left.
+fn settle(engines: &mut [Engine], member: u32, input: Input) {
+    let mut inputs = VecDeque::from([(MemberNo(member), input)]);
+    while let Some((from, input)) = inputs.pop_front() {
+        for effect in engines[from.0 as usize].handle(Nanos(1), input).as_slice() {
+            if let Effect::Send { to, message } = effect {
+                inputs.push_back((*to, Input::Message { from, message: message.clone() }));
+            }
+        }
+    }
+}
+
+#[test]
+fn owner_knows_whether_a_page_cache_waits_for_the_end_of_its_hold_time() {
+    let page = PageId { segment: SegmentId(1), index: 7 };
+    let cases = [(1, MapperId::VM, false), (1, MapperId::FILE, true), (0, MapperId::FILE, true)];
+    for (member, mapper, is_awaited) in cases {
+        let mut engines = [engine_at(0, &[0, 1]), engine_at(1, &[0, 1])];
+        settle(&mut engines, 0, fault_of(MapperId::VM, 1, 1));
+        settle(&mut engines, 0, Input::Hold { page, until: Nanos(1000) });
+        settle(&mut engines, member, fault_of(mapper, 1, 2));
+        assert_eq!(engines[0].is_awaited_by_cache(page), is_awaited, "{mapper:?} of member {member}");
+    }
 }
 
 #[test]

@@ -77,7 +77,7 @@ impl HolderHandler<'_> {
         // The only holder needs no twin once it owns the page.
         if alone && !has_more_diffs && held.state == PageState::Shared && !self.is_leaving {
             self.holder.transition(cx, cx.me(), page, PageEvent::Request(Mode::Write));
-            self.send_home(cx, page, Body::Get { mode: Mode::Write, overwrite: false });
+            self.send_home(cx, page, Body::Get { mode: Mode::Write, overwrite: false, is_for_cache: false });
         }
         self.advance(cx, page);
     }

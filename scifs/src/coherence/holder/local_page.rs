@@ -191,6 +191,10 @@ impl Waiter {
     pub(crate) fn ahead(mode: Mode, is_tentative: bool) -> Self {
         Self { is_tentative, ..Self::new(MapperId::PREFETCH, mode) }
     }
+
+    fn is_cache_write(&self) -> bool {
+        self.mapper.has_private_copy() && self.mode == Mode::Write
+    }
 }
 
 impl Default for LocalPage {
@@ -293,6 +297,12 @@ impl LocalPage {
         self.state != PageState::Exclusive || self.has_diffs
     }
 
+    pub(crate) fn is_awaited_by_cache(&self) -> bool {
+        let Some(busy) = self.busy.as_deref() else { return false };
+        let is_awaited_elsewhere = busy.forward.is_some_and(|forward| forward.request.is_for_cache);
+        is_awaited_elsewhere || busy.waiters.iter().any(Waiter::is_cache_write)
+    }
+
     /// Returns whether a mapper may write the page without owning it.
     fn is_lazy_for(&self, mapper: MapperId) -> bool {
         self.consistency != Consistency::Strict && mapper != MapperId::DIRECT
@@ -337,12 +347,16 @@ impl LocalPage {
                 is_tentative: waiters.iter().all(|waiter| waiter.is_tentative),
             },
             Mode::Read if waiters.iter().any(|waiter| waiter.keep) => Body::GetReplica,
-            Mode::Read => Body::Get { mode, overwrite: false },
+            Mode::Read => Body::Get { mode, overwrite: false, is_for_cache: false },
             Mode::Write if self.state == PageState::Invalid && !waiters.iter().any(needs_ownership) => {
                 Body::GetLazy
             }
-            // The data can be omitted only if no waiter needs the old contents.
-            Mode::Write => Body::Get { mode, overwrite: waiters.iter().all(|waiter| waiter.overwrite) },
+            Mode::Write => Body::Get {
+                mode,
+                // The data can be omitted only if no waiter needs the old contents.
+                overwrite: waiters.iter().all(|waiter| waiter.overwrite),
+                is_for_cache: waiters.iter().any(Waiter::is_cache_write),
+            },
         };
         PageRequest { mode, body }
     }

@@ -235,7 +235,7 @@ impl HolderHandler<'_> {
         page: PageId,
         forward: PendingForward,
     ) -> Progress {
-        let ForwardedRequest { kind, to, acks, mut version, overwrite, is_ahead, keeps_fallback } =
+        let ForwardedRequest { kind, to, acks, mut version, overwrite, is_ahead, keeps_fallback, .. } =
             forward.request;
         self.holder.pages.get_or_default(page).busy().forward = None;
         if !self.transition_for_forward(cx, forward.from, page, kind) {

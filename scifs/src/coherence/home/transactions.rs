@@ -192,11 +192,12 @@ impl HomeHandler<'_> {
                     Mode::Read => ForwardKind::FwdGetShared,
                     Mode::Write => ForwardKind::FwdGetExclusive,
                 };
-                let GetRequest { overwrite, is_ahead, .. } = request;
+                let GetRequest { overwrite, is_ahead, is_for_cache, .. } = request;
                 let forward = ForwardedRequest {
                     acks,
                     overwrite,
                     is_ahead,
+                    is_for_cache,
                     keeps_fallback: keeper == Some(supplier),
                     ..ForwardedRequest::new(kind, requester, version)
                 };

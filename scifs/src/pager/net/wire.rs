@@ -111,10 +111,11 @@ fn put_body(to: &mut Writer, body: &Body) {
         Body::HomeReply { home } => put_member(to, 1, *home),
         Body::HomeBackup { home } => put_member(to, 2, *home),
         Body::HomeBackupAck => to.u8(3),
-        Body::Get { mode, overwrite } => {
+        Body::Get { mode, overwrite, is_for_cache } => {
             to.u8(4);
             put_mode(to, *mode);
             to.bool(*overwrite);
+            to.bool(*is_for_cache);
         }
         Body::Forward(forward) => {
             to.u8(5);
@@ -186,7 +187,7 @@ fn get_body(from: &mut Reader<'_>) -> Result<Body, DecodeError> {
         1 => Body::HomeReply { home: MemberNo(from.u32()?) },
         2 => Body::HomeBackup { home: MemberNo(from.u32()?) },
         3 => Body::HomeBackupAck,
-        4 => Body::Get { mode: get_mode(from)?, overwrite: from.bool()? },
+        4 => Body::Get { mode: get_mode(from)?, overwrite: from.bool()?, is_for_cache: from.bool()? },
         5 => Body::Forward(get_forward(from)?),
         6 => Body::Grant(get_grant(from)?),
         7 => Body::PageLost,
@@ -302,6 +303,7 @@ fn put_forward(to: &mut Writer, forward: &ForwardedRequest) {
     to.bool(forward.overwrite);
     to.bool(forward.is_ahead);
     to.bool(forward.keeps_fallback);
+    to.bool(forward.is_for_cache);
 }
 
 fn get_forward(from: &mut Reader<'_>) -> Result<ForwardedRequest, DecodeError> {
@@ -322,6 +324,7 @@ fn get_forward(from: &mut Reader<'_>) -> Result<ForwardedRequest, DecodeError> {
         overwrite: from.bool()?,
         is_ahead: from.bool()?,
         keeps_fallback: from.bool()?,
+        is_for_cache: from.bool()?,
     })
 }
 

@@ -113,7 +113,8 @@ mod tests {
             let page = PageId { segment: SegmentId(1), index };
             Message { epoch: Epoch(1), page, run: 2, body }
         };
-        let get = |index| message(index, Body::Get { mode: Mode::Read, overwrite: false });
+        let get =
+            |index| message(index, Body::Get { mode: Mode::Read, overwrite: false, is_for_cache: false });
         let [near, far] = [MemberNo(1), MemberNo(2)];
         let mut acks = OutgoingAcks::default();
         acks.delay(near, &message(10, Body::GrantAck));

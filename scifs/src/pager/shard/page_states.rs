@@ -131,6 +131,10 @@ impl PageStates {
         self.engine().is_some_and(|engine| engine.needs_twin(page))
     }
 
+    pub(super) fn is_awaited_by_cache(&self, page: PageId) -> bool {
+        self.engine().is_some_and(|engine| engine.is_awaited_by_cache(page))
+    }
+
     /// Counts the leading pages that are not holes. Only the home knows, so other nodes count all.
     pub(crate) fn leading_data_pages(&self, run: Run) -> u16 {
         let Some(engine) = self.engine() else { return run.pages };

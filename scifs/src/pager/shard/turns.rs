@@ -4,6 +4,9 @@
 //! progress. A longer hold time helps, but would delay every hand-over of a lock or a message. A node therefore
 //! keeps a page only for as long as its processes go on changing it. If they do not, it tries less and less
 //! often.
+//!
+//! A plain mapping gets no turns, because its stores go to the kernel's copy, where they cannot be observed.
+//! Turns taken against it would starve it, so they count as useless.
 
 use std::hash::BuildHasher;
 
@@ -65,6 +68,13 @@ impl Turns {
         }
     }
 
+    /// Lets the current step be the last, whether or not the page changes.
+    fn forbid_extension(&mut self, page: PageId) {
+        if let Some(History { turn: Some(turn), .. }) = self.0.get_mut(&page) {
+            turn.contents = None;
+        }
+    }
+
     /// Returns the new end of a turn that has run out while the page was still changing.
     fn extend(&mut self, page: PageId, contents: u64, now: Nanos) -> Option<Nanos> {
         let history = self.0.get_mut(&page)?;
@@ -120,6 +130,9 @@ impl ShardContext<'_> {
 
     /// Handles the end of a hold time.
     pub(crate) fn on_timer(&mut self, page: PageId) {
+        if self.shard.pages.is_awaited_by_cache(page) {
+            self.shard.turns.forbid_extension(page);
+        }
         if let Some(contents) = self.hash_during_turn(page)
             && let Some(until) = self.shard.turns.extend(page, contents, self.clock.now())
         {
@@ -169,6 +182,16 @@ mod tests {
     #[test]
     fn a_page_that_never_stops_changing_is_given_up() {
         assert_eq!(take_turn(&mut Turns::default(), 1000), Some(TURN_MAX));
+    }
+
+    #[test]
+    fn a_turn_that_may_not_be_extended_counts_as_useless() {
+        let mut turns = Turns::default();
+        let end = turns.begin(page(), Nanos::default()).unwrap();
+        turns.on_waiting(page(), 1);
+        turns.forbid_extension(page());
+        assert_eq!(turns.extend(page(), 2, end), None);
+        assert_eq!(turns.begin(page(), end), None);
     }
 
     #[test]
