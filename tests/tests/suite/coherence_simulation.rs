@@ -87,8 +87,10 @@ fn the_home_shares_no_copy_ahead_of_the_grant_of_its_own_upgrade() {
 fn the_simulator_detects_bugs_in_replicas() {
     use Mutation as M;
     for mutation in [M::FreeKeptFrame, M::DiscardBackup, M::RestoreOldest, M::RecoverWithoutReplica] {
-        let is_detected = (0..1_000).any(|seed| run_replicated(seed, Some(mutation)).is_err());
-        assert!(is_detected, "{mutation:?} is undetected");
+        // Few runs expose the last of these, and any change to the messages moves them to other seeds.
+        let seed = (0..10_000).find(|seed| run_replicated(*seed, Some(mutation)).is_err());
+        let seed = seed.unwrap_or_else(|| panic!("{mutation:?} is undetected"));
+        println!("seed {seed} detects {mutation:?}");
     }
 }
 
