@@ -26,6 +26,7 @@ import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.ZoneId;
 import java.time.zone.ZoneRules;
+import java.time.zone.ZoneRulesProvider;
 import java.util.Arrays;
 import java.util.Currency;
 import java.util.HashMap;
@@ -235,6 +236,10 @@ public final class JdkStateCases {
   /** The JDK caches the rules of a zone, so threads of one JVM promote the same objects at once. */
   public static void threadsShareOneCachedObjectAtOnce() {
     String[] zones = new TreeSet<>(ZoneId.getAvailableZoneIds()).toArray(new String[0]);
+    // Threads that fill the cache at once get different objects, even in a single JVM.
+    for (String zone : zones) {
+      ZoneRulesProvider.getRules(zone, false);
+    }
     ZoneRules[][] found = new ZoneRules[2][zones.length];
     AtomicInteger arrived = new AtomicInteger();
     Thread[] threads = new Thread[found.length];
@@ -244,7 +249,7 @@ public final class JdkStateCases {
           Suite.thread(
               () -> {
                 for (int zone = 0; zone < zones.length; zone++) {
-                  ZoneRules rules = ZoneId.of(zones[zone]).getRules();
+                  ZoneRules rules = ZoneRulesProvider.getRules(zones[zone], false);
                   arrived.incrementAndGet();
                   while (arrived.get() < found.length * (zone + 1)) {
                     Thread.yield();
