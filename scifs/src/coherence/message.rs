@@ -185,7 +185,8 @@ pub struct ForwardedRequest {
     pub is_ahead: bool,
     /// The requester is a client, so the holder retains the frame of the copy that it loses.
     pub keeps_fallback: bool,
-    /// The requester's page cache waits to write the page. This affects nothing but the hold time.
+    /// The requester's page cache waits to write the page, so the holder's turn is not extended. Like any
+    /// other field, it must be equal for the requests of adjacent pages to be sent as one run.
     pub is_for_cache: bool,
 }
 

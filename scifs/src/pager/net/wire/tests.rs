@@ -37,6 +37,7 @@ fn golden_messages() -> Vec<(Body, Vec<u8>)> {
         keeps_fallback: true,
         is_for_cache: false,
     };
+    let for_cache = ForwardedRequest { keeps_fallback: false, is_for_cache: true, ..forward };
     let grant = Grant {
         mode: Mode::Write,
         data: Data::Carried,
@@ -72,7 +73,9 @@ fn golden_messages() -> Vec<(Body, Vec<u8>)> {
         (Body::HomeBackup { home: MemberNo(1) }, vec![2, 1, 0, 0, 0]),
         (Body::HomeBackupAck, vec![3]),
         (Body::Get { mode: Mode::Write, overwrite: true, is_for_cache: false }, vec![4, 1, 1, 0]),
+        (Body::Get { mode: Mode::Write, overwrite: false, is_for_cache: true }, vec![4, 1, 0, 1]),
         (Body::Forward(forward), vec![5, 1, 5, 0, 0, 0, 6, 0, 7, 0, 0, 0, 0, 0, 0, 0, 1, 0, 1, 0]),
+        (Body::Forward(for_cache), vec![5, 1, 5, 0, 0, 0, 6, 0, 7, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 1]),
         (Body::Refetch { version: 7 }, vec![24, 7, 0, 0, 0, 0, 0, 0, 0]),
         (Body::Grant(Grant { data: Data::Omitted, ..grant }), vec![6, 1, 3, 1, 0, 2, 0, 0, 0, 0, 0, 0, 0, 1]),
         (Body::Grant(grant), vec![6, 1, 2, 1, 0, 2, 0, 0, 0, 0, 0, 0, 0, 1]),
