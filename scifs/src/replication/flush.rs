@@ -288,7 +288,9 @@ impl Job<'_> {
         }
         self.store.close();
         self.flush_own_writes()?;
-        self.replace_own_replicas()
+        self.replace_own_replicas()?;
+        self.store.on_evacuated();
+        Ok(())
     }
 
     pub(super) fn flush_own_writes(&mut self) -> Outcome {

@@ -107,6 +107,11 @@ impl<'a> Job<'a> {
         if is_full { ReplicationError::Full } else { ReplicationError::TooFewNodes }
     }
 
+    /// Returns whether another member has declined a replica because it is leaving.
+    pub(super) fn has_met_leaving_member(&self) -> bool {
+        self.declined.iter().any(|(member, error)| *member != self.me && *error == ReplicationError::Leaving)
+    }
+
     /// Records that a member cannot serve as a replica, and returns the change that starts its replacement.
     pub(super) fn decline(&mut self, target: Target, error: ReplicationError) -> ReplicaChange {
         let Target { extent, member } = target;

@@ -23,6 +23,9 @@ pub(super) const REPAIR_EXTENTS_MAX: usize = 128;
 /// The interval at which repairs that have failed are repeated.
 pub(super) const REPAIR_INTERVAL: Duration = Duration::from_secs(5);
 
+/// The pause after a repair that a leaving member has declined.
+pub(super) const REPAIR_PAUSE: Duration = Duration::from_millis(500);
+
 /// The delay before a request to an unreachable member is repeated.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(20);
 

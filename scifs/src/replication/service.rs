@@ -15,7 +15,7 @@ use scios::timer::Task;
 use super::flush::first_failure;
 use super::job::{Failures, Job};
 use super::limits::{
-    FLUSH_BATCH_PAGES, FLUSHES_MAX, QUEUED_REQUESTS_MAX, REPAIR_EXTENTS_MAX, REPAIR_INTERVAL,
+    FLUSH_BATCH_PAGES, FLUSHES_MAX, QUEUED_REQUESTS_MAX, REPAIR_EXTENTS_MAX, REPAIR_INTERVAL, REPAIR_PAUSE,
 };
 use super::participant::FencedUsers;
 use super::store::Store;
@@ -192,7 +192,7 @@ impl Replicator {
     /// Stops keeping the flushed pages of all extents of which this node is not a replica.
     pub fn unkeep_removed(&self) {
         let Some(me) = self.store.namespace.member() else { return };
-        let is_replica = |inode, index| self.store.state_of(FileExtent::new(inode, index), me).is_some();
+        let is_replica = |inode, index| self.store.must_keep(FileExtent::new(inode, index), me);
         self.store.pager.replicas().unkeep_all(is_replica);
     }
 
@@ -285,6 +285,10 @@ fn repair_all(job: &mut Job<'_>) -> Result<Failures, ReplicationError> {
     };
     failures.extend(job.repair(&job.find_extents(0..=Inode::MAX, can_improve))?);
     failures.extend(job.save_idle_files());
+    if job.has_met_leaving_member() {
+        // Removing that member's replicas has requested another repair, which would choose it again.
+        std::thread::sleep(REPAIR_PAUSE);
+    }
     Ok(failures)
 }
 

@@ -28,6 +28,8 @@ pub(super) struct Store {
     is_leaving: AtomicBool,
     /// This node has stopped serving requests, so it cannot fetch any page.
     is_closed: AtomicBool,
+    /// This node is closed, and others have replaced all its replicas.
+    is_evacuated: AtomicBool,
     pool: WorkerPool,
 }
 
@@ -49,6 +51,7 @@ impl Store {
             fetched_pages: Counter::default(),
             is_leaving: AtomicBool::new(false),
             is_closed: AtomicBool::new(false),
+            is_evacuated: AtomicBool::new(false),
             pool: WorkerPool::new("replica", FETCHES_MAX, QUEUED_REQUESTS_MAX),
         })
     }
@@ -69,6 +72,10 @@ impl Store {
     pub(super) fn close(&self) {
         self.is_closed.store(true, Ordering::SeqCst);
         self.pager.lifecycle().stop_requests();
+    }
+
+    pub(super) fn on_evacuated(&self) {
+        self.is_evacuated.store(true, Ordering::SeqCst);
     }
 
     /// Returns the pager's state of a file with its current layout, or `None` if it has been deleted.
@@ -113,9 +120,16 @@ impl Store {
         })
     }
 
+    /// Returns whether this node must keep the pages of an extent as a replica.
+    pub(super) fn must_keep(&self, extent: FileExtent, me: u32) -> bool {
+        // For lack of other members, a repair may name an evacuated node again. It refuses every fetch, so
+        // nobody relies on its pages, and keeping them would stall its handover.
+        !self.is_evacuated.load(Ordering::SeqCst) && self.state_of(extent, me).is_some()
+    }
+
     /// Stops keeping the flushed pages among `pages`, except where `me` is a replica.
     pub(super) fn unkeep(&self, file: &File, pages: &RoaringBitmap, me: u32) {
-        let is_replica = |index| self.state_of(FileExtent::new(file.inode(), index), me).is_some();
+        let is_replica = |index| self.must_keep(FileExtent::new(file.inode(), index), me);
         self.pager.replicas().unkeep(file, pages, is_replica);
     }
 
@@ -166,7 +180,7 @@ impl Store {
                 Err(error) => Err(error.into()),
             };
             // The event that removed this replica may have preceded the arrival of the pages.
-            if self.state_of(run.extent(), me).is_none() {
+            if !self.must_keep(run.extent(), me) {
                 self.unkeep(&file, &(run.first..=run.last).collect(), me);
             }
         }

@@ -120,9 +120,11 @@ impl<'a> Handover<'a> {
             } else {
                 pause = (pause * 2).min(HANDOVER_RETRY_AFTER);
             }
-            if !(self.proceed)((accepted * PAGE_BYTES) as u64)
-                || last_progress.elapsed() > HANDOVER_STALL_TIMEOUT
-            {
+            if !(self.proceed)((accepted * PAGE_BYTES) as u64) {
+                return None;
+            }
+            if last_progress.elapsed() > HANDOVER_STALL_TIMEOUT {
+                self.log_stall();
                 return None;
             }
             // While pages move, the rest may only be queued. Another offer would move them twice.
@@ -131,6 +133,15 @@ impl<'a> Handover<'a> {
             }
         }
         Some(())
+    }
+
+    /// Describes one of the remaining pages, which shows whether anything but a lack of memory holds it back.
+    fn log_stall(&self) {
+        let Some(&Offer { page, .. }) = self.in_flight.first() else { return };
+        let state = self.dispatcher.shards().inspect(shard_of(page), |engine| {
+            format!("{:?}, {:?}", engine.handover_state(page), engine.page(page))
+        });
+        tracing::info!(pages = self.in_flight.len(), ?page, state, "handover stalled");
     }
 
     /// Closes the shards that were found empty in `epoch`. Returns whether all members have acked the leave.
