@@ -54,7 +54,7 @@ pub(super) fn runs_by_default(name: &str, scale: Scale) -> bool {
     match name {
         // These steps divide their tests between the two runs.
         "host" | "litmus" | "jvm" | "hostile" | "chaos" | "verbs" => true,
-        // The quick run has no time for the first parts of these, which `.ci/run` therefore names.
+        // The quick run has no time for the first parts of these, which therefore run only by name.
         "vm" | "junit" | "verbs-vm" => scale.has_rest(),
         // In a full run, `host` includes these tests.
         "scenarios" => scale == Scale::Rest,
