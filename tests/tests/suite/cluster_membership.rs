@@ -508,6 +508,24 @@ fn clients_never_vote_and_may_all_fail_at_once() {
 }
 
 #[test]
+fn clients_that_cannot_reach_a_member_are_expelled_in_its_place() {
+    let mut world = cluster_with_clients(3, 2);
+    let ids: Vec<_> = world.nodes.iter().map(|node| node.id).collect();
+    // This member is newer than the clients, and will have more broken links than either.
+    let (clients, member) = (&ids[1..3], ids[4]);
+    for &client in clients {
+        world.node(member).cluster.keep_connected(client);
+        world.node(client).cluster.keep_connected(member);
+    }
+    world.net.partition(clients, &[member]);
+    let are_gone = |w: &World| {
+        assert_eq!(standing(w, member), Standing::Serving);
+        clients.iter().all(|client| w.node(*client).end().is_some())
+    };
+    assert!(world.run(world.setup.timing.failure * 4, are_gone).unwrap(), "{world:?}");
+}
+
+#[test]
 fn client_does_not_found_a_cluster() {
     let mut world = world(Setup { starts_clients: true, ..Setup::default() });
     let id = world.add();

@@ -16,8 +16,8 @@ pub(crate) struct FailureDetector {
     /// Members whose removal is in the log but not yet applied.
     removing: BTreeSet<NodeId>,
     partitions: PartitionReports,
-    /// The member that is being ignored to resolve a partial partition.
-    victim: Option<NodeId>,
+    /// The members that are being ignored to resolve a partial partition.
+    victims: BTreeSet<NodeId>,
     /// No member times out before this.
     grace_until: Nanos,
 }
@@ -70,14 +70,13 @@ impl FailureDetector {
         self.partitions.update(from, unreachable);
     }
 
-    /// Re-evaluates which member, if any, must be removed because of a partial partition.
+    /// Re-evaluates which members must be removed because of a partial partition.
     pub(crate) fn resolve_partitions(&mut self, cx: &Context, view: &View) {
-        // The current victim only appears silent because it is being ignored.
-        let is_alive = |id| self.victim == Some(id) || self.recently_seen(cx, id);
-        let victim = self.partitions.choose_victim(view, is_alive);
-        if std::mem::replace(&mut self.victim, victim) != victim
-            && let Some(member) = victim.and_then(|id| view.member(id))
-        {
+        // The current victims only appear silent because they are being ignored.
+        let is_alive = |id| self.victims.contains(&id) || self.recently_seen(cx, id);
+        let victims = self.partitions.choose_victims(view, is_alive);
+        let previous = std::mem::replace(&mut self.victims, victims);
+        for member in self.victims.difference(&previous).filter_map(|id| view.member(*id)) {
             tracing::warn!(
                 name = member.name,
                 address = member.address,
@@ -116,6 +115,6 @@ impl FailureDetector {
 
     /// Returns whether the member's messages neither count as liveness nor renew its lease.
     pub(super) fn ignores(&self, id: NodeId) -> bool {
-        self.is_removing(id) || self.victim == Some(id)
+        self.is_removing(id) || self.victims.contains(&id)
     }
 }
