@@ -327,6 +327,18 @@ impl Doubt {
 }
 
 impl Message {
+    /// Copies this message for a log. Lists are left out, because they are long and may contain file data.
+    pub fn without_lists(&self) -> Self {
+        let body = match &self.body {
+            Body::Diffs(_) => Body::Diffs(DiffBatch::default()),
+            Body::Report(_) => Body::Report(Box::default()),
+            Body::Leave(_) => Body::Leave(Box::default()),
+            Body::PageList(_) => Body::PageList(Box::default()),
+            body => body.clone(),
+        };
+        Self { body, ..*self }
+    }
+
     /// Returns whether this is a completion ack. These are usually off the critical path and can be deferred.
     pub fn is_deferrable_ack(&self) -> bool {
         matches!(self.body, Body::GrantAck | Body::Unblock)

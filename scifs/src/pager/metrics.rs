@@ -116,7 +116,7 @@ impl Metrics {
             ),
             (
                 "scifs_peers_distrusted_total",
-                "Coherence protocol violations by other members.",
+                "Coherence messages that violated the protocol.",
                 &self.protocol_violations,
             ),
         ];

@@ -113,7 +113,20 @@ impl Sandbox {
     pub fn external(&self, program: impl AsRef<OsStr>) -> Command {
         let mut command = Command::new(program);
         command.env("SCIFS_RUNTIME_DIR", self.runtime()).stdin(Stdio::null());
+        command.env("SCIFS_VIOLATION_LOG", self.violation_log());
         command
+    }
+
+    fn violation_log(&self) -> PathBuf {
+        self.runtime().join("violations")
+    }
+
+    /// Removes and returns the coherence protocol violations that the nodes have reported. Any that remain
+    /// when the sandbox is dropped fail the test.
+    pub fn take_violations(&self) -> Option<String> {
+        let reports = fs::read_to_string(self.violation_log()).ok()?;
+        let _ = fs::remove_file(self.violation_log());
+        Some(reports)
     }
 
     /// Prepares a `scifs` command.
@@ -222,7 +235,8 @@ impl Drop for Sandbox {
         // A graceful leave would be slow, and no node remains to receive the pages.
         kill_listeners(&self.runtime());
         let is_unmounted = mounts::detach_below(&self.dir);
-        if std::thread::panicking() {
+        let violations = self.take_violations();
+        if std::thread::panicking() || violations.is_some() {
             self.print_logs();
         }
         // Otherwise the test's own message blames whichever access failed first.
@@ -243,6 +257,11 @@ impl Drop for Sandbox {
             }
         } else {
             let _ = fs::remove_dir_all(&self.dir);
+        }
+        if let Some(violations) = violations
+            && !std::thread::panicking()
+        {
+            panic!("{violations}");
         }
     }
 }

@@ -171,6 +171,9 @@ pub fn run(options: &Options) -> Result<Report> {
         Ok(mut coordinator) => coordinator.run().unwrap_or_else(|error| abort.fail(error.to_string())),
         Err(error) => abort.fail(error.to_string()),
     }
+    if let Some(violations) = sandbox.take_violations() {
+        abort.fail(violations);
+    }
     report.failure = abort.check().err().map(|error| error.to_string());
     report.operations = counts.succeeded.load(Ordering::SeqCst);
     report.failed_operations = counts.failed.load(Ordering::SeqCst);

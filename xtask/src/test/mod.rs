@@ -87,16 +87,30 @@ impl Step {
 
     fn execute(&self, scale: Scale) -> Outcome {
         let start = Instant::now();
-        let tally = (self.run)(scale).unwrap_or_else(|error| {
+        let mut tally = (self.run)(scale).unwrap_or_else(|error| {
             let description = error.describe();
             output::print(format!("xtask: {description}"));
             Tally::failure(description)
         });
+        if self.needs_build
+            && let Some(violations) = take_violations()
+        {
+            tally += Tally::failure(violations);
+        }
         let verdict = if tally.failed == 0 { "ok" } else { "FAILED" };
         let duration = start.elapsed();
         output::print(format!("=== {}: {verdict}, {tally}, {} s", self.name, duration.as_secs()));
         Outcome { tally, duration }
     }
+}
+
+/// Removes and returns the coherence protocol violations of the nodes that ran outside a `Sandbox`, such as
+/// those of the Python and Java tests. `.cargo/config.toml` names the file.
+fn take_violations() -> Option<String> {
+    let path = std::env::var_os("SCIFS_VIOLATION_LOG")?;
+    let reports = std::fs::read_to_string(&path).ok()?;
+    let _ = std::fs::remove_file(path);
+    Some(reports)
 }
 
 struct Outcome {

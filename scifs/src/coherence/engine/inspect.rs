@@ -90,6 +90,25 @@ impl Engine {
         self.roles.holder.active_pages().len()
     }
 
+    /// Describes what each role of this node knows about a page, without any of its contents.
+    pub fn describe(&self, page: PageId) -> String {
+        let entry = self.directory().get(page);
+        format!(
+            "{:?} in {:?} has copy {:?}, recipient {:?}, entry {:?}, transaction {:?}, extent {:?}, \
+             registrar {:?}, registered home {:?}, recovering {}",
+            self.me(),
+            self.epoch(),
+            self.page(page),
+            self.transfer_recipient(page),
+            entry.map(|entry| home_view(page, entry)),
+            entry.and_then(Entry::transaction),
+            self.roles.extents.get(page.extent()),
+            self.registrar(page),
+            self.roles.registry.home(page.extent()),
+            self.recovering(),
+        )
+    }
+
     fn held(&self, page: PageId) -> Option<&LocalPage> {
         self.roles.holder.get(page)
     }

@@ -116,9 +116,7 @@ impl ShardContext<'_> {
                 self.watch_turn(page);
                 self.deferred.timers.push(PageTimer { at, shard: self.index, page });
             }
-            Effect::ProtocolViolation { peer, page, why } => {
-                self.messages().on_protocol_violation(peer, page, &why.to_string());
-            }
+            Effect::ProtocolViolation { peer, page, why } => self.on_protocol_violation(peer, page, why),
             Effect::ContinueRecovery => self.deferred.recoveries.push(self.index),
             Effect::Rejoin => self.deferred.rejoin = true,
         }

@@ -103,7 +103,9 @@ impl<'a> ShardContext<'a> {
             file.readahead().on_received(run.first.index, run.pages.into());
         }
         let is_offer = is_eviction(&message);
+        self.received = Some(message.without_lists());
         self.input(Input::Message { from, message });
+        self.received = None;
         // The engine may not want the pages, and then nothing else would free their reserved frames.
         if is_offer {
             for page in run.iter() {
@@ -251,13 +253,6 @@ impl MessageHandler<'_, '_> {
             }
         }
         true
-    }
-
-    pub(super) fn on_protocol_violation(&mut self, peer: MemberNo, page: PageId, reason: &str) {
-        let Some(link) = self.link(peer) else { return };
-        self.env.metrics.protocol_violations.increment();
-        tracing::warn!(node = %link.node, ?page, reason, "coherence protocol violation; disconnecting");
-        self.deferred.disconnects.push(link.node);
     }
 }
 

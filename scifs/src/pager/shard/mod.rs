@@ -36,6 +36,7 @@ mod staging;
 mod tokens;
 mod turns;
 mod twins;
+mod violations;
 mod writeback;
 mod writes;
 
@@ -123,6 +124,8 @@ pub(super) struct ShardContext<'a> {
     clock: Clock<'a>,
     files: FileCache<'a>,
     arrival: Arrival<'a>,
+    /// The message that the engine is handling, for the report of a violation.
+    received: Option<Message>,
     follow_ups: FollowUps,
     late: LateGrants,
     /// Granted faults that may map several pages. They complete after all effects of the current step.
@@ -261,6 +264,7 @@ impl Shards {
             clock: Clock::new(&self.env.peers),
             files: FileCache::new(&self.env.files),
             arrival: Arrival::new(&self.env.metrics),
+            received: None,
             follow_ups: FollowUps::default(),
             late: LateGrants::default(),
             fault_arounds: Vec::new(),

@@ -1,0 +1,41 @@
+//! Reports the messages that the engine has rejected. Members are authenticated, so each indicates a bug.
+
+use std::fs::File;
+use std::io::{self, Write};
+
+use super::ShardContext;
+use crate::coherence::{MemberNo, PageId, Violation};
+use crate::pager::file::{generation_of, inode_of};
+
+/// Names a file that also gets each report. Tests look there, because the log may be syslog or already gone.
+const VIOLATION_LOG_VARIABLE: &str = "SCIFS_VIOLATION_LOG";
+
+impl ShardContext<'_> {
+    /// Logs a violation and disconnects the peer. That starts a new epoch, which repairs the directory.
+    pub(super) fn on_protocol_violation(&mut self, peer: MemberNo, page: PageId, why: Violation) {
+        self.env.metrics.protocol_violations.increment();
+        let current = self.files.get(page).map(|file| generation_of(file.page(page.index)));
+        let report = format!(
+            "coherence protocol violation by {peer:?}: {why}; please report this bug: inode {}, page {}, \
+             generation {} (current {current:?}), received {:?}; {}",
+            inode_of(page),
+            page.index,
+            generation_of(page),
+            self.received,
+            self.engine().map(|engine| engine.describe(page)).unwrap_or_default(),
+        );
+        tracing::error!("{report}");
+        if let Err(error) = append_to_violation_log(&report) {
+            tracing::error!(%error, "cannot write to {VIOLATION_LOG_VARIABLE}");
+        }
+        // There is no link if the message came from another role of this node.
+        if let Some(link) = self.shard.mailbox.roster().link(peer) {
+            self.deferred.disconnects.push(link.node);
+        }
+    }
+}
+
+fn append_to_violation_log(report: &str) -> io::Result<()> {
+    let Some(path) = std::env::var_os(VIOLATION_LOG_VARIABLE) else { return Ok(()) };
+    File::options().append(true).create(true).open(path)?.write_all(format!("{report}\n").as_bytes())
+}
