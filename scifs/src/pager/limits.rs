@@ -160,6 +160,9 @@ pub(super) const FRAME_INDEX_BYTES: usize = 24;
 /// Deleted inodes remembered in order to ignore messages from members that have not seen the deletion.
 pub(super) const DELETED_FILES_MAX: usize = 65_536;
 
+/// Ranges of truncated segments remembered in order to ignore messages from members that still use them.
+pub(super) const DROPPED_RANGES_MAX: usize = 16_384;
+
 /// Pages that reclaim may have in flight, and that it examines per acquisition of a shard lock.
 pub(super) const EVICTING_PAGES_MAX: usize = 1024;
 pub(super) const RECLAIM_RUN_PAGES_MAX: u64 = 64;

@@ -75,6 +75,9 @@ fn discard(
     dropped: &[RangeInclusive<SegmentId>],
     truncated: &[RangeInclusive<PageId>],
 ) {
+    for segments in dropped {
+        dispatcher.shards().mark_dropped(segments.clone());
+    }
     dispatcher.with_each_shard(|shard| {
         for segments in dropped {
             shard.forget(segments.clone(), None);

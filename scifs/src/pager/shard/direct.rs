@@ -87,6 +87,10 @@ impl ShardContext<'_> {
 
     /// Requests the pages of `run` that are neither usable nor in flight.
     pub(crate) fn read_ahead(&mut self, run: Run, mode: Mode, is_tentative: bool) {
+        // The run was chosen without the shard lock, so the engine may have forgotten its segment since.
+        if self.messages().is_obsolete(run.first) {
+            return;
+        }
         let Some(engine) = self.shard.pages.serving_engine() else { return };
         for run in coalesce(pages_to_read_ahead(engine, run, mode)) {
             self.env.metrics.readahead_pages.add(run.pages.into());

@@ -212,7 +212,10 @@ impl MessageHandler<'_, '_> {
     }
 
     /// Returns whether the page's file was deleted or its whole segment truncated away.
-    fn is_obsolete(&mut self, page: PageId) -> bool {
+    pub(super) fn is_obsolete(&mut self, page: PageId) -> bool {
+        if self.env.dropped.read().contains(page.segment) {
+            return true;
+        }
         match self.files.get(page) {
             Some(file) => file.generations().has_dropped(generation_of(page)),
             None => self.env.files.was_recently_deleted(inode_of(page)),

@@ -18,6 +18,7 @@ mod contention;
 mod copies;
 mod deferred;
 mod direct;
+mod dropped;
 mod effects;
 mod frames;
 mod inactive;
@@ -40,10 +41,11 @@ mod violations;
 mod writeback;
 mod writes;
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use parking_lot::{Condvar, Mutex, MutexGuard};
+use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
 use scios::NodeId;
 use scios::limits::PAGE_BYTES;
 use scios::memory::{MemoryError, MetadataCharge, Region, RegionSlice};
@@ -53,6 +55,7 @@ use self::contention::ContentionTracker;
 pub use self::contention::{ByteMask, PageActivity};
 use self::copies::{Claims, LateGrants};
 pub(super) use self::deferred::{DeferredActions, HeldBackPage, PageTimer, ProcessRevocation};
+use self::dropped::DroppedSegments;
 pub(super) use self::frames::UnmapTo;
 use self::inactive::InactivePages;
 use self::messages::Mailbox;
@@ -70,7 +73,7 @@ use self::staging::StagingBuffer;
 use self::turns::Turns;
 use self::twins::Twins;
 use self::writeback::{Writeback, WritebackQueue};
-use crate::coherence::{Engine, MemberNo, Message, PageId};
+use crate::coherence::{Engine, MemberNo, Message, PageId, SegmentId};
 use crate::pager::error::PagerError;
 use crate::pager::file::{File, FileTable, Run, page_range};
 use crate::pager::host::ProcessMappings;
@@ -99,6 +102,7 @@ struct Shard {
 /// The services that may be used under a shard lock.
 struct ShardEnv {
     files: Arc<FileTable>,
+    dropped: RwLock<DroppedSegments>,
     peers: Arc<Peers>,
     processes: Arc<dyn ProcessMappings>,
     reclaim: Arc<ReclaimQueue>,
@@ -189,6 +193,7 @@ impl Shards {
         constants.write_at(PAGE_BYTES, &[1])?;
         let env = ShardEnv {
             files: Arc::clone(files),
+            dropped: RwLock::default(),
             peers: Arc::clone(peers),
             processes: Arc::clone(processes),
             reclaim: Arc::clone(reclaim),
@@ -315,6 +320,11 @@ impl Shards {
 
     pub(super) fn files(&self) -> &FileTable {
         &self.env.files
+    }
+
+    /// Ignores all further messages and readahead for some segments. Must precede `ShardContext::forget`.
+    pub(super) fn mark_dropped(&self, segments: RangeInclusive<SegmentId>) {
+        self.env.dropped.write().insert(segments);
     }
 
     pub(super) fn releases(&self) -> &Releases {

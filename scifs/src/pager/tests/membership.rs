@@ -1,7 +1,10 @@
 //! Node failures, broken connections, lease loss and shutdown.
 
 use super::cluster::{Cluster, ClusterOptions, eventually};
+use crate::coherence::{Body, Epoch, Message, PageId};
 use crate::pager::PagerError;
+use crate::pager::file::segment;
+use crate::pager::shard::DeferredActions;
 
 #[test]
 fn crash_loses_only_pages_without_another_copy() {
@@ -102,4 +105,17 @@ fn a_shard_that_is_busy_at_every_tick_is_not_stalled() {
     for _ in 0..100 {
         assert!(!shards.with(0, &mut Default::default(), |_| watchdog.tick(shards)));
     }
+}
+
+#[test]
+fn late_message_for_a_truncated_file_is_no_violation_on_a_node_that_never_opened_it() {
+    let cluster = Cluster::new(&ClusterOptions::default());
+    let registrar = &cluster.nodes[0];
+    let anchor = &cluster.nodes[1];
+    registrar.pager.discard_generations(7, &[0..=0]);
+    let page = PageId { segment: segment(7, 0), index: 0 };
+    let ack = Message { epoch: Epoch(cluster.departures()), page, run: 1, body: Body::HomeBackupAck };
+    let mut deferred = DeferredActions::default();
+    registrar.shards().on_message(anchor.id, ack, &[], &mut deferred);
+    assert!(deferred.disconnects.is_empty());
 }
