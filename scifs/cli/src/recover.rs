@@ -66,7 +66,6 @@ pub(crate) fn run(args: &Args) -> Result<(), CliError> {
         std::thread::sleep(POLL_INTERVAL);
     };
     drop(spinner);
-    let several_missing = missing.len() > 1;
     let missing = missing.join(", ");
     if !args.force {
         return Err(RecoverError::NotForced { survivors, missing }.into());
@@ -77,9 +76,6 @@ pub(crate) fn run(args: &Args) -> Result<(), CliError> {
         if status.node.cluster != old_cluster && status.node.is_serving() {
             print(&format!("recovered the cluster with {survivors}; removed {missing}"));
             print(&format!("list damaged files with: {}", check_command(&status)));
-            if several_missing {
-                print("warning: data that only removed nodes ever accessed may read as zeros, unlisted");
-            }
             return Ok(());
         }
         std::thread::sleep(POLL_INTERVAL);

@@ -63,7 +63,7 @@ pub use message::{
 #[cfg(feature = "mutations")]
 pub use mutation::Mutation;
 pub use page_state::{IllegalTransition, PageEvent, PageState};
-pub use placement::{FirstTouch, NoReplicas, Placement, Replicas, Spread};
+pub use placement::{FirstTouch, NoReplicas, Placement, Replicas, Spread, Unwitnessed};
 pub use protocol::{GetRequest, Holders, Plan, Protocol, Revocation, Source};
 pub use rejoin::Retained;
 pub use scios::memory::{Diff, LINE_BYTES};

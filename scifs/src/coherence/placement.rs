@@ -5,9 +5,10 @@
 //! costs one lookup per extent and node, regardless of cluster size.
 
 use std::fmt;
+use std::ops::RangeInclusive;
 
 use super::ids::ExtentId;
-use crate::peers::{MemberNo, Registrars, View};
+use crate::peers::{Epoch, MemberNo, Registrars, View};
 
 /// Chooses the home of an extent on first touch.
 pub trait Placement: fmt::Debug + Send + Sync {
@@ -34,10 +35,23 @@ impl Placement for Spread {
     }
 }
 
-/// Tells a home which extents it may restore from backups.
+/// Tells the engine what a failure has left of an extent.
 pub trait Replicas: fmt::Debug + Send + Sync {
     /// Returns whether the members of `view` have every flushed write to the extent.
     fn is_recoverable(&self, extent: ExtentId, view: &View) -> bool;
+
+    /// Returns the first of `extents` that may have been in use when all anchors failed.
+    fn first_unwitnessed(&self, _extents: RangeInclusive<ExtentId>) -> Option<Unwitnessed> {
+        None
+    }
+}
+
+/// An extent that may have had data even if no member has a record of it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Unwitnessed {
+    pub extent: ExtentId,
+    /// The first epoch whose start may have taken its pages away.
+    pub since: Epoch,
 }
 
 /// The policy of a cluster without replicated files.
@@ -65,7 +79,7 @@ impl Registrars {
 mod tests {
     use super::super::ids::SegmentId;
     use super::*;
-    use crate::peers::{Epoch, Member};
+    use crate::peers::Member;
 
     fn view(epoch: u64, members: &[u32]) -> View {
         let member = |no: &u32| Member::contributor(MemberNo(*no), Epoch(0));

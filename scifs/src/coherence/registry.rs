@@ -1,17 +1,19 @@
 //! The registrar's and the anchors' side of home lookup.
 //!
 //! Before any page of an extent is granted, its *witnesses* (the registrar and the anchors) record that it is
-//! in use. A cluster that keeps its quorum also keeps an anchor, so the pages of failed members are never
-//! mistaken for untouched zero pages.
+//! in use. The pages of failed members are thus not mistaken for untouched zero pages. If all anchors fail, an
+//! extent without a record is *forgotten*, and counts as lost.
 
 use std::collections::BTreeMap;
 
 use super::btree::{btree_bytes, remove_keys};
-use super::context::{Context, mutant};
+use super::context::{Context, Environment, mutant};
 use super::copyset::CopySet;
+use super::extents::ExtentTable;
 use super::ids::{ExtentId, Segments};
 use super::input::Violation;
-use super::message::Body;
+use super::leave::LeavePhase;
+use super::message::{Body, Doubt};
 use crate::peers::MemberNo;
 
 /// The homes that this node has recorded as a witness.
@@ -64,16 +66,54 @@ impl Registry {
         }
     }
 
-    pub(super) fn on_home_lookup(&mut self, cx: &mut Context, from: MemberNo, extent: ExtentId) {
+    /// Returns the doubt about an extent whose registrar is this node, if all members that knew of it may have
+    /// failed. The result is accurate only after the exchange of reports.
+    pub(super) fn doubt_if_forgotten(&self, env: &Environment, extent: ExtentId) -> Option<Doubt> {
+        // The first condition spares a healthy cluster the questions to the driver.
+        if env.view().last_absent.is_none()
+            || self.home(extent).is_some()
+            || env.registrars().registrar(extent) != env.me()
+        {
+            return None;
+        }
+        let replicas = &env.config().replicas;
+        let since = replicas.first_unwitnessed(extent..=extent)?.since;
+        // A member that has returned, or that is a replica, has reported the extent if it has any pages.
+        if env.view().all_returned_since(since) || replicas.is_recoverable(extent, env.view()) {
+            return None;
+        }
+        Some(Doubt { since, lost: true, new_home: env.epoch() })
+    }
+
+    pub(super) fn on_home_lookup(
+        &mut self,
+        cx: &mut Context,
+        extents: &mut ExtentTable,
+        leave: &LeavePhase,
+        from: MemberNo,
+        extent: ExtentId,
+    ) {
         if cx.env.registrars().registrar(extent) != cx.me() {
             return cx.violation(from, extent.first(), Violation::NotHome);
         }
         if let Some(deferred) = &mut self.deferred {
             return deferred.push(Lookup { requester: from, extent });
         }
-        let home = match self.home(extent) {
-            Some(home) => home,
-            None => self.register(cx, from, extent),
+        let home = if let Some(home) = self.home(extent) {
+            home
+        } else if let Some(doubt) = self.doubt_if_forgotten(cx.env, extent) {
+            if matches!(leave, LeavePhase::Closed { .. }) {
+                // It is too late to pass the doubt on. The requester asks again in the next epoch.
+                return;
+            }
+            // The registrar inherits the extent, as it does from any failed home.
+            let state = extents.get_or_default(extent);
+            state.home = Some(cx.me());
+            state.homed_since = doubt.new_home;
+            state.doubt = Some(doubt);
+            self.register(cx, extent, cx.me())
+        } else {
+            self.register(cx, extent, cx.env.config().placement.home(extent, from, cx.me()))
         };
         match self.pending.get_mut(&extent) {
             Some(registration) => registration.requesters.insert(from),
@@ -89,9 +129,8 @@ impl Registry {
     }
 
     /// Assigns an extent's home and has the anchors record it.
-    fn register(&mut self, cx: &mut Context, requester: MemberNo, extent: ExtentId) -> MemberNo {
+    fn register(&mut self, cx: &mut Context, extent: ExtentId, chosen: MemberNo) -> MemberNo {
         let env = cx.env;
-        let chosen = env.config().placement.home(extent, requester, env.me());
         // The requester may have joined so recently that it is not in this node's view.
         let home = if env.is_other_contributor(chosen) { chosen } else { env.me() };
         self.homes.insert(extent, home);
@@ -156,9 +195,13 @@ impl Registry {
         self.deferred = Some(Vec::new());
     }
 
-    pub(super) fn resume(&mut self, cx: &mut Context) {
+    pub(super) fn is_paused(&self) -> bool {
+        self.deferred.is_some()
+    }
+
+    pub(super) fn resume(&mut self, cx: &mut Context, extents: &mut ExtentTable, leave: &LeavePhase) {
         for lookup in self.deferred.take().unwrap_or_default() {
-            self.on_home_lookup(cx, lookup.requester, lookup.extent);
+            self.on_home_lookup(cx, extents, leave, lookup.requester, lookup.extent);
         }
     }
 

@@ -6,11 +6,7 @@ use scios::Nanos;
 use scios::node::AnyCluster;
 use scios::rpc::Rpc;
 
-use crate::peers::{MemberNo, Membership};
-
-/// The first coherence epoch. Registrars must have joined before the current epoch, so epoch 0 is reserved
-/// for the founder's join.
-pub(super) const EPOCH_FIRST: u64 = 1;
+use crate::peers::{EPOCH_FIRST, MemberNo, Membership};
 
 pub(super) struct ClusterLink {
     /// Set after construction, because the services are created before the cluster endpoint.

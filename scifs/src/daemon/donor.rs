@@ -10,7 +10,6 @@ use scios::node::{Node, NodeConfig};
 use super::checkpointer::Checkpointer;
 use super::damage::{DamageDetail, DamageReport, MemberScrub};
 use super::hooks::{DaemonHooks, ServiceConfig};
-use super::incarnation::FOUNDER;
 use super::monitor::Monitor;
 use super::resize::{ResizeError, resize};
 use super::startup::Startup;
@@ -20,6 +19,7 @@ use crate::checkpoint::cut::ClusterSource;
 use crate::checkpoint::image::{Image, ImageError};
 use crate::namespace::replicas::ReplicationTotals;
 use crate::namespace::{RootAttrs, Time};
+use crate::peers::FOUNDER;
 use crate::services::{HotReport, NodeServices};
 
 /// The request timeout as a multiple of the failure timeout. Long enough to elect a new leader.

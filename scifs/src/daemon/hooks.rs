@@ -195,11 +195,14 @@ impl DaemonHooks {
             activate();
         }
         let cluster = Arc::clone(&services.cluster);
+        let timeout = self.timeout;
         let complete = move || {
             saved.complete_join(&services, || incarnation.is_ready() || incarnation.has_ended());
             if is_rejoin && !incarnation.has_ended() {
                 activate();
             }
+            // Until a new anchor is confirmed, a failure of the others would make holes unavailable.
+            poll_until(POLL_INTERVAL, timeout, || incarnation.has_ended() || services.confirm_anchor());
         };
         if let Err(error) = std::thread::Builder::new().name("join".into()).spawn(complete) {
             tracing::error!(%error, "cannot start a thread to complete the join; joining again");

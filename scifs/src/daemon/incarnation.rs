@@ -12,11 +12,11 @@ use scios::memory::{Memory, MemoryError};
 use scios::metrics::Registry;
 use scios::node::{AnyCluster, IncarnationContext};
 
-use super::cluster_link::{ClusterLink, EPOCH_FIRST};
+use super::cluster_link::ClusterLink;
 use super::transport::PeerTransport;
 use crate::namespace::{NamespaceClient, Observer, RootAttrs};
 use crate::pager::{FileTable, Pager, PagerConfig};
-use crate::peers::{Inbox, MemberNo, NodeMember, NodeView, Peers, Recipient};
+use crate::peers::{Inbox, MemberNo, NodeView, Peers, Recipient};
 use crate::replication::Replicator;
 use crate::services::{Frontend, Mappers, Services};
 use crate::sync::futex::Futexes;
@@ -102,7 +102,7 @@ impl IncarnationServices {
         }
         let ready = view.member(self.me).is_some_and(|member| member.ready);
         let epoch = view.epoch.0;
-        let view = node_view(view);
+        let view = NodeView::of(view);
         self.pager.lifecycle().apply_view(&view);
         self.replicator.on_view();
         let Some(me) = view.members.iter().find(|member| member.node == self.me) else { return };
@@ -206,27 +206,5 @@ impl IncarnationServices {
         if let Some(messages) = self.services.get().and_then(|services| services.messages.get()) {
             messages.shutdown();
         }
-    }
-}
-
-/// The member number of the node that created the cluster.
-pub(super) const FOUNDER: u32 = 1;
-
-fn node_view(view: &View) -> NodeView {
-    let members = view.members().map(|member| NodeMember {
-        number: member.number,
-        node: member.id,
-        address: member.address.clone(),
-        joined: if member.number == FOUNDER { 0 } else { member.joined + EPOCH_FIRST },
-        lanes: member.lanes,
-        is_client: member.is_client,
-    });
-    let members = members.collect();
-    let last_absent = view.absent.last().map(|absent| absent.since + EPOCH_FIRST);
-    NodeView {
-        departures: view.departures + EPOCH_FIRST,
-        members,
-        handed_over: view.handed_over,
-        last_absent,
     }
 }

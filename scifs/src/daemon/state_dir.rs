@@ -17,11 +17,11 @@ use scios::cluster::Standing;
 use thiserror::Error;
 
 use super::control::mounts;
-use super::incarnation::FOUNDER;
 use super::roster::{LastCluster, Roster};
 use crate::checkpoint::image::{Ancestry, Image, ImageError, XATTR_ANCESTRY};
 use crate::checkpoint::restore::{Restore, RestoreError};
 use crate::namespace::{Attr, Command, Query, QueryResult, ROOT, RootAttrs, Time, XattrMode};
+use crate::peers::FOUNDER;
 use crate::services::{NodeServices, Services};
 
 const IMAGE_NAME: &str = "checkpoint.img";

@@ -207,6 +207,11 @@ pub enum Command {
         inode: Inode,
         op: CutOp,
     },
+    /// Records that an anchor has exchanged its reports in a coherence epoch, and so knows all extents.
+    ConfirmAnchor {
+        member: u32,
+        epoch: u64,
+    },
 }
 
 impl Command {

@@ -86,6 +86,14 @@ impl Layout {
         })
     }
 
+    /// Iterates over the pieces by generation and then by page, from page `page` of `generation` on. The first
+    /// piece is cut off before that page.
+    pub(super) fn pieces_by_generation(&self, generation: u32, page: u32) -> impl Iterator<Item = Piece> {
+        let partial = (self.generation(page) == generation).then_some(Piece { first_page: page, generation });
+        let later = self.by_generation.iter_from(key(generation, page) + 1);
+        partial.into_iter().chain(later.map(|key| Piece { first_page: low(key), generation: high(key) }))
+    }
+
     /// Returns the highest generation, which grows with every change.
     pub fn newest(&self) -> u32 {
         self.by_generation.floor(u64::MAX).map_or(0, high)

@@ -44,6 +44,7 @@ mod state;
 mod tree;
 mod validate;
 mod wire;
+mod witnesses;
 mod xattrs;
 
 pub use attr::{Attr, Consistency, FileInfo, Inode, Kind, ROOT, Rollback, Time, pages};
@@ -58,6 +59,7 @@ pub use export::{ExportedBody, ExportedInode};
 pub use layout::{Layout, Piece};
 pub use query::{Entry, Query, QueryResult, Totals};
 pub use state::{ApplyResult, Namespace, RootAttrs};
+pub use witnesses::FilePage;
 pub use xattrs::{
     XATTR_ADDRESS, XATTR_CONSISTENCY, XATTR_REPLICAS, XATTR_ROLLBACK, XATTR_TORN, address_text,
     parse_address, parse_replicas,

@@ -15,6 +15,7 @@ use super::event::{Event, EventStatus, Observer};
 use super::query::QueryResult;
 use super::state::{ApplyResult, Namespace};
 use super::wire::encode_outcome;
+use crate::peers::NodeView;
 
 /// State shared by a node's replica and client.
 pub(super) struct Shared {
@@ -91,6 +92,7 @@ impl StateMachine for Replica {
             namespace.on_handed_over(member);
         }
         let events = namespace.set_members(members);
+        namespace.set_anchors(&NodeView::of(view).to_engine());
         // The revision begins with the first view, and jumps in a forced recovery.
         self.0.observer.changed(namespace.revision(), Vec::new(), false);
         drop(namespace);

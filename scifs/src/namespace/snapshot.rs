@@ -16,9 +16,10 @@ use super::limits::{FILE_BYTES_MAX, GENERATION_MAX, INODE_MAX, XATTR_NAME_BYTES_
 use super::orphans::Orphans;
 use super::replicas::ReplicaTable;
 use super::state::Namespace;
+use super::witnesses::Witnesses;
 
 /// Must be incremented whenever the format changes.
-const VERSION: u8 = 6;
+const VERSION: u8 = 7;
 
 #[derive(Serialize, Deserialize)]
 struct Header<'a> {
@@ -31,6 +32,7 @@ struct Header<'a> {
     /// The number of [`InodeRecord`]s that follow.
     inode_count: u64,
     revision: u64,
+    witnesses: Cow<'a, Witnesses>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -61,6 +63,7 @@ impl Namespace {
             replicas: Cow::Borrowed(&self.replicas),
             inode_count: self.inodes.len() as u64,
             revision: self.revision,
+            witnesses: Cow::Borrowed(&self.witnesses),
         });
         for (inode, node) in self.inodes.iter() {
             writer.serialize(&InodeRecord::new(inode, node));
@@ -103,6 +106,7 @@ impl Namespace {
             members: header.members.into_owned(),
             applied: header.applied,
             revision: header.revision,
+            witnesses: header.witnesses.into_owned(),
             events: Vec::new(),
             changes: Vec::new(),
         };

@@ -2,9 +2,10 @@
 //! command has no effect.
 
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 
 use super::addresses::Addresses;
-use super::attr::{Attr, Inode, ROOT, Time};
+use super::attr::{Attr, Inode, ROOT, Time, pages};
 use super::budget;
 use super::change::{Change, Paths};
 use super::command::{Command, CommandResult, XattrMode};
@@ -20,7 +21,9 @@ use super::limits::RECOVERY_REVISION_GAP;
 use super::orphans::Orphans;
 use super::replicas::{ReplicaEditor, ReplicaTable, Replicas};
 use super::tree::{CreateArgs, Name, Tree, Unlinked};
+use super::witnesses::{FilePage, UnwitnessedFile, Witnesses};
 use super::xattrs::{self, Property};
+use crate::peers::{Epoch, MemberNo, View};
 
 /// The attributes of a new cluster's root directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,6 +42,7 @@ pub struct Namespace {
     pub(super) orphans: Orphans,
     pub(super) delegations: Delegations,
     pub(super) replicas: ReplicaTable,
+    pub(super) witnesses: Witnesses,
     pub(super) members: BTreeSet<u32>,
     /// Log index of the last applied command.
     pub(super) applied: u64,
@@ -69,6 +73,7 @@ impl Namespace {
             orphans: Orphans::default(),
             delegations: Delegations::default(),
             replicas: ReplicaTable::default(),
+            witnesses: Witnesses::default(),
             members: BTreeSet::new(),
             applied: 0,
             // Starting from the time in microseconds makes the revisions of an earlier cluster count as
@@ -138,6 +143,33 @@ impl Namespace {
             self.delete(inode);
         }
         std::mem::take(&mut self.events)
+    }
+
+    /// Follows the anchors of a view, after [`Self::set_members`].
+    pub(super) fn set_anchors(&mut self, view: &View) {
+        let Some(since) = self.witnesses.on_view(view) else { return };
+        for (inode, node) in self.inodes.iter() {
+            let Ok(file) = node.file() else { continue };
+            // The holder of a suspended delegation may yet return and report a larger size.
+            let is_suspended = self.delegations.is_suspended(inode, &self.members);
+            let end = if is_suspended { u64::MAX } else { pages(file.size) };
+            let pages = end.min(self.replicas().recoverable_from(inode));
+            if pages > 0 {
+                self.witnesses
+                    .insert(inode, UnwitnessedFile { since, generation: file.layout.newest(), pages });
+            }
+        }
+    }
+
+    /// Returns the epoch for which a member should submit [`Command::ConfirmAnchor`], if any.
+    pub fn awaited_confirmation(&self, member: u32) -> Option<Epoch> {
+        self.witnesses.awaited_confirmation(MemberNo(member))
+    }
+
+    /// Returns the first of `pages` that may have had data when all anchors failed, and the first epoch that
+    /// may have damaged it.
+    pub fn first_unwitnessed(&self, pages: RangeInclusive<FilePage>) -> Option<(FilePage, Epoch)> {
+        self.witnesses.first_unwitnessed(&self.inodes, pages)
     }
 
     /// Records that a member has left after handing over its pages, so that its changes survive.
@@ -240,6 +272,10 @@ impl Namespace {
             Command::Cut { inode, ref op } => {
                 self.cut_editor().apply(inode, op).map(|()| CommandResult::Done)
             }
+            Command::ConfirmAnchor { member, epoch } => {
+                self.witnesses.confirm(MemberNo(member), Epoch(epoch));
+                Ok(CommandResult::Done)
+            }
             Command::Batch(ref commands) => Ok(self.execute_batch(commands)),
         }
     }
@@ -307,6 +343,7 @@ impl Namespace {
         self.delegations.remove(inode);
         self.cut_editor().remove(inode);
         self.replicas.remove_file(inode);
+        self.witnesses.remove(inode);
         let Some(node) = self.inodes.remove(inode) else { return };
         if let Body::File(File { address: Some(address), .. }) = node.body {
             self.addresses.release(address);

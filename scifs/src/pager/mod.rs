@@ -60,7 +60,7 @@ pub use file::{
     CacheTraffic, CachedSize, Extent, Fences, FencingToken, File, FileConsistency, FileFrames, FileTable,
     Generations, KernelState, LocalExtension, PageMask, Run,
 };
-pub(crate) use file::{MruList, inode_of};
+pub(crate) use file::{MruList, generation_of, inode_of, segment};
 pub(crate) use host::NoProcesses;
 pub use host::{KernelCache, PrefillGrant, PrefillPages, ProcessMappings};
 pub use io::{PageIo, PrefetchExecutor, PrefetchRange};

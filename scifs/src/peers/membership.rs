@@ -4,6 +4,13 @@ use scios::{Nanos, NodeId};
 
 use super::view::{Epoch, Member, MemberNo, View};
 
+/// The first coherence epoch. Registrars must have joined before the current epoch, so epoch 0 is reserved
+/// for the founder's join.
+pub(crate) const EPOCH_FIRST: u64 = 1;
+
+/// The member number of the node that created the cluster.
+pub(crate) const FOUNDER: u32 = 1;
+
 /// One version of the member list.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeView {
@@ -42,6 +49,26 @@ pub trait Membership: Send + Sync + 'static {
 }
 
 impl NodeView {
+    /// Converts a view of the cluster layer.
+    pub(crate) fn of(view: &scios::cluster::View) -> Self {
+        let members = view.members().map(|member| NodeMember {
+            number: member.number,
+            node: member.id,
+            address: member.address.clone(),
+            joined: if member.number == FOUNDER { 0 } else { member.joined + EPOCH_FIRST },
+            lanes: member.lanes,
+            is_client: member.is_client,
+        });
+        let members = members.collect();
+        let last_absent = view.absent.last().map(|absent| absent.since + EPOCH_FIRST);
+        Self {
+            departures: view.departures + EPOCH_FIRST,
+            members,
+            handed_over: view.handed_over,
+            last_absent,
+        }
+    }
+
     pub(crate) fn number_of(&self, node: NodeId) -> Option<u32> {
         self.members.iter().find(|member| member.node == node).map(|member| member.number)
     }

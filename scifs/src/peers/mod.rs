@@ -29,6 +29,7 @@ pub(crate) use kind::MessageKind;
 pub(crate) use link::{Link, OutgoingMessage};
 pub use links::Peers;
 pub(crate) use links::Roster;
+pub(crate) use membership::{EPOCH_FIRST, FOUNDER};
 pub use membership::{Membership, NodeMember, NodeView};
 pub(crate) use registrars::{Registrars, mix};
 pub use view::{Epoch, Member, MemberNo, View};

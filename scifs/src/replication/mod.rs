@@ -26,10 +26,12 @@ pub use participant::FencedUsers;
 pub use service::Replicator;
 pub use wire::ReplicationError;
 
-use crate::coherence::{ExtentId, Replicas};
-use crate::namespace::NamespaceClient;
+use std::ops::RangeInclusive;
+
+use crate::coherence::{ExtentId, PageId, Replicas, Unwitnessed};
 use crate::namespace::replicas::FileExtent;
-use crate::pager::inode_of;
+use crate::namespace::{FilePage, NamespaceClient};
+use crate::pager::{generation_of, inode_of, segment};
 use crate::peers::View;
 
 /// The namespace applies a change of members before the pager does, so it already reflects `view`.
@@ -37,5 +39,17 @@ impl Replicas for NamespaceClient {
     fn is_recoverable(&self, extent: ExtentId, _: &View) -> bool {
         let extent = FileExtent::new(inode_of(extent.first()), extent.index);
         self.read(|namespace| namespace.replicas().is_recoverable(extent))
+    }
+
+    fn first_unwitnessed(&self, extents: RangeInclusive<ExtentId>) -> Option<Unwitnessed> {
+        let in_file = |page: PageId| FilePage {
+            inode: inode_of(page),
+            generation: generation_of(page),
+            index: page.index,
+        };
+        let pages = in_file(extents.start().first())..=in_file(extents.end().last());
+        let (page, since) = self.read(|namespace| namespace.first_unwitnessed(pages))?;
+        let page = PageId { segment: segment(page.inode, page.generation), index: page.index };
+        Some(Unwitnessed { extent: page.extent(), since })
     }
 }

@@ -14,7 +14,7 @@ use super::capacity::Capacity;
 use super::metadata::Metadata;
 use super::slow_path::SlowPath;
 use super::waits::Waits;
-use crate::namespace::NamespaceClient;
+use crate::namespace::{Command, NamespaceClient};
 use crate::pager::Pager;
 use crate::peers::Peers;
 use crate::replication::Replicator;
@@ -105,6 +105,18 @@ impl Services {
 
     pub(crate) fn is_isolated(&self) -> bool {
         self.cluster.status().standing == Standing::Isolated
+    }
+
+    /// Tells the namespace that this node knows all extents, if it waits for that. Returns false if that must
+    /// be repeated. Blocks.
+    pub(crate) fn confirm_anchor(&self) -> bool {
+        let Some(member) = self.namespace.member() else { return false };
+        let Some(epoch) = self.namespace.read(|namespace| namespace.awaited_confirmation(member)) else {
+            return true;
+        };
+        self.cluster.has_lease()
+            && self.pager.lifecycle().has_exchanged_reports(epoch)
+            && self.namespace.run(&Command::ConfirmAnchor { member, epoch: epoch.0 }).is_ok()
     }
 
     /// Blocks until all services have applied the view that the local replica of the namespace reflects.

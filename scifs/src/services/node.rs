@@ -145,4 +145,7 @@ fn flush(state: &NodeState, frontend: &dyn Frontend, flush: Flush) {
     };
     state.orphans.release(&services.namespace, grace_period);
     services.capacity.update_free_memory();
+    if matches!(flush, Flush::Periodic) {
+        services.confirm_anchor();
+    }
 }

@@ -144,6 +144,12 @@ impl Sim {
         self.membership.remove(node, removal);
         let no = MemberNo(node as u32);
         let epoch = self.membership.newest().epoch;
+        if removal != Removal::Graceful {
+            let since = *self.first_failure.get_or_insert(epoch);
+            if self.anchors.is_empty() {
+                self.replication.unwitnessed_since.get_or_insert(since);
+            }
+        }
         self.replication.remove(&mut self.oracle, no, epoch);
         self.oracle.remove(no, removal, epoch);
         self.announce();
@@ -220,6 +226,7 @@ impl Sim {
 
     pub(super) fn update_anchors(&mut self) {
         if self.recovered() {
+            self.first_failure = None;
             let mut members = self.membership.newest().members.clone();
             members.sort_by_key(|m| (m.joined, m.no));
             members.truncate(ANCHORS_MAX.min(members.len() / 2 + 1));

@@ -107,8 +107,6 @@ pub struct Host {
     pub(super) lazy: LazyState,
     /// Revocations and the steps of a release happen immediately instead of in a separate step.
     sync_revoke: bool,
-    /// Disables the checks for stale reads and reused versions.
-    pub skip_value_checks: bool,
     /// During a graceful leave: the successor, and the pages already offered, evicted or found busy.
     handover: Option<(MemberNo, BTreeMap<PageId, HandoverState>)>,
 }
@@ -150,7 +148,6 @@ impl Host {
             timers: BTreeSet::new(),
             lazy: LazyState::new(lazy, Arc::clone(&config.unflushed)),
             sync_revoke,
-            skip_value_checks: false,
             handover: None,
         };
         (host, hello)
@@ -575,7 +572,7 @@ impl Host {
         if matches!(op, Op::Overwrite(_)) {
             *copy = Contents::default();
             cx.oracle.clear(me, epoch, page);
-        } else if !self.skip_value_checks {
+        } else {
             cx.oracle.read(epoch, page, copy.counter())?;
             cx.oracle.check_bytes(me, page, *copy)?;
         }
@@ -592,7 +589,7 @@ impl Host {
                 let held = self.engine.page(page).filter(|p| p.state.permits(Mode::Write));
                 let version = held.map_or(last.version, |p| p.version);
                 let reused = version <= last.version && last.writer != Some(me);
-                if held.is_some() && reused && !self.skip_value_checks {
+                if held.is_some() && reused {
                     return Err(Violation::VersionReused { page, version, last: last.version });
                 }
                 let value = cx.oracle.write(me, page, version);

@@ -5,10 +5,12 @@
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use scifs::coherence::{
-    Epoch, ExtentId, Fault, Input, MapperId, MemberNo, Mode, PageId, Protection, Replicas, Token, View,
+    Epoch, ExtentId, Fault, Input, MapperId, MemberNo, Mode, PageId, Protection, Replicas, Token,
+    Unwitnessed, View,
 };
 
 use super::host::{Context, Host};
@@ -22,6 +24,7 @@ pub(super) const FETCH: Token = Token(u64::MAX);
 thread_local! {
     /// Set before each input, so that it is not part of an engine's state.
     static IS_RECOVERABLE: Cell<bool> = const { Cell::new(false) };
+    static UNWITNESSED_SINCE: Cell<Option<Epoch>> = const { Cell::new(None) };
 }
 
 /// Answers an engine from the table of the cluster that it runs in.
@@ -32,12 +35,18 @@ impl Replicas for FromTable {
     fn is_recoverable(&self, _: ExtentId, _: &View) -> bool {
         IS_RECOVERABLE.get()
     }
+
+    fn first_unwitnessed(&self, extents: RangeInclusive<ExtentId>) -> Option<Unwitnessed> {
+        Some(Unwitnessed { extent: *extents.start(), since: UNWITNESSED_SINCE.get()? })
+    }
 }
 
 /// The replication state of all nodes. By default, no page is replicated.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Replication {
     pub budget: Budget,
+    /// Set once all anchors have failed together, to the epoch of the first failure that was not recovered.
+    pub(super) unwitnessed_since: Option<Epoch>,
     pages: Arc<Vec<PageId>>,
     wanted: usize,
     replicas: BTreeMap<MemberNo, ReplicaState>,
@@ -148,6 +157,7 @@ impl Replication {
 
     pub(super) fn publish(&self) {
         IS_RECOVERABLE.set(self.is_recoverable());
+        UNWITNESSED_SINCE.set(self.unwitnessed_since);
     }
 
     fn count(&self, state: ReplicaState) -> usize {

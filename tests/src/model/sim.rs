@@ -129,6 +129,8 @@ pub struct Sim {
     pub(super) membership: Membership,
     /// The members that were anchors when the cluster last had recovered, and have not failed since.
     pub(super) anchors: Vec<usize>,
+    /// The epoch of the first failure since then.
+    pub(super) first_failure: Option<Epoch>,
     pub(super) oracle: Oracle,
     pub(super) replication: Replication,
     /// An `Action::Replicate` is scheduled.
@@ -144,8 +146,7 @@ pub struct Sim {
     /// Thread configurations, with one mapper per thread. Each node picks one.
     mappers: Vec<Vec<MapperId>>,
     pub(super) workload: Workload,
-    /// Values are checked unless all anchors have failed at once, which a cluster with a quorum rules out
-    /// (`PROTOCOL.md`, "Limits of recovery").
+    /// The last anchor does not fail, as is usual in a cluster that keeps its quorum.
     pub(super) keeps_an_anchor: bool,
     pub(super) allows_crashes: bool,
     pub(super) summary: Summary,
@@ -189,7 +190,7 @@ fn simulate(random: Random, setup: Setup) -> Result<Summary, Violation> {
     sim.plan_failures();
     sim.run_events()?;
     // A history with a rollback is not sequentially consistent. The oracle has checked each access.
-    if sim.keeps_an_anchor && !sim.replication.is_enabled() {
+    if !sim.replication.is_enabled() {
         sim.history.check_each_page()?;
         sim.history.check_all_pages()?;
     }
@@ -311,6 +312,7 @@ impl Sim {
             broken: BTreeMap::new(),
             membership: Membership::new(setup.nodes as usize, &[]),
             anchors: Vec::new(),
+            first_failure: None,
             oracle: Oracle::new(setup.replication.is_enabled()),
             replication: setup.replication,
             is_replicating: false,
@@ -339,8 +341,7 @@ impl Sim {
         let mappers = self.random.pick(&self.mappers).clone();
         let lazy = self.workload.lazy_pages(&mut self.random, &self.pages);
         self.lazy_anywhere.extend(&lazy.pages);
-        let (mut host, hello) = Host::new(MemberNo(node as u32), &self.config, view, &mappers, lazy, false);
-        host.skip_value_checks = !self.keeps_an_anchor;
+        let (host, hello) = Host::new(MemberNo(node as u32), &self.config, view, &mappers, lazy, false);
         let memory = self.nodes[node].expelled.take();
         let incarnation = self.nodes[node].incarnation;
         self.nodes[node].host = Some(host);
@@ -439,7 +440,7 @@ impl Sim {
             quiescent,
             view_changed: self.membership.views.len() > 1,
             has_failed: self.summary.deaths + self.summary.expulsions > 0,
-            all_returned: self.keeps_an_anchor && self.membership.is_complete(),
+            all_returned: self.membership.is_complete(),
             must_survive: &NO_PAGES,
         }
     }

@@ -85,6 +85,58 @@ fn synced_files_survive_the_loss_of_the_quorum() {
 }
 
 #[test]
+fn files_that_no_survivor_knew_give_errors_and_stay_in_the_checkpoint() {
+    let sandbox = Sandbox::new("recover-forgotten");
+    let mounts = cluster(&sandbox, 3);
+    let survivor = mounts[2].as_str();
+    let mut names = Vec::new();
+    for (replicas, rollback) in [("1", "pages"), ("2", "pages"), ("2", "consistent")] {
+        for (name, value) in [("user.scifs.replicas", replicas), ("user.scifs.rollback", rollback)] {
+            rustix::fs::setxattr(&mounts[0], name, value.as_bytes(), rustix::fs::XattrFlags::empty())
+                .unwrap();
+        }
+        // Registrars and replicas are chosen by hashing, so the survivor knows some of these files.
+        for number in 0..16 {
+            let name = format!("{replicas}-{rollback}-{number}");
+            let file = File::create(format!("{}/{name}", mounts[0])).unwrap();
+            file.write_all_at(b"precious", 0).unwrap();
+            file.sync_all().unwrap();
+            names.push(name);
+        }
+    }
+    let image = sandbox.path("image");
+    sandbox.ok(&["checkpoint", survivor, &image]);
+    for pid in ["n0", "n1"].map(|name| sandbox.pid(name).unwrap()) {
+        signal(pid, Signal::KILL);
+    }
+    sandbox.ok(&["recover", survivor, "--force"]);
+
+    // A file must be known as damaged before anything has tried to read it.
+    let mut lost = 0;
+    for name in names.iter().rev() {
+        let path = format!("{survivor}/{name}");
+        assert!(!sandbox.scifs(&["checkpoint", survivor, &image]).status.success(), "{name}");
+        match fs::read(&path) {
+            Ok(data) => assert_eq!(data, b"precious", "{name}"),
+            Err(error) => {
+                assert_eq!(error.raw_os_error(), Some(5), "{name}");
+                lost += 1;
+            }
+        }
+        fs::remove_file(path).unwrap();
+    }
+    assert!(lost > 16, "no replicated file was lost");
+    let sparse = format!("{survivor}/sparse");
+    File::create(&sparse).unwrap().set_len(10).unwrap();
+    assert_eq!(fs::read(sparse).unwrap(), [0; 10]);
+    let restored = sandbox.mount("restored", "");
+    sandbox.ok(&["restore", &image, &restored]);
+    for name in names {
+        assert_eq!(fs::read(format!("{restored}/{name}")).unwrap(), b"precious");
+    }
+}
+
+#[test]
 fn three_second_pause_does_not_expel_a_node_by_default() {
     let sandbox = Sandbox::new("pause");
     let dir = sandbox.mkdir("cluster");

@@ -6,10 +6,10 @@ use std::ops::{Bound, RangeInclusive};
 use scios::Nanos;
 
 use super::Engine;
-use crate::coherence::context::mutant;
+use crate::coherence::context::{Config, mutant};
 use crate::coherence::directory::{Directory, Entry};
 use crate::coherence::holder::{Keep, LocalPage, Waiter};
-use crate::coherence::ids::{MapperId, Mode, PageId, SegmentId, Token};
+use crate::coherence::ids::{ExtentId, MapperId, Mode, PageId, SegmentId, Token};
 use crate::coherence::leave::HandoverState;
 use crate::coherence::page_state::PageState;
 use crate::coherence::protocol::Holders;
@@ -266,7 +266,22 @@ impl Engine {
         })
     }
 
+    /// Returns whether this node is the registrar of a lost extent that has no home yet, and is therefore
+    /// missing from [`Self::unavailable_in`]. The result is accurate only outside recovery.
+    pub fn is_forgotten(&self, extent: ExtentId) -> bool {
+        self.roles.registry.doubt_if_forgotten(&self.env, extent).is_some()
+    }
+
+    pub fn config(&self) -> &Config {
+        self.env.config()
+    }
+
     // Recovery and rejoining.
+
+    /// Returns whether this node has exchanged its reports with all members in this epoch.
+    pub fn has_exchanged_reports(&self) -> bool {
+        !self.roles.registry.is_paused()
+    }
 
     /// Returns whether recovery from an epoch change is incomplete.
     pub fn recovering(&self) -> bool {

@@ -124,7 +124,9 @@ impl Roles {
         let extent = page.extent();
         let get = |mode| GetRequest::new(from, mode);
         match body {
-            Body::HomeLookup => self.registry.on_home_lookup(cx, from, extent),
+            Body::HomeLookup => {
+                self.registry.on_home_lookup(cx, &mut self.extents, &self.leave, from, extent)
+            }
             Body::HomeBackup { home } => self.registry.on_home_backup(cx, from, extent, home),
             Body::HomeBackupAck => self.registry.on_home_backup_ack(cx, from, extent),
             Body::HomeReply { home } => self.on_home_reply(cx, from, extent, home),
@@ -225,7 +227,7 @@ impl Roles {
     /// Resumes the registrar and the home once the exchange of reports is complete.
     fn resume_if_reported(&mut self, cx: &mut Context) {
         if self.recovery.try_finish_exchange() {
-            self.registry.resume(cx);
+            self.registry.resume(cx, &mut self.extents, &self.leave);
             self.home_handler().resume(cx);
         }
     }

@@ -25,10 +25,10 @@ use scios::node::Node;
 use self::plan::{Backoff, Plan, Planner, Recipients};
 use self::state::{Purpose, Shutdown, State};
 use super::checkpointer::StateStatus;
-use super::cluster_link::EPOCH_FIRST;
 use super::hooks::DaemonHooks;
 use super::notify;
 use super::shutdown::{ShutdownReport, ShutdownStep, StopRequest, checkpoint_members};
+use crate::peers::EPOCH_FIRST;
 use crate::services::{NodeServices, Services};
 
 pub(super) use absence::Expulsions;

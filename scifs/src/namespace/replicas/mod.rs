@@ -219,6 +219,16 @@ impl<'a> Replicas<'a> {
             && self.table.extents.get(&extent).is_none_or(|replicas| copies(replicas) > 0)
     }
 
+    /// Returns the page of a file from which on all extents are recoverable.
+    pub(super) fn recoverable_from(self, inode: Inode) -> u64 {
+        // No file reaches this extent, so it stands for those that have never been flushed.
+        if !self.is_recoverable(FileExtent::new(inode, u32::MAX)) {
+            return u64::MAX;
+        }
+        let last_lost = self.extents(inode..=inode).rfind(|(_, replicas)| copies(replicas) == 0);
+        last_lost.map_or(0, |(extent, _)| u64::from(*extent.pages().end()) + 1)
+    }
+
     /// Iterates over the members that have a write intent on a file.
     pub fn writers(self, inode: Inode) -> impl Iterator<Item = u32> {
         self.table.intents.range(of_file(inode)).map(|((_, member), _)| *member)

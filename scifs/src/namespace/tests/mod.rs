@@ -10,6 +10,7 @@ mod properties;
 mod replicas;
 mod snapshots;
 mod wire;
+mod witnesses;
 
 /// A two-member namespace with a log index and the events of the last command.
 struct Log {

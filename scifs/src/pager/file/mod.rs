@@ -33,10 +33,8 @@ pub use page_set::{Extent, PageMask};
 pub(super) use readahead::Fetch;
 pub use run::Run;
 pub(super) use run::{coalesce, message_runs};
-pub(crate) use segment::inode_of;
-pub(super) use segment::{
-    ALL_SEGMENTS, FILE_PAGES, generation_of, page_range, pages_in_generation, pages_of, segment, segments,
-};
+pub(super) use segment::{ALL_SEGMENTS, FILE_PAGES, page_range, pages_in_generation, pages_of, segments};
+pub(crate) use segment::{generation_of, inode_of, segment};
 pub use size::{CachedSize, LocalExtension};
 pub(super) use spilled::SpilledPage;
 pub use state::File;

@@ -15,7 +15,7 @@ use scios::{Nanos, NodeId};
 use self::handover::Handover;
 pub(super) use self::lease_gate::LeaseGate;
 pub(super) use self::watchdog::StallWatchdog;
-use crate::coherence::{Config, Engine, Input, MemberNo, PageId, Retained};
+use crate::coherence::{Config, Engine, Epoch, Input, MemberNo, PageId, Retained};
 use crate::namespace::Layout;
 use crate::pager::dispatch::{BackgroundThread, Dispatcher};
 use crate::pager::file::{FILE_PAGES, File, generation_of, inode_of};
@@ -73,6 +73,12 @@ impl Lifecycle {
             }
         });
         self.gate.on_joined();
+    }
+
+    /// Returns whether all shards have exchanged their reports in `epoch`.
+    pub fn has_exchanged_reports(&self, epoch: Epoch) -> bool {
+        let is_done = |engine: &Engine| engine.epoch() == epoch && engine.has_exchanged_reports();
+        (0..SHARDS).all(|index| self.dispatcher.shards().inspect(index, is_done) == Some(true))
     }
 
     /// Starts or resumes serving requests after this node has obtained a lease.

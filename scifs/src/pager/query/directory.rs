@@ -9,7 +9,7 @@ use scios::NodeId;
 use scios::rpc::{Bounded, Request};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-use crate::coherence::{Engine, Holders, PageId, SegmentId};
+use crate::coherence::{Engine, Holders, PageId, SegmentId, Unwitnessed};
 use crate::namespace::Layout;
 use crate::pager::file::{File, inode_of, pages_in_generation};
 use crate::pager::limits::{QUERY_RETRY_DELAY, SCAN_PAGES_MAX, SCAN_RANGES_MAX, SCAN_RUNS_MAX, SHARDS};
@@ -18,8 +18,8 @@ use crate::peers::{MessageKind, Peers};
 
 pub(super) type Pages = RangeInclusive<PageId>;
 
-/// A filter makes at most two passes over each shard.
-const REPLY_RUNS_MAX: usize = 2 * SHARDS * SCAN_RUNS_MAX;
+/// A filter makes at most two passes over each shard, and one over the forgotten extents.
+const REPLY_RUNS_MAX: usize = (2 * SHARDS + 1) * SCAN_RUNS_MAX;
 
 const LAST_PAGE: PageId = PageId { segment: SegmentId(u64::MAX), index: u32::MAX };
 
@@ -164,6 +164,8 @@ impl DirectoryQuery {
     pub(crate) fn evaluate(&self, shards: &Shards) -> DirectoryReply {
         let epoch = shards.inspect(0, |engine| engine.epoch().0).unwrap_or_default();
         let mut reply = DirectoryReply { epoch, settled: true, complete_to: LAST_PAGE, runs: Vec::new() };
+        // A lookup moves a forgotten extent into the directory, so the opposite order could miss it.
+        reply.scan_forgotten(shards, self.filter, &self.ranges);
         let mut by_shard = vec![Vec::new(); SHARDS];
         for range in &self.ranges {
             if range.start().extent() == range.end().extent() {
@@ -228,6 +230,39 @@ impl DirectoryReply {
                 _ => *home.holders != Holders::Untouched,
             });
             self.add(homes.map(|home| home.page));
+        }
+    }
+
+    /// Adds the lost extents that have no home, because all members that knew of them have failed.
+    fn scan_forgotten(&mut self, shards: &Shards, filter: Filter, ranges: &[Pages]) {
+        let Some(replicas) = shards.inspect(0, |engine| Arc::clone(&engine.config().replicas)) else {
+            return;
+        };
+        let mut examined = 0;
+        for range in ranges {
+            let mut next = Some(*range.start());
+            while let Some(from) = next.filter(|from| from <= range.end())
+                && let Some(Unwitnessed { extent, .. }) =
+                    replicas.first_unwitnessed(from.extent()..=range.end().extent())
+            {
+                let is_forgotten = shards.inspect(shard_of(extent.first()), |engine| {
+                    self.settled &= engine.epoch().0 == self.epoch && !engine.recovering();
+                    engine.is_forgotten(extent)
+                });
+                let mut last = extent.last().min(*range.end());
+                if is_forgotten == Some(true) {
+                    self.runs.push(extent.first().max(from)..=last);
+                    if filter == Filter::DamagedSegments {
+                        last.index = u32::MAX;
+                    }
+                }
+                examined += 1;
+                if examined == SCAN_PAGES_MAX || self.runs.len() == SCAN_RUNS_MAX {
+                    self.complete_to = last;
+                    return;
+                }
+                next = next_page(last);
+            }
         }
     }
 

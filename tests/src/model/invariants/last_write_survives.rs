@@ -6,12 +6,12 @@ use crate::model::contents::Contents;
 use crate::model::violation::Violation;
 
 pub(super) fn check(cluster: &ClusterState<'_>) -> Result<(), Violation> {
-    if cluster.hosts().any(|(_, host)| host.skip_value_checks) {
-        return Ok(());
-    }
+    cluster.replication.publish();
     for &page in cluster.oracle.last_writes.keys() {
         let is_accounted_for = cluster.hosts().any(|(_, host)| {
-            host.contents(page).is_some() || host.engine.unavailable_in(page..=page).next().is_some()
+            host.contents(page).is_some()
+                || host.engine.unavailable_in(page..=page).next().is_some()
+                || host.engine.is_forgotten(page.extent())
         });
         let mut first = None;
         for (no, host) in cluster.hosts() {

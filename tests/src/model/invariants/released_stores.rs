@@ -8,7 +8,7 @@ pub(super) fn check(cluster: &ClusterState<'_>) -> Result<(), Violation> {
     let mut previous = None;
     for page in cluster.oracle.stored_pages().filter(|page| previous.replace(*page) != Some(*page)) {
         let mut first = None;
-        for (no, host) in cluster.hosts().filter(|(_, host)| !host.skip_value_checks) {
+        for (no, host) in cluster.hosts() {
             let Some(copy) = host.contents(page) else { continue };
             if host.is_overwriting_spilled(page) {
                 continue;
