@@ -12,6 +12,7 @@ use crate::checkpoint::cut::ClusterSource;
 use crate::checkpoint::image::{self, Ancestry, ImageError, Progress, Summary, WriteOptions};
 use crate::checkpoint::source::{Cut, CutError, CutId, PageStream, Source};
 use crate::namespace::Command;
+use crate::namespace::limits::CHECKPOINT_ERROR_BYTES_MAX;
 
 /// How often a checkpoint is attempted while another process uses the image.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -63,6 +64,7 @@ impl Checkpointer {
         last: Option<Summary>,
         source: ClusterSource,
     ) -> Result<Arc<Self>, StateError> {
+        report(&source, None);
         let source = StampingSource(source);
         let path = dir.image_path();
         let status = StateStatus { image: path.display().to_string(), last, ..StateStatus::default() };
@@ -95,7 +97,7 @@ impl Checkpointer {
         self.task.stop();
     }
 
-    fn checkpoint(&self, source: &dyn Source) {
+    fn checkpoint(&self, source: &StampingSource) {
         let path = self.dir.image_path();
         let options = WriteOptions { full: false, keep_unrelated: true };
         let mut on_progress = |progress| self.status.lock().progress = Some(progress);
@@ -108,6 +110,7 @@ impl Checkpointer {
                 result => break result,
             }
         };
+        report(&source.0, result.as_ref().err());
         let mut status = self.status.lock();
         match result {
             Ok(summary) => {
@@ -120,5 +123,23 @@ impl Checkpointer {
             }
         }
         status.progress = None;
+    }
+}
+
+/// Tells all members that this node writes checkpoints, and whether the latest has failed. If that is not
+/// possible now, the next checkpoint does it. Blocks.
+fn report(source: &ClusterSource, error: Option<&ImageError>) {
+    let Some(services) = source.services() else { return };
+    let view = services.cluster.view();
+    let Some(me) = view.member(services.peers.local_id()) else { return };
+    let mut error = error.map(ImageError::to_string);
+    if let Some(error) = &mut error {
+        error.truncate(error.floor_char_boundary(CHECKPOINT_ERROR_BYTES_MAX));
+    }
+    if services.namespace.read(|namespace| namespace.checkpoints().has_report(&me.name, error.as_ref())) {
+        return;
+    }
+    if let Err(error) = services.namespace.run(&Command::ReportCheckpoint { node: me.name.clone(), error }) {
+        tracing::warn!(%error, "cannot tell the other members about this node's checkpoints");
     }
 }

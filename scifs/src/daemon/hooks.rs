@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use scios::cluster::{NullStateMachine, Standing, StateMachine, Termination, View};
 
+use scios::metrics::Registry;
 use scios::node::{AnyCluster, IncarnationContext, MembershipHooks};
 use scios::timer::poll_until;
 
@@ -130,6 +131,7 @@ impl DaemonHooks {
         let service = NodeServices::start(state, frontend)
             .map_err(|error| format!("cannot start a thread: {error}"))?;
         let service = Arc::new(service);
+        register_checkpoint_metrics(context.registry, &service);
         let cuts = CutService::new(&service);
         Ok(self.shared.get_or_init(|| SharedServices { service, cuts }))
     }
@@ -209,6 +211,16 @@ impl DaemonHooks {
             cluster.abandon("cannot start a thread to complete the join");
         }
     }
+}
+
+fn register_checkpoint_metrics(registry: &Registry, service: &Arc<NodeServices>) {
+    let service = Arc::downgrade(service);
+    let help = "Members whose latest checkpoint failed, or 1 if the last member with state= is gone.";
+    registry.observed_gauge("scifs_checkpoints_failing_count", help, &[], move || {
+        let Some(services) = service.upgrade().and_then(|service| service.current()) else { return 0 };
+        let health = services.checkpoint_health();
+        health.errors.len() as i64 + i64::from(health.state_missing)
+    });
 }
 
 impl fmt::Debug for DaemonHooks {

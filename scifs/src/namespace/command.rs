@@ -212,6 +212,11 @@ pub enum Command {
         member: u32,
         epoch: u64,
     },
+    /// Records that a node has `state=`, and why its latest checkpoint failed if it did.
+    ReportCheckpoint {
+        node: String,
+        error: Option<String>,
+    },
 }
 
 impl Command {

@@ -19,6 +19,7 @@ mod barrier;
 mod barrier_tracker;
 mod budget;
 mod change;
+mod checkpoints;
 mod client;
 mod command;
 pub mod cuts;
@@ -49,6 +50,7 @@ mod xattrs;
 
 pub use attr::{Attr, Consistency, FileInfo, Inode, Kind, ROOT, Rollback, Time, pages};
 pub use change::{Change, ChangeKind, Component, InodePath, Paths};
+pub use checkpoints::{CheckpointHealth, Checkpoints};
 pub use client::NamespaceClient;
 pub use command::{
     Applied, AttrChanges, Command, CommandResult, NewInode, RenameMode, Special, WriteReport, XattrMode,

@@ -93,6 +93,7 @@ impl StateMachine for Replica {
         }
         let events = namespace.set_members(members);
         namespace.set_anchors(&NodeView::of(view).to_engine());
+        namespace.checkpoints.on_view(view);
         // The revision begins with the first view, and jumps in a forced recovery.
         self.0.observer.changed(namespace.revision(), Vec::new(), false);
         drop(namespace);

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::addresses::Addresses;
 use super::attr::{Inode, ROOT, Time};
+use super::checkpoints::Checkpoints;
 use super::delegations::{Delegations, is_delegable};
 use super::inode::{Body, File, InodeData, MODE_BITS};
 use super::inodes::Inodes;
@@ -33,6 +34,7 @@ struct Header<'a> {
     inode_count: u64,
     revision: u64,
     witnesses: Cow<'a, Witnesses>,
+    checkpoints: Cow<'a, Checkpoints>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -64,6 +66,7 @@ impl Namespace {
             inode_count: self.inodes.len() as u64,
             revision: self.revision,
             witnesses: Cow::Borrowed(&self.witnesses),
+            checkpoints: Cow::Borrowed(&self.checkpoints),
         });
         for (inode, node) in self.inodes.iter() {
             writer.serialize(&InodeRecord::new(inode, node));
@@ -107,6 +110,7 @@ impl Namespace {
             applied: header.applied,
             revision: header.revision,
             witnesses: header.witnesses.into_owned(),
+            checkpoints: header.checkpoints.into_owned(),
             events: Vec::new(),
             changes: Vec::new(),
         };

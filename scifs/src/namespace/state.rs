@@ -8,6 +8,7 @@ use super::addresses::Addresses;
 use super::attr::{Attr, Inode, ROOT, Time, pages};
 use super::budget;
 use super::change::{Change, Paths};
+use super::checkpoints::Checkpoints;
 use super::command::{Command, CommandResult, XattrMode};
 use super::cuts::CutEditor;
 use super::delegations::Delegations;
@@ -43,6 +44,7 @@ pub struct Namespace {
     pub(super) delegations: Delegations,
     pub(super) replicas: ReplicaTable,
     pub(super) witnesses: Witnesses,
+    pub(super) checkpoints: Checkpoints,
     pub(super) members: BTreeSet<u32>,
     /// Log index of the last applied command.
     pub(super) applied: u64,
@@ -74,6 +76,7 @@ impl Namespace {
             delegations: Delegations::default(),
             replicas: ReplicaTable::default(),
             witnesses: Witnesses::default(),
+            checkpoints: Checkpoints::default(),
             members: BTreeSet::new(),
             applied: 0,
             // Starting from the time in microseconds makes the revisions of an earlier cluster count as
@@ -105,6 +108,10 @@ impl Namespace {
 
     pub fn replicas(&self) -> Replicas<'_> {
         Replicas::new(&self.replicas, &self.inodes)
+    }
+
+    pub fn checkpoints(&self) -> &Checkpoints {
+        &self.checkpoints
     }
 
     /// Applies the command at log index `index`.
@@ -274,6 +281,10 @@ impl Namespace {
             }
             Command::ConfirmAnchor { member, epoch } => {
                 self.witnesses.confirm(MemberNo(member), Epoch(epoch));
+                Ok(CommandResult::Done)
+            }
+            Command::ReportCheckpoint { ref node, ref error } => {
+                self.checkpoints.report(node, error.as_ref());
                 Ok(CommandResult::Done)
             }
             Command::Batch(ref commands) => Ok(self.execute_batch(commands)),

@@ -1,10 +1,12 @@
 //! Stateless validation of commands and queries, performed by the sender and again by each replica.
 
+use scios::limits::NODE_NAME_BYTES_MAX;
+
 use super::command::{Command, NewInode};
 use super::error::FsError;
 use super::limits::{
-    BATCH_COMMANDS_MAX, NAME_BYTES_MAX, RELEASE_ORPHANS_MAX, REPLICA_CHANGES_MAX, TARGET_BYTES_MAX,
-    WRITE_REPORTS_MAX, XATTR_NAME_BYTES_MAX, XATTR_VALUE_BYTES_MAX,
+    BATCH_COMMANDS_MAX, CHECKPOINT_ERROR_BYTES_MAX, NAME_BYTES_MAX, RELEASE_ORPHANS_MAX, REPLICA_CHANGES_MAX,
+    TARGET_BYTES_MAX, WRITE_REPORTS_MAX, XATTR_NAME_BYTES_MAX, XATTR_VALUE_BYTES_MAX,
 };
 use super::query::Query;
 
@@ -32,6 +34,12 @@ impl Command {
             }
             Self::ReportWrites { files, .. } if files.len() > WRITE_REPORTS_MAX => Err(FsError::Malformed),
             Self::ChangeReplicas(changes) if changes.len() > REPLICA_CHANGES_MAX => Err(FsError::Malformed),
+            Self::ReportCheckpoint { node, error }
+                if node.len() > NODE_NAME_BYTES_MAX
+                    || error.as_ref().is_some_and(|error| error.len() > CHECKPOINT_ERROR_BYTES_MAX) =>
+            {
+                Err(FsError::Malformed)
+            }
             Self::Batch(commands) if commands.len() > BATCH_COMMANDS_MAX => Err(FsError::Malformed),
             _ => Ok(()),
         }

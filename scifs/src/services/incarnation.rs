@@ -14,7 +14,7 @@ use super::capacity::Capacity;
 use super::metadata::Metadata;
 use super::slow_path::SlowPath;
 use super::waits::Waits;
-use crate::namespace::{Command, NamespaceClient};
+use crate::namespace::{CheckpointHealth, Command, NamespaceClient};
 use crate::pager::Pager;
 use crate::peers::Peers;
 use crate::replication::Replicator;
@@ -105,6 +105,11 @@ impl Services {
 
     pub(crate) fn is_isolated(&self) -> bool {
         self.cluster.status().standing == Standing::Isolated
+    }
+
+    pub(crate) fn checkpoint_health(&self) -> CheckpointHealth {
+        let view = self.cluster.view();
+        self.namespace.read(|namespace| namespace.checkpoints().health(&view))
     }
 
     /// Tells the namespace that this node knows all extents, if it waits for that. Returns false if that must

@@ -191,6 +191,13 @@ fn problems(mountpoint: &str, cluster: &ClusterState, nodes: &[NodeReport]) -> V
         let text = format!("{files} under-replicated ({bytes}); if that lasts, add a node or free memory");
         problems.push((Health::Degraded, text));
     }
+    for (member, error) in &cluster.checkpoints.errors {
+        problems.push((Health::Degraded, format!("the checkpoint on {member} failed: {error}")));
+    }
+    if cluster.checkpoints.state_missing {
+        let text = "no member has state= any more, so changes are not saved; start a node with state=";
+        problems.push((Health::Degraded, text.into()));
+    }
     problems
 }
 

@@ -35,8 +35,8 @@ use self::paths::{Paths, Viewer};
 use self::throttle::Throttle;
 use super::damage::{DamageDetail, DamageReport};
 use crate::checkpoint::cut::Credentials;
-use crate::namespace::Inode;
 use crate::namespace::replicas::ReplicationTotals;
+use crate::namespace::{CheckpointHealth, Inode};
 use crate::services::{NodeServices, Services, SlowMapping};
 
 /// The files that a client asks to see.
@@ -89,6 +89,7 @@ pub struct ClusterState {
     pub failures_tolerated: usize,
     pub replication: ReplicationTotals,
     pub unavailable_pages: u64,
+    pub checkpoints: CheckpointHealth,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -203,6 +204,7 @@ impl Monitor {
             failures_tolerated: status.failures_tolerated,
             replication: *replication,
             unavailable_pages: *unavailable_pages,
+            checkpoints: services.checkpoint_health(),
         };
         Some(Sample { nodes, cluster, files })
     }

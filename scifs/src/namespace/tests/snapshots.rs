@@ -107,6 +107,8 @@ fn encoding_matches_golden_bytes() {
         &[7, 9, 3, 1, 1, 0, 0, 0, 0, 0, 0, 0, 2, 0xc1, 0x8d, 0xb7, 1][..],
         // Epoch 0, and no contributors, anchors, confirmations, failure or unwitnessed files.
         &[0, 0, 0, 0, 0, 0],
+        // No checkpoints are expected, and none has failed.
+        &[0, 0],
         // Inode 1: mode 0o700, uid, gid, links, ctime, four times equal to ctime, no xattrs.
         &[1, 0xc0, 3, 1, 2, 2, 6, 4, 0, 0, 0, 0, 0],
         // A directory: parent, next cookie, one entry (cookie 3, "ab", inode 2).

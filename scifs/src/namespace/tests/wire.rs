@@ -138,6 +138,7 @@ fn commands() -> Vec<Command> {
         groups: vec![(u32::MAX, group); CUT_GROUPS_MAX],
     };
     all.push(Command::Cut { inode: INODE_MAX - 1, op });
+    all.push(Command::ReportCheckpoint { node: "n1".into(), error: Some("disk full".into()) });
     all.push(Command::ConfirmAnchor { member: u32::MAX, epoch: u64::MAX });
     all
 }
