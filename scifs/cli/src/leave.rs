@@ -87,7 +87,8 @@ impl LeavingNode {
         force: bool,
         trigger: impl FnOnce() -> Result<(), CliError>,
     ) -> Result<(), CliError> {
-        self.start_and_follow(force, || {
+        let is_last_with_state = self.is_last_with_state();
+        let outcome = self.start_and_follow(force, || {
             if !force {
                 self.check()?;
             }
@@ -98,7 +99,21 @@ impl LeavingNode {
             }
             Ok(())
         })?;
+        if is_last_with_state && outcome == LeaveOutcome::Graceful {
+            eprintln!(
+                "scifs: warning: no remaining member has state=, so later changes are not saved, and the last \
+                 node will refuse to stop; start {} again before you stop the cluster",
+                self.label
+            );
+        }
         Ok(())
+    }
+
+    fn is_last_with_state(&self) -> bool {
+        self.node.status().is_ok_and(|status| {
+            let mut others = status.node.members.iter().filter(|member| member.name != status.node.name);
+            status.state.is_some() && !others.any(|member| member.has_state)
+        })
     }
 
     /// Starts the node's departure with `start` and waits for the result.

@@ -19,7 +19,7 @@ use scifs_command::{CliError, CommandError, Process, nodes, print, print_json};
 /// exit. The command returns when all have stopped, and no node can join meanwhile. Programs that still have
 /// files open after five seconds get errors.
 ///
-/// If no node has state=, ALL FILES ARE DISCARDED; save them first with scifs checkpoint.
+/// If no node ever had state=, ALL FILES ARE DISCARDED; save them first with scifs checkpoint.
 ///
 /// Run it as root or as the user of the local daemon.
 #[derive(Debug, clap::Args)]
@@ -68,7 +68,7 @@ pub(crate) fn run(args: &Args) -> Result<(), CliError> {
     let report = with_bar("writing a checkpoint", |on_progress| checkpoint_members(run_step, on_progress))?;
     let processes = local_processes(&node.status()?.node.cluster);
     let outcome = leaving.start_and_follow(false, || {
-        let request = StopRequest { newest: report.newest, must_save: !report.states.is_empty() };
+        let request = StopRequest { newest: report.newest };
         run_step(ShutdownStep::Stop(request))?;
         Ok(())
     })?;

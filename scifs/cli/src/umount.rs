@@ -16,7 +16,8 @@ use scifs_command::{CliError, CommandError, nodes};
 /// Unmount, and wait until the node has handed over its pages and left its cluster
 ///
 /// Refuses if data would be lost, for example because the other members lack the memory for its pages.
-/// Unmounting the last node ends the cluster, and discards all files unless the node has state=.
+/// Unmounting the last node ends the cluster, and discards all files unless the node has state=. It is refused
+/// if a node with state= has left earlier, because its checkpoint lacks the later changes.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     mountpoint: PathBuf,

@@ -33,8 +33,6 @@ pub enum ShutdownStep {
 pub struct StopRequest {
     /// The members up to this number are shutting down, and so must not receive pages.
     pub newest: u32,
-    /// A member had `state=` when the shutdown began, so the cluster must not end without a final checkpoint.
-    pub must_save: bool,
 }
 
 /// The checkpoints of a member, if it has `state=`.
@@ -186,8 +184,8 @@ mod tests {
     #[test]
     fn messages_have_their_documented_encoding() {
         use ShutdownStep::{Checkpoint, End, Status, Stop};
-        let stop = Stop(StopRequest { newest: 7, must_save: true });
-        for (bytes, step) in [(&[0][..], Status), (&[1], Checkpoint), (&[2, 7, 1], stop), (&[3], End)] {
+        let stop = Stop(StopRequest { newest: 7 });
+        for (bytes, step) in [(&[0][..], Status), (&[1], Checkpoint), (&[2, 7], stop), (&[3], End)] {
             assert_eq!(from_bytes(bytes), Ok(step));
         }
         assert!(from_bytes::<ShutdownStep>(&[4]).is_err());

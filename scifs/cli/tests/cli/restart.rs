@@ -109,9 +109,78 @@ fn unmounting_the_last_node_saves_the_files() {
     sandbox.join("b", "a", "");
     fs::write(format!("{second}/file"), "second").unwrap();
     sandbox.ok(&["umount", &first]);
-    assert!(sandbox.ok(&["shutdown", &second]).contains("discarded the files"));
+    sandbox.ok(&["umount", &second, "--force"]);
     sandbox.mount("a", &state_in(&sandbox, "state"));
     assert_eq!(fs::read_to_string(format!("{first}/file")).unwrap(), "second");
+}
+
+/// Waits until the health of a node has a problem that contains `text`, or until it is ok.
+#[track_caller]
+fn wait_for_checkpoint_problem(sandbox: &Sandbox, mountpoint: &str, text: Option<&str>) {
+    wait_for("the health", || {
+        let report = sandbox.json(&["top", mountpoint, "--interval", "0.1"]);
+        let is_expected = match text {
+            Some(text) => report["health"] == "degraded" && report["problems"].to_string().contains(text),
+            None => report["health"] == "ok",
+        };
+        is_expected.then_some(())
+    });
+    let status = sandbox.status(mountpoint);
+    let mut families = status["metrics"]["families"].as_array().unwrap().iter();
+    let failing = families.find(|family| family["name"] == "scifs_checkpoints_failing_count").unwrap();
+    assert_eq!(failing["series"][0]["value"], u64::from(text.is_some()));
+}
+
+#[test]
+fn the_last_node_stays_if_the_node_with_the_state_directory_has_stopped_first() {
+    let sandbox = Sandbox::new("restart-order");
+    let first = sandbox.mount("a", &state_in(&sandbox, "state"));
+    let second = sandbox.join("b", "a", "");
+    let output = sandbox.scifs(&["umount", &first]);
+    assert_success(&output, "umount");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("later changes are not saved"));
+    wait_for_checkpoint_problem(&sandbox, &second, Some("no member has state="));
+    // This change leaves the node without any page.
+    fs::create_dir(format!("{second}/late")).unwrap();
+    sandbox.fails(&["umount", &second], 32, "start a node with state=");
+
+    let pid = sandbox.pid("b").unwrap();
+    assert_success(&Command::new("umount").arg(&second).output().unwrap(), "umount");
+    wait_for("the blocker", || {
+        (sandbox.status("b")["leaving"]["blocker"]["reason"] == "state_left").then_some(())
+    });
+    sandbox.mount("a", &state_in(&sandbox, "state"));
+    wait_for("the node to exit", || (!is_running(pid)).then_some(()));
+    sandbox.ok(&["umount", &first]);
+    sandbox.mount("a", &state_in(&sandbox, "state"));
+    assert!(fs::exists(format!("{first}/late")).unwrap());
+}
+
+#[test]
+fn a_full_state_disk_degrades_every_node_and_keeps_its_own_from_leaving() {
+    let sandbox = Sandbox::new("restart-health");
+    let disk = sandbox.disk("size=1M");
+    let first = sandbox.mount("a", &format!("state={disk},checkpoint_s=1"));
+    let second = sandbox.join("b", "a", "");
+    let file = format!("{second}/file");
+    fs::write(&file, pattern(1, 2 * MIB)).unwrap();
+    for node in [&first, &second] {
+        wait_for_checkpoint_problem(&sandbox, node, Some("the checkpoint on a failed"));
+    }
+    sandbox.disk("remount,size=4M");
+    wait_for_checkpoint_problem(&sandbox, &second, None);
+
+    fs::write(&file, pattern(2, 5 * MIB)).unwrap();
+    let pid = sandbox.pid("a").unwrap();
+    sandbox.fails(&["umount", &first], 32, "No space left on device");
+    sandbox.disk("remount,size=16M");
+    wait_for("the node to exit", || (!is_running(pid)).then_some(()));
+}
+
+#[test]
+fn a_shutdown_without_a_state_directory_says_that_it_discards_the_files() {
+    let sandbox = Sandbox::new("restart-volatile");
+    assert!(sandbox.ok(&["shutdown", &sandbox.mount("a", "")]).contains("discarded the files"));
 }
 
 #[test]
@@ -257,7 +326,7 @@ fn a_shutdown_discards_nothing_if_the_node_with_the_state_directory_has_just_lef
     let report = client.shutdown(ShutdownStep::Checkpoint).unwrap();
     sandbox.ok(&["umount", &saving]);
     fs::write(format!("{first}/file"), "late").unwrap();
-    client.shutdown(ShutdownStep::Stop(StopRequest { newest: report.newest, must_save: true })).unwrap();
+    client.shutdown(ShutdownStep::Stop(StopRequest { newest: report.newest })).unwrap();
     let blocker = wait_for("the blocker", || client.leave_progress().unwrap()?.blocker);
     assert_eq!(blocker, Blocker::StateLeft);
     let saving = sandbox.join("c", "a", &state_in(&sandbox, "state"));

@@ -8,6 +8,9 @@ use std::time::{Duration, Instant};
 use scios::NodeId;
 use scios::cluster::View;
 
+use super::Blocker;
+use crate::services::Services;
+
 /// How long a probe waits for an expelled member's machine. Silence counts as a sign that it may still run.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -33,9 +36,15 @@ impl Expulsions {
     }
 }
 
-/// Returns the name of an expelled member that had `state=`, and so was expected to save the files.
-pub(super) fn expelled_with_state(view: &View) -> Option<String> {
-    view.awaited().find(|absent| absent.is_persistent).map(|absent| absent.name.clone())
+/// Fails if a cluster in which no member has `state=` once had one, which was expected to save the files.
+pub(super) fn check_no_state_is_missing(services: &Services, view: &View) -> Result<(), Blocker> {
+    if let Some(expelled) = view.awaited().find(|absent| absent.is_persistent) {
+        return Err(Blocker::Unsaved { member: expelled.name.clone() });
+    }
+    if services.namespace.read(|namespace| namespace.checkpoints().are_expected()) {
+        return Err(Blocker::StateLeft);
+    }
+    Ok(())
 }
 
 /// Returns the name of an expelled member that may only be paused or cut off. Blocks.

@@ -207,6 +207,8 @@ impl Departure {
             Blocker::Checkpoint { .. } | Blocker::Mounted { .. } | Blocker::OnlyClients { .. } => true,
             // The others will expel the node, and then know that its `state=` is missing.
             Blocker::NoQuorum => false,
+            // Names and attributes need no pages, so one member must stay for them.
+            Blocker::Unsaved { .. } | Blocker::StateLeft if self.is_oldest() => true,
             // The node may have to save the files of the others.
             _ => self.has_state(),
         }
@@ -245,8 +247,8 @@ impl Departure {
             match self.plan(&services, requested_at)? {
                 // A checkpoint takes long enough for the plan to become stale.
                 Plan::HandOver(_) if !*has_checkpointed && self.has_state() => {
+                    self.checkpoint_before_handover(&services)?;
                     *has_checkpointed = true;
-                    self.checkpoint_before_handover();
                 }
                 Plan::HandOver(recipients) => {
                     let departures = self.hand_over(&services, &recipients)?;
@@ -265,15 +267,31 @@ impl Departure {
         }
     }
 
-    /// Brings this node's image up to date. The files outlive the node, so a failure is only logged.
-    fn checkpoint_before_handover(&self) {
-        let Some(checkpointer) = self.hooks.shutdown.checkpointer() else { return };
+    /// Brings this node's image up to date. A failure is only logged if another member can save the files.
+    fn checkpoint_before_handover(&self, services: &Services) -> Result<(), Blocker> {
+        let Some(checkpointer) = self.hooks.shutdown.checkpointer() else { return Ok(()) };
+        let name = &self.node.config().name;
+        let has_successor =
+            services.cluster.view().members().any(|member| member.is_persistent && member.name != *name);
+        let must_succeed = !has_successor && !self.is_forced();
+        if must_succeed {
+            self.final_checkpoints.check()?;
+        }
         checkpointer.request();
         while let Some(checkpoint) = checkpointer.status().progress {
             self.update(|progress| progress.checkpoint = Some(checkpoint));
             std::thread::sleep(REMOVAL_POLL_INTERVAL);
         }
         self.update(|progress| progress.checkpoint = None);
+        if must_succeed && let Some(error) = checkpointer.status().error {
+            let blocker = Blocker::Checkpoint { member: name.clone(), error };
+            self.final_checkpoints.on_failure(&blocker, CHECKPOINT_RETRY_INTERVAL);
+            return Err(blocker);
+        }
+        if !has_successor {
+            tracing::warn!("no other member has state=, so later changes are not saved until one joins");
+        }
+        Ok(())
     }
 
     /// Saves the files and ends the cluster. Returns false if a node has joined after member `newest`.
@@ -300,7 +318,7 @@ impl Departure {
     fn write_final_checkpoints(&self, services: &Services) -> Result<(), Blocker> {
         self.final_checkpoints.check()?;
         if self.run_on_all(ShutdownStep::Status).require_replies()?.states.is_empty() {
-            return self.check_files_may_be_discarded(&services.cluster.view());
+            return self.check_files_may_be_discarded(services);
         }
         // Otherwise a write could succeed and be missing from the checkpoints.
         services.pager.lifecycle().stop_requests();
@@ -313,15 +331,11 @@ impl Departure {
         saved.map(drop)
     }
 
-    /// Fails if no member has `state=` only because that member was expelled or has just left.
-    fn check_files_may_be_discarded(&self, view: &View) -> Result<(), Blocker> {
-        if let Some(member) = absence::expelled_with_state(view) {
-            return Err(Blocker::Unsaved { member });
-        }
+    /// Fails if no member has `state=` only because that member was expelled or has left.
+    fn check_files_may_be_discarded(&self, services: &Services) -> Result<(), Blocker> {
+        let view = &services.cluster.view();
+        absence::check_no_state_is_missing(services, view)?;
         let Some(shutdown) = self.shutdown() else { return Ok(()) };
-        if shutdown.request.must_save {
-            return Err(Blocker::StateLeft);
-        }
         // A member that had only just joined may not have announced `state=`.
         let members = self.hooks.expelled_since(shutdown.began, view);
         if members.is_empty() { Ok(()) } else { Err(Blocker::Unreachable { members }) }
@@ -510,6 +524,11 @@ impl Departure {
     fn is_ending(&self) -> bool {
         let is_announced = self.state.lock().is_ending();
         is_announced || self.node.incarnation().cluster().view().phase == ClusterPhase::Ended
+    }
+
+    fn is_oldest(&self) -> bool {
+        let incarnation = self.node.incarnation();
+        incarnation.cluster().view().contributors().next().is_some_and(|oldest| oldest.id == incarnation.id())
     }
 
     fn has_state(&self) -> bool {

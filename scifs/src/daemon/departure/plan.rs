@@ -139,11 +139,8 @@ impl Planner<'_> {
             return Err(Blocker::LastNode);
         }
         // With other members, the final checkpoints show whether any has `state=`.
-        if others.is_empty()
-            && !self.has_state
-            && let Some(member) = absence::expelled_with_state(view)
-        {
-            return Err(Blocker::Unsaved { member });
+        if others.is_empty() && !self.has_state {
+            absence::check_no_state_is_missing(self.services, view)?;
         }
         Ok(())
     }

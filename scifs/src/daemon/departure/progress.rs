@@ -25,7 +25,7 @@ pub enum Blocker {
     )]
     Unsaved { member: String },
     #[error(
-        "the member with state= has left during the shutdown, and its checkpoint lacks the latest changes; \
+        "the last member with state= has left, and its checkpoint lacks any later changes; \
          start a node with state="
     )]
     StateLeft,
