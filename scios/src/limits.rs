@@ -33,6 +33,16 @@ pub const HANDSHAKES_MAX: usize = 64;
 /// Maximum size of a handshake message.
 pub const HANDSHAKE_BYTES_MAX: usize = 1024;
 
+/// The padding that each side of a handshake sends. It fills a jumbo frame.
+pub const HANDSHAKE_PADDING_BYTES: usize = 9 * HANDSHAKE_BYTES_MAX;
+
+/// A handshake that gets no further than the Answer for this long counts as stalled.
+pub const HANDSHAKE_STALL_MS: u64 = 1_000;
+
+/// How long the stalled handshakes of a peer are reported, unless it connects. Exceeds the time between the
+/// attempts of an expelled node to rejoin.
+pub const STALL_REMEMBERED_MS: u64 = 60_000;
+
 /// A connection that has not authenticated within this time is closed.
 pub const HANDSHAKE_TIMEOUT_MS: u64 = 5_000;
 

@@ -82,7 +82,7 @@ impl Capability {
             Capability::Nbd => {
                 &["nbdkit", "libnbd-bin", "python3-libnbd", "qemu-utils", "fio", "openssl", "e2fsprogs"]
             }
-            Capability::Namespaces => &["iproute2", "util-linux"],
+            Capability::Namespaces => &["iproute2", "nftables", "util-linux"],
             Capability::Load => &["wrk"],
             Capability::Packaging => &["binutils", "dpkg-dev", "mmdebstrap"],
             Capability::Image => &["binutils", "busybox-static", "gcc", "libc6-dev"],

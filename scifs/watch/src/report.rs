@@ -180,6 +180,11 @@ fn problems(mountpoint: &str, cluster: &ClusterState, nodes: &[NodeReport]) -> V
         let text = format!("{pages} unavailable; list the damaged files with: scifs check {mountpoint}");
         problems.push((Health::Critical, text));
     }
+    for [one, other] in &cluster.stalled_links {
+        let text =
+            format!("the link between {one} and {other} drops large packets; check the MTU along its path");
+        problems.push((Health::Degraded, text));
+    }
     for (state, what) in [(NodeState::Failed, "failed"), (NodeState::Silent, "no answer from")] {
         let names = nodes.iter().filter(|node| node.info.state == state).map(|node| &*node.info.name);
         let names = names.collect::<Vec<_>>().join(", ");

@@ -27,6 +27,7 @@ pub(super) enum Step {
     Confirm,
     Verdict,
     Reject,
+    Padding,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,6 +49,7 @@ impl Envelope<'_> {
             Step::Confirm => 3,
             Step::Verdict => 4,
             Step::Reject => 5,
+            Step::Padding => 6,
         };
         // Bodies are generated locally and are far shorter than `u16::MAX`.
         let length = (self.body.len() as u16).to_le_bytes();
@@ -78,6 +80,7 @@ pub(super) fn read(bytes: &[u8]) -> Result<Option<(Envelope<'_>, usize)>, &'stat
         3 => Step::Confirm,
         4 => Step::Verdict,
         5 => Step::Reject,
+        6 => Step::Padding,
         _ => return Err("unknown handshake step"),
     };
     let length = usize::from(u16::from_le_bytes(length));

@@ -20,6 +20,7 @@ use super::envelope::{self, ENVELOPE_BYTES, Envelope, Mode, Step};
 use super::identity::{Local, PayloadError, Peer};
 use super::noise::{Exchange, Opener, Sealer};
 use crate::Lane;
+use crate::limits::{HANDSHAKE_BYTES_MAX, HANDSHAKE_PADDING_BYTES};
 
 /// A handshake failure. Both sides log it; the initiator also converts it to a `ConnectError`.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
@@ -151,13 +152,26 @@ impl Handshake {
         std::mem::take(&mut self.output)
     }
 
+    /// Works like `take_output`, but puts padding before an Answer or a Confirm. A path that drops large packets
+    /// then gets no connection, instead of one that carries heartbeats and stalls at the first page.
+    pub fn take_padded_output(&mut self) -> Vec<u8> {
+        let message = self.take_output();
+        if !message.is_empty() && matches!(self.state, State::AwaitConfirm(_) | State::AwaitVerdict(_)) {
+            for _ in 0..HANDSHAKE_PADDING_BYTES / HANDSHAKE_BYTES_MAX {
+                self.send(Step::Padding, &[0; HANDSHAKE_BYTES_MAX]);
+            }
+        }
+        self.output.extend(message);
+        self.take_output()
+    }
+
     /// Consumes at most one handshake message and returns the number of bytes consumed.
     ///
     /// Call it again with the remaining input. Input that remains after the handshake belongs to frames.
     pub fn receive(&mut self, bytes: &[u8]) -> Result<(usize, Progress), HandshakeError> {
         let before = self.input.len();
         // Buffer at most one message, to bound the memory an unauthenticated peer can use.
-        let space = (ENVELOPE_BYTES + crate::limits::HANDSHAKE_BYTES_MAX).saturating_sub(before);
+        let space = (ENVELOPE_BYTES + HANDSHAKE_BYTES_MAX).saturating_sub(before);
         let consumed = bytes.len().min(space);
         self.input.extend_from_slice(bytes.get(..consumed).unwrap_or_default());
         let input = std::mem::take(&mut self.input);
@@ -182,6 +196,10 @@ impl Handshake {
             return Err(rejection(message.body));
         }
         match (std::mem::replace(&mut self.state, State::Failed), message.step) {
+            (state @ (State::AwaitAnswer(_) | State::AwaitConfirm(_)), Step::Padding) => {
+                self.state = state;
+                Ok(Progress::Waiting)
+            }
             (State::AwaitHello, Step::Hello) => self.on_hello(message),
             (State::AwaitAnswer(exchange), Step::Answer) => self.on_answer(exchange, message),
             (State::AwaitConfirm(mut records), Step::Confirm) => {
@@ -373,6 +391,7 @@ fn step_name(step: Step) -> &'static str {
         Step::Confirm => "confirm",
         Step::Verdict => "verdict",
         Step::Reject => "reject",
+        Step::Padding => "padding",
     }
 }
 

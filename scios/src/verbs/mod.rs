@@ -80,6 +80,11 @@ pub trait Fabric: Send + Sync + 'static {
         address.parse::<std::net::SocketAddr>().is_err()
     }
 
+    /// Returns the addresses of the peers that cannot connect because their link drops large packets.
+    fn stalled_peers(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Closes the connection to a peer. `Down` follows with `DownReason::Closed`.
     fn disconnect(&self, peer: NodeId);
 
@@ -190,7 +195,10 @@ pub enum ConnectError {
          so start this one with encrypt={theirs}"
     )]
     Encryption { address: String, ours: &'static str, theirs: &'static str },
-    #[error("{address} did not finish the handshake within {timeout_ms} ms")]
+    #[error(
+        "{address} did not finish the handshake within {timeout_ms} ms; if it is running, check the firewall \
+         and the MTU"
+    )]
     Timeout { address: String, timeout_ms: u64 },
     #[error("{address} is this node itself; specify another member in join=")]
     Itself { address: String },

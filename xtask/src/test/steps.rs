@@ -140,7 +140,7 @@ const SCENARIOS: &str = "\
     - test(/^(cluster_membership|cluster_sim)::|^coherence_model::three_nodes/)";
 
 const HOST_CAPABILITIES: &[Capability] =
-    &[Capability::Mpi, Capability::Nbd, Capability::Monitoring, Capability::Watchers];
+    &[Capability::Mpi, Capability::Nbd, Capability::Monitoring, Capability::Watchers, Capability::Namespaces];
 
 fn scenarios(scale: Scale) -> Result<Tally, Error> {
     setup::ensure(HOST_CAPABILITIES)?;

@@ -1,8 +1,9 @@
-//! The options `lanes=` and `encrypt=`.
+//! The options `lanes=` and `encrypt=`, and lanes that cannot carry pages.
 
 use std::fs;
+use std::process::Command;
 
-use scifs_harness::{Cluster, assert_success};
+use scifs_harness::{Cluster, Daemon, Sandbox, assert_success, run, wait_for};
 
 /// Enough extents that every lane gets some.
 const FILE_BYTES: usize = 24 << 20;
@@ -41,4 +42,33 @@ fn status_shows_that_pages_are_not_encrypted() {
     assert_moves_data(&cluster);
     assert_eq!(cluster.status(1)["encrypt"], false);
     assert!(status_text(&cluster, 1).contains("NOT ENCRYPTED (encrypt=off)"));
+}
+
+#[test]
+fn a_link_that_drops_large_packets_fails_reads_and_is_named() {
+    let sandbox = Sandbox::new("mtu");
+    let start = |name, options: &str, wrapper: &[&str]| {
+        let options = format!("memory=64M,listen=127.0.0.1:0,failure_timeout_ms=2000,{options}");
+        let wrapper: Vec<_> = wrapper.iter().map(|word| word.to_string()).collect();
+        let mut node = Daemon::mount(&sandbox, name, &options, &wrapper).unwrap();
+        node.wait_until_ready().unwrap();
+        node
+    };
+    let reader = start("a", "", &["unshare", "--net", "sh", "-c", r#"ip link set lo up && exec "$@""#, "sh"]);
+    let network = format!("--net=/proc/{}/ns/net", reader.pid());
+    let writer = start("b", &format!("join={}", reader.address), &["nsenter", &network]);
+    let nft = |rules| run(Command::new("nsenter").args([&network, "nft", rules])).unwrap();
+    let data = vec![7; 65_536];
+    fs::write(writer.mountpoint().join("file"), &data).unwrap();
+
+    nft("add table ip t; add chain ip t c { type filter hook input priority 0; }");
+    nft("add rule ip t c meta length > 1400 drop");
+    let path = reader.mountpoint().join("file");
+    assert_eq!(fs::read(&path).unwrap_err().raw_os_error(), Some(5));
+    let problems = || sandbox.json(&["top", &sandbox.path("a"), "--interval", "0.1"])["problems"].to_string();
+    wait_for("the diagnosis", || problems().contains("between a and b drops large packets").then_some(()));
+
+    nft("delete table ip t");
+    assert!(wait_for("the pages to return", || fs::read(&path).ok()) == data);
+    wait_for("good health", || (problems() == "[]").then_some(()));
 }

@@ -7,7 +7,9 @@ use scios::Nanos;
 use scios::rpc::codec::{Bounded, Request};
 use serde::{Deserialize, Serialize};
 
-use super::limits::{HOT_FILES_MAX, HOT_IDLE_MAX, MAP_BUCKETS_MAX, MEMBER_LOCKS_MAX, SLOW_MAPPINGS_MAX};
+use super::limits::{
+    HOT_FILES_MAX, HOT_IDLE_MAX, MAP_BUCKETS_MAX, MEMBER_LOCKS_MAX, SLOW_MAPPINGS_MAX, STALLED_PEERS_MAX,
+};
 use crate::namespace::Inode;
 use crate::namespace::limits::INODE_MAX;
 use crate::pager::PageActivity;
@@ -49,6 +51,9 @@ pub(super) struct MemberSample {
     pub(super) claims: Vec<Claim>,
     #[serde(with = "Bounded::<SLOW_MAPPINGS_MAX>")]
     pub(super) slow: Vec<SlowMapping>,
+    /// The addresses of the nodes whose link to the member drops large packets.
+    #[serde(with = "Bounded::<STALLED_PEERS_MAX>")]
+    pub(super) stalled_peers: Vec<String>,
 }
 
 /// A member's totals. Rates are the differences between two samples.
@@ -138,6 +143,8 @@ impl MemberQuery for SampleQuery {
             number: lock.range.start,
             pid: lock.pid,
         });
+        let mut stalled_peers = services.peers.rpc().fabric().stalled_peers();
+        stalled_peers.truncate(STALLED_PEERS_MAX);
         MemberSample {
             counters,
             hot: Contention::by_file(hot, u64::saturating_add),
@@ -145,6 +152,7 @@ impl MemberQuery for SampleQuery {
             waits: services.waits.list(MEMBER_LOCKS_MAX),
             claims: claims.collect(),
             slow: services.slow_path.list(SLOW_MAPPINGS_MAX, Nanos::monotonic()),
+            stalled_peers,
         }
     }
 }
@@ -200,9 +208,11 @@ mod tests {
         let wait = [1, 1, 2, 16, 17, 18, 19];
         let claim = [1, 2, 20, 21];
         let slow = [1, 2, 22, 23, 24, 1];
-        let bytes = [&counters[..], &hot, &lock, &wait, &claim, &slow].concat();
+        let stalled = [1, 1, b'a'];
+        let bytes = [&counters[..], &hot, &lock, &wait, &claim, &slow, &stalled].concat();
         let sample: MemberSample = from_bytes(&bytes).unwrap();
         let mapping = SlowMapping { inode: 2, pid: 22, faults: 23, idle_seconds: 24, excludes_readers: true };
+        assert_eq!(sample.stalled_peers, ["a"]);
         assert_eq!(sample.slow, [mapping]);
         let Counters { faults, remote_faults, received_bytes, .. } = &sample.counters;
         assert_eq!((*faults, remote_faults[&5], received_bytes[&7]), (4, 6, 8));

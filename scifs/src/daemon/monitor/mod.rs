@@ -19,7 +19,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use parking_lot::Mutex;
 use scios::WorkerPool;
-use scios::cluster::Member;
+use scios::cluster::{Member, View};
 use scios::node::Node;
 use scios::rpc::{Responder, Rpc};
 use serde::{Deserialize, Serialize};
@@ -90,6 +90,8 @@ pub struct ClusterState {
     pub replication: ReplicationTotals,
     pub unavailable_pages: u64,
     pub checkpoints: CheckpointHealth,
+    /// The names of both ends of each link that drops large packets.
+    pub stalled_links: BTreeSet<[String; 2]>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -161,6 +163,7 @@ impl Monitor {
         let answers: Vec<_> = answers.collect();
         let files = self.file_activity(&viewer(&services, user, access), &answers);
         let view = services.cluster.view();
+        let stalled_links = stalled_links(&view, &answers);
 
         let (throttle, replication) = &mut *self.replication.lock();
         throttle.run(|| *replication = services.namespace.read(|namespace| namespace.replicas().totals()));
@@ -205,6 +208,7 @@ impl Monitor {
             replication: *replication,
             unavailable_pages: *unavailable_pages,
             checkpoints: services.checkpoint_health(),
+            stalled_links,
         };
         Some(Sample { nodes, cluster, files })
     }
@@ -269,6 +273,22 @@ impl Monitor {
         let Some(services) = self.services() else { return responder.fail("it is still joining") };
         responder.reply_from(&self.pool, move || query.evaluate(&services));
     }
+}
+
+fn stalled_links(view: &View, members: &[(&str, &MemberSample)]) -> BTreeSet<[String; 2]> {
+    let absent = view.absent.iter().map(|absent| (&absent.address, &absent.name));
+    let names: BTreeMap<_, _> =
+        absent.chain(view.members().map(|member| (&member.address, &member.name))).collect();
+    let mut links = BTreeSet::new();
+    for &(member, sample) in members {
+        for address in &sample.stalled_peers {
+            // A node that has never been able to join has no name here.
+            let mut ends = [member.to_owned(), names.get(address).copied().unwrap_or(address).clone()];
+            ends.sort();
+            links.insert(ends);
+        }
+    }
+    links
 }
 
 /// Lists the busiest mappings of all members, without their paths.

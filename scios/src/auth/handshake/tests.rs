@@ -222,3 +222,17 @@ fn plain_handshake_matches_golden_bytes() {
     assert_eq!(verdict, b"ScFS\x01\x04\x01\0\0");
     assert_eq!(feed(&mut initiator, &verdict), Ok(Progress::Duplicate));
 }
+
+#[test]
+fn padding_precedes_the_answer_and_is_rejected_before_a_hello() {
+    let mut initiator = Handshake::initiator(&node(1, None)).unwrap();
+    let mut responder = Handshake::responder(&node(2, None));
+    feed(&mut responder, &initiator.take_padded_output()).unwrap();
+    let padding = [&b"ScFS\x01\x06\0\x04"[..], &[0; 1024]].concat();
+    let output = responder.take_padded_output();
+    let answer = output.strip_prefix(padding.repeat(9).as_slice()).unwrap();
+    assert_eq!(feed(&mut initiator, &padding), Ok(Progress::Waiting));
+    assert_eq!(feed(&mut initiator, answer), Ok(Progress::Identified));
+    let mut fresh = Handshake::responder(&node(2, None));
+    assert_eq!(feed(&mut fresh, &padding), Err(HandshakeError::UnexpectedStep("padding")));
+}

@@ -190,6 +190,10 @@ impl Fabric for RdmaFabric {
         })
     }
 
+    fn stalled_peers(&self) -> Vec<String> {
+        self.shared.control.stalled_peers()
+    }
+
     fn disconnect(&self, peer: NodeId) {
         if let Some(connection) = self.shared.peer(peer) {
             connection.link.lock().closing = true;

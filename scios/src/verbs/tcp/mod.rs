@@ -4,6 +4,7 @@
 //! - `link`: the send path, which runs on the caller's thread. `queue` holds unsent data.
 //! - `receiver`: the receive thread and connection management. `stream` is the per-connection receive path.
 //! - `bulk`: decides when a lane gets a thread.
+//! - `stalls`: finds the links that drop large packets.
 //!
 //! All lanes share the listener and the connection table. The handshake names the lane of a connection.
 
@@ -16,6 +17,7 @@ mod poll;
 mod queue;
 mod receiver;
 mod shared;
+mod stalls;
 mod stream;
 
 use std::net::TcpListener;
@@ -67,6 +69,7 @@ impl TcpFabric {
             lane_handlers: Default::default(),
             peers: Default::default(),
             commands: Default::default(),
+            stalls: Default::default(),
             hook: Default::default(),
             stopping: Default::default(),
         };
@@ -159,6 +162,10 @@ impl Fabric for TcpFabric {
         let target = Target { address: address.into(), lane: self.lane };
         self.shared.command(Command::Connect { target, resolved });
         Ok(())
+    }
+
+    fn stalled_peers(&self) -> Vec<String> {
+        self.shared.stalls.lock().addresses()
     }
 
     fn disconnect(&self, peer: NodeId) {

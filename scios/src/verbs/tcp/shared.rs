@@ -12,6 +12,7 @@ use rustc_hash::FxHashMap;
 
 use super::link::Link;
 use super::poll::Poller;
+use super::stalls::Stalls;
 use super::stream::CloseCause;
 use crate::auth::Local;
 use crate::verbs::{Handler, PollHookSlot};
@@ -80,6 +81,7 @@ pub(super) struct Shared {
     /// The connections that are up.
     pub(super) peers: ArcSwap<FxHashMap<Route, Arc<Link>>>,
     pub(super) commands: Mutex<Vec<Command>>,
+    pub(super) stalls: Mutex<Stalls>,
     pub(super) hook: PollHookSlot,
     pub(super) stopping: AtomicBool,
 }

@@ -48,6 +48,7 @@ impl Receiver {
         slot.since = now;
         self.deferred.retain(|deferred| deferred.route != route);
         self.shared.add_peer(&link);
+        self.shared.stalls.lock().on_connected(&address);
         tracing::info!(%peer, address, lane = route.lane.0, "peer up");
         self.deliver(route.lane, Event::Up { peer, address: &address });
         self.process_early_data(token, rest);

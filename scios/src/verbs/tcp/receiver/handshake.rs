@@ -113,12 +113,12 @@ impl Receiver {
         }
     }
 
-    /// Sends pending handshake output. Messages are tiny, so a short write means a dead connection and is not
-    /// retried.
+    /// Sends pending handshake output. It fits the buffer of a new socket, so a short write means a dead
+    /// connection and is not retried.
     pub(super) fn send_handshake(&mut self, token: u64) {
         let Some(connection) = self.connections.get_mut(token) else { return };
         let Phase::Handshaking { handshake, .. } = &mut connection.phase else { return };
-        let output = handshake.take_output();
+        let output = handshake.take_padded_output();
         if output.is_empty() {
             return;
         }

@@ -6,7 +6,7 @@ use super::Receiver;
 use super::connections::{Connection, Phase};
 use crate::limits::{HANDSHAKE_TIMEOUT_MS, LANE_TICK_MS, TICK_MS};
 use crate::verbs::liveness::Verdict;
-use crate::verbs::tcp::shared::Target;
+use crate::verbs::tcp::shared::{Route, Target};
 use crate::verbs::tcp::stream::CloseCause;
 use crate::verbs::{ConnectError, DownReason, Event};
 use crate::{Lane, Nanos};
@@ -47,6 +47,7 @@ impl Receiver {
 
     fn sweep(&mut self, now: Nanos) {
         self.resume_listening();
+        self.record_stalls(now);
         let mut timeouts = Vec::new();
         for (token, connection) in self.connections.iter_mut() {
             if let Some(timeout) = check_timeouts(connection, now) {
@@ -65,6 +66,21 @@ impl Receiver {
         let expired: Vec<_> = self.deferred.extract_if(.., |deferred| now >= deferred.deadline).collect();
         for deferred in expired {
             self.timed_out(&deferred.target);
+        }
+    }
+
+    fn record_stalls(&mut self, now: Nanos) {
+        let mut stalls = self.shared.stalls.lock();
+        stalls.expire(now);
+        for (_, connection) in self.connections.iter_mut() {
+            // Earlier attempts linger for a while after one has succeeded.
+            if let Phase::Handshaking { handshake, outgoing: None, answered: Some(answered) } =
+                &connection.phase
+                && let Some(peer) = handshake.peer()
+                && self.shared.link(Route { peer: peer.id, lane: handshake.lane() }).is_none()
+            {
+                stalls.on_unconfirmed(&peer.address, *answered, now);
+            }
         }
     }
 

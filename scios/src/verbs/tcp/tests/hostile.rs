@@ -261,7 +261,7 @@ fn tampering_closes_an_encrypted_connection() {
         let back = std::thread::spawn(move || std::io::copy(&mut back_from, &mut back_to).map(drop));
         let mut buffer = [0; 65_536];
         while let Ok(got) = from_peer.read(&mut buffer) {
-            // Leave the short handshake messages intact and flip a bit in the long record.
+            // Flip a bit in the long record. In the handshake, this hits only padding, which is ignored.
             if got > 2000 {
                 buffer[1000] ^= 1;
             }
