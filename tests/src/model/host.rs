@@ -333,11 +333,15 @@ impl Host {
         Ok(Expelled { retained: self.engine.into_retained(), frames: self.frames, spilled: self.spilled })
     }
 
-    /// Returns whether an overwrite waits for the disk to release a page. If that was lost, it has zeros
-    /// meanwhile, which nothing can read.
-    pub fn is_overwriting_spilled(&self, page: PageId) -> bool {
+    /// Returns whether a grant has replaced a spilled page with zeros that nothing can read, because the
+    /// overwrite for which they are meant still waits for the disk.
+    pub fn has_unreadable_zeros(&self, page: PageId) -> bool {
         self.threads.iter().any(|thread| thread.current_op == Some(Op::Overwrite(page)))
             && self.revoking.contains_key(&(page, MapperId::DISK))
+            && !self.spilled.contains(&page)
+            && self.contents(page) == Some(Contents::default())
+            && self.maps.keys().all(|(mapped, _)| *mapped != page)
+            && !self.engine.is_accessible(page, MapperId::DIRECT, Mode::Read)
     }
 
     pub fn is_leaving(&self) -> bool {

@@ -10,7 +10,8 @@ pub(super) fn check(cluster: &ClusterState<'_>) -> Result<(), Violation> {
         let mut first = None;
         for (no, host) in cluster.hosts() {
             let Some(copy) = host.contents(page) else { continue };
-            if host.is_overwriting_spilled(page) {
+            // Only a lost page is granted as zeros ahead of its overwrite.
+            if cluster.has_failed && host.has_unreadable_zeros(page) {
                 continue;
             }
             cluster.oracle.check_bytes(no, page, copy)?;
