@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use scifs::coherence::{
-    Body, Config, Data, Effect, Effects, Engine, Fault, Grant, HandoverState, Input, MapperId, MemberNo,
-    Message, Mode, PageId, ReadAhead, Retained, Token, View,
+    Body, Config, Data, Diff, Effect, Effects, Engine, Fault, Grant, HandoverState, Input, MapperId,
+    MemberNo, Message, Mode, PageId, ReadAhead, Retained, Token, View,
 };
 use scios::Nanos;
 
@@ -76,6 +76,8 @@ pub struct Packet {
 pub struct Output {
     pub sent: Vec<(MemberNo, Packet)>,
     pub events: Vec<Event>,
+    /// The diffs that were applied to frames, each with the number of packets that had been sent before.
+    pub patches: Vec<(usize, PageId, Diff)>,
     pub timers: Vec<(PageId, Nanos)>,
     /// Asynchronous revocations that the caller must complete with `release`.
     pub revocations: Vec<(PageId, MapperId)>,
@@ -481,7 +483,10 @@ impl Host {
                 Effect::Downgrade { page, mapper } => {
                     self.start_revoke(cx, page, mapper, Some(Mode::Read), &mut released);
                 }
-                Effect::Patch { page, diff } => self.patch(page, &diff)?,
+                Effect::Patch { page, diff } => {
+                    self.patch(page, &diff)?;
+                    cx.out.patches.push((cx.out.sent.len(), page, diff));
+                }
                 Effect::DiffDone { token, lost } => self.on_diff_done(cx, token, lost),
                 Effect::Flush { page, epoch } => self.lazy.begin_release(Waiter::Engine(page, epoch)),
                 Effect::Failed { page, .. } if cx.oracle.guarantees_availability() => {
@@ -520,14 +525,20 @@ impl Host {
         pages.map(|page| self.frames.get(&page).copied().ok_or(Violation::MissingData(page))).collect()
     }
 
-    /// Checks that the fabric could have read the strict pages of a grant from this host as late as now. Those
-    /// that any node treats as lazy may have received a diff, which then follows the grant as an update.
-    pub(super) fn check_stable(&self, sent: &Packet, lazy: &BTreeSet<PageId>) -> Result<(), Violation> {
+    /// Checks that the fabric could have read the strict pages of a grant from this host as late as now. They
+    /// may differ only by the `patches` since, which come from nodes that treat them as lazy.
+    pub(super) fn check_stable(&self, sent: &Packet, patches: &[(PageId, Diff)]) -> Result<(), Violation> {
         let pages = (0..).map_while(|n| sent.message.page.offset_in_extent(n));
-        let changed = pages.zip(&sent.data).find(|(page, data)| {
-            !lazy.contains(page) && self.frames.get(page).is_some_and(|frame| frame != *data)
-        });
-        changed.map_or(Ok(()), |(page, _)| Err(Violation::UnstableFrame(page)))
+        for (page, mut expected) in pages.zip(sent.data.iter().copied()) {
+            for (_, diff) in patches.iter().filter(|(patched, _)| *patched == page) {
+                expected.patch(diff);
+            }
+            let is_strict = !self.lazy.settings.pages.contains(&page);
+            if is_strict && self.frames.get(&page).is_some_and(|frame| *frame != expected) {
+                return Err(Violation::UnstableFrame(page));
+            }
+        }
+        Ok(())
     }
 
     fn install(&mut self, page: PageId, mapper: MapperId, mode: Mode) -> Result<(), Violation> {

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use scifs::coherence::limits::CROWD_COPIES;
 use scifs::coherence::{
-    Body, Config, DiffMessage, Epoch, FirstTouch, Input, MapperId, MemberNo, Mutation, PageId, Placement,
-    SegmentId, Spread, Strict,
+    Body, Config, Diff, DiffMessage, Epoch, FirstTouch, Input, MapperId, MemberNo, Mutation, PageId,
+    Placement, SegmentId, Spread, Strict,
 };
 use scios::Nanos;
 
@@ -103,6 +103,8 @@ pub(super) struct Node {
     pub(super) incarnation: u32,
     /// Delivery time of the last view scheduled for this node. Keeps views in order.
     pub(super) view_at: u64,
+    /// The diffs that the node has applied to its frames, in order.
+    patches: Vec<(PageId, Diff)>,
 }
 
 /// The ordering state of a one-way link.
@@ -123,6 +125,8 @@ pub struct Sim {
     pub(super) queue: BinaryHeap<ScheduledEvent>,
     pub(super) nodes: Vec<Node>,
     pub(super) packets: Vec<Option<Packet>>,
+    /// For each packet, how many `Node::patches` its sender had when it sent it.
+    patches_before: Vec<usize>,
     links: BTreeMap<(MemberNo, MemberNo), Link>,
     /// Links that drop all messages older than the given epoch.
     pub(super) broken: BTreeMap<(MemberNo, MemberNo), Epoch>,
@@ -141,8 +145,6 @@ pub struct Sim {
     /// Maps (node, incarnation, thread) to the thread's ID in the history.
     thread_ids: BTreeMap<(usize, u32, usize), usize>,
     pub(super) pages: Vec<PageId>,
-    /// The pages that some node has treated as lazy.
-    lazy_anywhere: BTreeSet<PageId>,
     /// Thread configurations, with one mapper per thread. Each node picks one.
     mappers: Vec<Vec<MapperId>>,
     pub(super) workload: Workload,
@@ -320,7 +322,7 @@ impl Sim {
             history: History::default(),
             thread_ids: BTreeMap::new(),
             pages: setup.pages,
-            lazy_anywhere: BTreeSet::new(),
+            patches_before: Vec::new(),
             mappers: setup.mappers,
             workload: setup.workload,
             keeps_an_anchor: setup.keeps_an_anchor,
@@ -340,7 +342,6 @@ impl Sim {
         let view = self.membership.newest().clone();
         let mappers = self.random.pick(&self.mappers).clone();
         let lazy = self.workload.lazy_pages(&mut self.random, &self.pages);
-        self.lazy_anywhere.extend(&lazy.pages);
         let (host, hello) = Host::new(MemberNo(node as u32), &self.config, view, &mappers, lazy, false);
         let memory = self.nodes[node].expelled.take();
         let incarnation = self.nodes[node].incarnation;
@@ -483,6 +484,7 @@ impl Sim {
                 self.with(node, |host, cx| host.feed(cx, input, &[]))
             }
             Action::Deliver { from, packet } => {
+                let patches_before = self.patches_before[packet];
                 let Some(packet) = self.packets[packet].take() else { return Ok(()) };
                 let sender = &self.nodes[from.0.0 as usize];
                 let epoch = packet.message.epoch;
@@ -490,7 +492,7 @@ impl Sim {
                     && sender.incarnation == from.1
                     && let Some(supplier) = &sender.host
                 {
-                    supplier.check_stable(&packet, &self.lazy_anywhere)?;
+                    supplier.check_stable(&packet, &sender.patches[patches_before..])?;
                 }
                 let input = Input::Message { from: from.0, message: packet.message };
                 self.with(node, |host, cx| host.feed(cx, input, &packet.data))
@@ -534,9 +536,14 @@ impl Sim {
     fn apply_output(&mut self, node: usize, out: Output) {
         let incarnation = self.nodes[node].incarnation;
         let from = MemberNo(node as u32);
-        for (to, packet) in out.sent {
+        let mut patches = out.patches.into_iter().peekable();
+        for (position, (to, packet)) in out.sent.into_iter().enumerate() {
+            while let Some((_, page, diff)) = patches.next_if(|(sent, ..)| *sent <= position) {
+                self.nodes[node].patches.push((page, diff));
+            }
             self.send(from, incarnation, to, packet);
         }
+        self.nodes[node].patches.extend(patches.map(|(_, page, diff)| (page, diff)));
         for (page, mapper) in out.revocations {
             let after = self.random.between(500, 30_000);
             self.schedule(after, node, incarnation, Action::Release { page, mapper });
@@ -585,6 +592,7 @@ impl Sim {
             link.last = arrives;
         }
         self.packets.push(Some(packet));
+        self.patches_before.push(self.nodes[from.0 as usize].patches.len());
         let action = Action::Deliver { from: (from, incarnation), packet: self.packets.len() - 1 };
         let to = to.0 as usize;
         self.schedule(arrives - self.now, to, self.nodes[to].incarnation, action);
