@@ -31,6 +31,8 @@ struct Counter {
     /// The counter may roll back until it is accessed in this epoch or a later one.
     in_doubt_until: Option<Epoch>,
     was_in_doubt: bool,
+    /// Becomes `in_doubt_until` as soon as there is a complete replica to roll back to.
+    pending_doubt: Option<Epoch>,
 }
 
 /// The sets of values have one bit for each.
@@ -88,6 +90,7 @@ impl Durability {
     pub(super) fn access(&mut self, epoch: Epoch, page: PageId) {
         if let Some(counter) = self.counters.get_mut(&page) {
             counter.in_doubt_until.take_if(|until| *until <= epoch);
+            counter.pending_doubt.take_if(|until| *until <= epoch);
         }
     }
 
@@ -119,6 +122,18 @@ impl Durability {
         }
     }
 
+    /// Allows the pending rollbacks of counters, or rules them out.
+    pub(super) fn decide_rollbacks(&mut self, are_possible: bool) {
+        for counter in self.counters.values_mut() {
+            if let Some(epoch) = counter.pending_doubt.take()
+                && are_possible
+            {
+                counter.in_doubt_until = Some(epoch);
+                counter.was_in_doubt = true;
+            }
+        }
+    }
+
     /// Records the removal that starts `epoch`. Returns the bytes that may roll back, with their values.
     pub(super) fn remove(
         &mut self,
@@ -130,8 +145,7 @@ impl Durability {
         for counter in self.counters.values_mut() {
             counter.unflushed.remove(&node);
             if may_roll_back && counter.floor() < counter.highest {
-                counter.in_doubt_until = Some(epoch);
-                counter.was_in_doubt = true;
+                counter.pending_doubt = Some(epoch);
             }
         }
         let mut in_doubt = Vec::new();

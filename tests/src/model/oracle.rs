@@ -57,6 +57,8 @@ struct Byte {
     abandoned: u64,
     /// The epoch that began with that failure. A store in an earlier one races with the failed node.
     abandoned_at: Epoch,
+    /// The values that join `abandoned` as soon as there is a complete replica to roll back to.
+    pending_rollback: u64,
 }
 
 impl Oracle {
@@ -134,8 +136,8 @@ impl Oracle {
             if byte.unreleased.is_empty() {
                 byte.earlier = 0;
                 byte.is_racy = false;
-                if byte.last & byte.abandoned == 0 {
-                    (byte.abandoned, byte.abandoned_at) = Default::default();
+                if byte.last & (byte.abandoned | byte.pending_rollback) == 0 {
+                    (byte.abandoned, byte.abandoned_at, byte.pending_rollback) = Default::default();
                 }
             }
         }
@@ -216,12 +218,24 @@ impl Oracle {
         }
     }
 
-    /// Records that the unflushed writes of a removed node may roll back.
+    /// Allows the rollbacks that `lose_unflushed` has recorded, or rules them out.
+    pub(super) fn decide_rollbacks(&mut self, are_possible: bool) {
+        let Some(durability) = &mut self.durability else { return };
+        durability.decide_rollbacks(are_possible);
+        for byte in self.bytes.values_mut() {
+            let values = std::mem::take(&mut byte.pending_rollback);
+            if are_possible {
+                byte.abandoned |= values;
+            }
+        }
+    }
+
+    /// Records that the unflushed writes of a removed node may roll back, subject to `decide_rollbacks`.
     pub(super) fn lose_unflushed(&mut self, node: MemberNo, epoch: Epoch, may_roll_back: bool) {
         for (address, values) in self.durability.iter_mut().flat_map(|d| d.remove(node, epoch, may_roll_back))
         {
             let byte = self.bytes.entry(address).or_default();
-            byte.abandoned |= values;
+            byte.pending_rollback |= values;
             byte.abandoned_at = epoch;
         }
     }

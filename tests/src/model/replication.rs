@@ -265,6 +265,10 @@ impl Replication {
                 self.remove_replica(no);
             }
         }
+        // While all replicas are joining, nothing may roll back yet.
+        if self.is_recoverable() || self.replicas.is_empty() {
+            oracle.decide_rollbacks(self.is_recoverable());
+        }
         let is_complete = |(no, flush): &(&MemberNo, &Flush)| {
             flush.phase == Phase::Fetching && self.fetches.keys().all(|fetch| fetch.writer != Some(**no))
         };
@@ -307,10 +311,13 @@ impl Replication {
         if !self.is_recoverable() && !self.is_client(node) {
             oracle.lose_replicas();
         }
-        // A joining replica counts too. It may have fetched a page before the node's last write, and be
-        // complete by the time the home decides.
+        // A joining replica counts once it is complete. It may have fetched a page before the node's last
+        // write, and complete before the home decides.
         let may_roll_back = !self.replicas.is_empty() || self.is_client(node);
         oracle.lose_unflushed(node, epoch, may_roll_back);
+        if self.is_client(node) {
+            oracle.decide_rollbacks(true);
+        }
         self.complete_fetched(oracle);
     }
 }
