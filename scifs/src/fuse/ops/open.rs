@@ -238,14 +238,12 @@ fn sync_metadata<R: SendValue<Value: Default>>(
         return reply.send(Ok(R::Value::default()));
     }
     state.reply_from(Pool::Publish, reply, move |state, services| {
-        // Further appends are unlikely after a close of the only open file.
         if is_closing && state.open_files.is_open_once(inode) {
-            state.publisher.return_delegations(services, &[inode]);
+            state.publisher.publish_and_return(services, inode)?;
         } else {
-            state.publisher.flush(services, &[inode]);
+            state.publisher.publish(services, inode)?;
         }
-        // Without the size, other nodes cannot see the appended data.
-        if state.publisher.is_size_dirty(inode) { Err(Errno::IO) } else { Ok(R::Value::default()) }
+        Ok(R::Value::default())
     });
 }
 

@@ -33,7 +33,11 @@ impl Publisher {
     }
 
     pub(crate) fn is_size_dirty(&self, inode: Inode) -> bool {
-        self.files.get(inode).is_some_and(|file| file.cached_size().uncommitted().is_some())
+        self.unpublished_size(inode).is_some()
+    }
+
+    fn unpublished_size(&self, inode: Inode) -> Option<LocalExtension> {
+        self.files.get(inode)?.cached_size().uncommitted()
     }
 
     pub(crate) fn dirty_files(&self) -> Vec<Inode> {
@@ -48,12 +52,7 @@ impl Publisher {
     pub(crate) fn sync_replicas(&self, services: &Services, inode: Inode) -> Result<(), Errno> {
         // The data comes first, so that a crash in between does not leave zeros at the end of the file.
         services.replicator.sync(inode).map_err(|error| replication_errno(inode, error))?;
-        if self.is_dirty(inode) {
-            self.flush(services, &[inode]);
-        }
-        if self.is_size_dirty(inode) {
-            return Err(Errno::IO);
-        }
+        self.publish(services, inode)?;
         // A commit is only on a majority of the voters, which may be fewer nodes than the file wants.
         let (index, wanted) =
             services.namespace.read(|namespace| (namespace.applied(), namespace.replicas().wanted(inode)));
@@ -62,6 +61,19 @@ impl Publisher {
             services.namespace.barrier(index).map_err(namespace_errno)?;
         }
         Ok(())
+    }
+
+    /// Publishes a file's metadata, if it has any. Fails unless other nodes can then see all appends that
+    /// preceded the call.
+    pub(crate) fn publish(&self, services: &Services, inode: Inode) -> Result<(), Errno> {
+        if !self.is_dirty(inode) {
+            return Ok(());
+        }
+        let before = self.unpublished_size(inode);
+        let is_committed = self.commit(services, &[self.report(services, inode)]);
+        // Another process may have appended during the commit, so the size can be dirty again.
+        let is_published = before.is_none() || is_committed && self.unpublished_size(inode) != before;
+        if is_published { Ok(()) } else { Err(Errno::IO) }
     }
 
     /// Starts using a newly granted delegation, if any, or returns it if another node has the file open.
@@ -74,6 +86,14 @@ impl Publisher {
         } else {
             self.delegations.accept(inode, || services.namespace.holds_delegation(inode));
         }
+    }
+
+    /// Works like `publish` after the last writer has closed the file, when further appends are unlikely.
+    pub(crate) fn publish_and_return(&self, services: &Services, inode: Inode) -> Result<(), Errno> {
+        let pause = self.delegations.pause(inode).ok_or(Errno::IO)?;
+        self.return_delegations(services, &[pause.inode()]);
+        // The pause keeps a process that has just opened the file from making the size dirty again.
+        if self.is_size_dirty(inode) { Err(Errno::IO) } else { Ok(()) }
     }
 
     /// Publishes the files' metadata and keeps their delegations.
@@ -105,16 +125,16 @@ impl Publisher {
         // This comes first, so that the report has the size and the time of the writes before the close.
         let is_closed = self.mtimes.closes.take(inode);
         let applied = services.cluster.applied();
-        let uncommitted = self.files.get(inode).and_then(|file| file.cached_size().uncommitted());
         let LocalExtension { index, size } =
-            uncommitted.unwrap_or(LocalExtension { index: applied, size: 0 });
+            self.unpublished_size(inode).unwrap_or(LocalExtension { index: applied, size: 0 });
         WriteReport { inode, written: self.mtimes.get(inode), size, index, keep_delegation: true, is_closed }
     }
 
-    /// Commits one batch. On failure the metadata stays dirty, so a later flush retries it.
-    fn commit(&self, services: &Services, reports: &[WriteReport]) {
+    /// Commits one batch, and returns whether that succeeded. On failure the metadata stays dirty, so a later
+    /// flush retries it.
+    fn commit(&self, services: &Services, reports: &[WriteReport]) -> bool {
         if reports.is_empty() {
-            return;
+            return true;
         }
         let member =
             services.namespace.member().ok_or(NamespaceError::NotMember { operation: "report writes" });
@@ -124,7 +144,7 @@ impl Publisher {
                 self.mtimes.closes.put_back(report.inode);
             }
             tracing::debug!(%error, "failed to publish sizes and modification times");
-            return;
+            return false;
         }
         for report in reports {
             if let Some(mtime) = report.written {
@@ -136,6 +156,7 @@ impl Publisher {
                 mark_size_published(services, &file, report.size);
             }
         }
+        true
     }
 }
 
