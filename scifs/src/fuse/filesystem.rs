@@ -68,7 +68,19 @@ impl SciFs {
         self.state.reply_from(Pool::Namespace, reply, |_, services| operation(services));
     }
 
-    /// Runs an operation on a copy of the request's data, once it is the caller's turn to use memory.
+    /// Runs a change on the namespace pool, unless the caller has lost a lock, and replies with its result.
+    fn change<R: SendValue>(
+        &self,
+        req: &Request,
+        reply: Reply<R>,
+        operation: impl FnOnce(&MountState, &Services) -> Result<R::Value, Errno> + Send + 'static,
+    ) {
+        self.state.admit_change(req.pid(), reply, |state, reply| {
+            state.reply_from(Pool::Namespace, reply, operation)
+        });
+    }
+
+    /// Runs a change with a copy of the request's data, once it is the caller's turn to use memory.
     fn with_data<R: SendError>(
         &self,
         req: &Request,
@@ -77,8 +89,13 @@ impl SciFs {
         operation: impl FnOnce(&Arc<MountState>, Vec<u8>, Reply<R>) + Send + 'static,
     ) {
         let state = Arc::clone(&self.state);
+        let thread = req.pid();
         self.transfers.admit_data(uid_of(req), data, move |admitted| match admitted {
-            Ok(Incoming { permit, data }) => operation(&state, data, reply.holding(permit)),
+            Ok(Incoming { permit, data }) => {
+                state.admit_change(thread, reply.holding(permit), |state, reply| {
+                    operation(state, data, reply)
+                });
+            }
             Err(errno) => reply.error(errno),
         });
     }
@@ -95,25 +112,18 @@ impl SciFs {
         });
     }
 
-    fn create_inode(&self, entry: Entry, kind: NewInode, mode: u32, owner: Owner, reply: Reply<ReplyEntry>) {
-        self.state.reply_from(Pool::Namespace, reply, move |state, services| {
+    fn create_inode(
+        &self,
+        req: &Request,
+        entry: Entry,
+        kind: NewInode,
+        mode: u32,
+        owner: Owner,
+        reply: Reply<ReplyEntry>,
+    ) {
+        self.change(req, reply, move |state, services| {
             Ok(entry_attr(&dir::create(services, entry, kind, mode, owner)?, &state.files))
         });
-    }
-
-    /// Runs an operation on the extended attribute `name`, unless the file or the prefix has no support.
-    fn with_xattr<R: SendValue>(
-        &self,
-        ino: INodeNo,
-        name: &OsStr,
-        reply: Reply<R>,
-        operation: impl FnOnce(&Services, Vec<u8>) -> Result<R::Value, Errno> + Send + 'static,
-    ) {
-        if is_unsupported_xattr(ino, name) {
-            return reply.error(Errno::OPNOTSUPP);
-        }
-        let name = name.as_bytes().to_vec();
-        self.blocking(reply, |services| operation(services, name));
     }
 }
 
@@ -247,7 +257,9 @@ impl Filesystem for SciFs {
             mtime: mtime.map(convert::time),
             drop_privileges: false,
         };
-        attr::set(&self.state, inode_of(ino), changes, reply);
+        self.state.admit_change(req.pid(), reply, move |state, reply| {
+            attr::set(state, inode_of(ino), changes, reply)
+        });
     }
 
     fn statfs(&self, req: &Request, _: INodeNo, reply: ReplyStatfs) {
@@ -281,7 +293,7 @@ impl Filesystem for SciFs {
             return replay::create(&self.state, Kind::File, reply);
         }
         match dir::mknod_kind(mode, rdev, self.state.new_file(None)) {
-            Ok(kind) => self.create_inode(Entry::new(parent, name), kind, mode, owner, reply),
+            Ok(kind) => self.create_inode(req, Entry::new(parent, name), kind, mode, owner, reply),
             Err(errno) => reply.error(errno),
         }
     }
@@ -300,7 +312,7 @@ impl Filesystem for SciFs {
         if self.is_replay(req) {
             return replay::create(&self.state, Kind::Directory, reply);
         }
-        self.create_inode(Entry::new(parent, name), NewInode::Directory, mode, owner, reply);
+        self.create_inode(req, Entry::new(parent, name), NewInode::Directory, mode, owner, reply);
     }
 
     fn symlink(
@@ -313,12 +325,19 @@ impl Filesystem for SciFs {
         reply: ReplyEntry,
     ) {
         let kind = NewInode::SymLink { target: target.as_os_str().as_bytes().to_vec() };
-        self.create_inode(Entry::new(parent, name), kind, 0o777, owner, self.begin("symlink", req, reply));
+        self.create_inode(
+            req,
+            Entry::new(parent, name),
+            kind,
+            0o777,
+            owner,
+            self.begin("symlink", req, reply),
+        );
     }
 
     fn link(&self, req: &Request, ino: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let entry = Entry::new(parent, name);
-        self.state.reply_from(Pool::Namespace, self.begin("link", req, reply), move |state, services| {
+        self.change(req, self.begin("link", req, reply), move |state, services| {
             Ok(entry_attr(&dir::link(services, inode_of(ino), entry)?, &state.files))
         });
     }
@@ -329,7 +348,7 @@ impl Filesystem for SciFs {
             return reply.send(Ok(()));
         }
         let entry = Entry::new(parent, name);
-        self.blocking(reply, |services| dir::unlink(services, entry));
+        self.change(req, reply, |_, services| dir::unlink(services, entry));
     }
 
     fn rmdir(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
@@ -338,7 +357,7 @@ impl Filesystem for SciFs {
             return reply.send(Ok(()));
         }
         let entry = Entry::new(parent, name);
-        self.blocking(reply, |services| dir::rmdir(services, entry));
+        self.change(req, reply, |_, services| dir::rmdir(services, entry));
     }
 
     fn rename(
@@ -358,7 +377,7 @@ impl Filesystem for SciFs {
         }
         let from = Entry::new(parent, name);
         let to = Entry::new(new_parent, new_name);
-        self.blocking(reply, move |services| dir::rename(services, from, to, flags));
+        self.change(req, reply, move |_, services| dir::rename(services, from, to, flags));
     }
 
     fn opendir(&self, req: &Request, _: INodeNo, _: OpenFlags, reply: ReplyOpen) {
@@ -412,7 +431,10 @@ impl Filesystem for SciFs {
     ) {
         let reply = self.begin("create", req, reply);
         let request = OpenRequest { flags, thread: req.pid() };
-        open::create(&self.state, Entry::new(parent, name), mode, request, owner, reply);
+        let entry = Entry::new(parent, name);
+        self.state.admit_change(req.pid(), reply, move |state, reply| {
+            open::create(state, entry, mode, request, owner, reply);
+        });
     }
 
     fn flush(&self, req: &Request, ino: INodeNo, fh: FileHandle, owner: LockOwner, reply: ReplyEmpty) {
@@ -526,8 +548,10 @@ impl Filesystem for SciFs {
         if fh == replay::HANDLE {
             return reply.send(Ok(()));
         }
-        self.state.with_handle(fh.0, reply, |services, handle, reply| {
-            sparse::fallocate(&self.state, services, handle, offset, length, mode, reply);
+        self.state.admit_change(req.pid(), reply, move |state, reply| {
+            state.with_handle(fh.0, reply, |services, handle, reply| {
+                sparse::fallocate(state, services, handle, offset, length, mode, reply);
+            });
         });
     }
 
@@ -541,9 +565,11 @@ impl Filesystem for SciFs {
 
     fn getxattr(&self, req: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
         let reply = self.begin("getxattr", req, reply);
-        self.with_xattr(ino, name, reply, move |services, name| {
-            Ok((xattr::get(services, inode_of(ino), name)?, size))
-        });
+        if is_unsupported_xattr(ino, name) {
+            return reply.error(Errno::OPNOTSUPP);
+        }
+        let name = name.as_bytes().to_vec();
+        self.blocking(reply, move |services| Ok((xattr::get(services, inode_of(ino), name)?, size)));
     }
 
     fn setxattr(
@@ -580,7 +606,11 @@ impl Filesystem for SciFs {
         if self.is_replay(req) {
             return reply.send(Ok(()));
         }
-        self.with_xattr(ino, name, reply, move |services, name| xattr::remove(services, inode_of(ino), name));
+        if is_unsupported_xattr(ino, name) {
+            return reply.error(Errno::OPNOTSUPP);
+        }
+        let name = name.as_bytes().to_vec();
+        self.change(req, reply, move |_, services| xattr::remove(services, inode_of(ino), name));
     }
 
     fn getlk(

@@ -3,10 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::time::Duration;
 
 use fuser::INodeNo;
 use rustix::fs::{AtFlags, CWD, StatxFlags, makedev, statx};
 use rustix::thread::CapabilitySet;
+use rustix::time::{ClockId, clock_gettime};
 
 use super::convert::inode_of;
 use super::limits::DESCRIPTORS_INSPECTED_MAX;
@@ -64,4 +66,45 @@ pub(super) fn open_files(process: u32, device: u64) -> BTreeMap<Inode, usize> {
         }
     }
     inodes
+}
+
+/// A time since boot, which /proc has in steps of a clock tick.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Uptime(Duration);
+
+impl Uptime {
+    pub(super) fn now() -> Self {
+        Self(clock_gettime(ClockId::Boottime).try_into().unwrap_or_default())
+    }
+}
+
+/// A process, distinguished from later ones with the same PID.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ProcessId {
+    pub(super) pid: u32,
+    pub(super) started: Uptime,
+}
+
+impl ProcessId {
+    /// Blocks while the process is in execve(2), which may be waiting for a FLUSH.
+    pub(super) fn of(pid: u32) -> Option<Self> {
+        Some(Stat::of(pid)?.id)
+    }
+}
+
+/// Some fields of proc_pid_stat(5).
+struct Stat {
+    id: ProcessId,
+}
+
+impl Stat {
+    fn of(pid: u32) -> Option<Self> {
+        let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
+        let stat = String::from_utf8_lossy(&stat);
+        // The second field is the name, which can contain any character.
+        let (_, rest) = stat.rsplit_once(')')?;
+        let field = |number: usize| rest.split_whitespace().nth(number - 3)?.parse::<u64>().ok();
+        let started = Duration::from_millis(field(22)? * 1000 / rustix::param::clock_ticks_per_second());
+        Some(Self { id: ProcessId { pid, started: Uptime(started) } })
+    }
 }

@@ -14,6 +14,7 @@ use rustc_hash::FxHashMap;
 use rustix::io::Errno;
 use scios::Nanos;
 use scios::metrics::{Histogram, Registry};
+use smallvec::SmallVec;
 
 use super::transfers::Permit;
 use crate::pager::FencingToken;
@@ -48,7 +49,7 @@ impl RequestMetrics {
             raw,
             token: None,
             permit: None,
-            _counted: None,
+            counted: SmallVec::new(),
         }
     }
 
@@ -78,7 +79,7 @@ impl Drop for Timer {
     }
 }
 
-/// Counts the unanswered requests of an open file.
+/// Counts unanswered requests, such as those of an open file.
 #[derive(Default)]
 pub(crate) struct RequestCount(Arc<AtomicUsize>);
 
@@ -103,7 +104,7 @@ pub(super) struct Reply<R> {
     raw: R,
     token: Option<FencingToken>,
     permit: Option<Permit>,
-    _counted: Option<CountedRequest>,
+    counted: SmallVec<[CountedRequest; 2]>,
 }
 
 impl<R> Reply<R> {
@@ -128,9 +129,10 @@ impl<R> Reply<R> {
     }
 
     /// Includes the request in `count` until it is answered.
-    pub(super) fn counted(self, count: &RequestCount) -> Self {
+    pub(super) fn counted(mut self, count: &RequestCount) -> Self {
         count.0.fetch_add(1, Ordering::SeqCst);
-        Self { _counted: Some(CountedRequest(Arc::clone(&count.0))), ..self }
+        self.counted.push(CountedRequest(Arc::clone(&count.0)));
+        self
     }
 
     pub(super) fn is_fenced(&self) -> bool {

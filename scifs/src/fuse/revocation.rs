@@ -4,7 +4,7 @@
 //! first process to open a database recovers it, and locks tell it whether it is the first. So a process with
 //! a fenced descriptor must lose all its locks. It must then lose its other files as well, or it could
 //! overwrite the data of the next holder. A fence covers all users of a file on this node, so it may spread
-//! to further processes.
+//! to further processes. `state/lost_locks.rs` keeps them from using names instead of descriptors.
 //!
 //! A process holds a lock if it has taken it, or has opened or inherited a descriptor of the locked file on
 //! which another took it. All its descendants count as working under the lock, like the commands of a script
@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use super::ops::lazy;
 use super::processes;
+use super::reply::RequestCount;
 use super::state::{Handle, MountState, Pool};
 use crate::coherence::View;
 use crate::namespace::Inode;
@@ -91,24 +92,15 @@ fn holders(
     holders
 }
 
-/// Finds the processes that have more descriptors of some `files` than they have opened, by PID.
+/// Finds the processes that have inherited descriptors of some `files`, by PID.
 fn heirs(state: &MountState, lineages: &Lineages, files: &BTreeSet<Inode>) -> BTreeMap<u32, BTreeSet<Inode>> {
     let mut heirs = BTreeMap::<u32, BTreeSet<Inode>>::new();
-    let Some(&device) = state.device.get() else { return heirs };
     if files.is_empty() {
         return heirs;
     }
-    let mut opens = BTreeMap::<(u32, Inode), usize>::new();
-    for handle in state.handles.all() {
-        *opens.entry((handle.opener.process, handle.inode)).or_default() += 1;
-    }
     for &process in BTreeSet::from_iter(lineages.values().flatten()) {
-        for (inode, descriptors) in processes::open_files(process, device) {
-            // An heir may also open the file itself, for example to write its PID. A duplicated descriptor
-            // looks the same as an inherited one, which errs on the safe side.
-            if files.contains(&inode) && descriptors > opens.get(&(process, inode)).copied().unwrap_or(0) {
-                heirs.entry(process).or_default().insert(inode);
-            }
+        for &inode in state.inherited_files(process).intersection(files) {
+            heirs.entry(process).or_default().insert(inode);
         }
     }
     heirs
@@ -169,8 +161,10 @@ fn fence_all(
 
 /// Fences the files of the processes whose locks have ended with an incarnation.
 pub(super) fn on_locks_lost(state: &Arc<MountState>, locks: &[LocalLock]) {
-    let lock_ids = locks.iter().map(|lock| lock.inode).filter(|lock_id| !is_internal(*lock_id));
-    fence_all(state, &lock_ids.map(claimed_inode).collect(), &BTreeSet::new(), locks);
+    let lost = locks.iter().copied().filter(|lock| !is_internal(lock.inode));
+    fence_all(state, &lost.clone().map(|lock| claimed_inode(lock.inode)).collect(), &BTreeSet::new(), locks);
+    // The changes in progress fail with their incarnation.
+    state.record_lost_locks(lost);
 }
 
 /// Poisons the mutexes that may have protected the discarded stores to some lazy files, and fences those
@@ -224,17 +218,20 @@ fn files_with_mutexes(state: &MountState, lazy: &BTreeSet<Inode>, locks: &[Local
 /// Passes a view to the lock service, and revokes the locks that the rollbacks in it affect.
 pub(super) fn apply_view(state: &Arc<MountState>, services: &Arc<Services>, locks: &Arc<Locks>, view: View) {
     let mut files = BTreeSet::new();
+    let mut changes = RequestCount::default();
     locks.on_view(view, |held| {
         let rolled_back = state.open_files.take_rolled_back();
         if !rolled_back.is_empty() {
             files = fence_all(state, &rolled_back, &rolled_back, held);
+            let lost = held.iter().filter(|lock| files.contains(&claimed_inode(lock.inode)));
+            changes = state.record_lost_locks(lost.copied());
         }
         lock_ids(&files).collect()
     });
     if !files.is_empty() {
         let mut handles = state.handles.all();
         handles.retain(|handle| files.contains(&handle.inode) && handle.is_fenced());
-        Revocation { services: Arc::clone(services), locks: Arc::clone(locks), files, handles }
+        Revocation { services: Arc::clone(services), locks: Arc::clone(locks), files, handles, changes }
             .complete(state);
     }
 }
@@ -250,6 +247,8 @@ struct Revocation {
     files: BTreeSet<Inode>,
     /// The fenced handles that may have requests in progress.
     handles: Vec<Arc<Handle>>,
+    /// The changes, such as renames, that the former holders may have begun.
+    changes: RequestCount,
 }
 
 impl Revocation {
@@ -257,7 +256,7 @@ impl Revocation {
     fn complete(mut self, state: &Arc<MountState>) {
         state.defer(Pool::Invalidate, move |state| {
             self.handles.retain(|handle| !handle.requests.is_zero());
-            if !self.handles.is_empty() {
+            if !self.handles.is_empty() || !self.changes.is_zero() {
                 // Requeue after each poll, because the requests may need this pool.
                 std::thread::sleep(DRAIN_POLL_INTERVAL);
                 return self.complete(state);

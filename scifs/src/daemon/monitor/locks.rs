@@ -46,7 +46,10 @@ impl LockRow {
         Self { inode, path: None, lock, waiting, node: node.into(), pid }
     }
 
-    fn of_file_lock(node: &str, &LocalLock { inode, space, kind, range, pid, waiting }: &LocalLock) -> Self {
+    fn of_file_lock(
+        node: &str,
+        &LocalLock { inode, space, kind, range, pid, waiting, .. }: &LocalLock,
+    ) -> Self {
         let exclusive = kind == Kind::Write;
         let last = Some(range.end).filter(|end| *end < i64::MAX as u64);
         let lock = match space {

@@ -40,12 +40,15 @@ fn admit<R: SendError>(state: &MountState, request: &LockRequest, reply: Reply<R
         reply.error(Errno::IO);
         return None;
     }
-    handle.on_lock_request();
+    handle.on_lock_request(request.owner);
     Some(reply.guard(handle.token.clone()))
 }
 
 /// Acquires, converts or releases a lock.
 pub(crate) fn set(state: &Arc<MountState>, inode: Inode, request: LockRequest, reply: Reply<ReplyEmpty>) {
+    if request.kind.is_none() {
+        state.lost_locks.on_unlock(inode, &request);
+    }
     // Even an unlock fails, because success would imply that the lock had been held throughout.
     let Some(reply) = admit(state, &request, reply) else { return };
     // The lock service grants nothing without a lease. Waiting here instead leaves no lock behind on a

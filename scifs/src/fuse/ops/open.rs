@@ -46,13 +46,24 @@ fn pool_for(flags: i32) -> Pool {
 }
 
 pub(crate) fn open(state: &Arc<MountState>, node: INodeNo, request: OpenRequest, reply: Reply<ReplyOpen>) {
+    if is_writable(request.flags) {
+        state.admit_change(request.thread, reply, move |state, reply| {
+            open_admitted(state, node, request, reply)
+        });
+    } else {
+        open_admitted(state, node, request, reply);
+    }
+}
+
+fn open_admitted(state: &Arc<MountState>, node: INodeNo, request: OpenRequest, reply: Reply<ReplyOpen>) {
     let inode = inode_of(node);
+    let services = state.incarnations.current();
     let is_fenced = state.files.get(inode).is_some_and(|file| file.fences().is_pending());
     state.defer(if is_fenced { Pool::Invalidate } else { pool_for(request.flags) }, move |state| {
         let open = |services: Arc<Services>| {
             open_handle(state, &services, node, request, || services.metadata.refresh(inode))
         };
-        match state.incarnations.current().and_then(open) {
+        match services.and_then(open) {
             Err(ROLLING_BACK) => open_after_rollback(state, node, request, reply),
             Err(errno) => reply.error(errno),
             Ok((_, fh)) => {
@@ -178,6 +189,7 @@ pub(crate) fn flush(
     lock_owner: u64,
     reply: Reply<ReplyEmpty>,
 ) {
+    state.lost_locks.on_close(inode, lock_owner);
     let shared = Arc::clone(state);
     lazy::release_for(state, reply.id(), move |released| {
         shared.open_files.begin_close(inode, fh);

@@ -58,6 +58,10 @@ impl ControlFiles {
         fh
     }
 
+    pub(crate) fn is_open(&self, fh: u64) -> bool {
+        self.handles.lock().contains_key(&fh)
+    }
+
     pub(crate) fn add_claim(&self, fh: u64, inode: Inode) {
         if let Some(handle) = self.handles.lock().get_mut(&fh) {
             handle.claimed.insert(inode);

@@ -23,7 +23,8 @@ pub(crate) struct Handle {
     /// A request must be counted before it tests the fence, so that a revocation can wait for all that
     /// passed.
     pub(crate) requests: RequestCount,
-    has_requested_lock: AtomicBool,
+    /// The owner in the last request for a lock, or 0.
+    last_locker: AtomicU64,
     has_lost_lock: AtomicBool,
     /// The number of writes through this handle that took the resize lock.
     extensions: AtomicU32,
@@ -41,7 +42,7 @@ impl Handle {
             writable,
             opener,
             requests: RequestCount::default(),
-            has_requested_lock: false.into(),
+            last_locker: 0.into(),
             has_lost_lock: false.into(),
             extensions: 0.into(),
             last_writer: 0.into(),
@@ -63,12 +64,12 @@ impl Handle {
         self.last_writer.compare_exchange(lock_owner, 0, Ordering::Relaxed, Ordering::Relaxed).is_ok()
     }
 
-    pub(crate) fn on_lock_request(&self) {
-        self.has_requested_lock.store(true, Ordering::Release);
+    pub(crate) fn on_lock_request(&self, owner: u64) {
+        self.last_locker.store(owner, Ordering::Release);
     }
 
     pub(crate) fn has_requested_lock(&self) -> bool {
-        self.has_requested_lock.load(Ordering::Acquire)
+        self.last_locker.load(Ordering::Acquire) != 0
     }
 
     /// Fences this handle, because a lock that may have protected its accesses is gone.
@@ -126,6 +127,31 @@ impl Handles {
 
     pub(crate) fn all(&self) -> Vec<Arc<Handle>> {
         self.0.read().by_fh.values().cloned().collect()
+    }
+
+    /// Returns the handles through which an owner may have taken record locks on a file.
+    pub(super) fn with_record_locks(&self, inode: Inode, owner: u64) -> Vec<u64> {
+        let table = self.0.read();
+        let mut handles: Vec<_> = table
+            .by_fh
+            .iter()
+            .filter(|(_, handle)| handle.inode == inode && handle.has_requested_lock())
+            .collect();
+        let is_owners = |handle: &Handle| handle.last_locker.load(Ordering::Acquire) == owner;
+        // If several owners share a handle, it knows only the last.
+        if handles.iter().any(|(_, handle)| is_owners(handle)) {
+            handles.retain(|(_, handle)| is_owners(handle));
+        }
+        handles.into_iter().map(|(fh, _)| *fh).collect()
+    }
+
+    pub(super) fn opened_by(&self, inode: Inode, process: u32) -> Vec<u64> {
+        let table = self.0.read();
+        let opened = table
+            .by_fh
+            .iter()
+            .filter(|(_, handle)| handle.inode == inode && handle.opener.process == process);
+        opened.map(|(fh, _)| *fh).collect()
     }
 
     pub(crate) fn numbers(&self) -> Vec<u64> {

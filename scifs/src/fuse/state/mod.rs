@@ -6,6 +6,7 @@ mod delegations;
 mod fencing;
 mod handles;
 mod local_model;
+mod lost_locks;
 mod mtimes;
 mod open_files;
 mod page_cache;
@@ -25,6 +26,7 @@ use self::control_files::ControlFiles;
 use self::delegations::Delegations;
 pub(super) use self::handles::Handle;
 use self::handles::Handles;
+use self::lost_locks::LostLocks;
 use self::mtimes::Mtimes;
 use self::open_files::OpenFiles;
 pub(super) use self::open_files::RELEASE_DELAY_MAX;
@@ -77,6 +79,9 @@ pub(super) struct MountState {
     pub(super) watches: Arc<Watches>,
     pub(super) inotify: Arc<Inotify>,
 
+    // What they have lost in failures.
+    pub(super) lost_locks: LostLocks,
+
     // How they map pages.
     pub(super) page_cache: Arc<PageCache>,
     pub(super) fast_path: Arc<Vm>,
@@ -118,6 +123,7 @@ impl MountState {
             promises: Promises::default(),
             watches: Arc::default(),
             inotify: Arc::new(Inotify::new(config.inotify, &node.incarnations)),
+            lost_locks: LostLocks::default(),
             page_cache: Arc::new(PageCache::new(config.workers, &node.files)),
             fast_path,
             truncations: Truncations::default(),
@@ -155,9 +161,9 @@ impl MountState {
         reply: Reply<R>,
         operation: impl FnOnce(&Self, &Services) -> Result<R::Value, Errno> + Send + 'static,
     ) {
-        self.defer(pool, |state| {
-            reply.send(state.incarnations.current().and_then(|services| operation(state, &services)));
-        });
+        // A request must not wait in the queue for the next incarnation, in which its caller has no locks.
+        let services = self.incarnations.current();
+        self.defer(pool, |state| reply.send(services.and_then(|services| operation(state, &services))));
     }
 
     /// Passes the current services and the open file `fh` to `operation`, or fails the request. The reply

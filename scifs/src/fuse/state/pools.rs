@@ -26,9 +26,11 @@ pub(crate) enum Pool {
     /// Also waits for a file to return to its last cut, which waits for the requests of its fenced
     /// descriptors.
     Rollback,
+    /// Looks up a caller in /proc, which waits for the FLUSH requests of a process that is in execve(2).
+    Admit,
 }
 
-pub(crate) struct Pools([WorkerPool; 7]);
+pub(crate) struct Pools([WorkerPool; 8]);
 
 impl Pools {
     pub(super) fn new(threads_per_pool: usize) -> Self {
@@ -40,6 +42,7 @@ impl Pools {
             "fuse-inval",
             "fuse-replicate",
             "fuse-rollback",
+            "fuse-admit",
         ];
         Self(names.map(|name| WorkerPool::new(name, threads_per_pool, QUEUED_MAX)))
     }
@@ -47,7 +50,7 @@ impl Pools {
     /// Starts one thread in each pool. A pool that could start none later would drop a job, possibly in the
     /// middle of a resize.
     pub(crate) fn prestart(&self) -> std::io::Result<()> {
-        // The last pool is rarely needed, and only fails an open.
+        // The last two pools are needed only after a failure, and only for requests that have not begun.
         for pool in &self.0[..Pool::Rollback as usize] {
             pool.prestart()?;
         }

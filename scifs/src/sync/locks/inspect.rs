@@ -18,6 +18,9 @@ pub struct LocalLock {
     pub kind: Kind,
     pub range: Range,
     pub pid: u32,
+    /// The `owner` of the request. It has no meaning on other nodes.
+    #[serde(skip)]
+    pub owner: u64,
     pub waiting: bool,
 }
 
@@ -27,7 +30,15 @@ impl LockProtocol {
         let blocked = self.pending.values().filter(|pending| pending.is_waiting());
         let blocked = blocked.filter(|pending| inodes.contains(&pending.inode)).filter_map(|pending| {
             let Pending { inode, owner, pid, range, kind, .. } = *pending;
-            Some(LocalLock { inode, space: owner.space, kind: kind?, range, pid, waiting: true })
+            Some(LocalLock {
+                inode,
+                space: owner.space,
+                kind: kind?,
+                range,
+                pid,
+                owner: owner.id,
+                waiting: true,
+            })
         });
         let held = self.local_locks.report_from(*inodes.start());
         let held = held.take_while(|held| inodes.contains(&held.inode));
@@ -37,6 +48,7 @@ impl LockProtocol {
             kind,
             range,
             pid,
+            owner: owner.id,
             waiting: false,
         }))
     }
