@@ -1,4 +1,4 @@
-//! `scifs check`: lists the files that have unavailable pages.
+//! `scifs check`: lists the files that have unavailable pages or have rolled back.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
@@ -17,11 +17,12 @@ use scifs_command::nodes::{self, MountedNode};
 use scifs_command::text::{count, file_name};
 use scifs_command::{CliError, CommandError, print, print_json};
 
-/// List the files that cannot be read completely because pages are unavailable
+/// List the files that have unavailable pages or have rolled back
 ///
 /// Checks the whole file system. Nodes with spill= read their spill files, and repair damaged pages from
 /// intact copies, unless another user has mounted it. Then it also lists only the files that you may read.
-/// Exits with status 32 if a file is damaged or a member did not answer.
+/// Exits with status 32 if a file is damaged or a member did not answer. A file that has rolled back is
+/// readable and has all synced data, so it does not count as damaged.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// A SciFS mountpoint, or any path below it
@@ -60,6 +61,12 @@ struct DamagedFile {
     inode: Inode,
     unavailable_pages: u64,
     ranges: Vec<ByteRange>,
+}
+
+#[derive(Debug, Serialize)]
+struct RolledBackFile {
+    path: Option<String>,
+    inode: Inode,
 }
 
 #[derive(Debug, Serialize)]
@@ -123,12 +130,18 @@ pub(crate) fn run(args: &Args) -> Result<(), CliError> {
     report.silent.sort_unstable();
     report.silent.dedup();
     let mountpoint = root.to_string_lossy();
-    let paths = paths::find(&root, report.ranges.iter().map(|(inode, ..)| *inode).collect());
+    let inodes = report.ranges.iter().map(|(inode, ..)| inode).chain(&report.rolled_back);
+    let paths = paths::find(&root, inodes.copied().collect());
+    let path_of = |inode| paths.get(&inode).map(|path| path.to_string_lossy().into_owned());
+    let mut rolled_back: Vec<_> =
+        report.rolled_back.iter().map(|&inode| RolledBackFile { path: path_of(inode), inode }).collect();
+    rolled_back.sort_by(|a, b| a.path.cmp(&b.path));
     let mut files = BTreeMap::new();
     for &(inode, offset, end) in &report.ranges {
-        let file = files.entry(inode).or_insert_with(|| {
-            let path = paths.get(&inode).map(|path| path.to_string_lossy().into_owned());
-            DamagedFile { path, inode, ..DamagedFile::default() }
+        let file = files.entry(inode).or_insert_with(|| DamagedFile {
+            path: path_of(inode),
+            inode,
+            ..DamagedFile::default()
         });
         file.unavailable_pages += pages(end - offset);
         file.ranges.push(ByteRange { offset, length: end - offset });
@@ -141,13 +154,19 @@ pub(crate) fn run(args: &Args) -> Result<(), CliError> {
             "mountpoint": mountpoint,
             "unavailable_pages": report.unavailable_pages,
             "damaged_files": files,
+            "rolled_back_files": rolled_back,
             "pages_hidden": report.pages_hidden,
             "truncated": report.truncated,
             "silent": report.silent,
         });
         print_json(&output);
     } else {
-        let lines: Vec<_> = files.iter().map(describe).chain([summary(&report, files.len())]).collect();
+        let mut lines: Vec<_> = files.iter().map(describe).collect();
+        for file in &rolled_back {
+            let name = file_name(file.path.as_deref(), file.inode);
+            lines.push(format!("{name}: rolled back; writes that were not synced may be missing"));
+        }
+        lines.push(summary(&report, files.len()));
         print(&lines.join("\n"));
     }
     if !report.silent.is_empty() {
@@ -177,6 +196,10 @@ fn summary(report: &DamageReport, files: usize) -> String {
     let mut text = format!("{files}, {}{note}", count(report.unavailable_pages, "unavailable page"));
     if report.pages_hidden > 0 {
         text += &format!("; {} in files that you cannot read", report.pages_hidden);
+    }
+    if !report.rolled_back.is_empty() {
+        let files = count(report.rolled_back.len() as u64, "file");
+        text += &format!("; {files} rolled back (to accept one: setfattr -n user.scifs.torn -v 0 FILE)");
     }
     text
 }

@@ -32,6 +32,8 @@ pub struct DamageReport {
     pub truncated: bool,
     /// The pages whose ranges were removed because the user may not read their files. The count includes them.
     pub pages_hidden: u64,
+    /// The files that may have lost writes which were not synced.
+    pub rolled_back: Vec<Inode>,
 }
 
 impl DamageReport {
@@ -49,11 +51,16 @@ impl DamageReport {
         let damage = services.pager.queries().damage(None, timeout, linked_file);
         let mut silent: Vec<_> = damage.silent.iter().map(|node| name_of(&view, *node)).collect();
         silent.sort_unstable();
+        let mut rolled_back = Vec::new();
+        if matches!(detail, DamageDetail::Ranges) {
+            services.namespace.read(|namespace| rolled_back.extend(namespace.replicas().rolled_back_files()));
+        }
         Self {
             unavailable_pages: damage.pages(),
             silent,
             pages_hidden: 0,
-            truncated: damage.ranges.len() > ranges_max,
+            truncated: damage.ranges.len() > ranges_max || rolled_back.len() > ranges_max,
+            rolled_back: rolled_back.into_iter().take(ranges_max).collect(),
             ranges: damage.ranges.into_iter().take(ranges_max).collect(),
         }
     }

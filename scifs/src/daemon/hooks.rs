@@ -172,10 +172,13 @@ impl DaemonHooks {
         let ended = self.ended.lock().take();
         if let Some(ended) = ended.or(failed) {
             if let Some(service) = self.service() {
-                service.discard_lazy_stores(ended.pager(), &ended.held_locks());
+                let mut discarded = service.discard_lazy_stores(ended.pager(), &ended.held_locks());
+                // A file with a write intent has got its error from the rollback.
+                discarded.retain(|inode| !ended.pager().writes().needs_flush(*inode));
+                self.history.lock().on_writes_discarded(discarded);
             }
             *self.retained.lock() = ended.pager().lifecycle().retire();
-            self.history.lock().save_sizes(files);
+            self.history.lock().save_sizes(files, |inode| ended.pager().writes().needs_flush(inode));
         }
     }
 

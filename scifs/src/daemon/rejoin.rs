@@ -4,13 +4,14 @@
 //! returns them to the cluster before it serves local requests again.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use scios::NodeId;
 use scios::cluster::View;
 
-use crate::namespace::limits::WRITE_REPORTS_MAX;
+use crate::namespace::limits::{REPLICA_CHANGES_MAX, WRITE_REPORTS_MAX};
+use crate::namespace::replicas::{ReplicaChange, ReplicaOp};
 use crate::namespace::{Command, Inode, WriteReport};
 use crate::pager::{FileTable, LocalExtension};
 use crate::services::Services;
@@ -28,6 +29,8 @@ pub(super) struct History {
     delegate: Option<u32>,
     /// The log index and size of each file that it had extended without publishing the size.
     sizes: BTreeMap<Inode, LocalExtension>,
+    /// The files whose unreleased lazy stores it has discarded.
+    discarded: BTreeSet<Inode>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -56,17 +59,26 @@ impl History {
         continues
     }
 
-    /// Saves the unpublished sizes of an incarnation that has ended.
-    pub(super) fn save_sizes(&mut self, files: &FileTable) {
-        let unpublished =
-            files.all().into_iter().filter_map(|f| Some((f.inode(), f.cached_size().take_uncommitted()?)));
-        self.sizes.extend(unpublished);
+    /// Saves the unpublished sizes of an incarnation that has ended, except for files that have rolled back.
+    pub(super) fn save_sizes(&mut self, files: &FileTable, has_rolled_back: impl Fn(Inode) -> bool) {
+        for file in files.all() {
+            if let Some(size) = file.cached_size().take_uncommitted()
+                && !has_rolled_back(file.inode())
+            {
+                self.sizes.insert(file.inode(), size);
+            }
+        }
+    }
+
+    pub(super) fn on_writes_discarded(&mut self, files: BTreeSet<Inode>) {
+        self.discarded.extend(files);
     }
 
     /// Records that an incarnation starts to serve requests.
     pub(super) fn on_activated(&mut self, member: Option<u32>) {
         self.delegate = member;
         self.sizes = BTreeMap::new();
+        self.discarded = BTreeSet::new();
     }
 
     /// Returns the saved data to the cluster and makes the incarnation ready. Blocks until `is_done`.
@@ -76,6 +88,7 @@ impl History {
                 std::thread::sleep(POLL_INTERVAL);
             }
         };
+        retry(&|| self.report_discarded_writes(services));
         retry(&|| self.publish_sizes(services));
         // A lookup for a deleted file gets no reply, and the event of its deletion can be skipped.
         let pruned_at = Cell::new(None::<Instant>);
@@ -92,6 +105,19 @@ impl History {
             }
             false
         });
+    }
+
+    /// Makes the next fsync(2) fail on each file that has lost writes. Returns whether that succeeded.
+    fn report_discarded_writes(&self, services: &Services) -> bool {
+        let Some(member) = self.delegate else { return true };
+        // A member that extended a file meanwhile has ended the delegation, and discarded the appends.
+        let delegated = BTreeSet::from_iter(services.namespace.delegated_to(member));
+        let overtaken = self.sizes.keys().filter(|inode| !delegated.contains(inode));
+        let change = |&inode| ReplicaChange { inode, op: ReplicaOp::SetWriteError };
+        let changes: Vec<_> = overtaken.chain(&self.discarded).map(change).collect();
+        changes
+            .chunks(REPLICA_CHANGES_MAX)
+            .all(|changes| services.namespace.run(&Command::ChangeReplicas(changes.to_vec())).is_ok())
     }
 
     /// Ends the suspended size delegations. Returns whether that succeeded.

@@ -200,7 +200,9 @@ impl Filesystem for SciFs {
         if ino == control::INODE {
             return reply.send(Ok(control::ATTR));
         }
-        if fh == Some(WritebackBarrier::HANDLE) {
+        // The kernel passes the handle for SEEK_END, which must not reveal a size that has rolled back.
+        let is_fenced = |fh: FileHandle| self.state.handles.get(fh.0).is_ok_and(|handle| handle.is_fenced());
+        if fh.is_some_and(|fh| fh == WritebackBarrier::HANDLE || is_fenced(fh)) {
             return reply.error(Errno::IO);
         }
         if self.state.page_cache.is_barrier_open(req.pid()) {
@@ -377,7 +379,8 @@ impl Filesystem for SciFs {
         }
         let from = Entry::new(parent, name);
         let to = Entry::new(new_parent, new_name);
-        self.change(req, reply, move |_, services| dir::rename(services, from, to, flags));
+        self.state
+            .admit_change(req.pid(), reply, move |state, reply| dir::rename(state, from, to, flags, reply));
     }
 
     fn opendir(&self, req: &Request, _: INodeNo, _: OpenFlags, reply: ReplyOpen) {
@@ -445,7 +448,7 @@ impl Filesystem for SciFs {
         if ino == control::INODE {
             return control::flush(&self.state, fh.0, reply);
         }
-        open::flush(&self.state, inode_of(ino), fh.0, owner.0, reply);
+        open::flush(&self.state, inode_of(ino), fh.0, owner.0, req.pid(), reply);
     }
 
     fn fsync(&self, req: &Request, ino: INodeNo, fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
@@ -454,7 +457,7 @@ impl Filesystem for SciFs {
             return control::flush(&self.state, fh.0, reply);
         }
         match self.state.handles.get(fh.0) {
-            Ok(handle) => open::fsync(&self.state, handle.token.clone(), reply),
+            Ok(handle) => open::fsync_handle(&self.state, &handle, req.pid(), reply),
             Err(errno) => reply.error(errno),
         }
     }

@@ -90,11 +90,45 @@ impl ProcessId {
     pub(super) fn of(pid: u32) -> Option<Self> {
         Some(Stat::of(pid)?.id)
     }
+
+    /// Returns whether any process has the PID. Does not block.
+    pub(super) fn may_exist(self) -> bool {
+        fs::exists(format!("/proc/{}", self.pid)).unwrap_or(true)
+    }
 }
+
+/// A process, and the program of which it is a part.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Origin {
+    pub(super) process: ProcessId,
+    /// The process itself if it has called execve(2), and otherwise the nearest ancestor that has.
+    pub(super) program: ProcessId,
+}
+
+impl Origin {
+    /// Blocks like [`ProcessId::of`].
+    pub(super) fn of(pid: u32) -> Option<Self> {
+        let mut stat = Stat::of(pid)?;
+        let process = stat.id;
+        // A daemon that has detached itself is not a part of init.
+        while stat.is_fork
+            && stat.parent > 1
+            && let Some(parent) = Stat::of(stat.parent)
+        {
+            stat = parent;
+        }
+        Some(Self { process, program: stat.id })
+    }
+}
+
+/// The kernel's flag for a process that has not called execve(2) since it was forked.
+const PF_FORKNOEXEC: u64 = 0x40;
 
 /// Some fields of proc_pid_stat(5).
 struct Stat {
     id: ProcessId,
+    parent: u32,
+    is_fork: bool,
 }
 
 impl Stat {
@@ -105,6 +139,10 @@ impl Stat {
         let (_, rest) = stat.rsplit_once(')')?;
         let field = |number: usize| rest.split_whitespace().nth(number - 3)?.parse::<u64>().ok();
         let started = Duration::from_millis(field(22)? * 1000 / rustix::param::clock_ticks_per_second());
-        Some(Self { id: ProcessId { pid, started: Uptime(started) } })
+        Some(Self {
+            id: ProcessId { pid, started: Uptime(started) },
+            parent: field(4)?.try_into().ok()?,
+            is_fork: field(9)? & PF_FORKNOEXEC != 0,
+        })
     }
 }

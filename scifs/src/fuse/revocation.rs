@@ -150,7 +150,7 @@ fn fence_all(
         // A file that is only read is not fenced as a whole, which spares the other users of a shared
         // library.
         if files.contains(&handle.inode) || !lineages[&handle.opener].is_disjoint(&processes) {
-            handle.on_lock_lost();
+            handle.revoke();
         }
     }
     for inode in files.difference(rolled_back).filter(|inode| state.open_files.is_open(**inode)) {
@@ -161,6 +161,13 @@ fn fence_all(
 
 /// Fences the files of the processes whose locks have ended with an incarnation.
 pub(super) fn on_locks_lost(state: &Arc<MountState>, locks: &[LocalLock]) {
+    for handle in state.handles.all() {
+        // A program with locks learns from them that it must recover.
+        let has_locks = locks.iter().any(|lock| lock.pid == handle.opener.process);
+        if state.needs_flush(handle.inode) && !handle.is_fenced() && !has_locks {
+            state.lost_writes.insert(&handle);
+        }
+    }
     let lost = locks.iter().copied().filter(|lock| !is_internal(lock.inode));
     fence_all(state, &lost.clone().map(|lock| claimed_inode(lock.inode)).collect(), &BTreeSet::new(), locks);
     // The changes in progress fail with their incarnation.

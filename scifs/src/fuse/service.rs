@@ -196,6 +196,7 @@ impl Frontend for FuseService {
     }
 
     fn flush(&self, services: &Services, flush: Flush) {
+        self.state.lost_writes.prune();
         let mut unused = self.state.delegations.inodes();
         if flush == Flush::Periodic {
             unused.retain(|inode| !self.state.open_files.is_open(*inode));

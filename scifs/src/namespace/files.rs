@@ -57,7 +57,9 @@ impl Files<'_> {
         self.set_size(inode, size)?;
         self.delegations.invalidate_reports(inode, self.index);
         if size == 0 {
-            self.inodes.file_mut(inode)?.is_torn = false;
+            let file = self.inodes.file_mut(inode)?;
+            file.is_torn = false;
+            file.has_write_error = false;
         }
         Ok(())
     }

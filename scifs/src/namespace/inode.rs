@@ -51,6 +51,8 @@ pub(super) struct File {
     pub(super) rollback: Rollback,
     /// A rollback may have left a mixture of older and newer pages.
     pub(super) is_torn: bool,
+    /// A failure may have discarded writes, and no program has been told yet.
+    pub(super) has_write_error: bool,
 }
 
 pub(super) const SET_UID: u32 = 0o4000;

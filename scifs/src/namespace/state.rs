@@ -331,7 +331,12 @@ impl Namespace {
                 self.files().set_rollback(inode, rollback)?;
                 self.cut_editor().on_properties_changed(inode);
             }
-            Property::Torn(is_torn) => self.inodes.file_mut(inode)?.is_torn = is_torn,
+            Property::Torn(is_torn) => {
+                let file = self.inodes.file_mut(inode)?;
+                file.is_torn = is_torn;
+                // A user who resets the attribute knows of the rollback.
+                file.has_write_error &= is_torn;
+            }
         }
         Ok(())
     }

@@ -208,14 +208,16 @@ impl Job<'_> {
 
     /// Returns once every completed write to a file is on as many nodes as the file wants.
     pub(super) fn sync(&mut self, inode: Inode) -> Outcome {
-        if !self.save(inode, true)? {
-            self.flush_on_writers(inode)?;
-        }
+        self.secure_all_writes(inode)?;
         let slots = self.read(|namespace| namespace.replicas().cuts(inode)?.slots);
         for inode in slots.into_iter().flatten().chain([inode]) {
             self.complete_replicas(inode)?;
         }
         Ok(())
+    }
+
+    pub(super) fn secure_all_writes(&mut self, inode: Inode) -> Outcome {
+        if self.save(inode, true)? { Ok(()) } else { self.flush_on_writers(inode) }
     }
 
     fn flush_on_writers(&mut self, inode: Inode) -> Outcome {

@@ -100,6 +100,18 @@ impl Replicator {
         Job::new(&self.store)?.sync(inode)
     }
 
+    /// Blocks until a failure of this node can no longer undo its completed writes to a file. Unlike `sync`,
+    /// this is content with the replicas that the cluster can provide.
+    pub fn secure_own_writes(&self, inode: Inode) -> Result<(), ReplicationError> {
+        let mut job = Job::new(&self.store)?;
+        if job.save(inode, true)? { Ok(()) } else { first_failure(job.flush(&[inode], true)) }
+    }
+
+    /// Works like `secure_own_writes` on all nodes that write to the file.
+    pub fn secure_all_writes(&self, inode: Inode) -> Result<(), ReplicationError> {
+        Job::new(&self.store)?.secure_all_writes(inode)
+    }
+
     /// Flushes this node's writes to some files together, and returns the files for which that failed.
     /// `inodes` must be in ascending order. Blocks.
     pub fn flush(&self, inodes: &[Inode]) -> Result<BTreeMap<Inode, ReplicationError>, ReplicationError> {

@@ -8,6 +8,7 @@ use scios::node::AnyCluster;
 
 use super::errno::{namespace_errno, pager_errno, queried_attr, unexpected_response};
 use crate::namespace::limits::{GUARANTEED_PIECES, MEMORY_SHARE_DIVISOR};
+use crate::namespace::replicas::{ReplicaChange, ReplicaOp};
 use crate::namespace::{
     Applied, Attr, AttrChanges, Command, CommandResult, FileInfo, Inode, Layout, NamespaceClient, Query,
     QueryResult, Time,
@@ -97,6 +98,29 @@ impl Metadata {
     pub(crate) fn is_setid(&self, inode: Inode) -> bool {
         let result = self.namespace.query_local(&Query::GetAttr { inode });
         matches!(result, Ok(QueryResult::Attr(attr)) if attr.mode & 0o6000 != 0)
+    }
+
+    /// Checks the local replica for discarded writes to a file of which no program has been told.
+    pub(crate) fn has_write_error(&self, inode: Inode) -> bool {
+        self.namespace.read(|namespace| namespace.replicas().write_error(inode).is_some())
+    }
+
+    /// Returns the error that tells a program of the discarded writes to a file. Later calls succeed again.
+    pub(crate) fn report_write_error(&self, inode: Inode) -> Errno {
+        tracing::warn!(
+            inode,
+            "reporting EIO, because a failure has discarded writes to the file; see scifs check"
+        );
+        self.clear_write_error(inode).err().unwrap_or(Errno::IO)
+    }
+
+    /// Records that a program knows of the discarded writes to a file.
+    pub(crate) fn clear_write_error(&self, inode: Inode) -> Result<(), Errno> {
+        if let Some(rollbacks) = self.namespace.read(|namespace| namespace.replicas().write_error(inode)) {
+            let op = ReplicaOp::ClearWriteError { rollbacks };
+            self.commit(&Command::ChangeReplicas(vec![ReplicaChange { inode, op }]))?;
+        }
+        Ok(())
     }
 
     /// Queries the current size and layout of a regular file and applies them to the pager.

@@ -1,6 +1,7 @@
 //! The part of a node that outlives its incarnations: it switches between them, applies their namespace
 //! events and does the periodic housekeeping.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
@@ -14,7 +15,7 @@ use super::events::{EventLoop, Message, NamespaceObserver};
 use super::frontend::{Flush, Frontend};
 use super::incarnation::Services;
 use super::state::NodeState;
-use crate::namespace::Observer;
+use crate::namespace::{Inode, Observer};
 use crate::pager::{FileTable, Pager};
 use crate::sync::locks::LocalLock;
 
@@ -93,13 +94,14 @@ impl NodeServices {
     }
 
     /// Discards the unreleased lazy stores of an incarnation that has ended, because they could overwrite
-    /// those of a lock's next holder. `locks` were held when it ended. Blocks.
-    pub fn discard_lazy_stores(&self, pager: &Pager, locks: &[LocalLock]) {
+    /// those of a lock's next holder. `locks` were held when it ended. Returns their files. Blocks.
+    pub fn discard_lazy_stores(&self, pager: &Pager, locks: &[LocalLock]) -> BTreeSet<Inode> {
         let files = pager.lifecycle().abandon_lazy_writes();
         if !files.is_empty() {
             tracing::error!(inodes = ?files, "discarded unreleased writes to lazy files; reopen them");
             self.frontend.on_stores_lost(pager, &files, locks);
         }
+        files
     }
 
     /// Publishes all buffered metadata, returns all size delegations and releases all unused orphans. Blocks.

@@ -154,9 +154,11 @@ fn observe(call: Call, running: &RunningNode, user: Credentials) -> Result<Respo
             report.rows_hidden = report.rows.extract_if(.., |row| !readable.contains(&row.inode)).count();
         }
         Response::Damage(report) => {
-            let readable = monitor.readable(user, report.ranges.iter().map(|(inode, ..)| *inode).collect());
+            let inodes = report.ranges.iter().map(|(inode, ..)| inode).chain(&report.rolled_back);
+            let readable = monitor.readable(user, inodes.copied().collect());
             let hidden = report.ranges.extract_if(.., |(inode, ..)| !readable.contains(inode));
             report.pages_hidden = hidden.map(|(_, offset, end)| pages(end - offset)).sum();
+            report.rolled_back.retain(|inode| readable.contains(inode));
         }
         _ => {}
     }

@@ -2,19 +2,22 @@
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
+use std::sync::Arc;
 
-use fuser::{INodeNo, Owner, RenameFlags, ReplyDirectory};
+use fuser::{INodeNo, Owner, RenameFlags, ReplyDirectory, ReplyEmpty};
 use rustix::fs::FileType;
 use rustix::io::Errno;
 use scifs_abi::CONTROL_NAME;
 
 use super::control;
 use crate::fuse::convert::file_type;
+use crate::fuse::reply::Reply;
+use crate::fuse::state::{MountState, Pool};
 use crate::namespace::{
     Attr, Command, FsError, Inode, NamespaceError, NewInode, Query, QueryResult, RenameMode, Special, Time,
 };
 use crate::services::Services;
-use crate::services::errno::{namespace_errno, unexpected_response};
+use crate::services::errno::{namespace_errno, queried_attr, replication_errno, unexpected_response};
 
 /// Entries per namespace query; roughly what fits in one READDIR reply.
 const READDIR_BATCH: u32 = 128;
@@ -29,6 +32,12 @@ pub(crate) struct Entry {
 impl Entry {
     pub(crate) fn new(parent: INodeNo, name: &OsStr) -> Self {
         Self { parent: parent.0, name: name.as_bytes().to_vec() }
+    }
+
+    /// Looks the entry up in the local replica, which the kernel's own lookup has just brought up to date.
+    fn inode(&self, services: &Services) -> Option<Inode> {
+        let query = Query::Lookup { parent: self.parent, name: self.name.clone() };
+        Some(queried_attr(services.namespace.query_local(&query)).ok()?.inode)
     }
 
     /// Returns the directory and the name for a command. The control file's entry cannot be changed.
@@ -83,7 +92,47 @@ pub(crate) fn rmdir(services: &Services, Entry { parent, name }: Entry) -> Resul
     services.metadata.commit(&Command::RmDir { parent, name, now: Time::now() }).map(drop)
 }
 
-pub(crate) fn rename(services: &Services, from: Entry, to: Entry, flags: RenameFlags) -> Result<(), Errno> {
+/// Renames an entry. Like ext4, it first secures the data of a file that replaces another, so that a failure
+/// leaves the old or the new contents.
+pub(crate) fn rename(
+    state: &Arc<MountState>,
+    from: Entry,
+    to: Entry,
+    flags: RenameFlags,
+    reply: Reply<ReplyEmpty>,
+) {
+    let mut unsecured = Vec::new();
+    if let Ok(services) = state.incarnations.current()
+        && let Some(target) = to.inode(&services)
+    {
+        unsecured.extend(from.inode(&services));
+        if flags == RenameFlags::RENAME_EXCHANGE {
+            unsecured.push(target);
+        }
+        unsecured.retain(|inode| may_lose_writes(state, &services, *inode));
+    }
+    let pool = if unsecured.is_empty() { Pool::Namespace } else { Pool::Replicate };
+    state.reply_from(pool, reply, move |state, services| {
+        for inode in unsecured {
+            services.replicator.secure_all_writes(inode).map_err(|error| replication_errno(inode, error))?;
+            // Shells ignore the error of close(2), so this may be the last chance to keep the good file.
+            if services.metadata.has_write_error(inode) {
+                return Err(services.metadata.report_write_error(inode));
+            }
+            state.publisher.publish(services, inode)?;
+        }
+        commit_rename(services, from, to, flags)
+    });
+}
+
+/// Returns whether a failure could undo some writes to a file, or has done so unnoticed.
+fn may_lose_writes(state: &MountState, services: &Services, inode: Inode) -> bool {
+    services.namespace.read(|namespace| namespace.replicas().writers(inode).next().is_some())
+        || state.publisher.is_size_dirty(inode)
+        || services.metadata.has_write_error(inode)
+}
+
+fn commit_rename(services: &Services, from: Entry, to: Entry, flags: RenameFlags) -> Result<(), Errno> {
     let mode = match flags {
         RenameFlags::RENAME_NOREPLACE => RenameMode::NoReplace,
         RenameFlags::RENAME_EXCHANGE => RenameMode::Exchange,

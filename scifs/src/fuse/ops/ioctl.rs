@@ -89,7 +89,7 @@ pub(crate) fn dispatch(
         }
         (abi::KEYED_SYNC, _) => with_input(abi::FileKey::from_bytes(input), reply, |key, reply| {
             match control::keyed_file(state, key) {
-                Ok(token) => open::fsync(state, token, reply),
+                Ok(token) => open::fsync(state, token, caller.thread, reply),
                 Err(errno) => reply.error(errno),
             }
         }),

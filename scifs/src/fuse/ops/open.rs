@@ -9,14 +9,16 @@ use rustix::io::Errno;
 use super::dir::{self, Entry};
 use super::lazy;
 use crate::fuse::convert::{entry_attr, inode_of, node_id};
+use crate::fuse::processes::Origin;
 use crate::fuse::reply::{Reply, SendValue};
-use crate::fuse::state::{Handle, MountState, Pool};
+use crate::fuse::state::{Handle, MountState, Pool, Updater};
 use crate::namespace::{Attr, FileInfo, Inode};
 use crate::pager::{FencingToken, File};
 use crate::replication::ReplicationError;
 use crate::services::Services;
+use crate::services::errno::replication_errno;
 use crate::sync::locks::LockSpace;
-use crate::vm::Ancestry;
+use crate::vm::{Ancestry, process_of};
 
 /// The error of [`open_handle`] for a file that has yet to return to its last cut.
 const ROLLING_BACK: Errno = Errno::INPROGRESS;
@@ -172,7 +174,15 @@ fn open_handle(
     }
     state.open_files.model(inode)?.select(&services.pager, &token.file, info.consistency);
     let opener = Ancestry::of_thread(thread).unwrap_or_default();
-    let handle = Handle::new(token, opener, is_readable(flags), is_writable(flags));
+    let mut handle = Handle::new(token, opener, is_readable(flags), is_writable(flags));
+    if handle.readable && handle.writable && handle.file.is_replicated() {
+        handle.updater =
+            Origin::of(opener.process).map(|origin| Updater { origin, rollbacks: info.rollbacks });
+    }
+    if state.lost_writes.affects(&handle) {
+        tracing::warn!(inode, opener.process, "a program has lost writes to a file; restart it");
+        handle.revoke();
+    }
     if handle.allows_writable_mapping() {
         // FUSE does not report write faults, so the first writer invalidates pages that are cached shared.
         services.pager.io().begin_writing(&handle.file);
@@ -180,26 +190,30 @@ fn open_handle(
     Ok((info.attr, FileHandle(state.handles.insert(handle))))
 }
 
-/// Handles close(2) of one descriptor: publishes lazy stores, releases the process's record locks and
-/// publishes the metadata.
+/// Handles close(2) of one descriptor: publishes lazy stores, releases the process's record locks, and
+/// secures the data and the metadata.
 pub(crate) fn flush(
     state: &Arc<MountState>,
     inode: Inode,
     fh: u64,
     lock_owner: u64,
+    thread: u32,
     reply: Reply<ReplyEmpty>,
 ) {
     state.lost_locks.on_close(inode, lock_owner);
     let shared = Arc::clone(state);
     lazy::release_for(state, reply.id(), move |released| {
         shared.open_files.begin_close(inode, fh);
-        if shared.handles.get(fh).is_ok_and(|handle| handle.completes_writes(lock_owner)) {
+        let has_written = shared.handles.get(fh).is_ok_and(|handle| handle.completes_writes(lock_owner));
+        if has_written {
             shared.mtimes.closes.close(inode);
         }
         let services = shared.incarnations.current().ok();
-        let sync = move || match released {
-            Ok(()) if has_lost_writes(&shared, fh) => reply.error(Errno::IO),
-            Ok(()) => sync_metadata(&shared, inode, true, reply),
+        let sync = move || match released.map(|()| shared.handles.get(fh)) {
+            Ok(Ok(handle)) if handle.writable => {
+                close_writer(&shared, handle, Closer { thread, has_written }, reply)
+            }
+            Ok(_) => reply.send(Ok(())),
             Err(errno) => reply.error(errno),
         };
         // The descriptor is closed even after an error, so its locks must not remain.
@@ -210,20 +224,95 @@ pub(crate) fn flush(
     });
 }
 
-/// Returns whether a rollback, or the expulsion of a node with lazy stores, may have undone a handle's
-/// writes.
-fn has_lost_writes(state: &MountState, fh: u64) -> bool {
-    state.handles.get(fh).is_ok_and(|handle| {
-        handle.writable && handle.token.is_fenced() && (!handle.has_lost_lock() || handle.file.is_lazy())
-    })
+/// The process that closes a descriptor.
+struct Closer {
+    thread: u32,
+    /// It has made the last write(2) through the handle.
+    has_written: bool,
 }
 
-/// Handles fsync(2), fdatasync(2) and msync(2), which is an ioctl on the fast path.
+/// Replies once a failure of this node can no longer leave a replicated file with its size but not its data.
+fn close_writer(state: &Arc<MountState>, handle: Arc<Handle>, closer: Closer, mut reply: Reply<ReplyEmpty>) {
+    let inode = handle.inode;
+    // The loss of a lock fences other files too, but undoes none of their writes.
+    if !handle.is_revoked() || handle.file.is_lazy() || handle.file.is_replicated() {
+        reply = reply.guard(handle.token.clone());
+    }
+    if reply.is_fenced() {
+        return reply.error(Errno::IO);
+    }
+    if !handle.file.is_replicated() || !state.needs_flush(inode) {
+        return sync_metadata(state, inode, true, reply);
+    }
+    state.defer(Pool::Replicate, move |state| {
+        // A child that merely drops an inherited descriptor must not make each fork of a server wait for a
+        // flush. The opener may have stored through a mapping.
+        if !closer.has_written && process_of(closer.thread).is_some_and(|pid| pid != handle.opener.process) {
+            return reply.send(Ok(()));
+        }
+        let secured = state.incarnations.current().and_then(|services| {
+            services.replicator.secure_own_writes(inode).map_err(|error| replication_errno(inode, error))
+        });
+        let Err(errno) = secured else { return sync_metadata(state, inode, true, reply) };
+        // Nobody sees this error if the process is exiting.
+        if !handle.has_requested_lock() && !handle.is_revoked() && !holds_locks(state, handle.opener.process)
+        {
+            state.lost_writes.insert(&handle);
+        }
+        reply.error(errno);
+    });
+}
+
+fn holds_locks(state: &MountState, process: u32) -> bool {
+    let held = state.incarnations.latest().and_then(|services| Ok(services.locks()?.held()));
+    held.is_ok_and(|held| held.iter().any(|lock| lock.pid == process))
+}
+
+/// Handles fsync(2) and fdatasync(2).
+pub(crate) fn fsync_handle(state: &Arc<MountState>, handle: &Handle, thread: u32, reply: Reply<ReplyEmpty>) {
+    let inode = handle.inode;
+    if !handle.is_fenced() {
+        fsync(state, handle.token.clone(), thread, reply);
+    } else if state.lost_writes.on_reported(handle) {
+        state.reply_from(Pool::Namespace, reply, move |_, services| {
+            Err(services.metadata.report_write_error(inode))
+        });
+    } else {
+        reply.error(Errno::IO);
+    }
+}
+
+/// Syncs a file for a descriptor, or for msync(2) on the fast path. Like Linux after a failed writeback, it
+/// reports discarded writes once, even if the file has been opened since.
 pub(crate) fn fsync<R: SendValue<Value: Default>>(
     state: &Arc<MountState>,
     token: FencingToken,
+    thread: u32,
     reply: Reply<R>,
 ) {
+    let inode = token.file.inode();
+    let services = match state.incarnations.current() {
+        Ok(services) => services,
+        Err(errno) => return reply.error(errno),
+    };
+    if token.is_fenced() || !services.metadata.has_write_error(inode) {
+        return sync_file(state, token, reply);
+    }
+    state.defer(Pool::Namespace, move |state| {
+        // All users of the file have lost their locks. That tells a database such as SQLite to recover, and
+        // an error would only make the recovery fail.
+        let is_recovering = process_of(thread).is_some_and(|process| holds_locks(state, process));
+        if !is_recovering {
+            return reply.error(services.metadata.report_write_error(inode));
+        }
+        match services.metadata.clear_write_error(inode) {
+            Ok(()) => sync_file(state, token, reply),
+            Err(errno) => reply.error(errno),
+        }
+    });
+}
+
+fn sync_file<R: SendValue<Value: Default>>(state: &Arc<MountState>, token: FencingToken, reply: Reply<R>) {
     let inode = token.file.inode();
     lazy::release_then(state, reply.guard(token), move |state, reply| {
         let is_replicated = state.files.get(inode).is_some_and(|file| file.is_replicated());

@@ -23,6 +23,12 @@ impl MountState {
         });
     }
 
+    /// Returns whether a file has local writes that no other node has secured. During a rejoin, those are
+    /// the writes that the previous incarnation has lost.
+    pub(crate) fn needs_flush(&self, inode: Inode) -> bool {
+        self.incarnations.latest().is_ok_and(|services| services.pager.writes().needs_flush(inode))
+    }
+
     /// Fails all further accesses through the existing descriptors and mappings of a file. Does not block.
     pub(crate) fn fence(self: &Arc<Self>, inode: Inode) {
         let Some(file) = self.files.get(inode) else { return };

@@ -7,6 +7,7 @@ use parking_lot::RwLock;
 use rustc_hash::FxHashMap;
 use rustix::io::Errno;
 
+use super::Updater;
 use crate::fuse::reply::RequestCount;
 use crate::namespace::Inode;
 use crate::pager::{FencingToken, File};
@@ -20,12 +21,13 @@ pub(crate) struct Handle {
     pub(crate) readable: bool,
     pub(crate) writable: bool,
     pub(crate) opener: Ancestry,
+    pub(crate) updater: Option<Updater>,
     /// A request must be counted before it tests the fence, so that a revocation can wait for all that
     /// passed.
     pub(crate) requests: RequestCount,
     /// The owner in the last request for a lock, or 0.
     last_locker: AtomicU64,
-    has_lost_lock: AtomicBool,
+    is_revoked: AtomicBool,
     /// The number of writes through this handle that took the resize lock.
     extensions: AtomicU32,
     /// The lock owner, which stands for the process, of the last write that no close has followed, or 0.
@@ -41,9 +43,10 @@ impl Handle {
             readable,
             writable,
             opener,
+            updater: None,
             requests: RequestCount::default(),
             last_locker: 0.into(),
-            has_lost_lock: false.into(),
+            is_revoked: false.into(),
             extensions: 0.into(),
             last_writer: 0.into(),
         }
@@ -72,17 +75,17 @@ impl Handle {
         self.last_locker.load(Ordering::Acquire) != 0
     }
 
-    /// Fences this handle, because a lock that may have protected its accesses is gone.
-    pub(crate) fn on_lock_lost(&self) {
-        self.has_lost_lock.store(true, Ordering::Release);
+    /// Fences this handle alone, because its process has lost a lock or its program has lost writes.
+    pub(crate) fn revoke(&self) {
+        self.is_revoked.store(true, Ordering::Release);
     }
 
-    pub(crate) fn has_lost_lock(&self) -> bool {
-        self.has_lost_lock.load(Ordering::Acquire)
+    pub(crate) fn is_revoked(&self) -> bool {
+        self.is_revoked.load(Ordering::Acquire)
     }
 
     pub(crate) fn is_fenced(&self) -> bool {
-        self.token.is_fenced() || self.has_lost_lock()
+        self.token.is_fenced() || self.is_revoked()
     }
 
     /// Counts an extension and decides whether to request the size delegation. The first is skipped because

@@ -7,6 +7,7 @@ mod fencing;
 mod handles;
 mod local_model;
 mod lost_locks;
+mod lost_writes;
 mod mtimes;
 mod open_files;
 mod page_cache;
@@ -27,6 +28,8 @@ use self::delegations::Delegations;
 pub(super) use self::handles::Handle;
 use self::handles::Handles;
 use self::lost_locks::LostLocks;
+use self::lost_writes::LostWrites;
+pub(super) use self::lost_writes::Updater;
 use self::mtimes::Mtimes;
 use self::open_files::OpenFiles;
 pub(super) use self::open_files::RELEASE_DELAY_MAX;
@@ -81,6 +84,7 @@ pub(super) struct MountState {
 
     // What they have lost in failures.
     pub(super) lost_locks: LostLocks,
+    pub(super) lost_writes: LostWrites,
 
     // How they map pages.
     pub(super) page_cache: Arc<PageCache>,
@@ -124,6 +128,7 @@ impl MountState {
             watches: Arc::default(),
             inotify: Arc::new(Inotify::new(config.inotify, &node.incarnations)),
             lost_locks: LostLocks::default(),
+            lost_writes: LostWrites::default(),
             page_cache: Arc::new(PageCache::new(config.workers, &node.files)),
             fast_path,
             truncations: Truncations::default(),

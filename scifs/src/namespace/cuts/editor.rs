@@ -81,6 +81,7 @@ impl CutEditor<'_> {
             rollbacks: 0,
             rollback: Rollback::Pages,
             is_torn: false,
+            has_write_error: false,
         };
         let mut node = InodeData::new(Body::File(file), 0, 0, 0, self.files.inodes.get(owner)?.birth);
         node.links = 0;

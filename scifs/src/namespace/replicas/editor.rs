@@ -14,7 +14,7 @@ use crate::namespace::limits::{EXTENT_REPLICAS_MAX, REPLICA_RECORD_WEIGHT};
 
 pub(crate) struct ReplicaEditor<'a> {
     pub(crate) table: &'a mut ReplicaTable,
-    /// Only the `replicas` and `rollbacks` of files are changed.
+    /// Only the `replicas`, `rollbacks` and `has_write_error` of files are changed.
     pub(crate) inodes: &'a mut Inodes,
     pub(crate) events: &'a mut Vec<Event>,
     pub(crate) members: &'a BTreeSet<u32>,
@@ -43,6 +43,18 @@ impl ReplicaEditor<'_> {
             ReplicaOp::EndResync { since } => {
                 if self.replicas().resync(inode).is_some_and(|resync| resync.since == since) {
                     self.table.resyncs.remove(&inode);
+                }
+            }
+            ReplicaOp::SetWriteError => {
+                if let Ok(file) = self.inodes.file_mut(inode) {
+                    file.has_write_error = true;
+                }
+            }
+            ReplicaOp::ClearWriteError { rollbacks } => {
+                if let Ok(file) = self.inodes.file_mut(inode)
+                    && file.rollbacks == rollbacks
+                {
+                    file.has_write_error = false;
                 }
             }
             ReplicaOp::Place { extent, ref members } => self.place(FileExtent::new(inode, extent), members),
@@ -141,6 +153,7 @@ impl ReplicaEditor<'_> {
         for inode in candidates {
             if let Ok(file) = self.inodes.file_mut(inode) {
                 file.rollbacks = file.rollbacks.wrapping_add(1);
+                file.has_write_error = true;
                 self.events.push(Event::RolledBack { inode, rollbacks: file.rollbacks });
                 rolled_back.push(inode);
             }

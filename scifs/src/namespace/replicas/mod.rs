@@ -116,6 +116,12 @@ pub enum ReplicaOp {
     EndResync {
         since: u64,
     },
+    /// Records that an expelled node has discarded writes, although the file has not rolled back.
+    SetWriteError,
+    /// Records that a program knows of the file's first `rollbacks` rollbacks.
+    ClearWriteError {
+        rollbacks: u32,
+    },
 }
 
 /// The state of all replicated files. The field names appear in `scifs status --json`.
@@ -281,6 +287,20 @@ impl<'a> Replicas<'a> {
         let Some([first, second]) = self.cuts(inode).and_then(|cuts| cuts.slots) else { return false };
         let mut extents = self.extents(first..=first).chain(self.extents(second..=second));
         extents.any(|(_, replicas)| copies(replicas) == 0)
+    }
+
+    /// Returns a file's number of rollbacks, if it may have lost writes of which no program has been told.
+    pub fn write_error(self, inode: Inode) -> Option<u32> {
+        let file = self.inodes.file(inode).ok()?;
+        file.has_write_error.then_some(file.rollbacks)
+    }
+
+    /// Iterates over the files with a name that are torn or have a write error.
+    pub fn rolled_back_files(self) -> impl Iterator<Item = Inode> {
+        self.inodes.iter().filter_map(|(inode, node)| {
+            let file = node.file().ok()?;
+            (node.links > 0 && (file.is_torn || file.has_write_error)).then_some(inode)
+        })
     }
 
     /// Repeats the last rollback of each file, for a member that may have missed it.

@@ -116,8 +116,8 @@ fn encoding_matches_golden_bytes() {
         // Inode 2, with the same fields as inode 1.
         &[2, 0xa4, 3, 5, 6, 1, 6, 4, 0, 0, 0, 0, 0],
         // A file: 300 bytes, lazy, its address, one piece, generation 0, one replica, no rollbacks, rollback
-        // by pages, not torn.
-        &[0, 0xac, 2, 1, 1, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 8, 1, 0, 0, 0, 1, 0, 0, 0],
+        // by pages, not torn, no write error.
+        &[0, 0xac, 2, 1, 1, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 8, 1, 0, 0, 0, 1, 0, 0, 0, 0],
     ]
     .concat();
     assert_eq!(namespace.snapshot(), golden);

@@ -104,6 +104,7 @@ impl Tree<'_> {
                     rollbacks: 0,
                     rollback,
                     is_torn: false,
+                    has_write_error: false,
                 })
             }
             NewInode::Directory => Body::Directory(Directory::new(parent)),

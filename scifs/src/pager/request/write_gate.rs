@@ -275,6 +275,15 @@ impl WriteGate {
         &self.flush_task
     }
 
+    /// Returns whether a file has writes that a failure of this node would roll back.
+    pub fn needs_flush(&self, inode: u64) -> bool {
+        self.state.lock().files.get(&inode).is_some_and(|file| {
+            let is_flushing = file.flushing.as_ref().is_some_and(|pages| !pages.is_empty());
+            let is_in_cut = file.cut.as_ref().is_some_and(|cut| !cut.taken.is_empty());
+            !file.dirty.is_empty() || is_flushing || !file.uncut.is_empty() || is_in_cut
+        })
+    }
+
     /// Returns the files that need a flush.
     pub fn dirty_files(&self) -> Vec<DirtyFile> {
         let state = self.state.lock();
