@@ -1,4 +1,4 @@
-//! Rejects MADV_REMOVE on fast-path mappings with EOPNOTSUPP.
+//! Rejects MADV_REMOVE on fast-path mappings with EOPNOTSUPP, and remap_file_pages(2) with EINVAL.
 //!
 //! The kernel would punch a hole in this node's memfd only, bypassing the coherence protocol. Applications
 //! can call `fallocate` on the file instead. MADV_DOFORK is rejected too if the daemon cannot track forks,
@@ -23,6 +23,27 @@ unsafe extern "C" fn madvise(address: *mut c_void, length: usize, advice: c_int)
     }
     // SAFETY: forwards the caller's arguments unchanged. The libc wrapper would resolve to this function.
     unsafe { libc::syscall(libc::SYS_madvise, address, length, advice) as c_int }
+}
+
+/// Interposes remap_file_pages(2). The kernel would map the memfd anew without the userfaultfd, so that pages
+/// which are on other nodes would read as zeros.
+///
+/// # Safety
+/// Same as remap_file_pages(2).
+#[unsafe(no_mangle)]
+unsafe extern "C" fn remap_file_pages(
+    address: usize,
+    length: usize,
+    protection: c_int,
+    page: usize,
+    flags: c_int,
+) -> c_int {
+    if overlaps_fast_path(address, length) {
+        nix::errno::Errno::EINVAL.set();
+        return -1;
+    }
+    // SAFETY: forwards the caller's arguments unchanged.
+    unsafe { libc::syscall(libc::SYS_remap_file_pages, address, length, protection, page, flags) as c_int }
 }
 
 /// Returns whether the range overlaps a fast-path mapping.

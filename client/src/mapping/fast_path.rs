@@ -104,27 +104,46 @@ unsafe fn map_in_session(
     let offset = request.offset.checked_add(abi::MEMFD_START).ok_or(Why::Asked("an overflowing offset"))?;
     // Reserve addresses first: once a ticket is redeemed, the daemon keeps the file open even if mmap fails.
     let replaces = request.flags & (libc::MAP_FIXED | libc::MAP_FIXED_NOREPLACE) == libc::MAP_FIXED;
-    let reserved =
-        if replaces { None } else { Some(reserve(&request).map_err(Why::failed("reserve address space"))?) };
+    let range = if replaces { reserve_elsewhere(&request) } else { reserve(&request) };
+    let range = range.map_err(Why::failed("reserve address space"))?;
     let memfd = session.segment(attach.ticket)?;
     // Keep the range PROT_NONE until it is registered. An earlier access would allocate a zero page that the
     // daemon would mistake for file data.
     let flags = request.flags & !(libc::MAP_POPULATE | libc::MAP_NONBLOCK | libc::MAP_FIXED_NOREPLACE);
     let inaccessible = Request {
-        address: reserved.as_ref().map_or(request.address, Range::address),
+        address: range.address(),
         protection: libc::PROT_NONE,
         flags: flags | libc::MAP_FIXED,
         offset,
         ..request
     };
-    // SAFETY: the range is either our reservation or one that the caller asked to replace.
-    let address = unsafe { sys::map(&inaccessible, memfd.as_fd()) }.map_err(Why::failed("map the memfd"))?;
+    // SAFETY: the range is our reservation.
+    let mut address =
+        unsafe { sys::map(&inaccessible, memfd.as_fd()) }.map_err(Why::failed("map the memfd"))?;
     // SAFETY: the range was just mapped and its address has not been published.
-    let range = reserved.unwrap_or_else(|| unsafe { Range::from_raw(address, length) });
-    // SAFETY: as above.
     unsafe { session.activate(attach.inode, &Request { address, ..request }) }?;
-    range.leak();
+    if replaces {
+        // Other threads may be using the old mapping, so the finished one takes its place in one step.
+        address = request.address;
+        // SAFETY: the caller has asked to replace that range.
+        unsafe { range.move_to(address) }.map_err(Why::failed("move the mapping"))?;
+    } else {
+        range.leak();
+    }
     Ok(FastMapping { address, is_inherited: session.follows_forks })
+}
+
+/// Reserves as many addresses as the request names, but none of those.
+fn reserve_elsewhere(request: &Request) -> Result<Range, Errno> {
+    // The kernel may choose a gap in the requested range. Holding that makes it choose another.
+    let mut overlapping = Vec::new();
+    loop {
+        let range = reserve(&Request { address: 0, flags: 0, ..*request })?;
+        if range.address().abs_diff(request.address) >= request.length {
+            return Ok(range);
+        }
+        overlapping.push(range);
+    }
 }
 
 /// Reserves addresses. If the caller has left the choice open, avoids those that permit huge pages.

@@ -7,7 +7,7 @@
 use std::os::fd::{AsRawFd, BorrowedFd};
 
 use rustix::io::Errno;
-use rustix::mm::{self, Advice, MprotectFlags};
+use rustix::mm::{self, Advice, MprotectFlags, MremapFlags};
 
 /// The arguments of mmap(2), except the descriptor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,6 +88,18 @@ impl Range {
 
     pub(crate) fn address(&self) -> usize {
         self.address
+    }
+
+    /// Moves the range over whatever is mapped at `address`, and leaves it there.
+    ///
+    /// # Safety
+    /// Same as [`map`] with `MAP_FIXED`.
+    pub(crate) unsafe fn move_to(self, address: usize) -> Result<(), Errno> {
+        let Self { address: from, length } = self;
+        // SAFETY: nothing refers to this range, and the caller answers for the other.
+        unsafe { mm::mremap_fixed(from as *mut _, length, length, MremapFlags::MAYMOVE, address as *mut _) }?;
+        self.leak();
+        Ok(())
     }
 
     /// Gives up ownership and leaves the range mapped.

@@ -388,6 +388,45 @@ static const char *madv_remove(void) {
     return verdict(all_equal(local_buf(), 0, BYTES) && all_equal(remote_buf(), 0, BYTES));
 }
 
+static const char *remap_pages(void) {
+    fill_remote(40);
+    unsigned char *view = mmap(NULL, BYTES, PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
+    if (view == MAP_FAILED) return "setup";
+    int result = remap_file_pages(view, BYTES, 0, case_offset / PAGE, 0);
+    const char *outcome = result < 0 ? errno_name() : verdict(all_equal(view, 40, BYTES));
+    munmap(view, BYTES);
+    return outcome;
+}
+
+static _Atomic int is_replacing;
+
+static void *increment_while_replacing(void *word) {
+    uintptr_t count = 0;
+    for (; is_replacing; count++) ++*(volatile uintptr_t *)word;
+    return (void *)count;
+}
+
+static const char *replace_in_use(void) {
+    const int protection = PROT_READ | PROT_WRITE;
+    fill_remote(0);
+    void *view = mmap(NULL, BYTES, protection, MAP_SHARED, file, case_offset), *count;
+    /* The first replacement finds only a gap. */
+    if (view == MAP_FAILED || munmap(view, BYTES) < 0) return "setup";
+    if (mmap(view, BYTES, protection, MAP_SHARED | MAP_FIXED, file, case_offset) != view) return errno_name();
+    pthread_t thread;
+    is_replacing = 1;
+    if (pthread_create(&thread, NULL, increment_while_replacing, view)) return "setup";
+    int failures = 0;
+    for (int round = 0; round < 20; round++) {
+        failures += mmap(view, BYTES, protection, MAP_SHARED | MAP_FIXED, file, case_offset) != view;
+        (void)*(volatile unsigned char *)remote_buf();
+    }
+    is_replacing = 0;
+    pthread_join(thread, &count);
+    munmap(view, BYTES);
+    return failures ? "mmap failed" : verdict(*(uintptr_t *)remote_buf() == (uintptr_t)count);
+}
+
 static const char *test_msync(void) {
     fill_remote(21);
     local_buf()[5] = 22;
@@ -509,6 +548,8 @@ static const struct {
     {"MADV_COLD", cold},
     {"MADV_PAGEOUT", page_out},
     {"MADV_REMOVE", madv_remove},
+    {"remap_file_pages", remap_pages},
+    {"MAP_FIXED over a mapping in use", replace_in_use},
     {"msync", test_msync},
     {"mincore", test_mincore},
     {"mprotect", test_mprotect},

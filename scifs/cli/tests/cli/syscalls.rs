@@ -8,13 +8,14 @@ use scifs_harness::{Sandbox, assert_success};
 use super::programs::{compile_program, libraries};
 
 /// Known limitations: the case name, its fast-path result and its FUSE-path result.
-const EXCEPTIONS: [(&str, &str, &str); 4] = [
+const EXCEPTIONS: [(&str, &str, &str); 5] = [
     // Kernel futexes are local to a node; `scifs_wait` is the cluster-wide equivalent.
     ("futex across nodes", "not woken", "not woken"),
     // Registration pins the page. After an invalidation, the pinned page no longer belongs to the file.
     ("io_uring registered", "ok", "EFAULT"),
     ("io_uring registered, page revoked", "wrong bytes", "EFAULT"),
     ("MADV_REMOVE", "EOPNOTSUPP", "ok"),
+    ("remap_file_pages", "EINVAL", "ok"),
 ];
 
 fn outcomes(output: &str) -> BTreeMap<&str, &str> {

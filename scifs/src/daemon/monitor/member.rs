@@ -220,7 +220,10 @@ mod tests {
         let space = LockSpace::Flock;
         let kind = Kind::Write;
         let range = Range { start: 13, end: 14 };
-        assert_eq!(sample.locks, [LocalLock { inode: 2, space, kind, range, pid: 15, owner: 0, waiting: true }]);
+        assert_eq!(
+            sample.locks,
+            [LocalLock { inode: 2, space, kind, range, pid: 15, owner: 0, waiting: true }]
+        );
         let target = WaitTarget::Barrier { inode: 2, offset: 16 };
         assert_eq!(sample.waits, [Wait { target, pid: 17, value: 18, age_us: 19 }]);
 

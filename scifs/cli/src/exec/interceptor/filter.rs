@@ -94,6 +94,7 @@ impl Program {
             program.notify(libc::SYS_mremap, &[above, below]);
         }
         program.notify(libc::SYS_msync, &[]);
+        program.notify(libc::SYS_remap_file_pages, &[]);
         program.notify(libc::SYS_madvise, &[Word::low(2).equals(libc::MADV_REMOVE as u32)]);
         let [above, below] = address_in(layout::READ_ONLY);
         for number in [libc::SYS_mprotect, libc::SYS_pkey_mprotect] {

@@ -176,12 +176,21 @@ impl Mapping {
         if !connection.follows_forks() && !is_go(target) {
             return Err(Why::StaticForks);
         }
-        let address = self.place(tracee)?;
-        unmap_all(tracee, old_shadows);
+        let mut address = self.place(tracee)?;
         if let Err(why) = self.map_at(address, server, tracee, connection) {
             tracee.unmap(address, self.length);
             return Err(why);
         }
+        if let Some(replaced) = replaced_pages(&self.request) {
+            // Other threads may be using the old mapping, so the finished one takes its place in one step.
+            let flags = (libc::MREMAP_MAYMOVE | libc::MREMAP_FIXED) as u64;
+            let moved =
+                tracee.call(libc::SYS_mremap, &[address, self.length, self.length, flags, replaced.start]);
+            address = moved
+                .inspect_err(|_| tracee.unmap(address, self.length))
+                .map_err(Why::failed("move the mapping"))?;
+        }
+        unmap_all(tracee, old_shadows);
         if let Some(shadow) = layout::shadow_of(address) {
             // This fails if a debugger has kept the interceptor from removing an earlier shadow, which then stays.
             let flags = libc::MAP_PRIVATE | libc::MAP_NORESERVE | libc::MAP_FIXED_NOREPLACE;
@@ -194,7 +203,7 @@ impl Mapping {
         Ok(address)
     }
 
-    /// Chooses the address, and reserves it unless the mapping is to replace another.
+    /// Reserves the address. That of a mapping which is to replace another is only temporary.
     fn place(&self, tracee: &mut Tracee<'_>) -> Result<u64, Why> {
         let Request { address, flags, offset, .. } = self.request;
         let address = address as u64;
@@ -214,7 +223,8 @@ impl Mapping {
             return Err(Why::Asked("an address and a read-only descriptor; open the file with O_RDWR"));
         }
         if replaced_pages(&self.request).is_some() {
-            return Ok(address);
+            // The other window does not contain the final address.
+            return reserve_in(tracee, layout::window(!is_read_only), self.length, offset).map_err(failed);
         }
         match reserve_at(tracee, address, self.length) {
             // The address was only a hint.

@@ -106,6 +106,12 @@ impl Server {
             libc::SYS_msync => ranges::msync(self, &target, &mut call),
             // MADV_REMOVE would punch a hole in this node's memfd only.
             libc::SYS_madvise => ranges::refuse(&target, &mut call, Errno::OPNOTSUPP),
+            // The kernel would map the memfd anew, without the userfaultfd.
+            libc::SYS_remap_file_pages => {
+                // Unlike the other calls, this one rounds its address down.
+                call.arguments[0] -= call.arguments[0] % super::layout::PAGE;
+                ranges::refuse(&target, &mut call, Errno::INVAL)
+            }
             libc::SYS_mprotect | libc::SYS_pkey_mprotect => ranges::refuse(&target, &mut call, Errno::ACCESS),
             libc::SYS_execve | libc::SYS_execveat => privileged::exec(self, &target, &mut call),
             libc::SYS_prctl if call.arguments[0] as i32 == libc::PR_SET_DUMPABLE => {
