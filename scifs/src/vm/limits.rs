@@ -35,6 +35,9 @@ pub(super) const RANGES_MAX: usize = 65_530;
 /// Poisoned pages tracked per process, so that they can be restored once they are available.
 pub(super) const POISONED_MAX: usize = 65_536;
 
+/// The threads that check for exited processes. A process whose mmap lock is stuck occupies one.
+pub(super) const PROBE_THREADS: usize = 4;
+
 /// Interval between checks for exited processes and restorable pages.
 pub(super) const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 

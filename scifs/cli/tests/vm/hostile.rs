@@ -1,7 +1,7 @@
 //! Misbehaving clients must not affect other processes.
 
 use rustix::process::Signal;
-use scifs_harness::Cluster;
+use scifs_harness::{Cluster, wait_for};
 
 use crate::mount::process::{Process, Reply, Spawn, value};
 
@@ -72,5 +72,25 @@ fn a_user_without_a_ticket_can_neither_attach_nor_block_the_socket() {
     bad.run(&format!("send_lingering {server}"));
     cluster.signal(0, Signal::CONT);
     attached_process(&cluster).run("store file 0 3");
+    assert_eq!(good.try_run("load file 0"), value(3));
+}
+
+#[test]
+fn process_that_is_stuck_on_one_file_delays_no_other() {
+    let cluster = Cluster::with_options(3, "memory=64M,failure_timeout_ms=600000");
+    std::fs::write(cluster.path(2, "far"), "data").unwrap();
+    let [mut stuck, mut good, mut mortal] = [(); 3].map(|()| attached_process(&cluster));
+    good.run("store file 0 3");
+    stuck.open_as("far", "r");
+    let status = format!("/proc/{}/status", stuck.run("pid"));
+    cluster.signal(2, Signal::STOP);
+    stuck.send("jam far");
+    let is_jammed = || std::fs::read_to_string(&status).unwrap().contains("State:\tD");
+    wait_for("the mmap lock to jam", || is_jammed().then_some(()));
+
+    // The search for this process also visits the stuck one.
+    assert!(mortal.kill());
+    wait_for("the exit to be noticed", || good.run("info file").contains("attached=2").then_some(()));
+    good.run("dontneed file 0 1");
     assert_eq!(good.try_run("load file 0"), value(3));
 }

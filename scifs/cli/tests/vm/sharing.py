@@ -297,6 +297,15 @@ def raw(kind, *words):
     return answer.hex() if answer else "closed"
 
 
+def jam(name):
+    """Map a file while another thread faults on it. mmap then waits for the page, and holds the mmap lock."""
+    address = checked(libc.mmap(None, PAGE, mmap.PROT_READ, mmap.MAP_PRIVATE, files[name], 0))
+    thread = threading.Thread(target=libc.write, args=(os.pipe()[1], ctypes.c_void_p(address), 1))
+    thread.start()
+    while True:
+        libc.munmap(libc.mmap(None, PAGE, mmap.PROT_READ, mmap.MAP_PRIVATE, files[name], 0), PAGE)
+
+
 def become(uid):
     os.setgroups([])
     os.setgid(int(uid))
@@ -344,7 +353,7 @@ COMMANDS.update({
     "offer": offer, "offered_inode": lambda: os.fstat(files["offered"].fileno()).st_ino,
     "map_anywhere": map_anywhere, "collapse": collapse, "seize": seize,
     "start_counting": start_counting, "stop_counting": stop_counting,
-    "become": become, "fill_slots": fill_slots, "send_lingering": send_lingering,
+    "jam": jam, "become": become, "fill_slots": fill_slots, "send_lingering": send_lingering,
     "server": lambda name: attach(name)[5].decode(),
     "share": share, "unmap": unmap, "move": move, "enlarge": enlarge, "protect": protect, "dontneed": dontneed,
     "msync": sync_mapped, "read_into": read_into, "child": child, "touch": touch_scattered, "sum": sum_scattered,

@@ -86,6 +86,8 @@ pub(crate) struct Process {
     pidfd: OnceLock<Pidfd>,
     state: Mutex<State>,
     gone: AtomicBool,
+    /// A thread is checking whether the process has exited, or is about to.
+    pub(super) is_probed: AtomicBool,
     /// When its faults began to fail, in milliseconds since `created`; 0 if the last one succeeded.
     stalled_since_ms: AtomicU64,
     /// When a fault last failed.
@@ -162,13 +164,14 @@ impl Process {
             pidfd: OnceLock::new(),
             state: Mutex::new(state),
             gone: AtomicBool::new(false),
+            is_probed: AtomicBool::new(false),
             stalled_since_ms: AtomicU64::new(0),
             last_stall_ms: AtomicU64::new(0),
             created: Instant::now(),
         })
     }
 
-    /// Returns whether its address space still exists.
+    /// Returns whether its address space still exists. Waits for its mmap lock.
     pub(super) fn is_alive(&self) -> bool {
         self.uffd.is_alive()
     }

@@ -32,6 +32,8 @@ pub(super) enum Job {
     Retry(Arc<Process>, u64),
     /// Check for exited processes.
     Sweep,
+    /// Remove a process that has exited.
+    Remove(Arc<Process>),
 }
 
 struct Scheduled {

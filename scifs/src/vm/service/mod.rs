@@ -37,7 +37,7 @@ use super::attach::{self, AttachHandler, Endpoint, Tickets};
 use super::crash_guard::{CrashGuard, Update};
 use super::host::{AttachRequest, ConnectRequest, Host};
 use super::limits::{
-    FAULT_TIMEOUT, FUSE_MAPPING_LIFETIME, KILL_TIMEOUT, PROCESSES_MAX, PROCESSES_PER_USER_MAX,
+    FAULT_TIMEOUT, FUSE_MAPPING_LIFETIME, KILL_TIMEOUT, PROBE_THREADS, PROCESSES_MAX, PROCESSES_PER_USER_MAX,
     PROTECT_TIMEOUT, RESTORE_PAGES_MAX, RESTORE_TIMEOUT, RETRY_DELAY, SHARED_PAGES_MAX,
 };
 use super::process::{
@@ -67,6 +67,7 @@ pub struct Vm {
     host: Box<dyn Host>,
     events: Arc<Events>,
     helpers: WorkerPool,
+    probes: WorkerPool,
     direct_poll: DirectPoll,
     table: ProcessTable,
     guard: CrashGuard,
@@ -90,6 +91,8 @@ impl Vm {
             host,
             events: Arc::clone(&events),
             helpers: WorkerPool::new("vm-faults", threads.saturating_sub(1), 0),
+            // The limit on processes does not count forked ones, but each has at most one probe.
+            probes: WorkerPool::new("vm-probe", PROBE_THREADS, usize::MAX),
             direct_poll: DirectPoll::default(),
             table: ProcessTable::default(),
             guard: CrashGuard::default(),
@@ -205,6 +208,7 @@ impl Vm {
                 process.wake(address);
             }
             Job::Sweep => self.sweep(),
+            Job::Remove(process) => self.drop_process(&process),
         }
     }
 
@@ -220,10 +224,7 @@ impl Vm {
             tracing::warn!(%error, "failed to update the crash guard");
         }
         for process in self.table.all() {
-            if !process.is_alive() {
-                self.drop_process(&process);
-                continue;
-            }
+            self.probe(&process);
             for fault in process.poisoned(None, RESTORE_PAGES_MAX) {
                 // Pages beyond the end of the file are retried when it grows.
                 if let Some(page) = process.find(fault.address)
@@ -233,6 +234,27 @@ impl Vm {
                     self.request_page(&process, fault, page);
                 }
             }
+        }
+    }
+
+    /// Removes a process if it has exited. Another thread finds that out, because it needs the process's mmap
+    /// lock, which a fault on any stuck file can hold.
+    fn probe(&self, process: &Arc<Process>) {
+        if process.is_probed.swap(true, Ordering::AcqRel) {
+            return;
+        }
+        let events = Arc::clone(&self.events);
+        let probed = Arc::clone(process);
+        let job = move || {
+            if probed.is_alive() {
+                probed.is_probed.store(false, Ordering::Release);
+            } else {
+                events.push(Job::Remove(probed), Duration::ZERO);
+            }
+        };
+        if let Err(error) = self.probes.execute(job) {
+            tracing::warn!(%error, "failed to check whether a process has exited");
+            process.is_probed.store(false, Ordering::Release);
         }
     }
 
