@@ -233,3 +233,24 @@ fn append_ignores_a_stale_kernel_size_at_the_maximum() {
     appender.write_all(b"entry").unwrap();
     assert_eq!(std::fs::read(cluster.path(0, "log")).unwrap(), b"entry");
 }
+
+#[test]
+fn close_and_fsync_succeed_while_another_descriptor_appends() {
+    for replicas in [1, 2] {
+        let cluster = Cluster::with_options(2, &format!("memory=64M,replicas={replicas}"));
+        let path = cluster.path(1, "log");
+        let mut log = open_append(path.clone());
+        let user = std::thread::spawn(move || {
+            for _ in 0..50 {
+                for file in [File::open(&path).unwrap(), open_append(path.clone())] {
+                    file.sync_all().unwrap();
+                    nix::unistd::close(file).unwrap();
+                }
+            }
+        });
+        while !user.is_finished() {
+            log.write_all(b"line\n").unwrap();
+        }
+        user.join().unwrap();
+    }
+}

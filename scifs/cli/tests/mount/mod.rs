@@ -13,6 +13,7 @@ mod futex;
 mod ioctls;
 mod lanes;
 mod locks;
+mod losses;
 pub(crate) mod map;
 mod multi_node;
 mod node_failure;

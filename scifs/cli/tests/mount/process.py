@@ -398,6 +398,12 @@ def list_into(path, name):
     return ctypes.CDLL(None).getdents64(os.open(path, os.O_RDONLY), buffer, ctypes.c_size_t(PAGE))
 
 
+def reopen(path, command, *arguments):
+    """Runs a command on a new descriptor of a file."""
+    open_file(path, path, "rw")
+    return COMMANDS[command](path, *arguments)
+
+
 def alarm(milliseconds):
     signal.setitimer(signal.ITIMER_REAL, int(milliseconds) / 1000)
 
@@ -420,6 +426,9 @@ COMMANDS = {
     "keyed_sync": lambda name: keyed("keyed_sync", name, ""),
     "sqlite_write": sqlite_write, "sqlite_idle": sqlite_idle, "sqlite_check": sqlite_check,
     "flush": lambda name: maps[name].flush(),
+    "reopen": reopen, "rename": os.rename, "chdir": os.chdir,
+    "shell": lambda *words: os.system(" ".join(words)),
+    "seek_end": lambda name: os.lseek(files[name], 0, os.SEEK_END),
     "inode": lambda name: os.fstat(files[name]).st_ino,
     "fsync": lambda name: os.fsync(files[name]),
     "set_key": lambda name, key: keys.update({name: bytes.fromhex(key)}),

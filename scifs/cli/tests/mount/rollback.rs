@@ -34,7 +34,7 @@ fn start_writer(cluster: &Cluster) -> Process {
 }
 
 /// Waits until some nodes serve in a view that has no other member.
-fn wait_for_members(cluster: &Cluster, nodes: &[usize]) {
+pub(super) fn wait_for_members(cluster: &Cluster, nodes: &[usize]) {
     for node in nodes {
         let mut process = cluster.spawn(*node);
         let expected = format!("nodes={} ", nodes.len());
@@ -64,6 +64,7 @@ fn check_fencing(mut cluster: Cluster) {
     kill_victim(&mut cluster);
 
     assert_eq!(sleeper.recv(TIMEOUT), EIO);
+    assert_eq!(start(&cluster, 0, &[]).try_run("fsync file"), EIO, "the first sync reports the rollback");
     for (node, process) in old.iter_mut().enumerate() {
         process.open_as(CONTROL_NAME, "r");
         // New mappings fill the page cache and the memfd while the old ones exist.
