@@ -23,7 +23,7 @@ pub(crate) enum Capability {
     Languages,
     /// Build Go and musl programs, and debug them under scifs exec
     Exec,
-    /// Run SQLite and LMDB in the chaos test
+    /// Run PostgreSQL, SQLite and LMDB in the chaos test
     Databases,
     /// Build and run the JVM adapter
     Java,
@@ -72,7 +72,7 @@ impl Capability {
             Capability::Fuse => &["fuse3"],
             Capability::Languages => &["gcc", "g++", "libc6-dev", "liblmdb-dev", "pkgconf", "python3"],
             Capability::Exec => &["golang-go", "musl-tools", "gdb", "strace", "libatomic1", "util-linux"],
-            Capability::Databases => &["python3", "python3-lmdb"],
+            Capability::Databases => &["python3", "python3-lmdb", "postgresql"],
             Capability::Java => &["default-jdk-headless", "maven"],
             Capability::Python => &["python3", "python3-venv"],
             // This package has the server too, and unlike redis-server it starts no service.

@@ -6,9 +6,11 @@ use super::cluster::Paths;
 use super::databases::Databases;
 use super::exclusion::Exclusion;
 use super::network::Host;
+use super::postgres::Postgres;
 
 pub(super) struct Applications {
     pub(super) databases: Databases,
+    pub(super) postgres: Postgres,
     pub(super) exclusion: Exclusion,
 }
 
@@ -17,20 +19,27 @@ impl Applications {
     pub(super) fn create(paths: &Paths, abort: &Abort, host: Host) -> Result<Self> {
         Ok(Self {
             databases: Databases::create(paths, abort, host)?,
+            postgres: Postgres::create(paths, abort, host)?,
             exclusion: Exclusion::new(paths, abort),
         })
     }
 
-    /// Starts the processes that the members lack. Call it once before each fault.
-    pub(super) fn start(&mut self, members: &[Host]) -> Result {
+    /// Starts the processes that the members lack, and moves PostgreSQL to `server`. Call it once before each
+    /// fault.
+    pub(super) fn start(&mut self, members: &[Host], server: Host) -> Result {
+        self.databases.set_suspended(true);
         for host in members {
             self.databases.start(*host)?;
         }
-        self.exclusion.start(members)
+        self.exclusion.start(members)?;
+        self.postgres.move_to(server)?;
+        self.databases.set_suspended(false);
+        Ok(())
     }
 
     /// Ends the processes on a host, if it has any. Its daemon must be running or dead.
     pub(super) fn stop(&mut self, host: Host) -> Result {
+        self.postgres.stop(host)?;
         self.databases.stop(host)?;
         self.exclusion.stop(host)
     }
@@ -38,6 +47,9 @@ impl Applications {
     /// Checks the results of a fault once all nodes serve again. New processes on `host` read the databases.
     pub(super) fn verify(&mut self, host: Host) -> Result {
         self.exclusion.verify()?;
-        self.databases.verify(host)
+        self.databases.verify(host)?;
+        // Saturated CPUs would make crash recovery take minutes.
+        self.databases.set_suspended(true);
+        self.postgres.verify(host)
     }
 }

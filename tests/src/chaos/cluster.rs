@@ -47,8 +47,8 @@ impl<'a> Cluster<'a> {
         // The nodes are reachable only from their own namespaces, so the secret protects nothing.
         let secret = sandbox.file("run/secret", &[b'x'; 32], 0o600);
         let options = format!(
-            "memory=128M,spin_us=0,lanes=2,voters=5,failure_timeout_ms={failure_timeout_ms},secret={secret},\
-             replicas={replicas},replicate_ms=200,checkpoint_s=0"
+            "memory=256M,spin_us=0,lanes=2,voters=5,failure_timeout_ms={failure_timeout_ms},secret={secret},\
+             replicas={replicas},replicate_ms=200,checkpoint_s=0,allow_other"
         );
         Self { sandbox, options, abort, daemons: BTreeMap::new() }
     }
@@ -121,6 +121,14 @@ impl<'a> Cluster<'a> {
         })
     }
 
+    /// Waits until a host has seen a member go.
+    pub(super) fn wait_for_expulsion(&self, observer: Host) -> Result {
+        self.abort.retry(|| {
+            let members = self.client(observer).status()?.node.members.len();
+            if members < self.daemons.len() { Ok(()) } else { Err("no node was expelled".into()) }
+        })
+    }
+
     /// Waits until all daemons serve in one view and can reach each other.
     pub(super) fn settle(&mut self) -> Result<Settled> {
         let abort = self.abort;
@@ -190,11 +198,16 @@ impl<'a> Cluster<'a> {
         Client::new(self.daemons[&host].socket())
     }
 
-    /// Runs `scifs check`, and fails with its output unless the file system is intact.
-    pub(super) fn check(&self, host: Host) -> Result {
+    /// Runs `scifs check`, and fails with its output unless the file system is intact. Returns the files that
+    /// it lists as rolled back.
+    pub(super) fn check(&self, host: Host) -> Result<Vec<PathBuf>> {
         let output = self.command("check", host).output()?;
         if output.status.success() {
-            return Ok(());
+            let text = String::from_utf8_lossy(&output.stdout);
+            return Ok(text
+                .lines()
+                .filter_map(|line| Some(line.split_once(": rolled back")?.0.into()))
+                .collect());
         }
         let text = [output.stdout, output.stderr].concat();
         Err(format!("scifs check failed on {host}:\n{}", String::from_utf8_lossy(&text).trim_end()).into())

@@ -1,4 +1,5 @@
-//! Runs SQLite and LMDB on every node, and checks that no acknowledged commit is lost.
+//! Runs SQLite, LMDB and a program that replaces files on every node, and checks that no acknowledged commit
+//! is lost.
 //!
 //! Each node has a writer and an idle connection for each database. The idle ones keep their locks and their
 //! mappings of the `-shm` and lock files, which the libraries never sync.
@@ -6,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -33,6 +34,7 @@ struct Database {
     durable: Mutex<BTreeSet<u64>>,
     /// Odd from the start of a fault until its check.
     phase: AtomicUsize,
+    is_suspended: AtomicBool,
 }
 
 pub(super) struct Databases {
@@ -45,7 +47,7 @@ pub(super) struct Databases {
 impl Databases {
     pub(super) fn create(paths: &Paths, abort: &Abort, host: Host) -> Result<Self> {
         let mut databases = Vec::new();
-        for role in [Role::Sqlite, Role::Lmdb] {
+        for role in [Role::Sqlite, Role::Lmdb, Role::Files] {
             Program::spawn(paths, abort, host, role)?.run("create")?;
             databases.push(Arc::new(Database {
                 role,
@@ -54,6 +56,7 @@ impl Databases {
                 last_key: AtomicU64::new(0),
                 durable: Mutex::default(),
                 phase: AtomicUsize::new(0),
+                is_suspended: AtomicBool::new(false),
             }));
         }
         Ok(Self { databases, abort: abort.clone(), writers: BTreeMap::new(), idle: BTreeMap::new() })
@@ -62,7 +65,8 @@ impl Databases {
     /// Starts the processes of a host, unless they are running.
     pub(super) fn start(&mut self, host: Host) -> Result {
         if !self.idle.contains_key(&host) {
-            let idle = self.databases.iter().map(|database| database.connect(host));
+            let with_locks = self.databases.iter().filter(|database| database.role != Role::Files);
+            let idle = with_locks.map(|database| database.connect(host));
             self.idle.insert(host, idle.collect::<Result<_>>()?);
         }
         let spawn = |database: &Arc<Database>| {
@@ -76,6 +80,13 @@ impl Databases {
     pub(super) fn stop(&mut self, host: Host) -> Result {
         self.idle.remove(&host);
         Task::stop_all(self.writers.remove(&host).unwrap_or_default(), &self.abort)
+    }
+
+    /// Keeps the writers from starting commits, or lets them continue.
+    pub(super) fn set_suspended(&self, is_suspended: bool) {
+        for database in &self.databases {
+            database.is_suspended.store(is_suspended, SeqCst);
+        }
     }
 
     /// Tolerates errors of the processes that start before the next `verify`.
@@ -130,6 +141,10 @@ impl Database {
         let mut program = Program::spawn(&self.paths, &self.abort, host, self.role)?;
         let mut is_open = false;
         while !should_stop() {
+            if is_open && self.is_suspended.load(SeqCst) {
+                self.abort.sleep(THINK_TIME)?;
+                continue;
+            }
             let key = self.next_key();
             let command = if is_open { format!("commit {key}") } else { "open".into() };
             match program.call(&command)? {
@@ -138,7 +153,8 @@ impl Database {
                 Reply::Busy => {}
                 Reply::Failed(error) => return Ok(Some(error)),
             }
-            self.abort.sleep(THINK_TIME)?;
+            // Replacing a file takes several commands in the Raft log.
+            self.abort.sleep(if self.role == Role::Files { 4 * THINK_TIME } else { THINK_TIME })?;
         }
         Ok(None)
     }

@@ -3,8 +3,8 @@
 //! it:
 //!
 //! - `run`: chooses the faults, injects and heals them.
-//! - `applications`: starts, stops and checks the next two.
-//! - `databases`, `exclusion`: SQLite and LMDB, and the checks of file locks.
+//! - `applications`: starts, stops and checks the next three.
+//! - `databases`, `postgres`, `exclusion`: embedded databases, a server, and the checks of file locks.
 //! - `program`, `task`: their processes and threads.
 //! - `workload`: the files, and the threads that access them on every node.
 //! - `oracle`: decides which results a read may return.
@@ -20,6 +20,7 @@ mod databases;
 mod exclusion;
 mod network;
 mod oracle;
+mod postgres;
 mod program;
 pub mod run;
 mod task;

@@ -1,4 +1,4 @@
-"""An unmodified user of SQLite, LMDB or file locks: program.py KIND DIRECTORY.
+"""An unmodified user of SQLite, LMDB, plain files or file locks: program.py KIND DIRECTORY.
 
 Reads one command per line, and replies "ok VALUE", "busy" or "error MESSAGE". Only `create` creates anything,
 so a process that starts on a bare mountpoint leaves nothing there.
@@ -96,6 +96,36 @@ class Lmdb:
             return checked_keys((int.from_bytes(key, "big"), value) for key, value in transaction.cursor())
 
 
+class Files:
+    """Saves its keys as editors do: it writes a new file, closes it and renames it, and never syncs."""
+
+    def __init__(self, directory):
+        self.path = f"{directory}/files"
+
+    def create(self):
+        os.mkdir(self.path)
+
+    def open(self):
+        self.keys = []
+
+    def commit(self, key):
+        self.keys.append(key)
+        path = f"{self.path}/{self.keys[0]}"
+        with open(f"{path}.new", "w") as file:
+            file.write(" ".join([*self.keys, "end"]))
+        os.rename(f"{path}.new", path)
+
+    def check(self):
+        keys = []
+        for name in filter(str.isdigit, os.listdir(self.path)):
+            with open(f"{self.path}/{name}") as file:
+                words = file.read().split()
+            if words[-1:] != ["end"]:
+                raise ValueError(f"file {name} is incomplete")
+            keys.extend(map(int, words[:-1]))
+        return keys
+
+
 class Locker:
     def __init__(self, directory):
         self.directory = directory
@@ -130,12 +160,16 @@ class Locker:
         os.pwrite(self.data, b"late", 0)
 
 
-program = {"sqlite": Sqlite, "lmdb": Lmdb, "locker": Locker}[sys.argv[1]](sys.argv[2])
-for line in sys.stdin:
-    command, *arguments = line.split()
-    try:
-        print("ok", getattr(program, command)(*arguments), flush=True)
-    except Busy:
-        print("busy", flush=True)
-    except Exception as error:
-        print("error", repr(error), flush=True)
+ROLES = {"sqlite": Sqlite, "lmdb": Lmdb, "files": Files, "locker": Locker}
+
+
+def serve():
+    program = ROLES[sys.argv[1]](sys.argv[2])
+    for line in sys.stdin:
+        command, *arguments = line.split()
+        try:
+            print("ok", getattr(program, command)(*arguments), flush=True)
+        except Busy:
+            print("busy", flush=True)
+        except Exception as error:
+            print("error", repr(error), flush=True)

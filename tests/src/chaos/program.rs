@@ -16,13 +16,15 @@ const PYTHON: &str = "/usr/bin/python3";
 pub(super) enum Role {
     Sqlite,
     Lmdb,
+    Files,
     Locker,
+    Postgres,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Reply {
     Done(String),
-    /// Another process holds a lock.
+    /// Another process holds a lock, or a server is recovering.
     Busy,
     /// The command has failed, or the process has died.
     Failed(String),
@@ -46,7 +48,13 @@ impl Program {
             // Its writers share a pthread mutex.
             arguments.extend([paths.scifs.display().to_string(), "exec".into(), "--".into()]);
         }
-        arguments.extend([PYTHON, "-I", "-c", include_str!("program.py"), &role_name].map(String::from));
+        let mut script = include_str!("program.py").to_owned();
+        if role == Role::Postgres {
+            arguments.extend(["unshare", "--pid", "--ipc", "--kill-child"].map(String::from));
+            script += include_str!("postgres.py");
+        }
+        script += "serve()";
+        arguments.extend([PYTHON, "-I", "-c", &script, &role_name].map(String::from));
         arguments.push(paths.mountpoint(host).display().to_string());
         let worker = Worker::spawn(Path::new("nsenter"), &arguments)?;
         Ok(Self {
@@ -88,7 +96,7 @@ impl Program {
     /// Repeats a command while it is busy, and returns its value. It must not fail.
     pub(super) fn run(&mut self, command: &str) -> Result<String> {
         self.abort.clone().retry(|| match self.call(command) {
-            Ok(Reply::Busy) => Err(format!("{}: {command}: still locked", self.name).into()),
+            Ok(Reply::Busy) => Err(format!("{}: {command}: still busy", self.name).into()),
             Ok(Reply::Done(value)) => Ok(Ok(value)),
             Ok(Reply::Failed(error)) => Ok(Err(error.into())),
             Err(error) => Ok(Err(error)),

@@ -44,7 +44,7 @@ pub struct Options {
     /// Replicas of each file; a kill ends one node fewer, but at least one
     #[arg(long, default_value_t = 1, value_parser = value_parser!(u8).range(1..=3))]
     replicas: u8,
-    /// Kinds of fault to inject [default: kills and restarts with replicas, and otherwise all but kills]
+    /// Kinds of fault to inject [default: kills, expulsions and restarts with replicas, and otherwise all but kills]
     #[arg(long, value_delimiter = ',')]
     kinds: Vec<Kind>,
     /// The clients on each node
@@ -62,6 +62,8 @@ enum Kind {
     /// Stop a daemon for longer than the failure timeout
     Pause,
     LeaderPause,
+    /// Pause or disconnect a node just until it is expelled, which its programs survive
+    Expulsion,
     ShortPartition,
     /// Disconnect a node for longer than the failure timeout
     Partition,
@@ -137,7 +139,7 @@ pub struct Report {
     pub operations: u64,
     /// Operations that ended with EIO or SIGBUS during a fault.
     pub failed_operations: u64,
-    /// The acknowledged commits of SQLite and LMDB.
+    /// The acknowledged commits of the databases, and the replacements of files.
     pub commits: u64,
     /// How often a lock passed to another node because its holder's node had failed.
     pub lock_takeovers: u64,
@@ -249,8 +251,12 @@ impl<'a> Coordinator<'a> {
     fn run(&mut self) -> Result {
         let timeout = Duration::from_millis(self.options.failure_timeout_ms);
         while self.report.faults < self.options.faults {
+            // Preferring the nodes that have been healthy longest avoids the rejoin backoff of flapping nodes.
+            self.members.swap(0, within(&mut self.rng, 0..2));
+            // The first member is the victim of most faults.
+            let server = self.members[usize::from(self.rng.one_in(5))];
             self.members.iter().try_for_each(|host| self.workload.start(*host))?;
-            self.applications.start(&self.members)?;
+            self.workload.suspend_for(|| self.applications.start(&self.members, server))?;
             self.abort.sleep(WARM_UP)?;
             self.applications.databases.allow_errors();
             let kind = self.next_kind();
@@ -270,11 +276,13 @@ impl<'a> Coordinator<'a> {
                     let done = stable && (state.unavailable_pages == 0 || Instant::now() > deadline);
                     done.then_some(()).ok_or("the view is still changing".into())
                 })?;
-                cluster.check(host)?;
-                cluster.wait_for_replicas()
+                let rolled_back = cluster.check(host)?;
+                cluster.wait_for_replicas()?;
+                Ok(rolled_back)
             })?;
-            self.applications.verify(host)?;
-            self.report.commits = self.applications.databases.commits();
+            self.workload.suspend_for(|| self.applications.verify(host))?;
+            self.report.commits =
+                self.applications.databases.commits() + self.applications.postgres.commits();
             self.report.lock_takeovers = self.applications.exclusion.takeovers();
             self.report.faults += 1;
             self.progress.inc(1);
@@ -292,7 +300,7 @@ impl<'a> Coordinator<'a> {
         }
         if self.deck.is_empty() {
             let is_default = |kind: &&Kind| match kind {
-                Kind::FounderRestart | Kind::ClusterRestart => true,
+                Kind::FounderRestart | Kind::ClusterRestart | Kind::Expulsion => true,
                 Kind::Kill => self.options.replicas > 1,
                 _ => self.options.replicas == 1,
             };
@@ -311,8 +319,6 @@ impl<'a> Coordinator<'a> {
     }
 
     fn inject(&mut self, kind: Kind) -> Result {
-        // Preferring the nodes that have been healthy longest avoids the rejoin backoff of flapping nodes.
-        self.members.swap(0, within(&mut self.rng, 0..2));
         let victim = self.members[0];
         let second = self.members[1];
         self.members.rotate_left(1);
@@ -324,6 +330,13 @@ impl<'a> Coordinator<'a> {
             Kind::ShortPause => self.outage(Outage::Pause(victim), short),
             Kind::Pause => self.outage(Outage::Pause(victim), long),
             Kind::LeaderPause => self.outage(Outage::Pause(self.cluster.leader()?), short + long),
+            Kind::Expulsion => {
+                self.record(format!("{away} until it is expelled"));
+                self.workload.allow_errors();
+                away.set(&self.cluster, true)?;
+                self.cluster.wait_for_expulsion(second)?;
+                away.set(&self.cluster, false)
+            }
             Kind::ShortPartition => self.outage(Outage::Partition(victim), short),
             Kind::Partition => self.outage(Outage::Partition(victim), long),
             Kind::LeaderPartition => self.outage(Outage::Partition(self.cluster.leader()?), short + long),

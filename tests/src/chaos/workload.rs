@@ -1,7 +1,9 @@
 //! The files of the workload, and one thread per client that accesses them at random and checks the results.
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::ops::Range;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
@@ -9,7 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 
 use super::Result;
 use super::abort::{Abort, POLL_INTERVAL};
@@ -152,7 +154,7 @@ impl Workload {
         }
         let strict = shared.regions().filter(|region| region.file != LAZY_FILE);
         let sizes = strict.map(|region| (&region.file, region.readable.end));
-        let logs = shared.logs.iter().chain(shared.hosts.iter().map(|files| &files.log));
+        let logs = shared.all_logs();
         let mut client = Client::new(hosts[0], Access::Syscall);
         for (file, size) in sizes.chain(logs.map(|log| (&log.file, 0))).collect::<BTreeMap<_, _>>() {
             shared.call(&mut client, file, &Operation::Truncate(size))?;
@@ -212,12 +214,18 @@ impl Workload {
         self.shared.hosts[host.0].is_killed.store(true, SeqCst);
     }
 
-    /// Suspends the clients, calls `settle`, reads back the files in use and begins the next round.
-    pub(super) fn verify(&mut self, settle: impl FnOnce() -> Result) -> Result {
+    /// Suspends the clients, calls `settle`, reads back the files in use and begins the next round. `settle`
+    /// returns the files that have rolled back.
+    pub(super) fn verify(&mut self, settle: impl FnOnce() -> Result<Vec<PathBuf>>) -> Result {
         let shared = Arc::clone(&self.shared);
-        let suspend = || shared.running.try_write_for(10 * POLL_INTERVAL).ok_or("a client is blocked".into());
-        let _suspended = shared.abort.retry(suspend)?;
-        settle()?;
+        let _suspended = shared.suspend()?;
+        for path in settle()?.iter().filter(|path| shared.uses(path)) {
+            // One sync may report the rollback. After that, no new descriptor is excused.
+            let file = File::open(path)?;
+            file.sync_all()
+                .or_else(|_| file.sync_all())
+                .map_err(|error| format!("{}: fsync: {error}", path.display()))?;
+        }
         shared.phase.store(shared.phase().next_multiple_of(2), SeqCst);
         for region in shared.regions() {
             region.history.lock().on_healed();
@@ -246,6 +254,12 @@ impl Workload {
         Ok(())
     }
 
+    /// Suspends the clients during some work that needs the CPUs.
+    pub(super) fn suspend_for(&self, work: impl FnOnce() -> Result) -> Result {
+        let _suspended = self.shared.suspend()?;
+        work()
+    }
+
     /// Reads back the sparse regions of all rounds, and stops the clients.
     pub(super) fn finish(&mut self) -> Result {
         let shared = Arc::clone(&self.shared);
@@ -268,6 +282,20 @@ impl Shared {
         let of_hosts =
             self.hosts.iter().flat_map(|files| files.private.iter().chain(&files.lazy).chain([&files.cold]));
         of_hosts.chain([&self.contended]).chain(&self.sparse)
+    }
+
+    fn all_logs(&self) -> impl Iterator<Item = &LogFile> {
+        self.logs.iter().chain(self.hosts.iter().map(|files| &files.log))
+    }
+
+    fn uses(&self, path: &Path) -> bool {
+        self.regions().any(|region| path.ends_with(&region.file))
+            || self.all_logs().any(|log| path.ends_with(&log.file))
+    }
+
+    fn suspend(&self) -> Result<RwLockWriteGuard<'_, ()>> {
+        self.abort
+            .retry(|| self.running.try_write_for(10 * POLL_INTERVAL).ok_or("a client is blocked".into()))
     }
 
     fn phase(&self) -> Phase {

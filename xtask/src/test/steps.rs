@@ -198,9 +198,9 @@ fn hostile(scale: Scale) -> Result<Tally, Error> {
 
 fn chaos(scale: Scale) -> Result<Tally, Error> {
     let runs: &[&str] = match scale {
-        Scale::Quick => &["--faults=4 --seed=1"],
+        Scale::Quick => &["--faults=4 --seed=1", "--replicas=2 --nodes=3 --kinds=expulsion --faults=3"],
         // The first run injects each kind of fault about once.
-        Scale::Rest => &["--faults=15 --seed=1", "--replicas=2 --faults=6", "--replicas=3 --faults=3"],
+        Scale::Rest => &["--faults=16 --seed=1", "--replicas=2 --faults=6", "--replicas=3 --faults=3"],
         Scale::Full => &["--faults=200", "--replicas=2 --faults=200", "--replicas=3 --faults=200"],
     };
     let mut tally = Tally::default();
