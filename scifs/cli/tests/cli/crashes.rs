@@ -15,6 +15,7 @@ use serde_json::Value;
 use super::checkpoint::pattern;
 use super::heap::build;
 use super::programs::Driver;
+use crate::mount::map::store_unflushed;
 
 const MIB: usize = 1 << 20;
 const OPTIONS: &str = "memory=128M,failure_timeout_ms=4000,replicas=2";
@@ -130,7 +131,11 @@ impl Workload {
             let found = self.check();
             let is_recent = found.iter().zip(&synced).all(|(found, synced)| found >= synced);
             assert!(is_recent, "round {round}: found {found:?} after syncing {synced:?}");
-            if self.name == "list" {
+            if self.name == "file" {
+                // The next writers take no locks, so the error of the rollback would end one of them.
+                let file = self.cluster.open(self.live[0], "file");
+                file.sync_all().or_else(|_| file.sync_all()).unwrap();
+            } else {
                 let path = self.cluster.path(self.live[1], "file");
                 self.cluster.sandbox().ok(&["heap", "check", path.to_str().unwrap()]);
             }
@@ -216,7 +221,7 @@ fn nothing_is_fenced_if_the_writers_have_left_or_had_synced() {
     fs::write(cluster.path(1, "file"), &expected).unwrap();
     setxattr(cluster.path(0, "file"), "user.scifs.rollback", b"consistent", XattrFlags::empty()).unwrap();
     let reader = cluster.open(0, "file");
-    cluster.open(3, "file").write_all_at(b"left", 0).unwrap();
+    store_unflushed(&cluster.path(3, "file"), b"left");
     assert!(cluster.unmount(3));
     wait_until_repaired(&cluster, &[0, 1, 2]);
     let writer = cluster.open(2, "file");
@@ -259,8 +264,9 @@ fn file_from_a_checkpoint_has_a_cut_to_return_to() {
     fs::remove_file(&path).unwrap();
     sandbox.ok(&["restore", &image, cluster.mountpoint(1).to_str().unwrap()]);
     assert_eq!(stat(&cluster, 0, "file")["rollback"], "consistent");
-    for node in [0, 2] {
-        cluster.open(node, "file").write_all_at(b"unsynced", node as u64 * 4096).unwrap();
+    let files = [0, 2].map(|node| cluster.open(node, "file"));
+    for (file, offset) in files.iter().zip([0, 8192]) {
+        file.write_all_at(b"unsynced", offset).unwrap();
     }
     cluster.kill(2);
     wait_for_members(&cluster, &[0, 1]);
@@ -293,6 +299,8 @@ fn heap_that_is_torn_or_has_lost_pages_says_so() {
         let warning = String::from_utf8_lossy(&output.stderr);
         assert_eq!(warning.contains("user.scifs.rollback -v consistent"), is_warned, "{output:?}");
     }
+    // The command has closed the heap, which has flushed it.
+    writers[0].number("chain 100 1000");
     cluster.kill(2);
     wait_for_members(&cluster, &[0, 1]);
     for (name, _, _, errno, text) in damages {

@@ -12,12 +12,12 @@ use rustix::io::Errno;
 use rustix::process::Signal;
 use scifs_harness::{ChildGuard, Cluster, Daemon, Sandbox, binary, wait_for};
 
-use super::map::{Map, PAGE};
+use super::map::{Map, PAGE, store_unflushed};
 
 const MIB: usize = 1 << 20;
 const TIMEOUT: &str = "failure_timeout_ms=3000";
 
-/// Only a sync or a shortage of memory causes a write-back.
+/// Only a sync, a close or a shortage of memory causes a write-back.
 const NO_FLUSH: &str = "replicate_ms=600000";
 
 /// Starts members with 64 MiB each, followed by clients.
@@ -112,13 +112,17 @@ fn crash_of_a_client_damages_only_what_it_has_not_synced() {
     synced.sync_all().unwrap();
     fs::create_dir(cluster.path(0, "lazy")).unwrap();
     setxattr(cluster.path(0, "lazy"), "user.scifs.consistency", b"lazy", XattrFlags::empty()).unwrap();
+    let mut still_open = Vec::new();
     for name in ["mapped", "lazy/mapped"] {
         fs::write(cluster.path(0, name), [0; 4 * PAGE]).unwrap();
         let file = cluster.open(2, name);
         Map::new(&file, 4 * PAGE).store(PAGE, b"stored");
         file.sync_all().unwrap();
+        still_open.push(file);
     }
-    fs::write(cluster.path(2, "unsynced"), &data).unwrap();
+    let mut unsynced = cluster.open(2, "unsynced");
+    unsynced.write_all(&data).unwrap();
+    assert_eq!(fs::metadata(cluster.path(0, "unsynced")).unwrap().len(), data.len() as u64);
     let lock = cluster.open(2, "read");
     lock.lock().unwrap();
 
@@ -147,7 +151,8 @@ fn crash_of_a_client_rolls_the_pages_that_it_was_writing_back_to_their_last_sync
     for name in ["overwritten", "loaded", "lazy/stored"] {
         fs::write(cluster.path(1, name), &data).unwrap();
     }
-    cluster.open(2, "overwritten").write_all(&pattern(3 * MIB, 2)).unwrap();
+    let mut overwritten = cluster.open(2, "overwritten");
+    overwritten.write_all(&pattern(3 * MIB, 2)).unwrap();
     // A load through a plain mapping takes write access if the file is open for writing.
     for name in ["loaded", "lazy/stored"] {
         let map = Map::new(&cluster.open(2, name), data.len());
@@ -179,7 +184,7 @@ fn sync_on_a_member_and_its_departure_save_the_writes_of_a_client() {
     let data = pattern(MIB, 2);
     for name in ["synced", "handed-over"] {
         fs::write(cluster.path(1, name), pattern(MIB, 1)).unwrap();
-        cluster.open(2, name).write_all(&data).unwrap();
+        store_unflushed(&cluster.path(2, name), &data);
     }
     cluster.open(0, "synced").sync_all().unwrap();
     wait_for("the write-back", || (cluster.status(2)["replication"]["unflushed_files"] == 1).then_some(()));
@@ -194,7 +199,8 @@ fn sync_on_a_member_and_its_departure_save_the_writes_of_a_client() {
 fn hole_that_has_rolled_back_survives_a_second_client() {
     let mut cluster = start(1, 2, NO_FLUSH);
     cluster.open(0, "file").set_len(4 * PAGE as u64).unwrap();
-    cluster.open(1, "file").write_all(&[1; 4 * PAGE]).unwrap();
+    let mut file = cluster.open(1, "file");
+    file.write_all(&[1; 4 * PAGE]).unwrap();
     cluster.kill(1);
     wait_for_members(&cluster, 2);
     assert_contents(&cluster, 2, "file", &[0; 4 * PAGE]);
@@ -217,7 +223,7 @@ fn truncation_zeroes_the_last_page_although_a_dead_client_shares_it() {
 fn client_writes_its_changes_back_without_a_sync() {
     let mut cluster = start(1, 1, "");
     let data = pattern(3 * MIB, 1);
-    fs::write(cluster.path(1, "file"), &data).unwrap();
+    store_unflushed(&cluster.path(1, "file"), &data);
     wait_for("the write-back", || (cluster.status(1)["replication"]["unflushed_files"] == 0).then_some(()));
     cluster.kill(1);
     assert_contents(&cluster, 0, "file", &data);
@@ -240,7 +246,7 @@ fn member_hands_its_pages_to_a_member_although_a_client_has_copies() {
 fn last_member_stays_until_its_clients_have_left() {
     let mut cluster = start(1, 2, NO_FLUSH);
     let data = pattern(MIB, 1);
-    fs::write(cluster.path(2, "file"), &data).unwrap();
+    store_unflushed(&cluster.path(2, "file"), &data);
     assert!(cluster.unmount(2));
     cluster.signal(0, Signal::TERM);
     let log = cluster.sandbox().path("n1.log");
@@ -255,7 +261,7 @@ fn client_that_has_overwritten_pages_can_leave_a_full_cluster() {
     let mut cluster = start(1, 1, NO_FLUSH);
     let data = pattern(8 * MIB, 2);
     fs::write(cluster.path(0, "file"), pattern(8 * MIB, 1)).unwrap();
-    cluster.open(1, "file").write_all(&data).unwrap();
+    store_unflushed(&cluster.path(1, "file"), &data);
     assert_eq!(errno(fs::write(cluster.path(0, "filler"), vec![1; 64 * MIB])), Some(Errno::NOSPC));
     assert!(cluster.unmount(1));
     assert_contents(&cluster, 0, "file", &data);

@@ -4,9 +4,12 @@ use std::fs::File;
 use std::io::Write;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
+use std::path::Path;
 use std::sync::atomic::Ordering;
 
 use scios::memory::{Region, RegionSlice};
+
+use super::process::Process;
 
 pub(crate) const PAGE: usize = 4096;
 
@@ -39,4 +42,12 @@ impl Map {
     pub(crate) fn add(&self, at: usize, by: u64) -> u64 {
         self.0.part(at, 8).unwrap().atomic().unwrap().fetch_add(by, Ordering::SeqCst)
     }
+}
+
+/// Changes the start of a file after closing it. close(2) would flush the data to other nodes.
+pub(crate) fn store_unflushed(path: &Path, data: &[u8]) {
+    // A `Map` keeps a descriptor.
+    let mut source = tempfile::NamedTempFile::new().unwrap();
+    source.write_all(data).unwrap();
+    Process::start(path).run(&format!("store_after_close {} {}", path.display(), source.path().display()));
 }

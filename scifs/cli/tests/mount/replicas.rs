@@ -9,11 +9,11 @@ use rustix::io::Errno;
 use rustix::process::Signal;
 use scifs_harness::{Cluster, wait_for};
 
-use super::map::{Map, PAGE};
+use super::map::{Map, PAGE, store_unflushed};
 
 const MIB: usize = 1 << 20;
 
-/// Only a sync or a shortage of memory causes a flush.
+/// Only a sync, a close or a shortage of memory causes a flush.
 const NO_FLUSH: &str = "replicas=2,replicate_ms=600000,failure_timeout_ms=3000";
 
 fn start(nodes: usize, options: &str) -> Cluster {
@@ -61,8 +61,10 @@ fn synced_data_survives_successive_crashes_because_replicas_are_rebuilt() {
     for victim in [4, 3, 2] {
         // The sync is on another node than the stores.
         data[victim * PAGE..][..5].copy_from_slice(b"newer");
-        for name in ["file", "lazy/file"] {
-            Map::new(&cluster.open(victim, name), MIB).store(victim * PAGE, b"newer");
+        let names = ["file", "lazy/file"];
+        let maps = names.map(|name| Map::new(&cluster.open(victim, name), MIB));
+        for (name, map) in names.iter().zip(&maps) {
+            map.store(victim * PAGE, b"newer");
             cluster.open(0, name).sync_all().unwrap();
         }
         cluster.kill(victim);
@@ -160,7 +162,7 @@ fn synchronous_writes_and_files_that_become_replicated_survive() {
 fn unsynced_writes_follow_in_the_background() {
     let mut cluster = start(3, "replicate_ms=50");
     let data = pattern(MIB, 6);
-    fs::write(cluster.path(2, "file"), &data).unwrap();
+    store_unflushed(&cluster.path(2, "file"), &data);
     wait_for("the flush", || (cluster.status(0)["replication"]["unflushed_files"] == 0).then_some(()));
     cluster.kill(2);
     wait_for_state(&cluster, 0, 2, 0);
@@ -183,7 +185,7 @@ fn replicas_spread_beyond_the_writers_memory_and_fail_cleanly_when_none_is_left(
 fn leaving_nodes_pass_on_their_replicas_and_unsynced_writes() {
     let mut cluster = start(4, "memory=64M");
     let data = pattern(36 * MIB, 9);
-    fs::write(cluster.path(3, "file"), &data).unwrap();
+    store_unflushed(&cluster.path(3, "file"), &data);
     let reader = cluster.open(0, "file");
     assert!(cluster.unmount(3));
     // There is no time for a repair.

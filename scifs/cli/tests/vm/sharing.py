@@ -191,6 +191,20 @@ def map_anywhere(name, first, pages):
     maps[name] = Memory(checked(address), int(pages))
 
 
+def store_after_close(path, source):
+    """Copy a file into a mapping whose descriptor has been closed, and unmap it."""
+    with open(source, "rb") as file:
+        data = file.read()
+    open_file(path, path, "rw")
+    if os.path.getsize(path) < len(data):
+        os.truncate(path, len(data))
+    pages = (len(data) + PAGE - 1) // PAGE
+    map_anywhere(path, 0, pages)
+    close_file(path)
+    maps[path][0:len(data)] = data
+    unmap(path, 0, pages)
+
+
 def collapse(name):
     """Form a huge page at the first possible place in a mapping, and return whether there is one."""
     whole = part(name, 0, maps[name].pages)
@@ -351,7 +365,7 @@ def offer(name, what):
 
 COMMANDS.update({
     "offer": offer, "offered_inode": lambda: os.fstat(files["offered"].fileno()).st_ino,
-    "map_anywhere": map_anywhere, "collapse": collapse, "seize": seize,
+    "map_anywhere": map_anywhere, "collapse": collapse, "seize": seize, "store_after_close": store_after_close,
     "start_counting": start_counting, "stop_counting": stop_counting,
     "jam": jam, "become": become, "fill_slots": fill_slots, "send_lingering": send_lingering,
     "server": lambda name: attach(name)[5].decode(),
