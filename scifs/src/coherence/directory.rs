@@ -215,6 +215,12 @@ impl Entry {
         self.busy.as_ref().is_some_and(|busy| !busy.queue.is_empty())
     }
 
+    /// Returns whether only clients have the page's data. It then survives their failure only by its
+    /// fallback, which no other node than this home knows.
+    pub(super) fn depends_on_clients(&self, env: &Environment) -> bool {
+        self.version != NEVER_WRITTEN && self.holders.are_all(|holder| env.is_client(holder))
+    }
+
     /// Returns whether a member's copy can be dropped: another is retained, or the page was never written.
     pub(super) fn is_redundant(&self, env: &Environment, member: MemberNo) -> bool {
         let Holders::Shared(sharers) = &self.holders else { return false };
@@ -268,6 +274,16 @@ impl Entry {
             return None;
         }
         busy.queue.pop_front_if(|request| is_served(request))
+    }
+
+    /// Dequeues the first `Get` of another contributor, if the page is idle and depends on clients.
+    pub(super) fn dequeue_recall(&mut self, env: &Environment) -> Option<Request> {
+        if self.transaction().is_some() || !self.depends_on_clients(env) {
+            return None;
+        }
+        let queue = &mut self.busy.as_deref_mut()?.queue;
+        let is_recall = |request: &Request| matches!(request, Request::Get(get) if env.is_other_contributor(get.requester));
+        queue.remove(queue.iter().position(is_recall)?)
     }
 }
 

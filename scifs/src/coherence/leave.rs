@@ -3,9 +3,10 @@
 //! 1. After `Input::Leave`, the home ignores a `Put` unless a third member also holds the page. The driver
 //!    issues no more faults. It disposes of each page listed by `Engine::to_hand_over` with `Evict` (to the
 //!    page's home) or `Offer` (to a member with free memory, which accepts with an ordinary `Get`).
-//! 2. After `Input::Close`, the home serves only diffs. Once the other transactions have completed, it
-//!    sends every member a `Leave` with the extents that member may inherit. The `LeaveAck` proves that all
-//!    earlier grants have arrived.
+//! 2. After `Input::Close`, the home serves only diffs, and the requests with which other contributors *recall*
+//!    the pages that only clients have. The driver offers those pages too. Once none is left and the other
+//!    transactions have completed, the home sends every member a `Leave` with the extents that member may
+//!    inherit. The `LeaveAck` proves that all earlier grants have arrived.
 //! 3. `Engine::has_handed_over` then reports that no page held or homed here depends on this node, and the
 //!    driver informs the membership service. This holds only for the current epoch; an epoch change restarts
 //!    the procedure.
@@ -28,7 +29,7 @@ pub(crate) enum LeavePhase {
     #[default]
     Staying,
     HandingOver,
-    /// Waiting for open transactions to complete. Only diffs start new ones.
+    /// Waiting for open transactions to complete. Only diffs and recalls start new ones.
     Closing,
     /// `Leave` has been sent. The `awaiting` members have not acked it yet.
     Closed {
@@ -39,7 +40,7 @@ pub(crate) enum LeavePhase {
 /// Why a page still prevents this member from leaving.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum HandoverState {
-    /// The page is homed here and no other member holds it. Offer it to one.
+    /// No other contributor holds the page, and this node is its home or has its fallback. Offer it to one.
     SoleCopy,
     /// The page is homed elsewhere. Evict it, or offer it to another member first if the home is full.
     RemoteHome,
@@ -56,6 +57,8 @@ pub(crate) struct Handover<'a> {
     pub(super) extents: &'a ExtentTable,
     /// The directory cannot be trusted yet.
     pub(super) is_recovering: bool,
+    /// Clients can no longer take the pages that are homed here.
+    pub(super) is_closing: bool,
 }
 
 impl LeavePhase {
@@ -93,6 +96,14 @@ impl LeavePhase {
         }
     }
 
+    /// Dequeues the next request for a page that the home serves in this phase.
+    pub(super) fn next_request(&self, env: &Environment, entry: &mut Entry) -> Option<Request> {
+        match entry.dequeue(|request| self.serves(env, request)) {
+            None if *self == Self::Closing => entry.dequeue_recall(env),
+            next => next,
+        }
+    }
+
     /// Advances to `Closed`, as far as the pages allow.
     pub(super) fn close(&mut self, cx: &mut Context, handover: Handover<'_>) {
         if handover.is_recovering {
@@ -102,7 +113,7 @@ impl LeavePhase {
         if *self == Self::HandingOver && !handover.has_eviction_first() {
             *self = Self::Closing;
         }
-        if *self == Self::Closing && handover.is_quiescent() {
+        if *self == Self::Closing && handover.is_quiescent() && !handover.leaves_pages_to_clients() {
             let awaiting = cx.env.peers().collect();
             send_leave(cx, handover.extents, &awaiting);
             *self = Self::Closed { awaiting };
@@ -134,17 +145,21 @@ impl LeavePhase {
     }
 }
 
-/// Returns whether a frame may vanish with a leaving member. Waiting for the client's write-back instead could
-/// deadlock, because a closed home serves no requests.
 fn is_idle_fallback(held: &LocalPage) -> bool {
     held.is_fallback() && !held.is_active() && !held.has_diffs
 }
 
 impl Handover<'_> {
     /// Returns why a page prevents this member from leaving, or `None` if it does not.
-    pub(super) fn state_of(&self, page: PageId, held: &LocalPage) -> Option<HandoverState> {
+    pub(super) fn state_of(&self, page: PageId) -> Option<HandoverState> {
+        // Before the home closes, a client that keeps writing would take each recalled page back.
+        if self.is_closing && self.directory.get(page).is_some_and(|entry| self.needs_recall(entry)) {
+            return Some(HandoverState::SoleCopy);
+        }
+        let held = self.holder.get(page)?;
         if is_idle_fallback(held) {
-            return None;
+            // The home ends the fallback when a contributor has fetched the page.
+            return self.is_needed(page, held).then_some(HandoverState::SoleCopy);
         }
         if held.has_diffs || self.awaits_decision(held) {
             return Some(HandoverState::Busy);
@@ -175,10 +190,24 @@ impl Handover<'_> {
         if self.directory.blocked_entries().any(moves_page) || self.holder.has_unacked_diffs() {
             return false;
         }
-        let mut needed = self.holder.range(..).filter(|(_, held)| !is_idle_fallback(held));
+        let mut needed = self.holder.range(..).filter(|(page, held)| self.is_needed(*page, held));
         needed.all(|(page, held)| {
             self.is_homed_here(page) && held.state != PageState::InTransfer && !self.awaits_decision(held)
         })
+    }
+
+    /// Returns false for the fallback of a page that is homed here, which the recall of that page ends.
+    fn is_needed(&self, page: PageId, held: &LocalPage) -> bool {
+        let is_recalled = self.is_homed_here(page) || mutant!(self.env, LeaveWithFallback);
+        !(is_idle_fallback(held) && is_recalled)
+    }
+
+    fn needs_recall(&self, entry: &Entry) -> bool {
+        entry.depends_on_clients(self.env) && !mutant!(self.env, LeavePageToClient)
+    }
+
+    fn leaves_pages_to_clients(&self) -> bool {
+        self.directory.range(..).any(|(_, entry)| self.needs_recall(entry))
     }
 
     fn has_eviction_first(&self) -> bool {

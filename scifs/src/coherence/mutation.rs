@@ -162,6 +162,10 @@ pub enum Mutation {
     KeepNoFallback,
     /// A page rolls back to its fallback, although a contributor that has failed may have written it since.
     FallBackPastContributor,
+    /// A home leaves although only a client has one of its pages.
+    LeavePageToClient,
+    /// A member leaves with the fallback of a page that is homed elsewhere.
+    LeaveWithFallback,
     /// A fault that has joined a tentative request is not sent anew when the home declines that.
     DontRepeatDeclined,
     /// A run is handled at once although the directory entries of its pages differ.
@@ -246,7 +250,7 @@ impl Mutation {
     ];
 
     /// The mutations that only affect kept pages.
-    pub const REPLICAS: [Self; 9] = [
+    pub const REPLICAS: [Self; 11] = [
         Self::FreeKeptFrame,
         Self::DiscardBackup,
         Self::UnkeepOfferedBackup,
@@ -256,6 +260,8 @@ impl Mutation {
         Self::ReplayOldDiffs,
         Self::KeepNoFallback,
         Self::FallBackPastContributor,
+        Self::LeavePageToClient,
+        Self::LeaveWithFallback,
     ];
 
     /// The mutations that only affect readahead and runs of pages.

@@ -280,10 +280,6 @@ impl Job<'_> {
     /// Replaces this node's replicas, stops its requests and flushes its writes.
     pub(super) fn evacuate(&mut self) -> Outcome {
         self.replace_own_replicas()?;
-        // The clients keep their changes if this fails, and would lose them only in a crash.
-        if let Err(error) = self.flush_clients() {
-            tracing::warn!("the clients could not write their changes back before this node leaves: {error}");
-        }
         // If this node leaves with an intent, the file's next cut is merely a full one.
         if let Err(error) = first_failure(Ok(self.save_written_files(u64::MAX, true))) {
             tracing::debug!(%error, "failed to take a cut before leaving");
@@ -300,24 +296,6 @@ impl Job<'_> {
             self.store.pager.writes().dirty_files().iter().map(|file| file.inode).collect();
         dirty.sort_unstable();
         first_failure(self.flush(&dirty, true))
-    }
-
-    /// Has the clients write their changes back, because the fallbacks of their pages may leave with this node.
-    fn flush_clients(&mut self) -> Outcome {
-        if self.store.pager.files().is_client() {
-            return Ok(());
-        }
-        let view = self.view()?;
-        for client in view.members().filter(|member| member.is_client) {
-            let inodes: Vec<_> =
-                self.read(|namespace| namespace.replicas().written_by(client.number).collect());
-            for inode in inodes {
-                if !self.flush_on(&[client.number], inode)?.is_empty() {
-                    return Err(ReplicationError::Unreachable);
-                }
-            }
-        }
-        Ok(())
     }
 
     fn replace_own_replicas(&mut self) -> Outcome {

@@ -150,7 +150,7 @@ impl Sim {
                 self.replication.unwitnessed_since.get_or_insert(since);
             }
         }
-        self.replication.remove(&mut self.oracle, no, epoch);
+        self.replication.remove(&mut self.oracle, no, removal, epoch);
         self.oracle.remove(no, removal, epoch);
         self.announce();
         if removal == Removal::Expulsion || self.random.percent(60) {

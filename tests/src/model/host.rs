@@ -357,7 +357,7 @@ impl Host {
         }
         self.unmap(cx, |_| true)?;
         let Some((successor, handled)) = &mut self.handover else { return Ok(()) };
-        let (successor, all): (_, BTreeMap<_, _>) = (*successor, self.engine.to_hand_over(None).collect());
+        let (successor, all): (_, BTreeMap<_, _>) = (*successor, self.engine.to_hand_over().collect());
         let new: Vec<_> = all.iter().filter(|(page, state)| handled.get(page) != Some(state)).collect();
         let inputs: Vec<_> = new
             .into_iter()
@@ -376,6 +376,10 @@ impl Host {
         }
         if done {
             self.handle(cx, Input::Close, &[])?;
+            // A home lists the pages that it must recall from clients only once it is closing.
+            if self.engine.to_hand_over().next().is_some() {
+                return self.drive_leave(cx);
+            }
         }
         Ok(())
     }

@@ -112,6 +112,11 @@ pub fn client_writes() -> Scope {
     with_clients(&[&[Read(X)], &[], &[Write(X), Write(X)]])
 }
 
+/// A client writes a page once, and never flushes it.
+pub fn client_keeps_a_page() -> Scope {
+    with_clients(&[&[], &[], &[Write(X)]]).with_flushes(0)
+}
+
 /// A client and node 1 write a page that the home has written before.
 pub fn client_and_contributor_write() -> Scope {
     Scope { setup: vec![(0, Write(X))], ..with_clients(&[&[], &[Write(X)], &[Write(X)]]) }

@@ -14,6 +14,7 @@ use scifs::coherence::{
 };
 
 use super::host::{Context, Host};
+use super::membership::Removal;
 use super::oracle::Oracle;
 use super::twins::Waiter;
 use super::violation::Violation;
@@ -292,7 +293,7 @@ impl Replication {
     }
 
     /// Records the removal of a node, which starts `epoch`.
-    pub(super) fn remove(&mut self, oracle: &mut Oracle, node: MemberNo, epoch: Epoch) {
+    pub(super) fn remove(&mut self, oracle: &mut Oracle, node: MemberNo, removal: Removal, epoch: Epoch) {
         if !self.has_intent(node) {
             // The driver would not report a rollback, so all writes of the node must survive.
             oracle.begin_flush(node);
@@ -308,7 +309,9 @@ impl Replication {
             }
         }
         self.remove_replica(node);
-        if !self.is_recoverable() && !self.is_client(node) {
+        let keeps_fallbacks =
+            self.is_client(node) || (self.write_back.is_some() && removal == Removal::Graceful);
+        if !self.is_recoverable() && !keeps_fallbacks {
             oracle.lose_replicas();
         }
         // A joining replica counts once it is complete. It may have fetched a page before the node's last

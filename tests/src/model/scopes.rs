@@ -65,6 +65,7 @@ pub fn failure_free(nodes: usize, pages: u64, ops_per_thread: u32) -> Scope {
         epoch_bumps: 0,
         leaves: 0,
         may_fail: (0..nodes).collect(),
+        may_leave: None,
         clients: Vec::new(),
         readers: Vec::new(),
         warm: true,
@@ -165,6 +166,11 @@ pub fn crashing(scope: Scope, nodes: &[usize]) -> Scope {
 /// Allows one graceful leave at any point.
 pub fn leaving(scope: Scope) -> Scope {
     Scope { leaves: 1, ..scope }
+}
+
+/// Allows the graceful leave of one node and the crash of another, in any order.
+pub fn leaving_and_crashing(scope: Scope, leaves: usize, crashes: usize) -> Scope {
+    Scope { may_leave: Some(vec![leaves]), ..leaving(crashing(scope, &[crashes])) }
 }
 
 /// Treats every shared lazy page as crowded, so that updates invalidate its other writers.

@@ -56,6 +56,8 @@ pub struct Scope {
     pub leaves: u8,
     /// The nodes that may crash, leave or be expelled.
     pub may_fail: Vec<usize>,
+    /// If set, only these nodes leave, and they need not be among those that may fail.
+    pub may_leave: Option<Vec<usize>>,
     /// The nodes with `role=client`.
     pub clients: Vec<usize>,
     /// The nodes that only read, and whose crash must lose no page.
@@ -325,7 +327,7 @@ impl World {
                 && !node.is_returning
                 && !host.is_leaving()
                 && self.replication.may_leave(host)
-                && scope.may_fail.contains(&at)
+                && scope.may_leave.as_ref().unwrap_or(&scope.may_fail).contains(&at)
                 && self.successor(at).is_some()
             {
                 steps.push(Step::Leave { node: at });
@@ -500,7 +502,7 @@ impl World {
         Arc::make_mut(&mut self.membership).remove(node, removal);
         let no = MemberNo(node as u32);
         let epoch = self.membership.newest().epoch;
-        self.replication.remove(&mut self.oracle, no, epoch);
+        self.replication.remove(&mut self.oracle, no, removal, epoch);
         self.oracle.remove(no, removal, epoch);
     }
 

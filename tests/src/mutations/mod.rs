@@ -9,7 +9,8 @@ use scifs::coherence::Mutation;
 use crate::model::explore::{Counterexample, explore};
 use crate::model::scopes::{
     bumping, cancelling, cold, crash_and_restart, crash_only, crashing, evicting, expelling, failure_free,
-    leaving, mixed_epochs, overwriting, slow_mappers, threads_on, two_epoch_changes, with_hold_time, writing,
+    leaving, leaving_and_crashing, mixed_epochs, overwriting, slow_mappers, threads_on, two_epoch_changes,
+    with_hold_time, writing,
 };
 use crate::model::violation::Violation;
 use crate::model::world::Scope;
@@ -122,6 +123,8 @@ fn scope(mutation: Mutation) -> Scope {
         M::ReplayOldDiffs => crashing(replicated::overwritten_diff(&[0, 2]), &[2]),
         M::KeepNoFallback => crashing(replicated::client_writes(), &[2]),
         M::FallBackPastContributor => crashing(replicated::client_and_contributor_write(), &[1]),
+        M::LeavePageToClient => leaving_and_crashing(replicated::client_keeps_a_page(), 0, 2),
+        M::LeaveWithFallback => leaving_and_crashing(replicated::client_keeps_a_page(), 1, 2),
         M::DontRepeatDeclined => readahead::declined_page(),
         M::CombineUnlikeEntries => readahead::declined_page(),
         M::CombineUnlikeCopies => readahead::partly_shared_run(),

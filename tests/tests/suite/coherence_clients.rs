@@ -3,9 +3,11 @@
 use scifs_tests::model::explore::{explore, verify};
 use scifs_tests::model::host::Op;
 use scifs_tests::model::replicated::{
-    client_and_contributor_write, client_stores_lazily, client_writes, two_clients_write,
+    client_and_contributor_write, client_keeps_a_page, client_stores_lazily, client_writes, two_clients_write,
 };
-use scifs_tests::model::scopes::{bumping, cold, crashing, evicting, expelling, failure_free, leaving, page};
+use scifs_tests::model::scopes::{
+    bumping, cold, crashing, evicting, expelling, failure_free, leaving, leaving_and_crashing, page,
+};
 use scifs_tests::model::violation::Violation;
 use scifs_tests::model::world::Scope;
 
@@ -80,4 +82,24 @@ fn departure_of_a_contributor_never_exposes_a_fallback() {
     verify("a contributor crashes", &scope, STATES_SAMPLED, STATES_MAX);
     let scope = leaving(Scope { crashes: 0, ..scope.with_flushes(0) });
     verify("a contributor leaves", &scope, STATES_SAMPLED, STATES_MAX);
+}
+
+#[test]
+fn crash_of_a_client_loses_no_page_before_or_after_a_contributor_has_left() {
+    let scopes = [
+        ("node 1 has the fallback", client_keeps_a_page()),
+        (
+            "the home has the fallback",
+            Scope { setup: vec![(0, Op::Write(page(0)))], ..client_keeps_a_page() },
+        ),
+        ("a first write", Scope { setup: Vec::new(), ..client_keeps_a_page() }),
+        ("the client writes again", client_writes().with_flushes(0)),
+        ("a contributor writes too", client_and_contributor_write().with_flushes(0)),
+        ("a lazy page", client_stores_lazily().with_flushes(0)),
+    ];
+    for (name, scope) in scopes {
+        for contributor in [0, 1] {
+            verify(name, &leaving_and_crashing(scope.clone(), contributor, 2), STATES_SAMPLED, STATES_MAX);
+        }
+    }
 }

@@ -189,10 +189,44 @@ fn sync_on_a_member_and_its_departure_save_the_writes_of_a_client() {
     cluster.open(0, "synced").sync_all().unwrap();
     wait_for("the write-back", || (cluster.status(2)["replication"]["unflushed_files"] == 1).then_some(()));
     assert!(cluster.unmount(1));
-    assert!(cluster.command("check", 0, &[]).status.success());
     cluster.kill(2);
     assert_contents(&cluster, 0, "synced", &data);
     assert_contents(&cluster, 0, "handed-over", &data);
+}
+
+#[test]
+fn crash_of_a_writing_client_right_after_a_member_has_left_loses_no_synced_byte() {
+    let mut cluster = start(2, 1, NO_FLUSH);
+    let mut data = vec![1; MIB];
+    data.resize(2 * MIB, 0);
+    // The leaving member is the home of one file, and has the fallbacks of both. Half of each is a hole.
+    let names = ["homed-on-0", "homed-on-1"];
+    for (home, name) in names.into_iter().enumerate() {
+        cluster.open(home, name).set_len(data.len() as u64).unwrap();
+        for node in [home, 1] {
+            cluster.open(node, name).write_all(&data[..MIB]).unwrap();
+        }
+    }
+    let files = names.map(|name| cluster.open(2, name));
+    let rewrite = || -> std::io::Result<()> {
+        for offset in (0..data.len()).step_by(8 * PAGE) {
+            for file in &files {
+                file.write_all_at(&data[offset..=offset], offset as u64)?;
+            }
+        }
+        Ok(())
+    };
+    rewrite().unwrap();
+    std::thread::scope(|scope| {
+        scope.spawn(|| while rewrite().is_ok() {});
+        let has_left = cluster.unmount(1);
+        cluster.kill(2);
+        assert!(has_left);
+    });
+    wait_for_members(&cluster, 1);
+    for name in names {
+        assert_contents(&cluster, 0, name, &data);
+    }
 }
 
 #[test]
@@ -236,8 +270,6 @@ fn member_hands_its_pages_to_a_member_although_a_client_has_copies() {
     fs::write(cluster.path(1, "file"), &data).unwrap();
     assert_contents(&cluster, 2, "file", &data);
     assert!(cluster.unmount(1));
-    // The first member must have rebuilt the directory of the second before another node fails.
-    assert!(cluster.command("check", 0, &[]).status.success());
     cluster.kill(2);
     assert_contents(&cluster, 0, "file", &data);
 }

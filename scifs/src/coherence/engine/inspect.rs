@@ -1,7 +1,7 @@
 //! Read-only queries on the engine, for the pager, `scifs stat`, the simulator and the model checker.
 
 use std::collections::BTreeSet;
-use std::ops::{Bound, RangeInclusive};
+use std::ops::RangeInclusive;
 
 use scios::Nanos;
 
@@ -308,17 +308,17 @@ impl Engine {
 
     // Graceful leave.
 
-    /// Iterates in order over the pages after `after` that still prevent this member from leaving.
-    pub fn to_hand_over(&self, after: Option<PageId>) -> impl Iterator<Item = (PageId, HandoverState)> {
-        let handover = self.roles.handover(&self.env);
-        let start = after.map_or(Bound::Unbounded, Bound::Excluded);
-        let pages = self.roles.holder.range((start, Bound::Unbounded));
-        pages.filter_map(move |(page, held)| Some((page, handover.state_of(page, held)?)))
+    /// Iterates over the pages that still prevent this member from leaving.
+    pub fn to_hand_over(&self) -> impl Iterator<Item = (PageId, HandoverState)> {
+        let held = self.roles.holder.range(..).map(|(page, _)| page);
+        let only_homed =
+            self.directory().range(..).map(|(page, _)| page).filter(|page| self.held(*page).is_none());
+        held.chain(only_homed).filter_map(|page| Some((page, self.handover_state(page)?)))
     }
 
     /// Returns why `page` prevents this member from leaving, or `None` if it does not.
     pub fn handover_state(&self, page: PageId) -> Option<HandoverState> {
-        self.roles.handover(&self.env).state_of(page, self.held(page)?)
+        self.roles.handover(&self.env).state_of(page)
     }
 
     /// Returns whether this node can leave without losing data. Once true, stays true until the epoch

@@ -54,15 +54,15 @@ impl Roles {
             directory: self.home.directory(),
             extents: &self.extents,
             is_recovering: self.home.is_recovering(),
+            is_closing: self.leave == LeavePhase::Closing,
         }
     }
 
     /// Tries to end the handover phase of a graceful leave.
     pub(super) fn close(&mut self, cx: &mut Context) {
-        let Self { holder, home, extents, leave, .. } = self;
-        let is_recovering = home.is_recovering();
-        leave
-            .close(cx, Handover { env: cx.env, holder, directory: home.directory(), extents, is_recovering });
+        let mut leave = self.leave.clone();
+        leave.close(cx, self.handover(cx.env));
+        self.leave = leave;
     }
 
     /// Starts recovery. `cx` has the view of the new epoch.

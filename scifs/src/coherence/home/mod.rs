@@ -87,8 +87,9 @@ impl Home {
             if extent.home != Some(env.me()) {
                 continue;
             }
-            // Until an inherited extent is rebuilt, the failed member may have held any of its pages.
-            if !failed.is_empty()
+            // Until an inherited extent is rebuilt, a failed contributor may have held any of its pages. A
+            // home that has left gracefully has left none to the clients.
+            if failed.iter().any(|member| !previous.is_client(*member))
                 && self.rebuilds.lacks_directory(id, extent)
                 && !mutant!(env, DontMarkInheritedLost)
                 && let Some(doubt) = &mut extent.doubt

@@ -214,6 +214,10 @@ impl HomeHandler<'_> {
                 version = version.max(replay_log(cx, page, copy, log));
             }
             cx.send(member, page, Body::Resolve { keep });
+            if !keep && is_only_on_clients && entry.fallback.is_none() {
+                // The member may turn its frame into a fallback for an earlier home, which nothing would end.
+                discard.insert(member);
+            }
             transaction =
                 Some(Transaction { restores_copy: keep, ..Transaction::until_unblock_from(member) });
         }

@@ -76,7 +76,7 @@ impl HomeHandler<'_> {
             return self.begin_rebuild(cx, page.extent());
         }
         while let Some(entry) = self.home.directory.get_mut(page)
-            && let Some(request) = entry.dequeue(|request| self.leave.serves(env, request))
+            && let Some(request) = self.leave.next_request(env, entry)
         {
             self.begin(cx, page, request);
         }

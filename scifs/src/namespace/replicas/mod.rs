@@ -245,11 +245,6 @@ impl<'a> Replicas<'a> {
         self.table.intents.get(&(inode, member)).copied()
     }
 
-    /// Iterates over the files on which a member has a write intent.
-    pub fn written_by(self, member: u32) -> impl Iterator<Item = Inode> {
-        self.table.intents.keys().filter(move |(_, writer)| *writer == member).map(|(inode, _)| *inode)
-    }
-
     pub fn resync(self, inode: Inode) -> Option<Resync> {
         self.table.resyncs.get(&inode).copied()
     }

@@ -88,12 +88,23 @@ impl<'a> Handover<'a> {
     /// Scans all shards once and moves the pages that it finds. Returns their number, or `None` on a stall
     /// or cancellation.
     fn move_pages(&mut self) -> Option<usize> {
+        // A closing home also moves the pages that only clients hold.
+        let recalls = self.closed_in.is_some() && !self.peers.roster().clients().is_empty();
         let mut found = 0;
         for index in 0..SHARDS {
-            let mut scan = PageScan::new();
+            let mut held = PageScan::new();
+            let mut homed = PageScan::new();
             let mut next_batch = |shard: &mut ShardContext<'_>| {
                 let engine = shard.engine()?;
-                let mut pages = scan.next_batch(engine)?;
+                let mut pages = match held.next_batch(engine) {
+                    Some(pages) => pages,
+                    None if recalls => {
+                        let mut pages = homed.next_homed_batch(engine)?;
+                        pages.retain(|page| engine.page(*page).is_none());
+                        pages
+                    }
+                    None => return None,
+                };
                 pages.retain(|page| engine.handover_state(*page).is_some());
                 Some(pages)
             };

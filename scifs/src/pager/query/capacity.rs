@@ -1,5 +1,6 @@
 //! Determines how much memory a leaving node needs, and how much the other members can provide.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -143,7 +144,7 @@ impl CapacityReporter {
     }
 }
 
-/// Visits the held pages of one shard in batches, so that its lock can be released in between.
+/// Visits the pages of one shard in batches, so that its lock can be released in between.
 pub(crate) struct PageScan {
     next: Option<PageId>,
 }
@@ -153,10 +154,21 @@ impl PageScan {
         Self { next: Some(PageId { segment: SegmentId(0), index: 0 }) }
     }
 
-    /// Returns the next batch, or `None` at the end.
+    /// Returns the next batch of held pages, or `None` at the end.
     pub(crate) fn next_batch(&mut self, engine: &Engine) -> Option<Vec<PageId>> {
-        let range = self.next?..=PageId { segment: SegmentId(u64::MAX), index: u32::MAX };
-        let mut pages = engine.pages_in(range).map(|view| view.page);
+        self.take_batch(|range| engine.pages_in(range).map(|view| view.page))
+    }
+
+    /// Returns the next batch of the pages that are homed here, or `None` at the end.
+    pub(crate) fn next_homed_batch(&mut self, engine: &Engine) -> Option<Vec<PageId>> {
+        self.take_batch(|range| engine.homes_in(range).map(|view| view.page))
+    }
+
+    fn take_batch<I: Iterator<Item = PageId>>(
+        &mut self,
+        pages_in: impl FnOnce(RangeInclusive<PageId>) -> I,
+    ) -> Option<Vec<PageId>> {
+        let mut pages = pages_in(self.next?..=PageId { segment: SegmentId(u64::MAX), index: u32::MAX });
         let batch = pages.by_ref().take(HELD_SCAN_PAGES_MAX).collect();
         self.next = pages.next();
         Some(batch)
