@@ -201,7 +201,9 @@ impl DaemonHooks {
         }
         let cluster = Arc::clone(&services.cluster);
         let timeout = self.timeout;
+        let node = Arc::clone(&shared.service);
         let complete = move || {
+            node.declare_open_files(&services);
             saved.complete_join(&services, || incarnation.is_ready() || incarnation.has_ended());
             if is_rejoin && !incarnation.has_ended() {
                 activate();

@@ -1,8 +1,9 @@
-//! The requester side of a barrier, which waits until a change has taken effect on all other members.
+//! The requester side of a barrier, which waits until a change has taken effect on other members.
 
 use std::time::{Duration, Instant};
 
 use scios::NodeId;
+use scios::cluster::Member;
 use scios::rpc::{CallError, RetryPolicy};
 
 use super::attr::{Inode, ROOT};
@@ -13,29 +14,45 @@ use super::wire::Barrier;
 const OPERATION: &str = "wait for all members to apply a change";
 
 impl NamespaceClient {
-    /// Blocks until every other member has applied the log up to `index` and completed that entry's events,
-    /// or has left the cluster.
+    /// Blocks until every other contributor has applied the log up to `index` and completed that entry's
+    /// events, or has left the cluster.
     ///
     /// Does not wait for this node's own events, because they may need locks that the caller holds.
     pub fn barrier(&self, index: u64) -> Result<(), NamespaceError> {
         // The inode is a placeholder, since the result is discarded.
-        self.barrier_for_file(index, ROOT).map(drop)
+        self.run_barrier(Barrier { index, inode: ROOT }, |member| !member.is_client).map(drop)
     }
 
-    /// Returns whether another member has `inode` open. Blocks.
+    /// Blocks until every client has replied or has left the cluster.
+    pub fn wait_for_clients(&self) -> Result<(), NamespaceError> {
+        self.run_barrier(Barrier { index: 0, inode: ROOT }, |member| member.is_client).map(drop)
+    }
+
+    /// Returns whether another member has `inode` open. The local replica must be up to date. Blocks.
     pub fn is_open_elsewhere(&self, inode: Inode) -> Result<bool, NamespaceError> {
         self.barrier_for_file(0, inode)
     }
 
-    /// Runs a barrier and returns whether another member has `inode` open, or is opening it based on its
-    /// state before `index`.
+    /// Runs a barrier that includes the clients which have declared `inode`. Returns whether another member has
+    /// it open, or is opening it based on its state before `index`.
     pub fn barrier_for_file(&self, index: u64, inode: Inode) -> Result<bool, NamespaceError> {
+        // A declaration that the local replica lacks follows `index`, so its client applies that entry first.
+        debug_assert!(self.read(|namespace| namespace.applied() >= index));
+        let is_concerned =
+            |member: &Member| self.read(|namespace| namespace.declared_by(member.number).contains(inode));
+        self.run_barrier(Barrier { index, inode }, is_concerned)
+    }
+
+    fn run_barrier(
+        &self,
+        request: Barrier,
+        includes: impl Fn(&Member) -> bool,
+    ) -> Result<bool, NamespaceError> {
         let started = Instant::now();
         let local_id = self.rpc().fabric().id();
         let view = self.cluster(OPERATION)?.view();
-        let others: Vec<NodeId> =
-            view.members().map(|member| member.id).filter(|id| *id != local_id).collect();
-        let request = Barrier { index, inode };
+        let others = view.members().filter(|member| member.id != local_id && includes(member));
+        let others: Vec<NodeId> = others.map(|member| member.id).collect();
         let acks = self.rpc().call_all(others.iter().copied(), &request, self.timeout, &WhileMember(self));
         if acks.len() < others.len() {
             // Members that have left are omitted, and so are all others once this node has left.

@@ -6,6 +6,7 @@ use parking_lot::Mutex;
 use scios::rpc::Responder;
 
 use super::attr::Inode;
+use super::event::Event;
 use super::wire::{Barrier, BarrierAck};
 
 /// Holds other members' barrier requests until their log index is complete.
@@ -17,9 +18,16 @@ pub(super) struct BarrierTracker {
 #[derive(Debug, Default)]
 struct State {
     applied: u64,
-    /// The number of incomplete events per log index.
-    pending: BTreeMap<u64, u32>,
+    /// The incomplete events per log index.
+    pending: BTreeMap<u64, PendingEvents>,
     waiting: Vec<(Barrier, Responder<Barrier>)>,
+}
+
+#[derive(Debug, Default)]
+struct PendingEvents {
+    count: u32,
+    /// The files whose size or layout the log entry has changed.
+    resized: Vec<Inode>,
 }
 
 impl State {
@@ -32,8 +40,18 @@ impl State {
 
 impl BarrierTracker {
     /// Registers an event before it is delivered.
-    pub(super) fn begin(&self, index: u64) {
-        *self.state.lock().pending.entry(index).or_default() += 1;
+    pub(super) fn begin(&self, index: u64, event: &Event) {
+        let mut state = self.state.lock();
+        let pending = state.pending.entry(index).or_default();
+        pending.count += 1;
+        if let Event::Grown { inode, .. } | Event::LayoutChanged { inode, .. } = event {
+            pending.resized.push(*inode);
+        }
+    }
+
+    /// Returns whether a change of a file's size or layout up to `index` has an incomplete event.
+    pub(super) fn is_resizing(&self, inode: Inode, index: u64) -> bool {
+        self.state.lock().pending.range(..=index).any(|(_, pending)| pending.resized.contains(&inode))
     }
 
     /// Records that all events up to `index` have been registered.
@@ -45,9 +63,9 @@ impl BarrierTracker {
     /// Completes one event of `index`. Sends no reply, so it is safe to call under the cluster lock.
     pub(super) fn done(&self, index: u64) {
         let mut state = self.state.lock();
-        if let Some(left) = state.pending.get_mut(&index) {
-            *left -= 1;
-            if *left == 0 {
+        if let Some(pending) = state.pending.get_mut(&index) {
+            pending.count -= 1;
+            if pending.count == 0 {
                 state.pending.remove(&index);
             }
         }

@@ -14,6 +14,7 @@ use parking_lot::RwLock;
 use scios::cluster::{Outcome, ProposeError, Quorum, StateMachine};
 use scios::node::AnyCluster;
 use scios::rpc::{CallError, Listener, Rpc};
+use scios::timer::poll_until;
 use scios::{Nanos, NodeId};
 
 use super::attr::Inode;
@@ -376,6 +377,18 @@ impl NamespaceClient {
     /// Blocks until the local replica reflects every command completed before the call.
     pub fn catch_up(&self) -> Result<(), NamespaceError> {
         self.wait_for_index(self.query_with_index(&Query::StatFs)?.0)
+    }
+
+    /// Blocks until this node has completed the events of a file's resizes up to the applied `index`.
+    pub fn wait_for_resizes(&self, inode: Inode, index: u64) -> Result<(), NamespaceError> {
+        if poll_until(APPLY_POLL_INTERVAL, self.timeout, || !self.shared.barriers.is_resizing(inode, index)) {
+            return Ok(());
+        }
+        Err(NamespaceError::Timeout {
+            operation: "apply the resize of a file",
+            waited_ms: self.timeout.as_millis() as u64,
+            error: "the kernel has not invalidated its page cache".into(),
+        })
     }
 
     /// Completes one event of `index` that the observer had deferred.

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::attr::{Attr, Consistency, Inode, Rollback, Time};
 use super::cuts::CutOp;
+use super::declarations::Declaration;
 use super::fields;
 use super::replicas::ReplicaChange;
 
@@ -216,6 +217,11 @@ pub enum Command {
     ReportCheckpoint {
         node: String,
         error: Option<String>,
+    },
+    /// Replaces the set of files that a client may have open.
+    DeclareFiles {
+        member: u32,
+        declaration: Declaration,
     },
 }
 

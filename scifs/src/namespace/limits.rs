@@ -56,6 +56,10 @@ pub const ENTRIES_MAX: usize = 1024;
 /// Maximum inodes in one `ReleaseOrphans` command.
 pub const RELEASE_ORPHANS_MAX: usize = 2048;
 
+/// Maximum files that a client declares one by one. If it uses more, as `grep -r` does, it declares all files,
+/// and its further opens need no commit.
+pub const DECLARED_FILES_MAX: usize = 256;
+
 /// Maximum files in one `ReportWrites` command.
 pub const WRITE_REPORTS_MAX: usize = 512;
 

@@ -6,9 +6,10 @@
 //!   local replica.
 //! - Each node's `Observer` receives the events of the local replica.
 //!
-//! The state is divided into tables with private fields: `Inodes`, `Addresses`, `Orphans`, `Delegations` and
-//! `ReplicaTable`. A command that spans several of them runs in a handler, which borrows only the tables that
-//! it needs: `Tree` for directory entries, `Files` for sizes and addresses, `ReplicaEditor` and `CutEditor`.
+//! The state is divided into tables with private fields: `Inodes`, `Addresses`, `Orphans`, `Delegations`,
+//! `Declarations` and `ReplicaTable`. A command that spans several of them runs in a handler, which borrows only
+//! the tables that it needs: `Tree` for directory entries, `Files` for sizes and addresses, `ReplicaEditor` and
+//! `CutEditor`.
 //!
 //! A file's virtual address is either specified at creation or assigned on first use, and then stays fixed.
 //! Files that are never mapped by address consume no address space. `WIRE.md` describes the encodings.
@@ -23,6 +24,7 @@ mod checkpoints;
 mod client;
 mod command;
 pub mod cuts;
+mod declarations;
 mod delegations;
 mod directory;
 mod error;
@@ -55,6 +57,7 @@ pub use client::NamespaceClient;
 pub use command::{
     Applied, AttrChanges, Command, CommandResult, NewInode, RenameMode, Special, WriteReport, XattrMode,
 };
+pub use declarations::{Declaration, FileSet};
 pub use error::{FsError, NamespaceError};
 pub use event::{Event, EventStatus, Observer};
 pub use export::{ExportedBody, ExportedInode};

@@ -2,13 +2,14 @@
 //!
 //! When the last link is removed, every current member is recorded as a holder. A holder is removed when it
 //! sends `ReleaseOrphans` or leaves the cluster. No holder is ever added, because an orphan cannot be looked
-//! up.
+//! up. The deletion does not wait for a client that has not declared the inode.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
 use super::attr::Inode;
+use super::declarations::Declarations;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Orphans {
@@ -48,10 +49,10 @@ impl Orphans {
     }
 
     /// Removes a holder. Returns whether `inode` is an orphan that no member holds any more.
-    pub(super) fn release(&mut self, inode: Inode, member: u32) -> bool {
+    pub(super) fn release(&mut self, inode: Inode, member: u32, declarations: &Declarations) -> bool {
         let Some(holders) = self.holders.get_mut(&inode) else { return false };
         holders.remove(&member);
-        holders.is_empty()
+        holders.iter().all(|holder| !declarations.of(*holder).contains(inode))
     }
 
     /// Removes the holders that are not `members`. Returns the orphans that no member holds any more.

@@ -30,7 +30,7 @@ impl Shared {
     fn emit(&self, index: u64, events: Vec<Event>) {
         self.observer.set_heap_bytes(self.namespace.read().heap_bytes());
         for event in events {
-            self.barriers.begin(index);
+            self.barriers.begin(index, &event);
             if self.observer.event(index, event) == EventStatus::Done {
                 self.barriers.done(index);
             }

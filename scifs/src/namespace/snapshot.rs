@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::addresses::Addresses;
 use super::attr::{Inode, ROOT, Time};
 use super::checkpoints::Checkpoints;
+use super::declarations::Declarations;
 use super::delegations::{Delegations, is_delegable};
 use super::inode::{Body, File, InodeData, MODE_BITS};
 use super::inodes::Inodes;
@@ -35,6 +36,7 @@ struct Header<'a> {
     revision: u64,
     witnesses: Cow<'a, Witnesses>,
     checkpoints: Cow<'a, Checkpoints>,
+    declarations: Cow<'a, Declarations>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -67,6 +69,7 @@ impl Namespace {
             revision: self.revision,
             witnesses: Cow::Borrowed(&self.witnesses),
             checkpoints: Cow::Borrowed(&self.checkpoints),
+            declarations: Cow::Borrowed(&self.declarations),
         });
         for (inode, node) in self.inodes.iter() {
             writer.serialize(&InodeRecord::new(inode, node));
@@ -111,6 +114,7 @@ impl Namespace {
             revision: header.revision,
             witnesses: header.witnesses.into_owned(),
             checkpoints: header.checkpoints.into_owned(),
+            declarations: header.declarations.into_owned(),
             events: Vec::new(),
             changes: Vec::new(),
         };
@@ -126,6 +130,9 @@ impl Namespace {
         }
         if !self.delegations.inodes().all(|inode| is_delegable(&self.inodes, inode)) {
             return Err(invalid("delegations", self.delegations.inodes().count() as u64));
+        }
+        if !self.declarations.is_valid(&self.members) {
+            return Err(invalid("declarations", self.members.len() as u64));
         }
         if !self.replicas().is_valid(&self.members) {
             return Err(invalid("replica table", self.replicas.weight() as u64));

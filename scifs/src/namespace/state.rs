@@ -11,6 +11,7 @@ use super::change::{Change, Paths};
 use super::checkpoints::Checkpoints;
 use super::command::{Command, CommandResult, XattrMode};
 use super::cuts::CutEditor;
+use super::declarations::{Declarations, FileSet};
 use super::delegations::Delegations;
 use super::directory::Directory;
 use super::error::FsError;
@@ -42,6 +43,7 @@ pub struct Namespace {
     pub(super) addresses: Addresses,
     pub(super) orphans: Orphans,
     pub(super) delegations: Delegations,
+    pub(super) declarations: Declarations,
     pub(super) replicas: ReplicaTable,
     pub(super) witnesses: Witnesses,
     pub(super) checkpoints: Checkpoints,
@@ -74,6 +76,7 @@ impl Namespace {
             addresses: Addresses::new(),
             orphans: Orphans::default(),
             delegations: Delegations::default(),
+            declarations: Declarations::default(),
             replicas: ReplicaTable::default(),
             witnesses: Witnesses::default(),
             checkpoints: Checkpoints::default(),
@@ -114,6 +117,11 @@ impl Namespace {
         &self.checkpoints
     }
 
+    /// Returns the files that a member may have open.
+    pub fn declared_by(&self, member: u32) -> &FileSet {
+        self.declarations.of(member)
+    }
+
     /// Applies the command at log index `index`.
     pub fn apply(&mut self, index: u64, command: &Command) -> ApplyResult {
         self.applied = index;
@@ -134,6 +142,7 @@ impl Namespace {
     pub fn set_members(&mut self, members: BTreeSet<u32>) -> Vec<Event> {
         let has_failed = !self.members.is_subset(&members);
         self.members = members;
+        self.declarations.retain_members(&self.members);
         if has_failed {
             let unflushed = self.replica_editor().forget_departed_members();
             self.cut_editor().forget_lost_cuts();
@@ -258,7 +267,7 @@ impl Namespace {
             }
             Command::ReleaseOrphans { member, ref inodes } => {
                 for &inode in inodes {
-                    if self.orphans.release(inode, member) {
+                    if self.orphans.release(inode, member, &self.declarations) {
                         self.delete(inode);
                     }
                 }
@@ -285,6 +294,12 @@ impl Namespace {
             }
             Command::ReportCheckpoint { ref node, ref error } => {
                 self.checkpoints.report(node, error.as_ref());
+                Ok(CommandResult::Done)
+            }
+            Command::DeclareFiles { member, ref declaration } => {
+                if self.members.contains(&member) {
+                    self.declarations.update(member, declaration);
+                }
                 Ok(CommandResult::Done)
             }
             Command::Batch(ref commands) => Ok(self.execute_batch(commands)),

@@ -40,6 +40,9 @@ impl Command {
             {
                 Err(FsError::Malformed)
             }
+            Self::DeclareFiles { declaration, .. } if !declaration.files.is_within_limit() => {
+                Err(FsError::Malformed)
+            }
             Self::Batch(commands) if commands.len() > BATCH_COMMANDS_MAX => Err(FsError::Malformed),
             _ => Ok(()),
         }

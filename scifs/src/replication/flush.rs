@@ -179,6 +179,7 @@ impl Job<'_> {
             }
         });
         // After the barrier, every member tracks its writes to a file that has just become replicated.
+        // Clients track all their writes anyway.
         let initial: Vec<_> = resyncs.iter().filter(|(_, resync)| resync.is_initial).collect();
         if let Some(index) = initial.iter().map(|(_, resync)| resync.since).max() {
             self.store.namespace.barrier(index)?;

@@ -11,10 +11,12 @@ use scios::node::AnyCluster;
 use scios::timer::poll_until;
 
 use super::capacity::Capacity;
+use super::declarer::Declarer;
+use super::errno::namespace_errno;
 use super::metadata::Metadata;
 use super::slow_path::SlowPath;
 use super::waits::Waits;
-use crate::namespace::{CheckpointHealth, Command, NamespaceClient};
+use crate::namespace::{CheckpointHealth, Command, Inode, NamespaceClient};
 use crate::pager::Pager;
 use crate::peers::Peers;
 use crate::replication::Replicator;
@@ -38,6 +40,8 @@ pub struct Services {
     pub replicator: Arc<Replicator>,
     pub metadata: Metadata,
     pub capacity: Capacity,
+    /// Present on a client.
+    pub(super) declarer: Option<Declarer>,
     /// Set when the first membership view arrives, like `futexes`.
     pub locks: OnceLock<Arc<Locks>>,
     pub futexes: OnceLock<Arc<Futexes>>,
@@ -66,6 +70,7 @@ impl Services {
             replicator: Arc::clone(replicator),
             metadata: Metadata::new(cluster, namespace, pager),
             capacity: Capacity::new(cluster, memory, pager),
+            declarer: pager.files().is_client().then(|| Declarer::new(namespace)),
             locks: OnceLock::new(),
             futexes: OnceLock::new(),
             messages: OnceLock::new(),
@@ -73,6 +78,12 @@ impl Services {
             slow_path: SlowPath::default(),
             applied_view: AtomicU64::new(0),
         }
+    }
+
+    /// Makes the other nodes include this one in the changes of a file that it is opening. Blocks on a client.
+    pub(crate) fn declare_open(&self, inode: Inode) -> Result<(), Errno> {
+        let Some(declarer) = &self.declarer else { return Ok(()) };
+        declarer.declare(inode).map_err(namespace_errno)
     }
 
     pub(crate) fn locks(&self) -> Result<&Arc<Locks>, Errno> {

@@ -9,11 +9,12 @@
 //! - `events`: applies the events of the namespace.
 //! - `frontend`: the interface to the layer above.
 //! - `state`: what a node keeps from one incarnation to the next.
-//! - `orphans`: releases the inodes that have no links.
 //! - `incarnations`: which incarnation serves requests.
 //! - `cluster_lock`: the internal locks that serialize resizes and departures.
 //! - `hot`: the most contended pages, and how the nodes share them.
 //! - `incarnation`: [`Services`], which gathers the services of one incarnation.
+//! - `declarer`: tells the cluster which files a client has open.
+//! - `orphans`: releases the inodes that have no links.
 //! - `metadata`: namespace operations that keep the pager's files up to date.
 //! - `capacity`: the cluster's free memory, and its allocation to files.
 //! - `waits`: the threads that wait on futex words and at barriers.
@@ -24,6 +25,7 @@
 pub(crate) mod blocking;
 mod capacity;
 mod cluster_lock;
+mod declarer;
 pub(crate) mod errno;
 mod events;
 mod frontend;

@@ -86,6 +86,11 @@ impl NodeServices {
         }
     }
 
+    /// Makes the first declaration of a client, until which it counts as having every file open. Blocks.
+    pub fn declare_open_files(&self, services: &Services) {
+        withdraw_closed_files(&self.state, services);
+    }
+
     /// Removes an incarnation. Requests fail with EIO until the next one is activated.
     pub fn remove_incarnation(&self, incarnation: u64) {
         if let Some(services) = self.state.incarnations.remove(incarnation) {
@@ -149,5 +154,12 @@ fn flush(state: &NodeState, frontend: &dyn Frontend, flush: Flush) {
     services.capacity.update_free_memory();
     if matches!(flush, Flush::Periodic) {
         services.confirm_anchor();
+        withdraw_closed_files(state, &services);
+    }
+}
+
+fn withdraw_closed_files(state: &NodeState, services: &Services) {
+    if let Some(declarer) = &services.declarer {
+        declarer.narrow(&state.orphans);
     }
 }

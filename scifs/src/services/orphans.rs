@@ -11,7 +11,7 @@ use rustc_hash::{FxHashMap, FxHashSet};
 use rustix::io::Errno;
 
 use crate::namespace::limits::RELEASE_ORPHANS_MAX;
-use crate::namespace::{Command, Inode, NamespaceClient};
+use crate::namespace::{Command, Inode, NamespaceClient, Query};
 
 #[derive(Debug, Default)]
 pub(crate) struct Orphans(Mutex<Inodes>);
@@ -52,6 +52,11 @@ impl Orphans {
         }
     }
 
+    /// Returns the inodes that are in use.
+    pub(super) fn held(&self) -> Vec<Inode> {
+        self.0.lock().held.keys().copied().collect()
+    }
+
     /// Records that the last link is gone. The grace period starts now, unless the inode is held.
     pub(super) fn insert(&self, inode: Inode) {
         let mut inodes = self.0.lock();
@@ -71,6 +76,12 @@ impl Orphans {
                 for &inode in inodes {
                     self.forget_released(inode);
                     self.insert(inode);
+                }
+            }
+            // The deletion does not wait for every client, so its event may have preceded this release.
+            for &inode in inodes {
+                if namespace.query_local(&Query::GetAttr { inode }).is_err() {
+                    self.forget_released(inode);
                 }
             }
         }

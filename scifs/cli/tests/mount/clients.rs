@@ -254,6 +254,70 @@ fn truncation_zeroes_the_last_page_although_a_dead_client_shares_it() {
 }
 
 #[test]
+fn members_do_not_wait_for_a_sleeping_client_that_has_another_file_open() {
+    let options = "memory=64M,failure_timeout_ms=60000";
+    let mut cluster = Cluster::with_options(2, options);
+    cluster.set_options(&format!("role=client,{options}"));
+    cluster.add();
+    // A descriptor in this process would block each of its children, whose exec closes it.
+    let mut shell = Command::new("sh");
+    shell.args(["-c", r#"exec 3>"$0"; echo open >"$1"; read line"#]).stdin(std::process::Stdio::piped());
+    let marker = cluster.sandbox().path("marker");
+    let holder = shell.arg(cluster.path(2, "other")).arg(&marker).spawn().unwrap();
+    wait_for("the open", || fs::metadata(&marker).ok());
+    cluster.signal(2, Signal::STOP);
+
+    let path = cluster.path(0, "file");
+    fs::write(&path, pattern(MIB, 1)).unwrap();
+    fs::write(&path, pattern(MIB, 2)).unwrap();
+    let mut file = fs::File::options().append(true).open(cluster.path(1, "file")).unwrap();
+    file.write_all(b"appended").unwrap();
+    fallocate(&file, FallocateFlags::empty(), 0, 8 * MIB as u64).unwrap();
+    fallocate(&file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, 0, 7 * MIB as u64).unwrap();
+    setxattr(&path, "user.scifs.replicas", b"2", XattrFlags::empty()).unwrap();
+    setxattr(&path, "user.scifs.rollback", b"consistent", XattrFlags::empty()).unwrap();
+    file.sync_all().unwrap();
+    drop(file);
+    fs::remove_file(&path).unwrap();
+    wait_for("the deletion", || (cluster.status(1)["memory"]["segments_bytes"] == 0).then_some(()));
+    // Anything that waits for the client ends only with its expulsion.
+    assert_eq!(cluster.nodes()[0].members().len(), 3);
+    cluster.signal(2, Signal::CONT);
+    holder.wait_with_output().unwrap();
+}
+
+#[test]
+fn client_sees_each_resize_of_a_file_that_it_has_open_and_keeps_it_after_its_removal() {
+    let cluster = start(1, 1, "");
+    let mut writer = fs::File::options().append(true).create(true).open(cluster.path(0, "file")).unwrap();
+    let reader = cluster.open(1, "file");
+    let map = Map::new(&reader, PAGE);
+    for round in 1..20 {
+        writer.set_len(0).unwrap();
+        writer.write_all(&[round]).unwrap();
+        writer.write_all(&[round]).unwrap();
+        assert_eq!(map.load(0, 3), [round, round, 0]);
+    }
+    drop(writer);
+    fs::write(cluster.path(0, "unused"), pattern(MIB, 1)).unwrap();
+    for name in ["file", "unused"] {
+        fs::remove_file(cluster.path(0, name)).unwrap();
+    }
+    let stored_bytes = || cluster.status(0)["memory"]["segments_bytes"].as_u64().unwrap();
+    wait_for("the deletion", || (stored_bytes() < MIB as u64).then_some(()));
+    assert_eq!(reader.metadata().unwrap().len(), 2);
+}
+
+#[test]
+fn checkpoint_outlasts_a_sleeping_client() {
+    let cluster = start(1, 1, "");
+    fs::write(cluster.path(0, "file"), b"data").unwrap();
+    cluster.signal(1, Signal::STOP);
+    let output = cluster.command("checkpoint", 0, &[&cluster.sandbox().path("image")]);
+    assert!(output.status.success(), "{output:?}");
+}
+
+#[test]
 fn client_writes_its_changes_back_without_a_sync() {
     let mut cluster = start(1, 1, "");
     let data = pattern(3 * MIB, 1);

@@ -48,6 +48,9 @@ impl Members {
     pub(super) fn new(service: &Arc<CutService>, cut: CutId) -> Result<Self, CutError> {
         let rejoining = || CutError::Interrupted("this node is rejoining its cluster".into());
         let (services, rpc) = service.incarnation().ok_or_else(rejoining)?;
+        // A client that has gone to sleep is expelled first, instead of making the cut fail.
+        services.namespace.wait_for_clients().map_err(|error| CutError::Interrupted(error.to_string()))?;
+        services.wait_for_view().map_err(|_| rejoining())?;
         let nodes =
             services.cluster.view().members().map(|member| (member.id, member.name.clone())).collect();
         Ok(Self { cut, service: Arc::clone(service), services, rpc, nodes })

@@ -118,6 +118,10 @@ pub(crate) fn create(
         };
         // The local replica suffices: any change by another node is ordered after this open.
         let opened = open_handle(&shared, services, node_id(inode, 0), request, || {
+            if state.files.is_client() {
+                // Another node may have got the size delegation before this one declared the file.
+                return services.metadata.refresh(inode);
+            }
             services.metadata.refresh_local(inode)
         });
         if opened.is_ok() && delegate.is_some() {
@@ -143,7 +147,7 @@ fn open_handle(
 ) -> Result<(Attr, FileHandle), Errno> {
     let inode = inode_of(node);
     state.open_files.add_ref(inode)?;
-    let (file, info) = match refresh() {
+    let (file, info) = match services.declare_open(inode).and_then(|()| refresh()) {
         Ok(refreshed) => refreshed,
         Err(errno) => {
             state.open_files.drop_ref(inode);

@@ -121,10 +121,10 @@ fn zero(services: &Services, handle: &Handle, offset: u64, end: u64) -> Result<(
     }
 }
 
-/// Discards pages through a layout change and waits until every node has applied it.
+/// Discards pages through a layout change and waits until every user of the file has applied it.
 fn punch(services: &Services, inode: Inode, first_page: u32, pages: u32) -> Result<(), Errno> {
     let index = services.metadata.discard_pages(inode, first_page, pages)?;
-    services.namespace.barrier(index).map_err(namespace_errno)
+    services.namespace.barrier_for_file(index, inode).map(drop).map_err(namespace_errno)
 }
 
 /// Zeroes part of one page. This works even when memory is full, since punching holes is a way to free it.

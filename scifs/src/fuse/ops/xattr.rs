@@ -148,7 +148,7 @@ pub(crate) fn set(
             if state.files.get(inode).is_some() {
                 services.metadata.refresh_local(inode)?;
             }
-            services.namespace.barrier(index).map_err(namespace_errno)?;
+            services.namespace.barrier_for_file(index, inode).map_err(namespace_errno)?;
             take_first_cut(services, inode);
             Ok(())
         }),

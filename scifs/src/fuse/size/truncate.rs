@@ -146,8 +146,10 @@ fn zero_or_defer(
             Err(AttemptError::Stalled(_)) => {}
             result => return result,
         }
-        // This returns once every member has replied or has been expelled.
+        // These return once every member has replied or has been expelled. A client may have the page in its
+        // cache although it has closed the file.
         services.namespace.barrier(0).map_err(namespace_errno)?;
+        services.namespace.wait_for_clients().map_err(namespace_errno)?;
         if services.cluster.view().epoch != epoch {
             timeout = timeout.max(RECOVERY_PAGE_TIMEOUT);
         } else if !is_first_attempt {

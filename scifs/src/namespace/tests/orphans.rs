@@ -22,6 +22,23 @@ fn orphan_survives_until_every_member_releases_it() {
 }
 
 #[test]
+fn orphan_waits_for_a_client_only_if_its_latest_valid_declaration_has_it() {
+    let mut log = Log::new();
+    let open = log.file("open");
+    let other = log.file("other");
+    let declare =
+        |serial, files| Command::DeclareFiles { member: 2, declaration: Declaration { serial, files } };
+    log.run(&declare(2, FileSet::covering([open]))).unwrap();
+    log.run(&declare(1, FileSet::covering([other]))).unwrap();
+    let excessive = FileSet::Only((0..=limits::DECLARED_FILES_MAX as Inode).collect());
+    assert_eq!(log.run(&declare(3, excessive)), Err(FsError::Malformed));
+    log.unlink("open").unwrap();
+    log.unlink("other").unwrap();
+    log.run(&Command::ReleaseOrphans { member: 1, inodes: vec![open, other] }).unwrap();
+    assert_eq!(log.events, [Event::Deleted { inode: other }]);
+}
+
+#[test]
 fn departed_and_new_members_hold_no_orphans() {
     let mut log = Log::new();
     let inode = log.file("f");

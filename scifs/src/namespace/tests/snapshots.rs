@@ -36,6 +36,8 @@ fn sample() -> Log {
     let gone = log.create_in(directory, "gone", NewInode::Directory);
     log.attr(&Command::RmDir { parent: directory, name: b"gone".to_vec(), now });
     assert!(gone > 8);
+    let declaration = Declaration { serial: 1, files: FileSet::covering([file]) };
+    log.run(&Command::DeclareFiles { member: 2, declaration }).unwrap();
     log
 }
 
@@ -109,6 +111,8 @@ fn encoding_matches_golden_bytes() {
         &[0, 0, 0, 0, 0, 0],
         // No checkpoints are expected, and none has failed.
         &[0, 0],
+        // No client has declared files.
+        &[0],
         // Inode 1: mode 0o700, uid, gid, links, ctime, four times equal to ctime, no xattrs.
         &[1, 0xc0, 3, 1, 2, 2, 6, 4, 0, 0, 0, 0, 0],
         // A directory: parent, next cookie, one entry (cookie 3, "ab", inode 2).

@@ -94,9 +94,11 @@ impl Queries {
         excess(self.usage().retained_bytes).saturating_sub(room)
     }
 
-    /// Returns how many bytes of pages the other members can take over. Blocks.
+    /// Returns how many bytes of pages the other contributors can take over. Blocks.
     fn room_elsewhere(&self, reclaimable: bool) -> u64 {
-        let replies = self.query_capacity(reclaimable).into_iter().filter_map(|(_, capacity)| capacity);
+        let replies =
+            self.peers.query(&CapacityQuery { reclaimable }, self.peers.roster().clients(), QUERY_TIMEOUT);
+        let replies = replies.into_iter().filter_map(|(_, capacity)| capacity);
         replies.filter(|capacity| !capacity.stopping).map(|capacity| capacity.bytes).sum()
     }
 }

@@ -12,7 +12,7 @@ use super::copy::{Run, read_pages, write_runs};
 use super::plan::Plan;
 use crate::namespace::cuts::{CutOp, FileCuts, group_pages};
 use crate::namespace::limits::CUT_GROUPS_MAX;
-use crate::namespace::{Inode, Layout, Query, QueryResult, pages};
+use crate::namespace::{Inode, Layout, Namespace, Query, QueryResult, pages};
 use crate::pager::File;
 use crate::replication::flush::{Intents, first_failure};
 use crate::replication::job::{Job, reply_to};
@@ -60,8 +60,15 @@ impl<'j, 'a> Coordinator<'j, 'a> {
         self.job.read(|namespace| namespace.replicas().writers(self.inode).collect())
     }
 
-    fn members(&self) -> Result<BTreeSet<u32>, ReplicationError> {
-        Ok(self.job.view()?.members().map(|member| member.number).collect())
+    /// Returns the members that may have the file open or unflushed writes to it.
+    fn users(&self) -> Result<BTreeSet<u32>, ReplicationError> {
+        let view = self.job.view()?;
+        let may_use = |namespace: &Namespace, member| {
+            namespace.declared_by(member).contains(self.inode)
+                || namespace.replicas().intent(self.inode, member).is_some()
+        };
+        let members = view.members().map(|member| member.number);
+        Ok(self.job.read(|namespace| members.filter(|member| may_use(namespace, *member)).collect()))
     }
 
     /// Has members perform a step at the same time, and returns the pages that they list.
@@ -134,7 +141,7 @@ impl Coordinator<'_, '_> {
         let mut pending = RoaringBitmap::new();
         if plan.is_full() {
             // A member may still be in a flush that ends its intent, and whose pages it would not list.
-            pending |= self.collect(&self.members()?, false)?;
+            pending |= self.collect(&self.users()?, false)?;
             pending |= self.data_pages()?;
         }
         for _ in 0..CUT_PRECOPY_ROUNDS_MAX {
@@ -222,7 +229,7 @@ impl Coordinator<'_, '_> {
 impl Coordinator<'_, '_> {
     pub(super) fn restore(mut self) -> Outcome {
         let since = self.since;
-        self.run_step(&self.members()?, CutAction::Settle)?;
+        self.run_step(&self.users()?, CutAction::Settle)?;
         // Nobody knows which pages the failed member has written, so all of them are replaced.
         self.change(CutOp::Clear { since })?;
         self.layout()?;
