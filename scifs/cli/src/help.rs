@@ -147,6 +147,7 @@ user.scifs.address      the file's cluster-wide virtual address
 user.scifs.consistency  the consistency model, strict or lazy; on a directory, that of new entries
 user.scifs.home         the nodes holding the coherence directory for its pages (read-only)
 user.scifs.hot          its most contended pages of the last minute (read-only)
+user.scifs.contributors the number of nodes that can hold replicas: all but the clients (read-only)
 user.scifs.node         the local node's page faults and their total latency, for all files (read-only)
 user.scifs.replicas     the number of nodes that keep its data; on a directory, that of new entries
 user.scifs.rollback     what it returns to after a crash, pages or consistent; on a directory, likewise

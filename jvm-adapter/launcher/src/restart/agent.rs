@@ -436,8 +436,8 @@ impl Agent<'_> {
             Phase::Listing(checkpoint) if is_first => {
                 let replicas = store.list(checkpoint)?;
                 if replicas == 1 && !std::mem::replace(&mut self.has_warned_of_single_node, true) {
-                    let warning = "the cluster has only one node, so the job's checkpoints will not survive \
-                                   its failure; add nodes to protect them";
+                    let warning = "the cluster has only one node that is not a client, so the job's \
+                                   checkpoints will not survive its failure; add members to protect them";
                     warn(warning.into());
                 }
             }

@@ -78,7 +78,7 @@ impl Store<'_> {
     /// Creates a checkpoint's directory and its manifest, and returns its number of replicas.
     pub(super) fn list(&self, checkpoint: Checkpoint) -> Result<u32, RunError> {
         let wanted = tree::replicas_of(self.board.path())?.max(REPLICAS_MIN);
-        let replicas = wanted.min(scifs_client::info()?.nodes);
+        let replicas = wanted.min(tree::contributors(self.board.path())?);
         let dir = self.dir(checkpoint);
         fs::create_dir(&dir).context("create", &dir)?;
         // Cuts would only copy the copy.

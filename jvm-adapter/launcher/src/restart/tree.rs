@@ -333,3 +333,9 @@ pub(super) fn replicas_of(path: &Path) -> Result<u32, JavaError> {
     let value = attribute(path, REPLICAS.as_ref())?;
     Ok(value.as_deref().and_then(scifs::namespace::parse_replicas).map_or(1, u32::from))
 }
+
+/// Returns the number of nodes that can hold replicas, which clients cannot.
+pub(super) fn contributors(path: &Path) -> Result<u32, JavaError> {
+    let value = attribute(path, "user.scifs.contributors".as_ref())?.unwrap_or_default();
+    serde_json::from_slice(&value).context("count the nodes of", path)
+}

@@ -273,6 +273,18 @@ fn checkpoint_is_atomic_although_threads_and_children_keep_writing() {
 }
 
 #[test]
+fn job_runs_on_the_clients_of_a_single_member() {
+    let mut site = Site::for_scripts("job-clients", 1);
+    site.nodes = vec!["c0".into(), "c1".into()];
+    for client in &site.nodes {
+        site.sandbox.join(client, "n0", &format!("{OPTIONS},role=client"));
+    }
+    let (output, errors) = site.run("run --state job", Some("echo done > file; checkpoint; cat file"), 0);
+    assert_eq!(output, "done\ndone\n");
+    assert!(errors.contains("only one node that is not a client"), "{errors}");
+}
+
+#[test]
 fn checkpoints_and_rollbacks_do_not_fill_the_holes_of_a_sparse_file() {
     let site = Site::for_scripts("job-sparse", 1);
     let script = "

@@ -26,6 +26,7 @@ const ADDRESS: &[u8] = b"user.scifs.address";
 /// The address of a file that has one. Unlike `ADDRESS`, reading it assigns none.
 const ASSIGNED_ADDRESS: &[u8] = b"user.scifs.assigned_address";
 const CONSISTENCY: &[u8] = b"user.scifs.consistency";
+const CONTRIBUTORS: &[u8] = b"user.scifs.contributors";
 const HOME: &[u8] = b"user.scifs.home";
 const HOT: &[u8] = b"user.scifs.hot";
 const NODE: &[u8] = b"user.scifs.node";
@@ -41,6 +42,7 @@ pub(crate) fn get(services: &Services, inode: Inode, name: Vec<u8>) -> Result<Ve
     match name.as_slice() {
         ADDRESS => Ok(address_text(services.namespace.address(inode).map_err(namespace_errno)?).into_bytes()),
         ASSIGNED_ADDRESS => stored(services, inode, ADDRESS.into()),
+        CONTRIBUTORS => Ok(services.cluster.view().contributors().count().to_string().into()),
         HOME | STATS => stats(services, inode, &name),
         HOT => Ok(json!(FileContention::collect(services, inode)).to_string().into()),
         NODE => Ok(json!(services.pager.counts()).to_string().into()),
