@@ -206,6 +206,21 @@ pub const RPC_HELD_MS_MAX: u64 = 2_000;
 /// Call timeouts are clamped to this value.
 pub const RPC_DEADLINE_MAX_MS: u64 = 600_000;
 
+/// How long a direct connection to or from a client may take before a tunnel is opened instead.
+pub const TUNNEL_DELAY_MS: u64 = 500;
+
+/// How long the other end may take to accept a tunnel. The next attempt uses another relay.
+pub const TUNNEL_OPEN_TIMEOUT_MS: u64 = 1_000;
+
+/// The interval at which the ends of a tunnel try to replace it with a direct connection.
+pub const TUNNEL_REDIAL_MS: u64 = 10_000;
+
+/// A tunnel takes no further message with this many bytes in flight. Leases may have to queue behind them.
+pub const TUNNEL_WINDOW_BYTES: usize = 256 << 10;
+
+/// Bytes of all tunnels that may wait for one connection. On overflow, the connection is closed.
+pub const TUNNEL_BACKLOG_BYTES_MAX: usize = 64 << 20;
+
 /// Delay before a retryable request is resent.
 pub const RPC_RETRY_MS: u64 = 20;
 

@@ -13,9 +13,12 @@ use super::ping::Pinger;
 use super::{NodeError, SupervisorEvent, address};
 use crate::Nanos;
 use crate::NodeId;
-use crate::cluster::{Cluster, ClusterNode, Config, Discovery, Standing, Termination, Timing, View, Watcher};
+use crate::cluster::{
+    Cluster, ClusterNode, Config, Discovery, Member, Standing, Termination, Timing, View, Watcher,
+};
 use crate::memory::Memory;
 use crate::metrics::{Gauge, Registry};
+use crate::rpc::relay::{Contact, RelayedFabric};
 use crate::rpc::{Listener, Rpc};
 use crate::verbs::Fabric;
 
@@ -57,10 +60,10 @@ impl Incarnation {
     ) -> Result<Arc<Self>, NodeError> {
         let Resources { memory, registry, hooks } = resources;
         let id = NodeId::random().map_err(NodeError::Random)?;
-        let fabric = config.open_fabric(id, registry)?;
+        let fabric = RelayedFabric::new(config.open_fabric(id, registry)?, registry);
         id.set_name(&config.name);
-        let rpc = Rpc::with_metrics(Arc::clone(&fabric), registry);
-        let observer = Observer::new(number, to_supervisor, resources);
+        let rpc = Rpc::with_metrics(Arc::new(fabric.clone()), registry);
+        let observer = Observer::new(number, fabric.clone(), to_supervisor, resources);
         let timing = Timing::new(config.failure_timeout);
         let address = address::identify(&fabric.address(), true);
         let membership = Config {
@@ -193,9 +196,10 @@ impl fmt::Debug for Incarnation {
     }
 }
 
-/// Forwards membership events to the hooks, the metrics, the supervisor and any waiting thread.
+/// Forwards membership events to the fabric, the hooks, the metrics, the supervisor and any waiting thread.
 struct Observer {
     number: u64,
+    fabric: RelayedFabric,
     hooks: Arc<dyn MembershipHooks>,
     to_supervisor: Sender<SupervisorEvent>,
     state: Mutex<State>,
@@ -212,10 +216,16 @@ struct State {
 }
 
 impl Observer {
-    fn new(number: u64, to_supervisor: Sender<SupervisorEvent>, resources: &Resources) -> Arc<Self> {
+    fn new(
+        number: u64,
+        fabric: RelayedFabric,
+        to_supervisor: Sender<SupervisorEvent>,
+        resources: &Resources,
+    ) -> Arc<Self> {
         let registry = &resources.registry;
         Arc::new(Self {
             number,
+            fabric,
             hooks: Arc::clone(&resources.hooks),
             to_supervisor,
             state: Mutex::new(State { standing: Standing::Joining, ended: None }),
@@ -245,6 +255,9 @@ impl Watcher for Observer {
     fn on_view(&self, view: &Arc<View>) {
         let previous = self.view.lock().replace(Arc::clone(view));
         log_changes(previous.as_deref(), view);
+        let contact =
+            |member: &Member| Contact { address: member.address.clone(), is_client: member.is_client };
+        self.fabric.set_members(view.members().map(|member| (member.id, contact(member))).collect());
         self.members.set(view.len() as i64);
         self.epoch.set(view.epoch.0 as i64);
         let names: Vec<_> = view.members().map(|member| member.name.as_str()).collect();

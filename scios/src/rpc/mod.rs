@@ -33,6 +33,7 @@
 //!
 //! - [`driver`]: runs the sessions over a fabric, and dispatches messages to their handlers.
 //! - [`session`]: the per-peer protocol state machine, without I/O.
+//! - `relay`: a fabric that reaches clients through a contributor if it cannot connect to them.
 //! - [`codec`] and [`frame`]: message encoding and the frame header, specified in `WIRE.md`.
 //! - [`error`]: call errors and protocol violations.
 
@@ -44,6 +45,7 @@ pub mod frame;
 #[doc(hidden)]
 pub mod hostile;
 mod listener;
+pub(crate) mod relay;
 pub mod session;
 
 pub use codec::{Bounded, BoundedBytes, DecodeError, Message, Reader, Request, Writer};

@@ -1,10 +1,10 @@
 //! Nodes with `role=client`, on which the rest of the cluster must not depend.
 
 use std::fs;
-use std::io::Write;
+use std::io::{Read, Write};
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use rustix::fs::{FallocateFlags, XattrFlags, fallocate, setxattr, statvfs};
@@ -261,7 +261,7 @@ fn members_do_not_wait_for_a_sleeping_client_that_has_another_file_open() {
     cluster.add();
     // A descriptor in this process would block each of its children, whose exec closes it.
     let mut shell = Command::new("sh");
-    shell.args(["-c", r#"exec 3>"$0"; echo open >"$1"; read line"#]).stdin(std::process::Stdio::piped());
+    shell.args(["-c", r#"exec 3>"$0"; echo open >"$1"; read line"#]).stdin(Stdio::piped());
     let marker = cluster.sandbox().path("marker");
     let holder = shell.arg(cluster.path(2, "other")).arg(&marker).spawn().unwrap();
     wait_for("the open", || fs::metadata(&marker).ok());
@@ -369,6 +369,38 @@ fn shutdown_stops_the_clients_too() {
     fs::write(cluster.path(2, "file"), b"data").unwrap();
     cluster.sandbox().ok(&["shutdown", "n1"]);
     wait_for("all nodes to exit", || (0..3).all(|node| !cluster.is_running(node)).then_some(()));
+}
+
+#[test]
+fn clients_share_files_although_they_accept_no_connections() {
+    // The rule for the clients' ports must precede the one for local addresses.
+    let script = "ip link set lo up; ip rule add priority 2 lookup local; ip rule delete priority 0
+                  ip rule add priority 1 ipproto tcp dport 7002-7003 prohibit; echo; exec cat";
+    let mut unshare = Command::new("unshare");
+    unshare.args(["--net", "sh", "-ec", script]).stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut network = ChildGuard(unshare.spawn().unwrap());
+    network.0.stdout.as_mut().unwrap().read_exact(&mut [0]).expect("this test needs ip(8)");
+    let wrapper = ["nsenter".into(), format!("--net=/proc/{}/ns/net", network.0.id())];
+    let sandbox = Sandbox::new("client-tunnels");
+    let nodes = [0, 1, 2, 3].map(|node| {
+        let role = if node < 2 { "member" } else { "client" };
+        let join = if node == 0 { "" } else { ",join=127.0.0.1:7000" };
+        let options = format!("memory=64M,role={role},listen=127.0.0.1:700{node}{join}");
+        let mut daemon = Daemon::mount(&sandbox, &format!("n{node}"), &options, &wrapper).unwrap();
+        daemon.wait_until_ready().unwrap();
+        daemon
+    });
+    let path = |node: usize| nodes[node].mountpoint().join("file");
+    for (writer, reader) in [(2, 3), (3, 2), (1, 2), (3, 1)] {
+        let data = pattern(3 * MIB, writer + 4 * reader);
+        let mut file = fs::File::create(path(writer)).unwrap();
+        file.write_all(&data).unwrap();
+        assert!(fs::read(path(reader)).unwrap() == data);
+        fs::File::open(path(reader)).unwrap().sync_all().unwrap();
+    }
+    let log = |name| fs::read_to_string(sandbox.path(name)).unwrap();
+    assert!(log("n3.log").contains("a member relays the traffic"));
+    assert!(!log("n0.log").contains("expel"), "{}", log("n0.log"));
 }
 
 fn fsx() -> PathBuf {
