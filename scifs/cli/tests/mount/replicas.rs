@@ -184,8 +184,12 @@ fn replicas_spread_beyond_the_writers_memory_and_fail_cleanly_when_none_is_left(
 #[test]
 fn leaving_nodes_pass_on_their_replicas_and_unsynced_writes() {
     let mut cluster = start(4, "memory=64M");
-    let data = pattern(36 * MIB, 9);
-    store_unflushed(&cluster.path(3, "file"), &data);
+    let mut data = pattern(36 * MIB, 9);
+    // The second extent has never been flushed, and the first has newer data than its replicas.
+    cluster.open(3, "file").write_all_at(&data[..2 * MIB], 0).unwrap();
+    cluster.open(3, "file").write_all_at(&data[4 * MIB..], 4 * MIB as u64).unwrap();
+    data[..4 * MIB].reverse();
+    store_unflushed(&cluster.path(3, "file"), &data[..4 * MIB]);
     let reader = cluster.open(0, "file");
     assert!(cluster.unmount(3));
     // There is no time for a repair.
