@@ -24,15 +24,19 @@ impl Applications {
         })
     }
 
-    /// Starts the processes that the members lack, and moves PostgreSQL to `server`. Call it once before each
-    /// fault.
-    pub(super) fn start(&mut self, members: &[Host], server: Host) -> Result {
-        self.databases.set_suspended(true);
+    /// Starts the processes that the members lack. Call it once before each fault.
+    pub(super) fn start(&mut self, members: &[Host]) -> Result {
         for host in members {
             self.databases.start(*host)?;
         }
-        self.exclusion.start(members)?;
-        self.postgres.move_to(server)?;
+        self.exclusion.start(members)
+    }
+
+    /// Suspends the other databases during some work with PostgreSQL. Saturated CPUs would make its crash
+    /// recovery take minutes.
+    pub(super) fn with_postgres(&mut self, work: impl FnOnce(&mut Postgres) -> Result) -> Result {
+        self.databases.set_suspended(true);
+        work(&mut self.postgres)?;
         self.databases.set_suspended(false);
         Ok(())
     }
@@ -47,9 +51,6 @@ impl Applications {
     /// Checks the results of a fault once all nodes serve again. New processes on `host` read the databases.
     pub(super) fn verify(&mut self, host: Host) -> Result {
         self.exclusion.verify()?;
-        self.databases.verify(host)?;
-        // Saturated CPUs would make crash recovery take minutes.
-        self.databases.set_suspended(true);
-        self.postgres.verify(host)
+        self.databases.verify(host)
     }
 }

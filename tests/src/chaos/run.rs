@@ -18,6 +18,7 @@ use super::applications::Applications;
 use super::client::Access;
 use super::cluster::{Cluster, Paths};
 use super::network::{self, Host};
+use super::postgres::Postgres;
 use super::workload::{Counts, Workload, within};
 use crate::cluster::Rng;
 
@@ -256,7 +257,8 @@ impl<'a> Coordinator<'a> {
             // The first member is the victim of most faults.
             let server = self.members[usize::from(self.rng.one_in(5))];
             self.members.iter().try_for_each(|host| self.workload.start(*host))?;
-            self.workload.suspend_for(|| self.applications.start(&self.members, server))?;
+            self.applications.start(&self.members)?;
+            self.with_postgres(|postgres| postgres.move_to(server))?;
             self.abort.sleep(WARM_UP)?;
             self.applications.databases.allow_errors();
             let kind = self.next_kind();
@@ -280,7 +282,8 @@ impl<'a> Coordinator<'a> {
                 cluster.wait_for_replicas()?;
                 Ok(rolled_back)
             })?;
-            self.workload.suspend_for(|| self.applications.verify(host))?;
+            self.applications.verify(host)?;
+            self.with_postgres(|postgres| postgres.verify(host))?;
             self.report.commits =
                 self.applications.databases.commits() + self.applications.postgres.commits();
             self.report.lock_takeovers = self.applications.exclusion.takeovers();
@@ -291,6 +294,10 @@ impl<'a> Coordinator<'a> {
             self.applications.stop(*host)?;
         }
         self.workload.finish()
+    }
+
+    fn with_postgres(&mut self, work: impl FnOnce(&mut Postgres) -> Result) -> Result {
+        self.workload.suspend_for(|| self.applications.with_postgres(work))
     }
 
     /// Draws a kind of fault, or first returns the join or leave that makes it possible.
