@@ -110,10 +110,11 @@ impl Origin {
     pub(super) fn of(pid: u32) -> Option<Self> {
         let mut stat = Stat::of(pid)?;
         let process = stat.id;
-        // A daemon that has detached itself is not a part of init.
+        // A daemon that has detached itself is not a part of the process that has adopted it.
         while stat.is_fork
-            && stat.parent > 1
             && let Some(parent) = Stat::of(stat.parent)
+            && parent.stack == stat.stack
+            && (stat.stack != 0 || stat.parent > 1)
         {
             stat = parent;
         }
@@ -129,6 +130,8 @@ struct Stat {
     id: ProcessId,
     parent: u32,
     is_fork: bool,
+    /// The start of the stack, which only execve(2) changes. It is 0 if the daemon may not trace the process.
+    stack: u64,
 }
 
 impl Stat {
@@ -143,6 +146,7 @@ impl Stat {
             id: ProcessId { pid, started: Uptime(started) },
             parent: field(4)?.try_into().ok()?,
             is_fork: field(9)? & PF_FORKNOEXEC != 0,
+            stack: field(28)?,
         })
     }
 }

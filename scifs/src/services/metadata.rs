@@ -115,7 +115,7 @@ impl Metadata {
     }
 
     /// Records that a program knows of the discarded writes to a file.
-    pub(crate) fn clear_write_error(&self, inode: Inode) -> Result<(), Errno> {
+    fn clear_write_error(&self, inode: Inode) -> Result<(), Errno> {
         if let Some(rollbacks) = self.namespace.read(|namespace| namespace.replicas().write_error(inode)) {
             let op = ReplicaOp::ClearWriteError { rollbacks };
             self.commit(&Command::ChangeReplicas(vec![ReplicaChange { inode, op }]))?;

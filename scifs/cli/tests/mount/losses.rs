@@ -94,11 +94,16 @@ fn rollback_is_listed_and_fails_the_next_sync_or_replacing_rename() {
     assert_eq!([VICTIM, VICTIM, 0].map(|node| syncs(&cluster, node, "here")), [false, true, true]);
     assert_eq!([0, VICTIM].map(|node| syncs(&cluster, node, "there")), [false, true]);
     start(&cluster, &["open f locked rw", "flock f exclusive try", "fsync f"]);
-    assert_eq!(writers[0].try_run("rename renamed good"), EIO);
+    let mut reader = start(&cluster, &["open f locked r", "flock f shared wait"]);
+    assert_eq!(reader.try_run("fsync f"), EIO, "only a writer with a lock is recovering");
+    for target in ["good", "good", "aside"] {
+        assert_eq!(writers[0].try_run(&format!("rename renamed {target}")), EIO);
+    }
+    writers[0].run("rename renamed aside");
     assert_eq!(fs::read(cluster.path(0, "good")).unwrap(), b"good");
 
     fs::write(cluster.path(0, "here"), "rewritten").unwrap();
-    assert_eq!(rolled_back_files(&cluster), names[1..]);
+    assert_eq!(rolled_back_files(&cluster), ["aside", "locked", "there"]);
 }
 
 #[test]
@@ -121,6 +126,7 @@ fn workers_cannot_use_a_file_whose_writes_their_server_has_lost_until_one_syncs_
     assert_eq!(start(&cluster, &[]).run("child reopen table pread 0"), "1");
     assert!(!syncs(&cluster, 0, "table"));
     assert_eq!(server.run("child reopen table pread 0"), "errno 5");
+    assert_eq!(server.run("child reopen table close"), "errno 5");
     assert_eq!(server.run("child reopen table fsync"), "errno 5");
     assert_eq!(server.run("child reopen table pread 0"), "1");
 }

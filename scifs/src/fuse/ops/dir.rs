@@ -117,9 +117,16 @@ pub(crate) fn rename(
             services.replicator.secure_all_writes(inode).map_err(|error| replication_errno(inode, error))?;
             // Shells ignore the error of close(2), so this may be the last chance to keep the good file.
             if services.metadata.has_write_error(inode) {
-                return Err(services.metadata.report_write_error(inode));
+                tracing::warn!(inode, "a file that has lost writes may not replace another; see scifs check");
+                return Err(Errno::IO);
             }
             state.publisher.publish(services, inode)?;
+        }
+        // Moving a damaged file aside must remain possible, so other renames fail only once.
+        if let Some(inode) = from.inode(services)
+            && services.metadata.has_write_error(inode)
+        {
+            return Err(services.metadata.report_write_error(inode));
         }
         commit_rename(services, from, to, flags)
     });

@@ -239,10 +239,11 @@ struct Closer {
 fn close_writer(state: &Arc<MountState>, handle: Arc<Handle>, closer: Closer, mut reply: Reply<ReplyEmpty>) {
     let inode = handle.inode;
     // The loss of a lock fences other files too, but undoes none of their writes.
-    if !handle.is_revoked() || handle.file.is_lazy() || handle.file.is_replicated() {
+    if !handle.is_revoked() || handle.file.is_lazy() {
         reply = reply.guard(handle.token.clone());
     }
-    if reply.is_fenced() {
+    // PostgreSQL repeats a failed write for ever, but starts crash recovery if close(2) fails.
+    if reply.is_fenced() || handle.is_revoked() && handle.file.is_replicated() {
         return reply.error(Errno::IO);
     }
     if !handle.file.is_replicated() || !state.needs_flush(inode) {
@@ -250,8 +251,12 @@ fn close_writer(state: &Arc<MountState>, handle: Arc<Handle>, closer: Closer, mu
     }
     state.defer(Pool::Replicate, move |state| {
         // A child that merely drops an inherited descriptor must not make each fork of a server wait for a
-        // flush. The opener may have stored through a mapping.
-        if !closer.has_written && process_of(closer.thread).is_some_and(|pid| pid != handle.opener.process) {
+        // flush. The opener, or an heir that has outlived it, may have stored through a mapping.
+        let opener = handle.opener.process;
+        if !closer.has_written
+            && process_of(closer.thread).is_some_and(|pid| pid != opener)
+            && process_of(opener).is_some()
+        {
             return reply.send(Ok(()));
         }
         let secured = state.incarnations.current().and_then(|services| {
@@ -304,14 +309,16 @@ pub(crate) fn fsync<R: SendValue<Value: Default>>(
     }
     state.defer(Pool::Namespace, move |state| {
         // All users of the file have lost their locks. That tells a database such as SQLite to recover, and
-        // an error would only make the recovery fail.
-        let is_recovering = process_of(thread).is_some_and(|process| holds_locks(state, process));
-        if !is_recovering {
-            return reply.error(services.metadata.report_write_error(inode));
-        }
-        match services.metadata.clear_write_error(inode) {
-            Ok(()) => sync_file(state, token, reply),
-            Err(errno) => reply.error(errno),
+        // an error would only make the recovery fail. The error remains for other programs.
+        let is_recovering = process_of(thread).is_some_and(|process| {
+            let mut handles = state.handles.opened_by(inode, process).into_iter();
+            handles.any(|fh| state.handles.get(fh).is_ok_and(|handle| handle.writable))
+                && holds_locks(state, process)
+        });
+        if is_recovering {
+            sync_file(state, token, reply);
+        } else {
+            reply.error(services.metadata.report_write_error(inode));
         }
     });
 }

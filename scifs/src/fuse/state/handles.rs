@@ -148,7 +148,7 @@ impl Handles {
         handles.into_iter().map(|(fh, _)| *fh).collect()
     }
 
-    pub(super) fn opened_by(&self, inode: Inode, process: u32) -> Vec<u64> {
+    pub(crate) fn opened_by(&self, inode: Inode, process: u32) -> Vec<u64> {
         let table = self.0.read();
         let opened = table
             .by_fh
