@@ -13,13 +13,13 @@ use rustc_hash::FxHashSet;
 use rustix::io::Errno;
 use scios::timer::poll_until;
 
-use super::{MountState, Pool, RELEASE_DELAY_MAX};
+use super::{Handle, MountState, Pool, RELEASE_DELAY_MAX};
 use crate::fuse::processes::{self, ProcessId, Uptime};
 use crate::fuse::reply::{Reply, RequestCount, SendError};
 use crate::namespace::Inode;
 use crate::services::lock_id::claimed_inode;
 use crate::sync::locks::{Kind, LocalLock, LockRequest, LockSpace, Range};
-use crate::vm::Ancestry;
+use crate::vm::{Ancestry, process_of};
 
 /// A thread that does not work under a lost lock is looked up again after this time, because the kernel
 /// reuses thread IDs.
@@ -126,21 +126,28 @@ impl LostLock {
         self.is_open(state)
     }
 
-    fn is_held_by(&self, state: &MountState, process: &Suspect) -> bool {
+    fn is_held_by(&self, state: &MountState, process: &Suspect<'_>) -> bool {
         let is_old = process.started.is_none_or(|started| started <= self.at);
         if self.holders.contains(&process.pid) {
             return is_old;
         }
-        // A process that has started since may have inherited a descriptor with a valid lock instead.
-        let is_reopened = || {
-            state.handles.all().iter().any(|handle| handle.inode == self.lock.inode && !handle.is_fenced())
+        // A process that has started since may have inherited a descriptor with a valid lock instead, from
+        // an ancestor or from a process that has exited.
+        let may_be_source = |handle: &Arc<Handle>| {
+            let opener = handle.opener.process;
+            handle.inode == self.lock.inode
+                && !handle.is_fenced()
+                && (process.lineage.contains(&opener) || process_of(opener).is_none())
         };
-        process.inherited.contains(&self.lock.inode) && (is_old || !is_reopened())
+        process.inherited.contains(&self.lock.inode)
+            && (is_old || !state.handles.all().iter().any(may_be_source))
     }
 }
 
 /// The caller of a request, or one of its ancestors.
-struct Suspect {
+struct Suspect<'a> {
+    /// The caller and all its ancestors.
+    lineage: &'a BTreeSet<u32>,
     pid: u32,
     started: Option<Uptime>,
     inherited: BTreeSet<Inode>,
@@ -194,9 +201,10 @@ impl MountState {
         table.locks.retain(|lost| lost.is_open(self));
         let locks = table.locks.clone();
         drop(table);
-        processes::lineage(Ancestry::of_thread(thread).unwrap_or_default()).into_iter().any(|pid| {
+        let lineage = &processes::lineage(Ancestry::of_thread(thread).unwrap_or_default());
+        lineage.iter().any(|&pid| {
             let started = ProcessId::of(pid).map(|process| process.started);
-            let process = Suspect { pid, started, inherited: self.inherited_files(pid) };
+            let process = Suspect { lineage, pid, started, inherited: self.inherited_files(pid) };
             locks.iter().any(|lost| lost.is_held_by(self, &process) && lost.stays_open(self))
         })
     }
