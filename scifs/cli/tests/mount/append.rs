@@ -254,3 +254,19 @@ fn close_and_fsync_succeed_while_another_descriptor_appends() {
         user.join().unwrap();
     }
 }
+
+#[test]
+fn a_log_can_be_opened_while_other_nodes_create_and_remove_it() {
+    let cluster = Cluster::new(3);
+    std::thread::scope(|scope| {
+        for path in [0, 1, 2].map(|node| cluster.path(node, "log")) {
+            scope.spawn(move || {
+                for _ in 0..200 {
+                    open_append(path.clone());
+                    // Another node may have been faster.
+                    let _ = fs::remove_file(&path);
+                }
+            });
+        }
+    });
+}

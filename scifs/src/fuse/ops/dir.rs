@@ -34,8 +34,8 @@ impl Entry {
         Self { parent: parent.0, name: name.as_bytes().to_vec() }
     }
 
-    /// Looks the entry up in the local replica, which the kernel's own lookup has just brought up to date.
-    fn inode(&self, services: &Services) -> Option<Inode> {
+    /// Looks the entry up in the local replica, which a preceding lookup or command has brought up to date.
+    pub(super) fn inode(&self, services: &Services) -> Option<Inode> {
         let query = Query::Lookup { parent: self.parent, name: self.name.clone() };
         Some(queried_attr(services.namespace.query_local(&query)).ok()?.inode)
     }

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use fuser::{FileHandle, INodeNo, Owner, ReplyCreate, ReplyEmpty, ReplyOpen};
-use nix::libc::{O_ACCMODE, O_EXCL, O_RDONLY, O_RDWR, O_WRONLY};
+use fuser::{FileAttr, FileHandle, INodeNo, Owner, ReplyCreate, ReplyEmpty, ReplyOpen};
+use nix::libc::{O_ACCMODE, O_EXCL, O_RDONLY, O_RDWR, O_TRUNC, O_WRONLY};
 use rustix::io::Errno;
 
 use super::dir::{self, Entry};
@@ -12,7 +12,7 @@ use crate::fuse::convert::{entry_attr, inode_of, node_id};
 use crate::fuse::processes::Origin;
 use crate::fuse::reply::{Reply, SendValue};
 use crate::fuse::state::{Handle, MountState, Pool, Updater};
-use crate::namespace::{Attr, FileInfo, Inode};
+use crate::namespace::{Attr, FileInfo, Inode, Kind};
 use crate::pager::{FencingToken, File};
 use crate::replication::ReplicationError;
 use crate::services::Services;
@@ -22,6 +22,9 @@ use crate::vm::{Ancestry, process_of};
 
 /// The error of [`open_handle`] for a file that has yet to return to its last cut.
 const ROLLING_BACK: Errno = Errno::INPROGRESS;
+
+/// How often other nodes may create and remove a name during one CREATE.
+const CREATE_ATTEMPTS: u32 = 16;
 
 #[derive(Clone, Copy)]
 pub(crate) struct OpenRequest {
@@ -109,12 +112,16 @@ pub(crate) fn create(
     let flags = request.flags;
     state.reply_from(pool_for(flags), reply, move |state, services| {
         let delegate = if is_writable(flags) { services.namespace.member() } else { None };
-        let kind = state.new_file(delegate);
-        let inode = match dir::create(services, entry.clone(), kind, mode, owner) {
-            // Another node created the file first. Opening it here would bypass the permission check, which
-            // the kernel skips after CREATE. ESTALE makes the kernel repeat the lookup.
-            Err(Errno::EXIST) if flags & O_EXCL == 0 => return Err(Errno::STALE),
-            result => result?.inode,
+        let mut attempts = 1..CREATE_ATTEMPTS;
+        let inode = loop {
+            match dir::create(services, entry.clone(), state.new_file(delegate), mode, owner) {
+                Err(Errno::EXIST) if flags & O_EXCL == 0 => {}
+                result => break result?.inode,
+            }
+            if let Some(opened) = open_existing(&shared, services, &entry, request, owner)? {
+                return Ok(opened);
+            }
+            attempts.next().ok_or(Errno::STALE)?;
         };
         // The local replica suffices: any change by another node is ordered after this open.
         let opened = open_handle(&shared, services, node_id(inode, 0), request, || {
@@ -136,6 +143,30 @@ pub(crate) fn create(
         }
         opened.map(|(attr, fh)| (entry_attr(&attr, &state.files), fh))
     });
+}
+
+/// Opens the file that another node has created since the kernel's lookup. Returns `None` if it is gone again.
+///
+/// After CREATE, the kernel neither checks permissions nor truncates. Where that matters, ESTALE makes it repeat
+/// the lookup, which it does only once.
+fn open_existing(
+    state: &Arc<MountState>,
+    services: &Services,
+    entry: &Entry,
+    request: OpenRequest,
+    caller: Owner,
+) -> Result<Option<(FileAttr, FileHandle)>, Errno> {
+    let Some(inode) = entry.inode(services) else { return Ok(None) };
+    let attr = services.metadata.attr(inode)?;
+    let is_permitted = attr.kind == Kind::File && attr.uid == caller.uid && attr.mode & 0o600 == 0o600;
+    if !is_permitted || request.flags & O_TRUNC != 0 && attr.size > 0 {
+        return Err(Errno::STALE);
+    }
+    match open_handle(state, services, node_id(inode, 0), request, || services.metadata.refresh(inode)) {
+        Ok((attr, fh)) => Ok(Some((entry_attr(&attr, &state.files), fh))),
+        Err(ROLLING_BACK) => Err(Errno::STALE),
+        Err(errno) => Err(errno),
+    }
 }
 
 fn open_handle(
