@@ -182,7 +182,8 @@ fn process_that_loses_its_lock_in_a_rollback_cannot_rename() {
     cluster.kill(VICTIM);
     wait_for_members(&cluster, &[0, 1]);
     cluster.open(1, "file").lock().unwrap();
-    let rename = format!("rename {0}/file {0}/other", cluster.mountpoint(0).display());
+    cluster.open(0, "spare");
+    let rename = format!("rename {0}/spare {0}/other", cluster.mountpoint(0).display());
     assert_eq!(holder.try_run(&rename), EIO);
     assert_eq!(holder.try_run("close file"), EIO);
     holder.run(&rename);
