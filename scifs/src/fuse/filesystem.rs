@@ -18,7 +18,7 @@ use nix::libc::{O_APPEND, O_DSYNC};
 use rustix::io::Errno;
 use scifs_abi::{ATTACH, CONNECT, CONTROL_NAME};
 
-use super::convert::{self, entry_attr, file_attr, inode_of};
+use super::convert::{self, entry_attr, inode_of};
 use super::ops::dir::Entry;
 use super::ops::ioctl::Target;
 use super::ops::open::OpenRequest;
@@ -30,7 +30,7 @@ use super::size::extend::{ReplicaSync, WriteReply, WriteRequest};
 use super::state::{MountState, Pool, mark_fuse_worker};
 use super::transfers::{Incoming, Transfer, Transfers};
 use super::workarounds::{WritebackBarrier, device_of};
-use crate::namespace::{AttrChanges, Kind, NewInode, Query};
+use crate::namespace::{AttrChanges, Kind, NewInode};
 use crate::services::Services;
 use crate::sync::locks::{LockRequest, LockSpace};
 use crate::vm::FastPathUsers;
@@ -141,7 +141,8 @@ impl Filesystem for SciFs {
         negotiate(config)?;
         let device = device_of(rustix::fs::CWD, &self.mountpoint)?;
         self.state.device.get_or_init(|| device);
-        self.state.inotify.on_mounted(&self.mountpoint, device);
+        let open_files = Arc::clone(&self.state.open_files);
+        self.state.inotify.on_mounted(&self.mountpoint, device, move |inode| open_files.is_open(inode));
         if !config.capabilities().contains(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP) {
             tracing::warn!(
                 "the kernel is older than Linux 6.6: MAP_SHARED fails with ENODEV, except under \
@@ -191,8 +192,7 @@ impl Filesystem for SciFs {
         {
             return reply.send(attr::for_barrier(&self.state, INodeNo(inode)));
         }
-        let query = Query::Lookup { parent: parent.0, name: name.as_bytes().to_vec() };
-        attr::query(&self.state, query, entry_attr, reply);
+        attr::lookup(&self.state, parent.0, name.as_bytes(), req.pid(), reply);
     }
 
     fn getattr(&self, req: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
@@ -211,8 +211,7 @@ impl Filesystem for SciFs {
         if self.is_replay(req) {
             return replay::getattr(&self.state, ino, reply);
         }
-        self.state.inotify.on_getattr(inode_of(ino), req);
-        attr::query(&self.state, Query::GetAttr { inode: inode_of(ino) }, file_attr, reply);
+        attr::get(&self.state, inode_of(ino), reply);
     }
 
     fn setattr(
@@ -347,7 +346,7 @@ impl Filesystem for SciFs {
     fn unlink(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let reply = self.begin("unlink", req, reply);
         if self.is_replay(req) {
-            return reply.send(Ok(()));
+            return replay::remove_name(&self.state, reply);
         }
         let entry = Entry::new(parent, name);
         self.change(req, reply, |_, services| dir::unlink(services, entry));
@@ -356,7 +355,7 @@ impl Filesystem for SciFs {
     fn rmdir(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let reply = self.begin("rmdir", req, reply);
         if self.is_replay(req) {
-            return reply.send(Ok(()));
+            return replay::remove_name(&self.state, reply);
         }
         let entry = Entry::new(parent, name);
         self.change(req, reply, |_, services| dir::rmdir(services, entry));
@@ -375,7 +374,7 @@ impl Filesystem for SciFs {
     ) {
         let reply = self.begin(if flags.is_empty() { "rename" } else { "rename2" }, req, reply);
         if self.is_replay(req) {
-            return reply.send(Ok(()));
+            return replay::remove_name(&self.state, reply);
         }
         let from = Entry::new(parent, name);
         let to = Entry::new(new_parent, new_name);

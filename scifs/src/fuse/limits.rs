@@ -55,8 +55,7 @@ pub(super) const JOURNAL_BYTES_MAX: usize = 4 << 20;
 pub(super) const USER_WATCHES_MAX: usize = 128;
 pub(super) const WATCHES_MAX: usize = 1024;
 
-/// The changes of other nodes that wait to be reported to inotify. This is the default of
-/// `max_queued_events`.
-pub(super) const REPLAYS_QUEUED_MAX: usize = 16_384;
-/// Their memory, which grows with the depth of their paths.
-pub(super) const REPLAYS_QUEUED_BYTES_MAX: usize = 16 << 20;
+/// The changes of other nodes that wait to be reported to inotify, in one directory and in all. Each takes
+/// about 200 bytes, which are not charged to `memory=`. Watchers get a marker in place of further ones.
+pub(super) const DIRECTORY_REPLAYS_MAX: usize = 100_000;
+pub(super) const REPLAYS_MAX: usize = 1 << 17;

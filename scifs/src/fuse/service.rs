@@ -19,10 +19,10 @@ use super::revocation;
 use super::session::Session;
 use super::state::{FuseConfig, MountState, Pool};
 use super::transfers::Transfers;
-use crate::namespace::{Change, Inode, Time};
+use crate::namespace::{Change, Inode, Namespace, Time};
 use crate::pager::{File, KernelCache, Pager};
 use crate::peers::View;
-use crate::services::{Done, Flush, Frontend, Mappers, NodeState, Services};
+use crate::services::{Done, Flush, Frontend, Mappers, NodeState, Origin, Services};
 use crate::sync::locks::{LocalLock, Locks};
 use crate::vm::{FastPathUsers, Vm, VmError};
 
@@ -109,15 +109,16 @@ impl Frontend for FuseService {
         self.state.on_rollbacks(inode, rollbacks);
     }
 
-    fn on_changes(&self, revision: u64, changes: Vec<Change>, is_local: bool) {
+    fn on_changes(&self, revision: u64, changes: Vec<Change>, origin: Origin) {
         let changes: Vec<_> = changes.into_iter().map(Arc::new).collect();
         self.state.watches.append(revision, &changes);
-        // The kernel has reported the changes of this node itself.
-        if !is_local {
-            for change in changes {
-                self.state.inotify.on_remote_change(change);
-            }
+        for change in changes {
+            self.state.inotify.on_change(&change, origin);
         }
+    }
+
+    fn on_replaced(&self, old: &Namespace, new: &Namespace) {
+        self.state.inotify.on_replaced(old, new);
     }
 
     fn recall_size(&self, services: Arc<Services>, inode: Inode, done: Done) {

@@ -8,6 +8,7 @@ use super::attr::{Inode, Kind, ROOT};
 use super::command::{Command, RenameMode};
 use super::inodes::Inodes;
 use super::limits::{NAMES_REPORTED_MAX, PATH_COMPONENTS_MAX};
+use super::xattrs::XATTR_INOTIFY;
 
 /// One name of a path, and the inode to which it referred.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,6 +21,8 @@ pub struct Component {
     pub uid: u32,
     pub gid: u32,
     pub links: u32,
+    /// The value of a directory's `user.scifs.inotify`.
+    pub inotify: Option<bool>,
 }
 
 /// A path at one point of the log.
@@ -119,7 +122,17 @@ impl Paths<'_> {
         links.filter_map(|link| self.path(link.parent, Arc::clone(&link.name), inode)).collect()
     }
 
-    fn of_entry(self, parent: Inode, name: &[u8]) -> Option<InodePath> {
+    /// Returns one name of an inode, and the directory that has it. The root and orphans have none.
+    pub fn first_entry(self, inode: Inode) -> Option<(Inode, Component)> {
+        let link = self.0.links_to(inode).next()?;
+        Some((link.parent, self.component(Arc::clone(&link.name), inode)?))
+    }
+
+    pub fn inode_at(self, parent: Inode, name: &[u8]) -> Option<Inode> {
+        self.0.lookup(parent, name).ok()
+    }
+
+    pub(super) fn of_entry(self, parent: Inode, name: &[u8]) -> Option<InodePath> {
         self.path(parent, name.into(), self.0.lookup(parent, name).ok()?)
     }
 
@@ -150,6 +163,7 @@ impl Paths<'_> {
             uid: node.uid,
             gid: node.gid,
             links: node.links,
+            inotify: node.xattrs.get(XATTR_INOTIFY).map(|value| value == b"1"),
         })
     }
 

@@ -94,8 +94,8 @@ pub enum FsError {
     BadReplicas,
     #[error("rollback must be \"pages\" or \"consistent\"")]
     BadRollback,
-    #[error("torn must be 0 or 1")]
-    BadTorn,
+    #[error("the value must be 0 or 1")]
+    BadFlag,
     #[error("the file is returning to its last cut; open it to wait for that")]
     RollingBack,
 }
@@ -117,7 +117,7 @@ impl FsError {
             | Self::BadConsistency
             | Self::BadReplicas
             | Self::BadRollback
-            | Self::BadTorn
+            | Self::BadFlag
             | Self::BadAddress => Errno::INVAL,
             Self::LinkToDirectory | Self::XattrFixed => Errno::PERM,
             Self::TooManyLinks => Errno::MLINK,

@@ -6,6 +6,7 @@ use super::attr::{Attr, Inode};
 use super::change::Change;
 use super::layout::Layout;
 use super::replicas::FileExtent;
+use super::state::Namespace;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
@@ -47,6 +48,9 @@ pub trait Observer: Send + Sync + 'static {
     /// of the replica afterwards, and skips those that a snapshot has replaced. No query can see the entry's
     /// effect before this returns.
     fn changed(&self, _revision: u64, _changes: Vec<Change>, _is_local: bool) {}
+
+    /// Reports that a snapshot replaces the replica. No query can see the new one before this returns.
+    fn replaced(&self, _old: &Namespace, _new: &Namespace) {}
 
     /// Reports the file's size and returns its delegation, if this node holds it. Calls `done` once that is
     /// committed. Must not block.

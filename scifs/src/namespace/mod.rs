@@ -26,6 +26,7 @@ mod command;
 pub mod cuts;
 mod declarations;
 mod delegations;
+mod diff;
 mod directory;
 mod error;
 mod event;
@@ -66,8 +67,8 @@ pub use query::{Entry, Query, QueryResult, Totals};
 pub use state::{ApplyResult, Namespace, RootAttrs};
 pub use witnesses::FilePage;
 pub use xattrs::{
-    XATTR_ADDRESS, XATTR_CONSISTENCY, XATTR_REPLICAS, XATTR_ROLLBACK, XATTR_TORN, address_text,
-    parse_address, parse_replicas,
+    XATTR_ADDRESS, XATTR_CONSISTENCY, XATTR_INOTIFY, XATTR_REPLICAS, XATTR_ROLLBACK, XATTR_TORN,
+    address_text, parse_address, parse_replicas,
 };
 
 #[cfg(test)]

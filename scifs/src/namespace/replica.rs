@@ -114,6 +114,7 @@ impl StateMachine for Replica {
         let index = namespace.applied();
         let events = namespace.replicas().past_rollbacks().chain([Event::Restored]).collect();
         let mut current = self.0.namespace.write();
+        self.0.observer.replaced(&current, &namespace);
         *current = namespace;
         self.0.observer.changed(current.revision(), Vec::new(), false);
         drop(current);

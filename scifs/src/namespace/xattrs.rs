@@ -1,6 +1,6 @@
 //! Extended attributes. Most are stored verbatim; those that start with `user.scifs.` expose properties of a
 //! regular file. A directory stores the consistency model, the number of replicas and the kind of rollback,
-//! and new entries inherit them.
+//! and new entries inherit them. Its `user.scifs.inotify` is not copied, but applies to everything below it.
 
 use super::attr::{Consistency, Rollback};
 use super::command::XattrMode;
@@ -10,6 +10,7 @@ use super::limits::{REPLICAS_MAX, XATTRS_BYTES_MAX};
 
 pub const XATTR_ADDRESS: &[u8] = b"user.scifs.address";
 pub const XATTR_CONSISTENCY: &[u8] = b"user.scifs.consistency";
+pub const XATTR_INOTIFY: &[u8] = b"user.scifs.inotify";
 pub const XATTR_REPLICAS: &[u8] = b"user.scifs.replicas";
 pub const XATTR_ROLLBACK: &[u8] = b"user.scifs.rollback";
 pub const XATTR_TORN: &[u8] = b"user.scifs.torn";
@@ -56,7 +57,7 @@ impl Property {
             XATTR_REPLICAS => Self::Replicas(parse_replicas(value).ok_or(FsError::BadReplicas)?),
             XATTR_ROLLBACK => Self::Rollback(Rollback::from_name(value).ok_or(FsError::BadRollback)?),
             XATTR_TORN if matches!(value, b"0" | b"1") => Self::Torn(value == b"1"),
-            XATTR_TORN => return Err(FsError::BadTorn),
+            XATTR_TORN => return Err(FsError::BadFlag),
             _ => return Err(FsError::UnknownProperty),
         };
         // Every file has these properties.
@@ -88,7 +89,11 @@ pub(super) fn check_storable(
     value: &[u8],
     mode: XattrMode,
 ) -> Result<usize, FsError> {
-    if is_inherited(node, name) {
+    if name == XATTR_INOTIFY {
+        if !matches!(value, b"0" | b"1") {
+            return Err(FsError::BadFlag);
+        }
+    } else if is_inherited(node, name) {
         // New files will parse the value.
         Property::parse(name, value, XattrMode::Either)?;
     }
@@ -113,7 +118,7 @@ pub(super) fn is_property(node: &InodeData, name: &[u8]) -> bool {
 }
 
 fn is_inherited(node: &InodeData, name: &[u8]) -> bool {
-    node.is_directory() && matches!(name, XATTR_CONSISTENCY | XATTR_REPLICAS | XATTR_ROLLBACK)
+    node.is_directory() && matches!(name, XATTR_CONSISTENCY | XATTR_INOTIFY | XATTR_REPLICAS | XATTR_ROLLBACK)
 }
 
 /// Gives a new file or directory the properties that its parent sets.

@@ -183,7 +183,7 @@ impl OptionsBuilder {
             consistency: Consistency::Strict,
             replicas: 1,
             rollback: Rollback::Pages,
-            inotify: InotifyMode::Auto,
+            inotify: InotifyMode::Marked,
             replicate_interval: REPLICATE_INTERVAL_DEFAULT,
             state: None,
             spin_us: spin_us_default(),

@@ -114,7 +114,7 @@ const OPTIONS: &[OptionSpec] = &[
         Ok(())
     }),
     value("inotify", "inotify=all", |builder, text| {
-        let choices = [("auto", InotifyMode::Auto), ("all", InotifyMode::All), ("off", InotifyMode::Off)];
+        let choices = [("marked", InotifyMode::Marked), ("all", InotifyMode::All), ("off", InotifyMode::Off)];
         builder.options.inotify = choice("inotify", text, &choices)?;
         Ok(())
     }),

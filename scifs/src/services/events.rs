@@ -9,12 +9,14 @@ use std::sync::{Arc, Weak};
 use crossbeam_channel::{Receiver, Sender};
 use scios::memory::MetadataCharge;
 
-use super::frontend::{Done, Frontend};
+use super::frontend::{Done, Frontend, Origin};
 use super::incarnation::Services;
 use super::incarnations::Incarnations;
 use super::lock_id::{claim_lock_id, resize_lock_id};
 use super::state::NodeState;
-use crate::namespace::{Attr, Change, Event, EventStatus, Inode, Layout, Observer, Query, QueryResult};
+use crate::namespace::{
+    Attr, Change, Event, EventStatus, Inode, Layout, Namespace, Observer, Query, QueryResult,
+};
 use crate::pager::{File, FileTable};
 
 /// An input of the event thread.
@@ -66,6 +68,10 @@ impl NamespaceObserver {
             events,
         }
     }
+
+    fn is_latest(&self) -> bool {
+        self.incarnations.upgrade().is_some_and(|incarnations| incarnations.is_latest(self.incarnation))
+    }
 }
 
 impl Observer for NamespaceObserver {
@@ -97,7 +103,18 @@ impl Observer for NamespaceObserver {
 
     fn changed(&self, revision: u64, changes: Vec<Change>, is_local: bool) {
         if let Some(frontend) = self.frontend.upgrade() {
-            frontend.on_changes(revision, changes, is_local);
+            let origin = match (self.is_latest(), is_local) {
+                (false, _) => Origin::History,
+                (true, true) => Origin::Local,
+                (true, false) => Origin::Remote,
+            };
+            frontend.on_changes(revision, changes, origin);
+        }
+    }
+
+    fn replaced(&self, old: &Namespace, new: &Namespace) {
+        if let Some(frontend) = self.frontend.upgrade().filter(|_| self.is_latest()) {
+            frontend.on_replaced(old, new);
         }
     }
 
@@ -158,13 +175,26 @@ impl EventLoop {
                         services.pager.discard_generations(inode, &dropped);
                     }
                 }
-                Message::Activate { incarnation } => {
-                    self.frontend.on_activate();
-                    self.state.incarnations.activate(incarnation);
-                }
+                Message::Activate { incarnation } => self.activate(incarnation),
                 Message::Shutdown => return,
             }
         }
+    }
+
+    fn activate(&self, incarnation: u64) {
+        self.frontend.on_activate();
+        let incarnations = &self.state.incarnations;
+        let Some(services) = incarnations.get(incarnation) else { return };
+        // No change is applied during the read, so watchers learn of each either from the comparison or from
+        // the observer. The comparison comes first, because it must precede all lookups in the new replica.
+        services.namespace.read(|new| {
+            if let Ok(previous) = incarnations.latest()
+                && !Arc::ptr_eq(&previous, &services)
+            {
+                previous.namespace.read(|old| self.frontend.on_replaced(old, new));
+            }
+            incarnations.activate(incarnation);
+        });
     }
 
     fn apply(&self, services: &Arc<Services>, index: u64, event: Event) {

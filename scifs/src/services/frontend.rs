@@ -6,7 +6,7 @@ use std::sync::Arc;
 use scios::node::IncarnationContext;
 
 use super::incarnation::Services;
-use crate::namespace::{Change, Inode, Time};
+use crate::namespace::{Change, Inode, Namespace, Time};
 use crate::pager::{File, KernelCache, NoProcesses, Pager, ProcessMappings};
 use crate::peers::View;
 use crate::sync::locks::{LocalLock, Locks};
@@ -30,6 +30,15 @@ pub enum Flush {
     Final,
 }
 
+/// Where a change of the namespace comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Origin {
+    Local,
+    Remote,
+    /// The log of an incarnation that serves no requests. An earlier one may have reported the same change.
+    History,
+}
+
 /// The open files of a node, with their caches, mappings and buffered metadata. It outlives incarnations.
 ///
 /// The default methods describe a node without a mount, on which no file is ever open. Methods must not
@@ -51,7 +60,11 @@ pub trait Frontend: Send + Sync + 'static {
     fn on_rollback(&self, _inode: Inode, _rollbacks: u32) {}
 
     /// Passes changes on to watchers. See `Observer::changed`.
-    fn on_changes(&self, _revision: u64, _changes: Vec<Change>, _is_local: bool) {}
+    fn on_changes(&self, _revision: u64, _changes: Vec<Change>, _origin: Origin) {}
+
+    /// Tells watchers that the node has gone from one replica to another without the changes in between. The
+    /// event thread calls this too, when it activates an incarnation.
+    fn on_replaced(&self, _old: &Namespace, _new: &Namespace) {}
 
     /// Publishes the size of a file and returns its delegation.
     fn recall_size(&self, _services: Arc<Services>, _inode: Inode, done: Done) {

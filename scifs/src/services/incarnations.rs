@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use arc_swap::ArcSwapOption;
 use parking_lot::RwLock;
@@ -15,6 +16,7 @@ pub(crate) struct Incarnations {
     by_incarnation: RwLock<BTreeMap<u64, Arc<Services>>>,
     current: ArcSwapOption<Services>,
     latest: ArcSwapOption<Services>,
+    latest_number: AtomicU64,
 }
 
 impl Incarnations {
@@ -32,6 +34,11 @@ impl Incarnations {
         self.by_incarnation.read().get(&incarnation).cloned()
     }
 
+    /// Returns whether an incarnation is the last that was activated.
+    pub(super) fn is_latest(&self, incarnation: u64) -> bool {
+        self.latest_number.load(Ordering::SeqCst) == incarnation
+    }
+
     pub(super) fn insert(&self, incarnation: u64, services: Arc<Services>) {
         self.by_incarnation.write().insert(incarnation, services);
     }
@@ -39,6 +46,7 @@ impl Incarnations {
     pub(super) fn activate(&self, incarnation: u64) {
         // The lock keeps `remove` from running in between.
         if let Some(services) = self.by_incarnation.read().get(&incarnation) {
+            self.latest_number.store(incarnation, Ordering::SeqCst);
             self.latest.store(Some(Arc::clone(services)));
             self.current.store(Some(Arc::clone(services)));
         }

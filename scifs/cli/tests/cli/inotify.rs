@@ -2,11 +2,13 @@
 
 use std::fs::{self, File, Permissions};
 use std::io::Write;
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, PermissionsExt, symlink};
 use std::path::Path;
 use std::process::Command;
 
-use rustix::fs::{CWD, RenameFlags, renameat_with};
+use rustix::fs::{CWD, RenameFlags, XattrFlags, renameat_with, setxattr};
+use rustix::io::Errno;
 use rustix::mount::{UnmountFlags, unmount};
 use rustix::process::Signal;
 use scifs_harness::{Cluster, Daemon, process::thread_states, wait_for};
@@ -17,6 +19,17 @@ use crate::mount::map::{Map, PAGE};
 
 const FAILURES: &str = "scifs_inotify_failures_total";
 const REPLAYS: &str = "scifs_inotify_replays_total";
+const MARKER: &str = ".scifs-OVERFLOW";
+
+fn mark(directory: &Path, value: &str) -> Result<(), Errno> {
+    setxattr(directory, "user.scifs.inotify", value.as_bytes(), XattrFlags::empty())
+}
+
+fn marked_cluster() -> Cluster {
+    let cluster = Cluster::new(2);
+    mark(cluster.mountpoint(0), "1").unwrap();
+    cluster
+}
 
 fn start(directory: &Path, script: &str) -> Driver {
     let mut command = Command::new("bash");
@@ -48,7 +61,7 @@ const NAME_EVENTS: &str = "-e create,delete,move,attrib,close_write,delete_self,
 
 #[test]
 fn inotifywait_reports_remote_changes_like_local_ones() {
-    let cluster = Cluster::new(2);
+    let cluster = marked_cluster();
     for directory in ["d", "d/sub", "elsewhere"] {
         fs::create_dir(cluster.path(0, directory)).unwrap();
     }
@@ -91,7 +104,7 @@ fn inotifywait_reports_remote_changes_like_local_ones() {
 
 #[test]
 fn modification_is_reported_before_the_close() {
-    let cluster = Cluster::new(2);
+    let cluster = marked_cluster();
     cluster.open(0, "log");
     let mut watcher = inotifywait(cluster.mountpoint(0), "", "-e modify,close_write,attrib log");
     let mut log = cluster.open(1, "log");
@@ -107,7 +120,7 @@ fn modification_is_reported_before_the_close() {
 
 #[test]
 fn tail_follows_appends_and_a_rotation() {
-    let cluster = Cluster::new(2);
+    let cluster = marked_cluster();
     fs::write(cluster.path(1, "log"), "first\n").unwrap();
     let mut tail = start(cluster.mountpoint(0), "exec tail -F log");
     assert_eq!(tail.recv(), "first");
@@ -121,7 +134,7 @@ fn tail_follows_appends_and_a_rotation() {
 
 #[test]
 fn entr_runs_after_a_write_and_after_a_replacement() {
-    let cluster = Cluster::new(2);
+    let cluster = marked_cluster();
     fs::write(cluster.path(0, "source"), "first\n").unwrap();
     let mut entr = start(cluster.mountpoint(0), "exec entr -n cat source <<< source");
     assert_eq!(entr.recv(), "first");
@@ -152,7 +165,7 @@ observer.schedule(Printer(), \".\", recursive=True)
 observer.start()
 print(type(observer).__name__, flush=True)
 observer.join()";
-    let cluster = Cluster::new(2);
+    let cluster = marked_cluster();
     let mut watchdog = start(cluster.mountpoint(0), &format!("exec /usr/bin/python3 -c '{PROGRAM}'"));
     skip_to(&mut watchdog, "InotifyObserver");
     fs::create_dir(cluster.path(1, "d")).unwrap();
@@ -169,7 +182,7 @@ observer.join()";
 
 #[test]
 fn java_watch_service_sees_remote_changes() {
-    let cluster = Cluster::new(2);
+    let cluster = marked_cluster();
     let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/Watcher.java");
     let mut java = start(cluster.mountpoint(0), &format!("exec java -XX:TieredStopAtLevel=1 {source} ."));
     skip_to(&mut java, "ready");
@@ -181,7 +194,7 @@ fn java_watch_service_sees_remote_changes() {
 
 #[test]
 fn program_in_a_watched_directory_runs_right_after_another_node_has_written_it() {
-    let cluster = Cluster::new(2);
+    let cluster = marked_cluster();
     let _watcher = inotifywait(cluster.mountpoint(0), "", ".");
     let script = r#"for i in $(seq 200); do cp /bin/true "$1/$i" && "$0/$i" || exit; done"#;
     let mut shell = Command::new("sh");
@@ -192,18 +205,101 @@ fn program_in_a_watched_directory_runs_right_after_another_node_has_written_it()
 }
 
 #[test]
-fn only_watched_directories_cause_replays() {
+fn only_changes_below_a_marked_directory_are_replayed() {
     let cluster = Cluster::with_options(2, "memory=64M,allow_other");
-    for directory in ["watched", "used"] {
+    for directory in ["plain", "marked", "marked/old", "marked/exempt"] {
         fs::create_dir(cluster.path(0, directory)).unwrap();
-        fs::read_dir(cluster.path(0, directory)).unwrap();
     }
-    let mut watcher = inotifywait(cluster.mountpoint(0), AS_NOBODY, "-e create watched");
-    for name in ["used/a", "used/b", "watched/c"] {
+    assert_eq!(mark(&cluster.path(0, "marked"), "yes"), Err(Errno::INVAL));
+    mark(&cluster.path(0, "marked"), "1").unwrap();
+    mark(&cluster.path(0, "marked/exempt"), "0").unwrap();
+    fs::create_dir(cluster.path(0, "marked/new")).unwrap();
+    let mut watcher = inotifywait(cluster.mountpoint(0), AS_NOBODY, "-r -e create .");
+    for name in ["plain/a", "marked/exempt/b", "marked/old/c", "marked/new/d"] {
         fs::write(cluster.path(1, name), "data").unwrap();
     }
-    assert_eq!(watcher.recv(), "CREATE watched/c");
-    assert_eq!(wait_for("the count", || Some(cluster.counter(0, REPLAYS)).filter(|count| *count > 0)), 1);
+    expect(&mut watcher, &["CREATE ./marked/old/c", "CREATE ./marked/new/d"]);
+    assert!(mark(&cluster.path(0, "plain/a"), "1").is_err());
+}
+
+#[test]
+fn replays_do_not_disturb_the_users_of_new_names() {
+    let cluster = marked_cluster();
+    for directory in ["new", "run"] {
+        fs::create_dir(cluster.path(0, directory)).unwrap();
+    }
+    let mut watcher = inotifywait(cluster.mountpoint(0), "", "-e moved_to run");
+    let mut opened = Vec::new();
+    for round in 0..scios::sample_size(120, 900) {
+        let from = cluster.path(1, ["new/job", "run/job"][round % 2]);
+        let to = format!("run/{round}");
+        if round % 3 == 0 {
+            fs::write(&from, "data").unwrap();
+        } else {
+            fs::create_dir(&from).unwrap();
+        }
+        fs::rename(from, cluster.path(1, &to)).unwrap();
+        opened.push((File::open(cluster.path(0, &to)).unwrap(), to));
+    }
+    fs::rename(cluster.path(1, "new"), cluster.path(1, "run/end")).unwrap();
+    let events: Vec<_> =
+        std::iter::repeat_with(|| watcher.recv()).take_while(|event| !event.ends_with("end")).collect();
+    for (file, name) in &opened {
+        // The kernel merges equal events, so one marker can stand for several names.
+        assert!(events.iter().any(|event| event.ends_with(name) || event.ends_with(MARKER)), "{name}");
+        // This shows the dentry, from which getcwd(2) and ".." follow too.
+        let path = fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd())).unwrap();
+        assert_eq!(path, cluster.path(0, name));
+    }
+    assert_eq!(cluster.counter(0, FAILURES), 0);
+}
+
+#[test]
+fn directory_that_is_filled_and_renamed_keeps_its_watch() {
+    let cluster = marked_cluster();
+    fs::create_dir(cluster.path(0, "draft")).unwrap();
+    let mut watcher = inotifywait(cluster.mountpoint(0), "", "-e move,move_self . draft");
+    for number in 0..20 {
+        fs::write(cluster.path(1, &format!("draft/{number}")), "data").unwrap();
+    }
+    fs::rename(cluster.path(1, "draft"), cluster.path(1, "final")).unwrap();
+    expect(&mut watcher, &["MOVED_FROM,ISDIR ./draft", "MOVED_TO,ISDIR ./final"]);
+    assert!(watcher.recv().starts_with("MOVE_SELF"));
+}
+
+#[test]
+fn changes_that_an_expelled_node_has_missed_are_reported() {
+    let cluster = Cluster::with_options(3, "memory=64M,failure_timeout_ms=3000,inotify=all");
+    for name in ["kept", "removed", "written"] {
+        fs::write(cluster.path(2, name), "").unwrap();
+    }
+    wait_for("the voters", || (cluster.status(0)["voters_settled"] == true).then_some(()));
+    let mut watcher = inotifywait(cluster.mountpoint(2), "", "-e create,delete,modify,moved_to .");
+    cluster.signal(2, Signal::STOP);
+    wait_for("the expulsion", || (cluster.status(0)["members"].as_array()?.len() == 2).then_some(()));
+    fs::remove_file(cluster.path(0, "removed")).unwrap();
+    fs::write(cluster.path(0, "written"), "data").unwrap();
+    fs::create_dir(cluster.path(0, "created")).unwrap();
+    cluster.signal(2, Signal::CONT);
+    expect(&mut watcher, &["DELETE ./removed", "MODIFY ./written", "CREATE,ISDIR ./created"]);
+    assert_eq!(watcher.recv(), format!("MOVED_TO ./{MARKER}"));
+}
+
+#[test]
+fn failed_replay_is_reported_with_every_kind_of_event() {
+    let cluster = marked_cluster();
+    for directory in ["covered", "d"] {
+        fs::create_dir(cluster.path(0, directory)).unwrap();
+    }
+    fs::write(cluster.path(0, "covered/file"), "").unwrap();
+    scifs_harness::run(Command::new("mount").args(["-t", "tmpfs", "tmpfs"]).arg(cluster.path(0, "covered")))
+        .unwrap();
+    let mut watcher = inotifywait(cluster.mountpoint(0), "", &format!("{NAME_EVENTS},modify d"));
+    fs::rename(cluster.path(1, "covered/file"), cluster.path(1, "d/file")).unwrap();
+    for kind in ["CREATE", "MODIFY", "ATTRIB", "CLOSE_WRITE,CLOSE", "MOVED_FROM", "MOVED_TO", "DELETE"] {
+        assert_eq!(watcher.recv().trim_end_matches('~'), format!("{kind} d/{MARKER}"));
+    }
+    assert_eq!(fs::read_dir(cluster.path(0, "d")).unwrap().count(), 1);
 }
 
 /// Adds a node whose daemon has a PID namespace of its own, as in a container.
@@ -213,18 +309,6 @@ fn mount_in_pid_namespace(cluster: &Cluster, options: &str) -> Daemon {
     let mut daemon = Daemon::mount(cluster.sandbox(), "contained", &options, &wrapper).unwrap();
     daemon.wait_until_ready().unwrap();
     daemon
-}
-
-#[test]
-fn daemon_warns_that_it_cannot_see_watchers_outside_its_pid_namespace() {
-    let cluster = Cluster::with_options(1, "memory=64M");
-    let daemon = mount_in_pid_namespace(&cluster, "inotify=auto");
-    fs::read_dir(daemon.mountpoint()).unwrap();
-    fs::write(cluster.path(0, "file"), "data").unwrap();
-    wait_for("the warning", || {
-        let log = fs::read_to_string(cluster.sandbox().path("contained.log")).unwrap();
-        log.contains("mount with inotify=all").then_some(())
-    });
 }
 
 #[test]
@@ -238,7 +322,7 @@ fn inotify_all_serves_watchers_outside_the_pid_namespace_of_the_daemon() {
 
 #[test]
 fn replay_never_reaches_a_file_system_that_is_mounted_on_top() {
-    let cluster = Cluster::new(2);
+    let cluster = marked_cluster();
     for directory in ["d", "marker"] {
         fs::create_dir(cluster.path(0, directory)).unwrap();
     }

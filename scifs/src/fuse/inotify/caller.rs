@@ -26,8 +26,6 @@ use crate::fuse::workarounds::{device_of, use_own_descriptors};
 pub(super) type Names = Vec<Arc<[u8]>>;
 
 pub(super) enum Call {
-    /// Only looks up a path and its attributes.
-    Stat(Names),
     Create {
         path: Names,
         is_directory: bool,
@@ -91,7 +89,6 @@ const OMIT: Timespec = Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT };
 impl Mount {
     fn perform(&self, call: &Call) -> io::Result<()> {
         match call {
-            Call::Stat(path) => stat(&self.open(path)?)?,
             Call::Create { path, is_directory } => {
                 let (directory, name) = self.open_parent(path)?;
                 if *is_directory {
@@ -111,11 +108,6 @@ impl Mount {
             Call::Rename { from, to, flags } => {
                 let (old_directory, old_name) = self.open_parent(from)?;
                 let (new_directory, new_name) = self.open_parent(to)?;
-                // The kernel may know a directory by another name, and cannot move it back during a rename.
-                fs::statat(&old_directory, old_name, AtFlags::SYMLINK_NOFOLLOW)?;
-                if *flags == RenameFlags::EXCHANGE {
-                    fs::statat(&new_directory, new_name, AtFlags::SYMLINK_NOFOLLOW)?;
-                }
                 fs::renameat_with(old_directory, old_name, new_directory, new_name, *flags)?;
             }
             Call::SetAttributes(path) => {

@@ -1,46 +1,50 @@
-//! Makes inotify report the changes of other nodes.
+//! Makes inotify report the changes of other nodes, in the directories for which a user has asked for that.
 //!
-//! The kernel reports only its own system calls. The daemon therefore *replays* a remote change to a watched
-//! inode: it makes the same call on its own mount, and answers it without doing anything (`ops/replay.rs`).
+//! The kernel reports only its own system calls. The daemon therefore *replays* a remote change: it makes the
+//! same call on its own mount, and answers it without doing anything (`ops/replay.rs`). This file selects the
+//! changes, `backlog.rs` holds them, and `player.rs` replays them.
 //!
-//! A replay changes no file, for three reasons. Its calls stay on this mount (`caller.rs`). Each is made
-//! only after the file system has recognized the calling thread. And the kernel gets the real attributes of
-//! every inode that can still be used (`script.rs`).
+//! A replay changes nothing, for four reasons. Its calls stay on this mount (`caller.rs`). Each is made only
+//! after the file system has recognized the calling thread. The kernel gets the real attributes of every inode
+//! that can still be used (`script.rs`). And it keeps the dentries that processes are using (`plan.rs`).
 //!
 //! Nothing in the daemon or the cluster waits for a replay, which itself waits like any process. Only an open
 //! may be held back, during which its process has no lock that the replay needs.
 
+mod backlog;
 mod caller;
-mod marks;
 mod plan;
+mod player;
+mod replay;
 mod script;
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use fuser::Request;
-use libc::{IN_ALL_EVENTS, IN_ATTRIB, IN_CLOSE_WRITE, IN_MODIFY};
 use parking_lot::Mutex;
-use rustc_hash::FxHashMap;
+use rustix::io::Errno;
+use scios::WorkerPool;
 use scios::metrics::{Counter, Registry};
-use scios::{Nanos, WorkerPool};
 
-use self::caller::{Call, Caller};
-use self::marks::{HiddenUsers, Marks};
-use self::plan::Plan;
-pub(super) use self::script::{STAND_IN, Script};
-use super::limits::{REPLAYS_QUEUED_BYTES_MAX, REPLAYS_QUEUED_MAX};
-use crate::namespace::{Change, ChangeKind, Inode, Kind};
-use crate::services::Incarnations;
+use self::backlog::{Backlog, Exposure};
+use self::caller::Caller;
+use self::player::Player;
+use self::replay::{Loss, Name, Replay};
+pub(super) use self::script::{REFUSED, STAND_IN, Script};
+use crate::namespace::{Attr, Change, ChangeKind, Inode, InodePath, Kind, Namespace};
+use crate::services::{Incarnations, Origin};
+
+/// Inodes are hashed onto this many flags. A collision causes only needless replays.
+const ACCESS_SLOTS: usize = 1 << 16;
 
 /// The value of `inotify=`, which selects the changes to replay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InotifyMode {
-    /// Those for which the daemon finds a watch in /proc.
-    Auto,
-    /// Those in all directories that a process has used, because the daemon cannot see the watchers.
+    /// Those below a directory whose `user.scifs.inotify` is 1.
+    Marked,
+    /// All except those below a directory for which it is 0.
     All,
     Off,
 }
@@ -49,17 +53,19 @@ pub(super) struct Inotify {
     mode: InotifyMode,
     incarnations: Arc<Incarnations>,
     mount: OnceLock<MountPlace>,
-    marks: Marks,
-    hidden_users: HiddenUsers,
+    /// Whether an inode has had a GETATTR. No other can be watched, because inotify_add_watch(2) causes one.
+    accessed: Box<[AtomicBool]>,
+    /// Set by the first replay. Until then, lookups need not be recorded.
+    is_used: AtomicBool,
+    /// Locked after the namespace, and before the script.
+    backlog: Mutex<Backlog>,
     pub(super) script: Script,
-    /// One thread, which takes the changes in order.
-    queue: WorkerPool,
-    queued_bytes: AtomicUsize,
-    /// The files and their directories for which a modification is queued, and when the last one arrived.
-    modified: Mutex<FxHashMap<(Inode, Inode), Nanos>>,
+    /// One thread, which runs a [`Player`] until the backlog is empty.
+    player: WorkerPool,
     /// Starts with the first replay.
     caller: Mutex<Option<Caller>>,
     replayed: Counter,
+    inexact: Counter,
     failed: Counter,
     has_warned: AtomicBool,
 }
@@ -67,6 +73,7 @@ pub(super) struct Inotify {
 struct MountPlace {
     mountpoint: PathBuf,
     device: u64,
+    is_open: Box<dyn Fn(Inode) -> bool + Send + Sync>,
 }
 
 impl Inotify {
@@ -75,14 +82,14 @@ impl Inotify {
             mode,
             incarnations: Arc::clone(incarnations),
             mount: OnceLock::new(),
-            marks: Marks::new(),
-            hidden_users: HiddenUsers::new(),
+            accessed: (0..ACCESS_SLOTS).map(|_| AtomicBool::new(false)).collect(),
+            is_used: AtomicBool::new(false),
+            backlog: Mutex::default(),
             script: Script::default(),
-            queue: WorkerPool::new("fuse-inotify", 1, REPLAYS_QUEUED_MAX),
-            queued_bytes: AtomicUsize::new(0),
-            modified: Mutex::default(),
+            player: WorkerPool::new("fuse-inotify", 1, 1),
             caller: Mutex::default(),
             replayed: Counter::default(),
+            inexact: Counter::default(),
             failed: Counter::default(),
             has_warned: AtomicBool::new(false),
         }
@@ -91,118 +98,165 @@ impl Inotify {
     pub(super) fn register_metrics(&self, registry: &Registry) {
         let help = "Changes of other nodes that were reported to inotify.";
         registry.register_counter("scifs_inotify_replays_total", help, &[], &self.replayed);
+        let help =
+            "Changes that were reported to inotify under the name of the marker, or without IN_MOVE_SELF.";
+        registry.register_counter("scifs_inotify_inexact_total", help, &[], &self.inexact);
         let help = "Changes of other nodes that could not be reported to inotify.";
         registry.register_counter("scifs_inotify_failures_total", help, &[], &self.failed);
     }
 
-    pub(super) fn on_mounted(&self, mountpoint: &Path, device: u64) {
-        self.mount.get_or_init(|| MountPlace { mountpoint: mountpoint.into(), device });
+    pub(super) fn on_mounted(
+        &self,
+        mountpoint: &Path,
+        device: u64,
+        is_open: impl Fn(Inode) -> bool + Send + Sync + 'static,
+    ) {
+        self.mount.get_or_init(|| MountPlace {
+            mountpoint: mountpoint.into(),
+            device,
+            is_open: Box::new(is_open),
+        });
     }
 
-    pub(super) fn on_getattr(&self, inode: Inode, request: &Request) {
-        self.marks.on_getattr(inode);
-        self.hidden_users.on_request(request);
+    pub(super) fn on_getattr(&self, inode: Inode) {
+        self.accessed[inode as usize % ACCESS_SLOTS].store(true, Ordering::Relaxed);
+    }
+
+    fn was_accessed(&self, inode: Inode) -> bool {
+        self.accessed[inode as usize % ACCESS_SLOTS].load(Ordering::Relaxed)
+    }
+
+    fn is_used(&self) -> bool {
+        self.is_used.load(Ordering::SeqCst)
+    }
+
+    /// Returns whether the local replica must catch up before [`Self::on_lookup`]. The leader can answer a
+    /// lookup with the result of a change that is not in the backlog yet.
+    pub(super) fn is_early(&self, parent: Inode, name: &[u8], inode: Inode) -> bool {
+        let Ok(services) = self.incarnations.current() else { return false };
+        services.namespace.read(|namespace| {
+            let paths = namespace.paths();
+            paths.inode_at(parent, name) != Some(inode)
+                && (self.is_used() || paths.of_inode(parent).iter().any(|path| self.covers(path)))
+        })
+    }
+
+    /// Fails a lookup that the kernel must repeat after the current replay. The process sees no error.
+    pub(super) fn admit_lookup(&self, parent: Inode, name: &[u8], thread: u32) -> Result<(), Errno> {
+        if self.is_used() && self.script.must_repeat_lookup(parent, name, thread) {
+            return Err(Errno::STALE);
+        }
+        Ok(())
+    }
+
+    /// Records the result of a lookup, before the kernel gets it.
+    pub(super) fn on_lookup(
+        &self,
+        parent: Inode,
+        name: &[u8],
+        found: &Attr,
+        thread: u32,
+    ) -> Result<(), Errno> {
+        // A replay may have begun during the query.
+        self.admit_lookup(parent, name, thread)?;
+        if self.is_used() {
+            let exposure = Exposure { inode: found.inode, is_directory: found.kind == Kind::Directory };
+            self.expose(&Name { parent, text: name.into() }, exposure, thread);
+        }
+        Ok(())
+    }
+
+    /// Records that the file which a thread has looked up now counts as open.
+    pub(super) fn on_open(&self, thread: u32) {
+        if self.is_used() {
+            self.backlog.lock().end_lookup(thread);
+        }
+    }
+
+    fn expose(&self, name: &Name, exposure: Exposure, thread: u32) {
+        let mut backlog = self.backlog.lock();
+        backlog.expose(name, exposure, thread);
+        self.script.on_exposure(name, exposure);
     }
 
     /// Queues a change of another node if it may be watched. Does not block.
-    pub(super) fn on_remote_change(self: &Arc<Self>, change: Arc<Change>) {
-        let is_candidate = match self.mode {
-            InotifyMode::Auto => self.is_watched(&change) || self.may_have_missed(&change),
-            InotifyMode::All => observed_inodes(&change).any(|inode| self.marks.was_accessed(inode)),
+    pub(super) fn on_change(self: &Arc<Self>, change: &Change, origin: Origin) {
+        match origin {
+            Origin::Remote if self.is_wanted(change) => {
+                self.enqueue(change);
+                self.wake();
+            }
+            // The kernel reports this change itself, and makes its dentries without a lookup.
+            Origin::Local if self.is_used() => {
+                for entry in Replay::of(change).arrivals() {
+                    let exposure = Exposure { inode: entry.file.inode, is_directory: entry.is_directory() };
+                    self.expose(&entry.name(), exposure, 0);
+                }
+            }
+            _ => {}
+        }
+        if let Some(directory) = removed_directory(change).filter(|_| self.is_used()) {
+            self.backlog.lock().forget_loss(directory);
+        }
+    }
+
+    /// Queues the changes that this node has missed between two replicas.
+    pub(super) fn on_replaced(self: &Arc<Self>, old: &Namespace, new: &Namespace) {
+        let is_enabled = match self.mode {
+            InotifyMode::Marked => old.has_inotify_attribute() || new.has_inotify_attribute(),
+            InotifyMode::All => true,
             InotifyMode::Off => false,
         };
-        let modified = modified_file(&change);
-        let arrived = Nanos::monotonic();
-        if !is_candidate || modified.is_some_and(|file| self.modified.lock().insert(file, arrived).is_some())
+        if is_enabled {
+            let report = |change: Change| {
+                if self.is_wanted(&change) {
+                    self.enqueue(&change);
+                    if let Some(parent) = change.path.parent() {
+                        self.backlog.lock().add_loss(parent.inode, Loss::RenamesAndCloses);
+                    }
+                }
+            };
+            new.changes_since(old, |directory| self.was_accessed(directory), report);
+        }
+        if !self.backlog.lock().is_empty() {
+            self.wake();
+        }
+    }
+
+    /// Returns whether the changes of a path are replayed. The nearest directory with the attribute decides,
+    /// but an entry also concerns the watchers of its parent.
+    fn covers(&self, path: &InodePath) -> bool {
+        let inherited = path.ancestors.iter().rev().find_map(|ancestor| ancestor.inotify);
+        self.mode != InotifyMode::Off
+            && (path.last.inotify == Some(true) || inherited.unwrap_or(self.mode == InotifyMode::All))
+    }
+
+    fn is_wanted(&self, change: &Change) -> bool {
+        let named = change.paths().flat_map(|path| path.parent().into_iter().chain([&path.last]));
+        if change.paths().any(|path| self.covers(path))
+            && named.chain(change.replaced()).any(|observed| self.was_accessed(observed.inode))
         {
-            return;
+            return true;
         }
-        let this = Arc::clone(self);
-        let bytes = change.heap_bytes();
-        let process = move || {
-            this.process(&change, arrived);
-            this.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
-        };
-        let queued = if self.queued_bytes.fetch_add(bytes, Ordering::Relaxed) < REPLAYS_QUEUED_BYTES_MAX {
-            self.queue.execute(process).map_err(io::Error::other)
-        } else {
-            Err(io::Error::other("too many changes are waiting"))
-        };
-        if let Err(error) = queued {
-            self.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
-            if let Some(file) = modified {
-                self.modified.lock().remove(&file);
-            }
-            if self.mode == InotifyMode::All || self.marks.has_any() {
-                self.on_failure(&error);
-            }
+        // Only its removal tells the earlier replays in a directory where to find it.
+        self.is_used()
+            && removed_directory(change).is_some_and(|inode| self.backlog.lock().has_replays_in(inode))
+    }
+
+    fn enqueue(&self, change: &Change) {
+        self.is_used.store(true, Ordering::SeqCst);
+        if !self.backlog.lock().push(Replay::of(change)) {
+            self.on_failure(&io::Error::other("too many changes are waiting"));
         }
     }
 
-    fn is_watched(&self, change: &Change) -> bool {
-        let events = match change.kind {
-            ChangeKind::Modified | ChangeKind::Truncated => IN_MODIFY,
-            ChangeKind::AttributesSet => IN_ATTRIB,
-            ChangeKind::Closed => IN_CLOSE_WRITE,
-            _ => IN_ALL_EVENTS,
-        };
-        observed_inodes(change).any(|inode| self.marks.is_watched(inode, events))
-    }
-
-    fn may_have_missed(&self, change: &Change) -> bool {
-        observed_inodes(change).any(|inode| self.marks.may_have_missed(inode))
-    }
-
-    fn process(&self, change: &Change, arrived: Nanos) {
-        // A modification also stands for those that have followed it while it was queued.
-        let arrived =
-            modified_file(change).and_then(|file| self.modified.lock().remove(&file)).unwrap_or(arrived);
-        let Some(mount) = self.mount.get() else { return };
-        if self.mode == InotifyMode::Auto {
-            let is_uncertain =
-                if self.is_watched(change) { self.marks.is_outdated() } else { self.may_have_missed(change) };
-            if is_uncertain {
-                self.marks.update(arrived, mount.device);
-            }
-            if !self.is_watched(change) {
-                self.hidden_users.warn_once();
-                return;
-            }
+    fn wake(self: &Arc<Self>) {
+        let this = Arc::downgrade(self);
+        match self.player.execute(move || Player::run(&this)) {
+            // A full pool has a player that has yet to start.
+            Ok(()) | Err(scios::PoolError::Full) => {}
+            Err(error) => self.on_failure(&io::Error::other(error)),
         }
-        match self.replay(mount, change) {
-            Ok(()) => self.replayed.increment(),
-            Err(error) => self.on_failure(&error),
-        }
-    }
-
-    fn replay(&self, mount: &MountPlace, change: &Change) -> io::Result<()> {
-        let services = self.incarnations.current()?;
-        let mut caller = self.caller.lock();
-        let caller = match &mut *caller {
-            Some(caller) => caller,
-            absent => {
-                absent.insert(Caller::start(&mount.mountpoint, mount.device, self.script.recognition_flag())?)
-            }
-        };
-        let run = |Plan { call, lines }| self.script.play(caller.thread, lines, || caller.call(call));
-        let plan = services.namespace.read(|namespace| plan::replay(namespace.paths(), change));
-        let mut plan = plan.ok_or(rustix::io::Errno::NAMETOOLONG)?;
-        if let Call::Modify(path) | Call::Close(path) = &plan.call
-            && !self.script.begin_writing(change.path.last.inode)
-        {
-            // A running program cannot be opened for writing, so this is the closest event.
-            plan.call = Call::SetAttributes(path.clone());
-        }
-        let result = run(plan);
-        for directory in change.paths().map(|path| &path.last).filter(|file| file.kind == Kind::Directory) {
-            if let Some(plan) =
-                services.namespace.read(|namespace| plan::restore_name(namespace.paths(), directory))
-                && let Err(error) = run(plan)
-            {
-                tracing::debug!(%error, inode = directory.inode, "failed to restore a name");
-            }
-        }
-        result
     }
 
     fn on_failure(&self, error: &io::Error) {
@@ -218,15 +272,7 @@ impl Inotify {
     }
 }
 
-/// Iterates over the inodes whose watches can see a change.
-fn observed_inodes(change: &Change) -> impl Iterator<Item = Inode> {
-    let named = change.paths().flat_map(|path| path.parent().into_iter().chain([&path.last]));
-    named.chain(change.replaced()).map(|component| component.inode)
-}
-
-fn modified_file(change: &Change) -> Option<(Inode, Inode)> {
-    if change.kind != ChangeKind::Modified {
-        return None;
-    }
-    Some((change.path.last.inode, change.path.parent()?.inode))
+fn removed_directory(change: &Change) -> Option<Inode> {
+    let removed = if change.kind == ChangeKind::Removed { &change.path.last } else { change.replaced()? };
+    (removed.kind == Kind::Directory).then_some(removed.inode)
 }

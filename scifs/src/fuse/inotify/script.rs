@@ -4,8 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use parking_lot::Mutex;
-use rustc_hash::FxHashMap;
+use rustc_hash::{FxHashMap, FxHashSet};
+use rustix::io::Errno;
 
+use super::backlog::Exposure;
+use super::replay::Name;
 use crate::namespace::limits::INODE_MAX;
 use crate::namespace::{Component, Inode, Kind};
 use crate::services::Done;
@@ -14,10 +17,22 @@ use crate::services::Done;
 /// without checking whether they are outdated, and they must not reach a real inode.
 pub(crate) const STAND_IN: Inode = INODE_MAX - 1;
 
-/// One directory entry.
+/// Fails the lookup of a replay. After any other error but EINTR, the kernel would unhash the dentry.
+pub(crate) const REFUSED: Errno = Errno::NOMEM;
+
+/// The answer to one lookup.
 pub(super) struct Line {
-    pub(super) parent: Inode,
-    pub(super) entry: Component,
+    pub(super) name: Name,
+    pub(super) occupant: Option<Component>,
+    /// The call creates, removes or renames this entry.
+    pub(super) is_changed: bool,
+}
+
+impl Line {
+    fn contradicts(&self, name: &Name, exposure: Exposure) -> bool {
+        let has_inode = self.occupant.as_ref().is_some_and(|occupant| occupant.inode == exposure.inode);
+        if self.name == *name { self.is_changed || !has_inode } else { has_inode && exposure.is_directory }
+    }
 }
 
 #[derive(Default)]
@@ -34,8 +49,13 @@ pub(crate) struct Script {
 
 #[derive(Default)]
 struct State {
-    /// All other names do not exist.
     lines: Vec<Line>,
+    /// A process has been told something that contradicts the lines, so the call must not go on.
+    is_outdated: bool,
+    /// The names that the call has looked up in order to change them, with their directories locked.
+    locked_names: Vec<Name>,
+    /// The threads that have been made to repeat a lookup of one of those.
+    repeaters: FxHashSet<u32>,
     /// The file whose size the kernel is about to take from the reply to a replayed SETATTR.
     resized: Option<Inode>,
     /// The file that the replay may open for writing, during which execve(2) would fail with ETXTBSY.
@@ -45,9 +65,20 @@ struct State {
 }
 
 impl Script {
-    /// Answers the requests of `thread` from `lines` while `call` runs.
-    pub(super) fn play<T>(&self, thread: u32, lines: Vec<Line>, call: impl FnOnce() -> T) -> T {
-        self.state.lock().lines = lines;
+    /// Sets the answers for the next call.
+    pub(super) fn set_lines(&self, lines: Vec<Line>) {
+        let mut state = self.state.lock();
+        state.lines = lines;
+        state.is_outdated = false;
+    }
+
+    pub(super) fn on_exposure(&self, name: &Name, exposure: Exposure) {
+        let mut state = self.state.lock();
+        state.is_outdated |= state.lines.iter().any(|line| line.contradicts(name, exposure));
+    }
+
+    /// Answers the requests of `thread` from the lines while `call` runs.
+    pub(super) fn play<T>(&self, thread: u32, call: impl FnOnce() -> T) -> T {
         self.thread.store(thread, Ordering::SeqCst);
         let result = call();
         self.thread.store(0, Ordering::SeqCst);
@@ -72,14 +103,48 @@ impl Script {
         Arc::clone(&self.was_recognized)
     }
 
-    pub(crate) fn look_up(&self, parent: Inode, name: &[u8]) -> Option<Component> {
-        let state = self.state.lock();
-        let line = state.lines.iter().rfind(|line| line.parent == parent && *line.entry.name == *name)?;
-        Some(line.entry.clone())
+    pub(crate) fn look_up(&self, parent: Inode, name: &[u8]) -> Result<Component, Errno> {
+        self.check_current()?;
+        let state = &mut *self.state.lock();
+        let line = state.lines.iter().rfind(|line| line.name.is(parent, name));
+        let line = line.filter(|_| !state.is_outdated).ok_or(REFUSED)?;
+        if line.is_changed {
+            state.locked_names.push(line.name.clone());
+        }
+        line.occupant.clone().ok_or(Errno::NOENT)
+    }
+
+    /// Fails if the call must not go on.
+    pub(crate) fn check_current(&self) -> Result<(), Errno> {
+        let mut state = self.state.lock();
+        if state.is_outdated {
+            state.locked_names.clear();
+            return Err(REFUSED);
+        }
+        Ok(())
+    }
+
+    /// Must precede the reply that completes a change of names, after which the kernel unlocks the directory.
+    pub(crate) fn end_change(&self) {
+        self.state.lock().locked_names.clear();
+    }
+
+    /// Returns whether a thread's lookup would confirm a dentry that the replay is about to unhash. If the
+    /// lookup fails instead, the kernel repeats it once the replay has unlocked the directory.
+    pub(super) fn must_repeat_lookup(&self, parent: Inode, name: &[u8], thread: u32) -> bool {
+        let mut state = self.state.lock();
+        // A call that has failed has unlocked the directory unnoticed. The kernel then forgives one ESTALE.
+        state.locked_names.iter().any(|locked| locked.is(parent, name)) && state.repeaters.insert(thread)
     }
 
     pub(crate) fn find(&self, inode: Inode) -> Option<Component> {
-        self.state.lock().lines.iter().rfind(|line| line.entry.inode == inode).map(|line| line.entry.clone())
+        let state = self.state.lock();
+        state
+            .lines
+            .iter()
+            .filter_map(|line| line.occupant.as_ref())
+            .rfind(|file| file.inode == inode)
+            .cloned()
     }
 
     /// Returns a number that distinguishes a new stand-in from those that the kernel may still cache.
@@ -134,7 +199,8 @@ impl Script {
     }
 }
 
-/// Returns a stand-in with the name and the permissions of a file that is not a directory.
+/// Returns a stand-in with the name and the permissions of a file.
 pub(super) fn stand_in(file: &Component) -> Component {
-    Component { inode: STAND_IN, kind: Kind::File, links: 1, ..file.clone() }
+    let kind = if file.kind == Kind::Directory { Kind::Directory } else { Kind::File };
+    Component { inode: STAND_IN, kind, links: 1, ..file.clone() }
 }

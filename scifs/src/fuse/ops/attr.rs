@@ -2,37 +2,72 @@
 
 use std::sync::Arc;
 
-use fuser::{FileAttr, INodeNo, ReplyAttr, ReplyStatfs};
+use fuser::{FileAttr, INodeNo, ReplyAttr, ReplyEntry, ReplyStatfs};
 use rustix::io::Errno;
 
-use crate::fuse::convert::{PAGE, file_attr, inode_of};
-use crate::fuse::reply::{Reply, SendValue};
+use crate::fuse::convert::{PAGE, entry_attr, file_attr, inode_of};
+use crate::fuse::reply::Reply;
 use crate::fuse::size::truncate::truncate;
 use crate::fuse::state::{MountState, Pool};
 use crate::namespace::limits::NAME_BYTES_MAX;
 use crate::namespace::{Attr, AttrChanges, Inode, Query, QueryResult};
-use crate::pager::FileTable;
-use crate::services::errno::{queried_attr, unexpected_response};
+use crate::services::errno::{namespace_errno, queried_attr, unexpected_response};
 
-/// Replies with the attributes that `query` finds. Uses a pool thread only if the asynchronous query fails.
-pub(crate) fn query<R: SendValue<Value = FileAttr>>(
+pub(crate) fn lookup(
+    state: &Arc<MountState>,
+    parent: Inode,
+    name: &[u8],
+    thread: u32,
+    reply: Reply<ReplyEntry>,
+) {
+    if let Err(errno) = state.inotify.admit_lookup(parent, name, thread) {
+        return reply.error(errno);
+    }
+    let name = name.to_vec();
+    query(state, Query::Lookup { parent, name: name.clone() }, move |state, found| {
+        let attr = match found {
+            Ok(attr) => attr,
+            Err(errno) => return reply.error(errno),
+        };
+        if !state.inotify.is_early(parent, &name, attr.inode) {
+            let recorded = state.inotify.on_lookup(parent, &name, &attr, thread);
+            return reply.send(recorded.map(|()| entry_attr(&attr, &state.files)));
+        }
+        state.reply_from(Pool::Namespace, reply, move |state, services| {
+            services.namespace.catch_up().map_err(namespace_errno)?;
+            state.inotify.on_lookup(parent, &name, &attr, thread)?;
+            Ok(entry_attr(&attr, &state.files))
+        });
+    });
+}
+
+pub(crate) fn get(state: &Arc<MountState>, inode: Inode, reply: Reply<ReplyAttr>) {
+    state.inotify.on_getattr(inode);
+    query(state, Query::GetAttr { inode }, |state, found| {
+        reply.send(found.map(|attr| file_attr(&attr, &state.files)));
+    });
+}
+
+/// Finds the attributes that `query` asks for. Uses a pool thread only if the asynchronous query fails.
+pub(super) fn query(
     state: &Arc<MountState>,
     query: Query,
-    convert: fn(&Attr, &FileTable) -> FileAttr,
-    reply: Reply<R>,
+    done: impl FnOnce(&Arc<MountState>, Result<Attr, Errno>) + Send + 'static,
 ) {
     let services = match state.incarnations.current() {
         Ok(services) => services,
-        Err(errno) => return reply.error(errno),
+        Err(errno) => return done(state, Err(errno)),
     };
     let state = Arc::downgrade(state);
     let retry = query.clone();
     services.namespace.query_async(&query, move |result| {
-        let Some(state) = state.upgrade() else { return reply.error(Errno::IO) };
+        // Dropping a reply fails its request with EIO.
+        let Some(state) = state.upgrade() else { return };
         match result {
-            Some(result) => reply.send(queried_attr(result).map(|attr| convert(&attr, &state.files))),
-            None => state.reply_from(Pool::Namespace, reply, move |state, services| {
-                Ok(convert(&queried_attr(services.namespace.query(&retry))?, &state.files))
+            Some(result) => done(&state, queried_attr(result)),
+            None => state.defer(Pool::Namespace, move |state| {
+                let services = state.incarnations.current();
+                done(state, services.and_then(|services| queried_attr(services.namespace.query(&retry))));
             }),
         }
     });

@@ -73,6 +73,7 @@ fn open_admitted(state: &Arc<MountState>, node: INodeNo, request: OpenRequest, r
             Err(errno) => reply.error(errno),
             Ok((_, fh)) => {
                 let program = (request.flags & FMODE_EXEC != 0).then_some(fh.0);
+                state.inotify.on_open(request.thread);
                 state.inotify.script.finish_open(inode, program, move || reply.send(Ok(fh)));
             }
         }

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use fuser::{FileAttr, FileHandle, FopenFlags, INodeNo, ReplyAttr, ReplyEntry, ReplyOpen};
+use fuser::{FileAttr, FileHandle, FopenFlags, INodeNo, ReplyAttr, ReplyEmpty, ReplyEntry, ReplyOpen};
 use rustix::io::Errno;
 use scifs_abi::INODE_BITS;
 
 use super::{attr, control};
 use crate::fuse::convert::{entry_attr, file_attr, file_type, inode_of, node_id};
-use crate::fuse::inotify::STAND_IN;
-use crate::fuse::reply::{Reply, SendValue};
+use crate::fuse::inotify::{REFUSED, STAND_IN};
+use crate::fuse::reply::Reply;
 use crate::fuse::state::MountState;
 use crate::namespace::{Attr, Component, Inode, Kind, Query};
 use crate::pager::FileTable;
@@ -20,16 +20,25 @@ pub(crate) const HANDLE: FileHandle = FileHandle(u64::MAX - 1);
 
 pub(crate) fn lookup(state: &Arc<MountState>, parent: INodeNo, name: &[u8], reply: Reply<ReplyEntry>) {
     match state.inotify.script.look_up(parent.0, name) {
-        None => reply.error(Errno::NOENT),
-        Some(entry) if entry.inode == STAND_IN => {
+        Err(errno) => reply.error(errno),
+        Ok(entry) if entry.inode == STAND_IN => {
             reply.send(Ok(FileAttr { ino: new_stand_in(state), ..invented(&entry) }))
         }
-        Some(entry) => send_attributes(state, entry.inode, entry_attr, reply),
+        Ok(entry) => with_attributes(state, entry.inode, entry_attr, |state, found| {
+            // A process may have made a lookup while the query was under way.
+            reply.send(state.inotify.script.check_current().and(found.or(Err(REFUSED))));
+        }),
     }
 }
 
+/// Replies to RENAME, UNLINK or RMDIR. This is the last chance to save a dentry that is in use.
+pub(crate) fn remove_name(state: &MountState, reply: Reply<ReplyEmpty>) {
+    state.inotify.script.end_change();
+    reply.send(state.inotify.script.check_current());
+}
+
 pub(crate) fn getattr(state: &Arc<MountState>, node: INodeNo, reply: Reply<ReplyAttr>) {
-    send_attributes(state, inode_of(node), file_attr, reply);
+    with_attributes(state, inode_of(node), file_attr, |_, found| reply.send(found));
 }
 
 pub(crate) fn setattr(state: &Arc<MountState>, node: INodeNo, reply: Reply<ReplyAttr>) {
@@ -43,6 +52,7 @@ pub(crate) fn setattr(state: &Arc<MountState>, node: INodeNo, reply: Reply<Reply
 
 /// Replies to MKNOD or MKDIR with a stand-in, which the next lookup of the name replaces.
 pub(crate) fn create(state: &MountState, kind: Kind, reply: Reply<ReplyEntry>) {
+    state.inotify.script.end_change();
     reply.send(Ok(FileAttr { ino: new_stand_in(state), kind: file_type(kind), perm: 0, ..control::ATTR }));
 }
 
@@ -51,13 +61,13 @@ pub(crate) fn open(reply: Reply<ReplyOpen>) {
     reply.finish().opened(HANDLE, flags);
 }
 
-/// Replies with the attributes that any process would get. An inode without links may be deleted at any
+/// Finds the attributes that any process would get. An inode without links may be deleted at any
 /// moment unless it is open, and a replay must still find it then.
-fn send_attributes<R: SendValue<Value = FileAttr>>(
+fn with_attributes(
     state: &Arc<MountState>,
     inode: Inode,
     convert: fn(&Attr, &FileTable) -> FileAttr,
-    reply: Reply<R>,
+    done: impl FnOnce(&MountState, Result<FileAttr, Errno>) + Send + 'static,
 ) {
     let query = Query::GetAttr { inode };
     match state
@@ -66,13 +76,15 @@ fn send_attributes<R: SendValue<Value = FileAttr>>(
         .and_then(|services| queried_attr(services.namespace.query_local(&query)))
     {
         Ok(attr) if attr.links > 0 || state.open_files.is_open(inode) => {
-            attr::query(state, query, convert, reply)
+            attr::query(state, query, move |state, found| {
+                done(state, found.map(|attr| convert(&attr, &state.files)))
+            });
         }
-        Ok(attr) => reply.send(Ok(convert(&attr, &state.files))),
+        Ok(attr) => done(state, Ok(convert(&attr, &state.files))),
         Err(Errno::STALE) => {
-            reply.send(state.inotify.script.find(inode).map(|entry| invented(&entry)).ok_or(Errno::STALE))
+            done(state, state.inotify.script.find(inode).map(|entry| invented(&entry)).ok_or(Errno::STALE))
         }
-        Err(errno) => reply.error(errno),
+        Err(errno) => done(state, Err(errno)),
     }
 }
 

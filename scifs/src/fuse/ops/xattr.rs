@@ -14,8 +14,8 @@ use super::lazy::ModelChange;
 use crate::fuse::reply::Reply;
 use crate::fuse::state::{MountState, Pool};
 use crate::namespace::{
-    Command, Consistency, Inode, Query, QueryResult, Time, XATTR_REPLICAS, XATTR_ROLLBACK, XATTR_TORN,
-    XattrMode, address_text,
+    Command, Consistency, Inode, Query, QueryResult, Time, XATTR_INOTIFY, XATTR_REPLICAS, XATTR_ROLLBACK,
+    XATTR_TORN, XattrMode, address_text,
 };
 use crate::pager::FileStat;
 use crate::services::errno::{namespace_errno, unexpected_response};
@@ -48,7 +48,10 @@ pub(crate) fn get(services: &Services, inode: Inode, name: Vec<u8>) -> Result<Ve
         NODE => Ok(json!(services.pager.counts()).to_string().into()),
         reserved
             if reserved.starts_with(RESERVED_PREFIX)
-                && !matches!(reserved, CONSISTENCY | XATTR_REPLICAS | XATTR_ROLLBACK | XATTR_TORN) =>
+                && !matches!(
+                    reserved,
+                    CONSISTENCY | XATTR_INOTIFY | XATTR_REPLICAS | XATTR_ROLLBACK | XATTR_TORN
+                ) =>
         {
             Err(Errno::INVAL)
         }
@@ -127,7 +130,7 @@ pub(crate) fn set(
 ) {
     let consistency = if name == CONSISTENCY { Consistency::from_name(&value) } else { None };
     if name.starts_with(RESERVED_PREFIX)
-        && !matches!(&name[..], ADDRESS | XATTR_REPLICAS | XATTR_ROLLBACK | XATTR_TORN)
+        && !matches!(&name[..], ADDRESS | XATTR_INOTIFY | XATTR_REPLICAS | XATTR_ROLLBACK | XATTR_TORN)
         && consistency.is_none()
     {
         return reply.error(Errno::INVAL);

@@ -76,7 +76,7 @@ pub(super) struct MountState {
 
     // What local processes have open.
     pub(super) handles: Handles,
-    pub(super) open_files: OpenFiles,
+    pub(super) open_files: Arc<OpenFiles>,
     pub(super) control_files: ControlFiles,
     pub(super) promises: Promises,
     pub(super) watches: Arc<Watches>,
@@ -122,7 +122,7 @@ impl MountState {
             incarnations: Arc::clone(&node.incarnations),
             pools,
             handles: Handles::default(),
-            open_files: OpenFiles::new(&node.orphans),
+            open_files: Arc::new(OpenFiles::new(&node.orphans)),
             control_files: ControlFiles::default(),
             promises: Promises::default(),
             watches: Arc::default(),

@@ -112,7 +112,7 @@ fn invalid_values_are_refused_and_sizes_are_not_delegated() {
     for target in [ROOT, inode] {
         assert_eq!(log.set_xattr(target, XATTR_ROLLBACK, b"atomic"), Err(FsError::BadRollback));
     }
-    assert_eq!(log.set_xattr(inode, XATTR_TORN, b"yes"), Err(FsError::BadTorn));
+    assert_eq!(log.set_xattr(inode, XATTR_TORN, b"yes"), Err(FsError::BadFlag));
     let now = log.now();
     log.attr(&Command::Grow { inode, size: 1, delegate: Some(1), now });
     assert_eq!(log.namespace.delegations.holder(inode), None);
