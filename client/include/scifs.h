@@ -376,7 +376,8 @@ int scifs_make_strict(const void *address, size_t length);
 
 /* Blocks until `parties` threads in the cluster have called it with the same name (1 to 63 bytes). Returns 1
  * in one thread and 0 in the others. The name can be reused immediately. Fails with EINVAL if the callers
- * disagree on `parties`. Each user ID has its own set of names.
+ * disagree on `parties`. Each user ID has its own set of names, and so has each value of SCIFS_JOB in the
+ * environment. scifs run sets that; set it yourself to separate jobs that you start in another way.
  *
  * Fails with EOWNERDEAD, once in each surviving party, if a party of the previous round or one that is
  * waiting with the caller dies. The name can then be reused. A party dies if its node fails, or if its

@@ -51,7 +51,7 @@ pub use process::range_locks::Mode;
 pub use process::{ForkHooks, set_fork_hooks};
 pub use rustix::io::Errno;
 pub use scifs_abi as abi;
-pub use sync::barrier::barrier;
+pub use sync::barrier::{JOB_NAME_VARIABLE, barrier};
 pub use sync::lazy;
 
 /// Installs the handlers for fork and thread exit. Idempotent, and implied by the first mapping.

@@ -1,11 +1,13 @@
 //! Named barriers. The daemon counts the arrivals, and breaks a barrier if one of its parties dies.
 
+use std::os::unix::ffi::OsStringExt;
 use std::sync::atomic::{Ordering, fence};
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use rustix::io::Errno;
 use scifs_abi::{self as abi, Barrier};
+use twox_hash::XxHash3_64;
 
 use super::futex::nanoseconds;
 use crate::error::Error;
@@ -14,7 +16,11 @@ use crate::process;
 use crate::process::default_mount::{self, MountHandle};
 use crate::sys::{self, Descriptor, Identity};
 
+/// Names the job of a process. Each job has its own set of barrier names.
+pub const JOB_NAME_VARIABLE: &str = "SCIFS_JOB";
+
 /// Blocks until `parties` threads in the cluster reach the named barrier. Returns true in exactly one.
+/// Only threads with the same user ID and the same [`JOB_NAME_VARIABLE`] meet.
 ///
 /// Fails with [`Error::BarrierBroken`] if another party's process or node dies. A process that calls
 /// `exit(0)` or drops its last mapping leaves its barriers without breaking them.
@@ -25,7 +31,8 @@ pub fn barrier(name: &str, parties: u32, timeout: Option<Duration>) -> Result<bo
     if name.is_empty() {
         return Err(Error::BarrierName);
     }
-    let name = abi::name(name).ok_or(Error::BarrierName)?;
+    let job = std::env::var_os(JOB_NAME_VARIABLE).unwrap_or_default().into_vec();
+    let name = qualified_name(name, &job).ok_or(Error::BarrierName)?;
     let request = Barrier { name, parties, reserved: 0, timeout_ns: nanoseconds(timeout) };
     let mount = default_mount::open(process::current())?;
     fence(Ordering::SeqCst);
@@ -37,6 +44,18 @@ pub fn barrier(name: &str, parties: u32, timeout: Option<Duration>) -> Result<bo
         Err(Errno::OWNERDEAD) => Err(Error::BarrierBroken),
         Err(errno) => Err(Error::ioctl("barrier wait")(errno)),
     }
+}
+
+/// Returns the name by which the cluster knows a barrier of a job, unless `name` is invalid.
+fn qualified_name(name: &str, job: &[u8]) -> Option<abi::Name> {
+    let plain = abi::name(name)?;
+    if job.is_empty() {
+        return Some(plain);
+    }
+    // The hash identifies the barrier. As much of the name as fits precedes it, for `scifs top` to show.
+    let suffix = format!("@{:016x}", XxHash3_64::oneshot(&[&plain, job].concat()));
+    let shown = name.floor_char_boundary(plain.len() - 1 - suffix.len());
+    abi::name(&format!("{}{suffix}", &name[..shown]))
 }
 
 fn arrive(mount: &MountHandle, request: &Barrier) -> Result<u32, Errno> {
@@ -101,6 +120,14 @@ fn leave(file: &Descriptor) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn long_names_stay_distinct_within_and_between_jobs() {
+        let name = |last: &str, job: &[u8]| qualified_name(&("€".repeat(20) + last), job).unwrap();
+        assert_ne!(name("one", b"a"), name("two", b"a"));
+        assert_ne!(name("one", b"a"), name("one", b"b"));
+        assert_eq!(qualified_name(&"x".repeat(64), b"a"), None);
+    }
 
     #[test]
     fn invalid_arguments_are_rejected_locally() {

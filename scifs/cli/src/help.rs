@@ -158,6 +158,7 @@ The address can be set while the file is empty, and the model while it is not op
 pub(crate) const ENVIRONMENT: &str = "\
 SCIFS_LOG          log level (error, warn, info, debug, trace) or filter (warn,scios::verbs=debug)
 SCIFS_RUNTIME_DIR  overrides the directory for control sockets and logs
+SCIFS_JOB          the job of a process, which has its own barrier names; scifs run sets it
 SCIFS_MOUNT        the default mount of libscifs, scifs java and scifs run; scifs with-cluster sets it
 SCIFS_PRELOAD      overrides the path of the library that scifs exec preloads
 SCIFS_NBD_PLUGIN   overrides the path of the nbdkit plugin that scifs nbd loads (libscifs_nbd.so)

@@ -70,6 +70,7 @@ pub(super) enum Order {
     },
     Run {
         step: u64,
+        run: u64,
         attempt: u64,
         restarts: u32,
         ranks: Vec<u32>,
@@ -411,7 +412,7 @@ impl Agent<'_> {
 
     /// Returns whether the work is complete, instead of being left to the supervisor.
     fn work(&mut self, record: &Record, ranks: &[u32]) -> Result<bool, RunError> {
-        let Record { step, attempt, restarts, .. } = *record;
+        let Record { step, run, attempt, restarts, .. } = *record;
         let is_first = ranks.contains(&0);
         if is_first {
             // No further checkpoint can be committed before this, which keeps the output in order.
@@ -420,7 +421,7 @@ impl Agent<'_> {
         let store = Store::new(&self.board, record);
         match record.phase {
             Phase::Running => {
-                send(&Order::Run { step, attempt, restarts, ranks: ranks.into() });
+                send(&Order::Run { step, run, attempt, restarts, ranks: ranks.into() });
                 if is_first {
                     store.remove_obsolete()?;
                 }

@@ -99,10 +99,14 @@ impl Ranks {
     pub(super) fn start(
         plan: &Plan,
         calls: &Calls,
+        run: u64,
         attempt: u64,
         restarts: u32,
         numbers: &[u32],
     ) -> Result<Self, Failure> {
+        // The user's name for the job need not be unique. The attempt is part of this one, because the
+        // processes of an earlier attempt may still exist on a node that was cut off.
+        let job = format!("run-{run:016x}.{attempt}");
         let mut ranks = Vec::new();
         for &number in numbers {
             let ticket = format!("{:016x}", crate::random_id().map_err(Failure::fatal)?);
@@ -111,6 +115,7 @@ impl Ranks {
                 .args(&plan.command[1..])
                 .env(STATE_VARIABLE, &plan.state)
                 .env(MOUNT_VARIABLE, &plan.mountpoint)
+                .env(scifs_client::JOB_NAME_VARIABLE, &job)
                 .env(SIZE_VARIABLE, plan.size.to_string())
                 .env(ATTEMPT_VARIABLE, attempt.to_string())
                 .env(RESTARTS_VARIABLE, restarts.to_string())

@@ -222,7 +222,7 @@ impl Supervisor<'_> {
                 self.duty = Duty::Stop(step);
                 self.do_duty();
             }
-            Order::Run { step, attempt, restarts, ranks } => {
+            Order::Run { step, run, attempt, restarts, ranks } => {
                 self.duty = Duty::Run(step);
                 match &mut self.ranks {
                     Some(running) => {
@@ -231,7 +231,7 @@ impl Supervisor<'_> {
                         }
                     }
                     None if self.cancellation.is_some() => {}
-                    None => match Ranks::start(self.plan, &self.calls, attempt, restarts, &ranks) {
+                    None => match Ranks::start(self.plan, &self.calls, run, attempt, restarts, &ranks) {
                         Ok(started) => self.ranks = Some(started),
                         Err(failure) => self.fail(failure),
                     },

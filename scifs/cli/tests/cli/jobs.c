@@ -1,5 +1,7 @@
 /* A rank for the tests in jobs.rs. Without an argument, it takes one checkpoint.
  *
+ * With two, it waits at the barrier of that name and number of parties.
+ *
  * With one, a thread and a child process keep writing during checkpoints, and later attempts verify that the
  * files are in a state that existed. */
 #include <assert.h>
@@ -32,6 +34,7 @@ int main(int argc, char **argv) {
         fprintf(stderr, "%s: %s\n", argv[0], scifs_strerror(errno));
         return 1;
     }
+    if (argc == 3) return scifs_barrier(argv[1], atoi(argv[2])) < 0;
     assert(chdir(getenv("SCIFS_STATE")) == 0);
     int restarts = atoi(getenv("SCIFS_RESTARTS"));
     int file = open("mapped", O_RDWR | O_CREAT, 0600);

@@ -517,3 +517,17 @@ fn temporary_cluster_runs_a_rank_on_each_node_and_is_removed() {
     assert_eq!(assert_success(&output.unwrap(), "scifs run"), "0/2 n1/job\n1/2 n2/job\n");
     assert_eq!(fs::read_dir(sandbox.path("tmp")).unwrap().count(), 0);
 }
+
+#[test]
+fn jobs_do_not_share_barriers_even_if_they_have_the_same_name() {
+    let site = Site::for_scripts("job-barriers", 2);
+    let script = "
+        [ $SCIFS_RANK = 0 ] || { until [ -e ../go ]; do sleep 0.05; done; touch arrived; }
+        $SANDBOX/program step 2
+        [ -e arrived ]";
+    let jobs =
+        ["a", "b"].map(|state| site.launch_all(&format!("run --state {state} --restarts 0"), Some(script)));
+    site.wait_for("both first ranks", || (site.sandbox.status("n0")["mount"]["waiting"] == 2).then_some(()));
+    fs::write(site.sandbox.path("n0/go"), "").unwrap();
+    site.finish(jobs.into_iter().flatten(), 0);
+}
