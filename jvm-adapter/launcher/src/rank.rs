@@ -1,9 +1,17 @@
 //! Determines the job's name, the rank and the size from options and from the environment of a job launcher.
 
 use std::fs;
+use std::process::Command;
 
 use scifs::exit::Exit;
+use scifs_client::JOB_NAME_VARIABLE;
 use scifs_command::CommandError;
+
+pub(crate) const RANK_VARIABLE: &str = "SCIFS_RANK";
+pub(crate) const SIZE_VARIABLE: &str = "SCIFS_SIZE";
+/// Describes the job launcher, if any, under which `scifs` has set those two. They apply until a command
+/// starts another launcher, as in `scifs with-cluster -- mpirun scifs java`.
+const OUTER_VARIABLE: &str = "SCIFS_OUTER_LAUNCHER";
 
 /// The variables that hold the rank and the size. MPI precedes Slurm, because the children of mpirun inherit
 /// the variables of the Slurm step that runs its daemons.
@@ -50,12 +58,25 @@ impl Partial {
         self.or_variables(|name| std::env::var(name).ok())
     }
 
-    fn or_variables(mut self, get: impl Fn(&str) -> Option<String>) -> Result<Self, RankError> {
+    fn or_variables(self, get: impl Fn(&str) -> Option<String>) -> Result<Self, RankError> {
+        if get(OUTER_VARIABLE).is_some_and(|outer| outer == describe_launcher(&get)) {
+            self.or_first_of(&[(RANK_VARIABLE, Some(SIZE_VARIABLE))], get)
+        } else {
+            self.or_first_of(&VARIABLES, get)
+        }
+    }
+
+    /// Takes the missing values from the first launcher whose variables are set.
+    fn or_first_of(
+        mut self,
+        launchers: &[(&'static str, Option<&'static str>)],
+        get: impl Fn(&str) -> Option<String>,
+    ) -> Result<Self, RankError> {
         // A batch script has SLURM_PROCID too, but is not one of several tasks.
         let is_set = |(rank, size): &(&str, Option<&str>)| {
             get(rank).is_some() && (*rank != "SLURM_PROCID" || size.and_then(&get).is_some())
         };
-        let Some((rank, size)) = VARIABLES.into_iter().find(is_set) else { return Ok(self) };
+        let Some((rank, size)) = launchers.iter().copied().find(is_set) else { return Ok(self) };
         let number = |given: Option<u32>, variable: Option<&'static str>| match (given, variable) {
             (None, Some(variable)) if let Some(value) = get(variable) => {
                 value.parse().map(Some).map_err(|_| RankError::Variable { variable, value })
@@ -65,6 +86,8 @@ impl Partial {
         (self.rank, self.size) = (number(self.rank, Some(rank))?, number(self.size, size)?);
         let slurm_step = || Some(format!("slurm-{}.{}", get("SLURM_JOB_ID")?, get("SLURM_STEP_ID")?));
         let derived = || match rank {
+            // A lone command, such as a shell, may run several jobs at once, which need different names.
+            RANK_VARIABLE => get(JOB_NAME_VARIABLE).filter(|_| get(SIZE_VARIABLE).as_deref() != Some("1")),
             "PMI_RANK" => hydra_job().or_else(slurm_step),
             "SLURM_PROCID" => slurm_step(),
             // The host name of a pod is JOB-INDEX.
@@ -96,6 +119,23 @@ impl Partial {
             None => missing("job's name", "the same --job NAME to all ranks"),
         }
     }
+}
+
+/// Tells a command its place in a job, which a `scifs` in that command then takes as its own.
+pub(crate) fn export(command: &mut Command, job: &str, rank: u32, size: u32) {
+    command
+        .env(JOB_NAME_VARIABLE, job)
+        .env(RANK_VARIABLE, rank.to_string())
+        .env(SIZE_VARIABLE, size.to_string())
+        .env(OUTER_VARIABLE, describe_launcher(|name| std::env::var(name).ok()));
+}
+
+/// Returns the value for [`OUTER_VARIABLE`]. It has no rank, because `scifs run` can move ranks.
+fn describe_launcher(get: impl Fn(&str) -> Option<String>) -> String {
+    // Kubernetes is never started by a command, and the name of its job depends on the rank.
+    let get = |name: &str| get(name).filter(|_| name != "JOB_COMPLETION_INDEX");
+    let Partial { job, size, .. } = Partial::default().or_first_of(&VARIABLES, get).unwrap_or_default();
+    format!("{}/{}", job.unwrap_or_default(), size.unwrap_or_default())
 }
 
 /// Returns the variables of this process in which a job launcher has put its rank.
@@ -140,6 +180,16 @@ mod tests {
             Ok((name, rank, size)) => format!("{name} {rank}/{size}"),
             Err(error) => error.to_string(),
         }
+    }
+
+    #[test]
+    fn the_innermost_launcher_decides() {
+        let step = "SLURM_PROCID=2 SLURM_STEP_NUM_TASKS=3 SLURM_JOB_ID=70 SLURM_STEP_ID=1";
+        let own = "SCIFS_JOB=j SCIFS_RANK=1 SCIFS_SIZE=2 SCIFS_OUTER_LAUNCHER=";
+        assert_eq!(resolve(None, &format!("{own}/0")), "j 1/2");
+        assert_eq!(resolve(None, &format!("{own}slurm-70.1/3 {step}")), "j 1/2");
+        assert_eq!(resolve(None, &format!("{own}/0 {step}")), "slurm-70.1 2/3");
+        assert_eq!(resolve(None, &format!("SCIFS_RANK=0 SCIFS_SIZE=1 {own}/0")), "new 0/1");
     }
 
     #[test]

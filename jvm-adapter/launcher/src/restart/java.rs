@@ -8,10 +8,11 @@ use scifs_command::CliError;
 
 use super::board::CONTROL_DIR;
 use super::error::RunError;
-use super::ranks::{ATTEMPT_VARIABLE, RANK_VARIABLE, SIZE_VARIABLE, STATE_VARIABLE};
+use super::ranks::{ATTEMPT_VARIABLE, STATE_VARIABLE};
 use super::{Request, launch};
 use crate::error::{IoContext, JavaError};
 use crate::protocol::Membership;
+use crate::rank::{RANK_VARIABLE, SIZE_VARIABLE};
 use crate::{Args, TemporaryClusters, image, jdk, rank};
 
 const DEFAULT_HEAP: &str = "heap";

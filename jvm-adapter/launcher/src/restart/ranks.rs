@@ -25,8 +25,6 @@ use crate::with_cluster::MOUNT_VARIABLE;
 use crate::{rank, sys};
 
 pub(super) const STATE_VARIABLE: &str = "SCIFS_STATE";
-pub(super) const RANK_VARIABLE: &str = "SCIFS_RANK";
-pub(super) const SIZE_VARIABLE: &str = "SCIFS_SIZE";
 /// A number that differs between all starts of the ranks in one state directory.
 pub(super) const ATTEMPT_VARIABLE: &str = "SCIFS_ATTEMPT";
 const RESTARTS_VARIABLE: &str = "SCIFS_RESTARTS";
@@ -115,13 +113,12 @@ impl Ranks {
                 .args(&plan.command[1..])
                 .env(STATE_VARIABLE, &plan.state)
                 .env(MOUNT_VARIABLE, &plan.mountpoint)
-                .env(scifs_client::JOB_NAME_VARIABLE, &job)
-                .env(SIZE_VARIABLE, plan.size.to_string())
                 .env(ATTEMPT_VARIABLE, attempt.to_string())
                 .env(RESTARTS_VARIABLE, restarts.to_string())
                 .env(scifs_client::JOB_VARIABLE, format!("{}:{ticket}", calls.name))
                 .process_group(0);
-            for variable in rank::inherited_variables().chain([RANK_VARIABLE]) {
+            rank::export(&mut command, &job, number, plan.size);
+            for variable in rank::inherited_variables() {
                 command.env(variable, number.to_string());
             }
             // A process in the background is stopped if it reads from the terminal.

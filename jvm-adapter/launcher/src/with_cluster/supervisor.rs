@@ -21,7 +21,7 @@ use crate::error::IoContext;
 use crate::job_cluster::{Config, Event, Failure, JobCluster, Paths};
 use crate::protocol::signal_name;
 use crate::relay::{self, Notice, ReceivedSignal, complain, exit_code, signal_code};
-use crate::{children, sys};
+use crate::{children, rank, sys};
 
 /// How long the mount stays for killed processes. One that is blocked on it exits only after the node.
 const KILL_TIMEOUT: Duration = Duration::from_millis(500);
@@ -129,9 +129,8 @@ impl Supervisor<'_> {
             .env(MOUNT_VARIABLE, &paths.mountpoint)
             .env(SURVIVOR_VARIABLE, survivor_path)
             .env("SCIFS_RUNTIME_DIR", &paths.runtime)
-            .env("SCIFS_RANK", self.config.rank.to_string())
-            .env("SCIFS_SIZE", self.config.size.to_string())
             .process_group(self.launcher_group);
+        rank::export(&mut command, &self.config.name, self.config.rank, self.config.size);
         match sys::tie_to_parent(&mut command, None).spawn() {
             Ok(child) => self.stage = Stage::Running(child),
             Err(error) => {

@@ -531,3 +531,14 @@ fn jobs_do_not_share_barriers_even_if_they_have_the_same_name() {
     fs::write(site.sandbox.path("n0/go"), "").unwrap();
     site.finish(jobs.into_iter().flatten(), 0);
 }
+
+#[test]
+fn job_takes_the_ranks_that_with_cluster_was_given() {
+    let site = Site::new("job-nested", 0);
+    let launchers = [0, 1].map(|rank| {
+        let outer = format!("with-cluster --job j --rank {rank} --size 2 --shared-dir . -o memory=64M");
+        let line = format!("{outer} -- {} run --state job --hold-output", site.scifs);
+        site.spawn(&line, Some("echo $SCIFS_RANK/$SCIFS_SIZE"))
+    });
+    assert_eq!(site.finish(launchers, 0).0, "0/2\n1/2\n");
+}
