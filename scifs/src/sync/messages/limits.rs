@@ -8,7 +8,8 @@ pub const QUEUE_BYTES_MAX: usize = 128 << 10;
 /// What a queued message counts beyond its payload.
 pub const QUEUE_ENTRY_BYTES: usize = 64;
 
-/// The unfinished sends of one node, which thus cannot overflow a link. Further ones fail with `EAGAIN`.
+/// The unfinished sends of one node, which thus cannot overflow a link. Further messages fail with
+/// `EAGAIN`, and further gaps wait, merged into one per file.
 pub const SENDS_MAX: usize = 4096;
 
 /// The sends that a router holds back during its recovery.

@@ -4,12 +4,16 @@ use std::collections::BTreeMap;
 
 use super::limits::SENDS_MAX;
 use super::protocol::{Answer, Context, MessageError};
-use super::wire::{Audience, Body, Post};
+use super::wire::{Audience, Body, Place, Post};
 use crate::peers::MemberNo;
 use crate::sync::common::{Token, Violation};
 
 #[derive(Debug, Default)]
-pub(super) struct Sends(BTreeMap<Token, Sending>);
+pub(super) struct Sends {
+    active: BTreeMap<Token, Sending>,
+    /// The gaps that wait for room in `active`, merged into one per inode. They get it before any message.
+    postponed: BTreeMap<u64, (Place, Token)>,
+}
 
 #[derive(Debug)]
 struct Sending {
@@ -34,17 +38,29 @@ impl Sending {
 
 impl Sends {
     pub(super) fn count(&self) -> usize {
-        self.0.len()
+        self.active.len() + self.postponed.len()
     }
 
     pub(super) fn start(&mut self, cx: &mut Context, post: Post, token: Token) {
-        // No process could repeat a gap that was refused.
-        if self.0.len() >= SENDS_MAX && post.payload.is_some() {
-            return cx.complete(token, Err(MessageError::TooManySends));
+        if self.active.len() >= SENDS_MAX {
+            if post.payload.is_some() {
+                return cx.complete(token, Err(MessageError::TooManySends));
+            }
+            // No process could repeat a gap that was refused.
+            return self.postpone(cx, post.place, token);
         }
         let mut sending = Sending { post, progress: Progress::default() };
         sending.transmit(cx, token);
-        self.0.insert(token, sending);
+        self.active.insert(token, sending);
+    }
+
+    fn postpone(&mut self, cx: &mut Context, place: Place, token: Token) {
+        if let Some((waiting, _)) = self.postponed.get_mut(&place.inode) {
+            *waiting = waiting.extended_to(&place);
+            cx.complete(token, Ok(Answer::Sent(0)));
+        } else {
+            self.postponed.insert(place.inode, (place, token));
+        }
     }
 
     pub(super) fn on_routed(&mut self, cx: &mut Context, from: MemberNo, token: Token, nodes: u32) {
@@ -59,7 +75,7 @@ impl Sends {
     }
 
     fn advance(&mut self, cx: &mut Context, from: MemberNo, token: Token, step: impl FnOnce(&mut Progress)) {
-        let Some(sending) = self.0.get_mut(&token) else {
+        let Some(sending) = self.active.get_mut(&token) else {
             return cx.report_violation(from, Violation::UnsolicitedReply);
         };
         step(&mut sending.progress);
@@ -71,15 +87,43 @@ impl Sends {
             // The chosen subscription has just ended, so another one gets the message.
             return sending.transmit(cx, token);
         }
-        self.0.remove(&token);
+        self.active.remove(&token);
         cx.complete(token, Ok(Answer::Sent(subscriptions)));
+        if let Some((_, (place, token))) = self.postponed.pop_first() {
+            self.start(cx, Post { place, audience: Audience::All, payload: None }, token);
+        }
+        debug_assert!(self.postponed.is_empty() || self.active.len() == SENDS_MAX);
     }
 
     /// Continues after an epoch change. A message may have arrived already, so it is not repeated.
     pub(super) fn replace_with_gaps(&mut self, cx: &mut Context) {
-        for (token, sending) in &mut self.0 {
+        for (token, sending) in &mut self.active {
             sending.post.payload = None;
             sending.transmit(cx, *token);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sync::common::testing::view;
+    use crate::sync::common::{Engine, Event};
+    use crate::sync::messages::{Input, MessageProtocol};
+
+    #[test]
+    fn gaps_beyond_the_limit_are_merged_and_sent_later() {
+        let (mut engine, _) = Engine::<MessageProtocol>::new(MemberNo(0), view(1, 1));
+        let place = |offset| Place { inode: 1, offset, bytes: 1 };
+        let last = 2 * SENDS_MAX as u64;
+        // No send can finish, because the new member never answers.
+        engine.handle(Event::View(view(2, 2)));
+        for number in 1..=last {
+            let post = Post { place: place(number), audience: Audience::All, payload: None };
+            engine.handle(Event::Local(Input::Send { post, token: Token(number) }));
+        }
+        assert_eq!(engine.protocol.send_count(), SENDS_MAX + 1);
+        engine.handle(Event::View(view(3, 1)));
+        assert_eq!(engine.protocol.send_count(), 0);
     }
 }

@@ -24,6 +24,12 @@ impl Place {
         self.inode == other.inode && self.offset < other.end() && other.offset < self.end()
     }
 
+    /// Returns the smallest range that also covers another one of the same file.
+    pub(super) fn extended_to(&self, other: &Self) -> Self {
+        let offset = self.offset.min(other.offset);
+        Self { inode: self.inode, offset, bytes: self.end().max(other.end()) - offset }
+    }
+
     fn end(&self) -> u64 {
         self.offset.saturating_add(self.bytes)
     }
