@@ -8,7 +8,7 @@ use zerocopy::{FromBytes, Immutable, IntoBytes};
 
 use crate::{FileKey, IOC_TYPE};
 
-/// Returns the [`FileKey`] for watching a directory. Directories only.
+/// Returns the [`FileKey`] for watching a directory, which is valid until that is closed. Directories only.
 pub const WATCH_KEY: u32 = request_code_read!(IOC_TYPE, 30, FileKey::BYTES) as u32;
 
 /// Takes a [`Watch`], and returns it with the revision in `since` after which changes are reported. Control

@@ -383,7 +383,8 @@ impl Filesystem for SciFs {
     }
 
     fn opendir(&self, req: &Request, _: INodeNo, _: OpenFlags, reply: ReplyOpen) {
-        self.begin("opendir", req, reply).finish().opened(FileHandle(0), FopenFlags::empty());
+        let fh = FileHandle(self.state.control_files.open_directory());
+        self.begin("opendir", req, reply).finish().opened(fh, FopenFlags::empty());
     }
 
     fn readdir(&self, req: &Request, ino: INodeNo, _: FileHandle, offset: u64, reply: ReplyDirectory) {
@@ -396,7 +397,8 @@ impl Filesystem for SciFs {
         });
     }
 
-    fn releasedir(&self, req: &Request, _: INodeNo, _: FileHandle, _: OpenFlags, reply: ReplyEmpty) {
+    fn releasedir(&self, req: &Request, _: INodeNo, fh: FileHandle, _: OpenFlags, reply: ReplyEmpty) {
+        self.state.control_files.release_directory(fh.0);
         self.begin("releasedir", req, reply).send(Ok(()));
     }
 
@@ -723,7 +725,9 @@ impl Filesystem for SciFs {
         let caller = ioctl::Caller { uid, gid: req.gid(), thread, may_attach };
         let target = match ino {
             control::INODE => Target::Control(fh.0),
-            _ if flags.contains(IoctlFlags::FUSE_IOCTL_DIR) => Target::Directory(inode_of(ino)),
+            _ if flags.contains(IoctlFlags::FUSE_IOCTL_DIR) => {
+                Target::Directory { inode: inode_of(ino), fh: fh.0 }
+            }
             _ => Target::File(fh.0),
         };
         ioctl::dispatch(&self.state, caller, target, command, input, self.begin("ioctl", req, reply));

@@ -31,7 +31,7 @@ pub(crate) struct Caller {
 pub(crate) enum Target {
     File(u64),
     Control(u64),
-    Directory(Inode),
+    Directory { inode: Inode, fh: u64 },
 }
 
 pub(crate) fn dispatch(
@@ -129,8 +129,8 @@ pub(crate) fn dispatch(
                 control::claim(state, caller, fh, claim, reply);
             })
         }
-        (abi::WATCH_KEY, Target::Directory(inode)) => {
-            send_output(reply, Ok(state.control_files.watch_key(inode).to_bytes()))
+        (abi::WATCH_KEY, Target::Directory { inode, fh }) => {
+            send_output(reply, Ok(state.control_files.issue_watch_key(inode, fh).to_bytes()))
         }
         (abi::WATCH, Target::Control(fh)) => {
             with_input(abi::Watch::from_bytes(input), reply, |request, reply| {

@@ -11,7 +11,7 @@ use crate::services::errno::namespace_errno;
 /// Turns a handle of the control file into a watch. Returns the revision after which it reports changes.
 pub(super) fn start(state: &MountState, caller: Caller, fh: u64, request: &abi::Watch) -> Result<u64, Errno> {
     // Without the key, a process could guess the number of a directory outside its bind mount.
-    if request.key != state.control_files.watch_key(request.key.inode) {
+    if !state.control_files.is_watch_key(request.key) {
         return Err(Errno::ACCESS);
     }
     if request.reserved != 0 || request.flags & !abi::WATCH_RECURSIVE != 0 {

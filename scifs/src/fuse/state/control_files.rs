@@ -11,8 +11,9 @@ use scifs_abi::FileKey;
 use crate::namespace::Inode;
 use crate::sync::futex::BarrierName;
 
-/// Distinguishes control handles from those of regular files.
+/// Distinguishes control and directory handles from those of regular files.
 const CONTROL_HANDLE: u64 = 1 << 63;
+const DIRECTORY_HANDLE: u64 = 1 << 62;
 
 #[derive(Default)]
 pub(crate) struct ControlFiles {
@@ -20,6 +21,8 @@ pub(crate) struct ControlFiles {
     key_hasher: RandomState,
     opened: AtomicU64,
     handles: Mutex<FxHashMap<u64, ControlHandle>>,
+    /// The directories of the valid watch keys, by secret. An open directory has at most one.
+    watch_keys: Mutex<FxHashMap<u64, Inode>>,
 }
 
 #[derive(Default)]
@@ -47,8 +50,28 @@ impl ControlFiles {
         FileKey { inode, secret: self.key_hasher.hash_one((inode, "write")) }
     }
 
-    pub(crate) fn watch_key(&self, directory: Inode) -> FileKey {
-        FileKey { inode: directory, secret: self.key_hasher.hash_one((directory, "watch")) }
+    /// Returns a handle for an open directory, which needs no state unless it is asked for a watch key.
+    pub(crate) fn open_directory(&self) -> u64 {
+        DIRECTORY_HANDLE | self.opened.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Returns a key that is valid until the handle of the directory is released.
+    pub(crate) fn issue_watch_key(&self, directory: Inode, fh: u64) -> FileKey {
+        let secret = self.watch_secret(fh);
+        self.watch_keys.lock().insert(secret, directory);
+        FileKey { inode: directory, secret }
+    }
+
+    pub(crate) fn is_watch_key(&self, key: FileKey) -> bool {
+        self.watch_keys.lock().get(&key.secret) == Some(&key.inode)
+    }
+
+    pub(crate) fn release_directory(&self, fh: u64) {
+        self.watch_keys.lock().remove(&self.watch_secret(fh));
+    }
+
+    fn watch_secret(&self, fh: u64) -> u64 {
+        self.key_hasher.hash_one((fh, "watch"))
     }
 
     /// Returns a new handle. Handles are never reused.
@@ -93,5 +116,20 @@ impl ControlFiles {
 
     pub(crate) fn handles(&self) -> Vec<u64> {
         self.handles.lock().keys().copied().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn watch_key_is_valid_only_for_its_directory_and_while_that_is_open() {
+        let files = ControlFiles::default();
+        let handles = [files.open_directory(), files.open_directory()];
+        let keys = handles.map(|fh| files.issue_watch_key(5, fh));
+        assert!(!files.is_watch_key(FileKey { inode: 6, ..keys[0] }));
+        files.release_directory(handles[0]);
+        assert_eq!(keys.map(|key| files.is_watch_key(key)), [false, true]);
     }
 }
