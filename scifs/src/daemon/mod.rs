@@ -123,10 +123,10 @@ impl Mount {
         }
 
         // The first incarnation starts the file system layer, because its pager needs the page cache.
-        let (started_tx, started_rx) = crossbeam_channel::unbounded();
+        let (started_tx, started_rx) = crossbeam_channel::bounded(1);
         let start_frontend: StartFrontend = Box::new(move |node| {
             let fuse = Arc::new(FuseService::start(fuse_config, node).map_err(|error| error.to_string())?);
-            let _ = started_tx.send(Arc::clone(&fuse));
+            let _ = started_tx.try_send(Arc::clone(&fuse));
             Ok(fuse)
         });
         let services = ServiceConfig { replicate_interval: config.replicate_interval, start_frontend };

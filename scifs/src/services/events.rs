@@ -4,6 +4,7 @@
 //! itself be waiting for an event to be applied.
 
 use std::ops::RangeInclusive;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use crossbeam_channel::{Receiver, Sender};
@@ -12,6 +13,7 @@ use scios::memory::MetadataCharge;
 use super::frontend::{Done, Frontend, Origin};
 use super::incarnation::Services;
 use super::incarnations::Incarnations;
+use super::limits::EVENTS_QUEUED_MAX;
 use super::lock_id::{claim_lock_id, resize_lock_id};
 use super::state::NodeState;
 use crate::namespace::{
@@ -32,11 +34,43 @@ pub(super) enum Message {
         inode: Inode,
         dropped: Vec<RangeInclusive<u32>>,
     },
+    /// Stands for the events that are dropped until the event thread clears the flag.
+    Overflow {
+        incarnation: u64,
+        is_queued: Arc<AtomicBool>,
+    },
     /// Activates an incarnation once all earlier events are applied.
     Activate {
         incarnation: u64,
     },
     Shutdown,
+}
+
+/// Passes the events of one incarnation to the event thread. It cannot wait for room, because it runs under
+/// the cluster lock, which that thread needs.
+struct EventSender {
+    incarnation: u64,
+    /// Disconnected after shutdown, when events no longer matter.
+    messages: Sender<Message>,
+    is_overflow_queued: Arc<AtomicBool>,
+}
+
+impl EventSender {
+    /// Returns `status`, unless the event thread will not see the message.
+    fn send(&self, message: Message, status: EventStatus) -> EventStatus {
+        // The request that has caused a deferred event waits for it, which bounds their number.
+        let message = if status == EventStatus::Deferred || self.messages.len() < EVENTS_QUEUED_MAX {
+            message
+        } else if self.is_overflow_queued.swap(true, Ordering::SeqCst) {
+            return EventStatus::Done;
+        } else {
+            Message::Overflow {
+                incarnation: self.incarnation,
+                is_queued: Arc::clone(&self.is_overflow_queued),
+            }
+        };
+        self.messages.send(message).map_or(EventStatus::Done, |()| status)
+    }
 }
 
 /// Receives the namespace callbacks of one incarnation. Never blocks.
@@ -48,8 +82,7 @@ pub(super) struct NamespaceObserver {
     frontend: Weak<dyn Frontend>,
     /// The memory of the replica.
     charge: MetadataCharge,
-    /// Disconnected after shutdown, when events no longer matter.
-    events: Sender<Message>,
+    events: EventSender,
 }
 
 impl NamespaceObserver {
@@ -65,7 +98,7 @@ impl NamespaceObserver {
             incarnations: Arc::downgrade(&state.incarnations),
             frontend: Arc::downgrade(frontend),
             charge: state.files.memory().charge_metadata(0),
-            events,
+            events: EventSender { incarnation, messages: events, is_overflow_queued: Arc::default() },
         }
     }
 
@@ -80,8 +113,8 @@ impl Observer for NamespaceObserver {
         let status = match event {
             Event::Grown { inode, .. } if self.files.get(inode).is_none() => return EventStatus::Done,
             Event::LayoutChanged { inode, dropped, .. } if self.files.get(inode).is_none() => {
-                let _ = self.events.send(Message::UntrackedLayout { incarnation, inode, dropped });
-                return EventStatus::Done;
+                let message = Message::UntrackedLayout { incarnation, inode, dropped };
+                return self.events.send(message, EventStatus::Done);
             }
             // The fence must be raised before the pager applies the view, so it cannot wait in the queue.
             Event::RolledBack { inode, rollbacks } => {
@@ -95,10 +128,7 @@ impl Observer for NamespaceObserver {
             }
             _ => EventStatus::Done,
         };
-        match self.events.send(Message::Event { incarnation, index, event }) {
-            Ok(()) => status,
-            Err(_) => EventStatus::Done,
-        }
+        self.events.send(Message::Event { incarnation, index, event }, status)
     }
 
     fn changed(&self, revision: u64, changes: Vec<Change>, is_local: bool) {
@@ -173,6 +203,16 @@ impl EventLoop {
                 Message::UntrackedLayout { incarnation, inode, dropped } => {
                     if let Some(services) = self.state.incarnations.get(incarnation) {
                         services.pager.discard_generations(inode, &dropped);
+                    }
+                }
+                Message::Overflow { incarnation, is_queued } => {
+                    tracing::warn!(
+                        "this node has fallen behind the changes of the namespace; checking all its files"
+                    );
+                    // The replica already reflects every event that was dropped before this.
+                    is_queued.store(false, Ordering::SeqCst);
+                    if let Some(services) = self.state.incarnations.get(incarnation) {
+                        self.resynchronize(&services);
                     }
                 }
                 Message::Activate { incarnation } => self.activate(incarnation),
@@ -262,7 +302,7 @@ impl EventLoop {
         }
     }
 
-    /// Reconciles all known files with a replica that was restored from a snapshot and so skipped events.
+    /// Reconciles all known files with the replica, after a snapshot or an overflow has skipped events.
     fn resynchronize(&self, services: &Arc<Services>) {
         self.state.orphans.forget_all_released();
         self.frontend.on_snapshot(services);
@@ -295,5 +335,23 @@ impl EventLoop {
         for inode in services.namespace.orphans() {
             self.state.orphans.insert(inode);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn full_queue_takes_only_one_overflow_and_the_events_that_a_request_waits_for() {
+        let (messages, queue) = crossbeam_channel::unbounded();
+        let sender = EventSender { incarnation: 0, messages, is_overflow_queued: Arc::default() };
+        let send = |event, status| sender.send(Message::Event { incarnation: 0, index: 1, event }, status);
+        for _ in 0..EVENTS_QUEUED_MAX + 10 {
+            send(Event::Deleted { inode: 2 }, EventStatus::Done);
+        }
+        assert_eq!(send(Event::Grown { inode: 3, size: 1 }, EventStatus::Deferred), EventStatus::Deferred);
+        let excess: Vec<_> = queue.try_iter().skip(EVENTS_QUEUED_MAX).collect();
+        assert!(matches!(excess[..], [Message::Overflow { .. }, Message::Event { .. }]));
     }
 }

@@ -32,6 +32,7 @@ mod frontend;
 mod hot;
 mod incarnation;
 mod incarnations;
+mod limits;
 pub(crate) mod lock_id;
 mod metadata;
 mod node;

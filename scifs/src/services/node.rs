@@ -38,6 +38,7 @@ pub struct NodeServices {
 
 impl NodeServices {
     pub fn start(state: NodeState, frontend: Arc<dyn Frontend>) -> io::Result<Self> {
+        // The observers enforce the bound, because they must not block.
         let (events, messages) = unbounded();
         let event_loop = EventLoop::new(state.clone(), Arc::clone(&frontend));
         let event_thread =

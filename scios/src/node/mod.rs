@@ -86,6 +86,7 @@ impl Node {
         let memory = Memory::growable(config.memory_bytes, MachineMemory::read()?.total_bytes)?;
         let registry = Registry::new();
         memory.register_metrics(&registry);
+        // An incarnation sends only its end, and the next one starts after that has been received.
         let (to_supervisor, events) = unbounded();
         let resources = Resources { memory, registry, hooks };
         let incarnation = Incarnation::launch(&config, &resources, 0, None, to_supervisor.clone())?;
