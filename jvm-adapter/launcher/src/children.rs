@@ -7,7 +7,7 @@ use std::{fs, io, thread};
 
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, set_child_subreaper, waitpid};
-use scifs_command::CliError;
+use scifs_command::{CliError, INTERCEPTOR_NAME};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -53,16 +53,31 @@ fn list(spared: &[u32]) -> Vec<Pid> {
     families(spared).remove(&std::process::id()).unwrap_or_default()
 }
 
-/// Lists the descendants of this process, except those of `spared`. Parents precede their children.
-fn descendants(spared: &[u32]) -> Vec<Pid> {
+/// Lists the descendants of this process that can be stopped next, except those of `spared`.
+///
+/// A process cannot stop while it waits for another in certain calls, so that one must run until it has. The
+/// parent of a vfork waits for its child, and a program under `scifs exec` for its interceptor.
+fn next_to_stop(spared: &[u32], stopped: &[Pid]) -> Vec<Pid> {
     let mut families = families(spared);
-    let mut found = families.remove(&std::process::id()).unwrap_or_default();
-    let mut next = 0;
-    while let Some(parent) = found.get(next) {
-        found.extend(families.remove(&(parent.as_raw_pid() as u32)).unwrap_or_default());
-        next += 1;
+    let mut unvisited = families.remove(&std::process::id()).unwrap_or_default();
+    let mut programs = Vec::new();
+    let mut interceptors = Vec::new();
+    while let Some(pid) = unvisited.pop() {
+        if !stopped.contains(&pid) {
+            if !is_interceptor(pid) {
+                programs.push(pid);
+                continue;
+            }
+            interceptors.push(pid);
+        }
+        unvisited.extend(families.remove(&(pid.as_raw_pid() as u32)).unwrap_or_default());
     }
-    found
+    if programs.is_empty() { interceptors } else { programs }
+}
+
+fn is_interceptor(pid: Pid) -> bool {
+    let name = fs::read(format!("/proc/{}/comm", pid.as_raw_pid())).unwrap_or_default();
+    name.trim_ascii_end() == INTERCEPTOR_NAME.to_bytes()
 }
 
 /// Returns whether no thread of a process can run.
@@ -78,7 +93,8 @@ pub(crate) struct Paused(Vec<Pid>);
 impl Paused {
     /// Returns whether none of the processes can run.
     pub(crate) fn is_halted(&self) -> bool {
-        self.0.iter().all(|pid| is_halted(*pid))
+        // Interceptors come first, because one that runs can continue the thread that it traces.
+        self.0.iter().rev().all(|pid| is_halted(*pid))
     }
 }
 
@@ -93,27 +109,27 @@ impl Drop for Paused {
 }
 
 /// Stops all descendants except those of `spared`. Returns `None`, and lets them continue, if that takes
-/// longer than `timeout`: the parent of a vfork cannot stop while its child is stopped.
+/// longer than `timeout`.
 pub(crate) fn pause(spared: &[u32], timeout: Duration) -> io::Result<Option<Paused>> {
     let deadline = Instant::now() + timeout;
     let mut paused = Paused(Vec::new());
     loop {
         // The listing is complete only if no process could fork while it was made.
-        let were_halted = paused.is_halted();
-        let mut running = descendants(spared);
-        running.retain(|pid| !paused.0.contains(pid));
-        if were_halted && running.is_empty() {
-            return Ok(Some(paused));
+        if paused.is_halted() {
+            let next = next_to_stop(spared, &paused.0);
+            if next.is_empty() {
+                return Ok(Some(paused));
+            }
+            for pid in next {
+                match kill_process(pid, Signal::STOP) {
+                    Ok(()) => paused.0.push(pid),
+                    Err(Errno::SRCH) => {}
+                    Err(errno) => return Err(errno.into()),
+                }
+            }
         }
         if Instant::now() > deadline {
             return Ok(None);
-        }
-        for pid in running {
-            match kill_process(pid, Signal::STOP) {
-                Ok(()) => paused.0.push(pid),
-                Err(Errno::SRCH) => {}
-                Err(errno) => return Err(errno.into()),
-            }
         }
         thread::sleep(POLL_INTERVAL);
     }

@@ -542,3 +542,17 @@ fn job_takes_the_ranks_that_with_cluster_was_given() {
     });
     assert_eq!(site.finish(launchers, 0).0, "0/2\n1/2\n");
 }
+
+#[test]
+fn checkpoint_pauses_processes_that_wait_for_a_child_an_interceptor_or_a_lock() {
+    let site = Site::for_scripts("job-helpers", 1);
+    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/jobs_helper.c");
+    let helper = site.sandbox.path("helper");
+    scifs_harness::run(Command::new("gcc").args(["-static", "-pthread", source, "-o", &helper])).unwrap();
+    let script = "
+        $SANDBOX/scifs exec -- $SANDBOX/helper &
+        until [ -s file ]; do sleep 0.05; done
+        for round in $(seq 10); do checkpoint; done
+        kill $!";
+    site.run("run --state job --restarts 0", Some(script), 0);
+}

@@ -159,7 +159,7 @@ fn detach(kept: BorrowedFd<'_>) -> Result<(), Errno> {
     unsafe { libc::signal(libc::SIGCHLD, libc::SIG_DFL) };
     process::setpgid(None, None)?;
     process::chdir("/")?;
-    thread::set_name(c"scifs-intercept")?;
+    thread::set_name(scifs_command::INTERCEPTOR_NAME)?;
     close_all_except(kept);
     Ok(())
 }
