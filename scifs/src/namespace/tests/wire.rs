@@ -321,7 +321,7 @@ fn encodings_match_golden_bytes() {
     .concat();
     assert_eq!(create.encode().unwrap(), golden);
     let variants: Vec<_> = commands().iter().map(|command| command.encode().unwrap()[0]).collect();
-    assert_eq!(variants, [0, 0, 0, 0, 4, 4, 4, 1, 2, 3, 5, 6, 7, 9, 10, 11, 12, 8, 13, 14, 15]);
+    assert_eq!(variants, [0, 0, 0, 0, 4, 4, 4, 1, 2, 3, 5, 6, 7, 9, 10, 11, 12, 8, 13, 14, 15, 17, 16]);
     assert_eq!(encode_outcome(258, &Ok(CommandResult::Done)).unwrap(), [0x82, 2, 0, 0]);
     assert_eq!(encode_outcome(1, &Err(FsError::Exists)).unwrap(), [1, 1, 2]);
     assert_eq!(bytes_of(&QueryRequest(Query::ReadDir { inode: 1, after: 2, max: 3 })), [2, 1, 2, 3]);
