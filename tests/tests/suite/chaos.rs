@@ -15,5 +15,5 @@ fn killed_node_fails_the_run_and_leaves_only_logs() {
     let left = std::fs::read_dir(report["logs"].as_str().unwrap()).unwrap();
     let mut left: Vec<_> = left.map(|entry| entry.unwrap().file_name()).collect();
     left.sort();
-    assert_eq!(left, ["n1.log", "n2.log", "n3.log", "postgres.log"]);
+    assert_eq!(left, ["n1.log", "n2.log", "n3.log", "postgres.keys", "postgres.log"]);
 }
