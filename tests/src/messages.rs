@@ -281,7 +281,7 @@ impl Workload<MessageProtocol> for Processes {
     type Action = Action;
 
     fn on_start(&mut self, cluster: &mut Cluster, node: MemberNo) {
-        cluster.engine(node).protocol.mutation = self.mutation;
+        cluster.engine(node).set_mutation(self.mutation);
         for _ in 0..ACTIONS_PER_NODE {
             let delay = cluster.random.below(PERIOD_NS);
             cluster.schedule(delay, node, Action::Random);

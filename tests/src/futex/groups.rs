@@ -254,7 +254,7 @@ impl Workload<FutexProtocol> for GroupWorkload {
     type Action = Action;
 
     fn on_start(&mut self, cluster: &mut Cluster, node: MemberNo) {
-        cluster.engine(node).protocol.mutation = self.mutation;
+        cluster.engine(node).set_mutation(self.mutation);
     }
 
     fn on_crash(&mut self, node: MemberNo) {

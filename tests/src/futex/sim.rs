@@ -315,7 +315,7 @@ impl Workload<FutexProtocol> for FutexWorkload {
     type Action = Action;
 
     fn on_start(&mut self, cluster: &mut Cluster, node: MemberNo) {
-        cluster.engine(node).protocol.mutation = self.mutation;
+        cluster.engine(node).set_mutation(self.mutation);
         for _ in 0..self.config.threads_per_node {
             self.schedule_call(cluster, node, self.config.calls_per_thread);
         }

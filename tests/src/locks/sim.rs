@@ -154,7 +154,7 @@ impl Workload<LockProtocol> for LockWorkload {
     type Action = Action;
 
     fn on_start(&mut self, cluster: &mut Cluster, node: MemberNo) {
-        cluster.engine(node).protocol.mutation = self.mutation;
+        cluster.engine(node).set_mutation(self.mutation);
         let count = self.config.threads_per_node;
         let threads = (0..count).map(|index| self.new_thread(&mut cluster.random, index)).collect();
         self.threads.insert(node, threads);

@@ -34,6 +34,9 @@ pub trait Protocol: Debug + Default {
     type Error: Debug;
     /// Work that the driver must do on behalf of a pending request.
     type Upcall: Debug;
+    /// The deliberate bugs that the simulator must detect.
+    #[cfg(feature = "mutations")]
+    type Mutation: Copy + Debug;
 
     /// Announces a new node to the other members, whose recovery may be waiting for its report.
     fn on_start(&mut self, cx: &mut Context<Self>);
@@ -44,7 +47,7 @@ pub trait Protocol: Debug + Default {
     /// Starts recovery. `cx` already reflects the new view.
     fn on_new_epoch(&mut self, cx: &mut Context<Self>);
     /// Returns whether a test mutation has disabled the epoch check.
-    fn accepts_stale_messages(&self) -> bool;
+    fn accepts_stale_messages(cx: &Context<Self>) -> bool;
 }
 
 /// An input of the engine.
@@ -97,6 +100,8 @@ pub struct Context<P: Protocol> {
     effects: Vec<Effect<P>>,
     /// Messages to this node, which are handled before [`Engine::handle`] returns.
     loopback: VecDeque<P::Body>,
+    #[cfg(feature = "mutations")]
+    mutation: Option<P::Mutation>,
 }
 
 impl<P: Protocol> Context<P> {
@@ -124,6 +129,11 @@ impl<P: Protocol> Context<P> {
     /// Returns the member responsible for `hash`. Within an epoch, all nodes compute the same result.
     pub(crate) fn member_for(&self, hash: u64) -> MemberNo {
         self.registrars.of_hash(hash)
+    }
+
+    #[cfg(feature = "mutations")]
+    pub(crate) fn mutation(&self) -> Option<P::Mutation> {
+        self.mutation
     }
 
     pub(crate) fn send(&mut self, to: MemberNo, body: P::Body) {
@@ -168,6 +178,8 @@ impl<P: Protocol> Engine<P> {
             has_lost_member: false,
             effects: Vec::new(),
             loopback: VecDeque::new(),
+            #[cfg(feature = "mutations")]
+            mutation: None,
         };
         let mut engine = Self { protocol: P::default(), cx, early_messages: EarlyMessages::default() };
         if has_missed_epoch_change {
@@ -194,6 +206,11 @@ impl<P: Protocol> Engine<P> {
         self.cx.epoch()
     }
 
+    #[cfg(feature = "mutations")]
+    pub fn set_mutation(&mut self, mutation: Option<P::Mutation>) {
+        self.cx.mutation = mutation;
+    }
+
     fn drain(&mut self) -> Vec<Effect<P>> {
         let me = self.cx.me;
         while let Some(body) = self.cx.loopback.pop_front() {
@@ -204,7 +221,7 @@ impl<P: Protocol> Engine<P> {
 
     fn on_message(&mut self, from: MemberNo, message: Envelope<P::Body>) {
         match message.epoch.cmp(&self.epoch()) {
-            Ordering::Less if !self.protocol.accepts_stale_messages() => {}
+            Ordering::Less if !P::accepts_stale_messages(&self.cx) => {}
             Ordering::Less | Ordering::Equal => self.protocol.on_message(&mut self.cx, from, message.body),
             Ordering::Greater => {
                 if self.early_messages.push(from, message).is_err() {
@@ -248,11 +265,11 @@ pub(crate) fn mix(hash: u64, value: u64) -> u64 {
 /// Tests whether a variant of the calling protocol's `Mutation` enum is active. Always `false` without the
 /// `mutations` feature.
 macro_rules! mutant {
-    ($protocol:expr, $name:ident) => {{
+    ($cx:expr, $name:ident) => {{
         #[cfg(feature = "mutations")]
-        let is_mutant = $protocol.mutation == Some(super::Mutation::$name);
+        let is_mutant = $cx.mutation() == Some(super::Mutation::$name);
         #[cfg(not(feature = "mutations"))]
-        let is_mutant = false;
+        let (is_mutant, _) = (false, &$cx);
         is_mutant
     }};
 }

@@ -78,7 +78,7 @@ impl FutexProtocol {
         let Some(pending) = self.pending.get_mut(&token) else { return };
         pending.phase = Phase::Dequeuing { reason };
         let key = pending.key;
-        if mutant!(self, SkipDequeue) {
+        if mutant!(cx, SkipDequeue) {
             return self.finish(cx, token, Err(reason));
         }
         cx.submit(key, QueueOp::Dequeue { token });
@@ -125,7 +125,7 @@ impl FutexProtocol {
 
     pub(super) fn on_checked(&mut self, cx: &mut Context, token: Token, check: u64, result: CheckResult) {
         let Some(pending) = self.pending.get_mut(&token) else { return };
-        if pending.phase != (Phase::Checking { check }) && !mutant!(self, AcceptStaleCheck) {
+        if pending.phase != (Phase::Checking { check }) && !mutant!(cx, AcceptStaleCheck) {
             return;
         }
         match result {
@@ -191,7 +191,7 @@ impl FutexProtocol {
     ) {
         let ReleasedRound { leader, parties, broken } = released;
         let me = cx.me();
-        self.record_round(me, id, &parties);
+        self.record_round(cx, id, &parties);
         for waiter in parties.iter().map(|party| party.waiter).filter(|waiter| waiter.node == me) {
             self.finish(cx, waiter.token, Ok(u32::from(waiter == leader)));
         }
@@ -225,7 +225,7 @@ impl FutexProtocol {
         // A notification that was resent in a new epoch gets a second reply, but completes only once.
         let first = pending.phase == Phase::Notifying;
         pending.phase = Phase::AwaitingAcks;
-        if acked || mutant!(self, ForgetUnackedNotify) {
+        if acked || mutant!(cx, ForgetUnackedNotify) {
             self.pending.remove(&token);
         }
         if first {

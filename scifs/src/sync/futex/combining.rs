@@ -30,7 +30,7 @@ impl FutexProtocol {
         let is_known = |node| cx.members().any(|member| member == node);
         if root != cx.me() && !branch.position.neighbours().all(is_known) {
             branch.state = BranchState::Stopped;
-        } else if mutant!(self, ArriveBeforePlanted) {
+        } else if mutant!(cx, ArriveBeforePlanted) {
             branch.state = BranchState::Running;
         }
         self.trees.insert(id, branch);
@@ -83,7 +83,7 @@ impl FutexProtocol {
         let held = branch.take_held();
         let leader = if branch.has_leader { held.last().copied() } else { None };
         for token in held {
-            self.postpone_break(token);
+            self.postpone_break(cx, token);
             self.finish(cx, token, Ok(u32::from(leader == Some(token))));
         }
     }
@@ -137,7 +137,7 @@ impl FutexProtocol {
         };
         branch.state = BranchState::Stopped;
         // The last round's `Released` is still on its way down, or was lost with its epoch.
-        if branch.passed < passed && !mutant!(self, DissolveWithoutRelease) {
+        if branch.passed < passed && !mutant!(cx, DissolveWithoutRelease) {
             self.release_held(cx, id);
         }
         for token in self.trees.get_mut(id).map(Branch::take_held).unwrap_or_default() {
@@ -146,7 +146,7 @@ impl FutexProtocol {
                 cx.send(owner, Body::Held { waiter: pending.report(token) });
             }
         }
-        if mutant!(self, ForgetTreeEarly) {
+        if mutant!(cx, ForgetTreeEarly) {
             self.trees.remove(id);
         }
         cx.send(owner, Body::Ack { decision: ack });

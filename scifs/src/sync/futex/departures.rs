@@ -24,7 +24,7 @@ impl FutexProtocol {
     /// last round. `newest` has just been inserted, and `was_mixed` describes the queue before that.
     pub(super) fn introduce(&self, cx: &mut Context, key: Key, newest: WaiterId, was_mixed: bool) {
         let Some(queue) = self.queues.get(&key) else { return };
-        if !queue.is_mixed() || mutant!(self, SkipIntroductions) {
+        if !queue.is_mixed() || mutant!(cx, SkipIntroductions) {
             return;
         }
         for node in queue.nodes() {
@@ -44,7 +44,7 @@ impl FutexProtocol {
     pub(super) fn on_depart(&mut self, cx: &mut Context, key: Key, participant: WaiterId, died: bool) {
         self.dissolve_tree_of(cx, key);
         let nodes = cx.members().chain(self.barrier_clients.iter().copied()).collect();
-        if died && !mutant!(self, AdmitDuringBreak) {
+        if died && !mutant!(cx, AdmitDuringBreak) {
             self.defer_arrivals(key);
         }
         self.send_departure(cx, key, participant, died, nodes);

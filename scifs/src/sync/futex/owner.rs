@@ -93,7 +93,7 @@ impl FutexProtocol {
     }
 
     fn sleep(&mut self, cx: &mut Context, key: Key, id: WaiterId) {
-        let ignore_race = mutant!(self, SleepThroughNotify);
+        let ignore_race = mutant!(cx, SleepThroughNotify);
         let Some(queue) = self.queues.get_mut(&key) else { return };
         let token = id.token;
         match queue.sleep(id, ignore_race) {
@@ -125,8 +125,8 @@ impl FutexProtocol {
     }
 
     fn on_notify(&mut self, cx: &mut Context, key: Key, notifier: WaiterId, count: u32, retry: bool) {
-        let wake_checking = mutant!(self, WakeWhileChecking);
-        let retry = retry && !mutant!(self, IgnoreRetryFlag);
+        let wake_checking = mutant!(cx, WakeWhileChecking);
+        let retry = retry && !mutant!(cx, IgnoreRetryFlag);
         let mut woken = Vec::new();
         let mut cause = WakeCause::Notified;
         if let Some(queue) = self.queues.get_mut(&key) {

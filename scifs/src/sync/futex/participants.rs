@@ -123,11 +123,12 @@ impl FutexProtocol {
     }
 
     /// Makes a round the last one of the local participants that are about to pass it.
-    pub(super) fn record_round(&mut self, me: MemberNo, id: RoundId, parties: &[Party]) {
+    pub(super) fn record_round(&mut self, cx: &Context, id: RoundId, parties: &[Party]) {
+        let me = cx.me();
         let RoundId { key, round } = id;
         self.participants.peers.remove(&Group::queued(key));
         for party in parties.iter().filter(|party| party.waiter.node == me) {
-            self.postpone_break(party.waiter.token);
+            self.postpone_break(cx, party.waiter.token);
             let Some(pending) = self.pending.get(&party.waiter.token) else { continue };
             let Some(local) = pending.process.and_then(|process| self.participants.get_mut(process, key))
             else {
@@ -152,13 +153,13 @@ impl FutexProtocol {
     }
 
     /// Makes the next call report a break, if the release of this arrival has won the race against it.
-    pub(super) fn postpone_break(&mut self, token: Token) {
+    pub(super) fn postpone_break(&mut self, cx: &Context, token: Token) {
         if let Some(pending) = self.pending.get(&token)
             && pending.phase == (Phase::Dequeuing { reason: WaitError::PartyDied })
             && let Some(process) = pending.process
             && let Some(local) = self.participants.get_mut(process, pending.key)
             && local.participant.is_none()
-            && !mutant!(self, ForgetBreakOnRelease)
+            && !mutant!(cx, ForgetBreakOnRelease)
         {
             local.calls += 1;
         }
@@ -235,7 +236,7 @@ impl FutexProtocol {
         for group in groups {
             if died {
                 self.break_round(cx, group);
-            } else if !mutant!(self, IgnoreLeave) {
+            } else if !mutant!(cx, IgnoreLeave) {
                 self.participants.remove_peer(cx.me(), group, peer);
             }
         }
@@ -246,7 +247,7 @@ impl FutexProtocol {
         for (&participant, &Departure { key, died, .. }) in &self.participants.departures {
             cx.submit(key, QueueOp::Depart { participant, died });
         }
-        if mutant!(self, IgnoreFailedNodes) {
+        if mutant!(cx, IgnoreFailedNodes) {
             return;
         }
         let members: BTreeSet<_> = cx.members().collect();

@@ -41,9 +41,6 @@ pub struct FutexProtocol {
     pub(super) barrier_clients: BTreeSet<MemberNo>,
     /// Set from an epoch change until all members have reported.
     pub(super) recovery: Option<Box<Recovery>>,
-
-    #[cfg(feature = "mutations")]
-    pub mutation: Option<super::Mutation>,
 }
 
 impl FutexProtocol {
@@ -61,6 +58,8 @@ impl Protocol for FutexProtocol {
     /// The ID of a value check. The driver must start a coherent read of the futex word and report the result
     /// in [`Input::Checked`].
     type Upcall = u64;
+    #[cfg(feature = "mutations")]
+    type Mutation = super::Mutation;
 
     fn on_start(&mut self, cx: &mut Context) {
         self.send_reports(cx);
@@ -129,8 +128,8 @@ impl Protocol for FutexProtocol {
         self.start_recovery(cx);
     }
 
-    fn accepts_stale_messages(&self) -> bool {
-        mutant!(self, AcceptOldEpoch)
+    fn accepts_stale_messages(cx: &Context) -> bool {
+        mutant!(cx, AcceptOldEpoch)
     }
 }
 

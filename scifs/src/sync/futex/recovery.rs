@@ -61,7 +61,7 @@ struct MergedTree {
 
 impl FutexProtocol {
     pub(super) fn start_recovery(&mut self, cx: &mut Context) {
-        if !mutant!(self, KeepQueues) {
+        if !mutant!(cx, KeepQueues) {
             self.queues.clear();
         }
         self.unacked.clear();
@@ -77,7 +77,7 @@ impl FutexProtocol {
         self.recover_participants(cx);
         self.send_reports(cx);
         self.resend_pending(cx);
-        if mutant!(self, ServeBeforeReports) {
+        if mutant!(cx, ServeBeforeReports) {
             self.finish_recovery(cx);
         }
     }
@@ -101,10 +101,10 @@ impl FutexProtocol {
     /// Sends every member the state of the queues it owns, or an empty report if there is none.
     pub(super) fn send_reports(&mut self, cx: &mut Context) {
         let mut reports: BTreeMap<_, _> = cx.members().map(|member| (member, Report::default())).collect();
-        for report in self.waiting_reports() {
+        for report in self.waiting_reports(cx) {
             reports.entry(cx.queue_owner(&report.key)).or_default().waiting.push(report);
         }
-        if !mutant!(self, OmitReleases) {
+        if !mutant!(cx, OmitReleases) {
             for (&RoundId { key, round }, released) in &self.released {
                 let ReleasedRound { leader, broken, .. } = *released;
                 for parties in released.parties.chunks(LIST_ITEMS_MAX) {
@@ -127,14 +127,14 @@ impl FutexProtocol {
         }
     }
 
-    fn waiting_reports(&self) -> Vec<WaiterReport> {
-        if mutant!(self, OmitWaiters) {
+    fn waiting_reports(&self, cx: &Context) -> Vec<WaiterReport> {
+        if mutant!(cx, OmitWaiters) {
             return Vec::new();
         }
         // The arrivals in a tree follow when the owner dissolves it.
         let waiting = self.pending.iter().filter(|(_, pending)| pending.is_waiting() && !pending.is_held);
         let reports = waiting.map(|(&token, pending)| WaiterReport {
-            asleep: pending.asleep && !mutant!(self, OmitSleepState),
+            asleep: pending.asleep && !mutant!(cx, OmitSleepState),
             ..pending.report(token)
         });
         reports.collect()
@@ -210,7 +210,7 @@ impl FutexProtocol {
             self.dissolve(cx, id, passed, reporters);
         }
         // A death defers the arrivals at its barrier, including the reported ones.
-        if !mutant!(self, RecoverDeparturesLast) {
+        if !mutant!(cx, RecoverDeparturesLast) {
             let is_departure = |request: &mut DeferredRequest| matches!(request.op, QueueOp::Depart { .. });
             for DeferredRequest { from, key, op } in recovery.deferred.extract_if(.., is_departure) {
                 self.on_request(cx, from, key, op);

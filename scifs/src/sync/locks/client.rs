@@ -119,14 +119,14 @@ impl LockProtocol {
         // This node could not tell in which order the downgrade and an acquire in flight took effect.
         let mut in_flight = self.overlapping_requests(token);
         in_flight.retain(|(_, phase)| *phase == Phase::Acquiring);
-        if !in_flight.is_empty() && !mutant!(self, RaceDowngrade) {
+        if !in_flight.is_empty() && !mutant!(cx, RaceDowngrade) {
             self.set_phase(token, Phase::Deferred { to, then_acquire });
             for (other, _) in in_flight {
                 self.cancel(cx, other);
             }
             return;
         }
-        if !mutant!(self, HoldUntilAnswered) {
+        if !mutant!(cx, HoldUntilAnswered) {
             self.local_locks.downgrade(inode, owner, range, to);
         }
         self.set_phase(token, Phase::Downgrading { then_acquire });
@@ -201,7 +201,7 @@ impl LockProtocol {
                 self.on_cancelled(cx, token, pending)
             }
             (Phase::Downgrading { then_acquire }, OpResult::Done) => {
-                if mutant!(self, HoldUntilAnswered) {
+                if mutant!(cx, HoldUntilAnswered) {
                     let to = if then_acquire { None } else { pending.kind };
                     self.local_locks.downgrade(pending.inode, pending.owner, pending.range, to);
                 }

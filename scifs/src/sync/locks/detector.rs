@@ -117,7 +117,7 @@ impl LockProtocol {
     }
 
     fn finish_pass(&mut self, cx: &mut Context) {
-        let single_pass = mutant!(self, AbortAfterOnePass);
+        let single_pass = mutant!(cx, AbortAfterOnePass);
         let Some(search) = self.detector.search.take_if(|search| search.has_all_replies()) else { return };
         let Search { check, ref edges, .. } = *search;
         let owner = search.owner();
@@ -137,7 +137,7 @@ impl LockProtocol {
         let check = search.check;
         let held = |edge: &&Edge| matches!(edge.reason, WaitReason::Holds { .. });
         if find_cycle(owner, edges.iter().filter(held)).is_some() {
-            let skip_wait = mutant!(self, DontWaitForVictim);
+            let skip_wait = mutant!(cx, DontWaitForVictim);
             let token = check.waiter.token;
             cx.send(check.waiter.node, Body::Abort { search: search.pass, token });
             // Hold back the next search until the victim has failed, so that it does not see the same cycle.

@@ -52,7 +52,7 @@ impl LockProtocol {
         let follows_grant =
             self.lease.withheld.iter().any(|other| other.inode == inode && other.owner == owner);
         let needs_lease = (request.kind.is_some() || follows_grant) && inode != LEAVE_LOCK_ID;
-        if needs_lease && self.lease.has_lapsed && !mutant!(self, GrantWithoutLease) {
+        if needs_lease && self.lease.has_lapsed && !mutant!(cx, GrantWithoutLease) {
             self.lease.withheld.push(Withheld { token, inode, owner, reply });
             cx.upcall(token, AwaitLease);
         } else {

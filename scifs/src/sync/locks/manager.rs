@@ -39,15 +39,15 @@ impl LockProtocol {
         op: TableOp,
     ) {
         if let Some(managed) = self.tables.get_mut(&inode) {
-            let must_defer = managed.previous_manager.is_some_and(|previous| previous != from)
-                && !mutant!(self, DontDefer);
+            let must_defer =
+                managed.previous_manager.is_some_and(|previous| previous != from) && !mutant!(cx, DontDefer);
             if must_defer {
                 managed.deferred.push(DeferredOp { requester, op });
             } else {
                 self.execute(cx, requester, inode, op);
             }
         } else if let Some(to) = self.forwarding.get(&inode) {
-            if !mutant!(self, LoseStragglers) {
+            if !mutant!(cx, LoseStragglers) {
                 cx.send(*to, Body::Forward { inode, requester, op });
             }
         } else if cx.registrar(inode) == cx.me() && !self.managers.contains_key(&inode) {
@@ -75,7 +75,7 @@ impl LockProtocol {
         match op {
             TableOp::Acquire(acquire) => {
                 let token = acquire.token;
-                match table.acquire(requester, acquire, mutant!(self, Overtake)) {
+                match table.acquire(requester, acquire, mutant!(cx, Overtake)) {
                     Outcome::Granted => {
                         grants.push(waiter_of(token));
                         grants.extend(table.rescan_for(owner_of(acquire.owner)));
@@ -84,7 +84,7 @@ impl LockProtocol {
                         cx.send(requester, Body::Reply { token, result: OpResult::Failed(reason) });
                     }
                     Outcome::Queued => {
-                        if acquire.deadlock_check && !mutant!(self, SkipDeadlockCheck) {
+                        if acquire.deadlock_check && !mutant!(cx, SkipDeadlockCheck) {
                             let check = DeadlockCheck { waiter: waiter_of(token), owner: acquire.owner };
                             cx.send(cx.detector_node(), Body::DeadlockCheck(check));
                         }
@@ -95,7 +95,7 @@ impl LockProtocol {
                 grants = table.downgrade(owner_of(owner), range, to);
                 cx.send(requester, Body::Reply { token, result: OpResult::Done });
             }
-            TableOp::Cancel { .. } if mutant!(self, IgnoreCancel) => {}
+            TableOp::Cancel { .. } if mutant!(cx, IgnoreCancel) => {}
             TableOp::Cancel { token } => {
                 // A request that is no longer queued has already had its reply.
                 if let Some(unblocked) = table.cancel(waiter_of(token)) {
@@ -133,7 +133,7 @@ impl LockProtocol {
 
     /// Announces `grants`, then migrates, caches or drops the table as appropriate.
     fn finish_op(&mut self, cx: &mut Context, inode: u64, grants: &[WaiterId]) {
-        let skip_ack = mutant!(self, TransferBeforeAck);
+        let skip_ack = mutant!(cx, TransferBeforeAck);
         let Some(managed) = self.tables.get(&inode) else { return };
         let movable = !managed.table.holds(cx.me())
             && (managed.previous_manager.is_none() || skip_ack)
@@ -156,7 +156,7 @@ impl LockProtocol {
             self.idle.remove(&position);
         }
         let mut snapshot = managed.table.snapshot();
-        self.apply_mutations(&mut snapshot, to);
+        self.apply_mutations(cx, &mut snapshot, to);
         self.forwarding.insert(inode, to);
         // The new manager's own grants travel with the table.
         let granted = grants.iter().filter(|grant| grant.node == to).map(|grant| grant.token).collect();
@@ -170,11 +170,11 @@ impl LockProtocol {
         }
     }
 
-    fn apply_mutations(&self, snapshot: &mut TableSnapshot, to: MemberNo) {
-        if mutant!(self, TransferWithoutWaiters) {
+    fn apply_mutations(&self, cx: &Context, snapshot: &mut TableSnapshot, to: MemberNo) {
+        if mutant!(cx, TransferWithoutWaiters) {
             snapshot.waiting.clear();
         }
-        if mutant!(self, TransferWithoutHolders) {
+        if mutant!(cx, TransferWithoutHolders) {
             snapshot.held.retain(|held| held.owner.node == to);
         }
     }

@@ -51,8 +51,6 @@ pub struct LockProtocol {
     pub(super) suspensions: BTreeMap<u64, Suspension>,
 
     pub(super) detector: Detector,
-    #[cfg(feature = "mutations")]
-    pub mutation: Option<super::Mutation>,
 }
 
 impl Protocol for LockProtocol {
@@ -62,6 +60,8 @@ impl Protocol for LockProtocol {
     type Reply = Option<Conflict>;
     type Error = LockError;
     type Upcall = AwaitLease;
+    #[cfg(feature = "mutations")]
+    type Mutation = super::Mutation;
 
     fn on_start(&mut self, cx: &mut Context) {
         self.send_reports(cx);
@@ -106,8 +106,8 @@ impl Protocol for LockProtocol {
         self.start_recovery(cx);
     }
 
-    fn accepts_stale_messages(&self) -> bool {
-        mutant!(self, AcceptOldEpoch)
+    fn accepts_stale_messages(cx: &Context) -> bool {
+        mutant!(cx, AcceptOldEpoch)
     }
 }
 

@@ -37,7 +37,7 @@ impl Recovery {
 impl LockProtocol {
     pub(super) fn start_recovery(&mut self, cx: &mut Context) {
         self.discard_tables();
-        if !mutant!(self, ServeBeforeReports) {
+        if !mutant!(cx, ServeBeforeReports) {
             self.recovery =
                 Some(Box::new(Recovery { awaiting: cx.members().collect(), deferred: Vec::new() }));
         }
@@ -62,7 +62,7 @@ impl LockProtocol {
     pub(super) fn send_reports(&mut self, cx: &mut Context) {
         let mut reports: BTreeMap<MemberNo, Vec<HeldReport>> =
             cx.members().map(|member| (member, Vec::new())).collect();
-        let hide = usize::from(mutant!(self, OmitOneLock));
+        let hide = usize::from(mutant!(cx, OmitOneLock));
         for report in self.local_locks.report().skip(hide) {
             reports.entry(cx.registrar(report.inode)).or_default().push(report);
         }
@@ -99,7 +99,7 @@ impl LockProtocol {
         pending.cancelled = false;
         pending.aborted_by = None;
         match previous.phase {
-            _ if mutant!(self, SkipResend) => {}
+            _ if mutant!(cx, SkipResend) => {}
             Phase::Acquiring if previous.interrupted => self.finish(cx, token, Err(LockError::Interrupted)),
             Phase::Acquiring if previous.aborted_by.is_some() => {
                 self.finish(cx, token, Err(LockError::Deadlock))
@@ -118,7 +118,7 @@ impl LockProtocol {
     }
 
     pub(super) fn on_report(&mut self, cx: &mut Context, from: MemberNo, held: Vec<HeldReport>, last: bool) {
-        if self.recovery.is_none() && !mutant!(self, ServeBeforeReports) {
+        if self.recovery.is_none() && !mutant!(cx, ServeBeforeReports) {
             return;
         }
         if held.iter().any(|report| cx.registrar(report.inode) != cx.me()) {

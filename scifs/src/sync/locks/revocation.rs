@@ -49,7 +49,7 @@ impl LockProtocol {
 
     /// Suspends the revoked files in a new epoch. Must precede the reports, which let the registrars serve.
     pub(super) fn send_suspensions(&self, cx: &mut Context) {
-        if mutant!(self, DontSuspend) {
+        if mutant!(cx, DontSuspend) {
             return;
         }
         for &inode in self.revocations.keys() {

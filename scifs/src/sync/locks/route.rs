@@ -12,20 +12,20 @@ use crate::sync::common::{Violation, mutant};
 
 impl LockProtocol {
     pub(super) fn submit(&mut self, cx: &mut Context, inode: u64, op: TableOp) {
-        if self.can_execute_locally(inode) {
+        if self.can_execute_locally(cx, inode) {
             self.execute(cx, cx.me(), inode, op);
         } else {
             cx.send(cx.registrar(inode), Body::Request { inode, op });
         }
     }
 
-    fn can_execute_locally(&self, inode: u64) -> bool {
+    fn can_execute_locally(&self, cx: &Context, inode: u64) -> bool {
         // Tables are incomplete during recovery.
-        let rebuilt = self.recovery.is_none() || mutant!(self, UseHalfRebuilt);
+        let rebuilt = self.recovery.is_none() || mutant!(cx, UseHalfRebuilt);
         self.tables.contains_key(&inode)
             && rebuilt
             && !self.suspensions.contains_key(&inode)
-            && (!self.routed.contains_key(&inode) || mutant!(self, ReorderLocalOps))
+            && (!self.routed.contains_key(&inode) || mutant!(cx, ReorderLocalOps))
     }
 
     /// Submits an operation that expects a reply, and counts it as in flight if it goes through the
@@ -33,7 +33,7 @@ impl LockProtocol {
     pub(super) fn submit_tracked(&mut self, cx: &mut Context, token: Token, op: TableOp) {
         let Some(pending) = self.pending.get_mut(&token) else { return };
         let inode = pending.inode;
-        if !self.can_execute_locally(inode) {
+        if !self.can_execute_locally(cx, inode) {
             if let Some(pending) = self.pending.get_mut(&token) {
                 pending.routed = true;
             }

@@ -90,8 +90,6 @@ pub struct MessageProtocol {
     subscriptions: Subscriptions,
     sends: Sends,
     routes: Routes,
-    #[cfg(feature = "mutations")]
-    pub mutation: Option<Mutation>,
 }
 
 impl MessageProtocol {
@@ -126,6 +124,8 @@ impl Protocol for MessageProtocol {
     type Reply = Answer;
     type Error = MessageError;
     type Upcall = Infallible;
+    #[cfg(feature = "mutations")]
+    type Mutation = Mutation;
 
     fn on_start(&mut self, cx: &mut Context) {
         report(cx);
@@ -166,19 +166,19 @@ impl Protocol for MessageProtocol {
     fn on_new_epoch(&mut self, cx: &mut Context) {
         self.routes.start_recovery(cx);
         // Nobody knows what a departed member was sending.
-        if cx.has_lost_member() && !mutant!(self, NoGapAfterDeparture) {
+        if cx.has_lost_member() && !mutant!(cx, NoGapAfterDeparture) {
             self.subscriptions.add_gaps(cx, |_| true);
         }
-        if !mutant!(self, ForgetSubscriptions) {
+        if !mutant!(cx, ForgetSubscriptions) {
             self.subscriptions.repeat(cx);
         }
-        if !mutant!(self, ForgetSends) {
+        if !mutant!(cx, ForgetSends) {
             self.sends.replace_with_gaps(cx);
         }
         report(cx);
     }
 
-    fn accepts_stale_messages(&self) -> bool {
-        mutant!(self, AcceptOldEpoch)
+    fn accepts_stale_messages(cx: &Context) -> bool {
+        mutant!(cx, AcceptOldEpoch)
     }
 }
