@@ -1,45 +1,70 @@
 //! The client role: tracks the requests of local processes until they complete. `pending.rs` has the state
 //! diagram.
 
-use super::delivery::ReleasedRound;
-use super::ids::{Group, Key, RoundId, Ticket, Token};
+use std::collections::BTreeMap;
+
+use super::ids::{Key, Ticket, Token};
 use super::input::{CheckResult, WaitError, WaitResult};
-use super::limits::PARTIES_MAX;
-use super::message::{Body, QueueOp, WakeCause};
+use super::message::{QueueOp, WaiterReport, WakeCause};
 use super::pending::{Pending, Phase};
-use super::protocol::{Context, FutexProtocol};
+use super::protocol::Context;
 use crate::peers::MemberNo;
 use crate::sync::common::{Violation, mutant};
 
-impl FutexProtocol {
-    pub(super) fn arrive(
+/// The waits, arrivals and notifications of local processes.
+#[derive(Debug, Default)]
+pub(super) struct Requests {
+    pending: BTreeMap<Token, Pending>,
+    /// The ID of the latest value check.
+    checks: u64,
+}
+
+impl Requests {
+    pub(super) fn get(&self, token: Token) -> Option<&Pending> {
+        self.pending.get(&token)
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (Token, &Pending)> {
+        self.pending.iter().map(|(token, pending)| (*token, pending))
+    }
+
+    /// Returns the pending arrivals of a process at a barrier.
+    pub(super) fn arrivals(&self, process: u64, key: Key) -> Vec<Token> {
+        let own = self.pending.iter().filter(|(_, pending)| pending.process == Some(process));
+        own.filter(|(_, pending)| pending.key == key).map(|(token, _)| *token).collect()
+    }
+
+    /// Returns the local waiters that have been admitted to a queue.
+    pub(super) fn queued(&self, key: Key) -> impl Iterator<Item = (Token, Option<u64>)> {
+        let queued = self.pending.iter().filter(move |(_, p)| p.key == key && p.ticket.is_some());
+        queued.map(|(token, pending)| (*token, pending.process))
+    }
+
+    /// Fails an arrival at a broken barrier, but only after a round trip. An owner that is still in the
+    /// previous epoch could otherwise add a replacement to the broken round.
+    pub(super) fn refuse(
         &mut self,
         cx: &mut Context,
         key: Key,
         parties: u32,
-        process: Option<u64>,
         token: Token,
+        reason: WaitError,
     ) {
-        if parties == 0 || parties > PARTIES_MAX {
-            return cx.complete(token, Err(WaitError::InvalidParties));
-        }
-        let mut participant = None;
-        if let Some(process) = process {
-            match self.participate(cx, process, key, token) {
-                Ok(joined) => participant = Some(joined),
-                Err(reason) => {
-                    // Fail only after a round trip. An owner that is still in the previous epoch could add a
-                    // replacement to the broken round.
-                    let pending = Pending { parties, ..Pending::new(key, Phase::Dequeuing { reason }) };
-                    self.pending.insert(token, pending);
-                    return cx.submit(key, QueueOp::Sync { token });
-                }
-            }
-        }
-        let pending = Pending { parties, process, participant, ..Pending::new(key, Phase::Enqueuing) };
-        if !self.combine(cx, pending, token) {
-            self.start_wait(cx, pending, token);
-        }
+        self.pending.insert(token, Pending { parties, ..Pending::new(key, Phase::Dequeuing { reason }) });
+        cx.submit(key, QueueOp::Sync { token });
+    }
+
+    /// Records an arrival that a barrier's tree holds, without telling the owner.
+    pub(super) fn hold(&mut self, pending: Pending, token: Token) {
+        debug_assert!(!pending.is_futex(), "only barriers have trees");
+        self.pending.insert(token, Pending { is_held: true, ..pending });
+    }
+
+    /// Records that an arrival has left its tree, and returns its description for the owner.
+    pub(super) fn stop_holding(&mut self, token: Token) -> Option<WaiterReport> {
+        let pending = self.pending.get_mut(&token)?;
+        pending.is_held = false;
+        Some(pending.report(token))
     }
 
     pub(super) fn start_wait(&mut self, cx: &mut Context, pending: Pending, token: Token) {
@@ -53,14 +78,8 @@ impl FutexProtocol {
         cx.submit(key, QueueOp::Notify { token, count, retry: false });
     }
 
-    /// Returns the pending requests on the words of a file.
-    pub(super) fn requests_on(&self, inode: u64) -> impl Iterator<Item = Token> {
-        let is_in_file = move |key| matches!(key, Key::Word(word) if word.inode == inode);
-        self.pending.iter().filter(move |(_, pending)| is_in_file(pending.key)).map(|(token, _)| *token)
-    }
-
     pub(super) fn cancel(&mut self, cx: &mut Context, token: Token, reason: WaitError) {
-        let Some(pending) = self.pending.get_mut(&token) else { return self.cancel_leave(cx, token, reason) };
+        let Some(pending) = self.pending.get_mut(&token) else { return };
         match pending.phase {
             // These complete without further action.
             Phase::Notifying | Phase::AwaitingAcks | Phase::Dequeuing { .. } => {}
@@ -85,11 +104,9 @@ impl FutexProtocol {
     }
 
     pub(super) fn finish(&mut self, cx: &mut Context, token: Token, result: WaitResult) {
-        let Some(pending) = self.pending.remove(&token) else { return };
-        if result.is_err() && !pending.is_futex() {
-            self.on_arrival_failed(pending.key);
+        if self.pending.remove(&token).is_some() {
+            cx.complete(token, result);
         }
-        cx.complete(token, result);
     }
 
     /// Completes the futex waits that were being dequeued when the epoch changed. The new queues do not
@@ -177,37 +194,7 @@ impl FutexProtocol {
             let result = if cause == WakeCause::Notified { Ok(0) } else { Err(WaitError::ValueChanged) };
             self.finish(cx, *token, result);
         }
-        self.ack(cx, from, ack);
-    }
-
-    /// Releases the local parties of a round. Idempotent, because recovery may repeat a release.
-    pub(super) fn on_release(
-        &mut self,
-        cx: &mut Context,
-        from: MemberNo,
-        id: RoundId,
-        released: ReleasedRound,
-        ack: Option<u64>,
-    ) {
-        let ReleasedRound { leader, parties, broken } = released;
-        let me = cx.me();
-        self.record_round(cx, id, &parties);
-        for waiter in parties.iter().map(|party| party.waiter).filter(|waiter| waiter.node == me) {
-            self.finish(cx, waiter.token, Ok(u32::from(waiter == leader)));
-        }
-        if broken {
-            self.break_round(cx, Group::of(id));
-        }
-        if parties.iter().any(|party| party.waiter.node != me) {
-            self.released.insert(id, ReleasedRound { leader, parties, broken });
-        }
-        self.ack(cx, from, ack);
-    }
-
-    fn ack(&self, cx: &mut Context, queue_owner: MemberNo, ack: Option<u64>) {
-        if let Some(decision) = ack {
-            cx.send(queue_owner, Body::Ack { decision });
-        }
+        cx.ack(from, ack);
     }
 
     pub(super) fn on_notify_reply(
@@ -236,6 +223,35 @@ impl FutexProtocol {
     pub(super) fn on_notify_acked(&mut self, token: Token) {
         if self.pending.get(&token).is_some_and(|pending| pending.phase == Phase::AwaitingAcks) {
             self.pending.remove(&token);
+        }
+    }
+
+    pub(super) fn waiting_reports(&self, cx: &Context) -> Vec<WaiterReport> {
+        if mutant!(cx, OmitWaiters) {
+            return Vec::new();
+        }
+        // The arrivals in a tree follow when the owner dissolves it.
+        let waiting = self.pending.iter().filter(|(_, pending)| pending.is_waiting() && !pending.is_held);
+        let reports = waiting.map(|(&token, pending)| WaiterReport {
+            asleep: pending.asleep && !mutant!(cx, OmitSleepState),
+            ..pending.report(token)
+        });
+        reports.collect()
+    }
+
+    /// Resends the operations whose replies were lost with the previous epoch. The report already re-enqueues
+    /// or cancels the waiters.
+    pub(super) fn resend_pending(&mut self, cx: &mut Context) {
+        for (&token, pending) in &mut self.pending {
+            match pending.phase {
+                Phase::Enqueuing | Phase::Checking { .. } | Phase::Waiting => {
+                    pending.phase = Phase::Enqueuing
+                }
+                Phase::Dequeuing { .. } => {}
+                Phase::Notifying | Phase::AwaitingAcks => {
+                    cx.submit(pending.key, QueueOp::Notify { token, count: pending.count, retry: true });
+                }
+            }
         }
     }
 }

@@ -2,17 +2,91 @@
 //! arrivals in a tree whose root is the queue owner. Anything else that happens at the barrier reaches the
 //! owner, which dissolves the tree and moves the arrivals back to the queue.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
-use super::ids::{Key, Party, RoundId, Token};
-use super::message::{Body, TreeOp, WaiterReport};
+use super::client::Requests;
+use super::ids::{Key, Party, Round, RoundId, Token};
+use super::limits::TREES_MAX;
+use super::message::{Body, TreeOp};
+use super::participants::Participants;
 use super::pending::Pending;
-use super::protocol::{Context, FutexProtocol};
+use super::protocol::Context;
 use super::tree::{Branch, BranchState};
-use crate::peers::MemberNo;
+use crate::peers::{Epoch, MemberNo};
 use crate::sync::common::{Violation, mutant};
 
-impl FutexProtocol {
+/// The trees that this node is part of, by the round that planted them.
+#[derive(Debug, Default)]
+pub(super) struct Trees {
+    branches: BTreeMap<RoundId, Branch>,
+    /// The total number of parents and children in `branches`.
+    links: usize,
+}
+
+/// The owner's announcement that a tree has ended after `passed` rounds.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Dissolution {
+    pub(super) owner: MemberNo,
+    pub(super) passed: u64,
+    pub(super) ack: u64,
+}
+
+impl Trees {
+    fn insert(&mut self, id: RoundId, branch: Branch) {
+        self.remove(id);
+        self.links += branch.position.neighbours().count();
+        self.branches.insert(id, branch);
+    }
+
+    pub(super) fn remove(&mut self, id: RoundId) {
+        if let Some(branch) = self.branches.remove(&id) {
+            self.links -= branch.position.neighbours().count();
+        }
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (RoundId, &Branch)> {
+        self.branches.iter().map(|(id, branch)| (*id, branch))
+    }
+
+    pub(super) fn links(&self) -> usize {
+        self.links
+    }
+
+    /// Returns the tree of a barrier that has not been stopped. There is at most one.
+    fn live(&mut self, key: Key) -> Option<(RoundId, &mut Branch)> {
+        let first = RoundId { key, round: Round { epoch: Epoch(0), number: 0 } };
+        let mut of_barrier = self.branches.range_mut(first..).take_while(|(id, _)| id.key == key);
+        let (id, branch) = of_barrier.find(|(_, branch)| branch.state != BranchState::Stopped)?;
+        Some((*id, branch))
+    }
+
+    /// Stops the live tree of a barrier and returns it, if there is one.
+    pub(super) fn stop(&mut self, key: Key) -> Option<(RoundId, &Branch)> {
+        let (id, branch) = self.live(key)?;
+        branch.state = BranchState::Stopped;
+        Some((id, branch))
+    }
+
+    pub(super) fn stop_all(&mut self) {
+        for branch in self.branches.values_mut() {
+            branch.state = BranchState::Stopped;
+        }
+    }
+
+    /// Returns whether a tree is in the middle of being dissolved, or holds an arrival.
+    pub(super) fn is_busy(&self) -> bool {
+        self.branches.values().any(|branch| branch.state != BranchState::Running || !branch.held().is_empty())
+    }
+
+    /// Returns the barrier with the oldest tree, if this node cannot be the root of another one.
+    pub(super) fn surplus(&self) -> Option<Key> {
+        let roots = || self.iter().filter(|(_, branch)| branch.is_running_root()).map(|(id, _)| id);
+        if roots().count() < TREES_MAX {
+            return None;
+        }
+        roots().min_by_key(|id| id.round).map(|id| id.key)
+    }
+
     /// Joins the tree for the parties of the round `id`.
     pub(super) fn plant(
         &mut self,
@@ -33,135 +107,141 @@ impl FutexProtocol {
         } else if mutant!(cx, ArriveBeforePlanted) {
             branch.state = BranchState::Running;
         }
-        self.trees.insert(id, branch);
+        self.insert(id, branch);
     }
 
     /// Starts a branch once all nodes have received the release that planted its tree.
-    pub(super) fn start_branch(&mut self, cx: &mut Context, id: RoundId) {
-        if let Some(branch) = self.trees.get_mut(id)
+    pub(super) fn start_branch(
+        &mut self,
+        cx: &mut Context,
+        requests: &mut Requests,
+        participants: &mut Participants,
+        id: RoundId,
+    ) {
+        if let Some(branch) = self.branches.get_mut(&id)
             && branch.state == BranchState::Planted
         {
             branch.state = BranchState::Running;
-            self.advance(cx, id);
+            self.advance(cx, requests, participants, id);
         }
     }
 
     /// Passes an arrival to the barrier's tree. Returns false if it must go to the owner instead.
-    pub(super) fn combine(&mut self, cx: &mut Context, pending: Pending, token: Token) -> bool {
-        let Some((id, branch)) = self.trees.live(pending.key) else { return false };
+    pub(super) fn combine(
+        &mut self,
+        cx: &mut Context,
+        requests: &mut Requests,
+        participants: &mut Participants,
+        pending: Pending,
+        token: Token,
+    ) -> bool {
+        let Some((id, branch)) = self.live(pending.key) else { return false };
         if !branch.hold(token, pending.parties, pending.participant.map(|participant| participant.id)) {
             return false;
         }
-        self.pending.insert(token, Pending { is_held: true, ..pending });
-        self.advance(cx, id);
+        requests.hold(pending, token);
+        self.advance(cx, requests, participants, id);
         true
     }
 
     /// Reports a subtree that has become complete to the parent. At the root, that ends the round.
-    fn advance(&mut self, cx: &mut Context, id: RoundId) {
-        let Some(branch) = self.trees.get_mut(id) else { return };
+    fn advance(
+        &mut self,
+        cx: &mut Context,
+        requests: &mut Requests,
+        participants: &mut Participants,
+        id: RoundId,
+    ) {
+        let Some(branch) = self.branches.get_mut(&id) else { return };
         if branch.state != BranchState::Running || !branch.is_complete() {
             return;
         }
         match branch.position.parent {
             Some(parent) => cx.send_in_tree(parent, id, TreeOp::Arrived),
-            None => self.release_subtree(cx, id),
+            None => self.release_subtree(cx, requests, participants, id),
         }
     }
 
-    fn release_subtree(&mut self, cx: &mut Context, id: RoundId) {
-        let Some(branch) = self.trees.get_mut(id) else { return };
+    fn release_subtree(
+        &mut self,
+        cx: &mut Context,
+        requests: &mut Requests,
+        participants: &mut Participants,
+        id: RoundId,
+    ) {
+        let Some(branch) = self.branches.get_mut(&id) else { return };
         for child in &branch.position.children {
             cx.send_in_tree(*child, id, TreeOp::Released);
         }
-        self.release_held(cx, id);
+        self.release_held(cx, requests, participants, id);
     }
 
-    fn release_held(&mut self, cx: &mut Context, id: RoundId) {
-        let Some(branch) = self.trees.get_mut(id) else { return };
+    fn release_held(
+        &mut self,
+        cx: &mut Context,
+        requests: &mut Requests,
+        participants: &mut Participants,
+        id: RoundId,
+    ) {
+        let Some(branch) = self.branches.get_mut(&id) else { return };
         branch.passed += 1;
         let held = branch.take_held();
         let leader = if branch.has_leader { held.last().copied() } else { None };
         for token in held {
-            self.postpone_break(cx, token);
-            self.finish(cx, token, Ok(u32::from(leader == Some(token))));
+            participants.postpone_break(cx, requests, token);
+            requests.finish(cx, token, Ok(u32::from(leader == Some(token))));
         }
     }
 
-    pub(super) fn on_tree_message(&mut self, cx: &mut Context, from: MemberNo, id: RoundId, op: TreeOp) {
-        match op {
-            TreeOp::Arrived | TreeOp::Released => self.on_neighbour(cx, from, id, op),
-            TreeOp::Report { passed } => self.on_tree_report(cx, from, id, passed),
-            TreeOp::Dissolve { passed, ack } => self.on_dissolve(cx, from, id, passed, ack),
-            TreeOp::Forget => self.trees.remove(id),
-        }
-    }
-
-    fn on_neighbour(&mut self, cx: &mut Context, from: MemberNo, id: RoundId, op: TreeOp) {
+    pub(super) fn on_neighbour(
+        &mut self,
+        cx: &mut Context,
+        requests: &mut Requests,
+        participants: &mut Participants,
+        from: MemberNo,
+        id: RoundId,
+        op: TreeOp,
+    ) {
         // The owner's `Dissolve` and `Forget` can overtake a neighbour's message, and supersede it.
-        let Some(branch) = self.trees.get_mut(id) else { return };
+        let Some(branch) = self.branches.get_mut(&id) else { return };
         if branch.state == BranchState::Stopped {
             return;
         }
         match op {
-            TreeOp::Arrived if branch.add_child(from) => self.advance(cx, id),
+            TreeOp::Arrived if branch.add_child(from) => self.advance(cx, requests, participants, id),
             TreeOp::Released if branch.position.parent == Some(from) && branch.is_complete() => {
-                self.release_subtree(cx, id);
+                self.release_subtree(cx, requests, participants, id);
             }
             _ => cx.report_violation(from, Violation::InvalidRequest),
         }
     }
 
-    /// Dissolves the tree of a barrier that this node owns, if it has one.
-    pub(super) fn dissolve_tree_of(&mut self, cx: &mut Context, key: Key) {
-        let Some((id, root)) = self.trees.live(key) else { return };
-        root.state = BranchState::Stopped;
-        let passed = root.passed;
-        let nodes = root.position.nodes.clone();
-        self.dissolve(cx, id, passed, nodes);
-    }
-
-    /// Tells the nodes of a tree that it has ended after `passed` rounds. Until all have returned the
-    /// arrivals that they hold, later ones must wait.
-    pub(super) fn dissolve(&mut self, cx: &mut Context, id: RoundId, passed: u64, nodes: BTreeSet<MemberNo>) {
-        self.defer_arrivals(id.key);
-        let ack = self.await_dissolution(id, nodes.clone());
-        for node in nodes {
-            cx.send_in_tree(node, id, TreeOp::Dissolve { passed, ack });
-        }
-    }
-
-    fn on_dissolve(&mut self, cx: &mut Context, owner: MemberNo, id: RoundId, passed: u64, ack: u64) {
-        let Some(branch) = self.trees.get_mut(id) else {
+    pub(super) fn on_dissolve(
+        &mut self,
+        cx: &mut Context,
+        requests: &mut Requests,
+        participants: &mut Participants,
+        id: RoundId,
+        dissolution: Dissolution,
+    ) {
+        let Dissolution { owner, passed, ack } = dissolution;
+        let Some(branch) = self.branches.get_mut(&id) else {
             return cx.report_violation(owner, Violation::InvalidRequest);
         };
         branch.state = BranchState::Stopped;
         // The last round's `Released` is still on its way down, or was lost with its epoch.
         if branch.passed < passed && !mutant!(cx, DissolveWithoutRelease) {
-            self.release_held(cx, id);
+            self.release_held(cx, requests, participants, id);
         }
-        for token in self.trees.get_mut(id).map(Branch::take_held).unwrap_or_default() {
-            if let Some(pending) = self.pending.get_mut(&token) {
-                pending.is_held = false;
-                cx.send(owner, Body::Held { waiter: pending.report(token) });
+        for token in self.branches.get_mut(&id).map(Branch::take_held).unwrap_or_default() {
+            if let Some(waiter) = requests.stop_holding(token) {
+                cx.send(owner, Body::Held { waiter });
             }
         }
         if mutant!(cx, ForgetTreeEarly) {
-            self.trees.remove(id);
+            self.remove(id);
         }
         cx.send(owner, Body::Ack { decision: ack });
-    }
-
-    /// Takes over an arrival from a tree that is being dissolved.
-    pub(super) fn on_held(&mut self, cx: &mut Context, from: MemberNo, waiter: WaiterReport) {
-        if waiter.cancelled {
-            return cx.send(from, Body::Dequeued { token: waiter.token, reason: None });
-        }
-        match self.pauses.get_mut(&waiter.key) {
-            // It precedes the arrival that has ended the tree, so its party count is the one that applies.
-            Some(pause) => pause.deferred.push_front((from, waiter)),
-            None => cx.report_violation(from, Violation::UnsolicitedReply),
-        }
     }
 }
 

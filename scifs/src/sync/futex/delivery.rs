@@ -5,12 +5,12 @@
 //! notification; every node that released a party records the barrier round; a participant's node records its
 //! departure; the nodes of a dissolved tree record how many of its rounds they have released.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::ids::{Key, Party, Round, RoundId, Token, WaiterId};
 use super::limits::LIST_ITEMS_MAX;
 use super::message::{Body, TreeOp, WakeCause};
-use super::protocol::{Context, FutexProtocol};
+use super::protocol::Context;
 use crate::peers::MemberNo;
 use crate::sync::common::Violation;
 
@@ -25,7 +25,7 @@ pub(super) struct ReleasedRound {
 
 /// The queue owner's record of a decision with outstanding acks.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Unacked {
+struct Unacked {
     awaiting: BTreeSet<MemberNo>,
     recorders: Recorders,
 }
@@ -39,7 +39,29 @@ enum Recorders {
     Tree { nodes: BTreeSet<MemberNo>, key: Key, round: Round },
 }
 
-impl FutexProtocol {
+/// The decisions that this node has announced as a queue owner.
+#[derive(Debug, Default)]
+pub(super) struct Decisions {
+    /// The counter that numbers tickets, rounds and decisions.
+    sequence: u64,
+    unacked: BTreeMap<u64, Unacked>,
+}
+
+impl Decisions {
+    pub(super) fn next_sequence(&mut self) -> u64 {
+        self.sequence += 1;
+        self.sequence
+    }
+
+    pub(super) fn are_all_acked(&self) -> bool {
+        self.unacked.is_empty()
+    }
+
+    /// Stops waiting for the acks of the previous epoch. The recorders replay those decisions.
+    pub(super) fn on_new_epoch(&mut self) {
+        self.unacked.clear();
+    }
+
     /// Sends the wake-ups and returns whether no acks are needed. The notifier's node never acks, because it
     /// receives its `Wake` before the `NotifyReply`.
     pub(super) fn wake(
@@ -51,7 +73,7 @@ impl FutexProtocol {
     ) -> bool {
         let decision = self.next_sequence();
         let mut awaiting = BTreeSet::new();
-        for (node, tokens) in Self::by_node(woken) {
+        for (node, tokens) in by_node(woken) {
             let needs_ack = node != cx.me() && node != notifier.node;
             if needs_ack {
                 awaiting.insert(node);
@@ -102,7 +124,7 @@ impl FutexProtocol {
         }
         let recorders = Recorders::Parties { nodes: recording_nodes.clone(), key, round };
         if awaiting.is_empty() {
-            self.on_fully_acked(cx, recorders);
+            recorders.confirm(cx);
         } else {
             self.unacked.insert(decision, Unacked { awaiting, recorders });
         }
@@ -124,47 +146,74 @@ impl FutexProtocol {
         self.unacked.insert(ack, Unacked { awaiting: nodes, recorders });
     }
 
-    /// Returns the ID with which the nodes of a tree must acknowledge its end.
-    pub(super) fn await_dissolution(&mut self, id: RoundId, nodes: BTreeSet<MemberNo>) -> u64 {
-        let decision = self.next_sequence();
+    pub(super) fn send_dissolution(
+        &mut self,
+        cx: &mut Context,
+        id: RoundId,
+        passed: u64,
+        nodes: BTreeSet<MemberNo>,
+    ) {
+        let ack = self.next_sequence();
+        for node in &nodes {
+            cx.send_in_tree(*node, id, TreeOp::Dissolve { passed, ack });
+        }
         let recorders = Recorders::Tree { nodes: nodes.clone(), key: id.key, round: id.round };
-        self.unacked.insert(decision, Unacked { awaiting: nodes, recorders });
-        decision
+        self.unacked.insert(ack, Unacked { awaiting: nodes, recorders });
     }
 
-    pub(super) fn on_ack(&mut self, cx: &mut Context, from: MemberNo, decision: u64) {
-        let unacked = match self.unacked.get_mut(&decision) {
-            Some(unacked) if unacked.awaiting.contains(&from) => unacked,
-            _ => return cx.report_violation(from, Violation::UnsolicitedReply),
+    /// Counts an ack. After the last one, returns the barrier that was paused for the decision, if any.
+    pub(super) fn on_ack(&mut self, cx: &mut Context, from: MemberNo, decision: u64) -> Option<Key> {
+        let unacked = self.unacked.get_mut(&decision).filter(|unacked| unacked.awaiting.contains(&from));
+        let Some(unacked) = unacked else {
+            cx.report_violation(from, Violation::UnsolicitedReply);
+            return None;
         };
         unacked.awaiting.remove(&from);
-        if unacked.awaiting.is_empty()
-            && let Some(Unacked { recorders, .. }) = self.unacked.remove(&decision)
-        {
-            self.on_fully_acked(cx, recorders);
+        if !unacked.awaiting.is_empty() {
+            return None;
+        }
+        let Unacked { recorders, .. } = self.unacked.remove(&decision)?;
+        let paused = recorders.paused_barrier();
+        recorders.confirm(cx);
+        paused
+    }
+}
+
+impl Recorders {
+    fn paused_barrier(&self) -> Option<Key> {
+        match *self {
+            Self::Departure { key, died, .. } => died.then_some(key),
+            Self::Tree { key, .. } => Some(key),
+            Self::Notifier { .. } | Self::Parties { .. } => None,
         }
     }
 
-    fn on_fully_acked(&mut self, cx: &mut Context, recorders: Recorders) {
-        match recorders {
-            Recorders::Notifier { node, token } => cx.send(node, Body::NotifyAcked { token }),
-            Recorders::Parties { nodes, key, round } => {
+    /// Tells the recorders that they may forget the decision.
+    fn confirm(self, cx: &mut Context) {
+        match self {
+            Self::Notifier { node, token } => cx.send(node, Body::NotifyAcked { token }),
+            Self::Parties { nodes, key, round } => {
                 for node in nodes {
                     cx.send(node, Body::ReleaseAcked { key, round });
                 }
             }
-            Recorders::Departure { key, participant, died } => {
+            Self::Departure { participant, .. } => {
                 cx.send(participant.node, Body::DepartAcked { participant: participant.token });
-                if died {
-                    self.resume_arrivals(cx, key);
-                }
             }
-            Recorders::Tree { nodes, key, round } => {
+            Self::Tree { nodes, key, round } => {
                 for node in nodes {
                     cx.send_in_tree(node, RoundId { key, round }, TreeOp::Forget);
                 }
-                self.resume_arrivals(cx, key);
             }
         }
     }
+}
+
+/// Groups the tokens of `woken` by node, preserving their order.
+fn by_node(woken: &[WaiterId]) -> BTreeMap<MemberNo, Vec<Token>> {
+    let mut nodes: BTreeMap<MemberNo, Vec<Token>> = Default::default();
+    for id in woken {
+        nodes.entry(id.node).or_default().push(id.token);
+    }
+    nodes
 }

@@ -154,7 +154,7 @@ impl Futexes {
     }
 
     fn count_tree_links(&self, protocol: &FutexProtocol) {
-        self.metrics.tree_links.set(protocol.trees.links() as i64);
+        self.metrics.tree_links.set(protocol.tree_links() as i64);
     }
 
     /// Fails all pending and future requests with `EIO` and stops the timer thread. Returns a process and a

@@ -6,12 +6,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::client::Requests;
 use super::ids::{BarrierName, Group, Key, Participant, Party, RoundId, Token, WaiterId};
 use super::input::WaitError;
 use super::limits::BARRIERS_PER_PROCESS_MAX;
 use super::message::QueueOp;
 use super::pending::Phase;
-use super::protocol::{Context, FutexProtocol};
+use super::protocol::Context;
 use crate::peers::MemberNo;
 use crate::sync::common::mutant;
 
@@ -64,18 +65,17 @@ impl Participants {
             self.peers.remove(&group);
         }
     }
-}
 
-impl FutexProtocol {
     /// Returns the participant for an arrival of `process`, or fails if it has yet to learn of a break.
     pub(super) fn participate(
         &mut self,
         cx: &mut Context,
+        requests: &Requests,
         process: u64,
         key: Key,
         token: Token,
     ) -> Result<Participant, WaitError> {
-        match self.participants.get_mut(process, key) {
+        match self.get_mut(process, key) {
             Some(Local { participant: Some(participant), last_arrival, .. }) => {
                 *last_arrival = token;
                 return Ok(*participant);
@@ -85,53 +85,41 @@ impl FutexProtocol {
                 return Err(WaitError::PartyDied);
             }
             Some(_) => {}
-            None => self.leave_oldest_barrier(cx, process),
+            None => self.leave_oldest_barrier(cx, requests, process),
         }
         let participant = Participant { id: token, last_round: None };
         let local = Local { participant: Some(participant), calls: 0, last_arrival: token };
-        self.participants.local.entry(process).or_default().insert(key, local);
+        self.local.entry(process).or_default().insert(key, local);
         Ok(participant)
     }
 
-    fn leave_oldest_barrier(&mut self, cx: &mut Context, process: u64) {
-        let Some(barriers) = self.participants.local.get(&process) else { return };
+    fn leave_oldest_barrier(&mut self, cx: &mut Context, requests: &Requests, process: u64) {
+        let Some(barriers) = self.local.get(&process) else { return };
         if barriers.len() < BARRIERS_PER_PROCESS_MAX {
             return;
         }
-        let idle = barriers.iter().filter(|(key, _)| self.arrivals(process, **key).is_empty());
+        let idle = barriers.iter().filter(|(key, _)| requests.arrivals(process, **key).is_empty());
         if let Some((&key, _)) = idle.min_by_key(|(_, local)| local.last_arrival) {
             self.remove_participant(cx, process, Departure { key, died: false, request: None });
         }
     }
 
-    fn arrivals(&self, process: u64, key: Key) -> Vec<Token> {
-        let own = self.pending.iter().filter(|(_, pending)| pending.process == Some(process));
-        own.filter(|(_, pending)| pending.key == key).map(|(token, _)| *token).collect()
-    }
-
-    /// Returns the local waiters that have been admitted to a queue.
-    fn queued(&self, key: Key) -> impl Iterator<Item = (Token, Option<u64>)> {
-        let queued = self.pending.iter().filter(move |(_, p)| p.key == key && p.ticket.is_some());
-        queued.map(|(token, pending)| (*token, pending.process))
-    }
-
     /// Forgets the other participants in a queue once it has no local waiter.
-    pub(super) fn on_arrival_failed(&mut self, key: Key) {
-        if self.participants.peers.contains_key(&Group::queued(key)) && self.queued(key).next().is_none() {
-            self.participants.peers.remove(&Group::queued(key));
+    pub(super) fn on_arrival_failed(&mut self, requests: &Requests, key: Key) {
+        if self.peers.contains_key(&Group::queued(key)) && requests.queued(key).next().is_none() {
+            self.peers.remove(&Group::queued(key));
         }
     }
 
     /// Makes a round the last one of the local participants that are about to pass it.
-    pub(super) fn record_round(&mut self, cx: &Context, id: RoundId, parties: &[Party]) {
+    pub(super) fn record_round(&mut self, cx: &Context, requests: &Requests, id: RoundId, parties: &[Party]) {
         let me = cx.me();
         let RoundId { key, round } = id;
-        self.participants.peers.remove(&Group::queued(key));
+        self.peers.remove(&Group::queued(key));
         for party in parties.iter().filter(|party| party.waiter.node == me) {
-            self.postpone_break(cx, party.waiter.token);
-            let Some(pending) = self.pending.get(&party.waiter.token) else { continue };
-            let Some(local) = pending.process.and_then(|process| self.participants.get_mut(process, key))
-            else {
+            self.postpone_break(cx, requests, party.waiter.token);
+            let Some(pending) = requests.get(party.waiter.token) else { continue };
+            let Some(local) = pending.process.and_then(|process| self.get_mut(process, key)) else {
                 continue;
             };
             let Some(participant) = &mut local.participant else { continue };
@@ -146,18 +134,18 @@ impl FutexProtocol {
                 continue;
             }
             local.calls = 1;
-            self.participants.remove_peer(me, Group { key, round: previous }, peer);
+            self.remove_peer(me, Group { key, round: previous }, peer);
             let peers = || parties.iter().filter_map(Party::participant_id).collect();
-            self.participants.peers.entry(Group::of(id)).or_insert_with(peers);
+            self.peers.entry(Group::of(id)).or_insert_with(peers);
         }
     }
 
     /// Makes the next call report a break, if the release of this arrival has won the race against it.
-    pub(super) fn postpone_break(&mut self, cx: &Context, token: Token) {
-        if let Some(pending) = self.pending.get(&token)
+    pub(super) fn postpone_break(&mut self, cx: &Context, requests: &Requests, token: Token) {
+        if let Some(pending) = requests.get(token)
             && pending.phase == (Phase::Dequeuing { reason: WaitError::PartyDied })
             && let Some(process) = pending.process
-            && let Some(local) = self.participants.get_mut(process, pending.key)
+            && let Some(local) = self.get_mut(process, pending.key)
             && local.participant.is_none()
             && !mutant!(cx, ForgetBreakOnRelease)
         {
@@ -166,9 +154,9 @@ impl FutexProtocol {
     }
 
     /// Removes a process from the barriers at which it is not waiting. Completes once all nodes know.
-    pub(super) fn leave(&mut self, cx: &mut Context, process: u64, token: Token) {
+    pub(super) fn leave(&mut self, cx: &mut Context, requests: &Requests, process: u64, token: Token) {
         for key in self.barriers_of(process) {
-            if self.arrivals(process, key).is_empty() {
+            if requests.arrivals(process, key).is_empty() {
                 self.remove_participant(cx, process, Departure { key, died: false, request: Some(token) });
             }
         }
@@ -176,7 +164,7 @@ impl FutexProtocol {
     }
 
     fn complete_leave(&self, cx: &mut Context, token: Token) {
-        if self.participants.departures.values().all(|departure| departure.request != Some(token)) {
+        if self.departures.values().all(|departure| departure.request != Some(token)) {
             cx.complete(token, Ok(0));
         }
     }
@@ -184,7 +172,7 @@ impl FutexProtocol {
     /// Fails a `Leave` request, if `token` is one. Its departures continue.
     pub(super) fn cancel_leave(&mut self, cx: &mut Context, token: Token, reason: WaitError) {
         let mut is_leave = false;
-        for departure in self.participants.departures.values_mut() {
+        for departure in self.departures.values_mut() {
             if departure.request == Some(token) {
                 departure.request = None;
                 is_leave = true;
@@ -195,19 +183,19 @@ impl FutexProtocol {
         }
     }
 
-    pub(super) fn on_process_died(&mut self, cx: &mut Context, process: u64) {
+    pub(super) fn on_process_died(&mut self, cx: &mut Context, requests: &mut Requests, process: u64) {
         for key in self.barriers_of(process) {
-            self.break_participant(cx, process, key);
+            self.break_participant(cx, requests, process, key);
         }
-        self.participants.local.remove(&process);
+        self.local.remove(&process);
     }
 
     fn barriers_of(&self, process: u64) -> Vec<Key> {
-        self.participants.local.get(&process).into_iter().flat_map(BTreeMap::keys).copied().collect()
+        self.local.get(&process).into_iter().flat_map(BTreeMap::keys).copied().collect()
     }
 
     fn remove_participant(&mut self, cx: &mut Context, process: u64, departure: Departure) {
-        let Some(barriers) = self.participants.local.get_mut(&process) else { return };
+        let Some(barriers) = self.local.get_mut(&process) else { return };
         let Some(local) = barriers.remove(&departure.key) else { return };
         // The participant of a broken barrier has already departed.
         if let Some(participant) = local.participant {
@@ -217,34 +205,40 @@ impl FutexProtocol {
 
     fn depart(&mut self, cx: &mut Context, participant: Token, departure: Departure) {
         cx.submit(departure.key, QueueOp::Depart { participant, died: departure.died });
-        self.participants.departures.insert(participant, departure);
+        self.departures.insert(participant, departure);
     }
 
     pub(super) fn on_depart_acked(&mut self, cx: &mut Context, participant: Token) {
-        let Some(departure) = self.participants.departures.remove(&participant) else { return };
+        let Some(departure) = self.departures.remove(&participant) else { return };
         if let Some(token) = departure.request {
             self.complete_leave(cx, token);
         }
     }
 
     /// Handles the departure of any participant. The ack follows the requests that a break causes.
-    pub(super) fn on_departed(&mut self, cx: &mut Context, key: Key, peer: WaiterId, died: bool) {
-        let groups =
-            self.participants.peers.range(Group::queued(key)..).take_while(|(group, _)| group.key == key);
+    pub(super) fn on_departed(
+        &mut self,
+        cx: &mut Context,
+        requests: &mut Requests,
+        key: Key,
+        peer: WaiterId,
+        died: bool,
+    ) {
+        let groups = self.peers.range(Group::queued(key)..).take_while(|(group, _)| group.key == key);
         let groups: Vec<_> =
             groups.filter(|(_, peers)| peers.contains(&peer)).map(|(group, _)| *group).collect();
         for group in groups {
             if died {
-                self.break_round(cx, group);
+                self.break_round(cx, requests, group);
             } else if !mutant!(cx, IgnoreLeave) {
-                self.participants.remove_peer(cx.me(), group, peer);
+                self.remove_peer(cx.me(), group, peer);
             }
         }
     }
 
     /// Resends the unacknowledged departures, and breaks the rounds that had participants on a failed node.
-    pub(super) fn recover_participants(&mut self, cx: &mut Context) {
-        for (&participant, &Departure { key, died, .. }) in &self.participants.departures {
+    pub(super) fn on_new_epoch(&mut self, cx: &mut Context, requests: &mut Requests) {
+        for (&participant, &Departure { key, died, .. }) in &self.departures {
             cx.submit(key, QueueOp::Depart { participant, died });
         }
         if mutant!(cx, IgnoreFailedNodes) {
@@ -252,57 +246,55 @@ impl FutexProtocol {
         }
         let members: BTreeSet<_> = cx.members().collect();
         let is_dead = |peer: &WaiterId| !members.contains(&peer.node);
-        let broken = self.participants.peers.iter().filter(|(_, peers)| peers.iter().any(is_dead));
+        let broken = self.peers.iter().filter(|(_, peers)| peers.iter().any(is_dead));
         let broken: Vec<_> = broken.map(|(group, _)| *group).collect();
         for group in broken {
-            self.break_round(cx, group);
+            self.break_round(cx, requests, group);
         }
     }
 
     /// Breaks the barrier for the local parties of a past round, or of the one that they are queued for.
-    pub(super) fn break_round(&mut self, cx: &mut Context, group: Group) {
+    pub(super) fn break_round(&mut self, cx: &mut Context, requests: &mut Requests, group: Group) {
         let Group { key, round } = group;
-        self.participants.peers.remove(&group);
+        self.peers.remove(&group);
         if round.is_none() {
-            for (token, process) in self.queued(key).collect::<Vec<_>>() {
+            for (token, process) in requests.queued(key).collect::<Vec<_>>() {
                 match process {
-                    Some(process) => self.break_participant(cx, process, key),
-                    None => self.cancel(cx, token, WaitError::PartyDied),
+                    Some(process) => self.break_participant(cx, requests, process, key),
+                    None => requests.cancel(cx, token, WaitError::PartyDied),
                 }
             }
             return;
         }
         let last_round = |barriers: &BTreeMap<Key, Local>| barriers.get(&key)?.participant?.last_round;
-        let processes = self.participants.local.iter().filter(|(_, barriers)| last_round(barriers) == round);
+        let processes = self.local.iter().filter(|(_, barriers)| last_round(barriers) == round);
         for process in processes.map(|(process, _)| *process).collect::<Vec<_>>() {
-            self.break_participant(cx, process, key);
+            self.break_participant(cx, requests, process, key);
         }
     }
 
     /// Fails a process's current and next arrivals, one per thread, and reports its participant as dead.
-    fn break_participant(&mut self, cx: &mut Context, process: u64, key: Key) {
-        let mut arrivals = self.arrivals(process, key);
-        let Some(local) = self.participants.get_mut(process, key) else { return };
+    fn break_participant(&mut self, cx: &mut Context, requests: &mut Requests, process: u64, key: Key) {
+        let mut arrivals = requests.arrivals(process, key);
+        let Some(local) = self.get_mut(process, key) else { return };
         let Some(participant) = local.participant.take() else { return };
         let threads = local.calls.max(arrivals.len());
-        arrivals.retain(|token| self.pending.get(token).is_some_and(|pending| !pending.is_dequeuing()));
-        if let Some(local) = self.participants.get_mut(process, key) {
-            // The threads whose arrivals do not fail below must fail in their next call.
-            local.calls = threads - arrivals.len();
-        }
+        arrivals.retain(|token| requests.get(*token).is_some_and(|pending| !pending.is_dequeuing()));
+        // The threads whose arrivals do not fail below must fail in their next call.
+        local.calls = threads - arrivals.len();
         for token in arrivals {
-            self.cancel(cx, token, WaitError::PartyDied);
+            requests.cancel(cx, token, WaitError::PartyDied);
         }
         self.depart(cx, participant.id, Departure { key, died: true, request: None });
     }
 
     /// Returns a process and a barrier for each thread that is expected at that barrier but is not waiting.
-    pub(super) fn expected_arrivals(&self) -> Vec<(u64, BarrierName)> {
+    pub(super) fn expected_arrivals(&self, requests: &Requests) -> Vec<(u64, BarrierName)> {
         let mut expected = Vec::new();
-        for (&process, barriers) in &self.participants.local {
+        for (&process, barriers) in &self.local {
             for (&key, local) in barriers {
                 let Key::Barrier(name) = key else { continue };
-                let threads = local.calls.saturating_sub(self.arrivals(process, key).len());
+                let threads = local.calls.saturating_sub(requests.arrivals(process, key).len());
                 expected.extend(std::iter::repeat_n((process, name), threads));
             }
         }

@@ -3,15 +3,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::client::Requests;
+use super::combining::Trees;
 use super::delivery::ReleasedRound;
 use super::ids::{Key, Party, RoundId, WaiterId};
 use super::limits::LIST_ITEMS_MAX;
 use super::message::{Body, QueueOp, ReleaseReport, TreeOp, WaiterReport};
-use super::pending::Phase;
-use super::protocol::{Context, FutexProtocol};
+use super::owner::QueueOwner;
+use super::protocol::Context;
+use super::releases::Releases;
 use crate::peers::MemberNo;
-use crate::sync::common::{Violation, mutant};
+use crate::sync::common::mutant;
 
+/// What a queue owner has received since the epoch changed.
 #[derive(Debug, Default)]
 pub(super) struct Recovery {
     awaiting: BTreeSet<MemberNo>,
@@ -36,12 +40,6 @@ struct Report {
     released: Vec<ReleaseReport>,
 }
 
-impl Recovery {
-    pub(super) fn defer(&mut self, from: MemberNo, key: Key, op: QueueOp) {
-        self.deferred.push(DeferredRequest { from, key, op });
-    }
-}
-
 /// A released barrier round, merged from all reports of it.
 #[derive(Debug)]
 struct MergedRound {
@@ -59,121 +57,54 @@ struct MergedTree {
     reporters: BTreeSet<MemberNo>,
 }
 
-impl FutexProtocol {
-    pub(super) fn start_recovery(&mut self, cx: &mut Context) {
-        if !mutant!(cx, KeepQueues) {
-            self.queues.clear();
-        }
-        self.unacked.clear();
-        self.pauses.clear();
-        self.trees.stop_all();
-        self.barrier_clients.clear();
-        self.partial_releases.clear();
-        self.remove_dead_parties(cx);
-        let awaiting = cx.members().collect();
-        self.recovery = Some(Box::new(Recovery { awaiting, ..Recovery::default() }));
-        self.finish_dequeuing(cx);
-        // Departures precede the reports, so that the owner knows them all when its recovery ends.
-        self.recover_participants(cx);
-        self.send_reports(cx);
-        self.resend_pending(cx);
-        if mutant!(cx, ServeBeforeReports) {
-            self.finish_recovery(cx);
-        }
+/// Sends every member the state of the queues it owns, or an empty report if there is none.
+pub(super) fn send_reports(cx: &mut Context, requests: &Requests, releases: &Releases, trees: &Trees) {
+    let mut reports: BTreeMap<_, _> = cx.members().map(|member| (member, Report::default())).collect();
+    for report in requests.waiting_reports(cx) {
+        reports.entry(cx.queue_owner(&report.key)).or_default().waiting.push(report);
     }
-
-    /// Removes the parties on dead nodes from the recorded releases, because a new node may reuse a dead
-    /// node's member number.
-    fn remove_dead_parties(&mut self, cx: &Context) {
-        let me = cx.me();
-        for released in self.released.values_mut() {
-            let is_dead = |party: &mut Party| cx.members().all(|member| member != party.waiter.node);
-            for party in released.parties.extract_if(.., is_dead) {
-                if party.participant.is_some() {
-                    released.broken = true;
-                }
-            }
-        }
-        // The record exists only for the sake of parties on other nodes.
-        self.released.retain(|_, released| released.parties.iter().any(|party| party.waiter.node != me));
-    }
-
-    /// Sends every member the state of the queues it owns, or an empty report if there is none.
-    pub(super) fn send_reports(&mut self, cx: &mut Context) {
-        let mut reports: BTreeMap<_, _> = cx.members().map(|member| (member, Report::default())).collect();
-        for report in self.waiting_reports(cx) {
-            reports.entry(cx.queue_owner(&report.key)).or_default().waiting.push(report);
-        }
-        if !mutant!(cx, OmitReleases) {
-            for (&RoundId { key, round }, released) in &self.released {
-                let ReleasedRound { leader, broken, .. } = *released;
-                for parties in released.parties.chunks(LIST_ITEMS_MAX) {
-                    let report = ReleaseReport { key, round, leader, parties: parties.to_vec(), broken };
-                    reports.entry(cx.queue_owner(&key)).or_default().released.push(report);
-                }
-            }
-        }
-        for (id, branch) in self.trees.iter() {
-            cx.send_in_tree(cx.queue_owner(&id.key), id, TreeOp::Report { passed: branch.passed });
-        }
-        for (to, Report { waiting, released }) in reports {
-            for chunk in waiting.chunks(LIST_ITEMS_MAX) {
-                cx.send(to, Body::Report { waiting: chunk.to_vec(), released: Vec::new(), last: false });
-            }
-            for chunk in released {
-                cx.send(to, Body::Report { waiting: Vec::new(), released: vec![chunk], last: false });
-            }
-            cx.send(to, Body::Report { waiting: Vec::new(), released: Vec::new(), last: true });
-        }
-    }
-
-    fn waiting_reports(&self, cx: &Context) -> Vec<WaiterReport> {
-        if mutant!(cx, OmitWaiters) {
-            return Vec::new();
-        }
-        // The arrivals in a tree follow when the owner dissolves it.
-        let waiting = self.pending.iter().filter(|(_, pending)| pending.is_waiting() && !pending.is_held);
-        let reports = waiting.map(|(&token, pending)| WaiterReport {
-            asleep: pending.asleep && !mutant!(cx, OmitSleepState),
-            ..pending.report(token)
-        });
-        reports.collect()
-    }
-
-    /// Resends the operations whose replies were lost with the previous epoch. The report already re-enqueues
-    /// or cancels the waiters.
-    fn resend_pending(&mut self, cx: &mut Context) {
-        for (&token, pending) in &mut self.pending {
-            match pending.phase {
-                Phase::Enqueuing | Phase::Checking { .. } | Phase::Waiting => {
-                    pending.phase = Phase::Enqueuing
-                }
-                Phase::Dequeuing { .. } => {}
-                Phase::Notifying | Phase::AwaitingAcks => {
-                    cx.submit(pending.key, QueueOp::Notify { token, count: pending.count, retry: true });
-                }
+    if !mutant!(cx, OmitReleases) {
+        for (RoundId { key, round }, released) in releases.iter() {
+            let ReleasedRound { leader, broken, .. } = *released;
+            for parties in released.parties.chunks(LIST_ITEMS_MAX) {
+                let report = ReleaseReport { key, round, leader, parties: parties.to_vec(), broken };
+                reports.entry(cx.queue_owner(&key)).or_default().released.push(report);
             }
         }
     }
+    for (id, branch) in trees.iter() {
+        cx.send_in_tree(cx.queue_owner(&id.key), id, TreeOp::Report { passed: branch.passed });
+    }
+    for (to, Report { waiting, released }) in reports {
+        for chunk in waiting.chunks(LIST_ITEMS_MAX) {
+            cx.send(to, Body::Report { waiting: chunk.to_vec(), released: Vec::new(), last: false });
+        }
+        for chunk in released {
+            cx.send(to, Body::Report { waiting: Vec::new(), released: vec![chunk], last: false });
+        }
+        cx.send(to, Body::Report { waiting: Vec::new(), released: Vec::new(), last: true });
+    }
+}
 
-    pub(super) fn on_report(
+impl Recovery {
+    pub(super) fn new(cx: &Context) -> Self {
+        Self { awaiting: cx.members().collect(), ..Self::default() }
+    }
+
+    pub(super) fn defer(&mut self, from: MemberNo, key: Key, op: QueueOp) {
+        self.deferred.push(DeferredRequest { from, key, op });
+    }
+
+    pub(super) fn add_report(
         &mut self,
-        cx: &mut Context,
         from: MemberNo,
         waiting: Vec<WaiterReport>,
         released: Vec<ReleaseReport>,
         last: bool,
     ) {
-        let owned = |key: &Key| cx.queue_owner(key) == cx.me();
-        if !waiting.iter().all(|report| owned(&report.key))
-            || !released.iter().all(|report| owned(&report.key))
-        {
-            return cx.report_violation(from, Violation::Misrouted);
-        }
-        let Some(recovery) = &mut self.recovery else { return };
-        recovery.waiting.extend(waiting.into_iter().map(|report| (from, report)));
+        self.waiting.extend(waiting.into_iter().map(|report| (from, report)));
         for ReleaseReport { key, round, leader, parties, broken } in released {
-            let merged = recovery.released.entry(RoundId { key, round }).or_insert_with(|| MergedRound {
+            let merged = self.released.entry(RoundId { key, round }).or_insert_with(|| MergedRound {
                 leader,
                 parties: BTreeMap::new(),
                 broken: false,
@@ -184,66 +115,56 @@ impl FutexProtocol {
             merged.reporters.insert(from);
         }
         if last {
-            recovery.awaiting.remove(&from);
-            if recovery.awaiting.is_empty() {
-                self.finish_recovery(cx);
-            }
+            self.awaiting.remove(&from);
         }
     }
 
-    pub(super) fn on_tree_report(&mut self, cx: &mut Context, from: MemberNo, id: RoundId, passed: u64) {
-        if cx.queue_owner(&id.key) != cx.me() {
-            return cx.report_violation(from, Violation::Misrouted);
-        }
-        let Some(recovery) = &mut self.recovery else { return };
-        let merged = recovery.trees.entry(id).or_default();
+    pub(super) fn add_tree_report(&mut self, from: MemberNo, id: RoundId, passed: u64) {
+        let merged = self.trees.entry(id).or_default();
         merged.passed = merged.passed.max(passed);
         merged.reporters.insert(from);
     }
 
-    fn finish_recovery(&mut self, cx: &mut Context) {
-        let Some(mut recovery) = self.recovery.take() else { return };
-        for (round, merged) in std::mem::take(&mut recovery.released) {
-            self.repeat_release(cx, round, merged, &mut recovery.waiting);
+    pub(super) fn has_all_reports(&self) -> bool {
+        self.awaiting.is_empty()
+    }
+
+    /// Rebuilds the owner's queues from the reports, and executes the deferred requests.
+    pub(super) fn finish(mut self, cx: &mut Context, owner: &mut QueueOwner, trees: &mut Trees) {
+        for (round, merged) in std::mem::take(&mut self.released) {
+            self.repeat_release(cx, owner, round, merged);
         }
-        for (id, MergedTree { passed, reporters }) in std::mem::take(&mut recovery.trees) {
-            self.dissolve(cx, id, passed, reporters);
+        for (id, MergedTree { passed, reporters }) in self.trees {
+            owner.dissolve(cx, id, passed, reporters);
         }
         // A death defers the arrivals at its barrier, including the reported ones.
         if !mutant!(cx, RecoverDeparturesLast) {
             let is_departure = |request: &mut DeferredRequest| matches!(request.op, QueueOp::Depart { .. });
-            for DeferredRequest { from, key, op } in recovery.deferred.extract_if(.., is_departure) {
-                self.on_request(cx, from, key, op);
+            for DeferredRequest { from, key, op } in self.deferred.extract_if(.., is_departure) {
+                owner.execute(cx, trees, from, key, op);
             }
         }
         // Waiters without a ticket go last.
-        recovery
-            .waiting
+        self.waiting
             .sort_by_key(|(node, report)| (report.ticket.is_none(), report.ticket, *node, report.token));
-        for (node, waiter) in recovery.waiting {
-            self.enqueue(cx, node, waiter);
+        for (node, waiter) in self.waiting {
+            owner.enqueue(cx, trees, node, waiter);
         }
-        for DeferredRequest { from, key, op } in recovery.deferred {
-            self.on_request(cx, from, key, op);
+        for DeferredRequest { from, key, op } in self.deferred {
+            owner.execute(cx, trees, from, key, op);
         }
     }
 
     /// Repeats the release of a round for its remaining parties: once one party has passed, all must.
-    fn repeat_release(
-        &mut self,
-        cx: &mut Context,
-        id: RoundId,
-        merged: MergedRound,
-        waiting: &mut Vec<(MemberNo, WaiterReport)>,
-    ) {
+    fn repeat_release(&mut self, cx: &mut Context, owner: &mut QueueOwner, id: RoundId, merged: MergedRound) {
         let MergedRound { leader, parties, broken, reporters } = merged;
         // The release wakes the reported waiters of this round, so they are not enqueued again.
-        let in_round = waiting.extract_if(.., |(node, report)| {
+        let in_round = self.waiting.extract_if(.., |(node, report)| {
             report.key == id.key && parties.contains_key(&WaiterId { node: *node, token: report.token })
         });
         let blocked_nodes: BTreeSet<_> = in_round.map(|(node, _)| node).collect();
         let recording_nodes: BTreeSet<_> = reporters.union(&blocked_nodes).copied().collect();
         let released = ReleasedRound { leader, parties: parties.into_values().collect(), broken };
-        self.send_release(cx, id, &released, false, &blocked_nodes, &recording_nodes);
+        owner.repeat_release(cx, id, &released, &blocked_nodes, &recording_nodes);
     }
 }

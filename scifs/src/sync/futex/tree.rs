@@ -3,20 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::ids::{Key, Party, Round, RoundId, Token};
+use super::ids::{Key, Party, Round, Token};
 use super::limits::{TREE_FANOUT, TREES_MAX};
-use crate::peers::{Epoch, MemberNo};
+use crate::peers::MemberNo;
 use crate::sync::common::mix;
-
-/// The trees that this node is part of, by the round that planted them.
-#[derive(Debug, Default)]
-pub(super) struct Trees {
-    branches: BTreeMap<RoundId, Branch>,
-    /// The total number of parents and children in `branches`.
-    links: usize,
-    /// A hash of the group of the last round, for barriers that this node owns.
-    last_groups: BTreeMap<Key, u64>,
-}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum BranchState {
@@ -54,6 +44,20 @@ pub(super) struct Position {
     pub(super) children: Vec<MemberNo>,
     /// All nodes of the tree at the root, and empty elsewhere.
     pub(super) nodes: BTreeSet<MemberNo>,
+}
+
+/// Describes one node's part of a barrier's tree to the simulator.
+#[derive(Clone, Debug)]
+pub struct TreeStatus {
+    pub key: Key,
+    /// The round whose release has planted the tree.
+    pub planted: Round,
+    /// The number of the tree's rounds that the node has released.
+    pub passed: u64,
+    /// The local arrivals for the next round.
+    pub held: Vec<Token>,
+    /// Whether the node has both a parent and children.
+    pub is_inner: bool,
 }
 
 impl Position {
@@ -130,55 +134,19 @@ impl Branch {
         std::mem::take(&mut self.held)
     }
 
-    fn is_running_root(&self) -> bool {
+    pub(super) fn is_running_root(&self) -> bool {
         self.position.parent.is_none() && self.state == BranchState::Running
     }
 }
 
-impl Trees {
-    pub(super) fn insert(&mut self, id: RoundId, branch: Branch) {
-        self.remove(id);
-        self.links += branch.position.neighbours().count();
-        self.branches.insert(id, branch);
-    }
+/// Tells the queue owner which of its barriers are worth a tree.
+#[derive(Debug, Default)]
+pub(super) struct GroupHistory {
+    /// A hash of the group of each barrier's last round.
+    last_groups: BTreeMap<Key, u64>,
+}
 
-    pub(super) fn remove(&mut self, id: RoundId) {
-        if let Some(branch) = self.branches.remove(&id) {
-            self.links -= branch.position.neighbours().count();
-        }
-    }
-
-    pub(super) fn get_mut(&mut self, id: RoundId) -> Option<&mut Branch> {
-        self.branches.get_mut(&id)
-    }
-
-    pub(super) fn iter(&self) -> impl Iterator<Item = (RoundId, &Branch)> {
-        self.branches.iter().map(|(id, branch)| (*id, branch))
-    }
-
-    pub(super) fn links(&self) -> usize {
-        self.links
-    }
-
-    /// Returns the tree of a barrier that has not been stopped. There is at most one.
-    pub(super) fn live(&mut self, key: Key) -> Option<(RoundId, &mut Branch)> {
-        let first = RoundId { key, round: Round { epoch: Epoch(0), number: 0 } };
-        let mut of_barrier = self.branches.range_mut(first..).take_while(|(id, _)| id.key == key);
-        let (id, branch) = of_barrier.find(|(_, branch)| branch.state != BranchState::Stopped)?;
-        Some((*id, branch))
-    }
-
-    pub(super) fn stop_all(&mut self) {
-        for branch in self.branches.values_mut() {
-            branch.state = BranchState::Stopped;
-        }
-    }
-
-    /// Returns whether a tree is in the middle of being dissolved, or holds an arrival.
-    pub(super) fn is_busy(&self) -> bool {
-        self.branches.values().any(|branch| branch.state != BranchState::Running || !branch.held.is_empty())
-    }
-
+impl GroupHistory {
     /// Records the group of a round, and returns whether it deserves a tree. A group that changes in every
     /// round would only pay for planting and dissolving.
     pub(super) fn is_stable(&mut self, key: Key, parties: &[Party]) -> bool {
@@ -201,14 +169,5 @@ impl Trees {
         }
         self.last_groups.insert(key, group);
         false
-    }
-
-    /// Returns the barrier with the oldest tree, if this node cannot be the root of another one.
-    pub(super) fn surplus(&self) -> Option<Key> {
-        let roots = || self.iter().filter(|(_, branch)| branch.is_running_root()).map(|(id, _)| id);
-        if roots().count() < TREES_MAX {
-            return None;
-        }
-        roots().min_by_key(|id| id.round).map(|id| id.key)
     }
 }
