@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::ids::Owner;
 use super::message::{Body, DeadlockCheck, Edge, TableOp, WaitReason};
-use super::protocol::{Context, LockProtocol};
+use super::protocol::Context;
 use crate::sync::common::mutant;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -48,24 +48,24 @@ impl Search {
     }
 }
 
-impl LockProtocol {
+impl Detector {
     pub(super) fn on_deadlock_check(&mut self, cx: &mut Context, check: DeadlockCheck) {
-        self.detector.queue.push_back(check);
-        if self.detector.search.is_none() {
+        self.queue.push_back(check);
+        if self.search.is_none() {
             self.next_search(cx);
         }
     }
 
     fn next_search(&mut self, cx: &mut Context) {
-        self.detector.search = None;
-        if let Some(check) = self.detector.queue.pop_front() {
+        self.search = None;
+        if let Some(check) = self.queue.pop_front() {
             self.begin_pass(cx, check, None);
         }
     }
 
     fn begin_pass(&mut self, cx: &mut Context, check: DeadlockCheck, first: Option<BTreeSet<Edge>>) {
-        self.detector.last_pass += 1;
-        let pass = self.detector.last_pass;
+        self.last_pass += 1;
+        let pass = self.last_pass;
         let DeadlockCheck { waiter, owner } = check;
         let queried = BTreeSet::from([Owner { node: waiter.node, local: owner }]);
         let edges = BTreeSet::new();
@@ -80,14 +80,14 @@ impl LockProtocol {
             lists_received: 0,
             bypassing: false,
         };
-        self.detector.search = Some(Box::new(search));
+        self.search = Some(Box::new(search));
         let query = Body::QueryWaits { search: pass, owner, only: Some(waiter.token) };
         cx.send(waiter.node, query);
     }
 
     /// Returns the current search, or `None` if `pass` is stale.
     fn search_for(&mut self, pass: u64) -> Option<&mut Search> {
-        self.detector.search.as_deref_mut().filter(|search| search.pass == pass)
+        self.search.as_deref_mut().filter(|search| search.pass == pass)
     }
 
     pub(super) fn on_wait_count(&mut self, cx: &mut Context, pass: u64, requests: u32) {
@@ -118,7 +118,7 @@ impl LockProtocol {
 
     fn finish_pass(&mut self, cx: &mut Context) {
         let single_pass = mutant!(cx, AbortAfterOnePass);
-        let Some(search) = self.detector.search.take_if(|search| search.has_all_replies()) else { return };
+        let Some(search) = self.search.take_if(|search| search.has_all_replies()) else { return };
         let Search { check, ref edges, .. } = *search;
         let owner = search.owner();
         match &search.first {
@@ -141,7 +141,7 @@ impl LockProtocol {
             let token = check.waiter.token;
             cx.send(check.waiter.node, Body::Abort { search: search.pass, token });
             // Hold back the next search until the victim has failed, so that it does not see the same cycle.
-            self.detector.search = Some(Box::new(search));
+            self.search = Some(Box::new(search));
             if skip_wait {
                 self.next_search(cx);
             }
@@ -153,7 +153,7 @@ impl LockProtocol {
             Some(Edge { inode, waiter, .. }) => {
                 let bypass = TableOp::Bypass { search: search.pass, waiter: *waiter };
                 cx.send(cx.registrar(*inode), Body::Request { inode: *inode, op: bypass });
-                self.detector.search = Some(Box::new(Search { bypassing: true, ..search }));
+                self.search = Some(Box::new(Search { bypassing: true, ..search }));
             }
             None => self.next_search(cx),
         }

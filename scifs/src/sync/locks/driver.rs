@@ -8,7 +8,7 @@ use rustix::io::Errno;
 use super::handles::Handles;
 use super::ids::{Kind, LocalOwner, LockSpace, Range, Token};
 use super::input::{Conflict, Input, LockError, Request};
-use super::inspect::LocalLock;
+use super::inspect::{self, LocalLock};
 use super::lease::AwaitLease;
 use super::message::Message;
 use super::protocol::LockProtocol;
@@ -95,7 +95,7 @@ impl Locks {
         // Converting a `flock` releases it first.
         let kept = if space == LockSpace::Posix { kind } else { None };
         let owner = LocalOwner { space, id: owner };
-        kind.is_none() || self.driver.state().protocol().local_locks.exceeds(inode, owner, range, kept)
+        kind.is_none() || self.driver.state().protocol().client().locks().exceeds(inode, owner, range, kept)
     }
 
     /// Looks for a lock that conflicts with `request` (`F_GETLK`).
@@ -156,7 +156,7 @@ impl Locks {
 
     /// Lists up to `max` locks of local processes on some inodes, starting with the blocked requests.
     pub fn local(&self, inodes: &RangeInclusive<u64>, max: usize) -> Vec<LocalLock> {
-        self.driver.state().protocol().local(inodes).take(max).collect()
+        inspect::local(self.driver.state().protocol().client(), inodes).take(max).collect()
     }
 
     /// Evicts the cached lock table of a deleted file.
@@ -170,7 +170,7 @@ impl Locks {
     pub fn on_view(&self, view: View, revoke: impl FnOnce(&[LocalLock]) -> Vec<u64>) {
         self.driver.with_lock(|locked| {
             if view.epoch != locked.state.epoch() {
-                for inode in revoke(&locked.state.protocol().held()) {
+                for inode in revoke(&inspect::held(locked.state.protocol().client())) {
                     locked.handle(Event::Local(Input::Revoke { inode }));
                 }
             }
@@ -194,7 +194,7 @@ impl Locks {
 
     /// Lists the locks of local processes. After a shutdown, other nodes may have acquired them.
     pub fn held(&self) -> Vec<LocalLock> {
-        self.driver.state().protocol().held()
+        inspect::held(self.driver.state().protocol().client())
     }
 
     fn start(
@@ -237,7 +237,7 @@ impl Frontend for LockProtocol {
 
     fn lease_change(&self, transport: &dyn Transport<Message>) -> Option<Input> {
         let is_valid = transport.has_lease();
-        (is_valid == self.lease.has_lapsed).then_some(Input::Lease { is_valid })
+        (is_valid == self.client().lease().has_lapsed()).then_some(Input::Lease { is_valid })
     }
 
     fn upcall(driver: &Arc<Driver<Self>>, token: Token, (): (), AwaitLease: AwaitLease) {

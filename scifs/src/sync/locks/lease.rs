@@ -6,9 +6,9 @@
 //! a member.
 
 use super::ids::{LocalOwner, Token};
-use super::input::Conflict;
+use super::input::{Conflict, LockError};
 use super::pending::Pending;
-use super::protocol::{Context, LockProtocol};
+use super::protocol::Context;
 use crate::sync::common::mutant;
 
 /// The ID of the lock that serializes the departure of nodes. No inode has it.
@@ -24,21 +24,29 @@ pub struct AwaitLease;
 
 #[derive(Debug, Default)]
 pub(super) struct Lease {
-    pub(super) has_lapsed: bool,
+    has_lapsed: bool,
     /// In the order in which the requests took effect.
-    pub(super) withheld: Vec<Withheld>,
+    withheld: Vec<Withheld>,
 }
 
 /// A request that has succeeded without a lease.
 #[derive(Debug)]
-pub(super) struct Withheld {
-    pub(super) token: Token,
-    pub(super) inode: u64,
+struct Withheld {
+    token: Token,
+    inode: u64,
     owner: LocalOwner,
     reply: Option<Conflict>,
 }
 
-impl LockProtocol {
+impl Lease {
+    pub(super) fn has_lapsed(&self) -> bool {
+        self.has_lapsed
+    }
+
+    pub(super) fn withheld_count(&self) -> usize {
+        self.withheld.len()
+    }
+
     /// Completes a successful request, or withholds its reply.
     pub(super) fn succeed(
         &mut self,
@@ -49,23 +57,29 @@ impl LockProtocol {
     ) {
         let Pending { inode, owner, .. } = request;
         // An unlock needs no lease, but must not return before the grant that it has undone.
-        let follows_grant =
-            self.lease.withheld.iter().any(|other| other.inode == inode && other.owner == owner);
+        let follows_grant = self.withheld.iter().any(|other| other.inode == inode && other.owner == owner);
         let needs_lease = (request.kind.is_some() || follows_grant) && inode != LEAVE_LOCK_ID;
-        if needs_lease && self.lease.has_lapsed && !mutant!(cx, GrantWithoutLease) {
-            self.lease.withheld.push(Withheld { token, inode, owner, reply });
+        if needs_lease && self.has_lapsed && !mutant!(cx, GrantWithoutLease) {
+            self.withheld.push(Withheld { token, inode, owner, reply });
             cx.upcall(token, AwaitLease);
         } else {
             cx.complete(token, Ok(reply));
         }
     }
 
-    pub(super) fn on_lease(&mut self, cx: &mut Context, is_valid: bool) {
-        self.lease.has_lapsed = !is_valid;
+    pub(super) fn update(&mut self, cx: &mut Context, is_valid: bool) {
+        self.has_lapsed = !is_valid;
         if is_valid {
-            for withheld in self.lease.withheld.drain(..) {
+            for withheld in self.withheld.drain(..) {
                 cx.complete(withheld.token, Ok(withheld.reply));
             }
+        }
+    }
+
+    /// Fails the withheld requests on a file.
+    pub(super) fn revoke(&mut self, cx: &mut Context, inode: u64) {
+        for withheld in self.withheld.extract_if(.., |withheld| withheld.inode == inode) {
+            cx.complete(withheld.token, Err(LockError::Revoked));
         }
     }
 }

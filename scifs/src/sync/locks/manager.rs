@@ -3,73 +3,120 @@
 //! A manager that holds no lock on the file sends the table along with its next grant. The table thus follows
 //! the lock holder: relocking needs no message, and a handoff needs one.
 
-use super::ids::{Token, WaiterId};
+use std::collections::BTreeMap;
+
+use super::ids::{Owner, Token, WaiterId};
+use super::in_flight::InFlight;
 use super::limits::{IDLE_TABLES_MAX, LIST_ITEMS_MAX};
-use super::message::{Body, DeadlockCheck, OpResult, TableOp, TableSnapshot};
-use super::protocol::{Context, LockProtocol};
+use super::message::{Body, DeadlockCheck, HeldReport, OpResult, TableOp, TableSnapshot};
+use super::protocol::Context;
+use super::registrar::Registrar;
 use super::table::{Outcome, Table};
 use crate::peers::MemberNo;
 use crate::sync::common::{EARLY_MESSAGES_MAX, Violation, mutant};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct ManagedTable {
-    pub(super) table: Table,
+struct ManagedTable {
+    table: Table,
     /// The previous manager, until `TransferAck` arrives. Meanwhile the table does not migrate again, and
     /// operations that come directly from the registrar are deferred so that they cannot overtake those still
     /// routed through the previous manager.
-    pub(super) previous_manager: Option<MemberNo>,
-    pub(super) deferred: Vec<DeferredOp>,
-    /// The table's key in `LockProtocol::idle`, if it is listed there.
+    previous_manager: Option<MemberNo>,
+    deferred: Vec<ForwardedOp>,
+    /// The table's key in `Manager::idle`, if it is listed there.
     idle: Option<u64>,
 }
 
+/// An operation that has passed the registrar.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct DeferredOp {
+pub(super) struct ForwardedOp {
     pub(super) requester: MemberNo,
     pub(super) op: TableOp,
 }
 
-impl LockProtocol {
+/// The lock tables that this node has, or has just handed on. The keys are inodes unless stated otherwise.
+#[derive(Debug, Default)]
+pub(super) struct Manager {
+    tables: BTreeMap<u64, ManagedTable>,
+    /// The inodes of cached empty tables, keyed by the `idle_clock` value at which they became empty.
+    idle: BTreeMap<u64, u64>,
+    idle_clock: u64,
+    /// The new manager of each table that this node has transferred, until the registrar acknowledges.
+    forwarding: BTreeMap<u64, MemberNo>,
+    /// Operations that arrived ahead of their table.
+    early_ops: BTreeMap<u64, Vec<ForwardedOp>>,
+}
+
+impl Manager {
+    pub(super) fn tables(&self) -> impl Iterator<Item = (u64, &Table)> {
+        self.tables.iter().map(|(inode, managed)| (*inode, &managed.table))
+    }
+
+    pub(super) fn has_table(&self, inode: u64) -> bool {
+        self.tables.contains_key(&inode)
+    }
+
+    pub(super) fn is_quiescent(&self) -> bool {
+        self.forwarding.is_empty() && self.early_ops.is_empty()
+    }
+
+    /// Enters the locks that a node has reported during recovery.
+    pub(super) fn restore(&mut self, from: MemberNo, held: Vec<HeldReport>) {
+        for HeldReport { inode, owner, pid, range, kind } in held {
+            let owner = Owner { node: from, local: owner };
+            self.tables.entry(inode).or_default().table.upgrade(owner, pid, range, kind);
+        }
+    }
+
     pub(super) fn on_forward(
         &mut self,
         cx: &mut Context,
+        in_flight: &mut InFlight,
+        registrar: &Registrar,
         from: MemberNo,
         inode: u64,
-        requester: MemberNo,
-        op: TableOp,
+        forwarded: ForwardedOp,
     ) {
+        let ForwardedOp { requester, op } = forwarded;
         if let Some(managed) = self.tables.get_mut(&inode) {
             let must_defer =
                 managed.previous_manager.is_some_and(|previous| previous != from) && !mutant!(cx, DontDefer);
             if must_defer {
-                managed.deferred.push(DeferredOp { requester, op });
+                managed.deferred.push(ForwardedOp { requester, op });
             } else {
-                self.execute(cx, requester, inode, op);
+                self.execute(cx, in_flight, requester, inode, op);
             }
         } else if let Some(to) = self.forwarding.get(&inode) {
             if !mutant!(cx, LoseStragglers) {
                 cx.send(*to, Body::Forward { inode, requester, op });
             }
-        } else if cx.registrar(inode) == cx.me() && !self.managers.contains_key(&inode) {
+        } else if registrar.manager_of(cx, inode) == Some(cx.me()) {
             self.tables.insert(inode, ManagedTable::default());
-            self.execute(cx, requester, inode, op);
+            self.execute(cx, in_flight, requester, inode, op);
         } else if self.early_ops.len() >= EARLY_MESSAGES_MAX {
             cx.report_violation(from, Violation::UnexpectedTransfer);
         } else {
-            self.early_ops.entry(inode).or_default().push(DeferredOp { requester, op });
+            self.early_ops.entry(inode).or_default().push(ForwardedOp { requester, op });
         }
     }
 
     /// Executes an operation on a local table.
-    pub(super) fn execute(&mut self, cx: &mut Context, requester: MemberNo, inode: u64, op: TableOp) {
+    pub(super) fn execute(
+        &mut self,
+        cx: &mut Context,
+        in_flight: &mut InFlight,
+        requester: MemberNo,
+        inode: u64,
+        op: TableOp,
+    ) {
         if requester == cx.me()
             && let Some(token) = op.reply_token()
         {
-            self.mark_delivered(token);
+            in_flight.remove(token);
         }
         let Some(ManagedTable { table, .. }) = self.tables.get_mut(&inode) else { return };
         let waiter_of = |token| WaiterId { node: requester, token };
-        let owner_of = |local| super::Owner { node: requester, local };
+        let owner_of = |local| Owner { node: requester, local };
         // `finish_op` announces the grants, because the table may migrate with them.
         let mut grants = Vec::new();
         match op {
@@ -156,7 +203,7 @@ impl LockProtocol {
             self.idle.remove(&position);
         }
         let mut snapshot = managed.table.snapshot();
-        self.apply_mutations(cx, &mut snapshot, to);
+        apply_mutations(cx, &mut snapshot, to);
         self.forwarding.insert(inode, to);
         // The new manager's own grants travel with the table.
         let granted = grants.iter().filter(|grant| grant.node == to).map(|grant| grant.token).collect();
@@ -165,23 +212,14 @@ impl LockProtocol {
             cx.send(*node, Body::Reply { token: *token, result: OpResult::Granted });
         }
         cx.send(cx.registrar(inode), Body::Transferred { inode, to });
-        for DeferredOp { requester, op } in managed.deferred {
+        for ForwardedOp { requester, op } in managed.deferred {
             cx.send(to, Body::Forward { inode, requester, op });
-        }
-    }
-
-    fn apply_mutations(&self, cx: &Context, snapshot: &mut TableSnapshot, to: MemberNo) {
-        if mutant!(cx, TransferWithoutWaiters) {
-            snapshot.waiting.clear();
-        }
-        if mutant!(cx, TransferWithoutHolders) {
-            snapshot.held.retain(|held| held.owner.node == to);
         }
     }
 
     /// Updates the idle list. The registrar drops an empty table; other nodes cache it to keep relocking
     /// local.
-    fn update_idle(&mut self, cx: &mut Context, inode: u64) {
+    pub(super) fn update_idle(&mut self, cx: &mut Context, inode: u64) {
         let registrar = cx.registrar(inode) == cx.me();
         let Some(managed) = self.tables.get_mut(&inode) else { return };
         let empty = managed.table.is_empty();
@@ -217,31 +255,38 @@ impl LockProtocol {
         }
     }
 
-    pub(super) fn on_transfer(
+    /// Takes over a table, or returns false if it is unexpected. The caller must pass the grants that came
+    /// with it to the client, and then call [`Self::update_idle`].
+    pub(super) fn accept_table(
         &mut self,
         cx: &mut Context,
+        in_flight: &mut InFlight,
         from: MemberNo,
         inode: u64,
         snapshot: &TableSnapshot,
-        granted: Vec<Token>,
-    ) {
+    ) -> bool {
         if self.tables.contains_key(&inode) || self.forwarding.contains_key(&inode) || from == cx.me() {
-            return cx.report_violation(from, Violation::UnexpectedTransfer);
+            cx.report_violation(from, Violation::UnexpectedTransfer);
+            return false;
         }
         let table = Table::from_snapshot(snapshot);
         let local_tokens = table.waiters().filter(|w| w.node == cx.me()).map(|w| w.acquire.token);
-        for token in local_tokens.collect::<Vec<_>>() {
-            self.mark_delivered(token);
+        for token in local_tokens {
+            in_flight.remove(token);
         }
         let deferred = self.early_ops.remove(&inode).unwrap_or_default();
         self.tables.insert(inode, ManagedTable { table, previous_manager: Some(from), deferred, idle: None });
-        for token in granted {
-            self.on_reply(cx, from, token, OpResult::Granted);
-        }
-        self.finish_op(cx, inode, &[]);
+        true
     }
 
-    pub(super) fn on_transfer_ack(&mut self, cx: &mut Context, from: MemberNo, inode: u64) {
+    pub(super) fn on_transfer_ack(
+        &mut self,
+        cx: &mut Context,
+        in_flight: &mut InFlight,
+        registrar: &Registrar,
+        from: MemberNo,
+        inode: u64,
+    ) {
         if let Some(to) = self.forwarding.remove(&inode) {
             return cx.send(to, Body::TransferAck { inode });
         }
@@ -250,17 +295,26 @@ impl LockProtocol {
             _ => return cx.report_violation(from, Violation::UnexpectedTransfer),
         };
         managed.previous_manager = None;
-        for DeferredOp { requester, op } in std::mem::take(&mut managed.deferred) {
+        for forwarded in std::mem::take(&mut managed.deferred) {
             // An operation may migrate the table again, in which case the remaining ones are forwarded.
-            self.on_forward(cx, cx.me(), inode, requester, op);
+            self.on_forward(cx, in_flight, registrar, cx.me(), inode, forwarded);
         }
         self.finish_op(cx, inode, &[]);
     }
 }
 
+fn apply_mutations(cx: &Context, snapshot: &mut TableSnapshot, to: MemberNo) {
+    if mutant!(cx, TransferWithoutWaiters) {
+        snapshot.waiting.clear();
+    }
+    if mutant!(cx, TransferWithoutHolders) {
+        snapshot.held.retain(|held| held.owner.node == to);
+    }
+}
+
 impl TableOp {
     /// Returns the token of an operation that gets exactly one reply.
-    fn reply_token(&self) -> Option<Token> {
+    pub(super) fn reply_token(&self) -> Option<Token> {
         match self {
             Self::Acquire(acquire) => Some(acquire.token),
             Self::Downgrade { token, .. } | Self::Test { token, .. } | Self::Sync { token } => Some(*token),

@@ -2,14 +2,15 @@
 //! argues its correctness.
 //!
 //! Everything except `driver.rs` is free of I/O. Suggested reading order: [`Input`], `protocol.rs` (state and
-//! dispatch), `table.rs` (granting), `pending.rs` and `client.rs` (local requests), `route.rs` and
-//! `manager.rs` (locating and migrating tables), `detector.rs` (deadlocks), `recovery.rs` (epoch changes).
+//! dispatch), `table.rs` (granting), `pending.rs` and `client.rs` (local requests), `route.rs`, `registrar.rs`
+//! and `manager.rs` (locating and migrating tables), `detector.rs` (deadlocks), `recovery.rs` (epoch changes).
 
 mod client;
 mod detector;
 mod driver;
 mod handles;
 mod ids;
+mod in_flight;
 mod input;
 mod inspect;
 mod lease;
@@ -23,6 +24,7 @@ mod pending;
 mod protocol;
 mod ranges;
 mod recovery;
+mod registrar;
 mod revocation;
 mod route;
 mod table;
