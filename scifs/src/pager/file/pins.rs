@@ -1,14 +1,14 @@
 //! The pages of a lazy file that this node treats as strict, because processes use atomic instructions on
 //! them.
 
-use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+
+use rangemap::RangeInclusiveSet;
 
 use crate::pager::limits::PINNED_RANGES_MAX;
 
-/// Maps the first page of each range to its last. The ranges neither overlap nor touch.
 #[derive(Debug, Default)]
-pub(crate) struct Pins(BTreeMap<u32, u32>);
+pub(crate) struct Pins(RangeInclusiveSet<u32>);
 
 /// Consecutive pages that are all pinned or all unpinned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,48 +19,31 @@ pub(crate) struct PinRun {
 
 impl Pins {
     pub(super) fn contains(&self, pages: &RangeInclusive<u32>) -> bool {
-        self.starting_by(*pages.start()).is_some_and(|range| range.end() >= pages.end())
+        self.0.get(pages.start()).is_some_and(|range| range.end() >= pages.end())
     }
 
     /// Adds a range. Returns the pages that are pinned as a result, which may be more.
     pub(super) fn insert(&mut self, pages: RangeInclusive<u32>) -> RangeInclusive<u32> {
         let (mut first, mut last) = pages.into_inner();
-        let previous = self.starting_by(first);
         if self.0.len() >= PINNED_RANGES_MAX {
             // Also pin the gap to a neighbour, so that the ranges merge. That only costs performance.
-            if let Some(previous) = &previous {
+            if let Some(previous) = self.0.overlapping(0..=first).next_back() {
                 first = first.min(*previous.end());
-            } else if let Some(next) = self.0.keys().next() {
-                last = last.max(*next);
+            } else if let Some(next) = self.0.first() {
+                last = last.max(*next.start());
             }
         }
-        let added = first..=last;
-        if let Some(previous) = previous
-            && previous.end().saturating_add(1) >= first
-        {
-            first = *previous.start();
-        }
-        for (_, end) in self.0.extract_if(first..=last.saturating_add(1), |_, _| true) {
-            last = last.max(end);
-        }
-        self.0.insert(first, last);
-        added
+        self.0.insert(first..=last);
+        first..=last
     }
 
     /// Returns the longest run of at most `pages_max` pages that starts at `first`.
     pub(super) fn run(&self, first: u32, pages_max: u32) -> PinRun {
-        if let Some(range) = self.starting_by(first)
-            && *range.end() >= first
-        {
+        if let Some(range) = self.0.get(&first) {
             return PinRun { is_pinned: true, pages: pages_max.min((range.end() - first).saturating_add(1)) };
         }
-        let gap = self.0.range(first..).next().map_or(u32::MAX, |(next, _)| next - first);
+        let gap = self.0.overlapping(first..=u32::MAX).next().map_or(u32::MAX, |next| next.start() - first);
         PinRun { is_pinned: false, pages: pages_max.min(gap) }
-    }
-
-    /// Returns the last range that starts at or before `page`.
-    fn starting_by(&self, page: u32) -> Option<RangeInclusive<u32>> {
-        self.0.range(..=page).next_back().map(|(first, last)| *first..=*last)
     }
 }
 
@@ -74,7 +57,7 @@ mod tests {
         for range in [10..=12, 20..=20, 13..=14, 30..=u32::MAX, 19..=25] {
             pins.insert(range);
         }
-        assert_eq!(pins.0.iter().collect::<Vec<_>>(), [(&10, &14), (&19, &25), (&30, &u32::MAX)]);
+        assert_eq!(pins.0.iter().cloned().collect::<Vec<_>>(), [10..=14, 19..=25, 30..=u32::MAX]);
         assert!(pins.contains(&(11..=14)) && !pins.contains(&(11..=15)) && !pins.contains(&(0..=0)));
         let runs = [0, 12, 15, 40].map(|first| pins.run(first, 64)).map(|run| (run.is_pinned, run.pages));
         assert_eq!(runs, [(false, 10), (true, 3), (false, 4), (true, 64)]);

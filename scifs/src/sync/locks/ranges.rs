@@ -1,13 +1,14 @@
 //! The ranges that one owner has locked in one file. Ranges are disjoint, and adjacent ranges of the same
 //! kind are merged. An update costs O(log n) per range it touches.
 
-use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+use rangemap::RangeInclusiveMap;
 
 use super::ids::{Kind, Range};
 
-/// Maps the start of each range to its inclusive end and lock kind.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Ranges(BTreeMap<u64, (u64, Kind)>);
+pub struct Ranges(RangeInclusiveMap<u64, Kind>);
 
 impl Ranges {
     pub fn is_empty(&self) -> bool {
@@ -19,14 +20,12 @@ impl Ranges {
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (Range, Kind)> + '_ {
-        self.0.iter().map(|(start, (end, kind))| (Range { start: *start, end: *end }, *kind))
+        self.0.iter().map(entry)
     }
 
     /// Returns the unclipped ranges that overlap `range`, in ascending order.
     pub fn overlapping(&self, range: Range) -> impl Iterator<Item = (Range, Kind)> + '_ {
-        let before = self.0.range(..range.start).next_back().filter(|(_, (end, _))| *end >= range.start);
-        let from = before.map_or(range.start, |(start, _)| *start);
-        self.0.range(from..=range.end).map(|(start, (end, kind))| (Range { start: *start, end: *end }, *kind))
+        self.0.overlapping(bytes(range)).map(entry)
     }
 
     /// Returns the first range that conflicts with another owner's lock of `kind` on `range`.
@@ -36,17 +35,7 @@ impl Ranges {
 
     /// Returns whether all of `range` is locked at least as strongly as `kind`.
     pub fn covers(&self, range: Range, kind: Kind) -> bool {
-        let mut next = Some(range.start);
-        for (entry, held) in self.overlapping(range) {
-            if held < kind || next.is_none_or(|next| entry.start > next) {
-                return false;
-            }
-            next = entry.end.checked_add(1);
-            if entry.end >= range.end {
-                return true;
-            }
-        }
-        false
+        self.0.gaps(&bytes(range)).next().is_none() && self.overlapping(range).all(|(_, held)| held >= kind)
     }
 
     /// Returns whether any part of `range` is locked more strongly than `kind`.
@@ -56,70 +45,33 @@ impl Ranges {
 
     /// Upgrades all of `range` to at least `kind`.
     pub fn upgrade(&mut self, range: Range, kind: Kind) {
-        let mut next = Some(range.start);
-        for (entry, held) in self.extract(range) {
-            if let Some(gap) = next
-                && gap < entry.start
-            {
-                self.insert_merging(Range { start: gap, end: entry.start - 1 }, kind);
+        match kind {
+            Kind::Write => self.0.insert(bytes(range), kind),
+            Kind::Read => {
+                let gaps: Vec<_> = self.0.gaps(&bytes(range)).collect();
+                for gap in gaps {
+                    self.0.insert(gap, kind);
+                }
             }
-            self.insert_merging(entry, held.max(kind));
-            next = entry.end.checked_add(1);
         }
-        if let Some(start) = next
-            && start <= range.end
-        {
-            self.insert_merging(Range { start, end: range.end }, kind);
-        }
-        self.merge_right(range);
     }
 
     /// Downgrades all of `range` to at most `kind`; `None` unlocks it.
     pub fn downgrade(&mut self, range: Range, kind: Option<Kind>) {
-        for (entry, held) in self.extract(range) {
-            if let Some(left) = kind.map(|kind| kind.min(held)) {
-                self.insert_merging(entry, left);
-            }
+        let Some(kind) = kind else { return self.0.remove(bytes(range)) };
+        let stronger: Vec<_> = self.overlapping(range).filter(|(_, held)| *held > kind).collect();
+        for (held, _) in stronger {
+            self.0.insert(held.start.max(range.start)..=held.end.min(range.end), kind);
         }
-        self.merge_right(range);
     }
+}
 
-    /// Removes and returns the locked parts of `range`, splitting entries that cross its boundaries.
-    fn extract(&mut self, range: Range) -> Vec<(Range, Kind)> {
-        let entries: Vec<_> = self.overlapping(range).collect();
-        for (entry, kind) in &entries {
-            self.0.remove(&entry.start);
-            if entry.start < range.start {
-                self.0.insert(entry.start, (range.start - 1, *kind));
-            }
-            if entry.end > range.end {
-                self.0.insert(range.end + 1, (entry.end, *kind));
-            }
-        }
-        let inside =
-            |entry: Range| Range { start: entry.start.max(range.start), end: entry.end.min(range.end) };
-        entries.into_iter().map(|(entry, kind)| (inside(entry), kind)).collect()
-    }
+fn bytes(range: Range) -> RangeInclusive<u64> {
+    range.start..=range.end
+}
 
-    /// Inserts a range and merges it with its left neighbour. Callers insert in ascending order.
-    fn insert_merging(&mut self, entry: Range, kind: Kind) {
-        if let Some((_, (end, left))) = self.0.range_mut(..entry.start).next_back()
-            && *left == kind
-            && end.checked_add(1) == Some(entry.start)
-        {
-            *end = entry.end;
-        } else {
-            self.0.insert(entry.start, (entry.end, kind));
-        }
-    }
-
-    /// Merges the entries on both sides of the end of `range`, if possible.
-    fn merge_right(&mut self, range: Range) {
-        let Some(right) = range.end.checked_add(1) else { return };
-        if let Some((end, kind)) = self.0.remove(&right) {
-            self.insert_merging(Range { start: right, end }, kind);
-        }
-    }
+fn entry((bytes, kind): (&RangeInclusive<u64>, &Kind)) -> (Range, Kind) {
+    (Range { start: *bytes.start(), end: *bytes.end() }, *kind)
 }
 
 #[cfg(test)]

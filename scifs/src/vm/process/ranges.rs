@@ -1,24 +1,26 @@
 //! An interval map from a process's virtual addresses to file pages.
 
-use std::collections::BTreeMap;
+use std::ops::Range;
 
+use rangemap::RangeMap;
 use scios::limits::PAGE_BYTES;
 
 use crate::vm::uffd::Span;
 
 const PAGE: u64 = PAGE_BYTES as u64;
 
-/// An address range that maps consecutive pages of one file.
+/// Consecutive pages of one file. All parts of a split range keep the same value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Range {
-    end: u64,
+struct Mapping {
     inode: u64,
+    /// The address of `first_page`. It also keeps neighbouring mappings from being merged into one range.
+    start: u64,
     first_page: u32,
 }
 
-impl Range {
-    fn page(&self, start: u64, address: u64) -> u32 {
-        self.first_page.saturating_add(((address - start) / PAGE) as u32)
+impl Mapping {
+    fn page(&self, address: u64) -> u32 {
+        self.first_page.saturating_add(((address - self.start) / PAGE) as u32)
     }
 }
 
@@ -32,21 +34,20 @@ pub(crate) struct FilePage {
     pub(crate) pages_before: u32,
 }
 
-/// Non-overlapping ranges, keyed by start address.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Ranges(BTreeMap<u64, Range>);
+pub(super) struct Ranges(RangeMap<u64, Mapping>);
 
 impl Ranges {
     /// Inserts a page-aligned range, replacing whatever it overlaps.
     pub(super) fn insert(&mut self, start: u64, bytes: u64, inode: u64, first_page: u32) {
         let Some(end) = start.checked_add(bytes).filter(|end| *end > start) else { return };
-        self.remove(start, end);
-        self.0.insert(start, Range { end, inode, first_page });
+        self.0.insert(start..end, Mapping { inode, start, first_page });
     }
 
     /// Removes an address range. Returns the inodes that are no longer mapped at all.
     pub(super) fn remove(&mut self, start: u64, end: u64) -> Vec<u64> {
-        let mut gone: Vec<u64> = self.take(start, end).into_iter().map(|(_, range)| range.inode).collect();
+        let mut gone: Vec<u64> =
+            self.take(start, end).into_iter().map(|(_, mapping)| mapping.inode).collect();
         gone.sort_unstable();
         gone.dedup();
         gone.retain(|inode| !self.has(*inode));
@@ -60,63 +61,51 @@ impl Ranges {
         };
         let taken = self.take(from, end);
         let gone = self.remove(to, to_end);
-        for (start, range) in taken {
-            let range = Range { end: range.end - from + to, ..range };
-            self.0.insert(start - from + to, range);
+        for (range, mapping) in taken {
+            let start = range.start - from + to;
+            let moved = Mapping { start, first_page: mapping.page(range.start), ..mapping };
+            self.0.insert(start..range.end - from + to, moved);
         }
         gone
     }
 
-    fn take(&mut self, start: u64, end: u64) -> Vec<(u64, Range)> {
+    fn take(&mut self, start: u64, end: u64) -> Vec<(Range<u64>, Mapping)> {
         if start >= end {
             // `mremap` with an old size of 0 duplicates the mapping, and the event omits the new length.
             return Vec::new();
         }
-        let overlapping: Vec<_> =
-            self.0.range(..end).rev().take_while(|(_, range)| range.end > start).collect();
-        let overlapping: Vec<_> = overlapping.into_iter().map(|(at, range)| (*at, *range)).collect();
-        let mut taken = Vec::new();
-        for (at, range) in overlapping {
-            self.0.remove(&at);
-            if at < start {
-                self.0.insert(at, Range { end: start, ..range });
-            }
-            if range.end > end {
-                self.0.insert(end, Range { first_page: range.page(at, end), ..range });
-            }
-            let from = at.max(start);
-            taken.push((from, Range { end: range.end.min(end), first_page: range.page(at, from), ..range }));
-        }
+        let clip = |range: &Range<u64>| range.start.max(start)..range.end.min(end);
+        let taken = self.0.overlapping(start..end).map(|(range, mapping)| (clip(range), *mapping)).collect();
+        self.0.remove(start..end);
         taken
     }
 
     pub(super) fn find(&self, address: u64) -> Option<FilePage> {
-        let (start, range) = self.0.range(..=address).next_back()?;
-        let pages = range.end.checked_sub(address).filter(|bytes| *bytes > 0)? / PAGE;
-        let pages = u32::try_from(pages).unwrap_or(u32::MAX);
-        let page = range.page(*start, address);
-        Some(FilePage { inode: range.inode, page, pages, pages_before: page - range.first_page })
+        let (range, mapping) = self.0.get_key_value(&address)?;
+        let pages = u32::try_from((range.end - address) / PAGE).unwrap_or(u32::MAX);
+        let page = mapping.page(address);
+        Some(FilePage { inode: mapping.inode, page, pages, pages_before: page - mapping.page(range.start) })
     }
 
     /// Extends the range that ends at `address` by one page. Returns false if there is none.
     pub(super) fn extend(&mut self, address: u64) -> bool {
-        match self.0.range_mut(..=address).next_back() {
-            Some((_, range)) if range.end == address => {
-                range.end += PAGE;
+        match self.0.get(&address.saturating_sub(1)) {
+            Some(&mapping) if !self.0.contains_key(&address) => {
+                self.0.insert(address..address + PAGE, mapping);
                 true
             }
             _ => false,
         }
     }
 
-    /// Returns the gap between known ranges that contains `address`.
-    pub(super) fn gap(&self, address: u64) -> std::ops::Range<u64> {
-        let before = self.0.range(..=address).next_back().map_or(0, |(_, range)| range.end);
-        before..self.0.range(address..).next().map_or(u64::MAX, |(start, _)| *start)
+    /// Returns the gap between known ranges that contains `address`. It is empty if the address is known.
+    pub(super) fn gap(&self, address: u64) -> Range<u64> {
+        let before = self.0.overlapping(0..address + 1).next_back().map_or(0, |(range, _)| range.end);
+        before..self.0.overlapping(address..u64::MAX).next().map_or(u64::MAX, |(range, _)| range.start)
     }
 
     pub(super) fn has(&self, inode: u64) -> bool {
-        self.0.values().any(|range| range.inode == inode)
+        self.inodes().any(|mapped| mapped == inode)
     }
 
     pub(super) fn count(&self) -> usize {
@@ -124,19 +113,19 @@ impl Ranges {
     }
 
     pub(super) fn inodes(&self) -> impl Iterator<Item = u64> {
-        self.0.values().map(|range| range.inode)
+        self.0.iter().map(|(_, mapping)| mapping.inode)
     }
 
     /// Returns the addresses of every mapping of these pages.
     pub(super) fn addresses(&self, inode: u64, first: u32, pages: u32) -> impl Iterator<Item = Span> {
         let wanted = u64::from(first)..u64::from(first) + u64::from(pages);
-        let all = self.0.iter().filter(move |(_, range)| range.inode == inode);
-        all.filter_map(move |(start, range)| {
-            let base = u64::from(range.first_page);
+        let all = self.0.iter().filter(move |(_, mapping)| mapping.inode == inode);
+        all.filter_map(move |(range, mapping)| {
+            let base = u64::from(mapping.page(range.start));
             let from = wanted.start.max(base);
-            let until = wanted.end.min(base + (range.end - start) / PAGE);
+            let until = wanted.end.min(base + (range.end - range.start) / PAGE);
             let pages = until.checked_sub(from).filter(|pages| *pages > 0)?;
-            Some(Span { start: start + (from - base) * PAGE, bytes: pages * PAGE })
+            Some(Span { start: range.start + (from - base) * PAGE, bytes: pages * PAGE })
         })
     }
 }
@@ -206,6 +195,15 @@ mod tests {
         let mut ranges = ranges_of(&[(10, 4, 7, 0)]);
         assert!(ranges.relocate(12 * PAGE, 50 * PAGE, 0).is_empty());
         assert_eq!(ranges, ranges_of(&[(10, 4, 7, 0)]));
+    }
+
+    #[test]
+    fn an_extension_joins_its_range_but_not_the_next_mapping() {
+        let mut ranges = ranges_of(&[(10, 4, 7, 0), (15, 2, 7, 5)]);
+        assert!(ranges.extend(14 * PAGE));
+        assert_eq!(ranges.find(14 * PAGE), Some(FilePage { inode: 7, page: 4, pages: 1, pages_before: 4 }));
+        assert!(!ranges.extend(15 * PAGE) && !ranges.extend(18 * PAGE));
+        assert!(ranges.gap(15 * PAGE).is_empty());
     }
 
     #[test]
