@@ -99,13 +99,13 @@ impl ProcessId {
 
 /// A process, and the program of which it is a part.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Origin {
+pub(crate) struct ProcessOrigin {
     pub(super) process: ProcessId,
     /// The process itself if it has called execve(2), and otherwise the nearest ancestor that has.
     pub(super) program: ProcessId,
 }
 
-impl Origin {
+impl ProcessOrigin {
     /// Blocks like [`ProcessId::of`].
     pub(super) fn of(pid: u32) -> Option<Self> {
         let mut stat = Stat::of(pid)?;

@@ -22,7 +22,7 @@ use super::transfers::Transfers;
 use crate::namespace::{Change, Inode, Namespace, Time};
 use crate::pager::{File, KernelCache, Pager};
 use crate::peers::View;
-use crate::services::{Done, Flush, Frontend, Mappers, NodeState, Origin, Services};
+use crate::services::{ChangeOrigin, Done, Flush, Frontend, Mappers, NodeState, Services};
 use crate::sync::locks::{LocalLock, Locks};
 use crate::vm::{FastPathUsers, Vm, VmError};
 
@@ -109,7 +109,7 @@ impl Frontend for FuseService {
         self.state.on_rollbacks(inode, rollbacks);
     }
 
-    fn on_changes(&self, revision: u64, changes: Vec<Change>, origin: Origin) {
+    fn on_changes(&self, revision: u64, changes: Vec<Change>, origin: ChangeOrigin) {
         let changes: Vec<_> = changes.into_iter().map(Arc::new).collect();
         self.state.watches.append(revision, &changes);
         for change in changes {

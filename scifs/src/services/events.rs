@@ -10,7 +10,7 @@ use std::sync::{Arc, Weak};
 use crossbeam_channel::{Receiver, Sender};
 use scios::memory::MetadataCharge;
 
-use super::frontend::{Done, Frontend, Origin};
+use super::frontend::{ChangeOrigin, Done, Frontend};
 use super::incarnation::Services;
 use super::incarnations::Incarnations;
 use super::limits::EVENTS_QUEUED_MAX;
@@ -134,9 +134,9 @@ impl Observer for NamespaceObserver {
     fn changed(&self, revision: u64, changes: Vec<Change>, is_local: bool) {
         if let Some(frontend) = self.frontend.upgrade() {
             let origin = match (self.is_latest(), is_local) {
-                (false, _) => Origin::History,
-                (true, true) => Origin::Local,
-                (true, false) => Origin::Remote,
+                (false, _) => ChangeOrigin::History,
+                (true, true) => ChangeOrigin::Local,
+                (true, false) => ChangeOrigin::Remote,
             };
             frontend.on_changes(revision, changes, origin);
         }

@@ -32,7 +32,7 @@ pub enum Flush {
 
 /// Where a change of the namespace comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Origin {
+pub enum ChangeOrigin {
     Local,
     Remote,
     /// The log of an incarnation that serves no requests. An earlier one may have reported the same change.
@@ -60,7 +60,7 @@ pub trait Frontend: Send + Sync + 'static {
     fn on_rollback(&self, _inode: Inode, _rollbacks: u32) {}
 
     /// Passes changes on to watchers. See `Observer::changed`.
-    fn on_changes(&self, _revision: u64, _changes: Vec<Change>, _origin: Origin) {}
+    fn on_changes(&self, _revision: u64, _changes: Vec<Change>, _origin: ChangeOrigin) {}
 
     /// Tells watchers that the node has gone from one replica to another without the changes in between. The
     /// event thread calls this too, when it activates an incarnation.

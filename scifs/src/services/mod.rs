@@ -43,7 +43,7 @@ mod waits;
 
 pub use capacity::{Capacity, ClusterMemory};
 pub use cluster_lock::ClusterLockGuard;
-pub use frontend::{Done, Flush, Frontend, Mappers, NoFrontend, Origin};
+pub use frontend::{ChangeOrigin, Done, Flush, Frontend, Mappers, NoFrontend};
 pub use hot::{ByteRange, ByteRanges, FileContention, HotNode, HotReport, HotRow, PageContention, Sharing};
 pub use incarnation::Services;
 pub(crate) use incarnations::Incarnations;

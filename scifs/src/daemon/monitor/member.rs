@@ -48,7 +48,7 @@ pub(super) struct MemberSample {
     #[serde(with = "Bounded::<MEMBER_LOCKS_MAX>")]
     pub(super) waits: Vec<Wait>,
     #[serde(with = "Bounded::<MEMBER_LOCKS_MAX>")]
-    pub(super) claims: Vec<Claim>,
+    pub(super) claims: Vec<ClaimHolder>,
     #[serde(with = "Bounded::<SLOW_MAPPINGS_MAX>")]
     pub(super) slow: Vec<SlowMapping>,
     /// The addresses of the nodes whose link to the member drops large packets.
@@ -83,7 +83,7 @@ pub struct Contention {
 
 /// The number by which the words of mutexes in a file refer to a process.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Claim {
+pub(super) struct ClaimHolder {
     pub(super) inode: Inode,
     pub(super) number: u64,
     pub(super) pid: u32,
@@ -138,7 +138,7 @@ impl MemberQuery for SampleQuery {
             .map(|(inode, _, page)| (inode, Contention::of(&page)));
         let locks =
             |ids| services.locks().map(|locks| locks.local(&ids, MEMBER_LOCKS_MAX)).unwrap_or_default();
-        let claims = locks(claim_lock_id(0)..=claim_lock_id(INODE_MAX)).into_iter().map(|lock| Claim {
+        let claims = locks(claim_lock_id(0)..=claim_lock_id(INODE_MAX)).into_iter().map(|lock| ClaimHolder {
             inode: claimed_inode(lock.inode),
             number: lock.range.start,
             pid: lock.pid,

@@ -34,7 +34,7 @@ use self::player::Player;
 use self::replay::{Loss, Name, Replay};
 pub(super) use self::script::{REFUSED, STAND_IN, Script};
 use crate::namespace::{Attr, Change, ChangeKind, Inode, InodePath, Kind, Namespace};
-use crate::services::{Incarnations, Origin};
+use crate::services::{ChangeOrigin, Incarnations};
 
 /// Inodes are hashed onto this many flags. A collision causes only needless replays.
 const ACCESS_SLOTS: usize = 1 << 16;
@@ -180,14 +180,14 @@ impl Inotify {
     }
 
     /// Queues a change of another node if it may be watched. Does not block.
-    pub(super) fn on_change(self: &Arc<Self>, change: &Change, origin: Origin) {
+    pub(super) fn on_change(self: &Arc<Self>, change: &Change, origin: ChangeOrigin) {
         match origin {
-            Origin::Remote if self.is_wanted(change) => {
+            ChangeOrigin::Remote if self.is_wanted(change) => {
                 self.enqueue(change);
                 self.wake();
             }
             // The kernel reports this change itself, and makes its dentries without a lookup.
-            Origin::Local if self.is_used() => {
+            ChangeOrigin::Local if self.is_used() => {
                 for entry in Replay::of(change).arrivals() {
                     let exposure = Exposure { inode: entry.file.inode, is_directory: entry.is_directory() };
                     self.expose(&entry.name(), exposure, 0);

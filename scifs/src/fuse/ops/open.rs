@@ -9,7 +9,7 @@ use rustix::io::Errno;
 use super::dir::{self, Entry};
 use super::lazy;
 use crate::fuse::convert::{entry_attr, inode_of, node_id};
-use crate::fuse::processes::Origin;
+use crate::fuse::processes::ProcessOrigin;
 use crate::fuse::reply::{Reply, SendValue};
 use crate::fuse::state::{Handle, MountState, Pool, Updater};
 use crate::namespace::{Attr, FileInfo, Inode, Kind};
@@ -213,7 +213,7 @@ fn open_handle(
     let mut handle = Handle::new(token, opener, is_readable(flags), is_writable(flags));
     if handle.readable && handle.writable && handle.file.is_replicated() {
         handle.updater =
-            Origin::of(opener.process).map(|origin| Updater { origin, rollbacks: info.rollbacks });
+            ProcessOrigin::of(opener.process).map(|origin| Updater { origin, rollbacks: info.rollbacks });
     }
     if state.lost_writes.affects(&handle) {
         tracing::warn!(inode, opener.process, "a program has lost writes to a file; restart it");

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use parking_lot::Mutex;
 
 use super::Handle;
-use crate::fuse::processes::{Origin, ProcessId, Uptime};
+use crate::fuse::processes::{ProcessId, ProcessOrigin, Uptime};
 use crate::namespace::Inode;
 
 /// The losses by file and program.
@@ -31,7 +31,7 @@ struct Loss {
 /// A process that has opened a replicated file with O_RDWR.
 #[derive(Clone, Copy)]
 pub(crate) struct Updater {
-    pub(crate) origin: Origin,
+    pub(crate) origin: ProcessOrigin,
     /// The file's number of rollbacks at that time.
     pub(crate) rollbacks: u32,
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Claim, CutOp, FileCuts, GROUP_PAGES, PageGroup, SavedCut, group_pages, has_cuts};
+use super::{CutClaim, CutOp, FileCuts, GROUP_PAGES, PageGroup, SavedCut, group_pages, has_cuts};
 use crate::namespace::attr::{Consistency, Inode, Rollback, pages};
 use crate::namespace::budget;
 use crate::namespace::error::FsError;
@@ -56,7 +56,7 @@ impl CutEditor<'_> {
             Some(slots) => slots,
             None => self.create_slots(inode)?,
         };
-        let claim = Claim { member, since: self.files.index, is_void: false };
+        let claim = CutClaim { member, since: self.files.index, is_void: false };
         self.files.replicas.cuts.edit(inode, |cuts| {
             cuts.end_claim(inode, self.files.events);
             cuts.slots = Some(slots);

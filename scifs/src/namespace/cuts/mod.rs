@@ -39,7 +39,7 @@ pub struct FileCuts {
     pub is_tracked: bool,
     /// The file must return to the saved cut before it can be opened again.
     pub is_restoring: bool,
-    pub claim: Option<Claim>,
+    pub claim: Option<CutClaim>,
     /// The groups that the claim's holder has sent ahead of its commit.
     staged: PageGroups,
 }
@@ -55,7 +55,7 @@ pub struct SavedCut {
 
 /// The exclusive right to write to a file's slots, and to restore it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Claim {
+pub struct CutClaim {
     pub member: u32,
     /// The log index at which it began.
     pub since: u64,

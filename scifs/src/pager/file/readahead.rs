@@ -76,7 +76,7 @@ struct Stream {
     /// The readahead distance in pages. It doubles with each sequential read.
     window: u32,
     /// The first fault, if the stream consists of page faults.
-    origin: Option<Origin>,
+    first_fault: Option<FirstFault>,
     /// The page of the latest fault or read.
     last: u32,
     /// The latest fault was a load, and no store to its page has followed.
@@ -88,7 +88,7 @@ struct Stream {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Origin {
+struct FirstFault {
     page: u32,
     mode: Mode,
 }
@@ -267,8 +267,8 @@ impl Readahead {
         if let Some(stream) = self.streams.find(|stream| stream.next == page && page < stream.repeat_end) {
             return stream.continue_repeat(page, mode);
         }
-        let origin = Origin { page, mode };
-        if let Some(stream) = self.streams.find(|stream| stream.origin == Some(origin)) {
+        let first_fault = FirstFault { page, mode };
+        if let Some(stream) = self.streams.find(|stream| stream.first_fault == Some(first_fault)) {
             return stream.start_over(page, mode);
         }
         let fetch = self.on_read(page, 1);
@@ -276,10 +276,10 @@ impl Readahead {
         let Some(stream) = self.streams.first_mut() else {
             return Prediction { fetch, mode, expected: None };
         };
-        if stream.window == 0 && stream.origin.is_none() {
-            stream.origin = Some(origin);
+        if stream.window == 0 && stream.first_fault.is_none() {
+            stream.first_fault = Some(first_fault);
         }
-        let is_scattered = stream.window == 0 && stream.origin == Some(origin);
+        let is_scattered = stream.window == 0 && stream.first_fault == Some(first_fault);
         let fetch_mode = stream.advance(page, mode);
         if is_scattered
             && is_lazy

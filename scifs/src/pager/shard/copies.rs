@@ -89,7 +89,7 @@ impl ShardContext<'_> {
             && self.shard.claims.is_worthwhile(run)
             && self.files.get(run.first).is_some_and(|file| !file.is_lazy())
             && run.iter().all(|page| self.shard.staging.get(page).is_none());
-        if is_late && let Some(link) = self.shard.mailbox.roster().lane(to, self.index) {
+        if is_late && let Some(link) = self.shard.message_queues.roster().lane(to, self.index) {
             link.hold();
             self.late.grants.push(LateGrant { to, run });
             return true;
@@ -130,7 +130,7 @@ impl Shards {
         if late.is_empty() {
             return;
         }
-        let roster = Arc::clone(shard.mailbox.roster());
+        let roster = Arc::clone(shard.message_queues.roster());
         shard.claims.runs.extend(late.grants.iter().map(|grant| grant.run));
         MutexGuard::unlocked(shard, || {
             for link in late.grants.iter().filter_map(|grant| roster.lane(grant.to, index)) {

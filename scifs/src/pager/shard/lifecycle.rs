@@ -28,7 +28,7 @@ impl ShardContext<'_> {
         if self.shard.pages.has_ended() {
             return;
         }
-        self.shard.mailbox.set_roster(roster);
+        self.shard.message_queues.set_roster(roster);
         let Some(epoch) = self.engine().map(Engine::epoch) else {
             for effect in self.shard.pages.start(me, config, view) {
                 self.perform(effect);
@@ -95,7 +95,7 @@ impl ShardContext<'_> {
     pub(crate) fn shut_down(&mut self) {
         self.shard.pages.end();
         self.snapshot().end();
-        self.shard.mailbox.discard_early_messages();
+        self.shard.message_queues.discard_early_messages();
         if let Some(engine) = self.shard.pages.engine_mut() {
             for (page, _) in engine.unacked_diffs(pages_of(&ALL_SEGMENTS)) {
                 self.env.releases.abandon(inode_of(page));

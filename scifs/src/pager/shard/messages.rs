@@ -19,7 +19,7 @@ use crate::peers::{Link, OutgoingMessage, Roster};
 
 /// The messages that wait in a shard, and the members with which it exchanges them.
 #[derive(Default)]
-pub(super) struct Mailbox {
+pub(super) struct MessageQueues {
     /// The members of the view that the engine has.
     roster: Arc<Roster>,
     /// Messages from nodes that have not appeared in a view yet, in arrival order.
@@ -34,7 +34,7 @@ pub(crate) struct MessageHandler<'s, 'a> {
     pages: &'s PageStates,
     clock: &'s Clock<'a>,
     files: &'s mut FileCache<'a>,
-    mailbox: &'s mut Mailbox,
+    message_queues: &'s mut MessageQueues,
     deferred: &'s mut DeferredActions,
 }
 
@@ -48,7 +48,7 @@ fn is_eviction(message: &Message) -> bool {
     matches!(message.body, Body::Put | Body::Offer { .. })
 }
 
-impl Mailbox {
+impl MessageQueues {
     pub(super) fn set_roster(&mut self, roster: &Arc<Roster>) {
         self.roster = Arc::clone(roster);
     }
@@ -87,7 +87,7 @@ impl<'a> ShardContext<'a> {
             pages: &self.shard.pages,
             clock: &self.clock,
             files: &mut self.files,
-            mailbox: &mut self.shard.mailbox,
+            message_queues: &mut self.shard.message_queues,
             deferred: self.deferred,
         }
     }
@@ -116,22 +116,22 @@ impl<'a> ShardContext<'a> {
 
     /// Retries the early messages after a view change. Those from unknown senders are queued again.
     pub(crate) fn replay_early_messages(&mut self) {
-        for (node, message) in self.shard.mailbox.early.take() {
+        for (node, message) in self.shard.message_queues.early.take() {
             self.on_message(node, message, &[]);
         }
     }
 
     /// Processes the whole batch of queued acks if any of them concerns `scope`.
     pub(super) fn process_queued_acks(&mut self, scope: Option<Run>) {
-        if !self.shard.mailbox.incoming_acks.overlaps(scope) {
+        if !self.shard.message_queues.incoming_acks.overlaps(scope) {
             return;
         }
-        let mut acks = std::mem::take(&mut self.shard.mailbox.incoming_acks);
+        let mut acks = std::mem::take(&mut self.shard.message_queues.incoming_acks);
         for (node, ack) in acks.drain() {
             self.on_message(node, ack, &[]);
         }
         // Reuse the allocation.
-        self.shard.mailbox.incoming_acks = acks;
+        self.shard.message_queues.incoming_acks = acks;
     }
 
     /// Performs a `Send` effect.
@@ -165,7 +165,7 @@ impl MessageHandler<'_, '_> {
         if self.pages.has_ended() {
             return None;
         }
-        let (from, links) = match self.mailbox.roster.member(node) {
+        let (from, links) = match self.message_queues.roster.member(node) {
             Some(member) if self.pages.engine().is_some() => member,
             _ => {
                 self.queue_early_message(node, message, payload);
@@ -192,7 +192,7 @@ impl MessageHandler<'_, '_> {
             return;
         }
         // Page data is only sent on request, and this node has requested nothing from a non-member.
-        if !payload.is_empty() || self.mailbox.early.push(node, message).is_err() {
+        if !payload.is_empty() || self.message_queues.early.push(node, message).is_err() {
             tracing::warn!(%node, "non-member exceeded the message limit; disconnecting");
             self.deferred.disconnects.push(node);
         }
@@ -263,7 +263,7 @@ impl MessageHandler<'_, '_> {
 impl MessageHandler<'_, '_> {
     /// Returns the link for all of this shard's messages to a member, which keeps them in order.
     fn link(&self, member: MemberNo) -> Option<&Link> {
-        self.mailbox.roster.lane(member, self.shard_index)
+        self.message_queues.roster.lane(member, self.shard_index)
     }
 
     fn send(&mut self, to: MemberNo, mut message: Message, payload: &[RegionSlice]) {
@@ -294,7 +294,7 @@ impl MessageHandler<'_, '_> {
     /// Decides whether a message is piggybacked, overtakes the delayed acks, or flushes them.
     fn send_order(&mut self, to: MemberNo, message: &Message) -> SendOrder {
         let may_delay = self.may_delay(message);
-        let acks = &mut self.mailbox.outgoing_acks;
+        let acks = &mut self.message_queues.outgoing_acks;
         if may_delay {
             if acks.is_full() {
                 // Messages of other shards have probably carried most of them already. A flush makes sure.
@@ -320,7 +320,7 @@ impl MessageHandler<'_, '_> {
             }
             _ => return false,
         };
-        let is_urgent = self.mailbox.outgoing_acks.take_urgent(Run::of_message(message));
+        let is_urgent = self.message_queues.outgoing_acks.take_urgent(Run::of_message(message));
         may_delay && !is_urgent
     }
 
@@ -339,7 +339,7 @@ impl MessageHandler<'_, '_> {
     /// Sends all delayed acks. If a transfer of `page` is still in progress, its ack will not be delayed.
     pub(crate) fn flush_acks(&mut self, page: PageId) {
         if self.pages.get(page).is_some_and(|view| view.busy) {
-            self.mailbox.outgoing_acks.mark_urgent(page);
+            self.message_queues.outgoing_acks.mark_urgent(page);
         }
         self.env.peers.flush();
     }

@@ -58,7 +58,7 @@ pub(super) use self::deferred::{DeferredActions, HeldBackPage, PageTimer, Proces
 use self::dropped::DroppedSegments;
 pub(super) use self::frames::UnmapTo;
 use self::inactive::InactivePages;
-use self::messages::Mailbox;
+use self::messages::MessageQueues;
 pub(super) use self::page_states::MappedPages;
 use self::page_states::PageStates;
 use self::pending::PendingFaults;
@@ -88,7 +88,7 @@ use crate::peers::Peers;
 struct Shard {
     pages: PageStates,
     pending: PendingFaults,
-    mailbox: Mailbox,
+    message_queues: MessageQueues,
     claims: Claims,
     revocations: Revocations,
     inactive: InactivePages,
@@ -380,8 +380,8 @@ impl Shards {
             shard_of(message.page)
         };
         let mut shard = self.shards[index].lock();
-        if shard.mailbox.may_queue(&message, &shard.pages) {
-            shard.mailbox.queue_ack(node, message);
+        if shard.message_queues.may_queue(&message, &shard.pages) {
+            shard.message_queues.queue_ack(node, message);
             return;
         }
         // Only an urgent message may overtake the queued acks.
@@ -400,7 +400,7 @@ impl Shards {
     pub(super) fn process_queued_acks(&self, deferred: &mut DeferredActions) {
         for (index, shard) in self.shards.iter().enumerate() {
             if let Some(shard) = shard.try_lock()
-                && shard.mailbox.has_queued_acks()
+                && shard.message_queues.has_queued_acks()
                 && shard.claims.is_empty()
             {
                 self.enter(shard, index, None, None, deferred, |_| {});

@@ -13,13 +13,13 @@ use crate::pager::file::Run;
 
 #[derive(Default)]
 pub(crate) struct Revocations {
-    claims: FxHashMap<(PageId, MapperId), Claim>,
+    claims: FxHashMap<(PageId, MapperId), RevocationClaim>,
     /// How many of the claims concern the page cache.
     invalidations: usize,
 }
 
 #[derive(Default)]
-struct Claim {
+struct RevocationClaim {
     /// The kernel has read the page again, possibly after it was invalidated. Unlike a fault of a process
     /// during its revocation, a READ must be answered, because the invalidation may be waiting for it.
     was_reread: bool,
@@ -29,7 +29,7 @@ impl Revocations {
     /// Makes the caller responsible for revoking a page. Returns false if another thread already is.
     pub(crate) fn claim(&mut self, page: PageId, mapper: MapperId) -> bool {
         let Entry::Vacant(entry) = self.claims.entry((page, mapper)) else { return false };
-        entry.insert(Claim::default());
+        entry.insert(RevocationClaim::default());
         if mapper == MapperId::FILE {
             self.invalidations += 1;
         }

@@ -29,7 +29,7 @@ impl ShardContext<'_> {
             tracing::error!(%error, "cannot write to {VIOLATION_LOG_VARIABLE}");
         }
         // There is no link if the message came from another role of this node.
-        if let Some(link) = self.shard.mailbox.roster().link(peer) {
+        if let Some(link) = self.shard.message_queues.roster().link(peer) {
             self.deferred.disconnects.push(link.node);
         }
     }
