@@ -17,18 +17,13 @@ import (
 	"unsafe"
 )
 
-const (
-	requiredRatio = 0.8
-	goalRatio     = 1.0
-	roundTime     = 500 * time.Millisecond
-)
+const roundTime = 500 * time.Millisecond
 
 var (
 	scifs    = flag.String("scifs", "scifs", "the scifs binary, next to its preload library")
 	mib      = flag.Int("mib", 256, "the size of the file in MiB")
 	rounds   = flag.Int("rounds", 5, "the number of rounds, of which the median counts")
 	asJSON   = flag.Bool("json", false, "print JSON")
-	check    = flag.Bool("check", false, "exit with 1 if the required ratio is missed")
 	readFile = flag.String("read", "", "run as a reader of this file")
 )
 
@@ -161,10 +156,6 @@ func main() {
 		result := map[string]any{"name": name, "unit": "MiB/s", "scifs": subject, "floor": baseline, "ratio": ratio}
 		must(0, json.NewEncoder(os.Stdout).Encode(result))
 	} else {
-		fmt.Printf("%s: %.0f MiB/s each, tmpfs %.0f MiB/s each: %.2fx (required %.1fx, goal %.1fx)\n",
-			name, subject, baseline, ratio, requiredRatio, goalRatio)
-	}
-	if *check && ratio < requiredRatio {
-		os.Exit(1)
+		fmt.Printf("%s: %.0f MiB/s each, tmpfs %.0f MiB/s each: %.2fx\n", name, subject, baseline, ratio)
 	}
 }

@@ -22,13 +22,12 @@ import scifs
 COLUMNS = 128
 LOOKUP_ROWS = 1000
 UPDATED_ROWS = 100
-# The name of each workload, and the required and desired speed-up over Ray.
 WORKLOADS = [
-    ("first full read", 1, 2),
-    ("the same, of a second array after the first was freed", None, None),
-    (f"{LOOKUP_ROWS} random rows of a new array, by indexing", None, None),
-    (f"{LOOKUP_ROWS} random rows of a new array, by gather", None, None),
-    (f"update {UPDATED_ROWS} of those rows, and gather again", None, None),
+    "first full read",
+    "the same, of a second array after the first was freed",
+    f"{LOOKUP_ROWS} random rows of a new array, by indexing",
+    f"{LOOKUP_ROWS} random rows of a new array, by gather",
+    f"update {UPDATED_ROWS} of those rows, and gather again",
 ]
 # What the consumer process keeps between reads.
 kept = {}
@@ -130,7 +129,7 @@ def measure(system, values, random):
         result = system.read(rows, gather)
         times.append(time.perf_counter() - start)
         if result != total(values, rows):
-            sys.exit(f"{type(system).__name__} returned a wrong sum for: {WORKLOADS[len(times) - 1][0]}")
+            sys.exit(f"{type(system).__name__} returned a wrong sum for: {WORKLOADS[len(times) - 1]}")
 
     for selection in None, None, rows:
         system.publish(values)

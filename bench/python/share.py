@@ -24,12 +24,11 @@ import scifs
 COLUMNS = 8192
 # Redis limits the size of a value, and is fastest with about this many rows in each.
 CHUNK_ROWS = 16
-# The name of each workload, and the required and desired speed-up over the faster peer.
 WORKLOADS = [
-    ("allocate and fill", None, None),
-    ("first read", 1, None),
-    ("update 1 % and read again", 5, 30),
-    ("the same, if the peers send only the changed rows", None, None),
+    "allocate and fill",
+    "first read",
+    "update 1 % and read again",
+    "the same, if the peers send only the changed rows",
 ]
 # What the consumer process keeps between reads.
 kept = {}

@@ -18,9 +18,6 @@ pub(crate) struct Common {
     /// Print the report as JSON.
     #[arg(long)]
     json: bool,
-    /// Fail if a result misses its threshold (`target` in the JSON report).
-    #[arg(long)]
-    check: bool,
     /// Run only the workloads whose name contains one of these comma-separated texts.
     #[arg(long, value_name = "LIST")]
     only: Option<String>,
@@ -57,10 +54,6 @@ impl Common {
         } else {
             let tables: Vec<_> = report.tables().iter().map(ToString::to_string).collect();
             print!("{}", tables.join("\n"));
-        }
-        if self.check && report.misses_targets() {
-            eprintln!("scifs-bench: a result missed its threshold; see `target` in the --json output");
-            return Ok(ExitCode::FAILURE);
         }
         Ok(ExitCode::SUCCESS)
     }

@@ -15,7 +15,7 @@ use scifs_harness::Cluster;
 
 use crate::comparison::Common;
 use crate::error::BenchError;
-use crate::report::{Bound, Report, Row, Series, Unit};
+use crate::report::{Report, Row, Series, Unit};
 use crate::sweep::{Measurement, PAGE_BYTES};
 use crate::testbed::{Testbed, TestbedOptions, output_of};
 
@@ -73,7 +73,7 @@ impl Benchmark<'_> {
     }
 
     fn replicas(&self, mib: usize) -> Result<Row, BenchError> {
-        let mut row = Row::new(REPLICAS.into(), None, Unit::Milliseconds, Some(Bound::Baseline(3.0)));
+        let mut row = Row::new(REPLICAS.into(), None, Unit::Milliseconds);
         for _ in self.options.common.rounds_with_progress(REPLICAS.into()) {
             for (series, replicas) in [(&mut row.baseline, b"1"), (&mut row.subject, b"2")] {
                 let cluster = self.cluster(mib)?;
@@ -87,11 +87,9 @@ impl Benchmark<'_> {
     }
 
     fn checkpoints(&self, mib_per_node: usize) -> Result<[Row; 3], BenchError> {
-        let mut full = Row::new(FULL.into(), None, Unit::Rate, Some(Bound::Baseline(0.5)));
-        let mut incremental =
-            Row::new(INCREMENTAL.into(), None, Unit::Milliseconds, Some(Bound::Baseline(0.15)));
-        let mut pause =
-            Row::new(PAUSE.into(), None, Unit::Milliseconds, Some(Bound::Microseconds(250_000.0)));
+        let mut full = Row::new(FULL.into(), None, Unit::Rate);
+        let mut incremental = Row::new(INCREMENTAL.into(), None, Unit::Milliseconds);
+        let mut pause = Row::new(PAUSE.into(), None, Unit::Milliseconds);
         let cluster = self.cluster(mib_per_node)?;
         let dir = tempfile::TempDir::with_prefix_in("scifs-bench-", &self.options.dir)?;
         let paths = [0, 1].map(|node| cluster.path(node, &format!("data{node}")));

@@ -15,13 +15,10 @@ use scifs_harness::Cluster;
 
 use crate::comparison::Common;
 use crate::error::BenchError;
-use crate::report::{Bound, Report, Row, Unit};
+use crate::report::{Report, Row, Unit};
 use crate::sweep::Measurement;
 use crate::testbed::{Testbed, TestbedOptions, output_of};
 use crate::worker::Interrupts;
-
-const REQUIRED_MS: f64 = 250.0;
-const GOAL_MS: f64 = 20.0;
 
 const JOIN_TIME: &str = "time to join, against the 240 ms of Plurix";
 /// The time in which a Plurix node boots and joins its cluster, as published by its authors.
@@ -78,16 +75,11 @@ const PROBES: [(Probe, &str); 3] =
 
 pub(crate) fn compare(options: &Options) -> Result<ExitCode, BenchError> {
     let Options { common, size, .. } = options;
-    let title = format!(
-        "longest stall with {} MiB held on n2 (required: {REQUIRED_MS} ms, goal: {GOAL_MS} ms)",
-        size >> 20
-    );
+    let title = format!("longest stall with {} MiB held on n2", size >> 20);
     let mut report = Report::new(title, common.rounds);
-    let bound = Some(Bound::Microseconds(REQUIRED_MS * 1000.0));
-    let mut rows = ["join", "leave"].map(|change| {
-        PROBES.map(|(_, probe)| Row::new(format!("{change}: {probe}"), None, Unit::Latency, bound))
-    });
-    let mut join_time = Row::new(JOIN_TIME.into(), None, Unit::Milliseconds, None);
+    let mut rows = ["join", "leave"]
+        .map(|change| PROBES.map(|(_, probe)| Row::new(format!("{change}: {probe}"), None, Unit::Latency)));
+    let mut join_time = Row::new(JOIN_TIME.into(), None, Unit::Milliseconds);
     if rows.as_flattened().iter().chain([&join_time]).any(|row| common.wants(row.workload())) {
         measure(options, &mut rows, &mut join_time)?;
     }

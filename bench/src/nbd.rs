@@ -11,19 +11,19 @@ use serde_json::Value;
 
 use crate::comparison::Common;
 use crate::error::BenchError;
-use crate::report::{Bound, Report, Row, Unit};
+use crate::report::{Report, Row, Unit};
 use crate::sweep::Measurement;
 use crate::testbed::{Testbed, TestbedOptions, output_of};
 
 const DISK_BYTES: u64 = 64 << 20;
 
-/// The name, fio's `rw`, the request size, the queue depth, and the required factor.
-const WORKLOADS: [(&str, &str, u64, u32, Option<f64>); 5] = [
-    ("random read of 4 KiB", "randread", 4096, 1, Some(2.0)),
-    ("random read of 4 KiB, 16 in flight", "randread", 4096, 16, Some(2.0)),
-    ("random write of 4 KiB", "randwrite", 4096, 1, None),
-    ("sequential read of 1 MiB", "read", 1 << 20, 1, None),
-    ("sequential write of 1 MiB", "write", 1 << 20, 1, None),
+/// The name, fio's `rw`, the request size and the queue depth.
+const WORKLOADS: [(&str, &str, u64, u32); 5] = [
+    ("random read of 4 KiB", "randread", 4096, 1),
+    ("random read of 4 KiB, 16 in flight", "randread", 4096, 16),
+    ("random write of 4 KiB", "randwrite", 4096, 1),
+    ("sequential read of 1 MiB", "read", 1 << 20, 1),
+    ("sequential write of 1 MiB", "write", 1 << 20, 1),
 ];
 
 #[derive(Debug, Args)]
@@ -91,8 +91,8 @@ pub(crate) fn compare(options: &Options) -> Result<ExitCode, BenchError> {
     let memory = ["--exit-with-parent", "memory", &DISK_BYTES.to_string(), "--unix"];
     let baseline = Server::start(Command::new("nbdkit").args(memory), dir.join("memory"))?;
     let mut report = Report::new("resident pages against nbdkit's memory plugin".into(), common.rounds);
-    for (name, rw, bytes, depth, factor) in WORKLOADS.into_iter().filter(|(name, ..)| common.wants(name)) {
-        let mut row = Row::new(name.into(), None, Unit::Latency, factor.map(Bound::Baseline));
+    for (name, rw, bytes, depth) in WORKLOADS.into_iter().filter(|(name, ..)| common.wants(name)) {
+        let mut row = Row::new(name.into(), None, Unit::Latency);
         for _ in common.rounds_with_progress(name.into()) {
             for (series, server) in [(&mut row.baseline, &baseline), (&mut row.subject, &subject)] {
                 testbed.interrupts.check()?;

@@ -15,14 +15,13 @@ use scifs_harness::{ChildGuard, try_wait_for};
 use crate::comparison::Common;
 use crate::error::BenchError;
 use crate::membership::parse_size;
-use crate::report::{Bound, Report, Row, Unit};
+use crate::report::{Report, Row, Unit};
 use crate::sweep::{Measurement, PAGE_BYTES};
 use crate::testbed::{Testbed, TestbedOptions, tmpfs_dir};
 
 pub(crate) const COMMAND: &str = "restart-worker";
 const MIB: u64 = 1 << 20;
 const RANKS: u64 = 3;
-const REQUIRED: Duration = Duration::from_secs(10);
 
 const RESUME: &str = "resume after a node's failure is detected";
 const CHECKPOINT: &str = "checkpoint";
@@ -47,13 +46,11 @@ pub(crate) fn compare(options: &Options) -> Result<ExitCode, BenchError> {
     let common = &options.common;
     let testbed = Testbed::new(&options.testbed)?;
     let mib = options.size.div_ceil(MIB);
-    let title =
-        format!("a job of {RANKS} ranks with {mib} MiB of state (required: 10 s to resume, goal: 1 s)");
+    let title = format!("a job of {RANKS} ranks with {mib} MiB of state");
     let mut report = Report::new(title, common.rounds);
-    let bound = Bound::Microseconds(REQUIRED.as_micros() as f64);
     let mut rows = [
-        Row::new(CHECKPOINT.into(), None, Unit::Milliseconds, None),
-        Row::new(RESUME.into(), None, Unit::Milliseconds, Some(bound)),
+        Row::new(CHECKPOINT.into(), None, Unit::Milliseconds),
+        Row::new(RESUME.into(), None, Unit::Milliseconds),
     ];
     if rows.iter().any(|row| common.wants(row.workload())) {
         for _ in common.rounds_with_progress("restarts".into()) {

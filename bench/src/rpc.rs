@@ -195,7 +195,7 @@ fn measure(round_trip: &mut impl FnMut(), calls: u32) -> Measurement {
 
 /// Measures one workload, unless `--only` excludes it.
 fn row(common: &Common, name: &str, mut baseline: impl FnMut(), mut subject: impl FnMut()) -> Row {
-    let mut row = Row::new(name.into(), None, Unit::Nanoseconds, None);
+    let mut row = Row::new(name.into(), None, Unit::Nanoseconds);
     if !common.wants(name) {
         return row;
     }

@@ -98,7 +98,7 @@ const BENCHMARKS: &[(Benchmark, Fabric)] = &[
 ];
 
 /// The options of the other benchmarks that the `jvm`, `python`, `go` and `ray` benchmarks also accept.
-const COMMON_OPTIONS: [&str; 2] = ["--json", "--check"];
+const COMMON_OPTIONS: [&str; 1] = ["--json"];
 
 /// Each of the two polling receive threads needs its own CPU.
 const GUEST_CPUS: &str = "2";

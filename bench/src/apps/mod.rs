@@ -262,8 +262,7 @@ impl Runner<'_> {
             lines.push(measure_rmi(jar)?);
         }
         lines.extend(platforms.into_iter().zip(runs).map(|(platform, runs)| case.line(platform, runs)));
-        let target = if is_full { program.target } else { None };
-        let mut comparison = Comparison { program: program.name, nodes, problem, target, lines };
+        let mut comparison = Comparison { program: program.name, nodes, problem, lines };
         comparison.divide_by(if is_round_trip { "RMI" } else { Platform::Tmpfs.name() });
         Ok(comparison)
     }

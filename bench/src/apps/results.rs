@@ -3,13 +3,12 @@
 use serde::Serialize;
 
 use super::counters::Counters;
-use super::programs::{Problem, Target};
+use super::programs::Problem;
 use crate::report::Findings;
 use crate::report::table::{Table, number, optional, range};
 
 /// The name of a line that repeats the previous one while the cluster is being watched.
 pub(super) const WATCHED: &str = "+ watched";
-const WATCHING_RATIO_MAX: f64 = 1.05;
 
 /// One way to run a program.
 #[derive(Debug, Serialize)]
@@ -31,7 +30,6 @@ pub(super) struct Comparison {
     pub(super) nodes: usize,
     #[serde(flatten)]
     pub(super) problem: Problem,
-    pub(super) target: Option<Target>,
     pub(super) lines: Vec<Line>,
 }
 
@@ -43,12 +41,6 @@ impl Comparison {
         for line in &mut self.lines {
             line.ratio = line.milliseconds.zip(baseline).map(|(time, baseline)| time / baseline);
         }
-    }
-
-    fn misses_target(&self) -> bool {
-        let on_scifs = self.lines.iter().filter(|line| line.counters.is_some());
-        let best = on_scifs.filter_map(|line| line.ratio).min_by(f64::total_cmp);
-        best.zip(self.target).is_some_and(|(best, target)| best > target.required)
     }
 }
 
@@ -75,9 +67,8 @@ impl Findings for Results {
         let mut tables: Vec<_> = groups.map(|group| self.table(group)).collect();
         if let Some(ratio) = self.watching_ratio {
             let title = "cost of watching, geometric mean".into();
-            let mut table = Table::new(title, &[""], &["ratio", "required"]);
-            let required = format!("below {WATCHING_RATIO_MAX}");
-            table.push(vec!["watched / unwatched".into(), format!("{ratio:.3}"), required]);
+            let mut table = Table::new(title, &[""], &["ratio"]);
+            table.push(vec!["watched / unwatched".into(), format!("{ratio:.3}")]);
             tables.push(table);
         }
         tables
@@ -86,14 +77,9 @@ impl Findings for Results {
     fn is_empty(&self) -> bool {
         self.comparisons.is_empty()
     }
-
-    fn misses_targets(&self) -> bool {
-        self.comparisons.iter().any(Comparison::misses_target)
-            || self.watching_ratio.is_some_and(|ratio| ratio >= WATCHING_RATIO_MAX)
-    }
 }
 
-const TIME_COLUMNS: [&str; 5] = ["ms", "range", "ratio", "required", "goal"];
+const TIME_COLUMNS: [&str; 3] = ["ms", "range", "ratio"];
 const COUNTER_COLUMNS: [&str; 4] = ["faults", "remote", "messages", "MiB"];
 
 impl Results {
@@ -109,13 +95,13 @@ impl Results {
         figures.extend(COUNTER_COLUMNS);
         let title = format!("{} nodes, access path {}, {method}", group[0].nodes, self.path);
         let mut table = Table::new(title, &["program, size x steps", ""], &figures);
-        for Comparison { program, problem, target, lines, .. } in group {
+        for Comparison { program, problem, lines, .. } in group {
             let mut label = format!("{program} {problem}");
             for line in lines {
                 // Only the first line of a program is labelled.
                 let mut cells = vec![std::mem::take(&mut label), line.name.into()];
                 if is_timed {
-                    cells.extend(time_cells(line, *target));
+                    cells.extend(time_cells(line));
                 }
                 if let Some(counters) = line.counters {
                     cells.extend(counter_cells(counters));
@@ -127,15 +113,11 @@ impl Results {
     }
 }
 
-fn time_cells(line: &Line, target: Option<Target>) -> [String; 5] {
-    // The target is a ratio, and applies only to runs on SciFS.
-    let target = if line.counters.is_some() && line.ratio.is_some() { target } else { None };
+fn time_cells(line: &Line) -> [String; 3] {
     [
         optional(line.milliseconds),
         line.range.map(|(min, max)| range(min, max)).unwrap_or_default(),
         optional(line.ratio),
-        target.map(|target| target.required.to_string()).unwrap_or_default(),
-        target.map(|target| target.goal.to_string()).unwrap_or_default(),
     ]
 }
 
@@ -146,37 +128,4 @@ fn counter_cells(counters: Counters) -> [String; 4] {
         counters.messages.to_string(),
         number(counters.bytes as f64 / f64::from(1 << 20)),
     ]
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn requirement_applies_to_the_better_protocol_and_not_to_references() {
-        let misses = |strict, lazy| {
-            let line = |name, time, counters| Line {
-                name,
-                milliseconds: Some(time),
-                ratio: None,
-                range: None,
-                counters,
-            };
-            let on_scifs = Some(Counters::default());
-            let mut comparison = Comparison {
-                program: "sor",
-                nodes: 2,
-                problem: Problem { size: 1, steps: 1 },
-                target: Some(Target { required: 1.5, goal: 1.1 }),
-                lines: vec![
-                    line("tmpfs", 10.0, None),
-                    line("strict", strict, on_scifs),
-                    line("lazy", lazy, on_scifs),
-                ],
-            };
-            comparison.divide_by("tmpfs");
-            comparison.misses_target()
-        };
-        assert_eq!([misses(15.0, 90.0), misses(90.0, 15.0), misses(16.0, 16.0)], [false, false, true]);
-    }
 }

@@ -13,7 +13,7 @@ use self::stream::Protection;
 use self::threads::CpuTimes;
 use crate::comparison::Common;
 use crate::error::BenchError;
-use crate::report::{Bound, Report, Row, Unit};
+use crate::report::{Report, Row, Unit};
 use crate::sweep::{Measurement, PAGE_BYTES, Samples};
 use crate::testbed::{Testbed, TestbedOptions};
 use crate::vm::generator;
@@ -31,31 +31,15 @@ struct ColdRead {
     name: &'static str,
     options: &'static str,
     protection: Protection,
-    /// The required share of the baseline's rate.
-    required: Option<f64>,
 }
 
 const COLD_READS: [ColdRead; 2] = [
-    ColdRead {
-        name: "cold read",
-        options: "encrypt=on",
-        protection: Protection::Encrypted,
-        required: Some(0.75),
-    },
-    ColdRead {
-        name: "cold read, encrypt=off",
-        options: "encrypt=off",
-        protection: Protection::Plain,
-        required: Some(0.4),
-    },
+    ColdRead { name: "cold read", options: "encrypt=on", protection: Protection::Encrypted },
+    ColdRead { name: "cold read, encrypt=off", options: "encrypt=off", protection: Protection::Plain },
 ];
 
-const FOUR_LANES: ColdRead = ColdRead {
-    name: "cold read, lanes=4",
-    options: "lanes=4",
-    protection: Protection::Encrypted,
-    required: None,
-};
+const FOUR_LANES: ColdRead =
+    ColdRead { name: "cold read, lanes=4", options: "lanes=4", protection: Protection::Encrypted };
 
 #[derive(Debug, Args)]
 pub(crate) struct Options {
@@ -116,10 +100,9 @@ impl Bench<'_> {
     }
 
     fn cold_read(&self, read: &ColdRead) -> Result<ColdReadRows, BenchError> {
-        let mut rate = Row::new(read.name.into(), None, Unit::Rate, read.required.map(Bound::Baseline));
+        let mut rate = Row::new(read.name.into(), None, Unit::Rate);
         rate.baseline_name = Some(read.protection.baseline_name());
-        let mut busiest_thread =
-            Row::new(BUSIEST_THREAD.into(), None, Unit::Percent, Some(Bound::Percent(40.0)));
+        let mut busiest_thread = Row::new(BUSIEST_THREAD.into(), None, Unit::Percent);
         let per_byte = |nanos: f64| Measurement { typical: nanos / self.bytes as f64, p99: None };
         let cluster = self.cluster(read.options)?;
         let receiver = cluster.nodes()[1].pid();
@@ -139,7 +122,7 @@ impl Bench<'_> {
     }
 
     fn miss(&self) -> Result<Row, BenchError> {
-        let mut row = Row::new(MISS.into(), None, Unit::Latency, Some(Bound::Baseline(1.1)));
+        let mut row = Row::new(MISS.into(), None, Unit::Latency);
         row.baseline_name = Some("lanes=1");
         let one_lane = self.cluster("lanes=1")?;
         let four_lanes = self.cluster("lanes=4")?;

@@ -9,7 +9,7 @@ use scifs_harness::{ChildGuard, free_port, try_wait_for};
 
 use crate::error::BenchError;
 use crate::heap::{Options, compile};
-use crate::report::{Bound, Report, Row, Unit};
+use crate::report::{Report, Row, Unit};
 use crate::sweep::Measurement;
 use crate::testbed::{Testbed, output_of};
 
@@ -36,7 +36,7 @@ pub(crate) fn compare(options: &Options) -> Result<ExitCode, BenchError> {
         let _redis = start_redis(dir.path(), port)?;
         std::fs::write(cluster.path(0, "topics"), [0; 2])?;
         let paths = [0, 1].map(|node| cluster.path(node, "topics"));
-        let mut row = Row::new(MESSAGES.into(), None, Unit::Latency, Some(Bound::Baseline(4.0)));
+        let mut row = Row::new(MESSAGES.into(), None, Unit::Latency);
         row.baseline_name = Some("Redis");
         for _ in common.rounds_with_progress(MESSAGES.into()) {
             testbed.interrupts.check()?;
@@ -50,8 +50,7 @@ pub(crate) fn compare(options: &Options) -> Result<ExitCode, BenchError> {
     for (name, puts) in DIRECTORIES.into_iter().filter(|(name, _)| common.wants(name)) {
         let program = compile(dir.path(), testbed.libraries(), include_str!("directory.c"), &["-llmdb"])?;
         let paths = [0, 1, 0].map(|node| cluster.path(node, "store"));
-        let bound = (puts == "100").then_some(Bound::Baseline(0.5));
-        let mut row = Row::new(name.into(), None, Unit::Latency, bound);
+        let mut row = Row::new(name.into(), None, Unit::Latency);
         row.baseline_name = Some("LMDB");
         for _ in common.rounds_with_progress(name.into()) {
             testbed.interrupts.check()?;

@@ -20,7 +20,7 @@ use self::transport::Transport;
 use self::workload::{WORKLOADS, Workload};
 use crate::comparison::Common;
 use crate::mode::{MODES, Mode};
-use crate::report::{Bound, Report, Row, Series, Unit};
+use crate::report::{Report, Row, Series, Unit};
 use crate::sweep::{Measurement, PAGE_BYTES};
 
 #[derive(Debug, Args)]
@@ -56,14 +56,6 @@ impl FabricName {
             Self::Rdma => (Transport::RdmaBaseline, Transport::Rdma),
         }
     }
-
-    /// Returns the `--check` thresholds relative to the baseline: maximum latency and minimum throughput.
-    fn targets(self) -> (f64, f64) {
-        match self {
-            Self::Tcp => (1.15, 0.9),
-            Self::Rdma => (1.2, 1.0 / 1.2),
-        }
-    }
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -90,7 +82,6 @@ pub(crate) enum FabricBenchError {
 
 pub(crate) fn compare(options: &Options) -> Result<ExitCode, FabricBenchError> {
     let (baseline, subject) = options.fabric.transports(options.encrypted);
-    let (max, min) = options.fabric.targets();
     let affinity = Affinity::halves()?;
     let Common { rounds, effort, .. } = options.common;
     let mut report = Report::new(format!("{} beside {}", subject.name(), baseline.name()), rounds);
@@ -100,11 +91,11 @@ pub(crate) fn compare(options: &Options) -> Result<ExitCode, FabricBenchError> {
             if !options.common.wants(&name) {
                 continue;
             }
-            let (unit, bound) = match workload {
-                Workload::RoundTrip { .. } => (Unit::Latency, max),
-                Workload::Stream { .. } => (Unit::Rate, min),
+            let unit = match workload {
+                Workload::RoundTrip { .. } => Unit::Latency,
+                Workload::Stream { .. } => Unit::Rate,
             };
-            let mut row = Row::new(workload.name(), Some(mode.name()), unit, Some(Bound::Baseline(bound)));
+            let mut row = Row::new(workload.name(), Some(mode.name()), unit);
             let mut inlined = Series::default();
             for _ in options.common.rounds_with_progress(name) {
                 row.baseline.push(measure(&affinity, baseline, mode, workload, effort)?);

@@ -10,17 +10,17 @@ use clap::Args;
 
 use crate::comparison::Common;
 use crate::error::BenchError;
-use crate::report::{Bound, Report, Row, Unit};
+use crate::report::{Report, Row, Unit};
 use crate::sweep::Measurement;
 use crate::testbed::{Testbed, TestbedOptions, output_of};
 
-/// The name, the workload of `workloads.c`, its operations per round, and the required factor.
-const WORKLOADS: [(&str, &str, u64, f64); 5] = [
-    ("uncontended lock and unlock", "lock", 10_000_000, 5.0),
-    ("task of 25 µs from a locked counter", "tasks", 20_000, 6.0),
-    ("the same, counter on another page", "tasks-apart", 20_000, 6.0),
-    ("small allocation and free", "alloc", 10_000_000, 3.0),
-    ("the same, 10,000 objects at a time", "alloc-batch", 10_000_000, 3.0),
+/// The name, the workload of `workloads.c`, and its operations per round.
+const WORKLOADS: [(&str, &str, u64); 5] = [
+    ("uncontended lock and unlock", "lock", 10_000_000),
+    ("task of 25 µs from a locked counter", "tasks", 20_000),
+    ("the same, counter on another page", "tasks-apart", 20_000),
+    ("small allocation and free", "alloc", 10_000_000),
+    ("the same, 10,000 objects at a time", "alloc-batch", 10_000_000),
 ];
 
 #[derive(Debug, Args)]
@@ -39,9 +39,9 @@ pub(crate) fn compare(options: &Options) -> Result<ExitCode, BenchError> {
     let cluster = testbed.cluster(2, "memory=1G")?;
     let paths = [0, 1].map(|node| cluster.path(node, "heap"));
     let mut report = Report::new("two nodes against glibc on one machine".into(), common.rounds);
-    for (name, workload, count, factor) in WORKLOADS.into_iter().filter(|(name, ..)| common.wants(name)) {
+    for (name, workload, count) in WORKLOADS.into_iter().filter(|(name, ..)| common.wants(name)) {
         let unit = if count > 1_000_000 { Unit::Nanoseconds } else { Unit::Latency };
-        let mut row = Row::new(name.into(), None, unit, Some(Bound::Baseline(factor)));
+        let mut row = Row::new(name.into(), None, unit);
         let count = (count * u64::from(common.effort) / 100).to_string();
         for _ in common.rounds_with_progress(name.into()) {
             for (series, library) in [(&mut row.baseline, "glibc"), (&mut row.subject, "scifs")] {

@@ -11,7 +11,7 @@ use scifs_heap::{Elements, Handle, Heap, Mutator, Runtime, Type, TypeLayout};
 
 use crate::comparison::Common;
 use crate::error::BenchError;
-use crate::report::{Bound, Report, Row, Unit};
+use crate::report::{Report, Row, Unit};
 use crate::sweep::Measurement;
 use crate::worker::{self, Interrupts, Worker};
 
@@ -20,7 +20,6 @@ pub(crate) const COMMAND: &str = "heap-worker";
 
 const LIVE_OBJECTS: u32 = 10_000_000;
 const HEAP_BYTES: u64 = 2 << 30;
-const REQUIRED_MS: f64 = 100.0;
 /// The live objects form lists of this length, whose heads are in an array.
 const LIST_LENGTH: u32 = 100;
 /// A mutator sleeps between lists, so that it creates too little garbage to trigger collections itself.
@@ -58,9 +57,8 @@ pub(super) fn measure(
         }
         Ok(longest.map(|typical| Measurement { typical, p99: None }))
     };
-    let mut pauses =
-        Row::new(name.clone(), None, Unit::Latency, Some(Bound::Microseconds(REQUIRED_MS * 1000.0)));
-    let mut durations = Row::new("two concurrent calls of collect".into(), None, Unit::Latency, None);
+    let mut pauses = Row::new(name.clone(), None, Unit::Latency);
+    let mut durations = Row::new("two concurrent calls of collect".into(), None, Unit::Latency);
     for _ in common.rounds_with_progress(name) {
         let [pause, duration] = run("collect".into())?;
         pauses.baseline.push(run(format!("{:.0}", duration.typical))?[0]);

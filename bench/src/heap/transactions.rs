@@ -4,7 +4,7 @@ use std::process::{Command, ExitCode};
 
 use super::{Options, compile};
 use crate::error::BenchError;
-use crate::report::{Bound, Report, Row, Unit};
+use crate::report::{Report, Row, Unit};
 use crate::sweep::Measurement;
 use crate::testbed::{Testbed, output_of};
 
@@ -16,8 +16,6 @@ struct Workload {
     nodes: usize,
     replicas: u32,
     unit: Unit,
-    /// The required time, as a multiple of the baseline's.
-    factor: f64,
 }
 
 const WORKLOADS: [Workload; 3] = [
@@ -28,7 +26,6 @@ const WORKLOADS: [Workload; 3] = [
         nodes: 1,
         replicas: 1,
         unit: Unit::Nanoseconds,
-        factor: 10.0,
     },
     Workload {
         name: "tree on four nodes, 99 % lookups",
@@ -37,7 +34,6 @@ const WORKLOADS: [Workload; 3] = [
         nodes: 4,
         replicas: 1,
         unit: Unit::Nanoseconds,
-        factor: 1.0 / 3.0,
     },
     Workload {
         name: "durable commit",
@@ -46,7 +42,6 @@ const WORKLOADS: [Workload; 3] = [
         nodes: 2,
         replicas: 2,
         unit: Unit::Latency,
-        factor: 4.0,
     },
 ];
 
@@ -64,8 +59,7 @@ pub(crate) fn compare(options: &Options) -> Result<ExitCode, BenchError> {
         let cluster =
             testbed.cluster(workload.nodes, &format!("memory=256M,replicas={}", workload.replicas))?;
         let paths: Vec<_> = (0..workload.nodes).map(|node| cluster.path(node, "heap")).collect();
-        let mut row =
-            Row::new(workload.name.into(), None, workload.unit, Some(Bound::Baseline(workload.factor)));
+        let mut row = Row::new(workload.name.into(), None, workload.unit);
         row.baseline_name = Some(workload.baseline);
         for _ in common.rounds_with_progress(workload.name.into()) {
             for (series, mode) in [(&mut row.baseline, "baseline"), (&mut row.subject, "transactions")] {

@@ -6,7 +6,7 @@ use clap::Args;
 
 use crate::comparison::Common;
 use crate::error::BenchError;
-use crate::report::{Bound, Report, Row, Unit};
+use crate::report::{Report, Row, Unit};
 use crate::sweep::{Measurement, PAGE_BYTES};
 use crate::testbed::{self, Testbed, TestbedOptions, output_of};
 
@@ -17,12 +17,12 @@ const HOT_MIB: u64 = NODE_MIB / 4;
 const ACCESSES: u64 = 600_000;
 
 /// The figures that `workloads.c` prints, in order.
-const ROWS: [(&str, Unit, Bound); 5] = [
-    ("fill", Unit::Rate, Bound::Baseline(0.25)),
-    ("hot set, loads: mean", Unit::Latency, Bound::Microseconds(20.0)),
-    ("hot set, loads: worst", Unit::Latency, Bound::Microseconds(50_000.0)),
-    ("hot set, increments: mean", Unit::Latency, Bound::Microseconds(20.0)),
-    ("hot set, increments: worst", Unit::Latency, Bound::Microseconds(50_000.0)),
+const ROWS: [(&str, Unit); 5] = [
+    ("fill", Unit::Rate),
+    ("hot set, loads: mean", Unit::Latency),
+    ("hot set, loads: worst", Unit::Latency),
+    ("hot set, increments: mean", Unit::Latency),
+    ("hot set, increments: worst", Unit::Latency),
 ];
 
 #[derive(Debug, Args)]
@@ -44,7 +44,7 @@ pub(crate) fn compare(options: &Options) -> Result<ExitCode, BenchError> {
     let program = build.path().join("a.out");
 
     let accesses = (ACCESSES * u64::from(common.effort) / 100).max(1);
-    let mut rows = ROWS.map(|(name, unit, bound)| Row::new(name.into(), None, unit, Some(bound)));
+    let mut rows = ROWS.map(|(name, unit)| Row::new(name.into(), None, unit));
     for _ in common.rounds_with_progress("a working set beyond one node".into()) {
         testbed.interrupts.check()?;
         let baseline = measure(Command::new(&program).arg(tmpfs.path().join("file")), accesses)?;

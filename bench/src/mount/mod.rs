@@ -60,8 +60,7 @@ struct Bench<'a> {
 impl Bench<'_> {
     fn row(&self, workload: Workload) -> Result<Row, BenchError> {
         let baseline = workload.baseline();
-        let mut row =
-            Row::new(workload.name().into(), Some(self.mode.name()), workload.unit(), workload.bound());
+        let mut row = Row::new(workload.name().into(), Some(self.mode.name()), workload.unit());
         row.baseline_name = Some(baseline.name());
         for round in self.common.rounds_with_progress(self.mode.label(workload.name())) {
             row.baseline.push(baseline.measure(self.mode, self.common.effort, || self.on_tmpfs(workload))?);

@@ -3,7 +3,7 @@
 use clap::ValueEnum;
 
 use crate::baseline::Baseline;
-use crate::report::{Bound, Unit};
+use crate::report::Unit;
 use crate::sweep::PAGE_BYTES;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -52,9 +52,6 @@ const MIGRATIONS: usize = 4096;
 const REQUESTS: usize = 10_000;
 const SEQUENTIAL_PAGES: usize = (256 << 20) / PAGE_BYTES;
 
-/// `--check` threshold for sequential throughput, relative to raw TCP.
-const MIN_SEQUENTIAL_RATIO: f64 = 0.3;
-
 impl Workload {
     pub(super) fn baseline(self) -> Baseline {
         match self {
@@ -72,13 +69,6 @@ impl Workload {
             | Self::WriteSmall
             | Self::WritePage
             | Self::AppendPage => Baseline::Tmpfs,
-        }
-    }
-
-    pub(super) fn bound(self) -> Option<Bound> {
-        match self {
-            Self::ReadSequential | Self::MapSequential => Some(Bound::Baseline(MIN_SEQUENTIAL_RATIO)),
-            _ => None,
         }
     }
 

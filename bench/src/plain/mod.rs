@@ -9,7 +9,7 @@ use scifs_harness::Cluster;
 
 use crate::comparison::Common;
 use crate::error::BenchError;
-use crate::report::{Bound, Report, Row, Unit};
+use crate::report::{Report, Row, Unit};
 use crate::sweep::{Measurement, PAGE_BYTES};
 use crate::testbed::{self, Testbed, TestbedOptions, output_of};
 
@@ -35,30 +35,21 @@ struct Workload {
     name: &'static str,
     baseline: &'static str,
     unit: Unit,
-    required: f64,
     run: fn(&Bench) -> Result<Round, BenchError>,
 }
 
 const WORKLOADS: [Workload; 3] = [
-    Workload {
-        name: "fill a new file",
-        baseline: "tmpfs",
-        unit: Unit::Rate,
-        required: 0.35,
-        run: Bench::fill,
-    },
+    Workload { name: "fill a new file", baseline: "tmpfs", unit: Unit::Rate, run: Bench::fill },
     Workload {
         name: "cold read, writable mapping",
         baseline: "scifs exec",
         unit: Unit::Rate,
-        required: 0.4,
         run: Bench::cold_read,
     },
     Workload {
         name: "dense Hogwild, the slower node",
         baseline: "the faster node",
         unit: Unit::Frequency,
-        required: 0.5,
         run: Bench::hogwild,
     },
 ];
@@ -87,8 +78,7 @@ pub(crate) fn compare(options: &Options) -> Result<ExitCode, BenchError> {
 
     let mut report = Report::new(format!("plain mappings of {} MiB", bench.bytes >> 20), common.rounds);
     for workload in WORKLOADS.iter().filter(|workload| common.wants(workload.name)) {
-        let bound = Bound::Baseline(workload.required);
-        let mut row = Row::new(workload.name.into(), None, workload.unit, Some(bound));
+        let mut row = Row::new(workload.name.into(), None, workload.unit);
         row.baseline_name = Some(workload.baseline);
         for _ in common.rounds_with_progress(workload.name.into()) {
             testbed.interrupts.check()?;

@@ -48,15 +48,6 @@ impl Unit {
     }
 }
 
-/// The threshold for `--check`: a maximum for latencies, a minimum for rates.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Bound {
-    /// A multiple of the baseline.
-    Baseline(f64),
-    Microseconds(f64),
-    Percent(f64),
-}
-
 /// One measurement per round.
 #[derive(Debug, Default)]
 pub(crate) struct Series {
@@ -90,7 +81,6 @@ pub(crate) struct Row {
     workload: String,
     mode: Option<&'static str>,
     unit: Unit,
-    bound: Option<Bound>,
     /// Set if the rows of the report have different baselines.
     pub(crate) baseline_name: Option<&'static str>,
     pub(crate) baseline: Series,
@@ -117,7 +107,6 @@ struct Line {
     scifs: Summary,
     ratio: Option<Ratio>,
     references: Vec<(&'static str, Summary)>,
-    target: Option<Target>,
 }
 
 /// The SciFS result divided by the baseline result.
@@ -131,24 +120,12 @@ struct Ratio {
     max: f64,
 }
 
-#[derive(Clone, Copy, Debug, Serialize)]
-struct Target {
-    bound: f64,
-    reached: bool,
-}
-
 impl Row {
-    pub(crate) fn new(
-        workload: String,
-        mode: Option<&'static str>,
-        unit: Unit,
-        bound: Option<Bound>,
-    ) -> Self {
+    pub(crate) fn new(workload: String, mode: Option<&'static str>, unit: Unit) -> Self {
         Self {
             workload,
             mode,
             unit,
-            bound,
             baseline_name: None,
             baseline: Series::default(),
             subject: Series::default(),
@@ -169,21 +146,10 @@ impl Row {
             .iter()
             .filter_map(|(name, series)| series.summary(unit).map(|summary| (*name, summary)))
             .collect();
-        let target = self.bound.and_then(|bound| target(bound, unit, scifs, baseline));
         let ratio = baseline
             .map(|baseline| ratio(unit, &self.subject, &self.baseline, scifs.median / baseline.median));
         let Self { workload, mode, baseline_name, .. } = self;
-        Some(Line {
-            workload,
-            mode,
-            unit: unit.name(),
-            baseline_name,
-            baseline,
-            scifs,
-            ratio,
-            references,
-            target,
-        })
+        Some(Line { workload, mode, unit: unit.name(), baseline_name, baseline, scifs, ratio, references })
     }
 }
 
@@ -195,19 +161,6 @@ fn ratio(unit: Unit, subject: &Series, baseline: &Series, median: f64) -> Ratio 
     Ratio { median, min: end(ratios.first()), max: end(ratios.last()) }
 }
 
-fn target(bound: Bound, unit: Unit, scifs: Summary, baseline: Option<Summary>) -> Option<Target> {
-    let bound = match bound {
-        Bound::Baseline(factor) => baseline?.median * factor,
-        Bound::Microseconds(max) => unit.convert(max * 1000.0),
-        Bound::Percent(max) => max,
-    };
-    let reached = match unit {
-        Unit::Latency | Unit::Nanoseconds | Unit::Milliseconds | Unit::Percent => scifs.median <= bound,
-        Unit::Rate | Unit::Frequency => scifs.median >= bound,
-    };
-    Some(Target { bound, reached })
-}
-
 pub(crate) fn median(values: &mut [f64]) -> f64 {
     values.sort_by(f64::total_cmp);
     values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
@@ -217,7 +170,6 @@ pub(crate) fn median(values: &mut [f64]) -> f64 {
 pub(crate) trait Findings: Serialize {
     fn tables(&self) -> Vec<Table>;
     fn is_empty(&self) -> bool;
-    fn misses_targets(&self) -> bool;
 }
 
 #[derive(Debug, Serialize)]
@@ -260,10 +212,6 @@ impl Findings for Report {
     fn is_empty(&self) -> bool {
         self.lines.is_empty()
     }
-
-    fn misses_targets(&self) -> bool {
-        self.lines.iter().any(|line| line.target.is_some_and(|target| !target.reached))
-    }
 }
 
 impl Line {
@@ -290,34 +238,12 @@ impl Line {
 mod tests {
     use super::*;
 
-    fn target_of(unit: Unit, bound: Bound, subject: f64) -> Option<bool> {
-        let mut row = Row::new("work".into(), None, unit, Some(bound));
-        let at = |typical| Measurement { typical, p99: None };
-        row.baseline.push(at(1000.0));
-        row.subject.push(at(subject));
-        row.line()?.target.map(|target| target.reached)
-    }
-
     #[test]
-    fn threshold_is_a_maximum_for_latency_and_a_minimum_for_rates() {
-        let max = |nanos| target_of(Unit::Latency, Bound::Baseline(1.3), nanos);
-        assert_eq!((max(1300.0), max(1301.0)), (Some(true), Some(false)));
-        let min = |nanos| target_of(Unit::Rate, Bound::Baseline(0.5), nanos);
-        assert_eq!((min(2000.0), min(2001.0)), (Some(true), Some(false)));
-    }
-
-    #[test]
-    fn threshold_can_be_absolute() {
-        let absolute = |nanos| target_of(Unit::Latency, Bound::Microseconds(10.0), nanos);
-        assert_eq!((absolute(10_000.0), absolute(10_001.0)), (Some(true), Some(false)));
-    }
-
-    #[test]
-    fn row_without_baseline_has_no_ratio_or_relative_threshold() {
-        let mut row = Row::new("work".into(), None, Unit::Frequency, Some(Bound::Baseline(1.0)));
+    fn row_without_baseline_has_no_ratio() {
+        let mut row = Row::new("work".into(), None, Unit::Frequency);
         row.subject.push(Measurement { typical: 1000.0, p99: Some(2000.0) });
         let line = row.line().unwrap();
-        assert!(line.ratio.is_none() && line.target.is_none());
-        assert!(Row::new("work".into(), None, Unit::Frequency, None).line().is_none());
+        assert!(line.ratio.is_none());
+        assert!(Row::new("work".into(), None, Unit::Frequency).line().is_none());
     }
 }

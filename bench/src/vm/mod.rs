@@ -82,7 +82,7 @@ impl Bench<'_> {
     fn row(&self, workload: Workload, mode: Mode, cluster: &Cluster) -> Result<Row, BenchError> {
         let common = &self.options.common;
         let baseline = workload.baseline(self.options.fabric);
-        let mut row = Row::new(workload.name(), Some(mode.name()), workload.unit(), workload.bound());
+        let mut row = Row::new(workload.name(), Some(mode.name()), workload.unit());
         row.baseline_name = Some(baseline.name());
         for round in common.rounds_with_progress(mode.label(&workload.name())) {
             row.baseline.push(baseline.measure(mode, common.effort, || self.on_tmpfs(workload))?);

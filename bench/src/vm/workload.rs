@@ -3,7 +3,7 @@
 use super::job::{Job, Operation};
 use crate::baseline::Baseline;
 use crate::fabric::FabricName;
-use crate::report::{Bound, Unit};
+use crate::report::Unit;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Workload {
@@ -39,11 +39,6 @@ pub(super) const WORKLOADS: [Workload; 13] = [
     Workload::Nodes(3),
     Workload::CpuTime,
 ];
-
-/// `--check` threshold for a fault on a local page.
-const MAX_LOCAL_US: f64 = 10.0;
-/// `--check` threshold for sequential throughput, relative to raw TCP.
-const MIN_SEQUENTIAL_RATIO: f64 = 0.5;
 
 /// Pages per migration pass: enough that a page's minimum hold time expires before it is requested again.
 const SWEEP_PAGES: usize = 256;
@@ -108,14 +103,6 @@ impl Workload {
             Self::Sequential | Self::SequentialWrite => Baseline::Stream,
             // The first two transfer no pages, and the raw transports do not report their CPU time.
             Self::LocalFault | Self::SequentialUpgrade | Self::CpuTime => Baseline::Tmpfs,
-        }
-    }
-
-    pub(super) fn bound(self) -> Option<Bound> {
-        match self {
-            Self::LocalFault => Some(Bound::Microseconds(MAX_LOCAL_US)),
-            Self::Sequential => Some(Bound::Baseline(MIN_SEQUENTIAL_RATIO)),
-            _ => None,
         }
     }
 

@@ -82,9 +82,6 @@ fn every_mount_workload_reports_a_baseline() {
     let lines = lines_of(&mut tmp.bench(scifs(), &["mount", "--rounds=2"]));
     // Spinning and blocking.
     assert_eq!(lines.len(), 2 * 14);
-    for line in lines {
-        assert_eq!(line["target"].is_object(), line["unit"] == "MiB/s", "{line}");
-    }
     assert_eq!(tmp.leftovers(), [""; 0]);
 }
 

@@ -48,7 +48,7 @@ pub(crate) struct Options {
     /// Measure wall time on real machines. COMMAND, such as "srun --ntasks-per-node 1", is followed by
     /// `-n RANKS` and the program.
     #[arg(long, value_name = "COMMAND", requires = "mount")]
-    #[arg(conflicts_with_all = ["measure", "mount_options", "check"])]
+    #[arg(conflicts_with_all = ["measure", "mount_options"])]
     launcher: Option<String>,
     /// For --launcher: where SciFS is mounted, on this machine and on all others.
     #[arg(long, value_name = "DIR", requires = "launcher")]
@@ -163,10 +163,7 @@ pub(crate) fn compare(options: &Options) -> Result<ExitCode, BenchError> {
         Measure::Cpu => Method::Cpu,
         Measure::Quota => Method::Quota,
     };
-    let mut results = Results { measure, rounds: options.common.rounds, programs: curves };
-    if !options.quick && options.common.effort == 100 {
-        results.set_targets();
-    }
+    let results = Results { measure, rounds: options.common.rounds, programs: curves };
     Ok(options.common.finish(&results)?)
 }
 

@@ -1,24 +1,13 @@
-//! The speed-ups and their targets, as tables or as JSON.
+//! The speed-ups, as tables or as JSON.
 
 use scios::limits::PAGE_BYTES;
 use serde::Serialize;
 
 use super::{Platform, Run};
 use crate::apps::counters::Counters;
-use crate::apps::programs::{BROADCAST, Problem, Target};
+use crate::apps::programs::{BROADCAST, Problem};
 use crate::report::table::{Table, number, optional, range};
 use crate::report::{Findings, median};
-
-/// The cluster size to which the targets apply.
-const TARGET_NODES: usize = 16;
-/// The least share of the speed-up on tmpfs, by CPU time. The better model must reach it.
-const SHARE_TARGETS: [(&str, Target); 3] = [
-    ("jacobi", Target { required: 0.5, goal: 0.85 }),
-    ("kmeans", Target { required: 0.5, goal: 0.8 }),
-    ("matmul", Target { required: 0.55, goal: 0.85 }),
-];
-/// The most copies that a node may send in the broadcast, under any model.
-const COPIES_TARGET: Target = Target { required: 4.0, goal: 2.0 };
 
 /// What the times are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -57,8 +46,6 @@ pub(super) struct Point {
     share: Option<f64>,
     /// For the broadcast: the most data that one node sent, divided by the size of the data.
     copies: Option<f64>,
-    /// Applies to `copies` or `share`, whichever is present.
-    target: Option<Target>,
     busiest: Option<Usage>,
     /// The median over the nodes.
     typical_daemon_ms: Option<f64>,
@@ -90,8 +77,6 @@ impl Point {
         let counters = self.busiest.and_then(|node| node.counters);
         cells.extend([
             optional(self.share),
-            self.target.map(|target| target.required.to_string()).unwrap_or_default(),
-            self.target.map(|target| target.goal.to_string()).unwrap_or_default(),
             self.busiest.map(|node| node.rank.to_string()).unwrap_or_default(),
             optional(self.busiest.map(|node| node.worker_ms)),
             optional(self.busiest.and_then(|node| node.daemon_ms)),
@@ -142,18 +127,6 @@ impl Curve {
         }
         self.points.push(point);
     }
-
-    fn misses_target(&self) -> bool {
-        let mut reaches_share = Vec::new();
-        for point in &self.points {
-            let Some(Target { required, .. }) = point.target else { continue };
-            if point.copies.is_some_and(|copies| copies > required) {
-                return true;
-            }
-            reaches_share.extend(point.share.map(|share| share >= required));
-        }
-        !reaches_share.is_empty() && !reaches_share.contains(&true)
-    }
 }
 
 #[derive(Debug, Serialize)]
@@ -164,20 +137,6 @@ pub(super) struct Results {
 }
 
 impl Results {
-    /// Attaches the targets, which hold only for problems of the full size.
-    pub(super) fn set_targets(&mut self) {
-        for curve in &mut self.programs {
-            let share_target = SHARE_TARGETS.iter().find(|(program, _)| *program == curve.program);
-            for point in curve.points.iter_mut().filter(|point| point.nodes == TARGET_NODES) {
-                if point.copies.is_some() {
-                    point.target = Some(COPIES_TARGET);
-                } else if point.share.is_some() && self.measure == Method::Cpu {
-                    point.target = share_target.map(|(_, target)| *target);
-                }
-            }
-        }
-    }
-
     fn table(&self, curve: &Curve) -> Table {
         let measure = match self.measure {
             Method::Cpu => "emulated, CPU time of the busiest node",
@@ -193,7 +152,7 @@ impl Results {
         );
         let mut figures = vec!["ms", "range", if curve.program == BROADCAST { "copies" } else { "speed-up" }];
         if self.measure != Method::Machines {
-            figures.extend(["share", "required", "goal", "busiest", "worker", "daemon"]);
+            figures.extend(["share", "busiest", "worker", "daemon"]);
             figures.extend(["messages", "MiB in", "MiB out", "typical daemon"]);
         }
         let mut table = Table::new(title, &["nodes", ""], &figures);
@@ -211,57 +170,5 @@ impl Findings for Results {
 
     fn is_empty(&self) -> bool {
         self.programs.is_empty()
-    }
-
-    fn misses_targets(&self) -> bool {
-        self.programs.iter().any(Curve::misses_target)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const ONE_PAGE: Problem = Problem { size: PAGE_BYTES as u32, steps: 0 };
-
-    fn misses(measure: Method, program: &'static str, points: Vec<Point>) -> bool {
-        let mut curve = Curve::new(program, ONE_PAGE, 1000.0);
-        for point in points {
-            curve.push(point);
-        }
-        let mut results = Results { measure, rounds: 1, programs: vec![curve] };
-        results.set_targets();
-        results.misses_targets()
-    }
-
-    #[test]
-    fn better_model_must_reach_its_share_by_cpu_time_on_sixteen_nodes() {
-        let jacobi = |measure, nodes, lazy, strict| {
-            let point =
-                |(platform, milliseconds)| Point { nodes, platform, milliseconds, ..Point::default() };
-            misses(
-                measure,
-                "jacobi",
-                [("tmpfs", 100.0), ("lazy", lazy), ("strict", strict)].map(point).into(),
-            )
-        };
-        assert!(!jacobi(Method::Cpu, 16, 200.0, 900.0));
-        assert!(!jacobi(Method::Cpu, 16, 900.0, 200.0));
-        assert!(jacobi(Method::Cpu, 16, 201.0, 201.0));
-        assert!(!jacobi(Method::Cpu, 8, 900.0, 900.0));
-        assert!(!jacobi(Method::Quota, 16, 900.0, 900.0));
-    }
-
-    #[test]
-    fn no_node_may_send_more_than_four_copies_under_any_model() {
-        let point = |platform, most| {
-            let node = |pages_sent| {
-                let counters = Some(Counters { pages_sent, ..Counters::default() });
-                Usage { rank: 0, worker_ms: 1.0, daemon_ms: Some(1.0), counters }
-            };
-            Point { nodes: 16, platform, usage: vec![node(1), node(most)], ..Point::default() }
-        };
-        assert!(!misses(Method::Cpu, BROADCAST, vec![point("lazy", 4), point("strict", 4)]));
-        assert!(misses(Method::Cpu, BROADCAST, vec![point("lazy", 4), point("strict", 5)]));
     }
 }

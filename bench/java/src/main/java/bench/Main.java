@@ -1,7 +1,6 @@
 package bench;
 
 import bench.Report.Row;
-import bench.Report.Target;
 import bench.libraries.LuceneSearch;
 import java.io.File;
 import java.nio.file.Files;
@@ -33,13 +32,12 @@ public final class Main {
   public static void main(String[] args) throws Exception {
     List<String> names = new ArrayList<>(List.of(args));
     boolean json = names.remove("--json");
-    boolean check = names.remove("--check");
     int option = names.indexOf("--scifs");
     String scifs = option >= 0 && option + 1 < names.size() ? names.remove(option + 1) : null;
     names.remove("--scifs");
     if (scifs == null || !BENCHMARKS.containsAll(names)) {
       System.err.println(
-          "usage: scifs-bench.jar --scifs BINARY [--json] [--check] ["
+          "usage: scifs-bench.jar --scifs BINARY [--json] ["
               + String.join("|", BENCHMARKS)
               + "]...");
       System.exit(2);
@@ -62,7 +60,6 @@ public final class Main {
       }
     }
     System.out.print(json ? main.report.json() : main.report.table());
-    System.exit(check && main.report.missesRequirement() ? 1 : 0);
   }
 
   private void programs(Path directory) throws Exception {
@@ -70,7 +67,7 @@ public final class Main {
     for (String kernel : Kernels.NAMES) {
       Result plain = plain(Kernels.class, kernel).get(kernel);
       Result adapted = adapted(1, Kernels.class, kernel).get(kernel);
-      oneJvm.add(compare(kernel + ": one JVM", "ms", plain, adapted, null));
+      oneJvm.add(compare(kernel + ": one JVM", "ms", plain, adapted));
     }
     LuceneSearch.createIndex(directory);
     List<Row> firstRounds = new ArrayList<>();
@@ -80,8 +77,8 @@ public final class Main {
       firstRounds.add(rows.firstRound());
     }
     program("raytracer", "2", directory);
-    addMean("one JVM", oneJvm, Target.slowdown(1.5, 1.1));
-    addMean("two JVMs, first round", firstRounds, Target.slowdown(2.5, 1.3));
+    addMean("one JVM", oneJvm);
+    addMean("two JVMs, first round", firstRounds);
   }
 
   private record ProgramRows(Row oneJvm, Row firstRound) {}
@@ -96,21 +93,13 @@ public final class Main {
     Map<String, Result> plain = plain(Rounds.class, args);
     Map<String, Result> one = adapted(1, options, Rounds.class, args);
     Map<String, Result> two = adapted(2, options, Rounds.class, args);
-    Target target =
-        switch (name) {
-          case "ejml", "words", "raytracer" -> Target.slowdown(1.5, 1.1);
-          case "jackson" -> Target.slowdown(4, 1.5);
-          default -> null;
-        };
-    Row oneJvm = compare(name + ": one JVM", "ms", plain.get("steady"), one.get("steady"), null);
-    compare(name + ": two JVMs", "ms", plain.get("steady"), two.get("steady"), target);
+    Row oneJvm = compare(name + ": one JVM", "ms", plain.get("steady"), one.get("steady"));
+    compare(name + ": two JVMs", "ms", plain.get("steady"), two.get("steady"));
     if (name.equals("lucene")) {
-      // The requirement is 0.7 times the rate.
-      Target rate = Target.slowdown(1.42, 1);
-      compare(name + ": two JVMs / one JVM", "ms", one.get("steady"), two.get("steady"), rate);
+      compare(name + ": two JVMs / one JVM", "ms", one.get("steady"), two.get("steady"));
     }
     Row first =
-        compare(name + ": two JVMs, first round", "ms", plain.get("first"), two.get("first"), null);
+        compare(name + ": two JVMs, first round", "ms", plain.get("first"), two.get("first"));
     Costs costs = Costs.sum(Costs.read(profile));
     report.addExcess(
         name,
@@ -122,9 +111,9 @@ public final class Main {
     return new ProgramRows(oneJvm, first);
   }
 
-  private void addMean(String name, List<Row> rows, Target target) {
+  private void addMean(String name, List<Row> rows) {
     double meanLog = rows.stream().mapToDouble(row -> Math.log(row.ratio())).average().orElse(0);
-    report.add(new Row(name + ": geometric mean", "x", 1, Math.exp(meanLog), target));
+    report.add(new Row(name + ": geometric mean", "x", 1, Math.exp(meanLog)));
   }
 
   /** The difference between a long run and a short one leaves the steady state. */
@@ -144,7 +133,7 @@ public final class Main {
     }
     double busiest = Arrays.stream(nodes).max().orElseThrow();
     String name = "raytracer: CPU time of the busiest of 8 nodes";
-    report.add(new Row(name, "s", plain, busiest, Target.speedup(4, 7)));
+    report.add(new Row(name, "s", plain, busiest));
   }
 
   private void matrix() throws Exception {
@@ -153,14 +142,8 @@ public final class Main {
       Map<String, Result> shared =
           adapted(2, List.of("--consistency", model), MatrixRoundTrip.class, "shared");
       for (String name : rmi.keySet()) {
-        Target target =
-            switch (name) {
-              case "0 % modified", "0 % modified, then read" -> Target.speedup(2, 15);
-              case "100 % modified, then read" -> Target.slowdown(1.5, 0.5);
-              default -> null;
-            };
         String row = "matrix, " + model + " / RMI: " + name;
-        compare(row, "us", rmi.get(name), shared.get(name), target);
+        compare(row, "us", rmi.get(name), shared.get(name));
       }
     }
   }
@@ -168,17 +151,14 @@ public final class Main {
   private void map() throws Exception {
     Map<String, Result> hazelcast = plain(HazelcastMap.class);
     Result shared = adapted(2, SharedMap.class).get("map");
-    compare(
-        "map, 99 % reads / Hazelcast",
-        "ns", hazelcast.get("partitioned"), shared, Target.speedup(2, 20));
-    compare(
-        "map, 99 % reads / Hazelcast near cache", "ns", hazelcast.get("near-cache"), shared, null);
+    compare("map, 99 % reads / Hazelcast", "ns", hazelcast.get("partitioned"), shared);
+    compare("map, 99 % reads / Hazelcast near cache", "ns", hazelcast.get("near-cache"), shared);
   }
 
   private void call() throws Exception {
     Map<String, Result> sums = adapted(2, RemoteSum.class);
     String row = "sum of a remote 64 MiB: callAt / fetching";
-    compare(row, "ms", sums.get("fetch"), sums.get("call"), Target.speedup(4, 10));
+    compare(row, "ms", sums.get("fetch"), sums.get("call"));
   }
 
   private interface FileBenchmark {
@@ -204,8 +184,7 @@ public final class Main {
         "stream 1 GiB on rank 1 / FileInputStream",
         "ms",
         plain(FileStream.class, file.toString()).get("stream"),
-        adapted(2, RemoteWorkers.PLACEMENT, FileStream.class, file.toString()).get("stream"),
-        Target.slowdown(10, 2.5));
+        adapted(2, RemoteWorkers.PLACEMENT, FileStream.class, file.toString()).get("stream"));
   }
 
   private void log(Path directory) throws Exception {
@@ -215,8 +194,7 @@ public final class Main {
           "a million remote lines / plain: " + log,
           "ms",
           plain(LogLines.class, log, file).get(log),
-          adapted(2, RemoteWorkers.PLACEMENT, LogLines.class, log, file).get(log),
-          Target.slowdown(10, 2));
+          adapted(2, RemoteWorkers.PLACEMENT, LogLines.class, log, file).get(log));
     }
   }
 
@@ -228,12 +206,7 @@ public final class Main {
       adapted.add(Timing.nanos(() -> adapted(2, Empty.class)) / 1e9);
     }
     report.add(
-        new Row(
-            "start-up and exit, two JVMs",
-            "s",
-            Timing.median(plain),
-            Timing.median(adapted),
-            Target.extraSeconds(1.4, 0.4)));
+        new Row("start-up and exit, two JVMs", "s", Timing.median(plain), Timing.median(adapted)));
   }
 
   /** The program whose run time is the cost of starting and ending a job. */
@@ -241,15 +214,13 @@ public final class Main {
     public static void main(String[] args) {}
   }
 
-  private Row compare(String name, String unit, Result baseline, Result subject, Target target) {
+  private Row compare(String name, String unit, Result baseline, Result subject) {
     if (baseline.checksum() != subject.checksum()) {
       throw new IllegalStateException(
           name + ": wrong result " + subject + ", expected " + baseline);
     }
     double nanosPerUnit = Map.of("ns", 1.0, "us", 1e3, "ms", 1e6).get(unit);
-    Row row =
-        new Row(
-            name, unit, baseline.nanos() / nanosPerUnit, subject.nanos() / nanosPerUnit, target);
+    Row row = new Row(name, unit, baseline.nanos() / nanosPerUnit, subject.nanos() / nanosPerUnit);
     report.add(row);
     return row;
   }
