@@ -6,7 +6,6 @@ mod child;
 mod rdma_baseline;
 mod subject;
 mod tcp_baseline;
-mod tcp_loop;
 mod transport;
 mod workload;
 
@@ -20,7 +19,7 @@ use self::transport::Transport;
 use self::workload::{WORKLOADS, Workload};
 use crate::comparison::Common;
 use crate::mode::{MODES, Mode};
-use crate::report::{Report, Row, Series, Unit};
+use crate::report::{Report, Row, Unit};
 use crate::sweep::{Measurement, PAGE_BYTES};
 
 #[derive(Debug, Args)]
@@ -96,15 +95,10 @@ pub(crate) fn compare(options: &Options) -> Result<ExitCode, FabricBenchError> {
                 Workload::Stream { .. } => Unit::Rate,
             };
             let mut row = Row::new(workload.name(), Some(mode.name()), unit);
-            let mut inlined = Series::default();
             for _ in options.common.rounds_with_progress(name) {
                 row.baseline.push(measure(&affinity, baseline, mode, workload, effort)?);
                 row.subject.push(measure(&affinity, subject, mode, workload, effort)?);
-                if baseline == Transport::TcpBaseline {
-                    inlined.push(measure(&affinity, Transport::TcpLoop, mode, workload, effort)?);
-                }
             }
-            row.references.push(("one loop, system calls inlined", inlined));
             report.add(row);
         }
     }
@@ -146,8 +140,9 @@ pub(crate) fn raw_page_read(mode: Mode, effort: u32) -> Result<Measurement, Fabr
 /// Measures raw TCP without CPU pinning, like the mounts it is compared with. This matters because a blocked
 /// receiver wakes faster on the sender's CPU.
 fn raw(mode: Mode, workload: Workload, effort: u32) -> Result<Measurement, FabricBenchError> {
-    let child = Child::start(Transport::TcpLoop, mode)?;
-    let typical = Transport::TcpLoop.run_client(&child.address, mode, workload, workload.repeats(effort))?;
+    let child = Child::start(Transport::TcpBaseline, mode)?;
+    let typical =
+        Transport::TcpBaseline.run_client(&child.address, mode, workload, workload.repeats(effort))?;
     Ok(Measurement { typical, p99: None })
 }
 

@@ -11,7 +11,7 @@ use scios::verbs::tcp::TcpFabric;
 use scios::verbs::{FabricConfig, FabricError};
 
 use super::workload::Workload;
-use super::{FabricBenchError, rdma_baseline, subject, tcp_baseline, tcp_loop};
+use super::{FabricBenchError, rdma_baseline, subject, tcp_baseline};
 use crate::mode::Mode;
 
 /// Longer than any gap within a measurement, so a spinning receiver never blocks.
@@ -22,7 +22,6 @@ pub(crate) enum Transport {
     Tcp,
     TcpEncrypted,
     TcpBaseline,
-    TcpLoop,
     Rdma,
     RdmaBaseline,
 }
@@ -33,7 +32,6 @@ impl Transport {
             Self::Tcp => "tcp",
             Self::TcpEncrypted => "tcp-encrypted",
             Self::TcpBaseline => "tcp-baseline",
-            Self::TcpLoop => "tcp-loop",
             Self::Rdma => "rdma",
             Self::RdmaBaseline => "rdma-baseline",
         }
@@ -41,9 +39,6 @@ impl Transport {
 
     /// Builds the command for a server, which prints `ready ADDRESS` and exits when stdin closes.
     pub(super) fn server_command(self, mode: Mode) -> std::io::Result<Command> {
-        if self == Self::TcpBaseline {
-            return Ok(tcp_baseline::server_command(mode));
-        }
         let mut command = Command::new(std::env::current_exe()?);
         command.args(["serve", self.name(), mode.name()]);
         Ok(command)
@@ -52,8 +47,7 @@ impl Transport {
     /// Runs the server. Calls `ready` with the listening address and stops when it returns.
     pub(super) fn serve(self, mode: Mode, ready: impl FnOnce(&str)) -> Result<(), FabricBenchError> {
         match self {
-            Self::TcpBaseline => Err(FabricBenchError::Spawn(std::io::ErrorKind::Unsupported.into())),
-            Self::TcpLoop => tcp_loop::serve(mode, ready),
+            Self::TcpBaseline => tcp_baseline::serve(mode, ready),
             Self::RdmaBaseline => rdma_baseline::serve(mode, ready),
             Self::Rdma => subject::serve(RdmaFabric::new(config(mode, false)?, &Registry::new())?, ready),
             Self::Tcp => subject::serve(TcpFabric::new(config(mode, false)?)?, ready),
@@ -71,7 +65,6 @@ impl Transport {
     ) -> Result<f64, FabricBenchError> {
         match self {
             Self::TcpBaseline => tcp_baseline::run_client(address, mode, workload, repeats),
-            Self::TcpLoop => tcp_loop::run_client(address, mode, workload, repeats),
             Self::RdmaBaseline => rdma_baseline::run_client(address, mode, workload, repeats),
             Self::Rdma => subject::run_client(
                 RdmaFabric::new(config(mode, false)?, &Registry::new())?,

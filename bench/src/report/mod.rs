@@ -85,8 +85,6 @@ pub(crate) struct Row {
     pub(crate) baseline_name: Option<&'static str>,
     pub(crate) baseline: Series,
     pub(crate) subject: Series,
-    /// Additional measurements from the same rounds, such as a second baseline.
-    pub(crate) references: Vec<(&'static str, Series)>,
 }
 
 #[derive(Clone, Copy, Debug, Serialize)]
@@ -106,7 +104,6 @@ struct Line {
     baseline: Option<Summary>,
     scifs: Summary,
     ratio: Option<Ratio>,
-    references: Vec<(&'static str, Summary)>,
 }
 
 /// The SciFS result divided by the baseline result.
@@ -129,7 +126,6 @@ impl Row {
             baseline_name: None,
             baseline: Series::default(),
             subject: Series::default(),
-            references: Vec::new(),
         }
     }
 
@@ -141,15 +137,10 @@ impl Row {
         let unit = self.unit;
         let baseline = self.baseline.summary(unit);
         let scifs = self.subject.summary(unit)?;
-        let references: Vec<_> = self
-            .references
-            .iter()
-            .filter_map(|(name, series)| series.summary(unit).map(|summary| (*name, summary)))
-            .collect();
         let ratio = baseline
             .map(|baseline| ratio(unit, &self.subject, &self.baseline, scifs.median / baseline.median));
         let Self { workload, mode, baseline_name, .. } = self;
-        Some(Line { workload, mode, unit: unit.name(), baseline_name, baseline, scifs, ratio, references })
+        Some(Line { workload, mode, unit: unit.name(), baseline_name, baseline, scifs, ratio })
     }
 }
 
@@ -197,14 +188,6 @@ impl Findings for Report {
         let mut table = Table::new(title, &["", ""], &figures);
         for line in &self.lines {
             table.push(line.cells());
-            for (name, summary) in &line.references {
-                table.push(vec![
-                    format!("  {name}"),
-                    String::new(),
-                    line.unit.into(),
-                    number(summary.median),
-                ]);
-            }
         }
         vec![table]
     }
