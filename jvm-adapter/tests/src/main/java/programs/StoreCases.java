@@ -24,31 +24,31 @@ import java.util.concurrent.locks.LockSupport;
 import programs.Suite.Action;
 import programs.Suite.Source;
 
-/** Threads that overwrite shared references so often that the adapter buffers their stores. */
+/** Threads that overwrite shared references at a high rate, and hand over the last value. */
 public final class StoreCases {
   private static final int STORES = 300_000;
 
   private static Value scratch;
 
-  public record Value(int number) {}
+  record Value(int number) {}
 
   /** A shared object whose field a thread overwrites. */
-  public static final class Cell implements Cloneable {
+  static final class Cell implements Cloneable {
     public Value value;
-    public volatile boolean isDone;
-    public volatile boolean isRead;
+    volatile boolean isDone;
+    volatile boolean isRead;
     volatile Object message;
     volatile boolean[] flags = new boolean[1];
     boolean plainFlag;
 
-    public void churn() {
+    void churn() {
       for (int i = 0; i <= STORES; i++) {
         value = new Value(i);
       }
     }
 
-    /** Waits without any action that would drain the buffer. */
-    public void spinUntilRead() {
+    /** Waits without any action that could publish a store. */
+    void spinUntilRead() {
       while (!isRead) {}
     }
 
@@ -142,7 +142,6 @@ public final class StoreCases {
     reader.join();
   }
 
-  /** A racing load in the loop drains the reader's own buffer. */
   public static void aLoopKeepsItsStoresToAnArrayThatWasJustAssigned() {
     int[][] latest = new int[1][];
     Cell other = new Cell();
@@ -184,6 +183,22 @@ public final class StoreCases {
     cell.value = null;
     cell.churn();
     print("start", compute(() -> cell.value));
+  }
+
+  /** The writer neither synchronizes nor stores again after it has set the flag. */
+  public static void aRacingLoadSeesTheLastStoreOfAnIdleWriter() {
+    Cell cell = new Cell();
+    Thread writer =
+        spawn(
+            () -> {
+              cell.churn();
+              cell.plainFlag = true;
+              cell.spinUntilRead();
+            });
+    Suite.until(() -> cell.plainFlag);
+    print(cell.value);
+    cell.isRead = true;
+    Suite.join(writer);
   }
 
   /** The flag has a data race, but works on real processors. */

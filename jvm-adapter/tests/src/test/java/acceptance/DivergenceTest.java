@@ -1,15 +1,11 @@
 package acceptance;
 
-import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertLinesMatch;
-import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.util.List;
 import org.junit.jupiter.api.Tag;
-import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.FieldSource;
-import scenarios.DataRace;
 import scenarios.Unshareable;
 
 /** What cannot work as on one JVM fails with an explanation. */
@@ -26,16 +22,5 @@ class DivergenceTest {
             "cases run: 1"),
         result.out().lines().toList(),
         result::toString);
-  }
-
-  @Tag("slow")
-  @Test
-  void aRacingLoadOfABufferedStoreWarnsAndStrictConsistencyPreventsIt() throws Exception {
-    List<String> program = Job.program(DataRace.class);
-    Job.Result lazy = Job.distributed(Jdk.newest(), 2, program).assertExit(0);
-    assertEquals("outdated\n", lazy.out());
-    assertTrue(lazy.err().contains("has read an outdated reference"), lazy::toString);
-    Job.Result strict = Job.distributed(Jdk.newest(), 2, "--consistency", "strict", program);
-    assertEquals("current\n", strict.assertExit(0).out());
   }
 }

@@ -2,7 +2,6 @@ package scifs.jvm.gateway;
 
 import jdk.internal.misc.Unsafe;
 import scifs.jvm.runtime.monitor.Parker;
-import scifs.jvm.runtime.monitor.Releases;
 import scifs.jvm.runtime.monitor.ThreadContext;
 
 /**
@@ -41,7 +40,6 @@ final class Mailbox {
 
   /** Returns false if no thread has used the other end yet, so that none was woken. */
   boolean send(Message message) {
-    Releases.prepare();
     sent = message;
     U.putLong(parkerSlot(side), ownPage());
     long peerPage = U.getLong(parkerSlot(1 - side));

@@ -31,15 +31,7 @@ final class RawMemory {
   private static final Pattern PLAIN_ACCESS =
       Pattern.compile("(get|put)[A-Z][a-z]+(Unaligned)?|setMemory");
 
-  private static final Pattern LOAD = Pattern.compile("get(?!And).*");
-
   private RawMemory() {}
-
-  private static boolean isRelease(MethodNode method) {
-    return !PLAIN_ACCESS.matcher(method.name).matches()
-        && !LOAD.matcher(method.name).matches()
-        && !method.name.startsWith("copy");
-  }
 
   private static ClassNode newClass(String name) {
     ClassNode node = new ClassNode();
@@ -116,10 +108,6 @@ final class RawMemory {
   private static void dispatch(Code code, MethodNode local, Code shared, boolean hasTwoBases) {
     code.forceInline();
     Label mayBeShared = new Label();
-    if (isRelease(local)) {
-      code.loadParameter(1);
-      code.runtime(Names.UNSAFE_ACCESS, "prepareIfOffHeap", "(" + OBJECT + ")V");
-    }
     for (int base : hasTwoBases ? List.of(1, 3) : List.of(1)) {
       code.loadParameter(base);
       code.runtime(Names.UNSAFE_ACCESS, "mayBeShared", "(" + OBJECT + ")Z");
@@ -173,9 +161,6 @@ final class RawMemory {
     Type[] locals = java.util.Arrays.copyOf(code.parameters, code.parameters.length + 1);
     locals[code.parameters.length] = Type.LONG_TYPE;
     code.place(shared, locals);
-    if (isRelease(method) && !isReference) {
-      code.runtime(Names.RELEASES, "prepare", "()V");
-    }
     code.loadParameter(isReference ? 1 : 0);
     if (!isReference) {
       code.visitInsn(ACONST_NULL);

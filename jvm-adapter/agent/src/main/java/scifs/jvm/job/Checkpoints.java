@@ -2,7 +2,6 @@ package scifs.jvm.job;
 
 import scifs.jvm.runtime.Native;
 import scifs.jvm.runtime.mirror.NamedObjects;
-import scifs.jvm.runtime.monitor.Releases;
 import scifs.jvm.runtime.monitor.SharedMonitors;
 import scifs.jvm.runtime.monitor.Waiting;
 
@@ -27,7 +26,6 @@ final class Checkpoints {
   }
 
   static void take() {
-    Releases.prepare();
     NamedObjects.bind(SAVED, new Object(), false);
     // A thread may have entered a monitor that a JVM of this very job had abandoned. This call then
     // never returns, which keeps the damage out of the checkpoint.

@@ -8,7 +8,6 @@ import scifs.jvm.patch.Redirect;
 import scifs.jvm.runtime.Native;
 import scifs.jvm.runtime.heap.ServiceThread;
 import scifs.jvm.runtime.monitor.Parker;
-import scifs.jvm.runtime.monitor.Releases;
 
 /** Makes the exit of rank 0 that of the job. */
 public final class Exit {
@@ -79,7 +78,6 @@ public final class Exit {
     if (!Job.isActive()) {
       return;
     }
-    Releases.prepare();
     if (Job.rank() == 0) {
       PlacementRule.warnAboutUnused();
       Job.current().console.finish();

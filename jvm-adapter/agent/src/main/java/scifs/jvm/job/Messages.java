@@ -5,7 +5,6 @@ import java.util.concurrent.atomic.AtomicLong;
 import scifs.jvm.patch.Intercept;
 import scifs.jvm.runtime.Native;
 import scifs.jvm.runtime.mirror.Promotion;
-import scifs.jvm.runtime.monitor.Releases;
 
 /** Implements {@code scifs.Mailboxes} with the daemon's messages to the address of an object. */
 public final class Messages {
@@ -52,7 +51,6 @@ public final class Messages {
 
   @Intercept("scifs/Mailboxes.settle")
   public static void settle(long handle, boolean isSent) {
-    Releases.prepare();
     Native.settle(handle, isSent);
   }
 }

@@ -9,7 +9,6 @@ import scifs.jvm.patch.OnReturn;
 import scifs.jvm.patch.Redirect;
 import scifs.jvm.runtime.mirror.Promotion;
 import scifs.jvm.runtime.monitor.Parker;
-import scifs.jvm.runtime.monitor.Releases;
 import scifs.jvm.runtime.monitor.ThreadContext;
 import scifs.jvm.runtime.monitor.ThreadFields;
 import scifs.jvm.runtime.object.Jdk;
@@ -101,7 +100,6 @@ public final class Threads {
       startNatively(thread);
       return;
     }
-    Releases.prepare();
     ThreadContext context = ThreadContext.of(thread);
     Placement.Seat seat = Placement.choose(thread);
     if (seat == null) {
@@ -169,7 +167,6 @@ public final class Threads {
     if (!Job.isActive()) {
       return;
     }
-    Releases.prepare();
     ThreadContext context = ThreadContext.of(thread);
     context.markExited();
     ThreadState state = stateOf(thread);
@@ -232,11 +229,6 @@ public final class Threads {
     return null;
   }
 
-  @OnEntry("java/lang/Thread.interrupt()")
-  public static void beforeInterrupt() {
-    Releases.prepare();
-  }
-
   @OnReturn("java/lang/Thread.interrupt()")
   public static void wake(Thread thread) {
     ThreadContext context = ThreadContext.find(thread);
@@ -292,7 +284,6 @@ public final class Threads {
 
   @Redirect("jdk/internal/misc/Unsafe.park")
   public static void park(Unsafe unsafe, boolean isAbsolute, long time) {
-    Releases.prepare();
     ThreadContext context =
         isShared(Thread.currentThread()) ? ThreadContext.of(Thread.currentThread()) : null;
     if (context == null || context.hasExited) {
@@ -304,7 +295,6 @@ public final class Threads {
 
   @Redirect("jdk/internal/misc/Unsafe.unpark")
   public static void unpark(Unsafe unsafe, Object target) {
-    Releases.prepare();
     ThreadState state = target instanceof Thread thread ? stateOf(thread) : null;
     if (state == null) {
       unsafe.unpark(target);

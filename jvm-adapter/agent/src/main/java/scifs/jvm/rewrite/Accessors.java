@@ -66,10 +66,6 @@ final class Accessors {
   }
 
   private static void setShared(Code code, Slots slots, FieldInfo field) {
-    // The runtime's own store of a reference does this too.
-    if (field.isVolatile() && !field.isReference()) {
-      code.runtime(Names.RELEASES, "prepare", "()V");
-    }
     beginAccess(code, slots, field);
     code.loadParameter(code.parameters.length - 1);
     slots.put(field.type, field.isVolatile());

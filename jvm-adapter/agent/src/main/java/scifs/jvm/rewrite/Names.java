@@ -42,7 +42,6 @@ public final class Names {
   public static final String ADDRESSES = RUNTIME + "object/Addresses";
   static final String MARKS = RUNTIME + "object/Marks";
   public static final String SHARED_OBJECT = RUNTIME + "object/SharedObject";
-  public static final String RELEASES = RUNTIME + "monitor/Releases";
   public static final String CONSTANTS = RUNTIME + "symbol/Constants";
   public static final String HASHES = RUNTIME + "symbol/Hashes";
   public static final String RECIPES = RUNTIME + "symbol/Recipes";

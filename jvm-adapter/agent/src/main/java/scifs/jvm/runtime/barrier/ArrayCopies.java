@@ -11,9 +11,7 @@ import scifs.jvm.patch.Intercept;
 import scifs.jvm.patch.Redirect;
 import scifs.jvm.runtime.Native;
 import scifs.jvm.runtime.heap.Lane;
-import scifs.jvm.runtime.mirror.Flags;
 import scifs.jvm.runtime.mirror.Roots;
-import scifs.jvm.runtime.monitor.Releases;
 import scifs.jvm.runtime.object.Jdk;
 import scifs.jvm.runtime.object.Marks;
 import scifs.jvm.runtime.type.Shape;
@@ -132,15 +130,13 @@ public final class ArrayCopies {
   }
 
   private static void copyAddresses(long source, long target, long bytes) {
-    // Either range may have slots whose values this thread has buffered.
-    Releases.prepare();
     Lane lane = Lane.current();
     synchronized (lane) {
       // The ranges may overlap.
       boolean isForward = target <= source;
       for (long done = 0; done < bytes; done += 8) {
         long offset = isForward ? done : bytes - 8 - done;
-        long address = Flags.addressOf(U.getLong(source + offset));
+        long address = U.getLong(source + offset);
         Roots.log(lane, address);
         U.putLong(target + offset, address);
       }

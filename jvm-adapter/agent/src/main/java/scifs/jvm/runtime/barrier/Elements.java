@@ -13,7 +13,6 @@ import scifs.jvm.runtime.CalledByC1;
 import scifs.jvm.runtime.heap.Header;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.heap.Pins;
-import scifs.jvm.runtime.monitor.Releases;
 import scifs.jvm.runtime.object.Identities;
 import scifs.jvm.runtime.object.Marks;
 import scifs.jvm.runtime.object.SharedObject;
@@ -157,7 +156,6 @@ public final class Elements {
       long data = data(array, mark);
       long bytes = (long) length(array) << Shape.of(array.getClass()).elementShift;
       if (bytes > 0 && bytes <= Heap.PAGE_BYTES) {
-        Releases.prepare();
         Pins.pin(data);
         Pins.pin(data + bytes - 1);
       }

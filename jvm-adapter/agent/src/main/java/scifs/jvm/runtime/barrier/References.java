@@ -7,12 +7,9 @@ import jdk.internal.vm.annotation.DontInline;
 import jdk.internal.vm.annotation.ForceInline;
 import scifs.jvm.runtime.CalledByC1;
 import scifs.jvm.runtime.mirror.Exports;
-import scifs.jvm.runtime.mirror.Flags;
 import scifs.jvm.runtime.mirror.Materializer;
 import scifs.jvm.runtime.mirror.Mirrors;
 import scifs.jvm.runtime.mirror.Promotion;
-import scifs.jvm.runtime.mirror.StoreBuffer;
-import scifs.jvm.runtime.monitor.Releases;
 import scifs.jvm.runtime.object.Addresses;
 import scifs.jvm.runtime.object.Marks;
 import scifs.jvm.runtime.object.SharedObject;
@@ -77,16 +74,12 @@ public final class References {
 
   @DontInline
   public static void put(Object holder, long slot, Object value) {
-    if (StoreBuffer.offer(holder, slot, value)) {
-      return;
-    }
     U.putLong(slot, Promotion.share(value, holder, slot));
     keepAlive(holder, value);
   }
 
   @DontInline
   public static void putVolatile(Object holder, long slot, Object value) {
-    Releases.prepare();
     U.putLongVolatile(null, slot, Promotion.share(value, holder, slot));
     keepAlive(holder, value);
   }
@@ -97,7 +90,6 @@ public final class References {
 
   /** Compares mirrors, because a literal or a constant may not know its address yet. */
   public static Object compareAndExchange(Object holder, long slot, Object expected, Object value) {
-    Releases.prepare();
     long next = Promotion.share(value, holder, slot);
     long current = expected == null ? 0 : Addresses.find(expected);
     boolean isKnown = current > 0 || expected == null;
@@ -108,8 +100,7 @@ public final class References {
         return witness;
       }
       // The slot may have changed again before the witness was loaded.
-      long address = Flags.addressOf(current);
-      isKnown = address == 0 ? expected == null : Mirrors.cached(address) == expected;
+      isKnown = current == 0 ? expected == null : Mirrors.cached(current) == expected;
     }
     keepAlive(holder, value);
     return expected;

@@ -3,7 +3,6 @@ package scifs.jvm.runtime.barrier;
 import jdk.internal.misc.Unsafe;
 import jdk.internal.vm.annotation.ForceInline;
 import scifs.jvm.runtime.heap.Pins;
-import scifs.jvm.runtime.monitor.Releases;
 import scifs.jvm.runtime.object.Jdk;
 import scifs.jvm.runtime.object.Marks;
 import scifs.jvm.runtime.object.SharedObject;
@@ -23,14 +22,6 @@ public final class UnsafeAccess {
       return object.$scifs$address > 0;
     }
     return base instanceof Class || Marks.ofArray(base) < 0;
-  }
-
-  /** Precedes an ordered store, which any thread may wait for if it goes to native memory. */
-  @ForceInline
-  public static void prepareIfOffHeap(Object base) {
-    if (base == null) {
-      Releases.prepare();
-    }
   }
 
   /** Returns the address in the shared heap, or zero if the access is local. */

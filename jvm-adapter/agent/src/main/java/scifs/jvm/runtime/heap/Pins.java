@@ -20,11 +20,6 @@ public final class Pins {
 
   private Pins() {}
 
-  /** Returns false if the user has chosen strict consistency. */
-  public static boolean hasLazyPages() {
-    return Heap.contains(LAZY_START);
-  }
-
   @ForceInline
   public static void pin(long address) {
     long page = address >>> Heap.PAGE_SHIFT;

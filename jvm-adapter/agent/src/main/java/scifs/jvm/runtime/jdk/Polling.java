@@ -5,7 +5,6 @@ import java.util.concurrent.locks.LockSupport;
 import scifs.jvm.patch.OnEntry;
 import scifs.jvm.patch.Redirect;
 import scifs.jvm.runtime.Native;
-import scifs.jvm.runtime.monitor.Releases;
 import scifs.jvm.runtime.object.Marks;
 
 /**
@@ -27,7 +26,6 @@ public final class Polling {
 
   private static void publish() {
     if (Marks.isActive()) {
-      Releases.prepare();
       Native.publish();
     }
   }

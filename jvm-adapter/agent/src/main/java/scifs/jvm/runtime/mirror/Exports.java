@@ -141,7 +141,7 @@ public final class Exports {
       }
       for (Field field : Shape.of(object.getClass()).layout().fields) {
         if (field.isReference) {
-          roots.add(Flags.addressOf(U.getLong(entry.getKey() + field.sharedOffset)));
+          roots.add(U.getLong(entry.getKey() + field.sharedOffset));
         }
       }
     }

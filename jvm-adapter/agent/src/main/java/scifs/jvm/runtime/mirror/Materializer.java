@@ -52,9 +52,6 @@ public final class Materializer {
     if (address == 0) {
       return null;
     }
-    if (Flags.of(address) != 0) {
-      return loadBuffered(slot);
-    }
     Object mirror = Mirrors.cached(address);
     // If the slot has changed, the object may have been freed and its address reused meanwhile.
     return mirror != null && U.getLong(slot) == address ? mirror : loadSlowly(slot);
@@ -67,18 +64,8 @@ public final class Materializer {
   }
 
   @DontInline
-  private static Object loadBuffered(long slot) {
-    Object own = StoreBuffer.valueAt(slot);
-    if (own != null) {
-      return own;
-    }
-    Flags.awaitStore(slot);
-    return loadSlowly(slot);
-  }
-
-  @DontInline
   private static Object loadSlowly(long slot) {
-    long address = Flags.addressOf(U.getLongVolatile(null, slot));
+    long address = U.getLongVolatile(null, slot);
     if (address != 0) {
       // Take the page fault before the lock. The heap stays mapped even if the object is dead.
       U.getIntVolatile(null, address);
@@ -87,7 +74,7 @@ public final class Materializer {
     Lane lane = Lane.current();
     synchronized (lane) {
       // Only an address that is read under the lock is certain to survive a collection.
-      address = Flags.addressOf(U.getLongVolatile(null, slot));
+      address = U.getLongVolatile(null, slot);
       if (address == 0) {
         return null;
       }

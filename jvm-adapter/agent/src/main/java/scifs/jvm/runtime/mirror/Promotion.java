@@ -13,7 +13,6 @@ import jdk.internal.vm.annotation.ForceInline;
 import scifs.jvm.runtime.heap.Header;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.heap.Lane;
-import scifs.jvm.runtime.monitor.Releases;
 import scifs.jvm.runtime.monitor.SharedMonitors;
 import scifs.jvm.runtime.object.Addresses;
 import scifs.jvm.runtime.object.Identities;
@@ -84,7 +83,6 @@ public final class Promotion implements LongSupplier {
 
   /** Shares an object, so that another thread can be given it, and returns its address. */
   public static long share(Object object) {
-    Releases.prepare();
     return share(object, null, 0);
   }
 

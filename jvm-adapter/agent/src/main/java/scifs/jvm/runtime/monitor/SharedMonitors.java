@@ -25,8 +25,6 @@ public final class SharedMonitors {
   /** Locks the monitor at an address, and returns the token for {@link #exit}. */
   @DontInline
   public static Object enter(Object object, long address) {
-    // The thread may block here, and will have to drain its buffer at the exit anyway.
-    Releases.prepare();
     ThreadContext context = ThreadContext.of(Thread.currentThread());
     for (Hold hold = context.holds; hold != null; hold = hold.next) {
       if (hold.address == address) {
@@ -177,7 +175,6 @@ public final class SharedMonitors {
 
   /** Unlocks the mutex itself, and wakes the threads that have been notified under it. */
   static void unlock(ThreadContext context, Hold hold) {
-    Releases.prepare();
     long mutex = hold.address + Header.MUTEX;
     // The word differs from the ID if other threads wait for the mutex.
     if (!U.compareAndSetLong(null, mutex, context.id, 0)) {

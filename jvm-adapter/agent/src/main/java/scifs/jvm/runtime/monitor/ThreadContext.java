@@ -38,9 +38,6 @@ public final class ThreadContext {
   /** The node that the thread should take among equally good ones, or -1. */
   public volatile int teamNode = -1;
 
-  /** Drains the thread's store buffer, if it has one. Only the thread itself uses this. */
-  public Runnable storeBuffer;
-
   private ThreadContext() {}
 
   public static ThreadContext of(Thread thread) {

@@ -79,8 +79,6 @@ public final class Waiting {
 
   @Redirect("java/lang/Object.wait")
   public static void await(Object object, long millis, int nanos) throws InterruptedException {
-    // This may share the object, and so has to come first.
-    Releases.prepare();
     // The JDK's own method throws the exceptions for invalid arguments.
     boolean isValid = millis >= 0 && nanos >= 0 && nanos <= 999_999;
     Hold hold = isValid ? require(object) : null;
