@@ -18,7 +18,7 @@ use crate::heap::TYPED;
 use crate::memory::ones;
 use crate::region::{Region, Space};
 use crate::table::{Kind, Table};
-use crate::types::{HEADER_BYTES, referent};
+use crate::types::HEADER_BYTES;
 use crate::{Check, Error, Heap, Type, Usage, fault};
 
 /// The objects that are copied between two reports.
@@ -199,7 +199,7 @@ impl Heap {
             let references = of.layout.reference_offsets(length).map(|offset| HEADER_BYTES + offset);
             for offset in references.chain(fixups.pointers.iter().copied()) {
                 let word = to.memory.word(target + offset);
-                if referent(word.get()) != 0 {
+                if word.get() != 0 {
                     word.set(moves.inside(from, word.get() as usize)? as u64);
                 }
             }
@@ -244,7 +244,7 @@ impl Moves<'_> {
         self.old.binary_search(&(object as usize)).ok().map(|index| self.new[index] as u64)
     }
 
-    /// Translates an address within an object. That includes a reference with flags.
+    /// Translates an address within an object.
     fn inside(&self, from: &Region, address: usize) -> Result<usize, Error> {
         if let Some(index) = self.old.partition_point(|start| *start <= address).checked_sub(1)
             && let offset = address - self.old[index]

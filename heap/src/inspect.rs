@@ -10,7 +10,7 @@ use crate::gc::leader::{Leader, named_objects};
 use crate::gc::{Cycle, Phase};
 use crate::region::{Chunk, Entry, Format, Region, Space};
 use crate::table::{Kind, Table};
-use crate::types::{HEADER_BYTES, referent};
+use crate::types::HEADER_BYTES;
 use crate::{Error, Heap};
 
 /// A check stops listing problems after this many.
@@ -183,7 +183,7 @@ impl Heap {
                 check.report("a header that does not match the allocation of the object", address);
                 continue;
             }
-            let field = |offset| referent(region.memory.word(address + HEADER_BYTES + offset).get());
+            let field = |offset| region.memory.word(address + HEADER_BYTES + offset).get() as usize;
             stack.extend(of.layout.reference_offsets(length).map(field));
             check.reachable_objects += 1;
             if check.reachable_objects.is_multiple_of(1 << 12) {

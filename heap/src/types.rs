@@ -26,17 +26,11 @@ pub enum Elements {
 pub struct TypeLayout {
     /// The bytes of the fixed fields, a multiple of 8.
     pub size: u32,
-    /// The offsets of the fixed fields that are references: ascending multiples of 8. The heap ignores the
-    /// two lowest bits of every reference, so a runtime can keep flags there.
+    /// The offsets of the fixed fields that are references: ascending multiples of 8.
     pub references: Vec<u32>,
     pub elements: Elements,
     /// Objects are written only before they are shared.
     pub is_immutable: bool,
-}
-
-/// Returns the address in a reference, without its flags.
-pub(crate) fn referent(reference: u64) -> usize {
-    reference as usize & !3
 }
 
 impl TypeLayout {

@@ -7,7 +7,7 @@ use super::control::{Control, Cycle, Phase, shade};
 use crate::classes::GRANULE_BYTES;
 use crate::memory::ones;
 use crate::region::{Chunk, Entry, Region, Space, Stripe};
-use crate::types::{HEADER_BYTES, referent};
+use crate::types::HEADER_BYTES;
 use crate::{Error, Heap, chunks};
 
 /// References to other nodes' objects are handed over in batches of this size.
@@ -199,7 +199,7 @@ impl Marker<'_> {
             let (of, length) = heap.0.types.of(heap.region(), object)?;
             for offset in of.layout.reference_offsets(length) {
                 let reference = heap.region().memory.word(object + HEADER_BYTES + offset).get();
-                self.visit(referent(reference), false);
+                self.visit(reference as usize, false);
             }
         }
         Ok(())

@@ -195,21 +195,6 @@ fn a_list_that_alternates_between_nodes_takes_few_rounds() {
 }
 
 #[test]
-fn flags_in_a_reference_are_ignored() {
-    sim::run(1, || {
-        let heap = Cluster::new(1 << 20).open(1);
-        let runtime = Runtime::attach(&heap).unwrap();
-        let mutator = runtime.mutator().unwrap();
-        let parent = mutator.allocate(node_type(&heap, 0), 0).unwrap();
-        let child = mutator.allocate(node_type(&heap, 0), 0).unwrap();
-        let slot = heap.region().memory.word(parent.address() + crate::types::HEADER_BYTES);
-        slot.set(child.address() as u64 | 3);
-        drop(child);
-        assert_eq!(runtime.collect().unwrap().live_objects, 2);
-    });
-}
-
-#[test]
 fn a_full_heap_is_collected_and_its_memory_returned() {
     sim::run(2, || {
         let cluster = Cluster::new(1 << 20);
