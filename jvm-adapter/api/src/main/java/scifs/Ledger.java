@@ -17,10 +17,10 @@ final class Ledger {
    * @param ticket the stamp at which the transaction began; the oldest takes precedence
    * @param nanos how long each other transaction waits
    */
-  record Claim(long ticket, long nanos) {}
+  record PriorityClaim(long ticket, long nanos) {}
 
   private final AtomicReference<Commit> latest = new AtomicReference<>(new Commit(0, Map.of()));
-  private final AtomicReference<Claim> claim = new AtomicReference<>();
+  private final AtomicReference<PriorityClaim> claim = new AtomicReference<>();
 
   /** Returns the latest commit, after making sure that the cells have its values. */
   Commit settle() {
@@ -40,9 +40,9 @@ final class Ledger {
   }
 
   /** Installs a claim in place of the caller's previous one, which may be null. */
-  void claim(Claim previous, Claim next) {
+  void claim(PriorityClaim previous, PriorityClaim next) {
     while (true) {
-      Claim other = claim.get();
+      PriorityClaim other = claim.get();
       if (other != null && other != previous && other.ticket <= next.ticket) {
         outwait(other);
       } else if (claim.compareAndSet(other, next)) {
@@ -51,13 +51,13 @@ final class Ledger {
     }
   }
 
-  void release(Claim own) {
+  void release(PriorityClaim own) {
     claim.compareAndSet(own, null);
   }
 
   /** Waits for the end of a claim other than the caller's, and returns whether there was one. */
-  boolean giveWay(Claim own) {
-    Claim other = claim.get();
+  boolean giveWay(PriorityClaim own) {
+    PriorityClaim other = claim.get();
     if (other == null || other == own) {
       return false;
     }
@@ -65,7 +65,7 @@ final class Ledger {
     return true;
   }
 
-  private void outwait(Claim other) {
+  private void outwait(PriorityClaim other) {
     long start = System.nanoTime();
     // A pending interrupt would end every sleep at once.
     boolean wasInterrupted = false;

@@ -64,7 +64,7 @@ final class Transaction {
   private long snapshot;
 
   private int setbacks;
-  private Ledger.Claim claim;
+  private Ledger.PriorityClaim claim;
 
   private Transaction() {}
 
@@ -146,7 +146,7 @@ final class Transaction {
   /** Each claim lasts longer than the previous one, so one eventually covers a whole attempt. */
   private void renewClaim(long ticket, long attemptNanos) {
     long nanos = 2 * Math.max(attemptNanos, claim == null ? CLAIM_NANOS_MIN : claim.nanos());
-    Ledger.Claim next = new Ledger.Claim(ticket, nanos);
+    Ledger.PriorityClaim next = new Ledger.PriorityClaim(ticket, nanos);
     ledger.claim(claim, next);
     claim = next;
   }

@@ -12,7 +12,7 @@ import scifs.jvm.runtime.monitor.ThreadFields;
  */
 final class Line {
   final Node peer;
-  private final Mailbox mailbox;
+  private final MessageSlot slot;
 
   /** Null at the caller's end. */
   private final Interrupts interrupts;
@@ -26,14 +26,14 @@ final class Line {
   /** Creates the caller's end. The proxy starts with the first call. */
   Line(Node peer) {
     this.peer = peer;
-    mailbox = new Mailbox(new Memory(Mailbox.BYTES), Mailbox.CLIENT);
+    slot = new MessageSlot(new Memory(MessageSlot.BYTES), MessageSlot.CLIENT);
     interrupts = null;
   }
 
   /** Creates the proxy's end. */
   Line(Node peer, Memory memory, Interrupts interrupts) {
     this.peer = peer;
-    mailbox = new Mailbox(memory, Mailbox.SERVER);
+    slot = new MessageSlot(memory, MessageSlot.SERVER);
     this.interrupts = interrupts;
   }
 
@@ -51,7 +51,7 @@ final class Line {
     boolean isOutermost = !isOfProxy() && depth == 0;
     ByteBuffer[] buffers = callee.transfer == null ? null : callee.transfer.buffersOf(arguments);
     boolean hasSentInterrupt = isOutermost && isInterrupted();
-    Message request = mailbox.open();
+    Message request = slot.open();
     request.putBoolean(true);
     if (isOutermost) {
       calls++;
@@ -60,8 +60,8 @@ final class Line {
       request.putBoolean(Thread.currentThread().isDaemon());
     }
     Request.write(request, callee, arguments, buffers);
-    if (!mailbox.send(request)) {
-      Lines.startProxy(peer, mailbox.memory);
+    if (!slot.send(request)) {
+      Lines.startProxy(peer, slot.memory);
     }
     depth++;
     Message reply = awaitReply(isOutermost && !hasSentInterrupt);
@@ -78,12 +78,12 @@ final class Line {
     while (true) {
       if (mayForward && isInterrupted()) {
         mayForward = false;
-        Lines.interruptProxy(peer, mailbox.memory, calls);
+        Lines.interruptProxy(peer, slot.memory, calls);
       }
-      if (!mailbox.awaitMessage()) {
+      if (!slot.awaitMessage()) {
         continue;
       }
-      Message message = mailbox.open();
+      Message message = slot.open();
       boolean isRequest = message.getBoolean();
       if (!isRequest) {
         return message;
@@ -95,27 +95,27 @@ final class Line {
   private void answer(Message message, boolean isOutermost) {
     Request request = Request.read(message);
     Lines.runFor(this, request);
-    Message reply = mailbox.open();
+    Message reply = slot.open();
     reply.putBoolean(false);
     if (isOutermost) {
       interrupts.end(reply);
     }
     request.writeReply(reply);
-    mailbox.send(reply);
+    slot.send(reply);
   }
 
   /** Runs the proxy, which never ends. The first request has arrived already. */
   void serve() {
     while (true) {
       serveOutermost();
-      while (!mailbox.awaitMessage()) {
+      while (!slot.awaitMessage()) {
         // The wakeup was spurious.
       }
     }
   }
 
   private void serveOutermost() {
-    Message message = mailbox.open();
+    Message message = slot.open();
     message.getBoolean();
     interrupts.begin(message.getLong(), message.getBoolean());
     // A thread that the method creates inherits this.

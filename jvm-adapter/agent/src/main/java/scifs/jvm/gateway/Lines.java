@@ -14,7 +14,7 @@ final class Lines {
   /** The caller's ends that are not in use, by the rank of their proxy. */
   private static final Map<Integer, ArrayDeque<Line>> IDLE = new HashMap<>();
 
-  /** The state of this JVM's proxies, by the address of their mailbox. */
+  /** The state of this JVM's proxies, by the address of their message slot. */
   private static final Map<Long, Interrupts> PROXIES = new ConcurrentHashMap<>();
 
   /** The line whose request the current thread is running, or null. */

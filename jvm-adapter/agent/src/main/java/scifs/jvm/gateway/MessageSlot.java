@@ -8,7 +8,7 @@ import scifs.jvm.runtime.monitor.ThreadContext;
  * One end of shared memory through which two threads in different JVMs take turns to send messages.
  * A short message costs one wakeup and one move of a page.
  */
-final class Mailbox {
+final class MessageSlot {
   static final int CLIENT = 0;
   static final int SERVER = 1;
 
@@ -28,7 +28,7 @@ final class Mailbox {
   /** The latest message from this end, until the other has answered it. */
   private Message sent;
 
-  Mailbox(Memory memory, int side) {
+  MessageSlot(Memory memory, int side) {
     this.memory = memory;
     this.side = side;
   }
