@@ -1,7 +1,7 @@
 //! Byte streams from the coordinator of rank 0 to that of another rank, through that rank's file in the
 //! rendezvous. Only the job's user can access the file.
 //!
-//! A [`Mailbox`] is an extended attribute that the sender creates and the receiver removes. A tunnel has one
+//! An [`XattrSlot`] is an extended attribute that the sender creates and the receiver removes. A tunnel has one
 //! for each direction, in which an empty message is the end of file. Both sides poll, which is fast enough
 //! for a person at a debugger, and still works when the shared heap or a JVM does not.
 
@@ -46,34 +46,34 @@ impl Tunnels {
     pub(super) fn connect(&self, service: Service) -> io::Result<Duplex> {
         static NEXT_NUMBER: AtomicU64 = AtomicU64::new(0);
         let number = NEXT_NUMBER.fetch_add(1, Ordering::Relaxed);
-        self.mailbox("requests").send(&serde_json::to_vec(&Request { number, service })?)?;
+        self.slot("requests").send(&serde_json::to_vec(&Request { number, service })?)?;
         Ok(self.end(number, "up", "down"))
     }
 
     /// Waits until rank 0 opens a tunnel.
     pub(super) fn accept(&self) -> io::Result<(Service, Duplex)> {
-        let request: Request = serde_json::from_slice(&self.mailbox("requests").receive()?)?;
+        let request: Request = serde_json::from_slice(&self.slot("requests").receive()?)?;
         Ok((request.service, self.end(request.number, "down", "up")))
     }
 
     fn end(&self, number: u64, incoming: &str, outgoing: &str) -> Duplex {
-        let mailbox = self.mailbox(&format!("{number}.{incoming}"));
-        let reader = Reader { mailbox, unread: VecDeque::new(), has_ended: false };
-        Duplex::new(reader, Writer(self.mailbox(&format!("{number}.{outgoing}"))))
+        let slot = self.slot(&format!("{number}.{incoming}"));
+        let reader = Reader { slot, unread: VecDeque::new(), has_ended: false };
+        Duplex::new(reader, Writer(self.slot(&format!("{number}.{outgoing}"))))
     }
 
-    fn mailbox(&self, name: &str) -> Mailbox {
-        Mailbox { file: Arc::clone(&self.file), attribute: format!("user.tunnel.{name}") }
+    fn slot(&self, name: &str) -> XattrSlot {
+        XattrSlot { file: Arc::clone(&self.file), attribute: format!("user.tunnel.{name}") }
     }
 }
 
 /// Holds one message.
-struct Mailbox {
+struct XattrSlot {
     file: Arc<File>,
     attribute: String,
 }
 
-impl Mailbox {
+impl XattrSlot {
     fn send(&self, message: &[u8]) -> io::Result<()> {
         let create = || rustix::fs::fsetxattr(&self.file, &self.attribute, message, XattrFlags::CREATE);
         poll_while(Errno::EXIST, create)
@@ -101,7 +101,7 @@ fn poll_while<T>(pending: Errno, mut operation: impl FnMut() -> Result<T, Errno>
 }
 
 struct Reader {
-    mailbox: Mailbox,
+    slot: XattrSlot,
     unread: VecDeque<u8>,
     has_ended: bool,
 }
@@ -109,14 +109,14 @@ struct Reader {
 impl Read for Reader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.unread.is_empty() && !self.has_ended {
-            self.unread = self.mailbox.receive()?.into();
+            self.unread = self.slot.receive()?.into();
             self.has_ended = self.unread.is_empty();
         }
         self.unread.read(buffer)
     }
 }
 
-struct Writer(Mailbox);
+struct Writer(XattrSlot);
 
 impl Write for Writer {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
