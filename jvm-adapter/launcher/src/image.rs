@@ -13,10 +13,10 @@ use std::time::Duration;
 use indicatif::{ProgressBar, ProgressFinish};
 use rustix::fs::Access;
 
-use super::error::{IoContext, JavaError};
+use super::error::JavaError;
 use super::jdk::{self, Jdk};
-use super::sys;
 use scifs::daemon::control;
+use scifs_jobs::{IoContext, tie_to_parent};
 
 const BUILDER: &str = "scifs.jvm.image.ImageBuilder";
 
@@ -60,7 +60,7 @@ fn hash(value: impl Hash) -> String {
 fn build(jdk: &Jdk, jar: &Path, dir: &Path) -> Result<(), JavaError> {
     let mut command = jdk::tool(&jdk.java());
     command.args(["-XX:-UsePerfData", "-cp"]).arg(jar).arg(BUILDER).arg(dir);
-    let output = sys::tie_to_parent(&mut command, None).output().context("run", jdk.java())?;
+    let output = tie_to_parent(&mut command, None).output().context("run", jdk.java())?;
     if !output.status.success() {
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).trim_end().to_owned();
         return Err(JavaError::Image { home: jdk.home.clone(), status: output.status, output: text });

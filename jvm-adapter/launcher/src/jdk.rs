@@ -5,7 +5,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use super::error::{IoContext, JavaError};
+use scifs_jobs::IoContext;
+
+use super::error::JavaError;
 
 const VERSION_MIN: u32 = 17;
 /// Variables that add options to every JVM. They are meant for the user's program.

@@ -1,62 +1,35 @@
 //! `scifs java`: runs one Java program on several JVMs that share a heap.
 //!
-//! The command is two processes. The [`launcher`] starts the JVMs, forwards signals and exits with the job's
-//! status. It never accesses the mount, because a process cannot exit while a FUSE request is blocked. Its
-//! child, the [`coordinator`], starts the temporary cluster or meets the other ranks, decides how the job
-//! ended and cleans up, even after the launcher was killed. They exchange the messages of [`protocol`].
-//!
-//! [`with_cluster`] runs any command, such as `scifs java`, on a cluster that the ranks of a job form
-//! themselves. [`job_cluster`] forms it. [`restart`] runs any command again after a failure, and is
-//! also behind `scifs java --state`. All commands find their [`rank`] in the same way.
+//! [`scifs_jobs::runtime`] runs the job. This crate finds and instruments the JDK, describes the JVMs to it,
+//! and has the tools that look into them.
 
 mod arguments;
-mod children;
-mod coordinator;
 mod error;
 mod image;
 mod inspection;
 mod jdk;
-mod job_cluster;
 mod jvm;
-mod launcher;
-mod monitor;
 pub mod naming;
 mod placement;
 mod profile;
-mod protocol;
-mod rank;
-mod rank_file;
-mod relay;
-mod rendezvous;
-pub mod restart;
-mod sys;
-pub mod with_cluster;
 
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, Write};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::ValueHint;
-use error::{IoContext, JavaError};
-use protocol::{Cluster, Job, Membership};
-use scifs::daemon::control::mounts;
+use error::JavaError;
+use jvm::Java;
 use scifs::namespace::Consistency;
-use scifs::options::{Amount, Options, Size};
+use scifs::options::{Amount, Size};
 use scifs_command::{CliError, installed};
+use scifs_jobs::runtime::{self, Ending, Job, Restartable};
+use scifs_jobs::{IoContext, Site, TemporaryClusters, restart};
 
 pub use arguments::separate as separate_arguments;
-pub use coordinator::run as coordinate;
 pub use profile::advice;
-
-/// Starts and stops the clusters of `--nodes`.
-pub trait TemporaryClusters: Sync {
-    /// Starts a cluster on this machine, with its mountpoints in `dir`, and returns them.
-    fn start(&self, dir: &Path, nodes: usize, options: Vec<String>) -> Result<Vec<PathBuf>, CliError>;
-    /// Kills the nodes in `dir` and removes their files.
-    fn stop(&self, dir: &Path) -> Result<(), CliError>;
-}
 
 /// Run a Java program on several JVMs that share their objects
 ///
@@ -207,60 +180,59 @@ fn parse_class_pattern(text: &str) -> Result<String, &'static str> {
 
 /// Runs the job and exits with its status. Returns only on failure.
 pub fn run(args: &Args, clusters: &'static dyn TemporaryClusters) -> Result<(), CliError> {
-    let id = format!("{:016x}", random_id()?);
-    if let Some(state) = &args.state
-        && args.restartable_heap.is_none()
-    {
-        return restart::java::run(args, state, clusters);
-    }
-    let cluster = match (args.nodes, &args.mount.clone().or_else(inherited_mount)) {
-        _ if let Some(heap) = &args.restartable_heap => {
-            Cluster::Mounted(restart::java::membership(args, heap)?)
+    let site = Site {
+        nodes: args.nodes,
+        options: args.options.clone(),
+        mount: args.mount.clone(),
+        job: args.job.clone(),
+        rank: args.rank,
+        size: args.size,
+        timeout: Duration::from_secs(args.timeout.into()),
+    };
+    let job = match (&args.restartable_heap, &args.state) {
+        (Some(heap), _) => Restartable::rank(&site, heap)?,
+        (None, Some(state)) => {
+            let job = Restartable::new(&site, state, args.heap_file.as_deref())?;
+            // These errors would otherwise use up the restarts.
+            find_library()?;
+            image::ensure(&jdk::Jdk::find()?, &find_jar()?)?;
+            return job.run::<Java>(args.restart, &args.arguments, clusters);
         }
-        (Some(nodes), _) => {
-            let dir = std::env::temp_dir().join(format!("scifs-java-{id}"));
-            Cluster::Temporary { dir, nodes, options: temporary_options(&args.options, nodes)? }
-        }
-        (None, Some(_)) if !args.options.is_empty() => return Err(JavaError::OptionsWithoutNodes.into()),
-        (None, Some(dir)) => Cluster::Mounted(membership(args, dir, &id)?),
-        (None, None) => return Err(JavaError::NoCluster.into()),
+        (None, None) => Job::new::<Java>(&site, args.heap_file.as_deref())?,
     };
     if let Some(port) = args.debug
-        && u64::from(port) + u64::from(cluster.size()) - 1 > u16::MAX.into()
+        && u64::from(port) + u64::from(job.size()) - 1 > u16::MAX.into()
     {
-        return Err(JavaError::DebugPorts { port, size: cluster.size() }.into());
+        return Err(JavaError::DebugPorts { port, size: job.size() }.into());
     }
-    let place = placement::check(&args.place, cluster.size())?;
+    let place = placement::check(&args.place, job.size())?;
     let jdk = jdk::Jdk::find()?;
     let jar = find_jar()?;
     let library = find_library()?;
     let image = image::ensure(&jdk, &jar)?;
-    let template = jvm::Template {
+    let java = Java {
         java: jdk.java(),
         image,
         jar,
         library,
-        local: &args.local,
-        cache: &args.cache,
-        native_everywhere: &args.native_everywhere,
-        place: &place,
-        arguments: &args.arguments,
-    };
-    let job = Job {
-        id,
+        local: args.local.clone(),
+        cache: args.cache.clone(),
+        native_everywhere: args.native_everywhere.clone(),
+        place,
+        arguments: args.arguments.clone(),
         heap_bytes: args.heap,
         consistency: args.consistency,
         trusts_heap_writers: args.trust_heap_writers,
         jcmd: jdk.jcmd(),
         debug_port: args.debug,
         is_profiled: args.profile || args.profile_json.is_some(),
-        cluster,
     };
     // A wrong path must not waste a long run.
     let json_path = if job.first_rank() == 0 { args.profile_json.as_ref() } else { None };
     let json_file = json_path.map(|path| File::create(path).context("create", path)).transpose()?;
-    let launcher::Ending { code, profile } = launcher::run(&job, &template, clusters)?;
+    let Ending { code, profile } = runtime::run(&job, &java, clusters)?;
     if let Some(profile) = profile {
+        let profile: profile::Profile = serde_json::from_value(profile).context("parse", "the profile")?;
         if args.profile {
             // A closed standard error must not change the program's exit code.
             let _ = io::stderr().write_all(profile.to_string().as_bytes());
@@ -272,43 +244,17 @@ pub fn run(args: &Args, clusters: &'static dyn TemporaryClusters) -> Result<(), 
     std::process::exit(code.into())
 }
 
+/// Runs the coordinator of the parent process's job.
+pub fn coordinate(clusters: &'static dyn TemporaryClusters) -> Result<(), CliError> {
+    runtime::coordinate::<Java>(clusters)
+}
+
 /// Looks for everything that a job needs, and describes it.
 pub fn check() -> Result<String, CliError> {
     let jdk = jdk::Jdk::find()?;
     let jar = find_jar()?;
     let _library = find_library()?;
     Ok(format!("{}, {}", jdk.home.display(), jar.display()))
-}
-
-fn random_id() -> Result<u64, JavaError> {
-    scifs_command::random().map(u64::from_ne_bytes).context("call", "getrandom")
-}
-
-fn inherited_mount() -> Option<PathBuf> {
-    std::env::var_os(with_cluster::MOUNT_VARIABLE).filter(|dir| !dir.is_empty()).map(PathBuf::from)
-}
-
-/// Returns the mount options for the nodes of a temporary cluster.
-fn temporary_options(given: &[String], nodes: u32) -> Result<Vec<String>, CliError> {
-    Options::load(given, None)?;
-    let memory = format!("memory={:.3}%", 50.0 / f64::from(nodes));
-    Ok([&[memory], given].concat())
-}
-
-fn membership(args: &Args, dir: &Path, id: &str) -> Result<Membership, CliError> {
-    let given = rank::Partial { job: args.job.clone(), rank: args.rank, size: args.size };
-    let (name, rank, size) = given.or_environment()?.complete(id)?;
-    if mounts::containing(dir).map_err(CliError::MountTable)?.is_none() {
-        return Err(JavaError::NotMounted { path: dir.into() }.into());
-    }
-    let dir = std::path::absolute(dir).context("resolve", dir)?;
-    let relative = |path: &PathBuf| match dir.join(path).strip_prefix(&dir) {
-        Ok(relative) => Ok(relative.to_owned()),
-        Err(_) => Err(JavaError::HeapOutside { path: path.clone(), dir: dir.clone() }),
-    };
-    let heap_file = args.heap_file.as_ref().map(relative).transpose()?;
-    let timeout = Duration::from_secs(args.timeout.into());
-    Ok(Membership { dir, name, rank, size, timeout, heap_file, is_supervised: false })
 }
 
 fn find_jar() -> Result<PathBuf, JavaError> {

@@ -70,8 +70,8 @@ enum Command {
     Create(create::Args),
     Exec(exec::Args),
     Java(scifs_launcher::Args),
-    Run(scifs_launcher::restart::Args),
-    WithCluster(scifs_launcher::with_cluster::Args),
+    Run(scifs_jobs::restart::Args),
+    WithCluster(scifs_jobs::with_cluster::Args),
     Nbd(nbd::Args),
     /// Inspect or compact a shared heap
     #[command(subcommand)]
@@ -104,7 +104,7 @@ enum Command {
     JavaCoordinator,
     /// Run one of the processes behind scifs run for the parent process
     #[command(hide = true)]
-    RunHelper(scifs_launcher::restart::HelperArgs),
+    RunHelper(scifs_jobs::restart::HelperArgs),
 }
 
 #[global_allocator]
@@ -158,9 +158,9 @@ fn run() -> Exit {
         Some(Command::Create(args)) => create::run(&args),
         Some(Command::Exec(args)) => exec::run(&args),
         Some(Command::Java(args)) => scifs_launcher::run(&args, &dev::DevClusters),
-        Some(Command::Run(args)) => scifs_launcher::restart::run(&args, &dev::DevClusters),
+        Some(Command::Run(args)) => scifs_jobs::restart::run(&args, &dev::DevClusters),
         Some(Command::WithCluster(args)) => {
-            scifs_launcher::with_cluster::run(&args, |mountpoint| Ok(umount::detach(mountpoint)?))
+            scifs_jobs::with_cluster::run(&args, |mountpoint| Ok(umount::detach(mountpoint)?))
         }
         Some(Command::Nbd(args)) => nbd::run(&args),
         Some(Command::Heap(command)) => heap::run(&command),
@@ -180,7 +180,7 @@ fn run() -> Exit {
         Some(Command::Guard(args)) => mount::guard(&args),
         Some(Command::ExecStandIn(args)) => exec::stand_in(&args),
         Some(Command::CrashGuard) => crash_guard::run().map_err(CliError::CrashGuard),
-        Some(Command::RunHelper(args)) => scifs_launcher::restart::help(&args, &dev::DevClusters),
+        Some(Command::RunHelper(args)) => scifs_jobs::restart::help(&args, &dev::DevClusters),
         Some(Command::JavaCoordinator) => scifs_launcher::coordinate(&dev::DevClusters),
     };
     match result {

@@ -23,11 +23,13 @@ use rustix::process::geteuid;
 use serde::{Deserialize, Serialize};
 
 use super::error::JavaError;
-use super::profile::{Profile, Profiler, Usage, traffic};
-use super::protocol::{self, Instruction, Job, describe_process};
-use super::{jdk, sys};
+use super::jdk;
+use super::jvm::Java;
+use super::profile::{Profiler, Usage, traffic};
 use duplex::Duplex;
 use scifs_command::Process;
+use scifs_jobs::runtime::{Console, Inspector, Job};
+use scifs_jobs::{describe_process, tie_to_parent};
 use tunnel::Tunnels;
 
 /// What rank 0 wants from a JVM.
@@ -46,33 +48,31 @@ enum Route {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Inspector {
+pub(crate) struct JvmInspector {
+    java: Arc<Java>,
     job: Arc<Job>,
+    console: Console,
     routes: Arc<Mutex<BTreeMap<u32, Route>>>,
     profiler: Arc<Profiler>,
 }
 
-impl Inspector {
-    pub(crate) fn new(job: Job) -> Self {
-        Self { job: Arc::new(job), routes: Arc::default(), profiler: Arc::default() }
-    }
-
-    pub(crate) fn add_local(&self, rank: u32, jvm: Process, heap: PathBuf) {
+impl Inspector for JvmInspector {
+    fn add_local(&self, rank: u32, jvm: Process, heap: PathBuf) {
         self.routes.lock().insert(rank, Route::Local(jvm));
-        if self.job.is_profiled {
+        if self.java.is_profiled {
             self.profiler.add_local(rank, jvm, heap);
         } else {
-            traffic::watch(rank, jvm, heap);
+            traffic::watch(rank, jvm, heap, self.console.clone());
         }
     }
 
     /// Adds a rank of another launcher, given its file in the rendezvous.
-    pub(crate) fn add_remote(&self, rank: u32, file: File) {
+    fn add_remote(&self, rank: u32, file: File) {
         self.routes.lock().insert(rank, Route::Remote(Tunnels::new(file)));
     }
 
     /// Starts a thread that connects the tunnels of rank 0 to the local JVM, given this rank's file.
-    pub(crate) fn serve_first_rank(&self, file: File) {
+    fn serve_first_rank(&self, file: File) {
         let inspector = self.clone();
         let tunnels = Tunnels::new(file);
         thread::spawn(move || {
@@ -85,23 +85,38 @@ impl Inspector {
     }
 
     /// Has the launcher print the threads of the ranks from 1 on. The JVM of rank 0 prints its own.
-    pub(crate) fn print_threads(&self) {
-        for rank in 1..self.job.cluster.size() {
+    fn print_threads(&self) {
+        for rank in 1..self.job.size() {
             // A JVM that does not answer must not hide the others.
             let inspector = self.clone();
             thread::spawn(move || {
                 match inspector.connect(rank, Service::ThreadDump).and_then(Duplex::into_text) {
-                    Ok(dump) => protocol::send(io::stdout(), &Instruction::Print(dump)),
-                    Err(error) => warn(format!("cannot get the threads of rank {rank}: {error}")),
+                    Ok(dump) => inspector.console.print(dump),
+                    Err(error) => {
+                        inspector.console.warn(format!("cannot get the threads of rank {rank}: {error}"))
+                    }
                 }
             });
         }
     }
 
     /// Returns the profile of the job, if this is rank 0 and one was requested.
-    pub(crate) fn finish_profile(&self) -> Option<Profile> {
+    fn finish_profile(&self) -> Option<serde_json::Value> {
         let inspector = self.clone();
-        self.profiler.finish(self.job.cluster.size(), move |rank| inspector.usage_of(rank))
+        let profile = self.profiler.finish(self.job.size(), move |rank| inspector.usage_of(rank))?;
+        Some(serde_json::json!(profile))
+    }
+}
+
+impl JvmInspector {
+    pub(crate) fn new(java: Java, job: Job, console: Console) -> Self {
+        Self {
+            java: Arc::new(java),
+            job: Arc::new(job),
+            console,
+            routes: Arc::default(),
+            profiler: Arc::default(),
+        }
     }
 
     fn usage_of(&self, rank: u32) -> io::Result<Usage> {
@@ -113,11 +128,11 @@ impl Inspector {
 
     /// Opens the ports of `--debug`, if this is rank 0.
     pub(crate) fn listen_for_debuggers(&self) -> Result<(), JavaError> {
-        let Some(first_port) = self.job.debug_port else { return Ok(()) };
+        let Some(first_port) = self.java.debug_port else { return Ok(()) };
         if self.job.first_rank() > 0 {
             return Ok(());
         }
-        for (rank, port) in (0..self.job.cluster.size()).zip(first_port..=u16::MAX) {
+        for (rank, port) in (0..self.job.size()).zip(first_port..=u16::MAX) {
             let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))
                 .map_err(|source| JavaError::DebugListener { port, source })?;
             let inspector = self.clone();
@@ -138,7 +153,7 @@ impl Inspector {
                 Err(_) if has_refused => {}
                 Err(error) => {
                     has_refused = true;
-                    warn(format!("refused a debugger for rank {rank}: {error}"));
+                    self.console.warn(format!("refused a debugger for rank {rank}: {error}"));
                 }
             }
         }
@@ -148,7 +163,7 @@ impl Inspector {
     fn join(&self, client: Duplex, rank: u32, service: Service) {
         match self.connect(rank, service) {
             Ok(jvm) => client.splice(jvm),
-            Err(error) => warn(format!("cannot inspect rank {rank}: {error}")),
+            Err(error) => self.console.warn(format!("cannot inspect rank {rank}: {error}")),
         }
     }
 
@@ -168,21 +183,22 @@ impl Inspector {
     /// Returns the threads of a local JVM, or the reason why it does not tell them, under a heading.
     fn dump(&self, rank: u32, jvm: Process) -> String {
         // SIGQUIT would send the dump to the JVM's own output, which may be on another machine.
-        let mut jcmd = jdk::tool(&self.job.jcmd);
+        let mut jcmd = jdk::tool(&self.java.jcmd);
         jcmd.args(["-J-XX:-UsePerfData", &jvm.pid().to_string(), "Thread.print"]);
-        let text = match sys::tie_to_parent(&mut jcmd, None).output() {
+        let text = match tie_to_parent(&mut jcmd, None).output() {
             Ok(output) => String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned(),
-            Err(error) => format!("cannot run {}: {error}\n", self.job.jcmd.display()),
+            Err(error) => format!("cannot run {}: {error}\n", self.java.jcmd.display()),
         };
         let text = text.strip_prefix(&format!("{}:\n", jvm.pid())).unwrap_or(&text);
         format!("Threads of rank {rank} ({}):\n{text}", describe_process(jvm.pid()))
     }
 
     fn connect_to_agent(&self, rank: u32) -> io::Result<Duplex> {
-        if self.job.debug_port.is_none() {
+        if self.java.debug_port.is_none() {
             return Err(io::Error::other("it was started without --debug; pass that option to every rank"));
         }
-        let stream = UnixStream::connect_addr(&SocketAddr::from_abstract_name(self.job.debug_socket(rank))?)?;
+        let stream =
+            UnixStream::connect_addr(&SocketAddr::from_abstract_name(debug_socket(&self.job, rank))?)?;
         // Any user can bind an abstract name.
         if rustix::net::sockopt::socket_peercred(&stream)?.uid != geteuid() {
             return Err(io::Error::other("another user has taken the socket of its debug agent"));
@@ -201,6 +217,7 @@ fn admit(stream: TcpStream) -> io::Result<Duplex> {
     Duplex::of_socket(stream.into())
 }
 
-fn warn(message: String) {
-    protocol::send(io::stdout(), &Instruction::Warn(message));
+/// Returns the name of the abstract Unix socket at which a local JVM waits for a debugger.
+pub(crate) fn debug_socket(job: &Job, rank: u32) -> String {
+    format!("scifs-debug-{:016x}-{rank}", job.id())
 }

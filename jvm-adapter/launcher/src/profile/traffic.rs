@@ -2,13 +2,12 @@
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
 use std::time::{Duration, Instant};
-use std::{io, thread};
 
 use scifs::pager::PageCounts;
 use scifs_command::Process;
-
-use crate::protocol::{self, Instruction};
+use scifs_jobs::runtime::Console;
 
 /// Shorter bursts, such as the distribution of a job's input, are normal.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -20,7 +19,7 @@ const WAITING_MAX: f64 = 0.4;
 const DIFFS_PER_SECOND_MAX: f64 = 10_000.0;
 
 /// Starts a thread that watches the node of a JVM until that exits, or until the job has been warned.
-pub(crate) fn watch(rank: u32, jvm: Process, heap: PathBuf) {
+pub(crate) fn watch(rank: u32, jvm: Process, heap: PathBuf, console: Console) {
     static HAS_WARNED: AtomicBool = AtomicBool::new(false);
     thread::spawn(move || {
         let mut previous: Option<(Instant, PageCounts)> = None;
@@ -35,7 +34,7 @@ pub(crate) fn watch(rank: u32, jvm: Process, heap: PathBuf) {
                     "the job is slowed down by data that moves between its JVMs: the node of rank {rank} \
                      {symptom}; --profile names that data, and --place keeps the threads that share it in one JVM"
                 );
-                protocol::send(io::stdout(), &Instruction::Warn(warning));
+                console.warn(warning);
             }
             previous = Some((Instant::now(), counts));
             thread::sleep(INTERVAL);

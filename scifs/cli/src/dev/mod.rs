@@ -9,7 +9,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
-use scifs_launcher::TemporaryClusters;
+use scifs_jobs::TemporaryClusters;
 
 use scifs::exit::Exit;
 use scifs_command::{CliError, CommandError};
@@ -27,7 +27,7 @@ pub(super) fn run(command: &Command) -> Result<(), CliError> {
     }
 }
 
-/// Gives `scifs java --nodes` its clusters.
+/// Gives the jobs with `--nodes` their clusters.
 pub(crate) struct DevClusters;
 
 impl TemporaryClusters for DevClusters {

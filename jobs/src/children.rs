@@ -1,0 +1,172 @@
+//! Adopts, pauses, reaps and kills the processes of a command.
+
+use std::collections::HashMap;
+use std::path::Path;
+use std::time::{Duration, Instant};
+use std::{fs, io, thread};
+
+use rustix::io::Errno;
+use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, set_child_subreaper, waitpid};
+use scifs_command::{CliError, INTERCEPTOR_NAME};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Makes this process the parent of every descendant whose own parent exits.
+pub(crate) fn adopt_orphans() -> Result<(), CliError> {
+    set_child_subreaper(Some(getpid())).map_err(|errno| CliError::Signals(errno.into()))
+}
+
+struct Stat {
+    state: u8,
+    parent: u32,
+}
+
+impl Stat {
+    /// Reads the status of the process or thread with this directory, unless it is gone.
+    fn read(dir: &Path) -> Option<Self> {
+        let stat = fs::read(dir.join("stat")).ok()?;
+        // The command name, which may contain anything, is followed by the state and the parent.
+        let fields = stat.rsplit(|byte| *byte == b')').next()?;
+        let mut fields = str::from_utf8(fields).ok()?.split_whitespace();
+        Some(Self { state: fields.next()?.bytes().next()?, parent: fields.next()?.parse().ok()? })
+    }
+}
+
+/// Maps each process to its children, including zombies, except those in `spared`.
+fn families(spared: &[u32]) -> HashMap<u32, Vec<Pid>> {
+    let mut families = HashMap::<u32, Vec<Pid>>::new();
+    for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
+        if let Some(number) = entry.file_name().to_str().and_then(|name| name.parse::<u32>().ok())
+            && !spared.contains(&number)
+            && let Some(pid) = Pid::from_raw(number as i32)
+            && let Some(stat) = Stat::read(&entry.path())
+        {
+            families.entry(stat.parent).or_default().push(pid);
+        }
+    }
+    families
+}
+
+/// Lists the children of this process, including zombies, except those in `spared`.
+fn list(spared: &[u32]) -> Vec<Pid> {
+    families(spared).remove(&std::process::id()).unwrap_or_default()
+}
+
+/// Lists the descendants of this process that can be stopped next, except those of `spared`.
+///
+/// A process cannot stop while it waits for another in certain calls, so that one must run until it has. The
+/// parent of a vfork waits for its child, and a program under `scifs exec` for its interceptor.
+fn next_to_stop(spared: &[u32], stopped: &[Pid]) -> Vec<Pid> {
+    let mut families = families(spared);
+    let mut unvisited = families.remove(&std::process::id()).unwrap_or_default();
+    let mut programs = Vec::new();
+    let mut interceptors = Vec::new();
+    while let Some(pid) = unvisited.pop() {
+        if !stopped.contains(&pid) {
+            if !is_interceptor(pid) {
+                programs.push(pid);
+                continue;
+            }
+            interceptors.push(pid);
+        }
+        unvisited.extend(families.remove(&(pid.as_raw_pid() as u32)).unwrap_or_default());
+    }
+    if programs.is_empty() { interceptors } else { programs }
+}
+
+fn is_interceptor(pid: Pid) -> bool {
+    let name = fs::read(format!("/proc/{}/comm", pid.as_raw_pid())).unwrap_or_default();
+    name.trim_ascii_end() == INTERCEPTOR_NAME.to_bytes()
+}
+
+/// Returns whether no thread of a process can run.
+fn is_halted(pid: Pid) -> bool {
+    let threads = fs::read_dir(format!("/proc/{}/task", pid.as_raw_pid())).into_iter().flatten().flatten();
+    threads.filter_map(|thread| Stat::read(&thread.path())).all(|stat| b"TtZX".contains(&stat.state))
+}
+
+/// The descendants that have been sent SIGSTOP. They continue when this is dropped.
+#[derive(Debug)]
+pub(crate) struct Paused(Vec<Pid>);
+
+impl Paused {
+    /// Returns whether none of the processes can run.
+    pub(crate) fn is_halted(&self) -> bool {
+        // Interceptors come first, because one that runs can continue the thread that it traces.
+        self.0.iter().rev().all(|pid| is_halted(*pid))
+    }
+}
+
+impl Drop for Paused {
+    fn drop(&mut self) {
+        // Children come first, so that a shell does not find them stopped.
+        for pid in self.0.iter().rev() {
+            // The process may have been killed.
+            let _ = kill_process(*pid, Signal::CONT);
+        }
+    }
+}
+
+/// Stops all descendants except those of `spared`. Returns `None`, and lets them continue, if that takes
+/// longer than `timeout`.
+pub(crate) fn pause(spared: &[u32], timeout: Duration) -> io::Result<Option<Paused>> {
+    let deadline = Instant::now() + timeout;
+    let mut paused = Paused(Vec::new());
+    loop {
+        // The listing is complete only if no process could fork while it was made.
+        if paused.is_halted() {
+            let next = next_to_stop(spared, &paused.0);
+            if next.is_empty() {
+                return Ok(Some(paused));
+            }
+            for pid in next {
+                match kill_process(pid, Signal::STOP) {
+                    Ok(()) => paused.0.push(pid),
+                    Err(Errno::SRCH) => {}
+                    Err(errno) => return Err(errno.into()),
+                }
+            }
+        }
+        if Instant::now() > deadline {
+            return Ok(None);
+        }
+        thread::sleep(POLL_INTERVAL);
+    }
+}
+
+/// Reaps the children that have exited, except those in `spared`.
+pub(crate) fn reap(spared: &[u32]) {
+    for pid in list(spared) {
+        // A listed child stays one until it is reaped.
+        let _ = waitpid(Some(pid), WaitOptions::NOHANG);
+    }
+}
+
+/// Kills all descendants except those of `spared`. Returns the children that remain after `timeout`.
+pub(crate) fn kill(spared: &[u32], timeout: Duration) -> Vec<Pid> {
+    let deadline = Instant::now() + timeout;
+    loop {
+        // Each round adopts the children of those that the previous one has killed.
+        let children = list(spared);
+        if children.is_empty() || Instant::now() > deadline {
+            return children;
+        }
+        for pid in &children {
+            // A child that has changed its user cannot be killed, and so remains.
+            let _ = kill_process(*pid, Signal::KILL);
+        }
+        thread::sleep(POLL_INTERVAL);
+        for pid in children {
+            let _ = waitpid(Some(pid), WaitOptions::NOHANG);
+        }
+    }
+}
+
+/// Kills all descendants, and names those that remain.
+pub(crate) fn kill_all() {
+    for pid in kill(&[], EXIT_TIMEOUT) {
+        let process = crate::text::describe_process(pid.as_raw_pid() as u32);
+        crate::relay::complain(&format!("a process of the job ({process}) has not exited after SIGKILL"));
+    }
+}

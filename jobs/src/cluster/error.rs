@@ -1,0 +1,90 @@
+//! The errors of a job's cluster.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use scifs::exit::Exit;
+use scifs_command::CommandError;
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ClusterError {
+    #[error("{option}= cannot be used for the cluster of a job; {advice}")]
+    Option { option: &'static str, advice: &'static str },
+    #[error("HOME is not set; pass --shared-dir with a directory that all hosts of the job share")]
+    NoSharedDir,
+    #[error("cannot use {path}: {source}; pass --shared-dir with a writable directory that all hosts share")]
+    SharedDir { path: PathBuf, source: io::Error },
+    #[error(
+        "{0} is not private to this user, or belongs to another job; remove it, or choose another --shared-dir"
+    )]
+    ForeignInvitation(PathBuf),
+    #[error("rank 0 has no address on --interface {name}; choose one of: {available}")]
+    Interface { name: String, available: String },
+    #[error("rank 0 cannot accept the other ranks: {0}; it needs a descriptor for each (ulimit -n)")]
+    Listen(io::Error),
+    #[error(
+        "rank 0 of job {name} did not arrive within {seconds} s, or its host does not share {dir}; check its \
+         output, choose another --shared-dir, or raise --timeout"
+    )]
+    NoInvitation { name: String, seconds: u64, dir: PathBuf },
+    #[error(
+        "cannot reach rank 0 of job {name} within {seconds} s ({attempts}); check that it is running, and \
+         that no firewall blocks TCP between the job's hosts"
+    )]
+    Unreachable { name: String, seconds: u64, attempts: String },
+    #[error(
+        "{ranks} of job {name} did not arrive within {seconds} s; check that every rank was started and that \
+         its host shares {dir} (see --shared-dir), or raise --timeout"
+    )]
+    Absent { ranks: String, name: String, seconds: u64, dir: PathBuf },
+    #[error("rank {rank} of job {name} was started twice; use each rank and job name only once")]
+    Duplicate { rank: u32, name: String },
+    #[error("rank {rank} was started with size {size}, but rank 0 with size {expected}; use the same size")]
+    SizeMismatch { rank: u32, size: u32, expected: u32 },
+    #[error(
+        "{ranks} did not mount within {seconds} s; check that no firewall blocks TCP between the job's \
+         hosts, or raise --timeout"
+    )]
+    NotMounted { ranks: String, seconds: u64 },
+    #[error("rank {rank} on {host} was killed, or its host has failed")]
+    RankLost { rank: u32, host: String },
+    #[error("rank 0 was killed, or its host has failed")]
+    HubLost,
+    #[error("the node on {host} has failed: {cause}")]
+    Node { host: String, cause: String, exit: Exit },
+    #[error("cannot {operation} {path} on {host}: {source}; set TMPDIR to a writable, local directory")]
+    Local { operation: &'static str, path: PathBuf, host: String, source: io::Error },
+    #[error("cannot start the node on {host}: {source}")]
+    Spawn { host: String, source: io::Error },
+    #[error("getrandom failed: {0}")]
+    Random(io::Error),
+}
+
+impl ClusterError {
+    /// Returns a function for `map_err`, for an operation in the temporary directory.
+    pub(super) fn local(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
+        move |source| Self::Local { operation, path: path.into(), host: super::host_name(), source }
+    }
+}
+
+impl CommandError for ClusterError {
+    fn exit(&self) -> Exit {
+        match self {
+            Self::Option { .. }
+            | Self::NoSharedDir
+            | Self::SharedDir { .. }
+            | Self::ForeignInvitation(_)
+            | Self::Interface { .. }
+            | Self::Duplicate { .. }
+            | Self::SizeMismatch { .. } => Exit::Usage,
+            Self::Listen(_) | Self::Local { .. } | Self::Spawn { .. } | Self::Random(_) => Exit::System,
+            Self::NoInvitation { .. }
+            | Self::Unreachable { .. }
+            | Self::Absent { .. }
+            | Self::NotMounted { .. }
+            | Self::RankLost { .. }
+            | Self::HubLost => Exit::Failed,
+            Self::Node { exit, .. } => *exit,
+        }
+    }
+}

@@ -1,0 +1,259 @@
+//! Forms a private cluster among the ranks of a job, with one node per host, and ends it with the job.
+//!
+//! 1. Rank 0 opens the [`hub`], and leaves an [`invitation`] in a directory that the hosts share.
+//! 2. Every rank reads it, and connects to the hub over an encrypted [`channel`].
+//! 3. Once all have arrived, the hub sends a random secret to the lowest rank of each host, which starts a
+//!    [`node`]. That of rank 0 creates the cluster, and the others join it.
+//! 4. The nodes hold pages, so they run until every rank has finished.
+//!
+//! The channels do not depend on the cluster. They thus also carry the failures of a cluster that has not
+//! formed yet or has lost its quorum, and a rank that is killed is noticed at once.
+
+mod channel;
+mod directory;
+mod error;
+mod handshakes;
+mod hub;
+mod invitation;
+mod messages;
+mod node;
+
+use std::path::{Path, PathBuf};
+use std::thread;
+use std::time::Duration;
+
+use crossbeam_channel::{Receiver, Sender, unbounded};
+use scifs::options::Options;
+use scifs_command::CliError;
+
+use channel::Channel;
+use error::ClusterError;
+use hub::Hub;
+use messages::{Arrival, Instruction, NodePlan, Report};
+use node::Node;
+
+pub(crate) use directory::{Paths, remove_abandoned};
+pub(crate) use messages::Failure;
+
+/// Detaches a mount, even if it is in use.
+pub type Detach = fn(&Path) -> Result<(), CliError>;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Config {
+    /// The job's name, which concurrent jobs of a user must not share.
+    pub(crate) name: String,
+    pub(crate) rank: u32,
+    pub(crate) size: u32,
+    /// Holds the invitation. A job of one rank needs none.
+    pub(crate) shared_dir: Option<PathBuf>,
+    /// The network interface of rank 0 through which the others reach it.
+    pub(crate) interface: Option<String>,
+    /// How long the ranks may take to arrive, and then the nodes to mount.
+    pub(crate) timeout: Duration,
+    /// The lists of mount options.
+    pub(crate) options: Vec<String>,
+    pub(crate) detach: Detach,
+}
+
+impl Config {
+    /// Finds the mistakes that would otherwise show only once all ranks have arrived.
+    pub(crate) fn check(&self) -> Result<(), CliError> {
+        let options = Options::load(&self.options, None)?;
+        for (option, is_given, advice) in [
+            ("name", options.name.is_some(), "nodes are named after their host and rank"),
+            ("listen", options.listen.is_some(), "choose the network with --interface"),
+            ("join", !options.join.is_empty(), "the nodes find each other"),
+            ("found_without", !options.found_without.is_empty(), "the nodes find each other"),
+            ("secret", options.secret.is_some(), "every job gets a random secret"),
+            ("state", options.state.is_some(), "use scifs checkpoint and scifs restore in the command"),
+        ] {
+            if is_given {
+                return Err(ClusterError::Option { option, advice }.into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Identifies this rank in a message that other hosts may print.
+    pub(crate) fn describe_rank(&self) -> String {
+        format!("rank {} on {}", self.rank, host_name())
+    }
+}
+
+/// What the owner of a [`JobCluster`] must act on.
+#[derive(Debug)]
+pub(crate) enum Event {
+    /// All hosts have mounted.
+    Ready(Paths),
+    /// This or another rank has failed. The nodes that are left still run until all ranks have finished.
+    Failed(Failure),
+    /// No rank needs this host's node any more.
+    Ended,
+}
+
+/// A message from a background thread, for [`JobCluster::handle`].
+#[derive(Debug)]
+pub(crate) struct Input(Message);
+
+#[derive(Debug)]
+enum Message {
+    Connected(Result<Channel, ClusterError>),
+    Instruction(Instruction),
+    Disconnected,
+    NodeMounted,
+    /// Contains the node's last words.
+    NodeExited(Option<String>),
+}
+
+/// Sends messages to the owner's thread.
+#[derive(Clone, Debug)]
+struct Mailbox(Sender<Input>);
+
+impl Mailbox {
+    fn send(&self, message: Message) {
+        // The receiver is gone only if the cluster has been closed.
+        let _ = self.0.send(Input(message));
+    }
+}
+
+/// One rank's part of a job's cluster. The owner passes all [inputs](Self::inputs) to [`Self::handle`], on a
+/// thread that outlives the cluster, because the node is killed when that thread exits.
+#[derive(Debug)]
+pub(crate) struct JobCluster {
+    config: Config,
+    mailbox: Mailbox,
+    inputs: Receiver<Input>,
+    /// The connection to the hub, while it exists.
+    channel: Option<Channel>,
+    /// Only rank 0 has the hub.
+    hub: Option<Hub>,
+    /// Only the lowest rank of a host has the node.
+    node: Option<Node>,
+}
+
+impl JobCluster {
+    /// Starts to form the cluster.
+    pub(crate) fn form(config: Config) -> Result<Self, CliError> {
+        let (sender, inputs) = unbounded();
+        let mailbox = Mailbox(sender);
+        let mut cluster = Self { config, mailbox, inputs, channel: None, hub: None, node: None };
+        if cluster.config.rank == 0 {
+            let (hub, channel) = Hub::open(&cluster.config)?;
+            cluster.hub = Some(hub);
+            cluster.arrive(channel);
+        } else {
+            let config = cluster.config.clone();
+            let mailbox = cluster.mailbox.clone();
+            thread::spawn(move || mailbox.send(Message::Connected(invitation::accept(&config))));
+        }
+        Ok(cluster)
+    }
+
+    pub(crate) fn inputs(&self) -> Receiver<Input> {
+        self.inputs.clone()
+    }
+
+    /// Advances the protocol, and returns the events that follow from the input.
+    pub(crate) fn handle(&mut self, input: Input) -> Vec<Event> {
+        self.try_handle(input.0).unwrap_or_else(|error| {
+            let failure = Failure::from_error(error);
+            self.fail(failure.clone());
+            vec![Event::Failed(failure)]
+        })
+    }
+
+    fn try_handle(&mut self, message: Message) -> Result<Vec<Event>, ClusterError> {
+        match message {
+            Message::Connected(channel) => self.arrive(channel?),
+            Message::Instruction(Instruction::StartNode(plan)) => self.start_node(&plan)?,
+            Message::Instruction(Instruction::Run { id, node_rank }) => {
+                return Ok(vec![Event::Ready(Paths::new(&id, node_rank))]);
+            }
+            Message::Instruction(Instruction::Abort(failure)) => return Ok(vec![Event::Failed(failure)]),
+            Message::Instruction(Instruction::End) => {
+                self.disconnect();
+                return Ok(vec![Event::Ended]);
+            }
+            Message::Disconnected if self.channel.is_some() => {
+                self.disconnect();
+                return Ok(vec![Event::Failed(Failure::from_error(ClusterError::HubLost)), Event::Ended]);
+            }
+            Message::Disconnected => {}
+            Message::NodeMounted if let Some(node) = &self.node => {
+                self.report(&Report::Mounted { address: node.address()? });
+            }
+            Message::NodeExited(words) if let Some(node) = &mut self.node => {
+                return Err(node.explain_exit(words));
+            }
+            Message::NodeMounted | Message::NodeExited(_) => {}
+        }
+        Ok(Vec::new())
+    }
+
+    fn arrive(&mut self, channel: Channel) {
+        channel.send(&Report::Arrived(Arrival::of_this_process(&self.config)));
+        self.channel = Some(channel.clone());
+        let mailbox = self.mailbox.clone();
+        thread::spawn(move || {
+            while let Ok(instruction) = channel.receive() {
+                mailbox.send(Message::Instruction(instruction));
+            }
+            mailbox.send(Message::Disconnected);
+        });
+    }
+
+    fn start_node(&mut self, plan: &NodePlan) -> Result<(), ClusterError> {
+        remove_abandoned(self.config.detach);
+        self.node = Some(Node::start(&self.config, plan, &self.mailbox)?);
+        Ok(())
+    }
+
+    fn report(&self, report: &Report) {
+        if let Some(channel) = &self.channel {
+            channel.send(report);
+        }
+    }
+
+    fn disconnect(&mut self) {
+        if let Some(channel) = self.channel.take() {
+            channel.close();
+        }
+    }
+
+    /// Makes the job fail on all ranks.
+    pub(crate) fn fail(&self, failure: Failure) {
+        if let Some(node) = &self.node {
+            node.mute();
+        }
+        self.report(&Report::Failed(failure));
+    }
+
+    /// Declares that this rank no longer uses the cluster. Returns whether [`Event::Ended`] is still to come.
+    pub(crate) fn finish(&self) -> bool {
+        self.report(&Report::Finished);
+        self.channel.is_some()
+    }
+
+    /// Returns the PID of the node, which the owner must neither reap nor kill.
+    pub(crate) fn node_pid(&self) -> Option<u32> {
+        self.node.as_ref().map(Node::pid)
+    }
+
+    /// Kills the node, and removes its mount and files. Before [`Event::Ended`], this makes the job fail.
+    pub(crate) fn close(mut self) -> Result<(), CliError> {
+        self.disconnect();
+        // The hub may not have told all ranks how the job ended.
+        if let Some(hub) = self.hub {
+            hub.join();
+        }
+        self.node.map_or(Ok(()), |node| node.stop(self.config.detach))
+    }
+}
+
+fn host_name() -> String {
+    rustix::system::uname().nodename().to_string_lossy().into_owned()
+}
+
+fn random<const N: usize>() -> Result<[u8; N], ClusterError> {
+    scifs_command::random().map_err(ClusterError::Random)
+}

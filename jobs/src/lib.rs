@@ -1,0 +1,58 @@
+//! Runs the ranks of a job.
+//!
+//! - [`runtime`] runs one program on several processes that share a heap. `scifs java` is built on it.
+//! - [`restart`] is `scifs run`, which runs any command again after a failure.
+//! - [`with_cluster`] runs any command on a private cluster that the ranks form themselves.
+
+mod children;
+mod cluster;
+mod error;
+mod lines;
+mod monitor;
+mod rank;
+mod rank_file;
+mod relay;
+pub mod restart;
+pub mod runtime;
+mod sys;
+mod temporary;
+mod text;
+pub mod with_cluster;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+pub use error::{IoContext, JobError};
+pub use sys::tie_to_parent;
+pub use temporary::TemporaryClusters;
+pub use text::describe_process;
+
+const MOUNT_VARIABLE: &str = "SCIFS_MOUNT";
+
+/// The options that say where a job runs. Each field has the value of the option with its name.
+#[derive(Clone, Debug)]
+pub struct Site {
+    pub nodes: Option<u32>,
+    /// The lists of `-o`.
+    pub options: Vec<String>,
+    pub mount: Option<PathBuf>,
+    pub job: Option<String>,
+    pub rank: Option<u32>,
+    pub size: Option<u32>,
+    pub timeout: Duration,
+}
+
+impl Site {
+    fn mount_or_inherited(&self) -> Option<PathBuf> {
+        let inherited = std::env::var_os(MOUNT_VARIABLE).filter(|dir| !dir.is_empty());
+        self.mount.clone().or(inherited.map(PathBuf::from))
+    }
+
+    fn given(&self) -> rank::Partial {
+        rank::Partial { job: self.job.clone(), rank: self.rank, size: self.size }
+    }
+}
+
+fn random_id() -> Result<u64, JobError> {
+    scifs_command::random().map(u64::from_ne_bytes).context("call", "getrandom")
+}

@@ -1,0 +1,270 @@
+//! `scifs run`: runs a job's ranks again from their last checkpoint when one fails. `DESIGN.md` describes it.
+//!
+//! This file has the command line and the launcher, which passes a [`Plan`] and signals to its supervisor.
+
+mod agent;
+mod board;
+mod error;
+mod output;
+mod parts;
+mod ranks;
+mod record;
+mod store;
+mod supervisor;
+mod temporary;
+mod tree;
+
+use std::ffi::OsString;
+use std::fs::File;
+use std::io::{BufRead, BufReader, Write};
+use std::os::fd::RawFd;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::process::ExitStatusExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::ValueHint;
+use scifs::daemon::control::mounts;
+use scifs_command::CliError;
+use serde::{Deserialize, Serialize};
+
+use crate::error::{IoContext, JobError};
+use crate::relay::{self, Relay};
+use crate::temporary::TemporaryCluster;
+use crate::with_cluster::SURVIVOR_VARIABLE;
+use crate::{Site, TemporaryClusters, children, sys, text};
+
+pub(crate) use board::CONTROL_DIR;
+pub(crate) use error::RunError;
+pub(crate) use ranks::{ATTEMPT_VARIABLE, STATE_VARIABLE};
+
+const HELPER_COMMAND: &str = "run-helper";
+/// A record, which names the launcher of each rank, must fit into an extended attribute.
+const RANKS_MAX: u32 = 1000;
+
+/// Run a job that restarts from its last checkpoint when a rank or a node fails
+///
+/// Start the same command once per rank, with srun, mpirun or any other launcher. Each rank runs COMMAND, with
+/// the state directory in SCIFS_STATE, its rank and the number of ranks in SCIFS_RANK and SCIFS_SIZE, and the
+/// number of restarts so far in SCIFS_RESTARTS. Without a launcher, the job has one rank.
+///
+/// The program keeps its state in files of that directory, and all ranks call scifs_checkpoint() when they are
+/// consistent. If a command fails, or a launcher or its node is lost, the remaining launchers kill all commands,
+/// return the directory to the last checkpoint, and run ALL ranks again from their start. Running the same
+/// command later resumes in the same way. A checkpoint survives the loss of any one of three or more nodes.
+///
+/// SIGINT, SIGTERM and SIGHUP are passed to the commands, and end the job within ten seconds. SIGQUIT, SIGUSR1
+/// and SIGUSR2 are only passed on.
+///
+/// Tell the job's launcher to spare the survivors: srun --kill-on-bad-exit=0 --no-kill --wait=0, or Open MPI's
+/// mpirun --enable-recovery. Under MPICH, use mpirun -disable-auto-cleanup sh -c 'scifs run ...; exit $?'.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES, arg_required_else_help = true)]
+pub struct Args {
+    /// The directory with the job's state. It is on a SciFS mount or relative to that of --mount, and must be
+    /// absent, empty or belong to this job
+    #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
+    state: PathBuf,
+    #[command(flatten)]
+    policy: Policy,
+    /// Run N ranks on a temporary cluster of N nodes on this machine, whose files are then discarded
+    #[arg(long, value_name = "N", conflicts_with_all = ["mount", "job", "rank", "size"],
+          value_parser = clap::value_parser!(u32).range(1..))]
+    nodes: Option<u32>,
+    /// Mount options for the nodes of --nodes (by default, they share half of the machine's memory)
+    #[arg(short, value_name = "OPTIONS", requires = "nodes")]
+    options: Vec<String>,
+    /// The directory on a SciFS mount in which a relative --state is (default: $SCIFS_MOUNT, or else the
+    /// working directory)
+    #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
+    mount: Option<PathBuf>,
+    /// The name under which the ranks find each other, and with which the state directory is marked (default:
+    /// the former is from the launcher, and the latter from COMMAND)
+    #[arg(long, value_name = "NAME")]
+    job: Option<String>,
+    /// The number of this rank, from 0 (default: from the launcher)
+    #[arg(long, value_name = "R")]
+    rank: Option<u32>,
+    /// The number of ranks in the job (default: from the launcher)
+    #[arg(long, value_name = "N")]
+    size: Option<u32>,
+    /// How long to wait for the other ranks to arrive, and for this rank's node to return after a failure
+    #[arg(long, value_name = "SECONDS", default_value_t = 60)]
+    timeout: u32,
+    /// The program and its arguments
+    #[arg(required = true, trailing_var_arg = true, value_hint = ValueHint::CommandWithArguments)]
+    command: Vec<OsString>,
+}
+
+const EXAMPLES: &str = "\
+Examples:
+  scifs run --nodes 3 --state job -- ./solver
+  srun -n 8 --kill-on-bad-exit=0 --no-kill scifs run --state /dsm/job --restarts 5 -- ./solver
+  srun -N 4 --kill-on-bad-exit=0 --no-kill scifs with-cluster -- scifs run --state job -- python3 train.py
+  mpirun -n 8 --enable-recovery scifs run --state /dsm/job --hold-output -- ./solver
+  scifs run --state /dsm/job --job nightly --rank 1 --size 4 -- ./solver";
+
+// The options that runtimes share. A doc comment would replace the description of the commands.
+#[derive(Clone, Copy, Debug, clap::Args, Serialize, Deserialize)]
+pub struct Policy {
+    /// How often to restart the job before giving up
+    #[arg(long, value_name = "N", default_value_t = 3, requires = "state")]
+    restarts: u32,
+    /// Hold back the standard output until the next checkpoint or the job's success, so that a restart
+    /// repeats none. The launcher that runs rank 0 prints that of all ranks, in their order
+    #[arg(long, requires = "state")]
+    hold_output: bool,
+}
+
+/// A restartable job as the command line of `scifs run` or of a runtime describes it.
+pub(crate) struct Request<'a> {
+    pub(crate) site: &'a Site,
+    pub(crate) state: &'a Path,
+    pub(crate) policy: Policy,
+    /// The program and the arguments that the user has named.
+    pub(crate) program: &'a [OsString],
+    pub(crate) command: Vec<OsString>,
+    pub(crate) is_collective: bool,
+}
+
+/// All that a launcher's processes need to know.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Plan {
+    /// The absolute path of the state directory.
+    state: PathBuf,
+    mountpoint: PathBuf,
+    /// The name under which the launchers of one run find each other.
+    name: String,
+    /// The name that the state directory is marked with, which is the same in later runs.
+    owner: String,
+    rank: u32,
+    size: u32,
+    policy: Policy,
+    timeout: Duration,
+    /// Somebody may mount the node again after its daemon has exited.
+    may_remount: bool,
+    command: Vec<OsString>,
+    /// A checkpoint needs a call from each rank, instead of from any.
+    is_collective: bool,
+}
+
+/// The first message to a supervisor.
+#[derive(Debug, Serialize, Deserialize)]
+enum Assignment {
+    Rank(Plan),
+    /// Start a cluster and a supervisor for each node. The state directory is relative to their mountpoints.
+    AllRanks(Plan, TemporaryCluster),
+}
+
+/// Runs this rank and exits with the job's status. Returns only on failure.
+pub fn run(args: &Args, clusters: &dyn TemporaryClusters) -> Result<(), CliError> {
+    let request = Request {
+        state: &args.state,
+        policy: args.policy,
+        site: &Site {
+            nodes: args.nodes,
+            options: args.options.clone(),
+            mount: args.mount.clone(),
+            job: args.job.clone(),
+            rank: args.rank,
+            size: args.size,
+            timeout: Duration::from_secs(args.timeout.into()),
+        },
+        program: &args.command,
+        command: args.command.clone(),
+        is_collective: true,
+    };
+    launch(request, clusters)
+}
+
+pub(crate) fn launch(request: Request<'_>, clusters: &dyn TemporaryClusters) -> Result<(), CliError> {
+    let assignment = request.into_assignment()?;
+    serde_json::to_string(&assignment).context("encode the paths of", "the job")?;
+    if let Some(path) = std::env::var_os(SURVIVOR_VARIABLE) {
+        let file = File::options().append(true).open(&path);
+        file.and_then(|mut file| file.write_all(b"1")).context("reach scifs with-cluster through", &path)?;
+    }
+    children::adopt_orphans()?;
+    let signals = relay::catch_signals()?;
+    let relay = Relay::spawn(HELPER_COMMAND, &[])?;
+    relay.send(&assignment);
+    let status = relay.wait(signals)?;
+    let Some(signal) = status.signal() else { std::process::exit(relay::exit_code(status).into()) };
+    children::kill_all();
+    if let Assignment::AllRanks(_, cluster) = &assignment {
+        cluster.remove(clusters)?;
+    }
+    Err(RunError::SupervisorKilled(text::signal_name(signal)).into())
+}
+
+impl Request<'_> {
+    fn into_assignment(self) -> Result<Assignment, CliError> {
+        let unique = format!("{:016x}", crate::random_id()?);
+        let mut plan = Plan {
+            state: self.state.into(),
+            mountpoint: PathBuf::new(),
+            name: unique.clone(),
+            owner: self.site.job.clone().unwrap_or_else(|| name_after(self.program)),
+            rank: 0,
+            size: 1,
+            policy: self.policy,
+            timeout: self.site.timeout,
+            may_remount: self.site.nodes.is_none() && std::env::var_os(SURVIVOR_VARIABLE).is_none(),
+            command: self.command,
+            is_collective: self.is_collective,
+        };
+        if let Some(nodes) = self.site.nodes {
+            if self.state.is_absolute() {
+                return Err(RunError::AbsoluteState(plan.state).into());
+            }
+            let cluster = TemporaryCluster::new(&format!("run-{unique}"), nodes, &self.site.options)?;
+            plan.size = nodes;
+            return Ok(Assignment::AllRanks(plan, cluster));
+        }
+        if !self.site.options.is_empty() {
+            return Err(JobError::OptionsWithoutNodes.into());
+        }
+        (plan.name, plan.rank, plan.size) = self.site.given().or_environment()?.complete(&unique)?;
+        if plan.size > RANKS_MAX {
+            return Err(RunError::TooManyRanks.into());
+        }
+        let state = self.site.mount_or_inherited().unwrap_or_default().join(self.state);
+        plan.state = std::path::absolute(&state).context("resolve", &state)?;
+        // A link that is changed later must not lead restarted ranks to other files.
+        if let Ok(target) = plan.state.canonicalize() {
+            plan.state = target;
+        }
+        let mount = mounts::containing(&plan.state).map_err(CliError::MountTable)?;
+        plan.mountpoint = mount.ok_or(JobError::NotMounted { path: plan.state.clone() })?.mountpoint;
+        Ok(Assignment::Rank(plan))
+    }
+}
+
+/// Names a job after its command line.
+fn name_after(program: &[OsString]) -> String {
+    let line: Vec<_> = program.iter().map(|word| word.as_bytes()).collect();
+    format!("command-{:016x}", twox_hash::XxHash3_64::oneshot(&line.join(&0)))
+}
+
+#[derive(Debug, clap::Args)]
+pub struct HelperArgs {
+    /// Run as a supervisor, which reads from this descriptor, instead of as an agent
+    #[arg(long)]
+    supervisor: Option<RawFd>,
+}
+
+/// Runs a supervisor or an agent.
+pub fn help(args: &HelperArgs, clusters: &dyn TemporaryClusters) -> Result<(), CliError> {
+    let Some(descriptor) = args.supervisor else { return agent::run() };
+    let mut launcher =
+        BufReader::new(File::from(sys::take_descriptor(descriptor).map_err(CliError::Signals)?));
+    let mut line = String::new();
+    launcher.read_line(&mut line).context("read", "the launcher's pipe")?;
+    let assignment = serde_json::from_str(&line).context("parse", "the launcher's message")?;
+    let notices = relay::watch(launcher)?;
+    let code = match assignment {
+        Assignment::Rank(plan) => supervisor::run(&plan, &notices)?,
+        Assignment::AllRanks(plan, cluster) => temporary::run(&plan, &cluster, &notices, clusters)?,
+    };
+    std::process::exit(code.into())
+}

@@ -1,0 +1,99 @@
+//! Where the ranks of a runtime's job run.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use scifs::daemon::control::mounts;
+use scifs_command::CliError;
+use serde::{Deserialize, Serialize};
+
+use super::Runtime;
+use crate::Site;
+use crate::error::{IoContext, JobError};
+use crate::temporary::TemporaryCluster;
+
+/// One launcher's part of a job.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Job {
+    pub(super) id: u64,
+    pub(super) cluster: Cluster,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) enum Cluster {
+    /// The launcher runs all ranks.
+    Temporary(TemporaryCluster),
+    /// The launcher runs one rank.
+    Mounted(Membership),
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Membership {
+    /// The directory given with `--mount`.
+    pub(super) dir: PathBuf,
+    pub(super) name: String,
+    pub(super) rank: u32,
+    pub(super) size: u32,
+    pub(super) timeout: Duration,
+    /// A persistent heap, relative to `dir`.
+    pub(super) heap_file: Option<PathBuf>,
+    /// The launcher of a restartable job watches the node. This one may be paused for a checkpoint.
+    pub(super) is_supervised: bool,
+}
+
+impl Job {
+    /// Checks the options. Without a `heap_file`, the job gets a heap that ends with it.
+    pub fn new<R: Runtime>(site: &Site, heap_file: Option<&Path>) -> Result<Self, CliError> {
+        let id = crate::random_id()?;
+        let cluster = match (site.nodes, site.mount_or_inherited()) {
+            (Some(nodes), _) => {
+                let name = format!("{}-{id:016x}", R::NAME);
+                Cluster::Temporary(TemporaryCluster::new(&name, nodes, &site.options)?)
+            }
+            (None, Some(_)) if !site.options.is_empty() => return Err(JobError::OptionsWithoutNodes.into()),
+            (None, Some(dir)) => Cluster::Mounted(membership(site, heap_file, &dir, id)?),
+            (None, None) => return Err(JobError::NoCluster.into()),
+        };
+        Ok(Self { id, cluster })
+    }
+
+    /// Returns the random number of this launcher. That of rank 0 identifies the run.
+    pub fn id(&self) -> u64 {
+        self.id
+    }
+
+    /// Returns the number of ranks in the job.
+    pub fn size(&self) -> u32 {
+        match &self.cluster {
+            Cluster::Temporary(cluster) => cluster.nodes(),
+            Cluster::Mounted(membership) => membership.size,
+        }
+    }
+
+    /// Returns the lowest rank that this launcher runs.
+    pub fn first_rank(&self) -> u32 {
+        match &self.cluster {
+            Cluster::Temporary(_) => 0,
+            Cluster::Mounted(membership) => membership.rank,
+        }
+    }
+
+    /// Returns whether the heap outlives the processes of the ranks.
+    pub fn has_lasting_heap(&self) -> bool {
+        matches!(&self.cluster, Cluster::Mounted(membership) if membership.heap_file.is_some())
+    }
+}
+
+fn membership(site: &Site, heap_file: Option<&Path>, dir: &Path, id: u64) -> Result<Membership, CliError> {
+    let (name, rank, size) = site.given().or_environment()?.complete(&format!("{id:016x}"))?;
+    if mounts::containing(dir).map_err(CliError::MountTable)?.is_none() {
+        return Err(JobError::NotMounted { path: dir.into() }.into());
+    }
+    let dir = std::path::absolute(dir).context("resolve", dir)?;
+    let relative = |path: &Path| match dir.join(path).strip_prefix(&dir) {
+        Ok(relative) => Ok(relative.to_owned()),
+        Err(_) => Err(JobError::HeapOutside { path: path.into(), dir: dir.clone() }),
+    };
+    let heap_file = heap_file.map(relative).transpose()?;
+    Ok(Membership { dir, name, rank, size, timeout: site.timeout, heap_file, is_supervised: false })
+}

@@ -1,0 +1,56 @@
+//! The temporary clusters of `--nodes`, whose nodes all run on this machine.
+
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use scifs::options::Options;
+use scifs_command::CliError;
+use serde::{Deserialize, Serialize};
+
+use crate::error::IoContext;
+
+/// Starts and stops the clusters of `--nodes`.
+pub trait TemporaryClusters: Sync {
+    /// Starts a cluster on this machine, with its mountpoints in `dir`, and returns them.
+    fn start(&self, dir: &Path, nodes: usize, options: Vec<String>) -> Result<Vec<PathBuf>, CliError>;
+    /// Kills the nodes in `dir` and removes their files.
+    fn stop(&self, dir: &Path) -> Result<(), CliError>;
+}
+
+/// Describes a cluster, so that one process can start it and another can remove it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct TemporaryCluster {
+    dir: PathBuf,
+    nodes: u32,
+    options: Vec<String>,
+}
+
+impl TemporaryCluster {
+    /// Plans a cluster in the directory `scifs-NAME` of `TMPDIR`.
+    pub(crate) fn new(name: &str, nodes: u32, options: &[String]) -> Result<Self, CliError> {
+        Options::load(options, None)?;
+        let memory = format!("memory={:.3}%", 50.0 / f64::from(nodes));
+        let dir = std::env::temp_dir().join(format!("scifs-{name}"));
+        Ok(Self { dir, nodes, options: [&[memory], options].concat() })
+    }
+
+    pub(crate) fn nodes(&self) -> u32 {
+        self.nodes
+    }
+
+    /// Starts the nodes, and returns their mountpoints.
+    pub(crate) fn start(&self, clusters: &dyn TemporaryClusters) -> Result<Vec<PathBuf>, CliError> {
+        fs::DirBuilder::new().mode(0o700).create(&self.dir).context("create", &self.dir)?;
+        clusters.start(&self.dir, self.nodes as usize, self.options.clone())
+    }
+
+    /// Kills the nodes and removes the directory, if it exists.
+    pub(crate) fn remove(&self, clusters: &dyn TemporaryClusters) -> Result<(), CliError> {
+        if fs::remove_dir(&self.dir).is_err_and(|error| error.kind() == io::ErrorKind::DirectoryNotEmpty) {
+            clusters.stop(&self.dir)?;
+            fs::remove_dir(&self.dir).context("remove", &self.dir)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,10 @@
+//! Words that the messages of all jobs share.
+
+/// Identifies a local process in a message that other hosts may print.
+pub fn describe_process(pid: u32) -> String {
+    format!("pid {pid} on {}", rustix::system::uname().nodename().to_string_lossy())
+}
+
+pub(crate) fn signal_name(signal: i32) -> String {
+    signal_hook::low_level::signal_name(signal).map_or_else(|| format!("signal {signal}"), Into::into)
+}
