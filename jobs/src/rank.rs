@@ -87,7 +87,8 @@ impl Partial {
         let slurm_step = || Some(format!("slurm-{}.{}", get("SLURM_JOB_ID")?, get("SLURM_STEP_ID")?));
         let derived = || match rank {
             // A lone command, such as a shell, may run several jobs at once, which need different names.
-            RANK_VARIABLE => get(JOB_NAME_VARIABLE).filter(|_| get(SIZE_VARIABLE).as_deref() != Some("1")),
+            RANK_VARIABLE if get(SIZE_VARIABLE).as_deref() == Some("1") => None,
+            RANK_VARIABLE => get(JOB_NAME_VARIABLE),
             "PMI_RANK" => hydra_job().or_else(slurm_step),
             "SLURM_PROCID" => slurm_step(),
             // The host name of a pod is JOB-INDEX.
@@ -133,7 +134,7 @@ pub(crate) fn export(command: &mut Command, job: &str, rank: u32, size: u32) {
 /// Returns the value for [`OUTER_VARIABLE`]. It has no rank, because `scifs run` can move ranks.
 fn describe_launcher(get: impl Fn(&str) -> Option<String>) -> String {
     // Kubernetes is never started by a command, and the name of its job depends on the rank.
-    let get = |name: &str| get(name).filter(|_| name != "JOB_COMPLETION_INDEX");
+    let get = |name: &str| if name == "JOB_COMPLETION_INDEX" { None } else { get(name) };
     let Partial { job, size, .. } = Partial::default().or_first_of(&VARIABLES, get).unwrap_or_default();
     format!("{}/{}", job.unwrap_or_default(), size.unwrap_or_default())
 }
