@@ -1,4 +1,4 @@
-//! Adopts, pauses, reaps and kills the processes of a command.
+//! Pauses and kills the descendants of this process.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -6,16 +6,11 @@ use std::time::{Duration, Instant};
 use std::{fs, io, thread};
 
 use rustix::io::Errno;
-use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, set_child_subreaper, waitpid};
-use scifs_command::{CliError, INTERCEPTOR_NAME};
+use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
+use scifs_command::INTERCEPTOR_NAME;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Makes this process the parent of every descendant whose own parent exits.
-pub(crate) fn adopt_orphans() -> Result<(), CliError> {
-    set_child_subreaper(Some(getpid())).map_err(|errno| CliError::Signals(errno.into()))
-}
 
 struct Stat {
     state: u8,
@@ -135,14 +130,6 @@ pub(crate) fn pause(spared: &[u32], timeout: Duration) -> io::Result<Option<Paus
     }
 }
 
-/// Reaps the children that have exited, except those in `spared`.
-pub(crate) fn reap(spared: &[u32]) {
-    for pid in list(spared) {
-        // A listed child stays one until it is reaped.
-        let _ = waitpid(Some(pid), WaitOptions::NOHANG);
-    }
-}
-
 /// Kills all descendants except those of `spared`. Returns the children that remain after `timeout`.
 pub(crate) fn kill(spared: &[u32], timeout: Duration) -> Vec<Pid> {
     let deadline = Instant::now() + timeout;
@@ -167,6 +154,6 @@ pub(crate) fn kill(spared: &[u32], timeout: Duration) -> Vec<Pid> {
 pub(crate) fn kill_all() {
     for pid in kill(&[], EXIT_TIMEOUT) {
         let process = crate::text::describe_process(pid.as_raw_pid() as u32);
-        crate::relay::complain(&format!("a process of the job ({process}) has not exited after SIGKILL"));
+        crate::text::complain(&format!("a process of the job ({process}) has not exited after SIGKILL"));
     }
 }

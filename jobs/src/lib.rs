@@ -6,7 +6,9 @@
 
 mod children;
 mod cluster;
+mod daemon;
 mod error;
+mod failure;
 mod lines;
 mod monitor;
 mod rank;
@@ -14,6 +16,7 @@ mod rank_file;
 mod relay;
 pub mod restart;
 pub mod runtime;
+mod supervisor;
 mod sys;
 mod temporary;
 mod text;

@@ -3,140 +3,87 @@
 //! The *launcher*, which srun or mpirun has started, only passes signals to its child through a pipe and exits
 //! with its status. That child, the *supervisor*, does the work.
 
+use std::convert::Infallible;
 use std::ffi::OsString;
-use std::io::{self, PipeWriter, Read, Write};
+use std::io::{self, PipeWriter};
 use std::os::fd::AsRawFd;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
-use std::process::{Child, Command, ExitStatus};
-use std::thread;
+use std::process::{Command, ExitStatus};
 
-use crossbeam_channel::{Receiver, unbounded};
 use scifs::tools::SELF_EXE;
 use scifs_command::CliError;
-use serde::{Deserialize, Serialize};
-use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
-use signal_hook::iterator::exfiltrator::WithRawSiginfo;
-use signal_hook::iterator::{Signals, SignalsInfo};
 
+use crate::supervisor::{Event, Role, Supervisor, supervise};
 use crate::{lines, sys};
 
-/// The signals that users and batch systems send to a job.
-pub(crate) const JOB_SIGNALS: [i32; 6] = [SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2];
-
-/// The exit codes of a shell for a command that it cannot run.
-const NOT_EXECUTABLE: u8 = 126;
-const NOT_FOUND: u8 = 127;
-
-/// The launcher's message to the supervisor.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct ReceivedSignal {
-    pub(crate) number: i32,
-    /// The terminal has sent it to the whole process group, which may include the command.
-    pub(crate) is_from_terminal: bool,
-}
-
-/// What a supervisor must act on.
-pub(crate) enum Notice {
-    Signal(ReceivedSignal),
-    ChildExited,
-    LauncherKilled,
-}
-
-/// The launcher's handle of a supervisor.
+/// The role of a launcher. On a temporary cluster, one relay serves the supervisors of all ranks.
 #[derive(Debug)]
 pub(crate) struct Relay {
-    supervisor: Child,
-    pipe: PipeWriter,
+    supervisor: Supervisor<Infallible, Infallible>,
+    /// The PID and the pipe of each child that is running.
+    children: Vec<(u32, PipeWriter)>,
+    statuses: Vec<ExitStatus>,
 }
 
 impl Relay {
-    /// Starts `scifs SUBCOMMAND --supervisor DESCRIPTOR ARGUMENTS`.
-    pub(crate) fn spawn(subcommand: &str, arguments: &[OsString]) -> Result<Self, CliError> {
+    pub(crate) fn new(mut supervisor: Supervisor<Infallible, Infallible>) -> Result<Self, CliError> {
+        supervisor.adopt_orphans()?;
+        Ok(Self { supervisor, children: Vec::new(), statuses: Vec::new() })
+    }
+
+    /// Starts `scifs SUBCOMMAND --supervisor DESCRIPTOR ARGUMENTS`, and returns the pipe to it.
+    pub(crate) fn spawn(
+        &mut self,
+        subcommand: &str,
+        arguments: &[OsString],
+    ) -> Result<&PipeWriter, CliError> {
         let (reader, pipe) = io::pipe().map_err(CliError::Signals)?;
         let mut command = Command::new(SELF_EXE);
         command.arg0("scifs").args([subcommand, "--supervisor", &reader.as_raw_fd().to_string()]);
         // mpirun kills the process group of a rank.
         command.args(arguments).process_group(0);
-        let spawned = sys::pass_descriptor(&mut command, reader.as_raw_fd()).spawn();
-        let supervisor =
-            spawned.map_err(|source| CliError::Background { program: SELF_EXE.into(), source })?;
-        Ok(Self { supervisor, pipe })
+        let spawned = self.supervisor.spawn_helper(sys::pass_descriptor(&mut command, reader.as_raw_fd()));
+        let child = spawned.map_err(|source| CliError::Background { program: SELF_EXE.into(), source })?;
+        self.children.push((child.id(), pipe));
+        Ok(&self.children[self.children.len() - 1].1)
     }
 
-    pub(crate) fn pid(&self) -> u32 {
-        self.supervisor.id()
+    /// Passes signals on until all children have exited, or this process's own launcher is killed. Returns the
+    /// statuses in the order of the exits.
+    pub(crate) fn wait(mut self) -> Vec<ExitStatus> {
+        supervise(&mut self);
+        self.statuses
+    }
+}
+
+impl Role for Relay {
+    type Input = Infallible;
+    type Timer = Infallible;
+
+    fn supervisor(&mut self) -> &mut Supervisor<Infallible, Infallible> {
+        &mut self.supervisor
     }
 
-    pub(crate) fn send(&self, message: &impl Serialize) {
-        lines::send(&self.pipe, message);
-    }
-
-    pub(crate) fn try_wait(&mut self) -> Result<Option<ExitStatus>, CliError> {
-        self.supervisor.try_wait().map_err(CliError::Signals)
-    }
-
-    /// Passes signals on until the supervisor has exited.
-    pub(crate) fn wait(mut self, mut signals: SignalsInfo<WithRawSiginfo>) -> Result<ExitStatus, CliError> {
-        loop {
-            if let Some(status) = self.try_wait()? {
-                return Ok(status);
+    fn handle(&mut self, event: Event<Infallible, Infallible>) {
+        match event {
+            Event::Signal(signal) => {
+                for (_, pipe) in &self.children {
+                    lines::send(pipe, &signal);
+                }
             }
-            for info in signals.wait().filter(|info| info.si_signo != SIGCHLD) {
-                let is_from_terminal = info.si_code == libc::SI_KERNEL && info.si_signo != SIGHUP;
-                self.send(&ReceivedSignal { number: info.si_signo, is_from_terminal });
+            Event::Exited { pid, status } => {
+                self.children.retain(|(child, _)| *child != pid);
+                self.statuses.push(status);
+                // The others are about to replace its ranks. After the last child, the caller cleans up.
+                if status.signal().is_some() && !self.children.is_empty() {
+                    self.supervisor.kill_commands();
+                }
             }
+            Event::LauncherKilled => self.children.clear(),
         }
     }
-}
 
-/// Starts to catch the signals for [`Relay::wait`].
-pub(crate) fn catch_signals() -> Result<SignalsInfo<WithRawSiginfo>, CliError> {
-    let mut watched = sys::unless_ignored(&JOB_SIGNALS).map_err(CliError::Signals)?;
-    watched.push(SIGCHLD);
-    SignalsInfo::new(watched).map_err(CliError::Signals)
-}
-
-/// Starts the supervisor's threads that listen to the launcher and wait for children.
-pub(crate) fn watch(launcher: impl Read + Send + 'static) -> Result<Receiver<Notice>, CliError> {
-    // Batch systems signal every process of a job, but only the signals of the launcher count.
-    let mut caught = sys::unless_ignored(&JOB_SIGNALS).map_err(CliError::Signals)?;
-    caught.push(SIGCHLD);
-    let mut signals = Signals::new(caught).map_err(CliError::Signals)?;
-    // The receiver is gone only if the process is about to exit.
-    let (sender, notices) = unbounded();
-    thread::spawn({
-        let sender = sender.clone();
-        move || {
-            for _ in signals.forever().filter(|signal| *signal == SIGCHLD) {
-                let _ = sender.send(Notice::ChildExited);
-            }
-        }
-    });
-    thread::spawn(move || {
-        for signal in lines::receive(launcher) {
-            let _ = sender.send(Notice::Signal(signal));
-        }
-        let _ = sender.send(Notice::LauncherKilled);
-    });
-    Ok(notices)
-}
-
-/// Returns the exit code for a command that could not be started.
-pub(crate) fn spawn_error_code(error: &io::Error) -> u8 {
-    if error.kind() == io::ErrorKind::NotFound { NOT_FOUND } else { NOT_EXECUTABLE }
-}
-
-/// Converts a status as a shell does.
-pub(crate) fn exit_code(status: ExitStatus) -> u8 {
-    status.signal().map_or_else(|| status.code().unwrap_or_default() as u8, signal_code)
-}
-
-pub(crate) fn signal_code(signal: i32) -> u8 {
-    128 + signal as u8
-}
-
-/// Prints a line with one write, because the ranks share their standard error.
-pub(crate) fn complain(message: &str) {
-    // A closed standard error must not prevent the cleanup.
-    let _ = io::stderr().write_all(format!("scifs: {message}\n").as_bytes());
+    fn is_finished(&self) -> bool {
+        self.children.is_empty()
+    }
 }

@@ -13,11 +13,8 @@ use nix::sys::signal::SigSet;
 use rustix::process::{Signal, getpid, getppid, set_parent_process_death_signal};
 use rustix::thread::{CpuSet, sched_setaffinity};
 
-/// Makes the child receive SIGKILL when the calling thread exits, and lets it inherit a descriptor.
-pub fn tie_to_parent(command: &mut Command, inherited: Option<RawFd>) -> &mut Command {
-    if let Some(fd) = inherited {
-        pass_descriptor(command, fd);
-    }
+/// Makes the child receive SIGKILL when the calling thread exits.
+pub fn tie_to_parent(command: &mut Command) -> &mut Command {
     let parent = getpid();
     let prepare = move || {
         set_parent_process_death_signal(Some(Signal::KILL))?;

@@ -9,11 +9,12 @@ use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 
-use scifs::daemon::control::{self, mounts};
+use scifs::daemon::control;
 use scifs_command::CliError;
 
 use super::error::ClusterError;
-use super::{Detach, host_name};
+use super::host_name;
+use crate::daemon::{Detach, remove_mount};
 
 const PREFIX: &str = "scifs-job-";
 /// A file in the runtime directory that the node's rank keeps locked. It holds the host's name, because
@@ -88,14 +89,7 @@ impl Directories {
     /// Detaches the mount and removes the directories. The node must have been killed.
     pub(super) fn remove(self, detach: Detach) -> Result<(), CliError> {
         let Paths { mountpoint, runtime } = &self.paths;
-        let is_mounted = || mounts::scifs_at(mountpoint).map(|it| it.is_some()).map_err(CliError::MountTable);
-        // The node's mount guard does the same, and may be first.
-        if is_mounted()?
-            && let Err(error) = detach(mountpoint)
-            && is_mounted()?
-        {
-            return Err(error);
-        }
+        remove_mount(mountpoint, detach)?;
         let unless_gone = |result: io::Result<()>| match result {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             result => result,

@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 use scifs::exit::Exit;
 use scifs_command::CommandError;
 
+use crate::failure::Failure;
+
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ClusterError {
     #[error("{option}= cannot be used for the cluster of a job; {advice}")]
@@ -86,5 +88,15 @@ impl CommandError for ClusterError {
             | Self::HubLost => Exit::Failed,
             Self::Node { exit, .. } => *exit,
         }
+    }
+}
+
+impl From<ClusterError> for Failure {
+    fn from(error: ClusterError) -> Self {
+        let is_loss = matches!(
+            error,
+            ClusterError::Node { .. } | ClusterError::RankLost { .. } | ClusterError::HubLost
+        );
+        Self { is_fatal: !is_loss, ..Self::fatal(error) }
     }
 }

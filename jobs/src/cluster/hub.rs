@@ -17,8 +17,9 @@ use super::channel::Channel;
 use super::error::ClusterError;
 use super::handshakes::Handshakes;
 use super::invitation::{Invitation, Published};
-use super::messages::{Arrival, Failure, Instruction, Key, NodePlan, Report};
+use super::messages::{Arrival, Instruction, Key, NodePlan, Report};
 use super::{Config, host_name, random};
+use crate::failure::Failure;
 use crate::rank::describe_ranks;
 use crate::sys::interface_addresses;
 
@@ -204,16 +205,14 @@ impl Roster {
                 Some(Input::Lost(rank)) => {
                     // Even a rank that has finished may have had a node.
                     let host = self.seats[&rank].arrival.host.name.clone();
-                    self.abort(Failure::from_error(ClusterError::RankLost { rank, host }));
+                    self.abort(Failure::from(ClusterError::RankLost { rank, host }));
                     self.finish(rank);
                     if rank == 0 {
                         break;
                     }
                 }
-                Some(Input::CannotAccept(error)) => {
-                    self.abort(Failure::from_error(ClusterError::Listen(error)))
-                }
-                None => self.abort(Failure::from_error(self.describe_timeout())),
+                Some(Input::CannotAccept(error)) => self.abort(Failure::from(ClusterError::Listen(error))),
+                None => self.abort(Failure::from(self.describe_timeout())),
             }
         }
         for seat in self.seats.values() {
@@ -225,9 +224,9 @@ impl Roster {
         let Arrival { rank, size, .. } = arrival;
         let expected = self.config.size;
         if size != expected {
-            self.abort(Failure::from_error(ClusterError::SizeMismatch { rank, size, expected }));
+            self.abort(Failure::from(ClusterError::SizeMismatch { rank, size, expected }));
         } else if self.seats.contains_key(&rank) {
-            self.abort(Failure::from_error(ClusterError::Duplicate { rank, name: self.config.name.clone() }));
+            self.abort(Failure::from(ClusterError::Duplicate { rank, name: self.config.name.clone() }));
         }
         if let Phase::Failed(failure) = &self.phase {
             channel.send(&Instruction::Abort(failure.clone()));
@@ -249,7 +248,7 @@ impl Roster {
         } else if let Phase::Gathering { published: published @ None, .. } = &mut self.phase {
             match self.invitation.publish(&self.config) {
                 Ok(file) => *published = Some(file),
-                Err(error) => self.abort(Failure::from_error(error)),
+                Err(error) => self.abort(Failure::from(error)),
             }
         }
     }

@@ -6,11 +6,10 @@ use std::fs;
 use std::net::IpAddr;
 
 use rustix::thread::{CpuSet, sched_getaffinity};
-use scifs_command::CommandError;
 use serde::{Deserialize, Serialize};
 
 use super::Config;
-use super::error::ClusterError;
+use crate::failure::Failure;
 
 /// A message from a rank.
 #[derive(Debug, Serialize, Deserialize)]
@@ -97,25 +96,5 @@ pub(super) struct Key(pub(super) [u8; 32]);
 impl fmt::Debug for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Key(..)")
-    }
-}
-
-/// The reason why a job has failed.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Failure {
-    pub(crate) message: String,
-    /// The exit code of all ranks.
-    pub(crate) code: u8,
-    /// A rank or a node is gone, which the rest of the job may be able to survive.
-    pub(crate) is_loss: bool,
-}
-
-impl Failure {
-    pub(super) fn from_error(error: ClusterError) -> Self {
-        let is_loss = matches!(
-            error,
-            ClusterError::Node { .. } | ClusterError::RankLost { .. } | ClusterError::HubLost
-        );
-        Self { message: error.to_string(), code: error.exit().code(), is_loss }
     }
 }

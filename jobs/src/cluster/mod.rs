@@ -18,14 +18,17 @@ mod invitation;
 mod messages;
 mod node;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
+use std::process::ExitStatus;
 use std::thread;
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, Sender, unbounded};
 use scifs::options::Options;
 use scifs_command::CliError;
 
+use crate::daemon::{Detach, News};
+use crate::failure::Failure;
+use crate::supervisor::Supervisor;
 use channel::Channel;
 use error::ClusterError;
 use hub::Hub;
@@ -33,10 +36,6 @@ use messages::{Arrival, Instruction, NodePlan, Report};
 use node::Node;
 
 pub(crate) use directory::{Paths, remove_abandoned};
-pub(crate) use messages::Failure;
-
-/// Detaches a mount, even if it is in use.
-pub type Detach = fn(&Path) -> Result<(), CliError>;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Config {
@@ -82,7 +81,7 @@ impl Config {
 
 /// What the owner of a [`JobCluster`] must act on.
 #[derive(Debug)]
-pub(crate) enum Event {
+pub(crate) enum Change {
     /// All hosts have mounted.
     Ready(Paths),
     /// This or another rank has failed. The nodes that are left still run until all ranks have finished.
@@ -100,29 +99,14 @@ enum Message {
     Connected(Result<Channel, ClusterError>),
     Instruction(Instruction),
     Disconnected,
-    NodeMounted,
-    /// Contains the node's last words.
-    NodeExited(Option<String>),
+    Node(News),
 }
 
-/// Sends messages to the owner's thread.
-#[derive(Clone, Debug)]
-struct Mailbox(Sender<Input>);
-
-impl Mailbox {
-    fn send(&self, message: Message) {
-        // The receiver is gone only if the cluster has been closed.
-        let _ = self.0.send(Input(message));
-    }
-}
-
-/// One rank's part of a job's cluster. The owner passes all [inputs](Self::inputs) to [`Self::handle`], on a
-/// thread that outlives the cluster, because the node is killed when that thread exits.
+/// One rank's part of a job's cluster. The owner passes its supervisor's inputs to [`Self::handle`], and the
+/// exits of its helpers to [`Self::on_exit`].
 #[derive(Debug)]
 pub(crate) struct JobCluster {
     config: Config,
-    mailbox: Mailbox,
-    inputs: Receiver<Input>,
     /// The connection to the hub, while it exists.
     channel: Option<Channel>,
     /// Only rank 0 has the hub.
@@ -133,78 +117,83 @@ pub(crate) struct JobCluster {
 
 impl JobCluster {
     /// Starts to form the cluster.
-    pub(crate) fn form(config: Config) -> Result<Self, CliError> {
-        let (sender, inputs) = unbounded();
-        let mailbox = Mailbox(sender);
-        let mut cluster = Self { config, mailbox, inputs, channel: None, hub: None, node: None };
+    pub(crate) fn form<T>(config: Config, supervisor: &Supervisor<Input, T>) -> Result<Self, CliError> {
+        let mut cluster = Self { config, channel: None, hub: None, node: None };
         if cluster.config.rank == 0 {
             let (hub, channel) = Hub::open(&cluster.config)?;
             cluster.hub = Some(hub);
-            cluster.arrive(channel);
+            cluster.arrive(channel, supervisor);
         } else {
             let config = cluster.config.clone();
-            let mailbox = cluster.mailbox.clone();
-            thread::spawn(move || mailbox.send(Message::Connected(invitation::accept(&config))));
+            let inputs = supervisor.inputs();
+            thread::spawn(move || inputs.send(Input(Message::Connected(invitation::accept(&config)))));
         }
         Ok(cluster)
     }
 
-    pub(crate) fn inputs(&self) -> Receiver<Input> {
-        self.inputs.clone()
+    pub(crate) fn on_exit(&self, pid: u32, status: ExitStatus) {
+        if let Some(node) = &self.node {
+            node.daemon().on_exit(pid, status);
+        }
     }
 
-    /// Advances the protocol, and returns the events that follow from the input.
-    pub(crate) fn handle(&mut self, input: Input) -> Vec<Event> {
-        self.try_handle(input.0).unwrap_or_else(|error| {
-            let failure = Failure::from_error(error);
+    /// Advances the protocol, and returns the changes that follow from the input.
+    pub(crate) fn handle<T>(&mut self, input: Input, supervisor: &mut Supervisor<Input, T>) -> Vec<Change> {
+        self.try_handle(input.0, supervisor).unwrap_or_else(|error| {
+            let failure = Failure::from(error);
             self.fail(failure.clone());
-            vec![Event::Failed(failure)]
+            vec![Change::Failed(failure)]
         })
     }
 
-    fn try_handle(&mut self, message: Message) -> Result<Vec<Event>, ClusterError> {
+    fn try_handle<T>(
+        &mut self,
+        message: Message,
+        supervisor: &mut Supervisor<Input, T>,
+    ) -> Result<Vec<Change>, ClusterError> {
         match message {
-            Message::Connected(channel) => self.arrive(channel?),
-            Message::Instruction(Instruction::StartNode(plan)) => self.start_node(&plan)?,
+            Message::Connected(channel) => self.arrive(channel?, supervisor),
+            Message::Instruction(Instruction::StartNode(plan)) => self.start_node(&plan, supervisor)?,
             Message::Instruction(Instruction::Run { id, node_rank }) => {
-                return Ok(vec![Event::Ready(Paths::new(&id, node_rank))]);
+                return Ok(vec![Change::Ready(Paths::new(&id, node_rank))]);
             }
-            Message::Instruction(Instruction::Abort(failure)) => return Ok(vec![Event::Failed(failure)]),
+            Message::Instruction(Instruction::Abort(failure)) => return Ok(vec![Change::Failed(failure)]),
             Message::Instruction(Instruction::End) => {
                 self.disconnect();
-                return Ok(vec![Event::Ended]);
+                return Ok(vec![Change::Ended]);
             }
             Message::Disconnected if self.channel.is_some() => {
                 self.disconnect();
-                return Ok(vec![Event::Failed(Failure::from_error(ClusterError::HubLost)), Event::Ended]);
+                return Ok(vec![Change::Failed(Failure::from(ClusterError::HubLost)), Change::Ended]);
             }
             Message::Disconnected => {}
-            Message::NodeMounted if let Some(node) = &self.node => {
-                self.report(&Report::Mounted { address: node.address()? });
+            Message::Node(News::Mounted(identity)) => {
+                self.report(&Report::Mounted { address: identity.address })
             }
-            Message::NodeExited(words) if let Some(node) = &mut self.node => {
-                return Err(node.explain_exit(words));
-            }
-            Message::NodeMounted | Message::NodeExited(_) => {}
+            Message::Node(News::Failed(cause)) => return Err(node::explain(cause)),
         }
         Ok(Vec::new())
     }
 
-    fn arrive(&mut self, channel: Channel) {
+    fn arrive<T>(&mut self, channel: Channel, supervisor: &Supervisor<Input, T>) {
         channel.send(&Report::Arrived(Arrival::of_this_process(&self.config)));
         self.channel = Some(channel.clone());
-        let mailbox = self.mailbox.clone();
+        let inputs = supervisor.inputs();
         thread::spawn(move || {
             while let Ok(instruction) = channel.receive() {
-                mailbox.send(Message::Instruction(instruction));
+                inputs.send(Input(Message::Instruction(instruction)));
             }
-            mailbox.send(Message::Disconnected);
+            inputs.send(Input(Message::Disconnected));
         });
     }
 
-    fn start_node(&mut self, plan: &NodePlan) -> Result<(), ClusterError> {
+    fn start_node<T>(
+        &mut self,
+        plan: &NodePlan,
+        supervisor: &mut Supervisor<Input, T>,
+    ) -> Result<(), ClusterError> {
         remove_abandoned(self.config.detach);
-        self.node = Some(Node::start(&self.config, plan, &self.mailbox)?);
+        self.node = Some(Node::start(&self.config, plan, supervisor)?);
         Ok(())
     }
 
@@ -223,23 +212,18 @@ impl JobCluster {
     /// Makes the job fail on all ranks.
     pub(crate) fn fail(&self, failure: Failure) {
         if let Some(node) = &self.node {
-            node.mute();
+            node.daemon().mute();
         }
         self.report(&Report::Failed(failure));
     }
 
-    /// Declares that this rank no longer uses the cluster. Returns whether [`Event::Ended`] is still to come.
+    /// Declares that this rank no longer uses the cluster. Returns whether [`Change::Ended`] is still to come.
     pub(crate) fn finish(&self) -> bool {
         self.report(&Report::Finished);
         self.channel.is_some()
     }
 
-    /// Returns the PID of the node, which the owner must neither reap nor kill.
-    pub(crate) fn node_pid(&self) -> Option<u32> {
-        self.node.as_ref().map(Node::pid)
-    }
-
-    /// Kills the node, and removes its mount and files. Before [`Event::Ended`], this makes the job fail.
+    /// Kills the node, and removes its mount and files. Before [`Change::Ended`], this makes the job fail.
     pub(crate) fn close(mut self) -> Result<(), CliError> {
         self.disconnect();
         // The hub may not have told all ranks how the job ended.

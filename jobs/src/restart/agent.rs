@@ -22,14 +22,15 @@ use signal_hook::iterator::Signals;
 use super::Plan;
 use super::board::{self, Board, Roster};
 use super::error::RunError;
-use super::record::{Checkpoint, Failure, Phase, Progress, Record, Report};
+use super::record::{Checkpoint, Phase, Progress, Record, Report};
 use super::store::Store;
 use crate::error::JobError;
+use crate::failure::Failure;
 use crate::lines;
 use crate::monitor::LocalNode;
 use crate::rank::describe_ranks;
 use crate::rank_file::RankFile;
-use crate::relay::JOB_SIGNALS;
+use crate::supervisor::JOB_SIGNALS;
 
 /// The interval grows while nothing happens, so that the steps of a checkpoint follow each other quickly.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(1);

@@ -9,8 +9,8 @@ mod output;
 mod parts;
 mod ranks;
 mod record;
+mod role;
 mod store;
-mod supervisor;
 mod temporary;
 mod tree;
 
@@ -29,10 +29,12 @@ use scifs_command::CliError;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{IoContext, JobError};
-use crate::relay::{self, Relay};
+use crate::failure::exit_code;
+use crate::relay::Relay;
+use crate::supervisor::Supervisor;
 use crate::temporary::TemporaryCluster;
 use crate::with_cluster::SURVIVOR_VARIABLE;
-use crate::{Site, TemporaryClusters, children, sys, text};
+use crate::{Site, TemporaryClusters, children, lines, sys, text};
 
 pub(crate) use board::CONTROL_DIR;
 pub(crate) use error::RunError;
@@ -184,12 +186,10 @@ pub(crate) fn launch(request: Request<'_>, clusters: &dyn TemporaryClusters) -> 
         let file = File::options().append(true).open(&path);
         file.and_then(|mut file| file.write_all(b"1")).context("reach scifs with-cluster through", &path)?;
     }
-    children::adopt_orphans()?;
-    let signals = relay::catch_signals()?;
-    let relay = Relay::spawn(HELPER_COMMAND, &[])?;
-    relay.send(&assignment);
-    let status = relay.wait(signals)?;
-    let Some(signal) = status.signal() else { std::process::exit(relay::exit_code(status).into()) };
+    let mut relay = Relay::new(Supervisor::new()?)?;
+    lines::send(relay.spawn(HELPER_COMMAND, &[])?, &assignment);
+    let status = relay.wait()[0];
+    let Some(signal) = status.signal() else { std::process::exit(exit_code(status).into()) };
     children::kill_all();
     if let Assignment::AllRanks(_, cluster) = &assignment {
         cluster.remove(clusters)?;
@@ -261,10 +261,9 @@ pub fn help(args: &HelperArgs, clusters: &dyn TemporaryClusters) -> Result<(), C
     let mut line = String::new();
     launcher.read_line(&mut line).context("read", "the launcher's pipe")?;
     let assignment = serde_json::from_str(&line).context("parse", "the launcher's message")?;
-    let notices = relay::watch(launcher)?;
     let code = match assignment {
-        Assignment::Rank(plan) => supervisor::run(&plan, &notices)?,
-        Assignment::AllRanks(plan, cluster) => temporary::run(&plan, &cluster, &notices, clusters)?,
+        Assignment::Rank(plan) => role::run(&plan, Supervisor::behind(launcher)?)?,
+        Assignment::AllRanks(plan, cluster) => temporary::run(&plan, &cluster, launcher, clusters)?,
     };
     std::process::exit(code.into())
 }

@@ -4,24 +4,25 @@ use std::collections::VecDeque;
 use std::io::{self, BufRead, BufReader, IsTerminal, Read, Write};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
-use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Command, ExitStatus, Stdio};
+use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, unbounded};
 use rustix::net::sockopt::socket_peercred;
-use rustix::process::{Pid, Signal, geteuid, kill_process, kill_process_group};
+use rustix::process::geteuid;
 
 use super::Plan;
 use super::output::HeldOutput;
-use super::record::{Failure, Progress};
-use crate::children::{self, Paused};
+use super::record::Progress;
+use crate::children::Paused;
 use crate::error::{IoContext, JobError};
-use crate::relay::{self, ReceivedSignal};
-use crate::text::{describe_process, signal_name};
-use crate::{MOUNT_VARIABLE, rank, sys};
+use crate::failure::Failure;
+use crate::supervisor::{ReceivedSignal, Supervisor};
+use crate::text::describe_process;
+use crate::{MOUNT_VARIABLE, rank};
 
 pub(crate) const STATE_VARIABLE: &str = "SCIFS_STATE";
 /// A number that differs between all starts of the ranks in one state directory.
@@ -38,38 +39,32 @@ pub(super) struct Call {
 /// The socket that [`scifs_client::JOB_VARIABLE`] describes.
 pub(super) struct Calls {
     name: String,
-    receiver: Receiver<Call>,
 }
 
 impl Calls {
-    pub(super) fn listen() -> Result<Self, JobError> {
+    pub(super) fn listen(deliver: impl Fn(Call) + Send + Sync + 'static) -> Result<Self, JobError> {
         let name = format!("scifs-run-{:016x}", crate::random_id()?);
         let listener =
             SocketAddr::from_abstract_name(&name).and_then(|address| UnixListener::bind_addr(&address));
         let listener = listener.context("listen on", &name)?;
-        let (sender, receiver) = unbounded();
+        let deliver = Arc::new(deliver);
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {
                 // Every user of the machine can connect to an abstract socket.
                 if !socket_peercred(&stream).is_ok_and(|peer| peer.uid == geteuid() || geteuid().is_root()) {
                     continue;
                 }
-                let sender = sender.clone();
+                let deliver = Arc::clone(&deliver);
                 // The caller may be paused before it has sent its ticket.
                 thread::spawn(move || {
                     let mut ticket = String::new();
                     if BufReader::new((&stream).take(TICKET_BYTES_MAX)).read_line(&mut ticket).is_ok() {
-                        // The receiver is gone only if the process is about to exit.
-                        let _ = sender.send(Call { ticket: ticket.trim_end().into(), stream });
+                        deliver(Call { ticket: ticket.trim_end().into(), stream });
                     }
                 });
             }
         });
-        Ok(Self { name, receiver })
-    }
-
-    pub(super) fn receiver(&self) -> Receiver<Call> {
-        self.receiver.clone()
+        Ok(Self { name })
     }
 }
 
@@ -78,7 +73,7 @@ struct Rank {
     /// A random string, so that neither another user nor a process of an earlier attempt can call.
     ticket: String,
     /// Set until the command has exited.
-    pid: Option<Pid>,
+    pid: Option<u32>,
     has_succeeded: bool,
     /// A checkpoint answers one call of each rank.
     calls: VecDeque<UnixStream>,
@@ -93,7 +88,8 @@ pub(super) struct Ranks {
 }
 
 impl Ranks {
-    pub(super) fn start(
+    pub(super) fn start<I, T>(
+        supervisor: &mut Supervisor<I, T>,
         plan: &Plan,
         calls: &Calls,
         run: u64,
@@ -130,12 +126,10 @@ impl Ranks {
                 command.stdout(pipe);
                 output = Some(held);
             }
-            let child = sys::tie_to_parent(&mut command, None).spawn().map_err(|error| Failure {
-                message: format!("rank {number} cannot run {}: {error}", plan.command[0].display()),
-                code: relay::spawn_error_code(&error),
-                is_fatal: true,
-            })?;
-            let pid = Some(Pid::from_child(&child));
+            let child = supervisor
+                .spawn_command(&mut command)
+                .map_err(|error| Failure::cannot_run(&format!("rank {number}"), &plan.command[0], &error))?;
+            let pid = Some(child.id());
             let calls = VecDeque::new();
             ranks.push(Rank {
                 number,
@@ -163,32 +157,33 @@ impl Ranks {
     }
 
     /// Returns how a rank has ended, or `None` if the process was no rank's command.
-    pub(super) fn on_exit(&mut self, pid: Pid, status: ExitStatus) -> Option<Result<(), Failure>> {
+    pub(super) fn on_exit(&mut self, pid: u32, status: ExitStatus) -> Option<Result<(), Failure>> {
         let rank = self.ranks.iter_mut().find(|rank| rank.pid == Some(pid))?;
         rank.pid = None;
         rank.has_succeeded = status.success();
-        let code = relay::exit_code(status);
-        let cause = match status.signal() {
-            Some(signal) => format!("was killed by {}", signal_name(signal)),
-            None if code != 0 => format!("exited with status {code}"),
-            None => return Some(Ok(())),
-        };
-        let message = format!("rank {} ({}) {cause}", rank.number, describe_process(pid.as_raw_pid() as u32));
-        Some(Err(Failure { message, code, is_fatal: false }))
+        if status.success() {
+            return Some(Ok(()));
+        }
+        Some(Err(Failure::of_exit(&format!("rank {} ({})", rank.number, describe_process(pid)), status)))
     }
 
-    pub(super) fn signal(&self, signal: &ReceivedSignal) {
-        let Some(named) = Signal::from_named_raw(signal.number) else { return };
-        let kill = if signal.is_from_terminal { kill_process_group } else { kill_process };
+    pub(super) fn signal<I, T>(&self, supervisor: &Supervisor<I, T>, signal: ReceivedSignal) {
         for pid in self.ranks.iter().filter_map(|rank| rank.pid) {
-            // A child that has not been reaped always exists.
-            let _ = kill(pid, named);
+            if signal.is_from_terminal {
+                supervisor.signal_group(pid, signal.number);
+            } else {
+                supervisor.signal(pid, signal.number);
+            }
         }
     }
 
     /// Stops all processes of the ranks. Returns false, and lets them continue, after the timeout.
-    pub(super) fn pause(&mut self, spared: &[u32], timeout: Duration) -> Result<bool, JobError> {
-        self.paused = children::pause(spared, timeout).context("pause", "the processes of the job")?;
+    pub(super) fn pause<I, T>(
+        &mut self,
+        supervisor: &Supervisor<I, T>,
+        timeout: Duration,
+    ) -> Result<bool, JobError> {
+        self.paused = supervisor.pause_commands(timeout).context("pause", "the processes of the job")?;
         for rank in &mut self.ranks {
             rank.is_call_served = !rank.calls.is_empty();
         }

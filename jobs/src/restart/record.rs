@@ -1,10 +1,9 @@
 //! The state of a job, and the rule by which it advances. Performs no I/O.
 
-use scifs::exit::Exit;
-use scifs_command::CliError;
 use serde::{Deserialize, Serialize};
 
 use super::Plan;
+use crate::failure::Failure;
 use crate::rank::describe_ranks;
 
 /// One step of a job. It ends when the launchers have done what its phase requires, or with a failure.
@@ -65,26 +64,6 @@ pub(super) struct Checkpoint {
     pub(super) number: u64,
     /// The job has succeeded. The files are replicated instead of copied, and are never rolled back.
     pub(super) is_final: bool,
-}
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Failure {
-    pub(super) message: String,
-    /// The exit code of all launchers if this failure ends the job.
-    pub(super) code: u8,
-    /// A restart would not help.
-    pub(super) is_fatal: bool,
-}
-
-impl Failure {
-    pub(super) fn new(message: String) -> Self {
-        Self { message, code: Exit::Failed.code(), is_fatal: false }
-    }
-
-    pub(super) fn fatal(error: impl Into<CliError>) -> Self {
-        let error = error.into();
-        Self { message: error.to_string(), code: error.exit().code(), is_fatal: true }
-    }
 }
 
 /// What a launcher tells the others.

@@ -2,6 +2,7 @@
 //!
 //! The main thread only handles events. Everything that can block on a mount runs on other threads.
 
+use std::os::fd::AsFd;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,10 +15,12 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 use signal_hook::iterator::Signals;
 
 use super::job::{Cluster, Job};
-use super::process::KILL_TIMEOUT;
-use super::protocol::{Console, Failure, Instruction, Outcome, Report, Start};
+use super::protocol::{Console, Instruction, Outcome, Report, Start};
 use super::{Inspector, NoInspector, Runtime, member};
+use crate::error::IoContext;
+use crate::failure::Failure;
 use crate::monitor::LocalNode;
+use crate::supervisor::KILL_TIMEOUT;
 use crate::{TemporaryClusters, lines, text};
 
 /// How long rank 0 waits for the cause of a symptom.
@@ -63,11 +66,11 @@ impl Events {
     }
 
     pub(super) fn fail(&self, error: impl Into<CliError>) {
-        self.send(Event::Local(Outcome::Failed(Failure::from_error(error))));
+        self.send(Event::Local(Outcome::Failed(Failure::fatal(error))));
     }
 }
 
-/// Runs the coordinator of the job that the parent process describes on standard input.
+/// Runs the coordinator of the job whose launcher's socket is the standard input.
 pub fn coordinate<R: Runtime>(clusters: &'static dyn TemporaryClusters) -> Result<(), CliError> {
     // Batch systems signal every process of a job, but this one must live to clean up.
     let _caught = Signals::new([SIGHUP, SIGINT, SIGQUIT, SIGTERM]).map_err(CliError::Signals)?;
@@ -76,8 +79,10 @@ pub fn coordinate<R: Runtime>(clusters: &'static dyn TemporaryClusters) -> Resul
     let Some(Report::<R>::Job(job, runtime)) = reports.next() else { return Ok(()) };
     let (sender, receiver) = unbounded();
     let events = Events(sender);
-    let killed = Failure::new(&format!("the launcher of rank {} ({launcher}) was killed", job.first_rank()));
-    let console = Console(());
+    let killed =
+        Failure::of_job(&format!("the launcher of rank {} ({launcher}) was killed", job.first_rank()));
+    let socket = io::stdin().as_fd().try_clone_to_owned().context("duplicate", "a socket")?;
+    let console = Console::new(socket.into());
     let inspector = match runtime.inspect(&job, console.clone()) {
         Ok(inspector) => inspector,
         Err(error) => {
@@ -179,7 +184,7 @@ impl Arbiter {
         }
     }
 
-    /// Handles events until the launcher has closed its pipe and the processes are gone.
+    /// Handles events until the launcher has closed its socket and the processes are gone.
     fn run<R: Runtime>(&mut self, events: &Receiver<Event>) {
         let mut processes = Vec::new();
         loop {
@@ -200,7 +205,7 @@ impl Arbiter {
                 Some(Event::Remote(outcome)) => self.on_outcome(outcome),
                 Some(Event::MountLost(cause)) => {
                     self.is_mount_lost = true;
-                    self.decide(Err(Failure::new(&cause)));
+                    self.decide(Err(Failure::of_job(&cause)));
                 }
                 Some(Event::NodeFailed(name)) if self.failed_nodes.contains(&name) => {}
                 Some(Event::NodeFailed(name)) => self.failed_nodes.push(name),
@@ -230,7 +235,7 @@ impl Arbiter {
     fn describe_symptoms(&self) -> Failure {
         let nodes = self.failed_nodes.iter().map(|name| format!("node {name} has failed"));
         let symptoms = self.symptoms.iter().take(SYMPTOMS_SHOWN_MAX).cloned();
-        Failure::new(&nodes.chain(symptoms).collect::<Vec<_>>().join("\n  "))
+        Failure::of_job(&nodes.chain(symptoms).collect::<Vec<_>>().join("\n  "))
     }
 
     fn decide(&mut self, result: Result<u8, Failure>) {

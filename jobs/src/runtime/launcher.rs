@@ -1,27 +1,26 @@
 //! The launcher: the parent of the coordinator and of the local processes.
 
 use std::io::{self, Write};
+use std::os::fd::OwnedFd;
 use std::os::unix::process::CommandExt;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use crossbeam_channel::{Receiver, Sender, unbounded};
-use rustix::process::Signal;
-use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM};
-use signal_hook::iterator::SignalsInfo;
-use signal_hook::iterator::exfiltrator::WithRawSiginfo;
+use scifs::exit::Exit;
+use scifs::tools::SELF_EXE;
+use scifs_command::{CliError, Process};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGKILL, SIGQUIT, SIGTERM};
 
 use super::Runtime;
 use super::job::{Cluster, Job};
-use super::process::{KILL_TIMEOUT, RankProcess};
-use super::protocol::{Failure, Instruction, Outcome, Report, Start};
+use super::process::RankProcess;
+use super::protocol::{Instruction, Outcome, Report, Start};
 use crate::error::IoContext;
-use crate::{TemporaryClusters, lines, sys, text};
-use scifs::exit::Exit;
-use scifs::tools::SELF_EXE;
-use scifs_command::CliError;
-use scifs_command::Process;
+use crate::failure::Failure;
+use crate::lines::Link;
+use crate::supervisor::{Event, KILL_TIMEOUT, ReceivedSignal, Role, Supervisor, supervise};
+use crate::{TemporaryClusters, sys, text};
 
 /// How long a rank other than 0 lets the job continue after a signal. mpirun signals all ranks at once.
 const SIGNAL_GRACE: Duration = Duration::from_secs(10);
@@ -31,12 +30,6 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 /// The same after a failure on an existing cluster, whose mount may block until a node is declared dead.
 const FAILURE_CLEANUP_TIMEOUT: Duration = Duration::from_secs(1);
-
-enum Event {
-    Signal { number: i32, is_from_kernel: bool },
-    Instruction(Instruction),
-    CoordinatorExited,
-}
 
 #[derive(Debug)]
 pub struct Ending {
@@ -48,98 +41,129 @@ pub struct Ending {
 /// Runs the job.
 pub fn run(job: &Job, runtime: &impl Runtime, clusters: &dyn TemporaryClusters) -> Result<Ending, CliError> {
     let mut launcher = Launcher::start(job, runtime)?;
-    let result = launcher.supervise();
-    launcher.stop_processes(result.is_ok());
-    launcher.clean_up(result.is_ok(), clusters);
-    let code = result.map_err(Failure::into_error)?;
+    supervise(&mut launcher);
+    // The cluster remains if the coordinator was killed or has failed to remove it.
+    if let Cluster::Temporary(cluster) = &job.cluster
+        && let Err(error) = cluster.remove(clusters)
+    {
+        text::complain(&error.to_string());
+    }
+    let code = launcher.result.map_err(Failure::into_error)?;
     Ok(Ending { code: if job.first_rank() == 0 { code } else { 0 }, profile: launcher.profile })
 }
 
+/// The life cycle of a launcher. Each stage also names the timer that limits it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd)]
+enum Stage {
+    /// The coordinator has not decided how the job ends. Only a signal starts the timer.
+    Running,
+    /// The job has succeeded, and the remaining processes have been told to exit.
+    Exiting,
+    Killing,
+    /// The coordinator removes the job's files or its cluster.
+    CleaningUp,
+    Finished,
+}
+
 struct Launcher<'a, R> {
+    /// An input of `None` means that the coordinator has exited.
+    supervisor: Supervisor<Option<Instruction>, Stage>,
     runtime: &'a R,
     job: &'a Job,
-    events: Receiver<Event>,
-    coordinator: Child,
-    is_coordinator_running: bool,
+    stage: Stage,
+    /// Set until the coordinator has exited or has been told to clean up.
+    coordinator: Option<Link>,
+    /// The processes of the ranks that have not exited.
     processes: Vec<RankProcess>,
+    /// The PID of the lowest local rank, once it has started.
+    first_pid: Option<u32>,
     /// The distinct signals that were meant for the job.
     received: Vec<i32>,
     profile: Option<serde_json::Value>,
+    /// The coordinator's decision. Until that arrives, this is the failure to report if it never does.
+    result: Result<u8, Failure>,
+}
+
+impl<R: Runtime> Role for Launcher<'_, R> {
+    type Input = Option<Instruction>;
+    type Timer = Stage;
+
+    fn supervisor(&mut self) -> &mut Supervisor<Self::Input, Stage> {
+        &mut self.supervisor
+    }
+
+    fn handle(&mut self, event: Event<Self::Input, Stage>) {
+        match (event, self.stage) {
+            (Event::Exited { pid, status }, _) => self.on_exit(pid, status),
+            (Event::Input(Some(instruction)), Stage::Running) => self.on_instruction(instruction),
+            (Event::Input(None), _) => self.on_coordinator_exit(),
+            (Event::Signal(signal), Stage::Running) => self.on_signal(signal),
+            (Event::Timer(_), Stage::Running) => self.report_interruption(),
+            (Event::Timer(_), Stage::Exiting) => self.kill_processes(),
+            (Event::Timer(_), Stage::Killing) => self.clean_up(),
+            (Event::Timer(_), _) => self.stage = Stage::Finished,
+            (Event::Input(Some(_)) | Event::Signal(_) | Event::LauncherKilled, _) => {}
+        }
+        if matches!(self.stage, Stage::Exiting | Stage::Killing) && self.processes.is_empty() {
+            self.clean_up();
+        }
+    }
+
+    fn is_finished(&self) -> bool {
+        self.stage == Stage::Finished
+    }
 }
 
 impl<'a, R: Runtime> Launcher<'a, R> {
     fn start(job: &'a Job, runtime: &'a R) -> Result<Self, CliError> {
-        serde_json::to_string(&(job, runtime)).context("encode the paths of", "the job")?;
-        let (sender, events) = unbounded();
-        watch_signals(sender.clone())?;
-        let mut coordinator = Command::new(SELF_EXE)
-            .arg(format!("{}-coordinator", R::NAME))
-            .process_group(0)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            // It may outlive this process, and must not keep the caller's pipe open.
-            .stderr(Stdio::null())
-            .spawn()
-            .context("start", SELF_EXE)?;
-        let pipe = coordinator.stdout.take();
-        thread::spawn(move || {
-            // The receiver is gone only if the process is about to exit.
-            for instruction in pipe.into_iter().flat_map(lines::receive) {
-                let _ = sender.send(Event::Instruction(instruction));
-            }
-            let _ = sender.send(Event::CoordinatorExited);
-        });
-        let launcher = Self {
+        let first_report = Report::Job(job.clone(), runtime);
+        serde_json::to_string(&first_report).context("encode the paths of", "the job")?;
+        // A shell ignores SIGQUIT for a job in the background, whose threads the user may still want to see.
+        let mut signals = sys::unless_ignored(&[SIGHUP, SIGINT, SIGTERM]).map_err(CliError::Signals)?;
+        signals.push(SIGQUIT);
+        let mut supervisor = Supervisor::with_signals(signals)?;
+        let inputs = supervisor.inputs();
+        let (link, socket) =
+            Link::open(move |instruction| inputs.send(instruction)).context("create", "a socket")?;
+        let mut command = Command::new(SELF_EXE);
+        command.arg(format!("{}-coordinator", R::NAME)).process_group(0).stdin(OwnedFd::from(socket));
+        // It may outlive this process, and must not keep the caller's pipes open.
+        command.stdout(Stdio::null()).stderr(Stdio::null());
+        let pid = supervisor.spawn_helper(&mut command).context("start", SELF_EXE)?.id();
+        link.send(&first_report);
+        let death = format!("the coordinator ({}) has died", text::describe_process(pid));
+        Ok(Self {
+            supervisor,
             runtime,
             job,
-            events,
-            coordinator,
-            is_coordinator_running: true,
+            stage: Stage::Running,
+            coordinator: Some(link),
             processes: Vec::new(),
+            first_pid: None,
             received: Vec::new(),
             profile: None,
-        };
-        launcher.report(&Report::Job(job.clone(), runtime.clone()));
-        Ok(launcher)
+            result: Err(Failure::of_job(&death)),
+        })
     }
 
     fn report(&self, report: &Report<R>) {
-        if let Some(pipe) = &self.coordinator.stdin {
-            lines::send(pipe, report);
+        if let Some(coordinator) = &self.coordinator {
+            coordinator.send(report);
         }
     }
 
-    /// Returns the next event, or `None` at the deadline.
-    fn next_event(&mut self, deadline: Option<Instant>) -> Option<Event> {
-        let event = match deadline {
-            Some(deadline) => self.events.recv_deadline(deadline).ok()?,
-            None => self.events.recv().ok()?,
-        };
-        self.is_coordinator_running &= !matches!(event, Event::CoordinatorExited);
-        Some(event)
-    }
-
-    /// Handles events until the coordinator has decided how the job ended.
-    fn supervise(&mut self) -> Result<u8, Failure> {
-        let mut deadline = None;
-        loop {
-            match self.next_event(deadline) {
-                Some(Event::Instruction(Instruction::Start(start))) => self.spawn_processes(&start),
-                Some(Event::Instruction(Instruction::Print(text))) => print_in_background(text),
-                Some(Event::Instruction(Instruction::Warn(text))) => eprintln!("scifs: {text}"),
-                Some(Event::Instruction(Instruction::Profile(profile))) => self.profile = Some(profile),
-                Some(Event::Instruction(Instruction::Stop(result))) => return result,
-                Some(Event::Signal { number: SIGCHLD, .. }) => self.reap(),
-                Some(Event::Signal { number, is_from_kernel }) => {
-                    deadline = deadline.or(self.on_signal(number, is_from_kernel));
-                }
-                Some(Event::CoordinatorExited) => {
-                    let process = text::describe_process(self.coordinator.id());
-                    return Err(Failure::new(&format!("the coordinator ({process}) has died")));
-                }
-                None => {
-                    deadline = None;
-                    self.report_interruption();
+    fn on_instruction(&mut self, instruction: Instruction) {
+        match instruction {
+            Instruction::Start(start) => self.spawn_processes(&start),
+            Instruction::Print(text) => print_in_background(text),
+            Instruction::Warn(message) => text::complain(&message),
+            Instruction::Profile(profile) => self.profile = Some(profile),
+            Instruction::Stop(result) => {
+                self.result = result;
+                if self.result.is_ok() {
+                    self.dismiss_processes();
+                } else {
+                    self.kill_processes();
                 }
             }
         }
@@ -151,47 +175,57 @@ impl<'a, R: Runtime> Launcher<'a, R> {
             return;
         }
         for (rank, heap) in (self.job.first_rank()..).zip(&start.heaps) {
-            match RankProcess::spawn(self.runtime, self.job, start, rank, heap) {
-                Ok(process) => {
-                    if let Some(process) = Process::from_pid(process.pid()) {
-                        self.report(&Report::Spawned { rank, process, heap: heap.clone() });
-                    }
-                    self.processes.push(process);
-                }
-                Err(error) => {
-                    return self.report(&Report::Ended(Outcome::Failed(Failure::from_error(error))));
-                }
+            let child =
+                match RankProcess::spawn(&mut self.supervisor, self.runtime, self.job, start, rank, heap) {
+                    Ok(child) => child,
+                    Err(error) => return self.report(&Report::Ended(Outcome::Failed(Failure::fatal(error)))),
+                };
+            if let Some(process) = Process::from_pid(child.pid()) {
+                self.report(&Report::Spawned { rank, process, heap: heap.clone() });
             }
+            self.first_pid.get_or_insert(child.pid());
+            self.processes.push(child);
         }
     }
 
-    fn reap(&mut self) {
-        let mut outcomes: Vec<_> =
-            self.processes.iter_mut().filter_map(|process| process.reap::<R>(&self.received)).collect();
-        outcomes.sort_by_key(|outcome| !matches!(outcome, Outcome::Failed(_)));
-        for outcome in outcomes {
+    fn on_exit(&mut self, pid: u32, status: ExitStatus) {
+        let Some(index) = self.processes.iter().position(|process| process.pid() == pid) else { return };
+        let outcome = self.processes.remove(index).on_exit::<R>(status, &self.received);
+        if self.stage == Stage::Running {
             self.report(&Report::Ended(outcome));
         }
     }
 
-    /// Forwards a signal to the process of rank 0. Without that process, returns the time at which to end the job.
-    fn on_signal(&mut self, number: i32, is_from_kernel: bool) -> Option<Instant> {
+    fn on_coordinator_exit(&mut self) {
+        self.coordinator = None;
+        match self.stage {
+            Stage::Running => self.kill_processes(),
+            Stage::Exiting | Stage::Killing => {}
+            Stage::CleaningUp | Stage::Finished => self.stage = Stage::Finished,
+        }
+    }
+
+    /// Forwards a signal to rank 0. A launcher that does not run that rank ends the job.
+    fn on_signal(&mut self, signal: ReceivedSignal) {
+        let ReceivedSignal { number, is_from_terminal } = signal;
         if !self.received.contains(&number) {
             self.received.push(number);
         }
-        if number == SIGQUIT && self.job.first_rank() == 0 && !self.processes.is_empty() {
-            self.report(&Report::ThreadsWanted);
-        }
-        match self.processes.first() {
-            // The terminal has signalled the whole process group, which includes the process.
-            Some(_) if self.job.first_rank() == 0 && is_from_kernel && number != SIGHUP => {}
-            Some(process) if self.job.first_rank() == 0 => process.signal(Signal::from_named_raw(number)?),
-            Some(process) if number == SIGQUIT => process.signal(Signal::QUIT),
-            Some(_) => return Some(Instant::now() + SIGNAL_GRACE),
+        match self.first_pid {
+            Some(pid) if self.job.first_rank() == 0 => {
+                if number == SIGQUIT {
+                    self.report(&Report::ThreadsWanted);
+                }
+                // The terminal signals the whole process group, which includes rank 0.
+                if !is_from_terminal {
+                    self.supervisor.signal(pid, number);
+                }
+            }
+            Some(pid) if number == SIGQUIT => self.supervisor.signal(pid, number),
+            Some(_) => self.supervisor.set_timer(Stage::Running, SIGNAL_GRACE),
             None if number == SIGQUIT => {}
             None => self.report_interruption(),
         }
-        None
     }
 
     fn report_interruption(&self) {
@@ -200,44 +234,37 @@ impl<'a, R: Runtime> Launcher<'a, R> {
         let signal = text::signal_name(self.received.last().copied().unwrap_or(SIGINT));
         let message = format!("the launcher of rank {rank} ({process}) was interrupted by {signal}");
         let error = CliError::Reported { message, exit: Exit::Interrupted };
-        self.report(&Report::Ended(Outcome::Failed(Failure::from_error(error))));
+        self.report(&Report::Ended(Outcome::Failed(Failure::fatal(error))));
     }
 
-    fn stop_processes(&mut self, is_success: bool) {
-        if is_success {
-            for process in &mut self.processes {
-                process.close_stdin();
-            }
-            self.wait_for_processes(EXIT_TIMEOUT);
-        }
-        for process in self.processes.iter() {
-            process.signal(Signal::KILL);
-        }
-        self.wait_for_processes(KILL_TIMEOUT);
+    fn enter(&mut self, stage: Stage, timeout: Duration) {
+        debug_assert!(stage > self.stage);
+        self.supervisor.cancel_timer(self.stage);
+        self.supervisor.set_timer(stage, timeout);
+        self.stage = stage;
     }
 
-    fn wait_for_processes(&mut self, timeout: Duration) {
-        let deadline = Some(Instant::now() + timeout);
-        loop {
-            for process in self.processes.iter_mut() {
-                drop(process.reap::<R>(&[]));
-            }
-            if self.processes.iter().all(RankProcess::is_reaped) || self.next_event(deadline).is_none() {
-                return;
-            }
+    fn dismiss_processes(&mut self) {
+        for process in &mut self.processes {
+            process.close_stdin();
         }
+        self.enter(Stage::Exiting, EXIT_TIMEOUT);
     }
 
-    fn clean_up(&mut self, is_success: bool, clusters: &dyn TemporaryClusters) {
-        self.coordinator.stdin = None;
-        let may_block = !is_success && matches!(self.job.cluster, Cluster::Mounted(_));
-        let deadline = Instant::now() + if may_block { FAILURE_CLEANUP_TIMEOUT } else { CLEANUP_TIMEOUT };
-        while self.is_coordinator_running && self.next_event(Some(deadline)).is_some() {}
-        // The cluster remains if the coordinator was killed or has failed to remove it.
-        if let Cluster::Temporary(cluster) = &self.job.cluster
-            && let Err(error) = cluster.remove(clusters)
-        {
-            eprintln!("scifs: {error}");
+    fn kill_processes(&mut self) {
+        for process in &self.processes {
+            self.supervisor.signal(process.pid(), SIGKILL);
+        }
+        self.enter(Stage::Killing, KILL_TIMEOUT);
+    }
+
+    fn clean_up(&mut self) {
+        if self.coordinator.take().is_none() {
+            self.stage = Stage::Finished;
+        } else if self.result.is_err() && matches!(self.job.cluster, Cluster::Mounted(_)) {
+            self.enter(Stage::CleaningUp, FAILURE_CLEANUP_TIMEOUT);
+        } else {
+            self.enter(Stage::CleaningUp, CLEANUP_TIMEOUT);
         }
     }
 }
@@ -246,19 +273,4 @@ impl<'a, R: Runtime> Launcher<'a, R> {
 fn print_in_background(text: String) {
     // The launcher drops a thread dump if the standard output is closed.
     thread::spawn(move || drop(io::stdout().write_all(text.as_bytes())));
-}
-
-/// Turns signals into events. Those that are ignored, as under nohup(1), stay ignored for the processes too.
-fn watch_signals(events: Sender<Event>) -> Result<(), CliError> {
-    let terminating = sys::unless_ignored(&[SIGHUP, SIGINT, SIGTERM]).map_err(CliError::Signals)?;
-    let mut signals = SignalsInfo::<WithRawSiginfo>::new(terminating.into_iter().chain([SIGQUIT, SIGCHLD]))
-        .map_err(CliError::Signals)?;
-    thread::spawn(move || {
-        for info in signals.forever() {
-            let is_from_kernel = info.si_code == libc::SI_KERNEL;
-            // The receiver is gone only if the process is about to exit.
-            let _ = events.send(Event::Signal { number: info.si_signo, is_from_kernel });
-        }
-    });
-    Ok(())
 }

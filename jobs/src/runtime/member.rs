@@ -22,9 +22,10 @@ use serde::{Deserialize, Serialize};
 
 use super::coordinator::{Event, Events};
 use super::job::{Job, Membership};
-use super::protocol::{Failure, Outcome, Start};
+use super::protocol::{Outcome, Start};
 use super::{Inspector, Runtime};
 use crate::error::{IoContext, JobError};
+use crate::failure::Failure;
 use crate::monitor::LocalNode;
 use crate::rank::describe_ranks;
 use crate::rank_file::{RankFile, check_private, list, unless_gone};
@@ -265,7 +266,7 @@ impl Rank<'_> {
         let local = self.node.clone();
         thread::spawn(move || {
             let rank = format!("rank {rank} ({})", member.launcher);
-            let lost = |cause: String| Outcome::Failed(Failure::new(&cause));
+            let lost = |cause: String| Outcome::Failed(Failure::of_job(&cause));
             events.send(Event::Remote(match (wait_for_outcome(&file), member.node) {
                 (Ok(Some(outcome)), _) => outcome,
                 (Ok(None), Some(node)) if local.has_failed(&node) => {

@@ -5,18 +5,15 @@ use std::os::fd::AsRawFd;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::Path;
 use std::process::{Child, ExitStatus, Stdio};
-use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process};
-
-use super::protocol::{Failure, Outcome, Start};
+use super::protocol::{Outcome, Start};
 use super::{Job, Rank, Runtime};
 use crate::error::{IoContext, JobError};
-use crate::sys::tie_to_parent;
+use crate::failure::{Failure, signal_code};
+use crate::supervisor::Supervisor;
+use crate::sys::pass_descriptor;
 use crate::text::{describe_process, signal_name};
 
-/// How long to wait for a process after SIGKILL. Without a quorum, closing its files takes several timeouts.
-pub(super) const KILL_TIMEOUT: Duration = Duration::from_millis(500);
 const REPORT_BYTES_MAX: usize = 1024;
 
 #[derive(Debug)]
@@ -25,12 +22,11 @@ pub(super) struct RankProcess {
     child: Child,
     /// The pipe to which the runtime writes its reason before it kills the process.
     report: PipeReader,
-    is_reaped: bool,
 }
 
 impl RankProcess {
-    /// Starts a process that is killed when the calling thread exits.
-    pub(super) fn spawn(
+    pub(super) fn spawn<I, T>(
+        supervisor: &mut Supervisor<I, T>,
         runtime: &impl Runtime,
         job: &Job,
         start: &Start,
@@ -45,23 +41,12 @@ impl RankProcess {
             // The terminal's signals reach only the foreground process group.
             command.stdin(Stdio::piped()).stdout(io::stderr()).process_group(0);
         }
-        let child = tie_to_parent(&mut command, Some(writer.as_raw_fd())).spawn();
-        Ok(Self { rank, child: child.context("run", command.get_program())?, report, is_reaped: false })
+        let child = supervisor.spawn_command(pass_descriptor(&mut command, writer.as_raw_fd()));
+        Ok(Self { rank, child: child.context("run", command.get_program())?, report })
     }
 
     pub(super) fn pid(&self) -> u32 {
         self.child.id()
-    }
-
-    pub(super) fn is_reaped(&self) -> bool {
-        self.is_reaped
-    }
-
-    pub(super) fn signal(&self, signal: Signal) {
-        if !self.is_reaped {
-            // A child that has not been reaped always exists.
-            let _ = kill_process(Pid::from_child(&self.child), signal);
-        }
     }
 
     /// Tells the process of a rank other than 0 to exit.
@@ -69,18 +54,13 @@ impl RankProcess {
         self.child.stdin = None;
     }
 
-    /// Returns the outcome once, after the process has exited. `received` lists the signals sent to the job.
-    pub(super) fn reap<R: Runtime>(&mut self, received: &[i32]) -> Option<Outcome> {
-        if self.is_reaped {
-            return None;
-        }
-        let status = self.child.try_wait().ok().flatten()?;
-        self.is_reaped = true;
+    /// Returns what the exit of the process means. `received` lists the signals sent to the job.
+    pub(super) fn on_exit<R: Runtime>(mut self, status: ExitStatus, received: &[i32]) -> Outcome {
         R::clean_up_after(self.pid());
         let mut report = [0; REPORT_BYTES_MAX];
         let length = self.report.read(&mut report).unwrap_or(0);
         let report = String::from_utf8_lossy(&report[..length]);
-        Some(self.interpret::<R>(status, report.lines().next(), received))
+        self.interpret::<R>(status, report.lines().next(), received)
     }
 
     fn interpret<R: Runtime>(&self, status: ExitStatus, report: Option<&str>, received: &[i32]) -> Outcome {
@@ -93,10 +73,10 @@ impl RankProcess {
             (None, None) => Outcome::Symptom(format!("{process} exited early with status {code}")),
             // The process had not installed its signal handlers yet.
             (Some(signal), None) if self.rank == 0 && received.contains(&signal) => {
-                Outcome::Exited(128 + signal as u8)
+                Outcome::Exited(signal_code(signal))
             }
             (Some(signal), None) => {
-                Outcome::Failed(Failure::new(&format!("{process} was killed by {}", signal_name(signal))))
+                Outcome::Failed(Failure::of_job(&format!("{process} was killed by {}", signal_name(signal))))
             }
         }
     }

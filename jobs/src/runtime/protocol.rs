@@ -1,14 +1,16 @@
-//! The messages between the launcher and its coordinator: one line of JSON each, on the coordinator's
-//! standard input and output. End of file tells the coordinator to clean up, and the launcher that it has.
+//! The messages between the launcher and its coordinator. End of file tells the coordinator to clean up, and
+//! the launcher that it has.
 
-use std::io;
+use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
+use std::sync::Arc;
 
-use scifs::exit::Exit;
-use scifs_command::{CliError, Process};
+use parking_lot::Mutex;
+use scifs_command::Process;
 use serde::{Deserialize, Serialize};
 
 use super::Job;
+use crate::failure::Failure;
 use crate::lines;
 
 /// A message from the launcher.
@@ -55,33 +57,15 @@ pub(super) enum Outcome {
     Symptom(String),
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Failure {
-    message: String,
-    exit: u8,
-}
-
-impl Failure {
-    /// Describes the failure of a running job.
-    pub(super) fn new(cause: &str) -> Self {
-        Self { message: format!("the job failed: {cause}"), exit: Exit::Failed.code() }
-    }
-
-    pub(super) fn from_error(error: impl Into<CliError>) -> Self {
-        let error = error.into();
-        Self { message: error.to_string(), exit: error.exit().code() }
-    }
-
-    pub(super) fn into_error(self) -> CliError {
-        CliError::Reported { message: self.message, exit: Exit::from_code(self.exit).unwrap_or(Exit::Failed) }
-    }
-}
-
 /// Lets a coordinator print through its launcher, because it has no standard streams of its own.
 #[derive(Clone, Debug)]
-pub struct Console(pub(super) ());
+pub struct Console(Arc<Mutex<UnixStream>>);
 
 impl Console {
+    pub(super) fn new(launcher: UnixStream) -> Self {
+        Self(Arc::new(Mutex::new(launcher)))
+    }
+
     /// Writes to the standard output.
     pub fn print(&self, text: String) {
         self.send(&Instruction::Print(text));
@@ -93,6 +77,6 @@ impl Console {
     }
 
     pub(super) fn send(&self, instruction: &Instruction) {
-        lines::send(io::stdout(), instruction);
+        lines::send(&*self.0.lock(), instruction);
     }
 }

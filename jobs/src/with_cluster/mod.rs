@@ -1,9 +1,9 @@
 //! `scifs with-cluster`: runs a command on a private cluster that lasts as long as the job.
 //!
-//! Each rank is a launcher and a [`supervisor`], which a [`Relay`] connects. The supervisor has the
+//! Each rank is a launcher and a supervisor, which a [`Relay`] connects. The supervisor has the
 //! [`JobCluster`](crate::cluster::JobCluster) and runs the command.
 
-mod supervisor;
+mod role;
 
 use std::ffi::OsString;
 use std::os::fd::RawFd;
@@ -16,10 +16,12 @@ use scifs::exit::Exit;
 use scifs_command::CliError;
 
 use crate::cluster::{self, Config};
-use crate::relay::{self, Relay};
+use crate::failure::exit_code;
+use crate::relay::Relay;
+use crate::supervisor::Supervisor;
 use crate::{children, rank, sys, text};
 
-pub use crate::cluster::Detach;
+pub use crate::daemon::Detach;
 
 /// Names a file to which a command appends a byte to declare that it survives the loss of ranks and nodes.
 pub(crate) const SURVIVOR_VARIABLE: &str = "SCIFS_SURVIVOR_FILE";
@@ -101,9 +103,8 @@ pub fn run(args: &Args, detach: Detach) -> Result<(), CliError> {
         options: args.options.clone(),
         detach,
     };
-    children::adopt_orphans()?;
     let code = match launcher {
-        Some(pipe) => supervisor::run(args, config, pipe.into())?,
+        Some(pipe) => role::run(args, config, pipe.into())?,
         None => {
             config.check()?;
             launch(&config)?
@@ -114,10 +115,11 @@ pub fn run(args: &Args, detach: Detach) -> Result<(), CliError> {
 
 /// Runs the supervisor, and returns its exit code.
 fn launch(config: &Config) -> Result<u8, CliError> {
-    let signals = relay::catch_signals()?;
+    let mut relay = Relay::new(Supervisor::new()?)?;
     let arguments: Vec<_> = std::env::args_os().skip(2).collect();
-    let status = Relay::spawn("with-cluster", &arguments)?.wait(signals)?;
-    let Some(signal) = status.signal() else { return Ok(relay::exit_code(status)) };
+    relay.spawn("with-cluster", &arguments)?;
+    let status = relay.wait()[0];
+    let Some(signal) = status.signal() else { return Ok(exit_code(status)) };
     cluster::remove_abandoned(config.detach);
     children::kill_all();
     let signal = text::signal_name(signal);

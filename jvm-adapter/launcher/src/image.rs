@@ -60,7 +60,7 @@ fn hash(value: impl Hash) -> String {
 fn build(jdk: &Jdk, jar: &Path, dir: &Path) -> Result<(), JavaError> {
     let mut command = jdk::tool(&jdk.java());
     command.args(["-XX:-UsePerfData", "-cp"]).arg(jar).arg(BUILDER).arg(dir);
-    let output = tie_to_parent(&mut command, None).output().context("run", jdk.java())?;
+    let output = tie_to_parent(&mut command).output().context("run", jdk.java())?;
     if !output.status.success() {
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).trim_end().to_owned();
         return Err(JavaError::Image { home: jdk.home.clone(), status: output.status, output: text });

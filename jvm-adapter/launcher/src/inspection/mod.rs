@@ -185,7 +185,7 @@ impl JvmInspector {
         // SIGQUIT would send the dump to the JVM's own output, which may be on another machine.
         let mut jcmd = jdk::tool(&self.java.jcmd);
         jcmd.args(["-J-XX:-UsePerfData", &jvm.pid().to_string(), "Thread.print"]);
-        let text = match tie_to_parent(&mut jcmd, None).output() {
+        let text = match tie_to_parent(&mut jcmd).output() {
             Ok(output) => String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned(),
             Err(error) => format!("cannot run {}: {error}\n", self.java.jcmd.display()),
         };
