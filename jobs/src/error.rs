@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 use scifs::exit::Exit;
 use scifs_command::CommandError;
 
+use crate::rendezvous::Absence;
+
 #[derive(Debug, thiserror::Error)]
 pub enum JobError {
     #[error("pass --nodes N for a temporary cluster on this machine, or --mount DIR for an existing cluster")]
@@ -25,11 +27,8 @@ pub enum JobError {
     Duplicate { rank: u32, name: String, holder: String },
     #[error("rank {rank} was started with size {size}, but rank 0 with size {expected}; use the same size")]
     SizeMismatch { rank: u32, size: u32, expected: u32 },
-    #[error(
-        "{ranks} of job {name} did not arrive within {seconds} s; start every rank with the same job name on \
-         the same cluster, or raise --timeout"
-    )]
-    Absent { ranks: String, name: String, seconds: u64 },
+    #[error("{0}; start every rank with the same job name on the same cluster, or raise --timeout")]
+    Absent(Absence),
     #[error("cannot {operation} {path}: {source}{}", hint(source))]
     Io { operation: &'static str, path: PathBuf, source: io::Error },
 }
@@ -48,7 +47,7 @@ impl CommandError for JobError {
     fn exit(&self) -> Exit {
         match self {
             Self::Io { .. } => Exit::System,
-            Self::Absent { .. } => Exit::Failed,
+            Self::Absent(_) => Exit::Failed,
             _ => Exit::Usage,
         }
     }

@@ -12,8 +12,8 @@ mod failure;
 mod lines;
 mod monitor;
 mod rank;
-mod rank_file;
 mod relay;
+mod rendezvous;
 pub mod restart;
 pub mod runtime;
 mod supervisor;
@@ -51,8 +51,10 @@ impl Site {
         self.mount.clone().or(inherited.map(PathBuf::from))
     }
 
-    fn given(&self) -> rank::Partial {
-        rank::Partial { job: self.job.clone(), rank: self.rank, size: self.size }
+    /// Completes the options from the environment. A job of one rank is named `unique` by default.
+    fn place(&self, unique: &str) -> Result<rendezvous::Place, rank::RankError> {
+        let given = rank::Partial { job: self.job.clone(), rank: self.rank, size: self.size };
+        given.or_environment()?.complete(unique, self.timeout)
     }
 }
 

@@ -2,10 +2,13 @@
 
 use std::fs;
 use std::process::Command;
+use std::time::Duration;
 
 use scifs::exit::Exit;
 use scifs_client::JOB_NAME_VARIABLE;
 use scifs_command::CommandError;
+
+use crate::rendezvous::Place;
 
 pub(crate) const RANK_VARIABLE: &str = "SCIFS_RANK";
 pub(crate) const SIZE_VARIABLE: &str = "SCIFS_SIZE";
@@ -101,8 +104,8 @@ impl Partial {
         Ok(self)
     }
 
-    /// Returns the name, the rank and the size. A job of one rank is named `unique` by default.
-    pub(crate) fn complete(self, unique: &str) -> Result<(String, u32, u32), RankError> {
+    /// Checks that nothing is missing. A job of one rank is named `unique` by default.
+    pub(crate) fn complete(self, unique: &str, timeout: Duration) -> Result<Place, RankError> {
         let missing = |what, option| Err(RankError::Incomplete { what, option });
         let (rank, size) = match (self.rank, self.size) {
             (Some(rank), Some(size)) if rank < size => (rank, size),
@@ -115,8 +118,8 @@ impl Partial {
             Some(name) if name.contains('/') || !(1..=NAME_BYTES_MAX).contains(&name.len()) => {
                 Err(RankError::JobName(name))
             }
-            Some(name) => Ok((name, rank, size)),
-            None if size == 1 => Ok((unique.into(), rank, size)),
+            Some(name) => Ok(Place { name, rank, size, timeout }),
+            None if size == 1 => Ok(Place { name: unique.into(), rank, size, timeout }),
             None => missing("job's name", "the same --job NAME to all ranks"),
         }
     }
@@ -177,8 +180,8 @@ mod tests {
             environment.split(' ').find_map(|it| Some(it.strip_prefix(name)?.strip_prefix('=')?.to_owned()))
         };
         let given = Partial { size, ..Partial::default() };
-        match given.or_variables(get).and_then(|it| it.complete("new")) {
-            Ok((name, rank, size)) => format!("{name} {rank}/{size}"),
+        match given.or_variables(get).and_then(|it| it.complete("new", Duration::ZERO)) {
+            Ok(Place { name, rank, size, .. }) => format!("{name} {rank}/{size}"),
             Err(error) => error.to_string(),
         }
     }

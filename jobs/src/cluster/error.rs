@@ -7,6 +7,7 @@ use scifs::exit::Exit;
 use scifs_command::CommandError;
 
 use crate::failure::Failure;
+use crate::rendezvous::Absence;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ClusterError {
@@ -25,24 +26,20 @@ pub(super) enum ClusterError {
     #[error("rank 0 cannot accept the other ranks: {0}; it needs a descriptor for each (ulimit -n)")]
     Listen(io::Error),
     #[error(
-        "rank 0 of job {name} did not arrive within {seconds} s, or its host does not share {dir}; check its \
-         output, choose another --shared-dir, or raise --timeout"
+        "{absence}, or its host does not share {dir}; check its output, choose another --shared-dir, or \
+         raise --timeout"
     )]
-    NoInvitation { name: String, seconds: u64, dir: PathBuf },
+    NoInvitation { absence: Absence, dir: PathBuf },
     #[error(
         "cannot reach rank 0 of job {name} within {seconds} s ({attempts}); check that it is running, and \
          that no firewall blocks TCP between the job's hosts"
     )]
     Unreachable { name: String, seconds: u64, attempts: String },
     #[error(
-        "{ranks} of job {name} did not arrive within {seconds} s; check that every rank was started and that \
-         its host shares {dir} (see --shared-dir), or raise --timeout"
+        "{absence}; check that every rank was started and that its host shares {dir} (see --shared-dir), or \
+         raise --timeout"
     )]
-    Absent { ranks: String, name: String, seconds: u64, dir: PathBuf },
-    #[error("rank {rank} of job {name} was started twice; use each rank and job name only once")]
-    Duplicate { rank: u32, name: String },
-    #[error("rank {rank} was started with size {size}, but rank 0 with size {expected}; use the same size")]
-    SizeMismatch { rank: u32, size: u32, expected: u32 },
+    Absent { absence: Absence, dir: PathBuf },
     #[error(
         "{ranks} did not mount within {seconds} s; check that no firewall blocks TCP between the job's \
          hosts, or raise --timeout"
@@ -76,9 +73,7 @@ impl CommandError for ClusterError {
             | Self::NoSharedDir
             | Self::SharedDir { .. }
             | Self::ForeignInvitation(_)
-            | Self::Interface { .. }
-            | Self::Duplicate { .. }
-            | Self::SizeMismatch { .. } => Exit::Usage,
+            | Self::Interface { .. } => Exit::Usage,
             Self::Listen(_) | Self::Local { .. } | Self::Spawn { .. } | Self::Random(_) => Exit::System,
             Self::NoInvitation { .. }
             | Self::Unreachable { .. }

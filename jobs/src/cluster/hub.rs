@@ -19,8 +19,10 @@ use super::handshakes::Handshakes;
 use super::invitation::{Invitation, Published};
 use super::messages::{Arrival, Instruction, Key, NodePlan, Report};
 use super::{Config, host_name, random};
+use crate::error::JobError;
 use crate::failure::Failure;
 use crate::rank::describe_ranks;
+use crate::rendezvous::Gathering;
 use crate::sys::interface_addresses;
 
 #[derive(Debug)]
@@ -30,7 +32,7 @@ impl Hub {
     /// Starts the hub, and returns it with the channel of rank 0. It runs until that channel is closed.
     pub(super) fn open(config: &Config) -> Result<(Self, Channel), ClusterError> {
         let (listener, addresses) = listen(config)?;
-        let invitation = Invitation { job: config.name.clone(), addresses, key: Key(random()?) };
+        let invitation = Invitation { job: config.place.name.clone(), addresses, key: Key(random()?) };
         let (sender, inputs) = unbounded();
         let listener = Arc::new(listener);
         thread::spawn({
@@ -49,8 +51,11 @@ impl Hub {
             invitation,
             sender,
             seats: BTreeMap::new(),
-            phase: Phase::Gathering { _door: door, published: None },
-            deadline: Instant::now() + config.timeout,
+            phase: Phase::Gathering {
+                gathering: Gathering::new(&config.place),
+                _door: door,
+                published: None,
+            },
         };
         Ok((Self(thread::spawn(move || roster.run(&inputs))), channel))
     }
@@ -72,7 +77,7 @@ fn listen(config: &Config) -> Result<(TcpListener, Vec<SocketAddr>), ClusterErro
             let available: Vec<_> = all.iter().map(|it| format!("{} ({})", it.interface, it.ip)).collect();
             return Err(ClusterError::Interface { name: name.clone(), available: available.join(", ") });
         }
-        None if config.size == 1 => Some(Ipv4Addr::LOCALHOST.into()),
+        None if config.place.size == 1 => Some(Ipv4Addr::LOCALHOST.into()),
         None => None,
     };
     if let Some(ip) = only {
@@ -150,12 +155,14 @@ fn accept_ranks(listener: &TcpListener, key: Key, inputs: &Sender<Input>) {
 enum Phase {
     /// Some ranks have not arrived. The invitation is published once rank 0 has.
     Gathering {
+        gathering: Gathering,
         _door: Door,
         published: Option<Published>,
     },
     /// The nodes of these ranks have not mounted.
     Mounting {
         pending: Vec<u32>,
+        deadline: Instant,
     },
     Running,
     Failed(Failure),
@@ -184,15 +191,14 @@ struct Roster {
     sender: Sender<Input>,
     seats: BTreeMap<u32, Seat>,
     phase: Phase,
-    /// The end of the time for gathering or mounting.
-    deadline: Instant,
 }
 
 impl Roster {
     fn run(mut self, inputs: &Receiver<Input>) {
         loop {
-            let input = match self.phase {
-                Phase::Gathering { .. } | Phase::Mounting { .. } => inputs.recv_deadline(self.deadline).ok(),
+            let input = match &self.phase {
+                Phase::Gathering { gathering, .. } => inputs.recv_deadline(gathering.deadline()).ok(),
+                Phase::Mounting { deadline, .. } => inputs.recv_deadline(*deadline).ok(),
                 _ if self.seats.values().all(|seat| seat.is_finished) => break,
                 _ => inputs.recv().ok(),
             };
@@ -212,7 +218,7 @@ impl Roster {
                     }
                 }
                 Some(Input::CannotAccept(error)) => self.abort(Failure::from(ClusterError::Listen(error))),
-                None => self.abort(Failure::from(self.describe_timeout())),
+                None => self.on_timeout(),
             }
         }
         for seat in self.seats.values() {
@@ -221,12 +227,16 @@ impl Roster {
     }
 
     fn on_arrival(&mut self, channel: Channel, arrival: Arrival) {
-        let Arrival { rank, size, .. } = arrival;
-        let expected = self.config.size;
-        if size != expected {
-            self.abort(Failure::from(ClusterError::SizeMismatch { rank, size, expected }));
-        } else if self.seats.contains_key(&rank) {
-            self.abort(Failure::from(ClusterError::Duplicate { rank, name: self.config.name.clone() }));
+        let rank = arrival.place.rank;
+        if let Err(error) = arrival.place.check_size(self.config.place.size) {
+            self.abort(Failure::fatal(error));
+        } else if let Some(seat) = self.seats.get(&rank) {
+            let holder = format!("on {}", seat.arrival.host.name);
+            self.abort(Failure::fatal(JobError::Duplicate {
+                rank,
+                name: self.config.place.name.clone(),
+                holder,
+            }));
         }
         if let Phase::Failed(failure) = &self.phase {
             channel.send(&Instruction::Abort(failure.clone()));
@@ -243,12 +253,22 @@ impl Roster {
             }
             let _ = inputs.send(Input::Lost(rank));
         });
-        if self.seats.len() == expected as usize {
-            self.start_first_node();
-        } else if let Phase::Gathering { published: published @ None, .. } = &mut self.phase {
-            match self.invitation.publish(&self.config) {
+        self.gather();
+    }
+
+    /// Starts the nodes once all ranks have arrived, and invites them until then.
+    fn gather(&mut self) {
+        let Phase::Gathering { gathering, published, .. } = &mut self.phase else { return };
+        match gathering.is_complete(|rank| self.seats.contains_key(&rank)) {
+            Ok(true) => self.start_first_node(),
+            Ok(false) if published.is_some() => {}
+            Ok(false) => match self.invitation.publish(&self.config) {
                 Ok(file) => *published = Some(file),
                 Err(error) => self.abort(Failure::from(error)),
+            },
+            Err(absence) => {
+                let dir = self.config.shared_dir.clone().unwrap_or_default();
+                self.abort(Failure::from(ClusterError::Absent { absence, dir }));
             }
         }
     }
@@ -260,8 +280,7 @@ impl Roster {
         }
         let mut pending: Vec<_> = node_ranks.into_values().collect();
         pending.sort_unstable();
-        self.phase = Phase::Mounting { pending };
-        self.deadline = Instant::now() + self.config.timeout;
+        self.phase = Phase::Mounting { pending, deadline: Instant::now() + self.config.place.timeout };
         self.start_node(0, None);
     }
 
@@ -287,7 +306,7 @@ impl Roster {
     }
 
     fn on_mounted(&mut self, rank: u32, address: &str) {
-        let Phase::Mounting { pending } = &mut self.phase else { return };
+        let Phase::Mounting { pending, .. } = &mut self.phase else { return };
         pending.retain(|other| *other != rank);
         if pending.is_empty() {
             self.phase = Phase::Running;
@@ -319,20 +338,12 @@ impl Roster {
         }
     }
 
-    fn describe_timeout(&self) -> ClusterError {
-        let Config { name, size, timeout, shared_dir, .. } = &self.config;
-        let seconds = timeout.as_secs();
-        if let Phase::Mounting { pending } = &self.phase {
-            // The others start only after rank 0.
-            let late = if pending.contains(&0) { &[0] } else { &pending[..] };
-            return ClusterError::NotMounted { ranks: describe_ranks(late.iter().copied()), seconds };
-        }
-        let ranks = describe_ranks((0..*size).filter(|rank| !self.seats.contains_key(rank)));
-        ClusterError::Absent {
-            ranks,
-            name: name.clone(),
-            seconds,
-            dir: shared_dir.clone().unwrap_or_default(),
-        }
+    fn on_timeout(&mut self) {
+        let Phase::Mounting { pending, .. } = &self.phase else { return self.gather() };
+        // The others start only after rank 0.
+        let late = if pending.contains(&0) { &[0] } else { &pending[..] };
+        let ranks = describe_ranks(late.iter().copied());
+        let seconds = self.config.place.timeout.as_secs();
+        self.abort(Failure::from(ClusterError::NotMounted { ranks, seconds }));
     }
 }

@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -18,6 +18,7 @@ use super::channel::Channel;
 use super::error::ClusterError;
 use super::messages::Key;
 use super::{Config, random};
+use crate::rendezvous::Gathering;
 
 /// The interval grows, to spare the file server when many ranks wait.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(10);
@@ -104,12 +105,12 @@ impl Invitation {
 /// Waits for the invitation, and connects to the hub.
 pub(super) fn accept(config: &Config) -> Result<Channel, ClusterError> {
     let dir = shared_dir(config)?;
-    let deadline = Instant::now() + config.timeout;
+    let gathering = Gathering::new(&config.place);
     let mut interval = POLL_INTERVAL_MIN;
     let mut failed_attempts = None;
-    loop {
+    let absence = loop {
         if let Some(invitation) = Invitation::read(dir, &file_name(config))? {
-            if invitation.job != config.name {
+            if invitation.job != config.place.name {
                 return Err(ClusterError::ForeignInvitation(dir.join(file_name(config))));
             }
             match invitation.connect() {
@@ -117,17 +118,17 @@ pub(super) fn accept(config: &Config) -> Result<Channel, ClusterError> {
                 Err(attempts) => failed_attempts = Some(attempts),
             }
         }
-        if Instant::now() > deadline {
-            break;
+        if let Err(absence) = gathering.keep_waiting_for([0]) {
+            break absence;
         }
         thread::sleep(interval);
         interval = POLL_INTERVAL_MAX.min(2 * interval);
-    }
-    let name = config.name.clone();
-    let seconds = config.timeout.as_secs();
+    };
+    let name = config.place.name.clone();
+    let seconds = config.place.timeout.as_secs();
     Err(match failed_attempts {
         Some(attempts) => ClusterError::Unreachable { name, seconds, attempts },
-        None => ClusterError::NoInvitation { name, seconds, dir: dir.into() },
+        None => ClusterError::NoInvitation { absence, dir: dir.into() },
     })
 }
 
@@ -136,7 +137,7 @@ fn shared_dir(config: &Config) -> Result<&Path, ClusterError> {
 }
 
 fn file_name(config: &Config) -> String {
-    format!(".scifs-invitation-{}-{}", rustix::process::getuid().as_raw(), config.name)
+    format!(".scifs-invitation-{}-{}", rustix::process::getuid().as_raw(), config.place.name)
 }
 
 fn is_private(file: &File) -> io::Result<bool> {

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Config;
 use crate::failure::Failure;
+use crate::rendezvous::Place;
 
 /// A message from a rank.
 #[derive(Debug, Serialize, Deserialize)]
@@ -41,8 +42,7 @@ pub(super) enum Instruction {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Arrival {
-    pub(super) rank: u32,
-    pub(super) size: u32,
+    pub(super) place: Place,
     pub(super) host: Host,
     /// The CPUs to which the job's launcher has bound the rank.
     pub(super) cpus: Vec<usize>,
@@ -53,7 +53,7 @@ impl Arrival {
         // The call fails on a machine with more CPUs than a set can hold. The node then inherits the affinity.
         let affinity = sched_getaffinity(None).unwrap_or_default();
         let cpus = (0..CpuSet::MAX_CPU).filter(|cpu| affinity.is_set(*cpu)).collect();
-        Self { rank: config.rank, size: config.size, host: Host::of_this_process(), cpus }
+        Self { place: config.place.clone(), host: Host::of_this_process(), cpus }
     }
 }
 

@@ -21,13 +21,13 @@ mod node;
 use std::path::PathBuf;
 use std::process::ExitStatus;
 use std::thread;
-use std::time::Duration;
 
 use scifs::options::Options;
 use scifs_command::CliError;
 
 use crate::daemon::{Detach, News};
 use crate::failure::Failure;
+use crate::rendezvous::Place;
 use crate::supervisor::Supervisor;
 use channel::Channel;
 use error::ClusterError;
@@ -39,16 +39,12 @@ pub(crate) use directory::{Paths, remove_abandoned};
 
 #[derive(Clone, Debug)]
 pub(crate) struct Config {
-    /// The job's name, which concurrent jobs of a user must not share.
-    pub(crate) name: String,
-    pub(crate) rank: u32,
-    pub(crate) size: u32,
+    /// Its timeout applies to the arrival of the ranks, and then again to the mounts.
+    pub(crate) place: Place,
     /// Holds the invitation. A job of one rank needs none.
     pub(crate) shared_dir: Option<PathBuf>,
     /// The network interface of rank 0 through which the others reach it.
     pub(crate) interface: Option<String>,
-    /// How long the ranks may take to arrive, and then the nodes to mount.
-    pub(crate) timeout: Duration,
     /// The lists of mount options.
     pub(crate) options: Vec<String>,
     pub(crate) detach: Detach,
@@ -75,7 +71,7 @@ impl Config {
 
     /// Identifies this rank in a message that other hosts may print.
     pub(crate) fn describe_rank(&self) -> String {
-        format!("rank {} on {}", self.rank, host_name())
+        format!("rank {} on {}", self.place.rank, host_name())
     }
 }
 
@@ -119,7 +115,7 @@ impl JobCluster {
     /// Starts to form the cluster.
     pub(crate) fn form<T>(config: Config, supervisor: &Supervisor<Input, T>) -> Result<Self, CliError> {
         let mut cluster = Self { config, channel: None, hub: None, node: None };
-        if cluster.config.rank == 0 {
+        if cluster.config.place.rank == 0 {
             let (hub, channel) = Hub::open(&cluster.config)?;
             cluster.hub = Some(hub);
             cluster.arrive(channel, supervisor);

@@ -41,8 +41,8 @@ impl Node {
     ) -> Result<Self, ClusterError> {
         let is_plain = |c: &char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
         let host: String = host_name().chars().take_while(is_plain).take(HOST_CHARS_MAX).collect();
-        let name = format!("{host}-{}", config.rank);
-        let directories = Directories::create(Paths::new(&plan.id, config.rank))?;
+        let name = format!("{host}-{}", config.place.rank);
+        let directories = Directories::create(Paths::new(&plan.id, config.place.rank))?;
         let Paths { mountpoint, runtime } = &directories.paths;
         let mut options = config.options.clone();
         options.push(format!("listen={}", SocketAddr::new(plan.listen, 0)));

@@ -19,24 +19,21 @@ use scifs_command::CliError;
 use serde::{Deserialize, Serialize};
 use signal_hook::iterator::Signals;
 
-use super::Plan;
-use super::board::{self, Board, Roster};
+use super::board::Board;
 use super::error::RunError;
-use super::record::{Checkpoint, Phase, Progress, Record, Report};
+use super::record::{Checkpoint, Condition, Decision, Phase, Progress, Record};
 use super::store::Store;
+use super::{Plan, venue};
 use crate::error::JobError;
 use crate::failure::Failure;
 use crate::lines;
 use crate::monitor::LocalNode;
-use crate::rank::describe_ranks;
-use crate::rank_file::RankFile;
+use crate::rendezvous::{Gathering, Rendezvous};
 use crate::supervisor::JOB_SIGNALS;
 
 /// The interval grows while nothing happens, so that the steps of a checkpoint follow each other quickly.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(1);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(50);
-/// How long to wait for the launchers of an earlier run. Those of a dead node last for its failure timeout.
-const PREDECESSOR_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Held from claiming the job's output until it is printed, during which the agent must not exit.
 static PRINTING: Mutex<()> = Mutex::new(());
@@ -120,7 +117,7 @@ pub(super) fn run() -> Result<(), CliError> {
         send(&Order::Lost { cause: node.wait_for_loss(|_| {}), is_unmounted: false });
         exit()
     });
-    let order = match Agent::join(&plan, run, &launcher, notes) {
+    let order = match Agent::join(&plan, run, launcher, notes) {
         Ok(agent) => match agent.follow() {
             Ok(()) => return Ok(()),
             Err(error) => describe_loss(&error),
@@ -174,9 +171,7 @@ struct Agent<'a> {
     plan: &'a Plan,
     notes: Receiver<Note>,
     board: Board,
-    roster: Roster,
-    seat: RankFile,
-    report: Report,
+    rendezvous: Rendezvous<Condition>,
     /// The time of the last change, from which the interval between polls follows.
     active_at: Instant,
     /// The step that the agent is taking part in, and its phase.
@@ -188,123 +183,35 @@ struct Agent<'a> {
     has_warned_of_single_node: bool,
 }
 
-/// Joining a run.
 impl<'a> Agent<'a> {
     fn join(
         plan: &'a Plan,
         run: Option<u64>,
-        launcher: &str,
+        launcher: String,
         notes: Receiver<Note>,
     ) -> Result<Self, RunError> {
-        let started = Instant::now();
-        let id = crate::random_id()?;
         let board = if run.is_some() { Board::open(&plan.state)? } else { Board::create(&plan.state)? };
-        // A launcher that returns leaves its rank's name to one that may have been started in its place.
-        let path =
-            board.seat(&if run.is_some() { format!("{id:016x}") } else { format!("rank-{}", plan.rank) });
-        let seat = loop {
-            if let Some(seat) = RankFile::try_create(&path)? {
-                break seat;
-            }
-            if started.elapsed() > PREDECESSOR_TIMEOUT.min(plan.timeout)
-                && let Some(holder) = Roster::default().poll(&board)?.iter().find(|it| it.rank == plan.rank)
-            {
-                return Err(RunError::InUse { dir: plan.state.clone(), holder: holder.description.clone() });
-            }
-            thread::sleep(POLL_INTERVAL_MAX);
-        };
-        let description = format!("rank {} of job {} ({launcher})", plan.rank, plan.name);
-        let mut agent = Self {
+        let (rendezvous, joined) = venue::join(plan, &board, run, launcher)?;
+        send(&Order::Joined { run: joined });
+        Ok(Self {
             plan,
             notes,
             board,
-            roster: Roster::default(),
-            seat,
-            report: Report { id, description, rank: plan.rank, run, ..Report::default() },
-            active_at: started,
+            rendezvous,
+            active_at: Instant::now(),
             current: None,
             outputs: Vec::new(),
             released: None,
             has_warned_of_single_node: run.is_some(),
-        };
-        agent.publish()?;
-        let joined = match run {
-            Some(run) => agent.check_run(run),
-            None => agent.find_run(started),
-        };
-        match joined {
-            Ok(run) => send(&Order::Joined { run }),
-            Err(error) => {
-                // The next run removes a file that remains.
-                let _ = agent.seat.remove();
-                return Err(error);
-            }
-        }
-        Ok(agent)
+        })
     }
 
-    fn check_run(&self, run: u64) -> Result<u64, RunError> {
-        match self.board.record()? {
-            Some(record) if record.run == run => Ok(run),
-            _ => Err(RunError::Gone),
-        }
-    }
-
-    /// Joins the run of this job that is in progress. Rank 0 begins one if there is none.
-    fn find_run(&mut self, started: Instant) -> Result<u64, RunError> {
-        let Plan { state, name, rank, size, timeout, .. } = self.plan;
-        loop {
-            let record = self.board.record()?;
-            let reports = self.roster.poll(&self.board)?;
-            let member =
-                reports.iter().find(|it| record.as_ref().is_some_and(|record| it.run == Some(record.run)));
-            match (&record, member) {
-                (Some(record), Some(_)) if record.name == *name && record.phase != Phase::Ended => {
-                    if record.size != *size {
-                        let mismatch =
-                            JobError::SizeMismatch { rank: *rank, size: *size, expected: record.size };
-                        return Err(mismatch.into());
-                    }
-                    self.report.run = Some(record.run);
-                    self.publish()?;
-                    return Ok(record.run);
-                }
-                (_, Some(member)) if started.elapsed() > PREDECESSOR_TIMEOUT.min(*timeout) => {
-                    return Err(RunError::InUse { dir: state.clone(), holder: member.description.clone() });
-                }
-                (_, Some(_)) => {}
-                (Some(record), None) if *rank == 0 && record.owner != self.plan.owner => {
-                    return Err(RunError::OtherOwner { dir: state.clone(), owner: record.owner.clone() });
-                }
-                (_, None) if *rank == 0 => {
-                    // The run must have a member from its first instant, or it would count as abandoned.
-                    self.report.run = Some(self.report.id);
-                    self.publish()?;
-                    self.board.sweep()?;
-                    self.board.propose(&Record::begin(self.plan, self.report.id, record.as_ref()))?;
-                    continue;
-                }
-                (_, None) if started.elapsed() > *timeout => return Err(self.absent(&[0]).into()),
-                (_, None) => {}
-            }
-            self.wait()?;
-        }
-    }
-
-    fn absent(&self, ranks: &[u32]) -> JobError {
-        let ranks = describe_ranks(ranks.iter().copied());
-        JobError::Absent { ranks, name: self.plan.name.clone(), seconds: self.plan.timeout.as_secs() }
-    }
-}
-
-/// Following the record.
-impl Agent<'_> {
     fn follow(mut self) -> Result<(), RunError> {
-        let deadline = Instant::now() + self.plan.timeout;
+        let gathering = Gathering::new(&self.plan.place);
         let leader_file = self.board.leader_file()?;
         let mut is_leader = false;
         loop {
-            let record = self.board.record()?.filter(|record| Some(record.run) == self.report.run);
+            let record = self.board.record()?.filter(|record| Some(record.run) == self.rendezvous.own().run);
             let record = record.ok_or(RunError::Gone)?;
             if record.phase == Phase::Ended {
                 return self.end(&record);
@@ -313,11 +220,11 @@ impl Agent<'_> {
             self.active_at = Instant::now();
             while self.board.step()? == record.step {
                 // Without its file and its lock, this launcher is dead to the others.
-                if !self.seat.try_own()? {
+                if !self.rendezvous.file().try_own()? {
                     return Err(RunError::Superseded);
                 }
                 is_leader = is_leader || leader_file.try_lock()?;
-                if is_leader && self.lead(&record, deadline)? {
+                if is_leader && self.lead(&record, &gathering)? {
                     break;
                 }
                 self.wait()?;
@@ -326,19 +233,25 @@ impl Agent<'_> {
     }
 
     /// Proposes the next step if that is due, and returns whether it was.
-    fn lead(&mut self, record: &Record, gathering_deadline: Instant) -> Result<bool, RunError> {
-        let mut reports = self.roster.poll(&self.board)?;
+    fn lead(&mut self, record: &Record, gathering: &Gathering) -> Result<bool, RunError> {
+        let mut reports = self.rendezvous.members()?;
         reports.retain(|report| report.run == Some(record.run));
-        if let Some(decision) = record.decide(&reports) {
-            if self.board.propose(&decision.record)?
-                && let Some(text) = decision.announcement
-            {
-                warn(text);
-            }
-        } else if record.phase == Phase::Gathering && Instant::now() > gathering_deadline {
-            self.board.propose(&record.abort(Failure::fatal(self.absent(&record.absent_ranks(&reports)))))?;
-        } else {
-            return Ok(false);
+        let decision = match record.decide(&reports) {
+            Some(decision) => decision,
+            None if record.phase != Phase::Gathering => return Ok(false),
+            None => match gathering.is_complete(|rank| reports.iter().any(|it| it.place.rank == rank)) {
+                Ok(true) => record.resume(),
+                Ok(false) => return Ok(false),
+                Err(absence) => {
+                    let failure = Failure::fatal(JobError::Absent(absence));
+                    Decision { record: record.abort(failure), announcement: None }
+                }
+            },
+        };
+        if self.board.propose(&decision.record)?
+            && let Some(text) = decision.announcement
+        {
+            warn(text);
         }
         Ok(true)
     }
@@ -360,27 +273,30 @@ impl Agent<'_> {
         match self.current {
             // The failures until now are those of the ranks that have just been killed.
             Some((step, Phase::Stopping { .. })) if step == progress.step => {
-                self.report.failure.take_if(|failure| !failure.is_fatal);
+                self.rendezvous.state_mut().failure.take_if(|failure| !failure.is_fatal);
                 // A slow pause can name its files until now. Their descriptors are about to be reused.
                 self.outputs.clear();
             }
             // Other nodes are about to read what the ranks have stored.
-            Some((step, Phase::Pausing { .. })) if step == progress.step => self.seat.release_stores()?,
+            Some((step, Phase::Pausing { .. })) if step == progress.step => {
+                self.rendezvous.file().release_stores()?
+            }
             _ => {}
         }
-        self.report.progress = progress;
+        self.rendezvous.state_mut().progress = progress;
         self.publish()
     }
 
     fn fail(&mut self, failure: Failure) -> Result<(), RunError> {
-        if self.report.failure.as_ref().is_none_or(|first| failure.is_fatal && !first.is_fatal) {
-            self.report.failure = Some(failure);
+        let reported = &mut self.rendezvous.state_mut().failure;
+        if reported.as_ref().is_none_or(|first| failure.is_fatal && !first.is_fatal) {
+            *reported = Some(failure);
         }
         self.publish()
     }
 
     fn publish(&self) -> Result<(), RunError> {
-        Ok(board::publish(&self.seat, &self.report)?)
+        Ok(self.rendezvous.publish()?)
     }
 
     /// Does this launcher's part of a step, or has the supervisor do it.
@@ -391,13 +307,13 @@ impl Agent<'_> {
             send(&Order::Stop { step });
             return Ok(());
         }
-        let ranks = record.ranks_of(self.report.id);
+        let ranks = record.ranks_of(self.rendezvous.own().id);
         if ranks.is_empty() {
             return Ok(());
         }
         match self.work(record, &ranks) {
             Ok(true) => {
-                self.report.progress = Progress { step, ..Progress::default() };
+                self.rendezvous.state_mut().progress = Progress { step, ..Progress::default() };
                 self.publish()
             }
             Ok(false) => Ok(()),
@@ -480,20 +396,20 @@ impl Agent<'_> {
     }
 
     fn end(mut self, record: &Record) -> Result<(), RunError> {
-        self.report.failure = None;
+        self.rendezvous.state_mut().failure = None;
         // The host of rank 0 may be gone, and no step follows that would replace it.
         let first_host = record.hosts.first().copied();
-        while first_host != Some(self.report.id)
-            && self.roster.poll(&self.board)?.iter().any(|report| Some(report.id) == first_host)
+        while first_host != Some(self.rendezvous.own().id)
+            && self.rendezvous.members()?.iter().any(|report| Some(report.id) == first_host)
         {
             self.wait()?;
         }
         self.release_output(record)?;
         Store::new(&self.board, record).remove_obsolete()?;
-        send(&Order::End(record.failure.clone().or(self.report.failure.take())));
-        self.seat.remove()?;
+        send(&Order::End(record.failure.clone().or(self.rendezvous.state_mut().failure.take())));
+        self.rendezvous.leave()?;
         // A job's own nodes end with their launchers, and the others need a quorum to learn the result.
-        while self.roster.poll(&self.board)?.iter().any(|report| report.run == Some(record.run)) {
+        while self.rendezvous.members()?.iter().any(|report| report.run == Some(record.run)) {
             thread::sleep(5 * POLL_INTERVAL_MIN);
         }
         Ok(())

@@ -3,7 +3,6 @@
 //! Each record is an extended attribute that is named after its step and created exclusively, so a step has
 //! one successor even if several launchers believe that they lead. The highest one counts.
 
-use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsFd;
@@ -14,19 +13,16 @@ use rustix::fs::{XattrFlags, fgetxattr, flistxattr, fremovexattr, fsetxattr};
 use rustix::io::Errno;
 
 use super::error::RunError;
-use super::record::{Record, Report};
+use super::record::Record;
 use crate::error::{IoContext, JobError};
-use crate::rank_file::{RankFile, check_private, list, unless_gone};
+use crate::rendezvous::{RankFile, check_private, unless_gone};
 
 /// The entry of a state directory that marks it as a job's, and is not rolled back.
 pub(crate) const CONTROL_DIR: &str = ".scifs-job";
 const RECORD_PREFIX: &str = "user.step.";
 const RECORD_BYTES_MAX: usize = 32 << 10;
 const NAMES_BYTES_MAX: usize = 4 << 10;
-const LAUNCHER_PREFIX: &str = "launcher-";
 const LEADER_FILE: &str = "leader";
-/// The attribute of a launcher's file.
-const REPORT: &str = "user.report";
 
 #[derive(Debug)]
 pub(super) struct Board {
@@ -120,19 +116,6 @@ impl Board {
         File::options().append(true).create(true).mode(0o600).open(&path).context("create", &path)?;
         RankFile::open(&path)?.ok_or(RunError::Gone)
     }
-
-    /// Returns the path of a launcher's file.
-    pub(super) fn seat(&self, name: &str) -> PathBuf {
-        self.path.join(format!("{LAUNCHER_PREFIX}{name}"))
-    }
-
-    /// Removes the files of dead launchers.
-    pub(super) fn sweep(&self) -> Result<(), JobError> {
-        for path in list(&self.path, LAUNCHER_PREFIX) {
-            RankFile::remove_if_stale(&path)?;
-        }
-        Ok(())
-    }
 }
 
 /// Makes a state directory the working directory. The agent uses only relative paths from then on, so that
@@ -148,41 +131,4 @@ fn enter(state: &Path) -> Result<(), RunError> {
         return Err(RunError::Shared(state.into()));
     }
     Ok(rustix::process::fchdir(&dir).context("enter", state)?)
-}
-
-pub(super) fn publish(seat: &RankFile, report: &Report) -> Result<(), JobError> {
-    seat.set(REPORT, report)
-}
-
-/// The files of the launchers, which stay open between polls.
-#[derive(Debug, Default)]
-pub(super) struct Roster(BTreeMap<PathBuf, RankFile>);
-
-impl Roster {
-    /// Returns the reports of the launchers that are alive.
-    pub(super) fn poll(&mut self, board: &Board) -> Result<Vec<Report>, JobError> {
-        let mut known = std::mem::take(&mut self.0);
-        let mut reports = Vec::new();
-        // An incomplete listing would pass for the death of launchers.
-        for entry in fs::read_dir(&board.path).context("list", &board.path)? {
-            let entry = entry.context("list", &board.path)?;
-            if !entry.file_name().to_string_lossy().starts_with(LAUNCHER_PREFIX) {
-                continue;
-            }
-            let path = entry.path();
-            let file = match known.remove(&path) {
-                Some(file) => Some(file),
-                None => RankFile::open(&path)?,
-            };
-            // A file without a report may not be locked yet, and testing its lock would disturb its creator.
-            if let Some(file) = file
-                && let Some(report) = file.get(REPORT)?
-                && file.is_owned()?
-            {
-                reports.push(report);
-                self.0.insert(path, file);
-            }
-        }
-        Ok(reports)
-    }
 }

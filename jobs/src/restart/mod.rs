@@ -13,6 +13,7 @@ mod role;
 mod store;
 mod temporary;
 mod tree;
+mod venue;
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -31,6 +32,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::{IoContext, JobError};
 use crate::failure::exit_code;
 use crate::relay::Relay;
+use crate::rendezvous::Place;
 use crate::supervisor::Supervisor;
 use crate::temporary::TemporaryCluster;
 use crate::with_cluster::SURVIVOR_VARIABLE;
@@ -135,14 +137,10 @@ struct Plan {
     /// The absolute path of the state directory.
     state: PathBuf,
     mountpoint: PathBuf,
-    /// The name under which the launchers of one run find each other.
-    name: String,
+    place: Place,
     /// The name that the state directory is marked with, which is the same in later runs.
     owner: String,
-    rank: u32,
-    size: u32,
     policy: Policy,
-    timeout: Duration,
     /// Somebody may mount the node again after its daemon has exited.
     may_remount: bool,
     command: Vec<OsString>,
@@ -203,12 +201,9 @@ impl Request<'_> {
         let mut plan = Plan {
             state: self.state.into(),
             mountpoint: PathBuf::new(),
-            name: unique.clone(),
+            place: Place { name: unique.clone(), rank: 0, size: 1, timeout: self.site.timeout },
             owner: self.site.job.clone().unwrap_or_else(|| name_after(self.program)),
-            rank: 0,
-            size: 1,
             policy: self.policy,
-            timeout: self.site.timeout,
             may_remount: self.site.nodes.is_none() && std::env::var_os(SURVIVOR_VARIABLE).is_none(),
             command: self.command,
             is_collective: self.is_collective,
@@ -218,14 +213,14 @@ impl Request<'_> {
                 return Err(RunError::AbsoluteState(plan.state).into());
             }
             let cluster = TemporaryCluster::new(&format!("run-{unique}"), nodes, &self.site.options)?;
-            plan.size = nodes;
+            plan.place.size = nodes;
             return Ok(Assignment::AllRanks(plan, cluster));
         }
         if !self.site.options.is_empty() {
             return Err(JobError::OptionsWithoutNodes.into());
         }
-        (plan.name, plan.rank, plan.size) = self.site.given().or_environment()?.complete(&unique)?;
-        if plan.size > RANKS_MAX {
+        plan.place = self.site.place(&unique)?;
+        if plan.place.size > RANKS_MAX {
             return Err(RunError::TooManyRanks.into());
         }
         let state = self.site.mount_or_inherited().unwrap_or_default().join(self.state);

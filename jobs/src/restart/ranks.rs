@@ -112,12 +112,12 @@ impl Ranks {
                 .env(RESTARTS_VARIABLE, restarts.to_string())
                 .env(scifs_client::JOB_VARIABLE, format!("{}:{ticket}", calls.name))
                 .process_group(0);
-            rank::export(&mut command, &job, number, plan.size);
+            rank::export(&mut command, &job, number, plan.place.size);
             for variable in rank::inherited_variables() {
                 command.env(variable, number.to_string());
             }
             // A process in the background is stopped if it reads from the terminal.
-            if number != plan.rank || io::stdin().is_terminal() {
+            if number != plan.place.rank || io::stdin().is_terminal() {
                 command.stdin(Stdio::null());
             }
             let mut output = None;

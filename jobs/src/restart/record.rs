@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::Plan;
 use crate::failure::Failure;
 use crate::rank::describe_ranks;
+use crate::rendezvous::Member;
 
 /// One step of a job. It ends when the launchers have done what its phase requires, or with a failure.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -67,15 +68,10 @@ pub(super) struct Checkpoint {
 }
 
 /// What a launcher tells the others.
+pub(super) type Report = Member<Condition>;
+
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Report {
-    /// A random number. A launcher that has lost its node returns with another.
-    pub(super) id: u64,
-    pub(super) description: String,
-    /// The rank that the launcher was started for.
-    pub(super) rank: u32,
-    /// The run that it has joined.
-    pub(super) run: Option<u64>,
+pub(super) struct Condition {
     pub(super) progress: Progress,
     pub(super) failure: Option<Failure>,
 }
@@ -103,9 +99,9 @@ impl Record {
         Self {
             step: previous.map_or(1, |previous| previous.step + 1),
             run,
-            name: plan.name.clone(),
+            name: plan.place.name.clone(),
             owner: plan.owner.clone(),
-            size: plan.size,
+            size: plan.place.size,
             phase: Phase::Gathering,
             hosts: Vec::new(),
             attempt: 0,
@@ -122,22 +118,19 @@ impl Record {
         (0..self.size).filter(|rank| self.hosts.get(*rank as usize) == Some(&launcher)).collect()
     }
 
-    /// Returns the ranks whose launchers have not arrived.
-    pub(super) fn absent_ranks(&self, reports: &[Report]) -> Vec<u32> {
-        (0..self.size).filter(|rank| reports.iter().all(|report| report.rank != *rank)).collect()
-    }
-
     /// Returns the next step, unless this one continues. `reports` are those of the run's live launchers.
     pub(super) fn decide(&self, reports: &[Report]) -> Option<Decision> {
-        let is_done = |report: &Report| report.progress.step == self.step;
+        let is_done = |report: &Report| report.state.progress.step == self.step;
         let hosts: Vec<_> = reports.iter().filter(|report| self.hosts.contains(&report.id)).collect();
         let record = match self.phase {
             Phase::Ended => return None,
-            Phase::Gathering if let Some(failure) = reports.iter().find_map(|it| it.failure.clone()) => {
+            Phase::Gathering
+                if let Some(failure) = reports.iter().find_map(|it| it.state.failure.clone()) =>
+            {
                 self.abort(failure)
             }
-            Phase::Gathering if !self.absent_ranks(reports).is_empty() => return None,
-            Phase::Gathering => return Some(self.resume()),
+            // The rendezvous decides when the run can resume.
+            Phase::Gathering => return None,
             // Failures in this phase are part of the one that has caused it.
             Phase::Stopping { .. } if reports.is_empty() || !reports.iter().all(is_done) => return None,
             Phase::Stopping { rolls_back } => self.start_attempt(reports, rolls_back),
@@ -175,7 +168,7 @@ impl Record {
 
     /// Continues from where the previous run has ended. If that has rolled the files back, it keeps the changes
     /// that the user has made since, such as a corrected input.
-    fn resume(&self) -> Decision {
+    pub(super) fn resume(&self) -> Decision {
         let rolls_back = self.has_copy() && !self.is_rolled_back;
         let announcement = "resuming the job from its last checkpoint; later changes to its files are undone";
         Decision {
@@ -202,8 +195,8 @@ impl Record {
     }
 
     fn follow_ranks(&self, hosts: &[&Report]) -> Option<Self> {
-        let waiting: u32 = hosts.iter().map(|host| host.progress.waiting).sum();
-        let exited: u32 = hosts.iter().map(|host| host.progress.exited).sum();
+        let waiting: u32 = hosts.iter().map(|host| host.state.progress.waiting).sum();
+        let exited: u32 = hosts.iter().map(|host| host.state.progress.exited).sum();
         let callers = if self.is_collective { self.size } else { 1 };
         if exited == self.size {
             Some(self.followed_by(Phase::Pausing { is_final: true }))
@@ -221,7 +214,7 @@ impl Record {
     }
 
     fn find_failure(&self, hosts: &[&Report]) -> Option<Failure> {
-        let mut failures = hosts.iter().filter_map(|host| host.failure.clone());
+        let mut failures = hosts.iter().filter_map(|host| host.state.failure.clone());
         if let Some(fatal) = failures.clone().find(|failure| failure.is_fatal) {
             return Some(fatal);
         }
@@ -264,7 +257,8 @@ impl Record {
 
 /// Gives each rank to its own launcher if that is alive, and otherwise to the one with the fewest.
 fn assign(size: u32, reports: &[Report]) -> Vec<u64> {
-    let own: Vec<_> = (0..size).map(|rank| reports.iter().position(|report| report.rank == rank)).collect();
+    let own: Vec<_> =
+        (0..size).map(|rank| reports.iter().position(|report| report.place.rank == rank)).collect();
     let mut loads: Vec<_> = (0..reports.len()).map(|index| u32::from(own.contains(&Some(index)))).collect();
     let mut hosts = Vec::new();
     for launcher in own {
@@ -281,6 +275,7 @@ fn assign(size: u32, reports: &[Report]) -> Vec<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::rendezvous::Place;
 
     const FIRST: Checkpoint = Checkpoint { number: 3, is_final: false };
     const SECOND: Checkpoint = Checkpoint { number: 9, is_final: false };
@@ -307,8 +302,12 @@ mod tests {
     /// Returns the reports of launchers that have done their part of a step.
     fn done(record: &Record, ranks: &[u32]) -> Vec<Report> {
         let progress = Progress { step: record.step, ..Progress::default() };
-        let report =
-            |rank: &u32| Report { id: 100 + u64::from(*rank), rank: *rank, progress, ..Report::default() };
+        let report = |rank: &u32| Report {
+            id: 100 + u64::from(*rank),
+            place: Place { rank: *rank, ..Place::default() },
+            state: Condition { progress, failure: None },
+            ..Report::default()
+        };
         ranks.iter().map(report).collect()
     }
 
@@ -347,7 +346,7 @@ mod tests {
         let saving = record(Phase::Saving(SECOND));
         let mut reports = done(&saving, &[0, 1, 2, 3]);
         assert_eq!(saving.decide(&reports).unwrap().record.checkpoint, Some(SECOND));
-        reports[2].progress.step -= 1;
+        reports[2].state.progress.step -= 1;
         assert!(saving.decide(&reports).is_none());
     }
 

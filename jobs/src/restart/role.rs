@@ -165,7 +165,7 @@ impl Restarter<'_> {
     }
 
     fn describe(&self) -> String {
-        format!("the launcher of rank {}", self.plan.rank)
+        format!("the launcher of rank {}", self.plan.place.rank)
     }
 
     fn describe_loss(&self) -> Failure {
@@ -329,7 +329,7 @@ impl Restarter<'_> {
         }
         let may_return = self.run.is_some() && (self.plan.may_remount || !is_unmounted);
         if self.loss.is_none() && may_return && self.plan.may_remount {
-            let seconds = self.plan.timeout.as_secs();
+            let seconds = self.plan.place.timeout.as_secs();
             complain(&format!("{} waits up to {seconds} s for its node: {cause}", self.describe()));
         }
         self.loss.get_or_insert(cause);
@@ -337,7 +337,7 @@ impl Restarter<'_> {
             self.result = Some(self.cancellation.take());
         } else if may_return {
             self.supervisor.set_timer(Timer::StartAgent, RETRY_DELAY);
-            self.supervisor.set_timer(Timer::GiveUp, self.plan.timeout);
+            self.supervisor.set_timer(Timer::GiveUp, self.plan.place.timeout);
         } else {
             self.result = Some(Some(self.describe_loss()));
         }

@@ -16,7 +16,7 @@ use super::parts;
 use super::record::{Checkpoint, Record};
 use super::tree::{self, Kind, Tree};
 use crate::error::IoContext;
-use crate::rank_file::{list, unless_gone};
+use crate::rendezvous::{list, unless_gone};
 
 const CHECKPOINT_PREFIX: &str = "checkpoint-";
 const MANIFEST: &str = "manifest";

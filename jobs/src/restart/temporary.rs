@@ -8,6 +8,7 @@ use scifs_command::CliError;
 
 use super::{Assignment, HELPER_COMMAND, Plan};
 use crate::relay::Relay;
+use crate::rendezvous::Place;
 use crate::supervisor::{KILL_TIMEOUT, Supervisor};
 use crate::temporary::TemporaryCluster;
 use crate::{TemporaryClusters, children, lines};
@@ -31,7 +32,8 @@ pub(super) fn run(
 fn run_ranks(plan: &Plan, mountpoints: Vec<PathBuf>, mut relay: Relay) -> Result<u8, CliError> {
     for (rank, mountpoint) in (0..).zip(mountpoints) {
         let state = mountpoint.join(&plan.state);
-        let assignment = Assignment::Rank(Plan { state, mountpoint, rank, ..plan.clone() });
+        let place = Place { rank, ..plan.place.clone() };
+        let assignment = Assignment::Rank(Plan { state, mountpoint, place, ..plan.clone() });
         lines::send(relay.spawn(HELPER_COMMAND, &[])?, &assignment);
     }
     // A supervisor that was killed or has lost its node does not know how the job has ended.

@@ -1,7 +1,6 @@
 //! Where the ranks of a runtime's job run.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use scifs::daemon::control::mounts;
 use scifs_command::CliError;
@@ -10,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::Runtime;
 use crate::Site;
 use crate::error::{IoContext, JobError};
+use crate::rendezvous::Place;
 use crate::temporary::TemporaryCluster;
 
 /// One launcher's part of a job.
@@ -31,10 +31,7 @@ pub(super) enum Cluster {
 pub(super) struct Membership {
     /// The directory given with `--mount`.
     pub(super) dir: PathBuf,
-    pub(super) name: String,
-    pub(super) rank: u32,
-    pub(super) size: u32,
-    pub(super) timeout: Duration,
+    pub(super) place: Place,
     /// A persistent heap, relative to `dir`.
     pub(super) heap_file: Option<PathBuf>,
     /// The launcher of a restartable job watches the node. This one may be paused for a checkpoint.
@@ -66,7 +63,7 @@ impl Job {
     pub fn size(&self) -> u32 {
         match &self.cluster {
             Cluster::Temporary(cluster) => cluster.nodes(),
-            Cluster::Mounted(membership) => membership.size,
+            Cluster::Mounted(membership) => membership.place.size,
         }
     }
 
@@ -74,7 +71,7 @@ impl Job {
     pub fn first_rank(&self) -> u32 {
         match &self.cluster {
             Cluster::Temporary(_) => 0,
-            Cluster::Mounted(membership) => membership.rank,
+            Cluster::Mounted(membership) => membership.place.rank,
         }
     }
 
@@ -85,7 +82,7 @@ impl Job {
 }
 
 fn membership(site: &Site, heap_file: Option<&Path>, dir: &Path, id: u64) -> Result<Membership, CliError> {
-    let (name, rank, size) = site.given().or_environment()?.complete(&format!("{id:016x}"))?;
+    let place = site.place(&format!("{id:016x}"))?;
     if mounts::containing(dir).map_err(CliError::MountTable)?.is_none() {
         return Err(JobError::NotMounted { path: dir.into() }.into());
     }
@@ -95,5 +92,5 @@ fn membership(site: &Site, heap_file: Option<&Path>, dir: &Path, id: u64) -> Res
         Err(_) => Err(JobError::HeapOutside { path: path.into(), dir: dir.clone() }),
     };
     let heap_file = heap_file.map(relative).transpose()?;
-    Ok(Membership { dir, name, rank, size, timeout: site.timeout, heap_file, is_supervised: false })
+    Ok(Membership { dir, place, heap_file, is_supervised: false })
 }

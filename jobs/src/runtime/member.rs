@@ -1,23 +1,17 @@
-//! Lets the ranks of a job find and watch each other through a directory on the mount.
+//! One rank's part in a job on an existing cluster, from the [rendezvous](crate::rendezvous) to its end.
 //!
-//! Each rank creates the [`RankFile`] `rank-R`.
-//!
-//! 1. Rank 0 sets [`MEMBER`] with the run's random id.
-//! 2. The other ranks copy the id into their own [`MEMBER`]. Files of other runs therefore never count.
-//! 3. Rank 0 waits for all of them, creates the heap and sets [`HEAP`], which starts the processes.
-//! 4. A rank ends by setting [`OUTCOME`] and unlinking and unlocking its file. Rank 0 waits for the locks of
-//!    all others, and they wait for that of rank 0. The last one removes the heap and the directory.
+//! Rank 0 waits for all others, creates the heap and publishes its path, which starts the processes. A rank
+//! publishes its outcome before it leaves. Rank 0 watches all others, and they watch rank 0. The last one
+//! removes the heap and the directory.
 
 use std::collections::BTreeSet;
-use std::fs;
-use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use std::{fs, io, thread};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
+use scifs::daemon::control;
 use serde::{Deserialize, Serialize};
 
 use super::coordinator::{Event, Events};
@@ -27,33 +21,34 @@ use super::{Inspector, Runtime};
 use crate::error::{IoContext, JobError};
 use crate::failure::Failure;
 use crate::monitor::LocalNode;
-use crate::rank::describe_ranks;
-use crate::rank_file::{RankFile, check_private, list, unless_gone};
+use crate::rendezvous::{
+    self, Gathering, Member, Peer, Rendezvous, Run, Venue, check_private, list, unless_gone,
+};
 use crate::text::describe_process;
-use scifs::daemon::control;
-use scifs_command::CliError;
 
-/// Holds a [`Member`].
-const MEMBER: &str = "user.member";
-/// Holds the path of the heap, relative to the directory of `--mount`.
-const HEAP: &str = "user.heap";
-/// Holds an [`Outcome`].
-const OUTCOME: &str = "user.outcome";
-
-const RANK_PREFIX: &str = "rank-";
 const HEAP_PREFIX: &str = "heap-";
-
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// How long to wait for the same rank of the job's previous run to exit.
-const PREDECESSOR_TIMEOUT: Duration = Duration::from_secs(5);
 
-#[derive(Debug, Serialize, Deserialize)]
-struct Member {
-    /// The id of the run that the rank has joined.
-    run: Option<String>,
-    size: u32,
-    launcher: String,
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct State {
+    /// The name of the rank's node, if its user can ask for that.
     node: Option<String>,
+    /// The path of the heap, relative to the directory of `--mount`. Only rank 0 sets it.
+    heap: Option<PathBuf>,
+    outcome: Option<Outcome>,
+}
+
+/// The reason why a rank does not start.
+enum NotStarted {
+    Error(JobError),
+    /// The job has ended in the meantime, with this outcome to publish.
+    Ended(Option<Outcome>),
+}
+
+impl From<JobError> for NotStarted {
+    fn from(error: JobError) -> Self {
+        Self::Error(error)
+    }
 }
 
 /// Runs the protocol for one rank. The first message in `outcomes` ends the rank. The channel is closed once
@@ -70,231 +65,192 @@ pub(super) fn take_part<R: Runtime>(
     if !membership.is_supervised {
         events.monitor(node.clone());
     }
+    let place = membership.place.clone();
     let prefix = format!(".scifs-{}-{}-", R::NAME, rustix::process::getuid().as_raw());
-    if membership.rank == 0 {
+    if place.rank == 0 {
         // Reclaim the memory of jobs whose processes were all killed.
         for dir in list(&membership.dir, &prefix).iter().filter(|dir| control::is_private_dir(dir)) {
             sweep(dir);
         }
     }
-    let dir = membership.dir.join(format!("{prefix}{}", membership.name));
-    let mut rank = Rank { job, membership, dir, node, events, outcomes, inspector, ended: None };
-    let file = rank.claim();
-    if let Some(file) = &file {
-        let started = if membership.rank == 0 {
-            rank.lead(runtime, file)
-        } else {
-            rank.follow(file).map_err(Into::into)
-        };
-        started.unwrap_or_else(|error| events.fail(error));
+    let dir = membership.dir.join(format!("{prefix}{}", place.name));
+    let state = State { node: node.name(), heap: None, outcome: None };
+    let launcher = describe_process(std::os::unix::process::parent_id());
+    let own = Member { id: job.id, place, launcher, run: None, state };
+    let mut rank = Participant { membership, dir: &dir, node, events, outcomes, inspector, first: None };
+    match Rendezvous::enter(&dir, own, &mut rank) {
+        Ok(rendezvous) => rank.run(runtime, rendezvous),
+        Err(NotStarted::Error(error)) => events.fail(error),
+        Err(NotStarted::Ended(_)) => {}
     }
-    let outcome = rank.ended.unwrap_or_else(|| outcomes.recv().ok());
-    if let Some(file) = file {
-        // The other ranks treat a missing outcome as a failure, and `sweep` removes a remaining file.
-        let _ = outcome.map(|outcome| file.set(OUTCOME, &outcome));
-        let _ = file.remove();
-    }
-    sweep(&rank.dir);
+    sweep(&dir);
 }
 
-struct Rank<'a> {
-    job: &'a Job,
+struct Participant<'a> {
     membership: &'a Membership,
-    dir: PathBuf,
+    dir: &'a Path,
     node: LocalNode,
     events: &'a Events,
     outcomes: &'a Receiver<Outcome>,
     inspector: &'a dyn Inspector,
-    /// Set if the job ended during the rendezvous, to the outcome that must be published.
-    ended: Option<Option<Outcome>>,
+    /// The launcher of rank 0 that was seen last, unless this is rank 0.
+    first: Option<Peer<State>>,
 }
 
-impl Rank<'_> {
-    /// Sleeps between two polls. Returns `false` if the job has ended.
-    fn pause(&mut self) -> bool {
-        match self.outcomes.recv_timeout(POLL_INTERVAL) {
-            Err(RecvTimeoutError::Timeout) => {}
-            received => self.ended = Some(received.ok()),
-        }
-        self.ended.is_none()
-    }
+impl Venue for Participant<'_> {
+    type State = State;
+    type Error = NotStarted;
 
-    fn path_of(&self, rank: u32) -> PathBuf {
-        self.dir.join(format!("{RANK_PREFIX}{rank}"))
-    }
-
-    fn member(&self, run: Option<&str>) -> Member {
-        let launcher = describe_process(std::os::unix::process::parent_id());
-        Member { run: run.map(Into::into), size: self.membership.size, launcher, node: self.node.name() }
-    }
-
-    /// Creates and locks this rank's file. Reports an error as an event.
-    fn claim(&mut self) -> Option<RankFile> {
-        let Membership { rank, name, timeout, .. } = self.membership;
-        let deadline = Instant::now() + PREDECESSOR_TIMEOUT.min(*timeout);
-        let error = loop {
-            let path = self.path_of(*rank);
-            match self.try_claim(&path) {
-                Ok(Some(file)) => return Some(file),
-                Err(error) => break error,
-                Ok(None) if Instant::now() < deadline => {}
-                Ok(None) if let Ok(Some((_, holder))) = open_live(&path) => {
-                    let holder = holder.launcher;
-                    break JobError::Duplicate { rank: *rank, name: name.clone(), holder };
-                }
-                Ok(None) if Instant::now() > deadline + *timeout => {
-                    break JobError::Io { operation: "lock", path, source: io::ErrorKind::TimedOut.into() };
-                }
-                Ok(None) => {}
-            }
-            self.pause().then_some(())?;
-        };
-        self.events.fail(error);
-        None
-    }
-
-    /// Returns `None` if the file is in use, or if a concurrent [`sweep`] has interfered.
-    fn try_claim(&self, path: &Path) -> Result<Option<RankFile>, JobError> {
-        match fs::DirBuilder::new().mode(0o700).create(&self.dir) {
+    fn prepare(&mut self) -> Result<bool, NotStarted> {
+        match fs::DirBuilder::new().mode(0o700).create(self.dir) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-            result => result.context("create", &self.dir)?,
+            result => result.context("create", self.dir)?,
         }
-        let Some(metadata) = unless_gone(self.dir.symlink_metadata()).context("look up", &self.dir)? else {
-            return Ok(None);
+        let Some(metadata) = unless_gone(self.dir.symlink_metadata()).context("look up", self.dir)? else {
+            return Ok(false);
         };
-        check_private(&self.dir, &metadata)?;
-        RankFile::try_create(path)
+        check_private(self.dir, &metadata)?;
+        Ok(true)
     }
 
-    /// Waits for the other ranks and starts the job.
-    fn lead(&mut self, runtime: &impl Runtime, own: &RankFile) -> Result<(), CliError> {
-        let Membership { dir, size, .. } = self.membership;
-        let id = &format!("{:016x}", self.job.id);
-        for stale in list(&self.dir, HEAP_PREFIX).iter() {
-            drop(fs::remove_file(stale));
+    fn current_run(&mut self, rendezvous: &mut Rendezvous<State>) -> Result<Run, NotStarted> {
+        if self.membership.place.rank == 0 {
+            return Ok(rendezvous.own().run.map_or(Run::None, Run::Open));
         }
-        own.set(MEMBER, &self.member(Some(id)))?;
-        let deadline = Instant::now() + self.membership.timeout;
+        let Some(first) = rendezvous.peer(0)? else { return Ok(Run::None) };
+        let first = self.first.insert(first).member();
+        // This is the previous run, or a job that is complete without this rank.
+        if first.state.heap.is_some() {
+            return Ok(Run::Closed);
+        }
+        Ok(first.run.map_or(Run::None, Run::Open))
+    }
+
+    fn begin_run(&mut self, _run: u64) -> Result<(), NotStarted> {
+        for stale in list(self.dir, HEAP_PREFIX) {
+            // The end of this run removes a heap that remains.
+            let _ = fs::remove_file(stale);
+        }
+        Ok(())
+    }
+
+    fn pause(&mut self) -> Result<(), NotStarted> {
+        match self.outcomes.recv_timeout(POLL_INTERVAL) {
+            Err(RecvTimeoutError::Timeout) => Ok(()),
+            received => Err(NotStarted::Ended(received.ok())),
+        }
+    }
+}
+
+impl Participant<'_> {
+    fn run(mut self, runtime: &impl Runtime, mut rendezvous: Rendezvous<State>) {
+        let outcome = match self.start(runtime, &mut rendezvous) {
+            Ok(()) => self.outcomes.recv().ok(),
+            Err(NotStarted::Error(error)) => {
+                self.events.fail(error);
+                self.outcomes.recv().ok()
+            }
+            Err(NotStarted::Ended(outcome)) => outcome,
+        };
+        // The other ranks treat a missing outcome as a failure, and `sweep` removes a remaining file.
+        if outcome.is_some() {
+            rendezvous.state_mut().outcome = outcome;
+            let _ = rendezvous.publish();
+        }
+        let _ = rendezvous.leave();
+    }
+
+    fn start(
+        &mut self,
+        runtime: &impl Runtime,
+        rendezvous: &mut Rendezvous<State>,
+    ) -> Result<(), NotStarted> {
+        let Membership { dir, place, heap_file, .. } = self.membership;
+        let joined = rendezvous.join(self);
+        // A smaller job does not wait for this rank.
+        if let (Err(NotStarted::Error(JobError::Absent(_))), Some(first)) = (&joined, &self.first) {
+            place.check_size(first.member().place.size)?;
+        }
+        let id = format!("{:016x}", joined?);
+        debug_assert_eq!(self.first.is_none(), place.rank == 0);
+        let heap = if let Some(first) = self.first.take() {
+            self.inspector.serve_first_rank(rendezvous.file().duplicate()?);
+            self.wait_for_heap(first)?
+        } else {
+            self.wait_for_others(rendezvous)?;
+            let private =
+                Path::new(self.dir.file_name().unwrap_or_default()).join(format!("{HEAP_PREFIX}{id}"));
+            let heap = heap_file.clone().unwrap_or(private);
+            if let Err(error) = runtime.create_heap(dir, &dir.join(&heap)) {
+                self.events.fail(error);
+                return Ok(());
+            }
+            rendezvous.state_mut().heap = Some(heap.clone());
+            rendezvous.publish()?;
+            heap
+        };
+        self.events.send(Event::Ready(Start { id, heaps: vec![dir.join(heap)] }));
+        Ok(())
+    }
+
+    fn wait_for_others(&mut self, rendezvous: &mut Rendezvous<State>) -> Result<(), NotStarted> {
+        let gathering = Gathering::new(&self.membership.place);
         let mut arrived = BTreeSet::from([0]);
         loop {
-            for path in list(&self.dir, RANK_PREFIX) {
-                if let Some(rank) = rank_of(&path).filter(|rank| !arrived.contains(rank))
-                    && let Some((file, member)) = open_live(&path)?
-                    && member.run.as_ref() == Some(id)
-                {
-                    if member.size != *size {
-                        return Err(
-                            JobError::SizeMismatch { rank, size: member.size, expected: *size }.into()
-                        );
-                    }
-                    arrived.insert(rank);
-                    self.inspector.add_remote(rank, file.duplicate()?);
-                    self.watch(rank, Arc::new(file), member);
+            for peer in rendezvous.peers(|rank| !arrived.contains(&rank))? {
+                let Member { place, run, .. } = peer.member();
+                if *run == rendezvous.own().run {
+                    place.check_size(self.membership.place.size)?;
+                    arrived.insert(place.rank);
+                    self.inspector.add_remote(place.rank, peer.duplicate_file()?);
+                    self.watch(peer);
                 }
             }
-            if arrived.len() == *size as usize {
-                break;
-            } else if Instant::now() > deadline {
-                return Err(self.absent((0..*size).filter(|rank| !arrived.contains(rank))).into());
-            } else if !self.pause() {
+            if gathering.is_complete(|rank| arrived.contains(&rank)).map_err(JobError::Absent)? {
                 return Ok(());
             }
+            self.pause()?;
         }
-        let private = Path::new(self.dir.file_name().unwrap_or_default()).join(format!("{HEAP_PREFIX}{id}"));
-        let heap = self.membership.heap_file.as_ref().unwrap_or(&private);
-        runtime.create_heap(dir, &dir.join(heap))?;
-        own.set(HEAP, heap)?;
-        self.start(id, heap);
-        Ok(())
     }
 
-    /// Joins the run of rank 0 and waits for it to start the job.
-    fn follow(&mut self, own: &RankFile) -> Result<(), JobError> {
-        let Membership { rank, size, timeout, .. } = *self.membership;
-        own.set(MEMBER, &self.member(None))?;
-        let deadline = Instant::now() + timeout;
-        let mut started_size = None;
-        let (leader, member) = loop {
-            match open_live(&self.path_of(0))? {
-                Some((file, member)) if file.get::<PathBuf>(HEAP)?.is_none() => {
-                    break (Arc::new(file), member);
-                }
-                // This is the previous run, or a job that is complete without this rank.
-                Some((_, member)) => started_size = Some(member.size),
-                None => {}
-            }
-            match started_size {
-                _ if Instant::now() < deadline => {}
-                Some(expected) if expected != size => {
-                    return Err(JobError::SizeMismatch { rank, size, expected });
-                }
-                _ => return Err(self.absent([0].into_iter())),
-            }
-            if !self.pause() {
-                return Ok(());
-            }
-        };
-        let run = member.run.clone().unwrap_or_default();
-        let expected = member.size;
-        own.set(MEMBER, &self.member(Some(&run)))?;
-        self.inspector.serve_first_rank(own.duplicate()?);
-        self.watch(0, Arc::clone(&leader), member);
+    fn wait_for_heap(&mut self, mut first: Peer<State>) -> Result<PathBuf, NotStarted> {
+        self.watch(first.clone());
         loop {
-            match leader.get::<PathBuf>(HEAP)? {
-                Some(_) if expected != size => return Err(JobError::SizeMismatch { rank, size, expected }),
-                Some(heap) => break self.start(&run, &heap),
-                None if self.pause() => {}
-                None => break,
+            first.refresh()?;
+            if let Some(heap) = &first.member().state.heap {
+                self.membership.place.check_size(first.member().place.size)?;
+                return Ok(heap.clone());
             }
+            self.pause()?;
         }
-        Ok(())
-    }
-
-    fn start(&self, id: &str, heap: &Path) {
-        let heaps = vec![self.membership.dir.join(heap)];
-        self.events.send(Event::Ready(Start { id: id.into(), heaps }));
-    }
-
-    fn absent(&self, ranks: impl Iterator<Item = u32>) -> JobError {
-        let Membership { name, timeout, .. } = self.membership;
-        JobError::Absent { ranks: describe_ranks(ranks), name: name.clone(), seconds: timeout.as_secs() }
     }
 
     /// Starts a thread that reports the end of another rank.
-    fn watch(&self, rank: u32, file: Arc<RankFile>, member: Member) {
+    fn watch(&self, mut peer: Peer<State>) {
         let events = self.events.clone();
         let local = self.node.clone();
         thread::spawn(move || {
-            let rank = format!("rank {rank} ({})", member.launcher);
-            let lost = |cause: String| Outcome::Failed(Failure::of_job(&cause));
-            events.send(Event::Remote(match (wait_for_outcome(&file), member.node) {
-                (Ok(Some(outcome)), _) => outcome,
-                (Ok(None), Some(node)) if local.has_failed(&node) => {
-                    lost(format!("node {node} has failed, and with it {rank}"))
-                }
-                (Ok(None), Some(node)) => lost(format!("{rank} was killed, or its node {node} has failed")),
-                (Ok(None), None) => lost(format!("{rank} was killed, or its node has failed")),
-                (Err(error), _) => Outcome::Symptom(error.to_string()),
-            }));
+            let outcome = match peer.wait_until_gone() {
+                Ok(()) => outcome_of(peer.member(), &local),
+                Err(error) => Outcome::Symptom(error.to_string()),
+            };
+            events.send(Event::Remote(outcome));
         });
     }
 }
 
-/// Opens the file of a running rank.
-fn open_live(path: &Path) -> Result<Option<(RankFile, Member)>, JobError> {
-    let Some(file) = RankFile::open(path)? else { return Ok(None) };
-    let Some(member) = file.get(MEMBER)? else { return Ok(None) };
-    Ok(file.is_owned()?.then_some((file, member)))
-}
-
-/// Blocks until a rank has ended. Returns `None` if it was killed.
-fn wait_for_outcome(file: &RankFile) -> Result<Option<Outcome>, JobError> {
-    file.wait_for_unlock()?;
-    file.get(OUTCOME)
-}
-
-fn rank_of(path: &Path) -> Option<u32> {
-    path.file_name()?.to_str()?.strip_prefix(RANK_PREFIX)?.parse().ok()
+/// Tells how a rank that is gone has ended.
+fn outcome_of(member: &Member<State>, local: &LocalNode) -> Outcome {
+    if let Some(outcome) = &member.state.outcome {
+        return outcome.clone();
+    }
+    let rank = format!("rank {} ({})", member.place.rank, member.launcher);
+    let cause = match &member.state.node {
+        Some(node) if local.has_failed(node) => format!("node {node} has failed, and with it {rank}"),
+        Some(node) => format!("{rank} was killed, or its node {node} has failed"),
+        None => format!("{rank} was killed, or its node has failed"),
+    };
+    Outcome::Failed(Failure::of_job(&cause))
 }
 
 /// Removes stale files from a job's directory, and the directory itself if no rank is running. Whatever
@@ -302,13 +258,9 @@ fn rank_of(path: &Path) -> Option<u32> {
 fn sweep(dir: &Path) {
     // A heap that is created after this listing belongs to a new run.
     let heaps = list(dir, HEAP_PREFIX);
-    for path in list(dir, RANK_PREFIX).iter() {
-        drop(RankFile::remove_if_stale(path));
-    }
-    let is_rank = |entry: io::Result<fs::DirEntry>| entry.map_or(true, |it| rank_of(&it.path()).is_some());
-    if fs::read_dir(dir).is_ok_and(|mut entries| !entries.any(is_rank)) {
-        for heap in heaps.iter() {
-            drop(fs::remove_file(heap));
+    if matches!(rendezvous::sweep(dir), Ok(true)) {
+        for heap in heaps {
+            let _ = fs::remove_file(heap);
         }
         let _ = fs::remove_dir(dir);
     }

@@ -10,6 +10,7 @@ use super::Runtime;
 use super::job::{Cluster, Job, Membership};
 use crate::error::{IoContext, JobError};
 use crate::rank::{RANK_VARIABLE, SIZE_VARIABLE};
+use crate::rendezvous::Place;
 use crate::restart::{self, ATTEMPT_VARIABLE, CONTROL_DIR, Policy, Request, RunError, STATE_VARIABLE};
 use crate::{Site, TemporaryClusters};
 
@@ -56,10 +57,12 @@ impl<'a> Restartable<'a> {
         let membership = Membership {
             // The ranks meet in the one directory that is no part of a checkpoint.
             dir: Path::new(&variable(STATE_VARIABLE)?).join(CONTROL_DIR),
-            name: variable(ATTEMPT_VARIABLE)?,
-            rank: number(RANK_VARIABLE)?,
-            size: number(SIZE_VARIABLE)?,
-            timeout: site.timeout,
+            place: Place {
+                name: variable(ATTEMPT_VARIABLE)?,
+                rank: number(RANK_VARIABLE)?,
+                size: number(SIZE_VARIABLE)?,
+                timeout: site.timeout,
+            },
             heap_file: Some(Path::new("..").join(heap)),
             is_supervised: true,
         };

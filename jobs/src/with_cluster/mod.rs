@@ -92,14 +92,10 @@ Examples:
 pub fn run(args: &Args, detach: Detach) -> Result<(), CliError> {
     let launcher = args.supervisor.map(sys::take_descriptor).transpose().map_err(CliError::Signals)?;
     let given = rank::Partial { job: args.job.clone(), rank: args.rank, size: args.size };
-    let (name, rank, size) = given.or_environment()?.complete("single")?;
     let config = Config {
-        name,
-        rank,
-        size,
+        place: given.or_environment()?.complete("single", Duration::from_secs(args.timeout.into()))?,
         shared_dir: args.shared_dir.clone().or_else(std::env::home_dir),
         interface: args.interface.clone(),
-        timeout: Duration::from_secs(args.timeout.into()),
         options: args.options.clone(),
         detach,
     };

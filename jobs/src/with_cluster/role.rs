@@ -140,7 +140,7 @@ impl ClusterRank<'_> {
             .env(SURVIVOR_VARIABLE, survivor_path)
             .env("SCIFS_RUNTIME_DIR", &paths.runtime)
             .process_group(self.launcher_group);
-        rank::export(&mut command, &self.config.name, self.config.rank, self.config.size);
+        rank::export(&mut command, &self.config.place.name, self.config.place.rank, self.config.place.size);
         match self.supervisor.spawn_command(&mut command) {
             Ok(child) => self.stage = Stage::Running(child.id()),
             Err(error) => self.fail(Failure::cannot_run(&self.config.describe_rank(), program, &error)),
@@ -172,7 +172,7 @@ impl ClusterRank<'_> {
         self.stage = Stage::Finished(code);
         // The ranks exit together, so the job's launcher cannot see this failure and end the other commands,
         // which may be waiting for this one. A lone command has said itself why it exits.
-        let has_failed = status.signal().is_some() || (code != 0 && self.config.size > 1);
+        let has_failed = status.signal().is_some() || (code != 0 && self.config.place.size > 1);
         if has_failed && !self.args.keep_going && !self.is_survivor() {
             let command = format!("the command of {}", self.config.describe_rank());
             self.fail(Failure { is_fatal: true, ..Failure::of_exit(&command, status) });

@@ -422,7 +422,7 @@ fn output_appears_once_although_a_pause_ends_after_the_job_has_failed() {
         esac
         checkpoint"#;
     let mut launchers = site.launch_all("run --state job --restarts 1 --hold-output", Some(script));
-    site.wait_for_attribute("launcher-rank-1", r#""waiting":1"#);
+    site.wait_for_attribute("rank-1", r#""waiting":1"#);
     let supervisor = site.read("n0/supervisor").trim().parse().unwrap();
     signal(supervisor, Signal::STOP);
     fs::write(site.sandbox.path("n0/go"), "").unwrap();

@@ -13,7 +13,7 @@ use rustix::io::Errno;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::error::{IoContext, JobError};
+use crate::error::{IoContext, JobError};
 
 const ATTRIBUTE_BYTES_MAX: usize = 24 << 10;
 
@@ -35,7 +35,7 @@ impl RankFile {
 
     /// Creates and locks a file in place of a stale one. Returns `None` if that is in use, or if another
     /// process has interfered.
-    pub(crate) fn try_create(path: &Path) -> Result<Option<Self>, JobError> {
+    pub(super) fn try_create(path: &Path) -> Result<Option<Self>, JobError> {
         Self::remove_if_stale(path)?;
         let file = match File::options().read(true).write(true).create_new(true).mode(0o600).open(path) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => None,
@@ -48,7 +48,7 @@ impl RankFile {
     }
 
     /// Returns whether the file is locked through another descriptor.
-    pub(crate) fn is_owned(&self) -> Result<bool, JobError> {
+    pub(super) fn is_owned(&self) -> Result<bool, JobError> {
         if !self.is_acquired(self.file.try_lock_shared())? {
             return Ok(true);
         }
@@ -65,7 +65,7 @@ impl RankFile {
         self.file.sync_all().context("sync", &self.path)
     }
 
-    pub(crate) fn remove_if_stale(path: &Path) -> Result<(), JobError> {
+    pub(super) fn remove_if_stale(path: &Path) -> Result<(), JobError> {
         match Self::open(path)? {
             Some(file) if file.try_own()? => file.remove(),
             _ => Ok(()),
@@ -99,19 +99,19 @@ impl RankFile {
         self.file.unlock().context("unlock", &self.path)
     }
 
-    pub(crate) fn remove(self) -> Result<(), JobError> {
+    pub(super) fn remove(&self) -> Result<(), JobError> {
         fs::remove_file(&self.path).context("remove", &self.path)?;
         self.unlock()
     }
 
     /// Blocks until the rank has ended.
-    pub(crate) fn wait_for_unlock(&self) -> Result<(), JobError> {
+    pub(super) fn wait_for_unlock(&self) -> Result<(), JobError> {
         rustix::io::retry_on_intr(|| rustix::fs::flock(&self.file, rustix::fs::FlockOperation::LockShared))
             .context("lock", &self.path)?;
         self.unlock()
     }
 
-    pub(crate) fn get<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, JobError> {
+    pub(super) fn get<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, JobError> {
         let mut value = [0; ATTRIBUTE_BYTES_MAX];
         match rustix::fs::fgetxattr(&self.file, name, &mut value) {
             Ok(length) => serde_json::from_slice(&value[..length]).map(Some).context("parse", &self.path),
@@ -120,7 +120,7 @@ impl RankFile {
         }
     }
 
-    pub(crate) fn set(&self, name: &str, value: &impl Serialize) -> Result<(), JobError> {
+    pub(super) fn set(&self, name: &str, value: &impl Serialize) -> Result<(), JobError> {
         let value = serde_json::to_vec(value).context("write", &self.path)?;
         rustix::fs::fsetxattr(&self.file, name, &value, XattrFlags::empty()).context("write", &self.path)
     }
