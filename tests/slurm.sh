@@ -182,7 +182,7 @@ print("rank", rank, "saves", flush=True)
 assert ctypes.CDLL("/run/work/bin/libscifs.so").scifs_checkpoint() == 0
 if rank == "0":
     pid = os.getpid()
-    for _ in range(4):
+    for _ in range(3):
         pid = int(pathlib.Path(f"/proc/{pid}/stat").read_text().split()[3])
     os.kill(pid, signal.SIGKILL)
 signal.pause()

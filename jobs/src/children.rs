@@ -44,7 +44,7 @@ fn families(spared: &[u32]) -> HashMap<u32, Vec<Pid>> {
 }
 
 /// Lists the children of this process, including zombies, except those in `spared`.
-fn list(spared: &[u32]) -> Vec<Pid> {
+pub(crate) fn list(spared: &[u32]) -> Vec<Pid> {
     families(spared).remove(&std::process::id()).unwrap_or_default()
 }
 

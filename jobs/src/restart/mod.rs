@@ -17,7 +17,7 @@ mod venue;
 
 use std::ffi::OsString;
 use std::fs::File;
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader};
 use std::os::fd::RawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::ExitStatusExt;
@@ -35,7 +35,7 @@ use crate::relay::Relay;
 use crate::rendezvous::Place;
 use crate::supervisor::Supervisor;
 use crate::temporary::TemporaryCluster;
-use crate::with_cluster::SURVIVOR_VARIABLE;
+use crate::with_cluster::Survivor;
 use crate::{Site, TemporaryClusters, children, lines, sys, text};
 
 pub(crate) use board::CONTROL_DIR;
@@ -180,9 +180,10 @@ pub fn run(args: &Args, clusters: &dyn TemporaryClusters) -> Result<(), CliError
 pub(crate) fn launch(request: Request<'_>, clusters: &dyn TemporaryClusters) -> Result<(), CliError> {
     let assignment = request.into_assignment()?;
     serde_json::to_string(&assignment).context("encode the paths of", "the job")?;
-    if let Some(path) = std::env::var_os(SURVIVOR_VARIABLE) {
-        let file = File::options().append(true).open(&path);
-        file.and_then(|mut file| file.write_all(b"1")).context("reach scifs with-cluster through", &path)?;
+    let survivor = Survivor::declare(matches!(assignment, Assignment::Rank(_)))?;
+    // `scifs with-cluster` then does all that a launcher would.
+    if let (Some(Survivor::Supervisor), Assignment::Rank(plan)) = (survivor, &assignment) {
+        std::process::exit(role::run(plan, Supervisor::new()?)?.into());
     }
     let mut relay = Relay::new(Supervisor::new()?)?;
     lines::send(relay.spawn(HELPER_COMMAND, &[])?, &assignment);
@@ -204,7 +205,7 @@ impl Request<'_> {
             place: Place { name: unique.clone(), rank: 0, size: 1, timeout: self.site.timeout },
             owner: self.site.job.clone().unwrap_or_else(|| name_after(self.program)),
             policy: self.policy,
-            may_remount: self.site.nodes.is_none() && std::env::var_os(SURVIVOR_VARIABLE).is_none(),
+            may_remount: self.site.nodes.is_none() && !Survivor::is_enclosed(),
             command: self.command,
             is_collective: self.is_collective,
         };

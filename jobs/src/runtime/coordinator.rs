@@ -2,14 +2,16 @@
 //!
 //! The main thread only handles events. Everything that can block on a mount runs on other threads.
 
+use std::net::Shutdown;
 use std::os::fd::AsFd;
+use std::os::unix::net::UnixStream;
+use std::panic::{self, AssertUnwindSafe};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
-use scifs::exit::Exit;
 use scifs_command::{CliError, Process};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 use signal_hook::iterator::Signals;
@@ -21,7 +23,7 @@ use crate::error::IoContext;
 use crate::failure::Failure;
 use crate::monitor::LocalNode;
 use crate::supervisor::KILL_TIMEOUT;
-use crate::{TemporaryClusters, lines, text};
+use crate::{TemporaryClusters, lines};
 
 /// How long rank 0 waits for the cause of a symptom.
 const CAUSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -74,15 +76,28 @@ impl Events {
 pub fn coordinate<R: Runtime>(clusters: &'static dyn TemporaryClusters) -> Result<(), CliError> {
     // Batch systems signal every process of a job, but this one must live to clean up.
     let _caught = Signals::new([SIGHUP, SIGINT, SIGQUIT, SIGTERM]).map_err(CliError::Signals)?;
-    let launcher = text::describe_process(std::os::unix::process::parent_id());
-    let mut reports = lines::receive(io::stdin());
+    let socket = io::stdin().as_fd().try_clone_to_owned().context("duplicate", "a socket")?;
+    serve::<R>(&socket.into(), clusters)
+}
+
+/// Runs the coordinator in the launcher's own process.
+pub(super) fn spawn_thread<R: Runtime>(socket: UnixStream, clusters: &'static dyn TemporaryClusters) {
+    thread::spawn(move || {
+        // As with a process, the launcher learns of any end from the socket, which other threads keep open.
+        let _ = panic::catch_unwind(AssertUnwindSafe(|| serve::<R>(&socket, clusters)));
+        let _ = socket.shutdown(Shutdown::Both);
+    });
+}
+
+fn serve<R: Runtime>(socket: &UnixStream, clusters: &'static dyn TemporaryClusters) -> Result<(), CliError> {
+    let console = Console::new(socket.try_clone().context("duplicate", "a socket")?);
+    let mut reports = lines::receive(socket.try_clone().context("duplicate", "a socket")?);
     let Some(Report::<R>::Job(job, runtime)) = reports.next() else { return Ok(()) };
     let (sender, receiver) = unbounded();
     let events = Events(sender);
+    let launcher = &job.launcher;
     let killed =
         Failure::of_job(&format!("the launcher of rank {} ({launcher}) was killed", job.first_rank()));
-    let socket = io::stdin().as_fd().try_clone_to_owned().context("duplicate", "a socket")?;
-    let console = Console::new(socket.into());
     let inspector = match runtime.inspect(&job, console.clone()) {
         Ok(inspector) => inspector,
         Err(error) => {
@@ -121,7 +136,7 @@ pub fn coordinate<R: Runtime>(clusters: &'static dyn TemporaryClusters) -> Resul
             arbiter.run::<R>(&receiver);
             // A request to a mount without a quorum would keep this process and the mount busy.
             if arbiter.is_mount_lost {
-                std::process::exit(Exit::Failed.code().into());
+                return Ok(());
             }
             drop(arbiter);
             let _ = member.join();

@@ -16,6 +16,8 @@ use crate::temporary::TemporaryCluster;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Job {
     pub(super) id: u64,
+    /// Describes the launcher's process.
+    pub(super) launcher: String,
     pub(super) cluster: Cluster,
 }
 
@@ -34,7 +36,7 @@ pub(super) struct Membership {
     pub(super) place: Place,
     /// A persistent heap, relative to `dir`.
     pub(super) heap_file: Option<PathBuf>,
-    /// The launcher of a restartable job watches the node. This one may be paused for a checkpoint.
+    /// The supervisor of a restartable job watches the node, and pauses and kills this launcher.
     pub(super) is_supervised: bool,
 }
 
@@ -51,7 +53,11 @@ impl Job {
             (None, Some(dir)) => Cluster::Mounted(membership(site, heap_file, &dir, id)?),
             (None, None) => return Err(JobError::NoCluster.into()),
         };
-        Ok(Self { id, cluster })
+        Ok(Self::of_this_process(id, cluster))
+    }
+
+    pub(super) fn of_this_process(id: u64, cluster: Cluster) -> Self {
+        Self { id, launcher: crate::describe_process(std::process::id()), cluster }
     }
 
     /// Returns the random number of this launcher. That of rank 0 identifies the run.

@@ -12,10 +12,10 @@ use scifs::tools::SELF_EXE;
 use scifs_command::{CliError, Process};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGKILL, SIGQUIT, SIGTERM};
 
-use super::Runtime;
 use super::job::{Cluster, Job};
 use super::process::RankProcess;
 use super::protocol::{Instruction, Outcome, Report, Start};
+use super::{Runtime, coordinator};
 use crate::error::IoContext;
 use crate::failure::Failure;
 use crate::lines::Link;
@@ -39,8 +39,12 @@ pub struct Ending {
 }
 
 /// Runs the job.
-pub fn run(job: &Job, runtime: &impl Runtime, clusters: &dyn TemporaryClusters) -> Result<Ending, CliError> {
-    let mut launcher = Launcher::start(job, runtime)?;
+pub fn run(
+    job: &Job,
+    runtime: &impl Runtime,
+    clusters: &'static dyn TemporaryClusters,
+) -> Result<Ending, CliError> {
+    let mut launcher = Launcher::start(job, runtime, clusters)?;
     supervise(&mut launcher);
     // The cluster remains if the coordinator was killed or has failed to remove it.
     if let Cluster::Temporary(cluster) = &job.cluster
@@ -115,7 +119,11 @@ impl<R: Runtime> Role for Launcher<'_, R> {
 }
 
 impl<'a, R: Runtime> Launcher<'a, R> {
-    fn start(job: &'a Job, runtime: &'a R) -> Result<Self, CliError> {
+    fn start(
+        job: &'a Job,
+        runtime: &'a R,
+        clusters: &'static dyn TemporaryClusters,
+    ) -> Result<Self, CliError> {
         let first_report = Report::Job(job.clone(), runtime);
         serde_json::to_string(&first_report).context("encode the paths of", "the job")?;
         // A shell ignores SIGQUIT for a job in the background, whose threads the user may still want to see.
@@ -125,11 +133,17 @@ impl<'a, R: Runtime> Launcher<'a, R> {
         let inputs = supervisor.inputs();
         let (link, socket) =
             Link::open(move |instruction| inputs.send(instruction)).context("create", "a socket")?;
-        let mut command = Command::new(SELF_EXE);
-        command.arg(format!("{}-coordinator", R::NAME)).process_group(0).stdin(OwnedFd::from(socket));
-        // It may outlive this process, and must not keep the caller's pipes open.
-        command.stdout(Stdio::null()).stderr(Stdio::null());
-        let pid = supervisor.spawn_helper(&mut command).context("start", SELF_EXE)?.id();
+        let pid = if matches!(&job.cluster, Cluster::Mounted(membership) if membership.is_supervised) {
+            // The supervisor cleans up after this process, and can exit even if the mount blocks this one.
+            coordinator::spawn_thread::<R>(socket, clusters);
+            std::process::id()
+        } else {
+            let mut command = Command::new(SELF_EXE);
+            command.arg(format!("{}-coordinator", R::NAME)).process_group(0).stdin(OwnedFd::from(socket));
+            // It may outlive this process, and must not keep the caller's pipes open.
+            command.stdout(Stdio::null()).stderr(Stdio::null());
+            supervisor.spawn_helper(&mut command).context("start", SELF_EXE)?.id()
+        };
         link.send(&first_report);
         let death = format!("the coordinator ({}) has died", text::describe_process(pid));
         Ok(Self {

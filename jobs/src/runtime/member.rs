@@ -24,7 +24,6 @@ use crate::monitor::LocalNode;
 use crate::rendezvous::{
     self, Gathering, Member, Peer, Rendezvous, Run, Venue, check_private, list, unless_gone,
 };
-use crate::text::describe_process;
 
 const HEAP_PREFIX: &str = "heap-";
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -75,8 +74,7 @@ pub(super) fn take_part<R: Runtime>(
     }
     let dir = membership.dir.join(format!("{prefix}{}", place.name));
     let state = State { node: node.name(), heap: None, outcome: None };
-    let launcher = describe_process(std::os::unix::process::parent_id());
-    let own = Member { id: job.id, place, launcher, run: None, state };
+    let own = Member { id: job.id, place, launcher: job.launcher.clone(), run: None, state };
     let mut rank = Participant { membership, dir: &dir, node, events, outcomes, inspector, first: None };
     match Rendezvous::enter(&dir, own, &mut rank) {
         Ok(rendezvous) => rank.run(runtime, rendezvous),

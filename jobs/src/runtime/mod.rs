@@ -6,7 +6,7 @@
 //! The *launcher* starts these processes, forwards signals and exits with the job's status. It never accesses
 //! the mount, because a process cannot exit while a FUSE request is blocked. Its child, the *coordinator*,
 //! starts the temporary cluster or meets the other ranks, decides how the job ended and cleans up, even after
-//! the launcher was killed.
+//! the launcher was killed. In a [`Restartable`] job, the coordinator is only a thread of the launcher.
 
 mod coordinator;
 mod job;

@@ -66,7 +66,7 @@ impl<'a> Restartable<'a> {
             heap_file: Some(Path::new("..").join(heap)),
             is_supervised: true,
         };
-        Ok(Job { id: crate::random_id()?, cluster: Cluster::Mounted(membership) })
+        Ok(Job::of_this_process(crate::random_id()?, Cluster::Mounted(membership)))
     }
 }
 

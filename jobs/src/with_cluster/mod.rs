@@ -4,6 +4,7 @@
 //! [`JobCluster`](crate::cluster::JobCluster) and runs the command.
 
 mod role;
+mod survivor;
 
 use std::ffi::OsString;
 use std::os::fd::RawFd;
@@ -22,9 +23,7 @@ use crate::supervisor::Supervisor;
 use crate::{children, rank, sys, text};
 
 pub use crate::daemon::Detach;
-
-/// Names a file to which a command appends a byte to declare that it survives the loss of ranks and nodes.
-pub(crate) const SURVIVOR_VARIABLE: &str = "SCIFS_SURVIVOR_FILE";
+pub(crate) use survivor::Survivor;
 
 /// Run a command on a private cluster that lasts as long as a Slurm or MPI job
 ///

@@ -2,20 +2,18 @@
 //! up afterwards.
 
 use std::fs::File;
-use std::os::fd::AsRawFd;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Command, ExitStatus};
 use std::time::Duration;
 
 use nix::unistd::{getpgid, getppid};
-use rustix::fs::{MemfdFlags, memfd_create};
 use scifs::exit::Exit;
 use scifs_command::CliError;
 use signal_hook::consts::{SIGTERM, SIGUSR1, SIGUSR2};
 
-use super::{Args, SURVIVOR_VARIABLE};
+use super::Args;
+use super::survivor::{Survivor, SurvivorFile};
 use crate::cluster::{Change, Config, Input, JobCluster, Paths};
-use crate::error::IoContext;
 use crate::failure::{Failure, exit_code};
 use crate::supervisor::{Event, ReceivedSignal, Role, Supervisor, supervise};
 use crate::text::complain;
@@ -37,9 +35,7 @@ pub(super) fn run(args: &Args, config: Config, launcher: File) -> Result<u8, Cli
     let mut role = ClusterRank {
         args,
         launcher_group: getpgid(Some(getppid())).map_err(|errno| CliError::Signals(errno.into()))?.as_raw(),
-        survivor_file: memfd_create("scifs-survivor", MemfdFlags::CLOEXEC)
-            .context("call", "memfd_create")?
-            .into(),
+        survivor_file: SurvivorFile::new()?,
         cluster: JobCluster::form(config.clone(), &supervisor)?,
         supervisor,
         config,
@@ -62,8 +58,7 @@ struct ClusterRank<'a> {
     config: Config,
     /// The command runs in the launcher's process group, which may be that of a terminal.
     launcher_group: i32,
-    /// The file of [`SURVIVOR_VARIABLE`].
-    survivor_file: File,
+    survivor_file: SurvivorFile,
     cluster: JobCluster,
     stage: Stage,
     /// Other ranks may still use this host's node.
@@ -127,19 +122,18 @@ impl ClusterRank<'_> {
 
     /// Returns whether the command has declared that it handles failures itself.
     fn is_survivor(&self) -> bool {
-        self.survivor_file.metadata().is_ok_and(|metadata| metadata.len() > 0)
+        self.survivor_file.read().is_some()
     }
 
     fn start_command(&mut self, paths: &Paths) {
-        let survivor_path = format!("/proc/{}/fd/{}", std::process::id(), self.survivor_file.as_raw_fd());
         let program = &self.args.command[0];
         let mut command = Command::new(program);
         command
             .args(&self.args.command[1..])
             .env(MOUNT_VARIABLE, &paths.mountpoint)
-            .env(SURVIVOR_VARIABLE, survivor_path)
             .env("SCIFS_RUNTIME_DIR", &paths.runtime)
             .process_group(self.launcher_group);
+        self.survivor_file.export(&mut command);
         rank::export(&mut command, &self.config.place.name, self.config.place.rank, self.config.place.size);
         match self.supervisor.spawn_command(&mut command) {
             Ok(child) => self.stage = Stage::Running(child.id()),
@@ -170,6 +164,12 @@ impl ClusterRank<'_> {
     fn on_exit(&mut self, status: ExitStatus) {
         let code = exit_code(status);
         self.stage = Stage::Finished(code);
+        if status.signal().is_some() && self.survivor_file.read() == Some(Survivor::Supervisor) {
+            // The rest of the job is about to replace the ranks that it has left behind.
+            self.supervisor.kill_commands();
+            let supervisor = format!("the supervisor of {}", self.config.describe_rank());
+            complain(&Failure::of_exit(&supervisor, status).message);
+        }
         // The ranks exit together, so the job's launcher cannot see this failure and end the other commands,
         // which may be waiting for this one. A lone command has said itself why it exits.
         let has_failed = status.signal().is_some() || (code != 0 && self.config.place.size > 1);

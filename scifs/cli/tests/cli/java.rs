@@ -642,6 +642,18 @@ fn a_restarted_job_can_use_the_monitors_and_buffers_of_its_checkpoint() {
 
 #[test]
 #[ignore = "needs the JVM adapter"]
+fn a_restartable_job_on_a_private_cluster_has_five_helpers_which_end_with_the_first() {
+    let fixture = Fixture::new("java-nested");
+    let mut launcher = fixture.spawn("scifs with-cluster -o memory=256M -- scifs java --state job Job wait");
+    launcher.expect_ready();
+    let helpers = ["--state", "run-helper", "java-coordinator"].map(|word| fixture.processes(word).len());
+    assert_eq!(helpers, [4, 1, 0]);
+    signal(launcher.pid(), Signal::KILL);
+    fixture.assert_clean(&["tmp"]);
+}
+
+#[test]
+#[ignore = "needs the JVM adapter"]
 fn solver_in_java_prints_the_same_with_and_without_node_kills() {
     let kills = scios::sample_size(1, 20);
     let fixture = Fixture::new("java-solver");

@@ -379,3 +379,26 @@ fn restartable_job_survives_the_loss_of_the_host_of_rank_0() {
     assert_eq!(lines, ["1 0 0", "1 1 1", "1 2 2"]);
     job.assert_nothing_is_left();
 }
+
+#[test]
+fn restartable_job_needs_no_launcher_of_its_own_to_clean_up_after_its_supervisor() {
+    let job = Job::new("job-direct", 2);
+    let script = "echo $$; exec $1 run --state job -- sh -c '
+        if [ $SCIFS_RESTARTS = 0 ]; then setsid sleep 1000 & echo $PPID; echo $!; wait; fi
+        [ $SCIFS_RANK = 1 ] || { echo restarted; read go; }'";
+    // A child from before the exec is no part of the job, so this rank keeps its launcher.
+    let mut first = job.start("a", 0, "", &format!("sleep 1000 & echo $!; {script}"));
+    let mut second = job.start("b", 1, "", script);
+    let [bystander, launcher, supervisor, _] = [(); 4].map(|()| first.line().parse::<u32>().unwrap());
+    assert_ne!(launcher, supervisor);
+    let [command, supervisor, daemon] = [(); 3].map(|()| second.line().parse::<u32>().unwrap());
+    assert_eq!(command, supervisor);
+    signal(supervisor, Signal::KILL);
+    assert_eq!(first.line(), "restarted");
+    wait_for("the rank's daemon to be killed", || (!is_running(daemon)).then_some(()));
+    assert!(is_running(bystander));
+    first.proceed();
+    first.expect_exit(0, "restarting the job");
+    second.expect_exit(137, "was killed by SIGKILL");
+    job.assert_nothing_is_left();
+}
