@@ -14,6 +14,7 @@ use crossbeam_channel::{Sender, bounded};
 use rustix::process::Signal;
 use scifs::daemon::control::{Client, mounts};
 use scifs_command::{CliError, Process};
+use serde::Serialize;
 
 use crate::supervisor::Supervisor;
 use crate::sys;
@@ -45,8 +46,11 @@ pub(crate) enum News {
     Failed(Cause),
 }
 
-#[derive(Debug)]
+#[derive(Debug, Serialize)]
 pub(crate) struct Identity {
+    name: String,
+    /// The number of the node in its cluster.
+    id: u32,
     /// The address through which other nodes can join.
     pub(crate) address: String,
 }
@@ -141,7 +145,11 @@ impl Daemon {
 
 fn identify(control: &Client) -> News {
     match control.status() {
-        Ok(status) => News::Mounted(Identity { address: status.node.address }),
+        Ok(status) => News::Mounted(Identity {
+            name: status.node.name,
+            id: status.node.number.unwrap_or_default(),
+            address: status.node.address,
+        }),
         Err(error) => News::Failed(Cause::Unreachable(error.to_string())),
     }
 }

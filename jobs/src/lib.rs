@@ -3,12 +3,14 @@
 //! - [`runtime`] runs one program on several processes that share a heap. `scifs java` is built on it.
 //! - [`restart`] is `scifs run`, which runs any command again after a failure.
 //! - [`with_cluster`] runs any command on a private cluster that the ranks form themselves.
+//! - [`hosted`] runs one node of a private cluster whose hosts belong to Ray or Dask.
 
 mod children;
 mod cluster;
 mod daemon;
 mod error;
 mod failure;
+pub mod hosted;
 mod lines;
 mod monitor;
 mod rank;

@@ -31,6 +31,7 @@ mod umount;
 mod watch_path;
 
 use std::io::Write;
+use std::path::Path;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
@@ -105,6 +106,9 @@ enum Command {
     /// Run one of the processes behind scifs run for the parent process
     #[command(hide = true)]
     RunHelper(scifs_jobs::restart::HelperArgs),
+    /// Run a node for the Python package's on_ray or on_dask
+    #[command(hide = true)]
+    HostedNode(scifs_jobs::hosted::Args),
 }
 
 #[global_allocator]
@@ -145,6 +149,7 @@ fn run() -> Exit {
             return exit;
         }
     };
+    let detach = |mountpoint: &Path| Ok(umount::detach(mountpoint)?);
     let result = match cli.command {
         None => mount::run(cli.mount),
         Some(Command::Umount(args)) => umount::run(&args),
@@ -159,9 +164,7 @@ fn run() -> Exit {
         Some(Command::Exec(args)) => exec::run(&args),
         Some(Command::Java(args)) => scifs_launcher::run(&args, &dev::DevClusters),
         Some(Command::Run(args)) => scifs_jobs::restart::run(&args, &dev::DevClusters),
-        Some(Command::WithCluster(args)) => {
-            scifs_jobs::with_cluster::run(&args, |mountpoint| Ok(umount::detach(mountpoint)?))
-        }
+        Some(Command::WithCluster(args)) => scifs_jobs::with_cluster::run(&args, detach),
         Some(Command::Nbd(args)) => nbd::run(&args),
         Some(Command::Heap(command)) => heap::run(&command),
         Some(Command::Ping(args)) => ping::run(&args),
@@ -181,6 +184,7 @@ fn run() -> Exit {
         Some(Command::ExecStandIn(args)) => exec::stand_in(&args),
         Some(Command::CrashGuard) => crash_guard::run().map_err(CliError::CrashGuard),
         Some(Command::RunHelper(args)) => scifs_jobs::restart::help(&args, &dev::DevClusters),
+        Some(Command::HostedNode(args)) => scifs_jobs::hosted::run(&args, detach),
         Some(Command::JavaCoordinator) => scifs_launcher::coordinate(&dev::DevClusters),
     };
     match result {

@@ -3,18 +3,21 @@
 A host has one node, however many workers it has. Each worker *holds* the node by keeping a FIFO open for
 writing. The first one starts the keeper, which reads the FIFO and runs the daemon. The node thus ends with
 its last holder, however that dies, and the holders see the FIFO break once the keeper has cleaned up.
+The keeper is `scifs hosted-node`, from `jobs/src/hosted.rs`.
 
     /tmp/scifs-job-ID/mnt              the default mountpoint
     /tmp/scifs-job-ID/host-ID/fifo
     /tmp/scifs-job-ID/host-ID/secret
-    /tmp/scifs-job-ID/host-ID/ready    the daemon's standard output
-    /tmp/scifs-job-ID/host-ID/log      its standard error
+    /tmp/scifs-job-ID/host-ID/status   the keeper's reports, as one JSON object per line
+    /tmp/scifs-job-ID/host-ID/log      the daemon's log, which is only shown to the user
 """
 
 from __future__ import annotations
 
 import contextlib
 import errno
+import fcntl
+import json
 import os
 import re
 import secrets
@@ -23,14 +26,15 @@ import shutil
 import socket
 import stat
 import subprocess
-import sys
 import threading
 import time
 import zlib
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Any
 
-from . import _command, _keeper
+from . import _command
 
 POLL_SECONDS = 0.02
 # How much of the end of the daemon's log an error shows.
@@ -87,6 +91,33 @@ def _make_directory(path: Path, mode: int) -> None:
         raise PermissionError(f"{path} belongs to another user; run the driver and the workers as one user")
 
 
+@contextlib.contextmanager
+def _locked(job: Path) -> Iterator[None]:
+    """Exclude the others that start, hold or remove a node of the job, if its directory still exists."""
+    lock = os.open(job, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not os.path.samestat(os.fstat(lock), job.stat()):
+            raise FileNotFoundError(f"{job} has been replaced")
+        yield
+    finally:
+        # A child that was forked meanwhile shares the descriptor.
+        fcntl.flock(lock, fcntl.LOCK_UN)
+        os.close(lock)
+
+
+def _remove_files(directory: Path) -> None:
+    """Clean up in place of a keeper that has not started. The caller has locked the job."""
+    shutil.rmtree(directory)
+    # Containers can share /tmp, and removing a mountpoint would detach the mounts of the others.
+    job = directory.parent
+    with contextlib.suppress(OSError):
+        if not any(job.glob("host-*")):
+            with contextlib.suppress(FileNotFoundError):
+                (job / "mnt").rmdir()
+            job.rmdir()
+
+
 def _route_to(address: str) -> str:
     """Return the local IP address that reaches a member. Connecting a UDP socket sends nothing."""
     host, _, port = address.rpartition(":")
@@ -100,18 +131,17 @@ def _start_keeper(plan: Plan, directory: Path, ip: str) -> int:
     """Start the node, and return the FIFO's write end."""
     with contextlib.ExitStack() as files, contextlib.ExitStack() as undo:
         directory.mkdir(mode=0o700)
-        undo.callback(_keeper.remove_files, directory)
+        undo.callback(_remove_files, directory)
         binary = _command.find()
         _make_directory(plan.mountpoint, 0o700)
         if plan.join:
             ip = _route_to(plan.join[0])
         (directory / "secret").touch(mode=0o600)
         (directory / "secret").write_bytes(plan.secret)
+        name = f"{socket.gethostname().split('.')[0][:32]}-{secrets.token_hex(2)}"
         options = [
             plan.options,
-            f"name={socket.gethostname().split('.')[0][:32]}-{secrets.token_hex(2)}",
             f"listen=[{ip}]:{plan.port}" if ":" in ip else f"listen={ip}:{plan.port}",
-            f"secret={directory}/secret",
             *(f"join={address}" for address in plan.join),
         ]
         os.mkfifo(directory / "fifo")
@@ -122,15 +152,18 @@ def _start_keeper(plan: Plan, directory: Path, ip: str) -> int:
         os.set_blocking(reader, True)
         mountpoint = os.path.realpath(plan.mountpoint)
         # In its own session, the keeper is not interrupted by Ctrl-C.
-        subprocess.run(
-            [sys.executable, "-I", _keeper.__file__, directory, mountpoint, binary, ",".join(options)],
+        result = subprocess.run(
+            [binary, "hosted-node", directory, mountpoint, f"--name={name}", "-o", ",".join(options)],
             stdin=reader,
-            stdout=files.enter_context((directory / "ready").open("ab")),
+            stdout=files.enter_context((directory / "status").open("ab")),
             stderr=files.enter_context((directory / "log").open("ab")),
             cwd="/",
             start_new_session=True,
-            check=True,
+            check=False,
         )
+        if result.returncode != 0:
+            error = (directory / "log").read_text(errors="replace").strip()
+            raise OSError(f"{binary} cannot run a node; check that it has this package's version: {error}")
         undo.pop_all()
         return writer
 
@@ -145,7 +178,7 @@ class _Hold:
                 # The keeper of a daemon that has just failed can remove the directory until it is locked.
                 with contextlib.suppress(FileNotFoundError):
                     _make_directory(plan.directory, 0o711)
-                    stack.enter_context(_keeper.locked(plan.directory))
+                    stack.enter_context(_locked(plan.directory))
                     break
             try:
                 fifo = os.open(directory / "fifo", os.O_WRONLY | os.O_NONBLOCK)
@@ -159,14 +192,19 @@ class _Hold:
                 fifo = _start_keeper(plan, directory, ip)
             self._fifo = open(fifo, "wb", buffering=0)  # noqa: SIM115
             # The open files outlive the directory, which the keeper removes after a failure.
-            self._ready = (directory / "ready").open("rb", buffering=0)
+            self._status = (directory / "status").open("rb", buffering=0)
             self._log = (directory / "log").open("rb", buffering=0)
+
+    def _reported(self, key: str) -> Any:
+        """Return the keeper's report of this kind, or None. A line without its end is still being written."""
+        status = self._status.fileno()
+        *lines, _ = os.pread(status, os.fstat(status).st_size, 0).split(b"\n")
+        return next((report[key] for report in map(json.loads, lines) if key in report), None)
 
     def node(self) -> Node | None:
         """Return the node once it has mounted."""
-        line = os.pread(self._ready.fileno(), _LOG_BYTES, 0).decode(errors="replace")
-        match = re.match(r"scifs: (\S+) is member (\d+) .*listens on (\S+) and serves", line)
-        return Node(name=match[1], id=int(match[2]), address=match[3]) if match else None
+        node = self._reported("mounted")
+        return Node(name=node["name"], id=node["id"], address=node["address"]) if node else None
 
     def has_ended(self, timeout: float = 0) -> bool:
         poll = select.poll()
@@ -176,6 +214,8 @@ class _Hold:
     def last_words(self) -> str:
         start = max(0, os.fstat(self._log.fileno()).st_size - _LOG_BYTES)
         lines = os.pread(self._log.fileno(), _LOG_BYTES, start).decode(errors="replace").splitlines()
+        if reason := self._reported("ended"):
+            lines.append(reason)
         return "".join(f"\n  {line}" for line in lines[-_LOG_LINES:])
 
     def stop(self) -> None:
@@ -183,7 +223,7 @@ class _Hold:
             self._fifo.write(b"\n")
 
     def close(self) -> None:
-        for file in self._fifo, self._ready, self._log:
+        for file in self._fifo, self._status, self._log:
             file.close()
 
 
@@ -258,4 +298,8 @@ def stop(plan: Plan, holder: str) -> None:
 
 
 def is_mounted(mountpoint: Path) -> bool:
-    return _keeper.is_mounted(Path(os.path.realpath(mountpoint)))
+    """Consult the mount table, because a mount whose daemon has died fails or blocks when it is accessed."""
+    real = os.fsencode(os.path.realpath(mountpoint))
+    path = re.sub(rb"[ \t\n\\]", lambda match: b"\\%03o" % match[0][0], real)
+    mounts = (line.split(b" ") for line in Path("/proc/self/mounts").read_bytes().splitlines())
+    return any(fields[1:3] == [path, b"fuse.scifs"] for fields in mounts)
