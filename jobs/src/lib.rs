@@ -1,4 +1,4 @@
-//! Runs the ranks of a job.
+//! Runs the ranks of a job. `DESIGN.md` describes the processes, and how to add a runtime.
 //!
 //! - [`runtime`] runs one program on several processes that share a heap. `scifs java` is built on it.
 //! - [`restart`] is `scifs run`, which runs any command again after a failure.

@@ -1,7 +1,7 @@
 //! Splits a rank into two processes, so that either can clean up if the other is killed.
 //!
-//! The *launcher*, which srun or mpirun has started, only passes signals to its child through a pipe and exits
-//! with its status. That child, the *supervisor*, does the work.
+//! The *launcher*, which srun or mpirun has started, only passes signals to its child through a pipe and
+//! exits with its status. That child, the *supervisor*, does the work.
 
 use std::convert::Infallible;
 use std::ffi::OsString;
@@ -48,8 +48,8 @@ impl Relay {
         Ok(&self.children[self.children.len() - 1].1)
     }
 
-    /// Passes signals on until all children have exited, or this process's own launcher is killed. Returns the
-    /// statuses in the order of the exits.
+    /// Passes signals on until all children have exited, or this process's own launcher is killed. Returns
+    /// the statuses in the order of the exits.
     pub(crate) fn wait(mut self) -> Vec<ExitStatus> {
         supervise(&mut self);
         self.statuses

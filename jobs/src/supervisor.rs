@@ -202,8 +202,8 @@ impl<Input, Timer> Supervisor<Input, Timer> {
         Inputs(self.sender.clone())
     }
 
-    /// Makes this process the parent of every descendant whose own parent exits. The supervisor then reaps all
-    /// children, so no other thread may wait for one.
+    /// Makes this process the parent of every descendant whose own parent exits. The supervisor then reaps
+    /// all children, so no other thread may wait for one.
     pub(crate) fn adopt_orphans(&mut self) -> Result<(), CliError> {
         self.adopts_orphans = true;
         set_child_subreaper(Some(getpid())).map_err(|errno| CliError::Signals(errno.into()))

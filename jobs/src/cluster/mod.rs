@@ -213,7 +213,8 @@ impl JobCluster {
         self.report(&Report::Failed(failure));
     }
 
-    /// Declares that this rank no longer uses the cluster. Returns whether [`Change::Ended`] is still to come.
+    /// Declares that this rank no longer uses the cluster. Returns whether [`Change::Ended`] is still to
+    /// come.
     pub(crate) fn finish(&self) -> bool {
         self.report(&Report::Finished);
         self.channel.is_some()

@@ -257,7 +257,8 @@ fn path_of(dir: &Path, rank: u32) -> PathBuf {
     dir.join(format!("{RANK_PREFIX}{rank}"))
 }
 
-/// Lists the files with their ranks. An incomplete listing fails, as it would pass for the death of launchers.
+/// Lists the files with their ranks. An incomplete listing fails, as it would pass for the death of
+/// launchers.
 fn rank_files(dir: &Path) -> Result<Vec<(u32, PathBuf)>, JobError> {
     let rank_of = |path: &Path| path.file_stem()?.to_str()?.strip_prefix(RANK_PREFIX)?.parse().ok();
     let mut files = Vec::new();

@@ -12,7 +12,8 @@ use crate::rendezvous::{self, Place, Rendezvous, Run, Venue};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Joins the run that is in progress, which must be `run` if an earlier agent has joined that. Returns its id.
+/// Joins the run that is in progress, which must be `run` if an earlier agent has joined that. Returns its
+/// id.
 pub(super) fn join(
     plan: &Plan,
     board: &Board,

@@ -1,4 +1,5 @@
-//! Runs one program on several processes that share a heap. A [`Runtime`] supplies what depends on the language.
+//! Runs one program on several processes that share a heap. A [`Runtime`] supplies what depends on the
+//! language.
 //!
 //! Rank 0 represents the job: it has the standard streams, receives the signals, and its exit code is the
 //! job's. The process of any other rank must exit when its standard input ends.

@@ -1,5 +1,5 @@
-//! The role of the supervisor of `scifs with-cluster`: runs one rank's command on the job's cluster, and cleans
-//! up afterwards.
+//! The role of the supervisor of `scifs with-cluster`: runs one rank's command on the job's cluster, and
+//! cleans up afterwards.
 
 use std::fs::File;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
