@@ -14,6 +14,7 @@
 //! - [`namespace`]: directories and inodes, as a replicated state machine.
 //! - [`coherence`]: the page coherence protocol, as a pure state machine.
 //! - [`peers`]: member numbers and views, and the ordered links to the other members.
+//! - [`procedure`]: runs the engines that are written as `async` functions.
 
 pub mod checkpoint;
 pub mod coherence;
@@ -25,6 +26,7 @@ pub mod namespace;
 pub mod options;
 pub mod pager;
 pub mod peers;
+pub mod procedure;
 pub mod replication;
 pub mod services;
 pub mod size;

@@ -3,6 +3,7 @@
 pub mod chaos;
 pub mod cluster;
 pub mod conformance;
+pub mod cuts;
 pub mod futex;
 pub mod hammer;
 pub mod invariants;
@@ -12,6 +13,7 @@ pub mod messages;
 pub mod model;
 pub mod mutations;
 pub mod posix;
+mod procedures;
 pub mod scattered;
 pub mod shared;
 pub mod sync_sim;

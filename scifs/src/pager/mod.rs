@@ -71,6 +71,8 @@ pub use metrics::PageCounts;
 pub use net::repair::ScrubProgress;
 pub use query::{Capacity, Damage, FileStat, HotPage, HotPages, Queries, Usage};
 pub use replicas::ReplicaPages;
-pub use request::{CutPages, DirtyFile, FaultRange, MapGrant, PendingWrite, ReceivedPage, WriteGate};
+pub use request::{
+    CutPages, DirtyFile, FaultRange, MapGrant, PendingWrite, ReceivedPage, WriteGate, WriteLedger,
+};
 pub use shard::{ByteMask, PageActivity, SnapshotId};
 pub use snapshot::{Holding, Snapshot};

@@ -2,29 +2,23 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::BuildHasher;
-use std::sync::Arc;
-use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, bounded};
 use rustc_hash::FxBuildHasher;
-use scios::cluster::View;
+use scios::Nanos;
 use scios::limits::PAGE_BYTES;
-use scios::rpc::{PendingCall, Request};
 
+use super::host::{Host, Stage};
 use super::limits::{FETCH_PAGES_MAX, FETCHES_MAX, RETRY_DELAY};
-use super::store::Store;
 use super::wire::{Fetch, FetchReply, Outcome, PageRun, ReplicationError};
 use crate::namespace::limits::REPLICA_CHANGES_MAX;
 use crate::namespace::replicas::{FileExtent, Replica, ReplicaChange, ReplicaOp, missing};
 use crate::namespace::{Command, Inode, Namespace};
 
-pub(super) const OPERATION: &str = "replicate";
-
 /// Pages, grouped by extent.
 pub(super) type Pages = BTreeMap<FileExtent, Vec<PageRun>>;
 
 /// The files for which a job has failed.
-pub(super) type Failures = BTreeMap<Inode, ReplicationError>;
+pub type Failures = BTreeMap<Inode, ReplicationError>;
 
 /// A member that is to fetch pages of an extent.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -52,52 +46,64 @@ pub(super) fn add_pages(to: &mut Pages, inode: Inode, ascending: impl IntoIterat
     }
 }
 
-/// One flush, sync or repair. All methods block.
-pub(super) struct Job<'a> {
-    pub(super) store: &'a Arc<Store>,
+/// The replication engine, as it performs one flush, sync, repair or request of another member.
+#[derive(Debug)]
+pub struct Job<'a, H> {
+    pub(super) host: &'a H,
     pub(super) me: u32,
     /// The members that have declined a replica, and why.
     declined: BTreeMap<u32, ReplicationError>,
-    last_progress: Instant,
+    last_progress: Nanos,
 }
 
-impl<'a> Job<'a> {
-    pub(super) fn new(store: &'a Arc<Store>) -> Result<Self, ReplicationError> {
-        let me = store.namespace.member().ok_or(ReplicationError::Unreachable)?;
+impl<'a, H: Host> Job<'a, H> {
+    pub fn new(host: &'a H) -> Result<Self, ReplicationError> {
+        let me = host.member().ok_or(ReplicationError::Unreachable)?;
         let mut declined = BTreeMap::new();
-        if store.is_leaving() {
+        if host.stage() >= Stage::Leaving {
             declined.insert(me, ReplicationError::Leaving);
         }
-        Ok(Self { store, me, declined, last_progress: Instant::now() })
+        Ok(Self { host, me, declined, last_progress: host.now() })
     }
 
     pub(super) fn read<T>(&self, read: impl FnOnce(&Namespace) -> T) -> T {
-        self.store.namespace.read(read)
+        self.host.read(read)
     }
 
     pub(super) fn replicas_of(&self, extent: FileExtent) -> Vec<Replica> {
         self.read(|namespace| namespace.replicas().of_extent(extent).to_vec())
     }
 
-    pub(super) fn view(&self) -> Result<Arc<View>, ReplicationError> {
-        Ok(self.store.namespace.cluster(OPERATION)?.view())
+    pub(super) fn is_replicated(&self, inode: Inode) -> bool {
+        self.read(|namespace| namespace.replicas().wanted(inode) > 1)
+    }
+
+    /// Returns the members that may take on pages.
+    fn candidates(&self) -> Result<Vec<u32>, ReplicationError> {
+        let mut candidates = Vec::new();
+        for member in self.host.members()? {
+            if !member.is_client && !member.is_leaving && !self.declined.contains_key(&member.number) {
+                candidates.push(member.number);
+            }
+        }
+        Ok(candidates)
     }
 
     /// Commits changes to the replica table, and returns the last log index.
-    pub(super) fn commit(&self, changes: &[ReplicaChange]) -> Result<u64, ReplicationError> {
+    pub(super) async fn commit(&self, changes: &[ReplicaChange]) -> Result<u64, ReplicationError> {
         let mut index = 0;
         for changes in changes.chunks(REPLICA_CHANGES_MAX) {
-            index = self.store.namespace.run(&Command::ChangeReplicas(changes.to_vec()))?.index;
+            index = self.host.run(&Command::ChangeReplicas(changes.to_vec())).await?;
         }
         Ok(index)
     }
 
     /// Sleeps before another attempt. Fails if an unreachable member should have been expelled by now.
-    pub(super) fn pause(&self) -> Outcome {
-        if self.last_progress.elapsed() > self.store.namespace.timeout() {
+    pub(super) async fn pause(&self) -> Outcome {
+        if self.host.now().since(self.last_progress) > self.host.timeout() {
             return Err(ReplicationError::Unreachable);
         }
-        std::thread::sleep(RETRY_DELAY);
+        self.host.sleep(RETRY_DELAY).await;
         Ok(())
     }
 
@@ -125,32 +131,26 @@ impl<'a> Job<'a> {
     }
 
     /// Adds the replicas that extents lack, on members that have room for their `pages`.
-    pub(super) fn place(&self, extents: &[FileExtent], pages: &Pages, is_writer: bool) -> Outcome {
-        let view = self.view()?;
+    pub(super) async fn place(&self, extents: &[FileExtent], pages: &Pages, is_writer: bool) -> Outcome {
+        let eligible = self.candidates()?;
         let mut changes = Vec::new();
         for &extent in extents {
             let replicas = self.replicas_of(extent);
             let count = missing(&replicas, self.read(|namespace| namespace.replicas().wanted(extent.inode)));
-            let mut candidates = Vec::new();
-            for member in view.contributors() {
-                let is_replica = replicas.iter().any(|replica| replica.member == member.number);
-                if !is_replica && !self.declined.contains_key(&member.number) {
-                    candidates.push(member.number);
-                }
-            }
+            let mut candidates = eligible.clone();
+            candidates.retain(|member| replicas.iter().all(|replica| replica.member != *member));
             // A writer prefers itself, because it already has the pages. The hash spreads the other replicas.
-
             candidates.sort_by_key(|member| (!is_writer || *member != self.me, spread(extent, *member)));
 
             let page_count: usize = pages.get(&extent).into_iter().flatten().map(PageRun::pages).sum();
             let bytes = (page_count * PAGE_BYTES) as u64;
-            let members = self.store.pager.free_memory().assign_replicas(candidates, count, bytes);
+            let members = self.host.assign_replicas(candidates, count, bytes);
             if !members.is_empty() {
                 let op = ReplicaOp::Place { extent: extent.index, members };
                 changes.push(ReplicaChange { inode: extent.inode, op });
             }
         }
-        self.commit(&changes)?;
+        self.commit(&changes).await?;
         Ok(())
     }
 
@@ -160,11 +160,10 @@ impl<'a> Job<'a> {
         extent: FileExtent,
         runs: &[PageRun],
     ) -> Result<Option<u32>, ReplicationError> {
-        let mut candidates: Vec<_> = self.view()?.contributors().map(|member| member.number).collect();
-        candidates.retain(|member| !self.declined.contains_key(member));
+        let mut candidates = self.candidates()?;
         candidates.sort_by_key(|member| spread(extent, *member));
         let bytes = runs.iter().map(PageRun::pages).sum::<usize>() * PAGE_BYTES;
-        Ok(self.store.pager.free_memory().assign_replicas(candidates, 1, bytes as u64).pop())
+        Ok(self.host.assign_replicas(candidates, 1, bytes as u64).pop())
     }
 
     /// Records that a member takes no pages from this job.
@@ -173,7 +172,11 @@ impl<'a> Job<'a> {
     }
 
     /// Has members fetch pages. Returns the failures.
-    pub(super) fn fetch(&mut self, pages: &Pages, targets: &[Target]) -> BTreeMap<Target, ReplicationError> {
+    pub(super) async fn fetch(
+        &mut self,
+        pages: &Pages,
+        targets: &[Target],
+    ) -> BTreeMap<Target, ReplicationError> {
         let mut unsent = batches(pages, targets).into_iter();
         let index = self.read(Namespace::applied);
         let mut in_flight = VecDeque::new();
@@ -184,17 +187,17 @@ impl<'a> Job<'a> {
                 && let Some(batch) = unsent.next()
             {
                 // Do not wait for the same member's timeout again and again.
-                let reply = if unreachable.contains(&batch.member) {
-                    FetchInFlight::NotSent
+                let call = if unreachable.contains(&batch.member) {
+                    None
                 } else {
-                    self.send_fetch(batch.member, Fetch { index, runs: batch.runs.clone() })
+                    self.host.start_fetch(batch.member, Fetch { index, runs: batch.runs.clone() })
                 };
-                in_flight.push_back((batch, reply));
+                in_flight.push_back((batch, call));
             }
-            let Some((FetchBatch { member, runs, .. }, reply)) = in_flight.pop_front() else {
+            let Some((FetchBatch { member, runs, .. }, call)) = in_flight.pop_front() else {
                 return failures;
             };
-            let outcomes = match reply.wait() {
+            let outcomes = match self.reply(call).await {
                 Some(FetchReply(outcomes)) if outcomes.len() == runs.len() => outcomes,
                 _ => vec![Err(ReplicationError::Unreachable); runs.len()],
             };
@@ -208,64 +211,20 @@ impl<'a> Job<'a> {
         }
     }
 
+    /// Waits for a reply. Returns `None` if the call could not start or fails.
+    pub(super) async fn reply<Reply>(&self, call: Option<H::Call<Reply>>) -> Option<Reply> {
+        self.host.reply(call?).await
+    }
+
     /// Postpones the timeout of `pause`.
     pub(super) fn on_progress(&mut self) {
-        self.last_progress = Instant::now();
-    }
-
-    fn send_fetch(&self, member: u32, fetch: Fetch) -> FetchInFlight {
-        if member != self.me {
-            return self.call(member, &fetch).map_or(FetchInFlight::NotSent, FetchInFlight::Remote);
-        }
-        let (sender, receiver) = bounded(1);
-        self.store.submit(fetch, move |reply| drop(sender.send(reply)));
-        FetchInFlight::Local(receiver)
-    }
-
-    /// Starts a call to another member. Returns `None` if that member or this node has left.
-    pub(super) fn call<R: Request>(&self, member: u32, request: &R) -> Option<PendingCall<R::Reply>> {
-        self.call_within(member, request, self.store.namespace.timeout())
-    }
-
-    pub(super) fn call_within<R: Request>(
-        &self,
-        member: u32,
-        request: &R,
-        timeout: Duration,
-    ) -> Option<PendingCall<R::Reply>> {
-        let namespace = &self.store.namespace;
-        let cluster = namespace.cluster(OPERATION).ok()?;
-        let peer = cluster.view().member_by_number(member)?.id;
-        // Connections are established on demand.
-        cluster.keep_connected(peer);
-        Some(namespace.rpc().start_call(peer, request, timeout))
+        self.last_progress = self.host.now();
     }
 }
 
 /// Ranks a member for an extent, so that different extents prefer different members.
 fn spread(extent: FileExtent, member: u32) -> u64 {
     FxBuildHasher.hash_one(FxBuildHasher.hash_one((extent, member)))
-}
-
-/// Blocks for the reply to [`Job::call`]. Returns `None` if the call fails.
-pub(super) fn reply_to<Reply>(call: PendingCall<Reply>) -> Option<Reply> {
-    call.wait().inspect_err(|error| tracing::debug!(%error, "a replication request failed")).ok()
-}
-
-enum FetchInFlight {
-    Local(Receiver<FetchReply>),
-    Remote(PendingCall<FetchReply>),
-    NotSent,
-}
-
-impl FetchInFlight {
-    fn wait(self) -> Option<FetchReply> {
-        match self {
-            Self::Local(reply) => reply.recv().ok(),
-            Self::Remote(call) => reply_to(call),
-            Self::NotSent => None,
-        }
-    }
 }
 
 /// Divides the targets' pages into requests, in an order that alternates between the members.

@@ -1,30 +1,51 @@
 //! Keeps the data of replicated files on several nodes. `DESIGN.md` describes the protocol.
 //!
-//! Each module depends only on those listed after it, except that syncs and cuts consist of flushes:
+//! The engine is [`Job`]. It uses no threads, clocks or I/O, so the simulators run it on hosts of their own.
+//! In a daemon, these modules drive it:
 //!
 //! - `service`: [`Replicator`], with its background threads and its RPC service.
-//! - `flush`: copies dirty pages to the replicas of their extents.
+//! - `driver`, `copy`: perform the engine's effects.
+//!
+//! Each module of the engine depends only on those listed after it, except that syncs take cuts:
+//!
+//! - `background`: the rounds of the background tasks.
+//! - `evacuation`: prepares a node for its handover.
 //! - `cut`: saves and restores the files that roll back consistently (`CUTS.md`).
 //! - `participant`: a member's part in a cut.
+//! - `flush`, `write_back`: copy dirty pages to the replicas of their extents, or from a client.
 //! - `repair`: adds and replaces replicas.
+//! - `replica`: the replica's side, which fetches and keeps pages.
 //! - `job`: the steps that flushes and repairs have in common.
-//! - `store`: the replica's side, which fetches and keeps pages.
+//! - `host`: the inputs and effects.
 //! - `wire`, `limits`.
 
+mod background;
+mod copy;
 mod cut;
+mod driver;
+mod evacuation;
 mod flush;
+mod host;
 mod job;
 mod limits;
+#[cfg(feature = "mutations")]
+mod mutation;
 mod participant;
 mod repair;
+mod replica;
 mod service;
-mod store;
 mod wire;
 mod write_back;
 
-pub use participant::FencedUsers;
+pub use driver::FencedUsers;
+pub use host::{CutHost, DataPages, Host, MemberRole, PageData, Stage};
+pub use job::{Failures, Job};
+#[cfg(feature = "mutations")]
+pub use mutation::Mutation;
 pub use service::Replicator;
-pub use wire::ReplicationError;
+pub use wire::{
+    CollectedPages, CutAction, CutReply, CutStep, Fetch, FetchReply, Outcome, PageRun, ReplicationError,
+};
 
 use std::ops::RangeInclusive;
 

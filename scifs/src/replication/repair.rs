@@ -1,16 +1,16 @@
 //! Adds replicas to the extents that lack some.
 
-use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
-use std::sync::Arc;
 
+use super::host::Host;
 use super::job::{Failures, Job, Pages, Target, add_pages};
 use super::limits::REPAIR_EXTENTS_MAX;
 use super::wire::ReplicationError;
 use crate::namespace::replicas::{FileExtent, Replica, ReplicaChange, ReplicaOp, ReplicaState};
-use crate::namespace::{Inode, Query, QueryResult, pages};
+use crate::namespace::{Inode, pages};
+use crate::procedure::mutant;
 
-impl Job<'_> {
+impl<H: Host> Job<'_, H> {
     /// Returns the extents of some files whose replicas satisfy `select`, given the wanted number.
     pub(super) fn find_extents(
         &self,
@@ -30,26 +30,26 @@ impl Job<'_> {
 
     /// Gives sorted extents as many complete replicas as they want, or as the members can provide. Returns
     /// the files whose pages are lost.
-    pub(super) fn repair(&mut self, extents: &[FileExtent]) -> Result<Failures, ReplicationError> {
+    pub(super) async fn repair(&mut self, extents: &[FileExtent]) -> Result<Failures, ReplicationError> {
         let mut failures = Failures::new();
         for extents in extents.chunks(REPAIR_EXTENTS_MAX) {
             self.on_progress();
             let mut pending = extents.to_vec();
             while !pending.is_empty() {
-                pending = self.repair_once(&pending, &mut failures)?;
+                pending = self.repair_once(&pending, &mut failures).await?;
             }
         }
         Ok(failures)
     }
 
     /// Returns the extents that need another attempt.
-    fn repair_once(
+    async fn repair_once(
         &mut self,
         extents: &[FileExtent],
         failures: &mut Failures,
     ) -> Result<Vec<FileExtent>, ReplicationError> {
-        let Some(estimate) = self.try_data_pages(extents)? else { return Ok(extents.to_vec()) };
-        self.place(extents, &estimate, false)?;
+        let Some(estimate) = self.try_data_pages(extents).await? else { return Ok(extents.to_vec()) };
+        self.place(extents, &estimate, false).await?;
         // The joining replicas, and the log index at which each was added.
         let mut joining = Vec::new();
         for &extent in extents {
@@ -64,9 +64,12 @@ impl Job<'_> {
         }
 
         // Every flush that omits the new replicas began before this query, so it finds that flush's pages.
-        let Some(pages) = self.try_data_pages(extents)? else { return Ok(extents.to_vec()) };
-        let targets: Vec<_> = joining.iter().map(|(target, _)| *target).collect();
-        let failed = self.fetch(&pages, &targets);
+        let Some(pages) = self.try_data_pages(extents).await? else { return Ok(extents.to_vec()) };
+        let mut targets: Vec<_> = joining.iter().map(|(target, _)| *target).collect();
+        if mutant!(self.host, CompleteWithoutFetch) {
+            targets.clear();
+        }
+        let failed = self.fetch(&pages, &targets).await;
         let mut changes = Vec::new();
         let mut pending = Vec::new();
         for (target, since) in joining {
@@ -87,37 +90,26 @@ impl Job<'_> {
             }
         }
         if changes.is_empty() && !pending.is_empty() {
-            self.pause()?;
+            self.pause().await?;
         }
-        self.commit(&changes)?;
+        self.commit(&changes).await?;
         pending.dedup();
         Ok(pending)
     }
 
     /// Returns the pages of some extents that hold data, or pauses if a member does not respond.
-    fn try_data_pages(&self, extents: &[FileExtent]) -> Result<Option<Pages>, ReplicationError> {
+    async fn try_data_pages(&self, extents: &[FileExtent]) -> Result<Option<Pages>, ReplicationError> {
         let ranges: Vec<_> = extents.iter().map(|extent| (extent.inode, extent.pages())).collect();
-        self.try_data_pages_in(&ranges)
+        self.try_data_pages_in(&ranges).await
     }
 
     /// Works like `try_data_pages` for disjoint page ranges.
-    pub(super) fn try_data_pages_in(
+    pub(super) async fn try_data_pages_in(
         &self,
         ranges: &[(Inode, RangeInclusive<u32>)],
     ) -> Result<Option<Pages>, ReplicationError> {
-        let mut files = BTreeMap::new();
-        let mut wanted = Vec::new();
-        for (inode, range) in ranges {
-            if !files.contains_key(inode) {
-                files.insert(*inode, self.store.file(*inode)?);
-            }
-            // A deleted file has no data.
-            if let Some(file) = &files[inode] {
-                wanted.push((Arc::clone(file), range.clone()));
-            }
-        }
-        let Ok(data) = self.store.pager.queries().data_pages(&wanted) else {
-            self.pause()?;
+        let Some(data) = self.host.data_pages(ranges).await? else {
+            self.pause().await?;
             return Ok(None);
         };
         let mut found = Pages::new();
@@ -128,8 +120,8 @@ impl Job<'_> {
             // The pages past EOF are marked lost with the rest of their extent, but nothing can overwrite
             // them.
             if data.max().is_some_and(is_damaged)
-                && let QueryResult::File(info) = self.store.namespace.query(&Query::File { inode })?
-                && let Ok(end) = u32::try_from(pages(info.attr.size))
+                && let Some(size) = self.host.file_size(inode).await?
+                && let Ok(end) = u32::try_from(pages(size))
             {
                 data.remove_range(end..);
             }

@@ -11,7 +11,7 @@ use crate::namespace::{FsError, Inode, NamespaceError};
 use crate::pager::PagerError;
 use crate::peers::MessageKind;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Error, Serialize, Deserialize)]
 pub enum ReplicationError {
     #[error("no member has memory for another replica; delete files or add a node")]
     Full,
@@ -47,27 +47,27 @@ impl From<NamespaceError> for ReplicationError {
     }
 }
 
-pub(super) type Outcome = Result<(), ReplicationError>;
+pub type Outcome = Result<(), ReplicationError>;
 
 /// Asks a replica to fetch and keep pages, once it has applied the namespace's log up to `index`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Fetch {
-    pub(super) index: u64,
+pub struct Fetch {
+    pub index: u64,
     #[serde(with = "Bounded::<FETCH_PAGES_MAX>")]
-    pub(super) runs: Vec<PageRun>,
+    pub runs: Vec<PageRun>,
 }
 
 /// Consecutive pages within one extent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct PageRun {
-    pub(super) inode: Inode,
-    pub(super) first: u32,
-    pub(super) last: u32,
+pub struct PageRun {
+    pub inode: Inode,
+    pub first: u32,
+    pub last: u32,
 }
 
 /// The result for each run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct FetchReply(#[serde(with = "Bounded::<FETCH_PAGES_MAX>")] pub(super) Vec<Outcome>);
+pub struct FetchReply(#[serde(with = "Bounded::<FETCH_PAGES_MAX>")] pub Vec<Outcome>);
 
 /// Asks a member with a write intent to flush a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,14 +75,14 @@ pub(super) struct Flush(pub(super) Inode);
 
 /// Asks a member for its part in the work of the claim that began at log index `since`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct CutStep {
-    pub(super) inode: Inode,
-    pub(super) since: u64,
-    pub(super) action: CutAction,
+pub struct CutStep {
+    pub inode: Inode,
+    pub since: u64,
+    pub action: CutAction,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum CutAction {
+pub enum CutAction {
     /// Flushes the file, and lists the pages from `from` on that were written since they were last listed.
     /// With `freeze`, first stops the file's writers until the claim ends.
     Collect { from: u32, freeze: bool },
@@ -91,14 +91,14 @@ pub(super) enum CutAction {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct CollectedPages {
+pub struct CollectedPages {
     #[serde(with = "Bounded::<CUT_LIST_PAGES_MAX>")]
-    pub(super) pages: Vec<u32>,
+    pub pages: Vec<u32>,
     /// Where to continue, if the list is incomplete.
-    pub(super) next: Option<u32>,
+    pub next: Option<u32>,
 }
 
-pub(super) type CutReply = Result<CollectedPages, ReplicationError>;
+pub type CutReply = Result<CollectedPages, ReplicationError>;
 
 /// Not idempotent, because a member lists each written page only once.
 impl Request for CutStep {

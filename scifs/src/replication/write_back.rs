@@ -1,12 +1,13 @@
 //! Moves a client's writes to files without replicas to the contributors.
 
+use super::host::Host;
 use super::job::{Failures, Job, Pages, Target};
 use super::wire::ReplicationError;
 
-impl Job<'_> {
+impl<H: Host> Job<'_, H> {
     /// Has one contributor fetch each extent's pages. The home then retains that copy, or moves it to another
     /// contributor.
-    pub(super) fn write_back(&mut self, mut pending: Pages) -> Result<Failures, ReplicationError> {
+    pub(super) async fn write_back(&mut self, mut pending: Pages) -> Result<Failures, ReplicationError> {
         let mut failures = Failures::new();
         while !pending.is_empty() {
             let mut targets = Vec::new();
@@ -19,7 +20,7 @@ impl Job<'_> {
             }
 
             let mut remaining = Pages::new();
-            for (target, error) in self.fetch(&pending, &targets) {
+            for (target, error) in self.fetch(&pending, &targets).await {
                 match error {
                     ReplicationError::Unreachable => {}
                     ReplicationError::Full | ReplicationError::Leaving => self.exclude(target.member, error),
@@ -33,7 +34,7 @@ impl Job<'_> {
             if remaining.len() < targets.len() {
                 self.on_progress();
             } else if !remaining.is_empty() {
-                self.pause()?;
+                self.pause().await?;
             }
             pending = remaining;
         }

@@ -128,7 +128,7 @@ impl Sim {
         let Some(host) = self.nodes[node].host.take_if(|_| may_fail) else { return Ok(()) };
         if removal == Removal::Expulsion {
             self.summary.expulsions += 1;
-            self.nodes[node].expelled = Some(host.expel(&mut self.oracle)?);
+            self.nodes[node].expelled = Some(host.expel(&mut self.oracle, &mut self.replication)?);
         } else {
             self.summary.deaths += 1;
         }
@@ -166,6 +166,7 @@ impl Sim {
             return;
         }
         self.membership.join(node);
+        self.replication.join(MemberNo(node as u32), false);
         self.announce();
         self.nodes[node].view_at = self.now;
         self.nodes[node].is_joining = true;

@@ -7,11 +7,12 @@ use scifs::coherence::{
     Body, Config, Data, Diff, Effect, Effects, Engine, Fault, Grant, HandoverState, Input, MapperId,
     MemberNo, Message, Mode, PageId, ReadAhead, Retained, Token, View,
 };
+use scifs::replication::Stage;
 use scios::Nanos;
 
 use super::contents::{Contents, Value};
+use super::jobs::{FETCH, Replication};
 use super::oracle::{Oracle, Release};
-use super::replication::{FETCH, Replication};
 use super::runs::handle_checked;
 use super::twins::{LazyPages, LazyState, Waiter};
 use super::violation::Violation;
@@ -239,7 +240,7 @@ impl Host {
         loop {
             self.drive_leave(cx)?;
             self.advance_pins(cx)?;
-            self.advance_flush(cx)?;
+            self.advance_protection(cx)?;
             let is_pinned = |page: PageId| self.lazy.pins[&page];
             if let Some(thread) = self.threads.iter().position(|t| t.awaited_pin.is_some_and(is_pinned)) {
                 self.threads[thread].awaited_pin = None;
@@ -323,15 +324,20 @@ impl Host {
     /// Starts a graceful leave that offers this node's sole copies to `successor`.
     pub fn leave(&mut self, cx: &mut Context<'_>, successor: MemberNo) -> Result<(), Violation> {
         self.handover = Some((successor, BTreeMap::new()));
+        cx.replication.advance(self.engine.me(), Stage::Closed);
         self.feed(cx, Input::Leave, &[])
     }
 
     /// Ends the membership as the pager does, and returns the memory that the node keeps.
-    pub fn expel(mut self, oracle: &mut Oracle) -> Result<Expelled, Violation> {
+    pub fn expel(
+        mut self,
+        oracle: &mut Oracle,
+        replication: &mut Replication,
+    ) -> Result<Expelled, Violation> {
         self.engine.freeze();
         self.lazy = LazyState::default();
         self.revoking.clear();
-        self.unmap(&mut Context::new(Nanos::ZERO, oracle, &mut Replication::default()), |_| true)?;
+        self.unmap(&mut Context::new(Nanos::ZERO, oracle, replication), |_| true)?;
         Ok(Expelled { retained: self.engine.into_retained(), frames: self.frames, spilled: self.spilled })
     }
 
@@ -478,7 +484,7 @@ impl Host {
                     }
                     self.install(page, mapper, mode)?;
                     match token {
-                        Some(FETCH) => cx.replication.on_fetched(cx.oracle, self.engine.me(), page, true),
+                        Some(FETCH) => cx.replication.on_fetched(self.engine.me(), page, true),
                         Some(token) => self.access(cx, token.0 as usize, page)?,
                         None => {}
                     }
@@ -497,7 +503,7 @@ impl Host {
                     return Err(Violation::NotRecovered(page));
                 }
                 Effect::Failed { page, token: FETCH, .. } => {
-                    cx.replication.on_fetched(cx.oracle, self.engine.me(), page, false);
+                    cx.replication.on_fetched(self.engine.me(), page, false);
                 }
                 Effect::Failed { page, token, .. } => {
                     self.finish(cx, token.0 as usize, Some((page, Observed::Lost)));

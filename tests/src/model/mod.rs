@@ -1,5 +1,5 @@
-//! A model checker and a randomized simulator for the coherence protocol. Both drive the production
-//! [`scifs::coherence::Engine`]; there is no separate model of the protocol.
+//! A model checker and a randomized simulator for coherence and replication. Both drive the production
+//! [`scifs::coherence::Engine`] and [`scifs::replication::Job`]; there is no separate model of either.
 
 pub mod contents;
 mod durability;
@@ -9,13 +9,13 @@ mod fingerprint;
 pub mod history;
 pub mod host;
 pub mod invariants;
+pub mod jobs;
 mod membership;
 pub mod oracle;
 pub mod programs;
 pub mod random;
 pub mod readahead;
 pub mod replicated;
-pub mod replication;
 pub mod runs;
 pub mod scopes;
 pub mod sim;

@@ -206,6 +206,9 @@ impl Oracle {
     }
 
     pub(super) fn end_flush(&mut self, node: MemberNo, succeeded: bool) {
+        if succeeded {
+            self.complete_flush_release(node);
+        }
         if let Some(durability) = &mut self.durability {
             durability.end_flush(node, succeeded);
         }

@@ -3,8 +3,8 @@
 use scifs::coherence::{MapperId, PageId};
 
 use super::host::Op::{self, Load, Read, Release, Store, Write};
+use super::jobs::{Budget, ReplicaSetup};
 use super::programs::running;
-use super::replication::{Budget, Replication};
 use super::scopes::page;
 use super::twins::LazyPages;
 use super::world::Scope;
@@ -15,17 +15,18 @@ impl Scope {
     /// Replicates all pages on these nodes, and allows one flush at any point.
     pub fn replicated_on(self, replicas: &[usize]) -> Self {
         let budget = Budget { flushes: 1, ..Budget::default() };
-        Self { replication: Replication::new(replicas, self.pages(), budget), ..self }
+        Self { replication: ReplicaSetup::placed_on(replicas, budget), ..self }
     }
 
     /// Makes these nodes clients that write back to node `target`, and allows one flush at any point.
     pub fn with_writing_clients(self, clients: &[usize], target: usize) -> Self {
         let budget = Budget { flushes: 1, ..Budget::default() };
-        let replication = Replication::writing_back(clients, target, budget);
+        let replication =
+            ReplicaSetup { wanted: 1, roomiest: Some(target), budget, ..ReplicaSetup::default() };
         Self { replication, clients: clients.to_vec(), ..self }
     }
 
-    pub fn with_flushes(mut self, flushes: u8) -> Self {
+    pub fn with_flushes(mut self, flushes: u32) -> Self {
         self.replication.budget.flushes = flushes;
         self
     }

@@ -10,7 +10,7 @@ use scifs::coherence::{
 };
 
 use super::host::Op;
-use super::replication::{FromTable, Replication};
+use super::jobs::{FromTable, ReplicaSetup};
 use super::twins::LazyPages;
 use super::world::Scope;
 
@@ -52,7 +52,7 @@ pub fn failure_free(nodes: usize, pages: u64, ops_per_thread: u32) -> Scope {
         programs: Vec::new(),
         setup: Vec::new(),
         lazy: LazyPages::default(),
-        replication: Replication::default(),
+        replication: ReplicaSetup::default(),
         run: 1,
         races: false,
         background: 0,

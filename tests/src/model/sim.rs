@@ -18,10 +18,10 @@ use scios::Nanos;
 use super::history::History;
 use super::host::{Context, Expelled, Host, Observed, Op, Output, Packet};
 use super::invariants::{self, ClusterState};
+use super::jobs::{Budget, FromTable, ReplicaSetup, ReplicaStep, Replication};
 use super::membership::{Membership, Removal};
 use super::oracle::Oracle;
 use super::random::Random;
-use super::replication::{Budget, FromTable, ReplicaStep, Replication};
 use super::violation::Violation;
 use super::workload::{Mix, Workload};
 
@@ -214,7 +214,7 @@ pub fn shares(seed: u64, nodes: u32, hold_min: Duration) -> Result<Vec<usize>, V
             until_ns: 50_000_000,
             ..Workload::strict()
         },
-        replication: Replication::default(),
+        replication: ReplicaSetup::default(),
         keeps_an_anchor: true,
     };
     let mut sim = Sim::new(Random::new(seed), setup);
@@ -235,7 +235,7 @@ struct Setup {
     /// Thread configurations, with one mapper per thread. Each node picks one.
     mappers: Vec<Vec<MapperId>>,
     workload: Workload,
-    replication: Replication,
+    replication: ReplicaSetup,
     keeps_an_anchor: bool,
 }
 
@@ -266,7 +266,7 @@ impl Setup {
                 .flat_map(|segment| (0..4).map(move |index| PageId { segment: SegmentId(segment), index }))
                 .collect(),
             workload: Workload::strict(),
-            replication: Replication::default(),
+            replication: ReplicaSetup::default(),
             keeps_an_anchor: !seed.is_multiple_of(8),
         }
     }
@@ -293,15 +293,22 @@ impl Setup {
         let first = random.below(setup.nodes.into());
         let replicas: Vec<_> =
             (0..random.between(2, 4)).map(|n| ((first + n) % u64::from(setup.nodes)) as usize).collect();
-        let budget =
-            Budget { flushes: *random.pick(&[2, 10, 60]), repairs: 8, retirements: random.below(3) as u8 };
-        setup.replication = Replication::new(&replicas, setup.pages.clone(), budget);
+        let budget = Budget {
+            flushes: *random.pick(&[2, 10, 60]),
+            repairs: 16,
+            retirements: random.below(3) as u32,
+            shortages: *random.pick(&[0, 0, 1, 3]),
+        };
+        setup.replication =
+            ReplicaSetup { has_slow_jobs: true, ..ReplicaSetup::placed_on(&replicas, budget) };
         setup
     }
 }
 
 impl Sim {
     fn new(random: Random, setup: Setup) -> Self {
+        let membership = Membership::new(setup.nodes as usize, &[]);
+        let replication = Replication::new(&setup.replication, setup.pages.clone(), membership.newest());
         let mut sim = Self {
             random,
             config: setup.config,
@@ -312,11 +319,11 @@ impl Sim {
             packets: Vec::new(),
             links: BTreeMap::new(),
             broken: BTreeMap::new(),
-            membership: Membership::new(setup.nodes as usize, &[]),
+            membership,
             anchors: Vec::new(),
             first_failure: None,
             oracle: Oracle::new(setup.replication.is_enabled()),
-            replication: setup.replication,
+            replication,
             is_replicating: false,
             keeps_a_replica: false,
             history: History::default(),
@@ -402,7 +409,7 @@ impl Sim {
             invariants::check(&self.cluster(false))?;
             if !self.is_replicating && !self.replica_steps().is_empty() {
                 self.is_replicating = true;
-                let after = self.random.between(1_000, 40_000);
+                let after = self.random.between(300, 12_000);
                 self.schedule(after, 0, 0, Action::Replicate);
             }
         }

@@ -37,6 +37,8 @@ pub enum Violation {
     DirectoryMismatch { page: PageId, home: String, holders: String },
     #[error("{0:?}: deadlock: recovery is incomplete in a quiescent cluster")]
     StuckRecovery(MemberNo),
+    #[error("{0:?}: deadlock: a replication job is incomplete in a quiescent cluster")]
+    StuckJob(MemberNo),
     #[error("livelock: the state graph has a cycle")]
     Cycle,
     #[error("{page:?}: protocol violation reported for correct peer {peer:?}: {why}")]

@@ -15,9 +15,9 @@ use scios::Nanos;
 use super::fingerprint::fingerprint;
 use super::host::{Context, Expelled, Host, Op, Packet};
 use super::invariants::ClusterState;
+use super::jobs::{Budget, ReplicaSetup, ReplicaStep, Replication};
 use super::membership::{Membership, Removal};
 use super::oracle::Oracle;
-use super::replication::{Budget, ReplicaStep, Replication};
 use super::twins::{Background, LazyPages};
 use super::violation::Violation;
 
@@ -37,7 +37,7 @@ pub struct Scope {
     /// The number of pages that a fault fetches, except during the setup.
     pub run: u16,
     pub lazy: LazyPages,
-    pub replication: Replication,
+    pub replication: ReplicaSetup,
     /// A store may start before another node's store to the same byte is released.
     pub races: bool,
     /// The number of `Background` actions.
@@ -206,7 +206,7 @@ impl World {
             nodes: Vec::new(),
             net: Vec::new(),
             oracle: Oracle::new(scope.replication.is_enabled()),
-            replication: scope.replication.clone(),
+            replication: Replication::new(&scope.replication, scope.pages(), &view),
             membership,
             expulsions: scope.expulsions,
             evictions: scope.evictions,
@@ -225,7 +225,7 @@ impl World {
         if scope.warm {
             world.warm_up(scope)?;
         }
-        world.replication.budget = Budget { flushes: u8::MAX, ..Budget::default() };
+        world.replication.budget = Budget { flushes: u32::MAX, ..Budget::default() };
         for &(node, op) in &scope.setup {
             world.with(node, |host, cx| host.begin(cx, 0, op, 1))?;
             world.run_until_quiescent(scope)?;
@@ -424,6 +424,9 @@ impl World {
                 Arc::make_mut(&mut self.membership).bump_epoch();
             }
         }
+        while let Some((node, step)) = self.replication.next_prompt_step() {
+            self.with(node, |host, cx| host.replicate(cx, step))?;
+        }
         if self.replication.is_enabled() && !self.crash_free && self.is_quiescent() {
             self.observe_rollbacks()?;
         }
@@ -473,7 +476,7 @@ impl World {
         self.crash_free = false;
         let Some(host) = self.nodes[node].host.clone() else { return Ok(()) };
         self.remove(node, BTreeSet::new(), Removal::Expulsion);
-        let memory = Arc::unwrap_or_clone(host).expel(&mut self.oracle)?;
+        let memory = Arc::unwrap_or_clone(host).expel(&mut self.oracle, &mut self.replication)?;
         self.nodes[node].hash = fingerprint(&memory);
         self.nodes[node].expelled = Some(Arc::new(memory));
         Ok(())
@@ -508,6 +511,7 @@ impl World {
 
     fn join(&mut self, scope: &Scope, node: usize) -> Result<(), Violation> {
         Arc::make_mut(&mut self.membership).join(node);
+        self.replication.join(MemberNo(node as u32), self.membership.is_client(node));
         let (mut host, hello) = scope.new_host(node, self.membership.newest().clone());
         let memory = self.nodes[node].expelled.take().map(Arc::unwrap_or_clone);
         let is_returning = memory.is_some();

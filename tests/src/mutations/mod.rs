@@ -5,6 +5,7 @@ mod protocols;
 use std::sync::Arc;
 
 use scifs::coherence::Mutation;
+use scifs::replication;
 
 use crate::model::explore::{Counterexample, explore};
 use crate::model::scopes::{
@@ -45,7 +46,15 @@ impl Mutant {
                 scope: slow_mappers(2, 2).with_protocol(Arc::new(ShareWithoutDowngrade)),
             },
         ];
-        engine_mutants.chain(protocol_mutants).collect()
+        let replication_mutants = [
+            (replication::Mutation::FlushWithoutRelease, replicated::lazy_writer(&[0, 1])),
+            (replication::Mutation::CompleteWithoutFetch, replicated::one_writer(&[1, 2]).retiring()),
+        ];
+        let replication_mutants = replication_mutants.map(|(mutation, mut scope)| {
+            scope.replication.mutation = Some(mutation);
+            Self { name: format!("{mutation:?}"), scope: crashing(scope, &[2]) }
+        });
+        engine_mutants.chain(protocol_mutants).chain(replication_mutants).collect()
     }
 
     /// Runs the model checker. Returns `None` if the bug goes undetected within the state limit.

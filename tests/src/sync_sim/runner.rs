@@ -15,14 +15,25 @@ fn env_number(variable: &str) -> Option<u64> {
 /// Asserts that no seed violates an invariant, and that the runs covered crashes, disconnects and all
 /// `expected_events`. `SCIFS_SEED=n` runs only seed n, and `SCIFS_SEEDS=n` runs n seeds.
 pub fn run_seeds(run: fn(u64) -> SimResult<Stats>, expected_events: &[&str]) {
+    let Some((seeds, total)) = sum_seeds(scios::sample_size(QUICK_SEEDS, FULL_SEEDS), run) else { return };
+    assert!(total.get("crashes") > seeds / 10 && total.get("disconnects") > 0, "too few faults: {total:?}");
+    for event in expected_events {
+        assert!(total.get(event) > 0, "no run covered `{event}`: {total:?}");
+    }
+}
+
+/// Asserts that no seed violates an invariant. Returns the number of seeds and the sum of their events, unless
+/// `SCIFS_SEED` has selected one.
+pub fn sum_seeds(seeds: u64, run: fn(u64) -> SimResult<Stats>) -> Option<(u64, Stats)> {
     let run = move |seed| {
         run(seed)
             .unwrap_or_else(|error| panic!("seed {seed}: {error}\nrerun this test with SCIFS_SEED={seed}"))
     };
     if let Some(seed) = env_number("SCIFS_SEED") {
-        return println!("{:?}", run(seed));
+        println!("{:?}", run(seed));
+        return None;
     }
-    let seeds = env_number("SCIFS_SEEDS").unwrap_or(scios::sample_size(QUICK_SEEDS, FULL_SEEDS));
+    let seeds = env_number("SCIFS_SEEDS").unwrap_or(seeds);
     let workers: [_; THREADS] = std::array::from_fn(|first| {
         std::thread::spawn(move || (first as u64..seeds).step_by(THREADS).map(run).collect::<Vec<_>>())
     });
@@ -33,10 +44,7 @@ pub fn run_seeds(run: fn(u64) -> SimResult<Stats>, expected_events: &[&str]) {
         }
     }
     println!("{seeds} seeds: {total:?}");
-    assert!(total.get("crashes") > seeds / 10 && total.get("disconnects") > 0, "too few faults: {total:?}");
-    for event in expected_events {
-        assert!(total.get(event) > 0, "no run covered `{event}`: {total:?}");
-    }
+    Some((seeds, total))
 }
 
 /// Asserts that each mutation violates an invariant for some seed.

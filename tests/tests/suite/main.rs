@@ -17,6 +17,7 @@ mod coherence_simulation;
 mod conformance_chaos;
 mod conformance_sim;
 mod conformance_tcp;
+mod cuts_simulation;
 mod futex_simulation;
 mod heap;
 mod litmus;

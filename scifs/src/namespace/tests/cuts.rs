@@ -1,4 +1,4 @@
-//! Tests of the records of cuts. `replication/cut/tests.rs` simulates the whole protocol.
+//! Tests of the records of cuts. `tests/src/cuts/` simulates the whole protocol.
 
 use super::*;
 use crate::namespace::cuts::{CutOp, FileCuts, PageGroup};

@@ -4,6 +4,7 @@ mod access;
 mod fault;
 mod release;
 mod write_gate;
+mod write_ledger;
 
 use std::sync::Arc;
 
@@ -12,8 +13,9 @@ pub(super) use access::{Access, AccessDone, AccessKind, part_of};
 pub(super) use fault::{CacheFault, ProcessFault};
 pub use fault::{FaultRange, MapGrant, ReceivedPage};
 pub(super) use release::{Release, Releases};
+pub use write_gate::WriteGate;
 pub(super) use write_gate::WritePermit;
-pub use write_gate::{CutPages, DirtyFile, WriteGate};
+pub use write_ledger::{CutPages, DirtyFile, WriteLedger};
 
 use super::file::File;
 use crate::coherence::Mode;

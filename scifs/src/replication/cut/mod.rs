@@ -3,18 +3,15 @@
 //! This file decides when a member needs a file's claim, and obtains it. `coordinator` does the work.
 
 mod coordinator;
-mod copy;
 mod plan;
-#[cfg(test)]
-mod tests;
 
-use std::time::{Duration, Instant};
-
-use parking_lot::Mutex;
-use rustc_hash::FxHashSet;
+use std::time::Duration;
 
 use self::coordinator::Coordinator;
+#[cfg(feature = "mutations")]
+use super::Mutation;
 use super::flush::first_failure;
+use super::host::{CutHost, Stage};
 use super::job::{Failures, Job};
 use super::limits::{CUT_POLL_INTERVAL_MAX, CUT_POLL_INTERVAL_MIN, CUT_STEP_TIMEOUT, RETRY_DELAY};
 use super::wire::{Outcome, ReplicationError};
@@ -22,30 +19,7 @@ use crate::namespace::cuts::{CutOp, FileCuts};
 use crate::namespace::replicas::Replicas;
 use crate::namespace::{Command, Inode, Namespace};
 
-/// The files whose claim a thread of this node has or is obtaining. The namespace excludes only other
-/// members.
-#[derive(Default)]
-pub(super) struct LocalClaims(Mutex<FxHashSet<Inode>>);
-
-struct LocalClaim<'a> {
-    claims: &'a LocalClaims,
-    inode: Inode,
-}
-
-impl LocalClaims {
-    fn try_claim(&self, inode: Inode) -> Option<LocalClaim<'_>> {
-        let is_new = self.0.lock().insert(inode);
-        is_new.then(|| LocalClaim { claims: self, inode })
-    }
-}
-
-impl Drop for LocalClaim<'_> {
-    fn drop(&mut self) {
-        self.claims.0.lock().remove(&self.inode);
-    }
-}
-
-/// What a thread needs a file's claim for.
+/// What a job needs a file's claim for.
 #[derive(Clone, Copy)]
 enum Goal {
     /// A cut contains all writes that completed before the log reached this index.
@@ -72,24 +46,20 @@ impl Goal {
     }
 }
 
-impl Job<'_> {
-    pub(super) fn has_cuts(&self, inode: Inode) -> bool {
-        self.read(|namespace| namespace.replicas().cuts(inode).is_some())
-    }
-
+impl<H: CutHost> Job<'_, H> {
     /// Makes sure that a cut contains every completed write to a file. Returns false if the file has no cuts.
     /// Without `wait`, does nothing while the claim is taken or the file is being restored.
-    pub(super) fn save(&mut self, inode: Inode, wait: bool) -> Result<bool, ReplicationError> {
+    pub(super) async fn save(&mut self, inode: Inode, wait: bool) -> Result<bool, ReplicationError> {
         if !self.has_cuts(inode) {
             return Ok(false);
         }
-        self.store.namespace.catch_up()?;
+        self.host.catch_up().await?;
         let index = self.read(Namespace::applied);
         // Until then, some members may write without tracking their pages.
         if self.read(|namespace| namespace.replicas().resync(inode).is_some_and(|resync| resync.is_initial)) {
-            first_failure(self.resync(&[inode]))?;
+            first_failure(self.resync(&[inode]).await)?;
         }
-        match self.reach(inode, Goal::Saved { index }, wait) {
+        match self.reach(inode, Goal::Saved { index }, wait).await {
             Err(ReplicationError::RolledBack) if !wait => {}
             outcome => outcome?,
         }
@@ -97,12 +67,12 @@ impl Job<'_> {
     }
 
     /// Takes cuts of the files that this node has written, unless they have had one after log index `index`.
-    pub(super) fn save_written_files(&mut self, index: u64, wait: bool) -> Failures {
+    pub(super) async fn save_written_files(&mut self, index: u64, wait: bool) -> Failures {
         let mut failures = Failures::new();
-        for file in self.store.pager.writes().dirty_files() {
+        for file in self.host.dirty_files() {
             let saved = self.read(|namespace| namespace.replicas().cuts(file.inode)?.saved);
             if saved.is_none_or(|saved| saved.index <= index)
-                && let Err(error) = self.save(file.inode, wait)
+                && let Err(error) = self.save(file.inode, wait).await
             {
                 failures.insert(file.inode, error);
             }
@@ -112,15 +82,15 @@ impl Job<'_> {
 
     /// Returns a file to its last cut if it has rolled back. Without `wait`, does nothing while the claim is
     /// taken.
-    pub(super) fn restore(&mut self, inode: Inode, wait: bool) -> Outcome {
-        self.reach(inode, Goal::Restored, wait)
+    pub(super) async fn restore(&mut self, inode: Inode, wait: bool) -> Outcome {
+        self.reach(inode, Goal::Restored, wait).await
     }
 
     /// Restores all files that have rolled back.
-    pub(super) fn restore_all(&mut self, wait: bool) -> Failures {
+    pub(super) async fn restore_all(&mut self, wait: bool) -> Failures {
         let mut failures = Failures::new();
         for inode in self.find_cuts(|_, _, cuts| cuts.is_restoring) {
-            if let Err(error) = self.restore(inode, wait) {
+            if let Err(error) = self.restore(inode, wait).await {
                 failures.insert(inode, error);
             }
         }
@@ -128,13 +98,13 @@ impl Job<'_> {
     }
 
     /// Takes cuts of the files that have changed but have no writer who would, such as after a truncation.
-    pub(super) fn save_idle_files(&mut self) -> Failures {
+    pub(super) async fn save_idle_files(&mut self) -> Failures {
         let mut failures = Failures::new();
         let is_due = |replicas: Replicas<'_>, inode, _: &FileCuts| {
             !replicas.equals_last_cut(inode) && replicas.writers(inode).next().is_none()
         };
         for inode in self.find_cuts(is_due) {
-            if let Err(error) = self.save(inode, false) {
+            if let Err(error) = self.save(inode, false).await {
                 failures.insert(inode, error);
             }
         }
@@ -142,10 +112,10 @@ impl Job<'_> {
     }
 
     /// Releases the claims that this node has been left with by commands that timed out.
-    pub(super) fn release_stale_claims(&self) -> Outcome {
+    pub(super) async fn release_stale_claims(&self) -> Outcome {
         for inode in self.find_cuts(|_, _, cuts| cuts.claim.is_some_and(|claim| claim.member == self.me)) {
-            if let Some(_local) = self.store.local_claims.try_claim(inode) {
-                self.release(inode)?;
+            if let Some(_local) = self.host.try_claim_locally(inode) {
+                self.release(inode).await?;
             }
         }
         Ok(())
@@ -159,33 +129,32 @@ impl Job<'_> {
         })
     }
 
-    fn reach(&mut self, inode: Inode, goal: Goal, wait: bool) -> Outcome {
-        let started = Instant::now();
-        let timeout = self.store.namespace.timeout();
+    async fn reach(&mut self, inode: Inode, goal: Goal, wait: bool) -> Outcome {
+        let started = self.host.now();
+        let timeout = self.host.timeout();
         let mut step_timeout = CUT_STEP_TIMEOUT;
         let mut first_failed_at = None;
         let mut caught_up_at = started;
         while !self.read(|namespace| goal.is_reached(namespace.replicas(), inode))? {
-            match self.attempt(inode, goal, step_timeout) {
+            match self.attempt(inode, goal, step_timeout).await {
                 Ok(true) => {}
                 Ok(false) if !wait => break,
                 Ok(false) => {
                     // The holder may take arbitrarily long, but this fails once there is no quorum.
-                    if caught_up_at.elapsed() > CUT_STEP_TIMEOUT {
-                        self.store.namespace.catch_up()?;
-                        caught_up_at = Instant::now();
+                    if self.host.now().since(caught_up_at) > CUT_STEP_TIMEOUT {
+                        self.host.catch_up().await?;
+                        caught_up_at = self.host.now();
                     }
-                    std::thread::sleep(
-                        (started.elapsed() / 16).clamp(CUT_POLL_INTERVAL_MIN, CUT_POLL_INTERVAL_MAX),
-                    );
+                    let interval = self.host.now().since(started) / 16;
+                    self.host.sleep(interval.clamp(CUT_POLL_INTERVAL_MIN, CUT_POLL_INTERVAL_MAX)).await;
                 }
                 // A member that stays unreachable is expelled within the timeout.
                 Err(ReplicationError::Unreachable)
-                    if first_failed_at.get_or_insert_with(Instant::now).elapsed() < timeout
-                        && self.store.namespace.member().is_some() =>
+                    if self.host.now().since(*first_failed_at.get_or_insert(self.host.now())) < timeout
+                        && self.host.member().is_some() =>
                 {
                     step_timeout = timeout.min(2 * step_timeout);
-                    std::thread::sleep(RETRY_DELAY);
+                    self.host.sleep(RETRY_DELAY).await;
                 }
                 Err(error) => return Err(error),
             }
@@ -193,53 +162,56 @@ impl Job<'_> {
         Ok(())
     }
 
-    /// Works towards a goal with the file's claim. Returns false if another thread or member has that.
-    fn attempt(
+    /// Works towards a goal with the file's claim. Returns false if another job or member has that.
+    async fn attempt(
         &mut self,
         inode: Inode,
         goal: Goal,
         step_timeout: Duration,
     ) -> Result<bool, ReplicationError> {
-        let store = self.store;
-        if store.is_closed() {
+        let host = self.host;
+        if host.stage() >= Stage::Closed {
             return Err(ReplicationError::Leaving);
         }
-        let Some(_local) = store.local_claims.try_claim(inode) else { return Ok(false) };
+        let Some(_local) = host.try_claim_locally(inode) else { return Ok(false) };
         let claim = |job: &Self| job.read(|namespace| namespace.replicas().cuts(inode)?.claim);
         if claim(self).is_some_and(|claim| claim.member != self.me) {
             return Ok(false);
         }
-        let since = self.change_cuts(inode, CutOp::Claim { member: self.me })?;
+        let since = self.change_cuts(inode, CutOp::Claim { member: self.me }).await?;
         if claim(self).is_none_or(|claim| claim.since != since) {
             return Ok(false);
         }
         let outcome = match self.read(|namespace| goal.is_reached(namespace.replicas(), inode)) {
-            Ok(false) => {
-                Coordinator::new(self, inode, since, step_timeout).and_then(|coordinator| match goal {
-                    Goal::Saved { .. } => coordinator.save(),
-                    Goal::Restored => coordinator.restore(),
-                })
-            }
+            Ok(false) => self.coordinate(inode, goal, since, step_timeout).await,
             reached => reached.map(drop),
         };
-        let released = self.release(inode);
-        // The event does the same, but the next write of this thread's caller would wait for it.
-        store.participant.leave_if_ended(inode);
+        let released = self.release(inode).await;
+        // The event does the same, but the next write of this job's caller would wait for it.
+        self.leave_cut_if_ended(inode);
         outcome.and(released).map(|()| true)
     }
 
+    async fn coordinate(&mut self, inode: Inode, goal: Goal, since: u64, step_timeout: Duration) -> Outcome {
+        let coordinator = Coordinator::new(self, inode, since, step_timeout)?;
+        match goal {
+            Goal::Saved { .. } => coordinator.save().await,
+            Goal::Restored => coordinator.restore().await,
+        }
+    }
+
     /// Releases the file's claim if this node has it. The caller must have the local claim.
-    fn release(&self, inode: Inode) -> Outcome {
+    async fn release(&self, inode: Inode) -> Outcome {
         if let Some(claim) = self.read(|namespace| namespace.replicas().cuts(inode)?.claim)
             && claim.member == self.me
         {
-            self.change_cuts(inode, CutOp::Release { since: claim.since })?;
+            self.change_cuts(inode, CutOp::Release { since: claim.since }).await?;
         }
         Ok(())
     }
 
     /// Commits an operation, and returns its log index.
-    fn change_cuts(&self, inode: Inode, op: CutOp) -> Result<u64, ReplicationError> {
-        Ok(self.store.namespace.run(&Command::Cut { inode, op })?.index)
+    async fn change_cuts(&self, inode: Inode, op: CutOp) -> Result<u64, ReplicationError> {
+        self.host.run(&Command::Cut { inode, op }).await
     }
 }

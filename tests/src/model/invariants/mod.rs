@@ -13,8 +13,8 @@ use std::collections::BTreeSet;
 use scifs::coherence::{MapperId, MemberNo, Mode, PageId};
 
 use super::host::{Host, Op};
+use super::jobs::Replication;
 use super::oracle::Oracle;
-use super::replication::Replication;
 use super::violation::Violation;
 
 /// A snapshot of the cluster.

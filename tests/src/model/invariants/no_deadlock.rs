@@ -17,5 +17,5 @@ pub(super) fn check(cluster: &ClusterState<'_>) -> Result<(), Violation> {
             return Err(Violation::Deadlock(page));
         }
     }
-    Ok(())
+    cluster.replication.stuck_node().map_or(Ok(()), |node| Err(Violation::StuckJob(node)))
 }

@@ -5,28 +5,17 @@ use std::sync::Arc;
 use crossbeam_channel::bounded;
 use scios::limits::PAGE_BYTES;
 
+use super::host::PageData;
+use super::limits::CUT_RUN_PAGES_MAX;
+use super::wire::{Outcome, ReplicationError};
 use crate::pager::{File, Pager};
-use crate::replication::limits::CUT_RUN_PAGES_MAX;
-use crate::replication::wire::{Outcome, ReplicationError};
-
-/// The contents of consecutive pages.
-pub(super) struct Run {
-    pub(super) first: u32,
-    pub(super) data: Vec<u8>,
-}
-
-impl Run {
-    pub(super) fn offset(&self) -> u64 {
-        u64::from(self.first) * PAGE_BYTES as u64
-    }
-}
 
 /// Reads ascending pages. Blocks.
 pub(super) fn read_pages(
     pager: &Pager,
     file: &Arc<File>,
     pages: &[u32],
-) -> Result<Vec<Run>, ReplicationError> {
+) -> Result<Vec<PageData>, ReplicationError> {
     let mut reads = Vec::new();
     for run in pages.chunk_by(|a, b| a + 1 == *b).flat_map(|run| run.chunks(CUT_RUN_PAGES_MAX)) {
         let (sender, receiver) = bounded(1);
@@ -37,14 +26,17 @@ pub(super) fn read_pages(
     let mut runs = Vec::new();
     for (first, read) in reads {
         let data = read.recv().map_err(|_| ReplicationError::Unreachable)??;
-        runs.push(Run { first, data });
+        runs.push(PageData { first, data });
     }
     Ok(runs)
 }
 
 /// Writes runs to their files. Blocks until all have ended, even after an error, because no write may outlast
 /// the claim.
-pub(super) fn write_runs<'a>(pager: &Pager, runs: impl IntoIterator<Item = (&'a Arc<File>, Run)>) -> Outcome {
+pub(super) fn write_runs<'a>(
+    pager: &Pager,
+    runs: impl IntoIterator<Item = (&'a Arc<File>, PageData)>,
+) -> Outcome {
     let mut writes = Vec::new();
     for (file, run) in runs {
         let (sender, receiver) = bounded(1);
