@@ -4,6 +4,7 @@ pub mod chaos;
 pub mod cluster;
 pub mod conformance;
 pub mod cuts;
+pub mod departure;
 pub mod futex;
 pub mod hammer;
 pub mod invariants;

@@ -1,7 +1,7 @@
 //! Lets one member start and observe the departure of another, for `scifs drain`. See `WIRE.md`.
 
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use scios::WorkerPool;
 use scios::node::Node;
@@ -69,7 +69,7 @@ impl DrainStep {
 
     fn run(self, departure: &Departure) -> Option<LeaveProgress> {
         match self {
-            Self::Check => return Some(departure.check_drain(Instant::now())),
+            Self::Check => return Some(departure.check_drain()),
             Self::Start => departure.start_drain(),
             Self::Progress => {}
         }

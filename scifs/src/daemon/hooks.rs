@@ -4,9 +4,10 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
+use scios::Nanos;
 use scios::cluster::{NullStateMachine, Standing, StateMachine, Termination, View};
 
 use scios::metrics::Registry;
@@ -118,7 +119,7 @@ impl DaemonHooks {
     }
 
     /// Returns the names of the members that were expelled since `start` and have not rejoined.
-    pub(super) fn expelled_since(&self, start: Instant, view: &View) -> Vec<String> {
+    pub(super) fn expelled_since(&self, start: Nanos, view: &View) -> Vec<String> {
         self.expulsions.lock().since(start, view)
     }
 
@@ -263,7 +264,7 @@ impl MembershipHooks for DaemonHooks {
 
     fn on_view(&self, number: u64, view: &Arc<View>) {
         if let (Some(incarnation), Some(service)) = (self.incarnation(number), self.service()) {
-            self.expulsions.lock().on_view(view);
+            self.expulsions.lock().on_view(Nanos::monotonic(), view);
             self.roster.on_view(incarnation.id(), view);
             if !self.history.lock().on_view(incarnation.id(), view) {
                 tracing::warn!("this cluster has no record of this node's membership; discarding its pages");

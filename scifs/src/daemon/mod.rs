@@ -4,7 +4,7 @@ mod checkpointer;
 mod cluster_link;
 pub mod control;
 mod damage;
-mod departure;
+pub mod departure;
 mod donor;
 mod drain;
 mod hooks;
@@ -43,7 +43,7 @@ pub use departure::{Blocker, Departure, LeaveOutcome, LeaveProgress, StopReason}
 pub use donor::Donor;
 pub use drain::{DrainState, DrainStep};
 pub use resize::ResizeError;
-pub use shutdown::{ShutdownReport, ShutdownStep, StopRequest, checkpoint_members};
+pub use shutdown::{ShutdownReply, ShutdownReport, ShutdownStep, StopRequest, checkpoint_members};
 pub use spill_dir::SpillError;
 pub use startup::Startup;
 pub use state_dir::{StateConfig, StateError};

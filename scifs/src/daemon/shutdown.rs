@@ -1,9 +1,11 @@
 //! Coordinates the end of a cluster: `scifs shutdown`, and the final checkpoints. See `WIRE.md`.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use scios::NodeId;
+use scios::cluster::View;
 use scios::node::{AnyCluster, Node};
 use scios::rpc::{CallError, Request, Responder, RetryPolicy};
 use serde::{Deserialize, Serialize};
@@ -15,7 +17,7 @@ use crate::peers::MessageKind;
 
 /// Shorter than the timeout of the control request that waits for the calls.
 const CALL_TIMEOUT: Duration = Duration::from_secs(6);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+pub(super) const CHECKPOINT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A request to every member. Each is idempotent, and does not block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,7 +39,7 @@ pub struct StopRequest {
 
 /// The checkpoints of a member, if it has `state=`.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct ShutdownReply(Option<StateStatus>);
+pub struct ShutdownReply(pub(super) Option<StateStatus>);
 
 /// The replies of all members to one step.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -58,6 +60,32 @@ impl Request for ShutdownStep {
 }
 
 impl ShutdownReport {
+    pub fn new(view: &View, mut replies: BTreeMap<NodeId, Option<ShutdownReply>>) -> Self {
+        let mut report = Self::default();
+        for member in view.members() {
+            report.members.push(member.name.clone());
+            report.newest = member.number;
+            match replies.remove(&member.id).flatten() {
+                Some(ShutdownReply(Some(state))) => report.states.push((member.name.clone(), state)),
+                Some(ShutdownReply(None)) => {}
+                None => report.silent.push(member.name.clone()),
+            }
+        }
+        report
+    }
+
+    /// Returns the progress of the largest running checkpoint. Once all have ended, fails if any has failed.
+    pub fn checkpoint_progress(&self) -> Result<Option<Progress>, Blocker> {
+        let running = self.states.iter().filter_map(|(_, state)| state.progress);
+        if let Some(progress) = running.max_by_key(|progress| progress.total) {
+            return Ok(Some(progress));
+        }
+        match self.states.iter().find_map(|(member, state)| Some((member.clone(), state.error.clone()?))) {
+            Some((member, error)) => Err(Blocker::Checkpoint { member, error }),
+            None => Ok(None),
+        }
+    }
+
     pub fn require_replies(self) -> Result<Self, Blocker> {
         if self.silent.is_empty() { Ok(self) } else { Err(Blocker::Unreachable { members: self.silent }) }
     }
@@ -70,17 +98,12 @@ pub fn checkpoint_members<E: From<Blocker>>(
     mut on_progress: impl FnMut(Progress),
 ) -> Result<ShutdownReport, E> {
     let mut report = run(ShutdownStep::Checkpoint)?.require_replies()?;
-    while let Some(progress) =
-        report.states.iter().filter_map(|(_, state)| state.progress).max_by_key(|progress| progress.total)
-    {
+    while let Some(progress) = report.checkpoint_progress()? {
         on_progress(progress);
-        std::thread::sleep(POLL_INTERVAL);
+        std::thread::sleep(CHECKPOINT_POLL_INTERVAL);
         report = run(ShutdownStep::Status)?.require_replies()?;
     }
-    match report.states.iter().find_map(|(member, state)| Some((member.clone(), state.error.clone()?))) {
-        Some((member, error)) => Err(Blocker::Checkpoint { member, error }.into()),
-        None => Ok(report),
-    }
+    Ok(report)
 }
 
 /// Performs the steps on this member.
@@ -114,28 +137,7 @@ impl ShutdownService {
 
     /// Returns `None` while the node is starting.
     fn run(&self, step: ShutdownStep, from: NodeId) -> Option<ShutdownReply> {
-        let departure = self.parts.get()?.departure.upgrade()?;
-        let checkpointer = self.checkpointer();
-        match step {
-            ShutdownStep::Status => {}
-            ShutdownStep::Checkpoint => {
-                if let Some(checkpointer) = checkpointer {
-                    checkpointer.request();
-                }
-            }
-            ShutdownStep::Stop(request) => {
-                if !departure.start_shutdown(request, from) {
-                    return None;
-                }
-            }
-            ShutdownStep::End => {
-                if let Some(checkpointer) = checkpointer {
-                    checkpointer.stop();
-                }
-                departure.on_cluster_ended();
-            }
-        }
-        Some(ShutdownReply(checkpointer.map(Checkpointer::status)))
+        self.parts.get()?.departure.upgrade()?.on_step(step, from)
     }
 
     /// Performs a step on the other members, and then on this one. Blocks.
@@ -149,17 +151,7 @@ impl ShutdownService {
         }
         let mut replies = incarnation.rpc().call_all(others(), &step, CALL_TIMEOUT, &AlwaysRetry(cluster));
         replies.insert(incarnation.id(), self.run(step, incarnation.id()));
-        let mut report = ShutdownReport::default();
-        for member in view.members() {
-            report.members.push(member.name.clone());
-            report.newest = member.number;
-            match replies.remove(&member.id).flatten() {
-                Some(ShutdownReply(Some(state))) => report.states.push((member.name.clone(), state)),
-                Some(ShutdownReply(None)) => {}
-                None => report.silent.push(member.name.clone()),
-            }
-        }
-        report
+        ShutdownReport::new(&view, replies)
     }
 }
 

@@ -77,6 +77,10 @@ impl Durability {
         byte.dirty.insert(node);
     }
 
+    pub(super) fn flushed(&self, page: PageId) -> Value {
+        self.counters.get(&page).map_or(0, |counter| counter.flushed)
+    }
+
     /// Returns whether a failure may have changed a counter from `last` to `value`.
     pub(super) fn may_change(&self, page: PageId, last: Value, value: Value) -> bool {
         self.counters.get(&page).is_some_and(|counter| {

@@ -328,6 +328,12 @@ impl Host {
         self.feed(cx, Input::Leave, &[])
     }
 
+    /// Suspends a graceful leave.
+    pub fn cancel_leave(&mut self, cx: &mut Context<'_>) -> Result<(), Violation> {
+        self.handover = None;
+        self.feed(cx, Input::CancelLeave, &[])
+    }
+
     /// Ends the membership as the pager does, and returns the memory that the node keeps.
     pub fn expel(
         mut self,

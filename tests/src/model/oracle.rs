@@ -195,6 +195,11 @@ impl Oracle {
         self.durability.as_ref().is_some_and(|durability| !durability.has_lost_replicas)
     }
 
+    /// Returns whether a counter can no longer roll back past `value`.
+    pub(crate) fn is_flushed(&self, page: PageId, value: Value) -> bool {
+        self.durability.as_ref().is_some_and(|durability| durability.flushed(page) >= value)
+    }
+
     pub(super) fn begin_flush(&mut self, node: MemberNo) {
         let Some(durability) = &mut self.durability else { return };
         durability.begin_flush(node, |address| self.bytes[&address].visible_to(node));

@@ -545,7 +545,7 @@ impl World {
     }
 
     /// Runs a step on a host, and sends its messages.
-    fn with(
+    pub(crate) fn with(
         &mut self,
         node: usize,
         step: impl FnOnce(&mut Host, &mut Context<'_>) -> Result<(), Violation>,
@@ -582,7 +582,11 @@ impl World {
         fingerprint(&(nodes, net, &self.oracle, &self.replication, failures))
     }
 
-    fn hosts(&self) -> impl Iterator<Item = (MemberNo, &Host)> {
+    pub(crate) fn replication(&mut self) -> &mut Replication {
+        &mut self.replication
+    }
+
+    pub(crate) fn hosts(&self) -> impl Iterator<Item = (MemberNo, &Host)> {
         self.nodes.iter().enumerate().filter_map(|(at, n)| Some((MemberNo(at as u32), n.host.as_deref()?)))
     }
 

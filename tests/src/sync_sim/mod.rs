@@ -15,7 +15,7 @@ use thiserror::Error;
 
 use cluster::Step;
 pub(crate) use cluster::{Cluster, Faults};
-pub use runner::{assert_mutations_caught, run_seeds, sum_seeds};
+pub use runner::{assert_mutations_caught, first_violation, run_seeds, sum_seeds};
 
 const STEPS_MAX: u64 = 200_000;
 

@@ -22,8 +22,8 @@ pub fn run_seeds(run: fn(u64) -> SimResult<Stats>, expected_events: &[&str]) {
     }
 }
 
-/// Asserts that no seed violates an invariant. Returns the number of seeds and the sum of their events, unless
-/// `SCIFS_SEED` has selected one.
+/// Asserts that no seed violates an invariant. Returns the number of seeds and the sum of their events,
+/// unless `SCIFS_SEED` has selected one.
 pub fn sum_seeds(seeds: u64, run: fn(u64) -> SimResult<Stats>) -> Option<(u64, Stats)> {
     let run = move |seed| {
         run(seed)
@@ -58,11 +58,22 @@ pub fn assert_mutations_caught<M: Copy + Debug + PartialEq>(
 ) {
     let mut missed = Vec::new();
     for &mutation in mutations {
-        let hint = hints.iter().filter(|(hinted, _)| *hinted == mutation).map(|(_, seed)| *seed);
-        match hint.chain(0..FULL_SEEDS).find_map(|seed| Some((seed, run(seed, Some(mutation)).err()?))) {
-            Some((seed, error)) => println!("{mutation:?}: seed {seed}: {error}"),
-            None => missed.push(mutation),
+        let hint = hints.iter().find(|(hinted, _)| *hinted == mutation).map(|(_, seed)| *seed);
+        if first_violation(mutation, hint, run).is_none() {
+            missed.push(mutation);
         }
     }
     assert!(missed.is_empty(), "undetected mutations: {missed:?}");
+}
+
+/// Returns the violation of the first seed that exposes a mutation, starting with the seed `hint`.
+pub fn first_violation<M: Copy + Debug>(
+    mutation: M,
+    hint: Option<u64>,
+    run: fn(u64, Option<M>) -> SimResult<Stats>,
+) -> Option<Box<dyn std::error::Error>> {
+    let mut seeds = hint.into_iter().chain(0..FULL_SEEDS);
+    let (seed, error) = seeds.find_map(|seed| Some((seed, run(seed, Some(mutation)).err()?)))?;
+    println!("{mutation:?}: seed {seed}: {error}");
+    Some(error)
 }

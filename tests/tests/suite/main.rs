@@ -18,6 +18,7 @@ mod conformance_chaos;
 mod conformance_sim;
 mod conformance_tcp;
 mod cuts_simulation;
+mod departure_simulation;
 mod futex_simulation;
 mod heap;
 mod litmus;

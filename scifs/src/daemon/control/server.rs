@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use scios::limits::PAGE_BYTES;
@@ -192,9 +192,7 @@ fn perform(call: Call, running: &RunningNode, user: Credentials) -> Result<Respo
             Response::Done
         }
         Call::CheckLeave { elapsed_ms } => {
-            let requested_at = Instant::now().checked_sub(Duration::from_millis(elapsed_ms));
-            let requested_at = requested_at.ok_or(Refusal::Malformed("elapsed_ms is too large".into()))?;
-            Response::CheckLeave(departure.check(requested_at))
+            Response::CheckLeave(departure.check(Duration::from_millis(elapsed_ms)))
         }
         Call::Leave if departure.request_stop() => Response::Done,
         Call::Leave => return Err(Refusal::Exiting),

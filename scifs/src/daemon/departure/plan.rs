@@ -1,15 +1,15 @@
 //! Decides where the pages of a leaving node can go. Planning gives up no page and no duty.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
-use scios::NodeId;
 use scios::cluster::View;
+use scios::{Nanos, NodeId};
 
+use super::host::{Host, MemberServices};
 use super::state::Purpose;
 use super::{Blocker, absence};
 use crate::pager::Capacity;
-use crate::services::Services;
 
 /// While memory is missing, page counts are repeated after this multiple of their duration.
 const RECOUNT_IDLE_FACTOR: u32 = 50;
@@ -35,20 +35,20 @@ pub(super) struct Backoff(Mutex<Option<RecentFailure>>);
 #[derive(Debug)]
 struct RecentFailure {
     blocker: Blocker,
-    retry_at: Instant,
+    retry_at: Nanos,
 }
 
 impl Backoff {
     /// Fails until the step is due again.
-    pub(super) fn check(&self) -> Result<(), Blocker> {
+    pub(super) fn check(&self, now: Nanos) -> Result<(), Blocker> {
         match &*self.0.lock() {
-            Some(failure) if Instant::now() < failure.retry_at => Err(failure.blocker.clone()),
+            Some(failure) if now < failure.retry_at => Err(failure.blocker.clone()),
             _ => Ok(()),
         }
     }
 
-    pub(super) fn on_failure(&self, blocker: &Blocker, delay: Duration) {
-        *self.0.lock() = Some(RecentFailure { blocker: blocker.clone(), retry_at: Instant::now() + delay });
+    pub(super) fn on_failure(&self, blocker: &Blocker, retry_at: Nanos) {
+        *self.0.lock() = Some(RecentFailure { blocker: blocker.clone(), retry_at });
     }
 
     pub(super) fn reset(&self) {
@@ -57,24 +57,26 @@ impl Backoff {
 }
 
 /// What one decision depends on.
-pub(super) struct Planner<'a> {
-    pub(super) services: &'a Services,
+pub(super) struct Planner<'a, H: Host> {
+    pub(super) host: &'a H,
+    pub(super) services: &'a H::Services,
     pub(super) purpose: Purpose,
     pub(super) is_forced: bool,
     /// This node has `state=`.
     pub(super) has_state: bool,
-    /// Returns the members that were expelled after the operator had asked for the departure.
-    pub(super) expelled_meanwhile: &'a dyn Fn(&View) -> Vec<String>,
+    pub(super) is_client: bool,
+    /// When the operator asked for the departure.
+    pub(super) requested_at: Nanos,
     pub(super) shortage: &'a Backoff,
 }
 
-impl Planner<'_> {
-    /// Asks the other members. Blocks.
-    pub(super) fn plan(&self) -> Result<Plan, Blocker> {
-        let view_before = self.services.cluster.view();
-        let replies = self.services.pager.queries().query_capacity(false);
+impl<H: Host> Planner<'_, H> {
+    /// Asks the other members.
+    pub(super) async fn plan(&self) -> Result<Plan, Blocker> {
+        let view_before = self.services.cluster().view();
+        let replies = self.services.query_capacity(false).await;
         // A member that did not reply may have been expelled by now.
-        let view = self.services.cluster.view();
+        let view = self.services.cluster().view();
         let mut recipients = Vec::new();
         let mut unreachable = Vec::new();
         for (id, reply) in replies {
@@ -84,12 +86,12 @@ impl Planner<'_> {
             }
         }
         if unreachable.is_empty() && recipients.iter().all(|(_, capacity)| capacity.stopping) {
-            unreachable = self.expected_heirs(&view);
+            unreachable = self.expected_heirs(&view).await;
             if unreachable.is_empty() {
                 self.check_end(&view, &recipients)?;
                 // The view may already have a member that the pager did not ask.
                 let asked = recipients.iter().filter_map(|(id, _)| Some(view_before.member(*id)?.number));
-                let newest = asked.chain(self.services.namespace.member()).max().unwrap_or(0);
+                let newest = asked.chain(self.services.member()).max().unwrap_or(0);
                 return Ok(Plan::EndCluster { newest });
             }
         }
@@ -111,26 +113,26 @@ impl Planner<'_> {
         if !self.is_forced {
             self.check_undecided_pages(&view)?;
             // A client's write-back reuses the frames of the fallbacks, so its dirty pages need no free memory.
-            if self.services.pager.files().is_client()
-                && let Err(error) = self.services.replicator.flush_own_writes()
+            if self.is_client
+                && let Err(error) = self.services.flush_own_writes().await
             {
                 tracing::debug!(%error, "failed to write back before leaving");
             }
-            self.check_memory(&mut recipients)?;
+            self.check_memory(&mut recipients).await?;
         }
         Ok(Plan::HandOver(recipients))
     }
 
     /// Returns expelled members that the operator may expect to keep the data once all others have stopped.
-    fn expected_heirs(&self, view: &View) -> Vec<String> {
-        let expelled = (self.expelled_meanwhile)(view);
+    async fn expected_heirs(&self, view: &View) -> Vec<String> {
+        let expelled = self.host.expelled_since(self.requested_at, view);
         // A shutdown asks for the end of the cluster, a drain never causes it, and an image outlives it.
         let is_saved = self.has_state || view.members().any(|member| member.is_persistent);
         if !expelled.is_empty() || self.purpose != Purpose::Leave || is_saved {
             return expelled;
         }
         // A node that is only cut off is still mounted, so nobody has asked to end the cluster.
-        Vec::from_iter(absence::expelled_and_possibly_running(view))
+        Vec::from_iter(absence::expelled_and_possibly_running(self.host, view).await)
     }
 
     /// Fails if the cluster must not end, although all its members are stopping.
@@ -140,7 +142,7 @@ impl Planner<'_> {
         }
         // With other members, the final checkpoints show whether any has `state=`.
         if others.is_empty() && !self.has_state {
-            absence::check_no_state_is_missing(self.services, view)?;
+            absence::check_no_state_is_missing(self.host, self.services, view)?;
         }
         Ok(())
     }
@@ -162,24 +164,24 @@ impl Planner<'_> {
 
     fn check_undecided_pages(&self, view: &View) -> Result<(), Blocker> {
         let members = view.absent_names();
-        if !members.is_empty() && self.services.pager.lifecycle().has_undecided_pages() {
+        if !members.is_empty() && self.services.has_undecided_pages() {
             return Err(Blocker::Undecided { members });
         }
         Ok(())
     }
 
     /// Checks that this node's pages fit. Counts pages, here and then on the recipients, only if necessary.
-    fn check_memory(&self, recipients: &mut Recipients) -> Result<(), Blocker> {
+    async fn check_memory(&self, recipients: &mut Recipients) -> Result<(), Blocker> {
         let services = self.services;
-        if missing_bytes(services.memory.stored_bytes(), recipients) == 0 {
+        if missing_bytes(self.host.stored_bytes(), recipients) == 0 {
             return Ok(());
         }
-        self.shortage.check()?;
-        let start = Instant::now();
-        let retained_bytes = services.pager.queries().usage().retained_bytes;
-        let needed_bytes = retained_bytes.saturating_sub(services.replicator.bytes_on_all_members());
+        self.shortage.check(self.host.now())?;
+        let start = self.host.now();
+        let retained_bytes = services.usage().retained_bytes;
+        let needed_bytes = retained_bytes.saturating_sub(services.bytes_on_all_members());
         if missing_bytes(needed_bytes, recipients) > 0 {
-            for (id, reply) in services.pager.queries().query_capacity(true) {
+            for (id, reply) in services.query_capacity(true).await {
                 if let Some(counted) = reply
                     && let Some((_, capacity)) = recipients.iter_mut().find(|(member, _)| *member == id)
                 {
@@ -192,7 +194,9 @@ impl Planner<'_> {
             return Ok(());
         }
         let blocker = Blocker::NoMemory { needed_bytes, missing_bytes };
-        self.shortage.on_failure(&blocker, (start.elapsed() * RECOUNT_IDLE_FACTOR).min(RECOUNT_INTERVAL_MAX));
+        let now = self.host.now();
+        let delay = (now.since(start) * RECOUNT_IDLE_FACTOR).min(RECOUNT_INTERVAL_MAX);
+        self.shortage.on_failure(&blocker, now + delay);
         Err(blocker)
     }
 }

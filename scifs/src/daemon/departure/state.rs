@@ -1,11 +1,11 @@
 //! The life cycle of a departure, without threads or I/O.
 
 use std::collections::BTreeSet;
-use std::time::Instant;
 
-use scios::NodeId;
+use scios::{Nanos, NodeId};
 
-use super::{LeaveProgress, StopRequest};
+use super::LeaveProgress;
+use crate::daemon::StopRequest;
 
 /// How far a departure has come. It only moves forward.
 #[derive(Debug, Default)]
@@ -34,7 +34,7 @@ pub(super) enum Purpose {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Shutdown {
     pub(super) request: StopRequest,
-    pub(super) began: Instant,
+    pub(super) began: Nanos,
     /// The members on which the command is running. They outlast the others, to report their end.
     pub(super) coordinators: BTreeSet<NodeId>,
 }
@@ -59,7 +59,7 @@ impl State {
     }
 
     /// Returns whether the node has to be stopped for the shutdown. A shutdown replaces any other purpose.
-    pub(super) fn on_shutdown(&mut self, request: StopRequest, coordinator: NodeId, now: Instant) -> bool {
+    pub(super) fn on_shutdown(&mut self, request: StopRequest, coordinator: NodeId, now: Nanos) -> bool {
         let mut coordinators = BTreeSet::from([coordinator]);
         if let Purpose::Shutdown(earlier) = &mut self.purpose {
             coordinators.append(&mut earlier.coordinators);
@@ -142,7 +142,7 @@ mod tests {
         assert_eq!(unmounted.purpose(), &Purpose::Leave);
 
         let mut shutting_down = State::default();
-        assert!(shutting_down.on_shutdown(STOP, node(), Instant::now()));
+        assert!(shutting_down.on_shutdown(STOP, node(), Nanos::ZERO));
         assert!(!shutting_down.on_drain());
         assert!(shutting_down.shutdown().is_some());
     }
@@ -155,7 +155,7 @@ mod tests {
         state.progress_mut().unwrap().blocker = Some(Blocker::LastNode);
         let coordinators = BTreeSet::from([node(), node()]);
         for &coordinator in &coordinators {
-            assert!(!state.on_shutdown(STOP, coordinator, Instant::now()));
+            assert!(!state.on_shutdown(STOP, coordinator, Nanos::ZERO));
         }
         assert_eq!(state.progress().unwrap().blocker, None);
         assert_eq!(state.shutdown().unwrap().coordinators, coordinators);
@@ -166,7 +166,7 @@ mod tests {
         let mut state = State::default();
         state.on_cluster_ended();
         state.on_unmounted();
-        state.on_shutdown(STOP, node(), Instant::now());
+        state.on_shutdown(STOP, node(), Nanos::ZERO);
         assert!(state.is_ending());
     }
 }

@@ -173,7 +173,7 @@ impl Replication {
     }
 
     /// Applies a command, and returns its log index.
-    pub(super) fn commit(&mut self, oracle: &mut Oracle, command: &Command) -> u64 {
+    pub(crate) fn commit(&mut self, oracle: &mut Oracle, command: &Command) -> u64 {
         let applied = self.table.append(|namespace, index| namespace.apply(index, command));
         applied.result.expect("the command is valid");
         for event in applied.events {
@@ -230,6 +230,10 @@ impl Replication {
         }
     }
 
+    pub(crate) fn on_removal_requested(&mut self, node: MemberNo) {
+        self.node(node).role.is_leaving = true;
+    }
+
     /// Records the removal of a node, which starts `epoch`.
     pub(super) fn remove(&mut self, oracle: &mut Oracle, node: MemberNo, removal: Removal, epoch: Epoch) {
         let Some(removed) = self.nodes.remove(&node) else { return };
@@ -269,6 +273,11 @@ impl Replication {
         }
         self.tasks.insert(id, Task::new(work, caller.is_some()));
         Some(id)
+    }
+
+    /// Returns the result of a task that has a caller, once it has ended.
+    pub(crate) fn take_outcome(&mut self, id: TaskId) -> Option<Outcome> {
+        self.replies.remove(&id)??.pop()
     }
 
     fn end_task(&mut self, id: TaskId, result: Option<Vec<Outcome>>) {
