@@ -135,7 +135,7 @@ pub fn run(seed: u64, mutation: Option<Mutation>) -> SimResult<Stats> {
 }
 
 /// Works like [`run`] for an order that a random operator rarely chooses. The only node with `state=` leaves
-/// while programs are busy, and then all others are unmounted at once.
+/// while programs are busy, and then all others are unmounted at once, sometimes just as a drain begins.
 pub fn run_state_node_first(seed: u64, mutation: Option<Mutation>) -> SimResult<Stats> {
     let mut sim = Sim::new(seed, mutation)?;
     sim.load = 10;
@@ -148,6 +148,9 @@ pub fn run_state_node_first(seed: u64, mutation: Option<Mutation>) -> SimResult<
             sim.shared.engines.borrow()[state_node].host().request_stop();
         }
         sim.tick(true)?;
+    }
+    if sim.shared.chance(50) {
+        sim.shared.engines.borrow()[0].start_drain();
     }
     sim.unmount_all();
     sim.finish()

@@ -3,7 +3,9 @@
 //! `SCIFS_SEED=n` runs only seed n, and `SCIFS_SEEDS=n` runs n seeds.
 
 use scifs::daemon::Blocker;
-use scifs::daemon::departure::Mutation::{AbandonNames, EndAfterStateLeft, LeaveAfterFailedCheckpoint};
+use scifs::daemon::departure::Mutation::{
+    AbandonNames, AbandonNamesOnOtherBlocker, EndAfterStateLeft, LeaveAfterFailedCheckpoint,
+};
 use scifs::replication::Mutation::{KeepPagesAfterEvacuation, SyncOnlyOwnWrites};
 use scifs_tests::departure::{BrokenPromise, Mutation, run, run_state_node_first};
 use scifs_tests::sync_sim::{SimResult, Stats, first_violation, sum_seeds};
@@ -54,7 +56,7 @@ fn a_node_that_keeps_pages_after_its_evacuation_is_caught() {
 
 #[test]
 fn a_cluster_that_ends_after_its_state_node_has_left_is_caught() {
-    for mutation in [EndAfterStateLeft, AbandonNames] {
+    for mutation in [EndAfterStateLeft, AbandonNames, AbandonNamesOnOtherBlocker] {
         let broken = broken_by(Mutation::Departure(mutation), None, run_state_node_first);
         assert!(matches!(broken, BrokenPromise::ChangesLost(_)), "{broken}");
     }

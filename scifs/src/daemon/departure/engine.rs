@@ -178,7 +178,11 @@ impl<H: Host> Engine<H> {
             // Names and attributes need no pages, so one member must stay for them.
             _ if !self.is_oldest() || mutant!(self.host, AbandonNames) => false,
             Blocker::Unsaved { .. } | Blocker::StateLeft => true,
-            _ => false,
+            // Any other blocker may hide one of those two.
+            _ => {
+                self.services().is_ok_and(|services| services.are_checkpoints_expected())
+                    && !mutant!(self.host, AbandonNamesOnOtherBlocker)
+            }
         }
     }
 

@@ -8,4 +8,6 @@ pub enum Mutation {
     LeaveAfterFailedCheckpoint,
     /// The members that have no pages all leave, although nobody has saved the names of the files.
     AbandonNames,
+    /// They do so only if the oldest has another blocker just then, such as being the last node of a drain.
+    AbandonNamesOnOtherBlocker,
 }
