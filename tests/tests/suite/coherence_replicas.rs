@@ -99,6 +99,13 @@ fn a_second_crash_during_a_repair() {
 }
 
 #[test]
+fn a_replica_that_completes_after_the_writer_has_failed_rolls_its_write_back() {
+    let mut scope = crashing(one_writer(&[2]).with_flushes(0).repairing(), &[2]);
+    scope.replication.has_slow_jobs = true;
+    verify("a late repair", &scope, STATES_MAX, STATES_MAX);
+}
+
+#[test]
 fn an_expelled_node_does_not_undo_a_rollback() {
     check(&[ONE_WRITER], &PAIRS, |scope| expelling(scope, 1));
     check(&[LAZY_WRITER], &PAIRS[1..2], |scope| expelling(scope, 1));

@@ -100,11 +100,6 @@ fn spilled_pages_are_read_back_before_any_use() {
 }
 
 #[test]
-fn a_replica_that_completes_after_the_writer_has_failed_rolls_its_write_back() {
-    run_spilling(9869).unwrap_or_else(|violation| panic!("{violation}"));
-}
-
-#[test]
 fn contending_writers_get_fair_shares() {
     for (seed, nodes, least_percent) in [(1, 2, 40), (2, 2, 40), (3, 4, 15), (4, 9, 5)] {
         let shares =
