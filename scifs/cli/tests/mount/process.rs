@@ -58,29 +58,34 @@ impl Spawn for Cluster {
     }
 }
 
+/// The tests start hundreds of processes. The `python3` on `PATH` may be the script of a version manager,
+/// which takes several times as long to start.
+const PYTHON: &str = "/usr/bin/python3";
+
 impl Process {
     pub(crate) fn start(mountpoint: &Path) -> Self {
-        Self::spawn(Command::new("python3"), mountpoint)
+        Self::spawn(Command::new(PYTHON), mountpoint)
     }
 
     /// Starts a process under `scifs exec`.
     pub(crate) fn start_preloaded(mountpoint: &Path) -> Self {
         crate::cli::programs::libraries();
         let mut command = Command::new(env!("CARGO_BIN_EXE_scifs"));
-        command.args(["exec", "--", "python3"]);
+        command.args(["exec", "--", PYTHON]);
         Self::spawn(command, mountpoint)
     }
 
     /// Starts a process through a command that runs its further arguments.
     pub(crate) fn start_under(wrapper: &[&str], mountpoint: &Path) -> Self {
         let mut command = Command::new(wrapper[0]);
-        command.args(&wrapper[1..]).arg("python3");
+        command.args(&wrapper[1..]).arg(PYTHON);
         Self::spawn(command, mountpoint)
     }
 
     fn spawn(mut python: Command, mountpoint: &Path) -> Self {
         let mut child = python
             .args([
+                "-S",
                 "-c",
                 &format!("{}{}serve()", include_str!("process.py"), include_str!("../vm/sharing.py")),
             ])
