@@ -3,8 +3,8 @@
 
 Usage: nbd.py SCIFS VMLINUX INITRAMFS [QEMU_OPTION...], or `cargo xtask test nbd`.
 
-While a program in the guest swaps, a node that holds some of the pages is drained. With SCIFS_FULL=1, the
-guest then migrates to a QEMU that uses another node's exports of the same files.
+While a program in the guest swaps, a node that holds some of the pages is drained. The guest then migrates
+to a QEMU that uses another node's exports of the same files.
 """
 
 import json
@@ -116,9 +116,7 @@ def main() -> None:
     drained = json.loads(run(SCIFS, "drain", "dsm/n1", donor["name"], "--json"))
     print("drained:", drained)
     assert drained["handed_over_bytes"] > 4 << 20, "the donor held no swapped pages"
-    is_full = os.environ.get("SCIFS_FULL") == "1"
-    if is_full:
-        guest = migrate("n1", "n2")
+    guest = migrate("n1", "n2")
     print(file=guest.stdin, flush=True)
     swapped_in_pages = int(wait_for_line(guest, "pswpin").split()[1])
     assert swapped_in_pages >= (PROGRAM_MIB - GUEST_MIB) * 256
@@ -126,7 +124,7 @@ def main() -> None:
 
     print(run("e2fsck", "-f", "-n", "dsm/n2/ext4").decode())
     assert run("debugfs", "-R", "cat after", "dsm/n2/ext4") == Path("/bin/busybox").read_bytes()
-    print(f"{2 + is_full} passed, 0 failed")
+    print("3 passed, 0 failed")
 
 
 with cleanup:
