@@ -21,7 +21,7 @@ for program in "matmul 40" "sor 100 6" "radix 4096" "lu 30" "roundtrip 320 3" "n
     name=$1
     shift
     expected=$("$apps/$name" "$here/sequential" 0 1 "$@" | cut -d' ' -f2)
-    # A quick run alternates between the models.
+    # Except in a full run, the programs alternate between the models.
     for creator in $([ "${SCIFS_FULL:-}" = 1 ] && echo 0 1 || echo $((passed % 2))); do
         "$scifs" exec -- "$apps/$name" "$here/n$((1 - creator))/$name$creator" 1 2 "$@" &
         result=$("$scifs" exec -- "$apps/$name" "$here/n$creator/$name$creator" 0 2 "$@")

@@ -25,6 +25,10 @@ pub(crate) fn run(options: &Options) -> Result<u8, Error> {
 
 /// Installs the packages that the test needs and prepares its command.
 pub(crate) fn command() -> Result<Command, Error> {
-    setup::ensure(&[Capability::Fuse, Capability::Languages, Capability::Databases, Capability::Namespaces])?;
+    install_packages()?;
     Ok(Command::new(paths::debug().join("chaos")))
+}
+
+pub(crate) fn install_packages() -> Result<(), Error> {
+    setup::ensure(&[Capability::Fuse, Capability::Languages, Capability::Databases, Capability::Namespaces])
 }

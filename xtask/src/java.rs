@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 use std::process::Command;
-use std::sync::Mutex;
 
 use crate::error::Error;
+use crate::once::Once;
 use crate::paths;
 use crate::setup::{self, Capability};
 
@@ -19,17 +19,14 @@ pub(crate) fn maven(pom: &str) -> Command {
     command
 }
 
-/// Builds the jars of the JVM adapter. Prints nothing, so background steps may call it.
+/// Builds the jars of the JVM adapter. Prints nothing, so it can run beside the compiler.
 pub(crate) fn build_adapter() -> Result<(), Error> {
-    // Maven takes many seconds even if nothing has changed, and several test steps need the jars.
-    static IS_BUILT: Mutex<bool> = Mutex::new(false);
-    let mut is_built = IS_BUILT.lock().expect("no build has panicked");
-    if !*is_built {
+    // Maven takes many seconds even if nothing has changed, and several test suites need the jars.
+    static BUILT: Once = Once::new();
+    BUILT.run(|| {
         setup::ensure(&[Capability::Java])?;
-        package(ADAPTER_POM, &["--projects", "agent,api"])?;
-        *is_built = true;
-    }
-    Ok(())
+        package(ADAPTER_POM, &["--projects", "agent,api"])
+    })
 }
 
 /// Builds a project's jars without testing them.
@@ -45,9 +42,9 @@ pub(crate) fn package(pom: &str, options: &[&str]) -> Result<(), Error> {
     Err(Error::Failed { command: format!("mvn --file {pom} package"), status: output.status, stderr })
 }
 
-/// Compiles a source file and returns the directory of its classes.
-pub(crate) fn compile(source: &str) -> Result<PathBuf, Error> {
-    let classes = paths::target().join("classes");
+/// Compiles a source file into `target/classes/DIR`, and returns that directory.
+pub(crate) fn compile(source: &str, dir: &str) -> Result<PathBuf, Error> {
+    let classes = paths::target().join("classes").join(dir);
     let mut javac = Command::new("javac");
     javac.args(["--release", "17", "-d"]).arg(&classes).arg(paths::workspace().join(source));
     crate::error::output_of(&mut javac).map(|_| classes)

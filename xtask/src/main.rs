@@ -12,6 +12,7 @@ mod guest;
 mod image;
 mod install;
 mod java;
+mod once;
 mod package;
 mod paths;
 mod progress;
@@ -43,7 +44,7 @@ enum Command {
     Demo(demo::Options),
     /// Run the benchmarks and their baselines
     Bench(bench::Options),
-    /// Run all tests, or selected steps
+    /// Run a sample of the tests, all of them, or selected suites
     Test(test::Options),
     /// Check that pauses, partitions, joins and leaves lose no data
     Chaos(chaos::Options),
@@ -72,9 +73,9 @@ fn main() -> ExitCode {
     }
 }
 
-/// Prepares `cargo xtask ARGUMENTS`. Uses `/proc/self/exe` because a build may replace this binary.
+/// Prepares `cargo xtask ARGUMENTS`. Uses the link in `/proc` because a build may replace this binary.
 fn command(arguments: &[&str]) -> std::process::Command {
-    let mut command = std::process::Command::new("/proc/self/exe");
+    let mut command = std::process::Command::new(format!("/proc/{}/exe", std::process::id()));
     command.current_dir(paths::workspace()).args(arguments);
     command
 }

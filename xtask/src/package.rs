@@ -25,21 +25,27 @@ pub(crate) struct Options {
 const TREE: &str = "debian/scifs";
 
 pub(crate) fn run(options: &Options) -> Result<u8, Error> {
-    setup::ensure(&[Capability::Packaging])?;
     let out = options.out.clone().unwrap_or_else(|| paths::target().join("packages"));
     let out = std::path::absolute(out).context(|| "find the output directory".into())?;
     fs::create_dir_all(&out).context(|| format!("create {}", out.display()))?;
     let built = install::build(&options.profile)?;
-    build_deb(&built, &out)?;
-    crate::image::build(&built, &out)?;
-    crate::wheel::build(&options.profile, &built, &licences()?, &out)?;
-    let jar = out.join(concat!("scifs-api-", env!("CARGO_PKG_VERSION"), ".jar"));
-    write_atomically(&jar, &read(&paths::workspace().join(java::API_JAR))?, 0o644)?;
+    assemble(&options.profile, &built, &out)?;
     println!("The packages are in {}:", out.display());
     for entry in fs::read_dir(&out).context(|| format!("list {}", out.display()))?.flatten() {
         println!("  {}", entry.file_name().display());
     }
     Ok(0)
+}
+
+/// Writes the packages of the products in `built` into `out`.
+pub(crate) fn assemble(profile: &str, built: &Path, out: &Path) -> Result<(), Error> {
+    setup::ensure(&[Capability::Packaging])?;
+    java::build_adapter()?;
+    build_deb(built, out)?;
+    crate::image::build(built, out)?;
+    crate::wheel::build(profile, built, &licences()?, out)?;
+    let jar = out.join(concat!("scifs-api-", env!("CARGO_PKG_VERSION"), ".jar"));
+    write_atomically(&jar, &read(&paths::workspace().join(java::API_JAR))?, 0o644)
 }
 
 /// Stages an installation under `/usr`, and lets `packaging/debian/build.sh` turn it into a package.

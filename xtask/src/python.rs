@@ -84,6 +84,8 @@ impl Venv {
 
     /// Builds the package as [`Self::build_command`] does, and installs it.
     pub(crate) fn install(&self, profile: &str, built: &Path) -> Result<(), Error> {
+        // All builds share maturin's directories in `target`.
+        let _lock = paths::lock("maturin")?;
         output_of(self.build_command("install", profile, built).arg("--force-reinstall")).map(drop)
     }
 }

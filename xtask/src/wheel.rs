@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use crate::error::{Context, Error, output_of};
 use crate::install::{read, write_atomically};
-use crate::progress;
 use crate::python::Venv;
+use crate::{paths, progress};
 
 /// Builds the wheel from the products in `built`, and returns its path in `out`. Only the native module is
 /// compiled, with the Cargo profile `profile`. `licences` are those of the crates that are linked in.
@@ -17,6 +17,7 @@ pub(crate) fn build(profile: &str, built: &Path, licences: &str, out: &Path) -> 
     let [licence_file, plain, tagged] = ["licences", "plain", "tagged"].map(|name| work.path().join(name));
     write_atomically(&licence_file, licences.as_bytes(), 0o644)?;
 
+    let _lock = paths::lock("maturin")?;
     let mut pip = venv.build_command("wheel", profile, built);
     pip.arg(format!("--config-settings=licences={}", licence_file.display()));
     output_of(pip.arg("--wheel-dir").arg(&plain))?;

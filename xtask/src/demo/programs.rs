@@ -24,7 +24,7 @@ pub(super) struct Programs {
 pub(super) fn build() -> Result<Programs, Error> {
     let dir = paths::target().join("examples");
     std::fs::create_dir_all(&dir).context(|| format!("make {}", dir.display()))?;
-    let classes = java::compile("examples/java/Render.java")?;
+    let classes = java::compile("examples/java/Render.java", "demo")?;
     let programs = Programs { classes, dir, sources: paths::workspace().join("examples") };
     for name in ["ring", "pingpong"] {
         let source = programs.source(&format!("{name}.c"));

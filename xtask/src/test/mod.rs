@@ -1,313 +1,227 @@
-//! `cargo xtask test`: all tests of the project, as named steps. `.ci/run` says which of them CI runs.
+//! `cargo xtask test`: chooses suites from the table in `suites`, runs several at a time and reports.
 
-mod containers;
-mod exec;
+mod chaos;
+mod guests;
+mod jvm;
 mod mounts;
-mod output;
+mod packaging;
 mod posix;
 mod python;
 mod readme;
+mod runner;
+mod rust;
 mod scale;
+mod schedule;
 mod slurm;
-mod steps;
+mod sources;
+mod suites;
 mod tally;
 mod vm;
-mod wheel;
 
-use std::collections::VecDeque;
-use std::thread::{self, Scope};
+use std::thread;
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, unbounded};
+use clap::ValueEnum;
 
 use crate::error::{Error, output_of};
-use crate::{java, progress, root};
+use crate::python::Venv;
+use crate::setup::{self, Capability};
+use crate::tools::NEXTEST;
+use crate::{guest, java, root};
+use runner::Outcome;
 use scale::Scale;
+use schedule::Shard;
+use suites::{Group, SUITES, Suite};
 use tally::Tally;
 
 #[derive(clap::Args)]
+#[command(group = clap::ArgGroup::new("tier"))]
 pub(crate) struct Options {
-    /// The steps to run (see --list)
-    steps: Vec<String>,
-    /// Run the slower tests that a quick run leaves out, instead of the quick run
-    #[arg(long, conflicts_with = "full")]
-    rest: bool,
-    /// Run all tests, with the full numbers of seeds, iterations and kills; needs an idle machine
-    #[arg(long)]
+    /// Run only these suites; `vm` includes `vm/kills` (see --all --list)
+    #[arg(conflicts_with = "ci")]
+    suites: Vec<String>,
+    /// Run every test once, instead of a sample
+    #[arg(long, group = "tier")]
+    all: bool,
+    /// Run every test with large numbers of seeds, iterations and faults; needs an idle machine
+    #[arg(long, group = "tier")]
     full: bool,
-    /// List the steps and exit
+    /// Run what CI adds to the sample: the suites for every commit, and a shard of the remainder
+    #[arg(long, group = "tier")]
+    ci: bool,
+    /// Run only part K of N parts that take about equally long
+    #[arg(long, value_name = "K/N", requires = "tier")]
+    shard: Option<Shard>,
+    /// With --ci, stop the remainder after this time, and list what did not run
+    #[arg(long, value_name = "SECONDS", requires = "ci", conflicts_with_all = ["all", "full"])]
+    stop_after: Option<u32>,
+    /// List the chosen suites with their usual times, and exit
     #[arg(long)]
     list: bool,
-    /// Install the packages, tools and guest kernels that a quick run needs, and exit
+    /// Install the packages and tools that the tests need, and exit
     #[arg(long)]
     prepare: bool,
 }
 
 impl Options {
     fn scale(&self) -> Scale {
-        if self.full {
-            Scale::Full
-        } else if self.rest {
-            Scale::Rest
-        } else {
-            Scale::Quick
+        if self.full { Scale::Full } else { Scale::Small }
+    }
+
+    fn is_sample(&self) -> bool {
+        self.suites.is_empty() && !(self.all || self.full || self.ci)
+    }
+
+    fn choose(&self) -> Result<Vec<&'static Suite>, Error> {
+        let shard = self.shard.unwrap_or(Shard::WHOLE);
+        let group = |group| SUITES.iter().filter(|suite| suite.group == group).collect::<Vec<_>>();
+        if self.is_sample() {
+            return Ok(group(Group::Sample));
         }
-    }
-}
-
-type StepFn = fn(Scale) -> Result<Tally, Error>;
-
-/// How a step shares the CPUs. A full run executes one step at a time.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Load {
-    /// Needs all CPUs, or becomes much slower when it has to compete for them.
-    Exclusive,
-    /// Leaves CPUs idle while it waits for timeouts and round trips.
-    Light,
-    /// Runs beside the light steps that precede it. It must print only through `output`.
-    Background,
-}
-
-struct Step {
-    name: &'static str,
-    about: &'static str,
-    needs_build: bool,
-    load: Load,
-    run: StepFn,
-}
-
-impl Step {
-    const fn on_source(name: &'static str, load: Load, run: StepFn, about: &'static str) -> Self {
-        Self { name, about, needs_build: false, load, run }
-    }
-
-    const fn on_build(name: &'static str, load: Load, run: StepFn, about: &'static str) -> Self {
-        Self { name, about, needs_build: true, load, run }
-    }
-
-    fn execute(&self, scale: Scale) -> Outcome {
-        let start = Instant::now();
-        let mut tally = (self.run)(scale).unwrap_or_else(|error| {
-            let description = error.describe();
-            output::print(format!("xtask: {description}"));
-            Tally::failure(description)
-        });
-        if self.needs_build
-            && let Some(violations) = take_violations()
-        {
-            tally += Tally::failure(violations);
+        if self.ci {
+            return Ok([group(Group::EveryCommit), shard.of(group(Group::Remainder))].concat());
         }
-        let verdict = if tally.failed == 0 { "ok" } else { "FAILED" };
-        let duration = start.elapsed();
-        output::print(format!("=== {}: {verdict}, {tally}, {} s", self.name, duration.as_secs()));
-        Outcome { tally, duration }
-    }
-}
-
-/// Removes and returns the coherence protocol violations of the nodes that ran outside a `Sandbox`, such as
-/// those of the Python and Java tests. `.cargo/config.toml` names the file.
-fn take_violations() -> Option<String> {
-    let path = std::env::var_os("SCIFS_VIOLATION_LOG")?;
-    let reports = std::fs::read_to_string(&path).ok()?;
-    let _ = std::fs::remove_file(path);
-    Some(reports)
-}
-
-struct Outcome {
-    tally: Tally,
-    duration: Duration,
-}
-
-/// The receiving end of a step that runs in the background.
-struct BackgroundStep {
-    lines: Receiver<String>,
-    outcome: Receiver<Outcome>,
-}
-
-impl BackgroundStep {
-    /// Runs `steps` in order on a new thread.
-    fn start<'a>(scope: &'a Scope<'a, '_>, steps: Vec<&'a Step>, scale: Scale) -> VecDeque<Self> {
-        let mut jobs = Vec::new();
-        let mut started = VecDeque::new();
-        for step in steps {
-            let (queue, lines) = unbounded();
-            let (done, outcome) = unbounded();
-            jobs.push(move || done.send(output::redirect(Some(queue), || step.execute(scale))));
-            started.push_back(Self { lines, outcome });
-        }
-        scope.spawn(|| {
-            for job in jobs {
-                // Sending fails only if the main thread has given up.
-                if job().is_err() {
-                    break;
-                }
+        for name in &self.suites {
+            if !SUITES.iter().any(|suite| suite.is_called(name)) {
+                let hint = "`cargo xtask test --all --list` shows the suites";
+                return Err(Error::Usage(format!("there is no test suite {name:?}; {hint}")));
             }
-        });
-        started
-    }
-
-    /// Prints the step's output, queued and future, and returns its result.
-    fn finish(self, name: &str) -> Outcome {
-        let spinner = progress::spinner(name.into());
-        for line in &self.lines {
-            spinner.suspend(|| println!("{line}"));
         }
-        self.outcome.recv().expect("the background thread panicked")
+        let is_wanted =
+            |suite: &&Suite| self.suites.is_empty() || self.suites.iter().any(|name| suite.is_called(name));
+        Ok(shard.of(SUITES.iter().filter(is_wanted).collect()))
     }
-}
-
-/// Returns the steps that can start in the background, given those that remain to be run.
-fn background_steps<'a>(remaining: &[&'a Step]) -> Vec<&'a Step> {
-    if remaining[0].load != Load::Light || remaining.iter().any(|step| step.load == Load::Exclusive) {
-        return Vec::new();
-    }
-    remaining.iter().copied().filter(|step| step.load == Load::Background).collect()
 }
 
 pub(crate) fn run(options: &Options) -> Result<u8, Error> {
+    let start = Instant::now();
+    let chosen = options.choose()?;
+    if chosen.is_empty() {
+        return Err(Error::Usage("this shard has no suites; use fewer shards".into()));
+    }
     if options.list {
-        for step in steps::ALL {
-            println!("{:<10} {}", step.name, step.about);
+        for Suite { name, group, seconds, about, .. } in chosen {
+            println!("{name:<20} {:<12} {seconds:>4} s  {about}", group.label());
         }
         return Ok(0);
     }
     if options.prepare {
-        return steps::prepare().map(|()| 0);
+        return prepare().map(|()| 0);
     }
-    let chosen = choose(&options.steps, options.scale())?;
-    if chosen.iter().any(|step| step.needs_build) {
+    if chosen.iter().any(|suite| suite.needs_build()) {
         root::rerun("run the tests, which mount file systems, create namespaces and switch users")?;
+        build(options)?;
+        println!("=== built in {} s", start.elapsed().as_secs());
     }
+    let deadline = options.stop_after.map(|seconds| start + Duration::from_secs(seconds.into()));
+    let outcomes = schedule::run(chosen, options.scale(), deadline);
+    Ok(report(options, outcomes, start.elapsed()))
+}
+
+/// Installs what the suites would otherwise install on first use.
+fn prepare() -> Result<(), Error> {
+    NEXTEST.ensure()?;
+    setup::ensure(Capability::value_variants())?;
+    Venv::ensure()?;
+    guest::prepare(None).map(drop)
+}
+
+fn build(options: &Options) -> Result<(), Error> {
+    println!("=== building the workspace");
     thread::scope(|scope| {
-        if options.steps.is_empty() {
-            // Download while the compiler runs. After an error, the step that lacks something tries again and
-            // reports it.
+        if options.suites.is_empty() {
+            // Download while the compiler runs. After an error, the suite that lacks something tries again
+            // and reports it.
             scope.spawn(|| {
                 let _ = output_of(&mut crate::command(&["test", "--prepare"]));
                 let _ = java::build_adapter();
             });
         }
-        run_steps(scope, &chosen, options.scale())
+        rust::build(options.scale())
     })
 }
 
-fn run_steps<'a>(scope: &'a Scope<'a, '_>, chosen: &[&'static Step], scale: Scale) -> Result<u8, Error> {
-    let start = Instant::now();
+/// Prints the times, the failures and the totals. Returns the exit code.
+fn report(options: &Options, outcomes: Vec<(&Suite, Outcome)>, elapsed: Duration) -> u8 {
     let mut total = Tally::default();
-    let mut failed_steps = Vec::new();
-    let mut times = Vec::new();
-    let mut built = false;
-    let mut background = VecDeque::new();
-    for (index, step) in chosen.iter().enumerate() {
-        if step.needs_build && !built {
-            println!("\n=== building the workspace");
-            let build_start = Instant::now();
-            steps::build(scale)?;
-            println!("=== built in {} s", build_start.elapsed().as_secs());
-            times.push(time_line("build", build_start.elapsed()));
-            built = true;
-        }
-        if built && scale != Scale::Full && background.is_empty() {
-            background = BackgroundStep::start(scope, background_steps(&chosen[index..]), scale);
-        }
-        println!("\n=== {} ({} of {}): {}", step.name, index + 1, chosen.len(), step.about);
-        let outcome;
-        if step.load == Load::Background
-            && let Some(started) = background.pop_front()
-        {
-            outcome = started.finish(step.name);
-            times.push(time_line(step.name, outcome.duration) + ", in the background");
-        } else {
-            outcome = step.execute(scale);
-            times.push(time_line(step.name, outcome.duration));
-        }
+    let mut failed = Vec::new();
+    let mut unfinished = Vec::new();
+    println!("\n=== times; those of single tests are in {}", runner::log_dir().display());
+    for (suite, outcome) in outcomes {
+        println!("{:<20} {:>5} s, usually {:>3} s", suite.name, outcome.duration.as_secs(), suite.seconds);
         if outcome.tally.failed > 0 {
-            failed_steps.push(step.name);
+            failed.push(suite.name);
+        }
+        if outcome.is_unfinished {
+            unfinished.push(suite.name);
         }
         total += outcome.tally;
     }
-    times.push(time_line("total", start.elapsed()));
-    println!("\n=== times\n{}", times.join("\n"));
+    println!("{:<20} {:>5} s", "the whole run", elapsed.as_secs());
     // Repeat the failures for readers who see only the end of a long log.
     for report in &total.failures {
         println!("\n=== failed: {report}");
     }
-    if total.failed > 0 {
-        println!("\nrerun the failed steps with: {} {}", scale.command(), failed_steps.join(" "));
-    } else if scale == Scale::Quick {
-        println!("\nThis was the quick run; --rest runs the slower tests.");
+    let command = options.scale().pick("cargo xtask test", "cargo xtask test --full");
+    if !unfinished.is_empty() {
+        println!("\nNOT RUN to the end, because time ran out: {command} {}", unfinished.join(" "));
+    }
+    if !failed.is_empty() {
+        println!("\nRerun the failed suites with: {command} {}", failed.join(" "));
+    } else if options.is_sample() {
+        println!("\nThis was a sample; --all runs every test.");
     }
     println!("\n{total}");
-    Ok(u8::from(total.failed > 0))
-}
-
-fn time_line(name: &str, duration: Duration) -> String {
-    format!("{name:<10} {:>5} s", duration.as_secs())
-}
-
-fn choose(names: &[String], scale: Scale) -> Result<Vec<&'static Step>, Error> {
-    if names.is_empty() {
-        return Ok(steps::ALL.iter().filter(|step| steps::runs_by_default(step.name, scale)).collect());
-    }
-    let find = |name: &String| {
-        steps::ALL.iter().find(|step| step.name == name).ok_or_else(|| {
-            let known: Vec<_> = steps::ALL.iter().map(|step| step.name).collect();
-            Error::Usage(format!("unknown test step {name:?}; the steps are {}", known.join(", ")))
-        })
-    };
-    names.iter().map(find).collect()
+    u8::from(total.failed > 0)
 }
 
 #[cfg(test)]
 mod tests {
-    use std::process::Command;
+    use std::collections::BTreeSet;
 
-    use super::tally::{check, concurrently};
+    use clap::Parser;
+
     use super::*;
 
-    fn background_of(names: &[&str]) -> Vec<&'static str> {
-        let names: Vec<_> = names.iter().map(|name| name.to_string()).collect();
-        background_steps(&choose(&names, Scale::Quick).unwrap()).iter().map(|step| step.name).collect()
+    #[derive(Parser)]
+    struct Cli {
+        #[command(flatten)]
+        options: Options,
+    }
+
+    fn chosen(line: &str) -> Vec<&'static str> {
+        let options = Cli::try_parse_from(line.split(' ')).unwrap().options;
+        options.choose().unwrap().iter().map(|suite| suite.name).collect()
     }
 
     #[test]
-    fn the_quick_run_and_the_rest_include_every_step_except_chart_and_package() {
-        let quick = choose(&[], Scale::Quick).unwrap();
-        let rest = choose(&[], Scale::Rest).unwrap();
-        for step in steps::ALL {
-            let is_run = quick.iter().chain(&rest).any(|chosen| chosen.name == step.name);
-            assert_eq!(is_run, !matches!(step.name, "chart" | "package"), "{}", step.name);
+    fn the_shards_have_every_suite_exactly_once() {
+        for count in 1..=8 {
+            let shards = (1..=count).map(|index| chosen(&format!("test --all --shard={index}/{count}")));
+            let names: Vec<_> = shards.flatten().collect();
+            assert_eq!(names.len(), SUITES.len());
+            assert_eq!(BTreeSet::from_iter(names).len(), SUITES.len());
         }
     }
 
     #[test]
-    fn background_steps_run_only_beside_light_steps() {
-        assert_eq!(background_of(&["hostile", "rxe", "posix", "verbs"]), ["rxe", "verbs"]);
-        assert!(background_of(&["hostile", "litmus", "rxe"]).is_empty());
-        assert!(background_of(&["litmus", "rxe"]).is_empty());
+    fn ci_guards_the_data_on_every_commit_and_reaches_every_suite_in_rotation() {
+        let mut reached = BTreeSet::new();
+        for index in 1..=4 {
+            let run = [chosen("test"), chosen(&format!("test --ci --shard={index}/4"))].concat();
+            for name in chosen("test lint host hostile chaos/replicas old-kernel verbs/mounts") {
+                assert!(run.contains(&name), "shard {index} lacks {name}");
+            }
+            reached.extend(run);
+        }
+        assert_eq!(reached.len(), SUITES.len());
     }
 
     #[test]
-    fn each_background_step_has_its_own_output_and_result() {
-        let echo = Step::on_source(
-            "echo",
-            Load::Background,
-            |_| {
-                let mut echo = Command::new("echo");
-                echo.arg("from a child");
-                concurrently(&mut [echo], check)
-            },
-            "",
-        );
-        let fail = Step::on_source("fail", Load::Background, |_| Err(Error::Usage("the cause".into())), "");
-        thread::scope(|scope| {
-            let started = BackgroundStep::start(scope, vec![&echo, &fail], Scale::Quick);
-            let results: Vec<_> = started
-                .iter()
-                .map(|step| (step.lines.recv().unwrap(), step.outcome.recv().unwrap().tally))
-                .collect();
-            assert_eq!(results[0], ("from a child".into(), Tally::success()));
-            assert_eq!(results[1], ("xtask: the cause".into(), Tally::failure("the cause".into())));
-        });
+    fn invalid_choices_are_rejected() {
+        for line in ["--shard=1/2", "--all --shard=0/2", "--all --shard=3/2", "--all --stop-after=1"] {
+            assert!(Cli::try_parse_from(format!("test {line}").split(' ')).is_err(), "{line}");
+        }
+        assert!(Cli::parse_from(["test", "lint", "hos"]).options.choose().is_err());
     }
 }

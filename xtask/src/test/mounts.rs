@@ -1,4 +1,4 @@
-//! A temporary cluster for the steps that test mounted directories.
+//! A temporary cluster for the suites that test mounted directories.
 //!
 //! `SCIFS_TEST_DIRS=DIR:DIR...` tests existing directories instead, for example on tmpfs as a reference.
 
@@ -9,8 +9,8 @@ use std::process::Command;
 
 use scifs_harness::{Cluster, Sandbox};
 
-use super::Scale;
-use super::tally::{Tally, count};
+use super::runner::Runner;
+use super::scale::Scale;
 use crate::error::{Context, Error};
 use crate::paths;
 
@@ -56,10 +56,10 @@ impl Mounts {
     }
 
     /// Runs a program of the `scifs-tests` crate on all directories.
-    pub(super) fn run(&self, program: &str, arguments: &[&str]) -> Result<Tally, Error> {
+    pub(super) fn run(&self, runner: &Runner, program: &str, arguments: &[&str]) -> Result<(), Error> {
         let program = paths::debug().join(program);
         let mut command = with_timeout(&program);
-        count(command.arg("--dirs").args(&self.dirs).args(arguments))
+        runner.count(command.arg("--dirs").args(&self.dirs).args(arguments))
     }
 }
 
@@ -79,7 +79,7 @@ pub(super) fn scifs_program() -> PathBuf {
     paths::debug().join("scifs")
 }
 
-/// Prepares a command with a time limit, so that a hung mount cannot block the remaining steps.
+/// Prepares a command with a time limit, so that a hung mount cannot block the remaining suites.
 pub(super) fn with_timeout(program: &Path) -> Command {
     let mut command = Command::new("timeout");
     command.args(["--kill-after=10", &TIMEOUT_SECONDS.to_string()]).arg(program);
@@ -91,15 +91,18 @@ pub(super) fn hammer_options(scale: Scale) -> &'static [&'static str] {
     scale.pick(&["--milliseconds", "700"][..], &["--undisturbed"])
 }
 
+pub(super) fn litmus_on_two(runner: &Runner) -> Result<(), Error> {
+    litmus(runner, 2, "1/2")
+}
+
+pub(super) fn litmus_on_four(runner: &Runner) -> Result<(), Error> {
+    litmus(runner, 4, "2/2")
+}
+
 /// Except in a full run, the two cluster sizes divide the litmus tests between them.
-pub(super) fn litmus(scale: Scale) -> Result<Tally, Error> {
-    let mut tally = Tally::default();
-    for (nodes, shard) in scale.select(&[(2, "1/2")], &[(4, "2/2")]) {
-        println!("--- {nodes} nodes");
-        let mounts = Mounts::up(nodes, "memory=256M")?;
-        let (iterations, shard) = scale.pick(("80", shard), ("1000", "1/1"));
-        tally += mounts.run("litmus", &["--iterations", iterations, "--shard", shard])?;
-        tally += mounts.run("hammer", hammer_options(scale))?;
-    }
-    Ok(tally)
+fn litmus(runner: &Runner, nodes: usize, shard: &str) -> Result<(), Error> {
+    let mounts = Mounts::up(nodes, "memory=256M")?;
+    let (iterations, shard) = runner.scale.pick(("80", shard), ("1000", "1/1"));
+    mounts.run(runner, "litmus", &["--iterations", iterations, "--shard", shard])?;
+    mounts.run(runner, "hammer", hammer_options(runner.scale))
 }

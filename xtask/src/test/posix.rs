@@ -4,10 +4,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::Scale;
 use super::mounts::{Mounts, with_timeout};
-use super::steps::nextest;
-use super::tally::{Tally, check, concurrently, count};
+use super::runner::Runner;
+use super::rust::Tests;
 use crate::error::{Context, Error};
 use crate::paths;
 use crate::setup::{self, Capability};
@@ -16,34 +15,38 @@ use crate::tools::{FSX, PJDFSTEST};
 /// Concurrent fsx processes. Some races appear only when the daemon has to wait for a CPU.
 const FSX_PROCESSES: u64 = 5;
 
-pub(super) fn posix(scale: Scale) -> Result<Tally, Error> {
+const OPTIONS: &str = "memory=512M,allow_other,allow_dev,allow_suid";
+
+pub(super) fn data(runner: &Runner) -> Result<(), Error> {
     setup::ensure(&[Capability::FileTests])?;
-    let mounts = Mounts::up(3, "memory=512M,allow_other,allow_dev,allow_suid")?;
-    let mut tally = pjdfstest(mounts.dir(0))?;
-    for batch in 0..scale.pick(1, 4) {
-        tally += fsx(mounts.dir(1), batch)?;
+    let mounts = Mounts::up(3, OPTIONS)?;
+    for batch in 0..runner.scale.pick(1, 4) {
+        fsx(runner, mounts.dir(1), batch)?;
     }
-    tally += mounts.run("fsxr", &["--ops=1000", "--seeds", scale.pick("3", "10")])?;
+    mounts.run(runner, "fsxr", &["--ops=1000", "--seeds", runner.scale.pick("3", "10")])?;
     for [seed, mode] in [["--seed=1000", "--no-mmap"], ["--seed=2000", "--processes=false"]] {
-        tally += mounts.run("fsxr", &["--ops=1000", "--seeds", scale.pick("1", "5"), seed, mode])?;
+        mounts.run(runner, "fsxr", &["--ops=1000", "--seeds", runner.scale.pick("1", "5"), seed, mode])?;
     }
-    tally += fio(&mounts)?;
-    drop(mounts);
-    tally += nextest(scale, &["--run-ignored=only", "-E", "test(/^mount::clients::/)"])?;
-    Ok(tally)
+    fio(runner, &mounts)
+}
+
+pub(super) fn clients(runner: &Runner, tests: Tests) -> Result<(), Error> {
+    FSX.ensure()?;
+    tests.run(runner, 1)
 }
 
 fn config(name: &str) -> PathBuf {
     paths::workspace().join("tests/config").join(name)
 }
 
-fn pjdfstest(dir: &Path) -> Result<Tally, Error> {
-    let dir = dir.join("pjdfstest");
+pub(super) fn pjdfstest(runner: &Runner) -> Result<(), Error> {
+    let mounts = Mounts::up(3, OPTIONS)?;
+    let dir = mounts.dir(0).join("pjdfstest");
     fs::create_dir(&dir).context(|| format!("create {}", dir.display()))?;
     let mut command = with_timeout(&PJDFSTEST.ensure()?);
     command.arg("-c").arg(config("pjdfstest.toml")).arg("-p").arg(&dir);
     // The EXDEV tests need a second file system.
-    count(command.arg("-s").arg(std::env::temp_dir()))
+    runner.count(command.arg("-s").arg(std::env::temp_dir()))
 }
 
 /// Appends the arguments for one fsx run in `dir`.
@@ -56,31 +59,28 @@ pub(super) fn fsx_arguments(command: &mut Command, dir: &Path, seed: u64) -> Res
 }
 
 /// Runs one batch of seeds concurrently.
-fn fsx(dir: &Path, batch: u64) -> Result<Tally, Error> {
+fn fsx(runner: &Runner, dir: &Path, batch: u64) -> Result<(), Error> {
     let program = FSX.ensure()?;
     let mut commands = Vec::new();
     for index in 1..=FSX_PROCESSES {
         fsx_arguments(commands.push_mut(with_timeout(&program)), dir, batch * FSX_PROCESSES + index)?;
     }
-    concurrently(&mut commands, check)
+    runner.check_concurrently(&commands)
 }
 
 /// Runs mixed I/O on single nodes, then writes on one node and verifies on another with each engine pair.
-fn fio(mounts: &Mounts) -> Result<Tally, Error> {
-    let mut tally = Tally::default();
+fn fio(runner: &Runner, mounts: &Mounts) -> Result<(), Error> {
     for (engine, node) in [("psync", 0), ("psync", 1), ("mmap", 0), ("mmap", 1)] {
         let mixed = ["--rw=randrw", "--bs=512-16k", "--do_verify=1"];
-        tally += check(&mut fio_job(mounts.dir(node), "mixed", engine, &mixed))?;
+        runner.check(&fio_job(mounts.dir(node), "mixed", engine, &mixed))?;
     }
     for (writer, reader) in [("psync", "psync"), ("mmap", "mmap"), ("psync", "mmap"), ("mmap", "psync")] {
         let file = format!("{writer}-{reader}");
         for (node, engine, phase) in [(0, writer, "--do_verify=0"), (1, reader, "--verify_only")] {
-            tally +=
-                check(&mut fio_job(mounts.dir(node), &file, engine, &["--rw=randwrite", "--bs=4k", phase]))?;
+            runner.check(&fio_job(mounts.dir(node), &file, engine, &["--rw=randwrite", "--bs=4k", phase]))?;
         }
     }
-    println!("fio: {tally}");
-    Ok(tally)
+    Ok(())
 }
 
 fn fio_job(dir: &Path, file: &str, engine: &str, more: &[&str]) -> Command {

@@ -1,56 +1,76 @@
-//! The `python` step: checks the Python package, installs it and runs its tests against live clusters.
+//! Checks the Python sources, and tests the package against live clusters.
 
-use super::tally::{Tally, check, count};
-use super::{Scale, mounts, output};
-use crate::error::Error;
+use std::process::Command;
+
+use super::mounts::{scifs_program, with_timeout};
+use super::runner::Runner;
+use crate::error::{Context, Error};
+use crate::once::Once;
 use crate::paths;
 use crate::python::{PACKAGE, Venv};
 use crate::setup::{self, Capability};
 
 const TESTS_AND_BENCHMARKS: [&str; 3] = ["client/python/tests", "tests/wheel", "bench/python"];
 /// The sources that mypy checks too.
-const TYPED: [&str; 5] = [
+const TYPED: [&str; 6] = [
     "client/python/python/scifs",
     "client/python/backend",
     "examples/shared_array.py",
     "examples/ray_embeddings.py",
     "examples/whiteboard",
+    "tests/containers",
 ];
 
-pub(super) fn python(scale: Scale) -> Result<Tally, Error> {
-    let spinner = output::spinner("installing the Python package".into());
+/// Returns the environment with the package of this build. Installing again would disturb a running suite.
+fn installed() -> Result<Venv, Error> {
+    static INSTALLED: Once = Once::new();
     let venv = Venv::ensure()?;
-    venv.install("dev", &paths::debug())?;
-    drop(spinner);
+    INSTALLED.run(|| venv.install("dev", &paths::debug()))?;
+    Ok(venv)
+}
 
+fn pytest() -> Result<Command, Error> {
+    let mut pytest = installed()?.command("pytest");
+    pytest.env("SCIFS_BINARY", scifs_program()).args(["--durations=0", "--durations-min=1", PACKAGE]);
+    Ok(pytest)
+}
+
+pub(super) fn package(runner: &Runner) -> Result<(), Error> {
+    let venv = installed()?;
     let config = format!("{PACKAGE}/pyproject.toml");
-    let mut tally = Tally::default();
     for ruff in [&["check"][..], &["format", "--check"]] {
         let mut command = venv.command("ruff");
         command.args(ruff).args(["--no-cache", "--config", &config]);
-        tally += check(command.args(TYPED).args(TESTS_AND_BENCHMARKS))?;
+        runner.check(command.args(TYPED).args(TESTS_AND_BENCHMARKS))?;
     }
     let mut mypy = venv.command("mypy");
     mypy.args(["--config-file", &config, "--cache-dir"]).arg(paths::target().join("mypy"));
-    tally += check(mypy.args(TYPED))?;
-    tally += count(venv.command("pytest").env("SCIFS_BINARY", mounts::scifs_program()).arg(PACKAGE))?;
-    if scale == Scale::Full {
-        // The benchmarks check every sum that they read.
-        for prepare in [Venv::benchmark, Venv::ray_benchmark] {
-            tally += check(prepare(&venv, &mounts::scifs_program())?.args(["--mib=8", "--rounds=1"]))?;
-        }
+    runner.check(mypy.args(TYPED))?;
+    runner.count(&pytest()?)
+}
+
+/// The benchmarks check every sum that they read.
+pub(super) fn benchmarks(runner: &Runner) -> Result<(), Error> {
+    let venv = installed()?;
+    for prepare in [Venv::benchmark, Venv::ray_benchmark] {
+        runner.check(prepare(&venv, &scifs_program())?.args(["--mib=8", "--rounds=1"]))?;
     }
-    Ok(tally)
+    Ok(())
 }
 
 /// Runs the tests that drive Chromium, and leaves their screenshots in `target/whiteboard`.
-pub(super) fn whiteboard(_: Scale) -> Result<Tally, Error> {
+pub(super) fn whiteboard(runner: &Runner) -> Result<(), Error> {
     setup::ensure(&[Capability::Monitoring])?;
-    let venv = Venv::ensure()?;
-    venv.install("dev", &paths::debug())?;
-    let mut pytest = venv.command("pytest");
-    pytest.env("SCIFS_BINARY", mounts::scifs_program());
-    count(
-        pytest.env("SCIFS_SCREENSHOTS", paths::target().join("whiteboard")).args([PACKAGE, "-m", "browser"]),
-    )
+    runner
+        .count(pytest()?.env("SCIFS_SCREENSHOTS", paths::target().join("whiteboard")).args(["-m", "browser"]))
+}
+
+/// An ordinary user installs the wheel, and uses it alone and under Ray and Dask.
+pub(super) fn wheel(runner: &Runner) -> Result<(), Error> {
+    setup::ensure(&[Capability::Namespaces])?;
+    let dependencies = Venv::ensure()?.download()?;
+    let out = tempfile::tempdir().context(|| "create a temporary directory".into())?;
+    let wheel = crate::wheel::build("dev", &paths::debug(), "This wheel is only for tests.", out.path())?;
+    let script = paths::workspace().join("tests/wheel/run.sh");
+    runner.count(with_timeout(&script).arg(wheel).arg(dependencies))
 }

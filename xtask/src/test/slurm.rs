@@ -1,4 +1,4 @@
-//! The `slurm` step: jobs under Debian's Slurm and Open MPI, on hosts with separate namespaces.
+//! Jobs under Debian's Slurm and Open MPI, on hosts with separate namespaces.
 //!
 //! The packages are only unpacked, and the script lays them over its own view of `/usr` and `/etc`. Installing
 //! them would enable three services, and make Open MPI the machine's default `mpirun`.
@@ -7,10 +7,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::Scale;
 use super::mounts::with_timeout;
-use super::output;
-use super::tally::{Tally, count};
+use super::runner::Runner;
 use crate::apt::Apt;
 use crate::error::{Context, Error, output_of};
 use crate::setup::{self, Capability};
@@ -18,15 +16,13 @@ use crate::{java, paths};
 
 const PACKAGES: [&str; 5] = ["slurmctld", "slurmd", "slurm-client", "munge", "openmpi-bin"];
 
-pub(super) fn slurm(_: Scale) -> Result<Tally, Error> {
+pub(super) fn slurm(runner: &Runner) -> Result<(), Error> {
     setup::ensure(&[Capability::Namespaces])?;
-    let spinner = output::spinner("fetching Slurm and Open MPI, and building the JVM adapter".into());
     let packages = unpack_packages()?;
     java::build_adapter()?;
-    let classes = java::compile("scifs/cli/tests/cli/Job.java")?;
-    drop(spinner);
+    let classes = java::compile("scifs/cli/tests/cli/Job.java", "slurm")?;
     let mut script = with_timeout(&paths::workspace().join("tests/slurm.sh"));
-    count(java::export_agent(&mut script).args([packages, paths::debug(), classes]))
+    runner.count(script.args([packages, paths::debug(), classes]))
 }
 
 /// Returns a directory with the files of the packages and of their dependencies, unless they are installed.

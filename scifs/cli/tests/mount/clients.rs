@@ -411,7 +411,7 @@ fn fsx() -> PathBuf {
 }
 
 #[test]
-#[ignore = "needs fsx, which the posix step installs"]
+#[ignore = "needs fsx, which the suite posix/clients installs"]
 fn fsx_on_a_member_reports_no_error_while_clients_join_read_and_are_killed() {
     /// Each batch stalls the member for one failure timeout.
     const BATCH: usize = 4;

@@ -51,7 +51,9 @@ import java.util.concurrent.LinkedBlockingQueue;
 import java.util.function.Function;
 import java.util.function.Supplier;
 import java.util.stream.Stream;
+import junit.framework.Test;
 import junit.framework.TestResult;
+import junit.framework.TestSuite;
 import programs.Suite;
 
 /** The collection suites of guava-testlib, run on shared collections. */
@@ -62,6 +64,9 @@ public final class GuavaSuites {
 
   /** One collection in this many is built on another JVM. A static field shares all of them. */
   private static final int REMOTE_PERIOD = 61;
+
+  /** One test in this many runs. */
+  private static final int STRIDE = Integer.getInteger("stride", 1);
 
   private static final Feature<?>[] NULLABLE_MAP = {
     MapFeature.ALLOWS_NULL_KEYS,
@@ -212,11 +217,21 @@ public final class GuavaSuites {
     return collection;
   }
 
+  private static List<Test> leaves(Test test) {
+    if (!(test instanceof TestSuite suite)) {
+      return List.of(test);
+    }
+    return Collections.list(suite.tests()).stream().flatMap(part -> leaves(part).stream()).toList();
+  }
+
   private static void check(FeatureSpecificTestSuiteBuilder<?, ?> builder) {
     builder.withFeatures(CollectionSize.ANY);
     builder.named("shared");
     TestResult result = new TestResult();
-    builder.createTestSuite().run(result);
+    List<Test> tests = leaves(builder.createTestSuite());
+    for (int i = 0; i < tests.size(); i += STRIDE) {
+      tests.get(i).run(result);
+    }
     print(result.runCount(), "tests,", result.failureCount() + result.errorCount(), "failures");
     Stream.concat(
             Collections.list(result.failures()).stream(),

@@ -5,8 +5,6 @@ import static org.junit.jupiter.params.provider.Arguments.arguments;
 
 import java.util.ArrayList;
 import java.util.List;
-import java.util.Set;
-import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.Arguments;
 import org.junit.jupiter.params.provider.MethodSource;
@@ -45,32 +43,19 @@ class ApplicationTest {
               "Clojure",
               List.of("-cp", Machines.LIBRARIES, "clojure.main", "/mnt/scripts/pmap.clj")));
 
-  private static final Set<String> QUICK = Set.of("LogbackLog", "JdkHttpServer", "SqlitePerThread");
-
   /** A full run has each program on every JDK. Otherwise the JDKs take turns. */
-  private static List<Arguments> combinations(boolean isQuick) {
+  private static List<Arguments> combinations() {
     List<Arguments> all = new ArrayList<>();
     for (int i = 0; i < APPLICATIONS.size(); i++) {
-      Application application = APPLICATIONS.get(i);
-      if (QUICK.contains(application.name()) == isQuick) {
-        for (Jdk jdk : Jdk.allOr(i)) {
-          all.add(arguments(application, jdk));
-        }
+      for (Jdk jdk : Jdk.allOr(i)) {
+        all.add(arguments(APPLICATIONS.get(i), jdk));
       }
     }
     return all;
   }
 
-  static List<Arguments> quickCombinations() {
-    return combinations(true);
-  }
-
-  static List<Arguments> otherCombinations() {
-    return combinations(false);
-  }
-
   @ParameterizedTest(name = "{0}, {1}")
-  @MethodSource("quickCombinations")
+  @MethodSource("combinations")
   void applicationPrintsTheSame(Application application, Jdk jdk) throws Exception {
     Machines machines = Machines.get();
     List<?> arguments = List.of(Machines.SHORT_RUN, application.arguments());
@@ -79,12 +64,5 @@ class ApplicationTest {
       Job.Result result = job.await().assertMatches(plain);
       assertEquals(2, result.processes("work"), result::toString);
     }
-  }
-
-  @Tag("slow")
-  @ParameterizedTest(name = "{0}, {1}")
-  @MethodSource("otherCombinations")
-  void otherApplicationPrintsTheSame(Application application, Jdk jdk) throws Exception {
-    applicationPrintsTheSame(application, jdk);
   }
 }

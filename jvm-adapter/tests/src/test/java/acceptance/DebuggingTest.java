@@ -4,7 +4,6 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.util.List;
-import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import scenarios.Debugger;
 import scenarios.Stuck;
@@ -39,7 +38,6 @@ class DebuggingTest {
     }
   }
 
-  @Tag("slow")
   @Test
   void onlyTheJobsUserCanDebugAnyRank() throws Exception {
     Machines machines = Machines.get();

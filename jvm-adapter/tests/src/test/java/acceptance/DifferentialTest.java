@@ -2,12 +2,10 @@ package acceptance;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertTrue;
-import static org.junit.jupiter.api.Assumptions.assumeTrue;
 import static org.junit.jupiter.params.provider.Arguments.arguments;
 
 import java.util.ArrayList;
 import java.util.List;
-import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.Arguments;
 import org.junit.jupiter.params.provider.MethodSource;
@@ -66,8 +64,6 @@ class DifferentialTest {
           LoaderCases.class,
           HandleCases.class,
           StoreCases.class);
-  private static final List<Class<?>> QUICK_PROGRAMS =
-      List.of(ObjectCases.class, MonitorCases.class, ExecutorCases.class);
 
   /** What the optimizing compiler makes of the barriers matters to these. */
   private static final List<Class<?>> OF_BARRIERS =
@@ -116,16 +112,8 @@ class DifferentialTest {
     return all;
   }
 
-  static List<Arguments> quickCombinations() {
-    return combinations().stream().filter(row -> QUICK_PROGRAMS.contains(row.get()[0])).toList();
-  }
-
-  static List<Arguments> otherCombinations() {
-    return combinations().stream().filter(row -> !QUICK_PROGRAMS.contains(row.get()[0])).toList();
-  }
-
   @ParameterizedTest(name = "{0}, {1}, {2} nodes, {3}, {4}")
-  @MethodSource("quickCombinations")
+  @MethodSource("combinations")
   void programPrintsTheSame(Class<?> program, Jdk jdk, int nodes, String collector, String model)
       throws Exception {
     List<String> compilers = OF_BARRIERS.contains(program) ? List.of() : Machines.SHORT_RUN;
@@ -139,19 +127,10 @@ class DifferentialTest {
     }
   }
 
-  @Tag("slow")
-  @ParameterizedTest(name = "{0}, {1}, {2} nodes, {3}, {4}")
-  @MethodSource("otherCombinations")
-  void otherProgramPrintsTheSame(Class<?> program, Jdk jdk, int nodes, String gc, String model)
-      throws Exception {
-    programPrintsTheSame(program, jdk, nodes, gc, model);
-  }
-
   static List<Jdk> jdks() {
     return Jdk.ALL;
   }
 
-  @Tag("slow")
   @ParameterizedTest
   @MethodSource("jdks")
   void rewrittenJdkPassesTheVerifier(Jdk jdk) throws Exception {
@@ -162,12 +141,11 @@ class DifferentialTest {
     assertEquals("verified\n", Job.distributed(jdk, 1, flags, program).assertExit(0).out());
   }
 
-  @Tag("slow")
   @ParameterizedTest
   @MethodSource("jdks")
   void guavaSuitesPassOnSharedCollections(Jdk jdk) throws Exception {
-    assumeTrue(Job.FULL, "this takes minutes");
-    Job.Result result = compare(jdk, 2, "lazy", Job.program(GuavaSuites.class));
+    String stride = "-Dstride=" + (Job.FULL ? 1 : 23);
+    Job.Result result = compare(jdk, 2, "lazy", List.of(stride, Job.program(GuavaSuites.class)));
     assertTrue(result.out().contains(" tests, 0 failures"), result::toString);
   }
 

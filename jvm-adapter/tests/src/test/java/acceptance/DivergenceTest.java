@@ -3,14 +3,12 @@ package acceptance;
 import static org.junit.jupiter.api.Assertions.assertLinesMatch;
 
 import java.util.List;
-import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.FieldSource;
 import scenarios.Unshareable;
 
 /** What cannot work as on one JVM fails with an explanation. */
 class DivergenceTest {
-  @Tag("slow")
   @ParameterizedTest
   @FieldSource("acceptance.Jdk#ALL")
   void memoryOfOneProcessIsRefusedElsewhere(Jdk jdk) throws Exception {

@@ -4,7 +4,6 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.util.List;
-import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import scenarios.Events;
 
@@ -54,7 +53,6 @@ class EventTest {
   }
 
   @Test
-  @Tag("slow")
   void messagesFollowStoresToStrictArrays() throws Exception {
     List<String> program = Job.program(Events.class, "messagesFollowStores");
     Job.Result result = Job.distributed(Jdk.oldest(), 2, "--consistency", "strict", program);
@@ -62,7 +60,6 @@ class EventTest {
   }
 
   @Test
-  @Tag("slow")
   void theDeathOfTheCalledJvmEndsTheJobAndNamesIt() throws Exception {
     Job.Result result =
         Job.distributed(Jdk.oldest(), 2, Job.program(Events.class, "death")).assertExit(32);

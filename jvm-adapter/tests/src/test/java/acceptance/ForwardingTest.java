@@ -6,14 +6,12 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.List;
-import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 import scenarios.Forwarding;
 import scenarios.NativeLibrary;
 
 /** What forwarding adds to the behaviour of plain Java. */
-@Tag("slow")
 class ForwardingTest {
   private static final String LIBRARY =
       """

@@ -5,7 +5,6 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.List;
-import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
@@ -14,7 +13,6 @@ import scenarios.HeapUse;
 
 /** The shared heap is collected, bounded, and larger than any one JVM or node. */
 class HeapTest {
-  @Tag("slow")
   @ParameterizedTest(name = "{0}, {2}, {3}")
   @CsvSource({
     "garbage, 0, G1, strict",
@@ -45,7 +43,6 @@ class HeapTest {
         .assertMatches(plain);
   }
 
-  @Tag("slow")
   @Test
   void liveDataExceedsOneJvmAndOneNode(@TempDir Path directory) throws Exception {
     Jdk jdk = Jdk.oldest();

@@ -1,7 +1,6 @@
 package acceptance;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
-import static org.junit.jupiter.api.Assumptions.assumeTrue;
 
 import com.sun.security.auth.module.UnixSystem;
 import java.io.IOException;
@@ -65,7 +64,7 @@ final class Machines {
   private Machines() {}
 
   static synchronized Machines get() throws Exception {
-    assumeTrue(new UnixSystem().getUid() == 0, "only root can create the machines and their users");
+    assertEquals(0, new UnixSystem().getUid(), "only root can create the machines and their users");
     if (shared == null) {
       Machines machines = new Machines();
       machines.boot();

@@ -4,7 +4,6 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.util.List;
-import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
@@ -35,7 +34,6 @@ class OneProcessTest {
     }
   }
 
-  @Tag("slow")
   @Test
   void localDirectoryIsEachMachinesOwn() throws Exception {
     List<String> program = Machines.program(Surroundings.class, "whichMachine");
@@ -45,7 +43,6 @@ class OneProcessTest {
     }
   }
 
-  @Tag("slow")
   @ParameterizedTest(name = "rank {0}")
   @ValueSource(ints = {0, 1})
   void killingAJvmDuringAForwardedCallEndsTheJob(int victim) throws Exception {

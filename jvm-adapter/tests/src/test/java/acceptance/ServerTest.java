@@ -2,18 +2,15 @@ package acceptance;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertTrue;
-import static org.junit.jupiter.api.Assumptions.assumeTrue;
 
 import java.io.File;
 import java.util.ArrayList;
 import java.util.HashSet;
 import java.util.List;
 import java.util.Set;
-import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 
 /** Servers answer other processes at the address of the first machine. */
-@Tag("slow")
 class ServerTest {
   private static final int CONNECTIONS = 100_000;
   private static final int CONNECTIONS_WHEN_SPREAD = 2_000;
@@ -79,7 +76,6 @@ class ServerTest {
    * so the test compares the least usage in the first third of the run with that in the last.
    */
   private static void serve(List<String> placement, int connections) throws Exception {
-    assumeTrue(Job.FULL, "this takes minutes");
     Jdk jdk = Jdk.oldest();
     List<?> program = List.of("-cp", Machines.LIBRARIES, "applications.JettySessions", 8080);
     try (Machines.Ranks job = Machines.get().launch(jdk, 2, "--heap", "64M", placement, program)) {
@@ -88,7 +84,8 @@ class ServerTest {
       String visit = "import urllib.request as http; http.urlopen('http://127.0.0.1:8080/visits')";
       Machines.get().run(0, jdk, "python3", "-c", visit).assertExit(0);
       List<List<Usage>> usages = List.of(new ArrayList<>(), new ArrayList<>());
-      for (int served = 0; served < connections || usages.get(0).size() < 9; ) {
+      int wanted = Job.FULL ? connections : connections / 100;
+      for (int served = 0; served < wanted || usages.get(0).size() < 9; ) {
         served += load(job);
         for (int rank = 0; rank < 2; rank++) {
           usages.get(rank).add(Usage.of(jdk, rank, job.launchers().get(rank)));

@@ -6,7 +6,6 @@ import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.List;
-import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 import scenarios.Transactions;
@@ -37,7 +36,6 @@ class TransactionTest {
   }
 
   @Test
-  @Tag("slow")
   void killedJvmsLeaveNoPartOfATransaction(@TempDir Path directory) throws Exception {
     try (DevCluster cluster = new DevCluster(directory, 2, "512M")) {
       Path heaps = Files.createDirectory(cluster.mount(0).resolve("heaps"));

@@ -1,0 +1,81 @@
+//! Tests in a QEMU guest, for what the host may lack: soft-RoCE, block devices and Debian's kernels.
+
+use std::process::Command;
+
+use super::jvm;
+use super::mounts::{scifs_program, with_timeout};
+use super::runner::Runner;
+use super::rust::{self, Tests};
+use crate::error::{Context, Error, output_of};
+use crate::setup::{self, Capability};
+use crate::{guest, java, paths};
+
+/// A Debian release whose kernel needs the writeback barrier.
+const BARRIER_RELEASE: &str = "trixie";
+
+/// Prepares `cargo xtask guest OPTIONS --`, with a timeout that suits emulation on a busy host.
+fn in_guest(options: &[&str]) -> Command {
+    let mut command = crate::command(&["guest", "--timeout", "1500"]);
+    command.args(options).arg("--");
+    command
+}
+
+/// The script starts its own guest, because one that has mounted the host's root cannot migrate.
+pub(super) fn nbd(runner: &Runner) -> Result<(), Error> {
+    setup::ensure(&[Capability::Nbd])?;
+    let image = guest::prepare(None)?;
+    let mut script = with_timeout(&paths::workspace().join("tests/guest/nbd.py"));
+    script.args([scifs_program(), image.vmlinux, image.initramfs]);
+    runner.count(script.args(image.accelerator.arguments()))
+}
+
+pub(super) fn rxe(runner: &Runner) -> Result<(), Error> {
+    runner.count(in_guest(&["--wire", "none"]).arg("rxe-setup/test.sh"))
+}
+
+/// Runs unit tests of `scios` that need an RDMA device.
+pub(super) fn units(runner: &Runner, tests: Tests) -> Result<(), Error> {
+    let mut guest = in_guest(&[]);
+    guest.arg(rust::unit_test_binary("scios")?).args(["--ignored", "--exact", "--test-threads=1"]);
+    runner.count(guest.args(tests.list()?.iter().map(|test| &test.function)))
+}
+
+pub(super) fn conformance(runner: &Runner) -> Result<(), Error> {
+    runner.count(in_guest(&[]).arg(paths::debug().join("conformance")).arg("rdma"))
+}
+
+pub(super) fn lossy_conformance(runner: &Runner) -> Result<(), Error> {
+    let mut guest = in_guest(&["--wire", "veth"]);
+    runner.count(guest.arg(paths::debug().join("conformance")).args(["rdma", "--loss", "5"]))
+}
+
+pub(super) fn mounts(runner: &Runner) -> Result<(), Error> {
+    let mut guest = in_guest(&["--cpus", "2"]);
+    runner.count(guest.arg("tests/guest/programs.sh").args([scifs_program(), paths::debug()]))
+}
+
+pub(super) fn old_kernel(runner: &Runner) -> Result<(), Error> {
+    let mut guest = in_guest(&["--cpus", "2", "--debian", BARRIER_RELEASE, "--wire", "none"]);
+    runner.count(guest.arg("tests/guest/mounts.sh").args([scifs_program(), paths::debug()]))
+}
+
+pub(super) fn apps(runner: &Runner) -> Result<(), Error> {
+    let apps = paths::debug().join("apps");
+    std::fs::create_dir_all(&apps).context(|| format!("create {}", apps.display()))?;
+    for name in ["matmul", "sor", "radix", "lu", "roundtrip", "nbody", "tsp", "jacobi", "kmeans", "broadcast"]
+    {
+        let source = paths::workspace().join(format!("bench/src/apps/{name}.c"));
+        output_of(
+            Command::new("cc").args(["-O2", "-pthread", "-o"]).args([apps.join(name), source]).arg("-lm"),
+        )?;
+    }
+    runner.count(in_guest(&["--cpus", "2"]).arg("tests/guest/apps.sh").args([scifs_program(), apps]))
+}
+
+pub(super) fn java(runner: &Runner) -> Result<(), Error> {
+    jvm::prepare(runner)?;
+    let classes = java::compile("scifs/cli/tests/cli/Job.java", "guest")?;
+    // These variables select the JDK and its instrumented class library.
+    let mut guest = in_guest(&["--env=JAVA_HOME", "--env=XDG_CACHE_HOME", "--cpus=2", "--memory=2048"]);
+    runner.count(guest.arg("tests/guest/java.sh").args([scifs_program(), classes]))
+}

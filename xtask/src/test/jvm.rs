@@ -1,0 +1,73 @@
+//! Tests of `scifs java` and the JVM adapter.
+
+use std::process::Command;
+
+use super::mounts::{scifs_program, with_timeout};
+use super::runner::Runner;
+use super::rust::Tests;
+use crate::error::{Error, output_of};
+use crate::java;
+use crate::once::Once;
+use crate::setup::{self, Capability};
+
+/// The JUnit classes that have suites of their own. [`acceptance`] runs all others.
+const DIFFERENTIAL: &str = "DifferentialTest";
+const APPLICATIONS: &str = "ApplicationTest";
+const SERVERS: &str = "ServerTest";
+
+/// Builds the adapter and lets it instrument the JDK, which would be slow in a guest and delay a test.
+pub(super) fn prepare(runner: &Runner) -> Result<(), Error> {
+    static PREPARED: Once = Once::new();
+    PREPARED.run(|| {
+        setup::ensure(&[Capability::Mpi, Capability::Namespaces])?;
+        java::build_adapter()?;
+        let mut scifs = with_timeout(&scifs_program());
+        output_of(&mut runner.confine(scifs.args(["java", "--nodes", "1", "-version"]))).map(drop)
+    })
+}
+
+pub(super) fn launcher(runner: &Runner, tests: Tests) -> Result<(), Error> {
+    prepare(runner)?;
+    // Each test starts several JVMs, and some measure how soon a failure ends them.
+    tests.run(runner, 2)
+}
+
+/// Checks the format of all modules, and tests all except that of the acceptance tests.
+pub(super) fn units(runner: &Runner) -> Result<(), Error> {
+    java::build_adapter()?;
+    runner.check(maven().arg("spotless:check"))?;
+    runner.count(maven().args(["--projects=!tests", "test"]))
+}
+
+pub(super) fn differential(runner: &Runner) -> Result<(), Error> {
+    run_classes(runner, DIFFERENTIAL)
+}
+
+pub(super) fn applications(runner: &Runner) -> Result<(), Error> {
+    run_classes(runner, APPLICATIONS)
+}
+
+pub(super) fn servers(runner: &Runner) -> Result<(), Error> {
+    setup::ensure(&[Capability::Load])?;
+    run_classes(runner, SERVERS)
+}
+
+pub(super) fn acceptance(runner: &Runner) -> Result<(), Error> {
+    run_classes(runner, &format!("*,!{DIFFERENTIAL},!{APPLICATIONS},!{SERVERS}"))
+}
+
+fn run_classes(runner: &Runner, pattern: &str) -> Result<(), Error> {
+    static PROGRAMS_BUILT: Once = Once::new();
+    prepare(runner)?;
+    // Packaging the agent again would rewrite its jar while other suites use it.
+    PROGRAMS_BUILT.run(|| java::package(java::ADAPTER_POM, &["--projects=!agent"]))?;
+    let mut maven = maven();
+    maven.args(["--projects=api,tests", "test"]).arg(format!("-Dtest={pattern}"));
+    // The pattern matches nothing in the module of the API. `count` notices if no test runs at all.
+    maven.arg("-Dsurefire.failIfNoSpecifiedTests=false");
+    runner.count(maven.arg(format!("-Dscifs.binary={}", scifs_program().display())))
+}
+
+fn maven() -> Command {
+    java::maven(java::ADAPTER_POM)
+}

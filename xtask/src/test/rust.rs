@@ -1,0 +1,154 @@
+//! Builds the workspace, and runs its `#[test]` functions with nextest.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::process::Command;
+
+use serde_json::Value;
+
+use super::runner::Runner;
+use super::scale::Scale;
+use crate::cargo::{cargo, cargo_tool, run_build};
+use crate::error::{Error, output_of};
+use crate::install::{read, write_atomically};
+use crate::paths;
+use crate::setup::{self, Capability};
+use crate::tools::NEXTEST;
+
+/// Test functions that have the same needs.
+#[derive(Clone, Copy)]
+pub(super) struct Tests {
+    /// A filterset of nextest.
+    filter: &'static str,
+    /// Tests are marked `#[ignore]` if plain `cargo test` does not provide what they need.
+    are_ignored: bool,
+    /// `K/N`. A hash of its name assigns a test to a part, so each part has some tests of most modules.
+    part: &'static str,
+}
+
+impl Tests {
+    pub(super) const fn plain(filter: &'static str) -> Self {
+        Self { filter, are_ignored: false, part: "1/1" }
+    }
+
+    pub(super) const fn ignored(filter: &'static str) -> Self {
+        Self { filter, are_ignored: true, part: "1/1" }
+    }
+
+    pub(super) const fn part(self, part: &'static str) -> Self {
+        Self { part, ..self }
+    }
+
+    fn command(self, subcommand: &str) -> Result<Command, Error> {
+        let mut command = cargo_tool(NEXTEST.ensure()?, &["nextest", subcommand, "--color=never"]);
+        command.arg("--binaries-metadata").arg(binaries_file());
+        command.args(["--filterset", self.filter]).arg(format!("--partition=hash:{}", self.part));
+        command.args(["--run-ignored", if self.are_ignored { "only" } else { "default" }]);
+        Ok(command)
+    }
+
+    /// Runs the tests, `threads` at a time.
+    pub(super) fn run(self, runner: &Runner, threads: u32) -> Result<(), Error> {
+        let mut command = self.command("run")?;
+        command.args(["--profile", runner.scale.pick("default", "full")]);
+        runner.count(command.arg(format!("--test-threads={threads}")).env("SCIFS_PREBUILT", "1"))
+    }
+
+    pub(super) fn list(self) -> Result<BTreeSet<TestName>, Error> {
+        let output = output_of(self.command("list")?.arg("--message-format=oneline"))?;
+        let text = String::from_utf8_lossy(&output.stdout);
+        let pairs = text.lines().filter_map(|line| line.split_once(' '));
+        Ok(pairs
+            .map(|(binary, function)| TestName { binary: binary.into(), function: function.into() })
+            .collect())
+    }
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct TestName {
+    binary: String,
+    pub(super) function: String,
+}
+
+/// Returns the list of test binaries. Given this file, nextest does not ask Cargo to build, and so does not
+/// wait for the build directory while another suite compiles.
+fn binaries_file() -> PathBuf {
+    paths::target().join("test-binaries.json")
+}
+
+/// Builds everything at once. Selecting single packages would change feature sets and compile crates again.
+pub(super) fn build(scale: Scale) -> Result<(), Error> {
+    setup::ensure(&[Capability::Fuse, Capability::Languages])?;
+    run_build(scale.export(&mut cargo(&[
+        "build",
+        "--workspace",
+        "--lib",
+        "--bins",
+        "--examples",
+        "--tests",
+    ])))?;
+    let list = ["nextest", "list", "--workspace", "--list-type=binaries-only", "--message-format=json"];
+    let binaries = output_of(scale.export(&mut cargo_tool(NEXTEST.ensure()?, &list)))?;
+    write_atomically(&binaries_file(), &binaries.stdout, 0o644)
+}
+
+/// Returns the path of the executable that contains a library's unit tests.
+pub(super) fn unit_test_binary(package: &str) -> Result<String, Error> {
+    let list: Value = serde_json::from_slice(&read(&binaries_file())?).unwrap_or_default();
+    let path = list["rust-binaries"][package]["binary-path"].as_str().map(str::to_owned);
+    path.ok_or_else(|| Error::Usage(format!("nextest lists no unit tests for {package}")))
+}
+
+/// Fails unless the selections together have every test function exactly once.
+pub(super) fn check_coverage(runner: &Runner, selections: impl Iterator<Item = Tests>) -> Result<(), Error> {
+    let mut unclaimed = Tests::plain("all()").list()?;
+    unclaimed.extend(Tests::ignored("all()").list()?);
+    if unclaimed.is_empty() {
+        return Err(Error::Usage("nextest lists no tests; its output format may have changed".into()));
+    }
+    let hint = "correct the table in xtask/src/test/suites.rs";
+    for selection in selections {
+        for test in selection.list()? {
+            if !unclaimed.remove(&test) {
+                runner.fail(&format!("{} {} belongs to two suites; {hint}", test.binary, test.function));
+            }
+        }
+    }
+    if unclaimed.is_empty() {
+        runner.pass();
+    }
+    for TestName { binary, function } in unclaimed {
+        runner.fail(&format!("{binary} {function} belongs to no tier; remove its #[ignore], or {hint}"));
+    }
+    Ok(())
+}
+
+/// Many of these tests wait for timeouts, so more of them run at once than a small machine has CPUs.
+pub(super) fn on_host(runner: &Runner, tests: Tests) -> Result<(), Error> {
+    use Capability::{Monitoring, Mpi, Namespaces, Nbd, Watchers};
+    setup::ensure(&[Mpi, Nbd, Monitoring, Watchers, Namespaces])?;
+    tests.run(runner, 4)
+}
+
+pub(super) fn one_by_one(runner: &Runner, tests: Tests) -> Result<(), Error> {
+    tests.run(runner, 1)
+}
+
+pub(super) fn exec(runner: &Runner, tests: Tests) -> Result<(), Error> {
+    setup::ensure(&[Capability::Exec])?;
+    // The litmus tests need a CPU for their threads to overlap.
+    tests.run(runner, 2)
+}
+
+pub(super) fn documentation(runner: &Runner) -> Result<(), Error> {
+    runner.count(&cargo(&["test", "--quiet", "--workspace", "--doc", "--", "--include-ignored"]))
+}
+
+/// Runs the targets without coverage feedback. `scios/fuzz/README.md` explains real fuzzing.
+pub(super) fn fuzz(runner: &Runner) -> Result<(), Error> {
+    for target in ["frames", "handshake"] {
+        let mut command = Command::new(paths::debug().join(target));
+        runner.check(command.current_dir(paths::target()).args(["-runs=2000", "-seed=1", "-verbosity=0"]))?;
+    }
+    Ok(())
+}

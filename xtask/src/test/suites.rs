@@ -1,0 +1,217 @@
+//! The table of all test suites.
+
+use super::runner::Runner;
+use super::rust::{self, Tests};
+use super::{chaos, guests, jvm, mounts, packaging, posix, python, readme, slurm, sources, vm};
+use crate::error::Error;
+use Group::{EveryCommit, Remainder, Sample};
+use Load::{Alone, Busy, Light};
+use Work::{Programs, Rust, Sources};
+
+/// When a suite runs, besides with `--all` and `--full`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Group {
+    /// In plain `cargo xtask test`, and so in CI on every commit.
+    Sample,
+    /// In CI on every commit. A regression test for lost or wrong data belongs here or in the sample.
+    EveryCommit,
+    /// In CI when the commit chooses its shard.
+    Remainder,
+}
+
+impl Group {
+    pub(super) fn label(self) -> &'static str {
+        match self {
+            Sample => "sample",
+            EveryCommit => "every commit",
+            Remainder => "remainder",
+        }
+    }
+}
+
+/// How a suite shares the machine.
+#[derive(Clone, Copy)]
+pub(super) enum Load {
+    /// It needs idle CPUs, as litmus tests do, or it rebuilds files that other suites use.
+    Alone,
+    /// It keeps two CPUs mostly busy. Two such suites never overlap, on which those that run Maven rely.
+    Busy,
+    /// It uses about one CPU or less.
+    Light,
+}
+
+impl Load {
+    /// Returns the suite's share of the machine. There is room for a busy and a light one, or three light ones.
+    pub(super) fn slots(self) -> u32 {
+        match self {
+            Alone => 3,
+            Busy => 2,
+            Light => 1,
+        }
+    }
+}
+
+enum Work {
+    /// Checks that need no build.
+    Sources(fn(&Runner) -> Result<(), Error>),
+    /// Scripts, test programs and the test runners of other languages.
+    Programs(fn(&Runner) -> Result<(), Error>),
+    /// Test functions, and the function that provides what they need and runs them.
+    Rust(Tests, fn(&Runner, Tests) -> Result<(), Error>),
+}
+
+pub(super) struct Suite {
+    pub(super) name: &'static str,
+    pub(super) group: Group,
+    pub(super) load: Load,
+    /// The time that `--all` has reported on two cores. It only orders suites and balances shards.
+    pub(super) seconds: u32,
+    work: Work,
+    pub(super) about: &'static str,
+}
+
+const fn suite(name: &'static str, group: Group, load: Load, seconds: u32, work: Work) -> Suite {
+    Suite { name, group, load, seconds, work, about: "" }
+}
+
+impl Suite {
+    const fn about(self, about: &'static str) -> Self {
+        Self { about, ..self }
+    }
+
+    /// Returns whether `name` is the suite's whole name, or the part before the slash.
+    pub(super) fn is_called(&self, name: &str) -> bool {
+        self.name == name || self.name.split('/').next() == Some(name)
+    }
+
+    pub(super) fn needs_build(&self) -> bool {
+        !matches!(self.work, Sources(_))
+    }
+
+    pub(super) fn run(&self, runner: &Runner) -> Result<(), Error> {
+        match self.work {
+            Sources(run) | Programs(run) => run(runner),
+            Rust(tests, run) => run(runner, tests),
+        }
+    }
+}
+
+const UNITS: Tests = Tests::plain("not kind(test)");
+const SCENARIOS: Tests = Tests::plain("kind(test)");
+const CHAOS: Tests = Tests::ignored("test(/^chaos::/)");
+const CLIENTS: Tests = Tests::ignored("test(/^mount::clients::/)");
+const EXEC: Tests = Tests::ignored("test(/^cli::intercept::/)");
+const GUEST: Tests = Tests::ignored("binary_id(xtask::guest)");
+const HOSTILE: Tests = Tests::ignored("test(/^mount_hostile::/)");
+const LAUNCHER: Tests = Tests::ignored("test(/^cli::java::/)");
+const RDMA: Tests = Tests::ignored("binary_id(scios) & test(/^verbs::rdma::/)");
+
+pub(super) static SUITES: &[Suite] = &[
+    suite("format", Sample, Light, 10, Sources(sources::format)).about("rustfmt"),
+    suite("tiers", Sample, Light, 10, Programs(check_tiers))
+        .about("every Rust test belongs to exactly one suite"),
+    suite("host/units", Sample, Busy, 100, Rust(UNITS, rust::on_host)).about("unit tests"),
+    suite("host/docs", Sample, Light, 20, Programs(rust::documentation)).about("documentation tests"),
+    suite("host/1", Sample, Busy, 200, Rust(SCENARIOS.part("1/4"), rust::on_host))
+        .about("a quarter of the model checks, simulations and integration tests"),
+    suite("fuzz", Sample, Light, 5, Programs(rust::fuzz)).about("a smoke test of the fuzz targets"),
+    suite("litmus/2", Sample, Alone, 30, Programs(mounts::litmus_on_two))
+        .about("litmus and stress tests on two nodes"),
+    suite("jvm/1", Sample, Busy, 60, Rust(LAUNCHER.part("1/3"), jvm::launcher))
+        .about("a third of the tests of scifs java"),
+    suite("python/package", Sample, Light, 200, Programs(python::package))
+        .about("the Python package: ruff, mypy and pytest"),
+    suite("readme", Sample, Light, 30, Programs(readme::examples)).about("the examples of the README"),
+    suite("chaos/expulsions", Sample, Busy, 60, Programs(chaos::expulsions))
+        .about("databases keep their commits when nodes are expelled"),
+    suite("verbs/units", Sample, Light, 30, Rust(RDMA, guests::units))
+        .about("unit tests on soft-RoCE, in a guest"),
+    suite("verbs/mounts", Sample, Busy, 80, Programs(guests::mounts))
+        .about("two mounts share mappings over soft-RoCE, in a guest"),
+    suite("lint", EveryCommit, Busy, 200, Sources(sources::lint)).about("clippy, with warnings as errors"),
+    suite("licences", EveryCommit, Light, 10, Sources(sources::licences))
+        .about("licences and sources of dependencies"),
+    suite("host/2", EveryCommit, Busy, 200, Rust(SCENARIOS.part("2/4"), rust::on_host))
+        .about("a quarter of the model checks, simulations and integration tests"),
+    suite("host/3", EveryCommit, Busy, 200, Rust(SCENARIOS.part("3/4"), rust::on_host))
+        .about("a quarter of the model checks, simulations and integration tests"),
+    suite("host/4", EveryCommit, Busy, 200, Rust(SCENARIOS.part("4/4"), rust::on_host))
+        .about("a quarter of the model checks, simulations and integration tests"),
+    suite("hostile", EveryCommit, Light, 200, Rust(HOSTILE, rust::one_by_one))
+        .about("stopping and killing nodes and processes"),
+    suite("chaos/replicas", EveryCommit, Busy, 100, Programs(chaos::two_replicas))
+        .about("all kinds of fault, including kills, with two replicas"),
+    suite("old-kernel", EveryCommit, Busy, 80, Programs(guests::old_kernel))
+        .about("no store is lost on Debian 13's kernel, in a guest"),
+    suite("vm/files", EveryCommit, Light, 60, Programs(vm::files))
+        .about("fsx and random operations on the fast path"),
+    suite("vm/kills", EveryCommit, Light, 40, Programs(vm::kills))
+        .about("processes are killed while they write"),
+    suite("posix/data", EveryCommit, Light, 150, Programs(posix::data))
+        .about("fsx, random operations and fio on three mounts"),
+    suite("posix/clients", EveryCommit, Light, 40, Rust(CLIENTS, posix::clients))
+        .about("fsx while client nodes are killed"),
+    suite("exec", EveryCommit, Busy, 150, Rust(EXEC, rust::exec))
+        .about("Go, static, musl and Python programs under scifs exec"),
+    suite("junit/units", EveryCommit, Busy, 80, Programs(jvm::units))
+        .about("the format and unit tests of the JVM adapter"),
+    suite("junit/differential", EveryCommit, Busy, 300, Programs(jvm::differential))
+        .about("test programs print the same as under plain java"),
+    suite("junit/acceptance", EveryCommit, Busy, 300, Programs(jvm::acceptance))
+        .about("the adapter's API, heap, forwarding and debugging"),
+    suite("junit/applications", Remainder, Busy, 250, Programs(jvm::applications))
+        .about("Spring Boot, Lucene, Jetty and others on two machines"),
+    suite("junit/servers", Remainder, Busy, 250, Programs(jvm::servers)).about("Java servers under load"),
+    suite("jvm/2", Remainder, Busy, 60, Rust(LAUNCHER.part("2/3"), jvm::launcher))
+        .about("a third of the tests of scifs java"),
+    suite("jvm/3", Remainder, Busy, 60, Rust(LAUNCHER.part("3/3"), jvm::launcher))
+        .about("a third of the tests of scifs java"),
+    suite("litmus/4", Remainder, Alone, 50, Programs(mounts::litmus_on_four))
+        .about("litmus and stress tests on four nodes"),
+    suite("vm/litmus", Remainder, Alone, 90, Programs(vm::litmus))
+        .about("litmus and stress tests on combinations of access paths"),
+    suite("vm/scattered", Remainder, Light, 30, Programs(vm::scattered))
+        .about("more scattered pages than a process can have mappings"),
+    suite("posix/pjdfstest", Remainder, Light, 60, Programs(posix::pjdfstest))
+        .about("the POSIX file system test suite"),
+    suite("chaos/plain", Remainder, Busy, 150, Programs(chaos::without_replicas))
+        .about("pauses, partitions, joins and leaves without replicas"),
+    suite("chaos/3-replicas", Remainder, Busy, 60, Programs(chaos::three_replicas))
+        .about("kills with three replicas"),
+    suite("chaos/checker", Remainder, Light, 40, Rust(CHAOS, chaos::checker))
+        .about("the chaos test notices lost data"),
+    suite("python/benchmarks", Remainder, Light, 80, Programs(python::benchmarks))
+        .about("the comparisons with Dask, Redis and Ray"),
+    suite("whiteboard", Remainder, Light, 30, Programs(python::whiteboard))
+        .about("the whiteboard example, in two Chromium windows"),
+    suite("wheel", Remainder, Busy, 200, Programs(python::wheel))
+        .about("the wheel as an ordinary user, with Ray and Dask"),
+    suite("slurm", Remainder, Light, 100, Programs(slurm::slurm))
+        .about("jobs under Slurm and Open MPI, as an ordinary user"),
+    suite("containers", Remainder, Light, 150, Programs(packaging::containers))
+        .about("the image and the chart's pods, under podman"),
+    suite("chart", Remainder, Light, 60, Programs(packaging::chart))
+        .about("the Helm chart on a real API server; needs micromamba"),
+    suite("package", Remainder, Light, 200, Programs(packaging::package))
+        .about("the packages, installed in a new Debian root"),
+    suite("demo", Remainder, Alone, 250, Programs(readme::demo)).about("cargo xtask demo"),
+    suite("guest", Remainder, Light, 150, Rust(GUEST, rust::one_by_one)).about("the QEMU guest runner"),
+    suite("rxe", Remainder, Light, 60, Programs(guests::rxe)).about("the soft-RoCE scripts, in a guest"),
+    suite("nbd", Remainder, Light, 150, Programs(guests::nbd))
+        .about("ext4, swap and live migration on block device exports"),
+    suite("verbs/conformance", Remainder, Light, 150, Programs(guests::conformance))
+        .about("fabric conformance over soft-RoCE"),
+    suite("verbs/lossy", Remainder, Light, 150, Programs(guests::lossy_conformance))
+        .about("fabric conformance over soft-RoCE with packet loss"),
+    suite("verbs/apps", Remainder, Light, 80, Programs(guests::apps))
+        .about("ten C programs on two nodes over soft-RoCE"),
+    suite("verbs/java", Remainder, Busy, 100, Programs(guests::java)).about("a Java job over soft-RoCE"),
+];
+
+fn check_tiers(runner: &Runner) -> Result<(), Error> {
+    let selections = SUITES.iter().filter_map(|suite| match suite.work {
+        Rust(tests, _) => Some(tests),
+        Sources(_) | Programs(_) => None,
+    });
+    rust::check_coverage(runner, selections)
+}
