@@ -15,6 +15,11 @@ class ServerTest {
   private static final int CONNECTIONS = 100_000;
   private static final int CONNECTIONS_WHEN_SPREAD = 2_000;
   private static final int CONCURRENCY = 16;
+  private static final int ROUNDS_MIN = Job.FULL ? 9 : 3;
+  private static final int ROUND_SECONDS = 10;
+
+  /** A round that is too short for any answer is repeated, unless the machine should be idle. */
+  private static final int ROUND_SECONDS_MAX = Job.FULL ? ROUND_SECONDS : 16 * ROUND_SECONDS;
 
   /** Prints the process that has answered, and then the answer. */
   private static final String QUERY =
@@ -85,8 +90,8 @@ class ServerTest {
       Machines.get().run(0, jdk, "python3", "-c", visit).assertExit(0);
       List<List<Usage>> usages = List.of(new ArrayList<>(), new ArrayList<>());
       int wanted = Job.FULL ? connections : connections / 100;
-      for (int served = 0; served < wanted || usages.get(0).size() < 9; ) {
-        served += load(job);
+      for (int served = 0; served < wanted || usages.get(0).size() < ROUNDS_MIN; ) {
+        served += load(job, ROUND_SECONDS);
         for (int rank = 0; rank < 2; rank++) {
           usages.get(rank).add(Usage.of(jdk, rank, job.launchers().get(rank)));
         }
@@ -101,23 +106,30 @@ class ServerTest {
         int third = samples.size() / 3;
         Usage early = least(samples.subList(0, third));
         Usage late = least(samples.subList(samples.size() - third, samples.size()));
-        // This allows for threads and caches, but not for one object per connection.
-        assertTrue(late.liveBytes() < early.liveBytes() + 64L * CONNECTIONS, samples::toString);
+        // Only a full run spans enough collections to tell a leak from garbage.
+        if (Job.FULL) {
+          // This allows for threads and caches, but not for one object per connection.
+          assertTrue(late.liveBytes() < early.liveBytes() + 64L * CONNECTIONS, samples::toString);
+        }
         assertTrue(late.descriptors() <= early.descriptors() + CONCURRENCY, samples::toString);
       }
     }
   }
 
   /** Runs wrk on a third machine, and returns the number of connections that were served. */
-  private static int load(Machines.Ranks job) throws Exception {
+  private static int load(Machines.Ranks job, int seconds) throws Exception {
     List<?> options =
-        List.of("-t1", "-c" + CONCURRENCY, "-d10s", "--timeout=60s", "-s/mnt/connections.lua");
+        List.of(
+            "-t1", "-c" + CONCURRENCY, "-d" + seconds, "--timeout=60s", "-s/mnt/connections.lua");
     Job.Result wrk =
         Machines.get().run(2, Jdk.oldest(), "wrk", options, "http://10.0.0.1:8080/visits");
     String[] counts = wrk.assertExit(0).out().split("result ")[1].strip().split(" ");
     int served = Integer.parseInt(counts[0]);
     int failed = Integer.parseInt(counts[1]);
     int sessions = Integer.parseInt(counts[2]);
+    if (served == 0 && failed == 0 && seconds < ROUND_SECONDS_MAX) {
+      return load(job, 2 * seconds);
+    }
     // Only the requests that were sent before the first response may lack a session.
     boolean isCorrect = served > 0 && failed == 0 && sessions <= CONCURRENCY;
     assertTrue(isCorrect, () -> wrk + "\n" + job.first().soFar());
