@@ -16,6 +16,9 @@ pub(crate) const API_JAR: &str = "jvm-adapter/api/target/scifs-api.jar";
 pub(crate) fn maven(pom: &str) -> Command {
     let mut command = Command::new("mvn");
     command.current_dir(paths::workspace()).args(["--batch-mode", "--no-transfer-progress", "--file", pom]);
+    // A build is too short to repay the optimizing compiler. The user's own options take precedence.
+    let own_options = std::env::var("MAVEN_OPTS").unwrap_or_default();
+    command.env("MAVEN_OPTS", format!("-XX:TieredStopAtLevel=1 {own_options}"));
     command
 }
 
