@@ -15,11 +15,10 @@ use crate::conformance::backend::{Backend, Endpoint, Process};
 use crate::conformance::recorder::Recorder;
 use crate::conformance::signal::Signal;
 
-/// Timeout of each wait. It is generous because the guest VM's CPU may be emulated.
-const TIMEOUT: Duration = Duration::from_secs(30);
+/// The time after which a wait counts as hung. Draining a full queue can take a minute on an emulated CPU.
+const TIMEOUT: Duration = Duration::from_secs(150);
 
-/// Retransmissions under packet loss require longer wait and liveness timeouts.
-const LOSSY_TIMEOUT: Duration = Duration::from_secs(150);
+/// Retransmissions under packet loss require a longer liveness timeout.
 const LOSSY_LIVENESS_TIMEOUT_MS: u64 = 30_000;
 
 /// A fabric constructor and its command-line name, which is also passed to the `peer` binary.
@@ -89,7 +88,7 @@ impl Backend for HostBackend {
     }
 
     fn wait(&self, signal: &Signal, done: &mut dyn FnMut() -> bool) -> bool {
-        signal.wait(if self.lossy { LOSSY_TIMEOUT } else { TIMEOUT }, done)
+        signal.wait(TIMEOUT, done)
     }
 
     fn stall(&self, _id: NodeId, recorder: &Recorder) {
