@@ -125,6 +125,7 @@ impl<'w> Harness<'w> {
                 Err(SendError::Full) => {
                     self.wait("Writable", || from.writables(to) > before);
                 }
+                Err(SendError::NotConnected(_)) => panic!("disconnected: {:?}", self.wait_down(from, to)),
                 Err(error) => panic!("cannot send: {error}"),
             }
         }
