@@ -117,7 +117,7 @@ pub(super) static SUITES: &[Suite] = &[
     suite("fuzz", Sample, Light, 5, Programs(rust::fuzz)).about("a smoke test of the fuzz targets"),
     suite("litmus/2", Sample, Alone, 30, Programs(mounts::litmus_on_two))
         .about("litmus and stress tests on two nodes"),
-    suite("jvm/1", Sample, Busy, 60, Rust(LAUNCHER.part("1/3"), jvm::launcher))
+    suite("jvm/1", Sample, Alone, 60, Rust(LAUNCHER.part("1/3"), jvm::launcher))
         .about("a third of the tests of scifs java"),
     suite("python/package", Sample, Light, 200, Programs(python::package))
         .about("the Python package: ruff, mypy and pytest"),
@@ -162,9 +162,9 @@ pub(super) static SUITES: &[Suite] = &[
     suite("junit/applications", Remainder, Busy, 250, Programs(jvm::applications))
         .about("Spring Boot, Lucene, Jetty and others on two machines"),
     suite("junit/servers", Remainder, Busy, 250, Programs(jvm::servers)).about("Java servers under load"),
-    suite("jvm/2", Remainder, Busy, 60, Rust(LAUNCHER.part("2/3"), jvm::launcher))
+    suite("jvm/2", Remainder, Alone, 60, Rust(LAUNCHER.part("2/3"), jvm::launcher))
         .about("a third of the tests of scifs java"),
-    suite("jvm/3", Remainder, Busy, 60, Rust(LAUNCHER.part("3/3"), jvm::launcher))
+    suite("jvm/3", Remainder, Alone, 60, Rust(LAUNCHER.part("3/3"), jvm::launcher))
         .about("a third of the tests of scifs java"),
     suite("litmus/4", Remainder, Alone, 50, Programs(mounts::litmus_on_four))
         .about("litmus and stress tests on four nodes"),
