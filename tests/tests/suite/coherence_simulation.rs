@@ -78,12 +78,6 @@ fn replicated_pages_keep_flushed_writes_and_those_of_survivors() {
 }
 
 #[test]
-fn the_home_shares_no_copy_ahead_of_the_grant_of_its_own_upgrade() {
-    // In this run, a rebuild ends with the home's upgrade and another node's read in the queue.
-    run_replicated(5372, None).unwrap_or_else(|violation| panic!("{violation}"));
-}
-
-#[test]
 fn the_simulator_detects_bugs_in_replicas() {
     use Mutation as M;
     for mutation in [M::FreeKeptFrame, M::DiscardBackup, M::RestoreOldest, M::RecoverWithoutReplica] {

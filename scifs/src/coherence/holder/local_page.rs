@@ -533,3 +533,17 @@ impl LocalPage {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::coherence::strict::Strict;
+
+    /// A rebuild can end with the home's upgrade, which has no waiter, and another node's read in the queue.
+    #[test]
+    fn the_home_shares_no_copy_ahead_of_the_grant_of_its_own_upgrade() {
+        let can_share = |state| LocalPage { state, ..LocalPage::default() }.can_share_now(Nanos(1), &Strict);
+        assert!(can_share(PageState::Shared));
+        assert!(!can_share(PageState::UpgradePending));
+    }
+}
