@@ -127,6 +127,12 @@ fn lazy_writes_reach_spilled_copies() {
     let pages = 3 * NODE_PAGES;
     let cluster = start(2, &sandbox.mkdir("spill"), "consistency=lazy");
     drop(create(&cluster, 1, "ballast", pages));
+    // While the writer is slow, node 0 can spill fast enough to take every page that node 1 evicts.
+    let mut files = 0;
+    while spilled_pages(&cluster, 1) == 0 {
+        files += 1;
+        drop(create(&cluster, 1, &format!("ballast-{files}"), NODE_PAGES));
+    }
     wait_for("node 0 to learn that node 1 is full", || {
         (cluster.status(0)["members"][1]["spill"]["used_bytes"].as_u64()? > 0).then_some(())
     });
