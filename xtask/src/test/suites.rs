@@ -64,7 +64,7 @@ pub(super) struct Suite {
     pub(super) name: &'static str,
     pub(super) group: Group,
     pub(super) load: Load,
-    /// The time that `--all` has reported on two cores. It only orders suites and balances shards.
+    /// The approximate time on two cores. It only orders suites and balances shards.
     pub(super) seconds: u32,
     work: Work,
     pub(super) about: &'static str,
@@ -110,26 +110,26 @@ pub(super) static SUITES: &[Suite] = &[
     suite("format", Sample, Light, 10, Sources(sources::format)).about("rustfmt"),
     suite("tiers", Sample, Light, 10, Programs(check_tiers))
         .about("every Rust test belongs to exactly one suite"),
-    suite("host/units", Sample, Busy, 100, Rust(UNITS, rust::on_host)).about("unit tests"),
+    suite("host/units", Sample, Busy, 110, Rust(UNITS, rust::on_host)).about("unit tests"),
     suite("host/docs", Sample, Light, 20, Programs(rust::documentation)).about("documentation tests"),
     suite("host/1", Sample, Busy, 200, Rust(SCENARIOS.part("1/4"), rust::on_host))
         .about("a quarter of the model checks, simulations and integration tests"),
     suite("fuzz", Sample, Light, 5, Programs(rust::fuzz)).about("a smoke test of the fuzz targets"),
-    suite("litmus/2", Sample, Alone, 30, Programs(mounts::litmus_on_two))
+    suite("litmus/2", Sample, Alone, 40, Programs(mounts::litmus_on_two))
         .about("litmus and stress tests on two nodes"),
-    suite("jvm/1", Sample, Alone, 60, Rust(LAUNCHER.part("1/3"), jvm::launcher))
+    suite("jvm/1", Sample, Alone, 40, Rust(LAUNCHER.part("1/3"), jvm::launcher))
         .about("a third of the tests of scifs java"),
-    suite("python/package", Sample, Light, 200, Programs(python::package))
+    suite("python/package", Sample, Light, 350, Programs(python::package))
         .about("the Python package: ruff, mypy and pytest"),
-    suite("readme", Sample, Light, 30, Programs(readme::examples)).about("the examples of the README"),
-    suite("chaos/expulsions", Sample, Busy, 60, Programs(chaos::expulsions))
+    suite("readme", Sample, Light, 10, Programs(readme::examples)).about("the examples of the README"),
+    suite("chaos/expulsions", Sample, Busy, 50, Programs(chaos::expulsions))
         .about("databases keep their commits when nodes are expelled"),
-    suite("verbs/units", Sample, Light, 30, Rust(RDMA, guests::units))
+    suite("verbs/units", Sample, Light, 40, Rust(RDMA, guests::units))
         .about("unit tests on soft-RoCE, in a guest"),
-    suite("verbs/mounts", Sample, Busy, 80, Programs(guests::mounts))
+    suite("verbs/mounts", Sample, Busy, 180, Programs(guests::mounts))
         .about("two mounts share mappings over soft-RoCE, in a guest"),
-    suite("lint", EveryCommit, Busy, 200, Sources(sources::lint)).about("clippy, with warnings as errors"),
-    suite("licences", EveryCommit, Light, 10, Sources(sources::licences))
+    suite("lint", EveryCommit, Busy, 440, Sources(sources::lint)).about("clippy, with warnings as errors"),
+    suite("licences", EveryCommit, Light, 5, Sources(sources::licences))
         .about("licences and sources of dependencies"),
     suite("host/2", EveryCommit, Busy, 200, Rust(SCENARIOS.part("2/4"), rust::on_host))
         .about("a quarter of the model checks, simulations and integration tests"),
@@ -137,27 +137,27 @@ pub(super) static SUITES: &[Suite] = &[
         .about("a quarter of the model checks, simulations and integration tests"),
     suite("host/4", EveryCommit, Busy, 200, Rust(SCENARIOS.part("4/4"), rust::on_host))
         .about("a quarter of the model checks, simulations and integration tests"),
-    suite("hostile", EveryCommit, Light, 200, Rust(HOSTILE, rust::one_by_one))
+    suite("hostile", EveryCommit, Light, 60, Rust(HOSTILE, rust::one_by_one))
         .about("stopping and killing nodes and processes"),
     suite("chaos/replicas", EveryCommit, Busy, 100, Programs(chaos::two_replicas))
         .about("all kinds of fault, including kills, with two replicas"),
     suite("old-kernel", EveryCommit, Busy, 80, Programs(guests::old_kernel))
         .about("no store is lost on Debian 13's kernel, in a guest"),
-    suite("vm/files", EveryCommit, Light, 60, Programs(vm::files))
+    suite("vm/files", EveryCommit, Light, 50, Programs(vm::files))
         .about("fsx and random operations on the fast path"),
-    suite("vm/kills", EveryCommit, Light, 40, Programs(vm::kills))
+    suite("vm/kills", EveryCommit, Light, 5, Programs(vm::kills))
         .about("processes are killed while they write"),
-    suite("posix/data", EveryCommit, Light, 150, Programs(posix::data))
+    suite("posix/data", EveryCommit, Light, 190, Programs(posix::data))
         .about("fsx, random operations and fio on three mounts"),
-    suite("posix/clients", EveryCommit, Light, 40, Rust(CLIENTS, posix::clients))
+    suite("posix/clients", EveryCommit, Light, 10, Rust(CLIENTS, posix::clients))
         .about("fsx while client nodes are killed"),
     suite("exec", EveryCommit, Busy, 150, Rust(EXEC, rust::exec))
         .about("Go, static, musl and Python programs under scifs exec"),
     suite("junit/units", EveryCommit, Busy, 80, Programs(jvm::units))
         .about("the format and unit tests of the JVM adapter"),
-    suite("junit/differential", EveryCommit, Busy, 300, Programs(jvm::differential))
+    suite("junit/differential", EveryCommit, Busy, 410, Programs(jvm::differential))
         .about("test programs print the same as under plain java"),
-    suite("junit/acceptance", EveryCommit, Busy, 300, Programs(jvm::acceptance))
+    suite("junit/acceptance", EveryCommit, Busy, 370, Programs(jvm::acceptance))
         .about("the adapter's API, heap, forwarding and debugging"),
     suite("junit/applications", Remainder, Busy, 250, Programs(jvm::applications))
         .about("Spring Boot, Lucene, Jetty and others on two machines"),
