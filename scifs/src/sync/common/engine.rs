@@ -261,16 +261,3 @@ pub(crate) fn mix(hash: u64, value: u64) -> u64 {
     }
     hash ^ (hash >> 29)
 }
-
-/// Tests whether a variant of the calling protocol's `Mutation` enum is active. Always `false` without the
-/// `mutations` feature.
-macro_rules! mutant {
-    ($cx:expr, $name:ident) => {{
-        #[cfg(feature = "mutations")]
-        let is_mutant = $cx.mutation() == Some(super::Mutation::$name);
-        #[cfg(not(feature = "mutations"))]
-        let (is_mutant, _) = (false, &$cx);
-        is_mutant
-    }};
-}
-pub(crate) use mutant;

@@ -12,6 +12,6 @@ pub(super) mod testing;
 
 pub use driver::Transport;
 pub(super) use driver::{Driver, Frontend, Request};
+pub(super) use engine::mix;
 pub use engine::{Context, EARLY_MESSAGES_MAX, Effect, Engine, Event, Protocol, Violation};
-pub(super) use engine::{mix, mutant};
 pub use message::{Envelope, MessageBody, Token, WaiterId};

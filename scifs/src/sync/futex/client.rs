@@ -9,7 +9,8 @@ use super::message::{QueueOp, WaiterReport, WakeCause};
 use super::pending::{Pending, Phase};
 use super::protocol::Context;
 use crate::peers::MemberNo;
-use crate::sync::common::{Violation, mutant};
+use crate::procedure::mutant;
+use crate::sync::common::Violation;
 
 /// The waits, arrivals and notifications of local processes.
 #[derive(Debug, Default)]

@@ -13,7 +13,8 @@ use super::pending::Pending;
 use super::protocol::Context;
 use super::tree::{Branch, BranchState};
 use crate::peers::{Epoch, MemberNo};
-use crate::sync::common::{Violation, mutant};
+use crate::procedure::mutant;
+use crate::sync::common::Violation;
 
 /// The trees that this node is part of, by the round that planted them.
 #[derive(Debug, Default)]

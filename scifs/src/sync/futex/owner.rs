@@ -13,7 +13,8 @@ use super::protocol::Context;
 use super::queue::{Queue, SleepOutcome, WaiterState};
 use super::tree::GroupHistory;
 use crate::peers::MemberNo;
-use crate::sync::common::{Violation, mutant};
+use crate::procedure::mutant;
+use crate::sync::common::Violation;
 
 /// The wait queues whose keys hash to this node.
 #[derive(Debug, Default)]

@@ -14,7 +14,7 @@ use super::message::QueueOp;
 use super::pending::Phase;
 use super::protocol::Context;
 use crate::peers::MemberNo;
-use crate::sync::common::mutant;
+use crate::procedure::mutant;
 
 #[derive(Debug, Default)]
 pub(super) struct Participants {

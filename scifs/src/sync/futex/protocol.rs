@@ -15,7 +15,8 @@ use super::recovery::{Recovery, send_reports};
 use super::releases::Releases;
 use super::tree::TreeStatus;
 use crate::peers::MemberNo;
-use crate::sync::common::{self, Protocol, Violation, mutant};
+use crate::procedure::mutant;
+use crate::sync::common::{self, Protocol, Violation};
 
 pub(super) type Context = common::Context<FutexProtocol>;
 

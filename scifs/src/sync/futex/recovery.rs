@@ -13,7 +13,7 @@ use super::owner::QueueOwner;
 use super::protocol::Context;
 use super::releases::Releases;
 use crate::peers::MemberNo;
-use crate::sync::common::mutant;
+use crate::procedure::mutant;
 
 /// What a queue owner has received since the epoch changed.
 #[derive(Debug, Default)]

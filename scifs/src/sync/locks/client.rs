@@ -10,7 +10,8 @@ use super::pending::{Pending, Phase, Requests};
 use super::protocol::Context;
 use super::route::Route;
 use crate::peers::MemberNo;
-use crate::sync::common::{Violation, mutant};
+use crate::procedure::mutant;
+use crate::sync::common::Violation;
 
 /// The locks that local processes hold, and their pending requests.
 #[derive(Debug, Default)]

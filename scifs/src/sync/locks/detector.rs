@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use super::ids::Owner;
 use super::message::{Body, DeadlockCheck, Edge, TableOp, WaitReason};
 use super::protocol::Context;
-use crate::sync::common::mutant;
+use crate::procedure::mutant;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Detector {

@@ -9,7 +9,7 @@ use super::ids::{LocalOwner, Token};
 use super::input::{Conflict, LockError};
 use super::pending::Pending;
 use super::protocol::Context;
-use crate::sync::common::mutant;
+use crate::procedure::mutant;
 
 /// The ID of the lock that serializes the departure of nodes. No inode has it.
 ///

@@ -13,7 +13,8 @@ use super::protocol::Context;
 use super::registrar::Registrar;
 use super::table::{Outcome, Table};
 use crate::peers::MemberNo;
-use crate::sync::common::{EARLY_MESSAGES_MAX, Violation, mutant};
+use crate::procedure::mutant;
+use crate::sync::common::{EARLY_MESSAGES_MAX, Violation};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct ManagedTable {

@@ -14,7 +14,8 @@ use super::revocation::Revocations;
 use super::route::Route;
 use super::table::Table;
 use crate::peers::MemberNo;
-use crate::sync::common::{self, Protocol, Violation, mutant};
+use crate::procedure::mutant;
+use crate::sync::common::{self, Protocol, Violation};
 
 pub(super) type Context = common::Context<LockProtocol>;
 

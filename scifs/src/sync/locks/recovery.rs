@@ -9,7 +9,7 @@ use super::local_locks::LocalLocks;
 use super::message::{Body, HeldReport, TableOp};
 use super::protocol::Context;
 use crate::peers::MemberNo;
-use crate::sync::common::mutant;
+use crate::procedure::mutant;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Recovery {

@@ -8,7 +8,8 @@ use super::message::{Body, TableOp};
 use super::protocol::Context;
 use super::recovery::{DeferredRequest, Recovery};
 use crate::peers::MemberNo;
-use crate::sync::common::{Violation, mutant};
+use crate::procedure::mutant;
+use crate::sync::common::Violation;
 
 /// The state of the files whose inodes hash to this node.
 #[derive(Debug, Default)]

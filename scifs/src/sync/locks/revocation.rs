@@ -8,7 +8,7 @@ use std::collections::btree_map::Entry;
 
 use super::message::Body;
 use super::protocol::Context;
-use crate::sync::common::mutant;
+use crate::procedure::mutant;
 
 /// The number of `Revoke` inputs for each file that no `Resume` has matched yet.
 #[derive(Debug, Default)]

@@ -9,7 +9,7 @@ use super::manager::Manager;
 use super::message::{Body, TableOp};
 use super::protocol::Context;
 use super::registrar::Registrar;
-use crate::sync::common::mutant;
+use crate::procedure::mutant;
 
 /// The client's only access to the other roles of its node.
 pub(super) struct Route<'a> {

@@ -7,7 +7,8 @@ use super::sends::Sends;
 use super::subscriptions::{Delivery, Subscriptions};
 use super::wire::{Body, Place, Post, SubscriptionId};
 use crate::peers::MemberNo;
-use crate::sync::common::{self, Protocol, Token, mix, mutant};
+use crate::procedure::mutant;
+use crate::sync::common::{self, Protocol, Token, mix};
 
 pub(super) type Context = common::Context<MessageProtocol>;
 
