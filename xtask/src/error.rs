@@ -47,9 +47,6 @@ pub(crate) enum Error {
     #[error("{0}")]
     Usage(String),
 
-    #[error("the time of --stop-after has run out")]
-    OutOfTime,
-
     #[error("guest {node}: {what}. Last lines of its console ({log}):\n{tail}")]
     Guest { node: usize, what: String, log: PathBuf, tail: String },
 

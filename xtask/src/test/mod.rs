@@ -28,9 +28,8 @@ use crate::python::Venv;
 use crate::setup::{self, Capability};
 use crate::tools::NEXTEST;
 use crate::{guest, java, root};
-use runner::Outcome;
 use scale::Scale;
-use schedule::Shard;
+use schedule::{Results, Shard};
 use suites::{Group, SUITES, Suite};
 use tally::Tally;
 
@@ -52,7 +51,7 @@ pub(crate) struct Options {
     /// Run only part K of N parts that take about equally long
     #[arg(long, value_name = "K/N", requires = "tier")]
     shard: Option<Shard>,
-    /// With --ci, stop the remainder after this time, and list what did not run
+    /// With --ci, omit and list the suites of the remainder that would end after this time
     #[arg(long, value_name = "SECONDS", requires = "ci", conflicts_with_all = ["all", "full"])]
     stop_after: Option<u32>,
     /// List the chosen suites with their usual times, and exit
@@ -114,8 +113,8 @@ pub(crate) fn run(options: &Options) -> Result<u8, Error> {
         println!("=== built in {} s", start.elapsed().as_secs());
     }
     let deadline = options.stop_after.map(|seconds| start + Duration::from_secs(seconds.into()));
-    let outcomes = schedule::run(chosen, options.scale(), deadline);
-    Ok(report(options, outcomes, start.elapsed()))
+    let results = schedule::run(chosen, options.scale(), deadline);
+    Ok(report(options, results, start.elapsed()))
 }
 
 /// Installs what the suites would otherwise install on first use.
@@ -142,18 +141,14 @@ fn build(options: &Options) -> Result<(), Error> {
 }
 
 /// Prints the times, the failures and the totals. Returns the exit code.
-fn report(options: &Options, outcomes: Vec<(&Suite, Outcome)>, elapsed: Duration) -> u8 {
+fn report(options: &Options, results: Results<'_>, elapsed: Duration) -> u8 {
     let mut total = Tally::default();
     let mut failed = Vec::new();
-    let mut unfinished = Vec::new();
     println!("\n=== times; those of single tests are in {}", runner::log_dir().display());
-    for (suite, outcome) in outcomes {
+    for (suite, outcome) in results.outcomes {
         println!("{:<20} {:>5} s, usually {:>3} s", suite.name, outcome.duration.as_secs(), suite.seconds);
         if outcome.tally.failed > 0 {
             failed.push(suite.name);
-        }
-        if outcome.is_unfinished {
-            unfinished.push(suite.name);
         }
         total += outcome.tally;
     }
@@ -163,8 +158,8 @@ fn report(options: &Options, outcomes: Vec<(&Suite, Outcome)>, elapsed: Duration
         println!("\n=== failed: {report}");
     }
     let command = options.scale().pick("cargo xtask test", "cargo xtask test --full");
-    if !unfinished.is_empty() {
-        println!("\nNOT RUN to the end, because time ran out: {command} {}", unfinished.join(" "));
+    if !results.omitted.is_empty() {
+        println!("\nNOT RUN, because time ran out: {command} {}", results.omitted.join(" "));
     }
     if !failed.is_empty() {
         println!("\nRerun the failed suites with: {command} {}", failed.join(" "));

@@ -32,36 +32,26 @@ pub(super) fn log_dir() -> PathBuf {
 pub(super) struct Outcome {
     pub(super) tally: Tally,
     pub(super) duration: Duration,
-    /// The deadline came before the suite's end, or even before its start.
-    pub(super) is_unfinished: bool,
 }
 
 pub(super) struct Runner {
     name: &'static str,
     pub(super) scale: Scale,
-    deadline: Option<Instant>,
     spinner: ProgressBar,
     tally: Mutex<Tally>,
     log: Mutex<Vec<String>>,
 }
 
 impl Runner {
-    pub(super) fn new(
-        name: &'static str,
-        scale: Scale,
-        deadline: Option<Instant>,
-        spinner: ProgressBar,
-    ) -> Self {
-        Self { name, scale, deadline, spinner, tally: Mutex::default(), log: Mutex::default() }
+    pub(super) fn new(name: &'static str, scale: Scale, spinner: ProgressBar) -> Self {
+        Self { name, scale, spinner, tally: Mutex::default(), log: Mutex::default() }
     }
 
     /// Runs a suite. Its errors and panics count as failures, so that the other suites continue.
     pub(super) fn execute(self, suite: impl FnOnce(&Self) -> Result<(), Error>) -> Outcome {
         let start = Instant::now();
-        let mut is_unfinished = false;
         match panic::catch_unwind(AssertUnwindSafe(|| self.begin().and_then(|()| suite(&self)))) {
             Ok(Ok(())) => {}
-            Ok(Err(Error::OutOfTime)) => is_unfinished = true,
             Ok(Err(error)) => self.fail(&error.describe()),
             Err(payload) => self.fail(payload.downcast_ref().map_or("the suite panicked", String::as_str)),
         }
@@ -74,32 +64,21 @@ impl Runner {
             self.fail(&format!("cannot write {}: {error}", self.file("log").display()));
         }
         let tally = self.tally.into_inner().expect("no holder panics");
-        let verdict = match tally.failed {
-            0 if is_unfinished => "NOT RUN to the end",
-            0 => "ok",
-            _ => "FAILED",
-        };
+        let verdict = if tally.failed == 0 { "ok" } else { "FAILED" };
         let duration = start.elapsed();
         self.spinner.suspend(|| println!("=== {}: {verdict}, {tally}, {} s", self.name, duration.as_secs()));
-        Outcome { tally, duration, is_unfinished }
+        Outcome { tally, duration }
     }
 
     fn begin(&self) -> Result<(), Error> {
         fs::create_dir_all(log_dir()).context(|| format!("create {}", log_dir().display()))?;
         // The file exists only if an earlier run had violations.
         let _ = fs::remove_file(self.file("violations"));
-        self.check_deadline()
+        Ok(())
     }
 
     fn file(&self, extension: &str) -> PathBuf {
         log_dir().join(format!("{}.{extension}", self.name.replace('/', "-")))
-    }
-
-    fn check_deadline(&self) -> Result<(), Error> {
-        match self.deadline {
-            Some(deadline) if Instant::now() >= deadline => Err(Error::OutOfTime),
-            _ => Ok(()),
-        }
     }
 
     pub(super) fn print(&self, line: &str) {
@@ -156,18 +135,10 @@ impl Runner {
     /// Some suites create mount namespaces. Without this separation, those would get copies of other suites'
     /// mounts, whose daemons could then not exit when they are unmounted.
     pub(super) fn confine(&self, command: &Command) -> Command {
-        self.confine_until(command, None)
-    }
-
-    fn confine_until(&self, command: &Command, deadline: Option<Instant>) -> Command {
         let mut confined = Command::new("unshare");
         // Without the privilege, the suites that mount nothing can still run.
         if capabilities(None).is_ok_and(|sets| sets.effective.contains(CapabilitySet::SYS_ADMIN)) {
             confined.arg("--mount");
-        }
-        if let Some(deadline) = deadline {
-            let seconds = deadline.saturating_duration_since(Instant::now()).as_secs() + 1;
-            confined.args(["timeout", "--kill-after=30", &seconds.to_string()]);
         }
         confined.arg(command.get_program()).args(command.get_args());
         confined.current_dir(command.get_current_dir().unwrap_or(&paths::workspace()));
@@ -184,17 +155,11 @@ impl Runner {
 
     /// Runs a command and echoes its output. Returns whether it succeeded, and a report with its last lines.
     fn run(&self, command: &Command, mut on_line: impl FnMut(&str)) -> Result<(bool, String), Error> {
-        self.check_deadline()?;
         let words = [command.get_program()].into_iter().chain(command.get_args());
         let name = words.map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ");
         let (reader, writer) = std::io::pipe().context(|| "create a pipe".into())?;
         let stdout = writer.try_clone().context(|| "duplicate a pipe".into())?;
-        let child = self
-            .confine_until(command, self.deadline)
-            .stdin(Stdio::null())
-            .stdout(stdout)
-            .stderr(writer)
-            .spawn();
+        let child = self.confine(command).stdin(Stdio::null()).stdout(stdout).stderr(writer).spawn();
         let mut child = child.map_err(|source| Error::Spawn { program: name.clone(), source })?;
 
         let (sender, lines) = crossbeam_channel::unbounded();
@@ -219,9 +184,6 @@ impl Runner {
             }
         }
         let status = child.wait().context(|| format!("wait for {name}"))?;
-        if !status.success() {
-            self.check_deadline()?;
-        }
         Ok((status.success(), format!("{}: {name} ({status})\n{}", self.name, Vec::from(tail).join("\n"))))
     }
 }
@@ -230,8 +192,8 @@ impl Runner {
 mod tests {
     use super::*;
 
-    fn runner(name: &'static str, deadline: Option<Instant>) -> Runner {
-        Runner::new(name, Scale::Small, deadline, ProgressBar::hidden())
+    fn runner(name: &'static str) -> Runner {
+        Runner::new(name, Scale::Small, ProgressBar::hidden())
     }
 
     /// Keeps the script out of the command line, which a report repeats.
@@ -242,7 +204,7 @@ mod tests {
     }
 
     fn sh(script: &str) -> Tally {
-        runner("xtask/shell", None).execute(|runner| runner.count(&shell(script))).tally
+        runner("xtask/shell").execute(|runner| runner.count(&shell(script))).tally
     }
 
     #[test]
@@ -261,22 +223,11 @@ mod tests {
 
     #[test]
     fn a_protocol_violation_and_a_panic_each_fail_the_suite() {
-        let outcome = runner("xtask/violation", None).execute(|runner| {
+        let outcome = runner("xtask/violation").execute(|runner| {
             runner.check(&shell("echo two owners > \"$SCIFS_VIOLATION_LOG\""))?;
             panic!("expected by the test");
         });
         assert_eq!(outcome.tally.failed, 2);
         assert!(outcome.tally.failures[1].contains("two owners"));
-    }
-
-    #[test]
-    fn the_deadline_stops_a_suite_and_prevents_the_next() {
-        let deadline = Some(Instant::now() + Duration::from_secs(1));
-        let stopped = runner("xtask/deadline", deadline).execute(|runner| runner.check(&shell("sleep 600")));
-        let prevented = runner("xtask/deadline", deadline).execute(|_| panic!("started after the deadline"));
-        for outcome in [stopped, prevented] {
-            assert!(outcome.is_unfinished);
-            assert_eq!(outcome.tally, Tally::default());
-        }
     }
 }

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::str::FromStr;
 use std::thread;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::runner::{Outcome, Runner};
 use super::scale::Scale;
@@ -54,42 +54,87 @@ impl FromStr for Shard {
     }
 }
 
-/// Runs the suites, and returns their outcomes by name. The deadline applies only to the remainder.
-pub(super) fn run(
-    mut pending: Vec<&Suite>,
-    scale: Scale,
-    deadline: Option<Instant>,
-) -> Vec<(&Suite, Outcome)> {
+/// What has become of the suites of a run.
+#[derive(Default)]
+pub(super) struct Results<'a> {
+    /// Sorted by name.
+    pub(super) outcomes: Vec<(&'a Suite, Outcome)>,
+    /// The names of the suites for which no time was left.
+    pub(super) omitted: Vec<&'static str>,
+}
+
+/// Runs the suites, but starts none of the remainder that would usually end after the deadline.
+///
+/// A suite that has started always runs to its end. Test runners report their failures only then, and an
+/// interrupted one cannot be told from one that has failed.
+pub(super) fn run(mut pending: Vec<&Suite>, scale: Scale, deadline: Option<Instant>) -> Results<'_> {
     // A full run checks fairness, which needs an idle machine.
     let slots = |suite: &Suite| scale.pick(suite.load, Load::Alone).slots();
     let deadline_of = |suite: &Suite| if suite.group == Group::Remainder { deadline } else { None };
-    // Suites that can be stopped come last. Large ones come first, so that small ones fill the gaps.
+    // Suites that can be omitted come last. Large ones come first, so that small ones fill the gaps.
     pending.sort_by_key(|suite| (deadline_of(suite), Reverse((slots(suite), suite.seconds))));
 
-    let total = pending.len();
+    let is_too_late = |suite: &Suite| {
+        let end = Instant::now() + Duration::from_secs(suite.seconds.into());
+        deadline_of(suite).is_some_and(|deadline| end > deadline)
+    };
+
     let spinner = &progress::spinner(String::new());
     let (sender, finished) = &crossbeam_channel::unbounded();
     let mut running: Vec<&Suite> = Vec::new();
-    let mut outcomes = Vec::new();
+    let mut results = Results::default();
     thread::scope(|scope| {
-        while outcomes.len() < total {
+        loop {
+            let late = pending.extract_if(.., |suite| is_too_late(suite));
+            results.omitted.extend(late.map(|suite| suite.name));
             let free = Load::Alone.slots() - running.iter().copied().map(slots).sum::<u32>();
             if let Some(position) = pending.iter().position(|suite| slots(suite) <= free) {
                 let suite = pending.remove(position);
                 running.push(suite);
-                let runner = Runner::new(suite.name, scale, deadline_of(suite), spinner.clone());
+                let runner = Runner::new(suite.name, scale, spinner.clone());
                 scope.spawn(move || sender.send((suite, runner.execute(|runner| suite.run(runner)))));
                 continue;
             }
+            if running.is_empty() {
+                break;
+            }
             let names: Vec<_> = running.iter().map(|suite| suite.name).collect();
-            let status = format!("{} of {total} suites done; running {}", outcomes.len(), names.join(", "));
+            let done = results.outcomes.len();
+            let total = done + running.len() + pending.len();
+            let status = format!("{done} of {total} suites done; running {}", names.join(", "));
             spinner.suspend(|| println!("=== {status}"));
             spinner.set_message(status);
             let (suite, outcome) = finished.recv().expect("this function holds the sender");
             running.retain(|other| other.name != suite.name);
-            outcomes.push((suite, outcome));
+            results.outcomes.push((suite, outcome));
         }
     });
-    outcomes.sort_by_key(|(suite, _)| suite.name);
-    outcomes
+    results.outcomes.sort_by_key(|(suite, _)| suite.name);
+    results
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::error::Error;
+
+    fn fails(runner: &Runner) -> Result<(), Error> {
+        runner.fail("expected by the test");
+        Ok(())
+    }
+
+    #[test]
+    fn the_deadline_omits_only_suites_of_the_remainder_and_hides_no_failure() {
+        let suites = [
+            Suite::for_test("xtask/required", Group::EveryCommit, 7200, fails),
+            Suite::for_test("xtask/long", Group::Remainder, 7200, fails),
+            Suite::for_test("xtask/short", Group::Remainder, 1, fails),
+        ];
+        let deadline = Instant::now() + Duration::from_secs(3600);
+        let results = run(suites.iter().collect(), Scale::Small, Some(deadline));
+        assert_eq!(results.omitted, ["xtask/long"]);
+        let failures: Vec<_> =
+            results.outcomes.iter().map(|(suite, outcome)| (suite.name, outcome.tally.failed)).collect();
+        assert_eq!(failures, [("xtask/required", 1), ("xtask/short", 1)]);
+    }
 }

@@ -64,7 +64,8 @@ pub(super) struct Suite {
     pub(super) name: &'static str,
     pub(super) group: Group,
     pub(super) load: Load,
-    /// The approximate time on two cores. It only orders suites and balances shards.
+    /// The approximate time on two cores. It orders suites, balances shards and predicts whether a suite
+    /// ends before CI's deadline.
     pub(super) seconds: u32,
     work: Work,
     pub(super) about: &'static str,
@@ -75,6 +76,16 @@ const fn suite(name: &'static str, group: Group, load: Load, seconds: u32, work:
 }
 
 impl Suite {
+    #[cfg(test)]
+    pub(super) fn for_test(
+        name: &'static str,
+        group: Group,
+        seconds: u32,
+        run: fn(&Runner) -> Result<(), Error>,
+    ) -> Self {
+        suite(name, group, Light, seconds, Sources(run))
+    }
+
     const fn about(self, about: &'static str) -> Self {
         Self { about, ..self }
     }
