@@ -154,6 +154,8 @@ pub(super) static SUITES: &[Suite] = &[
         .about("all kinds of fault, including kills, with two replicas"),
     suite("old-kernel", EveryCommit, Busy, 80, Programs(guests::old_kernel))
         .about("no store is lost on Debian 13's kernel, in a guest"),
+    suite("vm/litmus", EveryCommit, Alone, 90, Programs(vm::litmus))
+        .about("litmus and stress tests on combinations of access paths"),
     suite("vm/files", EveryCommit, Light, 50, Programs(vm::files))
         .about("fsx and random operations on the fast path"),
     suite("vm/kills", EveryCommit, Light, 5, Programs(vm::kills))
@@ -164,6 +166,10 @@ pub(super) static SUITES: &[Suite] = &[
         .about("fsx while client nodes are killed"),
     suite("exec", EveryCommit, Busy, 150, Rust(EXEC, rust::exec))
         .about("Go, static, musl and Python programs under scifs exec"),
+    suite("jvm/2", EveryCommit, Alone, 60, Rust(LAUNCHER.part("2/3"), jvm::launcher))
+        .about("a third of the tests of scifs java"),
+    suite("jvm/3", EveryCommit, Alone, 60, Rust(LAUNCHER.part("3/3"), jvm::launcher))
+        .about("a third of the tests of scifs java"),
     suite("junit/units", EveryCommit, Busy, 80, Programs(jvm::units))
         .about("the format and unit tests of the JVM adapter"),
     suite("junit/differential", EveryCommit, Busy, 410, Programs(jvm::differential))
@@ -173,14 +179,8 @@ pub(super) static SUITES: &[Suite] = &[
     suite("junit/applications", Remainder, Busy, 250, Programs(jvm::applications))
         .about("Spring Boot, Lucene, Jetty and others on two machines"),
     suite("junit/servers", Remainder, Busy, 250, Programs(jvm::servers)).about("Java servers under load"),
-    suite("jvm/2", Remainder, Alone, 60, Rust(LAUNCHER.part("2/3"), jvm::launcher))
-        .about("a third of the tests of scifs java"),
-    suite("jvm/3", Remainder, Alone, 60, Rust(LAUNCHER.part("3/3"), jvm::launcher))
-        .about("a third of the tests of scifs java"),
     suite("litmus/4", Remainder, Alone, 50, Programs(mounts::litmus_on_four))
         .about("litmus and stress tests on four nodes"),
-    suite("vm/litmus", Remainder, Alone, 90, Programs(vm::litmus))
-        .about("litmus and stress tests on combinations of access paths"),
     suite("vm/scattered", Remainder, Light, 30, Programs(vm::scattered))
         .about("more scattered pages than a process can have mappings"),
     suite("posix/pjdfstest", Remainder, Light, 60, Programs(posix::pjdfstest))
