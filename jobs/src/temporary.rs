@@ -4,6 +4,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use scifs::daemon::control::is_private_dir;
 use scifs::options::Options;
 use scifs_command::CliError;
 use serde::{Deserialize, Serialize};
@@ -47,10 +48,43 @@ impl TemporaryCluster {
 
     /// Kills the nodes and removes the directory, if it exists.
     pub(crate) fn remove(&self, clusters: &dyn TemporaryClusters) -> Result<(), CliError> {
+        // Two processes try this. Once the first has succeeded, another user can take the name, and fill the
+        // directory with links to a cluster that must not be stopped.
+        if !is_private_dir(&self.dir) {
+            return Ok(());
+        }
         if fs::remove_dir(&self.dir).is_err_and(|error| error.kind() == io::ErrorKind::DirectoryNotEmpty) {
             clusters.stop(&self.dir)?;
             fs::remove_dir(&self.dir).context("remove", &self.dir)?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
+    use super::*;
+
+    struct Untouchable;
+
+    impl TemporaryClusters for Untouchable {
+        fn start(&self, _: &Path, _: usize, _: Vec<String>) -> Result<Vec<PathBuf>, CliError> {
+            unreachable!("the test starts no cluster")
+        }
+
+        fn stop(&self, dir: &Path) -> Result<(), CliError> {
+            panic!("the nodes in {} were stopped", dir.display())
+        }
+    }
+
+    #[test]
+    fn a_directory_that_another_user_could_have_filled_is_left_alone() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("planted"), "").unwrap();
+        fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o777)).unwrap();
+        let cluster = TemporaryCluster { dir: dir.path().into(), nodes: 1, options: Vec::new() };
+        cluster.remove(&Untouchable).unwrap();
     }
 }
