@@ -90,9 +90,9 @@ impl Role for ClusterRank<'_> {
                 _ => self.cluster.on_exit(pid, status),
             },
             Event::LauncherKilled => {
-                self.fail(Failure::new(format!("{} was killed", self.config.describe_rank())));
                 // Whatever has killed the launcher may kill this process next, so there is no grace.
                 self.is_cut_short = true;
+                self.fail(Failure::new(format!("{} was killed", self.config.describe_rank())));
             }
             Event::Timer(Grace) => {
                 if matches!(self.stage, Stage::Running(_)) {
@@ -189,7 +189,11 @@ impl ClusterRank<'_> {
         self.supervisor.set_timer(Grace, Duration::from_secs(self.args.grace.into()));
         complain(&failure.message);
         self.cluster.fail(failure.clone());
-        self.signal_command(SIGTERM);
+        // A restartable job that is about to be killed would take the signal for the cancellation of all its
+        // ranks, although the others can continue.
+        if !self.is_cut_short {
+            self.signal_command(SIGTERM);
+        }
         if matches!(self.stage, Stage::Waiting) {
             self.stage = Stage::Finished(failure.code);
             self.is_cluster_needed = self.cluster.finish();
