@@ -77,30 +77,6 @@ public final class ClusterApi {
     print(nodesByKind);
   }
 
-  /** Starts a team for each of three phases, while other threads make the JVMs' loads unequal. */
-  public static void teams() throws Exception {
-    Thread[][] teams = new Thread[3][Cluster.size()];
-    int[][] nodes = new int[teams.length][Cluster.size()];
-    CyclicBarrier allStarted = new CyclicBarrier(teams.length * (Cluster.size() + 1) + 1);
-    for (int phase = 0; phase < teams.length; phase++) {
-      Thread[] team = teams[phase];
-      int[] nodesOfTeam = nodes[phase];
-      Cluster.startAt(thread(allStarted::await), phase % Cluster.size());
-      for (int i = 0; i < team.length; i++) {
-        int index = i;
-        team[i] =
-            thread(
-                () -> {
-                  nodesOfTeam[index] = Cluster.node();
-                  allStarted.await();
-                });
-        team[i].start();
-      }
-    }
-    allStarted.await();
-    print((Object) nodes);
-  }
-
   public static void roots() {
     int[] value = {1};
     print(Cluster.lookup("value", int[].class));

@@ -13,7 +13,7 @@ import scenarios.ClusterApi;
 /** The optional API places threads and shares named roots. */
 class ClusterApiTest {
   private static final List<String> PROGRAM =
-      Job.program(ClusterApi.class, "placement", "roots", "spreading", "teams");
+      Job.program(ClusterApi.class, "placement", "roots", "spreading");
   private static final String ROOTS =
       """
       roots: null
@@ -28,7 +28,7 @@ class ClusterApiTest {
         "placement: 0 1\nplacement: [0, 0]\nplacement: 1 true\n"
             + ROOTS
             + "spreading: {pinned=[0], x=[0], y=[0], z=[0]}\n"
-            + "teams: [[0], [0], [0]]\ncases run: 4\n",
+            + "cases run: 3\n",
         Job.plain(Jdk.oldest(), PROGRAM).assertExit(0).out());
   }
 
@@ -45,8 +45,7 @@ class ClusterApiTest {
     String spreading = "spreading: {pinned=[2], x=[0, 1, 2], y=[0, 1, 2], z=[0, 1, 2]}\n";
     List<String> rules = List.of("--place", "pin*=2", "--place", "absent=spread");
     Job.Result result = Job.distributed(Jdk.newest(), 3, rules, PROGRAM).assertExit(0);
-    String teams = "teams: [[1, 2, 0], [1, 2, 0], [1, 2, 0]]\n";
-    assertEquals(placement + ROOTS + spreading + teams + "cases run: 4\n", result.out());
+    assertEquals(placement + ROOTS + spreading + "cases run: 3\n", result.out());
     assertTrue(result.err().contains("absent=spread applied to no thread"), result::toString);
   }
 

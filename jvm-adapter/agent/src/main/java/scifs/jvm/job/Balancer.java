@@ -31,10 +31,10 @@ final class Balancer {
   }
 
   /**
-   * Counts a thread on the required rank, or on the least loaded one if that is -1. The suggested
-   * rank wins if the site has no fewer threads on any other. Returns the rank.
+   * Counts a thread on the required rank, or on the least loaded one if that is -1. Returns the
+   * rank.
    */
-  synchronized int add(String site, int required, int suggested) {
+  synchronized int add(String site, int required) {
     if (!bySite.containsKey(site)) {
       bySite.put(site, newCounts(total.length));
     }
@@ -42,9 +42,6 @@ final class Balancer {
     int rank = required;
     if (rank < 0) {
       rank = leastLoaded(ofSite);
-      if (suggested >= 0 && ofSite[suggested].threads == ofSite[rank].threads) {
-        rank = suggested;
-      }
       lastRank = rank;
     }
     ofSite[rank].threads++;

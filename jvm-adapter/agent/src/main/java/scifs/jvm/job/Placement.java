@@ -29,12 +29,8 @@ final class Placement {
     final int rank;
 
     private Seat(String site, int required) {
-      this(site, required, -1);
-    }
-
-    private Seat(String site, int required, int suggested) {
       this.site = site;
-      this.rank = Job.current().balancer.add(site, required, suggested);
+      this.rank = Job.current().balancer.add(site, required);
     }
 
     void release() {
@@ -76,7 +72,7 @@ final class Placement {
         return new Seat(site, Job.rank());
       }
     }
-    Seat seat = new Seat(site, context.preferredNode, context.teamNode);
+    Seat seat = new Seat(site, context.preferredNode);
     if (context.preferredNode >= 0 && Job.current().balancer.isUsingOnlyFirstRank()) {
       String reason = "it uses a selector or a listening socket, and no other JVM has a thread yet";
       warnAboutStaying("selectors", thread, seat.rank, reason);

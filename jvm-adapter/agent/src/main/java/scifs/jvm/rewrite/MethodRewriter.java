@@ -46,9 +46,6 @@ final class MethodRewriter {
   }
 
   void rewrite() {
-    if (!owner.isJdk) {
-      announceIndexedStarts();
-    }
     if (!owner.isGlue) {
       new LoopRewriter(context, method).rewrite();
     }
@@ -65,21 +62,6 @@ final class MethodRewriter {
     // The assignment of a final field uses a temporary variable.
     method.maxLocals += 2;
     new MonitorRewriter(owner, method).rewrite();
-  }
-
-  /** Tells the runtime the array and the index in {@code workers[i].start()}. */
-  private void announceIndexedStarts() {
-    for (AbstractInsnNode instruction : method.instructions.toArray()) {
-      if (instruction.getOpcode() == AALOAD
-          && instruction.getNext() instanceof MethodInsnNode call
-          && call.name.equals("start")
-          && call.desc.equals("()V")) {
-        Code code = new Code();
-        code.visitInsn(DUP2);
-        code.runtime(Names.TEAMS, "beforeStart", "([Ljava/lang/Object;I)V");
-        method.instructions.insertBefore(instruction, code.instructions);
-      }
-    }
   }
 
   /** Returns the type of an operand, counted in slots from the top of the stack. */

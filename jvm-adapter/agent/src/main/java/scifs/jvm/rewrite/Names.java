@@ -58,7 +58,6 @@ public final class Names {
   public static final String SHARED_UNSAFE = RUNTIME + "barrier/SharedUnsafe";
   public static final String STATICS = RUNTIME + "barrier/Statics";
   public static final String UNSAFE_ACCESS = RUNTIME + "barrier/UnsafeAccess";
-  static final String TEAMS = "scifs/jvm/job/Teams";
 
   /** The package that forwards calls. It is rewritten like the JDK. */
   public static final String GATEWAY = "scifs/jvm/gateway/";

@@ -35,9 +35,6 @@ public final class ThreadContext {
   /** The node for the thread if it is free to run on any, or -1. */
   public volatile int preferredNode = -1;
 
-  /** The node that the thread should take among equally good ones, or -1. */
-  public volatile int teamNode = -1;
-
   private ThreadContext() {}
 
   public static ThreadContext of(Thread thread) {
