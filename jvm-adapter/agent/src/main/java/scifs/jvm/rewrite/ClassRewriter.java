@@ -42,9 +42,11 @@ public final class ClassRewriter {
     ClassReader reader = new ClassReader(bytes);
     info = hierarchy.define(reader, isHidden);
     if (reader.readUnsignedShort(6) < V1_7) {
-      reader = new ClassReader(Upgrade.addFrames(reader, hierarchy));
+      ClassReader upgraded = new ClassReader(Upgrade.addFrames(reader, hierarchy));
+      upgraded.accept(Casts.insertInto(node, info.name, hierarchy), ClassReader.EXPAND_FRAMES);
+    } else {
+      reader.accept(node, ClassReader.EXPAND_FRAMES);
     }
-    reader.accept(node, ClassReader.EXPAND_FRAMES);
   }
 
   public static byte[] rewrite(

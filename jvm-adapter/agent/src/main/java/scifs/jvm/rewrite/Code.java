@@ -37,7 +37,7 @@ public final class Code extends MethodNode {
   }
 
   public static String withReceiver(String owner, String descriptor) {
-    return "(L" + owner + ";" + descriptor.substring(1);
+    return "(" + Type.getObjectType(owner).getDescriptor() + descriptor.substring(1);
   }
 
   /** Returns the binary logarithm of a value's size in the shared heap. */

@@ -3,15 +3,18 @@ package scifs.jvm.rewrite;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 
+import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
+import org.objectweb.asm.ClassReader;
 import org.objectweb.asm.ClassWriter;
 import org.objectweb.asm.Label;
 import org.objectweb.asm.MethodVisitor;
 import org.objectweb.asm.Opcodes;
 import org.objectweb.asm.tree.AbstractInsnNode;
+import org.objectweb.asm.tree.ClassNode;
 import org.objectweb.asm.tree.FieldInsnNode;
 import org.objectweb.asm.tree.MethodNode;
 import scifs.jvm.image.ImageParts;
@@ -106,6 +109,45 @@ class ClassRewriterTest {
       }
     }
     assertEquals(4, sites);
+  }
+
+  @Test
+  void anOldClassPassesTheVerifierAlthoughItsLoaderHidesTheOthers() throws Throwable {
+    Program whole =
+        Program.compile(
+            """
+            class Shape extends RuntimeException {
+              long add(long first, Shape other, double last) { return first + sides() + other.sides(); }
+              int sides() { return 0; }
+            }
+            class Triangle extends Shape { int sides() { return 3; } }
+            class Square extends Shape { int sides() { return 4; } }
+            class Main {
+              static Shape choose(boolean is) { return is ? new Triangle() : new Square(); }
+              static Shape[] many(boolean is) { return (is ? new Triangle[1] : new Square[2]).clone(); }
+              static long use(boolean is) {
+                Shape shape = is ? new Triangle() : new Square();
+                try {
+                  throw shape;
+                } catch (Shape caught) {
+                  return shape.add(100, shape, 0.5) + choose(is).sides() + many(is).length;
+                }
+              }
+            }
+            """);
+    ClassNode old = new ClassNode();
+    new ClassReader(whole.read("Main")).accept(old, ClassReader.SKIP_FRAMES);
+    old.version = Opcodes.V1_5;
+    ClassWriter writer = new ClassWriter(0);
+    old.accept(writer);
+    Map<String, byte[]> classes = new HashMap<>();
+    classes.put("Main", new Program(Map.of("Main", writer.toByteArray())).rewrite("Main"));
+    for (String name : List.of("Shape", "Triangle", "Square")) {
+      classes.put(name, whole.read(name));
+    }
+    Sandbox sandbox = new Sandbox(new Program(classes));
+    assertEquals(110L, sandbox.call("use", true));
+    assertEquals(114L, sandbox.call("use", false));
   }
 
   @Test
