@@ -142,6 +142,30 @@ public final class FileCases {
     }
   }
 
+  /** Programs read a header, and then as much as is available. */
+  public static void allOfAFileIsAvailable() throws Exception {
+    Path path = noiseFile("available", 300_000);
+    List<Suite.Source<InputStream>> openers =
+        List.of(() -> new FileInputStream(path.toFile()), () -> Files.newInputStream(path));
+    for (Suite.Source<InputStream> opener : openers) {
+      remotely(
+          () -> {
+            InputStream in = opener.get();
+            for (int i = 0; i < 10; i++) {
+              in.read();
+            }
+            print(in.available(), in.skip(5), in.available());
+            while (in.available() > 0) {
+              in.read(new byte[4096]);
+            }
+            Files.write(path, new byte[7], StandardOpenOption.APPEND);
+            print(in.available());
+            in.close();
+            print(thrown(in::available));
+          });
+    }
+  }
+
   public static void longReadStopsInTheMiddle() throws Exception {
     byte[] expected = noise(24_000_000);
     try (InputStream in = new FileInputStream(noiseFile("long", expected.length).toFile())) {

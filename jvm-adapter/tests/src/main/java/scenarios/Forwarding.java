@@ -5,8 +5,10 @@ import static programs.Suite.print;
 import static programs.Suite.remotely;
 import static programs.Suite.thrown;
 
+import java.io.FileInputStream;
 import java.io.FileOutputStream;
 import java.io.IOException;
+import java.io.InputStream;
 import java.io.OutputStream;
 import java.lang.ref.WeakReference;
 import java.nio.ByteBuffer;
@@ -17,6 +19,7 @@ import java.nio.channels.Selector;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.nio.file.StandardOpenOption;
+import java.util.List;
 import java.util.zip.Deflater;
 import programs.Suite;
 
@@ -43,6 +46,24 @@ public final class Forwarding {
     for (int i = 0; i < 5; i++) {
       out.write(new byte[100]);
     }
+  }
+
+  /** Asks after each read what is available, as the JDK's readers do. */
+  public static void pollingReaders() throws Exception {
+    Path path = Files.write(DIRECTORY.resolve("polled"), new byte[200_000]);
+    remotely(
+        () -> {
+          try (InputStream stream = new FileInputStream(path.toFile());
+              InputStream ofChannel = Files.newInputStream(path)) {
+            for (InputStream in : List.of(stream, ofChannel)) {
+              int reads = 0;
+              while (in.available() > 0 && in.read(new byte[10]) > 0) {
+                reads++;
+              }
+              print(reads);
+            }
+          }
+        });
   }
 
   public static void deferredErrors() throws Exception {

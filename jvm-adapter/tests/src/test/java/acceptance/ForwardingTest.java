@@ -1,6 +1,7 @@
 package acceptance;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.nio.file.Files;
@@ -66,6 +67,13 @@ class ForwardingTest {
         "deferredErrors: nothing java.io.IOException\n".repeat(3) + "cases run: 2\n",
         result.assertExit(32).out());
     assertTrue(result.err().contains("abandoned was lost (File too large)"), result::toString);
+  }
+
+  @Test
+  void askingWhatIsAvailableDoesNotPreventReadAhead() throws Exception {
+    Job.Result result = run(Jdk.oldest(), List.of(), "pollingReaders").assertExit(0);
+    assertEquals("pollingReaders: 20000\n".repeat(2) + "cases run: 1\n", result.out());
+    assertFalse(result.err().contains("has forwarded"), result::toString);
   }
 
   @Test

@@ -152,6 +152,11 @@ final class Descriptor implements FileCopies.Copy {
     return total;
   }
 
+  /** Returns the bytes from the descriptor's position to the end of the file. */
+  long remaining() throws IOException {
+    return Descriptors.sizeOf(input) - Descriptors.positionOf(input);
+  }
+
   /** Moves the descriptor forward to an offset, and returns where it was. */
   long skipTo(long offset) throws IOException {
     long position = Descriptors.positionOf(input);

@@ -6,7 +6,10 @@ import java.io.FileOutputStream;
 import java.io.IOException;
 import java.io.OutputStream;
 import java.io.RandomAccessFile;
+import java.nio.channels.FileChannel;
+import scifs.jvm.job.Job;
 import scifs.jvm.patch.Bridge;
+import scifs.jvm.patch.Intercept;
 import scifs.jvm.patch.OnEntry;
 import scifs.jvm.patch.OnReturn;
 import scifs.jvm.rewrite.Names;
@@ -36,6 +39,8 @@ public final class Descriptors {
     static final long OF_OUTPUT = Jdk.offset(FileOutputStream.class, "fd");
     static final long OF_RANDOM_ACCESS = Jdk.offset(RandomAccessFile.class, "fd");
     static final long OF_CHANNEL = Jdk.offset(CHANNEL_CLASS, "fd");
+    static final long OF_CHANNEL_INPUT =
+        Jdk.offset(ClassKeys.resolve("sun.nio.ch.ChannelInputStream"), "ch");
     static final long POSITION_LOCK = Jdk.offset(CHANNEL_CLASS, "positionLock");
     static final long STATE = Jdk.offset(FileDescriptor.class, Names.FILE);
 
@@ -304,6 +309,27 @@ public final class Descriptors {
     return Fields.CHANNEL_CLASS.isInstance(channel) ? channel : null;
   }
 
+  public static boolean readsFileOfRankZero(Object stream) {
+    if (!Gateway.isRemote()) {
+      return false;
+    }
+    Object channel = channelBehind(stream);
+    return Fields.CHANNEL_CLASS.isInstance(channel)
+        && Links.isForeign(channel)
+        && Links.of(channel).owner == Job.first();
+  }
+
+  /** The JDK's method asks the channel for its size and position, which would undo read-ahead. */
+  @Intercept(value = "sun/nio/ch/ChannelInputStream.available", when = "readsFileOfRankZero")
+  public static int available(Object stream) {
+    FileChannel channel = (FileChannel) channelBehind(stream);
+    return FileAccess.of(Links.of(channel)).available(channel);
+  }
+
+  private static Object channelBehind(Object stream) {
+    return Heap.U.getReference(stream, Fields.OF_CHANNEL_INPUT);
+  }
+
   /** Fails the job if it has lost output without anyone being told. */
   @OnEntry("java/lang/Shutdown.halt(")
   @OnReturn("java/lang/Shutdown.shutdown")
@@ -320,6 +346,9 @@ public final class Descriptors {
 
   @Bridge(INPUT + "position0")
   static native long positionOf(FileInputStream stream) throws IOException;
+
+  @Bridge(INPUT + "length0")
+  static native long sizeOf(FileInputStream stream) throws IOException;
 
   @Bridge(INPUT + "skip0")
   static native long skipDirectly(FileInputStream stream, long bytes) throws IOException;

@@ -1,6 +1,8 @@
 package scifs.jvm.gateway;
 
+import java.io.IOException;
 import java.nio.ByteBuffer;
+import java.nio.channels.Channels;
 import java.nio.channels.FileChannel;
 import scifs.jvm.job.Job;
 
@@ -34,10 +36,13 @@ final class FileAccess {
 
   Object call(Callee callee, Object[] arguments) {
     boolean isOfByte = callee.key.equals("read()I") || callee.key.equals("write(I)V");
-    if (callee.transfer == null && !isOfByte) {
-      if (callee.key.equals("available()I") && file != null && file.available() > 0) {
-        return file.available();
+    if (callee.key.equals("available()I")) {
+      // A reader asks between any two reads, so this must not end a series of them.
+      int available = knownToBeAvailable();
+      if (available > 0) {
+        return available;
       }
+    } else if (callee.transfer == null && !isOfByte) {
       transfersInRow = 0;
     } else if (transfersInRow < PLAIN_CALLS) {
       transfersInRow++;
@@ -51,6 +56,25 @@ final class FileAccess {
       }
     }
     return Lines.call(Job.first(), callee, arguments);
+  }
+
+  /** Answers {@code available} for a stream that reads from this channel. */
+  int available(FileChannel channel) {
+    int available = isClosedByInterrupt(channel) ? 0 : knownToBeAvailable();
+    if (available > 0) {
+      return available;
+    }
+    return (int) Lines.callStatic(Job.first(), FileAccess.class, "availableIn", channel);
+  }
+
+  /** Runs on rank 0. */
+  static int availableIn(FileChannel channel) throws IOException {
+    return Channels.newInputStream(channel).available();
+  }
+
+  /** Returns zero at the end of the file too, where another process may be about to append. */
+  private int knownToBeAvailable() {
+    return file == null ? 0 : file.available();
   }
 
   private static boolean isClosedByInterrupt(Object receiver) {

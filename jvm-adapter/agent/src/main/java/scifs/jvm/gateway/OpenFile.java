@@ -30,6 +30,7 @@ final class OpenFile {
   private long position;
   private long limit;
   private long fetched;
+  private long bytesAfterWindow;
   private int nextWindowBytes = WINDOW_BYTES_MIN;
 
   OpenFile(Descriptor descriptor, Memory cached, boolean mayReadAhead, boolean mayDefer) {
@@ -59,8 +60,9 @@ final class OpenFile {
     mayDefer = false;
   }
 
+  /** Returns the rest of the file, or zero if only rank 0 knows it. */
   synchronized int available() {
-    return (int) Math.min(Integer.MAX_VALUE, limit - position);
+    return (int) Math.min(Integer.MAX_VALUE, limit - position + bytesAfterWindow);
   }
 
   /** Returns the number of bytes read. Zero means that the call must be forwarded. */
@@ -122,9 +124,11 @@ final class OpenFile {
       if (window == null || window.bytes < nextWindowBytes) {
         window = new Memory(nextWindowBytes);
       }
+      long remaining = source.remaining();
       int count = source.readAhead(window, nextWindowBytes);
       position = 0;
       limit = count;
+      bytesAfterWindow = Math.max(0, remaining - count);
       nextWindowBytes = Math.min(WINDOW_BYTES_MAX, nextWindowBytes * 4);
     }
     fetched = position;
@@ -134,6 +138,7 @@ final class OpenFile {
   long giveBack() {
     long unread = limit - position;
     position = limit;
+    bytesAfterWindow = 0;
     nextWindowBytes = WINDOW_BYTES_MIN;
     return unread;
   }
