@@ -244,6 +244,8 @@ public final class Buffers {
   }
 
   /** A proxy maps a file into an arena that is confined to its caller. */
-  @Intercept(value = "jdk/internal/foreign/MemorySessionImpl.checkValidState(", when = "isProxy")
+  @Intercept(
+      value = "jdk/internal/foreign/MemorySessionImpl.checkValidState( since 19",
+      when = "isProxy")
   public static void trustCaller() {}
 }

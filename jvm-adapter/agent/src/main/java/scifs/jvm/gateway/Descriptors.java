@@ -164,7 +164,7 @@ public final class Descriptors {
   @OnEntry({
     OUTPUT + "write",
     RANDOM_ACCESS + "write",
-    RANDOM_ACCESS + "writeBytes([",
+    RANDOM_ACCESS + "writeBytes([ since 19",
     CHANNEL + "force",
     CHANNEL + "write",
     "java/io/FileDescriptor.sync"
@@ -218,10 +218,10 @@ public final class Descriptors {
 
   /** Asynchronous channels write through these too. */
   @OnReturn({
-    "sun/nio/ch/FileDispatcherImpl.pwrite",
-    "sun/nio/ch/FileDispatcherImpl.truncate",
-    "sun/nio/ch/UnixFileDispatcherImpl.pwrite",
-    "sun/nio/ch/UnixFileDispatcherImpl.truncate"
+    "sun/nio/ch/FileDispatcherImpl.pwrite before 20",
+    "sun/nio/ch/FileDispatcherImpl.truncate before 20",
+    "sun/nio/ch/UnixFileDispatcherImpl.pwrite since 20",
+    "sun/nio/ch/UnixFileDispatcherImpl.truncate since 20"
   })
   public static int afterDispatching(int result, Object dispatcher, FileDescriptor descriptor) {
     afterWriting(descriptor);

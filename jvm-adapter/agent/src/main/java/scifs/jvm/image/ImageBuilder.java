@@ -35,7 +35,6 @@ import org.objectweb.asm.tree.VarInsnNode;
 import scifs.jvm.rewrite.ClassRewriter;
 import scifs.jvm.rewrite.Hierarchy;
 import scifs.jvm.rewrite.Names;
-import scifs.jvm.rewrite.Patch;
 import scifs.jvm.rewrite.Patches;
 import scifs.jvm.runtime.CalledByC1;
 
@@ -119,7 +118,7 @@ public final class ImageBuilder extends Hierarchy {
     image.remove(Names.OBJECT);
     List<String> rewritten = image.keySet().stream().filter(ImageBuilder::isRewritten).toList();
     rewritten.parallelStream().forEach(name -> image.put(name, rewrite(name, patches)));
-    checkApplied(patches);
+    refuseIfTargetsAreMissing(patches);
     Set<String> guarded = new TreeSet<>();
     rewritten.forEach(name -> guarded.addAll(find(name).guardedNames()));
     Map<String, String> constants =
@@ -175,27 +174,15 @@ public final class ImageBuilder extends Hierarchy {
     }
   }
 
-  /** Fails unless each hook has found one of its targets, so that a new JDK cannot disable any. */
-  private void checkApplied(Patches patches) {
-    Set<String> missing = new TreeSet<>();
-    for (Patch patch : patches.all()) {
-      if (classes.containsKey(patch.owner)
-          && !patch.kind.equals("Redirect")
-          && !patch.option.equals("true")) {
-        missing.add(patch.hookOwner + "." + patch.hookName);
-      }
-    }
-    for (Patch patch : patches.all()) {
-      if (patch.isApplied) {
-        missing.remove(patch.hookOwner + "." + patch.hookName);
-      }
-    }
+  /** Ends the builder with a message for the user, which the launcher passes on. */
+  private static void refuseIfTargetsAreMissing(Patches patches) {
+    Set<String> missing = TargetCheck.missingTargets(patches);
     if (!missing.isEmpty()) {
-      throw new IllegalStateException(
-          "SciFS does not support Java "
-              + Runtime.version()
-              + ", which lacks the targets of "
-              + missing);
+      System.err.printf(
+          "SciFS does not support Java %s; set JAVA_HOME to JDK 17, 21 or 25. It has to change"
+              + " these parts of the JDK, which this one lacks:%n  %s%n",
+          Runtime.version(), String.join("\n  ", missing));
+      System.exit(1);
     }
   }
 

@@ -57,9 +57,21 @@ final class PatchTable {
       }
     }
     for (Object target : targets) {
-      String place = target.toString().replace('.', ' ');
+      String[] words = target.toString().split(" ");
+      String place = words[0].replace('.', ' ');
       place = place.contains("(") ? place.replace("(", " (") : place + " ";
-      lines.add(String.join(" ", kind, place, owner.name, hook.name, hook.desc, option));
+      String isRequired = String.valueOf(words.length == 1 || isInRange(words[1], words[2]));
+      lines.add(
+          String.join(" ", kind, place, owner.name, hook.name, hook.desc, option, isRequired));
     }
+  }
+
+  private static boolean isInRange(String relation, String version) {
+    int distance = Runtime.version().feature() - Integer.parseInt(version);
+    return switch (relation) {
+      case "before" -> distance < 0;
+      case "since" -> distance >= 0;
+      default -> throw new IllegalArgumentException("expected before or since: " + relation);
+    };
   }
 }

@@ -107,8 +107,8 @@ public final class ClassPath {
 
   /** The same for {@code Enable-Native-Access}. */
   @OnEntry({
-    "java/lang/Module.implAddEnableNativeAccessAllUnnamed",
-    "java/lang/Module.implAddEnableNativeAccessToAllUnnamed"
+    "java/lang/Module.implAddEnableNativeAccessAllUnnamed before 20",
+    "java/lang/Module.implAddEnableNativeAccessToAllUnnamed since 20"
   })
   public static void shareNativeAccess() {
     for (int rank = 1; Job.rank() == 0 && rank < Job.size(); rank++) {
@@ -123,8 +123,8 @@ public final class ClassPath {
   }
 
   @Bridge({
-    "java/lang/Module.implAddEnableNativeAccessAllUnnamed",
-    "java/lang/Module.implAddEnableNativeAccessToAllUnnamed"
+    "java/lang/Module.implAddEnableNativeAccessAllUnnamed before 20",
+    "java/lang/Module.implAddEnableNativeAccessToAllUnnamed since 20"
   })
   private static native void enableNativeAccess();
 

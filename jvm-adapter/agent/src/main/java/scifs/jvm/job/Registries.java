@@ -45,7 +45,10 @@ public final class Registries {
 
   /** The constructor of an application's log manager must run only once. */
   @Intercept(
-      value = {"java/util/logging/LogManager.initLogManager", "java/util/logging/LogManager$1.run"},
+      value = {
+        "java/util/logging/LogManager.initLogManager since 24",
+        "java/util/logging/LogManager$1.run before 24"
+      },
       when = "usesFirstRanks")
   public static Object omitLogManager() {
     return null;

@@ -145,7 +145,7 @@ public final class Settings {
   /** Gives the job one common pool, and one sequence for the names of pools and timers. */
   @FilterStatic({
     "java/util/concurrent/ForkJoinPool.common",
-    "java/util/concurrent/CompletableFuture$Delayer.delayer",
+    "java/util/concurrent/CompletableFuture$Delayer.delayer before 25",
     "java/util/concurrent/Executors$DefaultThreadFactory.poolNumber",
     "java/util/Timer.nextSerialNumber"
   })

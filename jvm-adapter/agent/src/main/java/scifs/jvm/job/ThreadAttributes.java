@@ -91,7 +91,10 @@ public final class ThreadAttributes {
   }
 
   @Intercept(
-      value = {"java/lang/Thread.nextThreadNum", "java/lang/Thread$ThreadNumbering.next"},
+      value = {
+        "java/lang/Thread.nextThreadNum before 19",
+        "java/lang/Thread$ThreadNumbering.next since 19"
+      },
       when = "isActive")
   public static int nextNumber() {
     return Job.current().threads.nextNumber();

@@ -102,7 +102,7 @@ public final class ThreadInternals {
     }
   }
 
-  @Bridge(value = "java/lang/ThreadGroup.remove(Ljava/lang/Thread;)", optional = true)
+  @Bridge("java/lang/ThreadGroup.remove(Ljava/lang/Thread;) before 19")
   private static native void removeFromGroup(Object group, Thread thread);
 
   @Bridge("java/lang/Thread.interrupt()")
@@ -111,7 +111,7 @@ public final class ThreadInternals {
   @Bridge("java/lang/Thread.getState")
   static native Thread.State state(Thread thread);
 
-  @Bridge(value = "java/lang/Thread.getNextThreadIdOffset", optional = true)
+  @Bridge("java/lang/Thread.getNextThreadIdOffset since 19")
   private static native long nextIdAddress();
 
   @Bridge("java/lang/ThreadLocal$ThreadLocalMap.<init>(Ljava/lang/ThreadLocal;Ljava/lang/Object;)")

@@ -217,7 +217,11 @@ public final class Threads {
   }
 
   @Intercept(
-      value = {"java/lang/Thread.stop(", "java/lang/Thread.suspend(", "java/lang/Thread.resume("},
+      value = {
+        "java/lang/Thread.stop(",
+        "java/lang/Thread.suspend( before 23",
+        "java/lang/Thread.resume( before 23"
+      },
       when = "runsElsewhere")
   public static void refuse() {
     throw new UnsupportedOperationException("the thread runs in another JVM; interrupt it instead");
@@ -249,13 +253,13 @@ public final class Threads {
   }
 
   @Intercept(
-      value = {"java/lang/Thread.isAlive", "java/lang/Thread.alive"},
+      value = {"java/lang/Thread.isAlive", "java/lang/Thread.alive since 19"},
       when = "isShared")
   public static boolean isAlive(Thread thread) {
     return stateOf(thread).isAlive();
   }
 
-  @OnReturn({"java/lang/Thread.getState", "java/lang/Thread.threadState"})
+  @OnReturn({"java/lang/Thread.getState", "java/lang/Thread.threadState since 19"})
   public static Thread.State getState(Thread.State local, Thread thread) {
     ThreadState state = stateOf(thread);
     Phase phase = state == null ? Phase.RUNNING : state.phase;

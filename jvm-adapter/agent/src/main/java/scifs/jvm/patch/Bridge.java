@@ -10,7 +10,4 @@ import java.lang.annotation.Target;
 @Target(ElementType.METHOD)
 public @interface Bridge {
   String[] value();
-
-  /** Allows a JDK to lack the target, in which case the bridge must not be called. */
-  boolean optional() default false;
 }

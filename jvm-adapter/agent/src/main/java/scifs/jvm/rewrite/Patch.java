@@ -3,6 +3,10 @@ package scifs.jvm.rewrite;
 import static org.objectweb.asm.Opcodes.ACC_PRIVATE;
 import static org.objectweb.asm.Opcodes.ACC_STATIC;
 
+import org.objectweb.asm.ClassReader;
+import org.objectweb.asm.tree.ClassNode;
+import org.objectweb.asm.tree.MethodNode;
+
 /** One target of an annotation from {@code scifs.jvm.patch}, and the method that it is on. */
 public final class Patch {
   /** In place of a name, this matches the instance methods that are not private. */
@@ -19,6 +23,9 @@ public final class Patch {
   /** The name and descriptor of an interception's predicate, {@code true} for a flag, or empty. */
   public final String option;
 
+  /** The running JDK must have the target. */
+  public final boolean isRequired;
+
   /** Set when the target has been found. */
   public volatile boolean isApplied;
 
@@ -33,6 +40,24 @@ public final class Patch {
     hookName = words[5];
     hookDescriptor = words[6];
     option = words[7];
+    isRequired = Boolean.parseBoolean(words[8]);
+  }
+
+  /** Returns whether a class file declares the method whose calls this patch redirects. */
+  public boolean redirectsMethodOf(byte[] classFile) {
+    ClassNode node = new ClassNode();
+    new ClassReader(classFile).accept(node, ClassReader.SKIP_CODE);
+    for (MethodNode method : node.methods) {
+      if (method.name.equals(name) && hasTypesOf(method.desc, (method.access & ACC_STATIC) != 0)) {
+        return true;
+      }
+    }
+    return false;
+  }
+
+  /** Returns whether the hook takes exactly the receiver and the arguments of a method. */
+  boolean hasTypesOf(String descriptor, boolean isStatic) {
+    return hookDescriptor.equals(isStatic ? descriptor : Code.withReceiver(owner, descriptor));
   }
 
   boolean matches(int access, String method, String descriptor) {

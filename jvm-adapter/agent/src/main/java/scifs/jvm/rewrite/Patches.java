@@ -44,7 +44,7 @@ public final class Patches {
       String desc,
       boolean isStatic) {
     for (Patch patch : redirectsByName.getOrDefault(name, List.of())) {
-      if (patch.hookDescriptor.equals(isStatic ? desc : Code.withReceiver(patch.owner, desc))
+      if (patch.hasTypesOf(desc, isStatic)
           && !(caller.isJdk && patch.option.equals("true"))
           && !caller.name.equals(patch.hookOwner)
           && (owner.equals(patch.owner)

@@ -9,6 +9,7 @@ import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.Collection;
 import java.util.List;
+import java.util.Set;
 import java.util.stream.Stream;
 import org.objectweb.asm.ClassReader;
 import org.objectweb.asm.tree.ClassNode;
@@ -57,6 +58,10 @@ public final class ImageParts {
 
   public static Patches patches(Collection<ClassNode> hooks) {
     return new Patches(PatchTable.of(hooks));
+  }
+
+  public static Set<String> missingTargets(Patches patches) {
+    return TargetCheck.missingTargets(patches);
   }
 
   public static ClassNode raw() {

@@ -3,8 +3,11 @@ package scifs.jvm.rewrite;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 
+import java.util.List;
+import java.util.Set;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
+import scifs.jvm.image.ImageParts;
 
 /** Each annotation of {@code scifs.jvm.patch} connects its hook as it documents. */
 @ExtendWith(FakeRuntime.class)
@@ -32,6 +35,41 @@ class PatchesTest {
 
   private static Sandbox withHooks(String hooks) {
     return Sandbox.compile(SOURCE.formatted(hooks));
+  }
+
+  @Test
+  void everyTargetThatThisJdkShouldHaveAndLacksIsReported() {
+    Program program =
+        Program.compile(
+            """
+            import scifs.jvm.patch.*;
+            class Main {
+              @OnEntry({
+                "java/lang/Thread.start",
+                "java/lang/Thread.renamed",
+                "java/lang/Thread.removed before 17",
+                "java/lang/Thread.added since 17",
+                "java/lang/Thread.planned since 1000",
+                "java/lang/Removed.run",
+                "java/sql/DriverManager.getDrivers",
+                "java/sql/DriverManager.renamed",
+                "unlinked/Module.run"
+              })
+              static void hook() {}
+
+              @Redirect("java/lang/Math.sqrt")
+              static int withOtherTypes(int value) { return value; }
+            }
+            """);
+    Patches patches = ImageParts.patches(List.of(ImageParts.parse(program.read("Main"))));
+    Set<String> expected =
+        Set.of(
+            "java.lang.Thread.renamed",
+            "java.lang.Thread.added",
+            "java.lang.Removed.run",
+            "java.sql.DriverManager.renamed",
+            "java.lang.Math.sqrt");
+    assertEquals(expected, ImageParts.missingTargets(patches));
   }
 
   @Test

@@ -73,8 +73,8 @@ public final class Concealment {
   }
 
   @OnReturn({
-    "java/lang/StackTraceElement.of(Ljava/lang/Throwable;I)",
-    "java/lang/StackTraceElement.of([Ljava/lang/StackTraceElement;)"
+    "java/lang/StackTraceElement.of(Ljava/lang/Throwable;I) before 19",
+    "java/lang/StackTraceElement.of([Ljava/lang/StackTraceElement;) since 19"
   })
   public static StackTraceElement[] filterFrames(StackTraceElement[] frames) {
     if (Boolean.getBoolean("scifs.debug")) {

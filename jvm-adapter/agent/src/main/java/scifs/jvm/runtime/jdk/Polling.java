@@ -65,7 +65,7 @@ public final class Polling {
     Thread.sleep(millis);
   }
 
-  @OnEntry({"java/lang/Thread.sleep(JI)", "java/lang/Thread.sleep(Ljava/time/Duration;)"})
+  @OnEntry({"java/lang/Thread.sleep(JI)", "java/lang/Thread.sleep(Ljava/time/Duration;) since 19"})
   public static void beforeSleeping() {
     publish();
   }

@@ -135,8 +135,8 @@ public final class Recipes {
 
   /** A handle for a foreign function has addresses in it that are valid only in this process. */
   @OnReturn({
-    "jdk/internal/foreign/AbstractCLinker.downcallHandle",
-    "jdk/internal/foreign/abi/AbstractLinker.downcallHandle"
+    "jdk/internal/foreign/AbstractCLinker.downcallHandle before 18",
+    "jdk/internal/foreign/abi/AbstractLinker.downcallHandle since 19"
   })
   public static MethodHandle forget(MethodHandle handle) {
     set(handle, NONE);
