@@ -3,12 +3,12 @@
 //! The launcher locks the file for as long as it runs. The data is in extended attributes, which are
 //! replicated and thus survive the writer's node.
 
-use std::fs::{self, File, TryLockError};
+use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::XattrFlags;
+use rustix::fs::{FlockOperation, XattrFlags};
 use rustix::io::Errno;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -17,7 +17,7 @@ use crate::error::{IoContext, JobError};
 
 const ATTRIBUTE_BYTES_MAX: usize = 24 << 10;
 
-/// An open `rank-R` file. Only the holder of its exclusive lock may unlink it.
+/// An open `rank-R` file. Only its owner, or whoever has claimed it after the owner's death, may unlink it.
 #[derive(Debug)]
 pub(crate) struct RankFile {
     file: File,
@@ -26,7 +26,16 @@ pub(crate) struct RankFile {
 
 impl RankFile {
     pub(crate) fn open(path: &Path) -> Result<Option<Self>, JobError> {
-        let Some(file) = unless_gone(File::open(path)).context("open", path)? else { return Ok(None) };
+        Self::open_with(path, File::options().read(true))
+    }
+
+    /// The record lock of [`Self::try_claim`] needs write access.
+    fn open_to_claim(path: &Path) -> Result<Option<Self>, JobError> {
+        Self::open_with(path, File::options().read(true).write(true))
+    }
+
+    fn open_with(path: &Path, options: &OpenOptions) -> Result<Option<Self>, JobError> {
+        let Some(file) = unless_gone(options.open(path)).context("open", path)? else { return Ok(None) };
         // Whoever can write the directory of `--mount` may have replaced the job's directory since it was
         // checked, and a forged file would choose this rank's heap.
         check_private(path, &file.metadata().context("look up", path)?)?;
@@ -66,10 +75,29 @@ impl RankFile {
     }
 
     pub(super) fn remove_if_stale(path: &Path) -> Result<(), JobError> {
-        match Self::open(path)? {
-            Some(file) if file.try_own()? => file.remove(),
+        match Self::open_to_claim(path)? {
+            Some(file) if file.try_claim()? => file.remove(),
             _ => Ok(()),
         }
+    }
+
+    /// Obtains the right to unlink a file that has no owner.
+    ///
+    /// With the exclusive lock, the dead launcher would look alive for a moment, and new ones would join its
+    /// run. So the shared lock keeps an owner away, and a record lock excludes other claims.
+    fn try_claim(&self) -> Result<bool, JobError> {
+        if !self.is_acquired(self.file.try_lock_shared())? {
+            return Ok(false);
+        }
+        let is_claimed = match rustix::fs::fcntl_lock(&self.file, FlockOperation::NonBlockingLockExclusive) {
+            Ok(()) => self.is_linked()?,
+            Err(Errno::AGAIN | Errno::ACCESS) => false,
+            Err(errno) => return Err(errno).context("lock", &self.path),
+        };
+        if !is_claimed {
+            self.unlock()?;
+        }
+        Ok(is_claimed)
     }
 
     pub(crate) fn duplicate(&self) -> Result<File, JobError> {
@@ -86,9 +114,10 @@ impl RankFile {
 
     /// Takes the exclusive lock, and checks that the previous holder has not unlinked the file.
     pub(crate) fn try_own(&self) -> Result<bool, JobError> {
-        if !self.try_lock()? {
-            return Ok(false);
-        }
+        Ok(self.try_lock()? && self.is_linked()?)
+    }
+
+    fn is_linked(&self) -> Result<bool, JobError> {
         let linked = unless_gone(self.path.metadata()).context("look up", &self.path)?;
         let own = self.file.metadata().context("look up", &self.path)?;
         Ok(linked.is_some_and(|linked| linked.ino() == own.ino()))
@@ -106,7 +135,7 @@ impl RankFile {
 
     /// Blocks until the rank has ended.
     pub(super) fn wait_for_unlock(&self) -> Result<(), JobError> {
-        rustix::io::retry_on_intr(|| rustix::fs::flock(&self.file, rustix::fs::FlockOperation::LockShared))
+        rustix::io::retry_on_intr(|| rustix::fs::flock(&self.file, FlockOperation::LockShared))
             .context("lock", &self.path)?;
         self.unlock()
     }
@@ -149,4 +178,25 @@ pub(crate) fn unless_gone<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 pub(crate) fn list(dir: &Path, prefix: &str) -> Vec<PathBuf> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     entries.filter(|it| it.file_name().to_string_lossy().starts_with(prefix)).map(|it| it.path()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_dead_launcher_does_not_look_alive_while_its_file_is_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("rank-0");
+        let owner = RankFile::try_create(&path).unwrap().unwrap();
+        let successor = RankFile::open_to_claim(&path).unwrap().unwrap();
+        let observer = RankFile::open(&path).unwrap().unwrap();
+        assert!(observer.is_owned().unwrap());
+        assert!(!successor.try_claim().unwrap());
+
+        owner.unlock().unwrap();
+        assert!(successor.try_claim().unwrap());
+        assert!(!observer.is_owned().unwrap());
+        assert!(!observer.try_own().unwrap());
+    }
 }
