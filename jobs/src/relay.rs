@@ -8,7 +8,7 @@ use std::ffi::OsString;
 use std::io::{self, PipeWriter};
 use std::os::fd::AsRawFd;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
-use std::process::{Command, ExitStatus};
+use std::process::{Command, ExitStatus, Stdio};
 
 use scifs::tools::SELF_EXE;
 use scifs_command::CliError;
@@ -36,12 +36,13 @@ impl Relay {
         &mut self,
         subcommand: &str,
         arguments: &[OsString],
+        stdin: Stdio,
     ) -> Result<&PipeWriter, CliError> {
         let (reader, pipe) = io::pipe().map_err(CliError::Signals)?;
         let mut command = Command::new(SELF_EXE);
         command.arg0("scifs").args([subcommand, "--supervisor", &reader.as_raw_fd().to_string()]);
         // mpirun kills the process group of a rank.
-        command.args(arguments).process_group(0);
+        command.args(arguments).stdin(stdin).process_group(0);
         let spawned = self.supervisor.spawn_helper(sys::pass_descriptor(&mut command, reader.as_raw_fd()));
         let child = spawned.map_err(|source| CliError::Background { program: SELF_EXE.into(), source })?;
         self.children.push((child.id(), pipe));

@@ -22,6 +22,7 @@ use std::os::fd::RawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
+use std::process::Stdio;
 use std::time::Duration;
 
 use clap::ValueHint;
@@ -186,8 +187,11 @@ pub(crate) fn launch(request: Request<'_>, clusters: &dyn TemporaryClusters) -> 
         std::process::exit(role::run(plan, Supervisor::new()?)?.into());
     }
     let mut relay = Relay::new(Supervisor::new()?)?;
-    lines::send(relay.spawn(HELPER_COMMAND, &[])?, &assignment);
+    lines::send(relay.spawn(HELPER_COMMAND, &[], Stdio::inherit())?, &assignment);
     let status = relay.wait()[0];
+    if status.success() {
+        Survivor::report_success()?;
+    }
     let Some(signal) = status.signal() else { std::process::exit(exit_code(status).into()) };
     children::kill_all();
     if let Assignment::AllRanks(_, cluster) = &assignment {

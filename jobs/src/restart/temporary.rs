@@ -2,6 +2,7 @@
 
 use std::io::Read;
 use std::path::PathBuf;
+use std::process::Stdio;
 
 use scifs::exit::Exit;
 use scifs_command::CliError;
@@ -34,7 +35,9 @@ fn run_ranks(plan: &Plan, mountpoints: Vec<PathBuf>, mut relay: Relay) -> Result
         let state = mountpoint.join(&plan.state);
         let place = Place { rank, ..plan.place.clone() };
         let assignment = Assignment::Rank(Plan { state, mountpoint, place, ..plan.clone() });
-        lines::send(relay.spawn(HELPER_COMMAND, &[])?, &assignment);
+        // Ranks that shared the input would each get an arbitrary part of it.
+        let stdin = if rank == 0 { Stdio::inherit() } else { Stdio::null() };
+        lines::send(relay.spawn(HELPER_COMMAND, &[], stdin)?, &assignment);
     }
     // A supervisor that was killed or has lost its node does not know how the job has ended.
     let unknown = Exit::Failed.code();

@@ -10,6 +10,7 @@ use std::ffi::OsString;
 use std::os::fd::RawFd;
 use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
+use std::process::Stdio;
 use std::time::Duration;
 
 use clap::ValueHint;
@@ -112,7 +113,7 @@ pub fn run(args: &Args, detach: Detach) -> Result<(), CliError> {
 fn launch(config: &Config) -> Result<u8, CliError> {
     let mut relay = Relay::new(Supervisor::new()?)?;
     let arguments: Vec<_> = std::env::args_os().skip(2).collect();
-    relay.spawn("with-cluster", &arguments)?;
+    relay.spawn("with-cluster", &arguments, Stdio::inherit())?;
     let status = relay.wait()[0];
     let Some(signal) = status.signal() else { return Ok(exit_code(status)) };
     cluster::remove_abandoned(config.detach);

@@ -173,7 +173,7 @@ impl ClusterRank<'_> {
         // The ranks exit together, so the job's launcher cannot see this failure and end the other commands,
         // which may be waiting for this one. A lone command has said itself why it exits.
         let has_failed = status.signal().is_some() || (code != 0 && self.config.place.size > 1);
-        if has_failed && !self.args.keep_going && !self.is_survivor() {
+        if has_failed && !self.args.keep_going && !self.survivor_file.covers_failure() {
             let command = format!("the command of {}", self.config.describe_rank());
             self.fail(Failure { is_fatal: true, ..Failure::of_exit(&command, status) });
         }

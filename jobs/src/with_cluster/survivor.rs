@@ -1,5 +1,6 @@
 //! The file through which a restartable job tells an enclosing `scifs with-cluster` that it handles failures.
 
+use std::ffi::OsStr;
 use std::fs::File;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
@@ -15,6 +16,9 @@ use crate::error::{IoContext, JobError};
 
 /// Names the file.
 const VARIABLE: &str = "SCIFS_SURVIVOR_FILE";
+
+/// The offset of the byte that says whether the latest restartable job has succeeded.
+const SUCCESS: u64 = 2;
 
 /// A declaration that the command survives the loss of ranks and nodes. Each has a byte of the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,11 +43,24 @@ impl Survivor {
         // A supervisor would pause and kill the children that a shell has started before its exec.
         let is_supervisor = can_supervise && is_command && children::list(&[]).is_empty();
         let survivor = if is_supervisor { Self::Supervisor } else { Self::WithLauncher };
-        let file = File::options().write(true).open(&path);
-        file.and_then(|file| file.write_all_at(&[1], survivor as u64))
-            .context("reach scifs with-cluster through", &path)?;
+        set_flag(&path, SUCCESS, false)?;
+        set_flag(&path, survivor as u64, true)?;
         Ok(Some(survivor))
     }
+
+    /// Says that whatever the command does next is no part of the restartable job.
+    pub(crate) fn report_success() -> Result<(), JobError> {
+        match std::env::var_os(VARIABLE) {
+            Some(path) => set_flag(&path, SUCCESS, true),
+            None => Ok(()),
+        }
+    }
+}
+
+fn set_flag(path: &OsStr, offset: u64, value: bool) -> Result<(), JobError> {
+    let file = File::options().write(true).open(path);
+    file.and_then(|file| file.write_all_at(&[value.into()], offset))
+        .context("reach scifs with-cluster through", path)
 }
 
 pub(super) struct SurvivorFile(File);
@@ -59,7 +76,18 @@ impl SurvivorFile {
 
     /// Returns the declaration that asks for the most, if there is any.
     pub(super) fn read(&self) -> Option<Survivor> {
-        let length = self.0.metadata().ok()?.len();
-        [Survivor::Supervisor, Survivor::WithLauncher].into_iter().find(|survivor| length > *survivor as u64)
+        [Survivor::Supervisor, Survivor::WithLauncher]
+            .into_iter()
+            .find(|survivor| self.is_set(*survivor as u64))
+    }
+
+    /// Returns whether a restartable job accounts for a failure of the command.
+    pub(super) fn covers_failure(&self) -> bool {
+        self.read().is_some() && !self.is_set(SUCCESS)
+    }
+
+    fn is_set(&self, offset: u64) -> bool {
+        let mut flag = [0];
+        self.0.read_exact_at(&mut flag, offset).is_ok() && flag != [0]
     }
 }

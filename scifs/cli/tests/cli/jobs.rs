@@ -519,6 +519,19 @@ fn temporary_cluster_runs_a_rank_on_each_node_and_is_removed() {
 }
 
 #[test]
+fn only_rank_0_of_a_temporary_cluster_has_the_standard_input() {
+    let sandbox = Sandbox::new("job-input");
+    fs::write(sandbox.path("input"), "all of it\n").unwrap();
+    // Rank 1 reads first, so it would take the input if it could.
+    let script = "cd $SCIFS_STATE; [ $SCIFS_RANK = 1 ] || until [ -e read ]; do sleep 0.05; done
+        echo $SCIFS_RANK $(cat); touch read";
+    let mut command = sandbox.command(&["run", "--nodes=2", "-o", "memory=64M", "--state=job"]);
+    command.args(["--", "sh", "-c", script]).stdin(File::open(sandbox.path("input")).unwrap());
+    let output = command.env("TMPDIR", sandbox.mkdir("tmp")).output();
+    assert_eq!(assert_success(&output.unwrap(), "scifs run"), "1\n0 all of it\n");
+}
+
+#[test]
 fn jobs_do_not_share_barriers_even_if_they_have_the_same_name() {
     let site = Site::for_scripts("job-barriers", 2);
     let script = "

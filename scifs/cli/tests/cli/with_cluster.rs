@@ -186,6 +186,20 @@ fn a_failed_command_ends_the_job_unless_it_is_to_keep_going() {
 }
 
 #[test]
+fn a_command_that_fails_after_its_restartable_job_has_succeeded_ends_the_job() {
+    let job = Job::new("job-afterwards", 2);
+    let start = |host, rank, rest| job.start(host, rank, "", &format!("$1 run --state job -- true; {rest}"));
+    let mut waiting = start("a", 0, "echo done; read never");
+    let mut failing = start("b", 1, "read go; exit 5");
+    assert_eq!(waiting.line(), "done");
+    failing.proceed();
+    for mut rank in [waiting, failing] {
+        rank.expect_exit(5, "exited with status 5");
+    }
+    job.assert_nothing_is_left();
+}
+
+#[test]
 fn a_rank_that_never_arrives_is_named() {
     let job = Job::new("job-absent", 3);
     let mut first = job.start("a", 0, "--timeout 1", "true");
@@ -378,6 +392,18 @@ fn restartable_job_survives_the_loss_of_the_host_of_rank_0() {
     lines.sort();
     assert_eq!(lines, ["1 0 0", "1 1 1", "1 2 2"]);
     job.assert_nothing_is_left();
+}
+
+#[test]
+fn restartable_job_gets_no_sigterm_when_its_launcher_is_killed() {
+    let job = Job::new("job-orphan", 2);
+    let script = "exec $1 run --state job -- sh -c 'echo up; [ $SCIFS_RESTARTS = 1 ] || sleep 1000'";
+    let mut ranks = [job.start("a", 0, "", script), job.start("a", 1, "", script)];
+    for rank in &mut ranks {
+        assert_eq!(rank.line(), "up");
+    }
+    signal(ranks[1].pid(), Signal::KILL);
+    ranks[0].expect_exit(0, "restarting the job");
 }
 
 #[test]
