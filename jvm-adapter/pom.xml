@@ -13,6 +13,7 @@
     <module>applications/libraries</module>
     <module>applications/spring-boot</module>
     <module>../examples/search</module>
+    <module>litmus</module>
     <module>tests</module>
   </modules>
 
@@ -46,6 +47,23 @@
               <arg>-Werror</arg>
             </compilerArgs>
           </configuration>
+        </plugin>
+        <plugin>
+          <artifactId>maven-dependency-plugin</artifactId>
+          <version>3.11.0</version>
+          <executions>
+            <execution>
+              <phase>package</phase>
+              <goals>
+                <goal>copy-dependencies</goal>
+              </goals>
+              <configuration>
+                <outputDirectory>${project.build.directory}/lib</outputDirectory>
+                <!-- A new version then replaces the old one. -->
+                <stripVersion>true</stripVersion>
+              </configuration>
+            </execution>
+          </executions>
         </plugin>
         <plugin>
           <artifactId>maven-jar-plugin</artifactId>

@@ -14,6 +14,7 @@ use crate::setup::{self, Capability};
 const DIFFERENTIAL: &str = "DifferentialTest";
 const APPLICATIONS: &str = "ApplicationTest";
 const SERVERS: &str = "ServerTest";
+const MEMORY_MODEL: &str = "MemoryModelTest";
 
 /// Builds the adapter and lets it instrument the JDK, which would be slow in a guest and delay a test.
 pub(super) fn prepare(runner: &Runner) -> Result<(), Error> {
@@ -43,6 +44,10 @@ pub(super) fn differential(runner: &Runner) -> Result<(), Error> {
     run_classes(runner, DIFFERENTIAL)
 }
 
+pub(super) fn memory_model(runner: &Runner) -> Result<(), Error> {
+    run_classes(runner, MEMORY_MODEL)
+}
+
 pub(super) fn applications(runner: &Runner) -> Result<(), Error> {
     run_classes(runner, APPLICATIONS)
 }
@@ -53,7 +58,7 @@ pub(super) fn servers(runner: &Runner) -> Result<(), Error> {
 }
 
 pub(super) fn acceptance(runner: &Runner) -> Result<(), Error> {
-    run_classes(runner, &format!("*,!{DIFFERENTIAL},!{APPLICATIONS},!{SERVERS}"))
+    run_classes(runner, &format!("*,!{DIFFERENTIAL},!{APPLICATIONS},!{SERVERS},!{MEMORY_MODEL}"))
 }
 
 fn run_classes(runner: &Runner, pattern: &str) -> Result<(), Error> {

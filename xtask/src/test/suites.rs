@@ -119,104 +119,106 @@ const RDMA: Tests = Tests::ignored("binary_id(scios) & test(/^verbs::rdma::/)");
 
 pub(super) static SUITES: &[Suite] = &[
     suite("format", Sample, Light, 10, Sources(sources::format)).about("rustfmt"),
-    suite("tiers", Sample, Light, 10, Programs(check_tiers))
+    suite("tiers", Sample, Light, 30, Programs(check_tiers))
         .about("every Rust test belongs to exactly one suite"),
-    suite("host/units", Sample, Busy, 110, Rust(UNITS, rust::on_host)).about("unit tests"),
-    suite("host/docs", Sample, Light, 20, Programs(rust::documentation)).about("documentation tests"),
-    suite("host/1", Sample, Busy, 200, Rust(SCENARIOS.part("1/4"), rust::on_host))
+    suite("host/units", Sample, Busy, 90, Rust(UNITS, rust::on_host)).about("unit tests"),
+    suite("host/docs", Sample, Light, 40, Programs(rust::documentation)).about("documentation tests"),
+    suite("host/1", Sample, Busy, 190, Rust(SCENARIOS.part("1/4"), rust::on_host))
         .about("a quarter of the model checks, simulations and integration tests"),
     suite("fuzz", Sample, Light, 5, Programs(rust::fuzz)).about("a smoke test of the fuzz targets"),
-    suite("litmus/2", Sample, Alone, 40, Programs(mounts::litmus_on_two))
+    suite("litmus/2", Sample, Alone, 30, Programs(mounts::litmus_on_two))
         .about("litmus and stress tests on two nodes"),
-    suite("jvm/1", Sample, Alone, 40, Rust(LAUNCHER.part("1/3"), jvm::launcher))
+    suite("jvm/1", Sample, Alone, 30, Rust(LAUNCHER.part("1/3"), jvm::launcher))
         .about("a third of the tests of scifs java"),
-    suite("python/package", Sample, Light, 350, Programs(python::package))
+    suite("python/package", Sample, Light, 310, Programs(python::package))
         .about("the Python package: ruff, mypy and pytest"),
-    suite("readme", Sample, Light, 10, Programs(readme::examples)).about("the examples of the README"),
+    suite("readme", Sample, Light, 20, Programs(readme::examples)).about("the examples of the README"),
     suite("chaos/expulsions", Sample, Busy, 50, Programs(chaos::expulsions))
         .about("databases keep their commits when nodes are expelled"),
-    suite("verbs/units", Sample, Light, 40, Rust(RDMA, guests::units))
+    suite("verbs/units", Sample, Light, 30, Rust(RDMA, guests::units))
         .about("unit tests on soft-RoCE, in a guest"),
-    suite("verbs/mounts", Sample, Busy, 180, Programs(guests::mounts))
+    suite("verbs/mounts", Sample, Busy, 150, Programs(guests::mounts))
         .about("two mounts share mappings over soft-RoCE, in a guest"),
-    suite("lint", EveryCommit, Busy, 440, Sources(sources::lint)).about("clippy, with warnings as errors"),
-    suite("licences", EveryCommit, Light, 5, Sources(sources::licences))
+    suite("lint", EveryCommit, Busy, 300, Sources(sources::lint)).about("clippy, with warnings as errors"),
+    suite("licences", EveryCommit, Light, 10, Sources(sources::licences))
         .about("licences and sources of dependencies"),
-    suite("host/2", EveryCommit, Busy, 200, Rust(SCENARIOS.part("2/4"), rust::on_host))
+    suite("host/2", EveryCommit, Busy, 300, Rust(SCENARIOS.part("2/4"), rust::on_host))
         .about("a quarter of the model checks, simulations and integration tests"),
-    suite("host/3", EveryCommit, Busy, 200, Rust(SCENARIOS.part("3/4"), rust::on_host))
+    suite("host/3", EveryCommit, Busy, 440, Rust(SCENARIOS.part("3/4"), rust::on_host))
         .about("a quarter of the model checks, simulations and integration tests"),
-    suite("host/4", EveryCommit, Busy, 200, Rust(SCENARIOS.part("4/4"), rust::on_host))
+    suite("host/4", EveryCommit, Busy, 380, Rust(SCENARIOS.part("4/4"), rust::on_host))
         .about("a quarter of the model checks, simulations and integration tests"),
-    suite("hostile", EveryCommit, Light, 60, Rust(HOSTILE, rust::one_by_one))
+    suite("hostile", EveryCommit, Light, 80, Rust(HOSTILE, rust::one_by_one))
         .about("stopping and killing nodes and processes"),
-    suite("chaos/replicas", EveryCommit, Busy, 100, Programs(chaos::two_replicas))
+    suite("chaos/replicas", EveryCommit, Busy, 200, Programs(chaos::two_replicas))
         .about("all kinds of fault, including kills, with two replicas"),
-    suite("old-kernel", EveryCommit, Busy, 80, Programs(guests::old_kernel))
+    suite("old-kernel", EveryCommit, Busy, 110, Programs(guests::old_kernel))
         .about("no store is lost on Debian 13's kernel, in a guest"),
-    suite("vm/litmus", EveryCommit, Alone, 90, Programs(vm::litmus))
+    suite("vm/litmus", EveryCommit, Alone, 160, Programs(vm::litmus))
         .about("litmus and stress tests on combinations of access paths"),
-    suite("vm/files", EveryCommit, Light, 50, Programs(vm::files))
+    suite("vm/files", EveryCommit, Light, 140, Programs(vm::files))
         .about("fsx and random operations on the fast path"),
-    suite("vm/kills", EveryCommit, Light, 5, Programs(vm::kills))
+    suite("vm/kills", EveryCommit, Light, 10, Programs(vm::kills))
         .about("processes are killed while they write"),
-    suite("posix/data", EveryCommit, Light, 190, Programs(posix::data))
+    suite("posix/data", EveryCommit, Light, 160, Programs(posix::data))
         .about("fsx, random operations and fio on three mounts"),
     suite("posix/clients", EveryCommit, Light, 10, Rust(CLIENTS, posix::clients))
         .about("fsx while client nodes are killed"),
-    suite("exec", EveryCommit, Busy, 150, Rust(EXEC, rust::exec))
+    suite("exec", EveryCommit, Busy, 90, Rust(EXEC, rust::exec))
         .about("Go, static, musl and Python programs under scifs exec"),
-    suite("jvm/2", EveryCommit, Alone, 60, Rust(LAUNCHER.part("2/3"), jvm::launcher))
+    suite("jvm/2", EveryCommit, Alone, 100, Rust(LAUNCHER.part("2/3"), jvm::launcher))
         .about("a third of the tests of scifs java"),
-    suite("jvm/3", EveryCommit, Alone, 60, Rust(LAUNCHER.part("3/3"), jvm::launcher))
+    suite("jvm/3", EveryCommit, Alone, 30, Rust(LAUNCHER.part("3/3"), jvm::launcher))
         .about("a third of the tests of scifs java"),
-    suite("junit/units", EveryCommit, Busy, 80, Programs(jvm::units))
+    suite("junit/units", EveryCommit, Busy, 40, Programs(jvm::units))
         .about("the format and unit tests of the JVM adapter"),
-    suite("junit/differential", EveryCommit, Busy, 410, Programs(jvm::differential))
+    suite("junit/differential", EveryCommit, Busy, 390, Programs(jvm::differential))
         .about("test programs print the same as under plain java"),
-    suite("junit/acceptance", EveryCommit, Busy, 370, Programs(jvm::acceptance))
+    suite("junit/acceptance", EveryCommit, Busy, 350, Programs(jvm::acceptance))
         .about("the adapter's API, heap, forwarding and debugging"),
-    suite("junit/applications", Remainder, Busy, 250, Programs(jvm::applications))
+    suite("junit/memory-model", EveryCommit, Busy, 200, Programs(jvm::memory_model))
+        .about("jcstress with its actors in different JVMs, and seeded bugs"),
+    suite("junit/applications", Remainder, Busy, 240, Programs(jvm::applications))
         .about("Spring Boot, Lucene, Jetty and others on two machines"),
-    suite("junit/servers", Remainder, Busy, 250, Programs(jvm::servers)).about("Java servers under load"),
-    suite("litmus/4", Remainder, Alone, 50, Programs(mounts::litmus_on_four))
+    suite("junit/servers", Remainder, Busy, 150, Programs(jvm::servers)).about("Java servers under load"),
+    suite("litmus/4", Remainder, Alone, 40, Programs(mounts::litmus_on_four))
         .about("litmus and stress tests on four nodes"),
-    suite("vm/scattered", Remainder, Light, 30, Programs(vm::scattered))
+    suite("vm/scattered", Remainder, Light, 20, Programs(vm::scattered))
         .about("more scattered pages than a process can have mappings"),
-    suite("posix/pjdfstest", Remainder, Light, 60, Programs(posix::pjdfstest))
+    suite("posix/pjdfstest", Remainder, Light, 190, Programs(posix::pjdfstest))
         .about("the POSIX file system test suite"),
-    suite("chaos/plain", Remainder, Busy, 150, Programs(chaos::without_replicas))
+    suite("chaos/plain", Remainder, Busy, 400, Programs(chaos::without_replicas))
         .about("pauses, partitions, joins and leaves without replicas"),
-    suite("chaos/3-replicas", Remainder, Busy, 60, Programs(chaos::three_replicas))
+    suite("chaos/3-replicas", Remainder, Busy, 110, Programs(chaos::three_replicas))
         .about("kills with three replicas"),
-    suite("chaos/checker", Remainder, Light, 40, Rust(CHAOS, chaos::checker))
+    suite("chaos/checker", Remainder, Light, 20, Rust(CHAOS, chaos::checker))
         .about("the chaos test notices lost data"),
-    suite("python/benchmarks", Remainder, Light, 80, Programs(python::benchmarks))
+    suite("python/benchmarks", Remainder, Light, 210, Programs(python::benchmarks))
         .about("the comparisons with Dask, Redis and Ray"),
     suite("whiteboard", Remainder, Light, 30, Programs(python::whiteboard))
         .about("the whiteboard example, in two Chromium windows"),
-    suite("wheel", Remainder, Busy, 200, Programs(python::wheel))
+    suite("wheel", Remainder, Busy, 280, Programs(python::wheel))
         .about("the wheel as an ordinary user, with Ray and Dask"),
-    suite("slurm", Remainder, Light, 100, Programs(slurm::slurm))
+    suite("slurm", Remainder, Light, 80, Programs(slurm::slurm))
         .about("jobs under Slurm and Open MPI, as an ordinary user"),
-    suite("containers", Remainder, Light, 150, Programs(packaging::containers))
+    suite("containers", Remainder, Light, 90, Programs(packaging::containers))
         .about("the image and the chart's pods, under podman"),
-    suite("chart", Remainder, Light, 60, Programs(packaging::chart))
+    suite("chart", Remainder, Light, 100, Programs(packaging::chart))
         .about("the Helm chart on a real API server; needs micromamba"),
-    suite("package", Remainder, Light, 200, Programs(packaging::package))
+    suite("package", Remainder, Light, 180, Programs(packaging::package))
         .about("the packages, installed in a new Debian root"),
-    suite("demo", Remainder, Alone, 250, Programs(readme::demo)).about("cargo xtask demo"),
-    suite("guest", Remainder, Light, 150, Rust(GUEST, rust::one_by_one)).about("the QEMU guest runner"),
-    suite("rxe", Remainder, Light, 60, Programs(guests::rxe)).about("the soft-RoCE scripts, in a guest"),
-    suite("nbd", Remainder, Light, 150, Programs(guests::nbd))
+    suite("demo", Remainder, Alone, 260, Programs(readme::demo)).about("cargo xtask demo"),
+    suite("guest", Remainder, Light, 320, Rust(GUEST, rust::one_by_one)).about("the QEMU guest runner"),
+    suite("rxe", Remainder, Light, 220, Programs(guests::rxe)).about("the soft-RoCE scripts, in a guest"),
+    suite("nbd", Remainder, Light, 90, Programs(guests::nbd))
         .about("ext4, swap and live migration on block device exports"),
-    suite("verbs/conformance", Remainder, Light, 150, Programs(guests::conformance))
+    suite("verbs/conformance", Remainder, Light, 130, Programs(guests::conformance))
         .about("fabric conformance over soft-RoCE"),
-    suite("verbs/lossy", Remainder, Light, 150, Programs(guests::lossy_conformance))
+    suite("verbs/lossy", Remainder, Light, 60, Programs(guests::lossy_conformance))
         .about("fabric conformance over soft-RoCE with packet loss"),
-    suite("verbs/apps", Remainder, Light, 80, Programs(guests::apps))
+    suite("verbs/apps", Remainder, Light, 400, Programs(guests::apps))
         .about("ten C programs on two nodes over soft-RoCE"),
-    suite("verbs/java", Remainder, Busy, 100, Programs(guests::java)).about("a Java job over soft-RoCE"),
+    suite("verbs/java", Remainder, Busy, 120, Programs(guests::java)).about("a Java job over soft-RoCE"),
 ];
 
 fn check_tiers(runner: &Runner) -> Result<(), Error> {

@@ -54,7 +54,7 @@ final class Machines {
   /** The optimizing compiler would use most of the processor time of a short program. */
   static final List<String> SHORT_RUN = Job.FULL ? List.of() : List.of("-XX:TieredStopAtLevel=1");
 
-  private static final Path ADAPTER = Path.of("..").toAbsolutePath().normalize();
+  static final Path ADAPTER = Path.of("..").toAbsolutePath().normalize();
 
   private static Machines shared;
 
