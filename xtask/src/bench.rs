@@ -203,6 +203,7 @@ fn java_command() -> Command {
     let mut command = Command::new("java");
     java::export_agent(&mut command).arg("-jar").arg(jar());
     command.arg("--scifs").arg(paths::target().join("release/scifs"));
+    command.arg("--work").arg(paths::target().join("bench-applications"));
     command
 }
 

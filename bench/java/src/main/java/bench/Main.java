@@ -1,6 +1,7 @@
 package bench;
 
 import bench.Report.Row;
+import bench.applications.Size;
 import bench.libraries.LuceneSearch;
 import java.io.File;
 import java.nio.file.Files;
@@ -14,8 +15,6 @@ import java.util.concurrent.TimeUnit;
 
 /** Runs each workload in child processes, with its baseline, and prints the comparison. */
 public final class Main {
-  private static final List<String> BENCHMARKS =
-      List.of("programs", "scaling", "matrix", "map", "call", "stream", "log", "startup");
   private static final List<String> MODELS = List.of("strict", "lazy");
   private static final int TIMEOUT_SECONDS = 600;
   private static final int STARTUP_ROUNDS = 5;
@@ -30,25 +29,16 @@ public final class Main {
   }
 
   public static void main(String[] args) throws Exception {
-    List<String> names = new ArrayList<>(List.of(args));
-    boolean json = names.remove("--json");
-    int option = names.indexOf("--scifs");
-    String scifs = option >= 0 && option + 1 < names.size() ? names.remove(option + 1) : null;
-    names.remove("--scifs");
-    if (scifs == null || !BENCHMARKS.containsAll(names)) {
-      System.err.println(
-          "usage: scifs-bench.jar --scifs BINARY [--json] ["
-              + String.join("|", BENCHMARKS)
-              + "]...");
-      System.exit(2);
-    }
+    Options options = parseOrExit(args);
     Runtime.getRuntime()
         .addShutdownHook(
             new Thread(() -> ProcessHandle.current().children().forEach(Main::terminate)));
-    Main main = new Main(scifs);
-    for (String name : names.isEmpty() ? BENCHMARKS : names) {
+    Main main = new Main(options.scifs());
+    for (String name : options.benchmarks()) {
       System.err.println("running " + name);
       switch (name) {
+        case "applications" -> new ApplicationBenchmark(options, main.report, Size.SHORT).run();
+        case "long" -> new ApplicationBenchmark(options, main.report, Size.LONG).run();
         case "programs" -> main.inScratchDirectory(main::programs);
         case "scaling" -> main.inScratchDirectory(main::scaling);
         case "matrix" -> main.matrix();
@@ -59,16 +49,25 @@ public final class Main {
         default -> main.startup();
       }
     }
-    System.out.print(json ? main.report.json() : main.report.table());
+    System.out.print(options.json() ? main.report.json() : main.report.table());
+    if (main.report.hasFailures()) {
+      System.exit(1);
+    }
+  }
+
+  private static Options parseOrExit(String[] args) {
+    try {
+      return Options.parse(args);
+    } catch (IllegalArgumentException error) {
+      System.err.println(error.getMessage());
+      System.err.print(Options.usage());
+      System.exit(2);
+      throw error;
+    }
   }
 
   private void programs(Path directory) throws Exception {
     List<Row> oneJvm = new ArrayList<>();
-    for (String kernel : Kernels.NAMES) {
-      Result plain = plain(Kernels.class, kernel).get(kernel);
-      Result adapted = adapted(1, Kernels.class, kernel).get(kernel);
-      oneJvm.add(compare(kernel + ": one JVM", "ms", plain, adapted));
-    }
     LuceneSearch.createIndex(directory);
     List<Row> firstRounds = new ArrayList<>();
     for (String name : Rounds.LIBRARIES) {
@@ -77,8 +76,8 @@ public final class Main {
       firstRounds.add(rows.firstRound());
     }
     program("raytracer", "2", directory);
-    addMean("one JVM", oneJvm);
-    addMean("two JVMs, first round", firstRounds);
+    report.addMean("one JVM", oneJvm);
+    report.addMean("two JVMs, first round", firstRounds);
   }
 
   private record ProgramRows(Row oneJvm, Row firstRound) {}
@@ -109,11 +108,6 @@ public final class Main {
             costs.daemon(),
             costs.waiting()));
     return new ProgramRows(oneJvm, first);
-  }
-
-  private void addMean(String name, List<Row> rows) {
-    double meanLog = rows.stream().mapToDouble(row -> Math.log(row.ratio())).average().orElse(0);
-    report.add(new Row(name + ": geometric mean", "x", 1, Math.exp(meanLog)));
   }
 
   /** The difference between a long run and a short one leaves the steady state. */
@@ -284,7 +278,7 @@ public final class Main {
   }
 
   /** Sends SIGTERM first, so that the launcher can unmount its cluster. */
-  private static void terminate(ProcessHandle process) {
+  static void terminate(ProcessHandle process) {
     List<ProcessHandle> descendants = process.descendants().toList();
     process.destroy();
     process.onExit().completeOnTimeout(process, 15, TimeUnit.SECONDS).join().destroyForcibly();

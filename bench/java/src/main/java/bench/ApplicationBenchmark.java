@@ -1,0 +1,213 @@
+package bench;
+
+import bench.Report.Failure;
+import bench.Report.Row;
+import bench.applications.Application;
+import bench.applications.Invocation;
+import bench.applications.Output;
+import bench.applications.Preparation;
+import bench.applications.Size;
+import bench.applications.WorkDirectory;
+import java.io.IOException;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.util.ArrayList;
+import java.util.EnumMap;
+import java.util.List;
+import java.util.Locale;
+import java.util.Map;
+import java.util.Objects;
+import java.util.concurrent.TimeUnit;
+
+/** Times unmodified applications as whole processes, in plain Java and under {@code scifs java}. */
+final class ApplicationBenchmark {
+  private enum Mode {
+    PLAIN("plain"),
+    ONE_JVM("one JVM"),
+    TWO_JVMS("two JVMs");
+
+    private final String label;
+
+    Mode(String label) {
+      this.label = label;
+    }
+  }
+
+  /** A run has failed, exceeded the time limit or produced the wrong output. */
+  private static final class FailedRun extends Exception {
+    private static final long serialVersionUID = 1;
+
+    FailedRun(String reason) {
+      super(reason);
+    }
+  }
+
+  private final Options options;
+  private final Report report;
+  private final Size size;
+  private final WorkDirectory work;
+  private final List<Mode> adaptedModes;
+
+  ApplicationBenchmark(Options options, Report report, Size size) {
+    this.options = options;
+    this.report = report;
+    this.size = size;
+    this.work = new WorkDirectory(options.work());
+    this.adaptedModes =
+        size == Size.SHORT ? List.of(Mode.ONE_JVM, Mode.TWO_JVMS) : List.of(Mode.TWO_JVMS);
+  }
+
+  void run() throws InterruptedException {
+    List<Map<Mode, Row>> results = new ArrayList<>();
+    for (Application application : options.applications()) {
+      if (application.supports(size)) {
+        results.add(measure(application));
+      }
+    }
+    for (Mode mode : adaptedModes) {
+      List<Row> rows = results.stream().map(it -> it.get(mode)).filter(Objects::nonNull).toList();
+      // A mean without the applications that failed or timed out would look better than it is.
+      if (rows.size() == results.size() && rows.size() > 1) {
+        report.addMean(title(rows.size() + " applications") + ", " + mode.label, rows);
+      }
+    }
+  }
+
+  /** Reports on an application, and returns the rows of the modes in which all runs succeeded. */
+  private Map<Mode, Row> measure(Application application) throws InterruptedException {
+    String title = title(application.label());
+    try {
+      Invocation invocation = new Preparation(work).prepare(application, size);
+      Path directory = work.runs(application.label() + "-" + lowerCase(size));
+      Map<Mode, Row> rows = new Series(title, invocation, application.output(), directory).run();
+      rows.values().forEach(report::add);
+      return rows;
+    } catch (IOException error) {
+      System.err.println("  " + title + ": " + error);
+      report.addFailure(new Failure(title, error.toString()));
+      return Map.of();
+    }
+  }
+
+  private String title(String name) {
+    return size == Size.LONG ? name + ", long" : name;
+  }
+
+  private static String lowerCase(Enum<?> constant) {
+    return constant.name().toLowerCase(Locale.ROOT);
+  }
+
+  /** All runs of one application. */
+  private final class Series {
+    private final String title;
+    private final Invocation invocation;
+    private final Output output;
+    private final Path directory;
+
+    /** The times so far. A mode is removed when a run fails, and is not tried again. */
+    private final Map<Mode, List<Double>> seconds = new EnumMap<>(Mode.class);
+
+    /** The output of the first run, which is in plain Java. It is null until then. */
+    private List<String> expected;
+
+    Series(String title, Invocation invocation, Output output, Path directory) {
+      this.title = title;
+      this.invocation = invocation;
+      this.output = output;
+      this.directory = directory;
+      seconds.put(Mode.PLAIN, new ArrayList<>());
+      for (Mode mode : adaptedModes) {
+        seconds.put(mode, new ArrayList<>());
+      }
+    }
+
+    Map<Mode, Row> run() throws IOException, InterruptedException {
+      // The modes alternate, so that a change in the load of the machine affects them all.
+      for (int round = 1; round <= options.rounds(); round++) {
+        for (Mode mode : List.copyOf(seconds.keySet())) {
+          attempt(mode, round);
+          if (!seconds.containsKey(Mode.PLAIN)) {
+            // Without a baseline, neither the times nor the output can be compared.
+            return Map.of();
+          }
+        }
+      }
+      double plain = Timing.median(seconds.get(Mode.PLAIN));
+      Map<Mode, Row> rows = new EnumMap<>(Mode.class);
+      for (Mode mode : adaptedModes) {
+        if (seconds.containsKey(mode)) {
+          rows.put(mode, new Row(name(mode), "s", plain, Timing.median(seconds.get(mode))));
+        }
+      }
+      return rows;
+    }
+
+    private String name(Mode mode) {
+      return title + ": " + mode.label;
+    }
+
+    private void attempt(Mode mode, int round) throws IOException, InterruptedException {
+      System.err.printf("  %s, round %d of %d ... ", name(mode), round, options.rounds());
+      Path run = Files.createDirectory(directory.resolve(lowerCase(mode) + "-" + round));
+      try {
+        double elapsed = time(command(mode), run);
+        check(run);
+        seconds.get(mode).add(elapsed);
+        System.err.printf(Locale.ROOT, "%.1f s%n", elapsed);
+        // The output can be large. That of the first round is enough to examine a difference.
+        if (round > 1) {
+          WorkDirectory.delete(run);
+        }
+      } catch (FailedRun failure) {
+        seconds.remove(mode);
+        System.err.println("FAILED: " + failure.getMessage());
+        report.addFailure(new Failure(name(mode), failure.getMessage() + "; see " + run));
+      }
+    }
+
+    private List<String> command(Mode mode) {
+      return switch (mode) {
+        case PLAIN -> invocation.plainCommand();
+        case ONE_JVM -> invocation.command(List.of(options.scifs(), "java", "--nodes", "1"));
+        case TWO_JVMS -> invocation.command(List.of(options.scifs(), "java", "--nodes", "2"));
+      };
+    }
+
+    private void check(Path run) throws IOException, FailedRun {
+      List<String> lines = output.read(run);
+      // Some applications exit with 0 after an error, and two empty results would be equal.
+      if (lines.isEmpty()) {
+        throw new FailedRun("the expected output is missing");
+      }
+      if (expected == null) {
+        expected = lines;
+      } else if (!lines.equals(expected)) {
+        throw new FailedRun("the output differs from that of the first run in plain Java");
+      }
+    }
+  }
+
+  /** Runs a command in a directory, and returns the seconds from its start to its exit. */
+  private double time(List<String> command, Path directory)
+      throws IOException, InterruptedException, FailedRun {
+    Files.writeString(directory.resolve("command"), String.join(" ", command) + "\n");
+    ProcessBuilder builder =
+        new ProcessBuilder(command)
+            .directory(directory.toFile())
+            .redirectOutput(directory.resolve(Output.STDOUT).toFile())
+            .redirectError(directory.resolve(Output.STDERR).toFile());
+    builder.environment().put("JAVA_HOME", System.getProperty("java.home"));
+    long start = System.nanoTime();
+    Process process = builder.start();
+    process.getOutputStream().close();
+    if (!process.waitFor(options.timeoutSeconds(), TimeUnit.SECONDS)) {
+      Main.terminate(process.toHandle());
+      throw new FailedRun("timed out after " + options.timeoutSeconds() + " s");
+    }
+    double elapsed = (System.nanoTime() - start) / 1e9;
+    if (process.exitValue() != 0) {
+      throw new FailedRun("exit code " + process.exitValue());
+    }
+    return elapsed;
+  }
+}

@@ -1,0 +1,138 @@
+package bench;
+
+import bench.applications.Application;
+import bench.applications.Size;
+import java.nio.file.Path;
+import java.util.ArrayList;
+import java.util.Arrays;
+import java.util.Iterator;
+import java.util.List;
+import java.util.stream.Collectors;
+
+/** The command line of {@link Main}. */
+record Options(
+    String scifs,
+    boolean json,
+    List<String> benchmarks,
+    Path work,
+    List<Application> applications,
+    int rounds,
+    int timeoutSeconds) {
+  private static final List<String> BENCHMARKS =
+      List.of(
+          "applications",
+          "long",
+          "programs",
+          "scaling",
+          "matrix",
+          "map",
+          "call",
+          "stream",
+          "log",
+          "startup");
+  private static final String DEFAULT_WORK = "target/bench-applications";
+  private static final int DEFAULT_TIMEOUT_SECONDS = 600;
+
+  /** The first run of an application rewrites its classes. The median of three leaves it out. */
+  private static final int DEFAULT_ROUNDS = 3;
+
+  static String usage() {
+    String applications =
+        Arrays.stream(Application.values())
+            .map(Application::label)
+            .collect(Collectors.joining(","));
+    return """
+        usage: scifs-bench.jar --scifs BINARY [--json] [OPTION]... [BENCHMARK]...
+        benchmarks: %s
+        options of the benchmarks applications and long:
+          --only NAMES       some of %s
+          --rounds N         how often to run each application in each way (default: %d)
+          --timeout SECONDS  the limit for one run (default: %d)
+          --work DIR         where to keep downloads, inputs and output (default: %s)
+        """
+        .formatted(
+            String.join(" ", BENCHMARKS),
+            applications,
+            DEFAULT_ROUNDS,
+            DEFAULT_TIMEOUT_SECONDS,
+            DEFAULT_WORK);
+  }
+
+  /** Throws {@link IllegalArgumentException}, with a message for the user, if a word is invalid. */
+  static Options parse(String[] args) {
+    String scifs = null;
+    boolean json = false;
+    List<String> benchmarks = new ArrayList<>();
+    Path work = Path.of(DEFAULT_WORK);
+    List<Application> only = new ArrayList<>();
+    int rounds = DEFAULT_ROUNDS;
+    int timeoutSeconds = DEFAULT_TIMEOUT_SECONDS;
+    Iterator<String> words = List.of(args).iterator();
+    while (words.hasNext()) {
+      String word = words.next();
+      switch (word) {
+        case "--scifs" -> scifs = program(value(word, words));
+        case "--json" -> json = true;
+        case "--work" -> work = Path.of(value(word, words));
+        case "--only" -> only.addAll(applications(value(word, words)));
+        case "--rounds" -> rounds = positiveValue(word, words);
+        case "--timeout" -> timeoutSeconds = positiveValue(word, words);
+        default -> benchmarks.add(benchmark(word));
+      }
+    }
+    if (scifs == null) {
+      throw new IllegalArgumentException("--scifs is required");
+    }
+    List<Application> applications =
+        only.isEmpty() ? List.of(Application.values()) : only.stream().distinct().toList();
+    if (benchmarks.contains("long")
+        && applications.stream().noneMatch(it -> it.supports(Size.LONG))) {
+      throw new IllegalArgumentException("none of the selected applications has a long run");
+    }
+    if (benchmarks.isEmpty()) {
+      // A user who selects applications does not want to wait for the other benchmarks.
+      benchmarks.addAll(only.isEmpty() ? BENCHMARKS : List.of("applications", "long"));
+    }
+    return new Options(scifs, json, benchmarks, work, applications, rounds, timeoutSeconds);
+  }
+
+  private static String value(String option, Iterator<String> words) {
+    if (!words.hasNext()) {
+      throw new IllegalArgumentException(option + " needs a value");
+    }
+    return words.next();
+  }
+
+  private static int positiveValue(String option, Iterator<String> words) {
+    String value = value(option, words);
+    if (!value.matches("[1-9][0-9]{0,8}")) {
+      throw new IllegalArgumentException(option + " needs a positive number, not " + value);
+    }
+    return Integer.parseInt(value);
+  }
+
+  private static String program(String name) {
+    // Applications run in directories of their own, where a relative path would be wrong.
+    return name.contains("/") ? Path.of(name).toAbsolutePath().toString() : name;
+  }
+
+  private static String benchmark(String name) {
+    if (!BENCHMARKS.contains(name)) {
+      throw new IllegalArgumentException("unknown benchmark or option: " + name);
+    }
+    return name;
+  }
+
+  private static List<Application> applications(String labels) {
+    return Arrays.stream(labels.split(",", -1)).map(Options::application).toList();
+  }
+
+  private static Application application(String label) {
+    for (Application application : Application.values()) {
+      if (application.label().equals(label)) {
+        return application;
+      }
+    }
+    throw new IllegalArgumentException("unknown application: " + label);
+  }
+}
