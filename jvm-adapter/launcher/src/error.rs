@@ -31,6 +31,11 @@ pub(crate) enum JavaError {
     Image { home: PathBuf, status: ExitStatus, output: String },
     #[error("{0}, or pass --trust-heap-writers to every rank")]
     UntrustedHeap(scifs_heap::Error),
+    #[error(
+        "the objects in {0} have the format of an earlier version of SciFS; export their data with that \
+         version, or delete the file"
+    )]
+    OldHeap(PathBuf),
     #[error(transparent)]
     Heap(#[from] scifs_heap::Error),
     #[error(transparent)]
@@ -42,7 +47,7 @@ impl CommandError for JavaError {
         match self {
             Self::NoAdapter { .. } | Self::NoCache(_) | Self::DebugListener { .. } => Exit::System,
             Self::Heap(scifs_heap::Error::Size { .. }) => Exit::Usage,
-            Self::Image { .. } | Self::Heap(_) => Exit::Failed,
+            Self::Image { .. } | Self::OldHeap(_) | Self::Heap(_) => Exit::Failed,
             Self::Job(error) => error.exit(),
             _ => Exit::Usage,
         }

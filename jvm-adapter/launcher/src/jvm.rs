@@ -1,6 +1,7 @@
 //! The JVM as the runtime of a job: its heap and its command line.
 
 use std::ffi::{OsStr, OsString};
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
@@ -15,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::arguments::without_jar_option;
 use super::error::JavaError;
 use super::inspection::{JvmInspector, debug_socket};
+use super::naming::Namer;
 
 /// Every heap takes its size from the cluster's 32 TiB of address space, even while it is empty.
 const DEFAULT_HEAP_BYTES_MAX: u64 = 1 << 40;
@@ -59,6 +61,9 @@ impl Runtime for Java {
         let writers = if self.trusts_heap_writers { Writers::Any } else { Writers::OnlyThisUser };
         let options =
             OpenOptions { size_max: bytes, is_lazy: self.consistency == Consistency::Lazy, writers };
+        if File::open(path).ok().and_then(Namer::open).is_some_and(|mut namer| namer.has_old_java_objects()) {
+            return Err(JavaError::OldHeap(path.into()).into());
+        }
         // This only gives an early error. Each JVM checks the file that it opens itself.
         match Heap::open_with(path, options) {
             Ok(_) => Ok(()),

@@ -80,8 +80,8 @@ pub struct Args {
     /// The size of the shared heap, such as 512M or 8G (default: 7/8 of the cluster's memory, up to 1T)
     #[arg(long, value_name = "SIZE", value_parser = parse_bytes)]
     heap: Option<u64>,
-    /// The consistency model of a new heap's primitive arrays: lazy lets several nodes write to one page at
-    /// once; use strict if threads race on elements
+    /// The consistency model of a new heap's primitive arrays of 1 MiB or more: lazy lets several nodes write
+    /// to one page at once; use strict if threads race on their elements
     #[arg(long, value_name = "MODEL", default_value = "lazy", value_parser = parse_consistency)]
     consistency: Consistency,
     /// Use a heap that outlives the job and that other jobs can share, in or relative to DIR; it is created

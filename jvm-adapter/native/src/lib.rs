@@ -32,7 +32,7 @@ use failure::fail;
 type Outcome<T> = Result<T, jni::errors::Error>;
 
 const PAGE_BYTES: usize = 4096;
-/// Two for each group of `scifs.jvm.runtime.type.Allocator`. An unused one reserves nothing.
+/// Three for each group of `scifs.jvm.runtime.type.Allocator`. An unused one reserves nothing.
 const ALLOCATORS: usize = 128;
 
 struct Attachment {
@@ -109,8 +109,9 @@ macro_rules! export {
     };
 }
 
-// The module follows the macro, which it uses.
+// The modules follow the macro, which they use.
 mod messages;
+mod process;
 
 export! {
     fn open(path: JString, trusts_writers: jboolean, report: jint) -> jlong;
@@ -127,6 +128,7 @@ export! {
     fn save_cached(directory: JString, name: JString, input: jbyte[], output: jbyte[]) -> JString;
     fn prefetch(address: jlong, bytes: jlong);
     fn prefetch_for_writing(address: jlong, bytes: jlong);
+    fn prefetch_ranges(ranges: jlong[], is_for_writing: jboolean);
     fn is_marked(address: jlong) -> jboolean;
     fn abort(reason: JString);
     fn define_type(name: JString, description: JString, size: jint, references: jint[], element_bytes: jint, is_immutable: jboolean) -> jint;
@@ -287,6 +289,21 @@ fn prefetch(_: &mut Env<'_>, _: JClass<'_>, address: jlong, bytes: jlong) -> Out
 fn prefetch_for_writing(_: &mut Env<'_>, _: JClass<'_>, address: jlong, bytes: jlong) -> Outcome<()> {
     // After a failure, the access faults the pages in or reports the error.
     let _ = scifs_client::raw::prefetch_vectored(&[(address as usize, bytes as usize, Mode::Write)]);
+    Ok(())
+}
+
+fn prefetch_ranges(
+    env: &mut Env<'_>,
+    _: JClass<'_>,
+    ranges: JLongArray<'_>,
+    is_for_writing: jboolean,
+) -> Outcome<()> {
+    let mut words = vec![0; ranges.len(env)?];
+    ranges.get_region(env, 0, &mut words)?;
+    let mode = if is_for_writing { Mode::Write } else { Mode::Read };
+    let ranges: Vec<_> = words.chunks(2).map(|range| (range[0] as usize, range[1] as usize, mode)).collect();
+    // After a failure, the accesses fault the pages in or report the error.
+    let _ = scifs_client::raw::prefetch_vectored(&ranges);
     Ok(())
 }
 

@@ -7,6 +7,8 @@ use scifs_heap::{DescribedType, Elements, HEADER_BYTES};
 
 /// How the name of every type of a Java program starts.
 pub(super) const JAVA_PREFIX: &str = "java ";
+/// The first type that the JVMs of a job define.
+pub(super) const CHANGE_LOG_PREFIX: &str = "java CHANGE_LOG ";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
@@ -15,6 +17,7 @@ pub(super) enum Role {
     /// Stands for an object of which each JVM has its own. Its elements say which.
     Symbol,
     RawMemory,
+    ChangeLog,
     /// The type of a program in another language.
     Foreign,
 }
@@ -41,7 +44,7 @@ impl Class {
         let mut lines = of.description.lines();
         let described = lines.next();
         let (role, name) = match of.name.splitn(4, ' ').collect::<Vec<_>>()[..] {
-            ["java", "INSTANCE" | "ARRAY" | "LARGE_ARRAY", _, key] => {
+            ["java", "INSTANCE" | "ARRAY" | "PAGED_ARRAY" | "LARGE_ARRAY", _, key] => {
                 (Role::Instance, described.unwrap_or(key))
             }
             ["java", "STATICS", _, key] => (Role::Statics, key),
@@ -52,6 +55,7 @@ impl Class {
             ["java", "RECIPE", ..] => (Role::Instance, "method handle"),
             ["java", "STUB", ..] => (Role::Instance, "JVM-internal object"),
             ["java", "MEMORY", ..] => (Role::RawMemory, ""),
+            ["java", "CHANGE_LOG", ..] => (Role::ChangeLog, ""),
             _ => (Role::Foreign, of.name.as_str()),
         };
         // The rest of the name of a lambda's class differs between JVMs.

@@ -12,7 +12,7 @@ use scifs::services::Sharing;
 use scifs_heap::{Content, Place, Survey};
 use serde::{Deserialize, Serialize};
 
-use class::{Class, JAVA_PREFIX, Role};
+use class::{CHANGE_LOG_PREFIX, Class, JAVA_PREFIX, Role};
 
 pub const PAGE_BYTES: usize = 4096;
 
@@ -40,6 +40,8 @@ pub enum Kind {
     Objects,
     Parking,
     RawMemory,
+    /// The log through which the JVMs tell each other what they have changed.
+    ChangeLog,
     Metadata,
     Unused,
 }
@@ -132,6 +134,11 @@ impl Namer {
         self.is_java
     }
 
+    /// Returns whether JVMs have used the heap before it had a log of changes. Their headers were shorter.
+    pub(crate) fn has_old_java_objects(&mut self) -> bool {
+        self.is_java && !self.survey.types().any(|of| of.name.starts_with(CHANGE_LOG_PREFIX))
+    }
+
     pub(crate) fn refresh(&mut self) {
         self.survey.refresh();
     }
@@ -219,6 +226,7 @@ impl Object {
         let name = &self.class.name;
         match self.class.role {
             Role::RawMemory => self.part(Kind::RawMemory, "raw memory".into()),
+            Role::ChangeLog => self.part(Kind::ChangeLog, "the log of changes".into()),
             Role::Statics => self.part(Kind::Objects, format!("the static fields of {name}")),
             _ => self.elements(range).unwrap_or_else(|| self.part(Kind::Objects, name.clone())),
         }
@@ -229,7 +237,7 @@ impl Object {
         let start = self.slot.start;
         let touches =
             |bytes: &Range<usize>| start + bytes.start < range.end && range.start < start + bytes.end;
-        if *role == Role::RawMemory {
+        if matches!(role, Role::RawMemory | Role::ChangeLog) {
             return add(parts, Some(self.overview(range)));
         }
         // Creating an object writes all of it. Its fields matter only if the page has moved too often for that.

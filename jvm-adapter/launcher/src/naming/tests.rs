@@ -63,6 +63,7 @@ fn other_types_get_the_best_available_name() {
         (object("java INSTANCE 1 (Main x", lambda, 16, Elements::None, 0), 24, "Main$$Lambda.arg$1"),
         (object("java LATIN1 0 ", "", 8, Elements::Bytes(1), 5), 24, "java.lang.String"),
         (object("java MEMORY 0 ", "", 8, Elements::Bytes(1024), 1), 100, "raw memory"),
+        (object("java CHANGE_LOG 0 ", "", 16, Elements::Bytes(1024), 1), 32, "the log of changes"),
         (object("java INSTANCE 1 Undescribed", "", 16, Elements::None, 0), 24, "Undescribed"),
         (object("cell", "", 16, Elements::None, 0), 8, "cell"),
         (object("\x1b[2J", "", 16, Elements::None, 0), 8, "\"\\u{1b}[2J\""),

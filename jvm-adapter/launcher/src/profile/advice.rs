@@ -37,6 +37,10 @@ pub fn advice(part: &Part, sharing: Sharing, has_diffs: bool) -> &'static str {
             "Threads in different JVMs meet at this lock or barrier. Do more work between two uses, give each \
              thread its own lock, or keep the threads in one JVM with --place PATTERN=RANK."
         }
+        (Kind::ChangeLog, _) => {
+            "The JVMs exchange their changes whenever their threads synchronize. Do more work between two \
+             meetings, or keep the threads in one JVM with --place PATTERN=RANK."
+        }
         (Kind::Parking, _) => {
             "Threads wake each other across JVMs. Hand work over in batches, or keep them in one JVM with \
              --place PATTERN=RANK."
@@ -69,7 +73,7 @@ pub fn advice(part: &Part, sharing: Sharing, has_diffs: bool) -> &'static str {
         }
         (Kind::Elements, Sharing::False) => {
             "JVMs write different elements of one page. Give each thread a contiguous part or its own array. \
-             With --consistency lazy, plain stores to primitive elements do not move the page."
+             With --consistency lazy, plain stores to a large array do not move the page."
         }
         (_, Sharing::False) => {
             "Different JVMs write neighbouring fields or objects. Accumulate in a local variable, or create \

@@ -13,4 +13,12 @@ final class Delay {
     long nanos = (start * 0x9E3779B97F4A7C15L >>> 32) % NANOS_MAX;
     while (System.nanoTime() - start < nanos) {}
   }
+
+  /**
+   * Lets a plain store reach other JVMs as it would reach other processors, at once. The memory
+   * model gives a yield no meaning, so the store is still a race.
+   */
+  static void letRace() {
+    Thread.yield();
+  }
 }

@@ -44,11 +44,13 @@ public final class Finals {
     public void writer() {
       Delay.random();
       whole = new Whole(1);
+      Delay.letRace();
     }
 
     @Actor
     public void reader(III_Result r) {
       Delay.random();
+      Delay.letRace();
       Whole seen = whole;
       r.r1 = seen == null ? -1 : seen.number;
       r.r2 = seen == null ? -1 : seen.part.value;
@@ -69,11 +71,13 @@ public final class Finals {
     public void writer() {
       Delay.random();
       text = "a".repeat(3);
+      Delay.letRace();
     }
 
     @Actor
     public void reader(L_Result r) {
       Delay.random();
+      Delay.letRace();
       r.r1 = text;
     }
   }

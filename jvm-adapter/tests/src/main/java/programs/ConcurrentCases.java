@@ -25,6 +25,7 @@ import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.CyclicBarrier;
 import java.util.concurrent.Exchanger;
+import java.util.concurrent.ForkJoinPool;
 import java.util.concurrent.LinkedBlockingDeque;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.LinkedTransferQueue;
@@ -359,5 +360,42 @@ public final class ConcurrentCases {
     long[] values = new long[4];
     parallel(4, id -> values[id] = ThreadLocalRandom.current().nextLong());
     print(Arrays.stream(values).distinct().count());
+  }
+
+  /** These classes have plain fields and elements, which they order with fences. */
+  public static void lockFreeClassesLoseNoWakeupAndNoStore() throws Exception {
+    int rounds = 300;
+    SynchronousQueue<Integer> requests = new SynchronousQueue<>();
+    LinkedTransferQueue<Integer> replies = new LinkedTransferQueue<>();
+    Exchanger<Integer> exchanger = new Exchanger<>();
+    ConcurrentSkipListMap<Integer, int[]> map = new ConcurrentSkipListMap<>();
+    int[] values = new int[rounds];
+    int[] wrong = new int[2];
+    Suite.parallel(
+        2,
+        id -> {
+          for (int round = 0; round < rounds; round++) {
+            if (id == 0) {
+              requests.put(round);
+              wrong[id] += replies.take() == round ? 0 : 1;
+              values[round] = round + 1;
+              map.put(round, values);
+            } else {
+              replies.transfer(requests.take());
+              while (map.get(round) == null) {}
+              wrong[id] += values[round] == round + 1 ? 0 : 1;
+            }
+            wrong[id] += exchanger.exchange(round) == round ? 0 : 1;
+          }
+        });
+    ForkJoinPool pool = new ForkJoinPool(1);
+    for (int round = 0; round < rounds; round++) {
+      // The next task arrives while the worker is going to sleep.
+      AtomicBoolean hasRun = new AtomicBoolean();
+      pool.execute(() -> hasRun.set(true));
+      while (!hasRun.get()) {}
+    }
+    pool.shutdown();
+    print(wrong);
   }
 }

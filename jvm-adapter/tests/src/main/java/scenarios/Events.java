@@ -134,7 +134,7 @@ public final class Events {
   public static void callsGoToTheData() throws Exception {
     print(Cluster.nodeOf(new long[1 << 20]));
     for (int node : new int[] {last(), 0, last()}) {
-      long[] data = Cluster.callAt(node, () -> LongStream.rangeClosed(1, 100_000).toArray());
+      long[] data = Cluster.callAt(node, () -> LongStream.rangeClosed(1, 200_000).toArray());
       long sum = Cluster.callAt(data, () -> Cluster.node() == node ? Arrays.stream(data).sum() : 0);
       Integer boxed = node;
       print(sum, Cluster.nodeOf(data) == node && Cluster.callAt(boxed, Cluster::node) == node);

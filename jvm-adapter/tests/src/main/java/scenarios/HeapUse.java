@@ -6,10 +6,15 @@ import static programs.Suite.print;
 import static programs.Suite.thrown;
 
 import java.util.ArrayDeque;
+import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.Deque;
+import java.util.HashMap;
+import java.util.List;
+import java.util.Map;
 import java.util.concurrent.CyclicBarrier;
 import programs.Suite;
+import scifs.Cluster;
 
 /** Workloads for the collector of the shared heap. */
 public final class HeapUse {
@@ -21,6 +26,8 @@ public final class HeapUse {
 
   private static final int MIB = 1 << 20;
   private static final Link[] ROOTS = new Link[3];
+  private static final List<Link> LIST = new ArrayList<>();
+  private static final Map<Integer, Link> MAP = new HashMap<>();
 
   private static Link link(int value, int bytes, Link next) {
     byte[] payload = new byte[bytes];
@@ -138,6 +145,8 @@ public final class HeapUse {
               for (int i = 0; i < 16; i++) {
                 ROOTS[0] = link(i, MIB / 16, ROOTS[0]);
               }
+              // Only what another JVM needs takes room in the shared heap.
+              Cluster.callAt((Cluster.node() + 1) % Cluster.size(), () -> countIntact(ROOTS[0]));
             }
             ROOTS[0] = null;
             print("no error");
@@ -161,5 +170,19 @@ public final class HeapUse {
           }
         });
     print(Arrays.stream(ROOTS).mapToInt(HeapUse::countIntact).toArray());
+  }
+
+  /** Keeps 120 MiB of small objects in collections that no other JVM uses. */
+  public static void manyObjects() {
+    int count = 60_000;
+    for (int i = 0; i < count; i++) {
+      LIST.add(link(i, 1000, null));
+      MAP.put(i, link(i, 1000, null));
+    }
+    int intact = 0;
+    for (int i = 0; i < count; i++) {
+      intact += countIntact(LIST.get(i)) + countIntact(MAP.get(i));
+    }
+    print(intact);
   }
 }

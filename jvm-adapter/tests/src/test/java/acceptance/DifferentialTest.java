@@ -16,6 +16,7 @@ import programs.ConcurrentCases;
 import programs.ExecutorCases;
 import programs.FileCases;
 import programs.HandleCases;
+import programs.HandoverCases;
 import programs.IoCases;
 import programs.JdkStateCases;
 import programs.LanguageCases;
@@ -63,7 +64,8 @@ class DifferentialTest {
           SetupCases.class,
           LoaderCases.class,
           HandleCases.class,
-          StoreCases.class);
+          StoreCases.class,
+          HandoverCases.class);
 
   /** What the optimizing compiler makes of the barriers matters to these. */
   private static final List<Class<?>> OF_BARRIERS =
@@ -76,7 +78,8 @@ class DifferentialTest {
           ConcurrentCases.class,
           LoopCases.class,
           ArraySharingCases.class,
-          StoreCases.class);
+          StoreCases.class,
+          HandoverCases.class);
 
   private static final List<Integer> SIZES = List.of(2, 4);
   private static final List<String> COLLECTORS = List.of("G1", "Parallel", "Serial", "Z");
@@ -127,8 +130,30 @@ class DifferentialTest {
     }
   }
 
+  static List<Arguments> arrayPrograms() {
+    return List.of(
+        arguments(ArrayCases.class, Jdk.at(0), "strict"),
+        arguments(ArraySharingCases.class, Jdk.at(1), "lazy"),
+        arguments(LoopCases.class, Jdk.at(1), "lazy"));
+  }
+
+  /** The programs' arrays are too small to be paged by default. */
+  @ParameterizedTest(name = "{0}, {1}, {2}")
+  @MethodSource("arrayPrograms")
+  void pagedArraysBehaveTheSame(Class<?> program, Jdk jdk, String model) throws Exception {
+    compare(jdk, 2, model, List.of("-Dscifs.pagedArrayBytes=1", Job.program(program)));
+  }
+
   static List<Jdk> jdks() {
     return Jdk.ALL;
+  }
+
+  /** Each version of the JDK has other algorithms in them. */
+  @ParameterizedTest
+  @MethodSource("jdks")
+  void lockFreeClassesWork(Jdk jdk) throws Exception {
+    String name = "lockFreeClassesLoseNoWakeupAndNoStore";
+    compare(jdk, 2, "lazy", List.of(Machines.SHORT_RUN, Job.program(ConcurrentCases.class, name)));
   }
 
   @ParameterizedTest

@@ -27,9 +27,9 @@ class EventTest {
       callsBehaveLikeTheCaller: 0
       callsBehaveLikeTheCaller: java.lang.InterruptedException
       callsGoToTheData: 0
-      callsGoToTheData: 5000050000 true
-      callsGoToTheData: 5000050000 true
-      callsGoToTheData: 5000050000 true
+      callsGoToTheData: 20000100000 true
+      callsGoToTheData: 20000100000 true
+      callsGoToTheData: 20000100000 true
       callsOfAnExecutor: [true, true, true, true] true
       callsOfAnExecutor: true
       messagesFollowStores: 50 1 0

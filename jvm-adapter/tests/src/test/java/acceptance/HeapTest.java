@@ -44,6 +44,13 @@ class HeapTest {
   }
 
   @Test
+  void collectionsOfOneJvmExceedItsHeap() throws Exception {
+    List<String> program = Job.program(HeapUse.class, "manyObjects");
+    Job.Result plain = Job.plain(Jdk.oldest(), "-Xmx512m", program).assertExit(0);
+    Job.distributed(Jdk.oldest(), 1, "-Xmx64m", program).assertMatches(plain);
+  }
+
+  @Test
   void liveDataExceedsOneJvmAndOneNode(@TempDir Path directory) throws Exception {
     Jdk jdk = Jdk.oldest();
     List<String> program = Job.program(HeapUse.class, "liveData");

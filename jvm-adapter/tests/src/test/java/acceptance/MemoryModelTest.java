@@ -31,27 +31,28 @@ class MemoryModelTest {
       List.of(
           new SeededBug(
               "Atomics.IncrementOfAnElement",
-              "runtime/barrier/UnsafeAccess",
-              "if (address != 0 && !(base instanceof SharedObject)) {",
-              "if (address != 0 && !(base instanceof SharedObject || base instanceof int[])) {"),
-          SeededBug.atStart(
+              "runtime/mirror/Slot",
+              "old = updateReplicated(update, shift, operand, expected);",
+              "old = mirror instanceof int[] ? update.apply(mirror, localOffset, shift, operand, 0)"
+                  + " : updateReplicated(update, shift, operand, expected);"),
+          new SeededBug(
               "Finals.OfAllKinds",
-              "runtime/mirror/Caches",
-              "loadFinalPrimitives(SharedObject mirror, Shape shape, long address) {",
-              "mirror",
-              "return;"),
+              "runtime/mirror/Replicas",
+              "Bits.put(base, field.localOffset, field.sizeShift, bits);",
+              "if (!field.owner.getName().startsWith(\"litmus.Finals$OfAllKinds$\"))"
+                  + " Bits.put(base, field.localOffset, field.sizeShift, bits);"),
           SeededBug.atStart(
               "Locks.MonitorOfTheObject",
-              "runtime/barrier/Monitors",
-              "Object enterFromApplication(Object object) {",
+              "runtime/monitor/Handovers",
+              "long monitorOf(Object object) {",
               "object",
-              "return object;"),
+              "return 0;"),
           SeededBug.atStart(
               "Volatiles.GuardsAReference",
-              "runtime/barrier/References",
-              "boolean isCurrent(Object cached, long slot) {",
-              "cached",
-              "return true;"));
+              "runtime/barrier/Volatiles",
+              "long get(SharedObject mirror, int offset, int shift) {",
+              "mirror",
+              "return Bits.getVolatile(null, mirror.$scifs$address + offset, shift);"));
 
   static List<Jdk> jdks() {
     return Jdk.allOr(0);

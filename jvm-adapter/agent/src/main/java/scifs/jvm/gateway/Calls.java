@@ -7,8 +7,10 @@ import java.util.concurrent.Callable;
 import scifs.jvm.job.Job;
 import scifs.jvm.patch.Intercept;
 import scifs.jvm.runtime.Native;
+import scifs.jvm.runtime.barrier.Elements;
 import scifs.jvm.runtime.heap.Header;
 import scifs.jvm.runtime.object.Addresses;
+import scifs.jvm.runtime.object.Marks;
 import scifs.jvm.runtime.type.Shape;
 
 /**
@@ -47,7 +49,7 @@ public final class Calls {
   @Intercept("scifs/Cluster.locate")
   public static int locate(Object object) {
     long address = Addresses.find(object);
-    if (address <= 0 || Job.size() == 1) {
+    if (!Addresses.isShared(object) || Job.size() == 1) {
       return Job.rank();
     }
     int[] holders = holdersOf(object, address);
@@ -68,11 +70,9 @@ public final class Calls {
   /** Leaves out the header of an array, because every JVM with a mirror has read it. */
   private static int[] holdersOf(Object object, long address) {
     if (object.getClass().isArray()) {
-      Shape shape = Shape.of(object.getClass());
-      int length = Array.getLength(object);
-      long bytes = (long) length << shape.elementShift;
+      long bytes = (long) Array.getLength(object) << Shape.of(object.getClass()).elementShift;
       if (bytes > 0) {
-        return Native.holders(address + shape.dataOffset(length), bytes);
+        return Native.holders(Elements.data(object, Marks.ofArray(object)), bytes);
       }
     }
     return Native.holders(address, Header.BYTES);

@@ -8,8 +8,8 @@ import scifs.jvm.patch.OnReturn;
 import scifs.jvm.runtime.mirror.Promotion;
 
 /**
- * Protects the futures that the JDK's own threads complete. Promoting one while such a thread uses
- * it could lose the completion, so the program gets a future that is shared from the start.
+ * Keeps the futures that the JDK's own threads complete in their JVM, because most are bound to it.
+ * The program gets a future that any JVM can use.
  */
 public final class Futures {
   private static final class Relay<T> extends CompletableFuture<T> {

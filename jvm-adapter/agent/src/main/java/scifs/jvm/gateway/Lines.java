@@ -4,9 +4,12 @@ import java.util.ArrayDeque;
 import java.util.HashMap;
 import java.util.Map;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.function.Predicate;
 import scifs.jvm.job.Job;
 import scifs.jvm.job.Node;
 import scifs.jvm.runtime.heap.ServiceThread;
+import scifs.jvm.runtime.monitor.Handovers;
+import scifs.jvm.runtime.monitor.SharedMonitors;
 import scifs.jvm.runtime.symbol.Stubs;
 
 /** Finds a {@link Line} for each call. There are as many as there have been concurrent calls. */
@@ -78,8 +81,22 @@ final class Lines {
   static void runFor(Line line, Request request) {
     Line outer = SERVED.get();
     SERVED.set(line);
+    Predicate<Object> outerLender = SharedMonitors.setLender(new Lender(line.peer));
     request.run();
+    SharedMonitors.setLender(outerLender);
     SERVED.set(outer);
+  }
+
+  /** Asks the thread at the other end of the served line whether it holds a monitor. */
+  private record Lender(Node peer) implements Predicate<Object> {
+    @Override
+    public boolean test(Object object) {
+      return (Boolean) callStatic(peer, Lines.class, "holdsMonitor", object);
+    }
+  }
+
+  static boolean holdsMonitor(Object object) {
+    return Handovers.takeOverIfHeld(object);
   }
 
   /** Returns the JVM of the caller if the current thread is a proxy, or null. */

@@ -5,8 +5,8 @@ import java.util.Objects;
 import scifs.jvm.runtime.Native;
 import scifs.jvm.runtime.heap.Header;
 import scifs.jvm.runtime.heap.Heap;
-import scifs.jvm.runtime.heap.Lane;
 import scifs.jvm.runtime.mirror.Mirrors;
+import scifs.jvm.runtime.mirror.Pressure;
 import scifs.jvm.runtime.object.SharedObject;
 import scifs.jvm.runtime.type.Allocator;
 
@@ -27,7 +27,7 @@ final class Memory implements Region {
   Memory(long bytes) {
     long alignment = bytes >= Heap.PAGE_BYTES ? Heap.PAGE_BYTES : CACHE_LINE_BYTES;
     SharedObject mirror = new SharedObject();
-    Mirrors.relievePressure();
+    Pressure.relieve();
     long start = Heap.retrying(() -> allocate(mirror, bytes + alignment)) + Header.BYTES;
     this.address = (start + alignment - 1) & -alignment;
     this.bytes = bytes;
@@ -36,7 +36,7 @@ final class Memory implements Region {
 
   private static long allocate(SharedObject mirror, long bytes) {
     long address = Allocator.memory(bytes);
-    Mirrors.add(Lane.current(), address, mirror);
+    Mirrors.add(address, mirror);
     mirror.$scifs$address = address;
     return address;
   }

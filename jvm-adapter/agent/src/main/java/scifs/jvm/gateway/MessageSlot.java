@@ -1,6 +1,7 @@
 package scifs.jvm.gateway;
 
 import jdk.internal.misc.Unsafe;
+import scifs.jvm.runtime.mirror.Coherence;
 import scifs.jvm.runtime.monitor.Parker;
 import scifs.jvm.runtime.monitor.ThreadContext;
 
@@ -20,7 +21,8 @@ final class MessageSlot {
   // Offsets in the memory.
   private static final int TURN = 0;
   private static final int PARKER_PAGES = 8;
-  private static final int MESSAGE = 24;
+  private static final int LOG_POSITION = 24;
+  private static final int MESSAGE = 32;
 
   final Memory memory;
   private final int side;
@@ -41,6 +43,8 @@ final class MessageSlot {
   /** Returns false if no thread has used the other end yet, so that none was woken. */
   boolean send(Message message) {
     sent = message;
+    Coherence.publish();
+    U.putLong(memory.address + LOG_POSITION, Coherence.position());
     U.putLong(parkerSlot(side), ownPage());
     long peerPage = U.getLong(parkerSlot(1 - side));
     U.putIntVolatile(null, memory.address + TURN, 1 - side);
@@ -60,6 +64,7 @@ final class MessageSlot {
     if (U.getAndAddInt(null, memory.address + TURN, 0) != side) {
       return false;
     }
+    Coherence.catchUpTo(U.getLong(memory.address + LOG_POSITION));
     sent.discard();
     return true;
   }

@@ -11,9 +11,7 @@ import scifs.jvm.job.Startup;
 import scifs.jvm.patch.Bridge;
 import scifs.jvm.patch.Forward;
 import scifs.jvm.patch.Intercept;
-import scifs.jvm.patch.OnEntry;
 import scifs.jvm.runtime.heap.Heap;
-import scifs.jvm.runtime.mirror.Materializer;
 import scifs.jvm.runtime.object.Jdk;
 
 /**
@@ -108,13 +106,6 @@ public final class NativeCode {
   @Forward({"java/lang/Runtime.load0", "java/lang/Runtime.loadLibrary0"})
   public static Route routeLoading(Runtime runtime, Class<?> caller) {
     return isOfApplication(caller) && !IS_EVERYWHERE.get(caller) ? Gateway.first() : null;
-  }
-
-  @OnEntry({"java/lang/Runtime.load0", "java/lang/Runtime.loadLibrary0"})
-  public static void beforeLoading(Runtime runtime, Class<?> caller) {
-    if (isOfApplication(caller)) {
-      Materializer.prepareForNativeCode();
-    }
   }
 
   public static boolean isForAll(Runtime runtime, Class<?> caller) {

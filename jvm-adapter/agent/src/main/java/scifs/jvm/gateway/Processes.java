@@ -6,10 +6,7 @@ import scifs.jvm.job.Streams;
 import scifs.jvm.patch.Bridge;
 import scifs.jvm.patch.Forward;
 import scifs.jvm.patch.Intercept;
-import scifs.jvm.patch.OnEntry;
-import scifs.jvm.patch.OnReturn;
 import scifs.jvm.patch.Redirect;
-import scifs.jvm.runtime.mirror.Promotion;
 
 /** Makes child processes those of rank 0. */
 public final class Processes {
@@ -30,18 +27,6 @@ public final class Processes {
   @Forward("java/lang/ProcessHandleImpl.get(J")
   public static Route routeHandle(long pid) {
     return pid == ProcessHandle.current().pid() ? null : Gateway.first();
-  }
-
-  /** The JDK's reaper thread is about to use these, and a later promotion would race with it. */
-  @OnEntry("java/lang/ProcessImpl.initStreams")
-  @OnReturn({
-    "java/lang/ProcessImpl$ProcessPipeInputStream.<init>",
-    "java/lang/ProcessImpl$ProcessPipeOutputStream.<init>"
-  })
-  public static void shareEarly(Object object) {
-    if (Gateway.isActive()) {
-      Promotion.share(object);
-    }
   }
 
   /** Lets all JVMs see what a child has written, before the program learns of its exit. */

@@ -44,8 +44,8 @@ import scifs.jvm.runtime.CalledByC1;
  * loaded class. The launcher caches the image and passes it to {@code --patch-module}.
  */
 public final class ImageBuilder extends Hierarchy {
-  /** The default of {@code -XX:C1InlineStackLimit}. */
-  private static final int C1_STACK_LIMIT = 5;
+  /** The value of {@code -XX:C1InlineStackLimit}. The fast path of a load needs two more slots. */
+  private static final int C1_STACK_LIMIT = 7;
 
   /** The class files by name. */
   private final Map<String, byte[]> classes = new ConcurrentSkipListMap<>();
@@ -81,6 +81,10 @@ public final class ImageBuilder extends Hierarchy {
     // Barriers make methods longer, and calls deeper.
     flags.add("-XX:-DontCompileHugeMethods");
     flags.add("-XX:MaxInlineLevel=24");
+    flags.add("-XX:MaxInlineSize=55");
+    flags.add("-XX:FreqInlineSize=500");
+    flags.add("-XX:C1MaxInlineSize=55");
+    flags.add("-XX:C1InlineStackLimit=" + C1_STACK_LIMIT);
     // C2 otherwise inlines at most 8,000 bytes into a method, and no barrier into a longer one.
     flags.add("-XX:-ClipInlining");
     flags.add("-XX:CompileCommand=quiet");
@@ -140,7 +144,8 @@ public final class ImageBuilder extends Hierarchy {
     image.put(Names.UNSAFE, serialize(unsafe));
     image.put(Names.RAW, serialize(RawMemory.subclassOfUnsafe()));
     image.put(
-        Names.SHARED_UNSAFE, serialize(RawMemory.unsafeWrappers(parse(classes.get(Names.UNSAFE)))));
+        Names.SHARED_UNSAFE,
+        serialize(UnsafeWrapper.generateAll(parse(classes.get(Names.UNSAFE)))));
     return image;
   }
 

@@ -2,6 +2,7 @@ package scifs.jvm.job;
 
 import scifs.jvm.patch.Intercept;
 import scifs.jvm.runtime.Native;
+import scifs.jvm.runtime.mirror.Coherence;
 import scifs.jvm.runtime.mirror.NamedObjects;
 import scifs.jvm.runtime.monitor.ThreadContext;
 
@@ -26,6 +27,7 @@ public final class Api {
 
   @Intercept("scifs/Cluster.sync")
   public static void sync() {
+    Coherence.publish();
     Native.sync();
   }
 

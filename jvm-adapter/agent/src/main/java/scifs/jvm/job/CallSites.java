@@ -8,6 +8,7 @@ import jdk.internal.misc.Unsafe;
 import jdk.internal.vm.annotation.ForceInline;
 import scifs.jvm.patch.Bridge;
 import scifs.jvm.patch.Intercept;
+import scifs.jvm.patch.OnReturn;
 import scifs.jvm.rewrite.Names;
 import scifs.jvm.runtime.object.Addresses;
 import scifs.jvm.runtime.object.Jdk;
@@ -80,6 +81,16 @@ public final class CallSites {
   public static void setTarget(CallSite site, MethodHandle target) {
     checkTargetChange(site, target);
     stateOf(site).target = target;
+  }
+
+  /** Repeats a change of a local site that another thread has shared meanwhile. */
+  @OnReturn({PACKAGE + "CallSite.setTargetNormal", PACKAGE + "CallSite.setTargetVolatile"})
+  public static void afterSettingTarget(CallSite site, MethodHandle target) {
+    if (Addresses.isSharedAfterPublication(site)
+        && Jdk.get(site, CallSite.class, "target") == target
+        && stateOf(site).target != target) {
+      stateOf(site).target = target;
+    }
   }
 
   @Bridge(PACKAGE + "CallSite.checkTargetChange(Ljava/lang/invoke/MethodHandle;)")

@@ -7,6 +7,8 @@ import scifs.jvm.patch.OnReturn;
 import scifs.jvm.patch.Redirect;
 import scifs.jvm.runtime.Native;
 import scifs.jvm.runtime.heap.ServiceThread;
+import scifs.jvm.runtime.mirror.Coherence;
+import scifs.jvm.runtime.mirror.Services;
 import scifs.jvm.runtime.monitor.Parker;
 
 /** Makes the exit of rank 0 that of the job. */
@@ -82,6 +84,7 @@ public final class Exit {
       PlacementRule.warnAboutUnused();
       Job.current().console.finish();
       Job.current().unbind();
+      Coherence.publish();
       // A restartable job replicates all its files when it succeeds.
       if (Job.hasLastingHeap() && !Native.isRestartable() && !hasSynced) {
         Native.syncBeforeExit();
@@ -89,6 +92,7 @@ public final class Exit {
       }
     }
     // HotSpot delays its exit by 300 ms if any thread is in native code.
+    Services.stop();
     Parker.leaveNativeCode();
     Native.stopAwaitingPhases();
   }

@@ -5,11 +5,11 @@ import java.util.Arrays;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
-import scifs.jvm.runtime.barrier.FinalFields;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.heap.ServiceThread;
 import scifs.jvm.runtime.jdk.Updates;
 import scifs.jvm.runtime.mirror.NamedObjects;
+import scifs.jvm.runtime.mirror.Services;
 
 /** The state that all JVMs of a job share. */
 public final class Job {
@@ -53,6 +53,9 @@ public final class Job {
 
   /** Creates the job on rank 0, or waits until that has happened. */
   static void join(String id, int ownRank, int ownSize) throws InterruptedException {
+    hasLastingHeap = Boolean.parseBoolean(Startup.take("scifs.lastingHeap", "false"));
+    Services.start(ownRank, ownSize, hasLastingHeap);
+    Checkpoints.initialize();
     String name = "java job " + id;
     String placement = Startup.take("scifs.place", "");
     Job job = ownRank == 0 ? new Job(name, ownSize, placement) : null;
@@ -73,14 +76,13 @@ public final class Job {
               + "; set JAVA_HOME to the same JDK everywhere");
     }
     Clock.synchronize(job.clockOrigin);
-    hasLastingHeap = Boolean.parseBoolean(Startup.take("scifs.lastingHeap", "false"));
     rank = ownRank;
     size = ownSize;
     salt = (long) id.hashCode() << 44;
     here = job.nodes[ownRank];
     current = job;
     new SharedClassPool().install();
-    FinalFields.setBroadcast(address -> Settings.everywhere(() -> Updates.refresh(address)));
+    Updates.setBroadcast(address -> Settings.everywhere(() -> Updates.refresh(address)));
     synchronized (job) {
       if (++job.joined == ownSize) {
         job.unbind();

@@ -4,6 +4,7 @@ import java.lang.ref.Reference;
 import java.util.concurrent.atomic.AtomicLong;
 import scifs.jvm.patch.Intercept;
 import scifs.jvm.runtime.Native;
+import scifs.jvm.runtime.mirror.Coherence;
 import scifs.jvm.runtime.mirror.Promotion;
 
 /** Implements {@code scifs.Mailboxes} with the daemon's messages to the address of an object. */
@@ -31,12 +32,16 @@ public final class Messages {
 
   @Intercept("scifs/Mailboxes.receive")
   public static byte[] receive(long handle, long nanos) {
-    return Native.receive(handle, nanos);
+    byte[] message = Native.receive(handle, nanos);
+    Coherence.catchUp();
+    return message;
   }
 
   /** The payload is a local array, like that of a promise. */
   @Intercept("scifs/Mailboxes.send")
   public static int send(Object target, byte[] payload, boolean isForOne) {
+    // Sending is a release, and receiving is an acquire.
+    Coherence.publish();
     int reached = Native.send(Promotion.share(target), payload, isForOne);
     Reference.reachabilityFence(target);
     return reached;
@@ -51,6 +56,7 @@ public final class Messages {
 
   @Intercept("scifs/Mailboxes.settle")
   public static void settle(long handle, boolean isSent) {
+    Coherence.publish();
     Native.settle(handle, isSent);
   }
 }

@@ -6,6 +6,7 @@ import java.util.concurrent.Executor;
 import java.util.concurrent.Executors;
 import jdk.internal.misc.Unsafe;
 import scifs.jvm.runtime.heap.ServiceThread;
+import scifs.jvm.runtime.mirror.Stalls;
 
 /** One JVM of a job, as a queue of tasks for it. */
 public final class Node {
@@ -70,11 +71,13 @@ public final class Node {
     } else {
       add(request);
       boolean isInterrupted = false;
+      Stalls.beginWaiting();
       synchronized (request) {
         while (!request.isDone) {
           isInterrupted |= Job.waitUninterruptibly(request);
         }
       }
+      Stalls.endWaiting();
       Job.restoreInterrupt(isInterrupted);
     }
     if (request.failure != null) {

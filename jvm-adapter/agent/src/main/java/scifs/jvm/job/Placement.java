@@ -3,8 +3,10 @@ package scifs.jvm.job;
 import java.util.List;
 import java.util.concurrent.ForkJoinWorkerThread;
 import scifs.jvm.runtime.heap.ServiceThread;
+import scifs.jvm.runtime.mirror.Coherence;
 import scifs.jvm.runtime.monitor.ThreadContext;
 import scifs.jvm.runtime.monitor.ThreadFields;
+import scifs.jvm.runtime.object.Addresses;
 
 /** Decides in which JVM a thread runs. */
 final class Placement {
@@ -51,11 +53,15 @@ final class Placement {
     StackTraceElement caller = findCaller(stack);
     boolean isApplication =
         caller == null ? ThreadFields.stateOf(Thread.currentThread()) != null : !isJdk(caller);
-    if (!isApplication && ThreadFields.stateOf(thread) == null) {
+    // If the JDK submits a task to a shared pool, the worker that this starts is the application's.
+    // Such a worker has an address once the pool's changes have been published.
+    boolean isOfPool = isStartedByPool(stack);
+    if (!isApplication && isOfPool) {
+      Coherence.publish();
+    }
+    if (!isApplication && Addresses.find(thread) == 0) {
       return null;
     }
-    // If the JDK submits a task to a shared pool, the worker that this starts is the application's.
-    boolean isOfPool = isStartedByPool(stack);
     if (!isApplication && !isOfPool) {
       return new Seat("", Job.rank());
     }

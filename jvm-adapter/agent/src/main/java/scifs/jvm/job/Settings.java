@@ -3,8 +3,6 @@ package scifs.jvm.job;
 import java.io.IOException;
 import java.io.InputStream;
 import java.io.PrintStream;
-import java.lang.reflect.Field;
-import java.lang.reflect.Modifier;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.HashMap;
@@ -13,10 +11,8 @@ import java.util.Map;
 import java.util.Properties;
 import java.util.TimeZone;
 import scifs.jvm.patch.FilterStatic;
-import scifs.jvm.patch.OnReturn;
 import scifs.jvm.patch.Redirect;
-import scifs.jvm.runtime.barrier.FinalFields;
-import scifs.jvm.runtime.object.Addresses;
+import scifs.jvm.runtime.mirror.Promotion;
 
 /** The JDK's static fields belong to each JVM. This makes those that programs rely on job-wide. */
 public final class Settings {
@@ -99,24 +95,6 @@ public final class Settings {
     change(() -> TimeZone.setDefault(zone));
   }
 
-  /** Every JVM caches final fields. */
-  @OnReturn({
-    "java/lang/reflect/Field.set",
-    "java/lang/reflect/Field.setBoolean",
-    "java/lang/reflect/Field.setByte",
-    "java/lang/reflect/Field.setChar",
-    "java/lang/reflect/Field.setShort",
-    "java/lang/reflect/Field.setInt",
-    "java/lang/reflect/Field.setLong",
-    "java/lang/reflect/Field.setFloat",
-    "java/lang/reflect/Field.setDouble"
-  })
-  public static void afterSetting(Field field, Object object) {
-    if (Modifier.isFinal(field.getModifiers()) && Addresses.isShared(object)) {
-      FinalFields.onChange(object);
-    }
-  }
-
   /** Counts the processors of the whole job, so that a program starts enough threads for it. */
   @Redirect(value = "java/lang/Runtime.availableProcessors", applicationOnly = true)
   public static int availableProcessors(Runtime runtime) {
@@ -150,6 +128,12 @@ public final class Settings {
     "java/util/Timer.nextSerialNumber"
   })
   public static Object shareSingleton(Object value, String field) {
-    return Job.isActive() ? Job.current().singleton(field, value) : value;
+    if (!Job.isActive()) {
+      return value;
+    }
+    Object singleton = Job.current().singleton(field, value);
+    // The JDK may store it in a constant next, and a local object would then become a symbol.
+    Promotion.share(singleton);
+    return singleton;
   }
 }

@@ -11,9 +11,9 @@ import scifs.jvm.rewrite.Names;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.heap.Pins;
 import scifs.jvm.runtime.heap.ServiceThread;
+import scifs.jvm.runtime.heap.Twins;
 import scifs.jvm.runtime.jdk.Loading;
 import scifs.jvm.runtime.jdk.SpecialClasses;
-import scifs.jvm.runtime.mirror.Collector;
 import scifs.jvm.runtime.mirror.MirrorCloner;
 import scifs.jvm.runtime.monitor.ThreadFields;
 import scifs.jvm.runtime.object.Marks;
@@ -51,7 +51,6 @@ public final class Startup {
       Symbols.define(
           "applicationModule", ClassLoader.getSystemClassLoader().getUnnamedModule(), false);
       Symbols.define("platformLoader", ClassLoader.getPlatformClassLoader(), false);
-      Checkpoints.initialize();
       Job.join(take("scifs.job", "job"), rank, size);
       if (rank == 0) {
         Exit.keepAlive();
@@ -70,6 +69,7 @@ public final class Startup {
   /** Connects the layers of the runtime, and then lets the barriers take effect. */
   private static void activateRuntime() {
     Unsafe.getUnsafe().ensureClassInitialized(Pins.class);
+    Unsafe.getUnsafe().ensureClassInitialized(Twins.class);
     ThreadFields.initialize();
     SpecialClasses.install();
     new MirrorCloner().install();
@@ -79,7 +79,6 @@ public final class Startup {
               + "pointers and without -XX:+UseCompactObjectHeaders");
     }
     Constants.activate();
-    Collector.start();
   }
 
   private static String pid() {

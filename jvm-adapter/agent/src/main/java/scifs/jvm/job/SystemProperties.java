@@ -17,7 +17,7 @@ import scifs.jvm.runtime.symbol.Symbols;
  * The map inside {@code System.getProperties()}, which copies each change to all JVMs.
  *
  * <p>One shared map would be simpler, but the JDK reads properties in static initializers. Such a
- * read must not wait for a lane of the heap, whose holder may be waiting for the class.
+ * read must not wait for the heap's lock, whose holder may be waiting for the class.
  */
 @SuppressWarnings("serial") // Properties serializes the entries, not its map.
 final class SystemProperties extends ConcurrentHashMap<Object, Object> {

@@ -7,10 +7,14 @@ import scifs.jvm.patch.Intercept;
 import scifs.jvm.patch.OnEntry;
 import scifs.jvm.patch.OnReturn;
 import scifs.jvm.patch.Redirect;
+import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.mirror.Promotion;
+import scifs.jvm.runtime.mirror.Stalls;
+import scifs.jvm.runtime.monitor.Epochs;
 import scifs.jvm.runtime.monitor.Parker;
 import scifs.jvm.runtime.monitor.ThreadContext;
 import scifs.jvm.runtime.monitor.ThreadFields;
+import scifs.jvm.runtime.monitor.Waiting;
 import scifs.jvm.runtime.object.Jdk;
 import scifs.jvm.runtime.symbol.Symbols;
 import scifs.jvm.runtime.type.Customization;
@@ -33,7 +37,7 @@ public final class Threads {
       @Override
       public void beforePromotion(Object thread) {
         if (stateOf((Thread) thread) == null) {
-          ThreadFields.setState((Thread) thread, capture((Thread) thread));
+          giveState((Thread) thread);
         }
       }
 
@@ -55,6 +59,17 @@ public final class Threads {
     return (ThreadState) ThreadFields.stateOf(thread);
   }
 
+  private static void giveState(Thread thread) {
+    ThreadState state = capture(thread);
+    ThreadFields.setState(thread, state);
+    if (state.phase == Phase.RUNNING) {
+      // The thread may have a permit in the JVM's parker, or be parked there. It must find its
+      // state when it wakes up, or it would park there again.
+      Parker.unpark(state.page);
+      Unsafe.getUnsafe().unpark(thread);
+    }
+  }
+
   private static ThreadState capture(Thread thread) {
     ThreadState state = new ThreadState();
     state.name = thread.getName();
@@ -67,7 +82,7 @@ public final class Threads {
     state.group = Placement.hasCustomGroup(thread) ? thread.getThreadGroup() : null;
     Thread.State status = ThreadInternals.state(thread);
     ThreadContext context = ThreadContext.of(thread);
-    if (status == Thread.State.NEW) {
+    if (status == Thread.State.NEW && !context.isStarting) {
       state.task = ThreadInternals.task(thread);
       state.stackSize = ThreadInternals.stackSize(thread);
       state.inherited = ThreadInternals.inherited(thread);
@@ -78,9 +93,6 @@ public final class Threads {
       state.phase = Phase.RUNNING;
       state.node = Job.here();
       state.page = context.page();
-      // The thread may have a permit in the JVM's parker, or be parked there.
-      Parker.unpark(state.page);
-      Unsafe.getUnsafe().unpark(thread);
     }
     return state;
   }
@@ -100,14 +112,19 @@ public final class Threads {
       startNatively(thread);
       return;
     }
+    // Starting a thread is a release.
+    Epochs.poll();
     ThreadContext context = ThreadContext.of(thread);
     Placement.Seat seat = Placement.choose(thread);
+    if (seat == null && !startsUnshared(thread)) {
+      seat = Placement.choose(thread);
+    }
     if (seat == null) {
       context.isCounted = Job.rank() > 0 && !thread.isDaemon();
       if (context.isCounted) {
         Job.current().threads.add(null, 0, false);
       }
-      startNatively(thread);
+      startHere(thread);
       return;
     }
     Promotion.share(thread);
@@ -117,6 +134,8 @@ public final class Threads {
       seat.release();
       throw new IllegalThreadStateException();
     }
+    // Only a shared group looks for its threads in other JVMs.
+    Promotion.share(state.group);
     Node node = Job.current().nodes[seat.rank];
     state.seat = seat;
     Job.current().threads.add(thread, state.id, state.isDaemon);
@@ -126,12 +145,37 @@ public final class Threads {
       launch(thread);
     } else {
       ThreadInternals.forget(thread);
-      node.post(() -> launch(thread));
+      node.post(() -> launchForOtherJvm(thread));
+    }
+  }
+
+  /**
+   * Returns false if another thread has just shared this one. Otherwise that counts it as running.
+   */
+  private static boolean startsUnshared(Thread thread) {
+    synchronized (Heap.LOCK) {
+      ThreadContext.of(thread).isStarting = stateOf(thread) == null;
+      return stateOf(thread) == null;
+    }
+  }
+
+  private static void startHere(Thread thread) {
+    Epochs.register(ThreadContext.of(thread));
+    try {
+      startNatively(thread);
+    } catch (Error e) {
+      Epochs.unregister(ThreadContext.of(thread));
+      throw e;
     }
   }
 
   @Bridge("java/lang/Thread.start0")
   private static native void startNatively(Thread thread);
+
+  private static Void launchForOtherJvm(Thread thread) {
+    Stalls.afterLaunch();
+    return launch(thread);
+  }
 
   /** Starts a shared thread in this JVM. */
   private static Void launch(Thread thread) {
@@ -147,7 +191,7 @@ public final class Threads {
         Parker.unpark(state.page);
       }
       ThreadFields.setInterrupted(thread, state.isInterrupted);
-      startNatively(thread);
+      startHere(thread);
       state.phase = Phase.RUNNING;
     }
     return null;
@@ -167,6 +211,15 @@ public final class Threads {
     if (!Job.isActive()) {
       return;
     }
+    try {
+      finish(thread);
+    } catch (OutOfMemoryError e) {
+      // The JVM would ignore this, and the job would wait for the thread for ever.
+      throw Heap.fail("a thread cannot exit, because memory has run out; raise -Xmx or --heap");
+    }
+  }
+
+  private static void finish(Thread thread) {
     ThreadContext context = ThreadContext.of(thread);
     context.markExited();
     ThreadState state = stateOf(thread);
@@ -188,6 +241,7 @@ public final class Threads {
       }
     }
     context.release();
+    Epochs.unregister(context);
   }
 
   public static boolean isShared(Thread thread) {
@@ -293,7 +347,7 @@ public final class Threads {
     if (context == null || context.hasExited) {
       unsafe.park(isAbsolute, time);
     } else {
-      context.park(isAbsolute, time);
+      Waiting.park(context, isAbsolute, time);
     }
   }
 
@@ -302,7 +356,11 @@ public final class Threads {
     ThreadState state = target instanceof Thread thread ? stateOf(thread) : null;
     if (state == null) {
       unsafe.unpark(target);
-      return;
+      // The thread may have been shared meanwhile, and then parks on its page.
+      state = target instanceof Thread thread ? stateOf(thread) : null;
+      if (state == null) {
+        return;
+      }
     }
     long page = state.page;
     if (page == 0) {

@@ -1,15 +1,12 @@
 package scifs.jvm.rewrite;
 
 import static org.objectweb.asm.Opcodes.ATHROW;
-import static org.objectweb.asm.Opcodes.DOUBLE;
 import static org.objectweb.asm.Opcodes.F_NEW;
-import static org.objectweb.asm.Opcodes.LONG;
 import static org.objectweb.asm.Opcodes.NEW;
 import static org.objectweb.asm.Opcodes.NOP;
 
 import java.util.ArrayList;
 import java.util.List;
-import org.objectweb.asm.Label;
 import org.objectweb.asm.commons.AnalyzerAdapter;
 import org.objectweb.asm.tree.AbstractInsnNode;
 import org.objectweb.asm.tree.FrameNode;
@@ -68,29 +65,14 @@ final class Blocks {
 
   private void add(AbstractInsnNode instruction, AnalyzerAdapter types) {
     if (first == null && types.stack != null && types.stack.isEmpty()) {
-      localsAtFirst = frameLocals(types.locals);
+      List<Object> locals = Frames.entriesOf(types.locals);
+      localsAtFirst = locals == null ? null : locals.toArray();
       first = localsAtFirst == null ? null : instruction;
     }
     if (first != null && LoopRewriter.arrayDepth(instruction.getOpcode()) > 0) {
       accesses++;
       last = instruction;
     }
-  }
-
-  /** Converts slots to the entries of a frame, or returns null if one is uninitialized. */
-  private static Object[] frameLocals(List<Object> slots) {
-    List<Object> entries = new ArrayList<>();
-    for (int slot = 0; slot < slots.size(); slot++) {
-      Object type = slots.get(slot);
-      if (type instanceof Label) {
-        return null;
-      }
-      entries.add(type);
-      if (LONG.equals(type) || DOUBLE.equals(type)) {
-        slot++;
-      }
-    }
-    return entries.toArray();
   }
 
   private void end() {

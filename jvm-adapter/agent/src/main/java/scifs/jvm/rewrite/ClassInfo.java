@@ -1,6 +1,7 @@
 package scifs.jvm.rewrite;
 
 import static org.objectweb.asm.Opcodes.*;
+import static org.objectweb.asm.Opcodes.ACC_STATIC;
 
 import java.util.ArrayList;
 import java.util.Arrays;
@@ -50,6 +51,7 @@ public final class ClassInfo {
   final boolean isSharedObject;
 
   final boolean isBound;
+  final boolean isLockFree;
 
   /** This class or a superclass has the field {@link Names#LINK}. */
   private final boolean hasLink;
@@ -68,6 +70,7 @@ public final class ClassInfo {
     this.isGlue = isGlue;
     this.isJdk = isJdk;
     name = reader.getClassName();
+    isLockFree = Policy.isLockFree(name);
     interfaces = reader.getInterfaces();
     isInterface = (reader.getAccess() & ACC_INTERFACE) != 0;
     reader.accept(new Members(), ClassReader.SKIP_CODE | ClassReader.SKIP_DEBUG);
@@ -95,8 +98,7 @@ public final class ClassInfo {
       if (!field.isStatic()) {
         field.mode = isBound ? FieldInfo.Mode.LOCAL : Policy.modeOf(name, field.name);
       } else if (hasSharedStatics && !(field.isConstant && field.isFinal())) {
-        boolean isCopied = field.isFinal() && !field.isReference();
-        field.mode = isCopied ? FieldInfo.Mode.COPIED : FieldInfo.Mode.SHARED;
+        field.mode = FieldInfo.Mode.SHARED;
       }
     }
     if (hasLink && !inheritsLink) {

@@ -1,6 +1,18 @@
 package scifs.jvm.rewrite;
 
 import static org.objectweb.asm.Opcodes.*;
+import static org.objectweb.asm.Opcodes.ACC_PUBLIC;
+import static org.objectweb.asm.Opcodes.ACC_STATIC;
+import static org.objectweb.asm.Opcodes.ALOAD;
+import static org.objectweb.asm.Opcodes.ATHROW;
+import static org.objectweb.asm.Opcodes.ICONST_0;
+import static org.objectweb.asm.Opcodes.ICONST_1;
+import static org.objectweb.asm.Opcodes.IFNE;
+import static org.objectweb.asm.Opcodes.INVOKESTATIC;
+import static org.objectweb.asm.Opcodes.NOP;
+import static org.objectweb.asm.Opcodes.PUTFIELD;
+import static org.objectweb.asm.Opcodes.PUTSTATIC;
+import static org.objectweb.asm.Opcodes.RETURN;
 
 import java.util.ArrayList;
 import java.util.HashSet;
@@ -182,7 +194,7 @@ public final class ClassRewriter {
   MethodInsnNode arrayBarrier(String operation, String descriptor, String suffix) {
     String name = Names.PREFIX + operation + suffix;
     if (arrayBarriers.add(name + descriptor)) {
-      Code barrier = Accessors.array(this, operation, descriptor);
+      Code barrier = ArrayBarriers.generate(this, operation, descriptor);
       barrier.name = name;
       generated.add(barrier);
     }
@@ -208,11 +220,10 @@ public final class ClassRewriter {
         }
       }
       if (!field.isReadLocally()) {
-        generated.add(Accessors.field(field, false, hierarchy));
+        generated.add(FieldBarriers.getter(field));
       }
-      if (field.mode == FieldInfo.Mode.SHARED
-          || field.mode == FieldInfo.Mode.COPIED && field.isStatic()) {
-        generated.add(Accessors.field(field, true, hierarchy));
+      if (field.mode == FieldInfo.Mode.SHARED && !(field.isStatic() && field.isFinal())) {
+        generated.add(FieldBarriers.setter(field));
       }
     }
     if (info.isSharedObject) {
@@ -228,9 +239,6 @@ public final class ClassRewriter {
       case "java/io/FileDescriptor" -> addInstanceField(Names.FILE, "Ljava/lang/Object;");
       case "java/lang/invoke/MethodHandle", "java/lang/invoke/VarHandle" ->
           addInstanceField(Names.RECIPE, "Ljava/lang/Object;");
-      // The JVM requires the references in this class to be adjacent. This fills the gap in front
-      // of the address, where it would put the first of them.
-      case "java/lang/ref/Reference" -> addInstanceField(Names.PREFIX + "padding", "I");
       default -> {}
     }
   }
@@ -270,7 +278,7 @@ public final class ClassRewriter {
       node.methods.add(initializer);
       changes.append("<clinit>()V ");
     }
-    addConstant(Names.STATICS_ADDRESS, "J", null);
+    addConstant(Names.STATICS_MIRROR, FieldBarriers.MIRROR, null);
     addConstant(Names.STATIC_LAYOUT, "Ljava/lang/String;", info.layout(true));
     Type self = Type.getObjectType(node.name);
     for (AbstractInsnNode instruction : initializer.instructions.toArray()) {
@@ -295,24 +303,11 @@ public final class ClassRewriter {
 
   private Code initializerPrologue(Type self, Label body) {
     Code code = new Code();
-    code.visitInsn(LCONST_0);
-    code.visitLdcInsn(self);
-    code.runtime(Names.STATICS, "address", "(JLjava/lang/Class;)J");
-    code.visitFieldInsn(PUTSTATIC, node.name, Names.STATICS_ADDRESS, "J");
+    FieldBarriers.pushStatics(code, node.name);
+    code.visitFieldInsn(PUTSTATIC, node.name, Names.STATICS_MIRROR, FieldBarriers.MIRROR);
     code.visitLdcInsn(self);
     code.runtime(Names.STATICS, "claim", "(Ljava/lang/Class;)Z");
     code.visitJumpInsn(IFNE, body);
-    for (FieldInfo field : info.fields) {
-      if (field.isStatic() && field.mode == FieldInfo.Mode.COPIED) {
-        Slots slots = new Slots(code, hierarchy);
-        slots.begin(field.type, self);
-        code.visitFieldInsn(GETSTATIC, node.name, Names.STATICS_ADDRESS, "J");
-        code.visitLdcInsn((long) field.offset);
-        code.visitInsn(LADD);
-        slots.get(field.type, false);
-        code.visitFieldInsn(PUTSTATIC, node.name, field.name, field.type.getDescriptor());
-      }
-    }
     code.visitInsn(RETURN);
     code.place(body);
     code.visitInsn(NOP);

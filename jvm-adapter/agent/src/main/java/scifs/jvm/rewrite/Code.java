@@ -1,6 +1,16 @@
 package scifs.jvm.rewrite;
 
 import static org.objectweb.asm.Opcodes.*;
+import static org.objectweb.asm.Opcodes.ACC_STATIC;
+import static org.objectweb.asm.Opcodes.I2B;
+import static org.objectweb.asm.Opcodes.I2L;
+import static org.objectweb.asm.Opcodes.I2S;
+import static org.objectweb.asm.Opcodes.INVOKESTATIC;
+import static org.objectweb.asm.Opcodes.INVOKEVIRTUAL;
+import static org.objectweb.asm.Opcodes.IRETURN;
+import static org.objectweb.asm.Opcodes.L2I;
+import static org.objectweb.asm.Opcodes.LCMP;
+import static org.objectweb.asm.Opcodes.LCONST_0;
 
 import org.objectweb.asm.Label;
 import org.objectweb.asm.Opcodes;
@@ -93,6 +103,39 @@ public final class Code extends MethodNode {
     if (type.getSort() >= Type.ARRAY && !type.getInternalName().equals(Names.OBJECT)) {
       visitTypeInsn(CHECKCAST, type.getInternalName());
     }
+  }
+
+  /** Turns a primitive value into a long with its bits. */
+  public void toBits(Type type) {
+    if (type.getSort() == Type.FLOAT) {
+      runtime("java/lang/Float", "floatToRawIntBits", "(F)I");
+    } else if (type.getSort() == Type.DOUBLE) {
+      runtime("java/lang/Double", "doubleToRawLongBits", "(D)J");
+    }
+    if (type.getSize() == 1) {
+      visitInsn(I2L);
+    }
+  }
+
+  /** Reverses {@link #toBits}. */
+  public void fromBits(Type type) {
+    if (type.getSize() == 1) {
+      visitInsn(L2I);
+    }
+    switch (type.getSort()) {
+      case Type.BYTE -> visitInsn(I2B);
+      case Type.SHORT -> visitInsn(I2S);
+      case Type.FLOAT -> runtime("java/lang/Float", "intBitsToFloat", "(I)F");
+      case Type.DOUBLE -> runtime("java/lang/Double", "longBitsToDouble", "(J)D");
+      default -> {}
+    }
+  }
+
+  /** Consumes a long, and jumps if its comparison with zero meets a condition such as IFGE. */
+  public void jumpOnSign(int condition, Label target) {
+    visitInsn(LCONST_0);
+    visitInsn(LCMP);
+    visitJumpInsn(condition, target);
   }
 
   /** Turns a value of any type into an object. */

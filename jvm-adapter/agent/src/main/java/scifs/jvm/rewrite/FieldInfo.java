@@ -10,7 +10,7 @@ final class FieldInfo {
     LOCAL,
     /** The value never changes once it is shared, so each JVM reads a copy. */
     COPIED,
-    /** Once its object is shared, the value is in the shared heap, and mirrors only cache it. */
+    /** Once its object is shared, the shared heap has the master copy of the value. */
     SHARED
   }
 
@@ -48,7 +48,7 @@ final class FieldInfo {
   }
 
   boolean isVolatile() {
-    return (access & Opcodes.ACC_VOLATILE) != 0;
+    return (access & Opcodes.ACC_VOLATILE) != 0 || owner.isLockFree && !isFinal() && !isStatic();
   }
 
   boolean isReference() {
@@ -57,7 +57,7 @@ final class FieldInfo {
 
   /** Returns whether every mirror has the current value, so that reading it needs no barrier. */
   boolean isReadLocally() {
-    return mode != Mode.SHARED || isFinal() && !isReference();
+    return mode != Mode.SHARED || !isVolatile() && !isReference();
   }
 
   /** Returns C for a copied field. A shared one has F if it is final, V if volatile, or else S. */

@@ -6,6 +6,7 @@ import static org.objectweb.asm.Opcodes.TOP;
 
 import java.util.ArrayList;
 import java.util.List;
+import org.objectweb.asm.Label;
 
 /** Edits the local variables of stack map frames, in which a long takes one entry but two slots. */
 final class Frames {
@@ -30,5 +31,21 @@ final class Frames {
 
   private static boolean isWide(Object type) {
     return LONG.equals(type) || DOUBLE.equals(type);
+  }
+
+  /** Converts slots to the entries of a frame, or returns null if one is uninitialized. */
+  static List<Object> entriesOf(List<Object> slots) {
+    List<Object> entries = new ArrayList<>();
+    for (int slot = 0; slot < slots.size(); slot++) {
+      Object type = slots.get(slot);
+      if (type instanceof Label) {
+        return null;
+      }
+      entries.add(type);
+      if (LONG.equals(type) || DOUBLE.equals(type)) {
+        slot++;
+      }
+    }
+    return entries;
   }
 }

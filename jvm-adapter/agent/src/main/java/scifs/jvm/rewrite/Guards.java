@@ -1,13 +1,21 @@
 package scifs.jvm.rewrite;
 
 import static org.objectweb.asm.Opcodes.*;
+import static org.objectweb.asm.Opcodes.ACC_PUBLIC;
+import static org.objectweb.asm.Opcodes.ACC_STATIC;
+import static org.objectweb.asm.Opcodes.ALOAD;
+import static org.objectweb.asm.Opcodes.ASTORE;
+import static org.objectweb.asm.Opcodes.DUP;
+import static org.objectweb.asm.Opcodes.IFNE;
+import static org.objectweb.asm.Opcodes.INVOKESTATIC;
+import static org.objectweb.asm.Opcodes.INVOKEVIRTUAL;
 
 import org.objectweb.asm.Label;
 import org.objectweb.asm.Type;
 import org.objectweb.asm.tree.MethodNode;
 
 /**
- * Protects native methods and JIT intrinsics from shared arguments, whose local bodies are stale.
+ * Protects native methods and JIT intrinsics from shared arguments, which need barriers.
  *
  * <p>Callers invoke a <em>guard</em> instead of such a method. If no argument is shared, it calls
  * the method. Otherwise it lends copies of the arrays to a native method, or calls a duplicate of
@@ -68,6 +76,12 @@ final class Guards {
     int invoke = isStatic ? INVOKESTATIC : INVOKEVIRTUAL;
     code.loadParameters(0);
     code.visitMethodInsn(invoke, owner.name, method.name, method.desc, false);
+    for (int i = 0; isNative && i < code.parameters.length; i++) {
+      if (isLent(owner, code, i)) {
+        code.loadParameter(i);
+        code.runtime(Names.ELEMENTS, "afterNativeStores", "(Ljava/lang/Object;)V");
+      }
+    }
     code.returnValue();
     code.place(shared);
     int loans = 0;

@@ -47,6 +47,8 @@ final class Loop {
   /** The loop neither synchronizes, nor stores references, nor calls code that might. */
   boolean isPure = true;
 
+  int branches;
+
   private Loop(int start, int end, LabelNode header, FrameNode frame) {
     this.start = start;
     this.end = end;

@@ -1,6 +1,26 @@
 package scifs.jvm.rewrite;
 
 import static org.objectweb.asm.Opcodes.*;
+import static org.objectweb.asm.Opcodes.AALOAD;
+import static org.objectweb.asm.Opcodes.AASTORE;
+import static org.objectweb.asm.Opcodes.ACC_STATIC;
+import static org.objectweb.asm.Opcodes.ACONST_NULL;
+import static org.objectweb.asm.Opcodes.ALOAD;
+import static org.objectweb.asm.Opcodes.ARRAYLENGTH;
+import static org.objectweb.asm.Opcodes.ASTORE;
+import static org.objectweb.asm.Opcodes.GETFIELD;
+import static org.objectweb.asm.Opcodes.GETSTATIC;
+import static org.objectweb.asm.Opcodes.IALOAD;
+import static org.objectweb.asm.Opcodes.IASTORE;
+import static org.objectweb.asm.Opcodes.ICONST_0;
+import static org.objectweb.asm.Opcodes.IFEQ;
+import static org.objectweb.asm.Opcodes.IFNULL;
+import static org.objectweb.asm.Opcodes.INVOKESTATIC;
+import static org.objectweb.asm.Opcodes.INVOKEVIRTUAL;
+import static org.objectweb.asm.Opcodes.LCONST_0;
+import static org.objectweb.asm.Opcodes.MONITOREXIT;
+import static org.objectweb.asm.Opcodes.NOP;
+import static org.objectweb.asm.Opcodes.POP;
 
 import java.util.ArrayList;
 import java.util.Arrays;
@@ -20,15 +40,14 @@ import org.objectweb.asm.tree.TryCatchBlockNode;
 import org.objectweb.asm.tree.VarInsnNode;
 
 /**
- * Moves the barriers of invariant arrays out of loops, which the JIT cannot do.
+ * Moves the barriers of invariant arrays of primitive values out of loops, which the JIT cannot do.
  *
- * <p>For {@code grid[i][j]} in a loop over {@code j}, a preheader loads the row, its length and the
- * address of its elements into new variables. It throws no exception, because the loop might not
- * have evaluated the expression: the checks stay in the loop, where the JIT removes them. The
- * memory model permits this as long as the loop does not synchronize.
+ * <p>For {@code grid[i][j]} in a loop over {@code j}, a preheader loads the row, its length and its
+ * mode into new variables. It throws no exception, because the loop might not have evaluated the
+ * expression: the checks stay in the loop, where the JIT removes them. The memory model permits
+ * this as long as the loop does not synchronize.
  *
- * <p>The same applies to the primitive fields of {@code this} and of classes, and to long {@link
- * Blocks} without branches.
+ * <p>The same applies to long {@link Blocks} without branches.
  *
  * <p>The result is ordinary bytecode, to which {@link MethodRewriter} adds the remaining barriers.
  */
@@ -36,7 +55,10 @@ final class LoopRewriter {
   /** Longer methods might exceed the JVM's limit. */
   private static final int INSTRUCTIONS_MAX = 8000;
 
-  /** The new variables of a value. An array also has its length and its address. */
+  /** A counted loop has one test and one jump back. */
+  private static final int BRANCHES_MAX = 2;
+
+  /** The new variables of a value. An array also has its length and its mode. */
   private static final class Hoisted {
     Operand operand;
     Hoisted base;
@@ -46,18 +68,16 @@ final class LoopRewriter {
       return slot + 1;
     }
 
-    int dataSlot() {
+    int modeSlot() {
       return slot + 2;
     }
 
     boolean isArray() {
-      return operand.type != null && operand.type.startsWith("[");
+      return operand.type.startsWith("[");
     }
 
-    Type type() {
-      return operand.type == null
-          ? Type.getType(((FieldInsnNode) operand.producer).desc)
-          : Type.getObjectType(operand.type);
+    boolean isPrimitiveArray() {
+      return isArray() && operand.type.length() == 2;
     }
   }
 
@@ -94,11 +114,12 @@ final class LoopRewriter {
       for (int i = loop.start; i <= loop.end; i++) {
         innermost[i] = loop;
         loop.isPure = loop.isPure && isPure(context, code[i]);
+        loop.branches += Operands.isBranch(code[i].getOpcode()) ? 1 : 0;
       }
     }
     Operands operands = new Operands(context, method);
     for (int i = 0; i < code.length; i++) {
-      if (innermost[i] != null) {
+      if (innermost[i] != null && isWorthHoisting(innermost[i])) {
         visit(code[i], operands, innermost[i]);
       }
       operands.execute(code[i]);
@@ -115,23 +136,19 @@ final class LoopRewriter {
     }
   }
 
+  /**
+   * A preheader makes a method longer to compile, which only a tight loop repays. The JIT can
+   * vectorize that one afterwards.
+   */
+  private static boolean isWorthHoisting(Loop loop) {
+    return loop.isPure && loop.branches <= BRANCHES_MAX;
+  }
+
   private void visit(AbstractInsnNode instruction, Operands operands, Loop loop) {
     int opcode = instruction.getOpcode();
-    if (arrayDepth(opcode) >= 0) {
-      Operand array = operands.peek(arrayDepth(opcode));
-      if (array != null && array.isInvariantIn(loop)) {
-        replacements.put(instruction, access(opcode, hoist(array, loop), loop));
-      }
-    } else if (opcode == GETSTATIC || (opcode == GETFIELD && isReceiver(operands.peek(0)))) {
-      FieldInfo field = context.resolve((FieldInsnNode) instruction);
-      if (field == null || field.isReference() || field.isReadLocally()) {
-        return;
-      }
-      Operand[] inputs = opcode == GETFIELD ? new Operand[] {operands.peek(0)} : new Operand[0];
-      Operand value = new Operand(instruction, null, true, inputs);
-      if (value.isInvariantIn(loop)) {
-        hoist(value, loop);
-      }
+    Operand array = arrayDepth(opcode) < 0 ? null : operands.peek(arrayDepth(opcode));
+    if (array != null && array.type.length() == 2 && array.isInvariantIn(loop)) {
+      replacements.put(instruction, access(opcode, hoist(array, loop)));
     }
   }
 
@@ -198,7 +215,7 @@ final class LoopRewriter {
       result.operand = operand;
       result.base = base;
       result.slot = method.maxLocals;
-      method.maxLocals += result.isArray() ? 4 : result.type().getSize();
+      method.maxLocals += result.isPrimitiveArray() ? 4 : result.isArray() ? 2 : 1;
       hoisted.get(loop).put(operand.toString(), result);
     }
     Code code = new Code();
@@ -210,7 +227,7 @@ final class LoopRewriter {
     } else if (operand.producer.getOpcode() == GETFIELD) {
       checkNotNull(code);
     }
-    code.load(result.type(), result.slot);
+    code.visitVarInsn(ALOAD, result.slot);
     if (!(operand.producer instanceof VarInsnNode)) {
       replacements.put(operand.producer, code);
     }
@@ -222,7 +239,7 @@ final class LoopRewriter {
     code.visitInsn(POP);
   }
 
-  private Code access(int opcode, Hoisted array, Loop loop) {
+  private Code access(int opcode, Hoisted array) {
     Code code = new Code();
     if (opcode == ARRAYLENGTH) {
       checkNotNull(code);
@@ -232,11 +249,9 @@ final class LoopRewriter {
     String type = array.operand.type;
     String element = type.substring(1);
     code.visitVarInsn(ILOAD, array.lengthSlot());
-    code.visitVarInsn(LLOAD, array.dataSlot());
+    code.visitVarInsn(LLOAD, array.modeSlot());
     String descriptor = "(" + type + (opcode <= SALOAD ? "IIJ)" + element : "I" + element + "IJ)V");
-    // In an impure loop, a local array can become shared.
-    String operation = loop.isPure ? "hoisted" : "hoistedIfShared";
-    code.instructions.add(context.arrayBarrier(operation, descriptor, suffixOf(array.operand)));
+    code.instructions.add(context.arrayBarrier("hoisted", descriptor, suffixOf(array.operand)));
     return code;
   }
 
@@ -259,13 +274,15 @@ final class LoopRewriter {
     List<Hoisted> references = new ArrayList<>(hoisted.get(loop).values());
     Code code = new Code();
     for (Hoisted reference : references) {
-      code.visitInsn(zeroOf(reference.type()));
-      code.store(reference.type(), reference.slot);
+      code.visitInsn(ACONST_NULL);
+      code.visitVarInsn(ASTORE, reference.slot);
       if (reference.isArray()) {
         code.visitInsn(ICONST_0);
         code.visitVarInsn(ISTORE, reference.lengthSlot());
+      }
+      if (reference.isPrimitiveArray()) {
         code.visitInsn(LCONST_0);
-        code.visitVarInsn(LSTORE, reference.dataSlot());
+        code.visitVarInsn(LSTORE, reference.modeSlot());
       }
     }
     List<Object> locals = declare(loop.frame.local, references);
@@ -295,16 +312,6 @@ final class LoopRewriter {
     method.instructions.insert(loop.frame, code.instructions);
   }
 
-  private static int zeroOf(Type type) {
-    return switch (type.getSort()) {
-      case Type.ARRAY, Type.OBJECT -> ACONST_NULL;
-      case Type.LONG -> LCONST_0;
-      case Type.FLOAT -> FCONST_0;
-      case Type.DOUBLE -> DCONST_0;
-      default -> ICONST_0;
-    };
-  }
-
   /** Evaluates a reference into its variables, or skips that if it would throw an exception. */
   private static void load(Code code, Hoisted reference, LabelNode skip) {
     Operand operand = reference.operand;
@@ -323,16 +330,18 @@ final class LoopRewriter {
       code.visitVarInsn(ALOAD, 0);
     }
     code.instructions.add(operand.producer.clone(null));
-    code.store(reference.type(), reference.slot);
+    code.visitVarInsn(ASTORE, reference.slot);
     if (reference.isArray()) {
       code.visitVarInsn(ALOAD, reference.slot);
       code.instructions.add(new JumpInsnNode(IFNULL, skip));
       code.visitVarInsn(ALOAD, reference.slot);
       code.visitInsn(ARRAYLENGTH);
       code.visitVarInsn(ISTORE, reference.lengthSlot());
+    }
+    if (reference.isPrimitiveArray()) {
       code.visitVarInsn(ALOAD, reference.slot);
-      code.runtime(Names.ELEMENTS, "dataIfShared", "(Ljava/lang/Object;)J");
-      code.store(Type.LONG_TYPE, reference.dataSlot());
+      code.runtime(Names.ELEMENTS, "modeOf", "(Ljava/lang/Object;)J");
+      code.store(Type.LONG_TYPE, reference.modeSlot());
     }
   }
 
@@ -347,10 +356,12 @@ final class LoopRewriter {
   private static List<Object> declare(List<Object> locals, List<Hoisted> references) {
     List<Object> result = locals;
     for (Hoisted reference : references) {
-      result = Frames.declare(result, reference.slot, Code.frameType(reference.type()));
+      result = Frames.declare(result, reference.slot, reference.operand.type);
       if (reference.isArray()) {
         result = Frames.declare(result, reference.lengthSlot(), INTEGER);
-        result = Frames.declare(result, reference.dataSlot(), LONG);
+      }
+      if (reference.isPrimitiveArray()) {
+        result = Frames.declare(result, reference.modeSlot(), LONG);
       }
     }
     return result;

@@ -1,6 +1,23 @@
 package scifs.jvm.rewrite;
 
 import static org.objectweb.asm.Opcodes.*;
+import static org.objectweb.asm.Opcodes.AALOAD;
+import static org.objectweb.asm.Opcodes.AASTORE;
+import static org.objectweb.asm.Opcodes.ACC_STATIC;
+import static org.objectweb.asm.Opcodes.ALOAD;
+import static org.objectweb.asm.Opcodes.ARRAYLENGTH;
+import static org.objectweb.asm.Opcodes.DUP;
+import static org.objectweb.asm.Opcodes.GETFIELD;
+import static org.objectweb.asm.Opcodes.GETSTATIC;
+import static org.objectweb.asm.Opcodes.IALOAD;
+import static org.objectweb.asm.Opcodes.IASTORE;
+import static org.objectweb.asm.Opcodes.ICONST_0;
+import static org.objectweb.asm.Opcodes.ICONST_1;
+import static org.objectweb.asm.Opcodes.INVOKESTATIC;
+import static org.objectweb.asm.Opcodes.INVOKEVIRTUAL;
+import static org.objectweb.asm.Opcodes.PUTFIELD;
+import static org.objectweb.asm.Opcodes.PUTSTATIC;
+import static org.objectweb.asm.Opcodes.SIPUSH;
 
 import java.util.BitSet;
 import java.util.Set;
@@ -46,13 +63,20 @@ final class MethodRewriter {
   }
 
   void rewrite() {
-    if (!owner.isGlue) {
+    if (!owner.isGlue && !owner.isLockFree) {
       new LoopRewriter(context, method).rewrite();
     }
+    boolean hasRoom =
+        method.instructions.size() <= FastPaths.INSTRUCTIONS_MAX
+            && !owner.isGlue
+            && !owner.isLockFree;
     onNewObject = NewObject.accessesIn(owner.name, method);
     for (AbstractInsnNode instruction : method.instructions.toArray()) {
       Code code =
           instruction.getOpcode() < 0 || types.stack == null ? null : replacement(instruction);
+      if (code != null && hasRoom && hasFastPath(instruction)) {
+        code = FastPaths.around(instruction, code, types);
+      }
       instruction.accept(types);
       if (code != null) {
         method.instructions.insertBefore(instruction, code.instructions);
@@ -62,6 +86,15 @@ final class MethodRewriter {
     // The assignment of a final field uses a temporary variable.
     method.maxLocals += 2;
     new MonitorRewriter(owner, method).rewrite();
+  }
+
+  private boolean hasFastPath(AbstractInsnNode instruction) {
+    int opcode = instruction.getOpcode();
+    if (opcode != GETFIELD && opcode != GETSTATIC) {
+      return opcode >= IALOAD && opcode <= SALOAD || opcode == ARRAYLENGTH;
+    }
+    FieldInfo field = context.resolve((FieldInsnNode) instruction);
+    return field != null && field.mode == FieldInfo.Mode.SHARED && !field.isVolatile();
   }
 
   /** Returns the type of an operand, counted in slots from the top of the stack. */
@@ -124,9 +157,21 @@ final class MethodRewriter {
     if (!(operand(depth) instanceof String actual)) {
       return null;
     }
+    // Only an array of primitive values can be paged.
+    if (opcode == ARRAYLENGTH && actual.length() > 2) {
+      return null;
+    }
     String array = opcode == AALOAD ? actual : erase(actual);
     String element = array.substring(1);
     Code code = new Code();
+    if (owner.isLockFree && opcode == AALOAD) {
+      code.runtime(Names.REFERENCES, "getVolatile", "([Ljava/lang/Object;I)Ljava/lang/Object;");
+      code.cast(Type.getType(element));
+      return code;
+    } else if (owner.isLockFree && opcode == AASTORE) {
+      code.runtime(Names.REFERENCES, "putVolatile", "([Ljava/lang/Object;ILjava/lang/Object;)V");
+      return code;
+    }
     String rest = depth == 0 ? ")I" : depth == 1 ? "I)" + element : "I" + element + ")V";
     code.instructions.add(
         context.arrayBarrier(depth == 0 ? "length" : "element", "(" + array + rest));
@@ -134,8 +179,8 @@ final class MethodRewriter {
   }
 
   /**
-   * Lets the runtime place a large array in the shared heap if the JVM's heap is short of room.
-   * Within the JDK, this applies only to the tables of collections that are shared already.
+   * Lets the runtime page the application's large arrays of primitive values, and notice that one
+   * of the JDK's collections is growing large.
    */
   private Code newArray(AbstractInsnNode instruction) {
     boolean isPrimitive = instruction.getOpcode() == NEWARRAY;
@@ -143,12 +188,13 @@ final class MethodRewriter {
         owner.name.startsWith("java/util/")
             && (method.access & ACC_STATIC) == 0
             && !method.name.equals("<init>");
-    if (owner.isGlue || owner.isJdk && (isPrimitive || !isCollection)) {
+    if (owner.isGlue || (owner.isJdk ? isPrimitive || !isCollection : !isPrimitive)) {
       return null;
     }
     String element =
         isPrimitive
-            ? String.valueOf(Accessors.NEWARRAY_TYPES.charAt(((IntInsnNode) instruction).operand))
+            ? String.valueOf(
+                ArrayBarriers.NEWARRAY_TYPES.charAt(((IntInsnNode) instruction).operand))
             : Type.getObjectType(((TypeInsnNode) instruction).desc).getDescriptor();
     Code code = new Code();
     if (owner.isJdk) {
@@ -193,19 +239,17 @@ final class MethodRewriter {
       // A method such as equals also reads another instance, which may belong to another JVM.
       boolean mayReadOther = isGet && !loadsThis(access.getPrevious());
       if (isInside && !mayReadOther || owner.isGlue || !isGet && field.isFinal()) {
-        return null;
+        return !isGet && field.isVolatile() ? afterPolling(access) : null;
       }
     } else if (isGet && field.isReadLocally()) {
       return null;
+    } else if (field.mode == FieldInfo.Mode.LOCAL && field.isVolatile()) {
+      return afterPolling(access);
     } else if (field.mode == FieldInfo.Mode.LOCAL) {
       boolean isConstant = opcode == PUTSTATIC && field.isFinal() && field.isReference();
       return isConstant && owner.isJdk && !owner.isGlue ? registerConstant(access, field) : null;
-    } else if (field.mode == FieldInfo.Mode.COPIED) {
-      if (opcode != PUTSTATIC) {
-        return null;
-      }
-      code.visitInsn(field.type.getSize() == 2 ? DUP2 : DUP);
-      access.accept(code);
+    } else if (field.mode == FieldInfo.Mode.COPIED || opcode == PUTSTATIC && field.isFinal()) {
+      return null;
     } else if (opcode == PUTFIELD && UNINITIALIZED_THIS.equals(operand(field.type.getSize()))) {
       return null;
     } else if (opcode == PUTFIELD && field.isFinal()) {
@@ -222,6 +266,14 @@ final class MethodRewriter {
         field.accessorName(),
         isGet ? field.getterDescriptor() : field.setterDescriptor(),
         isInterface);
+    return code;
+  }
+
+  /** A store to a volatile field is a release even if no other JVM can have the field. */
+  private static Code afterPolling(FieldInsnNode access) {
+    Code code = new Code();
+    code.runtime(Names.EPOCHS, "poll", "()V");
+    access.accept(code);
     return code;
   }
 
@@ -294,7 +346,10 @@ final class MethodRewriter {
       return null;
     } else if (call.owner.equals(Names.UNSAFE) && call.desc.startsWith("(Ljava/lang/Object;J")) {
       String descriptor = Code.withReceiver(call.owner, call.desc);
-      code.visitMethodInsn(INVOKESTATIC, Names.SHARED_UNSAFE, call.name, descriptor, false);
+      boolean isPlain = call.name.equals("getReference") || call.name.equals("putReference");
+      String order = call.name.startsWith("get") ? "Acquire" : "Release";
+      String name = owner.isLockFree && isPlain ? call.name + order : call.name;
+      code.visitMethodInsn(INVOKESTATIC, Names.SHARED_UNSAFE, name, descriptor, false);
     } else {
       Patch redirect =
           context.patches.findRedirect(

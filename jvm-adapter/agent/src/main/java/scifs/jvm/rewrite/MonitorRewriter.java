@@ -1,6 +1,17 @@
 package scifs.jvm.rewrite;
 
 import static org.objectweb.asm.Opcodes.*;
+import static org.objectweb.asm.Opcodes.ACC_STATIC;
+import static org.objectweb.asm.Opcodes.ACONST_NULL;
+import static org.objectweb.asm.Opcodes.ALOAD;
+import static org.objectweb.asm.Opcodes.ASTORE;
+import static org.objectweb.asm.Opcodes.ATHROW;
+import static org.objectweb.asm.Opcodes.DUP;
+import static org.objectweb.asm.Opcodes.IRETURN;
+import static org.objectweb.asm.Opcodes.MONITOREXIT;
+import static org.objectweb.asm.Opcodes.NOP;
+import static org.objectweb.asm.Opcodes.POP;
+import static org.objectweb.asm.Opcodes.RETURN;
 
 import java.util.ArrayList;
 import java.util.List;
@@ -37,9 +48,7 @@ final class MonitorRewriter {
   void rewrite() {
     for (AbstractInsnNode instruction : method.instructions.toArray()) {
       if (instruction.getOpcode() == MONITORENTER) {
-        Code code = new Code();
-        enter(code, tokenSlot(sourceOf(instruction)));
-        replace(instruction, code);
+        rewriteEnter(instruction);
       } else if (instruction.getOpcode() == MONITOREXIT) {
         rewriteExit(instruction);
       }
@@ -48,6 +57,8 @@ final class MonitorRewriter {
     if ((method.access & ACC_SYNCHRONIZED) != 0
         && (isStatic ? !owner.isJdk : owner.isSharedObject)) {
       rewriteSynchronizedMethod(isStatic);
+    } else if ((method.access & ACC_SYNCHRONIZED) != 0) {
+      pollBeforeReturns();
     }
     if (!sources.isEmpty()) {
       declareTokens();
@@ -74,12 +85,51 @@ final class MonitorRewriter {
     method.instructions.remove(instruction);
   }
 
-  private void enter(Code code, int token) {
+  private static Code poll() {
+    Code code = new Code();
+    code.runtime(Names.EPOCHS, "poll", "()V");
+    return code;
+  }
+
+  private void pollBeforeReturns() {
+    for (AbstractInsnNode instruction : method.instructions.toArray()) {
+      if (instruction.getOpcode() >= IRETURN && instruction.getOpcode() <= RETURN) {
+        method.instructions.insertBefore(instruction, poll().instructions);
+      }
+    }
+  }
+
+  private void rewriteEnter(AbstractInsnNode instruction) {
+    Code code = new Code();
+    LabelNode locked = enter(code, tokenSlot(sourceOf(instruction)));
+    // The JIT refuses a method in which a call under a monitor has no handler that releases it.
+    TryCatchBlockNode releasing = null;
+    AbstractInsnNode next = instruction.getNext();
+    for (; next != null && next.getOpcode() <= NOP; next = next.getNext()) {
+      for (TryCatchBlockNode block : method.tryCatchBlocks) {
+        if (block.start == next && block.type == null) {
+          releasing = block;
+        }
+      }
+    }
+    if (releasing != null) {
+      releasing.start = locked;
+    }
+    replace(instruction, code);
+  }
+
+  /** Returns the label at which the JVM's monitor has been locked. */
+  private LabelNode enter(Code code, int token) {
     String name = owner.isJdk ? "enter" : "enterFromApplication";
     code.runtime(Names.MONITORS, name, "(Ljava/lang/Object;)Ljava/lang/Object;");
     code.visitInsn(DUP);
     code.visitVarInsn(ASTORE, token);
     code.visitInsn(MONITORENTER);
+    LabelNode locked = new LabelNode();
+    code.instructions.add(locked);
+    code.visitVarInsn(ALOAD, token);
+    code.runtime(Names.MONITORS, "entered", "(Ljava/lang/Object;)V");
+    return locked;
   }
 
   /** Returns the label at which the JVM's monitor has been released. */
@@ -93,13 +143,66 @@ final class MonitorRewriter {
     return released;
   }
 
+  /**
+   * Returns the instruction before which a thread polls for a monitorexit. Some compilers end the
+   * range of the releasing handler just before that, but the call must be within the range.
+   */
+  private AbstractInsnNode lastCovered(AbstractInsnNode exit) {
+    AbstractInsnNode previous = exit.getPrevious();
+    for (; previous != null; previous = previous.getPrevious()) {
+      if (previous instanceof FrameNode
+          || previous.getOpcode() > NOP && previous.getOpcode() != ALOAD) {
+        break;
+      }
+      for (TryCatchBlockNode block : method.tryCatchBlocks) {
+        if (block.end == previous && block.type == null) {
+          return previous;
+        }
+      }
+    }
+    return exit;
+  }
+
+  /** Returns the monitorexit with which a handler starts, or null if it is not such a handler. */
+  private static AbstractInsnNode releaseIn(TryCatchBlockNode block) {
+    AbstractInsnNode next = block.handler;
+    while (next != null && next.getOpcode() != MONITOREXIT && next.getOpcode() != ATHROW) {
+      next = next.getNext();
+    }
+    return next != null && next.getOpcode() == MONITOREXIT ? next : null;
+  }
+
+  private boolean isInHandler(AbstractInsnNode exit) {
+    AbstractInsnNode previous = exit.getPrevious();
+    while (previous != null
+        && (previous.getOpcode() < 0
+            || previous.getOpcode() == ALOAD
+            || previous.getOpcode() == ASTORE)) {
+      for (TryCatchBlockNode block : method.tryCatchBlocks) {
+        if (block.handler == previous) {
+          return true;
+        }
+      }
+      previous = previous.getPrevious();
+    }
+    return false;
+  }
+
   private void rewriteExit(AbstractInsnNode instruction) {
     Code code = new Code();
     code.visitInsn(POP);
-    LabelNode released = exit(code, tokenSlot(sourceOf(instruction)));
+    int source = sourceOf(instruction);
+    LabelNode released = exit(code, tokenSlot(source));
+    if (isInHandler(instruction)) {
+      // A handler covers itself, and C1 refuses a call there. Creating an exception has polled too.
+      code.instructions.add(poll().instructions);
+    } else {
+      method.instructions.insertBefore(lastCovered(instruction), poll().instructions);
+    }
     // The handler that releases the monitor must not cover the call.
     for (TryCatchBlockNode block : method.tryCatchBlocks) {
-      if (block.end == instruction.getNext()) {
+      AbstractInsnNode release = block.end == instruction.getNext() ? releaseIn(block) : null;
+      if (release != null && sourceOf(release) == source) {
         block.end = released;
       }
     }
@@ -121,6 +224,7 @@ final class MonitorRewriter {
     epilogue.placeHandler(new Label());
     LabelNode handler = (LabelNode) epilogue.instructions.getFirst();
     exit(epilogue, token);
+    epilogue.instructions.add(poll().instructions);
     epilogue.visitInsn(ATHROW);
     Code prologue = new Code();
     if (isStatic) {
@@ -128,14 +232,12 @@ final class MonitorRewriter {
     } else {
       prologue.visitVarInsn(ALOAD, 0);
     }
-    enter(prologue, token);
-    LabelNode start = new LabelNode();
-    prologue.instructions.add(start);
-    boolean isRangeEmpty = true;
+    LabelNode start = enter(prologue, token);
+    boolean isRangeEmpty = false;
     for (AbstractInsnNode instruction : method.instructions.toArray()) {
       isRangeEmpty &= instruction.getOpcode() < 0;
       if (instruction.getOpcode() >= IRETURN && instruction.getOpcode() <= RETURN) {
-        Code code = new Code();
+        Code code = poll();
         method.tryCatchBlocks.add(new TryCatchBlockNode(start, exit(code, token), handler, null));
         method.instructions.insertBefore(instruction, code.instructions);
         start = new LabelNode();

@@ -31,7 +31,7 @@ public final class Names {
   public static final String CLASS_SHAPE = PREFIX + "shape";
 
   /** The bytes before the first field or element of a shared object. */
-  public static final int HEADER_BYTES = 24;
+  public static final int HEADER_BYTES = 32;
 
   public static final String OBJECT = "java/lang/Object";
   static final String STRING = "java/lang/String";
@@ -48,7 +48,11 @@ public final class Names {
   public static final String ARRAY_COPIES = RUNTIME + "barrier/ArrayCopies";
   public static final String ELEMENTS = RUNTIME + "barrier/Elements";
   public static final String NATIVE_LOANS = RUNTIME + "barrier/NativeLoans";
-  public static final String FINAL_FIELDS = RUNTIME + "barrier/FinalFields";
+  public static final String EPOCHS = RUNTIME + "monitor/Epochs";
+  static final String PAGED = RUNTIME + "barrier/Paged";
+  static final String VOLATILES = RUNTIME + "barrier/Volatiles";
+  static final String CHANGED_BLOCKS = RUNTIME + "mirror/Changes";
+  public static final String UPDATE = RUNTIME + "mirror/Update";
   static final String LATE_FIELDS = RUNTIME + "barrier/LateFields";
   public static final String LOAN = RUNTIME + "barrier/Loan";
   public static final String MONITORS = RUNTIME + "barrier/Monitors";
@@ -81,9 +85,15 @@ public final class Names {
   public static final String STATIC_METHOD = "static ";
 
   public static final String ADDRESS = PREFIX + "address";
-  static final String STATICS_ADDRESS = PREFIX + "statics";
+  static final String GAPS = PREFIX + "gaps";
+  static final String STATICS_MIRROR = PREFIX + "statics";
 
   private Names() {}
+
+  /** Returns the bit of the field {@link #GAPS} for the reference at an offset in the heap. */
+  public static int gapBit(int offset) {
+    return 1 << (offset / Long.BYTES % Integer.SIZE);
+  }
 
   /** Returns whether the JDK gives this name to a hidden class outside its own packages. */
   public static boolean isGeneratedByJdk(String name) {
@@ -101,6 +111,7 @@ public final class Names {
         "scifs.jvm.job",
         "scifs.jvm.runtime.barrier",
         "scifs.jvm.runtime.jdk",
+        "scifs.jvm.runtime.mirror",
         "scifs.jvm.runtime.monitor",
         "scifs.jvm.runtime.object",
         "scifs.jvm.runtime.symbol");

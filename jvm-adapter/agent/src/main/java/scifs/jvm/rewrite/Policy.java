@@ -64,6 +64,16 @@ final class Policy {
     "sun/security/ssl/",
   };
 
+  private static final String[] LOCK_FREE_PREFIXES = {
+    "java/util/concurrent/ConcurrentSkipListMap",
+    "java/util/concurrent/DelayScheduler",
+    "java/util/concurrent/Exchanger",
+    "java/util/concurrent/ForkJoinPool",
+    "java/util/concurrent/LinkedTransferQueue",
+    "java/util/concurrent/SubmissionPublisher",
+    "java/util/concurrent/SynchronousQueue",
+  };
+
   private static final Set<String> BOUND =
       Set.of(
           "java/awt/Component",
@@ -182,6 +192,14 @@ final class Policy {
     return name.startsWith("java/") && name.endsWith("Exception");
   }
 
+  /**
+   * Returns whether a class orders plain accesses with fences, or has races on purpose. All its
+   * fields and references in arrays are then accessed as if they were volatile.
+   */
+  static boolean isLockFree(String name) {
+    return startsWithAny(name, LOCK_FREE_PREFIXES);
+  }
+
   /** Decides where an instance field of a shareable class lives. */
   static FieldInfo.Mode modeOf(String owner, String field) {
     if (BOXES.contains(owner) || isLambda(owner) || COPIED_FIELDS.contains(owner + "." + field)) {
@@ -194,14 +212,13 @@ final class Policy {
           "java/lang/Thread",
           "java/lang/invoke/CallSite",
           "java/lang/ref/Cleaner",
-          "java/lang/ref/Reference",
-          "java/lang/ref/ReferenceQueue",
           "java/lang/ref/SoftReference" ->
           isLocal = true;
       case "jdk/internal/foreign/layout/ValueLayouts$AbstractValueLayout" ->
           isLocal = field.equals("handle");
       case Names.GATEWAY + "Link" -> isLocal = field.equals("access");
       case Names.GATEWAY + "Mapping" -> isLocal = field.equals("remapped");
+      case "java/lang/ref/Reference" -> isLocal = field.equals("discovered");
       case "java/awt/Image" -> isLocal = field.equals("surfaceManager");
       case "java/lang/Throwable" -> isLocal = field.equals("backtrace") || field.equals("depth");
       default -> isLocal = false;

@@ -53,6 +53,9 @@ public final class Native {
   /** Waits until this node may write a range, or has failed to get it. */
   public static native void prefetchForWriting(long address, long bytes);
 
+  /** Fetches many ranges at once. The array has the address and the size of each. */
+  public static native void prefetchRanges(long[] ranges, boolean isForWriting);
+
   /** Returns whether the current collection has reached an object. */
   public static native boolean isMarked(long address);
 
@@ -138,4 +141,13 @@ public final class Native {
 
   /** Returns whether the last system call that failed in this thread did so with EFAULT. */
   public static native boolean hasBadAddress();
+
+  /** Reserves a range of private, zeroed memory, of which only the used pages cost anything. */
+  public static native long reserve(long bytes);
+
+  /** Frees whole pages of such a range, which then read as zero. */
+  public static native void discard(long address, long bytes);
+
+  /** Has the effect of a full fence in every thread of this process. */
+  public static native void fenceAllThreads();
 }

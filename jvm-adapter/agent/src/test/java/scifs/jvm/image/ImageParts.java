@@ -69,6 +69,6 @@ public final class ImageParts {
   }
 
   public static ClassNode sharedUnsafe() {
-    return RawMemory.unsafeWrappers(parse(read(Names.UNSAFE)));
+    return UnsafeWrapper.generateAll(parse(read(Names.UNSAFE)));
   }
 }

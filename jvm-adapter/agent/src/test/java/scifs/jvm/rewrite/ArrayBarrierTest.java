@@ -3,8 +3,10 @@ package scifs.jvm.rewrite;
 import static org.junit.jupiter.api.Assertions.assertArrayEquals;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertNotEquals;
+import static org.junit.jupiter.api.Assertions.assertNull;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.params.provider.Arguments.arguments;
+import static scifs.jvm.runtime.heap.Heap.U;
 
 import java.lang.reflect.Array;
 import java.util.List;
@@ -15,7 +17,7 @@ import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.Arguments;
 import org.junit.jupiter.params.provider.MethodSource;
 
-/** Array instructions work on a mirror, which may have no elements of its own. */
+/** Array instructions work on local and shared arrays, and on paged ones, which look empty. */
 @ExtendWith(FakeRuntime.class)
 class ArrayBarrierTest {
   private static final String ACCESSES =
@@ -44,11 +46,13 @@ class ArrayBarrierTest {
 
   @ParameterizedTest
   @MethodSource("values")
-  void localAndSharedArraysBehaveAlike(Class<?> type, Object value) throws Throwable {
+  void localSharedAndPagedArraysBehaveAlike(Class<?> type, Object value) throws Throwable {
     Sandbox sandbox = Sandbox.compile(ACCESSES.formatted(type));
-    Object shared = Array.newInstance(type, 0);
-    FakeRuntime.shareArray(shared, 3);
-    for (Object array : List.of(Array.newInstance(type, 3), shared)) {
+    Object shared = Array.newInstance(type, 3);
+    FakeRuntime.shareArray(shared);
+    Object paged = Array.newInstance(type, 0);
+    FakeRuntime.pageArray(paged, 3);
+    for (Object array : List.of(Array.newInstance(type, 3), shared, paged)) {
       assertEquals(3, sandbox.call("length", array));
       sandbox.call("set", array, 1, value);
       assertNotEquals(value, sandbox.call("get", array, 0));
@@ -62,9 +66,75 @@ class ArrayBarrierTest {
                 ArrayIndexOutOfBoundsException.class,
                 () -> sandbox.call("set", array, index, value));
         assertEquals("Index " + index + " out of bounds for length 3", thrown.getMessage());
+        assertThrows(ArrayIndexOutOfBoundsException.class, () -> sandbox.call("get", array, index));
       }
     }
     assertThrows(NullPointerException.class, () -> sandbox.call("get", null, 0));
+  }
+
+  @ParameterizedTest
+  @MethodSource("values")
+  void aPrimitiveStoreIsRecordedOnlyIfTheArrayIsSharedAndNotPaged(Class<?> type, Object value)
+      throws Throwable {
+    Sandbox sandbox = Sandbox.compile(ACCESSES.formatted(type));
+    Object paged = Array.newInstance(type, 0);
+    FakeRuntime.pageArray(paged, 2);
+    for (Object array : List.of(Array.newInstance(type, 2), paged)) {
+      sandbox.call("set", array, 1, value);
+      sandbox.call("fill", array, value);
+    }
+    assertEquals(List.of(), FakeRuntime.EVENTS);
+
+    Object shared = Array.newInstance(type, 2);
+    FakeRuntime.shareArray(shared);
+    FakeRuntime.observer = event -> assertEquals(value, Array.get(shared, 1));
+    sandbox.call("set", shared, 1, value);
+    sandbox.call("fill", shared, value);
+    int size = U.arrayIndexScale(shared.getClass());
+    String first = "store element 0 of size " + size;
+    String second = "store element 1 of size " + size;
+    assertEquals(List.of(second, first, second), FakeRuntime.EVENTS);
+  }
+
+  @Test
+  void anEmptyLocalArrayIsNotTakenForAPagedOne() throws Throwable {
+    Sandbox sandbox = Sandbox.compile(ACCESSES.formatted("int"));
+    int[] empty = new int[0];
+    assertEquals(0, sandbox.call("length", empty));
+    Throwable thrown =
+        assertThrows(ArrayIndexOutOfBoundsException.class, () -> sandbox.call("get", empty, 0));
+    assertEquals("Index 0 out of bounds for length 0", thrown.getMessage());
+    assertThrows(ArrayIndexOutOfBoundsException.class, () -> sandbox.call("set", empty, 0, 1));
+  }
+
+  @Test
+  void aReferenceStoreIsRecordedOnlyIfItSucceedsInASharedArray() throws Throwable {
+    Sandbox sandbox = Sandbox.compile(ACCESSES.formatted("Object"));
+    sandbox.call("set", new String[2], 1, "local");
+    String[] shared = new String[2];
+    FakeRuntime.shareArray(shared);
+    assertThrows(ArrayStoreException.class, () -> sandbox.call("set", shared, 1, 7));
+    sandbox.call("set", shared, 1, "text");
+    sandbox.call("set", shared, 0, null);
+    assertArrayEquals(new String[] {null, "text"}, shared);
+    assertEquals(List.of("store element 1 = text", "store element 0 = null"), FakeRuntime.EVENTS);
+  }
+
+  @Test
+  void onlyNullInASharedArrayIsResolved() throws Throwable {
+    Sandbox sandbox = Sandbox.compile(ACCESSES.formatted("String"));
+    assertNull(sandbox.call("get", new String[2], 1));
+    String[] shared = {"own", null};
+    FakeRuntime.shareArray(shared);
+    FakeRuntime.leaveElementUnresolved(shared, 1, "text");
+    assertEquals("own", sandbox.call("get", shared, 0));
+    assertEquals("text", sandbox.call("get", shared, 1));
+    assertEquals(List.of("resolve element 1"), FakeRuntime.EVENTS);
+  }
+
+  @Test
+  void theLengthOfAnArrayOfReferencesHasNoBarrier() {
+    assertEquals(List.of(), Program.compile(ACCESSES.formatted("int[]")).calls("Main", "length"));
   }
 
   /** Barriers would make a large table exceed the size limit of a method. */

@@ -53,9 +53,9 @@ class ClassRewriterTest {
 
   @Test
   void largeFieldsComeFirstAndSubclassesFollow() {
-    assertEquals("flag;SB40;name;FL24;count;SJ32;", SHAPES.constant("Base", Names.LAYOUT));
-    assertEquals("extra;SI44;", SHAPES.constant("Derived", Names.LAYOUT));
-    assertEquals("total;SI24;", SHAPES.constant("Base", Names.STATIC_LAYOUT));
+    assertEquals("flag;SB48;name;FL32;count;SJ40;", SHAPES.constant("Base", Names.LAYOUT));
+    assertEquals("extra;SI52;", SHAPES.constant("Derived", Names.LAYOUT));
+    assertEquals("total;SI32;", SHAPES.constant("Base", Names.STATIC_LAYOUT));
   }
 
   /** Classes outside the image are rewritten against the image's rewritten classes. */
@@ -63,18 +63,18 @@ class ClassRewriterTest {
   void aRewrittenSuperclassGivesTheSameLayout() {
     Program mixed =
         new Program(Map.of("Base", SHAPES.rewrite("Base"), "Derived", SHAPES.read("Derived")));
-    assertEquals("extra;SI44;", mixed.constant("Derived", Names.LAYOUT));
+    assertEquals("extra;SI52;", mixed.constant("Derived", Names.LAYOUT));
   }
 
   @Test
   void aClassWithNativeMethodsSharesItsFieldsAndGetsOneLink() {
-    assertEquals("handle;SI32;$scifs$link;CL24;", SHAPES.constant("Device", Names.LAYOUT));
+    assertEquals("handle;SI40;$scifs$link;CL32;", SHAPES.constant("Device", Names.LAYOUT));
     assertEquals("", SHAPES.constant("Printer", Names.LAYOUT));
   }
 
   @Test
   void aBoundClassSharesOnlyItsLink() {
-    assertEquals("$scifs$link;CL24;", SHAPES.constant("java/io/FileInputStream", Names.LAYOUT));
+    assertEquals("$scifs$link;CL32;", SHAPES.constant("java/io/FileInputStream", Names.LAYOUT));
   }
 
   @Test
@@ -165,8 +165,8 @@ class ClassRewriterTest {
     code.visitVarInsn(Opcodes.RET, 1);
     code.visitMaxs(0, 0);
     Sandbox sandbox = new Sandbox(new Program(Map.of("Main", writer.toByteArray())));
-    int[] shared = new int[0];
-    FakeRuntime.shareArray(shared, 5);
-    assertEquals(5, sandbox.call("length", shared));
+    int[] paged = new int[0];
+    FakeRuntime.pageArray(paged, 5);
+    assertEquals(5, sandbox.call("length", paged));
   }
 }

@@ -1,9 +1,11 @@
 package scifs.jvm.rewrite;
 
+import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 import static scifs.jvm.runtime.heap.Heap.U;
 
+import java.lang.reflect.Array;
 import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.HashMap;
@@ -11,11 +13,14 @@ import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
+import java.util.function.Consumer;
 import org.junit.jupiter.api.extension.BeforeEachCallback;
 import org.junit.jupiter.api.extension.ExtensionContext;
 import scifs.jvm.gateway.Route;
+import scifs.jvm.runtime.heap.Bits;
 import scifs.jvm.runtime.heap.Header;
 import scifs.jvm.runtime.object.Marks;
+import scifs.jvm.runtime.object.Phase;
 import scifs.jvm.runtime.object.SharedObject;
 
 /**
@@ -23,14 +28,21 @@ import scifs.jvm.runtime.object.SharedObject;
  * extension, it starts each test with an empty state.
  */
 public final class FakeRuntime implements BeforeEachCallback {
-  /** The slow paths that rewritten code has taken, in order. */
+  /** The calls that rewritten code has made, in order. */
   static final List<String> EVENTS = new ArrayList<>();
 
-  /** The values of shared reference fields, by their addresses. */
-  static final Map<Long, Object> REFERENCES = new HashMap<>();
+  /** Sees each event while the call is in progress, and so can act in the middle of a method. */
+  static Consumer<String> observer;
 
   private static final int OBJECT_BYTES = 1024;
+
+  /** The references that the shared heap has, by their addresses. */
+  private static final Map<Long, Object> REFERENCES = new HashMap<>();
+
+  /** The address of the static fields of each class, by the name that it has in all sandboxes. */
   private static final Map<String, Long> STATICS = new HashMap<>();
+
+  private static final Map<Class<?>, SharedObject> MIRRORS = new HashMap<>();
   private static final Set<String> CLAIMED = new HashSet<>();
 
   /** Stands for the ownership of a shared monitor. */
@@ -42,7 +54,14 @@ public final class FakeRuntime implements BeforeEachCallback {
     EVENTS.clear();
     REFERENCES.clear();
     STATICS.clear();
+    MIRRORS.clear();
     CLAIMED.clear();
+    observer = event -> {};
+  }
+
+  private static void report(String event) {
+    EVENTS.add(event);
+    observer.accept(event);
   }
 
   /** Returns zeroed memory that is aligned like a shared object, and is never freed. */
@@ -52,70 +71,126 @@ public final class FakeRuntime implements BeforeEachCallback {
     return address;
   }
 
-  /**
-   * Makes an instance the mirror of a new object whose fields are zero, and returns its address.
-   */
+  /** Gives an instance an address, which it returns. Its volatile fields are zero there. */
   static long share(Object instance) {
     long address = allocate();
     ((SharedObject) instance).$scifs$address = address;
     return address;
   }
 
-  /** Makes an empty array the mirror of a new one, and returns the address of the elements. */
-  static long shareArray(Object array, int length) {
+  /** Shares an array that keeps its own elements, and returns their address in the heap. */
+  static long shareArray(Object array) {
+    return setAddress(array, Array.getLength(array));
+  }
+
+  /** Makes an empty array stand for a paged one, and returns the address of the elements. */
+  static long pageArray(Object array, int length) {
+    assertEquals(0, Array.getLength(array));
+    return setAddress(array, length);
+  }
+
+  private static long setAddress(Object array, int length) {
     long address = allocate();
     U.putInt(address + Header.LENGTH, length);
-    assertTrue(Marks.setData(array, address + Header.BYTES, false));
+    assertTrue(Marks.setAddress(array, address, Header.BYTES, Phase.SHARED));
     return address + Header.BYTES;
+  }
+
+  /** Gives a field a value in the heap that the mirror has yet to resolve. */
+  static void leaveUnresolved(Object instance, int offset, Object value) {
+    SharedObject mirror = (SharedObject) instance;
+    REFERENCES.put(mirror.$scifs$address + offset, value);
+    mirror.$scifs$gaps |= Names.gapBit(offset);
+  }
+
+  /** Gives an element of a shared array a value in the heap that the array has yet to resolve. */
+  static void leaveElementUnresolved(Object[] array, int index, Object value) {
+    REFERENCES.put(addressOf(array, index), value);
+  }
+
+  private static long addressOf(Object[] array, int index) {
+    return Marks.data(Marks.ofArray(array)) + (long) index * Long.BYTES;
   }
 
   // In place of References.
 
-  public static Object get(Object holder, long slot) {
-    return REFERENCES.get(slot);
+  public static Object resolve(SharedObject mirror, int offset) {
+    report("resolve field " + offset);
+    return REFERENCES.get(mirror.$scifs$address + offset);
   }
 
-  public static void put(Object holder, long slot, Object value) {
-    REFERENCES.put(slot, value);
+  public static Object resolve(Object[] array, int index) {
+    report("resolve element " + index);
+    return REFERENCES.get(addressOf(array, index));
   }
 
-  public static Object getVolatile(Object holder, long slot) {
-    EVENTS.add("getVolatile");
-    return get(holder, slot);
+  public static void afterStore(SharedObject mirror, int offset, Object value) {
+    report("store field " + offset + " = " + value);
   }
 
-  public static void putVolatile(Object holder, long slot, Object value) {
-    EVENTS.add("putVolatile");
-    put(holder, slot, value);
+  public static void afterStore(Object[] array, int index, Object value) {
+    report("store element " + index + " = " + value);
   }
 
-  public static boolean isCurrent(Object cached, long slot) {
-    return cached == REFERENCES.get(slot);
+  // In place of Changes.
+
+  public static void afterStore(SharedObject mirror) {
+    report("store");
   }
 
-  /** Caches the value in the holder's first field. */
-  public static Object reload(Object holder, long slot) {
-    EVENTS.add("reload");
-    Object value = get(holder, slot);
-    U.putReference(holder, U.objectFieldOffset(holder.getClass().getDeclaredFields()[0]), value);
-    return value;
+  // In place of Elements.
+
+  public static void afterStore(Object array, int index, int shift) {
+    report("store element " + index + " of size " + (1 << shift));
   }
 
-  // In place of FinalFields.
+  // In place of Volatiles.
 
-  public static Object load(Object holder, long slot) {
-    EVENTS.add("load");
-    return get(holder, slot);
+  public static long get(SharedObject mirror, int offset, int shift) {
+    report("getVolatile");
+    return Bits.getVolatile(null, mirror.$scifs$address + offset, shift);
   }
 
-  public static void onChange(Object object) {
-    EVENTS.add("onChange");
+  public static void put(SharedObject mirror, int offset, int shift, long bits) {
+    report("putVolatile");
+    Bits.put(null, mirror.$scifs$address + offset, shift, bits);
+  }
+
+  public static Object getReference(SharedObject mirror, int offset) {
+    report("getVolatile");
+    return REFERENCES.get(mirror.$scifs$address + offset);
+  }
+
+  public static void putReference(SharedObject mirror, int offset, Object value) {
+    report("putVolatile");
+    REFERENCES.put(mirror.$scifs$address + offset, value);
+  }
+
+  // In place of Epochs.
+
+  public static boolean open(Object object) {
+    report("open");
+    return ((SharedObject) object).$scifs$address <= 0;
+  }
+
+  public static void close() {
+    report("close");
+  }
+
+  public static void poll() {
+    report("poll");
   }
 
   // In place of Statics.
 
-  public static long address(long known, Class<?> owner) {
-    return known != 0 ? known : STATICS.computeIfAbsent(owner.getName(), name -> allocate());
+  public static SharedObject mirror(SharedObject known, Class<?> owner) {
+    return known != null ? known : MIRRORS.computeIfAbsent(owner, FakeRuntime::attach);
+  }
+
+  private static SharedObject attach(Class<?> owner) {
+    SharedObject mirror = new SharedObject();
+    mirror.$scifs$address = STATICS.computeIfAbsent(owner.getName(), name -> allocate());
+    return mirror;
   }
 
   public static boolean claim(Class<?> owner) {
@@ -123,23 +198,28 @@ public final class FakeRuntime implements BeforeEachCallback {
   }
 
   public static void complete(Class<?> owner) {
-    EVENTS.add("complete " + owner.getName());
+    report("complete " + owner.getName());
   }
 
   public static void fail(Class<?> owner) {
-    EVENTS.add("fail " + owner.getName());
+    report("fail " + owner.getName());
   }
 
   // In place of Monitors.
 
   public static Object enterFromApplication(Object object) {
-    EVENTS.add("enter " + object);
+    report("enter " + object);
     return new Token(object);
+  }
+
+  public static void entered(Object token) {
+    assertTrue(Thread.holdsLock(token), "the JVM's monitor must be locked first");
+    report("entered " + ((Token) token).object());
   }
 
   public static void exit(Object token) {
     assertFalse(Thread.holdsLock(token), "the JVM's monitor must be released first");
-    EVENTS.add("exit " + ((Token) token).object());
+    report("exit " + ((Token) token).object());
   }
 
   // In place of NativeCode.
@@ -147,7 +227,7 @@ public final class FakeRuntime implements BeforeEachCallback {
   public static Route route(Class<?> declaring, Object link) {
     return (owner, method, arguments) -> {
       List<Object> values = Arrays.asList(arguments).subList(1, arguments.length);
-      EVENTS.add(owner.getName() + "." + method + " " + values);
+      report(owner.getName() + "." + method + " " + values);
       return 7L;
     };
   }

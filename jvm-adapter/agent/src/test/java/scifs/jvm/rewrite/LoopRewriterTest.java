@@ -7,14 +7,15 @@ import static scifs.jvm.runtime.heap.Heap.U;
 
 import java.util.List;
 import java.util.Set;
+import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
+import scifs.jvm.runtime.object.Marks;
 
 /** Barriers leave a loop only if that changes neither its results nor its exceptions. */
 @ExtendWith(FakeRuntime.class)
 class LoopRewriterTest {
   private static final String HOISTED = "$scifs$hoisted";
-  private static final String HOISTED_IF_SHARED = "$scifs$hoistedIfShared";
   private static final String NOT_HOISTED = "$scifs$element";
 
   private static final Program LOOPS =
@@ -47,6 +48,19 @@ class LoopRewriterTest {
                 try { array[i]++; } catch (RuntimeException e) { failures++; }
               }
               return failures;
+            }
+            static int incrementLast(int[] array, int index) {
+              while (true) {
+                try { array[index]++; return index; } catch (IndexOutOfBoundsException e) { index--; }
+              }
+            }
+            static void fillBoth(int[] first, long[] second) {
+              for (int i = 0; i < 2; i++) { first[i] = 7; second[i] = 8; }
+            }
+            static int sumPositive(int[] array) {
+              int sum = 0;
+              for (int i = 0; i < array.length; i++) if (array[i] > 0) sum += array[i];
+              return sum;
             }
             int sumPlain() {
               int sum = 0;
@@ -86,9 +100,15 @@ class LoopRewriterTest {
 
   private final Sandbox sandbox = new Sandbox(LOOPS);
 
+  @BeforeEach
+  void discardTheEventsOfTheInitializer() throws ClassNotFoundException {
+    Class.forName("Main", true, sandbox);
+    FakeRuntime.EVENTS.clear();
+  }
+
   /** Returns the barrier of the last access to an element in a method. */
   private static String barrierIn(String method) {
-    Set<String> barriers = Set.of(HOISTED, HOISTED_IF_SHARED, NOT_HOISTED);
+    Set<String> barriers = Set.of(HOISTED, NOT_HOISTED);
     List<String> calls = callsIn(method).stream().filter(barriers::contains).toList();
     return calls.get(calls.size() - 1);
   }
@@ -101,13 +121,13 @@ class LoopRewriterTest {
   }
 
   @Test
-  void anInvariantRowIsHoistedWhetherLocalOrShared() throws Throwable {
+  void anInvariantRowIsHoistedWhetherLocalOrPaged() throws Throwable {
     assertEquals(HOISTED, barrierIn("sumRow"));
-    int[] shared = new int[0];
-    long data = FakeRuntime.shareArray(shared, 2);
+    int[] paged = new int[0];
+    long data = FakeRuntime.pageArray(paged, 2);
     U.putInt(data, 30);
     U.putInt(data + 4, 40);
-    int[][] grid = {{1, 2}, shared};
+    int[][] grid = {{1, 2}, paged};
     assertEquals(3L, sandbox.call("sumRow", grid, 0, 2));
     assertEquals(70L, sandbox.call("sumRow", grid, 1, 2));
   }
@@ -130,38 +150,85 @@ class LoopRewriterTest {
 
   @Test
   void storesBeforeAnExceptionTakeEffectAndNoneAfterIt() {
-    int[] shared = new int[0];
-    long data = FakeRuntime.shareArray(shared, 2);
+    int[] paged = new int[0];
+    long data = FakeRuntime.pageArray(paged, 2);
     assertThrows(
-        ArrayIndexOutOfBoundsException.class, () -> sandbox.call("fillUntilFailure", shared));
+        ArrayIndexOutOfBoundsException.class, () -> sandbox.call("fillUntilFailure", paged));
     assertEquals(2, U.getInt(data + 4));
     assertEquals(0, U.getInt(data + 8));
   }
 
   @Test
   void aHandlerWithinTheLoopContinuesIt() throws Throwable {
-    assertEquals(HOISTED, barrierIn("countFailures"));
+    assertEquals(HOISTED, barrierIn("incrementLast"));
+    assertEquals(1, sandbox.call("incrementLast", new int[2], 5));
     assertEquals(3, sandbox.call("countFailures", new int[2], 5));
   }
 
   @Test
-  void anArrayThatACallSharesIsSeenAsShared() throws Throwable {
-    assertEquals(HOISTED_IF_SHARED, barrierIn("fillAndCall"));
-    int[] array = new int[2];
-    long[] data = new long[1];
-    Runnable shareOnce =
-        () -> {
-          if (data[0] == 0) {
-            data[0] = FakeRuntime.shareArray(array, 2);
-          }
-        };
-    sandbox.call("fillAndCall", array, shareOnce);
-    assertEquals(7, U.getInt(data[0] + 4));
-    assertArrayEquals(new int[2], array);
+  void aLoopWithABranchInItsBodyIsNotHoisted() throws Throwable {
+    assertEquals(NOT_HOISTED, barrierIn("sumPositive"));
+    assertEquals(4, sandbox.call("sumPositive", new int[] {1, -2, 3}));
   }
 
   @Test
-  void aPrimitiveFieldIsReadOnceUnlessTheLoopAssignsIt() throws Throwable {
+  void anUnresolvedRowIsResolvedOnceBeforeTheLoop() throws Throwable {
+    int[][] grid = new int[1][];
+    FakeRuntime.shareArray(grid);
+    FakeRuntime.leaveElementUnresolved(grid, 0, new int[] {1, 2});
+    assertEquals(3L, sandbox.call("sumRow", grid, 0, 2));
+    assertEquals(List.of("resolve element 0"), FakeRuntime.EVENTS);
+  }
+
+  @Test
+  void anArrayThatACallSharesIsSeenAsShared() throws Throwable {
+    assertEquals(NOT_HOISTED, barrierIn("fillAndCall"));
+    int[] array = new int[2];
+    Runnable shareAfterFirstStore =
+        () -> {
+          if (array[0] != 0) {
+            FakeRuntime.shareArray(array);
+          }
+        };
+    sandbox.call("fillAndCall", array, shareAfterFirstStore);
+    assertArrayEquals(new int[] {7, 7}, array);
+    assertEquals(List.of("store element 1 of size 4"), FakeRuntime.EVENTS);
+  }
+
+  @Test
+  void aHoistedLoopRecordsItsStoresOnceANewGenerationHasSharedTheArray() throws Throwable {
+    assertEquals(HOISTED, barrierIn("fillBoth"));
+    int[] shared = new int[2];
+    FakeRuntime.shareArray(shared);
+    long[] late = new long[2];
+    // The observer does what another thread could do between the two iterations.
+    FakeRuntime.observer =
+        event -> {
+          if (event.equals("store element 1 of size 4")) {
+            FakeRuntime.shareArray(late);
+            Marks.generation--;
+          }
+        };
+    sandbox.call("fillBoth", shared, late);
+    assertArrayEquals(new long[] {8, 8}, late);
+    assertEquals(
+        List.of(
+            "store element 0 of size 4", "store element 1 of size 4", "store element 1 of size 8"),
+        FakeRuntime.EVENTS);
+  }
+
+  @Test
+  void aNewGenerationDoesNotMakeALocalArrayShared() throws Throwable {
+    int[] shared = new int[2];
+    FakeRuntime.shareArray(shared);
+    FakeRuntime.observer = event -> Marks.generation--;
+    sandbox.call("fillBoth", shared, new long[2]);
+    assertEquals(
+        List.of("store element 0 of size 4", "store element 1 of size 4"), FakeRuntime.EVENTS);
+  }
+
+  @Test
+  void anIndexMayUseFieldsWhetherOrNotTheLoopAssignsThem() throws Throwable {
     List<String> calls = callsIn("scaleAll");
     assertEquals(HOISTED, calls.get(calls.size() - 1));
     assertEquals(6.0, sandbox.call("scale", new double[] {1, 2}));
@@ -171,12 +238,12 @@ class LoopRewriterTest {
   @Test
   void aLongBlockIsHoistedAndFailsAtTheSameAccess() throws Throwable {
     assertEquals(HOISTED, barrierIn("formulas"));
-    int[] shared = new int[0];
-    long data = FakeRuntime.shareArray(shared, 4);
-    assertThrows(NullPointerException.class, () -> sandbox.call("formulas", shared, null));
+    int[] paged = new int[0];
+    long data = FakeRuntime.pageArray(paged, 4);
+    assertThrows(NullPointerException.class, () -> sandbox.call("formulas", paged, null));
     assertEquals(8, U.getInt(data + 12));
     int[] result = new int[1];
-    sandbox.call("formulas", shared, result);
+    sandbox.call("formulas", paged, result);
     assertEquals(9, result[0]);
   }
 

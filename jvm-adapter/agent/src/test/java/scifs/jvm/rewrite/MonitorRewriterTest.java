@@ -35,40 +35,41 @@ class MonitorRewriterTest {
           }
           """);
 
-  private static final List<String> NESTED = List.of("enter a", "enter b", "exit b", "exit a");
-  private static final List<String> ON_INSTANCE = List.of("enter main", "exit main");
-
   private final Sandbox sandbox = new Sandbox(LOCKS);
+
+  private static void assertEvents(String expected) {
+    assertEquals(expected, String.join(", ", FakeRuntime.EVENTS));
+  }
 
   @Test
   void nestedBlocksAreLeftInReverseOrder() throws Throwable {
     assertEquals(3, sandbox.call("nested", "a", "b", 2));
-    assertEquals(NESTED, FakeRuntime.EVENTS);
+    assertEvents("enter a, entered a, enter b, entered b, poll, exit b, poll, exit a");
   }
 
   @Test
   void anExceptionLeavesEveryBlock() {
     assertThrows(ArithmeticException.class, () -> sandbox.call("nested", "a", "b", 0));
-    assertEquals(NESTED, FakeRuntime.EVENTS);
+    assertEvents("enter a, entered a, enter b, entered b, exit b, poll, exit a, poll");
   }
 
   @ParameterizedTest
   @CsvSource({"-1, -1", "2, 3"})
   void everyReturnLeavesAMethodOnce(int divisor, long result) throws Throwable {
     assertEquals(result, sandbox.call("onInstance", divisor));
-    assertEquals(ON_INSTANCE, FakeRuntime.EVENTS);
+    assertEvents("enter main, entered main, poll, exit main");
   }
 
   @Test
   void anExceptionLeavesAMethodOnce() {
     assertThrows(ArithmeticException.class, () -> sandbox.call("onInstance", 0));
-    assertEquals(ON_INSTANCE, FakeRuntime.EVENTS);
+    assertEvents("enter main, entered main, exit main, poll");
   }
 
   @Test
   void aStaticMethodLocksItsClass() throws Throwable {
     sandbox.call("onClass");
-    assertEquals(List.of("enter class Main", "exit class Main"), FakeRuntime.EVENTS);
+    assertEvents("enter class Main, entered class Main, poll, exit class Main");
   }
 
   @Test

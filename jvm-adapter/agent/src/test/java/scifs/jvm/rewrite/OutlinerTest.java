@@ -22,9 +22,13 @@ class OutlinerTest {
     Sandbox sandbox =
         compileLarge(
             "class Main { static int run(int[] a) { a[1] = 3; %s return a[0]; } }".formatted(body));
-    int[] shared = new int[0];
-    FakeRuntime.shareArray(shared, 2);
+    int[] paged = new int[0];
+    FakeRuntime.pageArray(paged, 2);
+    assertEquals(21000, sandbox.call("run", paged));
+    int[] shared = new int[2];
+    FakeRuntime.shareArray(shared);
     assertEquals(21000, sandbox.call("run", shared));
+    assertEquals(7001, FakeRuntime.EVENTS.size());
   }
 
   @Test

@@ -11,31 +11,33 @@ import org.objectweb.asm.commons.Remapper;
 import org.objectweb.asm.tree.AbstractInsnNode;
 import org.objectweb.asm.tree.ClassNode;
 import org.objectweb.asm.tree.FieldInsnNode;
+import org.objectweb.asm.tree.MethodInsnNode;
 import org.objectweb.asm.tree.MethodNode;
 
 /**
  * Runs a rewritten program, which the JVM verifies. Each sandbox stands for one JVM of a job.
  *
- * <p>The barriers for primitive fields and elements are the real ones. Those that need the image or
- * the native library are replaced with {@link FakeRuntime}.
+ * <p>The generated barriers and the accesses to paged arrays are the real ones. What needs the
+ * image or the native library is replaced with {@link FakeRuntime}.
  */
 final class Sandbox extends ClassLoader {
+  /** Each entry is a class, or a single method of a class. */
   private static final Set<String> FAKED =
       Set.of(
           Names.GATEWAY + "NativeCode",
-          Names.FINAL_FIELDS,
+          Names.CHANGED_BLOCKS,
+          Names.ELEMENTS + ".afterStore",
+          Names.EPOCHS,
           Names.MONITORS,
           Names.REFERENCES,
-          Names.STATICS);
+          Names.STATICS,
+          Names.VOLATILES);
 
-  private static final Remapper TO_FAKES =
+  private static final Remapper TO_REAL_UNSAFE =
       new Remapper(Opcodes.ASM9) {
         @Override
         public String map(String name) {
-          if (name.equals(Names.RAW)) {
-            return Names.UNSAFE;
-          }
-          return FAKED.contains(name) ? Type.getInternalName(FakeRuntime.class) : name;
+          return name.equals(Names.RAW) ? Names.UNSAFE : name;
         }
       };
 
@@ -77,6 +79,17 @@ final class Sandbox extends ClassLoader {
     }
   }
 
+  private static void useFakes(ClassNode node) {
+    for (MethodNode method : node.methods) {
+      for (AbstractInsnNode instruction : method.instructions) {
+        if (instruction instanceof MethodInsnNode call
+            && (FAKED.contains(call.owner) || FAKED.contains(call.owner + "." + call.name))) {
+          call.owner = Type.getInternalName(FakeRuntime.class);
+        }
+      }
+    }
+  }
+
   @Override
   protected Class<?> findClass(String binaryName) throws ClassNotFoundException {
     String name = binaryName.replace('.', '/');
@@ -86,9 +99,10 @@ final class Sandbox extends ClassLoader {
     ClassNode node = program.rewritten(name);
     program.patches().implementBridges(node);
     useRealUnsafe(node);
+    useFakes(node);
     // The rewriter's stack map frames are kept, so that the JVM verifies them.
     ClassWriter writer = new ClassWriter(ClassWriter.COMPUTE_MAXS);
-    node.accept(new ClassRemapper(writer, TO_FAKES));
+    node.accept(new ClassRemapper(writer, TO_REAL_UNSAFE));
     byte[] bytes = writer.toByteArray();
     return defineClass(binaryName, bytes, 0, bytes.length);
   }

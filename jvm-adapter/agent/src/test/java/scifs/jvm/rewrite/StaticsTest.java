@@ -14,37 +14,63 @@ import org.junit.jupiter.api.extension.ExtendWith;
 @ExtendWith(FakeRuntime.class)
 class StaticsTest {
   @Test
-  void theSecondJvmSkipsTheInitializerAndSeesItsResults() throws Throwable {
+  void theSecondJvmSkipsTheInitializerAndResolvesItsResults() throws Throwable {
     Program program =
         Program.compile(
             """
             class Main {
-              static int runs;
-              static final long START = System.nanoTime();
               static final Object NAME = new StringBuilder("name");
+              static final long START = System.nanoTime();
+              static int runs;
               static { runs++; }
               static int runs() { return runs; }
-              static long start() { return START; }
               static Object name() { return NAME; }
             }
             """);
     Sandbox first = new Sandbox(program);
     Sandbox second = new Sandbox(program);
     assertEquals(1, first.call("runs"));
-    assertEquals(1, second.call("runs"));
-    assertEquals(List.of("complete Main"), FakeRuntime.EVENTS);
-    assertEquals(first.call("start"), second.call("start"));
+    // The real runtime would have filled in the primitive fields that the layout lists.
+    assertEquals(0, second.call("runs"));
+    assertEquals("NAME;FL32;START;FJ40;runs;SI48;", program.constant("Main", Names.STATIC_LAYOUT));
+    assertNull(second.call("name"));
+    assertEquals(List.of("store", "complete Main"), FakeRuntime.EVENTS);
+
+    Object mirror = FakeRuntime.mirror(null, second.loadClass("Main"));
+    FakeRuntime.leaveUnresolved(mirror, Names.HEADER_BYTES, first.call("name"));
     assertEquals("name", second.call("name").toString());
     assertSame(first.call("name"), second.call("name"));
   }
 
   @Test
-  void aClassWithoutAnInitializerSharesItsFieldsToo() throws Throwable {
+  void aClassWithoutAnInitializerRecordsItsStoresToo() throws Throwable {
     Program program =
-        Program.compile("class Main { static int count; static int next() { return ++count; } }");
-    assertEquals(1, new Sandbox(program).call("next"));
-    assertEquals(2, new Sandbox(program).call("next"));
+        Program.compile(
+            """
+            class Main {
+              static String name;
+              static int count;
+              static String next() { name = "text"; return name.repeat(++count); }
+            }
+            """);
+    assertEquals("text", new Sandbox(program).call("next"));
+    assertEquals(List.of("complete Main", "store field 32 = text", "store"), FakeRuntime.EVENTS);
     assertEquals(" <clinit>()V ", program.constant("Main", Names.CHANGES));
+  }
+
+  @Test
+  void allJvmsHaveAVolatileFieldInTheHeap() throws Throwable {
+    Program program =
+        Program.compile(
+            """
+            class Main {
+              static volatile long count;
+              static volatile String name = "a";
+              static String next() { name = name.concat("b"); return name.repeat((int) ++count); }
+            }
+            """);
+    assertEquals("ab", new Sandbox(program).call("next"));
+    assertEquals("abbabb", new Sandbox(program).call("next"));
   }
 
   @Test

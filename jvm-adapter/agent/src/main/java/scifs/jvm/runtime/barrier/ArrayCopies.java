@@ -10,15 +10,16 @@ import scifs.jvm.patch.FilterArgument;
 import scifs.jvm.patch.Intercept;
 import scifs.jvm.patch.Redirect;
 import scifs.jvm.runtime.Native;
-import scifs.jvm.runtime.heap.Lane;
-import scifs.jvm.runtime.mirror.Roots;
+import scifs.jvm.runtime.mirror.Changes;
+import scifs.jvm.runtime.mirror.Pressure;
+import scifs.jvm.runtime.mirror.Promotion;
 import scifs.jvm.runtime.object.Jdk;
 import scifs.jvm.runtime.object.Marks;
 import scifs.jvm.runtime.type.Shape;
 
 /** Copies and clones arrays of which at least one is shared. */
 public final class ArrayCopies {
-  /** Copies of more references than this stay in the shared heap, and so need no mirrors. */
+  /** A copy of more references than this is shared, so that unresolved ones can stay so. */
   private static final int MIRRORED_LENGTH_MAX = 4096;
 
   /** A smaller copy does not repay a request, and the daemon's readahead serves a larger one. */
@@ -44,10 +45,10 @@ public final class ArrayCopies {
   /** Clones a shared array. */
   public static Object copyOf(Object array) {
     int length = Elements.getLength(array);
-    boolean staysShared = length > MIRRORED_LENGTH_MAX && array instanceof Object[];
-    Object copy = NewArrays.create(length, array.getClass(), staysShared);
-    copy(array, 0, copy, 0, length);
-    return copy;
+    if (array instanceof Object[] references && isLargeAndShared(references, length)) {
+      return resize(references, length, array.getClass());
+    }
+    return localCopy(array, 0, length);
   }
 
   /** Returns a copy of a part of an array in the JVM's heap. */
@@ -66,20 +67,21 @@ public final class ArrayCopies {
     if (Marks.ofArray(arguments) >= 0) {
       return arguments;
     }
-    return (Object[]) localCopy(arguments, 0, Elements.length(arguments));
+    return (Object[]) localCopy(arguments, 0, arguments.length);
   }
 
   public static boolean isLargeAndShared(Object[] array, int newLength) {
-    return newLength > MIRRORED_LENGTH_MAX && Marks.ofArray(array) < 0;
+    return newLength > MIRRORED_LENGTH_MAX && Pressure.isSpilling() && Marks.ofArray(array) < 0;
   }
 
-  /** Grows a shared list without creating a mirror for each element. */
+  /** Grows a shared list without loading its elements, which may not fit the JVM's heap. */
   @Intercept(
       value = "java/util/Arrays.copyOf([Ljava/lang/Object;ILjava/lang/Class;)",
       when = "isLargeAndShared")
   public static Object[] resize(Object[] array, int newLength, Class<?> type) {
-    Object[] copy = (Object[]) NewArrays.createShared(newLength, type);
-    copy(array, 0, copy, 0, Math.min(Elements.length(array), newLength));
+    Object[] copy = (Object[]) Array.newInstance(type.getComponentType(), newLength);
+    Promotion.share(copy);
+    copy(array, 0, copy, 0, Math.min(array.length, newLength));
     return copy;
   }
 
@@ -88,6 +90,7 @@ public final class ArrayCopies {
   public static void copy(Object from, int fromIndex, Object to, int toIndex, int count) {
     if ((Marks.ofArray(from) | Marks.ofArray(to)) >= 0) {
       System.arraycopy(from, fromIndex, to, toIndex, count);
+      Elements.afterNativeStores(to);
     } else {
       copyShared(from, fromIndex, to, toIndex, count);
     }
@@ -98,48 +101,52 @@ public final class ArrayCopies {
     checkTypes(from, to);
     checkRange("source", from, fromIndex, count);
     checkRange("destination", to, toIndex, count);
-    long fromMark = Marks.ofArray(from);
-    long toMark = Marks.ofArray(to);
-    boolean isFromShared = fromMark < 0;
-    boolean isToShared = toMark < 0;
+    if (from instanceof Object[] references) {
+      copyReferences(references, fromIndex, (Object[]) to, toIndex, count);
+      return;
+    }
+    boolean isFromPaged = Elements.isPaged(from);
+    boolean isToPaged = Elements.isPaged(to);
     int shift = Shape.of(from.getClass()).elementShift;
-    long source = position(from, fromMark, fromIndex, shift);
-    long target = position(to, toMark, toIndex, shift);
+    long source = position(from, isFromPaged, fromIndex, shift);
+    long target = position(to, isToPaged, toIndex, shift);
     long bytes = (long) count << shift;
-    if (isFromShared && bytes >= PREFETCH_BYTES_MIN && bytes <= PREFETCH_BYTES_MAX) {
+    if (isFromPaged && bytes >= PREFETCH_BYTES_MIN && bytes <= PREFETCH_BYTES_MAX) {
       Prefetched.ensure(source, bytes);
     }
-    if (!(from instanceof Object[] references)) {
-      U.copyMemory(isFromShared ? null : from, source, isToShared ? null : to, target, bytes);
-    } else if (isFromShared && isToShared && to.getClass().isInstance(from)) {
-      copyAddresses(source, target, bytes);
+    if (isFromPaged || isToPaged) {
+      U.copyMemory(isFromPaged ? null : from, source, isToPaged ? null : to, target, bytes);
     } else {
-      // Each element needs a mirror, a promotion or a check of its type.
-      for (int i = 0; i < count; i++) {
-        Elements.store((Object[]) to, toIndex + i, Elements.get(references, fromIndex + i));
-      }
+      System.arraycopy(from, fromIndex, to, toIndex, count);
+    }
+    if (Marks.ofArray(to) < 0) {
+      Changes.afterStores(to, (long) toIndex << shift, bytes);
     }
     Reference.reachabilityFence(from);
     Reference.reachabilityFence(to);
   }
 
-  /** Returns the address of an element of a shared array, or its offset in a local one. */
-  private static long position(Object array, long mark, int index, int shift) {
-    long start = mark < 0 ? Elements.data(array, mark) : Jdk.ARRAY_BASE;
+  /** Returns the address of an element of a paged array, or its offset in any other. */
+  private static long position(Object array, boolean isPaged, int index, int shift) {
+    long start = isPaged ? Elements.data(array, Marks.ofArray(array)) : Jdk.ARRAY_BASE;
     return start + ((long) index << shift);
   }
 
-  private static void copyAddresses(long source, long target, long bytes) {
-    Lane lane = Lane.current();
-    synchronized (lane) {
-      // The ranges may overlap.
-      boolean isForward = target <= source;
-      for (long done = 0; done < bytes; done += 8) {
-        long offset = isForward ? done : bytes - 8 - done;
-        long address = U.getLong(source + offset);
-        Roots.log(lane, address);
-        U.putLong(target + offset, address);
+  private static void copyReferences(
+      Object[] from, int fromIndex, Object[] to, int toIndex, int count) {
+    boolean mayStayUnresolved =
+        Marks.ofArray(from) < 0 && Marks.ofArray(to) < 0 && to.getClass().isInstance(from);
+    // The ranges may overlap.
+    boolean isForward = from != to || toIndex <= fromIndex;
+    for (int done = 0; done < count; done++) {
+      int i = isForward ? done : count - 1 - done;
+      if (mayStayUnresolved
+          && from[fromIndex + i] == null
+          && References.slotAt(to, toIndex + i)
+              .copyUnresolvedFrom(References.slotAt(from, fromIndex + i))) {
+        continue;
       }
+      References.put(to, toIndex + i, References.get(from, fromIndex + i));
     }
   }
 

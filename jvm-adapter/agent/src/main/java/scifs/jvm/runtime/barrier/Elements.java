@@ -11,17 +11,17 @@ import jdk.internal.vm.annotation.ForceInline;
 import scifs.jvm.patch.Redirect;
 import scifs.jvm.runtime.CalledByC1;
 import scifs.jvm.runtime.heap.Header;
-import scifs.jvm.runtime.heap.Heap;
-import scifs.jvm.runtime.heap.Pins;
+import scifs.jvm.runtime.mirror.Changes;
 import scifs.jvm.runtime.object.Identities;
 import scifs.jvm.runtime.object.Marks;
-import scifs.jvm.runtime.object.SharedObject;
-import scifs.jvm.runtime.type.Shape;
 
 /** Accesses the elements and the length of shared arrays. */
 public final class Elements {
-  /** The binary logarithm of a reference's size in the shared heap. */
-  private static final int REFERENCE_SHIFT = 3;
+  /** The mode of a shared array that is not paged. It differs from every generation. */
+  private static final long REPLICATED = -1;
+
+  /** Is added to the mode of a paged array that another JVM replicates. */
+  private static final long RECORDS_STORES = 1;
 
   private Elements() {}
 
@@ -31,22 +31,35 @@ public final class Elements {
     return Marks.hasAddress(mark) ? Marks.data(mark) : listedData(array);
   }
 
+  /** An array whose elements start on a page of their own has its address from the start. */
   @DontInline
   private static long listedData(Object array) {
-    long address = Identities.find(array).address;
-    return address + Shape.of(array.getClass()).dataOffset(Header.lengthAt(address));
+    return Identities.find(array).address + Header.BYTES;
   }
 
-  /** Returns the address of an element of a shared array. */
+  /** Follows a store to a shared array of primitive values that some JVM replicates. */
   @CalledByC1
-  public static long address(Object array, long mark, int index, int shift) {
-    long data = data(array, mark);
-    return address(data, index, U.getInt(data - Header.LENGTH_DISTANCE), shift);
+  public static void afterStore(Object array, int index, int shift) {
+    Changes.afterStore(array, data(array, Marks.ofArray(array)), (long) index << shift);
   }
 
+  /** Follows a store to a paged array, and keeps that alive until then. */
+  @ForceInline
+  static void afterPagedStore(Object array, int index, int shift) {
+    if (Marks.isReplicatedElsewhere(Marks.ofArray(array))) {
+      afterStore(array, index, shift);
+    }
+  }
+
+  static boolean isPaged(Object array) {
+    return Marks.ofArray(array) < 0 && Array.getLength(array) == 0;
+  }
+
+  /** Accepts the address of the first element, or the mode of a paged array. */
   @ForceInline
   public static long address(long data, int index, int length, int shift) {
-    return data + ((long) Preconditions.checkIndex(index, length, Bounds.FORMATTER) << shift);
+    return (data & ~RECORDS_STORES)
+        + ((long) Preconditions.checkIndex(index, length, Bounds.FORMATTER) << shift);
   }
 
   /** Holds state, which this class must not have while the JVM starts. */
@@ -60,17 +73,30 @@ public final class Elements {
   }
 
   @DontInline
-  private static RuntimeException outOfBounds(int index, int length) {
+  static RuntimeException outOfBounds(int index, int length) {
     return new ArrayIndexOutOfBoundsException(
         "Index " + index + " out of bounds for length " + length);
   }
 
-  // The next three serve accesses that have been moved out of a loop.
-
+  /**
+   * Returns the address of the elements of a paged array. The result for any other is negative, and
+   * equals {@code Marks.generation} for as long as the array is certainly not shared.
+   */
   @CalledByC1
-  public static long dataIfShared(Object array) {
+  public static long modeOf(Object array) {
+    long generation = Marks.generation;
+    if (Marks.isActive()) {
+      // The generation must not be newer than the mark word.
+      U.loadFence();
+    }
     long mark = Marks.ofArray(array);
-    return mark < 0 ? data(array, mark) : 0;
+    if (mark >= 0) {
+      return generation;
+    }
+    if (Array.getLength(array) > 0) {
+      return REPLICATED;
+    }
+    return data(array, mark) + (Marks.isReplicatedElsewhere(mark) ? RECORDS_STORES : 0);
   }
 
   @ForceInline
@@ -86,13 +112,6 @@ public final class Elements {
     }
   }
 
-  /** Throws an exception unless a value may be stored in an array. */
-  private static void checkStore(Object array, Object value) {
-    if (value != null && !array.getClass().getComponentType().isInstance(value)) {
-      throw new ArrayStoreException(value.getClass().getName());
-    }
-  }
-
   /** Returns the length of a shared array, or zero for a local one. */
   @CalledByC1
   public static int length(Object array) {
@@ -103,82 +122,15 @@ public final class Elements {
   @Redirect("java/lang/reflect/Array.getLength")
   public static int getLength(Object array) {
     int length = Array.getLength(array);
-    // The local body of a shared array has either the real length or none.
+    // The Java object of a paged array is empty.
     return length > 0 ? length : length(array);
   }
 
-  @CalledByC1
-  public static Object loadByMark(Object[] array, int index, long mark) {
-    return load(array, index, data(array, mark));
-  }
-
-  /** Returns an element of a shared array of references, whose local body is a cache. */
+  /** Follows a call that may have written to any element, if the array is shared by now. */
   @ForceInline
-  public static Object load(Object[] array, int index, long data) {
-    if (index >= 0 && index < array.length) {
-      Object cached = array[index];
-      long address = U.getLong(data + ((long) index << REFERENCE_SHIFT));
-      // Separate returns keep the JIT from computing a flag and testing it again.
-      if (cached instanceof SharedObject object) {
-        if (object.$scifs$address == address && address != 0) {
-          return cached;
-        }
-      } else if (cached == null) {
-        if (address == 0) {
-          return null;
-        }
-      } else if (Marks.isOfArrayAt(U.getLong(cached, 0L), address)) {
-        return cached;
-      }
-    }
-    return reload(array, index);
-  }
-
-  /** Loads an element of a shared array, and caches it if the mirror has a body. */
-  @DontInline
-  private static Object reload(Object[] array, int index) {
-    Object value = get(array, index);
-    if (index < array.length && array[index] != value) {
-      array[index] = value;
-    }
-    return value;
-  }
-
-  /**
-   * Loads a volatile field that holds an array of primitive values. Programs expect a few flags in
-   * such an array to be volatile too, so their page becomes strict.
-   */
-  @DontInline
-  public static Object getVolatileArray(Object holder, long slot) {
-    Object array = References.getVolatile(holder, slot);
-    long mark = Marks.ofArray(array);
-    if (mark < 0) {
-      long data = data(array, mark);
-      long bytes = (long) length(array) << Shape.of(array.getClass()).elementShift;
-      if (bytes > 0 && bytes <= Heap.PAGE_BYTES) {
-        Pins.pin(data);
-        Pins.pin(data + bytes - 1);
-      }
-    }
-    return array;
-  }
-
-  static Object get(Object[] array, int index) {
-    long mark = Marks.ofArray(array);
-    if (mark >= 0) {
-      return array[index];
-    }
-    return References.get(array, address(array, mark, index, REFERENCE_SHIFT));
-  }
-
-  @DontInline
-  public static void store(Object[] array, int index, Object value) {
-    long mark = Marks.ofArray(array);
-    if (mark >= 0) {
-      array[index] = value;
-    } else {
-      checkStore(array, value);
-      References.put(array, address(array, mark, index, REFERENCE_SHIFT), value);
+  public static void afterNativeStores(Object array) {
+    if (Marks.ofArray(array) < 0) {
+      Changes.afterStores(array, 0, Long.MAX_VALUE);
     }
   }
 }

@@ -3,16 +3,20 @@ package scifs.jvm.runtime.barrier;
 import static scifs.jvm.runtime.heap.Heap.U;
 
 import java.lang.ref.Reference;
-import java.lang.reflect.Array;
 import java.util.Objects;
+import scifs.jvm.runtime.mirror.Changes;
 import scifs.jvm.runtime.object.Jdk;
 import scifs.jvm.runtime.object.Marks;
 import scifs.jvm.runtime.type.Shape;
 
-/** Lends a copy of a shared array to a native method, and writes back what that has changed. */
+/**
+ * Lends an array to a native method, and records what that has changed. The method gets a copy of a
+ * paged array, and of a shared array of references, which may be unresolved.
+ */
 public final class Loan {
   private final Object original;
   private final int start;
+  private final int length;
   private final Object copy;
 
   /** The contents at the start of the loan, or null if the original itself is lent. */
@@ -21,7 +25,8 @@ public final class Loan {
   private Loan(Object array, int start, int length) {
     original = array;
     this.start = start;
-    if (Marks.ofArray(array) >= 0) {
+    this.length = length;
+    if (!(array instanceof Object[] ? Marks.ofArray(array) < 0 : Elements.isPaged(array))) {
       copy = array;
       twin = null;
       return;
@@ -33,7 +38,7 @@ public final class Loan {
   }
 
   public static Loan of(Object array) {
-    return new Loan(array, 0, Elements.length(array));
+    return new Loan(array, 0, array == null ? 0 : Elements.getLength(array));
   }
 
   public static Loan of(Object array, int index) {
@@ -62,13 +67,16 @@ public final class Loan {
       writeBackReferences(before, (Object[]) copy);
     } else if (twin != null) {
       writeBackBytes();
+    } else if (Marks.ofArray(original) < 0) {
+      int shift = Shape.of(original.getClass()).elementShift;
+      Changes.afterStores(original, (long) start << shift, (long) length << shift);
     }
   }
 
   private void writeBackReferences(Object[] before, Object[] after) {
     for (int i = 0; i < before.length; i++) {
       if (after[i] != before[i]) {
-        Elements.store((Object[]) original, start + i, after[i]);
+        References.put((Object[]) original, start + i, after[i]);
       }
     }
   }
@@ -76,11 +84,11 @@ public final class Loan {
   private void writeBackBytes() {
     int shift = Shape.of(original.getClass()).elementShift;
     long data = Elements.data(original, Marks.ofArray(original)) + ((long) start << shift);
-    long bytes = (long) Array.getLength(twin) << shift;
-    for (long i = 0; i < bytes; i++) {
+    for (long i = 0; i < (long) length << shift; i++) {
       byte value = U.getByte(copy, Jdk.ARRAY_BASE + i);
       if (value != U.getByte(twin, Jdk.ARRAY_BASE + i)) {
         U.putByte(data + i, value);
+        Elements.afterPagedStore(original, start + (int) (i >>> shift), shift);
       }
     }
     Reference.reachabilityFence(original);

@@ -3,6 +3,8 @@ package scifs.jvm.runtime.barrier;
 import jdk.internal.vm.annotation.DontInline;
 import jdk.internal.vm.annotation.ForceInline;
 import scifs.jvm.runtime.mirror.Promotion;
+import scifs.jvm.runtime.monitor.Epochs;
+import scifs.jvm.runtime.monitor.Handovers;
 import scifs.jvm.runtime.monitor.SharedMonitors;
 import scifs.jvm.runtime.object.Addresses;
 import scifs.jvm.runtime.object.Identities;
@@ -16,7 +18,8 @@ import scifs.jvm.runtime.symbol.Symbols;
  * SharedMonitors}.
  *
  * <p>Rewritten code passes an object to {@link #enter}, locks the result with the JVM's monitor,
- * and passes it to {@link #exit} afterwards. The result is the object itself if that is local.
+ * and passes it to {@link #entered}, and to {@link #exit} afterwards. The result is the object
+ * itself if that is local.
  */
 public final class Monitors {
   private Monitors() {}
@@ -36,6 +39,18 @@ public final class Monitors {
       return object;
     }
     return enterSlowly(object, true);
+  }
+
+  /** Follows the JVM's locking, before which the object may have become shared. */
+  @ForceInline
+  public static void entered(Object token) {
+    boolean mayBeLate =
+        token instanceof SharedObject
+            ? !Addresses.isLocal(token)
+            : token.getClass() == Object.class && !Epochs.isCurrent();
+    if (mayBeLate) {
+      Handovers.adoptIfLate(token);
+    }
   }
 
   @ForceInline
@@ -65,12 +80,14 @@ public final class Monitors {
   private static long monitorAddress(Object object, boolean isApplication) {
     if (object instanceof SharedObject s) {
       long state = s.$scifs$address;
-      if (state > 0) {
-        return state;
-      }
       boolean isJobWide =
-          state == States.LISTED_WITH_MONITOR || (isApplication && isSymbol(object, state));
-      return isJobWide ? Promotion.share(object) : 0;
+          state == States.LISTED_WITH_MONITOR
+              || state <= 0 && isApplication && isSymbol(object, state);
+      if (isJobWide) {
+        return Promotion.share(object);
+      }
+      // The check after the JVM's locking takes care of a frozen object.
+      return state > 0 ? Handovers.monitorOf(object) : 0;
     }
     if (object instanceof Class) {
       return isApplication ? Promotion.share(object) : 0;
@@ -79,12 +96,7 @@ public final class Monitors {
       // The JVM's monitor would displace the mark word, in which an array keeps its address.
       return Promotion.share(object);
     }
-    long mark = Marks.ofArray(object);
-    if (mark < 0 || Marks.isBlank(mark)) {
-      return Addresses.find(object);
-    }
-    Identities.Entry entry = Identities.find(object);
-    return entry != null && entry.isShared ? entry.address : 0;
+    return Handovers.monitorOf(object);
   }
 
   /** Returns whether other JVMs may have an equivalent of a local object, and lock that. */

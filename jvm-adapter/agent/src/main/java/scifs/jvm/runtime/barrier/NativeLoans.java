@@ -57,7 +57,7 @@ public final class NativeLoans {
   }
 
   private Object lendElements(Object[] original, int depth) {
-    Object[] lent = (Object[]) ArrayCopies.localCopy(original, 0, Elements.length(original));
+    Object[] lent = (Object[]) ArrayCopies.localCopy(original, 0, original.length);
     boolean needsCopy = Addresses.isShared(original);
     for (int i = 0; i < lent.length; i++) {
       Object element = lent[i];
@@ -110,7 +110,7 @@ public final class NativeLoans {
   private static void writeBack(Replaced array) {
     for (int i = 0; i < array.copy.length; i++) {
       if (array.copy[i] != array.lent[i]) {
-        Elements.store(array.original, i, array.copy[i]);
+        References.put(array.original, i, array.copy[i]);
       }
     }
   }

@@ -2,29 +2,44 @@ package scifs.jvm.runtime.barrier;
 
 import java.lang.reflect.Array;
 import scifs.jvm.runtime.heap.Heap;
-import scifs.jvm.runtime.heap.Lane;
+import scifs.jvm.runtime.mirror.Materializer;
 import scifs.jvm.runtime.mirror.Mirrors;
+import scifs.jvm.runtime.mirror.Peers;
+import scifs.jvm.runtime.mirror.Pressure;
+import scifs.jvm.runtime.mirror.Promotion;
 import scifs.jvm.runtime.object.Addresses;
 import scifs.jvm.runtime.object.Marks;
+import scifs.jvm.runtime.object.Phase;
 import scifs.jvm.runtime.type.Allocator;
 import scifs.jvm.runtime.type.Shape;
 
-/** Creates large arrays, in the shared heap if that is where they will end up or must go. */
+/**
+ * Creates large arrays. One of primitive values is <em>paged</em> if it is very large or does not
+ * fit the JVM's heap: only the shared heap has its elements, and nodes fetch the pages they use.
+ */
 public final class NewArrays {
   /** The elements of smaller arrays of arrays are not worth asking the JVM for its free memory. */
   private static final int SMALL_ELEMENTS_MAX = 4096;
 
   private NewArrays() {}
 
-  /** Creates an array in the shared heap if the JVM's own heap is short of room. */
   public static Object newArray(int length, Class<?> type) {
     long bytes = (long) length << Shape.of(type).elementShift;
-    return create(length, type, isShortOfRoom(bytes));
+    boolean isVeryLarge = Peers.exist() && bytes >= Materializer.PAGED_BYTES_MIN;
+    return create(length, type, isVeryLarge || isShortOfRoom(bytes));
   }
 
-  /** Creates a large table for a collection. */
+  /** Creates a large table for a collection, which is a good time to look at the JVM's heap. */
   public static Object newArray(int length, Object collection, Class<?> type) {
-    return create(length, type, Addresses.isShared(collection));
+    Object table = Array.newInstance(type.getComponentType(), length);
+    if (Marks.isActive()) {
+      Pressure.measureForTable(length);
+      // The entries of a local table could not be evicted while the collection moves them there.
+      if (Pressure.isSpilling() && Addresses.isShared(collection)) {
+        Promotion.share(table);
+      }
+    }
+    return table;
   }
 
   public static Object newArray(int rows, int columns, Class<?> type) {
@@ -44,54 +59,50 @@ public final class NewArrays {
       }
       elements *= length;
     }
-    boolean isShared = false;
+    boolean isPaged = false;
     if (elements > SMALL_ELEMENTS_MAX) {
       Class<?> innermost = type;
       for (int level = 1; level < lengths.length; level++) {
         innermost = innermost.getComponentType();
       }
       int elementBytes = 1 << Shape.of(innermost).elementShift;
-      isShared = isShortOfRoom((long) (elements * elementBytes));
+      isPaged = isShortOfRoom((long) (elements * elementBytes));
     }
-    return createNested(type, lengths, 0, isShared);
+    return createNested(type, lengths, 0, isPaged);
   }
 
-  private static Object createNested(Class<?> type, int[] lengths, int level, boolean isShared) {
+  private static Object createNested(Class<?> type, int[] lengths, int level, boolean isPaged) {
     int length = lengths[level];
-    Object array = create(length, type, isShared);
+    Object array = create(length, type, isPaged);
     if (level + 1 < lengths.length) {
       for (int i = 0; i < length; i++) {
-        Object element = createNested(type.getComponentType(), lengths, level + 1, isShared);
-        Elements.store((Object[]) array, i, element);
+        Object element = createNested(type.getComponentType(), lengths, level + 1, isPaged);
+        ((Object[]) array)[i] = element;
       }
     }
     return array;
   }
 
-  /** Returns whether an allocation would fill more than 60 % of the JVM's heap. */
   private static boolean isShortOfRoom(long bytes) {
-    Runtime runtime = Runtime.getRuntime();
-    long used = runtime.totalMemory() - runtime.freeMemory();
-    return Marks.isActive() && bytes > runtime.maxMemory() / 10 * 6 - used;
+    return Marks.isActive() && Pressure.isShortOfRoom(bytes);
   }
 
-  static Object create(int length, Class<?> type, boolean isShared) {
-    if (isShared) {
-      return createShared(length, type);
+  private static Object create(int length, Class<?> type, boolean prefersPages) {
+    if (prefersPages && type.getComponentType().isPrimitive()) {
+      return createPaged(length, type);
     }
     return Array.newInstance(type.getComponentType(), length);
   }
 
-  /** Returns a mirror without a body. */
-  static Object createShared(int length, Class<?> type) {
+  private static Object createPaged(int length, Class<?> type) {
     Shape shape = Shape.of(type);
     Object mirror = Array.newInstance(type.getComponentType(), 0);
-    Mirrors.relievePressure();
+    Pressure.relieve();
     Heap.retrying(
         () -> {
-          long address = Allocator.array(shape, length, Allocator.ownGroup());
-          Marks.setData(mirror, address + shape.dataOffset(length), false);
-          Mirrors.add(Lane.current(), address, mirror);
+          long address = Allocator.pagedArray(shape, length);
+          Marks.setAddress(mirror, address, shape.pagedDataOffset(length), Phase.SHARED);
+          Mirrors.add(address, mirror);
           return address;
         });
     return mirror;

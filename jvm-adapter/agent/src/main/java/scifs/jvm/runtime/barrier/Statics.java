@@ -2,7 +2,8 @@ package scifs.jvm.runtime.barrier;
 
 import jdk.internal.vm.annotation.ForceInline;
 import scifs.jvm.runtime.heap.Heap;
-import scifs.jvm.runtime.heap.Lane;
+import scifs.jvm.runtime.mirror.Changes;
+import scifs.jvm.runtime.mirror.Materializer;
 import scifs.jvm.runtime.mirror.Mirrors;
 import scifs.jvm.runtime.object.SharedObject;
 import scifs.jvm.runtime.type.Allocator;
@@ -11,7 +12,7 @@ import scifs.jvm.runtime.type.Layout;
 import scifs.jvm.runtime.type.Shape;
 import scifs.jvm.runtime.type.StaticFields;
 
-/** Locates the static fields of the application's classes, and initializes each class once. */
+/** Finds the static fields of the application's classes, and initializes each class once. */
 public final class Statics {
   private Statics() {}
 
@@ -27,32 +28,33 @@ public final class Statics {
   /** Finds the job's static fields of a class, or creates them. */
   private static StaticFields attach(Shape shape) {
     Layout layout = shape.computeStaticLayout();
-    String name = shape.type.getName();
     ClassPool.Entry entry = ClassPool.installed().entryOf(shape.type);
     Object mirror = entry.statics(null);
     if (mirror == null) {
       // Another JVM may do the same meanwhile, in which case the entry returns its object.
-      mirror = entry.statics(allocate(layout, name));
+      mirror = entry.statics(allocate(layout, shape.type.getName()));
     }
-    return new StaticFields(layout, entry, (SharedObject) mirror);
+    StaticFields statics = (StaticFields) mirror;
+    statics.entry = entry;
+    Materializer.attach(statics, shape.type, layout);
+    return statics;
   }
 
-  private static SharedObject allocate(Layout layout, String name) {
-    SharedObject mirror = new SharedObject();
+  private static StaticFields allocate(Layout layout, String name) {
+    StaticFields mirror = new StaticFields();
     Heap.retrying(
         () -> {
-          long address = Allocator.statics(layout, name);
-          Mirrors.add(Lane.current(), address, mirror);
-          mirror.$scifs$address = address;
-          return address;
+          mirror.$scifs$address = Allocator.statics(layout, name);
+          Mirrors.add(mirror.$scifs$address, mirror);
+          return 0;
         });
     return mirror;
   }
 
-  /** The known address is zero while a superclass is being initialized. */
+  /** The known mirror is null while a superclass is being initialized. */
   @ForceInline
-  public static long address(long known, Class<?> owner) {
-    return known != 0 ? known : of(owner).address();
+  public static SharedObject mirror(SharedObject known, Class<?> owner) {
+    return known != null ? known : of(owner);
   }
 
   /** Returns whether this JVM runs the class's initializer. If not, that has completed. */
@@ -61,17 +63,12 @@ public final class Statics {
   }
 
   public static void complete(Class<?> owner) {
+    // The initializer has assigned the final fields without barriers.
+    Changes.afterStore(of(owner));
     of(owner).entry.complete(true);
   }
 
   public static void fail(Class<?> owner) {
     of(owner).entry.complete(false);
-  }
-
-  /** Returns the address of the field that {@code Unsafe} knows by this offset, or zero. */
-  static long locate(Class<?> owner, long offset) {
-    Shape shape = Shape.find(owner);
-    StaticFields statics = shape == null ? null : shape.statics;
-    return statics == null ? 0 : statics.layout.locate(statics.address(), offset);
   }
 }

@@ -1,21 +1,33 @@
 package scifs.jvm.runtime.barrier;
 
+import static scifs.jvm.runtime.heap.Heap.U;
+
 import jdk.internal.misc.Unsafe;
+import jdk.internal.vm.annotation.DontInline;
 import jdk.internal.vm.annotation.ForceInline;
-import scifs.jvm.runtime.heap.Pins;
-import scifs.jvm.runtime.object.Jdk;
+import scifs.jvm.runtime.heap.Bits;
+import scifs.jvm.runtime.heap.Heap;
+import scifs.jvm.runtime.mirror.Coherence;
+import scifs.jvm.runtime.mirror.Slot;
+import scifs.jvm.runtime.mirror.Update;
+import scifs.jvm.runtime.monitor.Epochs;
 import scifs.jvm.runtime.object.Marks;
 import scifs.jvm.runtime.object.SharedObject;
+import scifs.jvm.runtime.type.Field;
 import scifs.jvm.runtime.type.Shape;
 
 /**
- * Translates the object and offset of an {@code Unsafe} access. Reflection, method handles, var
- * handles, atomics and buffers all end up here.
+ * Gives the accesses of {@code Unsafe} the barriers that bytecode has. Reflection, method handles,
+ * var handles, atomics and buffers all end up here. A primitive value is given as its bits and the
+ * binary logarithm of its size.
+ *
+ * <p>The generated class {@code SharedUnsafe} first tries the JVM's own access, with the tests at
+ * the start of this class. The other methods work for any base.
  */
 public final class UnsafeAccess {
   private UnsafeAccess() {}
 
-  /** Returns false if an access is certainly local. Only this test is inlined into the caller. */
+  /** Returns false if a plain access is certainly local. */
   @ForceInline
   public static boolean mayBeShared(Object base) {
     if (base instanceof SharedObject object) {
@@ -24,39 +36,90 @@ public final class UnsafeAccess {
     return base instanceof Class || Marks.ofArray(base) < 0;
   }
 
-  /** Returns the address in the shared heap, or zero if the access is local. */
+  /** The same for an ordered access, with which a program can also synchronize on raw memory. */
+  @ForceInline
+  public static boolean maySynchronize(Object base, long offset) {
+    return base == null ? isRawMemory(offset) : mayBeShared(base);
+  }
+
+  @ForceInline
+  private static boolean isRawMemory(long address) {
+    return Marks.isActive() && Heap.contains(address);
+  }
+
+  /** Returns whether a reference that the JVM has just loaded may be the wrong one. */
+  @ForceInline
+  public static boolean mayBeStale(Object value, Object base) {
+    if (value == null && Marks.isActive()) {
+      // The JIT must not use an earlier test, from before the object was shared.
+      U.loadFence();
+    }
+    return mayBeShared(base);
+  }
+
+  /** Returns true if an ordered store is local, in which case {@code Epochs.close} must follow. */
+  @ForceInline
+  public static boolean beginOrderedStore(Object base, long offset) {
+    return !maySynchronize(base, offset) && Epochs.open(base);
+  }
+
+  /** The same for a plain store. That needs the same care if it may be to a volatile field. */
+  @ForceInline
+  public static boolean beginStore(Object base) {
+    return !mayBeShared(base) && (!(base instanceof SharedObject) || Epochs.open(base));
+  }
+
+  @ForceInline
+  public static void endReferenceStore(Object base, long offset, Object value) {
+    if (base instanceof SharedObject) {
+      Epochs.close();
+    } else if (Marks.ofArray(base) < 0) {
+      putReference(U, base, offset, value);
+    }
+  }
+
+  @ForceInline
+  public static void endStore(Object base, long offset, long bytes) {
+    if (base instanceof SharedObject) {
+      Epochs.close();
+    } else if (Marks.ofArray(base) < 0) {
+      afterStore(base, offset, bytes);
+    }
+  }
+
+  /** Returns null if the JVM's own value is the only one. */
+  @ForceInline
+  private static Slot slotOf(Object base, long offset) {
+    Object mirror = base;
+    if (base instanceof Class<?> owner) {
+      Shape shape = Marks.isActive() ? Shape.find(owner) : null;
+      mirror = shape == null ? null : shape.statics;
+    }
+    if (mirror instanceof SharedObject object) {
+      Field field = object.$scifs$address > 0 ? Shape.layoutOf(object).fieldAtLocal(offset) : null;
+      return field == null ? null : Slot.ofField(object, field);
+    }
+    long mark = Marks.ofArray(mirror);
+    return mark < 0 ? Slot.ofElement(mirror, Elements.data(mirror, mark), offset) : null;
+  }
+
+  /** Returns the address of a value that only the heap has, or else zero. */
   @ForceInline
   public static long locate(Object base, long offset) {
-    if (base instanceof SharedObject object) {
-      return object.$scifs$address <= 0 ? 0 : locateField(object, offset);
-    } else if (base instanceof Class<?> owner) {
-      return Marks.isActive() ? Statics.locate(owner, offset) : 0;
-    }
-    long mark = Marks.ofArray(base);
-    if (mark >= 0) {
-      return 0;
-    }
-    // A reference has 8 bytes in the shared heap, even if the JVM compresses its own.
-    int scale = base instanceof Object[] ? 8 / Unsafe.ARRAY_OBJECT_INDEX_SCALE : 1;
-    return Elements.data(base, mark) + (offset - Jdk.ARRAY_BASE) * scale;
+    Slot slot = slotOf(base, offset);
+    return slot != null && slot.isResident ? slot.address : 0;
   }
 
-  /** Locates an access that is atomic or ordered, and so needs a strictly coherent page. */
-  @ForceInline
-  public static long locateStrict(Object base, long offset) {
-    long address = locate(base, offset);
-    // Fields are always on strict pages.
-    if (address != 0 && !(base instanceof SharedObject)) {
-      Pins.pin(address);
+  /** Follows a plain store of primitive values. */
+  @DontInline
+  public static void afterStore(Object base, long offset, long bytes) {
+    Slot slot = slotOf(base, offset);
+    if (slot != null) {
+      slot.afterStore(bytes);
     }
-    return address;
   }
 
-  private static long locateField(SharedObject object, long offset) {
-    return Shape.of(object.getClass()).layout().locate(object.$scifs$address, offset);
-  }
-
-  /** Returns the base for a bulk operation. */
+  /** Returns the base for a plain access to primitive values. */
   @ForceInline
   public static Object base(Object base, long offset) {
     return locate(base, offset) == 0 ? base : null;
@@ -67,5 +130,94 @@ public final class UnsafeAccess {
   public static long offset(Object base, long offset) {
     long address = locate(base, offset);
     return address == 0 ? offset : address;
+  }
+
+  public static long getVolatile(Object base, long offset, int shift) {
+    Slot slot = slotOf(base, offset);
+    if (slot != null) {
+      return slot.getVolatile(shift);
+    }
+    long bits = Bits.getVolatile(base, offset, shift);
+    if (base == null) {
+      Coherence.acquire(Coherence.rawMemory());
+    }
+    return bits;
+  }
+
+  /** Returns the previous value. */
+  public static long update(
+      Object base, long offset, long expected, long operand, int shift, Update update) {
+    Slot slot = slotOf(base, offset);
+    if (slot != null) {
+      return slot.update(update, shift, operand, expected);
+    } else if (base != null) {
+      Epochs.poll();
+      return update.apply(base, offset, shift, operand, expected);
+    }
+    Coherence.release(Coherence.rawMemory());
+    long old = update.apply(null, offset, shift, operand, expected);
+    Coherence.acquire(Coherence.rawMemory());
+    return old;
+  }
+
+  public static boolean compareAndSet(
+      Object base, long offset, long expected, long value, int shift) {
+    long old = update(base, offset, expected, value, shift, Update.COMPARE_AND_EXCHANGE);
+    return old == Bits.truncate(expected, shift);
+  }
+
+  // Before the heap is open, only the static fields of the JDK get here.
+
+  public static Object getReference(Unsafe unsafe, Object base, long offset) {
+    Slot slot = slotOf(base, offset);
+    return slot != null ? slot.getReference() : unsafe.getReference(base, offset);
+  }
+
+  public static Object getReferenceVolatile(Unsafe unsafe, Object base, long offset) {
+    Slot slot = slotOf(base, offset);
+    return slot != null ? slot.getReferenceVolatile() : unsafe.getReferenceVolatile(base, offset);
+  }
+
+  public static void putReference(Unsafe unsafe, Object base, long offset, Object value) {
+    Slot slot = slotOf(base, offset);
+    if (slot != null) {
+      slot.putReference(value);
+    } else {
+      unsafe.putReference(base, offset, value);
+    }
+  }
+
+  public static void putReferenceVolatile(Unsafe unsafe, Object base, long offset, Object value) {
+    Slot slot = slotOf(base, offset);
+    if (slot != null) {
+      slot.putReferenceVolatile(value);
+    } else {
+      Epochs.poll();
+      unsafe.putReferenceVolatile(base, offset, value);
+    }
+  }
+
+  public static Object getAndSetReference(Unsafe unsafe, Object base, long offset, Object value) {
+    Slot slot = slotOf(base, offset);
+    if (slot != null) {
+      return slot.getAndSetReference(value);
+    }
+    Epochs.poll();
+    return unsafe.getAndSetReference(base, offset, value);
+  }
+
+  public static Object compareAndExchangeReference(
+      Unsafe unsafe, Object base, long offset, Object expected, Object value) {
+    Slot slot = slotOf(base, offset);
+    if (slot != null) {
+      return slot.compareAndExchangeReference(expected, value);
+    }
+    Epochs.poll();
+    return unsafe.compareAndExchangeReference(base, offset, expected, value);
+  }
+
+  public static boolean compareAndSetReference(
+      Unsafe unsafe, Object base, long offset, Object expected, Object value) {
+    return compareAndExchangeReference(unsafe, base, offset, expected, value) == expected;
   }
 }

@@ -2,7 +2,6 @@ package scifs.jvm.runtime.heap;
 
 import static scifs.jvm.runtime.heap.Heap.U;
 
-import jdk.internal.vm.annotation.ForceInline;
 import scifs.jvm.rewrite.Names;
 
 /** The header of an object in the shared heap. It starts with the ID of the object's type. */
@@ -12,6 +11,7 @@ public final class Header {
   public static final int MUTEX = 8;
   public static final int HASH = 16;
   public static final int WAITERS = 20;
+  public static final int STAMP = 24;
 
   public static final int BYTES = Names.HEADER_BYTES;
 
@@ -28,14 +28,6 @@ public final class Header {
   public static final int SPACING_SHIFT = 5;
 
   private Header() {}
-
-  /** Returns the address of an object, given that of its first element. */
-  @ForceInline
-  public static long fromData(long data) {
-    // Objects are aligned to 16 bytes, so only large arrays have aligned elements.
-    boolean isLarge = (data & 8) == 0;
-    return data - (isLarge ? LARGE_ARRAY_BYTES : BYTES);
-  }
 
   public static int lengthAt(long address) {
     return U.getInt(address + LENGTH);

@@ -11,23 +11,29 @@ public final class Heap {
   public static final int PAGE_SHIFT = 12;
   public static final int PAGE_BYTES = 1 << PAGE_SHIFT;
 
+  /**
+   * Guards allocation, the table of mirrors, and every transfer of state between the Java objects
+   * and the heap. Its holder must not run the application's code, load its classes, or wait for a
+   * collection or for another JVM's answer.
+   */
+  public static final Object LOCK = new Object();
+
   /** An allocation fails after this many collections, even if other threads take what they free. */
   private static final int COLLECTIONS_MAX = 16;
 
   /** What other threads allocated during one collection can only be freed by the next. */
   private static final int FUTILE_COLLECTIONS_MAX = 2;
 
-  /** Abandons an attempt of {@link #retrying}, whose lane must be released before the next. */
-  private static final class Retry extends RuntimeException {
+  /** Abandons an attempt of {@link #retrying}, which must release the lock before it collects. */
+  private static final class Full extends RuntimeException {
     private static final long serialVersionUID = 1;
 
-    Retry() {
+    Full() {
       super(null, null, false, false);
     }
   }
 
-  private static final Retry FULL = new Retry();
-  private static final Retry CONFLICT = new Retry();
+  private static final Full FULL = new Full();
 
   /** Distinguishes this JVM from all others that use the heap, in words that a user understands. */
   private static String jvmName;
@@ -79,44 +85,43 @@ public final class Heap {
     return result;
   }
 
-  /** Returns what to throw if another thread is promoting an object that this one needs. */
-  public static RuntimeException conflict() {
-    return CONFLICT;
+  /** Runs an operation under the {@link #LOCK}, and returns false if the heap was too full. */
+  public static boolean attempt(LongSupplier operation) {
+    synchronized (LOCK) {
+      try {
+        operation.getAsLong();
+        return true;
+      } catch (Full full) {
+        return false;
+      }
+    }
   }
 
-  /**
-   * Runs an operation in the thread's {@link Lane}. It is repeated after a collection if the heap
-   * is full, and with all lanes held after a conflict.
-   */
+  /** Runs an operation under the {@link #LOCK}. It is repeated after a collection if necessary. */
   public static long retrying(LongSupplier operation) {
-    Lane lane = Lane.current();
-    boolean hasConflicted = false;
     int collections = 0;
     int futile = 0;
     while (true) {
       try {
-        if (hasConflicted) {
-          return Lane.exclusively(operation);
-        }
-        synchronized (lane) {
+        synchronized (LOCK) {
           return operation.getAsLong();
         }
-      } catch (Retry reason) {
-        // Only the outermost operation can release the lane, so that one must be repeated.
-        if (Thread.holdsLock(lane)) {
-          throw reason;
-        }
-        if (reason == CONFLICT) {
-          hasConflicted = true;
-          continue;
+      } catch (Full full) {
+        // Only the outermost operation can release the lock, so that one must be repeated.
+        if (Thread.holdsLock(LOCK)) {
+          throw full;
         }
       }
       if (collections == COLLECTIONS_MAX || futile == FUTILE_COLLECTIONS_MAX) {
-        throw new OutOfMemoryError("The shared heap is full; raise --heap");
+        throw exhausted();
       }
       long freedBytes = Native.collect();
       collections++;
       futile = freedBytes == 0 ? futile + 1 : 0;
     }
+  }
+
+  public static OutOfMemoryError exhausted() {
+    return new OutOfMemoryError("The shared heap is full; raise --heap");
   }
 }

@@ -10,23 +10,6 @@ public final class Longs {
 
   public Longs() {}
 
-  /** Returns an empty list for each {@link Lane}. */
-  public static Longs[] perLane() {
-    Longs[] lists = new Longs[Lane.COUNT];
-    for (int i = 0; i < lists.length; i++) {
-      lists[i] = new Longs();
-    }
-    return lists;
-  }
-
-  public static Longs concatenate(Longs[] lists) {
-    Longs all = new Longs();
-    for (Longs list : lists) {
-      all.addAll(list);
-    }
-    return all;
-  }
-
   public void add(long value) {
     if (size == values.length) {
       grow();
@@ -57,5 +40,50 @@ public final class Longs {
 
   public long[] toArray() {
     return Arrays.copyOf(values, size);
+  }
+
+  public int size() {
+    return size;
+  }
+
+  /** Returns the distinct values in ascending order. */
+  @DontInline
+  public long[] toSortedSet() {
+    sort();
+    int count = 0;
+    for (int i = 0; i < size; i++) {
+      if (count == 0 || values[count - 1] != values[i]) {
+        values[count++] = values[i];
+      }
+    }
+    size = count;
+    return toArray();
+  }
+
+  /** This is Shell sort. Compiling the JDK's sort costs each JVM a second of processor time. */
+  private void sort() {
+    int gap = 1;
+    while (gap < size / 3) {
+      gap = 3 * gap + 1;
+    }
+    for (; gap > 0; gap /= 3) {
+      for (int i = gap; i < size; i++) {
+        long value = values[i];
+        int j = i;
+        for (; j >= gap && values[j - gap] > value; j -= gap) {
+          values[j] = values[j - gap];
+        }
+        values[j] = value;
+      }
+    }
+  }
+
+  public boolean contains(long value) {
+    for (int i = 0; i < size; i++) {
+      if (values[i] == value) {
+        return true;
+      }
+    }
+    return false;
   }
 }

@@ -4,13 +4,15 @@ import java.lang.reflect.Constructor;
 import java.lang.reflect.Method;
 import scifs.jvm.patch.Intercept;
 import scifs.jvm.patch.OnEntry;
+import scifs.jvm.patch.OnReturn;
+import scifs.jvm.runtime.barrier.Elements;
 import scifs.jvm.runtime.object.Addresses;
 import scifs.jvm.runtime.object.Jdk;
 import scifs.jvm.runtime.type.Customization;
 
 /**
- * Lets Java2D draw on shared images. Its native loops would use the stale local pixels, so a shared
- * image gets the surface of a custom image type, whose loops are written in Java.
+ * Lets Java2D draw on shared images. Its native loops would change the pixels unnoticed, so a
+ * shared image gets the surface of a custom image type, whose loops are written in Java.
  *
  * <p>This module cannot refer to the classes of {@code java.desktop} directly.
  */
@@ -77,6 +79,9 @@ public final class Images {
     }
     Object raster = type(IMAGE).isInstance(image) ? call(image, IMAGE, "getRaster") : image;
     Object buffer = call(raster, RASTER, "getDataBuffer");
+    if (Addresses.isShared(buffer)) {
+      return true;
+    }
     // Only the JDK's buffers have this field, and native loops use no others.
     return buffer.getClass().getClassLoader() == null
         && Addresses.isShared(Jdk.get(buffer, buffer.getClass(), "data"));
@@ -140,6 +145,56 @@ public final class Images {
     if (call(surface, "sun.java2d.SurfaceData", "getSurfaceType") != custom) {
       call(graphics, "sun.java2d.SunGraphics2D", "revalidateAll");
     }
+  }
+
+  /**
+   * Records the stores of a native loop, whose pixels may have become shared without their image.
+   */
+  @OnReturn({
+    GRAPHICS + "drawImage(Ljava/awt/image/BufferedImage;",
+    GRAPHICS + "clearRect",
+    GRAPHICS + "copyArea",
+    GRAPHICS + "draw",
+    GRAPHICS + "drawArc",
+    GRAPHICS + "drawBytes",
+    GRAPHICS + "drawChars",
+    GRAPHICS + "drawGlyphVector",
+    GRAPHICS + "drawLine",
+    GRAPHICS + "drawOval",
+    GRAPHICS + "drawPolygon",
+    GRAPHICS + "drawPolyline",
+    GRAPHICS + "drawRect",
+    GRAPHICS + "drawRoundRect",
+    GRAPHICS + "drawString",
+    GRAPHICS + "fill",
+    GRAPHICS + "fillArc",
+    GRAPHICS + "fillOval",
+    GRAPHICS + "fillPolygon",
+    GRAPHICS + "fillRect",
+    GRAPHICS + "fillRoundRect"
+  })
+  public static void afterDrawing(Object graphics) throws ReflectiveOperationException {
+    Object surface = Jdk.get(graphics, graphics.getClass(), "surfaceData");
+    if (surface == null || !surface.getClass().getName().equals(IMAGE_SURFACE)) {
+      return;
+    }
+    Object image = Jdk.get(surface, surface.getClass(), "bufImg");
+    if (Addresses.isShared(image)) {
+      // The surface has been replaced, and its loops have barriers.
+      return;
+    }
+    Object raster = Jdk.get(image, SurfaceReset.imageClassOf(image.getClass()), "raster");
+    Object buffer = raster == null ? null : Jdk.get(raster, type(RASTER), "dataBuffer");
+    if (buffer != null && buffer.getClass().getClassLoader() == null) {
+      Elements.afterNativeStores(Jdk.get(buffer, buffer.getClass(), "data"));
+    }
+  }
+
+  @OnReturn(GRAPHICS + "drawImage(Ljava/awt/Image;")
+  public static boolean afterDrawingImage(boolean isComplete, Object graphics)
+      throws ReflectiveOperationException {
+    afterDrawing(graphics);
+    return isComplete;
   }
 
   /** These filters have no Java implementation. */

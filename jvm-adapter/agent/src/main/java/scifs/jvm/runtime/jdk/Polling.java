@@ -3,13 +3,15 @@ package scifs.jvm.runtime.jdk;
 import java.lang.invoke.VarHandle;
 import java.util.concurrent.locks.LockSupport;
 import scifs.jvm.patch.OnEntry;
+import scifs.jvm.patch.OnReturn;
 import scifs.jvm.patch.Redirect;
 import scifs.jvm.runtime.Native;
-import scifs.jvm.runtime.object.Marks;
+import scifs.jvm.runtime.mirror.Coherence;
+import scifs.jvm.runtime.mirror.Peers;
 
 /**
- * Publishes this node's stores to lazy arrays where a program waits for another thread to see them.
- * The memory model promises nothing here, but programs rely on what real processors do.
+ * Exchanges changes with other JVMs where a program waits for a plain store to become visible. The
+ * memory model promises nothing here, but programs rely on what real processors do.
  */
 public final class Polling {
   /** Calls that follow each other more closely than this belong to one loop. */
@@ -25,7 +27,8 @@ public final class Polling {
   private Polling() {}
 
   private static void publish() {
-    if (Marks.isActive()) {
+    if (Peers.exist()) {
+      Coherence.publish();
       Native.publish();
     }
   }
@@ -34,6 +37,7 @@ public final class Polling {
     long now = System.nanoTime();
     if (now - lastCall > LOOP_GAP_NANOS || now - lastPublished > INTERVAL_NANOS) {
       publish();
+      Coherence.catchUpWithFlags(false);
       now = System.nanoTime();
       lastPublished = now;
     }
@@ -56,6 +60,7 @@ public final class Polling {
   public static void parkNanos(long nanos) {
     publishInLoop();
     LockSupport.parkNanos(nanos);
+    Coherence.catchUp();
   }
 
   /** Before JDK 21, this method is native and cannot have a hook. */
@@ -63,11 +68,17 @@ public final class Polling {
   public static void sleep(long millis) throws InterruptedException {
     beforeSleeping();
     Thread.sleep(millis);
+    afterSleeping();
   }
 
   @OnEntry({"java/lang/Thread.sleep(JI)", "java/lang/Thread.sleep(Ljava/time/Duration;) since 19"})
   public static void beforeSleeping() {
     publish();
+  }
+
+  @OnReturn({"java/lang/Thread.sleep(JI)", "java/lang/Thread.sleep(Ljava/time/Duration;) since 19"})
+  public static void afterSleeping() {
+    Coherence.catchUpWithFlags(true);
   }
 
   @Redirect(
@@ -79,11 +90,24 @@ public final class Polling {
       applicationOnly = true)
   public static void fence() {
     VarHandle.fullFence();
-    publish();
+    beforeFence();
+  }
+
+  @Redirect(
+      value = {
+        "java/lang/invoke/VarHandle.acquireFence",
+        "java/lang/invoke/VarHandle.loadLoadFence"
+      },
+      applicationOnly = true)
+  @OnEntry("sun/misc/Unsafe.loadFence")
+  public static void loadFence() {
+    VarHandle.acquireFence();
+    Coherence.catchUp();
   }
 
   @OnEntry({"sun/misc/Unsafe.fullFence", "sun/misc/Unsafe.storeFence"})
   public static void beforeFence() {
     publish();
+    Coherence.catchUp();
   }
 }

@@ -1,9 +1,9 @@
 package scifs.jvm.runtime.jdk;
 
+import static scifs.jvm.runtime.heap.Heap.U;
+
 import java.lang.ref.Cleaner;
 import java.lang.ref.Reference;
-import java.lang.ref.ReferenceQueue;
-import java.lang.ref.WeakReference;
 import scifs.jvm.patch.Bridge;
 import scifs.jvm.runtime.mirror.Referents;
 import scifs.jvm.runtime.object.Jdk;
@@ -11,8 +11,8 @@ import scifs.jvm.runtime.type.Customization;
 import scifs.jvm.runtime.type.Shape;
 
 /**
- * Shares exceptions and reference objects. Queues, cleaners and the JDK's class values work
- * separately in each JVM.
+ * Shares exceptions and reference objects. Cleaners and the JDK's class values work separately in
+ * each JVM.
  */
 public final class SpecialClasses {
   private SpecialClasses() {}
@@ -21,7 +21,6 @@ public final class SpecialClasses {
   public static void install() {
     new Exceptions().install();
     new ReferenceObjects().install();
-    new Queues().install();
     new Cleaners().install();
     new ClassValues().install();
     new Images.SurfaceReset().install();
@@ -34,8 +33,18 @@ public final class SpecialClasses {
 
     @Override
     public void beforePromotion(Object exception) {
-      // Only this JVM can decode the backtrace.
-      materializeStackTrace((Throwable) exception);
+      // Only this JVM can decode the backtrace. The JDK's own method would lock the exception,
+      // whose
+      // holder may be waiting for the heap's lock.
+      Object backtrace = Jdk.get(exception, Throwable.class, "backtrace");
+      Object trace = Jdk.get(exception, Throwable.class, "stackTrace");
+      Object unassigned = Jdk.get(Throwable.class, Throwable.class, "UNASSIGNED_STACK");
+      if (backtrace != null && (trace == null || trace == unassigned)) {
+        int depth = U.getInt(exception, Jdk.offset(Throwable.class, "depth"));
+        Object decoded = decode(Runtime.version().feature() < 19 ? exception : backtrace, depth);
+        U.compareAndSetReference(
+            exception, Jdk.offset(Throwable.class, "stackTrace"), trace, decoded);
+      }
     }
   }
 
@@ -46,24 +55,10 @@ public final class SpecialClasses {
 
     @Override
     public void afterMaterialization(Object mirror) {
-      // A reference without a queue has a special one.
-      Object noQueue = Jdk.get(new WeakReference<>(null), Reference.class, "queue");
-      Jdk.set(mirror, Reference.class, "queue", noQueue);
       // The methods of a phantom reference run in its own JVM, which also tracks the referent.
       if (!Shape.of(mirror.getClass()).isBound) {
         Referents.observe(mirror, Jdk.get(mirror, Reference.class, "referent"));
       }
-    }
-  }
-
-  private static final class Queues extends Customization {
-    Queues() {
-      super(ReferenceQueue.class);
-    }
-
-    @Override
-    public void afterMaterialization(Object mirror) {
-      Jdk.copyFields(new ReferenceQueue<>(), mirror, ReferenceQueue.class);
     }
   }
 
@@ -99,6 +94,6 @@ public final class SpecialClasses {
     }
   }
 
-  @Bridge("java/lang/Throwable.getOurStackTrace")
-  private static native StackTraceElement[] materializeStackTrace(Throwable exception);
+  @Bridge("java/lang/StackTraceElement.of(L")
+  private static native StackTraceElement[] decode(Object exceptionOrBacktrace, int depth);
 }

@@ -4,45 +4,56 @@ import static scifs.jvm.runtime.heap.Heap.U;
 
 import java.lang.ref.Reference;
 import java.lang.reflect.AccessibleObject;
+import java.util.function.LongConsumer;
 import scifs.jvm.patch.OnEntry;
 import scifs.jvm.patch.OnReturn;
-import scifs.jvm.runtime.barrier.FinalFields;
 import scifs.jvm.runtime.heap.Header;
-import scifs.jvm.runtime.heap.Lane;
-import scifs.jvm.runtime.mirror.Caches;
+import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.mirror.Mirrors;
 import scifs.jvm.runtime.object.Addresses;
 import scifs.jvm.runtime.object.Jdk;
 import scifs.jvm.runtime.object.SharedObject;
 import scifs.jvm.runtime.symbol.Members;
-import scifs.jvm.runtime.type.Shape;
 
 /**
- * Propagates the rare changes to values that mirrors read without a barrier: final fields, the
- * referent of a reference object, and the accessibility of a member.
+ * Propagates the rare changes to values that each mirror has copied: the referent of a reference
+ * object, and the accessibility of a member.
  */
 public final class Updates {
+  private static LongConsumer broadcast;
+
   private Updates() {}
+
+  /** Sets the function that calls {@link #refresh} in every JVM. */
+  public static void setBroadcast(LongConsumer function) {
+    broadcast = function;
+  }
+
+  private static void refreshEverywhere(Object object) {
+    broadcast.accept(Addresses.find(object));
+    Reference.reachabilityFence(object);
+  }
 
   @OnReturn("java/lang/reflect/AccessibleObject.setAccessible0")
   public static boolean afterSettingAccessibility(boolean isAccessible, AccessibleObject member) {
     long address = Addresses.find(member);
     if (address > 0 && isAccessible != Members.isAccessibleAt(address)) {
       Members.storeAccessibility(member, address);
-      FinalFields.onChange(member);
+      refreshEverywhere(member);
     }
     return isAccessible;
   }
 
-  /** Clears a shared reference in all JVMs. */
-  @OnEntry({"java/lang/ref/Reference.clear(", "java/lang/ref/Reference.enqueue("})
-  public static void beforeClearing(Object reference) {
-    if (!Addresses.isShared(reference)) {
+  /** Clears a shared reference in all JVMs. Another thread may have just copied its referent. */
+  @OnReturn("java/lang/ref/Reference.clear(")
+  @OnEntry("java/lang/ref/Reference.enqueue(")
+  public static void clearEverywhere(Object reference) {
+    if (!Addresses.isSharedAfterPublication(reference)) {
       return;
     }
     long previous = U.getAndSetLong(null, referentSlot(reference), 0);
     if (previous != 0) {
-      FinalFields.onChange(reference);
+      refreshEverywhere(reference);
     }
   }
 
@@ -51,19 +62,17 @@ public final class Updates {
    * initializing the object's class.
    */
   public static void refresh(long address) {
-    Lane.runExclusively(() -> reload(address));
+    synchronized (Heap.LOCK) {
+      reload(address);
+    }
   }
 
   private static void reload(long address) {
-    Object found = Mirrors.find(Lane.current(), address);
+    Object found = Mirrors.find(address);
     if (found instanceof AccessibleObject member) {
       Members.loadAccessibility(member, address);
     } else if (found instanceof Reference && U.getLong(referentSlot(found)) == 0) {
       Jdk.set(found, Reference.class, "referent", null);
-    }
-    if (found instanceof SharedObject mirror && mirror.$scifs$address > 0) {
-      Caches.loadFinalPrimitives(mirror, Shape.of(mirror.getClass()), address);
-      Caches.clearReferences(mirror);
     }
   }
 

@@ -1,7 +1,7 @@
 package scifs.jvm.runtime.mirror;
 
 import scifs.jvm.runtime.Native;
-import scifs.jvm.runtime.heap.Lane;
+import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.heap.Longs;
 import scifs.jvm.runtime.heap.ServiceThread;
 
@@ -36,12 +36,20 @@ public final class Collector implements Runnable {
       if (phase == CLEAR) {
         discardUnusedMirrors();
       }
-      Lane.runExclusively(() -> enter(phase));
+      synchronized (Heap.LOCK) {
+        enter(phase);
+      }
     }
   }
 
   private static void discardUnusedMirrors() {
-    Lane.runExclusively(Mirrors::weaken);
+    // Outdated references, in the heap or in a mirror, would keep garbage alive.
+    Publication.attempt();
+    Publication.settle();
+    Coherence.catchUp();
+    synchronized (Heap.LOCK) {
+      Mirrors.weaken();
+    }
     Referents.purge();
     System.gc();
   }
@@ -51,9 +59,7 @@ public final class Collector implements Runnable {
     Longs roots = Roots.takeLog(isMarking);
     if (phase == ARM) {
       Exports.startCycle(roots);
-      Longs mirrors = new Longs();
-      Mirrors.addRoots(mirrors);
-      for (long address : mirrors.toArray()) {
+      for (long address : Mirrors.addresses()) {
         if (!Exports.contains(address)) {
           roots.add(address);
         }

@@ -2,22 +2,24 @@ package scifs.jvm.runtime.mirror;
 
 import static scifs.jvm.runtime.heap.Heap.U;
 
+import java.util.HashMap;
 import java.util.Iterator;
 import java.util.Map;
-import java.util.concurrent.ConcurrentHashMap;
 import jdk.internal.vm.annotation.DontInline;
 import jdk.internal.vm.annotation.ForceInline;
 import scifs.jvm.runtime.Native;
-import scifs.jvm.runtime.heap.Lane;
+import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.heap.Longs;
+import scifs.jvm.runtime.object.Addresses;
 import scifs.jvm.runtime.object.SharedObject;
 import scifs.jvm.runtime.object.WeakHandle;
 import scifs.jvm.runtime.type.Field;
 import scifs.jvm.runtime.type.Shape;
 
 /**
- * The shared objects that are bound to this JVM. Their mirrors cannot be created again, so they are
- * retained for as long as the shared heap or another JVM refers to them.
+ * The objects whose state is only in this JVM: handles, and shared objects that are bound to it.
+ * They cannot be created again from the heap, so they are retained for as long as the shared heap
+ * or another JVM refers to them.
  *
  * <p>To find that out, a collection first marks from their shared fields, but not from the objects
  * themselves. One that stays unmarked is <em>released</em>: from then on only the JVM's own
@@ -25,7 +27,7 @@ import scifs.jvm.runtime.type.Shape;
  *
  * <p>The attachment of a selection key usually refers back to the key, which would thus never be
  * released. The fields of such an object count only in a second step once it is <em>finished</em>,
- * and the other objects are judged after that step. The table requires a {@link Lane}.
+ * and the other objects are judged after that step. The table requires the heap's lock.
  */
 public final class Exports {
   /** Lets the layer that forwards calls define what the link of an object is. */
@@ -48,6 +50,10 @@ public final class Exports {
 
     boolean isFinished;
 
+    // These are null unless the object is a handle.
+    Origin origin;
+    Demand.Edge edge;
+
     Export(Object object) {
       super(object);
     }
@@ -65,7 +71,7 @@ public final class Exports {
   /** Must be called before the first object is shared. */
   public static void install(Linker installed) {
     linker = installed;
-    byAddress = new ConcurrentHashMap<>();
+    byAddress = new HashMap<>();
   }
 
   /** Returns a link to this JVM. */
@@ -101,6 +107,43 @@ public final class Exports {
     }
   }
 
+  @DontInline
+  static void addHandle(long address, Object object, Origin origin, Demand.Edge edge) {
+    Export export = new Export(object);
+    export.origin = origin;
+    export.edge = edge;
+    edge.handles.add(address);
+    byAddress.put(address, export);
+    retain(export, object);
+  }
+
+  /** Returns the edge that has led to a handle, or null if the address is not that of one. */
+  static Demand.Edge edgeOf(long address) {
+    Export export = byAddress.get(address);
+    return export == null ? null : export.edge;
+  }
+
+  /** Returns the origin of a handle, or null if the address is not that of one. */
+  @DontInline
+  static Origin removeHandle(long address) {
+    if (edgeOf(address) == null) {
+      return null;
+    }
+    // The current collection has not been told about this mirror.
+    Roots.log(address);
+    return byAddress.remove(address).origin;
+  }
+
+  static long[] retainedHandles() {
+    Longs addresses = new Longs();
+    for (Map.Entry<Long, Export> entry : byAddress.entrySet()) {
+      if (entry.getValue().edge != null && entry.getValue().retained != null) {
+        addresses.add(entry.getKey());
+      }
+    }
+    return addresses.toArray();
+  }
+
   static boolean contains(long address) {
     return byAddress.containsKey(address);
   }
@@ -108,15 +151,15 @@ public final class Exports {
   /** Must follow each store of a shared object that lets another JVM find it. */
   @ForceInline
   public static void onPublished(Object object) {
-    if (isOwn(object)) {
-      retainAgain((SharedObject) object);
+    if (object != null && (!Addresses.isShared(object) || isOwn(object))) {
+      retainAgain(object);
     }
   }
 
   @DontInline
-  private static void retainAgain(SharedObject object) {
-    synchronized (Lane.current()) {
-      Export export = byAddress.get(object.$scifs$address);
+  private static void retainAgain(Object object) {
+    synchronized (Heap.LOCK) {
+      Export export = byAddress.get(Addresses.find(object));
       if (export != null) {
         retain(export, object);
       }
@@ -131,12 +174,16 @@ public final class Exports {
   /** Adds what the unfinished objects refer to as roots. */
   static void startCycle(Longs roots) {
     isInSecondStep = false;
+    Demand.forgetHandles();
     for (Map.Entry<Long, Export> entry : byAddress.entrySet()) {
       Export export = entry.getValue();
       Object object = export.get();
       export.isPublished = false;
-      export.isFinished = object == null || linker.isFinished(object);
-      if (export.isFinished) {
+      export.isFinished = object == null || export.edge == null && linker.isFinished(object);
+      if (export.edge != null && object != null) {
+        export.edge.handles.add(entry.getKey());
+      }
+      if (export.isFinished || export.edge != null) {
         continue;
       }
       for (Field field : Shape.of(object.getClass()).layout().fields) {

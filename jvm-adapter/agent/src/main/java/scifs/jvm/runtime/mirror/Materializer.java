@@ -7,12 +7,16 @@ import java.lang.reflect.Array;
 import java.nio.charset.StandardCharsets;
 import jdk.internal.vm.annotation.DontInline;
 import jdk.internal.vm.annotation.ForceInline;
+import scifs.jvm.runtime.Native;
+import scifs.jvm.runtime.heap.Bits;
 import scifs.jvm.runtime.heap.Header;
-import scifs.jvm.runtime.heap.Lane;
+import scifs.jvm.runtime.heap.Heap;
+import scifs.jvm.runtime.heap.Stamps;
 import scifs.jvm.runtime.object.Addresses;
 import scifs.jvm.runtime.object.Identities;
 import scifs.jvm.runtime.object.Jdk;
 import scifs.jvm.runtime.object.Marks;
+import scifs.jvm.runtime.object.Phase;
 import scifs.jvm.runtime.object.SharedObject;
 import scifs.jvm.runtime.object.States;
 import scifs.jvm.runtime.object.Strings;
@@ -23,27 +27,27 @@ import scifs.jvm.runtime.symbol.Symbols;
 import scifs.jvm.runtime.type.Field;
 import scifs.jvm.runtime.type.HeapType;
 import scifs.jvm.runtime.type.HeapType.Kind;
+import scifs.jvm.runtime.type.Layout;
 import scifs.jvm.runtime.type.Shape;
 import scifs.jvm.runtime.type.StaticFields;
 
 /** Finds the mirrors of shared objects, and creates those that this JVM does not have. */
 public final class Materializer {
-  /** The mirror of a longer primitive array has no elements. */
-  private static final int BODY_LENGTH_MAX = 32;
+  /** The mirrors of a smaller array of primitive values have all its elements. */
+  public static final long PAGED_BYTES_MIN = Long.getLong("scifs.pagedArrayBytes", 1 << 20);
 
-  /** The same for an array of references. */
-  private static final int CACHED_LENGTH_MAX = 1 << 16;
-
-  /** Once the JVM has native code, a primitive array up to this size has elements after all. */
-  public static final int NATIVE_BODY_BYTES_MAX = 256 << 10;
-
-  private static volatile boolean hasNativeCode;
+  /** A smaller array does not repay a request for its pages. */
+  private static final long PREFETCH_BYTES_MIN = 32 << 10;
 
   private Materializer() {}
 
-  /** Lets the application's native code use the arrays that get their mirrors from now on. */
-  public static void prepareForNativeCode() {
-    hasNativeCode = true;
+  /** Loads the static fields of a class from their mirror, which stands for them from then on. */
+  public static void attach(StaticFields statics, Class<?> owner, Layout layout) {
+    synchronized (Heap.LOCK) {
+      statics.owner = owner;
+      statics.layout = layout;
+      Replicas.load(statics, statics.$scifs$address);
+    }
   }
 
   /** Returns the mirror for an address that has just been read from a slot, or for a newer one. */
@@ -70,52 +74,81 @@ public final class Materializer {
       // Take the page fault before the lock. The heap stays mapped even if the object is dead.
       U.getIntVolatile(null, address);
     }
-    Mirrors.relievePressure();
-    Lane lane = Lane.current();
-    synchronized (lane) {
+    Pressure.relieve();
+    synchronized (Heap.LOCK) {
       // Only an address that is read under the lock is certain to survive a collection.
       address = U.getLongVolatile(null, slot);
       if (address == 0) {
         return null;
       }
-      Object mirror = Mirrors.find(lane, address);
+      Object mirror = Mirrors.find(address);
       if (mirror != null) {
         return mirror;
       }
       HeapType type = HeapType.cached(address);
-      if (type != null && type.isSimple) {
-        return install(lane, address, type, create(address, type));
+      if (type != null && type.isSimple && isAtHand(address, type)) {
+        return install(address, type, create(address, type));
       }
-      Roots.pin(lane, address);
+      Roots.pin(address);
     }
-    return materializePinned(lane, address);
+    return materializePinned(address);
+  }
+
+  /** Returns whether an object can be loaded without waiting for another JVM or for many pages. */
+  private static boolean isAtHand(long address, HeapType type) {
+    return Coherence.isSatisfied(Stamps.at(address))
+        && replicatedElementBytes(address, type) < PREFETCH_BYTES_MIN;
+  }
+
+  private static long replicatedElementBytes(long address, HeapType type) {
+    return hasElements(address, type) ? elementBytes(address, type) : 0;
+  }
+
+  private static long elementBytes(long address, HeapType type) {
+    return (long) Header.lengthAt(address) << type.shape.elementShift;
+  }
+
+  /** A very large array is paged here even if the JVM that has created it has its elements. */
+  private static boolean hasElements(long address, HeapType type) {
+    return type.kind == Kind.ARRAY
+        && (type.shape.hasReferenceElements || elementBytes(address, type) < PAGED_BYTES_MIN);
   }
 
   /** Returns the mirror of an object, which may run any code, and unpins the object. */
   @DontInline
-  static Object materializePinned(Lane lane, long address) {
+  static Object materializePinned(long address) {
     try {
       HeapType type = HeapType.resolve(address);
+      // This also fetches the state of a handle.
+      Coherence.acquire(address);
+      long bytes = replicatedElementBytes(address, type);
+      if (bytes >= PREFETCH_BYTES_MIN) {
+        Native.prefetch(address, Header.BYTES + bytes);
+      }
       Object created = create(address, type);
-      synchronized (lane) {
+      synchronized (Heap.LOCK) {
         // Another thread may have been faster.
-        Object mirror = Mirrors.find(lane, address);
-        return mirror != null ? mirror : install(lane, address, type, created);
+        Object mirror = Mirrors.find(address);
+        return mirror != null ? mirror : install(address, type, created);
       }
     } finally {
-      synchronized (lane) {
-        Roots.unpin(lane, address);
+      synchronized (Heap.LOCK) {
+        Roots.unpin(address);
       }
     }
   }
 
+  @DontInline
   private static Object create(long address, HeapType type) {
     Kind kind = type.kind;
     if (kind == Kind.INSTANCE) {
       return createInstance(address, type.shape);
     } else if (kind.isArray()) {
-      return createArray(address, type.shape);
-    } else if (kind == Kind.STATICS || kind == Kind.MEMORY) {
+      int length = hasElements(address, type) ? Header.lengthAt(address) : 0;
+      return Array.newInstance(type.shape.type.getComponentType(), length);
+    } else if (kind == Kind.STATICS) {
+      return new StaticFields();
+    } else if (kind == Kind.MEMORY) {
       return new SharedObject();
     } else if (kind == Kind.RECIPE) {
       return Recipes.follow((Object[]) load(address + Header.BYTES));
@@ -132,14 +165,6 @@ public final class Materializer {
     boolean isInterned = kind == Kind.INTERNED_LATIN1 || kind == Kind.INTERNED_UTF16;
     String string = Strings.fromBytes(bytes, isLatin1);
     return isInterned ? string.intern() : string;
-  }
-
-  private static Object createArray(long address, Shape shape) {
-    // A body caches references, and makes the length available without a barrier.
-    int length = Header.lengthAt(address);
-    boolean hasBody = length <= (shape.hasReferenceElements ? CACHED_LENGTH_MAX : BODY_LENGTH_MAX);
-    hasBody |= hasNativeCode && (long) length << shape.elementShift <= NATIVE_BODY_BYTES_MAX;
-    return Array.newInstance(shape.type.getComponentType(), hasBody ? length : 0);
   }
 
   private static Object createInstance(long address, Shape shape) {
@@ -172,7 +197,8 @@ public final class Materializer {
     if (field.isReference) {
       U.putReference(object, field.localOffset, load(address + field.sharedOffset));
     } else {
-      field.loadPrimitive(address, object);
+      long bits = Bits.get(null, address + field.sharedOffset, field.sizeShift);
+      Bits.put(object, field.localOffset, field.sizeShift, bits);
     }
   }
 
@@ -190,7 +216,7 @@ public final class Materializer {
     Field nameField = shape.layout().fields[0];
     Object name = load(address + nameField.sharedOffset);
     for (Field field : statics.layout.fields) {
-      long slot = statics.address() + field.sharedOffset;
+      long slot = statics.$scifs$address + field.sharedOffset;
       if (field.isReference && field.name.equals(name) && U.getLong(slot) != address) {
         Object constant = load(slot);
         return shape.type.isInstance(constant) ? constant : null;
@@ -199,13 +225,23 @@ public final class Materializer {
     return null;
   }
 
-  /** Makes an object the mirror of an address. Returns the one that has become the mirror. */
-  private static Object install(Lane lane, long address, HeapType type, Object mirror) {
+  /** Makes an object the mirror of an address, and returns it. */
+  @DontInline
+  private static Object install(long address, HeapType type, Object mirror) {
     // An object that is also the mirror of an equivalent one keeps that one's address.
     if (Addresses.find(mirror) == 0) {
+      boolean hasElements = hasElements(address, type);
+      if (hasElements || type.kind == Kind.INSTANCE && mirror instanceof SharedObject) {
+        Replicas.load(mirror, address);
+      }
       recordAddress(address, type, mirror);
+      if (type.kind == Kind.ARRAY && !hasElements) {
+        Marks.setReplicatedElsewhere(mirror);
+        Changes.watch(mirror, address);
+      }
     }
-    return Mirrors.add(lane, address, mirror);
+    Mirrors.add(address, mirror);
+    return mirror;
   }
 
   private static void recordAddress(long address, HeapType type, Object mirror) {
@@ -219,25 +255,22 @@ public final class Materializer {
       Identities.list(mirror, null).address = address;
     } else if (mirror instanceof SharedObject object) {
       Marks.setHash(object, hash);
-      if (type.kind == Kind.INSTANCE) {
-        Caches.loadFinalPrimitives(object, type.shape, address);
-      }
       if (object.$scifs$address == States.OBSERVED) {
         Referents.retain(object);
       }
       object.$scifs$address = address;
     } else if (hash == 0) {
-      // This array or plain object had no hash before it was shared, so its address is its hash.
+      // This array had no hash before it was shared, so its address is its hash.
       int offset = type.kind == Kind.LARGE_ARRAY ? Header.LARGE_ARRAY_BYTES : Header.BYTES;
-      Marks.setData(mirror, address + offset, false);
+      Marks.setAddress(mirror, address, offset, Phase.SHARED);
     } else {
       // The hash takes the place in the mark word, so the address goes into the table.
       Marks.setHash(mirror, hash);
       Identities.Entry entry = Identities.list(mirror, null);
-      entry.isShared = true;
+      entry.hasMonitor = true;
       entry.address = address;
       if (type.kind != Kind.INSTANCE) {
-        Marks.settle(mirror, true);
+        Marks.setPhase(mirror, Phase.SHARED);
       }
     }
   }

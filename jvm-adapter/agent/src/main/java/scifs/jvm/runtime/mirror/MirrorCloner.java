@@ -8,18 +8,19 @@ import scifs.jvm.runtime.object.SharedObject;
 import scifs.jvm.runtime.type.Field;
 import scifs.jvm.runtime.type.Shape;
 
-/** Clones a mirror by loading its fields from the shared heap. */
+/** Completes the clone of a mirror with its volatile fields and its unresolved references. */
 public final class MirrorCloner extends Cloner {
   public MirrorCloner() {}
 
   @Override
   protected void complete(Object original, Object copy) {
     SharedObject mirror = (SharedObject) original;
-    ((SharedObject) copy).$scifs$address = 0;
+    ((SharedObject) copy).$scifs$gaps = 0;
     for (Field field : Shape.of(mirror.getClass()).layout().fields) {
-      // The JVM has cloned the copied fields, whose local values are valid.
-      if (!field.isCopied) {
+      if (field.isVolatile) {
         Materializer.loadField(field, mirror.$scifs$address, copy);
+      } else if (field.isReference && !field.isCopied) {
+        U.putReference(copy, field.localOffset, Slot.ofField(mirror, field).getReference());
       }
     }
     Field link = Shape.of(mirror.getClass()).link;

@@ -4,13 +4,11 @@ import static scifs.jvm.runtime.heap.Heap.U;
 
 import java.lang.reflect.Array;
 import java.util.Arrays;
-import java.util.concurrent.atomic.AtomicLong;
 import jdk.internal.misc.Unsafe;
 import jdk.internal.vm.annotation.DontInline;
 import jdk.internal.vm.annotation.ForceInline;
 import scifs.jvm.runtime.heap.Header;
 import scifs.jvm.runtime.heap.Heap;
-import scifs.jvm.runtime.heap.Lane;
 import scifs.jvm.runtime.heap.Longs;
 import scifs.jvm.runtime.object.Jdk;
 import scifs.jvm.runtime.object.Strings;
@@ -21,8 +19,8 @@ import scifs.jvm.runtime.type.Shape;
  *
  * <p>The table is indexed by address, like a page table, and holds its entries strongly. Before a
  * collection, or when the entries take up too much of the JVM's heap, they all move to {@link
- * WeakMirrors}. Those that are used again return. Except for {@link #cached}, all methods require a
- * {@link Lane}, and those of the collector require all.
+ * WeakMirrors}. Those that are used again return. Except for {@link #cached}, all methods require
+ * the heap's lock.
  */
 public final class Mirrors {
   /** No object is smaller than this, so no two share an entry. */
@@ -35,11 +33,6 @@ public final class Mirrors {
 
   /** An estimate for a mirror, and for its weak reference later. */
   private static final int MIRROR_BYTES = 96;
-
-  private static final int UNCOUNTED_BYTES_MAX = 16 << 10;
-  private static final int LONGS_PER_CACHE_LINE = 8;
-
-  private static final long STRONG_BYTES_MAX = Runtime.getRuntime().maxMemory() / 6;
 
   /** The JIT treats these as constants, which leaves two loads for a lookup. */
   private static final class Table {
@@ -60,13 +53,10 @@ public final class Mirrors {
   }
 
   /** The addresses of the entries. */
-  private static Longs[] addresses = Longs.perLane();
+  private static Longs addresses = new Longs();
 
   /** An estimate of what the entries take up in the JVM's heap. */
-  private static final AtomicLong BYTES = new AtomicLong();
-
-  /** What each lane has yet to add to that. */
-  private static final long[] UNCOUNTED = new long[Lane.COUNT * LONGS_PER_CACHE_LINE];
+  private static long bytes;
 
   private Mirrors() {}
 
@@ -84,58 +74,47 @@ public final class Mirrors {
   @ForceInline
   public static Object cached(long address) {
     Object[] leaf = Table.ROOT[leafOf(address)];
-    return U.getReference(leaf, offsetOf(entryOf(address)));
+    return U.getReference(leaf, Jdk.elementOffset(entryOf(address)));
   }
 
-  @ForceInline
-  private static long offsetOf(int index) {
-    return Jdk.ARRAY_BASE + (long) index * Unsafe.ARRAY_OBJECT_INDEX_SCALE;
-  }
-
-  /** Returns the mirror, or null if there is none. */
-  public static Object find(Lane lane, long address) {
+  /** Returns the mirror, or null if there is none. Its entry is strong afterwards. */
+  public static Object find(long address) {
     Object mirror = cached(address);
     if (mirror == null) {
       mirror = WeakMirrors.get(address);
       if (mirror != null) {
-        add(lane, address, mirror);
+        add(address, mirror);
       }
     }
     return mirror;
   }
 
-  /** Returns the address's mirror, which is another object if another thread has been faster. */
-  public static Object add(Lane lane, long address, Object mirror) {
+  /** Returns the mirror, or null, without counting that as a use. */
+  static Object peek(long address) {
+    Object mirror = cached(address);
+    return mirror != null ? mirror : WeakMirrors.get(address);
+  }
+
+  /** The address must have no strong entry. */
+  @DontInline
+  public static void add(long address, Object mirror) {
     Object[] leaf = Table.ROOT[leafOf(address)];
     if (leaf == Table.EMPTY) {
-      leaf = addLeaf(leafOf(address));
+      leaf = new Object[Table.LEAF_ENTRIES];
+      bytes += (long) Table.LEAF_ENTRIES * Unsafe.ARRAY_OBJECT_INDEX_SCALE;
+      U.putReferenceRelease(Table.ROOT, Jdk.elementOffset(leafOf(address)), leaf);
     }
-    Object other = U.compareAndExchangeReference(leaf, offsetOf(entryOf(address)), null, mirror);
-    if (other != null) {
-      return other;
-    }
-    addresses[lane.number].add(address);
-    count(lane, MIRROR_BYTES + elementBytes(mirror));
-    Roots.log(lane, address);
-    return mirror;
+    // Readers take no lock, so the mirror must be complete before it is visible.
+    U.putReferenceRelease(leaf, Jdk.elementOffset(entryOf(address)), mirror);
+    addresses.add(address);
+    bytes += MIRROR_BYTES + elementBytes(mirror);
+    Roots.log(address);
   }
 
-  @DontInline
-  private static Object[] addLeaf(int index) {
-    Object[] leaf = new Object[Table.LEAF_ENTRIES];
-    if (U.compareAndSetReference(Table.ROOT, offsetOf(index), Table.EMPTY, leaf)) {
-      BYTES.addAndGet((long) Table.LEAF_ENTRIES * Unsafe.ARRAY_OBJECT_INDEX_SCALE);
-    }
-    return (Object[]) U.getReferenceVolatile(Table.ROOT, offsetOf(index));
-  }
-
-  private static void count(Lane lane, long bytes) {
-    int index = lane.number * LONGS_PER_CACHE_LINE;
-    UNCOUNTED[index] += bytes;
-    if (UNCOUNTED[index] > UNCOUNTED_BYTES_MAX) {
-      BYTES.addAndGet(UNCOUNTED[index]);
-      UNCOUNTED[index] = 0;
-    }
+  /** May be called without the lock. */
+  @ForceInline
+  static long bytes() {
+    return bytes;
   }
 
   /** Returns the memory that the elements of an array or a string take up in the JVM's heap. */
@@ -147,32 +126,8 @@ public final class Mirrors {
     return type.isArray() ? (long) Array.getLength(mirror) << Shape.of(type).elementShift : 0;
   }
 
-  /**
-   * Lets the JVM reclaim unused mirrors if they take up too much memory. Operations that add
-   * mirrors call this before they take their lane.
-   */
-  public static void relievePressure() {
-    if (BYTES.get() > STRONG_BYTES_MAX) {
-      weakenIfFull();
-    }
-  }
-
-  @DontInline
-  private static void weakenIfFull() {
-    // Within another operation, some objects are half finished.
-    if (Thread.holdsLock(Lane.current())) {
-      return;
-    }
-    Lane.runExclusively(
-        () -> {
-          if (BYTES.get() > STRONG_BYTES_MAX) {
-            weaken();
-          }
-        });
-  }
-
   static void weaken() {
-    long[] all = Longs.concatenate(addresses).toArray();
+    long[] all = addresses.toArray();
     for (long address : all) {
       WeakMirrors.put(address, cached(address));
     }
@@ -183,14 +138,15 @@ public final class Mirrors {
     for (long address : all) {
       Table.ROOT[leafOf(address)] = Table.EMPTY;
     }
-    addresses = Longs.perLane();
-    BYTES.set(0);
-    WeakMirrors.clearCaches();
+    addresses = new Longs();
+    bytes = 0;
   }
 
-  /** Reports the address of every mirror that may be in use. */
-  static void addRoots(Longs roots) {
-    roots.addAll(Longs.concatenate(addresses));
-    WeakMirrors.purge(roots);
+  /** Returns the address of every mirror that may be in use, some of them twice. */
+  static long[] addresses() {
+    Longs all = new Longs();
+    all.addAll(addresses);
+    WeakMirrors.purge(all);
+    return all.toArray();
   }
 }

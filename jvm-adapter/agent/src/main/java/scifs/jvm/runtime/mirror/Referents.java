@@ -7,6 +7,7 @@ import java.util.List;
 import java.util.Map;
 import scifs.jvm.patch.OnReturn;
 import scifs.jvm.runtime.object.Addresses;
+import scifs.jvm.runtime.object.Marks;
 import scifs.jvm.runtime.object.SharedObject;
 import scifs.jvm.runtime.object.States;
 import scifs.jvm.runtime.object.WeakHandle;
@@ -39,12 +40,25 @@ public final class Referents {
     if (reference instanceof WeakHandle) {
       return;
     }
-    if (referent instanceof SharedObject s && s.$scifs$address == 0) {
-      // The object is retained if it is ever promoted.
+    // A local object is retained if it ever gets an address.
+    if (referent instanceof SharedObject s && s.$scifs$address == 0 && !Marks.isActive()) {
       s.$scifs$address = States.OBSERVED;
-    } else if (Addresses.isShared(referent) && !Exports.isOwn(referent)) {
+    } else if (referent instanceof SharedObject s && s.$scifs$address == 0) {
+      States.replace(s, 0, States.OBSERVED);
+    }
+    if (hasStateInHeap(referent) && !Exports.isOwn(referent)) {
       pin(new Pin(reference, referent));
     }
+  }
+
+  /** A handle counts too, because it may be shared at any time. */
+  private static boolean hasStateInHeap(Object object) {
+    if (object instanceof SharedObject s) {
+      return s.$scifs$address > 0 || States.isNamed(s.$scifs$address);
+    }
+    boolean mayHaveState =
+        object != null && (object.getClass().isArray() || object.getClass() == Object.class);
+    return mayHaveState && Marks.isActive() && Addresses.find(object) != 0;
   }
 
   private static synchronized void pin(Pin pin) {

@@ -3,18 +3,23 @@ package scifs.jvm.runtime.mirror;
 import scifs.jvm.runtime.heap.Header;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.heap.Longs;
+import scifs.jvm.runtime.heap.Twins;
 import scifs.jvm.runtime.object.Marks;
 import scifs.jvm.runtime.object.WeakHandle;
 
 /**
- * The mirrors that only the application keeps alive, in a hash table by address. Reading it
- * requires a {@link Lane}, and changing it requires all.
+ * The mirrors that only the application keeps alive, in a hash table by address. It requires the
+ * heap's lock.
  */
 final class WeakMirrors {
   private static final int BUCKETS_MIN = 1024;
 
   private static final class Entry extends WeakHandle {
     final long address;
+
+    /** The size of the twins, which are freed after the mirror. */
+    long twinBytes;
+
     Entry next;
 
     Entry(Object mirror, long address) {
@@ -36,25 +41,28 @@ final class WeakMirrors {
   }
 
   static Object get(long address) {
-    for (Entry entry = buckets[bucketOf(address)]; entry != null; entry = entry.next) {
-      if (entry.address != address) {
-        continue;
-      }
-      // A cleared entry can have the same address as a live one.
-      Object mirror = entry.get();
-      if (mirror != null) {
-        return mirror;
-      }
+    Entry entry = entryOf(address);
+    return entry == null ? null : entry.get();
+  }
+
+  private static Entry entryOf(long address) {
+    Entry entry = buckets[bucketOf(address)];
+    // A cleared entry can have the same address as a live one.
+    while (entry != null && (entry.address != address || entry.refersTo(null))) {
+      entry = entry.next;
     }
-    return null;
+    return entry;
   }
 
   static void put(long address, Object mirror) {
-    if (get(address) == null) {
-      insert(new Entry(mirror, address));
-      if (count > 2 * buckets.length) {
-        purge(null);
-      }
+    Entry entry = entryOf(address);
+    if (entry == null) {
+      entry = new Entry(mirror, address);
+      insert(entry);
+    }
+    entry.twinBytes = Block.twinBytes(mirror, address);
+    if (count > 2 * buckets.length) {
+      purge(null);
     }
   }
 
@@ -63,16 +71,6 @@ final class WeakMirrors {
     entry.next = buckets[bucket];
     buckets[bucket] = entry;
     count++;
-  }
-
-  /** Keeps the mirrors that are in use from retaining others. */
-  static void clearCaches() {
-    purge(null);
-    for (Entry first : buckets) {
-      for (Entry entry = first; entry != null; entry = entry.next) {
-        Caches.clearReferences(entry.get());
-      }
-    }
   }
 
   /**
@@ -91,6 +89,8 @@ final class WeakMirrors {
           if (live != null) {
             live.add(entry.address);
           }
+        } else if (entry.twinBytes > 0) {
+          Twins.release(entry.address, entry.twinBytes);
         }
         entry = next;
       }

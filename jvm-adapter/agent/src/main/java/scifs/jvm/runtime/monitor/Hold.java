@@ -17,8 +17,13 @@ final class Hold {
   /** One level of the depth stands for the JVM's monitor, from before the object was shared. */
   boolean isAdopted;
 
+  /** The thread on whose behalf this one runs has the mutex, and keeps it. */
+  boolean isLent;
+
   /** The pages of notified threads, or null. They are woken once the mutex is free. */
   Longs notified;
+
+  boolean notifiesOtherJvm;
 
   Hold(Object object, long address, Hold next) {
     this.object = object;

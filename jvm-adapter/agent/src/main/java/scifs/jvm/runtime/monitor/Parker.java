@@ -9,15 +9,17 @@ import scifs.jvm.runtime.Native;
 import scifs.jvm.runtime.heap.Heap;
 
 /**
- * Lets any JVM wake a thread. Each thread that needs it has a page with two futex words: one for
- * {@code LockSupport} and one for monitors. Pages are reused but never freed, so a late wakeup is
- * at worst spurious.
+ * Lets any JVM wake a thread. Each thread that needs it has a page with three futex words: for
+ * {@code LockSupport}, for monitors, and for the answer to a request. Pages are reused but never
+ * freed, so a late wakeup is at worst spurious.
  */
 public final class Parker {
   // Offsets in the page.
   static final int PERMIT = 0;
   static final int NOTIFICATION = 4;
   static final int NEXT_WAITER = 8;
+  private static final int ANSWER = 12;
+  private static final int VERDICT = 16;
 
   // Values of a futex word.
   private static final int EMPTY = 0;
@@ -84,6 +86,7 @@ public final class Parker {
     for (long page : OWN) {
       signal(page, PERMIT);
       signal(page, NOTIFICATION);
+      signal(page, ANSWER);
     }
   }
 
@@ -110,6 +113,33 @@ public final class Parker {
 
   /** Makes the permit of the thread with this page available. */
   public static void unpark(long page) {
+    if (!isOwn(page)) {
+      Visibility.installed().publish();
+    }
     signal(page, PERMIT);
+  }
+
+  static boolean isOwn(long page) {
+    return OWN.contains(page);
+  }
+
+  /** Sleeps until {@link #answer} is called, the time has passed, or for no reason. */
+  public static void awaitAnswer(long page, long nanos) {
+    await(page + ANSWER, nanos);
+  }
+
+  /** Returns the latest verdict, which may be that on an earlier request. */
+  public static long verdict(long page) {
+    return U.getLongVolatile(null, page + VERDICT);
+  }
+
+  /**
+   * Wakes a thread that has made a request. Without a verdict, which is zero, its page stays put.
+   */
+  public static void answer(long page, long verdict) {
+    if (verdict != 0) {
+      U.putLongVolatile(null, page + VERDICT, verdict);
+    }
+    signal(page, ANSWER);
   }
 }

@@ -2,6 +2,7 @@ package scifs.jvm.runtime.monitor;
 
 import static scifs.jvm.runtime.heap.Heap.U;
 
+import java.util.function.Predicate;
 import jdk.internal.vm.annotation.DontInline;
 import scifs.jvm.patch.Redirect;
 import scifs.jvm.runtime.Native;
@@ -15,7 +16,19 @@ import scifs.jvm.runtime.object.Addresses;
 public final class SharedMonitors {
   private static boolean acceptsAbandoned;
 
+  /** Owns the mutexes that belong to no thread in particular. */
+  private static volatile long jvmId;
+
   private SharedMonitors() {}
+
+  /** Must be called by a thread that never ends, before the first object is shared. */
+  public static void representJvm() {
+    jvmId = Native.threadId();
+  }
+
+  public static long jvmId() {
+    return jvmId;
+  }
 
   /** Lets threads enter the monitors that were held at the checkpoint from which the job starts. */
   public static void acceptAbandoned() {
@@ -32,18 +45,48 @@ public final class SharedMonitors {
         return hold;
       }
     }
+    if (context.lender != null && isLent(context, object, address)) {
+      context.holds = new Hold(object, address, context.holds);
+      context.holds.isLent = true;
+      return context.holds;
+    }
     return acquire(context, object, address);
   }
 
-  /** Locks the new shared monitor of an object if this thread holds the JVM's. */
-  @DontInline
-  public static void adopt(Object object, long address) {
-    if (Thread.holdsLock(object)) {
-      ThreadContext context = ThreadContext.of(Thread.currentThread());
-      Hold hold = acquire(context, object, address);
-      hold.isAdopted = true;
-      context.adopted++;
+  /** A caller cannot list a monitor that it had locked before the object became shared. */
+  private static boolean isLent(ThreadContext context, Object object, long address) {
+    Pins.pin(address + Header.WAITERS);
+    boolean isPending = U.getIntVolatile(null, address + Header.WAITERS) == WaitSet.PENDING;
+    return (isPending || context.lent.contains(address)) && askLender(context, object, address);
+  }
+
+  private static boolean askLender(ThreadContext context, Object object, long address) {
+    boolean isHeld = context.lender.test(object);
+    if (isHeld) {
+      context.lent.add(address);
     }
+    return isHeld;
+  }
+
+  /** Locks the shared monitor of an object whose JVM's monitor this thread holds. */
+  static void adopt(Object object, long address) {
+    ThreadContext context = ThreadContext.of(Thread.currentThread());
+    acquire(context, object, address).isAdopted = true;
+    context.adopted++;
+  }
+
+  /** Does the same for a frozen object, which no other thread can have locked or changed. */
+  static void adoptNew(Object object, long address) {
+    U.putLongVolatile(null, address + Header.MUTEX, ThreadContext.of(Thread.currentThread()).id());
+    adoptLocked(object, address);
+  }
+
+  /** Does the same if the mutex is locked already, on behalf of this thread or its JVM. */
+  static void adoptLocked(Object object, long address) {
+    ThreadContext context = ThreadContext.of(Thread.currentThread());
+    context.holds = new Hold(object, address, context.holds);
+    context.holds.isAdopted = true;
+    context.adopted++;
   }
 
   /**
@@ -110,6 +153,20 @@ public final class SharedMonitors {
     }
   }
 
+  /**
+   * Sets the function that asks the thread on whose behalf this one runs whether it holds an
+   * object's monitor, or null. Returns the previous one.
+   */
+  public static Predicate<Object> setLender(Predicate<Object> lender) {
+    ThreadContext context = ThreadContext.of(Thread.currentThread());
+    Predicate<Object> previous = context.lender;
+    context.lender = lender;
+    if (previous == null) {
+      context.lent = new Longs();
+    }
+    return previous;
+  }
+
   /** Undoes the latest call of {@link #borrow}, and leaves the mutexes locked. */
   public static void giveBack(long[] addresses) {
     ThreadContext context = ThreadContext.of(Thread.currentThread());
@@ -136,7 +193,11 @@ public final class SharedMonitors {
       return;
     }
     remove(context, hold);
-    unlock(context, hold);
+    if (hold.isLent) {
+      wakeNotified(hold);
+    } else {
+      unlock(context, hold);
+    }
   }
 
   private static void remove(ThreadContext context, Hold hold) {
@@ -154,16 +215,23 @@ public final class SharedMonitors {
 
   /** Locks the mutex itself, whatever the depth of the hold. */
   static void lock(ThreadContext context, Hold hold) {
-    if (context.id == 0) {
-      context.id = Native.threadId();
-    }
     long mutex = hold.address + Header.MUTEX;
     Pins.pin(mutex);
-    if (U.compareAndSetLong(null, mutex, 0, context.id)) {
-      return;
+    Pins.pin(hold.address + Header.STAMP);
+    if (!U.compareAndSetLong(null, mutex, 0, context.id())) {
+      lockContended(context, hold, mutex);
     }
+    try {
+      Visibility.installed().acquire(hold.address);
+    } catch (Error e) {
+      unlockMutex(hold.address, context.id());
+      throw e;
+    }
+  }
+
+  private static void lockContended(ThreadContext context, Hold hold, long mutex) {
     context.blockedState = Thread.State.BLOCKED;
-    if (!Native.lock(mutex, context.id) && !acceptsAbandoned) {
+    if (!Native.lock(mutex, context.id()) && !acceptsAbandoned) {
       Native.unlock(mutex);
       throw Heap.fail(
           "another JVM ended while it held the monitor of a shared "
@@ -175,12 +243,24 @@ public final class SharedMonitors {
 
   /** Unlocks the mutex itself, and wakes the threads that have been notified under it. */
   static void unlock(ThreadContext context, Hold hold) {
-    long mutex = hold.address + Header.MUTEX;
-    // The word differs from the ID if other threads wait for the mutex.
-    if (!U.compareAndSetLong(null, mutex, context.id, 0)) {
-      Native.unlock(mutex);
+    try {
+      if (hold.notifiesOtherJvm) {
+        hold.notifiesOtherJvm = false;
+        Visibility.installed().publish();
+      }
+      Visibility.installed().release(hold.address);
+    } finally {
+      unlockMutex(hold.address, context.id());
+      wakeNotified(hold);
     }
-    wakeNotified(hold);
+  }
+
+  /** Unlocks the mutex in the header of an object. */
+  public static void unlockMutex(long object, long owner) {
+    // The word differs from the ID if other threads wait for the mutex.
+    if (!U.compareAndSetLong(null, object + Header.MUTEX, owner, 0)) {
+      Native.unlock(object + Header.MUTEX);
+    }
   }
 
   private static void wakeNotified(Hold hold) {

@@ -2,20 +2,53 @@ package scifs.jvm.runtime.monitor;
 
 import static scifs.jvm.runtime.heap.Heap.U;
 
-import java.util.concurrent.TimeUnit;
+import java.util.function.Predicate;
 import jdk.internal.vm.annotation.ForceInline;
-import scifs.jvm.runtime.heap.Lane;
+import scifs.jvm.runtime.Native;
+import scifs.jvm.runtime.heap.Heap;
+import scifs.jvm.runtime.heap.Longs;
+import scifs.jvm.runtime.object.Jdk;
 
 /** The state that this JVM keeps for a thread that runs in it. */
 public final class ThreadContext {
+  static final long UNREGISTERED = -1;
+
+  /** Holds state, which this class must not have while the JVM starts. */
+  private static final class Offsets {
+    static final long IDLE_EPOCH = Jdk.offset(ThreadContext.class, "idleEpoch");
+  }
+
+  final Thread thread;
+
+  /** The epoch in which the thread has last polled. */
+  volatile long epoch = UNREGISTERED;
+
+  /** The latest epoch in which the thread is known to have been in a native method. */
+  volatile long idleEpoch;
+
+  /** The thread is between {@link Epochs#open} and {@link Epochs#close}. */
+  boolean isBusy;
+
+  /** The object on whose JVM's monitor the thread waits, or null. That monitor guards this. */
+  Object waitsOn;
+
+  /** A handover has moved the waiting thread into the wait set of the shared monitor. */
+  boolean isMoved;
+
   /** The thread's shared monitors, most recent first. */
   Hold holds;
 
-  /** The number of those that were locked before their object was shared. */
+  /** Asks the caller of a proxy whether it holds a monitor, or is null. */
+  Predicate<Object> lender;
+
+  /** The addresses of the monitors for which it has said so during this call. */
+  Longs lent;
+
+  /** The number of its monitors that were locked before their object was shared. */
   int adopted;
 
   /** The value by which the thread owns mutexes, or zero if it has not needed one. */
-  long id;
+  private long id;
 
   /** Set while the thread blocks in the adapter, where the JVM considers it runnable. */
   volatile Thread.State blockedState;
@@ -26,6 +59,9 @@ public final class ThreadContext {
   /** The thread has ended, or will without running any more of the application's code. */
   public volatile boolean hasExited;
 
+  /** The thread has been started without being shared. The heap's lock guards this. */
+  public boolean isStarting;
+
   /** The job must not end before this thread does. */
   public volatile boolean isCounted;
 
@@ -35,12 +71,14 @@ public final class ThreadContext {
   /** The node for the thread if it is free to run on any, or -1. */
   public volatile int preferredNode = -1;
 
-  private ThreadContext() {}
+  private ThreadContext(Thread thread) {
+    this.thread = thread;
+  }
 
   public static ThreadContext of(Thread thread) {
     ThreadContext context = find(thread);
     if (context == null) {
-      ThreadFields.setContextIfAbsent(thread, new ThreadContext());
+      ThreadFields.setContextIfAbsent(thread, new ThreadContext(thread));
       context = find(thread);
     }
     return context;
@@ -50,6 +88,28 @@ public final class ThreadContext {
   @ForceInline
   public static ThreadContext find(Thread thread) {
     return (ThreadContext) ThreadFields.contextOf(thread);
+  }
+
+  @ForceInline
+  static ThreadContext findOwn() {
+    return (ThreadContext) ThreadFields.ownContext();
+  }
+
+  /** Only the thread itself may call this. */
+  long id() {
+    if (id == 0) {
+      id = Native.threadId();
+    }
+    return id;
+  }
+
+  /** Returns an epoch up to which the thread has reported its lag. */
+  long safeEpoch() {
+    return Math.max(epoch, idleEpoch);
+  }
+
+  void replaceIdleEpoch(long expected, long replacement) {
+    U.compareAndSetLong(this, Offsets.IDLE_EPOCH, expected, replacement);
   }
 
   /** Returns the thread's page for {@link Parker}. */
@@ -75,25 +135,6 @@ public final class ThreadContext {
     return blockedState;
   }
 
-  /** Parks the current thread, with the arguments of {@code Unsafe.park}. */
-  public void park(boolean isAbsolute, long time) {
-    long nanos = time;
-    if (isAbsolute) {
-      nanos = TimeUnit.MILLISECONDS.toNanos(time - System.currentTimeMillis());
-    }
-    boolean isForever = !isAbsolute && time == 0;
-    boolean hasExpired = !isForever && nanos <= 0;
-    long word = page() + Parker.PERMIT;
-    if (hasExpired || ThreadFields.isInterrupted(Thread.currentThread())) {
-      // Like the JVM, consume the permit even without sleeping.
-      U.putIntVolatile(null, word, 0);
-      return;
-    }
-    blockedState = isForever ? Thread.State.WAITING : Thread.State.TIMED_WAITING;
-    Parker.await(word, isForever ? Long.MAX_VALUE : nanos);
-    blockedState = null;
-  }
-
   /**
    * Ends any wait of the thread, whose interrupt status has been set. The first signal may let the
    * thread exit, so the lock keeps it from releasing its page to another thread before the second.
@@ -107,7 +148,9 @@ public final class ThreadContext {
 
   /** A promotion of the thread either completes before this, or finds it terminated. */
   public void markExited() {
-    Lane.runExclusively(() -> hasExited = true);
+    synchronized (Heap.LOCK) {
+      hasExited = true;
+    }
   }
 
   /** Gives up the page of a thread that is exiting. */

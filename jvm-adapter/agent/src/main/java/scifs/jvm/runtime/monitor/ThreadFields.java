@@ -9,6 +9,13 @@ import scifs.jvm.runtime.object.Jdk;
 
 /** Accesses the injected and private fields of {@code Thread}, always in the local object. */
 public final class ThreadFields {
+  // The bits of a thread's status, as in JVMTI.
+  private static final int IN_OBJECT_WAIT = 0x100;
+  private static final int BLOCKED_ON_MONITOR_ENTER = 0x400;
+
+  /** From JDK 19 on, some fields are in an object of their own. */
+  private static boolean hasHolder;
+
   // The offsets are zero while the JVM starts, when no thread has a state or a context.
   @Stable private static long stateOffset;
   @Stable private static long contextOffset;
@@ -17,6 +24,7 @@ public final class ThreadFields {
   private ThreadFields() {}
 
   public static void initialize() {
+    hasHolder = Runtime.version().feature() >= 19;
     contextOffset = Jdk.offset(Thread.class, Names.THREAD_CONTEXT);
     interruptedOffset = Jdk.offset(Thread.class, "interrupted");
     stateOffset = Jdk.offset(Thread.class, Names.THREAD_STATE);
@@ -35,6 +43,27 @@ public final class ThreadFields {
   @ForceInline
   static Object contextOf(Thread thread) {
     return contextOffset == 0 ? null : U.getReferenceVolatile(thread, contextOffset);
+  }
+
+  @ForceInline
+  static Object ownContext() {
+    return U.getReference(Thread.currentThread(), contextOffset);
+  }
+
+  /** Returns whether the JVM has a thread in a wait set, and has not notified it yet. */
+  static boolean isInWaitSet(Thread thread) {
+    return (statusOf(thread) & IN_OBJECT_WAIT) != 0;
+  }
+
+  /** Returns whether a thread is waiting to enter one of the JVM's monitors. */
+  static boolean isBlocked(Thread thread) {
+    return (statusOf(thread) & BLOCKED_ON_MONITOR_ENTER) != 0;
+  }
+
+  private static int statusOf(Thread thread) {
+    Object holder = hasHolder ? Jdk.get(thread, Thread.class, "holder") : thread;
+    Class<?> declaring = hasHolder ? holder.getClass() : Thread.class;
+    return U.getIntVolatile(holder, Jdk.offset(declaring, "threadStatus"));
   }
 
   static void setContextIfAbsent(Thread thread, Object context) {

@@ -13,6 +13,9 @@ import scifs.jvm.runtime.heap.Longs;
  * thus touches only the object's header.
  */
 final class WaitSet {
+  /** Is in the header in place of a link while the monitor's handover is pending. */
+  static final int PENDING = 1;
+
   private static final int HAS_NEXT = 1;
 
   private WaitSet() {}

@@ -6,9 +6,12 @@ import java.util.concurrent.TimeUnit;
 import scifs.jvm.patch.Redirect;
 import scifs.jvm.runtime.heap.Header;
 import scifs.jvm.runtime.heap.Longs;
-import scifs.jvm.runtime.object.Addresses;
+import scifs.jvm.runtime.object.Marks;
 
-/** Implements {@code wait} and {@code notify}, with the {@link WaitSet} of a shared object. */
+/**
+ * Implements {@code wait} and {@code notify}, with the {@link WaitSet} of a shared object, and
+ * {@code park}.
+ */
 public final class Waiting {
   private static final long FOREVER = Long.MAX_VALUE;
 
@@ -24,18 +27,9 @@ public final class Waiting {
     mayHaveDeadWaiters = true;
   }
 
-  /** Returns the current thread's hold, or null if the JVM's monitor applies. */
-  private static Hold require(Object object) {
-    Hold hold = SharedMonitors.holdOf(object);
-    if (hold == null && Addresses.isShared(object)) {
-      throw new IllegalMonitorStateException("current thread is not owner");
-    }
-    return hold;
-  }
-
   @Redirect("java/lang/Object.notify")
   public static void notifyOne(Object object) {
-    Hold hold = require(object);
+    Hold hold = SharedMonitors.holdOf(object);
     if (hold == null) {
       object.notify();
       return;
@@ -46,25 +40,30 @@ public final class Waiting {
     }
     long page = WaitSet.remove(hold.address, 0);
     if (page != 0) {
-      notified(hold).add(page);
+      wakeLater(hold, page);
     }
   }
 
   @Redirect("java/lang/Object.notifyAll")
   public static void notifyEach(Object object) {
-    Hold hold = require(object);
+    Hold hold = SharedMonitors.holdOf(object);
     if (hold == null) {
       object.notifyAll();
     } else if (U.getInt(hold.address + Header.WAITERS) != 0) {
-      WaitSet.removeAll(hold.address, notified(hold));
+      Longs pages = new Longs();
+      WaitSet.removeAll(hold.address, pages);
+      for (long page : pages.toArray()) {
+        wakeLater(hold, page);
+      }
     }
   }
 
-  private static Longs notified(Hold hold) {
+  private static void wakeLater(Hold hold, long page) {
     if (hold.notified == null) {
       hold.notified = new Longs();
     }
-    return hold.notified;
+    hold.notified.add(page);
+    hold.notifiesOtherJvm |= !Parker.isOwn(page);
   }
 
   @Redirect("java/lang/Object.wait")
@@ -81,13 +80,51 @@ public final class Waiting {
   public static void await(Object object, long millis, int nanos) throws InterruptedException {
     // The JDK's own method throws the exceptions for invalid arguments.
     boolean isValid = millis >= 0 && nanos >= 0 && nanos <= 999_999;
-    Hold hold = isValid ? require(object) : null;
+    Hold hold = isValid ? SharedMonitors.holdOf(object) : null;
     if (hold != null) {
       awaitShared(hold, timeoutNanos(millis, nanos));
-    } else if (nanos == 0) {
+    } else if (isValid && Marks.isActive() && Thread.holdsLock(object)) {
+      awaitLocal(object, millis, nanos);
+    } else {
+      awaitInJvm(object, millis, nanos);
+    }
+  }
+
+  private static void awaitInJvm(Object object, long millis, int nanos)
+      throws InterruptedException {
+    if (nanos == 0) {
       object.wait(millis);
     } else {
       object.wait(millis, nanos);
+    }
+  }
+
+  /** Waits on the JVM's monitor of an object, which may become shared meanwhile. */
+  private static void awaitLocal(Object object, long millis, int nanos)
+      throws InterruptedException {
+    ThreadContext context = ThreadContext.of(Thread.currentThread());
+    long start = System.nanoTime();
+    InterruptedException interrupt = null;
+    Epochs.fallAsleep(context);
+    context.waitsOn = object;
+    try {
+      awaitInJvm(object, millis, nanos);
+    } catch (InterruptedException e) {
+      interrupt = e;
+    } finally {
+      context.waitsOn = null;
+      Epochs.wakeUp(context);
+    }
+    boolean isMoved = context.isMoved;
+    context.isMoved = false;
+    Handovers.adoptIfLate(object);
+    if (isMoved) {
+      if (interrupt != null) {
+        ThreadFields.setInterrupted(context.thread, true);
+      }
+      awaitNotification(context, SharedMonitors.holdOf(object), start, timeoutNanos(millis, nanos));
+    } else if (interrupt != null) {
+      throw interrupt;
     }
   }
 
@@ -105,10 +142,14 @@ public final class Waiting {
       throw new InterruptedException();
     }
     ThreadContext context = ThreadContext.of(Thread.currentThread());
+    WaitSet.add(hold.address, context.page());
+    awaitNotification(context, hold, System.nanoTime(), timeout);
+  }
+
+  private static void awaitNotification(ThreadContext context, Hold hold, long start, long timeout)
+      throws InterruptedException {
     long page = context.page();
-    long start = System.nanoTime();
     boolean isForever = timeout == FOREVER;
-    WaitSet.add(hold.address, page);
     // A thread that is both notified and interrupted returns normally, so no notification is lost.
     while (WaitSet.contains(hold.address, page)) {
       if (Thread.interrupted()) {
@@ -122,9 +163,78 @@ public final class Waiting {
       }
       context.blockedState = isForever ? Thread.State.WAITING : Thread.State.TIMED_WAITING;
       SharedMonitors.unlock(context, hold);
-      Parker.await(page + Parker.NOTIFICATION, remaining);
+      Epochs.fallAsleep(context);
+      if (hold.isAdopted) {
+        new Relay(hold.object, page, remaining).await();
+      } else {
+        Parker.await(page + Parker.NOTIFICATION, remaining);
+      }
+      Epochs.wakeUp(context);
       context.blockedState = null;
       SharedMonitors.lock(context, hold);
     }
+  }
+
+  /**
+   * Sleeps on behalf of a thread that also holds the JVM's monitor. Other threads may need that
+   * monitor, and only the JVM's own {@code wait} can release it.
+   */
+  private static final class Relay implements Runnable {
+    private final Object object;
+    private final long page;
+    private final long nanos;
+    private boolean isDone;
+
+    Relay(Object object, long page, long nanos) {
+      this.object = object;
+      this.page = page;
+      this.nanos = nanos;
+    }
+
+    @Override
+    public void run() {
+      Parker.await(page + Parker.NOTIFICATION, nanos);
+      synchronized (object) {
+        isDone = true;
+        object.notifyAll();
+      }
+    }
+
+    void await() {
+      Helpers.run(this);
+      boolean isInterrupted = false;
+      while (!isDone) {
+        try {
+          object.wait();
+        } catch (InterruptedException e) {
+          // The interrupt has also signalled the page, so the relay is about to end.
+          isInterrupted = true;
+        }
+      }
+      if (isInterrupted) {
+        ThreadFields.setInterrupted(Thread.currentThread(), true);
+      }
+    }
+  }
+
+  /** Parks the current thread, with the arguments of {@code Unsafe.park}. */
+  public static void park(ThreadContext context, boolean isAbsolute, long time) {
+    long nanos = time;
+    if (isAbsolute) {
+      nanos = TimeUnit.MILLISECONDS.toNanos(time - System.currentTimeMillis());
+    }
+    boolean isForever = !isAbsolute && time == 0;
+    boolean hasExpired = !isForever && nanos <= 0;
+    long word = context.page() + Parker.PERMIT;
+    if (hasExpired || ThreadFields.isInterrupted(Thread.currentThread())) {
+      // Like the JVM, consume the permit even without sleeping.
+      U.putIntVolatile(null, word, 0);
+      return;
+    }
+    context.blockedState = isForever ? Thread.State.WAITING : Thread.State.TIMED_WAITING;
+    Epochs.fallAsleep(context);
+    Parker.await(word, isForever ? Long.MAX_VALUE : nanos);
+    Epochs.wakeUp(context);
+    context.blockedState = null;
   }
 }

@@ -1,47 +1,43 @@
 package scifs.jvm.runtime.object;
 
 import jdk.internal.vm.annotation.ForceInline;
-import scifs.jvm.rewrite.Names;
-import scifs.jvm.runtime.heap.Header;
 import scifs.jvm.runtime.heap.Heap;
 
-/** Maps Java objects to their addresses in the shared heap. */
+/** Maps Java objects to their addresses in the shared heap, and to their {@link Phase}. */
 public final class Addresses {
   private Addresses() {}
 
-  /** Holds state, which this class must not have while the JVM starts. */
-  private static final class Offsets {
-    static final long ADDRESS = Jdk.offset(SharedObject.class, Names.ADDRESS);
-  }
-
-  /** Replaces the address field of an object, unless another thread has changed it. */
-  public static boolean replace(SharedObject object, long expected, long state) {
-    return Heap.U.compareAndSetLong(object, Offsets.ADDRESS, expected, state);
-  }
-
-  /** Returns whether the object's state is in the shared heap. */
+  /** Returns whether the heap has the state of an instance or an array. */
   @ForceInline
   public static boolean isShared(Object object) {
     return object instanceof SharedObject s ? s.$scifs$address > 0 : Marks.ofArray(object) < 0;
   }
 
-  /** Returns the object's address, its negation during a promotion, or zero if it has none. */
+  /** Returns whether an instance or an array is neither shared nor frozen. */
+  @ForceInline
+  public static boolean isLocal(Object object) {
+    if (object instanceof SharedObject s) {
+      long state = s.$scifs$address;
+      return state == 0 || state < 0 && !States.isFrozen(state);
+    }
+    return Marks.isLocal(Marks.ofArray(object));
+  }
+
+  /** Returns the object's address, or zero if it has none. */
   public static long find(Object object) {
     if (object instanceof SharedObject s) {
       long state = s.$scifs$address;
-      if (state >= 0 || state < States.LISTED_WITH_MONITOR) {
+      if (state >= 0) {
         return state;
-      }
-      if (state == States.OBSERVED) {
+      } else if (States.isNamed(state)) {
+        return States.addressOf(state);
+      } else if (state == States.OBSERVED) {
         return 0;
       }
     } else {
       long mark = Marks.ofArray(object);
-      if (mark < 0 && Marks.hasAddress(mark)) {
-        return Header.fromData(Marks.data(mark));
-      }
-      if (Marks.isPending(mark)) {
-        return -Header.fromData(Marks.data(mark));
+      if (Marks.hasAddress(mark)) {
+        return Marks.address(mark);
       }
       // A lookup in the table would give the object a hash, and so take the place of its address.
       if (Marks.isBlank(mark)) {
@@ -50,5 +46,52 @@ public final class Addresses {
     }
     Identities.Entry entry = Identities.find(object);
     return entry == null ? 0 : entry.address;
+  }
+
+  /** The object must have an address. One that the heap merely describes counts as shared. */
+  public static Phase phaseOf(Object object) {
+    if (object instanceof SharedObject s) {
+      long state = s.$scifs$address;
+      if (state > 0) {
+        return Phase.SHARED;
+      } else if (States.isNamed(state)) {
+        return States.isFrozen(state) ? Phase.FROZEN : Phase.NAMED;
+      }
+    } else if (object.getClass().isArray()) {
+      return Marks.phaseOf(Marks.ofArray(object));
+    }
+    return Identities.find(object).phase;
+  }
+
+  /** Changes the phase of an object that is not shared yet. Requires the heap's lock. */
+  public static void setPhase(Object object, Phase phase) {
+    Heap.U.storeFence();
+    if (object instanceof SharedObject s && States.isNamed(s.$scifs$address)) {
+      s.$scifs$address = States.of(States.addressOf(s.$scifs$address), phase);
+    } else if (object.getClass().isArray()) {
+      Marks.setPhase(object, phase);
+    } else {
+      Identities.find(object).phase = phase;
+    }
+    Heap.U.storeFence();
+  }
+
+  /** Returns whether an instance is shared, after waiting for a thread that may be sharing it. */
+  public static boolean isSharedAfterPublication(Object object) {
+    if (object instanceof SharedObject s && States.isNamed(s.$scifs$address)) {
+      synchronized (Heap.LOCK) {
+        return isShared(object);
+      }
+    }
+    return isShared(object);
+  }
+
+  /** Returns once an object is not frozen, or at once in the thread that has frozen it. */
+  public static void awaitThaw(Object object) {
+    if (find(object) != 0 && phaseOf(object) == Phase.FROZEN) {
+      synchronized (Heap.LOCK) {
+        // No object stays frozen after the lock has been released.
+      }
+    }
   }
 }

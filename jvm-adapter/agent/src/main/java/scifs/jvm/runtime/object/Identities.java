@@ -10,10 +10,13 @@ public final class Identities {
     /** The symbol by which other JVMs find their equivalent of the object, or null. */
     public final String symbol;
 
-    /** The object's state and monitor are at the address. Otherwise it is only a name. */
-    public boolean isShared;
+    /** The object's monitor is at the address. Otherwise the heap only describes the object. */
+    public volatile boolean hasMonitor;
 
-    /** Zero until the object is first stored in the shared heap; negated during a promotion. */
+    /** Arrays have theirs in the mark word instead. */
+    public volatile Phase phase = Phase.SHARED;
+
+    /** Zero until the object is first stored in the shared heap. */
     public volatile long address;
 
     /** Tells other JVMs how to create their equivalent of an object without a symbol, or null. */
@@ -53,7 +56,7 @@ public final class Identities {
   public static Entry findIfListed(Object object) {
     boolean mayBeListed =
         object instanceof SharedObject s
-            ? s.$scifs$address < States.OBSERVED
+            ? s.$scifs$address == States.LISTED || s.$scifs$address == States.LISTED_WITH_MONITOR
             : !Marks.isBlank(Marks.ofArray(object));
     return mayBeListed ? find(object) : null;
   }
@@ -72,9 +75,8 @@ public final class Identities {
     U.storeFence();
     insert(table, entry);
     if (object instanceof SharedObject s) {
-      long state = s.$scifs$address;
-      if (state == 0 || state == States.OBSERVED) {
-        s.$scifs$address = States.LISTED;
+      if (!States.replace(s, 0, States.LISTED)) {
+        States.replace(s, States.OBSERVED, States.LISTED);
       }
     }
     return entry;

@@ -4,6 +4,7 @@ import static scifs.jvm.runtime.heap.Heap.U;
 
 import java.lang.reflect.Modifier;
 import jdk.internal.misc.Unsafe;
+import jdk.internal.vm.annotation.ForceInline;
 
 /** Bypasses constructors and access checks. It always uses the local fields of an object. */
 public final class Jdk {
@@ -78,5 +79,11 @@ public final class Jdk {
   public static boolean contains(Module module) {
     return module.getLayer() == ModuleLayer.boot()
         && (module.getName().startsWith("java.") || module.getName().startsWith("jdk."));
+  }
+
+  /** Returns the offset by which {@code Unsafe} knows an element of an array of references. */
+  @ForceInline
+  public static long elementOffset(int index) {
+    return ARRAY_BASE + (long) index * Unsafe.ARRAY_OBJECT_INDEX_SCALE;
   }
 }

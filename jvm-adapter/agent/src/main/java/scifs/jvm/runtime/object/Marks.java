@@ -9,19 +9,26 @@ import scifs.jvm.runtime.heap.Heap;
 /**
  * Reads and writes HotSpot's mark word, which holds the identity hash of an object.
  *
- * <p>Arrays and plain objects cannot be given a field, so a shared one has its address in the mark
- * word: in the hash and in the unused bits above it. Every collector preserves a mark word that has
- * a hash. As a side effect, the hash is the same in all JVMs.
+ * <p>An array cannot be given a field, so it has its address in the mark word: in the hash and in
+ * the unused bits above it. Every collector preserves a mark word that has a hash. As a side
+ * effect, the hash is the same in all JVMs.
  */
 public final class Marks {
-  /** The object is shared. This is the sign bit. */
+  // The phase of an array that has an address. The first is the sign bit.
   private static final long SHARED = 1L << 63;
+  private static final long FROZEN = 1L << 62;
+  private static final long NAMED = 1L << 61;
 
-  /**
-   * With {@link #SHARED}: the object had a hash before it was shared, so its address is in {@code
-   * Identities}. Alone: the object is being promoted to the address in the mark word.
-   */
-  private static final long SPECIAL = 1L << 62;
+  /** The address is in the mark word. Otherwise it is in {@code Identities}, if there is one. */
+  private static final long HAS_ADDRESS = 1L << 60;
+
+  /** The array is paged here, but another JVM has its elements and must be told about stores. */
+  private static final long REPLICATED_ELSEWHERE = 1L << 59;
+
+  private static final int FLAG_BITS = 5;
+
+  /** Is added to the address of the elements of a large array, which is aligned. */
+  private static final long LARGE = 8;
 
   private static final long HASH = Integer.MAX_VALUE;
   private static final long LOCK_BITS = 3;
@@ -31,6 +38,12 @@ public final class Marks {
   @Stable public static Unsafe unsafe;
 
   @Stable private static int hashShift;
+
+  /**
+   * Is negative, and changes whenever an array of primitive values has become shared. A loop that
+   * has found an array local compares this instead of the mark word, which the JIT cannot hoist.
+   */
+  public static long generation = -2;
 
   private Marks() {}
 
@@ -69,11 +82,34 @@ public final class Marks {
 
   @ForceInline
   public static boolean hasAddress(long mark) {
-    return (mark & SPECIAL) == 0;
+    return (mark & HAS_ADDRESS) != 0;
   }
 
-  public static boolean isPending(long mark) {
-    return (mark & (SHARED | SPECIAL)) == SPECIAL;
+  @ForceInline
+  static boolean isLocal(long mark) {
+    return (mark & (SHARED | FROZEN)) == 0;
+  }
+
+  @ForceInline
+  public static boolean isReplicatedElsewhere(long mark) {
+    return (mark & REPLICATED_ELSEWHERE) != 0;
+  }
+
+  /** The array must be a new mirror, which no other thread has yet. */
+  public static void setReplicatedElsewhere(Object array) {
+    unsafe.getAndBitwiseOrLong(array, 0L, REPLICATED_ELSEWHERE);
+  }
+
+  static Phase phaseOf(long mark) {
+    if ((mark & FROZEN) != 0) {
+      return Phase.FROZEN;
+    }
+    return (mark & NAMED) != 0 ? Phase.NAMED : Phase.SHARED;
+  }
+
+  /** Returns false if a thread may hold the JVM's monitor of an object, or may wait on it. */
+  public static boolean isUnlocked(Object object) {
+    return (unsafe.getLongVolatile(object, 0L) & LOCK_BITS) == UNLOCKED;
   }
 
   /** Returns whether the object has no hash and is not locked, so that it cannot be listed. */
@@ -82,27 +118,16 @@ public final class Marks {
     return (mark & LOCK_BITS) == UNLOCKED && mark >>> hashShift == 0;
   }
 
-  /**
-   * Returns whether a mark word is that of the shared array at an address. No other object can
-   * start where the array would if it were of the other kind, because of their alignment.
-   */
-  @ForceInline
-  public static boolean isOfArrayAt(long mark, long address) {
-    // Other flags than those of a shared array with an address make the distance huge.
-    long distance = (((mark ^ SHARED) >>> (hashShift + 1)) << 3) - address;
-    return distance == Header.BYTES || distance == Header.LARGE_ARRAY_BYTES;
-  }
-
   /** Returns the address of the first element. */
   @ForceInline
   public static long data(long mark) {
-    // Drop the two flags above the address, and everything up to the hash's lowest bit below it.
-    return ((mark << 2) >>> (hashShift + 3)) << 3;
+    // Drop the flags above the address, and everything up to the hash's two lowest bits below it.
+    return ((mark << FLAG_BITS) >>> (FLAG_BITS + hashShift + 2)) << 4;
   }
 
-  /** The lowest bit keeps the hash from being zero. */
-  private static long encode(long data) {
-    return ((data >>> 2) | 1) << hashShift;
+  static long address(long mark) {
+    boolean isLarge = ((mark >>> hashShift << 2) & LARGE) != 0;
+    return data(mark) - (isLarge ? Header.LARGE_ARRAY_BYTES : Header.BYTES);
   }
 
   /** Gives a blank object a hash, and returns whether it was blank. */
@@ -110,9 +135,18 @@ public final class Marks {
     return setIfBlank(object, (long) hash << hashShift);
   }
 
-  /** Records the address in a blank object, and returns whether it was blank. */
-  public static boolean setData(Object object, long data, boolean isPending) {
-    return setIfBlank(object, (isPending ? SPECIAL : SHARED) | encode(data));
+  /** Records the address in a blank array, and returns whether it was blank. */
+  public static boolean setAddress(Object array, long address, int dataOffset, Phase phase) {
+    long data = address + dataOffset + (dataOffset == Header.BYTES ? 0 : LARGE);
+    // The lowest bit keeps the hash from being zero.
+    return setIfBlank(array, flagOf(phase) | HAS_ADDRESS | ((data >>> 2) | 1) << hashShift);
+  }
+
+  private static long flagOf(Phase phase) {
+    if (phase == Phase.SHARED) {
+      return SHARED;
+    }
+    return phase == Phase.FROZEN ? FROZEN : NAMED;
   }
 
   private static boolean setIfBlank(Object object, long bits) {
@@ -127,26 +161,18 @@ public final class Marks {
     }
   }
 
-  /** Completes or abandons the promotion of an array. */
-  public static void settle(Object array, boolean isShared) {
+  /** The array must have an address or a hash, or the JVM's collector would drop the flag. */
+  public static void setPhase(Object array, Phase phase) {
     while (true) {
       long mark = unsafe.getLongVolatile(array, 0L);
       if ((mark & LOCK_BITS) != UNLOCKED) {
         throw Heap.fail("cannot share an array that native code has locked");
       }
-      if (unsafe.compareAndSetLong(array, 0L, mark, settled(mark, isShared))) {
+      long changed = (mark & ~(SHARED | FROZEN | NAMED)) | flagOf(phase);
+      if (unsafe.compareAndSetLong(array, 0L, mark, changed)) {
         return;
       }
     }
-  }
-
-  private static long settled(long mark, boolean isShared) {
-    if (!isPending(mark)) {
-      // The array keeps the hash that it had, so the mark word has no room for the address.
-      return isShared ? mark | SHARED | SPECIAL : mark;
-    }
-    long belowHash = (1L << hashShift) - 1;
-    return isShared ? (mark & ~SPECIAL) | SHARED : mark & belowHash;
   }
 
   /** Derives a valid hash from any number. */

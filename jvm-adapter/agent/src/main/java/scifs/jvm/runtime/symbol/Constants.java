@@ -46,11 +46,16 @@ public final class Constants {
         return;
       }
     }
-    if (!Addresses.isShared(value)) {
+    if (Addresses.find(value) == 0 && !isLogger(value)) {
       // The equivalents in all JVMs need the same hash, or shared maps would lose them.
       Marks.setHash(value, Marks.mix(name.hashCode()));
       Identities.list(value, name);
     }
+  }
+
+  /** The job has one tree of loggers, in which every JVM finds the same object. */
+  private static boolean isLogger(Object value) {
+    return value.getClass().getName().equals("java.util.logging.Logger");
   }
 
   private static void postpone(Early constant) {

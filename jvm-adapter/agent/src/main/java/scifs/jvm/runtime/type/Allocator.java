@@ -2,10 +2,10 @@ package scifs.jvm.runtime.type;
 
 import static scifs.jvm.runtime.heap.Heap.U;
 
+import jdk.internal.vm.annotation.DontInline;
 import scifs.jvm.runtime.Native;
 import scifs.jvm.runtime.heap.Header;
 import scifs.jvm.runtime.heap.Heap;
-import scifs.jvm.runtime.heap.Lane;
 import scifs.jvm.runtime.object.Jdk;
 import scifs.jvm.runtime.type.HeapType.Kind;
 
@@ -20,18 +20,27 @@ public final class Allocator {
   /** Each group reserves a block for every size, which must not take much of a small heap. */
   private static final long HEAP_BYTES_PER_GROUP = 16 << 20;
 
+  /** A prime, because the threads of one JVM often have IDs with a constant distance. */
+  private static final int GROUPS_MAX = 41;
+
+  // Each group has an allocator for each of these.
+  private static final int DATA = 0;
+  private static final int SYNCHRONIZERS = 1;
+  private static final int ARRAYS = 2;
+  private static final int ALLOCATORS_PER_GROUP = 3;
+
   /** Holds state, which this class must not have before the heap is open. */
   private static final class Groups {
-    static final int COUNT = (int) Math.min(Lane.COUNT, Heap.bytes() / HEAP_BYTES_PER_GROUP + 1);
+    static final int COUNT = (int) Math.min(GROUPS_MAX, Heap.bytes() / HEAP_BYTES_PER_GROUP + 1);
 
-    /** A lost update only gives two tasks the same group. */
+    static final long THREAD_ID = Jdk.offset(Thread.class, "tid");
     static int last;
   }
 
   private Allocator() {}
 
   public static int groupOf(Thread thread) {
-    return Lane.of(thread).number % Groups.COUNT;
+    return (int) (U.getLong(thread, Groups.THREAD_ID) % GROUPS_MAX) % Groups.COUNT;
   }
 
   public static int ownGroup() {
@@ -45,40 +54,54 @@ public final class Allocator {
     return group;
   }
 
-  private static long allocate(int group, boolean isSynchronizer, int type, int length) {
-    return Heap.check(Native.allocate(2 * group + (isSynchronizer ? 1 : 0), type, length));
+  @DontInline
+  private static long allocate(int group, int use, int type, int length) {
+    return Heap.check(Native.allocate(ALLOCATORS_PER_GROUP * group + use, type, length));
   }
 
   /** Allocates at least this many zeroed bytes after a header. */
   public static long memory(long bytes) {
+    return memory(Kind.MEMORY, bytes);
+  }
+
+  public static long changeLog(long bytes) {
+    return memory(Kind.CHANGE_LOG, bytes);
+  }
+
+  private static long memory(Kind kind, long bytes) {
     long units = (bytes + HeapType.MEMORY_UNIT_BYTES - 1) / HeapType.MEMORY_UNIT_BYTES;
     int length = (int) Math.min(units, Integer.MAX_VALUE);
     // Programs write raw memory, so it must not be among the immutable objects of its space.
-    return allocate(ownGroup(), true, HeapType.ofMemory(), length);
+    return allocate(ownGroup(), SYNCHRONIZERS, HeapType.ofMemory(kind), length);
   }
 
   public static long instance(Shape shape, int group) {
-    return allocate(group, shape.usage == Usage.SYNCHRONIZER, HeapType.ofInstance(shape), 0);
+    int use = shape.usage == Usage.SYNCHRONIZER ? SYNCHRONIZERS : DATA;
+    return allocate(group, use, HeapType.ofInstance(shape), 0);
   }
 
   public static long array(Shape shape, int length, int group) {
-    long address = allocate(group, false, HeapType.ofArray(shape, length), length);
-    U.putInt(address + shape.dataOffset(length) - Header.LENGTH_DISTANCE, length);
+    return allocate(group, ARRAYS, HeapType.ofArray(shape), length);
+  }
+
+  public static long pagedArray(Shape shape, int length) {
+    long address = allocate(ownGroup(), DATA, HeapType.ofPagedArray(shape, length), length);
+    U.putInt(address + shape.pagedDataOffset(length) - Header.LENGTH_DISTANCE, length);
     return address;
   }
 
   public static long statics(Layout layout, String className) {
-    return allocate(0, false, HeapType.ofStatics(layout, className), 0);
+    return allocate(0, DATA, HeapType.ofStatics(layout, className), 0);
   }
 
   /** Allocates an object that has one reference after its header. */
   public static long recipe() {
-    return allocate(0, false, HeapType.ofRecipe(), 0);
+    return allocate(0, DATA, HeapType.ofRecipe(), 0);
   }
 
   /** Allocates a string or a stub with these contents. */
   public static long bytes(Kind kind, byte[] bytes, int group) {
-    long address = allocate(group, false, HeapType.ofBytes(kind), bytes.length);
+    long address = allocate(group, DATA, HeapType.ofBytes(kind), bytes.length);
     U.copyMemory(bytes, Jdk.ARRAY_BASE, null, address + Header.BYTES, bytes.length);
     return address;
   }

@@ -4,7 +4,7 @@ package scifs.jvm.runtime.type;
  * The job's record of its classes and class loaders. The job installs it before any of the
  * application's code runs.
  *
- * <p>The methods that return an ID may run in a lane of the heap. Those that find something may
+ * <p>The methods that return an ID may run under the heap's lock. Those that find something may
  * call another JVM.
  */
 public abstract class ClassPool {

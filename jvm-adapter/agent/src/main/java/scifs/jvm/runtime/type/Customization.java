@@ -34,7 +34,10 @@ public abstract class Customization {
     return base.isAssignableFrom(type);
   }
 
-  /** Saves local state in fields. It runs in a {@link Lane}, possibly more than once. */
+  /**
+   * Saves local state in fields. It runs under the heap's lock, in any thread, possibly more than
+   * once.
+   */
   public void beforePromotion(Object object) {}
 
   /** Restores local state in a new mirror, which has its copied fields but no address yet. */

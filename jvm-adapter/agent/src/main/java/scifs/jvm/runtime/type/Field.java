@@ -1,7 +1,5 @@
 package scifs.jvm.runtime.type;
 
-import static scifs.jvm.runtime.heap.Heap.U;
-
 import java.util.ArrayList;
 import java.util.List;
 import scifs.jvm.runtime.object.Jdk;
@@ -14,15 +12,14 @@ public final class Field {
   /** Each mirror has a copy of the value, which never changes. */
   public final boolean isCopied;
 
-  /**
-   * Mirrors cache the value. They load a primitive one at once, and a reference when it is used.
-   */
-  public final boolean isFinal;
+  /** Once the object is shared, only the heap has the value. */
+  public final boolean isVolatile;
 
-  final boolean isVolatile;
+  final boolean isFinal;
   final char descriptor;
   public final boolean isReference;
   final int bytes;
+  public final int sizeShift;
   public final long localOffset;
   public final int sharedOffset;
 
@@ -35,7 +32,8 @@ public final class Field {
     isVolatile = description.charAt(0) == 'V';
     descriptor = description.charAt(1);
     isReference = descriptor == 'L';
-    bytes = 1 << Jdk.sizeShift(descriptor);
+    sizeShift = Jdk.sizeShift(descriptor);
+    bytes = 1 << sizeShift;
     localOffset = Jdk.offset(owner, name);
     sharedOffset = Integer.parseInt(description.substring(2));
   }
@@ -50,36 +48,13 @@ public final class Field {
     return fields;
   }
 
-  /** Copies a primitive value from a local object to a shared one. */
-  public void storePrimitive(Object object, long address) {
-    long slot = address + sharedOffset;
-    switch (bytes) {
-      case 1 -> U.putByte(slot, U.getByte(object, localOffset));
-      case 2 -> U.putShort(slot, U.getShort(object, localOffset));
-      case 4 -> U.putInt(slot, U.getInt(object, localOffset));
-      default -> U.putLong(slot, U.getLong(object, localOffset));
-    }
+  public boolean isBoolean() {
+    return descriptor == 'Z';
   }
 
-  /** Copies a primitive value from a shared object to a local one. */
-  public void loadPrimitive(long address, Object object) {
-    long slot = address + sharedOffset;
-    switch (bytes) {
-      case 1 -> U.putByte(object, localOffset, U.getByte(slot));
-      case 2 -> U.putShort(object, localOffset, U.getShort(slot));
-      case 4 -> U.putInt(object, localOffset, U.getInt(slot));
-      default -> U.putLong(object, localOffset, U.getLong(slot));
-    }
-  }
-
-  /** Reads a primitive value of this field's size, from an object or from an address. */
-  public long bitsAt(Object base, long offset) {
-    return switch (bytes) {
-      case 1 -> U.getByte(base, offset);
-      case 2 -> U.getShort(base, offset);
-      case 4 -> U.getInt(base, offset);
-      default -> U.getLong(base, offset);
-    };
+  /** Returns whether each mirror has a value of its own, with a twin. */
+  public boolean isReplicated() {
+    return !isCopied && !isVolatile;
   }
 
   @Override

@@ -19,7 +19,11 @@ import scifs.jvm.runtime.heap.Heap;
 public final class HeapType {
   public enum Kind {
     INSTANCE,
+    /** An array of which each mirror has the elements. */
     ARRAY,
+    /** An array of primitive values that only the heap has. Its mirrors are empty. */
+    PAGED_ARRAY,
+    /** A paged array whose elements start on a page of their own. */
     LARGE_ARRAY,
     /** The static fields of a class. */
     STATICS,
@@ -35,10 +39,12 @@ public final class HeapType {
     /** The description of an object that only one JVM can use. */
     STUB,
     /** Raw memory. It counts as immutable only so that its pages are strictly coherent. */
-    MEMORY;
+    MEMORY,
+    /** The heap's one log of changes, which is like raw memory. */
+    CHANGE_LOG;
 
     public boolean isArray() {
-      return this == ARRAY || this == LARGE_ARRAY;
+      return this == ARRAY || this == PAGED_ARRAY || this == LARGE_ARRAY;
     }
 
     /** Returns whether the heap has only a description that stands for the object. */
@@ -103,6 +109,11 @@ public final class HeapType {
     return define(Kind.STATICS, layout, className, className);
   }
 
+  /** Returns whether an object that this JVM has allocated is a recipe. */
+  public static boolean isRecipe(long address) {
+    return U.getInt(address) == recipeTypeId;
+  }
+
   static int ofRecipe() {
     if (recipeTypeId == 0) {
       int[] references = {Header.BYTES - HEAP_HEADER_BYTES};
@@ -111,17 +122,24 @@ public final class HeapType {
     return recipeTypeId;
   }
 
-  static int ofArray(Shape shape, int length) {
+  static int ofArray(Shape shape) {
+    if (shape.typeId == 0) {
+      shape.typeId = defineArray(Kind.ARRAY, shape, Header.BYTES);
+    }
+    return shape.typeId;
+  }
+
+  static int ofPagedArray(Shape shape, int length) {
     if (shape.isLargeArray(length)) {
       if (shape.largeTypeId == 0) {
         shape.largeTypeId = defineArray(Kind.LARGE_ARRAY, shape, Header.LARGE_ARRAY_BYTES);
       }
       return shape.largeTypeId;
     }
-    if (shape.typeId == 0) {
-      shape.typeId = defineArray(Kind.ARRAY, shape, Header.BYTES);
+    if (shape.pagedTypeId == 0) {
+      shape.pagedTypeId = defineArray(Kind.PAGED_ARRAY, shape, Header.BYTES);
     }
-    return shape.typeId;
+    return shape.pagedTypeId;
   }
 
   static int ofBytes(Kind kind) {
@@ -131,11 +149,11 @@ public final class HeapType {
     return BYTE_TYPE_IDS[kind.ordinal()];
   }
 
-  static int ofMemory() {
-    int index = Kind.MEMORY.ordinal();
+  static int ofMemory(Kind kind) {
+    int index = kind.ordinal();
     if (BYTE_TYPE_IDS[index] == 0) {
       BYTE_TYPE_IDS[index] =
-          define(Kind.MEMORY, 0, "", "", Header.BYTES, new int[0], MEMORY_UNIT_BYTES, true);
+          define(kind, 0, "", "", Header.BYTES, new int[0], MEMORY_UNIT_BYTES, true);
     }
     return BYTE_TYPE_IDS[index];
   }

@@ -6,13 +6,13 @@ import scifs.jvm.runtime.heap.Header;
 /** The shared fields of an instance, or the static ones of a class. */
 public final class Layout {
   public final Field[] fields;
-  final int bytes;
+  public final int bytes;
 
   /** Differs between two versions of a class whose instances are incompatible. */
   final int fingerprint;
 
-  /** For each local offset, the shared one, or zero if the local value is valid. */
-  private final int[] translation;
+  /** The fields that can change, by their offset in the Java object. */
+  private final Field[] byLocalOffset;
 
   /** The reference fields, by the word that they occupy in the shared object. */
   private final Field[] bySlot;
@@ -31,29 +31,25 @@ public final class Layout {
     }
     bytes = (end + 7) & -8;
     fingerprint = hash;
-    translation = new int[(int) localEnd];
+    byLocalOffset = new Field[(int) localEnd];
     bySlot = new Field[bytes / 8];
     for (Field field : fields) {
       if (field.isReference) {
         bySlot[field.sharedOffset / 8] = field;
       }
       if (!field.isCopied) {
-        translation[(int) field.localOffset] = field.sharedOffset;
+        byLocalOffset[(int) field.localOffset] = field;
       }
     }
   }
 
-  /** Returns the address of the field that {@code Unsafe} knows by this offset, or zero. */
-  public long locate(long address, long localOffset) {
-    if (localOffset < 0 || localOffset >= translation.length) {
-      return 0;
-    }
-    int offset = translation[(int) localOffset];
-    return offset == 0 ? 0 : address + offset;
+  /** Returns the field that {@code Unsafe} knows by this offset, or null if it is not shared. */
+  public Field fieldAtLocal(long offset) {
+    return offset >= 0 && offset < byLocalOffset.length ? byLocalOffset[(int) offset] : null;
   }
 
-  /** Returns the reference field at an offset in the shared object, or null. */
-  Field fieldAt(long sharedOffset) {
-    return sharedOffset >= 0 && sharedOffset < bytes ? bySlot[(int) sharedOffset / 8] : null;
+  /** Returns the reference field at an offset in the shared object. */
+  public Field referenceAt(int sharedOffset) {
+    return bySlot[sharedOffset / 8];
   }
 }

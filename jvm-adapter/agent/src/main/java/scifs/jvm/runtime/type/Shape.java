@@ -43,9 +43,10 @@ public final class Shape {
   /** Set by {@code ClassKeys} when it is first needed. */
   volatile String key;
 
-  /** The IDs of the heap's types for ordinary instances and for large arrays, or zero. */
+  /** The IDs of the heap's types for ordinary instances and for paged arrays, or zero. */
   int typeId;
 
+  int pagedTypeId;
   int largeTypeId;
 
   /** Valid once the layout has been computed. */
@@ -129,21 +130,12 @@ public final class Shape {
     return new Layout(Field.parse(type, constant(Names.STATIC_LAYOUT)));
   }
 
-  /** Returns the field at an address. The holder is a mirror, or the class of a static field. */
-  public static Field fieldAt(Object holder, long slot) {
-    if (holder instanceof SharedObject object) {
-      return of(object.getClass()).layout().fieldAt(slot - object.$scifs$address);
-    }
-    StaticFields statics = of((Class<?>) holder).statics;
-    return statics.layout.fieldAt(slot - statics.address());
-  }
-
   boolean isLargeArray(int length) {
     return ((long) length << elementShift) >= LARGE_ARRAY_BYTES_MIN;
   }
 
-  /** Returns the offset of the first element in a shared array of this class. */
-  public int dataOffset(int length) {
+  /** Returns the offset of the first element in a paged array of this class. */
+  public int pagedDataOffset(int length) {
     return isLargeArray(length) ? Header.LARGE_ARRAY_BYTES : Header.BYTES;
   }
 
@@ -158,5 +150,10 @@ public final class Shape {
     } catch (InternalError noSuchField) {
       return null;
     }
+  }
+
+  /** Returns the fields of a mirror, or null for static ones that this JVM does not use yet. */
+  public static Layout layoutOf(Object mirror) {
+    return mirror instanceof StaticFields statics ? statics.layout : of(mirror.getClass()).layout();
   }
 }

@@ -3,24 +3,24 @@ package scifs.jvm.runtime.type;
 import jdk.internal.vm.annotation.ForceInline;
 import scifs.jvm.runtime.object.SharedObject;
 
-/** The static fields of one of the application's classes, which are in one shared object. */
-public final class StaticFields {
-  public final Layout layout;
+/**
+ * The mirror of the static fields of one of the application's classes, which are one object in the
+ * heap. Their values in this JVM are in the class itself.
+ */
+public final class StaticFields extends SharedObject {
+  /** Null until this JVM uses the fields. */
+  public Class<?> owner;
+
+  public Layout layout;
 
   /** Decides which JVM runs the class's initializer. */
-  public final ClassPool.Entry entry;
+  public ClassPool.Entry entry;
 
-  /** The mirror keeps the fields alive. */
-  private final SharedObject mirror;
+  public StaticFields() {}
 
-  public StaticFields(Layout layout, ClassPool.Entry entry, SharedObject mirror) {
-    this.layout = layout;
-    this.entry = entry;
-    this.mirror = mirror;
-  }
-
+  /** Returns the object relative to which {@code Unsafe} finds the fields of a mirror. */
   @ForceInline
-  public long address() {
-    return mirror.$scifs$address;
+  public static Object baseOf(Object mirror) {
+    return mirror instanceof StaticFields statics ? statics.owner : mirror;
   }
 }

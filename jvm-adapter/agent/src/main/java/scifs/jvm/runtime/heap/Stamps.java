@@ -1,0 +1,61 @@
+package scifs.jvm.runtime.heap;
+
+import static scifs.jvm.runtime.heap.Heap.U;
+
+import jdk.internal.vm.annotation.ForceInline;
+
+/**
+ * The word in an object's header that says what a thread must see once it has synchronized on the
+ * object. It has one of three forms:
+ *
+ * <ul>
+ *   <li>A position in the log of changes, which is not negative: everything before that.
+ *   <li>A <em>promise</em>: everything that a rank will have published in a certain epoch.
+ *   <li>A <em>handle</em>: the object has no state in the heap yet, and a rank must be asked for
+ *       it.
+ * </ul>
+ */
+public final class Stamps {
+  private static final int RANK_SHIFT = 48;
+  private static final int RANK_MASK = 0x7fff;
+  private static final long EPOCH_MASK = (1L << RANK_SHIFT) - 1;
+
+  private Stamps() {}
+
+  @ForceInline
+  public static long at(long object) {
+    return U.getLongVolatile(null, object + Header.STAMP);
+  }
+
+  public static void set(long object, long stamp) {
+    U.putLongRelease(null, object + Header.STAMP, stamp);
+  }
+
+  public static boolean replace(long object, long expected, long stamp) {
+    return U.compareAndSetLong(null, object + Header.STAMP, expected, stamp);
+  }
+
+  @ForceInline
+  public static long promise(int rank, long epoch) {
+    return Long.MIN_VALUE | (long) rank << RANK_SHIFT | epoch;
+  }
+
+  /** No epoch is as late as that of a handle. */
+  public static long handle(int rank) {
+    return promise(rank, EPOCH_MASK);
+  }
+
+  public static boolean isHandle(long stamp) {
+    return stamp < 0 && epochOf(stamp) == EPOCH_MASK;
+  }
+
+  @ForceInline
+  public static int rankOf(long stamp) {
+    return (int) (stamp >>> RANK_SHIFT) & RANK_MASK;
+  }
+
+  @ForceInline
+  public static long epochOf(long stamp) {
+    return stamp & EPOCH_MASK;
+  }
+}

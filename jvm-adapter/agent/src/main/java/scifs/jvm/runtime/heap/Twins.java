@@ -1,0 +1,57 @@
+package scifs.jvm.runtime.heap;
+
+import static scifs.jvm.runtime.heap.Heap.U;
+
+import jdk.internal.vm.annotation.ForceInline;
+import scifs.jvm.runtime.Native;
+
+/**
+ * Private memory with the layout of the shared heap. For each field and element of a mirror, it has
+ * the <em>twin</em>: the value on which the mirror and the heap last agreed. Whichever of the two
+ * differs from the twin has been changed.
+ *
+ * <p>This class can only be initialized once the heap is open.
+ */
+public final class Twins {
+  /** The twin of a reference that has not been loaded. The Java object has null in its place. */
+  public static final long UNRESOLVED = 1;
+
+  /** The twin of a reference that has been overwritten, whatever the heap has. */
+  public static final long OVERWRITTEN = 2;
+
+  private static final long DISTANCE = Native.reserve(Heap.bytes()) - Heap.lowestAddress();
+
+  /** For each page, the number of mirrors with twins in it. */
+  private static final long USERS =
+      Native.reserve(((Heap.bytes() >>> Heap.PAGE_SHIFT) + 1) * Integer.BYTES);
+
+  private Twins() {}
+
+  /** Returns the address of the twin of a slot. */
+  @ForceInline
+  public static long of(long slot) {
+    return slot + DISTANCE;
+  }
+
+  private static long usersOf(long page) {
+    return USERS + ((page - Heap.lowestAddress()) >>> Heap.PAGE_SHIFT) * Integer.BYTES;
+  }
+
+  /** Starts to use the twins of an object. Requires the heap's lock. */
+  public static void retain(long address, long bytes) {
+    for (long page = address & -Heap.PAGE_BYTES; page < address + bytes; page += Heap.PAGE_BYTES) {
+      U.putInt(usersOf(page), U.getInt(usersOf(page)) + 1);
+    }
+  }
+
+  /** Reverses {@link #retain}, and frees the pages that no other mirror uses. */
+  public static void release(long address, long bytes) {
+    for (long page = address & -Heap.PAGE_BYTES; page < address + bytes; page += Heap.PAGE_BYTES) {
+      int users = U.getInt(usersOf(page)) - 1;
+      U.putInt(usersOf(page), users);
+      if (users == 0) {
+        Native.discard(of(page), Heap.PAGE_BYTES);
+      }
+    }
+  }
+}

@@ -1,0 +1,106 @@
+package scifs.jvm.runtime.mirror;
+
+import java.lang.reflect.Array;
+import scifs.jvm.runtime.heap.Header;
+import scifs.jvm.runtime.heap.Heap;
+import scifs.jvm.runtime.object.Addresses;
+import scifs.jvm.runtime.object.Marks;
+import scifs.jvm.runtime.object.SharedObject;
+import scifs.jvm.runtime.type.Layout;
+import scifs.jvm.runtime.type.Shape;
+
+/** The unit in which changes are tracked: an instance, or a part of an array. */
+final class Block {
+  /** The binary logarithm of the size of an array's blocks in the heap. */
+  static final int SHIFT = 11;
+
+  static final int BYTES = 1 << SHIFT;
+
+  static final int REFERENCES = BYTES / Long.BYTES;
+
+  private static final int NUMBER_BITS = 23;
+
+  final Object mirror;
+  final long address;
+  final int number;
+
+  /** The epoch in which the block was cleaned. */
+  long epoch;
+
+  Block next;
+
+  Block(Object mirror, long address, int number) {
+    this.mirror = mirror;
+    this.address = address;
+    this.number = number;
+  }
+
+  static int countOf(Object mirror) {
+    if (!mirror.getClass().isArray()) {
+      return 1;
+    }
+    return (int) ((trackedBytes(mirror) + BYTES - 1) >>> SHIFT);
+  }
+
+  /** Returns the size of an array's elements, or zero if no JVM needs to be told about stores. */
+  static long trackedBytes(Object array) {
+    if (!Marks.isReplicatedElsewhere(Marks.ofArray(array))) {
+      return elementBytes(array);
+    }
+    return (long) Header.lengthAt(Addresses.find(array)) << Shape.of(array.getClass()).elementShift;
+  }
+
+  /** Returns whether stores go to the heap at once, and only have to be logged. */
+  boolean isPaged() {
+    return mirror.getClass().isArray() && Marks.isReplicatedElsewhere(Marks.ofArray(mirror));
+  }
+
+  /** Returns the address of the first field or element. */
+  long start() {
+    return address + Header.BYTES + ((long) number << SHIFT);
+  }
+
+  /** Returns the entry for the {@link ChangeLog}. Entries sort by their address. */
+  static long entry(long address, int number) {
+    return (address - Heap.lowestAddress()) >>> 4 << NUMBER_BITS | number;
+  }
+
+  static long addressOf(long entry) {
+    return Heap.lowestAddress() + (entry >>> NUMBER_BITS << 4);
+  }
+
+  static int numberOf(long entry) {
+    return (int) entry & ((1 << NUMBER_BITS) - 1);
+  }
+
+  /** Returns the size of an array's elements in the heap, or zero if it is paged. */
+  static long elementBytes(Object array) {
+    return (long) Array.getLength(array) << Shape.of(array.getClass()).elementShift;
+  }
+
+  /** Returns the size in the heap of the mirror of an address, or zero if it has no twins. */
+  static long twinBytes(Object mirror, long address) {
+    // The mirror can also be a symbol, a handle, or the equivalent of another job's constant.
+    if (!Addresses.isShared(mirror) || Addresses.find(mirror) != address) {
+      return 0;
+    }
+    return sizeOf(mirror);
+  }
+
+  static long sizeOf(Object mirror) {
+    long bytes;
+    if (mirror.getClass().isArray()) {
+      bytes = Header.BYTES + elementBytes(mirror);
+    } else {
+      Layout layout = Shape.layoutOf(mirror);
+      bytes = layout == null ? 0 : layout.bytes;
+    }
+    return bytes > Header.BYTES ? bytes : 0;
+  }
+
+  /** Returns the size of this block in the heap. */
+  int bytes() {
+    long rest = sizeOf(mirror) - Header.BYTES - ((long) number << SHIFT);
+    return (int) (mirror instanceof SharedObject ? rest : Math.min(rest, BYTES));
+  }
+}

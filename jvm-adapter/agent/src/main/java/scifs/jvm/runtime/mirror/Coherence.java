@@ -1,0 +1,273 @@
+package scifs.jvm.runtime.mirror;
+
+import static scifs.jvm.runtime.heap.Heap.U;
+
+import jdk.internal.vm.annotation.DontInline;
+import jdk.internal.vm.annotation.ForceInline;
+import scifs.jvm.runtime.heap.Heap;
+import scifs.jvm.runtime.heap.Stamps;
+import scifs.jvm.runtime.monitor.Epochs;
+import scifs.jvm.runtime.monitor.Visibility;
+
+/**
+ * Implements release consistency between JVMs. Only synchronization on a shared object counts.
+ *
+ * <p>A release normally publishes nothing. It leaves a promise among the object's {@link Stamps},
+ * which costs little more than the JVM's own instruction. If another JVM acquires the object, it
+ * asks for the promised publication, and then refreshes the mirrors that the log names.
+ *
+ * <p>In a <em>lasting</em> heap, which may outlive this JVM, every release publishes.
+ */
+public final class Coherence {
+  private static final int CATCH_UPS_MAX = 8;
+
+  /** For each rank, an epoch up to which this JVM has seen what that has promised. */
+  private static long[] fulfilled;
+
+  private Coherence() {}
+
+  static void initialize() {
+    fulfilled = new long[Peers.answering()];
+    new OfMonitors().install();
+  }
+
+  private static final class OfMonitors extends Visibility {
+    @Override
+    protected void acquire(long object) {
+      Coherence.acquire(object);
+    }
+
+    @Override
+    protected void release(long object) {
+      Coherence.release(object);
+    }
+
+    @Override
+    protected void publish() {
+      Coherence.publish();
+    }
+
+    @Override
+    protected void advance() {
+      Publication.attempt();
+    }
+  }
+
+  /** Returns the object that stands for raw memory in acquires and releases. */
+  public static long rawMemory() {
+    return ChangeLog.address();
+  }
+
+  @ForceInline
+  private static long nextPromise() {
+    return Stamps.promise(Peers.rank(), Epochs.current() + 1);
+  }
+
+  /** Returns whether this JVM has seen everything that a stamp stands for. */
+  @ForceInline
+  static boolean isSatisfied(long stamp) {
+    if (stamp >= 0) {
+      return stamp <= Refreshes.applied();
+    }
+    int other = Stamps.rankOf(stamp);
+    return !Peers.isLasting()
+        && (other == Peers.rank() || Stamps.epochOf(stamp) <= fulfilledBy(other));
+  }
+
+  @ForceInline
+  private static long fulfilledBy(int other) {
+    long epoch = fulfilled[other];
+    U.loadFence();
+    return epoch;
+  }
+
+  /** Follows the read or the lock with which a thread synchronizes on the object at an address. */
+  @ForceInline
+  public static void acquire(long object) {
+    if (!isSatisfied(Stamps.at(object))) {
+      acquireSlowly(object);
+    }
+  }
+
+  @DontInline
+  private static void acquireSlowly(long object) {
+    long stamp = Stamps.at(object);
+    while (Stamps.isHandle(stamp)) {
+      Requests.askForObject(Stamps.rankOf(stamp), object);
+      // Reading the log's page makes the other node publish its lazy pages, where the stamp may be.
+      ChangeLog.tail();
+      stamp = Stamps.at(object);
+    }
+    // Code under the lock should not wait for another JVM, and does not synchronize with one.
+    if (!Thread.holdsLock(Heap.LOCK)) {
+      satisfy(object, stamp);
+    }
+  }
+
+  private static void satisfy(long object, long stamp) {
+    if (isSatisfied(stamp)) {
+      return;
+    }
+    long start = System.nanoTime();
+    if (stamp < 0) {
+      Requests.askForPublication(Stamps.rankOf(stamp), Stamps.epochOf(stamp), object);
+    }
+    synchronized (Heap.LOCK) {
+      if (stamp >= 0 && stamp > ChangeLog.takeTail()) {
+        // The JVM that has left the stamp holds the log until it has written its entries.
+        ChangeLog.lock();
+        ChangeLog.unlock();
+      }
+      long epoch = stamp < 0 ? ChangeLog.publishedEpoch(Stamps.rankOf(stamp)) : 0;
+      Refreshes.applyUpTo(ChangeLog.tail());
+      if (stamp < 0) {
+        fulfilled[Stamps.rankOf(stamp)] = Math.max(epoch, Stamps.epochOf(stamp));
+      }
+      Stalls.afterAcquire(start);
+    }
+    Contention.note(object);
+  }
+
+  /** Refreshes the mirrors with everything that has been published. */
+  public static void catchUp() {
+    if (Peers.exist() && ChangeLog.tail() != Refreshes.applied()) {
+      synchronized (Heap.LOCK) {
+        Refreshes.applyUpTo(ChangeLog.tail());
+      }
+    }
+  }
+
+  /**
+   * Serves a thread that may be polling a plain field. MALLET, for one, waits like that for its
+   * workers, and then expects to see everything that they have stored before the flag.
+   */
+  public static void catchUpWithFlags(boolean hasSlept) {
+    if (!Peers.exist() || Thread.holdsLock(Heap.LOCK)) {
+      return;
+    }
+    for (int other = 0; other < Peers.answering(); other++) {
+      if (other != Peers.rank() && hasSlept) {
+        Requests.awaitFlags(other);
+      } else if (other != Peers.rank()) {
+        Requests.askForFlags(other);
+      }
+    }
+    // A refresh can read a flag of a publication that is running, whose other blocks are not named
+    // yet. JVMs that publish all the time must not keep this thread here for ever, though.
+    for (int i = 0; i < CATCH_UPS_MAX; i++) {
+      catchUp();
+      int publisher = ChangeLog.findPublisher(Peers.answering());
+      if (publisher >= 0 && publisher != Peers.rank()) {
+        Requests.askForFlags(publisher);
+      } else if (ChangeLog.tail() == Refreshes.applied()) {
+        return;
+      }
+    }
+  }
+
+  /** Returns what another JVM must catch up to in order to see all that this one has published. */
+  public static long position() {
+    return Refreshes.applied();
+  }
+
+  public static void catchUpTo(long position) {
+    if (position > Refreshes.applied()) {
+      catchUp();
+    }
+  }
+
+  /** Precedes the write or the unlock with which a thread synchronizes on an object. */
+  @ForceInline
+  public static void release(long object) {
+    Epochs.poll();
+    long stamp = Stamps.at(object);
+    boolean isCovered =
+        Changes.mayBeUnpublished()
+            ? stamp == nextPromise() && !Contention.isLikely(object)
+            : stamp == Refreshes.applied();
+    if (!isCovered) {
+      releaseSlowly(object);
+    }
+  }
+
+  @DontInline
+  private static void releaseSlowly(long object) {
+    if (Thread.holdsLock(Heap.LOCK)) {
+      return;
+    }
+    while (true) {
+      // The new stamp must stand for everything that the old one does.
+      long old = Stamps.at(object);
+      satisfy(object, old);
+      long stamp;
+      if (!Changes.mayBeUnpublished()) {
+        stamp = Refreshes.applied();
+      } else if (Peers.isLasting() || Contention.isLikely(object)) {
+        Contention.countRelease(object);
+        Publication.run();
+        stamp = Refreshes.applied();
+      } else {
+        stamp = nextPromise();
+      }
+      if (stamp == old || Stamps.replace(object, old, stamp)) {
+        return;
+      }
+    }
+  }
+
+  /** Writes this JVM's changes to the heap, if another JVM can need them. */
+  public static void publish() {
+    Epochs.poll();
+    if (Peers.exist() && Changes.mayBeUnpublished() && !Thread.holdsLock(Heap.LOCK)) {
+      Publication.run();
+    }
+  }
+
+  /** Precedes the attempts of {@link #beginDirectStore}. */
+  static void prepareDirectStore(long object) {
+    Epochs.poll();
+    acquire(object);
+    if (Peers.isLasting() || Changes.hasManyUnlogged()) {
+      Publication.run();
+    }
+  }
+
+  /**
+   * Starts a release that itself changes a replicated slot in the heap, so that its stamp must
+   * cover an entry that is yet to be logged. Requires the heap's lock. Returns false if the caller
+   * must prepare again.
+   */
+  static boolean beginDirectStore(long object) {
+    if (Peers.isLasting()) {
+      ChangeLog.lock();
+      Refreshes.applyUpTo(ChangeLog.tail());
+    }
+    Changes.announceWork();
+    long old = Stamps.at(object);
+    long stamp = Peers.isLasting() ? ChangeLog.tail() + 1 : nextPromise();
+    boolean isKnown = Peers.isLasting() || isSatisfied(old);
+    if (isKnown && (old == stamp || Stamps.replace(object, old, stamp))) {
+      return true;
+    }
+    if (Peers.isLasting()) {
+      ChangeLog.unlock();
+    }
+    return false;
+  }
+
+  static void endDirectStore(long object, int block) {
+    Changes.log(object, block);
+    if (Peers.isLasting()) {
+      Publication.writeLog(false);
+      ChangeLog.unlock();
+    }
+  }
+
+  /** Follows a direct store, without the lock. */
+  static void afterDirectStore(long object) {
+    acquire(object);
+    if (Contention.isLikely(object)) {
+      releaseSlowly(object);
+    }
+  }
+}

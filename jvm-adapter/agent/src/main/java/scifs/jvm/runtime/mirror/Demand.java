@@ -1,0 +1,119 @@
+package scifs.jvm.runtime.mirror;
+
+import java.util.IdentityHashMap;
+import java.util.Map;
+import jdk.internal.vm.annotation.DontInline;
+import scifs.jvm.runtime.heap.Longs;
+import scifs.jvm.runtime.object.SharedObject;
+import scifs.jvm.runtime.type.Field;
+import scifs.jvm.runtime.type.Shape;
+import scifs.jvm.runtime.type.StaticFields;
+
+/**
+ * Predicts which objects other JVMs need. All methods require the heap's lock.
+ *
+ * <p>An <em>edge</em> is a field or a class of arrays, together with the class of what it refers
+ * to. Objects stay handles until another JVM has followed an edge of their kind. From then on, all
+ * are shared at once, so the number of requests depends on the program's text and not on its data.
+ */
+final class Demand {
+  private static final String ADAPTER = "scifs.jvm.";
+
+  static final class Edge {
+    private boolean isFollowed;
+
+    /** The addresses of the objects that were left as handles because of this edge. */
+    Longs handles = new Longs();
+
+    boolean isWanted() {
+      return isFollowed || wantsAll;
+    }
+  }
+
+  /** Stands for references whose target is always needed. */
+  static final Edge FOLLOWED = new Edge();
+
+  static {
+    FOLLOWED.isFollowed = true;
+  }
+
+  /** By the class of the target, and then by the field or the class of the holder. */
+  private static final Map<Shape, Map<Object, Edge>> EDGES = new IdentityHashMap<>();
+
+  private static boolean wantsAll;
+
+  private Demand() {}
+
+  /** Leaves no further object as a handle. */
+  static void wantAll() {
+    wantsAll = true;
+  }
+
+  static boolean wantsAll() {
+    return wantsAll;
+  }
+
+  /** The holder is null for an object that is shared for its own sake. */
+  @DontInline
+  static Edge edgeTo(Object object, Object holder, Field field) {
+    // A mirror loads its copied fields at once.
+    if (wantsAll || holder == null || field != null && field.isCopied) {
+      return FOLLOWED;
+    }
+    Shape target = Shape.of(object.getClass());
+    Object source = field;
+    if (holder instanceof StaticFields) {
+      // A class can have hundreds of constants, and few programs use just one of them.
+      source = holder;
+    } else if (field == null) {
+      source = Shape.of(holder.getClass());
+    }
+    Map<Object, Edge> bySource = EDGES.get(target);
+    if (bySource == null) {
+      bySource = new IdentityHashMap<>();
+      EDGES.put(target, bySource);
+    }
+    Edge edge = bySource.get(source);
+    if (edge == null) {
+      edge = new Edge();
+      edge.isFollowed = isAlwaysNeeded(object, holder);
+      bySource.put(source, edge);
+    }
+    return edge;
+  }
+
+  /** Saves the requests that nearly every program would make, which delay its first threads. */
+  private static boolean isAlwaysNeeded(Object object, Object holder) {
+    Class<?> type = object.getClass();
+    boolean isValue =
+        object instanceof Enum
+            || object instanceof Boolean
+            || object instanceof Character
+            || object instanceof Number && type.getName().startsWith("java.lang.");
+    // An object of the JDK or of the adapter is of no use without its parts.
+    boolean isPart =
+        type.getClassLoader() == null
+            && holder instanceof SharedObject
+            && !(holder instanceof StaticFields)
+            && holder.getClass().getClassLoader() == null;
+    return Peers.exist() && (isValue || isPart || type.getName().startsWith(ADAPTER));
+  }
+
+  /** Notes that another JVM has followed an edge, and returns the handles that it leads to. */
+  static long[] follow(Edge edge) {
+    long[] handles = edge.handles.toArray();
+    edge.isFollowed = true;
+    edge.handles = new Longs();
+    return handles;
+  }
+
+  /** Empties the lists of handles, so that they can be filled with those that are still alive. */
+  static void forgetHandles() {
+    for (Map<Object, Edge> bySource : EDGES.values()) {
+      for (Edge edge : bySource.values()) {
+        edge.handles = new Longs();
+      }
+    }
+    FOLLOWED.handles = new Longs();
+  }
+}

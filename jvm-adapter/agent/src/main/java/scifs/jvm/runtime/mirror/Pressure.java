@@ -1,0 +1,184 @@
+package scifs.jvm.runtime.mirror;
+
+import static scifs.jvm.runtime.heap.Heap.U;
+
+import java.lang.ref.SoftReference;
+import jdk.internal.vm.annotation.DontInline;
+import jdk.internal.vm.annotation.ForceInline;
+import scifs.jvm.runtime.Native;
+import scifs.jvm.runtime.heap.Heap;
+import scifs.jvm.runtime.heap.ServiceThread;
+import scifs.jvm.runtime.object.Jdk;
+
+/**
+ * Lets shared data exceed the JVM's heap.
+ *
+ * <p>If the mirrors take up too much of it, they are evicted. If the JVM's heap stays nearly full,
+ * the JVM starts to <em>spill</em>: it shares everything that the shared heap reaches, so that this
+ * can be evicted too.
+ */
+public final class Pressure {
+  private static final long MAX_BYTES = Runtime.getRuntime().maxMemory();
+  private static final long FULL_BYTES = MAX_BYTES / 10 * 6;
+
+  /**
+   * Threads keep allocating until the objects that they store to are shared, which takes a while.
+   */
+  private static final long HEADROOM_BYTES = 512 << 20;
+
+  private static final long SPILL_BYTES =
+      Math.max(MAX_BYTES / 6, Math.min(FULL_BYTES, MAX_BYTES - HEADROOM_BYTES));
+
+  /** Sharing a table takes this much of the JVM's heap for each of its elements. */
+  private static final int BYTES_PER_NAME = 100;
+
+  /** With fewer handles, a collection of the shared heap is unlikely to free much. */
+  private static final int COLLECTED_HANDLES_MIN = 1000;
+
+  /** Without a limit, a single JVM would never publish the objects that it has named. */
+  private static final int WANTED_MAX = 4096;
+
+  /** While the JVM spills, the size of what a wanted object reaches is unknown. */
+  private static final int WANTED_MAX_IF_SPILLING = 16;
+
+  /** The JVM sets this static field to the current time in each of its collections. */
+  private static final long CLOCK = Jdk.offset(SoftReference.class, "clock");
+
+  /** A collection that finds enough room is not repeated for this many times its duration. */
+  private static final int QUIET_PER_COLLECTION_TIME = 20;
+
+  /** The clock at the latest measurement. */
+  private static volatile long measuredClock;
+
+  private static long quietUntil = System.nanoTime();
+
+  private static volatile boolean isSpilling;
+
+  /** The heap was this full after a relief. Another one must wait until it has grown further. */
+  private static long floorBytes;
+
+  /** The length of the latest large table. A race on it only changes when the JVM spills. */
+  private static int tableLength;
+
+  private Pressure() {}
+
+  private static long usedBytes() {
+    Runtime runtime = Runtime.getRuntime();
+    return runtime.totalMemory() - runtime.freeMemory();
+  }
+
+  /** Returns whether an allocation would nearly fill the JVM's heap, counting its garbage. */
+  public static boolean isShortOfRoom(long bytes) {
+    measure();
+    return bytes > FULL_BYTES - usedBytes();
+  }
+
+  @ForceInline
+  public static boolean isSpilling() {
+    return isSpilling;
+  }
+
+  /** Follows the creation of a collection's large table, after which it will grow further. */
+  public static void measureForTable(int length) {
+    // Making room may wait for the collector, which uses the JDK's collections too.
+    if (Thread.currentThread() instanceof ServiceThread || Thread.holdsLock(Referents.class)) {
+      return;
+    }
+    tableLength = length;
+    quietUntil = System.nanoTime();
+    measure();
+  }
+
+  /** Makes room if the JVM's heap was nearly full after its latest collection. */
+  public static void measure() {
+    if (clock() != measuredClock && !Thread.holdsLock(Heap.LOCK)) {
+      makeRoomIfFull();
+    }
+  }
+
+  @DontInline
+  private static synchronized void makeRoomIfFull() {
+    long limit = Math.max(limitBytes(), floorBytes + (MAX_BYTES - floorBytes) / 8);
+    long start = System.nanoTime();
+    if (clock() != measuredClock && start - quietUntil >= 0 && usedBytes() >= limit) {
+      System.gc();
+      if (usedBytes() < limit) {
+        long now = System.nanoTime();
+        quietUntil = now + QUIET_PER_COLLECTION_TIME * (now - start);
+      }
+      if (usedBytes() >= limit && hasManyHandles()) {
+        // Handles retain their objects until the shared heap has been collected.
+        Native.collect();
+        System.gc();
+      }
+      if (usedBytes() >= limit) {
+        spill();
+        System.gc();
+      }
+      floorBytes = usedBytes();
+    }
+    // Until here, other threads that measure wait instead of allocating.
+    measuredClock = clock();
+  }
+
+  @ForceInline
+  private static long clock() {
+    return U.getLong(SoftReference.class, CLOCK);
+  }
+
+  private static long limitBytes() {
+    if (isSpilling) {
+      return FULL_BYTES;
+    }
+    return Math.min(
+        SPILL_BYTES, Math.max(MAX_BYTES / 6, MAX_BYTES - 2L * BYTES_PER_NAME * tableLength));
+  }
+
+  private static boolean hasManyHandles() {
+    synchronized (Heap.LOCK) {
+      return Exports.retainedHandles().length >= COLLECTED_HANDLES_MIN;
+    }
+  }
+
+  private static void spill() {
+    isSpilling = true;
+    synchronized (Heap.LOCK) {
+      Demand.wantAll();
+      for (long address : Exports.retainedHandles()) {
+        Naming.wantHandle(address);
+      }
+    }
+    do {
+      Eviction.evictAll();
+    } while (Naming.wantedCount() > 0);
+  }
+
+  /** Operations that add mirrors call this before they take the heap's lock. */
+  @ForceInline
+  public static void relieve() {
+    measure();
+    boolean hasManyWanted =
+        Naming.wantedCount() > (isSpilling ? WANTED_MAX_IF_SPILLING : WANTED_MAX);
+    if (hasManyWanted || hasManyMirrors()) {
+      relieveSlowly();
+    }
+  }
+
+  private static boolean hasManyMirrors() {
+    return Mirrors.bytes() > (isSpilling ? MAX_BYTES / 6 : MAX_BYTES / 3);
+  }
+
+  @DontInline
+  private static void relieveSlowly() {
+    // Within another operation, some objects are half finished.
+    if (Thread.holdsLock(Heap.LOCK)) {
+      return;
+    }
+    Publication.run();
+    synchronized (Pressure.class) {
+      if (hasManyMirrors()) {
+        Eviction.evictAll();
+      }
+    }
+  }
+}

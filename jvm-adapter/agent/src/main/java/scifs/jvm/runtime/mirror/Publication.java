@@ -1,0 +1,200 @@
+package scifs.jvm.runtime.mirror;
+
+import java.util.ArrayList;
+import java.util.List;
+import java.util.function.LongSupplier;
+import jdk.internal.vm.annotation.DontInline;
+import scifs.jvm.runtime.heap.Heap;
+import scifs.jvm.runtime.heap.PageSet;
+import scifs.jvm.runtime.heap.Stamps;
+import scifs.jvm.runtime.monitor.Epochs;
+import scifs.jvm.runtime.monitor.Handovers;
+import scifs.jvm.runtime.object.Addresses;
+import scifs.jvm.runtime.object.Phase;
+import scifs.jvm.runtime.type.Field;
+
+/**
+ * Brings the heap up to date with this JVM: it shares the wanted objects, writes the changes of the
+ * dirty and the lagging blocks, and names them in the log.
+ *
+ * <p>The changes can refer to further wanted objects, and newly shared objects start out dirty, so
+ * this takes up to three rounds, each of which is an epoch.
+ */
+final class Publication implements LongSupplier {
+  /** Sharing an object takes room in the JVM's heap too, so large graphs are shared in portions. */
+  private static final int OBJECTS_MAX =
+      (int) Math.min(1 << 20, Runtime.getRuntime().maxMemory() / 4096);
+
+  /** This many small frames take more stack than a publication does. */
+  private static final int STACK_FRAMES = 512;
+
+  private static boolean isRunning;
+
+  /** An object that must be shared, or null, and the reference to it if there is one. */
+  private final Object root;
+
+  private final Object holder;
+  private final Field field;
+
+  private Publication(Object root, Object holder, Field field) {
+    this.root = root;
+    this.holder = holder;
+    this.field = field;
+  }
+
+  /** Throws an {@link OutOfMemoryError} if the heap is full. */
+  static void run() {
+    share(null, null, null);
+  }
+
+  /** Does what it can without waiting for a collection. */
+  static void attempt() {
+    Heap.attempt(new Publication(null, null, null));
+    Handovers.startHelpers();
+  }
+
+  static long share(Object root, Object holder, Field field) {
+    try {
+      return Heap.retrying(new Publication(root, holder, field));
+    } finally {
+      if (!Thread.holdsLock(Heap.LOCK)) {
+        Handovers.startHelpers();
+      }
+    }
+  }
+
+  /** Makes one attempt, and returns the address of the root. */
+  @Override
+  public long getAsLong() {
+    probeStack(STACK_FRAMES);
+    long address = Naming.name(root, holder, field, null);
+    // A customization may share a further object, which then becomes part of this publication.
+    if (isRunning) {
+      return address;
+    }
+    List<Block> inspected = new ArrayList<>();
+    boolean isComplete = false;
+    // In a lasting heap, the stamps of the new objects name the position after this publication.
+    boolean holdsLog = Peers.isLasting();
+    isRunning = true;
+    Changes.announceWork();
+    if (holdsLog) {
+      ChangeLog.lock();
+    }
+    setPublishing(true);
+    try {
+      boolean hasShared = runRounds(inspected);
+      writeLog(hasShared);
+      isComplete = true;
+    } finally {
+      if (holdsLog) {
+        ChangeLog.unlock();
+      }
+      if (!isComplete) {
+        setPublishing(false);
+        Freezing.abandon();
+        for (Block block : inspected) {
+          Changes.markDirty(block.mirror, block.address, block.number);
+        }
+      }
+      isRunning = false;
+    }
+    Changes.finishWork(Naming.wantedCount() > 0);
+    return address;
+  }
+
+  /** Makes a stack overflow happen before a publication, which must not stop halfway. */
+  @DontInline
+  private static void probeStack(int frames) {
+    if (frames > 0) {
+      probeStack(frames - 1);
+    }
+  }
+
+  /** Returns whether any object has become shared. */
+  private boolean runRounds(List<Block> inspected) {
+    int shared = 0;
+    boolean mayShare = true;
+    do {
+      int limit = mayShare ? OBJECTS_MAX : 0;
+      int frozen = Freezing.freeze(Peers.isLasting() ? Integer.MAX_VALUE : limit);
+      shared += frozen;
+      runRound(frozen > 0, inspected);
+      boolean lacksRoot = root != null && Addresses.phaseOf(root) != Phase.SHARED;
+      mayShare = shared < OBJECTS_MAX || lacksRoot || Peers.isLasting();
+    } while (Changes.firstDirty() != null || mayShare && Naming.wantedCount() > 0);
+    return shared > 0;
+  }
+
+  private static void runRound(boolean hasFrozen, List<Block> inspected) {
+    int first = inspected.size();
+    long epoch = Epochs.current() + 1;
+    Changes.clean(epoch, inspected);
+    Epochs.advance(hasFrozen || inspected.size() > first, hasFrozen);
+    Changes.addRecent(Epochs.takeLag(), epoch, inspected);
+    if (hasFrozen) {
+      Freezing.complete(stamp());
+    }
+    List<Block> changed = new ArrayList<>();
+    PageSet pages = new PageSet();
+    for (Block block : inspected.subList(first, inspected.size())) {
+      if (block.isPaged()) {
+        Changes.log(block.address, block.number);
+      } else if (Replicas.isChanged(block)) {
+        changed.add(block);
+        pages.add(block.start(), block.bytes());
+      }
+    }
+    pages.fetch(true);
+    for (Block block : changed) {
+      Replicas.publish(block);
+    }
+  }
+
+  /** Returns a stamp that stands for the publication that is running. */
+  private static long stamp() {
+    return Peers.isLasting()
+        ? ChangeLog.tail() + 1
+        : Stamps.promise(Peers.rank(), Epochs.current());
+  }
+
+  /** Names the changed blocks in the log, which the caller holds already if the heap is lasting. */
+  static void writeLog(boolean hasStamped) {
+    long[] entries = Changes.takeUnlogged();
+    if (Peers.isLasting() && hasStamped && entries.length == 0) {
+      entries = new long[] {Block.entry(ChangeLog.address(), 0)};
+    }
+    if (!Peers.isLasting()) {
+      ChangeLog.lock();
+    }
+    long start = ChangeLog.tail();
+    ChangeLog.append(entries);
+    if (!Peers.isLasting()) {
+      ChangeLog.setPublishedEpoch(Peers.rank(), Epochs.current());
+      ChangeLog.unlock();
+    }
+    Refreshes.applyUpTo(start);
+    Refreshes.skipTo(start + entries.length);
+  }
+
+  /** Publishes even the stores of threads that have not polled, and lets go of old blocks. */
+  static void settle() {
+    synchronized (Heap.LOCK) {
+      if (Changes.hasRecent()) {
+        Epochs.pollForAll();
+      }
+    }
+    if (Changes.mayBeUnpublished()) {
+      attempt();
+    }
+    synchronized (Heap.LOCK) {
+      Changes.trim();
+    }
+  }
+
+  private static void setPublishing(boolean isPublishing) {
+    if (!Peers.isLasting()) {
+      ChangeLog.setPublishing(Peers.rank(), isPublishing);
+    }
+  }
+}

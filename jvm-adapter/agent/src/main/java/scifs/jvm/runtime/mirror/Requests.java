@@ -1,0 +1,133 @@
+package scifs.jvm.runtime.mirror;
+
+import static scifs.jvm.runtime.heap.Heap.U;
+
+import java.util.concurrent.atomic.AtomicLong;
+import scifs.jvm.runtime.Native;
+import scifs.jvm.runtime.heap.Heap;
+import scifs.jvm.runtime.monitor.Parker;
+import scifs.jvm.runtime.monitor.ThreadContext;
+import scifs.jvm.runtime.object.Jdk;
+
+/**
+ * Asks another JVM to share an object or to publish its changes. Requests are the daemon's
+ * messages, and the answer is a wakeup, so neither moves a page.
+ */
+final class Requests {
+  /** A request is repeated after this time, because a full queue drops messages. */
+  private static final long PATIENCE_NANOS = 1_000_000_000;
+
+  /** Sleeping threads wait this long in all for {@link Stalls}, and then a tenth of the time. */
+  private static final long STALL_NANOS_MAX = 3_000_000_000L;
+
+  private static final int STALL_DEBT_PER_WAIT = 10;
+  private static final long STALL_POLL_NANOS = 5_000_000;
+
+  /** A race on this only changes how long threads sleep. */
+  private static volatile long debtPaidAt = System.nanoTime();
+
+  enum Kind {
+    /** Share the object. */
+    SHARE,
+    /** Keep the promise that is on the object. */
+    PUBLISH,
+    /** Publish if a boolean field has changed. */
+    PUBLISH_FLAGS,
+    STOP
+  }
+
+  // The offsets in a request.
+  static final int OBJECT = 0;
+  static final int PARKER_PAGE = 8;
+  static final int NUMBER = 16;
+  static final int KIND = 24;
+
+  /** The verdict on a request is its number if it is granted, and the negated number if not. */
+  private static final AtomicLong NUMBERS = new AtomicLong();
+
+  private Requests() {}
+
+  /** Returns after the object may have been shared. */
+  static void askForObject(int rank, long object) {
+    if (Peers.isLasting()) {
+      // The JVM that has the object is sharing it right now.
+      Thread.yield();
+      return;
+    }
+    long number = NUMBERS.incrementAndGet();
+    // If the other JVM has exited, the job is ending, and this thread waits for that.
+    send(rank, Kind.SHARE, object, number);
+    Stalls.beginWaiting();
+    try {
+      awaitAnswer(number);
+    } finally {
+      Stalls.endWaiting();
+    }
+  }
+
+  /** Returns once a rank has published the changes that it has promised for an epoch. */
+  static void askForPublication(int rank, long epoch, long object) {
+    while (ChangeLog.publishedEpoch(rank) < epoch) {
+      long number = NUMBERS.incrementAndGet();
+      if (!send(rank, Kind.PUBLISH, object, number)) {
+        // The other JVM has published what it could before it exited.
+        return;
+      }
+      awaitAnswer(number);
+    }
+  }
+
+  /** May return early, because of the answer to an earlier request. */
+  private static void awaitAnswer(long number) {
+    Parker.awaitAnswer(ownPage(), PATIENCE_NANOS);
+    if (Parker.verdict(ownPage()) == -number) {
+      throw Heap.exhausted();
+    }
+  }
+
+  /** Returns false if the other JVM is stalled, has not started yet, or has found the heap full. */
+  static boolean askForFlags(int rank) {
+    long number = NUMBERS.incrementAndGet();
+    long start = System.nanoTime();
+    if (!send(rank, Kind.PUBLISH_FLAGS, 0, number)) {
+      return false;
+    }
+    long verdict;
+    do {
+      Parker.awaitAnswer(ownPage(), PATIENCE_NANOS);
+      verdict = Parker.verdict(ownPage());
+    } while (Math.abs(verdict) != number && System.nanoTime() - start < PATIENCE_NANOS);
+    return verdict == number;
+  }
+
+  /** Repeats that request while the other JVM is stalled, unless this one has waited too much. */
+  static void awaitFlags(int rank) {
+    long start = System.nanoTime();
+    while (!askForFlags(rank)) {
+      long now = System.nanoTime();
+      // The debt shrinks as time passes, so waiting takes only a fraction of the time in the long
+      // run.
+      long debt = Math.max(0, debtPaidAt - now) + STALL_DEBT_PER_WAIT * (now - start);
+      if (debt > STALL_DEBT_PER_WAIT * STALL_NANOS_MAX) {
+        return;
+      }
+      debtPaidAt = now + debt;
+      start = now;
+      Parker.awaitAnswer(ownPage(), STALL_POLL_NANOS);
+    }
+  }
+
+  private static long ownPage() {
+    return ThreadContext.of(Thread.currentThread()).page();
+  }
+
+  /** Returns whether there is a receiver. */
+  static boolean send(int rank, Kind kind, long object, long number) {
+    byte[] payload = new byte[KIND + 1];
+    U.putLong(payload, Jdk.ARRAY_BASE + OBJECT, object);
+    U.putLong(payload, Jdk.ARRAY_BASE + PARKER_PAGE, kind == Kind.STOP ? 0 : ownPage());
+    U.putLong(payload, Jdk.ARRAY_BASE + NUMBER, number);
+    payload[KIND] = (byte) kind.ordinal();
+    return Native.send(ChangeLog.slotOf(rank), payload, true) > 0;
+  }
+}
