@@ -128,6 +128,40 @@ public final class HandoverCases {
     print(right);
   }
 
+  /** Only one case uses this class, so its compiled code has never seen a shared instance. */
+  private static final class Sequence {
+    long number;
+
+    Sequence advance(int steps) {
+      for (int i = 0; i < steps; i++) {
+        number = number * 6364136223846793005L + 1;
+      }
+      return this;
+    }
+  }
+
+  /** The loop outlasts the sharing of its object by far, and never notices it. */
+  public static void storesOfALoopWithAnOutdatedTestArrive() {
+    int steps = 1_000_000_000;
+    for (int i = 0; i < WARM_UP_CALLS; i++) {
+      new Sequence().advance(WARM_UP_STEPS);
+    }
+    long expected = new Sequence().advance(steps).number;
+    Box<Sequence> box = new Box<>();
+    Thread reader =
+        spawnElsewhere(
+            () -> {
+              Sequence sequence = box.take();
+              Suite.until(() -> box.isDone);
+              print(sequence.number == expected);
+            });
+    Sequence sequence = new Sequence();
+    box.value = sequence;
+    sequence.advance(steps);
+    box.isDone = true;
+    Suite.join(reader);
+  }
+
   /** Computes, and then releases only an object that no other JVM ever uses. */
   private static final class Worker implements Runnable {
     final Work work = new Work();
