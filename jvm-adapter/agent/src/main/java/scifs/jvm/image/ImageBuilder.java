@@ -2,8 +2,6 @@ package scifs.jvm.image;
 
 import static org.objectweb.asm.Opcodes.ACC_NATIVE;
 import static org.objectweb.asm.Opcodes.ARETURN;
-import static org.objectweb.asm.Opcodes.ICONST_0;
-import static org.objectweb.asm.Opcodes.ISTORE;
 
 import java.io.BufferedOutputStream;
 import java.io.IOException;
@@ -29,10 +27,9 @@ import org.objectweb.asm.ClassWriter;
 import org.objectweb.asm.Type;
 import org.objectweb.asm.tree.AnnotationNode;
 import org.objectweb.asm.tree.ClassNode;
-import org.objectweb.asm.tree.InsnNode;
 import org.objectweb.asm.tree.MethodNode;
-import org.objectweb.asm.tree.VarInsnNode;
 import scifs.jvm.rewrite.ClassRewriter;
+import scifs.jvm.rewrite.Code;
 import scifs.jvm.rewrite.Hierarchy;
 import scifs.jvm.rewrite.Names;
 import scifs.jvm.rewrite.Patches;
@@ -44,9 +41,6 @@ import scifs.jvm.runtime.CalledByC1;
  * loaded class. The launcher caches the image and passes it to {@code --patch-module}.
  */
 public final class ImageBuilder extends Hierarchy {
-  /** The value of {@code -XX:C1InlineStackLimit}. The fast path of a load needs two more slots. */
-  private static final int C1_STACK_LIMIT = 7;
-
   /** The class files by name. */
   private final Map<String, byte[]> classes = new ConcurrentSkipListMap<>();
 
@@ -84,9 +78,15 @@ public final class ImageBuilder extends Hierarchy {
     flags.add("-XX:MaxInlineSize=55");
     flags.add("-XX:FreqInlineSize=500");
     flags.add("-XX:C1MaxInlineSize=55");
-    flags.add("-XX:C1InlineStackLimit=" + C1_STACK_LIMIT);
+    flags.add("-XX:C1InlineStackLimit=" + Code.C1_STACK_LIMIT);
     // C2 otherwise inlines at most 8,000 bytes into a method, and no barrier into a longer one.
     flags.add("-XX:-ClipInlining");
+    // HotSpot's thresholds assume a spare processor for C2, and let it spend 100 ms on a method that
+    // has run for one. A job uses all processors, and each of its JVMs compiles everything again.
+    flags.add("-XX:Tier4InvocationThreshold=150000");
+    flags.add("-XX:Tier4MinInvocationThreshold=15000");
+    flags.add("-XX:Tier4CompileThreshold=400000");
+    flags.add("-XX:Tier4BackEdgeThreshold=1000000");
     flags.add("-XX:CompileCommand=quiet");
     // C2 would spend more time on the rewriter than on most programs. This makes it give up at
     // once.
@@ -191,15 +191,13 @@ public final class ImageBuilder extends Hierarchy {
     }
   }
 
-  /** C1 inlines no method with many variables, whereas C2 does not count them. */
   private static void applyCalledByC1(MethodNode method) {
     if (method.invisibleAnnotations == null) {
       return;
     }
     for (AnnotationNode annotation : method.invisibleAnnotations) {
       if (annotation.desc.equals(Type.getDescriptor(CalledByC1.class))) {
-        method.instructions.insert(new VarInsnNode(ISTORE, method.maxLocals + C1_STACK_LIMIT));
-        method.instructions.insert(new InsnNode(ICONST_0));
+        Code.keepFromC1(method, method.maxLocals);
       }
     }
   }

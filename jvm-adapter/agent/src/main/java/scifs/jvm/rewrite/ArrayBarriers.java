@@ -58,6 +58,11 @@ final class ArrayBarriers {
       default -> barrier.createArray();
     }
     code.returnValue();
+    // A load is called only if its fast path has failed, and the other operations are long anyway.
+    boolean isStore = Type.getReturnType(descriptor) == Type.VOID_TYPE;
+    if (!isStore && !operation.equals("hoisted")) {
+      Code.keepFromC1(code, code.firstFreeSlot());
+    }
     return code;
   }
 

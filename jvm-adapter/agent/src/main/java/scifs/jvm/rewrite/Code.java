@@ -5,6 +5,7 @@ import static org.objectweb.asm.Opcodes.ACC_STATIC;
 import static org.objectweb.asm.Opcodes.I2B;
 import static org.objectweb.asm.Opcodes.I2L;
 import static org.objectweb.asm.Opcodes.I2S;
+import static org.objectweb.asm.Opcodes.ICONST_0;
 import static org.objectweb.asm.Opcodes.INVOKESTATIC;
 import static org.objectweb.asm.Opcodes.INVOKEVIRTUAL;
 import static org.objectweb.asm.Opcodes.IRETURN;
@@ -15,10 +16,15 @@ import static org.objectweb.asm.Opcodes.LCONST_0;
 import org.objectweb.asm.Label;
 import org.objectweb.asm.Opcodes;
 import org.objectweb.asm.Type;
+import org.objectweb.asm.tree.InsnNode;
 import org.objectweb.asm.tree.MethodNode;
+import org.objectweb.asm.tree.VarInsnNode;
 
 /** A generated method, or a sequence of instructions to be inserted into another method. */
 public final class Code extends MethodNode {
+  /** The value of {@code -XX:C1InlineStackLimit}. The fast path of a load needs two more slots. */
+  public static final int C1_STACK_LIMIT = 7;
+
   private static final String[] KINDS = {
     "Void", "Boolean", "Char", "Byte", "Short", "Int", "Float", "Long", "Double"
   };
@@ -199,5 +205,14 @@ public final class Code extends MethodNode {
   /** Makes the JIT inline the method. It has an effect only in the JDK's classes. */
   public void forceInline() {
     visitAnnotation("Ljdk/internal/vm/annotation/ForceInline;", true);
+  }
+
+  /**
+   * Keeps C1 from inlining a method whose variables end before the given slot. It inlines no method
+   * with many variables, whereas C2 does not count them.
+   */
+  public static void keepFromC1(MethodNode method, int firstFreeSlot) {
+    method.instructions.insert(new VarInsnNode(ISTORE, firstFreeSlot + C1_STACK_LIMIT));
+    method.instructions.insert(new InsnNode(ICONST_0));
   }
 }

@@ -62,7 +62,7 @@ final class Guards {
     boolean isStatic = (method.access & ACC_STATIC) != 0;
     String descriptor = isStatic ? method.desc : Code.withReceiver(owner.name, method.desc);
     Code code = new Code(owner.name, ACC_PUBLIC | ACC_STATIC, PREFIX + method.name, descriptor);
-    code.forceInline();
+    Code.keepFromC1(code, code.firstFreeSlot());
     Label shared = new Label();
     for (int i = 0; i < code.parameters.length; i++) {
       Type type = code.parameters[i];

@@ -5,10 +5,10 @@ import static scifs.jvm.runtime.heap.Heap.U;
 import java.lang.ref.Reference;
 import java.lang.reflect.Array;
 import jdk.internal.vm.annotation.DontInline;
-import jdk.internal.vm.annotation.ForceInline;
 import scifs.jvm.patch.FilterArgument;
 import scifs.jvm.patch.Intercept;
 import scifs.jvm.patch.Redirect;
+import scifs.jvm.runtime.CalledByC1;
 import scifs.jvm.runtime.Native;
 import scifs.jvm.runtime.mirror.Changes;
 import scifs.jvm.runtime.mirror.Pressure;
@@ -85,7 +85,7 @@ public final class ArrayCopies {
     return copy;
   }
 
-  @ForceInline
+  @CalledByC1
   @Redirect("java/lang/System.arraycopy")
   public static void copy(Object from, int fromIndex, Object to, int toIndex, int count) {
     if ((Marks.ofArray(from) | Marks.ofArray(to)) >= 0) {

@@ -2,6 +2,7 @@ package scifs.jvm.runtime.barrier;
 
 import jdk.internal.vm.annotation.DontInline;
 import jdk.internal.vm.annotation.ForceInline;
+import scifs.jvm.runtime.CalledByC1;
 import scifs.jvm.runtime.mirror.Promotion;
 import scifs.jvm.runtime.monitor.Epochs;
 import scifs.jvm.runtime.monitor.Handovers;
@@ -24,7 +25,7 @@ import scifs.jvm.runtime.symbol.Symbols;
 public final class Monitors {
   private Monitors() {}
 
-  @ForceInline
+  @CalledByC1
   public static Object enter(Object object) {
     if (object instanceof SharedObject s && s.$scifs$address == 0) {
       return object;
@@ -33,7 +34,7 @@ public final class Monitors {
   }
 
   /** Also locks classes, literals and constants in all JVMs at once, unlike the JDK's own code. */
-  @ForceInline
+  @CalledByC1
   public static Object enterFromApplication(Object object) {
     if (object instanceof SharedObject s && s.$scifs$address == 0 && !mayBeSymbol(object)) {
       return object;
@@ -42,7 +43,7 @@ public final class Monitors {
   }
 
   /** Follows the JVM's locking, before which the object may have become shared. */
-  @ForceInline
+  @CalledByC1
   public static void entered(Object token) {
     boolean mayBeLate =
         token instanceof SharedObject
@@ -53,7 +54,7 @@ public final class Monitors {
     }
   }
 
-  @ForceInline
+  @CalledByC1
   public static void exit(Object token) {
     if (token instanceof SharedObject s && s.$scifs$address == 0) {
       return;
