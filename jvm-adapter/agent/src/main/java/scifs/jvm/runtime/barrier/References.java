@@ -3,6 +3,7 @@ package scifs.jvm.runtime.barrier;
 import java.util.Objects;
 import jdk.internal.vm.annotation.DontInline;
 import jdk.internal.vm.annotation.ForceInline;
+import scifs.jvm.rewrite.Names;
 import scifs.jvm.runtime.CalledByC1;
 import scifs.jvm.runtime.mirror.Changes;
 import scifs.jvm.runtime.mirror.Pressure;
@@ -30,10 +31,9 @@ public final class References {
 
   @CalledByC1
   public static void afterStore(SharedObject mirror, int offset, Object value) {
-    if (value == null || Pressure.isSpilling()) {
+    Changes.afterStore(mirror);
+    if (value == null ? (mirror.$scifs$gaps & Names.gapBit(offset)) != 0 : Pressure.isSpilling()) {
       afterRareStore(mirror, offset, value);
-    } else {
-      Changes.afterStore(mirror);
     }
   }
 

@@ -230,18 +230,28 @@ public final class Slot {
 
   /** Follows the JVM's own store of a replicated reference. */
   public void afterStoringPlainly(Object value) {
-    if (value == null && twin() != 0) {
-      // Null in place of an unresolved reference would not look like a change.
+    // This waits for an eviction that is running, and later ones leave a dirty block alone.
+    afterStore(Long.BYTES);
+    if (value == null && hasLostNull()) {
       synchronized (Heap.LOCK) {
         U.putReference(base(), localOffset, null);
         U.putLongVolatile(null, Twins.of(address), Twins.OVERWRITTEN);
+        afterStore(Long.BYTES);
       }
-    }
-    afterStore(Long.BYTES);
-    if (value != null && Pressure.isSpilling()) {
+    } else if (value != null && Pressure.isSpilling()) {
       // This slows a thread down that creates objects faster than they can be evicted.
       Promotion.refer(value, mirror, field);
     }
+  }
+
+  /**
+   * Null in place of an unresolved reference does not look like a change, and a thread that is
+   * resolving the reference may overwrite it.
+   */
+  private boolean hasLostNull() {
+    long twin = twin();
+    return twin == Twins.UNRESOLVED
+        || twin != 0 && U.getReferenceVolatile(base(), localOffset) != null;
   }
 
   private void afterStoring(Object value) {
