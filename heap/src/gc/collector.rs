@@ -31,6 +31,7 @@ pub struct Collector {
 struct Shared {
     heap: Heap,
     slot: usize,
+    budget_bytes_min: u64,
     is_leaving: AtomicBool,
     has_left: AtomicBool,
 }
@@ -55,8 +56,13 @@ impl Collector {
         slot.ack.set(control.command.get());
         slot.request.set(0);
         slot.process.set(process);
-        let (is_leaving, has_left) = Default::default();
-        let shared = Arc::new(Shared { heap: heap.clone(), slot: slot.index, is_leaving, has_left });
+        let shared = Arc::new(Shared {
+            heap: heap.clone(),
+            slot: slot.index,
+            budget_bytes_min: host.budget_bytes_min(),
+            is_leaving: AtomicBool::new(false),
+            has_left: AtomicBool::new(false),
+        });
         let worker = Arc::clone(&shared);
         let worker = threading::spawn("scifs-gc", move || worker.serve(&*host))
             .inspect_err(|_| slot.process.set(0))?;
@@ -70,7 +76,7 @@ impl Collector {
     /// Creates the state of a new thread. `phase` is that of the host's latest handshake.
     pub fn local(&self, phase: Phase) -> Result<Local, Error> {
         self.check_process()?;
-        Local::new(&self.shared.heap, self.shared.slot, phase)
+        Local::new(&self.shared.heap, self.shared.slot, self.shared.budget_bytes_min, phase)
     }
 
     #[inline]
@@ -155,7 +161,8 @@ impl Shared {
             if request.get() != 0 {
                 let leader = Leader::new(control.region);
                 request.set(0);
-                has_collected |= leader.is_ok_and(|leader| control.is_due() && leader.collect().is_ok());
+                has_collected |= leader
+                    .is_ok_and(|leader| control.is_due(self.budget_bytes_min) && leader.collect().is_ok());
             } else if self.pause(request, 0) == Woken::TimedOut && std::mem::take(&mut has_collected) {
                 let _ = chunks::trim(control.region);
             }

@@ -85,9 +85,6 @@ impl std::ops::AddAssign for Cycle {
     }
 }
 
-/// A collection starts once this much has been allocated, or as much as was live, whichever is more.
-const BUDGET_BYTES_MIN: u64 = 32 << 20;
-
 /// The leader's lock is the first word.
 #[derive(Clone, Copy)]
 pub(crate) struct Control<'r> {
@@ -129,13 +126,13 @@ impl<'r> Control<'r> {
 
     /// Returns whether enough has been allocated to start a cycle. It starts early enough to finish before
     /// the heap is full.
-    pub(crate) fn is_due(self) -> bool {
+    pub(crate) fn is_due(self, budget_bytes_min: u64) -> bool {
         let region = self.region;
         let live = self.last.get().live_bytes;
         let untyped = region.used_chunks(0).filter(|(.., space)| !space.is_collected());
         let chunks = region.capacity.saturating_sub(untyped.map(|(_, entry, _)| entry.length()).sum());
         let free = ((chunks * region.chunk_bytes()) as u64).saturating_sub(live);
-        self.allocated.get() >= live.max(BUDGET_BYTES_MIN).min(free / 3).max(1)
+        self.allocated.get() >= live.max(budget_bytes_min).min(free / 3).max(1)
     }
 
     pub(crate) fn wait(self, word: &Word, seen: u64, timeout: Duration) -> Result<Woken, Error> {

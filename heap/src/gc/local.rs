@@ -19,6 +19,7 @@ pub struct Local {
     heap: Heap,
     /// The index of the process's slot.
     slot: usize,
+    budget_bytes_min: u64,
     phase: Phase,
     /// One for each collected space.
     allocators: [Allocator; Space::ALL.len() - 2],
@@ -26,10 +27,11 @@ pub struct Local {
 }
 
 impl Local {
-    pub(super) fn new(heap: &Heap, slot: usize, phase: Phase) -> Result<Self, Error> {
+    pub(super) fn new(heap: &Heap, slot: usize, budget_bytes_min: u64, phase: Phase) -> Result<Self, Error> {
         let me = heap.region().platform.thread()?;
         let allocators = std::array::from_fn(|index| Allocator::new(Space::ALL[index + 2], me));
-        let mut local = Self { heap: heap.clone(), slot, phase, allocators, log: Vec::new() };
+        let mut local =
+            Self { heap: heap.clone(), slot, budget_bytes_min, phase, allocators, log: Vec::new() };
         local.enter(phase, &mut Vec::new());
         Ok(local)
     }
@@ -83,7 +85,11 @@ impl Local {
             self.allocators.iter_mut().map(|allocator| std::mem::take(&mut allocator.reserved_bytes)).sum();
         control.allocated.fetch_add(bytes as u64);
         let request = control.slot(self.slot).request;
-        if control.is_due() && request.replace(0, 1) { control.wake(request) } else { Ok(()) }
+        if control.is_due(self.budget_bytes_min) && request.replace(0, 1) {
+            control.wake(request)
+        } else {
+            Ok(())
+        }
     }
 
     /// Stores a reference, or zero, in the field at `field`.

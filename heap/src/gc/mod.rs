@@ -28,4 +28,10 @@ pub trait Host: Send + Sync + 'static {
     /// A thread that starts later must begin in the same phase. Threads may exchange references only through
     /// the heap, unless all report their roots at the same instant.
     fn handshake(&self, phase: Phase, found: &mut Vec<usize>);
+
+    /// A collection starts once this much has been allocated, or as much as was live, whichever is more. A
+    /// host whose handshakes are expensive raises it. A heap that is filling up is collected earlier.
+    fn budget_bytes_min(&self) -> u64 {
+        32 << 20
+    }
 }

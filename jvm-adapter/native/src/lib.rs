@@ -65,6 +65,11 @@ impl Host for Handshakes {
         or_fail(self.phases.send(Some(phase)));
         found.extend(or_fail(self.roots.recv()));
     }
+
+    /// Each cycle costs a full collection in every JVM.
+    fn budget_bytes_min(&self) -> u64 {
+        256 << 20
+    }
 }
 
 static ATTACHMENT: OnceLock<Attachment> = OnceLock::new();
