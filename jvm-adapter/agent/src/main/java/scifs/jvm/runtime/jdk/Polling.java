@@ -20,9 +20,17 @@ public final class Polling {
   /** Within a loop, publishing more often would take a processor from the threads that work. */
   private static final long INTERVAL_NANOS = 500_000;
 
+  /** A publication that takes longer than this has more to do than to pass on a few stores. */
+  private static final long CHEAP_NANOS = 1_000_000;
+
+  /** Threads that wait publish nothing for this many times what such a publication has taken. */
+  private static final int QUIET_PER_COST = 20;
+
   // A race on these only changes when stores are published.
   private static long lastCall;
+  private static long lastExchange;
   private static long lastPublished;
+  private static long quietNanos;
 
   private Polling() {}
 
@@ -33,13 +41,26 @@ public final class Polling {
     }
   }
 
+  /**
+   * A publication includes the stores of all threads. A thread that sleeps in a loop while others
+   * work, like the main thread of MALLET, would pass on each of their intermediate results.
+   */
+  private static void publishUnlessCostly() {
+    long start = System.nanoTime();
+    if (quietNanos <= 0 || start - lastPublished > quietNanos) {
+      publish();
+      lastPublished = System.nanoTime();
+      quietNanos = QUIET_PER_COST * (lastPublished - start - CHEAP_NANOS);
+    }
+  }
+
   private static void publishInLoop() {
     long now = System.nanoTime();
-    if (now - lastCall > LOOP_GAP_NANOS || now - lastPublished > INTERVAL_NANOS) {
-      publish();
+    if (now - lastCall > LOOP_GAP_NANOS || now - lastExchange > INTERVAL_NANOS) {
+      publishUnlessCostly();
       Coherence.catchUpWithFlags(false);
       now = System.nanoTime();
-      lastPublished = now;
+      lastExchange = now;
     }
     lastCall = now;
   }
@@ -73,7 +94,7 @@ public final class Polling {
 
   @OnEntry({"java/lang/Thread.sleep(JI)", "java/lang/Thread.sleep(Ljava/time/Duration;) since 19"})
   public static void beforeSleeping() {
-    publish();
+    publishUnlessCostly();
   }
 
   @OnReturn({"java/lang/Thread.sleep(JI)", "java/lang/Thread.sleep(Ljava/time/Duration;) since 19"})
