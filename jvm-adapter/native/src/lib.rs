@@ -1,11 +1,11 @@
 //! The native methods of `scifs.jvm.runtime.Native`, which documents them. They expose the shared heap, its
 //! collector, and the cluster's mutexes and futexes. Everything that concerns Java objects is written in
-//! Java.
+//! Java, except for the `hooks` of the JNI functions.
 //!
 //! A full heap is reported to the caller. Any other error means that the job cannot continue, and ends the
 //! process.
 
-// The export names that `native_method!` generates, and the mutexes in object headers.
+// The export names that `native_method!` generates, the mutexes in object headers, and the hooks.
 #![allow(unsafe_code)]
 
 mod cache;
@@ -115,6 +115,7 @@ macro_rules! export {
 }
 
 // The modules follow the macro, which they use.
+mod hooks;
 mod messages;
 mod process;
 
@@ -153,11 +154,10 @@ export! {
     fn futex_wake(word: jlong) -> jboolean;
 }
 
-// These are called for every object or native call. They use no JNI function, and setting up an `Env` would
-// take longer than they do.
+// This is called for every object. It uses no JNI function, and setting up an `Env` would take longer than it
+// does.
 export! {
     raw fn allocate(allocator: jint, id: jint, length: jint) -> jlong;
-    raw fn has_bad_address() -> jboolean;
 }
 
 fn open(
@@ -168,7 +168,7 @@ fn open(
     report: jint,
 ) -> Outcome<jlong> {
     failure::report_to(report);
-    // Native methods get copies of shared arrays, so ordinary users can have the fast path too.
+    // The JDK's native methods get copies of paged arrays, so ordinary users can have the fast path too.
     // A user whose native code passes direct buffers to the kernel can decline it.
     if std::env::var_os(scifs_client::sys::USER_MODE_ONLY_VARIABLE).is_none_or(|value| value != "0") {
         scifs_client::sys::allow_user_mode_only();
@@ -434,8 +434,4 @@ fn futex_wait(
 
 fn futex_wake(_: &mut Env<'_>, _: JClass<'_>, word: jlong) -> Outcome<jboolean> {
     Ok(or_fail(attachment().context.wake(word as usize, 1)) > 0)
-}
-
-fn has_bad_address(_: EnvUnowned<'_>, _: JClass<'_>) -> jboolean {
-    std::io::Error::last_os_error().raw_os_error() == Some(libc::EFAULT)
 }

@@ -7,6 +7,7 @@ import java.util.concurrent.ConcurrentHashMap;
 import java.util.function.Predicate;
 import scifs.jvm.job.Job;
 import scifs.jvm.job.Node;
+import scifs.jvm.runtime.barrier.NativeMonitors;
 import scifs.jvm.runtime.heap.ServiceThread;
 import scifs.jvm.runtime.monitor.Handovers;
 import scifs.jvm.runtime.monitor.SharedMonitors;
@@ -82,7 +83,9 @@ final class Lines {
     Line outer = SERVED.get();
     SERVED.set(line);
     Predicate<Object> outerLender = SharedMonitors.setLender(new Lender(line.peer));
+    int nativeMonitors = NativeMonitors.count();
     request.run();
+    NativeMonitors.requireNoneAdded(nativeMonitors);
     SharedMonitors.setLender(outerLender);
     SERVED.set(outer);
   }

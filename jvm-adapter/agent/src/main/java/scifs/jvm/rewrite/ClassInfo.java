@@ -234,7 +234,7 @@ public final class ClassInfo {
         return null;
       }
       boolean takesArray = Guards.takesArray(name, descriptor, isNative);
-      // The application's native methods get a wrapper, which lends their arguments.
+      // The application's native code gets its barriers from the hooks of the JNI functions.
       if (isJdk && isNative && takesArray) {
         guarded.add(method + descriptor);
       }

@@ -47,7 +47,7 @@ public final class Names {
   public static final String RECIPES = RUNTIME + "symbol/Recipes";
   public static final String ARRAY_COPIES = RUNTIME + "barrier/ArrayCopies";
   public static final String ELEMENTS = RUNTIME + "barrier/Elements";
-  public static final String NATIVE_LOANS = RUNTIME + "barrier/NativeLoans";
+  public static final String NATIVE_ACCESS = RUNTIME + "barrier/NativeAccess";
   public static final String EPOCHS = RUNTIME + "monitor/Epochs";
   static final String PAGED = RUNTIME + "barrier/Paged";
   static final String VOLATILES = RUNTIME + "barrier/Volatiles";

@@ -5,15 +5,9 @@ import static org.objectweb.asm.Opcodes.ACC_PRIVATE;
 import static org.objectweb.asm.Opcodes.ACC_STATIC;
 import static org.objectweb.asm.Opcodes.ACC_SYNTHETIC;
 import static org.objectweb.asm.Opcodes.ACONST_NULL;
-import static org.objectweb.asm.Opcodes.ALOAD;
-import static org.objectweb.asm.Opcodes.ASTORE;
-import static org.objectweb.asm.Opcodes.DUP;
 import static org.objectweb.asm.Opcodes.INVOKESPECIAL;
 import static org.objectweb.asm.Opcodes.INVOKESTATIC;
-import static org.objectweb.asm.Opcodes.INVOKEVIRTUAL;
-import static org.objectweb.asm.Opcodes.NEW;
 
-import org.objectweb.asm.Type;
 import org.objectweb.asm.tree.MethodNode;
 
 /**
@@ -30,29 +24,14 @@ final class NativeWrappers {
   static MethodNode wrapInApplication(ClassInfo owner, MethodNode method) {
     MethodNode renamed = privateCopy(method, Names.NATIVE_PREFIX + method.name, method.desc);
     Code code = new Code(owner.name, method.access, method.name, method.desc);
-    int loans = code.firstFreeSlot();
-    code.visitTypeInsn(NEW, Names.NATIVE_LOANS);
-    code.visitInsn(DUP);
-    code.visitMethodInsn(INVOKESPECIAL, Names.NATIVE_LOANS, "<init>", "()V", false);
-    code.visitVarInsn(ASTORE, loans);
-    for (int i = 0; i < code.parameters.length; i++) {
-      if (code.parameters[i].getSort() < Type.ARRAY) {
-        code.loadParameter(i);
-        continue;
-      }
-      code.visitVarInsn(ALOAD, loans);
-      code.loadParameter(i);
-      String lend = "(Ljava/lang/Object;)Ljava/lang/Object;";
-      code.visitMethodInsn(INVOKEVIRTUAL, Names.NATIVE_LOANS, "lend", lend, false);
-      code.cast(code.parameters[i]);
-    }
+    code.runtime(Names.NATIVE_ACCESS, "beforeCall", "()V");
+    code.loadParameters(0);
     int invoke = (method.access & ACC_STATIC) != 0 ? INVOKESTATIC : INVOKESPECIAL;
     code.visitMethodInsn(invoke, owner.name, renamed.name, renamed.desc, false);
-    code.visitVarInsn(ALOAD, loans);
-    code.visitMethodInsn(INVOKEVIRTUAL, Names.NATIVE_LOANS, "writeBack", "()V", false);
+    code.runtime(Names.NATIVE_ACCESS, "afterCall", "()V");
     code.returnValue();
     install(code, method);
-    method.maxLocals = code.firstFreeSlot() + 1;
+    method.maxLocals = code.firstFreeSlot();
     new MonitorRewriter(owner, method).rewrite();
     return renamed;
   }

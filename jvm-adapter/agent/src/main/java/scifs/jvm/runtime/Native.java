@@ -139,8 +139,29 @@ public final class Native {
 
   public static native int nodeId();
 
-  /** Returns whether the last system call that failed in this thread did so with EFAULT. */
-  public static native boolean hasBadAddress();
+  /**
+   * Follows one of the application's native methods, and reports the stores that its hooks have
+   * deferred. Returns whether the last system call that failed in this thread did so with EFAULT.
+   */
+  public static native boolean finishCall();
+
+  /**
+   * Makes the JNI functions call the barriers in a class. The numbers say where an instance and an
+   * array have their address. Returns false if the probe shows that this JVM is not supported.
+   */
+  public static native boolean hookJni(
+      Class<?> barriers,
+      Class<?> sharedObject,
+      long addressOffset,
+      long hasAddress,
+      long dataBits,
+      int lengthDistance,
+      int[] probe);
+
+  /** Locks the JVM's monitor of an object, and keeps it after returning. */
+  public static native void enterMonitor(Object object);
+
+  public static native void exitMonitor(Object object);
 
   /** Reserves a range of private, zeroed memory, of which only the used pages cost anything. */
   public static native long reserve(long bytes);

@@ -166,7 +166,7 @@ class ArrayBarrierTest {
   }
 
   @Test
-  void aNativeMethodGetsALoanOfASharedArray() throws Throwable {
+  void aNativeMethodOfTheApplicationGetsTheArrayItself() throws Throwable {
     Program program =
         Program.compile(
             """
@@ -177,7 +177,7 @@ class ArrayBarrierTest {
             """);
     String renamed = Names.NATIVE_PREFIX + "hash";
     assertEquals(
-        List.of("route", "call", "<init>", "lend", renamed, "writeBack"),
+        List.of("route", "call", "beforeCall", renamed, "afterCall"),
         program.calls("Main", "hash"));
     new Sandbox(program).call("verify");
   }

@@ -87,7 +87,7 @@ public final class Exports {
   }
 
   @ForceInline
-  static boolean isOwn(Object object) {
+  public static boolean isOwn(Object object) {
     Shape shape = object instanceof SharedObject ? Shape.find(object.getClass()) : null;
     return shape != null && shape.isBound && shape.link != null && hasOwnLink(object, shape);
   }

@@ -20,7 +20,7 @@ public final class Marks {
   private static final long NAMED = 1L << 61;
 
   /** The address is in the mark word. Otherwise it is in {@code Identities}, if there is one. */
-  private static final long HAS_ADDRESS = 1L << 60;
+  public static final long HAS_ADDRESS = 1L << 60;
 
   /** The array is paged here, but another JVM has its elements and must be told about stores. */
   private static final long REPLICATED_ELSEWHERE = 1L << 59;
@@ -123,6 +123,11 @@ public final class Marks {
   public static long data(long mark) {
     // Drop the flags above the address, and everything up to the hash's two lowest bits below it.
     return ((mark << FLAG_BITS) >>> (FLAG_BITS + hashShift + 2)) << 4;
+  }
+
+  /** Returns the bits that {@link #data} uses, for native code that does the same. */
+  public static long dataBits() {
+    return (-1L >>> FLAG_BITS) & (-1L << (hashShift + 2));
   }
 
   static long address(long mark) {
