@@ -1,11 +1,19 @@
 package scifs.jvm.gateway;
 
+import java.io.FileInputStream;
 import java.io.IOException;
+import java.io.OutputStream;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.Arrays;
+import java.util.HashSet;
 import java.util.List;
+import java.util.Map;
+import java.util.Set;
+import java.util.WeakHashMap;
 import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.zip.CRC32C;
+import java.util.zip.CheckedInputStream;
 import scifs.jvm.job.Job;
 import scifs.jvm.job.Startup;
 import scifs.jvm.patch.Bridge;
@@ -55,6 +63,9 @@ public final class NativeCode {
           return false;
         }
       };
+
+  /** Identifies the files that each class loader has loaded on rank 0 only. */
+  private static final Map<ClassLoader, Set<String>> CHECKSUMS = new WeakHashMap<>();
 
   private static String[] patterns = {};
 
@@ -120,6 +131,41 @@ public final class NativeCode {
   @Intercept(value = "java/lang/Runtime.loadLibrary0", when = "isForAll")
   public static void addByName(Runtime runtime, Class<?> caller, String name) {
     add(new Library(caller, name, false));
+  }
+
+  public static boolean isForFirstOnly(Runtime runtime, Class<?> caller) {
+    return isOfApplication(caller)
+        && !IS_EVERYWHERE.get(caller)
+        && !Gateway.isRemote()
+        && !Directories.isBypassed();
+  }
+
+  /**
+   * Each JVM initializes a class with native methods, and JNA's then extracts the library to a new
+   * temporary file. The JVM would bind some methods to the second copy, which lacks the state of
+   * the first.
+   */
+  @Intercept(value = "java/lang/Runtime.load0", when = "isForFirstOnly")
+  public static void loadOnce(Runtime runtime, Class<?> caller, String path) {
+    String checksum = checksumOf(path);
+    synchronized (CHECKSUMS) {
+      Set<String> known =
+          CHECKSUMS.computeIfAbsent(caller.getClassLoader(), key -> new HashSet<>());
+      if (checksum == null || !known.contains(checksum)) {
+        Directories.bypass(() -> loadFile(runtime, caller, path));
+        known.add(checksum);
+      }
+    }
+  }
+
+  /** Returns null if the file cannot be read, which the JDK then reports. */
+  private static String checksumOf(String path) {
+    try (CheckedInputStream in = new CheckedInputStream(new FileInputStream(path), new CRC32C())) {
+      long bytes = in.transferTo(OutputStream.nullOutputStream());
+      return bytes + " " + in.getChecksum().getValue();
+    } catch (IOException e) {
+      return null;
+    }
   }
 
   @SuppressWarnings("unchecked")
