@@ -142,7 +142,9 @@ impl PageIo {
     fn start_process_fault(self: &Arc<Self>, mut fault: ProcessFault, now: Nanos) {
         let ProcessFault { range, mode, .. } = fault;
         let file = &Arc::clone(&fault.file);
-        let prediction = file.readahead().on_fault(range.page, mode, file.is_lazy());
+        // A pinned page is strict, so fetching it takes it from its writer.
+        let is_lazy = file.is_lazy() && !file.consistency().pin_run(range.page, 1).is_pinned;
+        let prediction = file.readahead().on_fault(range.page, mode, is_lazy);
         fault.expected = prediction.expected;
         // A range that includes the faulting page goes first, so that one request covers both.
         if let Some(fetch) = prediction.fetch
