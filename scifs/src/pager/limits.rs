@@ -299,5 +299,8 @@ pub(super) const DENSE_FAULTS: u32 = 12;
 /// Extents of a lazy file whose faults are counted.
 pub(super) const TRACKED_EXTENTS_MAX: usize = 4096;
 
+/// The prefetched runs that a file remembers. The pages of others are mapped like any that are present.
+pub(super) const PREFETCHED_RUNS_MAX: usize = 4096;
+
 /// The longest range that is requested at once because it was accessed before.
 pub(super) const REPEAT_PAGES_MAX: u32 = 1024;

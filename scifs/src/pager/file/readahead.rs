@@ -7,10 +7,12 @@
 //! - When a stream starts over, as in each iteration of a program, its whole range is requested together.
 //! - In a lazy file, sharing a page does not take it from its writers, so an extent with many scattered
 //!   faults is fetched entirely.
+//! - A range that a process has prefetched is mapped entirely at its first fault.
 //!
 //! A prediction only fetches pages. Mapping them for loads first, and leaving out the last one, causes a few
 //! local faults that show whether it was right.
 
+use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
 
 use rustc_hash::FxHashMap;
@@ -19,7 +21,7 @@ use super::mru::MruList;
 use crate::coherence::Mode;
 use crate::coherence::limits::EXTENT_PAGES;
 use crate::pager::limits::{
-    DENSE_FAULTS, LONG_READAHEAD_DIVISOR, LONG_READAHEAD_PAGES_MAX, READAHEAD_PAGES_MAX,
+    DENSE_FAULTS, LONG_READAHEAD_DIVISOR, LONG_READAHEAD_PAGES_MAX, PREFETCHED_RUNS_MAX, READAHEAD_PAGES_MAX,
     READAHEAD_STEP_PAGES, REPEAT_PAGES_MAX, TRACKED_EXTENTS_MAX, UPDATE_CREDIT,
 };
 
@@ -34,6 +36,14 @@ pub(crate) struct Readahead {
     extents: FxHashMap<u32, ExtentHistory>,
     /// The first pages of the holes that SEEK_HOLE has found lately.
     holes: MruList<u32>,
+    /// The runs that processes have prefetched and not used yet, by their first page. None spans extents.
+    prefetched: BTreeMap<u32, Prefetched>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Prefetched {
+    end: u32,
+    mode: Mode,
 }
 
 /// Pages to request before they are accessed.
@@ -258,8 +268,40 @@ impl Readahead {
         if extent.is_some_and(|extent| extent.was_invalidated) { UPDATE_CREDIT } else { 0 }
     }
 
+    /// Records that a process has announced an access to a range.
+    pub(crate) fn on_prefetch(&mut self, pages: RangeInclusive<u32>, mode: Mode) {
+        let mut first = *pages.start();
+        let end = pages.end().saturating_add(1);
+        while first < end {
+            if self.prefetched.len() >= PREFETCHED_RUNS_MAX {
+                self.prefetched.clear();
+            }
+            let run_end = end.min((first - first % EXTENT_PAGES).saturating_add(EXTENT_PAGES));
+            // An older run would hide the rest of this one.
+            while let Some((&older, _)) = self.prefetched.range(first..run_end).next() {
+                self.prefetched.remove(&older);
+            }
+            self.prefetched.insert(first, Prefetched { end: run_end, mode });
+            first = run_end;
+        }
+    }
+
+    /// Returns the prefetched run that a fault starts to use, if there is one.
+    fn use_prefetched(&mut self, page: u32, mode: Mode) -> Option<Range<u32>> {
+        let (&first, &run) = self.prefetched.range(..=page).next_back()?;
+        if page >= run.end || mode > run.mode {
+            return None;
+        }
+        // A later fault means that the pages have left again, and then needs the usual predictions.
+        self.prefetched.remove(&first);
+        Some(first..run.end)
+    }
+
     /// Records a fault on the fast path.
     pub(crate) fn on_fault(&mut self, page: u32, mode: Mode, is_lazy: bool) -> Prediction {
+        if let Some(run) = self.use_prefetched(page, mode) {
+            return Prediction { fetch: None, mode, expected: Some(run) };
+        }
         let is_upgrade = |stream: &Stream| mode == Mode::Write && stream.is_unwritten && stream.last == page;
         if let Some(stream) = self.streams.find(is_upgrade) {
             return stream.upgrade(page);
@@ -519,6 +561,24 @@ mod tests {
         assert_eq!(readahead.stop_at_hole(80, fetch(90, 64)), Some(fetch(90, 10)));
         assert_eq!(readahead.stop_at_hole(90, fetch(100, 64)), None);
         assert_eq!(readahead.stop_at_hole(100, fetch(110, 64)), Some(fetch(110, 64)));
+    }
+
+    #[test]
+    fn the_first_fault_in_a_prefetched_range_maps_its_part_of_the_extent() {
+        let mut readahead = Readahead::default();
+        readahead.on_prefetch(500..=519, Mode::Write);
+        let mut expected = |page, mode| readahead.on_fault(page, mode, false).expected;
+        assert_eq!(expected(505, Mode::Read), Some(500..EXTENT_PAGES));
+        assert_eq!(expected(502, Mode::Read), None);
+        assert_eq!(expected(520, Mode::Write), None);
+        assert_eq!(expected(519, Mode::Write), Some(EXTENT_PAGES..520));
+    }
+
+    #[test]
+    fn a_store_does_not_map_a_range_that_was_prefetched_for_loads() {
+        let mut readahead = Readahead::default();
+        readahead.on_prefetch(10..=19, Mode::Read);
+        assert_eq!(readahead.on_fault(12, Mode::Write, true).expected, None);
     }
 
     #[test]

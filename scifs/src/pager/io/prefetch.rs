@@ -95,6 +95,7 @@ impl Prefetch {
                 return;
             }
             room -= last - first + 1;
+            self.file.readahead().on_prefetch(first..=last, mode);
             let window = Arc::clone(&window);
             let done = Box::new(move |result: Result<(), _>, _| {
                 if let Err(error) = result {
