@@ -8,6 +8,7 @@ import scifs.jvm.patch.Redirect;
 import scifs.jvm.runtime.Native;
 import scifs.jvm.runtime.mirror.Coherence;
 import scifs.jvm.runtime.mirror.Peers;
+import scifs.jvm.runtime.monitor.ThreadContext;
 
 /**
  * Exchanges changes with other JVMs where a program waits for a plain store to become visible. The
@@ -58,7 +59,7 @@ public final class Polling {
     long now = System.nanoTime();
     if (now - lastCall > LOOP_GAP_NANOS || now - lastExchange > INTERVAL_NANOS) {
       publishUnlessCostly();
-      Coherence.catchUpWithFlags(false);
+      Coherence.catchUpWithFlags(0);
       now = System.nanoTime();
       lastExchange = now;
     }
@@ -94,12 +95,18 @@ public final class Polling {
 
   @OnEntry({"java/lang/Thread.sleep(JI)", "java/lang/Thread.sleep(Ljava/time/Duration;) since 19"})
   public static void beforeSleeping() {
-    publishUnlessCostly();
+    if (Peers.exist()) {
+      publishUnlessCostly();
+      ThreadContext.of(Thread.currentThread()).sleepStart = System.nanoTime();
+    }
   }
 
   @OnReturn({"java/lang/Thread.sleep(JI)", "java/lang/Thread.sleep(Ljava/time/Duration;) since 19"})
   public static void afterSleeping() {
-    Coherence.catchUpWithFlags(true);
+    if (Peers.exist()) {
+      long start = ThreadContext.of(Thread.currentThread()).sleepStart;
+      Coherence.catchUpWithFlags(System.nanoTime() - start);
+    }
   }
 
   @Redirect(

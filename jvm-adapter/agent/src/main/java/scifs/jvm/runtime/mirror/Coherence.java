@@ -7,6 +7,7 @@ import jdk.internal.vm.annotation.ForceInline;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.heap.Stamps;
 import scifs.jvm.runtime.monitor.Epochs;
+import scifs.jvm.runtime.monitor.ThreadContext;
 import scifs.jvm.runtime.monitor.Visibility;
 
 /**
@@ -44,7 +45,9 @@ public final class Coherence {
 
     @Override
     protected void publish() {
-      Coherence.publish();
+      if (shouldPublish()) {
+        publishForWaiter();
+      }
     }
 
     @Override
@@ -108,7 +111,16 @@ public final class Coherence {
     if (isSatisfied(stamp)) {
       return;
     }
-    long start = System.nanoTime();
+    Stalls.beginSynchronizing();
+    try {
+      catchUpWithStamp(object, stamp);
+    } finally {
+      Stalls.endSynchronizing();
+    }
+    Contention.note(object);
+  }
+
+  private static void catchUpWithStamp(long object, long stamp) {
     if (stamp < 0) {
       Requests.askForPublication(Stamps.rankOf(stamp), Stamps.epochOf(stamp), object);
     }
@@ -123,9 +135,7 @@ public final class Coherence {
       if (stamp < 0) {
         fulfilled[Stamps.rankOf(stamp)] = Math.max(epoch, Stamps.epochOf(stamp));
       }
-      Stalls.afterAcquire(start);
     }
-    Contention.note(object);
   }
 
   /** Refreshes the mirrors with everything that has been published. */
@@ -141,12 +151,17 @@ public final class Coherence {
    * Serves a thread that may be polling a plain field. MALLET, for one, waits like that for its
    * workers, and then expects to see everything that they have stored before the flag.
    */
-  public static void catchUpWithFlags(boolean hasSlept) {
+  public static void catchUpWithFlags(long sleptNanos) {
     if (!Peers.exist() || Thread.holdsLock(Heap.LOCK)) {
       return;
     }
+    ThreadContext context = ThreadContext.of(Thread.currentThread());
+    if (sleptNanos > 0 && context.hasReleased) {
+      context.hasReleased = false;
+      Requests.awaitHandover(sleptNanos);
+    }
     for (int other = 0; other < Peers.answering(); other++) {
-      if (other != Peers.rank() && hasSlept) {
+      if (other != Peers.rank() && sleptNanos > 0) {
         Requests.awaitFlags(other);
       } else if (other != Peers.rank()) {
         Requests.askForFlags(other);
@@ -195,6 +210,7 @@ public final class Coherence {
     if (Thread.holdsLock(Heap.LOCK)) {
       return;
     }
+    ThreadContext.of(Thread.currentThread()).hasReleased = true;
     while (true) {
       // The new stamp must stand for everything that the old one does.
       long old = Stamps.at(object);
@@ -204,7 +220,7 @@ public final class Coherence {
         stamp = Refreshes.applied();
       } else if (Peers.isLasting() || Contention.isLikely(object)) {
         Contention.countRelease(object);
-        Publication.run();
+        publishForWaiter();
         stamp = Refreshes.applied();
       } else {
         stamp = nextPromise();
@@ -215,12 +231,25 @@ public final class Coherence {
     }
   }
 
+  private static void publishForWaiter() {
+    Stalls.beginSynchronizing();
+    try {
+      Publication.run();
+    } finally {
+      Stalls.endSynchronizing();
+    }
+  }
+
   /** Writes this JVM's changes to the heap, if another JVM can need them. */
   public static void publish() {
-    Epochs.poll();
-    if (Peers.exist() && Changes.mayBeUnpublished() && !Thread.holdsLock(Heap.LOCK)) {
+    if (shouldPublish()) {
       Publication.run();
     }
+  }
+
+  private static boolean shouldPublish() {
+    Epochs.poll();
+    return Peers.exist() && Changes.mayBeUnpublished() && !Thread.holdsLock(Heap.LOCK);
   }
 
   /** Precedes the attempts of {@link #beginDirectStore}. */

@@ -51,18 +51,18 @@ final class Publisher implements Runnable {
     if (kind == Kind.STOP) {
       return false;
     }
-    long object = U.getLongUnaligned(message, Jdk.ARRAY_BASE + PAYLOAD + Requests.OBJECT);
+    long operand = U.getLongUnaligned(message, Jdk.ARRAY_BASE + PAYLOAD + Requests.OPERAND);
     long page = U.getLongUnaligned(message, Jdk.ARRAY_BASE + PAYLOAD + Requests.PARKER_PAGE);
     boolean isGranted;
     try {
-      isGranted = serve(kind, object);
+      isGranted = serve(kind, operand);
     } catch (OutOfMemoryError e) {
       isGranted = false;
     }
     long number = U.getLongUnaligned(message, Jdk.ARRAY_BASE + PAYLOAD + Requests.NUMBER);
     if (isGranted) {
-      // The heap itself shows whether any other kind of request has been served.
-      Parker.answer(page, kind == Kind.PUBLISH_FLAGS ? number : 0);
+      // The heap itself shows whether these kinds of request have been served.
+      Parker.answer(page, kind == Kind.SHARE || kind == Kind.PUBLISH ? 0 : number);
     } else {
       Parker.answer(page, -number);
     }
@@ -70,14 +70,17 @@ final class Publisher implements Runnable {
   }
 
   /** Returns false if a thread that would set a flag may be stalled. */
-  private static boolean serve(Kind kind, long address) {
+  private static boolean serve(Kind kind, long operand) {
+    if (kind == Kind.CONFIRM_QUIET) {
+      return Stalls.isQuietFor(operand);
+    }
     Object requested = null;
     synchronized (Heap.LOCK) {
       if (kind == Kind.SHARE) {
-        requested = Mirrors.find(address);
-        Naming.wantRequested(address);
+        requested = Mirrors.find(operand);
+        Naming.wantRequested(operand);
       } else if (kind == Kind.PUBLISH) {
-        Contention.note(address);
+        Contention.note(operand);
       } else if (!hasChangedFlag()) {
         return !Stalls.isStalled();
       }

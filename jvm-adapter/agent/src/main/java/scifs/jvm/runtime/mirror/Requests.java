@@ -23,8 +23,15 @@ final class Requests {
   private static final int STALL_DEBT_PER_WAIT = 10;
   private static final long STALL_POLL_NANOS = 5_000_000;
 
-  /** A race on this only changes how long threads sleep. */
+  /** A thread that has acquired a task starts it within this time, even on a busy machine. */
+  private static final long HANDOVER_GAP_NANOS = 20_000_000;
+
+  /** A handover may prolong a sleep by this many times its length, and at most by the patience. */
+  private static final int HANDOVER_PER_SLEEP = 50;
+
+  // A race on these only changes how long threads sleep.
   private static volatile long debtPaidAt = System.nanoTime();
+  private static volatile long awaitsHandoversFrom = debtPaidAt;
 
   enum Kind {
     /** Share the object. */
@@ -33,11 +40,13 @@ final class Requests {
     PUBLISH,
     /** Publish if a boolean field has changed. */
     PUBLISH_FLAGS,
+    /** Confirm that no thread has synchronized with another JVM for this many nanoseconds. */
+    CONFIRM_QUIET,
     STOP
   }
 
   // The offsets in a request.
-  static final int OBJECT = 0;
+  static final int OPERAND = 0;
   static final int PARKER_PAGE = 8;
   static final int NUMBER = 16;
   static final int KIND = 24;
@@ -87,9 +96,13 @@ final class Requests {
 
   /** Returns false if the other JVM is stalled, has not started yet, or has found the heap full. */
   static boolean askForFlags(int rank) {
+    return isGranted(rank, Kind.PUBLISH_FLAGS, 0);
+  }
+
+  private static boolean isGranted(int rank, Kind kind, long operand) {
     long number = NUMBERS.incrementAndGet();
     long start = System.nanoTime();
-    if (!send(rank, Kind.PUBLISH_FLAGS, 0, number)) {
+    if (!send(rank, kind, operand, number)) {
       return false;
     }
     long verdict;
@@ -117,14 +130,47 @@ final class Requests {
     }
   }
 
+  /**
+   * Prolongs the sleep of a thread that may have handed over a task, until the JVMs have stopped
+   * synchronizing. If they do not stop, no thread waits for that again for a while.
+   */
+  static void awaitHandover(long sleptNanos) {
+    long start = System.nanoTime();
+    if (sleptNanos >= PATIENCE_NANOS || start - awaitsHandoversFrom < 0) {
+      return;
+    }
+    long limit = Math.min(PATIENCE_NANOS, HANDOVER_PER_SLEEP * sleptNanos);
+    while (!areAllQuiet(Math.min(sleptNanos, HANDOVER_GAP_NANOS))) {
+      long now = System.nanoTime();
+      if (now - start > limit) {
+        awaitsHandoversFrom = now + STALL_DEBT_PER_WAIT * limit;
+        return;
+      }
+      Parker.awaitAnswer(ownPage(), Math.min(sleptNanos, STALL_POLL_NANOS));
+    }
+  }
+
+  private static boolean areAllQuiet(long nanos) {
+    for (int rank = 0; rank < Peers.answering(); rank++) {
+      boolean isQuiet =
+          rank == Peers.rank()
+              ? Stalls.isQuietFor(nanos)
+              : isGranted(rank, Kind.CONFIRM_QUIET, nanos);
+      if (!isQuiet) {
+        return false;
+      }
+    }
+    return true;
+  }
+
   private static long ownPage() {
     return ThreadContext.of(Thread.currentThread()).page();
   }
 
   /** Returns whether there is a receiver. */
-  static boolean send(int rank, Kind kind, long object, long number) {
+  static boolean send(int rank, Kind kind, long operand, long number) {
     byte[] payload = new byte[KIND + 1];
-    U.putLong(payload, Jdk.ARRAY_BASE + OBJECT, object);
+    U.putLong(payload, Jdk.ARRAY_BASE + OPERAND, operand);
     U.putLong(payload, Jdk.ARRAY_BASE + PARKER_PAGE, kind == Kind.STOP ? 0 : ownPage());
     U.putLong(payload, Jdk.ARRAY_BASE + NUMBER, number);
     payload[KIND] = (byte) kind.ordinal();

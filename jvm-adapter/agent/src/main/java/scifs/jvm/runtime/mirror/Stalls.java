@@ -8,7 +8,7 @@ import java.util.concurrent.atomic.AtomicInteger;
  * <p>Programs assume that a thread has started its task after a short sleep. MALLET, for one, takes
  * a worker that has not started for one that has finished. The first task in a JVM waits for
  * classes and objects far longer than that, so a sleep in another JVM lasts until the stall is
- * over.
+ * over. The same goes for a later task, whose thread first has to acquire its input.
  */
 public final class Stalls {
   /** Waiting counts as a stall for this long after another JVM has started a thread here. */
@@ -17,14 +17,15 @@ public final class Stalls {
   /** A starting thread runs at most this long between two classes, even on a busy machine. */
   private static final long CLASS_GAP_NANOS = 150_000_000;
 
-  /** After a refresh that has taken this long, a thread gets as long again to go on. */
-  private static final long REFRESH_NANOS = 10_000_000;
-
   private static final AtomicInteger WAITING = new AtomicInteger();
+
+  /** Counts the threads that are in an acquire or a release that involves another JVM. */
+  private static final AtomicInteger SYNCHRONIZING = new AtomicInteger();
 
   // A race on these only changes how long other JVMs sleep.
   private static volatile long startingUntil = System.nanoTime();
   private static volatile long stalledUntil = startingUntil;
+  private static volatile long synchronizedAt = startingUntil;
 
   private Stalls() {}
 
@@ -50,11 +51,18 @@ public final class Stalls {
     }
   }
 
-  static void afterAcquire(long start) {
-    long now = System.nanoTime();
-    if (now - start > REFRESH_NANOS && now + REFRESH_NANOS - stalledUntil > 0) {
-      stalledUntil = now + REFRESH_NANOS;
-    }
+  static void beginSynchronizing() {
+    SYNCHRONIZING.incrementAndGet();
+  }
+
+  static void endSynchronizing() {
+    synchronizedAt = System.nanoTime();
+    SYNCHRONIZING.decrementAndGet();
+  }
+
+  /** Returns whether no thread has synchronized with another JVM for this long. */
+  static boolean isQuietFor(long nanos) {
+    return SYNCHRONIZING.get() == 0 && System.nanoTime() - synchronizedAt >= nanos;
   }
 
   static boolean isStalled() {

@@ -62,6 +62,12 @@ public final class ThreadContext {
   /** The thread has been started without being shared. The heap's lock guards this. */
   public boolean isStarting;
 
+  /** The thread has left something for another JVM to acquire since it has last slept. */
+  public boolean hasReleased;
+
+  /** When the thread has started its latest sleep. */
+  public long sleepStart;
+
   /** The job must not end before this thread does. */
   public volatile boolean isCounted;
 
