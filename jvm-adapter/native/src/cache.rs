@@ -1,5 +1,5 @@
-//! The files of the class cache. They are read here because Java's file classes would load further classes,
-//! and name the files of rank 0.
+//! The files of the class cache, and those that record chatty threads. They are read here because Java's file
+//! classes would load further classes, and name the files of rank 0.
 //!
 //! A file has a checksum of the input and the output, followed by the output. The checksum also rejects a
 //! file that a crash has left incomplete.

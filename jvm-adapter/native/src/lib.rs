@@ -278,7 +278,7 @@ fn save_cached<'l>(
         return Ok(JString::null());
     };
     let warning = format!(
-        "scifs: cannot write to {}: {error}; programs start slowly until you make room there or set \
+        "scifs: cannot write to {}: {error}; later runs are slower until you make room there or set \
          XDG_CACHE_HOME",
         directory.try_to_string(env)?
     );

@@ -1,10 +1,10 @@
 //! The native methods for the private memory and the threads of this process.
 
 use jni::objects::JClass;
-use jni::sys::jlong;
+use jni::sys::{jint, jlong};
 use jni::{Env, NativeMethod, native_method};
 use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap_anonymous};
-use rustix::thread::{MembarrierCommand, membarrier};
+use rustix::thread::{MembarrierCommand, gettid, membarrier};
 
 use crate::Outcome;
 use crate::failure::fail;
@@ -13,6 +13,9 @@ export! {
     fn reserve(bytes: jlong) -> jlong;
     fn discard(address: jlong, bytes: jlong);
     fn fence_all_threads();
+    fn kernel_thread_id() -> jint;
+    fn thread_cpu_nanos(thread: jint) -> jlong;
+    fn thread_sleeps(thread: jint) -> jlong;
 }
 
 fn reserve(_: &mut Env<'_>, _: JClass<'_>, bytes: jlong) -> Outcome<jlong> {
@@ -52,4 +55,39 @@ fn fence_all_threads(_: &mut Env<'_>, _: JClass<'_>) -> Outcome<()> {
         ));
     }
     Ok(())
+}
+
+fn kernel_thread_id(_: &mut Env<'_>, _: JClass<'_>) -> Outcome<jint> {
+    Ok(gettid().as_raw_nonzero().get())
+}
+
+fn thread_cpu_nanos(_: &mut Env<'_>, _: JClass<'_>, thread: jint) -> Outcome<jlong> {
+    // This is how pthread_getcpuclockid(3) derives a thread's clock from its ID.
+    const THREAD_SCHEDULER_CLOCK: libc::clockid_t = 6;
+    let clock = (!thread << 3) | THREAD_SCHEDULER_CLOCK;
+    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    // The call only fails if the thread has ended, which the caller rules out.
+    // SAFETY: the pointer refers to a `timespec` that may be written.
+    unsafe { libc::clock_gettime(clock, &raw mut time) };
+    Ok(time.tv_sec * 1_000_000_000 + time.tv_nsec)
+}
+
+/// Returns zero without /proc. Threads then seem to compute, and are spread as if nothing had been learned.
+fn thread_sleeps(_: &mut Env<'_>, _: JClass<'_>, thread: jint) -> Outcome<jlong> {
+    Ok(count_sleeps(thread).unwrap_or(0))
+}
+
+fn count_sleeps(thread: jint) -> Option<jlong> {
+    /// The position of `majflt` among the fields that follow the name in proc_pid_stat(5).
+    const MAJOR_FAULTS: usize = 9;
+    let read = |file: &str| {
+        let bytes = std::fs::read(format!("/proc/self/task/{thread}/{file}")).ok()?;
+        // The kernel may have cut the thread's name in the middle of a character.
+        Some(String::from_utf8_lossy(&bytes).into_owned())
+    };
+    let status = read("status")?;
+    let switches = status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"))?;
+    let stat = read("stat")?;
+    let faults = stat.rsplit_once(')')?.1.split_whitespace().nth(MAJOR_FAULTS)?;
+    Some((switches.trim().parse::<jlong>().ok()? - faults.parse::<jlong>().ok()?).max(0))
 }

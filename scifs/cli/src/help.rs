@@ -164,6 +164,7 @@ SCIFS_PRELOAD      overrides the path of the library that scifs exec preloads
 SCIFS_NBD_PLUGIN   overrides the path of the nbdkit plugin that scifs nbd loads (libscifs_nbd.so)
 SCIFS_JVM_JAR      overrides the path of the agent that scifs java loads (scifs-jvm.jar)
 SCIFS_JVM_LIBRARY  overrides the path of the agent's native library (libscifs_jvm.so)
+SCIFS_JVM_LEARN    0 stops scifs java from keeping chatty threads on rank 0
 JAVA_HOME          the JDK that scifs java uses (default: that of java in PATH)
 NOTIFY_SOCKET      the socket for systemd readiness and shutdown notifications";
 
@@ -171,4 +172,4 @@ pub(crate) const FILES: &str = "\
 /var/lib/scifs/secret the default secret (in ~/.local/state/scifs for non-root users)
 /run/scifs/NAME.sock  a node's control socket (in $XDG_RUNTIME_DIR/scifs for non-root users)
 /run/scifs/NAME.log   a background node's log, if syslog and the journal are unavailable
-~/.cache/scifs/jvm    the instrumented class libraries of scifs java (or in $XDG_CACHE_HOME)";
+~/.cache/scifs/jvm    instrumented classes and thread placements of scifs java (or in $XDG_CACHE_HOME)";

@@ -59,6 +59,8 @@ impl Fixture {
             line.split(' ').map(|word| if word == "scifs" { env!("CARGO_BIN_EXE_scifs") } else { word });
         command.arg("--default-signal").args(words).current_dir(&self.0.dir).process_group(0);
         command.env("SCIFS_RUNTIME_DIR", self.0.runtime()).env("TMPDIR", self.0.path("tmp"));
+        // Some programs are chatty on purpose, and must stay spread.
+        command.env("SCIFS_JVM_LEARN", "0");
         command
             .env("CLASSPATH", "classes")
             .stdin(Stdio::piped())

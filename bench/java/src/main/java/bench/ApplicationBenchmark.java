@@ -197,6 +197,8 @@ final class ApplicationBenchmark {
             .redirectOutput(directory.resolve(Output.STDOUT).toFile())
             .redirectError(directory.resolve(Output.STDERR).toFile());
     builder.environment().put("JAVA_HOME", System.getProperty("java.home"));
+    // Each round must spread its threads alike, even if they are chatty.
+    builder.environment().put("SCIFS_JVM_LEARN", "0");
     long start = System.nanoTime();
     Process process = builder.start();
     process.getOutputStream().close();

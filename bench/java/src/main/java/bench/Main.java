@@ -254,6 +254,8 @@ public final class Main {
     ProcessBuilder builder =
         new ProcessBuilder(command).redirectError(ProcessBuilder.Redirect.INHERIT);
     builder.environment().put("JAVA_HOME", System.getProperty("java.home"));
+    // Each round must spread its threads alike, even if they are chatty.
+    builder.environment().put("SCIFS_JVM_LEARN", "0");
     return builder;
   }
 

@@ -14,15 +14,26 @@ import java.util.Arrays;
 import java.util.List;
 import java.util.Set;
 import java.util.concurrent.TimeUnit;
+import java.util.function.Function;
 import java.util.stream.Collectors;
 import java.util.stream.Stream;
 
-/** A child process with captured output and a timeout. Closing it ends all of its processes. */
+/**
+ * A child process with captured output and a timeout. Closing it ends all of its processes. Many
+ * tests are chatty on purpose, so its jobs do not learn to keep such threads on rank 0.
+ */
 final class Job implements AutoCloseable {
   /** Whether to run every combination instead of a covering selection. */
   static final boolean FULL = "1".equals(System.getenv("SCIFS_FULL"));
 
   static final String CLASS_PATH = System.getProperty("java.class.path");
+
+  /** The directory of the images. */
+  static final Path CACHE =
+      Path.of(
+          System.getenv()
+              .getOrDefault("XDG_CACHE_HOME", System.getProperty("user.home") + "/.cache"),
+          "scifs/jvm");
 
   /** The prefix of a command. A child of a JVM would start with SIGQUIT blocked. */
   static final List<String> UNBLOCK_SIGNALS = List.of("env", "--default-signal");
@@ -95,6 +106,7 @@ final class Job implements AutoCloseable {
             .redirectOutput(directory.resolve("out").toFile())
             .redirectError(directory.resolve("err").toFile());
     builder.environment().put("JAVA_HOME", jdk.home().toString());
+    builder.environment().put("SCIFS_JVM_LEARN", "0");
     process = builder.start();
   }
 
@@ -136,21 +148,33 @@ final class Job implements AutoCloseable {
 
   /** Returns the JVM of a launcher that runs one rank. */
   ProcessHandle jvm() {
+    return jvms().get(0);
+  }
+
+  List<ProcessHandle> jvms() {
     return process
         .children()
         .filter(child -> child.info().command().orElse("").endsWith("/java"))
-        .findFirst()
-        .orElseThrow();
+        .toList();
   }
 
   /** Waits until the standard output contains a text, and returns all of it. */
   String awaitOutput(String text) throws InterruptedException {
+    return awaitText(Result::out, text);
+  }
+
+  void awaitError(String text) throws InterruptedException {
+    awaitText(Result::err, text);
+  }
+
+  private String awaitText(Function<Result, String> stream, String text)
+      throws InterruptedException {
     long deadline = System.nanoTime() + TimeUnit.SECONDS.toNanos(TIMEOUT_SECONDS);
     while (true) {
       boolean exited = process.waitFor(POLL_MILLIS, TimeUnit.MILLISECONDS);
       Result result = soFar();
-      if (result.out().contains(text)) {
-        return result.out();
+      if (stream.apply(result).contains(text)) {
+        return stream.apply(result);
       } else if (exited || System.nanoTime() > deadline) {
         return fail("the output lacks \"" + text + "\": " + result);
       }

@@ -116,10 +116,8 @@ final class Machines {
     for (Jdk jdk : Jdk.ALL) {
       Job.distributed(jdk, 1, "-version").assertExit(0);
     }
-    String cache =
-        System.getenv().getOrDefault("XDG_CACHE_HOME", System.getProperty("user.home") + "/.cache");
-    if (Files.exists(Path.of(cache, "scifs"))) {
-      files.put("home/.cache/scifs/jvm", Path.of(cache, "scifs/jvm"));
+    if (Files.exists(Job.CACHE)) {
+      files.put("home/.cache/scifs/jvm", Job.CACHE);
     }
     return files;
   }
@@ -151,7 +149,7 @@ final class Machines {
         Job.UNBLOCK_SIGNALS,
         List.of("env", "--ignore-environment", "--chdir=/tmp"),
         List.of("PATH=/usr/bin:/bin", "HOME=/mnt/home", "SCIFS_RUNTIME_DIR=/tmp/run"),
-        "JAVA_HOME=" + jdk.home(),
+        List.of("JAVA_HOME=" + jdk.home(), "SCIFS_JVM_LEARN=0"),
         List.of(command));
   }
 

@@ -1,5 +1,6 @@
 package scifs.jvm.gateway;
 
+import scifs.jvm.job.Chatter;
 import scifs.jvm.job.Job;
 import scifs.jvm.job.Node;
 
@@ -34,6 +35,7 @@ public final class Gateway {
     if (isRemote()) {
       return to(Job.first());
     }
+    Chatter.countHandover();
     Descriptors.writeDeferred();
     return null;
   }

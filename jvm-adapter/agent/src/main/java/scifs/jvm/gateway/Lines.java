@@ -11,6 +11,7 @@ import scifs.jvm.runtime.barrier.NativeMonitors;
 import scifs.jvm.runtime.heap.ServiceThread;
 import scifs.jvm.runtime.monitor.Handovers;
 import scifs.jvm.runtime.monitor.SharedMonitors;
+import scifs.jvm.runtime.monitor.ThreadContext;
 import scifs.jvm.runtime.symbol.Stubs;
 
 /** Finds a {@link Line} for each call. There are as many as there have been concurrent calls. */
@@ -51,6 +52,7 @@ final class Lines {
               + " works only in the job that created it; create it again in this job");
     }
     callee.countForwarded(rank);
+    ThreadContext.ownActivity().countExchange();
     Line line = takeIdle(rank);
     if (line == null) {
       line = new Line(node);

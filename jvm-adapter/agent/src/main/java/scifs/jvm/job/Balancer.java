@@ -4,7 +4,7 @@ import java.util.HashMap;
 import java.util.Map;
 
 /**
- * Spreads threads evenly. The threads of one <em>site</em>, such as a loop or a pool, usually run
+ * Spreads threads evenly. The threads of one <em>group</em>, such as a loop or a pool, usually run
  * at the same time, so their balance matters more than that of all threads.
  */
 final class Balancer {
@@ -14,7 +14,8 @@ final class Balancer {
   }
 
   private final Count[] total;
-  private final Map<String, Count[]> bySite = new HashMap<>();
+  private final Map<String, Count[]> byGroup = new HashMap<>();
+  private final Map<String, String> origins = new HashMap<>();
   private int lastRank;
   private boolean hasLeftFirstRank;
 
@@ -34,28 +35,28 @@ final class Balancer {
    * Counts a thread on the required rank, or on the least loaded one if that is -1. Returns the
    * rank.
    */
-  synchronized int add(String site, int required) {
-    if (!bySite.containsKey(site)) {
-      bySite.put(site, newCounts(total.length));
+  synchronized int add(String group, int required) {
+    if (!byGroup.containsKey(group)) {
+      byGroup.put(group, newCounts(total.length));
     }
-    Count[] ofSite = bySite.get(site);
+    Count[] ofGroup = byGroup.get(group);
     int rank = required;
     if (rank < 0) {
-      rank = leastLoaded(ofSite);
+      rank = leastLoaded(ofGroup);
       lastRank = rank;
     }
-    ofSite[rank].threads++;
+    ofGroup[rank].threads++;
     total[rank].threads++;
     hasLeftFirstRank |= rank > 0;
     return rank;
   }
 
   /** Ranks with the same load take turns. */
-  private int leastLoaded(Count[] ofSite) {
+  private int leastLoaded(Count[] ofGroup) {
     int best = (lastRank + 1) % total.length;
     for (int step = 2; step <= total.length; step++) {
       int rank = (lastRank + step) % total.length;
-      int difference = ofSite[rank].threads - ofSite[best].threads;
+      int difference = ofGroup[rank].threads - ofGroup[best].threads;
       if (difference < 0 || (difference == 0 && total[rank].threads < total[best].threads)) {
         best = rank;
       }
@@ -63,16 +64,26 @@ final class Balancer {
     return best;
   }
 
-  synchronized void remove(String site, int rank) {
-    Count[] ofSite = bySite.get(site);
-    ofSite[rank].threads--;
+  synchronized void remove(String group, int rank) {
+    Count[] ofGroup = byGroup.get(group);
+    ofGroup[rank].threads--;
     total[rank].threads--;
-    for (Count count : ofSite) {
+    for (Count count : ofGroup) {
       if (count.threads > 0) {
         return;
       }
     }
-    bySite.remove(site);
+    byGroup.remove(group);
+    origins.remove(group);
+  }
+
+  /**
+   * Returns the code that has started the first thread of a group that has threads. It tells pools
+   * apart in all runs, which their numbers do not.
+   */
+  synchronized String firstOrigin(String group, String origin) {
+    origins.putIfAbsent(group, origin);
+    return origins.get(group);
   }
 
   /** Returns whether there are several threads, and none has run outside of rank 0. */

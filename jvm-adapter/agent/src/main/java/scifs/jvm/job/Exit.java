@@ -82,6 +82,7 @@ public final class Exit {
     }
     if (Job.rank() == 0) {
       PlacementRule.warnAboutUnused();
+      Chatter.finish();
       Job.current().console.finish();
       Job.current().unbind();
       Coherence.publish();

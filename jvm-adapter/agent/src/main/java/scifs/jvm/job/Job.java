@@ -29,6 +29,12 @@ public final class Job {
   final ThreadTable threads = new ThreadTable();
   final Environment environment = new Environment();
 
+  /** The job looks for chatty threads, and applies what earlier runs have found. */
+  final boolean isLearning;
+
+  /** The sites whose threads start on rank 0, or null if the job does not learn. */
+  volatile String[] keptSites;
+
   /** Orders the changes of the JDK's settings, which each JVM applies to its own copy. */
   final Object settingsLock = new Object();
 
@@ -41,10 +47,12 @@ public final class Job {
   private final Map<String, Object> singletons = new HashMap<>();
   private int joined;
 
-  private Job(String name, int size, String placement) {
+  private Job(String name, int size, String placement, String image) {
     this.name = name;
     balancer = new Balancer(size);
     rules = PlacementRule.parse(placement);
+    isLearning = size > 1 && !"0".equals(System.getenv("SCIFS_JVM_LEARN"));
+    keptSites = isLearning ? Verdicts.load(image) : null;
     nodes = new Node[size];
     for (int i = 0; i < size; i++) {
       nodes[i] = new Node();
@@ -52,13 +60,13 @@ public final class Job {
   }
 
   /** Creates the job on rank 0, or waits until that has happened. */
-  static void join(String id, int ownRank, int ownSize) throws InterruptedException {
+  static void join(String id, int ownRank, int ownSize, String image) throws InterruptedException {
     hasLastingHeap = Boolean.parseBoolean(Startup.take("scifs.lastingHeap", "false"));
     Services.start(ownRank, ownSize, hasLastingHeap);
     Checkpoints.initialize();
     String name = "java job " + id;
     String placement = Startup.take("scifs.place", "");
-    Job job = ownRank == 0 ? new Job(name, ownSize, placement) : null;
+    Job job = ownRank == 0 ? new Job(name, ownSize, placement, image) : null;
     if (job != null) {
       NamedObjects.bind(name, job, true);
     }

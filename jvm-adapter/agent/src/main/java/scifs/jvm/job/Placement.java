@@ -1,5 +1,6 @@
 package scifs.jvm.job;
 
+import java.util.Arrays;
 import java.util.List;
 import java.util.concurrent.ForkJoinWorkerThread;
 import scifs.jvm.runtime.heap.ServiceThread;
@@ -23,20 +24,44 @@ final class Placement {
           "jdk.internal.vm.",
           "scifs.jvm.");
 
+  /** This many callers tell pools apart, even if one method of the program creates them all. */
+  private static final int POOL_CALLERS = 3;
+
   private Placement() {}
 
-  /** A thread's rank, and the site for which the {@link Balancer} has counted it. */
+  /** A thread's rank, and the group in which the {@link Balancer} has counted it. */
   static final class Seat {
-    final String site;
-    final int rank;
+    private final String group;
 
-    private Seat(String site, int required) {
-      this.site = site;
-      this.rank = Job.current().balancer.add(site, required);
+    /** Keeping a thread does not change this, so that the other threads get their usual ranks. */
+    private final int countedRank;
+
+    /** Null unless the thread is watched for chatter. */
+    private String site;
+
+    private boolean isKept;
+
+    private Seat(String group, int required) {
+      this.group = group;
+      this.countedRank = Job.current().balancer.add(group, required);
+    }
+
+    int rank() {
+      return isKept ? 0 : countedRank;
+    }
+
+    /** Is called in the thread's own JVM. */
+    void beforeLaunch(Thread thread) {
+      if (isKept) {
+        Verdicts.noteKept(site);
+      }
+      if (site != null) {
+        Chatter.watch(thread, site, isKept);
+      }
     }
 
     void release() {
-      Job.current().balancer.remove(site, rank);
+      Job.current().balancer.remove(group, countedRank);
     }
   }
 
@@ -65,23 +90,36 @@ final class Placement {
     if (!isApplication && !isOfPool) {
       return new Seat("", Job.rank());
     }
-    String site = isOfPool || caller == null ? withoutNumber(thread.getName()) : caller.toString();
+    boolean isWorker = isOfPool || caller == null;
+    String group = isWorker ? withoutNumber(thread.getName()) : caller.toString();
     PlacementRule rule = PlacementRule.find(thread.getName());
     if (rule != null) {
-      return new Seat(site, rule.rank);
+      return new Seat(group, rule.rank);
     }
     // Another JVM could not use an instance of a class whose initializer waits for the thread.
     for (StackTraceElement frame : stack) {
       if (frame.getMethodName().equals("<clinit>")) {
         String reason = "it was started during the static initializer of " + frame.getClassName();
         warnAboutStaying("initializers", thread, Job.rank(), reason);
-        return new Seat(site, Job.rank());
+        return new Seat(group, Job.rank());
       }
     }
-    Seat seat = new Seat(site, context.preferredNode);
-    if (context.preferredNode >= 0 && Job.current().balancer.isUsingOnlyFirstRank()) {
+    Seat seat = new Seat(group, context.preferredNode);
+    if (Job.current().isLearning) {
+      String origin =
+          isWorker
+              ? Job.current().balancer.firstOrigin(group, describeCallers(stack, POOL_CALLERS))
+              : describeCallers(stack, 1);
+      String site = Sites.of(thread, origin);
+      seat.isKept = Arrays.asList(Job.current().keptSites).contains(site);
+      // A thread that serves a selector says nothing about the other workers of its pool.
+      seat.site = seat.isKept || context.preferredNode < 0 ? site : null;
+    }
+    if (context.preferredNode >= 0
+        && !seat.isKept
+        && Job.current().balancer.isUsingOnlyFirstRank()) {
       String reason = "it uses a selector or a listening socket, and no other JVM has a thread yet";
-      warnAboutStaying("selectors", thread, seat.rank, reason);
+      warnAboutStaying("selectors", thread, seat.rank(), reason);
     }
     return seat;
   }
@@ -134,6 +172,19 @@ final class Placement {
       }
     }
     return null;
+  }
+
+  /** Uses the names of files, because those of generated classes may differ between runs. */
+  private static String describeCallers(StackTraceElement[] stack, int count) {
+    StringBuilder callers = new StringBuilder();
+    int left = count;
+    for (StackTraceElement frame : stack) {
+      if (left > 0 && !isIntermediary(frame)) {
+        left--;
+        callers.append(' ').append(frame.getFileName()).append(':').append(frame.getLineNumber());
+      }
+    }
+    return callers.toString();
   }
 
   private static boolean isIntermediary(StackTraceElement frame) {

@@ -37,7 +37,8 @@ public final class Startup {
         Integer.parseInt(take("scifs.report", "2")),
         name);
     activateRuntime();
-    Loading.useCacheOf(take("scifs.image", null));
+    String image = take("scifs.image", null);
+    Loading.useCacheOf(image);
     try {
       exportRuntime();
       if (rank > 0) {
@@ -51,7 +52,7 @@ public final class Startup {
       Symbols.define(
           "applicationModule", ClassLoader.getSystemClassLoader().getUnnamedModule(), false);
       Symbols.define("platformLoader", ClassLoader.getPlatformClassLoader(), false);
-      Job.join(take("scifs.job", "job"), rank, size);
+      Job.join(take("scifs.job", "job"), rank, size, image);
       if (rank == 0) {
         Exit.keepAlive();
       } else {
@@ -61,6 +62,7 @@ public final class Startup {
       if (rank == 0 && size > 1) {
         SystemProperties.replicate();
       }
+      Chatter.start();
     } catch (Throwable e) {
       throw ServiceThread.fail("cannot join the job", e);
     }

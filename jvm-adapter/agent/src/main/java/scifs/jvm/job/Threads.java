@@ -136,7 +136,7 @@ public final class Threads {
     }
     // Only a shared group looks for its threads in other JVMs.
     Promotion.share(state.group);
-    Node node = Job.current().nodes[seat.rank];
+    Node node = Job.current().nodes[seat.rank()];
     state.seat = seat;
     Job.current().threads.add(thread, state.id, state.isDaemon);
     state.node = node;
@@ -185,6 +185,7 @@ public final class Threads {
     ThreadInternals.configure(thread, state);
     ThreadInternals.inherit(thread, state.inherited);
     state.inherited = null;
+    state.seat.beforeLaunch(thread);
     synchronized (state) {
       state.page = context.page();
       if (state.hasPermit) {
@@ -201,6 +202,9 @@ public final class Threads {
   @OnEntry("java/lang/Thread.run")
   public static void loadTask(Thread thread) {
     ThreadState state = stateOf(thread);
+    if (state != null) {
+      ThreadContext.ownActivity().identify();
+    }
     if (state != null && ThreadInternals.task(thread) == null) {
       ThreadInternals.setTask(thread, state.task);
     }
@@ -222,6 +226,7 @@ public final class Threads {
   private static void finish(Thread thread) {
     ThreadContext context = ThreadContext.of(thread);
     context.markExited();
+    Chatter.onExit(context.activity);
     ThreadState state = stateOf(thread);
     if (state != null && state.seat != null) {
       state.seat.release();
@@ -370,6 +375,9 @@ public final class Threads {
       }
     }
     if (page != 0) {
+      if (!Parker.isOwn(page)) {
+        ThreadContext.ownActivity().countExchange();
+      }
       Parker.unpark(page);
     }
   }

@@ -169,6 +169,15 @@ public final class Native {
   /** Frees whole pages of such a range, which then read as zero. */
   public static native void discard(long address, long bytes);
 
+  /** Returns the kernel's ID of the current thread. */
+  public static native int kernelThreadId();
+
+  /** Returns the CPU time of a running thread of this process. */
+  public static native long threadCpuNanos(int kernelId);
+
+  /** Returns how often such a thread has slept, except to wait for a page. */
+  public static native long threadSleeps(int kernelId);
+
   /** Has the effect of a full fence in every thread of this process. */
   public static native void fenceAllThreads();
 }

@@ -111,6 +111,7 @@ public final class Coherence {
     if (isSatisfied(stamp)) {
       return;
     }
+    ThreadContext.ownActivity().countExchange();
     Stalls.beginSynchronizing();
     try {
       catchUpWithStamp(object, stamp);

@@ -1,6 +1,7 @@
 package scifs.jvm.runtime.mirror;
 
 import java.util.concurrent.atomic.AtomicInteger;
+import scifs.jvm.runtime.monitor.ThreadContext;
 
 /**
  * Knows whether the adapter is holding up a thread that would be running by now in plain Java.
@@ -45,6 +46,7 @@ public final class Stalls {
   }
 
   public static void afterLoading() {
+    ThreadContext.ownActivity().fetches++;
     long now = System.nanoTime();
     if (now - startingUntil < 0) {
       stalledUntil = now + CLASS_GAP_NANOS;

@@ -74,6 +74,7 @@ public final class Epochs {
     if (context.epoch == ThreadContext.UNREGISTERED) {
       register(context);
     }
+    context.activity.identify();
     // A stack overflow may have skipped a call of close().
     context.isBusy = false;
     long now = current;
@@ -177,6 +178,7 @@ public final class Epochs {
   /** Declares that the current thread stores nothing until {@link #wakeUp}, so it cannot lag. */
   static void fallAsleep(ThreadContext context) {
     poll();
+    context.activity.identify();
     context.idleEpoch = NEVER;
   }
 

@@ -119,7 +119,7 @@ public final class Parker {
     signal(page, PERMIT);
   }
 
-  static boolean isOwn(long page) {
+  public static boolean isOwn(long page) {
     return OWN.contains(page);
   }
 

@@ -246,6 +246,7 @@ public final class SharedMonitors {
     try {
       if (hold.notifiesOtherJvm) {
         hold.notifiesOtherJvm = false;
+        context.activity.countExchange();
         Visibility.installed().publish();
       }
       Visibility.installed().release(hold.address);

@@ -20,6 +20,8 @@ public final class ThreadContext {
 
   final Thread thread;
 
+  public final Activity activity = new Activity();
+
   /** The epoch in which the thread has last polled. */
   volatile long epoch = UNREGISTERED;
 
@@ -88,6 +90,10 @@ public final class ThreadContext {
       context = find(thread);
     }
     return context;
+  }
+
+  public static Activity ownActivity() {
+    return of(Thread.currentThread()).activity;
   }
 
   /** Returns null if the thread has no context. */

@@ -1,0 +1,88 @@
+package scenarios;
+
+import java.lang.management.ManagementFactory;
+import java.lang.management.ThreadMXBean;
+import java.nio.channels.Pipe;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Set;
+import java.util.TreeSet;
+import java.util.concurrent.Callable;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ExecutorService;
+import java.util.concurrent.Executors;
+import java.util.concurrent.Future;
+import scifs.Cluster;
+
+/**
+ * Prints the ranks of an idle timer and of two pools, whose names differ only in their numbers. The
+ * argument then selects the work of the first pool. Tiny tasks and calls never end.
+ */
+public final class Chatty {
+  private static final int THREADS = 2;
+  private static final long LARGE_TASK_NANOS = 1_500_000_000;
+
+  public static void main(String[] args) throws Exception {
+    CompletableFuture<Integer> timer = new CompletableFuture<>();
+    // The name has a hash, as those of many libraries have.
+    String name = "timer@" + Long.toHexString(System.nanoTime() << 4);
+    new Thread(() -> timer.complete(Cluster.node()), name).start();
+    ExecutorService handlers = Executors.newFixedThreadPool(THREADS);
+    ExecutorService workers = Executors.newFixedThreadPool(THREADS);
+    System.out.println("timer " + timer.get());
+    System.out.println("handlers " + onEachThread(handlers, Cluster::node));
+    System.out.println("workers " + onEachThread(workers, Cluster::node));
+    switch (args[0]) {
+      case "tiny" -> {
+        for (int i = 0; i < THREADS; i++) {
+          workers.submit(() -> compute(Long.MAX_VALUE));
+        }
+        while (true) {
+          onEachThread(handlers, () -> 0);
+        }
+      }
+      case "calls" -> {
+        Pipe.SourceChannel channel = Pipe.open().source();
+        onEachThread(handlers, () -> callForever(channel));
+      }
+      case "large" -> onEachThread(handlers, () -> compute(LARGE_TASK_NANOS));
+      default -> {}
+    }
+    handlers.shutdown();
+    workers.shutdown();
+  }
+
+  /** A new pool starts a thread for each of these tasks. */
+  private static Set<Integer> onEachThread(ExecutorService pool, Callable<Integer> task)
+      throws Exception {
+    List<Future<Integer>> futures = new ArrayList<>();
+    for (int i = 0; i < THREADS; i++) {
+      futures.add(pool.submit(task));
+    }
+    Set<Integer> results = new TreeSet<>();
+    for (Future<Integer> future : futures) {
+      results.add(future.get());
+    }
+    return results;
+  }
+
+  private static int callForever(Pipe.SourceChannel channel) throws InterruptedException {
+    while (channel.isBlocking()) {
+      if (Cluster.node() == 0) {
+        Thread.sleep(1000);
+      }
+    }
+    return 0;
+  }
+
+  private static int compute(long cpuNanos) {
+    ThreadMXBean threads = ManagementFactory.getThreadMXBean();
+    long value = 1;
+    while (threads.getCurrentThreadCpuTime() < cpuNanos) {
+      for (int i = 0; i < 1_000_000; i++) {
+        value = value * 6364136223846793005L + i;
+      }
+    }
+    return (int) value;
+  }
+}
