@@ -1,10 +1,12 @@
 //! The native methods for the private memory and the threads of this process.
 
+use std::sync::atomic::AtomicU32;
+
 use jni::objects::JClass;
 use jni::sys::{jint, jlong};
 use jni::{Env, NativeMethod, native_method};
 use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap_anonymous};
-use rustix::thread::{MembarrierCommand, gettid, membarrier};
+use rustix::thread::{MembarrierCommand, futex, gettid, membarrier};
 
 use crate::Outcome;
 use crate::failure::fail;
@@ -16,6 +18,8 @@ export! {
     fn kernel_thread_id() -> jint;
     fn thread_cpu_nanos(thread: jint) -> jlong;
     fn thread_sleeps(thread: jint) -> jlong;
+    fn local_futex_wait(word: jlong, expected: jint);
+    fn local_futex_wake(word: jlong);
 }
 
 fn reserve(_: &mut Env<'_>, _: JClass<'_>, bytes: jlong) -> Outcome<jlong> {
@@ -90,4 +94,21 @@ fn count_sleeps(thread: jint) -> Option<jlong> {
     let stat = read("stat")?;
     let faults = stat.rsplit_once(')')?.1.split_whitespace().nth(MAJOR_FAULTS)?;
     Some((switches.trim().parse::<jlong>().ok()? - faults.parse::<jlong>().ok()?).max(0))
+}
+
+fn futex_at(address: jlong) -> &'static AtomicU32 {
+    // SAFETY: the caller passes an aligned word of a page for parking, which is never freed or unmapped.
+    unsafe { &*std::ptr::with_exposed_provenance(address as usize) }
+}
+
+fn local_futex_wait(_: &mut Env<'_>, _: JClass<'_>, word: jlong, expected: jint) -> Outcome<()> {
+    // An error is a spurious wakeup. If another node has taken the page, the caller's next access fetches it.
+    let _ = futex::wait(futex_at(word), futex::Flags::PRIVATE, expected as u32, None);
+    Ok(())
+}
+
+fn local_futex_wake(_: &mut Env<'_>, _: JClass<'_>, word: jlong) -> Outcome<()> {
+    // Waking does not access the word, so it cannot fail.
+    let _ = futex::wake(futex_at(word), futex::Flags::PRIVATE, 1);
+    Ok(())
 }

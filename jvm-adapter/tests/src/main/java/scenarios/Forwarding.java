@@ -12,6 +12,7 @@ import java.io.InputStream;
 import java.io.OutputStream;
 import java.lang.ref.WeakReference;
 import java.nio.ByteBuffer;
+import java.nio.channels.Channels;
 import java.nio.channels.FileChannel;
 import java.nio.channels.Pipe;
 import java.nio.channels.SelectionKey;
@@ -20,8 +21,12 @@ import java.nio.file.Files;
 import java.nio.file.Path;
 import java.nio.file.StandardOpenOption;
 import java.util.List;
+import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.CyclicBarrier;
+import java.util.concurrent.TimeUnit;
 import java.util.zip.Deflater;
 import programs.Suite;
+import scifs.Cluster;
 
 /** Deferred errors, cached files and the collection of forwarded objects. */
 public final class Forwarding {
@@ -64,6 +69,59 @@ public final class Forwarding {
             }
           }
         });
+  }
+
+  /** While rank 0 is stopped, the daemon drops the requests that do not fit its queue. */
+  public static void droppedRequests() throws Exception {
+    int writers = 200;
+    int writes = 3;
+    int bytes = 760;
+    Pipe pipe = Pipe.open();
+    String pause = "sleep 1; kill -STOP $0; sleep 2; kill -CONT $0";
+    ProcessBuilder stopper = new ProcessBuilder("sh", "-c", pause, "" + Suite.pid());
+    Thread writing =
+        Suite.spawn(
+            () -> {
+              // Calls that wait for each other need a connection each, which the writes then reuse.
+              CountDownLatch calls = new CountDownLatch(writers);
+              CyclicBarrier ready = new CyclicBarrier(writers, () -> startAndWait(stopper));
+              Thread[] threads = new Thread[writers];
+              for (int i = 0; i < writers; i++) {
+                threads[i] =
+                    Suite.thread(
+                        () -> {
+                          Cluster.callAt(0, () -> meet(calls));
+                          pipe.sink().write(ByteBuffer.allocate(bytes));
+                          ready.await();
+                          for (int write = 1; write < writes; write++) {
+                            pipe.sink().write(ByteBuffer.allocate(bytes));
+                          }
+                        });
+                Cluster.startAt(threads[i], Cluster.node());
+              }
+              for (Thread thread : threads) {
+                thread.join();
+              }
+              pipe.sink().close();
+            });
+    print(Channels.newInputStream(pipe.source()).readAllBytes().length / bytes);
+    writing.join();
+  }
+
+  private static Void meet(CountDownLatch calls) throws InterruptedException {
+    calls.countDown();
+    calls.await();
+    return null;
+  }
+
+  /** Waits without {@code Thread.sleep}, which would ask the stopped JVM for its changes. */
+  private static void startAndWait(ProcessBuilder command) {
+    try {
+      command.start();
+      new CountDownLatch(1).await(1500, TimeUnit.MILLISECONDS);
+    } catch (IOException | InterruptedException e) {
+      throw new IllegalStateException(e);
+    }
   }
 
   public static void deferredErrors() throws Exception {

@@ -70,6 +70,13 @@ class ForwardingTest {
   }
 
   @Test
+  void aCallRunsOnceEvenIfItsMessageIsDropped() throws Exception {
+    List<String> program = Job.program(Forwarding.class, "droppedRequests");
+    Job.Result result = Job.distributed(Jdk.newest(), 2, "-Ddirectory=" + directory, program);
+    assertEquals("droppedRequests: 600\ncases run: 1\n", result.assertExit(0).out());
+  }
+
+  @Test
   void askingWhatIsAvailableDoesNotPreventReadAhead() throws Exception {
     Job.Result result = run(Jdk.oldest(), List.of(), "pollingReaders").assertExit(0);
     assertEquals("pollingReaders: 20000\n".repeat(2) + "cases run: 1\n", result.out());

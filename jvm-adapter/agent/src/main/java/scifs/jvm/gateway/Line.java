@@ -26,14 +26,14 @@ final class Line {
   /** Creates the caller's end. The proxy starts with the first call. */
   Line(Node peer) {
     this.peer = peer;
-    slot = new MessageSlot(new Memory(MessageSlot.BYTES), MessageSlot.CLIENT);
+    slot = new MessageSlot(new Memory(MessageSlot.BYTES), MessageSlot.CLIENT, peer);
     interrupts = null;
   }
 
   /** Creates the proxy's end. */
   Line(Node peer, Memory memory, Interrupts interrupts) {
     this.peer = peer;
-    slot = new MessageSlot(memory, MessageSlot.SERVER);
+    slot = new MessageSlot(memory, MessageSlot.SERVER, peer);
     this.interrupts = interrupts;
   }
 
@@ -109,7 +109,7 @@ final class Line {
     while (true) {
       serveOutermost();
       while (!slot.awaitMessage()) {
-        // The wakeup was spurious.
+        // The slot has slept, and looks again.
       }
     }
   }

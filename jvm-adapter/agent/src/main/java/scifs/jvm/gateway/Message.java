@@ -14,8 +14,11 @@ import scifs.jvm.runtime.mirror.Promotion;
  * copied, and other objects are shared.
  */
 final class Message {
-  /** More bytes than this travel in memory of their own. */
-  static final int INLINE_BYTES_MAX = 128 << 10;
+  /** This many bytes follow the values directly, which leaves the message short. */
+  private static final int INLINE_BYTES_MAX = 768;
+
+  /** This many fit the room that both ends share. More travel in memory of their own. */
+  static final int BULK_BYTES_MAX = 128 << 10;
 
   private static final Unsafe U = Unsafe.getUnsafe();
 
@@ -31,20 +34,35 @@ final class Message {
   private static final int DOUBLE = 8;
 
   private final Memory memory;
+  private final long limit;
+  private final long bulkOffset;
   private long offset;
 
   /** The collector does not scan a message, so its writer keeps the objects alive. */
   private final List<Object> written = new ArrayList<>();
 
-  Message(Memory memory, long offset) {
+  /** The values lie between the offset and the limit. */
+  Message(Memory memory, long offset, long limit, long bulkOffset) {
     this.memory = memory;
     this.offset = offset;
+    this.limit = limit;
+    this.bulkOffset = bulkOffset;
+  }
+
+  /** Returns the address that follows the values and any inline bytes. */
+  long endAddress() {
+    return memory.address + offset;
   }
 
   private long nextWord() {
-    Objects.checkFromIndexSize(offset, Long.BYTES, memory.bytes);
-    offset += Long.BYTES;
-    return memory.address + offset - Long.BYTES;
+    return memory.address + advance(Long.BYTES);
+  }
+
+  /** Returns the offset of the next bytes. */
+  private long advance(int bytes) {
+    Objects.checkFromIndexSize(offset, bytes, limit);
+    offset += bytes;
+    return offset - bytes;
   }
 
   void putLong(long value) {
@@ -112,26 +130,30 @@ final class Message {
   /** Ends the message with this many bytes, and returns the buffer that the caller must fill. */
   ByteBuffer putBytes(int length) {
     putLong(length);
-    if (length > INLINE_BYTES_MAX) {
+    if (length <= INLINE_BYTES_MAX) {
+      return memory.view(advance(length), length);
+    } else if (length > BULK_BYTES_MAX) {
       Memory own = new Memory(length);
       putValue(own);
       own.prepareToWrite(0, length);
       return own.view(0, length);
     }
-    memory.prepareToWrite(offset, length);
-    return memory.view(offset, length);
+    memory.prepareToWrite(bulkOffset, length);
+    return memory.view(bulkOffset, length);
   }
 
   /** Returns the bytes at the end of the message. They are valid until the next is written. */
   ByteBuffer getBytes() {
     int length = (int) getLong();
-    if (length > INLINE_BYTES_MAX) {
+    if (length <= INLINE_BYTES_MAX) {
+      return memory.view(advance(length), length);
+    } else if (length > BULK_BYTES_MAX) {
       Memory own = (Memory) getValue();
       own.prepareToRead(0, length);
       return own.view(0, length);
     }
-    memory.prepareToRead(offset, length);
-    return memory.view(offset, length);
+    memory.prepareToRead(bulkOffset, length);
+    return memory.view(bulkOffset, length);
   }
 
   /** The writer calls this once the message has been read. */

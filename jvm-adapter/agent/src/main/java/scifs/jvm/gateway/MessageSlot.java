@@ -1,79 +1,157 @@
 package scifs.jvm.gateway;
 
 import jdk.internal.misc.Unsafe;
+import scifs.jvm.job.Node;
 import scifs.jvm.runtime.mirror.Coherence;
 import scifs.jvm.runtime.monitor.Parker;
 import scifs.jvm.runtime.monitor.ThreadContext;
+import scifs.jvm.runtime.object.Jdk;
 
 /**
  * One end of shared memory through which two threads in different JVMs take turns to send messages.
- * A short message costs one wakeup and one move of a page.
+ *
+ * <p>Each end writes its messages to an <em>area</em> of its own, and sends a copy to the other
+ * end's {@link Inbox}, so a short message moves no page. The receiver reads the sender's area only
+ * if the copy is incomplete or may be lost. Messages are numbered, so each is taken exactly once.
  */
-final class MessageSlot {
+final class MessageSlot implements Inbox.Recipient {
   static final int CLIENT = 0;
   static final int SERVER = 1;
 
-  /** Leaves room for 255 arguments and thousands of monitors before the bytes. */
-  static final int BYTES = Message.INLINE_BYTES_MAX + (64 << 10);
+  /** Leaves room for 255 arguments and thousands of monitors. */
+  private static final int AREA_BYTES = 64 << 10;
+
+  /** The two areas are followed by the room for the bytes of a read or write. */
+  static final int BYTES = 2 * AREA_BYTES + Message.BULK_BYTES_MAX;
 
   private static final Unsafe U = Unsafe.getUnsafe();
 
-  // Offsets in the memory.
-  private static final int TURN = 0;
-  private static final int PARKER_PAGES = 8;
+  // Offsets in an area, and in a copy of it.
+  private static final int RECIPIENT = Inbox.RECIPIENT;
+  private static final int NUMBER = 8;
+  private static final int LENGTH = 16;
   private static final int LOG_POSITION = 24;
   private static final int MESSAGE = 32;
 
   final Memory memory;
-  private final int side;
+  private final Node peer;
+  private final long ownArea;
+  private final long peerArea;
+
+  /** The number of the latest message that this end has sent or taken. The first is 1. */
+  private long number;
 
   /** The latest message from this end, until the other has answered it. */
   private Message sent;
 
-  MessageSlot(Memory memory, int side) {
+  /** The page of the thread that has sent it. */
+  private volatile long waiter;
+
+  /** The latest copy from the other end, which may have been taken already. */
+  private volatile byte[] copy;
+
+  private volatile boolean mayHaveMissedCopy;
+
+  MessageSlot(Memory memory, int side, Node peer) {
     this.memory = memory;
-    this.side = side;
+    this.peer = peer;
+    ownArea = memory.address + (long) side * AREA_BYTES;
+    peerArea = memory.address + (long) (1 - side) * AREA_BYTES;
+    Inbox.register(ownArea, this);
+    if (side == SERVER) {
+      takeFromArea();
+    }
   }
 
   /** Starts to read the other end's message, or to write over it. */
   Message open() {
-    return new Message(memory, MESSAGE);
+    long area = ownArea - memory.address;
+    return new Message(memory, area + MESSAGE, area + AREA_BYTES, 2L * AREA_BYTES);
   }
 
-  /** Returns false if no thread has used the other end yet, so that none was woken. */
+  /** Returns false for the first message, which the other end takes when it is created. */
   boolean send(Message message) {
     sent = message;
+    waiter = ThreadContext.of(Thread.currentThread()).page();
     Coherence.publish();
-    U.putLong(memory.address + LOG_POSITION, Coherence.position());
-    U.putLong(parkerSlot(side), ownPage());
-    long peerPage = U.getLong(parkerSlot(1 - side));
-    U.putIntVolatile(null, memory.address + TURN, 1 - side);
-    if (peerPage != 0) {
-      Parker.wake(peerPage);
-    }
-    return peerPage != 0;
-  }
-
-  /**
-   * Sleeps once, and returns whether a message has arrived. Looking before that would take the page
-   * away from the other end.
-   */
-  boolean awaitMessage() {
-    Parker.sleep(ownPage());
-    // An atomic addition fetches the page for writing, which saves a fault for the next message.
-    if (U.getAndAddInt(null, memory.address + TURN, 0) != side) {
+    long length = message.endAddress() - ownArea;
+    U.putLong(ownArea + RECIPIENT, peerArea);
+    U.putLong(ownArea + LENGTH, length);
+    U.putLong(ownArea + LOG_POSITION, Coherence.position());
+    number++;
+    U.putLongVolatile(null, ownArea + NUMBER, number);
+    if (number == 1) {
       return false;
     }
-    Coherence.catchUpTo(U.getLong(memory.address + LOG_POSITION));
+    byte[] payload = new byte[length <= Inbox.PAYLOAD_BYTES_MAX ? (int) length : MESSAGE];
+    U.copyMemory(null, ownArea, payload, Jdk.ARRAY_BASE, payload.length);
+    Inbox.send(peer, payload);
+    return true;
+  }
+
+  @Override
+  public void deliver(byte[] received) {
+    copy = received;
+    wake();
+  }
+
+  @Override
+  public void noteGap() {
+    mayHaveMissedCopy = true;
+    wake();
+  }
+
+  private void wake() {
+    long page = waiter;
+    if (page != 0) {
+      Parker.wake(page);
+    }
+  }
+
+  /** Returns whether a message has arrived. If not, it has slept once. */
+  boolean awaitMessage() {
+    if (!takeFromCopy() && !takeAfterGap()) {
+      Parker.sleep(waiter);
+      return false;
+    }
     sent.discard();
     return true;
   }
 
-  private long parkerSlot(int end) {
-    return memory.address + PARKER_PAGES + (long) end * Long.BYTES;
+  private boolean takeFromCopy() {
+    byte[] received = copy;
+    long start = Jdk.ARRAY_BASE + Inbox.PAYLOAD;
+    if (received == null || U.getLongUnaligned(received, start + NUMBER) != number + 1) {
+      return false;
+    }
+    long length = U.getLongUnaligned(received, start + LENGTH);
+    if (length > Inbox.PAYLOAD_BYTES_MAX) {
+      return takeFromArea();
+    }
+    take(received, start, length);
+    return true;
   }
 
-  private static long ownPage() {
-    return ThreadContext.of(Thread.currentThread()).page();
+  private boolean takeAfterGap() {
+    if (!mayHaveMissedCopy) {
+      return false;
+    }
+    mayHaveMissedCopy = false;
+    return takeFromArea();
+  }
+
+  private boolean takeFromArea() {
+    if (U.getLongVolatile(null, peerArea + NUMBER) != number + 1) {
+      return false;
+    }
+    take(null, peerArea, U.getLong(peerArea + LENGTH));
+    return true;
+  }
+
+  /** The other end has read this end's message, so that can be overwritten. */
+  private void take(byte[] base, long start, long length) {
+    number++;
+    U.copyMemory(base, start + MESSAGE, null, ownArea + MESSAGE, length - MESSAGE);
+    Coherence.catchUpTo(U.getLongUnaligned(base, start + LOG_POSITION));
   }
 }

@@ -115,6 +115,11 @@ public final class Native {
   /** Wakes the thread that sleeps on a word, and returns whether there was one. */
   public static native boolean futexWake(long word);
 
+  /** Sleeps like {@link #futexWait}, but only this JVM can wake the thread. */
+  public static native void localFutexWait(long word, int expected);
+
+  public static native void localFutexWake(long word);
+
   // The following throw IllegalStateException if the daemon refuses, and take no shared arrays.
 
   /** Subscribes to the messages for an address, under a handle that is not in use. */

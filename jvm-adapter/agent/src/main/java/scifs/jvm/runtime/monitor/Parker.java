@@ -9,9 +9,9 @@ import scifs.jvm.runtime.Native;
 import scifs.jvm.runtime.heap.Heap;
 
 /**
- * Lets any JVM wake a thread. Each thread that needs it has a page with three futex words: for
- * {@code LockSupport}, for monitors, and for the answer to a request. Pages are reused but never
- * freed, so a late wakeup is at worst spurious.
+ * Lets any JVM wake a thread. Each thread that needs it has a page with four futex words: for
+ * {@code LockSupport}, for monitors, for the answer to a request, and for forwarded calls. Pages
+ * are reused but never freed, so a late wakeup is at worst spurious.
  */
 public final class Parker {
   // Offsets in the page.
@@ -20,6 +20,9 @@ public final class Parker {
   static final int NEXT_WAITER = 8;
   private static final int ANSWER = 12;
   private static final int VERDICT = 16;
+
+  /** Only the thread's own JVM signals this word, so the kernel's futex replaces the daemon's. */
+  private static final int LOCAL = 24;
 
   // Values of a futex word.
   private static final int EMPTY = 0;
@@ -69,7 +72,9 @@ public final class Parker {
   /** Sleeps until the word is signalled, the time has passed, or for no reason. */
   static void await(long word, long nanos) {
     if (U.compareAndSetInt(null, word, EMPTY, SLEEPING)) {
-      if (!isPolling) {
+      if (!isPolling && word % Heap.PAGE_BYTES == LOCAL) {
+        Native.localFutexWait(word, SLEEPING);
+      } else if (!isPolling) {
         Native.futexWait(word, SLEEPING, nanos);
       }
       // This also keeps the wakeup by leaveNativeCode from reaching the application.
@@ -87,6 +92,7 @@ public final class Parker {
       signal(page, PERMIT);
       signal(page, NOTIFICATION);
       signal(page, ANSWER);
+      wake(page);
     }
   }
 
@@ -104,11 +110,14 @@ public final class Parker {
 
   /** Sleeps until {@link #wake} is called with the current thread's page, or for no reason. */
   public static void sleep(long page) {
-    await(page + NOTIFICATION, Long.MAX_VALUE);
+    await(page + LOCAL, Long.MAX_VALUE);
   }
 
+  /** The page must be that of a thread in this JVM. */
   public static void wake(long page) {
-    signal(page, NOTIFICATION);
+    if (U.getAndSetInt(null, page + LOCAL, SIGNALLED) == SLEEPING) {
+      Native.localFutexWake(page + LOCAL);
+    }
   }
 
   /** Makes the permit of the thread with this page available. */

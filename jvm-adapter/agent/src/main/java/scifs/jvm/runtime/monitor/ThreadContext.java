@@ -149,12 +149,13 @@ public final class ThreadContext {
 
   /**
    * Ends any wait of the thread, whose interrupt status has been set. The first signal may let the
-   * thread exit, so the lock keeps it from releasing its page to another thread before the second.
+   * thread exit, so the lock keeps it from releasing its page to another thread before the last.
    */
   public synchronized void wake() {
     if (page != 0) {
       Parker.signal(page, Parker.PERMIT);
       Parker.signal(page, Parker.NOTIFICATION);
+      Parker.wake(page);
     }
   }
 
