@@ -7,6 +7,7 @@ import scifs.jvm.runtime.Native;
 import scifs.jvm.runtime.heap.Header;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.heap.Longs;
+import scifs.jvm.runtime.heap.PageSet;
 import scifs.jvm.runtime.monitor.SharedMonitors;
 import scifs.jvm.runtime.type.Allocator;
 
@@ -124,6 +125,7 @@ final class ChangeLog {
     long start = tail();
     long end = start + entries.length;
     U.putLongVolatile(null, address + RESERVED, Math.max(end, U.getLong(address + RESERVED)));
+    fetchRing(Math.max(start, end - capacity), end, true);
     for (long position = Math.max(start, end - capacity); position < end; position++) {
       long entry = entries[(int) (position - start)];
       U.putLong(ring + (position & (capacity - 1)) * Long.BYTES, entry);
@@ -135,7 +137,20 @@ final class ChangeLog {
   /** Returns the distinct entries between two positions, or null if they have been overwritten. */
   static long[] read(long start, long end) {
     long[] entries = read(address + NEWEST, NEWEST_ENTRIES, start, end);
-    return entries != null ? entries : read(ring, capacity, start, end);
+    if (entries != null || end - start > capacity) {
+      return entries;
+    }
+    fetchRing(start, end, false);
+    return read(ring, capacity, start, end);
+  }
+
+  private static void fetchRing(long start, long end, boolean isForWriting) {
+    long first = start & (capacity - 1);
+    long beforeWrap = Math.min(end - start, capacity - first);
+    PageSet pages = new PageSet();
+    pages.add(ring + first * Long.BYTES, beforeWrap * Long.BYTES);
+    pages.add(ring, (end - start - beforeWrap) * Long.BYTES);
+    pages.fetch(isForWriting);
   }
 
   private static long[] read(long base, long size, long start, long end) {
