@@ -108,7 +108,8 @@ pub struct Args {
     #[arg(long, value_name = "PATTERN=RANK|spread", value_parser = placement::Rule::parse)]
     place: Vec<placement::Rule>,
     /// End with a report on the standard error of rank 0: each JVM's time on the CPU and waiting for pages,
-    /// and the most contended fields, arrays and monitors, with advice. Each rank needs this option
+    /// the largest cost, and the most contended fields, arrays and monitors, with advice. Each rank needs this
+    /// option
     #[arg(long)]
     profile: bool,
     /// Have rank 0 write the profile to FILE as JSON. Each rank needs this option or --profile

@@ -32,6 +32,8 @@ const COLLECTORS: [&str; 12] = [
     "scifs-collector",
     "scifs-gc",
 ];
+/// These answer the requests of other JVMs, and publish and refresh objects in the background.
+const EXCHANGERS: [&str; 4] = ["scifs-publisher", "scifs-housekeep", "scifs-inbox", "scifs-request"];
 
 /// Field names are part of `--profile-json`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -43,12 +45,20 @@ pub(crate) struct Usage {
     pub(super) faults: Option<Faults>,
 }
 
+impl Usage {
+    /// Returns the time for which threads have waited for pages.
+    pub(super) fn waiting_seconds(&self) -> Option<f64> {
+        self.faults.as_ref().map(|faults| faults.local_seconds + faults.remote_seconds)
+    }
+}
+
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct CpuTimes {
     pub(super) total_seconds: f64,
     pub(super) application_seconds: f64,
     pub(super) compiler_seconds: f64,
     pub(super) collector_seconds: f64,
+    pub(super) exchange_seconds: f64,
 }
 
 /// The page faults of the JVM's whole node. The waits of concurrent threads add up.
@@ -65,6 +75,7 @@ enum Activity {
     Application,
     Compiling,
     Collecting,
+    Exchanging,
 }
 
 /// What `/proc` says about a process or a thread.
@@ -89,6 +100,8 @@ impl Stat {
             Activity::Compiling
         } else if COLLECTORS.iter().any(|prefix| name.starts_with(prefix)) {
             Activity::Collecting
+        } else if EXCHANGERS.iter().any(|prefix| name.starts_with(prefix)) {
+            Activity::Exchanging
         } else {
             Activity::Application
         };
@@ -104,7 +117,7 @@ fn seconds(ticks: u64) -> f64 {
 #[derive(Debug, Default)]
 struct Samples {
     total_ticks: u64,
-    /// The compilers and collectors, including those that have exited.
+    /// The threads that are not the application's, including those that have exited.
     services: HashMap<PathBuf, Stat>,
     /// How often each of the other live threads has been read.
     others: HashMap<PathBuf, u32>,
@@ -140,11 +153,15 @@ impl Samples {
         };
         let compiling = ticks(Activity::Compiling);
         let collecting = ticks(Activity::Collecting);
+        let exchanging = ticks(Activity::Exchanging);
         CpuTimes {
             total_seconds: seconds(self.total_ticks),
-            application_seconds: seconds(self.total_ticks.saturating_sub(compiling + collecting)),
+            application_seconds: seconds(
+                self.total_ticks.saturating_sub(compiling + collecting + exchanging),
+            ),
             compiler_seconds: seconds(compiling),
             collector_seconds: seconds(collecting),
+            exchange_seconds: seconds(exchanging),
         }
     }
 }
@@ -236,6 +253,7 @@ mod tests {
             ("C2 CompilerThre", Activity::Compiling),
             ("G1 Conc#0", Activity::Collecting),
             ("scifs-gc-leader", Activity::Collecting),
+            ("scifs-housekeep", Activity::Exchanging),
             ("worker (1) 2", Activity::Application),
         ] {
             let stat = Stat::parse(&format!("7 ({name}) S 1 1 1 0 -1 64 9 0 0 0 30 12 5 5 20")).unwrap();

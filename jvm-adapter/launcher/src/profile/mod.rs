@@ -6,6 +6,7 @@
 
 mod advice;
 mod contention;
+mod cost;
 mod meter;
 mod report;
 pub(crate) mod traffic;
@@ -23,6 +24,7 @@ use serde::de::DeserializeOwned;
 
 pub use advice::advice;
 use contention::Contended;
+use cost::Cost;
 use meter::Meter;
 pub(crate) use meter::Usage;
 pub(crate) use report::Profile;
@@ -84,6 +86,7 @@ impl Profiler {
                 Err(error) => profile.warnings.push(format!("cannot measure rank {rank}: {error}")),
             }
         }
+        profile.largest_cost = Cost::largest(&profile.jvms);
         match run.contended.wait(deadline) {
             Ok(contended) => profile.contended = contended,
             Err(error) => profile.warnings.push(format!("cannot read the contended pages: {error}")),

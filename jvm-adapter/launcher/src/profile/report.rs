@@ -5,6 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::contention::Contended;
+use super::cost::Cost;
 use super::meter::Usage;
 
 const ENTRIES_SHOWN_MAX: usize = 8;
@@ -20,6 +21,7 @@ const OVERLOAD_SECONDS_MIN: f64 = 5.0;
 pub(crate) struct Profile {
     pub(super) elapsed_seconds: f64,
     pub(super) jvms: Vec<Usage>,
+    pub(super) largest_cost: Option<Cost>,
     /// The most moves first.
     pub(super) contended: Vec<Contended>,
     /// What could not be measured.
@@ -28,17 +30,22 @@ pub(crate) struct Profile {
 
 impl Profile {
     fn write_times(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "  RANK  APPLICATION  COMPILERS  COLLECTORS  DAEMON  WAITING FOR PAGES  REMOTE FAULTS")?;
-        for Usage { rank, cpu, daemon_cpu_seconds, faults } in &self.jvms {
+        writeln!(
+            f,
+            "  RANK  APPLICATION  COMPILERS  COLLECTORS  EXCHANGE  DAEMON  WAITING FOR PAGES  REMOTE FAULTS"
+        )?;
+        for jvm in &self.jvms {
+            let Usage { rank, cpu, daemon_cpu_seconds, faults } = jvm;
             let time = |seconds: Option<f64>| seconds.map_or("-".into(), |seconds| format!("{seconds:.2}"));
             writeln!(
                 f,
-                "  {rank:>4}  {:>11.2}  {:>9.2}  {:>10.2}  {:>6}  {:>17}  {:>13}",
+                "  {rank:>4}  {:>11.2}  {:>9.2}  {:>10.2}  {:>8.2}  {:>6}  {:>17}  {:>13}",
                 cpu.application_seconds,
                 cpu.compiler_seconds,
                 cpu.collector_seconds,
+                cpu.exchange_seconds,
                 time(*daemon_cpu_seconds),
-                time(faults.as_ref().map(|faults| faults.local_seconds + faults.remote_seconds)),
+                time(jvm.waiting_seconds()),
                 faults.as_ref().map_or("-".into(), |faults| faults.remote.to_string()),
             )?;
         }
@@ -87,6 +94,10 @@ impl fmt::Display for Profile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "scifs: profile of {:.2} s, in seconds of all threads together:", self.elapsed_seconds)?;
         self.write_times(f)?;
+        match &self.largest_cost {
+            Some(cost) => writeln!(f, "\n{cost}")?,
+            None => writeln!(f, "\nNo cost is large beside the application's own work.")?,
+        }
         self.write_contention(f)?;
         if let Some(rank) = self.overloaded_rank() {
             writeln!(f, "\nRank {rank} does far more work than the others.")?;

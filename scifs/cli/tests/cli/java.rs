@@ -117,6 +117,7 @@ impl Fixture {
     fn assert_profile(&self, size: usize) -> Value {
         let profile: Value = serde_json::from_slice(&fs::read(self.0.path("profile")).unwrap()).unwrap();
         assert_eq!(profile["warnings"], json!([]));
+        assert!(profile["largest_cost"]["seconds"].as_f64() > Some(0.0), "{profile:#}");
         for rank in 0..size {
             for time in ["cpu/application_seconds", "cpu/compiler_seconds", "faults/remote_seconds"] {
                 let seconds = profile.pointer(&format!("/jvms/{rank}/{time}")).and_then(Value::as_f64);
