@@ -637,4 +637,40 @@ public final class HandoverCases {
     poller.join();
     print(compute(explicit::enqueue));
   }
+
+  private static final class Workspace {
+    final int[] buffer = new int[3000];
+    volatile int round;
+  }
+
+  /** No other JVM has the buffer while its thread rewrites it, so its own stops publishing it. */
+  public static void bufferOfOneThreadIsCompleteWhenAnotherNeedsIt() throws Exception {
+    int rounds = 30;
+    // The first workspace shows that buffers are needed, so the others are shared unasked.
+    for (int trial = 0; trial < 3; trial++) {
+      Box<Workspace> box = new Box<>();
+      Thread worker =
+          spawnElsewhere(
+              () -> {
+                Workspace own = new Workspace();
+                box.value = own;
+                Suite.until(() -> box.isTaken);
+                for (int round = 1; round <= rounds; round++) {
+                  for (int i = 0; i < own.buffer.length; i++) {
+                    own.buffer[i] += round * i;
+                  }
+                  own.round = round;
+                  Thread.sleep(10);
+                }
+                Suite.until(() -> box.isDone);
+                own.buffer[7] = -1;
+              });
+      Workspace workspace = box.take();
+      Suite.until(() -> workspace.round == rounds);
+      print(Arrays.hashCode(workspace.buffer));
+      box.isDone = true;
+      worker.join();
+      print(workspace.buffer[7]);
+    }
+  }
 }

@@ -87,6 +87,8 @@ public final class ImageBuilder extends Hierarchy {
     flags.add("-XX:Tier4MinInvocationThreshold=15000");
     flags.add("-XX:Tier4CompileThreshold=400000");
     flags.add("-XX:Tier4BackEdgeThreshold=1000000");
+    // These predicates often fail, and a long loop with barriers takes seconds to compile again.
+    flags.add("-XX:-UseProfiledLoopPredicate");
     flags.add("-XX:CompileCommand=quiet");
     // C2 would spend more time on the rewriter than on most programs. This makes it give up at
     // once.

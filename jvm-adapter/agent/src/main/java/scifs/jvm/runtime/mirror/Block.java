@@ -4,6 +4,7 @@ import java.lang.reflect.Array;
 import scifs.jvm.runtime.heap.Header;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.object.Addresses;
+import scifs.jvm.runtime.object.Jdk;
 import scifs.jvm.runtime.object.Marks;
 import scifs.jvm.runtime.object.SharedObject;
 import scifs.jvm.runtime.type.Layout;
@@ -58,6 +59,11 @@ final class Block {
   /** Returns the address of the first field or element. */
   long start() {
     return address + Header.BYTES + ((long) number << SHIFT);
+  }
+
+  /** Returns the offset of the first element in the mirror of an array of primitive values. */
+  long localOffset() {
+    return Jdk.ARRAY_BASE + ((long) number << SHIFT);
   }
 
   /** Returns the entry for the {@link ChangeLog}. Entries sort by their address. */

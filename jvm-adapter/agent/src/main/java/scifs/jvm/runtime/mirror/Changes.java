@@ -105,6 +105,14 @@ public final class Changes {
     }
   }
 
+  /** Records all blocks of an object, whatever their flags say. */
+  static void markAllDirty(Object mirror, long address) {
+    watch(mirror, address);
+    for (int number = Block.countOf(mirror) - 1; number >= 0; number--) {
+      markDirty(mirror, address, number);
+    }
+  }
+
   /** Starts to track an object that is about to become a mirror. */
   static void watch(Object mirror, long address) {
     for (long number = Block.countOf(mirror) - 1; number >= 0; number--) {
@@ -125,6 +133,11 @@ public final class Changes {
   static void clean(long epoch, List<Block> cleaned) {
     while (dirty != null) {
       Block block = dirty;
+      if (Workspaces.isWithheld(block)) {
+        // The flag stays set, so further stores do not record the block again.
+        dirty = block.next;
+        continue;
+      }
       cleaned.add(block);
       dirty = block.next;
       block.epoch = epoch;

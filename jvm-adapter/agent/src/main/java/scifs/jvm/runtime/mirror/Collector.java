@@ -44,6 +44,10 @@ public final class Collector implements Runnable {
   }
 
   private static void discardUnusedMirrors() {
+    synchronized (Heap.LOCK) {
+      // A claim keeps its array alive.
+      Workspaces.giveUpAll();
+    }
     // Outdated references, in the heap or in a mirror, would keep garbage alive.
     Publication.attempt();
     Publication.settle();

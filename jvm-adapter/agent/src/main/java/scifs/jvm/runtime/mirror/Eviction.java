@@ -57,6 +57,9 @@ final class Eviction {
   }
 
   static void evictAll() {
+    synchronized (Heap.LOCK) {
+      Workspaces.giveUpAll();
+    }
     evict(address -> true);
   }
 

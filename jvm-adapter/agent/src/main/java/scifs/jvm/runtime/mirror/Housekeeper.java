@@ -43,6 +43,7 @@ final class Housekeeper implements Runnable {
         Pressure.measure();
         Eviction.evictIfRefreshesCostMore();
         exchangeIfDue();
+        Workspaces.askForClaims();
       } catch (OutOfMemoryError e) {
         // The program gets this error too, and may recover from it.
       }

@@ -99,7 +99,8 @@ public final class Materializer {
   /** Returns whether an object can be loaded without waiting for another JVM or for many pages. */
   private static boolean isAtHand(long address, HeapType type) {
     return Coherence.isSatisfied(Stamps.at(address))
-        && replicatedElementBytes(address, type) < PREFETCH_BYTES_MIN;
+        && replicatedElementBytes(address, type) < PREFETCH_BYTES_MIN
+        && !(type.kind == Kind.ARRAY && Workspaces.mayBeWithheld(address));
   }
 
   private static long replicatedElementBytes(long address, HeapType type) {
@@ -123,6 +124,9 @@ public final class Materializer {
       HeapType type = HeapType.resolve(address);
       // This also fetches the state of a handle.
       Coherence.acquire(address);
+      if (type.kind == Kind.ARRAY) {
+        Workspaces.retrieve(address);
+      }
       long bytes = replicatedElementBytes(address, type);
       if (bytes >= PREFETCH_BYTES_MIN) {
         Native.prefetch(address, Header.BYTES + bytes);

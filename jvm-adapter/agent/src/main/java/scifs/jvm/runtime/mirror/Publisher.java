@@ -51,15 +51,19 @@ final class Publisher implements Runnable {
     if (kind == Kind.STOP) {
       return false;
     }
-    long operand = U.getLongUnaligned(message, Jdk.ARRAY_BASE + PAYLOAD + Requests.OPERAND);
-    long page = U.getLongUnaligned(message, Jdk.ARRAY_BASE + PAYLOAD + Requests.PARKER_PAGE);
-    boolean isGranted;
+    long operand = wordAt(message, Requests.OPERAND);
+    long page = wordAt(message, Requests.PARKER_PAGE);
+    boolean isGranted = true;
     try {
-      isGranted = serve(kind, operand);
+      if (kind == Kind.CLAIM) {
+        Parker.setResult(page, grant((int) operand, message));
+      } else {
+        isGranted = serve(kind, operand);
+      }
     } catch (OutOfMemoryError e) {
       isGranted = false;
     }
-    long number = U.getLongUnaligned(message, Jdk.ARRAY_BASE + PAYLOAD + Requests.NUMBER);
+    long number = wordAt(message, Requests.NUMBER);
     if (isGranted) {
       // The heap itself shows whether these kinds of request have been served.
       Parker.answer(page, kind == Kind.SHARE || kind == Kind.PUBLISH ? 0 : number);
@@ -67,6 +71,20 @@ final class Publisher implements Runnable {
       Parker.answer(page, -number);
     }
     return true;
+  }
+
+  private static long wordAt(byte[] message, int offset) {
+    return U.getLongUnaligned(message, Jdk.ARRAY_BASE + PAYLOAD + offset);
+  }
+
+  private static long grant(int rank, byte[] message) {
+    long[] addresses = new long[(message.length - PAYLOAD - Requests.ADDRESSES) / Long.BYTES];
+    for (int i = 0; i < addresses.length; i++) {
+      addresses[i] = wordAt(message, Requests.ADDRESSES + i * Long.BYTES);
+    }
+    synchronized (Heap.LOCK) {
+      return Workspaces.grant(rank, addresses);
+    }
   }
 
   /** Returns false if a thread that would set a flag may be stalled. */
@@ -81,6 +99,8 @@ final class Publisher implements Runnable {
         Naming.wantRequested(operand);
       } else if (kind == Kind.PUBLISH) {
         Contention.note(operand);
+      } else if (kind == Kind.RETRIEVE) {
+        Workspaces.giveUp(operand);
       } else if (!hasChangedFlag()) {
         return !Stalls.isStalled();
       }

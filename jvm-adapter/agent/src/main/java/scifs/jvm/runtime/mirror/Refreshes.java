@@ -73,7 +73,7 @@ final class Refreshes {
     long previous = 0;
     long total = 0;
     for (Block block : blocks) {
-      Replicas.refresh(block.mirror, block.address, block.number);
+      Replicas.refresh(block);
       total += block.bytes();
       // The blocks of one object follow each other, and count once.
       if (block.address != previous) {

@@ -35,18 +35,18 @@ final class Replicas {
     return (bytes + Long.BYTES - 1) & -Long.BYTES;
   }
 
-  private static void watch(Object mirror, long address) {
+  private static void retainTwins(Object mirror, long address) {
     long bytes = Block.sizeOf(mirror);
     if (bytes > 0) {
       Twins.retain(address, bytes);
     }
-    Changes.watch(mirror, address);
   }
 
   /** Fills a new mirror from the heap. References are resolved only if they have a mirror. */
   @DontInline
   static void load(Object mirror, long address) {
-    watch(mirror, address);
+    retainTwins(mirror, address);
+    Changes.watch(mirror, address);
     long data = address + Header.BYTES;
     if (mirror instanceof Object[] elements) {
       for (int i = 0; i < elements.length; i++) {
@@ -159,10 +159,8 @@ final class Replicas {
    */
   @DontInline
   static void activate(Object object, long address) {
-    watch(object, address);
-    for (int number = Block.countOf(object) - 1; number >= 0; number--) {
-      Changes.markDirty(object, address, number);
-    }
+    retainTwins(object, address);
+    Changes.markAllDirty(object, address);
     Addresses.setPhase(object, Phase.SHARED);
     if (!object.getClass().isArray()) {
       // Only the heap has the volatile fields from now on, and the old values would retain garbage.
@@ -197,7 +195,7 @@ final class Replicas {
       }
       return false;
     }
-    long local = Jdk.ARRAY_BASE + ((long) block.number << Block.SHIFT);
+    long local = block.localOffset();
     for (int i = 0; i < words; i++) {
       long offset = (long) i * Long.BYTES;
       if (U.getLong(mirror, local + offset) != U.getLong(twins + offset)) {
@@ -243,6 +241,7 @@ final class Replicas {
       }
     } else if (mirror.getClass().isArray()) {
       publishElements(block);
+      Workspaces.afterPublishing(block);
     } else {
       publishFields(block);
     }
@@ -275,9 +274,8 @@ final class Replicas {
   private static void publishElements(Block block) {
     Object array = block.mirror;
     int shift = Shape.of(array.getClass()).elementShift;
-    long offset = (long) block.number << Block.SHIFT;
-    int bytes = (int) Math.min(Block.BYTES, Block.elementBytes(array) - offset);
-    long local = Jdk.ARRAY_BASE + offset;
+    int bytes = block.bytes();
+    long local = block.localOffset();
     long start = block.start();
     for (int word = 0; word < bytes; word += Long.BYTES) {
       long own = U.getLong(array, local + word);
@@ -327,16 +325,18 @@ final class Replicas {
 
   /** Loads the changes that other JVMs have made to a block. */
   @DontInline
-  static void refresh(Object mirror, long address, int number) {
+  static void refresh(Block block) {
+    Object mirror = block.mirror;
+    long address = block.address;
     if (mirror instanceof Object[] elements) {
-      int first = number * Block.REFERENCES;
+      int first = block.number * Block.REFERENCES;
       int end = (int) Math.min(elements.length, (long) first + Block.REFERENCES);
       for (int i = first; i < end; i++) {
         long slot = address + Header.BYTES + (long) i * Long.BYTES;
         refreshReference(elements, Jdk.elementOffset(i), slot);
       }
     } else if (mirror.getClass().isArray()) {
-      refreshElements(mirror, address, number);
+      refreshElements(block);
     } else {
       Object base = StaticFields.baseOf(mirror);
       for (Field field : Shape.layoutOf(mirror).fields) {
@@ -350,12 +350,12 @@ final class Replicas {
     }
   }
 
-  private static void refreshElements(Object array, long address, int number) {
+  private static void refreshElements(Block block) {
+    Object array = block.mirror;
     int shift = Shape.of(array.getClass()).elementShift;
-    long offset = (long) number << Block.SHIFT;
-    int bytes = (int) Math.min(Block.BYTES, Block.elementBytes(array) - offset);
-    long local = Jdk.ARRAY_BASE + offset;
-    long start = address + Header.BYTES + offset;
+    int bytes = block.bytes();
+    long local = block.localOffset();
+    long start = block.start();
     for (int word = 0; word < bytes; word += Long.BYTES) {
       long master = U.getLong(start + word);
       long twin = U.getLong(Twins.of(start + word));

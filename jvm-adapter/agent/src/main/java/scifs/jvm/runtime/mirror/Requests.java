@@ -42,6 +42,10 @@ final class Requests {
     PUBLISH_FLAGS,
     /** Confirm that no thread has synchronized with another JVM for this many nanoseconds. */
     CONFIRM_QUIET,
+    /** Grant the claims of the rank in the operand on the arrays that follow. */
+    CLAIM,
+    /** Publish an array that may be withheld. */
+    RETRIEVE,
     STOP
   }
 
@@ -50,6 +54,7 @@ final class Requests {
   static final int PARKER_PAGE = 8;
   static final int NUMBER = 16;
   static final int KIND = 24;
+  static final int ADDRESSES = 32;
 
   /** The verdict on a request is its number if it is granted, and the negated number if not. */
   private static final AtomicLong NUMBERS = new AtomicLong();
@@ -99,21 +104,46 @@ final class Requests {
     return isGranted(rank, Kind.PUBLISH_FLAGS, 0);
   }
 
-  private static boolean isGranted(int rank, Kind kind, long operand) {
+  private static boolean isGranted(int rank, Kind kind, long operand, long... addresses) {
     long number = NUMBERS.incrementAndGet();
+    return send(rank, kind, operand, number, addresses) && awaitVerdict(number) == number;
+  }
+
+  /** Returns the verdict on an earlier request if none arrives in time. */
+  private static long awaitVerdict(long number) {
     long start = System.nanoTime();
-    if (!send(rank, kind, operand, number)) {
-      return false;
-    }
     long verdict;
     do {
       Parker.awaitAnswer(ownPage(), PATIENCE_NANOS);
       verdict = Parker.verdict(ownPage());
     } while (Math.abs(verdict) != number && System.nanoTime() - start < PATIENCE_NANOS);
-    return verdict == number;
+    return verdict;
   }
 
-  /** Repeats that request while the other JVM is stalled, unless this one has waited too much. */
+  /** Returns a bit for each of the arrays whose claim a rank has granted. */
+  static long claim(int rank, long[] addresses) {
+    return isGranted(rank, Kind.CLAIM, Peers.rank(), addresses) ? Parker.result(ownPage()) : 0;
+  }
+
+  /** Returns once a rank has published an array that it may have withheld. */
+  static void askForWorkspace(int rank, long array) {
+    while (true) {
+      long number = NUMBERS.incrementAndGet();
+      // If the other JVM has exited, the job is ending, and this thread waits for that.
+      send(rank, Kind.RETRIEVE, array, number);
+      long verdict = awaitVerdict(number);
+      if (verdict == number) {
+        return;
+      } else if (verdict == -number) {
+        throw Heap.exhausted();
+      }
+    }
+  }
+
+  /**
+   * Repeats the request for flags while the other JVM is stalled, unless this one has waited too
+   * much.
+   */
   static void awaitFlags(int rank) {
     long start = System.nanoTime();
     while (!askForFlags(rank)) {
@@ -168,12 +198,15 @@ final class Requests {
   }
 
   /** Returns whether there is a receiver. */
-  static boolean send(int rank, Kind kind, long operand, long number) {
-    byte[] payload = new byte[KIND + 1];
+  static boolean send(int rank, Kind kind, long operand, long number, long... addresses) {
+    byte[] payload = new byte[ADDRESSES + addresses.length * Long.BYTES];
     U.putLong(payload, Jdk.ARRAY_BASE + OPERAND, operand);
     U.putLong(payload, Jdk.ARRAY_BASE + PARKER_PAGE, kind == Kind.STOP ? 0 : ownPage());
     U.putLong(payload, Jdk.ARRAY_BASE + NUMBER, number);
     payload[KIND] = (byte) kind.ordinal();
+    for (int i = 0; i < addresses.length; i++) {
+      U.putLong(payload, Jdk.ARRAY_BASE + ADDRESSES + (long) i * Long.BYTES, addresses[i]);
+    }
     return Native.send(ChangeLog.slotOf(rank), payload, true) > 0;
   }
 }

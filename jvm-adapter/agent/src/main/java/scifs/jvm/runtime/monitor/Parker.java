@@ -24,6 +24,8 @@ public final class Parker {
   /** Only the thread's own JVM signals this word, so the kernel's futex replaces the daemon's. */
   private static final int LOCAL = 24;
 
+  private static final int RESULT = 32;
+
   // Values of a futex word.
   private static final int EMPTY = 0;
   private static final int SIGNALLED = 1;
@@ -140,6 +142,15 @@ public final class Parker {
   /** Returns the latest verdict, which may be that on an earlier request. */
   public static long verdict(long page) {
     return U.getLongVolatile(null, page + VERDICT);
+  }
+
+  /** Leaves a value for a thread that has made a request. The verdict must follow. */
+  public static void setResult(long page, long result) {
+    U.putLong(page + RESULT, result);
+  }
+
+  public static long result(long page) {
+    return U.getLong(page + RESULT);
   }
 
   /**
