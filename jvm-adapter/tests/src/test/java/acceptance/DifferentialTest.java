@@ -119,7 +119,7 @@ class DifferentialTest {
   @MethodSource("combinations")
   void programPrintsTheSame(Class<?> program, Jdk jdk, int nodes, String collector, String model)
       throws Exception {
-    List<String> compilers = OF_BARRIERS.contains(program) ? List.of() : Machines.SHORT_RUN;
+    List<String> compilers = OF_BARRIERS.contains(program) ? Machines.EARLY_C2 : Machines.SHORT_RUN;
     List<?> options = List.of("-XX:+Use" + collector + "GC", compilers);
     Job.Result result = compare(jdk, nodes, model, List.of(options, Job.program(program)));
     if (program == NetworkCases.class) {
@@ -141,7 +141,8 @@ class DifferentialTest {
   @ParameterizedTest(name = "{0}, {1}, {2}")
   @MethodSource("arrayPrograms")
   void pagedArraysBehaveTheSame(Class<?> program, Jdk jdk, String model) throws Exception {
-    compare(jdk, 2, model, List.of("-Dscifs.pagedArrayBytes=1", Job.program(program)));
+    List<?> options = List.of("-Dscifs.pagedArrayBytes=1", Machines.EARLY_C2);
+    compare(jdk, 2, model, List.of(options, Job.program(program)));
   }
 
   static List<Jdk> jdks() {

@@ -54,6 +54,15 @@ final class Machines {
   /** The optimizing compiler would use most of the processor time of a short program. */
   static final List<String> SHORT_RUN = Job.FULL ? List.of() : List.of("-XX:TieredStopAtLevel=1");
 
+  /** Restores HotSpot's own thresholds, so that C2 compiles the loops of a short test. */
+  static final List<String> EARLY_C2 =
+      List.of(
+          "-XX:Tier4InvocationThreshold=5000",
+          "-XX:Tier4MinInvocationThreshold=600",
+          "-XX:Tier4CompileThreshold=15000",
+          "-XX:Tier4BackEdgeThreshold=40000",
+          "-XX:+UseProfiledLoopPredicate");
+
   static final Path ADAPTER = Path.of("..").toAbsolutePath().normalize();
 
   private static Machines shared;

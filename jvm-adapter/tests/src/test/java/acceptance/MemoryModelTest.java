@@ -16,8 +16,9 @@ class MemoryModelTest {
   private static final int NODES = 3;
 
   /** A sample takes about a millisecond, so C2 has to compile the tests far sooner than usual. */
-  private static final List<String> WARM =
+  private static final List<?> WARM =
       List.of(
+          Machines.EARLY_C2,
           "-XX:CompileCommand=CompileThresholdScaling,litmus.*::*,0.005",
           "-XX:CompileCommand=BackgroundCompilation,litmus.*::*,false");
 
