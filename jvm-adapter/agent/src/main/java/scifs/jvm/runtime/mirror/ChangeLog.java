@@ -74,7 +74,15 @@ final class ChangeLog {
 
   /** Fetches the first page for writing, because a JVM that acquires usually publishes next. */
   static long takeTail() {
-    return U.getAndAddLong(null, address + TAIL, 0);
+    return loadForWriting(address + TAIL);
+  }
+
+  /**
+   * An atomic instruction fetches its page for writing at once, even if it fails. An addition would
+   * not do, because it starts with a load until C2 has compiled it.
+   */
+  private static long loadForWriting(long word) {
+    return U.compareAndExchangeLong(null, word, -1, -1);
   }
 
   /** Returns the address of a rank's epoch, which is also the one that it gets requests for. */
@@ -91,12 +99,8 @@ final class ChangeLog {
   }
 
   static void setPublishing(int rank, boolean isPublishing) {
-    // An atomic instruction fetches the page for writing at once.
-    if (isPublishing) {
-      U.getAndAddLong(null, slotOf(rank), Long.MIN_VALUE);
-    } else {
-      setPublishedEpoch(rank, publishedEpoch(rank));
-    }
+    long epoch = loadForWriting(slotOf(rank)) & Long.MAX_VALUE;
+    setPublishedEpoch(rank, isPublishing ? epoch | Long.MIN_VALUE : epoch);
   }
 
   /** Returns one of the first ranks that is publishing, or -1. */
