@@ -123,6 +123,8 @@ impl Jni {
         fn class_of(object: Object) -> Object = index_of!(GetObjectClass);
         fn is_instance(object: Object, class: Object) -> bool = index_of!(IsInstanceOf);
         fn new_string(text: *const c_char) -> Object = index_of!(NewStringUTF);
+        fn define_class(name: *const c_char, loader: Object, bytes: usize, length: jint) -> Object =
+            index_of!(DefineClass);
         fn monitor_enter(object: Object) -> jint = index_of!(MonitorEnter);
         fn monitor_exit(object: Object) -> jint = index_of!(MonitorExit);
 

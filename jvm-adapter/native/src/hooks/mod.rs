@@ -10,6 +10,7 @@ mod fields;
 mod jvm;
 mod upcalls;
 
+use std::ffi::c_char;
 use std::sync::OnceLock;
 
 use jni::objects::{JClass, JIntArray, JObject};
@@ -113,6 +114,7 @@ fn replace_functions(table: &mut [usize]) {
     replace_for_fields!(Object, u8, i8, u16, i16, i32, i64, f32, f64);
     replace_for_arrays!(u8, i8, u16, i16, i32, i64, f32, f64);
     replace! {
+        DefineClass => define_class,
         GetStaticFieldID => fields::get_static_id,
         FromReflectedField => fields::from_reflected,
         GetArrayLength => arrays::get_length,
@@ -169,6 +171,24 @@ fn enter_monitor(env: &mut Env<'_>, _: JClass<'_>, object: JObject<'_>) -> Outco
 fn exit_monitor(env: &mut Env<'_>, _: JClass<'_>, object: JObject<'_>) -> Outcome<()> {
     Jni::of(env.get_raw()).monitor_exit(Object::of(&object));
     Ok(())
+}
+
+extern "C" fn define_class(
+    call: Call,
+    name: *const c_char,
+    loader: Object,
+    bytes: usize,
+    length: jint,
+) -> Object {
+    // The agent rewrites the classes of the boot loader.
+    if call.is_exempt() || loader.is_null() {
+        return call.jni.define_class(name, loader, bytes, length);
+    }
+    // A null name gives a null string.
+    let name = call.jni.new_string(name);
+    let class = upcalls::define_class(call.jni, loader, name, bytes, length);
+    call.jni.delete_local(name);
+    class
 }
 
 extern "C" fn monitor_enter(call: Call, object: Object) -> jint {

@@ -30,6 +30,7 @@ pub(super) struct Methods {
     pub(super) enter: MethodId,
     pub(super) exit: MethodId,
     pub(super) observe: MethodId,
+    define_class: MethodId,
     fail: MethodId,
 }
 
@@ -57,6 +58,10 @@ impl Methods {
             enter: find(c"enter", c"(Ljava/lang/Object;)V"),
             exit: find(c"exit", c"(Ljava/lang/Object;)Z"),
             observe: find(c"observe", c"(Ljava/lang/Object;)V"),
+            define_class: find(
+                c"defineClass",
+                c"(Ljava/lang/ClassLoader;Ljava/lang/String;JI)Ljava/lang/Class;",
+            ),
             fail: find(c"fail", c"(Ljava/lang/Throwable;)V"),
         }
     }
@@ -154,6 +159,13 @@ pub(super) fn call<T: Value>(jni: Jni, method: MethodId, arguments: &[Argument])
     }
     replace_errno(errno);
     result
+}
+
+/// Unlike [`call`], this leaves an exception pending, as `DefineClass` does.
+pub(super) fn define_class(jni: Jni, loader: Object, name: Object, bytes: usize, length: i32) -> Object {
+    let methods = &runtime().methods;
+    let arguments = [loader.argument(), name.argument(), jvalue { j: bytes as jlong }, jvalue { i: length }];
+    jni.call_static(methods.class, methods.define_class, arguments.as_ptr())
 }
 
 fn take_exception(jni: Jni) -> Option<Object> {

@@ -210,3 +210,10 @@ jint METHOD(readDescriptor)(JNIEnv *env, jclass library) {
   jobject descriptor = root(env);
   return JNI(GetIntField, descriptor, id(env, descriptor, "fd", "I"));
 }
+
+jclass METHOD(define)(JNIEnv *env, jclass library, jobject loader, jbyteArray bytes) {
+  jbyte *elements = JNI(GetByteArrayElements, bytes, NULL);
+  jclass defined = JNI(DefineClass, CLASS("Defined"), loader, elements, JNI(GetArrayLength, bytes));
+  JNI(ReleaseByteArrayElements, bytes, elements, JNI_ABORT);
+  return defined;
+}

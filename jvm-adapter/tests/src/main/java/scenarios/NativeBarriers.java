@@ -7,6 +7,7 @@ import static programs.Suite.remotely;
 
 import java.io.FileDescriptor;
 import java.io.IOException;
+import java.io.InputStream;
 import java.io.UncheckedIOException;
 import java.lang.reflect.Array;
 import java.lang.reflect.Field;
@@ -73,6 +74,19 @@ public final class NativeBarriers {
     static native void readVolatileCritically();
 
     static native int readDescriptor();
+
+    static native Class<?> define(ClassLoader loader, byte[] bytes);
+  }
+
+  /** Only native code loads this class. */
+  public static final class Defined implements Runnable {
+    public Defined() {}
+
+    @Override
+    public void run() {
+      Plain root = (Plain) Statics.root;
+      root.moved = root.next;
+    }
   }
 
   // The primitive fields of the next three classes are named after their descriptors.
@@ -180,6 +194,17 @@ public final class NativeBarriers {
       run(pair % 2 == 1, call);
       print(state.get(), compute(state));
     }
+  }
+
+  public static void classOfNativeCodeHasBarriers() throws Throwable {
+    byte[] bytes;
+    try (InputStream in = Library.class.getResourceAsStream("NativeBarriers$Defined.class")) {
+      bytes = in.readAllBytes();
+    }
+    ClassLoader loader = Library.class.getClassLoader();
+    Runnable task = (Runnable) Library.define(loader, bytes).getConstructor().newInstance();
+    check(() -> new Plain(new StringBuilder("next")), task::run, () -> Statics.root.toString());
+    print(failure(() -> Library.define(loader, bytes)).getClass());
   }
 
   private static Object next(int steps) {

@@ -2,6 +2,9 @@ package scifs.jvm.runtime.barrier;
 
 import static scifs.jvm.runtime.heap.Heap.U;
 
+import java.io.File;
+import jdk.internal.access.SharedSecrets;
+import jdk.internal.util.StaticProperty;
 import scifs.jvm.patch.OnEntry;
 import scifs.jvm.rewrite.Names;
 import scifs.jvm.runtime.Native;
@@ -40,9 +43,51 @@ public final class NativeAccess {
   /** Precedes {@code JNI_OnLoad}. A program without a native library never gets the hooks. */
   @OnEntry("java/lang/ClassLoader.loadLibrary(Ljava/lang/Class;")
   public static void beforeLoading(Class<?> caller) {
-    if (Marks.isActive() && (caller == null || !Jdk.contains(caller.getModule()))) {
+    if (isOfApplication(caller)) {
       hook();
     }
+  }
+
+  /** The hooks leave the JDK's own libraries alone, and know them only by their directory. */
+  @OnEntry("java/lang/ClassLoader.loadLibrary(Ljava/lang/Class;Ljava/lang/String;)")
+  public static void beforeSearching(Class<?> caller, String name) {
+    // Programs that draw natively load the JDK's libraries for AWT themselves.
+    if (isOfApplication(caller) && !name.endsWith("awt")) {
+      warnIfInJdk(new File(jdkDirectory(), System.mapLibraryName(name)));
+    }
+  }
+
+  @OnEntry("java/lang/ClassLoader.loadLibrary(Ljava/lang/Class;Ljava/io/File;)")
+  public static void beforeOpening(Class<?> caller, File library) {
+    if (isOfApplication(caller) && jdkDirectory().equals(library.getParentFile())) {
+      warnIfInJdk(library);
+    }
+  }
+
+  private static boolean isOfApplication(Class<?> caller) {
+    return Marks.isActive() && (caller == null || !Jdk.contains(caller.getModule()));
+  }
+
+  private static File jdkDirectory() {
+    return new File(StaticProperty.javaHome(), "lib");
+  }
+
+  private static void warnIfInJdk(File library) {
+    if (library.exists()) {
+      System.err.println(
+          "scifs: "
+              + library
+              + " counts as a part of the JDK, and may see wrong values in shared objects; if it"
+              + " is your own, move it to a directory in -Djava.library.path");
+    }
+  }
+
+  /** Rewrites a class of JNI's {@code DefineClass}. Its exceptions reach the native code. */
+  static Class<?> defineClass(ClassLoader loader, String name, long address, int length) {
+    byte[] bytes = new byte[length];
+    U.copyMemory(null, address, bytes, Jdk.ARRAY_BASE, length);
+    String binaryName = name == null ? null : name.replace('/', '.');
+    return SharedSecrets.getJavaLangAccess().defineClass(loader, binaryName, bytes, null, null);
   }
 
   /** Precedes each call of one of the application's native methods. */
