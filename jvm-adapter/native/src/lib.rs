@@ -137,6 +137,7 @@ export! {
     fn prefetch_ranges(ranges: jlong[], is_for_writing: jboolean);
     fn is_marked(address: jlong) -> jboolean;
     fn abort(reason: JString);
+    fn warn(message: JString);
     fn define_type(name: JString, description: JString, size: jint, references: jint[], element_bytes: jint, is_immutable: jboolean) -> jint;
     fn type_name(address: jlong) -> JString;
     fn intern(id: jint, bytes: jbyte[]) -> jlong;
@@ -226,9 +227,7 @@ fn sync_before_exit(_: &mut Env<'_>, _: JClass<'_>) -> Outcome<()> {
     if or_fail(heap.replicas()) > 1
         && let Err(error) = heap.sync()
     {
-        let warning = format!("scifs: the job's last changes may not survive a node's failure: {error}\n");
-        // A closed standard error must not change the program's exit code.
-        let _ = std::io::stderr().write_all(warning.as_bytes());
+        print_warning(&format!("scifs: the job's last changes may not survive a node's failure: {error}"));
     }
     Ok(())
 }
@@ -318,6 +317,16 @@ fn is_marked(_: &mut Env<'_>, _: JClass<'_>, address: jlong) -> Outcome<jboolean
 
 fn abort(env: &mut Env<'_>, _: JClass<'_>, reason: JString<'_>) -> Outcome<()> {
     fail(reason.try_to_string(env)?)
+}
+
+fn warn(env: &mut Env<'_>, _: JClass<'_>, message: JString<'_>) -> Outcome<()> {
+    print_warning(&message.try_to_string(env)?);
+    Ok(())
+}
+
+fn print_warning(line: &str) {
+    // A closed standard error must not change the program's exit code.
+    let _ = std::io::stderr().write_all(format!("{line}\n").as_bytes());
 }
 
 #[expect(clippy::too_many_arguments, reason = "JNI adds two")]

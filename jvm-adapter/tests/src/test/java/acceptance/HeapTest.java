@@ -1,6 +1,7 @@
 package acceptance;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.nio.file.Path;
 import java.util.ArrayList;
@@ -47,7 +48,8 @@ class HeapTest {
   void collectionsOfOneJvmExceedItsHeap() throws Exception {
     List<String> program = Job.program(HeapUse.class, "manyObjects");
     Job.Result plain = Job.plain(Jdk.oldest(), "-Xmx512m", program).assertExit(0);
-    Job.distributed(Jdk.oldest(), 1, "-Xmx64m", program).assertMatches(plain);
+    Job.Result result = Job.distributed(Jdk.oldest(), 1, "-Xmx64m", program).assertMatches(plain);
+    assertTrue(result.err().contains("is short of memory"), result::toString);
   }
 
   @Test

@@ -6,7 +6,12 @@ import java.util.Arrays;
 import scifs.jvm.runtime.barrier.ArrayCopies;
 import scifs.jvm.runtime.mirror.Promotion;
 
-/** What another JVM needs to define the same class. It never changes. */
+/**
+ * What another JVM needs to define the same class. It never changes.
+ *
+ * @param bytes the rewritten class file, or null if the job has only one JVM
+ * @param checksum the hash of the original class file
+ */
 record Definition(String name, byte[] bytes, int checksum, CodeSource source, ClassRecord record) {
   static Definition of(String name, byte[] original, byte[] rewritten, ProtectionDomain domain) {
     // The record does change, so it must be shared before a second thread can reach it.

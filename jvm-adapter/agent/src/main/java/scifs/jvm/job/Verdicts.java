@@ -7,6 +7,7 @@ import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
+import scifs.jvm.runtime.Native;
 
 /**
  * Decides which sites are kept on rank 0, from the verdicts of earlier runs and the findings of
@@ -154,7 +155,7 @@ final class Verdicts {
 
   private static void print(String message) {
     if (message != null) {
-      System.err.println(message);
+      Native.warn(message);
     }
   }
 

@@ -63,6 +63,12 @@ public final class Native {
   public static native void abort(String reason);
 
   /**
+   * Writes a line to this process's standard error. The program may have replaced {@code
+   * System.err}, or hold its lock.
+   */
+  public static native void warn(String message);
+
+  /**
    * Returns the ID of a type. Sizes and offsets count from the end of the heap's own 16-byte
    * header, and a negative element size stands for references. Only tools read the description.
    */

@@ -74,7 +74,7 @@ public final class NativeAccess {
 
   private static void warnIfInJdk(File library) {
     if (library.exists()) {
-      System.err.println(
+      Native.warn(
           "scifs: "
               + library
               + " counts as a part of the JDK, and may see wrong values in shared objects; if it"

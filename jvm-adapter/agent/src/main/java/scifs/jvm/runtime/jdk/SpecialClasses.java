@@ -34,8 +34,7 @@ public final class SpecialClasses {
     @Override
     public void beforePromotion(Object exception) {
       // Only this JVM can decode the backtrace. The JDK's own method would lock the exception,
-      // whose
-      // holder may be waiting for the heap's lock.
+      // whose holder may be waiting for the heap's lock.
       Object backtrace = Jdk.get(exception, Throwable.class, "backtrace");
       Object trace = Jdk.get(exception, Throwable.class, "stackTrace");
       Object unassigned = Jdk.get(Throwable.class, Throwable.class, "UNASSIGNED_STACK");

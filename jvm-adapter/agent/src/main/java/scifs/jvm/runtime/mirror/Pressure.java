@@ -141,6 +141,13 @@ public final class Pressure {
   }
 
   private static void spill() {
+    if (!isSpilling) {
+      Native.warn(
+          "scifs: "
+              + Heap.jvmName()
+              + " is short of memory, and moves its data to the shared heap from now on, which is"
+              + " slower; raise -Xmx if its machine has room");
+    }
     isSpilling = true;
     synchronized (Heap.LOCK) {
       Demand.wantAll();
