@@ -157,8 +157,8 @@ public final class Coherence {
       return;
     }
     ThreadContext context = ThreadContext.of(Thread.currentThread());
-    if (sleptNanos > 0 && context.hasReleased) {
-      context.hasReleased = false;
+    if (sleptNanos > 0 && context.hasWokenOthers) {
+      context.hasWokenOthers = false;
       Requests.awaitHandover(sleptNanos);
     }
     for (int other = 0; other < Peers.answering(); other++) {
@@ -211,7 +211,6 @@ public final class Coherence {
     if (Thread.holdsLock(Heap.LOCK)) {
       return;
     }
-    ThreadContext.of(Thread.currentThread()).hasReleased = true;
     while (true) {
       // The new stamp must stand for everything that the old one does.
       long old = Stamps.at(object);

@@ -53,17 +53,17 @@ final class Publisher implements Runnable {
     }
     long operand = wordAt(message, Requests.OPERAND);
     long page = wordAt(message, Requests.PARKER_PAGE);
+    long number = wordAt(message, Requests.NUMBER);
     boolean isGranted = true;
     try {
       if (kind == Kind.CLAIM) {
-        Parker.setResult(page, grant((int) operand, message));
+        Parker.setResult(page, Requests.resultOf(number, grant((int) operand, message)));
       } else {
         isGranted = serve(kind, operand);
       }
     } catch (OutOfMemoryError e) {
       isGranted = false;
     }
-    long number = wordAt(message, Requests.NUMBER);
     if (isGranted) {
       // The heap itself shows whether these kinds of request have been served.
       Parker.answer(page, kind == Kind.SHARE || kind == Kind.PUBLISH ? 0 : number);
@@ -77,7 +77,7 @@ final class Publisher implements Runnable {
     return U.getLongUnaligned(message, Jdk.ARRAY_BASE + PAYLOAD + offset);
   }
 
-  private static long grant(int rank, byte[] message) {
+  private static int grant(int rank, byte[] message) {
     long[] addresses = new long[(message.length - PAYLOAD - Requests.ADDRESSES) / Long.BYTES];
     for (int i = 0; i < addresses.length; i++) {
       addresses[i] = wordAt(message, Requests.ADDRESSES + i * Long.BYTES);

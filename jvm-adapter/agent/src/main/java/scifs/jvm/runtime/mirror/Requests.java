@@ -17,10 +17,6 @@ final class Requests {
   /** A request is repeated after this time, because a full queue drops messages. */
   private static final long PATIENCE_NANOS = 1_000_000_000;
 
-  /** Sleeping threads wait this long in all for {@link Stalls}, and then a tenth of the time. */
-  private static final long STALL_NANOS_MAX = 3_000_000_000L;
-
-  private static final int STALL_DEBT_PER_WAIT = 10;
   private static final long STALL_POLL_NANOS = 5_000_000;
 
   /** A thread that has acquired a task starts it within this time, even on a busy machine. */
@@ -29,9 +25,10 @@ final class Requests {
   /** A handover may prolong a sleep by this many times its length, and at most by the patience. */
   private static final int HANDOVER_PER_SLEEP = 50;
 
-  // A race on these only changes how long threads sleep.
-  private static volatile long debtPaidAt = System.nanoTime();
-  private static volatile long awaitsHandoversFrom = debtPaidAt;
+  private static final Allowance FOR_STARTS = new Allowance(10);
+
+  /** The main thread of MALLET waits for a third of each round. */
+  private static final Allowance FOR_HANDOVERS = new Allowance(2);
 
   enum Kind {
     /** Share the object. */
@@ -104,9 +101,9 @@ final class Requests {
     return isGranted(rank, Kind.PUBLISH_FLAGS, 0);
   }
 
-  private static boolean isGranted(int rank, Kind kind, long operand, long... addresses) {
+  private static boolean isGranted(int rank, Kind kind, long operand) {
     long number = NUMBERS.incrementAndGet();
-    return send(rank, kind, operand, number, addresses) && awaitVerdict(number) == number;
+    return send(rank, kind, operand, number) && awaitVerdict(number) == number;
   }
 
   /** Returns the verdict on an earlier request if none arrives in time. */
@@ -121,8 +118,19 @@ final class Requests {
   }
 
   /** Returns a bit for each of the arrays whose claim a rank has granted. */
-  static long claim(int rank, long[] addresses) {
-    return isGranted(rank, Kind.CLAIM, Peers.rank(), addresses) ? Parker.result(ownPage()) : 0;
+  static int claim(int rank, long[] addresses) {
+    long number = NUMBERS.incrementAndGet();
+    if (!send(rank, Kind.CLAIM, Peers.rank(), number, addresses)
+        || awaitVerdict(number) != number) {
+      return 0;
+    }
+    // A JVM that is late with an earlier request may have overwritten the result.
+    long result = Parker.result(ownPage());
+    return result == resultOf(number, (int) result) ? (int) result : 0;
+  }
+
+  static long resultOf(long number, int value) {
+    return number << Integer.SIZE | Integer.toUnsignedLong(value);
   }
 
   /** Returns once a rank has published an array that it may have withheld. */
@@ -140,42 +148,36 @@ final class Requests {
     }
   }
 
-  /**
-   * Repeats the request for flags while the other JVM is stalled, unless this one has waited too
-   * much.
-   */
+  /** Repeats the request for flags while the other JVM is stalled, as far as that is allowed. */
   static void awaitFlags(int rank) {
-    long start = System.nanoTime();
+    long charged = System.nanoTime();
     while (!askForFlags(rank)) {
       long now = System.nanoTime();
-      // The debt shrinks as time passes, so waiting takes only a fraction of the time in the long
-      // run.
-      long debt = Math.max(0, debtPaidAt - now) + STALL_DEBT_PER_WAIT * (now - start);
-      if (debt > STALL_DEBT_PER_WAIT * STALL_NANOS_MAX) {
+      if (!FOR_STARTS.charge(now - charged)) {
         return;
       }
-      debtPaidAt = now + debt;
-      start = now;
+      charged = now;
       Parker.awaitAnswer(ownPage(), STALL_POLL_NANOS);
     }
   }
 
   /**
    * Prolongs the sleep of a thread that may have handed over a task, until the JVMs have stopped
-   * synchronizing. If they do not stop, no thread waits for that again for a while.
+   * synchronizing.
    */
   static void awaitHandover(long sleptNanos) {
-    long start = System.nanoTime();
-    if (sleptNanos >= PATIENCE_NANOS || start - awaitsHandoversFrom < 0) {
+    if (sleptNanos >= PATIENCE_NANOS) {
       return;
     }
+    long start = System.nanoTime();
+    long charged = start;
     long limit = Math.min(PATIENCE_NANOS, HANDOVER_PER_SLEEP * sleptNanos);
     while (!areAllQuiet(Math.min(sleptNanos, HANDOVER_GAP_NANOS))) {
       long now = System.nanoTime();
-      if (now - start > limit) {
-        awaitsHandoversFrom = now + STALL_DEBT_PER_WAIT * limit;
+      if (!FOR_HANDOVERS.charge(now - charged) || now - start > limit) {
         return;
       }
+      charged = now;
       Parker.awaitAnswer(ownPage(), Math.min(sleptNanos, STALL_POLL_NANOS));
     }
   }

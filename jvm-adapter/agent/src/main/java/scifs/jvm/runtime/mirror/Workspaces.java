@@ -21,7 +21,7 @@ import scifs.jvm.runtime.object.SharedObject;
  */
 final class Workspaces {
   /** The answer to a request has a bit for each address. */
-  private static final int CLAIMS_PER_REQUEST = Long.SIZE;
+  private static final int CLAIMS_PER_REQUEST = Integer.SIZE;
 
   /** Claims are repeated whenever the publications have grown by this factor. */
   private static final int BACKOFF = 2;
@@ -103,7 +103,7 @@ final class Workspaces {
     }
     for (int first = 0; first < addresses.length; first += CLAIMS_PER_REQUEST) {
       int end = Math.min(addresses.length, first + CLAIMS_PER_REQUEST);
-      long granted = askAll(Arrays.copyOfRange(addresses, first, end));
+      int granted = askAll(Arrays.copyOfRange(addresses, first, end));
       synchronized (Heap.LOCK) {
         for (int i = first; i < end; i++) {
           // A record that has been dropped meanwhile has no effect any more.
@@ -114,8 +114,8 @@ final class Workspaces {
     }
   }
 
-  private static long askAll(long[] addresses) {
-    long granted = -1;
+  private static int askAll(long[] addresses) {
+    int granted = -1;
     for (int rank = 0; rank < Peers.answering() && granted != 0; rank++) {
       if (rank != Peers.rank()) {
         granted &= Requests.claim(rank, addresses);
@@ -147,15 +147,15 @@ final class Workspaces {
   // The remaining methods concern the claims of other JVMs.
 
   /** Returns a bit for each address of which this JVM neither has nor is creating a mirror. */
-  static long grant(int rank, long[] addresses) {
-    long granted = 0;
+  static int grant(int rank, long[] addresses) {
+    int granted = 0;
     for (int i = 0; i < addresses.length; i++) {
       long address = addresses[i];
       boolean isUnused = Mirrors.peek(address) == null && !Roots.isPinned(address);
       // This JVM can ask only one other for an array.
       if (isUnused && GRANTED.getOrDefault(address, rank) == rank) {
         GRANTED.put(address, rank);
-        granted |= 1L << i;
+        granted |= 1 << i;
       }
     }
     return granted;

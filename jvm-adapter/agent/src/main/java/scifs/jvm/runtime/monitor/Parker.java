@@ -124,6 +124,7 @@ public final class Parker {
 
   /** Makes the permit of the thread with this page available. */
   public static void unpark(long page) {
+    ThreadContext.of(Thread.currentThread()).hasWokenOthers = true;
     if (!isOwn(page)) {
       Visibility.installed().publish();
     }

@@ -64,8 +64,8 @@ public final class ThreadContext {
   /** The thread has been started without being shared. The heap's lock guards this. */
   public boolean isStarting;
 
-  /** The thread has left something for another JVM to acquire since it has last slept. */
-  public boolean hasReleased;
+  /** The thread has woken a shared one since it has last slept. */
+  public boolean hasWokenOthers;
 
   /** When the thread has started its latest sleep. */
   public long sleepStart;

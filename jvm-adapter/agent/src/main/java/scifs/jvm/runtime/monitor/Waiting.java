@@ -63,6 +63,7 @@ public final class Waiting {
       hold.notified = new Longs();
     }
     hold.notified.add(page);
+    ThreadContext.of(Thread.currentThread()).hasWokenOthers = true;
     hold.notifiesOtherJvm |= !Parker.isOwn(page);
   }
 
