@@ -378,6 +378,7 @@ public final class Threads {
       if (!Parker.isOwn(page)) {
         ThreadContext.ownActivity().countExchange();
       }
+      ThreadContext.of(Thread.currentThread()).hasWokenOthers = true;
       Parker.unpark(page);
     }
   }

@@ -129,23 +129,22 @@ public final class Changes {
     return dirty;
   }
 
-  /** Cleans all dirty blocks for the epoch that is about to start, and adds them to a list. */
-  static void clean(long epoch, List<Block> cleaned) {
-    while (dirty != null) {
-      Block block = dirty;
-      if (Workspaces.isWithheld(block)) {
-        // The flag stays set, so further stores do not record the block again.
-        dirty = block.next;
-        continue;
-      }
-      cleaned.add(block);
-      dirty = block.next;
-      block.epoch = epoch;
-      block.next = recent;
-      recent = block;
-      recentCount++;
-      U.putByte(flagOf(block.start()), hashOf(epoch));
-    }
+  /** Cleans the first dirty block for the epoch that is about to start. */
+  static void cleanFirst(long epoch) {
+    Block block = dirty;
+    dirty = block.next;
+    block.epoch = epoch;
+    block.next = recent;
+    recent = block;
+    recentCount++;
+    U.putByte(flagOf(block.start()), hashOf(epoch));
+  }
+
+  /**
+   * Forgets the first dirty block. Its flag stays set, so further stores do not record it again.
+   */
+  static void dropFirst() {
+    dirty = dirty.next;
   }
 
   /** Adds the blocks that were cleaned after one epoch and before another. */

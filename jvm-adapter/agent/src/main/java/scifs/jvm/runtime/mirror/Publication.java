@@ -129,7 +129,14 @@ final class Publication implements LongSupplier {
   private static void runRound(boolean hasFrozen, List<Block> inspected) {
     int first = inspected.size();
     long epoch = Epochs.current() + 1;
-    Changes.clean(epoch, inspected);
+    for (Block block = Changes.firstDirty(); block != null; block = Changes.firstDirty()) {
+      if (Workspaces.isWithheld(block)) {
+        Changes.dropFirst();
+      } else {
+        inspected.add(block);
+        Changes.cleanFirst(epoch);
+      }
+    }
     Epochs.advance(hasFrozen || inspected.size() > first, hasFrozen);
     Changes.addRecent(Epochs.takeLag(), epoch, inspected);
     if (hasFrozen) {

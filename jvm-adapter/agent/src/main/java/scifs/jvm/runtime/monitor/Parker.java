@@ -124,7 +124,6 @@ public final class Parker {
 
   /** Makes the permit of the thread with this page available. */
   public static void unpark(long page) {
-    ThreadContext.of(Thread.currentThread()).hasWokenOthers = true;
     if (!isOwn(page)) {
       Visibility.installed().publish();
     }
