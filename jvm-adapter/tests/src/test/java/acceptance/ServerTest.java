@@ -16,6 +16,7 @@ class ServerTest {
   private static final int CONNECTIONS_WHEN_SPREAD = 2_000;
   private static final int CONCURRENCY = 16;
   private static final int ROUNDS_MIN = Job.FULL ? 9 : 3;
+  private static final int ROUNDS_MAX = 18;
   private static final int ROUND_SECONDS = 10;
 
   /** A round that is too short for any answer is repeated, unless the machine should be idle. */
@@ -90,7 +91,8 @@ class ServerTest {
       Machines.get().run(0, jdk, "python3", "-c", visit).assertExit(0);
       List<List<Usage>> usages = List.of(new ArrayList<>(), new ArrayList<>());
       int wanted = Job.FULL ? connections : connections / 100;
-      for (int served = 0; served < wanted || usages.get(0).size() < ROUNDS_MIN; ) {
+      int served = 0;
+      while (served < wanted || needsRound(job, usages.get(0).size())) {
         served += load(job, ROUND_SECONDS);
         for (int rank = 0; rank < 2; rank++) {
           usages.get(rank).add(Usage.of(jdk, rank, job.launchers().get(rank)));
@@ -114,6 +116,11 @@ class ServerTest {
         assertTrue(late.descriptors() <= early.descriptors() + CONCURRENCY, samples::toString);
       }
     }
+  }
+
+  /** A thread on rank 1 has to fetch much of Jetty before it reaches its first request. */
+  private static boolean needsRound(Machines.Ranks job, int rounds) throws Exception {
+    return rounds < ROUNDS_MIN || rounds < ROUNDS_MAX && job.first().soFar().processes("work") < 2;
   }
 
   /** Runs wrk on a third machine, and returns the number of connections that were served. */
