@@ -82,8 +82,8 @@ public final class ImageBuilder extends Hierarchy {
     // C2 otherwise inlines at most 8,000 bytes into a method, and no barrier into a longer one.
     flags.add("-XX:-ClipInlining");
     // HotSpot's thresholds assume a spare processor for C2, and let it spend 100 ms on a method
-    // that
-    // has run for one. A job uses all processors, and each of its JVMs compiles everything again.
+    // that has run for one. A job uses all processors, and each of its JVMs compiles everything
+    // again.
     flags.add("-XX:Tier4InvocationThreshold=150000");
     flags.add("-XX:Tier4MinInvocationThreshold=15000");
     flags.add("-XX:Tier4CompileThreshold=400000");
