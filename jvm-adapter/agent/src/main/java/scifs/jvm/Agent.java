@@ -19,6 +19,9 @@ public final class Agent implements ClassFileTransformer {
   public static void premain(String options, Instrumentation instrumentation) {
     Startup.run(Gateway::start);
     Agent agent = new Agent();
+    // The first call resolves its classes through the application's loader. That loads further
+    // classes, which fails if the call itself is for one of those.
+    agent.transform(Object.class.getModule(), null, null, null, null, null);
     instrumentation.addTransformer(agent);
     instrumentation.setNativeMethodPrefix(agent, Names.NATIVE_PREFIX);
   }
