@@ -2,7 +2,7 @@
 
 use std::sync::atomic::AtomicU32;
 
-use jni::objects::JClass;
+use jni::objects::{JClass, JLongArray};
 use jni::sys::{jint, jlong};
 use jni::{Env, NativeMethod, native_method};
 use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap_anonymous};
@@ -14,6 +14,7 @@ use crate::failure::fail;
 export! {
     fn reserve(bytes: jlong) -> jlong;
     fn discard(address: jlong, bytes: jlong);
+    fn sort_distinct(values: jlong[], count: jint) -> [jlong];
     fn fence_all_threads();
     fn kernel_thread_id() -> jint;
     fn thread_cpu_nanos(thread: jint) -> jlong;
@@ -46,6 +47,21 @@ fn discard(_: &mut Env<'_>, _: JClass<'_>, address: jlong, bytes: jlong) -> Outc
     // SAFETY: the caller passes whole pages from `reserve`, whose contents it no longer needs.
     let _ = unsafe { madvise(start, bytes as usize, Advice::LinuxDontNeed) };
     Ok(())
+}
+
+fn sort_distinct<'l>(
+    env: &mut Env<'l>,
+    _: JClass<'l>,
+    values: JLongArray<'l>,
+    count: jint,
+) -> Outcome<JLongArray<'l>> {
+    let mut sorted = vec![0; count as usize];
+    values.get_region(env, 0, &mut sorted)?;
+    sorted.sort_unstable();
+    sorted.dedup();
+    let result = JLongArray::new(env, sorted.len())?;
+    result.set_region(env, 0, &sorted)?;
+    Ok(result)
 }
 
 fn fence_all_threads(_: &mut Env<'_>, _: JClass<'_>) -> Outcome<()> {

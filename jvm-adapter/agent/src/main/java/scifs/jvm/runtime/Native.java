@@ -189,6 +189,9 @@ public final class Native {
   /** Returns how often such a thread has slept, except to wait for a page. */
   public static native long threadSleeps(int kernelId);
 
+  /** Returns the distinct values among the first ones of an array, in ascending order. */
+  public static native long[] sortDistinct(long[] values, int count);
+
   /** Has the effect of a full fence in every thread of this process. */
   public static native void fenceAllThreads();
 }

@@ -152,7 +152,7 @@ public final class ArrayCopies {
 
   private static void checkTypes(Object from, Object to) {
     boolean haveSameArrayType =
-        from != null && to != null && from.getClass() == to.getClass() && from.getClass().isArray();
+        from != null && to != null && from.getClass() == to.getClass() && Jdk.isArray(from);
     if (!haveSameArrayType) {
       // An empty copy makes the JVM check the types, and throw its own exception.
       System.arraycopy(from, 0, to, 0, 0);

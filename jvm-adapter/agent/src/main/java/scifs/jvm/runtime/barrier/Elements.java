@@ -1,5 +1,6 @@
 package scifs.jvm.runtime.barrier;
 
+import scifs.jvm.runtime.object.Jdk;
 import static scifs.jvm.runtime.heap.Heap.U;
 
 import java.lang.reflect.Array;
@@ -52,7 +53,7 @@ public final class Elements {
   }
 
   static boolean isPaged(Object array) {
-    return Marks.ofArray(array) < 0 && Array.getLength(array) == 0;
+    return Marks.ofArray(array) < 0 && Jdk.lengthOf(array) == 0;
   }
 
   /** Accepts the address of the first element, or the mode of a paged array. */
@@ -93,7 +94,7 @@ public final class Elements {
     if (mark >= 0) {
       return generation;
     }
-    if (Array.getLength(array) > 0) {
+    if (Jdk.lengthOf(array) > 0) {
       return REPLICATED;
     }
     return data(array, mark) + (Marks.isReplicatedElsewhere(mark) ? RECORDS_STORES : 0);
@@ -121,7 +122,11 @@ public final class Elements {
 
   @Redirect("java/lang/reflect/Array.getLength")
   public static int getLength(Object array) {
-    int length = Array.getLength(array);
+    int length = Jdk.lengthOf(array);
+    if (length < 0) {
+      // The JDK's own method throws the exception.
+      return Array.getLength(array);
+    }
     // The Java object of a paged array is empty.
     return length > 0 ? length : length(array);
   }

@@ -1,5 +1,6 @@
 package scifs.jvm.runtime.barrier;
 
+import scifs.jvm.runtime.object.Jdk;
 import jdk.internal.vm.annotation.DontInline;
 import jdk.internal.vm.annotation.ForceInline;
 import scifs.jvm.runtime.CalledByC1;
@@ -93,7 +94,7 @@ public final class Monitors {
     if (object instanceof Class) {
       return isApplication ? Promotion.share(object) : 0;
     }
-    if (object.getClass().isArray()) {
+    if (Jdk.isArray(object)) {
       // The JVM's monitor would displace the mark word, in which an array keeps its address.
       return Promotion.share(object);
     }

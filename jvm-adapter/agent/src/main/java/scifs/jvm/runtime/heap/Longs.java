@@ -1,5 +1,6 @@
 package scifs.jvm.runtime.heap;
 
+import scifs.jvm.runtime.Native;
 import java.util.Arrays;
 import jdk.internal.vm.annotation.DontInline;
 
@@ -47,35 +48,9 @@ public final class Longs {
   }
 
   /** Returns the distinct values in ascending order. */
-  @DontInline
   public long[] toSortedSet() {
-    sort();
-    int count = 0;
-    for (int i = 0; i < size; i++) {
-      if (count == 0 || values[count - 1] != values[i]) {
-        values[count++] = values[i];
-      }
-    }
-    size = count;
-    return toArray();
-  }
-
-  /** This is Shell sort. Compiling the JDK's sort costs each JVM a second of processor time. */
-  private void sort() {
-    int gap = 1;
-    while (gap < size / 3) {
-      gap = 3 * gap + 1;
-    }
-    for (; gap > 0; gap /= 3) {
-      for (int i = gap; i < size; i++) {
-        long value = values[i];
-        int j = i;
-        for (; j >= gap && values[j - gap] > value; j -= gap) {
-          values[j] = values[j - gap];
-        }
-        values[j] = value;
-      }
-    }
+    // Compiling the JDK's sort would cost each JVM a second of processor time.
+    return size < 2 ? toArray() : Native.sortDistinct(values, size);
   }
 
   public boolean contains(long value) {

@@ -33,6 +33,11 @@ public final class Twins {
     return slot + DISTANCE;
   }
 
+  /** Returns the address of a word for statistics about an object, whose header needs no twin. */
+  public static long noteOf(long object) {
+    return of(object + Header.STAMP);
+  }
+
   private static long usersOf(long page) {
     return USERS + ((page - Heap.lowestAddress()) >>> Heap.PAGE_SHIFT) * Integer.BYTES;
   }

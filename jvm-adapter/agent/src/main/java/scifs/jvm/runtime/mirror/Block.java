@@ -25,6 +25,19 @@ final class Block {
   final long address;
   final int number;
 
+  // A publication needs these several times for each of thousands of blocks.
+  /** The size in the heap, or zero if the mirror has no such block. */
+  final int bytes;
+
+  /** The binary logarithm of the size of an array's elements. */
+  final int elementShift;
+
+  /** Null for an array. */
+  final Layout layout;
+
+  /** Stores go to the heap at once, and only have to be logged. */
+  final boolean isPaged;
+
   /** The epoch in which the block was cleaned. */
   long epoch;
 
@@ -34,10 +47,22 @@ final class Block {
     this.mirror = mirror;
     this.address = address;
     this.number = number;
+    if (mirror instanceof SharedObject) {
+      layout = Shape.layoutOf(mirror);
+      elementShift = 0;
+      isPaged = false;
+      bytes = layout == null || number > 0 ? 0 : layout.bytes - Header.BYTES;
+    } else {
+      layout = null;
+      elementShift = Shape.of(mirror.getClass()).elementShift;
+      isPaged = Marks.isReplicatedElsewhere(Marks.ofArray(mirror));
+      long rest = ((long) Jdk.lengthOf(mirror) << elementShift) - ((long) number << SHIFT);
+      bytes = (int) Math.max(0, Math.min(rest, BYTES));
+    }
   }
 
   static int countOf(Object mirror) {
-    if (!mirror.getClass().isArray()) {
+    if (!Jdk.isArray(mirror)) {
       return 1;
     }
     return (int) ((trackedBytes(mirror) + BYTES - 1) >>> SHIFT);
@@ -49,11 +74,6 @@ final class Block {
       return elementBytes(array);
     }
     return (long) Header.lengthAt(Addresses.find(array)) << Shape.of(array.getClass()).elementShift;
-  }
-
-  /** Returns whether stores go to the heap at once, and only have to be logged. */
-  boolean isPaged() {
-    return mirror.getClass().isArray() && Marks.isReplicatedElsewhere(Marks.ofArray(mirror));
   }
 
   /** Returns the address of the first field or element. */
@@ -81,32 +101,27 @@ final class Block {
 
   /** Returns the size of an array's elements in the heap, or zero if it is paged. */
   static long elementBytes(Object array) {
-    return (long) Array.getLength(array) << Shape.of(array.getClass()).elementShift;
+    return (long) Jdk.lengthOf(array) << Shape.of(array.getClass()).elementShift;
   }
 
   /** Returns the size in the heap of the mirror of an address, or zero if it has no twins. */
   static long twinBytes(Object mirror, long address) {
-    // The mirror can also be a symbol, a handle, or the equivalent of another job's constant.
-    if (!Addresses.isShared(mirror) || Addresses.find(mirror) != address) {
-      return 0;
-    }
-    return sizeOf(mirror);
+    return isReplica(mirror, address) ? sizeOf(mirror) : 0;
+  }
+
+  /** The mirror can also be null, a symbol, a handle, or the equivalent of another job's constant. */
+  static boolean isReplica(Object mirror, long address) {
+    return Addresses.isShared(mirror) && Addresses.find(mirror) == address;
   }
 
   static long sizeOf(Object mirror) {
     long bytes;
-    if (mirror.getClass().isArray()) {
+    if (Jdk.isArray(mirror)) {
       bytes = Header.BYTES + elementBytes(mirror);
     } else {
       Layout layout = Shape.layoutOf(mirror);
       bytes = layout == null ? 0 : layout.bytes;
     }
     return bytes > Header.BYTES ? bytes : 0;
-  }
-
-  /** Returns the size of this block in the heap. */
-  int bytes() {
-    long rest = sizeOf(mirror) - Header.BYTES - ((long) number << SHIFT);
-    return (int) (mirror instanceof SharedObject ? rest : Math.min(rest, BYTES));
   }
 }

@@ -1,5 +1,6 @@
 package scifs.jvm.runtime.mirror;
 
+import scifs.jvm.runtime.object.Jdk;
 import static scifs.jvm.runtime.heap.Heap.U;
 
 import java.util.ArrayList;
@@ -101,7 +102,7 @@ final class Freezing {
     boolean hasPrimitiveArray = false;
     for (Item item : FROZEN) {
       Object object = item.object;
-      boolean isArray = object.getClass().isArray();
+      boolean isArray = Jdk.isArray(object);
       if (item.recipe == null && !isArray) {
         Handovers.begin(object, item.address);
       }

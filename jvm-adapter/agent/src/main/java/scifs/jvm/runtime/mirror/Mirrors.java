@@ -122,8 +122,7 @@ public final class Mirrors {
     if (mirror instanceof String string) {
       return Strings.bytesOf(string).length;
     }
-    Class<?> type = mirror.getClass();
-    return type.isArray() ? (long) Array.getLength(mirror) << Shape.of(type).elementShift : 0;
+    return Jdk.isArray(mirror) ? Block.elementBytes(mirror) : 0;
   }
 
   static void weaken() {

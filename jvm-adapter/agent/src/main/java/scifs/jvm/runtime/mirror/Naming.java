@@ -1,5 +1,6 @@
 package scifs.jvm.runtime.mirror;
 
+import scifs.jvm.runtime.object.Jdk;
 import static scifs.jvm.runtime.heap.Heap.U;
 
 import java.lang.reflect.AccessibleObject;
@@ -132,7 +133,7 @@ final class Naming {
       if (instance.$scifs$address == 0 && !Symbols.mayDescribe(object, shape)) {
         return nameInstance(instance, shape, origin);
       }
-    } else if (shape.type.isArray() && Marks.isBlank(Marks.ofArray(object))) {
+    } else if (Jdk.isArray(object) && Marks.isBlank(Marks.ofArray(object))) {
       return nameArray(object, shape, origin);
     }
     return assignUncommon(object, shape, origin);
@@ -150,7 +151,7 @@ final class Naming {
       return shareStub(object, Stubs.describe(shape.type, origin.describe()), origin.group);
     } else if (object instanceof SharedObject instance) {
       return nameInstance(instance, shape, origin);
-    } else if (shape.type.isArray()) {
+    } else if (Jdk.isArray(object)) {
       return nameArray(object, shape, origin);
     }
     // Locking an instance of Object itself displaces its mark word, so that cannot have the
@@ -222,7 +223,7 @@ final class Naming {
   }
 
   private static long nameArray(Object array, Shape shape, Origin origin) {
-    long address = Allocator.array(shape, Array.getLength(array), origin.group);
+    long address = Allocator.array(shape, Jdk.lengthOf(array), origin.group);
     if (Marks.setAddress(array, address, Header.BYTES, Phase.NAMED)) {
       addHandle(array, address);
     } else {

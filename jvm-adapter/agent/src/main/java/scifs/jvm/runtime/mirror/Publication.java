@@ -145,11 +145,11 @@ final class Publication implements LongSupplier {
     List<Block> changed = new ArrayList<>();
     PageSet pages = new PageSet();
     for (Block block : inspected.subList(first, inspected.size())) {
-      if (block.isPaged()) {
+      if (block.isPaged) {
         Changes.log(block.address, block.number);
       } else if (Replicas.isChanged(block)) {
         changed.add(block);
-        pages.add(block.start(), block.bytes());
+        pages.add(block.start(), block.bytes);
       }
     }
     pages.fetch(true);

@@ -1,5 +1,7 @@
 package scifs.jvm.runtime.mirror;
 
+import scifs.jvm.runtime.heap.Twins;
+import static scifs.jvm.runtime.heap.Heap.U;
 import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.HashSet;
@@ -16,8 +18,11 @@ final class Refreshes {
   /** The position in the log up to which all mirrors have been refreshed. */
   private static volatile long applied;
 
-  /** How often the mirror of each address has been refreshed. */
-  private static final Map<Long, Integer> COUNTS = new HashMap<>();
+  /** The addresses of the mirrors that have been refreshed repeatedly in this period. */
+  private static Longs busy = new Longs();
+
+  /** A mirror's note is this after its first refresh in the period, and one more after the second. */
+  private static long period = 2;
 
   private static volatile long nanos;
   private static volatile long bytes;
@@ -62,11 +67,15 @@ final class Refreshes {
     PageSet pages = new PageSet();
     for (long entry : entries) {
       long address = Block.addressOf(entry);
-      Block block = new Block(Mirrors.peek(address), address, Block.numberOf(entry));
+      Object mirror = Mirrors.peek(address);
+      if (!Block.isReplica(mirror, address)) {
+        continue;
+      }
+      Block block = new Block(mirror, address, Block.numberOf(entry));
       // The entry may be that of an earlier object at this address.
-      if (block.number < replicatedBlocks(block.mirror, address)) {
+      if (block.bytes > 0) {
         blocks.add(block);
-        pages.add(block.start(), block.bytes());
+        pages.add(block.start(), block.bytes);
       }
     }
     pages.fetch(false);
@@ -74,7 +83,7 @@ final class Refreshes {
     long total = 0;
     for (Block block : blocks) {
       Replicas.refresh(block);
-      total += block.bytes();
+      total += block.bytes;
       // The blocks of one object follow each other, and count once.
       if (block.address != previous) {
         count(block.address);
@@ -84,9 +93,14 @@ final class Refreshes {
     bytes += total;
   }
 
-  @DontInline
   private static void count(long address) {
-    COUNTS.put(address, COUNTS.getOrDefault(address, 0) + 1);
+    long note = Twins.noteOf(address);
+    if (U.getLong(note) < period) {
+      U.putLong(note, period);
+    } else if (U.getLong(note) == period) {
+      U.putLong(note, period + 1);
+      busy.add(address);
+    }
   }
 
   private static int replicatedBlocks(Object mirror, long address) {
@@ -109,15 +123,14 @@ final class Refreshes {
    * Returns the addresses of the mirrors that were refreshed repeatedly, and starts counting anew.
    */
   static Set<Long> takeBusyMirrors() {
-    Set<Long> busy = new HashSet<>();
-    for (Map.Entry<Long, Integer> entry : COUNTS.entrySet()) {
-      if (entry.getValue() > 1) {
-        busy.add(entry.getKey());
-      }
+    Set<Long> addresses = new HashSet<>();
+    for (long address : busy.toArray()) {
+      addresses.add(address);
     }
-    COUNTS.clear();
+    busy = new Longs();
+    period += 2;
     nanos = 0;
     bytes = 0;
-    return busy;
+    return addresses;
   }
 }

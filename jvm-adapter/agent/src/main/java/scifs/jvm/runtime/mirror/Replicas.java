@@ -52,7 +52,7 @@ final class Replicas {
       for (int i = 0; i < elements.length; i++) {
         loadReference(elements, Jdk.elementOffset(i), data + (long) i * Long.BYTES);
       }
-    } else if (mirror.getClass().isArray()) {
+    } else if (Jdk.isArray(mirror)) {
       long bytes = wholeWords(Block.elementBytes(mirror));
       U.copyMemory(data, Twins.of(data), bytes);
       U.copyMemory(null, Twins.of(data), mirror, Jdk.ARRAY_BASE, bytes);
@@ -104,7 +104,7 @@ final class Replicas {
       for (int i = 0; i < elements.length; i++) {
         storeReference(data + (long) i * Long.BYTES, elements[i], object, null, origin);
       }
-    } else if (object.getClass().isArray()) {
+    } else if (Jdk.isArray(object)) {
       long bytes = wholeWords(Block.elementBytes(object));
       U.copyMemory(object, Jdk.ARRAY_BASE, null, Twins.of(data), bytes);
       storeUnlessZero(data, bytes);
@@ -162,7 +162,7 @@ final class Replicas {
     retainTwins(object, address);
     Changes.markAllDirty(object, address);
     Addresses.setPhase(object, Phase.SHARED);
-    if (!object.getClass().isArray()) {
+    if (!Jdk.isArray(object)) {
       // Only the heap has the volatile fields from now on, and the old values would retain garbage.
       for (Field field : Shape.layoutOf(object).fields) {
         if (field.isVolatile && field.isReference) {
@@ -176,8 +176,8 @@ final class Replicas {
   @DontInline
   static boolean isChanged(Block block) {
     Object mirror = block.mirror;
-    if (mirror instanceof SharedObject) {
-      for (Field field : Shape.layoutOf(mirror).fields) {
+    if (block.layout != null) {
+      for (Field field : block.layout.fields) {
         if (field.isReplicated() && isChanged(block, field)) {
           return true;
         }
@@ -185,7 +185,7 @@ final class Replicas {
       return false;
     }
     long twins = Twins.of(block.start());
-    int words = (int) (wholeWords(block.bytes()) / Long.BYTES);
+    int words = (int) (wholeWords(block.bytes) / Long.BYTES);
     if (mirror instanceof Object[] elements) {
       int first = block.number * Block.REFERENCES;
       for (int i = 0; i < words; i++) {
@@ -217,8 +217,8 @@ final class Replicas {
 
   /** Returns whether this JVM has changed a boolean field in a block. */
   static boolean hasChangedFlag(Block block) {
-    if (block.mirror instanceof SharedObject) {
-      for (Field field : Shape.layoutOf(block.mirror).fields) {
+    if (block.layout != null) {
+      for (Field field : block.layout.fields) {
         if (field.isReplicated() && field.isBoolean() && isChanged(block, field)) {
           return true;
         }
@@ -239,7 +239,7 @@ final class Replicas {
         long slot = block.address + Header.BYTES + (long) i * Long.BYTES;
         publishReference(block, elements[i], null, slot);
       }
-    } else if (mirror.getClass().isArray()) {
+    } else if (block.layout == null) {
       publishElements(block);
       Workspaces.afterPublishing(block);
     } else {
@@ -249,7 +249,7 @@ final class Replicas {
 
   private static void publishFields(Block block) {
     Object base = StaticFields.baseOf(block.mirror);
-    for (Field field : Shape.layoutOf(block.mirror).fields) {
+    for (Field field : block.layout.fields) {
       long slot = block.address + field.sharedOffset;
       if (!field.isReplicated()) {
         continue;
@@ -273,8 +273,8 @@ final class Replicas {
 
   private static void publishElements(Block block) {
     Object array = block.mirror;
-    int shift = Shape.of(array.getClass()).elementShift;
-    int bytes = block.bytes();
+    int shift = block.elementShift;
+    int bytes = block.bytes;
     long local = block.localOffset();
     long start = block.start();
     for (int word = 0; word < bytes; word += Long.BYTES) {
@@ -335,11 +335,11 @@ final class Replicas {
         long slot = address + Header.BYTES + (long) i * Long.BYTES;
         refreshReference(elements, Jdk.elementOffset(i), slot);
       }
-    } else if (mirror.getClass().isArray()) {
+    } else if (block.layout == null) {
       refreshElements(block);
     } else {
       Object base = StaticFields.baseOf(mirror);
-      for (Field field : Shape.layoutOf(mirror).fields) {
+      for (Field field : block.layout.fields) {
         long slot = address + field.sharedOffset;
         if (field.isReplicated() && field.isReference) {
           refreshReference(mirror, field.localOffset, slot);
@@ -352,8 +352,8 @@ final class Replicas {
 
   private static void refreshElements(Block block) {
     Object array = block.mirror;
-    int shift = Shape.of(array.getClass()).elementShift;
-    int bytes = block.bytes();
+    int shift = block.elementShift;
+    int bytes = block.bytes;
     long local = block.localOffset();
     long start = block.start();
     for (int word = 0; word < bytes; word += Long.BYTES) {

@@ -64,7 +64,7 @@ public final class Slot {
   public static Slot ofElement(Object array, long data, long localOffset) {
     // A reference has 8 bytes in the shared heap, even if the JVM compresses its own.
     int scale = array instanceof Object[] ? Long.BYTES / LOCAL_REFERENCE_BYTES : 1;
-    boolean isPaged = Array.getLength(array) == 0;
+    boolean isPaged = Jdk.lengthOf(array) == 0;
     long object = isPaged ? Addresses.find(array) : data - Header.BYTES;
     long address = data + (localOffset - Jdk.ARRAY_BASE) * scale;
     return new Slot(array, null, localOffset, object, address, isPaged);

@@ -55,10 +55,8 @@ final class Workspaces {
 
   /** Smaller arrays are not worth a record. */
   private static boolean isEligible(Block block) {
-    Object mirror = block.mirror;
-    return !(mirror instanceof SharedObject)
-        && !(mirror instanceof Object[])
-        && Block.elementBytes(mirror) >= Block.BYTES;
+    boolean isLarge = block.number > 0 || block.bytes == Block.BYTES;
+    return isLarge && !block.isPaged && block.layout == null && !(block.mirror instanceof Object[]);
   }
 
   static void afterPublishing(Block block) {

@@ -57,7 +57,7 @@ public final class Addresses {
       } else if (States.isNamed(state)) {
         return States.isFrozen(state) ? Phase.FROZEN : Phase.NAMED;
       }
-    } else if (object.getClass().isArray()) {
+    } else if (Jdk.isArray(object)) {
       return Marks.phaseOf(Marks.ofArray(object));
     }
     return Identities.find(object).phase;
@@ -68,7 +68,7 @@ public final class Addresses {
     Heap.U.storeFence();
     if (object instanceof SharedObject s && States.isNamed(s.$scifs$address)) {
       s.$scifs$address = States.of(States.addressOf(s.$scifs$address), phase);
-    } else if (object.getClass().isArray()) {
+    } else if (Jdk.isArray(object)) {
       Marks.setPhase(object, phase);
     } else {
       Identities.find(object).phase = phase;

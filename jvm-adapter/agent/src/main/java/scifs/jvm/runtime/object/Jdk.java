@@ -34,6 +34,33 @@ public final class Jdk {
     Unsafe.getUnsafe().putLongVolatile(object, offset(owner, field), value);
   }
 
+  /** Is much faster than {@code Class.isArray}, which is a native call until C2 has compiled it. */
+  public static boolean isArray(Object object) {
+    return !(object instanceof SharedObject) && lengthOf(object) >= 0;
+  }
+
+  /** Replaces {@code Array.getLength} for the same reason. Returns -1 if the object is no array. */
+  public static int lengthOf(Object object) {
+    if (object instanceof byte[] bytes) {
+      return bytes.length;
+    } else if (object instanceof int[] ints) {
+      return ints.length;
+    } else if (object instanceof Object[] references) {
+      return references.length;
+    } else if (object instanceof double[] doubles) {
+      return doubles.length;
+    } else if (object instanceof char[] chars) {
+      return chars.length;
+    } else if (object instanceof long[] longs) {
+      return longs.length;
+    } else if (object instanceof float[] floats) {
+      return floats.length;
+    } else if (object instanceof short[] shorts) {
+      return shorts.length;
+    }
+    return object instanceof boolean[] booleans ? booleans.length : -1;
+  }
+
   /** Creates an instance without running a constructor. */
   public static Object allocate(Class<?> type) {
     try {
