@@ -145,7 +145,21 @@ public final class UnsafeAccess {
   }
 
   /** Returns the previous value. */
+  @ForceInline
   public static long update(
+      Object base, long offset, long expected, long operand, int shift, Update update) {
+    // Locks, counters and random generators take this path, which allocates no slot.
+    if (base instanceof SharedObject mirror && mirror.$scifs$address > 0) {
+      Field field = Shape.layoutOf(mirror).fieldAtLocal(offset);
+      if (field != null && field.isVolatile) {
+        return Volatiles.update(mirror, field.sharedOffset, update, shift, operand, expected);
+      }
+    }
+    return updateOther(base, offset, expected, operand, shift, update);
+  }
+
+  @DontInline
+  private static long updateOther(
       Object base, long offset, long expected, long operand, int shift, Update update) {
     Slot slot = slotOf(base, offset);
     if (slot != null) {
@@ -160,6 +174,7 @@ public final class UnsafeAccess {
     return old;
   }
 
+  @ForceInline
   public static boolean compareAndSet(
       Object base, long offset, long expected, long value, int shift) {
     long old = update(base, offset, expected, value, shift, Update.COMPARE_AND_EXCHANGE);

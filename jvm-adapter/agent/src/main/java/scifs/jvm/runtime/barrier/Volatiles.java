@@ -1,5 +1,8 @@
 package scifs.jvm.runtime.barrier;
 
+import scifs.jvm.runtime.mirror.Update;
+import scifs.jvm.runtime.heap.Header;
+import jdk.internal.vm.annotation.ForceInline;
 import static scifs.jvm.runtime.heap.Heap.U;
 
 import java.lang.ref.Reference;
@@ -27,11 +30,25 @@ public final class Volatiles {
 
   @DontInline
   public static void put(SharedObject mirror, int offset, int shift, long bits) {
+    Header.prepareStore(mirror.$scifs$address);
     Coherence.release(mirror.$scifs$address);
     U.storeFence();
     Bits.put(null, mirror.$scifs$address + offset, shift, bits);
     U.fullFence();
     Reference.reachabilityFence(mirror);
+  }
+
+  /** Changes a value atomically, and returns the previous one. */
+  @ForceInline
+  static long update(
+      SharedObject mirror, int offset, Update update, int shift, long operand, long expected) {
+    long object = mirror.$scifs$address;
+    Header.prepareStore(object);
+    Coherence.release(object);
+    long old = update.apply(null, object + offset, shift, operand, expected);
+    Coherence.acquire(object);
+    Reference.reachabilityFence(mirror);
+    return old;
   }
 
   @DontInline

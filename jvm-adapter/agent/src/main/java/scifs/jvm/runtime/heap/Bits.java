@@ -36,6 +36,14 @@ public final class Bits {
     };
   }
 
+  /**
+   * An atomic instruction fetches its page for writing at once, even if it fails. An addition would
+   * not do, because it starts with a load until C2 has compiled it.
+   */
+  public static long loadForWriting(long word) {
+    return U.compareAndExchangeLong(null, word, -1, -1);
+  }
+
   @ForceInline
   public static void put(Object base, long offset, int shift, long bits) {
     switch (shift) {
@@ -46,6 +54,7 @@ public final class Bits {
     }
   }
 
+  @ForceInline
   public static boolean compareAndSet(Object base, long offset, int shift, long old, long bits) {
     return switch (shift) {
       case 0 -> U.compareAndSetByte(base, offset, (byte) old, (byte) bits);

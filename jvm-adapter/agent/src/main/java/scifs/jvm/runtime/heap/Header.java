@@ -1,5 +1,6 @@
 package scifs.jvm.runtime.heap;
 
+import jdk.internal.vm.annotation.ForceInline;
 import static scifs.jvm.runtime.heap.Heap.U;
 
 import scifs.jvm.rewrite.Names;
@@ -28,6 +29,16 @@ public final class Header {
   public static final int SPACING_SHIFT = 5;
 
   private Header() {}
+
+  /**
+   * Fetches the page of an instance for writing. Reading its stamp first would take two faults, and
+   * this store is cheaper than an atomic instruction. The length of an instance is always zero.
+   */
+  @ForceInline
+  public static void prepareStore(long instance) {
+    U.putInt(instance + LENGTH, 0);
+    U.storeFence();
+  }
 
   public static int lengthAt(long address) {
     return U.getInt(address + LENGTH);

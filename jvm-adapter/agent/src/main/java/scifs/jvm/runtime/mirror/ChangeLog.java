@@ -1,5 +1,6 @@
 package scifs.jvm.runtime.mirror;
 
+import scifs.jvm.runtime.heap.Bits;
 import static scifs.jvm.runtime.heap.Heap.U;
 
 import jdk.internal.vm.annotation.Stable;
@@ -16,7 +17,8 @@ import scifs.jvm.runtime.type.Allocator;
  * its own pace. Writing requires the heap's lock and then {@link #lock}.
  *
  * <p>The first page has a second, small ring with the newest entries, so that a JVM which keeps up
- * needs only that page.
+ * needs only that page. Entries reach the large ring only when the small one wraps around, so most
+ * writers need no other page either.
  */
 final class ChangeLog {
   private static final String NAME = "java changes";
@@ -35,7 +37,7 @@ final class ChangeLog {
   private static final int RING_OFFSET = CAPACITY + 8;
   private static final int NEWEST = RING_OFFSET + 8;
 
-  /** For each rank, the epoch of its latest publication, and the sign bit during the next. */
+  /** For each rank, the epoch of its latest publication, and the sign bit while it publishes a flag. */
   private static final int EPOCHS = NEWEST + NEWEST_ENTRIES * Long.BYTES;
 
   @Stable private static long address;
@@ -74,15 +76,7 @@ final class ChangeLog {
 
   /** Fetches the first page for writing, because a JVM that acquires usually publishes next. */
   static long takeTail() {
-    return loadForWriting(address + TAIL);
-  }
-
-  /**
-   * An atomic instruction fetches its page for writing at once, even if it fails. An addition would
-   * not do, because it starts with a load until C2 has compiled it.
-   */
-  private static long loadForWriting(long word) {
-    return U.compareAndExchangeLong(null, word, -1, -1);
+    return Bits.loadForWriting(address + TAIL);
   }
 
   /** Returns the address of a rank's epoch, which is also the one that it gets requests for. */
@@ -91,7 +85,7 @@ final class ChangeLog {
   }
 
   static long publishedEpoch(int rank) {
-    return U.getLongVolatile(null, slotOf(rank)) & Long.MAX_VALUE;
+    return Bits.loadForWriting(slotOf(rank)) & Long.MAX_VALUE;
   }
 
   static void setPublishedEpoch(int rank, long epoch) {
@@ -99,7 +93,7 @@ final class ChangeLog {
   }
 
   static void setPublishing(int rank, boolean isPublishing) {
-    long epoch = loadForWriting(slotOf(rank)) & Long.MAX_VALUE;
+    long epoch = publishedEpoch(rank);
     setPublishedEpoch(rank, isPublishing ? epoch | Long.MIN_VALUE : epoch);
   }
 
@@ -125,27 +119,73 @@ final class ChangeLog {
     SharedMonitors.unlockMutex(address, SharedMonitors.jvmId());
   }
 
+  /** Returns the position at which the small ring has last wrapped around. */
+  private static long lapOf(long position) {
+    return position & -NEWEST_ENTRIES;
+  }
+
+  private static long inRing(long position) {
+    return ring + (position & (capacity - 1)) * Long.BYTES;
+  }
+
+  private static long inNewest(long position) {
+    return address + NEWEST + (position & (NEWEST_ENTRIES - 1)) * Long.BYTES;
+  }
+
   static void append(long[] entries) {
     long start = tail();
     long end = start + entries.length;
-    U.putLongVolatile(null, address + RESERVED, Math.max(end, U.getLong(address + RESERVED)));
-    fetchRing(Math.max(start, end - capacity), end, true);
-    for (long position = Math.max(start, end - capacity); position < end; position++) {
+    long first = Math.max(start, end - capacity);
+    long reserved = U.getLong(address + RESERVED);
+    // Only a writer that has died leaves a reservation beyond the tail.
+    boolean hasWrapped = lapOf(reserved) > start;
+    boolean wraps = hasWrapped || lapOf(end) > start;
+    if (wraps && !hasWrapped) {
+      fetchRing(first, end, true);
+      // A reader turns to the large ring as soon as it sees the reservation.
+      for (long position = lapOf(start); position < start; position++) {
+        U.putLong(inRing(position), U.getLong(inNewest(position)));
+      }
+    }
+    U.putLongVolatile(null, address + RESERVED, Math.max(end, reserved));
+    for (long position = first; position < end; position++) {
       long entry = entries[(int) (position - start)];
-      U.putLong(ring + (position & (capacity - 1)) * Long.BYTES, entry);
-      U.putLong(address + NEWEST + (position & (NEWEST_ENTRIES - 1)) * Long.BYTES, entry);
+      U.putLong(inNewest(position), entry);
+      if (wraps) {
+        U.putLong(inRing(position), entry);
+      }
     }
     U.putLongVolatile(null, address + TAIL, end);
   }
 
   /** Returns the distinct entries between two positions, or null if they have been overwritten. */
   static long[] read(long start, long end) {
-    long[] entries = read(address + NEWEST, NEWEST_ENTRIES, start, end);
-    if (entries != null || end - start > capacity) {
-      return entries;
+    Longs entries = new Longs();
+    long split = isIntact(start, NEWEST_ENTRIES) ? start : Math.max(start, lapOf(end));
+    for (long position = split; position < end; position++) {
+      entries.add(U.getLong(inNewest(position)));
     }
-    fetchRing(start, end, false);
-    return read(ring, capacity, start, end);
+    if (!isIntact(split, NEWEST_ENTRIES)) {
+      if (split < lapOf(end)) {
+        // The last entries may still be only in the small ring. The next attempt splits there.
+        return read(start, end);
+      }
+      entries = new Longs();
+      split = end;
+    }
+    if (split > start && isIntact(start, capacity)) {
+      fetchRing(start, split, false);
+      for (long position = start; position < split; position++) {
+        entries.add(U.getLong(inRing(position)));
+      }
+    }
+    return isIntact(start, capacity) ? entries.toSortedSet() : null;
+  }
+
+  /** Returns whether no writer has started to overwrite a position in the ring of this size. */
+  private static boolean isIntact(long position, long size) {
+    U.loadFence();
+    return U.getLongVolatile(null, address + RESERVED) - position <= size;
   }
 
   private static void fetchRing(long start, long end, boolean isForWriting) {
@@ -155,18 +195,5 @@ final class ChangeLog {
     pages.add(ring + first * Long.BYTES, beforeWrap * Long.BYTES);
     pages.add(ring, (end - start - beforeWrap) * Long.BYTES);
     pages.fetch(isForWriting);
-  }
-
-  private static long[] read(long base, long size, long start, long end) {
-    if (U.getLongVolatile(null, address + RESERVED) - start > size) {
-      return null;
-    }
-    Longs entries = new Longs();
-    for (long position = start; position < end; position++) {
-      entries.add(U.getLong(base + (position & (size - 1)) * Long.BYTES));
-    }
-    U.loadFence();
-    boolean isIntact = U.getLongVolatile(null, address + RESERVED) - start <= size;
-    return isIntact ? entries.toSortedSet() : null;
   }
 }

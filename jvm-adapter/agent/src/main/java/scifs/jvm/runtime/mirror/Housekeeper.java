@@ -1,5 +1,7 @@
 package scifs.jvm.runtime.mirror;
 
+import scifs.jvm.runtime.monitor.Epochs;
+import scifs.jvm.runtime.monitor.ThreadContext;
 import static scifs.jvm.runtime.heap.Heap.U;
 
 import scifs.jvm.runtime.heap.ServiceThread;
@@ -36,9 +38,12 @@ final class Housekeeper implements Runnable {
   @Override
   public void run() {
     SharedMonitors.representJvm();
+    ThreadContext context = ThreadContext.of(Thread.currentThread());
     while (true) {
       Thread.interrupted();
+      Epochs.fallAsleep(context);
       U.park(false, PERIOD_NANOS_MIN);
+      Epochs.wakeUp(context);
       try {
         Pressure.measure();
         Eviction.evictIfRefreshesCostMore();

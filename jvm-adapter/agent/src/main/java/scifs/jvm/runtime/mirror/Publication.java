@@ -81,7 +81,6 @@ final class Publication implements LongSupplier {
     if (holdsLog) {
       ChangeLog.lock();
     }
-    setPublishing(true);
     try {
       boolean hasShared = runRounds(inspected);
       writeLog(hasShared);
@@ -144,15 +143,21 @@ final class Publication implements LongSupplier {
     }
     List<Block> changed = new ArrayList<>();
     PageSet pages = new PageSet();
+    boolean hasFlag = false;
     for (Block block : inspected.subList(first, inspected.size())) {
       if (block.isPaged) {
         Changes.log(block.address, block.number);
       } else if (Replicas.isChanged(block)) {
         changed.add(block);
+        hasFlag = hasFlag || Replicas.hasChangedFlag(block);
         pages.add(block.start(), block.bytes);
       }
     }
     pages.fetch(true);
+    if (hasFlag) {
+      // A thread that polls the flag must wait for the other blocks.
+      setPublishing(true);
+    }
     for (Block block : changed) {
       Replicas.publish(block);
     }

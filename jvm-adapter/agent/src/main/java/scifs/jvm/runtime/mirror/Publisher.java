@@ -1,5 +1,7 @@
 package scifs.jvm.runtime.mirror;
 
+import scifs.jvm.runtime.monitor.Epochs;
+import scifs.jvm.runtime.monitor.ThreadContext;
 import static scifs.jvm.runtime.heap.Heap.U;
 
 import scifs.jvm.runtime.Native;
@@ -34,12 +36,23 @@ final class Publisher implements Runnable {
     boolean isStopped = false;
     while (!isStopped) {
       try {
-        isStopped = !answer(Native.receive(SUBSCRIPTION, Long.MAX_VALUE));
+        isStopped = !answer(receive());
       } catch (OutOfMemoryError e) {
         // The program may recover from this, and the other JVM repeats its request.
       }
     }
     Native.unsubscribe(SUBSCRIPTION);
+  }
+
+  private static byte[] receive() {
+    // Otherwise each answer would inspect all blocks of the publications since the previous one.
+    ThreadContext context = ThreadContext.of(Thread.currentThread());
+    Epochs.fallAsleep(context);
+    try {
+      return Native.receive(SUBSCRIPTION, Long.MAX_VALUE);
+    } finally {
+      Epochs.wakeUp(context);
+    }
   }
 
   /** Returns false if the message is the last one. */

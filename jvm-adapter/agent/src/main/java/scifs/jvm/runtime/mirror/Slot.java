@@ -263,6 +263,7 @@ public final class Slot {
   public void putReferenceVolatile(Object value) {
     if (isResident) {
       long target = Promotion.refer(value, mirror, field);
+      Header.prepareStore(object);
       Coherence.release(object);
       U.putLongVolatile(null, address, target);
       afterStoring(value);

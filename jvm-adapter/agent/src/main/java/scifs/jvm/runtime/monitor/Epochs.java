@@ -176,13 +176,13 @@ public final class Epochs {
   }
 
   /** Declares that the current thread stores nothing until {@link #wakeUp}, so it cannot lag. */
-  static void fallAsleep(ThreadContext context) {
+  public static void fallAsleep(ThreadContext context) {
     poll();
     context.activity.identify();
     context.idleEpoch = NEVER;
   }
 
-  static void wakeUp(ThreadContext context) {
+  public static void wakeUp(ThreadContext context) {
     context.idleEpoch = current;
   }
 
