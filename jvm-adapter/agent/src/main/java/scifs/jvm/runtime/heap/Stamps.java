@@ -14,23 +14,36 @@ import jdk.internal.vm.annotation.ForceInline;
  *   <li>A <em>handle</em>: the object has no state in the heap yet, and a rank must be asked for
  *       it.
  * </ul>
+ *
+ * <p>A thread that wants to replace a promise can <em>reserve</em> it. That only keeps others from
+ * overtaking the thread, and does not change what the stamp stands for.
  */
 public final class Stamps {
   private static final int RANK_SHIFT = 48;
-  private static final int RANK_MASK = 0x7fff;
+  private static final int RANK_MASK = 0x3fff;
+  private static final long RESERVED = 1L << 62;
   private static final long EPOCH_MASK = (1L << RANK_SHIFT) - 1;
 
   private Stamps() {}
 
   @ForceInline
   public static long at(long object) {
-    return U.getLongVolatile(null, object + Header.STAMP);
+    return U.getLongVolatile(null, object + Header.STAMP) & ~RESERVED;
+  }
+
+  public static long reserved(long stamp) {
+    return stamp | RESERVED;
+  }
+
+  public static boolean isReserved(long object, long stamp) {
+    return U.getLongVolatile(null, object + Header.STAMP) == reserved(stamp);
   }
 
   public static void set(long object, long stamp) {
     U.putLongRelease(null, object + Header.STAMP, stamp);
   }
 
+  /** Fails if the stamp is reserved, unless the expected one is too. */
   public static boolean replace(long object, long expected, long stamp) {
     return U.compareAndSetLong(null, object + Header.STAMP, expected, stamp);
   }

@@ -21,6 +21,9 @@ import scifs.jvm.runtime.monitor.Visibility;
  */
 public final class Coherence {
   private static final int CATCH_UPS_MAX = 8;
+  private static final int ATTEMPTS_BEFORE_RESERVING = 2;
+  private static final long RESERVATION_POLL_NANOS = 500_000;
+  private static final long RESERVATION_NANOS_MAX = 1_000_000_000;
 
   /** For each rank, an epoch up to which this JVM has seen what that has promised. */
   private static long[] fulfilled;
@@ -202,32 +205,71 @@ public final class Coherence {
             ? stamp == nextPromise() && !Contention.isLikely(object)
             : stamp == Refreshes.applied();
     if (!isCovered) {
-      releaseSlowly(object);
+      releaseSlowly(object, true);
     }
   }
 
   @DontInline
-  private static void releaseSlowly(long object) {
+  private static void releaseSlowly(long object, boolean mayPublish) {
     if (Thread.holdsLock(Heap.LOCK)) {
       return;
     }
-    while (true) {
-      // The new stamp must stand for everything that the old one does.
+    for (int attempt = 0; ; attempt++) {
       long old = Stamps.at(object);
-      satisfy(object, old);
-      long stamp;
-      if (!Changes.mayBeUnpublished()) {
-        stamp = Refreshes.applied();
-      } else if (Peers.isLasting() || Contention.isLikely(object)) {
-        Contention.countRelease(object);
-        publishForWaiter();
-        stamp = Refreshes.applied();
-      } else {
-        stamp = nextPromise();
+      long expected = old;
+      if (Stamps.isReserved(object, old)) {
+        awaitReplacement(object, old);
+        continue;
       }
-      if (stamp == old || Stamps.replace(object, old, stamp)) {
+      // A thread that releases in a loop renews its promise faster than another JVM can redeem it.
+      if (attempt >= ATTEMPTS_BEFORE_RESERVING && old < 0 && !Peers.isLasting()) {
+        expected = Stamps.reserved(old);
+        if (!Stamps.replace(object, old, expected)) {
+          continue;
+        }
+      }
+      // The new stamp must stand for everything that the old one does.
+      satisfy(object, old);
+      if (replaceStamp(object, expected, mayPublish ? newStamp(object) : nextPromise())) {
         return;
       }
+    }
+  }
+
+  /** Returns a stamp for all that this JVM has seen or stored, and publishes if that is better. */
+  private static long newStamp(long object) {
+    if (Changes.mayBeUnpublished()) {
+      if (!Peers.isLasting() && !Contention.isLikely(object)) {
+        return nextPromise();
+      }
+      Contention.countRelease(object);
+      publishForWaiter();
+    }
+    return Refreshes.applied();
+  }
+
+  private static boolean replaceStamp(long object, long expected, long stamp) {
+    long found = expected;
+    while (stamp != found && !Stamps.replace(object, found, stamp)) {
+      found = Stamps.at(object);
+      if (stamp < 0 || found < 0) {
+        return false;
+      } else if (found > stamp) {
+        // Of two positions, the later stands for both.
+        return true;
+      }
+    }
+    return true;
+  }
+
+  /** Cancels the reservation if it lasts too long, because its thread may have thrown an error. */
+  private static void awaitReplacement(long object, long stamp) {
+    long start = System.nanoTime();
+    while (Stamps.isReserved(object, stamp)) {
+      if (System.nanoTime() - start > RESERVATION_NANOS_MAX) {
+        Stamps.replace(object, Stamps.reserved(stamp), stamp);
+      }
+      Requests.pause(RESERVATION_POLL_NANOS);
     }
   }
 
@@ -258,6 +300,10 @@ public final class Coherence {
     acquire(object);
     if (Peers.isLasting() || Changes.hasManyUnlogged()) {
       Publication.run();
+    }
+    if (!Peers.isLasting() && Stamps.at(object) != nextPromise()) {
+      // A promise of this JVM delays the others until the store is done.
+      releaseSlowly(object, false);
     }
   }
 
@@ -296,7 +342,7 @@ public final class Coherence {
   static void afterDirectStore(long object) {
     acquire(object);
     if (Contention.isLikely(object)) {
-      releaseSlowly(object);
+      releaseSlowly(object, true);
     }
   }
 }

@@ -195,6 +195,11 @@ final class Requests {
     return true;
   }
 
+  /** Sleeps without consuming the thread's permit or its interrupt. */
+  static void pause(long nanos) {
+    Parker.awaitAnswer(ownPage(), nanos);
+  }
+
   private static long ownPage() {
     return ThreadContext.of(Thread.currentThread()).page();
   }
