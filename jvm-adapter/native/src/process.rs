@@ -3,7 +3,7 @@
 use std::sync::atomic::AtomicU32;
 
 use jni::objects::{JClass, JLongArray};
-use jni::sys::{jint, jlong};
+use jni::sys::{jboolean, jint, jlong};
 use jni::{Env, NativeMethod, native_method};
 use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap_anonymous};
 use rustix::thread::{MembarrierCommand, futex, gettid, membarrier};
@@ -19,6 +19,7 @@ export! {
     fn kernel_thread_id() -> jint;
     fn thread_cpu_nanos(thread: jint) -> jlong;
     fn thread_sleeps(thread: jint) -> jlong;
+    fn is_blocked_in_system_call(thread: jint) -> jboolean;
     fn local_futex_wait(word: jlong, expected: jint);
     fn local_futex_wake(word: jlong);
 }
@@ -86,7 +87,7 @@ fn thread_cpu_nanos(_: &mut Env<'_>, _: JClass<'_>, thread: jint) -> Outcome<jlo
     const THREAD_SCHEDULER_CLOCK: libc::clockid_t = 6;
     let clock = (!thread << 3) | THREAD_SCHEDULER_CLOCK;
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // The call only fails if the thread has ended, which the caller rules out.
+    // The call only fails if the thread has ended, and the result is zero then.
     // SAFETY: the pointer refers to a `timespec` that may be written.
     unsafe { libc::clock_gettime(clock, &raw mut time) };
     Ok(time.tv_sec * 1_000_000_000 + time.tv_nsec)
@@ -110,6 +111,13 @@ fn count_sleeps(thread: jint) -> Option<jlong> {
     let stat = read("stat")?;
     let faults = stat.rsplit_once(')')?.1.split_whitespace().nth(MAJOR_FAULTS)?;
     Some((switches.trim().parse::<jlong>().ok()? - faults.parse::<jlong>().ok()?).max(0))
+}
+
+/// A thread that has ended counts as blocked, and so does any without /proc.
+fn is_blocked_in_system_call(_: &mut Env<'_>, _: JClass<'_>, thread: jint) -> Outcome<jboolean> {
+    let state = std::fs::read(format!("/proc/self/task/{thread}/syscall")).unwrap_or_default();
+    // The file has -1 in place of the call's number during a page fault; see proc_pid_syscall(5).
+    Ok(!state.starts_with(b"running") && !state.starts_with(b"-1"))
 }
 
 fn futex_at(address: jlong) -> &'static AtomicU32 {

@@ -22,6 +22,9 @@ import java.util.List;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.CyclicBarrier;
+import java.util.concurrent.ExecutorService;
+import java.util.concurrent.Executors;
+import java.util.concurrent.Future;
 import java.util.concurrent.FutureTask;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
@@ -556,6 +559,53 @@ public final class HandoverCases {
       box.isDone = true;
     }
     worker.join();
+    print(stale);
+  }
+
+  private static final class Round implements Runnable {
+    final int[][] rows = new int[20_000][50];
+    boolean isFinished = true;
+
+    @Override
+    public void run() {
+      isFinished = false;
+      for (int[] row : rows) {
+        row[1] = row[0];
+      }
+      isFinished = true;
+    }
+  }
+
+  /**
+   * MALLET also assumes that a task has begun after a sleep, which is far shorter here than the
+   * transfer of the task's input. Plain Java can lose that race on a busy machine, so it waits.
+   */
+  public static void sleepLastsUntilTasksHaveBegun() throws Exception {
+    ExecutorService pool = Executors.newFixedThreadPool(2);
+    List<Round> tasks = List.of(new Round(), new Round());
+    int stale = 0;
+    for (int round = 1; round <= 10; round++) {
+      for (Round task : tasks) {
+        for (int[] row : task.rows) {
+          row[0] = round;
+        }
+      }
+      for (Round task : tasks) {
+        Future<?> result = pool.submit(task);
+        if (Cluster.size() == 1) {
+          result.get();
+        }
+      }
+      do {
+        Thread.sleep(20);
+      } while (!tasks.get(0).isFinished || !tasks.get(1).isFinished);
+      for (Round task : tasks) {
+        for (int[] row : task.rows) {
+          stale += row[1] == round ? 0 : 1;
+        }
+      }
+    }
+    pool.shutdown();
     print(stale);
   }
 

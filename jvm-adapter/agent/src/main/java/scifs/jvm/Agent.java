@@ -7,7 +7,6 @@ import scifs.jvm.gateway.Gateway;
 import scifs.jvm.job.Startup;
 import scifs.jvm.rewrite.Names;
 import scifs.jvm.runtime.jdk.Loading;
-import scifs.jvm.runtime.mirror.Stalls;
 
 /**
  * Starts the adapter, all other classes of which are in the image of {@code java.base}. It also
@@ -34,7 +33,7 @@ public final class Agent implements ClassFileTransformer {
       Class<?> redefined,
       ProtectionDomain domain,
       byte[] bytes) {
-    Stalls.afterLoading();
+    Loading.countClass();
     return loader != null || module == Object.class.getModule()
         ? null
         : Loading.rewriteBootClass(name, bytes);

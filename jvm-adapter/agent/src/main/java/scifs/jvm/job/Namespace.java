@@ -1,5 +1,7 @@
 package scifs.jvm.job;
 
+import scifs.jvm.runtime.monitor.Progress;
+import scifs.jvm.runtime.monitor.ThreadContext;
 import java.security.CodeSource;
 import java.security.ProtectionDomain;
 import java.util.ArrayList;
@@ -142,7 +144,13 @@ final class Namespace {
     }
     ClassLoader target = loader;
     int rank = Job.rank();
-    Reply reply = owner.call(() -> of(target).findForOther(name, mayLoad, rank));
+    Reply reply;
+    Progress progress = ThreadContext.beginStall();
+    try {
+      reply = owner.call(() -> of(target).findForOther(name, mayLoad, rank));
+    } finally {
+      progress.endStall();
+    }
     for (Copy copy : reply.neighbours()) {
       prefetched.put(copy.definition().name(), copy);
     }

@@ -1,12 +1,12 @@
 package scifs.jvm.job;
 
+import scifs.jvm.runtime.monitor.ThreadContext;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.Executor;
 import java.util.concurrent.Executors;
 import jdk.internal.misc.Unsafe;
 import scifs.jvm.runtime.heap.ServiceThread;
-import scifs.jvm.runtime.mirror.Stalls;
 
 /** One JVM of a job, as a queue of tasks for it. */
 public final class Node {
@@ -71,13 +71,12 @@ public final class Node {
     } else {
       add(request);
       boolean isInterrupted = false;
-      Stalls.beginWaiting();
       synchronized (request) {
         while (!request.isDone) {
           isInterrupted |= Job.waitUninterruptibly(request);
         }
       }
-      Stalls.endWaiting();
+      ThreadContext.ownActivity().fetches++;
       Job.restoreInterrupt(isInterrupted);
     }
     if (request.failure != null) {

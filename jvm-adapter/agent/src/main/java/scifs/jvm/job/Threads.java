@@ -1,5 +1,7 @@
 package scifs.jvm.job;
 
+import scifs.jvm.runtime.monitor.Progress;
+import scifs.jvm.runtime.mirror.Latecomers;
 import jdk.internal.misc.Unsafe;
 import scifs.jvm.job.ThreadState.Phase;
 import scifs.jvm.patch.Bridge;
@@ -9,7 +11,6 @@ import scifs.jvm.patch.OnReturn;
 import scifs.jvm.patch.Redirect;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.mirror.Promotion;
-import scifs.jvm.runtime.mirror.Stalls;
 import scifs.jvm.runtime.monitor.Epochs;
 import scifs.jvm.runtime.monitor.Parker;
 import scifs.jvm.runtime.monitor.ThreadContext;
@@ -145,6 +146,8 @@ public final class Threads {
       launch(thread);
     } else {
       ThreadInternals.forget(thread);
+      Latecomers.beforeRemoteStart();
+      ThreadContext.of(Thread.currentThread()).mayHaveHandedOver = true;
       node.post(() -> launchForOtherJvm(thread));
     }
   }
@@ -173,12 +176,13 @@ public final class Threads {
   private static native void startNatively(Thread thread);
 
   private static Void launchForOtherJvm(Thread thread) {
-    Stalls.afterLaunch();
-    return launch(thread);
+    launch(thread);
+    Latecomers.afterRemoteStart();
+    return null;
   }
 
   /** Starts a shared thread in this JVM. */
-  private static Void launch(Thread thread) {
+  private static void launch(Thread thread) {
     ThreadState state = stateOf(thread);
     ThreadContext context = ThreadContext.of(thread);
     context.isCounted = true;
@@ -195,7 +199,6 @@ public final class Threads {
       startHere(thread);
       state.phase = Phase.RUNNING;
     }
-    return null;
   }
 
   /** Loads the task only when it is needed, because that may have to wait for a class. */
@@ -378,8 +381,13 @@ public final class Threads {
       if (!Parker.isOwn(page)) {
         ThreadContext.ownActivity().countExchange();
       }
-      ThreadContext.of(Thread.currentThread()).hasWokenOthers = true;
-      Parker.unpark(page);
+      ThreadContext.of(Thread.currentThread()).mayHaveHandedOver = true;
+      Progress progress = ThreadContext.beginStall();
+      try {
+        Parker.unpark(page);
+      } finally {
+        progress.endStall();
+      }
     }
   }
 }

@@ -189,6 +189,9 @@ public final class Native {
   /** Returns how often such a thread has slept, except to wait for a page. */
   public static native long threadSleeps(int kernelId);
 
+  /** Returns false if such a thread is runnable or waits for a page. */
+  public static native boolean isBlockedInSystemCall(int kernelId);
+
   /** Returns the distinct values among the first ones of an array, in ascending order. */
   public static native long[] sortDistinct(long[] values, int count);
 

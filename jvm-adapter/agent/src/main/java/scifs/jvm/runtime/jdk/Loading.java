@@ -1,5 +1,7 @@
 package scifs.jvm.runtime.jdk;
 
+import scifs.jvm.runtime.monitor.Progress;
+import scifs.jvm.runtime.monitor.ThreadContext;
 import org.objectweb.asm.ClassReader;
 import scifs.jvm.rewrite.ClassRewriter;
 import scifs.jvm.rewrite.Names;
@@ -26,6 +28,11 @@ public final class Loading {
 
   public static void useCacheOf(String image) {
     cache = new ClassCache(image, PATCHES);
+  }
+
+  /** Notes that the current thread is loading a class of any kind. */
+  public static void countClass() {
+    ThreadContext.ownActivity().fetches++;
   }
 
   /** Rewrites a class of the boot loader from outside the image. */
@@ -82,10 +89,15 @@ public final class Loading {
 
   private static byte[] rewriteNamed(
       ClassLoader loader, String name, byte[] bytes, boolean isWorthCaching) {
+    Progress progress = ThreadContext.beginStall();
+    try {
     if (isWorthCaching && name != null && cache != null) {
       return cache.rewrite(name, bytes, LoaderHierarchy.of(loader));
     }
     return ClassRewriter.rewrite(bytes, false, LoaderHierarchy.of(loader), PATCHES);
+    } finally {
+      progress.endStall();
+    }
   }
 
   public static byte[] rewriteHidden(ClassLoader loader, String name, byte[] bytes) {

@@ -1,5 +1,6 @@
 package scifs.jvm.runtime.jdk;
 
+import scifs.jvm.runtime.mirror.Sleeps;
 import java.lang.invoke.VarHandle;
 import java.util.concurrent.locks.LockSupport;
 import scifs.jvm.patch.OnEntry;
@@ -48,7 +49,8 @@ public final class Polling {
    */
   private static void publishUnlessCostly() {
     long start = System.nanoTime();
-    if (quietNanos <= 0 || start - lastPublished > quietNanos) {
+    boolean isQuiet = quietNanos > 0 && start - lastPublished <= quietNanos;
+    if (!isQuiet && Coherence.isPublicationDue()) {
       publish();
       lastPublished = System.nanoTime();
       quietNanos = QUIET_PER_COST * (lastPublished - start - CHEAP_NANOS);
@@ -59,7 +61,7 @@ public final class Polling {
     long now = System.nanoTime();
     if (now - lastCall > LOOP_GAP_NANOS || now - lastExchange > INTERVAL_NANOS) {
       publishUnlessCostly();
-      Coherence.catchUpWithFlags(0);
+      Coherence.catchUpWithFlags();
       now = System.nanoTime();
       lastExchange = now;
     }
@@ -104,8 +106,9 @@ public final class Polling {
   @OnReturn({"java/lang/Thread.sleep(JI)", "java/lang/Thread.sleep(Ljava/time/Duration;) since 19"})
   public static void afterSleeping() {
     if (Peers.exist()) {
-      long start = ThreadContext.of(Thread.currentThread()).sleepStart;
-      Coherence.catchUpWithFlags(System.nanoTime() - start);
+      ThreadContext context = ThreadContext.of(Thread.currentThread());
+      Sleeps.prolong(context, System.nanoTime() - context.sleepStart);
+      Coherence.catchUpWithFlags();
     }
   }
 

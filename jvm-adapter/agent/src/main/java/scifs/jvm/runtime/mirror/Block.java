@@ -76,6 +76,10 @@ final class Block {
     return (long) Header.lengthAt(Addresses.find(array)) << Shape.of(array.getClass()).elementShift;
   }
 
+  boolean hasFlag() {
+    return layout != null && layout.hasFlag;
+  }
+
   /** Returns the address of the first field or element. */
   long start() {
     return address + Header.BYTES + ((long) number << SHIFT);

@@ -36,6 +36,7 @@ public final class Changes {
   }
 
   private static Block dirty;
+  private static int dirtyCount;
 
   /** The newest comes first. */
   private static Block recent;
@@ -99,6 +100,7 @@ public final class Changes {
     if (U.getByte(flagOf(block.start())) != DIRTY) {
       block.next = dirty;
       dirty = block;
+      dirtyCount++;
       hasWork = true;
       // A thread that finds the flag set relies on the next release to see that there is work.
       U.putByte(flagOf(block.start()), DIRTY);
@@ -129,10 +131,15 @@ public final class Changes {
     return dirty;
   }
 
+  /** May be called without the lock. */
+  static int dirtyCount() {
+    return dirtyCount;
+  }
+
   /** Cleans the first dirty block for the epoch that is about to start. */
   static void cleanFirst(long epoch) {
     Block block = dirty;
-    dirty = block.next;
+    dropFirst();
     block.epoch = epoch;
     block.next = recent;
     recent = block;
@@ -145,6 +152,7 @@ public final class Changes {
    */
   static void dropFirst() {
     dirty = dirty.next;
+    dirtyCount--;
   }
 
   /** Adds the blocks that were cleaned after one epoch and before another. */

@@ -1,5 +1,6 @@
 package scifs.jvm.runtime.mirror;
 
+import scifs.jvm.runtime.monitor.Progress;
 import static scifs.jvm.runtime.heap.Heap.U;
 
 import jdk.internal.vm.annotation.DontInline;
@@ -48,9 +49,7 @@ public final class Coherence {
 
     @Override
     protected void publish() {
-      if (shouldPublish()) {
-        publishForWaiter();
-      }
+      Coherence.publish();
     }
 
     @Override
@@ -115,11 +114,11 @@ public final class Coherence {
       return;
     }
     ThreadContext.ownActivity().countExchange();
-    Stalls.beginSynchronizing();
+    Progress progress = ThreadContext.beginStall();
     try {
       catchUpWithStamp(object, stamp);
     } finally {
-      Stalls.endSynchronizing();
+      progress.endStall();
     }
     Contention.note(object);
   }
@@ -155,19 +154,12 @@ public final class Coherence {
    * Serves a thread that may be polling a plain field. MALLET, for one, waits like that for its
    * workers, and then expects to see everything that they have stored before the flag.
    */
-  public static void catchUpWithFlags(long sleptNanos) {
+  public static void catchUpWithFlags() {
     if (!Peers.exist() || Thread.holdsLock(Heap.LOCK)) {
       return;
     }
-    ThreadContext context = ThreadContext.of(Thread.currentThread());
-    if (sleptNanos > 0 && context.hasWokenOthers) {
-      context.hasWokenOthers = false;
-      Requests.awaitHandover(sleptNanos);
-    }
     for (int other = 0; other < Peers.answering(); other++) {
-      if (other != Peers.rank() && sleptNanos > 0) {
-        Requests.awaitFlags(other);
-      } else if (other != Peers.rank()) {
+      if (other != Peers.rank()) {
         Requests.askForFlags(other);
       }
     }
@@ -214,6 +206,7 @@ public final class Coherence {
     if (Thread.holdsLock(Heap.LOCK)) {
       return;
     }
+    ThreadContext.of(Thread.currentThread()).mayHaveHandedOver = true;
     for (int attempt = 0; ; attempt++) {
       long old = Stamps.at(object);
       long expected = old;
@@ -243,7 +236,7 @@ public final class Coherence {
         return nextPromise();
       }
       Contention.countRelease(object);
-      publishForWaiter();
+      Publication.run();
     }
     return Refreshes.applied();
   }
@@ -273,25 +266,17 @@ public final class Coherence {
     }
   }
 
-  private static void publishForWaiter() {
-    Stalls.beginSynchronizing();
-    try {
-      Publication.run();
-    } finally {
-      Stalls.endSynchronizing();
-    }
-  }
-
   /** Writes this JVM's changes to the heap, if another JVM can need them. */
   public static void publish() {
-    if (shouldPublish()) {
+    Epochs.poll();
+    if (Peers.exist() && Changes.mayBeUnpublished() && !Thread.holdsLock(Heap.LOCK)) {
       Publication.run();
     }
   }
 
-  private static boolean shouldPublish() {
-    Epochs.poll();
-    return Peers.exist() && Changes.mayBeUnpublished() && !Thread.holdsLock(Heap.LOCK);
+  /** Returns whether a publication that no thread has asked for is worth what it would cost. */
+  public static boolean isPublicationDue() {
+    return Publication.isDue();
   }
 
   /** Precedes the attempts of {@link #beginDirectStore}. */

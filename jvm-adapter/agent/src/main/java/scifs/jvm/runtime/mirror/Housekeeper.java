@@ -60,10 +60,11 @@ final class Housekeeper implements Runnable {
     if (now - nextExchange < 0) {
       return;
     }
-    if (now - lastPoll > POLL_PERIOD_NANOS) {
+    boolean isDue = Publication.isDue();
+    if (now - lastPoll > (isDue ? POLL_PERIOD_NANOS : PERIOD_NANOS_MAX)) {
       lastPoll = now;
       Publication.settle();
-    } else if (Peers.exist() && Changes.mayBeUnpublished()) {
+    } else if (isDue && Peers.exist() && Changes.mayBeUnpublished()) {
       Publication.attempt();
     }
     Coherence.catchUp();

@@ -1,5 +1,7 @@
 package scifs.jvm.runtime.mirror;
 
+import scifs.jvm.runtime.monitor.Progress;
+import scifs.jvm.runtime.monitor.ThreadContext;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.function.LongSupplier;
@@ -28,7 +30,16 @@ final class Publication implements LongSupplier {
   /** This many small frames take more stack than a publication does. */
   private static final int STACK_FRAMES = 512;
 
+  /** So few blocks cost less than the pages that any publication moves. */
+  private static final int CHEAP_BLOCKS = 256;
+
+  /** This is about 30 times what a further block costs this JVM, another one and their daemons. */
+  private static final long QUIET_NANOS_PER_BLOCK = 200_000;
+
+  private static final long QUIET_NANOS_MAX = 3_000_000_000L;
+
   private static boolean isRunning;
+  private static volatile long endedAt = System.nanoTime();
 
   /** An object that must be shared, or null, and the reference to it if there is one. */
   private final Object root;
@@ -47,6 +58,12 @@ final class Publication implements LongSupplier {
     share(null, null, null);
   }
 
+  /** Threads that rewrite much data between two releases would pass on each intermediate result. */
+  static boolean isDue() {
+    long quietNanos = (Changes.dirtyCount() - CHEAP_BLOCKS) * QUIET_NANOS_PER_BLOCK;
+    return System.nanoTime() - endedAt >= Math.min(quietNanos, QUIET_NANOS_MAX);
+  }
+
   /** Does what it can without waiting for a collection. */
   static void attempt() {
     Heap.attempt(new Publication(null, null, null));
@@ -54,9 +71,11 @@ final class Publication implements LongSupplier {
   }
 
   static long share(Object root, Object holder, Field field) {
+    Progress progress = ThreadContext.beginStall();
     try {
       return Heap.retrying(new Publication(root, holder, field));
     } finally {
+      progress.endStall();
       if (!Thread.holdsLock(Heap.LOCK)) {
         Handovers.startHelpers();
       }
@@ -97,6 +116,7 @@ final class Publication implements LongSupplier {
         }
       }
       isRunning = false;
+      endedAt = System.nanoTime();
     }
     Changes.finishWork(Naming.wantedCount() > 0);
     return address;
@@ -149,7 +169,7 @@ final class Publication implements LongSupplier {
         Changes.log(block.address, block.number);
       } else if (Replicas.isChanged(block)) {
         changed.add(block);
-        hasFlag = hasFlag || Replicas.hasChangedFlag(block);
+        hasFlag |= block.hasFlag();
         pages.add(block.start(), block.bytes);
       }
     }

@@ -71,8 +71,11 @@ final class Publisher implements Runnable {
     try {
       if (kind == Kind.CLAIM) {
         Parker.setResult(page, Requests.resultOf(number, grant((int) operand, message)));
+      } else if (kind == Kind.COUNT_LATECOMERS) {
+        int count = Latecomers.count(page, operand, wordAt(message, Requests.WORDS));
+        Parker.setResult(page, Requests.resultOf(number, count));
       } else {
-        isGranted = serve(kind, operand);
+        serve(kind, operand);
       }
     } catch (OutOfMemoryError e) {
       isGranted = false;
@@ -91,20 +94,16 @@ final class Publisher implements Runnable {
   }
 
   private static int grant(int rank, byte[] message) {
-    long[] addresses = new long[(message.length - PAYLOAD - Requests.ADDRESSES) / Long.BYTES];
+    long[] addresses = new long[(message.length - PAYLOAD - Requests.WORDS) / Long.BYTES];
     for (int i = 0; i < addresses.length; i++) {
-      addresses[i] = wordAt(message, Requests.ADDRESSES + i * Long.BYTES);
+      addresses[i] = wordAt(message, Requests.WORDS + i * Long.BYTES);
     }
     synchronized (Heap.LOCK) {
       return Workspaces.grant(rank, addresses);
     }
   }
 
-  /** Returns false if a thread that would set a flag may be stalled. */
-  private static boolean serve(Kind kind, long operand) {
-    if (kind == Kind.CONFIRM_QUIET) {
-      return Stalls.isQuietFor(operand);
-    }
+  private static void serve(Kind kind, long operand) {
     Object requested = null;
     synchronized (Heap.LOCK) {
       if (kind == Kind.SHARE) {
@@ -115,11 +114,10 @@ final class Publisher implements Runnable {
       } else if (kind == Kind.RETRIEVE) {
         Workspaces.giveUp(operand);
       } else if (!hasChangedFlag()) {
-        return !Stalls.isStalled();
+        return;
       }
     }
     Publication.share(requested, null, null);
-    return true;
   }
 
   private static boolean hasChangedFlag() {

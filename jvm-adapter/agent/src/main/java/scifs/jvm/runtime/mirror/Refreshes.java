@@ -64,6 +64,7 @@ final class Refreshes {
 
   private static void apply(long[] entries) {
     List<Block> blocks = new ArrayList<>();
+    List<Block> withFlags = new ArrayList<>();
     PageSet pages = new PageSet();
     for (long entry : entries) {
       long address = Block.addressOf(entry);
@@ -74,10 +75,12 @@ final class Refreshes {
       Block block = new Block(mirror, address, Block.numberOf(entry));
       // The entry may be that of an earlier object at this address.
       if (block.bytes > 0) {
-        blocks.add(block);
+        (block.hasFlag() ? withFlags : blocks).add(block);
         pages.add(block.start(), block.bytes);
       }
     }
+    // A thread that polls a flag meanwhile expects the data to come first.
+    blocks.addAll(withFlags);
     pages.fetch(false);
     long previous = 0;
     long total = 0;

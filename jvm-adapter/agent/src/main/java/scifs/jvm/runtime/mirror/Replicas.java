@@ -217,7 +217,7 @@ final class Replicas {
 
   /** Returns whether this JVM has changed a boolean field in a block. */
   static boolean hasChangedFlag(Block block) {
-    if (block.layout != null) {
+    if (block.hasFlag()) {
       for (Field field : block.layout.fields) {
         if (field.isReplicated() && field.isBoolean() && isChanged(block, field)) {
           return true;

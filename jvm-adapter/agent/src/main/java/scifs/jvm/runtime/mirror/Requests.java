@@ -1,5 +1,6 @@
 package scifs.jvm.runtime.mirror;
 
+import scifs.jvm.runtime.monitor.Progress;
 import static scifs.jvm.runtime.heap.Heap.U;
 
 import java.util.concurrent.atomic.AtomicLong;
@@ -17,19 +18,6 @@ final class Requests {
   /** A request is repeated after this time, because a full queue drops messages. */
   private static final long PATIENCE_NANOS = 1_000_000_000;
 
-  private static final long STALL_POLL_NANOS = 5_000_000;
-
-  /** A thread that has acquired a task starts it within this time, even on a busy machine. */
-  private static final long HANDOVER_GAP_NANOS = 20_000_000;
-
-  /** A handover may prolong a sleep by this many times its length, and at most by the patience. */
-  private static final int HANDOVER_PER_SLEEP = 50;
-
-  private static final Allowance FOR_STARTS = new Allowance(10);
-
-  /** The main thread of MALLET waits for a third of each round. */
-  private static final Allowance FOR_HANDOVERS = new Allowance(2);
-
   enum Kind {
     /** Share the object. */
     SHARE,
@@ -37,8 +25,8 @@ final class Requests {
     PUBLISH,
     /** Publish if a boolean field has changed. */
     PUBLISH_FLAGS,
-    /** Confirm that no thread has synchronized with another JVM for this many nanoseconds. */
-    CONFIRM_QUIET,
+    /** Count the late threads for the sleep in the operand, with the quota that follows. */
+    COUNT_LATECOMERS,
     /** Grant the claims of the rank in the operand on the arrays that follow. */
     CLAIM,
     /** Publish an array that may be withheld. */
@@ -51,7 +39,7 @@ final class Requests {
   static final int PARKER_PAGE = 8;
   static final int NUMBER = 16;
   static final int KIND = 24;
-  static final int ADDRESSES = 32;
+  static final int WORDS = 32;
 
   /** The verdict on a request is its number if it is granted, and the negated number if not. */
   private static final AtomicLong NUMBERS = new AtomicLong();
@@ -66,13 +54,14 @@ final class Requests {
       return;
     }
     long number = NUMBERS.incrementAndGet();
-    // If the other JVM has exited, the job is ending, and this thread waits for that.
-    send(rank, Kind.SHARE, object, number);
-    Stalls.beginWaiting();
+    ThreadContext.ownActivity().fetches++;
+    Progress progress = ThreadContext.beginStall();
     try {
+      // If the other JVM has exited, the job is ending, and this thread waits for that.
+      send(rank, Kind.SHARE, object, number);
       awaitAnswer(number);
     } finally {
-      Stalls.endWaiting();
+      progress.endStall();
     }
   }
 
@@ -96,14 +85,19 @@ final class Requests {
     }
   }
 
-  /** Returns false if the other JVM is stalled, has not started yet, or has found the heap full. */
-  static boolean askForFlags(int rank) {
-    return isGranted(rank, Kind.PUBLISH_FLAGS, 0);
+  /** Returns once a rank has published its changes, if it has changed a boolean field. */
+  static void askForFlags(int rank) {
+    long number;
+    do {
+      number = NUMBERS.incrementAndGet();
+    } while (send(rank, Kind.PUBLISH_FLAGS, 0, number) && Math.abs(awaitVerdict(number)) != number);
   }
 
-  private static boolean isGranted(int rank, Kind kind, long operand) {
+  /** A JVM that has not started yet has no threads, and one that does not answer is late itself. */
+  static int countLatecomers(int rank, long sleepEnd, long quotaNanos) {
     long number = NUMBERS.incrementAndGet();
-    return send(rank, kind, operand, number) && awaitVerdict(number) == number;
+    boolean isSent = send(rank, Kind.COUNT_LATECOMERS, sleepEnd, number, quotaNanos);
+    return isSent ? awaitResult(number, 1) : 0;
   }
 
   /** Returns the verdict on an earlier request if none arrives in time. */
@@ -120,13 +114,16 @@ final class Requests {
   /** Returns a bit for each of the arrays whose claim a rank has granted. */
   static int claim(int rank, long[] addresses) {
     long number = NUMBERS.incrementAndGet();
-    if (!send(rank, Kind.CLAIM, Peers.rank(), number, addresses)
-        || awaitVerdict(number) != number) {
-      return 0;
+    return send(rank, Kind.CLAIM, Peers.rank(), number, addresses) ? awaitResult(number, 0) : 0;
+  }
+
+  private static int awaitResult(long number, int fallback) {
+    if (awaitVerdict(number) != number) {
+      return fallback;
     }
     // A JVM that is late with an earlier request may have overwritten the result.
     long result = Parker.result(ownPage());
-    return result == resultOf(number, (int) result) ? (int) result : 0;
+    return result == resultOf(number, (int) result) ? (int) result : fallback;
   }
 
   static long resultOf(long number, int value) {
@@ -148,53 +145,6 @@ final class Requests {
     }
   }
 
-  /** Repeats the request for flags while the other JVM is stalled, as far as that is allowed. */
-  static void awaitFlags(int rank) {
-    long charged = System.nanoTime();
-    while (!askForFlags(rank)) {
-      long now = System.nanoTime();
-      if (!FOR_STARTS.charge(now - charged)) {
-        return;
-      }
-      charged = now;
-      Parker.awaitAnswer(ownPage(), STALL_POLL_NANOS);
-    }
-  }
-
-  /**
-   * Prolongs the sleep of a thread that may have handed over a task, until the JVMs have stopped
-   * synchronizing.
-   */
-  static void awaitHandover(long sleptNanos) {
-    if (sleptNanos >= PATIENCE_NANOS) {
-      return;
-    }
-    long start = System.nanoTime();
-    long charged = start;
-    long limit = Math.min(PATIENCE_NANOS, HANDOVER_PER_SLEEP * sleptNanos);
-    while (!areAllQuiet(Math.min(sleptNanos, HANDOVER_GAP_NANOS))) {
-      long now = System.nanoTime();
-      if (!FOR_HANDOVERS.charge(now - charged) || now - start > limit) {
-        return;
-      }
-      charged = now;
-      Parker.awaitAnswer(ownPage(), Math.min(sleptNanos, STALL_POLL_NANOS));
-    }
-  }
-
-  private static boolean areAllQuiet(long nanos) {
-    for (int rank = 0; rank < Peers.answering(); rank++) {
-      boolean isQuiet =
-          rank == Peers.rank()
-              ? Stalls.isQuietFor(nanos)
-              : isGranted(rank, Kind.CONFIRM_QUIET, nanos);
-      if (!isQuiet) {
-        return false;
-      }
-    }
-    return true;
-  }
-
   /** Sleeps without consuming the thread's permit or its interrupt. */
   static void pause(long nanos) {
     Parker.awaitAnswer(ownPage(), nanos);
@@ -205,14 +155,14 @@ final class Requests {
   }
 
   /** Returns whether there is a receiver. */
-  static boolean send(int rank, Kind kind, long operand, long number, long... addresses) {
-    byte[] payload = new byte[ADDRESSES + addresses.length * Long.BYTES];
+  static boolean send(int rank, Kind kind, long operand, long number, long... words) {
+    byte[] payload = new byte[WORDS + words.length * Long.BYTES];
     U.putLong(payload, Jdk.ARRAY_BASE + OPERAND, operand);
     U.putLong(payload, Jdk.ARRAY_BASE + PARKER_PAGE, kind == Kind.STOP ? 0 : ownPage());
     U.putLong(payload, Jdk.ARRAY_BASE + NUMBER, number);
     payload[KIND] = (byte) kind.ordinal();
-    for (int i = 0; i < addresses.length; i++) {
-      U.putLong(payload, Jdk.ARRAY_BASE + ADDRESSES + (long) i * Long.BYTES, addresses[i]);
+    for (int i = 0; i < words.length; i++) {
+      U.putLong(payload, Jdk.ARRAY_BASE + WORDS + (long) i * Long.BYTES, words[i]);
     }
     return Native.send(ChangeLog.slotOf(rank), payload, true) > 0;
   }

@@ -15,10 +15,6 @@ public final class Services {
     // Later, reading a system property could itself need a mirror.
     U.ensureClassInitialized(Materializer.class);
     U.ensureClassInitialized(Pressure.class);
-    U.ensureClassInitialized(Stalls.class);
-    if (rank > 0) {
-      Stalls.afterLaunch();
-    }
     Coherence.initialize();
     Changes.initialize();
     ChangeLog.open(size);

@@ -1,5 +1,7 @@
 package scifs.jvm.runtime.mirror;
 
+import scifs.jvm.runtime.monitor.Progress;
+import scifs.jvm.runtime.monitor.ThreadContext;
 import java.util.Arrays;
 import java.util.HashMap;
 import java.util.Map;
@@ -170,7 +172,12 @@ final class Workspaces {
       rank = GRANTED.get(address);
     }
     if (rank != null) {
-      Requests.askForWorkspace(rank, address);
+      Progress progress = ThreadContext.beginStall();
+      try {
+        Requests.askForWorkspace(rank, address);
+      } finally {
+        progress.endStall();
+      }
       synchronized (Heap.LOCK) {
         GRANTED.remove(address);
       }

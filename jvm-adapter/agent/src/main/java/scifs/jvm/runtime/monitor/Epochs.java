@@ -171,7 +171,7 @@ public final class Epochs {
     }
   }
 
-  static ThreadContext[] threads() {
+  public static ThreadContext[] threads() {
     return threads;
   }
 

@@ -18,9 +18,10 @@ public final class ThreadContext {
     static final long IDLE_EPOCH = Jdk.offset(ThreadContext.class, "idleEpoch");
   }
 
-  final Thread thread;
+  public final Thread thread;
 
   public final Activity activity = new Activity();
+  public final Progress progress = new Progress(activity);
 
   /** The epoch in which the thread has last polled. */
   volatile long epoch = UNREGISTERED;
@@ -64,11 +65,17 @@ public final class ThreadContext {
   /** The thread has been started without being shared. The heap's lock guards this. */
   public boolean isStarting;
 
-  /** The thread has woken a shared one since it has last slept. */
-  public boolean hasWokenOthers;
+  /** The thread has released a shared object, or woken a shared thread, since it has last slept. */
+  public boolean mayHaveHandedOver;
+
+  /** The thread's sleep is over, but it waits for other threads to catch up. */
+  public volatile boolean isOversleeping;
 
   /** When the thread has started its latest sleep. */
   public long sleepStart;
+
+  /** When enough time will have passed to make up for the thread's prolonged sleeps. */
+  public long sleepDebtPaidAt = System.nanoTime();
 
   /** The job must not end before this thread does. */
   public volatile boolean isCounted;
@@ -94,6 +101,13 @@ public final class ThreadContext {
 
   public static Activity ownActivity() {
     return of(Thread.currentThread()).activity;
+  }
+
+  /** Begins a stall of the current thread. */
+  public static Progress beginStall() {
+    Progress progress = of(Thread.currentThread()).progress;
+    progress.beginStall();
+    return progress;
   }
 
   /** Returns null if the thread has no context. */

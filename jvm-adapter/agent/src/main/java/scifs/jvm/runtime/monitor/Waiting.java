@@ -63,7 +63,7 @@ public final class Waiting {
       hold.notified = new Longs();
     }
     hold.notified.add(page);
-    ThreadContext.of(Thread.currentThread()).hasWokenOthers = true;
+    ThreadContext.of(Thread.currentThread()).mayHaveHandedOver = true;
     hold.notifiesOtherJvm |= !Parker.isOwn(page);
   }
 

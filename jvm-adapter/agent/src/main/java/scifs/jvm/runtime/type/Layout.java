@@ -8,6 +8,9 @@ public final class Layout {
   public final Field[] fields;
   public final int bytes;
 
+  /** A plain boolean field can change, so a thread may poll it. */
+  public final boolean hasFlag;
+
   /** Differs between two versions of a class whose instances are incompatible. */
   final int fingerprint;
 
@@ -22,13 +25,16 @@ public final class Layout {
     int end = Header.BYTES;
     long localEnd = 0;
     int hash = 0;
+    boolean hasBoolean = false;
     for (Field field : fields) {
       end = Math.max(end, field.sharedOffset + field.bytes);
       localEnd = Math.max(localEnd, field.localOffset + field.bytes);
       hash = hash * 31 + field.name.hashCode();
       hash = hash * 31 + field.sharedOffset;
       hash = hash * 31 + field.descriptor;
+      hasBoolean |= field.isBoolean() && field.isReplicated() && !field.isFinal;
     }
+    hasFlag = hasBoolean;
     bytes = (end + 7) & -8;
     fingerprint = hash;
     byLocalOffset = new Field[(int) localEnd];

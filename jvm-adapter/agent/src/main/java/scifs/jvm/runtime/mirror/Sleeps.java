@@ -1,0 +1,90 @@
+package scifs.jvm.runtime.mirror;
+
+import scifs.jvm.runtime.Native;
+import scifs.jvm.runtime.monitor.ThreadContext;
+import scifs.jvm.runtime.monitor.ThreadFields;
+import scifs.jvm.runtime.heap.Heap;
+/**
+ * Prolongs a sleep until the other threads have had the time that they would have had in one JVM.
+ *
+ * <p>Programs assume that a thread has begun its task after a short sleep. MALLET, for one, takes a
+ * worker that has not begun after 30 ms for one that has finished. Here the worker may still be
+ * waiting for its classes or its input. If a thread may have handed over a task, its next sleep
+ * therefore lasts until no JVM has any {@link Latecomers}.
+ */
+public final class Sleeps {
+  /** Each thread gets this part of the sleep, as it would on a busy machine. */
+  private static final int SLEEP_PER_QUOTA = 8;
+
+  private static final long QUOTA_NANOS_MAX = 10_000_000;
+  private static final long PAUSE_NANOS_MAX = 50_000_000;
+
+  /** A thread can wake one in a JVM that has just been asked, so one round is not enough. */
+  private static final int CLEAR_ROUNDS = 2;
+
+  /** Waiting adds to a debt that shrinks as time passes, so that it takes at most half of that. */
+  private static final int DEBT_PER_WAIT = 2;
+
+  private static final long DEBT_NANOS_MAX = 8_000_000_000L;
+
+  /** To give up sooner than this is normal for a loop that sleeps very briefly. */
+  private static final long WARNING_NANOS = 1_000_000_000;
+
+  private static volatile boolean hasWarned;
+
+  private Sleeps() {}
+
+  public static void prolong(ThreadContext context, long sleptNanos) {
+    if (!context.mayHaveHandedOver || Peers.answering() == 0 || Thread.holdsLock(Heap.LOCK)) {
+      return;
+    }
+    long start = System.nanoTime();
+    long debt = Math.max(0, context.sleepDebtPaidAt - start);
+    if (debt >= DEBT_NANOS_MAX) {
+      return;
+    }
+    context.isOversleeping = true;
+    try {
+      long quota = Math.max(1, Math.min(QUOTA_NANOS_MAX, sleptNanos / SLEEP_PER_QUOTA));
+      awaitLatecomers(context, start, quota, DEBT_NANOS_MAX - debt);
+    } finally {
+      context.isOversleeping = false;
+      context.mayHaveHandedOver = false;
+      context.sleepDebtPaidAt = start + debt + DEBT_PER_WAIT * (System.nanoTime() - start);
+    }
+  }
+
+  private static void awaitLatecomers(ThreadContext context, long start, long quota, long limit) {
+    int clearRounds = 0;
+    while (clearRounds < CLEAR_ROUNDS && !ThreadFields.isInterrupted(context.thread)) {
+      int count = 0;
+      for (int rank = 0; rank < Peers.answering(); rank++) {
+        count +=
+            rank == Peers.rank()
+                ? Latecomers.count(context.page(), start, quota)
+                : Requests.countLatecomers(rank, start, quota);
+      }
+      long waited = System.nanoTime() - start;
+      if (count == 0) {
+        clearRounds++;
+      } else if (waited < limit) {
+        clearRounds = 0;
+        Requests.pause(Math.min(PAUSE_NANOS_MAX, quota + waited / 4));
+      } else {
+        warnIfLong(context.thread, waited);
+        return;
+      }
+    }
+  }
+
+  private static void warnIfLong(Thread thread, long waited) {
+    if (waited >= WARNING_NANOS && !hasWarned) {
+      hasWarned = true;
+      Native.warn(
+          "scifs: a sleep of the thread \""
+              + thread.getName()
+              + "\" has ended although SciFS is still delaying other threads; if the program relies"
+              + " on their progress, keep them in one JVM with --place");
+    }
+  }
+}
