@@ -1,5 +1,6 @@
 package scifs.jvm.runtime.mirror;
 
+import scifs.jvm.runtime.monitor.SharedMonitors;
 import static scifs.jvm.runtime.heap.Heap.U;
 
 import java.lang.reflect.Array;
@@ -126,6 +127,7 @@ public final class Mirrors {
   }
 
   static void weaken() {
+    SharedMonitors.forgetLatestHolds();
     long[] all = addresses.toArray();
     for (long address : all) {
       WeakMirrors.put(address, cached(address));

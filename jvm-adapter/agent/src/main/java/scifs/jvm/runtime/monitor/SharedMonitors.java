@@ -181,10 +181,24 @@ public final class SharedMonitors {
   }
 
   private static Hold acquire(ThreadContext context, Object object, long address) {
-    Hold hold = new Hold(object, address, context.holds);
+    Hold hold = context.latestHold;
+    if (hold != null && hold.object == object && hold.depth == 0) {
+      hold.depth = 1;
+      hold.next = context.holds;
+    } else {
+      hold = new Hold(object, address, context.holds);
+      context.latestHold = hold;
+    }
     lock(context, hold);
     context.holds = hold;
     return hold;
+  }
+
+  /** Lets go of the objects that threads have locked last. */
+  public static void forgetLatestHolds() {
+    for (ThreadContext context : Epochs.threads()) {
+      context.latestHold = null;
+    }
   }
 
   private static void release(ThreadContext context, Hold hold) {

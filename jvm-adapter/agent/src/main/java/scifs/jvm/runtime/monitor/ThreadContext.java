@@ -41,6 +41,9 @@ public final class ThreadContext {
   /** The thread's shared monitors, most recent first. */
   Hold holds;
 
+  /** Is reused if the thread locks the same object again. Any thread may set it to null. */
+  Hold latestHold;
+
   /** Asks the caller of a proxy whether it holds a monitor, or is null. */
   Predicate<Object> lender;
 
