@@ -53,7 +53,9 @@ fn unsubscribe(_: &mut Env<'_>, _: JClass<'_>, handle: jlong) -> Outcome<()> {
 fn receive<'l>(env: &mut Env<'l>, _: JClass<'l>, handle: jlong, nanos: jlong) -> Outcome<JByteArray<'l>> {
     let subscription = SUBSCRIPTIONS.lock().get(&handle).cloned();
     let subscription = subscription.ok_or_else(|| throw(env, "the subscription is closed"))?;
-    match subscription.receive(Some(Duration::from_nanos(nanos as u64))) {
+    // Waiting with a timeout takes four requests to the daemon instead of one.
+    let timeout = (nanos != jlong::MAX).then(|| Duration::from_nanos(nanos as u64));
+    match subscription.receive(timeout) {
         Ok(Event::Message(message)) => env.byte_array_from_slice(&[&[0][..], &message.payload].concat()),
         Ok(Event::Gap) => env.byte_array_from_slice(&[]),
         Err(Error::TimedOut | Error::Interrupted) => Ok(JByteArray::null()),

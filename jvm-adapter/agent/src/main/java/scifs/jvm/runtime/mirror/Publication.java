@@ -91,6 +91,10 @@ final class Publication implements LongSupplier {
     if (isRunning) {
       return address;
     }
+    // A string or a symbol is complete as soon as it has an address.
+    if (root != null && Addresses.phaseOf(root) == Phase.SHARED) {
+      return address;
+    }
     List<Block> inspected = new ArrayList<>();
     boolean isComplete = false;
     // In a lasting heap, the stamps of the new objects name the position after this publication.
