@@ -3,7 +3,6 @@ package scifs.jvm.runtime.mirror;
 import scifs.jvm.runtime.Native;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.heap.Longs;
-import scifs.jvm.runtime.heap.Readahead;
 import scifs.jvm.runtime.heap.ServiceThread;
 
 /**
@@ -56,7 +55,6 @@ public final class Collector implements Runnable {
       Mirrors.weaken();
     }
     Referents.purge();
-    Readahead.reset();
     System.gc();
   }
 

@@ -11,7 +11,6 @@ import scifs.jvm.runtime.Native;
 import scifs.jvm.runtime.heap.Bits;
 import scifs.jvm.runtime.heap.Header;
 import scifs.jvm.runtime.heap.Heap;
-import scifs.jvm.runtime.heap.Readahead;
 import scifs.jvm.runtime.heap.Stamps;
 import scifs.jvm.runtime.object.Addresses;
 import scifs.jvm.runtime.object.Identities;
@@ -72,7 +71,6 @@ public final class Materializer {
   private static Object loadSlowly(long slot) {
     long address = U.getLongVolatile(null, slot);
     if (address != 0) {
-      Readahead.LOADS.use(address);
       // Take the page fault before the lock. The heap stays mapped even if the object is dead.
       U.getIntVolatile(null, address);
     }

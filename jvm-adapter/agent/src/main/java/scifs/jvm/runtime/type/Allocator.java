@@ -6,7 +6,6 @@ import jdk.internal.vm.annotation.DontInline;
 import scifs.jvm.runtime.Native;
 import scifs.jvm.runtime.heap.Header;
 import scifs.jvm.runtime.heap.Heap;
-import scifs.jvm.runtime.heap.Readahead;
 import scifs.jvm.runtime.object.Jdk;
 import scifs.jvm.runtime.type.HeapType.Kind;
 
@@ -60,13 +59,6 @@ public final class Allocator {
     return Heap.check(Native.allocate(ALLOCATORS_PER_GROUP * group + use, type, length));
   }
 
-  /** Allocates an object that this JVM fills, and that is usually followed by many others. */
-  private static long allocateInBatch(int group, int use, int type, int length) {
-    long address = allocate(group, use, type, length);
-    Readahead.STORES.use(address);
-    return address;
-  }
-
   /** Allocates at least this many zeroed bytes after a header. */
   public static long memory(long bytes) {
     return memory(Kind.MEMORY, bytes);
@@ -85,11 +77,11 @@ public final class Allocator {
 
   public static long instance(Shape shape, int group) {
     int use = shape.usage == Usage.SYNCHRONIZER ? SYNCHRONIZERS : DATA;
-    return allocateInBatch(group, use, HeapType.ofInstance(shape), 0);
+    return allocate(group, use, HeapType.ofInstance(shape), 0);
   }
 
   public static long array(Shape shape, int length, int group) {
-    return allocateInBatch(group, ARRAYS, HeapType.ofArray(shape), length);
+    return allocate(group, ARRAYS, HeapType.ofArray(shape), length);
   }
 
   public static long pagedArray(Shape shape, int length) {
@@ -109,7 +101,7 @@ public final class Allocator {
 
   /** Allocates a string or a stub with these contents. */
   public static long bytes(Kind kind, byte[] bytes, int group) {
-    long address = allocateInBatch(group, DATA, HeapType.ofBytes(kind), bytes.length);
+    long address = allocate(group, DATA, HeapType.ofBytes(kind), bytes.length);
     U.copyMemory(bytes, Jdk.ARRAY_BASE, null, address + Header.BYTES, bytes.length);
     return address;
   }
