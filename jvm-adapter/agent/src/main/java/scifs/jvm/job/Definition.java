@@ -14,12 +14,9 @@ import scifs.jvm.runtime.mirror.Promotion;
  */
 record Definition(String name, byte[] bytes, int checksum, CodeSource source, ClassRecord record) {
   static Definition of(String name, byte[] original, byte[] rewritten, ProtectionDomain domain) {
-    // The record does change, so it must be shared before a second thread can reach it.
-    ClassRecord record = new ClassRecord(name);
-    Promotion.share(record);
     CodeSource source = domain == null ? null : domain.getCodeSource();
     byte[] kept = Job.size() > 1 ? rewritten : null;
-    return new Definition(name, kept, Arrays.hashCode(original), source, record);
+    return new Definition(name, kept, Arrays.hashCode(original), source, new ClassRecord(name));
   }
 
   /** Returns the class file in an array that the JVM and the rewriter can read. */
