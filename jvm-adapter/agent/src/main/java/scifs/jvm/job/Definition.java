@@ -4,7 +4,6 @@ import java.security.CodeSource;
 import java.security.ProtectionDomain;
 import java.util.Arrays;
 import scifs.jvm.runtime.barrier.ArrayCopies;
-import scifs.jvm.runtime.mirror.Promotion;
 
 /**
  * What another JVM needs to define the same class. It never changes.

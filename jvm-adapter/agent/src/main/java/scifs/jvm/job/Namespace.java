@@ -1,7 +1,5 @@
 package scifs.jvm.job;
 
-import scifs.jvm.runtime.monitor.Progress;
-import scifs.jvm.runtime.monitor.ThreadContext;
 import java.security.CodeSource;
 import java.security.ProtectionDomain;
 import java.util.ArrayList;
@@ -14,6 +12,8 @@ import jdk.internal.access.SharedSecrets;
 import scifs.jvm.patch.Bridge;
 import scifs.jvm.runtime.barrier.ArrayCopies;
 import scifs.jvm.runtime.jdk.Loading;
+import scifs.jvm.runtime.monitor.Progress;
+import scifs.jvm.runtime.monitor.ThreadContext;
 import scifs.jvm.runtime.object.Jdk;
 import scifs.jvm.runtime.type.ClassPool;
 

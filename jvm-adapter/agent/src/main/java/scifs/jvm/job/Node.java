@@ -1,12 +1,12 @@
 package scifs.jvm.job;
 
-import scifs.jvm.runtime.monitor.ThreadContext;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.Executor;
 import java.util.concurrent.Executors;
 import jdk.internal.misc.Unsafe;
 import scifs.jvm.runtime.heap.ServiceThread;
+import scifs.jvm.runtime.monitor.ThreadContext;
 
 /** One JVM of a job, as a queue of tasks for it. */
 public final class Node {

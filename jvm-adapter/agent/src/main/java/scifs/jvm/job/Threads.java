@@ -1,7 +1,5 @@
 package scifs.jvm.job;
 
-import scifs.jvm.runtime.monitor.Progress;
-import scifs.jvm.runtime.mirror.Latecomers;
 import jdk.internal.misc.Unsafe;
 import scifs.jvm.job.ThreadState.Phase;
 import scifs.jvm.patch.Bridge;
@@ -10,9 +8,11 @@ import scifs.jvm.patch.OnEntry;
 import scifs.jvm.patch.OnReturn;
 import scifs.jvm.patch.Redirect;
 import scifs.jvm.runtime.heap.Heap;
+import scifs.jvm.runtime.mirror.Latecomers;
 import scifs.jvm.runtime.mirror.Promotion;
 import scifs.jvm.runtime.monitor.Epochs;
 import scifs.jvm.runtime.monitor.Parker;
+import scifs.jvm.runtime.monitor.Progress;
 import scifs.jvm.runtime.monitor.ThreadContext;
 import scifs.jvm.runtime.monitor.ThreadFields;
 import scifs.jvm.runtime.monitor.Waiting;

@@ -150,7 +150,8 @@ final class LoopRewriter {
     if (array != null && array.type.length() == 2 && array.isInvariantIn(loop)) {
       // The rows of a matrix are rarely paged, so only a tight loop gains from hoisting them. In
       // the branching loops of BBMap, the preheaders of blocks cost more than all barriers.
-      boolean isInTightLoop = loop.branches > 0 || loop.parent != null && isWorthHoisting(loop.parent);
+      boolean isInTightLoop =
+          loop.branches > 0 || loop.parent != null && isWorthHoisting(loop.parent);
       if (isInTightLoop || array.producer.getOpcode() != AALOAD) {
         replacements.put(instruction, access(opcode, hoist(array, loop)));
       }

@@ -1,6 +1,5 @@
 package scifs.jvm.runtime.barrier;
 
-import scifs.jvm.runtime.object.Jdk;
 import static scifs.jvm.runtime.heap.Heap.U;
 
 import java.lang.reflect.Array;
@@ -14,6 +13,7 @@ import scifs.jvm.runtime.CalledByC1;
 import scifs.jvm.runtime.heap.Header;
 import scifs.jvm.runtime.mirror.Changes;
 import scifs.jvm.runtime.object.Identities;
+import scifs.jvm.runtime.object.Jdk;
 import scifs.jvm.runtime.object.Marks;
 
 /** Accesses the elements and the length of shared arrays. */

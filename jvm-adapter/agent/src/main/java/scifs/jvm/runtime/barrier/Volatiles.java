@@ -1,16 +1,16 @@
 package scifs.jvm.runtime.barrier;
 
-import scifs.jvm.runtime.mirror.Update;
-import scifs.jvm.runtime.heap.Header;
-import jdk.internal.vm.annotation.ForceInline;
 import static scifs.jvm.runtime.heap.Heap.U;
 
 import java.lang.ref.Reference;
 import jdk.internal.vm.annotation.DontInline;
+import jdk.internal.vm.annotation.ForceInline;
 import scifs.jvm.runtime.CalledByC1;
 import scifs.jvm.runtime.heap.Bits;
+import scifs.jvm.runtime.heap.Header;
 import scifs.jvm.runtime.mirror.Coherence;
 import scifs.jvm.runtime.mirror.Materializer;
+import scifs.jvm.runtime.mirror.Update;
 import scifs.jvm.runtime.object.SharedObject;
 
 /**

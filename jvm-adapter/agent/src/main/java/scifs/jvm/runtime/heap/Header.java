@@ -1,8 +1,8 @@
 package scifs.jvm.runtime.heap;
 
-import jdk.internal.vm.annotation.ForceInline;
 import static scifs.jvm.runtime.heap.Heap.U;
 
+import jdk.internal.vm.annotation.ForceInline;
 import scifs.jvm.rewrite.Names;
 
 /** The header of an object in the shared heap. It starts with the ID of the object's type. */

@@ -1,8 +1,8 @@
 package scifs.jvm.runtime.heap;
 
-import scifs.jvm.runtime.Native;
 import java.util.Arrays;
 import jdk.internal.vm.annotation.DontInline;
+import scifs.jvm.runtime.Native;
 
 /** A short-lived list of addresses. */
 public final class Longs {

@@ -1,12 +1,12 @@
 package scifs.jvm.runtime.jdk;
 
-import scifs.jvm.runtime.monitor.Progress;
-import scifs.jvm.runtime.monitor.ThreadContext;
 import org.objectweb.asm.ClassReader;
 import scifs.jvm.rewrite.ClassRewriter;
 import scifs.jvm.rewrite.Names;
 import scifs.jvm.rewrite.Patches;
 import scifs.jvm.runtime.heap.ServiceThread;
+import scifs.jvm.runtime.monitor.Progress;
+import scifs.jvm.runtime.monitor.ThreadContext;
 import scifs.jvm.runtime.type.ClassPool;
 
 /** Rewrites every class outside the image as it is defined. */
@@ -91,10 +91,10 @@ public final class Loading {
       ClassLoader loader, String name, byte[] bytes, boolean isWorthCaching) {
     Progress progress = ThreadContext.beginStall();
     try {
-    if (isWorthCaching && name != null && cache != null) {
-      return cache.rewrite(name, bytes, LoaderHierarchy.of(loader));
-    }
-    return ClassRewriter.rewrite(bytes, false, LoaderHierarchy.of(loader), PATCHES);
+      if (isWorthCaching && name != null && cache != null) {
+        return cache.rewrite(name, bytes, LoaderHierarchy.of(loader));
+      }
+      return ClassRewriter.rewrite(bytes, false, LoaderHierarchy.of(loader), PATCHES);
     } finally {
       progress.endStall();
     }

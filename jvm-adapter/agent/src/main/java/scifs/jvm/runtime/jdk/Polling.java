@@ -1,6 +1,5 @@
 package scifs.jvm.runtime.jdk;
 
-import scifs.jvm.runtime.mirror.Sleeps;
 import java.lang.invoke.VarHandle;
 import java.util.concurrent.locks.LockSupport;
 import scifs.jvm.patch.OnEntry;
@@ -9,6 +8,7 @@ import scifs.jvm.patch.Redirect;
 import scifs.jvm.runtime.Native;
 import scifs.jvm.runtime.mirror.Coherence;
 import scifs.jvm.runtime.mirror.Peers;
+import scifs.jvm.runtime.mirror.Sleeps;
 import scifs.jvm.runtime.monitor.ThreadContext;
 
 /**

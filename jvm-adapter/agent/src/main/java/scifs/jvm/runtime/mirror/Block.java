@@ -1,6 +1,5 @@
 package scifs.jvm.runtime.mirror;
 
-import java.lang.reflect.Array;
 import scifs.jvm.runtime.heap.Header;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.object.Addresses;
@@ -113,7 +112,9 @@ final class Block {
     return isReplica(mirror, address) ? sizeOf(mirror) : 0;
   }
 
-  /** The mirror can also be null, a symbol, a handle, or the equivalent of another job's constant. */
+  /**
+   * The mirror can also be null, a symbol, a handle, or the equivalent of another job's constant.
+   */
   static boolean isReplica(Object mirror, long address) {
     return Addresses.isShared(mirror) && Addresses.find(mirror) == address;
   }

@@ -1,10 +1,10 @@
 package scifs.jvm.runtime.mirror;
 
-import scifs.jvm.runtime.heap.Bits;
 import static scifs.jvm.runtime.heap.Heap.U;
 
 import jdk.internal.vm.annotation.Stable;
 import scifs.jvm.runtime.Native;
+import scifs.jvm.runtime.heap.Bits;
 import scifs.jvm.runtime.heap.Header;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.heap.Longs;
@@ -37,7 +37,9 @@ final class ChangeLog {
   private static final int RING_OFFSET = CAPACITY + 8;
   private static final int NEWEST = RING_OFFSET + 8;
 
-  /** For each rank, the epoch of its latest publication, and the sign bit while it publishes a flag. */
+  /**
+   * For each rank, the epoch of its latest publication, and the sign bit while it publishes a flag.
+   */
   private static final int EPOCHS = NEWEST + NEWEST_ENTRIES * Long.BYTES;
 
   @Stable private static long address;

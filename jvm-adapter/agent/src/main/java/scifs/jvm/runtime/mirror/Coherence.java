@@ -1,6 +1,5 @@
 package scifs.jvm.runtime.mirror;
 
-import scifs.jvm.runtime.monitor.Progress;
 import static scifs.jvm.runtime.heap.Heap.U;
 
 import jdk.internal.vm.annotation.DontInline;
@@ -8,6 +7,7 @@ import jdk.internal.vm.annotation.ForceInline;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.heap.Stamps;
 import scifs.jvm.runtime.monitor.Epochs;
+import scifs.jvm.runtime.monitor.Progress;
 import scifs.jvm.runtime.monitor.ThreadContext;
 import scifs.jvm.runtime.monitor.Visibility;
 

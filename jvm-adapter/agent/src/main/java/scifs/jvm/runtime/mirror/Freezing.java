@@ -1,6 +1,5 @@
 package scifs.jvm.runtime.mirror;
 
-import scifs.jvm.runtime.object.Jdk;
 import static scifs.jvm.runtime.heap.Heap.U;
 
 import java.util.ArrayList;
@@ -12,6 +11,7 @@ import scifs.jvm.runtime.heap.Stamps;
 import scifs.jvm.runtime.mirror.Naming.Item;
 import scifs.jvm.runtime.monitor.Handovers;
 import scifs.jvm.runtime.object.Addresses;
+import scifs.jvm.runtime.object.Jdk;
 import scifs.jvm.runtime.object.Marks;
 import scifs.jvm.runtime.object.Phase;
 import scifs.jvm.runtime.object.SharedObject;

@@ -1,11 +1,11 @@
 package scifs.jvm.runtime.mirror;
 
-import scifs.jvm.runtime.monitor.Epochs;
-import scifs.jvm.runtime.monitor.ThreadContext;
 import static scifs.jvm.runtime.heap.Heap.U;
 
 import scifs.jvm.runtime.heap.ServiceThread;
+import scifs.jvm.runtime.monitor.Epochs;
 import scifs.jvm.runtime.monitor.SharedMonitors;
+import scifs.jvm.runtime.monitor.ThreadContext;
 
 /**
  * Exchanges changes with other JVMs from time to time. The memory model promises nothing to a

@@ -1,13 +1,14 @@
 package scifs.jvm.runtime.mirror;
 
+import java.util.HashMap;
+import java.util.Map;
+import java.util.concurrent.atomic.AtomicInteger;
 import scifs.jvm.runtime.Native;
-import scifs.jvm.runtime.monitor.Epochs;
-import scifs.jvm.runtime.monitor.ThreadContext;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.heap.ServiceThread;
-import java.util.Map;
-import java.util.HashMap;
-import java.util.concurrent.atomic.AtomicInteger;
+import scifs.jvm.runtime.monitor.Epochs;
+import scifs.jvm.runtime.monitor.ThreadContext;
+
 /**
  * Watches this JVM's threads on behalf of one that has slept; see {@link Sleeps}. A thread is
  * <em>late</em> until it has run its own code for a quota of CPU time, unless it is blocked.
@@ -16,7 +17,9 @@ public final class Latecomers {
   /** A new thread that has not called the adapter within this time is running its own code. */
   private static final long UNIDENTIFIED_NANOS = 100_000_000;
 
-  /** The threads that this JVM has asked others to start, less those that it has started for them. */
+  /**
+   * The threads that this JVM has asked others to start, less those that it has started for them.
+   */
   private static final AtomicInteger STARTING = new AtomicInteger();
 
   /** The latest watch of each sleeper, by its page for parking. */

@@ -1,9 +1,7 @@
 package scifs.jvm.runtime.mirror;
 
-import scifs.jvm.runtime.monitor.SharedMonitors;
 import static scifs.jvm.runtime.heap.Heap.U;
 
-import java.lang.reflect.Array;
 import java.util.Arrays;
 import jdk.internal.misc.Unsafe;
 import jdk.internal.vm.annotation.DontInline;
@@ -11,9 +9,9 @@ import jdk.internal.vm.annotation.ForceInline;
 import scifs.jvm.runtime.heap.Header;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.heap.Longs;
+import scifs.jvm.runtime.monitor.SharedMonitors;
 import scifs.jvm.runtime.object.Jdk;
 import scifs.jvm.runtime.object.Strings;
-import scifs.jvm.runtime.type.Shape;
 
 /**
  * Maps each address to its <em>mirror</em>, the one Java object that stands for it in this JVM.

@@ -1,10 +1,8 @@
 package scifs.jvm.runtime.mirror;
 
-import scifs.jvm.runtime.object.Jdk;
 import static scifs.jvm.runtime.heap.Heap.U;
 
 import java.lang.reflect.AccessibleObject;
-import java.lang.reflect.Array;
 import java.nio.charset.StandardCharsets;
 import java.util.ArrayDeque;
 import jdk.internal.vm.annotation.DontInline;
@@ -13,6 +11,7 @@ import scifs.jvm.runtime.heap.Header;
 import scifs.jvm.runtime.heap.Stamps;
 import scifs.jvm.runtime.object.Addresses;
 import scifs.jvm.runtime.object.Identities;
+import scifs.jvm.runtime.object.Jdk;
 import scifs.jvm.runtime.object.Marks;
 import scifs.jvm.runtime.object.Phase;
 import scifs.jvm.runtime.object.SharedObject;

@@ -1,7 +1,5 @@
 package scifs.jvm.runtime.mirror;
 
-import scifs.jvm.runtime.monitor.Progress;
-import scifs.jvm.runtime.monitor.ThreadContext;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.function.LongSupplier;
@@ -11,6 +9,8 @@ import scifs.jvm.runtime.heap.PageSet;
 import scifs.jvm.runtime.heap.Stamps;
 import scifs.jvm.runtime.monitor.Epochs;
 import scifs.jvm.runtime.monitor.Handovers;
+import scifs.jvm.runtime.monitor.Progress;
+import scifs.jvm.runtime.monitor.ThreadContext;
 import scifs.jvm.runtime.object.Addresses;
 import scifs.jvm.runtime.object.Phase;
 import scifs.jvm.runtime.type.Field;

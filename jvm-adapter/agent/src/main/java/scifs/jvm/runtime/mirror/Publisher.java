@@ -1,14 +1,14 @@
 package scifs.jvm.runtime.mirror;
 
-import scifs.jvm.runtime.monitor.Epochs;
-import scifs.jvm.runtime.monitor.ThreadContext;
 import static scifs.jvm.runtime.heap.Heap.U;
 
 import scifs.jvm.runtime.Native;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.heap.ServiceThread;
 import scifs.jvm.runtime.mirror.Requests.Kind;
+import scifs.jvm.runtime.monitor.Epochs;
 import scifs.jvm.runtime.monitor.Parker;
+import scifs.jvm.runtime.monitor.ThreadContext;
 import scifs.jvm.runtime.object.Jdk;
 
 /** Answers the {@link Requests} of other JVMs. */

@@ -1,17 +1,15 @@
 package scifs.jvm.runtime.mirror;
 
-import scifs.jvm.runtime.heap.Twins;
 import static scifs.jvm.runtime.heap.Heap.U;
+
 import java.util.ArrayList;
-import java.util.HashMap;
 import java.util.HashSet;
 import java.util.List;
-import java.util.Map;
 import java.util.Set;
-import jdk.internal.vm.annotation.DontInline;
 import jdk.internal.vm.annotation.ForceInline;
 import scifs.jvm.runtime.heap.Longs;
 import scifs.jvm.runtime.heap.PageSet;
+import scifs.jvm.runtime.heap.Twins;
 
 /** Applies the {@link ChangeLog} to this JVM's mirrors, and keeps track of what that costs. */
 final class Refreshes {
@@ -21,7 +19,9 @@ final class Refreshes {
   /** The addresses of the mirrors that have been refreshed repeatedly in this period. */
   private static Longs busy = new Longs();
 
-  /** A mirror's note is this after its first refresh in the period, and one more after the second. */
+  /**
+   * A mirror's note is this after its first refresh in the period, and one more after the second.
+   */
   private static long period = 2;
 
   private static volatile long nanos;

@@ -1,12 +1,12 @@
 package scifs.jvm.runtime.mirror;
 
-import scifs.jvm.runtime.monitor.Progress;
 import static scifs.jvm.runtime.heap.Heap.U;
 
 import java.util.concurrent.atomic.AtomicLong;
 import scifs.jvm.runtime.Native;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.monitor.Parker;
+import scifs.jvm.runtime.monitor.Progress;
 import scifs.jvm.runtime.monitor.ThreadContext;
 import scifs.jvm.runtime.object.Jdk;
 

@@ -1,9 +1,10 @@
 package scifs.jvm.runtime.mirror;
 
 import scifs.jvm.runtime.Native;
+import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.monitor.ThreadContext;
 import scifs.jvm.runtime.monitor.ThreadFields;
-import scifs.jvm.runtime.heap.Heap;
+
 /**
  * Prolongs a sleep until the other threads have had the time that they would have had in one JVM.
  *

@@ -3,7 +3,6 @@ package scifs.jvm.runtime.mirror;
 import static scifs.jvm.runtime.heap.Heap.U;
 
 import java.lang.ref.Reference;
-import java.lang.reflect.Array;
 import jdk.internal.misc.Unsafe;
 import jdk.internal.vm.annotation.ForceInline;
 import scifs.jvm.runtime.heap.Bits;

@@ -1,14 +1,13 @@
 package scifs.jvm.runtime.mirror;
 
-import scifs.jvm.runtime.monitor.Progress;
-import scifs.jvm.runtime.monitor.ThreadContext;
 import java.util.Arrays;
 import java.util.HashMap;
 import java.util.Map;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.heap.Longs;
 import scifs.jvm.runtime.monitor.Epochs;
-import scifs.jvm.runtime.object.SharedObject;
+import scifs.jvm.runtime.monitor.Progress;
+import scifs.jvm.runtime.monitor.ThreadContext;
 
 /**
  * Stops publishing the arrays that only this JVM uses.

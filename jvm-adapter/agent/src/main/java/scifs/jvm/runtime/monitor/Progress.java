@@ -1,6 +1,7 @@
 package scifs.jvm.runtime.monitor;
 
 import scifs.jvm.runtime.Native;
+
 /**
  * Measures how long a thread has run the application's code, as opposed to being <em>stalled</em>
  * in the adapter. Only the thread itself changes this.
