@@ -20,6 +20,7 @@ import java.nio.ByteOrder;
 import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.List;
+import java.util.Locale;
 import java.util.concurrent.atomic.AtomicIntegerFieldUpdater;
 import java.util.concurrent.atomic.AtomicLongFieldUpdater;
 import java.util.concurrent.atomic.AtomicReferenceFieldUpdater;
@@ -251,6 +252,71 @@ public final class ReflectionCases {
     Parameter remote =
         compute(() -> Target.class.getDeclaredMethod("add", int[].class).getParameters()[0]);
     print(local.equals(remote), remote.equals(local), local.hashCode() == remote.hashCode());
+  }
+
+  /** Calls a static method if the receiver is null. */
+  private interface Caller {
+    Object call(Method method, Object receiver, Object... arguments) throws Throwable;
+  }
+
+  /** Dynamic languages make all their calls in these ways. */
+  public static void indirectCallsOfTheJvmsOwnMethods() throws Throwable {
+    callOwnMethods(Method::invoke);
+    callOwnMethods(
+        (method, receiver, arguments) -> {
+          MethodHandle handle = compute(() -> LOOKUP.unreflect(method));
+          return (receiver == null ? handle : handle.bindTo(receiver))
+              .invokeWithArguments(arguments);
+        });
+    callOwnMethods(
+        (method, receiver, arguments) -> {
+          MethodType type =
+              MethodType.methodType(method.getReturnType(), method.getParameterTypes());
+          MethodHandle handle =
+              receiver == null
+                  ? LOOKUP.findStatic(method.getDeclaringClass(), method.getName(), type)
+                  : LOOKUP.bind(receiver, method.getName(), type);
+          return handle.invokeWithArguments(arguments);
+        });
+    Method wait = Object.class.getMethod("wait", long.class);
+    print(
+        thrown(() -> wait.invoke(null, 1)),
+        thrown(() -> wait.invoke("", "1")),
+        thrown(() -> wait.invoke("")),
+        thrown(() -> wait.invoke("", 1)));
+  }
+
+  private static void callOwnMethods(Caller caller) throws Throwable {
+    Method copy =
+        System.class.getMethod(
+            "arraycopy", Object.class, int.class, Object.class, int.class, int.class);
+    Method set = Array.class.getMethod("set", Object.class, int.class, Object.class);
+    int[] copied = new int[2];
+    int[] assigned = new int[1];
+    remotely(
+        () -> {
+          caller.call(copy, null, new int[] {1, 2}, 0, copied, 0, 2);
+          caller.call(set, null, assigned, 0, 3);
+        });
+    print(copied, assigned);
+
+    List<String> lock = new ArrayList<>();
+    synchronized (lock) {
+      Suite.spawn(
+          () -> {
+            synchronized (lock) {
+              lock.add("notified");
+              caller.call(Object.class.getMethod("notifyAll"), lock);
+            }
+          });
+      while (lock.isEmpty()) {
+        caller.call(Object.class.getMethod("wait"), lock);
+      }
+    }
+    Locale before = Locale.getDefault();
+    caller.call(Locale.class.getMethod("setDefault", Locale.class), null, Locale.ITALY);
+    print(lock, compute(Locale::getDefault));
+    Locale.setDefault(before);
   }
 
   public static void dynamicProxy() {

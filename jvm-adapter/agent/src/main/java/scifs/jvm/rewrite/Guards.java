@@ -44,7 +44,7 @@ final class Guards {
         || (isNative ? isElementAccess(owner, descriptor) : descriptor.contains("/Object;J"));
   }
 
-  private static boolean isElementAccess(String owner, String descriptor) {
+  static boolean isElementAccess(String owner, String descriptor) {
     return owner.equals(REFLECTED_ARRAY) && descriptor.startsWith("(Ljava/lang/Object;I");
   }
 

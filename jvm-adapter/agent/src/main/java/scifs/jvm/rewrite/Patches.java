@@ -2,6 +2,7 @@ package scifs.jvm.rewrite;
 
 import static org.objectweb.asm.Opcodes.*;
 
+import java.lang.reflect.Array;
 import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
@@ -54,6 +55,25 @@ public final class Patches {
       }
     }
     return null;
+  }
+
+  /** A static method that takes the receiver, if there is one, and the arguments of another. */
+  public record Substitute(String owner, String name, String descriptor) {}
+
+  /** Is a quick test that precedes {@link #findSubstitute}. */
+  public boolean mayHaveSubstitute(Class<?> owner, String name) {
+    return owner == Array.class || redirectsByName.containsKey(name);
+  }
+
+  /** Returns what the application's code calls in place of a public method of the JDK, or null. */
+  public Substitute findSubstitute(String declaring, String name, String desc, boolean isStatic) {
+    for (Patch patch : redirectsByName.getOrDefault(name, List.of())) {
+      if (patch.owner.equals(declaring) && patch.hasTypesOf(desc, isStatic)) {
+        return new Substitute(patch.hookOwner, patch.hookName, patch.hookDescriptor);
+      }
+    }
+    boolean isGuarded = Guards.isElementAccess(declaring, desc);
+    return isGuarded ? new Substitute(declaring, Guards.PREFIX + name, desc) : null;
   }
 
   private static boolean isInherited(

@@ -11,7 +11,7 @@ import scifs.jvm.runtime.type.ClassPool;
 
 /** Rewrites every class outside the image as it is defined. */
 public final class Loading {
-  private static final Patches PATCHES = new Patches(patchTable());
+  static final Patches PATCHES = new Patches(patchTable());
 
   /** Null until the native library is loaded. */
   private static volatile ClassCache cache;
