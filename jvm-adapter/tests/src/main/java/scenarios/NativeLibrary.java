@@ -25,6 +25,19 @@ public final class NativeLibrary {
     static native long processId();
   }
 
+  /** Passes its pointer to a static method, as the streams of zstd-jni do. */
+  static final class Cell {
+    private final long pointer = allocate();
+
+    int increment() {
+      return incrementAt(pointer);
+    }
+
+    private static native long allocate();
+
+    private static native int incrementAt(long pointer);
+  }
+
   public static void main(String[] args) throws Exception {
     Suite.run(NativeLibrary.class, args);
   }
@@ -52,6 +65,8 @@ public final class NativeLibrary {
     counter.table[99] = 21;
     counter.doubleLast();
     print(compute(() -> counter.table[99]));
+    Cell cell = compute(Cell::new);
+    print(cell.increment(), compute(cell::increment), cell.increment());
     print(Counter.processId() == Suite.pid(), compute(() -> Counter.processId() == Suite.pid()));
   }
 }

@@ -51,6 +51,12 @@ class ForwardingTest {
       jlong METHOD(processId)(JNIEnv *env, jclass type) {
         return getpid();
       }
+      jlong Java_scenarios_NativeLibrary_00024Cell_allocate(JNIEnv *env, jclass type) {
+        return (jlong)calloc(1, 1);
+      }
+      jint Java_scenarios_NativeLibrary_00024Cell_incrementAt(JNIEnv *env, jclass type, jlong at) {
+        return ++*(char *)at;
+      }
       """;
 
   @TempDir Path directory;
@@ -121,7 +127,7 @@ class ForwardingTest {
     List<String> includes = List.of("-I" + headers, "-I" + headers.resolve("linux"));
     Job.run(jdk, "cc", "-shared", "-fPIC", includes, "-o", library, source).assertExit(0);
     List<?> program = List.of("-Dlibrary=" + library, Job.program(NativeLibrary.class));
-    String results = "calls: true 3 [3, 2]\ncalls: 8 8 8\ncalls: 42\n";
+    String results = "calls: true 3 [3, 2]\ncalls: 8 8 8\ncalls: 42\ncalls: 1 2 3\n";
 
     Job.Result first = Job.distributed(jdk, 2, program).assertExit(0);
     assertEquals(results + "calls: true false\ncases run: 1\n", first.out());

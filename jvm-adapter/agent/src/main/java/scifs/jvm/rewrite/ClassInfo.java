@@ -13,6 +13,7 @@ import org.objectweb.asm.ClassReader;
 import org.objectweb.asm.ClassVisitor;
 import org.objectweb.asm.FieldVisitor;
 import org.objectweb.asm.MethodVisitor;
+import org.objectweb.asm.Type;
 
 /**
  * What the rewriter needs to know about a class. It is the same whether it is read from the
@@ -62,6 +63,10 @@ public final class ClassInfo {
   private final int instanceBytes;
   private final int staticBytes;
   private volatile long fingerprint;
+
+  /** The names and descriptors of the static native methods that take or return a long. */
+  private final Set<String> pointerFunctions = new HashSet<>();
+
   private boolean hasInitializer;
   private boolean hasNativeMethods;
   private boolean hasNativeInstanceMethods;
@@ -90,7 +95,7 @@ public final class ClassInfo {
             || Policy.isBound(name, isJdk && hasNativeInstanceMethods)
             || superclass != null && superclass.isBound && Policy.bindsSubclasses(superclass.name);
     boolean inheritsLink = superclass != null && superclass.hasLink;
-    hasLink = inheritsLink || isSharedObject && (isBound || !isJdk && hasNativeInstanceMethods);
+    hasLink = inheritsLink || isSharedObject && (isBound || !isJdk && mayHaveNativeState());
     // Each JVM must load the library of native methods.
     boolean isInitializedLocally = hasNativeMethods || "java/lang/reflect/Proxy".equals(superName);
     hasSharedStatics = !isJdk && !isGlue && !isInitializedLocally;
@@ -116,6 +121,24 @@ public final class ClassInfo {
     FieldInfo field = new FieldInfo(this, 0, fieldName, "Ljava/lang/Object;", false);
     field.mode = FieldInfo.Mode.COPIED;
     fields.add(field);
+  }
+
+  private static boolean passesLong(String descriptor) {
+    return Type.getReturnType(descriptor) == Type.LONG_TYPE
+        || Arrays.asList(Type.getArgumentTypes(descriptor)).contains(Type.LONG_TYPE);
+  }
+
+  private boolean mayHaveNativeState() {
+    boolean hasLong = false;
+    for (FieldInfo field : fields) {
+      hasLong |= !field.isStatic() && field.type == Type.LONG_TYPE;
+    }
+    return hasNativeInstanceMethods || hasLong && !pointerFunctions.isEmpty();
+  }
+
+  /** Returns whether a static method may get or create a pointer to an instance's native state. */
+  boolean isPointerFunction(String method, String descriptor) {
+    return hasLink && pointerFunctions.contains(method + descriptor);
   }
 
   /** Returns whether the methods and fields that this class declares follow an object's link. */
@@ -230,6 +253,9 @@ public final class ClassInfo {
         hidingMethods.add(method + descriptor);
       }
       hasNativeInstanceMethods |= isNative && !isStatic;
+      if (isNative && isStatic && !isJdk && passesLong(descriptor)) {
+        pointerFunctions.add(method + descriptor);
+      }
       if (method.startsWith(Names.PREFIX) || !Guards.mayGuard(name, method)) {
         return null;
       }

@@ -43,7 +43,7 @@ public final class ClassRewriter {
   final ClassInfo info;
 
   private final ClassNode node = new ClassNode();
-  private final Set<String> arrayBarriers = new HashSet<>();
+  private final Set<String> generatedOnUse = new HashSet<>();
   private final StringBuilder changes = new StringBuilder();
   private final List<MethodNode> generated = new ArrayList<>();
   private int suffixes;
@@ -193,12 +193,22 @@ public final class ClassRewriter {
   /** Each suffix gets its own copy of the barrier, and so its own branch profile. */
   MethodInsnNode arrayBarrier(String operation, String descriptor, String suffix) {
     String name = Names.PREFIX + operation + suffix;
-    if (arrayBarriers.add(name + descriptor)) {
+    if (generatedOnUse.add(name + descriptor)) {
       Code barrier = ArrayBarriers.generate(this, operation, descriptor);
       barrier.name = name;
       generated.add(barrier);
     }
     return new MethodInsnNode(INVOKESTATIC, node.name, name, descriptor, info.isInterface);
+  }
+
+  /** Returns a call that takes an instance after the arguments of a static native method. */
+  MethodInsnNode callForInstance(MethodInsnNode target) {
+    String name = Names.PREFIX + "forInstance$" + target.name;
+    String descriptor = target.desc.replace(")", "L" + node.name + ";)");
+    if (generatedOnUse.add(name + descriptor)) {
+      generated.add(Forwarding.callForInstance(target, name, descriptor));
+    }
+    return new MethodInsnNode(INVOKESTATIC, node.name, name, descriptor, false);
   }
 
   /** Returns a suffix for barriers that no other has used. */

@@ -2,6 +2,7 @@ package scifs.jvm.rewrite;
 
 import static org.objectweb.asm.Opcodes.AASTORE;
 import static org.objectweb.asm.Opcodes.ACC_FINAL;
+import static org.objectweb.asm.Opcodes.ACC_PRIVATE;
 import static org.objectweb.asm.Opcodes.ACC_PUBLIC;
 import static org.objectweb.asm.Opcodes.ACC_STATIC;
 import static org.objectweb.asm.Opcodes.ACONST_NULL;
@@ -18,6 +19,7 @@ import static org.objectweb.asm.Opcodes.PUTFIELD;
 
 import org.objectweb.asm.Label;
 import org.objectweb.asm.Type;
+import org.objectweb.asm.tree.MethodInsnNode;
 import org.objectweb.asm.tree.MethodNode;
 
 /**
@@ -29,6 +31,7 @@ final class Forwarding {
   private static final String LINKS = Names.GATEWAY + "Links";
   private static final String NATIVE_CODE = Names.GATEWAY + "NativeCode";
   private static final String OBJECT = "Ljava/lang/Object;";
+  private static final int NO_INSTANCE = -1;
 
   private Forwarding() {}
 
@@ -48,12 +51,30 @@ final class Forwarding {
 
   /** Makes the wrapper of one of the application's native methods run where its library is. */
   static void followLibrary(String owner, MethodNode wrapper) {
+    followLibrary(owner, wrapper, (wrapper.access & ACC_STATIC) != 0 ? NO_INSTANCE : 0);
+  }
+
+  /**
+   * Generates a method that calls a static native one in the JVM of an instance, which is its last
+   * parameter. The streams of zstd-jni, for one, pass their pointers to static methods.
+   */
+  static Code callForInstance(MethodInsnNode target, String name, String descriptor) {
+    Code code = new Code(target.owner, ACC_PRIVATE | ACC_STATIC, name, descriptor);
+    code.loadParameters(0);
+    code.visitInsn(POP);
+    target.accept(code);
+    code.returnValue();
+    followLibrary(target.owner, code, code.firstFreeSlot() - 1);
+    return code;
+  }
+
+  private static void followLibrary(String owner, MethodNode wrapper, int instanceSlot) {
     Code code = new Code();
     code.visitLdcInsn(Type.getObjectType(owner));
-    if ((wrapper.access & ACC_STATIC) != 0) {
+    if (instanceSlot == NO_INSTANCE) {
       code.visitInsn(ACONST_NULL);
     } else {
-      code.visitVarInsn(ALOAD, 0);
+      code.visitVarInsn(ALOAD, instanceSlot);
       code.visitFieldInsn(GETFIELD, owner, Names.LINK, OBJECT);
     }
     code.runtime(NATIVE_CODE, "route", "(Ljava/lang/Class;" + OBJECT + ")L" + ROUTE + ";");

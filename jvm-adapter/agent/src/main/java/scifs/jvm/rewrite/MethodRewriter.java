@@ -336,6 +336,9 @@ final class MethodRewriter {
       }
       code.instructions.add(
           context.arrayBarrier("clone", "(" + erase(receiver) + ")Ljava/lang/Object;"));
+    } else if (isStatic && mayPassOwnPointer(call)) {
+      code.visitVarInsn(ALOAD, 0);
+      code.instructions.add(context.callForInstance(call));
     } else if (call.owner.startsWith("java/nio/")
         && call.name.equals("checkIndex")
         && call.desc.equals("(I)I")) {
@@ -367,6 +370,14 @@ final class MethodRewriter {
       code.visitMethodInsn(INVOKESTATIC, call.owner, Guards.PREFIX + call.name, descriptor, false);
     }
     return code;
+  }
+
+  private boolean mayPassOwnPointer(MethodInsnNode call) {
+    return call.owner.equals(owner.name)
+        && owner.isPointerFunction(call.name, call.desc)
+        && (method.access & ACC_STATIC) == 0
+        && !method.name.equals("<init>")
+        && types.locals.indexOf(owner.name) == 0;
   }
 
   /** Returns the class that has a guard for the called method, or null. */
