@@ -1,6 +1,7 @@
 package scifs.jvm.runtime.barrier;
 
 import java.lang.reflect.Array;
+import scifs.jvm.runtime.Native;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.mirror.Materializer;
 import scifs.jvm.runtime.mirror.Mirrors;
@@ -20,6 +21,8 @@ import scifs.jvm.runtime.type.Shape;
 public final class NewArrays {
   /** The elements of smaller arrays of arrays are not worth asking the JVM for its free memory. */
   private static final int SMALL_ELEMENTS_MAX = 4096;
+
+  private static volatile boolean hasWarned;
 
   private NewArrays() {}
 
@@ -84,7 +87,16 @@ public final class NewArrays {
   }
 
   private static boolean isShortOfRoom(long bytes) {
-    return Marks.isActive() && Pressure.isShortOfRoom(bytes);
+    boolean isShort = Marks.isActive() && Pressure.isShortOfRoom(bytes);
+    if (isShort && !hasWarned) {
+      hasWarned = true;
+      Native.warn(
+          "scifs: "
+              + Heap.jvmName()
+              + " creates large arrays in the shared heap while its own is nearly full, which is"
+              + " slower; raise -Xmx if its machine has room");
+    }
+    return isShort;
   }
 
   private static Object create(int length, Class<?> type, boolean prefersPages) {
