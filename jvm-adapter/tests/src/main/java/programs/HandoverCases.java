@@ -562,6 +562,34 @@ public final class HandoverCases {
     print(stale);
   }
 
+  /** The log has a small ring and a large one, and these sizes end all over the small one. */
+  public static void changesOfEverySizeArrive() throws Exception {
+    int[][] cells = new int[700][1];
+    int rounds = 100;
+    CyclicBarrier turn = new CyclicBarrier(2);
+    Thread writer =
+        spawnElsewhere(
+            () -> {
+              for (int round = 1; round <= rounds; round++) {
+                for (int i = 0; i < round * 37 % cells.length; i++) {
+                  cells[i][0] = round;
+                }
+                turn.await();
+                turn.await();
+              }
+            });
+    long sum = 0;
+    for (int round = 1; round <= rounds; round++) {
+      turn.await();
+      for (int[] cell : cells) {
+        sum += cell[0];
+      }
+      turn.await();
+    }
+    writer.join();
+    print(sum);
+  }
+
   private static final class Round implements Runnable {
     final int[][] rows = new int[20_000][50];
     boolean isFinished = true;
