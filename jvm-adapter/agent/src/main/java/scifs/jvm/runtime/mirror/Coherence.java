@@ -195,7 +195,7 @@ public final class Coherence {
     boolean isCovered =
         Changes.mayBeUnpublished()
             ? stamp == nextPromise() && !Contention.isLikely(object)
-            : stamp == Refreshes.applied();
+            : stamp == Refreshes.applied() || stamp == nextPromise();
     if (!isCovered) {
       releaseSlowly(object, true);
     }
@@ -223,20 +223,24 @@ public final class Coherence {
       }
       // The new stamp must stand for everything that the old one does.
       satisfy(object, old);
-      if (replaceStamp(object, expected, mayPublish ? newStamp(object) : nextPromise())) {
+      if (replaceStamp(object, expected, mayPublish ? newStamp(object, old) : nextPromise())) {
         return;
       }
     }
   }
 
   /** Returns a stamp for all that this JVM has seen or stored, and publishes if that is better. */
-  private static long newStamp(long object) {
+  private static long newStamp(long object, long old) {
+    // Another thread of this JVM may take an open promise for its own release at any moment.
+    boolean isOpen = old == nextPromise();
     if (Changes.mayBeUnpublished()) {
       if (!Peers.isLasting() && !Contention.isLikely(object)) {
         return nextPromise();
       }
       Contention.countRelease(object);
       Publication.run();
+    } else if (isOpen) {
+      return old;
     }
     return Refreshes.applied();
   }
