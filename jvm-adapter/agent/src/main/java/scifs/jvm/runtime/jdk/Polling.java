@@ -106,9 +106,7 @@ public final class Polling {
   @OnReturn({"java/lang/Thread.sleep(JI)", "java/lang/Thread.sleep(Ljava/time/Duration;) since 19"})
   public static void afterSleeping() {
     if (Peers.exist()) {
-      ThreadContext context = ThreadContext.of(Thread.currentThread());
-      Sleeps.prolong(context, System.nanoTime() - context.sleepStart);
-      Coherence.catchUpWithFlags();
+      Sleeps.finish();
     }
   }
 

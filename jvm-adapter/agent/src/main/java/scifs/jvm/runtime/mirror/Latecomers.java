@@ -17,6 +17,12 @@ public final class Latecomers {
   /** A new thread that has not called the adapter within this time is running its own code. */
   private static final long UNIDENTIFIED_NANOS = 100_000_000;
 
+  /** A thread that keeps returning to a wait, as a timer does, needs no more time. */
+  private static final int WAITS_MAX = 4;
+
+  /** In a count, a start weighs more than all late threads, so the two cannot cancel each other. */
+  private static final int START_WEIGHT = 1 << 20;
+
   /**
    * The threads that this JVM has asked others to start, less those that it has started for them.
    */
@@ -25,11 +31,29 @@ public final class Latecomers {
   /** The latest watch of each sleeper, by its page for parking. */
   private static final Map<Long, Latecomers> BY_SLEEPER = new HashMap<>();
 
-  /** What the previous look at a thread has found. */
+  /** What is known about a thread. */
   private static final class Sample {
     long ownNanos = -1;
     long fetches;
     long earnedNanos;
+
+    /** How often the thread has run and then waited again. */
+    int waits;
+
+    boolean hasHadTurn;
+
+    void update(long newOwnNanos, long newFetches, boolean isBlocked) {
+      // In plain Java, the thread would find most of its classes loaded already.
+      if (ownNanos < 0 || newFetches != fetches) {
+        earnedNanos = 0;
+        waits = 0;
+      } else if (newOwnNanos != ownNanos) {
+        earnedNanos += newOwnNanos - ownNanos;
+        waits += isBlocked ? 1 : 0;
+      }
+      ownNanos = newOwnNanos;
+      fetches = newFetches;
+    }
   }
 
   /** By the kernel's ID of the thread. */
@@ -65,7 +89,7 @@ public final class Latecomers {
         watch = new Latecomers(sleepEnd, quotaNanos);
         BY_SLEEPER.put(sleeper, watch);
       }
-      int count = STARTING.get();
+      int count = STARTING.get() * START_WEIGHT;
       for (ThreadContext context : Epochs.threads()) {
         count += watch.isLate(context) ? 1 : 0;
       }
@@ -74,7 +98,7 @@ public final class Latecomers {
   }
 
   private boolean isLate(ThreadContext context) {
-    if (context.thread instanceof ServiceThread || context.isOversleeping) {
+    if (context.thread instanceof ServiceThread) {
       return false;
     }
     int kernelId = context.activity.kernelId;
@@ -83,22 +107,21 @@ public final class Latecomers {
     }
     samples.putIfAbsent(kernelId, new Sample());
     Sample sample = samples.get(kernelId);
-    if (sample.earnedNanos >= quotaNanos) {
+    if (sample.hasHadTurn || context.isSleeping()) {
+      sample.hasHadTurn = true;
       return false;
     }
     long ownNanos = context.progress.ownNanos();
     if (ownNanos < 0) {
       return true;
-    } else if (ownNanos == sample.ownNanos) {
-      // A thread that waits for a page or for a processor is in no system call.
-      return !Native.isBlockedInSystemCall(kernelId);
     }
-    // In plain Java, the thread would find most of its classes loaded already.
-    boolean hasLoaded = context.activity.fetches != sample.fetches;
-    boolean startsAnew = sample.ownNanos < 0 || hasLoaded;
-    sample.earnedNanos = startsAnew ? 0 : sample.earnedNanos + ownNanos - sample.ownNanos;
-    sample.ownNanos = ownNanos;
-    sample.fetches = context.activity.fetches;
-    return sample.earnedNanos < quotaNanos;
+    // A thread that waits for a page or for a processor is in no system call. One that has just
+    // run may be in a brief call, unless the program has made it wait.
+    boolean isBlocked =
+        (ownNanos == sample.ownNanos || context.isWaiting())
+            && Native.isBlockedInSystemCall(kernelId);
+    sample.update(ownNanos, context.activity.fetches, isBlocked);
+    sample.hasHadTurn = sample.earnedNanos >= quotaNanos || sample.waits >= WAITS_MAX;
+    return !sample.hasHadTurn && !isBlocked;
   }
 }

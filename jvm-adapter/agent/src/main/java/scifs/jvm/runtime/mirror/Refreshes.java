@@ -98,11 +98,11 @@ final class Refreshes {
 
   private static void count(long address) {
     long note = Twins.noteOf(address);
-    if (U.getLong(note) < period) {
-      U.putLong(note, period);
-    } else if (U.getLong(note) == period) {
+    if (U.getLong(note) == period) {
       U.putLong(note, period + 1);
       busy.add(address);
+    } else if (U.getLong(note) != period + 1) {
+      U.putLong(note, period);
     }
   }
 

@@ -26,32 +26,50 @@ public final class Sleeps {
   /** Waiting adds to a debt that shrinks as time passes, so that it takes at most half of that. */
   private static final int DEBT_PER_WAIT = 2;
 
-  private static final long DEBT_NANOS_MAX = 8_000_000_000L;
+  /**
+   * The debt may reach this many times the sleep. A cold JVM can need seconds for its first task.
+   */
+  private static final int CREDIT_PER_SLEEP = 400;
+
+  private static final long CREDIT_NANOS_MAX = 8_000_000_000L;
 
   /** To give up sooner than this is normal for a loop that sleeps very briefly. */
   private static final long WARNING_NANOS = 1_000_000_000;
+
+  /** All threads share the debt. A race on it only changes how long they sleep. */
+  private static volatile long debtPaidAt = System.nanoTime();
 
   private static volatile boolean hasWarned;
 
   private Sleeps() {}
 
-  public static void prolong(ThreadContext context, long sleptNanos) {
-    if (!context.mayHaveHandedOver || Peers.answering() == 0 || Thread.holdsLock(Heap.LOCK)) {
-      return;
-    }
-    long start = System.nanoTime();
-    long debt = Math.max(0, context.sleepDebtPaidAt - start);
-    if (debt >= DEBT_NANOS_MAX) {
-      return;
-    }
+  /** Follows the JVM's own sleep. */
+  public static void finish() {
+    ThreadContext context = ThreadContext.of(Thread.currentThread());
     context.isOversleeping = true;
     try {
-      long quota = Math.max(1, Math.min(QUOTA_NANOS_MAX, sleptNanos / SLEEP_PER_QUOTA));
-      awaitLatecomers(context, start, quota, DEBT_NANOS_MAX - debt);
+      if (context.mayHaveHandedOver && Peers.answering() > 0 && !Thread.holdsLock(Heap.LOCK)) {
+        context.mayHaveHandedOver = false;
+        prolong(context);
+      }
+      Coherence.catchUpWithFlags();
     } finally {
       context.isOversleeping = false;
-      context.mayHaveHandedOver = false;
-      context.sleepDebtPaidAt = start + debt + DEBT_PER_WAIT * (System.nanoTime() - start);
+    }
+  }
+
+  private static void prolong(ThreadContext context) {
+    long start = System.nanoTime();
+    long slept = start - context.sleepStart;
+    long debt = Math.max(0, debtPaidAt - start);
+    long credit = Math.min(CREDIT_NANOS_MAX / CREDIT_PER_SLEEP, slept) * CREDIT_PER_SLEEP;
+    if (debt < credit) {
+      long quota = Math.max(1, Math.min(QUOTA_NANOS_MAX, slept / SLEEP_PER_QUOTA));
+      awaitLatecomers(context, start, quota, credit - debt);
+      long now = System.nanoTime();
+      long paidAt = Math.max(start, debtPaidAt) + DEBT_PER_WAIT * (now - start);
+      // Many threads that have waited at once must not use up the credit of longer sleeps.
+      debtPaidAt = Math.max(debtPaidAt, Math.min(paidAt, now + credit));
     }
   }
 

@@ -262,6 +262,7 @@ public final class Slot {
   public void putReferenceVolatile(Object value) {
     if (isResident) {
       long target = Promotion.refer(value, mirror, field);
+      // An array of references is never paged, so this is a field.
       Header.prepareStore(object);
       Coherence.release(object);
       U.putLongVolatile(null, address, target);

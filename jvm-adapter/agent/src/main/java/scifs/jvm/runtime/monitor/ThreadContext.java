@@ -71,14 +71,11 @@ public final class ThreadContext {
   /** The thread has released a shared object, or woken a shared thread, since it has last slept. */
   public boolean mayHaveHandedOver;
 
-  /** The thread's sleep is over, but it waits for other threads to catch up. */
+  /** The thread's sleep is over, but it waits for other threads and their changes. */
   public volatile boolean isOversleeping;
 
   /** When the thread has started its latest sleep. */
   public long sleepStart;
-
-  /** When enough time will have passed to make up for the thread's prolonged sleeps. */
-  public long sleepDebtPaidAt = System.nanoTime();
 
   /** The job must not end before this thread does. */
   public volatile boolean isCounted;
@@ -162,6 +159,16 @@ public final class ThreadContext {
   /** Returns the thread's state if it is blocked in the adapter, or null. */
   public Thread.State blockedState() {
     return blockedState;
+  }
+
+  public boolean isSleeping() {
+    return isOversleeping || ThreadFields.isSleeping(thread);
+  }
+
+  /** Returns whether the thread waits or parks, in the adapter or in the JVM. */
+  public boolean isWaiting() {
+    Thread.State state = blockedState;
+    return state != null ? state != Thread.State.BLOCKED : ThreadFields.isWaiting(thread);
   }
 
   /**

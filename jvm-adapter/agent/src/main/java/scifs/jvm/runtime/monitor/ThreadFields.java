@@ -10,6 +10,8 @@ import scifs.jvm.runtime.object.Jdk;
 /** Accesses the injected and private fields of {@code Thread}, always in the local object. */
 public final class ThreadFields {
   // The bits of a thread's status, as in JVMTI.
+  private static final int SLEEPING = 0x40;
+  private static final int WAITING = 0x80;
   private static final int IN_OBJECT_WAIT = 0x100;
   private static final int BLOCKED_ON_MONITOR_ENTER = 0x400;
 
@@ -58,6 +60,15 @@ public final class ThreadFields {
   /** Returns whether a thread is waiting to enter one of the JVM's monitors. */
   static boolean isBlocked(Thread thread) {
     return (statusOf(thread) & BLOCKED_ON_MONITOR_ENTER) != 0;
+  }
+
+  static boolean isSleeping(Thread thread) {
+    return (statusOf(thread) & SLEEPING) != 0;
+  }
+
+  /** Returns whether a thread is in the JVM's own sleep, wait or park. */
+  static boolean isWaiting(Thread thread) {
+    return (statusOf(thread) & WAITING) != 0;
   }
 
   private static int statusOf(Thread thread) {
