@@ -637,6 +637,38 @@ public final class HandoverCases {
     print(stale);
   }
 
+  /** The flag has its old value again when the sleep ends, and the worker releases nothing. */
+  public static void sleepSeesATaskThatHasFinishedAlready() throws Exception {
+    Round task = new Round();
+    AtomicInteger ordered = new AtomicInteger();
+    int rounds = 5;
+    Thread worker =
+        spawnElsewhere(
+            () -> {
+              for (int round = 1; round <= rounds + 1; round++) {
+                while (ordered.get() < round) {
+                  // Any way of waiting would publish.
+                }
+                task.run();
+              }
+            });
+    int stale = 0;
+    for (int round = 1; round <= rounds; round++) {
+      for (int[] row : task.rows) {
+        row[0] = round;
+      }
+      ordered.set(round);
+      int[] last = task.rows[task.rows.length - 1];
+      do {
+        Thread.sleep(200);
+      } while (!task.isFinished || Cluster.size() == 1 && last[1] != round);
+      stale += last[1] == round ? 0 : 1;
+    }
+    ordered.incrementAndGet();
+    worker.join();
+    print(stale);
+  }
+
   /** The first JVM drops the buffers that it does not use, but not the one in its variable. */
   public static void buffersOfAWorkerStayCurrent() throws Exception {
     int[][] buffers = new int[200][5000];

@@ -61,7 +61,7 @@ public final class Polling {
     long now = System.nanoTime();
     if (now - lastCall > LOOP_GAP_NANOS || now - lastExchange > INTERVAL_NANOS) {
       publishUnlessCostly();
-      Coherence.catchUpWithFlags();
+      Coherence.catchUpWithFlags(false);
       now = System.nanoTime();
       lastExchange = now;
     }

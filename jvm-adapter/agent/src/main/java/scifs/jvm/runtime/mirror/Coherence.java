@@ -154,13 +154,13 @@ public final class Coherence {
    * Serves a thread that may be polling a plain field. MALLET, for one, waits like that for its
    * workers, and then expects to see everything that they have stored before the flag.
    */
-  public static void catchUpWithFlags() {
+  public static void catchUpWithFlags(boolean followsHandover) {
     if (!Peers.exist() || Thread.holdsLock(Heap.LOCK)) {
       return;
     }
     for (int other = 0; other < Peers.answering(); other++) {
       if (other != Peers.rank()) {
-        Requests.askForFlags(other);
+        Requests.askForFlags(other, followsHandover);
       }
     }
     // A refresh can read a flag of a publication that is running, whose other blocks are not named
@@ -169,7 +169,7 @@ public final class Coherence {
       catchUp();
       int publisher = ChangeLog.findPublisher(Peers.answering());
       if (publisher >= 0 && publisher != Peers.rank()) {
-        Requests.askForFlags(publisher);
+        Requests.askForFlags(publisher, false);
       } else if (ChangeLog.tail() == Refreshes.applied()) {
         return;
       }

@@ -113,18 +113,19 @@ final class Publisher implements Runnable {
         Contention.note(operand);
       } else if (kind == Kind.RETRIEVE) {
         Workspaces.giveUp(operand);
-      } else if (!hasChangedFlag()) {
+      } else if (!hasDirtyFlag(kind == Kind.PUBLISH_FLAGS)) {
         return;
       }
     }
     Publication.share(requested, null, null);
   }
 
-  private static boolean hasChangedFlag() {
-    Block block = Changes.firstDirty();
-    while (block != null && !Replicas.hasChangedFlag(block)) {
-      block = block.next;
+  private static boolean hasDirtyFlag(boolean mustDiffer) {
+    for (Block block = Changes.firstDirty(); block != null; block = block.next) {
+      if (mustDiffer ? Replicas.hasChangedFlag(block) : block.hasFlag()) {
+        return true;
+      }
     }
-    return block != null;
+    return false;
   }
 }

@@ -25,6 +25,8 @@ final class Requests {
     PUBLISH,
     /** Publish if a boolean field has changed. */
     PUBLISH_FLAGS,
+    /** Publish if one may have been assigned, even if it has its old value again. */
+    PUBLISH_TOUCHED_FLAGS,
     /** Count the late threads for the sleep in the operand, with the quota that follows. */
     COUNT_LATECOMERS,
     /** Grant the claims of the rank in the operand on the arrays that follow. */
@@ -86,11 +88,13 @@ final class Requests {
   }
 
   /** Returns once a rank has published its changes, if it has changed a boolean field. */
-  static void askForFlags(int rank) {
+  static void askForFlags(int rank, boolean followsHandover) {
+    // A short task may have cleared its flag and set it again before anybody has looked.
+    Kind kind = followsHandover ? Kind.PUBLISH_TOUCHED_FLAGS : Kind.PUBLISH_FLAGS;
     long number;
     do {
       number = NUMBERS.incrementAndGet();
-    } while (send(rank, Kind.PUBLISH_FLAGS, 0, number) && Math.abs(awaitVerdict(number)) != number);
+    } while (send(rank, kind, 0, number) && Math.abs(awaitVerdict(number)) != number);
   }
 
   /** A JVM that has not started yet has no threads, and one that does not answer is late itself. */

@@ -49,12 +49,12 @@ public final class Sleeps {
     context.isOversleeping = true;
     try {
       if (context.mayHaveHandedOver && Peers.answering() > 0 && !Thread.holdsLock(Heap.LOCK)) {
-        context.mayHaveHandedOver = false;
         prolong(context);
       }
-      Coherence.catchUpWithFlags();
+      Coherence.catchUpWithFlags(context.mayHaveHandedOver);
     } finally {
       context.isOversleeping = false;
+      context.mayHaveHandedOver = false;
     }
   }
 
