@@ -32,7 +32,7 @@ import scifs.Cluster;
 public final class Forwarding {
   private static final Path DIRECTORY = Path.of(System.getProperty("directory"));
   private static final int FILE_BYTES_MAX = 1 << 30;
-  private static Object garbage;
+  private static volatile Connection garbage;
 
   public static void main(String[] args) throws Exception {
     Suite.run(Forwarding.class, args);
@@ -180,8 +180,12 @@ public final class Forwarding {
       // From here on, only the selector's own table leads to this connection.
       Pipe open = Pipe.open();
       register(selector, open);
+      // Connections enter the shared heap only once another JVM has used one.
+      compute(
+          () -> garbage.buffer.length + garbage.deflater.getAdler() + garbage.key.interestOps());
       WeakReference<Object> first = null;
-      for (int i = 0; i < 3000; i++) {
+      // A channel outlives its key by a few collections, and their number varies between runs.
+      for (int i = 0; i < 3000 || i < 30_000 && !first.refersTo(null); i++) {
         Pipe pipe = Pipe.open();
         first = first == null ? new WeakReference<>(pipe.source()) : first;
         register(selector, pipe);
