@@ -97,10 +97,8 @@ public final class Coherence {
   @DontInline
   private static void acquireSlowly(long object) {
     long stamp = Stamps.at(object);
-    while (Stamps.isHandle(stamp)) {
+    if (Stamps.isHandle(stamp)) {
       Requests.askForObject(Stamps.rankOf(stamp), object);
-      // Reading the log's page makes the other node publish its lazy pages, where the stamp may be.
-      ChangeLog.tail();
       stamp = Stamps.at(object);
     }
     // Code under the lock should not wait for another JVM, and does not synchronize with one.

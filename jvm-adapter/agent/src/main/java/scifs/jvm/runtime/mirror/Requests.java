@@ -5,6 +5,7 @@ import static scifs.jvm.runtime.heap.Heap.U;
 import java.util.concurrent.atomic.AtomicLong;
 import scifs.jvm.runtime.Native;
 import scifs.jvm.runtime.heap.Heap;
+import scifs.jvm.runtime.heap.Stamps;
 import scifs.jvm.runtime.monitor.Parker;
 import scifs.jvm.runtime.monitor.Progress;
 import scifs.jvm.runtime.monitor.ThreadContext;
@@ -15,7 +16,10 @@ import scifs.jvm.runtime.object.Jdk;
  * messages, and the answer is a wakeup, so neither moves a page.
  */
 final class Requests {
-  /** A request is repeated after this time, because a full queue drops messages. */
+  /**
+   * A request is repeated after this time, because a full queue drops messages. It keeps its
+   * number, or a verdict that takes longer would never match.
+   */
   private static final long PATIENCE_NANOS = 1_000_000_000;
 
   enum Kind {
@@ -48,20 +52,25 @@ final class Requests {
 
   private Requests() {}
 
-  /** Returns after the object may have been shared. */
+  /** Returns once a handle has been shared. */
   static void askForObject(int rank, long object) {
-    if (Peers.isLasting()) {
-      // The JVM that has the object is sharing it right now.
-      Thread.yield();
-      return;
-    }
     long number = NUMBERS.incrementAndGet();
     ThreadContext.ownActivity().fetches++;
     Progress progress = ThreadContext.beginStall();
     try {
-      // If the other JVM has exited, the job is ending, and this thread waits for that.
-      send(rank, Kind.SHARE, object, number);
-      awaitAnswer(number);
+      do {
+        if (Peers.isLasting()) {
+          // The JVM that has the object is sharing it right now.
+          Thread.yield();
+        } else {
+          // If the other JVM has exited, the job is ending, and this thread waits for that.
+          send(rank, Kind.SHARE, object, number);
+          awaitAnswer(number);
+        }
+        // Reading the log's page makes the other node publish its lazy pages, where the stamp may
+        // be.
+        ChangeLog.tail();
+      } while (Stamps.isHandle(Stamps.at(object)));
     } finally {
       progress.endStall();
     }
@@ -69,8 +78,8 @@ final class Requests {
 
   /** Returns once a rank has published the changes that it has promised for an epoch. */
   static void askForPublication(int rank, long epoch, long object) {
+    long number = NUMBERS.incrementAndGet();
     while (ChangeLog.publishedEpoch(rank) < epoch) {
-      long number = NUMBERS.incrementAndGet();
       if (!send(rank, Kind.PUBLISH, object, number)) {
         // The other JVM has published what it could before it exited.
         return;
@@ -91,10 +100,11 @@ final class Requests {
   static void askForFlags(int rank, boolean followsHandover) {
     // A short task may have cleared its flag and set it again before anybody has looked.
     Kind kind = followsHandover ? Kind.PUBLISH_TOUCHED_FLAGS : Kind.PUBLISH_FLAGS;
-    long number;
-    do {
-      number = NUMBERS.incrementAndGet();
-    } while (send(rank, kind, 0, number) && Math.abs(awaitVerdict(number)) != number);
+    long number = NUMBERS.incrementAndGet();
+    boolean isAnswered = false;
+    while (!isAnswered && send(rank, kind, 0, number)) {
+      isAnswered = Math.abs(awaitVerdict(number)) == number;
+    }
   }
 
   /** A JVM that has not started yet has no threads, and one that does not answer is late itself. */
@@ -136,8 +146,8 @@ final class Requests {
 
   /** Returns once a rank has published an array that it may have withheld. */
   static void askForWorkspace(int rank, long array) {
+    long number = NUMBERS.incrementAndGet();
     while (true) {
-      long number = NUMBERS.incrementAndGet();
       // If the other JVM has exited, the job is ending, and this thread waits for that.
       send(rank, Kind.RETRIEVE, array, number);
       long verdict = awaitVerdict(number);
