@@ -94,7 +94,8 @@ public final class Elements {
     if (mark >= 0) {
       return generation;
     }
-    if (Jdk.lengthOf(array) > 0) {
+    // C2 inlines this method into each preheader, where its own intrinsic is the smallest code.
+    if (Array.getLength(array) > 0) {
       return REPLICATED;
     }
     return data(array, mark) + (Marks.isReplicatedElsewhere(mark) ? RECORDS_STORES : 0);
