@@ -149,7 +149,7 @@ final class LoopRewriter {
     Operand array = arrayDepth(opcode) < 0 ? null : operands.peek(arrayDepth(opcode));
     if (array != null && array.type.length() == 2 && array.isInvariantIn(loop)) {
       // The rows of a matrix are rarely paged, so only a tight loop gains from hoisting them. In
-      // the branching loops of BBMap, the preheaders of blocks cost more than all barriers.
+      // the branching loops of BBMap, the preheaders of blocks would run in each iteration.
       boolean isInTightLoop =
           loop.branches > 0 || loop.parent != null && isWorthHoisting(loop.parent);
       if (isInTightLoop || array.producer.getOpcode() != AALOAD) {
