@@ -178,6 +178,12 @@ pub const RDMA_LANE_LOCKED_BYTES: u64 = 32 << 20;
 /// How long to wait for the listen address to appear in a device's GID table.
 pub const RDMA_GID_WAIT_MS: u64 = 300;
 
+/// The longest reply to a ping, which is as long as the longest run of pages in a message.
+pub const PING_BYTES_MAX: usize = 16 * PAGE_BYTES;
+/// Outstanding pings per connection while bandwidth is measured. Their replies fill a quarter of a send
+/// queue.
+pub const PINGS_IN_FLIGHT_MAX: usize = 16;
+
 /// Maximum size of a reassembled RPC message. Larger data must be chunked.
 pub const RPC_MESSAGE_BYTES_MAX: usize = 1 << 20;
 

@@ -92,6 +92,7 @@ expect "a sequential read" 1 write verify "$here/2/file"
 expect "eviction" 2 write store "$here/2/large" 9
 verify "$here/1/large" 9
 rm "$here/1/large" "$here/1/replicated"
+expect "scifs ping --bandwidth" 1 write "$scifs" ping --bandwidth "$here/2"
 # A third daemon would overload an emulated guest.
 "$scifs" umount "$here/2"
 

@@ -22,7 +22,7 @@ use thiserror::Error;
 pub use config::{FabricKind, FoundingConfig, NodeConfig};
 pub use hooks::{AnyCluster, IncarnationContext, MembershipHooks, NoHooks};
 pub use incarnation::Incarnation;
-pub use ping::RoundTrips;
+pub use ping::{Bandwidth, RoundTrips};
 pub use status::{MemberStatus, NodeStatus};
 
 use incarnation::Resources;
@@ -131,6 +131,19 @@ impl Node {
 
     pub fn status(&self) -> NodeStatus {
         status::collect(&self.shared.config, &self.incarnation(), &self.shared.resources.memory)
+    }
+
+    /// Measures how fast the member called `name` can send to this node, which takes about a second.
+    pub fn bandwidth(&self, name: &str) -> Bandwidth {
+        let incarnation = self.incarnation();
+        match incarnation.cluster().view().members().find(|member| member.name == name) {
+            Some(member) => incarnation.pinger().bandwidth(incarnation.rpc(), member),
+            None => Bandwidth {
+                member: name.into(),
+                error: Some("it is no longer a member".into()),
+                ..Bandwidth::default()
+            },
+        }
     }
 
     /// Leaves the cluster gracefully and stops. Returns false if the removal was not confirmed in time.

@@ -1,9 +1,9 @@
-//! Measures RPC round-trip times between members. Each reply sends the next ping directly from the receive
-//! thread, so the samples exclude the wake-up of the waiting thread.
+//! Measures RPC round-trip times and bandwidth between members. Each reply sends the next ping directly from
+//! the receive thread, so the results exclude the wake-up of the waiting thread.
 
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Sender, bounded};
 use parking_lot::{Condvar, Mutex};
@@ -11,13 +11,13 @@ use serde::{Deserialize, Serialize};
 
 use super::Incarnation;
 use crate::cluster::Member;
-use crate::limits::PAGE_BYTES;
+use crate::limits::{PAGE_BYTES, PING_BYTES_MAX, PINGS_IN_FLIGHT_MAX};
 use crate::memory::{MemoryError, Region};
 use crate::rpc::{CallError, Listener, Request, Responder, Rpc};
 use crate::verbs::DownReason;
 use crate::{Nanos, NodeId};
 
-/// Requests a reply with a body of `bytes` bytes, at most one page.
+/// Requests a reply with a body of `bytes` bytes, at most `PING_BYTES_MAX`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Ping {
     bytes: u32,
@@ -26,7 +26,7 @@ struct Ping {
 impl Request for Ping {
     const KIND: u16 = 32;
     const IDEMPOTENT: bool = true;
-    const BODY_BYTES_MAX: usize = PAGE_BYTES;
+    const BODY_BYTES_MAX: usize = PING_BYTES_MAX;
     type Reply = ();
 }
 
@@ -39,9 +39,22 @@ pub struct RoundTrips {
     pub error: Option<String>,
 }
 
-/// The ping server and client.
+/// The rate at which one member can send to this node. The field names are the keys of `--json` output.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Bandwidth {
+    pub member: String,
+    /// The lanes that both nodes have. If there are none, the main connection carries the data.
+    pub lanes: usize,
+    pub bytes: u64,
+    pub bytes_per_second: u64,
+    pub error: Option<String>,
+}
+
+/// The ping server and client of one RPC endpoint.
 pub struct Pinger {
-    page: Arc<Region>,
+    zeros: Arc<Region>,
+    /// The pingers of the endpoint's lanes, in the same order.
+    lanes: Vec<Arc<Pinger>>,
     up: Mutex<HashSet<NodeId>>,
     changed: Condvar,
 }
@@ -50,17 +63,27 @@ const ROUNDS: usize = 200;
 /// The timeout for connecting and for each ping.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
+/// How long a measurement of bandwidth keeps requesting data.
+const STREAM_TIME: Duration = Duration::from_secs(1);
+/// The timeout for each of its pings, which on a slow link wait behind all the others.
+const STREAM_TIMEOUT: Duration = Duration::from_secs(15);
+const STOPPING: &str = "this node is stopping";
+
 impl Pinger {
     pub(super) fn serve(rpc: &Rpc) -> Result<Arc<Self>, MemoryError> {
-        let page = Region::new("ping", PAGE_BYTES as u64)?;
-        let pinger = Arc::new(Self { page, up: Mutex::default(), changed: Condvar::new() });
+        Ok(Self::serve_from(rpc, Region::new("ping", PING_BYTES_MAX as u64)?))
+    }
+
+    fn serve_from(rpc: &Rpc, zeros: Arc<Region>) -> Arc<Self> {
+        let lanes = rpc.lanes().iter().map(|lane| Self::serve_from(lane, Arc::clone(&zeros))).collect();
+        let pinger = Arc::new(Self { zeros, lanes, up: Mutex::default(), changed: Condvar::new() });
         rpc.serve(&pinger, |pinger, ping, responder| pinger.on_ping(ping, responder));
         rpc.listen(Arc::clone(&pinger) as Arc<dyn Listener>);
-        Ok(pinger)
+        pinger
     }
 
     fn on_ping(&self, ping: Ping, responder: Responder<Ping>) {
-        match self.page.slice(0, ping.bytes as usize) {
+        match self.zeros.slice(0, ping.bytes as usize) {
             Ok(body) => responder.reply_with_body(&(), &[body]),
             Err(error) => responder.malformed(&error.to_string()),
         }
@@ -78,7 +101,9 @@ impl Pinger {
     fn ping(&self, incarnation: &Incarnation, member: &Member) -> RoundTrips {
         let name = member.name.clone();
         let series = |bytes| {
-            self.connect(incarnation, member).and_then(|()| median_us(incarnation.rpc(), member.id, bytes))
+            self.dial(incarnation.rpc(), member);
+            self.wait_until_up(member, Instant::now() + TIMEOUT)?;
+            median_us(incarnation.rpc(), member.id, bytes)
         };
         match (series(0), series(PAGE_BYTES as u32)) {
             (Ok(empty_us), Ok(page_us)) => RoundTrips { member: name, empty_us, page_us, error: None },
@@ -88,16 +113,67 @@ impl Pinger {
         }
     }
 
-    /// Waits for a connection to `member`, dialing it if necessary.
-    fn connect(&self, incarnation: &Incarnation, member: &Member) -> Result<(), String> {
-        let mut up = self.up.lock();
-        if !up.contains(&member.id) {
-            incarnation
-                .rpc()
-                .dial(&member.address, |error| tracing::debug!(%error, "cannot connect to a member"));
+    /// Measures how fast `member` can send to this node over the connections that carry pages. Blocks, so it
+    /// must not run on a receive thread.
+    pub(super) fn bandwidth(&self, rpc: &Arc<Rpc>, member: &Member) -> Bandwidth {
+        let lanes = self.lanes.iter().map(Arc::as_ref).zip(rpc.lanes());
+        let mut endpoints: Vec<_> = lanes.take(member.lanes.into()).collect();
+        let mut result =
+            Bandwidth { member: member.name.clone(), lanes: endpoints.len(), ..Bandwidth::default() };
+        if endpoints.is_empty() {
+            endpoints.push((self, rpc));
         }
+        match Self::stream(&endpoints, member) {
+            Ok((bytes, elapsed)) => {
+                result.bytes = bytes;
+                result.bytes_per_second = (bytes as f64 / elapsed.as_secs_f64()) as u64;
+            }
+            Err(error) => result.error = Some(error),
+        }
+        result
+    }
+
+    /// Requests data on all endpoints at once. Returns the bytes that arrived, and the time that they took.
+    fn stream(endpoints: &[(&Self, &Arc<Rpc>)], member: &Member) -> Result<(u64, Duration), String> {
+        for (pinger, rpc) in endpoints {
+            pinger.dial(rpc, member);
+        }
+        let deadline = Instant::now() + TIMEOUT;
+        for (pinger, _) in endpoints {
+            pinger.wait_until_up(member, deadline)?;
+        }
+        // The channel has room for every result, because a receive thread must not block.
+        let streams = endpoints.len() * PINGS_IN_FLIGHT_MAX;
+        let (sender, receiver) = bounded(streams);
+        let start = Instant::now();
+        let end = start + STREAM_TIME;
+        for (_, rpc) in endpoints.iter().cycle().take(streams) {
+            let stream = Stream {
+                rpc: Arc::clone(rpc),
+                peer: member.id,
+                end,
+                received_bytes: 0,
+                sender: sender.clone(),
+            };
+            stream.send_next();
+        }
+        drop(sender);
+        let mut bytes = 0;
+        for _ in 0..streams {
+            bytes += receiver.recv().map_err(|_| STOPPING)?.map_err(|error| error.to_string())?;
+        }
+        Ok((bytes, start.elapsed()))
+    }
+
+    fn dial(&self, rpc: &Arc<Rpc>, member: &Member) {
+        if !self.up.lock().contains(&member.id) {
+            rpc.dial(&member.address, |error| tracing::debug!(%error, "cannot connect to a member"));
+        }
+    }
+
+    fn wait_until_up(&self, member: &Member, deadline: Instant) -> Result<(), String> {
         let missing = |up: &mut HashSet<NodeId>| !up.contains(&member.id);
-        if self.changed.wait_while_for(&mut up, missing, TIMEOUT).timed_out() {
+        if self.changed.wait_while_until(&mut self.up.lock(), missing, deadline).timed_out() {
             return Err(format!("cannot connect to {} within {} s", member.address, TIMEOUT.as_secs()));
         }
         Ok(())
@@ -127,8 +203,7 @@ fn median_us(rpc: &Arc<Rpc>, peer: NodeId, bytes: u32) -> Result<f64, String> {
         Series { rpc: Arc::clone(rpc), peer, bytes, sent_at: Nanos::ZERO, samples: Vec::new(), sender };
     series.send_next();
     // Every ping has a timeout, so the series terminates. The sender is dropped early only on shutdown.
-    let mut samples =
-        receiver.recv().map_err(|_| "this node is stopping".to_owned())?.map_err(|e| e.to_string())?;
+    let mut samples = receiver.recv().map_err(|_| STOPPING.to_owned())?.map_err(|e| e.to_string())?;
     samples.sort_unstable();
     let median = samples.get(samples.len() / 2).copied().unwrap_or_default();
     Ok(median as f64 / 1000.0)
@@ -162,6 +237,36 @@ impl Series {
                 let _ = self.sender.send(Err(error));
             }
         });
+    }
+}
+
+/// One of the concurrent chains of long pings that measure bandwidth.
+struct Stream {
+    rpc: Arc<Rpc>,
+    peer: NodeId,
+    end: Instant,
+    received_bytes: u64,
+    sender: Sender<Result<u64, CallError>>,
+}
+
+impl Stream {
+    fn send_next(self) {
+        let rpc = Arc::clone(&self.rpc);
+        let ping = Ping { bytes: PING_BYTES_MAX as u32 };
+        rpc.call_with_body(self.peer, &ping, &[], STREAM_TIMEOUT, move |answer| {
+            self.on_reply(answer.map(|response| response.body.len()));
+        });
+    }
+
+    fn on_reply(mut self, reply: Result<usize, CallError>) {
+        if let Ok(bytes) = reply {
+            self.received_bytes += bytes as u64;
+            if Instant::now() < self.end {
+                return self.send_next();
+            }
+        }
+        // Sending fails only if the caller has already returned the error of another stream.
+        let _ = self.sender.send(reply.map(|_| self.received_bytes));
     }
 }
 

@@ -38,6 +38,32 @@ fn three_nodes_agree_on_membership_and_ping_each_other() {
 }
 
 #[test]
+fn bandwidth_is_measured_on_the_common_lanes_and_a_dead_member_gets_an_error() {
+    let sandbox = Sandbox::new("bandwidth");
+    // The dead member must stay in the view until it has been measured.
+    let options = "listen=127.0.0.1:0,failure_timeout_ms=60000";
+    let ant = sandbox.node("ant", &format!("{options},lanes=3"));
+    let _bee = sandbox.node("bee", &format!("{options},lanes=2,join={}", ant.address));
+    wait_for("two members", || (ant.members().len() == 2).then_some(()));
+    let table = String::from_utf8(sandbox.scifs(&["ping", "bee", "--bandwidth"]).stdout).unwrap();
+    let row: Vec<_> = table.lines().skip(1).flat_map(str::split_whitespace).collect();
+    assert!(matches!(row[..], ["ant", "2", _, _, _, "Gb/s)"]), "{table}");
+
+    let mut cat = sandbox.node("cat", &format!("{options},join={}", ant.address));
+    wait_for("three members", || (ant.members().len() == 3).then_some(()));
+    cat.kill();
+    let output = sandbox.scifs(&["ping", "ant", "--bandwidth", "--json"]);
+    let response: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    let results = response["bandwidth"].as_array().unwrap();
+    let [alive, dead] = ["bee", "cat"].map(|name| results.iter().find(|it| it["member"] == name).unwrap());
+    assert!(alive["error"].is_null() && alive["lanes"] == 2, "{response}");
+    // Each lane starts with requests for 1 MiB.
+    assert!(alive["bytes"].as_u64() >= Some(2 << 20), "{response}");
+    assert!(alive["bytes_per_second"].as_u64() > Some(0), "{response}");
+    assert!(dead["error"].is_string() && dead["bytes"] == 0, "{response}");
+}
+
+#[test]
 fn a_killed_node_is_declared_dead_and_its_name_can_be_used_again() {
     let sandbox = Sandbox::new("killed");
     let ant = sandbox.node("ant", SHORT_TIMEOUT);

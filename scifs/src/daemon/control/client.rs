@@ -9,7 +9,7 @@ use std::time::Duration;
 use nix::sys::socket::getsockopt;
 use nix::sys::socket::sockopt::PeerCredentials;
 use rustix::event::{PollFd, PollFlags, poll};
-use scios::node::RoundTrips;
+use scios::node::{Bandwidth, RoundTrips};
 
 use super::mounts::MountEntry;
 use super::protocol::{Call, Request, Response, Status};
@@ -20,6 +20,9 @@ use crate::daemon::{
     ShutdownReport, ShutdownStep,
 };
 use crate::services::HotReport;
+
+/// Exceeds the node's own timeouts for a measurement, so that a silent member is not blamed on the node.
+const BANDWIDTH_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Sends requests to a node on this host. Each request makes its own connection.
 #[derive(Clone, Debug)]
@@ -79,6 +82,14 @@ impl Client {
     pub fn ping(&self) -> Result<Vec<RoundTrips>, ControlError> {
         match self.call(Call::Ping)? {
             Response::Ping(round_trips) => Ok(round_trips),
+            _ => Err(ControlError::UnexpectedResponse),
+        }
+    }
+
+    /// Measures how fast the member with this name can send to the node.
+    pub fn bandwidth(&self, member: &str) -> Result<Bandwidth, ControlError> {
+        match self.call_within(Call::Bandwidth { member: member.into() }, BANDWIDTH_TIMEOUT)? {
+            Response::Bandwidth(bandwidth) => Ok(bandwidth),
             _ => Err(ControlError::UnexpectedResponse),
         }
     }
@@ -203,7 +214,11 @@ impl Client {
 
     /// Makes a call, and turns a refusal into an error.
     fn call(&self, call: Call) -> Result<Response, ControlError> {
-        let connection = self.send(&Request::Call(call), EXCHANGE_TIMEOUT)?;
+        self.call_within(call, EXCHANGE_TIMEOUT)
+    }
+
+    fn call_within(&self, call: Call, timeout: Duration) -> Result<Response, ControlError> {
+        let connection = self.send(&Request::Call(call), timeout)?;
         match Response::read_from(&mut BufReader::new(connection)) {
             Ok(Response::Refused(refusal)) => Err(ControlError::Refused(refusal)),
             Ok(response) => Ok(response),

@@ -117,8 +117,8 @@ fn dispatch(socket: UnixStream, handler: &Arc<Handler>, monitors: &WorkerPool) -
         }
     };
     match request {
-        // Displays repeat these, and each waits for any silent member.
-        Request::Call(Call::Sample(_) | Call::Browse { .. }) => {
+        // Displays repeat these, and each waits for any silent member. Measuring bandwidth takes a second.
+        Request::Call(Call::Sample(_) | Call::Browse { .. } | Call::Bandwidth { .. }) => {
             monitors.execute(serve).map_err(io::Error::other)?
         }
         // These last as long as it takes to copy the file system.

@@ -7,7 +7,7 @@
 use std::io::{self, BufRead, Read, Write};
 
 use scios::metrics::Snapshot;
-use scios::node::{NodeStatus, RoundTrips};
+use scios::node::{Bandwidth, NodeStatus, RoundTrips};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -45,6 +45,7 @@ pub(super) enum Request {
 pub(super) enum Call {
     Status,
     Ping,
+    Bandwidth { member: String },
     Damage(DamageDetail),
     Scrub { start: bool },
     Hot { reset: bool },
@@ -69,6 +70,7 @@ pub(super) enum Response {
     Done,
     Status(Box<Status>),
     Ping(Vec<RoundTrips>),
+    Bandwidth(Bandwidth),
     Damage(DamageReport),
     Scrub(Vec<MemberScrub>),
     Hot(HotReport),

@@ -175,6 +175,7 @@ fn perform(call: Call, running: &RunningNode, user: Credentials) -> Result<Respo
             let incarnation = node.incarnation();
             Response::Ping(incarnation.pinger().ping_all(&incarnation))
         }
+        Call::Bandwidth { member } => Response::Bandwidth(node.bandwidth(&member)),
         Call::Damage(detail) => Response::Damage(donor.damage(detail).ok_or(Refusal::Rejoining)?),
         Call::Scrub { start } => Response::Scrub(donor.scrub(start).ok_or(Refusal::Rejoining)?),
         Call::Hot { reset } => Response::Hot(donor.hot(reset).ok_or(Refusal::Rejoining)?),
