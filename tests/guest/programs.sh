@@ -13,7 +13,10 @@ secret=$here/secret
 # Emulated guests stall at times; the long failure timeout prevents expulsions.
 options=fabric=verbs,secret=$secret,memory=64M,failure_timeout_ms=30000
 "$scifs" "$here/n1" -o "name=ant,listen=10.5.0.1:7000,$options"
-"$scifs" 10.5.0.1:7000 "$here/n2" -o "name=bee,listen=10.5.0.2:7000,$options"
+"$scifs" "$here/n2" -o "rdma_device=mlx5_0,$options" 2>&1 |
+    grep "mlx5_0 does not exist: rxe0 port 1 is active"
+"$scifs" 10.5.0.1:7000 "$here/n2" -o "name=bee,listen=10.5.0.2:7000,$options" \
+    -o rdma_device=rxe0,rdma_port=1,rdma_pkey=0xffff,rdma_traffic_class=104,rdma_service_level=3
 "$scifs" status "$here/n2"
 
 failures=0

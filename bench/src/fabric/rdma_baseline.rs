@@ -8,9 +8,9 @@ use std::time::Instant;
 
 use rustix::event::{PollFd, PollFlags};
 use scios::verbs::rdma::ffi::{
-    Access, Channel, Completion, CompletionKind, CompletionQueue, Device, Gid, Library, Outcome, PathToPeer,
-    Payload, Port, ProtectionDomain, QueuePair, QueuePairSizes, ReceiveQueue, Registration, Remote,
-    RemoteAccess, Sge, VerbsError, Window, WorkKind, WorkRequest,
+    Access, Channel, Completion, CompletionKind, CompletionQueue, Device, Gid, GidKind, Library, Outcome,
+    PathToPeer, Payload, Port, ProtectionDomain, QueuePair, QueuePairSizes, ReceiveQueue, Registration,
+    Remote, RemoteAccess, Sge, VerbsError, Window, WorkKind, WorkRequest,
 };
 
 use super::FabricBenchError;
@@ -60,7 +60,8 @@ fn unexpected(what: &str) -> FabricBenchError {
 impl Verbs {
     /// Exchanges addresses over the socket and connects.
     fn connect(socket: &mut TcpStream, mode: Mode) -> Result<Self, FabricBenchError> {
-        let device = Library::load().and_then(|library| library.devices()).map_err(verbs_error)?.remove(0);
+        let device =
+            Library::load().and_then(|library| library.devices()?.remove(0).opened).map_err(verbs_error)?;
         let (port, gid) = find_port(&device).map_err(verbs_error)?;
         let mut this = Self::new(&device, mode).map_err(verbs_error)?;
         let mut remote = [0; 20];
@@ -72,12 +73,15 @@ impl Verbs {
         let path = PathToPeer {
             local_port: port.number,
             local_gid_index: gid.index,
+            local_pkey_index: 0,
             local_psn: 0,
             queue_pair: u32::from_le_bytes(*number),
             remote_psn: 0,
             gid: remote_gid.try_into().map_err(|_| unexpected("truncated address"))?,
             lid: port.lid,
             mtu: port.mtu,
+            traffic_class: 0,
+            service_level: 0,
             reads_max: MAX_READS,
         };
         this.queue_pair.connect(&path).map_err(verbs_error)?;
@@ -210,7 +214,8 @@ impl Verbs {
 fn find_port(device: &Device) -> Result<(Port, Gid), VerbsError> {
     let port = device.ports()?.into_iter().find(|port| port.active);
     port.and_then(|port| {
-        let gid = device.gids(&port).into_iter().find(|gid| gid.ip().is_ipv4())?;
+        let gid =
+            device.gids(&port).into_iter().find(|gid| gid.kind == GidKind::RoceV2 && gid.ip().is_ipv4())?;
         Some((port, gid))
     })
     .ok_or_else(|| VerbsError::NoPort { what: device.name().into() })

@@ -70,6 +70,15 @@ Node options (-o):
                         repeated. If it is only unreachable, there may be two clusters
   fabric=tcp|verbs      transport (default: tcp); verbs needs rdma-core and an RDMA NIC or
                         soft-RoCE; verbs-send is verbs without one-sided RDMA
+  rdma_device=NAME      RDMA device, such as mlx5_0; scifs doctor lists them (default: the one
+                        that has the listen address, or else InfiniBand before RoCE)
+  rdma_port=N           port of the RDMA device, from 1 (default: chosen in the same way)
+  rdma_gid_index=N      entry of the port's GID table (default: that of the listen address,
+                        RoCE v2 before v1)
+  rdma_pkey=0xNNNN      InfiniBand partition; must be the same on all nodes (default: that of
+                        the listen address's IPoIB interface, or else the port's first)
+  rdma_traffic_class=N  0 (default) to 255; on RoCE v2, four times the DSCP plus the ECN bits
+  rdma_service_level=N  0 (default) to 15: the InfiniBand service level, or RoCE's VLAN priority
   lanes=N               connections for pages to each member, which use a CPU each during a
                         transfer (default: half the CPUs, from 1 to 8)
   encrypt=on|off        off lets the network read and forge pages; must be the same on all

@@ -162,6 +162,7 @@ pub(crate) fn node_config(options: &Options) -> Result<NodeConfig, CliError> {
             ..FoundingConfig::default()
         },
         fabric: options.fabric,
+        rdma: options.rdma.clone(),
         memory_bytes: options.memory_bytes,
         secret: Some(secret),
         spin_us: options.spin_us,

@@ -51,6 +51,10 @@ pub enum OptionsError {
     ClientWithState,
     #[error("encrypt=on needs fabric=tcp, because RDMA traffic is never encrypted")]
     EncryptionOverVerbs,
+    #[error("the rdma_ options have no effect over TCP; add fabric=verbs, or remove them")]
+    RdmaOverTcp,
+    #[error("rdma_pkey={value} is not a P_Key from 0x0001 to 0xffff, except 0x8000; try rdma_pkey=0x8001")]
+    PartitionKey { value: String },
     #[error("memory={0}")]
     Memory(#[from] SizeError),
     #[error(transparent)]

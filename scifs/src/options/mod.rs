@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use scios::memory::MachineMemory;
 use scios::node::FabricKind;
+use scios::verbs::rdma::RdmaOptions;
 
 pub use address::{AddressError, DEFAULT_PORT, HostPort};
 pub use error::OptionsError;
@@ -45,6 +46,7 @@ pub struct Options {
     /// The node uses the cluster, and contributes nothing to it.
     pub is_client: bool,
     pub fabric: FabricKind,
+    pub rdma: RdmaOptions,
     /// The connections for pages to each member.
     pub lanes: u8,
     pub encrypts_pages: bool,
@@ -175,6 +177,7 @@ impl OptionsBuilder {
             found_without: Vec::new(),
             is_client: false,
             fabric: FabricKind::Tcp,
+            rdma: RdmaOptions::default(),
             lanes: lanes_default(),
             encrypts_pages: true,
             memory_bytes: 0,
@@ -220,6 +223,9 @@ impl OptionsBuilder {
         }
         if self.options.is_client && self.state_dir.is_some() {
             return Err(OptionsError::ClientWithState);
+        }
+        if self.options.fabric == FabricKind::Tcp && self.options.rdma != RdmaOptions::default() {
+            return Err(OptionsError::RdmaOverTcp);
         }
         let can_encrypt = self.options.fabric == FabricKind::Tcp;
         self.options.encrypts_pages = self.encrypt.unwrap_or(can_encrypt);

@@ -5,6 +5,7 @@ use std::time::Duration;
 use scios::limits::{
     FAILURE_TIMEOUT_MS_MAX, FAILURE_TIMEOUT_MS_MIN, LANES_MAX, NODE_NAME_BYTES_MAX, SPIN_US_MAX,
 };
+use scios::verbs::rdma::PartitionKey;
 
 use crate::fuse::InotifyMode;
 use crate::namespace::limits::REPLICAS_MAX;
@@ -77,6 +78,31 @@ const OPTIONS: &[OptionSpec] = &[
             text,
             &[FabricKind::Tcp, FabricKind::Verbs, FabricKind::VerbsSend].map(|kind| (kind.name(), kind)),
         )?;
+        Ok(())
+    }),
+    value("rdma_device", "rdma_device=mlx5_0", |builder, text| {
+        set(&mut builder.options.rdma.device, Ok(text.into()))
+    }),
+    value("rdma_port", "rdma_port=1", |builder, text| {
+        builder.options.rdma.port = Some(number("rdma_port", text, 1, 255, "rdma_port=1")? as u8);
+        Ok(())
+    }),
+    value("rdma_gid_index", "rdma_gid_index=3", |builder, text| {
+        builder.options.rdma.gid_index =
+            Some(number("rdma_gid_index", text, 0, 255, "rdma_gid_index=3")? as u8);
+        Ok(())
+    }),
+    value("rdma_pkey", "rdma_pkey=0x8001", |builder, text| {
+        set(&mut builder.options.rdma.pkey, partition_key(text))
+    }),
+    value("rdma_traffic_class", "rdma_traffic_class=106", |builder, text| {
+        builder.options.rdma.traffic_class =
+            number("rdma_traffic_class", text, 0, 255, "rdma_traffic_class=106")? as u8;
+        Ok(())
+    }),
+    value("rdma_service_level", "rdma_service_level=3", |builder, text| {
+        builder.options.rdma.service_level =
+            number("rdma_service_level", text, 0, 15, "rdma_service_level=3")? as u8;
         Ok(())
     }),
     value("lanes", "lanes=4", |builder, text| {
@@ -346,6 +372,18 @@ fn number(
     match text.parse() {
         Ok(number) if digits_only && (min..=max).contains(&number) => Ok(number),
         _ => Err(OptionsError::Number { name, value: text.into(), min, max, example }),
+    }
+}
+
+/// Parses a P_Key. Decimal is accepted too, because that is how a TOML integer such as 0x8001 arrives here.
+fn partition_key(text: &str) -> Result<PartitionKey, OptionsError> {
+    let number = match text.strip_prefix("0x") {
+        Some(digits) => u16::from_str_radix(digits, 16),
+        None => text.parse(),
+    };
+    match number.map(PartitionKey) {
+        Ok(key) if key.is_valid() => Ok(key),
+        _ => Err(OptionsError::PartitionKey { value: text.into() }),
     }
 }
 

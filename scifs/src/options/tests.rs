@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use scios::verbs::rdma::PartitionKey;
+
 use super::*;
 
 const MACHINE: MachineMemory = MachineMemory { total_bytes: 16 << 30, cgroup_bytes: None };
@@ -55,6 +57,23 @@ fn parses_every_node_option() {
     assert_eq!((options.replicas, options.replicate_interval), (3, Duration::from_millis(50)));
     assert_eq!((options.failure_timeout_ms, options.voters, options.lanes), (500, 5, 3));
     assert_eq!(options.metrics.unwrap().to_string(), "127.0.0.1:9100");
+}
+
+#[test]
+fn parses_the_rdma_options() {
+    let list = "fabric=verbs,rdma_device=mlx5_1,rdma_port=2,rdma_gid_index=3,rdma_pkey=0x800a,\
+                rdma_traffic_class=106,rdma_service_level=5";
+    let expected = RdmaOptions {
+        device: Some("mlx5_1".into()),
+        port: Some(2),
+        gid_index: Some(3),
+        pkey: Some(PartitionKey(0x800a)),
+        traffic_class: 106,
+        service_level: 5,
+    };
+    assert_eq!(parse(list).unwrap().rdma, expected);
+    let from_file = parse_with(Some("rdma_pkey = 0x800a"), "fabric=verbs", None).unwrap();
+    assert_eq!(from_file.rdma.pkey, expected.pkey);
 }
 
 #[test]
@@ -220,6 +239,14 @@ fn invalid_options_give_a_one_line_error_and_exit_code_1() {
         ("lanes=0", "from 1 to 32"),
         ("encrypt=no", "on, off"),
         ("encrypt=on,fabric=verbs", "needs fabric=tcp"),
+        ("rdma_device=mlx5_0", "add fabric=verbs"),
+        ("rdma_port=0", "from 1 to 255"),
+        ("rdma_gid_index=256", "from 0 to 255"),
+        ("rdma_pkey=0x8000", "is not a P_Key"),
+        ("rdma_pkey=0x10001", "is not a P_Key"),
+        ("rdma_pkey=ffff", "try rdma_pkey=0x8001"),
+        ("rdma_traffic_class=256", "from 0 to 255"),
+        ("rdma_service_level=16", "from 0 to 15"),
         ("spin_us=-1", "from 0 to 1000000"),
         ("spin_us=1000001", "from 0 to 1000000"),
         ("spin_us=+5", "from 0 to 1000000"),

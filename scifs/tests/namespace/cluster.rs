@@ -75,6 +75,7 @@ impl Member {
             listen: Some("127.0.0.1:0".into()),
             join: join.to_vec(),
             fabric: FabricKind::Tcp,
+            rdma: Default::default(),
             memory_bytes: 16 << 20,
             secret: None,
             spin_us: 0,

@@ -10,7 +10,7 @@ use crate::auth::Secret;
 use crate::cluster::{Address, DataVersion, Discovery, SavePoint};
 use crate::limits::NODE_NAME_BYTES_MAX;
 use crate::metrics::Registry;
-use crate::verbs::rdma::RdmaFabric;
+use crate::verbs::rdma::{RdmaFabric, RdmaOptions};
 use crate::verbs::tcp::TcpFabric;
 use crate::verbs::{Fabric, FabricConfig, FabricError};
 
@@ -44,6 +44,7 @@ pub struct NodeConfig {
     pub join: Vec<String>,
     pub founding: FoundingConfig,
     pub fabric: FabricKind,
+    pub rdma: RdmaOptions,
     pub memory_bytes: u64,
     pub secret: Option<Secret>,
     pub spin_us: u64,
@@ -123,6 +124,7 @@ impl NodeConfig {
             // Connections time out before members do, which leaves time to reconnect.
             liveness_timeout_ms: (self.failure_timeout.as_millis() as u64 / 2).max(1),
             one_sided: self.fabric != FabricKind::VerbsSend,
+            rdma: self.rdma.clone(),
             ..FabricConfig::new(id)
         };
         Ok(match self.fabric {

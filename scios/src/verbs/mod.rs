@@ -260,6 +260,7 @@ pub struct FabricConfig {
     pub encrypts_lanes: bool,
     /// Allows the RDMA backend to send and receive long messages with RDMA WRITE.
     pub one_sided: bool,
+    pub rdma: rdma::RdmaOptions,
     /// Always `PROTOCOL_VERSION`, except in version mismatch tests.
     pub version: u16,
 }
@@ -276,6 +277,7 @@ impl FabricConfig {
             lanes: 0,
             encrypts_lanes: true,
             one_sided: true,
+            rdma: rdma::RdmaOptions::default(),
             version: PROTOCOL_VERSION,
         }
     }

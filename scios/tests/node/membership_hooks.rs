@@ -48,6 +48,7 @@ fn hooks_are_called_in_lifecycle_order() {
         listen: Some("127.0.0.1:0".into()),
         join: Vec::new(),
         fabric: FabricKind::Tcp,
+        rdma: Default::default(),
         memory_bytes: 16 << 20,
         secret: None,
         spin_us: 0,

@@ -15,6 +15,7 @@ fn start(name: &str, join: Vec<String>, hooks: Arc<dyn MembershipHooks>) -> Node
         listen: Some("127.0.0.1:0".into()),
         join,
         fabric: FabricKind::Tcp,
+        rdma: Default::default(),
         memory_bytes: 16 << 20,
         secret: None,
         spin_us: 0,

@@ -33,9 +33,9 @@ pub(super) fn rxe(runner: &Runner) -> Result<(), Error> {
     runner.count(in_guest(&["--wire", "none"]).arg("rxe-setup/test.sh"))
 }
 
-/// Runs unit tests of `scios` that need an RDMA device.
+/// Runs unit tests of `scios` that need RDMA devices.
 pub(super) fn units(runner: &Runner, tests: Tests) -> Result<(), Error> {
-    let mut guest = in_guest(&[]);
+    let mut guest = in_guest(&["--wire", "veth"]);
     guest.arg(rust::unit_test_binary("scios")?).args(["--ignored", "--exact", "--test-threads=1"]);
     runner.count(guest.args(tests.list()?.iter().map(|test| &test.function)))
 }

@@ -15,7 +15,7 @@ use rustix::process::{Resource, getrlimit};
 use rustix::thread::{CapabilitySet, capabilities};
 use scifs_client::{Access, Segment};
 use scios::memory::{MemoryError, Region};
-use scios::verbs::rdma::ffi::{Library, VerbsError};
+use scios::verbs::rdma;
 use serde::Serialize;
 use serde_json::json;
 
@@ -136,7 +136,7 @@ pub(crate) fn run(args: &Args) -> Result<(), CliError> {
         (Check::PkgConfig, pkg_config::check()),
         (Check::Java, scifs_launcher::check().map_err(message)),
         (Check::Nbd, nbd::check().map_err(message)),
-        (Check::Rdma, rdma().map_err(message)),
+        (Check::Rdma, rdma::describe_ports().map_err(message)),
         (Check::Memlock, memlock()),
     ];
     outcomes.extend(mount_checks());
@@ -239,20 +239,6 @@ fn find_libscifs() -> Result<PathBuf, String> {
     installed::find("libscifs.so", "LIBSCIFS", &installed::LIBRARY_DIRS).map_err(|paths| {
         format!("cannot find libscifs.so (tried {paths}); install it with `cargo xtask install`")
     })
-}
-
-fn rdma() -> Result<String, VerbsError> {
-    let mut ports = Vec::new();
-    let mut is_any_active = false;
-    for device in Library::load()?.devices()? {
-        for port in device.ports()? {
-            let state = if port.active { "active" } else { "down" };
-            ports.push(format!("{} port {} is {state}", device.name(), port.number));
-            is_any_active |= port.active;
-        }
-    }
-    let ports = ports.join(", ");
-    if is_any_active { Ok(ports) } else { Err(VerbsError::NoPort { what: ports }) }
 }
 
 /// The least locked memory that leaves an RDMA node room for more than its message buffers.

@@ -82,15 +82,16 @@ impl Receiver {
             self.finish_teardown(&old);
         }
         let adapter = &self.shared.adapter;
+        let local = &adapter.port.selection;
         let queue_pair = adapter.queue_pair()?;
         let ring = if self.shared.peer_count() < RDMA_RINGS_MAX { adapter.ring() } else { None };
         let endpoint = Endpoint {
-            mtu: adapter.port.mtu,
+            mtu: local.port.mtu,
             window: adapter.window,
             queue_pair: queue_pair.number(),
             psn: random_psn()?,
-            lid: adapter.port.lid,
-            gid: adapter.gid.raw,
+            lid: local.port.lid,
+            gid: local.gid.raw,
             ring: ring.as_ref().map(|(_, window)| window.remote()),
         };
         let deadline = Nanos::monotonic() + Duration::from_millis(HANDSHAKE_TIMEOUT_MS);
@@ -124,6 +125,7 @@ impl Receiver {
     /// Connects the local queue pair to the peer's.
     fn connect(&self, peer: &Peer, remote: &Endpoint) -> Result<(), VerbsError> {
         let adapter = &self.shared.adapter;
+        let local = &adapter.port.selection;
         let mut link = peer.link.lock();
         let link = &mut *link;
         let (Phase::Connecting { ready: ready @ false, .. }, Some(queue_pair)) =
@@ -135,14 +137,17 @@ impl Receiver {
             });
         };
         queue_pair.connect(&PathToPeer {
-            local_port: adapter.port.number,
-            local_gid_index: adapter.gid.index,
+            local_port: local.port.number,
+            local_gid_index: local.gid.index,
+            local_pkey_index: local.pkey_index,
             local_psn: link.psn,
             queue_pair: remote.queue_pair,
             remote_psn: remote.psn,
             gid: remote.gid,
             lid: remote.lid,
-            mtu: adapter.port.mtu.min(remote.mtu),
+            mtu: local.port.mtu.min(remote.mtu),
+            traffic_class: self.shared.config.rdma.traffic_class,
+            service_level: self.shared.config.rdma.service_level,
             reads_max: 0,
         })?;
         *ready = true;

@@ -4,6 +4,7 @@
 //! peer's shared receive queue, and a long one with RDMA WRITE into a ring at the peer. `WIRE.md` describes both.
 //!
 //! - `ffi`: safe wrappers around libibverbs.
+//! - `selection`: the choice of a port, from the attributes that `survey` reads.
 //! - `adapter`: shared device resources. `slots`: send buffers. `metrics`: the costs of sending.
 //! - `control`, `inbox`, `lifecycle`: connection management over a TCP fabric. That fabric authenticates
 //!   peers, encrypts the setup messages if a secret is set, and detects failures, which a queue pair may not
@@ -24,9 +25,11 @@ mod link;
 mod metrics;
 mod posting;
 mod receiver;
+mod selection;
 mod sending;
 mod shared;
 mod slots;
+mod survey;
 
 #[cfg(test)]
 mod tests;
@@ -39,17 +42,21 @@ use rustc_hash::FxHashMap;
 use rustix::process::{Resource, geteuid, getrlimit};
 
 use self::adapter::Adapter;
-use self::ffi::VerbsError;
 use self::inbox::{ControlHandler, Inbox, Input};
 use self::metrics::Metrics;
 use self::receiver::Receiver;
 use self::shared::Shared;
+use self::survey::OpenPort;
 use super::tcp::TcpFabric;
 use super::{Fabric, FabricConfig, FabricError, Handler, PollHook, SendError};
 use crate::limits::{CONNECTIONS_MAX, RDMA_LANE_LOCKED_BYTES};
 use crate::memory::RegionSlice;
 use crate::metrics::Registry;
 use crate::{Lane, Nanos, NodeId};
+
+pub use self::ffi::PartitionKey;
+pub use self::selection::RdmaOptions;
+pub use self::survey::describe_ports;
 
 /// A [`Fabric`] over RDMA verbs.
 #[derive(Debug)]
@@ -75,18 +82,10 @@ impl RdmaFabric {
         let control = TcpFabric::new(FabricConfig { spin_us: 0, encrypts_lanes: true, ..config.clone() })?;
         let lane_controls = control.lanes();
         let metrics = Metrics::new(registry);
-        let adapter = Adapter::open(&control.address(), config.one_sided, &metrics.registrations)
-            .map_err(unavailable)?;
-        let mut fabric = Self::with_adapter(&config, Lane::MAIN, control, adapter, &metrics)?;
+        let port = OpenPort::find(&control.address(), &config.rdma)?;
+        let mut fabric = Self::on_port(&config, Lane::MAIN, control, &port, &metrics)?;
         for (number, control) in (1..=lockable_lanes()).zip(lane_controls) {
-            let adapter = fabric
-                .shared
-                .adapter
-                .open_again(config.one_sided, &metrics.registrations)
-                .map_err(unavailable);
-            match adapter
-                .and_then(|adapter| Self::with_adapter(&config, Lane(number), control, adapter, &metrics))
-            {
+            match Self::on_port(&config, Lane(number), control, &port, &metrics) {
                 Ok(lane) => fabric.lanes.push(Arc::new(lane)),
                 Err(error) => {
                     tracing::warn!(%error, "failed to open lane {number}");
@@ -105,13 +104,15 @@ impl RdmaFabric {
         Ok(Arc::new(fabric))
     }
 
-    fn with_adapter(
+    fn on_port(
         config: &FabricConfig,
         lane: Lane,
         control: Arc<dyn Fabric>,
-        adapter: Adapter,
+        port: &OpenPort,
         metrics: &Metrics,
     ) -> Result<Self, FabricError> {
+        let adapter =
+            Adapter::new(port.clone(), config.one_sided, &metrics.registrations).map_err(unavailable)?;
         let inbox = Inbox::new()
             .map_err(|source| FabricError::System { operation: "creating an eventfd", source })?;
         let shared = Shared::new(config.clone(), lane, control, inbox, adapter, metrics.clone())
@@ -124,7 +125,7 @@ impl RdmaFabric {
     }
 }
 
-fn unavailable(error: VerbsError) -> FabricError {
+fn unavailable(error: impl std::error::Error) -> FabricError {
     FabricError::Verbs { what: error.to_string() }
 }
 

@@ -1,6 +1,8 @@
 //! Tests of lanes and of the costs of sending, with two in-process nodes on a real device. The conformance suite
 //! covers the rest of the contract. `cargo xtask test` runs them in the guest VM with `--ignored`.
 
+mod devices;
+
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Duration;

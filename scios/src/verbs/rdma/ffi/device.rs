@@ -1,12 +1,14 @@
-//! RDMA devices: capabilities, ports and GID tables.
+//! RDMA devices: capabilities, ports, and the tables of GIDs and P_Keys.
 
 use std::fmt;
+use std::io;
 use std::net::{IpAddr, Ipv6Addr};
 use std::ptr::NonNull;
 use std::sync::Arc;
 
 use super::bindings::{
-    self, IBV_DEVICE_MEM_WINDOW_TYPE_2B, IBV_GID_TYPE_IB, IBV_GID_TYPE_ROCE_V2, IBV_PORT_ACTIVE,
+    self, IBV_DEVICE_MEM_WINDOW_TYPE_2B, IBV_GID_TYPE_IB, IBV_GID_TYPE_ROCE_V1, IBV_GID_TYPE_ROCE_V2,
+    IBV_PORT_ACTIVE, IBV_TRANSPORT_IB,
 };
 use super::{Library, VerbsError};
 
@@ -28,6 +30,8 @@ pub struct DeviceLimits {
     pub receives_max: u32,
     /// Supports type 2B memory windows, which are bound to one queue pair.
     pub windows: bool,
+    /// Uses the InfiniBand transport, as RoCE does too, but not iWARP or EFA.
+    pub infiniband_transport: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,12 +41,14 @@ pub struct Port {
     /// As `enum ibv_mtu`: 1 is 256 bytes, 5 is 4096.
     pub mtu: u8,
     pub lid: u16,
-    gid_slots: u32,
+    pub gid_slots: u32,
+    pub pkey_slots: u16,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GidKind {
     InfiniBand,
+    RoceV1,
     RoceV2,
 }
 
@@ -60,16 +66,57 @@ impl Gid {
     }
 }
 
+impl fmt::Display for Gid {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let kind = match self.kind {
+            GidKind::InfiniBand => "InfiniBand",
+            GidKind::RoceV1 => "RoCE v1",
+            GidKind::RoceV2 => "RoCE v2",
+        };
+        write!(f, "{} ({kind} {})", self.index, self.ip())
+    }
+}
+
+/// A P_Key: the number of an InfiniBand partition, with the top bit set for a full member of it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PartitionKey(pub u16);
+
+impl PartitionKey {
+    const FULL_MEMBER: u16 = 0x8000;
+
+    pub fn partition(self) -> u16 {
+        self.0 & !Self::FULL_MEMBER
+    }
+
+    /// Returns false for partition 0, which marks the empty entries of a table.
+    pub fn is_valid(self) -> bool {
+        self.partition() != 0
+    }
+
+    pub fn is_full_member(self) -> bool {
+        self.0 & Self::FULL_MEMBER != 0
+    }
+}
+
+impl fmt::Display for PartitionKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:#06x}", self.0)
+    }
+}
+
 impl Device {
     /// Opens `entry`, which must belong to a device list that has not been freed.
     pub(super) fn open(
         library: &Arc<Library>,
         entry: *mut bindings::ibv_device,
     ) -> Result<Arc<Self>, VerbsError> {
+        let name = library.device_name(entry);
         // SAFETY: the entry's list is alive.
         let context = unsafe { library.verbs().ibv_open_device(entry) };
-        let context = NonNull::new(context).ok_or_else(|| VerbsError::last("opening an RDMA device"))?;
-        Ok(Arc::new(Self { context, name: library.device_name(entry), library: Arc::clone(library) }))
+        let Some(context) = NonNull::new(context) else {
+            return Err(VerbsError::Open { device: name, source: io::Error::last_os_error() });
+        };
+        Ok(Arc::new(Self { context, name, library: Arc::clone(library) }))
     }
 
     pub fn name(&self) -> &str {
@@ -96,11 +143,14 @@ impl Device {
         let ret = unsafe { self.library.verbs().ibv_query_device(self.raw(), &mut attr) };
         VerbsError::check("querying RDMA device limits", ret)?;
         let count = |value: i32| u32::try_from(value).unwrap_or(0);
+        // SAFETY: an open context keeps its entry of the device list alive.
+        let transport = unsafe { (*(*self.raw()).device).transport_type };
         Ok(DeviceLimits {
             send_queue_depth_max: count(attr.max_qp_wr),
             completions_max: count(attr.max_cqe),
             receives_max: count(attr.max_srq_wr),
             windows: attr.device_cap_flags & IBV_DEVICE_MEM_WINDOW_TYPE_2B != 0,
+            infiniband_transport: transport == IBV_TRANSPORT_IB,
         })
     }
 
@@ -124,7 +174,21 @@ impl Device {
             mtu: u8::try_from(attr.active_mtu).unwrap_or(1),
             lid: attr.lid,
             gid_slots: u32::try_from(attr.gid_tbl_len).unwrap_or(0),
+            pkey_slots: attr.pkey_tbl_len,
         })
+    }
+
+    /// Returns the port's P_Key table, including its empty entries.
+    pub fn pkeys(&self, port: &Port) -> Vec<PartitionKey> {
+        (0..port.pkey_slots).map(|index| self.pkey(port.number, index)).collect()
+    }
+
+    fn pkey(&self, port: u8, index: u16) -> PartitionKey {
+        let mut key = 0;
+        // SAFETY: the device is open and `key` is valid for writes.
+        let ret = unsafe { self.library.verbs().ibv_query_pkey(self.raw(), port, index.into(), &mut key) };
+        // An entry that cannot be read counts as empty, so that it does not hide the others.
+        PartitionKey(if ret == 0 { u16::from_be(key) } else { 0 })
     }
 
     /// Returns the port's current GIDs. They appear some time after the link and its IP addresses come up.
@@ -132,7 +196,7 @@ impl Device {
         (0..port.gid_slots).filter_map(|index| self.gid(port.number, index)).collect()
     }
 
-    /// Reads a GID table entry. Returns `None` for empty entries and for RoCE v1, which is not routable.
+    /// Reads a GID table entry. Returns `None` for empty entries.
     fn gid(&self, port: u8, index: u32) -> Option<Gid> {
         let mut entry = bindings::ibv_gid_entry::default();
         let bytes = size_of::<bindings::ibv_gid_entry>();
@@ -141,6 +205,7 @@ impl Device {
         let ret = unsafe { verbs._ibv_query_gid_ex(self.raw(), port.into(), index, &mut entry, 0, bytes) };
         let kind = match entry.gid_type {
             IBV_GID_TYPE_IB => GidKind::InfiniBand,
+            IBV_GID_TYPE_ROCE_V1 => GidKind::RoceV1,
             IBV_GID_TYPE_ROCE_V2 => GidKind::RoceV2,
             _ => return None,
         };

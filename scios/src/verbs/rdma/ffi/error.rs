@@ -30,7 +30,9 @@ pub enum VerbsError {
          or create a soft-RoCE device: sudo rxe-setup/up.sh"
     )]
     NoPort { what: String },
-    #[error("the RDMA device {device} cannot {what}; use fabric=tcp with it")]
+    #[error("{device} cannot be opened: {source}; check the permissions of /dev/infiniband/uverbs*")]
+    Open { device: String, source: io::Error },
+    #[error("{device} cannot {what}; use fabric=tcp with it")]
     Unsupported { device: String, what: &'static str },
     #[error(
         "{operation} failed: {source}; locking {bytes} bytes would exceed `ulimit -l`: \

@@ -15,6 +15,13 @@ pub struct Library {
     verbs: Verbs,
 }
 
+/// A device that libibverbs lists. A container, for example, may be allowed to open only some of them.
+#[derive(Debug)]
+pub struct ListedDevice {
+    pub name: String,
+    pub opened: Result<Arc<Device>, VerbsError>,
+}
+
 impl Library {
     pub fn load() -> Result<Arc<Self>, VerbsError> {
         Self::load_named(LIBRARY_NAME)
@@ -33,8 +40,8 @@ impl Library {
         &self.verbs
     }
 
-    /// Opens all RDMA devices. Fails if there are none.
-    pub fn devices(self: &Arc<Self>) -> Result<Vec<Arc<Device>>, VerbsError> {
+    /// Tries to open each RDMA device. Fails if there are none.
+    pub fn devices(self: &Arc<Self>) -> Result<Vec<ListedDevice>, VerbsError> {
         let mut count = 0;
         // SAFETY: writes the number of devices to `count`, returns an array of them that is freed below.
         let list = unsafe { self.verbs.ibv_get_device_list(&mut count) };
@@ -47,11 +54,11 @@ impl Library {
         }
         // SAFETY: the array has `count` entries and outlives this use of it.
         let entries = unsafe { std::slice::from_raw_parts(list, usize::try_from(count).unwrap_or(0)) };
-        let opened = entries.iter().map(|&entry| Device::open(self, entry)).collect();
+        let open = |&entry| ListedDevice { name: self.device_name(entry), opened: Device::open(self, entry) };
+        let devices: Vec<_> = entries.iter().map(open).collect();
         // SAFETY: this function owns the list, and opened devices remain valid after it is freed.
         unsafe { self.verbs.ibv_free_device_list(list) };
-        let opened: Vec<_> = Result::from_iter::<Vec<Result<_, _>>>(opened)?;
-        if opened.is_empty() { Err(no_device_error()) } else { Ok(opened) }
+        if devices.is_empty() { Err(no_device_error()) } else { Ok(devices) }
     }
 
     pub(super) fn device_name(&self, device: *mut bindings::ibv_device) -> String {

@@ -37,9 +37,9 @@ mod work;
 mod tests;
 
 pub use completion::{Channel, Completion, CompletionKind, CompletionQueue, Outcome};
-pub use device::{Device, DeviceLimits, Gid, GidKind, Port};
+pub use device::{Device, DeviceLimits, Gid, GidKind, PartitionKey, Port};
 pub use error::VerbsError;
-pub use library::Library;
+pub use library::{Library, ListedDevice};
 pub use protection::{Access, ProtectionDomain, Registration, RemoteAccess, Window};
 pub use queue_pair::{PathToPeer, QueuePair, QueuePairSizes};
 pub use receive::{ReceiveBuffer, ReceiveQueue, ReceiveRing};

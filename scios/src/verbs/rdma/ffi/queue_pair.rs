@@ -37,12 +37,15 @@ pub struct QueuePairSizes {
 pub struct PathToPeer {
     pub local_port: u8,
     pub local_gid_index: u8,
+    pub local_pkey_index: u16,
     pub local_psn: u32,
     pub queue_pair: u32,
     pub remote_psn: u32,
     pub gid: [u8; 16],
     pub lid: u16,
     pub mtu: u8,
+    pub traffic_class: u8,
+    pub service_level: u8,
     /// Maximum outstanding RDMA READs in each direction.
     pub reads_max: u8,
 }
@@ -116,6 +119,7 @@ impl QueuePair {
         let mut init = bindings::ibv_qp_attr {
             qp_state: IBV_QPS_INIT,
             port_num: path.local_port,
+            pkey_index: path.local_pkey_index,
             // Only memory windows make memory accessible to these operations.
             qp_access_flags: IBV_ACCESS_REMOTE_READ | IBV_ACCESS_REMOTE_WRITE,
             ..Default::default()
@@ -134,10 +138,12 @@ impl QueuePair {
         };
         receive.ah_attr.is_global = 1;
         receive.ah_attr.dlid = path.lid;
+        receive.ah_attr.sl = path.service_level;
         receive.ah_attr.port_num = path.local_port;
         receive.ah_attr.grh.dgid.raw = path.gid;
         receive.ah_attr.grh.sgid_index = path.local_gid_index;
         receive.ah_attr.grh.hop_limit = HOP_LIMIT;
+        receive.ah_attr.grh.traffic_class = path.traffic_class;
         let mask = IBV_QP_STATE
             | IBV_QP_AV
             | IBV_QP_PATH_MTU

@@ -22,7 +22,7 @@ struct Pair {
 impl Pair {
     fn new() -> Self {
         let library = Library::load().unwrap();
-        let device = library.devices().unwrap().remove(0);
+        let device = library.devices().unwrap().remove(0).opened.unwrap();
         let domain = ProtectionDomain::new(&device).unwrap();
         let completions = CompletionQueue::new(&Channel::new(&device).unwrap(), 64).unwrap();
         let receives = ReceiveQueue::new(&domain, 4, 8192).unwrap();
@@ -35,12 +35,15 @@ impl Pair {
             let path = PathToPeer {
                 local_port: port.number,
                 local_gid_index: gid.index,
+                local_pkey_index: 0,
                 local_psn: 100 + near as u32,
                 queue_pair: queue_pairs[far].number(),
                 remote_psn: 100 + far as u32,
                 gid: gid.raw,
                 lid: port.lid,
                 mtu: port.mtu,
+                traffic_class: 0,
+                service_level: 0,
                 reads_max: 4,
             };
             queue_pairs[near].connect(&path).unwrap();
@@ -95,7 +98,9 @@ const SENT: Outcome = Outcome::Done(CompletionKind::Sent);
 fn first_gid(device: &Device, port: &Port) -> Gid {
     let deadline = Instant::now() + TIMEOUT;
     loop {
-        if let Some(gid) = device.gids(port).into_iter().find(|gid| gid.ip().is_ipv4()) {
+        if let Some(gid) =
+            device.gids(port).into_iter().find(|gid| gid.kind == GidKind::RoceV2 && gid.ip().is_ipv4())
+        {
             return gid;
         }
         assert!(Instant::now() < deadline, "no GID within {TIMEOUT:?}");
