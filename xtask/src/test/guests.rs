@@ -35,7 +35,8 @@ pub(super) fn rxe(runner: &Runner) -> Result<(), Error> {
 
 /// Runs unit tests of `scios` that need RDMA devices.
 pub(super) fn units(runner: &Runner, tests: Tests) -> Result<(), Error> {
-    let mut guest = in_guest(&["--wire", "veth"]);
+    // Soft-RoCE has one completion vector for each CPU.
+    let mut guest = in_guest(&["--wire", "veth", "--cpus", "2"]);
     guest.arg(rust::unit_test_binary("scios")?).args(["--ignored", "--exact", "--test-threads=1"]);
     runner.count(guest.args(tests.list()?.iter().map(|test| &test.function)))
 }

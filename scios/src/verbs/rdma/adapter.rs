@@ -7,6 +7,7 @@ use super::ffi::{
     VerbsError, Window,
 };
 use super::survey::OpenPort;
+use crate::Lane;
 use crate::limits::{
     MESSAGE_BYTES_MAX, RDMA_COMPLETIONS, RDMA_INLINE_BYTES_MAX, RDMA_RECEIVE_BUFFERS,
     RDMA_RECEIVE_BUFFERS_FEW, RDMA_RING_BUFFERS, RDMA_SEND_BUFFERS_LONG, RDMA_SEND_BUFFERS_LONG_FEW,
@@ -36,12 +37,18 @@ pub(super) struct Adapter {
 
 impl Adapter {
     /// Creates the queues and buffers of the main connections, or of one lane.
-    pub(super) fn new(port: OpenPort, one_sided: bool, registrations: &Counter) -> Result<Self, VerbsError> {
+    pub(super) fn new(
+        port: OpenPort,
+        lane: Lane,
+        one_sided: bool,
+        registrations: &Counter,
+    ) -> Result<Self, VerbsError> {
         let device = &port.device;
         let limits = device.limits()?;
         let domain = ProtectionDomain::with_counter(device, registrations)?;
         let completions_max = RDMA_COMPLETIONS.min(limits.completions_max);
-        let completions = CompletionQueue::new(&Channel::new(device)?, completions_max)?;
+        // On a common vector, one CPU would take the interrupts of all lanes.
+        let completions = CompletionQueue::on_vector(&Channel::new(device)?, completions_max, lane.0.into())?;
         let receives_max = RDMA_RECEIVE_BUFFERS.min(limits.receives_max);
         let all_receives = ReceiveQueue::new(&domain, receives_max, MESSAGE_BYTES_MAX);
         // Under a low RLIMIT_MEMLOCK, rings and more buffers would use up what new queue pairs need.
@@ -53,7 +60,14 @@ impl Adapter {
         let sends_writes = one_sided;
         let receives_writes = one_sided && limits.windows;
         let selection = &port.selection;
-        tracing::info!(mtu = selection.port.mtu, sends_writes, receives_writes, "RDMA uses {selection}");
+        tracing::info!(
+            lane = lane.0,
+            vector = completions.vector(),
+            mtu = selection.port.mtu,
+            sends_writes,
+            receives_writes,
+            "RDMA uses {selection}"
+        );
         Ok(Self {
             window: u8::try_from(receives.count() / WINDOW_DIVISOR).unwrap_or(u8::MAX).max(1),
             receives,

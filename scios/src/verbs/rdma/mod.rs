@@ -111,8 +111,8 @@ impl RdmaFabric {
         port: &OpenPort,
         metrics: &Metrics,
     ) -> Result<Self, FabricError> {
-        let adapter =
-            Adapter::new(port.clone(), config.one_sided, &metrics.registrations).map_err(unavailable)?;
+        let adapter = Adapter::new(port.clone(), lane, config.one_sided, &metrics.registrations)
+            .map_err(unavailable)?;
         let inbox = Inbox::new()
             .map_err(|source| FabricError::System { operation: "creating an eventfd", source })?;
         let shared = Shared::new(config.clone(), lane, control, inbox, adapter, metrics.clone())

@@ -94,6 +94,7 @@ pub enum CompletionKind {
 #[derive(Debug)]
 pub struct CompletionQueue {
     cq: NonNull<bindings::ibv_cq>,
+    vector: i32,
     channel: Arc<Channel>,
 }
 
@@ -104,19 +105,29 @@ unsafe impl Sync for CompletionQueue {}
 
 impl CompletionQueue {
     pub fn new(channel: &Arc<Channel>, entries: u32) -> Result<Arc<Self>, VerbsError> {
+        Self::on_vector(channel, entries, 0)
+    }
+
+    /// Creates a queue on a completion vector, which wraps around if the device has fewer.
+    pub fn on_vector(channel: &Arc<Channel>, entries: u32, vector: u32) -> Result<Arc<Self>, VerbsError> {
         let device = &channel.device;
+        let vector = (vector % device.completion_vectors()).cast_signed();
         let entries = i32::try_from(entries).unwrap_or(i32::MAX);
         let verbs = device.library().verbs();
         // SAFETY: the device and channel are valid, and the returned queue keeps them alive.
         let cq = unsafe {
-            verbs.ibv_create_cq(device.raw(), entries, std::ptr::null_mut(), channel.channel.as_ptr(), 0)
+            verbs.ibv_create_cq(device.raw(), entries, std::ptr::null_mut(), channel.channel.as_ptr(), vector)
         };
         let cq = NonNull::new(cq).ok_or_else(|| VerbsError::last("creating a completion queue"))?;
-        Ok(Arc::new(Self { cq, channel: Arc::clone(channel) }))
+        Ok(Arc::new(Self { cq, vector, channel: Arc::clone(channel) }))
     }
 
     pub(super) fn raw(&self) -> *mut bindings::ibv_cq {
         self.cq.as_ptr()
+    }
+
+    pub fn vector(&self) -> i32 {
+        self.vector
     }
 
     pub fn channel(&self) -> &Channel {

@@ -137,6 +137,12 @@ impl Device {
         unsafe { &(*self.context.as_ptr()).ops }
     }
 
+    /// Returns the number of completion vectors, each of which has its own interrupt.
+    pub fn completion_vectors(&self) -> u32 {
+        // SAFETY: the field is set when the device is opened and not changed until it is closed.
+        unsafe { (*self.raw()).num_comp_vectors }.max(1).cast_unsigned()
+    }
+
     pub fn limits(&self) -> Result<DeviceLimits, VerbsError> {
         let mut attr = bindings::ibv_device_attr::default();
         // SAFETY: the device is open and `attr` is valid for writes.

@@ -1,5 +1,5 @@
-//! Tests with the two devices of `cargo xtask guest --wire veth`. Unless a test says otherwise, its nodes listen
-//! on loopback, so their control connections do not depend on either device.
+//! Tests with the two devices of `cargo xtask guest --wire veth --cpus 2`. Most nodes listen on loopback,
+//! so their control connections do not depend on either device.
 
 use std::process::Command;
 
@@ -89,4 +89,12 @@ fn a_device_that_cannot_be_opened_leaves_the_other_usable() {
         Change::new("mount --bind /dev/null /dev/infiniband/uverbs0", "umount /dev/infiniband/uverbs0");
     assert_eq!(device_of(&start(config())), "rxe1");
     assert_refused(on_device("rxe0"), "rxe0 cannot be opened");
+}
+
+#[test]
+#[ignore = "needs the guest's two completion vectors"]
+fn lanes_take_the_completion_vectors_in_turn() {
+    let node = Node::new(2);
+    let all = [&node, &node.lanes[0], &node.lanes[1]];
+    assert_eq!(all.map(|node| node.fabric.shared.adapter.completions.vector()), [0, 1, 0]);
 }
