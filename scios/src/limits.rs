@@ -175,6 +175,10 @@ pub const RDMA_DRAIN_MS: u64 = 200;
 /// The share of RLIMIT_MEMLOCK that must be available for each lane, and for the main connections.
 pub const RDMA_LANE_LOCKED_BYTES: u64 = 32 << 20;
 
+/// How often a receive thread reads the asynchronous events of its device, and how many it reads at a time.
+pub const RDMA_EVENTS_MS: u64 = 100;
+pub const RDMA_EVENTS_MAX: usize = 1024;
+
 /// How long to wait for the listen address to appear in a device's GID table.
 pub const RDMA_GID_WAIT_MS: u64 = 300;
 

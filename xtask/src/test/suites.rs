@@ -135,7 +135,7 @@ pub(super) static SUITES: &[Suite] = &[
     suite("readme", Sample, Light, 20, Programs(readme::examples)).about("the examples of the README"),
     suite("chaos/expulsions", Sample, Busy, 50, Programs(chaos::expulsions))
         .about("databases keep their commits when nodes are expelled"),
-    suite("verbs/units", Sample, Light, 30, Rust(RDMA, guests::units))
+    suite("verbs/units", Sample, Light, 45, Rust(RDMA, guests::units))
         .about("unit tests on soft-RoCE, in a guest"),
     suite("verbs/mounts", Sample, Busy, 150, Programs(guests::mounts))
         .about("two mounts share mappings over soft-RoCE, in a guest"),

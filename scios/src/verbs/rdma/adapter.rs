@@ -59,14 +59,12 @@ impl Adapter {
             .or_else(|_| ReceiveQueue::new(&domain, RDMA_RECEIVE_BUFFERS_FEW, MESSAGE_BYTES_MAX))?;
         let sends_writes = one_sided;
         let receives_writes = one_sided && limits.windows;
-        let selection = &port.selection;
         tracing::info!(
             lane = lane.0,
             vector = completions.vector(),
-            mtu = selection.port.mtu,
             sends_writes,
             receives_writes,
-            "RDMA uses {selection}"
+            "RDMA queues"
         );
         Ok(Self {
             window: u8::try_from(receives.count() / WINDOW_DIVISOR).unwrap_or(u8::MAX).max(1),

@@ -15,10 +15,12 @@ use std::time::Duration;
 use parking_lot::MutexGuard;
 
 use super::control::{ControlError, ControlMessage, Endpoint, NUMBER_MASK};
+use super::events::PortState;
 use super::ffi::{PathToPeer, Payload, RemoteAccess, VerbsError, WorkKind, WorkRequest};
 use super::inbox::Input;
 use super::link::{InFlight, Link, Peer, Phase, Teardown};
 use super::receiver::Receiver;
+use super::selection::Selection;
 use crate::limits::{HANDSHAKE_TIMEOUT_MS, RDMA_DRAIN_MS, RDMA_RINGS_MAX};
 use crate::verbs::{ConnectError, DownReason, Event};
 use crate::{Nanos, NodeId};
@@ -68,21 +70,32 @@ impl Receiver {
     }
 
     fn control_up(&mut self, id: NodeId, address: &str) {
-        if let Err(error) = self.start_setup(id, address) {
-            tracing::error!(peer = %id, %error, "RDMA connection setup failed");
-            self.shared.control.disconnect(id);
-            self.connect_failed(address, error.to_string());
-        }
-    }
-
-    /// Creates the local queue pair and sends its address to the peer.
-    fn start_setup(&mut self, id: NodeId, address: &str) -> Result<(), VerbsError> {
         if let Some(old) = self.shared.peer(id) {
             // The peer reconnected before the old connection finished draining.
             self.finish_teardown(&old);
         }
+        // The peer must not be given an address that has just changed.
+        self.process_events();
+        if matches!(self.port, PortState::Unusable(_)) {
+            // If a query has merely failed, no event announces the recovery.
+            self.refresh_port();
+        }
+        let what = match self.port.selection().cloned() {
+            Ok(local) => {
+                let Err(error) = self.start_setup(id, address, &local) else { return };
+                tracing::error!(peer = %id, %error, "RDMA connection setup failed");
+                error.to_string()
+            }
+            // This was logged when the port changed, and peers keep dialing.
+            Err(reason) => reason,
+        };
+        self.shared.control.disconnect(id);
+        self.connect_failed(address, what);
+    }
+
+    /// Creates the local queue pair and sends its address to the peer.
+    fn start_setup(&mut self, id: NodeId, address: &str, local: &Selection) -> Result<(), VerbsError> {
         let adapter = &self.shared.adapter;
-        let local = &adapter.port.selection;
         let queue_pair = adapter.queue_pair()?;
         let ring = if self.shared.peer_count() < RDMA_RINGS_MAX { adapter.ring() } else { None };
         let endpoint = Endpoint {
@@ -125,7 +138,7 @@ impl Receiver {
     /// Connects the local queue pair to the peer's.
     fn connect(&self, peer: &Peer, remote: &Endpoint) -> Result<(), VerbsError> {
         let adapter = &self.shared.adapter;
-        let local = &adapter.port.selection;
+        let local = self.port.selection().map_err(|what| VerbsError::NoPort { what })?;
         let mut link = peer.link.lock();
         let link = &mut *link;
         let (Phase::Connecting { ready: ready @ false, .. }, Some(queue_pair)) =

@@ -1,4 +1,4 @@
-//! Counts what moving data costs. All lanes add to the same counters.
+//! Counts what moving data costs, and the device's events. All lanes add to the same counters.
 
 use crate::metrics::{Counter, Registry};
 
@@ -11,6 +11,7 @@ pub(super) struct Metrics {
     /// The bytes of the long messages that were sent with RDMA WRITE, and of those that fell back to SEND.
     pub(super) bulk_written: Counter,
     pub(super) bulk_sent: Counter,
+    pub(super) events: Counter,
 }
 
 impl Metrics {
@@ -33,6 +34,10 @@ impl Metrics {
                 "Bytes copied to send them: once into a registered buffer, and once more if they wait for one.",
             ),
             work_requests: counter("scifs_rdma_work_requests_total", "Work requests posted to send queues."),
+            events: counter(
+                "scifs_rdma_events_total",
+                "Asynchronous events that the lanes have read from the NIC.",
+            ),
         }
     }
 }

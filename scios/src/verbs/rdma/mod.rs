@@ -11,6 +11,7 @@
 //!   report for more than ten seconds.
 //! - `sending`, `posting`, `link`, `credit`: the send path and flow control.
 //! - `receiver`: the receive thread, which polls completions and calls the handler.
+//! - `events`: that thread's reactions to changes of the port and failures of the device.
 //!
 //! A lane is a complete fabric of this kind, with its own queues, buffers and thread. It manages its connections
 //! over the same lane of the TCP fabric.
@@ -18,6 +19,7 @@
 mod adapter;
 mod control;
 mod credit;
+mod events;
 pub mod ffi;
 mod inbox;
 mod lifecycle;
@@ -111,8 +113,9 @@ impl RdmaFabric {
         port: &OpenPort,
         metrics: &Metrics,
     ) -> Result<Self, FabricError> {
-        let adapter = Adapter::new(port.clone(), lane, config.one_sided, &metrics.registrations)
-            .map_err(unavailable)?;
+        let port = port.open_again().map_err(unavailable)?;
+        let adapter =
+            Adapter::new(port, lane, config.one_sided, &metrics.registrations).map_err(unavailable)?;
         let inbox = Inbox::new()
             .map_err(|source| FabricError::System { operation: "creating an eventfd", source })?;
         let shared = Shared::new(config.clone(), lane, control, inbox, adapter, metrics.clone())

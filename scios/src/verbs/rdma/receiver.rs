@@ -13,11 +13,12 @@ use rustix::event::{PollFd, PollFlags};
 use rustix::io::Errno;
 
 use super::credit::ACK_ONLY;
+use super::events::PortState;
 use super::ffi::{Completion, CompletionKind, Outcome, ReceiveBuffer, VerbsError};
 use super::lifecycle::CloseMode;
 use super::link::{Link, Peer, parse_work_id};
 use super::shared::{Polled, Shared};
-use crate::limits::{LANE_TICK_MS, MESSAGE_BYTES_MAX, TICK_MS};
+use crate::limits::{LANE_TICK_MS, MESSAGE_BYTES_MAX, RDMA_EVENTS_MS, TICK_MS};
 use crate::timer::Alarm;
 use crate::verbs::{DownReason, Event, Handler};
 use crate::{Lane, Nanos};
@@ -33,8 +34,10 @@ pub(super) struct Receiver {
     handler: Arc<dyn Handler>,
     /// Numbers of the connections in setup or teardown.
     pub(super) transitioning: BTreeSet<u32>,
+    pub(super) port: PortState,
     batch: VecDeque<Polled>,
     next_tick: Nanos,
+    next_events: Nanos,
     alarm: Alarm,
     single_cpu: bool,
     /// Other threads count as actively sending until this time, one tick after the last observed send. It
@@ -47,11 +50,13 @@ impl Receiver {
     pub(super) fn new(shared: Arc<Shared>, handler: Arc<dyn Handler>) -> io::Result<Self> {
         Ok(Self {
             alarm: Alarm::new()?,
+            port: PortState::read(&shared.adapter.port),
             shared,
             handler,
             transitioning: BTreeSet::new(),
             batch: VecDeque::new(),
             next_tick: Nanos::monotonic(),
+            next_events: Nanos::ZERO,
             single_cpu: std::thread::available_parallelism().is_ok_and(|count| count.get() == 1),
             senders_active_until: Nanos(0),
         })
@@ -120,8 +125,13 @@ impl Receiver {
         worked || pending_input
     }
 
-    /// Handles connection deadlines and the periodic tick.
+    /// Handles connection deadlines, asynchronous events and the periodic tick.
     fn run_timers(&mut self, now: Nanos) {
+        // Waiting on the descriptor of the events would not do, because a busy thread never sleeps.
+        if now >= self.next_events {
+            self.next_events = now + Duration::from_millis(RDMA_EVENTS_MS);
+            self.process_events();
+        }
         if !self.transitioning.is_empty() {
             self.advance_transitions(now);
         }
@@ -262,6 +272,11 @@ impl Receiver {
 
     /// Arms the completion queue and blocks, unless work arrived in the meantime.
     fn sleep(&mut self, now: Nanos) -> Result<(), VerbsError> {
+        if self.port.has_failed() {
+            // The channel of a removed device is always ready, so waiting on it would spin.
+            std::thread::sleep(Duration::from_millis(TICK_MS));
+            return Ok(());
+        }
         let completions = Arc::clone(&self.shared.adapter.completions);
         // A send can complete inside the posting call, with the link locked, so waking for it would only
         // contend with the sender. While other threads are sending and none depends on a completion, wake for

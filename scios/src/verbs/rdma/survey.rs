@@ -11,17 +11,19 @@ use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 
 use super::ffi::{Device, Library, ListedDevice, PartitionKey, VerbsError};
 use super::selection::{
-    Inventory, ListenAddress, PortAttributes, RdmaOptions, Selection, UnusableDevice, select,
+    Inventory, ListenAddress, PortAttributes, RdmaOptions, Selection, SelectionError, UnusableDevice, select,
 };
 use super::unavailable;
 use crate::limits::{RDMA_GID_WAIT_MS, RDMA_RECEIVE_BUFFERS, RDMA_SEND_QUEUE_DEPTH};
 use crate::verbs::FabricError;
 
 /// The port that a node uses.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(super) struct OpenPort {
     pub(super) device: Arc<Device>,
-    pub(super) selection: Selection,
+    listen: ListenAddress,
+    /// These always name the device and the port, because the node cannot move its queues to another.
+    options: RdmaOptions,
 }
 
 impl OpenPort {
@@ -56,7 +58,24 @@ impl OpenPort {
         }
         let listed = devices.into_iter().find(|device| device.name == selection.device);
         let device = listed.map_or(Err(VerbsError::NoDevice), |listed| listed.opened).map_err(unavailable)?;
-        Ok(Self { device, selection })
+        tracing::info!(mtu = selection.port.mtu, "RDMA uses {selection}");
+        let options = RdmaOptions {
+            device: Some(selection.device),
+            port: Some(selection.port.number),
+            ..options.clone()
+        };
+        Ok(Self { device, listen, options })
+    }
+
+    /// Opens the port for one receive thread, which thus has its own queue of asynchronous events.
+    pub(super) fn open_again(&self) -> Result<Self, VerbsError> {
+        Ok(Self { device: self.device.open_again()?, listen: self.listen, options: self.options.clone() })
+    }
+
+    /// Reads the current attributes of the port, and selects its GID and P_Key.
+    pub(super) fn select(&self) -> Result<Selection, SelectionError> {
+        let ports = usable_ports(&self.device).map_err(SelectionError::Unusable)?;
+        select(&Inventory { ports, unusable: Vec::new() }, self.listen, &self.options)
     }
 }
 

@@ -24,9 +24,14 @@ struct Rendezvous(SyncSender<Vec<u8>>);
 
 impl Handler for Rendezvous {
     fn on_event(&self, event: Event<'_>) {
+        let text;
         let bytes = match event {
             Event::Up { .. } => b"up",
             Event::Down { .. } => b"down".as_slice(),
+            Event::ConnectFailed { reason, .. } => {
+                text = reason.to_string();
+                text.as_bytes()
+            }
             Event::Message { bytes, .. } => bytes,
             _ => return,
         };

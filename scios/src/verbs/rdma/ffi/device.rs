@@ -3,6 +3,7 @@
 use std::fmt;
 use std::io;
 use std::net::{IpAddr, Ipv6Addr};
+use std::os::fd::BorrowedFd;
 use std::ptr::NonNull;
 use std::sync::Arc;
 
@@ -105,18 +106,29 @@ impl fmt::Display for PartitionKey {
 }
 
 impl Device {
-    /// Opens `entry`, which must belong to a device list that has not been freed.
+    /// Opens `entry`, which must belong to a device list that has not been freed, or to an open device.
     pub(super) fn open(
         library: &Arc<Library>,
         entry: *mut bindings::ibv_device,
     ) -> Result<Arc<Self>, VerbsError> {
         let name = library.device_name(entry);
-        // SAFETY: the entry's list is alive.
+        // SAFETY: the list or the open device keeps the entry alive.
         let context = unsafe { library.verbs().ibv_open_device(entry) };
         let Some(context) = NonNull::new(context) else {
             return Err(VerbsError::Open { device: name, source: io::Error::last_os_error() });
         };
-        Ok(Arc::new(Self { context, name, library: Arc::clone(library) }))
+        let device = Self { context, name, library: Arc::clone(library) };
+        // SAFETY: the descriptor stays open for the lifetime of the device.
+        let events = unsafe { BorrowedFd::borrow_raw((*device.raw()).async_fd) };
+        rustix::io::ioctl_fionbio(events, true)
+            .map_err(|errno| VerbsError::Open { device: device.name.clone(), source: errno.into() })?;
+        Ok(Arc::new(device))
+    }
+
+    /// Opens another context on the same device. Each gets the events of all ports, and of its own queues.
+    pub fn open_again(&self) -> Result<Arc<Self>, VerbsError> {
+        // SAFETY: the context is open.
+        Self::open(&self.library, unsafe { (*self.raw()).device })
     }
 
     pub fn name(&self) -> &str {
