@@ -47,6 +47,11 @@ impl Receiver {
                     }
                 }
                 Input::ControlDown { peer, reason } => {
+                    // An attempt that found this peer connected has ended without an event, and may have used
+                    // any of its addresses. The next `connect` must not wait for that attempt.
+                    for until in self.shared.connecting.lock().values_mut() {
+                        *until = Nanos::ZERO;
+                    }
                     if let Some(peer) = self.shared.peer(peer) {
                         self.tear_down(&peer, reason, CloseMode::ControlDown);
                     }
@@ -314,7 +319,7 @@ impl Receiver {
 
     /// Delivers `ConnectFailed` if this node initiated the connection.
     fn connect_failed(&self, address: &str, what: String) {
-        if self.shared.connecting.lock().remove(address) {
+        if self.shared.connecting.lock().remove(address).is_some() {
             let reason = ConnectError::Fabric { address: address.into(), fabric: "verbs", what };
             self.deliver(Event::ConnectFailed { address, reason });
         }

@@ -38,6 +38,7 @@ mod tests;
 
 use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
@@ -51,7 +52,7 @@ use self::shared::Shared;
 use self::survey::OpenPort;
 use super::tcp::TcpFabric;
 use super::{Fabric, FabricConfig, FabricError, Handler, PollHook, SendError};
-use crate::limits::{CONNECTIONS_MAX, RDMA_LANE_LOCKED_BYTES};
+use crate::limits::{CONNECTIONS_MAX, HANDSHAKE_TIMEOUT_MS, RDMA_LANE_LOCKED_BYTES};
 use crate::memory::RegionSlice;
 use crate::metrics::Registry;
 use crate::{Lane, Nanos, NodeId};
@@ -185,8 +186,14 @@ impl Fabric for RdmaFabric {
             return Err(FabricError::Stopped);
         }
         let mut connecting = self.shared.connecting.lock();
+        // After the failure of a port, every lane redials every member several times a second. If each call
+        // started a handshake, a slow node would have so many that all of them time out.
+        let now = self.now();
+        if connecting.get(address).is_some_and(|&until| now < until) {
+            return Ok(());
+        }
         if connecting.len() < CONNECTIONS_MAX {
-            connecting.insert(address.into());
+            connecting.insert(address.into(), now + Duration::from_millis(HANDSHAKE_TIMEOUT_MS));
         }
         drop(connecting);
         self.shared.control.connect(address).inspect_err(|_| {

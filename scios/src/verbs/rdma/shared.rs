@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
-use rustc_hash::FxHashSet;
+use rustc_hash::FxHashMap;
 
 use super::adapter::Adapter;
 use super::ffi::{Completion, CompletionKind, Outcome, VerbsError};
@@ -19,7 +19,7 @@ use super::metrics::Metrics;
 use super::slots::SlotPool;
 use crate::limits::RDMA_BACKLOG;
 use crate::verbs::{Fabric, FabricConfig, PollHookSlot};
-use crate::{Lane, NodeId};
+use crate::{Lane, Nanos, NodeId};
 
 pub(super) struct Shared {
     pub(super) config: FabricConfig,
@@ -38,8 +38,8 @@ pub(super) struct Shared {
     awaiting: Mutex<BTreeSet<u32>>,
     /// Completions that have been polled but not yet processed by the receive thread, in order.
     backlog: Mutex<VecDeque<Polled>>,
-    /// Addresses with a `connect` in progress.
-    pub(super) connecting: Mutex<FxHashSet<String>>,
+    /// Addresses with a `connect` in progress, and the time until which another one joins that attempt.
+    pub(super) connecting: Mutex<FxHashMap<String, Nanos>>,
     pub(super) hook: PollHookSlot,
     pub(super) metrics: Metrics,
     pub(super) adapter: Adapter,

@@ -3,6 +3,7 @@
 
 mod devices;
 
+use std::net::TcpListener;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Duration;
@@ -137,6 +138,30 @@ fn a_blocked_or_broken_lane_leaves_the_others_working() {
     main.0.fabric.send(b.fabric.id(), b"a lease renewal", &[]).unwrap();
     main.1.expect(b"a lease renewal");
     first.1.expect_runs();
+}
+
+#[test]
+#[ignore = "needs an RDMA device"]
+fn a_repeated_connect_joins_an_attempt_only_while_that_is_in_progress() {
+    let a = Node::new(0);
+    let b = Node::new(0);
+    a.connect(&b);
+    // This attempt ends without an event, because the peer is up.
+    a.fabric.connect(&b.fabric.address()).unwrap();
+    a.fabric.disconnect(b.fabric.id());
+    a.expect(b"down");
+    b.expect(b"down");
+    a.connect(&b);
+
+    let [silent, last] = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+    for listener in [&silent, &silent, &silent, &last] {
+        a.fabric.connect(&listener.local_addr().unwrap().to_string()).unwrap();
+    }
+    // The node dials in order, so all earlier connections have arrived before the last.
+    last.accept().unwrap();
+    silent.accept().unwrap();
+    silent.set_nonblocking(true).unwrap();
+    assert_eq!(silent.accept().unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
 }
 
 #[test]
