@@ -240,9 +240,14 @@ impl Receiver {
 
     /// Moves the queue pair to the error state, which stops traffic and flushes outstanding work requests.
     fn fail(&mut self, peer: &Peer, link: &mut Link, teardown: Teardown) {
+        let was_connected = !matches!(link.phase, Phase::Connecting { ready: false, .. });
         link.phase = Phase::Teardown(teardown);
         self.transitioning.insert(peer.number);
         peer.mark_failed();
+        if !was_connected {
+            // Nothing has been posted, and the kernel refuses the transition from RESET to the error state.
+            return;
+        }
         if let Some(queue_pair) = &link.queue_pair
             && let Err(error) = queue_pair.fail()
         {
