@@ -1,12 +1,13 @@
 //! A bounded pool of threads for jobs that may block.
 
+use std::collections::VecDeque;
+use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::{self, JoinHandle};
 
-use crossbeam_channel::{Receiver, Sender};
-use parking_lot::Mutex;
+use parking_lot::{Condvar, Mutex};
 use thiserror::Error;
 
 type Job = Box<dyn FnOnce() + Send>;
@@ -32,24 +33,67 @@ pub struct WorkerPool {
     max_queued: usize,
     /// The number of jobs that are queued or running.
     unfinished: Arc<AtomicUsize>,
-    queue: Receiver<Job>,
+    queue: Arc<Queue>,
     /// `None` after shutdown.
     workers: Mutex<Option<Workers>>,
 }
 
 #[derive(Debug)]
 struct Workers {
-    sender: Sender<Job>,
     threads: Vec<JoinHandle<()>>,
     is_prestarted: bool,
+}
+
+/// A lock-free channel would not do, because its receivers spin while a sender is halfway. A worker with
+/// real-time priority then keeps that sender from finishing.
+#[derive(Default)]
+struct Queue {
+    state: Mutex<QueueState>,
+    changed: Condvar,
+}
+
+#[derive(Default)]
+struct QueueState {
+    jobs: VecDeque<Job>,
+    is_closed: bool,
+}
+
+impl Queue {
+    fn push(&self, job: Job) {
+        self.state.lock().jobs.push_back(job);
+        self.changed.notify_one();
+    }
+
+    /// Waits for a job. Returns `None` once the queue is closed and empty.
+    fn pop(&self) -> Option<Job> {
+        let mut state = self.state.lock();
+        self.changed.wait_while(&mut state, |state| state.jobs.is_empty() && !state.is_closed);
+        state.jobs.pop_front()
+    }
+
+    fn close(&self) {
+        self.state.lock().is_closed = true;
+        self.changed.notify_all();
+    }
+}
+
+impl fmt::Debug for Queue {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Queue").finish_non_exhaustive()
+    }
+}
+
+impl Drop for WorkerPool {
+    fn drop(&mut self) {
+        self.queue.close();
+    }
 }
 
 impl WorkerPool {
     /// Creates an empty pool. Its threads are called `name`, start on demand and are reused.
     pub fn new(name: impl Into<String>, max_threads: usize, max_queued: usize) -> Self {
-        // `execute` enforces the bound, because a bounded channel would allocate all its slots up front.
-        let (sender, queue) = crossbeam_channel::unbounded();
-        let workers = Mutex::new(Some(Workers { sender, threads: Vec::new(), is_prestarted: false }));
+        let queue = Arc::default();
+        let workers = Mutex::new(Some(Workers { threads: Vec::new(), is_prestarted: false }));
         Self { name: name.into(), max_threads, max_queued, unfinished: Arc::default(), queue, workers }
     }
 
@@ -68,7 +112,7 @@ impl WorkerPool {
     /// Submits a job without waiting for it.
     pub fn execute(&self, job: impl FnOnce() + Send + 'static) -> Result<(), PoolError> {
         let mut workers = self.workers.lock();
-        let Workers { sender, threads, is_prestarted } = workers.as_mut().ok_or(PoolError::ShutDown)?;
+        let Workers { threads, is_prestarted } = workers.as_mut().ok_or(PoolError::ShutDown)?;
         let unfinished = self.unfinished.load(Ordering::Acquire);
         if unfinished >= self.max_threads.saturating_add(self.max_queued) {
             return Err(PoolError::Full);
@@ -83,13 +127,14 @@ impl WorkerPool {
             }
         }
         self.unfinished.fetch_add(1, Ordering::AcqRel);
-        sender.send(Box::new(job)).map_err(|_| PoolError::ShutDown)
+        self.queue.push(Box::new(job));
+        Ok(())
     }
 
     /// Rejects new jobs and waits for the accepted ones. A job may call this; it does not wait for itself.
     pub fn shutdown(&self) {
-        let Some(Workers { sender, threads, .. }) = self.workers.lock().take() else { return };
-        drop(sender);
+        let Some(Workers { threads, .. }) = self.workers.lock().take() else { return };
+        self.queue.close();
         for worker in threads.into_iter().filter(|worker| worker.thread().id() != thread::current().id()) {
             // Workers catch and log panics themselves.
             let _ = worker.join();
@@ -97,10 +142,10 @@ impl WorkerPool {
     }
 
     fn spawn(&self) -> std::io::Result<JoinHandle<()>> {
-        let queue = self.queue.clone();
+        let queue = Arc::clone(&self.queue);
         let unfinished = Arc::clone(&self.unfinished);
         thread::Builder::new().name(self.name.clone()).spawn(move || {
-            for job in queue {
+            while let Some(job) = queue.pop() {
                 if catch_unwind(AssertUnwindSafe(job)).is_err() {
                     tracing::error!(pool = thread::current().name(), "job panicked");
                 }
