@@ -18,6 +18,7 @@
 //! would release the application's POSIX locks on that file. The `KEYED_` ioctls also work on any other
 //! file of the mount, for processes that cannot reach the control file.
 
+mod memfd;
 pub mod mutex;
 mod netns;
 pub mod packets;
@@ -27,6 +28,7 @@ use nix::{request_code_none, request_code_read, request_code_write};
 use thiserror::Error;
 use zerocopy::{FromBytes, Immutable, IntoBytes};
 
+pub use memfd::MemfdId;
 pub use netns::namespace_suffix;
 pub use watch::*;
 

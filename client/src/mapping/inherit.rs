@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use rustix::fs::MemfdFlags;
 use rustix::io::Errno;
-use scifs_abi::MEMFD_START;
+use scifs_abi::{MEMFD_START, MemfdId};
 
 use super::session::{ChildConnection, Session};
 use crate::error::Why;
@@ -44,8 +44,7 @@ pub(crate) fn enable(session: &mut Session) -> Result<(), Why> {
 #[derive(Debug)]
 struct Area {
     request: Request,
-    /// The inode number of the memfd.
-    memfd: u64,
+    memfd: MemfdId,
     /// Holds the addresses in the child until the mapping is recreated.
     reservation: Option<Range>,
 }
@@ -57,11 +56,7 @@ impl Area {
         let (start, end) = fields.next()?.split_once('-')?;
         let permissions = fields.next()?;
         let offset = fields.next()?;
-        let _device = fields.next()?;
-        let memfd = fields.next()?;
-        if !fields.next()?.starts_with("/memfd:scifs-") {
-            return None;
-        }
+        let memfd = MemfdId::of_mapping(line)?;
         let mut protection = libc::PROT_NONE;
         for (letter, bit) in [('r', libc::PROT_READ), ('w', libc::PROT_WRITE), ('x', libc::PROT_EXEC)] {
             if permissions.contains(letter) {
@@ -76,7 +71,7 @@ impl Area {
             flags: libc::MAP_SHARED | libc::MAP_FIXED,
             offset: u64::from_str_radix(offset, 16).ok()?.checked_sub(MEMFD_START)?,
         };
-        Some(Self { request, memfd: memfd.parse().ok()?, reservation: None })
+        Some(Self { request, memfd, reservation: None })
     }
 
     /// Replaces the reservation with a mapping of an empty file, so that accesses raise SIGBUS. The addresses
@@ -164,7 +159,7 @@ fn restore_session(
 fn remap(session: &mut Session, areas: &mut [Area]) -> Result<(), Why> {
     let failed = Why::failed("map the memfd");
     while let Some(file) = session.inherit()? {
-        let memfd = rustix::fs::fstat(&file.memfd).map_err(&failed)?.st_ino;
+        let memfd = MemfdId::of(&file.memfd).map_err(&failed)?;
         for area in areas.iter_mut() {
             if area.memfd != memfd || area.reservation.is_none() {
                 continue;

@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader};
 use std::os::fd::BorrowedFd;
 
-use scios::limits::MEMFD_START;
+use scifs_abi::{MEMFD_START, MemfdId};
 
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Mapping {
@@ -11,7 +11,7 @@ pub(crate) struct Mapping {
     pub(crate) end: u64,
     /// The offset of `start` in the SciFS file.
     pub(crate) offset: u64,
-    inode: u64,
+    memfd: MemfdId,
 }
 
 /// Finds the memfd mapping that contains `address` in the thread's address space.
@@ -23,18 +23,17 @@ pub(crate) fn find(thread: u32, address: u64) -> Option<Mapping> {
 
 /// Returns whether the mapping is backed by this memfd.
 pub(crate) fn is_backed_by(mapping: &Mapping, file: BorrowedFd<'_>) -> bool {
-    rustix::fs::fstat(file).is_ok_and(|stat| stat.st_ino == mapping.inode)
+    MemfdId::of(file) == Ok(mapping.memfd)
 }
 
 fn parse(line: &str) -> Option<Mapping> {
     let mut fields = line.split_ascii_whitespace();
     let (start, end) = fields.next()?.split_once('-')?;
     let offset = fields.nth(1)?;
-    let inode = fields.nth(1)?.parse().ok()?;
+    let memfd = MemfdId::of_mapping(line)?;
     let hex = |text| u64::from_str_radix(text, 16).ok();
     let offset = hex(offset)?.checked_sub(MEMFD_START)?;
-    let mapping = Mapping { start: hex(start)?, end: hex(end)?, offset, inode };
-    line.contains("/memfd:").then_some(mapping)
+    Some(Mapping { start: hex(start)?, end: hex(end)?, offset, memfd })
 }
 
 #[cfg(test)]
@@ -44,7 +43,8 @@ mod tests {
     #[test]
     fn only_memfd_mappings_are_parsed() {
         let line = "200000000000-200000003000 rw-s 00002000 00:01 1234   /memfd:scifs-7 (deleted)";
-        let found = Mapping { start: 0x2000_0000_0000, end: 0x2000_0000_3000, offset: 0x1000, inode: 1234 };
+        let memfd = MemfdId::of_mapping(line).unwrap();
+        let found = Mapping { start: 0x2000_0000_0000, end: 0x2000_0000_3000, offset: 0x1000, memfd };
         assert_eq!(parse(line), Some(found));
         assert_eq!(parse("7f00-7f01 r--p 00000000 08:01 99   /usr/lib/libc.so.6"), None);
         assert_eq!(parse("nonsense"), None);

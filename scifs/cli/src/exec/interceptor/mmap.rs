@@ -8,7 +8,7 @@ use std::path::Path;
 
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
-use scifs_abi::MEMFD_START;
+use scifs_abi::{MEMFD_START, MemfdId};
 use scifs_client::Why;
 use scifs_client::program::ProgramKind;
 use scifs_client::remote::{self, Connection, File, Permit};
@@ -245,7 +245,7 @@ impl Mapping {
         let offset = request.offset.checked_add(MEMFD_START).ok_or(Why::Asked("an overflowing offset"))?;
         let failed = Why::failed("map the memfd");
         let memfd = connection.segment(&self.permit)?;
-        server.remember(rustix::fs::fstat(&memfd).map_err(&failed)?.st_ino, self.file);
+        server.remember(MemfdId::of(&memfd).map_err(&failed)?, self.file);
 
         // Keep the range PROT_NONE until it is registered. An earlier access would allocate a zero page that
         // the daemon would mistake for file data.

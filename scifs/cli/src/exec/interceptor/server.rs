@@ -11,6 +11,7 @@ use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
 use rustix::io::Errno;
 use rustix::process::{PidfdFlags, getpid, pidfd_open};
 use rustix::thread::CapabilitySet;
+use scifs_abi::MemfdId;
 use scifs_client::Why;
 use scifs_client::attach::{Report, VERBOSE_VARIABLE};
 use scifs_client::remote::File;
@@ -33,8 +34,8 @@ pub(super) struct Server {
     epoll: OwnedFd,
     /// The live processes that have mapped a SciFS file.
     processes: Mutex<HashMap<u32, Arc<Mutex<Process>>>>,
-    /// The files that have been mapped, by the inode number of their memfd. Forked children need them too.
-    files: Mutex<HashMap<u64, File>>,
+    /// The files that have been mapped, by their memfd. Forked children need them too.
+    files: Mutex<HashMap<MemfdId, File>>,
     /// Some process has restricted itself in a way that `/proc` does not show. Nothing tells which others
     /// have inherited that.
     has_sandbox: AtomicBool,
@@ -151,7 +152,7 @@ impl Server {
         Ok(process)
     }
 
-    pub(super) fn remember(&self, memfd: u64, file: File) {
+    pub(super) fn remember(&self, memfd: MemfdId, file: File) {
         lock(&self.files).insert(memfd, file);
     }
 
@@ -160,7 +161,7 @@ impl Server {
     }
 
     /// Returns the files of those memfds that the interceptor has mapped. The libraries look after the others.
-    pub(super) fn files(&self, memfds: &[u64]) -> Vec<File> {
+    pub(super) fn files(&self, memfds: &[MemfdId]) -> Vec<File> {
         let files = lock(&self.files);
         memfds.iter().filter_map(|memfd| files.get(memfd).copied()).collect()
     }

@@ -11,6 +11,7 @@ use std::path::PathBuf;
 use rustix::io::Errno;
 use rustix::process::{Gid, Pid, PidfdFlags, PidfdGetfdFlags, Uid, pidfd_getfd, pidfd_open};
 use rustix::thread::{self, CapabilitySet};
+use scifs_abi::MemfdId;
 
 use super::layout::{self, PAGE};
 use super::to_errno;
@@ -35,8 +36,8 @@ pub(super) struct Area {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum AreaKind {
-    /// On the fast path, with the inode number of its memfd.
-    Fast(u64),
+    /// On the fast path.
+    Fast(MemfdId),
     /// A private mapping of a file without any access, such as a shadow.
     InaccessibleFile,
     Other,
@@ -48,10 +49,10 @@ impl Area {
         let fields: Vec<_> = line.split_ascii_whitespace().take(6).collect();
         let (start, end) = fields.first()?.split_once('-')?;
         let range = u64::from_str_radix(start, 16).ok()?..u64::from_str_radix(end, 16).ok()?;
+        if let Some(memfd) = MemfdId::of_mapping(line) {
+            return Some(Self { range, kind: AreaKind::Fast(memfd) });
+        }
         let kind = match fields[..] {
-            [_, _, _, _, inode, name] if name.starts_with("/memfd:scifs-") => {
-                AreaKind::Fast(inode.parse().ok()?)
-            }
             [_, "---p", _, _, _, name] if name.starts_with('/') => AreaKind::InaccessibleFile,
             _ => AreaKind::Other,
         };
@@ -76,7 +77,7 @@ impl Areas {
     }
 
     /// Returns the memfds that are mapped in a range.
-    pub(super) fn memfds(&self, range: &Range<u64>) -> Vec<u64> {
+    pub(super) fn memfds(&self, range: &Range<u64>) -> Vec<MemfdId> {
         let mut memfds = Vec::new();
         for area in self.within(range) {
             if let AreaKind::Fast(memfd) = area.kind
