@@ -58,6 +58,9 @@ pub const LINGER_MS: u64 = 1_000;
 /// Interval of `Event::Tick`.
 pub const TICK_MS: u64 = 10;
 
+/// The longest interval between the ticks of a fabric that carries only heartbeats.
+pub const IDLE_TICK_MS: u64 = 50;
+
 /// Maximum length of a `HOST:PORT` string.
 pub const ADDRESS_BYTES_MAX: usize = 255 + 1 + 5;
 
@@ -250,8 +253,13 @@ pub const SEGMENT_BYTES_MAX: u64 = (PAGE_BYTES as u64) << 32;
 ///
 /// The kernel forms a huge page, for MADV_COLLAPSE or in khugepaged, only where a mapping's addresses and
 /// offsets are equal modulo its size. With this displacement, that excludes all but one in 512 addresses, and
-/// among them those that a program would choose for huge pages.
+/// among them those that a program would choose for huge pages. The huge folios that the daemon allocates
+/// itself therefore start with the last page of an extent.
 pub const MEMFD_START: u64 = PAGE_BYTES as u64;
+
+/// The size of a huge folio, which the kernel allocates as one unit.
+pub const HUGE_FOLIO_BYTES: u64 = 2 << 20;
+pub const HUGE_FOLIO_PAGES: u64 = HUGE_FOLIO_BYTES / PAGE_BYTES as u64;
 
 /// Size of the windows in which segments are mapped, and the maximum mapped windows across all segments. The
 /// count is a quarter of the default vm.max_map_count (65,530).

@@ -1,7 +1,8 @@
-//! A sealed, sparse memfd that backs regions and can be shared with other processes.
+//! A sparse memfd that backs regions and can be shared with other processes.
 
 use std::cell::Cell;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use rustix::fs::{FallocateFlags, MemfdFlags, SealFlags, SeekFrom};
@@ -9,11 +10,25 @@ use rustix::io::Errno;
 use rustix::pipe::{PipeFlags, SpliceFlags, pipe_with, splice};
 
 use super::MemoryError;
-use crate::limits::PAGE_BYTES;
+use super::huge_tmpfs::{HugeTmpfs, NoHugeFolios, allocate_and_split};
+use crate::limits::{HUGE_FOLIO_BYTES, MEMFD_START, PAGE_BYTES, SEGMENT_BYTES_MAX};
 
 thread_local! {
     /// A cached pipe that pins pages while [`MemoryFile::take`] punches them.
     static PIPE: Cell<Option<(OwnedFd, OwnedFd)>> = const { Cell::new(None) };
+}
+
+/// The tmpfs for the files of segments, if a trial has shown that it works.
+static TMPFS: LazyLock<Result<HugeTmpfs, NoHugeFolios>> = LazyLock::new(|| {
+    let tmpfs = HugeTmpfs::mount().map_err(NoHugeFolios::Mount)?;
+    let file = MemoryFile::from_fd(tmpfs.create("probe", HUGE_FOLIO_BYTES).map_err(NoHugeFolios::Landlock)?);
+    // A split fails if the kernel happens to be looking at the folio.
+    if (0..3).any(|_| file.allocate_in_bulk(0)) { Ok(tmpfs) } else { Err(NoHugeFolios::NotAllocated) }
+});
+
+/// Returns whether segments can get their frames from huge folios. The first call finds out by trying.
+pub fn check_huge_folios() -> Result<(), NoHugeFolios> {
+    TMPFS.as_ref().map(drop).map_err(|error| *error)
 }
 
 /// A memfd. Its memory is freed when the last descriptor and mapping are gone.
@@ -23,6 +38,7 @@ pub(super) struct MemoryFile {
     /// The unused bytes at the start of the memfd. The offsets of all methods exclude them.
     start: u64,
     may_have_huge_pages: AtomicBool,
+    is_on_huge_tmpfs: bool,
 }
 
 impl MemoryFile {
@@ -38,8 +54,53 @@ impl MemoryFile {
         Ok(Self { start, ..Self::from_fd(file) })
     }
 
+    /// Creates the file of a segment, with support for huge folios if this process can have them.
+    pub(super) fn for_segment(name: &str) -> Result<Self, MemoryError> {
+        let bytes = SEGMENT_BYTES_MAX;
+        let Ok(tmpfs) = &*TMPFS else { return Self::new(name, MEMFD_START, bytes) };
+        let file = tmpfs
+            .create(name, MEMFD_START + bytes)
+            .map_err(|source| MemoryError::Create { bytes, source })?;
+        Ok(Self { start: MEMFD_START, is_on_huge_tmpfs: true, ..Self::from_fd(file) })
+    }
+
     pub(super) fn from_fd(fd: OwnedFd) -> Self {
-        Self { fd, start: 0, may_have_huge_pages: AtomicBool::new(false) }
+        Self { fd, start: 0, may_have_huge_pages: AtomicBool::new(false), is_on_huge_tmpfs: false }
+    }
+
+    pub(super) fn is_on_huge_tmpfs(&self) -> bool {
+        self.is_on_huge_tmpfs
+    }
+
+    /// Undoes a truncation of a segment's file. Returns whether the byte at `offset` is accessible now, which it
+    /// is not after a failure of memory or swap. This is async-signal-safe.
+    pub(super) fn restore_size(&self, offset: u64) -> bool {
+        // Our own descriptor does not permit ftruncate(2) either.
+        let allocate = |offset| {
+            rustix::fs::fallocate(&self.fd, FallocateFlags::empty(), self.position(offset), 1).is_ok()
+        };
+        allocate(SEGMENT_BYTES_MAX)
+            && allocate(offset)
+            && rustix::io::pread(&self.fd, &mut [0], self.position(offset)).is_ok()
+    }
+
+    /// Gives the unused range of one huge folio zeroed frames of 4 KiB, except for its first page. Returns false
+    /// if it has left a hole instead. Calls must not be concurrent.
+    pub(super) fn allocate_in_bulk(&self, offset: u64) -> bool {
+        let try_allocate = || {
+            // A stray frame would pass the test below.
+            self.punch(offset, HUGE_FOLIO_BYTES).ok()?;
+            allocate_and_split(self.fd.as_fd(), self.position(offset), || self.expect_huge_pages()).ok()?;
+            // The kernel does not report a failure. But the first page exists only if the folio was huge, and
+            // can be removed while a pipe holds it only if it is a folio of its own.
+            self.has_page(offset).then(|| self.take_through_pipe(offset, &mut [0; PAGE_BYTES]))?.ok()?;
+            Some(!self.has_page(offset))
+        };
+        let is_allocated = try_allocate() == Some(true);
+        if !is_allocated && self.punch(offset, HUGE_FOLIO_BYTES).is_err() {
+            self.expect_huge_pages();
+        }
+        is_allocated
     }
 
     /// Returns the offset for system calls on the descriptor.

@@ -43,7 +43,13 @@ pub fn send_gather(
     // SAFETY: every iovec points into `heads`, `tail` or a live slice, and the kernel only reads them.
     let sent =
         unsafe { libc::sendmsg(socket.as_raw_fd(), &message, libc::MSG_NOSIGNAL | libc::MSG_DONTWAIT) };
-    usize::try_from(sent).map_err(|_| io::Error::last_os_error())
+    let sent = usize::try_from(sent).map_err(|_| io::Error::last_os_error());
+    if sent.as_ref().is_err_and(|error| error.raw_os_error() == Some(libc::EFAULT)) {
+        // A client has truncated the file of a slice. Our own loads survive that; see `truncation`.
+        let body: Vec<u8> = slices.iter().flat_map(RegionSlice::to_vec).collect();
+        return send_gather(socket, heads, &[], &[&body, tail].concat());
+    }
+    sent
 }
 
 /// Receives into a slice with one blocking `recv`. Returns the number of bytes, or 0 at EOF.

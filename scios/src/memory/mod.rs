@@ -1,10 +1,11 @@
-//! Shared memory and its accounting. Apart from the verbs bindings, this is the only part of SciOS that uses
-//! `unsafe`; other modules access bytes through the bounds-checked [`RegionSlice`].
+//! Shared memory and its accounting. Other modules need no `unsafe` for it, because they access bytes through the
+//! bounds-checked [`RegionSlice`].
 //!
 //! [`Memory`] divides the `memory=SIZE` budget into page-sized frames, and each resident page of a
 //! [`SegmentMemory`] is charged one frame. A frame lives in one of two places:
 //!
-//! - the segment's sparse memfd, which client processes can map and the daemon maps in windows;
+//! - the segment's sparse memfd, which client processes can map and the daemon maps in windows. If
+//!   possible, it is really a file on a private tmpfs, where ranges that are used whole come from huge folios;
 //! - the frame pool, private memory that is reused across segments and is cheaper to fill.
 //!
 //! Heap memory that grows with the number of files or pages is charged through a [`MetadataCharge`].
@@ -15,6 +16,7 @@ mod budget;
 mod diff;
 mod file;
 mod gather;
+mod huge_tmpfs;
 mod machine;
 mod pool;
 mod region;
@@ -23,17 +25,20 @@ mod segment;
 mod spill;
 #[cfg(test)]
 mod tests;
+mod truncation;
 mod windows;
 
 use std::sync::{Arc, OnceLock};
 
 pub use budget::{Evictor, MemoryStatus, MetadataCharge};
 pub use diff::{Diff, LINE_BYTES};
+pub use file::check_huge_folios;
 pub use gather::{coalesce, recv_into, send_gather, write_gather};
+pub use huge_tmpfs::NoHugeFolios;
 pub use machine::MachineMemory;
 pub use pool::ReuseGuard;
 pub use region::{MemoryError, Region, RegionSlice};
-pub use segment::SegmentMemory;
+pub use segment::{SegmentMemory, next_huge_folio};
 pub use spill::{SpillBlock, SpillBuffer, SpillFile, SpillStatus};
 
 use crate::limits::{PAGE_BYTES, WINDOW_BYTES, WINDOWS_MAX};

@@ -13,6 +13,7 @@ use thiserror::Error;
 
 use super::file::MemoryFile;
 use super::pool::Loan;
+use super::truncation::TruncationGuard;
 
 #[derive(Debug, Error)]
 pub enum MemoryError {
@@ -49,6 +50,8 @@ pub enum MemoryError {
 
 /// A sparse read-write mapping. It stays mapped as long as any slice of it exists.
 pub struct Region {
+    /// Declared first, so that it is dropped before the mapping.
+    _guard: Option<TruncationGuard>,
     mapping: MmapRaw,
     /// `None` for private anonymous memory.
     file: Option<Arc<MemoryFile>>,
@@ -96,7 +99,10 @@ impl Region {
         let size = usize::try_from(bytes).ok().filter(|size| *size > 0);
         let size = size.ok_or_else(|| failed(Errno::INVAL.into()))?;
         let mapping = map(MmapOptions::new().len(size).no_reserve_swap()).map_err(failed)?;
-        Ok(Arc::new(Self { mapping, file, file_offset }))
+        let start = mapping.as_ptr().addr();
+        let unsealed = file.as_ref().filter(|file| file.is_on_huge_tmpfs());
+        let _guard = unsealed.map(|file| TruncationGuard::new(start..start + size, file, file_offset));
+        Ok(Arc::new(Self { _guard, mapping, file, file_offset }))
     }
 
     pub fn bytes(&self) -> u64 {

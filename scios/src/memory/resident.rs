@@ -12,12 +12,13 @@ use bitvec::prelude::{BitArray, Lsb0};
 const CHUNK_PAGES: u64 = 512;
 type Bits = BitArray<[u64; (CHUNK_PAGES / 64) as usize], Lsb0>;
 
+#[derive(Debug, Default)]
 struct Chunk {
     bits: Bits,
     count: usize,
 }
 
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub(super) struct ResidentSet {
     chunks: BTreeMap<u64, Box<Chunk>>,
     count: u64,
@@ -51,8 +52,7 @@ impl ResidentSet {
     /// Adds a page. Returns false if it was already present.
     pub(super) fn insert(&mut self, page: u64) -> bool {
         let (chunk, bit) = bit_position(page);
-        let chunk =
-            self.chunks.entry(chunk).or_insert_with(|| Box::new(Chunk { bits: Bits::ZERO, count: 0 }));
+        let chunk = self.chunks.entry(chunk).or_default();
         if chunk.bits.replace(bit, true) {
             return false;
         }
@@ -61,7 +61,22 @@ impl ResidentSet {
         true
     }
 
-    /// Removes a run of resident pages.
+    pub(super) fn insert_run(&mut self, run: Range<u64>) {
+        let mut at = run.start;
+        while at < run.end {
+            let (number, bit) = bit_position(at);
+            let end = run.end.min((number + 1) * CHUNK_PAGES);
+            let chunk = self.chunks.entry(number).or_default();
+            let bits = &mut chunk.bits[bit..bit + (end - at) as usize];
+            let added = bits.count_zeros();
+            bits.fill(true);
+            chunk.count += added;
+            self.count += added as u64;
+            at = end;
+        }
+    }
+
+    /// Removes the pages in a range.
     pub(super) fn remove(&mut self, run: Range<u64>) {
         let mut at = run.start;
         while at < run.end {
@@ -161,6 +176,10 @@ mod tests {
                             set.remove(run);
                         }
                         model.retain(|p| !(page..end).contains(p));
+                    }
+                    1 => {
+                        set.insert_run(page..page + 3);
+                        model.extend(page..page + 3);
                     }
                     _ => assert_eq!(set.insert(page), model.insert(page), "seed {seed}"),
                 }

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::{ControlFlow, Range};
 use std::os::fd::{AsFd, BorrowedFd};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::budget::{Budget, Priority, retry_with_eviction};
 use super::file::MemoryFile;
@@ -16,10 +16,16 @@ use super::resident::ResidentSet;
 use super::windows::{Clock, Windows};
 use super::{Memory, MemoryError, RegionSlice};
 use crate::limits::{
-    CLOSE_STEP_PAGES_MAX, MEMFD_START, PAGE_BYTES, RELEASE_RUN_PAGES_MAX, SEGMENT_BYTES_MAX,
+    CLOSE_STEP_PAGES_MAX, HUGE_FOLIO_PAGES, MEMFD_START, PAGE_BYTES, RELEASE_RUN_PAGES_MAX, SEGMENT_BYTES_MAX,
 };
 
 const SEGMENT_PAGES: u64 = SEGMENT_BYTES_MAX / PAGE_BYTES as u64;
+
+/// Returns the first page from `page` on with which a huge folio can start.
+pub fn next_huge_folio(page: u64) -> u64 {
+    let displacement = MEMFD_START / PAGE_BYTES as u64;
+    (page + displacement).next_multiple_of(HUGE_FOLIO_PAGES) - displacement
+}
 
 /// The IDs of the segments whose memfd is open.
 pub(super) type OpenMemfds = Mutex<BTreeSet<u64>>;
@@ -41,6 +47,13 @@ pub struct SegmentMemory {
     window_bytes: u64,
     mapped: OnceLock<Mapped>,
     resident: Mutex<ResidentSet>,
+    /// Held while a huge folio is being allocated, and taken before `resident`.
+    allocating: Mutex<()>,
+    /// The first page of that folio, or `SEGMENT_PAGES`. Changed under the `resident` lock.
+    allocating_at: AtomicU64,
+    /// The pages of new huge folios that still hold the kernel's zeros. A page leaves this set as soon as
+    /// anything populates, accesses, exposes or releases it.
+    untouched: Mutex<ResidentSet>,
     /// Modified under the `resident` lock, or with exclusive access to the page.
     pooled: PooledPages,
     /// Clients map the memfd, so new frames no longer come from the pool.
@@ -64,6 +77,9 @@ impl SegmentMemory {
             window_bytes,
             mapped: OnceLock::new(),
             resident: Mutex::default(),
+            allocating: Mutex::default(),
+            allocating_at: AtomicU64::new(SEGMENT_PAGES),
+            untouched: Mutex::default(),
             pooled: PooledPages::new(memory.pool.clone()),
             exposed: AtomicBool::new(false),
             loans: Arc::default(),
@@ -74,7 +90,7 @@ impl SegmentMemory {
         if let Some(mapped) = self.mapped.get() {
             return Ok(mapped);
         }
-        let file = Arc::new(MemoryFile::new(&format!("scifs-{}", self.id), MEMFD_START, SEGMENT_BYTES_MAX)?);
+        let file = Arc::new(MemoryFile::for_segment(&format!("scifs-{}", self.id))?);
         let windows = Windows::new(Arc::clone(&file), self.window_bytes, &self.clock);
         self.memfds.lock().insert(self.id);
         Ok(self.mapped.get_or_init(|| Mapped { file, windows }))
@@ -122,6 +138,7 @@ impl SegmentMemory {
         if Arc::strong_count(file) > 2 {
             return Ok(ControlFlow::Break(false));
         }
+        *self.untouched.get_mut() = ResidentSet::default();
         let resident = self.resident.get_mut();
         if resident.count() == self.pooled.count() {
             self.mapped.take();
@@ -204,7 +221,9 @@ impl SegmentMemory {
     fn run_in_file(&self, first: u64, pages: usize) -> Result<RegionSlice, MemoryError> {
         check(first)?;
         let (window, offset) = self.mapped()?.windows.at(first * PAGE_BYTES as u64)?;
-        window.into_slice(offset, pages.saturating_mul(PAGE_BYTES))
+        let slice = window.into_slice(offset, pages.saturating_mul(PAGE_BYTES))?;
+        self.touch(first..first + pages as u64);
+        Ok(slice)
     }
 
     /// Charges a frame for the page, evicting if necessary. Returns false if it was already resident. The
@@ -231,10 +250,54 @@ impl SegmentMemory {
         pages.end <= SEGMENT_PAGES && self.charge_run(pages, Priority::Normal)
     }
 
+    /// Populates the pages of the [huge folio](next_huge_folio) that starts with `first`, without evicting.
+    /// Returns false, and does nothing, unless clients map the segment, none of those pages is resident, and the
+    /// kernel has such a folio.
+    pub fn try_populate_huge_folio(&self, first: u64) -> bool {
+        debug_assert_eq!(next_huge_folio(first), first);
+        let pages = first..first + HUGE_FOLIO_PAGES;
+        let Some(Mapped { file, .. }) = self.mapped.get() else { return false };
+        if !file.is_on_huge_tmpfs() || !self.exposed.load(Ordering::Acquire) || pages.end > SEGMENT_PAGES {
+            return false;
+        }
+        let _allocating = self.allocating.lock();
+        let mut resident = self.resident.lock();
+        if resident.count_in(pages.clone()) > 0
+            || !self.budget.try_reserve(HUGE_FOLIO_PAGES, Priority::Normal)
+        {
+            return false;
+        }
+        // The kernel may have to compact memory, for which the segment's other pages must not wait.
+        self.allocating_at.store(first, Ordering::Relaxed);
+        let is_allocated =
+            MutexGuard::unlocked(&mut resident, || file.allocate_in_bulk(first * PAGE_BYTES as u64));
+        self.allocating_at.store(SEGMENT_PAGES, Ordering::Relaxed);
+        if is_allocated {
+            self.untouched.lock().insert_run(first + 1..pages.end);
+            resident.insert_run(pages);
+        } else {
+            self.budget.credit(HUGE_FOLIO_PAGES);
+        }
+        is_allocated
+    }
+
+    /// Returns whether some pages are known to be resident and to hold zeros. They are not known afterwards.
+    pub fn take_zeroed(&self, pages: Range<u64>) -> bool {
+        let mut untouched = self.untouched.lock();
+        let is_zeroed = !pages.is_empty() && untouched.count_in(pages.clone()) == pages.end - pages.start;
+        untouched.remove(pages);
+        is_zeroed
+    }
+
+    fn touch(&self, pages: Range<u64>) {
+        self.untouched.lock().remove(pages);
+    }
+
     /// Moves pages from the pool into the memfd so that clients can map them. Requires exclusive access to
     /// them.
     pub fn expose(&self, pages: Range<u64>) -> Result<(), MemoryError> {
         self.exposed.store(true, Ordering::Release);
+        self.touch(pages.clone());
         self.move_to_memfd(pages)
     }
 
@@ -242,6 +305,7 @@ impl SegmentMemory {
     /// memfd.
     pub fn expose_empty(&self, pages: Range<u64>) {
         self.exposed.store(true, Ordering::Release);
+        self.touch(pages.clone());
         self.pooled.remove(pages);
     }
 
@@ -272,6 +336,16 @@ impl SegmentMemory {
     pub fn fill(&self, first: u64, bytes: &[u8]) -> Result<(), MemoryError> {
         let pages = (bytes.len() / PAGE_BYTES) as u64;
         check(first.saturating_add(pages.saturating_sub(1)))?;
+        // For frames that exist already, a copy through the window takes half as long as pwrite.
+        if self.take_zeroed(first..first + pages)
+            && let Ok(frames) = self.run_in_file(first, pages as usize)
+        {
+            // A load maps the neighbouring frames too, whereas a store would fault on each.
+            for offset in (0..bytes.len()).step_by(PAGE_BYTES) {
+                frames.part(offset, 1)?.read_to(std::hint::black_box(&mut [0]))?;
+            }
+            return frames.write_from(bytes);
+        }
         self.charge_run(first..first + pages, Priority::Mandatory);
         if self.pooled.is_empty() {
             return self.mapped()?.file.write(first * PAGE_BYTES as u64, bytes);
@@ -288,11 +362,25 @@ impl SegmentMemory {
         Ok(())
     }
 
+    /// Locks the resident set once no huge folio is being allocated for any of the pages.
+    fn lock_for_charge(&self, pages: &Range<u64>) -> MutexGuard<'_, ResidentSet> {
+        loop {
+            let resident = self.resident.lock();
+            let first = self.allocating_at.load(Ordering::Relaxed);
+            if pages.end <= first || first + HUGE_FOLIO_PAGES <= pages.start {
+                return resident;
+            }
+            drop(resident);
+            drop(self.allocating.lock());
+        }
+    }
+
     /// Returns whether the page was newly charged, or `None` if no frame is available.
     fn charge(&self, page: u64, priority: Priority) -> Option<bool> {
         // Charge under the lock, so that concurrent callers charge a page only once.
-        let mut resident = self.resident.lock();
+        let mut resident = self.lock_for_charge(&(page..page + 1));
         if resident.contains(page) {
+            self.touch(page..page + 1);
             return Some(false);
         }
         let charged = self.budget.try_reserve(1, priority);
@@ -303,7 +391,11 @@ impl SegmentMemory {
     }
 
     fn charge_run(&self, pages: Range<u64>, priority: Priority) -> bool {
-        let mut resident = self.resident.lock();
+        let mut resident = self.lock_for_charge(&pages);
+        self.touch(pages.clone());
+        if resident.count_in(pages.clone()) == pages.end.saturating_sub(pages.start) {
+            return true;
+        }
         let missing: Vec<u64> = pages.filter(|page| !resident.contains(*page)).collect();
         let charged = missing.is_empty() || self.budget.try_reserve(missing.len() as u64, priority);
         if charged {
@@ -388,6 +480,7 @@ impl SegmentMemory {
             let Some(run) = resident.next_run(at..pages.end) else { break };
             let run = run.start..run.end.min(run.start + RELEASE_RUN_PAGES_MAX);
             let count = run.end - run.start;
+            self.touch(run.clone());
             if self.pooled.remove(run.clone()) < count
                 && let Some(Mapped { file, .. }) = self.mapped.get()
             {

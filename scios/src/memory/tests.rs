@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use parking_lot::Mutex;
 
 use super::*;
-use crate::limits::{CLOSE_STEP_PAGES_MAX, MEMFD_START};
+use crate::limits::{CLOSE_STEP_PAGES_MAX, HUGE_FOLIO_PAGES, MEMFD_START};
 use crate::metrics::Value;
 use crate::testing::Random;
 
@@ -576,4 +576,48 @@ fn accounting_stays_consistent_under_contention() {
     let status = memory.status();
     assert_eq!(status.segments_bytes, resident * PAGE);
     assert!(populated.load(Ordering::Relaxed) > 1_000 && status.evictions_total > 10, "{status:?}");
+}
+
+/// Returns the first page of the folio.
+fn populate_huge_folio(segment: &SegmentMemory) -> u64 {
+    check_huge_folios().unwrap();
+    segment.open_memfd().unwrap();
+    let first = next_huge_folio(0);
+    assert!((0..10).any(|_| segment.try_populate_huge_folio(first)));
+    first
+}
+
+#[test]
+fn every_page_of_a_huge_folio_can_be_taken_and_freed_on_its_own() {
+    let memory = Memory::new(16 << 20).unwrap();
+    let segment = exposed(&memory);
+    let first = populate_huge_folio(&segment);
+    assert!(!segment.try_populate_huge_folio(first));
+    assert_eq!(kernel_pages(segment.open_memfd().unwrap()), HUGE_FOLIO_PAGES - 1);
+    for left in (0..HUGE_FOLIO_PAGES).rev() {
+        let page = first + (left + 1) * 197 % HUGE_FOLIO_PAGES;
+        segment.fill(page, &[7; PAGE_BYTES]).unwrap();
+        let mut bytes = [0; PAGE_BYTES];
+        segment.extract(page, &mut bytes).unwrap();
+        assert_eq!(bytes, [7; PAGE_BYTES]);
+        segment.uncharge(page);
+        assert_eq!(kernel_pages(segment.open_memfd().unwrap()), left);
+        assert_eq!(memory.status().segments_bytes, left * PAGE);
+    }
+}
+
+#[test]
+fn a_page_of_a_huge_folio_counts_as_zeroed_only_until_it_could_have_changed() {
+    let memory = Memory::new(16 << 20).unwrap();
+    let segment = exposed(&memory);
+    let first = populate_huge_folio(&segment) + 1;
+    assert!(segment.take_zeroed(first..first + 1));
+    segment.fill(first + 1, &[1; PAGE_BYTES]).unwrap();
+    segment.page(first + 2).unwrap();
+    segment.populate(first + 3).unwrap();
+    segment.expose(first + 4..first + 5).unwrap();
+    segment.release(first + 5..first + 6).unwrap();
+    for page in first..first + 7 {
+        assert_eq!(segment.take_zeroed(page..page + 1), page == first + 6, "{page}");
+    }
 }

@@ -55,7 +55,7 @@ fn clients_cannot_truncate_the_memfd() {
     let mut good = attached_process(&cluster);
     let mut bad = attached_process(&cluster);
     good.run("store file 0 3");
-    assert_eq!(bad.try_run("shrink file"), Reply::Errno(1));
+    assert_eq!(bad.try_run("shrink file"), Reply::Errno(13));
     assert_eq!(good.try_run("load file 0"), value(3));
 }
 
