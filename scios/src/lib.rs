@@ -7,6 +7,7 @@
 //! - [`auth`]: peer authentication and encryption.
 //! - [`memory`]: shareable memory regions and the node's frame budget.
 //! - [`timer`]: deadlines and background tasks.
+//! - [`priority`]: real-time scheduling for the threads that move pages.
 //! - [`metrics`], [`logging`]: observability.
 //! - [`limits`]: the named bounds of this crate.
 
@@ -18,6 +19,7 @@ pub mod logging;
 pub mod memory;
 pub mod metrics;
 pub mod node;
+pub mod priority;
 pub mod rpc;
 #[cfg(test)]
 mod testing;

@@ -93,6 +93,8 @@ Node options (-o):
   config=FILE           TOML file that uses these option names as keys
   spin_us=N             time to busy-poll for messages before sleeping (default: 200, or 0
                         on a single CPU)
+  realtime=on|off       give the threads that move pages real-time priority where that is
+                        permitted; CPU quotas do not limit them (default: on)
   failure_timeout_ms=N  time until an unresponsive member is declared dead; must be the same
                         on all nodes (default: 10000)
   voters=3|5            maximum number of voting members (default: 3)

@@ -147,12 +147,18 @@ fn handle_signals(mut signals: Signals, is_ready: &AtomicBool, stop: &Sender<Sto
     }
 }
 
+/// Prepares this process for running a node, and returns the node's configuration.
 pub(crate) fn node_config(options: &Options) -> Result<NodeConfig, CliError> {
     let secret = match &options.secret {
         Some(path) => Secret::load(path)?,
         None => super::secret::load_default()?,
     };
     warn_if_host_resolves_to_loopback(&options.join);
+    if options.is_realtime
+        && let Err(reason) = scios::priority::enable()
+    {
+        tracing::info!("page faults will be slow while every core is busy: {reason}");
+    }
     Ok(NodeConfig {
         name: options.name.clone().unwrap_or_else(default_name),
         listen: options.listen.as_ref().map(ToString::to_string),

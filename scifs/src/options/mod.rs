@@ -67,6 +67,8 @@ pub struct Options {
     pub replicate_interval: Duration,
     pub state: Option<StateConfig>,
     pub spin_us: u64,
+    /// Whether the threads that move pages get real-time priority, where that is permitted.
+    pub is_realtime: bool,
     pub failure_timeout_ms: u64,
     pub voters: usize,
     /// The address of the Prometheus endpoint, which is disabled by default.
@@ -190,6 +192,7 @@ impl OptionsBuilder {
             replicate_interval: REPLICATE_INTERVAL_DEFAULT,
             state: None,
             spin_us: spin_us_default(),
+            is_realtime: true,
             failure_timeout_ms: 10_000,
             voters: 3,
             metrics: None,

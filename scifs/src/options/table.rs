@@ -160,6 +160,10 @@ const OPTIONS: &[OptionSpec] = &[
         builder.options.spin_us = number("spin_us", text, 0, SPIN_US_MAX, "spin_us=200")?;
         Ok(())
     }),
+    value("realtime", "realtime=off", |builder, text| {
+        builder.options.is_realtime = choice("realtime", text, &[("on", true), ("off", false)])?;
+        Ok(())
+    }),
     value("failure_timeout_ms", "failure_timeout_ms=2000", |builder, text| {
         let min = FAILURE_TIMEOUT_MS_MIN;
         let max = FAILURE_TIMEOUT_MS_MAX;

@@ -237,6 +237,7 @@ fn invalid_options_give_a_one_line_error_and_exit_code_1() {
         ("state=dir,checkpoint_s=1m", "from 0 to 2592000"),
         ("voters=4", "is not one of 3, 5"),
         ("lanes=0", "from 1 to 32"),
+        ("realtime=yes", "on, off"),
         ("encrypt=no", "on, off"),
         ("encrypt=on,fabric=verbs", "needs fabric=tcp"),
         ("rdma_device=mlx5_0", "add fabric=verbs"),

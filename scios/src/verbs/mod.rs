@@ -28,6 +28,7 @@
 //! of the way of the *main* connection. Each lane is a fabric with the same ID, address and guarantees. Its
 //! connections open and break independently, and messages on different lanes are not ordered.
 
+mod backoff;
 pub mod liveness;
 mod poll_hook;
 pub mod rdma;

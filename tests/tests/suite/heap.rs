@@ -31,7 +31,8 @@ impl Fixture {
         let seed =
             std::env::var("SCIFS_SEED").map_or(std::process::id().into(), |seed| seed.parse().unwrap());
         println!("SCIFS_SEED={seed}");
-        let cluster = Cluster::with_options(NODES, "memory=256M");
+        // These daemons keep all CPUs busy, and with priority would starve the tests that run beside them.
+        let cluster = Cluster::with_options(NODES, "memory=256M,realtime=off");
         std::fs::write(cluster.path(0, "board"), [0; 8192]).unwrap();
         let mut fixture = Self { workers: Vec::new(), cluster, random: Random::new(seed) };
         fixture.workers = (0..NODES).map(|node| fixture.spawn(node)).collect();

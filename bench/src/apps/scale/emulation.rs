@@ -16,7 +16,7 @@ use crate::error::BenchError;
 use crate::testbed::{self, Testbed};
 
 /// Covers the copies of an operand of `matmul` on 16 nodes.
-const WARM_BYTES: usize = 256 << 20;
+const WARM_BYTES: usize = 768 << 20;
 
 pub(super) struct Emulation<'a> {
     options: &'a Options,
@@ -35,7 +35,11 @@ impl<'a> Emulation<'a> {
     ) -> Result<Self, BenchError> {
         let quotas = quotas_for(options.measure, nodes)?;
         // A polling daemon would use CPU time while it has nothing to do.
-        let own = "memory=1G,spin_us=0".to_owned();
+        let mut own = "memory=1G,spin_us=0".to_owned();
+        if quotas.is_some() {
+            // A quota does not limit real-time threads.
+            own += ",realtime=off";
+        }
         let cluster = testbed.cluster(nodes, &[&[own][..], &options.mount_options].concat().join(","))?;
         create_directories(cluster.mountpoint(0), &options.consistency)?;
         if let Some(quotas) = &quotas {

@@ -82,6 +82,7 @@ impl Dispatcher {
             let on_expiry = move |timer| {
                 let Some(this) = this.upgrade() else { return };
                 cache_revoker::mark_timer_thread();
+                scios::priority::raise();
                 match timer {
                     Timer::Hold { shard, page } => this.with_shard(shard, |shard| shard.on_timer(page)),
                     Timer::Postponed { id } => this.postponed.run(id),
@@ -226,7 +227,10 @@ impl Dispatcher {
             let file = file_hint.take_if(|file| file.inode() == inode_of(run.first));
             if !self.cache.try_revoke_inline(run, file, deferred) {
                 let this = Arc::clone(self);
-                self.revoke_thread.execute(move || this.run(|deferred| this.cache.revoke(run, deferred)));
+                self.revoke_thread.execute(move || {
+                    scios::priority::raise();
+                    this.run(|deferred| this.cache.revoke(run, deferred));
+                });
             }
         }
     }

@@ -118,6 +118,7 @@ impl Events {
 
 /// Runs the event loop until the [`Vm`] is dropped.
 pub(super) fn run(vm: &Weak<Vm>, events: &Events, alarm: Alarm) {
+    scios::priority::raise();
     if let Err(error) = serve(vm, events, alarm) {
         tracing::error!(%error, "event loop failed; fast-path faults are no longer served");
     }

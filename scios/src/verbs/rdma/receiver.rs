@@ -20,8 +20,9 @@ use super::link::{Link, Peer, parse_work_id};
 use super::shared::{Polled, Shared};
 use crate::limits::{LANE_TICK_MS, MESSAGE_BYTES_MAX, RDMA_EVENTS_MS, TICK_MS};
 use crate::timer::Alarm;
+use crate::verbs::backoff::SpinBackoff;
 use crate::verbs::{DownReason, Event, Handler};
-use crate::{Lane, Nanos};
+use crate::{Lane, Nanos, priority};
 
 /// `IBV_WC_LOC_LEN_ERR`: a message did not fit in the receive buffer.
 const STATUS_LENGTH: u32 = 1;
@@ -39,6 +40,7 @@ pub(super) struct Receiver {
     next_tick: Nanos,
     next_events: Nanos,
     alarm: Alarm,
+    backoff: SpinBackoff,
     single_cpu: bool,
     /// Other threads count as actively sending until this time, one tick after the last observed send. It
     /// must persist across sleeps: after a wakeup in the middle of a `send`, the sender would otherwise
@@ -57,6 +59,7 @@ impl Receiver {
             batch: VecDeque::new(),
             next_tick: Nanos::monotonic(),
             next_events: Nanos::ZERO,
+            backoff: SpinBackoff::default(),
             single_cpu: std::thread::available_parallelism().is_ok_and(|count| count.get() == 1),
             senders_active_until: Nanos(0),
         })
@@ -77,9 +80,13 @@ impl Receiver {
                 self.senders_active_until = now + Duration::from_millis(TICK_MS);
             }
             let done = if worked {
+                self.backoff.on_work();
                 last_work = now;
                 Ok(())
-            } else if now.since(last_work) < spin && !self.would_starve_sender(now) {
+            } else if now.since(last_work) < spin
+                && !self.would_starve_sender(now)
+                && !self.backoff.is_paused()
+            {
                 if self.shared.hook.poll() {
                     last_work = now;
                     self.shared.sending.store(false, Ordering::Relaxed);
@@ -87,6 +94,7 @@ impl Receiver {
                 self.spin()
             } else {
                 self.shared.hook.release();
+                priority::raise();
                 self.sleep(now)
             };
             if let Err(error) = done {
@@ -104,14 +112,16 @@ impl Receiver {
         self.single_cpu && now < self.senders_active_until
     }
 
-    /// Polls in a tight loop until there is work, or yields after `POLLS_PER_YIELD` attempts.
-    fn spin(&self) -> Result<(), VerbsError> {
+    /// Yields, and then polls in a tight loop until there is work, at most `POLLS_PER_YIELD` times.
+    fn spin(&mut self) -> Result<(), VerbsError> {
+        if !self.backoff.yield_cpu() {
+            return Ok(());
+        }
         for _ in 0..POLLS_PER_YIELD {
             if self.shared.poll_completions()? > 0 || self.shared.inbox.has_input() {
                 return Ok(());
             }
         }
-        std::thread::yield_now();
         Ok(())
     }
 

@@ -7,7 +7,6 @@
 //! bulk data.
 
 mod accept;
-mod backoff;
 mod coalesce;
 mod connections;
 mod establish;
@@ -25,7 +24,6 @@ use std::time::Duration;
 
 use rustix::io::Errno;
 
-use self::backoff::SpinBackoff;
 use self::coalesce::Coalescer;
 use self::connections::{Connection, Connections, Phase, ReadMode, Up};
 use self::log_limiter::LogLimiter;
@@ -33,8 +31,9 @@ pub(super) use self::reader::is_fabric_thread;
 use super::poll::{self, LISTENER, Poller, Ready, TIMER};
 use super::shared::{Command, Handlers, Route, Shared, Target};
 use super::stream::CloseCause;
+use crate::verbs::backoff::SpinBackoff;
 use crate::verbs::{ConnectError, DownReason, Event, Handler};
-use crate::{Lane, Nanos};
+use crate::{Lane, Nanos, priority};
 
 /// Empty polls of the hot connection before epoll is checked, once it has had a streak. Until then, the next
 /// message is as likely to arrive on another connection, such as another lane to the same peer.
@@ -153,6 +152,7 @@ impl Receiver {
                 Spin::Block => {
                     self.restore_epoll();
                     self.shared.hook.release();
+                    priority::raise();
                     self.shared.poller.wait(&mut ready);
                 }
             }
@@ -172,6 +172,7 @@ impl Receiver {
         if let Some(hot) = self.hot {
             let should_delay = self.should_delay(hot);
             if should_delay {
+                priority::lower();
                 // Delay without touching the socket, to avoid contending with incoming data.
                 let until = Nanos::monotonic() + coalesce::DELAY;
                 while Nanos::monotonic() < until {

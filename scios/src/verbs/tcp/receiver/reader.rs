@@ -24,10 +24,10 @@ use rustix::net::sockopt::{Timeout, set_socket_timeout};
 use super::Receiver;
 use super::coalesce::{self, Coalescer};
 use super::connections::{Connection, Phase, ReadMode, Up};
-use crate::Lane;
 use crate::limits::{BULK_THREADS_MAX, RECEIVER_THREADS_MAX};
 use crate::verbs::tcp::shared::{Command, Shared};
 use crate::verbs::tcp::stream::{CloseCause, Stream};
+use crate::{Lane, priority};
 
 /// Release the poll hook after this many receives without a hook event. Watching it costs a `poll` per
 /// message.
@@ -180,7 +180,14 @@ fn run(stream: &mut Stream, shared: &Shared, tenure: Tenure) {
         if coalescer.should_delay() && !stream.link.expects_reply() {
             std::thread::sleep(coalesce::DELAY);
         }
-        let received = if stream.link.bulk.is_busy() {
+        // Bulk data keeps a core busy, and does not wait for wakeups.
+        let is_busy = stream.link.bulk.is_busy();
+        if is_busy {
+            priority::lower();
+        } else {
+            priority::raise();
+        }
+        let received = if is_busy {
             // This thread has enough to do, so the hook's own thread serves it in parallel.
             shared.hook.release();
             stream.receive()

@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use crate::Nanos;
+use crate::{Nanos, priority};
 
 /// A yield longer than this indicates a CPU-bound thread rather than one that reacts to a message.
 const LONG_YIELD: Duration = Duration::from_micros(250);
@@ -44,6 +44,8 @@ impl SpinBackoff {
     pub(super) fn yield_cpu(&mut self) -> bool {
         self.update_contention();
         let yielded = Nanos::monotonic();
+        // If this loses the CPU, it counts as a long yield.
+        priority::lower();
         std::thread::yield_now();
         self.record_yield(yielded, Nanos::monotonic())
     }
@@ -72,6 +74,9 @@ impl SpinBackoff {
                 .clamp(PAUSE_MIN, PAUSE_MAX);
             self.until = resumed + self.pause;
             self.paused = true;
+            if self.pause == PAUSE_MAX {
+                priority::on_starved();
+            }
         }
         !self.paused
     }
