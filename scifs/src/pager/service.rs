@@ -84,7 +84,7 @@ impl Listener for PagerService {
         let shards = self.dispatcher.shards();
         self.dispatcher.run(|deferred| shards.process_queued_acks(deferred));
         self.lifecycle.tick(now);
-        if self.watchdog.tick(shards) {
+        if self.watchdog.tick(shards, now) {
             self.membership.rejoin(
                 "the pager is blocked on a process's page tables; kill the hung process (state D in ps)",
             );

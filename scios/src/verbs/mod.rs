@@ -136,7 +136,7 @@ pub enum Event<'a> {
     Message { peer: NodeId, bytes: &'a [u8] },
     /// The send queue has space again after `SendError::Full`.
     Writable { peer: NodeId },
-    /// Periodic timer, delivered about every `TICK_MS`.
+    /// Periodic timer, delivered about every `TICK_MS`. An idle fabric may slow down to `IDLE_TICK_MS`.
     Tick { now: Nanos },
 }
 

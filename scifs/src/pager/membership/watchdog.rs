@@ -7,7 +7,8 @@
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use scios::limits::TICK_MS;
+use scios::Nanos;
+use scios::limits::IDLE_TICK_MS;
 
 use crate::pager::limits::{SHARDS, STALL_TIMEOUT_DIVISOR};
 use crate::pager::shard::Shards;
@@ -15,29 +16,38 @@ use crate::pager::shard::Shards;
 pub(crate) struct StallWatchdog {
     /// The index of the shard being sampled.
     shard: AtomicUsize,
-    /// Consecutive ticks that found it locked. Counting ticks excludes time in which the daemon was
-    /// suspended.
-    ticks: AtomicU64,
-    ticks_max: u64,
+    last_tick: AtomicU64,
+    /// For how many nanoseconds the ticks have found it locked.
+    locked_ns: AtomicU64,
+    locked_ns_max: u64,
 }
 
 impl StallWatchdog {
     pub(crate) fn new(isolation_timeout: Duration) -> Self {
-        let ticks_max = (isolation_timeout / STALL_TIMEOUT_DIVISOR).as_millis() as u64 / TICK_MS;
-        Self { shard: AtomicUsize::new(0), ticks: AtomicU64::new(0), ticks_max }
+        let locked_ns_max = (isolation_timeout / STALL_TIMEOUT_DIVISOR).as_nanos() as u64;
+        Self {
+            shard: AtomicUsize::new(0),
+            last_tick: AtomicU64::new(0),
+            locked_ns: AtomicU64::new(0),
+            locked_ns_max,
+        }
     }
 
     /// Samples one shard and returns true once per stall. It only moves to the next shard after finding this
     /// one unlocked or newly entered, so that load alone never counts as a stall.
-    pub(crate) fn tick(&self, shards: &Shards) -> bool {
+    pub(crate) fn tick(&self, shards: &Shards, now: Nanos) -> bool {
+        // The limit excludes time in which the daemon was suspended.
+        let elapsed = now.since(Nanos(self.last_tick.swap(now.0, Ordering::Relaxed)));
+        let elapsed_ns = elapsed.min(Duration::from_millis(IDLE_TICK_MS)).as_nanos() as u64;
         let index = self.shard.load(Ordering::Relaxed);
         if !shards.take_entered(index) && shards.is_locked(index) {
-            return self.ticks.fetch_add(1, Ordering::Relaxed) == self.ticks_max;
+            let before = self.locked_ns.fetch_add(elapsed_ns, Ordering::Relaxed);
+            return (before..before + elapsed_ns).contains(&self.locked_ns_max);
         }
         let next = (index + 1) % SHARDS;
         shards.take_entered(next);
         self.shard.store(next, Ordering::Relaxed);
-        self.ticks.store(0, Ordering::Relaxed);
+        self.locked_ns.store(0, Ordering::Relaxed);
         false
     }
 }

@@ -102,8 +102,11 @@ fn a_shard_that_is_busy_at_every_tick_is_not_stalled() {
     let cluster = Cluster::new(&ClusterOptions { nodes: 1, ..ClusterOptions::default() });
     let shards = cluster.nodes[0].shards();
     let watchdog = crate::pager::membership::StallWatchdog::new(std::time::Duration::from_secs(1));
-    for _ in 0..100 {
-        assert!(!shards.with(0, &mut Default::default(), |_| watchdog.tick(shards)));
+    for tick in 0..100 {
+        assert!(
+            !shards
+                .with(0, &mut Default::default(), |_| watchdog.tick(shards, scios::Nanos(tick * 10_000_000)))
+        );
     }
 }
 

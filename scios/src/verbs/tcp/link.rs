@@ -441,6 +441,12 @@ impl Link {
         take_flag(&self.sent_since_receive)
     }
 
+    /// Counts a message that has been received.
+    pub(super) fn on_message(&self, bytes: usize) {
+        self.bulk.on_message(bytes);
+        self.shared.activity.on_message(self.lane);
+    }
+
     pub(super) fn mark_received(&self) {
         set_flag(&self.received);
     }

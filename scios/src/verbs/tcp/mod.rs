@@ -8,6 +8,7 @@
 //!
 //! All lanes share the listener and the connection table. The handshake names the lane of a connection.
 
+mod activity;
 mod address;
 mod bulk;
 pub mod frame;
@@ -62,6 +63,7 @@ impl TcpFabric {
             .with_lane_encryption(config.encrypts_lanes);
         let shared = Shared {
             local: Arc::new(local),
+            activity: activity::Activity::default(),
             spin_us: config.spin_us,
             liveness_timeout_ms: config.liveness_timeout_ms,
             lanes: config.lanes,

@@ -128,8 +128,13 @@ fn flags(writable: bool) -> epoll::EventFlags {
 pub(super) fn tick_timer() -> Result<OwnedFd, Errno> {
     let flags = TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK;
     let timer = rustix::time::timerfd_create(TimerfdClockId::Monotonic, flags)?;
-    let every = Timespec { tv_sec: 0, tv_nsec: TICK_MS as i64 * 1_000_000 };
-    let setting = Itimerspec { it_interval: every, it_value: every };
-    rustix::time::timerfd_settime(&timer, TimerfdTimerFlags::empty(), &setting)?;
+    set_interval(&timer, TICK_MS)?;
     Ok(timer)
+}
+
+/// Restarts a timer with an interval of less than a second.
+pub(super) fn set_interval(timer: &OwnedFd, interval_ms: u64) -> Result<(), Errno> {
+    let every = Timespec { tv_sec: 0, tv_nsec: interval_ms as i64 * 1_000_000 };
+    let setting = Itimerspec { it_interval: every, it_value: every };
+    rustix::time::timerfd_settime(timer, TimerfdTimerFlags::empty(), &setting).map(drop)
 }

@@ -10,6 +10,7 @@ use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 
+use super::activity::Activity;
 use super::link::Link;
 use super::poll::Poller;
 use super::stalls::Stalls;
@@ -73,6 +74,7 @@ pub(super) enum Command {
 #[derive(Debug)]
 pub(super) struct Shared {
     pub(super) local: Arc<Local>,
+    pub(super) activity: Activity,
     pub(super) spin_us: u64,
     pub(super) liveness_timeout_ms: u64,
     pub(super) lanes: u8,
@@ -100,6 +102,7 @@ impl Shared {
     }
 
     fn change(&self, change: impl Fn(&mut FxHashMap<Route, Arc<Link>>) -> Option<Arc<Link>>) {
+        self.activity.on_change();
         self.peers.rcu(|peers| {
             let mut peers = FxHashMap::clone(peers);
             change(&mut peers);

@@ -133,7 +133,7 @@ impl Stream {
         while let Some(frame) = self.inbox.next_frame()? {
             match frame {
                 Frame::Message(bytes) => {
-                    self.link.bulk.on_message(bytes.len());
+                    self.link.on_message(bytes.len());
                     self.handler.on_event(Event::Message { peer: self.link.peer, bytes });
                 }
                 Frame::Ping => {}

@@ -56,6 +56,9 @@ pub(super) struct Receiver {
     listener: TcpListener,
     listening: bool,
     timer: OwnedFd,
+    /// The timer has the interval of an idle fabric.
+    is_timer_slow: bool,
+    activity_period_end: Nanos,
     connections: Connections,
     /// Tokens of unauthenticated inbound connections, oldest first. May contain stale tokens.
     unauthenticated: VecDeque<u64>,
@@ -113,6 +116,8 @@ impl Receiver {
             listener,
             listening: true,
             timer,
+            is_timer_slow: false,
+            activity_period_end: now,
             connections: Connections::default(),
             unauthenticated: VecDeque::new(),
             log_limiter: LogLimiter::default(),
@@ -139,6 +144,7 @@ impl Receiver {
             if self.shared.poller.take_work() {
                 self.commands();
             }
+            self.adjust_timer();
             match self.spin() {
                 Spin::Received(polls) => {
                     consecutive_polls += polls;
@@ -166,7 +172,7 @@ impl Receiver {
 
     /// Busy-polls the hot connection and the poll hook for one round.
     fn spin(&mut self) -> Spin {
-        if self.shared.spin_us == 0 || self.backoff.is_paused() {
+        if self.shared.spin_us == 0 || self.shared.activity.is_idle() || self.backoff.is_paused() {
             return Spin::Block;
         }
         if let Some(hot) = self.hot {

@@ -4,15 +4,19 @@ use std::time::Duration;
 
 use super::Receiver;
 use super::connections::{Connection, Phase};
-use crate::limits::{HANDSHAKE_TIMEOUT_MS, LANE_TICK_MS, TICK_MS};
+use crate::limits::{HANDSHAKE_TIMEOUT_MS, IDLE_TICK_MS, LANE_TICK_MS, TICK_MS};
 use crate::verbs::liveness::Verdict;
 use crate::verbs::tcp::shared::{Route, Target};
 use crate::verbs::tcp::stream::CloseCause;
+use crate::verbs::tcp::{activity, poll};
 use crate::verbs::{ConnectError, DownReason, Event};
 use crate::{Lane, Nanos};
 
 /// Scans of the connection table per liveness timeout.
 const SWEEPS_PER_TIMEOUT: u64 = 16;
+
+/// Even an idle fabric ticks this often per liveness timeout, because Raft derives its own ticks from that.
+const IDLE_TICKS_PER_TIMEOUT: u64 = 80;
 
 /// Maximum interval between scans, so that handshake timeouts fire on time.
 const SWEEP_MS_MAX: u64 = LANE_TICK_MS;
@@ -45,7 +49,24 @@ impl Receiver {
         }
     }
 
+    /// Slows the ticks down while the fabric is idle.
+    pub(super) fn adjust_timer(&mut self) {
+        let is_idle = self.shared.activity.is_idle();
+        if is_idle == self.is_timer_slow {
+            return;
+        }
+        let idle_ms = (self.shared.liveness_timeout_ms / IDLE_TICKS_PER_TIMEOUT).clamp(TICK_MS, IDLE_TICK_MS);
+        if poll::set_interval(&self.timer, if is_idle { idle_ms } else { TICK_MS }).is_ok() {
+            self.is_timer_slow = is_idle;
+        }
+    }
+
     fn sweep(&mut self, now: Nanos) {
+        if now >= self.activity_period_end {
+            self.activity_period_end = now + activity::PERIOD;
+            let peers = self.shared.peers.load().keys().filter(|route| route.lane == Lane::MAIN).count();
+            self.shared.activity.start_period(peers);
+        }
         self.resume_listening();
         self.record_stalls(now);
         let mut timeouts = Vec::new();
