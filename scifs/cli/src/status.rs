@@ -100,6 +100,14 @@ fn describe_node(node: &NodeStatus) -> Vec<String> {
             bytes(memory.metadata_bytes),
             bytes(memory.free_bytes),
         ),
+        match &node.no_huge_folios {
+            None => "huge folios on".into(),
+            Some(reason) => format!("huge folios off: {reason}"),
+        },
+        match &node.no_priority {
+            None => "priority for page faults on".into(),
+            Some(reason) => format!("priority for page faults off: {reason}"),
+        },
     ]
 }
 

@@ -84,6 +84,9 @@ impl Node {
         config.check()?;
         raise_descriptor_limit();
         let memory = Memory::growable(config.memory_bytes, MachineMemory::read()?.total_bytes)?;
+        if let Err(reason) = crate::memory::check_huge_folios() {
+            tracing::info!("frames are allocated one by one, which slows down bulk transfers: {reason}");
+        }
         let registry = Registry::new();
         memory.register_metrics(&registry);
         // An incarnation sends only its end, and the next one starts after that has been received.

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::Incarnation;
 use super::config::{FabricKind, NodeConfig};
 use crate::cluster::{Cluster, Quorum, RecoveryState, Standing};
-use crate::memory::{Memory, MemoryStatus, SpillStatus};
+use crate::memory::{Memory, MemoryStatus, SpillStatus, check_huge_folios};
 
 /// A node's state and its view of the cluster. The field names are the stable keys of `--json` output.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -41,6 +41,10 @@ pub struct NodeStatus {
     pub absent: Vec<String>,
     pub memory: MemoryStatus,
     pub used_bytes: u64,
+    /// Why frames are allocated one by one, or `null` if the node uses huge folios.
+    pub no_huge_folios: Option<String>,
+    /// Why page faults compete with programs for the CPUs, or `null` if they have real-time priority.
+    pub no_priority: Option<String>,
     /// `null` without `spill=`.
     pub spill: Option<SpillStatus>,
 }
@@ -122,6 +126,8 @@ pub(super) fn collect(config: &NodeConfig, incarnation: &Incarnation, memory: &M
         absent: cluster.view.absent_names(),
         used_bytes: memory.used_bytes(),
         memory,
+        no_huge_folios: check_huge_folios().err().map(|reason| reason.to_string()),
+        no_priority: crate::priority::status().err().map(|reason| reason.to_string()),
         spill,
     }
 }

@@ -46,6 +46,8 @@ enum Check {
     Fuse,
     Kernel,
     Userfaultfd,
+    HugeFolios,
+    Priority,
     MountHelper,
     Libraries,
     PkgConfig,
@@ -65,6 +67,8 @@ impl Check {
             Self::Fuse => "every mount",
             Self::Kernel => "plain mmap",
             Self::Userfaultfd => "the fast path",
+            Self::HugeFolios => "filling and reading large files at full speed",
+            Self::Priority => "fast page faults while every core is busy",
             Self::MountHelper => "mount(8) and fstab",
             Self::Libraries => "scifs exec and libscifs",
             Self::PkgConfig => "building C and C++ programs",
@@ -131,6 +135,8 @@ impl CommandError for NotReady {
 
 pub(crate) fn run(args: &Args) -> Result<(), CliError> {
     let mut outcomes = vec![
+        (Check::HugeFolios, huge_folios()),
+        (Check::Priority, priority()),
         (Check::MountHelper, mount_helper()),
         (Check::Libraries, libraries()),
         (Check::PkgConfig, pkg_config::check()),
@@ -217,6 +223,16 @@ fn fast_path(path: &Path) -> Outcome {
     }
     segment.write(0, b"probe").map_err(message)?;
     Ok("served a page fault on the fast path".into())
+}
+
+fn huge_folios() -> Outcome {
+    scios::memory::check_huge_folios().map_err(message)?;
+    Ok("allocated a folio of 2 MiB".into())
+}
+
+fn priority() -> Outcome {
+    scios::priority::enable().map_err(message)?;
+    Ok("real-time priority is permitted".into())
 }
 
 /// Follows `mount -t fuse scifs DIR`, which runs mount.fuse, which runs `scifs` without the caller's `PATH`.

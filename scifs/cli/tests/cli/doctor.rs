@@ -54,11 +54,14 @@ fn root_passes_the_checks_that_need_a_mount() {
 
 #[test]
 fn missing_optional_features_are_warnings_unless_required() {
-    let user = format!("{OPEN_FUSE}; prlimit --memlock=65536 {AS_NOBODY} env -u JAVA_HOME PATH=/nowhere");
+    let user =
+        format!("{OPEN_FUSE}; prlimit --memlock=65536 --rtprio=0 {AS_NOBODY} env -u JAVA_HOME PATH=/nowhere");
     let lenient = report(&format!("{user} ./scifs doctor --json"), 0);
     assert_check(&lenient, "fuse", "ok", "");
     assert_check(&lenient, "kernel", "ok", "");
     assert_check(&lenient, "userfaultfd", "warning", "group scifs");
+    assert_check(&lenient, "huge-folios", "ok", "");
+    assert_check(&lenient, "priority", "warning", "rtprio 1");
     assert_check(&lenient, "java", "warning", "install version 17 or later");
     assert_check(&lenient, "nbd", "warning", "cargo xtask install");
     assert_check(&lenient, "memlock", "warning", "memlock unlimited");
