@@ -111,7 +111,8 @@ fn objects_outlive_their_process_and_are_freed_from_any_node() {
     assert_eq!(bee.number("lookup list"), list);
     assert_eq!(bee.number(&format!("free_chain {list}")), 20_000);
     ok(&mut bee, "trim");
-    wait_for("the memory to be returned", || (fixture.page_bytes() < 4 * MIB).then_some(()));
+    // What was read ahead beyond the last object stays, up to the end of its huge folio.
+    wait_for("the memory to be returned", || (fixture.page_bytes() < 5 * MIB).then_some(()));
     assert_eq!(fixture.heap("check")["ok"], true);
     // A process that has closed the heap does not keep the mount busy.
     wait_for("the unmount", || {
