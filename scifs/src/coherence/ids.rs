@@ -149,6 +149,23 @@ impl fmt::Debug for ExtentId {
     }
 }
 
+/// The pages that readahead asks for. Unless that is all, the request is *tentative*, and the home declines
+/// the others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Wanted {
+    All,
+    /// The pages that no other member holds.
+    Unheld,
+    /// The pages that are not holes.
+    Written,
+}
+
+impl Wanted {
+    pub(super) fn union(self, other: Self) -> Self {
+        if self == other { self } else { Self::All }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -5,7 +5,7 @@ use scios::memory::Diff;
 use thiserror::Error;
 
 use super::consistency::Consistency;
-use super::ids::{MapperId, Mode, PageId, Token};
+use super::ids::{MapperId, Mode, PageId, Token, Wanted};
 use super::message::Message;
 use super::page_state::IllegalTransition;
 use crate::peers::{Epoch, MemberNo, View};
@@ -85,8 +85,7 @@ pub struct ReadAhead {
     pub mode: Mode,
     /// How this node treats the pages from now on. A lazy page that it already has keeps its credit.
     pub consistency: Consistency,
-    /// Fetch only the pages that no other member holds.
-    pub is_tentative: bool,
+    pub wanted: Wanted,
 }
 
 /// Selects the writers that `Input::Protect` downgrades.

@@ -6,7 +6,7 @@
 
 use scios::memory::Diff;
 
-use super::ids::{ExtentId, Mode, PageId};
+use super::ids::{ExtentId, Mode, PageId, Wanted};
 use super::limits::{CARRIED_PAGES_MAX, DIFF_BATCH_BYTES_MAX, DIFF_HEADER_BYTES, MESSAGE_PAGES_MAX};
 use crate::peers::{Epoch, MemberNo};
 
@@ -55,8 +55,8 @@ pub enum Body {
 
     // Readahead.
     /// Requester to home: like a `Get` or `GetLazy`, for pages that no access is waiting for yet. Any sharer
-    /// may supply them. If the request is tentative, the home declines a page that another member holds.
-    GetAhead { mode: Mode, lazy: bool, is_tentative: bool },
+    /// may supply them. The home declines a page that is not wanted.
+    GetAhead { mode: Mode, lazy: bool, wanted: Wanted },
     /// Home to requester: the tentative request is not served.
     Declined,
     /// Supplier to requester, after its grants for a `GetAhead`: confirm them to the home together.

@@ -53,7 +53,7 @@ pub use context::Config;
 pub use copyset::CopySet;
 pub use effects::Effects;
 pub use engine::{Engine, HomeView, PageView};
-pub use ids::{ExtentId, MapperId, Mode, PageId, SegmentId, Token};
+pub use ids::{ExtentId, MapperId, Mode, PageId, SegmentId, Token, Wanted};
 pub use input::{Effect, Fault, Input, PageError, Protection, ReadAhead, Violation};
 pub use leave::HandoverState;
 pub use message::{

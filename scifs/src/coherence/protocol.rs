@@ -5,7 +5,7 @@
 use std::fmt;
 
 use super::copyset::CopySet;
-use super::ids::{MapperId, Mode};
+use super::ids::{MapperId, Mode, Wanted};
 use super::message::ForwardKind;
 use crate::peers::MemberNo;
 
@@ -33,8 +33,8 @@ pub struct GetRequest {
     pub replica: bool,
     /// No access is waiting for the page, so it may take a detour through another sharer.
     pub is_ahead: bool,
-    /// The request is declined if another member holds the page.
-    pub is_tentative: bool,
+    /// The request is declined if the page is not among these.
+    pub wanted: Wanted,
     /// The requester's page cache waits to write the page.
     pub is_for_cache: bool,
 }
@@ -49,7 +49,7 @@ impl GetRequest {
             lazy: false,
             replica: false,
             is_ahead: false,
-            is_tentative: false,
+            wanted: Wanted::All,
             is_for_cache: false,
         }
     }

@@ -292,12 +292,12 @@ pub(super) const DIFF_UNIT_RANGES_MAX: usize = 16;
 /// The diffs that a lazy page receives without a sign of use, once its extent has had an invalidation.
 pub(super) const UPDATE_CREDIT: u8 = 64;
 
-/// After this many scattered faults in an extent of a lazy file, the whole extent is fetched. That takes
+/// After this many scattered faults in an extent, the whole extent is fetched. That takes
 /// about as long as they did.
 pub(super) const DENSE_FAULTS: u32 = 12;
 
-/// Extents of a lazy file whose faults are counted.
-pub(super) const TRACKED_EXTENTS_MAX: usize = 4096;
+/// Extents of a file whose faults are counted. This covers a lookup table of 128 GiB.
+pub(super) const TRACKED_EXTENTS_MAX: usize = 65_536;
 
 /// The prefetched runs that a file remembers. The pages of others are mapped like any that are present.
 pub(super) const PREFETCHED_RUNS_MAX: usize = 4096;

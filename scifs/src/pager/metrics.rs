@@ -20,6 +20,7 @@ pub(super) struct Metrics {
     pub(super) pages_revoked: Counter,
     pub(super) pages_compared: Counter,
     pub(super) readahead_pages: Counter,
+    pub(super) huge_folios: Counter,
     pub(super) prefilled_pages: Counter,
     pub(super) twins: Counter,
     pub(super) diffs_sent: Counter,
@@ -109,6 +110,7 @@ impl Metrics {
                 &self.snapshot_copies,
             ),
             ("scifs_pages_ahead_total", "Pages requested by readahead.", &self.readahead_pages),
+            ("scifs_huge_folios_total", "Huge folios from which frames were allocated.", &self.huge_folios),
             (
                 "scifs_pages_given_total",
                 "Pages stored in the page cache before the kernel requested them.",

@@ -71,7 +71,7 @@ pub(super) const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) const RESTORE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Pages mapped per fault during sequential access.
-pub(super) const RUN_PAGES_MAX: u32 = 128;
+pub(super) const RUN_PAGES_MAX: u32 = 256;
 
 /// Pages mapped per fault if other local processes already map them. Matches the kernel's fault-around.
 pub(super) const SHARED_PAGES_MAX: u32 = 16;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use scifs::coherence::{
     Body, Config, Data, Diff, Effect, Effects, Engine, Fault, Grant, HandoverState, Input, MapperId,
-    MemberNo, Message, Mode, PageId, ReadAhead, Retained, Token, View,
+    MemberNo, Message, Mode, PageId, ReadAhead, Retained, Token, View, Wanted,
 };
 use scifs::replication::Stage;
 use scios::Nanos;
@@ -36,7 +36,7 @@ pub enum Op {
     /// Stores to the byte at a position the value that follows it.
     Store(PageId, u8, u8),
     /// Requests this page and the next, and does not wait for them.
-    ReadAhead { page: PageId, mode: Mode, is_tentative: bool },
+    ReadAhead { page: PageId, mode: Mode, wanted: Wanted },
     /// An explicit release. The lock that it belongs to is not modelled, because acquiring needs no action.
     Release,
 }
@@ -179,14 +179,10 @@ impl Host {
                 cx.oracle.begin_release(self.engine.me(), Release::Explicit(thread));
                 self.lazy.begin_release(Waiter::Thread(thread));
             }
-            Op::ReadAhead { page, mode, is_tentative } => {
+            Op::ReadAhead { page, mode, wanted } => {
                 let consistency = self.lazy.consistency(page, mode);
                 let run = self.run_of_one_model(page, mode, run.max(2));
-                self.handle(
-                    cx,
-                    Input::ReadAhead(ReadAhead { page, run, mode, consistency, is_tentative }),
-                    &[],
-                )?;
+                self.handle(cx, Input::ReadAhead(ReadAhead { page, run, mode, consistency, wanted }), &[])?;
                 self.finish(cx, thread, None);
             }
             Op::Write(page) | Op::Overwrite(page)

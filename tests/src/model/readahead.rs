@@ -1,7 +1,7 @@
 //! Scopes in which nodes read two pages of one extent ahead, while others use them one at a time. The pages'
 //! records thus split and merge, and readers supply each other. Node 0 is the home.
 
-use scifs::coherence::{Mode, PageId};
+use scifs::coherence::{Mode, PageId, Wanted};
 
 use super::host::Op::{self, Load, Read, Release, Store, Write};
 use super::programs::running;
@@ -12,9 +12,9 @@ use super::world::Scope;
 const FIRST: PageId = page(0);
 const SECOND: PageId = PageId { index: 1, ..FIRST };
 
-const READ_AHEAD: Op = Op::ReadAhead { page: FIRST, mode: Mode::Read, is_tentative: false };
-const WRITE_AHEAD: Op = Op::ReadAhead { page: FIRST, mode: Mode::Write, is_tentative: false };
-const TENTATIVE: Op = Op::ReadAhead { page: FIRST, mode: Mode::Write, is_tentative: true };
+const READ_AHEAD: Op = Op::ReadAhead { page: FIRST, mode: Mode::Read, wanted: Wanted::All };
+const WRITE_AHEAD: Op = Op::ReadAhead { page: FIRST, mode: Mode::Write, wanted: Wanted::All };
+const TENTATIVE: Op = Op::ReadAhead { page: FIRST, mode: Mode::Write, wanted: Wanted::Unheld };
 
 /// Creates a scope with strict pages, both of which `owner` has written.
 fn written_by(owner: usize, programs: &[&[Op]]) -> Scope {

@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use scifs::coherence::{MemberNo, Mode, PageId};
+use scifs::coherence::{MemberNo, Mode, PageId, Wanted};
 
 use super::contents::Contents;
 use super::host::Op;
@@ -98,7 +98,12 @@ impl Workload {
         let page = *random.pick(pages);
         if !matches!(self.mix, Mix::Writes) && random.percent(READAHEAD_PERCENT) {
             let mode = *random.pick(&[Mode::Read, Mode::Read, Mode::Write]);
-            return Op::ReadAhead { page, mode, is_tentative: random.percent(30) };
+            let wanted = match random.percent(30) {
+                false => Wanted::All,
+                true if random.percent(50) => Wanted::Unheld,
+                true => Wanted::Written,
+            };
+            return Op::ReadAhead { page, mode, wanted };
         }
         let choice = random.below(100);
         let (locks, races, values) = match self.mix {

@@ -8,7 +8,7 @@ use scifs::coherence::limits::CROWD_COPIES;
 use scifs::coherence::{
     Body, Config, Confirm, Consistency, Data, Diff, DiffMessage, Effect, Engine, Epoch, Fault, FirstTouch,
     ForwardKind, ForwardedRequest, Grant, HeldAs, Input, LINE_BYTES, MapperId, Member, MemberNo, Message,
-    Mode, NoReplicas, PageId, PageReport, ReadAhead, SegmentId, Strict, Token, View,
+    Mode, NoReplicas, PageId, PageReport, ReadAhead, SegmentId, Strict, Token, View, Wanted,
 };
 use scifs_tests::model::runs::handle_checked;
 use scios::Nanos;
@@ -32,14 +32,8 @@ fn page(index: u32) -> PageId {
     PageId { segment: SegmentId(7), index }
 }
 
-fn read_ahead(first: u32, run: u16, mode: Mode, is_tentative: bool) -> Input {
-    Input::ReadAhead(ReadAhead {
-        page: page(first),
-        run,
-        mode,
-        consistency: Consistency::Strict,
-        is_tentative,
-    })
+fn read_ahead(first: u32, run: u16, mode: Mode, wanted: Wanted) -> Input {
+    Input::ReadAhead(ReadAhead { page: page(first), run, mode, consistency: Consistency::Strict, wanted })
 }
 
 fn one_byte_diff() -> Diff {
@@ -316,7 +310,7 @@ fn no_node_sends_more_than_one_copy_of_a_broadcast() {
             net.count();
             // An order that is unrelated to the member numbers.
             let readers = (1..nodes as usize).map(|n| n * 37 % nodes as usize);
-            let requests = readers.map(|node| (node, read_ahead(0, PAGES, Mode::Read, false)));
+            let requests = readers.map(|node| (node, read_ahead(0, PAGES, Mode::Read, Wanted::All)));
             if is_simultaneous {
                 net.feed_all(requests.collect());
             } else {
@@ -340,12 +334,12 @@ fn no_node_sends_more_than_one_copy_of_a_broadcast() {
 fn a_reader_that_another_supplies_costs_the_home_three_messages() {
     let mut net = Net::new(3);
     net.fault(0, page(0), Mode::Write, 257);
-    net.feed(1, read_ahead(0, 256, Mode::Read, false));
+    net.feed(1, read_ahead(0, 256, Mode::Read, Wanted::All));
     // The supplier's copies differ, because it has mapped some of them.
     net.fault(1, page(100), Mode::Read, 20);
     net.fault(2, page(256), Mode::Read, 1);
     net.count();
-    net.feed(2, read_ahead(0, 256, Mode::Read, false));
+    net.feed(2, read_ahead(0, 256, Mode::Read, Wanted::All));
     let at_home = net.messages.iter().filter(|(from, to, _)| from.0 == 0 || to.0 == 0);
     let bodies: Vec<_> = at_home.map(|(.., message)| &message.body).collect();
     assert!(
@@ -358,10 +352,19 @@ fn a_reader_that_another_supplies_costs_the_home_three_messages() {
 fn tentative_readahead_takes_only_untouched_pages() {
     let mut net = Net::new(2);
     net.fault(0, page(20), Mode::Write, 10);
-    net.feed(1, read_ahead(0, 40, Mode::Write, true));
+    net.feed(1, read_ahead(0, 40, Mode::Write, Wanted::Unheld));
     let held = |node: usize| net.engines[node].pages().map(|view| view.page.index).collect::<Vec<_>>();
     assert_eq!(held(0), Vec::from_iter(20..30));
     assert_eq!(held(1), Vec::from_iter((0..20).chain(30..40)));
+}
+
+#[test]
+fn readahead_of_written_pages_fills_no_holes() {
+    let mut net = Net::new(2);
+    net.fault(0, page(20), Mode::Write, 10);
+    net.fault(0, page(5), Mode::Read, 1);
+    net.feed(1, read_ahead(0, 40, Mode::Read, Wanted::Written));
+    assert!(net.engines[1].pages().map(|view| view.page.index).eq(20..30));
 }
 
 #[test]
@@ -369,13 +372,13 @@ fn a_uniform_extent_takes_one_record_for_each_role() {
     let mut net = Net::new(2);
     let records = |net: &Net| [0, 1].map(|node| net.engines[node].records());
     net.fault(0, page(0), Mode::Write, 512);
-    net.feed(1, read_ahead(0, 512, Mode::Read, false));
+    net.feed(1, read_ahead(0, 512, Mode::Read, Wanted::All));
     assert_eq!(records(&net), [2, 1]);
     net.fault(0, page(7), Mode::Write, 1);
     assert_eq!(records(&net), [6, 2]);
     net.feed(0, Input::Released { page: page(0), run: 512, mapper: PROCESS, left: None });
-    net.feed(1, read_ahead(0, 7, Mode::Write, false));
-    net.feed(1, read_ahead(8, 504, Mode::Write, false));
+    net.feed(1, read_ahead(0, 7, Mode::Write, Wanted::All));
+    net.feed(1, read_ahead(8, 504, Mode::Write, Wanted::All));
     assert_eq!(records(&net), [4, 2]);
 }
 
@@ -506,7 +509,11 @@ fn random_messages_are_rejected_without_panic() {
             16 => Body::Discard,
             17 => Body::GetLazy,
             21 => Body::Refetch { version },
-            22 => Body::GetAhead { mode, lazy: random(2) == 0, is_tentative: random(2) == 0 },
+            22 => Body::GetAhead {
+                mode,
+                lazy: random(2) == 0,
+                wanted: [Wanted::All, Wanted::Unheld, Wanted::Written][random(3) as usize],
+            },
             23 => Body::Declined,
             24 => Body::GrantsSent,
             25 => Body::GrantsReceived,

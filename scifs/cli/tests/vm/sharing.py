@@ -98,11 +98,22 @@ def share(name, pages, first=0, at=None):
     return hex(target)
 
 
-def shrink(name):
-    """Try to truncate the memfd."""
+def memfd_of(name):
     ticket = attach(name)[4]
     attach_socket.send(struct.pack("=II16s", SEGMENT, 0, ticket))
-    os.ftruncate(receive_reply("=iI")[1][0], 0)
+    return receive_reply("=iI")[1][0]
+
+
+def shrink(name):
+    """Try to truncate the memfd."""
+    os.ftruncate(memfd_of(name), 0)
+
+
+def shrink_reopened(name, uid):
+    """Try to truncate the memfd through /proc, as a given user."""
+    memfd = memfd_of(name)
+    become(uid)
+    os.truncate("/proc/self/fd/%d" % memfd, 0)
 
 
 def race_remap(name, remote, rounds):
@@ -299,6 +310,17 @@ def sum_scattered(name, first, step, count):
     return sum(ctypes.c_uint64.from_address(address + page * PAGE).value for page in pages)
 
 
+def visit(name, increment):
+    """Sum the first words of all pages in a scattered order, and add to each unless the increment is 0."""
+    memory, total = maps[name], 0
+    for number in range(memory.pages):
+        word = ctypes.c_uint64.from_address(memory.address + number * 1597 % memory.pages * PAGE)
+        total += word.value
+        if int(increment):
+            word.value += int(increment)
+    return total
+
+
 def mappings():
     with open("/proc/self/maps") as maps_file:
         return len(maps_file.readlines())
@@ -368,6 +390,7 @@ COMMANDS.update({
     "map_anywhere": map_anywhere, "collapse": collapse, "seize": seize, "store_after_close": store_after_close,
     "start_counting": start_counting, "stop_counting": stop_counting,
     "jam": jam, "become": become, "fill_slots": fill_slots, "send_lingering": send_lingering,
+    "shrink_reopened": shrink_reopened, "visit": visit,
     "server": lambda name: attach(name)[5].decode(),
     "share": share, "unmap": unmap, "move": move, "enlarge": enlarge, "protect": protect, "dontneed": dontneed,
     "msync": sync_mapped, "read_into": read_into, "child": child, "touch": touch_scattered, "sum": sum_scattered,

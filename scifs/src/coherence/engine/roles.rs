@@ -143,8 +143,8 @@ impl Roles {
                 let request = GetRequest { replica: true, ..get(Mode::Read) };
                 self.home_handler().on_request(cx, page, Request::Get(request));
             }
-            Body::GetAhead { mode, lazy, is_tentative } => {
-                let request = GetRequest { lazy, is_ahead: true, is_tentative, ..get(mode) };
+            Body::GetAhead { mode, lazy, wanted } => {
+                let request = GetRequest { lazy, is_ahead: true, wanted, ..get(mode) };
                 self.home_handler().on_request(cx, page, Request::Get(request));
             }
             Body::Put => self.home_handler().on_request(cx, page, Request::Put { holder: from }),

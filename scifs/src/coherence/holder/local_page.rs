@@ -10,7 +10,7 @@ use scios::memory::Diff;
 use smallvec::SmallVec;
 
 use crate::coherence::consistency::Consistency;
-use crate::coherence::ids::{MapperId, Mode, Token};
+use crate::coherence::ids::{MapperId, Mode, Token, Wanted};
 use crate::coherence::message::{Body, Confirm, ForwardKind, ForwardedRequest};
 use crate::coherence::page_state::{IllegalTransition, PageEvent, PageState};
 use crate::coherence::protocol::{Protocol, Revocation};
@@ -108,8 +108,8 @@ pub(crate) struct Waiter {
     /// The overwrite may no longer happen, so the page must not lose its contents.
     pub(super) is_cancelled: bool,
     pub(super) keep: bool,
-    /// The request is dropped if another member holds the page.
-    pub(super) is_tentative: bool,
+    /// The request is dropped if the page is not among these.
+    pub(super) wanted: Wanted,
     /// `None` for a prefetch.
     pub(super) token: Option<Token>,
 }
@@ -182,14 +182,14 @@ impl Waiter {
             overwrite: false,
             is_cancelled: false,
             keep: false,
-            is_tentative: false,
+            wanted: Wanted::All,
             token: None,
         }
     }
 
     /// Creates the waiter for a page that is read ahead.
-    pub(crate) fn ahead(mode: Mode, is_tentative: bool) -> Self {
-        Self { is_tentative, ..Self::new(MapperId::PREFETCH, mode) }
+    pub(crate) fn ahead(mode: Mode, wanted: Wanted) -> Self {
+        Self { wanted, ..Self::new(MapperId::PREFETCH, mode) }
     }
 
     fn is_cache_write(&self) -> bool {
@@ -344,7 +344,11 @@ impl LocalPage {
             _ if self.state == PageState::Invalid && waiters.iter().all(is_ahead) => Body::GetAhead {
                 mode,
                 lazy: mode == Mode::Write && !waiters.iter().any(needs_ownership),
-                is_tentative: waiters.iter().all(|waiter| waiter.is_tentative),
+                wanted: waiters
+                    .iter()
+                    .map(|waiter| waiter.wanted)
+                    .reduce(Wanted::union)
+                    .unwrap_or(Wanted::All),
             },
             Mode::Read if waiters.iter().any(|waiter| waiter.keep) => Body::GetReplica,
             Mode::Read => Body::Get { mode, overwrite: false, is_for_cache: false },

@@ -4,7 +4,7 @@ use super::HolderHandler;
 use super::local_page::{Keep, LocalPage, PendingForward, WriteGrant};
 use super::requests::{end_of_hold, event_of, transfer_grant};
 use crate::coherence::context::{Context, mutant};
-use crate::coherence::ids::{Mode, PageId};
+use crate::coherence::ids::{Mode, PageId, Wanted};
 use crate::coherence::input::{Effect, PageError, Violation};
 use crate::coherence::message::{Body, Confirm, Data, ForwardedRequest, Grant};
 use crate::coherence::page_state::{PageEvent, PageState};
@@ -196,7 +196,12 @@ impl HolderHandler<'_> {
     /// Drops the tentative requests for a page. Any that have joined them since are sent anew.
     pub(crate) fn on_declined(&mut self, cx: &mut Context, from: MemberNo, page: PageId) {
         if self.holder.transition(cx, from, page, PageEvent::Lost) {
-            self.holder.pages.get_or_default(page).busy().waiters.retain(|waiter| !waiter.is_tentative);
+            self.holder
+                .pages
+                .get_or_default(page)
+                .busy()
+                .waiters
+                .retain(|waiter| waiter.wanted == Wanted::All);
             cx.emit(Effect::Declined { page });
         }
         if !mutant!(cx.env, DontRepeatDeclined) {

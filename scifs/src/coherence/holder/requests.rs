@@ -51,7 +51,7 @@ impl HolderHandler<'_> {
         if !keeps_credit {
             held.consistency = request.consistency;
         }
-        self.prefetch(cx, page, Waiter::ahead(request.mode, request.is_tentative));
+        self.prefetch(cx, page, Waiter::ahead(request.mode, request.wanted));
     }
 
     fn prefetch(&mut self, cx: &mut Context, page: PageId, waiter: Waiter) {

@@ -3,7 +3,7 @@
 use super::HomeHandler;
 use crate::coherence::context::{Context, Environment, mutant};
 use crate::coherence::directory::{Entry, Fallback, Request, Transaction};
-use crate::coherence::ids::{Mode, PageId};
+use crate::coherence::ids::{Mode, PageId, Wanted};
 use crate::coherence::input::{Effect, Violation};
 use crate::coherence::message::{Body, Confirm, Data, ForwardKind, ForwardedRequest, Grant};
 use crate::coherence::protocol::{GetRequest, Holders, Plan, Source};
@@ -125,7 +125,12 @@ impl HomeHandler<'_> {
         let env = cx.env;
         let requester = request.requester;
         let entry = self.entry(page);
-        if request.is_tentative && entry.holders != Holders::Untouched && !entry.holders.contains(requester) {
+        let is_wanted = match request.wanted {
+            Wanted::All => true,
+            Wanted::Unheld => entry.holders == Holders::Untouched,
+            Wanted::Written => entry.holders != Holders::Untouched && entry.version != NEVER_WRITTEN,
+        };
+        if !is_wanted && !entry.holders.contains(requester) {
             cx.send(requester, page, Body::Declined);
             return None;
         }

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use scios::Nanos;
-use scios::memory::Memory;
+use scios::limits::{HUGE_FOLIO_BYTES, HUGE_FOLIO_PAGES, PAGE_BYTES};
+use scios::memory::{Memory, next_huge_folio};
 use scios::verbs::Fabric;
 
 use crate::coherence::{Engine, Mode, PageId};
@@ -147,6 +148,34 @@ impl Admission {
     /// Returns whether there is enough memory to fetch pages speculatively.
     pub(crate) fn allows_prefetch(&self) -> bool {
         !watermarks::only_reserve_left(&self.memory)
+    }
+
+    /// Returns whether memory is ample, or enough for all the rest of a file.
+    pub(crate) fn has_room_for(&self, file: &File) -> bool {
+        let budget = self.memory.budget_bytes();
+        let room = self.memory.available_bytes().saturating_sub(watermarks::low_watermark(budget));
+        room >= budget / 2 || room + file.memory().resident_pages() * PAGE_BYTES as u64 >= file.size()
+    }
+
+    /// Reserves huge folios for pages that are all about to be requested, from the first one on. Returns the
+    /// end of the pages that have got one.
+    pub(crate) fn reserve_huge_folios(&self, file: &File, first: u32, last: u32) -> u64 {
+        // A node that is short of memory must not use up its reserve in such large steps.
+        let has_room = || {
+            self.memory.available_bytes()
+                >= watermarks::low_watermark(self.memory.budget_bytes()) + HUGE_FOLIO_BYTES
+        };
+        let mut end = u64::from(first);
+        while next_huge_folio(end) == end
+            && end + HUGE_FOLIO_PAGES <= u64::from(last) + 1
+            && has_room()
+            && file.memory().try_populate_huge_folio(end)
+        {
+            self.shards.metrics().huge_folios.increment();
+            end += HUGE_FOLIO_PAGES;
+        }
+        self.queue.poll_watermark(&self.memory);
+        end
     }
 
     /// Returns whether readahead may fetch a page. It may borrow from the read reserve like a write, since

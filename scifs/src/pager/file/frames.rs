@@ -84,6 +84,9 @@ impl FileFrames {
             return;
         }
         let Some(map) = self.lock_if_current(first) else { return };
+        if pages > 1 && map.is_surely_current(first, first.index + (pages - 1)) {
+            return run(pages);
+        }
         let is_current = |n: &u32| map.generation(first.index + n) == generation_of(first);
         run(1 + (1..pages).take_while(is_current).count() as u32);
     }
@@ -169,6 +172,13 @@ impl FileFrames {
         };
         let map = self.generations.lock();
         map.is_surely_current(first, last) && self.memory.fill(first.index.into(), bytes).is_ok()
+    }
+
+    /// Returns whether a run is in a new huge folio, which the kernel has zeroed already.
+    pub(in crate::pager) fn take_zeroed(&self, run: Run) -> bool {
+        let map = self.generations.lock();
+        run.last().is_some_and(|last| map.is_surely_current(run.first, last.index))
+            && self.memory.take_zeroed(run.frames())
     }
 
     /// Stores a page that probably has no frame yet, or poisons it if that fails.

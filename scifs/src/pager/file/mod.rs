@@ -20,6 +20,7 @@ mod sparse_map;
 mod spilled;
 mod state;
 mod table;
+mod upgrades;
 
 pub use consistency::FileConsistency;
 pub use fence::{Fences, FencingToken};
@@ -30,7 +31,7 @@ pub use kernel::{CacheTraffic, KernelState};
 pub(crate) use mru::MruList;
 pub(super) use page_set::PageSet;
 pub use page_set::{Extent, PageMask};
-pub(super) use readahead::Fetch;
+pub(super) use readahead::{Fetch, Scattered};
 pub use run::Run;
 pub(super) use run::{coalesce, message_runs};
 pub(super) use segment::{ALL_SEGMENTS, FILE_PAGES, page_range, pages_in_generation, pages_of, segments};

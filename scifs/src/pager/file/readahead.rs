@@ -5,21 +5,25 @@
 //! - A stream that has not needed the pages of other nodes is *tentative*: its readahead leaves such pages
 //!   alone. In a program that divides a file among nodes, they belong to a neighbour.
 //! - When a stream starts over, as in each iteration of a program, its whole range is requested together.
-//! - In a lazy file, sharing a page does not take it from its writers, so an extent with many scattered
-//!   faults is fetched entirely.
+//! - An extent with many scattered faults is fetched entirely. In a strict file that would make its writers
+//!   fault, so it must look like a lookup table, such as that of XSBench.
+//! - Scattered loads that are usually followed by stores are treated as stores; see `upgrades`.
 //! - A range that a process has prefetched is mapped entirely at its first fault.
 //!
-//! A prediction only fetches pages. Mapping them for loads first, and leaving out the last one, causes a few
+//! The other predictions only fetch pages. Mapping them for loads first, and leaving out the last one, causes a few
 //! local faults that show whether it was right.
 
 use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
 
 use rustc_hash::FxHashMap;
+use scios::limits::HUGE_FOLIO_PAGES;
+use scios::memory::next_huge_folio;
 
 use super::mru::MruList;
-use crate::coherence::Mode;
+use super::upgrades::UpgradePredictor;
 use crate::coherence::limits::EXTENT_PAGES;
+use crate::coherence::{Mode, Wanted};
 use crate::pager::limits::{
     DENSE_FAULTS, LONG_READAHEAD_DIVISOR, LONG_READAHEAD_PAGES_MAX, PREFETCHED_RUNS_MAX, READAHEAD_PAGES_MAX,
     READAHEAD_STEP_PAGES, REPEAT_PAGES_MAX, TRACKED_EXTENTS_MAX, UPDATE_CREDIT,
@@ -32,8 +36,9 @@ pub(crate) struct Readahead {
     backoff: u32,
     /// The length of the latest backoff. The next one is twice as long.
     last_backoff: u32,
-    /// The extents of a lazy file that have had faults or invalidations.
+    /// The extents that have had scattered faults, or in a lazy file invalidations.
     extents: FxHashMap<u32, ExtentHistory>,
+    upgrades: UpgradePredictor,
     /// The first pages of the holes that SEEK_HOLE has found lately.
     holes: MruList<u32>,
     /// The runs that processes have prefetched and not used yet, by their first page. None spans extents.
@@ -51,8 +56,19 @@ struct Prefetched {
 pub(crate) struct Fetch {
     pub(crate) first: u32,
     pub(crate) pages: u32,
-    /// Only the pages that no other node holds are wanted.
-    pub(crate) is_tentative: bool,
+    pub(crate) wanted: Wanted,
+}
+
+/// What may be inferred from faults that belong to no stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Scattered {
+    Lazy,
+    /// Without room, an extent that is fetched entirely would only displace another.
+    Strict {
+        has_room: bool,
+    },
+    /// The page is pinned in a lazy file. It holds locks, and says nothing about its neighbours.
+    Pinned,
 }
 
 /// What to do about a page fault, apart from fetching its page.
@@ -63,6 +79,8 @@ pub(crate) struct Prediction {
     pub(crate) mode: Mode,
     /// The pages to map as far as they are available, if the usual fault-around does not apply.
     pub(crate) expected: Option<Range<u32>>,
+    /// The fault is a load that will probably be followed by a store.
+    pub(crate) expects_store: bool,
 }
 
 #[derive(Debug, Default)]
@@ -109,6 +127,10 @@ impl Stream {
         self.received.is_none_or(|end| self.last > end.saturating_add(INITIAL_WINDOW))
     }
 
+    fn wanted(&self) -> Wanted {
+        if self.is_tentative() { Wanted::Unheld } else { Wanted::All }
+    }
+
     /// Returns the largest useful window. The pages beyond the end of a stream are taken from other nodes for
     /// nothing, so it looks ahead no further than it has come.
     fn window_max(&self) -> u32 {
@@ -127,7 +149,10 @@ impl Stream {
         let step = (1 << (self.window / 2).ilog2()).min(READAHEAD_STEP_PAGES);
         let from = self.fetched.max(self.next);
         let mut until = self.next.saturating_add(self.window);
-        if self.window > INITIAL_WINDOW {
+        if self.window >= READAHEAD_PAGES_MAX && self.next.saturating_sub(self.start) >= HUGE_STREAM_PAGES {
+            // The nearest boundary between huge folios ends the request, so the next one covers a whole folio.
+            until = next_huge_folio(u64::from(until) - HUGE_FOLIO_PAGES / 2).try_into().unwrap_or(u32::MAX);
+        } else if self.window > INITIAL_WINDOW {
             // All readers of a range then request the same runs, which pass between them without splitting.
             until -= until % step;
         }
@@ -135,7 +160,7 @@ impl Stream {
             return None;
         }
         self.fetched = until;
-        Some(Fetch { first: from, pages: until - from, is_tentative: self.is_tentative() })
+        Some(Fetch { first: from, pages: until - from, wanted: self.wanted() })
     }
 
     /// Records a fault, and returns the access with which to fetch the following pages.
@@ -159,9 +184,9 @@ impl Stream {
         if self.upgrades >= MIGRATORY_AFTER {
             // The pages that were read ahead will be written too.
             let pages = self.fetched.max(self.next) - page;
-            fetch = Some(Fetch { first: page, pages, is_tentative: self.is_tentative() });
+            fetch = Some(Fetch { first: page, pages, wanted: self.wanted() });
         }
-        Prediction { fetch, mode: Mode::Write, expected: Some(page..self.next) }
+        Prediction { fetch, mode: Mode::Write, expected: Some(page..self.next), expects_store: false }
     }
 
     /// Handles a fault that equals the stream's first one, by requesting all pages that followed last time.
@@ -175,17 +200,17 @@ impl Stream {
         self.repeat_end = end;
         let fetch_mode = self.advance(page, mode);
         let fetch =
-            (pages > 1 || fetch_mode > mode).then_some(Fetch { first: page, pages, is_tentative: false });
+            (pages > 1 || fetch_mode > mode).then_some(Fetch { first: page, pages, wanted: Wanted::All });
         // A fault on the last page will show that the whole range was used again.
         let expected = (pages > 1).then(|| page..end - 1);
-        Prediction { fetch, mode: fetch_mode, expected }
+        Prediction { fetch, mode: fetch_mode, expected, expects_store: false }
     }
 
     /// Handles a fault within the range that `start_over` has requested.
     fn continue_repeat(&mut self, page: u32, mode: Mode) -> Prediction {
         self.next = page + 1;
         let expected = Some(page..(self.repeat_end - 1).max(page + 1));
-        Prediction { fetch: None, mode: self.advance(page, mode), expected }
+        Prediction { fetch: None, mode: self.advance(page, mode), expected, expects_store: false }
     }
 }
 
@@ -196,11 +221,19 @@ const MISPREDICTION_PENALTY: i8 = 8;
 /// The faults for which a dense extent is mapped entirely. Its pages may take that long to arrive.
 const DENSE_MAPPINGS: u32 = 4;
 
+/// The length from which a stream requests whole huge folios. It still looks ahead no further than it has come.
+const HUGE_STREAM_PAGES: u32 = READAHEAD_PAGES_MAX + HUGE_FOLIO_PAGES as u32 / 2;
+
 /// The initial window is small because most files are short.
 const INITIAL_WINDOW: u32 = 16;
 
 /// Long enough to amortize the cost of one useless readahead.
 const BACKOFF_READS: RangeInclusive<u32> = 64..=4096;
+
+/// Returns the number of scattered faults at which an extent was last fetched, if it has been.
+fn faults_at_last_fetch(faults: u32) -> Option<u32> {
+    Some(DENSE_FAULTS << (faults / DENSE_FAULTS).checked_ilog2()?)
+}
 
 impl Readahead {
     /// Records that a fault on `page` mapped `pages` pages, so the stream will next fault after them.
@@ -235,6 +268,7 @@ impl Readahead {
     /// Records that a page left this node. If it was read ahead but never used, another node is working on
     /// the same range. Readahead then backs off, or the nodes would keep stealing each other's next pages.
     pub(crate) fn on_page_lost(&mut self, page: u32) {
+        self.on_strict_write(page);
         if let Some(stream) = self.streams.find(|stream| (stream.next..stream.fetched).contains(&page)) {
             self.last_backoff = (self.last_backoff * 2).clamp(*BACKOFF_READS.start(), *BACKOFF_READS.end());
             self.backoff = self.last_backoff;
@@ -254,6 +288,15 @@ impl Readahead {
             self.extents.clear();
         }
         self.extents.entry(page / EXTENT_PAGES).or_default()
+    }
+
+    /// Records that an extent of a strict file is changing, so that it is no lookup table for now.
+    fn on_strict_write(&mut self, page: u32) {
+        if let Some(history) = self.extents.get_mut(&(page / EXTENT_PAGES)) {
+            // After a fetch that was premature, the next one still needs twice as many faults.
+            history.scattered_loads =
+                faults_at_last_fetch(history.scattered_loads).map_or(0, |faults| faults + DENSE_MAPPINGS);
+        }
     }
 
     /// Records that a page of a lazy file was invalidated.
@@ -298,12 +341,19 @@ impl Readahead {
     }
 
     /// Records a fault on the fast path.
-    pub(crate) fn on_fault(&mut self, page: u32, mode: Mode, is_lazy: bool) -> Prediction {
+    pub(crate) fn on_fault(&mut self, page: u32, mode: Mode, scattered: Scattered) -> Prediction {
+        let is_strict = matches!(scattered, Scattered::Strict { .. });
+        if is_strict && mode == Mode::Write {
+            self.on_strict_write(page);
+        }
         if let Some(run) = self.use_prefetched(page, mode) {
-            return Prediction { fetch: None, mode, expected: Some(run) };
+            return Prediction { fetch: None, mode, expected: Some(run), expects_store: false };
         }
         let is_upgrade = |stream: &Stream| mode == Mode::Write && stream.is_unwritten && stream.last == page;
         if let Some(stream) = self.streams.find(is_upgrade) {
+            if stream.window == 0 && stream.repeat_end <= page.saturating_add(1) {
+                self.upgrades.on_upgrade();
+            }
             return stream.upgrade(page);
         }
         if let Some(stream) = self.streams.find(|stream| stream.next == page && page < stream.repeat_end) {
@@ -311,46 +361,61 @@ impl Readahead {
         }
         let first_fault = FirstFault { page, mode };
         if let Some(stream) = self.streams.find(|stream| stream.first_fault == Some(first_fault)) {
-            return stream.start_over(page, mode);
+            let prediction = stream.start_over(page, mode);
+            // A single page that keeps coming back, such as that of a spin lock, is scattered too.
+            let is_single_load = is_strict && mode == Mode::Read && prediction.expected.is_none();
+            if is_single_load && self.upgrades.on_load() {
+                stream.is_unwritten = false;
+                return Prediction { fetch: None, expects_store: true, ..prediction };
+            }
+            return prediction;
         }
         let fetch = self.on_read(page, 1);
         // `on_read` has put the fault's stream first.
         let Some(stream) = self.streams.first_mut() else {
-            return Prediction { fetch, mode, expected: None };
+            return Prediction { fetch, mode, expected: None, expects_store: false };
         };
         if stream.window == 0 && stream.first_fault.is_none() {
             stream.first_fault = Some(first_fault);
         }
         let is_scattered = stream.window == 0 && stream.first_fault == Some(first_fault);
         let fetch_mode = stream.advance(page, mode);
-        if is_scattered
-            && is_lazy
-            && let Some(whole_extent) = self.on_scattered_fault(page, mode)
-        {
-            return whole_extent;
+        let mut prediction = Prediction { fetch, mode: fetch_mode, expected: None, expects_store: false };
+        match scattered {
+            Scattered::Lazy if is_scattered => {
+                self.on_scattered_fault(page, mode, Wanted::All).unwrap_or(prediction)
+            }
+            Scattered::Strict { has_room } if is_scattered && mode == Mode::Read => {
+                prediction.expects_store = self.upgrades.on_load();
+                if prediction.expects_store || !has_room {
+                    return prediction;
+                }
+                self.on_scattered_fault(page, mode, Wanted::Written).unwrap_or(prediction)
+            }
+            _ => prediction,
         }
-        Prediction { fetch, mode: fetch_mode, expected: None }
     }
 
     /// Fetches the extent whenever the number of its faults has doubled.
-    fn on_scattered_fault(&mut self, page: u32, mode: Mode) -> Option<Prediction> {
+    fn on_scattered_fault(&mut self, page: u32, mode: Mode, wanted: Wanted) -> Option<Prediction> {
         let history = self.extent(page);
         let faults = match mode {
             Mode::Read => &mut history.scattered_loads,
             Mode::Write => &mut history.scattered_stores,
         };
         *faults = faults.saturating_add(1);
-        if *faults < DENSE_FAULTS {
-            return None;
-        }
-        let faults_at_fetch = DENSE_FAULTS << (*faults / DENSE_FAULTS).ilog2();
-        let since_fetch = *faults - faults_at_fetch;
+        let since_fetch = *faults - faults_at_last_fetch(*faults)?;
         if since_fetch >= DENSE_MAPPINGS {
             return None;
         }
         let first = page - page % EXTENT_PAGES;
-        let fetch = (since_fetch == 0).then_some(Fetch { first, pages: EXTENT_PAGES, is_tentative: false });
-        Some(Prediction { fetch, mode, expected: Some(first..first.saturating_add(EXTENT_PAGES)) })
+        let fetch = (since_fetch == 0).then_some(Fetch { first, pages: EXTENT_PAGES, wanted });
+        Some(Prediction {
+            fetch,
+            mode,
+            expected: Some(first..first.saturating_add(EXTENT_PAGES)),
+            expects_store: false,
+        })
     }
 
     /// Returns the window of the most recent stream, or 0 if it is not sequential.
@@ -405,6 +470,29 @@ impl Readahead {
 mod tests {
     use super::*;
 
+    const STRICT: Scattered = Scattered::Strict { has_room: true };
+
+    #[test]
+    fn scattered_loads_fetch_a_strict_extent_only_if_it_fits_and_is_not_changing() {
+        let first_fetch = |scattered, is_changing| {
+            let mut readahead = Readahead::default();
+            for fault in 1..150 {
+                if let Some(fetch) = readahead.on_fault(3 * fault, Mode::Read, scattered).fetch {
+                    return Some((fault, fetch));
+                }
+                if is_changing && fault % 8 == 0 {
+                    readahead.on_page_lost(3 * fault);
+                }
+            }
+            None
+        };
+        let whole = Fetch { first: 0, pages: EXTENT_PAGES, wanted: Wanted::Written };
+        assert_eq!(first_fetch(STRICT, false), Some((DENSE_FAULTS, whole)));
+        assert_eq!(first_fetch(STRICT, true), None);
+        assert_eq!(first_fetch(Scattered::Strict { has_room: false }, false), None);
+        assert_eq!(first_fetch(Scattered::Pinned, false), None);
+    }
+
     #[test]
     fn sequential_reads_fetch_every_page_exactly_once() {
         let mut readahead = Readahead::default();
@@ -418,7 +506,7 @@ mod tests {
         let mut once = fetched.clone();
         once.dedup();
         assert_eq!(once, fetched);
-        assert!(fetched.len() as u32 <= 5_000 + READAHEAD_PAGES_MAX);
+        assert!(fetched.len() as u32 <= 5_000 + HUGE_STREAM_PAGES);
     }
 
     #[test]
@@ -427,7 +515,7 @@ mod tests {
         readahead.on_read(0, 1);
         assert_eq!(
             readahead.on_read(1, 1),
-            Some(Fetch { first: 2, pages: INITIAL_WINDOW, is_tentative: true })
+            Some(Fetch { first: 2, pages: INITIAL_WINDOW, wanted: Wanted::Unheld })
         );
         readahead.on_mapped(1, 8);
         assert!(readahead.on_read(9, 1).is_some());
@@ -453,7 +541,7 @@ mod tests {
         let mut faults = 0;
         let mut fetched = Vec::new();
         while page < pages.end {
-            let load = readahead.on_fault(page, Mode::Read, false);
+            let load = readahead.on_fault(page, Mode::Read, STRICT);
             let mapped = load.expected.map_or(1, |expected| expected.end - page);
             readahead.on_mapped(page, mapped);
             if let Some(fetch) = load.fetch
@@ -461,7 +549,7 @@ mod tests {
             {
                 fetched.push((fetch.first, fetch.pages));
             }
-            assert_eq!(readahead.on_fault(page, Mode::Write, false).expected, Some(page..page + mapped));
+            assert_eq!(readahead.on_fault(page, Mode::Write, STRICT).expected, Some(page..page + mapped));
             page += mapped;
             faults += 2;
         }
@@ -491,17 +579,17 @@ mod tests {
         for _ in 0..3 {
             increment(&mut readahead, 5..6);
         }
-        let modes = [(); 3].map(|()| readahead.on_fault(5, Mode::Read, false).mode);
+        let modes = [(); 3].map(|()| readahead.on_fault(5, Mode::Read, STRICT).mode);
         assert_eq!(modes, [Mode::Write, Mode::Read, Mode::Read]);
     }
 
     #[test]
     fn scattered_faults_fetch_a_lazy_extent_ever_more_rarely() {
-        for (is_lazy, expected) in [(true, vec![12, 24, 48, 96]), (false, vec![])] {
+        for (scattered, expected) in [(Scattered::Lazy, vec![12, 24, 48, 96]), (STRICT, vec![])] {
             let mut readahead = Readahead::default();
             let fetches = |n: &u32| {
-                readahead.on_fault(512 + 3 * n, Mode::Write, is_lazy).fetch
-                    == Some(Fetch { first: 512, pages: 512, is_tentative: false })
+                readahead.on_fault(512 + 3 * n, Mode::Write, scattered).fetch
+                    == Some(Fetch { first: 512, pages: 512, wanted: Wanted::All })
             };
             assert_eq!((1..150).filter(fetches).collect::<Vec<_>>(), expected);
         }
@@ -511,7 +599,7 @@ mod tests {
     fn a_run_of_stores_takes_at_most_twice_its_pages_from_other_nodes() {
         let mut readahead = Readahead::default();
         for length in 1..2_000 {
-            let fetch = readahead.on_fault(99 + length, Mode::Write, false).fetch;
+            let fetch = readahead.on_fault(99 + length, Mode::Write, STRICT).fetch;
             let taken = fetch.map_or(0, |fetch| fetch.first + fetch.pages - 100);
             assert!(taken <= 2 * length.max(INITIAL_WINDOW), "{taken} pages for {length}");
         }
@@ -522,7 +610,7 @@ mod tests {
     fn pages_taken(readahead: &mut Readahead, pages: Range<u32>, foreign: Range<u32>) -> usize {
         let mut taken = std::collections::BTreeSet::new();
         for page in pages {
-            let fetch = readahead.on_read(page, 1).filter(|fetch| !fetch.is_tentative);
+            let fetch = readahead.on_read(page, 1).filter(|fetch| fetch.wanted == Wanted::All);
             let ahead = fetch.map_or(0..0, |fetch| fetch.first..fetch.first + fetch.pages);
             for page in std::iter::once(page).chain(ahead) {
                 if foreign.contains(&page) && taken.insert(page) {
@@ -557,7 +645,7 @@ mod tests {
     fn readahead_stops_at_a_hole_that_the_reader_has_found() {
         let mut readahead = Readahead::default();
         readahead.on_hole_found(100);
-        let fetch = |first, pages| Fetch { first, pages, is_tentative: false };
+        let fetch = |first, pages| Fetch { first, pages, wanted: Wanted::All };
         assert_eq!(readahead.stop_at_hole(80, fetch(90, 64)), Some(fetch(90, 10)));
         assert_eq!(readahead.stop_at_hole(90, fetch(100, 64)), None);
         assert_eq!(readahead.stop_at_hole(100, fetch(110, 64)), Some(fetch(110, 64)));
@@ -567,7 +655,7 @@ mod tests {
     fn the_first_fault_in_a_prefetched_range_maps_its_part_of_the_extent() {
         let mut readahead = Readahead::default();
         readahead.on_prefetch(500..=519, Mode::Write);
-        let mut expected = |page, mode| readahead.on_fault(page, mode, false).expected;
+        let mut expected = |page, mode| readahead.on_fault(page, mode, STRICT).expected;
         assert_eq!(expected(505, Mode::Read), Some(500..EXTENT_PAGES));
         assert_eq!(expected(502, Mode::Read), None);
         assert_eq!(expected(520, Mode::Write), None);
@@ -578,7 +666,7 @@ mod tests {
     fn a_store_does_not_map_a_range_that_was_prefetched_for_loads() {
         let mut readahead = Readahead::default();
         readahead.on_prefetch(10..=19, Mode::Read);
-        assert_eq!(readahead.on_fault(12, Mode::Write, true).expected, None);
+        assert_eq!(readahead.on_fault(12, Mode::Write, Scattered::Lazy).expected, None);
     }
 
     #[test]

@@ -8,7 +8,7 @@ use super::readahead::Holes;
 use super::{PageIo, Permitted};
 use crate::coherence::{MapperId, Mode};
 use crate::pager::error::PagerError;
-use crate::pager::file::{File, segments};
+use crate::pager::file::{File, Scattered, segments};
 use crate::pager::limits::RIVAL_WAIT_MAX;
 use crate::pager::request::{CacheFault, FaultRange, MapGrant, ProcessFault};
 use crate::pager::shard::shard_of;
@@ -142,9 +142,19 @@ impl PageIo {
     fn start_process_fault(self: &Arc<Self>, mut fault: ProcessFault, now: Nanos) {
         let ProcessFault { range, mode, .. } = fault;
         let file = &Arc::clone(&fault.file);
-        // A pinned page is strict, so fetching it takes it from its writer.
-        let is_lazy = file.is_lazy() && !file.consistency().pin_run(range.page, 1).is_pinned;
-        let prediction = file.readahead().on_fault(range.page, mode, is_lazy);
+        let prediction = {
+            let scattered = self.scattered(file, range.page);
+            file.readahead().on_fault(range.page, mode, scattered)
+        };
+        // A store can fail for lack of memory where a load would not, and a replicated file may roll back
+        // because of one.
+        if prediction.expects_store
+            && range.has_stored
+            && self.admission.allows_prefetch()
+            && !file.is_replicated()
+        {
+            fault.mode = self.speculative_mode(Mode::Write);
+        }
         fault.expected = prediction.expected;
         // A range that includes the faulting page goes first, so that one request covers both.
         if let Some(fetch) = prediction.fetch
@@ -152,7 +162,7 @@ impl PageIo {
         {
             self.read_ahead(file, fetch, prediction.mode, Holes::Fetch);
         }
-        self.when_permitted(file, mode, now, move |permitted| match permitted {
+        self.when_permitted(file, fault.mode, now, move |permitted| match permitted {
             Some(Permitted { io, permit }) => {
                 fault.permit = permit;
                 io.dispatcher.run(|deferred| io.admission.submit_process_fault(fault, deferred));
@@ -163,6 +173,16 @@ impl PageIo {
             && fetch.first > range.page
         {
             self.read_ahead(file, fetch, prediction.mode, Holes::Fetch);
+        }
+    }
+
+    fn scattered(&self, file: &File, page: u32) -> Scattered {
+        if !file.is_lazy() {
+            Scattered::Strict { has_room: self.admission.has_room_for(file) }
+        } else if file.consistency().pin_run(page, 1).is_pinned {
+            Scattered::Pinned
+        } else {
+            Scattered::Lazy
         }
     }
 

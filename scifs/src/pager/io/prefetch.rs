@@ -5,6 +5,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use scios::limits::HUGE_FOLIO_PAGES;
+use scios::memory::next_huge_folio;
 
 use super::PageIo;
 use crate::coherence::Mode;
@@ -95,6 +97,9 @@ impl Prefetch {
                 return;
             }
             room -= last - first + 1;
+            if let Ok(folio) = next_huge_folio(first.into()).try_into() {
+                self.io.admission.reserve_huge_folios(&self.file, folio, last);
+            }
             self.file.readahead().on_prefetch(first..=last, mode);
             let window = Arc::clone(&window);
             let done = Box::new(move |result: Result<(), _>, _| {
@@ -112,8 +117,14 @@ impl Prefetch {
         let mut state = self.state.lock();
         let mut pages = state.queue.pop_front()?;
         if pages.last - pages.first >= room {
-            state.queue.push_front(Pages { first: pages.first + room, ..pages });
-            pages.last = pages.first + (room - 1);
+            // The range is cut between two huge folios, because one must be reserved as a whole.
+            let cut =
+                next_huge_folio(u64::from(pages.first + room) + 1).saturating_sub(HUGE_FOLIO_PAGES) as u32;
+            state.queue.push_front(Pages { first: cut.max(pages.first), ..pages });
+            if cut <= pages.first {
+                return None;
+            }
+            pages.last = cut - 1;
         }
         Some(pages)
     }

@@ -41,9 +41,19 @@ impl PageIo {
         let shards = self.dispatcher.shards();
         self.dispatcher.run(|deferred| {
             let mut next = Some(fetch.first);
+            let mut reserved_end = 0;
             while let Some(first) = next.filter(|first| *first <= last) {
+                if holes == Holes::Fetch
+                    && u64::from(first) >= reserved_end
+                    && shards.busy_pages() < BUSY_PAGES_MAX
+                {
+                    reserved_end = self.admission.reserve_huge_folios(file, first, last);
+                }
                 let end_of_step = first - first % READAHEAD_STEP_PAGES + (READAHEAD_STEP_PAGES - 1);
                 let mut run = file.generations().run(first, last.min(end_of_step));
+                if u64::from(first) < reserved_end {
+                    run.pages = u64::from(run.pages).min(reserved_end - u64::from(first)) as u16;
+                }
                 if mode == Mode::Write && holes == Holes::Stop {
                     run.pages = shards
                         .with(shard_of(run.first), deferred, |shard| shard.pages().leading_data_pages(run));
@@ -51,10 +61,13 @@ impl PageIo {
                 if run.pages == 0 {
                     break;
                 }
-                let admitted = Run { pages: self.admit_readahead(file, run), ..run };
+                // A reserved page must be requested, because only the engine frees its frame again.
+                let is_reserved = run.frames().end <= reserved_end;
+                let admitted =
+                    if is_reserved { run } else { Run { pages: self.admit_readahead(file, run), ..run } };
                 if admitted.pages > 0 {
                     shards.with_run(admitted, deferred, |shard| {
-                        shard.read_ahead(admitted, self.speculative_mode(mode), fetch.is_tentative);
+                        shard.read_ahead(admitted, self.speculative_mode(mode), fetch.wanted);
                     });
                 }
                 if let Some(rest) = run.skip(admitted.pages) {

@@ -9,7 +9,7 @@ use crate::coherence::limits::{
 };
 use crate::coherence::{
     Body, Confirm, Data, Diff, DiffMessage, Doubt, Epoch, ExtentId, ExtentReport, ForwardKind,
-    ForwardedRequest, Grant, HeldAs, MemberNo, Message, Mode, PageId, PageReport, Report, SegmentId,
+    ForwardedRequest, Grant, HeldAs, MemberNo, Message, Mode, PageId, PageReport, Report, SegmentId, Wanted,
 };
 use crate::peers::MessageKind;
 
@@ -160,11 +160,11 @@ fn put_body(to: &mut Writer, body: &Body) {
             to.u8(24);
             to.u64(*version);
         }
-        Body::GetAhead { mode, lazy, is_tentative } => {
+        Body::GetAhead { mode, lazy, wanted } => {
             to.u8(25);
             put_mode(to, *mode);
             to.bool(*lazy);
-            to.bool(*is_tentative);
+            to.u8(*wanted as u8);
         }
         Body::Declined => to.u8(26),
         Body::GrantsSent => to.u8(27),
@@ -207,7 +207,11 @@ fn get_body(from: &mut Reader<'_>) -> Result<Body, DecodeError> {
         21 => Body::GetLazy,
         23 => Body::GetReplica,
         24 => Body::Refetch { version: from.u64()? },
-        25 => Body::GetAhead { mode: get_mode(from)?, lazy: from.bool()?, is_tentative: from.bool()? },
+        25 => Body::GetAhead {
+            mode: get_mode(from)?,
+            lazy: from.bool()?,
+            wanted: decode_tag("wanted", from.u8()?, &[Wanted::All, Wanted::Unheld, Wanted::Written])?,
+        },
         26 => Body::Declined,
         27 => Body::GrantsSent,
         28 => Body::GrantsReceived,

@@ -62,6 +62,8 @@ pub struct FaultRange {
     pub pages_max: u32,
     /// The limit for pages that other processes already map. Mapping those adds no revocation work.
     pub shared_max: u32,
+    /// The process has stored to the file before, so one of its loads may be treated as a store.
+    pub has_stored: bool,
 }
 
 /// Permission to map a run that starts at the faulting page.

@@ -10,7 +10,7 @@ use scios::limits::PAGE_BYTES;
 use super::section::FileCache;
 use crate::coherence::{Body, Effect, Grant, Input, MapperId, Message, Mode, PageId};
 use crate::failpoint::Step;
-use crate::pager::file::File;
+use crate::pager::file::{File, Run};
 use crate::pager::metrics::Metrics;
 use crate::pager::net::wire;
 use crate::pager::request::ReceivedPage;
@@ -267,7 +267,10 @@ fn store(file: &File, page: PageId, bytes: &[u8]) {
 fn fill_with_zeros(file: &File, first: PageId, pages: usize) -> bool {
     for done in (0..pages).step_by(ZERO_PAGES) {
         let page = PageId { index: first.index + done as u32, ..first };
-        if !file.frames().fill(page, &ZEROS[..ZERO_PAGES.min(pages - done) * PAGE_BYTES]) {
+        let part = Run { first: page, pages: ZERO_PAGES.min(pages - done) as u16 };
+        if !file.frames().take_zeroed(part)
+            && !file.frames().fill(page, &ZEROS[..usize::from(part.pages) * PAGE_BYTES])
+        {
             return false;
         }
     }

@@ -4,7 +4,9 @@
 use std::sync::Arc;
 
 use super::ShardContext;
-use crate::coherence::{Engine, Fault, Input, MapperId, Mode, PageId, PageState, PageView, ReadAhead};
+use crate::coherence::{
+    Engine, Fault, Input, MapperId, Mode, PageId, PageState, PageView, ReadAhead, Wanted,
+};
 use crate::pager::error::PagerError;
 use crate::pager::file::{Run, coalesce, message_runs};
 use crate::pager::request::Access;
@@ -86,7 +88,7 @@ impl ShardContext<'_> {
     }
 
     /// Requests the pages of `run` that are neither usable nor in flight.
-    pub(crate) fn read_ahead(&mut self, run: Run, mode: Mode, is_tentative: bool) {
+    pub(crate) fn read_ahead(&mut self, run: Run, mode: Mode, wanted: Wanted) {
         // The run was chosen without the shard lock, so the engine may have forgotten its segment since.
         if self.messages().is_obsolete(run.first) {
             return;
@@ -100,7 +102,7 @@ impl ShardContext<'_> {
                 let part = self.twins().consistency_run(run, mode);
                 // A guess earns no updates. The page gets its credit when it is mapped.
                 let consistency = part.consistency.without_credit();
-                let request = ReadAhead { page: run.first, run: part.pages, mode, consistency, is_tentative };
+                let request = ReadAhead { page: run.first, run: part.pages, mode, consistency, wanted };
                 self.input(Input::ReadAhead(request));
                 rest = run.skip(part.pages);
             }

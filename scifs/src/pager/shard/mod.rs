@@ -327,6 +327,10 @@ impl Shards {
         self.env.dropped.write().insert(segments);
     }
 
+    pub(super) fn metrics(&self) -> &Metrics {
+        &self.env.metrics
+    }
+
     pub(super) fn releases(&self) -> &Releases {
         &self.env.releases
     }

@@ -48,7 +48,7 @@ fn load<const N: usize>(node: &Node, page: u32) -> [u8; N] {
 /// Simulates a write fault on the fast path, without a store.
 fn map_writable(node: &Node, page: u32) {
     let (sender, receiver) = unbounded();
-    let range = FaultRange { page, pages_max: 1, shared_max: 1 };
+    let range = FaultRange { page, pages_max: 1, shared_max: 1, has_stored: false };
     let done = move |granted: Result<crate::pager::MapGrant<'_>, _>| sender.send(granted.is_ok()).unwrap();
     node.pager.io().process_fault(&node.file(LAZY), range, Mode::Write, done);
     assert_eq!(receiver.recv_timeout(TIMEOUT), Ok(true));

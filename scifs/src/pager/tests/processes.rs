@@ -42,7 +42,7 @@ impl BlockingMappings {
 /// Simulates a write fault.
 fn store(node: &Node, inode: u64, page: u32) -> Result<Mode, PagerError> {
     let (sender, receiver) = unbounded();
-    let range = FaultRange { page, pages_max: 1, shared_max: 1 };
+    let range = FaultRange { page, pages_max: 1, shared_max: 1, has_stored: false };
     node.pager.io().process_fault(&node.file(inode), range, Mode::Write, move |granted| {
         sender.send(granted.map(|granted| granted.mode)).unwrap();
     });
@@ -132,7 +132,7 @@ fn fault_around_skips_pages_that_are_not_held() {
     // On the second fault, the node holds the first page but not the next.
     for _ in 0..2 {
         let sender = sender.clone();
-        let range = FaultRange { page: 0, pages_max: 8, shared_max: 8 };
+        let range = FaultRange { page: 0, pages_max: 8, shared_max: 8, has_stored: false };
         node.pager.io().process_fault(&node.file(7), range, Mode::Read, move |granted| {
             sender.send(granted.map(|granted| granted.pages)).unwrap();
         });
@@ -151,7 +151,7 @@ fn fault_around_at_the_end_of_a_hole_preserves_the_next_page() {
     let hole = Layout::new(&[Piece { first_page: 0, generation: 1 }, Piece { first_page: 4, generation: 0 }]);
     node.pager.apply_layout(&node.file(7), &hole, 1, 2 * next);
     let (sender, receiver) = unbounded();
-    let range = FaultRange { page: 3, pages_max: 8, shared_max: 8 };
+    let range = FaultRange { page: 3, pages_max: 8, shared_max: 8, has_stored: false };
     node.pager.io().process_fault(&node.file(7), range, Mode::Write, move |granted| {
         sender.send(granted.map(|granted| granted.pages)).unwrap();
     });

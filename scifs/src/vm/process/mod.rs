@@ -57,6 +57,7 @@ struct FileEntry {
     shared: SharedFile,
     /// SEGMENT requests not yet followed by a MAP request.
     pending_maps: u32,
+    has_stored: bool,
 }
 
 impl FileEntry {
@@ -116,6 +117,8 @@ pub(crate) struct MappedPage {
     pub(super) shared: SharedFile,
     /// How many pages to map, starting with this one.
     pub(super) pages_max: u32,
+    /// The process has had a write fault on this file.
+    pub(super) has_stored: bool,
 }
 
 /// How to map a page.
@@ -276,7 +279,11 @@ impl Process {
             return Err(Errno::STALE);
         }
         link(&shared.file)?;
-        let entry = state.files.entry(shared.file.inode()).or_insert(FileEntry { shared, pending_maps: 0 });
+        let entry = state.files.entry(shared.file.inode()).or_insert(FileEntry {
+            shared,
+            pending_maps: 0,
+            has_stored: false,
+        });
         entry.pending_maps = entry.pending_maps.saturating_add(1);
         Ok(())
     }
@@ -304,16 +311,17 @@ impl Process {
         let state = self.state.lock();
         let location = state.ranges.find(address)?;
         let entry = state.files.get(&location.inode)?;
-        Some(MappedPage { location, shared: entry.shared.clone(), pages_max: 1 })
+        Some(MappedPage { location, shared: entry.shared.clone(), pages_max: 1, has_stored: false })
     }
 
     /// Resolves a fault address like `find`, and asks for more pages if the access is sequential.
-    pub(super) fn record_fault(&self, address: u64) -> Option<MappedPage> {
+    pub(super) fn record_fault(&self, fault: &PageFault) -> Option<MappedPage> {
         let mut state = self.state.lock();
-        let location = state.ranges.find(address)?;
+        let location = state.ranges.find(fault.address)?;
         let pages_max = state.fault_around.touch(location.inode, location.page).min(location.pages);
-        let entry = state.files.get(&location.inode)?;
-        Some(MappedPage { location, shared: entry.shared.clone(), pages_max })
+        let entry = state.files.get_mut(&location.inode)?;
+        entry.has_stored |= fault.write;
+        Some(MappedPage { location, shared: entry.shared.clone(), pages_max, has_stored: entry.has_stored })
     }
 
     /// Looks up an unreported mapping, which mremap creates by growing or duplicating a range. Fails with
@@ -584,8 +592,9 @@ impl State {
     /// Returns the files that a forked child inherits.
     fn mapped_files(&self) -> FxHashMap<u64, FileEntry> {
         let mapped = self.files.iter().filter(|(inode, _)| self.ranges.has(**inode));
-        let keep =
-            |(inode, entry): (&u64, &FileEntry)| (*inode, FileEntry { pending_maps: 0, ..entry.clone() });
+        let keep = |(inode, entry): (&u64, &FileEntry)| {
+            (*inode, FileEntry { pending_maps: 0, has_stored: false, ..entry.clone() })
+        };
         mapped.map(keep).collect()
     }
 

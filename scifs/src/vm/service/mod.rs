@@ -152,6 +152,7 @@ impl Vm {
         let vm = self.this.clone();
         let faulting = Arc::clone(process);
         let job = move || {
+            scios::priority::raise();
             if let Some(vm) = vm.upgrade() {
                 vm.serve(&faulting, fault);
             }
@@ -292,7 +293,7 @@ impl Vm {
 
     fn serve(&self, process: &Arc<Process>, fault: PageFault) {
         self.metrics.faults.increment();
-        let Some(page) = process.record_fault(fault.address) else {
+        let Some(page) = process.record_fault(&fault) else {
             return self.discover_mapping(process, fault);
         };
         if page.shared.token.is_fenced() {
@@ -337,7 +338,7 @@ impl Vm {
     }
 
     fn request_page(&self, process: &Arc<Process>, fault: PageFault, page: MappedPage) {
-        let MappedPage { location, shared, pages_max } = page;
+        let MappedPage { location, shared, pages_max, has_stored } = page;
         let Some(pager) = self.host.pager() else { return self.defer(process, &fault) };
         let vm = self.this.clone();
         let process = Arc::clone(process);
@@ -345,7 +346,7 @@ impl Vm {
         let file = Arc::clone(&shared.file);
         let shared_max =
             if self.table.is_shared(location.inode) { SHARED_PAGES_MAX.min(location.pages) } else { 1 };
-        let fault_range = FaultRange { page: location.page, pages_max, shared_max };
+        let fault_range = FaultRange { page: location.page, pages_max, shared_max, has_stored };
         let requested = tracing::enabled!(target: TRACE, tracing::Level::TRACE).then(Instant::now);
         pager.io().process_fault(&file, fault_range, mode, move |result| {
             if let Some(vm) = vm.upgrade() {
