@@ -1,13 +1,14 @@
 #!/bin/sh
-# Tests the writeback barrier with two mounts on a kernel that needs it (Linux 6.6 to 6.15):
-#   cargo xtask guest --debian trixie --wire none --cpus 2 -- tests/guest/mounts.sh SCIFS TEST_PROGRAM_DIR
+# Tests the writeback barrier and huge folios with two mounts, on a kernel that needs the barrier
+# (Linux 6.6 to 6.15):
+#   cargo xtask guest --debian trixie --wire none --cpus 2 -- tests/guest/mounts.sh SCIFS PROGRAMS HUGE_FOLIOS
 set -eu
 [ "${SCIFS_GUEST:-}" = 1 ] || { echo "run this in the guest: it opens /dev/fuse to all users" >&2; exit 2; }
-scifs=$1 programs=$2
+scifs=$1 programs=$2 huge_folios=$3
 uname -r
 # The build directory may be inaccessible to other users.
 bin=$(mktemp -d)
-cp "$scifs" "$programs/hammer" "$bin"
+cp "$scifs" "$programs/hammer" "$programs/libscifs_preload.so" "$huge_folios" "$bin"
 chmod -R a+rX "$bin"
 chmod 666 /dev/fuse
 failures=0
@@ -20,6 +21,9 @@ for user in 0 65534; do
     run="setpriv --reuid=$user --regid=$user --clear-groups env HOME=$home SCIFS_RUNTIME_DIR=$home/run"
     # Emulated guests stall at times; the long failure timeout prevents expulsions.
     $run "$bin/scifs" dev up --nodes 2 -o memory=64M,failure_timeout_ms=30000 "$home/dsm"
+    $run "$bin/scifs" status "$home/dsm/n1" | grep "huge folios on" || failures=1
+    $run "$bin/scifs" exec --user-mode-only -- "$bin/huge_folios" "$home/dsm/n1/race" "$home/dsm/n2/race" ||
+        failures=1
     $run "$bin/hammer" --dirs "$home/dsm/n1" "$home/dsm/n2" --patience-s 120 --milliseconds "$milliseconds" \
         --only synced || failures=1
     $run "$bin/scifs" dev down "$home/dsm"

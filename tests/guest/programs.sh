@@ -1,10 +1,10 @@
 #!/bin/sh
 # Tests the fast path on two mounts over real verbs, on Debian's stock kernel:
-#   cargo xtask guest --cpus 2 -- tests/guest/programs.sh SCIFS TEST_PROGRAM_DIR
+#   cargo xtask guest --cpus 2 -- tests/guest/programs.sh SCIFS TEST_PROGRAM_DIR HUGE_FOLIOS
 # It listens on non-loopback addresses, so it refuses to run outside the guest.
 set -eu
-[ "${SCIFS_GUEST:-}" = 1 ] || { echo "run this in the guest: cargo xtask guest --cpus 2 -- $0 SCIFS PROGRAMS" >&2; exit 2; }
-scifs=$1 programs=$2
+[ "${SCIFS_GUEST:-}" = 1 ] || { echo "run this in the guest: cargo xtask guest --cpus 2 -- $0 ARGUMENTS" >&2; exit 2; }
+scifs=$1 programs=$2 huge_folios=$3
 "$scifs" doctor --require userfaultfd,rdma,memlock
 here=$(mktemp -d)
 mkdir "$here/n1" "$here/n2"
@@ -37,6 +37,7 @@ run hammer --milliseconds 5000 --only "$cases" --skip storm
 for test in $tests; do
     run litmus --iterations 25 --only "=$test"
 done
+"$scifs" exec -- "$huge_folios" "$here/n1/race" "$here/n2/race" || failures=$((failures + 1))
 "$scifs" umount "$here/n2"
 "$scifs" umount "$here/n1"
 "$(dirname "$0")/one-sided.sh" "$scifs" || failures=$((failures + 1))

@@ -1,5 +1,6 @@
 //! Tests in a QEMU guest, for what the host may lack: soft-RoCE, block devices and Debian's kernels.
 
+use std::path::PathBuf;
 use std::process::Command;
 
 use super::jvm;
@@ -50,14 +51,24 @@ pub(super) fn lossy_conformance(runner: &Runner) -> Result<(), Error> {
     runner.count(guest.arg(paths::debug().join("conformance")).args(["rdma", "--loss", "5"]))
 }
 
+/// Compiles the program that races stores with revocations from huge folios, which differ between kernels.
+fn compile_huge_folio_race() -> Result<PathBuf, Error> {
+    let program = paths::debug().join("huge_folios");
+    let source = paths::workspace().join("scifs/cli/tests/cli/huge_folios.c");
+    output_of(Command::new("cc").args(["-O2", "-pthread", "-o"]).args([&program, &source]))?;
+    Ok(program)
+}
+
 pub(super) fn mounts(runner: &Runner) -> Result<(), Error> {
+    let race = compile_huge_folio_race()?;
     let mut guest = in_guest(&["--cpus", "2"]);
-    runner.count(guest.arg("tests/guest/programs.sh").args([scifs_program(), paths::debug()]))
+    runner.count(guest.arg("tests/guest/programs.sh").args([scifs_program(), paths::debug(), race]))
 }
 
 pub(super) fn old_kernel(runner: &Runner) -> Result<(), Error> {
+    let race = compile_huge_folio_race()?;
     let mut guest = in_guest(&["--cpus", "2", "--debian", BARRIER_RELEASE, "--wire", "none"]);
-    runner.count(guest.arg("tests/guest/mounts.sh").args([scifs_program(), paths::debug()]))
+    runner.count(guest.arg("tests/guest/mounts.sh").args([scifs_program(), paths::debug(), race]))
 }
 
 pub(super) fn apps(runner: &Runner) -> Result<(), Error> {
