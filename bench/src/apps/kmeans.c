@@ -1,8 +1,9 @@
 /* Clusters SIZE points by k-means. In each of the STEPS, every rank assigns a block of points to the nearest
- * centres, and rank 0 computes the new centres from the sums of all ranks. */
+ * centres, and rank 0 computes the new centres from the sums of all ranks. Each step leaves out other points,
+ * so that the sums keep changing however long the program runs. */
 #include "app.h"
 
-enum { DIMENSIONS = 8, CENTRES = 16 };
+enum { DIMENSIONS = 8, CENTRES = 16, OMITTED_ONE_IN = 64 };
 
 typedef double point[DIMENSIONS];
 
@@ -44,10 +45,11 @@ static int nearest(const double *position, point *candidates) {
     return best;
 }
 
-static void assign(void *data) {
+static void assign(void *data, long step) {
     point *points = data;
     struct sums own = {0};
     for (long i = block_start(size, rank), end = block_start(size, rank + 1); i < end; i++) {
+        if ((i + step) % OMITTED_ONE_IN == 0) continue;
         int centre = nearest(points[i], centres(data));
         for (int axis = 0; axis < DIMENSIONS; axis++) own.total[centre][axis] += points[i][axis];
         own.count[centre]++;
@@ -70,7 +72,7 @@ static void move_centres(void *data) {
 
 static void compute(void *data) {
     for (long step = 0; step < steps; step++) {
-        assign(data);
+        assign(data, step);
         barrier();
         if (rank == 0) move_centres(data);
         barrier();

@@ -42,9 +42,9 @@ pub(super) struct Program {
     /// For `--quick`. Rows and blocks end in the middle of pages.
     pub(super) tiny: Problem,
     pub(super) has_mpi: bool,
-    /// All ranks write the same pages in every step. The full problem would take minutes on many nodes, so
-    /// `scale` runs the reduced one.
-    pub(super) is_fine_grained: bool,
+    /// For `scale`. Each of 16 ranks should have half a second of work, or else the daemons' background work
+    /// would dominate. Programs whose ranks all write the same pages would take hours for that.
+    pub(super) scaled: Problem,
 }
 
 /// The program that is timed per step and compared with RMI.
@@ -53,7 +53,7 @@ pub(super) const ROUND_TRIP: &str = "roundtrip";
 pub(super) const BROADCAST: &str = "broadcast";
 
 macro_rules! program {
-    ($name:literal, $full:expr, $reduced:expr, $tiny:expr) => {
+    ($name:literal, $full:expr, $reduced:expr, $tiny:expr, $scaled:expr) => {
         Program {
             name: $name,
             source: include_str!(concat!($name, ".c")),
@@ -61,27 +61,23 @@ macro_rules! program {
             reduced: Problem { size: $reduced.0, steps: $reduced.1 },
             tiny: Problem { size: $tiny.0, steps: $tiny.1 },
             has_mpi: false,
-            is_fine_grained: false,
+            scaled: Problem { size: $scaled.0, steps: $scaled.1 },
         }
     };
 }
 
 pub(super) static PROGRAMS: [Program; 11] = [
-    program!("matmul", (1200, 0), (400, 0), (50, 0)),
-    Program { has_mpi: true, ..program!("sor", (2000, 400), (1000, 40), (70, 10)) },
-    Program {
-        has_mpi: true,
-        is_fine_grained: true,
-        ..program!("radix", (4 << 20, 0), (1 << 16, 0), (5000, 0))
-    },
-    Program { is_fine_grained: true, ..program!("lu", (600, 0), (150, 0), (40, 0)) },
-    Program { is_fine_grained: true, ..program!("roundtrip", (320, 200), (320, 32), (70, 6)) },
-    program!("nbody", (4096, 10), (1024, 4), (200, 3)),
-    program!("tsp", (17, 0), (14, 0), (9, 0)),
-    program!("jacobi", (3900, 30), (1000, 10), (70, 5)),
-    program!("kmeans", (512 << 10, 10), (64 << 10, 4), (1000, 3)),
-    program!("broadcast", (32 << 20, 0), (4 << 20, 0), (300_000, 0)),
-    Program { is_fine_grained: true, ..program!("condvar", (1, 2000), (1, 64), (1, 20)) },
+    program!("matmul", (1200, 0), (400, 0), (50, 0), (2000, 0)),
+    Program { has_mpi: true, ..program!("sor", (2000, 400), (1000, 40), (70, 10), (3000, 400)) },
+    Program { has_mpi: true, ..program!("radix", (4 << 20, 0), (1 << 16, 0), (5000, 0), (1 << 16, 0)) },
+    program!("lu", (600, 0), (150, 0), (40, 0), (150, 0)),
+    program!("roundtrip", (320, 200), (320, 32), (70, 6), (320, 32)),
+    program!("nbody", (4096, 10), (1024, 4), (200, 3), (4096, 60)),
+    program!("tsp", (17, 0), (14, 0), (9, 0), (17, 0)),
+    program!("jacobi", (3900, 30), (1000, 10), (70, 5), (3900, 240)),
+    program!("kmeans", (512 << 10, 10), (64 << 10, 4), (1000, 3), (512 << 10, 120)),
+    program!("broadcast", (32 << 20, 0), (4 << 20, 0), (300_000, 0), (32 << 20, 0)),
+    program!("condvar", (1, 2000), (1, 64), (1, 20), (1, 64)),
 ];
 
 const HEADERS: [(&str, &str); 4] = [

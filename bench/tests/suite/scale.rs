@@ -50,7 +50,7 @@ fn cpu_time_is_that_of_the_busiest_worker_and_its_daemon() {
         let most = point["usage"].as_array().unwrap().iter().map(total).fold(0.0, f64::max);
         assert!(is_close(total(&point["busiest"]), most), "{point:#}");
         assert!(is_close(number(&point["speedup"]), number(&jacobi["sequential_ms"]) / most), "{point:#}");
-        assert!(is_close(number(&point["share"]), number(&point["speedup"]) / number(&tmpfs["speedup"])));
+        assert!(is_close(number(&point["efficiency"]), number(&point["busiest"]["worker_ms"]) / most));
         assert!(number(&point["typical_daemon_ms"]) > 0.0, "{point:#}");
         assert!(number(&point["busiest"]["counters"]["messages"]) > 0.0, "{point:#}");
     }

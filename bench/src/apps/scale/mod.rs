@@ -197,11 +197,7 @@ impl Runner<'_> {
 
     fn run_sequentially(&self, site: &dyn Site, program: &'static Program) -> Result<Subject, BenchError> {
         let binary = program.compile(Build::Pthread, self.binaries.path(), self.testbed.libraries())?;
-        let problem = match self.options.quick {
-            true => program.tiny,
-            false if program.is_fine_grained => program.reduced,
-            false => program.full,
-        };
+        let problem = if self.options.quick { program.tiny } else { program.scaled };
         let problem = problem.with_effort(self.options.common.effort);
         let task = Task { program, binary: &binary, problem, ranks: 1, platform: Platform::Tmpfs };
         let mut times = Vec::new();

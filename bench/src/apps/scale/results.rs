@@ -3,7 +3,7 @@
 use scios::limits::PAGE_BYTES;
 use serde::Serialize;
 
-use super::{Platform, Run};
+use super::Run;
 use crate::apps::counters::Counters;
 use crate::apps::programs::{BROADCAST, Problem};
 use crate::report::table::{Table, number, optional, range};
@@ -42,8 +42,8 @@ pub(super) struct Point {
     /// The shortest and longest time of a round.
     range: Option<(f64, f64)>,
     speedup: Option<f64>,
-    /// The speed-up divided by that on tmpfs.
-    share: Option<f64>,
+    /// The worker's share of the CPU time of the busiest node.
+    efficiency: Option<f64>,
     /// For the broadcast: the most data that one node sent, divided by the size of the data.
     copies: Option<f64>,
     busiest: Option<Usage>,
@@ -76,7 +76,7 @@ impl Point {
         }
         let counters = self.busiest.and_then(|node| node.counters);
         cells.extend([
-            optional(self.share),
+            optional(self.efficiency),
             self.busiest.map(|node| node.rank.to_string()).unwrap_or_default(),
             optional(self.busiest.map(|node| node.worker_ms)),
             optional(self.busiest.and_then(|node| node.daemon_ms)),
@@ -113,7 +113,7 @@ impl Curve {
         Self { program, problem, sequential_ms, points: Vec::new() }
     }
 
-    /// Adds a point and computes its ratios. The point of tmpfs must precede those of SciFS.
+    /// Adds a point and computes its ratios.
     pub(super) fn push(&mut self, mut point: Point) {
         if self.program == BROADCAST {
             // Every rank does all the work, so there is no speed-up.
@@ -121,9 +121,7 @@ impl Curve {
             point.copies = most.map(|bytes| bytes as f64 / f64::from(self.problem.size));
         } else {
             point.speedup = Some(self.sequential_ms / point.milliseconds);
-            let mut peers = self.points.iter().filter(|other| other.nodes == point.nodes);
-            let tmpfs = peers.find(|other| other.platform == Platform::Tmpfs.name());
-            point.share = tmpfs.map(|tmpfs| tmpfs.milliseconds / point.milliseconds);
+            point.efficiency = point.busiest.map(|node| node.worker_ms / node.cpu_ms());
         }
         self.points.push(point);
     }
@@ -152,7 +150,7 @@ impl Results {
         );
         let mut figures = vec!["ms", "range", if curve.program == BROADCAST { "copies" } else { "speed-up" }];
         if self.measure != Method::Machines {
-            figures.extend(["share", "busiest", "worker", "daemon"]);
+            figures.extend(["efficiency", "busiest", "worker", "daemon"]);
             figures.extend(["messages", "MiB in", "MiB out", "typical daemon"]);
         }
         let mut table = Table::new(title, &["nodes", ""], &figures);
