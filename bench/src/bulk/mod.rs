@@ -1,7 +1,7 @@
 //! Benchmarks bulk transfers: a cold read of one large file through the fast path, against a bare TCP stream.
 //! It also shows how well lanes spread that work over threads, and what they cost a single page fault.
 
-mod stream;
+pub(crate) mod stream;
 mod threads;
 
 use std::process::ExitCode;
@@ -20,7 +20,7 @@ use crate::vm::generator;
 use crate::vm::job::{Job, JobResult, Operation};
 use crate::worker::Worker;
 
-/// The misses are spread over 16 extents, and so over all lanes.
+/// The misses are spread over many extents, and so over all lanes.
 const MISS_PAGES: usize = 8192;
 
 const MISS: &str = "4 KiB miss, lanes=4";
@@ -109,7 +109,7 @@ impl Bench<'_> {
         for round in self.options.common.rounds_with_progress(read.name.into()) {
             rate.baseline.push(per_byte(stream::transfer(self.bytes, read.protection)?.as_nanos() as f64));
 
-            let mut file = self.create_file(&cluster, round, self.bytes / PAGE_BYTES)?;
+            let mut file = self.create_file(&cluster, round, self.bytes / PAGE_BYTES, &[])?;
             stream::warm_free_memory(self.bytes)?;
             let before = CpuTimes::of(receiver)?;
             let elapsed_ns = file.read(Operation::Fetch)?.elapsed_ns;
@@ -129,7 +129,7 @@ impl Bench<'_> {
         let pages = MISS_PAGES.min(self.bytes / PAGE_BYTES);
         for round in self.options.common.rounds_with_progress(MISS.into()) {
             for (cluster, series) in [(&one_lane, &mut row.baseline), (&four_lanes, &mut row.subject)] {
-                let mut file = self.create_file(cluster, round, pages)?;
+                let mut file = self.create_file(cluster, round, pages, &["--sparse"])?;
                 let samples = Samples { nanos: file.read(Operation::Load)?.nanos };
                 series.push(samples.measured());
                 file.remove()?;
@@ -139,11 +139,17 @@ impl Bench<'_> {
     }
 
     /// Fills a new file on the first node, and maps it on the second.
-    fn create_file(&self, cluster: &Cluster, round: u32, pages: usize) -> Result<SharedFile, BenchError> {
+    fn create_file(
+        &self,
+        cluster: &Cluster,
+        round: u32,
+        pages: usize,
+        layout: &[&str],
+    ) -> Result<SharedFile, BenchError> {
         let start = |node, flags: &[&str]| {
             let path = cluster.path(node, &format!("round-{round}")).display().to_string();
             let mut arguments = vec![generator::COMMAND.into(), format!("--pages={pages}"), path];
-            arguments.extend(flags.iter().map(ToString::to_string));
+            arguments.extend(flags.iter().chain(layout).map(ToString::to_string));
             Worker::start(&arguments, &self.testbed.interrupts)
         };
         let mut writer = start(0, &["--make"])?;

@@ -34,7 +34,7 @@ impl Protection {
 
 /// Touches and frees memory. A virtual machine may return free memory to its host, and the next touch then
 /// costs far more than the transfer.
-pub(super) fn warm_free_memory(bytes: usize) -> io::Result<()> {
+pub(crate) fn warm_free_memory(bytes: usize) -> io::Result<()> {
     // The kernel serves small and huge pages from different free lists.
     let mut areas = [MmapMut::map_anon(bytes)?, huge_pages(bytes)?];
     for area in &mut areas {

@@ -1,4 +1,4 @@
-//! Measures programs that use only `open` and `mmap`, and do not run under `scifs exec`.
+//! Measures programs that use only `open` and `mmap`, on their own and under `scifs exec`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,6 +7,7 @@ use std::process::{Command, ExitCode};
 use clap::Args;
 use scifs_harness::Cluster;
 
+use crate::bulk::stream::warm_free_memory;
 use crate::comparison::Common;
 use crate::error::BenchError;
 use crate::report::{Report, Row, Unit};
@@ -38,8 +39,37 @@ struct Workload {
     run: fn(&Bench) -> Result<Round, BenchError>,
 }
 
-const WORKLOADS: [Workload; 3] = [
-    Workload { name: "fill a new file", baseline: "tmpfs", unit: Unit::Rate, run: Bench::fill },
+const WORKLOADS: [Workload; 7] = [
+    Workload {
+        name: "exec: first-touch fill",
+        baseline: "tmpfs",
+        unit: Unit::Rate,
+        run: |bench| bench.fill(bench.fast()),
+    },
+    Workload {
+        name: "exec: table in random order",
+        baseline: "in sequence",
+        unit: Unit::Rate,
+        run: Bench::lookup,
+    },
+    Workload {
+        name: "exec: scattered update",
+        baseline: "plain mapping",
+        unit: Unit::Latency,
+        run: Bench::update,
+    },
+    Workload {
+        name: "exec: spinning hand-over",
+        baseline: "plain mapping",
+        unit: Unit::Latency,
+        run: Bench::hand_over,
+    },
+    Workload {
+        name: "fill a new file",
+        baseline: "tmpfs",
+        unit: Unit::Rate,
+        run: |bench| bench.fill(bench.plain()),
+    },
     Workload {
         name: "cold read, writable mapping",
         baseline: "scifs exec",
@@ -92,43 +122,77 @@ pub(crate) fn compare(options: &Options) -> Result<ExitCode, BenchError> {
 }
 
 impl Bench {
-    fn fill(&self) -> Result<Round, BenchError> {
+    fn fill(&self, writer: Command) -> Result<Round, BenchError> {
         let tmpfs = testbed::tmpfs_dir()?;
         let baseline = self.sweep(self.plain(), "fill", &tmpfs.path().join("file"))?;
         drop(tmpfs);
         let path = self.cluster.path(0, "file");
-        let subject = self.sweep(self.plain(), "fill", &path)?;
+        let subject = self.sweep(writer, "fill", &path)?;
         self.sweep(self.fast(), "read", &self.cluster.path(1, "file"))?;
         fs::remove_file(path)?;
         Ok(Round { baseline, subject })
     }
 
+    /// Times an operation on a file that another node has filled.
+    fn remote(&self, command: Command, operation: &str) -> Result<Measurement, BenchError> {
+        let path = self.cluster.path(0, "file");
+        self.sweep(self.fast(), "fill", &path)?;
+        let measured = self.sweep(command, operation, &self.cluster.path(1, "file"));
+        fs::remove_file(path)?;
+        measured
+    }
+
     fn cold_read(&self) -> Result<Round, BenchError> {
-        let read = |reader: Command| {
-            let path = self.cluster.path(0, "file");
-            self.sweep(self.fast(), "fill", &path)?;
-            let measured = self.sweep(reader, "read", &self.cluster.path(1, "file"));
-            fs::remove_file(path)?;
-            measured
-        };
-        Ok(Round { baseline: read(self.fast())?, subject: read(self.plain())? })
+        Ok(Round { baseline: self.remote(self.fast(), "read")?, subject: self.remote(self.plain(), "read")? })
+    }
+
+    fn lookup(&self) -> Result<Round, BenchError> {
+        Ok(Round {
+            baseline: self.remote(self.fast(), "read")?,
+            subject: self.remote(self.fast(), "lookup")?,
+        })
+    }
+
+    fn update(&self) -> Result<Round, BenchError> {
+        Ok(Round {
+            baseline: self.remote(self.plain(), "update")?,
+            subject: self.remote(self.fast(), "update")?,
+        })
+    }
+
+    fn hand_over(&self) -> Result<Round, BenchError> {
+        let [baseline, _] = self.on_both_nodes(Self::plain, "turns", PAGE_BYTES, [0, 1])?;
+        let [subject, _] = self.on_both_nodes(Self::fast, "turns", PAGE_BYTES, [0, 1])?;
+        Ok(Round { baseline, subject })
     }
 
     fn hogwild(&self) -> Result<Round, BenchError> {
-        let path = self.cluster.path(0, "model");
-        fs::write(&path, vec![0; MODEL_BYTES])?;
-        let train = |node: usize| {
-            let mut command = self.plain();
-            command.arg("hogwild").arg(self.cluster.path(node, "model"));
-            measure(command.args([MODEL_BYTES.to_string(), self.milliseconds.to_string()]))
-        };
-        let mut steps = std::thread::scope(|scope| {
-            let other = scope.spawn(|| train(1));
-            Ok::<_, BenchError>([train(0)?, other.join().expect("measuring does not panic")?])
-        })?;
-        fs::remove_file(path)?;
+        let mut steps = self.on_both_nodes(Self::plain, "hogwild", MODEL_BYTES, [self.milliseconds; 2])?;
         steps.sort_by(|a, b| a.typical.total_cmp(&b.typical));
         Ok(Round { baseline: steps[0], subject: steps[1] })
+    }
+
+    /// Runs an operation on a file of zeros, on both nodes at once. Each has its own last argument.
+    fn on_both_nodes(
+        &self,
+        program: fn(&Self) -> Command,
+        operation: &str,
+        bytes: usize,
+        arguments: [u32; 2],
+    ) -> Result<[Measurement; 2], BenchError> {
+        let path = self.cluster.path(0, "shared");
+        fs::write(&path, vec![0; bytes])?;
+        let run = |node: usize| {
+            let mut command = program(self);
+            command.arg(operation).arg(self.cluster.path(node, "shared"));
+            measure(command.args([bytes.to_string(), arguments[node].to_string()]))
+        };
+        let measured = std::thread::scope(|scope| {
+            let other = scope.spawn(|| run(1));
+            Ok([run(0)?, other.join().expect("measuring does not panic")?])
+        });
+        fs::remove_file(path)?;
+        measured
     }
 
     fn plain(&self) -> Command {
@@ -142,6 +206,7 @@ impl Bench {
     }
 
     fn sweep(&self, mut command: Command, operation: &str, path: &Path) -> Result<Measurement, BenchError> {
+        warm_free_memory(self.bytes)?;
         measure(command.arg(operation).arg(path).arg(self.bytes.to_string()))
     }
 }

@@ -27,25 +27,46 @@ pub(crate) struct Options {
     /// The file is on tmpfs, so map it with mmap instead of libscifs.
     #[arg(long)]
     tmpfs: bool,
+    /// Use only a few pages of each extent, so that every load is a miss of its own.
+    #[arg(long)]
+    sparse: bool,
     file: PathBuf,
+}
+
+/// With more faults than this, the daemon would soon fetch the whole extent.
+const SPARSE_PAGES_PER_EXTENT: usize = 8;
+
+/// A mapping of which only one page in `spacing` is used.
+struct Spaced<W> {
+    words: W,
+    spacing: usize,
+}
+
+impl<W: Words> Words for Spaced<W> {
+    fn word(&self, page: usize, index: usize) -> &AtomicU64 {
+        self.words.word(page * self.spacing, index)
+    }
 }
 
 pub(crate) fn run_worker(options: &Options) -> Result<ExitCode, BenchError> {
     exit_with_parent().map_err(io_error("set the parent-death signal"))?;
     let path = &options.file;
+    let spacing = if options.sparse { 512 / SPARSE_PAGES_PER_EXTENT } else { 1 };
+    let pages = options.pages * spacing;
     if options.make {
         let file = File::create_new(path).map_err(io_error("create the file"))?;
-        file.set_len((options.pages * PAGE_BYTES) as u64).map_err(io_error("resize the file"))?;
+        file.set_len((pages * PAGE_BYTES) as u64).map_err(io_error("resize the file"))?;
     }
     if options.tmpfs {
         let file = File::options().read(true).write(true).open(path).map_err(io_error("open the file"))?;
-        run_jobs(&Mapping::new(&file, options.pages, Access::ReadWrite).map_err(io_error("mmap"))?)?;
+        let words = Mapping::new(&file, pages, Access::ReadWrite).map_err(io_error("mmap"))?;
+        run_jobs(&Spaced { words, spacing })?;
     } else {
         let segment = Segment::map(path, scifs_client::Access::ReadWrite)?;
         if let Some(why) = segment.by_kernel() {
             return Err(BenchError::NotFastPath(why));
         }
-        run_jobs(&segment)?;
+        run_jobs(&Spaced { words: segment, spacing })?;
     }
     if options.make {
         std::fs::remove_file(path).map_err(io_error("remove the file"))?;

@@ -117,6 +117,9 @@ impl Bench<'_> {
         for file in files {
             let mut arguments = vec![generator::COMMAND.into(), pages.clone(), file.display().to_string()];
             arguments.extend(flags.iter().map(ToString::to_string));
+            if workload.times_single_pages() {
+                arguments.push("--sparse".into());
+            }
             if workers.is_empty() {
                 arguments.push("--make".into());
             }

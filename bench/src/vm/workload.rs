@@ -86,6 +86,11 @@ impl Workload {
         }
     }
 
+    /// Returns whether every access must move one page, which readahead would prevent in a dense file.
+    pub(super) fn times_single_pages(self) -> bool {
+        !matches!(self, Self::LocalFault | Self::Sequential | Self::SequentialWrite | Self::SequentialUpgrade)
+    }
+
     pub(super) fn unit(self) -> Unit {
         match self {
             Self::Sequential | Self::SequentialWrite | Self::SequentialUpgrade => Unit::Rate,
