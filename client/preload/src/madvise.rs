@@ -3,11 +3,14 @@
 //! The kernel would punch a hole in this node's memfd only, bypassing the coherence protocol. Applications
 //! can call `fallocate` on the file instead. MADV_DOFORK is rejected too if the daemon cannot track forks,
 //! because a child would then access the memfd without a userfaultfd.
+//!
+//! Requests for huge pages have no effect there. Revoking a part of one would zero that part while a system call
+//! is still reading it.
 
 use std::ffi::{c_int, c_void};
 
-/// The prefix of SciFS memfds in `/proc/self/maps`.
-const MEMFD_PREFIX: &str = "/memfd:scifs-";
+use scifs_client::abi::MemfdId;
+use scifs_client::ranges;
 
 /// Interposes madvise(2).
 ///
@@ -20,6 +23,17 @@ unsafe extern "C" fn madvise(address: *mut c_void, length: usize, advice: c_int)
     if bypasses_daemon && overlaps_fast_path(address as usize, length) {
         nix::errno::Errno::EOPNOTSUPP.set();
         return -1;
+    }
+    // Allocators ask for huge pages often, so this check neither allocates nor reads /proc.
+    let is_on_mount =
+        || ranges::overlapping(address as usize, (address as usize).saturating_add(length)).is_some();
+    match advice {
+        libc::MADV_HUGEPAGE if is_on_mount() => return 0,
+        libc::MADV_COLLAPSE if is_on_mount() => {
+            nix::errno::Errno::EINVAL.set();
+            return -1;
+        }
+        _ => {}
     }
     // SAFETY: forwards the caller's arguments unchanged. The libc wrapper would resolve to this function.
     unsafe { libc::syscall(libc::SYS_madvise, address, length, advice) as c_int }
@@ -52,7 +66,7 @@ fn overlaps_fast_path(address: usize, length: usize) -> bool {
     let end = address.saturating_add(length);
     table
         .lines()
-        .filter(|line| line.contains(MEMFD_PREFIX))
+        .filter(|line| MemfdId::of_mapping(line).is_some())
         .any(|line| range(line).is_some_and(|(first, last)| first < end && address < last))
 }
 

@@ -6,7 +6,7 @@
 //! A range is forgotten before the kernel frees its addresses, because another thread may reuse them at once.
 //! The system calls are made directly, since the libc wrappers would resolve to these functions.
 
-use std::ffi::{c_int, c_long, c_void};
+use std::ffi::{c_int, c_void};
 use std::os::fd::BorrowedFd;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -15,7 +15,7 @@ use nix::sys::statfs::{FUSE_SUPER_MAGIC, fstatfs};
 use rustix::io::{Errno, retry_on_intr};
 use scifs_client::attach::{self, Forks, Why};
 use scifs_client::ranges::{self, File, Range};
-use scifs_client::sys::{Request, interceptor, without_cancellation};
+use scifs_client::sys::{Request, interceptor, relocate, without_cancellation};
 use scifs_client::{lazy, threads};
 
 use crate::interpose::interpose;
@@ -131,7 +131,7 @@ pub(crate) unsafe extern "C" fn munmap(address: usize, length: usize) -> c_int {
         let former = recorded(address, end);
         let released = if former.is_empty() { Ok(()) } else { lazy::release_range(address, end) };
         // SAFETY: forwards the caller's arguments unchanged.
-        freeing(address, end, || unsafe { libc::syscall(libc::SYS_munmap, address, length) })?;
+        freeing(address, end, || check(unsafe { libc::syscall(libc::SYS_munmap, address, length) }))?;
         on_unmapped(&former);
         released.map(|()| 0)
     })
@@ -200,8 +200,9 @@ unsafe extern "C" fn mremap(
     let has_target = flags & (MREMAP_FIXED | MREMAP_DONTUNMAP) != 0;
     let target = if has_target { target } else { 0 };
     // SAFETY: forwards the caller's arguments, at most without the permission to move.
-    let remap =
-        |flags: c_int| unsafe { libc::syscall(libc::SYS_mremap, old, old_size, new_size, flags, target) };
+    let remap = |flags: c_int| {
+        check(unsafe { libc::syscall(libc::SYS_mremap, old, old_size, new_size, flags, target) })
+    };
     setting_errno(MAP_FAILED, || {
         let old_end = end_of(old, old_size);
         let kept_end = end_of(old, new_size);
@@ -212,13 +213,17 @@ unsafe extern "C" fn mremap(
         let was_locked =
             growth > 0 && !sources.is_empty() && mlock::unlock_for_growth(&(old..source_end), growth)?;
         let remapped = if sources.is_empty() || old_size == 0 || flags & MREMAP_DONTUNMAP != 0 {
-            check(remap(flags))
+            remap(flags)
         } else if has_target {
             freeing(old, old_end, || remap(flags))
         } else {
             // Other threads may keep using a mapping that is resized in place, so it must stay recorded.
             match freeing(kept_end, old_end, || remap(flags & !MREMAP_MAYMOVE)) {
-                Err(Errno::NOMEM) if flags & MREMAP_MAYMOVE != 0 => freeing(old, old_end, || remap(flags)),
+                Err(Errno::NOMEM) if flags & MREMAP_MAYMOVE != 0 => {
+                    let offset = sources[sources.len() - 1].offset;
+                    // SAFETY: the caller permits the move.
+                    freeing(old, old_end, || unsafe { relocate(old, old_size, new_size, offset) })
+                }
                 result => result,
             }
         };
@@ -246,12 +251,12 @@ unsafe extern "C" fn mremap(
 }
 
 /// Makes a system call that frees `start..end` if it succeeds.
-fn freeing(start: usize, end: usize, call: impl FnOnce() -> c_long) -> Result<usize, Errno> {
+fn freeing(start: usize, end: usize, call: impl FnOnce() -> Result<usize, Errno>) -> Result<usize, Errno> {
     let freed = recorded(start, end);
     if !freed.is_empty() {
         ranges::remove(start, end)?;
     }
-    let result = check(call());
+    let result = call();
     if result.is_err() {
         for range in freed {
             ranges::insert(range)?;

@@ -104,7 +104,7 @@ unsafe fn map_in_session(
     let offset = request.offset.checked_add(abi::MEMFD_START).ok_or(Why::Asked("an overflowing offset"))?;
     // Reserve addresses first: once a ticket is redeemed, the daemon keeps the file open even if mmap fails.
     let replaces = request.flags & (libc::MAP_FIXED | libc::MAP_FIXED_NOREPLACE) == libc::MAP_FIXED;
-    let range = if replaces { reserve_elsewhere(&request) } else { reserve(&request) };
+    let range = if replaces { reserve_elsewhere(&request) } else { Range::reserve_for_file(&request) };
     let range = range.map_err(Why::failed("reserve address space"))?;
     let memfd = session.segment(attach.ticket)?;
     // Keep the range PROT_NONE until it is registered. An earlier access would allocate a zero page that the
@@ -138,22 +138,10 @@ fn reserve_elsewhere(request: &Request) -> Result<Range, Errno> {
     // The kernel may choose a gap in the requested range. Holding that makes it choose another.
     let mut overlapping = Vec::new();
     loop {
-        let range = reserve(&Request { address: 0, flags: 0, ..*request })?;
+        let range = Range::reserve_for_file(&Request { address: 0, flags: 0, ..*request })?;
         if range.address().abs_diff(request.address) >= request.length {
             return Ok(range);
         }
         overlapping.push(range);
     }
-}
-
-/// Reserves addresses. If the caller has left the choice open, avoids those that permit huge pages.
-fn reserve(request: &Request) -> Result<Range, Errno> {
-    let range = Range::reserve(request)?;
-    if request.address != 0 || !abi::permits_huge_pages(range.address() as u64, request.offset) {
-        return Ok(range);
-    }
-    // The kernel allocates addresses downwards, so the page below is usually free.
-    let address = range.address() - page_bytes();
-    drop(range);
-    Range::reserve(&Request { address, ..*request })
 }

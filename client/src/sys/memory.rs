@@ -66,6 +66,18 @@ impl Range {
         unsafe { map_any(&empty, -1) }.map(|address| Self { address, length: request.length })
     }
 
+    /// Like [`Self::reserve`], but if the request leaves the choice open, avoids addresses that permit huge pages.
+    pub(crate) fn reserve_for_file(request: &Request) -> Result<Self, Errno> {
+        let range = Self::reserve(request)?;
+        if request.address != 0 || !scifs_abi::permits_huge_pages(range.address as u64, request.offset) {
+            return Ok(range);
+        }
+        // The kernel allocates addresses downwards, so the page below is usually free.
+        let address = range.address - page_bytes();
+        drop(range);
+        Self::reserve(&Request { address, ..*request })
+    }
+
     /// Maps the first page of a file without any access, at `hint` if that address is free.
     pub(crate) fn inaccessible_page(file: BorrowedFd<'_>, hint: usize) -> Result<Self, Errno> {
         let length = page_bytes();
@@ -113,6 +125,26 @@ impl Drop for Range {
         // SAFETY: the range was never published, so nothing refers to it.
         let _ = unsafe { unmap(self.address, self.length) };
     }
+}
+
+/// Moves and resizes a mapping that starts at the file offset `offset`, and returns its new address. With
+/// `MREMAP_MAYMOVE` alone, the kernel would choose exactly the alignment that permits huge pages.
+///
+/// # Safety
+/// The old range must not be in use.
+pub unsafe fn relocate(old: usize, old_length: usize, length: usize, offset: u64) -> Result<usize, Errno> {
+    let request = Request { address: 0, length, protection: libc::PROT_NONE, flags: 0, offset };
+    let flags = MremapFlags::MAYMOVE;
+    let Ok(target) = Range::reserve_for_file(&request) else {
+        // RLIMIT_AS may have room for the growth, but not for both ranges.
+        // SAFETY: guaranteed by the caller.
+        return unsafe { mm::mremap(old as *mut _, old_length, length, flags) }.map(|at| at as usize);
+    };
+    let address = target.address;
+    // SAFETY: the target is our reservation, and the caller answers for the old range.
+    unsafe { mm::mremap_fixed(old as *mut _, old_length, length, flags, address as *mut _) }?;
+    target.leak();
+    Ok(address)
 }
 
 /// Calls munmap(2).

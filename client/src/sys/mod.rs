@@ -22,7 +22,7 @@ pub(crate) use fork::{at_fork, close_inherited, record_pid};
 pub(crate) use helper::{has_lease, with_own_descriptors};
 pub(crate) use lock::Lock;
 pub(crate) use memory::{Range, dont_fork, page_bytes, protect, unmap};
-pub use memory::{Request, map};
+pub use memory::{Request, map, relocate};
 pub(crate) use mountinfo::find_mount;
 pub use record_lock::{Kind, set_lock};
 pub(crate) use signals::without_signals;

@@ -44,6 +44,31 @@ fn the_usual_addresses_do_not_permit_huge_pages() {
 }
 
 #[test]
+fn a_mapping_that_grows_moves_to_an_address_that_does_not_permit_huge_pages() {
+    let cluster = Cluster::new(1);
+    let mut process = with_file(Process::start_preloaded(cluster.mountpoint(0)));
+    process.run(&format!("map_anywhere file 0 {PAGES}"));
+    process.run("store file 7 8");
+    let address = process.run(&format!("relocate file {}", 2 * PAGES)).parse().unwrap();
+    assert!(!scifs_abi::permits_huge_pages(address, 0), "{address:#x}");
+    assert_eq!(process.try_run("load file 7"), value(8));
+}
+
+#[test]
+fn a_program_under_scifs_exec_gets_no_huge_page_at_any_address() {
+    let cluster = Cluster::new(1);
+    let preloaded = Process::start_preloaded(cluster.mountpoint(0));
+    let only_interceptor =
+        [env!("CARGO_BIN_EXE_scifs"), "exec", "--intercept", "--", "env", "-u", "LD_PRELOAD"];
+    for process in [preloaded, Process::start_under(&only_interceptor, cluster.mountpoint(0))] {
+        let mut process = with_file(process);
+        process.run(&format!("map_anywhere file 0 {PAGES}"));
+        process.run("move file 511 512 moved");
+        assert!(!fill_and_collapse(&mut process, "moved", 512));
+    }
+}
+
+#[test]
 fn pages_are_taken_intact_from_the_huge_page_of_a_stopped_process() {
     let cluster = Cluster::new(2);
     let mut a = attached_process(&cluster, 0, COLLAPSIBLE);

@@ -188,6 +188,13 @@ def enlarge(name, pages):
     checked(libc.mremap(old, length, int(pages) * PAGE, 0, None))
 
 
+def relocate(name, pages):
+    """Grow a mapping where mremap cannot do that in place, and return its new address."""
+    old, length = part(name, 0, maps[name].pages - 1)
+    maps[name] = Memory(checked(libc.mremap(old, length, int(pages) * PAGE, MREMAP_MAYMOVE, None)), int(pages))
+    return maps[name].address
+
+
 def protect(name, first, pages, how):
     checked(libc.mprotect(*part(name, first, pages), {"none": 0, "read": 1, "write": 3}[how]))
 
@@ -387,6 +394,7 @@ def offer(name, what):
 
 COMMANDS.update({
     "offer": offer, "offered_inode": lambda: os.fstat(files["offered"].fileno()).st_ino,
+    "relocate": relocate,
     "map_anywhere": map_anywhere, "collapse": collapse, "seize": seize, "store_after_close": store_after_close,
     "start_counting": start_counting, "stop_counting": stop_counting,
     "jam": jam, "become": become, "fill_slots": fill_slots, "send_lingering": send_lingering,

@@ -95,7 +95,9 @@ impl Program {
         }
         program.notify(libc::SYS_msync, &[]);
         program.notify(libc::SYS_remap_file_pages, &[]);
-        program.notify(libc::SYS_madvise, &[Word::low(2).equals(libc::MADV_REMOVE as u32)]);
+        for advice in [libc::MADV_REMOVE, libc::MADV_HUGEPAGE, libc::MADV_COLLAPSE] {
+            program.notify(libc::SYS_madvise, &[Word::low(2).equals(advice as u32)]);
+        }
         let [above, below] = address_in(layout::READ_ONLY);
         for number in [libc::SYS_mprotect, libc::SYS_pkey_mprotect] {
             program.notify(number, &[Word::low(2).has(libc::PROT_WRITE), above, below]);
@@ -200,6 +202,11 @@ impl Call {
     /// that its ID has not been reused.
     pub(super) fn fail(&mut self, errno: Errno) -> Result<(), Errno> {
         self.respond(-errno.raw_os_error(), 0)
+    }
+
+    /// Lets the call return 0 without performing it.
+    pub(super) fn skip(&mut self) -> Result<(), Errno> {
+        self.respond(0, 0)
     }
 
     fn respond(&mut self, error: i32, flags: u32) -> Result<(), Errno> {

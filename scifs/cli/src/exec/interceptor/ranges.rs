@@ -54,18 +54,32 @@ pub(super) fn msync(server: &Server, target: &Target, call: &mut Call) -> Result
     Ok(())
 }
 
-/// Fails the call if it concerns the fast path.
-pub(super) fn refuse(target: &Target, call: &mut Call, errno: Errno) -> Result<(), Errno> {
+fn concerns_fast_path(target: &Target, call: &Call) -> Result<bool, Errno> {
     let pages = pages(call)?;
-    let is_fast = match target.areas() {
+    Ok(match target.areas() {
         Ok(areas) => !areas.memfds(&pages).is_empty(),
         // The process is not dumpable.
         Err(_) => !layout::shadows_of(&pages).is_empty(),
-    };
-    if is_fast {
+    })
+}
+
+/// Fails the call if it concerns the fast path.
+pub(super) fn refuse(target: &Target, call: &mut Call, errno: Errno) -> Result<(), Errno> {
+    if concerns_fast_path(target, call)? {
         call.fail(errno)?;
     }
     Ok(())
+}
+
+pub(super) fn madvise(target: &Target, call: &mut Call) -> Result<(), Errno> {
+    match call.arguments[2] as i32 {
+        // This would punch a hole in this node's memfd only.
+        libc::MADV_REMOVE => refuse(target, call, Errno::OPNOTSUPP),
+        // Revoking a part of a huge page would zero that part while a system call is still reading it.
+        libc::MADV_COLLAPSE => refuse(target, call, Errno::INVAL),
+        libc::MADV_HUGEPAGE if concerns_fast_path(target, call)? => call.skip(),
+        _ => Ok(()),
+    }
 }
 
 /// Like close(2), munmap takes effect even if its release fails.

@@ -105,8 +105,7 @@ impl Server {
             libc::SYS_munmap => ranges::munmap(self, &target, &mut call),
             libc::SYS_mremap => ranges::mremap(&target, &mut call),
             libc::SYS_msync => ranges::msync(self, &target, &mut call),
-            // MADV_REMOVE would punch a hole in this node's memfd only.
-            libc::SYS_madvise => ranges::refuse(&target, &mut call, Errno::OPNOTSUPP),
+            libc::SYS_madvise => ranges::madvise(&target, &mut call),
             // The kernel would map the memfd anew, without the userfaultfd.
             libc::SYS_remap_file_pages => {
                 // Unlike the other calls, this one rounds its address down.
