@@ -53,8 +53,15 @@ pub fn status() -> Result<(), NoPriority> {
 /// Lets this thread preempt all ordinary ones. The threads and processes that it starts do not inherit that.
 pub fn raise() {
     if status().is_ok() && !IS_RAISED.replace(true) {
-        // This fails only if the permission has been withdrawn since, and the thread is then merely slower.
-        set_policy(true);
+        static WARNING: Once = Once::new();
+        // The process may have been moved to a cgroup without real-time bandwidth.
+        if !set_policy(true) {
+            WARNING.call_once(|| {
+                tracing::warn!(
+                    "real-time priority is no longer permitted, so busy CPUs will delay page faults"
+                )
+            });
+        }
     }
 }
 

@@ -90,7 +90,11 @@ impl MemoryFile {
         let try_allocate = || {
             // A stray frame would pass the test below.
             self.punch(offset, HUGE_FOLIO_BYTES).ok()?;
-            allocate_and_split(self.fd.as_fd(), self.position(offset), || self.expect_huge_pages()).ok()?;
+            let on_timeout = || {
+                tracing::warn!("khugepaged is holding a file, so revoking its pages will take longer");
+                self.expect_huge_pages();
+            };
+            allocate_and_split(self.fd.as_fd(), self.position(offset), on_timeout).ok()?;
             // The kernel does not report a failure. But the first page exists only if the folio was huge, and
             // can be removed while a pipe holds it only if it is a folio of its own.
             self.has_page(offset).then(|| self.take_through_pipe(offset, &mut [0; PAGE_BYTES]))?.ok()?;

@@ -277,6 +277,8 @@ impl SegmentMemory {
             resident.insert_run(pages);
         } else {
             self.budget.credit(HUGE_FOLIO_PAGES);
+            static NOTICE: std::sync::Once = std::sync::Once::new();
+            NOTICE.call_once(|| tracing::info!("the kernel had no huge folio; whenever that happens, bulk transfers use slower 4 KiB frames"));
         }
         is_allocated
     }

@@ -10,8 +10,8 @@
 //! - Scattered loads that are usually followed by stores are treated as stores; see `upgrades`.
 //! - A range that a process has prefetched is mapped entirely at its first fault.
 //!
-//! The other predictions only fetch pages. Mapping them for loads first, and leaving out the last one, causes a few
-//! local faults that show whether it was right.
+//! The other predictions only fetch pages. Mapping them for loads first, and leaving out the last one, causes
+//! a few local faults that show whether it was right.
 
 use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
