@@ -12,6 +12,7 @@ pub(super) fn fingerprint(value: &impl Hash) -> u64 {
 }
 
 impl Fold {
+    #[inline]
     fn word(&mut self, word: u64) {
         let product =
             u128::from(self.0 ^ word) * u128::from(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835_u128 as u64 | 1);
@@ -27,21 +28,27 @@ impl Hasher for Fold {
             self.word(u64::from_le_bytes(word) ^ (chunk.len() as u64) << 56);
         }
     }
+    #[inline]
     fn write_u8(&mut self, n: u8) {
         self.word(u64::from(n));
     }
+    #[inline]
     fn write_u16(&mut self, n: u16) {
         self.word(u64::from(n));
     }
+    #[inline]
     fn write_u32(&mut self, n: u32) {
         self.word(u64::from(n));
     }
+    #[inline]
     fn write_u64(&mut self, n: u64) {
         self.word(n);
     }
+    #[inline]
     fn write_usize(&mut self, n: usize) {
         self.word(n as u64);
     }
+    #[inline]
     fn write_isize(&mut self, n: isize) {
         self.word(n as u64);
     }
@@ -57,6 +64,7 @@ pub(super) struct Identity(u64);
 
 impl Hasher for Identity {
     fn write(&mut self, _: &[u8]) {}
+    #[inline]
     fn write_u64(&mut self, n: u64) {
         self.0 = n;
     }

@@ -25,3 +25,7 @@ mod litmus;
 mod locks_simulation;
 mod messages_simulation;
 mod mount_hostile;
+
+/// The model checker clones a cluster for each step, so it spends much of its time in the allocator.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
