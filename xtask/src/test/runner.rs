@@ -15,6 +15,7 @@ use indicatif::ProgressBar;
 use rustix::thread::{CapabilitySet, capabilities};
 
 use super::scale::Scale;
+use super::suites::Load;
 use super::tally::Tally;
 use crate::error::{Context, Error};
 use crate::{java, paths};
@@ -37,14 +38,15 @@ pub(super) struct Outcome {
 pub(super) struct Runner {
     name: &'static str,
     pub(super) scale: Scale,
+    load: Load,
     spinner: ProgressBar,
     tally: Mutex<Tally>,
     log: Mutex<Vec<String>>,
 }
 
 impl Runner {
-    pub(super) fn new(name: &'static str, scale: Scale, spinner: ProgressBar) -> Self {
-        Self { name, scale, spinner, tally: Mutex::default(), log: Mutex::default() }
+    pub(super) fn new(name: &'static str, scale: Scale, load: Load, spinner: ProgressBar) -> Self {
+        Self { name, scale, load, spinner, tally: Mutex::default(), log: Mutex::default() }
     }
 
     /// Runs a suite. Its errors and panics count as failures, so that the other suites continue.
@@ -140,6 +142,9 @@ impl Runner {
         if capabilities(None).is_ok_and(|sets| sets.effective.contains(CapabilitySet::SYS_ADMIN)) {
             confined.arg("--mount");
         }
+        if self.load == Load::Background {
+            confined.args(["chrt", "--idle", "0"]);
+        }
         confined.arg(command.get_program()).args(command.get_args());
         confined.current_dir(command.get_current_dir().unwrap_or(&paths::workspace()));
         java::export_agent(self.scale.export(&mut confined));
@@ -193,7 +198,7 @@ mod tests {
     use super::*;
 
     fn runner(name: &'static str) -> Runner {
-        Runner::new(name, Scale::Small, ProgressBar::hidden())
+        Runner::new(name, Scale::Small, Load::Light, ProgressBar::hidden())
     }
 
     /// Keeps the script out of the command line, which a report repeats.

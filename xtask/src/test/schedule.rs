@@ -24,7 +24,7 @@ impl Shard {
     /// Returns the suites of this shard. Each suite, from the most expensive down, goes to the shard that has
     /// the least work so far.
     pub(super) fn of(self, mut suites: Vec<&Suite>) -> Vec<&Suite> {
-        let cost = |suite: &Suite| suite.seconds * suite.load.slots();
+        let cost = |suite: &Suite| suite.seconds * suite.load.slots().max(1);
         suites.sort_by_key(|suite| Reverse(cost(suite)));
         let mut work = vec![0; self.count];
         let mut own = Vec::new();
@@ -69,13 +69,14 @@ pub(super) struct Results<'a> {
 /// interrupted one cannot be told from one that has failed.
 pub(super) fn run(mut pending: Vec<&Suite>, scale: Scale, deadline: Option<Instant>) -> Results<'_> {
     // A full run checks fairness, which needs an idle machine.
-    let slots = |suite: &Suite| scale.pick(suite.load, Load::Alone).slots();
+    let load = |suite: &Suite| scale.pick(suite.load, Load::Alone);
+    let slots = |suite: &Suite| load(suite).slots();
     let deadline_of = |suite: &Suite| if suite.group == Group::Remainder { deadline } else { None };
     // Suites that can be omitted come last. Large ones come first, so that small ones fill the gaps.
     pending.sort_by_key(|suite| (deadline_of(suite), Reverse((slots(suite), suite.seconds))));
 
-    let is_too_late = |suite: &Suite| {
-        let end = Instant::now() + Duration::from_secs(suite.seconds.into());
+    let is_too_late = |suite: &Suite, other_seconds: u32| {
+        let end = Instant::now() + Duration::from_secs((other_seconds + suite.seconds).into());
         deadline_of(suite).is_some_and(|deadline| end > deadline)
     };
 
@@ -85,13 +86,22 @@ pub(super) fn run(mut pending: Vec<&Suite>, scale: Scale, deadline: Option<Insta
     let mut results = Results::default();
     thread::scope(|scope| {
         loop {
-            let late = pending.extract_if(.., |suite| is_too_late(suite));
+            let late = pending.extract_if(.., |suite| is_too_late(suite, 0));
             results.omitted.extend(late.map(|suite| suite.name));
             let free = Load::Alone.slots() - running.iter().copied().map(slots).sum::<u32>();
-            if let Some(position) = pending.iter().position(|suite| slots(suite) <= free) {
+            // A suite that can be omitted must not take CPU time that the others need to meet the deadline.
+            let required = pending.iter().chain(&running).filter(|suite| deadline_of(suite).is_none());
+            let required_seconds =
+                required.filter(|suite| load(suite) != Load::Light).map(|suite| suite.seconds).sum();
+            let may_start = |suite: &&Suite| {
+                let is_alone = |suite: &&Suite| load(suite) == Load::Alone;
+                let may_overlap = !is_alone(suite) && !running.iter().any(is_alone) && slots(suite) <= free;
+                running.is_empty() || (may_overlap && !is_too_late(suite, required_seconds))
+            };
+            if let Some(position) = pending.iter().position(may_start) {
                 let suite = pending.remove(position);
                 running.push(suite);
-                let runner = Runner::new(suite.name, scale, spinner.clone());
+                let runner = Runner::new(suite.name, scale, load(suite), spinner.clone());
                 scope.spawn(move || sender.send((suite, runner.execute(|runner| suite.run(runner)))));
                 continue;
             }

@@ -5,7 +5,7 @@ use super::rust::{self, Tests};
 use super::{chaos, guests, jvm, mounts, packaging, posix, python, readme, slurm, sources, vm};
 use crate::error::Error;
 use Group::{EveryCommit, Remainder, Sample};
-use Load::{Alone, Busy, Light};
+use Load::{Alone, Background, Busy, Light};
 use Work::{Programs, Rust, Sources};
 
 /// When a suite runs, besides with `--all` and `--full`.
@@ -30,7 +30,7 @@ impl Group {
 }
 
 /// How a suite shares the machine.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Load {
     /// It needs idle CPUs, as litmus tests do, or it rebuilds files that other suites use.
     Alone,
@@ -38,6 +38,8 @@ pub(super) enum Load {
     Busy,
     /// It uses about one CPU or less.
     Light,
+    /// It only computes and has no timeouts, so it runs on the CPU time that the other suites leave idle.
+    Background,
 }
 
 impl Load {
@@ -47,6 +49,7 @@ impl Load {
             Alone => 3,
             Busy => 2,
             Light => 1,
+            Background => 0,
         }
     }
 }
@@ -139,7 +142,8 @@ pub(super) static SUITES: &[Suite] = &[
         .about("unit tests on soft-RoCE, in a guest"),
     suite("verbs/mounts", Sample, Busy, 150, Programs(guests::mounts))
         .about("two mounts share mappings over soft-RoCE, in a guest"),
-    suite("lint", EveryCommit, Busy, 300, Sources(sources::lint)).about("clippy, with warnings as errors"),
+    suite("lint", EveryCommit, Background, 300, Sources(sources::lint))
+        .about("clippy, with warnings as errors"),
     suite("licences", EveryCommit, Light, 10, Sources(sources::licences))
         .about("licences and sources of dependencies"),
     suite("host/2", EveryCommit, Busy, 300, Rust(SCENARIOS.part("2/4"), rust::on_host))
