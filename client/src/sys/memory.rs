@@ -141,9 +141,10 @@ pub unsafe fn relocate(old: usize, old_length: usize, length: usize, offset: u64
         return unsafe { mm::mremap(old as *mut _, old_length, length, flags) }.map(|at| at as usize);
     };
     let address = target.address;
+    // Even a call that fails may have unmapped the target, and another thread may then reuse its addresses.
+    target.leak();
     // SAFETY: the target is our reservation, and the caller answers for the old range.
     unsafe { mm::mremap_fixed(old as *mut _, old_length, length, flags, address as *mut _) }?;
-    target.leak();
     Ok(address)
 }
 
