@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::ops::{RangeBounds, RangeInclusive};
 
 use scios::memory::Diff;
+use smallvec::SmallVec;
 
 use super::btree::{copy_membership, remove_items};
 use super::context::{Environment, mutant};
@@ -54,19 +55,31 @@ pub(crate) struct BusyEntry {
     /// Set if the open transaction propagates a diff.
     pub(super) update: Option<OpenUpdate>,
     /// Waiting requests: the diffs, then at most one `Get` and one `Put` per member, each in FIFO order.
+    /// Early diffs wait here even if no transaction is open.
     pub(super) queue: VecDeque<Request>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct OpenUpdate {
-    pub(super) writer: MemberNo,
-    /// The holders that have not acked the diff.
+    /// The diffs that the update combines, in order.
+    pub(super) diffs: SmallVec<[OrderedDiff; 1]>,
+    /// The writer whose copy stays if all others are dropped.
+    pub(super) keeper: MemberNo,
+    /// The holders that have not acked the update.
     pub(super) awaiting: CopySet,
+    pub(super) is_widely_shared: bool,
+}
+
+/// A diff that has its place in the history of its page.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct OrderedDiff {
+    pub(super) writer: MemberNo,
+    pub(super) version: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Request {
-    Diff { writer: MemberNo, diff: Diff },
+    Diff { writer: MemberNo, diff: Diff, is_early: bool },
     Get(GetRequest),
     Put { holder: MemberNo },
 }

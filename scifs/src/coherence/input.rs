@@ -31,6 +31,11 @@ pub enum Input {
     /// results in one `DiffDone`. The driver must submit a mapper's stores before it reports the page as
     /// `Released`.
     Diffs { diffs: Vec<(PageId, Diff)>, token: Token },
+    /// Like `Diffs`, but their homes may keep them in order to combine them with those of other writers. The
+    /// driver must follow this with `Propagate` in bounded time.
+    EarlyDiffs { diffs: Vec<(PageId, Diff)>, token: Token },
+    /// Makes the homes start this node's early diffs.
+    Propagate,
     /// Answers `Effect::Flush`.
     Flushed { pages: Vec<PageId>, epoch: Epoch },
     /// Downgrades the mapper that writes the page.
@@ -123,6 +128,8 @@ pub enum Effect {
     Patch { page: PageId, diff: Diff },
     /// A submitted diff has reached all copies of its page, or the page is lost.
     DiffDone { token: Token, lost: bool },
+    /// A diff of this node went to so many copies that `Input::EarlyDiffs` would save messages. Only a hint.
+    WidelyShared,
     /// Submit all lazy writes of this node, wait until its diffs are done, and answer with `Flushed`.
     Flush { page: PageId, epoch: Epoch },
     /// Free the page's frame.
@@ -159,7 +166,11 @@ impl Effect {
             | Self::Failed { page, .. }
             | Self::SetTimer { page, .. }
             | Self::ProtocolViolation { page, .. } => Some(page),
-            Self::Send { .. } | Self::DiffDone { .. } | Self::ContinueRecovery | Self::Rejoin => None,
+            Self::Send { .. }
+            | Self::DiffDone { .. }
+            | Self::WidelyShared
+            | Self::ContinueRecovery
+            | Self::Rejoin => None,
         }
     }
 }

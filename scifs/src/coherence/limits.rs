@@ -17,6 +17,10 @@ pub const RUN_PAGES_MAX: u16 = 64;
 /// messages than invalidating them and letting them fetch the page again.
 pub const CROWD_COPIES: usize = 6;
 
+/// A lazy page with this many copies is widely shared. Combining its updates then saves more messages than it
+/// takes to gather the parties of a barrier.
+pub const WIDELY_SHARED_COPIES: usize = 4;
+
 /// Maximum size of a batch of diff messages, bounded by `MESSAGE_BYTES_MAX`.
 pub const DIFF_BATCH_BYTES_MAX: usize = 64 << 10;
 

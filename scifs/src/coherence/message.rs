@@ -103,13 +103,18 @@ pub enum Body {
 pub enum DiffMessage {
     /// Writer to home: apply this diff to all other copies.
     Diff(Diff),
+    /// Writer to home: like `Diff`, but it may wait for the diffs of other writers until a `Propagate`.
+    EarlyDiff(Diff),
+    /// Writer to home: start the early diffs of this extent, whoever has sent them.
+    Propagate,
     /// Home to holder: apply the diff, or drop the copy if that is allowed. If the page is crowded, even
     /// a writer should drop it.
     Update { diff: Diff, version: u64, may_drop: bool, is_crowded: bool },
     /// Holder to home: the copy has been patched or dropped.
     UpdateAck { dropped: bool },
-    /// Home to writer: all copies have its oldest diff. With `alone`, it is the only sharer left.
-    DiffAck { version: u64, alone: bool },
+    /// Home to writer: all copies have its oldest diff. With `alone`, it is the only sharer left. With
+    /// `is_widely_shared`, the page had at least `WIDELY_SHARED_COPIES` copies.
+    DiffAck { version: u64, alone: bool, is_widely_shared: bool },
     /// Home to writer: the page of its oldest diff is lost.
     DiffLost,
     /// Sharer to home: send an `InvAck` to the requester on its behalf.
@@ -163,6 +168,7 @@ impl DiffMessage {
     fn bytes(&self) -> usize {
         match self {
             Self::Diff(diff)
+            | Self::EarlyDiff(diff)
             | Self::Update { diff, .. }
             | Self::Logged { diff, .. }
             | Self::Replay { diff, .. } => DIFF_HEADER_BYTES + diff.as_bytes().len(),

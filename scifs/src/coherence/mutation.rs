@@ -124,6 +124,10 @@ pub enum Mutation {
     KeepDivergentCopies,
     /// The home forgets that the holders dropped a page in favour of a writer that then failed.
     ForgetUpdateWriter,
+    /// One update combines diffs that change the same byte.
+    CombineOverlappingDiffs,
+    /// All writers of a combined update may drop their copies.
+    DropKeeperOnUpdate,
     /// A sharer supplies a copy while a mapper still writes it through a twin.
     ShareUnsubmittedStores,
     /// A new owner with unacked diffs writes without a twin.
@@ -225,7 +229,7 @@ impl Mutation {
     ];
 
     /// The mutations that only affect lazy pages.
-    pub const LAZY: [Self; 21] = [
+    pub const LAZY: [Self; 23] = [
         Self::AckWithoutPatch,
         Self::AckDiffEarly,
         Self::DropLastCopyOnUpdate,
@@ -237,6 +241,8 @@ impl Mutation {
         Self::ResendDiffsInReverse,
         Self::KeepDivergentCopies,
         Self::ForgetUpdateWriter,
+        Self::CombineOverlappingDiffs,
+        Self::DropKeeperOnUpdate,
         Self::ShareUnsubmittedStores,
         Self::OwnerSkipsTwin,
         Self::WriteUntouchedCopy,

@@ -235,11 +235,18 @@ impl Pager {
     /// Makes all earlier stores of this node to lazy pages visible to the other nodes. `done` runs once,
     /// possibly on another thread, and must not block.
     pub fn release(&self, done: impl FnOnce(Result<(), PagerError>) + Send + 'static) {
-        if self.dispatcher.shards().releases().count() == 0 {
+        let releases = self.dispatcher.shards().releases();
+        if releases.count() == 0 && !releases.early_diffs().are_waiting() {
             done(Ok(()));
         } else {
             self.dispatcher.release(Release::Request(Box::new(done)));
         }
+    }
+
+    /// Sends this node's stores to their homes before a barrier, so that they can be combined with those of the
+    /// other parties. Returns whether it is worth waiting for those. [`Self::release`] must follow soon.
+    pub fn send_early_diffs(&self) -> bool {
+        self.dispatcher.send_early_diffs()
     }
 
     /// Blocks until all earlier stores to lazy pages have reached the other copies.

@@ -277,6 +277,14 @@ pub(super) const FLUSH_BATCH_PAGES: usize = 64;
 /// A release with more twins and unacked diffs than this runs on the flush thread.
 pub(super) const INLINE_FLUSH_PAGES_MAX: usize = 1024;
 
+/// A barrier sends its diffs early only if the node has at most this many twins and unacked diffs. Larger updates
+/// fill their messages anyway, and should travel while other parties are still working.
+pub(super) const EARLY_PAGES_MAX: usize = 64;
+
+/// This many barriers send their diffs early after a diff for a widely shared page. A round of a program may have
+/// several barriers with diffs, of which only one follows a reduction.
+pub(super) const EARLY_BARRIERS: u8 = 16;
+
 /// The flush thread pauses while this many diffs are unacked.
 pub(super) const UNACKED_DIFFS_MAX: usize = 2048;
 

@@ -113,6 +113,25 @@ impl Diff {
         Self(self.0[..BITMAP_BYTES].iter().copied().chain(masks).chain(values).collect())
     }
 
+    /// Returns a diff with the bytes of both, unless they have a byte in common.
+    pub fn disjoint_union(&self, other: &Self) -> Option<Self> {
+        let masks = self.masks();
+        if other.lines().any(|(index, mask, _)| masks[index] & mask != 0) {
+            return None;
+        }
+        // The page gets the changed bytes and the twin their complements. Both end up with zeros elsewhere.
+        let mut page = [0; PAGE_BYTES];
+        self.apply(&mut page);
+        other.apply(&mut page);
+        let mut twin = [0xff; PAGE_BYTES];
+        self.apply(&mut twin);
+        other.apply(&mut twin);
+        for byte in &mut twin {
+            *byte = !*byte;
+        }
+        Self::take(&mut twin, &page)
+    }
+
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
@@ -510,6 +529,23 @@ impl fmt::Debug for Diff {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_union_has_exactly_the_bytes_of_two_disjoint_diffs() {
+        let storing = |stores: &[(usize, u8)]| {
+            let mut page = [7; PAGE_BYTES];
+            for &(at, value) in stores {
+                page[at] = value;
+            }
+            Diff::take(&mut [7; PAGE_BYTES], &page).unwrap()
+        };
+        let first = storing(&[(0, 0), (4095, 1)]);
+        assert_eq!(
+            first.disjoint_union(&storing(&[(1, 0xff)])),
+            Some(storing(&[(0, 0), (1, 0xff), (4095, 1)]))
+        );
+        assert_eq!(first.disjoint_union(&storing(&[(1, 2), (4095, 1)])), None);
+    }
 
     #[test]
     fn a_diff_stores_exactly_the_bytes_that_changed_on_any_cpu() {

@@ -44,6 +44,15 @@ struct Process {
     status: Status,
     group: usize,
     call: Option<Token>,
+    gathering: Gathering,
+}
+
+/// Whether a process has gathered for its next arrival.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Gathering {
+    NotYet,
+    Waiting,
+    Done,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -71,6 +80,8 @@ struct GroupWorkload {
     think_ns: u64,
     kill_percent: u64,
     cancel_percent: u64,
+    /// Whether most arrivals gather first.
+    gathers: bool,
     mutation: Option<Mutation>,
     processes: Vec<Process>,
     groups: Vec<Group>,
@@ -86,6 +97,7 @@ pub fn run(seed: u64, mutation: Option<Mutation>) -> SimResult<Stats> {
         think_ns: *random.pick(&[1_000, 20_000, 200_000]),
         kill_percent: *random.pick(&[0, 15, 30]),
         cancel_percent: *random.pick(&[0, 20]),
+        gathers: seed % 3 == 2,
         mutation,
         processes: Vec::new(),
         groups: Vec::new(),
@@ -158,13 +170,27 @@ impl GroupWorkload {
         cluster.schedule(delay, self.processes[pid].node, action);
     }
 
+    fn maybe_time_out(&self, cluster: &mut Cluster, node: MemberNo, token: Token) {
+        if cluster.random.percent(self.cancel_percent) {
+            let delay = cluster.random.between(100, 300_000);
+            let cancel = Input::Cancel { token, reason: WaitError::TimedOut };
+            cluster.schedule(delay, node, Action::Input(cancel));
+        }
+    }
+
     /// Creates a group of existing `members` and some new processes, which start at once.
     fn start_group(&mut self, cluster: &mut Cluster, mut members: Vec<Pid>, earlier: Vec<Pid>) -> usize {
         let group = self.groups.len();
         for _ in members.len() as u64..cluster.random.between(2, 6) {
             let pid = self.processes.len();
             let node = random_node(cluster);
-            self.processes.push(Process { node, status: Status::Running, group, call: None });
+            self.processes.push(Process {
+                node,
+                status: Status::Running,
+                group,
+                call: None,
+                gathering: Gathering::NotYet,
+            });
             members.push(pid);
             self.after_thinking(cluster, pid, Action::Arrive(pid));
             if group < GROUPS_MAX && cluster.random.percent(self.kill_percent) {
@@ -273,14 +299,22 @@ impl Workload<FutexProtocol> for GroupWorkload {
             {
                 None
             }
+            Action::Arrive(pid)
+                if self.gathers
+                    && self.processes[pid].gathering == Gathering::NotYet
+                    && cluster.random.percent(70) =>
+            {
+                self.processes[pid].gathering = Gathering::Waiting;
+                let token = *self.processes[pid].call.insert(cluster.next_token(node));
+                // Without a timeout it must end too, even after deaths and crashes.
+                self.maybe_time_out(cluster, node, token);
+                Some(Input::Gather { name: self.name, token })
+            }
             Action::Arrive(pid) => {
+                self.processes[pid].gathering = Gathering::NotYet;
                 let token = *self.processes[pid].call.insert(cluster.next_token(node));
                 self.progress(pid).arrived = self.progress(pid).passed + 1;
-                if cluster.random.percent(self.cancel_percent) {
-                    let delay = cluster.random.between(100, 300_000);
-                    let cancel = Input::Cancel { token, reason: WaitError::TimedOut };
-                    cluster.schedule(delay, node, Action::Input(cancel));
-                }
+                self.maybe_time_out(cluster, node, token);
                 let parties = self.groups[self.processes[pid].group].parties as u32;
                 Some(Input::Arrive { name: self.name, parties, process: Some(pid as u64), token })
             }
@@ -328,6 +362,10 @@ impl Workload<FutexProtocol> for GroupWorkload {
         match result {
             _ if !process.is_alive() => {
                 self.after_thinking(cluster, pid, Action::Input(Input::Died { process: pid as u64 }));
+            }
+            Ok(_) if process.gathering == Gathering::Waiting => {
+                process.gathering = Gathering::Done;
+                self.after_thinking(cluster, pid, Action::Arrive(pid));
             }
             Ok(_) => self.on_passed(cluster, pid)?,
             Err(WaitError::PartyDied) => self.on_broken(cluster, pid)?,

@@ -57,6 +57,23 @@ impl LargeCluster {
         messages.into_iter().max().unwrap_or(0)
     }
 
+    /// Lets `per_node` parties on each node gather, and checks that none proceeds before the last. Returns how many
+    /// messages the busiest node has sent and received.
+    pub fn gather(&mut self, name: &str, per_node: usize) -> u64 {
+        let name = BarrierName::new(1000, name).expect("a valid name");
+        let nodes = self.engines.len();
+        let mut messages = vec![0; nodes];
+        let mut results = Vec::new();
+        for party in 0..nodes * per_node {
+            assert!(results.is_empty(), "a party proceeded before all had gathered");
+            self.last_token += 1;
+            let input = Input::Gather { name, token: Token(self.last_token) };
+            self.settle(party % nodes, input, &mut messages, &mut results);
+        }
+        assert_eq!(results.len(), nodes * per_node, "all parties must proceed");
+        messages.into_iter().max().unwrap_or(0)
+    }
+
     /// Handles an input and all messages that follow from it.
     fn settle(&mut self, node: usize, input: Input, messages: &mut [u64], results: &mut Vec<u32>) {
         let mut events = VecDeque::from([(node, Event::Local(input))]);

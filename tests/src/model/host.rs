@@ -516,6 +516,8 @@ impl Host {
                 }
                 // The model delays acks in the network, so there is nothing to flush.
                 Effect::FlushAcks { .. } => {}
+                // The scope decides whether diffs are sent early.
+                Effect::WidelyShared => {}
                 // The model reserves no frames.
                 Effect::Declined { .. } => {}
                 // See `handle`.

@@ -19,7 +19,7 @@ pub(super) fn running(programs: &[&[Op]]) -> Scope {
     Scope {
         ops: Vec::new(),
         programs: programs.iter().map(|program| program.to_vec()).collect(),
-        lazy: LazyPages { pages: [X, AFTER_X, Y].into(), credit: 0 },
+        lazy: LazyPages { pages: [X, AFTER_X, Y].into(), credit: 0, sends_early: false },
         ..failure_free(programs.len(), 0, 0)
     }
 }
@@ -34,6 +34,12 @@ impl Scope {
 
     fn with_credit(mut self, credit: u8) -> Self {
         self.lazy.credit = credit;
+        self
+    }
+
+    /// Makes explicit releases send their diffs early, so that the home combines them.
+    pub fn sending_early(mut self) -> Self {
+        self.lazy.sends_early = true;
         self
     }
 
@@ -67,6 +73,12 @@ pub fn untouched_copy() -> Scope {
 /// Two nodes store to adjacent bytes of a page that the home also holds.
 pub fn concurrent_writers() -> Scope {
     running(&[&[], &[Store(X, 0, 1), Release], &[Store(X, 1, 1), Release]]).shared(X, &[1, 2, 0])
+}
+
+/// Two nodes have their diffs combined, while a third fetches the page.
+pub fn reduction() -> Scope {
+    let scope = running(&[&[Load(X, 3)], &[Store(X, 0, 1), Release], &[Store(X, 1, 1), Release]]);
+    scope.shared(X, &[1, 2]).sending_early()
 }
 
 /// One node has two diffs in flight, the second of which restores the first value. Another fetches the page.
@@ -147,6 +159,8 @@ pub fn small() -> Vec<(&'static str, Scope)> {
         ("a restoring store", restoring_store()),
         ("an explicit handover", explicit_handover()),
         ("racing writers", racing_writers()),
+        ("a reduction", reduction()),
+        ("a reduction with a race", racing_writers().sending_early()),
         ("a lock chain", lock_chain()),
         ("a flag", flag()),
         ("a refetching writer", refetching_writer()),

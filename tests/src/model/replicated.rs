@@ -83,6 +83,12 @@ pub fn lazy_writers(replicas: &[usize]) -> Scope {
     running(&[&[], &[Store(X, 0, 1), Release], &[Store(X, 1, 1)]]).shared(X, &[1, 2]).replicated_on(replicas)
 }
 
+/// Nodes 1 and 2 have their stores to a lazy page combined in one update.
+pub fn combined_writers(replicas: &[usize]) -> Scope {
+    let scope = running(&[&[], &[Store(X, 0, 1), Release], &[Store(X, 1, 1), Release]]);
+    scope.shared(X, &[1, 2]).sending_early().replicated_on(replicas)
+}
+
 /// The home takes ownership of a page from a lazy writer, so that only its copy receives the diff.
 pub fn invalidated_writer(replicas: &[usize]) -> Scope {
     let scope = running(&[&[Store(X, 1, 1)], &[Store(X, 0, 1), Release, Load(X, 0)], &[]]);

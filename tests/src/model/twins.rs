@@ -17,6 +17,8 @@ use super::violation::Violation;
 pub struct LazyPages {
     pub pages: BTreeSet<PageId>,
     pub credit: u8,
+    /// Explicit releases send their diffs early first, as those at a barrier do.
+    pub sends_early: bool,
 }
 
 /// What the daemon or the kernel may do at any time.
@@ -43,12 +45,16 @@ pub(super) struct LazyState {
     releases: Vec<Release>,
     /// The next explicit release must fail.
     has_lost_diff: bool,
+    /// The next release must propagate.
+    has_early_diffs: bool,
     unflushed: Unflushed,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Release {
     waiter: Waiter,
+    /// The next step only sends early diffs.
+    is_early: bool,
     /// The submissions that the release waits for, once it has scanned the twins.
     awaiting: Option<BTreeSet<Token>>,
 }
@@ -83,7 +89,8 @@ impl LazyState {
     }
 
     pub(super) fn begin_release(&mut self, waiter: Waiter) {
-        self.releases.push(Release { waiter, awaiting: None });
+        let is_early = self.settings.sends_early && matches!(waiter, Waiter::Thread(_));
+        self.releases.push(Release { waiter, is_early, awaiting: None });
     }
 }
 
@@ -153,25 +160,32 @@ impl Host {
         Some((page, self.lazy.twins.get_mut(&page)?.take_diff(frame)?))
     }
 
-    fn submit(&mut self, cx: &mut Context<'_>, diffs: Vec<(PageId, Diff)>) -> Result<(), Violation> {
+    fn submit(
+        &mut self,
+        cx: &mut Context<'_>,
+        diffs: Vec<(PageId, Diff)>,
+        is_early: bool,
+    ) -> Result<(), Violation> {
         if diffs.is_empty() {
             return Ok(());
         }
         // Tokens are reused, so that equivalent states are equal.
         let token = Token((0..).take_while(|n| self.lazy.unacked.contains_key(&Token(*n))).count() as u64);
         self.lazy.unacked.insert(token, (diffs.iter().map(|(page, _)| *page).collect(), diffs.len()));
-        self.handle(cx, Input::Diffs { diffs, token }, &[])
+        self.lazy.has_early_diffs |= is_early;
+        let input = if is_early { Input::EarlyDiffs { diffs, token } } else { Input::Diffs { diffs, token } };
+        self.handle(cx, input, &[])
     }
 
     /// Submits the stores of a mapper that is losing its write access, and drops the twin.
     pub(super) fn retire_twin(&mut self, cx: &mut Context<'_>, page: PageId) -> Result<(), Violation> {
         let diff = self.take_diff(page);
         self.lazy.twins.remove(&page);
-        self.submit(cx, diff.into_iter().collect())
+        self.submit(cx, diff.into_iter().collect(), false)
     }
 
     /// Writes back the page cache and submits the changes of all twinned pages.
-    fn scan(&mut self, cx: &mut Context<'_>) -> Result<(), Violation> {
+    fn scan(&mut self, cx: &mut Context<'_>, is_early: bool) -> Result<(), Violation> {
         for page in self.cache.clone().into_keys() {
             self.write_back(page);
         }
@@ -182,7 +196,11 @@ impl Host {
                 self.lazy.twins.remove(&page);
             }
         }
-        self.submit(cx, diffs)
+        self.submit(cx, diffs, is_early)?;
+        if !is_early && std::mem::take(&mut self.lazy.has_early_diffs) {
+            self.handle(cx, Input::Propagate, &[])?;
+        }
+        Ok(())
     }
 
     pub(super) fn on_diff_done(&mut self, cx: &mut Context<'_>, token: Token, lost: bool) {
@@ -214,8 +232,11 @@ impl Host {
 
     /// Performs the next step of a release that is ready.
     pub(super) fn advance_release(&mut self, cx: &mut Context<'_>, index: usize) -> Result<(), Violation> {
+        if std::mem::take(&mut self.lazy.releases[index].is_early) {
+            return self.scan(cx, true);
+        }
         if self.lazy.releases[index].awaiting.is_none() {
-            self.scan(cx)?;
+            self.scan(cx, false)?;
             self.lazy.releases[index].awaiting = Some(self.lazy.unacked.keys().copied().collect());
             return Ok(());
         }
@@ -261,7 +282,7 @@ impl Host {
 
     pub(super) fn background(&mut self, cx: &mut Context<'_>, action: Background) -> Result<(), Violation> {
         match action {
-            Background::Flush => self.scan(cx)?,
+            Background::Flush => self.scan(cx, false)?,
             Background::Protect(page) => {
                 self.handle(cx, Input::Protect { page, scope: Protection::Twinned }, &[])?
             }

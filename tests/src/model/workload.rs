@@ -85,7 +85,11 @@ impl Workload {
         let Mix::Lazy { locks, .. } = self.mix else { return LazyPages::default() };
         let credit = *random.pick(&[0, 1, 8, 100]);
         let is_lazy = |page: &PageId| random.percent(if locks.contains(page) { 80 } else { 95 });
-        LazyPages { pages: pages.iter().copied().filter(is_lazy).collect(), credit }
+        LazyPages {
+            pages: pages.iter().copied().filter(is_lazy).collect(),
+            credit,
+            sends_early: pages.len().is_multiple_of(2),
+        }
     }
 
     pub(super) fn choose(

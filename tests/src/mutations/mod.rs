@@ -9,9 +9,9 @@ use scifs::replication;
 
 use crate::model::explore::{Counterexample, explore};
 use crate::model::scopes::{
-    bumping, cancelling, cold, crash_and_restart, crash_only, crashing, evicting, expelling, failure_free,
-    leaving, leaving_and_crashing, mixed_epochs, overwriting, slow_mappers, threads_on, two_epoch_changes,
-    with_hold_time, writing,
+    bumping, cancelling, cold, crash_and_restart, crash_only, crashing, crowded, evicting, expelling,
+    failure_free, leaving, leaving_and_crashing, mixed_epochs, overwriting, slow_mappers, threads_on,
+    two_epoch_changes, with_hold_time, writing,
 };
 use crate::model::violation::Violation;
 use crate::model::world::Scope;
@@ -102,6 +102,8 @@ fn scope(mutation: Mutation) -> Scope {
         M::ForgetEarlierFailures => writers(expulsion_and_crash(&[0, 2]), &[2]),
         M::LeaveWithRetainedCopy => expulsion_and_leave(&[0, 2]),
         M::AckWithoutPatch | M::AckDiffEarly => programs::concurrent_writers(),
+        M::CombineOverlappingDiffs => programs::racing_writers().sending_early(),
+        M::DropKeeperOnUpdate => crowded(programs::reduction()),
         M::OverwriteOwnDiff => programs::racing_writers(),
         M::DropLastCopyOnUpdate | M::PatchBehindPageCache => {
             Scope { background: 1, ..programs::page_cache_writer() }

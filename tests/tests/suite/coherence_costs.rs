@@ -37,8 +37,12 @@ fn read_ahead(first: u32, run: u16, mode: Mode, wanted: Wanted) -> Input {
 }
 
 fn one_byte_diff() -> Diff {
+    diff_of_byte(0)
+}
+
+fn diff_of_byte(at: usize) -> Diff {
     let mut line = [0; LINE_BYTES];
-    line[0] = 1;
+    line[at] = 1;
     Diff::take(&mut [0; LINE_BYTES], &line).expect("a byte differs")
 }
 
@@ -383,6 +387,27 @@ fn a_uniform_extent_takes_one_record_for_each_role() {
 }
 
 #[test]
+fn a_reduction_takes_at_most_five_messages_for_each_node_and_drops_no_copy() {
+    for (nodes, writers_per_page) in [(16, 1), (16, 4), (32, 32)] {
+        let mut net = Net::sharing_lazily(nodes, 64);
+        let nodes = nodes as usize;
+        let part = |node: usize| page((node / writers_per_page) as u32);
+        for node in 0..nodes {
+            net.fault(node, part(node), Mode::Write, 1);
+            net.feed(
+                node,
+                Input::EarlyDiffs { diffs: vec![(part(node), diff_of_byte(node))], token: Token(0) },
+            );
+        }
+        assert_eq!(net.diffs_done, 0);
+        net.feed_all((0..nodes).map(|node| (node, Input::Propagate)).collect());
+        assert_eq!(net.diffs_done, nodes);
+        assert!(net.messages.len() <= 5 * nodes, "{} messages for {nodes} nodes", net.messages.len());
+        assert!(net.engines.iter().all(|engine| engine.pages().count() == 512));
+    }
+}
+
+#[test]
 fn the_updates_of_a_page_grow_linearly_with_its_writers() {
     for nodes in [8, 32] {
         let mut net = Net::sharing_lazily(nodes, 64);
@@ -520,14 +545,16 @@ fn random_messages_are_rejected_without_panic() {
             18..21 => {
                 let diff = one_byte_diff();
                 let flag = random(2) == 0;
-                let item = match random(8) {
+                let item = match random(10) {
                     0 => DiffMessage::Diff(diff),
                     1 => DiffMessage::Update { diff, version, may_drop: flag, is_crowded: random(2) == 0 },
                     2 => DiffMessage::UpdateAck { dropped: flag },
-                    3 => DiffMessage::DiffAck { version, alone: flag },
+                    3 => DiffMessage::DiffAck { version, alone: flag, is_widely_shared: flag },
                     4 => DiffMessage::DiffLost,
                     5 => DiffMessage::Logged { diff, version },
                     6 => DiffMessage::Replay { diff, version },
+                    7 => DiffMessage::EarlyDiff(diff),
+                    8 => DiffMessage::Propagate,
                     _ => DiffMessage::RelayInvAck { to },
                 };
                 Body::Diffs([([0, 1, acks][random(3) as usize], item)].into_iter().collect())

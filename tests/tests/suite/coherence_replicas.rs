@@ -3,8 +3,8 @@
 
 use scifs_tests::model::explore::verify;
 use scifs_tests::model::replicated::{
-    first_write, invalidated_writer, invalidated_writers, lazy_writer, lazy_writers, one_writer,
-    overwritten_diff, separate_roles, two_writers, writer_and_reader,
+    combined_writers, first_write, invalidated_writer, invalidated_writers, lazy_writer, lazy_writers,
+    one_writer, overwritten_diff, separate_roles, two_writers, writer_and_reader,
 };
 use scifs_tests::model::scopes::{bumping, crashing, expelling, leaving};
 use scifs_tests::model::world::Scope;
@@ -49,7 +49,11 @@ fn a_crash_of_the_home_the_owner_a_replica_or_the_requester() {
 
 #[test]
 fn a_crash_with_lazy_writers() {
-    check(&[LAZY_WRITER, ("two lazy writers", lazy_writers)], &PAIRS, crashes(1));
+    check(
+        &[LAZY_WRITER, ("two lazy writers", lazy_writers), ("combined diffs", combined_writers)],
+        &PAIRS,
+        crashes(1),
+    );
 }
 
 #[test]

@@ -62,6 +62,18 @@ fn messages_of_the_busiest_node_do_not_grow_with_the_cluster() {
 }
 
 #[test]
+fn gathering_waits_for_all_parties_and_costs_as_much_as_a_round() {
+    let mut cluster = LargeCluster::new(64);
+    for _ in 0..2 {
+        cluster.meet("phase", Parties::Anonymous, 2);
+    }
+    for _ in 0..3 {
+        assert_eq!(cluster.gather("phase", 2), 6);
+        assert_eq!(cluster.meet("phase", Parties::Anonymous, 2), 6);
+    }
+}
+
+#[test]
 fn a_changed_group_gets_a_new_tree() {
     let mut cluster = LargeCluster::new(16);
     for (kind, per_node) in [(Parties::Anonymous, 1), (Parties::Anonymous, 3), (Parties::Participants, 3)] {

@@ -4,7 +4,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, Stdio};
 
 use rustix::process::Signal;
-use scifs_harness::{ChildGuard, Sandbox, TIMEOUT, signal, wait_for};
+use scifs_harness::{ChildGuard, Cluster, Sandbox, TIMEOUT, signal, wait_for};
 
 use super::programs::{Driver, Pair, compile_program, libraries};
 
@@ -72,6 +72,26 @@ fn rwlocks_admit_many_readers_or_one_writer() {
 #[test]
 fn barriers_release_all_parties_and_elect_one() {
     check("barriers");
+}
+
+#[test]
+fn the_stores_of_a_reduction_reach_each_node_in_one_update() {
+    const NODES: usize = 5;
+    const ROUNDS: u64 = 100;
+    let cluster = Cluster::with_options(NODES, "consistency=lazy");
+    let program = compile_program(cluster.sandbox(), "reduction", "-lpthread");
+    let reduce = |kind: &str, rounds: u64, processes: usize| {
+        let mut command = exec(cluster.sandbox(), &[&program, &rounds.to_string(), kind]);
+        command.args((0..processes).map(|rank| cluster.path(rank % NODES, kind)));
+        run(command);
+    };
+    reduce("plain", ROUNDS, NODES);
+    // Without combining, each node applies four diffs in each round.
+    for node in 0..NODES {
+        let updates = cluster.counter(node, "scifs_diffs_applied_total");
+        assert!((ROUNDS / 2..2 * ROUNDS).contains(&updates), "node {node} has applied {updates} diffs");
+    }
+    reduce("locking", ROUNDS / 4, 2 * NODES);
 }
 
 #[test]

@@ -30,6 +30,8 @@ pub struct PageView<'a> {
     pub mappers: &'a [(MapperId, Mode)],
     /// Competing requests are delayed until this time, so that the holder makes progress.
     pub hold_until: Nanos,
+    /// This node has unacked diffs for the page.
+    pub has_diffs: bool,
     /// A local request, forwarded request or revocation is outstanding.
     pub busy: bool,
 }
@@ -337,6 +339,7 @@ fn page_view(page: PageId, held: &LocalPage) -> PageView<'_> {
         is_kept: held.keep.is_kept(),
         mappers: &held.mappers,
         hold_until: held.hold_until,
+        has_diffs: held.has_diffs,
         busy: held.is_active(),
     }
 }

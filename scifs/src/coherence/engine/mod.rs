@@ -33,7 +33,7 @@ use crate::coherence::effects::Effects;
 use crate::coherence::ids::{PageId, SegmentId, Segments, Token};
 use crate::coherence::input::{Effect, Input, Violation};
 use crate::coherence::limits::FUTURE_MESSAGES_MAX;
-use crate::coherence::message::{Body, Message};
+use crate::coherence::message::{Body, DiffMessage, Message};
 use crate::coherence::rejoin::Retained;
 use crate::peers::{MemberNo, View};
 
@@ -117,9 +117,15 @@ impl Engine {
             }
             Input::Diffs { diffs, token } => {
                 for (page, diff) in diffs {
-                    roles.holder_handler().submit_diff(cx, page, diff, token);
+                    roles.holder_handler().submit_diff(cx, page, diff, token, DiffMessage::Diff);
                 }
             }
+            Input::EarlyDiffs { diffs, token } => {
+                for (page, diff) in diffs {
+                    roles.holder_handler().submit_diff(cx, page, diff, token, DiffMessage::EarlyDiff);
+                }
+            }
+            Input::Propagate => roles.holder_handler().propagate(cx),
             Input::Flushed { pages, epoch } => {
                 for page in pages {
                     roles.holder_handler().flushed(cx, page, epoch);

@@ -6,7 +6,7 @@ use crate::coherence::extents::ExtentTable;
 use crate::coherence::holder::{Holder, HolderHandler, PendingUpdate};
 use crate::coherence::home::{Home, HomeHandler};
 use crate::coherence::ids::{ExtentId, Mode, PageId};
-use crate::coherence::input::{Fault, Violation};
+use crate::coherence::input::{Effect, Fault, Violation};
 use crate::coherence::leave::{Handover, LeavePhase, on_leave};
 use crate::coherence::message::{Body, DiffMessage, Message};
 use crate::coherence::protocol::GetRequest;
@@ -190,8 +190,14 @@ impl Roles {
     fn dispatch_diff_message(&mut self, cx: &mut Context, from: MemberNo, page: PageId, item: DiffMessage) {
         match item {
             DiffMessage::Diff(diff) => {
-                self.home_handler().on_request(cx, page, Request::Diff { writer: from, diff });
+                self.home_handler().on_request(
+                    cx,
+                    page,
+                    Request::Diff { writer: from, diff, is_early: false },
+                );
             }
+            DiffMessage::EarlyDiff(diff) => self.home_handler().on_early_diff(cx, from, page, diff),
+            DiffMessage::Propagate => self.home_handler().on_propagate(cx, page.extent()),
             DiffMessage::UpdateAck { dropped } => self.home_handler().on_update_ack(cx, from, page, dropped),
             DiffMessage::RelayInvAck { to } => self.home_handler().on_relay_inv_ack(cx, from, page, to),
             DiffMessage::Logged { diff, version } => {
@@ -206,7 +212,10 @@ impl Roles {
                 let update = PendingUpdate { from, diff, version, drop: may_drop };
                 self.holder_handler().on_update(cx, page, update, is_crowded);
             }
-            DiffMessage::DiffAck { version, alone } => {
+            DiffMessage::DiffAck { version, alone, is_widely_shared } => {
+                if is_widely_shared {
+                    cx.emit(Effect::WidelyShared);
+                }
                 self.holder_handler().on_diff_ack(cx, from, page, version, alone);
             }
             DiffMessage::DiffLost => self.holder_handler().on_diff_lost(cx, from, page),

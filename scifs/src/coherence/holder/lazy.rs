@@ -1,6 +1,7 @@
 //! The holder side of lazy release consistency: sends this node's diffs and applies those of other nodes.
 //! "Lazy pages" in `PROTOCOL.md` describes the protocol.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use scios::memory::Diff;
@@ -24,14 +25,29 @@ impl HolderHandler<'_> {
     }
 
     /// Sends a local diff to the page's home, and keeps it until the ack.
-    pub(crate) fn submit_diff(&mut self, cx: &mut Context, page: PageId, diff: Diff, token: Token) {
+    pub(crate) fn submit_diff(
+        &mut self,
+        cx: &mut Context,
+        page: PageId,
+        diff: Diff,
+        token: Token,
+        message: fn(Diff) -> DiffMessage,
+    ) {
         match self.holder.pages.get_mut(&page) {
             Some(held) if held.needs_twin() => held.has_diffs = true,
             // No other copy needs the diff.
             _ => return cx.emit(Effect::DiffDone { token, lost: false }),
         }
         self.holder.diffs.entry(page).or_default().push(UnackedDiff { token, diff: diff.clone() });
-        self.send_diff_message_home(cx, page, DiffMessage::Diff(diff));
+        self.send_diff_message_home(cx, page, message(diff));
+    }
+
+    /// Sends `Propagate` for each extent with unacked diffs. It follows them, so none is left waiting.
+    pub(crate) fn propagate(&self, cx: &mut Context) {
+        let extents: BTreeSet<_> = self.holder.diffs.keys().map(|page| page.extent()).collect();
+        for extent in extents {
+            self.send_diff_message_home(cx, extent.first(), DiffMessage::Propagate);
+        }
     }
 
     /// Sends the unacked diffs again in a new epoch. They must precede this node's report, so that the home

@@ -63,7 +63,7 @@ impl HomeHandler<'_> {
         self.serve_queue(cx, page);
     }
 
-    fn awaits_recovery(&self, env: &Environment, page: PageId) -> bool {
+    pub(super) fn awaits_recovery(&self, env: &Environment, page: PageId) -> bool {
         let is_in_doubt = self.home.is_paused || self.home.rebuilds.contains(page.extent());
         is_in_doubt && !mutant!(env, ServeBeforeReports)
     }
@@ -113,7 +113,7 @@ impl HomeHandler<'_> {
                 self.replace_fallback(cx, page, request.requester, transaction)
             }
             Request::Put { holder } => self.begin_put(cx, page, holder),
-            Request::Diff { writer, diff } => self.begin_update(cx, page, writer, &diff),
+            Request::Diff { writer, diff, is_early } => self.begin_update(cx, page, writer, diff, is_early),
         };
         if transaction.is_some() && !mutant!(cx.env, DontWaitForUnblock) {
             self.entry(page).busy().transaction = transaction;

@@ -14,6 +14,7 @@ use crate::fuse::state::{MountState, Pool};
 use crate::namespace::Inode;
 use crate::pager::FencingToken;
 use crate::services::{Services, WaitTarget};
+use crate::sync::futex::limits::GATHER_TIMEOUT;
 use crate::sync::futex::{BarrierName, CheckResult, FutexWord, Futexes, ValueChecker};
 
 /// Owns the names of the barriers in files. No user has this ID.
@@ -89,7 +90,7 @@ pub(super) fn barrier(
         Ok(_) if control.is_some_and(|fh| state.control_files.take_lost_barrier(fh, name)) => {
             reply.error(Errno::OWNERDEAD);
         }
-        Ok(futexes) => lazy::release_then(state, reply, move |state, reply| {
+        Ok(futexes) => release_at_barrier(state, name, timeout, reply, move |state, reply| {
             let unique = reply.id();
             let done = list_arrival(state, caller, WaitTarget::Named(name), reply);
             futexes.arrive(name, barrier.parties, control, timeout, unique, done);
@@ -119,10 +120,32 @@ pub(super) fn keyed_barrier(
     let Some(name) = BarrierName::new(FILE_BARRIER_UID, &format!("{}:{offset}", key.inode)) else {
         return reply.error(Errno::INVAL);
     };
-    lazy::release_then(state, reply, move |state, reply| {
+    release_at_barrier(state, name, None, reply, move |state, reply| {
         let target = WaitTarget::Barrier { inode: key.inode, offset };
         futexes.arrive(name, parties, None, None, reply.id(), list_arrival(state, caller, target, reply));
     });
+}
+
+/// Performs the release that precedes an arrival. In a reduction it first waits for the other parties, so that all
+/// their stores reach each node in one update.
+fn release_at_barrier(
+    state: &Arc<MountState>,
+    name: BarrierName,
+    timeout: Option<Duration>,
+    reply: Reply<ReplyIoctl>,
+    arrive: impl FnOnce(&Arc<MountState>, Reply<ReplyIoctl>) + Send + 'static,
+) {
+    // The timeout starts with the arrival, so gathering must not add much to it.
+    if timeout.is_none_or(|timeout| timeout >= GATHER_TIMEOUT * 10)
+        && let Ok(services) = state.incarnations.current()
+        && let Ok(futexes) = services.futexes()
+        && services.pager.send_early_diffs()
+    {
+        let state = Arc::clone(state);
+        futexes.gather(name, move || lazy::release_then(&state, reply, arrive));
+    } else {
+        lazy::release_then(state, reply, arrive);
+    }
 }
 
 /// Lists the caller as waiting, and returns the callback that ends the wait.

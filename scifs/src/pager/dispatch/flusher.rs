@@ -7,7 +7,7 @@ use super::Dispatcher;
 use crate::coherence::Input;
 use crate::pager::error::PagerError;
 use crate::pager::file::{File, pages_in_generation};
-use crate::pager::limits::{INLINE_FLUSH_PAGES_MAX, SHARDS};
+use crate::pager::limits::{EARLY_PAGES_MAX, INLINE_FLUSH_PAGES_MAX, SHARDS};
 use crate::pager::request::Release;
 use crate::pager::shard::{HeldBackPage, shard_of};
 
@@ -28,6 +28,18 @@ impl Dispatcher {
         receiver.recv().map_err(|_| PagerError::MembershipEnded)
     }
 
+    /// Sends the diffs before a barrier early, if that is likely to pay. Returns whether any are waiting.
+    pub(crate) fn send_early_diffs(self: &Arc<Self>) -> bool {
+        let releases = self.shards.releases();
+        if !(1..=EARLY_PAGES_MAX).contains(&releases.count()) || !releases.early_diffs().are_worthwhile() {
+            return false;
+        }
+        for index in (0..SHARDS).filter(|index| self.shards.has_twins(*index)) {
+            self.with_shard(index, |shard| shard.send_early_diffs());
+        }
+        releases.early_diffs().are_waiting()
+    }
+
     fn flush_on_thread(self: &Arc<Self>) {
         let this = Arc::clone(self);
         self.flush_thread.execute(move || this.flush(true));
@@ -36,7 +48,8 @@ impl Dispatcher {
     /// Starts a release that nothing waits for, unless there is no need or one is running.
     pub(crate) fn release_in_background(self: &Arc<Self>) {
         let releases = self.shards.releases();
-        if releases.count() > 0 && releases.is_idle() {
+        // A release follows early diffs soon, and an earlier one would keep them from being combined.
+        if releases.count() > 0 && releases.is_idle() && !releases.early_diffs().are_waiting() {
             releases.begin(Release::Internal(Box::new(|| ())));
             self.flush_on_thread();
         }
@@ -92,6 +105,10 @@ impl Dispatcher {
             }
         }
         releases.end_scan(newest, &closed);
+        // The releases now wait for a fixed set of diffs, none of which may stay at its home.
+        for index in releases.early_diffs().take_shards() {
+            self.with_shard(index, |shard| shard.input(Input::Propagate));
+        }
     }
 
     /// Blocks until no page in a range is written through a twin. The file must already report them as

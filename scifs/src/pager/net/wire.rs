@@ -231,6 +231,11 @@ fn put_diff_message(to: &mut Writer, (offset, message): &(u16, DiffMessage)) {
             to.u8(0);
             put_diff(to, diff);
         }
+        DiffMessage::EarlyDiff(diff) => {
+            to.u8(8);
+            put_diff(to, diff);
+        }
+        DiffMessage::Propagate => to.u8(9),
         DiffMessage::Update { diff, version, may_drop, is_crowded } => {
             to.u8(1);
             to.u64(*version);
@@ -242,10 +247,11 @@ fn put_diff_message(to: &mut Writer, (offset, message): &(u16, DiffMessage)) {
             to.u8(2);
             to.bool(*dropped);
         }
-        DiffMessage::DiffAck { version, alone } => {
+        DiffMessage::DiffAck { version, alone, is_widely_shared } => {
             to.u8(3);
             to.u64(*version);
             to.bool(*alone);
+            to.bool(*is_widely_shared);
         }
         DiffMessage::DiffLost => to.u8(4),
         DiffMessage::RelayInvAck { to: requester } => put_member(to, 5, *requester),
@@ -268,11 +274,15 @@ fn get_diff_message(from: &mut Reader<'_>) -> Result<(u16, DiffMessage), DecodeE
             diff: get_diff(from)?,
         },
         2 => DiffMessage::UpdateAck { dropped: from.bool()? },
-        3 => DiffMessage::DiffAck { version: from.u64()?, alone: from.bool()? },
+        3 => {
+            DiffMessage::DiffAck { version: from.u64()?, alone: from.bool()?, is_widely_shared: from.bool()? }
+        }
         4 => DiffMessage::DiffLost,
         5 => DiffMessage::RelayInvAck { to: MemberNo(from.u32()?) },
         6 => DiffMessage::Logged { version: from.u64()?, diff: get_diff(from)? },
         7 => DiffMessage::Replay { version: from.u64()?, diff: get_diff(from)? },
+        8 => DiffMessage::EarlyDiff(get_diff(from)?),
+        9 => DiffMessage::Propagate,
         other => return Err(DecodeError::Invalid { what: "diff message", value: other.into() }),
     };
     Ok((offset, message))

@@ -1,6 +1,7 @@
 //! The state of in-flight requests. There is one request type for each of the engine's mappers.
 
 mod access;
+mod early_diffs;
 mod fault;
 mod release;
 mod write_gate;

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
+use super::early_diffs::EarlyDiffs;
 use crate::coherence::Token;
 use crate::pager::error::PagerError;
 use crate::pager::file::File;
@@ -26,6 +27,7 @@ pub(crate) struct Releases {
     unflushed: Arc<AtomicUsize>,
     state: Mutex<State>,
     window_open: Condvar,
+    early_diffs: EarlyDiffs,
 }
 
 #[derive(Default)]
@@ -54,6 +56,10 @@ struct Waiting {
 impl Releases {
     pub(crate) fn unflushed(&self) -> &Arc<AtomicUsize> {
         &self.unflushed
+    }
+
+    pub(crate) fn early_diffs(&self) -> &EarlyDiffs {
+        &self.early_diffs
     }
 
     pub(crate) fn count(&self) -> usize {

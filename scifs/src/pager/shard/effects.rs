@@ -102,6 +102,7 @@ impl ShardContext<'_> {
                     self.deferred.lost_diffs += 1;
                 }
             }
+            Effect::WidelyShared => self.env.releases.early_diffs().on_widely_shared(),
             Effect::Flush { page, epoch } => self.deferred.held_back.push(HeldBackPage { page, epoch }),
             Effect::Free { page } => self.frames().on_page_left(page),
             Effect::Declined { page } => self.shard.spare.push(page),

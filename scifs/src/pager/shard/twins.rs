@@ -13,7 +13,7 @@ use super::arrival::Arrival;
 use super::page_states::PageStates;
 use super::section::{Clock, FileCache};
 use super::{ShardContext, ShardEnv};
-use crate::coherence::{Consistency, Diff, Input, MapperId, Mode, PageId, PageState, Protection};
+use crate::coherence::{Consistency, Diff, Input, MapperId, Mode, PageId, PageState, Protection, Token};
 use crate::pager::file::{File, Run, inode_of, pages_of, segments};
 use crate::pager::limits::{
     FLUSH_BATCH_PAGES, TWIN_IDLE_COMPARISONS_MAX, TWIN_IDLE_FLUSHES, TWIN_MEMORY_DIVISOR,
@@ -35,9 +35,7 @@ struct PageCopy([u8; PAGE_BYTES]);
 /// The result of comparing a twin with its frame.
 enum Comparison {
     Changed(Diff),
-    Unchanged {
-        is_idle: bool,
-    },
+    Unchanged,
     /// The page no longer needs its twin, or no longer exists.
     Obsolete,
 }
@@ -48,8 +46,8 @@ struct Scan {
     diffs: Vec<(PageId, Diff)>,
     /// The pages whose twins can be dropped once the diffs are submitted.
     finished: Vec<PageId>,
-    /// The writable pages that have not changed for a long time.
-    idle: Vec<PageId>,
+    /// The writable pages that have not changed.
+    unchanged: Vec<PageId>,
 }
 
 /// Consecutive pages with the same consistency model.
@@ -117,7 +115,8 @@ impl<'a> ShardContext<'a> {
     /// Returns the last page of the batch, unless no more follow.
     pub(crate) fn flush_twins(&mut self, after: Option<PageId>) -> Option<PageId> {
         let pages = self.shard.twins.batch_after(after);
-        let Scan { diffs, finished, idle } = self.twins().scan(&pages);
+        let Scan { diffs, finished, unchanged } = self.twins().scan(&pages);
+        let idle = self.twins().age(&unchanged);
         self.submit_diffs(diffs, &finished);
         for page in idle {
             self.input(Input::Protect { page, scope: Protection::Twinned });
@@ -126,9 +125,24 @@ impl<'a> ShardContext<'a> {
         pages.get(FLUSH_BATCH_PAGES - 1).copied()
     }
 
+    /// Submits the stores to the first batch of twinned pages as early diffs.
+    pub(crate) fn send_early_diffs(&mut self) {
+        let pages = self.shard.twins.batch_after(None);
+        let diffs = self.twins().scan(&pages).diffs;
+        if diffs.is_empty() {
+            return;
+        }
+        // This comes first, so that a release which waits for these diffs also propagates them.
+        self.env.releases.early_diffs().on_sending(self.index);
+        if let Some(token) = self.twins().register_diffs(&diffs) {
+            self.step(Input::EarlyDiffs { diffs, token });
+        }
+        self.apply_follow_ups();
+    }
+
     fn submit_diffs(&mut self, diffs: Vec<(PageId, Diff)>, finished: &[PageId]) {
-        if let Some(input) = self.twins().register_diffs(diffs) {
-            self.step(input);
+        if let Some(token) = self.twins().register_diffs(&diffs) {
+            self.step(Input::Diffs { diffs, token });
         }
         // Only now, because a release that sees neither twins nor diffs completes at once.
         self.twins().remove(finished);
@@ -212,8 +226,8 @@ impl TwinHandler<'_, '_> {
             let is_mapped_writable = self.pages.process_mode(page) == Some(Mode::Write);
             if !is_mapped_writable || matches!(comparison, Comparison::Obsolete) {
                 scan.finished.push(page);
-            } else if matches!(comparison, Comparison::Unchanged { is_idle: true }) {
-                scan.idle.push(page);
+            } else if matches!(comparison, Comparison::Unchanged) {
+                scan.unchanged.push(page);
             }
             if let Comparison::Changed(diff) = comparison {
                 scan.diffs.push((page, diff));
@@ -235,21 +249,33 @@ impl TwinHandler<'_, '_> {
                 twin.idle_flushes = 0;
                 Comparison::Changed(diff)
             }
-            Some(None) => {
-                twin.idle_flushes = twin.idle_flushes.saturating_add(1);
-                let comparisons = usize::from(twin.idle_flushes) * self.env.releases.count();
-                let is_idle =
-                    twin.idle_flushes >= TWIN_IDLE_FLUSHES || comparisons > TWIN_IDLE_COMPARISONS_MAX;
-                Comparison::Unchanged { is_idle }
-            }
+            Some(None) => Comparison::Unchanged,
             None => Comparison::Obsolete,
         }
     }
 
-    /// Makes releases wait for diffs, and returns the input that sends them.
-    fn register_diffs(&mut self, diffs: Vec<(PageId, Diff)>) -> Option<Input> {
+    /// Counts a flush that found no change in these pages. Returns those that have been idle for long.
+    fn age(&mut self, pages: &[PageId]) -> Vec<PageId> {
+        let mut idle = Vec::new();
+        for &page in pages {
+            // After an early diff, each local party of the barrier flushes and finds nothing new.
+            if self.pages.get(page).is_some_and(|view| view.has_diffs) {
+                continue;
+            }
+            let Some(twin) = self.twins.0.get_mut(&page) else { continue };
+            twin.idle_flushes = twin.idle_flushes.saturating_add(1);
+            let comparisons = usize::from(twin.idle_flushes) * self.env.releases.count();
+            if twin.idle_flushes >= TWIN_IDLE_FLUSHES || comparisons > TWIN_IDLE_COMPARISONS_MAX {
+                idle.push(page);
+            }
+        }
+        idle
+    }
+
+    /// Makes releases wait for diffs, and returns their token unless there is nothing to send.
+    fn register_diffs(&mut self, diffs: &[(PageId, Diff)]) -> Option<Token> {
         if self.pages.has_ended() {
-            for (page, _) in &diffs {
+            for (page, _) in diffs {
                 self.env.releases.abandon(inode_of(*page));
             }
             return None;
@@ -258,11 +284,10 @@ impl TwinHandler<'_, '_> {
             return None;
         }
         self.env.metrics.diffs_sent.add(diffs.len() as u64);
-        for (page, diff) in &diffs {
+        for (page, diff) in diffs {
             self.env.contention.record_diff(*page, &diff.masks(), self.clock.now());
         }
-        let token = self.env.releases.on_diffs_submitted(diffs.len());
-        Some(Input::Diffs { diffs, token })
+        Some(self.env.releases.on_diffs_submitted(diffs.len()))
     }
 
     fn remove(&mut self, pages: &[PageId]) {

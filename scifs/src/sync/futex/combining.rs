@@ -68,9 +68,10 @@ impl Trees {
         Some((id, branch))
     }
 
-    pub(super) fn stop_all(&mut self) {
+    pub(super) fn stop_all(&mut self, cx: &mut Context) {
         for branch in self.branches.values_mut() {
             branch.state = BranchState::Stopped;
+            branch.gathering.end_locally(cx);
         }
     }
 
@@ -127,6 +128,27 @@ impl Trees {
         }
     }
 
+    /// Keeps a party waiting until no other is still working. Only a tree knows which parties to expect.
+    pub(super) fn gather(&mut self, cx: &mut Context, key: Key, token: Token) {
+        let Some((id, branch)) = self.live(key) else { return cx.complete(token, Ok(0)) };
+        let is_expected = branch.state == BranchState::Running && branch.has_working_party();
+        branch.gathering.add_party(token);
+        if !is_expected {
+            branch.gathering.end(cx, id);
+        } else if branch.is_gathered() {
+            branch.gathering.report(cx, id, branch.position.parent);
+        }
+    }
+
+    /// Ends the gathering that a request is part of, if there is one.
+    pub(super) fn cancel_gathering(&mut self, cx: &mut Context, token: Token) {
+        for (id, branch) in &mut self.branches {
+            if branch.gathering.parties().contains(&token) {
+                branch.gathering.end(cx, *id);
+            }
+        }
+    }
+
     /// Passes an arrival to the barrier's tree. Returns false if it must go to the owner instead.
     pub(super) fn combine(
         &mut self,
@@ -154,9 +176,14 @@ impl Trees {
         id: RoundId,
     ) {
         let Some(branch) = self.branches.get_mut(&id) else { return };
-        if branch.state != BranchState::Running || !branch.is_complete() {
+        if branch.state != BranchState::Running || !branch.is_gathered() {
             return;
         }
+        if !branch.is_complete() {
+            return branch.gathering.report(cx, id, branch.position.parent);
+        }
+        // A party that is still gathering now is not one of this round.
+        branch.gathering.end_locally(cx);
         match branch.position.parent {
             Some(parent) => cx.send_in_tree(parent, id, TreeOp::Arrived),
             None => self.release_subtree(cx, requests, participants, id),
@@ -213,6 +240,11 @@ impl Trees {
             TreeOp::Released if branch.position.parent == Some(from) && branch.is_complete() => {
                 self.release_subtree(cx, requests, participants, id);
             }
+            TreeOp::Gathered if branch.position.children.contains(&from) && !branch.has_arrived(from) => {
+                branch.gathering.add_child(from);
+                self.advance(cx, requests, participants, id);
+            }
+            TreeOp::Proceed if branch.position.parent == Some(from) => branch.gathering.end(cx, id),
             _ => cx.report_violation(from, Violation::InvalidRequest),
         }
     }
@@ -230,6 +262,7 @@ impl Trees {
             return cx.report_violation(owner, Violation::InvalidRequest);
         };
         branch.state = BranchState::Stopped;
+        branch.gathering.end_locally(cx);
         // The last round's `Released` is still on its way down, or was lost with its epoch.
         if branch.passed < passed && !mutant!(cx, DissolveWithoutRelease) {
             self.release_held(cx, requests, participants, id);

@@ -10,7 +10,7 @@ use scios::timer::Timers;
 
 use super::ids::{BarrierName, FutexWord, Token};
 use super::input::{CheckResult, Input, WaitError};
-use super::limits::LEAVE_TIMEOUT;
+use super::limits::{GATHER_TIMEOUT, LEAVE_TIMEOUT};
 use super::message::Message;
 use super::metrics::Metrics;
 use super::protocol::FutexProtocol;
@@ -72,7 +72,7 @@ impl Futexes {
         done: impl FnOnce(Result<u32, Errno>) + Send + 'static,
     ) {
         self.metrics.waits.increment();
-        self.start_wait(Some(checker), timeout, unique, done, |token| Input::Wait { word, token });
+        self.start_wait(Some(checker), timeout, Some(unique), done, |token| Input::Wait { word, token });
     }
 
     /// Wakes up to `count` waiters and reports how many were woken.
@@ -102,12 +102,26 @@ impl Futexes {
         done: impl FnOnce(Result<u32, Errno>) + Send + 'static,
     ) {
         self.metrics.arrivals.increment();
-        self.start_wait(None, timeout, unique, done, |token| Input::Arrive { name, parties, process, token });
+        self.start_wait(None, timeout, Some(unique), done, |token| Input::Arrive {
+            name,
+            parties,
+            process,
+            token,
+        });
+    }
+
+    /// Waits until all parties of a barrier are about to arrive, but at most for [`GATHER_TIMEOUT`].
+    pub fn gather(&self, name: BarrierName, done: impl FnOnce() + Send + 'static) {
+        // An interrupt is repeated until it finds the arrival that follows, and that reports any error too.
+        self.start_wait(None, Some(GATHER_TIMEOUT), None, |_| done(), |token| Input::Gather { name, token });
     }
 
     /// Removes a process from its barriers without breaking them.
     pub fn leave(&self, process: u64, unique: u64, done: impl FnOnce(Result<u32, Errno>) + Send + 'static) {
-        self.start_wait(None, Some(LEAVE_TIMEOUT), unique, done, |token| Input::Leave { process, token });
+        self.start_wait(None, Some(LEAVE_TIMEOUT), Some(unique), done, |token| Input::Leave {
+            process,
+            token,
+        });
     }
 
     /// Breaks the barriers that a process has not left.
@@ -170,7 +184,7 @@ impl Futexes {
         &self,
         checker: Option<Arc<ValueChecker>>,
         timeout: Option<Duration>,
-        unique: u64,
+        unique: Option<u64>,
         done: impl FnOnce(Result<u32, Errno>) + Send + 'static,
         input: impl FnOnce(Token) -> Input,
     ) {
@@ -189,7 +203,7 @@ impl Futexes {
             }
             done(result);
         });
-        let request = Request { done, unique: Some(unique), data: WaitData { checker, deadline } };
+        let request = Request { done, unique, data: WaitData { checker, deadline } };
         self.driver.with_lock(|locked| {
             locked.start(request, |(), token| {
                 if let Some(at) = expiry {

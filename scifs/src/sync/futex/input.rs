@@ -5,7 +5,7 @@ use thiserror::Error;
 
 use super::ids::{BarrierName, FutexWord, Token};
 
-/// An input from this node. `Wait`, `Notify`, `Arrive` and `Leave` each complete exactly once.
+/// An input from this node. `Wait`, `Notify`, `Gather`, `Arrive` and `Leave` each complete exactly once.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Input {
     /// Sleeps until notified, provided that the futex word has the expected value. The driver checks the
@@ -13,6 +13,9 @@ pub enum Input {
     Wait { word: FutexWord, token: Token },
     /// Wakes up to `count` waiters in FIFO order.
     Notify { word: FutexWord, count: u32, token: Token },
+    /// Waits until all other parties of a barrier have arrived or are gathering too. This is only a hint: it may
+    /// complete earlier, and the driver must cancel it after a while. `Arrive` follows in any case.
+    Gather { name: BarrierName, token: Token },
     /// Waits at a barrier until `parties` waiters have arrived. Unless the arrival is anonymous, `process`
     /// becomes a participant, whose death breaks the barrier.
     Arrive { name: BarrierName, parties: u32, process: Option<u64>, token: Token },

@@ -31,3 +31,7 @@ pub const TREE_FANOUT: usize = 2;
 
 /// Maximum number of barriers for which one owner keeps a tree. Beyond that, it dissolves the oldest.
 pub const TREES_MAX: usize = 256;
+
+/// How long a party waits for the others before it publishes its stores alone. If they are further apart than
+/// this, the messages that gathering saves no longer matter.
+pub const GATHER_TIMEOUT: Duration = Duration::from_millis(250);

@@ -95,6 +95,10 @@ pub enum TreeOp {
     Dissolve { passed: u64, ack: u64 },
     /// From the owner: all nodes have acknowledged `Dissolve`.
     Forget,
+    /// To the parent: some parties in the sender's subtree are gathering, and all others have arrived.
+    Gathered,
+    /// To a child that has sent `Gathered`: the same holds for the whole tree.
+    Proceed,
 }
 
 /// An operation on a wait queue.

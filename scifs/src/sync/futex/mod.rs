@@ -3,12 +3,14 @@
 //! Everything except the driver and its metrics is free of I/O. Suggested reading order:
 //! [`Input`], `protocol.rs` (state and dispatch), `client.rs` (local requests), `queue.rs` and `owner.rs`
 //! (wait queues), `delivery.rs` and `releases.rs` (all-or-nothing wake-ups), `participants.rs` and `pauses.rs`
-//! (broken barriers), `tree.rs` and `combining.rs` (barrier trees), `recovery.rs` (epoch changes).
+//! (broken barriers), `tree.rs`, `combining.rs` and `gathering.rs` (barrier trees), `recovery.rs`
+//! (epoch changes).
 
 mod client;
 mod combining;
 mod delivery;
 mod driver;
+mod gathering;
 mod ids;
 mod input;
 pub mod limits;

@@ -48,12 +48,13 @@ impl Protocol for FutexProtocol {
     }
 
     fn on_input(&mut self, cx: &mut Context, input: Input) {
-        let Self { requests, participants, .. } = self;
+        let Self { requests, participants, trees, .. } = self;
         match input {
             Input::Wait { word, token } => {
                 requests.start_wait(cx, Pending::new(Key::Word(word), Phase::Enqueuing), token)
             }
             Input::Notify { word, count, token } => requests.notify(cx, Key::Word(word), count, token),
+            Input::Gather { name, token } => trees.gather(cx, Key::Barrier(name), token),
             Input::Arrive { name, parties, process, token } => {
                 self.arrive(cx, Key::Barrier(name), parties, process, token)
             }
@@ -62,7 +63,10 @@ impl Protocol for FutexProtocol {
             Input::Checked { token, check, result } => requests.on_checked(cx, token, check, result),
             Input::Cancel { token, reason } => match requests.get(token) {
                 Some(_) => requests.cancel(cx, token, reason),
-                None => participants.cancel_leave(cx, token, reason),
+                None => {
+                    trees.cancel_gathering(cx, token);
+                    participants.cancel_leave(cx, token, reason);
+                }
             },
         }
     }
@@ -115,7 +119,7 @@ impl Protocol for FutexProtocol {
 
     fn on_new_epoch(&mut self, cx: &mut Context) {
         self.owner.on_new_epoch(cx);
-        self.trees.stop_all();
+        self.trees.stop_all(cx);
         self.releases.on_new_epoch(cx);
         self.recovery = Some(Box::new(Recovery::new(cx)));
         self.requests.finish_dequeuing(cx);
@@ -185,7 +189,7 @@ impl FutexProtocol {
     fn on_tree_message(&mut self, cx: &mut Context, from: MemberNo, id: RoundId, op: TreeOp) {
         let Self { requests, participants, trees, recovery, .. } = self;
         match op {
-            TreeOp::Arrived | TreeOp::Released => {
+            TreeOp::Arrived | TreeOp::Released | TreeOp::Gathered | TreeOp::Proceed => {
                 trees.on_neighbour(cx, requests, participants, from, id, op)
             }
             TreeOp::Report { passed } => {

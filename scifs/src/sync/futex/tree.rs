@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::gathering::Gathering;
 use super::ids::{Key, Party, Round, Token};
 use super::limits::{TREE_FANOUT, TREES_MAX};
 use crate::peers::MemberNo;
@@ -35,6 +36,7 @@ pub(super) struct Branch {
     held: Vec<Token>,
     missing: BTreeMap<Option<Token>, usize>,
     arrived_children: BTreeSet<MemberNo>,
+    pub(super) gathering: Gathering,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -96,6 +98,7 @@ impl Branch {
             passed: 0,
             held: Vec::new(),
             arrived_children: BTreeSet::new(),
+            gathering: Gathering::default(),
         })
     }
 
@@ -125,6 +128,21 @@ impl Branch {
     /// Returns whether all parties of this subtree have arrived.
     pub(super) fn is_complete(&self) -> bool {
         self.missing.is_empty() && self.arrived_children.len() == self.position.children.len()
+    }
+
+    pub(super) fn has_arrived(&self, child: MemberNo) -> bool {
+        self.arrived_children.contains(&child)
+    }
+
+    /// Returns whether a local party is neither gathering nor has arrived.
+    pub(super) fn has_working_party(&self) -> bool {
+        self.gathering.parties().len() < self.missing.values().sum()
+    }
+
+    /// Returns whether each party of this subtree is gathering or has arrived.
+    pub(super) fn is_gathered(&self) -> bool {
+        let is_ready = |child: &MemberNo| self.has_arrived(*child) || self.gathering.has_child(*child);
+        !self.has_working_party() && self.position.children.iter().all(is_ready)
     }
 
     /// Empties the current round, and returns its local arrivals in order.

@@ -102,10 +102,15 @@ fn golden_messages() -> Vec<(Body, Vec<u8>)> {
         (Body::GrantsReceived, vec![28]),
         diffs(DiffMessage::Logged { diff: diff.clone(), version: 5 }, &[&[6], &logged_bytes[..]].concat()),
         diffs(DiffMessage::Replay { diff: diff.clone(), version: 5 }, &[&[7], &logged_bytes[..]].concat()),
+        diffs(DiffMessage::EarlyDiff(diff.clone()), &[&[8][..], &diff_bytes].concat()),
+        diffs(DiffMessage::Propagate, &[9]),
         diffs(DiffMessage::Diff(diff), &[&[0][..], &diff_bytes].concat()),
         diffs(update, &[&[1, 5, 0, 0, 0, 0, 0, 0, 0, 1, 0][..], &diff_bytes].concat()),
         diffs(DiffMessage::UpdateAck { dropped: true }, &[2, 1]),
-        diffs(DiffMessage::DiffAck { version: 5, alone: true }, &[3, 5, 0, 0, 0, 0, 0, 0, 0, 1]),
+        diffs(
+            DiffMessage::DiffAck { version: 5, alone: true, is_widely_shared: false },
+            &[3, 5, 0, 0, 0, 0, 0, 0, 0, 1, 0],
+        ),
         diffs(DiffMessage::DiffLost, &[4]),
         diffs(DiffMessage::RelayInvAck { to: MemberNo(6) }, &[5, 6, 0, 0, 0]),
     ]

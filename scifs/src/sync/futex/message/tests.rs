@@ -78,6 +78,8 @@ fn examples() -> Vec<Body> {
         TreeOp::Report { passed: 5 },
         TreeOp::Dissolve { passed: 5, ack: 6 },
         TreeOp::Forget,
+        TreeOp::Gathered,
+        TreeOp::Proceed,
     ];
     all.extend(tree_ops.map(|op| Body::Tree { key: barrier, round, op }));
     all.push(Body::Held { waiter: report(barrier, 4, None) });
@@ -95,7 +97,7 @@ fn wire_format_is_stable() {
     let key = Key::Word(FutexWord { inode: 5, offset: 64 });
     let op = QueueOp::Notify { token: Token(9), count: 2, retry: false };
     assert_eq!(encode(Body::Request { key, op }), [11, 0, 0, 5, 64, 3, 9, 2, 0]);
-    assert_eq!(checksum(examples()), 0xd875_4954_18fe_00a9);
+    assert_eq!(checksum(examples()), 0x30e3_dbd5_30e0_6576);
 }
 
 #[test]
