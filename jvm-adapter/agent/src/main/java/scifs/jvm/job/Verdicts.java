@@ -92,15 +92,24 @@ final class Verdicts {
 
   private static Map<String, Verdict> decide() {
     Map<String, Verdict> verdicts = new LinkedHashMap<>();
-    boolean hasChatty = false;
+    boolean hasLapsed = false;
     Set<String> sites = new LinkedHashSet<>(FINDINGS.keySet());
     sites.addAll(earlier.keySet());
     for (String site : sites) {
       Verdict verdict = decide(earlier.get(site), FINDINGS.getOrDefault(site, List.of()));
       if (verdict != null && (!verdict.isOfIdle() || verdicts.size() < Sites.COUNT_MAX)) {
         verdicts.put(site, verdict);
-        hasChatty |= !verdict.isOfIdle() && !verdict.hasLapsed();
+        hasLapsed |= !verdict.isOfIdle() && verdict.hasLapsed() && !site.equals(Sites.MAIN);
       }
+    }
+    // The main thread is often just the other end of a pool's chatter. It may never compute, so its
+    // verdict would outlast that of the pool, and keep the idle threads for ever.
+    if (hasLapsed && !FINDINGS.getOrDefault(Sites.MAIN, List.of()).contains(Finding.CHATTY)) {
+      verdicts.remove(Sites.MAIN);
+    }
+    boolean hasChatty = false;
+    for (Verdict verdict : verdicts.values()) {
+      hasChatty |= !verdict.isOfIdle() && !verdict.hasLapsed();
     }
     // Idle threads are only kept for the sake of chatty ones.
     if (!hasChatty && !verdicts.isEmpty()) {
