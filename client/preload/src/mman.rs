@@ -199,8 +199,8 @@ unsafe extern "C" fn mremap(
 ) -> *mut c_void {
     let has_target = flags & (MREMAP_FIXED | MREMAP_DONTUNMAP) != 0;
     let target = if has_target { target } else { 0 };
-    // SAFETY: forwards the caller's arguments, at most without the permission to move.
     let remap = |flags: c_int| {
+        // SAFETY: forwards the caller's arguments, at most without the permission to move.
         check(unsafe { libc::syscall(libc::SYS_mremap, old, old_size, new_size, flags, target) })
     };
     setting_errno(MAP_FAILED, || {
