@@ -34,6 +34,8 @@ public final class Chatty {
     System.out.println("workers " + onEachThread(workers, Cluster::node));
     switch (args[0]) {
       case "tiny" -> {
+        // On a busy machine, workers that have hardly begun would count as idle for a while.
+        onEachThread(workers, () -> compute(LARGE_TASK_NANOS));
         for (int i = 0; i < THREADS; i++) {
           workers.submit(() -> compute(Long.MAX_VALUE));
         }
