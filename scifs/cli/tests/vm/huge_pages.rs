@@ -40,6 +40,8 @@ fn the_usual_addresses_do_not_permit_huge_pages() {
     // For this offset, the aligned address that the kernel prefers would permit them.
     let mut preloaded = with_file(Process::start_preloaded(cluster.mountpoint(0)));
     preloaded.run(&format!("map_anywhere file 511 {PAGES}"));
+    let address = preloaded.run("address_of file").parse().unwrap();
+    assert!(!scifs_abi::permits_huge_pages(address, 511 * 4096), "{address:#x}");
     assert!(!fill_and_collapse(&mut preloaded, "file", PAGES));
 }
 

@@ -394,7 +394,7 @@ def offer(name, what):
 
 COMMANDS.update({
     "offer": offer, "offered_inode": lambda: os.fstat(files["offered"].fileno()).st_ino,
-    "relocate": relocate,
+    "relocate": relocate, "address_of": lambda name: maps[name].address,
     "map_anywhere": map_anywhere, "collapse": collapse, "seize": seize, "store_after_close": store_after_close,
     "start_counting": start_counting, "stop_counting": stop_counting,
     "jam": jam, "become": become, "fill_slots": fill_slots, "send_lingering": send_lingering,
