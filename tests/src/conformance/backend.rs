@@ -19,6 +19,11 @@ pub trait Backend {
         FabricConfig::new(id)
     }
 
+    /// Returns how often a node may have to dial a healthy peer.
+    fn connect_attempts(&self) -> usize {
+        1
+    }
+
     /// Waits until `done` holds, or returns false after a generous timeout. The condition is rechecked only
     /// after an event on a recorder attached to `signal`.
     fn wait(&self, signal: &Signal, done: &mut dyn FnMut() -> bool) -> bool;

@@ -70,8 +70,16 @@ impl<'w> Harness<'w> {
     pub fn connect(&self, a: &Node, b: &Node) {
         let ups_a = a.ups(b.id);
         let ups_b = b.ups(a.id);
-        a.fabric.connect(&b.fabric.address()).expect("connect");
-        self.wait("both to be up", || a.ups(b.id) > ups_a && b.ups(a.id) > ups_b);
+        let are_up = || a.ups(b.id) > ups_a && b.ups(a.id) > ups_b;
+        let failures = || a.recorder.count(|event| matches!(event, Recorded::ConnectFailed { .. }));
+        for attempts_left in (0..self.backend.connect_attempts()).rev() {
+            let before = failures();
+            a.fabric.connect(&b.fabric.address()).expect("connect");
+            self.wait("both to be up", || are_up() || (attempts_left > 0 && failures() > before));
+            if are_up() {
+                return;
+            }
+        }
     }
 
     pub fn process(&self, config: FabricConfig) -> Box<dyn Process> {
