@@ -231,7 +231,15 @@ impl OpenFile {
         let mode = if access == Access::Fast { MapMode::Vm } else { MapMode::File };
         let mapping = match self.mapping.take() {
             Some(mapping) => mapping,
-            None => mode.map(&self.file, self.file.metadata()?.len() as usize, mapped::Access::ReadWrite)?,
+            None => {
+                let bytes = self.file.metadata()?.len() as usize;
+                let mapping = mode.map(&self.file, bytes, mapped::Access::ReadWrite)?;
+                // Only the private files end with a folio.
+                if mode == MapMode::Vm && bytes == mapped::first_huge_folio().end * PAGE_WORDS * WORD_BYTES {
+                    mapped::prefetch_huge_folio(&self.file)?;
+                }
+                mapping
+            }
         };
         Ok(self.mapping.insert(mapping))
     }

@@ -20,6 +20,7 @@ use super::cluster::Paths;
 use super::network::Host;
 use super::oracle::{History, Log, Phase, is_outage};
 use crate::cluster::Rng;
+use crate::shared::mapped::first_huge_folio;
 
 const EXTENT_PAGES: usize = 512;
 /// The sparse file has one region per extent. Each round uses a window of them, half of which are new.
@@ -48,6 +49,11 @@ impl Region {
         let writable = first_page * PAGE_WORDS..(first_page + pages) * PAGE_WORDS;
         let readable = writable.start..writable.end + PAGE_WORDS;
         Self { file, writable, history: Mutex::new(History::new(readable.clone())), readable }
+    }
+
+    /// Describes the last pages of a file that ends with a huge folio.
+    fn in_huge_folio(file: String, pages: usize) -> Self {
+        Self::new(file, first_huge_folio().end - (pages + 1), pages)
     }
 
     fn lazy(index: usize) -> Self {
@@ -129,7 +135,9 @@ impl Workload {
         let host_files = |host: &Host| HostFiles {
             lazy: (0..lazy_regions).map(|n| Region::lazy(n * hosts.len() + host.0)).collect(),
             is_killed: AtomicBool::new(false),
-            private: (0..accesses.len()).map(|n| Region::new(format!("private-{host}-{n}"), 0, 4)).collect(),
+            private: (0..accesses.len())
+                .map(|n| Region::in_huge_folio(format!("private-{host}-{n}"), 4))
+                .collect(),
             cold: Region::new(format!("cold-{host}"), EXTENT_PAGES - 16, 32),
             log: log(format!("log-{host}")),
         };

@@ -13,7 +13,7 @@ use super::shapes;
 use crate::model::random::Random;
 use crate::shared::clock::wait_until;
 use crate::shared::map_mode::MapMode;
-use crate::shared::mapped::{Access, Mapped, Width};
+use crate::shared::mapped::{Access, Mapped, Width, prefetch_huge_folio};
 use crate::shared::subprocess;
 
 /// Percentage of iterations in which one thread starts late, for tests with system calls.
@@ -124,6 +124,9 @@ impl<'a> Files<'a> {
                 None => mode.map(&file, bytes, access).map(Memory::Own),
             };
             let mapped = mapped.map_err(with_context)?;
+            if request.layout == VariableLayout::Folio && mode == MapMode::Vm {
+                prefetch_huge_folio(&file).map_err(with_context)?;
+            }
             Ok::<_, String>((file, mapped, writable))
         };
         Ok(Self((0..request.layout.files(variables)).map(open).collect::<Result<_, _>>()?))

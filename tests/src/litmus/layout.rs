@@ -2,7 +2,10 @@
 //! iteration uses a fresh instance of the variables. A page holds several instances, plus scratch words
 //! through which a thread can fault it in without touching a variable.
 
+use std::ops::Range;
+
 use super::program::THREADS_MAX;
+use crate::shared::mapped::first_huge_folio;
 
 pub const PAGE_BYTES: usize = 4096;
 /// Test instances per page (or set of pages).
@@ -19,11 +22,18 @@ pub enum VariableLayout {
     Page,
     Pages,
     Files,
+    /// Like `Pages`, with frames from a huge folio on the fast path.
+    Folio,
 }
 
 impl VariableLayout {
-    pub const ALL: [VariableLayout; 4] =
-        [VariableLayout::Line, VariableLayout::Page, VariableLayout::Pages, VariableLayout::Files];
+    pub const ALL: [VariableLayout; 5] = [
+        VariableLayout::Line,
+        VariableLayout::Page,
+        VariableLayout::Pages,
+        VariableLayout::Files,
+        VariableLayout::Folio,
+    ];
 
     pub fn name(self) -> &'static str {
         match self {
@@ -31,6 +41,7 @@ impl VariableLayout {
             VariableLayout::Page => "one-page",
             VariableLayout::Pages => "pages",
             VariableLayout::Files => "files",
+            VariableLayout::Folio => "huge-folio",
         }
     }
 
@@ -42,9 +53,14 @@ impl VariableLayout {
         if self == VariableLayout::Files { variables } else { 1 }
     }
 
+    /// Returns the part of each file that has variables.
+    pub fn used_bytes(self, variables: usize, instances: usize) -> Range<usize> {
+        self.page(variables, 0, 0)..self.page(variables, 0, instances.next_multiple_of(INSTANCES_PER_PAGE))
+    }
+
     pub fn file_bytes(self, variables: usize, instances: usize) -> usize {
-        let pages = instances.div_ceil(INSTANCES_PER_PAGE);
-        PAGE_BYTES * pages * if self == VariableLayout::Pages { variables } else { 1 }
+        let end = self.used_bytes(variables, instances).end;
+        if self == VariableLayout::Folio { end.max(first_huge_folio().end * PAGE_BYTES) } else { end }
     }
 
     pub fn file_of(self, variable: usize) -> usize {
@@ -57,7 +73,7 @@ impl VariableLayout {
         let inside = match self {
             VariableLayout::Line => slot * LINE_BYTES + variable * STEP_BYTES,
             VariableLayout::Page => (variable * INSTANCES_PER_PAGE + slot) * STEP_BYTES,
-            VariableLayout::Pages | VariableLayout::Files => slot * LINE_BYTES,
+            VariableLayout::Pages | VariableLayout::Files | VariableLayout::Folio => slot * LINE_BYTES,
         };
         self.page(variables, variable, instance) + inside
     }
@@ -72,6 +88,10 @@ impl VariableLayout {
         let group = instance / INSTANCES_PER_PAGE;
         match self {
             VariableLayout::Pages => PAGE_BYTES * (group * variables + variable),
+            // The daemon gives the first page of a folio an ordinary frame.
+            VariableLayout::Folio => {
+                PAGE_BYTES * (first_huge_folio().start + 1 + group * variables + variable)
+            }
             _ => PAGE_BYTES * group,
         }
     }

@@ -250,10 +250,10 @@ impl<'a> Round<'a> {
     }
 
     fn contents(&self, files: &[File]) -> io::Result<Vec<Vec<u8>>> {
-        let bytes = self.layout.file_bytes(self.program.variables(), self.instances);
+        let used = self.layout.used_bytes(self.program.variables(), self.instances);
         let read = |file: &File| {
-            let mut content = vec![0; bytes];
-            file.read_exact_at(&mut content, 0).map(|()| content)
+            let mut content = vec![0; used.end];
+            file.read_exact_at(&mut content[used.clone()], used.start as u64).map(|()| content)
         };
         files.iter().map(read).collect()
     }

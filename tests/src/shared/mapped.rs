@@ -7,10 +7,13 @@
 #![allow(unsafe_code)]
 
 use std::io;
+use std::ops::Range;
 use std::os::fd::{AsFd, AsRawFd};
 use std::sync::atomic::{AtomicU8, AtomicU16, AtomicU32, AtomicU64, Ordering, compiler_fence, fence};
 
 use memmap2::{MmapOptions, MmapRaw};
+use scifs_client::abi;
+use scios::limits::{HUGE_FOLIO_BYTES, HUGE_FOLIO_PAGES, PAGE_BYTES};
 
 /// The size of an access in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -72,6 +75,21 @@ macro_rules! atomically {
         let $cast = |value: u64| value as $plain;
         u64::from($operation)
     }};
+}
+
+/// The first pages of a file that can share a huge folio.
+pub fn first_huge_folio() -> Range<usize> {
+    let first = scios::memory::next_huge_folio(0) as usize;
+    first..first + HUGE_FOLIO_PAGES as usize
+}
+
+/// Starts fetching those pages, which gives them a huge folio if the file is on the fast path and none is here.
+pub fn prefetch_huge_folio(file: impl AsFd) -> io::Result<()> {
+    let offset = (first_huge_folio().start * PAGE_BYTES) as u64;
+    let request = abi::Prefetch { offset, bytes: HUGE_FOLIO_BYTES, mode: 0, reserved: 0 };
+    // SAFETY: this ioctl only reads its argument, which has the size that its number encodes.
+    let result = unsafe { libc::ioctl(file.as_fd().as_raw_fd(), abi::PREFETCH.into(), &raw const request) };
+    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
 impl Mapped {

@@ -55,6 +55,15 @@ impl Mounts {
         &self.dirs[node % self.dirs.len()]
     }
 
+    /// Fails unless the tests have made a node of the temporary cluster allocate huge folios.
+    pub(super) fn check_huge_folios(&self, runner: &Runner, node: usize) {
+        let Some(cluster) = &self.cluster else { return };
+        match cluster.counter(node, "scifs_huge_folios_total") {
+            0 => runner.fail("the tests have used no huge folio"),
+            count => runner.print(&format!("the tests have used {count} huge folios")),
+        }
+    }
+
     /// Runs a program of the `scifs-tests` crate on all directories.
     pub(super) fn run(&self, runner: &Runner, program: &str, arguments: &[&str]) -> Result<(), Error> {
         let program = paths::debug().join(program);

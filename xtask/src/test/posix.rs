@@ -49,11 +49,28 @@ pub(super) fn pjdfstest(runner: &Runner) -> Result<(), Error> {
     runner.count(command.arg("-s").arg(std::env::temp_dir()))
 }
 
+/// What one run of fsx does.
+#[derive(Clone, Copy)]
+pub(super) struct FsxLoad {
+    config: &'static str,
+    operations: &'static str,
+}
+
+impl FsxLoad {
+    pub(super) const SMALL: Self = Self { config: "fsx.toml", operations: "3000" };
+    pub(super) const HUGE_FOLIOS: Self = Self { config: "fsx-large.toml", operations: "150" };
+}
+
 /// Appends the arguments for one fsx run in `dir`.
-pub(super) fn fsx_arguments(command: &mut Command, dir: &Path, seed: u64) -> Result<(), Error> {
+pub(super) fn fsx_arguments(
+    command: &mut Command,
+    dir: &Path,
+    load: FsxLoad,
+    seed: u64,
+) -> Result<(), Error> {
     let artifacts = paths::target().join("fsx");
     fs::create_dir_all(&artifacts).context(|| format!("create {}", artifacts.display()))?;
-    command.args(["-q", "-N", "3000", "-S", &seed.to_string(), "-f"]).arg(config("fsx.toml"));
+    command.args(["-q", "-N", load.operations, "-S", &seed.to_string(), "-f"]).arg(config(load.config));
     command.arg("-P").arg(artifacts).arg(dir.join(format!("fsx-{seed}")));
     Ok(())
 }
@@ -63,7 +80,12 @@ fn fsx(runner: &Runner, dir: &Path, batch: u64) -> Result<(), Error> {
     let program = FSX.ensure()?;
     let mut commands = Vec::new();
     for index in 1..=FSX_PROCESSES {
-        fsx_arguments(commands.push_mut(with_timeout(&program)), dir, batch * FSX_PROCESSES + index)?;
+        fsx_arguments(
+            commands.push_mut(with_timeout(&program)),
+            dir,
+            FsxLoad::SMALL,
+            batch * FSX_PROCESSES + index,
+        )?;
     }
     runner.check_concurrently(&commands)
 }

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::mounts::{Mounts, hammer_options, scifs_program, with_timeout};
-use super::posix::fsx_arguments;
+use super::posix::{FsxLoad, fsx_arguments};
 use super::runner::Runner;
 use crate::error::Error;
 use crate::tools::FSX;
@@ -58,6 +58,7 @@ pub(super) fn litmus(runner: &Runner) -> Result<(), Error> {
             &[&mix[..], &["--skip", "storm"], hammer_options(runner.scale)].concat(),
         )?;
     }
+    mounts.check_huge_folios(runner, 0);
     Ok(())
 }
 
@@ -82,15 +83,19 @@ pub(super) fn files(runner: &Runner) -> Result<(), Error> {
             &[&["--ops", "1000", "--seeds", runner.scale.pick("1", "20")], more].concat(),
         )?;
     }
-    fsx(runner, mounts.dir(1), runner.scale.pick(1, 3))
+    for load in [FsxLoad::SMALL, FsxLoad::HUGE_FOLIOS] {
+        fsx(runner, mounts.dir(1), load, runner.scale.pick(1, 3))?;
+    }
+    mounts.check_huge_folios(runner, 1);
+    Ok(())
 }
 
 /// Runs fsx under `scifs exec` and checks that all its mappings use the fast path.
-fn fsx(runner: &Runner, dir: &Path, seeds: u64) -> Result<(), Error> {
+fn fsx(runner: &Runner, dir: &Path, load: FsxLoad, seeds: u64) -> Result<(), Error> {
     let program = FSX.ensure()?;
     for seed in 1..=seeds {
         let mut command = with_timeout(&scifs_program());
-        fsx_arguments(command.args(["exec", "--verbose", "--"]).arg(&program), dir, seed)?;
+        fsx_arguments(command.args(["exec", "--verbose", "--"]).arg(&program), dir, load, seed)?;
         let output =
             command.output().map_err(|source| Error::Spawn { program: "scifs exec".into(), source })?;
         let stderr = String::from_utf8_lossy(&output.stderr);
