@@ -19,6 +19,16 @@ pub(crate) enum Step {
     Invalidate,
     /// Opening a file for the writeback barrier.
     Barrier,
+    /// Writing pages to another node's frames. This is delayed instead of failing: see [`stop_before`].
+    Write,
+}
+
+/// Stops the daemon with SIGSTOP if `step` is listed, so that a test can let the step happen much too late.
+pub(crate) fn stop_before(step: Step) {
+    if fails(step) {
+        // Unlike kill(2), this stops the calling thread before it returns. It fails only for an invalid signal.
+        let _ = signal_hook::low_level::raise(signal_hook::consts::SIGSTOP);
+    }
 }
 
 #[cfg(not(debug_assertions))]
@@ -53,6 +63,7 @@ fn parse(steps: &str) -> Vec<(Step, u64)> {
             "gather" => Step::Gather,
             "invalidate" => Step::Invalidate,
             "barrier" => Step::Barrier,
+            "write" => Step::Write,
             _ => return None,
         };
         Some((step, times.parse().unwrap_or(u64::MAX)))

@@ -165,12 +165,12 @@ pub const RDMA_BACKLOG: usize = 32;
 pub const RDMA_SIGNAL_EVERY: u32 = 16;
 pub const RDMA_SIGNAL_EVERY_LONG: u32 = 4;
 
-/// The shortest message that is sent with RDMA WRITE.
-pub const RDMA_WRITE_BYTES_MIN: usize = 8 * PAGE_BYTES;
-/// Buffers of `MESSAGE_BYTES_MAX` in the ring that receives one peer's RDMA WRITEs.
-pub const RDMA_RING_BUFFERS: usize = 8;
-/// A node with this many connections offers no ring to the next peer. This pins at most 33 MiB.
-pub const RDMA_RINGS_MAX: usize = 64;
+/// A message of this size counts as bulk data in the metrics.
+pub const RDMA_BULK_BYTES_MIN: usize = 8 * PAGE_BYTES;
+
+/// The memory that one-sided transfers may pin at a time, in each lane. This covers all of a node's readahead and
+/// prefetches.
+pub const RDMA_PINNED_BYTES_MAX: usize = 32 << 20;
 
 /// Time allowed for a failed queue pair to flush its work requests before it is destroyed.
 pub const RDMA_DRAIN_MS: u64 = 200;

@@ -10,7 +10,7 @@ use rustix::event::{PollFd, PollFlags};
 use scios::verbs::rdma::ffi::{
     Access, Channel, Completion, CompletionKind, CompletionQueue, Device, Gid, GidKind, Library, Outcome,
     PathToPeer, Payload, Port, ProtectionDomain, QueuePair, QueuePairSizes, ReceiveQueue, Registration,
-    Remote, RemoteAccess, Sge, VerbsError, Window, WorkKind, WorkRequest,
+    Remote, Sge, VerbsError, WorkKind, WorkRequest,
 };
 
 use super::FabricBenchError;
@@ -31,12 +31,10 @@ const MAX_READS: u8 = 4;
 const STREAM_END: u64 = u64::MAX;
 
 struct Verbs {
-    /// Memory window for the peer's READs. Must be dropped before the queue pair.
-    window: Window,
     queue_pair: QueuePair,
     completions: Arc<CompletionQueue>,
     receives: Arc<ReceiveQueue>,
-    message: Arc<Registration>,
+    message: Registration,
     /// The peer's first page.
     page: Remote,
     mode: Mode,
@@ -86,7 +84,7 @@ impl Verbs {
         };
         this.queue_pair.connect(&path).map_err(verbs_error)?;
         // This second exchange is also a barrier: afterwards both queue pairs are ready.
-        let page = this.expose_page()?;
+        let page = this.message.remote();
         let local = [&page.address.to_le_bytes()[..], &page.key.to_le_bytes()].concat();
         let mut address = [0; 8];
         let mut key = [0; 4];
@@ -95,15 +93,6 @@ impl Verbs {
         socket.read_exact(&mut key).map_err(socket_error("exchange"))?;
         this.page = Remote { address: u64::from_le_bytes(address), key: u32::from_le_bytes(key) };
         Ok(this)
-    }
-
-    /// Grants the peer read access to the local buffer.
-    fn expose_page(&mut self) -> Result<Remote, FabricBenchError> {
-        let kind = WorkKind::Bind { window: &self.window, access: RemoteAccess::Read };
-        let work = WorkRequest { id: 0, signaled: true, kind, payload: Payload::Gather(&[]) };
-        self.queue_pair.post(&work).map_err(verbs_error)?;
-        self.wait_for_completion()?;
-        Ok(self.window.remote())
     }
 
     fn read_page(&mut self) -> Result<(), FabricBenchError> {
@@ -129,25 +118,12 @@ impl Verbs {
         let sizes =
             QueuePairSizes { send_queue_depth: SEND_DEPTH, max_sge: 1, inline_bytes: REQUEST_BYTES as u32 };
         let queue_pair = QueuePair::new(&domain, &completions, &receives, sizes)?;
-        let message =
-            Arc::new(Registration::allocate(&domain, "baseline", MESSAGE_BYTES_MAX, Access::Windows)?);
-        let window = Window::new(Arc::clone(&message))?;
+        let message = Registration::allocate(&domain, "baseline", MESSAGE_BYTES_MAX, Access::RemoteRead)?;
         let page = Remote::default();
         let pending = std::collections::VecDeque::new();
         let posted = 0;
         let acknowledged = 0;
-        Ok(Self {
-            window,
-            queue_pair,
-            completions,
-            receives,
-            message,
-            page,
-            mode,
-            posted,
-            acknowledged,
-            pending,
-        })
+        Ok(Self { queue_pair, completions, receives, message, page, mode, posted, acknowledged, pending })
     }
 
     fn next(&mut self) -> Result<Completion, FabricBenchError> {

@@ -35,6 +35,17 @@ pub(super) const INLINE_REVOCATION_TIMEOUT: Duration = Duration::from_secs(1);
 /// The shortest grant whose pages are copied with the shard unlocked.
 pub(super) const UNLOCKED_COPY_PAGES_MIN: u16 = 8;
 
+/// The shortest run that is written from frame to frame, which costs a round trip and a registration on each side.
+/// This is the size of the reads of `cat` and `cp`.
+pub(super) const TRANSFER_PAGES_MIN: u16 = 32;
+
+/// Each contiguous piece of a run needs a registration of its own. If the pieces are shorter than this on average,
+/// the run is copied.
+pub(super) const TRANSFER_PIECE_PAGES_MIN: usize = 16;
+
+/// The messages per shard that may wait for the keys of transfers, and the transfers that a shard may expect.
+pub(super) const TRANSFER_QUEUE_MAX: usize = 256;
+
 /// The capacity of each shard's staging buffer.
 pub(super) const STAGING_PAGES: usize = 64;
 

@@ -16,6 +16,7 @@ pub(super) struct Metrics {
     pub(super) pages_sent: Counter,
     pub(super) pages_received: Counter,
     pub(super) pages_copied_unlocked: Counter,
+    pub(super) pages_placed: Counter,
     /// Pages revoked from the page cache or from processes.
     pub(super) pages_revoked: Counter,
     pub(super) pages_compared: Counter,
@@ -90,6 +91,11 @@ impl Metrics {
                 "scifs_pages_copied_unlocked_total",
                 "Pages sent or received without holding a shard lock.",
                 &self.pages_copied_unlocked,
+            ),
+            (
+                "scifs_pages_placed_total",
+                "Received pages that RDMA wrote to their frames.",
+                &self.pages_placed,
             ),
             (
                 "scifs_pages_revoked_total",

@@ -8,6 +8,7 @@ use scios::{Nanos, NodeId};
 use super::dispatch::Dispatcher;
 use super::membership::{Lifecycle, StallWatchdog};
 use super::net::repair::{CopyQuery, ScrubQuery};
+use super::net::transfer::TransferMessage;
 use super::net::wire::FlushAcks;
 use super::query::{CapacityReporter, DirectoryQuery, HotQuery, ResidencyQuery};
 use super::reclaim::Reclaimer;
@@ -49,6 +50,7 @@ impl PagerService {
         // Nothing else may be registered with a lane, because with `encrypt=off` the network could forge it.
         for endpoint in peers.endpoints() {
             endpoint.receive(self, Self::on_message);
+            endpoint.receive(self, |this, node, message, _| this.on_transfer(node, message));
             endpoint.receive(self, |this, _, FlushAcks { page }, _| {
                 this.dispatcher.with_shard(shard_of(page), |shard| shard.messages().flush_acks(page));
             });
@@ -76,6 +78,13 @@ impl PagerService {
     fn on_message(&self, node: NodeId, message: Message, payload: &[u8]) {
         let shards = self.dispatcher.shards();
         self.dispatcher.run(|deferred| shards.on_message(node, message, payload, deferred));
+    }
+
+    fn on_transfer(&self, node: NodeId, message: TransferMessage) {
+        let shards = self.dispatcher.shards();
+        let run = message.transfer.run;
+        self.dispatcher
+            .run(|deferred| shards.with_run(run, deferred, |shard| shard.on_transfer(node, message)));
     }
 }
 

@@ -11,6 +11,7 @@ pub(crate) enum MessageKind {
     ResidencyQuery = 259,
     FlushAcks = 261,
     CopyQuery = 262,
+    Transfer = 263,
     ScrubQuery = 264,
     CapacityQuery = 268,
     HotQuery = 270,

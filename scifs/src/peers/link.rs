@@ -20,6 +20,7 @@ use parking_lot::{Mutex, MutexGuard};
 use scios::memory::RegionSlice;
 use scios::rpc::codec::{Message, Writer};
 use scios::rpc::{CallError, PeerLoad, Rpc, SendOrder};
+use scios::verbs::OneSided;
 use scios::{Nanos, NodeId};
 
 use super::limits::LINK_QUEUE_BYTES_MAX;
@@ -35,6 +36,8 @@ pub(crate) struct Link {
     lost_below: AtomicU64,
     /// Whether the current connection has carried a message in either direction.
     used: AtomicBool,
+    /// The bytes that the member has written to this node's frames, which the RPC layer does not see.
+    written_bytes: AtomicU64,
     /// Serializes the threads in `release`, which send without the `state` lock. Taken before that.
     releasing: Mutex<()>,
     state: Mutex<State>,
@@ -89,6 +92,7 @@ impl Link {
             open: AtomicBool::new(false),
             lost_below: AtomicU64::new(0),
             used: AtomicBool::new(false),
+            written_bytes: AtomicU64::new(0),
             releasing: Mutex::default(),
             state: Mutex::default(),
         }
@@ -310,7 +314,17 @@ impl Link {
     }
 
     pub(crate) fn load(&self) -> Option<PeerLoad> {
-        self.rpc.load(self.node)
+        let mut load = self.rpc.load(self.node)?;
+        load.received_bytes += self.written_bytes.load(Ordering::Relaxed);
+        Some(load)
+    }
+
+    pub(crate) fn one_sided(&self) -> Option<Box<dyn OneSided>> {
+        self.rpc.fabric().one_sided(self.node)
+    }
+
+    pub(crate) fn on_written(&self, bytes: usize) {
+        self.written_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
     /// Returns whether to report message loss in `epoch`. Only a connected member is known to be alive.

@@ -278,7 +278,9 @@ impl SegmentMemory {
         } else {
             self.budget.credit(HUGE_FOLIO_PAGES);
             static NOTICE: std::sync::Once = std::sync::Once::new();
-            NOTICE.call_once(|| tracing::info!("the kernel had no huge folio; whenever that happens, bulk transfers use slower 4 KiB frames"));
+            NOTICE.call_once(|| {
+                tracing::info!("bulk transfers are slower whenever the kernel has no huge folio")
+            });
         }
         is_allocated
     }
@@ -453,12 +455,16 @@ impl SegmentMemory {
         self.pooled.add(&pages.filter(|page| resident.contains(*page)).collect::<Vec<_>>());
     }
 
-    /// Unmaps a page from every process and discards its contents. The page stays charged.
-    pub fn discard(&self, page: u64) -> Result<(), MemoryError> {
-        check(page)?;
-        self.mapped
-            .get()
-            .map_or(Ok(()), |mapped| mapped.file.punch(page * PAGE_BYTES as u64, PAGE_BYTES as u64))
+    /// Unmaps pages from every process and discards their contents. They stay charged but get new frames, so a
+    /// NIC that has pinned the old ones no longer reaches them.
+    pub fn discard(&self, pages: Range<u64>) -> Result<(), MemoryError> {
+        check(pages.end.saturating_sub(1))?;
+        let _resident = self.resident.lock();
+        let pooled: Vec<u64> = pages.clone().filter(|page| self.pooled.page(*page).is_some()).collect();
+        self.pooled.remove(pages.clone());
+        self.pooled.add(&pooled);
+        let Some(Mapped { file, .. }) = self.mapped.get() else { return Ok(()) };
+        file.punch(pages.start * PAGE_BYTES as u64, (pages.end - pages.start) * PAGE_BYTES as u64)
     }
 
     /// Releases the charge for a page that was extracted and not refilled.

@@ -30,6 +30,7 @@
 
 mod backoff;
 pub mod liveness;
+mod one_sided;
 mod poll_hook;
 pub mod rdma;
 pub mod sim;
@@ -43,12 +44,13 @@ use thiserror::Error;
 use crate::memory::RegionSlice;
 use crate::{Nanos, NodeId};
 
+pub use one_sided::{OneSided, Remote, WriteAccess};
 pub use poll_hook::PollHook;
 use poll_hook::PollHookSlot;
 
 /// Wire protocol version. The handshake rejects a peer with a different version and reports both versions.
 /// Increment this with every change to a `WIRE.md`.
-pub const PROTOCOL_VERSION: u16 = 23;
+pub const PROTOCOL_VERSION: u16 = 24;
 
 /// A node's transport endpoint.
 pub trait Fabric: Send + Sync + 'static {
@@ -110,6 +112,11 @@ pub trait Fabric: Send + Sync + 'static {
 
     /// Sends all messages deferred by `send_piggybacked` immediately.
     fn flush_piggybacked(&self) {}
+
+    /// Returns the one-sided operations of the current connection to a peer, if both of its ends support them.
+    fn one_sided(&self, _peer: NodeId) -> Option<Box<dyn OneSided>> {
+        None
+    }
 
     /// Installs a hook for the receive threads to poll. Only the first call has an effect, and a backend may
     /// ignore the hook.
@@ -259,7 +266,7 @@ pub struct FabricConfig {
     pub lanes: u8,
     /// Whether TCP lanes are encrypted after their handshake. Peers that disagree refuse each other.
     pub encrypts_lanes: bool,
-    /// Allows the RDMA backend to send and receive long messages with RDMA WRITE.
+    /// Allows the RDMA backend to offer [`Fabric::one_sided`].
     pub one_sided: bool,
     pub rdma: rdma::RdmaOptions,
     /// Always `PROTOCOL_VERSION`, except in version mismatch tests.

@@ -8,6 +8,7 @@ use crate::coherence::home::{Home, HomeHandler};
 use crate::coherence::ids::{ExtentId, Mode, PageId};
 use crate::coherence::input::{Effect, Fault, Violation};
 use crate::coherence::leave::{Handover, LeavePhase, on_leave};
+use crate::coherence::limits::MESSAGE_PAGES_MAX;
 use crate::coherence::message::{Body, DiffMessage, Message};
 use crate::coherence::protocol::GetRequest;
 use crate::coherence::recovery::{Recovery, RecoveryHandler};
@@ -83,8 +84,10 @@ impl Roles {
         if epoch != cx.env.epoch() && !mutant!(cx.env, AcceptOldEpoch) {
             return;
         }
+        // A driver may join consecutive grants if their data does not have to fit in a message.
+        let run_max = if body.carries_pages() { MESSAGE_PAGES_MAX } else { body.run_max() };
         let is_valid_run =
-            (1..=body.run_max()).contains(&run) && page.offset_in_extent(u32::from(run) - 1).is_some();
+            (1..=run_max).contains(&run) && page.offset_in_extent(u32::from(run) - 1).is_some();
         if !is_valid_run {
             return cx.violation(from, page, Violation::BadRun);
         }

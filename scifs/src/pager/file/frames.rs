@@ -95,7 +95,7 @@ impl FileFrames {
         self.generations.lock_if_current(page, || {
             // Processes may still map the frame as the older page.
             if self.memory.is_resident(page.index.into())
-                && let Err(error) = self.memory.discard(page.index.into())
+                && let Err(error) = self.memory.discard(Run::single(page).frames())
             {
                 tracing::error!(%error, ?page, "failed to release frame");
             }
@@ -231,6 +231,56 @@ impl FileFrames {
     }
 }
 
+/// One-sided transfers, during which a NIC uses frames while no lock is held.
+impl FileFrames {
+    /// Lends the frames of a run to `pin`, unless a NIC must not use them. The layout cannot change during the call.
+    ///
+    /// Whatever frees or replaces a pinned frame leaves it to the NIC: the loan keeps it out of the pool, and a punch
+    /// only removes it from the memfd.
+    pub(in crate::pager) fn pin<T>(&self, run: Run, pin: impl FnOnce(FrameList) -> Option<T>) -> Option<T> {
+        let map = self.generations.lock();
+        // A punch zeroes part of a pinned huge page in place.
+        if self.memory.may_have_huge_pages()
+            || !map.is_surely_current(run.first, run.last()?.index)
+            || self.memory.resident_pages_in(run.frames()) != u64::from(run.pages)
+        {
+            return None;
+        }
+        let mut frames = FrameList::new();
+        let lend = |piece| frames.push(self.memory.lend(piece));
+        self.memory.run(run.first.index.into(), run.pages.into(), lend).ok()?;
+        pin(frames)
+    }
+
+    /// Makes sure that a run has the contents that a NIC has written to its `pinned` frames. Returns false if that
+    /// fails for a current page.
+    pub(in crate::pager) fn adopt(&self, run: Run, pinned: &[RegionSlice]) -> bool {
+        let written = pinned.iter().flat_map(|piece| {
+            (0..piece.bytes()).step_by(PAGE_BYTES).map(|offset| piece.part(offset, PAGE_BYTES))
+        });
+        for (page, written) in run.iter().zip(written) {
+            self.clear_poison(page);
+            // The fault of a process moves a page from the pool to the memfd, even before it has arrived.
+            let adopted = self.with_frame(page, |frame| {
+                let written = written?;
+                if frame.base() == written.base() { Ok(()) } else { frame.copy_from(&written) }
+            });
+            if adopted.is_none() && self.generations.is_current(page) {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Gives new frames to pages that have not arrived, so that a late write misses them. Returns false if that
+    /// fails.
+    pub(in crate::pager) fn detach(&self, run: Run) -> bool {
+        let mut is_detached = true;
+        self.for_current(run, |frames| is_detached &= self.memory.discard(frames).is_ok());
+        is_detached
+    }
+}
+
 /// The memfd, through which processes map frames.
 impl FileFrames {
     /// Allocates a zero-filled frame if the memfd has a hole at `index`. Returns whether it may be mapped.
@@ -332,13 +382,18 @@ impl FileFrames {
 impl FileFrames {
     /// Frees the frames of a run, skipping stale pages.
     pub(in crate::pager) fn free(&self, run: Run) {
+        self.for_current(run, |frames| self.free_frames(frames));
+    }
+
+    /// Calls `each` with the frames of every part of a run that is current.
+    fn for_current(&self, run: Run, mut each: impl FnMut(Range<u64>)) {
         let Range { start: mut next, end } = run.frames();
         while next < end {
             let mut handled = 1;
             let page = PageId { index: next as u32, ..run.first };
             self.while_current(page, (end - next) as u32, |current| {
                 handled = u64::from(current);
-                self.free_frames(next..next + handled);
+                each(next..next + handled);
             });
             next += handled;
         }

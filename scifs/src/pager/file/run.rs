@@ -39,6 +39,12 @@ impl Run {
         first..first + u64::from(self.pages)
     }
 
+    pub(crate) fn overlaps(self, other: Self) -> bool {
+        self.first.segment == other.first.segment
+            && self.frames().start < other.frames().end
+            && other.frames().start < self.frames().end
+    }
+
     /// Returns the index that follows the run, unless the run ends at the maximum file size.
     pub(crate) fn next_index(self) -> Option<u32> {
         self.first.index.checked_add(self.pages.into())

@@ -79,12 +79,12 @@ pub(crate) fn poison_flags(body: &[u8]) -> &[u8] {
     body.chunks_exact(PAGE_BYTES).remainder()
 }
 
-fn put_page(to: &mut Writer, page: PageId) {
+pub(super) fn put_page(to: &mut Writer, page: PageId) {
     to.u64(page.segment.0);
     to.u32(page.index);
 }
 
-fn get_page(from: &mut Reader<'_>) -> Result<PageId, DecodeError> {
+pub(super) fn get_page(from: &mut Reader<'_>) -> Result<PageId, DecodeError> {
     Ok(PageId { segment: SegmentId(from.u64()?), index: from.u32()? })
 }
 
@@ -342,7 +342,7 @@ fn get_forward(from: &mut Reader<'_>) -> Result<ForwardedRequest, DecodeError> {
     })
 }
 
-fn put_grant(to: &mut Writer, grant: &Grant) {
+pub(super) fn put_grant(to: &mut Writer, grant: &Grant) {
     put_mode(to, grant.mode);
     to.u8(match grant.data {
         Data::Upgrade => 0,
@@ -359,7 +359,7 @@ fn put_grant(to: &mut Writer, grant: &Grant) {
     });
 }
 
-fn get_grant(from: &mut Reader<'_>) -> Result<Grant, DecodeError> {
+pub(super) fn get_grant(from: &mut Reader<'_>) -> Result<Grant, DecodeError> {
     Ok(Grant {
         mode: get_mode(from)?,
         data: decode_tag(

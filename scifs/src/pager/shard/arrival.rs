@@ -27,6 +27,8 @@ pub(super) struct Arrival<'a> {
     payload: Option<Contents<'a>>,
     /// Whether all of the payload is in its frames already.
     is_filled: bool,
+    /// The pages that their supplier has written to their frames, and whose grants have no payload.
+    placed: Option<Run>,
     /// The indexes of the pages of the current step that `prepare` has already dealt with.
     prepared: Range<u32>,
     /// Whether those pages were granted read-only, so that their frames still equal the payload.
@@ -80,6 +82,7 @@ impl<'a> Arrival<'a> {
             metrics,
             payload: None,
             is_filled: false,
+            placed: None,
             prepared: 0..0,
             is_unchanged: false,
             zeroed: None,
@@ -93,6 +96,10 @@ impl<'a> Arrival<'a> {
 
     pub(super) fn on_filled_early(&mut self) {
         self.is_filled = true;
+    }
+
+    pub(super) fn on_placed(&mut self, run: Run) {
+        self.placed = Some(run);
     }
 
     /// Performs the `Fill` or `Zero` effects of a step up front if they form a run. This is safe because such
@@ -216,6 +223,11 @@ impl<'a> Arrival<'a> {
     /// Performs a `Fill` effect.
     pub(super) fn fill(&mut self, files: &mut FileCache<'_>, page: PageId) {
         if self.prepared.contains(&page.index) {
+            return;
+        }
+        if self.placed.is_some_and(|run| run.overlaps(Run::single(page))) {
+            self.metrics.pages_received.increment();
+            self.metrics.pages_placed.increment();
             return;
         }
         let Some(file) = files.get_or_create(page) else { return };

@@ -193,8 +193,9 @@ impl ContentionTracker {
         let run = Run::of_message(message);
         if message.body.carries_pages() {
             let (contents, _poison_flags) = payload.as_chunks();
-            for (page, bytes) in run.iter().zip(contents) {
-                self.record_received(page, bytes, now);
+            // A grant that was written from frame to frame has no payload, and is only counted.
+            for (n, page) in run.iter().enumerate() {
+                self.record_received(page, contents.get(n), now);
             }
         }
         if let Body::Grant(Grant { data: Data::Omitted, .. }) = message.body {
@@ -216,11 +217,13 @@ impl ContentionTracker {
         }
     }
 
-    fn record_received(&self, page: PageId, bytes: &Contents, now: Nanos) {
+    fn record_received(&self, page: PageId, bytes: Option<&Contents>, now: Nanos) {
         let mut set = self.set(page).lock();
         let Some((entry, _)) = set.touch(page, now) else { return };
         entry.activity.received = entry.activity.received.saturating_add(1);
-        if entry.wants_baseline() {
+        if let Some(bytes) = bytes
+            && entry.wants_baseline()
+        {
             set.keep(page, bytes, now);
         }
     }
@@ -335,7 +338,7 @@ mod tests {
             let mut bytes = [0; PAGE_BYTES];
             bytes[0] = round as u8;
             for page in pages {
-                tracker.record_received(*page, &bytes, now);
+                tracker.record_received(*page, Some(&bytes), now);
             }
             bytes[at] = 1;
             for page in pages {
@@ -391,7 +394,7 @@ mod tests {
         let tracker = ContentionTracker::default();
         let pages = colliding(&tracker);
         for _ in 0..HOT_EVENTS_MIN {
-            tracker.record_received(pages[0], &[0; PAGE_BYTES], START);
+            tracker.record_received(pages[0], Some(&[0; PAGE_BYTES]), START);
         }
         bounce(&tracker, &pages[1..2], 9, 20, START);
         assert!(tracker.hot_pages(START).iter().any(|(_, page)| page.changed == Some(mask(9))));
@@ -402,7 +405,7 @@ mod tests {
         let tracker = ContentionTracker::default();
         let scan = |pages: std::ops::Range<u32>| {
             for index in pages {
-                tracker.record_received(page(index), &[0; PAGE_BYTES], START);
+                tracker.record_received(page(index), Some(&[0; PAGE_BYTES]), START);
             }
         };
         scan(1..50_000);

@@ -19,7 +19,7 @@ use scios::limits::PAGE_BYTES;
 use smallvec::SmallVec;
 
 use super::{Shard, ShardContext, Shards};
-use crate::coherence::{MemberNo, Message, PageId, PageState};
+use crate::coherence::{Epoch, MemberNo, Message, PageId, PageState};
 use crate::pager::file::{Run, inode_of};
 use crate::pager::limits::UNLOCKED_COPY_PAGES_MIN;
 
@@ -37,13 +37,7 @@ impl Claims {
     }
 
     fn overlap(&self, scope: Option<Run>) -> bool {
-        let end = |run: &Run| u64::from(run.first.index) + u64::from(run.pages);
-        let overlaps = |a: &Run, b: &Run| {
-            a.first.segment == b.first.segment
-                && u64::from(a.first.index) < end(b)
-                && u64::from(b.first.index) < end(a)
-        };
-        self.runs.iter().any(|run| scope.is_none_or(|scope| overlaps(run, &scope)))
+        self.runs.iter().any(|run| scope.is_none_or(|scope| run.overlaps(scope)))
     }
 
     fn is_worthwhile(&self, run: Run) -> bool {
@@ -99,6 +93,14 @@ impl ShardContext<'_> {
 }
 
 impl Shard {
+    /// Returns whether the contents of a grant may enter their frames before the engine has seen it.
+    pub(super) fn may_fill_early(&self, run: Run, epoch: Epoch) -> bool {
+        // A snapshot may still need what the frames held before.
+        self.pages.serving_engine().is_some_and(|engine| engine.epoch() == epoch)
+            && !self.snapshot.is_active()
+            && run.iter().all(|page| self.awaits_contents(page))
+    }
+
     /// Returns whether a page's frame holds nothing of value, and will be kept until the page arrives.
     fn awaits_contents(&self, page: PageId) -> bool {
         self.pages.get(page).is_some_and(|view| {
@@ -160,11 +162,7 @@ impl Shards {
             return false;
         }
         self.wait_for_claims(shard, index, Some(run));
-        // A snapshot may still need what the frames held before.
-        let is_expected = shard.pages.serving_engine().is_some_and(|engine| engine.epoch() == grant.epoch)
-            && !shard.snapshot.is_active()
-            && run.iter().all(|page| shard.awaits_contents(page));
-        if !is_expected {
+        if !shard.may_fill_early(run, grant.epoch) {
             return false;
         }
         let Some(file) = self.env.files.get(inode_of(run.first)) else { return false };

@@ -28,6 +28,7 @@ impl ShardContext<'_> {
         if self.shard.pages.has_ended() {
             return;
         }
+        self.flush_outbox();
         self.shard.message_queues.set_roster(roster);
         let Some(epoch) = self.engine().map(Engine::epoch) else {
             for effect in self.shard.pages.start(me, config, view) {
@@ -36,6 +37,9 @@ impl ShardContext<'_> {
             return;
         };
         let is_new_epoch = view.epoch != epoch;
+        if is_new_epoch {
+            self.shard.landings.on_new_epoch(roster);
+        }
         self.input(Input::View(view));
         if is_new_epoch {
             self.snapshot().on_new_epoch();
@@ -93,6 +97,8 @@ impl ShardContext<'_> {
 
     /// Freezes the engine and fails all pending requests.
     pub(crate) fn shut_down(&mut self) {
+        self.flush_outbox();
+        self.shard.landings.revoke_all();
         self.shard.pages.end();
         self.snapshot().end();
         self.shard.message_queues.discard_early_messages();

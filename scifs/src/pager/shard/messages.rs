@@ -93,6 +93,9 @@ impl<'a> ShardContext<'a> {
     }
 
     pub(super) fn on_message(&mut self, node: NodeId, message: Message, payload: &[u8]) {
+        if matches!(message.body, Body::Report(_)) {
+            self.shard.landings.on_report(node, message.epoch);
+        }
         let Some((from, message)) = self.messages().accept(node, message, payload) else { return };
         self.env.contention.on_received(&message, payload, self.clock.now());
         let run = Run::of_message(&message);
@@ -136,6 +139,13 @@ impl<'a> ShardContext<'a> {
 
     /// Performs a `Send` effect.
     pub(super) fn send(&mut self, to: MemberNo, message: Message) {
+        if let Some(message) = self.try_delay(to, message) {
+            self.send_now(to, message);
+        }
+    }
+
+    /// Passes a message to its link, together with the pages that it carries.
+    pub(super) fn send_now(&mut self, to: MemberNo, message: Message) {
         if !message.body.carries_pages() {
             self.messages().send(to, message, &[]);
             return;
@@ -283,7 +293,7 @@ impl MessageHandler<'_, '_> {
 
     /// Treats a grant that cannot be sent or accepted as lost in transit. The previous owner keeps the page,
     /// and the requester retries in the next epoch.
-    fn abort_transfer(&self, peer: MemberNo, page: PageId) {
+    pub(super) fn abort_transfer(&self, peer: MemberNo, page: PageId) {
         if let Some(link) = self.link(peer)
             && !self.env.files.was_recently_deleted(inode_of(page))
         {

@@ -35,6 +35,7 @@ mod spare_frames;
 mod spill;
 mod staging;
 mod tokens;
+mod transfers;
 mod turns;
 mod twins;
 mod violations;
@@ -70,6 +71,7 @@ pub use self::snapshot::SnapshotId;
 use self::snapshot::{ShardSnapshot, SnapshotFlags};
 use self::spare_frames::SpareFrames;
 use self::staging::StagingBuffer;
+use self::transfers::{Landings, Outbox};
 use self::turns::Turns;
 use self::twins::Twins;
 use self::writeback::{Writeback, WritebackQueue};
@@ -90,6 +92,8 @@ struct Shard {
     pending: PendingFaults,
     message_queues: MessageQueues,
     claims: Claims,
+    outbox: Outbox,
+    landings: Landings,
     revocations: Revocations,
     inactive: InactivePages,
     spare: SpareFrames,
@@ -288,6 +292,7 @@ impl Shards {
 
         let result = f(&mut context);
 
+        context.advance_outbox();
         if context.shard.claims.is_empty() && context.late.is_empty() {
             context.frames().limit_spare();
         }

@@ -122,6 +122,13 @@ impl PageStates {
         self.get(page).is_some_and(|view| view.state.has_frame() || view.is_retained)
     }
 
+    /// Returns whether this node holds all pages of a run, and is not moving any of them to its disk.
+    pub(super) fn are_in_memory(&self, run: Run) -> bool {
+        let Some((engine, last)) = self.engine().zip(run.last()) else { return false };
+        let views = engine.pages_in(run.first..=last);
+        views.filter(|view| view.state.has_frame() && !view.is_spilled()).count() == usize::from(run.pages)
+    }
+
     /// Returns whether a mapper may get a permission without waiting.
     pub(super) fn is_accessible(&self, page: PageId, mapper: MapperId, mode: Mode) -> bool {
         self.serving_engine().is_some_and(|engine| engine.is_accessible(page, mapper, mode))

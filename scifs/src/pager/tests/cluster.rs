@@ -13,6 +13,7 @@ use scios::verbs::{Fabric, FabricConfig};
 use scios::{Nanos, NodeId};
 
 use super::kernel::{Kernel, TIMEOUT};
+use super::nic::Nics;
 use crate::coherence::PageId;
 use crate::pager::host::NoProcesses;
 use crate::pager::shard::{DeferredActions, ShardContext, Shards, shard_of};
@@ -86,6 +87,8 @@ pub(super) struct ClusterOptions {
     pub hold_min: Duration,
     pub processes: Arc<dyn ProcessMappings>,
     pub isolation_timeout: Duration,
+    /// Gives the nodes one-sided transfers.
+    pub nics: Option<Arc<Nics>>,
 }
 
 impl Default for ClusterOptions {
@@ -93,7 +96,15 @@ impl Default for ClusterOptions {
         let hold_min = crate::pager::limits::HOLD_MIN;
         let processes = Arc::new(NoProcesses);
         let isolation_timeout = crate::pager::limits::ISOLATION_TIMEOUT;
-        Self { nodes: 2, memory_bytes: 64 << 20, workers: 3, hold_min, processes, isolation_timeout }
+        Self {
+            nodes: 2,
+            memory_bytes: 64 << 20,
+            workers: 3,
+            hold_min,
+            processes,
+            isolation_timeout,
+            nics: None,
+        }
     }
 }
 
@@ -124,9 +135,12 @@ impl Cluster {
     pub(super) fn add(&mut self, options: &ClusterOptions) {
         let id = NodeId::new(IDS.fetch_add(1, Ordering::Relaxed)).unwrap();
         // Members need not have the same number of lanes.
-        let lanes = [4, 3, 1, 0][self.nodes.len() % 4];
+        let lanes = if options.nics.is_some() { 0 } else { [4, 3, 1, 0][self.nodes.len() % 4] };
         let fabric = TcpFabric::new(FabricConfig { lanes, ..FabricConfig::new(id) }).unwrap();
-        let rpc = Rpc::new(fabric as Arc<dyn Fabric>);
+        let rpc = Rpc::new(match &options.nics {
+            Some(nics) => nics.wrap(fabric),
+            None => fabric as Arc<dyn Fabric>,
+        });
         let files = FileTable::new(&Memory::new(options.memory_bytes).unwrap());
         let kernel = Kernel::new(options.workers);
         let membership = Arc::new(FakeMembership(Arc::clone(&self.coordinator)));
@@ -158,9 +172,7 @@ impl Cluster {
         });
         self.nodes.push(Node { id, rpc, pager, kernel });
         // As in the daemon, a join ends with an epoch in which the new member becomes a registrar.
-        self.coordinator.change(|state| state.view.departures += 1);
-        let epoch = self.departures();
-        eventually("all nodes see the view", || self.nodes.iter().all(|node| node.pager.epoch() >= epoch));
+        self.begin_epoch();
         self.nodes.last().unwrap().write(u64::MAX >> 24, 0, b"a member").unwrap();
     }
 
@@ -200,6 +212,12 @@ impl Cluster {
         });
         drop(node);
         handover_valid
+    }
+
+    pub(super) fn begin_epoch(&self) {
+        self.coordinator.change(|state| state.view.departures += 1);
+        let epoch = self.departures();
+        eventually("all nodes see the view", || self.nodes.iter().all(|node| node.pager.epoch() >= epoch));
     }
 
     pub(super) fn departures(&self) -> u64 {

@@ -8,6 +8,8 @@ mod kernel;
 mod lazy;
 mod membership;
 mod memory;
+mod nic;
 mod oracle;
 mod processes;
 mod stress;
+mod transfers;

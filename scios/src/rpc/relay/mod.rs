@@ -22,7 +22,7 @@ pub(crate) use self::tunnels::Contact;
 use self::tunnels::{Effect, Route, TunnelId, Tunnels};
 use crate::memory::RegionSlice;
 use crate::metrics::{Gauge, Registry};
-use crate::verbs::{DownReason, Event, Fabric, FabricError, Handler, PollHook, SendError};
+use crate::verbs::{DownReason, Event, Fabric, FabricError, Handler, OneSided, PollHook, SendError};
 use crate::{Lane, Nanos, NodeId};
 
 /// A fabric with tunnels, or one of its lanes. It carries only RPC frames.
@@ -285,6 +285,12 @@ impl Fabric for RelayedFabric {
 
     fn flush_piggybacked(&self) {
         self.direct().flush_piggybacked();
+    }
+
+    fn one_sided(&self, peer: NodeId) -> Option<Box<dyn OneSided>> {
+        // A message in a tunnel could overtake a write on a direct connection.
+        let direct = self.direct().one_sided(peer)?;
+        (!self.shared.announced.read().contains_key(&self.route(peer))).then_some(direct)
     }
 
     fn set_poll_hook(&self, hook: Weak<dyn PollHook>) {

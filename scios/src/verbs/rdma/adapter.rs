@@ -3,15 +3,13 @@
 use std::sync::Arc;
 
 use super::ffi::{
-    Channel, CompletionQueue, ProtectionDomain, QueuePair, QueuePairSizes, ReceiveQueue, ReceiveRing,
-    VerbsError, Window,
+    Channel, CompletionQueue, ProtectionDomain, QueuePair, QueuePairSizes, ReceiveQueue, VerbsError,
 };
 use super::survey::OpenPort;
 use crate::Lane;
 use crate::limits::{
     MESSAGE_BYTES_MAX, RDMA_COMPLETIONS, RDMA_INLINE_BYTES_MAX, RDMA_RECEIVE_BUFFERS,
-    RDMA_RECEIVE_BUFFERS_FEW, RDMA_RING_BUFFERS, RDMA_SEND_BUFFERS_LONG, RDMA_SEND_BUFFERS_LONG_FEW,
-    RDMA_SEND_QUEUE_DEPTH,
+    RDMA_RECEIVE_BUFFERS_FEW, RDMA_SEND_BUFFERS_LONG, RDMA_SEND_BUFFERS_LONG_FEW, RDMA_SEND_QUEUE_DEPTH,
 };
 use crate::metrics::Counter;
 
@@ -30,9 +28,8 @@ pub(super) struct Adapter {
     pub(super) window: u8,
     /// The number of long send buffers that the limit on locked memory allows.
     pub(super) long_send_buffers: u32,
-    /// Whether this node sends long messages with RDMA WRITE, and whether it offers rings to receive them.
-    pub(super) sends_writes: bool,
-    receives_writes: bool,
+    /// Whether this node takes part in one-sided transfers.
+    pub(super) one_sided: bool,
 }
 
 impl Adapter {
@@ -51,21 +48,13 @@ impl Adapter {
         let completions = CompletionQueue::on_vector(&Channel::new(device)?, completions_max, lane.0.into())?;
         let receives_max = RDMA_RECEIVE_BUFFERS.min(limits.receives_max);
         let all_receives = ReceiveQueue::new(&domain, receives_max, MESSAGE_BYTES_MAX);
-        // Under a low RLIMIT_MEMLOCK, rings and more buffers would use up what new queue pairs need.
+        // Under a low RLIMIT_MEMLOCK, pinned frames and more buffers would use up what new queue pairs need.
         let one_sided = one_sided && all_receives.is_ok();
         let long_send_buffers =
             if all_receives.is_ok() { RDMA_SEND_BUFFERS_LONG } else { RDMA_SEND_BUFFERS_LONG_FEW };
         let receives = all_receives
             .or_else(|_| ReceiveQueue::new(&domain, RDMA_RECEIVE_BUFFERS_FEW, MESSAGE_BYTES_MAX))?;
-        let sends_writes = one_sided;
-        let receives_writes = one_sided && limits.windows;
-        tracing::info!(
-            lane = lane.0,
-            vector = completions.vector(),
-            sends_writes,
-            receives_writes,
-            "RDMA queues"
-        );
+        tracing::info!(lane = lane.0, vector = completions.vector(), one_sided, "RDMA queues");
         Ok(Self {
             window: u8::try_from(receives.count() / WINDOW_DIVISOR).unwrap_or(u8::MAX).max(1),
             receives,
@@ -74,8 +63,7 @@ impl Adapter {
             port,
             work_requests_max: completions_max.saturating_sub(receives_max).into(),
             long_send_buffers,
-            sends_writes,
-            receives_writes,
+            one_sided,
         })
     }
 
@@ -86,13 +74,5 @@ impl Adapter {
             inline_bytes: RDMA_INLINE_BYTES_MAX as u32,
         };
         QueuePair::new(&self.domain, &self.completions, &self.receives, sizes)
-    }
-
-    /// Creates a ring for one peer's RDMA WRITEs, or returns `None` if the peer must use SEND.
-    pub(super) fn ring(&self) -> Option<(ReceiveRing, Window)> {
-        let ring = self
-            .receives_writes
-            .then(|| ReceiveRing::new(&self.domain, RDMA_RING_BUFFERS, MESSAGE_BYTES_MAX))?;
-        ring.inspect_err(|error| tracing::info!(%error, "receiving from a peer by SEND only")).ok()
     }
 }

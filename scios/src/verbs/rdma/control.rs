@@ -2,10 +2,8 @@
 //! `WIRE.md` specifies the format.
 
 use thiserror::Error;
-use zerocopy::little_endian::{U16, U32, U64};
+use zerocopy::little_endian::{U16, U32};
 use zerocopy::{FromBytes, Immutable, IntoBytes};
-
-use super::ffi::Remote;
 
 const MAGIC: [u8; 4] = *b"SFRV";
 const ENDPOINT: u8 = 1;
@@ -29,11 +27,11 @@ pub(super) struct Endpoint {
     pub(super) psn: u32,
     pub(super) lid: u16,
     pub(super) gid: [u8; 16],
-    /// The sender's ring for RDMA WRITEs, if it has one.
-    pub(super) ring: Option<Remote>,
+    /// Whether the sender takes part in one-sided transfers.
+    pub(super) one_sided: bool,
 }
 
-/// The layout of an [`Endpoint`] on the wire. A [`RawRing`] may follow.
+/// The layout of an [`Endpoint`] on the wire.
 #[derive(FromBytes, IntoBytes, Immutable)]
 #[repr(C)]
 struct RawEndpoint {
@@ -43,13 +41,7 @@ struct RawEndpoint {
     psn: U32,
     lid: U16,
     gid: [u8; 16],
-}
-
-#[derive(FromBytes, IntoBytes, Immutable)]
-#[repr(C)]
-struct RawRing {
-    address: U64,
-    key: U32,
+    one_sided: u8,
 }
 
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
@@ -95,21 +87,13 @@ impl Endpoint {
             psn: self.psn.into(),
             lid: self.lid.into(),
             gid: self.gid,
+            one_sided: self.one_sided.into(),
         };
         to.extend(raw.as_bytes());
-        if let Some(ring) = self.ring {
-            to.extend(RawRing { address: ring.address.into(), key: ring.key.into() }.as_bytes());
-        }
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
-        let (raw, rest) = RawEndpoint::read_from_prefix(bytes).ok()?;
-        let ring = if rest.is_empty() {
-            None
-        } else {
-            let ring = RawRing::read_from_bytes(rest).ok()?;
-            Some(Remote { address: ring.address.get(), key: ring.key.get() })
-        };
+        let raw = RawEndpoint::read_from_bytes(bytes).ok()?;
         let endpoint = Self {
             mtu: raw.mtu,
             window: raw.window,
@@ -117,10 +101,11 @@ impl Endpoint {
             psn: raw.psn.get(),
             lid: raw.lid.get(),
             gid: raw.gid,
-            ring,
+            one_sided: raw.one_sided == 1,
         };
         let valid = (1..=5).contains(&endpoint.mtu)
             && endpoint.window > 0
+            && raw.one_sided <= 1
             && endpoint.queue_pair <= NUMBER_MASK
             && endpoint.psn <= NUMBER_MASK;
         valid.then_some(endpoint)
@@ -138,28 +123,22 @@ mod tests {
         psn: 0xabcdef,
         lid: 0x0102,
         gid: [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0xff, 0xff, 10, 5, 0, 1],
-        ring: None,
+        one_sided: true,
     };
-    const WITH_RING: Endpoint =
-        Endpoint { ring: Some(Remote { address: 0x0708_0000, key: 0x0a0b }), ..SAMPLE };
 
     #[test]
     fn encoding_matches_the_documented_layout() {
         let golden: &[u8] = &[
             b'S', b'F', b'R', b'V', 1, 5, 64, 0x56, 0x34, 0x12, 0, 0xef, 0xcd, 0xab, 0, 2, 1, 0, 0, 0, 0, 0,
-            0, 0, 0, 0, 0, 0xff, 0xff, 10, 5, 0, 1,
+            0, 0, 0, 0, 0, 0xff, 0xff, 10, 5, 0, 1, 1,
         ];
         assert_eq!(ControlMessage::Endpoint(SAMPLE).encode(), golden);
         assert_eq!(ControlMessage::Ready.encode(), b"SFRV\x02");
-        let ring = [0, 0, 8, 7, 0, 0, 0, 0, 0x0b, 0x0a, 0, 0];
-        assert_eq!(ControlMessage::Endpoint(WITH_RING).encode(), [golden, &ring].concat());
     }
 
     #[test]
     fn messages_round_trip() {
-        for message in
-            [ControlMessage::Endpoint(SAMPLE), ControlMessage::Ready, ControlMessage::Endpoint(WITH_RING)]
-        {
+        for message in [ControlMessage::Endpoint(SAMPLE), ControlMessage::Ready] {
             assert_eq!(ControlMessage::decode(&message.encode()), Ok(message));
         }
     }
@@ -173,7 +152,7 @@ mod tests {
         assert!(ControlMessage::decode(&[whole.as_slice(), b"x"].concat()).is_err());
         assert_eq!(ControlMessage::decode(b"GET / HTTP/1.1"), Err(ControlError::OtherFabric));
         assert!(ControlMessage::decode(b"SFRV\x09").is_err());
-        for (at, value) in [(5, 0), (5, 6), (6, 0), (10, 1), (14, 1)] {
+        for (at, value) in [(5, 0), (5, 6), (6, 0), (10, 1), (14, 1), (33, 2)] {
             let mut bad = whole.clone();
             bad[at] = value;
             assert!(ControlMessage::decode(&bad).is_err(), "byte {at} = {value}");

@@ -16,12 +16,12 @@ use parking_lot::MutexGuard;
 
 use super::control::{ControlError, ControlMessage, Endpoint, NUMBER_MASK};
 use super::events::PortState;
-use super::ffi::{PathToPeer, Payload, RemoteAccess, VerbsError, WorkKind, WorkRequest};
+use super::ffi::{PathToPeer, Payload, VerbsError, WorkKind, WorkRequest};
 use super::inbox::Input;
 use super::link::{InFlight, Link, Peer, Phase, Teardown};
 use super::receiver::Receiver;
 use super::selection::Selection;
-use crate::limits::{HANDSHAKE_TIMEOUT_MS, RDMA_DRAIN_MS, RDMA_RINGS_MAX};
+use crate::limits::{HANDSHAKE_TIMEOUT_MS, RDMA_DRAIN_MS};
 use crate::verbs::{ConnectError, DownReason, Event};
 use crate::{Nanos, NodeId};
 
@@ -102,7 +102,6 @@ impl Receiver {
     fn start_setup(&mut self, id: NodeId, address: &str, local: &Selection) -> Result<(), VerbsError> {
         let adapter = &self.shared.adapter;
         let queue_pair = adapter.queue_pair()?;
-        let ring = if self.shared.peer_count() < RDMA_RINGS_MAX { adapter.ring() } else { None };
         let endpoint = Endpoint {
             mtu: local.port.mtu,
             window: adapter.window,
@@ -110,11 +109,10 @@ impl Receiver {
             psn: random_psn()?,
             lid: local.port.lid,
             gid: local.gid.raw,
-            ring: ring.as_ref().map(|(_, window)| window.remote()),
+            one_sided: adapter.one_sided,
         };
         let deadline = Nanos::monotonic() + Duration::from_millis(HANDSHAKE_TIMEOUT_MS);
-        let peer =
-            self.shared.add(|number| Peer::new(id, address, number, queue_pair, ring, &endpoint, deadline));
+        let peer = self.shared.add(|number| Peer::new(id, address, number, queue_pair, &endpoint, deadline));
         self.transitioning.insert(peer.number);
         self.send_control(&peer, ControlMessage::Endpoint(endpoint));
         Ok(())
@@ -170,13 +168,7 @@ impl Receiver {
         })?;
         *ready = true;
         link.credit.open(remote.window);
-        link.peer_ring = remote.ring.filter(|_| adapter.sends_writes);
-        if let Some(window) = link.window.take() {
-            let kind = WorkKind::Bind { window: &window, access: RemoteAccess::Write };
-            let bind = WorkRequest { id: 0, signaled: true, kind, payload: Payload::Gather(&[]) };
-            self.shared.post(peer, link, bind, InFlight::default());
-            link.window = Some(window);
-        }
+        link.one_sided = adapter.one_sided && remote.one_sided;
         Ok(())
     }
 
@@ -303,7 +295,6 @@ impl Receiver {
     pub(super) fn finish_teardown(&mut self, peer: &Arc<Peer>) {
         self.transitioning.remove(&peer.number);
         let mut link = peer.link.lock();
-        drop(link.window.take());
         // Destroy the queue pair first, so that DMA has stopped before the messages release their memory.
         drop(link.queue_pair.take());
         link.retire(u64::MAX);

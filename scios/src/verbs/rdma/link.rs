@@ -13,7 +13,8 @@ use parking_lot::Mutex;
 
 use super::control::Endpoint;
 use super::credit::Credit;
-use super::ffi::{QueuePair, ReceiveRing, Remote, Window};
+use super::ffi::QueuePair;
+use super::pins::Pinned;
 use super::slots::{Slot, SlotUsage};
 use crate::limits::{RDMA_SEND_QUEUE_DEPTH, SEND_QUEUE_BYTES_MAX};
 use crate::verbs::DownReason;
@@ -38,16 +39,12 @@ pub(super) struct Peer {
     failed: AtomicBool,
     /// Immediate data of the latest message received: the peer's cumulative credit ack.
     latest_ack: AtomicU32,
-    /// Receives the peer's RDMA WRITEs.
-    pub(super) ring: Option<ReceiveRing>,
     pub(super) link: Mutex<Link>,
 }
 
 #[derive(Debug)]
 pub(super) struct Link {
     pub(super) phase: Phase,
-    /// Gives the peer access to `Peer::ring`. Must be dropped before the queue pair.
-    pub(super) window: Option<Window>,
     /// `None` after teardown.
     pub(super) queue_pair: Option<QueuePair>,
     /// `disconnect` was called, so sends are rejected and incoming messages are dropped.
@@ -57,7 +54,8 @@ pub(super) struct Link {
     /// Sequence number of the latest posted work request.
     pub(super) posted: u64,
     pub(super) in_flight: VecDeque<InFlight>,
-    pub(super) pending: VecDeque<Pending>,
+    /// The messages that wait for resources.
+    pub(super) pending: VecDeque<Box<[u8]>>,
     /// Bytes charged for messages that were accepted but have not completed.
     pub(super) queued_bytes: usize,
     /// A sender got `Full` and is waiting for `Writable`.
@@ -66,10 +64,8 @@ pub(super) struct Link {
     pub(super) unsignaled: u32,
     pub(super) usage: SlotUsage,
     pub(super) credit: Credit,
-    /// The ring that the peer offered for RDMA WRITEs.
-    pub(super) peer_ring: Option<Remote>,
-    /// Something has arrived on the queue pair, so the peer has bound its ring, which it does first.
-    pub(super) has_received: bool,
+    /// Whether both ends take part in one-sided transfers.
+    pub(super) one_sided: bool,
 }
 
 #[derive(Debug)]
@@ -97,13 +93,6 @@ pub(super) struct Teardown {
     pub(super) deadline: Nanos,
 }
 
-/// A message that waits for resources.
-#[derive(Debug)]
-pub(super) struct Pending {
-    pub(super) bytes: Box<[u8]>,
-    pub(super) is_write: bool,
-}
-
 /// A posted work request that has not been retired, and the resources that it holds.
 #[derive(Debug, Default)]
 pub(super) struct InFlight {
@@ -111,6 +100,8 @@ pub(super) struct InFlight {
     /// The bytes charged to `Link::queued_bytes`.
     pub(super) cost: usize,
     pub(super) slot: Option<Slot>,
+    /// The memory from which a WRITE reads.
+    pub(super) _source: Option<Pinned>,
 }
 
 impl Peer {
@@ -119,11 +110,9 @@ impl Peer {
         address: &str,
         number: u32,
         queue_pair: QueuePair,
-        ring: Option<(ReceiveRing, Window)>,
         endpoint: &Endpoint,
         deadline: Nanos,
     ) -> Self {
-        let (ring, window) = ring.unzip();
         Self {
             id,
             address: address.into(),
@@ -132,9 +121,7 @@ impl Peer {
             completed: AtomicU64::new(0),
             failed: AtomicBool::new(false),
             latest_ack: AtomicU32::new(0),
-            ring,
             link: Mutex::new(Link {
-                window,
                 phase: Phase::Connecting { ready: false, deadline },
                 queue_pair: Some(queue_pair),
                 closing: false,
@@ -147,8 +134,7 @@ impl Peer {
                 unsignaled: 0,
                 usage: SlotUsage::default(),
                 credit: Credit::new(endpoint.window),
-                peer_ring: None,
-                has_received: false,
+                one_sided: false,
             }),
         }
     }
@@ -198,11 +184,6 @@ impl Link {
     /// Returns true if the connection accepts new messages.
     pub(super) fn is_up(&self) -> bool {
         matches!(self.phase, Phase::Up) && !self.closing
-    }
-
-    /// Returns true if the peer is ready for RDMA WRITEs.
-    pub(super) fn can_write(&self) -> bool {
-        self.peer_ring.is_some() && self.has_received
     }
 
     /// Returns true if progress depends on a completion that frees resources.

@@ -8,7 +8,7 @@ pub(super) struct Metrics {
     pub(super) sent_bytes: Counter,
     pub(super) copied_bytes: Counter,
     pub(super) work_requests: Counter,
-    /// The bytes of the long messages that were sent with RDMA WRITE, and of those that fell back to SEND.
+    /// The bytes of one-sided writes, and those of long messages.
     pub(super) bulk_written: Counter,
     pub(super) bulk_sent: Counter,
     pub(super) events: Counter,
@@ -28,7 +28,10 @@ impl Metrics {
                 "scifs_rdma_registrations_total",
                 "Memory regions registered with the NIC.",
             ),
-            sent_bytes: counter("scifs_rdma_sent_bytes_total", "Bytes of the messages sent over RDMA."),
+            sent_bytes: counter(
+                "scifs_rdma_sent_bytes_total",
+                "Bytes of the messages and writes sent over RDMA.",
+            ),
             copied_bytes: counter(
                 "scifs_rdma_copied_bytes_total",
                 "Bytes copied to send them: once into a registered buffer, and once more if they wait for one.",

@@ -1,7 +1,7 @@
 //! The RDMA backend: reliable-connection queue pairs on an RDMA NIC or soft-RoCE.
 //!
-//! A message is copied to a buffer that was registered at startup. A short one is then sent with SEND into the
-//! peer's shared receive queue, and a long one with RDMA WRITE into a ring at the peer. `WIRE.md` describes both.
+//! A message is copied to a buffer that was registered at startup, and sent with SEND into the peer's shared
+//! receive queue. One-sided transfers use RDMA WRITE instead, and copy nothing. `WIRE.md` describes both.
 //!
 //! - `ffi`: safe wrappers around libibverbs.
 //! - `selection`: the choice of a port, from the attributes that `survey` reads.
@@ -10,6 +10,7 @@
 //!   peers, encrypts the setup messages if a secret is set, and detects failures, which a queue pair may not
 //!   report for more than ten seconds.
 //! - `sending`, `posting`, `link`, `credit`: the send path and flow control.
+//! - `writes`, `pins`: one-sided transfers, and the bound on their memory.
 //! - `receiver`: the receive thread, which polls completions and calls the handler.
 //! - `events`: that thread's reactions to changes of the port and failures of the device.
 //!
@@ -25,6 +26,7 @@ mod inbox;
 mod lifecycle;
 mod link;
 mod metrics;
+mod pins;
 mod posting;
 mod receiver;
 mod selection;
@@ -32,6 +34,7 @@ mod sending;
 mod shared;
 mod slots;
 mod survey;
+mod writes;
 
 #[cfg(test)]
 mod tests;
@@ -51,7 +54,7 @@ use self::receiver::Receiver;
 use self::shared::Shared;
 use self::survey::OpenPort;
 use super::tcp::TcpFabric;
-use super::{Fabric, FabricConfig, FabricError, Handler, PollHook, SendError};
+use super::{Fabric, FabricConfig, FabricError, Handler, OneSided, PollHook, SendError};
 use crate::limits::{CONNECTIONS_MAX, HANDSHAKE_TIMEOUT_MS, RDMA_LANE_LOCKED_BYTES};
 use crate::memory::RegionSlice;
 use crate::metrics::Registry;
@@ -214,6 +217,10 @@ impl Fabric for RdmaFabric {
 
     fn send(&self, peer: NodeId, head: &[u8], body: &[RegionSlice]) -> Result<(), SendError> {
         self.shared.send(peer, head, body)
+    }
+
+    fn one_sided(&self, peer: NodeId) -> Option<Box<dyn OneSided>> {
+        Some(Box::new(writes::Connection::find(&self.shared, peer)?))
     }
 
     fn set_poll_hook(&self, hook: Weak<dyn PollHook>) {

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use super::credit::ACK_ONLY;
-use super::ffi::{Payload, Remote, VerbsError, WorkKind, WorkRequest};
+use super::ffi::{Payload, VerbsError, WorkKind, WorkRequest};
 use super::inbox::Input;
 use super::link::{InFlight, Link, Peer};
 use super::shared::Shared;
@@ -24,25 +24,18 @@ pub(super) struct Broken;
 impl Shared {
     /// Reserves the resources for a message of `bytes`. Returns `None` if they are
     /// unavailable, and `Some(None)` if the message is short enough to be sent inline.
-    pub(super) fn reserve(
-        &self,
-        peer: &Peer,
-        link: &mut Link,
-        bytes: usize,
-        is_write: bool,
-    ) -> Option<Option<Slot>> {
-        let has_credit = if is_write { link.credit.may_write() } else { link.credit.may_send() };
-        if !has_credit || !self.may_post(peer, link) {
+    pub(super) fn reserve(&self, peer: &Peer, link: &mut Link, bytes: usize) -> Option<Option<Slot>> {
+        if !link.credit.may_send() || !self.may_post(peer, link) {
             return None;
         }
-        if !is_write && bytes <= inline_bytes(link) {
+        if bytes <= inline_bytes(link) {
             return Some(None);
         }
         self.slots.take(bytes, peer.number, &mut link.usage).map(Some)
     }
 
     /// Returns true if the send queue and the completion queue have space for another work request.
-    fn may_post(&self, peer: &Peer, link: &Link) -> bool {
+    pub(super) fn may_post(&self, peer: &Peer, link: &Link) -> bool {
         if peer.has_failed() || link.send_queue_space(peer.completed()) <= DRAIN_RESERVE {
             return false;
         }
@@ -72,10 +65,10 @@ impl Shared {
             return;
         }
         while let Some(next) = link.pending.front() {
-            let (bytes, is_write) = (next.bytes.len(), next.is_write);
-            let Some(slot) = self.reserve(peer, link, bytes, is_write) else { return };
+            let bytes = next.len();
+            let Some(slot) = self.reserve(peer, link, bytes) else { return };
             let Some(next) = link.pending.pop_front() else { return };
-            if self.post_message(peer, link, (&next.bytes, &[]), is_write, slot).is_err() {
+            if self.post_message(peer, link, (&next, &[]), slot).is_err() {
                 return;
             }
         }
@@ -87,7 +80,6 @@ impl Shared {
         peer: &Peer,
         link: &mut Link,
         (head, body): (&[u8], &[RegionSlice]),
-        is_write: bool,
         slot: Option<Slot>,
     ) -> Result<(), Broken> {
         let bytes = head.len() + body.iter().map(RegionSlice::bytes).sum::<usize>();
@@ -110,10 +102,7 @@ impl Shared {
             return Ok(());
         };
         let copied = self.fail_on_error(peer, fill_slot(&slot, head, body, bytes))?;
-        let kind = match link.peer_ring {
-            Some(ring) if is_write => next_write(link, ring),
-            _ => next_send(link),
-        };
+        let kind = next_send(link);
         // Only a completion frees buffers. Signal more often for the few long buffers, and always when the
         // pool runs low, so that idle connections hold less than half of the pool.
         let every = if slot.is_long() { RDMA_SIGNAL_EVERY_LONG } else { RDMA_SIGNAL_EVERY };
@@ -165,15 +154,9 @@ fn should_signal(link: &Link) -> bool {
 }
 
 /// Consumes a credit and returns a SEND that carries the current ack.
-fn next_send(link: &mut Link) -> WorkKind<'static> {
+fn next_send(link: &mut Link) -> WorkKind {
     link.credit.on_sent();
     WorkKind::Send { imm: link.credit.take_ack() }
-}
-
-/// Consumes a credit and returns a WRITE into the next buffer of the peer's ring.
-fn next_write(link: &mut Link, ring: Remote) -> WorkKind<'static> {
-    let address = ring.address.wrapping_add(link.credit.on_written() as u64);
-    WorkKind::Write { into: Remote { address, ..ring }, imm: link.credit.take_ack() }
 }
 
 /// Returns the connection's inline data limit.

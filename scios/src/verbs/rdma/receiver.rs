@@ -240,32 +240,24 @@ impl Receiver {
     fn deliver_received(&mut self, peer: &Arc<Peer>, buffer: ReceiveBuffer, kind: CompletionKind) {
         let id = peer.id;
         let Some(mut link) = self.on_peer_ready(peer) else { return };
-        link.has_received = true;
         let valid = self.on_ack(peer, &mut link);
-        let was_written = matches!(kind, CompletionKind::Written { .. });
-        let offset = if was_written { link.credit.take_incoming() } else { 0 };
         drop(link);
-        let bytes = match kind {
-            _ if !valid => Err("peer acknowledged messages that were not sent"),
-            CompletionKind::Received { imm, .. } if imm & ACK_ONLY != 0 => return,
-            CompletionKind::Received { bytes, .. } => Ok(buffer.bytes(bytes)),
-            CompletionKind::Written { bytes, .. } => peer
-                .ring
-                .as_ref()
-                .and_then(|ring| ring.message(offset, bytes))
-                .ok_or("RDMA WRITE fits no ring buffer"),
-            CompletionKind::Sent => {
-                return tracing::error!(peer = %id, "send completion for a receive buffer");
-            }
-        };
-        match bytes {
-            Ok(bytes) => self.deliver(Event::Message { peer: id, bytes }),
-            Err(what) => return self.tear_down(peer, DownReason::Protocol(what.into()), CloseMode::Now),
+        if !valid {
+            let what = "peer acknowledged messages that were not sent";
+            return self.tear_down(peer, DownReason::Protocol(what.into()), CloseMode::Now);
         }
+        let CompletionKind::Received { bytes, imm } = kind else {
+            let what = "peer consumed a receive buffer without sending a message";
+            return self.tear_down(peer, DownReason::Protocol(what.into()), CloseMode::Now);
+        };
+        if imm & ACK_ONLY != 0 {
+            return;
+        }
+        self.deliver(Event::Message { peer: id, bytes: buffer.bytes(bytes) });
         // Repost the buffer before returning the credit that lets the peer use it.
         drop(buffer);
         let mut link = peer.link.lock();
-        link.credit.on_handled(was_written);
+        link.credit.on_handled();
         self.shared.send_ack_if_due(peer, &mut link);
     }
 

@@ -2,11 +2,10 @@
 
 use std::sync::atomic::Ordering;
 
-use super::link::Pending;
 use super::posting::{MESSAGE_COST_BYTES, copy_out};
 use super::shared::Shared;
 use crate::NodeId;
-use crate::limits::{GATHER_SLICES_MAX, MESSAGE_BYTES_MAX, RDMA_WRITE_BYTES_MIN, SEND_QUEUE_BYTES_MAX};
+use crate::limits::{GATHER_SLICES_MAX, MESSAGE_BYTES_MAX, RDMA_BULK_BYTES_MIN, SEND_QUEUE_BYTES_MAX};
 use crate::memory::RegionSlice;
 use crate::verbs::SendError;
 
@@ -37,22 +36,18 @@ impl Shared {
             return Err(SendError::Full);
         }
         link.queued_bytes += bytes + MESSAGE_COST_BYTES;
-        let is_bulk = bytes >= RDMA_WRITE_BYTES_MIN;
-        let is_write = is_bulk && link.can_write();
-        if is_write {
-            self.metrics.bulk_written.add(bytes as u64);
-        } else if is_bulk {
+        if bytes >= RDMA_BULK_BYTES_MIN {
             self.metrics.bulk_sent.add(bytes as u64);
         }
         if link.pending.is_empty() {
             let mut reclaimed = false;
-            let slot = self.reserve(&peer, &mut link, bytes, is_write).or_else(|| {
+            let slot = self.reserve(&peer, &mut link, bytes).or_else(|| {
                 self.reclaim(&peer, &mut link);
                 reclaimed = true;
-                self.reserve(&peer, &mut link, bytes, is_write)
+                self.reserve(&peer, &mut link, bytes)
             });
             if let Some(slot) = slot {
-                let posted = self.post_message(&peer, &mut link, (head, body), is_write, slot);
+                let posted = self.post_message(&peer, &mut link, (head, body), slot);
                 // Unlock before waking the receive thread, which needs the link.
                 drop(link);
                 if reclaimed && self.backlog_is_long() {
@@ -64,7 +59,7 @@ impl Shared {
         let mut copy = vec![0; bytes];
         copy_out(&mut copy, head, body).map_err(|_| too_long)?;
         self.metrics.copied_bytes.add(bytes as u64);
-        link.pending.push_back(Pending { bytes: copy.into(), is_write });
+        link.pending.push_back(copy.into());
         // Unlock before waking the receive thread, which needs the link.
         drop(link);
         self.watch_completions(&peer);

@@ -16,6 +16,7 @@ use super::ffi::{Completion, CompletionKind, Outcome, VerbsError};
 use super::inbox::Inbox;
 use super::link::{LINK_NUMBER_MASK, Peer, parse_work_id};
 use super::metrics::Metrics;
+use super::pins::PinBudget;
 use super::slots::SlotPool;
 use crate::limits::RDMA_BACKLOG;
 use crate::verbs::{Fabric, FabricConfig, PollHookSlot};
@@ -28,6 +29,7 @@ pub(super) struct Shared {
     pub(super) inbox: Arc<Inbox>,
     peers: RwLock<Peers>,
     pub(super) slots: Arc<SlotPool>,
+    pub(super) pins: PinBudget,
     /// Outstanding work requests across all connections.
     pub(super) work_requests: AtomicU64,
     /// Set by `send` and cleared by the receive thread, to detect concurrent senders.
@@ -76,6 +78,7 @@ impl Shared {
             inbox,
             peers: RwLock::default(),
             slots: SlotPool::new(&adapter.domain, adapter.long_send_buffers)?,
+            pins: PinBudget::default(),
             work_requests: AtomicU64::new(0),
             sending: AtomicBool::new(false),
             solicited_only: AtomicBool::new(false),
@@ -102,10 +105,6 @@ impl Shared {
 
     pub(super) fn peers(&self) -> Vec<Arc<Peer>> {
         self.peers.read().by_id.values().cloned().collect()
-    }
-
-    pub(super) fn peer_count(&self) -> usize {
-        self.peers.read().by_id.len()
     }
 
     /// Inserts a new connection under an unused number.
@@ -168,10 +167,7 @@ impl Shared {
                     self.work_requests.fetch_sub(completed, Ordering::AcqRel);
                 }),
                 None => self.peer_by_queue_pair(completion.queue_pair).inspect(|peer| {
-                    if let Outcome::Done(
-                        CompletionKind::Received { imm, .. } | CompletionKind::Written { imm, .. },
-                    ) = completion.outcome
-                    {
+                    if let Outcome::Done(CompletionKind::Received { imm, .. }) = completion.outcome {
                         peer.set_latest_ack(imm);
                     }
                 }),

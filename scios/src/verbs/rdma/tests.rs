@@ -2,6 +2,7 @@
 //! covers the rest of the contract. `cargo xtask test` runs them in the guest VM with `--ignored`.
 
 mod devices;
+mod writes;
 
 use std::net::TcpListener;
 use std::sync::Arc;
@@ -76,7 +77,6 @@ impl Node {
         self.fabric.connect(&peer.fabric.address()).unwrap();
         self.expect(b"up");
         peer.expect(b"up");
-        // A node writes to a ring only after it has heard from its owner.
         peer.fabric.send(self.fabric.id(), b"request", &[]).unwrap();
         self.expect(b"request");
     }
@@ -100,22 +100,19 @@ impl Node {
 #[test]
 #[ignore = "needs an RDMA device"]
 fn a_message_costs_one_work_request_and_no_registration() {
-    for (sender_writes, receiver_writes) in [(true, true), (true, false), (false, true)] {
-        let sender = Node::with_writes(0, sender_writes);
-        let receiver = Node::with_writes(0, receiver_writes);
-        sender.connect(&receiver);
-        let metrics = &sender.fabric.shared.metrics;
-        let registrations = metrics.registrations.get();
-        let work_requests = metrics.work_requests.get();
-        sender.send_runs(&receiver);
-        receiver.expect_runs();
-        let bytes = u64::from(RUNS) * (1 + RUN_BYTES as u64);
-        assert_eq!(metrics.registrations.get(), registrations);
-        assert_eq!(metrics.work_requests.get() - work_requests, u64::from(RUNS));
-        assert!((bytes..2 * bytes).contains(&metrics.copied_bytes.get()));
-        let expected = if sender_writes && receiver_writes { (bytes, 0) } else { (0, bytes) };
-        assert_eq!((metrics.bulk_written.get(), metrics.bulk_sent.get()), expected);
-    }
+    let sender = Node::new(0);
+    let receiver = Node::new(0);
+    sender.connect(&receiver);
+    let metrics = &sender.fabric.shared.metrics;
+    let registrations = metrics.registrations.get();
+    let work_requests = metrics.work_requests.get();
+    sender.send_runs(&receiver);
+    receiver.expect_runs();
+    let bytes = u64::from(RUNS) * (1 + RUN_BYTES as u64);
+    assert_eq!(metrics.registrations.get(), registrations);
+    assert_eq!(metrics.work_requests.get() - work_requests, u64::from(RUNS));
+    assert!((bytes..2 * bytes).contains(&metrics.copied_bytes.get()));
+    assert_eq!((metrics.bulk_written.get(), metrics.bulk_sent.get()), (0, bytes));
 }
 
 #[test]

@@ -5,9 +5,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::ptr::NonNull;
 use std::sync::Arc;
 
-use super::bindings::{
-    self, IBV_WC_RECV, IBV_WC_RECV_RDMA_WITH_IMM, IBV_WC_SUCCESS, IBV_WC_WITH_IMM, IBV_WC_WR_FLUSH_ERR,
-};
+use super::bindings::{self, IBV_WC_RECV, IBV_WC_SUCCESS, IBV_WC_WITH_IMM, IBV_WC_WR_FLUSH_ERR};
 use super::protection::unsupported;
 use super::{Device, VerbsError};
 
@@ -80,15 +78,7 @@ pub enum Outcome {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CompletionKind {
     Sent,
-    Received {
-        bytes: usize,
-        imm: u32,
-    },
-    /// An inbound RDMA write with immediate data.
-    Written {
-        bytes: usize,
-        imm: u32,
-    },
+    Received { bytes: usize, imm: u32 },
 }
 
 #[derive(Debug)]
@@ -216,9 +206,6 @@ impl Completion {
             _ => u32::from_be(unsafe { wc.__bindgen_anon_1.imm_data }),
         };
         let outcome = match (wc.status, wc.opcode) {
-            (IBV_WC_SUCCESS, IBV_WC_RECV_RDMA_WITH_IMM) => {
-                Outcome::Done(CompletionKind::Written { bytes, imm })
-            }
             (IBV_WC_SUCCESS, IBV_WC_RECV) => Outcome::Done(CompletionKind::Received { bytes, imm }),
             (IBV_WC_SUCCESS, _) => Outcome::Done(CompletionKind::Sent),
             (IBV_WC_WR_FLUSH_ERR, _) => Outcome::Flushed,

@@ -8,8 +8,7 @@ use std::ptr::NonNull;
 use std::sync::Arc;
 
 use super::bindings::{
-    self, IBV_DEVICE_MEM_WINDOW_TYPE_2B, IBV_GID_TYPE_IB, IBV_GID_TYPE_ROCE_V1, IBV_GID_TYPE_ROCE_V2,
-    IBV_PORT_ACTIVE, IBV_TRANSPORT_IB,
+    self, IBV_GID_TYPE_IB, IBV_GID_TYPE_ROCE_V1, IBV_GID_TYPE_ROCE_V2, IBV_PORT_ACTIVE, IBV_TRANSPORT_IB,
 };
 use super::{Library, VerbsError};
 
@@ -29,8 +28,6 @@ pub struct DeviceLimits {
     pub send_queue_depth_max: u32,
     pub completions_max: u32,
     pub receives_max: u32,
-    /// Supports type 2B memory windows, which are bound to one queue pair.
-    pub windows: bool,
     /// Uses the InfiniBand transport, as RoCE does too, but not iWARP or EFA.
     pub infiniband_transport: bool,
 }
@@ -167,7 +164,6 @@ impl Device {
             send_queue_depth_max: count(attr.max_qp_wr),
             completions_max: count(attr.max_cqe),
             receives_max: count(attr.max_srq_wr),
-            windows: attr.device_cap_flags & IBV_DEVICE_MEM_WINDOW_TYPE_2B != 0,
             infiniband_transport: transport == IBV_TRANSPORT_IB,
         })
     }

@@ -1,14 +1,12 @@
-//! Memory protection: protection domains, memory regions (local access) and memory windows (remote access).
+//! Memory protection: protection domains and memory regions.
 
 use std::io;
 use std::ptr::NonNull;
 use std::sync::Arc;
 
-use super::bindings::{
-    self, IBV_ACCESS_LOCAL_WRITE, IBV_ACCESS_MW_BIND, IBV_ACCESS_REMOTE_READ, IBV_ACCESS_REMOTE_WRITE,
-    IBV_MW_TYPE_2,
-};
+use super::bindings::{self, IBV_ACCESS_LOCAL_WRITE, IBV_ACCESS_REMOTE_READ, IBV_ACCESS_REMOTE_WRITE};
 use super::{Device, Remote, Sge, VerbsError};
+use crate::limits::HUGE_FOLIO_BYTES;
 use crate::memory::{Region, RegionSlice};
 use crate::metrics::Counter;
 
@@ -57,20 +55,27 @@ impl Drop for ProtectionDomain {
     }
 }
 
-/// Access flags of a registration. Remote access is only ever granted through memory windows.
+/// Access flags of a registration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
+    /// Only the source of local work requests.
+    ReadOnly,
     /// Source or destination of local work requests.
     Local,
-    /// Like `Local`, and memory windows may be bound to it.
-    Windows,
+    /// Like `Local`, and a peer that knows [`Registration::remote`] may read it.
+    RemoteRead,
+    /// Like `Local`, and such a peer may write it.
+    RemoteWrite,
 }
 
-/// A registered memory region (`ibv_mr`). Its pages stay pinned until it is dropped.
+/// A registered memory region (`ibv_mr`). Its pages stay pinned until it is dropped, which also ends all remote
+/// access.
 #[derive(Debug)]
 pub struct Registration {
     mr: NonNull<bindings::ibv_mr>,
     slice: RegionSlice,
+    /// The address of the first byte in work requests.
+    address: u64,
     domain: Arc<ProtectionDomain>,
 }
 
@@ -87,14 +92,26 @@ impl Registration {
     ) -> Result<Self, VerbsError> {
         const OPERATION: &str = "registering memory";
         let flags = match access {
+            Access::ReadOnly => 0,
             Access::Local => IBV_ACCESS_LOCAL_WRITE,
-            Access::Windows => IBV_ACCESS_LOCAL_WRITE | IBV_ACCESS_MW_BIND,
+            Access::RemoteRead => IBV_ACCESS_LOCAL_WRITE | IBV_ACCESS_REMOTE_READ,
+            Access::RemoteWrite => IBV_ACCESS_LOCAL_WRITE | IBV_ACCESS_REMOTE_WRITE,
+        };
+        let address = match access {
+            Access::ReadOnly | Access::Local => slice.base() as u64,
+            Access::RemoteRead | Access::RemoteWrite => random_address(slice)?,
         };
         let verbs = domain.device.library().verbs();
         // SAFETY: the slice is mapped, and the clone stored in `Self` keeps it mapped until after
         // deregistration.
         let mr = unsafe {
-            verbs.ibv_reg_mr(domain.raw(), slice.base().cast(), slice.bytes(), flags.cast_signed())
+            verbs.ibv_reg_mr_iova(
+                domain.raw(),
+                slice.base().cast(),
+                slice.bytes(),
+                address,
+                flags.cast_signed(),
+            )
         };
         let Some(mr) = NonNull::new(mr) else {
             let source = io::Error::last_os_error();
@@ -106,7 +123,7 @@ impl Registration {
             });
         };
         domain.registrations.increment();
-        Ok(Self { mr, slice: slice.clone(), domain: Arc::clone(domain) })
+        Ok(Self { mr, slice: slice.clone(), address, domain: Arc::clone(domain) })
     }
 
     /// Allocates and registers a new region.
@@ -123,12 +140,18 @@ impl Registration {
         Self::new(domain, &region.whole(), access)
     }
 
-    pub(super) fn raw(&self) -> *mut bindings::ibv_mr {
+    fn raw(&self) -> *mut bindings::ibv_mr {
         self.mr.as_ptr()
     }
 
     pub fn slice(&self) -> &RegionSlice {
         &self.slice
+    }
+
+    /// Returns the address and key that a peer must use.
+    pub fn remote(&self) -> Remote {
+        // SAFETY: the registration lives as long as self.
+        Remote { address: self.address, key: unsafe { (*self.raw()).rkey } }
     }
 
     /// Returns true if `slice` lies entirely within this registration.
@@ -145,7 +168,8 @@ impl Registration {
         let bytes = u32::try_from(slice.bytes()).ok()?;
         // SAFETY: the registration lives as long as self.
         let lkey = unsafe { (*self.raw()).lkey };
-        self.covers(slice).then(|| Sge::new(slice.base() as u64, bytes, lkey))
+        self.covers(slice)
+            .then(|| Sge::new(self.address + (slice.offset() - self.slice.offset()), bytes, lkey))
     }
 }
 
@@ -159,86 +183,18 @@ impl Drop for Registration {
     }
 }
 
-/// A type 2 memory window, which grants one peer access to a registration once it is bound
-/// (`WorkKind::Bind`). It always covers the whole registration, because soft-RoCE checks no other bounds.
-/// Dropping it revokes access synchronously. It must be dropped before its queue pair.
-#[derive(Debug)]
-pub struct Window {
-    mw: NonNull<bindings::ibv_mw>,
-    key: u32,
-    /// The underlying region. It outlives the window because fields are dropped after `Drop::drop` has run.
-    registration: Arc<Registration>,
-}
-
-// SAFETY: libibverbs is thread-safe.
-unsafe impl Send for Window {}
-// SAFETY: as above.
-unsafe impl Sync for Window {}
-
-impl Window {
-    pub fn new(registration: Arc<Registration>) -> Result<Self, VerbsError> {
-        const OPERATION: &str = "creating a memory window";
-        let device = &registration.domain.device;
-        let Some(alloc) = device.ops().alloc_mw else {
-            return Err(unsupported(OPERATION));
-        };
-        // SAFETY: the registration keeps the domain alive.
-        let mw = unsafe { alloc(registration.domain.raw(), IBV_MW_TYPE_2) };
-        let mw = NonNull::new(mw).ok_or_else(|| VerbsError::last(OPERATION))?;
-        // SAFETY: `mw` was just allocated. As in `ibv_alloc_mw`, the caller must set the context and domain.
-        let key = unsafe {
-            (*mw.as_ptr()).context = device.raw();
-            (*mw.as_ptr()).pd = registration.domain.raw();
-            (*mw.as_ptr()).rkey
-        };
-        // A bind needs a new tag in the low byte, as from `ibv_inc_rkey`.
-        Ok(Self { mw, key: (key & !0xff) | (key.wrapping_add(1) & 0xff), registration })
-    }
-
-    pub(super) fn raw(&self) -> *mut bindings::ibv_mw {
-        self.mw.as_ptr()
-    }
-
-    pub(super) fn registration(&self) -> &Registration {
-        &self.registration
-    }
-
-    /// Returns the address and key that the peer must use once the window is bound.
-    pub fn remote(&self) -> Remote {
-        Remote { address: self.registration.slice.base() as u64, key: self.key }
-    }
-}
-
-impl Drop for Window {
-    fn drop(&mut self) {
-        let device = &self.registration.domain.device;
-        let result = match device.ops().dealloc_mw {
-            // SAFETY: created by `new` and destroyed once.
-            Some(dealloc) => VerbsError::check("freeing a memory window", unsafe { dealloc(self.raw()) }),
-            None => Err(unsupported("freeing a memory window")),
-        };
-        if let Err(error) = result {
-            tracing::error!(%error);
-        }
-    }
+/// Chooses the address under which peers see a slice.
+///
+/// A NIC soon reuses its keys, and a daemon its frames. With a random address, a late or guessed access misses
+/// even a registration that has the same key and memory. The low bits stay, so that the NIC can use large pages.
+fn random_address(slice: &RegionSlice) -> Result<u64, VerbsError> {
+    const RANDOM_BITS: u64 = (1 << 63) - HUGE_FOLIO_BYTES;
+    let mut bytes = [0; 8];
+    rustix::rand::getrandom(&mut bytes, rustix::rand::GetRandomFlags::empty())
+        .map_err(|errno| VerbsError::Call { operation: "choosing a remote address", source: errno.into() })?;
+    Ok((u64::from_le_bytes(bytes) & RANDOM_BITS) | (slice.base() as u64 % HUGE_FOLIO_BYTES))
 }
 
 pub(super) fn unsupported(operation: &'static str) -> VerbsError {
     VerbsError::Call { operation, source: io::Error::from_raw_os_error(libc::EOPNOTSUPP) }
-}
-
-/// What a memory window lets the peer do.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RemoteAccess {
-    Read,
-    Write,
-}
-
-impl RemoteAccess {
-    pub(super) fn flags(self) -> u32 {
-        match self {
-            Self::Read => IBV_ACCESS_REMOTE_READ,
-            Self::Write => IBV_ACCESS_REMOTE_WRITE,
-        }
-    }
 }

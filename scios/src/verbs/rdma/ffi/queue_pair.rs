@@ -120,7 +120,7 @@ impl QueuePair {
             qp_state: IBV_QPS_INIT,
             port_num: path.local_port,
             pkey_index: path.local_pkey_index,
-            // Only memory windows make memory accessible to these operations.
+            // These operations also need a registration that permits them.
             qp_access_flags: IBV_ACCESS_REMOTE_READ | IBV_ACCESS_REMOTE_WRITE,
             ..Default::default()
         };
@@ -205,7 +205,7 @@ impl QueuePair {
 
 impl Drop for QueuePair {
     fn drop(&mut self) {
-        // SAFETY: created by `new` and destroyed once. Its memory windows have already been dropped.
+        // SAFETY: created by `new` and destroyed once.
         let ret = unsafe { self.domain.device().library().verbs().ibv_destroy_qp(self.qp.as_ptr()) };
         if let Err(error) = VerbsError::check("destroying a queue pair", ret) {
             tracing::error!(%error);

@@ -1,5 +1,4 @@
-//! The shared receive queue (SRQ) and its buffer pool, which serve all connections, and the
-//! per-connection rings that receive RDMA WRITEs.
+//! The shared receive queue (SRQ) and its buffer pool, which serve all connections.
 
 use std::fmt;
 use std::ptr::NonNull;
@@ -8,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::bindings;
 use super::protection::unsupported;
-use super::{Access, ProtectionDomain, Registration, VerbsError, Window};
+use super::{Access, ProtectionDomain, Registration, VerbsError};
 
 pub struct ReceiveQueue {
     srq: NonNull<bindings::ibv_srq>,
@@ -127,36 +126,5 @@ impl Drop for ReceiveBuffer {
         if let Err(error) = self.queue.post(self.index) {
             tracing::error!(%error, "failed to repost a receive buffer");
         }
-    }
-}
-
-/// Buffers into which one peer writes its messages in turn.
-#[derive(Debug)]
-pub struct ReceiveRing {
-    registration: Arc<Registration>,
-    buffer_bytes: usize,
-}
-
-impl ReceiveRing {
-    /// Allocates the ring, and the window that must be bound to give the peer access.
-    pub fn new(
-        domain: &Arc<ProtectionDomain>,
-        count: usize,
-        buffer_bytes: usize,
-    ) -> Result<(Self, Window), VerbsError> {
-        let registration =
-            Arc::new(Registration::allocate(domain, "scifs-ring", count * buffer_bytes, Access::Windows)?);
-        let window = Window::new(Arc::clone(&registration))?;
-        Ok((Self { registration, buffer_bytes }, window))
-    }
-
-    /// Returns the message that the peer has written at `offset`, or `None` if it exceeds a buffer. The
-    /// caller must stop using it before it lets the peer reuse the buffer.
-    pub(in crate::verbs::rdma) fn message(&self, offset: usize, bytes: usize) -> Option<&[u8]> {
-        let part =
-            self.registration.slice().part(offset, bytes).ok().filter(|_| bytes <= self.buffer_bytes)?;
-        // SAFETY: the range lies within the ring, which `self` keeps mapped. Only the peer can modify it, and
-        // flow control forbids that until the message is acked. Members are trusted to obey (SECURITY.md).
-        Some(unsafe { std::slice::from_raw_parts(part.base(), bytes) })
     }
 }

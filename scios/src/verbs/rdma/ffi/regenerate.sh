@@ -12,7 +12,7 @@ set -eu
 cd "$(dirname "$0")"
 
 functions='ibv_(get_device_list|free_device_list|get_device_name|open_device|close_device|query_device|query_port'
-functions="$functions|alloc_pd|dealloc_pd|reg_mr|dereg_mr|create_comp_channel|destroy_comp_channel|create_cq|destroy_cq"
+functions="$functions|alloc_pd|dealloc_pd|reg_mr_iova|dereg_mr|create_comp_channel|destroy_comp_channel|create_cq|destroy_cq"
 functions="$functions|get_cq_event|ack_cq_events|create_srq|destroy_srq|create_qp|modify_qp|destroy_qp|wc_status_str)"
 functions="$functions|_ibv_query_gid_ex|ibv_(query_pkey|get_async_event|ack_async_event|event_type_str)"
 types='ibv_(gid_entry|gid_type|access_flags|send_flags|wc|wc_flags|wc_opcode|wc_status|wr_opcode|qp_attr_mask'

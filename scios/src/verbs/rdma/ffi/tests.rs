@@ -61,7 +61,7 @@ impl Pair {
         polled.pop_front().unwrap()
     }
 
-    fn run(&self, side: usize, kind: WorkKind<'_>, payload: Payload<'_>) -> Outcome {
+    fn run(&self, side: usize, kind: WorkKind, payload: Payload<'_>) -> Outcome {
         self.queue_pairs[side].post(&WorkRequest { id: 7, signaled: true, kind, payload }).unwrap();
         let done = self.next();
         assert_eq!((done.id, done.queue_pair), (7, self.queue_pairs[side].number()));
@@ -74,20 +74,17 @@ impl Pair {
         (region, Arc::new(registration))
     }
 
-    /// Grants queue pair 0 access to a new ring of two pages by binding its window on queue pair 1.
-    fn ring(&self) -> (ReceiveRing, Window) {
-        let (ring, window) = ReceiveRing::new(&self.domain, 2, 4096).unwrap();
-        let kind = WorkKind::Bind { window: &window, access: RemoteAccess::Write };
-        assert_eq!(self.run(1, kind, Payload::Gather(&[])), SENT);
-        (ring, window)
+    /// Returns two new pages that a peer may write.
+    fn target(&self) -> Registration {
+        Registration::allocate(&self.domain, "test", 8192, Access::RemoteWrite).unwrap()
     }
 
-    /// Posts a transfer of 64 bytes on one side, and returns whether the other side refused it.
-    fn is_refused(&self, side: usize, kind: WorkKind<'_>) -> bool {
+    /// Posts a transfer of 64 bytes, and returns whether the other side refused it.
+    fn is_refused(&self, kind: WorkKind) -> bool {
         let (region, registration) = self.memory(64);
         let sges = [registration.sge(&region.whole()).unwrap()];
         let work = WorkRequest { id: 7, signaled: true, kind, payload: Payload::Gather(&sges) };
-        self.queue_pairs[side].post(&work).unwrap();
+        self.queue_pairs[0].post(&work).unwrap();
         let done = std::iter::repeat_with(|| self.next()).find(|done| done.id == 7).unwrap();
         matches!(done.outcome, Outcome::Failed(_))
     }
@@ -150,40 +147,40 @@ fn messages_arrive_in_shared_buffers_in_order() {
 
 #[test]
 #[ignore = "needs an RDMA device"]
-fn a_write_arrives_in_the_ring_with_its_length_and_immediate_data() {
+fn a_write_arrives_in_the_target() {
     let pair = Pair::new();
-    let (ring, window) = pair.ring();
-    let into = Remote { address: window.remote().address + 4096, ..window.remote() };
-    let kind = WorkKind::Write { into, imm: 0xfedc_ba98 };
-    let work = WorkRequest { id: 3, signaled: false, kind, payload: Payload::Inline(b"written") };
-    pair.queue_pairs[0].post(&work).unwrap();
-    assert_eq!(pair.next().outcome, Outcome::Done(CompletionKind::Written { bytes: 7, imm: 0xfedc_ba98 }));
-    assert_eq!(ring.message(4096, 7), Some(&b"written"[..]));
-    assert_eq!(ring.message(0, 4097), None);
+    let target = pair.target();
+    let into = Remote { address: target.remote().address + 4096, ..target.remote() };
+    assert_eq!(pair.run(0, WorkKind::Write { into }, Payload::Inline(b"written")), SENT);
+    assert_eq!(target.slice().part(4096, 7).unwrap().to_vec(), b"written");
 }
 
 #[test]
 #[ignore = "needs an RDMA device"]
-fn a_ring_admits_only_writes_by_its_peer_within_its_bounds_and_lifetime() {
+fn a_target_admits_only_writes_within_its_bounds_and_lifetime() {
     // A refusal breaks the connection, so each attempt needs its own.
-    let is_refused = |attempt: &dyn Fn(&Pair, Window) -> bool| {
+    let is_refused = |attempt: &dyn Fn(&Pair, Registration) -> bool| {
         let pair = Pair::new();
-        let (_ring, window) = pair.ring();
-        attempt(&pair, window)
+        attempt(&pair, pair.target())
     };
-    let write = |window: &Window, offset: i64| -> WorkKind<'static> {
-        let Remote { address, key } = window.remote();
-        WorkKind::Write { into: Remote { address: address.wrapping_add_signed(offset), key }, imm: 0 }
+    let write = |target: &Registration, offset: i64| -> WorkKind {
+        let Remote { address, key } = target.remote();
+        WorkKind::Write { into: Remote { address: address.wrapping_add_signed(offset), key } }
     };
-    assert!(!is_refused(&|pair, window| pair.is_refused(0, write(&window, 8192 - 64))));
-    assert!(is_refused(&|pair, window| pair.is_refused(0, write(&window, 8192 - 63))), "past the end");
-    assert!(is_refused(&|pair, window| pair.is_refused(0, write(&window, -1))), "before the start");
-    assert!(is_refused(&|pair, window| pair.is_refused(1, write(&window, 0))), "another queue pair");
-    assert!(is_refused(&|pair, window| pair.is_refused(0, WorkKind::Read { from: window.remote() })), "read");
-    let after_drop = |pair: &Pair, window: Window| {
-        let late = write(&window, 0);
-        drop(window);
-        pair.is_refused(0, late)
+    assert!(!is_refused(&|pair, target| pair.is_refused(write(&target, 8192 - 64))));
+    assert!(is_refused(&|pair, target| pair.is_refused(write(&target, 8192 - 63))), "past the end");
+    assert!(is_refused(&|pair, target| pair.is_refused(write(&target, -1))), "before the start");
+    // A NIC may give the same key to the next registration of the same memory.
+    let with_reused_key = |pair: &Pair, earlier: Registration| {
+        let later = Registration::new(&pair.domain, earlier.slice(), Access::RemoteWrite).unwrap();
+        pair.is_refused(WorkKind::Write { into: Remote { key: later.remote().key, ..earlier.remote() } })
+    };
+    assert!(is_refused(&with_reused_key), "reused key");
+    assert!(is_refused(&|pair, target| pair.is_refused(WorkKind::Read { from: target.remote() })), "read");
+    let after_drop = |pair: &Pair, target: Registration| {
+        let late = write(&target, 0);
+        drop(target);
+        pair.is_refused(late)
     };
     assert!(is_refused(&after_drop), "revoked");
 }

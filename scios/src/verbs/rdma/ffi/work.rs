@@ -1,10 +1,10 @@
 //! Send work requests and their conversion to `ibv_send_wr`.
 
+use super::Remote;
 use super::bindings::{
-    self, IBV_SEND_INLINE, IBV_SEND_SIGNALED, IBV_SEND_SOLICITED, IBV_WR_BIND_MW, IBV_WR_RDMA_READ,
-    IBV_WR_RDMA_WRITE_WITH_IMM, IBV_WR_SEND_WITH_IMM,
+    self, IBV_SEND_INLINE, IBV_SEND_SIGNALED, IBV_SEND_SOLICITED, IBV_WR_RDMA_READ, IBV_WR_RDMA_WRITE,
+    IBV_WR_SEND_WITH_IMM,
 };
-use super::{RemoteAccess, Window};
 
 /// A scatter/gather entry that refers to registered memory.
 #[derive(Clone, Copy, Debug)]
@@ -21,26 +21,17 @@ impl Sge {
     }
 }
 
-/// A remote address and its rkey.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Remote {
-    pub address: u64,
-    pub key: u32,
-}
-
 #[derive(Clone, Copy, Debug)]
-pub enum WorkKind<'a> {
+pub enum WorkKind {
     /// A solicited SEND with immediate data.
     Send { imm: u32 },
     /// A SEND without the solicited flag. It does not wake a receiver that armed its queue with
     /// `arm_solicited`.
     SendUnsolicited { imm: u32 },
-    /// A solicited RDMA WRITE with immediate data. It consumes a receive buffer, but leaves it empty.
-    Write { into: Remote, imm: u32 },
+    /// An RDMA WRITE, for which the peer gets no completion.
+    Write { into: Remote },
     /// An RDMA READ, which is the baseline of the page fault benchmark.
     Read { from: Remote },
-    /// Binds a memory window, granting access to this queue pair's peer.
-    Bind { window: &'a Window, access: RemoteAccess },
 }
 
 /// The local buffers of a work request.
@@ -57,7 +48,7 @@ pub struct WorkRequest<'a> {
     pub id: u64,
     /// Requests a completion on success. Errors always generate one.
     pub signaled: bool,
-    pub kind: WorkKind<'a>,
+    pub kind: WorkKind,
     pub payload: Payload<'a>,
 }
 
@@ -92,24 +83,7 @@ impl WorkRequest<'_> {
                 wr.__bindgen_anon_1.imm_data = imm.to_be();
             }
             WorkKind::Read { from } => Self::transfer(wr, IBV_WR_RDMA_READ, from),
-            WorkKind::Write { into, imm } => {
-                Self::transfer(wr, IBV_WR_RDMA_WRITE_WITH_IMM, into);
-                wr.send_flags |= IBV_SEND_SOLICITED;
-                wr.__bindgen_anon_1.imm_data = imm.to_be();
-            }
-            WorkKind::Bind { window, access } => {
-                wr.opcode = IBV_WR_BIND_MW;
-                wr.__bindgen_anon_2.bind_mw = bindings::ibv_send_wr__bindgen_ty_4__bindgen_ty_1 {
-                    mw: window.raw(),
-                    rkey: window.remote().key,
-                    bind_info: bindings::ibv_mw_bind_info {
-                        mr: window.registration().raw(),
-                        addr: window.remote().address,
-                        length: window.registration().slice().bytes() as u64,
-                        mw_access_flags: access.flags(),
-                    },
-                };
-            }
+            WorkKind::Write { into } => Self::transfer(wr, IBV_WR_RDMA_WRITE, into),
         }
     }
 
