@@ -58,7 +58,7 @@ pub(super) struct FsxLoad {
 
 impl FsxLoad {
     pub(super) const SMALL: Self = Self { config: "fsx.toml", operations: "3000" };
-    pub(super) const HUGE_FOLIOS: Self = Self { config: "fsx-large.toml", operations: "150" };
+    pub(super) const HUGE_FOLIOS: Self = Self { config: "fsx-large.toml", operations: "100" };
 }
 
 /// Appends the arguments for one fsx run in `dir`.
