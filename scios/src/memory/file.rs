@@ -5,7 +5,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use rustix::fs::{FallocateFlags, MemfdFlags, SealFlags, SeekFrom};
+use rustix::fs::{FallocateFlags, MemfdFlags, OFlags, SealFlags, SeekFrom};
 use rustix::io::Errno;
 use rustix::pipe::{PipeFlags, SpliceFlags, pipe_with, splice};
 
@@ -123,6 +123,8 @@ impl MemoryFile {
     /// Writes with pwrite, which avoids faulting the pages into this process.
     pub(super) fn write(&self, offset: u64, bytes: &[u8]) -> Result<(), MemoryError> {
         let failed = |source| MemoryError::Write { offset, source };
+        // Clients share this open file. If one has set O_APPEND, Linux would ignore the offset from then on.
+        rustix::fs::fcntl_setfl(&self.fd, OFlags::empty()).map_err(failed)?;
         match rustix::io::pwrite(&self.fd, bytes, self.position(offset)).map_err(failed)? {
             written if written == bytes.len() => Ok(()),
             _ => Err(failed(Errno::NOSPC)),

@@ -621,3 +621,12 @@ fn a_page_of_a_huge_folio_counts_as_zeroed_only_until_it_could_have_changed() {
         assert_eq!(segment.take_zeroed(page..page + 1), page == first + 6, "{page}");
     }
 }
+
+#[test]
+fn a_client_that_has_set_o_append_does_not_divert_later_pages() {
+    let memory = Memory::new(64 << 20).unwrap();
+    let segment = exposed(&memory);
+    rustix::fs::fcntl_setfl(segment.open_memfd().unwrap(), rustix::fs::OFlags::APPEND).unwrap();
+    segment.fill(3, &[7; PAGE_BYTES]).unwrap();
+    assert_eq!(segment.page(3).unwrap().to_vec(), [7; PAGE_BYTES]);
+}
