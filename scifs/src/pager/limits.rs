@@ -195,6 +195,9 @@ pub(super) const FULL_HOME_PROBES_MAX: usize = 64;
 pub(super) const EVICTION_TIMEOUT: Duration = Duration::from_millis(50);
 pub(super) const REFUSAL_RETENTION: Duration = Duration::from_millis(200);
 
+/// Reclaim asks again for the ack of a page after this time, because the page may be in another transfer by then.
+pub(super) const ACK_REQUEST_RETENTION: Duration = Duration::from_millis(200);
+
 /// The pages that are read from the spill file or repaired at once, and the longest delay while the budget is
 /// overdrawn.
 pub(super) const SPILL_LOAD_PAGES_MAX: usize = 64;

@@ -6,6 +6,7 @@
 //! one. Eviction is asynchronous and starts in the background, before any request has to wait. Requests stay
 //! parked for as long as it makes progress. Metadata cannot be evicted, so pages make room for it.
 
+mod ack_requests;
 mod clock;
 mod exchange;
 mod pass;
@@ -19,6 +20,7 @@ use parking_lot::Mutex;
 use scios::limits::PAGE_BYTES;
 use scios::memory::SpillStatus;
 
+use self::ack_requests::AckRequests;
 use self::clock::Clock;
 use self::exchange::Exchange;
 use self::pass::{Demand, Pass};
@@ -52,6 +54,7 @@ pub(super) struct Reclaimer {
 struct State {
     clock: Clock,
     transfers: Transfers,
+    ack_requests: AckRequests,
     exchange: Exchange,
 }
 
@@ -175,7 +178,8 @@ impl Reclaimer {
     pub(super) fn reclaim(&self, waiters: Waiters) -> bool {
         let memory = self.files.memory();
         let mut state = self.state.lock();
-        let State { clock, transfers, exchange } = &mut *state;
+        let State { clock, transfers, ack_requests, exchange } = &mut *state;
+        ack_requests.begin_pass(Instant::now());
         let in_flight = transfers.poll(|run| self.pages_left(run));
         // The frames of evicted pages count as free only after a trim.
         let has_released = self.trim(0);
@@ -191,6 +195,7 @@ impl Reclaimer {
             free: &self.free,
             clock,
             transfers,
+            ack_requests,
             spills: Spills::new(spill),
             demand,
             // Parked requests keep waiting if there is enough memory but new ones take it first.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use scios::limits::PAGE_BYTES;
 
+use super::ack_requests::AckRequests;
 use super::clock::Clock;
 use super::spills::Spills;
 use super::transfers::Transfers;
@@ -35,6 +36,7 @@ pub(super) struct Pass<'a> {
     pub(super) free: &'a FreeMemory,
     pub(super) clock: &'a mut Clock,
     pub(super) transfers: &'a mut Transfers,
+    pub(super) ack_requests: &'a mut AckRequests,
     pub(super) spills: Spills,
     pub(super) demand: Demand,
     /// Memory was freed, or will be once a transfer or a flush completes.
@@ -250,7 +252,9 @@ impl Pass<'_> {
             }
         } else if let Some(new_owner) = engine.transfer_recipient(page) {
             // The frame is needed until the new owner acks the transfer.
-            shard.messages().request_ack_flush(new_owner, page);
+            if self.ack_requests.should_ask(new_owner, page) {
+                shard.messages().request_ack_flush(new_owner, page);
+            }
             self.progressed = true;
         } else if view.busy {
             self.progressed = true;
