@@ -26,7 +26,8 @@ pub(crate) enum Step {
 /// Stops the daemon with SIGSTOP if `step` is listed, so that a test can let the step happen much too late.
 pub(crate) fn stop_before(step: Step) {
     if fails(step) {
-        // Unlike kill(2), this stops the calling thread before it returns. It fails only for an invalid signal.
+        // Unlike kill(2), this stops the calling thread before it returns. It fails only for an invalid
+        // signal.
         let _ = signal_hook::low_level::raise(signal_hook::consts::SIGSTOP);
     }
 }

@@ -168,8 +168,8 @@ pub const RDMA_SIGNAL_EVERY_LONG: u32 = 4;
 /// A message of this size counts as bulk data in the metrics.
 pub const RDMA_BULK_BYTES_MIN: usize = 8 * PAGE_BYTES;
 
-/// The memory that one-sided transfers may pin at a time, in each lane. This covers all of a node's readahead and
-/// prefetches.
+/// The memory that one-sided transfers may pin at a time, in each lane. This covers all of a node's readahead
+/// and prefetches.
 pub const RDMA_PINNED_BYTES_MAX: usize = 32 << 20;
 
 /// Time allowed for a failed queue pair to flush its work requests before it is destroyed.

@@ -1,6 +1,7 @@
 #!/bin/sh
-# Shows by counters that runs of pages are written from frame to frame, and that they fall back to SEND where they
-# cannot. Prints their costs per GiB. Then lets an expelled node write too late, which needs a debug build:
+# Shows by counters that runs of pages are written from frame to frame, and that they fall back to SEND where
+# they cannot. Prints their costs per GiB. Then lets an expelled node write too late, which needs a debug
+# build:
 #   cargo xtask guest --cpus 2 -- tests/guest/one-sided.sh SCIFS
 # It listens on non-loopback addresses, so it refuses to run outside the guest.
 set -eu
@@ -30,8 +31,8 @@ counters() {
         }'
 }
 
-# expect WHAT FROM TO PERCENT COMMAND...: checks that COMMAND moves at least 1 MiB between two nodes, and that the
-# share that neither of them copies is at least PERCENT. If that is 0, they must copy everything.
+# expect WHAT FROM TO PERCENT COMMAND...: checks that COMMAND moves at least 1 MiB between two nodes, and that
+# the share that neither of them copies is at least PERCENT. If that is 0, they must copy everything.
 passed=0
 expect() {
     what=$1 from=$2 to=$3 percent=$4

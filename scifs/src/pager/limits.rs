@@ -35,12 +35,12 @@ pub(super) const INLINE_REVOCATION_TIMEOUT: Duration = Duration::from_secs(1);
 /// The shortest grant whose pages are copied with the shard unlocked.
 pub(super) const UNLOCKED_COPY_PAGES_MIN: u16 = 8;
 
-/// The shortest run that is written from frame to frame, which costs a round trip and a registration on each side.
-/// This is the size of the reads of `cat` and `cp`.
+/// The shortest run that is written from frame to frame, which costs a round trip and a registration on each
+/// side. This is the size of the reads of `cat` and `cp`.
 pub(super) const TRANSFER_PAGES_MIN: u16 = 32;
 
-/// Each contiguous piece of a run needs a registration of its own. If the pieces are shorter than this on average,
-/// the run is copied.
+/// Each contiguous piece of a run needs a registration of its own. If the pieces are shorter than this on
+/// average, the run is copied.
 pub(super) const TRANSFER_PIECE_PAGES_MIN: usize = 16;
 
 /// The messages per shard that may wait for the keys of transfers, and the transfers that a shard may expect.
@@ -195,7 +195,8 @@ pub(super) const FULL_HOME_PROBES_MAX: usize = 64;
 pub(super) const EVICTION_TIMEOUT: Duration = Duration::from_millis(50);
 pub(super) const REFUSAL_RETENTION: Duration = Duration::from_millis(200);
 
-/// Reclaim asks again for the ack of a page after this time, because the page may be in another transfer by then.
+/// Reclaim asks again for the ack of a page after this time, because the page may be in another transfer by
+/// then.
 pub(super) const ACK_REQUEST_RETENTION: Duration = Duration::from_millis(200);
 
 /// The pages that are read from the spill file or repaired at once, and the longest delay while the budget is

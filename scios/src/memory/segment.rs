@@ -455,8 +455,8 @@ impl SegmentMemory {
         self.pooled.add(&pages.filter(|page| resident.contains(*page)).collect::<Vec<_>>());
     }
 
-    /// Unmaps pages from every process and discards their contents. They stay charged but get new frames, so a
-    /// NIC that has pinned the old ones no longer reaches them.
+    /// Unmaps pages from every process and discards their contents. They stay charged but get new frames, so
+    /// a NIC that has pinned the old ones no longer reaches them.
     pub fn discard(&self, pages: Range<u64>) -> Result<(), MemoryError> {
         check(pages.end.saturating_sub(1))?;
         let _resident = self.resident.lock();

@@ -113,7 +113,8 @@ pub trait Fabric: Send + Sync + 'static {
     /// Sends all messages deferred by `send_piggybacked` immediately.
     fn flush_piggybacked(&self) {}
 
-    /// Returns the one-sided operations of the current connection to a peer, if both of its ends support them.
+    /// Returns the one-sided operations of the current connection to a peer, if both of its ends support
+    /// them.
     fn one_sided(&self, _peer: NodeId) -> Option<Box<dyn OneSided>> {
         None
     }

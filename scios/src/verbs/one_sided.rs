@@ -11,15 +11,15 @@ pub struct Remote {
 
 /// The one-sided operations of one connection.
 ///
-/// Both pin the pages that a slice has at the time of the call, and keep a clone of the slice meanwhile. If a hole
-/// is punched there afterwards, the NIC goes on using the old pages. Both may be refused for lack of resources,
-/// and the caller must then use messages.
+/// Both pin the pages that a slice has at the time of the call, and keep a clone of the slice meanwhile. If a
+/// hole is punched there afterwards, the NIC goes on using the old pages. Both may be refused for lack of
+/// resources, and the caller must then use messages.
 pub trait OneSided: Send + Sync {
     /// Creates a key with which the peer can write to `memory`, and to nothing else.
     fn open(&self, memory: &RegionSlice) -> Option<Box<dyn WriteAccess>>;
 
-    /// Starts writing `from` to the peer's memory, and returns whether it has. No later message arrives before the
-    /// data. A write with a revoked key breaks the connection.
+    /// Starts writing `from` to the peer's memory, and returns whether it has. No later message arrives
+    /// before the data. A write with a revoked key breaks the connection.
     fn write(&self, from: &RegionSlice, to: Remote) -> bool;
 }
 

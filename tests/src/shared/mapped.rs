@@ -83,7 +83,8 @@ pub fn first_huge_folio() -> Range<usize> {
     first..first + HUGE_FOLIO_PAGES as usize
 }
 
-/// Starts fetching those pages, which gives them a huge folio if the file is on the fast path and none is here.
+/// Starts fetching those pages, which gives them a huge folio if the file is on the fast path and none is
+/// here.
 pub fn prefetch_huge_folio(file: impl AsFd) -> io::Result<()> {
     let offset = (first_huge_folio().start * PAGE_BYTES) as u64;
     let request = abi::Prefetch { offset, bytes: HUGE_FOLIO_BYTES, mode: 0, reserved: 0 };

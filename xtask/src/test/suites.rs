@@ -140,7 +140,7 @@ pub(super) static SUITES: &[Suite] = &[
         .about("databases keep their commits when nodes are expelled"),
     suite("verbs/units", Sample, Light, 45, Rust(RDMA, guests::units))
         .about("unit tests on soft-RoCE, in a guest"),
-    suite("verbs/mounts", Sample, Busy, 150, Programs(guests::mounts))
+    suite("verbs/mounts", Sample, Busy, 200, Programs(guests::mounts))
         .about("two mounts share mappings over soft-RoCE, in a guest"),
     suite("lint", EveryCommit, Background, 300, Sources(sources::lint))
         .about("clippy, with warnings as errors"),

@@ -233,10 +233,11 @@ impl FileFrames {
 
 /// One-sided transfers, during which a NIC uses frames while no lock is held.
 impl FileFrames {
-    /// Lends the frames of a run to `pin`, unless a NIC must not use them. The layout cannot change during the call.
+    /// Lends the frames of a run to `pin`, unless a NIC must not use them. The layout cannot change during
+    /// the call.
     ///
-    /// Whatever frees or replaces a pinned frame leaves it to the NIC: the loan keeps it out of the pool, and a punch
-    /// only removes it from the memfd.
+    /// Whatever frees or replaces a pinned frame leaves it to the NIC: the loan keeps it out of the pool, and
+    /// a punch only removes it from the memfd.
     pub(in crate::pager) fn pin<T>(&self, run: Run, pin: impl FnOnce(FrameList) -> Option<T>) -> Option<T> {
         let map = self.generations.lock();
         // A punch zeroes part of a pinned huge page in place.
@@ -252,8 +253,8 @@ impl FileFrames {
         pin(frames)
     }
 
-    /// Makes sure that a run has the contents that a NIC has written to its `pinned` frames. Returns false if that
-    /// fails for a current page.
+    /// Makes sure that a run has the contents that a NIC has written to its `pinned` frames. Returns false if
+    /// that fails for a current page.
     pub(in crate::pager) fn adopt(&self, run: Run, pinned: &[RegionSlice]) -> bool {
         let written = pinned.iter().flat_map(|piece| {
             (0..piece.bytes()).step_by(PAGE_BYTES).map(|offset| piece.part(offset, PAGE_BYTES))
@@ -272,8 +273,8 @@ impl FileFrames {
         true
     }
 
-    /// Gives new frames to pages that have not arrived, so that a late write misses them. Returns false if that
-    /// fails.
+    /// Gives new frames to pages that have not arrived, so that a late write misses them. Returns false if
+    /// that fails.
     pub(in crate::pager) fn detach(&self, run: Run) -> bool {
         let mut is_detached = true;
         self.for_current(run, |frames| is_detached &= self.memory.discard(frames).is_ok());

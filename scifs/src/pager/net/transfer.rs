@@ -16,7 +16,8 @@ const TARGETS_MAX: usize = EXTENT_PAGES as usize / TRANSFER_PIECE_PAGES_MIN;
 pub(crate) struct Transfer {
     pub(crate) epoch: Epoch,
     pub(crate) run: Run,
-    /// The supplier's shard numbers its transfers, because a run may be granted again while an old key is in flight.
+    /// The supplier's shard numbers its transfers, because a run may be granted again while an old key is in
+    /// flight.
     pub(crate) number: u64,
 }
 

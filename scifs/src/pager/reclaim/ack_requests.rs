@@ -1,7 +1,8 @@
 //! Limits how often reclaim asks new owners to stop delaying their acks.
 //!
-//! Every pass meets the same pages in transfer. If it asked for each of them, a slow member would fall ever further
-//! behind. One request flushes the acks of all earlier grants, and without any an ack leaves with the next tick.
+//! Every pass meets the same pages in transfer. If it asked for each of them, a slow member would fall ever
+//! further behind. One request flushes the acks of all earlier grants, and without any an ack leaves with the
+//! next tick.
 
 use std::time::Instant;
 

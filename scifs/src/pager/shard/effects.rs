@@ -40,7 +40,8 @@ impl ShardContext<'_> {
         let mut effects = Effects::default();
         engine.step(self.clock.now(), input, &mut effects);
 
-        // The outbox and the snapshot come first, because each of the later calls may destroy what they have to copy.
+        // The outbox and the snapshot come first, because each of the later calls may destroy what they have
+        // to copy.
         self.protect_outbox();
         let mut arrived = SmallVec::new();
         if has_snapshot {

@@ -77,6 +77,7 @@ impl Node {
         self.fabric.connect(&peer.fabric.address()).unwrap();
         self.expect(b"up");
         peer.expect(b"up");
+        // Setup runs over TCP, so only a message shows that the queue pairs work.
         peer.fabric.send(self.fabric.id(), b"request", &[]).unwrap();
         self.expect(b"request");
     }

@@ -87,8 +87,8 @@ impl Backend for HostBackend {
         config
     }
 
-    /// TCP waits a second for a lost SYN, and twice as long for each further one. A few random losses therefore
-    /// exceed the handshake's time limit, after which a real node dials again too.
+    /// TCP waits a second for a lost SYN, and twice as long for each further one. A few random losses
+    /// therefore exceed the handshake's time limit, after which a real node dials again too.
     fn connect_attempts(&self) -> usize {
         if self.lossy { 4 } else { 1 }
     }

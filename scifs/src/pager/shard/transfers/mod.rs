@@ -1,7 +1,7 @@
 //! Writes long grants from the supplier's frames into the requester's, where the fabric can do that.
 //!
-//! To the engines, this is only a grant that takes longer. `../../DESIGN.md` has the exchange and the reasons why
-//! it is safe.
+//! To the engines, this is only a grant that takes longer. `../../DESIGN.md` has the exchange and the reasons
+//! why it is safe.
 
 mod outbox;
 mod requester;

@@ -99,8 +99,8 @@ impl Outbox {
         self.queue.extract_if(.., is_ready).collect()
     }
 
-    /// Removes the grant whose keys have arrived, unless it was cancelled. A member answers in order, so this is
-    /// its first message.
+    /// Removes the grant whose keys have arrived, unless it was cancelled. A member answers in order, so this
+    /// is its first message.
     pub(super) fn take_answered(&mut self, member: MemberNo, transfer: Transfer) -> Option<Waiting> {
         let first = self.queue.iter().position(|waiting| waiting.to == member)?;
         (self.queue[first].stage == Stage::Announced(transfer)).then(|| self.queue.remove(first))

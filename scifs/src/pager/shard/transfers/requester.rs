@@ -1,4 +1,5 @@
-//! The requester's side of a transfer: opens empty frames to the supplier, and closes them before they are used.
+//! The requester's side of a transfer: opens empty frames to the supplier, and closes them before they are
+//! used.
 
 use std::sync::Arc;
 
@@ -56,8 +57,8 @@ impl Landings {
         self.0.clear();
     }
 
-    /// Ends the transfers of the previous epoch. Only former members lose their keys at once. A refused write of
-    /// any other would break its connection, and so start yet another epoch.
+    /// Ends the transfers of the previous epoch. Only former members lose their keys at once. A refused write
+    /// of any other would break its connection, and so start yet another epoch.
     pub(crate) fn on_new_epoch(&mut self, roster: &Roster) {
         self.0.retain(|landing| roster.number(landing.supplier).is_some());
         for landing in &mut self.0 {
@@ -120,10 +121,7 @@ impl ShardContext<'_> {
             link.on_written(usize::from(run.pages) * PAGE_BYTES);
         }
         self.arrival.on_placed(run);
-        self.on_message(
-            node,
-            Message { epoch, page: run.first, run: run.pages, body: Body::Grant(grant) },
-            &[],
-        );
+        let message = Message { epoch, page: run.first, run: run.pages, body: Body::Grant(grant) };
+        self.on_message(node, message, &[]);
     }
 }

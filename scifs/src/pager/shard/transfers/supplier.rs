@@ -37,7 +37,8 @@ impl ShardContext<'_> {
     pub(in crate::pager::shard) fn try_delay(&mut self, to: MemberNo, message: Message) -> Option<Message> {
         let has_data = message.body.carries_pages();
         let is_behind = self.shard.outbox.has_messages_for(to);
-        // Only a full grant can be the start of a long run. A staged one would keep the rest from being written.
+        // Only a full grant can be the start of a long run. A staged one would keep the rest from being
+        // written.
         let may_start_transfer = || {
             has_data
                 && message.run == message.body.run_max()
@@ -58,8 +59,8 @@ impl ShardContext<'_> {
         Some(message)
     }
 
-    /// Sends the waiting grants if the engine has just given up one of their frames. This must precede the effects
-    /// of that step.
+    /// Sends the waiting grants if the engine has just given up one of their frames. This must precede the
+    /// effects of that step.
     pub(in crate::pager::shard) fn protect_outbox(&mut self) {
         let Self { shard, files, .. } = self;
         if !shard.outbox.granted_runs().all(|run| is_stable(files, &shard.pages, run)) {
@@ -74,7 +75,8 @@ impl ShardContext<'_> {
         }
     }
 
-    /// Announces the long grants of a critical section at its end, and sends what does not have to wait for them.
+    /// Announces the long grants of a critical section at its end, and sends what does not have to wait for
+    /// them.
     pub(in crate::pager::shard) fn advance_outbox(&mut self) {
         if self.shard.outbox.is_empty() {
             return;

@@ -68,8 +68,8 @@ pub enum Access {
     RemoteWrite,
 }
 
-/// A registered memory region (`ibv_mr`). Its pages stay pinned until it is dropped, which also ends all remote
-/// access.
+/// A registered memory region (`ibv_mr`). Its pages stay pinned until it is dropped, which also ends all
+/// remote access.
 #[derive(Debug)]
 pub struct Registration {
     mr: NonNull<bindings::ibv_mr>,
@@ -185,8 +185,9 @@ impl Drop for Registration {
 
 /// Chooses the address under which peers see a slice.
 ///
-/// A NIC soon reuses its keys, and a daemon its frames. With a random address, a late or guessed access misses
-/// even a registration that has the same key and memory. The low bits stay, so that the NIC can use large pages.
+/// A NIC soon reuses its keys, and a daemon its frames. With a random address, a late or guessed access
+/// misses even a registration that has the same key and memory. The low bits stay, so that the NIC can use
+/// large pages.
 fn random_address(slice: &RegionSlice) -> Result<u64, VerbsError> {
     const RANDOM_BITS: u64 = (1 << 63) - HUGE_FOLIO_BYTES;
     let mut bytes = [0; 8];
