@@ -212,13 +212,14 @@ pub(super) static SUITES: &[Suite] = &[
     suite("package", Remainder, Light, 180, Programs(packaging::package))
         .about("the packages, installed in a new Debian root"),
     suite("demo", Remainder, Alone, 260, Programs(readme::demo)).about("cargo xtask demo"),
-    suite("guest", Remainder, Light, 320, Rust(GUEST, rust::one_by_one)).about("the QEMU guest runner"),
-    suite("rxe", Remainder, Light, 220, Programs(guests::rxe)).about("the soft-RoCE scripts, in a guest"),
-    suite("nbd", Remainder, Light, 90, Programs(guests::nbd))
+    // An emulated guest uses one CPU, but beside a busy suite it may get a tenth of one and time out.
+    suite("guest", Remainder, Busy, 320, Rust(GUEST, rust::one_by_one)).about("the QEMU guest runner"),
+    suite("rxe", Remainder, Busy, 220, Programs(guests::rxe)).about("the soft-RoCE scripts, in a guest"),
+    suite("nbd", Remainder, Busy, 90, Programs(guests::nbd))
         .about("ext4, swap and live migration on block device exports"),
-    suite("verbs/conformance", Remainder, Light, 130, Programs(guests::conformance))
+    suite("verbs/conformance", Remainder, Busy, 130, Programs(guests::conformance))
         .about("fabric conformance over soft-RoCE"),
-    suite("verbs/lossy", Remainder, Light, 60, Programs(guests::lossy_conformance))
+    suite("verbs/lossy", Remainder, Busy, 60, Programs(guests::lossy_conformance))
         .about("fabric conformance over soft-RoCE with packet loss"),
     suite("verbs/apps", Remainder, Light, 400, Programs(guests::apps))
         .about("ten C programs on two nodes over soft-RoCE"),
