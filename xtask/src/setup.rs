@@ -60,6 +60,7 @@ impl Capability {
                 "qemu-system-x86",
                 "busybox-static",
                 "kmod",
+                "procps",
                 "xz-utils",
                 "zstd",
                 "iproute2",
