@@ -1,16 +1,16 @@
 //! The directory: the per-page state kept by the home. Untouched pages have no entry.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::ops::{RangeBounds, RangeInclusive};
 
 use scios::memory::Diff;
 use smallvec::SmallVec;
 
-use super::btree::{copy_membership, remove_items};
 use super::context::{Environment, mutant};
 use super::copyset::CopySet;
 use super::extents::{ExtentState, ExtentTable};
 use super::ids::{PageId, Segments};
+use super::page_bitmap::PageBitmap;
 use super::page_map::PageMap;
 use super::protocol::{GetRequest, Holders};
 use super::version::NEVER_WRITTEN;
@@ -21,7 +21,7 @@ use crate::peers::MemberNo;
 pub(crate) struct Directory {
     entries: PageMap<Entry>,
     /// The entries that have an open transaction or queued requests. Recovery visits only these.
-    blocked: BTreeSet<PageId>,
+    blocked: PageBitmap,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -122,12 +122,12 @@ impl Directory {
         self.entries.range(pages)
     }
 
-    pub(super) fn blocked_pages(&self) -> &BTreeSet<PageId> {
+    pub(super) fn blocked_pages(&self) -> &PageBitmap {
         &self.blocked
     }
 
     pub(super) fn blocked_entries(&self) -> impl Iterator<Item = &BusyEntry> {
-        self.blocked.iter().filter_map(|page| self.get(*page)?.busy.as_deref())
+        self.blocked.iter().filter_map(|page| self.get(page)?.busy.as_deref())
     }
 
     /// Records that an entry has an open transaction or queued requests.
@@ -137,7 +137,7 @@ impl Directory {
 
     pub(super) fn unmark_if_idle(&mut self, page: PageId) {
         if self.get(page).is_none_or(|entry| entry.busy.is_none()) {
-            self.blocked.remove(&page);
+            self.blocked.remove(page);
         }
     }
 
@@ -150,7 +150,7 @@ impl Directory {
     /// Drops all queued requests, which their senders reissue in the new epoch. Open transactions stay, as
     /// evidence for the rebuild, so the entries that remain blocked are those with a transaction.
     pub(super) fn abort_requests(&mut self) {
-        for page in self.blocked.clone() {
+        for page in self.blocked.clone().iter() {
             if let Some(entry) = self.entries.get_mut(&page) {
                 if entry.transaction().is_some() {
                     entry.busy().queue.clear();
@@ -183,7 +183,7 @@ impl Directory {
 
     pub(super) fn forget(&mut self, segments: Segments) {
         self.entries.forget(segments);
-        remove_items(&mut self.blocked, segments.pages());
+        self.blocked.forget(segments);
     }
 
     /// Counts the pages from `first` whose entries are equal, and would change alike on the same input.
@@ -199,7 +199,7 @@ impl Directory {
     /// Gives the pages of a uniform run the entry that its first page has now.
     pub(super) fn copy_first(&mut self, first: PageId, pages: u16) {
         self.entries.copy_first(first, pages);
-        copy_membership(&mut self.blocked, first, pages);
+        self.blocked.copy_first(first, pages);
     }
 
     pub(super) fn merge_changed(&mut self) {

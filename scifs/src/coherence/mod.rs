@@ -38,6 +38,7 @@ pub mod limits;
 mod message;
 #[cfg(feature = "mutations")]
 mod mutation;
+mod page_bitmap;
 mod page_map;
 mod page_state;
 mod placement;

@@ -214,8 +214,9 @@ impl Engine {
     }
 
     pub fn pages_in_flight(&self) -> impl Iterator<Item = PageId> {
-        let candidates = self.roles.holder.active_pages().union(self.directory().blocked_pages());
-        candidates.copied().filter(|page| self.is_in_flight(*page))
+        let active = self.roles.holder.active_pages();
+        let only_blocked = self.directory().blocked_pages().iter().filter(|page| !active.contains(*page));
+        active.iter().chain(only_blocked).filter(|page| self.is_in_flight(*page))
     }
 
     /// Returns whether a local or remote request is queued on this page, so that its acks are urgent.

@@ -213,7 +213,7 @@ impl Engine {
     /// Ends the membership. Only `Input::Released` may follow, and the pending faults are never completed.
     /// Returns the pages that had requests, for which the driver may have reserved frames.
     pub fn freeze(&mut self) -> BTreeSet<PageId> {
-        let active = self.roles.holder.active_pages().clone();
+        let active = self.roles.holder.active_pages().iter().collect();
         self.roles.recovery_handler().abandon(&self.env);
         active
     }

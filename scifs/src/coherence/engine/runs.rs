@@ -53,7 +53,7 @@ impl Roles {
 
     /// Sends the requests that were waiting for the lookup of an extent's home.
     fn send_waiting_requests(&mut self, cx: &mut Context, extent: ExtentId) {
-        let waiting: Vec<_> = self.holder.active_pages().range(extent.pages()).copied().collect();
+        let waiting: Vec<_> = self.holder.active_pages().range(extent.pages()).collect();
         for run in waiting.chunk_by(|page, next| page.index + 1 == next.index) {
             self.for_each_page(cx, run[0], run.len() as u16, &|roles, cx, page| {
                 roles.holder_handler().advance(cx, page);

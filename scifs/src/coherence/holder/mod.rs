@@ -10,7 +10,7 @@ mod messages;
 mod recovery;
 mod requests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::{RangeBounds, RangeInclusive};
 
 use scios::memory::Diff;
@@ -18,13 +18,14 @@ use smallvec::SmallVec;
 
 use self::local_page::BusyPage;
 pub(super) use self::local_page::{IN_DOUBT, Keep, LocalPage, PendingUpdate, Waiter};
-use crate::coherence::btree::{copy_membership, remove_items, remove_keys};
+use crate::coherence::btree::remove_keys;
 use crate::coherence::context::Context;
 use crate::coherence::diff_log::DiffLog;
 use crate::coherence::directory::Directory;
 use crate::coherence::extents::ExtentTable;
 use crate::coherence::ids::{ExtentId, PageId, Segments, Token};
 use crate::coherence::message::Body;
+use crate::coherence::page_bitmap::PageBitmap;
 use crate::coherence::page_map::PageMap;
 use crate::coherence::page_state::PageEvent;
 use crate::peers::MemberNo;
@@ -34,7 +35,7 @@ use crate::peers::MemberNo;
 pub(crate) struct Holder {
     pages: PageMap<LocalPage>,
     /// The pages that have transient state. Recovery visits only these.
-    active: BTreeSet<PageId>,
+    active: PageBitmap,
     /// The number of retained copies in each extent that has any.
     retained_counts: BTreeMap<ExtentId, u32>,
     /// This node's diffs that their homes have not acked, oldest first for each page.
@@ -72,7 +73,7 @@ impl Holder {
         self.pages.range(pages)
     }
 
-    pub(super) fn active_pages(&self) -> &BTreeSet<PageId> {
+    pub(super) fn active_pages(&self) -> &PageBitmap {
         &self.active
     }
 
@@ -88,19 +89,14 @@ impl Holder {
         pages: u32,
         predicate: impl Fn(&LocalPage) -> bool,
     ) -> u32 {
-        if pages == 0 {
-            return 0;
-        }
-        let last = first.offset_in_extent(pages - 1).unwrap_or(first.extent().last());
         let mut length = 0;
-        for (page, held) in self.range(first..=last) {
-            let is_consecutive = page.index - first.index == length;
-            if !is_consecutive || !predicate(held) {
-                break;
-            }
-            length += 1;
+        while length < pages
+            && let Some(page) = first.offset_in_extent(length)
+            && self.get(page).is_some_and(&predicate)
+        {
+            length += u32::from(self.pages.uniform_pages(page));
         }
-        length
+        length.min(pages)
     }
 
     pub(super) fn has_unacked_diffs(&self) -> bool {
@@ -118,12 +114,12 @@ impl Holder {
     pub(super) fn forget(&mut self, segments: Segments) -> Vec<(PageId, Token)> {
         let mut unanswered = Vec::new();
         for page in self.active.range(segments.pages()) {
-            if let Some(held) = self.get(*page) {
-                unanswered.extend(held.pending_faults().map(|token| (*page, token)));
+            if let Some(held) = self.get(page) {
+                unanswered.extend(held.pending_faults().map(|token| (page, token)));
             }
         }
         self.pages.forget(segments);
-        remove_items(&mut self.active, segments.pages());
+        self.active.forget(segments);
         remove_keys(&mut self.retained_counts, segments.extents());
         remove_keys(&mut self.diffs, segments.pages());
         self.diff_log.remove(segments.pages());
@@ -145,7 +141,7 @@ impl Holder {
     /// Gives the pages of a uniform run the state that its first page has now.
     pub(super) fn copy_first(&mut self, first: PageId, pages: u16) {
         self.pages.copy_first(first, pages);
-        copy_membership(&mut self.active, first, pages);
+        self.active.copy_first(first, pages);
         // The run had no retained copies before, and only the first page has been counted.
         if self.is_retained(first) {
             *self.retained_counts.entry(first.extent()).or_default() += u32::from(pages) - 1;
@@ -184,7 +180,7 @@ impl Holder {
             self.active.insert(page);
             return;
         }
-        self.active.remove(&page);
+        self.active.remove(page);
         if held.is_unused() {
             self.pages.remove(&page);
         }

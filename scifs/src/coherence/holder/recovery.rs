@@ -21,7 +21,7 @@ impl Holder {
             // Some copies may have missed an unacked diff.
             in_doubt.extend(self.diffs.keys().map(|page| page.extent()));
         }
-        for page in self.active.clone() {
+        for page in self.active.clone().iter() {
             let Some(held) = self.get(page) else { continue };
             let is_unsettled = held.state.is_pending() || held.state == PageState::InTransfer;
             if is_unsettled && !mutant!(env, IgnoreAbortedRequest) {
@@ -88,8 +88,8 @@ impl Holder {
     /// Aborts all requests for good, because the membership has ended. Returns the extents in doubt, like
     /// [`Self::abort_requests`].
     pub(crate) fn abandon_requests(&mut self, env: &Environment) -> BTreeSet<ExtentId> {
-        for page in &self.active {
-            let busy = self.pages.get_or_default(*page).busy();
+        for page in self.active.iter() {
+            let busy = self.pages.get_or_default(page).busy();
             // Without a recipient, a page in transfer becomes a retained copy.
             busy.recipient = None;
             busy.waiters.clear();

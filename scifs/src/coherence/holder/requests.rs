@@ -152,7 +152,7 @@ impl HolderHandler<'_> {
         if mutant!(cx.env, DontReissueRequests) {
             return;
         }
-        for page in self.holder.active.clone() {
+        for page in self.holder.active.clone().iter() {
             self.advance(cx, page);
         }
     }

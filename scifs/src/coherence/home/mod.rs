@@ -65,7 +65,7 @@ impl Home {
             return;
         }
         // An entry describes the outcome of its open transaction, which may never be reached.
-        for page in self.directory.blocked_pages() {
+        for page in self.directory.blocked_pages().iter() {
             let id = page.extent();
             self.rebuilds.schedule(id, extents.get_or_default(id), ended.next());
         }
@@ -145,7 +145,7 @@ impl HomeHandler<'_> {
     /// Serves the queued requests and starts the rebuilds, because all members have reported.
     pub(super) fn resume(&mut self, cx: &mut Context) {
         self.home.is_paused = false;
-        for page in self.home.directory.blocked_pages().clone() {
+        for page in self.home.directory.blocked_pages().clone().iter() {
             self.serve_queue(cx, page);
         }
         self.request_more_rebuilds(cx);

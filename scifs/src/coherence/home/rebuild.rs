@@ -191,7 +191,7 @@ impl HomeHandler<'_> {
         // While the doubt remains, the return of the failed members causes another rebuild.
         self.extents.get_or_default(id).doubt = has_lost_pages.then_some(doubt);
 
-        let blocked: Vec<_> = self.home.directory.blocked_pages().range(id.pages()).copied().collect();
+        let blocked: Vec<_> = self.home.directory.blocked_pages().range(id.pages()).collect();
         for page in blocked {
             self.serve_queue(cx, page);
         }

@@ -47,8 +47,7 @@ impl HomeHandler<'_> {
 
     /// Starts all early diffs of an extent in one step, so that each holder gets them in one message.
     pub(crate) fn on_propagate(&mut self, cx: &mut Context, extent: ExtentId) {
-        let blocked = self.home.directory.blocked_pages().range(extent.first()..).copied();
-        let pages: Vec<_> = blocked.take_while(|page| page.extent() == extent).collect();
+        let pages: Vec<_> = self.home.directory.blocked_pages().range(extent.pages()).collect();
         for page in pages {
             self.serve_queue(cx, page);
         }
