@@ -506,7 +506,7 @@ mod tests {
         let mut once = fetched.clone();
         once.dedup();
         assert_eq!(once, fetched);
-        assert!(fetched.len() as u32 <= 5_000 + HUGE_STREAM_PAGES);
+        assert!(fetched.len() as u32 <= 5_000 + 5_000 / LONG_READAHEAD_DIVISOR + HUGE_FOLIO_PAGES as u32 / 2);
     }
 
     #[test]
