@@ -132,8 +132,9 @@ pub(super) const HOT_QUERY_PAGES_MAX: usize = 16_384;
 /// The largest readahead window of most streams.
 pub(super) const READAHEAD_PAGES_MAX: u32 = 512;
 
-/// A stream that keeps receiving pages from other nodes may look further ahead: by the distance that it has
-/// covered, divided by the divisor, up to the maximum. Several shards then work for it at once.
+/// A long stream may look further ahead: by the distance that it has covered, divided by the divisor, up to
+/// the maximum. Several shards then work for it at once, and its process runs while frames are being
+/// allocated.
 pub(super) const LONG_READAHEAD_DIVISOR: u32 = 4;
 pub(super) const LONG_READAHEAD_PAGES_MAX: u32 = 2048;
 

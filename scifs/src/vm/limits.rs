@@ -70,8 +70,8 @@ pub(super) const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a size extension waits for poisoned pages to be restored.
 pub(super) const RESTORE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Pages mapped per fault during sequential access.
-pub(super) const RUN_PAGES_MAX: u32 = 256;
+/// Pages mapped per fault during sequential access, at most. This is a whole extent.
+pub(super) const RUN_PAGES_MAX: u32 = 512;
 
 /// Pages mapped per fault if other local processes already map them. Matches the kernel's fault-around.
 pub(super) const SHARED_PAGES_MAX: u32 = 16;

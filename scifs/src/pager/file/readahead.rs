@@ -136,9 +136,6 @@ impl Stream {
     fn window_max(&self) -> u32 {
         let length = self.next.saturating_sub(self.start);
         let window = length.min(READAHEAD_PAGES_MAX);
-        if self.is_tentative() {
-            return window;
-        }
         window.max(length / LONG_READAHEAD_DIVISOR).min(LONG_READAHEAD_PAGES_MAX)
     }
 
@@ -423,6 +420,12 @@ impl Readahead {
         self.streams.first().map_or(0, |stream| stream.window)
     }
 
+    /// Returns how many pages a fault of the most recent stream may map. With more, the process would reach
+    /// the next huge folio before its request, and its fault there would keep the folio from being allocated.
+    pub(crate) fn mapped_pages_max(&self) -> u32 {
+        self.window().max(READAHEAD_PAGES_MAX) / 2
+    }
+
     /// Records that a program has been told of a hole, which it is going to skip.
     pub(crate) fn on_hole_found(&mut self, page: u32) {
         self.holes.put(page);
@@ -633,6 +636,23 @@ mod tests {
         let mut readahead = Readahead::default();
         pages_taken(&mut readahead, 0..20_000, 1_000..u32::MAX);
         assert_eq!(readahead.window(), LONG_READAHEAD_PAGES_MAX);
+    }
+
+    #[test]
+    fn a_long_stream_requests_each_huge_folio_before_it_faults_there() {
+        let mut readahead = Readahead::default();
+        let mut page = 0;
+        while page < 20_000 {
+            if let Some(fetch) = readahead.on_fault(page, Mode::Write, STRICT).fetch
+                && page >= 3 * EXTENT_PAGES
+            {
+                assert_eq!(next_huge_folio(fetch.first.into()), u64::from(fetch.first), "page {page}");
+            }
+            let mapped = readahead.mapped_pages_max().min(EXTENT_PAGES - page % EXTENT_PAGES);
+            readahead.on_mapped(page, mapped);
+            page += mapped;
+        }
+        assert!(readahead.mapped_pages_max() >= EXTENT_PAGES);
     }
 
     #[test]

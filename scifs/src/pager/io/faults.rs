@@ -144,7 +144,10 @@ impl PageIo {
         let file = &Arc::clone(&fault.file);
         let prediction = {
             let scattered = self.scattered(file, range.page);
-            file.readahead().on_fault(range.page, mode, scattered)
+            let mut readahead = file.readahead();
+            let prediction = readahead.on_fault(range.page, mode, scattered);
+            fault.range.pages_max = range.pages_max.min(readahead.mapped_pages_max());
+            prediction
         };
         // A store can fail for lack of memory where a load would not, and a replicated file may roll back
         // because of one.
