@@ -72,6 +72,16 @@ pub fn lower() {
     }
 }
 
+/// Runs `work` with raised priority, and then returns to the previous one.
+pub fn while_raised(work: impl FnOnce()) {
+    let was_raised = IS_RAISED.get();
+    raise();
+    work();
+    if !was_raised {
+        lower();
+    }
+}
+
 /// Reports that a thread keeps finding all CPUs busy. If priority is lacking, this logs the remedy once.
 pub(crate) fn on_starved() {
     static ADVICE: Once = Once::new();

@@ -290,6 +290,10 @@ pub(super) const TWIN_IDLE_COMPARISONS_MAX: usize = 4096;
 /// Twins compared per acquisition of a shard lock.
 pub(super) const FLUSH_BATCH_PAGES: usize = 64;
 
+/// An inline release with more twins and unacked diffs than this gets real-time priority, as do those of an
+/// LU factorization. For a shorter one, that is not worth two system calls.
+pub(super) const SHORT_FLUSH_PAGES_MAX: usize = 64;
+
 /// A release with more twins and unacked diffs than this runs on the flush thread.
 pub(super) const INLINE_FLUSH_PAGES_MAX: usize = 1024;
 

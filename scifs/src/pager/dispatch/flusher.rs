@@ -7,7 +7,7 @@ use super::Dispatcher;
 use crate::coherence::Input;
 use crate::pager::error::PagerError;
 use crate::pager::file::{File, pages_in_generation};
-use crate::pager::limits::{EARLY_PAGES_MAX, INLINE_FLUSH_PAGES_MAX, SHARDS};
+use crate::pager::limits::{EARLY_PAGES_MAX, INLINE_FLUSH_PAGES_MAX, SHARDS, SHORT_FLUSH_PAGES_MAX};
 use crate::pager::request::Release;
 use crate::pager::shard::{HeldBackPage, shard_of};
 
@@ -15,7 +15,13 @@ impl Dispatcher {
     /// Starts a release. A small one is sent from the calling thread, which must hold no lock.
     pub(crate) fn release(self: &Arc<Self>, release: Release) {
         self.shards.releases().begin(release);
-        self.flush(false);
+        if self.shards.releases().count() > SHORT_FLUSH_PAGES_MAX {
+            // This takes several messages. A receive thread would preempt an ordinary sender for each of
+            // them, because the kernel does not move a real-time thread to an idle core for its sake.
+            scios::priority::while_raised(|| self.flush(false));
+        } else {
+            self.flush(false);
+        }
     }
 
     /// Performs a release and waits for it. Lost diffs are left for the next request to report.
