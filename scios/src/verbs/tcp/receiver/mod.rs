@@ -4,7 +4,7 @@
 //! Other threads send directly and queue all other work as commands in `Shared`. A wakeup costs more than
 //! handling most events, so the thread busy-polls for `spin_us` after an event before it blocks. If `spin_us`
 //! is 0, it delegates reading to per-connection threads (see `reader`). So it does for lanes while they move
-//! bulk data.
+//! bulk data. It does not poll for the bulk data that it has to read itself.
 
 mod accept;
 mod coalesce;
@@ -176,6 +176,11 @@ impl Receiver {
             return Spin::Block;
         }
         if let Some(hot) = self.hot {
+            // A wakeup costs little next to bulk data. Polling would cost this thread its priority, and make
+            // it serve the hook, whose own thread can do that in parallel.
+            if self.is_moving_bulk(hot) {
+                return Spin::Block;
+            }
             let should_delay = self.should_delay(hot);
             if should_delay {
                 priority::lower();
@@ -215,6 +220,11 @@ impl Receiver {
         } else {
             Spin::Block
         }
+    }
+
+    fn is_moving_bulk(&mut self, token: u64) -> bool {
+        let phase = self.connections.get_mut(token).map(|connection| &connection.phase);
+        matches!(phase, Some(Phase::Up(up)) if up.link.bulk.is_busy())
     }
 
     fn should_delay(&mut self, hot: u64) -> bool {
