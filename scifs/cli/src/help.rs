@@ -119,6 +119,7 @@ Mount options (-o):
   rollback=KIND         what replicated files created through this mount return to after a crash:
                         pages (default), a mixture of synced and later pages, or consistent, a
                         state that existed; unless their directory sets user.scifs.rollback
+  cache=off             keep the kernel from caching names, attributes and the data that read returns
   inotify=MODE          where inotify reports the changes of other nodes: marked (default), below
                         the directories whose user.scifs.inotify is 1; all; or off
   replicate_ms=N        interval at which changes that were not synced are copied to the replicas

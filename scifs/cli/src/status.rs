@@ -203,12 +203,13 @@ fn describe_departure(progress: &LeaveProgress) -> String {
 fn describe_mount(mount: &MountStatus) -> String {
     let files = &mount.files;
     format!(
-        "mounted on {}, known files {}, open files {}, open handles {}, waiting {}",
+        "mounted on {}, known files {}, open files {}, open handles {}, waiting {}, cache {}",
         mount.mountpoint.display(),
         files.known_files,
         files.open_files,
         files.open_handles,
         files.waiting,
+        files.cache,
     )
 }
 

@@ -66,6 +66,7 @@ pub struct MountConfig {
     /// The kind of rollback of new files in directories that set none.
     pub rollback: Rollback,
     pub inotify: InotifyMode,
+    pub is_caching: bool,
     /// How often changes to replicated files are flushed in the background.
     pub replicate_interval: Duration,
 }
@@ -115,6 +116,7 @@ impl Mount {
             replicas: config.replicas,
             rollback: config.rollback,
             inotify: config.inotify,
+            is_caching: config.is_caching,
             workers,
             fault_threads: config.node.lanes.into(),
         };
@@ -152,6 +154,11 @@ impl Mount {
     /// A new lease ends the suspension, so the mappings of earlier incarnations must have been revoked by then.
     pub fn lease_until(&self) -> scios::Nanos {
         self.donor.lease_until()
+    }
+
+    /// See [`FuseService::guard_descriptors`].
+    pub fn guard_descriptors(&self) -> Option<[std::os::fd::BorrowedFd<'_>; 2]> {
+        self.fuse.guard_descriptors()
     }
 
     pub fn mountpoint(&self) -> &Path {

@@ -23,13 +23,13 @@ use super::ops::dir::Entry;
 use super::ops::ioctl::Target;
 use super::ops::open::OpenRequest;
 use super::ops::{attr, control, dir, io, ioctl, lock, messages, open, replay, sparse, xattr};
-use super::processes;
 use super::reply::{Reply, RequestMetrics, SendError, SendValue};
 use super::session::negotiate;
 use super::size::extend::{ReplicaSync, WriteReply, WriteRequest};
 use super::state::{MountState, Pool, mark_fuse_worker};
 use super::transfers::{Incoming, Transfer, Transfers};
 use super::workarounds::{WritebackBarrier, device_of};
+use super::{cache, processes};
 use crate::namespace::{AttrChanges, Kind, NewInode};
 use crate::services::Services;
 use crate::sync::locks::{LockRequest, LockSpace};
@@ -51,7 +51,19 @@ impl SciFs {
     fn begin<R>(&self, kind: &'static str, req: &Request, reply: R) -> Reply<R> {
         // `fuser` has no hook that runs when a worker starts.
         mark_fuse_worker();
+        self.state.cache.on_request(request_of(req));
         self.metrics.track(kind, req.request_id().0, reply)
+    }
+
+    /// Starts handling a request that changes one name, or renames the first to the second.
+    fn begin_naming<R>(
+        &self,
+        kind: &'static str,
+        req: &Request,
+        names: &[(INodeNo, &OsStr)],
+        reply: R,
+    ) -> Reply<R> {
+        self.begin(kind, req, reply).until_sent(self.state.cache.begin_change(request_of(req), names))
     }
 
     /// Returns whether a request only repeats the change of another node, so that it must have no effect.
@@ -127,6 +139,10 @@ impl SciFs {
     }
 }
 
+fn request_of(req: &Request) -> cache::Request {
+    cache::Request { thread: req.pid(), id: req.request_id().0 }
+}
+
 fn uid_of(req: &Request) -> u32 {
     // IDs are absent only on idmapped mounts, which are not enabled.
     req.uid().unwrap_or(u32::MAX)
@@ -139,6 +155,9 @@ fn is_unsupported_xattr(ino: INodeNo, name: &OsStr) -> bool {
 impl Filesystem for SciFs {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> std::io::Result<()> {
         negotiate(config)?;
+        if self.state.config.is_caching {
+            self.state.cache.enable(config.capabilities());
+        }
         let device = device_of(rustix::fs::CWD, &self.mountpoint)?;
         self.state.device.get_or_init(|| device);
         let open_files = Arc::clone(&self.state.open_files);
@@ -208,10 +227,14 @@ impl Filesystem for SciFs {
         if self.state.page_cache.is_barrier_open(req.pid()) {
             return reply.send(attr::for_barrier(&self.state, ino));
         }
-        if self.is_replay(req) {
-            return replay::getattr(&self.state, ino, reply);
-        }
-        attr::get(&self.state, inode_of(ino), reply);
+        let (state, thread, is_replay) = (Arc::clone(&self.state), req.pid(), self.is_replay(req));
+        self.state.cache.pass_gate(ino.0, move || {
+            if is_replay {
+                replay::getattr(&state, ino, reply)
+            } else {
+                attr::get(&state, ino, thread, reply)
+            }
+        });
     }
 
     fn setattr(
@@ -289,7 +312,7 @@ impl Filesystem for SciFs {
         owner: Owner,
         reply: ReplyEntry,
     ) {
-        let reply = self.begin("mknod", req, reply);
+        let reply = self.begin_naming("mknod", req, &[(parent, name)], reply);
         if self.is_replay(req) {
             return replay::create(&self.state, Kind::File, reply);
         }
@@ -309,7 +332,7 @@ impl Filesystem for SciFs {
         owner: Owner,
         reply: ReplyEntry,
     ) {
-        let reply = self.begin("mkdir", req, reply);
+        let reply = self.begin_naming("mkdir", req, &[(parent, name)], reply);
         if self.is_replay(req) {
             return replay::create(&self.state, Kind::Directory, reply);
         }
@@ -332,19 +355,19 @@ impl Filesystem for SciFs {
             kind,
             0o777,
             owner,
-            self.begin("symlink", req, reply),
+            self.begin_naming("symlink", req, &[(parent, name)], reply),
         );
     }
 
     fn link(&self, req: &Request, ino: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let entry = Entry::new(parent, name);
-        self.change(req, self.begin("link", req, reply), move |state, services| {
+        self.change(req, self.begin_naming("link", req, &[(parent, name)], reply), move |state, services| {
             Ok(entry_attr(&dir::link(services, inode_of(ino), entry)?, &state.files))
         });
     }
 
     fn unlink(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let reply = self.begin("unlink", req, reply);
+        let reply = self.begin_naming("unlink", req, &[(parent, name)], reply);
         if self.is_replay(req) {
             return replay::remove_name(&self.state, reply);
         }
@@ -353,7 +376,7 @@ impl Filesystem for SciFs {
     }
 
     fn rmdir(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let reply = self.begin("rmdir", req, reply);
+        let reply = self.begin_naming("rmdir", req, &[(parent, name)], reply);
         if self.is_replay(req) {
             return replay::remove_name(&self.state, reply);
         }
@@ -372,7 +395,8 @@ impl Filesystem for SciFs {
         _: Option<Owner>,
         reply: ReplyEmpty,
     ) {
-        let reply = self.begin(if flags.is_empty() { "rename" } else { "rename2" }, req, reply);
+        let kind = if flags.is_empty() { "rename" } else { "rename2" };
+        let reply = self.begin_naming(kind, req, &[(parent, name), (new_parent, new_name)], reply);
         if self.is_replay(req) {
             return replay::remove_name(&self.state, reply);
         }
@@ -388,13 +412,7 @@ impl Filesystem for SciFs {
     }
 
     fn readdir(&self, req: &Request, ino: INodeNo, _: FileHandle, offset: u64, reply: ReplyDirectory) {
-        let mut reply = self.begin("readdir", req, reply);
-        self.state.defer(Pool::Namespace, move |state| {
-            let services = state.incarnations.current();
-            let result =
-                services.and_then(|services| dir::readdir(&services, inode_of(ino), offset, reply.raw_mut()));
-            reply.send(result);
-        });
+        dir::readdir(&self.state, inode_of(ino), offset, self.begin("readdir", req, reply));
     }
 
     fn releasedir(&self, req: &Request, _: INodeNo, fh: FileHandle, _: OpenFlags, reply: ReplyEmpty) {
@@ -433,7 +451,7 @@ impl Filesystem for SciFs {
         owner: Owner,
         reply: ReplyCreate,
     ) {
-        let reply = self.begin("create", req, reply);
+        let reply = self.begin_naming("create", req, &[(parent, name)], reply);
         let request = OpenRequest { flags, thread: req.pid() };
         let entry = Entry::new(parent, name);
         self.state.admit_change(req.pid(), reply, move |state, reply| {

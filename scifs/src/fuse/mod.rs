@@ -1,7 +1,7 @@
 //! The FUSE file system: serves the kernel's requests with the services of a node that has a mount.
 //!
-//! Files are opened with direct I/O, so read(2) and write(2) bypass the page cache, which backs only
-//! mappings. The kernel caches no names or attributes. FUSE workers never wait for another node: a handler
+//! The page cache backs mappings and most read-only descriptors; all others use direct I/O. The kernel caches
+//! names and attributes while this node has leases on them. FUSE workers never wait for another node: a handler
 //! either passes its reply to a completion callback or continues on a thread pool.
 //!
 //! Each module depends only on those listed after it:
@@ -13,6 +13,7 @@
 //! - `ops`: the file system operations.
 //! - `size`: truncation and extension, serialized across the cluster.
 //! - `state`: the state shared by all requests.
+//! - [`cache`]: keeps the names and attributes in the kernel coherent.
 //! - `inotify`: replays the changes of other nodes, so that the kernel reports them.
 //! - `watch`: reports changes of the namespace to the processes that have asked for them.
 //! - `processes`: the credentials, the ancestors and the descriptors of a process.
@@ -22,6 +23,7 @@
 //! - `transfers`: shares the memory for reads and writes among users.
 //! - `limits`: the bounds of the pools and the transfers.
 
+pub mod cache;
 mod convert;
 mod filesystem;
 mod inode_pool;
@@ -43,6 +45,7 @@ mod workarounds;
 
 pub use inotify::InotifyMode;
 pub use mount::{KernelMountOptions, MountError};
-pub use service::{FuseError, FuseService, FuseStatus};
+pub(crate) use processes::state_of;
+pub use service::{FuseService, FuseStatus};
 pub use session::{Session, negotiate};
-pub use state::FuseConfig;
+pub use state::{FuseConfig, FuseError};

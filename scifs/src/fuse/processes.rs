@@ -150,3 +150,10 @@ impl Stat {
         })
     }
 }
+
+/// Returns the ps(1) state letter of a thread.
+pub(crate) fn state_of(thread: rustix::process::Pid) -> Option<u8> {
+    // Unlike `stat`, this file is readable while the process is blocked in execve(2).
+    let status = std::fs::read(format!("/proc/{thread}/status")).ok()?;
+    status.split(|byte| *byte == b'\n').find_map(|line| line.strip_prefix(b"State:\t"))?.first().copied()
+}

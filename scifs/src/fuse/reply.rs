@@ -19,11 +19,11 @@ use smallvec::SmallVec;
 use super::transfers::Permit;
 use crate::pager::FencingToken;
 
-/// The kernel must not cache names or attributes, because another node may change them at any time.
+/// The kernel must not cache names or attributes without a lease, because another node may change them.
 const TTL: Duration = Duration::ZERO;
 
 /// Inode numbers are never reused.
-const GENERATION: Generation = Generation(0);
+pub(super) const GENERATION: Generation = Generation(0);
 
 /// The page cache backs only mappings, and opening a file again must not flush it.
 const OPEN_FLAGS: FopenFlags = FopenFlags::FOPEN_DIRECT_IO
@@ -50,6 +50,7 @@ impl RequestMetrics {
             token: None,
             permit: None,
             counted: SmallVec::new(),
+            unsent: None,
         }
     }
 
@@ -105,6 +106,8 @@ pub(super) struct Reply<R> {
     token: Option<FencingToken>,
     permit: Option<Permit>,
     counted: SmallVec<[CountedRequest; 2]>,
+    /// Dropped after the kernel has the reply, and so declared after `raw`.
+    unsent: Option<Box<dyn Send>>,
 }
 
 impl<R> Reply<R> {
@@ -125,6 +128,12 @@ impl<R> Reply<R> {
     /// Keeps the permit of a transfer until the reply is sent.
     pub(super) fn holding(mut self, permit: Permit) -> Self {
         self.permit = Some(permit);
+        self
+    }
+
+    /// Keeps `guard` until `send` or `error` has passed the reply to the kernel.
+    pub(super) fn until_sent(mut self, guard: impl Send + 'static) -> Self {
+        self.unsent = Some(Box::new(guard));
         self
     }
 
@@ -156,17 +165,19 @@ impl<R> Reply<R> {
         self.raw
     }
 
-    pub(super) fn error(self, errno: Errno)
+    pub(super) fn error(mut self, errno: Errno)
     where
         R: SendError,
     {
+        let _unsent = self.unsent.take();
         self.finish().send_error(fuser::Errno::from_i32(errno.raw_os_error()));
     }
 
-    pub(super) fn send(self, result: Result<R::Value, Errno>)
+    pub(super) fn send(mut self, result: Result<R::Value, Errno>)
     where
         R: SendValue,
     {
+        let _unsent = self.unsent.take();
         match result {
             _ if self.is_fenced() => self.error(Errno::IO),
             Ok(value) => self.finish().send_value(value),

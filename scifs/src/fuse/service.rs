@@ -1,15 +1,16 @@
 //! The file system as the front end of a node: startup, mounting, and the events of the node's services.
 
 use std::collections::BTreeSet;
+use std::fmt;
+use std::os::fd::{AsFd, BorrowedFd};
 use std::path::Path;
 use std::sync::{Arc, Weak};
-use std::{fmt, io};
 
 use scios::metrics::Registry;
 use scios::node::IncarnationContext;
 use serde::Serialize;
-use thiserror::Error;
 
+use super::cache::CacheStatus;
 use super::filesystem::SciFs;
 use super::kernel_updates::KernelUpdates;
 use super::mount::{KernelMountOptions, MountError};
@@ -17,22 +18,14 @@ use super::ops::control;
 use super::reply::RequestMetrics;
 use super::revocation;
 use super::session::Session;
-use super::state::{FuseConfig, MountState, Pool};
+use super::state::{FuseConfig, FuseError, MountState, Pool};
 use super::transfers::Transfers;
-use crate::namespace::{Change, Inode, Namespace, Time};
+use crate::namespace::{Change, Inode, LeaseHolder, Namespace, Time};
 use crate::pager::{File, KernelCache, Pager};
 use crate::peers::View;
 use crate::services::{ChangeOrigin, Done, Flush, Frontend, Mappers, NodeState, Services};
 use crate::sync::locks::{LocalLock, Locks};
-use crate::vm::{FastPathUsers, Vm, VmError};
-
-#[derive(Debug, Error)]
-pub enum FuseError {
-    #[error("cannot start a thread: {0}")]
-    Thread(#[from] io::Error),
-    #[error(transparent)]
-    FastPath(#[from] VmError),
-}
+use crate::vm::{FastPathUsers, Vm};
 
 /// Usage counts of the mount. The field names appear in `scifs status --json`.
 #[derive(Clone, Copy, Debug, Default, Serialize, serde::Deserialize)]
@@ -42,6 +35,11 @@ pub struct FuseStatus {
     pub known_files: u64,
     /// Requests blocked on a futex or a barrier.
     pub waiting: u64,
+    #[serde(default)]
+    pub cache: CacheStatus,
+    /// The names and attributes that other nodes must recall before they change them.
+    #[serde(default)]
+    pub cache_leases: u64,
 }
 
 /// The file system layer of a node that has a mount. It starts with the node's first incarnation, whose pager
@@ -80,8 +78,14 @@ impl FuseService {
         };
         let cache = &self.state.page_cache;
         Session::mount(mountpoint, kernel_options, cache.workers(), filesystem, |session| {
+            self.state.cache.connect(session.notifier());
             cache.connect(session.notifier(), session)
         })
+    }
+
+    /// Returns what the mount guard needs for a [`Purger`](super::cache::Purger), once there is a mount.
+    pub fn guard_descriptors(&self) -> Option<[BorrowedFd<'_>; 2]> {
+        Some([self.state.page_cache.device()?, self.state.purge_list.as_fd()])
     }
 
     pub fn status(&self) -> FuseStatus {
@@ -92,6 +96,8 @@ impl FuseService {
             open_files: self.state.open_files.inodes().len() as u64,
             known_files: self.state.files.all().len() as u64,
             waiting: waiting.unwrap_or_default(),
+            cache: self.state.cache.status(),
+            cache_leases: self.state.cache.lease_count() as u64,
         }
     }
 }
@@ -114,11 +120,18 @@ impl Frontend for FuseService {
         self.state.watches.append(revision, &changes);
         for change in changes {
             self.state.inotify.on_change(&change, origin);
+            if origin == ChangeOrigin::Remote {
+                self.state.cache.on_remote_change(&change);
+            }
         }
     }
 
     fn on_replaced(&self, old: &Namespace, new: &Namespace) {
         self.state.inotify.on_replaced(old, new);
+    }
+
+    fn lease_holder(&self) -> Option<Arc<dyn LeaseHolder>> {
+        Some(Arc::clone(&self.state.cache) as _)
     }
 
     fn recall_size(&self, services: Arc<Services>, inode: Inode, done: Done) {
@@ -173,6 +186,10 @@ impl Frontend for FuseService {
     fn on_activate(&self) {
         // A request of the previous incarnation may have accepted a delegation after it ended.
         self.state.delegations.clear();
+        // A reply that a stall has delayed may have left an outdated name. No path has reached it yet, because
+        // the permissions of its directory could not be checked.
+        self.state.cache.recall_all();
+        self.state.cache.wait_for_recalls();
     }
 
     fn apply_lock_view(&self, services: &Arc<Services>, locks: &Arc<Locks>, view: View) {
@@ -180,6 +197,7 @@ impl Frontend for FuseService {
     }
 
     fn on_ended(&self, services: &Services) {
+        self.state.cache.recall_all();
         if let Ok(futexes) = services.futexes() {
             for (fh, name) in futexes.shutdown() {
                 self.state.control_files.add_lost_barrier(fh, name);
@@ -198,6 +216,7 @@ impl Frontend for FuseService {
 
     fn flush(&self, services: &Services, flush: Flush) {
         self.state.lost_writes.prune();
+        self.state.cache.sweep();
         let mut unused = self.state.delegations.inodes();
         if flush == Flush::Periodic {
             unused.retain(|inode| !self.state.open_files.is_open(*inode));

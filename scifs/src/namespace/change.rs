@@ -89,6 +89,12 @@ impl Change {
         self.kind != ChangeKind::Modified
     }
 
+    /// Returns whether the change adds a name to a directory or removes one.
+    pub fn affects_directory(&self) -> bool {
+        use ChangeKind::{Created, Exchanged, Removed, Renamed};
+        matches!(self.kind, Created | Removed | Renamed { .. } | Exchanged { .. })
+    }
+
     /// Returns the file that a rename has replaced.
     pub fn replaced(&self) -> Option<&Component> {
         match &self.kind {

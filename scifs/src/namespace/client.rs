@@ -17,20 +17,25 @@ use scios::rpc::{CallError, Listener, Rpc};
 use scios::timer::poll_until;
 use scios::{Nanos, NodeId};
 
-use super::attr::Inode;
+use super::attr::{Attr, Inode};
 use super::barrier_tracker::BarrierTracker;
 use super::command::{Applied, Command, CommandResult};
 use super::error::{FsError, NamespaceError};
 use super::event::Observer;
+use super::leases::{Fact, OwnLeases};
+use super::limits::FACTS_MAX;
 use super::query::{Query, QueryResult};
 use super::replica::{Replica, Shared};
 use super::state::{Namespace, RootAttrs};
-use super::wire::{Barrier, QueryReply, QueryRequest, RecallSize, decode_outcome};
+use super::wire::{Barrier, QueryReply, QueryRequest, RecallLeases, RecallSize, decode_outcome};
 use super::xattrs::{XATTR_ADDRESS, address_text};
 
 /// The delay between retries when there is no event to wait for.
 const RETRY_DELAY: Duration = Duration::from_millis(5);
 const APPLY_POLL_INTERVAL: Duration = Duration::from_micros(200);
+
+/// How often a proposer looks for the return of leases before it recalls them again.
+const POLLS_PER_RECALL: u32 = 50;
 
 /// The namespace client of one node incarnation.
 ///
@@ -68,6 +73,10 @@ impl NamespaceClient {
         rpc.serve(&client.shared, |shared, RecallSize { inode }, responder| {
             shared.observer.recall_size(inode, Box::new(move || responder.reply(&())));
         });
+        rpc.serve(&client.shared, |shared, RecallLeases(facts), responder| {
+            shared.recall_leases(&facts);
+            responder.reply(&());
+        });
         rpc.listen(Arc::clone(&client) as Arc<dyn Listener>);
         client
     }
@@ -93,25 +102,102 @@ impl NamespaceClient {
         self.shared.namespace.read().heap_bytes()
     }
 
-    /// Commits a command, recalling size delegations as needed. Blocks until the local replica has applied
-    /// it.
+    /// Commits a command, recalling size delegations and cache leases as needed. Blocks until the local replica
+    /// has applied it.
     pub fn run(&self, command: &Command) -> Result<Applied, NamespaceError> {
+        self.run_keeping(command, |fact| matches!(fact, Fact::Attributes(_)))
+    }
+
+    /// Works like [`Self::run`] for a request of the local kernel, which updates its own cache of names.
+    pub fn run_for_kernel(&self, command: &Command) -> Result<Applied, NamespaceError> {
+        self.run_keeping(command, |_| true)
+    }
+
+    /// Commits a command. This node keeps those of its leases that `may_keep` accepts, and returns the others
+    /// that are in the way.
+    fn run_keeping(&self, command: &Command, may_keep: fn(&Fact) -> bool) -> Result<Applied, NamespaceError> {
+        command.check()?;
         let started = Instant::now();
         loop {
-            match self.run_once(command) {
-                Err(NamespaceError::Fs(FsError::SizeDelegated { holder, inode }))
-                    if started.elapsed() < self.timeout =>
-                {
+            match self.run_past_leases(command, may_keep, started) {
+                result if started.elapsed() >= self.timeout => return result,
+                Err(NamespaceError::Fs(FsError::SizeDelegated { holder, inode })) => {
                     self.recall_delegation(holder, inode)?;
                 }
-                applied => return applied,
+                // The local replica now has the lease that the attempt did not know of.
+                Err(NamespaceError::Fs(FsError::Leased)) => {}
+                result => return result,
             }
         }
     }
 
+    fn run_past_leases(
+        &self,
+        command: &Command,
+        may_keep: fn(&Fact) -> bool,
+        started: Instant,
+    ) -> Result<Applied, NamespaceError> {
+        let mut leases = self.read(|namespace| namespace.leases_against(command, &OwnLeases::default()));
+        if let Some(member) = self.member()
+            && let Some(facts) = leases.remove(&member)
+            && let own = (OwnLeases { member, facts: facts.into_iter().filter(may_keep).collect() })
+            && let Some(exempt) = command.despite(&own)
+            && let Some(holder) = self.shared.observer.lease_holder()
+        {
+            self.recall_leases(command, &own, started)?;
+            holder.suspend(&own.facts);
+            let result = self.run_once(&exempt);
+            holder.resume(&own.facts, matches!(result, Ok(_) | Err(NamespaceError::Fs(_))));
+            return result;
+        }
+        self.recall_leases(command, &OwnLeases::default(), started)?;
+        self.run_once(command)
+    }
+
+    /// Blocks until the local replica has no lease that is in the way of a command. A holder that does not answer
+    /// loses its leases when it is expelled.
+    fn recall_leases(
+        &self,
+        command: &Command,
+        own: &OwnLeases,
+        started: Instant,
+    ) -> Result<(), NamespaceError> {
+        const OPERATION: &str = "recall cache leases";
+        let remaining = || self.read(|namespace| namespace.leases_against(command, own));
+        let mut poll_interval = APPLY_POLL_INTERVAL;
+        loop {
+            let leases = remaining();
+            if leases.is_empty() {
+                return Ok(());
+            }
+            self.outage_time_left(OPERATION)?;
+            if started.elapsed() >= self.timeout {
+                let waited_ms = started.elapsed().as_millis() as u64;
+                let error = format!("members {:?} have not returned them", leases.keys());
+                return Err(NamespaceError::Timeout { operation: OPERATION, waited_ms, error });
+            }
+            let cluster = self.cluster(OPERATION)?;
+            for holder in cluster.view().members() {
+                if let Some(facts) = leases.get(&holder.number) {
+                    self.send_recall(&cluster, holder.id, &facts[..facts.len().min(FACTS_MAX)]);
+                }
+            }
+            poll_until(poll_interval, poll_interval * POLLS_PER_RECALL, || remaining().is_empty());
+            poll_interval = RETRY_DELAY.min(poll_interval * 2);
+        }
+    }
+
+    fn send_recall(&self, cluster: &AnyCluster, holder: NodeId, facts: &[Fact]) {
+        if holder == self.rpc.fabric().id() {
+            return self.shared.recall_leases(facts);
+        }
+        cluster.keep_connected(holder);
+        // The caller repeats the recall for as long as the leases remain, so its result does not matter.
+        self.rpc.call(holder, &RecallLeases(facts.to_vec()), self.rpc_timeout(), |_| {});
+    }
+
     fn run_once(&self, command: &Command) -> Result<Applied, NamespaceError> {
         const OPERATION: &str = "update namespace";
-        command.check()?;
         let protocol_error = |error: String| NamespaceError::Protocol { operation: OPERATION, error };
         let bytes = command.encode().map_err(|error| protocol_error(error.to_string()))?;
         let started = Instant::now();
@@ -355,6 +441,12 @@ impl NamespaceClient {
     pub fn query_local_with_index(&self, query: &Query) -> Result<(u64, QueryResult), NamespaceError> {
         let namespace = self.shared.namespace.read();
         Ok((namespace.applied(), namespace.query(query)?))
+    }
+
+    /// Adds this node's unpublished changes to attributes that reflect the log up to `index`.
+    pub fn with_local_changes(&self, index: u64, mut attr: Attr) -> Attr {
+        self.shared.merge_attr(index, &mut attr);
+        attr
     }
 
     /// Reads the local replica, which may be stale. `read` must not block.

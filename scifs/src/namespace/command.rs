@@ -6,6 +6,7 @@ use super::attr::{Attr, Consistency, Inode, Rollback, Time};
 use super::cuts::CutOp;
 use super::declarations::Declaration;
 use super::fields;
+use super::leases::{LeaseUpdate, OwnLeases};
 use super::replicas::ReplicaChange;
 
 /// The type and initial contents of a new inode.
@@ -222,6 +223,16 @@ pub enum Command {
     DeclareFiles {
         member: u32,
         declaration: Declaration,
+    },
+    /// Takes and returns cache leases. The member reads from its replica which ones it has got.
+    UpdateLeases {
+        member: u32,
+        update: LeaseUpdate,
+    },
+    /// Applies an encoded command although its proposer has leases on what it changes.
+    Despite {
+        leases: OwnLeases,
+        command: Vec<u8>,
     },
 }
 

@@ -98,6 +98,8 @@ pub enum FsError {
     BadFlag,
     #[error("the file is returning to its last cut; open it to wait for that")]
     RollingBack,
+    #[error("a member caches what the command would change")]
+    Leased,
 }
 
 impl FsError {
@@ -132,7 +134,7 @@ impl FsError {
             Self::NotEmptyFile | Self::RollingBack => Errno::BUSY,
             Self::Overlaps { .. } => Errno::ADDRINUSE,
             Self::SizeDelegated { .. } => Errno::AGAIN,
-            Self::Malformed => Errno::IO,
+            Self::Malformed | Self::Leased => Errno::IO,
         }
     }
 }

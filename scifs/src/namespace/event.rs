@@ -1,10 +1,12 @@
 //! Change notifications that a node's replica emits as it applies the log.
 
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use super::attr::{Attr, Inode};
 use super::change::Change;
 use super::layout::Layout;
+use super::leases::Fact;
 use super::replicas::FileExtent;
 use super::state::Namespace;
 
@@ -58,6 +60,11 @@ pub trait Observer: Send + Sync + 'static {
         done();
     }
 
+    /// Returns what uses this node's cache leases. A node without one takes none.
+    fn lease_holder(&self) -> Option<Arc<dyn LeaseHolder>> {
+        None
+    }
+
     /// Returns whether the file is open, or being opened, on this node.
     fn is_open(&self, _inode: Inode) -> bool {
         false
@@ -68,6 +75,18 @@ pub trait Observer: Send + Sync + 'static {
 
     /// Merges this node's unreported writes into attributes that reflect the log up to `index`.
     fn merge_local_writes(&self, _index: u64, _attr: &mut Attr) {}
+}
+
+/// The cache for which this node takes leases.
+pub trait LeaseHolder: Send + Sync {
+    /// Starts to drop some facts from the cache and to return their leases. Must not block.
+    fn recall(&self, facts: &[Fact]);
+
+    /// Blocks until no local process can get `facts` from the cache, because this node is about to change them.
+    fn suspend(&self, facts: &[Fact]);
+
+    /// Ends a suspension. Unless the command `is_decided`, it may still take effect at any time.
+    fn resume(&self, facts: &[Fact], is_decided: bool);
 }
 
 /// Whether the observer has finished handling an event.

@@ -5,8 +5,9 @@ use serde::de::Error;
 use serde::{Deserialize, Deserializer};
 
 use super::limits::{
-    BATCH_COMMANDS_MAX, INODE_MAX, NAME_BYTES_MAX, RELEASE_ORPHANS_MAX, REPLICA_CHANGES_MAX, REPLICAS_MAX,
-    TARGET_BYTES_MAX, WRITE_REPORTS_MAX, XATTR_NAME_BYTES_MAX, XATTR_VALUE_BYTES_MAX, XATTRS_BYTES_MAX,
+    BATCH_COMMANDS_MAX, FACTS_MAX, INODE_MAX, NAME_BYTES_MAX, RELEASE_ORPHANS_MAX, REPLICA_CHANGES_MAX,
+    REPLICAS_MAX, TARGET_BYTES_MAX, WRITE_REPORTS_MAX, XATTR_NAME_BYTES_MAX, XATTR_VALUE_BYTES_MAX,
+    XATTRS_BYTES_MAX,
 };
 
 pub(super) type Name = Bounded<NAME_BYTES_MAX>;
@@ -17,6 +18,7 @@ pub(super) type InodeList = Bounded<RELEASE_ORPHANS_MAX>;
 pub(super) type WriteReports = Bounded<WRITE_REPORTS_MAX>;
 pub(super) type ReplicaChanges = Bounded<REPLICA_CHANGES_MAX>;
 pub(super) type BatchedCommands = Bounded<BATCH_COMMANDS_MAX>;
+pub(super) type Facts = Bounded<FACTS_MAX>;
 pub(super) type XattrList = Bounded<XATTRS_BYTES_MAX>;
 
 pub(super) fn inode<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {

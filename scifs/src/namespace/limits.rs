@@ -60,6 +60,12 @@ pub const RELEASE_ORPHANS_MAX: usize = 2048;
 /// and its further opens need no commit.
 pub const DECLARED_FILES_MAX: usize = 256;
 
+/// Maximum cache leases of all members. Each takes about 40 bytes on every member. Further ones are refused.
+pub const LEASES_MAX: usize = 1 << 18;
+
+/// Maximum facts in one list of a command or a recall.
+pub const FACTS_MAX: usize = 1024;
+
 /// Maximum files in one `ReportWrites` command.
 pub const WRITE_REPORTS_MAX: usize = 512;
 

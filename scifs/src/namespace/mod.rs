@@ -7,9 +7,9 @@
 //! - Each node's `Observer` receives the events of the local replica.
 //!
 //! The state is divided into tables with private fields: `Inodes`, `Addresses`, `Orphans`, `Delegations`,
-//! `Declarations` and `ReplicaTable`. A command that spans several of them runs in a handler, which borrows only
-//! the tables that it needs: `Tree` for directory entries, `Files` for sizes and addresses, `ReplicaEditor` and
-//! `CutEditor`.
+//! `Declarations`, `Leases` and `ReplicaTable`. A command that spans several of them runs in a handler, which
+//! borrows only the tables that it needs: `Tree` for directory entries, `Files` for sizes and addresses,
+//! `ReplicaEditor` and `CutEditor`.
 //!
 //! A file's virtual address is either specified at creation or assigned on first use, and then stays fixed.
 //! Files that are never mapped by address consume no address space. `WIRE.md` describes the encodings.
@@ -36,6 +36,7 @@ mod files;
 mod inode;
 mod inodes;
 mod layout;
+mod leases;
 pub mod limits;
 mod lookup;
 mod orphans;
@@ -60,9 +61,10 @@ pub use command::{
 };
 pub use declarations::{Declaration, FileSet};
 pub use error::{FsError, NamespaceError};
-pub use event::{Event, EventStatus, Observer};
+pub use event::{Event, EventStatus, LeaseHolder, Observer};
 pub use export::{ExportedBody, ExportedInode};
 pub use layout::{Layout, Piece};
+pub use leases::{Fact, LeaseUpdate, OwnLeases};
 pub use query::{Entry, Query, QueryResult, Totals};
 pub use state::{ApplyResult, Namespace, RootAttrs};
 pub use witnesses::FilePage;

@@ -12,6 +12,7 @@ use super::barrier_tracker::BarrierTracker;
 use super::command::Command;
 use super::error::FsError;
 use super::event::{Event, EventStatus, Observer};
+use super::leases::Fact;
 use super::query::QueryResult;
 use super::state::{ApplyResult, Namespace};
 use super::wire::encode_outcome;
@@ -36,6 +37,12 @@ impl Shared {
             }
         }
         self.barriers.applied(index);
+    }
+
+    pub(super) fn recall_leases(&self, facts: &[Fact]) {
+        if let Some(holder) = self.observer.lease_holder() {
+            holder.recall(facts);
+        }
     }
 
     pub(super) fn reply_to_barriers(&self) {

@@ -14,6 +14,7 @@ use super::declarations::Declarations;
 use super::delegations::{Delegations, is_delegable};
 use super::inode::{Body, File, InodeData, MODE_BITS};
 use super::inodes::Inodes;
+use super::leases::Leases;
 use super::limits::{FILE_BYTES_MAX, GENERATION_MAX, INODE_MAX, XATTR_NAME_BYTES_MAX, XATTR_VALUE_BYTES_MAX};
 use super::orphans::Orphans;
 use super::replicas::ReplicaTable;
@@ -21,7 +22,7 @@ use super::state::Namespace;
 use super::witnesses::Witnesses;
 
 /// Must be incremented whenever the format changes.
-const VERSION: u8 = 7;
+const VERSION: u8 = 8;
 
 #[derive(Serialize, Deserialize)]
 struct Header<'a> {
@@ -37,6 +38,7 @@ struct Header<'a> {
     witnesses: Cow<'a, Witnesses>,
     checkpoints: Cow<'a, Checkpoints>,
     declarations: Cow<'a, Declarations>,
+    leases: Cow<'a, Leases>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -70,6 +72,7 @@ impl Namespace {
             witnesses: Cow::Borrowed(&self.witnesses),
             checkpoints: Cow::Borrowed(&self.checkpoints),
             declarations: Cow::Borrowed(&self.declarations),
+            leases: Cow::Borrowed(&self.leases),
         });
         for (inode, node) in self.inodes.iter() {
             writer.serialize(&InodeRecord::new(inode, node));
@@ -115,6 +118,7 @@ impl Namespace {
             witnesses: header.witnesses.into_owned(),
             checkpoints: header.checkpoints.into_owned(),
             declarations: header.declarations.into_owned(),
+            leases: header.leases.into_owned(),
             events: Vec::new(),
             changes: Vec::new(),
         };
@@ -133,6 +137,9 @@ impl Namespace {
         }
         if !self.declarations.is_valid(&self.members) {
             return Err(invalid("declarations", self.members.len() as u64));
+        }
+        if !self.leases.is_valid(&self.members) {
+            return Err(invalid("leases", self.members.len() as u64));
         }
         if !self.replicas().is_valid(&self.members) {
             return Err(invalid("replica table", self.replicas.weight() as u64));

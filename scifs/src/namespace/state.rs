@@ -19,6 +19,7 @@ use super::event::Event;
 use super::files::Files;
 use super::inode::{Body, File, InodeData};
 use super::inodes::Inodes;
+use super::leases::{Leases, OwnLeases};
 use super::limits::RECOVERY_REVISION_GAP;
 use super::orphans::Orphans;
 use super::replicas::{ReplicaEditor, ReplicaTable, Replicas};
@@ -44,6 +45,7 @@ pub struct Namespace {
     pub(super) orphans: Orphans,
     pub(super) delegations: Delegations,
     pub(super) declarations: Declarations,
+    pub(super) leases: Leases,
     pub(super) replicas: ReplicaTable,
     pub(super) witnesses: Witnesses,
     pub(super) checkpoints: Checkpoints,
@@ -77,6 +79,7 @@ impl Namespace {
             orphans: Orphans::default(),
             delegations: Delegations::default(),
             declarations: Declarations::default(),
+            leases: Leases::default(),
             replicas: ReplicaTable::default(),
             witnesses: Witnesses::default(),
             checkpoints: Checkpoints::default(),
@@ -125,7 +128,13 @@ impl Namespace {
     /// Applies the command at log index `index`.
     pub fn apply(&mut self, index: u64, command: &Command) -> ApplyResult {
         self.applied = index;
-        let result = command.check().and_then(|()| self.execute_and_record(command));
+        let result = match command {
+            Command::Despite { leases, command } => match Command::decode(command) {
+                Ok(command) => self.execute_unless_leased(&command, leases),
+                Err(_) => Err(FsError::Malformed),
+            },
+            _ => self.execute_unless_leased(command, &OwnLeases::default()),
+        };
         ApplyResult {
             result,
             events: std::mem::take(&mut self.events),
@@ -143,6 +152,7 @@ impl Namespace {
         let has_failed = !self.members.is_subset(&members);
         self.members = members;
         self.declarations.retain_members(&self.members);
+        self.leases.retain_members(&self.members);
         if has_failed {
             let unflushed = self.replica_editor().forget_departed_members();
             self.cut_editor().forget_lost_cuts();
@@ -201,6 +211,18 @@ impl Namespace {
         self.inodes.skip_identifiers();
         self.revision = self.revision.saturating_add(RECOVERY_REVISION_GAP);
         self.replica_editor().require_resync_of_all();
+    }
+
+    fn execute_unless_leased(
+        &mut self,
+        command: &Command,
+        own: &OwnLeases,
+    ) -> Result<CommandResult, FsError> {
+        command.check()?;
+        if !self.leases_against(command, own).is_empty() {
+            return Err(FsError::Leased);
+        }
+        self.execute_and_record(command)
     }
 
     fn execute_and_record(&mut self, command: &Command) -> Result<CommandResult, FsError> {
@@ -302,6 +324,12 @@ impl Namespace {
                 }
                 Ok(CommandResult::Done)
             }
+            Command::UpdateLeases { member, ref update } => {
+                self.update_leases(member, update);
+                Ok(CommandResult::Done)
+            }
+            // It is valid only as the outermost command.
+            Command::Despite { .. } => Err(FsError::Malformed),
             Command::Batch(ref commands) => Ok(self.execute_batch(commands)),
         }
     }
@@ -310,10 +338,8 @@ impl Namespace {
         let first_inode = self.inodes.next_number();
         let mut applied = 0;
         for bytes in commands {
-            let Ok(command) = Command::decode(bytes) else { break };
-            // Nesting would let a sender choose the depth of the stack, and a claim needs its own log index.
-            let is_excluded = matches!(command, Command::Batch(_) | Command::Cut { .. });
-            if is_excluded || command.check().and_then(|()| self.execute_and_record(&command)).is_err() {
+            let Some(command) = Command::decode_batched(bytes) else { break };
+            if command.check().and_then(|()| self.execute_and_record(&command)).is_err() {
                 break;
             }
             applied += 1;

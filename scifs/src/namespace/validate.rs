@@ -5,8 +5,8 @@ use scios::limits::NODE_NAME_BYTES_MAX;
 use super::command::{Command, NewInode};
 use super::error::FsError;
 use super::limits::{
-    BATCH_COMMANDS_MAX, CHECKPOINT_ERROR_BYTES_MAX, NAME_BYTES_MAX, RELEASE_ORPHANS_MAX, REPLICA_CHANGES_MAX,
-    TARGET_BYTES_MAX, WRITE_REPORTS_MAX, XATTR_NAME_BYTES_MAX, XATTR_VALUE_BYTES_MAX,
+    BATCH_COMMANDS_MAX, CHECKPOINT_ERROR_BYTES_MAX, FACTS_MAX, NAME_BYTES_MAX, RELEASE_ORPHANS_MAX,
+    REPLICA_CHANGES_MAX, TARGET_BYTES_MAX, WRITE_REPORTS_MAX, XATTR_NAME_BYTES_MAX, XATTR_VALUE_BYTES_MAX,
 };
 use super::query::Query;
 
@@ -43,6 +43,12 @@ impl Command {
             Self::DeclareFiles { declaration, .. } if !declaration.files.is_within_limit() => {
                 Err(FsError::Malformed)
             }
+            Self::UpdateLeases { update, .. }
+                if update.taken.len().max(update.returned.len()) > FACTS_MAX =>
+            {
+                Err(FsError::Malformed)
+            }
+            Self::Despite { leases, .. } if leases.facts.len() > FACTS_MAX => Err(FsError::Malformed),
             Self::Batch(commands) if commands.len() > BATCH_COMMANDS_MAX => Err(FsError::Malformed),
             _ => Ok(()),
         }

@@ -8,6 +8,7 @@ use super::attr::Inode;
 use super::command::{Command, CommandResult};
 use super::error::FsError;
 use super::fields;
+use super::leases::{Fact, OwnLeases};
 use super::limits::BATCH_COMMANDS_MAX;
 use super::query::{Query, QueryResult};
 use crate::peers::MessageKind;
@@ -50,6 +51,10 @@ pub(super) struct RecallSize {
     pub(super) inode: Inode,
 }
 
+/// Asks a member to return its leases on some facts. It replies at once, and the log shows when it has.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct RecallLeases(#[serde(with = "fields::Facts")] pub(super) Vec<Fact>);
+
 impl Request for QueryRequest {
     const KIND: u16 = MessageKind::NamespaceQuery as u16;
     const IDEMPOTENT: bool = true;
@@ -68,6 +73,12 @@ impl Request for RecallSize {
     type Reply = ();
 }
 
+impl Request for RecallLeases {
+    const KIND: u16 = MessageKind::RecallLeases as u16;
+    const IDEMPOTENT: bool = true;
+    type Reply = ();
+}
+
 impl Command {
     /// Encodes the command for the log. Cannot fail if [`Self::check`] accepts it.
     pub fn encode(&self) -> Result<Vec<u8>, EncodeError> {
@@ -76,6 +87,22 @@ impl Command {
 
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         from_bytes(bytes)
+    }
+
+    /// Decodes one part of a batch, unless it may not be one.
+    pub(super) fn decode_batched(bytes: &[u8]) -> Option<Self> {
+        match Self::decode(bytes).ok()? {
+            // Nesting would let a sender choose the depth of the stack, and a claim needs its own log index.
+            // Leases are checked only before the first part.
+            Self::Batch(_) | Self::Cut { .. } | Self::UpdateLeases { .. } => None,
+            command => Some(command),
+        }
+    }
+
+    /// Exempts the command from some leases of its proposer. Returns `None` if that would exceed a log entry.
+    pub fn despite(&self, leases: &OwnLeases) -> Option<Self> {
+        let exempt = Self::Despite { leases: leases.clone(), command: self.encode().ok()? };
+        (exempt.encode().ok()?.len() <= COMMAND_BYTES_MAX).then_some(exempt)
     }
 
     /// Combines as many leading commands as can be encoded in one log entry.

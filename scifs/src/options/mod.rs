@@ -63,6 +63,8 @@ pub struct Options {
     pub rollback: Rollback,
     /// Which changes of other nodes are reported to inotify.
     pub inotify: InotifyMode,
+    /// Whether the kernel may cache names, attributes and what read(2) returns.
+    pub is_caching: bool,
     /// How often changes to replicated files are flushed in the background.
     pub replicate_interval: Duration,
     pub state: Option<StateConfig>,
@@ -189,6 +191,7 @@ impl OptionsBuilder {
             replicas: 1,
             rollback: Rollback::Pages,
             inotify: InotifyMode::Marked,
+            is_caching: true,
             replicate_interval: REPLICATE_INTERVAL_DEFAULT,
             state: None,
             spin_us: spin_us_default(),

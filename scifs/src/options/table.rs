@@ -144,6 +144,10 @@ const OPTIONS: &[OptionSpec] = &[
         builder.options.inotify = choice("inotify", text, &choices)?;
         Ok(())
     }),
+    value("cache", "cache=off", |builder, text| {
+        builder.options.is_caching = choice("cache", text, &[("on", true), ("off", false)])?;
+        Ok(())
+    }),
     value("replicate_ms", "replicate_ms=1000", |builder, text| {
         let millis = number("replicate_ms", text, REPLICATE_MS_MIN, REPLICATE_MS_MAX, "replicate_ms=1000")?;
         builder.options.replicate_interval = Duration::from_millis(millis);

@@ -19,6 +19,7 @@ pub(crate) enum MessageKind {
     NamespaceQuery = 272,
     Barrier = 274,
     RecallSize = 276,
+    RecallLeases = 278,
     // See `sync/WIRE.md`.
     Lock = 288,
     Futex = 304,

@@ -17,7 +17,7 @@ use super::limits::EVENTS_QUEUED_MAX;
 use super::lock_id::{claim_lock_id, resize_lock_id};
 use super::state::NodeState;
 use crate::namespace::{
-    Attr, Change, Event, EventStatus, Inode, Layout, Namespace, Observer, Query, QueryResult,
+    Attr, Change, Event, EventStatus, Inode, Layout, LeaseHolder, Namespace, Observer, Query, QueryResult,
 };
 use crate::pager::{File, FileTable};
 
@@ -157,6 +157,10 @@ impl Observer for NamespaceObserver {
         } else {
             done();
         }
+    }
+
+    fn lease_holder(&self) -> Option<Arc<dyn LeaseHolder>> {
+        self.frontend.upgrade()?.lease_holder()
     }
 
     fn is_open(&self, inode: Inode) -> bool {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use scios::node::IncarnationContext;
 
 use super::incarnation::Services;
-use crate::namespace::{Change, Inode, Namespace, Time};
+use crate::namespace::{Change, Inode, LeaseHolder, Namespace, Time};
 use crate::pager::{File, KernelCache, NoProcesses, Pager, ProcessMappings};
 use crate::peers::View;
 use crate::sync::locks::{LocalLock, Locks};
@@ -66,6 +66,11 @@ pub trait Frontend: Send + Sync + 'static {
     /// event thread calls this too, when it activates an incarnation.
     fn on_replaced(&self, _old: &Namespace, _new: &Namespace) {}
 
+    /// Returns the cache of names and attributes.
+    fn lease_holder(&self) -> Option<Arc<dyn LeaseHolder>> {
+        None
+    }
+
     /// Publishes the size of a file and returns its delegation.
     fn recall_size(&self, _services: Arc<Services>, _inode: Inode, done: Done) {
         done();
@@ -102,7 +107,7 @@ pub trait Frontend: Send + Sync + 'static {
         Mappers { page_cache: Arc::new(NoPageCache), processes: Arc::new(NoProcesses) }
     }
 
-    /// Prepares for the first request of an incarnation.
+    /// Prepares for the first request of an incarnation. May block briefly.
     fn on_activate(&self) {}
 
     /// Passes a view to the lock service, and revokes the locks of the processes that a rollback has fenced.

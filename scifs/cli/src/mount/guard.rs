@@ -1,5 +1,6 @@
 //! The mount guard: a process that aborts the FUSE connection when the daemon dies, and implements
 //! `auto_unmount`. It also [suspends](scifs::daemon::suspender) local processes while the daemon is stopped.
+//! In both cases it empties the kernel's caches.
 //!
 //! The kernel normally aborts the connection when `/dev/fuse` is closed, after the daemon's last thread
 //! exits. However, a thread invalidating a page sleeps uninterruptibly until another thread answers a FUSE
@@ -27,6 +28,7 @@ use crate::umount;
 use scifs::daemon::Mount;
 use scifs::daemon::control::mounts;
 use scifs::daemon::suspender::{Suspender, send_deadlines};
+use scifs::fuse::cache::Purger;
 use scifs::tools::{SELF_EXE, start_companion};
 use scifs_command::CliError;
 
@@ -35,6 +37,9 @@ const PARENT_DEATH_SIGNAL: Signal = Signal::POWER;
 
 /// The conventional mountpoint of `fusectl`, which has one directory per FUSE connection.
 const CONNECTIONS: &str = "/sys/fs/fuse/connections";
+
+/// How long the callers of a dead daemon may be kept waiting for their errors.
+const PURGE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Abort the FUSE connection when the parent daemon exits
 #[derive(Debug, clap::Args)]
@@ -69,6 +74,9 @@ impl Guard {
     /// Tells the guard about the mount, and keeps it informed of the lease.
     pub(super) fn watch(self, mount: &Arc<Mount>, failure_timeout: Duration) {
         let started = self.send_mount(mount.mountpoint()).and_then(|()| {
+            for descriptor in mount.guard_descriptors().ok_or(io::ErrorKind::NotConnected)? {
+                packets::send(self.0.as_fd(), &[0], Some(descriptor), true)?;
+            }
             let mount = Arc::downgrade(mount);
             let lease_until = move || Some(mount.upgrade()?.lease_until());
             let heartbeat = move || send_deadlines(self.0.as_fd(), failure_timeout, lease_until);
@@ -116,7 +124,7 @@ pub(crate) fn run(args: &GuardArgs) -> Result<(), CliError> {
     guard_daemon().map_err(CliError::Signals)?;
     let Some(mountpoint) = &args.unmount else { return Ok(()) };
     let is_scifs = mounts::scifs_at(mountpoint).map_err(CliError::MountTable)?.is_some();
-    if is_scifs && std::fs::metadata(mountpoint).is_err_and(|error| mountpoint::is_dead(&error)) {
+    if is_scifs && mountpoint::has_dead_daemon(mountpoint) {
         umount::detach(mountpoint)?;
     }
     Ok(())
@@ -134,14 +142,20 @@ fn guard_daemon() -> io::Result<()> {
         .and_then(|()| packets::receive(node.as_fd(), &mut minor, true));
     // An error means that the daemon exited or failed before mounting.
     let (Ok((4, mut files)), Some(daemon)) = (received, daemon) else { return Ok(()) };
+    let receive_descriptor = || packets::receive(node.as_fd(), &mut [0], true).ok()?.1.pop();
+    let (Some(device), Some(list)) = (receive_descriptor(), receive_descriptor()) else { return Ok(()) };
+    let purger = Purger::new([device, list]);
+    let mut suspender = Suspender::new(daemon, u32::from_ne_bytes(minor), purger.clone());
     let (exit, exited) = unbounded::<()>();
     let suspender_thread = std::thread::Builder::new().name("suspender".into()).spawn(move || {
-        let mut suspender = Suspender::new(daemon, u32::from_ne_bytes(minor));
         while exited.recv_timeout(suspender.poll(node.as_fd())).is_err_and(|error| error.is_timeout()) {}
     })?;
     signals.forever().find(|signal| *signal == PARENT_DEATH_SIGNAL.as_raw());
+    purger.drop_attributes();
     if let Some(abort) = files.pop() {
-        // The connection is usually closed already, and there is nowhere to report a failure.
+        // Only the abort ends an invalidation that is blocked.
+        purger.drop_pages(PURGE_TIMEOUT);
+        // There is nowhere to report a failure.
         let _ = rustix::io::write(abort, b"1");
     }
     drop(exit);

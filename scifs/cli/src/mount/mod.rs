@@ -121,6 +121,7 @@ fn plan(source: Option<&str>, mountpoint: &Path, lists: &[String]) -> Result<Pla
             replicas: options.replicas,
             rollback: options.rollback,
             inotify: options.inotify,
+            is_caching: options.is_caching,
             replicate_interval: options.replicate_interval,
         },
         auto_unmount: mount.auto_unmount,

@@ -3,6 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 use rustix::io::Errno;
 
 use scifs::daemon::control;
@@ -48,9 +49,10 @@ impl CommandError for MountpointError {
 pub(super) fn check(path: &Path) -> Result<PathBuf, MountpointError> {
     // Check the mount table first, to recognize an existing SciFS mount whether it is live or dead.
     if let Some(mounted) = mounts::scifs_at(path).map_err(MountpointError::MountTable)? {
-        return Err(match std::fs::metadata(path) {
-            Err(error) if is_dead(&error) => MountpointError::Dead { path: mounted.mountpoint },
-            _ => MountpointError::Busy { path: mounted.mountpoint.clone(), by_node: served_by(&mounted) },
+        return Err(if has_dead_daemon(path) {
+            MountpointError::Dead { path: mounted.mountpoint }
+        } else {
+            MountpointError::Busy { path: mounted.mountpoint.clone(), by_node: served_by(&mounted) }
         });
     }
     let metadata = std::fs::metadata(path).map_err(|source| {
@@ -76,8 +78,13 @@ pub(super) fn check(path: &Path) -> Result<PathBuf, MountpointError> {
     }
 }
 
+/// Asks the daemon of a mount, because a plain stat(2) may be answered from the kernel's cache.
+pub(super) fn has_dead_daemon(path: &Path) -> bool {
+    statx(CWD, path, AtFlags::STATX_FORCE_SYNC, StatxFlags::MODE).is_err_and(|errno| is_dead(&errno.into()))
+}
+
 /// Returns whether the error means that a FUSE daemon died before or during the request.
-pub(super) fn is_dead(error: &io::Error) -> bool {
+fn is_dead(error: &io::Error) -> bool {
     matches!(Errno::from_io_error(error), Some(Errno::NOTCONN | Errno::CONNABORTED))
 }
 

@@ -1,7 +1,7 @@
 //! Finds the processes that map a node's pages. FUSE does not report mappings, so this searches `/proc`.
 //!
-//! Each process is examined once. A mapping created later is harmless: mmap(2) empties the page cache of a
-//! file on the mount, and a new fast-path mapping has no pages until the daemon maps them.
+//! Each process is examined once. A mapping created later is harmless: mmap(2) or the guard empties the page
+//! cache of a file, and a new fast-path mapping has no pages until the daemon maps them.
 
 use std::collections::{HashMap, HashSet};
 use std::os::unix::fs::MetadataExt;
@@ -14,8 +14,9 @@ use rustix::process::{Pid, getpid};
 use rustix::thread::gettid;
 use scios::WorkerPool;
 
+use super::pids_in;
 use super::suspension::Suspension;
-use super::{pids_in, state_of};
+use crate::fuse::state_of;
 
 /// Bounds the threads that are blocked reading the mappings of a process.
 const PROBES_MAX: usize = 4096;

@@ -21,6 +21,7 @@ use scios::Nanos;
 
 pub use self::heartbeat::send_deadlines;
 use self::mappers::Mappers;
+use crate::fuse::cache::Purger;
 
 /// How often the guard looks for new processes and threads while it suspends them.
 const SCAN_INTERVAL: Duration = Duration::from_millis(20);
@@ -33,11 +34,12 @@ pub struct Suspender {
     minor: u32,
     deadline: Nanos,
     mappers: Option<Mappers>,
+    purger: Purger,
 }
 
 impl Suspender {
-    pub fn new(daemon: Pid, minor: u32) -> Self {
-        Self { daemon, minor, deadline: Nanos::MAX, mappers: None }
+    pub fn new(daemon: Pid, minor: u32, purger: Purger) -> Self {
+        Self { daemon, minor, deadline: Nanos::MAX, mappers: None, purger }
     }
 
     /// Enforces the latest deadline on `socket`, and returns the time until the next call is due.
@@ -51,6 +53,10 @@ impl Suspender {
         if now < self.deadline {
             self.mappers = None;
             return self.deadline.since(now).min(heartbeat::INTERVAL_MAX);
+        }
+        if self.mappers.is_none() {
+            self.purger.drop_attributes();
+            self.purger.drop_pages(Duration::ZERO);
         }
         self.mappers.get_or_insert_with(|| Mappers::new(self.daemon, self.minor)).suspend();
         SCAN_INTERVAL
@@ -67,11 +73,4 @@ impl fmt::Debug for Suspender {
 fn pids_in(directory: &str) -> impl Iterator<Item = Pid> + use<> {
     let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
     entries.filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?))
-}
-
-/// Returns the ps(1) state letter of a thread.
-fn state_of(thread: Pid) -> Option<u8> {
-    // Unlike `stat`, this file is readable while the process is blocked in execve(2).
-    let status = std::fs::read(format!("/proc/{thread}/status")).ok()?;
-    status.split(|byte| *byte == b'\n').find_map(|line| line.strip_prefix(b"State:\t"))?.first().copied()
 }

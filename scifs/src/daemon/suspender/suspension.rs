@@ -12,7 +12,8 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use nix::errno::Errno;
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 
-use super::{SCAN_INTERVAL, pids_in, state_of};
+use super::{SCAN_INTERVAL, pids_in};
+use crate::fuse::state_of;
 
 /// Resumes the process when dropped.
 pub(super) struct Suspension(Option<(Sender<()>, JoinHandle<()>)>);

@@ -53,7 +53,7 @@ pub(super) struct Inotify {
     mode: InotifyMode,
     incarnations: Arc<Incarnations>,
     mount: OnceLock<MountPlace>,
-    /// Whether an inode has had a GETATTR. No other can be watched, because inotify_add_watch(2) causes one.
+    /// Whether the kernel has had valid attributes of an inode. inotify_add_watch(2) needs them.
     accessed: Box<[AtomicBool]>,
     /// Set by the first replay. Until then, lookups need not be recorded.
     is_used: AtomicBool,
@@ -118,7 +118,7 @@ impl Inotify {
         });
     }
 
-    pub(super) fn on_getattr(&self, inode: Inode) {
+    pub(super) fn on_attributes_sent(&self, inode: Inode) {
         self.accessed[inode as usize % ACCESS_SLOTS].store(true, Ordering::Relaxed);
     }
 
@@ -128,6 +128,11 @@ impl Inotify {
 
     fn is_used(&self) -> bool {
         self.is_used.load(Ordering::SeqCst)
+    }
+
+    /// Returns whether the kernel may cache a name. It must look up those of the pending replays every time.
+    pub(super) fn allows_caching(&self) -> bool {
+        !self.is_used() || self.backlog.lock().is_empty()
     }
 
     /// Returns whether the local replica must catch up before [`Self::on_lookup`]. The leader can answer a

@@ -5,8 +5,10 @@ use std::sync::Arc;
 use fuser::{FileAttr, INodeNo, ReplyAttr, ReplyEntry, ReplyStatfs};
 use rustix::io::Errno;
 
-use crate::fuse::convert::{PAGE, entry_attr, file_attr, inode_of};
-use crate::fuse::reply::Reply;
+use super::control;
+use crate::fuse::cache::{Request, Timeouts};
+use crate::fuse::convert::{PAGE, current_node_id, entry_attr, file_attr, inode_of};
+use crate::fuse::reply::{GENERATION, Reply};
 use crate::fuse::size::truncate::truncate;
 use crate::fuse::state::{MountState, Pool};
 use crate::namespace::limits::NAME_BYTES_MAX;
@@ -25,27 +27,72 @@ pub(crate) fn lookup(
     }
     let name = name.to_vec();
     query(state, Query::Lookup { parent, name: name.clone() }, move |state, found| {
-        let attr = match found {
-            Ok(attr) => attr,
-            Err(errno) => return reply.error(errno),
+        let is_early = found.is_ok_and(|attr| state.inotify.is_early(parent, &name, attr.inode));
+        let send = move |state: &MountState, found: Result<Attr, Errno>| {
+            let found =
+                found.and_then(|attr| state.inotify.on_lookup(parent, &name, &attr, thread).map(|()| attr));
+            send_entry(state, &Query::Lookup { parent, name }, found, thread, reply);
         };
-        if !state.inotify.is_early(parent, &name, attr.inode) {
-            let recorded = state.inotify.on_lookup(parent, &name, &attr, thread);
-            return reply.send(recorded.map(|()| entry_attr(&attr, &state.files)));
+        if !is_early {
+            return send(state, found);
         }
-        state.reply_from(Pool::Namespace, reply, move |state, services| {
-            services.namespace.catch_up().map_err(namespace_errno)?;
-            state.inotify.on_lookup(parent, &name, &attr, thread)?;
-            Ok(entry_attr(&attr, &state.files))
+        state.defer(Pool::Namespace, move |state| {
+            let services = state.incarnations.current();
+            send(
+                state,
+                services
+                    .and_then(|services| services.namespace.catch_up().map_err(namespace_errno))
+                    .and(found),
+            );
         });
     });
 }
 
-pub(crate) fn get(state: &Arc<MountState>, inode: Inode, reply: Reply<ReplyAttr>) {
-    state.inotify.on_getattr(inode);
-    query(state, Query::GetAttr { inode }, |state, found| {
-        reply.send(found.map(|attr| file_attr(&attr, &state.files)));
+fn send_entry(
+    state: &MountState,
+    query: &Query,
+    found: Result<Attr, Errno>,
+    thread: u32,
+    reply: Reply<ReplyEntry>,
+) {
+    let entry = match &found {
+        Ok(attr) => entry_attr(attr, &state.files),
+        // Node ID 0 reports an absent name, and unlike ENOENT it can have a timeout.
+        Err(Errno::NOENT) => FileAttr { ino: INodeNo(0), ..control::ATTR },
+        Err(errno) => return reply.error(*errno),
+    };
+    let timeouts = timeouts(state, Request { thread, id: reply.id() }, query, found.as_ref().ok(), entry.ino);
+    if !timeouts.attributes.is_zero() {
+        state.inotify.on_attributes_sent(inode_of(entry.ino));
+    }
+    reply.finish().entry_with_ttls(&timeouts.attributes, &timeouts.name, &entry, GENERATION);
+}
+
+pub(crate) fn get(state: &Arc<MountState>, node: INodeNo, thread: u32, reply: Reply<ReplyAttr>) {
+    let inode = inode_of(node);
+    state.inotify.on_attributes_sent(inode);
+    query(state, Query::GetAttr { inode }, move |state, found| match found {
+        Ok(attr) => {
+            let request = Request { thread, id: reply.id() };
+            let timeouts = timeouts(state, request, &Query::GetAttr { inode }, Some(&attr), node);
+            reply.finish().attr(&timeouts.attributes, &file_attr(&attr, &state.files));
+        }
+        Err(errno) => reply.error(errno),
     });
+}
+
+fn timeouts(
+    state: &MountState,
+    request: Request,
+    query: &Query,
+    found: Option<&Attr>,
+    node: INodeNo,
+) -> Timeouts {
+    // A fenced file has several inodes in the kernel, and a recall reaches only the first.
+    if found.is_some_and(|attr| node.0 != attr.inode || node != current_node_id(attr.inode, &state.files)) {
+        return Timeouts::default();
+    }
+    state.cache.timeouts(request, query, found, || state.inotify.allows_caching())
 }
 
 /// Finds the attributes that `query` asks for. Uses a pool thread only if the asynchronous query fails.
@@ -58,6 +105,9 @@ pub(super) fn query(
         Ok(services) => services,
         Err(errno) => return done(state, Err(errno)),
     };
+    if let Some(found) = state.cache.find(&services, &query) {
+        return done(state, found);
+    }
     let state = Arc::downgrade(state);
     let retry = query.clone();
     services.namespace.query_async(&query, move |result| {

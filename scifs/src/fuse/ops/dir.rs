@@ -161,15 +161,32 @@ pub(crate) fn readlink(services: &Services, inode: Inode) -> Result<Vec<u8>, Err
     }
 }
 
+pub(crate) fn readdir(state: &Arc<MountState>, inode: Inode, after: u64, mut reply: Reply<ReplyDirectory>) {
+    let services = match state.incarnations.current() {
+        Ok(services) => services,
+        Err(errno) => return reply.error(errno),
+    };
+    // The lease on the attributes of a directory covers its listing. The kernel does not keep that itself, because
+    // its cache of listings has no timeout.
+    if state.cache.find(&services, &Query::GetAttr { inode }).is_some() {
+        let result = list(|query| services.namespace.query_local(query), inode, after, reply.raw_mut());
+        return reply.send(result);
+    }
+    state.defer(Pool::Namespace, move |_| {
+        let result = list(|query| services.namespace.query(query), inode, after, reply.raw_mut());
+        reply.send(result);
+    });
+}
+
 /// Fills `buffer` with the entries that follow the cookie `after`.
-pub(crate) fn readdir(
-    services: &Services,
+fn list(
+    query: impl Fn(&Query) -> Result<QueryResult, NamespaceError>,
     inode: Inode,
     mut after: u64,
     buffer: &mut ReplyDirectory,
 ) -> Result<(), Errno> {
     loop {
-        let entries = match services.namespace.query(&Query::ReadDir { inode, after, max: READDIR_BATCH }) {
+        let entries = match query(&Query::ReadDir { inode, after, max: READDIR_BATCH }) {
             Ok(QueryResult::Entries(entries)) if entries.is_empty() => return Ok(()),
             Ok(QueryResult::Entries(entries)) => entries,
             Ok(_) => return Err(unexpected_response("readdir")),

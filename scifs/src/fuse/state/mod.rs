@@ -22,6 +22,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 use rustix::io::Errno;
+use thiserror::Error;
 
 use self::control_files::ControlFiles;
 use self::delegations::Delegations;
@@ -42,6 +43,7 @@ use self::publisher::Publisher;
 pub(super) use self::truncations::Completion;
 use self::truncations::Truncations;
 use self::vm_host::VmHost;
+use super::cache::{MetadataCache, PurgeList};
 use super::inotify::{Inotify, InotifyMode};
 use super::limits::THREADS_PER_POOL;
 use super::reply::{Reply, SendError, SendValue};
@@ -60,14 +62,24 @@ pub struct FuseConfig {
     /// The kind of rollback of new files in directories that set none.
     pub rollback: Rollback,
     pub inotify: InotifyMode,
+    /// Whether the kernel may cache names, attributes and what read(2) returns.
+    pub is_caching: bool,
     /// The number of FUSE workers.
     pub workers: usize,
     /// The number of fast-path faults that are served at once.
     pub fault_threads: usize,
 }
 
+#[derive(Debug, Error)]
+pub enum FuseError {
+    #[error("cannot start a thread or create a memfd: {0}")]
+    Resource(#[from] std::io::Error),
+    #[error(transparent)]
+    FastPath(#[from] VmError),
+}
+
 pub(super) struct MountState {
-    config: FuseConfig,
+    pub(super) config: FuseConfig,
     /// The `st_dev` of the mount, once it exists.
     pub(super) device: OnceLock<u64>,
     pub(super) files: Arc<FileTable>,
@@ -85,6 +97,10 @@ pub(super) struct MountState {
     // What they have lost in failures.
     pub(super) lost_locks: LostLocks,
     pub(super) lost_writes: LostWrites,
+
+    // What the kernel caches for them.
+    pub(super) cache: Arc<MetadataCache>,
+    pub(super) purge_list: Arc<PurgeList>,
 
     // How they map pages.
     pub(super) page_cache: Arc<PageCache>,
@@ -105,7 +121,7 @@ pub(super) struct MountState {
 
 impl MountState {
     /// Creates the state and starts the fast path.
-    pub(super) fn start(config: FuseConfig, node: &NodeState) -> Result<Self, VmError> {
+    pub(super) fn start(config: FuseConfig, node: &NodeState) -> Result<Self, FuseError> {
         let pools = Arc::new(Pools::new(THREADS_PER_POOL));
         let mtimes = Arc::default();
         let delegations = Arc::default();
@@ -115,6 +131,7 @@ impl MountState {
             mtimes: Arc::clone(&mtimes),
         };
         let fast_path = Vm::start(Box::new(host), config.fault_threads)?;
+        let purge_list = PurgeList::new()?;
         Ok(Self {
             config,
             device: OnceLock::new(),
@@ -129,6 +146,8 @@ impl MountState {
             inotify: Arc::new(Inotify::new(config.inotify, &node.incarnations)),
             lost_locks: LostLocks::default(),
             lost_writes: LostWrites::default(),
+            cache: MetadataCache::start(&node.incarnations, &purge_list)?,
+            purge_list,
             page_cache: Arc::new(PageCache::new(config.workers, &node.files)),
             fast_path,
             truncations: Truncations::default(),

@@ -7,7 +7,7 @@
 use std::cell::Cell;
 use std::ffi::OsStr;
 use std::io;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -70,6 +70,11 @@ impl PageCache {
         let extender = SizeExtender::new(Arc::clone(&store))?;
         let connection = Connection { notifier, store, extender };
         self.connection.set(connection).map_err(|_| io::Error::other("the node is already mounted"))
+    }
+
+    /// Returns the connection's descriptor of `/dev/fuse`.
+    pub(crate) fn device(&self) -> Option<BorrowedFd<'_>> {
+        Some(self.connection.get()?.store.device())
     }
 
     pub(crate) fn set_barrier(&self, barrier: WritebackBarrier) {

@@ -4,7 +4,7 @@
 //! modify, nor the unreadable byte that size extension relies on.
 
 use std::io;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use scios::memory::{RegionSlice, write_gather};
@@ -17,6 +17,10 @@ pub(crate) struct StoreNotifier(OwnedFd);
 impl StoreNotifier {
     pub(crate) fn new(device: impl AsFd) -> io::Result<Self> {
         device.as_fd().try_clone_to_owned().map(Self)
+    }
+
+    pub(crate) fn device(&self) -> BorrowedFd<'_> {
+        self.0.as_fd()
     }
 
     /// Returns whether the connection has ended. The error of a notification then varies between kernels.

@@ -1,0 +1,43 @@
+//! The times and bounds of the kernel's caches.
+
+use std::time::Duration;
+
+/// The longest time for which one reply lets the kernel cache a name or attributes.
+pub const TIMEOUT_MAX: Duration = Duration::from_secs(2);
+
+/// The kernel rounds a timeout up, and measures it with a clock that advances in ticks.
+pub(super) const TIMEOUT_SLACK: Duration = Duration::from_millis(30);
+
+/// A thread whose progress cannot be observed is assumed to apply a reply within this time.
+pub const APPLY_DELAY_MAX: Duration = Duration::from_secs(1);
+
+/// A lease is returned when no request has needed it for this long. That exceeds the timeout, because the
+/// daemon learns only afterwards whether the kernel still uses the fact.
+pub(super) const IDLE_MAX: Duration = Duration::from_millis(2500);
+
+/// A recalled fact is leased again once other nodes have left it alone for this long. That exceeds the interval
+/// at which a node publishes the modification time of a file that it keeps writing.
+pub const QUIET_MIN: Duration = Duration::from_millis(1500);
+
+/// A local change that has had its directory locked for this long may be waiting for another node's recall.
+pub const LOCK_PATIENCE: Duration = Duration::from_millis(20);
+
+/// The facts that one node keeps track of. Each takes about 200 bytes, which are not charged to `memory=`.
+pub(super) const FACTS_TRACKED_MAX: usize = 1 << 16;
+
+/// The hard links to one inode that the kernel may cache.
+pub(super) const NAMES_PER_FACT_MAX: usize = 16;
+
+/// The pause after a commit that has taken leases, in which a scan of a tree collects the next batch.
+pub(super) const UPDATE_PAUSE: Duration = Duration::from_millis(4);
+
+/// The pause after an update that has failed.
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+pub(super) const POLL_INTERVAL: Duration = Duration::from_micros(250);
+
+/// The descriptors that read through the page cache, and the replies that are being sent with a timeout.
+pub(super) const PURGE_LIST_MAX: usize = 1 << 14;
+
+/// The threads of the mount guard that may be blocked on locked or dirty pages.
+pub(super) const PURGE_THREADS_MAX: usize = 2048;
