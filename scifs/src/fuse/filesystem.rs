@@ -160,6 +160,7 @@ impl Filesystem for SciFs {
         }
         let device = device_of(rustix::fs::CWD, &self.mountpoint)?;
         self.state.device.get_or_init(|| device);
+        self.state.cached_reads.probe.on_mounted(&self.mountpoint, device);
         let open_files = Arc::clone(&self.state.open_files);
         self.state.inotify.on_mounted(&self.mountpoint, device, move |inode| open_files.is_open(inode));
         if !config.capabilities().contains(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP) {
@@ -206,8 +207,9 @@ impl Filesystem for SciFs {
         if name == CONTROL_NAME {
             return reply.send(Ok(control::ATTR));
         }
-        if self.state.page_cache.is_barrier_open(req.pid())
-            && let Some(inode) = WritebackBarrier::inode_named(name)
+        if let Some(inode) = WritebackBarrier::inode_named(name)
+            && (self.state.page_cache.is_barrier_open(req.pid())
+                || self.state.cached_reads.probe.is_caller(req.pid()))
         {
             return reply.send(attr::for_barrier(&self.state, INodeNo(inode)));
         }
@@ -226,6 +228,9 @@ impl Filesystem for SciFs {
         }
         if self.state.page_cache.is_barrier_open(req.pid()) {
             return reply.send(attr::for_barrier(&self.state, ino));
+        }
+        if self.state.cached_reads.probe.is_caller(req.pid()) {
+            return reply.send(attr::for_size_probe(&self.state, ino));
         }
         let (state, thread, is_replay) = (Arc::clone(&self.state), req.pid(), self.is_replay(req));
         self.state.cache.pass_gate(ino.0, move || {
@@ -520,8 +525,13 @@ impl Filesystem for SciFs {
             return self.read_directly(req, fh, offset, size, reply);
         }
         self.state.with_handle(fh.0, reply, |services, handle, reply| {
-            self.state.fast_path.on_page_cache_fill(fh.0, reply.started());
-            services.slow_path.on_fault(req.pid(), &handle.file, reply.started());
+            let may_be_read = handle.cached_reader.is_some();
+            if may_be_read {
+                self.state.fast_path.on_fill_or_read(fh.0, req.pid());
+            } else {
+                self.state.fast_path.on_page_cache_fill(fh.0, reply.started());
+            }
+            services.slow_path.on_fault(req.pid(), &handle.file, may_be_read, reply.started());
             io::fill(&self.state, services, handle, offset, size, reply);
         });
     }

@@ -115,6 +115,10 @@ impl Frontend for FuseService {
         self.state.on_rollbacks(inode, rollbacks);
     }
 
+    fn on_layout_change(&self, inode: Inode) {
+        self.state.cached_reads.on_truncation(inode);
+    }
+
     fn on_changes(&self, revision: u64, changes: Vec<Change>, origin: ChangeOrigin) {
         let changes: Vec<_> = changes.into_iter().map(Arc::new).collect();
         self.state.watches.append(revision, &changes);
@@ -128,6 +132,7 @@ impl Frontend for FuseService {
 
     fn on_replaced(&self, old: &Namespace, new: &Namespace) {
         self.state.inotify.on_replaced(old, new);
+        self.state.cached_reads.on_missed_changes();
     }
 
     fn lease_holder(&self) -> Option<Arc<dyn LeaseHolder>> {
@@ -217,6 +222,7 @@ impl Frontend for FuseService {
     fn flush(&self, services: &Services, flush: Flush) {
         self.state.lost_writes.prune();
         self.state.cache.sweep();
+        self.state.trim_cached_reads();
         let mut unused = self.state.delegations.inodes();
         if flush == Flush::Periodic {
             unused.retain(|inode| !self.state.open_files.is_open(*inode));

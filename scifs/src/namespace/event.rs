@@ -51,6 +51,9 @@ pub trait Observer: Send + Sync + 'static {
     /// effect before this returns.
     fn changed(&self, _revision: u64, _changes: Vec<Change>, _is_local: bool) {}
 
+    /// Announces an [`Event::LayoutChanged`]. No query can see its effect before this returns.
+    fn layout_changing(&self, _inode: Inode) {}
+
     /// Reports that a snapshot replaces the replica. No query can see the new one before this returns.
     fn replaced(&self, _old: &Namespace, _new: &Namespace) {}
 

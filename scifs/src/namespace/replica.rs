@@ -82,6 +82,11 @@ impl StateMachine for Replica {
                 ApplyResult { result: Err(FsError::Malformed), events: Vec::new(), changes: Vec::new() }
             }
         };
+        for event in &events {
+            if let Event::LayoutChanged { inode, .. } = event {
+                self.0.observer.layout_changing(*inode);
+            }
+        }
         self.0.observer.changed(namespace.revision(), changes, proposer == self.0.local_id);
         drop(namespace);
         self.0.emit(index, events);

@@ -142,6 +142,12 @@ impl Observer for NamespaceObserver {
         }
     }
 
+    fn layout_changing(&self, inode: Inode) {
+        if let Some(frontend) = self.frontend.upgrade() {
+            frontend.on_layout_change(inode);
+        }
+    }
+
     fn replaced(&self, old: &Namespace, new: &Namespace) {
         if let Some(frontend) = self.frontend.upgrade().filter(|_| self.is_latest()) {
             frontend.on_replaced(old, new);

@@ -89,6 +89,13 @@ impl Metadata {
         queried_attr(self.namespace.query(&Query::GetAttr { inode }))
     }
 
+    /// Returns attributes from the local replica, together with this node's unpublished changes.
+    pub(crate) fn local_attr(&self, inode: Inode) -> Result<Attr, Errno> {
+        let (index, found) =
+            self.namespace.query_local_with_index(&Query::GetAttr { inode }).map_err(namespace_errno)?;
+        Ok(self.namespace.with_local_changes(index, queried_attr(Ok(found))?))
+    }
+
     pub(crate) fn set_attr(&self, inode: Inode, changes: AttrChanges) -> Result<(Attr, u64), Errno> {
         self.commit_inode(&Command::SetAttr { inode, changes, now: Time::now() })
     }

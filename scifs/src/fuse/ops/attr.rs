@@ -105,6 +105,16 @@ pub(super) fn query(
         Ok(services) => services,
         Err(errno) => return done(state, Err(errno)),
     };
+    let done = |state: &Arc<MountState>, found: Result<Attr, Errno>| match found {
+        Ok(attr) if state.cached_reads.may_be_undersized(&attr) => {
+            state.defer(Pool::Namespace, move |state| {
+                let refreshed =
+                    state.incarnations.current().and_then(|services| services.metadata.refresh(attr.inode));
+                done(state, refreshed.map(|(file, _)| state.raise_cached_size(&file)).and(found));
+            })
+        }
+        _ => done(state, found),
+    };
     if let Some(found) = state.cache.find(&services, &query) {
         return done(state, found);
     }
@@ -131,6 +141,14 @@ pub(crate) fn for_barrier(state: &MountState, node: INodeNo) -> Result<FileAttr,
     let attr = queried_attr(state.incarnations.current()?.namespace.query_local(&Query::GetAttr { inode }))?;
     state.page_cache.invalidate_attributes(node).map_err(|_| Errno::IO)?;
     Ok(FileAttr { ino: node, ..file_attr(&attr, &state.files) })
+}
+
+/// Returns attributes for the size probe, which must not wait for another node either.
+pub(crate) fn for_size_probe(state: &MountState, node: INodeNo) -> Result<FileAttr, Errno> {
+    let inode = inode_of(node);
+    let Some(file) = state.files.get(inode) else { return for_barrier(state, node) };
+    let attr = state.incarnations.current()?.metadata.local_attr(inode)?;
+    Ok(file_attr(&Attr { size: file.size(), ..attr }, &state.files))
 }
 
 /// Changes attributes. `changes` is evaluated again before the commit, so that UTIME_NOW is later than any

@@ -1,4 +1,4 @@
-//! READ and WRITE: direct I/O from read(2) and write(2), and page-cache fills and writeback for mappings.
+//! READ and WRITE: direct I/O from read(2) and write(2), page-cache fills, and the writeback of mappings.
 
 use std::sync::Arc;
 
@@ -51,7 +51,7 @@ fn read_range(services: &Services, handle: &Handle, offset: u64, bytes: usize, r
     });
 }
 
-/// Serves a page fault on a mapping. The kernel holds the page lock until it has the reply.
+/// Serves a page fault or a cached read(2). The kernel holds the page lock until it has the reply.
 pub(crate) fn fill(
     state: &Arc<MountState>,
     services: Arc<Services>,
@@ -70,7 +70,10 @@ pub(crate) fn fill(
         return fill_page(state, services, &handle, page, reply);
     }
     state.defer(Pool::Namespace, move |state| match services.metadata.current_size(handle.inode) {
-        Ok(size) if offset < size => fill_page(state, services, &handle, page, reply),
+        // A read(2) that a truncation has overtaken must not fail. The kernel checks the size again afterwards.
+        Ok(size) if offset < size || handle.cached_reader.is_some() => {
+            fill_page(state, services, &handle, page, reply)
+        }
         // The process gets SIGBUS, as for any access beyond EOF.
         Ok(_) => reply.error(Errno::IO),
         Err(errno) => reply.error(errno),
@@ -78,7 +81,7 @@ pub(crate) fn fill(
 }
 
 fn fill_page(
-    state: &MountState,
+    state: &Arc<MountState>,
     services: Arc<Services>,
     handle: &Handle,
     page: u32,
@@ -92,8 +95,9 @@ fn fill_page(
             return reply.error(Errno::IO);
         }
     };
+    let reader = handle.cached_reader.is_some().then(|| Arc::clone(state));
     state.page_cache.prepare_fill(&handle.file, move |prepared| match prepared {
-        Ok(()) => fetch_page(&services, &file, page, pending, reply),
+        Ok(()) => fetch_page(&services, reader, file, page, pending, reply),
         Err(error) => {
             tracing::error!(
                 %error,
@@ -107,14 +111,27 @@ fn fill_page(
     });
 }
 
+/// Replies with a page. `reader` is given if the request may come from read(2).
 fn fetch_page(
     services: &Services,
-    file: &Arc<File>,
+    reader: Option<Arc<MountState>>,
+    file: Arc<File>,
     page: u32,
     pending: PendingRead,
     reply: Reply<ReplyData>,
 ) {
-    services.pager.io().cache_fault(file, page, reply.started(), move |result| {
+    services.pager.io().cache_fault(&Arc::clone(&file), page, reply.started(), move |result| {
+        if let (Ok(data), Some(state)) = (&result, reader)
+            && u64::from(page) >= file.size() / PAGE
+            && state.cached_reads.may_be_oversized(file.inode())
+        {
+            // The page stays locked meanwhile, so any invalidation of it still follows the reply.
+            let data = data.to_vec();
+            return state.lower_cached_size_then(file, move |lowered| {
+                reply.send(lowered.map(|()| data));
+                drop(pending);
+            });
+        }
         // This runs under the shard lock, so a prefill that starts from now on sees the page as cached.
         drop(pending);
         match result {

@@ -1,5 +1,6 @@
 //! The state shared by all requests. Like the mount, it outlives the node's incarnations.
 
+mod cached_reads;
 mod closed_writes;
 mod control_files;
 mod delegations;
@@ -24,6 +25,7 @@ use std::sync::{Arc, OnceLock};
 use rustix::io::Errno;
 use thiserror::Error;
 
+use self::cached_reads::{CachedReader, CachedReads};
 use self::control_files::ControlFiles;
 use self::delegations::Delegations;
 pub(super) use self::handles::Handle;
@@ -100,6 +102,7 @@ pub(super) struct MountState {
 
     // What the kernel caches for them.
     pub(super) cache: Arc<MetadataCache>,
+    pub(super) cached_reads: Arc<CachedReads>,
     pub(super) purge_list: Arc<PurgeList>,
 
     // How they map pages.
@@ -147,6 +150,7 @@ impl MountState {
             lost_locks: LostLocks::default(),
             lost_writes: LostWrites::default(),
             cache: MetadataCache::start(&node.incarnations, &purge_list)?,
+            cached_reads: CachedReads::new(),
             purge_list,
             page_cache: Arc::new(PageCache::new(config.workers, &node.files)),
             fast_path,

@@ -55,7 +55,7 @@ const WAITERS_MAX: usize = 16;
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Precedes the inode number in the name that the opener looks up.
-const NAME_PREFIX: &str = ".scifs-barrier-";
+pub(super) const NAME_PREFIX: &str = ".scifs-barrier-";
 
 /// Identifies the thread that is opening a file for the barrier, so that its requests can be recognized.
 #[derive(Default)]

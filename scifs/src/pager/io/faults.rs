@@ -197,8 +197,13 @@ impl PageIo {
     /// Records that a file was opened for writing. Blocks until its read-only pages have left the page cache,
     /// because the kernel would not report stores to them.
     pub fn begin_writing(&self, file: &File) {
+        file.kernel().add_writer(|| self.revoke_read_only_cache(file));
+    }
+
+    /// Blocks until the read-only pages of a file have left the page cache.
+    pub fn revoke_read_only_cache(&self, file: &File) {
         let is_read_only = |mapper, mode| mapper == MapperId::FILE && mode == Mode::Read;
-        file.kernel().add_writer(|| self.dispatcher.revoke_matching(segments(file.inode()), is_read_only));
+        self.dispatcher.revoke_matching(segments(file.inode()), is_read_only);
     }
 
     /// Revokes all pages of a file from the page cache and from processes. Blocks.
