@@ -20,7 +20,7 @@ use super::revocation;
 use super::session::Session;
 use super::state::{FuseConfig, FuseError, MountState, Pool};
 use super::transfers::Transfers;
-use crate::namespace::{Change, Inode, LeaseHolder, Namespace, Time};
+use crate::namespace::{Attr, Change, Inode, LeaseHolder, Namespace};
 use crate::pager::{File, KernelCache, Pager};
 use crate::peers::View;
 use crate::services::{ChangeOrigin, Done, Flush, Frontend, Mappers, NodeState, Services};
@@ -107,8 +107,11 @@ impl Frontend for FuseService {
         self.state.open_files.is_open(inode)
     }
 
-    fn last_write(&self, inode: Inode) -> Option<Time> {
-        self.state.mtimes.get(inode)
+    fn merge_local_changes(&self, index: u64, attr: &mut Attr) {
+        self.state.publisher.attrs.merge(index, attr);
+        if let Some(written) = self.state.mtimes.get(attr.inode) {
+            attr.touch(written);
+        }
     }
 
     fn on_rollback(&self, inode: Inode, rollbacks: u32) {
@@ -238,7 +241,7 @@ impl Frontend for FuseService {
         if let Ok(services) = self.state.incarnations.current() {
             publisher.flush(&services, &dirty);
         }
-        !dirty.iter().any(|inode| publisher.is_size_dirty(*inode))
+        !dirty.iter().any(|inode| publisher.has_delegated_changes(*inode))
     }
 
     fn shutdown(&self) {

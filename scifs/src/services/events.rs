@@ -184,10 +184,8 @@ impl Observer for NamespaceObserver {
         if let Some(file) = self.files.get(attr.inode) {
             attr.size = file.cached_size().combined_with(index, attr.size);
         }
-        if let Some(frontend) = self.frontend.upgrade()
-            && let Some(mtime) = frontend.last_write(attr.inode)
-        {
-            attr.touch(mtime);
+        if let Some(frontend) = self.frontend.upgrade() {
+            frontend.merge_local_changes(index, attr);
         }
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use scios::node::IncarnationContext;
 
 use super::incarnation::Services;
-use crate::namespace::{Change, Inode, LeaseHolder, Namespace, Time};
+use crate::namespace::{Attr, Change, Inode, LeaseHolder, Namespace};
 use crate::pager::{File, KernelCache, NoProcesses, Pager, ProcessMappings};
 use crate::peers::View;
 use crate::sync::locks::{LocalLock, Locks};
@@ -51,10 +51,8 @@ pub trait Frontend: Send + Sync + 'static {
         false
     }
 
-    /// Returns the time of a local write that the namespace may not know yet.
-    fn last_write(&self, _inode: Inode) -> Option<Time> {
-        None
-    }
+    /// Adds the unpublished times and permissions of a file to attributes that reflect the log up to `index`.
+    fn merge_local_changes(&self, _index: u64, _attr: &mut Attr) {}
 
     /// Fences a file if it was opened before its `rollbacks` reached this count.
     fn on_rollback(&self, _inode: Inode, _rollbacks: u32) {}

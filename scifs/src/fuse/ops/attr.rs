@@ -163,6 +163,14 @@ pub(crate) fn set(
     if size.is_some() {
         return truncate(state, inode, changes, reply);
     }
+    let may_have_dirty_pages =
+        mtime.is_some() && state.files.get(inode).is_some_and(|file| file.has_writers());
+    if !may_have_dirty_pages
+        && let Ok(services) = state.incarnations.current()
+        && let Some(attr) = state.publisher.defer_attrs(&services, inode, changes())
+    {
+        return reply.send(Ok(file_attr(&attr, &state.files)));
+    }
     let pool = if mtime.is_some() { Pool::Invalidate } else { Pool::Namespace };
     state.reply_from(pool, reply, move |state, services| {
         // Write back dirty mapped pages now, or their later writeback would overwrite the new mtime.
@@ -170,6 +178,12 @@ pub(crate) fn set(
             && let Some(file) = state.files.get(inode).filter(|file| file.has_writers())
         {
             services.pager.io().flush_page_cache(&file);
+        }
+        if let Some(attr) = state.publisher.defer_attrs(services, inode, changes()) {
+            return Ok(file_attr(&attr, &state.files));
+        }
+        if state.publisher.attrs.is_dirty(inode) {
+            state.publisher.publish(services, inode)?;
         }
         let superseded = mtime.and(state.mtimes.get(inode));
         let (attr, _) = services.metadata.set_attr(inode, changes())?;

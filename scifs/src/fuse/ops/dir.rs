@@ -135,7 +135,7 @@ pub(crate) fn rename(
 /// Returns whether a failure could undo some writes to a file, or has done so unnoticed.
 fn may_lose_writes(state: &MountState, services: &Services, inode: Inode) -> bool {
     services.namespace.read(|namespace| namespace.replicas().writers(inode).next().is_some())
-        || state.publisher.is_size_dirty(inode)
+        || state.publisher.has_delegated_changes(inode)
         || services.metadata.has_write_error(inode)
 }
 

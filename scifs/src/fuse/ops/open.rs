@@ -141,6 +141,7 @@ pub(crate) fn create(
         });
         if opened.is_ok() && delegate.is_some() {
             state.delegations.accept(inode, || services.namespace.holds_delegation(inode));
+            state.delegations.mark_original(inode);
             // Watchers wait for the close of a new file even if it stays empty, as a marker does.
             state.mtimes.closes.on_write(inode);
         }

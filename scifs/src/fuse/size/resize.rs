@@ -136,10 +136,10 @@ impl<T: Send + 'static> Resize<T> {
     /// Runs one attempt with delegated appends paused and their size published.
     fn attempt_exclusively(&self, state: &MountState, services: &Services) -> AttemptResult<T> {
         let _pause = state.delegations.pause(self.inode).ok_or(Errno::IO)?;
-        if state.publisher.is_size_dirty(self.inode) {
+        if state.publisher.has_delegated_changes(self.inode) {
             state.publisher.flush(services, &[self.inode]);
         }
-        if state.publisher.is_size_dirty(self.inode) {
+        if state.publisher.has_delegated_changes(self.inode) {
             return Err(Errno::IO.into());
         }
         (self.attempt)(state, services, self.page_timeout)

@@ -15,11 +15,18 @@ use crate::services::blocking::PAGER_TIMEOUT;
 #[derive(Debug, Default)]
 struct Delegation {
     is_held: bool,
+    /// It has been held since the file was created, so no other node has seen the file.
+    is_original: bool,
     is_appending: bool,
     pauses: u32,
 }
 
 impl Delegation {
+    fn end(&mut self) {
+        self.is_held = false;
+        self.is_original = false;
+    }
+
     fn is_idle(&self) -> bool {
         !self.is_held && !self.is_appending && self.pauses == 0
     }
@@ -41,6 +48,15 @@ impl Delegations {
         }
     }
 
+    /// Records that the delegation came with the creation of the file, if it is still held.
+    pub(crate) fn mark_original(&self, inode: Inode) {
+        self.update(inode, |file| file.is_original = file.is_held);
+    }
+
+    pub(super) fn is_original(&self, inode: Inode) -> bool {
+        self.files.lock().get(&inode).is_some_and(|file| file.is_original)
+    }
+
     pub(crate) fn is_held(&self, inode: Inode) -> bool {
         self.files.lock().get(&inode).is_some_and(|file| file.is_held)
     }
@@ -52,7 +68,7 @@ impl Delegations {
     /// Drops all delegations, which do not outlive an incarnation.
     pub(crate) fn clear(&self) {
         self.files.lock().retain(|_, file| {
-            file.is_held = false;
+            file.end();
             !file.is_idle()
         });
     }
@@ -104,7 +120,7 @@ impl DelegationPause<'_> {
     }
 
     pub(crate) fn relinquish(&self) {
-        self.delegations.update(self.inode, |file| file.is_held = false);
+        self.delegations.update(self.inode, Delegation::end);
     }
 }
 

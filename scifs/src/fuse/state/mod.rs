@@ -3,6 +3,7 @@
 mod cached_reads;
 mod closed_writes;
 mod control_files;
+mod deferred_attrs;
 mod delegations;
 mod fencing;
 mod handles;

@@ -1,39 +1,64 @@
-//! Publishes locally buffered sizes and modification times to the namespace, and accepts and returns size
-//! delegations.
+//! Publishes locally buffered sizes, modification times and attributes to the namespace, and accepts and
+//! returns size delegations.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rustix::io::Errno;
 
+use super::deferred_attrs::DeferredAttrs;
 use super::delegations::Delegations;
 use super::mtimes::Mtimes;
 use crate::namespace::limits::WRITE_REPORTS_MAX;
-use crate::namespace::{Command, Inode, NamespaceError, Query, QueryResult, WriteReport};
+use crate::namespace::{Attr, AttrChanges, Command, Inode, NamespaceError, Query, QueryResult, WriteReport};
 use crate::pager::{File, FileTable, LocalExtension};
 use crate::services::Services;
-use crate::services::errno::{namespace_errno, replication_errno};
+use crate::services::errno::{namespace_errno, queried_attr, replication_errno};
 
-/// The methods that take [`Services`] block.
+/// The methods that take [`Services`] block, unless they say otherwise.
 pub(crate) struct Publisher {
     /// Each file has its unpublished size.
     files: Arc<FileTable>,
     mtimes: Arc<Mtimes>,
     delegations: Arc<Delegations>,
+    pub(crate) attrs: DeferredAttrs,
 }
 
 impl Publisher {
     pub(super) fn new(files: &Arc<FileTable>, mtimes: &Arc<Mtimes>, delegations: &Arc<Delegations>) -> Self {
-        Self { files: Arc::clone(files), mtimes: Arc::clone(mtimes), delegations: Arc::clone(delegations) }
+        Self {
+            files: Arc::clone(files),
+            mtimes: Arc::clone(mtimes),
+            delegations: Arc::clone(delegations),
+            attrs: DeferredAttrs::default(),
+        }
     }
 
-    /// Returns whether the file has an unpublished size, modification time or close.
+    /// Returns whether the file has an unpublished size, attribute, modification time or close.
     pub(crate) fn is_dirty(&self, inode: Inode) -> bool {
-        self.mtimes.is_dirty(inode) || self.mtimes.closes.is_unreported(inode) || self.is_size_dirty(inode)
+        self.mtimes.is_dirty(inode)
+            || self.mtimes.closes.is_unreported(inode)
+            || self.has_delegated_changes(inode)
     }
 
-    pub(crate) fn is_size_dirty(&self, inode: Inode) -> bool {
-        self.unpublished_size(inode).is_some()
+    /// Returns whether the file has an unpublished size or attribute, which other nodes must not miss.
+    pub(crate) fn has_delegated_changes(&self, inode: Inode) -> bool {
+        self.unpublished_size(inode).is_some() || self.attrs.is_dirty(inode)
+    }
+
+    /// Changes the attributes of a new file without a commit if that is safe, and returns them. Does not block.
+    pub(crate) fn defer_attrs(
+        &self,
+        services: &Services,
+        inode: Inode,
+        changes: AttrChanges,
+    ) -> Option<Attr> {
+        // Like an append, this keeps the delegation from being returned meanwhile.
+        let _guard = self.delegations.begin_append(inode)?;
+        if !self.delegations.is_original(inode) || !services.cluster.has_lease() {
+            return None;
+        }
+        self.attrs.insert(&services.metadata.local_attr(inode).ok()?, changes)
     }
 
     fn unpublished_size(&self, inode: Inode) -> Option<LocalExtension> {
@@ -44,6 +69,7 @@ impl Publisher {
         let mut candidates = BTreeSet::from_iter(self.mtimes.dirty());
         // A size grows locally only under a delegation.
         candidates.extend(self.delegations.inodes());
+        candidates.extend(self.attrs.dirty());
         candidates.extend(self.mtimes.closes.unreported());
         candidates.into_iter().filter(|inode| self.is_dirty(*inode)).collect()
     }
@@ -70,10 +96,11 @@ impl Publisher {
             return Ok(());
         }
         let before = self.unpublished_size(inode);
+        let has_attrs = self.attrs.is_dirty(inode);
         let is_committed = self.commit(services, &[self.report(services, inode)]);
         // Another process may have appended during the commit, so the size can be dirty again.
         let is_published = before.is_none() || is_committed && self.unpublished_size(inode) != before;
-        if is_published { Ok(()) } else { Err(Errno::IO) }
+        if is_published && (is_committed || !has_attrs) { Ok(()) } else { Err(Errno::IO) }
     }
 
     /// Starts using a newly granted delegation, if any, or returns it if another node has the file open.
@@ -93,7 +120,7 @@ impl Publisher {
         let pause = self.delegations.pause(inode).ok_or(Errno::IO)?;
         self.return_delegations(services, &[pause.inode()]);
         // The pause keeps a process that has just opened the file from making the size dirty again.
-        if self.is_size_dirty(inode) { Err(Errno::IO) } else { Ok(()) }
+        if self.has_delegated_changes(inode) { Err(Errno::IO) } else { Ok(()) }
     }
 
     /// Publishes the files' metadata and keeps their delegations.
@@ -136,10 +163,7 @@ impl Publisher {
         if reports.is_empty() {
             return true;
         }
-        let member =
-            services.namespace.member().ok_or(NamespaceError::NotMember { operation: "report writes" });
-        let command = member.map(|member| Command::ReportWrites { member, files: reports.to_vec() });
-        if let Err(error) = command.and_then(|command| services.namespace.run(&command)) {
+        if let Err(error) = self.run(services, reports) {
             for report in reports.iter().filter(|report| report.is_closed) {
                 self.mtimes.closes.put_back(report.inode);
             }
@@ -157,6 +181,26 @@ impl Publisher {
             }
         }
         true
+    }
+
+    /// Commits reports, each after the deferred attributes of its file.
+    fn run(&self, services: &Services, reports: &[WriteReport]) -> Result<(), NamespaceError> {
+        let namespace = &services.namespace;
+        let member = namespace.member().ok_or(NamespaceError::NotMember { operation: "report writes" })?;
+        let (with_attrs, files): (Vec<WriteReport>, _) =
+            reports.iter().partition(|report| self.attrs.is_dirty(report.inode));
+        for report in with_attrs {
+            let committed =
+                || queried_attr(namespace.query_local(&Query::GetAttr { inode: report.inode })).ok();
+            self.attrs.publish(report.inode, committed, |mut commands| {
+                commands.push(Command::ReportWrites { member, files: vec![report] });
+                namespace.run(&Command::batch(&commands)).map(|applied| applied.index)
+            })?;
+        }
+        if !files.is_empty() {
+            namespace.run(&Command::ReportWrites { member, files })?;
+        }
+        Ok(())
     }
 }
 
