@@ -648,7 +648,11 @@ mod tests {
             {
                 assert_eq!(next_huge_folio(fetch.first.into()), u64::from(fetch.first), "page {page}");
             }
-            let mapped = readahead.mapped_pages_max().min(EXTENT_PAGES - page % EXTENT_PAGES);
+            // Only the pages that have been requested can be mapped.
+            let mapped = readahead
+                .window()
+                .clamp(1, readahead.mapped_pages_max())
+                .min(EXTENT_PAGES - page % EXTENT_PAGES);
             readahead.on_mapped(page, mapped);
             page += mapped;
         }
