@@ -117,6 +117,7 @@ impl Mount {
             rollback: config.rollback,
             inotify: config.inotify,
             is_caching: config.is_caching,
+            failure_timeout: config.node.failure_timeout,
             workers,
             fault_threads: config.node.lanes.into(),
         };

@@ -55,7 +55,7 @@ impl SciFs {
         self.metrics.track(kind, req.request_id().0, reply)
     }
 
-    /// Starts handling a request that changes one name, or renames the first to the second.
+    /// Starts handling a request that changes one name, or moves each to the next.
     fn begin_naming<R>(
         &self,
         kind: &'static str,
@@ -160,7 +160,7 @@ impl Filesystem for SciFs {
         }
         let device = device_of(rustix::fs::CWD, &self.mountpoint)?;
         self.state.device.get_or_init(|| device);
-        self.state.cached_reads.probe.on_mounted(&self.mountpoint, device);
+        self.state.probe.on_mounted(&self.mountpoint, device);
         let open_files = Arc::clone(&self.state.open_files);
         self.state.inotify.on_mounted(&self.mountpoint, device, move |inode| open_files.is_open(inode));
         if !config.capabilities().contains(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP) {
@@ -208,8 +208,7 @@ impl Filesystem for SciFs {
             return reply.send(Ok(control::ATTR));
         }
         if let Some(inode) = WritebackBarrier::inode_named(name)
-            && (self.state.page_cache.is_barrier_open(req.pid())
-                || self.state.cached_reads.probe.is_caller(req.pid()))
+            && (self.state.page_cache.is_barrier_open(req.pid()) || self.state.probe.is_caller(req.pid()))
         {
             return reply.send(attr::for_barrier(&self.state, INodeNo(inode)));
         }
@@ -229,8 +228,8 @@ impl Filesystem for SciFs {
         if self.state.page_cache.is_barrier_open(req.pid()) {
             return reply.send(attr::for_barrier(&self.state, ino));
         }
-        if self.state.cached_reads.probe.is_caller(req.pid()) {
-            return reply.send(attr::for_size_probe(&self.state, ino));
+        if self.state.probe.is_caller(req.pid()) {
+            return reply.send(attr::for_inode_probe(&self.state, ino));
         }
         let (state, thread, is_replay) = (Arc::clone(&self.state), req.pid(), self.is_replay(req));
         self.state.cache.pass_gate(ino.0, move || {
@@ -366,8 +365,11 @@ impl Filesystem for SciFs {
 
     fn link(&self, req: &Request, ino: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let entry = Entry::new(parent, name);
-        self.change(req, self.begin_naming("link", req, &[(parent, name)], reply), move |state, services| {
-            Ok(entry_attr(&dir::link(services, inode_of(ino), entry)?, &state.files))
+        let reply = self.begin_naming("link", req, &[(parent, name)], reply);
+        self.state.admit_change(req.pid(), reply, move |state, reply| {
+            attr::reply_from(state, Pool::Namespace, reply, entry_attr, move |_, services| {
+                dir::link(services, inode_of(ino), entry)
+            });
         });
     }
 
@@ -401,7 +403,11 @@ impl Filesystem for SciFs {
         reply: ReplyEmpty,
     ) {
         let kind = if flags.is_empty() { "rename" } else { "rename2" };
-        let reply = self.begin_naming(kind, req, &[(parent, name), (new_parent, new_name)], reply);
+        let mut names = vec![(parent, name), (new_parent, new_name)];
+        if flags == RenameFlags::RENAME_EXCHANGE {
+            names.push((parent, name));
+        }
+        let reply = self.begin_naming(kind, req, &names, reply);
         if self.is_replay(req) {
             return replay::remove_name(&self.state, reply);
         }

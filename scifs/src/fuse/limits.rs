@@ -24,8 +24,9 @@ pub(super) const WAITING_MAX: Load = Load { requests: 32_768, bytes: 4 << 30 };
 /// The threads that start transfers whose turn has come.
 pub(super) const TRANSFER_THREADS: usize = 4;
 
-/// The threads of each pool for blocking operations. All but one start on demand.
-pub(super) const THREADS_PER_POOL: usize = 8;
+/// The threads of each pool for blocking operations. All but one start on demand. Each change that
+/// waits for the cache of a silent member occupies one, and must leave some for unrelated requests.
+pub(super) const THREADS_PER_POOL: usize = 32;
 
 /// The bounds of a [`super::inode_pool::InodePool`].
 #[derive(Clone, Copy, Debug)]
@@ -44,8 +45,8 @@ pub(super) const DENTRY_INVALIDATIONS: InodePoolLimits =
 pub(super) const PAGE_INVALIDATIONS: InodePoolLimits =
     InodePoolLimits { threads: 256, queued_per_inode: 16_384, queued: 65_536 };
 
-/// The largest file that read(2) takes from the page cache. Programs mostly read larger ones once and in large
-/// pieces, for which direct I/O is faster and needs no second copy in memory.
+/// The largest file that read(2) takes from the page cache. Programs mostly read larger ones once and in
+/// large pieces, for which direct I/O is faster and needs no second copy in memory.
 pub(super) const CACHED_FILE_BYTES_MAX: u64 = 128 << 20;
 
 /// The files of which the page cache holds data for read(2). Further ones are opened with direct I/O.
@@ -54,8 +55,8 @@ pub(super) const CACHED_FILES_MAX: usize = 8192;
 /// How long that data outlives the last descriptor that has used it.
 pub(super) const CACHED_FILE_IDLE_MAX: std::time::Duration = std::time::Duration::from_secs(5);
 
-/// The threads that correct the kernel's size of truncated files. None may queue behind a blocked one.
-pub(super) const SHRINK_THREADS_MAX: usize = 1024;
+/// The threads that correct the kernel's attributes of files. None may queue behind a blocked one.
+pub(super) const PROBE_THREADS_MAX: usize = 1024;
 
 /// The descriptors of one process among which a revocation looks for inherited locks. Those have low numbers.
 pub(super) const DESCRIPTORS_INSPECTED_MAX: usize = 256;

@@ -152,6 +152,7 @@ fn fence_all(
         if files.contains(&handle.inode) || !lineages[&handle.opener].is_disjoint(&processes) {
             handle.revoke();
             if handle.cached_reader.is_some() {
+                state.cached_reads.on_revoked(handle.inode);
                 state.drop_cached_reads(vec![handle.inode]);
             }
         }

@@ -135,7 +135,9 @@ impl Frontend for FuseService {
 
     fn on_replaced(&self, old: &Namespace, new: &Namespace) {
         self.state.inotify.on_replaced(old, new);
-        self.state.cached_reads.on_missed_changes();
+        if self.state.device.get().is_some() {
+            self.state.cached_reads.on_missed_changes();
+        }
     }
 
     fn lease_holder(&self) -> Option<Arc<dyn LeaseHolder>> {
@@ -194,8 +196,8 @@ impl Frontend for FuseService {
     fn on_activate(&self) {
         // A request of the previous incarnation may have accepted a delegation after it ended.
         self.state.delegations.clear();
-        // A reply that a stall has delayed may have left an outdated name. No path has reached it yet, because
-        // the permissions of its directory could not be checked.
+        // A reply that a stall has delayed may have left an outdated name. No path has reached it yet,
+        // because the permissions of its directory could not be checked.
         self.state.cache.recall_all();
         self.state.cache.wait_for_recalls();
     }

@@ -65,7 +65,19 @@ pub struct Attr {
     pub birth: Time,
 }
 
+/// The attributes that decide who may access an inode.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Permissions {
+    pub mode: u32,
+    pub uid: u32,
+    pub gid: u32,
+}
+
 impl Attr {
+    pub fn permissions(&self) -> Permissions {
+        Permissions { mode: self.mode, uid: self.uid, gid: self.gid }
+    }
+
     /// Updates `mtime` and `ctime` for a write, unless `mtime` was set after it.
     pub fn touch(&mut self, written: Time) {
         if written > self.mtime_set_at {

@@ -102,8 +102,8 @@ impl NamespaceClient {
         self.shared.namespace.read().heap_bytes()
     }
 
-    /// Commits a command, recalling size delegations and cache leases as needed. Blocks until the local replica
-    /// has applied it.
+    /// Commits a command, recalling size delegations and cache leases as needed. Blocks until the local
+    /// replica has applied it.
     pub fn run(&self, command: &Command) -> Result<Applied, NamespaceError> {
         self.run_keeping(command, |fact| matches!(fact, Fact::Attributes(_)))
     }
@@ -154,8 +154,8 @@ impl NamespaceClient {
         self.run_once(command)
     }
 
-    /// Blocks until the local replica has no lease that is in the way of a command. A holder that does not answer
-    /// loses its leases when it is expelled.
+    /// Blocks until the local replica has no lease that is in the way of a command. A holder that does not
+    /// answer loses its leases when it is expelled.
     fn recall_leases(
         &self,
         command: &Command,

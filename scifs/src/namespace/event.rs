@@ -85,7 +85,8 @@ pub trait LeaseHolder: Send + Sync {
     /// Starts to drop some facts from the cache and to return their leases. Must not block.
     fn recall(&self, facts: &[Fact]);
 
-    /// Blocks until no local process can get `facts` from the cache, because this node is about to change them.
+    /// Blocks until no local process can get `facts` from the cache, because this node is about to change
+    /// them.
     fn suspend(&self, facts: &[Fact]);
 
     /// Ends a suspension. Unless the command `is_decided`, it may still take effect at any time.

@@ -167,8 +167,7 @@ impl InodeData {
         self.mode = changes.mode.map_or(self.mode, |mode| mode & MODE_BITS);
         self.uid = changes.uid.unwrap_or(self.uid);
         self.gid = changes.gid.unwrap_or(self.gid);
-        // A deferred change may follow a rename that was made after it.
-        self.ctime = self.ctime.max(now);
+        self.ctime = now;
         if changes.size.is_some() {
             self.mtime = now;
         }

@@ -1,7 +1,8 @@
 //! Cache leases, which record the facts that each member may cache. See `fuse/cache/PROTOCOL.md`.
 //!
-//! A command that would change a leased fact fails with `Leased`. Its proposer asks the holders to return their
-//! leases, and tries again. A fact is therefore current in the replica of every member that has a lease on it.
+//! A command that would change a leased fact fails with `Leased`. Its proposer asks the holders to return
+//! their leases, and tries again. A fact is therefore current in the replica of every member that has a lease
+//! on it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -50,8 +51,8 @@ pub struct LeaseUpdate {
     pub returned: Vec<Fact>,
 }
 
-/// The leases that do not stand in the way of a command, because its proposer holds them and has stopped using
-/// them for its duration.
+/// The leases that do not stand in the way of a command, because its proposer holds them and has stopped
+/// using them for its duration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OwnLeases {
     pub member: u32,

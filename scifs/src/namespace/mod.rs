@@ -52,7 +52,7 @@ mod wire;
 mod witnesses;
 mod xattrs;
 
-pub use attr::{Attr, Consistency, FileInfo, Inode, Kind, ROOT, Rollback, Time, pages};
+pub use attr::{Attr, Consistency, FileInfo, Inode, Kind, Permissions, ROOT, Rollback, Time, pages};
 pub use change::{Change, ChangeKind, Component, InodePath, Paths};
 pub use checkpoints::{CheckpointHealth, Checkpoints};
 pub use client::NamespaceClient;

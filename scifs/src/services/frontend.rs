@@ -57,8 +57,8 @@ pub trait Frontend: Send + Sync + 'static {
     /// Fences a file if it was opened before its `rollbacks` reached this count.
     fn on_rollback(&self, _inode: Inode, _rollbacks: u32) {}
 
-    /// Reports that a file may have shrunk, whether or not this node has used it. No query can see that before
-    /// this returns.
+    /// Reports that a file may have shrunk, whether or not this node has used it. No query can see that
+    /// before this returns.
     fn on_layout_change(&self, _inode: Inode) {}
 
     /// Passes changes on to watchers. See `Observer::changed`.

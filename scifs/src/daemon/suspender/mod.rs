@@ -34,12 +34,14 @@ pub struct Suspender {
     minor: u32,
     deadline: Nanos,
     mappers: Option<Mappers>,
+    /// The scans since the deadline has passed.
+    scans: u32,
     purger: Purger,
 }
 
 impl Suspender {
     pub fn new(daemon: Pid, minor: u32, purger: Purger) -> Self {
-        Self { daemon, minor, deadline: Nanos::MAX, mappers: None, purger }
+        Self { daemon, minor, deadline: Nanos::MAX, mappers: None, scans: 0, purger }
     }
 
     /// Enforces the latest deadline on `socket`, and returns the time until the next call is due.
@@ -52,13 +54,16 @@ impl Suspender {
         }
         if now < self.deadline {
             self.mappers = None;
+            self.scans = 0;
             return self.deadline.since(now).min(heartbeat::INTERVAL_MAX);
         }
-        if self.mappers.is_none() {
+        self.mappers.get_or_insert_with(|| Mappers::new(self.daemon, self.minor)).suspend();
+        self.scans = self.scans.saturating_add(1);
+        // By the second scan the mappers have stopped. A fault on a purged page could end in SIGBUS.
+        if self.scans == 2 {
             self.purger.drop_attributes();
             self.purger.drop_pages(Duration::ZERO);
         }
-        self.mappers.get_or_insert_with(|| Mappers::new(self.daemon, self.minor)).suspend();
         SCAN_INTERVAL
     }
 }

@@ -121,8 +121,8 @@ impl MetadataCache {
         Ok(cache)
     }
 
-    /// Turns caching on if the kernel can expire a name without detaching the mounts below it, and can mix cached
-    /// and direct descriptors of a file.
+    /// Turns caching on if the kernel can expire a name without detaching the mounts below it, and can mix
+    /// cached and direct descriptors of a file.
     pub(crate) fn enable(&self, capabilities: InitFlags) {
         let needed = InitFlags::FUSE_HAS_EXPIRE_ONLY | InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP;
         self.status.get_or_init(|| {
@@ -157,8 +157,8 @@ impl MetadataCache {
         getattr();
     }
 
-    /// Answers a `Lookup` or a `GetAttr` from the local replica if leases cover it. Otherwise it asks for them,
-    /// in the background.
+    /// Answers a `Lookup` or a `GetAttr` from the local replica if leases cover it. Otherwise it asks for
+    /// them, in the background.
     pub(crate) fn find(&self, services: &Services, query: &Query) -> Option<Result<Attr, Errno>> {
         if self.status() != CacheStatus::On || !services.cluster.has_lease() {
             return None;
@@ -172,9 +172,14 @@ impl MetadataCache {
                 }
                 _ => (None, namespace.paths().first_entry(occupant?).map(|(parent, _)| parent)),
             };
-            let directory = directory.filter(|_| found.is_none_or(|attr| attr.kind != Kind::Directory));
-            let mut is_leased = true;
-            for fact in name.into_iter().chain(occupant.map(Fact::Attributes)) {
+            let is_directory = found.is_some_and(|attr| attr.kind == Kind::Directory);
+            let directory = directory.filter(|_| !is_directory);
+            // A client may go to sleep at any time. That must not keep other nodes from creating files in the
+            // directories that it has merely passed through.
+            let may_lease_attributes = !(is_directory && services.pager.files().is_client());
+            let attributes = occupant.filter(|_| may_lease_attributes).map(Fact::Attributes);
+            let mut is_leased = may_lease_attributes;
+            for fact in name.into_iter().chain(attributes) {
                 is_leased &= namespace.is_leasable(fact)
                     && self.drive(|engine, now| engine.access(now, fact, directory));
             }
@@ -183,8 +188,8 @@ impl MetadataCache {
         Some(found.map(|attr| services.namespace.with_local_changes(index, attr)).ok_or(Errno::NOENT))
     }
 
-    /// Returns the timeouts for replying to a `Lookup` or a `GetAttr` with `found`. `may_cache_name` is evaluated
-    /// while the local replica cannot change.
+    /// Returns the timeouts for replying to a `Lookup` or a `GetAttr` with `found`. `may_cache_name` is
+    /// evaluated while the local replica cannot change.
     pub(crate) fn timeouts(
         self: &Arc<Self>,
         request: Request,
@@ -193,14 +198,16 @@ impl MetadataCache {
         may_cache_name: impl FnOnce() -> bool,
     ) -> Timeouts {
         let occupant = found.map(|attr| attr.inode);
-        // The guard must know of the reply before the clock is read, because the daemon can stall right after that.
+        // The guard must know of the reply before the clock is read, because the daemon can stall right after
+        // that.
         let (Ok(services), Some(listed)) =
             (self.incarnations.current(), self.purge_list.insert(occupant.unwrap_or(0)))
         else {
             return Timeouts::default();
         };
         let (timeout, has_name, has_attributes) = services.namespace.read(|namespace| {
-            // A lease vouches for the replica as it is now. The reply may be older, or have unpublished changes.
+            // A lease vouches for the replica as it is now. The reply may be older, or have unpublished
+            // changes.
             let current = look_up(namespace, query);
             let is_name_current =
                 current.as_ref().is_ok_and(|now| now.map(|attr| attr.inode) == occupant) && may_cache_name();
@@ -232,7 +239,7 @@ impl MetadataCache {
         }
     }
 
-    /// Records a request that changes one name, or renames the first to the second.
+    /// Records a request that changes one name, or moves each to the next.
     pub(crate) fn begin_change(self: &Arc<Self>, request: Request, names: &[(INodeNo, &OsStr)]) -> Unsent {
         if let Ok(services) = self.incarnations.latest() {
             services.namespace.read(|namespace| {
@@ -244,6 +251,14 @@ impl MetadataCache {
             });
         }
         Unsent { cache: Arc::clone(self), request }
+    }
+
+    /// Blocks until the kernel can be told that a rename has `moved` an inode. Timeouts bound the wait.
+    pub(crate) fn finish_rename(&self, source: &Name, moved: Inode) {
+        while self.state.lock().engine.would_misplace(source, moved) {
+            thread::sleep(RETRY_DELAY);
+            self.drive(Engine::poll);
+        }
     }
 
     pub(crate) fn on_remote_change(&self, change: &Change) {
@@ -290,7 +305,8 @@ impl MetadataCache {
     fn perform(&self, effect: Effect) {
         let Some(notifier) = self.notifier.get() else { return };
         match effect {
-            // A negative offset leaves the pages alone. This allocates nothing, and fails only without a mount.
+            // A negative offset leaves the pages alone. This allocates nothing, and fails only without a
+            // mount.
             Effect::DropAttributes(inode) => _ = notifier.inval_inode(INodeNo(inode), -1, 0),
             Effect::Expire { id, name } => {
                 let (cache, notifier) = (Weak::clone(&self.this), notifier.clone());

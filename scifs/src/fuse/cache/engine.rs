@@ -54,7 +54,8 @@ impl Entry {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// Make the kernel drop the attributes of an inode, before the next input and before using this one's result.
+    /// Make the kernel drop the attributes of an inode, before the next input and before using this one's
+    /// result.
     DropAttributes(Inode),
     /// Make the kernel look a name up again, and then call [`Engine::on_expired`]. That waits for the lock of
     /// the directory.
@@ -102,7 +103,8 @@ impl Lease {
     }
 }
 
-/// A reply with a timeout. The kernel applies it on the thread that has made the request, when that runs again.
+/// A reply with a timeout. The kernel applies it on the thread that has made the request, when that runs
+/// again.
 #[derive(Debug, Default)]
 struct Reply {
     facts: SmallVec<[Fact; 2]>,
@@ -162,8 +164,8 @@ pub struct Engine {
 
 /// Queries and their replies.
 impl Engine {
-    /// Notes that a request needs a fact, and returns whether the local replica is sure to have its current value.
-    /// `directory` is given for an entry that is not a directory itself.
+    /// Notes that a request needs a fact, and returns whether the local replica is sure to have its current
+    /// value. `directory` is given for an entry that is not a directory itself.
     pub fn access(&mut self, now: Nanos, fact: Fact, directory: Option<Inode>) -> bool {
         // In a spool directory, most files would be gone before their lease had saved a request.
         let is_volatile = self.is_volatile(now, fact)
@@ -178,17 +180,17 @@ impl Engine {
         self.is_usable(fact)
     }
 
-    /// Returns the timeout for a reply. Even if the reply is delayed until the node's membership lease ends, the
-    /// timeout is no longer than the time from then to the expulsion.
+    /// Returns the timeout for a reply. Even if the reply is delayed until the node's membership lease ends,
+    /// the timeout is shorter than the time from then to the expulsion.
     pub fn timeout(&self, now: Nanos, member_until: Nanos) -> Duration {
         if mutated!(self, OutliveMembership) {
             return TIMEOUT_MAX;
         }
-        TIMEOUT_MAX.min(member_until.since(now) / 4)
+        TIMEOUT_MAX.min(member_until.since(now) / 5)
     }
 
-    /// Returns whether the reply to a LOOKUP may have a timeout for its name. The caller of this method and the
-    /// next two has checked the reply against the local replica, and must call [`Self::on_sent`].
+    /// Returns whether the reply to a LOOKUP may have a timeout for its name. The caller of this method and
+    /// the next two has checked the reply against the local replica, and must call [`Self::on_sent`].
     pub fn permit_entry(&mut self, now: Nanos, request: Request, entry: &Entry, timeout: Duration) -> bool {
         let fact = entry.fact();
         let mut changing = self.changes.values().flat_map(|change| &change.entries);
@@ -308,17 +310,25 @@ impl Engine {
 
 /// Local changes.
 impl Engine {
-    /// Records a request that creates or removes one entry, or renames one to another. The occupants are those
-    /// in the local replica. The caller must call [`Self::on_sent`].
+    /// Records a request that creates or removes one entry, or moves each to the next. The occupants are
+    /// those in the local replica. The caller must call [`Self::on_sent`].
     pub fn begin_change(&mut self, now: Nanos, request: Request, entries: Vec<Entry>) {
-        if let [first, second] = &entries[..]
-            && !mutated!(self, ForgetRenamedEntry)
-        {
-            // An exchange moves both.
-            self.follow_move(now, first, &second.name);
-            self.follow_move(now, second, &first.name);
+        if !mutated!(self, ForgetRenamedEntry) {
+            for pair in entries.windows(2) {
+                self.follow_move(now, &pair[0], &pair[1].name);
+            }
         }
         self.changes.insert(request, Change { entries, began_at: now, sent_at: None });
+    }
+
+    /// Returns whether the reply to a rename must wait. If another node has replaced the `source` while its
+    /// gate was closed, the kernel would give the new name to the previous inode instead of the one that has
+    /// `moved`.
+    pub fn would_misplace(&self, source: &Name, moved: Inode) -> bool {
+        let is_other = |fact| matches!(fact, Fact::Names(inode) if inode != moved);
+        self.expiries
+            .values()
+            .any(|expiry| expiry.gate == Gate::Closed && expiry.name == *source && is_other(expiry.fact))
     }
 
     /// Allows for a rename, in which the kernel moves an entry together with its timeout.
@@ -379,7 +389,8 @@ impl Engine {
         is_hidden
     }
 
-    /// Ends a suspension. Unless the command `is_decided`, the kernel gets an error although it may take effect.
+    /// Ends a suspension. Unless the command `is_decided`, the kernel gets an error although it may take
+    /// effect.
     pub fn resume(&mut self, now: Nanos, facts: &[Fact], is_decided: bool) {
         for fact in facts {
             let position = self.suspended.iter().position(|suspended| suspended == fact);
@@ -496,8 +507,8 @@ impl Engine {
         true
     }
 
-    /// Stops waiting for the expiries that a local change is blocking. That change may itself be waiting for the
-    /// node that has recalled them.
+    /// Stops waiting for the expiries that a local change is blocking. That change may itself be waiting for
+    /// the node that has recalled them.
     fn gate_locked_directories(&mut self, now: Nanos) {
         let is_stuck =
             |change: &&Change| change.sent_at.is_none() && now.since(change.began_at) >= LOCK_PATIENCE;

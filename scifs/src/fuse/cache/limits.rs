@@ -15,8 +15,8 @@ pub const APPLY_DELAY_MAX: Duration = Duration::from_secs(1);
 /// daemon learns only afterwards whether the kernel still uses the fact.
 pub(super) const IDLE_MAX: Duration = Duration::from_millis(2500);
 
-/// A recalled fact is leased again once other nodes have left it alone for this long. That exceeds the interval
-/// at which a node publishes the modification time of a file that it keeps writing.
+/// A recalled fact is leased again once other nodes have left it alone for this long. That exceeds the
+/// interval at which a node publishes the modification time of a file that it keeps writing.
 pub const QUIET_MIN: Duration = Duration::from_millis(1500);
 
 /// A local change that has had its directory locked for this long may be waiting for another node's recall.
@@ -31,7 +31,7 @@ pub(super) const NAMES_PER_FACT_MAX: usize = 16;
 /// The pause after a commit that has taken leases, in which a scan of a tree collects the next batch.
 pub(super) const UPDATE_PAUSE: Duration = Duration::from_millis(4);
 
-/// The pause after an update that has failed.
+/// The pause before a step that has failed is repeated.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_micros(250);

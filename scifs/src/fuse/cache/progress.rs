@@ -20,7 +20,8 @@ const RUN_TIME_MIN: Duration = Duration::from_millis(2);
 pub(super) struct Progress(BTreeMap<Request, Duration>);
 
 impl Progress {
-    /// Returns whether the reply to a request is known to be applied. It must have been sent before this call.
+    /// Returns whether the reply to a request is known to be applied. It must have been sent before this
+    /// call.
     pub(super) fn is_applied(&mut self, request: Request) -> bool {
         let Some(thread) = Pid::from_raw(request.thread.cast_signed()) else { return false };
         match state_of(thread) {

@@ -1,7 +1,8 @@
 //! Lets the mount guard empty the kernel's caches when the daemon has stalled beyond its lease, or has died.
 //!
 //! Timeouts do not suffice for that. Cached pages have none, and that of a reply starts only when the stalled
-//! daemon gets to send it. The daemon therefore lists the inodes at risk in memory that it shares with the guard.
+//! daemon gets to send it. The daemon therefore lists the inodes at risk in memory that it shares with the
+//! guard.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -11,7 +12,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crossbeam_channel::bounded;
 use parking_lot::Mutex;
@@ -109,32 +110,40 @@ impl Purger {
             let pool = WorkerPool::new("purge", PURGE_THREADS_MAX, 0);
             let mut ranges =
                 Vec::from_iter(this.inodes().into_iter().map(|inode| (inode, 0..FILE_BYTES_MAX / PAGE)));
-            // An invalidation stops at a page that is dirty or that awaits the daemon's reply, and then drops it
-            // as soon as it can. Halving its range reaches the pages beyond.
+            // An invalidation stops at a page that is dirty or that awaits the daemon's reply, and then drops
+            // it as soon as it can. Splitting its range reaches the pages beyond.
             while !ranges.is_empty() {
-                ranges = this.find_blocked(&pool, ranges).into_iter().flat_map(halves).collect();
+                ranges = this.invalidate_ranges(&pool, ranges);
             }
             drop(finished);
         });
         let _ = wait.recv_timeout(timeout);
     }
 
-    /// Starts to invalidate ranges of pages, and returns those for which that does not finish promptly.
-    fn find_blocked(&self, pool: &WorkerPool, ranges: Vec<Pages>) -> Vec<Pages> {
+    /// Starts to invalidate ranges of pages, and returns those that need another attempt.
+    fn invalidate_ranges(&self, pool: &WorkerPool, ranges: Vec<Pages>) -> Vec<Pages> {
         let mut running = Vec::new();
+        let mut remaining = Vec::new();
         for (inode, pages) in ranges {
             let this = self.clone();
             let (finished, wait) = bounded::<()>(0);
             let (offset, bytes) = (pages.start * PAGE, (pages.end - pages.start) * PAGE);
-            let _ = pool.execute(move || {
+            let started = pool.execute(move || {
                 this.invalidate(inode, offset.cast_signed(), bytes);
                 drop(finished);
             });
-            running.push((wait, (inode, pages)));
+            match started {
+                Ok(()) => running.push((wait, (inode, pages))),
+                Err(_) => remaining.push((inode, pages)),
+            }
         }
-        let deadline = std::time::Instant::now() + PATIENCE;
+        if running.is_empty() {
+            std::thread::sleep(PATIENCE);
+        }
+        let deadline = Instant::now() + PATIENCE;
         running.retain(|(wait, _)| wait.recv_deadline(deadline).is_err_and(|error| error.is_timeout()));
-        running.into_iter().map(|(_, range)| range).collect()
+        remaining.extend(running.into_iter().flat_map(|(_, range)| split(range)));
+        remaining
     }
 
     fn inodes(&self) -> BTreeSet<Inode> {
@@ -145,7 +154,8 @@ impl Purger {
     }
 
     fn invalidate(&self, inode: Inode, offset: i64, bytes: u64) {
-        // struct fuse_out_header, in which request ID 0 marks a notification, and fuse_notify_inval_inode_out.
+        // struct fuse_out_header, in which request ID 0 marks a notification, and
+        // fuse_notify_inval_inode_out.
         let header = [40, FUSE_NOTIFY_INVAL_INODE, 0, 0].map(u32::to_ne_bytes);
         let body = [inode, offset.cast_unsigned(), bytes].map(u64::to_ne_bytes);
         // This fails only if the kernel no longer has the inode or the mount.
@@ -155,12 +165,11 @@ impl Purger {
 
 type Pages = (Inode, Range<u64>);
 
-/// Splits a range in two, unless it is a single page.
-fn halves((inode, pages): Pages) -> Vec<Pages> {
-    let middle = pages.start.midpoint(pages.end);
-    if middle == pages.start {
-        Vec::new()
-    } else {
-        vec![(inode, pages.start..middle), (inode, middle..pages.end)]
-    }
+/// Splits a range into smaller ones, unless it is a single page.
+fn split((inode, pages): Pages) -> Vec<Pages> {
+    const PARTS: u64 = 16;
+    let count = pages.end - pages.start;
+    let step = count.div_ceil(PARTS);
+    let starts = pages.clone().step_by(step as usize).filter(|_| count > 1);
+    starts.map(|start| (inode, start..pages.end.min(start + step))).collect()
 }

@@ -1,6 +1,7 @@
 //! LOOKUP, GETATTR, SETATTR and STATFS.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use fuser::{FileAttr, INodeNo, ReplyAttr, ReplyEntry, ReplyStatfs};
 use rustix::io::Errno;
@@ -8,11 +9,13 @@ use rustix::io::Errno;
 use super::control;
 use crate::fuse::cache::{Request, Timeouts};
 use crate::fuse::convert::{PAGE, current_node_id, entry_attr, file_attr, inode_of};
-use crate::fuse::reply::{GENERATION, Reply};
+use crate::fuse::reply::{GENERATION, Reply, SendValue};
 use crate::fuse::size::truncate::truncate;
 use crate::fuse::state::{MountState, Pool};
 use crate::namespace::limits::NAME_BYTES_MAX;
 use crate::namespace::{Attr, AttrChanges, Inode, Query, QueryResult};
+use crate::pager::FileTable;
+use crate::services::Services;
 use crate::services::errno::{namespace_errno, queried_attr, unexpected_response};
 
 pub(crate) fn lookup(
@@ -92,7 +95,12 @@ fn timeouts(
     if found.is_some_and(|attr| node.0 != attr.inode || node != current_node_id(attr.inode, &state.files)) {
         return Timeouts::default();
     }
-    state.cache.timeouts(request, query, found, || state.inotify.allows_caching())
+    let mut timeouts = state.cache.timeouts(request, query, found, || state.inotify.allows_caching());
+    // The fast path changes `st_blocks` and `mtime` without the kernel noticing.
+    if found.is_some_and(|attr| state.fast_path.is_used_for(attr.inode)) {
+        timeouts.attributes = Duration::ZERO;
+    }
+    timeouts
 }
 
 /// Finds the attributes that `query` asks for. Uses a pool thread only if the asynchronous query fails.
@@ -106,12 +114,9 @@ pub(super) fn query(
         Err(errno) => return done(state, Err(errno)),
     };
     let done = |state: &Arc<MountState>, found: Result<Attr, Errno>| match found {
-        Ok(attr) if state.cached_reads.may_be_undersized(&attr) => {
-            state.defer(Pool::Namespace, move |state| {
-                let refreshed =
-                    state.incarnations.current().and_then(|services| services.metadata.refresh(attr.inode));
-                done(state, refreshed.map(|(file, _)| state.raise_cached_size(&file)).and(found));
-            })
+        Ok(attr) if state.must_prepare_kernel_for(&attr) => {
+            state
+                .defer(Pool::Namespace, move |state| done(state, state.prepare_kernel_for(&attr).and(found)));
         }
         _ => done(state, found),
     };
@@ -143,11 +148,12 @@ pub(crate) fn for_barrier(state: &MountState, node: INodeNo) -> Result<FileAttr,
     Ok(FileAttr { ino: node, ..file_attr(&attr, &state.files) })
 }
 
-/// Returns attributes for the size probe, which must not wait for another node either.
-pub(crate) fn for_size_probe(state: &MountState, node: INodeNo) -> Result<FileAttr, Errno> {
+/// Returns attributes for the inode probe, which must not wait for another node either.
+pub(crate) fn for_inode_probe(state: &MountState, node: INodeNo) -> Result<FileAttr, Errno> {
     let inode = inode_of(node);
     let Some(file) = state.files.get(inode) else { return for_barrier(state, node) };
     let attr = state.incarnations.current()?.metadata.local_attr(inode)?;
+    file.kernel().offer_permissions(attr.permissions());
     Ok(file_attr(&Attr { size: file.size(), ..attr }, &state.files))
 }
 
@@ -169,10 +175,11 @@ pub(crate) fn set(
         && let Ok(services) = state.incarnations.current()
         && let Some(attr) = state.publisher.defer_attrs(&services, inode, changes())
     {
+        state.on_attributes_forced(&attr);
         return reply.send(Ok(file_attr(&attr, &state.files)));
     }
     let pool = if mtime.is_some() { Pool::Invalidate } else { Pool::Namespace };
-    state.reply_from(pool, reply, move |state, services| {
+    reply_from(state, pool, reply, file_attr, move |state, services| {
         // Write back dirty mapped pages now, or their later writeback would overwrite the new mtime.
         if mtime.is_some()
             && let Some(file) = state.files.get(inode).filter(|file| file.has_writers())
@@ -180,7 +187,7 @@ pub(crate) fn set(
             services.pager.io().flush_page_cache(&file);
         }
         if let Some(attr) = state.publisher.defer_attrs(services, inode, changes()) {
-            return Ok(file_attr(&attr, &state.files));
+            return Ok(attr);
         }
         if state.publisher.attrs.is_dirty(inode) {
             state.publisher.publish(services, inode)?;
@@ -190,7 +197,22 @@ pub(crate) fn set(
         if let Some(superseded) = superseded {
             state.mtimes.mark_published(inode, superseded);
         }
-        Ok(file_attr(&attr, &state.files))
+        Ok(attr)
+    });
+}
+
+/// Runs a change of an existing inode on a thread pool, and replies with the new attributes.
+pub(crate) fn reply_from<R: SendValue<Value = FileAttr>>(
+    state: &Arc<MountState>,
+    pool: Pool,
+    reply: Reply<R>,
+    convert: fn(&Attr, &FileTable) -> FileAttr,
+    change: impl FnOnce(&MountState, &Services) -> Result<Attr, Errno> + Send + 'static,
+) {
+    let services = state.incarnations.current();
+    state.defer(pool, move |state| match services.and_then(|services| change(state, &services)) {
+        Ok(attr) => state.send_with_current_size(attr, |attr| reply.send(Ok(convert(attr, &state.files)))),
+        Err(errno) => reply.error(errno),
     });
 }
 

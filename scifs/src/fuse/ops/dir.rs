@@ -10,6 +10,7 @@ use rustix::io::Errno;
 use scifs_abi::CONTROL_NAME;
 
 use super::control;
+use crate::fuse::cache::Name;
 use crate::fuse::convert::file_type;
 use crate::fuse::reply::Reply;
 use crate::fuse::state::{MountState, Pool};
@@ -128,7 +129,10 @@ pub(crate) fn rename(
         {
             return Err(services.metadata.report_write_error(inode));
         }
-        commit_rename(services, from, to, flags)
+        let source = Name { parent: from.parent, text: from.name[..].into() };
+        let moved = commit_rename(services, from, to, flags)?;
+        state.cache.finish_rename(&source, moved.inode);
+        Ok(())
     });
 }
 
@@ -139,7 +143,7 @@ fn may_lose_writes(state: &MountState, services: &Services, inode: Inode) -> boo
         || services.metadata.has_write_error(inode)
 }
 
-fn commit_rename(services: &Services, from: Entry, to: Entry, flags: RenameFlags) -> Result<(), Errno> {
+fn commit_rename(services: &Services, from: Entry, to: Entry, flags: RenameFlags) -> Result<Attr, Errno> {
     let mode = match flags {
         RenameFlags::RENAME_NOREPLACE => RenameMode::NoReplace,
         RenameFlags::RENAME_EXCHANGE => RenameMode::Exchange,
@@ -150,8 +154,8 @@ fn commit_rename(services: &Services, from: Entry, to: Entry, flags: RenameFlags
     let (new_parent, new_name) = to.into_parts()?;
     services
         .metadata
-        .commit(&Command::Rename { parent, name, new_parent, new_name, mode, now: Time::now() })
-        .map(drop)
+        .commit_inode(&Command::Rename { parent, name, new_parent, new_name, mode, now: Time::now() })
+        .map(|(attr, _)| attr)
 }
 
 pub(crate) fn readlink(services: &Services, inode: Inode) -> Result<Vec<u8>, Errno> {
@@ -166,8 +170,8 @@ pub(crate) fn readdir(state: &Arc<MountState>, inode: Inode, after: u64, mut rep
         Ok(services) => services,
         Err(errno) => return reply.error(errno),
     };
-    // The lease on the attributes of a directory covers its listing. The kernel does not keep that itself, because
-    // its cache of listings has no timeout.
+    // The lease on the attributes of a directory covers its listing. The kernel does not keep that itself,
+    // because its cache of listings has no timeout.
     if state.cache.find(&services, &Query::GetAttr { inode }).is_some() {
         let result = list(|query| services.namespace.query_local(query), inode, after, reply.raw_mut());
         return reply.send(result);

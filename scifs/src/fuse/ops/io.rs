@@ -1,9 +1,12 @@
 //! READ and WRITE: direct I/O from read(2) and write(2), page-cache fills, and the writeback of mappings.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use fuser::{ReplyData, ReplyWrite};
 use rustix::io::Errno;
+use scios::Nanos;
+use scios::timer::poll_until;
 
 use crate::fuse::convert::PAGE;
 use crate::fuse::reply::Reply;
@@ -15,6 +18,8 @@ use crate::pager::File;
 use crate::services::Services;
 use crate::services::errno::pager_errno;
 
+const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(5);
+
 /// Serves read(2). A read that crosses the cached EOF refreshes the size, unless it is delegated to this
 /// node.
 pub(crate) fn read(
@@ -25,27 +30,43 @@ pub(crate) fn read(
     bytes: u32,
     reply: Reply<ReplyData>,
 ) {
-    let available = move |size: u64| size.saturating_sub(offset).min(bytes.into()) as usize;
-    let size = handle.file.size();
-    let is_delegated = || state.delegations.is_held(handle.inode) && services.cluster.has_lease();
-    if available(size) == bytes as usize || is_delegated() {
-        return read_range(&services, &handle, offset, available(size), reply);
+    let is_within_file = offset.saturating_add(bytes.into()) <= handle.file.size();
+    if is_within_file || state.delegations.is_held(handle.inode) && services.cluster.has_lease() {
+        return read_range(state, services, handle, offset, bytes, reply);
     }
-    state.defer(Pool::Namespace, move |_| match services.metadata.current_size(handle.inode) {
-        Ok(size) => read_range(&services, &handle, offset, available(size), reply),
+    state.defer(Pool::Namespace, move |state| match services.metadata.refresh(handle.inode) {
+        Ok(_) => read_range(state, services, handle, offset, bytes, reply),
         Err(errno) => reply.error(errno),
     });
 }
 
-fn read_range(services: &Services, handle: &Handle, offset: u64, bytes: usize, reply: Reply<ReplyData>) {
-    if bytes == 0 {
+/// Reads as much of a range as lies within the size that this node knows.
+fn read_range(
+    state: &Arc<MountState>,
+    services: Arc<Services>,
+    handle: Arc<Handle>,
+    offset: u64,
+    bytes: u32,
+    reply: Reply<ReplyData>,
+) {
+    let file = Arc::clone(&handle.file);
+    // Sample the layout before the size, so that a truncation in between is detected below.
+    let layout = file.generations().runs(offset, bytes as usize);
+    let available = move |file: &File| file.size().saturating_sub(offset).min(bytes.into()) as usize;
+    let length = available(&file);
+    if length == 0 {
         return reply.data(&[]);
     }
+    let state = Arc::clone(state);
     let pager = Arc::clone(&services.pager);
-    services.pager.io().read(&handle.file, offset, bytes, move |result| match result {
+    pager.io().read(&file, offset, length, move |result| match result {
+        // The pages that a concurrent truncation has discarded have been read as zeros.
+        Ok(_) if handle.file.generations().runs(offset, bytes as usize) != layout => {
+            state.defer(Pool::Namespace, move |state| read(state, services, handle, offset, bytes, reply));
+        }
         Ok(data) => {
-            reply.data(&data);
-            pager.io().recycle_buffer(data);
+            reply.data(&data[..length.min(available(&handle.file))]);
+            services.pager.io().recycle_buffer(data);
         }
         Err(error) => reply.error(pager_errno(error)),
     });
@@ -66,16 +87,34 @@ pub(crate) fn fill(
         Ok(page) if u64::from(bytes) <= PAGE => page,
         _ => return reply.error(Errno::AGAIN),
     };
+    let is_reader = handle.cached_reader.is_some();
+    if is_reader && offset + PAGE > handle.file.size() && state.truncations.is_running(handle.inode) {
+        return fill_truncated_page(state, services, handle, page, reply);
+    }
     if offset < handle.file.size() {
         return fill_page(state, services, &handle, page, reply);
     }
     state.defer(Pool::Namespace, move |state| match services.metadata.current_size(handle.inode) {
-        // A read(2) that a truncation has overtaken must not fail. The kernel checks the size again afterwards.
-        Ok(size) if offset < size || handle.cached_reader.is_some() => {
-            fill_page(state, services, &handle, page, reply)
-        }
+        Ok(size) if offset < size => fill_page(state, services, &handle, page, reply),
+        Ok(_) if is_reader => fill_truncated_page(state, services, handle, page, reply),
         // The process gets SIGBUS, as for any access beyond EOF.
         Ok(_) => reply.error(Errno::IO),
+        Err(errno) => reply.error(errno),
+    });
+}
+
+/// Serves a read(2) that a truncation has overtaken. It must not fail, and the kernel checks its size again
+/// afterwards. That is lowered before the page is taken, so that no append has to wait for it.
+fn fill_truncated_page(
+    state: &Arc<MountState>,
+    services: Arc<Services>,
+    handle: Arc<Handle>,
+    page: u32,
+    reply: Reply<ReplyData>,
+) {
+    let shared = Arc::clone(state);
+    state.lower_cached_size_then(Arc::clone(&handle.file), move |lowered| match lowered {
+        Ok(()) => fill_page(&shared, services, &handle, page, reply),
         Err(errno) => reply.error(errno),
     });
 }
@@ -120,17 +159,30 @@ fn fetch_page(
     pending: PendingRead,
     reply: Reply<ReplyData>,
 ) {
+    let cluster = Arc::clone(&services.cluster);
     services.pager.io().cache_fault(&Arc::clone(&file), page, reply.started(), move |result| {
-        if let (Ok(data), Some(state)) = (&result, reader)
-            && u64::from(page) >= file.size() / PAGE
-            && state.cached_reads.may_be_oversized(file.inode())
-        {
-            // The page stays locked meanwhile, so any invalidation of it still follows the reply.
-            let data = data.to_vec();
-            return state.lower_cached_size_then(file, move |lowered| {
-                reply.send(lowered.map(|()| data));
-                drop(pending);
-            });
+        if let (Ok(data), Some(state)) = (&result, reader) {
+            // The pager repeats a granted page even without a lease. After a stall, the request may be for
+            // one that the guard has dropped, and that other nodes have changed since they expelled this one.
+            let margin = state.config.failure_timeout / 10;
+            let may_be_expelled = Nanos::monotonic().since(cluster.lease_until()) > margin;
+            let may_pass_eof =
+                u64::from(page) >= file.size() / PAGE && state.cached_reads.may_be_oversized(file.inode());
+            if may_be_expelled || may_pass_eof {
+                // The page stays locked meanwhile, so any invalidation of it still follows the reply.
+                let data = data.to_vec();
+                let send = move |lowered: Result<(), Errno>| {
+                    let is_member =
+                        !may_be_expelled || poll_until(LEASE_POLL_INTERVAL, margin, || cluster.has_lease());
+                    reply.send(if is_member { lowered.map(|()| data) } else { Err(Errno::IO) });
+                    drop(pending);
+                };
+                return if may_pass_eof {
+                    state.lower_cached_size_then(file, send)
+                } else {
+                    state.probe.spawn(|| send(Ok(())))
+                };
+            }
         }
         // This runs under the shard lock, so a prefill that starts from now on sees the page as cached.
         drop(pending);

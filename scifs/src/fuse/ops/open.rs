@@ -195,6 +195,7 @@ fn open_handle(
         }
     };
     state.on_rollbacks(inode, info.rollbacks);
+    file.kernel().offer_permissions(info.attr.permissions());
     let token = FencingToken::new(file);
     // This follows the token, which any later rollback fences.
     if services.namespace.read(|namespace| namespace.replicas().is_restoring(inode)) {

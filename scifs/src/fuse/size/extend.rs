@@ -114,6 +114,7 @@ pub(crate) fn to_size(
 
 fn write_with_lock(state: &Arc<MountState>, services: Arc<Services>, request: WriteRequest, data: Vec<u8>) {
     let WriteRequest { handle, offset, append, clear_setid, reply } = request;
+    let end = offset.saturating_add(data.len() as u64);
     let inode = handle.inode;
     let attempt = move |state: &MountState, services: &Services, timeout| {
         // The resize lock may have been held by the member whose failure rolled the file back.
@@ -129,7 +130,9 @@ fn write_with_lock(state: &Arc<MountState>, services: Arc<Services>, request: Wr
         state.mtimes.touch(inode);
         result
     };
-    Resize::new(inode, reply.reply.id(), attempt, |_, result| reply.send(result)).submit(state, services);
+    let (shared, request_id) = (Arc::clone(state), reply.reply.id());
+    let complete = move |_: &MountState, result| shared.send_written(inode, end, move || reply.send(result));
+    Resize::new(inode, request_id, attempt, complete).submit(state, services);
 }
 
 /// Writes at `offset`, or at EOF if it is `None`, and then commits the new size.

@@ -123,7 +123,8 @@ fn attempt(
     // Raise `i_size` to the maximum until the reply. A process that learns the new size early can then access
     // all of the file. The reply is also sure to change `i_size`, which makes the kernel drop its stale copy
     // of the last page before the caller can store to it.
-    // Cached readers would get zeros up to the maximum, so for them `i_size` only has to differ from the reply.
+    // Cached readers would get zeros up to the maximum, so for them `i_size` only has to differ from the
+    // reply.
     let has_cached_readers = state.cached_reads.on_truncation(inode);
     state
         .page_cache

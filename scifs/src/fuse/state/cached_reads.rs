@@ -1,45 +1,26 @@
 //! The files that read(2) takes from the page cache.
 //!
-//! Their pages are coherent in the same way as those of a mapping. However, the kernel ends such a read at its
-//! own `i_size`, so that must be right too:
-//!
-//! - If it is too large, programs read zeros beyond EOF. It is lowered before a truncation returns, and before a
-//!   reader gets the last page of a truncated file.
-//! - If a reply raises it, the kernel zeroes the rest of the last page, which may already have the data of the next
-//!   append. It is therefore raised by a notification first.
+//! Their pages are coherent in the same way as those of a mapping. The kernel ends such a read at its own
+//! `i_size`, which `kernel_attrs.rs` keeps right.
 
 use std::collections::hash_map::Entry;
-use std::io;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use crossbeam_channel::{Receiver, bounded};
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
-use rustix::io::Errno;
-use scios::WorkerPool;
 
+use super::kernel_attrs::PATIENCE;
 use super::{Handle, MountState, Pool};
 use crate::fuse::cache::{CacheStatus, Listed};
-use crate::fuse::limits::{
-    CACHED_FILE_BYTES_MAX, CACHED_FILE_IDLE_MAX, CACHED_FILES_MAX, SHRINK_THREADS_MAX,
-};
-use crate::fuse::workarounds::SizeProbe;
+use crate::fuse::limits::{CACHED_FILE_BYTES_MAX, CACHED_FILE_IDLE_MAX, CACHED_FILES_MAX};
 use crate::namespace::{Attr, Inode};
-use crate::pager::{File, KernelCache};
 
 /// Inodes are hashed onto this many flags. A collision costs an open one more check.
 const TRUNCATION_SLOTS: usize = 1 << 16;
 
-const POLL_INTERVAL: Duration = Duration::from_micros(200);
-
-/// The kernel keeps its size during a local truncation, which may have to wait for the expulsion of a member.
-const SHRINK_TIMEOUT: Duration = Duration::from_secs(20);
-
 pub(crate) struct CachedReads {
     table: Mutex<Table>,
-    pub(crate) probe: SizeProbe,
-    pool: WorkerPool,
 }
 
 struct Table {
@@ -55,6 +36,9 @@ struct CachedFile {
     size: Option<u64>,
     /// The file was truncated while it was cached. Late replies to appends can then make `i_size` too large.
     is_truncated: bool,
+    /// The replies of that kind that are under way.
+    overshoots: u32,
+    has_revoked_reader: bool,
 }
 
 /// Makes a handle read through the page cache.
@@ -77,8 +61,7 @@ impl CachedReads {
     pub(super) fn new() -> Arc<Self> {
         let table =
             Table { files: FxHashMap::default(), ever_truncated: vec![false; TRUNCATION_SLOTS].into() };
-        let pool = WorkerPool::new("fuse-shrink", SHRINK_THREADS_MAX, SHRINK_THREADS_MAX);
-        Arc::new(Self { table: Mutex::new(table), probe: SizeProbe::default(), pool })
+        Arc::new(Self { table: Mutex::new(table) })
     }
 
     /// Records that a file may shrink. Returns whether it has cached readers.
@@ -99,18 +82,46 @@ impl CachedReads {
         }
     }
 
-    /// Returns whether a file has cached readers for which `i_size` may be too large.
-    pub(crate) fn may_be_oversized(&self, inode: Inode) -> bool {
-        self.table.lock().files.get(&inode).is_some_and(|file| file.is_truncated && file.readers > 0)
+    pub(super) fn contains(&self, inode: Inode) -> bool {
+        self.test(inode, |_| true)
     }
 
-    /// Returns whether [`MountState::raise_cached_size`] must precede a reply with these attributes.
-    pub(crate) fn may_be_undersized(&self, attr: &Attr) -> bool {
-        self.table
-            .lock()
-            .files
-            .get(&attr.inode)
-            .is_some_and(|file| file.is_truncated || file.size != Some(attr.size))
+    pub(super) fn has_readers(&self, inode: Inode) -> bool {
+        self.test(inode, |file| file.readers > 0)
+    }
+
+    /// Returns whether a file has cached readers for which `i_size` may be too large.
+    pub(crate) fn may_be_oversized(&self, inode: Inode) -> bool {
+        self.test(inode, |file| file.is_truncated && file.readers > 0)
+    }
+
+    /// Returns whether a reply with these attributes could raise the `i_size` of a cached file.
+    pub(super) fn may_be_undersized(&self, attr: &Attr) -> bool {
+        self.test(attr.inode, |file| file.is_truncated || file.size != Some(attr.size))
+    }
+
+    pub(super) fn on_raised(&self, inode: Inode, size: u64) {
+        self.update(inode, |file| file.size = Some(size));
+    }
+
+    /// Runs `reply`, which makes `i_size` too large.
+    pub(super) fn while_overshooting(&self, inode: Inode, reply: impl FnOnce()) {
+        self.update(inode, |file| file.overshoots += 1);
+        reply();
+        self.update(inode, |file| file.overshoots = file.overshoots.saturating_sub(1));
+    }
+
+    pub(super) fn is_overshooting(&self, inode: Inode) -> bool {
+        self.test(inode, |file| file.overshoots > 0)
+    }
+
+    /// Keeps new handles from filling the cache for one that must fail from now on.
+    pub(crate) fn on_revoked(&self, inode: Inode) {
+        self.update(inode, |file| file.has_revoked_reader = true);
+    }
+
+    fn test(&self, inode: Inode, test: impl FnOnce(&CachedFile) -> bool) -> bool {
+        self.table.lock().files.get(&inode).is_some_and(test)
     }
 
     fn update(&self, inode: Inode, update: impl FnOnce(&mut CachedFile)) {
@@ -148,10 +159,12 @@ impl MountState {
                 closed_at: Instant::now(),
                 size: None,
                 is_truncated: false,
+                overshoots: 0,
+                has_revoked_reader: false,
             }),
         };
         // A file that is rewritten again and again would cost more with the cache than without.
-        if cached.is_truncated {
+        if cached.is_truncated || cached.has_revoked_reader {
             return None;
         }
         cached.readers += 1;
@@ -161,95 +174,14 @@ impl MountState {
         let reader = CachedReader { reads: Arc::clone(&self.cached_reads), inode, _listed: listed };
         if is_new {
             // The truncation may have come between the kernel's lookup and this open.
-            if was_truncated
-                && !self
-                    .cached_reads
-                    .probe
-                    .open(inode)
-                    .and_then(|kernel| kernel.size())
-                    .is_ok_and(|size| size <= file.size())
-            {
+            let in_kernel = || self.kernel_inode(file, PATIENCE)?.attributes();
+            if was_truncated && !in_kernel().is_ok_and(|found| found.stx_size <= file.size()) {
                 self.cached_reads.on_truncation(inode);
                 return None;
             }
             self.raise_cached_size(file);
         }
         Some(reader)
-    }
-
-    /// Raises `i_size` to the size of a cached file. Blocks briefly.
-    pub(crate) fn raise_cached_size(&self, file: &File) {
-        let size = file.size();
-        self.extend_mappings(file);
-        self.cached_reads.update(file.inode(), |cached| cached.size = Some(size));
-    }
-
-    /// Calls `done` on another thread once `i_size` does not exceed the size of a file. The caller may owe the
-    /// kernel the reply to a READ.
-    pub(crate) fn lower_cached_size_then(
-        self: &Arc<Self>,
-        file: Arc<File>,
-        done: impl FnOnce(Result<(), Errno>) + Send + 'static,
-    ) {
-        // No receive thread may wait for that READ, because the lock of the root directory may depend on it.
-        file.kernel().prepare_resize();
-        let state = Arc::clone(self);
-        // Dropping a reply fails its request with EIO.
-        let _ = self.cached_reads.pool.execute(move || done(state.begin_lowering(&file).map(drop)));
-    }
-
-    /// Blocks until cached readers get nothing beyond the end of a file that may have shrunk.
-    pub(crate) fn lower_cached_size(self: &Arc<Self>, file: &Arc<File>) {
-        if self.cached_reads.may_be_oversized(file.inode()) {
-            match self.begin_lowering(file) {
-                Ok(finished) => _ = finished.recv(),
-                // Readers must then ask for the last page again, and get an error.
-                Err(_) => self.page_cache.invalidate_file(file.inode()),
-            }
-        }
-    }
-
-    /// Blocks until `i_size` is small enough. The result disconnects when the kernel has dropped the pages beyond.
-    fn begin_lowering(self: &Arc<Self>, file: &Arc<File>) -> Result<Receiver<()>, Errno> {
-        self.try_lowering(file).map_err(|error| {
-            tracing::error!(
-                %error,
-                inode = file.inode(),
-                "cannot tell the kernel that a file has shrunk, so its readers must open it again; keep the mount \
-                 point accessible to the daemon, or mount with cache=off"
-            );
-            Errno::IO
-        })
-    }
-
-    fn try_lowering(self: &Arc<Self>, file: &Arc<File>) -> io::Result<Receiver<()>> {
-        let started = Instant::now();
-        let kernel = Arc::new(self.cached_reads.probe.open(file.inode())?);
-        let (_, mut finished) = bounded(0);
-        while kernel.size()? > file.size() {
-            if started.elapsed() > SHRINK_TIMEOUT {
-                return Err(io::ErrorKind::TimedOut.into());
-            }
-            // An attempt that the kernel has ignored is repeated.
-            if finished.try_recv().is_err_and(|error| error.is_disconnected()) {
-                let (state, file, kernel) = (Arc::clone(self), Arc::clone(file), Arc::clone(&kernel));
-                let running;
-                (running, finished) = bounded(0);
-                let attempt = move || {
-                    if let Ok(size) = state.cached_reads.probe.refresh(&kernel)
-                        && kernel.size().is_ok_and(|now| now <= file.size().max(size))
-                    {
-                        // The file may be growing again, so the kernel may have zeroed or cut off new data.
-                        state.extend_mappings(&file);
-                        state.page_cache.invalidate(file.inode(), size, 1);
-                    }
-                    drop(running);
-                };
-                self.cached_reads.pool.execute(attempt).map_err(io::Error::other)?;
-            }
-            std::thread::sleep(POLL_INTERVAL);
-        }
-        Ok(finished)
     }
 
     /// Frees the cached pages of the files that nobody has read lately. Call this periodically.
@@ -269,7 +201,7 @@ impl MountState {
         self.defer(Pool::Invalidate, move |state| {
             let Ok(services) = state.incarnations.latest() else { return };
             for file in inodes.into_iter().filter_map(|inode| state.files.get(inode)) {
-                services.pager.io().revoke_read_only_cache(&file);
+                services.pager.io().trim_page_cache(&file);
             }
         });
     }

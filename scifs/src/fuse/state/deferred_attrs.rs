@@ -1,7 +1,8 @@
 //! Buffers the attributes that the creator of a file sets while it still has the file's delegation.
 //!
-//! tar(1) and `cp -p` set the times, the owner and the mode before they close a file. These changes then share
-//! the commit of its size. Another node that asks for the attributes recalls the delegation, and so sees them.
+//! tar(1) and `cp -p` set the times, the owner and the mode before they close a file. These changes then
+//! share the commit of its size. Another node that asks for the attributes recalls the delegation, and so
+//! sees them.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -9,7 +10,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 
-use crate::namespace::{Attr, AttrChanges, Command, Inode, Time};
+use crate::namespace::{Attr, AttrChanges, Command, Inode, Permissions, Time};
 
 /// Further changes of a file are committed one by one.
 const CHANGES_MAX: usize = 8;
@@ -39,19 +40,12 @@ struct Deferred {
     published: Option<(u64, Instant)>,
 }
 
-/// The mode, the owner and the group.
-type Permissions = [u32; 3];
-
-fn permissions(attr: &Attr) -> Permissions {
-    [attr.mode, attr.uid, attr.gid]
-}
-
 impl Deferred {
     /// Applies the change, and returns the parts that nothing has superseded. Other nodes can change the file
     /// while this one is expelled.
     fn apply(&self, attr: &mut Attr) -> AttrChanges {
         let mut changes = self.changes;
-        if permissions(attr) != self.before {
+        if attr.permissions() != self.before {
             changes = AttrChanges { mode: None, uid: None, gid: None, ..changes };
         }
         changes.mtime.take_if(|_| self.at < attr.mtime_set_at);
@@ -69,19 +63,20 @@ impl Deferred {
 }
 
 impl DeferredAttrs {
-    /// Buffers a change of a file that has the attributes `old`, and returns the new ones. Returns `None` if the
-    /// change must be committed at once.
+    /// Buffers a change of a file that has the attributes `old`, and returns the new ones. Returns `None` if
+    /// the change must be committed at once.
     pub(super) fn insert(&self, old: &Attr, changes: AttrChanges) -> Option<Attr> {
         debug_assert!(changes.size.is_none());
         let deferred = Deferred {
             changes,
             at: Time::now().max(old.mtime_set_at),
-            before: permissions(old),
+            before: old.permissions(),
             published: None,
         };
         let mut new = *old;
         deferred.apply(&mut new);
-        // The failure of this node loses the change, which must not give anybody access that it had taken away.
+        // The failure of this node loses the change, which must not give anybody access that it had taken
+        // away.
         let restricts_access = old.mode & !new.mode != 0
             || (new.uid != old.uid && old.uid != 0)
             || (new.gid != old.gid && old.mode & GROUP_BITS != 0);
@@ -134,6 +129,10 @@ impl DeferredAttrs {
         if let Some(mut attr) = committed() {
             for change in changes.iter().filter(|change| change.published.is_none()) {
                 commands.push(Command::SetAttr { inode, changes: change.apply(&mut attr), now: change.at });
+            }
+            // These commands must not undo the `ctime` of a later rename or link.
+            if changes.last().is_some_and(|last| last.published.is_none() && last.at < attr.ctime) {
+                commands.push(Command::SetAttr { inode, changes: AttrChanges::default(), now: attr.ctime });
             }
         }
         let index = commit(commands)?;

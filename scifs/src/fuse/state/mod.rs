@@ -7,6 +7,7 @@ mod deferred_attrs;
 mod delegations;
 mod fencing;
 mod handles;
+mod kernel_attrs;
 mod local_model;
 mod lost_locks;
 mod lost_writes;
@@ -22,6 +23,7 @@ mod vm_host;
 
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use rustix::io::Errno;
 use thiserror::Error;
@@ -51,6 +53,7 @@ use super::inotify::{Inotify, InotifyMode};
 use super::limits::THREADS_PER_POOL;
 use super::reply::{Reply, SendError, SendValue};
 use super::watch::Watches;
+use super::workarounds::InodeProbe;
 use crate::namespace::{Consistency, Inode, NewInode, Rollback};
 use crate::pager::{File, FileTable};
 use crate::services::{Incarnations, NodeState, Services};
@@ -67,6 +70,7 @@ pub struct FuseConfig {
     pub inotify: InotifyMode,
     /// Whether the kernel may cache names, attributes and what read(2) returns.
     pub is_caching: bool,
+    pub failure_timeout: Duration,
     /// The number of FUSE workers.
     pub workers: usize,
     /// The number of fast-path faults that are served at once.
@@ -104,6 +108,7 @@ pub(super) struct MountState {
     // What the kernel caches for them.
     pub(super) cache: Arc<MetadataCache>,
     pub(super) cached_reads: Arc<CachedReads>,
+    pub(super) probe: Arc<InodeProbe>,
     pub(super) purge_list: Arc<PurgeList>,
 
     // How they map pages.
@@ -152,6 +157,7 @@ impl MountState {
             lost_writes: LostWrites::default(),
             cache: MetadataCache::start(&node.incarnations, &purge_list)?,
             cached_reads: CachedReads::new(),
+            probe: InodeProbe::new(),
             purge_list,
             page_cache: Arc::new(PageCache::new(config.workers, &node.files)),
             fast_path,

@@ -46,7 +46,8 @@ impl Publisher {
         self.unpublished_size(inode).is_some() || self.attrs.is_dirty(inode)
     }
 
-    /// Changes the attributes of a new file without a commit if that is safe, and returns them. Does not block.
+    /// Changes the attributes of a new file without a commit if that is safe, and returns them. Does not
+    /// block.
     pub(crate) fn defer_attrs(
         &self,
         services: &Services,

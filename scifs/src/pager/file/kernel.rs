@@ -6,6 +6,7 @@ use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 use scios::limits::PAGE_BYTES;
 
 use crate::coherence::Mode;
+use crate::namespace::Permissions;
 use crate::pager::limits::INLINE_REVOCATION_TIMEOUT;
 
 /// An offset beyond the maximum file size.
@@ -23,9 +24,19 @@ pub struct KernelState {
     inline_revocations: RwLock<()>,
     /// The offset at which a page was truncated while in the page cache, or `NO_TRUNCATION`.
     tail_truncation: AtomicU64,
+    permissions: Mutex<KnownPermissions>,
     /// The fields of [`CacheTraffic`].
     surrendered: AtomicU32,
     written_back: AtomicU32,
+}
+
+/// The permissions in the kernel's inode.
+#[derive(Debug, PartialEq, Eq)]
+enum KnownPermissions {
+    /// No request has concerned the file yet.
+    Unused,
+    Confirmed(Permissions),
+    Uncertain,
 }
 
 /// Counts what became of a file's writable pages in the page cache. The counts wrap around.
@@ -44,6 +55,7 @@ impl Default for KernelState {
             resizing: AtomicBool::new(false),
             inline_revocations: RwLock::default(),
             tail_truncation: AtomicU64::new(NO_TRUNCATION),
+            permissions: Mutex::new(KnownPermissions::Unused),
             surrendered: AtomicU32::new(0),
             written_back: AtomicU32::new(0),
         }
@@ -74,6 +86,25 @@ impl KernelState {
             surrendered: self.surrendered.load(Ordering::Relaxed),
             written_back: self.written_back.load(Ordering::Relaxed),
         }
+    }
+
+    /// Records that the kernel has these permissions.
+    pub fn set_permissions(&self, permissions: Permissions) {
+        *self.permissions.lock() = KnownPermissions::Confirmed(permissions);
+    }
+
+    /// Records that the kernel is getting these permissions, in a reply that it may ignore.
+    pub fn offer_permissions(&self, permissions: Permissions) {
+        let mut known = self.permissions.lock();
+        match *known {
+            KnownPermissions::Unused => *known = KnownPermissions::Confirmed(permissions),
+            KnownPermissions::Confirmed(confirmed) if confirmed == permissions => {}
+            _ => *known = KnownPermissions::Uncertain,
+        }
+    }
+
+    pub fn has_permissions(&self, permissions: Permissions) -> bool {
+        *self.permissions.lock() == KnownPermissions::Confirmed(permissions)
     }
 
     /// Counts a new writer. The first one runs `on_first`, and later ones wait until it has returned.

@@ -197,13 +197,13 @@ impl PageIo {
     /// Records that a file was opened for writing. Blocks until its read-only pages have left the page cache,
     /// because the kernel would not report stores to them.
     pub fn begin_writing(&self, file: &File) {
-        file.kernel().add_writer(|| self.revoke_read_only_cache(file));
+        file.kernel()
+            .add_writer(|| self.dispatcher.revoke_matching(segments(file.inode()), is_cached_read_only));
     }
 
-    /// Blocks until the read-only pages of a file have left the page cache.
-    pub fn revoke_read_only_cache(&self, file: &File) {
-        let is_read_only = |mapper, mode| mapper == MapperId::FILE && mode == Mode::Read;
-        self.dispatcher.revoke_matching(segments(file.inode()), is_read_only);
+    /// Takes the read-only pages of a file out of the page cache. Those in use may return at once. Blocks.
+    pub fn trim_page_cache(&self, file: &File) {
+        self.dispatcher.revoke_matching_once(&segments(file.inode()), is_cached_read_only);
     }
 
     /// Revokes all pages of a file from the page cache and from processes. Blocks.
@@ -216,4 +216,8 @@ impl PageIo {
     pub fn flush_page_cache(&self, file: &Arc<File>) {
         self.dispatcher.flush_page_cache(file);
     }
+}
+
+fn is_cached_read_only(mapper: MapperId, mode: Mode) -> bool {
+    mapper == MapperId::FILE && mode == Mode::Read
 }
