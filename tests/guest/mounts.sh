@@ -1,5 +1,5 @@
 #!/bin/sh
-# Tests the writeback barrier and huge folios with two mounts, on a kernel that needs the barrier
+# Tests the writeback barrier, huge folios and the caches with two mounts, on a kernel that needs the barrier
 # (Linux 6.6 to 6.15):
 #   cargo xtask guest --debian trixie --wire none --cpus 2 -- tests/guest/mounts.sh SCIFS PROGRAMS HUGE_FOLIOS
 set -eu
@@ -8,7 +8,7 @@ scifs=$1 programs=$2 huge_folios=$3
 uname -r
 # The build directory may be inaccessible to other users.
 bin=$(mktemp -d)
-cp "$scifs" "$programs/hammer" "$programs/libscifs_preload.so" "$huge_folios" "$bin"
+cp "$scifs" "$programs/hammer" "$programs/histories" "$programs/libscifs_preload.so" "$huge_folios" "$bin"
 chmod -R a+rX "$bin"
 chmod 666 /dev/fuse
 failures=0
@@ -26,6 +26,9 @@ for user in 0 65534; do
         failures=1
     $run "$bin/hammer" --dirs "$home/dsm/n1" "$home/dsm/n2" --patience-s 120 --milliseconds "$milliseconds" \
         --only synced || failures=1
+    $run "$bin/scifs" status "$home/dsm/n1" | grep "cache on" || failures=1
+    $run "$bin/histories" --dirs "$home/dsm/n1" "$home/dsm/n2" --trials 6 --crossings 2 --warm-passes 10 ||
+        failures=1
     $run "$bin/scifs" dev down "$home/dsm"
 done
 exit "$failures"

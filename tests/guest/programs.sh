@@ -38,6 +38,10 @@ for test in $tests; do
     run litmus --iterations 25 --only "=$test"
 done
 "$scifs" exec -- "$huge_folios" "$here/n1/race" "$here/n2/race" || failures=$((failures + 1))
+# This kernel is too old for the caches, so there is nothing to warm.
+"$scifs" status "$here/n2" | grep -F "cache off (needs Linux 6.6)" || failures=$((failures + 1))
+"$programs/histories" --dirs "$here/n1" "$here/n2" --trials 6 --crossings 1 --warm-passes 1 ||
+    failures=$((failures + 1))
 "$scifs" umount "$here/n2"
 "$scifs" umount "$here/n1"
 "$(dirname "$0")/one-sided.sh" "$scifs" || failures=$((failures + 1))

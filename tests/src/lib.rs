@@ -1,5 +1,6 @@
 //! Simulators, checkers and fixtures for tests that span several crates.
 
+pub mod caches;
 pub mod chaos;
 pub mod cluster;
 pub mod conformance;
@@ -7,6 +8,7 @@ pub mod cuts;
 pub mod departure;
 pub mod futex;
 pub mod hammer;
+pub mod histories;
 pub mod invariants;
 pub mod litmus;
 pub mod locks;

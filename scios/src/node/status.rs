@@ -25,6 +25,9 @@ pub struct NodeStatus {
     pub secret_file: Option<String>,
     pub cluster: String,
     pub epoch: u64,
+    /// The index of the last log entry that this node has applied.
+    #[serde(default)]
+    pub applied: u64,
     pub standing: String,
     /// Describes the loss of quorum, or `null` if there is a quorum.
     pub no_quorum: Option<String>,
@@ -110,6 +113,7 @@ pub(super) fn collect(config: &NodeConfig, incarnation: &Incarnation, memory: &M
         secret_file: config.secret.as_ref().and_then(|secret| Some(secret.path()?.display().to_string())),
         cluster: format!("{:016x}", cluster.view.cluster),
         epoch: cluster.view.epoch.0,
+        applied: cluster.applied,
         standing: standing_name(cluster.standing),
         no_quorum: match &cluster.quorum {
             Quorum::Reached => None,

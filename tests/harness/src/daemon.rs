@@ -123,6 +123,20 @@ impl Daemon {
         or_panic(self.try_status())
     }
 
+    /// Counts the FUSE requests of the kinds that the kernel's caches can save.
+    #[track_caller]
+    pub fn cache_misses(&self) -> u64 {
+        let status = self.status();
+        let families = status["metrics"]["families"].as_array().unwrap();
+        // The family appears with the first request.
+        let requests = families.iter().filter(|family| family["name"] == "scifs_fuse_request_ns");
+        requests
+            .flat_map(|family| family["series"].as_array().unwrap())
+            .filter(|series| matches!(series["labels"]["kind"].as_str(), Some("lookup" | "getattr" | "read")))
+            .map(|series| series["value"]["count"].as_u64().unwrap())
+            .sum()
+    }
+
     /// Returns the names of the members that the node sees.
     #[track_caller]
     pub fn members(&self) -> Vec<String> {

@@ -1,5 +1,6 @@
 //! The model checker, simulations and cross-crate tests, in one binary to save link time.
 
+mod caches_simulation;
 mod chaos;
 mod cluster_founding;
 mod cluster_membership;
@@ -21,6 +22,7 @@ mod cuts_simulation;
 mod departure_simulation;
 mod futex_simulation;
 mod heap;
+mod histories;
 mod litmus;
 mod locks_simulation;
 mod messages_simulation;

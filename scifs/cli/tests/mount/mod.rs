@@ -1,6 +1,7 @@
 //! End-to-end tests of file semantics on real FUSE mounts.
 
 mod append;
+mod caches;
 mod clients;
 mod control;
 mod cut;

@@ -5,6 +5,7 @@ use super::*;
 mod cuts;
 mod delegations;
 mod files;
+mod leases;
 mod orphans;
 mod properties;
 mod replicas;

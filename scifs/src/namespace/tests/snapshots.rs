@@ -3,7 +3,7 @@
 use super::*;
 use crate::namespace::limits::*;
 
-/// Builds a namespace with various inode types, orphans and a delegation.
+/// Builds a namespace with various inode types, orphans, a delegation and leases.
 fn sample() -> Log {
     let mut log = Log::new();
     let directory = log.create_in(ROOT, "d", NewInode::Directory);
@@ -38,6 +38,9 @@ fn sample() -> Log {
     assert!(gone > 8);
     let declaration = Declaration { serial: 1, files: FileSet::covering([file]) };
     log.run(&Command::DeclareFiles { member: 2, declaration }).unwrap();
+    let taken = vec![Fact::Attributes(file), Fact::Names(file), Fact::of_name(directory, b"absent", None)];
+    let update = LeaseUpdate { taken, returned: Vec::new() };
+    log.run(&Command::UpdateLeases { member: 1, update }).unwrap();
     log
 }
 
@@ -102,17 +105,21 @@ fn encoding_matches_golden_bytes() {
     };
     let create =
         Command::Create { parent: ROOT, name: b"ab".to_vec(), kind, mode: 0o644, uid: 5, gid: 6, now };
-    namespace.apply(9, &create).result.unwrap();
+    namespace.apply(8, &create).result.unwrap();
+    let update = LeaseUpdate { taken: vec![Fact::Names(2)], returned: Vec::new() };
+    namespace.apply(9, &Command::UpdateLeases { member: 1, update }).result.unwrap();
     let golden: Vec<u8> = [
         // Version, applied index, next inode, members {1}, no orphans, no delegations, no replicas, no
         // cuts, two inodes, revision 3,000,001.
-        &[7, 9, 3, 1, 1, 0, 0, 0, 0, 0, 0, 0, 2, 0xc1, 0x8d, 0xb7, 1][..],
+        &[8, 9, 3, 1, 1, 0, 0, 0, 0, 0, 0, 0, 2, 0xc1, 0x8d, 0xb7, 1][..],
         // Epoch 0, and no contributors, anchors, confirmations, failure or unwitnessed files.
         &[0, 0, 0, 0, 0, 0],
         // No checkpoints are expected, and none has failed.
         &[0, 0],
         // No client has declared files.
         &[0],
+        // One lease: the names of inode 2, held by member 1.
+        &[1, 1, 2, 1],
         // Inode 1: mode 0o700, uid, gid, links, ctime, four times equal to ctime, no xattrs.
         &[1, 0xc0, 3, 1, 2, 2, 6, 4, 0, 0, 0, 0, 0],
         // A directory: parent, next cookie, one entry (cookie 3, "ab", inode 2).

@@ -12,7 +12,7 @@ use crate::namespace::*;
 const NOW: Time = Time { seconds: 0x0102_0304, nanos: 5 };
 
 /// All errors, in the order of their wire codes.
-const ERRORS: [FsError; 34] = [
+const ERRORS: [FsError; 39] = [
     FsError::NotFound,
     FsError::Stale,
     FsError::Exists,
@@ -47,6 +47,11 @@ const ERRORS: [FsError; 34] = [
     FsError::NoAddress,
     FsError::SizeDelegated { holder: 1, inode: 2 },
     FsError::Malformed,
+    FsError::BadReplicas,
+    FsError::BadRollback,
+    FsError::BadFlag,
+    FsError::RollingBack,
+    FsError::Leased,
 ];
 
 fn attr() -> Attr {
@@ -65,6 +70,10 @@ fn attr() -> Attr {
         mtime_set_at: NOW,
         birth: NOW,
     }
+}
+
+fn widest_facts() -> Vec<Fact> {
+    vec![Fact::Absence { parent: INODE_MAX - 1, hash: u32::MAX }; FACTS_MAX]
 }
 
 fn commands() -> Vec<Command> {
@@ -140,6 +149,9 @@ fn commands() -> Vec<Command> {
     all.push(Command::Cut { inode: INODE_MAX - 1, op });
     all.push(Command::ReportCheckpoint { node: "n1".into(), error: Some("disk full".into()) });
     all.push(Command::ConfirmAnchor { member: u32::MAX, epoch: u64::MAX });
+    let update = LeaseUpdate { taken: widest_facts(), returned: widest_facts() };
+    all.push(Command::UpdateLeases { member: u32::MAX, update });
+    all.push(all[0].despite(&OwnLeases { member: u32::MAX, facts: widest_facts() }).unwrap());
     all
 }
 
@@ -321,7 +333,10 @@ fn encodings_match_golden_bytes() {
     .concat();
     assert_eq!(create.encode().unwrap(), golden);
     let variants: Vec<_> = commands().iter().map(|command| command.encode().unwrap()[0]).collect();
-    assert_eq!(variants, [0, 0, 0, 0, 4, 4, 4, 1, 2, 3, 5, 6, 7, 9, 10, 11, 12, 8, 13, 14, 15, 17, 16]);
+    assert_eq!(
+        variants,
+        [0, 0, 0, 0, 4, 4, 4, 1, 2, 3, 5, 6, 7, 9, 10, 11, 12, 8, 13, 14, 15, 17, 16, 19, 20]
+    );
     assert_eq!(encode_outcome(258, &Ok(CommandResult::Done)).unwrap(), [0x82, 2, 0, 0]);
     assert_eq!(encode_outcome(1, &Err(FsError::Exists)).unwrap(), [1, 1, 2]);
     assert_eq!(bytes_of(&QueryRequest(Query::ReadDir { inode: 1, after: 2, max: 3 })), [2, 1, 2, 3]);
@@ -329,4 +344,29 @@ fn encodings_match_golden_bytes() {
     assert_eq!(bytes_of(&BarrierAck { is_open: true }), [1]);
     assert_eq!(bytes_of(&RecallSize { inode: 5 }), [5]);
     assert_eq!([QueryRequest::KIND, Barrier::KIND, RecallSize::KIND], [272, 274, 276]);
+}
+
+#[test]
+fn lease_encodings_match_golden_bytes() {
+    let taken = vec![Fact::Attributes(4), Fact::Names(5)];
+    let update = LeaseUpdate { taken, returned: vec![Fact::Absence { parent: 6, hash: 7 }] };
+    assert_eq!(bytes_of(&Command::UpdateLeases { member: 3, update }), [19, 3, 2, 0, 4, 1, 5, 1, 2, 6, 7]);
+    let own = OwnLeases { member: 3, facts: vec![Fact::Names(5)] };
+    let exempt = Command::AssignAddress { inode: 9 }.despite(&own).unwrap();
+    assert_eq!(bytes_of(&exempt), [20, 3, 1, 1, 5, 2, 11, 9]);
+    assert_eq!(bytes_of(&RecallLeases(own.facts)), [1, 1, 5]);
+    assert_eq!(RecallLeases::KIND, 278);
+    // All replicas must hash a name alike. This is the lower half of its XXH3.
+    assert_eq!(Fact::of_name(6, b"abc", None), Fact::Absence { parent: 6, hash: 0x892f_3950 });
+}
+
+#[test]
+fn longest_recall_round_trips_and_fits_in_a_message() {
+    let mut recall = RecallLeases(widest_facts());
+    let bytes = bytes_of(&recall);
+    assert!(bytes.len() <= RPC_MESSAGE_BYTES_MAX);
+    assert_eq!(from_bytes::<RecallLeases>(&bytes).unwrap(), recall);
+    fuzz(&bytes, |bytes| drop(from_bytes::<RecallLeases>(bytes)));
+    recall.0.push(Fact::Names(1));
+    assert!(from_bytes::<RecallLeases>(&bytes_of(&recall.0)).is_err());
 }
