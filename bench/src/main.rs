@@ -8,6 +8,7 @@ mod durability;
 mod error;
 mod events;
 mod fabric;
+mod files;
 mod heap;
 mod mapped;
 mod membership;
@@ -52,6 +53,8 @@ enum Command {
     Rpc(comparison::Common),
     /// Compare the FUSE path with raw TCP and tmpfs: faults, migrations, locks, reads and writes.
     Mount(mount::Options),
+    /// Compare tar, ls, git and cached reads with bindfs over tmpfs, and a busy directory with cache=off.
+    Files(files::Options),
     /// Compare plain mappings with tmpfs and the fast path: a fill, a cold read, and fairness.
     Plain(plain::Options),
     /// Compare the fast path with raw TCP or raw verbs, and tmpfs: faults, migrations and upgrades.
@@ -108,6 +111,7 @@ fn run(command: &Command) -> Result<ExitCode, BenchError> {
         Command::Fabric(options) => Ok(fabric::compare(options)?),
         Command::Rpc(common) => rpc::compare(common),
         Command::Mount(options) => mount::compare(options),
+        Command::Files(options) => files::compare(options),
         Command::Plain(options) => plain::compare(options),
         Command::Vm(options) => vm::compare(options),
         Command::Bulk(options) => bulk::compare(options),

@@ -33,6 +33,8 @@ enum Benchmark {
     Rpc,
     /// The FUSE path, compared with raw TCP and tmpfs
     Mount,
+    /// tar, ls, git and cached reads, compared with bindfs over tmpfs
+    Files,
     /// Sweeps over plain mappings, compared with tmpfs and the fast path
     Plain,
     /// The fast path, compared with raw TCP or raw verbs, and tmpfs
@@ -79,6 +81,7 @@ const BENCHMARKS: &[(Benchmark, Fabric)] = &[
     (Benchmark::Fabric, Fabric::Rdma),
     (Benchmark::Rpc, Fabric::Tcp),
     (Benchmark::Mount, Fabric::Tcp),
+    (Benchmark::Files, Fabric::Tcp),
     (Benchmark::Plain, Fabric::Tcp),
     (Benchmark::Vm, Fabric::Tcp),
     (Benchmark::Vm, Fabric::Rdma),
@@ -120,6 +123,9 @@ pub(crate) fn run(options: &Options) -> Result<u8, Error> {
     if includes(Benchmark::Apps) {
         setup::ensure(&[Capability::Mpi, Capability::Java])?;
     }
+    if includes(Benchmark::Files) {
+        setup::ensure(&[Capability::Bindfs])?;
+    }
     if includes(Benchmark::Events) {
         setup::ensure(&[Capability::Redis, Capability::Languages])?;
     }
@@ -159,6 +165,7 @@ fn command_of(benchmark: Benchmark, fabric: Fabric) -> Result<Command, Error> {
         Benchmark::Fabric => "fabric",
         Benchmark::Rpc => "rpc",
         Benchmark::Mount => "mount",
+        Benchmark::Files => "files",
         Benchmark::Plain => "plain",
         Benchmark::Vm => "vm",
         Benchmark::Bulk => "bulk",

@@ -35,6 +35,8 @@ pub(crate) enum Capability {
     Mpi,
     /// Run third-party file system tests
     FileTests,
+    /// Compare everyday work on files with bindfs
+    Bindfs,
     /// Export block devices, and test them with third-party clients
     Nbd,
     /// Run nodes in network namespaces
@@ -80,6 +82,7 @@ impl Capability {
             Capability::Redis => &["redis-tools"],
             Capability::Mpi => &["mpich", "libmpich-dev"],
             Capability::FileTests => &["fio"],
+            Capability::Bindfs => &["bindfs", "git"],
             Capability::Nbd => {
                 &["nbdkit", "libnbd-bin", "python3-libnbd", "qemu-utils", "fio", "openssl", "e2fsprogs"]
             }

@@ -63,6 +63,13 @@ fn lines_of(command: &mut Command) -> Vec<Value> {
 }
 
 #[test]
+fn every_workload_on_files_reports_a_baseline() {
+    let tmp = TempDir::new("files");
+    assert_eq!(lines_of(&mut tmp.bench(scifs(), &["files", "--rounds=1"])).len(), 6);
+    assert_eq!(tmp.leftovers(), Vec::<String>::new());
+}
+
+#[test]
 fn every_workload_on_plain_mappings_reports_a_baseline() {
     let tmp = TempDir::new("plain");
     assert_eq!(lines_of(&mut tmp.bench(scifs(), &["plain", "--rounds=1"])).len(), 7);
