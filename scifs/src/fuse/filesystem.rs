@@ -15,6 +15,7 @@ use fuser::{
     ReplyOpen, ReplyPoll, ReplyStatfs, ReplyWrite, ReplyXattr, Request, RequestId, TimeOrNow, WriteFlags,
 };
 use nix::libc::{O_APPEND, O_DSYNC};
+use rustix::fs::Access;
 use rustix::io::Errno;
 use scifs_abi::{ATTACH, CONNECT, CONTROL_NAME};
 
@@ -28,6 +29,7 @@ use super::session::negotiate;
 use super::size::extend::{ReplicaSync, WriteReply, WriteRequest};
 use super::state::{MountState, Pool, mark_fuse_worker};
 use super::transfers::{Incoming, Transfer, Transfers};
+use super::watch::Viewer;
 use super::workarounds::{WritebackBarrier, device_of};
 use super::{cache, processes};
 use crate::namespace::{AttrChanges, Kind, NewInode};
@@ -69,6 +71,18 @@ impl SciFs {
     /// Returns whether a request only repeats the change of another node, so that it must have no effect.
     fn is_replay(&self, req: &Request) -> bool {
         self.state.inotify.script.is_replay(req.pid())
+    }
+
+    /// Repeats the kernel's permission check if that may have used an outdated mode or owner.
+    fn check_access(&self, req: &Request, ino: INodeNo, access: Access) -> Result<(), Errno> {
+        let inode = inode_of(ino);
+        if !self.state.files.get(inode).is_some_and(|file| file.kernel().needs_access_checks()) {
+            return Ok(());
+        }
+        // The request for the attributes that the kernel may have ignored has updated the local replica.
+        let attr = self.state.incarnations.current()?.metadata.local_attr(inode)?;
+        let caller = Viewer::of_thread(req.pid(), uid_of(req), req.gid());
+        if caller.may_access(&attr, access) { Ok(()) } else { Err(Errno::ACCESS) }
     }
 
     /// Runs an operation on the namespace pool and replies with its result.
@@ -268,6 +282,12 @@ impl Filesystem for SciFs {
             return reply.error(Errno::PERM);
         }
         if size.is_some()
+            && fh.is_none()
+            && let Err(errno) = self.check_access(req, ino, Access::WRITE_OK)
+        {
+            return reply.error(errno);
+        }
+        if size.is_some()
             && let Some(fh) = fh
             && let Ok(handle) = self.state.handles.get(fh.0)
         {
@@ -294,7 +314,7 @@ impl Filesystem for SciFs {
         attr::statfs(&self.state, self.begin("statfs", req, reply));
     }
 
-    /// Grants all access. Only the kernel checks permissions, under `default_permissions`.
+    /// Grants all access. The kernel checks permissions itself, under `default_permissions`.
     fn access(&self, req: &Request, _: INodeNo, _: AccessFlags, reply: ReplyEmpty) {
         self.begin("access", req, reply).send(Ok(()));
     }
@@ -446,6 +466,9 @@ impl Filesystem for SciFs {
         }
         if self.state.page_cache.is_barrier_open(req.pid()) {
             return reply.finish().opened(WritebackBarrier::HANDLE, WritebackBarrier::OPEN_FLAGS);
+        }
+        if let Err(errno) = self.check_access(req, ino, open::required_access(flags.0)) {
+            return reply.error(errno);
         }
         open::open(&self.state, ino, OpenRequest { flags: flags.0, thread: req.pid() }, reply);
     }

@@ -30,7 +30,7 @@ pub struct KernelMountOptions {
     pub noatime: bool,
     /// Allows access by users other than the one who mounted.
     pub allow_other: bool,
-    /// Makes the kernel check permissions. The daemon does not check them.
+    /// Makes the kernel check permissions. The daemon relies on that.
     pub default_permissions: bool,
 }
 

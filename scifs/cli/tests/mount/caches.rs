@@ -8,8 +8,11 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, UNIX_EPOCH};
 
-use rustix::mount::{MountFlags, mount};
-use rustix::process::Signal;
+use rustix::fs::{Mode, OFlags, openat};
+use rustix::io::Errno;
+use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
+use rustix::process::{Signal, Uid};
+use rustix::thread::set_thread_uid;
 use scifs_harness::{Cluster, assert_success, wait_for};
 use scios::sample_size;
 
@@ -342,6 +345,33 @@ fn chmod_takes_effect_at_once_on_a_file_that_keeps_growing() {
             }
         }
     });
+}
+
+#[test]
+fn chmod_locks_a_user_out_even_if_the_daemon_cannot_reach_its_mount() {
+    let cluster = Cluster::with_options(2, "memory=128M,allow_other");
+    chmod(cluster.mountpoint(0), 0o755);
+    fs::write(cluster.path(1, "file"), b"data").unwrap();
+    let file = cluster.open(1, "file");
+    let root = File::open(cluster.mountpoint(1)).unwrap();
+    let open_as_nobody = || {
+        set_thread_uid(Uid::from_raw(NOBODY)).unwrap();
+        openat(&root, "file", OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty()).map(drop)
+    };
+    let mut results = Vec::new();
+    mount("tmpfs", cluster.mountpoint(1), "tmpfs", MountFlags::empty(), None).unwrap();
+    // Each write makes the kernel ignore the attributes that it has asked for.
+    under_load(&[&|| file.write_all_at(b"data", 0).unwrap()], || {
+        for _ in 0..sample_size(30, 1000) {
+            file.set_permissions(Permissions::from_mode(0o644)).unwrap();
+            let before = thread::scope(|scope| scope.spawn(open_as_nobody).join().unwrap());
+            chmod(&cluster.path(0, "file"), 0o600);
+            let after = thread::scope(|scope| scope.spawn(open_as_nobody).join().unwrap());
+            results.push([before, after]);
+        }
+    });
+    unmount(cluster.mountpoint(1), UnmountFlags::DETACH).unwrap();
+    assert!(results.iter().all(|result| *result == [Ok(()), Err(Errno::ACCESS)]), "{results:?}");
 }
 
 #[test]

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use fuser::{FileAttr, FileHandle, FopenFlags, INodeNo, Owner, ReplyCreate, ReplyEmpty, ReplyOpen};
 use nix::libc::{O_ACCMODE, O_CREAT, O_DIRECT, O_EXCL, O_RDONLY, O_RDWR, O_TRUNC, O_WRONLY};
+use rustix::fs::Access;
 use rustix::io::Errno;
 
 use super::dir::{self, Entry};
@@ -43,6 +44,16 @@ fn is_readable(flags: i32) -> bool {
 fn is_writable(flags: i32) -> bool {
     // Access mode 3 permits only ioctls, and the kernel grants it even on a read-only bind mount.
     matches!(flags & O_ACCMODE, O_WRONLY | O_RDWR)
+}
+
+/// Returns the permissions that an open with these flags requires.
+pub(crate) fn required_access(flags: i32) -> Access {
+    match flags & O_ACCMODE {
+        O_RDONLY if flags & FMODE_EXEC != 0 => Access::EXEC_OK,
+        O_RDONLY => Access::READ_OK,
+        O_WRONLY => Access::WRITE_OK,
+        _ => Access::READ_OK | Access::WRITE_OK,
+    }
 }
 
 /// Selects the pool for an open. A read-write open may have to invalidate the page cache.

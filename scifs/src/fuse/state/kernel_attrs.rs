@@ -40,6 +40,7 @@ impl MountState {
     pub(crate) fn must_prepare_kernel_for(&self, attr: &Attr) -> bool {
         let Some(file) = self.files.get(attr.inode) else { return false };
         if !self.open_files.is_open(attr.inode) && !self.cached_reads.contains(attr.inode) {
+            file.kernel().set_needs_access_checks(false);
             file.kernel().set_permissions(attr.permissions());
         }
         file.kernel().offer_permissions(attr.permissions());
@@ -76,6 +77,9 @@ impl MountState {
         if let Err(error) =
             self.kernel_inode(&file, PATIENCE).and_then(|kernel| self.correct(&file, kernel, is_current))
         {
+            // Waiting longer could deadlock, because the caller may hold the lock of the root directory, which
+            // the probe needs. An error would make stat(2) fail for everybody.
+            file.kernel().set_needs_access_checks(true);
             tracing::warn!(%error, inode = attr.inode, "cannot confirm that the kernel has a file's new permissions; will retry");
         }
         Ok(())

@@ -1,13 +1,15 @@
-//! Decides what a user may list, as the kernel does under `default_permissions`.
+//! Decides what a user may list or open, as the kernel does under `default_permissions`.
 
+use rustix::fs::Access;
 use rustix::thread::CapabilitySet;
 
 use crate::fuse::processes;
+use crate::namespace::Attr;
 
 const READ: u32 = 0o4;
 const SEARCH: u32 = 0o1;
 
-/// The credentials of the process that has started a watch.
+/// The credentials of a process that has started a watch or is opening a file.
 #[derive(Debug)]
 pub(crate) struct Viewer {
     pub(super) uid: u32,
@@ -17,7 +19,7 @@ pub(crate) struct Viewer {
     may_read_all: bool,
 }
 
-/// The permissions of a directory.
+/// The permissions of an inode.
 #[derive(Clone, Copy)]
 pub(crate) struct Permissions {
     pub(super) mode: u32,
@@ -45,6 +47,11 @@ impl Viewer {
 
     pub(super) fn may_search(&self, directory: Permissions) -> bool {
         self.has(SEARCH, directory)
+    }
+
+    /// Checks the mode and the owner of a file. Whether root may write or execute it is left to the kernel.
+    pub(crate) fn may_access(&self, file: &Attr, access: Access) -> bool {
+        self.has(access.bits(), Permissions { mode: file.mode, uid: file.uid, gid: file.gid })
     }
 
     fn has(&self, wanted: u32, Permissions { mode, uid, gid }: Permissions) -> bool {

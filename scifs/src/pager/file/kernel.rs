@@ -25,6 +25,9 @@ pub struct KernelState {
     /// The offset at which a page was truncated while in the page cache, or `NO_TRUNCATION`.
     tail_truncation: AtomicU64,
     permissions: Mutex<KnownPermissions>,
+    /// The kernel may have admitted a caller by outdated permissions. That caller's request can arrive after
+    /// the permissions have been corrected, so this stays set while the file is in use.
+    needs_access_checks: AtomicBool,
     /// The fields of [`CacheTraffic`].
     surrendered: AtomicU32,
     written_back: AtomicU32,
@@ -56,6 +59,7 @@ impl Default for KernelState {
             inline_revocations: RwLock::default(),
             tail_truncation: AtomicU64::new(NO_TRUNCATION),
             permissions: Mutex::new(KnownPermissions::Unused),
+            needs_access_checks: AtomicBool::new(false),
             surrendered: AtomicU32::new(0),
             written_back: AtomicU32::new(0),
         }
@@ -105,6 +109,14 @@ impl KernelState {
 
     pub fn has_permissions(&self, permissions: Permissions) -> bool {
         *self.permissions.lock() == KnownPermissions::Confirmed(permissions)
+    }
+
+    pub fn set_needs_access_checks(&self, is_needed: bool) {
+        self.needs_access_checks.store(is_needed, Ordering::SeqCst);
+    }
+
+    pub fn needs_access_checks(&self) -> bool {
+        self.needs_access_checks.load(Ordering::SeqCst)
     }
 
     /// Counts a new writer. The first one runs `on_first`, and later ones wait until it has returned.
