@@ -561,7 +561,7 @@ impl Filesystem for SciFs {
                 self.state.fast_path.on_page_cache_fill(fh.0, reply.started());
             }
             services.slow_path.on_fault(req.pid(), &handle.file, may_be_read, reply.started());
-            io::fill(&self.state, services, handle, offset, size, reply);
+            io::fill(&self.state, services, handle, offset, size, req.pid(), reply);
         });
     }
 

@@ -392,6 +392,28 @@ fn no_call_fails_while_a_log_is_truncated_under_its_cached_readers() {
 }
 
 #[test]
+fn cached_reader_beside_an_appender_gets_no_zeros_from_remote_truncations() {
+    let cluster = Cluster::new(2);
+    fs::write(cluster.path(0, "log"), [1; 100]).unwrap();
+    let reader = File::open(cluster.path(0, "log")).unwrap();
+    let log = open_to_append(&cluster.path(0, "log"));
+    let append = || {
+        // Without a pause, each append takes its offset from the size that the previous one has left.
+        for _ in 0..20 {
+            (&log).write_all(&[1; 100]).unwrap();
+        }
+    };
+    let read = || assert_eq!(pread(&reader, 0).iter().position(|byte| *byte == 0), None);
+    under_load(&[&append, &read, &read, &read], || {
+        for _ in 0..sample_size(100, 2000) {
+            wait_for("the log to grow", || (log.metadata().unwrap().len() > 1000).then_some(()));
+            // The other node does not open the file, so that the appender can get the size delegation.
+            nix::unistd::truncate(&cluster.path(1, "log"), 0).unwrap();
+        }
+    });
+}
+
+#[test]
 fn fast_path_still_write_protects_pages_after_a_cached_read() {
     let cluster = Cluster::new(2);
     fs::write(cluster.path(1, "file"), [1; 4 * PAGE]).unwrap();

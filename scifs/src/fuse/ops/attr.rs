@@ -154,7 +154,7 @@ pub(crate) fn for_inode_probe(state: &MountState, node: INodeNo) -> Result<FileA
     let Some(file) = state.files.get(inode) else { return for_barrier(state, node) };
     let attr = state.incarnations.current()?.metadata.local_attr(inode)?;
     file.kernel().offer_permissions(attr.permissions());
-    Ok(file_attr(&Attr { size: file.size(), ..attr }, &state.files))
+    Ok(file_attr(&Attr { size: state.size_for_refresh(&file), ..attr }, &state.files))
 }
 
 /// Changes attributes. `changes` is evaluated again before the commit, so that UTIME_NOW is later than any

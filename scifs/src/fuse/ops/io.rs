@@ -11,7 +11,7 @@ use scios::timer::poll_until;
 use crate::fuse::convert::PAGE;
 use crate::fuse::reply::Reply;
 use crate::fuse::size::extend::{self, WriteRequest};
-use crate::fuse::state::{Handle, MountState, Pool};
+use crate::fuse::state::{Handle, MountState, PageRead, Pool};
 use crate::fuse::workarounds::PendingRead;
 use crate::namespace::limits::FILE_BYTES_MAX;
 use crate::pager::File;
@@ -79,24 +79,25 @@ pub(crate) fn fill(
     handle: Arc<Handle>,
     offset: u64,
     bytes: u32,
+    thread: u32,
     reply: Reply<ReplyData>,
 ) {
     // Reject multi-page readahead. It would keep one page locked while waiting for the owner of another,
     // which may be waiting for the first. The kernel falls back to reading single pages on demand.
-    let page = match u32::try_from(offset / PAGE) {
-        Ok(page) if u64::from(bytes) <= PAGE => page,
+    let read = match u32::try_from(offset / PAGE) {
+        Ok(page) if u64::from(bytes) <= PAGE => PageRead { page, thread },
         _ => return reply.error(Errno::AGAIN),
     };
     let is_reader = handle.cached_reader.is_some();
     if is_reader && offset + PAGE > handle.file.size() && state.truncations.is_running(handle.inode) {
-        return fill_truncated_page(state, services, handle, page, reply);
+        return fill_truncated_page(state, services, handle, read, reply);
     }
     if offset < handle.file.size() {
-        return fill_page(state, services, &handle, page, reply);
+        return fill_page(state, services, &handle, read, reply);
     }
     state.defer(Pool::Namespace, move |state| match services.metadata.current_size(handle.inode) {
-        Ok(size) if offset < size => fill_page(state, services, &handle, page, reply),
-        Ok(_) if is_reader => fill_truncated_page(state, services, handle, page, reply),
+        Ok(size) if offset < size => fill_page(state, services, &handle, read, reply),
+        Ok(_) if is_reader => fill_truncated_page(state, services, handle, read, reply),
         // The process gets SIGBUS, as for any access beyond EOF.
         Ok(_) => reply.error(Errno::IO),
         Err(errno) => reply.error(errno),
@@ -109,12 +110,12 @@ fn fill_truncated_page(
     state: &Arc<MountState>,
     services: Arc<Services>,
     handle: Arc<Handle>,
-    page: u32,
+    read: PageRead,
     reply: Reply<ReplyData>,
 ) {
     let shared = Arc::clone(state);
-    state.lower_cached_size_then(Arc::clone(&handle.file), move |lowered| match lowered {
-        Ok(()) => fill_page(&shared, services, &handle, page, reply),
+    state.lower_cached_size_then(Arc::clone(&handle.file), read, move |lowered| match lowered {
+        Ok(()) => fill_page(&shared, services, &handle, read, reply),
         Err(errno) => reply.error(errno),
     });
 }
@@ -123,11 +124,11 @@ fn fill_page(
     state: &Arc<MountState>,
     services: Arc<Services>,
     handle: &Handle,
-    page: u32,
+    read: PageRead,
     reply: Reply<ReplyData>,
 ) {
     let file = Arc::clone(&handle.file);
-    let pending = match state.page_cache.prefills.on_read(handle.inode, page) {
+    let pending = match state.page_cache.prefills.on_read(handle.inode, read.page) {
         Ok(pending) => pending,
         Err(error) => {
             tracing::error!(%error, inode = handle.inode, "refused to map a page: cannot stop a prefill of it");
@@ -136,7 +137,7 @@ fn fill_page(
     };
     let reader = handle.cached_reader.is_some().then(|| Arc::clone(state));
     state.page_cache.prepare_fill(&handle.file, move |prepared| match prepared {
-        Ok(()) => fetch_page(&services, reader, file, page, pending, reply),
+        Ok(()) => fetch_page(&services, reader, file, read, pending, reply),
         Err(error) => {
             tracing::error!(
                 %error,
@@ -155,10 +156,11 @@ fn fetch_page(
     services: &Services,
     reader: Option<Arc<MountState>>,
     file: Arc<File>,
-    page: u32,
+    read: PageRead,
     pending: PendingRead,
     reply: Reply<ReplyData>,
 ) {
+    let page = read.page;
     let cluster = Arc::clone(&services.cluster);
     services.pager.io().cache_fault(&Arc::clone(&file), page, reply.started(), move |result| {
         if let (Ok(data), Some(state)) = (&result, reader) {
@@ -178,7 +180,7 @@ fn fetch_page(
                     drop(pending);
                 };
                 return if may_pass_eof {
-                    state.lower_cached_size_then(file, send)
+                    state.lower_cached_size_then(file, read, send)
                 } else {
                     state.probe.spawn(|| send(Ok(())))
                 };

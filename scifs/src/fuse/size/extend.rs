@@ -84,7 +84,9 @@ pub(crate) fn write(state: &Arc<MountState>, services: Arc<Services>, request: W
             file.cached_size().extend_locally(end);
             state.mtimes.touch(inode);
             drop(guard);
-            return request.reply.send(Ok(data.len()));
+            let bytes = data.len();
+            let kernel_end = request.offset.saturating_add(bytes as u64);
+            return state.send_written(file, kernel_end, move || request.reply.send(Ok(bytes)));
         }
         drop(guard);
         // The locked path either completes the write or rolls it back.
@@ -116,6 +118,7 @@ fn write_with_lock(state: &Arc<MountState>, services: Arc<Services>, request: Wr
     let WriteRequest { handle, offset, append, clear_setid, reply } = request;
     let end = offset.saturating_add(data.len() as u64);
     let inode = handle.inode;
+    let file = Arc::clone(&handle.file);
     let attempt = move |state: &MountState, services: &Services, timeout| {
         // The resize lock may have been held by the member whose failure rolled the file back.
         if handle.token.is_fenced() {
@@ -131,7 +134,10 @@ fn write_with_lock(state: &Arc<MountState>, services: Arc<Services>, request: Wr
         result
     };
     let (shared, request_id) = (Arc::clone(state), reply.reply.id());
-    let complete = move |_: &MountState, result| shared.send_written(inode, end, move || reply.send(result));
+    let complete = move |_: &MountState, result| match result {
+        Ok(_) => shared.send_written(&file, end, move || reply.send(result)),
+        Err(_) => reply.send(result),
+    };
     Resize::new(inode, request_id, attempt, complete).submit(state, services);
 }
 

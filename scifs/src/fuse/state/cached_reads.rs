@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 
 use super::kernel_attrs::PATIENCE;
+use super::size_gate::SizeGate;
 use super::{Handle, MountState, Pool};
 use crate::fuse::cache::{CacheStatus, Listed};
 use crate::fuse::limits::{CACHED_FILE_BYTES_MAX, CACHED_FILE_IDLE_MAX, CACHED_FILES_MAX};
@@ -36,9 +37,14 @@ struct CachedFile {
     size: Option<u64>,
     /// The file was truncated while it was cached. Late replies to appends can then make `i_size` too large.
     is_truncated: bool,
-    /// The replies of that kind that are under way.
-    overshoots: u32,
+    gate: Arc<SizeGate>,
     has_revoked_reader: bool,
+}
+
+impl CachedFile {
+    fn may_be_oversized(&self) -> bool {
+        self.is_truncated && self.readers > 0
+    }
 }
 
 /// Makes a handle read through the page cache.
@@ -92,7 +98,7 @@ impl CachedReads {
 
     /// Returns whether a file has cached readers for which `i_size` may be too large.
     pub(crate) fn may_be_oversized(&self, inode: Inode) -> bool {
-        self.test(inode, |file| file.is_truncated && file.readers > 0)
+        self.test(inode, CachedFile::may_be_oversized)
     }
 
     /// Returns whether a reply with these attributes could raise the `i_size` of a cached file.
@@ -104,15 +110,11 @@ impl CachedReads {
         self.update(inode, |file| file.size = Some(size));
     }
 
-    /// Runs `reply`, which makes `i_size` too large.
-    pub(super) fn while_overshooting(&self, inode: Inode, reply: impl FnOnce()) {
-        self.update(inode, |file| file.overshoots += 1);
-        reply();
-        self.update(inode, |file| file.overshoots = file.overshoots.saturating_sub(1));
-    }
-
-    pub(super) fn is_overshooting(&self, inode: Inode) -> bool {
-        self.test(inode, |file| file.overshoots > 0)
+    /// Returns the gate of a file that [may be oversized](Self::may_be_oversized).
+    pub(super) fn gate(&self, inode: Inode) -> Option<Arc<SizeGate>> {
+        let table = self.table.lock();
+        let file = table.files.get(&inode).filter(|file| file.may_be_oversized())?;
+        Some(Arc::clone(&file.gate))
     }
 
     /// Keeps new handles from filling the cache for one that must fail from now on.
@@ -159,7 +161,7 @@ impl MountState {
                 closed_at: Instant::now(),
                 size: None,
                 is_truncated: false,
-                overshoots: 0,
+                gate: Arc::default(),
                 has_revoked_reader: false,
             }),
         };

@@ -3,7 +3,7 @@
 //! The kernel ends a cached read(2) at its own `i_size`, and checks access against its own mode and owner.
 //!
 //! - If the size is too large, programs read zeros beyond EOF. It is lowered before a truncation returns, and
-//!   before a reader gets the last page of a truncated file.
+//!   before a reader gets the last page of a truncated file. `size_gate.rs` orders that with appends.
 //! - If a reply raises the size, the kernel zeroes the rest of the last page, which may already have the data
 //!   of the next append. It is therefore raised by a notification first.
 //! - The kernel ignores most replies about a file that keeps changing, and would then go on using the old
@@ -14,12 +14,14 @@ use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use crossbeam_channel::{Receiver, bounded};
+use parking_lot::MutexGuard;
 use rustix::fs::Statx;
 use rustix::io::Errno;
 use scios::timer::poll_until;
 
 use super::MountState;
-use crate::fuse::convert::current_node_id;
+use super::size_gate::{PageRead, SizeGate};
+use crate::fuse::convert::{PAGE, current_node_id};
 use crate::fuse::workarounds::KernelInode;
 use crate::namespace::{Attr, Inode, Permissions};
 use crate::pager::{File, KernelCache};
@@ -28,6 +30,9 @@ const POLL_INTERVAL: Duration = Duration::from_micros(200);
 
 /// How long to wait for something that may itself be waiting for the caller.
 pub(super) const PATIENCE: Duration = Duration::from_millis(50);
+
+/// How long to wait where giving up may let a reader get zeros. This only breaks rare cycles of waiting.
+const STALL_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A correction that takes longer fails.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -57,6 +62,15 @@ impl MountState {
             poll_until(POLL_INTERVAL, 4 * PATIENCE, || self.truncations.is_idle(attr.inode));
             thread::sleep(APPLY_TIME);
         }
+        if self.cached_reads.may_be_oversized(attr.inode)
+            && let Ok(kernel) = self.kernel_inode(&file, PATIENCE)
+        {
+            // The reply must not lower `i_size`, because nothing would invalidate the page that the kernel
+            // zeroes then. The probe's lookup has made the kernel ignore it, so a refresh takes its place.
+            let is_low =
+                |kernel: &Statx| kernel.stx_size <= file.size() || self.truncations.is_running(attr.inode);
+            self.correct(&file, kernel, is_low).map_err(|_| Errno::IO)?;
+        }
         self.raise_cached_size(&file);
         if file.kernel().has_permissions(attr.permissions()) {
             return Ok(());
@@ -77,8 +91,8 @@ impl MountState {
         if let Err(error) =
             self.kernel_inode(&file, PATIENCE).and_then(|kernel| self.correct(&file, kernel, is_current))
         {
-            // Waiting longer could deadlock, because the caller may hold the lock of the root directory, which
-            // the probe needs. An error would make stat(2) fail for everybody.
+            // Waiting longer could deadlock, because the caller may hold the lock of the root directory,
+            // which the probe needs. An error would make stat(2) fail for everybody.
             file.kernel().set_needs_access_checks(true);
             tracing::warn!(%error, inode = attr.inode, "cannot confirm that the kernel has a file's new permissions; will retry");
         }
@@ -100,7 +114,7 @@ impl MountState {
         else {
             return send(&attr);
         };
-        let _guard = self.page_cache.lock_size(attr.inode);
+        let _guard = self.lock_size_to_raise(attr.inode);
         let size = file.size();
         self.page_cache.extend(attr.inode, size);
         send(&Attr { size, ..attr });
@@ -111,21 +125,101 @@ impl MountState {
     /// truncation that may be too far, so cached readers must not have the last page then. Does not block.
     pub(crate) fn send_written(
         self: &Arc<Self>,
-        inode: Inode,
+        file: &Arc<File>,
         end: u64,
         send: impl FnOnce() + Send + 'static,
     ) {
-        let is_beyond = |file: &Arc<File>| end > file.size() && self.cached_reads.may_be_oversized(inode);
-        let Some(file) = self.files.get(inode).filter(is_beyond) else { return send() };
-        let state = Arc::clone(self);
+        let Some(gate) = self.cached_reads.gate(file.inode()) else { return send() };
+        if end <= file.size() && !gate.is_refreshing() {
+            return send();
+        }
+        let (state, file) = (Arc::clone(self), Arc::clone(file));
         self.probe.spawn(move || {
-            state.cached_reads.while_overshooting(inode, || {
-                state.page_cache.invalidate(inode, file.size(), 0);
-                send();
-                thread::sleep(APPLY_TIME);
-            });
+            let guard = state.lock_size_to_raise(file.inode());
+            if end <= file.size() {
+                return send();
+            }
+            drop(guard);
+            state.overshoot(&file, &gate, end, send);
             state.lower_cached_size(&file);
         });
+    }
+
+    /// Sends a reply that raises `i_size` to `end`, beyond EOF, while no reader can get the pages there.
+    fn overshoot(self: &Arc<Self>, file: &Arc<File>, gate: &SizeGate, end: u64, send: impl FnOnce()) {
+        // The reply has a visible effect only if `i_size` is lower before it.
+        self.lower_cached_size(file);
+        let kernel = self.kernel_inode(file, PATIENCE);
+        if !poll_until(POLL_INTERVAL, STALL_TIMEOUT, || gate.try_close()) || !self.drain_tail(file, gate) {
+            tracing::warn!(
+                inode = file.inode(),
+                "a page of a truncated file stays busy, so a concurrent read may get zeros beyond its end"
+            );
+        }
+        poll_until(POLL_INTERVAL, PATIENCE, || !gate.has_running_reader());
+        gate.begin_reply();
+        send();
+        // This times out if the request is not the last one of its write(2).
+        poll_until(POLL_INTERVAL, PATIENCE, || {
+            kernel.as_ref().is_ok_and(|kernel| kernel.attributes().is_ok_and(|found| found.stx_size >= end))
+        });
+        gate.open();
+    }
+
+    /// Invalidates the pages from EOF on, except for those at the closed gate. Returns false on a timeout.
+    fn drain_tail(&self, file: &File, gate: &SizeGate) -> bool {
+        loop {
+            let held = gate.held_pages();
+            let skipped = held.clone();
+            let cache = Arc::clone(&self.page_cache);
+            let inode = file.inode();
+            let mut offset = file.size();
+            let (sender, drained) = bounded(1);
+            self.probe.spawn(move || {
+                for page in skipped {
+                    let start = u64::from(page) * PAGE;
+                    if start > offset {
+                        cache.invalidate(inode, offset, start - offset);
+                    }
+                    offset = offset.max(start + PAGE);
+                }
+                cache.invalidate(inode, offset, 0);
+                let _ = sender.send(());
+            });
+            // A READ that reaches the gate later may block that thread, so the next one skips its page.
+            if !poll_until(POLL_INTERVAL, STALL_TIMEOUT, || drained.is_full() || gate.held_pages() != held) {
+                return false;
+            }
+            if drained.is_full() {
+                return true;
+            }
+        }
+    }
+
+    /// Takes the size lock once raising `i_size` cannot expose a page that a refresh has zeroed.
+    pub(super) fn lock_size_to_raise(&self, inode: Inode) -> MutexGuard<'_, ()> {
+        let started = Instant::now();
+        loop {
+            let guard = self.page_cache.lock_size(inode);
+            let Some(gate) = self.cached_reads.gate(inode) else { return guard };
+            if !gate.is_refreshing() && !gate.has_running_reader() || started.elapsed() > STALL_TIMEOUT {
+                gate.lift_limit();
+                return guard;
+            }
+            drop(guard);
+            thread::sleep(POLL_INTERVAL);
+        }
+    }
+
+    /// Returns the size with which to answer the inode probe.
+    pub(crate) fn size_for_refresh(&self, file: &File) -> u64 {
+        let Some(gate) = self.cached_reads.gate(file.inode()) else { return file.size() };
+        if self.truncations.is_running(file.inode()) {
+            // The kernel ignores this answer, and the reply to the truncation may raise `i_size`.
+            gate.lift_limit();
+            return file.size();
+        }
+        gate.limit(file.size())
     }
 
     /// Raises `i_size` to the size of a cached file. Blocks briefly.
@@ -135,17 +229,24 @@ impl MountState {
         self.cached_reads.on_raised(file.inode(), size);
     }
 
-    /// Calls `done` on another thread once `i_size` does not exceed the size of a file. The caller may owe
-    /// the kernel the reply to a READ.
+    /// Calls `done` on another thread once `i_size` does not exceed the size of a file. The caller owes the
+    /// kernel the reply to `read`.
     pub(crate) fn lower_cached_size_then(
         self: &Arc<Self>,
         file: Arc<File>,
+        read: PageRead,
         done: impl FnOnce(Result<(), Errno>) + Send + 'static,
     ) {
         // No receive thread may wait for that READ, because the lock of the root directory may depend on it.
         file.kernel().prepare_resize();
         let state = Arc::clone(self);
-        self.probe.spawn(move || done(state.begin_lowering(&file).map(drop)));
+        self.probe.spawn(move || {
+            let gate = state.cached_reads.gate(file.inode()).unwrap_or_default();
+            gate.pass(read);
+            let lowered = state.begin_lowering(&file).map(drop);
+            gate.on_served(read);
+            done(lowered);
+        });
     }
 
     /// Blocks until cached readers get nothing beyond the end of a file that may have shrunk.
@@ -163,13 +264,10 @@ impl MountState {
         let inode = file.inode();
         let started = Instant::now();
         let is_low = |kernel: &Statx| {
-            // A local write or truncation may be waiting for the caller's page. The kernel ignores all sizes
-            // during a truncation, whose own reply then sets the right one.
-            if started.elapsed() < PATIENCE {
-                kernel.stx_size <= file.size() && !self.cached_reads.is_overshooting(inode)
-            } else {
-                kernel.stx_size <= file.size() || self.truncations.is_running(inode)
-            }
+            // A local truncation may be waiting for the caller's page. The kernel ignores all sizes during a
+            // truncation, whose own reply then sets the right one.
+            kernel.stx_size <= file.size()
+                || started.elapsed() > STALL_TIMEOUT && self.truncations.is_running(inode)
         };
         self.kernel_inode(file, TIMEOUT).and_then(|kernel| self.correct(file, kernel, is_low)).map_err(
             |error| {
@@ -224,15 +322,21 @@ impl MountState {
     }
 
     fn refresh_kernel(&self, file: &File, kernel: &KernelInode) {
+        let gate = self.cached_reads.gate(file.inode()).unwrap_or_default();
+        let guard = self.page_cache.lock_size(file.inode());
+        if !gate.try_begin_refresh() {
+            return;
+        }
+        drop(guard);
         let size = || kernel.attributes().map(|found| found.stx_size).ok();
         let before = size();
-        if let Ok(answer) = self.probe.refresh(kernel)
-            && before != Some(answer.stx_size)
-            && before != size()
-        {
-            // The file may be growing again, so the kernel may have zeroed or cut off new data.
-            self.extend_mappings(file);
-            self.page_cache.invalidate(file.inode(), answer.stx_size, 1);
-        }
+        let answer = self.probe.refresh(kernel).map(|answer| answer.stx_size).ok();
+        let Some(new_size) = answer.filter(|_| before != answer && before != size()) else {
+            return gate.end_refresh();
+        };
+        // The file may be growing again, so the kernel may have zeroed or cut off new data.
+        self.page_cache.invalidate(file.inode(), new_size, 1);
+        gate.end_refresh();
+        self.extend_mappings(file);
     }
 }

@@ -18,6 +18,7 @@ mod pending;
 mod pools;
 mod promises;
 mod publisher;
+mod size_gate;
 mod truncations;
 mod vm_host;
 
@@ -45,6 +46,7 @@ pub(super) use self::pools::Pool;
 use self::pools::Pools;
 use self::promises::Promises;
 use self::publisher::Publisher;
+pub(super) use self::size_gate::PageRead;
 pub(super) use self::truncations::Completion;
 use self::truncations::Truncations;
 use self::vm_host::VmHost;
@@ -238,7 +240,7 @@ impl MountState {
     /// Lets fast-path and FUSE-path mappings reach the current end of the file.
     pub(super) fn extend_mappings(&self, file: &File) {
         self.fast_path.on_resize(file.inode(), file.size());
-        let _guard = self.page_cache.lock_size(file.inode());
+        let _guard = self.lock_size_to_raise(file.inode());
         self.page_cache.extend(file.inode(), file.size());
     }
 }
