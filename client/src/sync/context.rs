@@ -62,11 +62,15 @@ impl Context {
     /// Blocks until `parties` threads have arrived at the barrier that an object stands for. Returns true in
     /// one of them. The daemon counts the arrivals, which takes fewer messages than moving a counter's page.
     pub fn arrive<T>(&self, object: *const T, parties: u32) -> Result<bool, Error> {
+        retry_on_intr(|| self.arrive_once(object, parties)).map_err(Error::node("barrier wait"))
+    }
+
+    /// Works like [`Self::arrive`], but a signal withdraws the arrival, which then fails with `EINTR`.
+    pub fn arrive_once<T>(&self, object: *const T, parties: u32) -> Result<bool, Errno> {
         let file = self.0.file;
         let key = FileKey { secret: file.write_secret, ..file.key };
         let request = KeyedBarrier { key, offset: self.0.offset_of(object as usize), parties, reserved: 0 };
-        let arrive = || control::call(file.device, |control| sys::ioctl::keyed_barrier(control, &request));
-        let leader = retry_on_intr(arrive).map_err(Error::node("barrier wait"))?;
+        let leader = control::call(file.device, |control| sys::ioctl::keyed_barrier(control, &request))?;
         Ok(leader == 1)
     }
 
