@@ -6,6 +6,7 @@
 //! - [`Heap::transaction`] changes that memory atomically, even if the process dies.
 //! - [`Runtime`] and [`Mutator`] allocate typed objects, which are garbage collected.
 //! - A language runtime with its own roots implements [`gc::Host`] instead.
+//! - [`ThreadHeap`] implements `malloc` for a process whose threads run on several nodes.
 //! - [`Survey`] tells tools what is at an offset of the file.
 //!
 //! ```no_run
@@ -24,13 +25,14 @@
 //! ```
 //!
 //! `DESIGN.md` describes the file format and the algorithms. Each module uses only those after it: `mutator`,
-//! `survey`, `compact`, `inspect`, `gc`, `transaction`, `heap`, `file`, `types`, `table`, `allocator`,
-//! `chunks`, `region`, `classes`, `fault`, `memory`.
+//! `embedded`, `survey`, `compact`, `inspect`, `gc`, `transaction`, `heap`, `file`, `types`, `table`,
+//! `allocator`, `chunks`, `region`, `classes`, `fault`, `memory`.
 
 mod allocator;
 mod chunks;
 mod classes;
 mod compact;
+mod embedded;
 mod error;
 mod fault;
 mod file;
@@ -49,6 +51,7 @@ mod transaction;
 mod types;
 
 pub use compact::{Compaction, Conventions, Fixups};
+pub use embedded::ThreadHeap;
 pub use error::Error;
 pub use file::{OpenOptions, Writers};
 pub use heap::Heap;
