@@ -75,7 +75,8 @@ impl Events {
 /// Runs the coordinator of the job whose launcher's socket is the standard input.
 pub fn coordinate<R: Runtime>(clusters: &'static dyn TemporaryClusters) -> Result<(), CliError> {
     // Batch systems signal every process of a job, but this one must live to clean up.
-    let _caught = Signals::new([SIGHUP, SIGINT, SIGQUIT, SIGTERM]).map_err(CliError::Signals)?;
+    let signals = [SIGHUP, SIGINT, SIGQUIT, SIGTERM].iter().chain(R::PROGRAM_SIGNALS);
+    let _caught = Signals::new(signals).map_err(CliError::Signals)?;
     let socket = io::stdin().as_fd().try_clone_to_owned().context("duplicate", "a socket")?;
     serve::<R>(&socket.into(), clusters)
 }

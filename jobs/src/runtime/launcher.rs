@@ -129,6 +129,7 @@ impl<'a, R: Runtime> Launcher<'a, R> {
         // A shell ignores SIGQUIT for a job in the background, whose threads the user may still want to see.
         let mut signals = sys::unless_ignored(&[SIGHUP, SIGINT, SIGTERM]).map_err(CliError::Signals)?;
         signals.push(SIGQUIT);
+        signals.extend(sys::unless_ignored(R::PROGRAM_SIGNALS).map_err(CliError::Signals)?);
         let mut supervisor = Supervisor::with_signals(signals)?;
         let inputs = supervisor.inputs();
         let (link, socket) =
@@ -222,6 +223,14 @@ impl<'a, R: Runtime> Launcher<'a, R> {
     /// Forwards a signal to rank 0. A launcher that does not run that rank ends the job.
     fn on_signal(&mut self, signal: ReceivedSignal) {
         let ReceivedSignal { number, is_from_terminal } = signal;
+        if R::PROGRAM_SIGNALS.contains(&number) {
+            if let Some(pid) = self.first_pid
+                && self.job.first_rank() == 0
+            {
+                self.supervisor.signal(pid, number);
+            }
+            return;
+        }
         if !self.received.contains(&number) {
             self.received.push(number);
         }

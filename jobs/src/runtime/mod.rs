@@ -39,12 +39,20 @@ pub trait Runtime: Clone + Serialize + DeserializeOwned + Send + 'static {
     const NAME: &str;
     /// What messages call the process of a rank, as in "the JVM of rank 2".
     const PROCESS: &str;
+    /// Further signals that the launcher passes on to rank 0. They do not end the job.
+    const PROGRAM_SIGNALS: &[i32] = &[];
 
     /// Creates the heap unless it exists. The coordinator of rank 0 calls this once all ranks have arrived.
     fn create_heap(&self, mount: &Path, path: &Path) -> Result<(), CliError>;
 
     /// Returns the command of a rank. This runs in the launcher, and so must not access the mount.
     fn command(&self, job: &Job, rank: &Rank<'_>) -> Command;
+
+    /// Returns whether the death of rank 0 from a signal is the program's own end, and not a failure of the
+    /// job.
+    fn is_exit_by_signal(_signal: i32) -> bool {
+        false
+    }
 
     /// Removes the files that the process of a rank leaves behind if it is killed.
     fn clean_up_after(_pid: u32) {}

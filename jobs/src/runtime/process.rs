@@ -71,6 +71,9 @@ impl RankProcess {
             (_, Some(report)) => Outcome::Symptom(format!("{process} stopped: {report}")),
             // An invalid option makes all processes exit, and then the status of rank 0 counts.
             (None, None) => Outcome::Symptom(format!("{process} exited early with status {code}")),
+            (Some(signal), None) if self.rank == 0 && R::is_exit_by_signal(signal) => {
+                Outcome::Exited(signal_code(signal))
+            }
             // The process had not installed its signal handlers yet.
             (Some(signal), None) if self.rank == 0 && received.contains(&signal) => {
                 Outcome::Exited(signal_code(signal))
