@@ -71,6 +71,7 @@ enum Command {
     Create(create::Args),
     Exec(exec::Args),
     Java(scifs_launcher::Args),
+    Omp(scifs_omp::Args),
     Run(scifs_jobs::restart::Args),
     WithCluster(scifs_jobs::with_cluster::Args),
     Nbd(nbd::Args),
@@ -103,6 +104,9 @@ enum Command {
     /// Run the coordinator of a Java job for the parent process
     #[command(hide = true)]
     JavaCoordinator,
+    /// Run the coordinator of an OpenMP job for the parent process
+    #[command(hide = true)]
+    OmpCoordinator,
     /// Run one of the processes behind scifs run for the parent process
     #[command(hide = true)]
     RunHelper(scifs_jobs::restart::HelperArgs),
@@ -163,6 +167,7 @@ fn run() -> Exit {
         Some(Command::Create(args)) => create::run(&args),
         Some(Command::Exec(args)) => exec::run(&args),
         Some(Command::Java(args)) => scifs_launcher::run(&args, &dev::DevClusters),
+        Some(Command::Omp(args)) => scifs_omp::run(&args, &dev::DevClusters),
         Some(Command::Run(args)) => scifs_jobs::restart::run(&args, &dev::DevClusters),
         Some(Command::WithCluster(args)) => scifs_jobs::with_cluster::run(&args, detach),
         Some(Command::Nbd(args)) => nbd::run(&args),
@@ -186,6 +191,7 @@ fn run() -> Exit {
         Some(Command::RunHelper(args)) => scifs_jobs::restart::help(&args, &dev::DevClusters),
         Some(Command::HostedNode(args)) => scifs_jobs::hosted::run(&args, detach),
         Some(Command::JavaCoordinator) => scifs_launcher::coordinate(&dev::DevClusters),
+        Some(Command::OmpCoordinator) => scifs_omp::coordinate(&dev::DevClusters),
     };
     match result {
         Ok(()) => Exit::Success,

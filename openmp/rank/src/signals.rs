@@ -1,0 +1,227 @@
+//! The program's signal handlers, masks and alternate stacks.
+//!
+//! The kernel cannot write a signal frame to a page that is on another node, so this module does that.
+
+use std::collections::BTreeMap;
+use std::mem::offset_of;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex};
+
+use rustix::io::{Errno, Result};
+use zerocopy::{Immutable, IntoBytes};
+
+use crate::cpu::{self, ALWAYS_CAUGHT, Action, Call, Context, KICK, Signal, SignalStack, UserContext, bit};
+use crate::{lock, memory};
+
+/// A function may use this much below its stack pointer.
+const RED_ZONE_BYTES: usize = 128;
+/// The trap and direction flags, which are clear in a handler.
+const CLEARED_FLAGS: usize = 0x500;
+
+/// The action for each signal, by its number.
+#[derive(Clone, Debug)]
+pub(crate) struct Actions([Action; KICK as usize + 1]);
+
+impl Actions {
+    pub(crate) fn inherit() -> Self {
+        Self(std::array::from_fn(|signal| cpu::swap_action(signal as i32, None).unwrap_or_default()))
+    }
+
+    fn set(&mut self, signal: i32, action: Action) -> Result<()> {
+        let has_handler = action.handler > libc::SIG_IGN;
+        if has_handler && signal == KICK {
+            return Err(Errno::INVAL);
+        }
+        if has_handler || bit(signal) & ALWAYS_CAUGHT != 0 {
+            cpu::catch(signal, action.flags)?;
+        } else {
+            cpu::swap_action(signal, Some(&action))?;
+        }
+        self.0[signal as usize] = action;
+        Ok(())
+    }
+}
+
+/// The kernel's `struct rt_sigframe`.
+#[derive(IntoBytes, Immutable)]
+#[repr(C)]
+struct Frame {
+    return_address: usize,
+    saved: UserContext,
+    signal: Signal,
+}
+
+#[derive(Debug)]
+#[must_use]
+pub(crate) enum Delivery {
+    Handled,
+    /// The signal has its default action, or its handler cannot run.
+    Unhandled(Signal),
+}
+
+/// The state of one thread.
+#[derive(Debug)]
+pub(crate) struct Signals {
+    actions: Arc<Mutex<Actions>>,
+    pub(crate) mask: u64,
+    /// It has no bytes if it is disabled.
+    stack: SignalStack,
+}
+
+impl Signals {
+    pub(crate) fn new(actions: Actions, mask: u64) -> Self {
+        Self { actions: Arc::new(Mutex::new(actions)), mask, stack: SignalStack::default() }
+    }
+
+    pub(crate) fn for_new_thread(&self) -> Self {
+        Self { actions: Arc::clone(&self.actions), mask: self.mask, stack: SignalStack::default() }
+    }
+
+    pub(crate) fn for_new_process(&self) -> Self {
+        Self { stack: self.stack, ..Self::new(lock(&self.actions).clone(), self.mask) }
+    }
+
+    pub(crate) fn sigaction(&self, signal: i32, new: usize, old: usize) -> Result<()> {
+        if !(1..=KICK).contains(&signal) {
+            return Err(Errno::INVAL);
+        }
+        let mut actions = lock(&self.actions);
+        let previous = actions.0[signal as usize];
+        if let Some(action) = memory::read_optional(new)? {
+            actions.set(signal, action)?;
+        }
+        memory::write_optional(old, &previous)
+    }
+
+    pub(crate) fn sigprocmask(&mut self, how: i32, new: usize, old: usize) -> Result<()> {
+        let previous = self.mask;
+        if let Some(set) = memory::read_optional::<u64>(new)? {
+            self.mask = match how {
+                libc::SIG_BLOCK => previous | set,
+                libc::SIG_UNBLOCK => previous & !set,
+                libc::SIG_SETMASK => set,
+                _ => return Err(Errno::INVAL),
+            };
+            self.mask &= !(bit(libc::SIGKILL) | bit(libc::SIGSTOP));
+        }
+        memory::write_optional(old, &previous)
+    }
+
+    pub(crate) fn sigaltstack(&mut self, context: &Context, new: usize, old: usize) -> Result<()> {
+        let previous = self.describe_stack(context);
+        match memory::read_optional::<SignalStack>(new)? {
+            None => {}
+            Some(_) if previous.flags == libc::SS_ONSTACK => return Err(Errno::PERM),
+            Some(SignalStack { flags: libc::SS_DISABLE, .. }) => self.stack = SignalStack::default(),
+            Some(stack) if stack.flags & !libc::SS_ONSTACK != 0 => return Err(Errno::INVAL),
+            Some(stack) if stack.bytes < libc::MINSIGSTKSZ => return Err(Errno::NOMEM),
+            Some(stack) => self.stack = stack,
+        }
+        memory::write_optional(old, &previous)
+    }
+
+    fn describe_stack(&self, context: &Context) -> SignalStack {
+        let flags = match self.stack.bytes {
+            0 => libc::SS_DISABLE,
+            bytes if context.registers.rsp.wrapping_sub(self.stack.start) < bytes => libc::SS_ONSTACK,
+            _ => 0,
+        };
+        SignalStack { flags, ..self.stack }
+    }
+
+    /// Makes the thread continue in the signal's handler.
+    pub(crate) fn deliver(&mut self, context: &mut Context, signal: Signal) -> Delivery {
+        let action = lock(&self.actions).0[signal.number as usize];
+        let is_refused = action.handler == libc::SIG_IGN || self.mask & bit(signal.number) != 0;
+        if action.handler == libc::SIG_DFL || (signal.is_fault() && is_refused) {
+            return Delivery::Unhandled(signal);
+        }
+        if action.handler != libc::SIG_IGN && self.call_handler(context, signal, action).is_err() {
+            return Delivery::Unhandled(if signal.is_fault() { signal } else { Signal::new(libc::SIGSEGV) });
+        }
+        Delivery::Handled
+    }
+
+    fn call_handler(&mut self, context: &mut Context, signal: Signal, action: Action) -> Result<()> {
+        let has = |flag: i32| action.flags as i32 & flag != 0;
+        let stack = self.describe_stack(context);
+        let registers = &mut context.registers;
+        let top = if has(libc::SA_ONSTACK) && stack.flags == 0 {
+            stack.start.wrapping_add(stack.bytes)
+        } else {
+            registers.rsp.wrapping_sub(RED_ZONE_BYTES)
+        };
+        let floats = top.wrapping_sub(context.floats.len()) & !63;
+        // A function expects the stack to have been aligned before its return address was pushed.
+        let frame = (floats.wrapping_sub(size_of::<Frame>()) & !15).wrapping_sub(8);
+        memory::write(floats, &context.floats[..])?;
+        let floats = if context.floats.is_empty() { 0 } else { floats };
+        let saved =
+            UserContext { stack, registers: *registers, floats, mask: self.mask, ..UserContext::default() };
+        memory::write(frame, &Frame { return_address: action.restorer, saved, signal })?;
+
+        registers.rip = action.handler;
+        registers.rsp = frame;
+        registers.rdi = signal.number as usize;
+        registers.rsi = frame + offset_of!(Frame, signal);
+        registers.rdx = frame + offset_of!(Frame, saved);
+        registers.rax = 0;
+        registers.flags &= !CLEARED_FLAGS;
+        context.floats.clear();
+        self.mask |= action.mask;
+        if !has(libc::SA_NODEFER) {
+            self.mask |= bit(signal.number);
+        }
+        if has(libc::SA_RESETHAND) {
+            lock(&self.actions).set(signal.number, Action { handler: libc::SIG_DFL, ..action })?;
+        }
+        Ok(())
+    }
+
+    /// Returns from a handler, and returns the value of `rax` that it has interrupted.
+    pub(crate) fn sigreturn(&mut self, context: &mut Context) -> Result<usize> {
+        let saved: UserContext = memory::read(context.registers.rsp)?;
+        self.mask = saved.mask;
+        context.load(&saved)?;
+        Ok(context.registers.rax)
+    }
+}
+
+/// Linux gives a signal for the process to the main thread unless that blocks it, and handlers that call
+/// siglongjmp(3) rely on that. Here it also blocks signals during system calls, so other threads pass them
+/// on.
+#[derive(Debug, Default)]
+pub(crate) struct MainThread {
+    mask: AtomicU64,
+    /// The details of each signal on its way, which only the kernel could send along.
+    passed: Mutex<BTreeMap<i32, Signal>>,
+}
+
+impl MainThread {
+    pub(crate) fn note_mask(&self, mask: u64) {
+        self.mask.store(mask, Relaxed);
+    }
+
+    /// Returns the signal that the calling thread must handle after it has received one.
+    pub(crate) fn route(&self, signal: Signal) -> Option<Signal> {
+        let main = std::process::id() as usize;
+        if cpu::thread_id() as usize == main {
+            return lock(&self.passed).remove(&signal.number).or(Some(signal));
+        }
+        if !signal.is_for_process() || self.mask.load(Relaxed) & bit(signal.number) != 0 {
+            return Some(signal);
+        }
+        lock(&self.passed).insert(signal.number, signal);
+        Call::new(libc::SYS_tgkill, &[main, main, signal.number as usize]).make().is_err().then_some(signal)
+    }
+}
+
+/// Lets the kernel perform the default action of a signal, which usually ends the process.
+pub(crate) fn perform_default(signal: i32) -> Result<()> {
+    if bit(signal) & ALWAYS_CAUGHT != 0 {
+        cpu::swap_action(signal, Some(&Action::default()))?;
+    }
+    let raise = Call::new(libc::SYS_tkill, &[cpu::thread_id() as usize, signal as usize]);
+    raise.make_interruptibly(!bit(signal)).map(drop)
+}
