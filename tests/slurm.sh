@@ -1,5 +1,6 @@
 #!/bin/bash
-# Runs `scifs with-cluster`, `java` and `run` under Slurm and Open MPI on three hosts, as an ordinary user.
+# Runs `scifs with-cluster`, `java`, `omp` and `run` under Slurm and Open MPI on three hosts, as an ordinary
+# user.
 #   tests/slurm.sh PACKAGES BINARIES CLASSES [COMMAND...]
 # `cargo xtask test slurm` provides the directories: the unpacked packages, the build, and the compiled
 # scifs/cli/tests/cli/Job.java. With a COMMAND, it runs that as root on the login host instead of the tests.
@@ -53,6 +54,8 @@ create_login_host() {
     ldconfig -X
     # The user may be unable to reach the originals.
     cp "$binaries"/{scifs,libscifs.so,libscifs_jvm.so,libscifs_preload.so} "$SCIFS_JVM_JAR" $work/bin
+    cp "$binaries"/{scifs-omp-rank,libscifs_gomp.so} $work/bin
+    gcc -O2 -fopenmp "$(dirname "$0")/../examples/openmp/primes.c" -o $work/bin/primes
     cp "$classes"/Job*.class $home
     mount --bind "$jdk" $work/jdk
     mount -t tmpfs none /tmp
@@ -227,6 +230,10 @@ test_java_under_srun() {
 
 test_java_under_open_mpi_has_the_exit_code_of_main() {
     expect 7 "echo line | $mpirun -n 3 $job -- $java Job echo" '^\[echo\] null line$'
+}
+
+test_openmp_under_srun() {
+    expect 0 "srun -N 3 $job -- scifs omp --threads 1 --distribute always -- primes 100000" '^9592 primes'
 }
 
 test_a_rank_that_never_arrives() {

@@ -41,8 +41,16 @@ pub(crate) fn run_build(build: &mut Command) -> Result<(), Error> {
 }
 
 /// Selects the packages of the command and the libraries.
-pub(crate) const PRODUCTS: [&str; 6] =
-    ["-pscifs-cli", "-pscifs-c", "-pscifs-preload", "-pscifs-client", "-pscifs-jvm", "-pscifs-nbd"];
+pub(crate) const PRODUCTS: [&str; 8] = [
+    "-pscifs-cli",
+    "-pscifs-c",
+    "-pscifs-preload",
+    "-pscifs-client",
+    "-pscifs-jvm",
+    "-pscifs-nbd",
+    "-pscifs-gomp",
+    "-pscifs-omp-rank",
+];
 
 /// Builds the command, the libraries and the Rust example, passing `more` on to Cargo.
 pub(crate) fn build_products(more: &[&str]) -> Result<(), Error> {

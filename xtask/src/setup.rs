@@ -33,6 +33,8 @@ pub(crate) enum Capability {
     Redis,
     /// Build MPI programs and start jobs with mpirun
     Mpi,
+    /// Build and run OpenMP programs
+    Omp,
     /// Run third-party file system tests
     FileTests,
     /// Compare everyday work on files with bindfs
@@ -81,6 +83,7 @@ impl Capability {
             // This package has the server too, and unlike redis-server it starts no service.
             Capability::Redis => &["redis-tools"],
             Capability::Mpi => &["mpich", "libmpich-dev"],
+            Capability::Omp => &["gcc", "g++", "gfortran", "muscle", "clustalo"],
             Capability::FileTests => &["fio"],
             Capability::Bindfs => &["bindfs", "git"],
             Capability::Nbd => {

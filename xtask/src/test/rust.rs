@@ -140,6 +140,11 @@ pub(super) fn exec(runner: &Runner, tests: Tests) -> Result<(), Error> {
     tests.run(runner, 2)
 }
 
+pub(super) fn omp(runner: &Runner, tests: Tests) -> Result<(), Error> {
+    setup::ensure(&[Capability::Omp, Capability::Namespaces])?;
+    tests.run(runner, 2)
+}
+
 pub(super) fn documentation(runner: &Runner) -> Result<(), Error> {
     runner.count(&cargo(&["test", "--quiet", "--workspace", "--doc", "--", "--include-ignored"]))
 }

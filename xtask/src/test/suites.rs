@@ -111,7 +111,8 @@ impl Suite {
 }
 
 const UNITS: Tests = Tests::plain("not kind(test)");
-const SCENARIOS: Tests = Tests::plain("kind(test)");
+const SCENARIOS: Tests = Tests::plain("kind(test) & not test(/^cli::omp::/)");
+const OMP: Tests = Tests::plain("test(/^cli::omp::/)");
 const CHAOS: Tests = Tests::ignored("test(/^chaos::/)");
 const CLIENTS: Tests = Tests::ignored("test(/^mount::clients::/)");
 const EXEC: Tests = Tests::ignored("test(/^cli::intercept::/)");
@@ -170,6 +171,8 @@ pub(super) static SUITES: &[Suite] = &[
         .about("fsx while client nodes are killed"),
     suite("exec", EveryCommit, Busy, 90, Rust(EXEC, rust::exec))
         .about("Go, static, musl and Python programs under scifs exec"),
+    suite("omp", EveryCommit, Busy, 60, Rust(OMP, rust::omp))
+        .about("OpenMP programs on two hosts, as an ordinary user"),
     suite("jvm/2", EveryCommit, Alone, 100, Rust(LAUNCHER.part("2/3"), jvm::launcher))
         .about("a third of the tests of scifs java"),
     suite("jvm/3", EveryCommit, Alone, 30, Rust(LAUNCHER.part("3/3"), jvm::launcher))

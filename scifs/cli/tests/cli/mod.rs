@@ -28,6 +28,7 @@ mod messages;
 mod mounting;
 mod nbd;
 mod observers;
+mod omp;
 pub(crate) mod programs;
 mod pthreads;
 mod recover;

@@ -31,6 +31,7 @@ pub(crate) fn libraries() -> &'static Path {
         let mut build = Command::new(env!("CARGO"));
         build.args(["build", "--quiet", "--package", "scifs-c", "--package", "scifs-preload"]);
         build.args(["--package", "scifs-heap", "--package", "scifs-nbd", "--lib", "--examples"]);
+        build.args(["--package", "scifs-gomp", "--package", "scifs-omp-rank", "--bins"]);
         if dir.ends_with("release") {
             build.arg("--release");
         }

@@ -1,0 +1,164 @@
+//! Two hosts with separate namespaces, on which an ordinary user has mounted a cluster and runs jobs.
+
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader};
+use std::os::unix::process::CommandExt;
+use std::process::{Child, Command, Stdio};
+
+use rustix::process::Signal;
+use scifs_harness::{ChildGuard, Sandbox, run, signal, wait_for};
+
+use crate::cli::programs::{command, libraries};
+use crate::cli::unprivileged::AS_NOBODY;
+
+pub(super) const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../openmp/tests");
+
+/// The launcher leaves signals ignored if the test runner does, hence `--default-signal`.
+const ENVIRONMENT: &str = "env --default-signal --ignore-environment --chdir=/tmp HOME=/tmp \
+    PATH=/mnt/bin:/usr/bin:/bin SCIFS_RUNTIME_DIR=/tmp/run SCIFS_VIOLATION_LOG=/mnt/run/violations";
+
+/// The sandbox's directory `bin` is on the `PATH` of both hosts. `host0` and `host1` are their `/tmp`, in
+/// which commands run. The words of all command lines are separated by spaces.
+pub(super) struct Hosts {
+    /// The processes of `host.sh`, which hold the namespaces.
+    holders: Vec<Child>,
+    pub(super) sandbox: Sandbox,
+}
+
+/// The output of rank 0.
+pub(super) struct Printed {
+    pub(super) stdout: String,
+    pub(super) stderr: String,
+}
+
+impl Printed {
+    /// Asserts that exactly one line of the standard error contains all of `parts`.
+    #[track_caller]
+    pub(super) fn assert_reported_once(&self, parts: &[&str]) {
+        let lines = self.stderr.lines().filter(|line| parts.iter().all(|part| line.contains(part)));
+        assert_eq!(lines.count(), 1, "{parts:?} in: {}", self.stderr);
+    }
+}
+
+impl Hosts {
+    pub(super) fn new(test: &str) -> Self {
+        Self::with_memory(test, ["256M", "256M"])
+    }
+
+    pub(super) fn with_memory(test: &str, memory: [&str; 2]) -> Self {
+        let sandbox = Sandbox::new(test);
+        // The user may be unable to read the build directory.
+        let products = ["scifs", "scifs-omp-rank", "libscifs_gomp.so"].map(|name| libraries().join(name));
+        run(Command::new("cp").args(products).arg(sandbox.mkdir("bin"))).unwrap();
+        sandbox.file("secret", b"only these two hosts are on this network", 0o600);
+        let mut hosts = Self { holders: Vec::new(), sandbox };
+        for size in memory {
+            hosts.boot(size);
+        }
+        hosts
+    }
+
+    fn boot(&mut self, memory: &str) {
+        let number = self.holders.len();
+        let first = self.holders.first().map_or(0, Child::id);
+        let mut script = command("unshare --mount --net --uts --ipc sh");
+        script.arg(format!("{SOURCES}/host.sh")).arg(&self.sandbox.dir);
+        script.args(format!("{number} {first} {memory} {AS_NOBODY} {ENVIRONMENT}").split_whitespace());
+        self.holders.push(script.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap());
+        let mut line = String::new();
+        BufReader::new(self.holders[number].stdout.take().unwrap()).read_line(&mut line).unwrap();
+        assert_eq!(line, "ready\n", "host {number} did not start");
+    }
+
+    /// Runs a compiler in `openmp/tests`. `output` is relative to the sandbox.
+    pub(super) fn compile(&self, output: &str, line: &str) {
+        let mut compiler = command(&format!("{line} -fopenmp -O1 -Wall -Wextra -Werror -o"));
+        run(compiler.arg(self.sandbox.path(output)).current_dir(SOURCES)).unwrap();
+    }
+
+    /// Returns a variable that identifies the processes of this test's commands.
+    fn marker(&self) -> String {
+        format!("SANDBOX={}", self.sandbox.dir.display())
+    }
+
+    /// Prepares a command of the user. It may begin with assignments to variables.
+    pub(super) fn command(&self, host: usize, line: &str) -> Command {
+        let holder = self.holders[host].id();
+        let mut user =
+            command(&format!("nsenter --mount --net --uts --ipc -t {holder} {AS_NOBODY} {ENVIRONMENT}"));
+        user.arg(self.marker()).args(line.split_whitespace());
+        user
+    }
+
+    /// Runs a program on libgomp, and returns its standard output.
+    pub(super) fn run_natively(&self, threads: usize, line: &str) -> String {
+        // On a busy machine, spinning threads waste whole time slices.
+        let line = format!("NATIVE=1 OMP_WAIT_POLICY=passive OMP_NUM_THREADS={threads} {line}");
+        run(&mut self.command(0, &line)).unwrap()
+    }
+
+    /// Starts `PREFIX scifs omp ARGUMENTS` on both hosts.
+    pub(super) fn launch(&self, prefix: &str, arguments: &str) -> [ChildGuard; 2] {
+        [0, 1].map(|rank| {
+            let site = format!("--mount /tmp/dsm --job test --size 2 --rank {rank}");
+            let mut launcher = self.command(rank, &format!("{prefix} scifs omp {site} {arguments}"));
+            // The sandbox prints these files if the test fails.
+            let log = |name: &str| File::create(self.sandbox.path(&format!("{name}{rank}.log"))).unwrap();
+            launcher.stdin(Stdio::piped()).stdout(log("stdout")).stderr(log("stderr")).process_group(0);
+            ChildGuard(launcher.spawn().unwrap())
+        })
+    }
+
+    /// Checks that rank 0 exits with `code`, and that the job leaves nothing behind.
+    #[track_caller]
+    pub(super) fn finish(&self, [mut first, mut second]: [ChildGuard; 2], code: i32) -> Printed {
+        assert_eq!(first.wait_for_exit(), Some(code));
+        let other = second.wait_for_exit();
+        assert!(code != 0 || other == Some(0), "rank 1 exited with {other:?}");
+        self.assert_nothing_is_left();
+        Printed { stdout: self.read("stdout0.log"), stderr: self.read("stderr0.log") }
+    }
+
+    #[track_caller]
+    pub(super) fn run(&self, arguments: &str, code: i32) -> Printed {
+        self.finish(self.launch("", arguments), code)
+    }
+
+    pub(super) fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.sandbox.path(name)).unwrap()
+    }
+
+    /// Waits until rank 0 has printed `text`, and returns all of its standard output.
+    #[track_caller]
+    pub(super) fn wait_for_output(&self, text: &str) -> String {
+        wait_for(text, || Some(self.read("stdout0.log")).filter(|output| output.contains(text)))
+    }
+
+    #[track_caller]
+    pub(super) fn assert_nothing_is_left(&self) {
+        wait_for("the job's processes to exit", || self.processes().is_empty().then_some(()));
+        assert_eq!(run(&mut self.command(0, "find /tmp/dsm /dev/shm -mindepth 1")).unwrap(), "");
+    }
+
+    fn processes(&self) -> Vec<u32> {
+        let marker = self.marker();
+        let is_marked = |pid: &u32| {
+            fs::read(format!("/proc/{pid}/environ"))
+                .is_ok_and(|it| String::from_utf8_lossy(&it).contains(&marker))
+        };
+        let entries = fs::read_dir("/proc").unwrap().flatten();
+        entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).filter(is_marked).collect()
+    }
+}
+
+impl Drop for Hosts {
+    fn drop(&mut self) {
+        // Waiting closes the script's standard input, upon which it kills its node.
+        for holder in &mut self.holders {
+            let _ = holder.wait();
+        }
+        for pid in self.processes() {
+            signal(pid, Signal::KILL);
+        }
+    }
+}

@@ -1,0 +1,243 @@
+//! Tests of `scifs omp`, as an ordinary user on separate hosts. The programs are in `openmp/tests`.
+
+mod hosts;
+
+use std::io::Write;
+
+use rustix::process::Signal;
+use scifs_harness::{TIMEOUT, run, run_within, signal};
+use serde_json::Value;
+
+use super::programs::command;
+use hosts::{Hosts, Printed, SOURCES};
+
+const FAILED: i32 = 32;
+const ABORTED: i32 = 134;
+const SEGFAULTED: i32 = 139;
+const TERMINATED: i32 = 143;
+
+/// These options keep the second of two threads on rank 1, however slow that is.
+const SPREAD: &str = "--threads 1 --distribute always";
+
+/// Starts hosts that have the program `NAME.c`.
+fn hosts_with(name: &str) -> Hosts {
+    let hosts = Hosts::new(&format!("omp-{name}"));
+    hosts.compile(&format!("bin/{name}"), &format!("gcc {name}.c"));
+    hosts
+}
+
+#[track_caller]
+fn assert_native_output(hosts: &Hosts, threads_per_rank: usize, line: &str) -> Printed {
+    let expected = hosts.run_natively(2 * threads_per_rank, line);
+    assert_ne!(expected, "");
+    let printed = hosts.run(&format!("--threads {threads_per_rank} --distribute always -- {line}"), 0);
+    assert_eq!(printed.stdout, expected);
+    printed
+}
+
+#[test]
+fn muscle_and_clustal_omega_align_as_they_do_natively() {
+    let hosts = Hosts::new("omp-aligners");
+    let proteins =
+        run(command("awk -v count=8 -v residues=50 -f proteins.awk").current_dir(SOURCES)).unwrap();
+    hosts.sandbox.file("host0/in.fa", proteins.as_bytes(), 0o644);
+    assert_native_output(&hosts, 1, "clustalo --threads=2 -i in.fa");
+    hosts.run_natively(2, "muscle -threads 2 -align in.fa -output native.fa");
+    hosts.run(&format!("{SPREAD} -- muscle -threads 2 -align in.fa -output out.fa"), 0);
+    assert_eq!(hosts.read("host0/out.fa"), hosts.read("host0/native.fa"));
+}
+
+#[test]
+fn fortran_and_cpp_programs_print_what_they_do_natively() {
+    let hosts = Hosts::new("omp-languages");
+    hosts.compile("bin/fortran", "gfortran fortran.f90");
+    assert_native_output(&hosts, 2, "fortran");
+    hosts.compile("bin/language", "g++ language.cpp");
+    assert_native_output(&hosts, 1, "language");
+}
+
+#[test]
+fn sort_holds_three_times_the_memory_of_its_node() {
+    // Long lines fill the memory with few comparisons.
+    const LINE_BYTES: usize = 16 << 10;
+    const LINES: usize = 3 * (32 << 20) / LINE_BYTES;
+    let hosts = Hosts::with_memory("omp-sort", ["32M", "256M"]);
+    let line = |key: usize| format!("{key:08}").repeat(LINE_BYTES / 8) + "\n";
+    // The factor is prime to the number of lines, so this is a permutation.
+    let input: String = (0..LINES).map(|index| line(index * 1009 % LINES)).collect();
+    hosts.sandbox.file("host0/input", input.as_bytes(), 0o644);
+    let mut sort = hosts.command(0, "scifs omp --mount /tmp/dsm -- sort -S 160M -T /nowhere input");
+    let output = run_within(&mut sort, 5 * TIMEOUT).unwrap();
+    assert!(output.split_inclusive('\n').eq((0..LINES).map(line)), "the output is wrong");
+    hosts.assert_nothing_is_left();
+}
+
+#[test]
+fn example_runs_on_a_temporary_cluster() {
+    let hosts = Hosts::new("omp-example");
+    hosts.compile("bin/primes", "gcc ../../examples/openmp/primes.c");
+    let mut job = hosts.command(0, "scifs omp --nodes 2 -o memory=128M --threads 1 -- primes 100000");
+    assert_eq!(run(&mut job).unwrap(), "9592 primes below 100000\n");
+    hosts.assert_nothing_is_left();
+}
+
+#[test]
+fn constructs_work_on_two_ranks_of_two_threads() {
+    let printed = assert_native_output(&hosts_with("constructs"), 2, "constructs");
+    printed.assert_reported_once(&["scifs omp: ", "task"]);
+}
+
+#[test]
+fn ranks_behave_as_one_process() {
+    assert_native_output(&hosts_with("process"), 1, "process");
+}
+
+#[test]
+fn program_need_not_be_position_independent() {
+    let hosts = Hosts::new("omp-no-pie");
+    hosts.compile("bin/process", "gcc -fno-pie -no-pie process.c");
+    assert_native_output(&hosts, 1, "process hidden_state streams fork_copies_memory");
+}
+
+#[test]
+fn stack_limit_can_be_lifted_by_the_caller_or_a_wrapper_script() {
+    let hosts = hosts_with("large_stack");
+    let launchers = hosts.launch("prlimit --stack=unlimited", &format!("{SPREAD} large_stack"));
+    assert_eq!(hosts.finish(launchers, 0).stdout, "ok\n");
+    hosts.sandbox.file("bin/wrapper", b"#!/bin/sh\nulimit -s unlimited\nexec large_stack\n", 0o755);
+    assert_native_output(&hosts, 1, "wrapper");
+}
+
+#[test]
+fn remote_thread_reads_the_standard_input_and_sets_the_exit_code() {
+    let hosts = hosts_with("endings");
+    let launchers = hosts.launch("", &format!("{SPREAD} endings echo_and_exit"));
+    writeln!(launchers[0].0.stdin.as_ref().unwrap(), "hello").unwrap();
+    assert_eq!(hosts.finish(launchers, 7).stdout, "hello\ngoodbye\n");
+}
+
+#[test]
+fn signals_to_the_launcher_reach_the_program() {
+    let hosts = hosts_with("endings");
+    // The program's handler of SIGINT exits with 5, and it has none for SIGTERM.
+    for (last, code) in [(Signal::INT, 5), (Signal::TERM, TERMINATED)] {
+        let launchers = hosts.launch("", &format!("{SPREAD} endings wait_for_signals"));
+        hosts.wait_for_output("waiting");
+        signal(launchers[0].0.id(), Signal::USR1);
+        hosts.wait_for_output("SIGUSR1");
+        signal(launchers[0].0.id(), last);
+        hosts.finish(launchers, code);
+    }
+}
+
+#[test]
+fn killed_rank_ends_the_job() {
+    let hosts = hosts_with("endings");
+    for victim in 0..2 {
+        let mut launchers = hosts.launch("", &format!("{SPREAD} endings wait_for_signals"));
+        let pids = hosts.wait_for_output("waiting");
+        signal(pids.split(' ').nth(victim).unwrap().parse().unwrap(), Signal::KILL);
+        assert_eq!(launchers[1].wait_for_exit(), Some(FAILED));
+        hosts.finish(launchers, FAILED).assert_reported_once(&[&format!("rank {victim}"), "was killed"]);
+    }
+}
+
+#[test]
+fn crash_of_a_remote_thread_is_explained() {
+    let hosts = hosts_with("endings");
+    let crash = |scenario: &str, code: i32| {
+        hosts.finish(hosts.launch("OMP_STACKSIZE=1M", &format!("{SPREAD} endings {scenario}")), code)
+    };
+    crash("store_to_null", SEGFAULTED).assert_reported_once(&[
+        "crashed",
+        "rank 1",
+        "SIGSEGV",
+        "store_to_null",
+    ]);
+    crash("store_after_unmapping", SEGFAULTED).assert_reported_once(&["crashed", "rank 1"]);
+    crash("overflow_stack", SEGFAULTED).assert_reported_once(&["crashed", "rank 1", "OMP_STACKSIZE"]);
+    crash("call_abort", ABORTED).assert_reported_once(&["crashed", "rank 1", "SIGABRT"]);
+}
+
+#[test]
+fn exhausted_memory_ends_the_job_and_is_released() {
+    let hosts = Hosts::with_memory("omp-exhausted", ["32M", "32M"]);
+    hosts.compile("bin/endings", "gcc endings.c");
+    hosts
+        .run(&format!("{SPREAD} endings exhaust_memory"), FAILED)
+        .assert_reported_once(&["the job failed", "out of memory"]);
+    assert_native_output(&hosts, 1, "echo again");
+}
+
+#[test]
+fn unsupported_programs_are_refused_before_main() {
+    let hosts = Hosts::new("omp-refused");
+    for (options, message) in [
+        ("-static", "statically linked"),
+        ("-DOTHER_RUNTIME -rdynamic", "another OpenMP runtime"),
+        ("-DOFFLOAD -foffload=disable", "GOMP_target_ext"),
+    ] {
+        hosts.compile("bin/refused", &format!("gcc refused.c {options}"));
+        let printed = hosts.run("refused", FAILED);
+        printed.assert_reported_once(&["the job failed", message]);
+        assert_eq!(printed.stdout, "");
+    }
+}
+
+#[test]
+fn ranks_with_different_libraries_are_refused_before_main() {
+    let hosts = Hosts::new("omp-libraries");
+    for host in 0..2 {
+        let line = format!("gcc refused.c -shared -fPIC -DLIBRARY_VERSION={}", host + 1);
+        hosts.compile(&format!("host{host}/libversion.so"), &line);
+    }
+    let dir = hosts.sandbox.path("host0");
+    hosts.compile("bin/refused", &format!("gcc refused.c -Wl,--no-as-needed,-rpath,/tmp -L{dir} -lversion"));
+    let printed = hosts.run("refused", FAILED);
+    printed.assert_reported_once(&["libversion.so", "differs"]);
+    assert_eq!(printed.stdout, "");
+}
+
+/// Returns the entry of `profile.json` for a region whose function's name starts with `function`.
+#[track_caller]
+fn profiled_region(hosts: &Hosts, function: &str) -> Value {
+    let profile: Value = serde_json::from_str(&hosts.read("host0/profile.json")).unwrap();
+    assert!(profile["ranks"] == 2 && profile["seconds"].as_f64() > Some(0.0), "{profile:#}");
+    let regions = profile["regions"].as_array().unwrap();
+    let region = regions.iter().find(|region| region["function"].as_str().unwrap().starts_with(function));
+    region.unwrap_or_else(|| panic!("{function} is not in {profile:#}")).clone()
+}
+
+#[test]
+fn losing_regions_return_to_rank_0_with_their_team_and_threadprivate_data() {
+    let hosts = hosts_with("placement");
+    let printed = hosts.run("--threads 1 --profile-json profile.json placement short_regions", 0);
+    printed.assert_reported_once(&["scifs omp: ", "on rank 0 from now on"]);
+    assert_eq!(profiled_region(&hosts, "short_regions")["placement"], "rank 0");
+    hosts.run("--threads 1 placement long_region", 0).assert_reported_once(&["scifs omp: ", "is losing"]);
+    hosts.run("--threads 2 --distribute never placement stays_local", 0);
+}
+
+#[test]
+fn thread_rejoins_its_team_after_a_burst_of_output() {
+    hosts_with("placement").run("--threads 2 placement bursts_of_output", 0);
+}
+
+#[test]
+fn region_that_touches_a_shared_mapping_continues_on_rank_0() {
+    let printed = assert_native_output(&hosts_with("placement"), 1, "placement shared_mapping");
+    printed.assert_reported_once(&["scifs omp: ", "mmap", "MAP_SHARED"]);
+}
+
+#[test]
+fn profile_names_regions_and_contended_data() {
+    let hosts = hosts_with("placement");
+    let printed =
+        hosts.run(&format!("{SPREAD} --profile --profile-json profile.json placement contended_counter"), 0);
+    assert!(printed.stderr.contains("contended_counter._omp_fn."), "{}", printed.stderr);
+    let region = profiled_region(&hosts, "contended_counter._omp_fn.");
+    assert!(region["calls"] == 300 && region["placement"] == "distributed", "{region:#}");
+    assert!(region["distributed_seconds"].as_f64() > Some(0.0), "{region:#}");
+    let is_counter = |entry: &Value| entry["data"] == "counter" && entry["transfers"].as_u64() > Some(0);
+    assert!(region["contended"].as_array().unwrap().iter().any(is_counter), "{region:#}");
+}
