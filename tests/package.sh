@@ -18,7 +18,8 @@ mmdebstrap --quiet --mode=root --variant=apt "$suite" "$root" "deb ${mirror:?run
 mount -t proc proc "$root/proc"
 mknod -m 666 "$root/dev/fuse" c 10 229
 mknod -m 600 "$root/dev/userfaultfd" c 10 "$(awk '$2 == "userfaultfd" { print $1 }' /proc/misc)"
-cp "$packages"/* "$(dirname "$0")/../examples/readme/counter.c" "$root/tmp"
+examples=$(dirname "$0")/../examples
+cp "$packages"/* "$examples/readme/counter.c" "$examples/openmp/primes.c" "$root/tmp"
 
 chroot "$root" env -i PATH=/usr/sbin:/usr/bin DEBIAN_FRONTEND=noninteractive sh -eux -c '
 cd /tmp
@@ -42,6 +43,8 @@ scifs create /dsm/counter --size 4K
 ./counter /dsm/counter &
 ./counter /dsm/counter | grep -x 2000
 wait $!
+cc -fopenmp primes.c -o primes
+scifs omp --mount /dsm -- ./primes 100000 | grep "^9592 primes"
 
 # The package creates an empty system group, and an upgrade keeps its members.
 getent group scifs | grep -Ex "scifs:x:[0-9]{3}:"

@@ -14,7 +14,7 @@ doc=$tree/usr/share/doc/scifs
 mkdir -p $tree/usr/lib/scifs $tree/etc/scifs $tree/DEBIAN
 mv $tree/usr/lib/libscifs_*.so $tree/usr/lib/scifs
 mv $tree/usr/share/zsh/site-functions $tree/usr/share/zsh/vendor-completions
-binaries="$tree/usr/bin/scifs $tree/usr/lib/*.so $tree/usr/lib/scifs/*.so"
+binaries="$tree/usr/bin/scifs $tree/usr/lib/*.so $tree/usr/lib/scifs/*"
 strip --strip-unneeded --remove-section=.comment $binaries
 strip --strip-debug --remove-section=.comment --remove-section=.llvmbc --remove-section=.llvmcmd \
     $tree/usr/lib/libscifs.a
@@ -37,6 +37,6 @@ dpkg-shlibdeps $binaries
 dpkg-gencontrol -P$tree
 (cd $tree && find usr -type f -print0 | sort -z | xargs -0 md5sum > DEBIAN/md5sums)
 find $tree -type d -exec chmod 00755 {} + -o -exec chmod 644 {} +
-chmod 755 $tree/usr/bin/scifs
+chmod 755 $tree/usr/bin/scifs $tree/usr/lib/scifs/scifs-omp-rank
 install -m 755 "$here/postinst" $tree/DEBIAN
 dpkg-deb --root-owner-group --build $tree "$out"

@@ -42,3 +42,8 @@ def test_exec_finds_the_preload_library(host):
     assert f"{BIN.parent}/lib/scifs/libscifs_preload.so" in host.run(
         "scifs", "exec", "cat", "/proc/self/maps"
     )
+
+
+def test_omp_finds_its_runtime(host):
+    assert "hello" in host.run("scifs", "omp", "--nodes", "1", "-o", "memory=128M", "--", "echo", "hello")
+    assert not host.traces()

@@ -20,8 +20,13 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 const NAME: &str = concat!("localhost/scifs:", env!("CARGO_PKG_VERSION"));
 
 /// The files that Cargo built, and their directories in the image.
-const PRODUCTS: [(&str, &str); 3] =
-    [("scifs", "usr/bin"), ("libscifs.so", "usr/lib"), ("libscifs_preload.so", "usr/lib")];
+const PRODUCTS: [(&str, &str); 5] = [
+    ("scifs", "usr/bin"),
+    ("libscifs.so", "usr/lib"),
+    ("libscifs_preload.so", "usr/lib"),
+    ("libscifs_gomp.so", "usr/lib"),
+    ("scifs-omp-rank", "usr/lib"),
+];
 
 const BUSYBOX: &str = "/bin/busybox";
 /// The programs that `scifs-container` needs. BusyBox supplies the shell and all others.

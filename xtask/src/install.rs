@@ -20,13 +20,15 @@ pub(crate) struct Options {
 }
 
 /// Each installed path, relative to the prefix, and the source of its contents.
-const FILES: [(&str, Origin); 19] = [
+const FILES: [(&str, Origin); 21] = [
     ("bin/scifs", Origin::Built),
     ("lib/libscifs.so", Origin::Built),
     ("lib/libscifs.a", Origin::Built),
     ("lib/libscifs_preload.so", Origin::Built),
     ("lib/libscifs_jvm.so", Origin::Built),
     ("lib/libscifs_nbd.so", Origin::Built),
+    ("lib/libscifs_gomp.so", Origin::Built),
+    ("lib/scifs/scifs-omp-rank", Origin::Built),
     ("share/java/scifs-jvm.jar", Origin::Source(java::AGENT_JAR)),
     ("share/java/scifs-api.jar", Origin::Source(java::API_JAR)),
     ("include/scifs.h", Origin::Source("client/include/scifs.h")),
@@ -108,7 +110,11 @@ pub(crate) fn read(path: &Path) -> Result<Vec<u8>, Error> {
 }
 
 fn mode(name: &str) -> u32 {
-    if name.starts_with("bin/") || name.ends_with(".so") { 0o755 } else { 0o644 }
+    if name.starts_with("bin/") || name.starts_with("lib/scifs/") || name.ends_with(".so") {
+        0o755
+    } else {
+        0o644
+    }
 }
 
 fn content(name: &str, origin: &Origin, built: &Path, prefix: &Path) -> Result<Vec<u8>, Error> {
@@ -150,6 +156,8 @@ fn remove(prefix: &Path) -> Result<u8, Error> {
             other => other.context(|| format!("remove {}", path.display()))?,
         }
     }
+    // The directory stays if a wheel has installed files in it too.
+    let _ = fs::remove_dir(prefix.join("lib/scifs"));
     println!("removed from {}", prefix.display());
     Ok(0)
 }

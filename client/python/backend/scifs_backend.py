@@ -24,7 +24,13 @@ Settings = Mapping[str, Any] | None
 
 # The place of each product in the wheel's data. An installer puts `scripts` into PREFIX/bin and `data` into
 # PREFIX, which is where scifs/command/src/installed.rs looks.
-PLACES = {"scifs": "scripts", "libscifs_preload.so": "data/lib/scifs", "libscifs.so": "data/lib/scifs"}
+PLACES = {
+    "scifs": "scripts",
+    "libscifs_preload.so": "data/lib/scifs",
+    "libscifs.so": "data/lib/scifs",
+    "libscifs_gomp.so": "data/lib/scifs",
+    "scifs-omp-rank": "data/lib/scifs",
+}
 
 os.environ["MATURIN_NO_MISSING_BUILD_BACKEND_WARNING"] = "1"
 
@@ -62,6 +68,7 @@ def _products(settings: Mapping[str, Any]) -> dict[str, Path]:
     if not shutil.which("cargo"):
         sys.exit("cannot find cargo; install Rust with rustup, or install the wheel of cargo xtask package")
     command = ["cargo", "build", "--locked", "--release", "-pscifs-cli", "-pscifs-preload", "-pscifs-c"]
+    command += ["-pscifs-gomp", "-pscifs-omp-rank"]
     output = subprocess.check_output([*command, "--message-format=json-render-diagnostics"], text=True)
     # Only Cargo knows its target directory.
     messages = (json.loads(line) for line in output.splitlines() if line.startswith("{"))
