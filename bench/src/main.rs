@@ -16,6 +16,7 @@ mod memory;
 mod mode;
 mod mount;
 mod nbd;
+mod omp;
 mod plain;
 mod report;
 mod restart;
@@ -77,6 +78,8 @@ enum Command {
     Restart(restart::Options),
     /// Compare scifs nbd with the memory plugin of nbdkit: reads and writes of resident pages.
     Nbd(nbd::Options),
+    /// Compare MUSCLE and Clustal Omega under scifs omp with one and two local threads.
+    Omp(omp::Options),
     /// Internal: a mutator of the heap benchmark.
     #[command(hide = true, name = heap::pauses::COMMAND)]
     HeapWorker(heap::pauses::Options),
@@ -124,6 +127,7 @@ fn run(command: &Command) -> Result<ExitCode, BenchError> {
         Command::Restart(options) => restart::compare(options),
         Command::RestartWorker(options) => restart::run_worker(options),
         Command::Nbd(options) => nbd::compare(options),
+        Command::Omp(options) => omp::compare(options),
         Command::HeapWorker(options) => heap::pauses::run_worker(options),
         Command::Serve(options) => Ok(fabric::serve(options)?),
         Command::MountWorker(options) => mount::load::run_worker(options),

@@ -57,6 +57,8 @@ enum Benchmark {
     Restart,
     /// Block device exports, compared with the memory plugin of nbdkit
     Nbd,
+    /// MUSCLE and Clustal Omega on two nodes, compared with one and two local threads
+    Omp,
     /// Java programs on the JVM adapter, compared with plain java, RMI and Hazelcast
     Jvm,
     /// A NumPy array of 1 GiB that two nodes share, compared with Dask and Redis
@@ -94,6 +96,7 @@ const BENCHMARKS: &[(Benchmark, Fabric)] = &[
     (Benchmark::Durability, Fabric::Tcp),
     (Benchmark::Restart, Fabric::Tcp),
     (Benchmark::Nbd, Fabric::Tcp),
+    (Benchmark::Omp, Fabric::Tcp),
     (Benchmark::Jvm, Fabric::Tcp),
     (Benchmark::Python, Fabric::Tcp),
     (Benchmark::Go, Fabric::Tcp),
@@ -131,6 +134,9 @@ pub(crate) fn run(options: &Options) -> Result<u8, Error> {
     }
     if includes(Benchmark::Nbd) {
         setup::ensure(&[Capability::Nbd])?;
+    }
+    if includes(Benchmark::Omp) {
+        setup::ensure(&[Capability::Omp])?;
     }
     if includes(Benchmark::Jvm) {
         let _spinner = progress::announce("building the JVM adapter".into());
@@ -177,6 +183,7 @@ fn command_of(benchmark: Benchmark, fabric: Fabric) -> Result<Command, Error> {
         Benchmark::Durability => "durability",
         Benchmark::Restart => "restart",
         Benchmark::Nbd => "nbd",
+        Benchmark::Omp => "omp",
         Benchmark::Jvm => return Ok(java_command()),
         Benchmark::Python => return python_command(Venv::benchmark),
         Benchmark::Ray => return python_command(Venv::ray_benchmark),
