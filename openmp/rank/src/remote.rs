@@ -127,7 +127,9 @@ pub(crate) fn serve(rank: usize, description: &Description) -> ! {
                 }
             }
             Request::StartCarrier { mailbox } => {
-                thread::Builder::new().spawn(move || carry(mailbox)).or_fail("start a thread");
+                // The new thread may start only after rank 0 has read its clocks.
+                let now = Readings::now();
+                thread::Builder::new().spawn(move || carry(mailbox, now)).or_fail("start a thread");
             }
             Request::Kick => cpu::runners().kick(),
             Request::Usage { region } => {
@@ -143,12 +145,12 @@ pub(crate) fn serve(rank: usize, description: &Description) -> ! {
     })
 }
 
-fn carry(mailbox: usize) {
+/// `left` is a time before the next departure from rank 0.
+fn carry(mailbox: usize, mut left: Readings) {
     let mut cpu = Cpu::new();
     Cpu::intercept();
     cpu::runners().check_in();
     let mut home_clocks = HomeClocks::default();
-    let mut left = Readings::now();
     Mailbox::new(mailbox).serve(|Departure { mut context, clocks }| {
         home_clocks.update(left, clocks, Readings::now());
         let start = clocks::read(libc::CLOCK_THREAD_CPUTIME_ID);
