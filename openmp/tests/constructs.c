@@ -266,12 +266,37 @@ static void nested_regions(void) {
     CHECK(members == (1 << 2 * THREADS) - 1);
 }
 
+static void pause_ends_the_workers(void) {
+    static __thread bool is_veteran;
+#pragma omp parallel
+    is_veteran = true;
+    CHECK(omp_pause_resource_all(omp_pause_hard) == 0);
+#pragma omp parallel
+    CHECK(is_veteran == (omp_get_thread_num() == 0));
+}
+
+/* The hosts of the tests have the same clock, which must then not be estimated. */
+static void time_is_monotonic_across_threads(void) {
+    double latest = 0;
+#pragma omp parallel
+    for (int round = 0; round < 20; round++) {
+#pragma omp critical
+        {
+            double now = omp_get_wtime();
+            CHECK(now >= latest);
+            latest = now;
+        }
+#pragma omp barrier
+    }
+}
+
 int main(int, char **argv) {
     const struct scenario scenarios[] = {
         SCENARIO(teams), SCENARIO(barriers), SCENARIO(schedules), SCENARIO(loops_without_barriers),
         SCENARIO(sections_and_single), SCENARIO(ordered), SCENARIO(doacross), SCENARIO(critical_and_atomic),
         SCENARIO(locks), SCENARIO(reductions), SCENARIO(scan), SCENARIO(threadprivate), SCENARIO(tasks),
         SCENARIO(nested_regions),
+        SCENARIO(pause_ends_the_workers), SCENARIO(time_is_monotonic_across_threads),
     };
     return run_scenarios(argv, scenarios, COUNT(scenarios), on_main_thread);
 }

@@ -37,6 +37,11 @@ thread_local! {
 }
 
 extern "C" fn on_thread_exit(_: *mut c_void) {
+    end_workers();
+}
+
+/// Ends the idle workers of the calling thread, and with them their `threadprivate` variables.
+pub(crate) fn end_workers() {
     drop(POOLS.with(|pools| pools.take()));
 }
 

@@ -40,7 +40,6 @@ const LEFT_TO_LIBGOMP: &[&str] = &[
     "omp_get_wtick",
     "omp_init_allocator",
     "omp_is_initial_device",
-    "omp_pause_resource",
     "omp_realloc",
     "omp_set_default_",
 ];

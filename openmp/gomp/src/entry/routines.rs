@@ -6,7 +6,7 @@ use std::mem::MaybeUninit;
 use crate::controls::{ACTIVE_LEVELS_MAX, AUTO, Controls, ENVIRONMENT, MONOTONIC, STATIC, Schedule};
 use crate::frame::{self, Position};
 use crate::sync::{Lock, NestLock};
-use crate::sys;
+use crate::{parallel, sys};
 
 fn position() -> Position {
     frame::with(|frame| frame.position)
@@ -97,6 +97,15 @@ export! {
 
     fn omp_get_nested | omp_get_nested_() -> i32 {
         (controls().active_levels_max > position().nesting.active_level.max(1)).into()
+    }
+
+    // The host is the only device.
+    fn omp_pause_resource | omp_pause_resource_ | omp_pause_resource_all | omp_pause_resource_all_() -> i32 {
+        if position().nesting.level > 0 {
+            return -1;
+        }
+        parallel::end_workers();
+        0
     }
 
     fn omp_set_schedule(kind: u32, chunk: i32) {
