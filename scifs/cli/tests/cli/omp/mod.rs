@@ -41,7 +41,9 @@ fn muscle_and_clustal_omega_align_as_they_do_natively() {
     let proteins =
         run(command("awk -v count=8 -v residues=50 -f proteins.awk").current_dir(SOURCES)).unwrap();
     hosts.sandbox.file("host0/in.fa", proteins.as_bytes(), 0o644);
-    assert_native_output(&hosts, 1, "clustalo --threads=2 -i in.fa");
+    // Its thousands of tiny regions start on both ranks, and then return to rank 0.
+    let clustal = "clustalo --threads=2 -i in.fa";
+    assert_eq!(hosts.run(&format!("--threads 1 -- {clustal}"), 0).stdout, hosts.run_natively(2, clustal));
     hosts.run_natively(2, "muscle -threads 2 -align in.fa -output native.fa");
     hosts.run(&format!("{SPREAD} -- muscle -threads 2 -align in.fa -output out.fa"), 0);
     assert_eq!(hosts.read("host0/out.fa"), hosts.read("host0/native.fa"));
