@@ -218,8 +218,7 @@ impl Space {
             }
             libc::SYS_madvise => self.advise(self.mapped_pages(address, bytes)?, value as i32).map(|()| 0),
             libc::SYS_msync => self.mapped_pages(address, bytes).map(|_| 0),
-            // Locking pages only concerns speed.
-            _ => Ok(0),
+            _ => Err(Errno::NOSYS),
         }
     }
 

@@ -1,11 +1,12 @@
 //! Loops. libgomp has a function for each combination of schedule, ordering and type of the variable.
 
 use std::mem::MaybeUninit;
+use std::sync::Once;
 
 use crate::controls::{AUTO, MONOTONIC, RUNTIME, Schedule};
 use crate::loops::{Bounds, Construct, Work};
 use crate::parallel::{self, Outlined};
-use crate::{controls, frame};
+use crate::{controls, frame, sys};
 
 /// Receives a bound of a chunk. It is absent if the compiler divides the loop itself.
 type Out<'a> = Option<&'a mut MaybeUninit<u64>>;
@@ -21,6 +22,8 @@ fn work(construct: Construct, bounds: Bounds, kind: u32, chunk: u64) -> Work {
 
 /// Only the outermost loop of a doacross nest is divided.
 fn doacross(iterations: u64, kind: u32, chunk: u64) -> Work {
+    static WARNING: Once = Once::new();
+    WARNING.call_once(|| sys::warn("the chunks of a doacross loop run one after the other"));
     work(Construct::OrderedLoop, Bounds::unsigned(true, 0, iterations, 1), kind, chunk)
 }
 

@@ -32,10 +32,13 @@ impl Thread {
             _ if calls::is_transfer(&request) => calls::transfer(request, mask, &mut self.buffer),
 
             SYS_brk | SYS_mmap | SYS_munmap | SYS_mremap | SYS_mprotect | SYS_madvise | SYS_msync
-            | SYS_mlock | SYS_mlock2 | SYS_munlock | SYS_shmat => {
-                self.change_space(|space| space.perform(request))
+            | SYS_shmat => self.change_space(|space| space.perform(request)),
+            SYS_mlock | SYS_mlock2 | SYS_munlock if !memory::is_shared(first) => request.make(),
+            SYS_mlock | SYS_mlock2 | SYS_mlockall => {
+                report::warn("mlock has no effect: pages can still move to other nodes and their disks");
+                Ok(0)
             }
-            SYS_mlockall => Ok(0),
+            SYS_munlock => Ok(0),
             SYS_setrlimit | SYS_prlimit64 => {
                 let result = calls::pass_on(request, mask, executable);
                 self.change_space(Space::grow_stack).and(result)
