@@ -1,6 +1,6 @@
 /* cc -o indexed_job indexed_job.c $(pkg-config --cflags --libs scifs); ./indexed_job FILE INDEX PODS
  *
- * The program of the example Job in docs/containers.md. Each pod fills a row of a shared table, and then sums
+ * The program of the example Job in docs/operations/containers.md. Each pod fills a row of a shared table, and then sums
  * the rows of all pods. */
 #include <errno.h>
 #include <fcntl.h>

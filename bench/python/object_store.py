@@ -1,7 +1,7 @@
 """Reads a remote NumPy array through SciFS and through Ray's object store, both unencrypted.
 
 Each system has two nodes on this machine, with a producer on one and a consumer on the other. SCIFS_BINARY
-selects the daemon. docs/performance.md describes the method.
+selects the daemon. docs/reference/performance.md describes the method.
 """
 
 import contextlib

@@ -1,7 +1,7 @@
 """Shares a NumPy array between two processes with SciFS, with Dask's scatter and with Redis.
 
 The producer fills the array, and the consumer sums it. The producer then changes 1 % of the rows, and the
-consumer sums it again. docs/performance.md describes the method.
+consumer sums it again. docs/reference/performance.md describes the method.
 """
 
 import contextlib

@@ -62,7 +62,7 @@ pub const EVENT_DIRECTORY: u32 = 1;
 /// The directory of the watch has been removed, so nothing more can happen in it.
 pub const EVENT_LAST: u32 = 2;
 
-/// The values of [`WatchEvent::kind`]. `docs/events.md` describes them.
+/// The values of [`WatchEvent::kind`]. `docs/guides/events.md` describes them.
 pub mod event_kind {
     pub const CREATE: u32 = 1;
     pub const REMOVE: u32 = 2;

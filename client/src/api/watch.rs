@@ -1,4 +1,4 @@
-//! Reports the changes to a file or a directory from all nodes, in one order. See `docs/events.md`.
+//! Reports the changes to a file or a directory from all nodes, in one order. See `docs/guides/events.md`.
 //!
 //! ```no_run
 //! use scifs_client::watch::{Options, Watch};

@@ -1,4 +1,4 @@
-# docs/containers.md explains these values.
+# docs/operations/containers.md explains these values.
 
 image:
   # `cargo xtask package` builds the image. Push it to your registry, or import it on every machine.

@@ -1,5 +1,5 @@
 //! The fast path: processes map a file's memfd directly, and the daemon serves their page faults through
-//! userfaultfd. The coherence engine sees all of them as one mapper, `MapperId::VM`. See `docs/vm.md`.
+//! userfaultfd. The coherence engine sees all of them as one mapper, `MapperId::VM`. See `docs/internals/fast-path.md`.
 //!
 //! Each module depends only on those listed after it:
 //!

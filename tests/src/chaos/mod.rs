@@ -1,5 +1,5 @@
 //! Injects pauses, partitions, joins, leaves and kills into a cluster of real daemons, and checks that no
-//! data is lost. `docs/chaos.md` describes the faults and the rules. Each module uses only those listed after
+//! data is lost. `docs/internals/chaos.md` describes the faults and the rules. Each module uses only those listed after
 //! it:
 //!
 //! - `run`: chooses the faults, injects and heals them.

@@ -1,4 +1,4 @@
-//! Checks system calls on remote pages against `docs/programs.md`, on the fast path and the FUSE path.
+//! Checks system calls on remote pages against `docs/guides/c.md`, on the fast path and the FUSE path.
 
 use std::collections::BTreeMap;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! The image file, which holds one checkpoint. `docs/checkpoints.md` describes the format.
+//! The image file, which holds one checkpoint. `docs/operations/checkpoints.md` describes the format.
 //!
 //! A writer never modifies a block that the committed checkpoint uses, and commits by replacing the header.
 

@@ -1,5 +1,5 @@
 //! The interceptor: a process that gives the fast path to Go, static and musl programs, which do not call the
-//! preload library. `docs/vm.md` explains the design.
+//! preload library. `docs/internals/fast-path.md` explains the design.
 //!
 //! - [`filter`] stops the few system calls that matter, and [`server`] gives each to a thread.
 //! - [`mmap`], [`ranges`] and [`privileged`] handle them. They examine the caller as a [`target`], and make it
