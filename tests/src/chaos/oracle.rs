@@ -7,7 +7,7 @@
 use std::ops::Range;
 
 use super::Result;
-use super::client::{HOLE, Stamp, WORD_BYTES};
+use super::client::{Stamp, WORD_BYTES};
 
 /// The end time of a write that is in progress or has failed.
 const OPEN: u64 = u64::MAX;
@@ -153,10 +153,8 @@ impl Log {
             let expected = old.len() * WORD_BYTES;
             return Err(format!("the size is {found} bytes instead of {expected}").into());
         }
-        // A truncation zeroes the tail of the last page before it changes the size.
         let is_valid = |at: usize| {
-            old.get(at).map_or(may_roll_back, |old| *old == found[at])
-                || *new.get(at).unwrap_or(&HOLE) == found[at]
+            old.get(at).map_or(may_roll_back, |old| *old == found[at]) || new.get(at) == Some(&found[at])
         };
         let Some(at) = (0..found.len()).find(|at| !is_valid(*at)) else { return Ok(()) };
         let byte = at * WORD_BYTES;
@@ -173,6 +171,7 @@ impl Log {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::chaos::client::HOLE;
 
     fn may_read(history: &mut History, stamp: Stamp) -> bool {
         may_read_in(history, stamp, (0, 0))

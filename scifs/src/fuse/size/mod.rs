@@ -1,7 +1,9 @@
 //! Changes of file size.
 //!
 //! A cluster-wide lock per file serializes them (`resize`), so each starts from the size that the previous
-//! one left. The data always changes before the size, so no reader sees zeros where data is about to appear.
+//! one left. Data is written before the size grows, and zeroed after it has shrunk, so that readers do not
+//! see zeros in its place.
+//!
 //! A node that is the only user of a file can get a size delegation, append without the lock, and publish
 //! the size later (`state/publisher.rs`).
 

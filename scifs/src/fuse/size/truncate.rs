@@ -12,7 +12,7 @@ use scios::timer::poll_until;
 
 use super::eof;
 use super::resize::{AttemptError, AttemptResult, Resize, Resized};
-use crate::fuse::convert::file_attr;
+use crate::fuse::convert::{PAGE, file_attr};
 use crate::fuse::reply::Reply;
 use crate::fuse::state::{MountState, Pool};
 use crate::namespace::limits::FILE_BYTES_MAX;
@@ -38,6 +38,12 @@ enum KernelView {
     Outdated,
 }
 
+struct Truncated {
+    attr: Attr,
+    /// The file has shrunk to the middle of a page, whose rest still has the old bytes.
+    has_cut_page: bool,
+}
+
 pub(crate) fn truncate(
     state: &Arc<MountState>,
     inode: Inode,
@@ -48,18 +54,25 @@ pub(crate) fn truncate(
     // A prefill could extend the file again, or wait for writeback, which the kernel has suspended.
     let pause = state.page_cache.prefills.pause(inode);
     let shared = Arc::clone(state);
+    let request = reply.id();
+    let finish = move |state: &Arc<MountState>, result| {
+        if complete(state, inode, result, reply) == KernelView::Outdated {
+            // This may wait for the reply to the file's next truncation, which needs the present pool.
+            state.defer(Pool::Invalidate, move |state| {
+                resynchronize(state, inode);
+                drop(pause);
+            });
+        }
+    };
     let resize = Resize::new(
         inode,
-        reply.id(),
+        request,
         move |state, services, timeout| attempt(state, services, inode, changes(), timeout),
-        move |state, result| {
-            if complete(state, inode, result, reply) == KernelView::Outdated {
-                // This may wait for the reply to the file's next truncation, which needs the present pool.
-                shared.defer(Pool::Invalidate, move |state| {
-                    resynchronize(state, inode);
-                    drop(pause);
-                });
+        move |_, result| match result {
+            Ok(Truncated { attr, has_cut_page: true }) => {
+                zero_cut_page(&shared, attr, request, move |state| finish(state, Ok(attr)));
             }
+            _ => finish(&shared, result.map(|truncated| truncated.attr)),
         },
     );
     // This check also stops new inline invalidations of the file, so it comes as early as possible.
@@ -88,7 +101,7 @@ fn wait_for_inline_invalidations(state: &MountState, file: &File) -> Result<(), 
     }
 }
 
-fn submit(state: &Arc<MountState>, resize: Resize<Attr>) {
+fn submit<T: Send + 'static>(state: &Arc<MountState>, resize: Resize<T>) {
     match state.incarnations.current() {
         Ok(services) => resize.submit(state, services),
         Err(errno) => resize.fail(state, errno),
@@ -101,23 +114,12 @@ fn attempt(
     inode: Inode,
     changes: AttrChanges,
     timeout: Duration,
-) -> AttemptResult<Attr> {
+) -> AttemptResult<Truncated> {
     let (file, info) = eof::refresh_for_extension(services, inode, |eof| eof..changes.size.unwrap_or(eof))?;
     let old = info.attr.size;
     let new = changes.size.unwrap_or(info.attr.size);
-    if new != old {
-        // The page cannot be revoked from the local page cache now, so only the daemon's frame is zeroed.
-        let tail = old.min(new);
-        let zero = |timeout| {
-            eof::zero_tail(tail, timeout, |done| services.pager.io().truncate_tail(&file, tail, done))
-        };
-        if new < old {
-            zero_or_defer(services, inode, timeout, zero)?;
-        } else {
-            zero(timeout)?;
-        }
-    }
     if new > old {
+        zero_tail(services, &file, old, timeout)?;
         eof::reset_lost_pages(services, &file, old)?;
     }
     // Raise `i_size` to the maximum until the reply. A process that learns the new size early can then access
@@ -133,7 +135,46 @@ fn attempt(
     state.mtimes.forget(inode);
     let (attr, index) = services.metadata.set_attr(inode, changes)?;
     services.metadata.refresh_local(inode)?;
-    Ok(Resized { value: attr, index: Some(index) })
+    let has_cut_page = new < old && !new.is_multiple_of(PAGE);
+    Ok(Resized { value: Truncated { attr, has_cut_page }, index: Some(index) })
+}
+
+/// Zeroes the daemon's frame from `eof` on. The page cannot be revoked from the local page cache now.
+fn zero_tail(services: &Services, file: &Arc<File>, eof: u64, timeout: Duration) -> Result<(), AttemptError> {
+    eof::zero_tail(eof, timeout, |done| services.pager.io().truncate_tail(file, eof, done))
+}
+
+/// Hides the bytes that a truncation has cut off its last page from mappings, and then calls `done`.
+///
+/// Every node must know the new size already. Otherwise its readers would take the zeros for data, and a
+/// truncation that fails would have destroyed data. Waiting for the nodes has released the resize lock.
+fn zero_cut_page(
+    state: &Arc<MountState>,
+    truncated: Attr,
+    request: u64,
+    done: impl FnOnce(&Arc<MountState>) + Send + 'static,
+) {
+    let inode = truncated.inode;
+    let attempt = move |_: &MountState, services: &Services, timeout| {
+        let (file, info) = eof::refresh_for_extension(services, inode, |eof| eof..eof)?;
+        // Not every node may know a smaller size yet, and its own truncation zeroes the page. What an expelled
+        // member has appended meanwhile may yet become part of the file.
+        if info.attr.size >= truncated.size && !info.has_suspended_delegation {
+            zero_or_defer(services, inode, timeout, |timeout| {
+                zero_tail(services, &file, info.attr.size, timeout)
+            })?;
+        }
+        Ok(Resized { value: (), index: None })
+    };
+    let shared = Arc::clone(state);
+    let complete = move |_: &MountState, result: Result<(), Errno>| {
+        if let Err(errno) = result {
+            // The truncation has taken effect, and the next extension zeroes these bytes anyway.
+            tracing::warn!(inode, %errno, "cannot zero the rest of a truncated file's last page");
+        }
+        shared.defer(Pool::Resized, done);
+    };
+    submit(state, Resize::new(inode, request, attempt, complete));
 }
 
 /// Zeroes the rest of the last page of a file that shrinks. If another node's truncation may be holding that
