@@ -23,7 +23,7 @@ use super::convert::{self, entry_attr, inode_of};
 use super::ops::dir::Entry;
 use super::ops::ioctl::Target;
 use super::ops::open::OpenRequest;
-use super::ops::{attr, control, dir, io, ioctl, lock, messages, open, replay, sparse, xattr};
+use super::ops::{attr, control, dir, fill, io, ioctl, lock, messages, open, replay, sparse, xattr};
 use super::reply::{Reply, RequestMetrics, SendError, SendValue};
 use super::session::negotiate;
 use super::size::extend::{ReplicaSync, WriteReply, WriteRequest};
@@ -561,7 +561,7 @@ impl Filesystem for SciFs {
                 self.state.fast_path.on_page_cache_fill(fh.0, reply.started());
             }
             services.slow_path.on_fault(req.pid(), &handle.file, may_be_read, reply.started());
-            io::fill(&self.state, services, handle, offset, size, req.pid(), reply);
+            fill::fill(&self.state, services, &handle, offset, size, req.pid(), reply);
         });
     }
 

@@ -57,8 +57,8 @@ mod tests;
 pub use error::{PagerError, SnapshotError};
 pub use facade::{Pager, PagerConfig};
 pub use file::{
-    CacheTraffic, CachedSize, Extent, Fences, FencingToken, File, FileConsistency, FileFrames, FileTable,
-    Generations, KernelState, LocalExtension, PageMask, Run,
+    CacheTraffic, CachedSize, Doubts, Extent, Fences, FencingToken, File, FileConsistency, FileFrames,
+    FileTable, Generations, KernelState, LocalExtension, PageMask, RaisedDoubts, Run,
 };
 pub(crate) use file::{MruList, generation_of, inode_of, segment};
 pub(crate) use host::NoProcesses;
@@ -72,7 +72,8 @@ pub use net::repair::ScrubProgress;
 pub use query::{Capacity, Damage, FileStat, HotPage, HotPages, Queries, Usage};
 pub use replicas::ReplicaPages;
 pub use request::{
-    CutPages, DirtyFile, FaultRange, MapGrant, PendingWrite, ReceivedPage, WriteGate, WriteLedger,
+    CutPages, DirtyFile, FaultRange, FillPurpose, MapGrant, PendingWrite, ReceivedPage, WriteGate,
+    WriteLedger,
 };
 pub use shard::{ByteMask, PageActivity, SnapshotId};
 pub use snapshot::{Holding, Snapshot};

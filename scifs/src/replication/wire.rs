@@ -32,7 +32,9 @@ impl From<PagerError> for ReplicationError {
         match error {
             PagerError::Full | PagerError::NoMemfd => Self::Full,
             PagerError::Lost | PagerError::BadFrame | PagerError::Range => Self::Lost,
-            PagerError::Busy | PagerError::MembershipEnded | PagerError::Deleted => Self::Unreachable,
+            PagerError::Busy | PagerError::MembershipEnded | PagerError::Deleted | PagerError::Discarded => {
+                Self::Unreachable
+            }
         }
     }
 }

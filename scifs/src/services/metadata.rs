@@ -132,6 +132,7 @@ impl Metadata {
 
     /// Queries the current size and layout of a regular file and applies them to the pager.
     pub(crate) fn refresh(&self, inode: Inode) -> Result<(Arc<File>, FileInfo), Errno> {
+        let doubted = self.pager.files().get(inode).map(|file| (file.doubts().raised(), file));
         let query = Query::File { inode };
         let (index, QueryResult::File(info)) =
             self.namespace.query_with_index(&query).map_err(namespace_errno)?
@@ -145,6 +146,9 @@ impl Metadata {
                 self.pager.apply_info(&file, newer, &info)
             }
             _ => self.pager.apply_info(&file, index, &info),
+        }
+        if let Some((doubts, file)) = doubted {
+            file.doubts().settle(doubts);
         }
         Ok((file, info))
     }

@@ -414,6 +414,42 @@ fn cached_reader_beside_an_appender_gets_no_zeros_from_remote_truncations() {
 }
 
 #[test]
+fn readers_get_no_zeros_in_place_of_truncated_pages() {
+    let cluster = Cluster::new(3);
+    fs::write(cluster.path(0, "file"), [1; 4 * PAGE]).unwrap();
+    let cached = File::open(cluster.path(1, "file")).unwrap();
+    let direct = cluster.open(2, "file");
+    let writer = open_to_append(&cluster.path(0, "file"));
+    let read = |file| assert_eq!(pread(file, 0).iter().position(|byte| *byte == 0), None);
+    // These writes keep the readers fetching, so that some of their requests cross a truncation.
+    let overwriter = cluster.open(0, "file");
+    under_load(&[&|| read(&cached), &|| read(&direct)], || {
+        for _ in 0..sample_size(150, 5000) {
+            overwriter.write_all_at(&[1; 4 * PAGE], 0).unwrap();
+            writer.set_len(PAGE as u64).unwrap();
+            (&writer).write_all(&[1; 3 * PAGE]).unwrap();
+        }
+    });
+}
+
+#[test]
+fn truncation_zeroes_its_last_page_only_when_all_nodes_know_the_size() {
+    let cluster = Cluster::new(2);
+    let writer = File::create(cluster.path(0, "file")).unwrap();
+    let reader = cluster.open(1, "file");
+    let read = || {
+        // A read within the size that its node knows does not ask for a newer one.
+        let mut data = [1; 200];
+        let length = reader.read_at(&mut data, 0).unwrap();
+        assert!(!data[..length].contains(&0));
+    };
+    for _ in 0..sample_size(30, 1000) {
+        writer.write_all_at(&[1; PAGE], 0).unwrap();
+        under_load(&[&read], || writer.set_len(100).unwrap());
+    }
+}
+
+#[test]
 fn fast_path_still_write_protects_pages_after_a_cached_read() {
     let cluster = Cluster::new(2);
     fs::write(cluster.path(1, "file"), [1; 4 * PAGE]).unwrap();

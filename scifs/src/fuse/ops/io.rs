@@ -1,24 +1,17 @@
-//! READ and WRITE: direct I/O from read(2) and write(2), page-cache fills, and the writeback of mappings.
+//! READ and WRITE: direct I/O from read(2) and write(2), and the writeback of mappings.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use fuser::{ReplyData, ReplyWrite};
 use rustix::io::Errno;
-use scios::Nanos;
-use scios::timer::poll_until;
 
-use crate::fuse::convert::PAGE;
 use crate::fuse::reply::Reply;
 use crate::fuse::size::extend::{self, WriteRequest};
-use crate::fuse::state::{Handle, MountState, PageRead, Pool};
-use crate::fuse::workarounds::PendingRead;
+use crate::fuse::state::{Handle, MountState, Pool};
 use crate::namespace::limits::FILE_BYTES_MAX;
 use crate::pager::File;
 use crate::services::Services;
 use crate::services::errno::pager_errno;
-
-const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Serves read(2). A read that crosses the cached EOF refreshes the size, unless it is delegated to this
 /// node.
@@ -59,142 +52,32 @@ fn read_range(
     }
     let state = Arc::clone(state);
     let pager = Arc::clone(&services.pager);
-    pager.io().read(&file, offset, length, move |result| match result {
-        // The pages that a concurrent truncation has discarded have been read as zeros.
-        Ok(_) if handle.file.generations().runs(offset, bytes as usize) != layout => {
-            state.defer(Pool::Namespace, move |state| read(state, services, handle, offset, bytes, reply));
-        }
-        Ok(data) => {
-            reply.data(&data[..length.min(available(&handle.file))]);
-            services.pager.io().recycle_buffer(data);
-        }
-        Err(error) => reply.error(pager_errno(error)),
-    });
-}
-
-/// Serves a page fault or a cached read(2). The kernel holds the page lock until it has the reply.
-pub(crate) fn fill(
-    state: &Arc<MountState>,
-    services: Arc<Services>,
-    handle: Arc<Handle>,
-    offset: u64,
-    bytes: u32,
-    thread: u32,
-    reply: Reply<ReplyData>,
-) {
-    // Reject multi-page readahead. It would keep one page locked while waiting for the owner of another,
-    // which may be waiting for the first. The kernel falls back to reading single pages on demand.
-    let read = match u32::try_from(offset / PAGE) {
-        Ok(page) if u64::from(bytes) <= PAGE => PageRead { page, thread },
-        _ => return reply.error(Errno::AGAIN),
-    };
-    let is_reader = handle.cached_reader.is_some();
-    if is_reader && offset + PAGE > handle.file.size() && state.truncations.is_running(handle.inode) {
-        return fill_truncated_page(state, services, handle, read, reply);
-    }
-    if offset < handle.file.size() {
-        return fill_page(state, services, &handle, read, reply);
-    }
-    state.defer(Pool::Namespace, move |state| match services.metadata.current_size(handle.inode) {
-        Ok(size) if offset < size => fill_page(state, services, &handle, read, reply),
-        Ok(_) if is_reader => fill_truncated_page(state, services, handle, read, reply),
-        // The process gets SIGBUS, as for any access beyond EOF.
-        Ok(_) => reply.error(Errno::IO),
-        Err(errno) => reply.error(errno),
-    });
-}
-
-/// Serves a read(2) that a truncation has overtaken. It must not fail, and the kernel checks its size again
-/// afterwards. That is lowered before the page is taken, so that no append has to wait for it.
-fn fill_truncated_page(
-    state: &Arc<MountState>,
-    services: Arc<Services>,
-    handle: Arc<Handle>,
-    read: PageRead,
-    reply: Reply<ReplyData>,
-) {
-    let shared = Arc::clone(state);
-    state.lower_cached_size_then(Arc::clone(&handle.file), read, move |lowered| match lowered {
-        Ok(()) => fill_page(&shared, services, &handle, read, reply),
-        Err(errno) => reply.error(errno),
-    });
-}
-
-fn fill_page(
-    state: &Arc<MountState>,
-    services: Arc<Services>,
-    handle: &Handle,
-    read: PageRead,
-    reply: Reply<ReplyData>,
-) {
-    let file = Arc::clone(&handle.file);
-    let pending = match state.page_cache.prefills.on_read(handle.inode, read.page) {
-        Ok(pending) => pending,
-        Err(error) => {
-            tracing::error!(%error, inode = handle.inode, "refused to map a page: cannot stop a prefill of it");
-            return reply.error(Errno::IO);
-        }
-    };
-    let reader = handle.cached_reader.is_some().then(|| Arc::clone(state));
-    state.page_cache.prepare_fill(&handle.file, move |prepared| match prepared {
-        Ok(()) => fetch_page(&services, reader, file, read, pending, reply),
-        Err(error) => {
-            tracing::error!(
-                %error,
-                inode = file.inode(),
-                "refused to map a page: before Linux 6.16, stores can be lost unless the daemon can open the \
-                 file through its mount point; make the file readable for the daemon's user, or run the \
-                 program with `scifs exec`"
-            );
-            reply.error(Errno::IO);
-        }
-    });
-}
-
-/// Replies with a page. `reader` is given if the request may come from read(2).
-fn fetch_page(
-    services: &Services,
-    reader: Option<Arc<MountState>>,
-    file: Arc<File>,
-    read: PageRead,
-    pending: PendingRead,
-    reply: Reply<ReplyData>,
-) {
-    let page = read.page;
-    let cluster = Arc::clone(&services.cluster);
-    services.pager.io().cache_fault(&Arc::clone(&file), page, reply.started(), move |result| {
-        if let (Ok(data), Some(state)) = (&result, reader) {
-            // The pager repeats a granted page even without a lease. After a stall, the request may be for
-            // one that the guard has dropped, and that other nodes have changed since they expelled this one.
-            let margin = state.config.failure_timeout / 10;
-            let may_be_expelled = Nanos::monotonic().since(cluster.lease_until()) > margin;
-            let may_pass_eof =
-                u64::from(page) >= file.size() / PAGE && state.cached_reads.may_be_oversized(file.inode());
-            if may_be_expelled || may_pass_eof {
-                // The page stays locked meanwhile, so any invalidation of it still follows the reply.
-                let data = data.to_vec();
-                let send = move |lowered: Result<(), Errno>| {
-                    let is_member =
-                        !may_be_expelled || poll_until(LEASE_POLL_INTERVAL, margin, || cluster.has_lease());
-                    reply.send(if is_member { lowered.map(|()| data) } else { Err(Errno::IO) });
-                    drop(pending);
-                };
-                return if may_pass_eof {
-                    state.lower_cached_size_then(file, read, send)
-                } else {
-                    state.probe.spawn(|| send(Ok(())))
-                };
+    pager.io().read(&file, offset, length, move |result| {
+        let data = match result {
+            Ok(data) => data,
+            Err(error) => return reply.error(pager_errno(error)),
+        };
+        // The file may shrink now, and grow again over bytes that were read as zeros.
+        let length = length.min(available(&handle.file));
+        let inode = handle.inode;
+        let is_confirmed = handle.file.doubts().are_settled();
+        let finish = move |state: &Arc<MountState>, services: Arc<Services>, reply: Reply<ReplyData>| {
+            if handle.file.generations().runs(offset, bytes as usize) == layout {
+                reply.data(&data[..length.min(available(&handle.file))]);
+                services.pager.io().recycle_buffer(data);
+            } else {
+                // The pages that a concurrent truncation has discarded have been read as zeros.
+                state
+                    .defer(Pool::Namespace, move |state| read(state, services, handle, offset, bytes, reply));
             }
+        };
+        if is_confirmed {
+            return finish(&state, services, reply);
         }
-        // This runs under the shard lock, so a prefill that starts from now on sees the page as cached.
-        drop(pending);
-        match result {
-            Ok(data) => reply.data(data),
-            Err(error) => {
-                tracing::warn!(%error, page, "failed to fetch a mapped page");
-                reply.error(Errno::IO);
-            }
-        }
+        state.defer(Pool::Namespace, move |state| match services.metadata.refresh(inode) {
+            Ok(_) => finish(state, services, reply),
+            Err(errno) => reply.error(errno),
+        });
     });
 }
 

@@ -6,6 +6,7 @@
 pub(super) mod attr;
 pub(super) mod control;
 pub(super) mod dir;
+pub(super) mod fill;
 mod futex;
 pub(super) mod io;
 pub(super) mod ioctl;

@@ -110,10 +110,10 @@ impl MountState {
     /// `i_size` is kept from growing meanwhile. Blocks briefly.
     pub(crate) fn send_with_current_size(&self, attr: Attr, send: impl FnOnce(&Attr)) {
         self.on_attributes_forced(&attr);
-        let Some(file) = self.files.get(attr.inode).filter(|_| self.cached_reads.has_readers(attr.inode))
-        else {
+        if !self.cached_reads.has_readers(attr.inode) {
             return send(&attr);
-        };
+        }
+        let Some(file) = self.files.get(attr.inode) else { return send(&attr) };
         let _guard = self.lock_size_to_raise(attr.inode);
         let size = file.size();
         self.page_cache.extend(attr.inode, size);
@@ -133,7 +133,8 @@ impl MountState {
         if end <= file.size() && !gate.is_refreshing() {
             return send();
         }
-        let (state, file) = (Arc::clone(self), Arc::clone(file));
+        let state = Arc::clone(self);
+        let file = Arc::clone(file);
         self.probe.spawn(move || {
             let guard = state.lock_size_to_raise(file.inode());
             if end <= file.size() {
@@ -229,24 +230,19 @@ impl MountState {
         self.cached_reads.on_raised(file.inode(), size);
     }
 
-    /// Calls `done` on another thread once `i_size` does not exceed the size of a file. The caller owes the
-    /// kernel the reply to `read`.
-    pub(crate) fn lower_cached_size_then(
+    /// Blocks until `i_size` does not exceed the size of a file. The caller owes the kernel the reply to
+    /// `read`. It must have called `prepare_resize`, so that no receive thread waits for that reply: the lock
+    /// of the root directory may depend on such a thread.
+    pub(crate) fn lower_cached_size_for(
         self: &Arc<Self>,
-        file: Arc<File>,
+        file: &Arc<File>,
         read: PageRead,
-        done: impl FnOnce(Result<(), Errno>) + Send + 'static,
-    ) {
-        // No receive thread may wait for that READ, because the lock of the root directory may depend on it.
-        file.kernel().prepare_resize();
-        let state = Arc::clone(self);
-        self.probe.spawn(move || {
-            let gate = state.cached_reads.gate(file.inode()).unwrap_or_default();
-            gate.pass(read);
-            let lowered = state.begin_lowering(&file).map(drop);
-            gate.on_served(read);
-            done(lowered);
-        });
+    ) -> Result<(), Errno> {
+        let gate = self.cached_reads.gate(file.inode()).unwrap_or_default();
+        gate.pass(read);
+        let lowered = self.begin_lowering(file).map(drop);
+        gate.on_served(read);
+        lowered
     }
 
     /// Blocks until cached readers get nothing beyond the end of a file that may have shrunk.
@@ -307,7 +303,9 @@ impl MountState {
             if finished.try_recv().is_err_and(|error| error.is_disconnected())
                 || attempted.elapsed() > PATIENCE / 4
             {
-                let (state, file, kernel) = (Arc::clone(self), Arc::clone(file), Arc::clone(&kernel));
+                let state = Arc::clone(self);
+                let file = Arc::clone(file);
+                let kernel = Arc::clone(&kernel);
                 let running;
                 (running, finished) = bounded(0);
                 attempted = Instant::now();
@@ -331,9 +329,10 @@ impl MountState {
         let size = || kernel.attributes().map(|found| found.stx_size).ok();
         let before = size();
         let answer = self.probe.refresh(kernel).map(|answer| answer.stx_size).ok();
-        let Some(new_size) = answer.filter(|_| before != answer && before != size()) else {
+        let Some(new_size) = answer else { return gate.end_refresh() };
+        if before == answer || before == size() {
             return gate.end_refresh();
-        };
+        }
         // The file may be growing again, so the kernel may have zeroed or cut off new data.
         self.page_cache.invalidate(file.inode(), new_size, 1);
         gate.end_refresh();

@@ -1,9 +1,10 @@
 //! Per-file state, and the mapping from file offsets to coherence pages.
 //!
 //! A [`File`] consists of independent parts, each with its own locks: `size`, `generations` and the `frames`
-//! that they guard, `consistency`, `kernel`, `readahead`, `rival` and `fence`.
+//! that they guard, `consistency`, `doubts`, `kernel`, `readahead`, `rival` and `fence`.
 
 mod consistency;
+mod doubts;
 mod fence;
 mod frames;
 mod generations;
@@ -23,6 +24,7 @@ mod table;
 mod upgrades;
 
 pub use consistency::FileConsistency;
+pub use doubts::{Doubts, RaisedDoubts};
 pub use fence::{Fences, FencingToken};
 pub use frames::FileFrames;
 pub(super) use frames::{FrameList, LayoutChange};

@@ -7,6 +7,7 @@ use parking_lot::{Mutex, MutexGuard};
 use scios::memory::{Memory, SegmentMemory};
 
 use super::consistency::FileConsistency;
+use super::doubts::Doubts;
 use super::fence::Fences;
 use super::frames::FileFrames;
 use super::generations::Generations;
@@ -21,6 +22,7 @@ pub struct File {
     size: CachedSize,
     pub(super) frames: FileFrames,
     consistency: FileConsistency,
+    doubts: Doubts,
     kernel: KernelState,
     readahead: Mutex<Readahead>,
     rival: Mutex<Rival>,
@@ -37,6 +39,7 @@ impl File {
             size: CachedSize::default(),
             frames: FileFrames::new(inode, memory),
             consistency: FileConsistency::default(),
+            doubts: Doubts::default(),
             kernel: KernelState::default(),
             readahead: Mutex::default(),
             rival: Mutex::default(),
@@ -63,6 +66,10 @@ impl File {
 
     pub fn consistency(&self) -> &FileConsistency {
         &self.consistency
+    }
+
+    pub fn doubts(&self) -> &Doubts {
+        &self.doubts
     }
 
     pub fn kernel(&self) -> &KernelState {

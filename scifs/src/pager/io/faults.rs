@@ -10,7 +10,7 @@ use crate::coherence::{MapperId, Mode};
 use crate::pager::error::PagerError;
 use crate::pager::file::{File, Scattered, segments};
 use crate::pager::limits::RIVAL_WAIT_MAX;
-use crate::pager::request::{CacheFault, FaultRange, MapGrant, ProcessFault};
+use crate::pager::request::{CacheFault, FaultRange, FillPurpose, MapGrant, ProcessFault};
 use crate::pager::shard::shard_of;
 
 type Start = Box<dyn FnOnce(&Arc<PageIo>, Nanos) + Send>;
@@ -22,12 +22,13 @@ impl PageIo {
         self: &Arc<Self>,
         file: &Arc<File>,
         page: u32,
+        purpose: FillPurpose,
         started_at: Nanos,
         done: impl FnOnce(Result<&[u8], PagerError>) + Send + 'static,
     ) {
         let file = Arc::clone(file);
         let done = Box::new(done);
-        let fault = CacheFault { file, page, started_at, local: true, permit: None, done };
+        let fault = CacheFault { file, page, purpose, started_at, local: true, permit: None, done };
         let file = Arc::clone(&fault.file);
         self.behind_rival(&file, page, started_at, move |io, now| io.start_cache_fault(fault, now));
     }
@@ -94,7 +95,7 @@ impl PageIo {
                 if let Some(fetch) = fetch {
                     this.read_ahead(&fault.file, fetch, fault.mode(), Holes::Fetch);
                 }
-                this.prefill(&fault.file, fault.page, window);
+                this.prefill(&fault.file, fault.page, window, fault.purpose);
             }
             this.dispatcher.run(|deferred| this.admission.submit_cache_fault(fault, deferred));
         });

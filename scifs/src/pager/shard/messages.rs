@@ -104,6 +104,7 @@ impl<'a> ShardContext<'a> {
         {
             // Before the engine wakes the reader, whose next fault depends on this.
             file.readahead().on_received(run.first.index, run.pages.into());
+            file.doubts().on_received(payload);
         }
         let is_offer = is_eviction(&message);
         self.received = Some(message.without_lists());
