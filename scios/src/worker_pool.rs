@@ -6,11 +6,15 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::{self, JoinHandle};
+use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 use thiserror::Error;
 
 type Job = Box<dyn FnOnce() + Send>;
+
+/// How long an idle thread stays, with its stack and its caches, unless it is the last of its pool.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a job was dropped without running.
 #[derive(Debug, Error)]
@@ -35,13 +39,31 @@ pub struct WorkerPool {
     unfinished: Arc<AtomicUsize>,
     queue: Arc<Queue>,
     /// `None` after shutdown.
-    workers: Mutex<Option<Workers>>,
+    workers: Arc<Mutex<Option<Workers>>>,
 }
 
 #[derive(Debug)]
 struct Workers {
     threads: Vec<JoinHandle<()>>,
     is_prestarted: bool,
+}
+
+impl Workers {
+    /// Removes the calling thread if the others suffice for the unfinished jobs. Returns whether it did.
+    fn try_retire(&mut self, unfinished: usize) -> bool {
+        let is_spare = self.threads.len() > unfinished.max(1);
+        if is_spare {
+            self.threads.retain(|worker| worker.thread().id() != thread::current().id());
+        }
+        is_spare
+    }
+}
+
+/// The result of waiting for a job.
+enum Next {
+    Job(Job),
+    TimedOut,
+    Closed,
 }
 
 /// A lock-free channel would not do, because its receivers spin while a sender is halfway. A worker with
@@ -64,11 +86,19 @@ impl Queue {
         self.changed.notify_one();
     }
 
-    /// Waits for a job. Returns `None` once the queue is closed and empty.
-    fn pop(&self) -> Option<Job> {
+    /// Waits for a job. A closed queue is drained first.
+    fn pop(&self) -> Next {
         let mut state = self.state.lock();
-        self.changed.wait_while(&mut state, |state| state.jobs.is_empty() && !state.is_closed);
-        state.jobs.pop_front()
+        self.changed.wait_while_for(
+            &mut state,
+            |state| state.jobs.is_empty() && !state.is_closed,
+            IDLE_TIMEOUT,
+        );
+        match state.jobs.pop_front() {
+            Some(job) => Next::Job(job),
+            None if state.is_closed => Next::Closed,
+            None => Next::TimedOut,
+        }
     }
 
     fn close(&self) {
@@ -90,10 +120,10 @@ impl Drop for WorkerPool {
 }
 
 impl WorkerPool {
-    /// Creates an empty pool. Its threads are called `name`, start on demand and are reused.
+    /// Creates an empty pool. Its threads are called `name`, start on demand and exit when idle.
     pub fn new(name: impl Into<String>, max_threads: usize, max_queued: usize) -> Self {
         let queue = Arc::default();
-        let workers = Mutex::new(Some(Workers { threads: Vec::new(), is_prestarted: false }));
+        let workers = Arc::new(Mutex::new(Some(Workers { threads: Vec::new(), is_prestarted: false })));
         Self { name: name.into(), max_threads, max_queued, unfinished: Arc::default(), queue, workers }
     }
 
@@ -144,12 +174,26 @@ impl WorkerPool {
     fn spawn(&self) -> std::io::Result<JoinHandle<()>> {
         let queue = Arc::clone(&self.queue);
         let unfinished = Arc::clone(&self.unfinished);
+        let workers = Arc::clone(&self.workers);
         thread::Builder::new().name(self.name.clone()).spawn(move || {
-            while let Some(job) = queue.pop() {
-                if catch_unwind(AssertUnwindSafe(job)).is_err() {
-                    tracing::error!(pool = thread::current().name(), "job panicked");
+            loop {
+                match queue.pop() {
+                    Next::Job(job) => {
+                        if catch_unwind(AssertUnwindSafe(job)).is_err() {
+                            tracing::error!(pool = thread::current().name(), "job panicked");
+                        }
+                        unfinished.fetch_sub(1, Ordering::AcqRel);
+                    }
+                    Next::TimedOut => {
+                        // The lock keeps `execute` from counting on this thread meanwhile.
+                        if let Some(workers) = workers.lock().as_mut()
+                            && workers.try_retire(unfinished.load(Ordering::Acquire))
+                        {
+                            return;
+                        }
+                    }
+                    Next::Closed => return,
                 }
-                unfinished.fetch_sub(1, Ordering::AcqRel);
             }
         })
     }
@@ -178,6 +222,23 @@ mod tests {
         }
         assert_eq!(thread_of_next_job(&pool), second);
         release.send(()).unwrap();
+    }
+
+    #[test]
+    fn idle_threads_exit_except_for_one_and_are_started_again() {
+        let pool = WorkerPool::new("test", 4, 4);
+        let occupy_all = || {
+            let barrier = Arc::new(std::sync::Barrier::new(5));
+            for _ in 0..4 {
+                let barrier = Arc::clone(&barrier);
+                pool.execute(move || _ = barrier.wait()).unwrap();
+            }
+            barrier.wait();
+        };
+        occupy_all();
+        let has_one_thread = || pool.workers.lock().as_ref().unwrap().threads.len() == 1;
+        assert!(crate::timer::poll_until(Duration::from_millis(50), 10 * IDLE_TIMEOUT, has_one_thread));
+        occupy_all();
     }
 
     #[test]
