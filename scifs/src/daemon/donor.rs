@@ -78,7 +78,10 @@ impl Donor {
             let services = service.current().ok_or(StateError::NotServing)?;
             dir.resume(image.as_ref(), &services, timeout)
         });
-        if let Err(StateError::Image(ImageError::Foreign(_) | ImageError::Diverged(_))) = resumed {
+        if let Err(StateError::Image(
+            ImageError::Foreign(_) | ImageError::Diverged(_) | ImageError::Unordered(_),
+        )) = resumed
+        {
             donor.hooks.shutdown.connect(&donor.departure, None);
             donor.departure.run(|| {});
         }

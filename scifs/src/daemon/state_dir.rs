@@ -188,10 +188,12 @@ impl StateDir {
             restored.map_err(|source| StateError::Restore { path: image.path().into(), source })
         } else if root(services).is_some_and(|root| root.birth != image.catalog().root().birth) {
             Err(ImageError::Foreign(image.path().into()).into())
-        } else if !ancestry(services, failure_timeout)?.includes(image.catalog()) {
-            Err(ImageError::Diverged(image.path().into()).into())
-        } else {
+        } else if ancestry(services, failure_timeout)?.includes(image.catalog()) {
             Ok(())
+        } else if image.save_point(None).is_none() {
+            Err(ImageError::Unordered(image.path().into()).into())
+        } else {
+            Err(ImageError::Diverged(image.path().into()).into())
         }
     }
 }

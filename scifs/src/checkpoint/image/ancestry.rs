@@ -4,6 +4,7 @@
 //! A cluster keeps the ancestry of the image that it started from in an attribute of its root directory. Each
 //! checkpoint of `state=` adds its own place in that cluster's history.
 
+use std::collections::BTreeMap;
 use std::hash::Hasher;
 
 use scios::cluster::{DataVersion, SavePoint, View};
@@ -11,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_64;
 
 use super::format::Catalog;
-use crate::namespace::ExportedInode;
+use crate::namespace::{Attr, ExportedBody, ExportedInode};
 
 /// The attribute of the root directory. It describes a cluster or an image, and so is not restored.
 pub const XATTR_ANCESTRY: &[u8] = b"trusted.scifs.origin";
@@ -25,6 +26,17 @@ pub struct Ancestry {
     generation: u64,
     /// Oldest first.
     steps: Vec<Step>,
+    /// The files from which the latest cluster started. Release 0.1 did not record them.
+    baseline: Option<Baseline>,
+}
+
+/// Files that one or more consecutive clusters have started from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Baseline {
+    /// The generation of the step at which they were first saved.
+    generation: u64,
+    /// See [`fingerprint`].
+    fingerprint: u64,
 }
 
 /// A point in the history of one cluster.
@@ -56,8 +68,12 @@ impl Ancestry {
     /// Returns the ancestry of a cluster that starts from an image.
     pub fn inherited_from(image: &Catalog) -> Self {
         let mut ancestry = Self::of(&image.tree[0]);
-        if ancestry.place().is_none() {
+        let fingerprint = fingerprint(image);
+        if !ancestry.is_stamped() {
             ancestry.push(Step::default());
+            ancestry.baseline = None;
+        } else if ancestry.baseline.is_none_or(|baseline| baseline.fingerprint != fingerprint) {
+            ancestry.baseline = Some(Baseline { generation: ancestry.generation, fingerprint });
         }
         if let Some(last) = ancestry.steps.last_mut() {
             last.digest = Some(digest(image));
@@ -106,7 +122,27 @@ impl Ancestry {
             return true;
         }
         let digest = digest(image);
-        self.steps.iter().any(|step| step.digest == Some(digest))
+        self.steps.iter().any(|step| step.digest == Some(digest)) || self.includes_baseline_of(image)
+    }
+
+    /// Returns whether the image has branched off this history without a change to its files. That happens
+    /// when a node that stopped before the others is started alone, and stopped again.
+    fn includes_baseline_of(&self, image: &Catalog) -> bool {
+        let other = Self::of(&image.tree[0]);
+        let Some(baseline) = other.baseline else { return false };
+        if !other.is_stamped() || baseline.fingerprint != fingerprint(image) {
+            return false;
+        }
+        let generations = baseline.generation..=other.generation;
+        // The latest common cluster decides. If the image has seen more of it than this history has, it may
+        // have undone a change that this history still contains.
+        for (theirs, _) in other.steps.iter().rev().zip(generations) {
+            if let Some(ours) = self.steps.iter().find(|step| step.cluster == theirs.cluster) {
+                // Only a step from which a cluster has started is known to have had the baseline's files.
+                return theirs.digest.is_some() && ours.index >= theirs.index;
+            }
+        }
+        false
     }
 
     /// Returns where a stamped image was written. `ended` is a cluster whose end this node has seen.
@@ -124,18 +160,57 @@ impl Ancestry {
     }
 }
 
-/// Hashes the files of an image, without its ancestry and the places of their pages.
+/// Hashes the files of an image, without its ancestry and the places of their pages. Images store the result,
+/// so every release must compute the same.
 fn digest(catalog: &Catalog) -> u64 {
     let mut hasher = XxHash3_64::new();
     for (node, pages) in catalog.tree.iter().zip(&catalog.pages) {
         let mut node = node.clone();
         node.xattrs.retain(|(name, _)| name != XATTR_ANCESTRY);
         let pages: Vec<_> = pages.iter().map(|page| (page.index, page.checksum)).collect();
-        let bytes =
-            postcard::to_stdvec(&(node, pages)).expect("the catalog was decoded within the same limits");
-        hasher.write(&bytes);
+        hash(&mut hasher, &(node, pages));
     }
-    let reserved = postcard::to_stdvec(&catalog.reserved).expect("ranges have no limits");
-    hasher.write(&reserved);
+    hash(&mut hasher, &catalog.reserved);
     hasher.finish()
+}
+
+/// Hashes the files of an image so that a restore does not change the result. Unlike [`digest`], it omits
+/// inode numbers, layouts, and the times that can change while a file's contents and name do not.
+fn fingerprint(catalog: &Catalog) -> u64 {
+    let mut hasher = XxHash3_64::new();
+    // Numbering the inodes in the order of their first visit tells hard links from copies.
+    let mut numbers = BTreeMap::new();
+    let mut pending = vec![0];
+    while let Some(position) = pending.pop() {
+        let next_number = numbers.len();
+        let number = *numbers.entry(position).or_insert(next_number);
+        let entries: BTreeMap<_, _> = catalog.entries(position).collect();
+        pending.extend(entries.values().copied());
+        let names: Vec<_> = entries.into_keys().collect();
+        hash(&mut hasher, &(number, names));
+        if number == next_number {
+            hash_inode(&mut hasher, catalog, position);
+        }
+    }
+    hasher.finish()
+}
+
+fn hash_inode(hasher: &mut XxHash3_64, catalog: &Catalog, position: usize) {
+    let node = &catalog.tree[position];
+    let Attr { kind, mode, uid, gid, size, device, mtime, .. } = node.attr;
+    let xattrs: Vec<_> = node.xattrs.iter().filter(|(name, _)| name != XATTR_ANCESTRY).collect();
+    hash(hasher, &(kind, mode, uid, gid, device, mtime, xattrs));
+    match &node.body {
+        ExportedBody::File { address, .. } => {
+            let pages: Vec<_> =
+                catalog.pages[position].iter().map(|page| (page.index, page.checksum)).collect();
+            hash(hasher, &(address, size, pages));
+        }
+        ExportedBody::SymLink(target) => hash(hasher, target),
+        ExportedBody::Directory(_) | ExportedBody::Special => {}
+    }
+}
+
+fn hash(hasher: &mut XxHash3_64, value: &impl Serialize) {
+    hasher.write(&postcard::to_stdvec(value).expect("the catalog was decoded within the same limits"));
 }

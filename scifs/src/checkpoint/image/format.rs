@@ -14,6 +14,7 @@ pub(super) const HEADER_BYTES: usize = 72;
 
 const MAGIC: u64 = u64::from_le_bytes(*b"SCIFSIMG");
 /// Must be incremented whenever the format changes, which includes the encoding of [`ExportedInode`].
+/// Images of all earlier versions must stay readable.
 const VERSION: u64 = 1;
 
 pub(super) fn checksum(bytes: &[u8]) -> u64 {

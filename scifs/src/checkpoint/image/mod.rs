@@ -1,4 +1,4 @@
-//! The image file, which holds one checkpoint. `docs/operations/checkpoints.md` describes the format.
+//! The image file, which holds one checkpoint. `docs/internals/image-format.md` describes the format.
 //!
 //! A writer never modifies a block that the committed checkpoint uses, and commits by replacing the header.
 
@@ -57,6 +57,13 @@ pub enum ImageError {
          still read it)"
     )]
     Diverged(PathBuf),
+    #[error(
+        "{0} differs from the checkpoint from which this cluster started, and does not record whether it is \
+         older or newer, because scifs checkpoint or an early version wrote it; it is left as it is; scifs \
+         restore --verify shows its age; if it is older, move it away; to continue from it, shut the cluster \
+         down and move the other nodes' images away"
+    )]
+    Unordered(PathBuf),
     #[error("the node sent an invalid checkpoint ({0}); check that it runs this version of scifs")]
     InvalidCut(&'static str),
     #[error(transparent)]
