@@ -7,7 +7,7 @@ use serde_json::json;
 use super::checkpoint::with_bar;
 use super::leave::LeavingNode;
 use scifs::daemon::control::{Client, ControlError};
-use scifs::daemon::{Blocker, LeaveOutcome, ShutdownStep, StopRequest, checkpoint_members};
+use scifs::daemon::{Blocker, LeaveOutcome, checkpoint_members};
 use scifs::exit::Exit;
 use scifs_command::text::count;
 use scifs_command::{CliError, CommandError, Process, nodes, print, print_json};
@@ -68,8 +68,7 @@ pub(crate) fn run(args: &Args) -> Result<(), CliError> {
     let report = with_bar("writing a checkpoint", |on_progress| checkpoint_members(run_step, on_progress))?;
     let processes = local_processes(&node.status()?.node.cluster);
     let outcome = leaving.start_and_follow(false, || {
-        let request = StopRequest { newest: report.newest };
-        run_step(ShutdownStep::Stop(request))?;
+        run_step(report.stop_step())?;
         Ok(())
     })?;
     if outcome != LeaveOutcome::Ended {

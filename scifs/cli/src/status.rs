@@ -1,6 +1,6 @@
 //! `scifs status`: shows the state of a local node and its view of the cluster.
 
-use scifs::daemon::control::Status;
+use scifs::daemon::control::{Status, VERSION};
 use scifs::daemon::{DamageDetail, LeaveProgress, MountStatus, StateStatus};
 use scifs::namespace::replicas::ReplicationTotals;
 use scifs_command::text::{bytes, count};
@@ -55,6 +55,11 @@ pub(crate) fn run(args: &Args) -> Result<(), CliError> {
 fn describe(report: &Report) -> String {
     let status = &report.status;
     let mut lines = describe_node(&status.node);
+    lines.extend(describe_other_version(status));
+    // Release 0.1 reports neither a version nor these features, which would then appear to be on.
+    if status.version.is_some() {
+        lines.extend(describe_features(&status.node));
+    }
     lines.extend(describe_spill(&status.node));
     lines.push(describe_damage(report));
     lines.extend(status.replication.and_then(describe_replication));
@@ -100,6 +105,18 @@ fn describe_node(node: &NodeStatus) -> Vec<String> {
             bytes(memory.metadata_bytes),
             bytes(memory.free_bytes),
         ),
+    ]
+}
+
+fn describe_other_version(status: &Status) -> Option<String> {
+    match status.version.as_deref().unwrap_or("0.1") {
+        VERSION => None,
+        other => Some(format!("the node runs scifs {other}, but this command is {VERSION}")),
+    }
+}
+
+fn describe_features(node: &NodeStatus) -> [String; 2] {
+    [
         match &node.no_huge_folios {
             None => "huge folios on".into(),
             Some(reason) => format!("huge folios off: {reason}"),

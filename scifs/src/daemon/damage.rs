@@ -33,6 +33,7 @@ pub struct DamageReport {
     /// The pages whose ranges were removed because the user may not read their files. The count includes them.
     pub pages_hidden: u64,
     /// The files that may have lost writes which were not synced.
+    #[serde(default)]
     pub rolled_back: Vec<Inode>,
 }
 

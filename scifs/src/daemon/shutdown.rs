@@ -35,6 +35,10 @@ pub enum ShutdownStep {
 pub struct StopRequest {
     /// The members up to this number are shutting down, and so must not receive pages.
     pub newest: u32,
+    /// A member had `state=` when the shutdown began. Only a node of release 0.1 needs this to keep the
+    /// cluster from ending without a final checkpoint, and it refuses a request that lacks the field.
+    #[serde(default)]
+    pub must_save: bool,
 }
 
 /// The checkpoints of a member, if it has `state=`.
@@ -84,6 +88,11 @@ impl ShutdownReport {
             Some((member, error)) => Err(Blocker::Checkpoint { member, error }),
             None => Ok(None),
         }
+    }
+
+    /// Returns the step that stops the members of this report.
+    pub fn stop_step(&self) -> ShutdownStep {
+        ShutdownStep::Stop(StopRequest { newest: self.newest, must_save: !self.states.is_empty() })
     }
 
     pub fn require_replies(self) -> Result<Self, Blocker> {
@@ -176,8 +185,8 @@ mod tests {
     #[test]
     fn messages_have_their_documented_encoding() {
         use ShutdownStep::{Checkpoint, End, Status, Stop};
-        let stop = Stop(StopRequest { newest: 7 });
-        for (bytes, step) in [(&[0][..], Status), (&[1], Checkpoint), (&[2, 7], stop), (&[3], End)] {
+        let stop = Stop(StopRequest { newest: 7, must_save: true });
+        for (bytes, step) in [(&[0][..], Status), (&[1], Checkpoint), (&[2, 7, 1], stop), (&[3], End)] {
             assert_eq!(from_bytes(bytes), Ok(step));
         }
         assert!(from_bytes::<ShutdownStep>(&[4]).is_err());

@@ -32,6 +32,7 @@ pub trait Evictor: Send + Sync + 'static {
 
 /// A snapshot of the budget. Free and used bytes sum to `budget_bytes`, unless the budget is overdrawn.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct MemoryStatus {
     pub budget_bytes: u64,
     pub free_bytes: u64,

@@ -9,6 +9,7 @@ use crate::memory::{Memory, MemoryStatus, SpillStatus, check_huge_folios};
 
 /// A node's state and its view of the cluster. The field names are the stable keys of `--json` output.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct NodeStatus {
     pub name: String,
     pub id: String,
@@ -26,7 +27,6 @@ pub struct NodeStatus {
     pub cluster: String,
     pub epoch: u64,
     /// The index of the last log entry that this node has applied.
-    #[serde(default)]
     pub applied: u64,
     pub standing: String,
     /// Describes the loss of quorum, or `null` if there is a quorum.
@@ -63,7 +63,8 @@ fn standing_name(standing: Standing) -> String {
     format!("{standing:?}").to_lowercase()
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct MemberStatus {
     pub number: u32,
     pub name: String,

@@ -2,8 +2,8 @@
 
 use std::rc::Rc;
 
+use scifs::daemon::ShutdownStep;
 use scifs::daemon::departure::{Engine, Host};
-use scifs::daemon::{ShutdownStep, StopRequest};
 use scifs::replication::ReplicationError;
 use scios::cluster::Standing;
 
@@ -134,7 +134,7 @@ pub(super) async fn stop_when_asked(engine: Rc<Engine<Daemon>>) {
 async fn shut_down(daemon: Daemon) {
     if let Ok(report) = daemon.run_on_all(ShutdownStep::Status).await.require_replies() {
         daemon.shared.count("shutdowns");
-        daemon.run_on_all(ShutdownStep::Stop(StopRequest { newest: report.newest })).await;
+        daemon.run_on_all(report.stop_step()).await;
     }
 }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 use scifs::daemon::control::Client;
-use scifs::daemon::{Blocker, ShutdownStep, StopRequest};
+use scifs::daemon::{Blocker, ShutdownStep};
 use scifs_harness::{
     ChildGuard, NODE_OPTIONS, Sandbox, assert_success, free_port, is_mounted, is_running, signal, wait_for,
 };
@@ -326,7 +326,7 @@ fn a_shutdown_discards_nothing_if_the_node_with_the_state_directory_has_just_lef
     let report = client.shutdown(ShutdownStep::Checkpoint).unwrap();
     sandbox.ok(&["umount", &saving]);
     fs::write(format!("{first}/file"), "late").unwrap();
-    client.shutdown(ShutdownStep::Stop(StopRequest { newest: report.newest })).unwrap();
+    client.shutdown(report.stop_step()).unwrap();
     let blocker = wait_for("the blocker", || client.leave_progress().unwrap()?.blocker);
     assert_eq!(blocker, Blocker::StateLeft);
     let saving = sandbox.join("c", "a", &state_in(&sandbox, "state"));

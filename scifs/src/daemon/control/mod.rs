@@ -18,11 +18,13 @@ mod observers;
 mod protocol;
 mod restore;
 mod server;
+#[cfg(test)]
+mod stable_tests;
 
 pub use client::{Client, ExitWatch, NodeExit, pid_of};
 pub use cut::RemoteSource;
 pub use observers::Observers;
-pub use protocol::{Refusal, Status};
+pub use protocol::{Refusal, Status, VERSION};
 pub use restore::restore;
 pub use server::{RunningNode, Server};
 
@@ -56,7 +58,7 @@ pub enum ControlError {
     Request { path: PathBuf, source: io::Error },
     #[error("the node rejected the request: {0}")]
     Refused(Refusal),
-    #[error("the node sent an unexpected response; use the same version of scifs as the node")]
+    #[error("the node sent an unexpected response; {advice}", advice = protocol::VERSION_ADVICE)]
     UnexpectedResponse,
 }
 

@@ -3,6 +3,9 @@
 //! Every message is one line of JSON. A client sends one [`Request`] per connection. The node answers with
 //! one [`Response`], or with a series for a cut or a restore. Bulk data follows the message that announces
 //! its length.
+//!
+//! After an upgrade, the command and the node are of different releases. The stable requests and their
+//! responses must work between any two. `../WIRE.md` has the rules for changing them.
 
 use std::io::{self, BufRead, Read, Write};
 
@@ -10,6 +13,7 @@ use scios::metrics::Snapshot;
 use scios::node::{Bandwidth, NodeStatus, RoundTrips};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use super::cut::CutEvent;
 use super::restore::RestoreEvent;
@@ -21,6 +25,13 @@ use crate::daemon::{
 };
 use crate::namespace::replicas::ReplicationTotals;
 use crate::services::HotReport;
+
+/// The release of this program.
+pub const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+/// What to do about a request that only a command of the node's own release can make.
+pub(super) const VERSION_ADVICE: &str = "if the node runs another version of scifs, use the command of that \
+    version, or restart the cluster (scifs status, checkpoint, shutdown and umount work across versions)";
 
 /// The maximum length of a request.
 const REQUEST_BYTES_MAX: u64 = 1024;
@@ -37,6 +48,13 @@ pub(super) enum Request {
         base: Option<CutId>,
     },
     Restore,
+}
+
+/// Wraps a request that is not stable, so that a node of another release cannot misread it.
+#[derive(Serialize)]
+struct Versioned<'a> {
+    version: &'static str,
+    request: &'a Request,
 }
 
 /// A request that is answered at once. The methods of [`Client`](super::Client) describe each.
@@ -106,7 +124,7 @@ pub enum Refusal {
     Busy,
     #[error("only root and the user who mounted it may do this; run the command as that user")]
     ReadOnly,
-    #[error("it cannot parse the request ({0}); use the same version of scifs as the node")]
+    #[error("it does not understand it ({0}); {advice}", advice = VERSION_ADVICE)]
     Malformed(String),
     #[error("{0}")]
     Failed(String),
@@ -114,10 +132,13 @@ pub enum Refusal {
 
 /// The state of a node. Field names are part of `scifs status --json`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Status {
     #[serde(flatten)]
     pub node: NodeStatus,
     pub pid: u32,
+    /// The node's release. Release 0.1 did not report it.
+    pub version: Option<String>,
     /// Absent on a node without a mount, and once the node has unmounted.
     pub mount: Option<MountStatus>,
     pub leaving: Option<LeaveProgress>,
@@ -129,12 +150,45 @@ pub struct Status {
 }
 
 impl Request {
-    pub(super) fn write_to(&self, mut socket: impl Write) -> io::Result<()> {
-        socket.write_all(&encode(self)?)
+    /// Returns whether a node of any release accepts the request. These are the requests that it takes to
+    /// save the files of a cluster and to stop it.
+    fn is_stable(&self) -> bool {
+        match self {
+            Self::WatchExit | Self::Cut { .. } => true,
+            Self::Restore => false,
+            Self::Call(call) => matches!(
+                call,
+                Call::Status
+                    | Call::Damage(DamageDetail::Count)
+                    | Call::Recover { .. }
+                    | Call::CheckLeave { .. }
+                    | Call::Leave
+                    | Call::ForceLeave
+                    | Call::LeaveProgress
+                    | Call::Shutdown(_)
+            ),
+        }
     }
 
+    pub(super) fn write_to(&self, mut socket: impl Write) -> io::Result<()> {
+        if self.is_stable() {
+            socket.write_all(&encode(self)?)
+        } else {
+            socket.write_all(&encode(&Versioned { version: VERSION, request: self })?)
+        }
+    }
+
+    /// Reads a request. Fails with `InvalidData` if it is meant for another release.
     pub(super) fn read_from(socket: impl BufRead) -> io::Result<Self> {
-        decode(socket, REQUEST_BYTES_MAX)
+        let message: Value = decode(socket, REQUEST_BYTES_MAX)?;
+        let request = match message["version"].as_str() {
+            None => &message,
+            Some(VERSION) => &message["request"],
+            Some(other) => {
+                return Err(invalid(format!("the node runs scifs {VERSION}, and the command is {other}")));
+            }
+        };
+        Self::deserialize(request).map_err(invalid)
     }
 }
 
@@ -160,13 +214,17 @@ fn decode<T: DeserializeOwned>(socket: impl BufRead, bytes_max: u64) -> io::Resu
     let mut line = Vec::new();
     Read::take(socket, bytes_max).read_until(b'\n', &mut line)?;
     if line.last() == Some(&b'\n') {
-        serde_json::from_slice(&line).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+        serde_json::from_slice(&line).map_err(invalid)
     } else if line.len() as u64 == bytes_max {
-        Err(io::Error::new(io::ErrorKind::InvalidData, format!("it is longer than {bytes_max} bytes")))
+        Err(invalid(format!("it is longer than {bytes_max} bytes")))
     } else {
         Err(io::Error::new(
             io::ErrorKind::UnexpectedEof,
             "it has closed the connection; if it runs another version of scifs, stop it with SIGTERM",
         ))
     }
+}
+
+fn invalid(reason: impl ToString) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, reason.to_string())
 }

@@ -14,7 +14,7 @@ use scios::memory::MachineMemory;
 use super::listener::{Connection, Listener};
 use super::mounts::MountEntry;
 use super::observers::Observers;
-use super::protocol::{Call, Refusal, Request, Response, Status};
+use super::protocol::{Call, Refusal, Request, Response, Status, VERSION};
 use super::{ControlError, cut, restore};
 use crate::checkpoint::cut::{ClusterSource, Credentials};
 use crate::daemon::monitor::Access;
@@ -214,6 +214,7 @@ fn status(running: &RunningNode) -> Status {
     Status {
         node: donor.node().status(),
         pid: std::process::id(),
+        version: Some(VERSION.into()),
         // A departure starts only after the unmount.
         mount: if leaving.is_none() { running.mount_status() } else { None },
         leaving,

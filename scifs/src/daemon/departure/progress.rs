@@ -47,10 +47,15 @@ pub enum Blocker {
     Mounted { members: Vec<String> },
     #[error("only clients would remain ({}); add a member or unmount them", members.join(", "))]
     OnlyClients { members: Vec<String> },
+    /// Stands for a reason that a later release has added. No node sends it.
+    #[error("the node gives a reason that this version of scifs does not know; see the node's log")]
+    #[serde(other)]
+    Unknown,
 }
 
 /// The state of a departure. Field names are part of `scifs status --json`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct LeaveProgress {
     pub moved_bytes: u64,
     pub total_bytes: u64,

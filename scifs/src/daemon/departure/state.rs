@@ -124,7 +124,7 @@ mod tests {
     use super::super::Blocker;
     use super::*;
 
-    const STOP: StopRequest = StopRequest { newest: 3 };
+    const STOP: StopRequest = StopRequest { newest: 3, must_save: false };
 
     fn node() -> NodeId {
         NodeId::random().unwrap()

@@ -126,6 +126,7 @@ pub enum ReplicaOp {
 
 /// The state of all replicated files. The field names appear in `scifs status --json`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct ReplicationTotals {
     /// The files that have replicas.
     pub files: u64,
