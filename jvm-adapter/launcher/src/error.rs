@@ -32,8 +32,9 @@ pub(crate) enum JavaError {
     #[error("{0}, or pass --trust-heap-writers to every rank")]
     UntrustedHeap(scifs_heap::Error),
     #[error(
-        "the objects in {0} have the format of an earlier version of SciFS; export their data with that \
-         version, or delete the file"
+        "{0} holds Java objects in the format of SciFS 0.1, and is left as it is; to convert it, run a \
+         program under scifs java 0.1 that writes the objects to an ordinary file, and read that into a new \
+         --heap-file; examples/upgrade/HeapTransfer.java does both (see docs/operations/upgrading.md)"
     )]
     OldHeap(PathBuf),
     #[error(transparent)]

@@ -665,3 +665,29 @@ fn solver_in_java_prints_the_same_with_and_without_node_kills() {
     let solver = format!("-XX:TieredStopAtLevel=1 -cp {classes} Heat 128 {} 2", 24 + kills * 12);
     super::jobs::Site::new("java-kills", 3).assert_kills_change_nothing("java", &solver, kills);
 }
+
+#[test]
+#[ignore = "needs the JVM adapter"]
+fn the_heap_file_of_every_release_loads_or_can_be_converted() {
+    for release in super::upgrade::RELEASES {
+        let fixture = Fixture::new("java-upgrade");
+        super::upgrade::unpack(&fixture.0, release);
+        fixture.compile_with_api("../releases/Stock.java");
+        fixture.0.mount("n0", &format!("memory=256M,state={}", fixture.0.path("newer")));
+        let run = |program: &str| {
+            fixture
+                .spawn(&format!("scifs java --mount n0 --heap-file java.heap -cp classes:api.jar {program}"))
+        };
+        if release == "0.1" {
+            let heap = fixture.0.path("n0/java.heap");
+            let before = fs::read(&heap).unwrap();
+            let (code, _, errors) = run("Stock print").finish();
+            assert!(code == Some(FAILED) && errors.contains("HeapTransfer"), "{errors}");
+            assert!(fs::read(&heap).unwrap() == before);
+            fs::remove_file(&heap).unwrap();
+            fixture.compile_with_api("../../../../examples/upgrade/HeapTransfer.java");
+            run("HeapTransfer import stock.ser").expect_exit(0, "");
+        }
+        run("Stock print").expect_exit(0, "apples 42 [1, 2, 3] 0.5\n");
+    }
+}

@@ -40,5 +40,6 @@ mod syscalls;
 mod top;
 mod transactions;
 mod unprivileged;
+mod upgrade;
 mod watch;
 mod with_cluster;
