@@ -32,6 +32,8 @@ cp "$source/CHANGELOG.md" $doc/changelog
 gzip -9n $doc/* $tree/usr/share/man/man8/*
 cp "$here/copyright" $doc
 install -D "$here/lintian-overrides" $tree/usr/share/lintian/overrides/scifs
+install -D "$here/needrestart.conf" $tree/etc/needrestart/conf.d/scifs.conf
+echo /etc/needrestart/conf.d/scifs.conf > $tree/DEBIAN/conffiles
 
 dpkg-shlibdeps $binaries
 dpkg-gencontrol -P$tree
