@@ -79,12 +79,12 @@ pub struct Args {
     /// Mount options for the nodes of --nodes (by default, they share half of the machine's memory)
     #[arg(short, value_name = "OPTIONS", requires = "nodes")]
     options: Vec<String>,
-    /// The directory on a SciFS mount in which a relative --state is (default: $SCIFS_MOUNT, or else the
+    /// The directory on a SciFS mount at which a relative --state starts (default: $SCIFS_MOUNT, or else the
     /// working directory)
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
     mount: Option<PathBuf>,
-    /// The name under which the ranks find each other, and with which the state directory is marked (default:
-    /// the former is from the launcher, and the latter from COMMAND)
+    /// The name under which the ranks find each other (default: from the launcher). It also marks the state
+    /// directory as belonging to this job; without this option, the mark is derived from COMMAND
     #[arg(long, value_name = "NAME")]
     job: Option<String>,
     /// The number of this rank, from 0 (default: from the launcher)

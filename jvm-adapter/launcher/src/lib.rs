@@ -104,7 +104,7 @@ pub struct Args {
     #[arg(long, value_name = "PATTERN", value_parser = parse_class_pattern)]
     native_everywhere: Vec<String>,
     /// Start the threads whose name matches PATTERN, in which * stands for any text, on this rank, or spread
-    /// them evenly even if they are chatty; may be repeated. Only rank 0 needs this option
+    /// them evenly even if they communicate a lot; may be repeated. Only rank 0 needs this option
     #[arg(long, value_name = "PATTERN=RANK|spread", value_parser = placement::Rule::parse)]
     place: Vec<placement::Rule>,
     /// End with a report on the standard error of rank 0: each JVM's time on the CPU and waiting for pages,

@@ -20,7 +20,9 @@ use scifs_command::{CliError, CommandError, print, print_json};
 /// List the files that have unavailable pages or have rolled back
 ///
 /// Checks the whole file system. Nodes with spill= read their spill files, and repair damaged pages from
-/// intact copies, unless another user has mounted it. Then it also lists only the files that you may read.
+/// intact copies. If another user has mounted the file system, that step is left out, and only the files that
+/// you may read are listed.
+///
 /// Exits with status 32 if a file is damaged or a member did not answer. A file that has rolled back is
 /// readable and has all synced data, so it does not count as damaged.
 #[derive(Debug, clap::Args)]

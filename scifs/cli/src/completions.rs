@@ -10,6 +10,7 @@ use scifs_command::{CliError, print};
 /// Example: scifs completions bash > /etc/bash_completion.d/scifs
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
+    /// The shell that will read the script
     shell: Shell,
 }
 

@@ -1,4 +1,4 @@
-//! Text shared by `--help` and the manual page.
+//! Text shared by `--help` and `scifs manual`.
 
 pub(crate) const ABOUT: &str = "Mount a cluster's memory as a coherent shared file system";
 
@@ -157,29 +157,38 @@ All nodes can use the same entry. Here, n1 creates the cluster if no other node 
   scifs  /dsm  fuse.scifs  join=n1,join=n2,join=n3,secret=/etc/scifs/secret,allow_other,_netdev,nofail  0 0";
 
 pub(crate) const ATTRIBUTES: &str = "\
-user.scifs.address      the file's cluster-wide virtual address
-user.scifs.consistency  the consistency model, strict or lazy; on a directory, that of new entries
+user.scifs.address      the file's cluster-wide virtual address; can be set while the file is empty
+user.scifs.consistency  the consistency model, strict or lazy; on a directory, that of new entries;
+                        can be set while the file is not open or mapped
 user.scifs.home         the nodes holding the coherence directory for its pages (read-only)
 user.scifs.hot          its most contended pages of the last minute (read-only)
 user.scifs.contributors the number of nodes that can hold replicas: all but the clients (read-only)
 user.scifs.inotify      on a directory, 1 if inotify reports the changes of other nodes below it, or 0
 user.scifs.node         the local node's page faults and their total latency, for all files (read-only)
 user.scifs.replicas     the number of nodes that keep its data; on a directory, that of new entries
-user.scifs.rollback     what it returns to after a crash, pages or consistent; on a directory, likewise
+user.scifs.rollback     what it returns to after a crash, pages or consistent; on a directory, the
+                        setting of new entries
 user.scifs.stats        cluster-wide page counts, by state and by node (read-only)
-user.scifs.torn         1 if a crash may have left a mixture of older and newer pages; can be reset to 0
-The address can be set while the file is empty, and the model while it is not open or mapped.";
+user.scifs.torn         1 if a crash may have left a mixture of older and newer pages; can be reset to 0";
 
 pub(crate) const ENVIRONMENT: &str = "\
 SCIFS_LOG          log level (error, warn, info, debug, trace) or filter (warn,scios::verbs=debug)
 SCIFS_RUNTIME_DIR  overrides the directory for control sockets and logs
 SCIFS_JOB          the job of a process, which has its own barrier names; scifs run sets it
 SCIFS_MOUNT        the default mount of libscifs and of scifs java, omp and run; scifs with-cluster sets it
+SCIFS_RANK         the rank of a process, from 0; scifs run and scifs with-cluster set it
+SCIFS_SIZE         the number of ranks in its job; scifs run and scifs with-cluster set it
+SCIFS_STATE        the directory that a job's checkpoints save; scifs run sets it
+SCIFS_RESTARTS     how often the job has restarted; scifs run sets it
+SCIFS_SHM          the directory for shm_open and sem_open; scifs exec --shm sets it
+SCIFS_USER_MODE_ONLY
+                   1 allows the fast path without privileges; see scifs exec --user-mode-only
+SCIFS_BINARY       overrides the path of the scifs command that the Python package runs
 SCIFS_PRELOAD      overrides the path of the library that scifs exec preloads
 SCIFS_NBD_PLUGIN   overrides the path of the nbdkit plugin that scifs nbd loads (libscifs_nbd.so)
 SCIFS_JVM_JAR      overrides the path of the agent that scifs java loads (scifs-jvm.jar)
 SCIFS_JVM_LIBRARY  overrides the path of the agent's native library (libscifs_jvm.so)
-SCIFS_JVM_LEARN    0 stops scifs java from keeping chatty threads on rank 0
+SCIFS_JVM_LEARN    0 stops scifs java from keeping threads that communicate a lot on rank 0
 SCIFS_OMP_LIBRARY  overrides the path of the library that scifs omp loads (libscifs_gomp.so)
 SCIFS_OMP_PROCESS  overrides the path of the program that runs its ranks (scifs-omp-rank)
 JAVA_HOME          the JDK that scifs java uses (default: that of java in PATH)

@@ -184,7 +184,7 @@ fn run() -> Exit {
         Some(Command::Dev(command)) => dev::run(&command),
         Some(Command::Doctor(args)) => doctor::run(&args),
         Some(Command::Completions(args)) => completions::run(&args),
-        Some(Command::Manual(_)) => manual::run(),
+        Some(Command::Manual(args)) => manual::run(&args),
         Some(Command::Guard(args)) => mount::guard(&args),
         Some(Command::ExecStandIn(args)) => exec::stand_in(&args),
         Some(Command::CrashGuard) => crash_guard::run().map_err(CliError::CrashGuard),

@@ -20,6 +20,7 @@ use scifs_command::{CliError, CommandError, nodes};
 /// if a node with state= has left earlier, because its checkpoint lacks the later changes.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
+    /// The directory on which SciFS is mounted
     mountpoint: PathBuf,
     /// Detach the mount immediately, even if files are still open
     #[arg(short, long)]

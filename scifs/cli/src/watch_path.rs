@@ -17,8 +17,8 @@ use serde_json::json;
 /// Each line has a revision, an event and a path. All nodes report the same changes in the same order, with
 /// the same revisions. Only the names that you may list are reported. The events are:
 ///
-/// create, remove, rename, exchange: as with the system calls. What is moved in or out of sight is created or
-/// removed.
+/// create, remove, rename, exchange: as with the system calls. A file that moves into or out of the watched
+/// directories is reported as created or removed.
 ///
 /// attrib: the mode, owner, times or extended attributes were set, or the file was truncated.
 ///

@@ -1,4 +1,6 @@
-//! `scifs manual`: generates scifs(8) from the clap definitions.
+//! `scifs manual`: generates scifs(8) and the reference pages of the manual from the clap definitions.
+
+mod markdown;
 
 use clap_mangen::Man;
 use clap_mangen::roff::{Roff, bold, roman};
@@ -9,9 +11,17 @@ use scifs_command::{CliError, print};
 
 /// Print the manual page, scifs(8), as troff
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {}
+pub(crate) struct Args {
+    /// Print a page of docs/reference instead, for cargo xtask manual
+    #[arg(long, value_name = "PAGE", hide = true)]
+    markdown: Option<markdown::Page>,
+}
 
-pub(crate) fn run() -> Result<(), CliError> {
+pub(crate) fn run(args: &Args) -> Result<(), CliError> {
+    if let Some(page) = args.markdown {
+        print(&markdown::render(page));
+        return Ok(());
+    }
     let page = page().map_err(|error| CliError::Reported {
         message: format!("cannot render the manual page: {error}"),
         exit: Exit::Internal,
