@@ -2,8 +2,13 @@
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
+use std::{fs, io};
 
-use crate::error::{Error, output_of};
+use rustix::io::Errno;
+use rustix::process::Pid;
+use rustix::thread::{CpuSet, sched_setaffinity};
+
+use crate::error::{Context, Error, output_of};
 use crate::{paths, root};
 
 /// Stops the cluster on drop, so that a failed demo cleans up too.
@@ -22,7 +27,6 @@ impl Cluster {
         if cluster.dir.exists() {
             cluster.scifs(&["dev", "down", &cluster.path()])?;
         }
-        println!("  scifs dev up --nodes {nodes} {}", cluster.path());
         cluster.scifs(&["dev", "up", "--nodes", &nodes.to_string(), &cluster.path()])?;
         cluster.up = true;
         Ok(cluster)
@@ -37,10 +41,36 @@ impl Cluster {
         format!("{}/n{node}", self.path())
     }
 
-    pub(super) fn command(&self, arguments: &[&str]) -> Command {
+    fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(&self.scifs);
         command.args(arguments).stdin(Stdio::null());
         command
+    }
+
+    /// Prepares one rank of a job, on the node with the next higher number. `runtime` is `omp` or `java`.
+    pub(super) fn rank(&self, runtime: &str, rank: usize, size: usize) -> Command {
+        let mut command = self.command(&[runtime, "--mount", &self.mountpoint(rank + 1)]);
+        command.args(["--job", &format!("{runtime}-{size}")]);
+        command.args(["--rank", &rank.to_string(), "--size", &size.to_string()]);
+        command
+    }
+
+    /// Confines a node's daemon to one CPU.
+    pub(super) fn confine(&self, node: usize, cpu: usize) -> Result<(), Error> {
+        let status = self.scifs(&["status", "--json", &self.mountpoint(node)])?;
+        let status: serde_json::Value = serde_json::from_str(&status).unwrap_or_default();
+        let threads = format!("/proc/{}/task", status["pid"]);
+        let mut cpus = CpuSet::new();
+        cpus.set(cpu);
+        for entry in fs::read_dir(&threads).context(|| format!("list {threads}"))?.flatten() {
+            let thread = entry.file_name().to_string_lossy().parse().ok().and_then(Pid::from_raw);
+            match sched_setaffinity(thread, &cpus) {
+                // An idle thread may have exited meanwhile.
+                Ok(()) | Err(Errno::SRCH) => {}
+                Err(errno) => return Err(io::Error::from(errno)).context(|| format!("confine node {node}")),
+            }
+        }
+        Ok(())
     }
 
     /// Runs a `scifs` command and returns its standard output.

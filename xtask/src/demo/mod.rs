@@ -1,8 +1,8 @@
-//! `cargo xtask demo`: runs a Java program on three JVMs, shares a linked list between programs in three
-//! languages on three local nodes, measures a page migration and cleans up.
+//! `cargo xtask demo`: speeds up an OpenMP program with a second node, runs a Java program on two JVMs, and
+//! shares a linked list between three languages. After the build, its output fits 24 lines of 80 columns.
 
-mod baseline;
 mod cluster;
+mod cpus;
 mod programs;
 
 use std::fs::File;
@@ -10,8 +10,9 @@ use std::thread;
 
 use crate::error::Error;
 use crate::setup::{self, Capability};
-use crate::{cargo, java, root};
+use crate::{cargo, java, paths, root};
 use cluster::Cluster;
+use programs::Programs;
 
 #[derive(clap::Args)]
 pub(crate) struct Options {
@@ -19,9 +20,6 @@ pub(crate) struct Options {
     #[arg(long)]
     keep: bool,
 }
-
-const NOTES: u32 = 12;
-const ROUNDS: u32 = 2_000;
 
 /// Installs the packages, and builds the command, its libraries and the JVM adapter.
 fn build() -> Result<(), Error> {
@@ -34,8 +32,7 @@ fn build() -> Result<(), Error> {
     thread::scope(|scope| {
         // A new machine downloads the JDK and Maven's plugins while the compiler runs.
         let adapter = scope.spawn(java::build_adapter);
-        let packages = ["-pscifs-cli", "-pscifs-c", "-pscifs-preload", "-pscifs-client", "-pscifs-jvm"];
-        cargo::build(&[&["--profile=demo", "--lib", "--bins", "--examples"], &packages[..]].concat())?;
+        cargo::build(&[&["--profile=demo", "--lib", "--bins"], &cargo::PRODUCTS[..]].concat())?;
         adapter.join().expect("building the adapter does not panic")
     })
 }
@@ -46,41 +43,57 @@ pub(crate) fn run(options: &Options) -> Result<u8, Error> {
     }
     build()?;
     let programs = programs::build()?;
-
-    println!("\nA plain multithreaded Java program renders an image on three JVMs that share its objects:");
-    programs.render()?;
-
-    println!("\nStarting a three-node cluster on this machine, with one mount per node:");
     let cluster = Cluster::up(3)?;
-    print!("{}", cluster.scifs(&["status", &cluster.mountpoint(1)])?);
+    println!("\nSciFS is running three nodes on this machine: n1, n2 and n3.");
 
-    println!("\nCreating a 1 MiB file on n1. It has the same address in every process on every node:");
-    print!("{}", cluster.scifs(&["create", &format!("{}/ring", cluster.mountpoint(1)), "--size", "1M"])?);
-
-    println!(
-        "\nProcesses on three nodes map it and take turns appending to a list linked by plain pointers:"
-    );
-    programs.ring(&cluster, NOTES)?;
-    println!("\nThe state of the file, as seen from n3:");
-    print!("{}", cluster.scifs(&["stat", &format!("{}/ring", cluster.mountpoint(3))])?);
-
-    println!("\nWith libscifs, processes lock memory and wait for each other across nodes:");
-    cluster.scifs(&["create", &format!("{}/board", cluster.mountpoint(1)), "--size", "64K"])?;
-    programs.board(&cluster)?;
-    println!("\nAn unmodified program uses the fast path under scifs exec:");
-    programs.ring_by_exec(&cluster)?;
-
-    println!("\nTwo processes alternately write one page, {ROUNDS} times each (median latency):");
-    let baseline_us = baseline::page_over_tcp_us(ROUNDS)?;
-    let migration_us = programs.pingpong(&cluster, ROUNDS)?;
-    println!("  {migration_us:>7.1} µs  dirty-page migration between n1 and n2 through FUSE");
-    println!("  {baseline_us:>7.1} µs  baseline: fetching a page over raw loopback TCP");
-    println!("This build is not optimized; `cargo xtask bench` measures a release, which is much faster.");
+    show_speed_up(&programs, &cluster)?;
+    show_java(&programs, &cluster)?;
+    println!("\n3. C, Python and Rust map one file, and build a list with plain pointers:");
+    for line in programs.ring(&cluster)? {
+        println!("   {line}");
+    }
 
     if options.keep {
         return Ok(cluster.keep());
     }
     cluster.down()?;
-    println!("\nDone; the cluster has been removed. Use --keep to leave it mounted.");
+    println!("\nThe nodes have stopped; --keep leaves them. Next: docs/start/first-steps.md");
     Ok(0)
+}
+
+fn show_speed_up(programs: &Programs, cluster: &Cluster) -> Result<(), Error> {
+    let cpus = cpus::choose_two();
+    println!("\n1. An unmodified OpenMP program (examples/openmp/primes.c), one CPU per node:");
+    if cpus[0] == cpus[1] {
+        println!("   Only one CPU is available here, so a second node cannot be faster.");
+    }
+    cluster.confine(1, cpus[0])?;
+    cluster.confine(2, cpus[1])?;
+    let one = programs.primes(cluster, &cpus[..1])?;
+    println!("   on 1 node   {:5.1} s   {}", one.time.as_secs_f64(), one.output);
+    let two = programs.primes(cluster, &cpus)?;
+    println!("   on 2 nodes  {:5.1} s   {}", two.time.as_secs_f64(), two.output);
+    if one.output != two.output {
+        return Err(Error::Usage("the two results differ, which is a bug in SciFS".into()));
+    }
+    println!("   The same result, {:.1} times as fast.", one.time.div_duration_f64(two.time));
+    Ok(())
+}
+
+fn show_java(programs: &Programs, cluster: &Cluster) -> Result<(), Error> {
+    println!("\n2. An unmodified Java ray tracer (examples/java/Render.java) on two JVMs:");
+    let rendering = programs.render(cluster)?;
+    for line in rendering.output.lines() {
+        if let Some((process, bands)) = line.split_once(" rendered rows ") {
+            println!("   {process} rendered {} bands of the shared image", bands.split(' ').count());
+        }
+    }
+    if !rendering.equals_plain_java {
+        return Err(Error::Usage(
+            "the image differs from that of plain java, which is a bug in SciFS".into(),
+        ));
+    }
+    let image = rendering.image.strip_prefix(paths::workspace()).unwrap_or(&rendering.image);
+    println!("   The same image as from plain java: {}", image.display());
+    Ok(())
 }

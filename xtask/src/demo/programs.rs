@@ -10,10 +10,13 @@ use crate::error::{Context, Error, output_of};
 use crate::{java, paths};
 
 /// The time limit of one example, generous enough for a busy machine.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(300);
 
-/// The same for the Java example, whose first run instruments the class library.
-const JAVA_TIMEOUT: Duration = Duration::from_secs(300);
+/// This takes several seconds on one CPU, so that the start of a job hardly matters.
+const PRIMES_LIMIT: &str = "7000000";
+
+/// The length of the linked list.
+const NOTES: usize = 6;
 
 pub(super) struct Programs {
     classes: PathBuf,
@@ -21,31 +24,26 @@ pub(super) struct Programs {
     sources: PathBuf,
 }
 
+pub(super) struct TimedRun {
+    /// From the start of the first rank to the exit of the last.
+    pub(super) time: Duration,
+    pub(super) output: String,
+}
+
+pub(super) struct Rendering {
+    pub(super) output: String,
+    pub(super) image: PathBuf,
+    pub(super) equals_plain_java: bool,
+}
+
 pub(super) fn build() -> Result<Programs, Error> {
     let dir = paths::target().join("examples");
     std::fs::create_dir_all(&dir).context(|| format!("make {}", dir.display()))?;
     let classes = java::compile("examples/java/Render.java", "demo")?;
     let programs = Programs { classes, dir, sources: paths::workspace().join("examples") };
-    for name in ["ring", "pingpong"] {
-        let source = programs.source(&format!("{name}.c"));
-        let program = programs.program(&format!("{name}-c"));
-        output_of(Command::new("cc").arg("-O2").arg("-o").args([program, source]))?;
-    }
-    let include = paths::workspace().join("client/include");
-    let libraries = paths::demo();
-    let source = programs.source("libscifs/board.c");
-    let program = programs.program("board-c");
-    let mut board = Command::new("cc");
-    board
-        .args(["-O2", "-Wall", "-Wextra", "-pedantic", "-std=c99", "-I"])
-        .arg(include)
-        .arg("-o")
-        .args([program, source]);
-    board.arg("-L").arg(&libraries).arg("-lscifs").arg(format!("-Wl,-rpath,{}", libraries.display()));
-    output_of(&mut board)?;
-    let source = programs.source("ring.rs");
-    let program = programs.program("ring-rust");
-    output_of(Command::new("rustc").args(["-O", "--edition", "2024", "-o"]).args([program, source]))?;
+    programs.compile(Command::new("gcc").args(["-O2", "-fopenmp"]), "openmp/primes.c", "primes")?;
+    programs.compile(Command::new("gcc").arg("-O2"), "ring.c", "ring-c")?;
+    programs.compile(Command::new("rustc").args(["-O", "--edition", "2024"]), "ring.rs", "ring-rust")?;
     Ok(programs)
 }
 
@@ -58,83 +56,72 @@ impl Programs {
         self.dir.join(name)
     }
 
-    /// Runs the Java example on a temporary cluster.
-    pub(super) fn render(&self) -> Result<(), Error> {
-        let classes = self.classes.to_string_lossy();
-        let image = self.program("render.png");
-        let arguments = ["java", "--nodes", "3", "-cp", &classes, "Render", &image.to_string_lossy()];
-        println!("  scifs {}", arguments.join(" "));
-        let mut scifs = Command::new(paths::demo().join("scifs"));
-        java::export_agent(&mut scifs).args(arguments);
-        Running::start(scifs)?.finish(JAVA_TIMEOUT).map(drop)
+    fn compile(&self, compiler: &mut Command, source: &str, program: &str) -> Result<(), Error> {
+        output_of(compiler.arg(self.source(source)).arg("-o").arg(self.program(program))).map(drop)
     }
 
-    /// Runs the linked-list example in C, Python and Rust, each on its own node.
-    pub(super) fn ring(&self, cluster: &Cluster, notes: u32) -> Result<(), Error> {
+    /// Runs the OpenMP example with one rank on each of the CPUs.
+    pub(super) fn primes(&self, cluster: &Cluster, cpus: &[usize]) -> Result<TimedRun, Error> {
+        let mut ranks = Vec::new();
+        for (rank, cpu) in cpus.iter().enumerate() {
+            let scifs = cluster.rank("omp", rank, cpus.len());
+            let mut confined = Command::new("taskset");
+            confined.args(["--cpu-list", &cpu.to_string()]).arg(scifs.get_program()).args(scifs.get_args());
+            confined.arg("--").arg(self.program("primes")).arg(PRIMES_LIMIT);
+            ranks.push(confined);
+        }
+        let started = Instant::now();
+        let output = run_together(ranks)?.concat().trim_end().to_owned();
+        Ok(TimedRun { time: started.elapsed(), output })
+    }
+
+    /// Runs the Java example on two nodes, and under plain `java`.
+    pub(super) fn render(&self, cluster: &Cluster) -> Result<Rendering, Error> {
+        let image = self.program("render.png");
+        let reference = self.program("render-plain.png");
+        let render = |mut launcher: Command, image: &Path| {
+            java::export_agent(&mut launcher).arg("-cp").arg(&self.classes).arg("Render").arg(image);
+            launcher
+        };
+        let outputs = run_together(vec![
+            render(cluster.rank("java", 0, 2), &image),
+            render(cluster.rank("java", 1, 2), &image),
+            render(Command::new("java"), &reference),
+        ])?;
+        let read = |path: &Path| std::fs::read(path).context(|| format!("read {}", path.display()));
+        let equals_plain_java = read(&image)? == read(&reference)?;
+        Ok(Rendering { output: outputs[0].clone(), image, equals_plain_java })
+    }
+
+    /// Runs the linked-list example in C, Python and Rust, each on its own node. Returns a line for each note.
+    pub(super) fn ring(&self, cluster: &Cluster) -> Result<Vec<String>, Error> {
+        let file = |node| format!("{}/ring", cluster.mountpoint(node));
+        cluster.scifs(&["create", &file(1), "--size", "1M"])?;
         let mut python = Command::new("python3");
         python.arg(self.source("ring.py"));
-        let processes = [
-            (Command::new(self.program("ring-c")), "C on n1"),
-            (python, "Python on n2"),
-            (Command::new(self.program("ring-rust")), "Rust on n3"),
-        ];
-        let count = processes.len().to_string();
-        let mut running = Vec::new();
-        for (rank, (mut command, name)) in processes.into_iter().enumerate() {
-            let file = format!("{}/ring", cluster.mountpoint(rank + 1));
-            command.args([&file, &rank.to_string(), &count, &notes.to_string(), name]);
-            running.push(Running::start(command)?);
+        let mut players =
+            vec![Command::new(self.program("ring-c")), python, Command::new(self.program("ring-rust"))];
+        let names = ["C on n1", "Python on n2", "Rust on n3"];
+        for (rank, player) in players.iter_mut().enumerate() {
+            let numbers = [rank, names.len(), NOTES].map(|number| number.to_string());
+            player.arg(file(rank + 1)).args(numbers).arg(names[rank]);
         }
-        running.into_iter().try_for_each(|program| program.finish(TIMEOUT).map(drop))
+        let outputs = run_together(players)?;
+        let mut notes = Vec::new();
+        for note in 0..NOTES {
+            // The programs take turns, so the author of the previous note goes without saying.
+            let line = outputs[note % names.len()].lines().nth(note / names.len());
+            let line = line.ok_or_else(|| Error::Usage(format!("the list is too short: {outputs:?}")))?;
+            notes.push(line.split_once(" by ").map_or(line, |(link, _author)| link).to_owned());
+        }
+        Ok(notes)
     }
+}
 
-    /// Runs the libscifs example, which uses locks and waits across nodes.
-    pub(super) fn board(&self, cluster: &Cluster) -> Result<(), Error> {
-        let mut python = Command::new("python3");
-        python.arg(self.source("libscifs/board.py"));
-        python.env("LIBSCIFS", paths::demo().join("libscifs.so"));
-        let processes = [
-            (Command::new(self.program("board-c")), "C on n1"),
-            (python, "Python on n2"),
-            (Command::new(paths::demo().join("examples/board")), "Rust on n3"),
-        ];
-        let count = processes.len().to_string();
-        let mut running = Vec::new();
-        for (rank, (mut command, name)) in processes.into_iter().enumerate() {
-            let file = format!("{}/board", cluster.mountpoint(rank + 1));
-            command.args([&file, &rank.to_string(), &count, name]);
-            running.push(Running::start(command)?);
-        }
-        running.into_iter().try_for_each(|program| program.finish(TIMEOUT).map(drop))
-    }
-
-    /// Runs the unmodified Python example on the fast path.
-    pub(super) fn ring_by_exec(&self, cluster: &Cluster) -> Result<(), Error> {
-        let file = format!("{}/alone", cluster.mountpoint(2));
-        cluster.scifs(&["create", &file, "--size", "1M"])?;
-        let mut exec = cluster.command(&["exec", "--verbose", "--user-mode-only", "--", "python3"]);
-        exec.arg(self.source("ring.py")).args([&file, "0", "1", "3", "Python"]);
-        Running::start(exec)?.finish(TIMEOUT).map(drop)
-    }
-
-    /// Measures one dirty-page migration between two nodes, in microseconds.
-    pub(super) fn pingpong(&self, cluster: &Cluster, rounds: u32) -> Result<f64, Error> {
-        let page_file = |node: usize| format!("{}/ball", cluster.mountpoint(node));
-        cluster.scifs(&["create", &page_file(1), "--size", "4K"])?;
-        let mut running = Vec::new();
-        for rank in [1, 0] {
-            let mut command = Command::new(self.program("pingpong-c"));
-            command
-                .args([&page_file(rank + 1), &rank.to_string(), &rounds.to_string()])
-                .stdout(Stdio::piped());
-            running.push(Running::start(command)?);
-        }
-        let mut printed = String::new();
-        for program in running {
-            printed.push_str(&program.finish(TIMEOUT)?);
-        }
-        printed.trim().parse().map_err(|_| Error::Usage(format!("pingpong printed {printed:?}, not a time")))
-    }
+/// Runs programs at the same time, and returns the output of each. That must fit into a pipe.
+fn run_together(commands: Vec<Command>) -> Result<Vec<String>, Error> {
+    let running: Vec<_> = commands.into_iter().map(Running::start).collect::<Result<_, _>>()?;
+    running.into_iter().map(Running::finish).collect()
 }
 
 /// A child process that is killed on drop.
@@ -148,14 +135,15 @@ impl Running {
         let name = Path::new(command.get_program()).display().to_string();
         let child = command
             .stdin(Stdio::null())
+            .stdout(Stdio::piped())
             .spawn()
             .map_err(|source| Error::Spawn { program: name.clone(), source })?;
         Ok(Self { child, name })
     }
 
-    /// Waits for the process to exit and returns its standard output, if that was piped.
-    fn finish(mut self, timeout: Duration) -> Result<String, Error> {
-        let deadline = Instant::now() + timeout;
+    /// Waits for the process to exit and returns its standard output.
+    fn finish(mut self) -> Result<String, Error> {
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             match self.child.try_wait().context(|| format!("wait for {}", self.name))? {
                 Some(status) if status.success() => break,
@@ -164,7 +152,7 @@ impl Running {
                     return Err(Error::Usage(format!(
                         "{} did not exit within {} s",
                         self.name,
-                        timeout.as_secs()
+                        TIMEOUT.as_secs()
                     )));
                 }
                 None => sleep(Duration::from_millis(20)),

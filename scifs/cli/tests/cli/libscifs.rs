@@ -362,3 +362,22 @@ fn forked_children_share_mappings_without_fork_events() {
     let message = std::fs::read_to_string(&log).unwrap();
     assert!(message.contains("by the kernel, since the daemon lacks CAP_SYS_PTRACE"), "{message}");
 }
+
+#[test]
+fn board_examples_in_three_languages_lock_and_wait_for_each_other() {
+    let pair = Pair::new("board");
+    let c = Command::new(super::heap::build(&pair.sandbox, "gcc", "examples/libscifs/board.c"));
+    let mut python = Command::new("python3");
+    python.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/libscifs/board.py"));
+    python.env("LIBSCIFS", libraries().join("libscifs.so"));
+    let rust = Command::new(libraries().join("examples/board"));
+    std::thread::scope(|scope| {
+        for (rank, mut player) in [c, python, rust].into_iter().enumerate() {
+            player.args([&pair.files()[rank % 2], &rank.to_string(), "3", "player"]);
+            scope.spawn(move || {
+                let output = assert_success(&player.output().unwrap(), "board");
+                assert!(output.contains("3 entries") && output.contains("add up to 523776"), "{output}");
+            });
+        }
+    });
+}
