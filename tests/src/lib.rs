@@ -19,5 +19,6 @@ pub mod posix;
 mod procedures;
 pub mod scattered;
 pub mod shared;
+pub mod soak;
 pub mod sync_sim;
 pub mod toucher;

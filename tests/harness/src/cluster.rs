@@ -106,6 +106,12 @@ impl Cluster {
         Ok(())
     }
 
+    /// Kills the nodes like `drop`, but leaves their logs. Returns the directory of the logs.
+    pub fn keep_logs(mut self) -> PathBuf {
+        self.sandbox.keeps_logs = true;
+        self.sandbox.dir.clone()
+    }
+
     pub fn sandbox(&self) -> &Sandbox {
         &self.sandbox
     }

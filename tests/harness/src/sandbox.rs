@@ -30,7 +30,7 @@ pub struct Sandbox {
     pub dir: PathBuf,
     program: PathBuf,
     janitor: Janitor,
-    keeps_logs: bool,
+    pub(crate) keeps_logs: bool,
 }
 
 impl Sandbox {

@@ -13,13 +13,13 @@ const HANG_TIMEOUT: Duration = Duration::from_secs(90);
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Default)]
-pub(super) struct Abort {
+pub(crate) struct Abort {
     interrupted: Arc<AtomicBool>,
     failure: Arc<OnceLock<String>>,
 }
 
 impl Abort {
-    pub(super) fn catch_signals(&self) -> Result {
+    pub(crate) fn catch_signals(&self) -> Result {
         for signal in [SIGINT, SIGTERM, SIGHUP] {
             signal_hook::flag::register(signal, Arc::clone(&self.interrupted))?;
         }
@@ -37,7 +37,7 @@ impl Abort {
         self.failure.get().map_or(Ok(()), |failure| Err(failure.as_str().into()))
     }
 
-    pub(super) fn sleep(&self, duration: Duration) -> Result {
+    pub(crate) fn sleep(&self, duration: Duration) -> Result {
         let end = Instant::now() + duration;
         while let Some(left) = end.checked_duration_since(Instant::now()) {
             self.check()?;

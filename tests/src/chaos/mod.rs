@@ -12,7 +12,7 @@
 //! - `cluster`, `network`: the daemons and their network namespaces.
 //! - `abort`: ends all waits after the first failure or a signal.
 
-mod abort;
+pub(crate) mod abort;
 mod applications;
 pub mod client;
 mod cluster;

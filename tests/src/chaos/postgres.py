@@ -38,10 +38,11 @@ class Postgres:
         self.local = os.path.dirname(directory)
         self.log = open(f"{self.local}/postgres.log", "a")
         self.acknowledged = open(f"{self.local}/postgres.keys", "a", buffering=1)
-        servers = glob.glob("/usr/lib/postgresql/*/bin/postgres")
-        if not servers:
+        # Debian keeps the server out of PATH.
+        server = max(glob.glob("/usr/lib/postgresql/*/bin/postgres"), default=shutil.which("postgres"))
+        if not server:
             sys.exit("PostgreSQL is missing; run cargo xtask setup databases")
-        os.environ.update(PATH=os.path.dirname(max(servers)) + ":/usr/bin:/bin", LC_ALL="C",
+        os.environ.update(PATH=os.path.dirname(server) + ":/usr/bin:/bin", LC_ALL="C",
                           PGHOST="@chaos", PGUSER="nobody", PGDATABASE="postgres")
 
     def run(self, *command, **options):
