@@ -1,4 +1,4 @@
-//! Compares Debian's MUSCLE and Clustal Omega on two nodes of one thread with one and two local threads. The
+//! Compares Debian's MUSCLE and Clustal Omega on two nodes of one CPU each with one and two local threads. The
 //! times are those of whole commands, so they include starting the cluster.
 
 use std::fs;
@@ -15,6 +15,7 @@ use crate::sweep::Measurement;
 use crate::testbed::{Testbed, TestbedOptions, output_of};
 
 const GENERATOR: &str = include_str!("../../openmp/tests/proteins.awk");
+const TWO_NODES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/two-nodes.sh");
 
 #[derive(Debug, Args)]
 pub(crate) struct Options {
@@ -72,7 +73,7 @@ pub(crate) fn compare(options: &Options) -> Result<ExitCode, BenchError> {
     let common = &options.common;
     let testbed = Testbed::new(&options.testbed)?;
     let sandbox = Sandbox::with_program(testbed.scifs(), "bench")?;
-    let mut report = Report::new("scifs omp on two nodes of one thread".into(), common.rounds);
+    let mut report = Report::new("scifs omp on two nodes of one CPU each".into(), common.rounds);
     for aligner in ALIGNERS.iter().filter(|aligner| common.wants(aligner.program)) {
         let program = aligner.program;
         aligner.write_input(&sandbox, common.effort)?;
@@ -80,7 +81,8 @@ pub(crate) fn compare(options: &Options) -> Result<ExitCode, BenchError> {
             .map(|mode| Row::new(program.into(), Some(mode), Unit::Milliseconds));
         for _ in common.rounds_with_progress(program.into()) {
             testbed.interrupts.check()?;
-            let job = sandbox.command(&["omp", "--nodes", "2", "--threads", "1", "--", program]);
+            let mut job = sandbox.external(TWO_NODES);
+            job.arg(sandbox.program()).args(["omp", "--", program]);
             let distributed = aligner.run(&sandbox, job, 2)?;
             for (row, threads) in rows.iter_mut().zip([1, 2]) {
                 let native = aligner.run(&sandbox, Command::new(program), threads)?;

@@ -21,6 +21,8 @@ import java.util.concurrent.TimeUnit;
 
 /** Times unmodified applications as whole processes, in plain Java and under {@code scifs java}. */
 final class ApplicationBenchmark {
+  private static final String TWO_NODES = Path.of("bench/two-nodes.sh").toAbsolutePath().toString();
+
   private enum Mode {
     PLAIN("plain"),
     ONE_JVM("one JVM"),
@@ -54,7 +56,9 @@ final class ApplicationBenchmark {
     this.size = size;
     this.work = new WorkDirectory(options.work());
     this.adaptedModes =
-        size == Size.SHORT ? List.of(Mode.ONE_JVM, Mode.TWO_JVMS) : List.of(Mode.TWO_JVMS);
+        size == Size.SHORT && !options.speedUp()
+            ? List.of(Mode.ONE_JVM, Mode.TWO_JVMS)
+            : List.of(Mode.TWO_JVMS);
   }
 
   void run() throws InterruptedException {
@@ -150,7 +154,7 @@ final class ApplicationBenchmark {
       System.err.printf("  %s, round %d of %d ... ", name(mode), round, options.rounds());
       Path run = Files.createDirectory(directory.resolve(lowerCase(mode) + "-" + round));
       try {
-        double elapsed = time(command(mode), run);
+        double elapsed = time(options.speedUp() ? confinedCommand(mode) : command(mode), run);
         check(run);
         seconds.get(mode).add(elapsed);
         System.err.printf(Locale.ROOT, "%.1f s%n", elapsed);
@@ -171,6 +175,15 @@ final class ApplicationBenchmark {
         case ONE_JVM -> invocation.command(List.of(options.scifs(), "java", "--nodes", "1"));
         case TWO_JVMS -> invocation.command(List.of(options.scifs(), "java", "--nodes", "2"));
       };
+    }
+
+    private List<String> confinedCommand(Mode mode) {
+      if (mode == Mode.TWO_JVMS) {
+        return invocation.command(List.of(TWO_NODES, options.scifs(), "java"));
+      }
+      List<String> command = new ArrayList<>(List.of("taskset", "--cpu-list", "0"));
+      command.addAll(invocation.plainCommand());
+      return command;
     }
 
     private void check(Path run) throws IOException, FailedRun {
@@ -197,8 +210,10 @@ final class ApplicationBenchmark {
             .redirectOutput(directory.resolve(Output.STDOUT).toFile())
             .redirectError(directory.resolve(Output.STDERR).toFile());
     builder.environment().put("JAVA_HOME", System.getProperty("java.home"));
-    // Each round must spread its threads alike, even if they are chatty.
-    builder.environment().put("SCIFS_JVM_LEARN", "0");
+    if (!options.speedUp()) {
+      // Chatty threads would return to rank 0 and use all CPUs there, which hides their cost.
+      builder.environment().put("SCIFS_JVM_LEARN", "0");
+    }
     long start = System.nanoTime();
     Process process = builder.start();
     process.getOutputStream().close();

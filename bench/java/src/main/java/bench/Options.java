@@ -16,6 +16,7 @@ record Options(
     List<String> benchmarks,
     Path work,
     List<Application> applications,
+    boolean speedUp,
     int rounds,
     int timeoutSeconds) {
   private static final List<String> BENCHMARKS =
@@ -46,6 +47,7 @@ record Options(
         benchmarks: %s
         options of the benchmarks applications and long:
           --only NAMES       some of %s
+          --speed-up         compare plain Java on one CPU with two nodes of one CPU each
           --rounds N         how often to run each application in each way (default: %d)
           --timeout SECONDS  the limit for one run (default: %d)
           --work DIR         where to keep downloads, inputs and output (default: %s)
@@ -65,6 +67,7 @@ record Options(
     List<String> benchmarks = new ArrayList<>();
     Path work = Path.of(DEFAULT_WORK);
     List<Application> only = new ArrayList<>();
+    boolean speedUp = false;
     int rounds = DEFAULT_ROUNDS;
     int timeoutSeconds = DEFAULT_TIMEOUT_SECONDS;
     Iterator<String> words = List.of(args).iterator();
@@ -75,6 +78,7 @@ record Options(
         case "--json" -> json = true;
         case "--work" -> work = Path.of(value(word, words));
         case "--only" -> only.addAll(applications(value(word, words)));
+        case "--speed-up" -> speedUp = true;
         case "--rounds" -> rounds = positiveValue(word, words);
         case "--timeout" -> timeoutSeconds = positiveValue(word, words);
         default -> benchmarks.add(benchmark(word));
@@ -93,7 +97,8 @@ record Options(
       // A user who selects applications does not want to wait for the other benchmarks.
       benchmarks.addAll(only.isEmpty() ? BENCHMARKS : List.of("applications", "long"));
     }
-    return new Options(scifs, json, benchmarks, work, applications, rounds, timeoutSeconds);
+    return new Options(
+        scifs, json, benchmarks, work, applications, speedUp, rounds, timeoutSeconds);
   }
 
   private static String value(String option, Iterator<String> words) {
