@@ -1,4 +1,4 @@
-//! Messages on shared data, and the nodes that hold it. `docs/guides/messages.md` has the guarantees.
+//! Messages on shared data, and the nodes that hold it. `docs/reference/libscifs.md` has the guarantees.
 //!
 //! Ranges are addresses in any mapping of a SciFS file, such as a [`Segment`](crate::Segment) or a heap.
 //!

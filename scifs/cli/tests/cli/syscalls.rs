@@ -1,4 +1,4 @@
-//! Checks system calls on remote pages against `docs/guides/c.md`, on the fast path and the FUSE path.
+//! Checks system calls on remote pages against `docs/reference/libscifs.md`, on the fast and FUSE paths.
 
 use std::collections::BTreeMap;
 use std::process::Command;

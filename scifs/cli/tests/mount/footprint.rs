@@ -13,7 +13,7 @@ use super::process::{Reply, Spawn, TIMEOUT};
 
 const MIB: u64 = 1 << 20;
 
-/// The resident memory beyond `memory=` that docs/operations/mounting.md allows.
+/// The resident memory beyond `memory=` that docs/operations/memory.md allows.
 const OVERHEAD_BYTES_MAX: u64 = 128 * MIB;
 
 /// Connections, pipes and the like, plus the memfds of idle files.

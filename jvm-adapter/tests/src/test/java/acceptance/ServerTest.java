@@ -48,7 +48,7 @@ class ServerTest {
         }
         assertEquals(3, processes.size(), processes::toString);
         assertEquals(1, answers.size(), answers::toString);
-        assertTrue(answers.iterator().next().contains("[java.md]"), answers::toString);
+        assertTrue(answers.iterator().next().contains("/java.md]"), answers::toString);
       }
     }
   }
