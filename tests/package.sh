@@ -11,6 +11,10 @@ if [ $$ != 1 ]; then
 fi
 packages=$1 root=$2
 
+# Every package has a checksum, and it is correct.
+(cd "$packages" && sha256sum --check --strict SHA256SUMS)
+test "$(awk '{ print $2 }' "$packages/SHA256SUMS" | sort)" = "$(cd "$packages" && ls scifs* | sort)"
+
 suite=$(. /etc/os-release && echo "$VERSION_CODENAME")
 mirror=$(apt-get indextargets --format '$(REPO_URI)' "Codename: $suite" 'Component: main' | head -n 1)
 mount -t tmpfs -o mode=755 none "$root"

@@ -130,7 +130,7 @@ pub(crate) fn run(options: &Options) -> Result<u8, Error> {
         setup::ensure(&[Capability::Bindfs])?;
     }
     if includes(Benchmark::Events) {
-        setup::ensure(&[Capability::Redis, Capability::Languages])?;
+        setup::ensure(&[Capability::Redis, Capability::Languages, Capability::Lmdb])?;
     }
     if includes(Benchmark::Nbd) {
         setup::ensure(&[Capability::Nbd])?;
@@ -218,6 +218,7 @@ fn java_command() -> Command {
     java::export_agent(&mut command).arg("-jar").arg(jar());
     command.arg("--scifs").arg(paths::target().join("release/scifs"));
     command.arg("--work").arg(paths::target().join("bench-applications"));
+    command.current_dir(paths::workspace());
     command
 }
 

@@ -15,7 +15,7 @@ pub(crate) enum Error {
     #[error("cannot {context}")]
     Io { context: String, source: io::Error },
 
-    #[error("cannot start `{program}`; is it installed? `cargo xtask setup` installs what is needed")]
+    #[error("cannot start `{program}`; is it installed? `cargo xtask setup` finds what is missing")]
     Spawn { program: String, source: io::Error },
 
     #[error("`{command}` failed ({status}):\n{stderr}")]
@@ -26,11 +26,11 @@ pub(crate) enum Error {
     )]
     PackagesMissing(String),
 
-    #[error(
-        "this needs a Debian (or derived) machine with apt and dpkg, and `{0}` was not found; \
-         on another system install the equivalents of: {1}"
-    )]
-    NotDebian(&'static str, String),
+    #[error("{0}\nInstall these with your package manager, and run the command again.")]
+    NotInstalled(String),
+
+    #[error("{0} needs apt and dpkg; run this command on Debian, for example in a virtual machine")]
+    NotDebian(&'static str),
 
     #[error("the guest is built for x86_64 and this machine is {0}; run it on an x86_64 machine")]
     Architecture(&'static str),
@@ -100,4 +100,9 @@ pub(crate) fn output_of(command: &mut Command) -> Result<Output, Error> {
         status: output.status,
         stderr: String::from_utf8_lossy(&output.stderr).trim_end().to_owned(),
     })
+}
+
+/// Runs a command as [`output_of`] does, and returns its standard output as text.
+pub(crate) fn text_of(command: &mut Command) -> Result<String, Error> {
+    Ok(String::from_utf8_lossy(&output_of(command)?.stdout).into_owned())
 }

@@ -10,12 +10,12 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use crate::error::{Context, Error, output_of};
+use crate::error::{Context, Error, output_of, text_of};
 use crate::install::{read, write_atomically};
 use crate::setup::{self, Capability};
+use crate::version::VERSION;
 use crate::{package, paths, progress};
 
-const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// Without a registry in the name, each engine would add a different one.
 const NAME: &str = concat!("localhost/scifs:", env!("CARGO_PKG_VERSION"));
 
@@ -239,15 +239,11 @@ fn sha256(file: &Path) -> Result<String, Error> {
     Ok(text_of(Command::new("sha256sum").arg(file))?.chars().take_while(char::is_ascii_hexdigit).collect())
 }
 
-/// Returns this machine's architecture, by the name that images use.
-fn architecture() -> Result<&'static str, Error> {
+/// Returns this machine's architecture, by the name that images and Debian use.
+pub(crate) fn architecture() -> Result<&'static str, Error> {
     match std::env::consts::ARCH {
         "x86_64" => Ok("amd64"),
         "aarch64" => Ok("arm64"),
         other => Err(Error::Usage(format!("cannot build an image on {other}; use x86_64 or aarch64"))),
     }
-}
-
-fn text_of(command: &mut Command) -> Result<String, Error> {
-    Ok(String::from_utf8_lossy(&output_of(command)?.stdout).into_owned())
 }

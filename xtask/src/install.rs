@@ -17,6 +17,9 @@ pub(crate) struct Options {
     /// Uninstall from the prefix
     #[arg(long)]
     remove: bool,
+    /// Leave out the jars that `scifs java` needs, so that the build needs neither a JDK nor Maven
+    #[arg(long, conflicts_with = "remove")]
+    without_java: bool,
 }
 
 /// Each installed path, relative to the prefix, and the source of its contents.
@@ -63,9 +66,20 @@ pub(crate) fn run(options: &Options) -> Result<u8, Error> {
     if options.remove {
         return remove(&prefix);
     }
-    copy_files(&build("release")?, &prefix, &prefix)?;
-    for (name, _) in FILES.iter() {
-        println!("  {}", prefix.join(name).display());
+    if !options.without_java {
+        println!("Building the JVM adapter ...");
+        java::build_adapter().inspect_err(|_| eprintln!("install: --without-java needs no JDK or Maven"))?;
+    }
+    let built = build("release")?;
+    for (name, origin) in &FILES {
+        let path = prefix.join(name);
+        if options.without_java && name.ends_with(".jar") {
+            // The jars of an earlier installation would not match the new libraries.
+            remove_file(&path)?;
+        } else {
+            write_atomically(&path, &content(name, origin, &built, &prefix)?, mode(name))?;
+            println!("  {}", path.display());
+        }
     }
     if prefix.starts_with("/usr") && root::is_root() {
         // Refresh the dynamic loader's cache.
@@ -90,10 +104,9 @@ fn create_group() -> Result<(), Error> {
     Ok(())
 }
 
-/// Builds everything that is installed, and returns the directory of Cargo's products.
+/// Builds the command and the libraries, and returns their directory.
 pub(crate) fn build(profile: &str) -> Result<PathBuf, Error> {
     println!("Building scifs (a few minutes the first time) ...");
-    java::build_adapter()?;
     build_products(&["--profile", profile])?;
     Ok(if profile == "dev" { paths::debug() } else { paths::target().join(profile) })
 }
@@ -150,16 +163,19 @@ pub(crate) fn write_atomically(path: &Path, content: &[u8], mode: u32) -> Result
 
 fn remove(prefix: &Path) -> Result<u8, Error> {
     for (name, _) in &FILES {
-        let path = prefix.join(name);
-        match fs::remove_file(&path) {
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-            other => other.context(|| format!("remove {}", path.display()))?,
-        }
+        remove_file(&prefix.join(name))?;
     }
     // The directory stays if a wheel has installed files in it too.
     let _ = fs::remove_dir(prefix.join("lib/scifs"));
     println!("removed from {}", prefix.display());
     Ok(0)
+}
+
+fn remove_file(path: &Path) -> Result<(), Error> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+        other => other.context(|| format!("remove {}", path.display())),
+    }
 }
 
 #[cfg(test)]

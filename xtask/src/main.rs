@@ -12,15 +12,19 @@ mod guest;
 mod image;
 mod install;
 mod java;
+mod manual;
 mod once;
 mod package;
 mod paths;
 mod progress;
 mod python;
+mod release;
 mod root;
 mod setup;
+mod soak;
 mod test;
 mod tools;
+mod version;
 mod wheel;
 
 use std::process::ExitCode;
@@ -40,7 +44,7 @@ struct Cli {
 enum Command {
     /// Run a command in a virtual machine that has soft-RoCE devices
     Guest(guest::Options),
-    /// Demonstrate a three-node cluster on this machine
+    /// Show a speed-up on two nodes, Java on two JVMs and a list that three languages share
     Demo(demo::Options),
     /// Run the benchmarks and their baselines
     Bench(bench::Options),
@@ -48,11 +52,19 @@ enum Command {
     Test(test::Options),
     /// Check that pauses, partitions, joins and leaves lose no data
     Chaos(chaos::Options),
+    /// Keep one cluster busy with real programs, and check for errors and leaks
+    Soak(soak::Options),
     /// Install the command, its libraries, the JVM adapter, the manual page and systemd units
     Install(install::Options),
+    /// Regenerate the reference pages, and build the manual as HTML in target/manual
+    Manual(manual::Options),
     /// Build the Debian package, the container image, the Python wheel and the Java API jar
     Package(package::Options),
-    /// Install the Debian packages that the other commands need
+    /// Check the tree, and build the packages, the source archive and the checksums of a release
+    Release(release::Options),
+    /// Check that all files state the same version, or set a new one
+    Version(version::Options),
+    /// Find what the other commands need, and on Debian install it
     Setup(setup::Options),
 }
 
@@ -63,8 +75,12 @@ fn main() -> ExitCode {
         Command::Bench(options) => bench::run(&options),
         Command::Test(options) => test::run(&options),
         Command::Chaos(options) => chaos::run(&options),
+        Command::Soak(options) => soak::run(&options),
         Command::Install(options) => install::run(&options),
+        Command::Manual(options) => manual::run(&options),
         Command::Package(options) => package::run(&options),
+        Command::Release(options) => release::run(&options),
+        Command::Version(options) => version::run(&options),
         Command::Setup(options) => setup::run(&options),
     };
     match outcome {

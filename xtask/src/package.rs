@@ -1,4 +1,4 @@
-//! `cargo xtask package`: builds the Debian package, the Python wheel and the Java API jar.
+//! `cargo xtask package`: builds the Debian package, the image, the wheel, the API jar and their checksums.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -9,7 +9,8 @@ use crate::cargo::{PRODUCTS, cargo};
 use crate::error::{Context, Error, output_of};
 use crate::install::{self, read, write_atomically};
 use crate::setup::{self, Capability};
-use crate::{java, paths, progress};
+use crate::version::VERSION;
+use crate::{image, java, paths, progress, wheel};
 
 #[derive(clap::Args)]
 pub(crate) struct Options {
@@ -23,40 +24,65 @@ pub(crate) struct Options {
 
 /// The staging tree, where the dpkg tools expect it.
 const TREE: &str = "debian/scifs";
+const CHECKSUMS: &str = "SHA256SUMS";
+const CAPABILITIES: [Capability; 4] =
+    [Capability::Packaging, Capability::Image, Capability::Java, Capability::Python];
 
 pub(crate) fn run(options: &Options) -> Result<u8, Error> {
     let out = options.out.clone().unwrap_or_else(|| paths::target().join("packages"));
     let out = std::path::absolute(out).context(|| "find the output directory".into())?;
     fs::create_dir_all(&out).context(|| format!("create {}", out.display()))?;
-    let built = install::build(&options.profile)?;
-    assemble(&options.profile, &built, &out)?;
-    println!("The packages are in {}:", out.display());
-    for entry in fs::read_dir(&out).context(|| format!("list {}", out.display()))?.flatten() {
-        println!("  {}", entry.file_name().display());
-    }
+    build(&options.profile, &out)?;
+    print_checksums(&out)?;
     Ok(0)
 }
 
-/// Writes the packages of the products in `built` into `out`.
-pub(crate) fn assemble(profile: &str, built: &Path, out: &Path) -> Result<(), Error> {
-    setup::ensure(&[Capability::Packaging])?;
+/// Compiles the products, and packages them as [`assemble`] does.
+pub(crate) fn build(profile: &str, out: &Path) -> Result<Vec<PathBuf>, Error> {
+    // Report what is missing before the long build instead of after it.
+    setup::ensure(&CAPABILITIES)?;
+    assemble(profile, &install::build(profile)?, out)
+}
+
+/// Writes the packages of the products in `built` and their checksums into `out`. Returns the packages.
+pub(crate) fn assemble(profile: &str, built: &Path, out: &Path) -> Result<Vec<PathBuf>, Error> {
+    setup::ensure(&CAPABILITIES)?;
     java::build_adapter()?;
-    build_deb(built, out)?;
-    crate::image::build(built, out)?;
-    crate::wheel::build(profile, built, &licences()?, out)?;
-    let jar = out.join(concat!("scifs-api-", env!("CARGO_PKG_VERSION"), ".jar"));
-    write_atomically(&jar, &read(&paths::workspace().join(java::API_JAR))?, 0o644)
+    let jar = out.join(format!("scifs-api-{VERSION}.jar"));
+    write_atomically(&jar, &read(&paths::workspace().join(java::API_JAR))?, 0o644)?;
+    let packages = vec![
+        build_deb(built, out)?,
+        image::build(built, out)?,
+        wheel::build(profile, built, &licences()?, out)?,
+        jar,
+    ];
+    write_checksums(out, &packages)?;
+    Ok(packages)
+}
+
+/// Lists `files`, which are in `dir`, for `sha256sum --check`.
+pub(crate) fn write_checksums(dir: &Path, files: &[PathBuf]) -> Result<(), Error> {
+    let names = files.iter().filter_map(|file| file.file_name());
+    let sums = output_of(Command::new("sha256sum").current_dir(dir).args(names))?.stdout;
+    write_atomically(&dir.join(CHECKSUMS), &sums, 0o644)
+}
+
+pub(crate) fn print_checksums(dir: &Path) -> Result<(), Error> {
+    println!("These files and their {CHECKSUMS} are in {}:", dir.display());
+    print!("{}", String::from_utf8_lossy(&read(&dir.join(CHECKSUMS))?));
+    Ok(())
 }
 
 /// Stages an installation under `/usr`, and lets `packaging/debian/build.sh` turn it into a package.
-fn build_deb(built: &Path, out: &Path) -> Result<(), Error> {
+fn build_deb(built: &Path, out: &Path) -> Result<PathBuf, Error> {
     let _progress = progress::announce("building the Debian package".into());
     let work = tempfile::tempdir().context(|| "create a temporary directory".into())?;
     let usr = work.path().join(TREE).join("usr");
     install::copy_files(built, Path::new("/usr"), &usr)?;
     write_atomically(&usr.join("share/doc/scifs/third-party-licences"), licences()?.as_bytes(), 0o644)?;
     let mut script = Command::new(paths::workspace().join("packaging/debian/build.sh"));
-    output_of(script.current_dir(work.path()).arg(env!("CARGO_PKG_VERSION")).arg(out)).map(drop)
+    output_of(script.current_dir(work.path()).arg(VERSION).arg(out))?;
+    Ok(out.join(format!("scifs_{VERSION}-1_{}.deb", image::architecture()?)))
 }
 
 /// Collects the licence texts of the crates that are linked into the products, each distinct text once.

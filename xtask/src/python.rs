@@ -35,9 +35,14 @@ impl Venv {
         Ok(venv)
     }
 
+    /// Returns the directory of the environment's programs.
+    pub(crate) fn bin(&self) -> PathBuf {
+        self.root.join("bin")
+    }
+
     /// Prepares one of the environment's programs, such as `maturin`, to run in the workspace's root.
     pub(crate) fn command(&self, program: &str) -> Command {
-        let bin = self.root.join("bin");
+        let bin = self.bin();
         let mut command = cargo_tool(bin.join(program), &[]);
         let mut path = bin.into_os_string();
         path.push(":");

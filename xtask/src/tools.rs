@@ -1,4 +1,4 @@
-//! Third-party test programs, installed on first use into `target/tools`.
+//! Third-party programs for the tests and the manual, installed on first use into `target/tools`.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -23,6 +23,10 @@ pub(crate) const FSX: Tool = Tool { name: "fsx", version: "0.3.2", prebuilt: fal
 pub(crate) const NEXTEST: Tool = Tool { name: "cargo-nextest", version: "0.9.132", prebuilt: true };
 /// Checks dependencies against `deny.toml`.
 pub(crate) const DENY: Tool = Tool { name: "cargo-deny", version: "0.19.0", prebuilt: true };
+/// Builds the manual.
+pub(crate) const MDBOOK: Tool = Tool { name: "mdbook", version: "0.5.2", prebuilt: true };
+/// Draws the diagrams of the manual.
+pub(crate) const MERMAID: Tool = Tool { name: "mdbook-mermaid", version: "0.17.0", prebuilt: true };
 
 impl Tool {
     /// Returns the path of the program, after installing it if necessary.

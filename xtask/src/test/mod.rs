@@ -3,25 +3,25 @@
 mod chaos;
 mod guests;
 mod jvm;
+mod manual;
 mod mounts;
 mod packaging;
 mod posix;
 mod python;
-mod readme;
 mod runner;
 mod rust;
 mod scale;
 mod schedule;
 mod slurm;
+mod soak;
 mod sources;
 mod suites;
 mod tally;
+mod tutorial;
 mod vm;
 
 use std::thread;
 use std::time::{Duration, Instant};
-
-use clap::ValueEnum;
 
 use crate::error::{Error, output_of};
 use crate::python::Venv;
@@ -120,9 +120,13 @@ pub(crate) fn run(options: &Options) -> Result<u8, Error> {
 /// Installs what the suites would otherwise install on first use.
 fn prepare() -> Result<(), Error> {
     NEXTEST.ensure()?;
-    setup::ensure(Capability::value_variants())?;
+    let capabilities = setup::supported();
+    setup::ensure(&capabilities)?;
     Venv::ensure()?;
-    guest::prepare(None).map(drop)
+    if capabilities.contains(&Capability::Guest) {
+        guest::prepare(None)?;
+    }
+    Ok(())
 }
 
 fn build(options: &Options) -> Result<(), Error> {

@@ -27,7 +27,9 @@ pub(super) fn package(runner: &Runner) -> Result<(), Error> {
     let out = tempfile::tempdir().context(|| "create a temporary directory".into())?;
     match runner.scale {
         // Packaging the build of the tests saves compiling everything again with other features.
-        Scale::Small => crate::package::assemble("dev", &paths::debug(), out.path())?,
+        Scale::Small => {
+            crate::package::assemble("dev", &paths::debug(), out.path())?;
+        }
         Scale::Full => {
             runner.check(crate::command(&["package", "--profile=release", "--out"]).arg(out.path()))?
         }

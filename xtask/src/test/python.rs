@@ -22,7 +22,7 @@ const TYPED: [&str; 6] = [
 ];
 
 /// Returns the environment with the package of this build. Installing again would disturb a running suite.
-fn installed() -> Result<Venv, Error> {
+pub(super) fn installed() -> Result<Venv, Error> {
     static INSTALLED: Once = Once::new();
     let venv = Venv::ensure()?;
     INSTALLED.run(|| venv.install("dev", &paths::debug()))?;

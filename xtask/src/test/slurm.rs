@@ -17,6 +17,7 @@ use crate::{java, paths};
 const PACKAGES: [&str; 5] = ["slurmctld", "slurmd", "slurm-client", "munge", "openmpi-bin"];
 
 pub(super) fn slurm(runner: &Runner) -> Result<(), Error> {
+    setup::require_debian("downloading Slurm")?;
     setup::ensure(&[Capability::Namespaces])?;
     let packages = unpack_packages()?;
     java::build_adapter()?;

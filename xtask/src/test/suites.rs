@@ -2,7 +2,7 @@
 
 use super::runner::Runner;
 use super::rust::{self, Tests};
-use super::{chaos, guests, jvm, mounts, packaging, posix, python, readme, slurm, sources, vm};
+use super::{chaos, guests, jvm, manual, mounts, packaging, posix, python, slurm, soak, sources, vm};
 use crate::error::Error;
 use Group::{EveryCommit, Remainder, Sample};
 use Load::{Alone, Background, Busy, Light};
@@ -136,7 +136,7 @@ pub(super) static SUITES: &[Suite] = &[
         .about("a third of the tests of scifs java"),
     suite("python/package", Sample, Light, 310, Programs(python::package))
         .about("the Python package: ruff, mypy and pytest"),
-    suite("readme", Sample, Light, 20, Programs(readme::examples)).about("the examples of the README"),
+    suite("readme", Sample, Light, 20, Programs(manual::readme)).about("the examples of the README"),
     suite("chaos/expulsions", Sample, Busy, 50, Programs(chaos::expulsions))
         .about("databases keep their commits when nodes are expelled"),
     suite("verbs/units", Sample, Light, 45, Rust(RDMA, guests::units))
@@ -147,6 +147,12 @@ pub(super) static SUITES: &[Suite] = &[
         .about("clippy, with warnings as errors"),
     suite("licences", EveryCommit, Light, 10, Sources(sources::licences))
         .about("licences and sources of dependencies"),
+    suite("manual/links", EveryCommit, Light, 15, Sources(manual::links))
+        .about("the links in all Markdown files and in the built manual"),
+    suite("manual/reference", EveryCommit, Light, 1, Programs(manual::reference))
+        .about("the generated pages of the manual are up to date"),
+    suite("manual/tutorials", EveryCommit, Light, 150, Programs(manual::tutorials))
+        .about("the commands and examples of the manual"),
     suite("host/2", EveryCommit, Busy, 300, Rust(SCENARIOS.part("2/4"), rust::on_host))
         .about("a quarter of the model checks, simulations and integration tests"),
     suite("host/3", EveryCommit, Busy, 440, Rust(SCENARIOS.part("3/4"), rust::on_host))
@@ -200,6 +206,8 @@ pub(super) static SUITES: &[Suite] = &[
         .about("kills with three replicas"),
     suite("chaos/checker", Remainder, Light, 20, Rust(CHAOS, chaos::checker))
         .about("the chaos test notices lost data"),
+    suite("soak", Remainder, Busy, 180, Programs(soak::soak))
+        .about("Java, OpenMP, PostgreSQL and file work on one cluster leak nothing"),
     suite("python/benchmarks", Remainder, Light, 210, Programs(python::benchmarks))
         .about("the comparisons with Dask, Redis and Ray"),
     suite("whiteboard", Remainder, Light, 30, Programs(python::whiteboard))
@@ -214,7 +222,7 @@ pub(super) static SUITES: &[Suite] = &[
         .about("the Helm chart on a real API server; needs micromamba"),
     suite("package", Remainder, Light, 180, Programs(packaging::package))
         .about("the packages, installed in a new Debian root"),
-    suite("demo", Remainder, Alone, 260, Programs(readme::demo)).about("cargo xtask demo"),
+    suite("demo", Remainder, Alone, 260, Programs(manual::demo)).about("cargo xtask demo"),
     // An emulated guest uses one CPU, but beside a busy suite it may get a tenth of one and time out.
     suite("guest", Remainder, Busy, 320, Rust(GUEST, rust::one_by_one)).about("the QEMU guest runner"),
     suite("rxe", Remainder, Busy, 220, Programs(guests::rxe)).about("the soft-RoCE scripts, in a guest"),

@@ -1,0 +1,174 @@
+//! The table of what each command and test suite needs from the machine.
+
+use clap::ValueEnum;
+
+use super::probe::Probe::{
+    self, AdminProgram, File, Header, Library, Postgres, Program, PythonModule, StaticProgram,
+};
+
+/// Something that must be installed, and the Debian package that has it.
+#[derive(Clone, Copy)]
+pub(super) struct Need(pub(super) Probe, pub(super) &'static str);
+
+const BUSYBOX: Need = Need(StaticProgram("/bin/busybox"), "busybox-static");
+const CC: Need = Need(Program("cc"), "gcc");
+const CXX: Need = Need(Program("g++"), "g++");
+const FIO: Need = Need(Program("fio"), "fio");
+const IP: Need = Need(AdminProgram("ip"), "iproute2");
+const JDK: Need = Need(Program("javac"), "default-jdk-headless");
+const KMOD: Need = Need(AdminProgram("modprobe"), "kmod");
+const LIBC: Need = Need(Header("stdio.h"), "libc6-dev");
+const PYTHON: Need = Need(File(super::probe::PYTHON), "python3");
+const RDMA_CM: Need = Need(Library("librdmacm.so.1"), "librdmacm1");
+const STRIP: Need = Need(Program("strip"), "binutils");
+const UNSHARE: Need = Need(Program("unshare"), "util-linux");
+const VERBS: Need = Need(Library("libibverbs.so.1"), "libibverbs1");
+/// The providers are installed together, and this one also has a library on the loader's path.
+const VERBS_PROVIDERS: Need = Need(Library("libmlx5.so.1"), "ibverbs-providers");
+
+/// A purpose for which xtask needs programs, libraries or headers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Capability {
+    /// Boot the guest and use soft-RoCE in it
+    Guest,
+    /// Use this machine's RDMA devices
+    Rdma,
+    /// Mount file systems
+    Fuse,
+    /// Build and run the example programs and the test applications
+    Languages,
+    /// Build programs that use LMDB
+    Lmdb,
+    /// Build Go and musl programs, and debug them under scifs exec
+    Exec,
+    /// Run PostgreSQL, SQLite and LMDB in the chaos test
+    Databases,
+    /// Run the workloads of the soak test
+    Soak,
+    /// Build and run the JVM adapter
+    Java,
+    /// Build and test the Python package
+    Python,
+    /// Compare the Python package with Redis
+    Redis,
+    /// Build MPI programs and start jobs with mpirun
+    Mpi,
+    /// Build and run OpenMP programs
+    Omp,
+    /// Run third-party file system tests
+    FileTests,
+    /// Compare everyday work on files with bindfs
+    Bindfs,
+    /// Export block devices, and test them with third-party clients
+    Nbd,
+    /// Run nodes in network namespaces
+    Namespaces,
+    /// Put a Java web server under load
+    Load,
+    /// Build the Debian package, and test it in a new Debian root
+    Packaging,
+    /// Build the container image
+    Image,
+    /// Run the container image and the pods of the Helm chart
+    Containers,
+    /// Test the dashboard in a browser, and scifs top in a terminal
+    Monitoring,
+    /// Test unmodified programs that watch files
+    Watchers,
+}
+
+impl Capability {
+    /// Names the step that works only on Debian, if there is one.
+    pub(super) fn debian_step(self) -> Option<&'static str> {
+        match self {
+            Self::Guest => Some("downloading the kernel of the test guest"),
+            Self::Packaging => Some("building and testing the .deb"),
+            Self::Image => Some("building the container image"),
+            Self::Containers => Some("testing the container image"),
+            _ => None,
+        }
+    }
+
+    pub(super) fn needs(self) -> &'static [Need] {
+        match self {
+            Self::Guest => &[
+                Need(Program("qemu-system-x86_64"), "qemu-system-x86"),
+                Need(Program("ps"), "procps"),
+                Need(Program("xz"), "xz-utils"),
+                Need(Program("zstd"), "zstd"),
+                Need(Program("ibv_rc_pingpong"), "ibverbs-utils"),
+                BUSYBOX,
+                IP,
+                KMOD,
+                VERBS,
+                VERBS_PROVIDERS,
+                RDMA_CM,
+            ],
+            Self::Rdma => &[IP, KMOD, VERBS, VERBS_PROVIDERS, RDMA_CM],
+            Self::Fuse => &[Need(Program("fusermount3"), "fuse3")],
+            Self::Languages => &[CC, CXX, LIBC, PYTHON, Need(Program("pkg-config"), "pkgconf")],
+            Self::Lmdb => &[CC, Need(Header("lmdb.h"), "liblmdb-dev")],
+            Self::Exec => &[
+                Need(Program("go"), "golang-go"),
+                Need(Program("musl-gcc"), "musl-tools"),
+                Need(Program("gdb"), "gdb"),
+                Need(Program("strace"), "strace"),
+                Need(Library("libatomic.so.1"), "libatomic1"),
+                UNSHARE,
+            ],
+            Self::Databases => {
+                &[PYTHON, Need(PythonModule("lmdb"), "python3-lmdb"), Need(Postgres, "postgresql")]
+            }
+            Self::Soak => &[CC, LIBC, UNSHARE, Need(Program("git"), "git"), Need(Postgres, "postgresql")],
+            Self::Java => &[JDK, Need(Program("mvn"), "maven")],
+            Self::Python => &[PYTHON, Need(PythonModule("ensurepip"), "python3-venv")],
+            // This program is the server too, and unlike redis-server its package starts no service.
+            Self::Redis => &[Need(Program("redis-check-rdb"), "redis-tools")],
+            Self::Mpi => &[
+                Need(Program("mpicc.mpich"), "mpich"),
+                Need(Program("mpiexec.mpich"), "mpich"),
+                Need(Program("mpirun.mpich"), "mpich"),
+                Need(Probe::MpichHeader, "libmpich-dev"),
+            ],
+            Self::Omp => &[
+                CC,
+                CXX,
+                Need(Program("gfortran"), "gfortran"),
+                Need(Program("muscle"), "muscle"),
+                Need(Program("clustalo"), "clustalo"),
+            ],
+            Self::FileTests => &[FIO],
+            Self::Bindfs => &[Need(Program("bindfs"), "bindfs"), Need(Program("git"), "git")],
+            Self::Nbd => &[
+                Need(AdminProgram("nbdkit"), "nbdkit"),
+                Need(Program("nbdcopy"), "libnbd-bin"),
+                Need(PythonModule("nbd"), "python3-libnbd"),
+                Need(Program("qemu-img"), "qemu-utils"),
+                Need(Program("openssl"), "openssl"),
+                Need(AdminProgram("mkfs.ext4"), "e2fsprogs"),
+                FIO,
+            ],
+            Self::Namespaces => &[IP, UNSHARE, Need(AdminProgram("nft"), "nftables")],
+            Self::Load => &[Need(Program("wrk"), "wrk")],
+            Self::Packaging => &[
+                STRIP,
+                Need(Program("dpkg-shlibdeps"), "dpkg-dev"),
+                Need(Program("mmdebstrap"), "mmdebstrap"),
+            ],
+            Self::Image => &[STRIP, BUSYBOX, CC, LIBC],
+            Self::Containers => &[
+                Need(Program("podman"), "podman"),
+                Need(Program("crun"), "crun"),
+                Need(AdminProgram("dnsmasq"), "dnsmasq-base"),
+                IP,
+            ],
+            Self::Monitoring => &[Need(Program("chromium"), "chromium"), Need(Program("tmux"), "tmux")],
+            Self::Watchers => &[
+                Need(Program("inotifywait"), "inotify-tools"),
+                Need(Program("entr"), "entr"),
+                Need(PythonModule("watchdog"), "python3-watchdog"),
+                JDK,
+            ],
+        }
+    }
+}
