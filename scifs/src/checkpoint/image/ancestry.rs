@@ -129,9 +129,9 @@ impl Ancestry {
     /// when a node that stopped before the others is started alone, and stopped again.
     fn includes_baseline_of(&self, image: &Catalog) -> bool {
         let other = Self::of(&image.tree[0]);
-        let Some(baseline) = other.baseline else { return false };
-        if !other.is_stamped() || baseline.fingerprint != fingerprint(image) {
-            return false;
+        let Some(baseline) = other.unchanged_baseline(image) else { return false };
+        if self.baseline.is_some_and(|ours| ours.fingerprint == baseline.fingerprint) {
+            return true;
         }
         let generations = baseline.generation..=other.generation;
         // The latest common cluster decides. If the image has seen more of it than this history has, it may
@@ -145,6 +145,11 @@ impl Ancestry {
         false
     }
 
+    /// Returns the baseline if the image with this ancestry still has exactly those files.
+    fn unchanged_baseline(&self, image: &Catalog) -> Option<Baseline> {
+        self.baseline.filter(|baseline| self.is_stamped() && baseline.fingerprint == fingerprint(image))
+    }
+
     /// Returns where a stamped image was written. `ended` is a cluster whose end this node has seen.
     pub(super) fn save_point(&self, ended: Option<u64>) -> Option<SavePoint> {
         let Step { cluster, index, .. } = self.place()?;
@@ -152,7 +157,14 @@ impl Ancestry {
     }
 
     /// Ranks an image among those of other nodes. Unstamped ones come last, in the order of their `time`.
-    pub(super) fn version(&self, time: u64) -> DataVersion {
+    pub(super) fn version(&self, image: &Catalog, time: u64) -> DataVersion {
+        // Starting and stopping a node must not make its outdated files the newest.
+        if let Some(Baseline { generation, .. }) = self.unchanged_baseline(image)
+            && let Some(age) = self.generation.checked_sub(generation)
+            && let Some(step) = self.steps.iter().nth_back(age as usize)
+        {
+            return DataVersion { generation, index: step.index };
+        }
         match self.place() {
             Some(place) => DataVersion { generation: self.generation, index: place.index },
             None => DataVersion { generation: 0, index: time.max(1) },

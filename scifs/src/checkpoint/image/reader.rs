@@ -143,7 +143,7 @@ impl Image {
 
     /// Ranks the image among those of other nodes, of which the greatest starts the cluster.
     pub fn version(&self) -> DataVersion {
-        Ancestry::of(&self.catalog.tree[0]).version(self.time)
+        Ancestry::of(&self.catalog.tree[0]).version(&self.catalog, self.time)
     }
 
     /// Returns where a node with `state=` wrote the image. `ended` is a cluster whose end that node has seen.
