@@ -88,6 +88,10 @@ impl LeavingNode {
         trigger: impl FnOnce() -> Result<(), CliError>,
     ) -> Result<(), CliError> {
         let is_last_with_state = self.is_last_with_state();
+        let is_same_version = self
+            .node
+            .status()
+            .is_ok_and(|status| status.version.as_deref() == Some(scifs::daemon::control::VERSION));
         let outcome = self.start_and_follow(force, || {
             if !force {
                 self.check()?;
@@ -100,10 +104,15 @@ impl LeavingNode {
             Ok(())
         })?;
         if is_last_with_state && outcome == LeaveOutcome::Graceful {
+            let advice = if is_same_version {
+                format!("the last node will refuse to stop; start {} again", self.label)
+            } else {
+                // This node could not rejoin, and the last node of release 0.1 stops without saving.
+                "the cluster runs another version of scifs; save the files with scifs checkpoint".into()
+            };
             eprintln!(
-                "scifs: warning: no remaining member has state=, so later changes are not saved, and the last \
-                 node will refuse to stop; start {} again before you stop the cluster",
-                self.label
+                "scifs: warning: no remaining member has state=, so later changes are not saved, and {advice} \
+                 before you stop the cluster"
             );
         }
         Ok(())
