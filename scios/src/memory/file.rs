@@ -1,10 +1,10 @@
 //! A sparse memfd that backs regions and can be shared with other processes.
 
-use std::cell::Cell;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use parking_lot::Mutex;
 use rustix::fs::{FallocateFlags, MemfdFlags, OFlags, SealFlags, SeekFrom};
 use rustix::io::Errno;
 use rustix::pipe::{PipeFlags, SpliceFlags, pipe_with, splice};
@@ -13,10 +13,9 @@ use super::MemoryError;
 use super::huge_tmpfs::{HugeTmpfs, NoHugeFolios, allocate_and_split};
 use crate::limits::{HUGE_FOLIO_BYTES, MEMFD_START, PAGE_BYTES, SEGMENT_BYTES_MAX};
 
-thread_local! {
-    /// A cached pipe that pins pages while [`MemoryFile::take`] punches them.
-    static PIPE: Cell<Option<(OwnedFd, OwnedFd)>> = const { Cell::new(None) };
-}
+/// Empty pipes, which pin pages while [`MemoryFile::take`] punches them. Each is in use only for microseconds.
+static SPARE_PIPES: Mutex<Vec<(OwnedFd, OwnedFd)>> = Mutex::new(Vec::new());
+const SPARE_PIPES_MAX: usize = 2;
 
 /// The tmpfs for the files of segments, if a trial has shown that it works.
 static TMPFS: LazyLock<Result<HugeTmpfs, NoHugeFolios>> = LazyLock::new(|| {
@@ -177,7 +176,8 @@ impl MemoryFile {
     fn take_through_pipe(&self, offset: u64, bytes: &mut [u8]) -> Result<usize, MemoryError> {
         let failed = |source| MemoryError::Read { offset, source };
         // After an error the pipe may hold data, so it is cached again only on success.
-        let pipe = PIPE.take().map_or_else(|| pipe_with(PipeFlags::CLOEXEC), Ok);
+        let spare = SPARE_PIPES.lock().pop();
+        let pipe = spare.map_or_else(|| pipe_with(PipeFlags::CLOEXEC), Ok);
         let (out, into) = pipe.map_err(failed)?;
         let spliced = splice(
             &self.fd,
@@ -196,7 +196,10 @@ impl MemoryFile {
             let read = rustix::io::read(&out, &mut *rest).map_err(failed)?;
             rest = rest.get_mut(read..).filter(|_| read > 0).ok_or_else(|| failed(Errno::IO))?;
         }
-        PIPE.set(Some((out, into)));
+        let mut spares = SPARE_PIPES.lock();
+        if spares.len() < SPARE_PIPES_MAX {
+            spares.push((out, into));
+        }
         Ok(spliced)
     }
 
