@@ -154,6 +154,7 @@ pub(crate) fn node_config(options: &Options) -> Result<NodeConfig, CliError> {
         None => super::secret::load_default()?,
     };
     warn_if_host_resolves_to_loopback(&options.join);
+    crate::allocator::trim_periodically();
     if options.is_realtime
         && let Err(reason) = scios::priority::enable()
     {
