@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
 
-use scifs::daemon::control::{Client, ExitWatch, NodeExit};
+use scifs::daemon::control::{Client, ExitWatch, NodeExit, Status};
 use scifs::daemon::{Blocker, LeaveOutcome, LeaveProgress};
 use scifs::exit::Exit;
 use scifs_command::{CliError, CommandError, Process, nodes};
@@ -87,11 +87,7 @@ impl LeavingNode {
         force: bool,
         trigger: impl FnOnce() -> Result<(), CliError>,
     ) -> Result<(), CliError> {
-        let is_last_with_state = self.is_last_with_state();
-        let is_same_version = self
-            .node
-            .status()
-            .is_ok_and(|status| status.version.as_deref() == Some(scifs::daemon::control::VERSION));
+        let status = self.node.status();
         let outcome = self.start_and_follow(force, || {
             if !force {
                 self.check()?;
@@ -103,26 +99,31 @@ impl LeavingNode {
             }
             Ok(())
         })?;
-        if is_last_with_state && outcome == LeaveOutcome::Graceful {
-            let advice = if is_same_version {
-                format!("the last node will refuse to stop; start {} again", self.label)
-            } else {
-                // This node could not rejoin, and the last node of release 0.1 stops without saving.
-                "the cluster runs another version of scifs; save the files with scifs checkpoint".into()
-            };
-            eprintln!(
-                "scifs: warning: no remaining member has state=, so later changes are not saved, and {advice} \
-                 before you stop the cluster"
-            );
+        if let Ok(status) = status
+            && outcome == LeaveOutcome::Graceful
+        {
+            self.warn_if_last_with_state(&status);
         }
         Ok(())
     }
 
-    fn is_last_with_state(&self) -> bool {
-        self.node.status().is_ok_and(|status| {
-            let mut others = status.node.members.iter().filter(|member| member.name != status.node.name);
-            status.state.is_some() && !others.any(|member| member.has_state)
-        })
+    /// Warns if `status`, which precedes the departure, shows that only this node saved the files.
+    fn warn_if_last_with_state(&self, status: &Status) {
+        let mut others = status.node.members.iter().filter(|member| member.name != status.node.name);
+        if status.state.is_none() || others.any(|member| member.has_state) {
+            return;
+        }
+        let advice = match crate::status::other_version(status) {
+            None => format!("the last node will refuse to stop; start {} again", self.label),
+            // This node could not rejoin, and the last node of release 0.1 stops without saving.
+            Some(_) => {
+                "the cluster runs another version of scifs; save the files with scifs checkpoint".into()
+            }
+        };
+        eprintln!(
+            "scifs: warning: no remaining member has state=, so later changes are not saved, and {advice} \
+             before you stop the cluster"
+        );
     }
 
     /// Starts the node's departure with `start` and waits for the result.

@@ -55,7 +55,9 @@ pub(crate) fn run(args: &Args) -> Result<(), CliError> {
 fn describe(report: &Report) -> String {
     let status = &report.status;
     let mut lines = describe_node(&status.node);
-    lines.extend(describe_other_version(status));
+    if let Some(other) = other_version(status) {
+        lines.push(format!("the node runs scifs {other}, but this command is {VERSION}"));
+    }
     // Release 0.1 reports neither a version nor these features, which would then appear to be on.
     if status.version.is_some() {
         lines.extend(describe_features(&status.node));
@@ -108,10 +110,11 @@ fn describe_node(node: &NodeStatus) -> Vec<String> {
     ]
 }
 
-fn describe_other_version(status: &Status) -> Option<String> {
+/// Returns the node's release if it differs from that of this command.
+pub(crate) fn other_version(status: &Status) -> Option<&str> {
     match status.version.as_deref().unwrap_or("0.1") {
         VERSION => None,
-        other => Some(format!("the node runs scifs {other}, but this command is {VERSION}")),
+        other => Some(other),
     }
 }
 
