@@ -64,7 +64,10 @@ fn describe(report: &Report) -> String {
     }
     lines.extend(describe_spill(&status.node));
     lines.push(describe_damage(report));
-    lines.extend(status.replication.and_then(describe_replication));
+    // Without a quorum, no failed member is expelled, so the totals still count its replicas.
+    if status.node.no_quorum.is_none() {
+        lines.extend(status.replication.and_then(describe_replication));
+    }
     lines.extend(status.state.iter().flat_map(describe_state));
     lines.extend(status.leaving.as_ref().map(describe_departure));
     lines.extend(status.mount.as_ref().map(describe_mount));
@@ -300,6 +303,14 @@ mod tests {
         };
         let line = describe_replication(totals).unwrap();
         assert!(line.contains("1 with writes that a crash would lose") && !line.contains("none"), "{line}");
+    }
+
+    #[test]
+    fn does_not_call_files_replicated_without_a_quorum() {
+        let mut report = Report::default();
+        report.status.replication = Some(ReplicationTotals { files: 3, ..ReplicationTotals::default() });
+        report.status.node.no_quorum = Some("two of three voters are silent".into());
+        assert!(!describe(&report).contains("replicated"));
     }
 
     #[test]
