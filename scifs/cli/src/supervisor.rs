@@ -49,6 +49,7 @@ impl Supervisor {
         };
         let signal_thread =
             std::thread::Builder::new().name("signals".into()).spawn(handler).map_err(CliError::Signals)?;
+        crate::allocator::trim_periodically();
         Ok(Self { is_ready, stop, stopped, signals: handle, signal_thread, server, metrics: None })
     }
 
@@ -154,7 +155,6 @@ pub(crate) fn node_config(options: &Options) -> Result<NodeConfig, CliError> {
         None => super::secret::load_default()?,
     };
     warn_if_host_resolves_to_loopback(&options.join);
-    crate::allocator::trim_periodically();
     if options.is_realtime
         && let Err(reason) = scios::priority::enable()
     {
