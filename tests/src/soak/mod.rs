@@ -23,9 +23,10 @@ use workload::{HANG_TIMEOUT, Workload};
 /// The directory on the mounts in which the scripts keep their files.
 const WORK_DIR: &str = "soak";
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// This exceeds the time for which the daemon caches idle files and tracks contended pages.
-const SETTLE_MIN: Duration = Duration::from_secs(12);
-const SETTLE_MAX: Duration = Duration::from_secs(72);
+/// An idle daemon takes up to 20 s to drop its caches, end its spare threads and return their memory. An
+/// earlier measurement after the warm-up would be far too high, and would hide a leak.
+const SETTLE_MIN: Duration = Duration::from_secs(30);
+const SETTLE_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Debug, clap::Args)]
 pub struct Options {

@@ -206,7 +206,7 @@ pub(super) static SUITES: &[Suite] = &[
         .about("kills with three replicas"),
     suite("chaos/checker", Remainder, Light, 20, Rust(CHAOS, chaos::checker))
         .about("the chaos test notices lost data"),
-    suite("soak", Remainder, Busy, 180, Programs(soak::soak))
+    suite("soak", Remainder, Busy, 210, Programs(soak::soak))
         .about("Java, OpenMP, PostgreSQL and file work on one cluster leak nothing"),
     suite("python/benchmarks", Remainder, Light, 210, Programs(python::benchmarks))
         .about("the comparisons with Dask, Redis and Ray"),
