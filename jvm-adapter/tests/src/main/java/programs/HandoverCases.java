@@ -413,6 +413,28 @@ public final class HandoverCases {
   }
 
   /** Nothing but this case leads another JVM to the room. */
+  public static void monitorIsHandedOverByAnExitingThread() {
+    for (int trial = 0; trial < TRIALS; trial++) {
+      // After the first trials, the thread's exit shares the result without being asked for it.
+      boolean waits = trial >= 2;
+      Plain result =
+          compute(
+              () -> {
+                Plain fresh = new Plain();
+                if (waits) {
+                  // This inflates the JVM's monitor, which then looks locked.
+                  synchronized (fresh) {
+                    fresh.wait(50);
+                  }
+                }
+                return fresh;
+              });
+      synchronized (result) {
+        print(trial);
+      }
+    }
+  }
+
   private static final class House {
     final Room room = new Room();
   }

@@ -157,6 +157,14 @@ class DifferentialTest {
     compare(jdk, 2, "lazy", List.of(Machines.SHORT_RUN, Job.program(ConcurrentCases.class, name)));
   }
 
+  /** The case runs alone, so that no earlier one has left an idle helper for the handover. */
+  @ParameterizedTest
+  @MethodSource("jdks")
+  void exitingThreadStartsAHelper(Jdk jdk) throws Exception {
+    String name = "monitorIsHandedOverByAnExitingThread";
+    compare(jdk, 2, "lazy", List.of(Machines.SHORT_RUN, Job.program(HandoverCases.class, name)));
+  }
+
   @ParameterizedTest
   @MethodSource("jdks")
   void rewrittenJdkPassesTheVerifier(Jdk jdk) throws Exception {

@@ -5,8 +5,14 @@ import java.io.StringWriter;
 
 /** A daemon thread of the adapter. It stays in its JVM, and its failure ends the job. */
 public final class ServiceThread extends Thread {
+  /**
+   * The main thread finds this when it starts the first service. An exiting thread may have to
+   * start one too, but could not find the group, because JDK 17 has cleared its own by then.
+   */
+  private static final ThreadGroup SYSTEM_GROUP = systemGroup();
+
   public ServiceThread(String name, Runnable task) {
-    this(systemGroup(), name, task);
+    this(SYSTEM_GROUP, name, task);
   }
 
   public ServiceThread(ThreadGroup group, String name, Runnable task) {
