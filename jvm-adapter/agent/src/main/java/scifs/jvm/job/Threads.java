@@ -8,6 +8,7 @@ import scifs.jvm.patch.OnEntry;
 import scifs.jvm.patch.OnReturn;
 import scifs.jvm.patch.Redirect;
 import scifs.jvm.runtime.heap.Heap;
+import scifs.jvm.runtime.heap.ServiceThread;
 import scifs.jvm.runtime.mirror.Latecomers;
 import scifs.jvm.runtime.mirror.Promotion;
 import scifs.jvm.runtime.monitor.Epochs;
@@ -218,11 +219,13 @@ public final class Threads {
     if (!Job.isActive()) {
       return;
     }
+    // The JVM would ignore any exception, and the job would wait for the thread for ever.
     try {
       finish(thread);
     } catch (OutOfMemoryError e) {
-      // The JVM would ignore this, and the job would wait for the thread for ever.
       throw Heap.fail("a thread cannot exit, because memory has run out; raise -Xmx or --heap");
+    } catch (Throwable e) {
+      throw ServiceThread.fail("a thread cannot exit", e);
     }
   }
 
