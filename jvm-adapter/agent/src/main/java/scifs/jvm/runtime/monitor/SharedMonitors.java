@@ -184,12 +184,13 @@ public final class SharedMonitors {
     Hold hold = context.latestHold;
     if (hold != null && hold.object == object && hold.depth == 0) {
       hold.depth = 1;
-      hold.next = context.holds;
     } else {
-      hold = new Hold(object, address, context.holds);
+      hold = new Hold(object, address, null);
       context.latestHold = hold;
     }
     lock(context, hold);
+    // Locking may load a class and so share objects, whose monitors this thread then adopts.
+    hold.next = context.holds;
     context.holds = hold;
     return hold;
   }
