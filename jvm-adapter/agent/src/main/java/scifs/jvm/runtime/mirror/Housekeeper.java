@@ -4,6 +4,7 @@ import static scifs.jvm.runtime.heap.Heap.U;
 
 import scifs.jvm.runtime.heap.ServiceThread;
 import scifs.jvm.runtime.monitor.Epochs;
+import scifs.jvm.runtime.monitor.Handovers;
 import scifs.jvm.runtime.monitor.SharedMonitors;
 import scifs.jvm.runtime.monitor.ThreadContext;
 
@@ -49,6 +50,8 @@ final class Housekeeper implements Runnable {
         Eviction.evictIfRefreshesCostMore();
         exchangeIfDue();
         Workspaces.askForClaims();
+        // A publication under the heap's lock starts no helper, and there may be no later one.
+        Handovers.startHelpers();
       } catch (OutOfMemoryError e) {
         // The program gets this error too, and may recover from it.
       }
