@@ -412,7 +412,6 @@ public final class HandoverCases {
     other.join();
   }
 
-  /** Nothing but this case leads another JVM to the room. */
   public static void monitorIsHandedOverByAnExitingThread() {
     for (int trial = 0; trial < TRIALS; trial++) {
       // After the first trials, the thread's exit shares the result without being asked for it.
@@ -435,6 +434,7 @@ public final class HandoverCases {
     }
   }
 
+  /** Nothing but this case leads another JVM to the room. */
   private static final class House {
     final Room room = new Room();
   }
