@@ -23,7 +23,7 @@ public final class Handovers {
   private static final class Pending {
     final Object object;
     final long address;
-    boolean hasHelper;
+    volatile boolean hasHelper;
     Pending next;
 
     Pending(Object object, long address) {
@@ -87,7 +87,13 @@ public final class Handovers {
       if (pending == null) {
         return;
       }
-      Helpers.run(new Helper(pending));
+      try {
+        Helpers.run(new Helper(pending));
+      } catch (OutOfMemoryError | StackOverflowError e) {
+        // The housekeeper tries again. Without a helper, the monitor would stay locked.
+        pending.hasHelper = false;
+        return;
+      }
     }
   }
 

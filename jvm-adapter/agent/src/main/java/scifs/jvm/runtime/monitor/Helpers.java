@@ -15,23 +15,30 @@ final class Helpers implements Runnable {
 
   private static int idleThreads;
 
-  private Helpers() {}
+  /** Is null between tasks, so that an idle thread keeps no object alive. */
+  private Runnable task;
 
+  private Helpers(Runnable task) {
+    this.task = task;
+  }
+
+  /** Forgets the task if it needs a new thread that cannot be started. */
   static void run(Runnable task) {
     synchronized (TASKS) {
-      TASKS.add(task);
-      if (TASKS.size() <= idleThreads) {
+      if (TASKS.size() < idleThreads) {
+        TASKS.add(task);
         TASKS.notify();
         return;
       }
     }
-    new ServiceThread("scifs-monitors", new Helpers()).start();
+    new ServiceThread("scifs-monitors", new Helpers(task)).start();
   }
 
   @Override
   public void run() {
-    for (Runnable task = take(); task != null; task = take()) {
+    for (; task != null; task = take()) {
       task.run();
+      task = null;
     }
   }
 
