@@ -1,14 +1,24 @@
 package acceptance;
 
+import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertLinesMatch;
 
 import java.util.List;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.FieldSource;
+import scenarios.Stopping;
 import scenarios.Unshareable;
 
 /** What cannot work as on one JVM fails with an explanation. */
 class DivergenceTest {
+  @ParameterizedTest
+  @FieldSource("acceptance.Jdk#ALL")
+  void stoppingAThreadIsRefusedInEveryJvm(Jdk jdk) throws Exception {
+    Job.Result result = Job.distributed(jdk, 2, Job.program(Stopping.class)).assertExit(0);
+    String perJvm = "java.lang.UnsupportedOperationException\nentered\n";
+    assertEquals(perJvm.repeat(2), result.out(), result::toString);
+  }
+
   @ParameterizedTest
   @FieldSource("acceptance.Jdk#ALL")
   void memoryOfOneProcessIsRefusedElsewhere(Jdk jdk) throws Exception {

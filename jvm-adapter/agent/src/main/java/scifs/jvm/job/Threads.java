@@ -282,14 +282,27 @@ public final class Threads {
   }
 
   @Intercept(
-      value = {
-        "java/lang/Thread.stop(",
-        "java/lang/Thread.suspend( before 23",
-        "java/lang/Thread.resume( before 23"
-      },
+      value = {"java/lang/Thread.suspend( before 23", "java/lang/Thread.resume( before 23"},
       when = "runsElsewhere")
   public static void refuse() {
     throw new UnsupportedOperationException("the thread runs in another JVM; interrupt it instead");
+  }
+
+  public static boolean isAnotherStartedThread(Thread thread) {
+    return Job.isActive()
+        && thread != Thread.currentThread()
+        && (thread.isAlive() || ThreadContext.of(thread).hasExited);
+  }
+
+  /**
+   * Refuses to stop a live thread, as JDK 20 does. The exception would arrive at any instruction of
+   * the adapter, and could leave a shared monitor locked or a publication half done.
+   */
+  @Intercept(value = "java/lang/Thread.stop( before 20", when = "isAnotherStartedThread")
+  public static void stop(Thread thread) {
+    if (!ThreadContext.of(thread).hasExited) {
+      throw new UnsupportedOperationException("SciFS cannot stop a thread; interrupt it instead");
+    }
   }
 
   /** Bypasses a subclass's method, which has run in the caller's JVM. */
