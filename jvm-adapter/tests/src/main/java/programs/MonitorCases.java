@@ -15,9 +15,13 @@ import java.util.concurrent.TimeUnit;
 import java.util.concurrent.locks.LockSupport;
 import java.util.stream.IntStream;
 import java.util.stream.Stream;
+import scifs.Cluster;
 
 /** Monitors, volatile and final fields, and the other guarantees of the memory model. */
 public final class MonitorCases {
+  /** The JVM walks the whole stack for each overflow, so a small one saves time. */
+  private static final int SMALL_STACK_BYTES = 224 * 1024;
+
   public static void main(String[] args) throws Exception {
     Suite.run(MonitorCases.class, args);
   }
@@ -376,5 +380,43 @@ public final class MonitorCases {
           }
         });
     print(turn[0]);
+  }
+
+  /** Tries an action at the end of the stack, and then one frame higher until it fits. */
+  private static void atEndOfStack(Suite.Action action) throws Throwable {
+    try {
+      atEndOfStack(action);
+    } catch (StackOverflowError e) {
+      action.run();
+    }
+  }
+
+  public static void stackOverflowLeavesNoMonitorLocked() {
+    Counter counter = new Counter();
+    // This shares the counter. A local one could overflow after the addition, and then repeat it.
+    parallel(2, id -> counter.add(1));
+    Suite.Action enter = () -> counter.add(1);
+    Suite.Action signal =
+        () -> {
+          counter.notifyAll();
+          counter.wait(1);
+        };
+    Suite.Action overflow =
+        () -> {
+          for (int round = 0; round < 5; round++) {
+            atEndOfStack(enter);
+            synchronized (counter) {
+              atEndOfStack(signal);
+            }
+          }
+        };
+    Runnable task = () -> print(thrown(overflow));
+    Thread first = Suite.start(new Thread(null, task, "first", SMALL_STACK_BYTES));
+    Thread second = new Thread(null, task, "second", SMALL_STACK_BYTES);
+    Cluster.startAt(second, Cluster.node());
+    Suite.join(first);
+    Suite.join(second);
+    counter.add(0);
+    print(counter.value);
   }
 }

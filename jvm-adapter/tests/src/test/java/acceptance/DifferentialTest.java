@@ -157,6 +157,14 @@ class DifferentialTest {
     compare(jdk, 2, "lazy", List.of(Machines.SHORT_RUN, Job.program(ConcurrentCases.class, name)));
   }
 
+  /** The adapter relies on how the interpreter and each compiler check for room on the stack. */
+  @ParameterizedTest
+  @MethodSource("jdks")
+  void stackOverflowLeavesNoMonitorLocked(Jdk jdk) throws Exception {
+    List<String> program = Job.program(MonitorCases.class, "stackOverflowLeavesNoMonitorLocked");
+    compare(jdk, 2, "lazy", List.of(Machines.EARLY_C2, program));
+  }
+
   /** The case runs alone, so that no earlier one has left an idle helper for the handover. */
   @ParameterizedTest
   @MethodSource("jdks")

@@ -34,6 +34,7 @@ import scifs.jvm.rewrite.Hierarchy;
 import scifs.jvm.rewrite.Names;
 import scifs.jvm.rewrite.Patches;
 import scifs.jvm.runtime.CalledByC1;
+import scifs.jvm.runtime.StackRoom;
 
 /**
  * Builds the <em>image</em>: the rewritten {@code java.base} of the running JDK, together with the
@@ -136,7 +137,7 @@ public final class ImageBuilder extends Hierarchy {
     for (String name : hooks.keySet()) {
       ClassNode node = parse(image.get(name));
       patches.implementBridges(node);
-      node.methods.forEach(ImageBuilder::applyCalledByC1);
+      node.methods.forEach(ImageBuilder::applyFrameAnnotations);
       node.methods.stream()
           .filter(method -> constants.containsKey(method.name))
           .forEach(method -> implement(method, constants.get(method.name)));
@@ -194,13 +195,16 @@ public final class ImageBuilder extends Hierarchy {
     }
   }
 
-  private static void applyCalledByC1(MethodNode method) {
+  private static void applyFrameAnnotations(MethodNode method) {
     if (method.invisibleAnnotations == null) {
       return;
     }
     for (AnnotationNode annotation : method.invisibleAnnotations) {
       if (annotation.desc.equals(Type.getDescriptor(CalledByC1.class))) {
         Code.keepFromC1(method, method.maxLocals);
+      } else if (annotation.desc.equals(Type.getDescriptor(StackRoom.FrameBytes.class))) {
+        int bytes = (Integer) annotation.values.get(1);
+        Code.enlargeFrame(method, bytes / Long.BYTES);
       }
     }
   }

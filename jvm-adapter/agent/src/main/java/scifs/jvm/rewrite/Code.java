@@ -212,7 +212,12 @@ public final class Code extends MethodNode {
    * with many variables, whereas C2 does not count them.
    */
   public static void keepFromC1(MethodNode method, int firstFreeSlot) {
-    method.instructions.insert(new VarInsnNode(ISTORE, firstFreeSlot + C1_STACK_LIMIT));
+    enlargeFrame(method, firstFreeSlot + C1_STACK_LIMIT);
+  }
+
+  /** Makes a method's variables reach up to a slot that it does not use. */
+  public static void enlargeFrame(MethodNode method, int lastSlot) {
+    method.instructions.insert(new VarInsnNode(ISTORE, lastSlot));
     method.instructions.insert(new InsnNode(ICONST_0));
   }
 }

@@ -3,7 +3,7 @@ package scifs.jvm.runtime.mirror;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.function.LongSupplier;
-import jdk.internal.vm.annotation.DontInline;
+import scifs.jvm.runtime.StackRoom;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.heap.PageSet;
 import scifs.jvm.runtime.heap.Stamps;
@@ -26,9 +26,6 @@ final class Publication implements LongSupplier {
   /** Sharing an object takes room in the JVM's heap too, so large graphs are shared in portions. */
   private static final int OBJECTS_MAX =
       (int) Math.min(1 << 20, Runtime.getRuntime().maxMemory() / 4096);
-
-  /** This many small frames take more stack than a publication does. */
-  private static final int STACK_FRAMES = 512;
 
   /** So few blocks cost less than the pages that any publication moves. */
   private static final int CHEAP_BLOCKS = 256;
@@ -85,7 +82,7 @@ final class Publication implements LongSupplier {
   /** Makes one attempt, and returns the address of the root. */
   @Override
   public long getAsLong() {
-    probeStack(STACK_FRAMES);
+    StackRoom.checkForPublication();
     long address = Naming.name(root, holder, field, null);
     // A customization may share a further object, which then becomes part of this publication.
     if (isRunning) {
@@ -124,14 +121,6 @@ final class Publication implements LongSupplier {
     }
     Changes.finishWork(Naming.wantedCount() > 0);
     return address;
-  }
-
-  /** Makes a stack overflow happen before a publication, which must not stop halfway. */
-  @DontInline
-  private static void probeStack(int frames) {
-    if (frames > 0) {
-      probeStack(frames - 1);
-    }
   }
 
   /** Returns whether any object has become shared. */

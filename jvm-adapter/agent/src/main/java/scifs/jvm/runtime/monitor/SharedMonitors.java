@@ -6,6 +6,7 @@ import java.util.function.Predicate;
 import jdk.internal.vm.annotation.DontInline;
 import scifs.jvm.patch.Redirect;
 import scifs.jvm.runtime.Native;
+import scifs.jvm.runtime.StackRoom;
 import scifs.jvm.runtime.heap.Header;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.heap.Longs;
@@ -38,6 +39,7 @@ public final class SharedMonitors {
   /** Locks the monitor at an address, and returns the token for {@link #exit}. */
   @DontInline
   public static Object enter(Object object, long address) {
+    StackRoom.checkForMonitor();
     ThreadContext context = ThreadContext.of(Thread.currentThread());
     for (Hold hold = context.holds; hold != null; hold = hold.next) {
       if (hold.address == address) {
@@ -70,6 +72,7 @@ public final class SharedMonitors {
 
   /** Locks the shared monitor of an object whose JVM's monitor this thread holds. */
   static void adopt(Object object, long address) {
+    StackRoom.checkForMonitor();
     ThreadContext context = ThreadContext.of(Thread.currentThread());
     acquire(context, object, address).isAdopted = true;
     context.adopted++;

@@ -4,6 +4,7 @@ import static scifs.jvm.runtime.heap.Heap.U;
 
 import java.util.concurrent.TimeUnit;
 import scifs.jvm.patch.Redirect;
+import scifs.jvm.runtime.StackRoom;
 import scifs.jvm.runtime.heap.Header;
 import scifs.jvm.runtime.heap.Longs;
 import scifs.jvm.runtime.object.Marks;
@@ -38,6 +39,7 @@ public final class Waiting {
       notifyEach(object);
       return;
     }
+    StackRoom.checkForMonitor();
     long page = WaitSet.remove(hold.address, 0);
     if (page != 0) {
       wakeLater(hold, page);
@@ -50,6 +52,7 @@ public final class Waiting {
     if (hold == null) {
       object.notifyAll();
     } else if (U.getInt(hold.address + Header.WAITERS) != 0) {
+      StackRoom.checkForMonitor();
       Longs pages = new Longs();
       WaitSet.removeAll(hold.address, pages);
       for (long page : pages.toArray()) {
@@ -139,6 +142,7 @@ public final class Waiting {
   }
 
   private static void awaitShared(Hold hold, long timeout) throws InterruptedException {
+    StackRoom.checkForMonitor();
     if (Thread.interrupted()) {
       throw new InterruptedException();
     }
