@@ -39,8 +39,12 @@ public final class ServiceThread extends Thread {
 
   /** Ends the job because of an unexpected exception. */
   public static Error fail(String what, Throwable cause) {
-    StringWriter trace = new StringWriter();
-    cause.printStackTrace(new PrintWriter(trace));
-    return Heap.fail(what + ": " + trace.toString().strip());
+    try {
+      StringWriter trace = new StringWriter();
+      cause.printStackTrace(new PrintWriter(trace));
+      return Heap.fail(what + ": " + trace.toString().strip());
+    } catch (OutOfMemoryError | StackOverflowError e) {
+      return Heap.fail(what);
+    }
   }
 }

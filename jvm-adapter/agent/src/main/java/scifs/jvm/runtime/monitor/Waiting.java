@@ -7,6 +7,7 @@ import scifs.jvm.patch.Redirect;
 import scifs.jvm.runtime.StackRoom;
 import scifs.jvm.runtime.heap.Header;
 import scifs.jvm.runtime.heap.Longs;
+import scifs.jvm.runtime.heap.ServiceThread;
 import scifs.jvm.runtime.object.Marks;
 
 /**
@@ -166,17 +167,45 @@ public final class Waiting {
         WaitSet.remove(hold.address, page);
         return;
       }
-      context.blockedState = isForever ? Thread.State.WAITING : Thread.State.TIMED_WAITING;
-      SharedMonitors.unlock(context, hold);
-      Epochs.fallAsleep(context);
-      if (hold.isAdopted) {
-        new Relay(hold.object, page, remaining).await();
-      } else {
-        Parker.await(page + Parker.NOTIFICATION, remaining);
+      try {
+        sleepUnlocked(context, hold, remaining);
+      } catch (Error e) {
+        WaitSet.remove(hold.address, page);
+        throw e;
       }
-      Epochs.wakeUp(context);
+    }
+  }
+
+  /** Holds the monitor again even if it throws, because the caller will unlock that. */
+  private static void sleepUnlocked(ThreadContext context, Hold hold, long nanos) {
+    context.blockedState = nanos == FOREVER ? Thread.State.WAITING : Thread.State.TIMED_WAITING;
+    try {
+      SharedMonitors.unlock(context, hold);
+      sleep(context, hold, nanos);
+    } finally {
       context.blockedState = null;
+      lockAgain(context, hold);
+    }
+  }
+
+  private static void sleep(ThreadContext context, Hold hold, long nanos) {
+    Epochs.fallAsleep(context);
+    try {
+      if (hold.isAdopted) {
+        new Relay(hold.object, context.page(), nanos).await();
+      } else {
+        Parker.await(context.page() + Parker.NOTIFICATION, nanos);
+      }
+    } finally {
+      Epochs.wakeUp(context);
+    }
+  }
+
+  private static void lockAgain(ThreadContext context, Hold hold) {
+    try {
       SharedMonitors.lock(context, hold);
+    } catch (Error e) {
+      throw ServiceThread.fail("a thread could not get its monitor back after wait()", e);
     }
   }
 
