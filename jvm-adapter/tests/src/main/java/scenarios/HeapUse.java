@@ -13,6 +13,10 @@ import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CyclicBarrier;
+import java.util.concurrent.Executors;
+import java.util.concurrent.locks.Lock;
+import java.util.concurrent.locks.ReentrantLock;
+import java.util.function.IntConsumer;
 import programs.Suite;
 import scifs.Cluster;
 
@@ -158,6 +162,38 @@ public final class HeapUse {
     print(thrown(fill), compute(() -> thrown(fill)));
     ROOTS[0] = link(1, 8 * MIB, null);
     print(compute(() -> countIntact(ROOTS[0])));
+  }
+
+  /** Leaves locks that two JVMs take in turn, while a shared array briefly refers to 32 MiB. */
+  public static void unlockingWithoutRoom() throws Exception {
+    Object[] slots = new Object[512];
+    int[] count = new int[1];
+    Lock lock = new ReentrantLock();
+    IntConsumer update =
+        bytes -> {
+          count[0]++;
+          Arrays.setAll(slots, i -> new byte[bytes]);
+        };
+    IntConsumer underMonitor =
+        bytes -> {
+          synchronized (count) {
+            update.accept(bytes);
+          }
+        };
+    IntConsumer underLock =
+        bytes -> {
+          lock.lock();
+          update.accept(bytes);
+          lock.unlock();
+        };
+    for (IntConsumer step : List.of(underMonitor, underLock)) {
+      for (int round = 0; round < 3; round++) {
+        Cluster.callAt(Cluster.size() - 1, Executors.callable(() -> step.accept(1)));
+        step.accept(MIB / 16);
+        Arrays.fill(slots, null);
+      }
+      print(Cluster.callAt(Cluster.size() - 1, () -> count[0]));
+    }
   }
 
   /** Keeps 192 MiB alive, and reads all of it on one thread. */

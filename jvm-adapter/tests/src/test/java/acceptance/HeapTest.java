@@ -45,6 +45,27 @@ class HeapTest {
   }
 
   @Test
+  void unlockingNeedsNoRoomInTheSharedHeap() throws Exception {
+    List<String> program = Job.program(HeapUse.class, "unlockingWithoutRoom");
+    Job.Result plain = Job.plain(Jdk.oldest(), program).assertExit(0);
+    Job.distributed(Jdk.oldest(), 2, "--heap", "16M", program).assertMatches(plain);
+  }
+
+  @Test
+  void unlockingEndsTheJobIfItsHeapFileIsFull(@TempDir Path directory) throws Exception {
+    List<String> program = Job.program(HeapUse.class, "unlockingWithoutRoom");
+    List<String> options = List.of("--heap", "16M", "--heap-file", "full");
+    try (DevCluster cluster = new DevCluster(directory, 2, "160M")) {
+      Job first = cluster.launchRank(Jdk.oldest(), 0, 2, options, program);
+      Job second = cluster.launchRank(Jdk.oldest(), 1, 2, options, program);
+      Job.Result result = first.await().assertExit(32);
+      second.await().assertExit(32);
+      assertTrue(result.err().contains("could not pass on its changes"), result::toString);
+      assertTrue(result.err().contains("raise --heap"), result::toString);
+    }
+  }
+
+  @Test
   void collectionsOfOneJvmExceedItsHeap() throws Exception {
     List<String> program = Job.program(HeapUse.class, "manyObjects");
     Job.Result plain = Job.plain(Jdk.oldest(), "-Xmx512m", program).assertExit(0);

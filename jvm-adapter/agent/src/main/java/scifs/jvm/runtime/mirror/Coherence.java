@@ -49,7 +49,11 @@ public final class Coherence {
 
     @Override
     protected void publish() {
-      Coherence.publish();
+      try {
+        Coherence.publish();
+      } catch (OutOfMemoryError | StackOverflowError e) {
+        // The thread must still be woken. Its acquire then asks for the stores, or gets the error.
+      }
     }
 
     @Override
@@ -236,7 +240,15 @@ public final class Coherence {
         return nextPromise();
       }
       Contention.countRelease(object);
-      Publication.run();
+      try {
+        Publication.run();
+      } catch (OutOfMemoryError | StackOverflowError e) {
+        if (Peers.isLasting()) {
+          throw e;
+        }
+        // Programs do not expect an unlock to fail. A JVM that needs the stores will ask for them.
+        return nextPromise();
+      }
     } else if (isOpen) {
       return old;
     }

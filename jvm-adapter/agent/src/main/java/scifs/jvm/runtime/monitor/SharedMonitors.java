@@ -11,6 +11,7 @@ import scifs.jvm.runtime.heap.Header;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.heap.Longs;
 import scifs.jvm.runtime.heap.Pins;
+import scifs.jvm.runtime.heap.ServiceThread;
 import scifs.jvm.runtime.object.Addresses;
 
 /** Locks and unlocks the monitors of shared objects, with the mutex in the object's header. */
@@ -268,10 +269,12 @@ public final class SharedMonitors {
         Visibility.installed().publish();
       }
       Visibility.installed().release(hold.address);
-    } finally {
-      unlockMutex(hold.address, context.id());
-      wakeNotified(hold);
+    } catch (RuntimeException | Error e) {
+      // If the mutex were unlocked, its next holder would read stale data without knowing it.
+      throw ServiceThread.fail("a thread could not pass on its changes when it left a monitor", e);
     }
+    unlockMutex(hold.address, context.id());
+    wakeNotified(hold);
   }
 
   /** Unlocks the mutex in the header of an object. */

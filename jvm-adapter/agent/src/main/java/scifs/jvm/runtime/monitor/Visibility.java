@@ -21,7 +21,7 @@ public abstract class Visibility {
   /** Precedes its unlocking. */
   protected abstract void release(long object);
 
-  /** Publishes this JVM's changes, because another is about to need them. */
+  /** Publishes this JVM's changes if it can, because another is about to need them. */
   protected abstract void publish();
 
   /** Starts a new epoch. */
