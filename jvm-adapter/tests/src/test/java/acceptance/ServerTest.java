@@ -18,6 +18,10 @@ class ServerTest {
   private static final int ROUNDS_MIN = Job.FULL ? 9 : 3;
   private static final int ROUNDS_MAX = 18;
   private static final int ROUND_SECONDS = 10;
+  private static final int CLOSING_SECONDS_MAX = 160;
+
+  /** A JVM opens a few files on first use, such as the sources of random numbers. */
+  private static final int LATE_DESCRIPTORS = 8;
 
   /** A round that is too short for any answer is repeated, unless the machine should be idle. */
   private static final int ROUND_SECONDS_MAX = Job.FULL ? ROUND_SECONDS : 16 * ROUND_SECONDS;
@@ -60,8 +64,7 @@ class ServerTest {
       Job.Result histogram =
           Machines.get().run(rank, jdk, jdk.tool("jcmd"), pid, "GC.class_histogram").assertExit(0);
       String[] words = histogram.out().strip().split("\\s+");
-      int descriptors = new File("/proc/" + pid + "/fd").list().length;
-      return new Usage(Long.parseLong(words[words.length - 1]), descriptors);
+      return new Usage(Long.parseLong(words[words.length - 1]), countDescriptors(launcher));
     }
   }
 
@@ -89,6 +92,10 @@ class ServerTest {
       // The first request loads many classes, which can take longer than a round of the load.
       String visit = "import urllib.request as http; http.urlopen('http://127.0.0.1:8080/visits')";
       Machines.get().run(0, jdk, "python3", "-c", visit).assertExit(0);
+      List<Integer> idleDescriptors = new ArrayList<>();
+      for (Job launcher : job.launchers()) {
+        idleDescriptors.add(countDescriptors(launcher));
+      }
       List<List<Usage>> usages = List.of(new ArrayList<>(), new ArrayList<>());
       int wanted = Job.FULL ? connections : connections / 100;
       int served = 0;
@@ -100,22 +107,37 @@ class ServerTest {
         System.out.println(
             served + " connections, " + last(usages.get(0)) + ", " + last(usages.get(1)));
       }
+      for (int rank = 0; rank < 2; rank++) {
+        awaitDescriptors(job.launchers().get(rank), idleDescriptors.get(rank) + LATE_DESCRIPTORS);
+      }
       Job.Result result = job.first().soFar();
       assertEquals(2, result.processes("work"), result::toString);
       String expected = "pid .*|scifs: rank 1 has forwarded .*|scifs: the job is slowed down .*";
       assertTrue(result.err().lines().allMatch(line -> line.matches(expected)), result::toString);
       for (List<Usage> samples : usages) {
         int third = samples.size() / 3;
-        Usage early = least(samples.subList(0, third));
-        Usage late = least(samples.subList(samples.size() - third, samples.size()));
+        long early = leastLiveBytes(samples.subList(0, third));
+        long late = leastLiveBytes(samples.subList(samples.size() - third, samples.size()));
         // Only a full run spans enough collections to tell a leak from garbage.
         if (Job.FULL) {
           // This allows for threads and caches, but not for one object per connection.
-          assertTrue(late.liveBytes() < early.liveBytes() + 64L * CONNECTIONS, samples::toString);
+          assertTrue(late < early + 64L * CONNECTIONS, samples::toString);
         }
-        assertTrue(late.descriptors() <= early.descriptors() + CONCURRENCY, samples::toString);
       }
     }
+  }
+
+  private static int countDescriptors(Job launcher) throws Exception {
+    return new File("/proc/" + launcher.jvm().pid() + "/fd").list().length;
+  }
+
+  /** When wrk ends, Jetty may still have to answer and close two connections per client. */
+  private static void awaitDescriptors(Job launcher, int limit) throws Exception {
+    for (int i = 0; i < CLOSING_SECONDS_MAX && countDescriptors(launcher) > limit; i++) {
+      Thread.sleep(1000);
+    }
+    int open = countDescriptors(launcher);
+    assertTrue(open <= limit, open + " descriptors stay open instead of at most " + limit);
   }
 
   /** A thread on rank 1 has to fetch much of Jetty before it reaches its first request. */
@@ -147,9 +169,7 @@ class ServerTest {
     return samples.get(samples.size() - 1);
   }
 
-  private static Usage least(List<Usage> samples) {
-    return new Usage(
-        samples.stream().mapToLong(Usage::liveBytes).min().orElseThrow(),
-        samples.stream().mapToInt(Usage::descriptors).min().orElseThrow());
+  private static long leastLiveBytes(List<Usage> samples) {
+    return samples.stream().mapToLong(Usage::liveBytes).min().orElseThrow();
   }
 }
