@@ -76,6 +76,8 @@ public final class JettySessions {
     Server server = new Server(new NumberedPool());
     ServerConnector connector = new ServerConnector(server);
     connector.setPort(port);
+    // A timeout would hide a connection that stays open by mistake.
+    connector.setIdleTimeout(0);
     server.addConnector(connector);
     server.setHandler(context);
     server.start();
