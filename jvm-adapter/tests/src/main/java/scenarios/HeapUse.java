@@ -16,6 +16,7 @@ import java.util.concurrent.CyclicBarrier;
 import java.util.concurrent.Executors;
 import java.util.concurrent.locks.Lock;
 import java.util.concurrent.locks.ReentrantLock;
+import java.util.function.Consumer;
 import java.util.function.IntConsumer;
 import programs.Suite;
 import scifs.Cluster;
@@ -72,6 +73,70 @@ public final class HeapUse {
           intact[id] = countIntact(kept);
         });
     print(intact);
+  }
+
+  /** Other JVMs read only the payload, so what the state refers to need not be shared. */
+  private static final class Request {
+    final byte[] payload = new byte[32 << 10];
+    volatile Object state;
+    Object reply;
+  }
+
+  private record Name(String text) {}
+
+  private record State(Object owner, Object data) {}
+
+  /** Lets the last JVM see 32 MiB of requests, and drops each at once. */
+  private static void serve(Consumer<Request> prepare, Consumer<Request> answer) throws Exception {
+    long bytes = 0;
+    for (int i = 0; i < 1000; i++) {
+      Request request = new Request();
+      prepare.accept(request);
+      bytes +=
+          Cluster.callAt(
+              Cluster.size() - 1,
+              () -> {
+                answer.accept(request);
+                return request.payload.length;
+              });
+    }
+    print(bytes);
+  }
+
+  /** Each cycle reaches the same 64 MiB, which refer to a shared object too. */
+  public static void cyclesWithPrivateData() throws Exception {
+    Request settings = new Request();
+    Cluster.callAt(Cluster.size() - 1, () -> settings.payload.length);
+    List<State> data = new ArrayList<>();
+    for (int i = 0; i < 2000; i++) {
+      data.add(new State(settings, new byte[32 << 10]));
+    }
+    serve(request -> request.state = new State(request, data), request -> {});
+  }
+
+  /** What has piled up by the time that the cycles are noticed does not fit the shared heap. */
+  public static void cyclesWithBuffers() throws Exception {
+    serve(request -> request.state = new State(request, new byte[128 << 10]), request -> {});
+  }
+
+  /** Each live state refers to a shared name, which is no reason to share its buffer. */
+  public static void growthWithoutCycles() throws Exception {
+    List<State> sessions = new ArrayList<>();
+    serve(
+        request -> {
+          Name name = new Name("session " + sessions.size());
+          State session = new State(name, new State(name, new byte[32 << 10]));
+          sessions.add(session);
+          request.reply = session;
+        },
+        request -> ((State) request.reply).owner.hashCode());
+    print(sessions.size());
+  }
+
+  public static void cyclesThroughBothJvms() throws Exception {
+    serve(
+        request -> request.state = new State(new ArrayList<>(List.of(request)), null),
+        request -> request.reply = new State(new HashMap<>(Map.of(1, request)), null));
   }
 
   /** Threads and thread-local variables refer to 200 MiB that they must not keep alive. */

@@ -36,6 +36,21 @@ class HeapTest {
     }
   }
 
+  @ParameterizedTest(name = "{0}")
+  @CsvSource({
+    "cyclesWithPrivateData, 0",
+    "cyclesWithBuffers, 0",
+    "cyclesThroughBothJvms, 1",
+    "growthWithoutCycles, 1"
+  })
+  void partlySharedObjectsDoNotFillTheHeap(String scenario, int jdkIndex) throws Exception {
+    for (Jdk jdk : Jdk.allOr(jdkIndex)) {
+      List<String> program = Job.program(HeapUse.class, scenario);
+      Job.Result plain = Job.plain(jdk, program).assertExit(0);
+      Job.distributed(jdk, 2, "--heap", "16M", program).assertMatches(plain);
+    }
+  }
+
   @Test
   void reusedLazyArraysAreZero() throws Exception {
     List<String> program = Job.program(HeapUse.class, "reusedArrays");

@@ -64,6 +64,11 @@ public final class Heap {
     return bytes;
   }
 
+  /** Returns how much the objects may take up. A lazy heap has several times as many addresses. */
+  public static long capacityBytes() {
+    return Native.lazyStart() - lowestAddress;
+  }
+
   public static boolean contains(long address) {
     return address >= lowestAddress && address - lowestAddress < bytes;
   }

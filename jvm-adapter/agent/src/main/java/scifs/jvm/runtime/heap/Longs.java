@@ -39,6 +39,12 @@ public final class Longs {
     values[index] = values[size];
   }
 
+  /** The list must not be empty. */
+  public long removeLast() {
+    size--;
+    return values[size];
+  }
+
   public long[] toArray() {
     return Arrays.copyOf(values, size);
   }

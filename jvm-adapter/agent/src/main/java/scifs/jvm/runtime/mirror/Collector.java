@@ -17,6 +17,7 @@ public final class Collector implements Runnable {
   private static final int CLEAR = 1;
   private static final int ARM = 2;
   private static final int MARK = 4;
+  private static final int SWEEP = 5;
   private static final int REVIVE = 6;
 
   private Collector() {}
@@ -39,6 +40,9 @@ public final class Collector implements Runnable {
       synchronized (Heap.LOCK) {
         enter(phase);
       }
+      if (phase == SWEEP) {
+        Cycles.detect();
+      }
     }
   }
 
@@ -47,6 +51,7 @@ public final class Collector implements Runnable {
       // A claim keeps its array alive.
       Workspaces.giveUpAll();
     }
+    Cycles.prepareCollection();
     // Outdated references, in the heap or in a mirror, would keep garbage alive.
     Publication.attempt();
     Publication.settle();

@@ -25,6 +25,9 @@ final class Demand {
     /** The addresses of the objects that were left as handles because of this edge. */
     Longs handles = new Longs();
 
+    /** The number of handles that survived the latest collection that left any. */
+    int survivors;
+
     boolean isWanted() {
       return isFollowed || wantsAll;
     }
@@ -99,7 +102,7 @@ final class Demand {
     return Peers.exist() && (isValue || isPart || type.getName().startsWith(ADAPTER));
   }
 
-  /** Notes that another JVM has followed an edge, and returns the handles that it leads to. */
+  /** Wants all further objects that an edge leads to, and returns its existing handles. */
   static long[] follow(Edge edge) {
     long[] handles = edge.handles.toArray();
     edge.isFollowed = true;

@@ -144,6 +144,25 @@ public final class Exports {
     return addresses.toArray();
   }
 
+  static boolean isRetainedHandle(long address) {
+    return edgeOf(address) != null && byAddress.get(address).retained != null;
+  }
+
+  /** Returns the handles that are older than the latest collection, and that it has marked. */
+  static Map<Demand.Edge, Longs> survivingHandles() {
+    Map<Demand.Edge, Longs> byEdge = new HashMap<>();
+    for (Map.Entry<Long, Export> entry : byAddress.entrySet()) {
+      Export export = entry.getValue();
+      if (export.edge != null && export.retained != null && !export.isPublished) {
+        if (!byEdge.containsKey(export.edge)) {
+          byEdge.put(export.edge, new Longs());
+        }
+        byEdge.get(export.edge).add(entry.getKey());
+      }
+    }
+    return byEdge;
+  }
+
   static boolean contains(long address) {
     return byAddress.containsKey(address);
   }

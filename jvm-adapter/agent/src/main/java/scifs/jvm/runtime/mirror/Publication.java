@@ -61,10 +61,11 @@ final class Publication implements LongSupplier {
     return System.nanoTime() - endedAt >= Math.min(quietNanos, QUIET_NANOS_MAX);
   }
 
-  /** Does what it can without waiting for a collection. */
-  static void attempt() {
-    Heap.attempt(new Publication(null, null, null));
+  /** Does what it can without waiting for a collection. Returns false if the heap was too full. */
+  static boolean attempt() {
+    boolean isComplete = Heap.attempt(new Publication(null, null, null));
     Handovers.startHelpers();
+    return isComplete;
   }
 
   static long share(Object root, Object holder, Field field) {
