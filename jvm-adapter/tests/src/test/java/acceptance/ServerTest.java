@@ -116,7 +116,9 @@ class ServerTest {
       assertTrue(result.err().lines().allMatch(line -> line.matches(expected)), result::toString);
       for (List<Usage> samples : usages) {
         int third = samples.size() / 3;
-        long early = leastLiveBytes(samples.subList(0, third));
+        // Until the first collections, no garbage is waiting for the next one.
+        int warmUp = samples.size() / 10;
+        long early = leastLiveBytes(samples.subList(warmUp, third));
         long late = leastLiveBytes(samples.subList(samples.size() - third, samples.size()));
         // Only a full run spans enough collections to tell a leak from garbage.
         if (Job.FULL) {
