@@ -232,7 +232,7 @@ pub(super) static SUITES: &[Suite] = &[
         .about("fabric conformance over soft-RoCE"),
     suite("verbs/lossy", Remainder, Busy, 60, Programs(guests::lossy_conformance))
         .about("fabric conformance over soft-RoCE with packet loss"),
-    suite("verbs/apps", Remainder, Light, 400, Programs(guests::apps))
+    suite("verbs/apps", Remainder, Busy, 400, Programs(guests::apps))
         .about("ten C programs on two nodes over soft-RoCE"),
     suite("verbs/java", Remainder, Busy, 120, Programs(guests::java)).about("a Java job over soft-RoCE"),
 ];
