@@ -123,8 +123,6 @@ Mount options (-o):
                         pages (default), a mixture of synced and later pages, or consistent, a
                         state that existed; unless their directory sets user.scifs.rollback
   cache=off             keep the kernel from caching names, attributes and the data that read returns
-  inotify=MODE          where inotify reports the changes of other nodes: marked (default), below
-                        the directories whose user.scifs.inotify is 1; all; or off
   replicate_ms=N        interval at which changes that were not synced are copied to the replicas
                         (default: 1000)
   allow_other           allow access by other users, subject to file permissions
@@ -163,7 +161,6 @@ user.scifs.consistency  the consistency model, strict or lazy; on a directory, t
 user.scifs.home         the nodes holding the coherence directory for its pages (read-only)
 user.scifs.hot          its most contended pages of the last minute (read-only)
 user.scifs.contributors the number of nodes that can hold replicas: all but the clients (read-only)
-user.scifs.inotify      on a directory, 1 if inotify reports the changes of other nodes below it, or 0
 user.scifs.node         the local node's page faults and their total latency, for all files (read-only)
 user.scifs.replicas     the number of nodes that keep its data; on a directory, that of new entries
 user.scifs.rollback     what it returns to after a crash, pages or consistent; on a directory, the

@@ -31,9 +31,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use self::hooks::{ServiceConfig, StartFrontend};
-use crate::fuse::{
-    FuseConfig, FuseService, FuseStatus, InotifyMode, KernelMountOptions, MountError, Session,
-};
+use crate::fuse::{FuseConfig, FuseService, FuseStatus, KernelMountOptions, MountError, Session};
 use crate::namespace::{Consistency, Rollback};
 use crate::vm::FastPathUsers;
 
@@ -65,7 +63,6 @@ pub struct MountConfig {
     pub replicas: u8,
     /// The kind of rollback of new files in directories that set none.
     pub rollback: Rollback,
-    pub inotify: InotifyMode,
     pub is_caching: bool,
     /// How often changes to replicated files are flushed in the background.
     pub replicate_interval: Duration,
@@ -115,7 +112,6 @@ impl Mount {
             consistency: config.consistency,
             replicas: config.replicas,
             rollback: config.rollback,
-            inotify: config.inotify,
             is_caching: config.is_caching,
             failure_timeout: config.node.failure_timeout,
             workers,

@@ -23,7 +23,7 @@ use super::convert::{self, entry_attr, inode_of};
 use super::ops::dir::Entry;
 use super::ops::ioctl::Target;
 use super::ops::open::OpenRequest;
-use super::ops::{attr, control, dir, fill, io, ioctl, lock, messages, open, replay, sparse, xattr};
+use super::ops::{attr, control, dir, fill, io, ioctl, lock, messages, open, sparse, xattr};
 use super::reply::{Reply, RequestMetrics, SendError, SendValue};
 use super::session::negotiate;
 use super::size::extend::{ReplicaSync, WriteReply, WriteRequest};
@@ -32,7 +32,7 @@ use super::transfers::{Incoming, Transfer, Transfers};
 use super::watch::Viewer;
 use super::workarounds::{WritebackBarrier, device_of};
 use super::{cache, processes};
-use crate::namespace::{AttrChanges, Kind, NewInode};
+use crate::namespace::{AttrChanges, NewInode};
 use crate::services::Services;
 use crate::sync::locks::{LockRequest, LockSpace};
 use crate::vm::FastPathUsers;
@@ -66,11 +66,6 @@ impl SciFs {
         reply: R,
     ) -> Reply<R> {
         self.begin(kind, req, reply).until_sent(self.state.cache.begin_change(request_of(req), names))
-    }
-
-    /// Returns whether a request only repeats the change of another node, so that it must have no effect.
-    fn is_replay(&self, req: &Request) -> bool {
-        self.state.inotify.script.is_replay(req.pid())
     }
 
     /// Repeats the kernel's permission check if that may have used an outdated mode or owner.
@@ -175,8 +170,6 @@ impl Filesystem for SciFs {
         let device = device_of(rustix::fs::CWD, &self.mountpoint)?;
         self.state.device.get_or_init(|| device);
         self.state.probe.on_mounted(&self.mountpoint, device);
-        let open_files = Arc::clone(&self.state.open_files);
-        self.state.inotify.on_mounted(&self.mountpoint, device, move |inode| open_files.is_open(inode));
         if !config.capabilities().contains(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP) {
             tracing::warn!(
                 "the kernel is older than Linux 6.6: MAP_SHARED fails with ENODEV, except under \
@@ -215,9 +208,6 @@ impl Filesystem for SciFs {
 
     fn lookup(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let reply = self.begin("lookup", req, reply);
-        if self.is_replay(req) {
-            return replay::lookup(&self.state, parent, name.as_bytes(), reply);
-        }
         if name == CONTROL_NAME {
             return reply.send(Ok(control::ATTR));
         }
@@ -245,14 +235,9 @@ impl Filesystem for SciFs {
         if self.state.probe.is_caller(req.pid()) {
             return reply.send(attr::for_inode_probe(&self.state, ino));
         }
-        let (state, thread, is_replay) = (Arc::clone(&self.state), req.pid(), self.is_replay(req));
-        self.state.cache.pass_gate(ino.0, move || {
-            if is_replay {
-                replay::getattr(&state, ino, reply)
-            } else {
-                attr::get(&state, ino, thread, reply)
-            }
-        });
+        let state = Arc::clone(&self.state);
+        let thread = req.pid();
+        self.state.cache.pass_gate(ino.0, move || attr::get(&state, ino, thread, reply));
     }
 
     fn setattr(
@@ -275,9 +260,6 @@ impl Filesystem for SciFs {
         reply: ReplyAttr,
     ) {
         let mut reply = self.begin("setattr", req, reply);
-        if self.is_replay(req) {
-            return replay::setattr(&self.state, ino, reply);
-        }
         if ino == control::INODE {
             return reply.error(Errno::PERM);
         }
@@ -337,9 +319,6 @@ impl Filesystem for SciFs {
         reply: ReplyEntry,
     ) {
         let reply = self.begin_naming("mknod", req, &[(parent, name)], reply);
-        if self.is_replay(req) {
-            return replay::create(&self.state, Kind::File, reply);
-        }
         match dir::mknod_kind(mode, rdev, self.state.new_file(None)) {
             Ok(kind) => self.create_inode(req, Entry::new(parent, name), kind, mode, owner, reply),
             Err(errno) => reply.error(errno),
@@ -357,9 +336,6 @@ impl Filesystem for SciFs {
         reply: ReplyEntry,
     ) {
         let reply = self.begin_naming("mkdir", req, &[(parent, name)], reply);
-        if self.is_replay(req) {
-            return replay::create(&self.state, Kind::Directory, reply);
-        }
         self.create_inode(req, Entry::new(parent, name), NewInode::Directory, mode, owner, reply);
     }
 
@@ -395,18 +371,12 @@ impl Filesystem for SciFs {
 
     fn unlink(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let reply = self.begin_naming("unlink", req, &[(parent, name)], reply);
-        if self.is_replay(req) {
-            return replay::remove_name(&self.state, reply);
-        }
         let entry = Entry::new(parent, name);
         self.change(req, reply, |_, services| dir::unlink(services, entry));
     }
 
     fn rmdir(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let reply = self.begin_naming("rmdir", req, &[(parent, name)], reply);
-        if self.is_replay(req) {
-            return replay::remove_name(&self.state, reply);
-        }
         let entry = Entry::new(parent, name);
         self.change(req, reply, |_, services| dir::rmdir(services, entry));
     }
@@ -428,9 +398,6 @@ impl Filesystem for SciFs {
             names.push((parent, name));
         }
         let reply = self.begin_naming(kind, req, &names, reply);
-        if self.is_replay(req) {
-            return replay::remove_name(&self.state, reply);
-        }
         let from = Entry::new(parent, name);
         let to = Entry::new(new_parent, new_name);
         self.state
@@ -458,9 +425,6 @@ impl Filesystem for SciFs {
 
     fn open(&self, req: &Request, ino: INodeNo, flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
         let reply = self.begin("open", req, reply);
-        if self.is_replay(req) {
-            return replay::open(reply);
-        }
         if ino == control::INODE {
             return control::open(&self.state, flags.0, reply);
         }
@@ -495,9 +459,6 @@ impl Filesystem for SciFs {
 
     fn flush(&self, req: &Request, ino: INodeNo, fh: FileHandle, owner: LockOwner, reply: ReplyEmpty) {
         let reply = self.begin("flush", req, reply);
-        if fh == replay::HANDLE {
-            return reply.send(Ok(()));
-        }
         if ino == control::INODE {
             return control::flush(&self.state, fh.0, reply);
         }
@@ -606,9 +567,6 @@ impl Filesystem for SciFs {
         reply: ReplyEmpty,
     ) {
         let reply = self.begin("fallocate", req, reply);
-        if fh == replay::HANDLE {
-            return reply.send(Ok(()));
-        }
         self.state.admit_change(req.pid(), reply, move |state, reply| {
             state.with_handle(fh.0, reply, |services, handle, reply| {
                 sparse::fallocate(state, services, handle, offset, length, mode, reply);
@@ -664,9 +622,6 @@ impl Filesystem for SciFs {
 
     fn removexattr(&self, req: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let reply = self.begin("removexattr", req, reply);
-        if self.is_replay(req) {
-            return reply.send(Ok(()));
-        }
         if is_unsupported_xattr(ino, name) {
             return reply.error(Errno::OPNOTSUPP);
         }

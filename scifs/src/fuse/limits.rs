@@ -68,8 +68,3 @@ pub(super) const JOURNAL_BYTES_MAX: usize = 4 << 20;
 /// The watches of one user, and of all users. Each examines every change.
 pub(super) const USER_WATCHES_MAX: usize = 128;
 pub(super) const WATCHES_MAX: usize = 1024;
-
-/// The changes of other nodes that wait to be reported to inotify, in one directory and in all. Each takes
-/// about 200 bytes, which are not charged to `memory=`. Watchers get a marker in place of further ones.
-pub(super) const DIRECTORY_REPLAYS_MAX: usize = 100_000;
-pub(super) const REPLAYS_MAX: usize = 1 << 17;

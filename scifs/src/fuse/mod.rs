@@ -14,7 +14,6 @@
 //! - `size`: truncation and extension, serialized across the cluster.
 //! - `state`: the state shared by all requests.
 //! - [`cache`]: keeps the names and attributes in the kernel coherent.
-//! - `inotify`: replays the changes of other nodes, so that the kernel reports them.
 //! - `watch`: reports changes of the namespace to the processes that have asked for them.
 //! - `processes`: the credentials, the ancestors and the descriptors of a process.
 //! - `workarounds`: code that compensates for limitations of the kernel or of `fuser`.
@@ -27,7 +26,6 @@ pub mod cache;
 mod convert;
 mod filesystem;
 mod inode_pool;
-mod inotify;
 mod kernel_updates;
 mod limits;
 mod mount;
@@ -43,7 +41,6 @@ mod transfers;
 mod watch;
 mod workarounds;
 
-pub use inotify::InotifyMode;
 pub use mount::{KernelMountOptions, MountError};
 pub(crate) use processes::state_of;
 pub use service::{FuseService, FuseStatus};

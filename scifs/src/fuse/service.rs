@@ -68,7 +68,6 @@ impl FuseService {
         let transfers = Transfers::start(registry)
             .map_err(|source| MountError::System { operation: "start the transfer threads", source })?;
         self.state.watches.register_metrics(registry);
-        self.state.inotify.register_metrics(registry);
         let filesystem = SciFs {
             transfers,
             state: Arc::clone(&self.state),
@@ -125,16 +124,14 @@ impl Frontend for FuseService {
     fn on_changes(&self, revision: u64, changes: Vec<Change>, origin: ChangeOrigin) {
         let changes: Vec<_> = changes.into_iter().map(Arc::new).collect();
         self.state.watches.append(revision, &changes);
-        for change in changes {
-            self.state.inotify.on_change(&change, origin);
-            if origin == ChangeOrigin::Remote {
+        if origin == ChangeOrigin::Remote {
+            for change in changes {
                 self.state.cache.on_remote_change(&change);
             }
         }
     }
 
-    fn on_replaced(&self, old: &Namespace, new: &Namespace) {
-        self.state.inotify.on_replaced(old, new);
+    fn on_replaced(&self, _: &Namespace, _: &Namespace) {
         if self.state.device.get().is_some() {
             self.state.cached_reads.on_missed_changes();
         }

@@ -8,7 +8,6 @@ use super::attr::{Inode, Kind, ROOT};
 use super::command::{Command, RenameMode};
 use super::inodes::Inodes;
 use super::limits::{NAMES_REPORTED_MAX, PATH_COMPONENTS_MAX};
-use super::xattrs::XATTR_INOTIFY;
 
 /// One name of a path, and the inode to which it referred.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,8 +20,6 @@ pub struct Component {
     pub uid: u32,
     pub gid: u32,
     pub links: u32,
-    /// The value of a directory's `user.scifs.inotify`.
-    pub inotify: Option<bool>,
 }
 
 /// A path at one point of the log.
@@ -169,7 +166,6 @@ impl Paths<'_> {
             uid: node.uid,
             gid: node.gid,
             links: node.links,
-            inotify: node.xattrs.get(XATTR_INOTIFY).map(|value| value == b"1"),
         })
     }
 

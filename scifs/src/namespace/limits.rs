@@ -110,7 +110,7 @@ pub(super) const RECOVERY_REVISION_GAP: u64 = 1 << 24;
 pub const NAMES_REPORTED_MAX: usize = 16;
 
 /// The directories that are recorded for a change. No deeper path fits in PATH_MAX.
-pub(crate) const PATH_COMPONENTS_MAX: usize = 2048;
+pub(super) const PATH_COMPONENTS_MAX: usize = 2048;
 
 /// The length of the error with which a node reports a failed checkpoint.
 pub const CHECKPOINT_ERROR_BYTES_MAX: usize = 1024;

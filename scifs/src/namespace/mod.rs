@@ -26,7 +26,6 @@ mod command;
 pub mod cuts;
 mod declarations;
 mod delegations;
-mod diff;
 mod directory;
 mod error;
 mod event;

@@ -1,6 +1,6 @@
 //! Extended attributes. Most are stored verbatim; those that start with `user.scifs.` expose properties of a
 //! regular file. A directory stores the consistency model, the number of replicas and the kind of rollback,
-//! and new entries inherit them. Its `user.scifs.inotify` is not copied, but applies to everything below it.
+//! and new entries inherit them.
 
 use super::attr::{Consistency, Rollback};
 use super::command::XattrMode;
@@ -10,6 +10,7 @@ use super::limits::{REPLICAS_MAX, XATTRS_BYTES_MAX};
 
 pub const XATTR_ADDRESS: &[u8] = b"user.scifs.address";
 pub const XATTR_CONSISTENCY: &[u8] = b"user.scifs.consistency";
+/// This attribute has no effect. A directory can still store it, because old images and archives have it.
 pub const XATTR_INOTIFY: &[u8] = b"user.scifs.inotify";
 pub const XATTR_REPLICAS: &[u8] = b"user.scifs.replicas";
 pub const XATTR_ROLLBACK: &[u8] = b"user.scifs.rollback";

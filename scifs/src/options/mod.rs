@@ -25,7 +25,6 @@ pub use error::OptionsError;
 pub use mount::{Access, MountOptions};
 
 use crate::daemon::{REPLICATE_INTERVAL_DEFAULT, StateConfig};
-use crate::fuse::InotifyMode;
 use crate::namespace::{Consistency, Rollback};
 pub use crate::size::{Amount, Size, SizeError};
 
@@ -61,8 +60,8 @@ pub struct Options {
     pub replicas: u8,
     /// The kind of rollback of new files in directories that set none.
     pub rollback: Rollback,
-    /// Which changes of other nodes are reported to inotify.
-    pub inotify: InotifyMode,
+    /// The obsolete option `inotify=` was given, which only causes a warning.
+    pub wants_inotify: bool,
     /// Whether the kernel may cache names, attributes and what read(2) returns.
     pub is_caching: bool,
     /// How often changes to replicated files are flushed in the background.
@@ -190,7 +189,7 @@ impl OptionsBuilder {
             consistency: Consistency::Strict,
             replicas: 1,
             rollback: Rollback::Pages,
-            inotify: InotifyMode::Marked,
+            wants_inotify: false,
             is_caching: true,
             replicate_interval: REPLICATE_INTERVAL_DEFAULT,
             state: None,

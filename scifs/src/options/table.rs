@@ -7,7 +7,6 @@ use scios::limits::{
 };
 use scios::verbs::rdma::PartitionKey;
 
-use crate::fuse::InotifyMode;
 use crate::namespace::limits::REPLICAS_MAX;
 use crate::namespace::{Consistency, Rollback};
 use crate::vm::FastPathUsers;
@@ -139,9 +138,9 @@ const OPTIONS: &[OptionSpec] = &[
         builder.options.rollback = choice("rollback", text, &choices)?;
         Ok(())
     }),
-    value("inotify", "inotify=all", |builder, text| {
-        let choices = [("marked", InotifyMode::Marked), ("all", InotifyMode::All), ("off", InotifyMode::Off)];
-        builder.options.inotify = choice("inotify", text, &choices)?;
+    // Old configuration files and fstab entries may have this option, and must still mount.
+    value("inotify", "inotify=off", |builder, _| {
+        builder.options.wants_inotify = true;
         Ok(())
     }),
     value("cache", "cache=off", |builder, text| {

@@ -47,6 +47,7 @@ struct Plan {
     mount: MountConfig,
     metrics: Option<HostPort>,
     auto_unmount: bool,
+    wants_inotify: bool,
 }
 
 pub(super) fn run(args: Args) -> Result<(), CliError> {
@@ -64,6 +65,12 @@ pub(super) fn run(args: Args) -> Result<(), CliError> {
         eprintln!("scifs: {note}");
     }
     warn_about_ignored_flags(&args.options, &plan.mount.kernel_options);
+    if plan.wants_inotify {
+        eprintln!(
+            "scifs: ignoring option inotify, because inotify reports only the changes of this node; use \
+             `scifs watch` to see those of all nodes"
+        );
+    }
     if args.foreground || args.debug {
         scios::logging::init(args.debug)?;
         return serve::run(plan, &Startup::new(|_| {}), |line| {
@@ -120,11 +127,11 @@ fn plan(source: Option<&str>, mountpoint: &Path, lists: &[String]) -> Result<Pla
             consistency: options.consistency,
             replicas: options.replicas,
             rollback: options.rollback,
-            inotify: options.inotify,
             is_caching: options.is_caching,
             replicate_interval: options.replicate_interval,
         },
         auto_unmount: mount.auto_unmount,
+        wants_inotify: options.wants_inotify,
         metrics: options.metrics,
     })
 }

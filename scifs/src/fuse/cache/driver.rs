@@ -188,14 +188,12 @@ impl MetadataCache {
         Some(found.map(|attr| services.namespace.with_local_changes(index, attr)).ok_or(Errno::NOENT))
     }
 
-    /// Returns the timeouts for replying to a `Lookup` or a `GetAttr` with `found`. `may_cache_name` is
-    /// evaluated while the local replica cannot change.
+    /// Returns the timeouts for replying to a `Lookup` or a `GetAttr` with `found`.
     pub(crate) fn timeouts(
         self: &Arc<Self>,
         request: Request,
         query: &Query,
         found: Option<&Attr>,
-        may_cache_name: impl FnOnce() -> bool,
     ) -> Timeouts {
         let occupant = found.map(|attr| attr.inode);
         // The guard must know of the reply before the clock is read, because the daemon can stall right after
@@ -209,8 +207,7 @@ impl MetadataCache {
             // A lease vouches for the replica as it is now. The reply may be older, or have unpublished
             // changes.
             let current = look_up(namespace, query);
-            let is_name_current =
-                current.as_ref().is_ok_and(|now| now.map(|attr| attr.inode) == occupant) && may_cache_name();
+            let is_name_current = current.as_ref().is_ok_and(|now| now.map(|attr| attr.inode) == occupant);
             let unchanged = occupant.filter(|inode| {
                 current == Ok(found.copied()) && namespace.is_leasable(Fact::Attributes(*inode))
             });

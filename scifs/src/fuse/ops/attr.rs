@@ -16,7 +16,7 @@ use crate::namespace::limits::NAME_BYTES_MAX;
 use crate::namespace::{Attr, AttrChanges, Inode, Query, QueryResult};
 use crate::pager::FileTable;
 use crate::services::Services;
-use crate::services::errno::{namespace_errno, queried_attr, unexpected_response};
+use crate::services::errno::{queried_attr, unexpected_response};
 
 pub(crate) fn lookup(
     state: &Arc<MountState>,
@@ -25,30 +25,8 @@ pub(crate) fn lookup(
     thread: u32,
     reply: Reply<ReplyEntry>,
 ) {
-    if let Err(errno) = state.inotify.admit_lookup(parent, name, thread) {
-        return reply.error(errno);
-    }
-    let name = name.to_vec();
-    query(state, Query::Lookup { parent, name: name.clone() }, move |state, found| {
-        let is_early = found.is_ok_and(|attr| state.inotify.is_early(parent, &name, attr.inode));
-        let send = move |state: &MountState, found: Result<Attr, Errno>| {
-            let found =
-                found.and_then(|attr| state.inotify.on_lookup(parent, &name, &attr, thread).map(|()| attr));
-            send_entry(state, &Query::Lookup { parent, name }, found, thread, reply);
-        };
-        if !is_early {
-            return send(state, found);
-        }
-        state.defer(Pool::Namespace, move |state| {
-            let services = state.incarnations.current();
-            send(
-                state,
-                services
-                    .and_then(|services| services.namespace.catch_up().map_err(namespace_errno))
-                    .and(found),
-            );
-        });
-    });
+    let lookup = Query::Lookup { parent, name: name.to_vec() };
+    query(state, lookup.clone(), move |state, found| send_entry(state, &lookup, found, thread, reply));
 }
 
 fn send_entry(
@@ -65,15 +43,11 @@ fn send_entry(
         Err(errno) => return reply.error(*errno),
     };
     let timeouts = timeouts(state, Request { thread, id: reply.id() }, query, found.as_ref().ok(), entry.ino);
-    if !timeouts.attributes.is_zero() {
-        state.inotify.on_attributes_sent(inode_of(entry.ino));
-    }
     reply.finish().entry_with_ttls(&timeouts.attributes, &timeouts.name, &entry, GENERATION);
 }
 
 pub(crate) fn get(state: &Arc<MountState>, node: INodeNo, thread: u32, reply: Reply<ReplyAttr>) {
     let inode = inode_of(node);
-    state.inotify.on_attributes_sent(inode);
     query(state, Query::GetAttr { inode }, move |state, found| match found {
         Ok(attr) => {
             let request = Request { thread, id: reply.id() };
@@ -95,7 +69,7 @@ fn timeouts(
     if found.is_some_and(|attr| node.0 != attr.inode || node != current_node_id(attr.inode, &state.files)) {
         return Timeouts::default();
     }
-    let mut timeouts = state.cache.timeouts(request, query, found, || state.inotify.allows_caching());
+    let mut timeouts = state.cache.timeouts(request, query, found);
     // The fast path changes `st_blocks` and `mtime` without the kernel noticing.
     if found.is_some_and(|attr| state.fast_path.is_used_for(attr.inode)) {
         timeouts.attributes = Duration::ZERO;

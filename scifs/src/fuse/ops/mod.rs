@@ -16,7 +16,6 @@ pub(super) mod lock;
 pub(super) mod messages;
 pub(super) mod open;
 mod prefetch;
-pub(super) mod replay;
 pub(super) mod sparse;
 mod watch;
 pub(super) mod xattr;

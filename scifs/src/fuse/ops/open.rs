@@ -83,16 +83,12 @@ fn open_admitted(state: &Arc<MountState>, node: INodeNo, request: OpenRequest, r
             Err(ROLLING_BACK) => open_after_rollback(state, node, request, reply),
             Err(errno) => reply.error(errno),
             Ok((_, fh)) => {
-                let program = (request.flags & FMODE_EXEC != 0).then_some(fh.0);
-                state.inotify.on_open(request.thread);
                 let is_cached = state.handles.get(fh.0).is_ok_and(|handle| handle.cached_reader.is_some());
-                state.inotify.script.finish_open(inode, program, move || {
-                    if is_cached {
-                        reply.finish().opened(fh, FopenFlags::FOPEN_KEEP_CACHE)
-                    } else {
-                        reply.send(Ok(fh))
-                    }
-                });
+                if is_cached {
+                    reply.finish().opened(fh, FopenFlags::FOPEN_KEEP_CACHE)
+                } else {
+                    reply.send(Ok(fh))
+                }
             }
         }
     });
@@ -420,7 +416,6 @@ pub(crate) fn release(state: &Arc<MountState>, fh: u64, may_hold_flock: bool) {
     let Some(handle) = state.handles.remove(fh) else { return };
     let inode = handle.inode;
     state.fast_path.on_release(fh);
-    state.inotify.script.on_release(fh);
     if handle.allows_writable_mapping() {
         state.page_cache.remove_writer(&handle.file);
     }

@@ -51,7 +51,6 @@ pub(super) use self::truncations::Completion;
 use self::truncations::Truncations;
 use self::vm_host::VmHost;
 use super::cache::{MetadataCache, PurgeList};
-use super::inotify::{Inotify, InotifyMode};
 use super::limits::THREADS_PER_POOL;
 use super::reply::{Reply, SendError, SendValue};
 use super::watch::Watches;
@@ -69,7 +68,6 @@ pub struct FuseConfig {
     pub replicas: u8,
     /// The kind of rollback of new files in directories that set none.
     pub rollback: Rollback,
-    pub inotify: InotifyMode,
     /// Whether the kernel may cache names, attributes and what read(2) returns.
     pub is_caching: bool,
     pub failure_timeout: Duration,
@@ -97,11 +95,10 @@ pub(super) struct MountState {
 
     // What local processes have open.
     pub(super) handles: Handles,
-    pub(super) open_files: Arc<OpenFiles>,
+    pub(super) open_files: OpenFiles,
     pub(super) control_files: ControlFiles,
     pub(super) promises: Promises,
     pub(super) watches: Arc<Watches>,
-    pub(super) inotify: Arc<Inotify>,
 
     // What they have lost in failures.
     pub(super) lost_locks: LostLocks,
@@ -150,11 +147,10 @@ impl MountState {
             incarnations: Arc::clone(&node.incarnations),
             pools,
             handles: Handles::default(),
-            open_files: Arc::new(OpenFiles::new(&node.orphans)),
+            open_files: OpenFiles::new(&node.orphans),
             control_files: ControlFiles::default(),
             promises: Promises::default(),
             watches: Arc::default(),
-            inotify: Arc::new(Inotify::new(config.inotify, &node.incarnations)),
             lost_locks: LostLocks::default(),
             lost_writes: LostWrites::default(),
             cache: MetadataCache::start(&node.incarnations, &purge_list)?,

@@ -7,7 +7,6 @@ mod size_extension;
 mod sys;
 mod writeback_barrier;
 
-pub(super) use self::sys::use_own_descriptors;
 pub(super) use inode_probe::{InodeProbe, KernelInode};
 pub(super) use notify_store::StoreNotifier;
 pub(super) use prefills::{PendingRead, Prefills};

@@ -42,13 +42,3 @@ pub(super) fn sync_file_range(file: impl AsFd) -> io::Result<()> {
     Errno::result(unsafe { libc::sync_file_range(file.as_fd().as_raw_fd(), 0, 0, flags) })?;
     Ok(())
 }
-
-/// Gives the calling thread an empty descriptor table of its own. It must not own or use any other descriptor
-/// afterwards. Requires Linux 5.9.
-pub(crate) fn use_own_descriptors() -> io::Result<()> {
-    // SAFETY: the call replaces the table of this thread, and closes none of the process's descriptors.
-    Errno::result(unsafe {
-        libc::syscall(libc::SYS_close_range, 0, libc::c_uint::MAX, libc::CLOSE_RANGE_UNSHARE)
-    })?;
-    Ok(())
-}
