@@ -113,7 +113,6 @@ impl Mount {
             replicas: config.replicas,
             rollback: config.rollback,
             is_caching: config.is_caching,
-            failure_timeout: config.node.failure_timeout,
             workers,
             fault_threads: config.node.lanes.into(),
         };

@@ -515,14 +515,9 @@ impl Filesystem for SciFs {
             return self.read_directly(req, fh, offset, size, reply);
         }
         self.state.with_handle(fh.0, reply, |services, handle, reply| {
-            let may_be_read = handle.cached_reader.is_some();
-            if may_be_read {
-                self.state.fast_path.on_fill_or_read(fh.0, req.pid());
-            } else {
-                self.state.fast_path.on_page_cache_fill(fh.0, reply.started());
-            }
-            services.slow_path.on_fault(req.pid(), &handle.file, may_be_read, reply.started());
-            fill::fill(&self.state, services, &handle, offset, size, req.pid(), reply);
+            self.state.fast_path.on_page_cache_fill(fh.0, reply.started());
+            services.slow_path.on_fault(req.pid(), &handle.file, reply.started());
+            fill::fill(&self.state, services, &handle, offset, size, reply);
         });
     }
 

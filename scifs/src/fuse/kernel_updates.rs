@@ -45,8 +45,7 @@ impl KernelUpdates {
         if !self.state.truncations.begin_cache_update(file.inode(), &done) {
             return;
         }
-        let may_shrink = self.state.cached_reads.may_be_oversized(file.inode());
-        let update = CacheUpdate { state: Arc::clone(&self.state), file, stale, may_shrink, done };
+        let update = CacheUpdate { state: Arc::clone(&self.state), file, stale, done };
         let invalidations = Arc::clone(&self.page_invalidations);
         // Cannot fail: see `start`.
         let _ = self.updates.execute(move || update.dispatch(&invalidations));
@@ -76,8 +75,6 @@ struct CacheUpdate {
     file: Arc<File>,
     /// Inclusive page ranges to invalidate.
     stale: Vec<(u32, u32)>,
-    /// The kernel may have too large a size for its cached readers.
-    may_shrink: bool,
     done: Completion,
 }
 
@@ -88,7 +85,7 @@ impl CacheUpdate {
     /// files. The invalidations of each file therefore get their own thread. They may be overtaken: an update
     /// always sends the latest size, and a redundant invalidation only causes another fault.
     fn dispatch(self, invalidations: &InodePool) {
-        if self.stale.is_empty() && !self.may_shrink {
+        if self.stale.is_empty() {
             return self.apply();
         }
         let queued = self.clone();
@@ -100,9 +97,6 @@ impl CacheUpdate {
 
     fn apply(&self) {
         let inode = self.file.inode();
-        if self.may_shrink {
-            self.state.lower_cached_size(&self.file);
-        }
         for &(first, last) in &self.stale {
             let pages = u64::from(last - first) + 1;
             self.state.page_cache.invalidate(inode, u64::from(first) * PAGE, pages * PAGE);

@@ -45,16 +45,6 @@ pub(super) const DENTRY_INVALIDATIONS: InodePoolLimits =
 pub(super) const PAGE_INVALIDATIONS: InodePoolLimits =
     InodePoolLimits { threads: 256, queued_per_inode: 16_384, queued: 65_536 };
 
-/// The largest file that read(2) takes from the page cache. Programs mostly read larger ones once and in
-/// large pieces, for which direct I/O is faster and needs no second copy in memory.
-pub(super) const CACHED_FILE_BYTES_MAX: u64 = 128 << 20;
-
-/// The files of which the page cache holds data for read(2). Further ones are opened with direct I/O.
-pub(super) const CACHED_FILES_MAX: usize = 8192;
-
-/// How long that data outlives the last descriptor that has used it.
-pub(super) const CACHED_FILE_IDLE_MAX: std::time::Duration = std::time::Duration::from_secs(5);
-
 /// The threads that correct the kernel's attributes of files. None may queue behind a blocked one.
 pub(super) const PROBE_THREADS_MAX: usize = 1024;
 

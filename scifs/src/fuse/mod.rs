@@ -1,8 +1,8 @@
 //! The FUSE file system: serves the kernel's requests with the services of a node that has a mount.
 //!
-//! The page cache backs mappings and most read-only descriptors; all others use direct I/O. The kernel caches
-//! names and attributes while this node has leases on them. FUSE workers never wait for another node: a
-//! handler either passes its reply to a completion callback or continues on a thread pool.
+//! The page cache backs only mappings; read(2) and write(2) use direct I/O. The kernel caches names and
+//! attributes while this node has leases on them. FUSE workers never wait for another node: a handler either
+//! passes its reply to a completion callback or continues on a thread pool.
 //!
 //! Each module depends only on those listed after it:
 //!

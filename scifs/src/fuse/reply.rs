@@ -25,7 +25,7 @@ const TTL: Duration = Duration::ZERO;
 /// Inode numbers are never reused.
 pub(super) const GENERATION: Generation = Generation(0);
 
-/// The flags of a handle with direct I/O. Opening a file must not flush the page cache of its other users.
+/// The page cache backs only mappings, and opening a file again must not flush it.
 const OPEN_FLAGS: FopenFlags = FopenFlags::FOPEN_DIRECT_IO
     .union(FopenFlags::FOPEN_KEEP_CACHE)
     .union(FopenFlags::FOPEN_PARALLEL_DIRECT_WRITES);

@@ -151,10 +151,6 @@ fn fence_all(
         // library.
         if files.contains(&handle.inode) || !lineages[&handle.opener].is_disjoint(&processes) {
             handle.revoke();
-            if handle.cached_reader.is_some() {
-                state.cached_reads.on_revoked(handle.inode);
-                state.drop_cached_reads(vec![handle.inode]);
-            }
         }
     }
     for inode in files.difference(rolled_back).filter(|inode| state.open_files.is_open(**inode)) {

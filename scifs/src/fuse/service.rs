@@ -20,7 +20,7 @@ use super::revocation;
 use super::session::Session;
 use super::state::{FuseConfig, FuseError, MountState, Pool};
 use super::transfers::Transfers;
-use crate::namespace::{Attr, Change, Inode, LeaseHolder, Namespace};
+use crate::namespace::{Attr, Change, Inode, LeaseHolder};
 use crate::pager::{File, KernelCache, Pager};
 use crate::peers::View;
 use crate::services::{ChangeOrigin, Done, Flush, Frontend, Mappers, NodeState, Services};
@@ -117,10 +117,6 @@ impl Frontend for FuseService {
         self.state.on_rollbacks(inode, rollbacks);
     }
 
-    fn on_layout_change(&self, inode: Inode) {
-        self.state.cached_reads.on_truncation(inode);
-    }
-
     fn on_changes(&self, revision: u64, changes: Vec<Change>, origin: ChangeOrigin) {
         let changes: Vec<_> = changes.into_iter().map(Arc::new).collect();
         self.state.watches.append(revision, &changes);
@@ -128,12 +124,6 @@ impl Frontend for FuseService {
             for change in changes {
                 self.state.cache.on_remote_change(&change);
             }
-        }
-    }
-
-    fn on_replaced(&self, _: &Namespace, _: &Namespace) {
-        if self.state.device.get().is_some() {
-            self.state.cached_reads.on_missed_changes();
         }
     }
 
@@ -224,7 +214,6 @@ impl Frontend for FuseService {
     fn flush(&self, services: &Services, flush: Flush) {
         self.state.lost_writes.prune();
         self.state.cache.sweep();
-        self.state.trim_cached_reads();
         let mut unused = self.state.delegations.inodes();
         if flush == Flush::Periodic {
             unused.retain(|inode| !self.state.open_files.is_open(*inode));

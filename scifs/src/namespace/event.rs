@@ -8,7 +8,6 @@ use super::change::Change;
 use super::layout::Layout;
 use super::leases::Fact;
 use super::replicas::FileExtent;
-use super::state::Namespace;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
@@ -50,12 +49,6 @@ pub trait Observer: Send + Sync + 'static {
     /// of the replica afterwards, and skips those that a snapshot has replaced. No query can see the entry's
     /// effect before this returns.
     fn changed(&self, _revision: u64, _changes: Vec<Change>, _is_local: bool) {}
-
-    /// Announces an [`Event::LayoutChanged`]. No query can see its effect before this returns.
-    fn layout_changing(&self, _inode: Inode) {}
-
-    /// Reports that a snapshot replaces the replica. No query can see the new one before this returns.
-    fn replaced(&self, _old: &Namespace, _new: &Namespace) {}
 
     /// Reports the file's size and returns its delegation, if this node holds it. Calls `done` once that is
     /// committed. Must not block.

@@ -82,11 +82,6 @@ impl StateMachine for Replica {
                 ApplyResult { result: Err(FsError::Malformed), events: Vec::new(), changes: Vec::new() }
             }
         };
-        for event in &events {
-            if let Event::LayoutChanged { inode, .. } = event {
-                self.0.observer.layout_changing(*inode);
-            }
-        }
         self.0.observer.changed(namespace.revision(), changes, proposer == self.0.local_id);
         drop(namespace);
         self.0.emit(index, events);
@@ -126,7 +121,6 @@ impl StateMachine for Replica {
         let index = namespace.applied();
         let events = namespace.replicas().past_rollbacks().chain([Event::Restored]).collect();
         let mut current = self.0.namespace.write();
-        self.0.observer.replaced(&current, &namespace);
         *current = namespace;
         self.0.observer.changed(current.revision(), Vec::new(), false);
         drop(current);

@@ -62,7 +62,7 @@ pub struct Options {
     pub rollback: Rollback,
     /// The obsolete option `inotify=` was given, which only causes a warning.
     pub wants_inotify: bool,
-    /// Whether the kernel may cache names, attributes and what read(2) returns.
+    /// Whether the kernel may cache names and attributes.
     pub is_caching: bool,
     /// How often changes to replicated files are flushed in the background.
     pub replicate_interval: Duration,

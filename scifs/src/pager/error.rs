@@ -19,8 +19,6 @@ pub enum PagerError {
     MembershipEnded,
     #[error("the file was deleted")]
     Deleted,
-    #[error("the page was truncated or punched out during the request; retry")]
-    Discarded,
     #[error("the request is too large or exceeds the maximum file size")]
     Range,
     #[error("failed to create a memfd for the file; raise the open file limit")]

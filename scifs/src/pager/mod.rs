@@ -72,8 +72,7 @@ pub use net::repair::ScrubProgress;
 pub use query::{Capacity, Damage, FileStat, HotPage, HotPages, Queries, Usage};
 pub use replicas::ReplicaPages;
 pub use request::{
-    CutPages, DirtyFile, FaultRange, FillPurpose, MapGrant, PendingWrite, ReceivedPage, WriteGate,
-    WriteLedger,
+    CutPages, DirtyFile, FaultRange, MapGrant, PendingWrite, ReceivedPage, WriteGate, WriteLedger,
 };
 pub use shard::{ByteMask, PageActivity, SnapshotId};
 pub use snapshot::{Holding, Snapshot};

@@ -32,9 +32,7 @@ impl From<PagerError> for ReplicationError {
         match error {
             PagerError::Full | PagerError::NoMemfd => Self::Full,
             PagerError::Lost | PagerError::BadFrame | PagerError::Range => Self::Lost,
-            PagerError::Busy | PagerError::MembershipEnded | PagerError::Deleted | PagerError::Discarded => {
-                Self::Unreachable
-            }
+            PagerError::Busy | PagerError::MembershipEnded | PagerError::Deleted => Self::Unreachable,
         }
     }
 }

@@ -34,7 +34,7 @@ pub(crate) fn pager_errno(error: PagerError) -> Errno {
         PagerError::Full => Errno::NOSPC,
         PagerError::Deleted => Errno::STALE,
         PagerError::Range => Errno::FBIG,
-        PagerError::Busy | PagerError::Discarded => Errno::AGAIN,
+        PagerError::Busy => Errno::AGAIN,
         PagerError::NoMemfd => Errno::NFILE,
         PagerError::Lost | PagerError::BadFrame | PagerError::MembershipEnded => Errno::IO,
     }

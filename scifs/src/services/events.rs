@@ -17,7 +17,7 @@ use super::limits::EVENTS_QUEUED_MAX;
 use super::lock_id::{claim_lock_id, resize_lock_id};
 use super::state::NodeState;
 use crate::namespace::{
-    Attr, Change, Event, EventStatus, Inode, Layout, LeaseHolder, Namespace, Observer, Query, QueryResult,
+    Attr, Change, Event, EventStatus, Inode, Layout, LeaseHolder, Observer, Query, QueryResult,
 };
 use crate::pager::{File, FileTable};
 
@@ -142,18 +142,6 @@ impl Observer for NamespaceObserver {
         }
     }
 
-    fn layout_changing(&self, inode: Inode) {
-        if let Some(frontend) = self.frontend.upgrade() {
-            frontend.on_layout_change(inode);
-        }
-    }
-
-    fn replaced(&self, old: &Namespace, new: &Namespace) {
-        if let Some(frontend) = self.frontend.upgrade().filter(|_| self.is_latest()) {
-            frontend.on_replaced(old, new);
-        }
-    }
-
     fn recall_size(&self, inode: Inode, done: Done) {
         if let Some(frontend) = self.frontend.upgrade()
             && let Some(incarnations) = self.incarnations.upgrade()
@@ -231,18 +219,7 @@ impl EventLoop {
 
     fn activate(&self, incarnation: u64) {
         self.frontend.on_activate();
-        let incarnations = &self.state.incarnations;
-        let Some(services) = incarnations.get(incarnation) else { return };
-        // No change is applied during the read, so watchers learn of each either from the comparison or from
-        // the observer. The comparison comes first, because it must precede all lookups in the new replica.
-        services.namespace.read(|new| {
-            if let Ok(previous) = incarnations.latest()
-                && !Arc::ptr_eq(&previous, &services)
-            {
-                previous.namespace.read(|old| self.frontend.on_replaced(old, new));
-            }
-            incarnations.activate(incarnation);
-        });
+        self.state.incarnations.activate(incarnation);
     }
 
     fn apply(&self, services: &Arc<Services>, index: u64, event: Event) {

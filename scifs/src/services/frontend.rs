@@ -6,7 +6,7 @@ use std::sync::Arc;
 use scios::node::IncarnationContext;
 
 use super::incarnation::Services;
-use crate::namespace::{Attr, Change, Inode, LeaseHolder, Namespace};
+use crate::namespace::{Attr, Change, Inode, LeaseHolder};
 use crate::pager::{File, KernelCache, NoProcesses, Pager, ProcessMappings};
 use crate::peers::View;
 use crate::sync::locks::{LocalLock, Locks};
@@ -57,16 +57,8 @@ pub trait Frontend: Send + Sync + 'static {
     /// Fences a file if it was opened before its `rollbacks` reached this count.
     fn on_rollback(&self, _inode: Inode, _rollbacks: u32) {}
 
-    /// Reports that a file may have shrunk, whether or not this node has used it. No query can see that
-    /// before this returns.
-    fn on_layout_change(&self, _inode: Inode) {}
-
     /// Passes changes on to watchers. See `Observer::changed`.
     fn on_changes(&self, _revision: u64, _changes: Vec<Change>, _origin: ChangeOrigin) {}
-
-    /// Tells watchers that the node has gone from one replica to another without the changes in between. The
-    /// event thread calls this too, when it activates an incarnation.
-    fn on_replaced(&self, _old: &Namespace, _new: &Namespace) {}
 
     /// Returns the cache of names and attributes.
     fn lease_holder(&self) -> Option<Arc<dyn LeaseHolder>> {

@@ -45,7 +45,7 @@ struct Table {
     expired_at: Nanos,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 struct Activity {
     pid: u32,
     faults: u64,
@@ -53,56 +53,42 @@ struct Activity {
     file: Weak<File>,
     /// The file's counts at the first fault.
     traffic_before: CacheTraffic,
-    /// The faults may all have been calls of read(2).
-    may_be_read: bool,
 }
 
 impl SlowPath {
     /// Records a fault of a thread that is still waiting for it, so that its TID is valid.
-    pub(crate) fn on_fault(&self, thread: u32, file: &Arc<File>, may_be_read: bool, now: Nanos) {
+    pub(crate) fn on_fault(&self, thread: u32, file: &Arc<File>, now: Nanos) {
         let key = (thread, file.inode());
         let mut table = self.0.lock();
         if let Some(activity) = table.threads.get_mut(&key)
             && now.since(activity.last_fault) <= IDLE_MAX
         {
             activity.faults += 1;
-            activity.may_be_read &= may_be_read;
             activity.last_fault = now;
             return;
         }
         if now.since(table.expired_at) >= EXPIRY_INTERVAL {
             table.expire(now);
         }
-        // A program that reads a whole tree must leave room for the others.
-        if table.threads.len() < if may_be_read { THREADS_MAX / 2 } else { THREADS_MAX } {
+        if table.threads.len() < THREADS_MAX {
             let activity = Activity {
                 pid: process_of(thread).unwrap_or(0),
                 faults: 1,
                 last_fault: now,
                 file: Arc::downgrade(file),
                 traffic_before: file.kernel().cache_traffic(),
-                may_be_read,
             };
             table.threads.insert(key, activity);
         }
     }
 
-    /// Returns up to `max` mappings, those with the most faults first. May block.
+    /// Returns up to `max` mappings, those with the most faults first.
     pub fn list(&self, max: usize, now: Nanos) -> Vec<SlowMapping> {
         let mut table = self.0.lock();
         table.expire(now);
-        let threads = table.threads.clone();
-        // Reading the mappings of a process may wait for one of its faults.
-        drop(table);
-        let mut mapped_by = BTreeMap::new();
         let mut mappings = BTreeMap::new();
-        for ((_, inode), activity) in threads {
+        for (&(_, inode), activity) in &table.threads {
             let pid = activity.pid;
-            if activity.may_be_read
-                && !mapped_by.entry(pid).or_insert_with(|| mapped_inodes(pid)).contains(&inode)
-            {
-                continue;
-            }
             let idle_seconds = now.since(activity.last_fault).as_secs();
             let unused = SlowMapping { inode, pid, faults: 0, idle_seconds, excludes_readers: false };
             let mapping = mappings.entry((pid, inode)).or_insert(unused);
@@ -115,17 +101,6 @@ impl SlowPath {
         mappings.truncate(max);
         mappings
     }
-}
-
-/// Returns the inode numbers of the files that a process maps, on file systems without a block device.
-fn mapped_inodes(pid: u32) -> Vec<Inode> {
-    let maps = std::fs::read(format!("/proc/{pid}/maps")).unwrap_or_default();
-    let inode_in = |line: &str| {
-        let mut fields = line.split_ascii_whitespace().skip(3);
-        fields.next().filter(|device| device.starts_with("00:"))?;
-        fields.next()?.parse().ok()
-    };
-    String::from_utf8_lossy(&maps).lines().filter_map(inode_in).collect()
 }
 
 impl Table {

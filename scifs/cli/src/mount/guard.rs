@@ -1,6 +1,6 @@
 //! The mount guard: a process that aborts the FUSE connection when the daemon dies, and implements
 //! `auto_unmount`. It also [suspends](scifs::daemon::suspender) local processes while the daemon is stopped.
-//! In both cases it empties the kernel's caches.
+//! In both cases it invalidates the attributes that the kernel has cached.
 //!
 //! The kernel normally aborts the connection when `/dev/fuse` is closed, after the daemon's last thread
 //! exits. However, a thread invalidating a page sleeps uninterruptibly until another thread answers a FUSE
@@ -37,9 +37,6 @@ const PARENT_DEATH_SIGNAL: Signal = Signal::POWER;
 
 /// The conventional mountpoint of `fusectl`, which has one directory per FUSE connection.
 const CONNECTIONS: &str = "/sys/fs/fuse/connections";
-
-/// How long the callers of a dead daemon may be kept waiting for their errors.
-const PURGE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Abort the FUSE connection when the parent daemon exits
 #[derive(Debug, clap::Args)]
@@ -153,8 +150,6 @@ fn guard_daemon() -> io::Result<()> {
     signals.forever().find(|signal| *signal == PARENT_DEATH_SIGNAL.as_raw());
     purger.drop_attributes();
     if let Some(abort) = files.pop() {
-        // Only the abort ends an invalidation that is blocked.
-        purger.drop_pages(PURGE_TIMEOUT);
         // There is nowhere to report a failure.
         let _ = rustix::io::write(abort, b"1");
     }

@@ -1,7 +1,7 @@
 //! Finds the processes that map a node's pages. FUSE does not report mappings, so this searches `/proc`.
 //!
-//! Each process is examined once. A mapping created later is harmless: mmap(2) or the guard empties the page
-//! cache of a file, and a new fast-path mapping has no pages until the daemon maps them.
+//! Each process is examined once. A mapping created later is harmless: mmap(2) empties the page cache of a
+//! file on the mount, and a new fast-path mapping has no pages until the daemon maps them.
 
 use std::collections::{HashMap, HashSet};
 use std::os::unix::fs::MetadataExt;

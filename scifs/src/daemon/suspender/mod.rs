@@ -34,14 +34,12 @@ pub struct Suspender {
     minor: u32,
     deadline: Nanos,
     mappers: Option<Mappers>,
-    /// The scans since the deadline has passed.
-    scans: u32,
     purger: Purger,
 }
 
 impl Suspender {
     pub fn new(daemon: Pid, minor: u32, purger: Purger) -> Self {
-        Self { daemon, minor, deadline: Nanos::MAX, mappers: None, scans: 0, purger }
+        Self { daemon, minor, deadline: Nanos::MAX, mappers: None, purger }
     }
 
     /// Enforces the latest deadline on `socket`, and returns the time until the next call is due.
@@ -54,16 +52,12 @@ impl Suspender {
         }
         if now < self.deadline {
             self.mappers = None;
-            self.scans = 0;
             return self.deadline.since(now).min(heartbeat::INTERVAL_MAX);
         }
-        self.mappers.get_or_insert_with(|| Mappers::new(self.daemon, self.minor)).suspend();
-        self.scans = self.scans.saturating_add(1);
-        // By the second scan the mappers have stopped. A fault on a purged page could end in SIGBUS.
-        if self.scans == 2 {
+        if self.mappers.is_none() {
             self.purger.drop_attributes();
-            self.purger.drop_pages(Duration::ZERO);
         }
+        self.mappers.get_or_insert_with(|| Mappers::new(self.daemon, self.minor)).suspend();
         SCAN_INTERVAL
     }
 }

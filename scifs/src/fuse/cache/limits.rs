@@ -36,8 +36,5 @@ pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_micros(250);
 
-/// The descriptors that read through the page cache, and the replies that are being sent with a timeout.
+/// The replies that are being sent with a timeout.
 pub(super) const PURGE_LIST_MAX: usize = 1 << 14;
-
-/// The threads of the mount guard that may be blocked on locked or dirty pages.
-pub(super) const PURGE_THREADS_MAX: usize = 2048;

@@ -18,5 +18,5 @@ pub(super) use driver::{MetadataCache, Timeouts};
 pub use engine::{Effect, Engine, Entry, Name, Request};
 #[cfg(feature = "mutations")]
 pub use mutation::Mutation;
+pub(super) use purge::PurgeList;
 pub use purge::Purger;
-pub(super) use purge::{Listed, PurgeList};

@@ -128,7 +128,7 @@ pub(crate) fn for_inode_probe(state: &MountState, node: INodeNo) -> Result<FileA
     let Some(file) = state.files.get(inode) else { return for_barrier(state, node) };
     let attr = state.incarnations.current()?.metadata.local_attr(inode)?;
     file.kernel().offer_permissions(attr.permissions());
-    Ok(file_attr(&Attr { size: state.size_for_refresh(&file), ..attr }, &state.files))
+    Ok(file_attr(&Attr { size: file.size(), ..attr }, &state.files))
 }
 
 /// Changes attributes. `changes` is evaluated again before the commit, so that UTIME_NOW is later than any
@@ -185,7 +185,10 @@ pub(crate) fn reply_from<R: SendValue<Value = FileAttr>>(
 ) {
     let services = state.incarnations.current();
     state.defer(pool, move |state| match services.and_then(|services| change(state, &services)) {
-        Ok(attr) => state.send_with_current_size(attr, |attr| reply.send(Ok(convert(attr, &state.files)))),
+        Ok(attr) => {
+            state.on_attributes_forced(&attr);
+            reply.send(Ok(convert(&attr, &state.files)));
+        }
         Err(errno) => reply.error(errno),
     });
 }

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use fuser::{FileAttr, FileHandle, FopenFlags, INodeNo, Owner, ReplyCreate, ReplyEmpty, ReplyOpen};
-use nix::libc::{O_ACCMODE, O_CREAT, O_DIRECT, O_EXCL, O_RDONLY, O_RDWR, O_TRUNC, O_WRONLY};
+use fuser::{FileAttr, FileHandle, INodeNo, Owner, ReplyCreate, ReplyEmpty, ReplyOpen};
+use nix::libc::{O_ACCMODE, O_EXCL, O_RDONLY, O_RDWR, O_TRUNC, O_WRONLY};
 use rustix::fs::Access;
 use rustix::io::Errno;
 
@@ -82,14 +82,7 @@ fn open_admitted(state: &Arc<MountState>, node: INodeNo, request: OpenRequest, r
         match services.and_then(open) {
             Err(ROLLING_BACK) => open_after_rollback(state, node, request, reply),
             Err(errno) => reply.error(errno),
-            Ok((_, fh)) => {
-                let is_cached = state.handles.get(fh.0).is_ok_and(|handle| handle.cached_reader.is_some());
-                if is_cached {
-                    reply.finish().opened(fh, FopenFlags::FOPEN_KEEP_CACHE)
-                } else {
-                    reply.send(Ok(fh))
-                }
-            }
+            Ok((_, fh)) => reply.send(Ok(fh)),
         }
     });
 }
@@ -238,10 +231,6 @@ fn open_handle(
     if handle.allows_writable_mapping() {
         // FUSE does not report write faults, so the first writer invalidates pages that are cached shared.
         services.pager.io().begin_writing(&handle.file);
-    }
-    // Only a CREATE has O_CREAT, and it holds the lock of a directory. execve(2) maps its file.
-    if flags & (O_ACCMODE | O_CREAT | O_DIRECT | FMODE_EXEC) == O_RDONLY {
-        handle.cached_reader = state.begin_cached_reads(&handle);
     }
     Ok((info.attr, FileHandle(state.handles.insert(handle))))
 }

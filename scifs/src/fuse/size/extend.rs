@@ -84,9 +84,7 @@ pub(crate) fn write(state: &Arc<MountState>, services: Arc<Services>, request: W
             file.cached_size().extend_locally(end);
             state.mtimes.touch(inode);
             drop(guard);
-            let bytes = data.len();
-            let kernel_end = request.offset.saturating_add(bytes as u64);
-            return state.send_written(file, kernel_end, move || request.reply.send(Ok(bytes)));
+            return request.reply.send(Ok(data.len()));
         }
         drop(guard);
         // The locked path either completes the write or rolls it back.
@@ -116,9 +114,7 @@ pub(crate) fn to_size(
 
 fn write_with_lock(state: &Arc<MountState>, services: Arc<Services>, request: WriteRequest, data: Vec<u8>) {
     let WriteRequest { handle, offset, append, clear_setid, reply } = request;
-    let end = offset.saturating_add(data.len() as u64);
     let inode = handle.inode;
-    let file = Arc::clone(&handle.file);
     let attempt = move |state: &MountState, services: &Services, timeout| {
         // The resize lock may have been held by the member whose failure rolled the file back.
         if handle.token.is_fenced() {
@@ -133,12 +129,7 @@ fn write_with_lock(state: &Arc<MountState>, services: Arc<Services>, request: Wr
         state.mtimes.touch(inode);
         result
     };
-    let (shared, request_id) = (Arc::clone(state), reply.reply.id());
-    let complete = move |_: &MountState, result| match result {
-        Ok(_) => shared.send_written(&file, end, move || reply.send(result)),
-        Err(_) => reply.send(result),
-    };
-    Resize::new(inode, request_id, attempt, complete).submit(state, services);
+    Resize::new(inode, reply.reply.id(), attempt, |_, result| reply.send(result)).submit(state, services);
 }
 
 /// Writes at `offset`, or at EOF if it is `None`, and then commits the new size.

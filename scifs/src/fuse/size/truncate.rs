@@ -125,12 +125,7 @@ fn attempt(
     // Raise `i_size` to the maximum until the reply. A process that learns the new size early can then access
     // all of the file. The reply is also sure to change `i_size`, which makes the kernel drop its stale copy
     // of the last page before the caller can store to it.
-    // Cached readers would get zeros up to the maximum, so for them `i_size` only has to differ from the
-    // reply.
-    let has_cached_readers = state.cached_reads.on_truncation(inode);
-    state
-        .page_cache
-        .extend(inode, if has_cached_readers { old.max(new.saturating_sub(1)) } else { FILE_BYTES_MAX });
+    state.page_cache.extend(inode, FILE_BYTES_MAX);
     // The command sets the modification time, superseding that of earlier writes.
     state.mtimes.forget(inode);
     let (attr, index) = services.metadata.set_attr(inode, changes)?;
@@ -234,9 +229,8 @@ fn complete(
     if missed_update || failed { KernelView::Outdated } else { KernelView::Current }
 }
 
-fn resynchronize(state: &Arc<MountState>, inode: Inode) {
+fn resynchronize(state: &MountState, inode: Inode) {
     if let Some(file) = state.files.get(inode) {
-        state.lower_cached_size(&file);
         state.page_cache.invalidate_file(inode);
         state.extend_mappings(&file);
     }

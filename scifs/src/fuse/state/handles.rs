@@ -7,7 +7,7 @@ use parking_lot::RwLock;
 use rustc_hash::FxHashMap;
 use rustix::io::Errno;
 
-use super::{CachedReader, Updater};
+use super::Updater;
 use crate::fuse::reply::RequestCount;
 use crate::namespace::Inode;
 use crate::pager::{FencingToken, File};
@@ -22,8 +22,6 @@ pub(crate) struct Handle {
     pub(crate) writable: bool,
     pub(crate) opener: Ancestry,
     pub(crate) updater: Option<Updater>,
-    /// Present unless the handle uses direct I/O.
-    pub(crate) cached_reader: Option<CachedReader>,
     /// A request must be counted before it tests the fence, so that a revocation can wait for all that
     /// passed.
     pub(crate) requests: RequestCount,
@@ -46,7 +44,6 @@ impl Handle {
             writable,
             opener,
             updater: None,
-            cached_reader: None,
             requests: RequestCount::default(),
             last_locker: 0.into(),
             is_revoked: false.into(),

@@ -1,6 +1,5 @@
 //! The state shared by all requests. Like the mount, it outlives the node's incarnations.
 
-mod cached_reads;
 mod closed_writes;
 mod control_files;
 mod deferred_attrs;
@@ -18,18 +17,15 @@ mod pending;
 mod pools;
 mod promises;
 mod publisher;
-mod size_gate;
 mod truncations;
 mod vm_host;
 
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use rustix::io::Errno;
 use thiserror::Error;
 
-use self::cached_reads::{CachedReader, CachedReads};
 use self::control_files::ControlFiles;
 use self::delegations::Delegations;
 pub(super) use self::handles::Handle;
@@ -46,7 +42,6 @@ pub(super) use self::pools::Pool;
 use self::pools::Pools;
 use self::promises::Promises;
 use self::publisher::Publisher;
-pub(super) use self::size_gate::PageRead;
 pub(super) use self::truncations::Completion;
 use self::truncations::Truncations;
 use self::vm_host::VmHost;
@@ -68,9 +63,8 @@ pub struct FuseConfig {
     pub replicas: u8,
     /// The kind of rollback of new files in directories that set none.
     pub rollback: Rollback,
-    /// Whether the kernel may cache names, attributes and what read(2) returns.
+    /// Whether the kernel may cache names and attributes.
     pub is_caching: bool,
-    pub failure_timeout: Duration,
     /// The number of FUSE workers.
     pub workers: usize,
     /// The number of fast-path faults that are served at once.
@@ -106,7 +100,6 @@ pub(super) struct MountState {
 
     // What the kernel caches for them.
     pub(super) cache: Arc<MetadataCache>,
-    pub(super) cached_reads: Arc<CachedReads>,
     pub(super) probe: Arc<InodeProbe>,
     pub(super) purge_list: Arc<PurgeList>,
 
@@ -154,7 +147,6 @@ impl MountState {
             lost_locks: LostLocks::default(),
             lost_writes: LostWrites::default(),
             cache: MetadataCache::start(&node.incarnations, &purge_list)?,
-            cached_reads: CachedReads::new(),
             probe: InodeProbe::new(),
             purge_list,
             page_cache: Arc::new(PageCache::new(config.workers, &node.files)),
@@ -236,7 +228,7 @@ impl MountState {
     /// Lets fast-path and FUSE-path mappings reach the current end of the file.
     pub(super) fn extend_mappings(&self, file: &File) {
         self.fast_path.on_resize(file.inode(), file.size());
-        let _guard = self.lock_size_to_raise(file.inode());
+        let _guard = self.page_cache.lock_size(file.inode());
         self.page_cache.extend(file.inode(), file.size());
     }
 }

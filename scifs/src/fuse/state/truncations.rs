@@ -45,15 +45,6 @@ enum Activity {
 }
 
 impl Truncations {
-    /// Returns whether neither a local truncation nor an update of the page cache is in progress.
-    pub(super) fn is_idle(&self, inode: Inode) -> bool {
-        !self.0.lock().contains_key(&inode)
-    }
-
-    pub(crate) fn is_running(&self, inode: Inode) -> bool {
-        matches!(self.0.lock().get(&inode), Some(Activity::Truncating { .. }))
-    }
-
     /// Records a local truncation, and completes the pending page-cache updates early.
     pub(crate) fn begin(&self, inode: Inode) {
         let mut files = self.0.lock();

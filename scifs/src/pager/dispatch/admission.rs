@@ -14,10 +14,10 @@ use scios::verbs::Fabric;
 
 use crate::coherence::{Engine, Mode, PageId};
 use crate::pager::error::PagerError;
-use crate::pager::file::{File, Run, generation_of};
+use crate::pager::file::{File, Run};
 use crate::pager::limits::{HOLE_CHECK_DELAY, SHARDS, SPILL_LOAD_DELAY_MAX, WRITE_TOTAL_TIMEOUT};
 use crate::pager::memory::{FreeMemory, PASS_INTERVAL, Parked, ReclaimQueue, watermarks};
-use crate::pager::request::{Access, CacheFault, FillPurpose, PageRequest, ProcessFault};
+use crate::pager::request::{Access, CacheFault, PageRequest, ProcessFault};
 use crate::pager::shard::{DeferredActions, Shards, shard_of};
 
 pub(crate) struct Admission {
@@ -72,11 +72,6 @@ impl Admission {
 
     pub(crate) fn submit_cache_fault(&self, fault: CacheFault, deferred: &mut DeferredActions) {
         let page = fault.file.generations().page_for_request(fault.page);
-        if let FillPurpose::Read { generation } = fault.purpose
-            && generation != generation_of(page)
-        {
-            return deferred.fail(PageRequest::Cache(fault), PagerError::Discarded);
-        }
         let mode = fault.mode();
         if self.reserve_frame(&fault.file, page, mode, true) {
             self.shards.with_run(Run::single(page), deferred, |shard| shard.start_cache_fault(page, fault));

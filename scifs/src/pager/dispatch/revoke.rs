@@ -37,43 +37,38 @@ impl Dispatcher {
         segments: RangeInclusive<SegmentId>,
         matches: impl Fn(MapperId, Mode) -> bool,
     ) {
-        while self.revoke_matching_once(&segments, &matches) {}
-    }
-
-    /// Makes one pass of [`Self::revoke_matching`], and returns whether it has found any page.
-    pub(crate) fn revoke_matching_once(
-        self: &Arc<Self>,
-        segments: &RangeInclusive<SegmentId>,
-        matches: impl Fn(MapperId, Mode) -> bool,
-    ) -> bool {
-        let mut deferred = DeferredActions::default();
-        let mut claimed = MappedPages::default();
-        let mut found_any = false;
-        for index in 0..SHARDS {
-            self.shards.with(index, &mut deferred, |shard| {
-                let found = shard.pages().find_mapped(segments, &matches);
-                found_any |= !found.is_empty();
-                for page in found.in_cache {
-                    if shard.revocations().claim(page, MapperId::FILE) {
-                        claimed.in_cache.push(page);
+        loop {
+            let mut deferred = DeferredActions::default();
+            let mut claimed = MappedPages::default();
+            let mut found_any = false;
+            for index in 0..SHARDS {
+                self.shards.with(index, &mut deferred, |shard| {
+                    let found = shard.pages().find_mapped(&segments, &matches);
+                    found_any |= !found.is_empty();
+                    for page in found.in_cache {
+                        if shard.revocations().claim(page, MapperId::FILE) {
+                            claimed.in_cache.push(page);
+                        }
                     }
-                }
-                for page in found.in_processes {
-                    if shard.revocations().claim(page, MapperId::VM) {
-                        claimed.in_processes.push(page);
+                    for page in found.in_processes {
+                        if shard.revocations().claim(page, MapperId::VM) {
+                            claimed.in_processes.push(page);
+                        }
                     }
-                }
-            });
+                });
+            }
+            let claimed_any = !claimed.is_empty();
+            self.processes.unmap(claimed.in_processes, UnmapTo::Staging, &mut deferred);
+            self.invalidate_claimed(claimed.in_cache, &mut deferred);
+            self.execute(&mut deferred);
+            if !found_any {
+                return;
+            }
+            if !claimed_any {
+                // Other threads are revoking the remaining pages.
+                self.cache.wait_for_progress();
+            }
         }
-        let claimed_any = !claimed.is_empty();
-        self.processes.unmap(claimed.in_processes, UnmapTo::Staging, &mut deferred);
-        self.invalidate_claimed(claimed.in_cache, &mut deferred);
-        self.execute(&mut deferred);
-        if found_any && !claimed_any {
-            // Other threads are revoking the remaining pages.
-            self.cache.wait_for_progress();
-        }
-        found_any
     }
 
     /// Makes the kernel write back a file's writable pages, without revoking its permission. Blocks. Returns

@@ -180,7 +180,7 @@ impl Generations {
         result
     }
 
-    pub fn generation(&self, index: u32) -> u32 {
+    fn generation(&self, index: u32) -> u32 {
         self.uniform().unwrap_or_else(|| self.lock().generation(index))
     }
 

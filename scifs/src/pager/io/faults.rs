@@ -10,7 +10,7 @@ use crate::coherence::{MapperId, Mode};
 use crate::pager::error::PagerError;
 use crate::pager::file::{File, Scattered, segments};
 use crate::pager::limits::RIVAL_WAIT_MAX;
-use crate::pager::request::{CacheFault, FaultRange, FillPurpose, MapGrant, ProcessFault};
+use crate::pager::request::{CacheFault, FaultRange, MapGrant, ProcessFault};
 use crate::pager::shard::shard_of;
 
 type Start = Box<dyn FnOnce(&Arc<PageIo>, Nanos) + Send>;
@@ -22,13 +22,12 @@ impl PageIo {
         self: &Arc<Self>,
         file: &Arc<File>,
         page: u32,
-        purpose: FillPurpose,
         started_at: Nanos,
         done: impl FnOnce(Result<&[u8], PagerError>) + Send + 'static,
     ) {
         let file = Arc::clone(file);
         let done = Box::new(done);
-        let fault = CacheFault { file, page, purpose, started_at, local: true, permit: None, done };
+        let fault = CacheFault { file, page, started_at, local: true, permit: None, done };
         let file = Arc::clone(&fault.file);
         self.behind_rival(&file, page, started_at, move |io, now| io.start_cache_fault(fault, now));
     }
@@ -95,7 +94,7 @@ impl PageIo {
                 if let Some(fetch) = fetch {
                     this.read_ahead(&fault.file, fetch, fault.mode(), Holes::Fetch);
                 }
-                this.prefill(&fault.file, fault.page, window, fault.purpose);
+                this.prefill(&fault.file, fault.page, window);
             }
             this.dispatcher.run(|deferred| this.admission.submit_cache_fault(fault, deferred));
         });
@@ -198,13 +197,8 @@ impl PageIo {
     /// Records that a file was opened for writing. Blocks until its read-only pages have left the page cache,
     /// because the kernel would not report stores to them.
     pub fn begin_writing(&self, file: &File) {
-        file.kernel()
-            .add_writer(|| self.dispatcher.revoke_matching(segments(file.inode()), is_cached_read_only));
-    }
-
-    /// Takes the read-only pages of a file out of the page cache. Those in use may return at once. Blocks.
-    pub fn trim_page_cache(&self, file: &File) {
-        self.dispatcher.revoke_matching_once(&segments(file.inode()), is_cached_read_only);
+        let is_read_only = |mapper, mode| mapper == MapperId::FILE && mode == Mode::Read;
+        file.kernel().add_writer(|| self.dispatcher.revoke_matching(segments(file.inode()), is_read_only));
     }
 
     /// Revokes all pages of a file from the page cache and from processes. Blocks.
@@ -217,8 +211,4 @@ impl PageIo {
     pub fn flush_page_cache(&self, file: &Arc<File>) {
         self.dispatcher.flush_page_cache(file);
     }
-}
-
-fn is_cached_read_only(mapper: MapperId, mode: Mode) -> bool {
-    mapper == MapperId::FILE && mode == Mode::Read
 }

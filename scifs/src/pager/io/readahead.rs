@@ -10,7 +10,6 @@ use crate::coherence::limits::RUN_PAGES_MAX;
 use crate::pager::file::{Fetch, File, Run};
 use crate::pager::host::PrefillPages;
 use crate::pager::limits::{BUSY_PAGES_MAX, PREFILL_PAGES_MAX, READAHEAD_STEP_PAGES};
-use crate::pager::request::FillPurpose;
 use crate::pager::shard::{DeferredActions, shard_of};
 
 /// How readahead for a writer treats pages that are known to be holes.
@@ -106,11 +105,10 @@ impl PageIo {
 
     /// Stores up to `pages` local pages after `page` in the page cache, saving a sequential access one READ
     /// each.
-    pub(super) fn prefill(&self, file: &Arc<File>, page: u32, pages: u32, purpose: FillPurpose) {
+    pub(super) fn prefill(&self, file: &Arc<File>, page: u32, pages: u32) {
         let Some(first) = page.checked_add(1) else { return };
         self.dispatcher.run(|deferred| {
-            let mut grant =
-                |pages_max: u32| self.grant_prefill(file, page, pages.min(pages_max), purpose, deferred);
+            let mut grant = |pages_max: u32| self.grant_prefill(file, page, pages.min(pages_max), deferred);
             self.cache.try_prefill(file, first, &mut grant);
         });
     }
@@ -120,7 +118,6 @@ impl PageIo {
         file: &Arc<File>,
         page: u32,
         pages: u32,
-        purpose: FillPurpose,
         deferred: &mut DeferredActions,
     ) -> Option<PrefillPages> {
         // Storing a partial last page would extend the kernel's `i_size`.
@@ -133,8 +130,7 @@ impl PageIo {
         // A concurrent truncation must not let another page reuse the frames while the kernel copies them.
         let reuse_guard = self.memory.defer_reuse();
         let granted = self.dispatcher.shards().with(shard_of(run.first), deferred, |shard| {
-            let is_doubtful = purpose != FillPurpose::Mapping && !file.doubts().are_settled();
-            if self.gate.is_open() && !is_doubtful { shard.grant_prefill(file, run) } else { None }
+            if self.gate.is_open() { shard.grant_prefill(file, run) } else { None }
         })?;
         file.readahead().on_mapped(page, u32::from(granted.pages) + 1);
         Some(PrefillPages {

@@ -17,23 +17,11 @@ type ProcessFaultDone = Box<dyn FnOnce(Result<MapGrant<'_>, PagerError>) + Send>
 pub(crate) struct CacheFault {
     pub(crate) file: Arc<File>,
     pub(crate) page: u32,
-    pub(crate) purpose: FillPurpose,
     pub(crate) started_at: Nanos,
     /// Cleared if the fault cannot be served immediately from local state.
     pub(crate) local: bool,
     pub(crate) permit: Option<WritePermit>,
     pub(crate) done: CacheFaultDone,
-}
-
-/// Why the kernel wants a page in its cache.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FillPurpose {
-    Mapping,
-    /// A read(2) may be waiting, which must not get the zeros that replace a truncated page. The fault
-    /// therefore fails with [`PagerError::Discarded`] if the page no longer has this generation.
-    Read {
-        generation: u32,
-    },
 }
 
 impl CacheFault {

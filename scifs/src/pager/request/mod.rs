@@ -12,7 +12,7 @@ use std::sync::Arc;
 pub use access::PendingWrite;
 pub(super) use access::{Access, AccessDone, AccessKind, part_of};
 pub(super) use fault::{CacheFault, ProcessFault};
-pub use fault::{FaultRange, FillPurpose, MapGrant, ReceivedPage};
+pub use fault::{FaultRange, MapGrant, ReceivedPage};
 pub(super) use release::{Release, Releases};
 pub use write_gate::WriteGate;
 pub(super) use write_gate::WritePermit;

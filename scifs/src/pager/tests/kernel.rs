@@ -13,7 +13,7 @@ use parking_lot::{Mutex, RwLock};
 use scios::limits::PAGE_BYTES;
 use scios::memory::RegionSlice;
 
-use crate::pager::{FillPurpose, KernelCache, Pager, PagerError, PrefillGrant};
+use crate::pager::{KernelCache, Pager, PagerError, PrefillGrant};
 
 pub(super) type Bytes = [u8; PAGE_BYTES];
 type Request = Box<dyn FnOnce(&Arc<Pager>) + Send>;
@@ -97,7 +97,7 @@ impl Kernel {
             let (sender, receiver) = bounded(1);
             self.request(move |pager| {
                 let file = pager.file(inode).unwrap();
-                pager.io().cache_fault(&file, page, FillPurpose::Mapping, pager.now(), move |result| {
+                pager.io().cache_fault(&file, page, pager.now(), move |result| {
                     let bytes = result.map(|bytes| Box::new(*bytes.first_chunk::<PAGE_BYTES>().unwrap()));
                     sender.send(bytes).unwrap();
                 });

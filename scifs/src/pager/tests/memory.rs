@@ -9,7 +9,7 @@ use crate::namespace::{Layout, Piece};
 use crate::pager::PagerError;
 use crate::pager::memory::Waiters;
 use crate::pager::memory::watermarks::is_already_charged;
-use crate::pager::request::{CacheFault, FillPurpose, PageRequest};
+use crate::pager::request::{CacheFault, PageRequest};
 use crate::pager::shard::shard_of;
 
 const PAGE: u64 = PAGE_BYTES as u64;
@@ -409,15 +409,7 @@ fn a_fault_that_loses_its_writer_during_the_hole_check_is_known_to_the_engine() 
     let page = file.page(0);
     let (sender, receiver) = crossbeam_channel::unbounded();
     let done = Box::new(move |reply: Result<&[u8], PagerError>| sender.send(reply.is_ok()).unwrap());
-    let fault = CacheFault {
-        file,
-        page: 0,
-        purpose: FillPurpose::Mapping,
-        started_at: node.pager.now(),
-        local: true,
-        permit: None,
-        done,
-    };
+    let fault = CacheFault { file, page: 0, started_at: node.pager.now(), local: true, permit: None, done };
     let request = PageRequest::Cache(fault);
     node.pager.dispatcher().with_shard(shard_of(page), |shard| shard.check_for_hole(page, request));
     assert_eq!(receiver.recv_timeout(TIMEOUT), Ok(true));

@@ -15,7 +15,7 @@ mod metrics;
 use std::fmt;
 use std::os::fd::AsFd;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -78,9 +78,6 @@ pub struct Vm {
     last_cache_fill: AtomicU64,
     /// The open FUSE handles that have had a page-cache fill. A mapping keeps its handle open.
     filled_handles: Mutex<FxHashSet<u64>>,
-    /// The open handles through which an attached process has either read or faulted on a mapping.
-    suspect_handles: Mutex<FxHashSet<u64>>,
-    has_suspect_handles: AtomicBool,
     this: Weak<Self>,
 }
 
@@ -104,8 +101,6 @@ impl Vm {
             metrics: Metrics::default(),
             last_cache_fill: AtomicU64::new(0),
             filled_handles: Mutex::default(),
-            suspect_handles: Mutex::default(),
-            has_suspect_handles: AtomicBool::new(false),
             this: Weak::clone(this),
         });
         let spawn = |name: &str, run: Box<dyn FnOnce() + Send>| {
@@ -479,8 +474,7 @@ impl Vm {
     /// lock.
     fn has_fuse_mappings(&self) -> bool {
         let last = self.last_cache_fill.load(Ordering::Relaxed);
-        self.has_suspect_handles.load(Ordering::Relaxed)
-            || last > 0 && Nanos::monotonic().since(Nanos(last)) < FUSE_MAPPING_LIFETIME
+        last > 0 && Nanos::monotonic().since(Nanos(last)) < FUSE_MAPPING_LIFETIME
     }
 
     /// Kills a process from which a page cannot be revoked, since it would diverge from the next owner. Waits
@@ -676,9 +670,6 @@ impl Vm {
     pub fn on_release(&self, handle: u64) {
         self.tickets.revoke(handle);
         self.filled_handles.lock().remove(&handle);
-        let mut suspects = self.suspect_handles.lock();
-        suspects.remove(&handle);
-        self.has_suspect_handles.store(!suspects.is_empty(), Ordering::Relaxed);
     }
 
     /// Makes pages accessible that were beyond the old end of the file. May block briefly.
@@ -693,25 +684,6 @@ impl Vm {
         if last == 0 || at.since(Nanos(last)) > Duration::from_secs(1) {
             self.last_cache_fill.store(at.0, Ordering::Relaxed);
         }
-    }
-
-    /// Records a page-cache fill that may also come from read(2). It counts as a mapping only if the thread's
-    /// process may be attached, and only while the handle is open.
-    pub fn on_fill_or_read(&self, handle: u64, thread: u32) {
-        if self.table.count() == 0 || self.suspect_handles.lock().contains(&handle) {
-            return;
-        }
-        // The PID of a forked child is recorded as 0.
-        if self.is_used_by(0) || super::process_of(thread).is_none_or(|process| self.is_used_by(process)) {
-            let mut suspects = self.suspect_handles.lock();
-            suspects.insert(handle);
-            self.has_suspect_handles.store(true, Ordering::Relaxed);
-        }
-    }
-
-    /// Returns whether the process with this PID is attached.
-    pub fn is_used_by(&self, pid: u32) -> bool {
-        self.table.all().iter().any(|process| process.peer.pid == pid)
     }
 
     /// Returns whether any process has attached a file.
