@@ -23,7 +23,7 @@ const BINDFS_OPTIONS: &str = "entry_timeout=60,attr_timeout=60,negative_timeout=
 const FILE_BYTES: [usize; 16] =
     [0, 100, 300, 600, 1000, 2000, 3000, 4000, 6000, 8000, 12_000, 16_000, 24_000, 40_000, 80_000, 300_000];
 
-/// The size of the file for cached reads.
+/// The size of the file for warm reads.
 const DATA_BYTES: usize = 8 << 20;
 
 /// The first run makes a node ask for leases, and the second lets its kernel cache under them.
@@ -35,8 +35,8 @@ const WORKLOADS: [(&str, Workload); 5] = [
     ("untar", Workload::Untar),
     ("ls -lR", Workload::List),
     ("git status", Workload::GitStatus),
-    ("cached read of 4 KiB", Workload::Read { bytes: 4096, reads_per_effort: 200 }),
-    ("cached read of 1 MiB", Workload::Read { bytes: 1 << 20, reads_per_effort: 2 }),
+    ("warm read of 4 KiB", Workload::Read { bytes: 4096, reads_per_effort: 200 }),
+    ("warm read of 1 MiB", Workload::Read { bytes: 1 << 20, reads_per_effort: 2 }),
 ];
 
 #[derive(Debug, Args)]

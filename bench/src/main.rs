@@ -54,7 +54,7 @@ enum Command {
     Rpc(comparison::Common),
     /// Compare the FUSE path with raw TCP and tmpfs: faults, migrations, locks, reads and writes.
     Mount(mount::Options),
-    /// Compare tar, ls, git and cached reads with bindfs over tmpfs, and a busy directory with cache=off.
+    /// Compare tar, ls, git and warm reads with bindfs over tmpfs, and a busy directory with cache=off.
     Files(files::Options),
     /// Compare plain mappings with tmpfs and the fast path: a fill, a cold read, and fairness.
     Plain(plain::Options),

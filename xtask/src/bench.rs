@@ -33,7 +33,7 @@ enum Benchmark {
     Rpc,
     /// The FUSE path, compared with raw TCP and tmpfs
     Mount,
-    /// tar, ls, git and cached reads, compared with bindfs over tmpfs
+    /// tar, ls, git and warm reads, compared with bindfs over tmpfs
     Files,
     /// Sweeps over plain mappings, compared with tmpfs and the fast path
     Plain,

@@ -132,7 +132,7 @@ impl Daemon {
         let requests = families.iter().filter(|family| family["name"] == "scifs_fuse_request_ns");
         requests
             .flat_map(|family| family["series"].as_array().unwrap())
-            .filter(|series| matches!(series["labels"]["kind"].as_str(), Some("lookup" | "getattr" | "read")))
+            .filter(|series| matches!(series["labels"]["kind"].as_str(), Some("lookup" | "getattr")))
             .map(|series| series["value"]["count"].as_u64().unwrap())
             .sum()
     }

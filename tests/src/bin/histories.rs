@@ -1,4 +1,4 @@
-//! `histories --dirs A B C`: checks that cached names, attributes and reads are linearizable, and that
+//! `histories --dirs A B C`: checks that reads and cached names and attributes are linearizable, and that
 //! crossed changes of directories do not deadlock.
 
 use std::num::NonZeroUsize;

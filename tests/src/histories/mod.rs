@@ -1,4 +1,4 @@
-//! Checks that names, attributes and file contents are linearizable on real mounts whose kernels cache them.
+//! Checks that names, attributes and file contents are linearizable on real mounts with warm caches.
 //!
 //! In a [`Trial`], the nodes take one file through a part of a fixed life cycle while threads on all of them
 //! observe it. The order of the changes is therefore known, and the checker needs no search. Each trial has a

@@ -73,8 +73,6 @@ pub(crate) enum Capability {
     Containers,
     /// Test the dashboard in a browser, and scifs top in a terminal
     Monitoring,
-    /// Test unmodified programs that watch files
-    Watchers,
 }
 
 impl Capability {
@@ -163,12 +161,6 @@ impl Capability {
                 IP,
             ],
             Self::Monitoring => &[Need(Program("chromium"), "chromium"), Need(Program("tmux"), "tmux")],
-            Self::Watchers => &[
-                Need(Program("inotifywait"), "inotify-tools"),
-                Need(Program("entr"), "entr"),
-                Need(PythonModule("watchdog"), "python3-watchdog"),
-                JDK,
-            ],
         }
     }
 }

@@ -125,8 +125,8 @@ pub(super) fn check_coverage(runner: &Runner, selections: impl Iterator<Item = T
 
 /// Many of these tests wait for timeouts, so more of them run at once than a small machine has CPUs.
 pub(super) fn on_host(runner: &Runner, tests: Tests) -> Result<(), Error> {
-    use Capability::{Bindfs, Lmdb, Monitoring, Mpi, Namespaces, Nbd, Watchers};
-    setup::ensure(&[Mpi, Nbd, Monitoring, Watchers, Namespaces, Bindfs, Lmdb])?;
+    use Capability::{Bindfs, Lmdb, Monitoring, Mpi, Namespaces, Nbd};
+    setup::ensure(&[Mpi, Nbd, Monitoring, Namespaces, Bindfs, Lmdb])?;
     tests.run(runner, 4)
 }
 

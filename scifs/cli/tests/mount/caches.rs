@@ -1,4 +1,4 @@
-//! The kernel's caches of names, attributes and data, and the attributes that the creator of a file defers.
+//! The kernel's caches of names and attributes, and the attributes that the creator of a file defers.
 
 use std::fs::{self, File, Permissions};
 use std::io::{ErrorKind, Write};
@@ -74,7 +74,7 @@ fn repeated_accesses_reach_the_daemon_only_with_cache_off() {
         let accesses: [&dyn Fn(); 3] = [
             &|| assert_eq!(fs::metadata(cluster.path(node, "file")).unwrap().len(), 4),
             &|| assert!(!cluster.path(node, "absent").try_exists().unwrap()),
-            &|| assert_eq!(pread(&file, 0), b"data"),
+            &|| assert_eq!(file.metadata().unwrap().len(), 4),
         ];
         for access in accesses {
             if setting == "on" {
@@ -140,18 +140,10 @@ fn stopped_client_delays_no_change_of_what_it_does_not_cache() {
 }
 
 #[test]
-fn idle_node_frees_its_cached_pages_and_returns_its_leases() {
+fn idle_node_returns_its_leases() {
     let cluster = Cluster::new(2);
-    fs::write(cluster.path(0, "file"), [1; 4 * PAGE]).unwrap();
-    let mut process = cluster.spawn(1);
-    // This descriptor keeps the inode in the kernel, but does not count as a reader of the cache.
-    process.open_as("file", "direct");
-    let file = File::open(cluster.path(1, "file")).unwrap();
-    warm(&cluster, 1, || pread(&file, 0));
-    assert_eq!(process.run("cached_pages file"), "4");
+    fs::write(cluster.path(0, "file"), b"data").unwrap();
     wait_for("a lease", || (cluster.path(1, "file").exists() && leases(&cluster, 1) > 0).then_some(()));
-    drop(file);
-    wait_for("the pages to be freed", || (process.run("cached_pages file") == "0").then_some(()));
     wait_for("the leases to be returned", || (leases(&cluster, 1) == 0).then_some(()));
 }
 
@@ -170,8 +162,11 @@ fn read_after_failure(cluster: &mut Cluster, fail: impl FnOnce(&mut Cluster)) ->
         process.open_as("file", "r");
         Reader { process, command: command.into() }
     });
+    // A read always reaches the daemon, which has a copy of the page from now on.
+    let [cached @ .., direct] = &mut readers;
+    assert_eq!(direct.process.run(&direct.command), "8");
     warm(cluster, 2, || {
-        for Reader { process, command } in &mut readers {
+        for Reader { process, command } in cached.iter_mut() {
             assert_eq!(process.run(command), "8");
         }
     });
@@ -237,7 +232,7 @@ impl Edit {
 }
 
 #[test]
-fn cached_descriptor_follows_remote_and_local_edits() {
+fn open_descriptor_follows_remote_and_local_edits() {
     use Edit::{Append, Overwrite, Resize};
     let edits = [Overwrite, Append, Resize(PAGE + 50), Append, Resize(3 * PAGE + 7), Resize(0), Append];
     let cluster = Cluster::new(2);
@@ -254,10 +249,11 @@ fn cached_descriptor_follows_remote_and_local_edits() {
         for (first, name) in names.iter().enumerate() {
             let mut expected = original.clone();
             let file = File::open(cluster.path(1, name)).unwrap();
-            warm(&cluster, 1, || pread(&file, 0));
+            assert!(pread(&file, 0) == expected);
+            warm(&cluster, 1, || file.metadata().unwrap());
             for edit in &edits[first..] {
                 edit.apply(&cluster.path(writer, name), &mut expected);
-                // A read that ends within the old size does not make the kernel ask for the new one.
+                // A read that ends within the old size does not make the node ask for the new one.
                 let beyond = file.read_at(&mut [0], expected.len() as u64).unwrap();
                 assert_eq!(beyond, 0, "{name} has data beyond its end after {edit:?}");
                 assert!(pread(&file, 0) == expected, "{name} differs after {edit:?}");
@@ -275,7 +271,7 @@ fn followers_of_a_shared_log_never_read_zeros() {
     // One follower shares its kernel with a writer, and the other does not.
     let followers = [1, 2].map(|node| {
         let file = File::open(cluster.path(node, "log")).unwrap();
-        warm(&cluster, node, || pread(&file, 0));
+        warm(&cluster, node, || file.metadata().unwrap());
         file
     });
     let writers = [0, 1].map(|node| {
@@ -375,7 +371,7 @@ fn chmod_locks_a_user_out_even_if_the_daemon_cannot_reach_its_mount() {
 }
 
 #[test]
-fn no_call_fails_while_a_log_is_truncated_under_its_cached_readers() {
+fn no_call_fails_while_a_log_is_truncated_under_its_readers() {
     let cluster = Cluster::new(2);
     fs::write(cluster.path(0, "log"), [1; 2 * PAGE]).unwrap();
     let readers = [0, 1].map(|node| File::open(cluster.path(node, "log")).unwrap());
@@ -387,12 +383,12 @@ fn no_call_fails_while_a_log_is_truncated_under_its_cached_readers() {
             writers[round % 2].set_len(if round % 3 == 0 { 100 } else { 0 }).unwrap();
         }
     });
-    let direct = pread(&cluster.open(1, "log"), 0);
-    assert!(readers.iter().all(|reader| pread(reader, 0) == direct));
+    let reopened = pread(&cluster.open(1, "log"), 0);
+    assert!(readers.iter().all(|reader| pread(reader, 0) == reopened));
 }
 
 #[test]
-fn cached_reader_beside_an_appender_gets_no_zeros_from_remote_truncations() {
+fn reader_beside_an_appender_gets_no_zeros_from_remote_truncations() {
     let cluster = Cluster::new(2);
     fs::write(cluster.path(0, "log"), [1; 100]).unwrap();
     let reader = File::open(cluster.path(0, "log")).unwrap();
@@ -417,13 +413,13 @@ fn cached_reader_beside_an_appender_gets_no_zeros_from_remote_truncations() {
 fn readers_get_no_zeros_in_place_of_truncated_pages() {
     let cluster = Cluster::new(3);
     fs::write(cluster.path(0, "file"), [1; 4 * PAGE]).unwrap();
-    let cached = File::open(cluster.path(1, "file")).unwrap();
-    let direct = cluster.open(2, "file");
+    let read_only = File::open(cluster.path(1, "file")).unwrap();
+    let writable = cluster.open(2, "file");
     let writer = open_to_append(&cluster.path(0, "file"));
     let read = |file| assert_eq!(pread(file, 0).iter().position(|byte| *byte == 0), None);
     // These writes keep the readers fetching, so that some of their requests cross a truncation.
     let overwriter = cluster.open(0, "file");
-    under_load(&[&|| read(&cached), &|| read(&direct)], || {
+    under_load(&[&|| read(&read_only), &|| read(&writable)], || {
         for _ in 0..sample_size(150, 5000) {
             overwriter.write_all_at(&[1; 4 * PAGE], 0).unwrap();
             writer.set_len(PAGE as u64).unwrap();
@@ -450,11 +446,11 @@ fn truncation_zeroes_its_last_page_only_when_all_nodes_know_the_size() {
 }
 
 #[test]
-fn fast_path_still_write_protects_pages_after_a_cached_read() {
+fn fast_path_still_write_protects_pages_after_a_read() {
     let cluster = Cluster::new(2);
     fs::write(cluster.path(1, "file"), [1; 4 * PAGE]).unwrap();
     let file = File::open(cluster.path(0, "file")).unwrap();
-    warm(&cluster, 0, || pread(&file, 0));
+    assert!(pread(&file, 0) == [1; 4 * PAGE]);
     drop(file);
     let [mut writer, mut reader] = [0, 1].map(|node| {
         let mut process = cluster.spawn(node);

@@ -42,8 +42,7 @@ def pattern(page, seed):
 
 
 def open_file(name, path, mode):
-    flags = {"rw": os.O_RDWR | os.O_CREAT, "r": os.O_RDONLY, "w": os.O_WRONLY, "ioctl": 3,
-             "direct": os.O_RDONLY | os.O_DIRECT}[mode]
+    flags = {"rw": os.O_RDWR | os.O_CREAT, "r": os.O_RDONLY, "w": os.O_WRONLY, "ioctl": 3}[mode]
     files[name] = os.open(path, flags, 0o644)
 
 
@@ -75,16 +74,6 @@ def follow_growth(name, pages):
                 seen[-PAGE] = 1
             last = size
     return last
-
-
-def cached_pages(name):
-    """Counts a file's pages in the page cache. Unlike mincore(2), cachestat(2) needs no mapping."""
-    sys_cachestat = 451
-    whole_file = (ctypes.c_uint64 * 2)()
-    counts = (ctypes.c_uint64 * 5)()
-    if ctypes.CDLL(None, use_errno=True).syscall(sys_cachestat, files[name], whole_file, counts, 0) != 0:
-        raise OSError(ctypes.get_errno(), "cachestat")
-    return counts[0]
 
 
 def pread(name, page):
@@ -428,7 +417,7 @@ COMMANDS = {
     "read_loop": read_loop, "follow_growth": follow_growth, "unlink": os.unlink, "pid": os.getpid,
     "key": key, "keyed_wait": keyed_wait, "claim": claim, "pin": pin, "prefetchv": prefetchv,
     "crowd": crowd, "join_crowd": join_crowd, "list_into": list_into,
-    "relay": relay, "sweep": sweep, "invert": invert, "mutex": mutex, "cached_pages": cached_pages,
+    "relay": relay, "sweep": sweep, "invert": invert, "mutex": mutex,
     "pin_range": lambda name, *fields: ioctl(name, IOCTL["pin"], struct.pack("<QQ", *map(int, fields)))[0],
     "keyed_pin": lambda name, offset, length: keyed("keyed_pin", name, "<QQ", offset, length),
     "keyed_notify": lambda name, offset, count: keyed("keyed_notify", name, "<QII", offset, count, 0),
