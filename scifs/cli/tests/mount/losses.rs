@@ -96,10 +96,13 @@ fn rollback_is_listed_and_fails_the_next_sync_or_replacing_rename() {
     start(&cluster, &["open f locked rw", "flock f exclusive try", "fsync f"]);
     let mut reader = start(&cluster, &["open f locked r", "flock f shared wait"]);
     assert_eq!(reader.try_run("fsync f"), EIO, "only a writer with a lock is recovering");
-    for target in ["good", "good", "aside"] {
-        assert_eq!(writers[0].try_run(&format!("rename renamed {target}")), EIO);
+    for _ in 0..2 {
+        assert_eq!(writers[0].try_run("rename renamed good"), EIO);
     }
+    // RocksDB moves its log aside when it starts. That replaces nothing, and the file keeps its error.
     writers[0].run("rename renamed aside");
+    assert_eq!(writers[0].try_run("rename aside good"), EIO);
+    assert!(!syncs(&cluster, 0, "aside"));
     assert_eq!(fs::read(cluster.path(0, "good")).unwrap(), b"good");
 
     fs::write(cluster.path(0, "here"), "rewritten").unwrap();

@@ -116,24 +116,45 @@ pub(crate) fn rename(
     state.reply_from(pool, reply, move |state, services| {
         for inode in unsecured {
             services.replicator.secure_all_writes(inode).map_err(|error| replication_errno(inode, error))?;
-            // Shells ignore the error of close(2), so this may be the last chance to keep the good file.
             if services.metadata.has_write_error(inode) {
-                tracing::warn!(inode, "a file that has lost writes may not replace another; see scifs check");
-                return Err(Errno::IO);
+                return Err(refuse_replacement(inode));
             }
             state.publisher.publish(services, inode)?;
         }
-        // Moving a damaged file aside must remain possible, so other renames fail only once.
-        if let Some(inode) = from.inode(services)
-            && services.metadata.has_write_error(inode)
-        {
-            return Err(services.metadata.report_write_error(inode));
-        }
+        let damaged = from.inode(services).filter(|inode| services.metadata.has_write_error(*inode));
         let source = Name { parent: from.parent, text: from.name[..].into() };
-        let moved = commit_rename(services, from, to, flags)?;
+        let moved = match damaged {
+            Some(inode) => move_aside(services, inode, from, to, flags)?,
+            None => commit_rename(services, from, to, flags)?,
+        };
         state.cache.finish_rename(&source, moved.inode);
         Ok(())
     });
+}
+
+/// Renames a file that has lost writes, unless that replaces another. The namespace decides that, because
+/// another node may be creating the target. The file keeps its error for the next sync.
+fn move_aside(
+    services: &Services,
+    inode: Inode,
+    from: Entry,
+    to: Entry,
+    flags: RenameFlags,
+) -> Result<Attr, Errno> {
+    if flags == RenameFlags::RENAME_EXCHANGE {
+        return Err(refuse_replacement(inode));
+    }
+    match commit_rename(services, from, to, flags | RenameFlags::RENAME_NOREPLACE) {
+        Err(Errno::EXIST) if flags.is_empty() => Err(refuse_replacement(inode)),
+        result => result,
+    }
+}
+
+/// Returns the error for a damaged file that would replace another. Shells ignore the error of close(2), so
+/// this may be the last chance to keep the good file.
+fn refuse_replacement(inode: Inode) -> Errno {
+    tracing::warn!(inode, "a file that has lost writes may not replace another; see scifs check");
+    Errno::IO
 }
 
 /// Returns whether a failure could undo some writes to a file, or has done so unnoticed.
