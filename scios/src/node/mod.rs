@@ -69,6 +69,8 @@ struct Shared {
     resources: Resources,
     incarnation: RwLock<Arc<Incarnation>>,
     to_supervisor: Sender<SupervisorEvent>,
+    /// The end of the latest wait before a rejoin.
+    backoff_end: Mutex<Instant>,
 }
 
 /// A message to the supervisor. The incarnation number identifies stale events.
@@ -98,8 +100,13 @@ impl Node {
             return Err(error);
         }
         let config = NodeConfig { listen: Some(incarnation.address()), ..config };
-        let shared =
-            Arc::new(Shared { config, resources, incarnation: RwLock::new(incarnation), to_supervisor });
+        let shared = Arc::new(Shared {
+            config,
+            resources,
+            incarnation: RwLock::new(incarnation),
+            to_supervisor,
+            backoff_end: Mutex::new(Instant::now()),
+        });
         let supervisor = spawn_supervisor(&shared, events)?;
         Ok(Self { shared, supervisor: Mutex::new(Some(supervisor)) })
     }
@@ -133,7 +140,8 @@ impl Node {
     }
 
     pub fn status(&self) -> NodeStatus {
-        status::collect(&self.shared.config, &self.incarnation(), &self.shared.resources.memory)
+        let backoff = self.shared.backoff_end.lock().saturating_duration_since(Instant::now());
+        status::collect(&self.shared.config, &self.incarnation(), &self.shared.resources.memory, backoff)
     }
 
     /// Measures how fast the member called `name` can send to this node, which takes about a second.
@@ -228,6 +236,11 @@ fn supervise(shared: &Shared, events: &Receiver<SupervisorEvent>) {
                 ended.end();
                 if ended.age() >= shared.config.failure_timeout * FLAP_TIMEOUTS {
                     backoff_ms = 0;
+                }
+                let backoff = Duration::from_millis(backoff_ms);
+                *shared.backoff_end.lock() = Instant::now() + backoff;
+                if !backoff.is_zero() {
+                    tracing::warn!("this node {}", status::describe_rejoin(backoff));
                 }
                 if !pause(events, backoff_ms) || !rejoin(shared, &ended, events) {
                     return;

@@ -1,5 +1,7 @@
 //! The node status reported by `scifs status`.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use super::Incarnation;
@@ -36,7 +38,7 @@ pub struct NodeStatus {
     /// See [`Status::failures_tolerated`](crate::cluster::Status::failures_tolerated).
     pub failures_tolerated: usize,
     pub recovery: RecoveryState,
-    /// Why the node was expelled, until it has rejoined.
+    /// Why the node was expelled and when it will rejoin, until it has rejoined.
     pub expelled: Option<String>,
     pub lease_left_ms: u64,
     pub members: Vec<MemberStatus>,
@@ -83,7 +85,21 @@ pub struct MemberStatus {
     pub leads: bool,
 }
 
-pub(super) fn collect(config: &NodeConfig, incarnation: &Incarnation, memory: &Memory) -> NodeStatus {
+/// Says what an expelled node does next, if it must still wait for `backoff`.
+pub(super) fn describe_rejoin(backoff: Duration) -> String {
+    const ADVICE: &str = "do not restart it, or it loses its pages";
+    match backoff.as_millis().div_ceil(1000) {
+        0 => format!("is rejoining by itself; {ADVICE}"),
+        seconds => format!("is backing off after repeated expulsions, and rejoins in {seconds} s; {ADVICE}"),
+    }
+}
+
+pub(super) fn collect(
+    config: &NodeConfig,
+    incarnation: &Incarnation,
+    memory: &Memory,
+    backoff: Duration,
+) -> NodeStatus {
     let cluster = incarnation.cluster().status();
     let spill = memory.spill().map(|_| memory.spill_status());
     let memory = memory.status();
@@ -125,7 +141,7 @@ pub(super) fn collect(config: &NodeConfig, incarnation: &Incarnation, memory: &M
         voters_settled: cluster.voters_settled,
         failures_tolerated: cluster.failures_tolerated,
         recovery: incarnation.cluster().with(Cluster::recovery),
-        expelled: incarnation.expulsion(),
+        expelled: incarnation.expulsion().map(|why| format!("{why}; it {}", describe_rejoin(backoff))),
         lease_left_ms: cluster.lease_left.as_millis() as u64,
         members: members.collect(),
         absent: cluster.view.absent_names(),

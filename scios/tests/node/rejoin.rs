@@ -69,3 +69,16 @@ fn node_rejoins_as_a_new_member_after_abandoning_its_membership() {
         |end: &Termination| matches!(end, Termination::Expelled { why } if why.contains("test request"));
     assert!(ends.first().is_some_and(expelled), "{ends:?}");
 }
+
+#[test]
+fn status_announces_the_wait_of_a_node_that_is_expelled_repeatedly() {
+    let founder = start("founder", Vec::new(), Arc::new(NoHooks));
+    let node = start("node", vec![founder.incarnation().address()], Arc::new(NoHooks));
+    // Each wait is twice as long as the previous one, so even a slow observer sees one.
+    let is_announced = scios::timer::poll_until(Duration::from_millis(10), TIMEOUT, || {
+        node.incarnation().cluster().abandon("test request");
+        let text = node.status().expelled.unwrap_or_default();
+        text.contains("rejoins in") && text.contains("do not restart")
+    });
+    assert!(is_announced, "{:?}", node.status().expelled);
+}

@@ -142,7 +142,7 @@ impl Lifecycle {
 
     /// Ends the membership without notifying peers, which see a crash. A node that may exit just leaves.
     pub(crate) fn abandon(&self, reason: &str) -> Option<Transition> {
-        let why = format!("this node abandoned its membership: {reason}; it must rejoin as a new node");
+        let why = format!("this node abandoned its membership: {reason}");
         matches!(self.phase, Phase::Member | Phase::Joining(_) | Phase::Leaving { may_exit: false, .. })
             .then_some(Transition::End(Termination::Expelled { why }))
     }
@@ -158,7 +158,7 @@ impl Lifecycle {
     }
 
     pub(crate) fn expulsion(reason: &str) -> Termination {
-        let why = format!("this node was removed from the cluster: {reason}; it must rejoin as a new node");
+        let why = format!("this node was removed from the cluster: {reason}");
         Termination::Expelled { why }
     }
 
