@@ -92,13 +92,14 @@ pub(super) fn file_attr(attr: &Attr, files: &FileTable) -> FileAttr {
 
 /// Computes `st_blocks` from the pages stored on this node. A value below the size makes copy tools look
 /// for holes. It is never 0 for a non-empty file, which some tools would treat as one large hole.
+/// It includes the pages that are reserved past EOF.
 fn blocks(attr: &Attr, files: &FileTable) -> u64 {
     let total = attr.size.next_multiple_of(PAGE) / 512;
     if attr.kind != Kind::File {
         return total;
     }
     let stored = files.get(attr.inode).map_or(0, |file| file.frames().stored_pages());
-    (stored * (PAGE / 512)).clamp(total.min(1), total)
+    (stored * (PAGE / 512)).max(total.min(1))
 }
 
 #[cfg(test)]

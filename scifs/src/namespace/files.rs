@@ -188,18 +188,20 @@ impl Files<'_> {
     }
 
     /// Extends or truncates a file. The caller updates the timestamps.
+    ///
+    /// Unless the file grows, this discards all pages past the new EOF, even if the size stays the same. That is
+    /// how programs give back what they have reserved with FALLOC_FL_KEEP_SIZE.
     fn set_size(&mut self, inode: Inode, size: u64) -> Result<(), FsError> {
         let file = self.inodes.file(inode)?;
         if size > FILE_BYTES_MAX {
             return Err(FsError::FileTooLarge);
         }
         let File { size: old, address, .. } = *file;
-        if size == old {
-            return Ok(());
-        }
         let mut dropped = Vec::new();
-        if size < old && pages(size) < pages(old) {
-            let first = u32::try_from(pages(size)).map_err(|_| FsError::FileTooLarge)?;
+        // A file of the maximum size has no page past EOF.
+        if size <= old
+            && let Ok(first) = u32::try_from(pages(size))
+        {
             dropped = self.start_generation(inode, first..=u32::MAX)?;
             self.replicas.truncate(inode, size);
         }

@@ -1,7 +1,7 @@
 //! Behaviour when a node or the whole cluster runs out of memory.
 
 use std::fs::File;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::time::{Duration, Instant};
 
 use rustix::fs::{FallocateFlags, fallocate};
@@ -337,4 +337,21 @@ fn allocation_includes_the_replicas_that_the_cluster_has_nodes_for() {
     cluster.add();
     allocate(&cluster, 0, "file", FallocateFlags::empty(), 1000).unwrap();
     assert!(cluster.status(1)["memory"]["segments_bytes"].as_u64() >= Some(1000 * PAGE as u64));
+}
+
+/// RocksDB reserves room for its logs in this way, and gives it back when it closes them.
+#[test]
+fn reservation_past_eof_is_counted_and_truncation_to_the_same_size_frees_it() {
+    const RESERVED: u64 = 4 << 20;
+    let cluster = Cluster::with_options(2, "memory=64M,replicas=2");
+    let stored = || [0, 1].map(|node| cluster.status(node)["memory"]["segments_bytes"].as_u64().unwrap());
+    let file = cluster.open(0, "log");
+    file.write_all_at(b"abc", 0).unwrap();
+    fallocate(&file, FallocateFlags::KEEP_SIZE, 0, RESERVED).unwrap();
+    assert_eq!(file.metadata().unwrap().blocks() * 512, RESERVED);
+    assert_eq!(stored(), [RESERVED; 2]);
+    file.set_len(3).unwrap();
+    assert_eq!(file.metadata().unwrap().blocks() * 512, PAGE as u64);
+    wait_for("both replicas to be freed", || (stored() == [PAGE as u64; 2]).then_some(()));
+    assert_eq!(std::fs::read(cluster.path(1, "log")).unwrap(), b"abc");
 }

@@ -23,13 +23,17 @@ fn truncate_starts_a_new_generation_past_eof() {
 }
 
 #[test]
-fn truncate_within_the_last_page_keeps_the_layout_but_emits_an_event() {
-    let mut log = Log::new();
-    let inode = log.file("f");
-    log.resize(inode, 5000).unwrap();
-    log.resize(inode, 4097).unwrap();
-    let layout = Layout::default();
-    assert_eq!(log.events, [Event::LayoutChanged { inode, size: 4097, layout, dropped: vec![] }]);
+fn truncate_discards_reserved_pages_even_if_it_cuts_off_no_page_of_data() {
+    for size in [4097, 5000] {
+        let mut log = Log::new();
+        let inode = log.file("f");
+        log.resize(inode, 5000).unwrap();
+        log.resize(inode, size).unwrap();
+        let layout = layout_of(&[(0, 0), (2, 1)]);
+        assert_eq!(log.events, [Event::LayoutChanged { inode, size, layout, dropped: vec![] }]);
+        log.resize(inode, size).unwrap();
+        assert_eq!(log.info(inode).layout.piece_count(), 2, "a repetition must not enlarge the layout");
+    }
 }
 
 #[test]
@@ -80,7 +84,7 @@ fn layout_matches_a_per_page_model() {
         let before = log.info(inode).layout;
         let mut fresh = [false; 64];
         if kind < 2 {
-            if a < size {
+            if a <= size {
                 fresh[a as usize..].fill(true);
             }
             size = a;
