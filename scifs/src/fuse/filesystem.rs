@@ -23,7 +23,7 @@ use super::convert::{self, entry_attr, inode_of};
 use super::ops::dir::Entry;
 use super::ops::ioctl::Target;
 use super::ops::open::OpenRequest;
-use super::ops::{attr, control, dir, fill, io, ioctl, lock, messages, open, sparse, xattr};
+use super::ops::{attr, control, dir, fill, io, ioctl, lock, messages, open, setgid, sparse, xattr};
 use super::reply::{Reply, RequestMetrics, SendError, SendValue};
 use super::session::negotiate;
 use super::size::extend::{ReplicaSync, WriteReply, WriteRequest};
@@ -278,6 +278,8 @@ impl Filesystem for SciFs {
                 return reply.error(Errno::IO);
             }
         }
+        let drop_setgid = (size.is_some() || uid.is_some() || gid.is_some())
+            && setgid::must_drop(&self.state, req, inode_of(ino));
         let changes = move || AttrChanges {
             mode: mode.map(|mode| mode & 0o7777),
             uid,
@@ -286,6 +288,7 @@ impl Filesystem for SciFs {
             atime: atime.map(convert::time),
             mtime: mtime.map(convert::time),
             drop_privileges: false,
+            drop_setgid,
         };
         self.state.admit_change(req.pid(), reply, move |state, reply| {
             attr::set(state, inode_of(ino), changes, reply)
@@ -524,7 +527,7 @@ impl Filesystem for SciFs {
     fn write(
         &self,
         req: &Request,
-        _: INodeNo,
+        ino: INodeNo,
         fh: FileHandle,
         offset: u64,
         data: &[u8],
@@ -537,16 +540,19 @@ impl Filesystem for SciFs {
         if write_flags.contains(WriteFlags::FUSE_WRITE_CACHE) {
             return io::write_back(&self.state, fh.0, offset, data, reply);
         }
+        let clear_setid = write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID);
+        let drop_setgid = clear_setid && setgid::must_drop(&self.state, req, inode_of(ino));
         self.with_data(req, data, reply, move |state, data, reply| {
-            state.with_handle(fh.0, reply, |services, handle, reply| {
-                handle.on_write(lock_owner.map_or(0, |owner| owner.0));
-                let append = flags.0 & O_APPEND != 0;
-                let clear_setid = write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID);
-                let is_sync = flags.0 & O_DSYNC != 0 && handle.file.is_replicated();
-                let sync = is_sync.then(|| ReplicaSync { state: Arc::clone(state), inode: handle.inode });
-                let reply = WriteReply { reply, sync };
-                let request = WriteRequest { handle, offset, append, clear_setid, reply };
-                io::write(state, services, request, data);
+            setgid::drop_then(state, drop_setgid, fh.0, reply, move |state, reply| {
+                state.with_handle(fh.0, reply, |services, handle, reply| {
+                    handle.on_write(lock_owner.map_or(0, |owner| owner.0));
+                    let append = flags.0 & O_APPEND != 0;
+                    let is_sync = flags.0 & O_DSYNC != 0 && handle.file.is_replicated();
+                    let sync = is_sync.then(|| ReplicaSync { state: Arc::clone(state), inode: handle.inode });
+                    let reply = WriteReply { reply, sync };
+                    let request = WriteRequest { handle, offset, append, clear_setid, reply };
+                    io::write(state, services, request, data);
+                });
             });
         });
     }
@@ -554,7 +560,7 @@ impl Filesystem for SciFs {
     fn fallocate(
         &self,
         req: &Request,
-        _: INodeNo,
+        ino: INodeNo,
         fh: FileHandle,
         offset: u64,
         length: u64,
@@ -562,9 +568,12 @@ impl Filesystem for SciFs {
         reply: ReplyEmpty,
     ) {
         let reply = self.begin("fallocate", req, reply);
+        let drop_setgid = setgid::must_drop(&self.state, req, inode_of(ino));
         self.state.admit_change(req.pid(), reply, move |state, reply| {
-            state.with_handle(fh.0, reply, |services, handle, reply| {
-                sparse::fallocate(state, services, handle, offset, length, mode, reply);
+            setgid::drop_then(state, drop_setgid, fh.0, reply, move |state, reply| {
+                state.with_handle(fh.0, reply, |services, handle, reply| {
+                    sparse::fallocate(state, services, handle, offset, length, mode, reply);
+                });
             });
         });
     }

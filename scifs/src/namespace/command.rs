@@ -64,6 +64,8 @@ pub struct AttrChanges {
     pub mtime: Option<Time>,
     /// Clears setuid, and setgid if the file is group-executable, as a write does.
     pub drop_privileges: bool,
+    /// Clears setgid even if the file is not group-executable, and even if `mode` has it.
+    pub drop_setgid: bool,
 }
 
 /// How a rename treats an existing target, as in `renameat2`.

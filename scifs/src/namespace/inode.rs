@@ -165,6 +165,9 @@ impl InodeData {
             self.drop_privileges();
         }
         self.mode = changes.mode.map_or(self.mode, |mode| mode & MODE_BITS);
+        if changes.drop_setgid {
+            self.mode &= !SET_GID;
+        }
         self.uid = changes.uid.unwrap_or(self.uid);
         self.gid = changes.gid.unwrap_or(self.gid);
         self.ctime = now;

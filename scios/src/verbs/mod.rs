@@ -50,7 +50,7 @@ use poll_hook::PollHookSlot;
 
 /// Wire protocol version. The handshake rejects a peer with a different version and reports both versions.
 /// Increment this with every change to a `WIRE.md`.
-pub const PROTOCOL_VERSION: u16 = 27;
+pub const PROTOCOL_VERSION: u16 = 28;
 
 /// A node's transport endpoint.
 pub trait Fabric: Send + Sync + 'static {

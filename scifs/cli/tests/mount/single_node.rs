@@ -3,6 +3,7 @@
 use std::fs;
 use std::io::{Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
+use std::process::Command;
 use std::time::{Duration, UNIX_EPOCH};
 
 use scifs_harness::Cluster;
@@ -136,4 +137,28 @@ fn hole_of_2_mib_frees_its_memory() {
     let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
     fallocate(cluster.open(0, "file"), flags, HOLE, HOLE).unwrap();
     scifs_harness::wait_for("the memory to be freed", || (used() <= before - HOLE).then_some(()));
+}
+
+#[test]
+fn only_root_and_members_of_its_group_can_change_a_file_and_keep_its_setgid_bit() {
+    const OUTSIDER: &[&str] = &["--reuid=65534", "--regid=65534", "--clear-groups"];
+    const MEMBER: &[&str] = &["--reuid=65534", "--regid=65534", "--groups=4242"];
+    let cluster = Cluster::with_options(1, "memory=64M,allow_other");
+    let path = cluster.path(0, "f");
+    for change in ["fallocate -l 8192 f", "truncate -s 1 f", "echo >>f", "echo 1<>f", "chgrp 65534 f"] {
+        for (user, before, after) in [
+            (OUTSIDER, 0o6666, 0o666),
+            (OUTSIDER, 0o2666, 0o666),
+            (MEMBER, 0o6666, 0o2666),
+            (&[], 0o2666, 0o2666),
+        ] {
+            fs::write(&path, b"data").unwrap();
+            std::os::unix::fs::chown(&path, Some(65534), Some(4242)).unwrap();
+            fs::set_permissions(&path, fs::Permissions::from_mode(before)).unwrap();
+            let mut command = Command::new("setpriv");
+            command.args(user).args(["sh", "-c", change]).current_dir(cluster.mountpoint(0));
+            assert!(command.status().unwrap().success(), "{command:?}");
+            assert_eq!(fs::metadata(&path).unwrap().mode() & 0o7777, after, "{command:?} on {before:o}");
+        }
+    }
 }

@@ -16,6 +16,7 @@ pub(super) mod lock;
 pub(super) mod messages;
 pub(super) mod open;
 mod prefetch;
+pub(super) mod setgid;
 pub(super) mod sparse;
 mod watch;
 pub(super) mod xattr;

@@ -332,6 +332,8 @@ fn encodings_match_golden_bytes() {
     ]
     .concat();
     assert_eq!(create.encode().unwrap(), golden);
+    let changes = AttrChanges { drop_setgid: true, ..AttrChanges::default() };
+    assert_eq!(bytes_of(&changes), [0, 0, 0, 0, 0, 0, 0, 1]);
     let variants: Vec<_> = commands().iter().map(|command| command.encode().unwrap()[0]).collect();
     assert_eq!(
         variants,
