@@ -341,3 +341,10 @@ pub const SPILL_SPARE_SLOTS: u64 = 1024;
 /// The interval at which a spill file returns disk space, and the holes that it punches each time.
 pub const SPILL_TRIM_INTERVAL: Duration = Duration::from_millis(250);
 pub const SPILL_PUNCH_RUNS_MAX: usize = 1024;
+
+/// A process may run at real-time priority for the time of its CPUs divided by this.
+pub const REALTIME_SHARE_DIVISOR: u32 = 4;
+/// A process may use its share of this period at once.
+pub const REALTIME_BURST_MS: u64 = 100;
+/// A real-time thread reads its CPU time at most this often, because that takes a system call.
+pub const REALTIME_CHARGE_MS: u64 = 1;

@@ -91,6 +91,7 @@ impl Node {
         }
         let registry = Registry::new();
         memory.register_metrics(&registry);
+        crate::priority::register_metrics(&registry);
         // An incarnation sends only its end, and the next one starts after that has been received.
         let (to_supervisor, events) = unbounded();
         let resources = Resources { memory, registry, hooks };

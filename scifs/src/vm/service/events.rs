@@ -118,7 +118,6 @@ impl Events {
 
 /// Runs the event loop until the [`Vm`] is dropped.
 pub(super) fn run(vm: &Weak<Vm>, events: &Events, alarm: Alarm) {
-    scios::priority::raise();
     if let Err(error) = serve(vm, events, alarm) {
         tracing::error!(%error, "event loop failed; fast-path faults are no longer served");
     }
@@ -130,6 +129,7 @@ fn serve(vm: &Weak<Vm>, events: &Events, mut alarm: Alarm) -> Result<(), Errno> 
     let mut sweep_at = Nanos::monotonic() + SWEEP_INTERVAL;
     alarm.set(sweep_at)?;
     loop {
+        scios::priority::raise();
         ready.clear();
         readable.clear();
         match epoll::wait(&events.epoll, rustix::buffer::spare_capacity(&mut ready), None) {

@@ -75,6 +75,7 @@ impl Receiver {
             // Read the clock afterwards to keep it off the latency-critical path.
             let now = Nanos::monotonic();
             self.run_timers(now);
+            priority::check_budget();
             self.shared.sending.store(false, Ordering::Relaxed);
             if senders_active {
                 self.senders_active_until = now + Duration::from_millis(TICK_MS);

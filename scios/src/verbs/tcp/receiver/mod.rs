@@ -141,6 +141,7 @@ impl Receiver {
         let mut ready = Vec::new();
         let mut consecutive_polls = 0;
         while !self.has_stopped() {
+            priority::check_budget();
             if self.shared.poller.take_work() {
                 self.commands();
             }
