@@ -30,7 +30,7 @@ mod worker_pool;
 
 pub use ids::{Epoch, Lane, NodeId};
 pub use time::Nanos;
-pub use worker_pool::{PoolError, WorkerPool};
+pub use worker_pool::{Aside, PoolError, WorkerPool};
 
 /// Selects the size of a long test: `full` if the environment has `SCIFS_FULL=1`, otherwise `quick`.
 pub fn sample_size<T>(quick: T, full: T) -> T {

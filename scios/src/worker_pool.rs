@@ -1,5 +1,6 @@
 //! A bounded pool of threads for jobs that may block.
 
+use std::cell::OnceCell;
 use std::collections::VecDeque;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -31,31 +32,46 @@ pub enum PoolError {
 ///
 /// Dropping the pool does not block: its threads finish the accepted jobs and then exit.
 #[derive(Debug)]
-pub struct WorkerPool {
+pub struct WorkerPool(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
     name: String,
     max_threads: usize,
     max_queued: usize,
+    is_elastic: bool,
     /// The number of jobs that are queued or running.
-    unfinished: Arc<AtomicUsize>,
-    queue: Arc<Queue>,
+    unfinished: AtomicUsize,
+    queue: Queue,
     /// `None` after shutdown.
-    workers: Arc<Mutex<Option<Workers>>>,
+    workers: Mutex<Option<Workers>>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Workers {
     threads: Vec<JoinHandle<()>>,
+    /// The number of threads that have stepped aside.
+    aside: usize,
     is_prestarted: bool,
 }
 
-impl Workers {
-    /// Removes the calling thread if the others suffice for the unfinished jobs. Returns whether it did.
-    fn try_retire(&mut self, unfinished: usize) -> bool {
-        let is_spare = self.threads.len() > unfinished.max(1);
-        if is_spare {
-            self.threads.retain(|worker| worker.thread().id() != thread::current().id());
+thread_local! {
+    /// The elastic pool to which this thread belongs.
+    static ELASTIC_POOL: OnceCell<Arc<Shared>> = const { OnceCell::new() };
+}
+
+/// While this exists, the thread that has created it does not count towards the limit of its pool.
+#[derive(Debug)]
+#[must_use]
+pub struct Aside(Option<Arc<Shared>>);
+
+impl Drop for Aside {
+    fn drop(&mut self) {
+        if let Some(pool) = &self.0
+            && let Some(workers) = pool.workers.lock().as_mut()
+        {
+            workers.aside -= 1;
         }
-        is_spare
     }
 }
 
@@ -115,25 +131,44 @@ impl fmt::Debug for Queue {
 
 impl Drop for WorkerPool {
     fn drop(&mut self) {
-        self.queue.close();
+        self.0.queue.close();
     }
 }
 
 impl WorkerPool {
     /// Creates an empty pool. Its threads are called `name`, start on demand and exit when idle.
     pub fn new(name: impl Into<String>, max_threads: usize, max_queued: usize) -> Self {
-        let queue = Arc::default();
-        let workers = Arc::new(Mutex::new(Some(Workers { threads: Vec::new(), is_prestarted: false })));
-        Self { name: name.into(), max_threads, max_queued, unfinished: Arc::default(), queue, workers }
+        Self(Arc::new(Shared::new(name.into(), max_threads, max_queued)))
+    }
+
+    /// Creates a pool whose jobs may [step aside](Self::step_aside). In the worst case, it has a thread for each
+    /// job that it has accepted.
+    pub fn elastic(name: impl Into<String>, max_threads: usize, max_queued: usize) -> Self {
+        Self(Arc::new(Shared { is_elastic: true, ..Shared::new(name.into(), max_threads, max_queued) }))
+    }
+
+    /// Lets another thread take the caller's place in its elastic pool, if it belongs to one. Call this before a
+    /// wait that does not concern the jobs in the queue.
+    pub fn step_aside() -> Aside {
+        let pool = ELASTIC_POOL.with(|pool| pool.get().cloned());
+        if let Some(pool) = &pool
+            && let Some(workers) = pool.workers.lock().as_mut()
+        {
+            workers.aside += 1;
+            if let Err(error) = pool.grow(workers, pool.unfinished.load(Ordering::Acquire)) {
+                tracing::warn!(pool = pool.name, %error, "cannot replace a waiting thread; raise ulimit -u");
+            }
+        }
+        Aside(pool)
     }
 
     /// Starts the first thread now, so that [`Self::execute`] cannot fail with [`PoolError::Spawn`]. If
     /// another thread is needed and cannot be started, the job then waits for one that exists.
     pub fn prestart(&self) -> std::io::Result<()> {
-        if let Some(workers) = self.workers.lock().as_mut()
+        if let Some(workers) = self.0.workers.lock().as_mut()
             && !workers.is_prestarted
         {
-            workers.threads.push(self.spawn()?);
+            workers.threads.push(self.0.spawn()?);
             workers.is_prestarted = true;
         }
         Ok(())
@@ -141,61 +176,101 @@ impl WorkerPool {
 
     /// Submits a job without waiting for it.
     pub fn execute(&self, job: impl FnOnce() + Send + 'static) -> Result<(), PoolError> {
-        let mut workers = self.workers.lock();
-        let Workers { threads, is_prestarted } = workers.as_mut().ok_or(PoolError::ShutDown)?;
-        let unfinished = self.unfinished.load(Ordering::Acquire);
-        if unfinished >= self.max_threads.saturating_add(self.max_queued) {
+        let pool = &self.0;
+        let mut workers = pool.workers.lock();
+        let workers = workers.as_mut().ok_or(PoolError::ShutDown)?;
+        let unfinished = pool.unfinished.load(Ordering::Acquire);
+        if unfinished >= pool.max_threads.saturating_add(pool.max_queued) {
             return Err(PoolError::Full);
         }
-        if unfinished >= threads.len() && threads.len() < self.max_threads {
-            match self.spawn() {
-                Ok(thread) => threads.push(thread),
-                Err(error) if *is_prestarted => {
-                    tracing::debug!(pool = self.name, %error, "failed to start another thread");
-                }
-                Err(error) => return Err(error.into()),
+        if let Err(error) = pool.grow(workers, unfinished + 1) {
+            if !workers.is_prestarted {
+                return Err(error.into());
             }
+            tracing::debug!(pool = pool.name, %error, "failed to start another thread");
         }
-        self.unfinished.fetch_add(1, Ordering::AcqRel);
-        self.queue.push(Box::new(job));
+        pool.unfinished.fetch_add(1, Ordering::AcqRel);
+        pool.queue.push(Box::new(job));
         Ok(())
     }
 
     /// Rejects new jobs and waits for the accepted ones. A job may call this; it does not wait for itself.
     pub fn shutdown(&self) {
-        let Some(Workers { threads, .. }) = self.workers.lock().take() else { return };
-        self.queue.close();
+        let Some(Workers { threads, .. }) = self.0.workers.lock().take() else { return };
+        self.0.queue.close();
         for worker in threads.into_iter().filter(|worker| worker.thread().id() != thread::current().id()) {
             // Workers catch and log panics themselves.
             let _ = worker.join();
         }
     }
+}
 
-    fn spawn(&self) -> std::io::Result<JoinHandle<()>> {
-        let queue = Arc::clone(&self.queue);
-        let unfinished = Arc::clone(&self.unfinished);
-        let workers = Arc::clone(&self.workers);
-        thread::Builder::new().name(self.name.clone()).spawn(move || {
-            loop {
-                match queue.pop() {
-                    Next::Job(job) => {
-                        if catch_unwind(AssertUnwindSafe(job)).is_err() {
-                            tracing::error!(pool = thread::current().name(), "job panicked");
-                        }
-                        unfinished.fetch_sub(1, Ordering::AcqRel);
+impl Shared {
+    fn new(name: String, max_threads: usize, max_queued: usize) -> Self {
+        Self {
+            name,
+            max_threads,
+            max_queued,
+            is_elastic: false,
+            unfinished: AtomicUsize::new(0),
+            queue: Queue::default(),
+            workers: Mutex::new(Some(Workers::default())),
+        }
+    }
+
+    fn thread_limit(&self, workers: &Workers) -> usize {
+        self.max_threads.saturating_add(workers.aside)
+    }
+
+    /// Starts a thread if there are fewer than `jobs`, and the limit permits it.
+    fn grow(self: &Arc<Self>, workers: &mut Workers, jobs: usize) -> std::io::Result<()> {
+        if workers.threads.len() < jobs.min(self.thread_limit(workers)) {
+            workers.threads.push(self.spawn()?);
+        }
+        Ok(())
+    }
+
+    fn spawn(self: &Arc<Self>) -> std::io::Result<JoinHandle<()>> {
+        let pool = Arc::clone(self);
+        thread::Builder::new().name(self.name.clone()).spawn(move || pool.work())
+    }
+
+    fn work(self: &Arc<Self>) {
+        if self.is_elastic {
+            ELASTIC_POOL.with(|pool| _ = pool.set(Arc::clone(self)));
+        }
+        loop {
+            match self.queue.pop() {
+                Next::Job(job) => {
+                    if catch_unwind(AssertUnwindSafe(job)).is_err() {
+                        tracing::error!(pool = self.name, "job panicked");
                     }
-                    Next::TimedOut => {
-                        // The lock keeps `execute` from counting on this thread meanwhile.
-                        if let Some(workers) = workers.lock().as_mut()
-                            && workers.try_retire(unfinished.load(Ordering::Acquire))
-                        {
-                            return;
-                        }
+                    self.unfinished.fetch_sub(1, Ordering::AcqRel);
+                    if self.is_elastic && self.try_retire(|workers| self.thread_limit(workers)) {
+                        return;
                     }
-                    Next::Closed => return,
                 }
+                Next::TimedOut => {
+                    if self.try_retire(|_| self.unfinished.load(Ordering::Acquire).max(1)) {
+                        return;
+                    }
+                }
+                Next::Closed => return,
             }
-        })
+        }
+    }
+
+    /// Removes the calling thread if there are more than `wanted`. Returns whether it did.
+    fn try_retire(&self, wanted: impl FnOnce(&Workers) -> usize) -> bool {
+        // The lock keeps `execute` from counting on this thread meanwhile.
+        let mut workers = self.workers.lock();
+        let Some(workers) = workers.as_mut() else { return false };
+        let is_spare = workers.threads.len() > wanted(workers);
+        if is_spare {
+            let id = thread::current().id();
+            workers.threads.retain(|worker| worker.thread().id() != id);
+        }
+        is_spare
     }
 }
 
@@ -217,7 +292,7 @@ mod tests {
         let (release, blocked) = unbounded();
         pool.execute(move || blocked.recv().unwrap()).unwrap();
         let second = thread_of_next_job(&pool);
-        while pool.unfinished.load(Ordering::Acquire) > 1 {
+        while pool.0.unfinished.load(Ordering::Acquire) > 1 {
             thread::yield_now();
         }
         assert_eq!(thread_of_next_job(&pool), second);
@@ -236,7 +311,7 @@ mod tests {
             barrier.wait();
         };
         occupy_all();
-        let has_one_thread = || pool.workers.lock().as_ref().unwrap().threads.len() == 1;
+        let has_one_thread = || pool.0.workers.lock().as_ref().unwrap().threads.len() == 1;
         assert!(crate::timer::poll_until(Duration::from_millis(50), 10 * IDLE_TIMEOUT, has_one_thread));
         occupy_all();
     }
@@ -270,5 +345,24 @@ mod tests {
         let worker = thread_of_next_job(&pool);
         pool.execute(|| panic!("deliberate")).unwrap();
         assert_eq!(thread_of_next_job(&pool), worker);
+    }
+
+    #[test]
+    fn jobs_that_step_aside_delay_no_others_and_the_pool_shrinks_afterwards() {
+        let pool = WorkerPool::elastic("test", 2, 100);
+        let (release, blocked) = unbounded::<()>();
+        for _ in 0..50 {
+            let blocked = blocked.clone();
+            let wait = move || {
+                let _aside = WorkerPool::step_aside();
+                let _ = blocked.recv();
+            };
+            pool.execute(wait).unwrap();
+        }
+        thread_of_next_job(&pool);
+        drop(release);
+        while pool.0.workers.lock().as_ref().unwrap().threads.len() > 2 {
+            thread_of_next_job(&pool);
+        }
     }
 }

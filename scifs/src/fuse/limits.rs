@@ -24,8 +24,8 @@ pub(super) const WAITING_MAX: Load = Load { requests: 32_768, bytes: 4 << 30 };
 /// The threads that start transfers whose turn has come.
 pub(super) const TRANSFER_THREADS: usize = 4;
 
-/// The threads of each pool for blocking operations. All but one start on demand. Each change that
-/// waits for the cache of a silent member occupies one, and must leave some for unrelated requests.
+/// The threads of each pool for blocking operations. All but one start on demand. A job that waits for a
+/// particular member, which may be silent, keeps its thread but does not count.
 pub(super) const THREADS_PER_POOL: usize = 32;
 
 /// The bounds of a [`super::inode_pool::InodePool`].

@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use scios::NodeId;
 use scios::cluster::Member;
 use scios::rpc::{CallError, RetryPolicy};
+use scios::{NodeId, WorkerPool};
 
 use super::attr::{Inode, ROOT};
 use super::client::NamespaceClient;
@@ -53,6 +53,7 @@ impl NamespaceClient {
         let view = self.cluster(OPERATION)?.view();
         let others = view.members().filter(|member| member.id != local_id && includes(member));
         let others: Vec<NodeId> = others.map(|member| member.id).collect();
+        let _aside = WorkerPool::step_aside();
         let acks = self.rpc().call_all(others.iter().copied(), &request, self.timeout, &WhileMember(self));
         if acks.len() < others.len() {
             // Members that have left are omitted, and so are all others once this node has left.

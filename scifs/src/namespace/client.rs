@@ -15,7 +15,7 @@ use scios::cluster::{Outcome, ProposeError, Quorum, StateMachine};
 use scios::node::AnyCluster;
 use scios::rpc::{CallError, Listener, Rpc};
 use scios::timer::poll_until;
-use scios::{Nanos, NodeId};
+use scios::{Nanos, NodeId, WorkerPool};
 
 use super::attr::{Attr, Inode};
 use super::barrier_tracker::BarrierTracker;
@@ -34,8 +34,13 @@ use super::xattrs::{XATTR_ADDRESS, address_text};
 const RETRY_DELAY: Duration = Duration::from_millis(5);
 const APPLY_POLL_INTERVAL: Duration = Duration::from_micros(200);
 
+/// A proposer repeats a recall at intervals that double between these bounds. Any number of proposers may be
+/// waiting for a silent holder, and they must leave the CPUs to other requests.
+const RECALL_INTERVAL_MIN: Duration = Duration::from_millis(4);
+const RECALL_INTERVAL_MAX: Duration = Duration::from_secs(2);
+
 /// How often a proposer looks for the return of leases before it recalls them again.
-const POLLS_PER_RECALL: u32 = 50;
+const POLLS_PER_RECALL: u32 = 16;
 
 /// The namespace client of one node incarnation.
 ///
@@ -164,7 +169,8 @@ impl NamespaceClient {
     ) -> Result<(), NamespaceError> {
         const OPERATION: &str = "recall cache leases";
         let remaining = || self.read(|namespace| namespace.leases_against(command, own));
-        let mut poll_interval = APPLY_POLL_INTERVAL;
+        let mut interval = RECALL_INTERVAL_MIN;
+        let mut aside = None;
         loop {
             let leases = remaining();
             if leases.is_empty() {
@@ -182,8 +188,9 @@ impl NamespaceClient {
                     self.send_recall(&cluster, holder.id, &facts[..facts.len().min(FACTS_MAX)]);
                 }
             }
-            poll_until(poll_interval, poll_interval * POLLS_PER_RECALL, || remaining().is_empty());
-            poll_interval = RETRY_DELAY.min(poll_interval * 2);
+            aside.get_or_insert_with(WorkerPool::step_aside);
+            poll_until(interval / POLLS_PER_RECALL, interval, || remaining().is_empty());
+            interval = RECALL_INTERVAL_MAX.min(interval * 2);
         }
     }
 
@@ -368,6 +375,7 @@ impl NamespaceClient {
 
     /// Asks the holder to report a file's size and return the delegation. Blocks. The caller then retries.
     fn recall_delegation(&self, holder: u32, inode: Inode) -> Result<(), NamespaceError> {
+        let _aside = WorkerPool::step_aside();
         let view = self.cluster("recall size delegation")?.view();
         // If the holder has left, the delegation is suspended when the replica applies that membership
         // change.

@@ -39,7 +39,7 @@ fn warm<T>(cluster: &Cluster, node: usize, mut access: impl FnMut() -> T) {
     wait_for("the kernel to cache", || (count_misses(cluster, node, &mut access) == 0).then_some(()));
 }
 
-fn leases(cluster: &Cluster, node: usize) -> u64 {
+pub(super) fn leases(cluster: &Cluster, node: usize) -> u64 {
     cluster.status(node)["mount"]["cache_leases"].as_u64().unwrap()
 }
 

@@ -462,3 +462,41 @@ fn fsx_on_a_member_reports_no_error_while_clients_join_read_and_are_killed() {
     });
     assert_eq!(cluster.status(0)["unavailable_pages"], 0);
 }
+
+#[test]
+fn changes_that_wait_for_a_sleeping_client_delay_no_other_request() {
+    const CHANGES: usize = 100;
+    let mut cluster = Cluster::with_options(1, "memory=64M,failure_timeout_ms=30000");
+    cluster.set_options("memory=64M,failure_timeout_ms=30000,role=client");
+    cluster.add();
+    fs::write(cluster.path(0, "unrelated"), b"data").unwrap();
+    let names: Vec<_> = (0..CHANGES).map(|number| number.to_string()).collect();
+    for name in &names {
+        fs::write(cluster.path(0, name), b"data").unwrap();
+    }
+    wait_for("the client to cache the names and the attributes", || {
+        assert!(names.iter().all(|name| cluster.path(1, name).exists()));
+        (super::caches::leases(&cluster, 1) >= 2 * CHANGES as u64).then_some(())
+    });
+    cluster.signal(1, Signal::STOP);
+    std::thread::scope(|scope| {
+        let (sender, started) = std::sync::mpsc::channel();
+        for name in &names {
+            let (path, sender) = (cluster.path(0, name), sender.clone());
+            let change = scope.spawn(move || {
+                sender.send(rustix::thread::gettid()).unwrap();
+                rustix::fs::chmod(path, rustix::fs::Mode::RUSR).unwrap();
+            });
+            let status = format!("/proc/self/task/{}/status", started.recv().unwrap());
+            while !change.is_finished()
+                && fs::read_to_string(&status).is_ok_and(|text| text.contains("(running)"))
+            {
+                std::thread::yield_now();
+            }
+        }
+        assert_contents(&cluster, 0, "unrelated", b"data");
+        // A read that queued behind the changes would have returned only after the client's expulsion.
+        assert_eq!(cluster.nodes()[0].members().len(), 2);
+        cluster.signal(1, Signal::CONT);
+    });
+}

@@ -44,7 +44,7 @@ impl Pools {
             "fuse-rollback",
             "fuse-admit",
         ];
-        Self(names.map(|name| WorkerPool::new(name, threads_per_pool, QUEUED_MAX)))
+        Self(names.map(|name| WorkerPool::elastic(name, threads_per_pool, QUEUED_MAX)))
     }
 
     /// Starts one thread in each pool. A pool that could start none later would drop a job, possibly in the
