@@ -51,6 +51,9 @@ pub(super) const PROBE_THREADS_MAX: usize = 1024;
 /// The descriptors of one process among which a revocation looks for inherited locks. Those have low numbers.
 pub(super) const DESCRIPTORS_INSPECTED_MAX: usize = 256;
 
+/// The threads that are remembered as not working under a lost lock. Each takes a descriptor.
+pub(super) const UNAFFECTED_THREADS_MAX: usize = 128;
+
 /// The memory for the recent changes of the namespace, which is not charged to `memory=`. A change takes
 /// about 250 bytes.
 pub(super) const JOURNAL_BYTES_MAX: usize = 4 << 20;

@@ -68,6 +68,20 @@ pub(super) fn open_files(process: u32, device: u64) -> BTreeMap<Inode, usize> {
     inodes
 }
 
+/// One particular thread. An open directory in /proc never comes to stand for a later thread with the same TID.
+pub(super) struct Thread(fs::File);
+
+impl Thread {
+    pub(super) fn open(tid: u32) -> Option<Self> {
+        fs::File::open(format!("/proc/{tid}")).ok().map(Self)
+    }
+
+    /// Returns whether the thread still has its TID. Does not block.
+    pub(super) fn exists(&self) -> bool {
+        statx(&self.0, "status", AtFlags::empty(), StatxFlags::empty()).is_ok()
+    }
+}
+
 /// A time since boot, which /proc has in steps of a clock tick.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Uptime(Duration);

@@ -6,24 +6,22 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
-use rustc_hash::FxHashSet;
+use rustc_hash::FxHashMap;
 use rustix::io::Errno;
 use scios::timer::poll_until;
 
 use super::{Handle, MountState, Pool, RELEASE_DELAY_MAX};
-use crate::fuse::processes::{self, ProcessId, Uptime};
+use crate::fuse::limits::UNAFFECTED_THREADS_MAX;
+use crate::fuse::processes::{self, ProcessId, Thread, Uptime};
 use crate::fuse::reply::{Reply, RequestCount, SendError};
 use crate::namespace::Inode;
 use crate::services::lock_id::claimed_inode;
 use crate::sync::locks::{Kind, LocalLock, LockRequest, LockSpace, Range};
 use crate::vm::{Ancestry, process_of};
 
-/// A thread that does not work under a lost lock is looked up again after this time, because the kernel
-/// reuses thread IDs.
-const VERDICT_LIFETIME: Duration = Duration::from_millis(100);
 const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 #[derive(Default)]
@@ -34,9 +32,8 @@ struct Table {
     locks: Vec<Arc<LostLock>>,
     /// Counts the losses, each of which invalidates the lookups that are in progress.
     losses: u64,
-    /// The threads that are known not to work under any of the locks, and when that knowledge expires.
-    unaffected: FxHashSet<u32>,
-    unaffected_until: Option<Instant>,
+    /// The threads that are known not to work under any of the locks, by TID.
+    unaffected: FxHashMap<u32, Thread>,
     /// The unanswered requests to change something that were admitted since the last loss.
     changes: RequestCount,
 }
@@ -69,19 +66,25 @@ impl LostLocks {
 
 impl Table {
     fn is_unaffected(&self, thread: u32) -> bool {
-        self.locks.is_empty() || self.unaffected.contains(&thread) && !self.have_verdicts_expired()
+        self.locks.is_empty() || self.unaffected.get(&thread).is_some_and(Thread::exists)
     }
 
-    fn have_verdicts_expired(&self) -> bool {
-        self.unaffected_until.is_none_or(|until| until < Instant::now())
-    }
-
-    fn add_unaffected(&mut self, thread: u32) {
-        if self.have_verdicts_expired() {
+    /// Remembers the verdict on a thread that is waiting for its request, and so still has its TID.
+    fn add_unaffected(&mut self, tid: u32) {
+        if self.unaffected.len() >= UNAFFECTED_THREADS_MAX {
             self.unaffected.clear();
-            self.unaffected_until = Some(Instant::now() + VERDICT_LIFETIME);
         }
-        self.unaffected.insert(thread);
+        if let Some(thread) = Thread::open(tid) {
+            self.unaffected.insert(tid, thread);
+        }
+    }
+
+    /// Forgets the locks whose files have been closed.
+    fn prune(&mut self, state: &MountState) {
+        self.locks.retain(|lost| lost.is_open(state));
+        if self.locks.is_empty() {
+            self.unaffected.clear();
+        }
     }
 }
 
@@ -175,7 +178,8 @@ impl MountState {
         reply: Reply<R>,
         change: impl FnOnce(&Arc<Self>, Reply<R>) + Send + 'static,
     ) {
-        let table = self.lost_locks.0.lock();
+        let mut table = self.lost_locks.0.lock();
+        table.prune(self);
         if table.is_unaffected(thread) {
             let reply = reply.counted(&table.changes);
             drop(table);
@@ -188,19 +192,19 @@ impl MountState {
                 return reply.error(Errno::IO);
             }
             let mut table = state.lost_locks.0.lock();
-            if table.losses == losses {
-                table.add_unaffected(thread);
+            if table.losses != losses {
+                drop(table);
+                return state.admit_change(thread, reply, change);
             }
+            table.add_unaffected(thread);
+            let reply = reply.counted(&table.changes);
             drop(table);
-            state.admit_change(thread, reply, change);
+            change(state, reply);
         });
     }
 
     fn works_under_lost_lock(&self, thread: u32) -> bool {
-        let mut table = self.lost_locks.0.lock();
-        table.locks.retain(|lost| lost.is_open(self));
-        let locks = table.locks.clone();
-        drop(table);
+        let locks = self.lost_locks.0.lock().locks.clone();
         let lineage = &processes::lineage(Ancestry::of_thread(thread).unwrap_or_default());
         lineage.iter().any(|&pid| {
             let started = ProcessId::of(pid).map(|process| process.started);
@@ -219,5 +223,35 @@ impl MountState {
             descriptors.entry(handle.inode).and_modify(|count| *count = count.saturating_sub(1));
         }
         descriptors.into_iter().filter(|(_, count)| *count > 0).map(|(inode, _)| inode).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+
+    #[test]
+    fn verdict_ends_with_its_thread() {
+        let mut child = Command::new("sleep").arg("600").spawn().unwrap();
+        let pid = child.id();
+        let range = Range { start: 0, end: 0 };
+        let lock = LocalLock {
+            inode: 2,
+            space: LockSpace::Flock,
+            owner: 1,
+            pid: 1,
+            kind: Kind::Write,
+            waiting: false,
+            range,
+        };
+        let lost = LostLock { lock, at: Uptime::now(), handles: Vec::new(), holders: BTreeSet::new() };
+        let mut table = Table { locks: vec![Arc::new(lost)], ..Table::default() };
+        table.add_unaffected(pid);
+        let while_alive = table.is_unaffected(pid);
+        child.kill().unwrap();
+        child.wait().unwrap();
+        assert_eq!([while_alive, table.is_unaffected(pid)], [true, false]);
     }
 }
