@@ -20,6 +20,7 @@ pub mod checkpoint;
 pub mod coherence;
 pub mod daemon;
 pub mod exit;
+mod expiry;
 mod failpoint;
 pub mod fuse;
 pub mod namespace;

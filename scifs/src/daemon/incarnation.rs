@@ -61,6 +61,7 @@ impl IncarnationServices {
         let replicas = Arc::clone(&namespace) as _;
         let pager = Pager::new(PagerConfig { processes, replicas, isolation_timeout: timeout, ..config })?;
         pager.register_metrics(context.registry);
+        crate::expiry::register_metrics(context.registry);
         let replicator = Replicator::new(&pager, &namespace, context.registry);
         Ok(Self {
             namespace,

@@ -2,7 +2,8 @@
 
 use rustix::io::Errno;
 
-use crate::namespace::{Attr, Inode, NamespaceError, QueryResult};
+use crate::expiry;
+use crate::namespace::{Attr, FsError, Inode, NamespaceError, QueryResult};
 use crate::pager::PagerError;
 use crate::replication::ReplicationError;
 
@@ -16,8 +17,10 @@ pub(crate) fn queried_attr(result: Result<QueryResult, NamespaceError>) -> Resul
 
 /// Maps a namespace error to an errno, and logs it unless it is an ordinary POSIX error.
 pub(crate) fn namespace_errno(error: NamespaceError) -> Errno {
-    if !matches!(error, NamespaceError::Fs(_)) {
-        tracing::warn!(%error, "namespace request failed");
+    match error {
+        NamespaceError::Fs(FsError::Stale) => expiry::ORPHAN.count(),
+        NamespaceError::Fs(_) => {}
+        _ => tracing::warn!(%error, "namespace request failed"),
     }
     error.errno()
 }

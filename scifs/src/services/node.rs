@@ -24,7 +24,7 @@ const FIRST_INCARNATION: u64 = 0;
 /// How often buffered sizes, modification times and orphan releases are published.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long an unused orphan is kept. Exceeds the time from a lookup to the open that follows it.
+/// How long an unused orphan is kept, which spares most opens a second lookup.
 const ORPHAN_GRACE_PERIOD: Duration = Duration::from_millis(100);
 
 pub struct NodeServices {

@@ -2,7 +2,8 @@
 //!
 //! An orphan is an inode without links. The cluster deletes it once every node has released it. An open holds
 //! the inode before it queries the namespace, and an orphan is released only after a grace period in which it
-//! was not held. A file is therefore not deleted between its lookup and the end of its open.
+//! was not held. An open that takes longer than that to follow its lookup gets ESTALE, upon which the kernel
+//! repeats the lookup. Waiting for FORGET instead would let one unused dentry keep the memory of a file for ever.
 
 use std::time::{Duration, Instant};
 
@@ -10,6 +11,7 @@ use parking_lot::Mutex;
 use rustc_hash::{FxHashMap, FxHashSet};
 use rustix::io::Errno;
 
+use crate::expiry;
 use crate::namespace::limits::RELEASE_ORPHANS_MAX;
 use crate::namespace::{Command, Inode, NamespaceClient, Query};
 
@@ -38,6 +40,7 @@ impl Orphans {
     pub(crate) fn hold(&self, inode: Inode) -> Result<(), Errno> {
         let mut inodes = self.0.lock();
         if inodes.released.contains(&inode) {
+            expiry::ORPHAN.count();
             return Err(Errno::STALE);
         }
         inodes.held.entry(inode).or_insert(false);

@@ -159,13 +159,13 @@ impl Cluster {
         self.nodes[node].try_status().unwrap_or_default()
     }
 
-    /// Returns the value of a metric without labels.
+    /// Returns the value of a metric, added up over all its labels.
     #[track_caller]
     pub fn counter(&self, node: usize, name: &str) -> u64 {
         let status = self.nodes[node].status();
         let families = status["metrics"]["families"].as_array().unwrap();
         let family = families.iter().find(|family| family["name"] == name).unwrap();
-        family["series"][0]["value"].as_u64().unwrap()
+        family["series"].as_array().unwrap().iter().map(|series| series["value"].as_u64().unwrap()).sum()
     }
 
     /// Signals a daemon. `SIGSTOP` takes effect on each thread asynchronously, so this waits for all of them.

@@ -6,7 +6,9 @@ use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::process::Command;
 use std::time::{Duration, UNIX_EPOCH};
 
-use scifs_harness::Cluster;
+use rustix::fs::{Mode, OFlags, XattrFlags, setxattr};
+use rustix::io::Errno;
+use scifs_harness::{Cluster, wait_for};
 
 use super::map::{Map, PAGE};
 
@@ -22,6 +24,24 @@ fn file_can_be_created_written_read_and_removed() {
     assert_eq!(names, ["file"]);
     fs::remove_file(&path).unwrap();
     assert!(!path.exists());
+}
+
+#[test]
+fn expired_waits_end_in_errors_and_are_counted() {
+    let cluster = Cluster::new(1);
+    let expiries = || cluster.counter(0, "scifs_waits_expired_total");
+    let path = cluster.path(0, "file");
+    fs::write(&path, b"data").unwrap();
+    let file = cluster.open(0, "file");
+    assert_eq!(setxattr(&path, "user.scifs.consistency", b"lazy", XattrFlags::empty()), Err(Errno::BUSY));
+    assert_eq!(expiries(), 1);
+    drop(file);
+
+    // This descriptor stands for a lookup whose open is late. The daemon does not know of it.
+    let looked_up = rustix::fs::open(&path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).unwrap();
+    fs::remove_file(&path).unwrap();
+    assert_eq!(wait_for("the deletion", || rustix::fs::fstat(&looked_up).err()), Errno::STALE);
+    assert!(expiries() > 1);
 }
 
 #[test]

@@ -11,6 +11,7 @@ use fuser::{ReplyEmpty, ReplyIoctl};
 use rustix::io::Errno;
 use scifs_abi as abi;
 
+use crate::expiry;
 use crate::fuse::convert::PAGE;
 use crate::fuse::reply::{Reply, SendError};
 use crate::fuse::state::{MountState, Pool};
@@ -147,6 +148,10 @@ impl ModelChange {
                 Err(Errno::BUSY) if self.started.elapsed() < CLOSE_TIMEOUT => {
                     std::thread::sleep(CLOSE_POLL_INTERVAL);
                     self.submit(state, reply);
+                }
+                Err(Errno::BUSY) => {
+                    expiry::MODEL_CHANGE.count();
+                    reply.error(Errno::BUSY);
                 }
                 result => reply.send(result),
             }
