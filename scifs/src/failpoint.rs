@@ -21,6 +21,15 @@ pub(crate) enum Step {
     Barrier,
     /// Writing pages to another node's frames. This is delayed instead of failing: see [`stop_before`].
     Write,
+    /// Handling a RELEASE. This is delayed too: see [`delay`].
+    Release,
+}
+
+/// Holds up the calling thread if `step` is listed, as a busy machine would.
+pub(crate) fn delay(step: Step) {
+    if fails(step) {
+        std::thread::sleep(std::time::Duration::from_millis(200));
+    }
 }
 
 /// Stops the daemon with SIGSTOP if `step` is listed, so that a test can let the step happen much too late.
@@ -65,6 +74,7 @@ fn parse(steps: &str) -> Vec<(Step, u64)> {
             "invalidate" => Step::Invalidate,
             "barrier" => Step::Barrier,
             "write" => Step::Write,
+            "release" => Step::Release,
             _ => return None,
         };
         Some((step, times.parse().unwrap_or(u64::MAX)))

@@ -1,6 +1,4 @@
 //! The [`fuser::Filesystem`] implementation, which times each request and routes it to its operation.
-//!
-//! FORGET needs no handler, because inode numbers are never reused.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -32,6 +30,7 @@ use super::transfers::{Incoming, Transfer, Transfers};
 use super::watch::Viewer;
 use super::workarounds::{WritebackBarrier, device_of};
 use super::{cache, processes};
+use crate::failpoint::{self, Step};
 use crate::namespace::{AttrChanges, NewInode};
 use crate::services::Services;
 use crate::sync::locks::{LockRequest, LockSpace};
@@ -51,6 +50,16 @@ pub(super) struct SciFs {
 impl SciFs {
     /// Starts handling a request. `kind` labels its latency metric.
     fn begin<R>(&self, kind: &'static str, req: &Request, reply: R) -> Reply<R> {
+        self.record_arrival(req);
+        self.begin_unrecorded(kind, req, reply)
+    }
+
+    fn record_arrival(&self, req: &Request) {
+        self.state.arrivals.record(req.request_id().0);
+    }
+
+    /// Works like `begin` for a request that must take effect before it counts as arrived.
+    fn begin_unrecorded<R>(&self, kind: &'static str, req: &Request, reply: R) -> Reply<R> {
         // `fuser` has no hook that runs when a worker starts.
         mark_fuse_worker();
         self.state.cache.on_request(request_of(req));
@@ -162,7 +171,8 @@ fn is_unsupported_xattr(ino: INodeNo, name: &OsStr) -> bool {
 }
 
 impl Filesystem for SciFs {
-    fn init(&mut self, _: &Request, config: &mut KernelConfig) -> std::io::Result<()> {
+    fn init(&mut self, req: &Request, config: &mut KernelConfig) -> std::io::Result<()> {
+        self.record_arrival(req);
         negotiate(config)?;
         if self.state.config.is_caching {
             self.state.cache.enable(config.capabilities());
@@ -189,6 +199,11 @@ impl Filesystem for SciFs {
         for fh in self.state.control_files.handles() {
             control::release(&self.state, fh);
         }
+    }
+
+    /// Frees nothing, because inode numbers are never reused.
+    fn forget(&self, req: &Request, _: INodeNo, _lookups: u64) {
+        self.record_arrival(req);
     }
 
     /// Cancels a lock, futex, barrier, message or prefetch wait. All other requests complete in bounded time.
@@ -489,12 +504,14 @@ impl Filesystem for SciFs {
         _flush: bool,
         reply: ReplyEmpty,
     ) {
-        let reply = self.begin("release", req, reply);
+        let reply = self.begin_unrecorded("release", req, reply);
+        failpoint::delay(Step::Release);
         if ino == control::INODE {
             control::release(&self.state, fh.0);
         } else {
             open::release(&self.state, fh.0, flock_owner.is_some());
         }
+        self.record_arrival(req);
         reply.send(Ok(()));
     }
 

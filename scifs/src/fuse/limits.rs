@@ -54,6 +54,10 @@ pub(super) const DESCRIPTORS_INSPECTED_MAX: usize = 256;
 /// The threads that are remembered as not working under a lost lock. Each takes a descriptor.
 pub(super) const UNAFFECTED_THREADS_MAX: usize = 128;
 
+/// The overtaken requests that are remembered, and how long each is awaited. See `state/arrivals.rs`.
+pub(super) const MISSING_REQUESTS_MAX: usize = 4096;
+pub(super) const MISSING_REQUEST_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
+
 /// The memory for the recent changes of the namespace, which is not charged to `memory=`. A change takes
 /// about 250 bytes.
 pub(super) const JOURNAL_BYTES_MAX: usize = 4 << 20;

@@ -29,6 +29,22 @@ fn page_that_cannot_be_gathered_is_sent_later() {
 }
 
 #[test]
+fn lock_request_does_not_overtake_the_end_of_the_previous_lock() {
+    let cluster = Cluster::in_environment(1, "memory=128M", &[("SCIFS_WITHHELD", "release:1")]);
+    let [mut a, mut b] = [0, 0].map(|node| cluster.spawn(node));
+    a.open("file");
+    b.open("file");
+    a.run("flock file exclusive try");
+    a.run("close file");
+    b.run("flock file exclusive try");
+    assert_eq!(
+        cluster.counter(0, "scifs_waits_expired_total"),
+        0,
+        "the kernel numbers requests without gaps"
+    );
+}
+
+#[test]
 fn failed_invalidation_is_repeated() {
     let cluster = cluster_with("invalidate:3");
     let [mut a, mut b] = [0, 1].map(|node| mapper(&cluster, node, "map"));

@@ -1,7 +1,6 @@
 //! flock(2), POSIX record locks and OFD locks.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use fuser::{ReplyEmpty, ReplyLock};
 use nix::libc::{F_RDLCK, F_UNLCK, F_WRLCK};
@@ -9,11 +8,9 @@ use rustix::io::Errno;
 
 use super::{control, lazy};
 use crate::fuse::reply::{Reply, SendError};
-use crate::fuse::state::{MountState, Pool, RELEASE_DELAY_MAX};
+use crate::fuse::state::{MountState, Pool};
 use crate::namespace::Inode;
 use crate::sync::locks::{Kind, LockRequest, Locks};
-
-const RELEASE_POLL_INTERVAL: Duration = Duration::from_micros(100);
 
 /// Decodes an `l_type`. `None` means unlock.
 pub(crate) fn kind(lock_type: i32) -> Result<Option<Kind>, Errno> {
@@ -84,7 +81,7 @@ fn submit(
     let shared = Arc::clone(state);
     release_and_set(state, locks, inode, request, reply, move |result, reply| match result {
         Err(Errno::WOULDBLOCK) if retry_on_conflict => {
-            retry_after_release(&shared, inode, request, reply, Instant::now() + RELEASE_DELAY_MAX);
+            retry_after_release(&shared, inode, request, reply);
         }
         result => reply.send(result),
     });
@@ -108,22 +105,20 @@ pub(super) fn release_and_set<R: SendError>(
     if must_release { lazy::release_then(state, reply, |_, reply| set(reply)) } else { set(reply) }
 }
 
-/// Retries once no RELEASE is expected for the inode. close(2) returns before RELEASE has dropped the file's
+/// Retries once every earlier RELEASE has arrived. close(2) returns before RELEASE has dropped the file's
 /// locks, but applications expect them to be gone.
 fn retry_after_release(
     state: &Arc<MountState>,
     inode: Inode,
     request: LockRequest,
     reply: Reply<ReplyEmpty>,
-    deadline: Instant,
 ) {
-    if !state.open_files.is_closing(inode) || Instant::now() >= deadline {
+    if state.arrivals.has_all_before(reply.id()) {
         return submit(state, inode, request, reply, false);
     }
-    // Requeue after each poll, so that other jobs in the pool can run.
     state.defer(Pool::Invalidate, move |state| {
-        std::thread::sleep(RELEASE_POLL_INTERVAL);
-        retry_after_release(state, inode, request, reply, deadline);
+        state.arrivals.wait_for_all_before(reply.id());
+        submit(state, inode, request, reply, false);
     });
 }
 

@@ -248,7 +248,6 @@ pub(crate) fn flush(
     state.lost_locks.on_close(inode, lock_owner);
     let shared = Arc::clone(state);
     lazy::release_for(state, reply.id(), move |released| {
-        shared.open_files.begin_close(inode, fh);
         let has_written = shared.handles.get(fh).is_ok_and(|handle| handle.completes_writes(lock_owner));
         if has_written {
             shared.mtimes.closes.close(inode);
@@ -429,6 +428,6 @@ fn finish_release(state: &MountState, inode: Inode, fh: u64, may_hold_flock: boo
         // The kernel sends no unlock request for OFD locks.
         locks.release_handle(inode, fh);
     }
-    state.open_files.end_close(inode, fh);
+    state.open_files.end_release(inode);
     state.open_files.drop_ref(inode);
 }

@@ -6,14 +6,12 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 use rustix::io::Errno;
-use scios::timer::poll_until;
 
-use super::{Handle, MountState, Pool, RELEASE_DELAY_MAX};
+use super::{Handle, MountState, Pool};
 use crate::fuse::limits::UNAFFECTED_THREADS_MAX;
 use crate::fuse::processes::{self, ProcessId, Thread, Uptime};
 use crate::fuse::reply::{Reply, RequestCount, SendError};
@@ -21,8 +19,6 @@ use crate::namespace::Inode;
 use crate::services::lock_id::claimed_inode;
 use crate::sync::locks::{Kind, LocalLock, LockRequest, LockSpace, Range};
 use crate::vm::{Ancestry, process_of};
-
-const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 #[derive(Default)]
 pub(crate) struct LostLocks(Mutex<Table>);
@@ -120,12 +116,9 @@ impl LostLock {
         self.handles.iter().any(|fh| state.handles.get(*fh).is_ok() || state.control_files.is_open(*fh))
     }
 
-    /// Works like `is_open`, but waits for a RELEASE that may be on its way. The kernel sends it only after
-    /// close(2) or munmap(2) has returned.
-    fn stays_open(&self, state: &MountState) -> bool {
-        if self.is_claim() || state.open_files.is_closing(self.lock.inode) {
-            poll_until(RELEASE_POLL_INTERVAL, RELEASE_DELAY_MAX, || !self.is_open(state));
-        }
+    /// Works like `is_open`, but first waits for any RELEASE that the FUSE request `id` has overtaken.
+    fn stays_open(&self, state: &MountState, id: u64) -> bool {
+        state.arrivals.wait_for_all_before(id);
         self.is_open(state)
     }
 
@@ -188,7 +181,7 @@ impl MountState {
         let losses = table.losses;
         drop(table);
         self.defer(Pool::Admit, move |state| {
-            if state.works_under_lost_lock(thread) {
+            if state.works_under_lost_lock(thread, reply.id()) {
                 return reply.error(Errno::IO);
             }
             let mut table = state.lost_locks.0.lock();
@@ -203,13 +196,13 @@ impl MountState {
         });
     }
 
-    fn works_under_lost_lock(&self, thread: u32) -> bool {
+    fn works_under_lost_lock(&self, thread: u32, id: u64) -> bool {
         let locks = self.lost_locks.0.lock().locks.clone();
         let lineage = &processes::lineage(Ancestry::of_thread(thread).unwrap_or_default());
         lineage.iter().any(|&pid| {
             let started = ProcessId::of(pid).map(|process| process.started);
             let process = Suspect { lineage, pid, started, inherited: self.inherited_files(pid) };
-            locks.iter().any(|lost| lost.is_held_by(self, &process) && lost.stays_open(self))
+            locks.iter().any(|lost| lost.is_held_by(self, &process) && lost.stays_open(self, id))
         })
     }
 

@@ -1,5 +1,6 @@
 //! The state shared by all requests. Like the mount, it outlives the node's incarnations.
 
+mod arrivals;
 mod closed_writes;
 mod control_files;
 mod deferred_attrs;
@@ -26,6 +27,7 @@ use std::sync::{Arc, OnceLock};
 use rustix::io::Errno;
 use thiserror::Error;
 
+use self::arrivals::Arrivals;
 use self::control_files::ControlFiles;
 use self::delegations::Delegations;
 pub(super) use self::handles::Handle;
@@ -35,7 +37,6 @@ use self::lost_writes::LostWrites;
 pub(super) use self::lost_writes::Updater;
 use self::mtimes::Mtimes;
 use self::open_files::OpenFiles;
-pub(super) use self::open_files::RELEASE_DELAY_MAX;
 pub(super) use self::page_cache::{PageCache, mark_fuse_worker};
 use self::pending::PendingRequests;
 pub(super) use self::pools::Pool;
@@ -86,6 +87,7 @@ pub(super) struct MountState {
     pub(super) files: Arc<FileTable>,
     pub(super) incarnations: Arc<Incarnations>,
     pub(super) pools: Arc<Pools>,
+    pub(super) arrivals: Arrivals,
 
     // What local processes have open.
     pub(super) handles: Handles,
@@ -139,6 +141,7 @@ impl MountState {
             files: Arc::clone(&node.files),
             incarnations: Arc::clone(&node.incarnations),
             pools,
+            arrivals: Arrivals::default(),
             handles: Handles::default(),
             open_files: OpenFiles::new(&node.orphans),
             control_files: ControlFiles::default(),

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
@@ -11,9 +10,6 @@ use rustix::io::Errno;
 use super::local_model::LocalModel;
 use crate::namespace::Inode;
 use crate::services::Orphans;
-
-/// Exceeds the delay between the last close(2) and its RELEASE, even under CPU contention.
-pub(crate) const RELEASE_DELAY_MAX: Duration = Duration::from_millis(100);
 
 pub(crate) struct OpenFiles {
     table: Mutex<Table>,
@@ -32,24 +28,11 @@ struct Table {
 struct OpenFile {
     /// Counts the handles, the opens in progress and the fast-path mappings. Never 0.
     refs: u32,
-    /// The handles for which a RELEASE may follow.
-    closing: Vec<RecentFlush>,
     /// Handles whose RELEASE has arrived, and that keep their locks until the node's stores are published.
     releasing: u32,
     model: Arc<LocalModel>,
     /// The highest rollback count that has been reported.
     rollbacks: Option<u32>,
-}
-
-struct RecentFlush {
-    fh: u64,
-    at: Instant,
-}
-
-impl RecentFlush {
-    fn has_expired(&self) -> bool {
-        self.at.elapsed() >= RELEASE_DELAY_MAX
-    }
 }
 
 impl OpenFiles {
@@ -120,14 +103,6 @@ impl OpenFiles {
         std::mem::take(&mut self.table.lock().rolled_back)
     }
 
-    /// Records a FLUSH. If it closed the last descriptor, RELEASE follows after close(2) has returned.
-    pub(crate) fn begin_close(&self, inode: Inode, fh: u64) {
-        if let Some(file) = self.table.lock().by_inode.get_mut(&inode) {
-            file.closing.retain(|flush| flush.fh != fh && !flush.has_expired());
-            file.closing.push(RecentFlush { fh, at: Instant::now() });
-        }
-    }
-
     /// Records the arrival of a RELEASE.
     pub(crate) fn begin_release(&self, inode: Inode) {
         if let Some(file) = self.table.lock().by_inode.get_mut(&inode) {
@@ -136,17 +111,10 @@ impl OpenFiles {
     }
 
     /// Records that RELEASE has dropped the handle's locks.
-    pub(crate) fn end_close(&self, inode: Inode, fh: u64) {
+    pub(crate) fn end_release(&self, inode: Inode) {
         if let Some(file) = self.table.lock().by_inode.get_mut(&inode) {
-            file.closing.retain(|flush| flush.fh != fh);
             file.releasing = file.releasing.saturating_sub(1);
         }
-    }
-
-    /// Returns whether a RELEASE may be in flight.
-    pub(crate) fn is_closing(&self, inode: Inode) -> bool {
-        let table = self.table.lock();
-        table.by_inode.get(&inode).is_some_and(|file| !file.closing.iter().all(RecentFlush::has_expired))
     }
 
     /// Returns whether a RELEASE has arrived and has not dropped its handle's locks yet.
@@ -184,19 +152,5 @@ mod tests {
         files.drop_ref(7);
         files.add_ref(7).unwrap();
         assert!(!fences(4));
-    }
-
-    #[test]
-    fn file_is_closing_until_every_flushed_handle_is_released() {
-        let files = OpenFiles::new(&Arc::default());
-        files.add_ref(7).unwrap();
-        assert!(!files.is_closing(7));
-        for fh in [1, 2, 2] {
-            files.begin_close(7, fh);
-        }
-        files.end_close(7, 2);
-        assert!(files.is_closing(7));
-        files.end_close(7, 1);
-        assert!(!files.is_closing(7));
     }
 }
