@@ -9,6 +9,8 @@ pub(crate) enum Step {
     Protect,
     /// Punching a frame out of its memfd, which unmaps it from all processes.
     Punch,
+    /// Killing a process from which a page cannot be revoked.
+    Kill,
     /// Storing a received or zeroed page in its frame.
     Store,
     /// Storing the kernel's writeback in a frame.
@@ -68,6 +70,7 @@ fn parse(steps: &str) -> Vec<(Step, u64)> {
         let step = match name {
             "protect" => Step::Protect,
             "punch" => Step::Punch,
+            "kill" => Step::Kill,
             "store" => Step::Store,
             "writeback" => Step::Writeback,
             "gather" => Step::Gather,

@@ -63,9 +63,8 @@ pub(super) const MAP_TIMEOUT: Duration = Duration::from_secs(1);
 /// FUSE-path mappings are assumed to exist for this long after the last page-cache fill.
 pub(super) const FUSE_MAPPING_LIFETIME: Duration = Duration::from_secs(600);
 
-/// How long to wait for a killed process. One that takes longer is blocked in the kernel and runs no user
-/// code.
-pub(super) const KILL_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long one attempt to revoke a page waits for killed processes, before other revocations get their turn.
+pub(super) const KILL_TIMEOUT: Duration = Duration::from_millis(10);
 
 /// How long a size extension waits for poisoned pages to be restored.
 pub(super) const RESTORE_TIMEOUT: Duration = Duration::from_secs(1);

@@ -44,6 +44,11 @@ fn a_failed_invalidation_kills_the_holder() {
     assert_holder_is_killed("punch", "store file 3 31", 31);
 }
 
+#[test]
+fn a_page_stays_for_as_long_as_its_holder_cannot_be_killed() {
+    assert_holder_is_killed("punch,kill:200", "store file 3 31", 31);
+}
+
 /// Write protection is unavailable during fork, which can take seconds for a large process.
 #[test]
 fn failed_write_protection_falls_back_to_unmapping() {

@@ -185,6 +185,12 @@ impl Dispatcher {
             }
             self.load(&batch.loads);
             self.processes.revoke(batch.process_revocations, deferred);
+            if !batch.failed_revocations.is_empty() {
+                let this = Arc::clone(self);
+                let again = batch.failed_revocations;
+                self.revoke_thread
+                    .execute(move || this.run(|deferred| this.processes.revoke(again, deferred)));
+            }
             self.invalidate(batch.invalidations, batch.file_hint, deferred);
             self.set_timers(batch.timers, deferred);
             if !batch.finished_diffs.is_empty() {

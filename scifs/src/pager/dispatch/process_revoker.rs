@@ -1,7 +1,8 @@
 //! Revokes pages from processes on the fast path.
 //!
 //! A downgrade write-protects the pages. A full revocation, or a downgrade that cannot write-protect, unmaps
-//! them. If that fails too, the processes are killed, since they would otherwise break coherence.
+//! them. If that fails too, the processes are killed, since they would otherwise break coherence. The
+//! revocation is repeated until it succeeds or they are gone.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -87,7 +88,11 @@ impl ProcessRevoker {
             return;
         }
         for page in stuck {
-            self.processes.kill_mappers(inode_of(page), page.index);
+            if !self.processes.kill_mappers(inode, page.index) {
+                let again = run.iter().map(|page| ProcessRevocation { page, left, is_writable: true });
+                deferred.failed_revocations.extend(again);
+                return;
+            }
         }
         self.shards.with(index, deferred, |shard| shard.finish_unmap(run, left));
     }

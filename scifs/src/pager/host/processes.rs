@@ -7,8 +7,8 @@ pub trait ProcessMappings: Send + Sync + 'static {
     fn write_protect(&self, inode: u64, first: u32, pages: u32) -> bool;
 
     /// Kills every process that may map a page that could not be revoked. Blocks briefly, and is called with
-    /// no lock held.
-    fn kill_mappers(&self, inode: u64, page: u32);
+    /// no lock held. Returns whether all of them are gone.
+    fn kill_mappers(&self, inode: u64, page: u32) -> bool;
 
     /// Returns whether any process may have the page mapped.
     fn may_be_mapped(&self, inode: u64, page: u32) -> bool;
@@ -25,7 +25,9 @@ impl ProcessMappings for NoProcesses {
         true
     }
 
-    fn kill_mappers(&self, _: u64, _: u32) {}
+    fn kill_mappers(&self, _: u64, _: u32) -> bool {
+        true
+    }
 
     fn may_be_mapped(&self, _: u64, _: u32) -> bool {
         false

@@ -47,6 +47,8 @@ pub(crate) struct DeferredActions {
     /// Usually the file of the last invalidation, which saves a table lookup.
     pub(crate) file_hint: Option<Arc<File>>,
     pub(crate) process_revocations: Vec<ProcessRevocation>,
+    /// These pages stay claimed, and the `revoker` thread tries again.
+    pub(crate) failed_revocations: Vec<ProcessRevocation>,
     /// Pages to read back from the spill file.
     pub(crate) loads: Vec<SpilledPage>,
     /// The tokens of the diffs that are done, and how many of them were lost.
@@ -71,6 +73,7 @@ impl DeferredActions {
             && self.gated_faults.is_empty()
             && self.invalidations.is_empty()
             && self.process_revocations.is_empty()
+            && self.failed_revocations.is_empty()
             && self.loads.is_empty()
             && self.finished_diffs.is_empty()
             && self.held_back.is_empty()

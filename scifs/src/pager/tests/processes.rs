@@ -59,7 +59,9 @@ impl ProcessMappings for BlockingMappings {
         true
     }
 
-    fn kill_mappers(&self, _: u64, _: u32) {}
+    fn kill_mappers(&self, _: u64, _: u32) -> bool {
+        true
+    }
 
     fn may_be_mapped(&self, inode: u64, page: u32) -> bool {
         self.mapped.lock().contains(&(inode, page))

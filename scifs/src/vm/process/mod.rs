@@ -89,6 +89,8 @@ pub(crate) struct Process {
     gone: AtomicBool,
     /// A thread is checking whether the process has exited, or is about to.
     pub(super) is_probed: AtomicBool,
+    /// The process has a page that cannot be revoked, and is being killed.
+    pub(super) is_condemned: AtomicBool,
     /// When its faults began to fail, in milliseconds since `created`; 0 if the last one succeeded.
     stalled_since_ms: AtomicU64,
     /// When a fault last failed.
@@ -167,6 +169,7 @@ impl Process {
             pidfd: OnceLock::new(),
             state: Mutex::new(state),
             gone: AtomicBool::new(false),
+            is_condemned: AtomicBool::new(false),
             is_probed: AtomicBool::new(false),
             stalled_since_ms: AtomicU64::new(0),
             last_stall_ms: AtomicU64::new(0),
@@ -255,7 +258,7 @@ impl Process {
 
     /// Sends SIGKILL. Returns false if the PID is unknown or the signal failed.
     pub(super) fn kill(&self) -> bool {
-        self.pidfd.get().is_some_and(|pidfd| pidfd.kill().is_ok())
+        !failpoint::fails(Step::Kill) && self.pidfd.get().is_some_and(|pidfd| pidfd.kill().is_ok())
     }
 
     /// Permits one more mapping of a file. Pending mappings are counted because the process may unmap the

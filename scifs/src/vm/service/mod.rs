@@ -477,22 +477,19 @@ impl Vm {
         last > 0 && Nanos::monotonic().since(Nanos(last)) < FUSE_MAPPING_LIFETIME
     }
 
-    /// Kills a process from which a page cannot be revoked, since it would diverge from the next owner. Waits
-    /// until the process can no longer store.
-    fn kill_process(&self, process: &Arc<Process>, reason: &dyn fmt::Display) {
-        tracing::error!(?process, %reason, "failed to revoke a page; killing the process");
-        self.metrics.killed.increment();
-        let started = Instant::now();
-        let signaled = process.kill();
-        while process.is_alive() {
-            if !signaled || started.elapsed() > KILL_TIMEOUT {
-                return tracing::error!(?process, "failed to kill the process; its stores may be lost");
-            }
-            // Its exit may be blocked on an unread event.
-            self.drain_events(process);
-            std::thread::sleep(Duration::from_micros(200));
+    /// Kills a process from which a page cannot be revoked, since it would diverge from the next owner.
+    fn kill_process(&self, process: &Arc<Process>) {
+        let is_signaled = process.kill();
+        if !process.is_condemned.swap(true, Ordering::Relaxed) {
+            tracing::error!(
+                ?process,
+                is_signaled,
+                "cannot revoke a page; it stays until its process is killed"
+            );
+            self.metrics.killed.increment();
         }
-        self.schedule_sweep();
+        // Its exit may be blocked on an unread event.
+        self.drain_events(process);
     }
 }
 
@@ -611,12 +608,21 @@ impl ProcessMappings for Vm {
         self.table.any(inode, |process| process.has(inode, page))
     }
 
-    fn kill_mappers(&self, inode: u64, page: u32) {
-        for process in self.table.by_inode(inode).iter() {
-            if process.has(inode, page) && process.is_alive() {
-                self.kill_process(process, &"failed to remove the frame from the memfd");
+    fn kill_mappers(&self, inode: u64, page: u32) -> bool {
+        let are_gone = poll_until(Duration::from_micros(200), KILL_TIMEOUT, || {
+            // Read the version first, so that it changes if the list misses a child.
+            let version = self.table.version();
+            let mut has_mapper = false;
+            for process in self.table.by_inode(inode).iter() {
+                if process.has(inode, page) && process.is_alive() {
+                    self.kill_process(process);
+                    has_mapper = true;
+                }
             }
-        }
+            !has_mapper && self.table.version() == version
+        });
+        self.schedule_sweep();
+        are_gone
     }
 
     fn on_unmapped(&self, inode: u64, page: u32) {
