@@ -45,6 +45,7 @@ use super::process::{
 };
 use super::uffd::{self, PageFault, Userfault};
 use crate::coherence::Mode;
+use crate::expiry;
 use crate::pager::{self, FaultRange, MapGrant, ProcessMappings};
 
 const HUGE_PAGES: &str = "/sys/kernel/mm/transparent_hugepage";
@@ -452,7 +453,10 @@ impl Vm {
             self.serve_all(process, process.poisoned(growth, usize::MAX));
         }
         let is_restored = |process: &Arc<Process>| process.poisoned(growth, 1).is_empty();
-        poll_until(Duration::from_micros(200), RESTORE_TIMEOUT, || processes.iter().all(is_restored));
+        // Only mapping a page removes its poison. The sweep keeps trying that after a timeout.
+        if !poll_until(Duration::from_micros(200), RESTORE_TIMEOUT, || processes.iter().all(is_restored)) {
+            expiry::REMAP.count();
+        }
     }
 
     /// Write-protects pages in one process. Returns false if mapping changes or a fork delay this for so long
