@@ -15,6 +15,7 @@ pub(crate) static ORPHAN: Wait = Wait::new("orphan");
 pub(crate) static MODEL_CHANGE: Wait = Wait::new("model_change");
 pub(crate) static EARLIER_REQUESTS: Wait = Wait::new("earlier_requests");
 pub(crate) static REMAP: Wait = Wait::new("remap");
+pub(crate) static LAYOUT: Wait = Wait::new("layout");
 
 impl Wait {
     const fn new(label: &'static str) -> Self {
@@ -28,7 +29,7 @@ impl Wait {
 
 pub(crate) fn register_metrics(registry: &Registry) {
     let help = "Waits that ran out, after which a call may have failed only because something was slow.";
-    for wait in [&ORPHAN, &MODEL_CHANGE, &EARLIER_REQUESTS, &REMAP] {
+    for wait in [&ORPHAN, &MODEL_CHANGE, &EARLIER_REQUESTS, &REMAP, &LAYOUT] {
         registry.register_counter("scifs_waits_expired_total", help, &[("wait", wait.label)], &wait.expiries);
     }
 }

@@ -207,15 +207,30 @@ impl Pager {
     /// Installs a file's layout and size as of Raft log index `index`. The caller must then invalidate the
     /// ranges from `Generations::take_stale_ranges` in the page cache.
     pub fn apply_layout(&self, file: &Arc<File>, layout: &Layout, index: u64, size: u64) {
-        truncate::apply_layout(&self.dispatcher, file, layout, index, size);
+        while truncate::apply_layout(&self.dispatcher, file, layout, index, size).is_err() {
+            tracing::debug!(inode = file.inode(), "a change of layout is still waiting for an invalidation");
+        }
     }
 
     /// Works like `apply_layout` for all metadata that the pager needs.
     pub fn apply_info(&self, file: &Arc<File>, index: u64, info: &FileInfo) {
+        if self.try_apply_info(file, index, info).is_err() {
+            self.apply_layout(file, &info.layout, index, info.attr.size);
+        }
+    }
+
+    /// Works like `apply_info`, but gives up if an invalidation does not end. A caller that keeps a page of the
+    /// file locked in the kernel must use this, because the invalidation may be waiting for that page.
+    pub fn try_apply_info(
+        &self,
+        file: &Arc<File>,
+        index: u64,
+        info: &FileInfo,
+    ) -> Result<(), truncate::LayoutBusy> {
         // A client tracks and flushes its writes to every file, as a contributor does only for replicated
         // ones.
         file.consistency().set_replicated(index, info.replicas > 1 || self.files.is_client());
-        self.apply_layout(file, &info.layout, index, info.attr.size);
+        truncate::apply_layout(&self.dispatcher, file, &info.layout, index, info.attr.size)
     }
 
     /// Discards the past generations of a file without local state. This node may still be their registrar or

@@ -29,7 +29,7 @@ pub(super) const TURN_PAGES_MAX: usize = 256;
 /// Timers due within this time are awaited by spinning, which is faster than waking the timer thread.
 pub(super) const SPIN_MAX: Duration = Duration::from_micros(15);
 
-/// How long a layout change waits for inline revocations on the file.
+/// How long one attempt to change a layout waits for inline revocations on the file.
 pub(super) const INLINE_REVOCATION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The shortest grant whose pages are copied with the shard unlocked.

@@ -7,6 +7,7 @@ use rustix::io::Errno;
 use scios::node::AnyCluster;
 
 use super::errno::{namespace_errno, pager_errno, queried_attr, unexpected_response};
+use crate::expiry;
 use crate::namespace::limits::{GUARANTEED_PIECES, MEMORY_SHARE_DIVISOR};
 use crate::namespace::replicas::{ReplicaChange, ReplicaOp};
 use crate::namespace::{
@@ -132,6 +133,17 @@ impl Metadata {
 
     /// Queries the current size and layout of a regular file and applies them to the pager.
     pub(crate) fn refresh(&self, inode: Inode) -> Result<(Arc<File>, FileInfo), Errno> {
+        self.refresh_with(inode, |file, index, info| {
+            self.pager.apply_info(file, index, info);
+            Ok(())
+        })
+    }
+
+    fn refresh_with(
+        &self,
+        inode: Inode,
+        apply: impl FnOnce(&Arc<File>, u64, &FileInfo) -> Result<(), Errno>,
+    ) -> Result<(Arc<File>, FileInfo), Errno> {
         let doubted = self.pager.files().get(inode).map(|file| (file.doubts().raised(), file));
         let query = Query::File { inode };
         let (index, QueryResult::File(info)) =
@@ -142,10 +154,8 @@ impl Metadata {
         let file = self.pager.file(inode).map_err(pager_errno)?;
         // Events were ignored until the pager knew the file, so the local replica may have newer changes.
         match self.namespace.query_local_with_index(&query) {
-            Ok((newer, QueryResult::File(info))) if newer > index => {
-                self.pager.apply_info(&file, newer, &info)
-            }
-            _ => self.pager.apply_info(&file, index, &info),
+            Ok((newer, QueryResult::File(info))) if newer > index => apply(&file, newer, &info)?,
+            _ => apply(&file, index, &info)?,
         }
         if let Some((doubts, file)) = doubted {
             file.doubts().settle(doubts);
@@ -153,9 +163,17 @@ impl Metadata {
         Ok((file, info))
     }
 
-    /// Refreshes a file and returns its size.
+    /// Refreshes a file and returns its size. Unlike `refresh`, this may be called for a READ that fills the page
+    /// cache, because it does not wait for an invalidation for ever.
     pub(crate) fn current_size(&self, inode: Inode) -> Result<u64, Errno> {
-        Ok(self.refresh(inode)?.1.attr.size)
+        let (_, info) = self.refresh_with(inode, |file, index, info| {
+            if self.pager.try_apply_info(file, index, info).is_err() {
+                expiry::LAYOUT.count();
+                return Err(Errno::IO);
+            }
+            Ok(())
+        })?;
+        Ok(info.attr.size)
     }
 
     /// Refreshes a file from the local replica, which includes every command that this node has committed.

@@ -13,6 +13,10 @@ use crate::pager::file::{File, LayoutChange, generation_of, pages_in_generation,
 use crate::pager::limits::SHARDS;
 use crate::pager::shard::{DeferredActions, Shards, shard_of};
 
+/// The layout and any growth were not installed, because an inline revocation has not ended in time.
+#[derive(Debug, PartialEq, Eq)]
+pub struct LayoutBusy;
+
 /// Installs the layout and size that a file has as of Raft log index `index`.
 pub(crate) fn apply_layout(
     dispatcher: &Arc<Dispatcher>,
@@ -20,17 +24,17 @@ pub(crate) fn apply_layout(
     layout: &Layout,
     index: u64,
     size: u64,
-) {
+) -> Result<(), LayoutBusy> {
     // Shrink before the layout changes and grow after it, so that a write to a range that was truncated and
     // extended again always lands in the new generation.
     if size < file.size() {
         file.cached_size().update(index, size);
     }
-    let change = change_layout(dispatcher, file, layout);
+    let change = change_layout(dispatcher, file, layout)?;
     file.cached_size().update(index, size);
-    let Some(LayoutChange { before, ranges }) = change else { return };
+    let Some(LayoutChange { before, ranges }) = change else { return Ok(()) };
     if ranges.is_empty() {
-        return;
+        return Ok(());
     }
 
     let mut dropped = Vec::new();
@@ -46,12 +50,17 @@ pub(crate) fn apply_layout(
         }
     }
     discard(dispatcher, &dropped, &truncated);
+    Ok(())
 }
 
 /// Frees the frames that a layout makes stale, unless the file already has that layout or a newer one.
-fn change_layout(dispatcher: &Arc<Dispatcher>, file: &File, layout: &Layout) -> Option<LayoutChange> {
+fn change_layout(
+    dispatcher: &Arc<Dispatcher>,
+    file: &File,
+    layout: &Layout,
+) -> Result<Option<LayoutChange>, LayoutBusy> {
     if file.generations().has_layout(layout) {
-        return None;
+        return Ok(None);
     }
     if dispatcher.shards().snapshot().exists() {
         let is_discarded = |page: &PageId| layout.generation(page.index) > generation_of(*page);
@@ -59,8 +68,8 @@ fn change_layout(dispatcher: &Arc<Dispatcher>, file: &File, layout: &Layout) -> 
     }
     // An invalidation completes only if this node answers the kernel's pending READ. After the change, that
     // READ may need a remote page, whose grant the invalidating receive thread could never process.
-    let _no_revocations = file.kernel().block_inline_revocations();
-    file.frames().apply_layout(layout)
+    let _no_revocations = file.kernel().block_inline_revocations().ok_or(LayoutBusy)?;
+    Ok(file.frames().apply_layout(layout))
 }
 
 pub(crate) fn discard_generations(dispatcher: &Arc<Dispatcher>, inode: u64, dropped: &[RangeInclusive<u32>]) {

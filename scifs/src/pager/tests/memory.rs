@@ -7,6 +7,7 @@ use super::kernel::TIMEOUT;
 use crate::coherence::Mode;
 use crate::namespace::{Layout, Piece};
 use crate::pager::PagerError;
+use crate::pager::io::truncate::{self, LayoutBusy};
 use crate::pager::memory::Waiters;
 use crate::pager::memory::watermarks::is_already_charged;
 use crate::pager::request::{CacheFault, PageRequest};
@@ -282,6 +283,20 @@ fn truncation_waits_for_inline_revocations() {
         drop(blocked);
         assert_eq!((remote.join().unwrap(), local.join().unwrap()), (vec![1], 0));
     });
+}
+
+#[test]
+fn layout_stays_unchanged_if_an_inline_revocation_outlasts_the_timeout() {
+    let cluster = Cluster::new(&ClusterOptions { nodes: 1, ..ClusterOptions::default() });
+    let node = &cluster.nodes[0];
+    let file = node.file(7);
+    let new = layout(&[(0, 1)]);
+    let attempt = || {
+        let result = truncate::apply_layout(node.pager.dispatcher(), &file, &new, 1, PAGE);
+        (result, file.generations().has_layout(&new), file.size())
+    };
+    assert!(file.kernel().try_revoke_inline(|| assert_eq!(attempt(), (Err(LayoutBusy), false, 0))));
+    assert_eq!(attempt(), (Ok(()), true, PAGE));
 }
 
 /// The truncating node's kernel suspends writeback until the other node has invalidated its pages. A READ
