@@ -16,6 +16,7 @@ pub(crate) static MODEL_CHANGE: Wait = Wait::new("model_change");
 pub(crate) static EARLIER_REQUESTS: Wait = Wait::new("earlier_requests");
 pub(crate) static REMAP: Wait = Wait::new("remap");
 pub(crate) static LAYOUT: Wait = Wait::new("layout");
+pub(crate) static MEMORY: Wait = Wait::new("memory");
 
 impl Wait {
     const fn new(label: &'static str) -> Self {
@@ -29,7 +30,7 @@ impl Wait {
 
 pub(crate) fn register_metrics(registry: &Registry) {
     let help = "Waits that ran out, after which a call may have failed only because something was slow.";
-    for wait in [&ORPHAN, &MODEL_CHANGE, &EARLIER_REQUESTS, &REMAP, &LAYOUT] {
+    for wait in [&ORPHAN, &MODEL_CHANGE, &EARLIER_REQUESTS, &REMAP, &LAYOUT, &MEMORY] {
         registry.register_counter("scifs_waits_expired_total", help, &[("wait", wait.label)], &wait.expiries);
     }
 }

@@ -232,6 +232,10 @@ pub(super) const EXCHANGE_RESERVE_DIVISOR: u64 = 8;
 /// After this time, a write that waits for memory checks whether its page exists already.
 pub(super) const HOLE_CHECK_DELAY: Duration = Duration::from_millis(250);
 
+/// How long a request waits for memory while pages are on their way to a member or a disk that has room. The
+/// shorter timeouts below do not run meanwhile, since such a cluster is slow and not full.
+pub(super) const SLOW_EVICTION_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// How long a write waits for memory while no eviction is in progress but other members have room.
 pub(super) const WRITE_STALL_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -264,7 +268,8 @@ pub(super) const HANDOVER_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// After this time without progress, unaccepted pages are offered to the next member.
 pub(super) const HANDOVER_RETRY_AFTER: Duration = Duration::from_millis(50);
 
-/// After this time without progress, the other members are assumed to be full.
+/// After this time without progress, a handover fails. Unless it is forced, the departure then asks the members
+/// for their capacity again and retries.
 pub(super) const HANDOVER_STALL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Pages that a handover or a page count examines per acquisition of a shard lock.

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
+use rustix::process::Signal;
 use scifs_harness::{Cluster, wait_for};
 
 use super::map::PAGE;
@@ -52,6 +53,29 @@ fn file_larger_than_one_node_spills_to_other_nodes() {
         let mut reader = start_process(&cluster, node, "file");
         assert_eq!(reader.try_run(&format!("check file 0 {pages} 1")), value(pages), "node {node}");
     }
+}
+
+#[test]
+fn write_waits_for_a_slow_member_that_has_room() {
+    let mut cluster = Cluster::with_options(1, "memory=16M,failure_timeout_ms=60000");
+    let mut writer = start_process(&cluster, 0, "file");
+    let pages = NODE_PAGES * 2;
+    set_size(&mut writer, "file", pages);
+    // This node becomes the home of every extent, so that it needs the other one only for its memory.
+    for page in (0..pages).step_by(512) {
+        writer.run(&format!("fill file {page} 1 1"));
+    }
+    cluster.set_options("memory=64M,failure_timeout_ms=60000");
+    cluster.add();
+    writer.run(&format!("fill file 0 {} 1", NODE_PAGES / 2));
+    cluster.signal(1, Signal::STOP);
+    writer.send(&format!("fill file 0 {pages} 1"));
+    // A full cluster fails a write within five seconds.
+    let early = writer.recv(Duration::from_secs(6));
+    cluster.signal(1, Signal::CONT);
+    assert_eq!(early, Reply::Pending);
+    assert_eq!(writer.recv(TIMEOUT), value(pages));
+    assert_eq!(writer.try_run(&format!("check file 0 {pages} 1")), value(pages));
 }
 
 /// A nearly full node must stop making itself the home of new extents.

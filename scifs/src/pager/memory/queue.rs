@@ -11,7 +11,8 @@ use scios::memory::{Evictor, Memory};
 use super::watermarks::high_watermark;
 use crate::coherence::{Mode, PageId};
 use crate::pager::limits::{
-    PARKED_MAX, READ_PARK_TIMEOUT, WRITE_PARK_TIMEOUT, WRITE_STALL_TIMEOUT, WRITE_TOTAL_TIMEOUT,
+    PARKED_MAX, READ_PARK_TIMEOUT, SLOW_EVICTION_TIMEOUT, WRITE_PARK_TIMEOUT, WRITE_STALL_TIMEOUT,
+    WRITE_TOTAL_TIMEOUT,
 };
 use crate::pager::request::PageRequest;
 
@@ -62,7 +63,8 @@ impl Parked {
         Self { parked_at, started_at, page, mode, may_exist, request }
     }
 
-    pub(crate) fn has_timed_out(&self, progress: Progress) -> bool {
+    /// Returns whether the request must fail. Pages have had nowhere to go for the time `full_for`.
+    pub(crate) fn has_timed_out(&self, progress: Progress, full_for: Duration) -> bool {
         let timeout = match (self.mode, progress) {
             // A write must not fail before its page is known to be a hole.
             _ if self.may_exist => READ_PARK_TIMEOUT,
@@ -71,7 +73,10 @@ impl Parked {
             (Mode::Write, Progress::PeersHaveRoom) => WRITE_STALL_TIMEOUT,
             (Mode::Write, Progress::None) => Duration::ZERO,
         };
-        self.parked_at.elapsed() >= timeout || self.started_at.elapsed() >= WRITE_TOTAL_TIMEOUT
+        let total = self.started_at.elapsed();
+        self.parked_at.elapsed().min(full_for) >= timeout
+            || total.min(full_for) >= WRITE_TOTAL_TIMEOUT
+            || total >= SLOW_EVICTION_TIMEOUT
     }
 }
 

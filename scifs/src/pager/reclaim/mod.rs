@@ -14,7 +14,7 @@ mod spills;
 mod transfers;
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use scios::limits::PAGE_BYTES;
@@ -30,14 +30,15 @@ use super::dispatch::{Admission, Dispatcher};
 use super::error::PagerError;
 use super::file::{FileTable, Run};
 use super::limits::{
-    EVICTING_PAGES_MAX, FULL_HOME_PROBES_MAX, SHARDS, SPARE_FRAMES_MAX, SPARE_FRAMES_STEP,
-    URGENT_RECLAIM_PAGES, WRITE_PARK_TIMEOUT,
+    EVICTING_PAGES_MAX, FULL_HOME_PROBES_MAX, SHARDS, SLOW_EVICTION_TIMEOUT, SPARE_FRAMES_MAX,
+    SPARE_FRAMES_STEP, URGENT_RECLAIM_PAGES, WRITE_PARK_TIMEOUT,
 };
 use super::memory::watermarks::{
     high_watermark, is_exhausted, low_watermark, only_reserve_left, read_reserve,
 };
 use super::memory::{FreeMemory, PASS_INTERVAL, Parked, Progress, ReclaimQueue, Waiters};
 use super::shard::{DeferredActions, ShardContext, Shards, shard_of};
+use crate::expiry;
 
 pub(super) struct Reclaimer {
     queue: Arc<ReclaimQueue>,
@@ -47,6 +48,8 @@ pub(super) struct Reclaimer {
     files: Arc<FileTable>,
     free: Arc<FreeMemory>,
     state: Mutex<State>,
+    /// The start of the latest passes in which no page was on its way to a member or a disk with room.
+    full_since: Mutex<Option<Instant>>,
 }
 
 /// What lasts from one pass to the next.
@@ -75,6 +78,7 @@ impl Reclaimer {
             files: Arc::clone(files),
             free: Arc::clone(free),
             state: Mutex::default(),
+            full_since: Mutex::default(),
         }
     }
 
@@ -118,7 +122,9 @@ impl Reclaimer {
     pub(super) fn wait_for_metadata_room(&self) -> Result<(), PagerError> {
         let start = Instant::now();
         while is_exhausted(self.files.memory()) {
-            if start.elapsed() >= WRITE_PARK_TIMEOUT {
+            let waited = start.elapsed();
+            if waited.min(self.full_for()) >= WRITE_PARK_TIMEOUT || waited >= SLOW_EVICTION_TIMEOUT {
+                expiry::MEMORY.count();
                 return Err(PagerError::Full);
             }
             self.queue.request_pass();
@@ -149,11 +155,17 @@ impl Reclaimer {
                 self.dispatcher.run(|deferred| self.admission.resubmit(request, deferred));
             }
         }
-        self.reject_parked(|parked| parked.has_timed_out(progress));
+        let full_for = self.full_for();
+        self.reject_parked(|parked| parked.has_timed_out(progress, full_for));
+    }
+
+    fn full_for(&self) -> Duration {
+        self.full_since.lock().map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     fn reject_parked(&self, matches: impl Fn(&Parked) -> bool) {
         for request in self.queue.unpark(matches) {
+            expiry::MEMORY.count();
             self.dispatcher.run(|deferred| self.admission.reject(request, deferred));
         }
     }
@@ -202,6 +214,12 @@ impl Reclaimer {
             progressed: has_released || demand.pages == 0,
         };
         let progressed = pass.run();
+        let has_spilled = memory.spill_status().used_bytes > spill.used_bytes;
+        if has_spilled || transfers.awaited_members().any(|member| self.free.has_room(member.0)) {
+            *self.full_since.lock() = None;
+        } else {
+            self.full_since.lock().get_or_insert_with(Instant::now);
+        }
 
         let mut is_stuck = false;
         if clock.is_exhausted(memory.status().segments_bytes / PAGE_BYTES as u64) {

@@ -58,6 +58,11 @@ impl Transfers {
         self.in_flight.is_empty()
     }
 
+    /// Returns the members that have not yet taken the pages that were recently offered to them.
+    pub(super) fn awaited_members(&self) -> impl Iterator<Item = MemberNo> {
+        self.in_flight.iter().filter_map(|transfer| transfer.to).chain(self.refusals.keys().copied())
+    }
+
     pub(super) fn has_refused(&self, member: MemberNo) -> bool {
         self.refusals.contains_key(&member)
     }
