@@ -95,8 +95,8 @@ pub const PROPOSALS_IN_FLIGHT_MAX: usize = 64;
 pub const LOG_ENTRIES_MAX: usize = 2048;
 /// Entries retained after compaction, for lagging members.
 pub const LOG_ENTRIES_KEPT: u64 = 512;
-/// Large states are slow to snapshot, so the compaction threshold grows by one entry per this many state
-/// bytes.
+/// Large states are slow to send, so the compaction threshold grows by one entry per this many bytes of the
+/// latest snapshot.
 pub const LOG_STATE_BYTES_PER_ENTRY: usize = 4096;
 /// Factor by which the log may exceed the compaction threshold while a snapshot is being sent.
 pub const LOG_SNAPSHOT_RETENTION_FACTOR: usize = 8;

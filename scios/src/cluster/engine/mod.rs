@@ -387,10 +387,11 @@ impl<M: StateMachine> Cluster<M> {
         readers.flush(cx.now(), raft)?;
         self.proposals.flush(cx, raft, readers)?;
         self.advance()?;
-        if let Some(raft) = &mut self.raft
-            && self.replica.maybe_snapshot(raft)?
-        {
-            self.advance()?;
+        if let Some(raft) = &mut self.raft {
+            raft.compact();
+            if self.replica.maybe_snapshot(raft)? {
+                self.advance()?;
+            }
         }
         if let Some(raft) = &self.raft {
             self.monitor.update_quorum(self.cx.now(), raft, &self.lease, &self.leader_lease);

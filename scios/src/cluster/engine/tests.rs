@@ -15,7 +15,11 @@ fn id(raw: u64) -> NodeId {
 
 /// Returns a serving single-node cluster and the current time.
 fn leader() -> (Cluster<NullStateMachine>, Nanos) {
-    let mut cluster = Cluster::new(Config::new(id(1), "first", "h:1"), NullStateMachine);
+    leader_of(NullStateMachine)
+}
+
+fn leader_of<M: StateMachine>(machine: M) -> (Cluster<M>, Nanos) {
+    let mut cluster = Cluster::new(Config::new(id(1), "first", "h:1"), machine);
     let mut now = Nanos(1);
     cluster.handle(now, Input::Start { cluster: 77 });
     for _ in 0..10 {
@@ -170,9 +174,29 @@ fn full_cluster_rejects_joins_and_renews_every_lease() {
     assert_eq!(granted, members - 1);
 }
 
+/// A state machine that must not be serialized once it has applied a command.
+struct LargeMachine {
+    is_empty: bool,
+}
+
+impl StateMachine for LargeMachine {
+    fn apply(&mut self, _: u64, _: NodeId, _: &[u8]) -> Vec<u8> {
+        self.is_empty = false;
+        Vec::new()
+    }
+    fn snapshot(&self) -> Vec<u8> {
+        assert!(self.is_empty, "no member has asked for a snapshot");
+        Vec::new()
+    }
+    fn restore(&mut self, _: &[u8]) -> Result<(), String> {
+        Ok(())
+    }
+}
+
+/// The proposer's thread would take each snapshot, and the allocator would keep that much memory per thread.
 #[test]
-fn log_stays_bounded() {
-    let (mut cluster, now) = leader();
+fn log_stays_bounded_without_snapshots() {
+    let (mut cluster, now) = leader_of(LargeMachine { is_empty: true });
     for token in 0..3 * crate::limits::LOG_ENTRIES_MAX as u64 {
         let propose = Input::Propose { token, command: vec![1], timeout: Duration::from_secs(1) };
         let effects = cluster.handle(now, propose);

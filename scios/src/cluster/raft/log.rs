@@ -92,9 +92,10 @@ impl Log {
         self.wanted.set(None);
     }
 
-    /// Discards entries up to `index`, but never past the snapshot.
+    /// Discards entries up to `index`, which must be applied. If that outdates the snapshot, the next member
+    /// that needs one causes a new one to be taken.
     pub(super) fn compact(&mut self, index: u64) {
-        let index = index.min(self.snapshot.get_metadata().index);
+        debug_assert!(index <= self.hard.commit);
         while let Some(first) = self.entries.front().filter(|e| e.index <= index) {
             self.base = (first.index, first.term);
             self.entries.pop_front();

@@ -374,14 +374,23 @@ impl RaftNode {
                 .is_some_and(|pr| pr.state == ProgressState::Snapshot && pr.pending_snapshot == index)
     }
 
-    /// Returns whether enough of the log can be discarded to justify a snapshot.
+    /// Discards old entries if that is due. This takes no snapshot, because nothing is ever recovered from the
+    /// log, and the applied state can supply one at any time.
+    pub(crate) fn compact(&mut self) {
+        if self.needs_compaction() {
+            let index = self.compaction_index();
+            self.node.mut_store().compact(index);
+        }
+    }
+
+    /// Returns whether the log is long, and enough of it can be discarded.
     pub(crate) fn needs_compaction(&self) -> bool {
         let log = self.node.store();
         let threshold = self.compaction_threshold();
         log.len() > threshold && self.compaction_index() + LOG_ENTRIES_KEPT >= log.base() + threshold as u64
     }
 
-    /// Returns the log length that triggers compaction. It grows with the cost of taking a snapshot.
+    /// Returns the log length that triggers compaction. It grows with the cost of sending a snapshot.
     fn compaction_threshold(&self) -> usize {
         LOG_ENTRIES_MAX.max(self.node.store().snapshot_bytes() / LOG_STATE_BYTES_PER_ENTRY)
     }
@@ -401,17 +410,11 @@ impl RaftNode {
         replicated.min().map_or(index, |replicated| index.min(replicated))
     }
 
-    /// Stores `data` as the snapshot at the applied index, and compacts the log if that is due.
+    /// Stores `data` as the snapshot at the applied index, and sends it to the member that wants it.
     pub(crate) fn store_snapshot(&mut self, data: Vec<u8>) -> Result<(), FatalError> {
         let applied = self.applied();
         let wanted = self.snapshot_wanted();
-        let compact = self.needs_compaction();
-        let compaction_index = self.compaction_index();
-        let log = self.node.mut_store();
-        log.set_snapshot(applied, data);
-        if compact {
-            log.compact(compaction_index);
-        }
+        self.node.mut_store().set_snapshot(applied, data);
         match wanted.filter(|to| self.is_leader() && self.node.raft.prs().get(*to).is_some()) {
             Some(to) => catch_panic(|| self.node.raft.send_append(to)),
             None => Ok(()),

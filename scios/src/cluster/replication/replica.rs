@@ -173,9 +173,9 @@ impl<M: StateMachine> Replica<M> {
         Ok(batch.views)
     }
 
-    /// Takes a snapshot if a member needs one or the log is due for compaction. Returns whether it did.
+    /// Takes a snapshot if a member needs one. Returns whether it did.
     pub(crate) fn maybe_snapshot(&self, raft: &mut RaftNode) -> Result<bool, FatalError> {
-        if raft.snapshot_wanted().is_none() && !raft.needs_compaction() {
+        if raft.snapshot_wanted().is_none() {
             return Ok(false);
         }
         match self.state.snapshot(&self.machine) {
