@@ -1,6 +1,6 @@
-//! Counts the waits that can end in an error although nothing has failed, because a thread or a node was too slow.
+//! Counts the waits that can run out although nothing has failed, because a thread or a node was too slow.
 //!
-//! `docs/reference/limits.md` describes each. None of them may end in wrong data.
+//! `docs/reference/limits.md` says what follows for each.
 
 use std::sync::LazyLock;
 
@@ -17,6 +17,11 @@ pub(crate) static EARLIER_REQUESTS: Wait = Wait::new("earlier_requests");
 pub(crate) static REMAP: Wait = Wait::new("remap");
 pub(crate) static LAYOUT: Wait = Wait::new("layout");
 pub(crate) static MEMORY: Wait = Wait::new("memory");
+pub(crate) static GATE: Wait = Wait::new("gate");
+pub(crate) static INODE: Wait = Wait::new("inode");
+pub(crate) static CORRECTION: Wait = Wait::new("correction");
+pub(crate) static TRUNCATION: Wait = Wait::new("truncation");
+pub(crate) static MOUNT_POINT: Wait = Wait::new("mount_point");
 
 impl Wait {
     const fn new(label: &'static str) -> Self {
@@ -29,8 +34,10 @@ impl Wait {
 }
 
 pub(crate) fn register_metrics(registry: &Registry) {
-    let help = "Waits that ran out, after which a call may have failed only because something was slow.";
-    for wait in [&ORPHAN, &MODEL_CHANGE, &EARLIER_REQUESTS, &REMAP, &LAYOUT, &MEMORY] {
+    let help = "Waits that ran out. The page Limits of the manual says what follows for each.";
+    let errors = [&ORPHAN, &MODEL_CHANGE, &EARLIER_REQUESTS, &REMAP, &LAYOUT, &MEMORY, &GATE, &INODE];
+    let assumptions = [&CORRECTION, &TRUNCATION, &MOUNT_POINT];
+    for wait in errors.into_iter().chain(assumptions) {
         registry.register_counter("scifs_waits_expired_total", help, &[("wait", wait.label)], &wait.expiries);
     }
 }

@@ -4,9 +4,10 @@
 //! as long as moving a page. Neither a low nice value nor a short slice prevents that. A thread must
 //! [`lower`] its priority before it polls, or it would starve the process for which it is waiting.
 //!
-//! Any user can give these threads endless work, so the CPU time of raised threads has a budget. While that is
-//! used up, they compete like ordinary threads. They are still charged, or they would get the budget on top of
-//! their fair share. A raised thread must call [`raise`] or [`check_budget`] between its pieces of work.
+//! Any user can give these threads endless work, so the CPU time of raised threads has a budget. While that
+//! is used up, they compete like ordinary threads. They are still charged, or they would get the budget on
+//! top of their fair share. A raised thread must call [`raise`] or [`check_budget`] between its pieces of
+//! work.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -158,8 +159,8 @@ pub fn status() -> Result<(), NoPriority> {
     STATE.get().copied().unwrap_or(Err(NoPriority::Disabled))
 }
 
-/// Lets this thread preempt all ordinary ones while the budget lasts. The threads and processes that it starts
-/// do not inherit that.
+/// Lets this thread preempt all ordinary ones while the budget lasts. The threads and processes that it
+/// starts do not inherit that.
 pub fn raise() {
     if status().is_ok() {
         BUDGET.raise_thread();
@@ -245,7 +246,8 @@ mod tests {
             })
         };
         assert!(run_until(Duration::ZERO, true));
-        // Without the permission for real-time priority, a busy machine may never let the thread exceed its share.
+        // Without the permission for real-time priority, a busy machine may never let the thread exceed its
+        // share.
         if !has_ordinary_policy() {
             assert!(run_until(Duration::ZERO, false) && has_ordinary_policy());
             assert!(run_until(Duration::from_millis(10), true) && !has_ordinary_policy());

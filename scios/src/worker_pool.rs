@@ -141,14 +141,14 @@ impl WorkerPool {
         Self(Arc::new(Shared::new(name.into(), max_threads, max_queued)))
     }
 
-    /// Creates a pool whose jobs may [step aside](Self::step_aside). In the worst case, it has a thread for each
-    /// job that it has accepted.
+    /// Creates a pool whose jobs may [step aside](Self::step_aside). In the worst case, it has a thread for
+    /// each job that it has accepted.
     pub fn elastic(name: impl Into<String>, max_threads: usize, max_queued: usize) -> Self {
         Self(Arc::new(Shared { is_elastic: true, ..Shared::new(name.into(), max_threads, max_queued) }))
     }
 
-    /// Lets another thread take the caller's place in its elastic pool, if it belongs to one. Call this before a
-    /// wait that does not concern the jobs in the queue.
+    /// Lets another thread take the caller's place in its elastic pool, if it belongs to one. Call this
+    /// before a wait that does not concern the jobs in the queue.
     pub fn step_aside() -> Aside {
         let pool = ELASTIC_POOL.with(|pool| pool.get().cloned());
         if let Some(pool) = &pool

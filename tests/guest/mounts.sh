@@ -8,7 +8,8 @@ scifs=$1 programs=$2 huge_folios=$3
 uname -r
 # The build directory may be inaccessible to other users.
 bin=$(mktemp -d)
-cp "$scifs" "$programs/hammer" "$programs/histories" "$programs/libscifs_preload.so" "$huge_folios" "$bin"
+cp "$scifs" "$programs/hammer" "$programs/histories" "$programs/medley" "$programs/libscifs_preload.so" \
+    "$huge_folios" "$bin"
 chmod -R a+rX "$bin"
 chmod 666 /dev/fuse
 failures=0
@@ -28,6 +29,8 @@ for user in 0 65534; do
         --only synced || failures=1
     $run "$bin/scifs" status "$home/dsm/n1" | grep "cache on" || failures=1
     $run "$bin/histories" --dirs "$home/dsm/n1" "$home/dsm/n2" --trials 6 --crossings 2 --warm-passes 10 ||
+        failures=1
+    $run "$bin/medley" --dirs "$home/dsm/n1" "$home/dsm/n2" --seconds 15 --round-ms 3000 --seed "$user" ||
         failures=1
     $run "$bin/scifs" dev down "$home/dsm"
 done

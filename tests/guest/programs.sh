@@ -34,6 +34,7 @@ else
 fi
 # The kill storm also needs shared FUSE mappings, which this kernel lacks.
 run hammer --milliseconds 5000 --only "$cases" --skip storm
+run medley --seconds 15 --round-ms 3000
 for test in $tests; do
     run litmus --iterations 25 --only "=$test"
 done

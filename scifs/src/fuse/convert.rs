@@ -66,8 +66,8 @@ pub(super) fn inode_of(node: INodeNo) -> Inode {
 
 /// Returns the attributes of a directory entry, in which `fuser` takes `ino` for the node ID. stat(2) reports
 /// that of a later GETATTR.
-pub(super) fn entry_attr(attr: &Attr, files: &FileTable) -> FileAttr {
-    FileAttr { ino: current_node_id(attr.inode, files), ..file_attr(attr, files) }
+pub(super) fn entry_attr(node: INodeNo, attr: &Attr, files: &FileTable) -> FileAttr {
+    FileAttr { ino: node, ..file_attr(attr, files) }
 }
 
 pub(super) fn file_attr(attr: &Attr, files: &FileTable) -> FileAttr {

@@ -17,18 +17,21 @@ use rustix::fs::Access;
 use rustix::io::Errno;
 use scifs_abi::{ATTACH, CONNECT, CONTROL_NAME};
 
-use super::convert::{self, entry_attr, inode_of};
+use super::convert::{self, inode_of};
+use super::inodes::Belief;
 use super::ops::dir::Entry;
 use super::ops::ioctl::Target;
 use super::ops::open::OpenRequest;
-use super::ops::{attr, control, dir, fill, io, ioctl, lock, messages, open, setgid, sparse, xattr};
+use super::ops::{
+    attr, control, dir, fill, io, ioctl, lock, lookup, messages, open, own, setgid, sparse, xattr,
+};
 use super::reply::{Reply, RequestMetrics, SendError, SendValue};
 use super::session::negotiate;
-use super::size::extend::{ReplicaSync, WriteReply, WriteRequest};
+use super::size::extend::{WriteReply, WriteRequest};
 use super::state::{MountState, Pool, mark_fuse_worker};
 use super::transfers::{Incoming, Transfer, Transfers};
 use super::watch::Viewer;
-use super::workarounds::{WritebackBarrier, device_of};
+use super::workarounds::{OwnMount, WritebackBarrier, device_of};
 use super::{cache, processes};
 use crate::failpoint::{self, Step};
 use crate::namespace::{AttrChanges, NewInode};
@@ -63,7 +66,7 @@ impl SciFs {
         // `fuser` has no hook that runs when a worker starts.
         mark_fuse_worker();
         self.state.cache.on_request(request_of(req));
-        self.metrics.track(kind, req.request_id().0, reply)
+        self.metrics.track(kind, request_of(req), reply)
     }
 
     /// Starts handling a request that changes one name, or moves each to the next.
@@ -74,13 +77,32 @@ impl SciFs {
         names: &[(INodeNo, &OsStr)],
         reply: R,
     ) -> Reply<R> {
-        self.begin(kind, req, reply).until_sent(self.state.cache.begin_change(request_of(req), names))
+        let reply = self.begin(kind, req, reply);
+        let request = reply.request();
+        for (directory, _) in names {
+            self.state.inodes.table.on_use(*directory, Belief::on_locked);
+        }
+        let cache = Arc::clone(&self.state.cache);
+        cache.begin_change(request, names);
+        reply.on_result(move |has_succeeded| cache.end_change(request, has_succeeded))
+    }
+
+    /// Records a request that holds the lock of an inode, and whose reply overwrites its attributes.
+    fn begin_forced<R>(&self, node: INodeNo, reply: Reply<R>) -> Reply<R> {
+        let table = Arc::clone(&self.state.inodes.table);
+        table.on_use(node, Belief::begin_change);
+        reply.on_result(move |_| _ = table.on_use(node, Belief::end_change))
+    }
+
+    /// Returns whether the daemon itself has made a request.
+    fn is_own(&self, req: &Request) -> bool {
+        self.state.inodes.mount.purpose_of(req.pid()).is_some()
     }
 
     /// Repeats the kernel's permission check if that may have used an outdated mode or owner.
     fn check_access(&self, req: &Request, ino: INodeNo, access: Access) -> Result<(), Errno> {
         let inode = inode_of(ino);
-        if !self.state.files.get(inode).is_some_and(|file| file.kernel().needs_access_checks()) {
+        if self.state.inodes.table.with(ino, |record| record.needs_access_checks) != Some(true) {
             return Ok(());
         }
         // The request for the attributes that the kernel may have ignored has updated the local replica.
@@ -151,8 +173,9 @@ impl SciFs {
         owner: Owner,
         reply: Reply<ReplyEntry>,
     ) {
+        let request = reply.request();
         self.change(req, reply, move |state, services| {
-            Ok(entry_attr(&dir::create(services, entry, kind, mode, owner)?, &state.files))
+            lookup::new_entry(state, request, entry.parent, &dir::create(services, entry, kind, mode, owner)?)
         });
     }
 }
@@ -179,14 +202,15 @@ impl Filesystem for SciFs {
         }
         let device = device_of(rustix::fs::CWD, &self.mountpoint)?;
         self.state.device.get_or_init(|| device);
-        self.state.probe.on_mounted(&self.mountpoint, device);
         if !config.capabilities().contains(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP) {
             tracing::warn!(
                 "the kernel is older than Linux 6.6: MAP_SHARED fails with ENODEV, except under \
                  `scifs exec` or through scifs_map"
             );
         } else {
-            self.state.page_cache.set_barrier(WritebackBarrier::new(config.kernel_abi(), &self.mountpoint)?);
+            self.state
+                .page_cache
+                .set_barrier(WritebackBarrier::new(config.kernel_abi(), &self.state.inodes.mount));
         }
         Ok(())
     }
@@ -199,11 +223,16 @@ impl Filesystem for SciFs {
         for fh in self.state.control_files.handles() {
             control::release(&self.state, fh);
         }
+        self.state.inodes.table.clear();
     }
 
-    /// Frees nothing, because inode numbers are never reused.
-    fn forget(&self, req: &Request, _: INodeNo, _lookups: u64) {
+    fn forget(&self, req: &Request, ino: INodeNo, lookups: u64) {
         self.record_arrival(req);
+        self.state.inodes.table.update(ino, |record| record.forget(lookups));
+        if ino == OwnMount::DIRECTORY {
+            // If this fails, the next correction tries again and reports it.
+            self.state.inodes.spawn(|inodes| _ = inodes.mount.prepare());
+        }
     }
 
     /// Cancels a lock, futex, barrier, message or prefetch wait. All other requests complete in bounded time.
@@ -226,12 +255,10 @@ impl Filesystem for SciFs {
         if name == CONTROL_NAME {
             return reply.send(Ok(control::ATTR));
         }
-        if let Some(inode) = WritebackBarrier::inode_named(name)
-            && (self.state.page_cache.is_barrier_open(req.pid()) || self.state.probe.is_caller(req.pid()))
-        {
-            return reply.send(attr::for_barrier(&self.state, INodeNo(inode)));
+        if self.is_own(req) {
+            return own::lookup(&self.state, parent, name, reply);
         }
-        attr::lookup(&self.state, parent.0, name.as_bytes(), req.pid(), reply);
+        lookup::lookup(&self.state, cache::Name { parent: parent.0, text: name.as_bytes().into() }, reply);
     }
 
     fn getattr(&self, req: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
@@ -244,15 +271,10 @@ impl Filesystem for SciFs {
         if fh.is_some_and(|fh| fh == WritebackBarrier::HANDLE || is_fenced(fh)) {
             return reply.error(Errno::IO);
         }
-        if self.state.page_cache.is_barrier_open(req.pid()) {
-            return reply.send(attr::for_barrier(&self.state, ino));
+        match self.state.inodes.mount.purpose_of(req.pid()) {
+            Some(purpose) => own::getattr(&self.state, ino, purpose, reply),
+            None => lookup::get(&self.state, ino, fh.is_some(), reply),
         }
-        if self.state.probe.is_caller(req.pid()) {
-            return reply.send(attr::for_inode_probe(&self.state, ino));
-        }
-        let state = Arc::clone(&self.state);
-        let thread = req.pid();
-        self.state.cache.pass_gate(ino.0, move || attr::get(&state, ino, thread, reply));
     }
 
     fn setattr(
@@ -274,7 +296,11 @@ impl Filesystem for SciFs {
         _kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
-        let mut reply = self.begin("setattr", req, reply);
+        let reply = self.begin("setattr", req, reply);
+        if self.is_own(req) {
+            return own::setattr(&self.state, ino, reply);
+        }
+        let mut reply = self.begin_forced(ino, reply);
         if ino == control::INODE {
             return reply.error(Errno::PERM);
         }
@@ -295,6 +321,8 @@ impl Filesystem for SciFs {
         }
         let drop_setgid = (size.is_some() || uid.is_some() || gid.is_some())
             && setgid::must_drop(&self.state, req, inode_of(ino));
+        let chooses_time = [atime, mtime].iter().any(|time| matches!(time, Some(TimeOrNow::SpecificTime(_))));
+        let setter = attr::Setter { uid: uid_of(req), chooses_time };
         let changes = move || AttrChanges {
             mode: mode.map(|mode| mode & 0o7777),
             uid,
@@ -306,7 +334,7 @@ impl Filesystem for SciFs {
             drop_setgid,
         };
         self.state.admit_change(req.pid(), reply, move |state, reply| {
-            attr::set(state, inode_of(ino), changes, reply)
+            attr::set(state, ino, setter, changes, reply)
         });
     }
 
@@ -379,18 +407,19 @@ impl Filesystem for SciFs {
 
     fn link(&self, req: &Request, ino: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let entry = Entry::new(parent, name);
-        let reply = self.begin_naming("link", req, &[(parent, name)], reply);
-        self.state.admit_change(req.pid(), reply, move |state, reply| {
-            attr::reply_from(state, Pool::Namespace, reply, entry_attr, move |_, services| {
-                dir::link(services, inode_of(ino), entry)
-            });
-        });
+        let reply = self.begin_forced(ino, self.begin_naming("link", req, &[(parent, name)], reply));
+        let request = reply.request();
+        self.change(req, reply, move |state, services| dir::link(state, services, request, ino, entry));
     }
 
     fn unlink(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let reply = self.begin_naming("unlink", req, &[(parent, name)], reply);
         let entry = Entry::new(parent, name);
-        self.change(req, reply, |_, services| dir::unlink(services, entry));
+        let request = reply.request();
+        self.change(req, reply, move |state, services| {
+            let victim = entry.inode(services);
+            dir::unlink(services, entry).map(|()| dir::finish_removal(state, request, victim))
+        });
     }
 
     fn rmdir(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
@@ -446,7 +475,7 @@ impl Filesystem for SciFs {
         if ino == control::INODE {
             return control::open(&self.state, flags.0, reply);
         }
-        if self.state.page_cache.is_barrier_open(req.pid()) {
+        if self.is_own(req) {
             return reply.finish().opened(WritebackBarrier::HANDLE, WritebackBarrier::OPEN_FLAGS);
         }
         if let Err(errno) = self.check_access(req, ino, open::required_access(flags.0)) {
@@ -488,6 +517,7 @@ impl Filesystem for SciFs {
         if ino == control::INODE {
             return control::flush(&self.state, fh.0, reply);
         }
+        self.state.inodes.table.on_use(ino, Belief::on_locked);
         match self.state.handles.get(fh.0) {
             Ok(handle) => open::fsync_handle(&self.state, &handle, req.pid(), reply),
             Err(errno) => reply.error(errno),
@@ -518,7 +548,7 @@ impl Filesystem for SciFs {
     fn read(
         &self,
         req: &Request,
-        _: INodeNo,
+        ino: INodeNo,
         fh: FileHandle,
         offset: u64,
         size: u32,
@@ -532,6 +562,7 @@ impl Filesystem for SciFs {
         }
         // The kernel sends a lock owner with every direct read, and never with a page-cache fill.
         if lock_owner.is_some() {
+            self.state.inodes.table.on_use(ino, |belief| belief.on_request(reply.request()));
             return self.read_directly(req, fh, offset, size, reply);
         }
         self.state.with_handle(fh.0, reply, |services, handle, reply| {
@@ -557,6 +588,7 @@ impl Filesystem for SciFs {
         if write_flags.contains(WriteFlags::FUSE_WRITE_CACHE) {
             return io::write_back(&self.state, fh.0, offset, data, reply);
         }
+        self.state.inodes.table.on_use(ino, Belief::on_write);
         let clear_setid = write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID);
         let drop_setgid = clear_setid && setgid::must_drop(&self.state, req, inode_of(ino));
         self.with_data(req, data, reply, move |state, data, reply| {
@@ -565,8 +597,13 @@ impl Filesystem for SciFs {
                     handle.on_write(lock_owner.map_or(0, |owner| owner.0));
                     let append = flags.0 & O_APPEND != 0;
                     let is_sync = flags.0 & O_DSYNC != 0 && handle.file.is_replicated();
-                    let sync = is_sync.then(|| ReplicaSync { state: Arc::clone(state), inode: handle.inode });
-                    let reply = WriteReply { reply, sync };
+                    let reply = WriteReply {
+                        reply,
+                        state: Arc::clone(state),
+                        handle: Arc::clone(&handle),
+                        offset,
+                        is_sync,
+                    };
                     let request = WriteRequest { handle, offset, append, clear_setid, reply };
                     io::write(state, services, request, data);
                 });
@@ -585,6 +622,7 @@ impl Filesystem for SciFs {
         reply: ReplyEmpty,
     ) {
         let reply = self.begin("fallocate", req, reply);
+        self.state.inodes.table.on_use(ino, Belief::on_locked);
         let drop_setgid = setgid::must_drop(&self.state, req, inode_of(ino));
         self.state.admit_change(req.pid(), reply, move |state, reply| {
             setgid::drop_then(state, drop_setgid, fh.0, reply, move |state, reply| {

@@ -4,51 +4,65 @@
 //! must not. Each notification therefore runs on a thread of this module.
 
 use std::ffi::OsStr;
-use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
+use std::time::Duration;
 
-use scios::WorkerPool;
-
-use super::convert::PAGE;
+use super::convert::{PAGE, current_node_id};
 use super::inode_pool::InodePool;
+use super::inodes::Goal;
 use super::limits::{DENTRY_INVALIDATIONS, PAGE_INVALIDATIONS};
 use super::state::{Completion, MountState};
-use crate::namespace::Inode;
+use crate::expiry;
+use crate::namespace::{Inode, Resizer};
 use crate::pager::{File, KernelCache};
 use crate::services::Done;
 
+/// A page that a truncation has awaited for this long is assumed to be waiting for that truncation.
+const TRUNCATION_PATIENCE: Duration = Duration::from_millis(250);
+
 pub(super) struct KernelUpdates {
     state: Arc<MountState>,
-    /// One thread, which takes the page-cache updates in order.
-    updates: WorkerPool,
-    page_invalidations: Arc<InodePool>,
+    page_invalidations: InodePool,
     dentry_invalidations: InodePool,
 }
 
 impl KernelUpdates {
-    pub(super) fn start(state: &Arc<MountState>) -> io::Result<Self> {
-        // Other nodes wait for each update, so none may be rejected.
-        let updates = WorkerPool::new("fuse-cache", 1, usize::MAX);
-        updates.prestart()?;
-        Ok(Self {
+    pub(super) fn new(state: &Arc<MountState>) -> Self {
+        Self {
             state: Arc::clone(state),
-            updates,
-            page_invalidations: Arc::new(InodePool::new("fuse-truncate", PAGE_INVALIDATIONS)),
+            page_invalidations: InodePool::new("fuse-truncate", PAGE_INVALIDATIONS),
             dentry_invalidations: InodePool::new("fuse-dentry", DENTRY_INVALIDATIONS),
-        })
+        }
     }
 
-    /// Drops the `stale` pages of a file and extends its mappings, in the background.
-    pub(super) fn resize(&self, file: Arc<File>, stale: Vec<(u32, u32)>, done: Done) {
-        let done = Completion::new(done);
-        if !self.state.truncations.begin_cache_update(file.inode(), &done) {
+    /// Drops the `stale` pages of a file and then extends its mappings, in the background.
+    pub(super) fn resize(&self, file: Arc<File>, stale: Vec<(u32, u32)>, resizer: Resizer, done: Done) {
+        let inode = file.inode();
+        let state = Arc::clone(&self.state);
+        let extend = move || extend_mappings(state, file, resizer, done);
+        if stale.is_empty() {
+            return extend();
+        }
+        let extend = Completion::new(Box::new(extend));
+        if !self.state.truncations.begin_cache_update(inode, &extend) {
             return;
         }
-        let update = CacheUpdate { state: Arc::clone(&self.state), file, stale, done };
-        let invalidations = Arc::clone(&self.page_invalidations);
-        // Cannot fail: see `start`.
-        let _ = self.updates.execute(move || update.dispatch(&invalidations));
+        let state = Arc::clone(&self.state);
+        let invalidate = move || {
+            for (first, last) in stale {
+                state.page_cache.invalidate(
+                    inode,
+                    u64::from(first) * PAGE,
+                    (u64::from(last - first) + 1) * PAGE,
+                );
+            }
+            state.truncations.end_cache_update(inode, &extend);
+        };
+        if self.page_invalidations.execute(inode, invalidate.clone()).is_err() {
+            // Other nodes wait for each update, so none may be rejected.
+            self.state.inodes.spawn(|_| invalidate());
+        }
     }
 
     /// Drops the old dentry of a moved directory in the background. The kernel needs the lock of the parent,
@@ -68,41 +82,31 @@ impl KernelUpdates {
     }
 }
 
-/// A change of size or layout that the page cache does not reflect yet.
-#[derive(Clone)]
-struct CacheUpdate {
-    state: Arc<MountState>,
-    file: Arc<File>,
-    /// Inclusive page ranges to invalidate.
-    stale: Vec<(u32, u32)>,
-    done: Completion,
-}
-
-impl CacheUpdate {
-    /// Applies the update, on another thread if it invalidates pages.
-    ///
-    /// An invalidation may block on a later local truncation, which in turn may wait for updates of other
-    /// files. The invalidations of each file therefore get their own thread. They may be overtaken: an update
-    /// always sends the latest size, and a redundant invalidation only causes another fault.
-    fn dispatch(self, invalidations: &InodePool) {
-        if self.stale.is_empty() {
-            return self.apply();
-        }
-        let queued = self.clone();
-        if let Err(error) = invalidations.execute(self.file.inode(), move || queued.apply()) {
-            tracing::warn!(%error, "failed to queue an invalidation; invalidating inline");
-            self.apply();
-        }
+/// Calls `done` once the mappings of a file reach its present end. Does not block.
+fn extend_mappings(state: Arc<MountState>, file: Arc<File>, resizer: Resizer, done: Done) {
+    let inode = file.inode();
+    if !state.open_files.is_open(inode) {
+        return done();
     }
-
-    fn apply(&self) {
-        let inode = self.file.inode();
-        for &(first, last) in &self.stale {
-            let pages = u64::from(last - first) + 1;
-            self.state.page_cache.invalidate(inode, u64::from(first) * PAGE, pages * PAGE);
+    let goal = Goal::Mappable(file.size());
+    Arc::clone(&state.inodes).spawn(move |inodes| {
+        state.fast_path.on_resize(inode, file.size());
+        let node = current_node_id(inode, &state.files);
+        let done = Completion::new(done);
+        let mut may_deadlock = resizer == Resizer::Truncation;
+        // The node that has resized the file reports an error if this takes too long.
+        while inodes.reach_within(node, goal, TRUNCATION_PATIENCE).is_err() && state.open_files.is_open(inode)
+        {
+            // No dirty page can leave a node during its truncation, and the local kernel may be waiting for
+            // one.
+            let awaits_page = state.truncations.is_running(inode)
+                || state.page_cache.prefills.has_read_older_than(inode, TRUNCATION_PATIENCE);
+            if may_deadlock && awaits_page {
+                may_deadlock = false;
+                expiry::TRUNCATION.count();
+                done.run();
+            }
         }
-        // This is needed after a truncation too, since an earlier one may have left a smaller `i_size`.
-        self.state.extend_mappings(&self.file);
-        self.state.truncations.end_cache_update(inode, &self.done);
-    }
+        done.run();
+    });
 }

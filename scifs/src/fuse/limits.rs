@@ -36,17 +36,25 @@ pub(super) struct InodePoolLimits {
     pub(super) queued: usize,
 }
 
-/// Invalidations of the dentries of moved directories. A thread waits for the lock of the old parent.
+/// Notifications about dentries. A thread waits for the lock of the directory.
 pub(super) const DENTRY_INVALIDATIONS: InodePoolLimits =
-    InodePoolLimits { threads: 16, queued_per_inode: 1024, queued: 16_384 };
+    InodePoolLimits { threads: 1024, queued_per_inode: 1024, queued: 16_384 };
 
 /// Invalidations of truncated pages. A thread may wait for a local truncation, which may wait for the
 /// invalidation of another file until it times out, so there are many threads.
 pub(super) const PAGE_INVALIDATIONS: InodePoolLimits =
     InodePoolLimits { threads: 256, queued_per_inode: 16_384, queued: 65_536 };
 
-/// The threads that correct the kernel's attributes of files. None may queue behind a blocked one.
-pub(super) const PROBE_THREADS_MAX: usize = 1024;
+/// The threads that wait for the kernel's inodes, and those that call the kernel for them. A job must not
+/// queue behind a blocked one, so this limit is too high to be reached in practice.
+pub(super) const INODE_THREADS_MAX: usize = 1 << 14;
+
+/// How long a request waits for a correction of the kernel's inode that may need a lock which the request
+/// holds itself. `docs/reference/limits.md` says what stays uncorrected afterwards.
+pub(super) const CORRECTION_WAIT_MAX: std::time::Duration = std::time::Duration::from_secs(1);
+
+/// The same for lowering the size. This is shorter because every chown(2) holds that lock.
+pub(super) const SHRINK_WAIT_MAX: std::time::Duration = std::time::Duration::from_millis(250);
 
 /// The descriptors of one process among which a revocation looks for inherited locks. Those have low numbers.
 pub(super) const DESCRIPTORS_INSPECTED_MAX: usize = 256;

@@ -13,6 +13,7 @@
 //! - `ops`: the file system operations.
 //! - `size`: truncation and extension, serialized across the cluster.
 //! - `state`: the state shared by all requests.
+//! - [`inodes`]: what the kernel believes about the size and the permissions of each inode.
 //! - [`cache`]: keeps the names and attributes in the kernel coherent.
 //! - `watch`: reports changes of the namespace to the processes that have asked for them.
 //! - `processes`: the credentials, the ancestors and the descriptors of a process.
@@ -22,10 +23,22 @@
 //! - `transfers`: shares the memory for reads and writes among users.
 //! - `limits`: the bounds of the pools and the transfers.
 
+/// Returns whether the simulator has injected this bug into an engine.
+macro_rules! mutated {
+    ($engine:expr, $mutation:ident) => {{
+        #[cfg(feature = "mutations")]
+        let is_mutated = $engine.mutation == Some(super::Mutation::$mutation);
+        #[cfg(not(feature = "mutations"))]
+        let is_mutated = false;
+        is_mutated
+    }};
+}
+
 pub mod cache;
 mod convert;
 mod filesystem;
 mod inode_pool;
+pub mod inodes;
 mod kernel_updates;
 mod limits;
 mod mount;

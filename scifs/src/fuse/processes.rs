@@ -68,7 +68,8 @@ pub(super) fn open_files(process: u32, device: u64) -> BTreeMap<Inode, usize> {
     inodes
 }
 
-/// One particular thread. An open directory in /proc never comes to stand for a later thread with the same TID.
+/// One particular thread. An open directory in /proc never comes to stand for a later thread with the same
+/// TID.
 pub(super) struct Thread(fs::File);
 
 impl Thread {

@@ -16,6 +16,7 @@ use scios::Nanos;
 use scios::metrics::{Histogram, Registry};
 use smallvec::SmallVec;
 
+use super::cache::Request;
 use super::transfers::Permit;
 use crate::pager::FencingToken;
 
@@ -41,16 +42,16 @@ impl RequestMetrics {
         Self { registry: Arc::clone(registry), by_kind: RwLock::default() }
     }
 
-    /// Starts timing the request with the given ID.
-    pub(super) fn track<R>(&self, kind: &'static str, id: u64, raw: R) -> Reply<R> {
+    /// Starts timing a request.
+    pub(super) fn track<R>(&self, kind: &'static str, request: Request, raw: R) -> Reply<R> {
         Reply {
-            id,
+            request,
             timer: Timer { histogram: self.histogram(kind), started: Nanos::monotonic(), replied: false },
             raw,
             token: None,
             permit: None,
             counted: SmallVec::new(),
-            unsent: None,
+            listeners: Listeners::default(),
         }
     }
 
@@ -98,22 +99,43 @@ impl Drop for CountedRequest {
     }
 }
 
+/// Tells each listener once whether a request has succeeded. Dropping this reports a failure.
+#[derive(Default)]
+struct Listeners(Vec<Box<dyn FnOnce(bool) + Send>>);
+
+impl Listeners {
+    fn report(&mut self, has_succeeded: bool) {
+        for listener in self.0.drain(..) {
+            listener(has_succeeded);
+        }
+    }
+}
+
+impl Drop for Listeners {
+    fn drop(&mut self) {
+        self.report(false);
+    }
+}
+
 /// The pending reply to a request. Any thread may send it; dropping it sends EIO.
 pub(super) struct Reply<R> {
-    id: u64,
+    request: Request,
     timer: Timer,
     raw: R,
     token: Option<FencingToken>,
     permit: Option<Permit>,
     counted: SmallVec<[CountedRequest; 2]>,
-    /// Dropped after the kernel has the reply, and so declared after `raw`.
-    unsent: Option<Box<dyn Send>>,
+    listeners: Listeners,
 }
 
 impl<R> Reply<R> {
     /// Returns the kernel's request ID, which FUSE_INTERRUPT refers to.
     pub(super) fn id(&self) -> u64 {
-        self.id
+        self.request.id
+    }
+
+    pub(super) fn request(&self) -> Request {
+        self.request
     }
 
     pub(super) fn started(&self) -> Nanos {
@@ -131,9 +153,9 @@ impl<R> Reply<R> {
         self
     }
 
-    /// Keeps `guard` until `send` or `error` has passed the reply to the kernel.
-    pub(super) fn until_sent(mut self, guard: impl Send + 'static) -> Self {
-        self.unsent = Some(Box::new(guard));
+    /// Tells `listener` whether the request has succeeded, just before the kernel gets the reply.
+    pub(super) fn on_result(mut self, listener: impl FnOnce(bool) + Send + 'static) -> Self {
+        self.listeners.0.push(Box::new(listener));
         self
     }
 
@@ -162,6 +184,7 @@ impl<R> Reply<R> {
     /// include a system call as soon as it has returned.
     pub(super) fn finish(mut self) -> R {
         self.timer.replied = true;
+        self.listeners.report(true);
         self.raw
     }
 
@@ -169,15 +192,14 @@ impl<R> Reply<R> {
     where
         R: SendError,
     {
-        let _unsent = self.unsent.take();
+        self.listeners.report(false);
         self.finish().send_error(fuser::Errno::from_i32(errno.raw_os_error()));
     }
 
-    pub(super) fn send(mut self, result: Result<R::Value, Errno>)
+    pub(super) fn send(self, result: Result<R::Value, Errno>)
     where
         R: SendValue,
     {
-        let _unsent = self.unsent.take();
         match result {
             _ if self.is_fenced() => self.error(Errno::IO),
             Ok(value) => self.finish().send_value(value),
@@ -265,10 +287,10 @@ mod tests {
     fn finished_and_dropped_requests_are_counted_by_kind() {
         let registry = Registry::new();
         let metrics = RequestMetrics::new(&registry);
-        metrics.track("read", 2, ()).finish();
-        metrics.track("read", 4, ()).finish();
-        drop(metrics.track("open", 6, ()));
-        let _pending = metrics.track("write", 8, ());
+        metrics.track("read", Request { thread: 1, id: 2 }, ()).finish();
+        metrics.track("read", Request { thread: 1, id: 4 }, ()).finish();
+        drop(metrics.track("open", Request { thread: 1, id: 6 }, ()));
+        let _pending = metrics.track("write", Request { thread: 1, id: 8 }, ());
         let count = |kind| registry.histogram("scifs_fuse_request_ns", "", &[("kind", kind)]).summary().count;
         assert_eq!((count("read"), count("open"), count("write")), (2, 1, 0));
     }

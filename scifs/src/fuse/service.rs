@@ -6,11 +6,12 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::path::Path;
 use std::sync::{Arc, Weak};
 
+use fuser::INodeNo;
 use scios::metrics::Registry;
 use scios::node::IncarnationContext;
 use serde::Serialize;
 
-use super::cache::CacheStatus;
+use super::cache::{CacheStatus, Name};
 use super::filesystem::SciFs;
 use super::kernel_updates::KernelUpdates;
 use super::mount::{KernelMountOptions, MountError};
@@ -20,7 +21,7 @@ use super::revocation;
 use super::session::Session;
 use super::state::{FuseConfig, FuseError, MountState, Pool};
 use super::transfers::Transfers;
-use crate::namespace::{Attr, Change, Inode, LeaseHolder};
+use crate::namespace::{Attr, Change, ChangeKind, Inode, LeaseHolder, Resizer};
 use crate::pager::{File, KernelCache, Pager};
 use crate::peers::View;
 use crate::services::{ChangeOrigin, Done, Flush, Frontend, Mappers, NodeState, Services};
@@ -53,7 +54,7 @@ impl FuseService {
     pub fn start(config: FuseConfig, node: &NodeState) -> Result<Self, FuseError> {
         let state = Arc::new(MountState::start(config, node)?);
         state.pools.prestart()?;
-        let kernel = KernelUpdates::start(&state)?;
+        let kernel = KernelUpdates::new(&state);
         Ok(Self { state, kernel })
     }
 
@@ -76,10 +77,29 @@ impl FuseService {
             fast_path_users,
         };
         let cache = &self.state.page_cache;
-        Session::mount(mountpoint, kernel_options, cache.workers(), filesystem, |session| {
+        let session = Session::mount(mountpoint, kernel_options, cache.workers(), filesystem, |session| {
             self.state.cache.connect(session.notifier());
+            self.state.inodes.mount.connect(mountpoint, session.notifier())?;
             cache.connect(session.notifier(), session)
-        })
+        })?;
+        if let Err(error) = self.state.inodes.mount.prepare() {
+            tracing::warn!(%error, "the daemon cannot enter its mount point; make it accessible to its user");
+        }
+        Ok(session)
+    }
+
+    /// Records the names that inodes have lost in a rename.
+    fn note_moves(&self, change: &Change) {
+        let moved = match change.kind {
+            ChangeKind::Renamed { .. } => 1,
+            ChangeKind::Exchanged { .. } => 2,
+            _ => 0,
+        };
+        for path in change.paths().take(moved) {
+            let Some(parent) = path.parent() else { continue };
+            let name = Name { parent: parent.inode, text: Arc::clone(&path.last.name) };
+            self.state.inodes.table.with(INodeNo(path.last.inode), |record| record.on_moved_from(&name));
+        }
     }
 
     /// Returns what the mount guard needs for a [`Purger`](super::cache::Purger), once there is a mount.
@@ -106,8 +126,8 @@ impl Frontend for FuseService {
         self.state.open_files.is_open(inode)
     }
 
-    fn merge_local_changes(&self, index: u64, attr: &mut Attr) {
-        self.state.publisher.attrs.merge(index, attr);
+    fn merge_local_changes(&self, attr: &mut Attr) {
+        self.state.publisher.attrs.merge(attr);
         if let Some(written) = self.state.mtimes.get(attr.inode) {
             attr.touch(written);
         }
@@ -120,8 +140,9 @@ impl Frontend for FuseService {
     fn on_changes(&self, revision: u64, changes: Vec<Change>, origin: ChangeOrigin) {
         let changes: Vec<_> = changes.into_iter().map(Arc::new).collect();
         self.state.watches.append(revision, &changes);
-        if origin == ChangeOrigin::Remote {
-            for change in changes {
+        for change in changes {
+            self.note_moves(&change);
+            if origin == ChangeOrigin::Remote {
                 self.state.cache.on_remote_change(&change);
             }
         }
@@ -139,8 +160,8 @@ impl Frontend for FuseService {
         });
     }
 
-    fn on_resize(&self, file: Arc<File>, stale: Vec<(u32, u32)>, done: Done) {
-        self.kernel.resize(file, stale, done);
+    fn on_resize(&self, file: Arc<File>, stale: Vec<(u32, u32)>, resizer: Resizer, done: Done) {
+        self.kernel.resize(file, stale, resizer, done);
     }
 
     fn on_directory_moved(&self, parent: Inode, name: Vec<u8>) {
@@ -148,6 +169,8 @@ impl Frontend for FuseService {
     }
 
     fn on_deleted(&self, services: &Services, inode: Inode) {
+        // The kernel may keep the inode for long, but gets no further attributes for it.
+        self.state.inodes.table.update(INodeNo(inode), |record| record.forget(u64::MAX));
         self.state.mtimes.forget(inode);
         self.state.mtimes.closes.forget(inode);
         if let Ok(locks) = services.locks() {
@@ -183,10 +206,8 @@ impl Frontend for FuseService {
     fn on_activate(&self) {
         // A request of the previous incarnation may have accepted a delegation after it ended.
         self.state.delegations.clear();
-        // A reply that a stall has delayed may have left an outdated name. No path has reached it yet,
-        // because the permissions of its directory could not be checked.
+        // The same goes for a cache lease.
         self.state.cache.recall_all();
-        self.state.cache.wait_for_recalls();
     }
 
     fn apply_lock_view(&self, services: &Arc<Services>, locks: &Arc<Locks>, view: View) {

@@ -451,9 +451,10 @@ impl NamespaceClient {
         Ok((namespace.applied(), namespace.query(query)?))
     }
 
-    /// Adds this node's unpublished changes to attributes that reflect the log up to `index`.
-    pub fn with_local_changes(&self, index: u64, mut attr: Attr) -> Attr {
-        self.shared.merge_attr(index, &mut attr);
+    /// Adds this node's unpublished changes to attributes from the local replica. That must stay locked,
+    /// because a change is forgotten once the replica has it.
+    pub fn with_local_changes(&self, replica: &Namespace, mut attr: Attr) -> Attr {
+        self.shared.merge_attr(replica.applied(), &mut attr);
         attr
     }
 

@@ -9,10 +9,18 @@ use super::layout::Layout;
 use super::leases::Fact;
 use super::replicas::FileExtent;
 
+/// The kind of call that has changed the size of a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Resizer {
+    Write,
+    /// Its kernel writes back no page of the file until all nodes have completed the event.
+    Truncation,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// The file was extended.
-    Grown { inode: Inode, size: u64 },
+    Grown { inode: Inode, size: u64, resizer: Resizer },
     /// The file was truncated or a hole was punched. Pages with a new generation now read as zeros.
     LayoutChanged {
         inode: Inode,
@@ -78,8 +86,7 @@ pub trait LeaseHolder: Send + Sync {
     /// Starts to drop some facts from the cache and to return their leases. Must not block.
     fn recall(&self, facts: &[Fact]);
 
-    /// Blocks until no local process can get `facts` from the cache, because this node is about to change
-    /// them.
+    /// Keeps local processes from trusting the cached `facts`, because this node is about to change them.
     fn suspend(&self, facts: &[Fact]);
 
     /// Ends a suspension. Unless the command `is_decided`, it may still take effect at any time.

@@ -12,7 +12,7 @@ use super::budget;
 use super::command::{WriteReport, XattrMode};
 use super::delegations::{Delegations, is_delegable};
 use super::error::FsError;
-use super::event::Event;
+use super::event::{Event, Resizer};
 use super::inode::{File, PIECE_WEIGHT};
 use super::inodes::Inodes;
 use super::limits::{FILE_BYTES_MAX, GENERATION_MAX};
@@ -43,7 +43,7 @@ impl Files<'_> {
     ) -> Result<Attr, FsError> {
         self.check_not_restoring(inode)?;
         if size > self.inodes.file(inode)?.size {
-            self.set_size(inode, size)?;
+            self.set_size(inode, size, Resizer::Write)?;
         }
         self.grant_delegation(inode, delegate);
         self.inodes.get_mut(inode)?.mark_modified(now);
@@ -54,7 +54,7 @@ impl Files<'_> {
     /// reported. The caller updates the timestamps.
     pub(super) fn truncate(&mut self, inode: Inode, size: u64) -> Result<(), FsError> {
         self.check_not_restoring(inode)?;
-        self.set_size(inode, size)?;
+        self.set_size(inode, size, Resizer::Truncation)?;
         self.delegations.invalidate_reports(inode, self.index);
         if size == 0 {
             let file = self.inodes.file_mut(inode)?;
@@ -120,7 +120,7 @@ impl Files<'_> {
     fn apply_reported_size(&mut self, report: &WriteReport) {
         let inode = report.inode;
         let has_grown = self.inodes.attr(inode).is_ok_and(|attr| attr.size < report.size);
-        if has_grown && let Err(error) = self.set_size(inode, report.size) {
+        if has_grown && let Err(error) = self.set_size(inode, report.size, Resizer::Write) {
             // A file without an address can fail only by exceeding the maximum size.
             tracing::error!(%error, inode, "delegation holder reported an invalid size");
         }
@@ -189,9 +189,9 @@ impl Files<'_> {
 
     /// Extends or truncates a file. The caller updates the timestamps.
     ///
-    /// Unless the file grows, this discards all pages past the new EOF, even if the size stays the same. That is
-    /// how programs give back what they have reserved with FALLOC_FL_KEEP_SIZE.
-    fn set_size(&mut self, inode: Inode, size: u64) -> Result<(), FsError> {
+    /// Unless the file grows, this discards all pages past the new EOF, even if the size stays the same. That
+    /// is how programs give back what they have reserved with FALLOC_FL_KEEP_SIZE.
+    fn set_size(&mut self, inode: Inode, size: u64, resizer: Resizer) -> Result<(), FsError> {
         let file = self.inodes.file(inode)?;
         if size > FILE_BYTES_MAX {
             return Err(FsError::FileTooLarge);
@@ -213,7 +213,7 @@ impl Files<'_> {
         file.size = size;
         let layout = file.layout.clone();
         self.events.push(if size > old {
-            Event::Grown { inode, size }
+            Event::Grown { inode, size, resizer }
         } else {
             Event::LayoutChanged { inode, size, layout, dropped }
         });

@@ -1,6 +1,6 @@
 //! Executes queries against the state machine.
 
-use super::attr::{FileInfo, Inode};
+use super::attr::{Attr, FileInfo, Inode};
 use super::directory::{COOKIE_PARENT, COOKIE_SELF};
 use super::error::FsError;
 use super::inode::Body;
@@ -11,6 +11,10 @@ use super::state::Namespace;
 use super::xattrs;
 
 impl Namespace {
+    pub fn attr(&self, inode: Inode) -> Option<Attr> {
+        self.inodes.attr(inode).ok()
+    }
+
     pub fn query(&self, query: &Query) -> Result<QueryResult, FsError> {
         query.check()?;
         let inodes = &self.inodes;

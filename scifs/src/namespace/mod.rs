@@ -60,7 +60,7 @@ pub use command::{
 };
 pub use declarations::{Declaration, FileSet};
 pub use error::{FsError, NamespaceError};
-pub use event::{Event, EventStatus, LeaseHolder, Observer};
+pub use event::{Event, EventStatus, LeaseHolder, Observer, Resizer};
 pub use export::{ExportedBody, ExportedInode};
 pub use layout::{Layout, Piece};
 pub use leases::{Fact, LeaseUpdate, OwnLeases};

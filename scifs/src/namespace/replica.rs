@@ -52,7 +52,13 @@ impl Shared {
     /// Merges this node's unreported writes into a query result that reflects the log up to `index`.
     pub(super) fn merge_result(&self, index: u64, mut result: QueryResult) -> QueryResult {
         match &mut result {
-            QueryResult::Attr(attr) => self.merge_attr(index, attr),
+            QueryResult::Attr(attr) => {
+                // A write may have been reported and forgotten since the query. The replica then has it.
+                let replica = self.namespace.read();
+                let newer = replica.attr(attr.inode).filter(|_| replica.applied() > index);
+                *attr = newer.unwrap_or(*attr);
+                self.merge_attr(if newer.is_some() { replica.applied() } else { index }, attr);
+            }
             QueryResult::File(info) => self.merge_attr(index, &mut info.attr),
             _ => {}
         }

@@ -219,8 +219,8 @@ impl Pager {
         }
     }
 
-    /// Works like `apply_info`, but gives up if an invalidation does not end. A caller that keeps a page of the
-    /// file locked in the kernel must use this, because the invalidation may be waiting for that page.
+    /// Works like `apply_info`, but gives up if an invalidation does not end. A caller that keeps a page of
+    /// the file locked in the kernel must use this, because the invalidation may be waiting for that page.
     pub fn try_apply_info(
         &self,
         file: &Arc<File>,

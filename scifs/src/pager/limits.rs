@@ -268,8 +268,8 @@ pub(super) const HANDOVER_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// After this time without progress, unaccepted pages are offered to the next member.
 pub(super) const HANDOVER_RETRY_AFTER: Duration = Duration::from_millis(50);
 
-/// After this time without progress, a handover fails. Unless it is forced, the departure then asks the members
-/// for their capacity again and retries.
+/// After this time without progress, a handover fails. Unless it is forced, the departure then asks the
+/// members for their capacity again and retries.
 pub(super) const HANDOVER_STALL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Pages that a handover or a page count examines per acquisition of a shard lock.

@@ -17,7 +17,7 @@ use super::limits::EVENTS_QUEUED_MAX;
 use super::lock_id::{claim_lock_id, resize_lock_id};
 use super::state::NodeState;
 use crate::namespace::{
-    Attr, Change, Event, EventStatus, Inode, Layout, LeaseHolder, Observer, Query, QueryResult,
+    Attr, Change, Event, EventStatus, Inode, Layout, LeaseHolder, Observer, Query, QueryResult, Resizer,
 };
 use crate::pager::{File, FileTable};
 
@@ -173,7 +173,7 @@ impl Observer for NamespaceObserver {
             attr.size = file.cached_size().combined_with(index, attr.size);
         }
         if let Some(frontend) = self.frontend.upgrade() {
-            frontend.merge_local_changes(index, attr);
+            frontend.merge_local_changes(attr);
         }
     }
 }
@@ -227,14 +227,10 @@ impl EventLoop {
         let namespace = Arc::clone(&services.namespace);
         let complete = move || namespace.complete_event(index);
         match event {
-            Event::Grown { inode, size } => {
+            Event::Grown { inode, size, resizer } => {
                 let Some(file) = self.state.files.get(inode) else { return complete() };
                 file.cached_size().update(index, size);
-                if self.frontend.is_open(inode) {
-                    self.frontend.on_resize(file, Vec::new(), Box::new(complete));
-                } else {
-                    complete();
-                }
+                self.frontend.on_resize(file, Vec::new(), resizer, Box::new(complete));
             }
             Event::LayoutChanged { inode, size, layout, dropped } => {
                 if let Some(file) = self.state.files.get(inode) {
@@ -272,7 +268,7 @@ impl EventLoop {
         services.pager.apply_layout(&file, layout, index, size);
         // This includes pages made stale by a refresh that overtook the event.
         let stale = file.generations().take_stale_ranges();
-        self.frontend.on_resize(file, stale, done);
+        self.frontend.on_resize(file, stale, Resizer::Truncation, done);
     }
 
     fn delete(&self, services: &Services, inode: Inode) {
@@ -335,7 +331,10 @@ mod tests {
         for _ in 0..EVENTS_QUEUED_MAX + 10 {
             send(Event::Deleted { inode: 2 }, EventStatus::Done);
         }
-        assert_eq!(send(Event::Grown { inode: 3, size: 1 }, EventStatus::Deferred), EventStatus::Deferred);
+        assert_eq!(
+            send(Event::Grown { inode: 3, size: 1, resizer: Resizer::Write }, EventStatus::Deferred),
+            EventStatus::Deferred
+        );
         let excess: Vec<_> = queue.try_iter().skip(EVENTS_QUEUED_MAX).collect();
         assert!(matches!(excess[..], [Message::Overflow { .. }, Message::Event { .. }]));
     }

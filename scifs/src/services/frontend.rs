@@ -6,7 +6,7 @@ use std::sync::Arc;
 use scios::node::IncarnationContext;
 
 use super::incarnation::Services;
-use crate::namespace::{Attr, Change, Inode, LeaseHolder};
+use crate::namespace::{Attr, Change, Inode, LeaseHolder, Resizer};
 use crate::pager::{File, KernelCache, NoProcesses, Pager, ProcessMappings};
 use crate::peers::View;
 use crate::sync::locks::{LocalLock, Locks};
@@ -51,8 +51,8 @@ pub trait Frontend: Send + Sync + 'static {
         false
     }
 
-    /// Adds the unpublished times and permissions of a file to attributes that reflect the log up to `index`.
-    fn merge_local_changes(&self, _index: u64, _attr: &mut Attr) {}
+    /// Adds the unpublished times and permissions of a file to its attributes.
+    fn merge_local_changes(&self, _attr: &mut Attr) {}
 
     /// Fences a file if it was opened before its `rollbacks` reached this count.
     fn on_rollback(&self, _inode: Inode, _rollbacks: u32) {}
@@ -74,7 +74,7 @@ pub trait Frontend: Send + Sync + 'static {
 
     /// Extends the mappings of a file to its new size, and drops the cached copies of the `stale` pages.
     /// These are inclusive ranges.
-    fn on_resize(&self, _file: Arc<File>, _stale: Vec<(u32, u32)>, done: Done) {
+    fn on_resize(&self, _file: Arc<File>, _stale: Vec<(u32, u32)>, _resizer: Resizer, done: Done) {
         done();
     }
 

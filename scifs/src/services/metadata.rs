@@ -92,9 +92,9 @@ impl Metadata {
 
     /// Returns attributes from the local replica, together with this node's unpublished changes.
     pub(crate) fn local_attr(&self, inode: Inode) -> Result<Attr, Errno> {
-        let (index, found) =
-            self.namespace.query_local_with_index(&Query::GetAttr { inode }).map_err(namespace_errno)?;
-        Ok(self.namespace.with_local_changes(index, queried_attr(Ok(found))?))
+        self.namespace.read(|replica| {
+            Ok(self.namespace.with_local_changes(replica, replica.attr(inode).ok_or(Errno::STALE)?))
+        })
     }
 
     pub(crate) fn set_attr(&self, inode: Inode, changes: AttrChanges) -> Result<(Attr, u64), Errno> {
@@ -163,8 +163,8 @@ impl Metadata {
         Ok((file, info))
     }
 
-    /// Refreshes a file and returns its size. Unlike `refresh`, this may be called for a READ that fills the page
-    /// cache, because it does not wait for an invalidation for ever.
+    /// Refreshes a file and returns its size. Unlike `refresh`, this may be called for a READ that fills the
+    /// page cache, because it does not wait for an invalidation for ever.
     pub(crate) fn current_size(&self, inode: Inode) -> Result<u64, Errno> {
         let (_, info) = self.refresh_with(inode, |file, index, info| {
             if self.pager.try_apply_info(file, index, info).is_err() {

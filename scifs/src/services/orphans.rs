@@ -3,7 +3,8 @@
 //! An orphan is an inode without links. The cluster deletes it once every node has released it. An open holds
 //! the inode before it queries the namespace, and an orphan is released only after a grace period in which it
 //! was not held. An open that takes longer than that to follow its lookup gets ESTALE, upon which the kernel
-//! repeats the lookup. Waiting for FORGET instead would let one unused dentry keep the memory of a file for ever.
+//! repeats the lookup. Waiting for FORGET instead would let one unused dentry keep the memory of a file for
+//! ever.
 
 use std::time::{Duration, Instant};
 

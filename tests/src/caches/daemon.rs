@@ -1,12 +1,13 @@
 //! A node's daemon. It follows `fuse/cache/driver.rs`, and `run_keeping` in `namespace/client.rs`.
 
 use std::cell::{Cell, Ref, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::rc::Rc;
 use std::time::Duration;
 
-use scifs::fuse::cache::{Effect, Engine, Entry, Mutation, Name, Request};
+use scifs::fuse::cache::limits::GATE_WAIT_MAX;
+use scifs::fuse::cache::{Dentry, Effect, Engine, Entry, Mutation, Name, Notice, Request};
 use scifs::namespace::{Attr, Command, Fact, FsError, Inode, Kind, Namespace, OwnLeases};
 use scios::Nanos;
 
@@ -42,10 +43,10 @@ pub(super) struct Node {
     applied: Cell<usize>,
     /// A command that its proposer has given up on, and that may still be committed.
     abandoned: Cell<Option<Command>>,
-    /// The inodes of the replies that are being sent, which the mount guard knows.
-    purge_list: RefCell<BTreeMap<Request, Option<Inode>>>,
     /// Every fact that the node has asked for.
     requested: RefCell<BTreeSet<Fact>>,
+    /// The names that inodes have lost in local renames.
+    former_names: RefCell<BTreeSet<(Inode, Name)>>,
     is_committing: Cell<bool>,
     is_polling: Cell<bool>,
 }
@@ -59,12 +60,6 @@ impl Node {
     ) -> Result<Reply, Failed> {
         self.step().await;
         self.drive(|engine, now| engine.on_request(now, request));
-        if let Question::GetAttr(inode) = question
-            && self.engine.borrow().is_gated(inode)
-        {
-            self.world.count("waits at gates");
-            self.poll_until(|engine, _| !engine.is_gated(inode)).await;
-        }
         let found = match self.find(question) {
             Ok(found) => found,
             Err(Failed) => {
@@ -76,12 +71,37 @@ impl Node {
             }
         };
         self.step().await;
-        let reply = self.choose_timeouts(request, question, found);
-        self.purge_list.borrow_mut().insert(request, found.map(|attr| attr.inode));
+        if let Question::GetAttr(inode) = question
+            && self.drive(|engine, now| engine.has_gate(now, inode))
+        {
+            self.pass_gate(inode).await?;
+        }
         self.step().await;
-        self.purge_list.borrow_mut().remove(&request);
-        self.drive(|engine, now| engine.on_sent(now, request));
+        let reply = self.choose_timeouts(request, question, found);
+        self.step().await;
         Ok(reply)
+    }
+
+    async fn pass_gate(self: &Rc<Self>, directory: Inode) -> Result<(), Failed> {
+        let index = self.world.last_index();
+        self.world.until(|| self.applied.get() >= index || !self.is_connected()).await;
+        if !self.is_connected() {
+            return Err(Failed);
+        }
+        let is_open = |engine: &mut Engine, now| engine.pass_gate(now, &self.replica(), directory);
+        if !self.drive(is_open) {
+            self.world.count("waits at gates");
+        }
+        self.wait_for_entries(is_open).await
+    }
+
+    async fn wait_for_entries(
+        self: &Rc<Self>,
+        are_gone: impl Fn(&mut Engine, Nanos) -> bool,
+    ) -> Result<(), Failed> {
+        let deadline = self.world.now() + GATE_WAIT_MAX;
+        self.poll_until(|engine, now| are_gone(engine, now) || now >= deadline).await;
+        if self.drive(are_gone) { Ok(()) } else { Err(Failed) }
     }
 
     /// Answers from the local replica if leases cover the question.
@@ -112,23 +132,24 @@ impl Node {
         question: Question<'_>,
         found: Option<Attr>,
     ) -> Reply {
-        let occupant = found.map(|attr| attr.inode);
-        let current = question.answer(&self.replica());
-        let is_name_current = current.is_ok_and(|current| current.map(|attr| attr.inode) == occupant);
-        let unchanged = occupant.filter(|_| current == Ok(found));
+        let replica = &*self.replica();
         self.drive(|engine, now| {
             let timeout = engine.timeout(now, self.member_until());
             let mut reply = Reply { found, ..Reply::default() };
-            if let Question::Lookup(name) = question {
-                let entry = Entry { name: name.clone(), occupant };
-                if is_name_current && engine.permit_entry(now, request, &entry, timeout) {
-                    reply.name_timeout = timeout;
+            match question {
+                Question::Lookup(name) => {
+                    let has_moved = found
+                        .is_some_and(|attr| self.former_names.borrow().contains(&(attr.inode, name.clone())));
+                    let timeout = if has_moved { Duration::ZERO } else { timeout };
+                    reply.name_timeout =
+                        engine.permit_entry(now, replica, request, name.clone(), found.as_ref(), timeout);
                 }
-                if unchanged.is_some_and(|inode| engine.permit_entry_attributes(request, inode, timeout)) {
-                    reply.attributes_timeout = timeout;
+                Question::GetAttr(inode) => {
+                    if question.answer(replica) == Ok(found) && engine.permit_attributes(now, replica, inode)
+                    {
+                        reply.attributes_timeout = timeout;
+                    }
                 }
-            } else if unchanged.is_some_and(|inode| engine.permit_attributes(request, inode, timeout)) {
-                reply.attributes_timeout = timeout;
             }
             reply
         })
@@ -159,13 +180,20 @@ impl Node {
         if let (&Some(Ok(index)), [source, target]) = (&outcome, names) {
             let moved = self.world.namespace_at(index).paths().inode_at(target.parent, &target.text);
             let moved = moved.expect("the rename has succeeded");
-            if self.engine.borrow().would_misplace(source, moved) {
+            self.former_names.borrow_mut().insert((moved, source.clone()));
+            if self.drive(|engine, now| engine.would_misplace(now, source, moved)) {
                 self.world.count("held renames");
-                self.world.has_held_rename.set(true);
-                self.poll_until(|engine, _| !engine.would_misplace(source, moved)).await;
+                self.world.may_time_out.set(true);
+                if self
+                    .wait_for_entries(|engine, now| !engine.would_misplace(now, source, moved))
+                    .await
+                    .is_err()
+                {
+                    outcome = None;
+                }
             }
         }
-        self.drive(|engine, now| engine.on_sent(now, request));
+        self.drive(|engine, now| engine.end_change(now, request, matches!(outcome, Some(Ok(_)))));
         outcome
     }
 
@@ -187,7 +215,6 @@ impl Node {
         self.step().await;
         self.trace(format_args!("suspends {:?}", own.facts));
         self.drive(|engine, now| engine.suspend(now, &own.facts));
-        self.poll_until(|engine, now| engine.hide(now, &own.facts)).await;
         let outcome = self.run_once(member, command.despite(&own).unwrap_or_else(|| command.clone())).await;
         self.drive(|engine, now| engine.resume(now, &own.facts, outcome.is_some()));
         outcome
@@ -240,8 +267,8 @@ impl Node {
             outage_began_at: Cell::default(),
             applied: Cell::default(),
             abandoned: Cell::default(),
-            purge_list: RefCell::default(),
             requested: RefCell::default(),
+            former_names: RefCell::default(),
             is_committing: Cell::default(),
             is_polling: Cell::default(),
         });
@@ -259,7 +286,7 @@ impl Node {
             self.trace(format_args!("{effect:?}"));
             match effect {
                 Effect::DropAttributes(inode) => self.kernel.borrow_mut().drop_attributes(inode),
-                Effect::Expire { id, name } => self.world.spawn(Rc::clone(self).expire(id, name)),
+                Effect::Notify(dentry, notice) => self.world.spawn(Rc::clone(self).notify(dentry, notice)),
             }
         }
         if engine.has_update() && !self.is_committing.replace(true) {
@@ -278,9 +305,9 @@ impl Node {
 
     async fn poll_until(self: &Rc<Self>, condition: impl Fn(&mut Engine, Nanos) -> bool) {
         let poll = |engine: &mut Engine, now| {
-            for request in engine.awaited_requests() {
-                if self.kernel.borrow().is_seen_applied(request) {
-                    engine.on_applied(now, request);
+            for request in engine.unapplied() {
+                if self.kernel.borrow().exited.contains(&request.thread) {
+                    engine.on_exit(now, request);
                 }
             }
             engine.poll(now);
@@ -289,13 +316,16 @@ impl Node {
         self.world.until(|| self.health.get() != Health::Paused && self.drive(poll)).await;
     }
 
-    async fn expire(self: Rc<Self>, id: u64, name: Name) {
+    async fn notify(self: Rc<Self>, dentry: Dentry, notice: Notice) {
         self.step().await;
-        self.world.until(|| self.kernel.borrow_mut().try_expire(&name)).await;
-        self.trace(format_args!("has expired {name:?}"));
-        self.world.count("expiries");
+        if notice == Notice::Invalidate && !self.kernel.borrow().is_unlocked(dentry.entry.name.parent) {
+            self.world.may_time_out.set(true);
+        }
+        self.world.until(|| self.kernel.borrow_mut().try_notify(&dentry.entry.name, notice)).await;
+        self.trace(format_args!("has sent {notice:?} for {dentry:?}"));
+        self.world.count(if notice == Notice::Invalidate { "invalidations" } else { "expiries" });
         self.step().await;
-        self.drive(|engine, _| engine.on_expired(id));
+        self.drive(|engine, now| engine.on_notified(now, &dentry, Some(notice)));
     }
 
     async fn commit_updates(self: Rc<Self>) {
@@ -355,9 +385,8 @@ impl Node {
             return Rc::clone(&self).replicate(world.last_index()).await;
         }
         world.sleep(lease_time).await;
-        for &inode in self.purge_list.borrow().values().flatten() {
-            self.kernel.borrow_mut().drop_attributes(inode);
-        }
+        // The mount guard does the same for a daemon that is paused.
+        self.drive(|engine, _| engine.on_lease_expired());
         world.sleep(world.failure_timeout - lease_time).await;
         world.count("expulsions");
         self.settle_abandoned();
@@ -366,7 +395,6 @@ impl Node {
         self.health.set(Health::Rejoining);
         self.step().await;
         self.drive(Engine::recall_all);
-        self.poll_until(|engine, _| !engine.is_recalling()).await;
         self.join();
     }
 
@@ -383,7 +411,7 @@ impl Node {
         self.world.until(|| self.health.get() != Health::Paused).await;
     }
 
-    fn is_connected(&self) -> bool {
+    pub(super) fn is_connected(&self) -> bool {
         self.health.get() == Health::Connected
     }
 

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use scifs::fuse::cache::limits::TIMEOUT_MAX;
-use scifs::fuse::cache::{Name, Request};
+use scifs::fuse::cache::{Name, Notice, Request};
 use scifs::namespace::{Attr, AttrChanges, Command, Inode, Namespace, NewInode, RenameMode, Special, Time};
 use scios::Nanos;
 
@@ -39,7 +39,8 @@ pub(super) struct Kernel {
     locked: BTreeSet<Inode>,
     /// The names in `lookup_slow`, each of which holds a shared lock on its directory.
     in_lookup: BTreeSet<Name>,
-    unapplied: BTreeSet<Request>,
+    /// The threads that have exited. The others stay idle after their last call.
+    pub(super) exited: BTreeSet<u32>,
 }
 
 impl Kernel {
@@ -61,20 +62,19 @@ impl Kernel {
         }
     }
 
-    pub(super) fn try_expire(&mut self, name: &Name) -> bool {
-        let is_unlocked = self.is_unlocked(name.parent);
-        if is_unlocked && let Some(dentry) = self.dentries.get_mut(name) {
+    pub(super) fn try_notify(&mut self, name: &Name, notice: Notice) -> bool {
+        if !self.is_unlocked(name.parent) {
+            return false;
+        }
+        if notice == Notice::Invalidate {
+            self.dentries.remove(name);
+        } else if let Some(dentry) = self.dentries.get_mut(name) {
             dentry.until = Nanos::ZERO;
         }
-        is_unlocked
+        true
     }
 
-    /// Returns whether `/proc` shows that a thread has applied a reply.
-    pub(super) fn is_seen_applied(&self, request: Request) -> bool {
-        request.thread != 0 && !self.unapplied.contains(&request)
-    }
-
-    fn is_unlocked(&self, inode: Inode) -> bool {
+    pub(super) fn is_unlocked(&self, inode: Inode) -> bool {
         !self.locked.contains(&inode) && self.in_lookup.iter().all(|name| name.parent != inode)
     }
 
@@ -100,7 +100,7 @@ impl Program {
 
     async fn run(self, node: Rc<Node>) {
         let world = &*node.world;
-        // A thread in another PID namespace delays recalls, so it counts as a fault.
+        // A thread in another PID namespace can keep a gate closed, so it counts as a fault.
         let thread = if world.has_faults && world.percent(5) { 0 } else { world.next_id() };
         for _ in 0..self.calls {
             world.sleep(world.up_to(self.pause_max)).await;
@@ -108,9 +108,12 @@ impl Program {
             let call = Call { world, node: &node, thread, first_index: world.last_index() };
             let _ = if self.is_changing { call.change().await } else { call.stat().await };
             let time = world.now().since(started);
-            if !world.has_faults && !world.has_held_rename.get() && time > TIMEOUT_MAX / 4 {
+            if !world.has_faults && !world.may_time_out.get() && time > TIMEOUT_MAX / 4 {
                 world.fail(format!("a call of thread {thread} took {time:?} without any fault"));
             }
+        }
+        if world.percent(50) {
+            node.kernel.borrow_mut().exited.insert(thread);
         }
     }
 }
@@ -300,10 +303,14 @@ impl Call<'_> {
     /// Returns the daemon's reply once this thread runs again. The caller applies it without suspending.
     async fn request<F: Future>(&self, serve: impl FnOnce(Request) -> F) -> F::Output {
         let request = Request { thread: self.thread, id: self.world.next_id().into() };
-        self.node.kernel.borrow_mut().unapplied.insert(request);
         let reply = serve(request).await;
         self.world.delay().await;
-        self.node.kernel.borrow_mut().unapplied.remove(&request);
+        let rarity = if self.node.is_connected() { 300 } else { 10 };
+        if self.world.has_faults && self.world.random.borrow_mut().below(rarity) == 0 {
+            // A starved thread outlasts every timeout of the protocol, and even an expulsion.
+            self.world.count("starved threads");
+            self.world.sleep(self.world.up_to(2 * self.world.failure_timeout)).await;
+        }
         reply
     }
 

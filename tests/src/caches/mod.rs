@@ -1,7 +1,7 @@
 //! Simulates the cache of names and attributes on three nodes, with the production engine and namespace.
 //!
 //! `kernel` models the system calls, and `daemon` the code around the engine. Every name and attribute that a
-//! call sees must have been true in the log during that call. `check_name` has the one exception.
+//! call sees must have been true in the log during that call.
 //! Set `SCIFS_VERBOSE` to print what happens.
 
 mod daemon;
@@ -30,14 +30,15 @@ use crate::sync_sim::{SimResult, Stats};
 const NODES: u32 = 3;
 const DIRECTORIES: [Inode; 2] = [ROOT, ROOT + 1];
 const ROUNDS: usize = 6;
-const RUN_TIME_MAX: Nanos = Nanos::from_millis(600_000);
+const RUN_TIME_MAX: Nanos = Nanos::from_millis(1_800_000);
 
 /// What all nodes share.
 struct World {
     random: RefCell<Random>,
     has_faults: bool,
-    /// A rename has had to wait for a timeout, and so may other calls in its directories.
-    has_held_rename: Cell<bool>,
+    /// Calls may have to wait for a timeout: a rename is held, or a gate needs a lock that is taken, for a
+    /// name whose last LOOKUP came from a thread that has been silent since.
+    may_time_out: Cell<bool>,
     failure_timeout: Duration,
     now: Cell<Nanos>,
     /// The suspended procedures, by the time at which they continue.
@@ -116,7 +117,7 @@ impl World {
         Self {
             random: Random::new(seed).into(),
             has_faults: !seed.is_multiple_of(3),
-            has_held_rename: Cell::default(),
+            may_time_out: Cell::default(),
             // Only with a short failure timeout does the membership lease limit the kernel's timeouts.
             failure_timeout: Duration::from_secs(if seed % 3 == 1 { 2 } else { 10 }),
             now: Cell::default(),
@@ -180,7 +181,7 @@ impl World {
         pass().await;
     }
 
-    /// Waits for a CPU or the network. That stays within `APPLY_DELAY_MAX`, and the margin of an expulsion.
+    /// Waits for a CPU or the network. That stays within the margin of an expulsion.
     async fn delay(&self) {
         let bound = match self.random.borrow_mut().below(200) {
             0 if self.has_faults => self.failure_timeout / 10,

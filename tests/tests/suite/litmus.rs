@@ -1,5 +1,5 @@
-//! Self-tests of litmus, fsxr and hammer on a local tmpfs. It is coherent, so they must pass, and litmus must
-//! detect deliberately reordered accesses.
+//! Self-tests of litmus, fsxr, hammer and medley on a local tmpfs. It is coherent, so they must pass, and
+//! litmus must detect deliberately reordered accesses.
 
 use std::process::{Command, Output};
 
@@ -49,4 +49,11 @@ fn random_steps_and_hammers_pass_on_one_machine() {
         dir.run(env!("CARGO_BIN_EXE_hammer"), &["--milliseconds", "200", "--only", "s", "--kills", "40"]);
     assert!(output.status.success(), "{}", text(&output));
     assert_eq!(std::fs::read_dir(&dir.0).unwrap().count(), 0, "test files were not removed");
+}
+
+#[test]
+fn medley_passes_on_one_machine() {
+    let dir = TestDir::new("medley");
+    let output = dir.run(env!("CARGO_BIN_EXE_medley"), &["--seconds", "3", "--round-ms", "300"]);
+    assert!(output.status.success(), "{}", text(&output));
 }

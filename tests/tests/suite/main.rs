@@ -23,6 +23,7 @@ mod departure_simulation;
 mod futex_simulation;
 mod heap;
 mod histories;
+mod inodes_simulation;
 mod litmus;
 mod locks_simulation;
 mod messages_simulation;

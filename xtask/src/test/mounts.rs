@@ -55,6 +55,10 @@ impl Mounts {
         &self.dirs[node % self.dirs.len()]
     }
 
+    pub(super) fn is_temporary(&self) -> bool {
+        self.cluster.is_some()
+    }
+
     /// Fails unless the tests have made a node of the temporary cluster allocate huge folios.
     pub(super) fn check_huge_folios(&self, runner: &Runner, node: usize) {
         let Some(cluster) = &self.cluster else { return };

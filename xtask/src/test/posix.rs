@@ -1,4 +1,4 @@
-//! File system test suites on a mount: pjdfstest, fsx, fio, and our own multi-node exerciser fsxr.
+//! File system test suites on a mount: pjdfstest, fsx, fio, and our own multi-node exercisers.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -28,6 +28,17 @@ pub(super) fn data(runner: &Runner) -> Result<(), Error> {
         mounts.run(runner, "fsxr", &["--ops=1000", "--seeds", runner.scale.pick("1", "5"), seed, mode])?;
     }
     fio(runner, &mounts)
+}
+
+pub(super) fn medley(runner: &Runner) -> Result<(), Error> {
+    let mounts = Mounts::up(2, OPTIONS)?;
+    mounts.run(runner, "medley", &["--seconds", runner.scale.pick("30", "1200")])?;
+    // Directories that the user has named may be on another file system, which has no fast path.
+    if mounts.is_temporary() {
+        let seconds = runner.scale.pick("15", "300");
+        mounts.run(runner, "medley", &["--seconds", seconds, "--seed=10000", "--surfaces=file,vm"])?;
+    }
+    Ok(())
 }
 
 pub(super) fn clients(runner: &Runner, tests: Tests) -> Result<(), Error> {

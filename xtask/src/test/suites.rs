@@ -141,7 +141,7 @@ pub(super) static SUITES: &[Suite] = &[
         .about("databases keep their commits when nodes are expelled"),
     suite("verbs/units", Sample, Light, 45, Rust(RDMA, guests::units))
         .about("unit tests on soft-RoCE, in a guest"),
-    suite("verbs/mounts", Sample, Busy, 200, Programs(guests::mounts))
+    suite("verbs/mounts", Sample, Busy, 220, Programs(guests::mounts))
         .about("two mounts share mappings over soft-RoCE, in a guest"),
     suite("lint", EveryCommit, Background, 300, Sources(sources::lint))
         .about("clippy, with warnings as errors"),
@@ -163,7 +163,7 @@ pub(super) static SUITES: &[Suite] = &[
         .about("stopping and killing nodes and processes"),
     suite("chaos/replicas", EveryCommit, Busy, 200, Programs(chaos::two_replicas))
         .about("all kinds of fault, including kills, with two replicas"),
-    suite("old-kernel", EveryCommit, Busy, 110, Programs(guests::old_kernel))
+    suite("old-kernel", EveryCommit, Busy, 150, Programs(guests::old_kernel))
         .about("no store is lost on Debian 13's kernel, in a guest"),
     suite("vm/litmus", EveryCommit, Alone, 160, Programs(vm::litmus))
         .about("litmus and stress tests on combinations of access paths"),
@@ -173,6 +173,8 @@ pub(super) static SUITES: &[Suite] = &[
         .about("processes are killed while they write"),
     suite("posix/data", EveryCommit, Light, 160, Programs(posix::data))
         .about("fsx, random operations and fio on three mounts"),
+    suite("posix/medley", EveryCommit, Busy, 50, Programs(posix::medley))
+        .about("concurrent appends, truncations, mapped stores and attribute changes"),
     suite("posix/clients", EveryCommit, Light, 10, Rust(CLIENTS, posix::clients))
         .about("fsx while client nodes are killed"),
     suite("exec", EveryCommit, Busy, 90, Rust(EXEC, rust::exec))

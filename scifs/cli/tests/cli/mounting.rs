@@ -259,7 +259,7 @@ fn unprivileged_user_mounts_through_fusermount3() {
     let printed = assert_success(&output, "as nobody");
     assert!(printed.contains("fuse.scifs") && printed.contains("user_id=65534"), "{printed}");
     // Only debug builds can be forced to use the writeback barrier.
-    assert!(!cfg!(debug_assertions) || printed.contains("/.scifs-barrier-"), "{printed}");
+    assert!(!cfg!(debug_assertions) || printed.contains("/.scifs-private-"), "{printed}");
 }
 
 /// Stores to a mapping of an unlinked file, and lists the daemon's descriptors.

@@ -20,7 +20,7 @@ use super::map::PAGE;
 use super::process::{EIO, Process, Reply, Spawn, TIMEOUT, value};
 
 const SHORT_TIMEOUT: &str = "memory=128M,failure_timeout_ms=3000";
-const NOBODY: u32 = 65_534;
+pub(super) const NOBODY: u32 = 65_534;
 const EACCES: Reply = Reply::Errno(13);
 const REPETITIONS: u64 = 20;
 
@@ -52,11 +52,11 @@ fn pread(file: &File, offset: usize) -> Vec<u8> {
     data
 }
 
-fn chmod(path: &Path, mode: u32) {
+pub(super) fn chmod(path: &Path, mode: u32) {
     fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
 }
 
-fn open_to_append(path: &Path) -> File {
+pub(super) fn open_to_append(path: &Path) -> File {
     File::options().append(true).open(path).unwrap()
 }
 
@@ -116,6 +116,53 @@ fn remote_chmod_and_chown_lock_another_user_out_at_once() {
     assert_locks_out("b", &|| chmod(&cluster.path(0, "b/file"), 0o000));
     assert_locks_out("c", &|| chown(cluster.path(0, "c"), Some(0), None).unwrap());
     assert_locks_out("d", &|| chown(cluster.path(0, "d/file"), Some(0), None).unwrap());
+}
+
+#[test]
+fn former_owner_cannot_change_the_mode_through_a_descriptor() {
+    let cluster = Cluster::with_options(2, "memory=128M,allow_other");
+    let file = cluster.open(1, "file");
+    let set_mode_as_nobody = |mode| {
+        let call = || {
+            set_thread_uid(Uid::from_raw(NOBODY)).unwrap();
+            rustix::fs::fchmod(&file, Mode::from_raw_mode(mode))
+        };
+        thread::scope(|scope| scope.spawn(call).join().unwrap())
+    };
+    fchown(&file, Some(NOBODY), None).unwrap();
+    assert_eq!(set_mode_as_nobody(0o600), Ok(()));
+    chown(cluster.path(0, "file"), Some(0), None).unwrap();
+    assert_eq!(set_mode_as_nobody(0o4777), Err(Errno::PERM));
+    assert_eq!(file.metadata().unwrap().permissions().mode() & 0o7777, 0o600);
+}
+
+/// chown(2) asks for the attributes while it holds the inode's lock, so the daemon must not wait for that
+/// lock.
+#[test]
+fn chown_beside_other_changes_holds_up_no_append() {
+    let cluster = Cluster::new(2);
+    let file = cluster.open(0, "log");
+    let log = open_to_append(&cluster.path(1, "log"));
+    let loads: [&(dyn Fn() + Sync); 3] =
+        [&|| file.set_modified(UNIX_EPOCH).unwrap(), &|| file.set_len(10).unwrap(), &|| {
+            fchown(&file, None, None).unwrap()
+        }];
+    under_load(&loads, || {
+        for _ in 0..sample_size(200, 5000) {
+            (&log).write_all(b"more").unwrap();
+        }
+    });
+}
+
+/// The rename holds the lock that the daemon needs to find the directory under its new name.
+#[test]
+fn directory_can_be_renamed_after_another_node_has_moved_it_and_changed_its_owner() {
+    let cluster = Cluster::new(2);
+    fs::create_dir_all(cluster.path(0, "parent/old")).unwrap();
+    let _in_use = File::open(cluster.path(0, "parent/old")).unwrap();
+    fs::rename(cluster.path(1, "parent/old"), cluster.path(1, "parent/new")).unwrap();
+    chown(cluster.path(1, "parent/new"), Some(NOBODY), None).unwrap();
+    fs::rename(cluster.path(0, "parent/new"), cluster.path(0, "outside")).unwrap();
 }
 
 #[test]
@@ -302,7 +349,7 @@ fn followers_of_a_shared_log_never_read_zeros() {
 }
 
 /// Repeats each of the `loads` on a thread of its own while `test` runs.
-fn under_load(loads: &[&(dyn Fn() + Sync)], test: impl FnOnce()) {
+pub(super) fn under_load(loads: &[&(dyn Fn() + Sync)], test: impl FnOnce()) {
     thread::scope(|scope| {
         // The senders are dropped even if the test panics.
         let mut running = Vec::new();

@@ -12,6 +12,7 @@ mod fencing;
 mod footprint;
 mod futex;
 mod ioctls;
+mod kernel_inodes;
 mod lanes;
 mod locks;
 mod losses;

@@ -55,7 +55,7 @@ fn start_contenders(cluster: &Cluster) -> [Process; 2] {
     });
     let deadline = Instant::now() + TIMEOUT;
     let mut stored = 0;
-    while stored < 100 || cfg!(debug_assertions) && !(0..2).all(|node| has_open(cluster, node, "file")) {
+    while stored < 100 || cfg!(debug_assertions) && !(0..2).all(|node| has_open(cluster, node)) {
         for process in &mut processes {
             assert_eq!(process.run("load file 3"), stored.to_string());
             stored += 1;
@@ -123,8 +123,8 @@ fn forced_unmount_stops_the_daemon_and_mapped_accesses_raise_sigbus() {
 }
 
 /// Returns whether a daemon has a file of its own mount open.
-fn has_open(cluster: &Cluster, node: usize, name: &str) -> bool {
-    let expected = std::path::Path::new("/").join(name);
+fn has_open(cluster: &Cluster, node: usize) -> bool {
+    let is_private = |target: std::path::PathBuf| target.to_string_lossy().starts_with("/.scifs-private-");
     let mut files = std::fs::read_dir(cluster.proc_dir(node).join("fd")).unwrap().flatten();
-    files.any(|file| std::fs::read_link(file.path()).is_ok_and(|target| target == expected))
+    files.any(|file| std::fs::read_link(file.path()).is_ok_and(is_private))
 }

@@ -3,26 +3,29 @@
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{fmt, io, thread};
 
 use fuser::{INodeNo, InitFlags, Notifier};
-use parking_lot::Mutex;
+use parking_lot::{Condvar, Mutex};
+use rustc_hash::FxHashMap;
 use rustix::io::Errno;
-use scios::Nanos;
-use scios::timer::{Task, poll_until};
+use rustix::process::{Pid, test_kill_process};
+use scios::timer::{Task, Timers, poll_until};
+use scios::{Nanos, PoolError};
 use serde::{Deserialize, Serialize};
 
-use super::engine::{Effect, Engine, Entry, Name, Request};
-use super::limits::{POLL_INTERVAL, RETRY_DELAY, UPDATE_PAUSE};
-use super::progress::Progress;
+use super::dentries::{Dentry, Entry, Name, Request};
+use super::engine::{Effect, Engine, Notice};
+use super::limits::{GATE_WAIT_MAX, POLL_INTERVAL, RETRY_DELAY, UPDATE_PAUSE};
 use super::purge::{Listed, PurgeList};
+use crate::expiry;
 use crate::fuse::inode_pool::InodePool;
 use crate::fuse::limits::DENTRY_INVALIDATIONS;
 use crate::namespace::{
     Attr, Change, Command, Fact, FsError, Inode, Kind, LeaseHolder, Namespace, Query, QueryResult,
 };
-use crate::services::{Done, Incarnations, Services};
+use crate::services::{Incarnations, Services};
 
 /// Whether the kernel may cache. The names appear in `scifs status --json`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,42 +57,26 @@ pub(crate) struct MetadataCache {
     state: Mutex<State>,
     /// Commits the updates of leases.
     committer: Task,
-    /// Watches threads and timeouts for as long as something waits for them.
-    poller: Task,
-    expiries: InodePool,
+    timers: Timers<Timer>,
+    /// Signalled when `proofs` changes.
+    changed: Condvar,
+    notifications: InodePool,
 }
 
 #[derive(Default)]
 struct State {
     engine: Engine,
-    /// The GETATTR requests that wait at the gate of a directory. Each belongs to a blocked thread.
-    gated: Vec<(Inode, Done)>,
+    /// The inodes whose attributes the kernel may cache.
+    listed: FxHashMap<Inode, Listed>,
+    armed: Vec<Timer>,
+    /// Counts the inputs that may have opened a gate.
+    proofs: u64,
 }
 
-impl State {
-    fn needs_polling(&self) -> bool {
-        self.engine.is_recalling() || !self.gated.is_empty()
-    }
-}
-
-/// Tells the engine that a reply has been sent, when it is dropped.
-pub(crate) struct Unsent {
-    cache: Arc<MetadataCache>,
-    request: Request,
-}
-
-impl Drop for Unsent {
-    fn drop(&mut self) {
-        self.cache.drive(|engine, now| engine.on_sent(now, self.request));
-    }
-}
-
-/// How long the kernel may cache the parts of a reply. It must be kept until the reply has been sent.
-#[derive(Default)]
-pub(crate) struct Timeouts {
-    pub(crate) name: Duration,
-    pub(crate) attributes: Duration,
-    _guards: Option<(Listed, Unsent)>,
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Timer {
+    Recalls,
+    MembershipLease,
 }
 
 impl MetadataCache {
@@ -97,7 +84,7 @@ impl MetadataCache {
         incarnations: &Arc<Incarnations>,
         purge_list: &Arc<PurgeList>,
     ) -> io::Result<Arc<Self>> {
-        let cache = Arc::new_cyclic(|this| Self {
+        let cache = Arc::new_cyclic(|this: &Weak<Self>| Self {
             this: Weak::clone(this),
             incarnations: Arc::clone(incarnations),
             status: OnceLock::new(),
@@ -105,24 +92,27 @@ impl MetadataCache {
             purge_list: Arc::clone(purge_list),
             state: Mutex::default(),
             committer: Task::default(),
-            poller: Task::default(),
-            expiries: InodePool::new("fuse-expire", DENTRY_INVALIDATIONS),
-        });
-        let job = |run: fn(&Self)| {
-            let cache = Arc::downgrade(&cache);
-            move || {
-                if let Some(cache) = cache.upgrade() {
-                    run(&cache);
+            timers: Timers::start("fuse-recalls", {
+                let this = Weak::clone(this);
+                move |timer| {
+                    if let Some(cache) = this.upgrade() {
+                        cache.on_timer(timer);
+                    }
                 }
+            }),
+            changed: Condvar::new(),
+            notifications: InodePool::new("fuse-expire", DENTRY_INVALIDATIONS),
+        });
+        let this = Arc::downgrade(&cache);
+        cache.committer.start("fuse-leases", None, move || {
+            if let Some(cache) = this.upgrade() {
+                cache.commit_updates();
             }
-        };
-        cache.committer.start("fuse-leases", None, job(Self::commit_updates))?;
-        cache.poller.start("fuse-recalls", None, job(Self::poll_while_needed))?;
+        })?;
         Ok(cache)
     }
 
-    /// Turns caching on if the kernel can expire a name without detaching the mounts below it, and can mix
-    /// cached and direct descriptors of a file.
+    /// Turns caching on from Linux 6.6, which can expire a name without detaching the mounts below it.
     pub(crate) fn enable(&self, capabilities: InitFlags) {
         let needed = InitFlags::FUSE_HAS_EXPIRE_ONLY | InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP;
         self.status.get_or_init(|| {
@@ -143,18 +133,53 @@ impl MetadataCache {
     }
 
     pub(crate) fn on_request(&self, request: Request) {
-        self.drive(|engine, now| engine.on_request(now, request));
+        self.prove(|engine, now| engine.on_request(now, request));
     }
 
-    /// Runs `getattr` as soon as no outdated entry can be found in the directory `inode`. It must not block.
-    pub(crate) fn pass_gate(&self, inode: Inode, getattr: impl FnOnce() + Send + 'static) {
-        let mut state = self.state.lock();
-        if state.engine.is_gated(inode) {
-            state.gated.push((inode, Box::new(getattr)));
-            return self.poller.request();
+    /// Returns whether [`Self::pass_gate`] must precede the reply to a GETATTR.
+    pub(crate) fn has_gate(&self, inode: Inode) -> bool {
+        self.drive(|engine, now| engine.has_gate(now, inode))
+    }
+
+    /// Blocks until no outdated entry can be found in a directory. After ESTALE, the kernel releases its
+    /// locks and repeats the path walk. The local replica must have caught up.
+    pub(crate) fn pass_gate(&self, services: &Services, directory: Inode) -> Result<(), Errno> {
+        let is_open = self.wait_until(|| {
+            services
+                .namespace
+                .read(|replica| self.drive(|engine, now| engine.pass_gate(now, replica, directory)))
+        });
+        if is_open { Ok(()) } else { Err(Errno::STALE) }
+    }
+
+    /// Blocks until some outdated entries are gone. Returns false if that takes too long.
+    fn wait_until(&self, are_gone: impl Fn() -> bool) -> bool {
+        let deadline = Instant::now() + GATE_WAIT_MAX;
+        loop {
+            let is_late = Instant::now() >= deadline;
+            let proofs = self.state.lock().proofs;
+            if are_gone() {
+                return true;
+            }
+            if is_late {
+                expiry::GATE.count();
+                return false;
+            }
+            let _aside = scios::WorkerPool::step_aside();
+            let is_unchanged = |state: &mut State| state.proofs == proofs;
+            if self.changed.wait_while_for(&mut self.state.lock(), is_unchanged, POLL_INTERVAL).timed_out() {
+                self.notice_exits();
+            }
         }
-        drop(state);
-        getattr();
+    }
+
+    fn notice_exits(&self) {
+        let requests = self.state.lock().engine.unapplied();
+        for request in requests {
+            if Pid::from_raw(request.thread.cast_signed()).map(test_kill_process) == Some(Err(Errno::SRCH)) {
+                self.prove(|engine, now| engine.on_exit(now, request));
+            }
+        }
     }
 
     /// Answers a `Lookup` or a `GetAttr` from the local replica if leases cover it. Otherwise it asks for
@@ -163,7 +188,7 @@ impl MetadataCache {
         if self.status() != CacheStatus::On || !services.cluster.has_lease() {
             return None;
         }
-        let (index, found) = services.namespace.read(|namespace| {
+        services.namespace.read(|namespace| {
             let found = look_up(namespace, query).ok()?;
             let occupant = found.map(|attr| attr.inode);
             let (name, directory) = match *query {
@@ -183,61 +208,58 @@ impl MetadataCache {
                 is_leased &= namespace.is_leasable(fact)
                     && self.drive(|engine, now| engine.access(now, fact, directory));
             }
-            is_leased.then_some((namespace.applied(), found))
-        })?;
-        Some(found.map(|attr| services.namespace.with_local_changes(index, attr)).ok_or(Errno::NOENT))
+            let found = found.map(|attr| services.namespace.with_local_changes(namespace, attr));
+            is_leased.then_some(found.ok_or(Errno::NOENT))
+        })
     }
 
-    /// Returns the timeouts for replying to a `Lookup` or a `GetAttr` with `found`.
-    pub(crate) fn timeouts(
-        self: &Arc<Self>,
+    /// Records the reply to a LOOKUP, and returns the timeout of its name.
+    pub(crate) fn entry_timeout(
+        &self,
         request: Request,
-        query: &Query,
+        name: Name,
         found: Option<&Attr>,
-    ) -> Timeouts {
-        let occupant = found.map(|attr| attr.inode);
-        // The guard must know of the reply before the clock is read, because the daemon can stall right after
-        // that.
-        let (Ok(services), Some(listed)) =
-            (self.incarnations.current(), self.purge_list.insert(occupant.unwrap_or(0)))
-        else {
-            return Timeouts::default();
-        };
-        let (timeout, has_name, has_attributes) = services.namespace.read(|namespace| {
+        may_cache: bool,
+    ) -> Duration {
+        let Ok(services) = self.incarnations.current() else { return Duration::ZERO };
+        services.namespace.read(|replica| {
+            self.drive(|engine, now| {
+                let timeout =
+                    engine.timeout(now, if may_cache { services.cluster.lease_until() } else { now });
+                engine.permit_entry(now, replica, request, name, found, timeout)
+            })
+        })
+    }
+
+    /// Returns the timeout for replying to a GETATTR with `attr`.
+    pub(crate) fn attribute_timeout(&self, attr: &Attr) -> Duration {
+        let Ok(services) = self.incarnations.current() else { return Duration::ZERO };
+        let inode = attr.inode;
+        services.namespace.read(|replica| {
             // A lease vouches for the replica as it is now. The reply may be older, or have unpublished
             // changes.
-            let current = look_up(namespace, query);
-            let is_name_current = current.as_ref().is_ok_and(|now| now.map(|attr| attr.inode) == occupant);
-            let unchanged = occupant.filter(|inode| {
-                current == Ok(found.copied()) && namespace.is_leasable(Fact::Attributes(*inode))
-            });
-            self.drive(|engine, now| {
-                let timeout = engine.timeout(now, services.cluster.lease_until());
-                let Query::Lookup { parent, ref name } = *query else {
-                    return (
-                        timeout,
-                        false,
-                        unchanged.is_some_and(|inode| engine.permit_attributes(request, inode, timeout)),
-                    );
-                };
-                let entry = Entry { name: Name { parent, text: name[..].into() }, occupant };
-                (
-                    timeout,
-                    is_name_current && engine.permit_entry(now, request, &entry, timeout),
-                    unchanged.is_some_and(|inode| engine.permit_entry_attributes(request, inode, timeout)),
-                )
-            })
-        });
-        Timeouts {
-            name: if has_name { timeout } else { Duration::ZERO },
-            attributes: if has_attributes { timeout } else { Duration::ZERO },
-            _guards: (has_name || has_attributes)
-                .then(|| (listed, Unsent { cache: Arc::clone(self), request })),
-        }
+            let is_current = look_up(replica, &Query::GetAttr { inode }) == Ok(Some(*attr))
+                && replica.is_leasable(Fact::Attributes(inode));
+            let state = &mut *self.state.lock();
+            if !is_current
+                || !self.drive_locked(state, |engine, now| engine.permit_attributes(now, replica, inode))
+            {
+                return Duration::ZERO;
+            }
+            // The guard must know of the reply before the clock is read, because the daemon can stall right
+            // after that.
+            let Some(listed) = state.listed.remove(&inode).or_else(|| self.purge_list.insert(inode)) else {
+                return Duration::ZERO;
+            };
+            state.listed.insert(inode, listed);
+            let member_until = services.cluster.lease_until();
+            self.arm(state, Timer::MembershipLease, member_until);
+            state.engine.timeout(Nanos::monotonic(), member_until)
+        })
     }
 
     /// Records a request that changes one name, or moves each to the next.
-    pub(crate) fn begin_change(self: &Arc<Self>, request: Request, names: &[(INodeNo, &OsStr)]) -> Unsent {
+    pub(crate) fn begin_change(&self, request: Request, names: &[(INodeNo, &OsStr)]) {
         if let Ok(services) = self.incarnations.latest() {
             services.namespace.read(|namespace| {
                 let entries = names.iter().map(|&(INodeNo(parent), text)| Entry {
@@ -247,15 +269,17 @@ impl MetadataCache {
                 self.drive(|engine, now| engine.begin_change(now, request, entries.collect()));
             });
         }
-        Unsent { cache: Arc::clone(self), request }
     }
 
-    /// Blocks until the kernel can be told that a rename has `moved` an inode. Timeouts bound the wait.
-    pub(crate) fn finish_rename(&self, source: &Name, moved: Inode) {
-        while self.state.lock().engine.would_misplace(source, moved) {
-            thread::sleep(RETRY_DELAY);
-            self.drive(Engine::poll);
-        }
+    pub(crate) fn end_change(&self, request: Request, has_succeeded: bool) {
+        self.drive(|engine, now| engine.end_change(now, request, has_succeeded));
+    }
+
+    /// Blocks until the kernel can be told that a rename has `moved` an inode.
+    pub(crate) fn finish_rename(&self, source: &Name, moved: Inode) -> Result<(), Errno> {
+        let is_safe =
+            self.wait_until(|| !self.drive(|engine, now| engine.would_misplace(now, source, moved)));
+        if is_safe { Ok(()) } else { Err(Errno::IO) }
     }
 
     pub(crate) fn on_remote_change(&self, change: &Change) {
@@ -271,6 +295,7 @@ impl MetadataCache {
 
     /// Returns the leases that are no longer used. Call this periodically.
     pub(crate) fn sweep(&self) {
+        self.notice_exits();
         self.drive(Engine::sweep);
     }
 
@@ -278,45 +303,85 @@ impl MetadataCache {
         self.drive(Engine::recall_all);
     }
 
-    /// Blocks until the kernel serves nothing that was recalled. Timeouts bound the wait.
-    pub(crate) fn wait_for_recalls(&self) {
-        poll_until(POLL_INTERVAL, Duration::MAX, || !self.state.lock().engine.is_recalling());
-    }
-
     /// Gives the engine an input, and performs its effects. Does not block.
     fn drive<T>(&self, input: impl FnOnce(&mut Engine, Nanos) -> T) -> T {
+        self.drive_locked(&mut self.state.lock(), input)
+    }
+
+    /// Works like `drive` for an input that may open a gate.
+    fn prove(&self, input: impl FnOnce(&mut Engine, Nanos)) {
         let mut state = self.state.lock();
-        let result = input(&mut state.engine, Nanos::monotonic());
+        self.drive_locked(&mut state, input);
+        state.proofs += 1;
+        self.changed.notify_all();
+    }
+
+    fn drive_locked<T>(&self, state: &mut State, input: impl FnOnce(&mut Engine, Nanos) -> T) -> T {
+        let now = Nanos::monotonic();
+        let result = input(&mut state.engine, now);
         for effect in state.engine.take_effects() {
-            self.perform(effect);
+            let notifier = self.notifier.get().expect("the kernel has cached something");
+            match effect {
+                Effect::DropAttributes(inode) => {
+                    // A negative offset leaves the pages alone. This allocates nothing, and fails only
+                    // without a mount.
+                    let _ = notifier.inval_inode(INodeNo(inode), -1, 0);
+                    state.listed.remove(&inode);
+                }
+                Effect::Notify(dentry, notice) => {
+                    if self.start_notification(notifier.clone(), dentry.clone(), notice).is_err() {
+                        state.engine.on_notified(now, &dentry, None);
+                    }
+                }
+            }
         }
         if state.engine.has_update() {
             self.committer.request();
         }
-        if state.needs_polling() {
-            self.poller.request();
+        if state.engine.is_recalling() {
+            self.arm(state, Timer::Recalls, now + POLL_INTERVAL);
         }
         result
     }
 
-    fn perform(&self, effect: Effect) {
-        let Some(notifier) = self.notifier.get() else { return };
-        match effect {
-            // A negative offset leaves the pages alone. This allocates nothing, and fails only without a
-            // mount.
-            Effect::DropAttributes(inode) => _ = notifier.inval_inode(INodeNo(inode), -1, 0),
-            Effect::Expire { id, name } => {
-                let (cache, notifier) = (Weak::clone(&self.this), notifier.clone());
-                // After either failure, the engine waits until the entry has timed out.
-                let _ = self.expiries.execute(name.parent, move || {
-                    let result = notifier.expire_entry(INodeNo(name.parent), OsStr::from_bytes(&name.text));
-                    let is_expired =
-                        result.err().is_none_or(|error| error.kind() != io::ErrorKind::OutOfMemory);
-                    if let Some(cache) = cache.upgrade().filter(|_| is_expired) {
-                        cache.drive(|engine, _| engine.on_expired(id));
-                    }
-                });
+    fn start_notification(
+        &self,
+        notifier: Notifier,
+        dentry: Dentry,
+        notice: Notice,
+    ) -> Result<(), PoolError> {
+        let this = Weak::clone(&self.this);
+        let parent = dentry.entry.name.parent;
+        self.notifications.execute(parent, move || {
+            let name = OsStr::from_bytes(&dentry.entry.name.text);
+            let result = match notice {
+                Notice::Expire | Notice::TryExpire => notifier.expire_entry(INodeNo(parent), name),
+                Notice::Invalidate => notifier.inval_entry(INodeNo(parent), name),
+            };
+            if let Some(cache) = this.upgrade() {
+                cache.prove(|engine, now| engine.on_notified(now, &dentry, result.is_ok().then_some(notice)));
             }
+        })
+    }
+
+    fn arm(&self, state: &mut State, timer: Timer, at: Nanos) {
+        if !state.armed.contains(&timer) {
+            state.armed.push(timer);
+            self.timers.set(at, timer);
+        }
+    }
+
+    fn on_timer(&self, timer: Timer) {
+        let member_until =
+            self.incarnations.current().map_or(Nanos::ZERO, |services| services.cluster.lease_until());
+        let state = &mut *self.state.lock();
+        state.armed.retain(|armed| *armed != timer);
+        match timer {
+            Timer::Recalls => self.drive_locked(state, Engine::poll),
+            Timer::MembershipLease if Nanos::monotonic() < member_until => {
+                self.arm(state, timer, member_until)
+            }
+            Timer::MembershipLease => self.drive_locked(state, |engine, _| engine.on_lease_expired()),
         }
     }
 
@@ -343,34 +408,6 @@ impl MetadataCache {
             thread::sleep(RETRY_DELAY);
         }
     }
-
-    fn poll_while_needed(&self) {
-        let mut progress = Progress::default();
-        poll_until(POLL_INTERVAL, Duration::MAX, || {
-            self.poll(&mut progress);
-            let mut state = self.state.lock();
-            let State { engine, gated } = &mut *state;
-            let released: Vec<_> =
-                gated.extract_if(.., |(directory, _)| !engine.is_gated(*directory)).collect();
-            let is_done = !state.needs_polling();
-            drop(state);
-            for (_, getattr) in released {
-                getattr();
-            }
-            is_done
-        });
-    }
-
-    fn poll(&self, progress: &mut Progress) {
-        let mut requests = self.state.lock().engine.awaited_requests();
-        requests.retain(|request| progress.is_applied(*request));
-        self.drive(|engine, now| {
-            for request in requests {
-                engine.on_applied(now, request);
-            }
-            engine.poll(now);
-        });
-    }
 }
 
 impl LeaseHolder for MetadataCache {
@@ -380,14 +417,6 @@ impl LeaseHolder for MetadataCache {
 
     fn suspend(&self, facts: &[Fact]) {
         self.drive(|engine, now| engine.suspend(now, facts));
-        let hide = || self.drive(|engine, now| engine.hide(now, facts));
-        if !hide() {
-            let mut progress = Progress::default();
-            poll_until(POLL_INTERVAL, Duration::MAX, || {
-                self.poll(&mut progress);
-                hide()
-            });
-        }
     }
 
     fn resume(&self, facts: &[Fact], is_decided: bool) {

@@ -1,65 +1,33 @@
 //! One node's side of the cache protocol, as a pure state machine. See `PROTOCOL.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use scios::Nanos;
-use smallvec::SmallVec;
 
-use super::limits::{
-    APPLY_DELAY_MAX, FACTS_TRACKED_MAX, IDLE_MAX, LOCK_PATIENCE, NAMES_PER_FACT_MAX, QUIET_MIN, TIMEOUT_MAX,
-    TIMEOUT_SLACK,
-};
+use super::dentries::{Dentries, Dentry, Entry, Name, Request};
+use super::limits::{FACTS_TRACKED_MAX, IDLE_MAX, LOCK_PATIENCE, QUIET_MIN, REPLY_PATIENCE, TIMEOUT_MAX};
 use crate::namespace::limits::FACTS_MAX;
-use crate::namespace::{Fact, Inode, LeaseUpdate};
-
-macro_rules! mutated {
-    ($engine:expr, $mutation:ident) => {{
-        #[cfg(feature = "mutations")]
-        let is_mutated = $engine.mutation == Some(super::Mutation::$mutation);
-        #[cfg(not(feature = "mutations"))]
-        let is_mutated = false;
-        is_mutated
-    }};
-}
-
-/// A request of the kernel.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Request {
-    /// The TID of the caller, or 0 if it is outside the daemon's PID namespace.
-    pub thread: u32,
-    /// Rises with each request of the mount.
-    pub id: u64,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Name {
-    pub parent: Inode,
-    pub text: Arc<[u8]>,
-}
-
-/// A name, and the inode to which it refers.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Entry {
-    pub name: Name,
-    pub occupant: Option<Inode>,
-}
-
-impl Entry {
-    pub fn fact(&self) -> Fact {
-        Fact::of_name(self.name.parent, &self.name.text, self.occupant)
-    }
-}
+use crate::namespace::{Attr, Fact, Inode, Kind, LeaseUpdate, Namespace};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// Make the kernel drop the attributes of an inode, before the next input and before using this one's
-    /// result.
+    /// result. It then also ignores the replies to all earlier requests for them.
     DropAttributes(Inode),
-    /// Make the kernel look a name up again, and then call [`Engine::on_expired`]. That waits for the lock of
+    /// Send a notification about a name, and then call [`Engine::on_notified`]. That waits for the lock of
     /// the directory.
-    Expire { id: u64, name: Name },
+    Notify(Dentry, Notice),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Notice {
+    /// Make the kernel look the name up again.
+    Expire,
+    /// Do the same, although a reply under way may undo it.
+    TryExpire,
+    /// Remove the dentry, which also detaches the mounts below it. No reply can undo that.
+    Invalidate,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,40 +46,8 @@ enum State {
 #[derive(Debug)]
 struct Lease {
     state: State,
+    /// When the lease was last used. A recall counts as the last use.
     used_at: Nanos,
-    /// The end of the timeouts of all replies that have been applied.
-    cached_until: Nanos,
-    /// The replies with a timeout for this fact that the kernel may have yet to apply.
-    replies: u32,
-    /// The names under which the kernel may cache the fact, unless an expiry has been started for them.
-    names: SmallVec<[Name; 1]>,
-}
-
-impl Lease {
-    fn new(state: State, now: Nanos) -> Self {
-        Self { state, used_at: now, cached_until: Nanos::ZERO, replies: 0, names: SmallVec::new() }
-    }
-
-    fn is_cached(&self, now: Nanos) -> bool {
-        self.replies > 0 || now < self.cached_until
-    }
-
-    fn add_name(&mut self, name: &Name) {
-        if !self.names.contains(name) {
-            self.names.push(name.clone());
-        }
-    }
-}
-
-/// A reply with a timeout. The kernel applies it on the thread that has made the request, when that runs
-/// again.
-#[derive(Debug, Default)]
-struct Reply {
-    facts: SmallVec<[Fact; 2]>,
-    /// The kernel ignores the reply to a GETATTR if it has dropped the attributes since the request.
-    is_revocable: bool,
-    timeout: Duration,
-    sent_at: Option<Nanos>,
 }
 
 /// A request that changes names. The kernel keeps their directories locked until it has applied the reply.
@@ -119,27 +55,6 @@ struct Reply {
 struct Change {
     entries: Vec<Entry>,
     began_at: Nanos,
-    sent_at: Option<Nanos>,
-}
-
-/// A name that the kernel has been told to look up again.
-#[derive(Clone, Debug)]
-struct Expiry {
-    name: Name,
-    fact: Fact,
-    /// When the entry times out by itself.
-    until: Nanos,
-    gate: Gate,
-}
-
-/// Whether path walks must wait in front of the directory of an expiry.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Gate {
-    /// The entry is still correct, because its lease is held.
-    Open,
-    /// The kernel corrects the entry itself when it applies the reply to this change.
-    ClosedFor(Request),
-    Closed,
 }
 
 #[derive(Debug, Default)]
@@ -153,10 +68,17 @@ pub struct Engine {
     volatile: BTreeMap<Fact, Nanos>,
     /// The facts that local commands are changing, once for each command.
     suspended: Vec<Fact>,
-    replies: BTreeMap<Request, Reply>,
+    /// The inodes whose attributes have had a timeout since they were last dropped.
+    attributes: BTreeSet<Inode>,
+    dentries: Dentries,
+    /// The dentries for which a notification is running.
+    notified: BTreeSet<Dentry>,
+    /// Those of them whose leases have been returned regardless.
+    overdue: BTreeSet<Dentry>,
+    /// The changes that have not been answered.
     changes: BTreeMap<Request, Change>,
-    expiries: BTreeMap<u64, Expiry>,
-    last_expiry: u64,
+    /// The dentries that the kernel replaces when it applies the reply to a change.
+    replaced: BTreeMap<Request, Vec<Dentry>>,
     effects: Vec<Effect>,
     #[cfg(feature = "mutations")]
     pub mutation: Option<super::Mutation>,
@@ -172,6 +94,7 @@ impl Engine {
             || directory.is_some_and(|directory| self.is_volatile(now, Fact::Attributes(directory)));
         let has_room = self.leases.len() < FACTS_TRACKED_MAX;
         match self.leases.get_mut(&fact) {
+            Some(lease) if lease.state == State::Recalled => {}
             Some(lease) if lease.state != State::Noticed => lease.used_at = now,
             _ if is_volatile || !has_room => {}
             None if matches!(fact, Fact::Absence { .. }) => self.set_state(now, fact, State::Noticed),
@@ -180,123 +103,95 @@ impl Engine {
         self.is_usable(fact)
     }
 
-    /// Returns the timeout for a reply. Even if the reply is delayed until the node's membership lease ends,
-    /// the timeout is shorter than the time from then to the expulsion.
+    /// Returns the timeout for a reply. It ends well within the node's membership lease.
     pub fn timeout(&self, now: Nanos, member_until: Nanos) -> Duration {
-        if mutated!(self, OutliveMembership) {
-            return TIMEOUT_MAX;
-        }
         TIMEOUT_MAX.min(member_until.since(now) / 5)
     }
 
-    /// Returns whether the reply to a LOOKUP may have a timeout for its name. The caller of this method and
-    /// the next two has checked the reply against the local replica, and must call [`Self::on_sent`].
-    pub fn permit_entry(&mut self, now: Nanos, request: Request, entry: &Entry, timeout: Duration) -> bool {
-        let fact = entry.fact();
+    /// Records the reply to a LOOKUP, and returns the timeout of its name, which is at most `timeout`.
+    ///
+    /// Its attributes must have none. The kernel may create the inode from them at any later time, and no
+    /// notification can prevent that.
+    pub fn permit_entry(
+        &mut self,
+        now: Nanos,
+        replica: &Namespace,
+        request: Request,
+        name: Name,
+        found: Option<&Attr>,
+        timeout: Duration,
+    ) -> Duration {
+        let entry = Entry { name, occupant: found.map(|attr| attr.inode) };
         let mut changing = self.changes.values().flat_map(|change| &change.entries);
-        if !self.is_usable(fact) || changing.any(|changed| changed.name == entry.name) {
-            return false;
+        // Nothing would ever prove that a thread without an ID has applied the reply.
+        let is_permitted = request.thread != 0
+            && !timeout.is_zero()
+            && is_current(replica, &entry)
+            && self.is_usable(entry.fact())
+            && !changing.any(|changed| changed.name == entry.name)
+            && self.dentries.add_reply(now, request, &entry, timeout);
+        if mutated!(self, IgnoreUnappliedReplies) {
+            self.dentries.on_applied(now, request);
         }
-        let lease = self.lease(fact);
-        if !lease.is_cached(now) {
-            lease.names.clear();
+        if is_permitted {
+            return timeout;
         }
-        if lease.names.len() >= NAMES_PER_FACT_MAX {
-            return false;
+        // A directory has only one dentry, which the kernel moves to the name under which it finds it.
+        let is_known = self.dentries.of_fact(now, entry.fact()).iter().any(|dentry| dentry.entry == entry);
+        if found.is_some_and(|attr| attr.kind == Kind::Directory) && !is_known {
+            self.follow_move(now, &entry);
         }
-        lease.add_name(&entry.name);
-        self.add_reply(request, fact, timeout);
-        true
+        Duration::ZERO
     }
 
-    /// Returns whether the reply to a LOOKUP may have a timeout for its attributes.
-    pub fn permit_entry_attributes(&mut self, request: Request, inode: Inode, timeout: Duration) -> bool {
-        // The next change would have to wait for a thread that cannot be observed.
-        let is_permitted = request.thread != 0 && self.may_cache_attributes(inode);
+    /// Returns whether the reply to a GETATTR may have a timeout. It must equal the attributes in `replica`.
+    pub fn permit_attributes(&mut self, now: Nanos, replica: &Namespace, inode: Inode) -> bool {
+        let is_permitted = self.is_usable(Fact::Attributes(inode)) && self.pass_gate(now, replica, inode);
         if is_permitted {
-            self.add_reply(request, Fact::Attributes(inode), timeout);
+            self.attributes.insert(inode);
         }
         is_permitted
     }
 
-    /// Returns whether the reply to a GETATTR may have a timeout.
-    pub fn permit_attributes(&mut self, request: Request, inode: Inode, timeout: Duration) -> bool {
-        let is_permitted = self.may_cache_attributes(inode);
-        if is_permitted {
-            self.add_reply(request, Fact::Attributes(inode), timeout + APPLY_DELAY_MAX).is_revocable = true;
-        }
-        is_permitted
+    /// Returns whether a GETATTR must pass the gate of a directory before it is answered.
+    pub fn has_gate(&self, now: Nanos, directory: Inode) -> bool {
+        self.dentries.suspects_in(now, directory).next().is_some()
     }
 
-    /// Returns whether a GETATTR must wait, because the path walk behind it could find an outdated entry.
-    pub fn is_gated(&self, directory: Inode) -> bool {
-        self.expiries.values().any(|expiry| expiry.gate != Gate::Open && expiry.name.parent == directory)
-    }
-
-    /// Records that the kernel has received the reply to a change, or one with a timeout.
-    pub fn on_sent(&mut self, now: Nanos, request: Request) {
-        let mut is_awaited = false;
-        if let Some(reply) = self.replies.get_mut(&request) {
-            reply.sent_at = Some(now);
-            is_awaited = !reply.is_revocable;
-        } else if let Some(change) = self.changes.get_mut(&request) {
-            change.sent_at = Some(now);
-            is_awaited = self.expiries.values().any(|expiry| expiry.gate == Gate::ClosedFor(request));
+    /// Returns whether the path walk behind a GETATTR can find no outdated entry in a directory, and
+    /// otherwise starts to remove those. `replica` must have all changes that preceded the request.
+    pub fn pass_gate(&mut self, now: Nanos, replica: &Namespace, directory: Inode) -> bool {
+        // An overdue entry is about to be outdated. A change that passed now could lock the directory before
+        // the notification does, and then wait here until the entry times out.
+        let is_overdue =
+            self.dentries.suspects_in(now, directory).any(|dentry| self.overdue.contains(dentry));
+        let suspects = self.dentries.suspects_in(now, directory);
+        let outdated = Vec::from_iter(suspects.filter(|dentry| !is_current(replica, &dentry.entry)).cloned());
+        for dentry in &outdated {
+            let may_revive = self.dentries.may_revive(&dentry.entry) && !mutated!(self, NeverInvalidate);
+            self.notify(dentry.clone(), if may_revive { Notice::Invalidate } else { Notice::Expire });
         }
-        if !is_awaited || mutated!(self, IgnoreUnappliedReplies) {
-            self.on_applied(now, request);
-        }
+        outdated.is_empty() && !is_overdue || mutated!(self, OpenGate)
     }
 
     /// Records the arrival of a request, which shows that its thread has applied all earlier replies.
     pub fn on_request(&mut self, now: Nanos, request: Request) {
-        if request.thread == 0 {
-            return;
-        }
-        let earlier = Request { id: 0, ..request }..request;
-        while let Some((&applied, _)) = self.replies.range(earlier.clone()).next() {
-            self.on_applied(now, applied);
-        }
-        while let Some((&applied, _)) = self.changes.range(earlier.clone()).next() {
-            self.on_applied(now, applied);
-        }
-    }
-
-    /// Returns the answered requests for which something waits until [`Self::on_applied`] is called.
-    pub fn awaited_requests(&self) -> Vec<Request> {
-        let is_expiring_in = |directory| self.expiries.values().any(|expiry| expiry.name.parent == directory);
-        let is_awaited = |fact: &Fact| !self.is_usable(*fact) || is_expiring_in(fact.inode());
-        let replies = self.replies.iter().filter(|(_, reply)| reply.sent_at.is_some());
-        let replies = replies.filter(|(_, reply)| reply.facts.iter().any(is_awaited));
-        let changes = self.changes.iter().filter(|(_, change)| change.sent_at.is_some());
-        replies.map(|(request, _)| *request).chain(changes.map(|(request, _)| *request)).collect()
-    }
-
-    /// Records that the kernel has applied the reply to a request.
-    pub fn on_applied(&mut self, now: Nanos, request: Request) {
-        if let Some(reply) = self.replies.remove(&request) {
-            for fact in reply.facts {
-                let lease = self.lease(fact);
-                lease.replies -= 1;
-                lease.cached_until = lease.cached_until.max(now + reply.timeout + TIMEOUT_SLACK);
+        self.dentries.on_request(now, request);
+        for (_, dentries) in self.replaced.extract_if(Request { id: 0, ..request }..request, |_, _| true) {
+            for dentry in &dentries {
+                self.dentries.remove(dentry);
             }
         }
-        if self.changes.remove(&request).is_some() {
-            self.expiries.retain(|_, expiry| expiry.gate != Gate::ClosedFor(request));
-        }
     }
 
-    fn add_reply(&mut self, request: Request, fact: Fact, timeout: Duration) -> &mut Reply {
-        self.lease(fact).replies += 1;
-        let reply = self.replies.entry(request).or_default();
-        reply.facts.push(fact);
-        reply.timeout = timeout;
-        reply
+    /// Returns the requests whose replies are not known to be applied.
+    pub fn unapplied(&self) -> Vec<Request> {
+        self.dentries.unapplied().chain(self.replaced.keys().copied()).collect()
     }
 
-    fn may_cache_attributes(&self, inode: Inode) -> bool {
-        self.is_usable(Fact::Attributes(inode))
-            && (!self.is_gated(inode) || mutated!(self, CacheGatedDirectory))
+    /// Records that the thread of a request no longer exists.
+    pub fn on_exit(&mut self, now: Nanos, request: Request) {
+        self.on_request(now, Request { id: request.id + 1, ..request });
     }
 
     fn is_usable(&self, fact: Fact) -> bool {
@@ -311,82 +206,65 @@ impl Engine {
 /// Local changes.
 impl Engine {
     /// Records a request that creates or removes one entry, or moves each to the next. The occupants are
-    /// those in the local replica. The caller must call [`Self::on_sent`].
+    /// those in the local replica. The caller must call [`Self::end_change`].
     pub fn begin_change(&mut self, now: Nanos, request: Request, entries: Vec<Entry>) {
-        if !mutated!(self, ForgetRenamedEntry) {
-            for pair in entries.windows(2) {
-                self.follow_move(now, &pair[0], &pair[1].name);
+        for entry in &entries {
+            self.dentries.on_locked(now, entry.name.parent);
+        }
+        self.changes.insert(request, Change { entries, began_at: now });
+    }
+
+    /// Returns whether the reply to a rename must wait. If another node has replaced the `source` meanwhile,
+    /// the kernel would give the new name to the previous inode instead of the one that has `moved`.
+    pub fn would_misplace(&self, now: Nanos, source: &Name, moved: Inode) -> bool {
+        let suspects = self.suspects_at(now, source);
+        suspects.iter().any(|dentry| dentry.entry.occupant.is_some_and(|inode| inode != moved))
+    }
+
+    /// Records the result of a change. A success must be recorded before its reply is sent.
+    pub fn end_change(&mut self, now: Nanos, request: Request, has_succeeded: bool) {
+        let Some(Change { entries, .. }) = self.changes.remove(&request).filter(|_| has_succeeded) else {
+            return;
+        };
+        let replaced = Vec::from_iter(entries.iter().map(|entry| self.suspects_at(now, &entry.name)));
+        for (sources, target) in replaced.iter().zip(&entries[1..]) {
+            for inode in sources.iter().filter_map(|dentry| dentry.entry.occupant) {
+                self.follow_move(now, &Entry { name: target.name.clone(), occupant: Some(inode) });
             }
         }
-        self.changes.insert(request, Change { entries, began_at: now, sent_at: None });
-    }
-
-    /// Returns whether the reply to a rename must wait. If another node has replaced the `source` while its
-    /// gate was closed, the kernel would give the new name to the previous inode instead of the one that has
-    /// `moved`.
-    pub fn would_misplace(&self, source: &Name, moved: Inode) -> bool {
-        let is_other = |fact| matches!(fact, Fact::Names(inode) if inode != moved);
-        self.expiries
-            .values()
-            .any(|expiry| expiry.gate == Gate::Closed && expiry.name == *source && is_other(expiry.fact))
-    }
-
-    /// Allows for a rename, in which the kernel moves an entry together with its timeout.
-    fn follow_move(&mut self, now: Nanos, from: &Entry, to: &Name) {
-        if let Some(lease) = self.leases.get_mut(&from.fact())
-            && from.occupant.is_some()
-            && lease.is_cached(now)
-        {
-            lease.add_name(to);
-        }
-        let outrun = self.expiries.values().filter(|expiry| expiry.name == from.name);
-        let moved: Vec<_> = outrun.map(|expiry| Expiry { name: to.clone(), ..expiry.clone() }).collect();
-        for expiry in moved {
-            // An expiry that already waits for the new name may have finished unnoticed, so it is replaced.
-            self.expiries.retain(|_, other| {
-                (&other.name, other.fact, other.gate) != (to, expiry.fact, expiry.gate)
-                    || other.until > expiry.until
-            });
-            self.start_expiry(expiry);
+        let replaced = replaced.concat();
+        if request.thread != 0 && !replaced.is_empty() {
+            self.replaced.insert(request, replaced);
         }
     }
 
-    /// Stops using the leases on some facts. A command may change them once [`Self::hide`] has succeeded.
+    fn suspects_at(&self, now: Nanos, name: &Name) -> Vec<Dentry> {
+        self.dentries
+            .suspects_in(now, name.parent)
+            .filter(|dentry| dentry.entry.name == *name)
+            .cloned()
+            .collect()
+    }
+
+    fn follow_move(&mut self, now: Nanos, entry: &Entry) {
+        // The new name may be outdated already, so the next path walk must come to the gate.
+        if !mutated!(self, ForgetRenamedEntry) && self.dentries.add_moved(now, entry) {
+            self.drop_attributes(entry.name.parent);
+            if !self.is_usable(entry.fact()) {
+                self.expire(now, entry.fact());
+            }
+        }
+    }
+
+    /// Stops using the leases on some facts, so that a command may change them. Other nodes can see the
+    /// change before the local kernel has the reply.
     pub fn suspend(&mut self, now: Nanos, facts: &[Fact]) {
         self.suspended.extend(facts);
-        if mutated!(self, NoGateForOwnChanges) {
-            return;
-        }
-        // Other nodes can see the change before the local kernel has the reply.
-        let mut gates = Vec::new();
-        for (&request, change) in self.changes.iter().filter(|(_, change)| change.sent_at.is_none()) {
-            for entry in &change.entries {
-                let fact = entry.fact();
-                if facts.contains(&fact) && self.leases.get(&fact).is_some_and(|lease| lease.is_cached(now)) {
-                    let until = now + APPLY_DELAY_MAX + TIMEOUT_MAX + TIMEOUT_SLACK;
-                    gates.push(Expiry {
-                        name: entry.name.clone(),
-                        fact,
-                        until,
-                        gate: Gate::ClosedFor(request),
-                    });
-                }
+        for &fact in facts {
+            if matches!(fact, Fact::Attributes(_)) || !mutated!(self, NoGateForOwnChanges) {
+                self.distrust(now, fact);
             }
         }
-        for expiry in gates {
-            self.start_expiry(expiry);
-        }
-    }
-
-    /// Tries to hide some suspended facts from local processes. Returns false if it must be called again.
-    pub fn hide(&mut self, now: Nanos, facts: &[Fact]) -> bool {
-        let mut is_hidden = true;
-        for fact in facts {
-            if let Fact::Attributes(inode) = *fact {
-                is_hidden &= self.drop_attributes(now, inode);
-            }
-        }
-        is_hidden
     }
 
     /// Ends a suspension. Unless the command `is_decided`, the kernel gets an error although it may take
@@ -397,11 +275,6 @@ impl Engine {
             self.suspended.swap_remove(position.expect("each suspension ends once"));
         }
         if !is_decided && !mutated!(self, TrustUndecidedCommand) {
-            for expiry in self.expiries.values_mut() {
-                if facts.contains(&expiry.fact) && expiry.gate != Gate::Open {
-                    expiry.gate = Gate::Closed;
-                }
-            }
             self.recall(now, facts);
         }
     }
@@ -413,7 +286,7 @@ impl Engine {
         for &fact in facts {
             self.volatile.insert(fact, now + QUIET_MIN);
             match self.state(fact) {
-                Some(State::Held) => self.set_state(now, fact, State::Recalled),
+                Some(State::Held) => self.give_up(now, fact),
                 Some(State::Recalled | State::Returning) => {}
                 Some(State::Requested) if mutated!(self, UseRecalledGrant) => {
                     _ = self.returnable.insert(fact)
@@ -421,13 +294,20 @@ impl Engine {
                 _ => self.set_state(now, fact, State::Returnable),
             }
         }
-        self.advance_recalls(now);
     }
 
     /// Recalls everything, because the membership has ended.
     pub fn recall_all(&mut self, now: Nanos) {
         let facts: Vec<_> = self.leases.keys().copied().collect();
         self.recall(now, &facts);
+    }
+
+    /// Makes the kernel ask before it uses anything, because the membership lease has run out. Timeouts do
+    /// not ensure that, since the kernel may apply a reply at any later time.
+    pub fn on_lease_expired(&mut self) {
+        if !mutated!(self, OutliveMembership) {
+            self.effects.extend(std::mem::take(&mut self.attributes).into_iter().map(Effect::DropAttributes));
+        }
     }
 
     /// Records that another node has changed a fact.
@@ -437,98 +317,103 @@ impl Engine {
         }
     }
 
-    pub fn on_expired(&mut self, id: u64) {
-        self.expiries.remove(&id);
+    /// Ends an [`Effect::Notify`]. `delivered` is `None` if it has failed.
+    pub fn on_notified(&mut self, now: Nanos, dentry: &Dentry, delivered: Option<Notice>) {
+        self.notified.remove(dentry);
+        self.overdue.remove(dentry);
+        if matches!(delivered, Some(Notice::Expire | Notice::Invalidate)) {
+            self.dentries.remove(dentry);
+        }
+        self.advance_recall(now, dentry.entry.fact());
     }
 
-    /// Returns whether the kernel may still serve a fact that was recalled.
+    /// Returns whether [`Self::poll`] must be called soon.
     pub fn is_recalling(&self) -> bool {
         !self.recalled.is_empty()
     }
 
-    /// Makes progress on recalls and gates. Call this often while anything waits for either.
     pub fn poll(&mut self, now: Nanos) {
-        let replies = self.replies.iter().map(|(request, reply)| (*request, reply.sent_at));
-        let changes = self.changes.iter().map(|(request, change)| (*request, change.sent_at));
-        let deadlines =
-            replies.chain(changes).filter_map(|(request, at)| Some((request, at? + APPLY_DELAY_MAX)));
-        let overdue: Vec<_> = deadlines.filter(|(_, deadline)| *deadline <= now).collect();
-        for (request, deadline) in overdue {
-            self.on_applied(deadline, request);
+        for fact in self.recalled.clone() {
+            self.expire(now, fact);
+            self.advance_recall(now, fact);
         }
-        self.expiries.retain(|_, expiry| now < expiry.until);
-        self.advance_recalls(now);
     }
 
-    fn advance_recalls(&mut self, now: Nanos) {
-        let mut dropped = BTreeSet::new();
-        for fact in self.recalled.clone() {
-            let has_begun = match fact {
-                Fact::Attributes(inode) => self.drop_attributes(now, inode),
-                Fact::Names(_) | Fact::Absence { .. } => self.expire_names(now, fact),
-            };
-            if has_begun {
-                dropped.insert(fact);
+    /// Starts to return a lease that is held.
+    fn give_up(&mut self, now: Nanos, fact: Fact) {
+        self.distrust(now, fact);
+        self.set_state(now, fact, State::Recalled);
+        self.lease(fact).used_at = now;
+        self.expire(now, fact);
+        self.advance_recall(now, fact);
+    }
+
+    fn expire(&mut self, now: Nanos, fact: Fact) {
+        for dentry in self.dentries.of_fact(now, fact).to_vec() {
+            if !self.dentries.may_revive(&dentry.entry) {
+                self.notify(dentry, Notice::Expire);
+            } else if !self.may_await_replies(now, fact) {
+                self.notify(dentry, Notice::TryExpire);
             }
         }
-        if !mutated!(self, WaitForLockedDirectory) {
-            self.gate_locked_directories(now);
+    }
+
+    /// Makes it safe for a fact to change.
+    fn distrust(&mut self, now: Nanos, fact: Fact) {
+        match fact {
+            Fact::Attributes(inode) => self.drop_attributes(inode),
+            Fact::Names(_) | Fact::Absence { .. } => self.dentries.suspect(now, fact),
         }
-        for expiry in self.expiries.values().filter(|expiry| expiry.gate == Gate::Open) {
-            dropped.remove(&expiry.fact);
+    }
+
+    /// Returns a recalled lease once its names have expired, which spares path walks a wait at the gate.
+    /// Since the gate makes it safe at any time, this does not wait for long.
+    fn advance_recall(&mut self, now: Nanos, fact: Fact) {
+        if self.state(fact) != Some(State::Recalled) {
+            return;
         }
-        for fact in dropped {
+        let is_awaited = |dentry: &Dentry| {
+            let is_expiring = self.notified.contains(dentry) || self.may_await_replies(now, fact);
+            is_expiring && !self.is_stuck(now, dentry.entry.name.parent)
+        };
+        if !self.dentries.of_fact(now, fact).iter().any(is_awaited)
+            || now.since(self.lease(fact).used_at) >= TIMEOUT_MAX
+        {
+            let dentries = self.dentries.of_fact(now, fact).iter();
+            self.overdue.extend(
+                dentries
+                    .filter(|dentry| {
+                        self.notified.contains(dentry) && !self.dentries.may_revive(&dentry.entry)
+                    })
+                    .cloned(),
+            );
             self.set_state(now, fact, State::Returnable);
         }
     }
 
-    /// Returns whether the kernel has no attributes of an inode, and no reply under way can bring them back.
-    fn drop_attributes(&mut self, now: Nanos, inode: Inode) -> bool {
-        let Some(lease) = self.leases.get_mut(&Fact::Attributes(inode)) else { return true };
-        if lease.is_cached(now) && !mutated!(self, KeepAttributes) {
-            self.effects.push(Effect::DropAttributes(inode));
-            lease.cached_until = Nanos::ZERO;
-        }
-        lease.replies == 0
+    /// Returns whether a recall is recent. Most threads soon make a request that shows their replies applied.
+    fn may_await_replies(&self, now: Nanos, fact: Fact) -> bool {
+        self.recalled.contains(&fact) && now.since(self.leases[&fact].used_at) < REPLY_PATIENCE
     }
 
-    /// Starts to expire the names of a fact. Returns false if a reply under way could still undo that.
-    fn expire_names(&mut self, now: Nanos, fact: Fact) -> bool {
-        let lease = self.lease(fact);
-        if lease.replies > 0 {
-            return false;
-        }
-        let until = lease.cached_until;
-        if now < until {
-            for name in std::mem::take(&mut lease.names) {
-                self.start_expiry(Expiry { name, fact, until, gate: Gate::Open });
-            }
-        }
-        true
-    }
-
-    /// Stops waiting for the expiries that a local change is blocking. That change may itself be waiting for
-    /// the node that has recalled them.
-    fn gate_locked_directories(&mut self, now: Nanos) {
-        let is_stuck =
-            |change: &&Change| change.sent_at.is_none() && now.since(change.began_at) >= LOCK_PATIENCE;
-        let entries = self.changes.values().filter(is_stuck).flat_map(|change| &change.entries);
+    /// Returns whether the lock of a directory is held by a change that may be waiting for another node.
+    fn is_stuck(&self, now: Nanos, directory: Inode) -> bool {
+        let slow = self.changes.values().filter(|change| now.since(change.began_at) >= LOCK_PATIENCE);
         // The kernel also locks a directory that is removed or moved.
-        let locked = entries.flat_map(|entry| entry.occupant.into_iter().chain([entry.name.parent]));
-        for directory in BTreeSet::from_iter(locked) {
-            let is_blocked = |expiry: &Expiry| expiry.gate == Gate::Open && expiry.name.parent == directory;
-            if self.expiries.values().any(is_blocked) && self.drop_attributes(now, directory) {
-                for expiry in self.expiries.values_mut().filter(|expiry| is_blocked(expiry)) {
-                    expiry.gate = Gate::Closed;
-                }
-            }
+        let locks = |entry: &Entry| entry.name.parent == directory || entry.occupant == Some(directory);
+        slow.flat_map(|change| &change.entries).any(locks) && !mutated!(self, WaitForLockedDirectory)
+    }
+
+    fn drop_attributes(&mut self, inode: Inode) {
+        if self.attributes.remove(&inode) && !mutated!(self, KeepAttributes) {
+            self.effects.push(Effect::DropAttributes(inode));
         }
     }
 
-    fn start_expiry(&mut self, expiry: Expiry) {
-        self.last_expiry += 1;
-        self.effects.push(Effect::Expire { id: self.last_expiry, name: expiry.name.clone() });
-        self.expiries.insert(self.last_expiry, expiry);
+    fn notify(&mut self, dentry: Dentry, notice: Notice) {
+        if self.notified.insert(dentry.clone()) {
+            self.effects.push(Effect::Notify(dentry, notice));
+        }
     }
 
     pub fn take_effects(&mut self) -> Vec<Effect> {
@@ -589,13 +474,13 @@ impl Engine {
 
     /// Gives up the leases that are no longer used, so that no change waits for an idle node.
     pub fn sweep(&mut self, now: Nanos) {
-        self.poll(now);
+        self.dentries.sweep(now);
         self.volatile.retain(|_, until| now < *until);
-        let is_idle = |lease: &Lease| now.since(lease.used_at) >= IDLE_MAX && !lease.is_cached(now);
+        let is_idle = |lease: &Lease| now.since(lease.used_at) >= IDLE_MAX;
         self.leases.retain(|_, lease| lease.state != State::Noticed || !is_idle(lease));
         let idle = self.leases.iter().filter(|(_, lease)| lease.state == State::Held && is_idle(lease));
         for fact in Vec::from_iter(idle.map(|(fact, _)| *fact)) {
-            self.set_state(now, fact, State::Returnable);
+            self.give_up(now, fact);
         }
     }
 
@@ -613,7 +498,7 @@ impl Engine {
     }
 
     fn set_state(&mut self, now: Nanos, fact: Fact, state: State) {
-        let lease = self.leases.entry(fact).or_insert_with(|| Lease::new(state, now));
+        let lease = self.leases.entry(fact).or_insert(Lease { state, used_at: now });
         let previous = std::mem::replace(&mut lease.state, state);
         if let Some(facts) = self.facts_in(previous) {
             facts.remove(&fact);
@@ -631,4 +516,8 @@ impl Engine {
             State::Noticed | State::Requested | State::Held | State::Returning => None,
         }
     }
+}
+
+fn is_current(replica: &Namespace, entry: &Entry) -> bool {
+    replica.paths().inode_at(entry.name.parent, &entry.name.text) == entry.occupant
 }

@@ -8,8 +8,10 @@ pub const TIMEOUT_MAX: Duration = Duration::from_secs(2);
 /// The kernel rounds a timeout up, and measures it with a clock that advances in ticks.
 pub(super) const TIMEOUT_SLACK: Duration = Duration::from_millis(30);
 
-/// A thread whose progress cannot be observed is assumed to apply a reply within this time.
-pub const APPLY_DELAY_MAX: Duration = Duration::from_secs(1);
+/// A request that has waited at a gate for this long fails with ESTALE, because it may hold the very lock
+/// that is needed to open the gate. By then, every outdated entry whose reply is known to be applied has
+/// timed out.
+pub const GATE_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// A lease is returned when no request has needed it for this long. That exceeds the timeout, because the
 /// daemon learns only afterwards whether the kernel still uses the fact.
@@ -21,6 +23,9 @@ pub const QUIET_MIN: Duration = Duration::from_millis(1500);
 
 /// A local change that has had its directory locked for this long may be waiting for another node's recall.
 pub const LOCK_PATIENCE: Duration = Duration::from_millis(20);
+
+/// How long a recall waits for the proof that the kernel has applied a reply, before it relies on the gate.
+pub(super) const REPLY_PATIENCE: Duration = Duration::from_millis(50);
 
 /// The facts that one node keeps track of. Each takes about 200 bytes, which are not charged to `memory=`.
 pub(super) const FACTS_TRACKED_MAX: usize = 1 << 16;
@@ -34,7 +39,8 @@ pub(super) const UPDATE_PAUSE: Duration = Duration::from_millis(4);
 /// The pause before a step that has failed is repeated.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-pub(super) const POLL_INTERVAL: Duration = Duration::from_micros(250);
+/// How often a wait looks for what no event reports: the end of a timeout, and the exit of a thread.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// The replies that are being sent with a timeout.
-pub(super) const PURGE_LIST_MAX: usize = 1 << 14;
+/// The inodes whose attributes the kernel may cache.
+pub(super) const PURGE_LIST_MAX: usize = u16::MAX as usize;

@@ -12,12 +12,14 @@ pub enum Mutation {
     ForgetRenamedEntry,
     /// Local processes may use a cached name while a local command changes it.
     NoGateForOwnChanges,
-    /// The kernel may cache the attributes of a directory that has an outdated entry.
-    CacheGatedDirectory,
+    /// Path walks may enter a directory that has an outdated entry.
+    OpenGate,
+    /// An outdated entry is only expired, although a reply under way may give it a new timeout.
+    NeverInvalidate,
     /// A recall waits for the lock of a directory whatever its holder is waiting for.
     WaitForLockedDirectory,
     /// The leases stay in use after a command whose outcome is unknown.
     TrustUndecidedCommand,
-    /// A timeout may outlast the node's membership.
+    /// The attributes stay in the kernel when the node's membership lease ends.
     OutliveMembership,
 }

@@ -1,7 +1,7 @@
 //! Lets the mount guard invalidate cached attributes when the daemon has stalled beyond its lease, or died.
 //!
-//! Timeouts do not suffice for that, because that of a reply starts only when the stalled daemon gets to send
-//! it. The daemon therefore lists the inodes at risk in memory that it shares with the guard.
+//! Timeouts do not suffice for that, because that of a reply starts only when the kernel applies it. The
+//! daemon therefore lists the inodes at risk in memory that it shares with the guard.
 
 use std::collections::BTreeSet;
 use std::fs::File;

@@ -4,14 +4,17 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
 
-use fuser::{INodeNo, Owner, RenameFlags, ReplyDirectory, ReplyEmpty};
+use fuser::{FileAttr, INodeNo, Owner, RenameFlags, ReplyDirectory, ReplyEmpty};
 use rustix::fs::FileType;
 use rustix::io::Errno;
 use scifs_abi::CONTROL_NAME;
 
 use super::control;
-use crate::fuse::cache::Name;
-use crate::fuse::convert::file_type;
+use crate::expiry;
+use crate::fuse::cache::{Name, Request};
+use crate::fuse::convert::{current_node_id, file_type, inode_of};
+use crate::fuse::inodes::{Goal, Values};
+use crate::fuse::limits::CORRECTION_WAIT_MAX;
 use crate::fuse::reply::Reply;
 use crate::fuse::state::{MountState, Pool};
 use crate::namespace::{
@@ -26,7 +29,7 @@ const READDIR_BATCH: u32 = 128;
 /// A name within a directory.
 #[derive(Clone)]
 pub(crate) struct Entry {
-    parent: Inode,
+    pub(crate) parent: Inode,
     name: Vec<u8>,
 }
 
@@ -36,7 +39,7 @@ impl Entry {
     }
 
     /// Looks the entry up in the local replica, which a preceding lookup or command has brought up to date.
-    pub(super) fn inode(&self, services: &Services) -> Option<Inode> {
+    pub(crate) fn inode(&self, services: &Services) -> Option<Inode> {
         let query = Query::Lookup { parent: self.parent, name: self.name.clone() };
         Some(queried_attr(services.namespace.query_local(&query)).ok()?.inode)
     }
@@ -76,12 +79,32 @@ pub(crate) fn mknod_kind(mode: u32, device: u32, file: NewInode) -> Result<NewIn
     }
 }
 
-pub(crate) fn link(services: &Services, inode: Inode, entry: Entry) -> Result<Attr, Errno> {
-    if inode == control::INODE.0 {
+pub(crate) fn link(
+    state: &MountState,
+    services: &Services,
+    request: Request,
+    node: INodeNo,
+    entry: Entry,
+) -> Result<FileAttr, Errno> {
+    if node == control::INODE {
         return Err(Errno::PERM);
     }
     let (parent, name) = entry.into_parts()?;
-    Ok(services.metadata.commit_inode(&Command::Link { inode, parent, name, now: Time::now() })?.0)
+    let command = Command::Link { inode: inode_of(node), parent, name, now: Time::now() };
+    let (attr, _) = services.metadata.commit_inode(&command)?;
+    let forced = state.inodes.force(node, request, Goal::Forcible, attr)?;
+    state.inodes.table.add_lookup(node, Values::of(&attr), |_| ());
+    Ok(FileAttr { ino: node, ..forced })
+}
+
+/// Prepares the reply to a request that has removed a name of the `victim`. The kernel then decrements its
+/// own link count, and refuses further links if that leaves zero. Blocks.
+pub(crate) fn finish_removal(state: &MountState, request: Request, victim: Option<Inode>) {
+    let Some(node) = victim.map(|inode| current_node_id(inode, &state.files)) else { return };
+    state.inodes.table.with(node, |record| record.belief.on_removal(request));
+    if state.inodes.reach_within(node, Goal::Linked, CORRECTION_WAIT_MAX).is_err() {
+        expiry::CORRECTION.count();
+    }
 }
 
 pub(crate) fn unlink(services: &Services, entry: Entry) -> Result<(), Errno> {
@@ -112,6 +135,7 @@ pub(crate) fn rename(
         }
         unsecured.retain(|inode| may_lose_writes(state, &services, *inode));
     }
+    let request = reply.request();
     let pool = if unsecured.is_empty() { Pool::Namespace } else { Pool::Replicate };
     state.reply_from(pool, reply, move |state, services| {
         for inode in unsecured {
@@ -121,14 +145,15 @@ pub(crate) fn rename(
             }
             state.publisher.publish(services, inode)?;
         }
+        let victim = to.inode(services).filter(|_| flags.is_empty());
         let damaged = from.inode(services).filter(|inode| services.metadata.has_write_error(*inode));
         let source = Name { parent: from.parent, text: from.name[..].into() };
         let moved = match damaged {
             Some(inode) => move_aside(services, inode, from, to, flags)?,
             None => commit_rename(services, from, to, flags)?,
         };
-        state.cache.finish_rename(&source, moved.inode);
-        Ok(())
+        finish_removal(state, request, victim);
+        state.cache.finish_rename(&source, moved.inode)
     });
 }
 

@@ -4,12 +4,14 @@
 
 use std::sync::Arc;
 
-use fuser::ReplyData;
+use fuser::{INodeNo, ReplyData};
 use rustix::io::Errno;
 
+use crate::expiry;
 use crate::fuse::convert::PAGE;
+use crate::fuse::inodes::{Belief, Goal};
 use crate::fuse::reply::Reply;
-use crate::fuse::state::{Handle, MountState, Pool};
+use crate::fuse::state::{Handle, MountState, Pool, Stuck, report_timeout};
 use crate::fuse::workarounds::PendingRead;
 use crate::namespace::Inode;
 use crate::pager::File;
@@ -30,13 +32,30 @@ pub(crate) fn fill(
         _ => return reply.error(Errno::AGAIN),
     };
     let file = Arc::clone(&handle.file);
-    Fill { state: Arc::clone(state), services, file, page, reply }.start();
+    let node = handle.node();
+    let fill = Fill { state: Arc::clone(state), services, file, node, page, reply };
+    if state.inodes.table.on_use(node, |belief| belief.begin_fill(u64::from(page) * PAGE)) != Some(true) {
+        return fill.start();
+    }
+    state.inodes.spawn(move |inodes| {
+        match inodes.reach(node, Goal::Written) {
+            Ok(()) => {}
+            Err(Stuck::Unreachable) => {
+                // Only the mount point could show that the extension, which waits for this page, has begun.
+                expiry::MOUNT_POINT.count();
+                inodes.table.on_use(node, Belief::confirm_writes);
+            }
+            Err(Stuck::TimedOut) => return fill.reply.error(report_timeout(node, Goal::Written)),
+        }
+        fill.start();
+    });
 }
 
 struct Fill {
     state: Arc<MountState>,
     services: Arc<Services>,
     file: Arc<File>,
+    node: INodeNo,
     page: u32,
     reply: Reply<ReplyData>,
 }
@@ -87,12 +106,18 @@ impl Fill {
     }
 
     fn fault(self, pending: PendingRead) {
-        let Self { services, file, page, reply, .. } = self;
+        let Self { state, services, file, node, page, reply } = self;
         services.pager.io().cache_fault(&file, page, reply.started(), move |result| {
             // This runs under the shard lock, so a prefill that starts from now on sees the page as cached.
             drop(pending);
             match result {
-                Ok(data) => reply.data(data),
+                Ok(data) => {
+                    state
+                        .inodes
+                        .table
+                        .with(node, |record| record.belief.on_filled(u64::from(page) * PAGE, data));
+                    reply.data(data);
+                }
                 Err(error) => {
                     tracing::warn!(%error, page, "failed to fetch a mapped page");
                     reply.error(Errno::IO);

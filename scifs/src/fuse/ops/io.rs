@@ -5,6 +5,8 @@ use std::sync::Arc;
 use fuser::{ReplyData, ReplyWrite};
 use rustix::io::Errno;
 
+use crate::fuse::convert::PAGE;
+use crate::fuse::inodes::Goal;
 use crate::fuse::reply::Reply;
 use crate::fuse::size::extend::{self, WriteRequest};
 use crate::fuse::state::{Handle, MountState, Pool};
@@ -25,10 +27,28 @@ pub(crate) fn read(
 ) {
     let is_within_file = offset.saturating_add(bytes.into()) <= handle.file.size();
     if is_within_file || state.delegations.is_held(handle.inode) && services.cluster.has_lease() {
-        return read_range(state, services, handle, offset, bytes, reply);
+        return read_mappable(state, services, handle, offset, bytes, reply);
     }
     state.defer(Pool::Namespace, move |state| match services.metadata.refresh(handle.inode) {
-        Ok(_) => read_range(state, services, handle, offset, bytes, reply),
+        Ok(_) => read_mappable(state, services, handle, offset, bytes, reply),
+        Err(errno) => reply.error(errno),
+    });
+}
+
+/// Reads a range once mappings can reach it too. The caller may go on to use it through one, even if the
+/// append that has added it has not returned yet.
+fn read_mappable(
+    state: &Arc<MountState>,
+    services: Arc<Services>,
+    handle: Arc<Handle>,
+    offset: u64,
+    bytes: u32,
+    reply: Reply<ReplyData>,
+) {
+    let end = handle.file.size().min(offset.saturating_add(bytes.into()));
+    let shared = Arc::clone(state);
+    state.inodes.when_reached(handle.node(), [Goal::Mappable(end)], move |ready| match ready {
+        Ok(()) => read_range(&shared, services, handle, offset, end.saturating_sub(offset) as u32, reply),
         Err(errno) => reply.error(errno),
     });
 }
@@ -86,13 +106,16 @@ fn read_range(
 /// The kernel picks any writable handle for writeback, so a fence on `fh` does not fail the request.
 pub(crate) fn write_back(state: &MountState, fh: u64, offset: u64, data: &[u8], reply: Reply<ReplyWrite>) {
     reply.send(state.handles.get_live(fh).and_then(|handle| {
-        state
-            .incarnations
-            .latest()?
-            .pager
-            .io()
-            .write_back(&handle.file, offset, data)
-            .map_err(pager_errno)?;
+        let services = state.incarnations.latest()?;
+        debug_assert!(offset.is_multiple_of(PAGE), "a store dirties its whole page");
+        for (page, offset) in data.chunks(PAGE as usize).zip((offset..).step_by(PAGE as usize)) {
+            let trusted =
+                state.inodes.table.with(handle.node(), |record| record.belief.trusted_bytes(offset));
+            let bytes = &page[..page.len().min(trusted.unwrap_or(PAGE) as usize)];
+            if !bytes.is_empty() {
+                services.pager.io().write_back(&handle.file, offset, bytes).map_err(pager_errno)?;
+            }
+        }
         state.mtimes.touch(handle.inode);
         Ok(data.len())
     }));
@@ -106,8 +129,7 @@ pub(crate) fn write(
     mut data: Vec<u8>,
 ) {
     let file = Arc::clone(&request.handle.file);
-    // The kernel derives the offset of an append from `i_size`, which may be stale. A failed truncation even
-    // leaves it at the maximum.
+    // The kernel derives the offset of an append from `i_size`, which may be stale.
     let offset = if request.append { file.size() } else { request.offset };
     let capacity = FILE_BYTES_MAX.saturating_sub(offset);
     if capacity == 0 && !data.is_empty() {

@@ -247,7 +247,7 @@ fn attach(
         state.files.open_memfd(&handle.file).map_err(pager_errno)?;
     }
     // The kernel must not cache the attributes of a file on the fast path.
-    state.page_cache.invalidate_attributes(fuser::INodeNo(handle.inode)).map_err(|_| Errno::IO)?;
+    state.page_cache.invalidate_attributes(fuser::INodeNo(handle.inode));
     state.fast_path.attach(AttachRequest {
         token: handle.token.clone(),
         handle: fh,

@@ -8,8 +8,10 @@ use rustix::fs::Access;
 use rustix::io::Errno;
 
 use super::dir::{self, Entry};
-use super::lazy;
-use crate::fuse::convert::{entry_attr, inode_of, node_id};
+use super::{lazy, lookup};
+use crate::fuse::cache::Request;
+use crate::fuse::convert::{inode_of, node_id};
+use crate::fuse::inodes::Goal;
 use crate::fuse::processes::ProcessOrigin;
 use crate::fuse::reply::{Reply, SendValue};
 use crate::fuse::state::{Handle, MountState, Pool, Updater};
@@ -82,7 +84,15 @@ fn open_admitted(state: &Arc<MountState>, node: INodeNo, request: OpenRequest, r
         match services.and_then(open) {
             Err(ROLLING_BACK) => open_after_rollback(state, node, request, reply),
             Err(errno) => reply.error(errno),
-            Ok((_, fh)) => reply.send(Ok(fh)),
+            Ok((_, fh)) => {
+                state.inodes.table.on_use(node, |belief| belief.on_open(is_writable(request.flags)));
+                // The file may have grown since the kernel last asked, and only open files are extended.
+                let size = state.inodes.with_current(node, |_, current| current.size).unwrap_or(0);
+                let shared = Arc::clone(state);
+                state.inodes.when_reached(node, [Goal::Openable, Goal::Mappable(size)], move |ready| {
+                    reply.send(ready.map(|()| fh).inspect_err(|_| release(&shared, fh.0, false)));
+                });
+            }
         }
     });
 }
@@ -118,6 +128,7 @@ pub(crate) fn create(
 ) {
     let shared = Arc::clone(state);
     let flags = request.flags;
+    let (creator, parent) = (reply.request(), entry.parent);
     state.reply_from(pool_for(flags), reply, move |state, services| {
         let delegate = if is_writable(flags) { services.namespace.member() } else { None };
         let mut attempts = 1..CREATE_ATTEMPTS;
@@ -127,7 +138,7 @@ pub(crate) fn create(
                 result => break result?.inode,
             }
             if let Some(opened) = open_existing(&shared, services, &entry, request, owner)? {
-                return Ok(opened);
+                return finish_create(&shared, creator, parent, flags, opened);
             }
             attempts.next().ok_or(Errno::STALE)?;
         };
@@ -150,8 +161,20 @@ pub(crate) fn create(
         {
             tracing::warn!(inode, %errno, %error, "failed to remove a new file that could not be opened");
         }
-        opened.map(|(attr, fh)| (entry_attr(&attr, &state.files), fh))
+        finish_create(&shared, creator, parent, flags, opened?)
     });
+}
+
+fn finish_create(
+    state: &Arc<MountState>,
+    creator: Request,
+    parent: Inode,
+    flags: i32,
+    (attr, fh): (Attr, FileHandle),
+) -> Result<(FileAttr, FileHandle), Errno> {
+    let entry = lookup::new_entry(state, creator, parent, &attr);
+    state.inodes.table.with(INodeNo(attr.inode), |record| record.belief.on_open(is_writable(flags)));
+    entry.map(|entry| (entry, fh)).inspect_err(|_| release(state, fh.0, false))
 }
 
 /// Opens the file that another node has created since the kernel's lookup. Returns `None` if it is gone again.
@@ -164,7 +187,7 @@ fn open_existing(
     entry: &Entry,
     request: OpenRequest,
     caller: Owner,
-) -> Result<Option<(FileAttr, FileHandle)>, Errno> {
+) -> Result<Option<(Attr, FileHandle)>, Errno> {
     let Some(inode) = entry.inode(services) else { return Ok(None) };
     let attr = services.metadata.attr(inode)?;
     let is_permitted = attr.kind == Kind::File && attr.uid == caller.uid && attr.mode & 0o600 == 0o600;
@@ -172,7 +195,7 @@ fn open_existing(
         return Err(Errno::STALE);
     }
     match open_handle(state, services, node_id(inode, 0), request, || services.metadata.refresh(inode)) {
-        Ok((attr, fh)) => Ok(Some((entry_attr(&attr, &state.files), fh))),
+        Ok(opened) => Ok(Some(opened)),
         Err(ROLLING_BACK) => Err(Errno::STALE),
         Err(errno) => Err(errno),
     }
@@ -195,7 +218,6 @@ fn open_handle(
         }
     };
     state.on_rollbacks(inode, info.rollbacks);
-    file.kernel().offer_permissions(info.attr.permissions());
     let token = FencingToken::new(file);
     // This follows the token, which any later rollback fences.
     if services.namespace.read(|namespace| namespace.replicas().is_restoring(inode)) {
@@ -404,6 +426,7 @@ pub(crate) fn release(state: &Arc<MountState>, fh: u64, may_hold_flock: bool) {
     let Some(handle) = state.handles.remove(fh) else { return };
     let inode = handle.inode;
     state.fast_path.on_release(fh);
+    state.inodes.table.on_use(handle.node(), |belief| belief.on_release(handle.writable));
     if handle.allows_writable_mapping() {
         state.page_cache.remove_writer(&handle.file);
     }

@@ -8,6 +8,7 @@ use nix::libc::{FALLOC_FL_KEEP_SIZE, FALLOC_FL_PUNCH_HOLE, FALLOC_FL_ZERO_RANGE,
 use rustix::io::Errno;
 
 use crate::fuse::convert::PAGE;
+use crate::fuse::inodes::Goal;
 use crate::fuse::reply::Reply;
 use crate::fuse::size::extend;
 use crate::fuse::state::{Handle, MountState, Pool};
@@ -40,12 +41,38 @@ pub(crate) fn fallocate(
         let result = apply_mode(&services, &handle, offset..end, mode, &mut reached);
         // As in ext4, the size covers what a failed call has allocated, so that a truncation frees it.
         let size = if result.is_ok() { end } else { reached };
+        if mode & !FALLOC_FL_KEEP_SIZE != 0 {
+            drop_edges(state, &handle, offset..end);
+        }
         if size == 0 || mode & FALLOC_FL_KEEP_SIZE != 0 {
             return reply.send(result);
         }
+        let inodes = Arc::clone(&state.inodes);
         extend::to_size(state, services, handle.inode, size, reply.id(), move |done| {
-            reply.send(result.and(done))
+            match result.and(done) {
+                // If the reply raised the size, the kernel would zero the range that it adds.
+                Ok(()) => {
+                    inodes.when_reached(handle.node(), [Goal::Covers(end), Goal::Mappable(end)], |ready| {
+                        reply.send(ready)
+                    })
+                }
+                Err(errno) => reply.error(errno),
+            }
         });
+    });
+}
+
+/// Drops the first and the last page of a zeroed range, once the kernel has zeroed its own copies of them. It
+/// may have read those after a later write of another node.
+fn drop_edges(state: &MountState, handle: &Handle, range: Range<u64>) {
+    let page_cache = Arc::clone(&state.page_cache);
+    let (inode, node) = (handle.inode, handle.node());
+    state.inodes.spawn(move |_| {
+        if page_cache.await_lock(node).is_ok() {
+            for edge in [range.start, range.end].into_iter().filter(|edge| !edge.is_multiple_of(PAGE)) {
+                page_cache.drop_page(inode, edge / PAGE);
+            }
+        }
     });
 }
 

@@ -35,26 +35,39 @@ pub(crate) struct WriteRequest {
 
 pub(crate) struct WriteReply {
     pub(crate) reply: Reply<ReplyWrite>,
-    /// Set for O_SYNC and O_DSYNC writes to a replicated file. The kernel sends no FSYNC for direct I/O.
-    pub(crate) sync: Option<ReplicaSync>,
-}
-
-/// The file whose replicas must have the data before a write returns.
-pub(crate) struct ReplicaSync {
     pub(crate) state: Arc<MountState>,
-    pub(crate) inode: Inode,
+    pub(crate) handle: Arc<Handle>,
+    /// Where the kernel believes that the data goes.
+    pub(crate) offset: u64,
+    /// Set for O_SYNC and O_DSYNC writes to a replicated file. The kernel sends no FSYNC for direct I/O.
+    pub(crate) is_sync: bool,
 }
 
 impl WriteReply {
     pub(crate) fn send(self, result: Result<usize, Errno>) {
-        match (result, self.sync) {
-            (Ok(bytes), Some(ReplicaSync { state, inode })) => {
-                state.reply_from(Pool::Replicate, self.reply, move |state, services| {
-                    state.publisher.sync_replicas(services, inode).map(|()| bytes)
-                })
-            }
-            _ => self.reply.send(result),
+        let bytes = match result {
+            Ok(bytes) => bytes,
+            Err(errno) => return self.reply.error(errno),
+        };
+        if !self.is_sync {
+            let Self { reply, state, handle, offset, .. } = self;
+            let end = offset + bytes as u64;
+            return state.inodes.finish_write(
+                handle.node(),
+                reply.request(),
+                end,
+                handle.file.size(),
+                move |ready| {
+                    reply.send(ready.map(|()| bytes));
+                },
+            );
         }
+        let services = self.state.incarnations.current();
+        Arc::clone(&self.state).defer(Pool::Replicate, move |state| {
+            let synced =
+                services.and_then(|services| state.publisher.sync_replicas(&services, self.handle.inode));
+            Self { is_sync: false, ..self }.send(synced.map(|()| bytes));
+        });
     }
 }
 

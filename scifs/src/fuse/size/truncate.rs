@@ -6,16 +6,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use fuser::ReplyAttr;
+use fuser::{INodeNo, ReplyAttr};
 use rustix::io::Errno;
 use scios::timer::poll_until;
 
 use super::eof;
 use super::resize::{AttemptError, AttemptResult, Resize, Resized};
-use crate::fuse::convert::{PAGE, file_attr};
+use crate::fuse::convert::{PAGE, current_node_id, inode_of};
+use crate::fuse::inodes::Goal;
 use crate::fuse::reply::Reply;
 use crate::fuse::state::{MountState, Pool};
-use crate::namespace::limits::FILE_BYTES_MAX;
 use crate::namespace::{Attr, AttrChanges, Inode};
 use crate::pager::File;
 use crate::services::Services;
@@ -30,7 +30,7 @@ const RECOVERY_PAGE_TIMEOUT: Duration = Duration::from_secs(1);
 
 const POLL_INTERVAL: Duration = Duration::from_micros(100);
 
-/// The kernel's size and cached pages of a file after a truncation.
+/// The kernel's cached pages of a file after a truncation.
 #[derive(PartialEq, Eq)]
 enum KernelView {
     Current,
@@ -46,20 +46,21 @@ struct Truncated {
 
 pub(crate) fn truncate(
     state: &Arc<MountState>,
-    inode: Inode,
+    node: INodeNo,
     changes: impl Fn() -> AttrChanges + Send + 'static,
     reply: Reply<ReplyAttr>,
 ) {
+    let inode = inode_of(node);
     state.truncations.begin(inode);
     // A prefill could extend the file again, or wait for writeback, which the kernel has suspended.
     let pause = state.page_cache.prefills.pause(inode);
     let shared = Arc::clone(state);
     let request = reply.id();
     let finish = move |state: &Arc<MountState>, result| {
-        if complete(state, inode, result, reply) == KernelView::Outdated {
+        if complete(state, node, result, reply) == KernelView::Outdated {
             // This may wait for the reply to the file's next truncation, which needs the present pool.
             state.defer(Pool::Invalidate, move |state| {
-                resynchronize(state, inode);
+                state.page_cache.invalidate_file(inode);
                 drop(pause);
             });
         }
@@ -119,13 +120,9 @@ fn attempt(
     let old = info.attr.size;
     let new = changes.size.unwrap_or(info.attr.size);
     if new > old {
-        zero_tail(services, &file, old, timeout)?;
+        zero_tail(state, services, &file, old, timeout)?;
         eof::reset_lost_pages(services, &file, old)?;
     }
-    // Raise `i_size` to the maximum until the reply. A process that learns the new size early can then access
-    // all of the file. The reply is also sure to change `i_size`, which makes the kernel drop its stale copy
-    // of the last page before the caller can store to it.
-    state.page_cache.extend(inode, FILE_BYTES_MAX);
     // The command sets the modification time, superseding that of earlier writes.
     state.mtimes.forget(inode);
     let (attr, index) = services.metadata.set_attr(inode, changes)?;
@@ -135,8 +132,19 @@ fn attempt(
 }
 
 /// Zeroes the daemon's frame from `eof` on. The page cannot be revoked from the local page cache now.
-fn zero_tail(services: &Services, file: &Arc<File>, eof: u64, timeout: Duration) -> Result<(), AttemptError> {
-    eof::zero_tail(eof, timeout, |done| services.pager.io().truncate_tail(file, eof, done))
+fn zero_tail(
+    state: &MountState,
+    services: &Services,
+    file: &Arc<File>,
+    eof: u64,
+    timeout: Duration,
+) -> Result<(), AttemptError> {
+    eof::zero_tail(eof, timeout, |done| services.pager.io().truncate_tail(file, eof, done))?;
+    state
+        .inodes
+        .table
+        .with(current_node_id(file.inode(), &state.files), |record| record.belief.on_tail_zeroed(eof));
+    Ok(())
 }
 
 /// Hides the bytes that a truncation has cut off its last page from mappings, and then calls `done`.
@@ -150,13 +158,13 @@ fn zero_cut_page(
     done: impl FnOnce(&Arc<MountState>) + Send + 'static,
 ) {
     let inode = truncated.inode;
-    let attempt = move |_: &MountState, services: &Services, timeout| {
+    let attempt = move |state: &MountState, services: &Services, timeout| {
         let (file, info) = eof::refresh_for_extension(services, inode, |eof| eof..eof)?;
         // Not every node may know a smaller size yet, and its own truncation zeroes the page. What an expelled
         // member has appended meanwhile may yet become part of the file.
         if info.attr.size >= truncated.size && !info.has_suspended_delegation {
             zero_or_defer(services, inode, timeout, |timeout| {
-                zero_tail(services, &file, info.attr.size, timeout)
+                zero_tail(state, services, &file, info.attr.size, timeout)
             })?;
         }
         Ok(Resized { value: (), index: None })
@@ -203,35 +211,16 @@ fn zero_or_defer(
 
 fn complete(
     state: &MountState,
-    inode: Inode,
-    mut result: Result<Attr, Errno>,
+    node: INodeNo,
+    result: Result<Attr, Errno>,
     reply: Reply<ReplyAttr>,
 ) -> KernelView {
-    let failed = result.is_err();
-    let file = state.files.get(inode);
-    if let Some(file) = &file {
-        if failed {
-            file.kernel().cancel_tail_truncation();
-        } else {
-            state.fast_path.on_resize(inode, file.size());
-        }
+    let inode = inode_of(node);
+    if let Some(file) = state.files.get(inode).filter(|_| result.is_ok()) {
+        state.fast_path.on_resize(inode, file.size());
     }
-    let guard = state.page_cache.lock_size(inode);
-    if let Some(file) = file
-        && let Ok(attr) = &mut result
-    {
-        // The reply overwrites `i_size`, and another node may have resized the file since.
-        attr.size = file.size();
-    }
-    reply.send(result.map(|attr| file_attr(&attr, &state.files)));
-    drop(guard);
-    let missed_update = state.truncations.end(inode);
-    if missed_update || failed { KernelView::Outdated } else { KernelView::Current }
-}
-
-fn resynchronize(state: &MountState, inode: Inode) {
-    if let Some(file) = state.files.get(inode) {
-        state.page_cache.invalidate_file(inode);
-        state.extend_mappings(&file);
-    }
+    let result = result.and_then(|attr| state.inodes.force(node, reply.request(), Goal::Truncatable, attr));
+    let has_missed_update = state.truncations.end(inode);
+    reply.send(result);
+    if has_missed_update || result.is_err() { KernelView::Outdated } else { KernelView::Current }
 }

@@ -1,11 +1,11 @@
 //! Tells when all requests that the kernel has queued before a given one have reached their handlers.
 //!
-//! close(2) queues a RELEASE and returns without waiting for it. The next request of the process can overtake it
-//! on another worker, and find a lock that the process knows to be gone. The kernel numbers requests as it queues
-//! them, so an overtaken request shows as a missing number.
+//! close(2) queues a RELEASE and returns without waiting for it. The next request of the process can overtake
+//! it on another worker, and find a lock that the process knows to be gone. The kernel numbers requests as it
+//! queues them, so an overtaken request shows as a missing number.
 //!
-//! A number stays missing if its process is killed before a worker has read the request, or if `fuser` answers it
-//! without a handler. Nothing reports that, so the wait has a timeout.
+//! A number stays missing if its process is killed before a worker has read the request, or if `fuser`
+//! answers it without a handler. Nothing reports that, so the wait has a timeout.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

@@ -5,7 +5,6 @@
 //! sees them.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
@@ -14,9 +13,6 @@ use crate::namespace::{Attr, AttrChanges, Command, Inode, Permissions, Time};
 
 /// Further changes of a file are committed one by one.
 const CHANGES_MAX: usize = 8;
-
-/// How long a published change is kept, to correct query results that were already in flight.
-const RETENTION: Duration = Duration::from_secs(2);
 
 const SET_ID_BITS: u32 = 0o6000;
 const GROUP_BITS: u32 = 0o070;
@@ -36,8 +32,6 @@ struct Deferred {
     changes: AttrChanges,
     at: Time,
     before: Permissions,
-    /// The log index of the commit, and when it returned.
-    published: Option<(u64, Instant)>,
 }
 
 impl Deferred {
@@ -67,12 +61,7 @@ impl DeferredAttrs {
     /// the change must be committed at once.
     pub(super) fn insert(&self, old: &Attr, changes: AttrChanges) -> Option<Attr> {
         debug_assert!(changes.size.is_none());
-        let deferred = Deferred {
-            changes,
-            at: Time::now().max(old.mtime_set_at),
-            before: old.permissions(),
-            published: None,
-        };
+        let deferred = Deferred { changes, at: Time::now().max(old.mtime_set_at), before: old.permissions() };
         let mut new = *old;
         deferred.apply(&mut new);
         // The failure of this node loses the change, which must not give anybody access that it had taken
@@ -92,13 +81,10 @@ impl DeferredAttrs {
         Some(new)
     }
 
-    /// Adds the changes that are missing from attributes which reflect the log up to `index`.
-    pub(crate) fn merge(&self, index: u64, attr: &mut Attr) {
-        let files = self.0.lock();
-        for change in files.get(&attr.inode).into_iter().flat_map(|file| &file.changes) {
-            if change.published.is_none_or(|(published, _)| index < published) {
-                change.apply(attr);
-            }
+    /// Adds the unpublished changes to attributes.
+    pub(crate) fn merge(&self, attr: &mut Attr) {
+        for change in self.0.lock().get(&attr.inode).into_iter().flat_map(|file| &file.changes) {
+            change.apply(attr);
         }
     }
 
@@ -106,45 +92,42 @@ impl DeferredAttrs {
         self.0.lock().get(&inode).is_some_and(DeferredFile::is_dirty)
     }
 
-    /// Returns the inodes with unpublished changes, and prunes expired entries.
+    /// Returns the inodes with unpublished changes, and forgets the others.
     pub(super) fn dirty(&self) -> Vec<Inode> {
         let mut files = self.0.lock();
-        let is_needed = |change: &Deferred| change.published.is_none_or(|(_, at)| at.elapsed() < RETENTION);
-        files.retain(|_, file| file.changes.iter().any(is_needed) || Arc::strong_count(&file.publishing) > 1);
+        files.retain(|_, file| file.is_dirty() || Arc::strong_count(&file.publishing) > 1);
         files.iter().filter(|(_, file)| file.is_dirty()).map(|(inode, _)| *inode).collect()
     }
 
-    /// Passes the commands for a file's unpublished changes to `commit`, which returns their log index.
+    /// Passes the commands for a file's unpublished changes to `commit`, and then forgets those.
     /// `committed` reads the attributes from the local replica, unless the file has been deleted.
     pub(super) fn publish<E>(
         &self,
         inode: Inode,
         committed: impl FnOnce() -> Option<Attr>,
-        commit: impl FnOnce(Vec<Command>) -> Result<u64, E>,
-    ) -> Result<u64, E> {
+        commit: impl FnOnce(Vec<Command>) -> Result<(), E>,
+    ) -> Result<(), E> {
         let publishing = Arc::clone(&self.0.lock().entry(inode).or_default().publishing);
         let _guard = publishing.lock();
         let changes = self.0.lock().entry(inode).or_default().changes.clone();
         let mut commands = Vec::new();
         if let Some(mut attr) = committed() {
-            for change in changes.iter().filter(|change| change.published.is_none()) {
+            for change in &changes {
                 commands.push(Command::SetAttr { inode, changes: change.apply(&mut attr), now: change.at });
             }
             // These commands must not undo the `ctime` of a later rename or link.
-            if changes.last().is_some_and(|last| last.published.is_none() && last.at < attr.ctime) {
+            if changes.last().is_some_and(|last| last.at < attr.ctime) {
                 commands.push(Command::SetAttr { inode, changes: AttrChanges::default(), now: attr.ctime });
             }
         }
-        let index = commit(commands)?;
-        for change in &mut self.0.lock().entry(inode).or_default().changes[..changes.len()] {
-            change.published.get_or_insert((index, Instant::now()));
-        }
-        Ok(index)
+        commit(commands)?;
+        self.0.lock().entry(inode).or_default().changes.drain(..changes.len());
+        Ok(())
     }
 }
 
 impl DeferredFile {
     fn is_dirty(&self) -> bool {
-        self.changes.iter().any(|change| change.published.is_none())
+        !self.changes.is_empty()
     }
 }

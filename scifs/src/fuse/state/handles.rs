@@ -3,11 +3,13 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
+use fuser::INodeNo;
 use parking_lot::RwLock;
 use rustc_hash::FxHashMap;
 use rustix::io::Errno;
 
 use super::Updater;
+use crate::fuse::convert::node_id;
 use crate::fuse::reply::RequestCount;
 use crate::namespace::Inode;
 use crate::pager::{FencingToken, File};
@@ -50,6 +52,11 @@ impl Handle {
             extensions: 0.into(),
             last_writer: 0.into(),
         }
+    }
+
+    /// Returns the ID of the kernel's inode.
+    pub(crate) fn node(&self) -> INodeNo {
+        node_id(self.inode, self.token.fences)
     }
 
     /// Returns whether mmap(2) permits a shared writable mapping, which requires O_RDWR.

@@ -7,7 +7,7 @@ mod deferred_attrs;
 mod delegations;
 mod fencing;
 mod handles;
-mod kernel_attrs;
+mod kernel_inodes;
 mod local_model;
 mod lost_locks;
 mod lost_writes;
@@ -32,6 +32,8 @@ use self::control_files::ControlFiles;
 use self::delegations::Delegations;
 pub(super) use self::handles::Handle;
 use self::handles::Handles;
+use self::kernel_inodes::KernelInodes;
+pub(super) use self::kernel_inodes::{Stuck, report_timeout};
 use self::lost_locks::LostLocks;
 use self::lost_writes::LostWrites;
 pub(super) use self::lost_writes::Updater;
@@ -47,12 +49,12 @@ pub(super) use self::truncations::Completion;
 use self::truncations::Truncations;
 use self::vm_host::VmHost;
 use super::cache::{MetadataCache, PurgeList};
+use super::inodes::InodeTable;
 use super::limits::THREADS_PER_POOL;
 use super::reply::{Reply, SendError, SendValue};
 use super::watch::Watches;
-use super::workarounds::InodeProbe;
 use crate::namespace::{Consistency, Inode, NewInode, Rollback};
-use crate::pager::{File, FileTable};
+use crate::pager::FileTable;
 use crate::services::{Incarnations, NodeState, Services};
 use crate::vm::{Vm, VmError};
 
@@ -102,7 +104,7 @@ pub(super) struct MountState {
 
     // What the kernel caches for them.
     pub(super) cache: Arc<MetadataCache>,
-    pub(super) probe: Arc<InodeProbe>,
+    pub(super) inodes: Arc<KernelInodes>,
     pub(super) purge_list: Arc<PurgeList>,
 
     // How they map pages.
@@ -135,6 +137,8 @@ impl MountState {
         };
         let fast_path = Vm::start(Box::new(host), config.fault_threads)?;
         let purge_list = PurgeList::new()?;
+        let inodes = Arc::new(InodeTable::new(&node.files));
+        let page_cache = Arc::new(PageCache::new(config.workers, &node.files, &inodes));
         Ok(Self {
             config,
             device: OnceLock::new(),
@@ -150,9 +154,9 @@ impl MountState {
             lost_locks: LostLocks::default(),
             lost_writes: LostWrites::default(),
             cache: MetadataCache::start(&node.incarnations, &purge_list)?,
-            probe: InodeProbe::new(),
+            inodes: KernelInodes::start(inodes, &page_cache, node)?,
             purge_list,
-            page_cache: Arc::new(PageCache::new(config.workers, &node.files)),
+            page_cache,
             fast_path,
             truncations: Truncations::default(),
             publisher: Publisher::new(&node.files, &mtimes, &delegations),
@@ -226,12 +230,5 @@ impl MountState {
                 }
             });
         }
-    }
-
-    /// Lets fast-path and FUSE-path mappings reach the current end of the file.
-    pub(super) fn extend_mappings(&self, file: &File) {
-        self.fast_path.on_resize(file.inode(), file.size());
-        let _guard = self.page_cache.lock_size(file.inode());
-        self.page_cache.extend(file.inode(), file.size());
     }
 }

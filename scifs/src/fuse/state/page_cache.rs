@@ -12,11 +12,13 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use fuser::{INodeNo, Notifier};
-use parking_lot::{Mutex, MutexGuard, RwLock};
+use parking_lot::RwLock;
+use rustix::io::Errno;
 
 use crate::failpoint::{self, Step};
-use crate::fuse::convert::{PAGE, current_node_id, node_id};
-use crate::fuse::workarounds::{Prefills, SizeExtender, StoreNotifier, WritebackBarrier};
+use crate::fuse::convert::{PAGE, node_id};
+use crate::fuse::inodes::{Call, InodeTable, Outcome};
+use crate::fuse::workarounds::{Prefills, StoreNotifier, WritebackBarrier};
 use crate::pager::{File, FileTable, KernelCache, PrefillGrant};
 
 /// Inodes are hashed onto this many locks. A collision causes only a short wait.
@@ -36,8 +38,7 @@ pub(crate) fn mark_fuse_worker() {
 
 struct Connection {
     notifier: Notifier,
-    store: Arc<StoreNotifier>,
-    extender: SizeExtender,
+    store: StoreNotifier,
 }
 
 /// The page cache of the mount. Until [`Self::connect`] is called, all notifications are no-ops.
@@ -48,27 +49,25 @@ pub(crate) struct PageCache {
     fuse_workers: usize,
     /// Held shared during a prefill, so that an invalidation can wait for it.
     prefill_locks: [RwLock<()>; LOCK_STRIPES],
-    size_locks: [Mutex<()>; LOCK_STRIPES],
+    inodes: Arc<InodeTable>,
     pub(crate) prefills: Arc<Prefills>,
 }
 
 impl PageCache {
-    pub(super) fn new(fuse_workers: usize, files: &Arc<FileTable>) -> Self {
+    pub(super) fn new(fuse_workers: usize, files: &Arc<FileTable>, inodes: &Arc<InodeTable>) -> Self {
         Self {
             connection: OnceLock::new(),
             barrier: OnceLock::new(),
             files: Arc::clone(files),
             fuse_workers,
             prefill_locks: std::array::from_fn(|_| RwLock::default()),
-            size_locks: std::array::from_fn(|_| Mutex::default()),
+            inodes: Arc::clone(inodes),
             prefills: Arc::default(),
         }
     }
 
     pub(crate) fn connect(&self, notifier: Notifier, device: impl AsFd) -> io::Result<()> {
-        let store = Arc::new(StoreNotifier::new(device)?);
-        let extender = SizeExtender::new(Arc::clone(&store))?;
-        let connection = Connection { notifier, store, extender };
+        let connection = Connection { notifier, store: StoreNotifier::new(device)? };
         self.connection.set(connection).map_err(|_| io::Error::other("the node is already mounted"))
     }
 
@@ -81,21 +80,24 @@ impl PageCache {
         self.barrier.get_or_init(|| Arc::new(barrier));
     }
 
-    /// Returns whether a request from `pid` was issued by the writeback barrier.
-    pub(crate) fn is_barrier_open(&self, pid: u32) -> bool {
-        self.barrier.get().is_some_and(|barrier| barrier.is_opener(pid))
+    /// Raises the kernel's `i_size` to at least `size`, and then blocks on the lock of the last page.
+    pub(super) fn extend(&self, node: INodeNo, size: u64) -> io::Result<()> {
+        self.connection.get().ok_or(io::ErrorKind::NotConnected)?.store.extend(node.0, size)
     }
 
-    /// Serializes size updates. Hold the guard from reading a size until the kernel has received it, so that
-    /// the newest size arrives last.
-    pub(crate) fn lock_size(&self, inode: u64) -> MutexGuard<'_, ()> {
-        stripe(&self.size_locks, inode).lock()
-    }
-
-    /// Raises the kernel's `i_size` to at least `size`.
-    pub(crate) fn extend(&self, inode: u64, size: u64) {
-        let node = current_node_id(inode, &self.files);
-        self.notify("extend", inode, |connection| connection.extender.extend(node.0, size));
+    /// Blocks until the present holders of an inode's lock have released it.
+    pub(crate) fn await_lock(&self, node: INodeNo) -> io::Result<()> {
+        // The kernel locks the inode before it checks that it is a directory, and no entry has this name.
+        match self
+            .connection
+            .get()
+            .ok_or(io::ErrorKind::NotConnected)?
+            .notifier
+            .inval_entry(node, ".".as_ref())
+        {
+            Err(error) if Errno::from_io_error(&error) == Some(Errno::NOTDIR) => Ok(()),
+            result => result,
+        }
     }
 
     /// Drops the old dentry of a renamed directory. A lookup would move the dentry too, but cannot do so
@@ -109,6 +111,14 @@ impl PageCache {
     pub(crate) fn invalidate_file(&self, inode: u64) {
         // A length of 0 extends to the end of the file.
         self.invalidate(inode, 0, 0);
+    }
+
+    /// Blocks until the kernel has written back and dropped its present copy of a page.
+    pub(crate) fn drop_page(&self, inode: u64, page: u64) {
+        match self.files.get(inode) {
+            Some(file) => self.invalidate_writable(&file, page * PAGE, PAGE),
+            None => self.invalidate(inode, page * PAGE, PAGE),
+        }
     }
 
     /// Empties the kernel inode of a fenced file for good, after the pager has revoked its pages. Blocks.
@@ -144,9 +154,9 @@ impl PageCache {
     }
 
     /// Makes the kernel ignore the attributes in the replies to all pending requests. Does not block.
-    pub(crate) fn invalidate_attributes(&self, node: INodeNo) -> io::Result<()> {
-        // A negative offset leaves the pages alone.
-        self.connection.get().map_or(Ok(()), |connection| connection.notifier.inval_inode(node, -1, 0))
+    pub(crate) fn invalidate_attributes(&self, node: INodeNo) {
+        // A negative offset leaves the pages alone. This allocates nothing, and fails only without a mount.
+        self.notify("inval_inode", node.0, |connection| connection.notifier.inval_inode(node, -1, 0));
     }
 
     /// Records the release of a handle that allowed writable mappings.
@@ -224,17 +234,22 @@ impl KernelCache for PageCache {
             // A pending invalidation has priority.
             let Some(_guard) = stripe(&self.prefill_locks, inode).try_read() else { return Ok(()) };
             let Some(prefill) = self.prefills.begin(inode, first) else { return Ok(()) };
-            let Some(pages) = grant(prefill.pages_max()) else { return Ok(()) };
-            let node = self.caching_node(inode);
+            let node = INodeNo(self.caching_node(inode));
             let offset = u64::from(first) * PAGE;
-            if !pages.is_writable {
-                return connection.store.store(node, offset, &pages.frames);
-            }
-            // The file's first writer may have come after `prepare_fill`.
-            if !self.barrier.get().is_some_and(|barrier| barrier.protects(node)) {
+            let end = offset + u64::from(prefill.pages_max()) * PAGE;
+            let Some(size) = self.inodes.with(node, |record| record.belief.begin_prefill(offset, end)) else {
                 return Ok(());
-            }
-            connection.store.store(node, offset, &[prefill.make_withdrawable(&pages.frames)?])
+            };
+            let stored = match grant((size.saturating_sub(offset) / PAGE) as u32) {
+                Some(pages) if !pages.is_writable => connection.store.store(node.0, offset, &pages.frames),
+                // The file's first writer may have come after `prepare_fill`.
+                Some(pages) if self.barrier.get().is_some_and(|barrier| barrier.protects(node.0)) => prefill
+                    .make_withdrawable(&pages.frames)
+                    .and_then(|source| connection.store.store(node.0, offset, &[source])),
+                _ => Ok(()),
+            };
+            self.inodes.update(node, |record| record.belief.finish(Call::Prefill { size }, Outcome::Done));
+            stored
         });
     }
 

@@ -195,7 +195,7 @@ impl Publisher {
                 || queried_attr(namespace.query_local(&Query::GetAttr { inode: report.inode })).ok();
             self.attrs.publish(report.inode, committed, |mut commands| {
                 commands.push(Command::ReportWrites { member, files: vec![report] });
-                namespace.run(&Command::batch(&commands)).map(|applied| applied.index)
+                namespace.run(&Command::batch(&commands)).map(drop)
             })?;
         }
         if !files.is_empty() {

@@ -22,7 +22,7 @@ impl Completion {
         Self(Arc::new(Mutex::new(Some(done))))
     }
 
-    fn run(&self) {
+    pub(crate) fn run(&self) {
         let done = self.0.lock().take();
         if let Some(done) = done {
             done();
@@ -45,6 +45,10 @@ enum Activity {
 }
 
 impl Truncations {
+    pub(crate) fn is_running(&self, inode: Inode) -> bool {
+        matches!(self.0.lock().get(&inode), Some(Activity::Truncating { .. }))
+    }
+
     /// Records a local truncation, and completes the pending page-cache updates early.
     pub(crate) fn begin(&self, inode: Inode) {
         let mut files = self.0.lock();

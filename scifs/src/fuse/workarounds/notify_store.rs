@@ -1,31 +1,52 @@
 //! Sends FUSE_NOTIFY_STORE directly from shared memory.
 //!
 //! `fuser::Notifier::store` takes a `&[u8]`. That cannot describe scattered frames that other processes may
-//! modify, nor the unreadable byte that size extension relies on.
+//! modify, nor the unreadable byte that `extend` relies on.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use scios::memory::{RegionSlice, write_gather};
+use rustix::fs::{MemfdFlags, memfd_create};
+use rustix::io::Errno;
+use scios::limits::PAGE_BYTES;
+use scios::memory::{Region, RegionSlice, write_gather};
 
 const FUSE_NOTIFY_STORE: i32 = 4;
 
-/// Holds a duplicate of the session's `/dev/fuse` descriptor.
-pub(crate) struct StoreNotifier(OwnedFd);
+pub(crate) struct StoreNotifier {
+    /// A duplicate of the session's `/dev/fuse` descriptor.
+    device: OwnedFd,
+    unreadable_byte: RegionSlice,
+}
 
 impl StoreNotifier {
     pub(crate) fn new(device: impl AsFd) -> io::Result<Self> {
-        device.as_fd().try_clone_to_owned().map(Self)
+        // Every access to a mapping of an empty file faults.
+        let empty = memfd_create("scifs-unreadable", MemfdFlags::CLOEXEC)?;
+        let page = Region::map(empty, PAGE_BYTES as u64).map_err(io::Error::other)?;
+        let unreadable_byte = page.whole().part(0, 1).map_err(io::Error::other)?;
+        Ok(Self { device: device.as_fd().try_clone_to_owned()?, unreadable_byte })
+    }
+
+    /// Raises the kernel's size to at least `size`, which must be positive. Blocks like [`Self::store`].
+    ///
+    /// FUSE has no notification for this. However, a store extends the file before it copies its data, so one
+    /// from an unreadable address updates the size and then fails with EFAULT.
+    pub(crate) fn extend(&self, inode: u64, size: u64) -> io::Result<()> {
+        match self.store(inode, size - 1, std::slice::from_ref(&self.unreadable_byte)) {
+            Err(error) if Errno::from_io_error(&error) == Some(Errno::FAULT) => Ok(()),
+            result => result,
+        }
     }
 
     pub(crate) fn device(&self) -> BorrowedFd<'_> {
-        self.0.as_fd()
+        self.device.as_fd()
     }
 
     /// Returns whether the connection has ended. The error of a notification then varies between kernels.
     pub(crate) fn is_disconnected(&self) -> bool {
-        let mut device = [PollFd::new(&self.0, PollFlags::empty())];
+        let mut device = [PollFd::new(&self.device, PollFlags::empty())];
         poll(&mut device, Some(&Timespec::default())) == Ok(1)
     }
 
@@ -43,6 +64,6 @@ impl StoreNotifier {
         let total = header.len() + body.len() + bytes;
         header[..4].copy_from_slice(&length(total)?);
         header[4..8].copy_from_slice(&FUSE_NOTIFY_STORE.to_ne_bytes());
-        write_gather(self.0.as_fd(), [&header, &body], data).map(drop)
+        write_gather(self.device.as_fd(), [&header, &body], data).map(drop)
     }
 }

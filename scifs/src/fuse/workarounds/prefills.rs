@@ -15,6 +15,7 @@ use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use rustix::fs::{MemfdFlags, memfd_create};
@@ -32,13 +33,18 @@ pub(crate) struct Prefills(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// The number of unanswered READs for each page of a file.
-    reads: BTreeMap<(Inode, u32), u32>,
+    /// The unanswered READs for each page of a file.
+    reads: BTreeMap<(Inode, u32), Reads>,
     /// Has an entry for each truncation in progress.
     paused: Vec<Inode>,
     /// Has at most one entry for each FUSE worker, as has `spare_buffers`.
     running: Vec<Running>,
     spare_buffers: Vec<Buffer>,
+}
+
+struct Reads {
+    count: u32,
+    since: Instant,
 }
 
 struct Running {
@@ -87,8 +93,16 @@ impl Prefills {
                 running.pages.end = page;
             }
         }
-        *state.reads.entry((inode, page)).or_default() += 1;
+        state.reads.entry((inode, page)).or_insert(Reads { count: 0, since: Instant::now() }).count += 1;
         Ok(PendingRead { prefills: Arc::clone(self), inode, page })
+    }
+
+    pub(crate) fn has_read_older_than(&self, inode: Inode, age: Duration) -> bool {
+        self.0
+            .lock()
+            .reads
+            .range((inode, 0)..=(inode, u32::MAX))
+            .any(|(_, reads)| reads.since.elapsed() > age)
     }
 
     pub(crate) fn pause(self: &Arc<Self>, inode: Inode) -> Pause {
@@ -185,7 +199,7 @@ impl Drop for PendingRead {
         let mut state = self.prefills.0.lock();
         let key = (self.inode, self.page);
         match state.reads.get_mut(&key) {
-            Some(count) if *count > 1 => *count -= 1,
+            Some(reads) if reads.count > 1 => reads.count -= 1,
             _ => drop(state.reads.remove(&key)),
         }
     }

@@ -11,34 +11,23 @@
 //! On later kernels, the same descriptors let a release have the dirty pages of a lazy file written back.
 //!
 //! Both need a descriptor for each file that is mapped writable, and no page of such a file enters the cache
-//! before it is open. The file may have been renamed or unlinked, so it is opened by inode number,
-//! which in this file means the FUSE node ID:
-//!
-//! - A privileged daemon opens it by handle through a detached clone of the mount. The clone does not make
-//!   the mount point busy, but it keeps the connection alive until the descriptors are closed.
-//! - Any other daemon opens a name in the root directory that exists only for its opener thread.
+//! before it is open. In this file, an inode number means the FUSE node ID.
 
-use std::ffi::OsStr;
 use std::fs::File;
 use std::io;
-use std::os::fd::AsFd;
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use crossbeam_channel::bounded;
-use fuser::{FileHandle, FopenFlags, Version};
-use parking_lot::{Mutex, RwLock};
+use fuser::{FileHandle, FopenFlags, INodeNo, Version};
+use parking_lot::RwLock;
 use rustc_hash::FxHashMap;
-use rustix::fs::{AtFlags, CWD, Mode, OFlags, StatxFlags, makedev, openat, statx};
 use rustix::io::Errno;
-use rustix::mount::{OpenTreeFlags, open_tree};
-use rustix::thread::gettid;
 use scios::WorkerPool;
 use scios::limits::PAGE_BYTES;
 
+use super::own_mount::OwnMount;
 use super::sys;
 use crate::failpoint::{self, Step};
 
@@ -54,41 +43,12 @@ const WAITERS_MAX: usize = 16;
 /// long unlocks the page, and the kernel then repeats the READ once.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Precedes the inode number in the name that the opener looks up.
-pub(super) const NAME_PREFIX: &str = ".scifs-barrier-";
-
-/// Identifies the thread that is opening a file for the barrier, so that its requests can be recognized.
-#[derive(Default)]
-struct Opener {
-    thread: AtomicU32,
-    exclusive: Mutex<()>,
-}
-
-impl Opener {
-    /// Runs `open` with the calling thread registered as the opener.
-    fn run<T>(&self, open: impl FnOnce() -> T) -> T {
-        let _guard = self.exclusive.lock();
-        self.thread.store(gettid().as_raw_pid().cast_unsigned(), Ordering::Release);
-        let result = open();
-        self.thread.store(0, Ordering::Release);
-        result
-    }
-
-    fn matches(&self, pid: u32) -> bool {
-        // The kernel reports 0 for processes outside the mount's PID namespace.
-        pid != 0 && pid == self.thread.load(Ordering::Acquire)
-    }
-}
-
 pub(crate) struct WritebackBarrier {
     /// The kernel writes back temporary copies.
     is_needed: bool,
-    mountpoint: PathBuf,
-    /// The `st_dev` of the mount.
-    device: u64,
+    mount: Arc<OwnMount>,
     /// Descriptors by inode.
     files: RwLock<FxHashMap<u64, Arc<File>>>,
-    opener: Opener,
     pool: WorkerPool,
     waiters: WorkerPool,
 }
@@ -101,18 +61,16 @@ impl WritebackBarrier {
     /// descriptors without waiting for its own reply.
     pub(crate) const OPEN_FLAGS: FopenFlags = FopenFlags::FOPEN_KEEP_CACHE.union(FopenFlags::FOPEN_NOFLUSH);
 
-    pub(crate) fn new(kernel: Version, mountpoint: &Path) -> io::Result<Self> {
+    pub(crate) fn new(kernel: Version, mount: &Arc<OwnMount>) -> Self {
         // Lets tests exercise the barrier on newer kernels.
         let is_forced = cfg!(debug_assertions) && std::env::var_os("SCIFS_FORCE_WRITEBACK_BARRIER").is_some();
-        Ok(Self {
+        Self {
             is_needed: kernel < FIXED_IN || is_forced,
-            device: device_of(CWD, mountpoint)?,
-            mountpoint: mountpoint.into(),
+            mount: Arc::clone(mount),
             files: RwLock::default(),
-            opener: Opener::default(),
             pool: WorkerPool::new("fuse-barrier", 1, QUEUED_OPENS_MAX),
             waiters: WorkerPool::new("fuse-first-fill", WAITERS_MAX, QUEUED_OPENS_MAX),
-        })
+        }
     }
 
     pub(crate) fn is_needed(&self) -> bool {
@@ -127,16 +85,6 @@ impl WritebackBarrier {
         }
         let file = self.files.read().get(&inode).cloned();
         file.is_some_and(|file| sys::sync_file_range(&*file).is_ok())
-    }
-
-    /// Returns whether a request from `pid` was issued by the barrier itself.
-    pub(crate) fn is_opener(&self, pid: u32) -> bool {
-        self.opener.matches(pid)
-    }
-
-    /// Returns the inode that a LOOKUP by the opener refers to.
-    pub(crate) fn inode_named(name: &OsStr) -> Option<u64> {
-        name.to_str()?.strip_prefix(NAME_PREFIX)?.parse().ok()
     }
 
     /// Opens a descriptor for `inode` unless there is one, and calls `done` with the result. Does not block.
@@ -214,7 +162,7 @@ impl WritebackBarrier {
         if self.is_open(inode) {
             return Ok(());
         }
-        let file = self.opener.run(|| self.open_inode(inode))?;
+        let file = File::from(self.mount.open_for_reading(INodeNo(inode))?);
         // Declared after `file`, so an unneeded descriptor is closed outside the lock.
         let mut files = self.files.write();
         // Checking under the lock ensures that `unregister` sees the new entry.
@@ -222,42 +170,5 @@ impl WritebackBarrier {
             files.insert(inode, Arc::new(file));
         }
         Ok(())
-    }
-
-    fn open_inode(&self, inode: u64) -> io::Result<File> {
-        let clone = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
-        let mount = open_tree(CWD, &self.mountpoint, clone)
-            .or_else(|_| openat(CWD, &self.mountpoint, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()))?;
-        if device_of(&mount, Path::new(""))? != self.device {
-            return Err(io::Error::other("a different file system is at the mount point"));
-        }
-        let open = |name: &str| -> io::Result<File> {
-            Ok(openat(&mount, name, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())?.into())
-        };
-        // Opening by handle is preferred because it does not lock the root directory.
-        open(".")
-            .and_then(|root| sys::open_inode(root, inode))
-            .or_else(|_| open(&format!("{NAME_PREFIX}{inode}")))
-    }
-}
-
-/// Returns `st_dev` without causing a FUSE request.
-pub(crate) fn device_of(directory: impl AsFd, path: &Path) -> io::Result<u64> {
-    let flags = AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC;
-    let stat = statx(directory, path, flags, StatxFlags::empty())?;
-    Ok(makedev(stat.stx_dev_major, stat.stx_dev_minor))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn process_outside_the_pid_namespace_is_not_mistaken_for_the_opener() {
-        let opener = Opener::default();
-        assert!(!opener.matches(0));
-        let thread = gettid().as_raw_pid().cast_unsigned();
-        assert!(opener.run(|| opener.matches(thread) && !opener.matches(0)));
-        assert!(!opener.matches(thread));
     }
 }

@@ -1,6 +1,7 @@
 //! Tests of size delegations.
 
 use super::*;
+use crate::namespace::Resizer;
 
 const PAGE: u64 = 4096;
 
@@ -34,7 +35,7 @@ fn only_the_holder_can_query_a_delegated_size() {
     let rejected = Err(FsError::SizeDelegated { holder: 1, inode });
     assert_eq!(query_size(&log, inode, 2), rejected);
     log.run(&Command::ReportWrites { member: 1, files: vec![report(inode, 100, true)] }).unwrap();
-    assert_eq!(log.events, [Event::Grown { inode, size: 100 }]);
+    assert_eq!(log.events, [Event::Grown { inode, size: 100, resizer: Resizer::Write }]);
     assert_eq!(query_size(&log, inode, 2), rejected);
     log.run(&Command::ReportWrites { member: 1, files: vec![report(inode, 70, false)] }).unwrap();
     assert_eq!(query_size(&log, inode, 2), Ok(100));

@@ -1,6 +1,7 @@
 //! Tests of file sizes, layouts, timestamps and limits.
 
 use super::*;
+use crate::namespace::Resizer;
 use crate::namespace::limits::*;
 
 const PAGE: u64 = 4096;
@@ -10,7 +11,7 @@ fn truncate_starts_a_new_generation_past_eof() {
     let mut log = Log::new();
     let inode = log.file("f");
     log.resize(inode, 10 * PAGE).unwrap();
-    assert_eq!(log.events, [Event::Grown { inode, size: 10 * PAGE }]);
+    assert_eq!(log.events, [Event::Grown { inode, size: 10 * PAGE, resizer: Resizer::Truncation }]);
     log.resize(inode, 3 * PAGE + 1).unwrap();
     assert_eq!(log.info(inode).layout, layout_of(&[(0, 0), (4, 1)]));
     let layout = log.info(inode).layout;
@@ -139,7 +140,7 @@ fn grow_never_shrinks_a_file() {
     assert_eq!(log.attr(&Command::Grow { inode, size: 50, delegate: None, now }).size, 100);
     assert!(log.events.is_empty());
     assert_eq!(log.attr(&Command::Grow { inode, size: 111, delegate: None, now }).size, 111);
-    assert_eq!(log.events, [Event::Grown { inode, size: 111 }]);
+    assert_eq!(log.events, [Event::Grown { inode, size: 111, resizer: Resizer::Write }]);
 }
 
 #[test]

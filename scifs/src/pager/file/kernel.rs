@@ -1,18 +1,13 @@
 //! What the kernel is doing with a file. That decides how its pages may enter and leave the page cache.
 
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
-use scios::limits::PAGE_BYTES;
 
 use crate::coherence::Mode;
-use crate::namespace::Permissions;
 use crate::pager::limits::INLINE_REVOCATION_TIMEOUT;
 
-/// An offset beyond the maximum file size.
-const NO_TRUNCATION: u64 = u64::MAX;
-
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct KernelState {
     /// The number of local handles open for writing.
     writers: AtomicU32,
@@ -22,24 +17,9 @@ pub struct KernelState {
     resizing: AtomicBool,
     /// Read-locked by each FUSE worker or receive thread that is invalidating pages of this file.
     inline_revocations: RwLock<()>,
-    /// The offset at which a page was truncated while in the page cache, or `NO_TRUNCATION`.
-    tail_truncation: AtomicU64,
-    permissions: Mutex<KnownPermissions>,
-    /// The kernel may have admitted a caller by outdated permissions. That caller's request can arrive after
-    /// the permissions have been corrected, so this stays set while the file is in use.
-    needs_access_checks: AtomicBool,
     /// The fields of [`CacheTraffic`].
     surrendered: AtomicU32,
     written_back: AtomicU32,
-}
-
-/// The permissions in the kernel's inode.
-#[derive(Debug, PartialEq, Eq)]
-enum KnownPermissions {
-    /// No request has concerned the file yet.
-    Unused,
-    Confirmed(Permissions),
-    Uncertain,
 }
 
 /// Counts what became of a file's writable pages in the page cache. The counts wrap around.
@@ -48,22 +28,6 @@ pub struct CacheTraffic {
     /// The pages of a strict file that were invalidated because another node asked for them.
     pub surrendered: u32,
     pub written_back: u32,
-}
-
-impl Default for KernelState {
-    fn default() -> Self {
-        Self {
-            writers: AtomicU32::new(0),
-            opening: Mutex::default(),
-            resizing: AtomicBool::new(false),
-            inline_revocations: RwLock::default(),
-            tail_truncation: AtomicU64::new(NO_TRUNCATION),
-            permissions: Mutex::new(KnownPermissions::Unused),
-            needs_access_checks: AtomicBool::new(false),
-            surrendered: AtomicU32::new(0),
-            written_back: AtomicU32::new(0),
-        }
-    }
 }
 
 impl KernelState {
@@ -90,33 +54,6 @@ impl KernelState {
             surrendered: self.surrendered.load(Ordering::Relaxed),
             written_back: self.written_back.load(Ordering::Relaxed),
         }
-    }
-
-    /// Records that the kernel has these permissions.
-    pub fn set_permissions(&self, permissions: Permissions) {
-        *self.permissions.lock() = KnownPermissions::Confirmed(permissions);
-    }
-
-    /// Records that the kernel is getting these permissions, in a reply that it may ignore.
-    pub fn offer_permissions(&self, permissions: Permissions) {
-        let mut known = self.permissions.lock();
-        match *known {
-            KnownPermissions::Unused => *known = KnownPermissions::Confirmed(permissions),
-            KnownPermissions::Confirmed(confirmed) if confirmed == permissions => {}
-            _ => *known = KnownPermissions::Uncertain,
-        }
-    }
-
-    pub fn has_permissions(&self, permissions: Permissions) -> bool {
-        *self.permissions.lock() == KnownPermissions::Confirmed(permissions)
-    }
-
-    pub fn set_needs_access_checks(&self, is_needed: bool) {
-        self.needs_access_checks.store(is_needed, Ordering::SeqCst);
-    }
-
-    pub fn needs_access_checks(&self) -> bool {
-        self.needs_access_checks.load(Ordering::SeqCst)
     }
 
     /// Counts a new writer. The first one runs `on_first`, and later ones wait until it has returned.
@@ -182,23 +119,5 @@ impl KernelState {
     #[cfg(test)]
     pub(in crate::pager) fn is_blocking_inline_revocations(&self) -> bool {
         self.inline_revocations.is_locked_exclusive()
-    }
-
-    /// Records a truncation inside a page that the kernel caches and cannot write back now. The tail is
-    /// zeroed again when the writeback arrives.
-    pub(in crate::pager) fn set_tail_truncation(&self, offset: u64) {
-        self.tail_truncation.store(offset, Ordering::SeqCst);
-    }
-
-    /// Clears and returns the truncation offset if it lies in `page`. Called when the kernel writes back or
-    /// rereads the page.
-    pub(in crate::pager) fn take_tail_truncation(&self, page: u32) -> Option<u64> {
-        let clear = |offset| (offset / PAGE_BYTES as u64 == u64::from(page)).then_some(NO_TRUNCATION);
-        self.tail_truncation.fetch_update(Ordering::SeqCst, Ordering::SeqCst, clear).ok()
-    }
-
-    /// Clears the recorded offset after a failed truncation.
-    pub fn cancel_tail_truncation(&self) {
-        self.tail_truncation.store(NO_TRUNCATION, Ordering::SeqCst);
     }
 }

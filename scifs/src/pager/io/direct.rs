@@ -76,7 +76,7 @@ impl PageIo {
     }
 
     /// Zeroes from `offset` to the end of its page for a local truncation. A writable page in the page cache
-    /// stays there, and its tail is zeroed again on writeback.
+    /// stays there, so the caller must not pass on the writeback of its tail.
     pub fn truncate_tail(
         self: &Arc<Self>,
         file: &Arc<File>,

@@ -132,7 +132,6 @@ pub(super) fn zero_cached_tail(shards: &Shards, file: &File, offset: u64) -> usi
             // The zeros must reach the other copies of a lazy page like any other store.
             shard.twins().create(file, page);
             if file.frames().zero_tail(page, offset) {
-                file.kernel().set_tail_truncation(offset);
                 return 0;
             }
         }

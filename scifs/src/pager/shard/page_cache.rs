@@ -98,10 +98,6 @@ impl<'a> ShardContext<'a> {
             if !self.shard.pages.is_cached(page, mode) {
                 break;
             }
-            // As after a READ, later writebacks contain only stores made after the truncation.
-            if mode == Mode::Write {
-                file.kernel().take_tail_truncation(page.index);
-            }
             pages += 1;
         }
         if pages == 0 {
@@ -120,12 +116,6 @@ impl<'a> ShardContext<'a> {
         file.kernel().on_written_back();
         self.twins().create(file, page);
         file.frames().store(page, offset, bytes, Step::Writeback);
-        // The kernel's copy still had the bytes that a truncation has removed.
-        if let Some(size) = file.kernel().take_tail_truncation(page.index)
-            && !file.frames().zero_tail(page, size)
-        {
-            file.frames().poison(page);
-        }
     }
 
     /// Reports an invalidated run to the engine. Returns false instead if the kernel reread one of its pages
@@ -173,8 +163,6 @@ impl PageCacheHandler<'_, '_> {
             return;
         }
         self.revocations.on_kernel_read(page);
-        // The kernel's old copy is gone, so later writebacks contain only stores made after the truncation.
-        fault.file.kernel().take_tail_truncation(page.index);
         self.env.metrics.record_fault(self.clock.now().since(fault.started_at), fault.local);
         (fault.done)(Ok(bytes));
     }

@@ -372,21 +372,6 @@ fn cached_tail_page_is_truncated_without_revocation() {
 }
 
 #[test]
-fn rereading_the_tail_page_clears_its_pending_truncation() {
-    let cluster = Cluster::new(&ClusterOptions::default());
-    let a = &cluster.nodes[0];
-    let b = &cluster.nodes[1];
-    a.open(7);
-    a.increment(7, 0);
-    // The kernel reclaims the page without notifying the daemon.
-    a.kernel.shrink(7, 0);
-    a.pager.io().truncate_tail(&a.file(7), 100, |result| result.unwrap());
-    a.kernel.with(7, 0, |bytes| (bytes[200] = 9, true)).unwrap();
-    a.kernel.shrink(7, 0);
-    assert_eq!(b.read(7, 199, 3).unwrap(), [0, 9, 0]);
-}
-
-#[test]
 fn deleted_file_leaves_no_state_on_any_node() {
     let cluster = Cluster::new(&ClusterOptions::default());
     let a = &cluster.nodes[0];

@@ -374,8 +374,8 @@ impl RaftNode {
                 .is_some_and(|pr| pr.state == ProgressState::Snapshot && pr.pending_snapshot == index)
     }
 
-    /// Discards old entries if that is due. This takes no snapshot, because nothing is ever recovered from the
-    /// log, and the applied state can supply one at any time.
+    /// Discards old entries if that is due. This takes no snapshot, because nothing is ever recovered from
+    /// the log, and the applied state can supply one at any time.
     pub(crate) fn compact(&mut self) {
         if self.needs_compaction() {
             let index = self.compaction_index();
