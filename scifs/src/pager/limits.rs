@@ -164,7 +164,7 @@ pub(super) const DESCRIPTOR_RESERVE: u64 = 512;
 pub(super) const IDLE_MEMFDS_MAX: usize = 256;
 
 /// The heap memory charged for a `File`, including the indexes of its first frames.
-pub(super) const FILE_HEAP_BYTES: usize = 1024;
+pub(super) const FILE_HEAP_BYTES: usize = 1280;
 
 /// The heap memory charged for locating one frame: a hash table slot and a free list entry.
 pub(super) const FRAME_INDEX_BYTES: usize = 24;
