@@ -147,6 +147,13 @@ impl<R> Reply<R> {
         Self { token: Some(token), ..self }
     }
 
+    /// Keeps a transfer from delaying others while it waits for a recall or a lock.
+    pub(super) fn step_aside(&mut self) {
+        if let Some(permit) = &mut self.permit {
+            permit.step_aside();
+        }
+    }
+
     /// Keeps the permit of a transfer until the reply is sent.
     pub(super) fn holding(mut self, permit: Permit) -> Self {
         self.permit = Some(permit);

@@ -42,5 +42,5 @@ fn every_mutation_is_caught() {
         Mutation::TrustUndecidedCommand,
         Mutation::OutliveMembership,
     ];
-    assert_mutations_caught(&mutations, &[], run);
+    assert_mutations_caught(&mutations, &[(Mutation::OutliveMembership, 346)], run);
 }

@@ -481,11 +481,16 @@ fn changes_that_wait_for_a_sleeping_client_delay_no_other_request() {
     cluster.signal(1, Signal::STOP);
     std::thread::scope(|scope| {
         let (sender, started) = std::sync::mpsc::channel();
-        for name in &names {
+        for (number, name) in names.iter().enumerate() {
             let (path, sender) = (cluster.path(0, name), sender.clone());
             let change = scope.spawn(move || {
+                let mut file = fs::File::options().append(true).open(&path).unwrap();
                 sender.send(rustix::thread::gettid()).unwrap();
-                rustix::fs::chmod(path, rustix::fs::Mode::RUSR).unwrap();
+                if number % 2 == 0 {
+                    rustix::fs::chmod(path, rustix::fs::Mode::RUSR).unwrap();
+                } else {
+                    file.write_all(b"more").unwrap();
+                }
             });
             let status = format!("/proc/self/task/{}/status", started.recv().unwrap());
             while !change.is_finished()
@@ -494,7 +499,7 @@ fn changes_that_wait_for_a_sleeping_client_delay_no_other_request() {
                 std::thread::yield_now();
             }
         }
-        assert_contents(&cluster, 0, "unrelated", b"data");
+        assert_eq!(std::io::read_to_string(cluster.open(0, "unrelated")).unwrap(), "data");
         // A read that queued behind the changes would have returned only after the client's expulsion.
         assert_eq!(cluster.nodes()[0].members().len(), 2);
         cluster.signal(1, Signal::CONT);

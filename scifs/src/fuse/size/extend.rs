@@ -126,7 +126,8 @@ pub(crate) fn to_size(
 }
 
 fn write_with_lock(state: &Arc<MountState>, services: Arc<Services>, request: WriteRequest, data: Vec<u8>) {
-    let WriteRequest { handle, offset, append, clear_setid, reply } = request;
+    let WriteRequest { handle, offset, append, clear_setid, mut reply } = request;
+    reply.reply.step_aside();
     let inode = handle.inode;
     let attempt = move |state: &MountState, services: &Services, timeout| {
         // The resize lock may have been held by the member whose failure rolled the file back.

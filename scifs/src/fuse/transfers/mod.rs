@@ -22,7 +22,7 @@ use scios::metrics::{Counter, Registry};
 use self::backlog::{Backlog, Stored};
 use self::scheduler::Scheduler;
 pub(super) use self::scheduler::Transfer;
-use super::limits::{RUNNING_MAX, TRANSFER_THREADS};
+use super::limits::{Load, RUNNING_MAX, TRANSFER_THREADS};
 
 type Job = Box<dyn FnOnce(Result<Permit, Errno>) + Send>;
 
@@ -38,7 +38,8 @@ pub(super) struct Transfers {
 /// Counts a transfer as running until it is dropped.
 pub(super) struct Permit {
     transfers: Arc<Transfers>,
-    transfer: Transfer,
+    uid: u32,
+    held: Load,
 }
 
 /// A running transfer from a process to the daemon.
@@ -106,7 +107,7 @@ impl Transfers {
 
     fn try_start(self: &Arc<Self>, transfer: Transfer) -> Option<Permit> {
         let is_started = self.scheduler.lock().try_start(transfer);
-        is_started.then(|| Permit { transfers: Arc::clone(self), transfer })
+        is_started.then(|| Permit::new(self, transfer))
     }
 
     fn enqueue(self: &Arc<Self>, transfer: Transfer, job: Job) {
@@ -123,7 +124,7 @@ impl Transfers {
     fn start_waiters(self: &Arc<Self>) {
         loop {
             let Some(waiter) = self.scheduler.lock().start_next() else { return };
-            let permit = Permit { transfers: Arc::clone(self), transfer: waiter.transfer };
+            let permit = Permit::new(self, waiter.transfer);
             if let Err(error) = self.starters.execute(move || (waiter.job)(Ok(permit))) {
                 tracing::error!(%error, "failed to start a waiting read or write");
             }
@@ -141,9 +142,25 @@ fn load(permit: Permit, stored: Stored) -> Result<Incoming, Errno> {
     }
 }
 
+impl Permit {
+    fn new(transfers: &Arc<Transfers>, transfer: Transfer) -> Self {
+        Self { transfers: Arc::clone(transfers), uid: transfer.uid, held: transfer.load() }
+    }
+
+    /// Lets another request run in place of this one. Its buffer still counts.
+    pub(super) fn step_aside(&mut self) {
+        let requests = std::mem::take(&mut self.held.requests);
+        self.release(Load { requests, bytes: 0 });
+    }
+
+    fn release(&self, part: Load) {
+        self.transfers.scheduler.lock().release(self.uid, part);
+        self.transfers.start_waiters();
+    }
+}
+
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.transfers.scheduler.lock().finish(self.transfer);
-        self.transfers.start_waiters();
+        self.release(self.held);
     }
 }

@@ -13,6 +13,12 @@ pub(crate) struct Transfer {
     pub(crate) bytes: usize,
 }
 
+impl Transfer {
+    pub(super) fn load(self) -> Load {
+        Load { requests: 1, bytes: self.bytes }
+    }
+}
+
 impl Load {
     fn has_room(self, transfer: Transfer, max: Self) -> bool {
         self.requests < max.requests && self.bytes + transfer.bytes <= max.bytes
@@ -23,9 +29,9 @@ impl Load {
         self.bytes += transfer.bytes;
     }
 
-    fn remove(&mut self, transfer: Transfer) {
-        self.requests -= 1;
-        self.bytes -= transfer.bytes;
+    fn remove(&mut self, part: Self) {
+        self.requests -= part.requests;
+        self.bytes -= part.bytes;
     }
 }
 
@@ -47,12 +53,12 @@ impl Loads {
         self.by_user.entry(transfer.uid).or_default().add(transfer);
     }
 
-    fn remove(&mut self, transfer: Transfer) {
-        self.total.remove(transfer);
-        let load = self.by_user.entry(transfer.uid).or_default();
-        load.remove(transfer);
-        if load.requests == 0 {
-            self.by_user.remove(&transfer.uid);
+    fn remove(&mut self, uid: u32, part: Load) {
+        self.total.remove(part);
+        let load = self.by_user.entry(uid).or_default();
+        load.remove(part);
+        if *load == Load::default() {
+            self.by_user.remove(&uid);
         }
     }
 }
@@ -114,13 +120,14 @@ impl<J> Scheduler<J> {
         if !queue.is_empty() {
             self.queues.push_back(queue);
         }
-        self.waiting.remove(waiter.transfer);
+        self.waiting.remove(waiter.transfer.uid, waiter.transfer.load());
         self.running.add(waiter.transfer);
         Some(waiter)
     }
 
-    pub(super) fn finish(&mut self, transfer: Transfer) {
-        self.running.remove(transfer);
+    /// Takes back all or a part of what a running transfer holds.
+    pub(super) fn release(&mut self, uid: u32, part: Load) {
+        self.running.remove(uid, part);
     }
 
     /// Returns the first queue whose user has not used up their share.
@@ -172,7 +179,7 @@ mod tests {
         scheduler.enqueue(large(0), ()).unwrap();
         let mut order = Vec::new();
         for _ in 0..5 {
-            scheduler.finish(large(1));
+            scheduler.release(1, large(1).load());
             order.push(scheduler.start_next().unwrap().transfer.uid);
             assert!(scheduler.start_next().is_none());
         }
