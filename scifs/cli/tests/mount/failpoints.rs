@@ -45,6 +45,17 @@ fn lock_request_does_not_overtake_the_end_of_the_previous_lock() {
 }
 
 #[test]
+fn lock_query_does_not_report_a_lock_whose_file_was_closed() {
+    let cluster = Cluster::in_environment(1, "memory=128M", &[("SCIFS_WITHHELD", "release:1")]);
+    let [mut a, mut b] = [0, 0].map(|node| cluster.spawn(node));
+    a.open("file");
+    b.open("file");
+    a.run("lock file ofd try write 0 10");
+    a.run("close file");
+    assert_eq!(b.run("lock file ofd get read 0 10"), "none 0 10");
+}
+
+#[test]
 fn failed_invalidation_is_repeated() {
     let cluster = cluster_with("invalidate:3");
     let [mut a, mut b] = [0, 1].map(|node| mapper(&cluster, node, "map"));

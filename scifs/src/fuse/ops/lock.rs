@@ -81,7 +81,7 @@ fn submit(
     let shared = Arc::clone(state);
     release_and_set(state, locks, inode, request, reply, move |result, reply| match result {
         Err(Errno::WOULDBLOCK) if retry_on_conflict => {
-            retry_after_release(&shared, inode, request, reply);
+            after_releases(&shared, reply.id(), move |state| submit(state, inode, request, reply, false));
         }
         result => reply.send(result),
     });
@@ -105,26 +105,33 @@ pub(super) fn release_and_set<R: SendError>(
     if must_release { lazy::release_then(state, reply, |_, reply| set(reply)) } else { set(reply) }
 }
 
-/// Retries once every earlier RELEASE has arrived. close(2) returns before RELEASE has dropped the file's
+/// Continues once every earlier RELEASE has arrived. close(2) returns before RELEASE has dropped the file's
 /// locks, but applications expect them to be gone.
-fn retry_after_release(
-    state: &Arc<MountState>,
-    inode: Inode,
-    request: LockRequest,
-    reply: Reply<ReplyEmpty>,
-) {
-    if state.arrivals.has_all_before(reply.id()) {
-        return submit(state, inode, request, reply, false);
+fn after_releases(state: &Arc<MountState>, id: u64, then: impl FnOnce(&Arc<MountState>) + Send + 'static) {
+    if state.arrivals.has_all_before(id) {
+        return then(state);
     }
     state.defer(Pool::Invalidate, move |state| {
-        state.arrivals.wait_for_all_before(reply.id());
-        submit(state, inode, request, reply, false);
+        state.arrivals.wait_for_all_before(id);
+        then(state);
     });
 }
 
 /// Reports a lock that conflicts with `request`, for F_GETLK.
-pub(crate) fn test(state: &MountState, inode: Inode, request: LockRequest, reply: Reply<ReplyLock>) {
+pub(crate) fn test(state: &Arc<MountState>, inode: Inode, request: LockRequest, reply: Reply<ReplyLock>) {
     let Some(reply) = admit(state, &request, reply) else { return };
+    after_releases(state, reply.id(), move |state| {
+        if state.open_files.is_releasing(inode) {
+            lazy::release_then(state, reply, move |state, reply| {
+                report_conflict(state, inode, request, reply)
+            });
+        } else {
+            report_conflict(state, inode, request, reply);
+        }
+    });
+}
+
+fn report_conflict(state: &MountState, inode: Inode, request: LockRequest, reply: Reply<ReplyLock>) {
     let locks = match lock_manager(state, inode) {
         Ok(locks) => locks,
         Err(errno) => return reply.error(errno),
