@@ -97,16 +97,20 @@ impl World {
         size
     }
 
-    pub(super) async fn serve_fill(self: &Rc<Self>, index: usize) -> Vec<u8> {
+    pub(super) async fn serve_fill(self: &Rc<Self>, index: usize) {
         let offset = index * PAGE;
         if self.belief.borrow_mut().begin_fill(offset as u64) {
             self.reach(Goal::Written).await;
         }
+        self.step(Goal::Mappable(u64::MAX));
         self.preempt().await;
         let bytes = self.frames.borrow()[offset..][..PAGE].to_vec();
-        self.belief.borrow_mut().on_filled(offset as u64, &bytes);
+        self.kernel.borrow_mut().grant(index, bytes.clone());
+        while !self.belief.borrow_mut().try_fill(offset as u64, &bytes) {
+            self.reach(Goal::Extended).await;
+            self.preempt().await;
+        }
         self.trace(format_args!("page {index} is filled: {:?}", self.belief.borrow()));
-        bytes
     }
 
     pub(super) fn serve_writeback(&self, index: usize, bytes: &[u8]) {

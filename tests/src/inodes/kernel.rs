@@ -65,6 +65,11 @@ impl Kernel {
         self.values.size = self.values.size.max(size);
     }
 
+    /// Gives a page its bytes. It stays locked until the READ has been answered.
+    pub(super) fn grant(&mut self, page: usize, bytes: Vec<u8>) {
+        self.pages[page].bytes = Some(bytes);
+    }
+
     pub(super) fn is_cached(&self, page: usize) -> bool {
         self.pages[page].bytes.is_some()
     }
@@ -183,8 +188,7 @@ impl World {
         self.with_page(index, async {
             if is_inside() && !self.kernel.borrow().is_cached(index) {
                 self.preempt().await;
-                let bytes = self.serve_fill(index).await;
-                self.kernel.borrow_mut().pages[index].bytes = Some(bytes);
+                self.serve_fill(index).await;
                 self.preempt().await;
             }
             if !is_inside() {

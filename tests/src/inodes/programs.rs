@@ -144,7 +144,11 @@ impl World {
                 self.put();
             }
             Action::SeekEnd => {
-                self.locked(getattr(true)).await;
+                let seek = async {
+                    self.locked(getattr(true)).await;
+                    self.kernel.borrow().values.size
+                };
+                self.learn_size(seek).await;
                 let size = self.kernel.borrow().values.size;
                 if !was_true(&|values| values.size == size) {
                     self.fail(format!("thread {thread} found the end of the file at {size}"));

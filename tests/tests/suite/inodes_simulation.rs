@@ -28,8 +28,9 @@ fn every_mutation_is_caught() {
         Mutation::NoCrops,
         Mutation::KeepCroppedPages,
         Mutation::TrustWrites,
+        Mutation::ExtendOverCrops,
     ];
-    assert_mutations_caught(&mutations, &[], run);
+    assert_mutations_caught(&mutations, &[(Mutation::ExtendOverCrops, 3939)], run);
 }
 
 /// These are the three ways in which a daemon fails that simply replies with the current attributes.

@@ -28,9 +28,11 @@ pub enum Goal {
     Mappable(u64),
     /// The size covers all writes that have been answered.
     Written,
+    /// No [`Call::Extend`] has yet to take effect.
+    Extended,
     /// The size does not exceed that of the file.
     Shrunk,
-    /// The size is that of the file. The request must hold the inode's lock.
+    /// The size is that of the file, and mappable. The request must hold the inode's lock.
     Exact,
     /// The size is known, so that a forced reply can leave it alone.
     Forcible,
@@ -58,7 +60,7 @@ pub enum Call {
     /// Read the kernel's size without causing a request.
     Observe { epoch: u64 },
     /// Make the kernel write back and drop the page that contains the offset `crop`.
-    DropPage { crop: u64, epoch: u64 },
+    DropPage { crop: u64, serial: u64 },
     /// Cause a GETATTR, which [`Belief::answer_refresh`] answers. It fails if the kernel ignores the answer.
     Refresh { may_shrink: bool },
     /// Cause a SETATTR that changes nothing. [`Belief::answer_setattr`] answers it.
@@ -118,6 +120,8 @@ pub struct Belief {
     changes: u32,
     /// At most one offset in each page. From there on, the kernel's copy may differ from the file.
     crops: Vec<u64>,
+    /// Rises with each crop, which may belong to a later copy than the one that a running call drops.
+    crop_serial: u64,
     forced: Option<Box<Forced>>,
     /// The bounds if the kernel applies the answer to a [`Call::Refresh`].
     offer: Option<Box<Bounds>>,
@@ -143,6 +147,7 @@ impl Belief {
             has_pages: false,
             changes: 0,
             crops: Vec::new(),
+            crop_serial: 0,
             forced: None,
             offer: None,
             written: None,
@@ -470,18 +475,31 @@ impl Belief {
         self.bounds.size_min < self.written_end().min(offset + PAGE)
     }
 
-    /// Records the reply to a READ. The page may already have an append that the size does not cover yet.
-    pub fn on_filled(&mut self, offset: u64, page: &[u8]) {
-        let covered = self.bounds.size_min.clamp(offset, offset + PAGE);
-        if page.iter().skip((covered - offset) as usize).any(|byte| *byte != 0) {
-            self.crop_at(covered);
+    /// Records the reply to a READ, unless that must wait for [`Goal::Extended`] first.
+    pub fn try_fill(&mut self, offset: u64, page: &[u8]) -> bool {
+        let must_wait = self.is_extending() && self.crop_for(offset, page).is_some();
+        if !must_wait {
+            self.on_filled(offset, page);
         }
+        !must_wait
+    }
+
+    /// Records the reply to a READ that cannot wait any longer.
+    pub fn on_filled(&mut self, offset: u64, page: &[u8]) {
+        if let Some(crop) = self.crop_for(offset, page) {
+            self.crop_at(crop);
+        }
+    }
+
+    /// Returns where the size ends, if a page already has an append beyond that.
+    fn crop_for(&self, offset: u64, page: &[u8]) -> Option<u64> {
+        let covered = self.bounds.size_min.clamp(offset, offset + PAGE);
+        page.iter().skip((covered - offset) as usize).any(|byte| *byte != 0).then_some(covered)
     }
 
     /// Records that a truncation has zeroed a page from `eof` on, but not the kernel's copy of it.
     pub fn on_tail_zeroed(&mut self, eof: u64) {
         if !eof.is_multiple_of(PAGE) {
-            self.epoch += 1;
             self.crop_at(eof);
         }
     }
@@ -501,6 +519,7 @@ impl Belief {
     }
 
     fn crop_at(&mut self, offset: u64) {
+        self.crop_serial += 1;
         match self.crops.iter_mut().find(|crop| **crop / PAGE == offset / PAGE) {
             Some(crop) => *crop = offset.min(*crop),
             None if !self.has_pages || mutated!(self, NoCrops) => {}
@@ -535,7 +554,7 @@ impl Belief {
             (Call::AwaitLock(request), Outcome::Done) => self.on_applied(request),
             (Call::Extend { size, epoch }, Outcome::Done) => self.on_raised(size, epoch),
             (Call::Observe { epoch }, Outcome::Size(size)) => self.on_raised(size, epoch),
-            (Call::DropPage { crop, epoch }, Outcome::Done) if epoch == self.epoch => {
+            (Call::DropPage { crop, serial }, Outcome::Done) if serial == self.crop_serial => {
                 self.crops.retain(|other| *other != crop);
             }
             (Call::SetAttr, _) => self.confirm_forced(|forced| forced.is_own),
@@ -561,12 +580,14 @@ impl Belief {
             Goal::Covers(size) => self.extend(size, is_impatient),
             Goal::Written => self.extend(self.written_end(), is_impatient),
             Goal::Truncatable => self.extend(current.size + u64::from(self.is_mapped()), is_impatient),
+            Goal::Extended if self.is_extending() => self.start(Call::Observe { epoch: self.epoch }),
+            Goal::Extended => Step::Reached,
             Goal::Mappable(size) if bounds.size_min < size.min(current.size) => {
-                self.extend(current.size, is_impatient)
+                self.expose(current.size, is_impatient)
             }
             Goal::Mappable(size) => self.drop_cropped(size.min(current.size)),
             Goal::Shrunk if bounds.size_max <= current.size => Step::Reached,
-            Goal::Exact if bounds.size_max <= current.size => self.extend(current.size, is_impatient),
+            Goal::Exact if bounds.size_max <= current.size => self.expose(current.size, is_impatient),
             Goal::Shrunk | Goal::Exact => self.shrink(current, goal == Goal::Exact, is_impatient),
             Goal::Permissions if bounds.permissions == Some(current.permissions) => Step::Reached,
             Goal::Permissions if mutated!(self, PermissionsByReply) => Step::Reached,
@@ -600,10 +621,23 @@ impl Belief {
         }
     }
 
+    /// Raises the size without the inode's lock. lseek(2) can report it at once, so cropped pages must go first.
+    fn expose(&self, size: u64, is_impatient: bool) -> Step {
+        match self.drop_cropped(size) {
+            step if step != Step::Reached && !mutated!(self, ExtendOverCrops) => step,
+            _ => self.extend(size, is_impatient),
+        }
+    }
+
+    fn is_extending(&self) -> bool {
+        let is_unproven = |call: &Call| matches!(*call, Call::Extend { size, epoch } if epoch == self.epoch && size > self.bounds.size_min);
+        self.running.iter().any(is_unproven) && !self.is_shrinking()
+    }
+
     fn drop_cropped(&self, size: u64) -> Step {
         match self.crops.iter().find(|crop| **crop < size) {
             Some(&crop) if !mutated!(self, KeepCroppedPages) => {
-                self.start(Call::DropPage { crop, epoch: self.epoch })
+                self.start(Call::DropPage { crop, serial: self.crop_serial })
             }
             _ => Step::Reached,
         }

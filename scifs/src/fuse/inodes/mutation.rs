@@ -20,4 +20,6 @@ pub enum Mutation {
     KeepCroppedPages,
     /// The reply to a WRITE counts as applied as soon as it has been sent.
     TrustWrites,
+    /// The size is raised before the cropped pages have been dropped.
+    ExtendOverCrops,
 }

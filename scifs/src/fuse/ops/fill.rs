@@ -66,8 +66,13 @@ impl Fill {
     }
 
     fn start(self) {
+        let size = self.file.size();
+        if self.state.inodes.table.with(self.node, |record| record.belief.is_mappable(size)) == Some(false) {
+            // Otherwise a busy process could get a new cropped copy each time before the size is raised.
+            self.state.inodes.pursue(self.node, Goal::Mappable(size));
+        }
         let offset = u64::from(self.page) * PAGE;
-        if offset < self.file.size() {
+        if offset < size {
             return self.fetch();
         }
         Arc::clone(&self.state).defer(Pool::Namespace, move |_| {
@@ -111,13 +116,7 @@ impl Fill {
             // This runs under the shard lock, so a prefill that starts from now on sees the page as cached.
             drop(pending);
             match result {
-                Ok(data) => {
-                    state
-                        .inodes
-                        .table
-                        .with(node, |record| record.belief.on_filled(u64::from(page) * PAGE, data));
-                    reply.data(data);
-                }
+                Ok(data) => send_page(&state, node, u64::from(page) * PAGE, data, reply),
                 Err(error) => {
                     tracing::warn!(%error, page, "failed to fetch a mapped page");
                     reply.error(Errno::IO);
@@ -125,4 +124,27 @@ impl Fill {
             }
         });
     }
+}
+
+/// Replies with a granted page. Does not block.
+fn send_page(state: &MountState, node: INodeNo, offset: u64, data: &[u8], reply: Reply<ReplyData>) {
+    if state.inodes.table.with(node, |record| record.belief.try_fill(offset, data)) != Some(false) {
+        return reply.data(data);
+    }
+    let data = data.to_vec();
+    // A receive thread may be waiting for this page, but the goal needs no other node.
+    state.inodes.spawn(move |inodes| {
+        while inodes.table.with(node, |record| record.belief.try_fill(offset, &data)) == Some(false) {
+            match inodes.reach(node, Goal::Extended) {
+                Ok(()) if inodes.with_current(node, |_, _| ()).is_some() => continue,
+                // The file has been deleted.
+                Ok(()) => {}
+                Err(Stuck::Unreachable) => expiry::MOUNT_POINT.count(),
+                Err(Stuck::TimedOut) => return reply.error(report_timeout(node, Goal::Extended)),
+            }
+            inodes.table.with(node, |record| record.belief.on_filled(offset, &data));
+            break;
+        }
+        reply.data(&data);
+    });
 }

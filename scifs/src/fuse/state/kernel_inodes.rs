@@ -158,8 +158,10 @@ impl KernelInodes {
         action: impl Fn(&mut Record, Attr) -> T,
     ) -> Result<Option<T>, Stuck> {
         // The other goals use the mount point only if notifications are slow.
-        let needs_mount =
-            matches!(goal, Goal::Written | Goal::Shrunk | Goal::Exact | Goal::Permissions | Goal::Linked);
+        let needs_mount = matches!(
+            goal,
+            Goal::Written | Goal::Extended | Goal::Shrunk | Goal::Exact | Goal::Permissions | Goal::Linked
+        );
         let failures = || self.table.with(node, |record| record.failures).unwrap_or(0);
         let earlier_failures = failures();
         let started = Instant::now();
@@ -210,14 +212,13 @@ impl KernelInodes {
     pub(crate) fn obey(self: &Arc<Self>, node: INodeNo, verdict: Verdict) {
         if verdict == Verdict::Cancel {
             self.page_cache.invalidate_attributes(node);
-            self.await_replies(node);
+            self.pursue(node, Goal::Applied);
         }
     }
 
-    /// Starts to find out when the kernel has applied the forced replies for an inode.
-    pub(crate) fn await_replies(self: &Arc<Self>, node: INodeNo) {
-        let step = self
-            .with_current(node, |record, attr| record.belief.step(Goal::Applied, Values::of(&attr), false));
+    /// Starts the next call towards a goal, without waiting for it.
+    pub(crate) fn pursue(self: &Arc<Self>, node: INodeNo, goal: Goal) {
+        let step = self.with_current(node, |record, attr| record.belief.step(goal, Values::of(&attr), false));
         if let Some(Step::Start(call)) = step {
             self.start_call(node, call);
         }
@@ -234,7 +235,7 @@ impl KernelInodes {
     ) -> Result<FileAttr, Errno> {
         let forced = self
             .reach_and(node, goal, self.timeout(), |record, current| force(record, request, goal, current));
-        self.await_replies(node);
+        self.pursue(node, Goal::Applied);
         Ok(self.marked(request, forced.map_err(|_| report_timeout(node, goal))?.unwrap_or(attr)))
     }
 
