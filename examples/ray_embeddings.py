@@ -1,6 +1,6 @@
 """Serves an embedding table to Ray tasks while a trainer updates it. No host has room for the whole table.
 
-    pip install ./client/python ray
+    pip install ./bindings/python ray
     ray start --head                  # and on at least one more machine: ray start --address=HEAD:6379
     python3 examples/ray_embeddings.py
 

@@ -1,7 +1,7 @@
 //! The keeper: runs one node for Python's `on_ray` and `on_dask`, whose framework finds the hosts.
 //!
 //! It runs the daemon until its standard input ends or has data, and then cleans up. Each line of its
-//! standard output is a [`Status`] in JSON. `client/python/python/scifs/_node.py` starts it, and describes
+//! standard output is a [`Status`] in JSON. `bindings/python/python/scifs/_node.py` starts it, and describes
 //! its files.
 
 use std::convert::Infallible;

@@ -1,7 +1,7 @@
 #!/bin/sh
 # Installs WHEEL as an ordinary user in a new virtual environment, and runs the tests of this directory.
 #   tests/wheel/run.sh WHEEL DEPENDENCIES [PYTEST ARGUMENT]...
-# DEPENDENCIES is a directory with the wheels of client/python/requirements-*.txt. The script needs root. Its
+# DEPENDENCIES is a directory with the wheels of bindings/python/requirements-*.txt. The script needs root. Its
 # mounts, processes and networks are in private namespaces, so they end with it.
 set -eu
 if [ $$ != 1 ]; then
@@ -16,8 +16,8 @@ mkdir -p /run/home/wheels
 cp "$wheel" "$dependencies"/*.whl /run/home/wheels
 cd "$source"
 cp -r tests/wheel /run/home/tests
-cp client/python/tests/support.py /run/home/tests
-cp examples/shared_array.py examples/ray_embeddings.py client/python/requirements-*.txt /run/home
+cp bindings/python/tests/support.py /run/home/tests
+cp examples/shared_array.py examples/ray_embeddings.py bindings/python/requirements-*.txt /run/home
 cd /run/home
 chown -R nobody: .
 # udev lets every user open the device, but containers and small virtual machines may not.

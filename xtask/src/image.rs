@@ -95,7 +95,15 @@ impl Root {
             products.push(path);
         }
         let mut example = Command::new("cc");
-        example.args(["-O2", "-s", "-Wall", "-Iclient/include", "examples/indexed_job.c", "-lscifs", "-L"]);
+        example.args([
+            "-O2",
+            "-s",
+            "-Wall",
+            "-Ibindings/c/include",
+            "examples/indexed_job.c",
+            "-lscifs",
+            "-L",
+        ]);
         output_of(
             example.arg(built).arg("-o").arg(self.0.join("usr/bin/scifs-example")).current_dir(&source),
         )?;

@@ -10,9 +10,9 @@ use crate::paths;
 use crate::setup::{self, Capability};
 
 /// The directory of the package.
-pub(crate) const PACKAGE: &str = "client/python";
-const REQUIREMENTS: &str = "client/python/requirements-dev.txt";
-const RAY_REQUIREMENTS: &str = "client/python/requirements-ray.txt";
+pub(crate) const PACKAGE: &str = "bindings/python";
+const REQUIREMENTS: &str = "bindings/python/requirements-dev.txt";
+const RAY_REQUIREMENTS: &str = "bindings/python/requirements-ray.txt";
 
 pub(crate) struct Venv {
     root: PathBuf,

@@ -84,7 +84,7 @@ const HEADERS: [(&str, &str); 4] = [
     ("app.h", include_str!("app.h")),
     ("shared.h", include_str!("shared.h")),
     ("messages.h", include_str!("messages.h")),
-    ("scifs.h", include_str!("../../../client/include/scifs.h")),
+    ("scifs.h", include_str!("../../../bindings/c/include/scifs.h")),
 ];
 
 /// How the ranks of a program synchronize.

@@ -66,7 +66,7 @@ pub(crate) fn compile(
     more: &[&str],
 ) -> Result<PathBuf, BenchError> {
     std::fs::write(dir.join("workloads.c"), source)?;
-    std::fs::write(dir.join("scifs.h"), include_str!("../../../client/include/scifs.h"))?;
+    std::fs::write(dir.join("scifs.h"), include_str!("../../../bindings/c/include/scifs.h"))?;
     let mut cc = Command::new("cc");
     cc.current_dir(dir).args([
         "-O2",

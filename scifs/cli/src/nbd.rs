@@ -1,5 +1,5 @@
 //! `scifs nbd`: checks the arguments, creates the listening socket and executes nbdkit with the plugin of
-//! `client/nbd`. nbdkit inherits the socket, so it serves exactly the address that was checked.
+//! `bindings/nbd`. nbdkit inherits the socket, so it serves exactly the address that was checked.
 
 use std::ffi::OsString;
 use std::fs::{self, File};

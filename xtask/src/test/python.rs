@@ -10,11 +10,11 @@ use crate::paths;
 use crate::python::{PACKAGE, Venv};
 use crate::setup::{self, Capability};
 
-const TESTS_AND_BENCHMARKS: [&str; 3] = ["client/python/tests", "tests/wheel", "bench/python"];
+const TESTS_AND_BENCHMARKS: [&str; 3] = ["bindings/python/tests", "tests/wheel", "bench/python"];
 /// The sources that mypy checks too.
 const TYPED: [&str; 6] = [
-    "client/python/python/scifs",
-    "client/python/backend",
+    "bindings/python/python/scifs",
+    "bindings/python/backend",
     "examples/shared_array.py",
     "examples/ray_embeddings.py",
     "examples/whiteboard",

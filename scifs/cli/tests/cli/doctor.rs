@@ -97,7 +97,7 @@ fn pkg_config_passes_only_if_a_program_built_with_it_loads_this_library() {
     ] {
         let script = format!(
             "mkdir -p bin include lib/pkgconfig; mv scifs bin
-            cp {built}/libscifs.so lib; cp {source}/client/include/scifs.h include
+            cp {built}/libscifs.so lib; cp {source}/bindings/c/include/scifs.h include
             sed -e s,@PREFIX@,$PWD, -e 's|@RPATH@|{flags}|' {source}/packaging/scifs.pc > lib/pkgconfig/scifs.pc
             unset LD_LIBRARY_PATH PKG_CONFIG_PATH
             env PKG_CONFIG_LIBDIR=$PWD/lib/pkgconfig {environment} bin/scifs doctor --json"

@@ -22,7 +22,7 @@ pub(super) fn build(sandbox: &Sandbox, compiler: &str, source: &str) -> PathBuf 
     command
         .args(["-Wall", "-Wextra", "-Werror", "-pthread", &format!("{root}/{source}"), "-o"])
         .arg(&program);
-    command.arg(format!("-I{root}/client/include")).arg("-L").arg(libraries()).arg("-lscifs");
+    command.arg(format!("-I{root}/bindings/c/include")).arg("-L").arg(libraries()).arg("-lscifs");
     assert_success(&command.arg(format!("-Wl,-rpath,{}", libraries().display())).output().unwrap(), source);
     program
 }

@@ -77,7 +77,7 @@ pub(crate) fn compile(sandbox: &Sandbox, kind: Linkage) -> PathBuf {
     let mut compile = Command::new(compiler);
     compile.args(["-Wall", "-Wextra", "-pedantic", "-Werror", "-O1", "-o"]).arg(&program);
     if matches!(kind, Linkage::Shared | Linkage::Archive) {
-        compile.arg("-DWITH_LIBSCIFS").arg("-I").arg(workspace().join("client/include"));
+        compile.arg("-DWITH_LIBSCIFS").arg("-I").arg(workspace().join("bindings/c/include"));
     }
     match kind {
         Linkage::Archive => compile.args(["-std=c++17", "-x", "c++", source, "-x", "none"]),

@@ -252,7 +252,7 @@ fn c_program_waits_for_events_with_epoll() {
     gcc.current_dir(env!("CARGO_MANIFEST_DIR")).args([
         "-Wall",
         "-Werror",
-        "-I../../client/include",
+        "-I../../bindings/c/include",
         "-o",
         &program,
     ]);

@@ -52,7 +52,7 @@ scifs b -o "name=b,$options,state=$work/newer,join=$address"
 populate a
 scifs umount a
 
-cc "$here/data.c" -o data -I"$root/client/include" -L"$build" -lscifs -Wl,-rpath,"$build"
+cc "$here/data.c" -o data -I"$root/bindings/c/include" -L"$build" -lscifs -Wl,-rpath,"$build"
 ./data push b/c.heap first
 ./data push b/c.heap second
 
