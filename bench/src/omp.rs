@@ -14,7 +14,7 @@ use crate::report::{Report, Row, Unit};
 use crate::sweep::Measurement;
 use crate::testbed::{Testbed, TestbedOptions, output_of};
 
-const GENERATOR: &str = include_str!("../../openmp/tests/proteins.awk");
+const GENERATOR: &str = include_str!("../../spread/tests/proteins.awk");
 const TWO_NODES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/two-nodes.sh");
 
 #[derive(Debug, Args)]

@@ -5,7 +5,7 @@ limit=2000000
 
 if ((round == 0)); then
     gcc -O2 -fopenmp "$sources/examples/openmp/primes.c" -o primes
-    gcc -O1 -fopenmp "$sources/openmp/tests/constructs.c" -o constructs
+    gcc -O1 -fopenmp "$sources/spread/tests/constructs.c" -o constructs
     ./primes $limit > primes.expected
     NATIVE=1 OMP_WAIT_POLICY=passive OMP_NUM_THREADS=4 ./constructs > constructs.expected
 fi

@@ -11,7 +11,7 @@ use scifs_harness::{ChildGuard, Sandbox, run, signal, wait_for};
 use crate::cli::programs::{command, libraries};
 use crate::cli::unprivileged::AS_NOBODY;
 
-pub(super) const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../openmp/tests");
+pub(super) const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../spread/tests");
 
 /// The launcher leaves signals ignored if the test runner does, hence `--default-signal`.
 const ENVIRONMENT: &str = "env --default-signal --ignore-environment --chdir=/tmp HOME=/tmp \
@@ -70,7 +70,7 @@ impl Hosts {
         assert_eq!(line, "ready\n", "host {number} did not start");
     }
 
-    /// Runs a compiler in `openmp/tests`. `output` is relative to the sandbox.
+    /// Runs a compiler in `spread/tests`. `output` is relative to the sandbox.
     pub(super) fn compile(&self, output: &str, line: &str) {
         let mut compiler = command(&format!("{line} -fopenmp -O1 -Wall -Wextra -Werror -o"));
         run(compiler.arg(self.sandbox.path(output)).current_dir(SOURCES)).unwrap();

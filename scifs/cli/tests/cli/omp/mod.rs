@@ -1,4 +1,4 @@
-//! Tests of `scifs omp`, as an ordinary user on separate hosts. The programs are in `openmp/tests`.
+//! Tests of `scifs omp`, as an ordinary user on separate hosts. The programs are in `spread/tests`.
 
 mod hosts;
 

@@ -35,7 +35,7 @@ static inline void check(bool holds, const char *condition, const char *file, in
 
 static inline bool is_native(void) { return getenv("NATIVE") != NULL; }
 
-/* Returns the PID of the rank on which the thread is running, through LOCAL_GATE of openmp/abi. */
+/* Returns the PID of the rank on which the thread is running, through LOCAL_GATE of spread/abi. */
 static inline long local_pid(void) {
     if (is_native()) return getpid();
     long result = SYS_getpid;

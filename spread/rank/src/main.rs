@@ -1,4 +1,4 @@
-//! The process of a rank of `scifs omp`. See `openmp/DESIGN.md`.
+//! The process of a rank of `scifs omp`. See `spread/DESIGN.md`.
 //!
 //! Rank 0 loads the program into shared memory, and stands between its threads and the kernel. The other
 //! ranks only execute instructions. This executable has its own libc and its own memory, of which the program

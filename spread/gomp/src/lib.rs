@@ -1,7 +1,7 @@
 //! GCC's OpenMP ABI and `malloc` for the programs of `scifs omp`.
 //!
 //! The library is part of the program, so all of its memory is shared, and any code would be correct here.
-//! Its purpose is to move few pages between nodes. See `openmp/DESIGN.md`.
+//! Its purpose is to move few pages between nodes. See `spread/DESIGN.md`.
 //!
 //! Each module uses only those after it: `entry`, `parallel`, `frame`, `loops`, `team`, `controls`, `sync`,
 //! `malloc`, `sys`.

@@ -1,4 +1,4 @@
-//! What the launcher, the processes of the ranks and the OpenMP library agree on. See `openmp/DESIGN.md`.
+//! What the launcher, the processes of the ranks and the OpenMP library agree on. See `spread/DESIGN.md`.
 
 use std::ops::Deref;
 use std::path::PathBuf;
