@@ -3,7 +3,7 @@
 # user.
 #   tests/slurm.sh PACKAGES BINARIES CLASSES [COMMAND...]
 # `cargo xtask test slurm` provides the directories: the unpacked packages, the build, and the compiled
-# scifs/cli/tests/cli/Job.java. With a COMMAND, it runs that as root on the login host instead of the tests.
+# tests/integration/cli/Job.java. With a COMMAND, it runs that as root on the login host instead of the tests.
 # It needs root. Its files, mounts, networks and processes are in private namespaces, so they end with it.
 set -euo pipefail
 if [ $$ != 1 ]; then

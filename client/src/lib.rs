@@ -5,7 +5,7 @@
 //! fast path is unavailable, mappings fall back to the slower but equally coherent FUSE path.
 //!
 //! - Rust applications use [`Segment`].
-//! - C applications use `include/scifs.h`, which the `scifs-c` package implements on top of [`raw`].
+//! - C applications use `scifs.h`, which the `scifs-c` package implements on top of [`raw`].
 //! - Unmodified applications run under `scifs exec`, whose `scifs-preload` library uses [`attach`].
 //!   Its interceptor uses [`remote`] for the programs that [`program`] finds to bypass that library.
 //! - [`primitives`] has the mutexes and other objects that can be stored in a mapping.

@@ -1,4 +1,4 @@
-/* The frame of the self-checking programs that scifs/cli/tests/cli/omp runs.
+/* The frame of the self-checking programs that tests/integration/cli/omp runs.
  *
  * A program runs the scenarios that its arguments name, or else all, and prints "ok NAME" after each. It
  * expects two ranks. With NATIVE=1 it runs on libgomp instead, which shows that its checks are right. */

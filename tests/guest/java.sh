@@ -1,5 +1,5 @@
 #!/bin/sh
-# Runs a Java program on two JVMs over real verbs. CLASSES holds the compiled scifs/cli/tests/cli/Job.java.
+# Runs a Java program on two JVMs over real verbs. CLASSES holds the compiled tests/integration/cli/Job.java.
 #   cargo xtask guest --cpus 2 --memory 2048 -- tests/guest/java.sh SCIFS CLASSES
 # It listens on non-loopback addresses, so it refuses to run outside the guest.
 set -eu

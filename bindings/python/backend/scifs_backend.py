@@ -23,7 +23,7 @@ import maturin
 Settings = Mapping[str, Any] | None
 
 # The place of each product in the wheel's data. An installer puts `scripts` into PREFIX/bin and `data` into
-# PREFIX, which is where scifs/command/src/installed.rs looks.
+# PREFIX, which is where control/command/src/installed.rs looks.
 PLACES = {
     "scifs": "scripts",
     "libscifs_preload.so": "data/lib/scifs",

@@ -8,6 +8,7 @@
 //!
 //! Functions that return no `Result` panic when they fail, which suits tests. Programs use the others.
 
+mod built;
 mod cluster;
 mod daemon;
 mod janitor;
@@ -21,6 +22,7 @@ use std::net::TcpListener;
 use std::process::ExitStatus;
 use std::time::Duration;
 
+pub use built::{libraries, scifs_program};
 pub use cluster::Cluster;
 pub use daemon::Daemon;
 pub use mounts::is_mounted;

@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use crate::janitor::Janitor;
 use crate::process::run_json;
-use crate::{Daemon, Error, assert_success, binary, mounts, or_panic, signal};
+use crate::{Daemon, Error, assert_success, mounts, or_panic, scifs_program, signal};
 
 /// Little memory, an ephemeral port, and a failure timeout long enough for a loaded host.
 pub const NODE_OPTIONS: &str = "memory=64M,listen=127.0.0.1:0,failure_timeout_ms=10000";
@@ -39,7 +39,7 @@ impl Sandbox {
     pub fn new(test: &str) -> Self {
         let is_full = std::env::var_os("SCIFS_FULL").is_some_and(|value| value == "1");
         let lifetime = if is_full { FULL_TEST_LIFETIME } else { TEST_LIFETIME };
-        or_panic(Self::create(&or_panic(binary("scifs")), test, Some(lifetime)))
+        or_panic(Self::create(Path::new(scifs_program()), test, Some(lifetime)))
     }
 
     /// Creates a sandbox that runs the given `scifs` for an unlimited time.

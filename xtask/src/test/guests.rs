@@ -54,7 +54,7 @@ pub(super) fn lossy_conformance(runner: &Runner) -> Result<(), Error> {
 /// Compiles the program that races stores with revocations from huge folios, which differ between kernels.
 fn compile_huge_folio_race() -> Result<PathBuf, Error> {
     let program = paths::debug().join("huge_folios");
-    let source = paths::workspace().join("scifs/cli/tests/cli/huge_folios.c");
+    let source = paths::workspace().join("tests/integration/cli/huge_folios.c");
     output_of(Command::new("cc").args(["-O2", "-pthread", "-o"]).args([&program, &source]))?;
     Ok(program)
 }
@@ -86,7 +86,7 @@ pub(super) fn apps(runner: &Runner) -> Result<(), Error> {
 
 pub(super) fn java(runner: &Runner) -> Result<(), Error> {
     jvm::prepare(runner)?;
-    let classes = java::compile("scifs/cli/tests/cli/Job.java", "guest")?;
+    let classes = java::compile("tests/integration/cli/Job.java", "guest")?;
     // These variables select the JDK and its instrumented class library.
     let mut guest = in_guest(&["--env=JAVA_HOME", "--env=XDG_CACHE_HOME", "--cpus=2", "--memory=2048"]);
     runner.count(guest.arg("tests/guest/java.sh").args([scifs_program(), classes]))

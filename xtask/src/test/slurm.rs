@@ -21,7 +21,7 @@ pub(super) fn slurm(runner: &Runner) -> Result<(), Error> {
     setup::ensure(&[Capability::Namespaces])?;
     let packages = unpack_packages()?;
     java::build_adapter()?;
-    let classes = java::compile("scifs/cli/tests/cli/Job.java", "slurm")?;
+    let classes = java::compile("tests/integration/cli/Job.java", "slurm")?;
     let mut script = with_timeout(&paths::workspace().join("tests/slurm.sh"));
     runner.count(script.args([packages, paths::debug(), classes]))
 }

@@ -1,4 +1,4 @@
-//! Pins the stable messages of release 0.2 that the recordings in `scifs/cli/tests/releases` lack.
+//! Pins the stable messages of release 0.2 that the recordings in `tests/integration/releases` lack.
 //!
 //! Installed commands and nodes rely on these. If a test here fails, change the code and not the test.
 

@@ -1,0 +1,152 @@
+//! Tests against what each release has written and said, as recorded by `releases/record.sh`.
+
+use std::fs;
+use std::io::{BufRead, BufReader};
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::process::{Command, Stdio};
+
+use scifs::checkpoint::image::Image;
+use scifs_harness::{ChildGuard, NODE_OPTIONS, Sandbox, assert_success};
+
+use super::heap::build;
+
+pub(super) const RELEASES: [&str; 2] = ["0.1", "0.2"];
+const RECORDINGS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/releases");
+
+/// Puts the recording of a release into the sandbox.
+pub(super) fn unpack(sandbox: &Sandbox, release: &str) {
+    println!("release {release}");
+    let mut tar = Command::new("tar");
+    tar.args(["--no-same-owner", "-xzf", &format!("{RECORDINGS}/{release}.tar.gz")]);
+    assert_success(&tar.current_dir(&sandbox.dir).output().unwrap(), "tar");
+}
+
+/// Prepares a process that plays the recorded `node` or `command` on the control socket of the node c.
+fn play(sandbox: &Sandbox, side: &str) -> Command {
+    let mut command = Command::new("python3");
+    command.arg(format!("{RECORDINGS}/control.py")).arg(side).arg(sandbox.path("control.jsonl"));
+    command.arg(sandbox.socket("c"));
+    command
+}
+
+fn state_in(sandbox: &Sandbox, name: &str) -> String {
+    format!("state={},checkpoint_s=0", sandbox.path(name))
+}
+
+#[track_caller]
+fn assert_recorded_files(mountpoint: &str) {
+    let metadata = |name: &str| fs::metadata(format!("{mountpoint}/{name}")).unwrap();
+    assert_eq!(fs::read_to_string(format!("{mountpoint}/symlink")).unwrap(), "hello\n");
+    let link = metadata("link");
+    assert_eq!((link.uid(), link.gid(), link.mode(), link.mtime()), (12, 34, 0o100_640, 1_000_000_000));
+    assert_eq!(link.ino(), metadata("dir/text").ino());
+    assert!(metadata("fifo").file_type().is_fifo());
+    assert_eq!(metadata("reserved").len(), 8192);
+}
+
+#[test]
+fn the_command_saves_and_stops_a_node_of_every_release() {
+    for release in RELEASES {
+        let sandbox = Sandbox::new("upgrade-command");
+        unpack(&sandbox, release);
+        let mountpoint = sandbox.mount("a", "");
+        let mut node = ChildGuard(play(&sandbox, "node").stdout(Stdio::piped()).spawn().unwrap());
+        let mut lines = BufReader::new(node.0.stdout.take().unwrap()).lines();
+        assert_eq!(lines.next().unwrap().unwrap(), "ready");
+
+        assert!(sandbox.ok(&["status", "c"]).contains("unavailable pages 0"));
+        assert_eq!(sandbox.status("c")["members"][0]["memory_bytes"], 256 << 20);
+        sandbox.fails(&["ping", "c"], 32, "use the command of that version");
+        let image = sandbox.path("new.img");
+        sandbox.ok(&["checkpoint", "c", &image]);
+        assert!(sandbox.ok(&["shutdown", "c"]).contains("the files are saved in"));
+        sandbox.ok(&["restore", &image, &mountpoint]);
+        assert_recorded_files(&mountpoint);
+    }
+}
+
+#[test]
+fn a_node_restores_the_image_and_obeys_the_command_of_every_release() {
+    for release in RELEASES {
+        let sandbox = Sandbox::new("upgrade-node");
+        unpack(&sandbox, release);
+        let mountpoint = sandbox.mount("c", &state_in(&sandbox, "state"));
+        sandbox.ok(&["restore", &sandbox.path("backup.img"), &mountpoint]);
+        assert_success(&play(&sandbox, "command").output().unwrap(), "control.py");
+        assert_recorded_files(&sandbox.mount("d", &state_in(&sandbox, "state")));
+    }
+}
+
+#[test]
+fn a_cluster_continues_with_the_files_heaps_and_jobs_of_every_release() {
+    for release in RELEASES {
+        let sandbox = Sandbox::new("upgrade-state");
+        unpack(&sandbox, release);
+        sandbox.mount("b", &state_in(&sandbox, "newer"));
+        let mountpoint = sandbox.join("a", "b", &state_in(&sandbox, "older"));
+        assert_recorded_files(&mountpoint);
+
+        let heap = format!("{mountpoint}/c.heap");
+        let program = build(&sandbox, "gcc", "tests/integration/releases/data.c");
+        let list = sandbox.external(program).args(["push", &heap, "third"]).output().unwrap();
+        assert_eq!(assert_success(&list, "data.c"), "third\nsecond\nfirst\n");
+        sandbox.ok(&["heap", "check", &heap]);
+
+        let job = format!("{mountpoint}/job");
+        let step = format!("{job}/step");
+        assert_eq!(sandbox.ok(&["run", "--state", &job, "--job", "recorded", "--", "cat", &step]), "saved\n");
+        // This fails unless both images can be updated.
+        sandbox.ok(&["shutdown", "a"]);
+    }
+}
+
+#[test]
+fn an_older_image_joins_after_its_node_was_started_first_by_mistake() {
+    let sandbox = Sandbox::new("upgrade-order");
+    unpack(&sandbox, "0.1");
+    for _ in 0..2 {
+        assert_recorded_files(&sandbox.mount("a", &state_in(&sandbox, "older")));
+        sandbox.ok(&["shutdown", "a"]);
+    }
+    // Nodes that share a `join=` list start from the image with the highest version.
+    let version = |dir| Image::open(&sandbox.dir.join(dir).join("checkpoint.img")).unwrap().version();
+    assert!(version("older") < version("newer"));
+    sandbox.mount("b", &state_in(&sandbox, "newer"));
+    let mountpoint = sandbox.join("a", "b", &state_in(&sandbox, "older"));
+    assert!(fs::exists(format!("{mountpoint}/c.heap")).unwrap());
+    sandbox.ok(&["shutdown", "a"]);
+}
+
+/// Asserts that a node with the state directory `older` cannot join the node b, and keeps its image.
+#[track_caller]
+fn assert_older_is_refused(sandbox: &Sandbox, message: &str) {
+    let image = sandbox.path("older/checkpoint.img");
+    let before = fs::read(&image).unwrap();
+    let options = format!("{NODE_OPTIONS},{},join={}", state_in(sandbox, "older"), sandbox.address("b"));
+    sandbox.fails(&[&sandbox.mkdir("refused"), "-o", &options], 32, message);
+    assert!(fs::read(&image).unwrap() == before);
+}
+
+#[test]
+fn an_older_image_is_kept_if_only_its_data_has_changed_since() {
+    let sandbox = Sandbox::new("upgrade-changed");
+    unpack(&sandbox, "0.1");
+    let file = format!("{}/link", sandbox.mount("a", &state_in(&sandbox, "older")));
+    let modified = fs::metadata(&file).unwrap().modified().unwrap();
+    fs::write(&file, "HELLO\n").unwrap();
+    fs::File::open(&file).unwrap().set_modified(modified).unwrap();
+    sandbox.ok(&["shutdown", "a"]);
+    // A further run without changes must not hide that one.
+    sandbox.mount("a", &state_in(&sandbox, "older"));
+    sandbox.ok(&["shutdown", "a"]);
+    sandbox.mount("b", &state_in(&sandbox, "newer"));
+    assert_older_is_refused(&sandbox, "has changes that this cluster lacks");
+}
+
+#[test]
+fn an_image_without_a_history_is_not_called_newer() {
+    let sandbox = Sandbox::new("upgrade-unordered");
+    let mountpoint = sandbox.mount("b", "");
+    sandbox.ok(&["checkpoint", &mountpoint, &format!("{}/checkpoint.img", sandbox.mkdir("older"))]);
+    assert_older_is_refused(&sandbox, "does not record whether it is older or newer");
+}
