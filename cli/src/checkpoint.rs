@@ -1,21 +1,23 @@
 //! `scifs checkpoint` and `scifs restore`: save the file system in an image, and bring it back.
 
 use std::path::{Path, PathBuf};
-use std::time::{Instant, SystemTime};
+use std::time::Instant;
 
-use indicatif::{HumanBytes, HumanDuration, ProgressBar, ProgressStyle};
+use indicatif::HumanBytes;
 use rustix::fs::StatVfsMountFlags;
 use serde_json::json;
 
-use super::leave::{POLL_INTERVAL, WAITING_TEMPLATE};
-use scifs::checkpoint::image::{self, Image, Progress, Summary, WriteOptions};
-use scifs::daemon::control::{self, Client, RemoteSource, mounts};
-use scifs::exit::Exit;
-use scifs_command::text::count;
+use crate::errors::image_error;
+use scifs::checkpoint::image::{self, Image, WriteOptions};
+use scifs::daemon::control::{self, RemoteSource};
 use scifs_command::{CliError, CommandError, nodes, print, print_json};
+use scifs_control::exit::Exit;
+use scifs_control::reports::checkpoint::Summary;
+use scifs_control::{Client, mounts};
+use scifs_subcommands::progress::{age, contents, with_bar};
 use serde::Serialize;
 
-/// Save the whole file system in an image, while programs keep running
+/// Save the whole file system in an image, while programs run
 ///
 /// The image holds all files as they were at one instant. If it exists, only the changes are written, and its
 /// previous checkpoint stays usable until the new one is complete. Only its owner can read it.
@@ -59,8 +61,6 @@ pub(crate) struct RestoreArgs {
     json: bool,
 }
 
-const TEMPLATE: &str = "{msg} [{wide_bar}] {bytes}/{total_bytes}, {bytes_per_sec}, {eta} left";
-
 #[derive(Debug, thiserror::Error)]
 enum CheckpointError {
     #[error("{0} is on SciFS, and would end with its cluster; choose a path on a disk")]
@@ -97,8 +97,8 @@ pub(crate) fn checkpoint(args: &CheckpointArgs) -> Result<(), CliError> {
         return Err(CheckpointError::Volatile(args.image.clone()).into());
     }
     let options = WriteOptions { full: args.full, keep_unrelated: false };
-    let summary =
-        with_bar("writing", |on_progress| image::write(&source, &args.image, options, on_progress))?;
+    let summary = with_bar("writing", |on_progress| image::write(&source, &args.image, options, on_progress))
+        .map_err(image_error)?;
     let seconds = start.elapsed().as_secs_f64();
     if args.json {
         print_json(&Saved { summary, seconds });
@@ -118,8 +118,8 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<(), CliError> {
     {
         return Err(CheckpointError::ReadOnly(mountpoint.clone()).into());
     }
-    let image = Image::open(&args.image)?;
-    with_bar("verifying", |on_progress| image.verify(on_progress))?;
+    let image = Image::open(&args.image).map_err(image_error)?;
+    with_bar("verifying", |on_progress| image.verify(on_progress)).map_err(image_error)?;
     if let Some(node) = node {
         let warning = with_bar("restoring", |on_progress| control::restore(&node, &image, on_progress))
             .map_err(|reason| CheckpointError::Restore { image: args.image.clone(), reason })?;
@@ -158,39 +158,4 @@ fn find_node(argument: &str) -> Result<Client, CliError> {
     // This is the cheapest request that a starting node refuses.
     node.leave_progress()?;
     Ok(node)
-}
-
-pub(crate) fn contents(inodes: u64, data_bytes: u64) -> String {
-    format!("{} and {} of data", count(inodes, "inode"), HumanBytes(data_bytes))
-}
-
-/// Formats a time, given in seconds since the Unix epoch, relative to the present.
-pub(crate) fn age(time: u64) -> String {
-    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-    format!("{} ago", HumanDuration(now.saturating_sub(std::time::Duration::from_secs(time))))
-}
-
-/// Runs `work` with a progress bar, which is drawn only on a terminal.
-pub(crate) fn with_bar<T>(label: &'static str, work: impl FnOnce(&mut dyn FnMut(Progress)) -> T) -> T {
-    let bar = ProgressBar::no_length();
-    draw(&bar, label, Progress::default());
-    if !bar.is_hidden() {
-        bar.enable_steady_tick(POLL_INTERVAL);
-    }
-    let result = work(&mut |progress| draw(&bar, label, progress));
-    bar.finish_and_clear();
-    result
-}
-
-pub(crate) fn draw(bar: &ProgressBar, label: &'static str, progress: Progress) {
-    if bar.length() != Some(progress.total) {
-        if let Ok(style) =
-            ProgressStyle::with_template(if progress.total == 0 { WAITING_TEMPLATE } else { TEMPLATE })
-        {
-            bar.set_style(style);
-        }
-        bar.set_length(progress.total);
-        bar.set_message(label);
-    }
-    bar.set_position(progress.done);
 }

@@ -138,10 +138,11 @@ Mount options (-o):
 "
 );
 
-/// Formats [`scifs::exit::Exit::TABLE`] as a help section.
+/// Formats [`scifs_control::exit::Exit::TABLE`] as a help section.
 pub(crate) fn exit_codes() -> String {
-    let rows =
-        scifs::exit::Exit::TABLE.iter().map(|(exit, meaning)| format!("  {:>2}  {meaning}\n", exit.code()));
+    let rows = scifs_control::exit::Exit::TABLE
+        .iter()
+        .map(|(exit, meaning)| format!("  {:>2}  {meaning}\n", exit.code()));
     format!("Exit codes:\n{}", rows.collect::<String>())
 }
 

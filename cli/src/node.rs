@@ -4,10 +4,12 @@ use std::io::Write;
 use std::sync::Arc;
 
 use scifs::daemon::control::RunningNode;
-use scifs::daemon::{Donor, Startup, notify};
-use scifs::options::Options;
+use scifs::daemon::{Donor, Startup};
+use scifs_control::notify;
+use scifs_control::options::Options;
 use scios::node::Node;
 
+use super::errors::start_error;
 use super::help;
 use super::supervisor::{Supervisor, node_config};
 use scifs_command::CliError;
@@ -35,7 +37,8 @@ pub(crate) fn run(args: &Args) -> Result<(), CliError> {
     scios::logging::init(args.debug)?;
     let startup = Startup::new(|_| {});
     let mut supervisor = Supervisor::start(&config.name, &startup)?;
-    let donor = Donor::start(config, options.state, options.spill_dir.as_deref(), &startup)?;
+    let donor =
+        Donor::start(config, options.state, options.spill_dir.as_deref(), &startup).map_err(start_error)?;
     let running = Arc::new(RunningNode::Donor(donor));
     supervisor.serve(&running, options.metrics.as_ref())?;
     announce(running.donor().node());

@@ -12,8 +12,8 @@ use nix::unistd::{User, getuid};
 use scifs_command::random;
 use scios::auth::Secret;
 
-use scifs::daemon::control;
 use scifs_command::CliError;
+use scifs_control::sockets;
 
 const FILE: &str = "secret";
 const SECRET_BYTES: usize = 32;
@@ -32,7 +32,7 @@ fn directories() -> Vec<PathBuf> {
         let home = User::from_uid(uid).ok().flatten().map(|user| user.dir).filter(|home| home.is_absolute());
         Vec::from_iter(home.map(|home| home.join(".local/state/scifs")))
     };
-    dirs.extend([format!("/tmp/scifs-{uid}").into(), control::runtime_dir()]);
+    dirs.extend([format!("/tmp/scifs-{uid}").into(), sockets::runtime_dir()]);
     dirs.dedup();
     dirs
 }
@@ -40,7 +40,7 @@ fn directories() -> Vec<PathBuf> {
 /// Skips directories that another user controls. An existing secret takes precedence over a better location,
 /// which may have been read-only for the node that generated it.
 fn load_or_create(dirs: &[PathBuf]) -> Result<Secret, CliError> {
-    if let Some(dir) = dirs.iter().find(|dir| control::is_private_dir(dir) && dir.join(FILE).exists()) {
+    if let Some(dir) = dirs.iter().find(|dir| sockets::is_private_dir(dir) && dir.join(FILE).exists()) {
         return Ok(Secret::load(&dir.join(FILE))?);
     }
     let mut failures = Vec::new();
@@ -55,8 +55,8 @@ fn load_or_create(dirs: &[PathBuf]) -> Result<Secret, CliError> {
 
 /// Publishes a complete secret with link(2), which never replaces the secret of a concurrent node.
 fn create(dir: &Path) -> io::Result<()> {
-    control::ensure_private_dir(dir).map_err(|error| match error {
-        control::ControlError::Listen { source, .. } => source,
+    sockets::ensure_private_dir(dir).map_err(|error| match error {
+        scifs_control::ControlError::Listen { source, .. } => source,
         _ => io::Error::other("owned or writable by another user"),
     })?;
     let temp = dir.join(format!("{FILE}.{:016x}", u64::from_ne_bytes(random()?)));

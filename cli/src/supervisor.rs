@@ -9,13 +9,14 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
-use scifs::daemon::control::mounts::{self, MountRecord};
 use scifs::daemon::control::{Observers, RunningNode, Server};
-use scifs::daemon::http::HttpServer;
-use scifs::daemon::{LeaveOutcome, Startup, StopReason};
-use scifs::exit::Exit;
-use scifs::options::{HostPort, Options};
+use scifs::daemon::{Startup, StopReason};
 use scifs_command::CliError;
+use scifs_control::exit::Exit;
+use scifs_control::http::HttpServer;
+use scifs_control::mounts::{self, MountRecord};
+use scifs_control::options::{HostPort, Options};
+use scifs_control::reports::departure::LeaveOutcome;
 use scios::auth::Secret;
 use scios::node::{FoundingConfig, NodeConfig};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
@@ -161,7 +162,7 @@ pub(crate) fn node_config(options: &Options) -> Result<NodeConfig, CliError> {
         tracing::info!("page faults will be slow while every core is busy: {reason}");
     }
     Ok(NodeConfig {
-        name: options.name.clone().unwrap_or_else(default_name),
+        name: options.name.clone().unwrap_or_else(scifs_command::nodes::default_name),
         listen: options.listen.as_ref().map(ToString::to_string),
         join: options.join.iter().map(ToString::to_string).collect(),
         founding: FoundingConfig {
@@ -197,17 +198,4 @@ fn warn_if_host_resolves_to_loopback(join: &[HostPort]) {
             entry.host()
         );
     }
-}
-
-/// Builds a node name from the short host name and the PID, to distinguish nodes on the same host.
-fn default_name() -> String {
-    let hostname = rustix::system::uname().nodename().to_string_lossy().into_owned();
-    let hostname: String = hostname.chars().take_while(|c| *c != '.').take(32).collect();
-    format!("{hostname}-{:04x}", std::process::id() & 0xffff)
-}
-
-/// Returns the host in a name that has the form of [`default_name`].
-pub(crate) fn host_of_default_name(name: &str) -> Option<&str> {
-    let (host, pid) = name.rsplit_once('-')?;
-    (pid.len() == 4 && u16::from_str_radix(pid, 16).is_ok()).then_some(host)
 }

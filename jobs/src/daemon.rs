@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use crossbeam_channel::{Sender, bounded};
 use rustix::process::Signal;
-use scifs::daemon::control::{Client, mounts};
 use scifs_command::{CliError, Process};
+use scifs_control::{Client, mounts};
 use serde::Serialize;
 
 use crate::supervisor::Supervisor;
@@ -91,7 +91,7 @@ impl Daemon {
             command.args(["-o", list]);
         }
         command.args(["-o", &format!("name={name},secret=/proc/self/fd/0,auto_unmount")]);
-        command.env("SCIFS_RUNTIME_DIR", runtime).env_remove(scifs::daemon::notify::SOCKET_ENV);
+        command.env("SCIFS_RUNTIME_DIR", runtime).env_remove(scifs_control::notify::SOCKET_ENV);
         command.stdin(secret).stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0);
         adjust(&mut command);
         let mut child = supervisor.spawn_helper(sys::tie_to_parent(&mut command))?;

@@ -3,8 +3,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use scifs::exit::Exit;
 use scifs_command::CommandError;
+use scifs_control::exit::Exit;
 
 use crate::rendezvous::Absence;
 

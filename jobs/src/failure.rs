@@ -4,8 +4,8 @@ use std::io;
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 
-use scifs::exit::Exit;
 use scifs_command::CliError;
+use scifs_control::exit::Exit;
 use serde::{Deserialize, Serialize};
 
 use crate::text::signal_name;

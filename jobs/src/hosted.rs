@@ -13,8 +13,8 @@ use std::process::Command;
 use std::{env, thread};
 
 use rustix::process::{WaitOptions, getuid, wait};
-use scifs::daemon::control::{self, mounts};
 use scifs_command::CliError;
+use scifs_control::{mounts, sockets};
 use serde::Serialize;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
@@ -148,15 +148,15 @@ fn explain(cause: Cause) -> String {
 
 /// Creates a directory for the control socket, below the one in which commands look for nodes.
 fn create_runtime_dir() -> Result<PathBuf, CliError> {
-    let mut parent = control::runtime_dir();
+    let mut parent = sockets::runtime_dir();
     // A worker may have inherited the `XDG_RUNTIME_DIR` of another host.
     if env::var_os("SCIFS_RUNTIME_DIR").is_none() && !parent.parent().is_some_and(Path::is_dir) {
         parent = env::temp_dir().join(format!("scifs-{}", getuid().as_raw()));
     }
-    control::ensure_private_dir(&parent)?;
+    sockets::ensure_private_dir(&parent)?;
     // The path of a socket has at most 107 bytes.
     let dir = parent.join(format!("job-{:08x}", crate::random_id()? as u32));
-    control::ensure_private_dir(&dir)?;
+    sockets::ensure_private_dir(&dir)?;
     Ok(dir)
 }
 

@@ -8,8 +8,9 @@ use crossbeam_channel::{RecvTimeoutError, bounded};
 use rustix::io::Errno;
 
 use super::text::describe_process;
-use scifs::daemon::control::{Client, ControlError, Status};
 use scifs_command::nodes;
+use scifs_control::reports::status::Status;
+use scifs_control::{Client, ControlError};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a node may lack a quorum. It notices the loss after four fifths of the failure timeout.

@@ -4,9 +4,9 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
-use scifs::exit::Exit;
 use scifs_client::JOB_NAME_VARIABLE;
 use scifs_command::CommandError;
+use scifs_control::exit::Exit;
 
 use crate::rendezvous::Place;
 

@@ -10,8 +10,8 @@ use std::os::fd::AsRawFd;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Command, ExitStatus, Stdio};
 
-use scifs::tools::SELF_EXE;
 use scifs_command::CliError;
+use scifs_control::tools::SELF_EXE;
 
 use crate::supervisor::{Event, Role, Supervisor, supervise};
 use crate::{lines, sys};

@@ -4,9 +4,9 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use scifs::daemon::control::is_private_dir;
-use scifs::options::Options;
 use scifs_command::CliError;
+use scifs_control::options::Options;
+use scifs_control::sockets::is_private_dir;
 use serde::{Deserialize, Serialize};
 
 use crate::error::IoContext;

@@ -2,7 +2,6 @@
 //!
 //! Each module depends only on those listed after it:
 //!
-//! - [`options`]: mount options and the configuration file.
 //! - [`daemon`]: assembles the modules below into a running node.
 //! - [`checkpoint`]: consistent cuts of the file system, and their images on disk.
 //! - [`fuse`]: serves file system requests from the kernel.
@@ -19,18 +18,14 @@
 pub mod checkpoint;
 pub mod coherence;
 pub mod daemon;
-pub mod exit;
 mod expiry;
 mod failpoint;
 pub mod fuse;
 pub mod namespace;
-pub mod options;
 pub mod pager;
 pub mod peers;
 pub mod procedure;
 pub mod replication;
 pub mod services;
-pub mod size;
 pub mod sync;
-pub mod tools;
 pub mod vm;

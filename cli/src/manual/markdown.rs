@@ -2,8 +2,8 @@
 
 use clap::{Arg, Command};
 
-use crate::help;
-use scifs::exit::Exit;
+use crate::{groups, help};
+use scifs_control::exit::Exit;
 
 const NOTICE: &str =
     "<!-- `cargo xtask manual` generates this page from the help texts. Do not edit it. -->\n";
@@ -27,7 +27,7 @@ fn commands_page() -> Vec<String> {
     let mut root = crate::command().after_long_help(help::EXAMPLES);
     root.build();
     let mut commands = vec![&root];
-    commands.extend(leaves(&root));
+    commands.extend(groups::in_order(&root).flat_map(leaves));
     let index: String = commands.iter().copied().map(index_row).collect();
     let mut blocks = vec![
         "# Commands\n".into(),
@@ -43,12 +43,12 @@ fn commands_page() -> Vec<String> {
     blocks
 }
 
-/// Returns the visible commands below `parent` that have no subcommands themselves.
-fn leaves(parent: &Command) -> Vec<&Command> {
-    let visible = parent.get_subcommands().filter(|command| !command.is_hide_set());
-    visible
-        .flat_map(|command| if command.has_subcommands() { leaves(command) } else { vec![command] })
-        .collect()
+/// Returns the visible commands at or below `command` that have no subcommands themselves.
+fn leaves(command: &Command) -> Vec<&Command> {
+    if !command.has_subcommands() {
+        return vec![command];
+    }
+    command.get_subcommands().filter(|command| !command.is_hide_set()).flat_map(leaves).collect()
 }
 
 fn full_name(command: &Command) -> &str {

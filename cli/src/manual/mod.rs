@@ -5,9 +5,9 @@ mod markdown;
 use clap_mangen::Man;
 use clap_mangen::roff::{Roff, bold, roman};
 
-use super::{command, help};
-use scifs::exit::Exit;
+use super::{command, groups, help};
 use scifs_command::{CliError, print};
+use scifs_control::exit::Exit;
 
 /// Print the manual page, scifs(8), as troff
 #[derive(Debug, clap::Args)]
@@ -91,7 +91,7 @@ fn render_commands(mut command: clap::Command, page: &mut Vec<u8>) -> std::io::R
     let mut heading = Roff::new();
     heading.control("SH", ["COMMANDS"]);
     heading.to_writer(page)?;
-    for sub in command.get_subcommands().filter(|sub| !sub.is_hide_set()) {
+    for sub in groups::in_order(&command) {
         render_command(sub, page)?;
     }
     Ok(())

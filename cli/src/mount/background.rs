@@ -18,9 +18,10 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Signal, set_parent_process_death_signal};
 
 use super::{Plan, executable_path, serve};
-use scifs::daemon::{Startup, control};
-use scifs::exit::Exit;
+use scifs::daemon::Startup;
 use scifs_command::CliError;
+use scifs_control::exit::Exit;
+use scifs_control::sockets;
 use scios::node::NodeConfig;
 
 const READY: &str = "ready";
@@ -162,10 +163,10 @@ fn init_logging(node: &NodeConfig) -> Result<Option<PathBuf>, CliError> {
         scios::logging::init_syslog(socket)?;
         return Ok(None);
     }
-    let path = control::runtime_dir().join(format!("{}.log", node.name));
+    let path = sockets::runtime_dir().join(format!("{}.log", node.name));
     let is_new = !path.exists();
-    if is_new && control::is_private_dir(&control::runtime_dir()) {
-        prune_logs(&control::runtime_dir());
+    if is_new && sockets::is_private_dir(&sockets::runtime_dir()) {
+        prune_logs(&sockets::runtime_dir());
     }
     // If the file cannot be opened, keep the inherited stderr so that startup errors remain visible.
     if let Ok(file) = open_log(&path) {
@@ -196,7 +197,7 @@ fn prune_logs(dir: &Path) {
 
 fn open_log(path: &Path) -> io::Result<File> {
     if let Some(dir) = path.parent() {
-        control::ensure_private_dir(dir).map_err(io::Error::other)?;
+        sockets::ensure_private_dir(dir).map_err(io::Error::other)?;
     }
     if path.metadata().is_ok_and(|metadata| metadata.len() > LOG_BYTES_MAX) {
         std::fs::rename(path, path.with_extension("log.old"))?;

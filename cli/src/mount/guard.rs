@@ -24,13 +24,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::mountpoint;
-use crate::umount;
 use scifs::daemon::Mount;
-use scifs::daemon::control::mounts;
 use scifs::daemon::suspender::{Suspender, send_deadlines};
 use scifs::fuse::cache::Purger;
-use scifs::tools::{SELF_EXE, start_companion};
 use scifs_command::CliError;
+use scifs_control::mounts;
+use scifs_control::tools::{SELF_EXE, start_companion};
+use scifs_subcommands::umount;
 
 /// Not SIGUSR1 or SIGUSR2, which batch systems send to every process of a job that is to keep running.
 const PARENT_DEATH_SIGNAL: Signal = Signal::POWER;

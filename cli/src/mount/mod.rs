@@ -15,10 +15,9 @@ use super::command_names;
 use super::supervisor::node_config;
 use scifs::daemon::{MountConfig, Startup};
 use scifs::fuse::KernelMountOptions;
-use scifs::options::{Access, HostPort, Options};
-use scifs::tools::SELF_EXE;
-use scifs::vm::FastPathUsers;
 use scifs_command::{CliError, print};
+use scifs_control::options::{Access, FastPathUsers, HostPort, Options};
+use scifs_control::tools::SELF_EXE;
 
 pub(super) use guard::{GuardArgs, run as guard};
 use mountpoint::MountpointError;

@@ -6,10 +6,9 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 use rustix::io::Errno;
 
-use scifs::daemon::control;
-use scifs::daemon::control::mounts;
-use scifs::exit::Exit;
 use scifs_command::CommandError;
+use scifs_control::exit::Exit;
+use scifs_control::{mounts, sockets};
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum MountpointError {
@@ -90,7 +89,7 @@ fn is_dead(error: &io::Error) -> bool {
 
 fn served_by(mounted: &mounts::MountEntry) -> String {
     let socket = mounts::socket_of(mounted);
-    let name = socket.as_deref().and_then(control::name_of);
+    let name = socket.as_deref().and_then(sockets::name_of);
     name.map(|name| format!(" by node {name}")).unwrap_or_default()
 }
 

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use scios::limits::NODE_NAME_BYTES_MAX;
 use scios::node::NodeConfig;
 
-use crate::leave::LeavingNode;
-use scifs::daemon::control::{Client, ControlError, Refusal, mounts};
+use scifs_control::{Client, ControlError, Refusal, mounts};
+use scifs_subcommands::LeavingNode;
 
 /// How long a node may take to notice an unmount. After `umount -l`, it does so only when the last file is
 /// closed.

@@ -4,11 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use scifs::daemon::control::RunningNode;
-use scifs::daemon::control::mounts::MountRecord;
-use scifs::daemon::{Mount, Startup, StopReason, notify};
+use scifs::daemon::{Mount, Startup, StopReason};
+use scifs_control::mounts::MountRecord;
+use scifs_control::notify;
 
 use super::Plan;
 use super::guard::Guard;
+use crate::errors::start_error;
 use crate::supervisor::Supervisor;
 use scifs_command::CliError;
 
@@ -27,7 +29,7 @@ pub(super) fn run(
     let failure_timeout = plan.mount.node.failure_timeout;
     // Written first, so that `scifs status MOUNTPOINT` can tell what a starting node is waiting for.
     let mountpoint_record = MountRecord::write_mountpoint(&plan.mount.mountpoint, supervisor.socket());
-    let mount = Arc::new(Mount::start(plan.mount, startup)?);
+    let mount = Arc::new(Mount::start(plan.mount, startup).map_err(start_error)?);
     guard.watch(&mount, failure_timeout);
     let record = MountRecord::write(mount.mountpoint(), supervisor.socket());
     if let Err(error) = record.as_ref().and(mountpoint_record.as_ref()) {

@@ -1,4 +1,4 @@
-//! `scifs top` and `scifs dashboard`, two displays of the same samples (see `scifs::daemon::monitor`).
+//! `scifs top` and `scifs dashboard`, two displays of the same samples (see `scifs_control::reports::sample`).
 //!
 //! - `top`, `dashboard`: the commands.
 //! - `slow_path`: one of their tables, for `scifs hot`.
@@ -16,7 +16,7 @@ pub mod top;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use scifs::daemon::monitor::Access;
+use scifs_control::reports::sample::Access;
 
 pub use slow_path::SlowPath;
 

@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 
-use scifs::daemon::monitor::{
-    ClusterState, Counters, FileActivity, LockRow, NodeInfo, NodeSample, NodeState, Sample, sort_locks,
-};
 use scifs_command::nodes::{self, MountedNode};
 use scifs_command::text::count;
 use scifs_command::{CliError, text};
+use scifs_control::reports::sample::{
+    ClusterState, Counters, FileActivity, LockRow, NodeInfo, NodeSample, NodeState, Sample, sort_locks,
+};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]

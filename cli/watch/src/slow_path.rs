@@ -1,8 +1,8 @@
 //! The table of the slow path on its own, for `scifs hot`.
 
-use scifs::daemon::control::Client;
-use scifs::daemon::monitor::SlowPathRow;
 use scifs_command::CliError;
+use scifs_control::Client;
+use scifs_control::reports::sample::SlowPathRow;
 
 use crate::{tables, top};
 

@@ -1,10 +1,10 @@
 //! The headline and the tables that all displays share. Names in them are safe to print.
 
 use super::report::{Activity, Health, NodeReport, Report, is_silent};
-use scifs::daemon::monitor::{Contention, HotFile, Lock, LockRow, NodeInfo, NodeState, SlowPathRow};
-use scifs::namespace::Inode;
 use scifs_command::text;
 use scifs_command::text::{count, file_name, printable};
+use scifs_control::files::Inode;
+use scifs_control::reports::sample::{Contention, HotFile, Lock, LockRow, NodeInfo, NodeState, SlowPathRow};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Tone {

@@ -22,11 +22,11 @@ use super::Target;
 use super::feed::Feed;
 use super::report::{Health, Report, Sampler};
 use super::tables::{self, Align, Look, METRICS, Metric, Table, Tone};
-use scifs::exit::Exit;
 use scifs_command::text::printable;
 use scifs_command::{CliError, CommandError, print};
+use scifs_control::exit::Exit;
 
-/// Watch the nodes, faults, traffic, hot files and locks of the whole cluster
+/// Watch the cluster's nodes, faults, traffic, hot files and locks
 ///
 /// Lists who holds and who waits for each flock, record lock and contended mutex, with node and PID, and the
 /// processes whose mappings are on the slow path. A node that does not answer is shown as silent. Omits files that you cannot read. The arrow keys scroll, and q

@@ -3,18 +3,12 @@
 use std::io;
 use std::path::PathBuf;
 
-use scifs::checkpoint::image::ImageError;
-use scifs::checkpoint::source::CutError;
-use scifs::daemon::control::ControlError;
-use scifs::daemon::http::MetricsError;
-use scifs::daemon::{StartError, StateError};
-use scifs::exit::Exit;
-use scifs::fuse::MountError;
-use scifs::options::OptionsError;
+use scifs_control::ControlError;
+use scifs_control::exit::Exit;
+use scifs_control::http::MetricsError;
+use scifs_control::options::OptionsError;
 use scios::auth::SecretError;
 use scios::logging::LoggingError;
-use scios::node::NodeError;
-use scios::verbs::FabricError;
 
 /// An error specific to one subcommand.
 pub trait CommandError: std::error::Error {
@@ -40,10 +34,6 @@ pub enum CliError {
     GenerateSecret(String),
     #[error(transparent)]
     Logging(#[from] LoggingError),
-    #[error(transparent)]
-    Node(#[from] NodeError),
-    #[error(transparent)]
-    Mount(#[from] StartError),
     #[error(transparent)]
     Control(#[from] ControlError),
     #[error(transparent)]
@@ -73,8 +63,6 @@ pub enum CliError {
          XDG_RUNTIME_DIR or SCIFS_RUNTIME_DIR, set the same; if it has died, remove the mount with: umount {0}"
     )]
     NotServed(PathBuf),
-    #[error(transparent)]
-    Image(#[from] ImageError),
     #[error("timed out while leaving the cluster; the other members will declare this node dead")]
     LeaveTimeout,
 }
@@ -84,13 +72,8 @@ impl CliError {
         match self {
             Self::Options(error) => error.exit(),
             Self::Secret(_) | Self::NodeSelection(_) => Exit::Usage,
-            Self::Node(error) => node_exit(error),
-            Self::Mount(error) => mount_exit(error),
             Self::Reported { exit, .. } => *exit,
             Self::Died(_) => Exit::Internal,
-            Self::Image(
-                ImageError::NotAnImage(_) | ImageError::Owner(_) | ImageError::Cut(CutError::Denied(_)),
-            ) => Exit::Usage,
             Self::Control(
                 ControlError::NoNode { .. }
                 | ControlError::Request { .. }
@@ -98,7 +81,6 @@ impl CliError {
                 | ControlError::UnexpectedResponse,
             )
             | Self::NotServed(_)
-            | Self::Image(_)
             | Self::ParentExited
             | Self::LeaveTimeout => Exit::Failed,
             Self::Control(ControlError::NameTaken { .. }) => Exit::Usage,
@@ -112,30 +94,5 @@ impl CliError {
             | Self::CrashGuard(_)
             | Self::Signals(_) => Exit::System,
         }
-    }
-}
-
-fn node_exit(error: &NodeError) -> Exit {
-    match error {
-        NodeError::Name { .. }
-        | NodeError::Fabric(FabricError::Address { .. } | FabricError::WildcardAddress { .. }) => Exit::Usage,
-        NodeError::Join(_) | NodeError::Ended(_) => Exit::Failed,
-        _ => Exit::System,
-    }
-}
-
-fn mount_exit(error: &StartError) -> Exit {
-    match error {
-        StartError::Node(error) => node_exit(error),
-        StartError::Mount(MountError::MountPoint { .. } | MountError::NotADirectory { .. }) => Exit::Usage,
-        StartError::Mount(
-            MountError::Refused { .. } | MountError::HelperRefused { .. } | MountError::Unmount { .. },
-        ) => Exit::Failed,
-        StartError::State(
-            StateError::Io { .. } | StateError::Volatile(_) | StateError::InUse(_) | StateError::Owner(_),
-        ) => Exit::Usage,
-        StartError::Spill(_) => Exit::Usage,
-        StartError::State(_) => Exit::Failed,
-        _ => Exit::System,
     }
 }

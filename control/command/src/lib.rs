@@ -11,7 +11,7 @@ use std::io::{self, Write};
 
 use rustix::rand::{GetRandomFlags, getrandom};
 use rustix::thread::{CapabilitySet, capabilities};
-use scifs::exit::Exit;
+use scifs_control::exit::Exit;
 use serde::Serialize;
 
 pub use error::{CliError, CommandError};

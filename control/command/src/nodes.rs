@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use scifs::daemon::control::mounts::{self, MountEntry};
-use scifs::daemon::control::{self, Client, ControlError};
+use scifs_control::mounts::{self, MountEntry};
+use scifs_control::{Client, ControlError, sockets};
 
 use crate::CliError;
 
@@ -26,9 +26,9 @@ pub fn of_path(path: &Path) -> Result<MountedNode, CliError> {
 /// a node name takes precedence over a directory name.
 pub fn resolve(argument: &str) -> Result<Client, CliError> {
     let path = Path::new(argument);
-    let socket = control::socket_path(argument);
+    let socket = sockets::socket_path(argument);
     let is_path = argument.contains('/');
-    let names_socket = if is_path { control::name_of(path).is_some() } else { socket.exists() };
+    let names_socket = if is_path { sockets::name_of(path).is_some() } else { socket.exists() };
     if names_socket {
         return Ok(Client::new(socket));
     }
@@ -51,10 +51,10 @@ pub fn resolve_or_only(argument: Option<&str>) -> Result<Client, CliError> {
         [node] => Ok(node.clone()),
         [] => Err(CliError::NodeSelection(format!(
             "no node is running for this user (checked {}); start one with: scifs MOUNTPOINT",
-            control::runtime_dir().display()
+            sockets::runtime_dir().display()
         ))),
         _ => {
-            let names: Vec<_> = running.iter().filter_map(|node| control::name_of(node.socket())).collect();
+            let names: Vec<_> = running.iter().filter_map(|node| sockets::name_of(node.socket())).collect();
             let names = names.join(", ");
             Err(CliError::NodeSelection(format!("several nodes are running; specify one of: {names}")))
         }
@@ -63,7 +63,7 @@ pub fn resolve_or_only(argument: Option<&str>) -> Result<Client, CliError> {
 
 /// Lists this user's running nodes.
 pub fn running() -> Vec<Client> {
-    control::sockets().into_iter().map(Client::new).filter(|node| node.pid().is_some()).collect()
+    sockets::list().into_iter().map(Client::new).filter(|node| node.pid().is_some()).collect()
 }
 
 /// Finds a node that has not mounted `mountpoint` yet, or was unmounted and has not left yet.
@@ -110,4 +110,17 @@ pub fn resolve_or_observe(argument: Option<&str>) -> Result<Client, CliError> {
             Err(CliError::NodeSelection(format!("no node is running for this user; specify one of: {paths}")))
         }
     }
+}
+
+/// Builds a node name from the short host name and the PID, to distinguish nodes on the same host.
+pub fn default_name() -> String {
+    let hostname = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let hostname: String = hostname.chars().take_while(|c| *c != '.').take(32).collect();
+    format!("{hostname}-{:04x}", std::process::id() & 0xffff)
+}
+
+/// Returns the host in a name that has the form of [`default_name`].
+pub fn host_of_default_name(name: &str) -> Option<&str> {
+    let (host, pid) = name.rsplit_once('-')?;
+    (pid.len() == 4 && u16::from_str_radix(pid, 16).is_ok()).then_some(host)
 }

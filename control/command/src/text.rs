@@ -1,6 +1,6 @@
 //! Formats sizes, counts and file names for people.
 
-use scifs::namespace::Inode;
+use scifs_control::files::Inode;
 
 /// Formats a byte count with a binary unit.
 pub fn bytes(count: u64) -> String {

@@ -9,8 +9,8 @@ use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 
-use scifs::daemon::control;
 use scifs_command::CliError;
+use scifs_control::sockets;
 
 use super::error::ClusterError;
 use super::host_name;
@@ -62,7 +62,7 @@ impl Directories {
         };
         let lock = create().map_err(ClusterError::local("create", &paths.runtime))?;
         // Hosts that share `TMPDIR` also share the mountpoint.
-        if let Err(error) = control::ensure_private_dir(&paths.mountpoint) {
+        if let Err(error) = sockets::ensure_private_dir(&paths.mountpoint) {
             // The next job removes what remains.
             let _ = fs::remove_dir_all(&paths.runtime);
             return Err(ClusterError::local("create", &paths.mountpoint)(io::Error::other(error)));
@@ -74,7 +74,7 @@ impl Directories {
     fn adopt(runtime: PathBuf) -> Option<Self> {
         // Looking up a mountpoint, which has no extension, could block.
         let is_runtime = runtime.file_name()?.to_str()?.starts_with(PREFIX) && runtime.extension().is_some();
-        if !is_runtime || !control::is_private_dir(&runtime) {
+        if !is_runtime || !sockets::is_private_dir(&runtime) {
             return None;
         }
         let lock = File::options().read(true).write(true).open(runtime.join(LOCK)).ok()?;

@@ -22,8 +22,8 @@ use std::path::PathBuf;
 use std::process::ExitStatus;
 use std::thread;
 
-use scifs::options::Options;
 use scifs_command::CliError;
+use scifs_control::options::Options;
 
 use crate::daemon::{Detach, News};
 use crate::failure::Failure;

@@ -11,8 +11,8 @@ use nix::sys::signal::SigSet;
 use nix::sys::signal::Signal::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
 use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::thread::CpuSet;
-use scifs::exit::Exit;
 use scifs_command::CliError;
+use scifs_control::exit::Exit;
 
 use super::directory::{Directories, Paths};
 use super::error::ClusterError;

@@ -14,8 +14,8 @@ use crossbeam_channel::{Receiver, unbounded};
 use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::Errno;
-use scifs::daemon::control::mounts;
 use scifs_command::CliError;
+use scifs_control::mounts;
 use serde::{Deserialize, Serialize};
 use signal_hook::iterator::Signals;
 

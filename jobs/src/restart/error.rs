@@ -3,8 +3,8 @@
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
-use scifs::exit::Exit;
 use scifs_command::CommandError;
+use scifs_control::exit::Exit;
 
 use crate::error::JobError;
 

@@ -26,8 +26,8 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use clap::ValueHint;
-use scifs::daemon::control::mounts;
 use scifs_command::CliError;
+use scifs_control::mounts;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{IoContext, JobError};
@@ -47,7 +47,7 @@ const HELPER_COMMAND: &str = "run-helper";
 /// A record, which names the launcher of each rank, must fit into an extended attribute.
 const RANKS_MAX: u32 = 1000;
 
-/// Run a job that restarts from its last checkpoint when a rank or a node fails
+/// Run a job that restarts from its last checkpoint after a failure
 ///
 /// Start the same command once per rank, with srun, mpirun or any other launcher. Each rank runs COMMAND, with
 /// the state directory in SCIFS_STATE, its rank and the number of ranks in SCIFS_RANK and SCIFS_SIZE, and the

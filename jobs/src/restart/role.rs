@@ -6,9 +6,9 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitStatus, Stdio};
 use std::time::Duration;
 
-use scifs::exit::Exit;
-use scifs::tools::SELF_EXE;
 use scifs_command::CliError;
+use scifs_control::exit::Exit;
+use scifs_control::tools::SELF_EXE;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use super::agent::{Note, Order};

@@ -4,8 +4,8 @@ use std::io::Read;
 use std::path::PathBuf;
 use std::process::Stdio;
 
-use scifs::exit::Exit;
 use scifs_command::CliError;
+use scifs_control::exit::Exit;
 
 use super::{Assignment, HELPER_COMMAND, Plan};
 use crate::relay::Relay;

@@ -331,7 +331,7 @@ pub(super) fn set_attribute(path: &Path, name: &OsStr, value: &[u8]) -> Result<(
 /// Returns the replicas of a file, or those that a directory passes on.
 pub(super) fn replicas_of(path: &Path) -> Result<u32, JobError> {
     let value = attribute(path, REPLICAS.as_ref())?;
-    Ok(value.as_deref().and_then(scifs::namespace::parse_replicas).map_or(1, u32::from))
+    Ok(value.as_deref().and_then(scifs_control::files::parse_replicas).map_or(1, u32::from))
 }
 
 /// Returns the number of nodes that can hold replicas, which clients cannot.

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use scifs::daemon::control::mounts;
 use scifs_command::CliError;
+use scifs_control::mounts;
 use serde::{Deserialize, Serialize};
 
 use super::Runtime;

@@ -7,9 +7,9 @@ use std::process::{Command, ExitStatus, Stdio};
 use std::thread;
 use std::time::Duration;
 
-use scifs::exit::Exit;
-use scifs::tools::SELF_EXE;
 use scifs_command::{CliError, Process};
+use scifs_control::exit::Exit;
+use scifs_control::tools::SELF_EXE;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGKILL, SIGQUIT, SIGTERM};
 
 use super::job::{Cluster, Job};

@@ -11,7 +11,7 @@ use std::time::Duration;
 use std::{fs, io, thread};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
-use scifs::daemon::control;
+use scifs_control::sockets;
 use serde::{Deserialize, Serialize};
 
 use super::coordinator::{Event, Events};
@@ -68,7 +68,7 @@ pub(super) fn take_part<R: Runtime>(
     let prefix = format!(".scifs-{}-{}-", R::NAME, rustix::process::getuid().as_raw());
     if place.rank == 0 {
         // Reclaim the memory of jobs whose processes were all killed.
-        for dir in list(&membership.dir, &prefix).iter().filter(|dir| control::is_private_dir(dir)) {
+        for dir in list(&membership.dir, &prefix).iter().filter(|dir| sockets::is_private_dir(dir)) {
             sweep(dir);
         }
     }

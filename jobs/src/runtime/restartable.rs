@@ -3,8 +3,8 @@
 use std::ffi::OsString;
 use std::path::{Component, Path, PathBuf};
 
-use scifs::tools::SELF_EXE;
 use scifs_command::CliError;
+use scifs_control::tools::SELF_EXE;
 
 use super::Runtime;
 use super::job::{Cluster, Job, Membership};

@@ -14,8 +14,8 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use clap::ValueHint;
-use scifs::exit::Exit;
 use scifs_command::CliError;
+use scifs_control::exit::Exit;
 
 use crate::cluster::{self, Config};
 use crate::failure::exit_code;
@@ -26,7 +26,7 @@ use crate::{children, rank, sys, text};
 pub use crate::daemon::Detach;
 pub(crate) use survivor::Survivor;
 
-/// Run a command on a private cluster that lasts as long as a Slurm or MPI job
+/// Give a command of a Slurm or MPI job a cluster of its own
 ///
 /// Start it once per rank, with srun or mpirun. The ranks form a cluster with one node per host and a random
 /// secret. Each then runs COMMAND, with the mountpoint in SCIFS_MOUNT, and its rank and the number of ranks

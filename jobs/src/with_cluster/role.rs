@@ -7,8 +7,8 @@ use std::process::{Command, ExitStatus};
 use std::time::Duration;
 
 use nix::unistd::{getpgid, getppid};
-use scifs::exit::Exit;
 use scifs_command::CliError;
+use scifs_control::exit::Exit;
 use signal_hook::consts::{SIGTERM, SIGUSR1, SIGUSR2};
 
 use super::Args;

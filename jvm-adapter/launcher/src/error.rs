@@ -4,8 +4,8 @@ use std::io;
 use std::path::PathBuf;
 use std::process::ExitStatus;
 
-use scifs::exit::Exit;
 use scifs_command::CommandError;
+use scifs_control::exit::Exit;
 use scifs_jobs::JobError;
 
 #[derive(Debug, thiserror::Error)]

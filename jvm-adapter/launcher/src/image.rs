@@ -15,7 +15,7 @@ use rustix::fs::Access;
 
 use super::error::JavaError;
 use super::jdk::{self, Jdk};
-use scifs::daemon::control;
+use scifs_control::sockets;
 use scifs_jobs::{IoContext, tie_to_parent};
 
 const BUILDER: &str = "scifs.jvm.image.ImageBuilder";
@@ -93,7 +93,7 @@ fn prepare_private(dir: &Path) -> Option<PathBuf> {
         })
     };
     let existing = dir.ancestors().find_map(|dir| dir.canonicalize().ok())?;
-    existing.ancestors().all(is_trusted).then(|| control::ensure_private_dir(dir).ok())??;
+    existing.ancestors().all(is_trusted).then(|| sockets::ensure_private_dir(dir).ok())??;
     let dir = dir.canonicalize().ok()?;
     (dir.ancestors().all(is_trusted) && rustix::fs::access(&dir, Access::WRITE_OK).is_ok()).then_some(dir)
 }

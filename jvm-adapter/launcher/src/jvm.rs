@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 
-use scifs::namespace::Consistency;
 use scifs_command::CliError;
+use scifs_control::files::Consistency;
 use scifs_heap::{Heap, OpenOptions, Writers};
 use scifs_jobs::IoContext;
 use scifs_jobs::runtime::{Console, Inspector, Job, Rank, Runtime};

@@ -22,9 +22,9 @@ use std::time::Duration;
 use clap::ValueHint;
 use error::JavaError;
 use jvm::Java;
-use scifs::namespace::Consistency;
-use scifs::options::{Amount, Size};
 use scifs_command::{CliError, installed};
+use scifs_control::files::Consistency;
+use scifs_control::options::{Amount, Size};
 use scifs_jobs::runtime::{self, Ending, Job, Restartable};
 use scifs_jobs::{IoContext, Site, TemporaryClusters, restart};
 

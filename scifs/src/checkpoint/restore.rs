@@ -17,16 +17,18 @@ use crossbeam_channel::Receiver;
 use indicatif::HumanBytes;
 use roaring::RoaringBitmap;
 use rustix::io::Errno;
+use scifs_control::files::parse_replicas;
+use scifs_control::reports::checkpoint::Progress;
 use scios::limits::PAGE_BYTES;
 use thiserror::Error;
 
-use super::image::{Catalog, Image, ImageError, Page, Progress, XATTR_ANCESTRY};
+use super::image::{Catalog, Image, ImageError, Page, XATTR_ANCESTRY};
 use super::source::PageRange;
 use crate::namespace::limits::{BATCH_COMMANDS_MAX, REPLICA_CHANGES_MAX};
 use crate::namespace::{
     Attr, AttrChanges, Command, CommandResult, Consistency, ExportedBody, ExportedInode, FsError, Inode,
     Kind, NamespaceError, NewInode, Query, QueryResult, ROOT, RenameMode, Rollback, Special, Time,
-    XATTR_CONSISTENCY, XATTR_REPLICAS, XATTR_ROLLBACK, XattrMode, parse_replicas,
+    XATTR_CONSISTENCY, XATTR_REPLICAS, XATTR_ROLLBACK, XattrMode,
 };
 use crate::pager::PagerError;
 use crate::replication::ReplicationError;

@@ -3,14 +3,10 @@
 //! A daemon gets its [`Source`] from `Donor::cut_source`. Another process uses
 //! `daemon::control::RemoteSource`, which streams the cut over a node's control socket.
 
+use scifs_control::reports::checkpoint::{CutError, CutId};
 use serde::{Deserialize, Serialize};
-use thiserror::Error;
 
 pub use crate::namespace::{ExportedBody, ExportedInode, Inode};
-
-/// Identifies a cut. It is random, so a cluster never mistakes the cut of another for its own.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct CutId(pub u64);
 
 /// The file system at one instant, without its pages.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,28 +58,4 @@ pub trait PageStream: Send {
 pub trait Source: Send + Sync {
     /// Takes a cut. It is incremental if the cluster still knows what has changed since `base`.
     fn open(&self, base: Option<CutId>) -> Result<(Cut, Box<dyn PageStream>), CutError>;
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
-pub enum CutError {
-    #[error("another checkpoint of this cluster is in progress; try again when it has finished")]
-    Busy,
-    #[error("the checkpoint was interrupted because {0}; try again")]
-    Interrupted(String),
-    #[error("permission denied to read {0}; take the checkpoint as root")]
-    Denied(String),
-    #[error(
-        "{0} has pages that were lost with a node or damaged on a spill disk; find them with `scifs check`, \
-         and delete or overwrite them"
-    )]
-    Unavailable(String),
-    #[error("cannot get a checkpoint from the node: {0}")]
-    Connection(String),
-}
-
-impl CutError {
-    /// Returns whether a new cut is likely to succeed soon.
-    pub fn is_transient(&self) -> bool {
-        matches!(self, Self::Busy | Self::Interrupted(_))
-    }
 }

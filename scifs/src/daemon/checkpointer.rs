@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use scifs_control::reports::checkpoint::{CutError, CutId, StateStatus, Summary};
 use scios::timer::Task;
-use serde::{Deserialize, Serialize};
 
 use super::state_dir::{StateDir, StateError};
 use crate::checkpoint::cut::ClusterSource;
-use crate::checkpoint::image::{self, Ancestry, ImageError, Progress, Summary, WriteOptions};
-use crate::checkpoint::source::{Cut, CutError, CutId, PageStream, Source};
+use crate::checkpoint::image::{self, Ancestry, ImageError, WriteOptions};
+use crate::checkpoint::source::{Cut, PageStream, Source};
 use crate::namespace::Command;
 use crate::namespace::limits::CHECKPOINT_ERROR_BYTES_MAX;
 
@@ -18,18 +18,6 @@ use crate::namespace::limits::CHECKPOINT_ERROR_BYTES_MAX;
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// After this time, such a checkpoint fails.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The checkpoints of one node. Field names are part of `scifs status --json`.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct StateStatus {
-    pub image: String,
-    /// The checkpoint in the image.
-    pub last: Option<Summary>,
-    /// Set from the request for a checkpoint until its end.
-    pub progress: Option<Progress>,
-    /// Why the latest attempt failed.
-    pub error: Option<String>,
-}
 
 /// Adds its place in the cluster's history to each cut.
 struct StampingSource(ClusterSource);

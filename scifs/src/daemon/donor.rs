@@ -4,23 +4,27 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use scifs_control::options::StateConfig;
+use scifs_control::reports::damage::{DamageDetail, DamageReport, MemberScrub};
+use scifs_control::reports::hot::HotReport;
+use scifs_control::reports::status::ReplicationTotals;
 use scios::cluster::Address;
 use scios::node::{Node, NodeConfig};
 
 use super::checkpointer::Checkpointer;
-use super::damage::{DamageDetail, DamageReport, MemberScrub};
+use super::damage;
 use super::hooks::{DaemonHooks, ServiceConfig};
 use super::monitor::Monitor;
 use super::resize::{ResizeError, resize};
 use super::startup::Startup;
-use super::state_dir::{StateConfig, StateDir, StateError, unrestored_root, wait_for_restore};
+use super::state_dir::{StateDir, StateError, unrestored_root, wait_for_restore};
 use super::{Departure, StartError, spill_dir};
 use crate::checkpoint::cut::ClusterSource;
 use crate::checkpoint::image::{Image, ImageError};
-use crate::namespace::replicas::ReplicationTotals;
 use crate::namespace::{RootAttrs, Time};
 use crate::peers::FOUNDER;
-use crate::services::{HotReport, NodeServices};
+use crate::services::NodeServices;
+use crate::services::hot;
 
 /// The request timeout as a multiple of the failure timeout. Long enough to elect a new leader.
 const REQUEST_TIMEOUT_FACTOR: u32 = 5;
@@ -152,17 +156,17 @@ impl Donor {
 
     /// Asks all members for their unavailable pages. Returns `None` while this node is rejoining.
     pub fn damage(&self, detail: DamageDetail) -> Option<DamageReport> {
-        Some(DamageReport::collect(&*self.hooks.service()?.current()?, detail))
+        Some(damage::report(&*self.hooks.service()?.current()?, detail))
     }
 
     /// Asks all members about their scrubs, or to `start` one. Returns `None` while this node is rejoining.
     pub fn scrub(&self, start: bool) -> Option<Vec<MemberScrub>> {
-        Some(MemberScrub::collect(&*self.hooks.service()?.current()?, start))
+        Some(damage::scrubs(&*self.hooks.service()?.current()?, start))
     }
 
     /// Asks all members for their most contended pages. Returns `None` while this node is rejoining.
     pub fn hot(&self, reset: bool) -> Option<HotReport> {
-        Some(HotReport::collect(&*self.hooks.service()?.current()?, reset))
+        Some(hot::report(&*self.hooks.service()?.current()?, reset))
     }
 
     /// Starts to change the memory that this node donates.

@@ -3,78 +3,58 @@
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use scifs_control::reports::departure::{DrainState, DrainStep, LeaveProgress};
 use scios::WorkerPool;
 use scios::node::Node;
 use scios::rpc::{Request, Responder};
 use serde::{Deserialize, Serialize};
 
-use super::{Departure, LeaveProgress};
+use super::Departure;
 use crate::peers::MessageKind;
 
 /// Shorter than the timeout of the control request that waits for the call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(8);
 const QUEUED_REQUESTS_MAX: usize = 16;
 
-/// A step of a drain. Each is idempotent.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum DrainStep {
-    /// Reports what would block the drain.
-    Check,
-    Start,
-    Progress,
-}
-
-/// The state of the member to drain.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum DrainState {
-    /// It has no progress until it has unmounted.
-    Member(Option<LeaveProgress>),
-    Silent(String),
-    /// It has handed over its pages and left.
-    Left,
-    /// It was removed without a handover.
-    Failed,
-}
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct DrainRequest(DrainStep);
 
 /// The progress as JSON, because postcard cannot decode the tagged enums in it.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct DrainReply(String);
+pub(super) struct DrainReply(String);
 
-impl Request for DrainStep {
+impl Request for DrainRequest {
     const KIND: u16 = MessageKind::DrainStep as u16;
     const IDEMPOTENT: bool = true;
     type Reply = DrainReply;
 }
 
-impl DrainStep {
-    /// Performs the step on the member with this number, which may be the local node. Blocks.
-    pub fn run_on(self, number: u32, node: &Node, local: &Departure) -> DrainState {
-        let incarnation = node.incarnation();
-        let view = incarnation.cluster().view();
-        let Some(member) = view.member_by_number(number) else {
-            let is_absent = view.absent.iter().any(|absent| absent.number == number);
-            return if is_absent { DrainState::Failed } else { DrainState::Left };
-        };
-        if member.id == incarnation.id() {
-            return DrainState::Member(self.run(local));
-        }
-        incarnation.cluster().keep_connected(member.id);
-        let reply = incarnation.rpc().call_wait(member.id, &self, CALL_TIMEOUT);
-        let progress = reply
-            .map_err(|error| error.to_string())
-            .and_then(|reply| serde_json::from_str(&reply.0).map_err(|error| error.to_string()));
-        progress.map_or_else(DrainState::Silent, DrainState::Member)
+/// Performs the step on the member with this number, which may be the local node. Blocks.
+pub(super) fn run_on(step: DrainStep, number: u32, node: &Node, local: &Departure) -> DrainState {
+    let incarnation = node.incarnation();
+    let view = incarnation.cluster().view();
+    let Some(member) = view.member_by_number(number) else {
+        let is_absent = view.absent.iter().any(|absent| absent.number == number);
+        return if is_absent { DrainState::Failed } else { DrainState::Left };
+    };
+    if member.id == incarnation.id() {
+        return DrainState::Member(run(step, local));
     }
+    incarnation.cluster().keep_connected(member.id);
+    let reply = incarnation.rpc().call_wait(member.id, &DrainRequest(step), CALL_TIMEOUT);
+    let progress = reply
+        .map_err(|error| error.to_string())
+        .and_then(|reply| serde_json::from_str(&reply.0).map_err(|error| error.to_string()));
+    progress.map_or_else(DrainState::Silent, DrainState::Member)
+}
 
-    fn run(self, departure: &Departure) -> Option<LeaveProgress> {
-        match self {
-            Self::Check => return Some(departure.check_drain()),
-            Self::Start => departure.start_drain(),
-            Self::Progress => {}
-        }
-        departure.progress()
+fn run(step: DrainStep, departure: &Departure) -> Option<LeaveProgress> {
+    match step {
+        DrainStep::Check => return Some(departure.check_drain()),
+        DrainStep::Start => departure.start_drain(),
+        DrainStep::Progress => {}
     }
+    departure.progress()
 }
 
 /// Serves the drain requests of other members.
@@ -93,12 +73,16 @@ impl DrainService {
         self.departure.get_or_init(|| Arc::downgrade(departure));
     }
 
-    pub(super) fn on_step(self: &Arc<Self>, step: DrainStep, responder: Responder<DrainStep>) {
+    pub(super) fn on_step(
+        self: &Arc<Self>,
+        DrainRequest(step): DrainRequest,
+        responder: Responder<DrainRequest>,
+    ) {
         let Some(departure) = self.departure.get().and_then(Weak::upgrade) else {
             return responder.fail("it is still starting");
         };
         responder
-            .reply_from(&self.pool, move || DrainReply(serde_json::json!(step.run(&departure)).to_string()));
+            .reply_from(&self.pool, move || DrainReply(serde_json::json!(run(step, &departure)).to_string()));
     }
 }
 

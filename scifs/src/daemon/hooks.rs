@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use scifs_control::options::REPLICATE_INTERVAL_DEFAULT;
 use scios::Nanos;
 use scios::cluster::{NullStateMachine, Standing, StateMachine, Termination, View};
 
@@ -14,7 +15,6 @@ use scios::metrics::Registry;
 use scios::node::{AnyCluster, IncarnationContext, MembershipHooks};
 use scios::timer::poll_until;
 
-use super::REPLICATE_INTERVAL_DEFAULT;
 use super::departure::Expulsions;
 use super::drain::DrainService;
 use super::incarnation::IncarnationServices;

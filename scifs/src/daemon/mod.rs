@@ -8,10 +8,8 @@ pub mod departure;
 mod donor;
 mod drain;
 mod hooks;
-pub mod http;
 mod incarnation;
 pub mod monitor;
-pub mod notify;
 mod rejoin;
 mod resize;
 mod roster;
@@ -26,25 +24,21 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use scifs_control::options::{FastPathUsers, StateConfig};
+use scifs_control::reports::status::MountStatus;
 use scios::node::{Node, NodeConfig, NodeError};
-use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use self::hooks::{ServiceConfig, StartFrontend};
-use crate::fuse::{FuseConfig, FuseService, FuseStatus, KernelMountOptions, MountError, Session};
+use crate::fuse::{FuseConfig, FuseService, KernelMountOptions, MountError, Session};
 use crate::namespace::{Consistency, Rollback};
-use crate::vm::FastPathUsers;
 
-pub use checkpointer::StateStatus;
-pub use damage::{DamageDetail, DamageReport, MemberScrub};
-pub use departure::{Blocker, Departure, LeaveOutcome, LeaveProgress, StopReason};
+pub use departure::{Departure, StopReason};
 pub use donor::Donor;
-pub use drain::{DrainState, DrainStep};
 pub use resize::ResizeError;
-pub use shutdown::{ShutdownReply, ShutdownReport, ShutdownStep, StopRequest, checkpoint_members};
 pub use spill_dir::SpillError;
 pub use startup::Startup;
-pub use state_dir::{StateConfig, StateError};
+pub use state_dir::StateError;
 
 /// The configuration of a mounted node.
 #[derive(Clone, Debug)]
@@ -82,16 +76,6 @@ pub enum StartError {
     Services(String),
 }
 
-/// Mount statistics. Field names are part of `scifs status --json`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct MountStatus {
-    pub mountpoint: PathBuf,
-    #[serde(flatten)]
-    pub files: FuseStatus,
-}
-
-pub const REPLICATE_INTERVAL_DEFAULT: Duration = Duration::from_secs(1);
-
 const WORKERS_DEFAULT: usize = 4;
 
 /// A node with a mounted file system. Dropping it unmounts, and looks like a crash to its peers unless it has
@@ -117,7 +101,7 @@ impl Mount {
             fault_threads: config.node.lanes.into(),
         };
         if let Some(state) = &config.state {
-            state.check_outside(&config.mountpoint)?;
+            state_dir::check_outside(&state.dir, &config.mountpoint)?;
         }
 
         // The first incarnation starts the file system layer, because its pager needs the page cache.

@@ -1,118 +1,28 @@
 //! Coordinates the end of a cluster: `scifs shutdown`, and the final checkpoints. See `WIRE.md`.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use scifs_control::reports::shutdown::{ShutdownReply, ShutdownReport, ShutdownStep};
 use scios::NodeId;
-use scios::cluster::View;
 use scios::node::{AnyCluster, Node};
 use scios::rpc::{CallError, Request, Responder, RetryPolicy};
 use serde::{Deserialize, Serialize};
 
-use super::checkpointer::{Checkpointer, StateStatus};
-use super::{Blocker, Departure};
-use crate::checkpoint::image::Progress;
+use super::Departure;
+use super::checkpointer::Checkpointer;
 use crate::peers::MessageKind;
 
 /// Shorter than the timeout of the control request that waits for the calls.
 const CALL_TIMEOUT: Duration = Duration::from_secs(6);
-pub(super) const CHECKPOINT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A request to every member. Each is idempotent, and does not block.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ShutdownStep {
-    Status,
-    /// Starts a checkpoint on a member with `state=`.
-    Checkpoint,
-    /// Makes the member unmount, and keep its pages until the other members have unmounted.
-    Stop(StopRequest),
-    /// Announces that the final checkpoints are complete, and that members may now discard their pages.
-    End,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StopRequest {
-    /// The members up to this number are shutting down, and so must not receive pages.
-    pub newest: u32,
-    /// A member had `state=` when the shutdown began. Only a node of release 0.1 needs this to keep the
-    /// cluster from ending without a final checkpoint, and it refuses a request that lacks the field.
-    #[serde(default)]
-    pub must_save: bool,
-}
-
-/// The checkpoints of a member, if it has `state=`.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct ShutdownReply(pub(super) Option<StateStatus>);
+pub(super) struct ShutdownRequest(ShutdownStep);
 
-/// The replies of all members to one step.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct ShutdownReport {
-    pub members: Vec<String>,
-    /// The highest member number.
-    pub newest: u32,
-    /// The members that did not reply.
-    pub silent: Vec<String>,
-    /// The members with `state=`.
-    pub states: Vec<(String, StateStatus)>,
-}
-
-impl Request for ShutdownStep {
+impl Request for ShutdownRequest {
     const KIND: u16 = MessageKind::ShutdownStep as u16;
     const IDEMPOTENT: bool = true;
     type Reply = ShutdownReply;
-}
-
-impl ShutdownReport {
-    pub fn new(view: &View, mut replies: BTreeMap<NodeId, Option<ShutdownReply>>) -> Self {
-        let mut report = Self::default();
-        for member in view.members() {
-            report.members.push(member.name.clone());
-            report.newest = member.number;
-            match replies.remove(&member.id).flatten() {
-                Some(ShutdownReply(Some(state))) => report.states.push((member.name.clone(), state)),
-                Some(ShutdownReply(None)) => {}
-                None => report.silent.push(member.name.clone()),
-            }
-        }
-        report
-    }
-
-    /// Returns the progress of the largest running checkpoint. Once all have ended, fails if any has failed.
-    pub fn checkpoint_progress(&self) -> Result<Option<Progress>, Blocker> {
-        let running = self.states.iter().filter_map(|(_, state)| state.progress);
-        if let Some(progress) = running.max_by_key(|progress| progress.total) {
-            return Ok(Some(progress));
-        }
-        match self.states.iter().find_map(|(member, state)| Some((member.clone(), state.error.clone()?))) {
-            Some((member, error)) => Err(Blocker::Checkpoint { member, error }),
-            None => Ok(None),
-        }
-    }
-
-    /// Returns the step that stops the members of this report.
-    pub fn stop_step(&self) -> ShutdownStep {
-        ShutdownStep::Stop(StopRequest { newest: self.newest, must_save: !self.states.is_empty() })
-    }
-
-    pub fn require_replies(self) -> Result<Self, Blocker> {
-        if self.silent.is_empty() { Ok(self) } else { Err(Blocker::Unreachable { members: self.silent }) }
-    }
-}
-
-/// Makes every member with `state=` write a checkpoint, and waits for them. `run` performs a step on all
-/// members.
-pub fn checkpoint_members<E: From<Blocker>>(
-    mut run: impl FnMut(ShutdownStep) -> Result<ShutdownReport, E>,
-    mut on_progress: impl FnMut(Progress),
-) -> Result<ShutdownReport, E> {
-    let mut report = run(ShutdownStep::Checkpoint)?.require_replies()?;
-    while let Some(progress) = report.checkpoint_progress()? {
-        on_progress(progress);
-        std::thread::sleep(CHECKPOINT_POLL_INTERVAL);
-        report = run(ShutdownStep::Status)?.require_replies()?;
-    }
-    Ok(report)
 }
 
 /// Performs the steps on this member.
@@ -137,7 +47,11 @@ impl ShutdownService {
         self.parts.get()?.checkpointer.as_deref()
     }
 
-    pub(super) fn on_step(self: &Arc<Self>, step: ShutdownStep, responder: Responder<ShutdownStep>) {
+    pub(super) fn on_step(
+        self: &Arc<Self>,
+        ShutdownRequest(step): ShutdownRequest,
+        responder: Responder<ShutdownRequest>,
+    ) {
         match self.run(step, responder.peer()) {
             Some(reply) => responder.reply(&reply),
             None => responder.fail("it is still starting"),
@@ -158,7 +72,8 @@ impl ShutdownService {
         for member in others() {
             cluster.keep_connected(member);
         }
-        let mut replies = incarnation.rpc().call_all(others(), &step, CALL_TIMEOUT, &AlwaysRetry(cluster));
+        let mut replies =
+            incarnation.rpc().call_all(others(), &ShutdownRequest(step), CALL_TIMEOUT, &AlwaysRetry(cluster));
         replies.insert(incarnation.id(), self.run(step, incarnation.id()));
         ShutdownReport::new(&view, replies)
     }
@@ -178,6 +93,7 @@ impl RetryPolicy for AlwaysRetry<'_> {
 
 #[cfg(test)]
 mod tests {
+    use scifs_control::reports::shutdown::StopRequest;
     use scios::rpc::codec::from_bytes;
 
     use super::*;

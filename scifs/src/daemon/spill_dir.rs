@@ -6,9 +6,8 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use nix::libc::{EOPNOTSUPP, O_EXCL, O_TMPFILE};
+use scifs_control::mounts;
 use thiserror::Error;
-
-use super::control::mounts;
 
 #[derive(Debug, Error)]
 pub enum SpillError {

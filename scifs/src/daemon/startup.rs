@@ -4,8 +4,7 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
-
-use super::notify;
+use scifs_control::notify;
 
 /// The progress of a starting node, for the log, systemd, the control socket and the terminal.
 pub struct Startup {

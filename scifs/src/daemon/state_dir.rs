@@ -13,10 +13,11 @@ use std::time::{Duration, Instant};
 use nix::libc::O_NOFOLLOW;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
+use scifs_control::mounts;
+use scifs_control::options::StateConfig;
 use scios::cluster::Standing;
 use thiserror::Error;
 
-use super::control::mounts;
 use super::roster::{LastCluster, Roster};
 use crate::checkpoint::image::{Ancestry, Image, ImageError, XATTR_ANCESTRY};
 use crate::checkpoint::restore::{Restore, RestoreError};
@@ -39,23 +40,13 @@ const MEMORY_TIMEOUTS: u32 = 6;
 /// A member stops waiting for a restore after this many failure timeouts without a lease.
 const ISOLATION_TIMEOUTS: u32 = 2;
 
-/// The options `state=` and `checkpoint_s=`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StateConfig {
-    pub dir: PathBuf,
-    /// The time between periodic checkpoints, if there are any.
-    pub interval: Option<Duration>,
-}
-
-impl StateConfig {
-    /// Fails if mounting would hide the directory.
-    pub(super) fn check_outside(&self, mountpoint: &Path) -> Result<(), StateError> {
-        let mut resolved = self.dir.ancestors().filter_map(|path| path.canonicalize().ok());
-        if resolved.any(|path| path.starts_with(mountpoint)) {
-            Err(StateError::Volatile(self.dir.clone()))
-        } else {
-            Ok(())
-        }
+/// Fails if mounting would hide the directory.
+pub(super) fn check_outside(dir: &Path, mountpoint: &Path) -> Result<(), StateError> {
+    let mut resolved = dir.ancestors().filter_map(|path| path.canonicalize().ok());
+    if resolved.any(|path| path.starts_with(mountpoint)) {
+        Err(StateError::Volatile(dir.into()))
+    } else {
+        Ok(())
     }
 }
 

@@ -16,6 +16,7 @@ use nix::libc::{O_APPEND, O_DSYNC};
 use rustix::fs::Access;
 use rustix::io::Errno;
 use scifs_abi::{ATTACH, CONNECT, CONTROL_NAME};
+use scifs_control::options::FastPathUsers;
 
 use super::convert::{self, inode_of};
 use super::inodes::Belief;
@@ -37,7 +38,6 @@ use crate::failpoint::{self, Step};
 use crate::namespace::{AttrChanges, NewInode};
 use crate::services::Services;
 use crate::sync::locks::{LockRequest, LockSpace};
-use crate::vm::FastPathUsers;
 
 /// The inclusive end of a lock that covers the whole file.
 const OFFSET_MAX: u64 = i64::MAX as u64;

@@ -56,6 +56,6 @@ mod workarounds;
 
 pub use mount::{KernelMountOptions, MountError};
 pub(crate) use processes::state_of;
-pub use service::{FuseService, FuseStatus};
+pub use service::FuseService;
 pub use session::{Session, negotiate};
 pub use state::{FuseConfig, FuseError};

@@ -124,7 +124,7 @@ fn mount_with_helper(path: &Path, config: &KernelMountOptions) -> Result<File, M
         rustix::net::socketpair(AddressFamily::UNIX, SocketType::STREAM, SocketFlags::CLOEXEC, None)
             .map_err(system("create a socket pair"))?;
     rustix::io::fcntl_setfd(&remote, FdFlags::empty()).map_err(system("pass a socket to fusermount3"))?;
-    let output = Command::new(crate::tools::find("fusermount3"))
+    let output = Command::new(scifs_control::tools::find("fusermount3"))
         .env("_FUSE_COMMFD", remote.as_raw_fd().to_string())
         .arg("-o")
         .arg(helper_options(config))
@@ -179,7 +179,7 @@ pub(super) fn unmount(path: &Path) -> Result<(), MountError> {
     if rustix::process::geteuid().is_root() {
         return rustix::mount::unmount(path, UnmountFlags::DETACH).map_err(|errno| failed(errno.into()));
     }
-    let status = Command::new(crate::tools::find("fusermount3"))
+    let status = Command::new(scifs_control::tools::find("fusermount3"))
         .args(["-u", "-z", "--"])
         .arg(path)
         .stdin(Stdio::null())

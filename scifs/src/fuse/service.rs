@@ -7,11 +7,12 @@ use std::path::Path;
 use std::sync::{Arc, Weak};
 
 use fuser::INodeNo;
+use scifs_control::options::FastPathUsers;
+use scifs_control::reports::status::FuseStatus;
 use scios::metrics::Registry;
 use scios::node::IncarnationContext;
-use serde::Serialize;
 
-use super::cache::{CacheStatus, Name};
+use super::cache::Name;
 use super::filesystem::SciFs;
 use super::kernel_updates::KernelUpdates;
 use super::mount::{KernelMountOptions, MountError};
@@ -26,22 +27,7 @@ use crate::pager::{File, KernelCache, Pager};
 use crate::peers::View;
 use crate::services::{ChangeOrigin, Done, Flush, Frontend, Mappers, NodeState, Services};
 use crate::sync::locks::{LocalLock, Locks};
-use crate::vm::{FastPathUsers, Vm};
-
-/// Usage counts of the mount. The field names appear in `scifs status --json`.
-#[derive(Clone, Copy, Debug, Default, Serialize, serde::Deserialize)]
-pub struct FuseStatus {
-    pub open_handles: u64,
-    pub open_files: u64,
-    pub known_files: u64,
-    /// Requests blocked on a futex or a barrier.
-    pub waiting: u64,
-    #[serde(default)]
-    pub cache: CacheStatus,
-    /// The names and attributes that other nodes must recall before they change them.
-    #[serde(default)]
-    pub cache_leases: u64,
-}
+use crate::vm::Vm;
 
 /// The file system layer of a node that has a mount. It starts with the node's first incarnation, whose pager
 /// needs the page cache and the fast path, and is mounted once the node has joined.

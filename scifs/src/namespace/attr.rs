@@ -1,17 +1,11 @@
 //! Inode attributes.
 
-use scios::limits::PAGE_BYTES;
+pub use scifs_control::files::{Consistency, Inode, ROOT, Rollback, pages};
 use serde::{Deserialize, Serialize};
 
 use super::fields;
 use super::layout::Layout;
 use super::limits::FILE_BYTES_MAX;
-
-/// An inode number. Numbers are allocated sequentially and never reused.
-pub type Inode = u64;
-
-/// The root directory.
-pub const ROOT: Inode = 1;
 
 /// A timestamp relative to the Unix epoch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -86,63 +80,6 @@ impl Attr {
             self.ctime = self.ctime.max(written);
         }
     }
-}
-
-/// The consistency model of a file's pages.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum Consistency {
-    #[default]
-    Strict,
-    Lazy,
-}
-
-impl Consistency {
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Strict => "strict",
-            Self::Lazy => "lazy",
-        }
-    }
-
-    pub fn from_name(name: &[u8]) -> Option<Self> {
-        match name {
-            b"strict" => Some(Self::Strict),
-            b"lazy" => Some(Self::Lazy),
-            _ => None,
-        }
-    }
-}
-
-/// What a replicated file returns to when a node fails with unflushed writes to it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Rollback {
-    /// Each page returns by itself, so the file may be a mixture of synced and later pages.
-    #[default]
-    Pages,
-    /// The whole file returns to its last cut.
-    Consistent,
-}
-
-impl Rollback {
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Pages => "pages",
-            Self::Consistent => "consistent",
-        }
-    }
-
-    pub fn from_name(name: &[u8]) -> Option<Self> {
-        match name {
-            b"pages" => Some(Self::Pages),
-            b"consistent" => Some(Self::Consistent),
-            _ => None,
-        }
-    }
-}
-
-/// Returns the number of pages in a file of `size` bytes.
-pub const fn pages(size: u64) -> u64 {
-    size.div_ceil(PAGE_BYTES as u64)
 }
 
 /// The metadata that a node needs to serve a regular file.

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use scifs_control::reports::checkpoint::CheckpointHealth;
 use scios::cluster::View;
 use serde::{Deserialize, Serialize};
 
@@ -12,15 +13,6 @@ pub struct Checkpoints {
     are_expected: bool,
     /// Why the latest checkpoint failed, by the name of the node.
     errors: BTreeMap<String, String>,
-}
-
-/// The reasons why files are not being saved. The field names are part of `scifs top --json`.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct CheckpointHealth {
-    /// The cluster had a member with `state=`, and now has none.
-    pub state_missing: bool,
-    /// Why the latest checkpoint failed, by the name of the member.
-    pub errors: BTreeMap<String, String>,
 }
 
 impl Checkpoints {

@@ -1,5 +1,7 @@
 //! Limits of the namespace.
 
+pub use scifs_control::files::{ADDRESS_END, ADDRESS_FIRST, REPLICAS_MAX};
+
 use scios::limits::{COMMAND_BYTES_MAX, SEGMENT_BYTES_MAX, SNAPSHOT_BYTES_MAX};
 
 /// Maximum length of a file name (NAME_MAX).
@@ -72,9 +74,6 @@ pub const WRITE_REPORTS_MAX: usize = 512;
 /// Maximum commands in one `Batch`. Every member applies them under its cluster lock.
 pub const BATCH_COMMANDS_MAX: usize = 512;
 
-/// Maximum number of nodes that a file can be replicated on.
-pub const REPLICAS_MAX: u8 = 8;
-
 /// Maximum replicas of an extent, including those that are being replaced.
 pub const EXTENT_REPLICAS_MAX: usize = 2 * REPLICAS_MAX as usize;
 
@@ -91,9 +90,7 @@ pub const CUT_GROUPS_MAX: usize = 1024;
 pub(super) const CUT_RECORD_WEIGHT: usize = 72;
 pub(super) const PAGE_GROUP_WEIGHT: usize = 24;
 
-/// The bounds and alignment of the virtual addresses assigned to files.
-pub const ADDRESS_FIRST: u64 = 0x2000_0000_0000;
-pub const ADDRESS_END: u64 = 0x4000_0000_0000;
+/// The alignment of the virtual addresses assigned to files.
 pub const ADDRESS_UNIT: u64 = 2 << 20;
 
 /// The inode numbers that a forced recovery skips.

@@ -53,7 +53,7 @@ mod xattrs;
 
 pub use attr::{Attr, Consistency, FileInfo, Inode, Kind, Permissions, ROOT, Rollback, Time, pages};
 pub use change::{Change, ChangeKind, Component, InodePath, Paths};
-pub use checkpoints::{CheckpointHealth, Checkpoints};
+pub use checkpoints::Checkpoints;
 pub use client::NamespaceClient;
 pub use command::{
     Applied, AttrChanges, Command, CommandResult, NewInode, RenameMode, Special, WriteReport, XattrMode,
@@ -69,7 +69,7 @@ pub use state::{ApplyResult, Namespace, RootAttrs};
 pub use witnesses::FilePage;
 pub use xattrs::{
     XATTR_ADDRESS, XATTR_CONSISTENCY, XATTR_INOTIFY, XATTR_REPLICAS, XATTR_ROLLBACK, XATTR_TORN,
-    address_text, parse_address, parse_replicas,
+    address_text, parse_address,
 };
 
 #[cfg(test)]

@@ -2,11 +2,13 @@
 //! regular file. A directory stores the consistency model, the number of replicas and the kind of rollback,
 //! and new entries inherit them.
 
+use scifs_control::files::parse_replicas;
+
 use super::attr::{Consistency, Rollback};
 use super::command::XattrMode;
 use super::error::FsError;
 use super::inode::{Body, InodeData, xattr_weight};
-use super::limits::{REPLICAS_MAX, XATTRS_BYTES_MAX};
+use super::limits::XATTRS_BYTES_MAX;
 
 pub const XATTR_ADDRESS: &[u8] = b"user.scifs.address";
 pub const XATTR_CONSISTENCY: &[u8] = b"user.scifs.consistency";
@@ -31,11 +33,6 @@ pub fn parse_address(text: &[u8]) -> Option<u64> {
         None if text.starts_with('+') => None,
         None => text.parse().ok(),
     }
-}
-
-/// Parses the value of `user.scifs.replicas`.
-pub fn parse_replicas(text: &[u8]) -> Option<u8> {
-    std::str::from_utf8(text).ok()?.parse().ok().filter(|replicas| (1..=REPLICAS_MAX).contains(replicas))
 }
 
 /// A new value for a property of a regular file.

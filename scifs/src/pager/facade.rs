@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
+use scifs_control::reports::hot::PageCounts;
 use scios::memory::{Memory, MemoryError};
 use scios::metrics::Registry;
 
@@ -16,7 +17,7 @@ use super::io::{PageIo, truncate};
 use super::limits::{HOLD_MIN, ISOLATION_TIMEOUT};
 use super::membership::{LeaseGate, Lifecycle, StallWatchdog};
 use super::memory::{FirstTouchPlacement, FreeMemory, ReclaimQueue};
-use super::metrics::{Metrics, PageCounts};
+use super::metrics::Metrics;
 use super::query::{CapacityReporter, Queries};
 use super::reclaim::Reclaimer;
 use super::replicas::ReplicaPages;

@@ -3,8 +3,8 @@
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use scifs_control::reports::hot::PageCounts;
 use scios::metrics::{Counter, Histogram, Registry};
-use serde::{Deserialize, Serialize};
 
 const FAULT: &str = "scifs_fault_ns";
 const FAULT_HELP: &str = "Page fault latency; here: served locally, elsewhere: needed another node.";
@@ -40,24 +40,6 @@ impl Metrics {
             histogram.record_duration(latency);
         }
     }
-}
-
-/// Statistics for client processes, counted from the start of this membership. Field names are part of
-/// `user.scifs.node`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PageCounts {
-    /// Page faults on mappings.
-    pub faults: u64,
-    /// The faults that needed another node.
-    pub remote_faults: u64,
-    /// The sum of the latencies of all faults, and of those that needed another node.
-    pub fault_ns: u64,
-    pub remote_fault_ns: u64,
-    pub received: u64,
-    pub sent: u64,
-    pub revoked: u64,
-    /// The diffs of lazy pages that were sent or applied.
-    pub diffs: u64,
 }
 
 impl Metrics {

@@ -67,8 +67,6 @@ pub use io::{PageIo, PrefetchExecutor, PrefetchRange};
 pub(crate) use limits::PREFILL_PAGES_MAX;
 pub use membership::{Lifecycle, RetainedPages};
 pub use memory::FreeMemory;
-pub use metrics::PageCounts;
-pub use net::repair::ScrubProgress;
 pub use query::{Capacity, Damage, FileStat, HotPage, HotPages, Queries, Usage};
 pub use replicas::ReplicaPages;
 pub use request::{

@@ -4,9 +4,11 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use scifs_control::reports::hot::{
+    ByteRange, ByteRanges, FileContention, HotNode, HotReport, HotRow, PageContention, Sharing,
+};
 use scios::NodeId;
 use scios::limits::PAGE_BYTES;
-use serde::{Deserialize, Serialize};
 
 use super::Services;
 use crate::namespace::{Consistency, Inode, Query, QueryResult};
@@ -26,124 +28,22 @@ const WORD_BYTES: u64 = 8;
 /// The samples that each writer needs before disjoint changes count as false sharing.
 const SAMPLES_MIN: u32 = 2;
 
-/// The contended pages of all files. It contains no file names.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct HotReport {
-    /// The hottest first.
-    pub rows: Vec<HotRow>,
-    /// The rows that were removed because the user may not read their files.
-    pub rows_hidden: usize,
-    /// The members that did not reply in time.
-    pub silent: Vec<String>,
-}
-
-/// How nodes share a page. Loads are not observed, so this describes only stores.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Sharing {
-    /// Several nodes change the page, but no two the same byte.
-    False,
-    /// Several nodes change the same byte.
-    True,
-    OneWriter,
-    Unknown,
-}
-
-impl Sharing {
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::False => "false",
-            Self::True => "true",
-            Self::OneWriter => "one-writer",
-            Self::Unknown => "unknown",
-        }
-    }
-}
-
-/// Adjacent pages with the same kind of sharing. Field names are part of `scifs hot --json`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct HotRow {
-    pub inode: Inode,
-    pub offset: u64,
-    pub pages: u64,
-    pub lazy: bool,
-    pub sharing: Sharing,
-    pub transfers: u64,
-    pub diffs: u64,
-    /// Transfers and diffs per second while the pages were active, averaged over at least one second.
-    pub per_second: f64,
-    pub idle_seconds: u64,
-    /// The bytes that more than one node has changed.
-    pub overlap: ByteRanges,
-    pub nodes: BTreeMap<String, HotNode>,
-}
-
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct HotNode {
-    pub sent: u64,
-    pub received: u64,
-    pub diffs: u64,
-    /// The comparisons or diffs on which `writes` is based.
-    pub samples: u64,
-    pub writes: ByteRanges,
-}
-
-/// The first ranges of a set of file offsets, in ascending order.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct ByteRanges {
-    pub ranges: Vec<ByteRange>,
-    pub truncated: bool,
-}
-
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct ByteRange {
-    pub offset: u64,
-    pub length: u64,
-}
-
-/// The value of `user.scifs.hot`. Unlike a [`HotReport`], it is available to every reader of the file.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct FileContention {
-    /// The hottest first.
-    pub pages: Vec<PageContention>,
-    /// The number of members that did not reply in time.
-    pub silent: usize,
-}
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct PageContention {
-    pub index: u32,
-    /// Transfers and diffs.
-    pub moves: u64,
-    /// Whether diffs are among them.
-    pub has_diffs: bool,
-    /// The time since the counts started.
-    pub age_ms: u64,
-    pub sharing: Sharing,
-    /// The start and end within the page of the first ranges that any node has changed, and that several have.
-    pub written: Vec<(u16, u16)>,
-    pub overlap: Vec<(u16, u16)>,
-}
-
-impl ByteRanges {
-    /// Appends the bytes of the page at `base`. Bridges small gaps unless they contain a byte of `written`.
-    fn append(&mut self, base: u64, bytes: &ByteMask, written: &ByteMask, ranges_max: usize) {
-        let has =
-            |mask: &ByteMask, at: u64| at >= base && mask[(at - base) as usize / 64] >> (at % 64) & 1 != 0;
-        for offset in (base..base + PAGE_BYTES as u64).filter(|at| has(bytes, *at)) {
-            let reaches = |range: &&mut ByteRange| {
-                let end = range.offset + range.length;
-                end == offset
-                    || (end >= base && offset - end < WORD_BYTES && !(end..offset).any(|at| has(written, at)))
-            };
-            if let Some(last) = self.ranges.last_mut().filter(reaches) {
-                last.length = offset + 1 - last.offset;
-            } else if self.ranges.len() < ranges_max {
-                self.ranges.push(ByteRange { offset, length: 1 });
-            } else {
-                self.truncated = true;
-                return;
-            }
+/// Appends the bytes of the page at `base`. Bridges small gaps unless they contain a byte of `written`.
+fn append(set: &mut ByteRanges, base: u64, bytes: &ByteMask, written: &ByteMask, ranges_max: usize) {
+    let has = |mask: &ByteMask, at: u64| at >= base && mask[(at - base) as usize / 64] >> (at % 64) & 1 != 0;
+    for offset in (base..base + PAGE_BYTES as u64).filter(|at| has(bytes, *at)) {
+        let reaches = |range: &&mut ByteRange| {
+            let end = range.offset + range.length;
+            end == offset
+                || (end >= base && offset - end < WORD_BYTES && !(end..offset).any(|at| has(written, at)))
+        };
+        if let Some(last) = set.ranges.last_mut().filter(reaches) {
+            last.length = offset + 1 - last.offset;
+        } else if set.ranges.len() < ranges_max {
+            set.ranges.push(ByteRange { offset, length: 1 });
+        } else {
+            set.truncated = true;
+            return;
         }
     }
 }
@@ -190,134 +90,115 @@ impl Classified {
     }
 }
 
-impl HotRow {
-    fn new(pages: &[Classified], name_of: impl Fn(NodeId) -> String) -> Self {
-        let mut nodes = BTreeMap::<_, HotNode>::new();
-        let mut overlap = ByteRanges::default();
-        let mut active = Duration::from_secs(1);
-        let mut idle = Duration::MAX;
-        for page in pages {
-            overlap.append(page.offset(), &page.overlap, &page.written, RANGES_MAX);
-            for (id, seen) in &page.page.nodes {
-                let node = nodes.entry(*id).or_default();
-                node.sent += u64::from(seen.sent);
-                node.received += u64::from(seen.received);
-                node.diffs += u64::from(seen.diffs);
-                node.samples += u64::from(seen.samples);
-                if let Some(changed) = &seen.changed {
-                    node.writes.append(page.offset(), changed, &page.written, RANGES_MAX);
-                }
-                active = active.max(seen.active);
-                idle = idle.min(seen.idle);
+fn row(pages: &[Classified], name_of: impl Fn(NodeId) -> String) -> HotRow {
+    let mut nodes = BTreeMap::<_, HotNode>::new();
+    let mut overlap = ByteRanges::default();
+    let mut active = Duration::from_secs(1);
+    let mut idle = Duration::MAX;
+    for page in pages {
+        append(&mut overlap, page.offset(), &page.overlap, &page.written, RANGES_MAX);
+        for (id, seen) in &page.page.nodes {
+            let node = nodes.entry(*id).or_default();
+            node.sent += u64::from(seen.sent);
+            node.received += u64::from(seen.received);
+            node.diffs += u64::from(seen.diffs);
+            node.samples += u64::from(seen.samples);
+            if let Some(changed) = &seen.changed {
+                append(&mut node.writes, page.offset(), changed, &page.written, RANGES_MAX);
             }
+            active = active.max(seen.active);
+            idle = idle.min(seen.idle);
         }
-        let total = |count: fn(&HotNode) -> u64| nodes.values().map(count).sum::<u64>();
-        // Both ends count a transfer, but either may have missed it.
-        let transfers = total(|node| node.sent).max(total(|node| node.received));
-        let diffs = total(|node| node.diffs);
-        let first = &pages[0];
-        Self {
-            inode: first.page.inode,
-            offset: first.offset(),
-            pages: pages.len() as u64,
-            lazy: first.lazy,
-            sharing: first.sharing,
-            transfers,
-            diffs,
-            per_second: ((transfers + diffs) as f64 / active.as_secs_f64() * 10.0).round() / 10.0,
-            idle_seconds: idle.as_secs(),
-            overlap,
-            nodes: nodes.into_iter().map(|(id, node)| (name_of(id), node)).collect(),
-        }
+    }
+    let total = |count: fn(&HotNode) -> u64| nodes.values().map(count).sum::<u64>();
+    // Both ends count a transfer, but either may have missed it.
+    let transfers = total(|node| node.sent).max(total(|node| node.received));
+    let diffs = total(|node| node.diffs);
+    let first = &pages[0];
+    HotRow {
+        inode: first.page.inode,
+        offset: first.offset(),
+        pages: pages.len() as u64,
+        lazy: first.lazy,
+        sharing: first.sharing,
+        transfers,
+        diffs,
+        per_second: ((transfers + diffs) as f64 / active.as_secs_f64() * 10.0).round() / 10.0,
+        idle_seconds: idle.as_secs(),
+        overlap,
+        nodes: nodes.into_iter().map(|(id, node)| (name_of(id), node)).collect(),
     }
 }
 
 fn rows(mut pages: Vec<Classified>, name_of: impl Fn(NodeId) -> String) -> Vec<HotRow> {
     pages.sort_by_key(|page| (page.page.inode, page.page.index));
-    let mut rows: Vec<_> =
-        pages.chunk_by(Classified::precedes).map(|run| HotRow::new(run, &name_of)).collect();
+    let mut rows: Vec<_> = pages.chunk_by(Classified::precedes).map(|run| row(run, &name_of)).collect();
     rows.sort_by_key(|row| Reverse(row.transfers + row.diffs));
     rows.truncate(ROWS_MAX);
     rows
 }
 
-impl HotReport {
-    /// Queries all members. With `reset`, they clear their counters first.
-    pub(crate) fn collect(services: &Services, reset: bool) -> Self {
-        let view = services.cluster.view();
-        let name_of = |node| view.member(node).map_or_else(|| node.to_string(), |member| member.name.clone());
-        let classify = |page: HotPage| match services
-            .namespace
-            .query_local(&Query::File { inode: page.inode })
-        {
-            // The page was truncated away.
-            Ok(QueryResult::File(info)) if info.layout.generation(page.index) > page.generation => None,
-            Ok(QueryResult::File(info)) => Some(Classified::new(page, info.consistency == Consistency::Lazy)),
-            // Programs often delete their files when they exit.
-            _ => {
-                let lazy = page.nodes.iter().any(|(_, node)| node.diffs > 0);
-                Some(Classified::new(page, lazy))
-            }
-        };
-        let hot = services.pager.queries().hot_pages(reset);
-        let mut silent: Vec<_> = hot.silent.into_iter().map(name_of).collect();
-        silent.sort_unstable();
-        Self {
-            rows: rows(hot.pages.into_iter().filter_map(classify).collect(), name_of),
-            rows_hidden: 0,
-            silent,
+/// Queries all members. With `reset`, they clear their counters first.
+pub(crate) fn report(services: &Services, reset: bool) -> HotReport {
+    let view = services.cluster.view();
+    let name_of = |node| view.member(node).map_or_else(|| node.to_string(), |member| member.name.clone());
+    let classify = |page: HotPage| match services.namespace.query_local(&Query::File { inode: page.inode }) {
+        // The page was truncated away.
+        Ok(QueryResult::File(info)) if info.layout.generation(page.index) > page.generation => None,
+        Ok(QueryResult::File(info)) => Some(Classified::new(page, info.consistency == Consistency::Lazy)),
+        // Programs often delete their files when they exit.
+        _ => {
+            let lazy = page.nodes.iter().any(|(_, node)| node.diffs > 0);
+            Some(Classified::new(page, lazy))
         }
+    };
+    let hot = services.pager.queries().hot_pages(reset);
+    let mut silent: Vec<_> = hot.silent.into_iter().map(name_of).collect();
+    silent.sort_unstable();
+    HotReport {
+        rows: rows(hot.pages.into_iter().filter_map(classify).collect(), name_of),
+        rows_hidden: 0,
+        silent,
     }
 }
 
-impl PageContention {
-    fn new(page: &Classified) -> Self {
-        let nodes = || page.page.nodes.iter().map(|(_, node)| node);
-        let total = |count: fn(&PageActivity) -> u32| nodes().map(count).map(u64::from).sum::<u64>();
-        let transfers = total(|node| node.sent).max(total(|node| node.received));
-        let age = nodes().map(|node| node.active + node.idle).max().unwrap_or_default();
-        let ranges = |mask: &ByteMask| {
-            let mut bytes = ByteRanges::default();
-            bytes.append(0, mask, &page.written, PAGE_RANGES_MAX);
-            bytes
-                .ranges
-                .iter()
-                .map(|range| (range.offset as u16, (range.offset + range.length) as u16))
-                .collect()
-        };
-        Self {
-            index: page.page.index,
-            moves: transfers + total(|node| node.diffs),
-            has_diffs: nodes().any(|node| node.diffs > 0),
-            age_ms: age.as_millis() as u64,
-            sharing: page.sharing,
-            written: ranges(&page.written),
-            overlap: ranges(&page.overlap),
-        }
+fn page_contention(page: &Classified) -> PageContention {
+    let nodes = || page.page.nodes.iter().map(|(_, node)| node);
+    let total = |count: fn(&PageActivity) -> u32| nodes().map(count).map(u64::from).sum::<u64>();
+    let transfers = total(|node| node.sent).max(total(|node| node.received));
+    let age = nodes().map(|node| node.active + node.idle).max().unwrap_or_default();
+    let ranges = |mask: &ByteMask| {
+        let mut bytes = ByteRanges::default();
+        append(&mut bytes, 0, mask, &page.written, PAGE_RANGES_MAX);
+        bytes.ranges.iter().map(|range| (range.offset as u16, (range.offset + range.length) as u16)).collect()
+    };
+    PageContention {
+        index: page.page.index,
+        moves: transfers + total(|node| node.diffs),
+        has_diffs: nodes().any(|node| node.diffs > 0),
+        age_ms: age.as_millis() as u64,
+        sharing: page.sharing,
+        written: ranges(&page.written),
+        overlap: ranges(&page.overlap),
     }
 }
 
-impl FileContention {
-    /// Queries all members.
-    pub(crate) fn collect(services: &Services, inode: Inode) -> Self {
-        let hot = services.pager.queries().hot_pages(false);
-        let pages = hot.pages.into_iter().filter(|page| page.inode == inode);
-        Self::new(
-            pages.map(|page| PageContention::new(&Classified::new(page, false))).collect(),
-            hot.silent.len(),
-        )
-    }
+/// Queries all members.
+pub(crate) fn file_contention(services: &Services, inode: Inode) -> FileContention {
+    let hot = services.pager.queries().hot_pages(false);
+    let pages = hot.pages.into_iter().filter(|page| page.inode == inode);
+    keep_hottest(pages.map(|page| page_contention(&Classified::new(page, false))).collect(), hot.silent.len())
+}
 
-    fn new(mut pages: Vec<PageContention>, silent: usize) -> Self {
-        // By rate, so that the pages of a program's earlier phase do not displace those of the present one.
-        pages.sort_by_key(|page| Reverse(page.moves * 1_000_000 / page.age_ms.max(1000)));
-        let mut bytes = 0;
-        pages.retain(|page| {
-            bytes += serde_json::to_vec(page).map_or(0, |json| json.len() + 1);
-            bytes <= PAGE_LIST_BYTES_MAX
-        });
-        Self { pages, silent }
-    }
+fn keep_hottest(mut pages: Vec<PageContention>, silent: usize) -> FileContention {
+    // By rate, so that the pages of a program's earlier phase do not displace those of the present one.
+    pages.sort_by_key(|page| Reverse(page.moves * 1_000_000 / page.age_ms.max(1000)));
+    let mut bytes = 0;
+    pages.retain(|page| {
+        bytes += serde_json::to_vec(page).map_or(0, |json| json.len() + 1);
+        bytes <= PAGE_LIST_BYTES_MAX
+    });
+    FileContention { pages, silent }
 }
 
 #[cfg(test)]
@@ -372,13 +253,13 @@ mod tests {
 
     #[test]
     fn attribute_has_the_contended_bytes_and_fits_its_limit() {
-        let disjoint = PageContention::new(&page(3, &[node(&[0]), node(&[4095])]));
+        let disjoint = page_contention(&page(3, &[node(&[0]), node(&[4095])]));
         assert_eq!((disjoint.moves, &disjoint.written[..]), (20, &[(0, 1), (4095, 4096)][..]));
-        assert_eq!(PageContention::new(&page(3, &[node(&[0, 99]), node(&[99])])).overlap, [(99, 100)]);
+        assert_eq!(page_contention(&page(3, &[node(&[0, 99]), node(&[99])])).overlap, [(99, 100)]);
 
         let mut pages = vec![disjoint; 5000];
         pages[4000].moves = 21;
-        let file = FileContention::new(pages, 0);
+        let file = keep_hottest(pages, 0);
         assert_eq!(file.pages[0].moves, 21);
         assert!(serde_json::to_vec(&file).unwrap().len() < 64 << 10);
     }
@@ -387,7 +268,7 @@ mod tests {
     fn ranges_are_bounded_and_never_include_the_bytes_of_another_node() {
         let scattered: Vec<_> = (100..PAGE_BYTES).step_by(100).collect();
         let nodes = [node(&[0, 4, 8, 20]), node(&[6]), node(&scattered)];
-        let row = HotRow::new(&[page(0, &nodes)], |node| node.get().to_string());
+        let row = row(&[page(0, &nodes)], |node| node.get().to_string());
         assert_eq!(pairs(&row.nodes["1"].writes), [(0, 5), (8, 1), (20, 1)]);
         let writes = &row.nodes["3"].writes;
         assert_eq!((writes.ranges.len(), writes.truncated), (RANGES_MAX, true));

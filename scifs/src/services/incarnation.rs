@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use rustix::io::Errno;
+use scifs_control::reports::checkpoint::CheckpointHealth;
 use scios::cluster::Standing;
 use scios::memory::Memory;
 use scios::node::AnyCluster;
@@ -16,7 +17,7 @@ use super::errno::namespace_errno;
 use super::metadata::Metadata;
 use super::slow_path::SlowPath;
 use super::waits::Waits;
-use crate::namespace::{CheckpointHealth, Command, Inode, NamespaceClient};
+use crate::namespace::{Command, Inode, NamespaceClient};
 use crate::pager::Pager;
 use crate::peers::Peers;
 use crate::replication::Replicator;

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
+use scifs_control::reports::sample::SlowMapping;
 use scios::Nanos;
-use serde::{Deserialize, Serialize};
 
 use crate::namespace::Inode;
 use crate::pager::{CacheTraffic, File};
@@ -21,19 +21,6 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Fewer unchanged pages than this may be due to readahead.
 const UNCHANGED_PAGES_MIN: u32 = 64;
-
-/// One process's use of one file through the page cache. Field names are part of `scifs top --json`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SlowMapping {
-    pub inode: Inode,
-    /// 0 if the process is outside the PID namespace of its node's daemon.
-    pub pid: u32,
-    pub faults: u64,
-    pub idle_seconds: u64,
-    /// Most pages that the node gave up were unchanged. It held them exclusively only because the file is open
-    /// for writing.
-    pub excludes_readers: bool,
-}
 
 #[derive(Debug, Default)]
 pub struct SlowPath(Mutex<Table>);

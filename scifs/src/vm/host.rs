@@ -26,46 +26,6 @@ pub trait Host: Send + Sync + 'static {
     fn mark_written(&self, inode: u64);
 }
 
-/// The users that may attach processes.
-///
-/// An attached process can hold its mmap lock or a memfd's inode lock indefinitely. The daemon needs both and
-/// cannot wait for them with a timeout, so these users are trusted not to stall the node.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum FastPathUsers {
-    /// These users and the members of these groups, root and the daemon's own user.
-    Listed {
-        users: Vec<u32>,
-        groups: Vec<u32>,
-    },
-    All,
-}
-
-/// The group that the package creates.
-const DEFAULT_GROUP: &str = "scifs";
-
-impl FastPathUsers {
-    /// Returns the default of `fast_path_users=`. The administrator's group says nothing about whom another
-    /// user trusts.
-    pub fn by_default() -> Self {
-        let mut groups = Vec::new();
-        if rustix::process::getuid().is_root()
-            && let Ok(Some(group)) = nix::unistd::Group::from_name(DEFAULT_GROUP)
-        {
-            groups.push(group.gid.as_raw());
-        }
-        Self::Listed { users: Vec::new(), groups }
-    }
-
-    /// Returns whether a user may attach. Calls `groups_of_user` only if the answer depends on it.
-    pub fn admits(&self, uid: u32, groups_of_user: impl FnOnce() -> Vec<u32>) -> bool {
-        let Self::Listed { users, groups } = self else { return true };
-        if uid == 0 || users.contains(&uid) || uid == rustix::process::getuid().as_raw() {
-            return true;
-        }
-        !groups.is_empty() && groups_of_user().iter().any(|group| groups.contains(group))
-    }
-}
-
 /// An ATTACH ioctl on an open file.
 #[derive(Debug)]
 pub struct AttachRequest {

@@ -18,6 +18,6 @@ mod process;
 mod service;
 mod uffd;
 
-pub use host::{AttachRequest, ConnectRequest, FastPathUsers, Host, OpenGuard, SizeCallback};
+pub use host::{AttachRequest, ConnectRequest, Host, OpenGuard, SizeCallback};
 pub(crate) use process::{Ancestry, process_of};
 pub use service::{Vm, VmError};

@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use parking_lot::Mutex;
 use scifs::namespace::{
-    AttrChanges, Command, CommandResult, Consistency, Event, EventStatus, FsError, Inode, NamespaceClient,
-    NamespaceError, NewInode, Observer, Query, QueryResult, ROOT, RootAttrs, Time, XATTR_ADDRESS,
-    address_text,
+    AttrChanges, Command, CommandResult, Event, EventStatus, FsError, NamespaceClient, NamespaceError,
+    NewInode, Observer, Query, QueryResult, RootAttrs, Time, XATTR_ADDRESS, address_text,
 };
+use scifs_control::files::{Consistency, Inode, ROOT};
 use scios::cluster::{Standing, StateMachine, Termination, View};
 use scios::node::{AnyCluster, FabricKind, IncarnationContext, MembershipHooks, Node, NodeConfig};
 

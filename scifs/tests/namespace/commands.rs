@@ -6,9 +6,9 @@ use rustix::fs::{
 };
 use rustix::io::Errno;
 use scifs::namespace::{
-    Attr, AttrChanges, Command, CommandResult, Consistency, Inode, Kind, NewInode, Query, RenameMode,
-    Special, XattrMode,
+    Attr, AttrChanges, Command, CommandResult, Kind, NewInode, Query, RenameMode, Special, XattrMode,
 };
+use scifs_control::files::{Consistency, Inode};
 
 use crate::model::{Model, time};
 

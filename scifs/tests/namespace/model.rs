@@ -5,9 +5,8 @@ use std::collections::BTreeMap;
 use rustix::fd::OwnedFd;
 use rustix::fs::Dir;
 use rustix::io::Errno;
-use scifs::namespace::{
-    Attr, Command, CommandResult, Inode, Namespace, Query, QueryResult, ROOT, RootAttrs, Time,
-};
+use scifs::namespace::{Attr, Command, CommandResult, Namespace, Query, QueryResult, RootAttrs, Time};
+use scifs_control::files::{Inode, ROOT};
 
 use tempfile::TempDir;
 

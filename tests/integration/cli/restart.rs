@@ -7,8 +7,9 @@ use std::process::Command;
 use std::time::Duration;
 
 use rustix::process::Signal;
-use scifs::daemon::control::Client;
-use scifs::daemon::{Blocker, ShutdownStep};
+use scifs_control::Client;
+use scifs_control::reports::departure::Blocker;
+use scifs_control::reports::shutdown::ShutdownStep;
 use scifs_harness::{
     ChildGuard, NODE_OPTIONS, Sandbox, assert_success, free_port, is_mounted, is_running, signal, wait_for,
 };

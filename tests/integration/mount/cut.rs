@@ -7,8 +7,10 @@ use std::process::{Command, Stdio};
 
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::process::{Gid, Signal, Uid};
-use scifs::checkpoint::source::{Cut, CutError, ExportedBody, ExportedInode, Inode, PageStream, Source};
-use scifs::daemon::control::{Client, RemoteSource};
+use scifs::checkpoint::source::{Cut, ExportedBody, ExportedInode, Inode, PageStream, Source};
+use scifs::daemon::control::RemoteSource;
+use scifs_control::Client;
+use scifs_control::reports::checkpoint::CutError;
 use scifs_harness::{ChildGuard, Cluster, NODE_OPTIONS, Sandbox, assert_success, wait_for};
 
 use super::map::PAGE;

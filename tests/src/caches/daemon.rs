@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use scifs::fuse::cache::limits::GATE_WAIT_MAX;
 use scifs::fuse::cache::{Dentry, Effect, Engine, Entry, Mutation, Name, Notice, Request};
-use scifs::namespace::{Attr, Command, Fact, FsError, Inode, Kind, Namespace, OwnLeases};
+use scifs::namespace::{Attr, Command, Fact, FsError, Kind, Namespace, OwnLeases};
+use scifs_control::files::Inode;
 use scios::Nanos;
 
 use super::kernel::Kernel;

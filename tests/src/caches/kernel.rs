@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use scifs::fuse::cache::limits::TIMEOUT_MAX;
 use scifs::fuse::cache::{Name, Notice, Request};
-use scifs::namespace::{Attr, AttrChanges, Command, Inode, Namespace, NewInode, RenameMode, Special, Time};
+use scifs::namespace::{Attr, AttrChanges, Command, Namespace, NewInode, RenameMode, Special, Time};
+use scifs_control::files::Inode;
 use scios::Nanos;
 
 use super::daemon::{Node, Reply};

@@ -14,10 +14,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use scifs::fuse::cache::{Mutation, Name};
-use scifs::namespace::{
-    Attr, Command, FsError, Inode, Namespace, NewInode, Query, QueryResult, ROOT, RootAttrs, Time,
-};
+use scifs::namespace::{Attr, Command, FsError, Namespace, NewInode, Query, QueryResult, RootAttrs, Time};
 use scifs::procedure::poll_once;
+use scifs_control::files::{Inode, ROOT};
 use scios::Nanos;
 
 use self::daemon::Node;

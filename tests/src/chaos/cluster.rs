@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use rustix::process::Signal;
-use scifs::daemon::DamageDetail;
-use scifs::daemon::control::Client;
+use scifs_control::Client;
+use scifs_control::reports::damage::DamageDetail;
 use scifs_harness::{Daemon, Sandbox};
 
 use super::Result;

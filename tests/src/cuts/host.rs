@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use roaring::RoaringBitmap;
 use scifs::namespace::cuts::CutOp;
-use scifs::namespace::{Command, Inode, Layout, Namespace, NamespaceError};
+use scifs::namespace::{Command, Layout, Namespace, NamespaceError};
 use scifs::pager::{DirtyFile, WriteLedger};
 use scifs::replication::{
     CutHost, CutReply, CutStep, DataPages, Fetch, FetchReply, Host, Job, MemberRole, Mutation, Outcome,
     PageData, PageRun, ReplicationError, Stage,
 };
+use scifs_control::files::Inode;
 use scios::Nanos;
 use scios::limits::PAGE_BYTES;
 

@@ -14,11 +14,10 @@ use std::time::Duration;
 
 use scifs::namespace::cuts::FileCuts;
 use scifs::namespace::replicas::ReplicaState;
-use scifs::namespace::{
-    AttrChanges, Command, FileInfo, FsError, Inode, Namespace, Query, QueryResult, Rollback,
-};
+use scifs::namespace::{AttrChanges, Command, FileInfo, FsError, Namespace, Query, QueryResult};
 use scifs::procedure::poll_once;
 use scifs::replication::{CutHost, Mutation};
+use scifs_control::files::{Inode, Rollback};
 use scios::Nanos;
 use scios::limits::PAGE_BYTES;
 

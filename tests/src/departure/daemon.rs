@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use scifs::coherence::MemberNo;
 use scifs::daemon::departure::{self, Expulsions, Host, MemberServices};
-use scifs::daemon::{ShutdownReport, ShutdownStep, StateStatus};
 use scifs::pager::{Capacity, Usage};
 use scifs::replication::{Outcome, ReplicationError};
+use scifs_control::reports::checkpoint::StateStatus;
+use scifs_control::reports::shutdown::{ShutdownReport, ShutdownStep};
 use scios::cluster::{ClusterNode, Standing, StateMachine, View};
 use scios::limits::PAGE_BYTES;
 use scios::{Nanos, NodeId};

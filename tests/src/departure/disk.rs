@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use scifs::checkpoint::image::Progress;
-use scifs::daemon::StateStatus;
+use scifs_control::reports::checkpoint::{Progress, StateStatus};
 use scios::Nanos;
 
 const CHECKPOINT_TIME: Duration = Duration::from_millis(40);

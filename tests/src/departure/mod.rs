@@ -18,11 +18,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use scifs::coherence::MemberNo;
-use scifs::daemon::Blocker;
 use scifs::daemon::departure::{self, Engine, Host, Settings};
 use scifs::namespace::Command;
 use scifs::procedure::poll_once;
 use scifs::replication;
+use scifs_control::reports::departure::Blocker;
 use scios::cluster::{ClusterPhase, Timing, View};
 use scios::verbs::Fabric;
 use scios::verbs::sim::SimConfig;

@@ -2,9 +2,9 @@
 
 use std::rc::Rc;
 
-use scifs::daemon::ShutdownStep;
 use scifs::daemon::departure::{Engine, Host};
 use scifs::replication::ReplicationError;
+use scifs_control::reports::shutdown::ShutdownStep;
 use scios::cluster::Standing;
 
 use super::daemon::{Daemon, Life};

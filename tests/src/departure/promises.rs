@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use scifs::daemon::{Blocker, LeaveOutcome};
 use scifs::replication::ReplicationError;
+use scifs_control::reports::departure::{Blocker, LeaveOutcome};
 use scios::Nanos;
 use thiserror::Error;
 

@@ -2,11 +2,11 @@
 //!
 //! `SCIFS_SEED=n` runs only seed n, and `SCIFS_SEEDS=n` runs n seeds.
 
-use scifs::daemon::Blocker;
 use scifs::daemon::departure::Mutation::{
     AbandonNames, AbandonNamesOnOtherBlocker, EndAfterStateLeft, LeaveAfterFailedCheckpoint,
 };
 use scifs::replication::Mutation::{KeepPagesAfterEvacuation, SyncOnlyOwnWrites};
+use scifs_control::reports::departure::Blocker;
 use scifs_tests::departure::{BrokenPromise, Mutation, run, run_state_node_first};
 use scifs_tests::sync_sim::{SimResult, Stats, first_violation, sum_seeds};
 

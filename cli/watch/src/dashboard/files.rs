@@ -4,10 +4,10 @@ use maud::{Markup, html};
 use scios::limits::PAGE_BYTES;
 
 use super::page::card;
-use scifs::daemon::monitor::{Bucket, Files, ListedEntry, Listing, PageMap};
-use scifs::namespace::{Inode, ROOT, pages};
 use scifs_command::text;
 use scifs_command::text::{count, file_name, printable};
+use scifs_control::files::{Inode, ROOT, pages};
+use scifs_control::reports::browse::{Bucket, Files, ListedEntry, Listing, PageMap};
 
 /// Keeps a single page in a large bucket visible.
 const OPACITY_MIN: f64 = 0.25;

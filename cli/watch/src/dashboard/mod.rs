@@ -20,13 +20,13 @@ use subtle::ConstantTimeEq;
 
 use super::Target;
 use super::feed::Feed;
-use scifs::daemon::http::{self, HttpServer};
-use scifs::daemon::monitor::Selection;
-use scifs::exit::Exit;
 use scifs_command::nodes;
 use scifs_command::{CliError, CommandError, print};
+use scifs_control::exit::Exit;
+use scifs_control::http::{self, HttpServer};
+use scifs_control::reports::browse::Selection;
 
-/// Serve a web page with the cluster's health, rates, traffic, locks and page maps
+/// Serve a web page with the cluster's health, traffic and pages
 ///
 /// Prints a URL and runs until it is interrupted. The page is read-only, is served only on 127.0.0.1, and
 /// loads nothing from the network. Anyone on this machine who knows the URL sees the names of the files that

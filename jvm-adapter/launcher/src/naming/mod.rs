@@ -8,7 +8,7 @@ use std::fmt;
 use std::fs::File;
 use std::ops::{Range, RangeInclusive};
 
-use scifs::services::Sharing;
+use scifs_control::reports::hot::Sharing;
 use scifs_heap::{Content, Place, Survey};
 use serde::{Deserialize, Serialize};
 

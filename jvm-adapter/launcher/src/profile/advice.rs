@@ -1,6 +1,6 @@
 //! Says in the terms of Java what to do about something contended.
 
-use scifs::services::Sharing;
+use scifs_control::reports::hot::Sharing;
 
 use crate::naming::{Kind, Part};
 

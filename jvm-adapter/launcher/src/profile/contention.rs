@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
-use scifs::services::{FileContention, PageContention, Sharing};
+use scifs_control::reports::hot::{FileContention, PageContention, Sharing};
 use serde::{Deserialize, Serialize};
 
 use super::advice::advice;

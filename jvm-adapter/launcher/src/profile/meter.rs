@@ -10,8 +10,8 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use parking_lot::Mutex;
-use scifs::pager::PageCounts;
 use scifs_command::{Process, nodes};
+use scifs_control::reports::hot::PageCounts;
 use serde::{Deserialize, Serialize};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);

@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use scifs::pager::PageCounts;
 use scifs_command::Process;
+use scifs_control::reports::hot::PageCounts;
 use scifs_jobs::runtime::Console;
 
 /// Shorter bursts, such as the distribution of a job's input, are normal.

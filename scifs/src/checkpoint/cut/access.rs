@@ -1,6 +1,8 @@
 //! Checks that a user may read a whole tree, and finds the paths for error messages.
 
-use crate::checkpoint::source::{CutError, ExportedBody, ExportedInode, Inode};
+use scifs_control::reports::checkpoint::CutError;
+
+use crate::checkpoint::source::{ExportedBody, ExportedInode, Inode};
 use crate::namespace::{Attr, Kind};
 
 /// The user on whose behalf a cut is taken.

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::bounded;
 use parking_lot::Mutex;
+use scifs_control::reports::checkpoint::{CutError, CutId};
 
 use super::access::Credentials;
 use super::limits::{
@@ -17,7 +18,7 @@ use super::plan::{Plan, Sizes, allocated_pages};
 use super::service::CutService;
 use super::stream::Stream;
 use super::wire::{Outcome, Step};
-use crate::checkpoint::source::{Cut, CutError, CutId, ExportedInode, PageStream, Source};
+use crate::checkpoint::source::{Cut, ExportedInode, PageStream, Source};
 use crate::namespace::{Namespace, Query, QueryResult};
 use crate::pager::{Extent, Holding};
 use crate::replication::ReplicationError;

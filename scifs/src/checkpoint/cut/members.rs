@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use scifs_control::reports::checkpoint::{CutError, CutId};
 use scios::NodeId;
 use scios::rpc::{PendingCall, Rpc};
 use scios::timer::poll_until;
@@ -11,7 +12,7 @@ use super::access::find_path;
 use super::limits::{BEGIN_TIMEOUT, END_TIMEOUT, RETRY_DELAY, STEP_TIMEOUT};
 use super::service::CutService;
 use super::wire::{Outcome, Step, StepError, StepReply, StepRequest};
-use crate::checkpoint::source::{CutError, CutId, Inode};
+use crate::checkpoint::source::Inode;
 use crate::namespace::Namespace;
 use crate::pager::SnapshotError;
 use crate::services::Services;

@@ -5,6 +5,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use scifs_control::reports::checkpoint::CutId;
 use scios::limits::PAGE_BYTES;
 use scios::rpc::{Listener, Responder, Rpc};
 use scios::{Nanos, NodeId, WorkerPool};
@@ -13,7 +14,6 @@ use super::limits::{
     EXTENTS_MAX, FREEZE_TIMEOUT_MAX, IDLE_TIMEOUT, QUEUED_STEPS_MAX, RECOVERY_TIMEOUT, THREADS,
 };
 use super::wire::{Outcome, Step, StepError, StepReply, StepRequest};
-use crate::checkpoint::source::CutId;
 use crate::pager::{Extent, Holding, Snapshot, SnapshotId};
 use crate::services::{NodeServices, Services};
 

@@ -4,12 +4,13 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::Instant;
 
+use scifs_control::reports::checkpoint::CutError;
 use scios::limits::PAGE_BYTES;
 
 use super::limits::{READ_PAGES_MAX, READS_IN_FLIGHT, RENEW_INTERVAL};
 use super::members::{Call, Members};
 use super::wire::{Outcome, Step};
-use crate::checkpoint::source::{Batch, CutError, Inode, PageStream};
+use crate::checkpoint::source::{Batch, Inode, PageStream};
 
 pub(super) struct Stream {
     /// Dropped as soon as the cut is complete or has failed, and replaced by that result.

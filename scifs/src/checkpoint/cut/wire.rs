@@ -1,12 +1,12 @@
 //! The messages between the coordinator of a cut and the members. See `../WIRE.md`.
 
+use scifs_control::reports::checkpoint::CutId;
 use scios::limits::PAGE_BYTES;
 use scios::rpc::{Bounded, BoundedBytes, Request};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::limits::{BASES_MAX, EXTENTS_MAX};
-use crate::checkpoint::source::CutId;
 use crate::pager::{Extent, Holding, PageMask, SnapshotError};
 use crate::peers::MessageKind;
 

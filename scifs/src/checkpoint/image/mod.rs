@@ -11,21 +11,13 @@ mod writer;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use serde::{Deserialize, Serialize};
+use scifs_control::reports::checkpoint::CutError;
 use thiserror::Error;
 
-use super::source::CutError;
 pub use ancestry::{Ancestry, XATTR_ANCESTRY};
 pub use format::{Catalog, Page};
 pub use reader::Image;
-pub use writer::{Summary, WriteOptions, write};
-
-/// How much of a checkpoint has been written, verified or restored.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Progress {
-    pub done: u64,
-    pub total: u64,
-}
+pub use writer::{WriteOptions, write};
 
 #[derive(Debug, Error)]
 pub enum ImageError {

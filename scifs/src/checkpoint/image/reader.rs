@@ -7,11 +7,12 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{FlockOperation, Mode, OFlags, flock};
 use rustix::io::Errno;
+use scifs_control::reports::checkpoint::{Progress, Summary};
 use scios::cluster::{DataVersion, SavePoint};
 use scios::limits::PAGE_BYTES;
 
 use super::format::{BLOCK_BYTES, BadHeader, Catalog, HEADER_BYTES, HEADER_COPIES, Header, Page, checksum};
-use super::{Ancestry, ImageError, Progress, Summary};
+use super::{Ancestry, ImageError};
 
 /// The pages that one read verifies.
 const VERIFY_PAGES: usize = 256;

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 
 use parking_lot::Mutex;
+use scifs_control::reports::checkpoint::{CutId, Summary};
 use scios::limits::PAGE_BYTES;
 
 use super::format::{HEADER_BYTES, Header, checksum};
 use super::*;
-use crate::checkpoint::source::{Batch, Cut, CutId, PageRange, PageStream, Source};
+use crate::checkpoint::source::{Batch, Cut, PageRange, PageStream, Source};
 use crate::namespace::{
     AttrChanges, Command, Consistency, Inode, Namespace, NewInode, ROOT, RootAttrs, Time,
 };

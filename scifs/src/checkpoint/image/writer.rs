@@ -8,15 +8,15 @@ use std::time::{Duration, Instant, SystemTime};
 
 use rustc_hash::FxHashMap;
 use rustix::fs::{Advice, FlockOperation, OFlags};
+use scifs_control::reports::checkpoint::{CutId, Progress, Summary};
 use scios::limits::PAGE_BYTES;
-use serde::{Deserialize, Serialize};
 use tempfile::NamedTempFile;
 
 use super::format::{BLOCK_BYTES, Catalog, HEADER_COPIES, Header, Page, checksum};
 use super::reader::LockedFile;
 use super::space::FreeSpace;
-use super::{Ancestry, ImageError, Progress};
-use crate::checkpoint::source::{Batch, Cut, CutId, PageRange, PageStream, Source};
+use super::{Ancestry, ImageError};
+use crate::checkpoint::source::{Batch, Cut, PageRange, PageStream, Source};
 use crate::namespace::{ExportedBody, ExportedInode, pages};
 
 /// Writeback starts after this many bytes, so that the disk works while more pages arrive.
@@ -37,21 +37,6 @@ pub struct WriteOptions {
     pub full: bool,
     /// Refuses to replace a checkpoint from which the new one does not descend.
     pub keep_unrelated: bool,
-}
-
-/// Describes a checkpoint. Field names are part of `scifs checkpoint --json` and `scifs status --json`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Summary {
-    /// When the cut was taken, in seconds since the Unix epoch.
-    pub time: u64,
-    pub inodes: u64,
-    /// The size of all pages that are not zeros.
-    pub data_bytes: u64,
-    /// The size of the pages that were read from the cluster.
-    pub read_bytes: u64,
-    /// The size of the pages and the catalog that were written to the image.
-    pub written_bytes: u64,
-    pub incremental: bool,
 }
 
 /// Replaces the checkpoint in an image, which is created if necessary. Reports the progress in bytes.

@@ -8,14 +8,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use rustix::net::sockopt::{set_socket_send_buffer_size, set_socket_send_buffer_size_force};
+use scifs_control::protocol::{CutEvent, Request, Response};
+use scifs_control::reports::checkpoint::{CutError, CutId};
+use scifs_control::{Client, Refusal};
 use scios::limits::PAGE_BYTES;
-use serde::{Deserialize, Serialize};
 
-use super::client::Client;
 use super::listener::Connection;
-use super::protocol::{Refusal, Request, Response};
 use crate::checkpoint::cut::ClusterSource;
-use crate::checkpoint::source::{Batch, Cut, CutError, CutId, Inode, PageStream, Source};
+use crate::checkpoint::source::{Batch, Cut, PageStream, Source};
 
 /// How long the node waits for a client that does not read.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -26,23 +26,6 @@ const READ_TIMEOUT: Duration = Duration::from_secs(300);
 const SOCKET_BUFFER_BYTES: usize = 1 << 20;
 /// Combines small batches into one system call. Larger ones bypass the buffer.
 const BUFFER_BYTES: usize = 64 << 10;
-
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(super) enum CutEvent {
-    /// Followed by the [`Cut`] in postcard format. It lists every inode, and is too large for a message.
-    Catalog {
-        bytes: u64,
-    },
-    /// Followed by the contents of the pages.
-    Pages {
-        inode: Inode,
-        first_page: u32,
-        pages: u16,
-    },
-    End,
-    Failed(CutError),
-}
 
 /// Takes a cut for a client and sends it. Blocks until it is complete or the client is gone.
 pub(super) fn serve(source: &ClusterSource, base: Option<CutId>, connection: Connection) -> io::Result<()> {

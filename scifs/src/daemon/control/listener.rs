@@ -10,10 +10,11 @@ use std::thread::JoinHandle;
 
 use nix::sys::socket::getsockopt;
 use nix::sys::socket::sockopt::PeerCredentials;
+use scifs_control::protocol::{Call, EXCHANGE_TIMEOUT, Request, Response};
+use scifs_control::sockets::{ensure_private_dir, socket_path};
+use scifs_control::{ControlError, Refusal};
 use scios::WorkerPool;
 
-use super::protocol::{Call, Refusal, Request, Response};
-use super::{ControlError, EXCHANGE_TIMEOUT, ensure_private_dir, socket_path};
 use crate::checkpoint::cut::Credentials;
 
 const MONITOR_THREADS_MAX: usize = 16;
@@ -149,8 +150,8 @@ mod tests {
     use std::sync::Barrier;
 
     use super::*;
-    use crate::daemon::control::Client;
-    use crate::daemon::monitor::Access;
+    use scifs_control::Client;
+    use scifs_control::reports::sample::Access;
 
     /// Returns a temporary directory and a socket path below it.
     fn temp_socket() -> (tempfile::TempDir, String) {

@@ -22,11 +22,12 @@ use nix::sys::socket::sockopt::PeerCredentials;
 use parking_lot::Mutex;
 use rustix::io::Errno;
 use rustix::net::Shutdown;
+use scifs_control::Refusal;
+use scifs_control::mounts::MountEntry;
+use scifs_control::protocol::{Call, Request, Response};
 use scios::WorkerPool;
 use scios::timer::poll_until;
 
-use super::mounts::MountEntry;
-use super::protocol::{Call, Refusal, Request, Response};
 use crate::checkpoint::cut::Credentials;
 
 /// The connections that are served at once. Further ones are refused, so no user waits behind another.
@@ -67,13 +68,9 @@ struct Slot {
     uid: u32,
 }
 
-pub(super) fn name_of(mounted: &MountEntry) -> String {
-    format!("scifs/observers/{}", mounted.device)
-}
-
 impl Observers {
     pub(super) fn start(mounted: &MountEntry, handler: Arc<Handler>) -> io::Result<Self> {
-        let address = SocketAddr::from_abstract_name(name_of(mounted))?;
+        let address = SocketAddr::from_abstract_name(mounted.observer_name())?;
         let mut bound = Err(io::ErrorKind::AddrInUse.into());
         poll_until(RETRY_INTERVAL, BIND_TIMEOUT, || {
             bound = UnixListener::bind_addr(&address);

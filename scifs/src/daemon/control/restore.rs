@@ -16,12 +16,11 @@ use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage,
     SendFlags,
 };
-use serde::{Deserialize, Serialize};
+use scifs_control::protocol::{Request, Response, RestoreEvent};
+use scifs_control::reports::checkpoint::Progress;
+use scifs_control::{Client, ControlError};
 
-use super::ControlError;
-use super::client::Client;
-use super::protocol::{Request, Response};
-use crate::checkpoint::image::{Image, Progress};
+use crate::checkpoint::image::Image;
 use crate::checkpoint::restore::Restore;
 use crate::daemon::departure::DELETION_DELAY_MAX;
 use crate::services::Services;
@@ -29,15 +28,6 @@ use crate::services::Services;
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the client waits for a node that does not write.
 const READ_TIMEOUT: Duration = Duration::from_secs(120);
-
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(super) enum RestoreEvent {
-    SendImage,
-    Progress(Progress),
-    /// A successful restore may come with a warning.
-    Ended(Result<Option<String>, String>),
-}
 
 fn send(socket: &UnixStream, event: RestoreEvent) -> io::Result<()> {
     Response::Restore(event).write_to(socket)

@@ -8,19 +8,22 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use scifs_control::mounts::MountEntry;
+use scifs_control::protocol::{Call, Request, Response};
+use scifs_control::reports::departure::LeaveOutcome;
+use scifs_control::reports::sample::Access;
+use scifs_control::reports::status::{MountStatus, Status};
+use scifs_control::size::Size;
+use scifs_control::{ControlError, Refusal, VERSION};
 use scios::limits::PAGE_BYTES;
 use scios::memory::MachineMemory;
 
 use super::listener::{Connection, Listener};
-use super::mounts::MountEntry;
 use super::observers::Observers;
-use super::protocol::{Call, Refusal, Request, Response, Status, VERSION};
-use super::{ControlError, cut, restore};
+use super::{cut, restore};
 use crate::checkpoint::cut::{ClusterSource, Credentials};
-use crate::daemon::monitor::Access;
-use crate::daemon::{Donor, LeaveOutcome, Mount, MountStatus, Startup};
+use crate::daemon::{Donor, Mount, Startup, drain};
 use crate::namespace::pages;
-use crate::size::Size;
 
 /// The node of this process.
 #[derive(Debug)]
@@ -85,7 +88,7 @@ impl Server {
         Observers::start(mounted, Arc::new(move |call, user| observe(call, &*state.node()?, user)))
     }
 
-    /// Sends `outcome` to every [`ExitWatch`](super::ExitWatch).
+    /// Sends `outcome` to every [`ExitWatch`](scifs_control::ExitWatch).
     pub fn report_exit(&self, outcome: LeaveOutcome) {
         self.state.exit_watchers.lock().report(outcome);
     }
@@ -202,7 +205,7 @@ fn perform(call: Call, running: &RunningNode, user: Credentials) -> Result<Respo
             Response::Done
         }
         Call::LeaveProgress => Response::LeaveProgress(departure.progress()),
-        Call::Drain { member, step } => Response::Drain(step.run_on(member, node, departure)),
+        Call::Drain { member, step } => Response::Drain(drain::run_on(step, member, node, departure)),
         Call::Shutdown(step) => Response::Shutdown(departure.run_on_all(step)),
     };
     Ok(response)

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use scifs_control::reports::departure::Blocker;
 use scios::cluster::View;
 use scios::{Nanos, NodeId};
 
-use super::Blocker;
 use super::host::{Host, MemberServices};
 use crate::procedure::mutant;
 

@@ -7,15 +7,17 @@ use std::time::Duration;
 
 use crossbeam_channel::Sender;
 use parking_lot::{Condvar, Mutex};
+use scifs_control::notify;
+use scifs_control::reports::checkpoint::StateStatus;
+use scifs_control::reports::departure::{LeaveOutcome, LeaveProgress};
+use scifs_control::reports::shutdown::{ShutdownReply, ShutdownReport, ShutdownStep};
 use scios::cluster::{ClusterNode, StateMachine, View};
 use scios::node::Node;
 use scios::{Nanos, NodeId};
 
 use super::engine::Engine;
 use super::host::{Host, MemberServices, Settings};
-use super::progress::{LeaveOutcome, LeaveProgress};
 use crate::daemon::hooks::DaemonHooks;
-use crate::daemon::{ShutdownReply, ShutdownReport, ShutdownStep, StateStatus, notify};
 use crate::pager::{Capacity, Usage};
 use crate::peers::EPOCH_FIRST;
 use crate::procedure::run_blocking;

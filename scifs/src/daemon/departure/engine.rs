@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use scifs_control::reports::departure::{Blocker, LeaveOutcome, LeaveProgress};
+use scifs_control::reports::shutdown::{CHECKPOINT_POLL_INTERVAL, ShutdownReply, ShutdownStep, StopRequest};
 use scios::cluster::{ClusterPhase, Quorum, Standing, View};
 use scios::{Nanos, NodeId};
 
 use super::absence;
 use super::host::{Host, MemberServices, Settings};
 use super::plan::{Backoff, Plan, Planner, Recipients};
-use super::progress::{Blocker, LeaveOutcome, LeaveProgress};
 use super::state::{Purpose, Shutdown, State};
-use crate::daemon::shutdown::{CHECKPOINT_POLL_INTERVAL, ShutdownReply, ShutdownStep, StopRequest};
 use crate::procedure::mutant;
 
 /// The interval between attempts.

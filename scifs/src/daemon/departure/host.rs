@@ -4,10 +4,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use scifs_control::reports::checkpoint::StateStatus;
+use scifs_control::reports::shutdown::{ShutdownReport, ShutdownStep};
 use scios::cluster::{ClusterNode, StateMachine, View};
 use scios::{Nanos, NodeId};
 
-use crate::daemon::{ShutdownReport, ShutdownStep, StateStatus};
 use crate::pager::{Capacity, Usage};
 use crate::replication::Outcome;
 

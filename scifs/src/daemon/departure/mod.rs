@@ -18,7 +18,6 @@ mod host;
 #[cfg(feature = "mutations")]
 mod mutation;
 mod plan;
-mod progress;
 mod state;
 
 pub use absence::Expulsions;
@@ -28,4 +27,3 @@ pub use engine::Engine;
 pub use host::{Host, MemberServices, Settings};
 #[cfg(feature = "mutations")]
 pub use mutation::Mutation;
-pub use progress::{Blocker, LeaveOutcome, LeaveProgress};

@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use scifs_control::reports::departure::Blocker;
 use scios::cluster::View;
 use scios::{Nanos, NodeId};
 
+use super::absence;
 use super::host::{Host, MemberServices};
 use super::state::Purpose;
-use super::{Blocker, absence};
 use crate::pager::Capacity;
 
 /// While memory is missing, page counts are repeated after this multiple of their duration.

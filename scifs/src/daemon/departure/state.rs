@@ -2,10 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use scifs_control::reports::departure::LeaveProgress;
+use scifs_control::reports::shutdown::StopRequest;
 use scios::{Nanos, NodeId};
-
-use super::LeaveProgress;
-use crate::daemon::StopRequest;
 
 /// How far a departure has come. It only moves forward.
 #[derive(Debug, Default)]
@@ -121,8 +120,8 @@ impl State {
 
 #[cfg(test)]
 mod tests {
-    use super::super::Blocker;
     use super::*;
+    use scifs_control::reports::departure::Blocker;
 
     const STOP: StopRequest = StopRequest { newest: 3, must_save: false };
 

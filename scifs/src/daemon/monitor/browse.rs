@@ -2,72 +2,20 @@
 
 use std::collections::BTreeSet;
 
-use serde::{Deserialize, Serialize};
+use scifs_control::reports::browse::{Files, ListedEntry, Listing, PageMap, Selection};
 
 use super::limits::{LISTING_ENTRIES_MAX, MAP_BUCKETS_MAX};
-use super::member::{Bucket, MapQuery};
+use super::member::MapQuery;
 use super::paths::{Paths, Viewer, is_child};
 use super::{name_order, query_all};
-use crate::namespace::{Consistency, Inode, Kind, Query, QueryResult, ROOT, pages};
+use crate::namespace::{Inode, Kind, Query, QueryResult, ROOT, pages};
 use crate::services::Services;
 
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub struct Selection {
-    /// The directory to list, by default the root, and the cookie after which to start.
-    pub directory: Option<Inode>,
-    pub after: u64,
-    /// The file to map, by default the first one listed.
-    pub file: Option<Inode>,
-}
-
-/// Each part is absent if it does not exist or the user may not read it.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct Files {
-    pub listing: Option<Listing>,
-    pub map: Option<PageMap>,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-pub struct Listing {
-    pub path: String,
-    pub parent: Option<Inode>,
-    pub entries: Vec<ListedEntry>,
-    /// The cookie at which the listing may continue.
-    pub next: Option<u64>,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-pub struct ListedEntry {
-    pub inode: Inode,
-    pub name: String,
-    /// Absent for a directory.
-    pub size: Option<u64>,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-pub struct PageMap {
-    pub inode: Inode,
-    pub path: Option<String>,
-    pub size: u64,
-    pub consistency: Consistency,
-    pub replicas: u8,
-    pub bucket_pages: u32,
-    /// The name of each member, and its buckets if it answered.
-    pub members: Vec<(String, Option<Vec<Bucket>>)>,
-}
-
-impl Files {
-    pub(super) fn collect(
-        services: &Services,
-        viewer: &Viewer<'_>,
-        paths: &mut Paths,
-        at: Selection,
-    ) -> Self {
-        let listing = list(viewer, paths, at.directory.unwrap_or(ROOT), at.after);
-        let first = || Some(listing.as_ref()?.entries.iter().find(|entry| entry.size.is_some())?.inode);
-        let map = at.file.or_else(first).and_then(|inode| map(services, viewer, paths, inode));
-        Self { listing, map }
-    }
+pub(super) fn collect(services: &Services, viewer: &Viewer<'_>, paths: &mut Paths, at: Selection) -> Files {
+    let listing = list(viewer, paths, at.directory.unwrap_or(ROOT), at.after);
+    let first = || Some(listing.as_ref()?.entries.iter().find(|entry| entry.size.is_some())?.inode);
+    let map = at.file.or_else(first).and_then(|inode| map(services, viewer, paths, inode));
+    Files { listing, map }
 }
 
 fn list(viewer: &Viewer<'_>, paths: &mut Paths, directory: Inode, after: u64) -> Option<Listing> {

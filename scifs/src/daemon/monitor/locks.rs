@@ -4,10 +4,10 @@
 //! the thread saw then contains the number of the owner's claim, which one member can map to a PID. That
 //! number has 40 random bits, so a match also shows that the word is a mutex.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use scifs_abi::mutex;
-use serde::{Deserialize, Serialize};
+use scifs_control::reports::sample::{Lock, LockRow, sort_locks};
 
 use super::member::MemberSample;
 use crate::namespace::Inode;
@@ -15,62 +15,21 @@ use crate::services::{Wait, WaitTarget};
 use crate::sync::futex::FutexWord;
 use crate::sync::locks::{Kind, LocalLock, LockSpace};
 
-/// What a process holds or waits for. A `last` byte of `None` stands for the end of the file.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(tag = "type", rename_all = "snake_case")]
-pub enum Lock {
-    Flock { exclusive: bool },
-    Record { first: u64, last: Option<u64>, exclusive: bool },
-    Mutex { offset: u64 },
-    Futex { offset: u64 },
-    Barrier { offset: u64 },
-    NamedBarrier { name: String, uid: u32 },
+fn row(inode: Option<Inode>, lock: Lock, waiting: bool, (node, pid): (&str, u32)) -> LockRow {
+    LockRow { inode, path: None, lock, waiting, node: node.into(), pid }
 }
 
-/// Field names are part of `scifs top --json`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LockRow {
-    /// Absent for a named barrier.
-    pub inode: Option<Inode>,
-    pub path: Option<String>,
-    #[serde(flatten)]
-    pub lock: Lock,
-    pub waiting: bool,
-    pub node: String,
-    /// 0 if the process is outside the PID namespace of its node's daemon.
-    pub pid: u32,
-}
-
-impl LockRow {
-    fn new(inode: Option<Inode>, lock: Lock, waiting: bool, (node, pid): (&str, u32)) -> Self {
-        Self { inode, path: None, lock, waiting, node: node.into(), pid }
-    }
-
-    fn of_file_lock(
-        node: &str,
-        &LocalLock { inode, space, kind, range, pid, waiting, .. }: &LocalLock,
-    ) -> Self {
-        let exclusive = kind == Kind::Write;
-        let last = Some(range.end).filter(|end| *end < i64::MAX as u64);
-        let lock = match space {
-            LockSpace::Flock => Lock::Flock { exclusive },
-            LockSpace::Posix => Lock::Record { first: range.start, last, exclusive },
-        };
-        Self::new(Some(inode), lock, waiting, (node, pid))
-    }
-}
-
-/// Puts the files with waiters first, and the holders of each lock before its waiters.
-pub fn sort_locks(rows: &mut [LockRow]) {
-    let contended: BTreeSet<_> = rows.iter().filter(|row| row.waiting).map(|row| row.inode).collect();
-    rows.sort_by_cached_key(|row| {
-        let object = match row.lock {
-            Lock::Flock { .. } => Lock::Flock { exclusive: true },
-            Lock::Record { .. } => Lock::Record { first: 0, last: None, exclusive: true },
-            ref lock => lock.clone(),
-        };
-        (!contended.contains(&row.inode), row.inode, object, row.waiting, row.node.clone(), row.pid)
-    });
+fn file_lock_row(
+    node: &str,
+    &LocalLock { inode, space, kind, range, pid, waiting, .. }: &LocalLock,
+) -> LockRow {
+    let exclusive = kind == Kind::Write;
+    let last = Some(range.end).filter(|end| *end < i64::MAX as u64);
+    let lock = match space {
+        LockSpace::Flock => Lock::Flock { exclusive },
+        LockSpace::Posix => Lock::Record { first: range.start, last, exclusive },
+    };
+    row(Some(inode), lock, waiting, (node, pid))
 }
 
 /// Lists the locks of all members, which are given with their names.
@@ -79,7 +38,7 @@ pub(super) fn rows(members: &[(&str, &MemberSample)]) -> Vec<LockRow> {
     let mut claims = BTreeMap::new();
     let mut waits = Vec::<(&str, &Wait)>::new();
     for &(node, sample) in members {
-        rows.extend(sample.locks.iter().map(|lock| LockRow::of_file_lock(node, lock)));
+        rows.extend(sample.locks.iter().map(|lock| file_lock_row(node, lock)));
         claims.extend(sample.claims.iter().map(|claim| ((claim.inode, claim.number), (node, claim.pid))));
         waits.extend(sample.waits.iter().map(|wait| (node, wait)));
     }
@@ -105,10 +64,10 @@ pub(super) fn rows(members: &[(&str, &MemberSample)]) -> Vec<LockRow> {
                 (None, Lock::NamedBarrier { name: name.text().into(), uid: name.uid() })
             }
         };
-        rows.push(LockRow::new(inode, lock, true, (node, wait.pid)));
+        rows.push(row(inode, lock, true, (node, wait.pid)));
     }
     for ((inode, offset), holder) in holders {
-        rows.push(LockRow::new(Some(inode), Lock::Mutex { offset }, false, holder));
+        rows.push(row(Some(inode), Lock::Mutex { offset }, false, holder));
     }
     sort_locks(&mut rows);
     rows

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 
+use scifs_control::reports::browse::Bucket;
+use scifs_control::reports::sample::{Contention, Counters, SlowMapping};
 use scios::Nanos;
 use scios::rpc::codec::{Bounded, Request};
 use serde::{Deserialize, Serialize};
@@ -15,7 +17,7 @@ use crate::namespace::limits::INODE_MAX;
 use crate::pager::PageActivity;
 use crate::peers::MessageKind;
 use crate::services::lock_id::{claim_lock_id, claimed_inode};
-use crate::services::{Services, SlowMapping, Wait};
+use crate::services::{Services, Wait};
 use crate::sync::locks::LocalLock;
 
 impl Request for SampleQuery {
@@ -56,31 +58,6 @@ pub(super) struct MemberSample {
     pub(super) stalled_peers: Vec<String>,
 }
 
-/// A member's totals. Rates are the differences between two samples.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Counters {
-    /// The member's monotonic clock.
-    pub clock_ns: u64,
-    pub used_bytes: u64,
-    pub budget_bytes: u64,
-    pub faults: u64,
-    /// The faults that needed another node, by the upper bound of their latency in nanoseconds.
-    pub remote_faults: BTreeMap<u64, u64>,
-    /// By the number of the sender.
-    pub received_bytes: BTreeMap<u32, u64>,
-}
-
-/// The pages of one file that have moved repeatedly in the last minute.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct Contention {
-    pub pages: u64,
-    /// Transfers and diffs.
-    pub moves: u64,
-    /// The average rate of the pages that are still moving.
-    pub moves_per_second: u64,
-    pub idle_seconds: u64,
-}
-
 /// The number by which the words of mutexes in a file refer to a process.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct ClaimHolder {
@@ -89,34 +66,32 @@ pub(super) struct ClaimHolder {
     pub(super) pid: u32,
 }
 
-impl Contention {
-    fn of(page: &PageActivity) -> Self {
-        let moves = u64::from(page.received) + u64::from(page.diffs);
-        let rate = moves as f64 / page.active.as_secs_f64().max(1.0);
-        let moves_per_second = if page.idle <= HOT_IDLE_MAX { rate.ceil() as u64 } else { 0 };
-        Self { pages: 1, moves, moves_per_second, idle_seconds: page.idle.as_secs() }
-    }
+fn contention_of(page: &PageActivity) -> Contention {
+    let moves = u64::from(page.received) + u64::from(page.diffs);
+    let rate = moves as f64 / page.active.as_secs_f64().max(1.0);
+    let moves_per_second = if page.idle <= HOT_IDLE_MAX { rate.ceil() as u64 } else { 0 };
+    Contention { pages: 1, moves, moves_per_second, idle_seconds: page.idle.as_secs() }
+}
 
-    /// Merges the entries of each file, with `pages` for their page counts. Returns the hottest files first.
-    pub(super) fn by_file(
-        entries: impl Iterator<Item = (Inode, Self)>,
-        pages: fn(u64, u64) -> u64,
-    ) -> Vec<(Inode, Self)> {
-        let mut files = BTreeMap::<_, Self>::new();
-        for (inode, entry) in entries {
-            let merge = |file: &mut Self| {
-                file.pages = pages(file.pages, entry.pages);
-                file.moves = file.moves.saturating_add(entry.moves);
-                file.moves_per_second = file.moves_per_second.saturating_add(entry.moves_per_second);
-                file.idle_seconds = file.idle_seconds.min(entry.idle_seconds);
-            };
-            files.entry(inode).and_modify(merge).or_insert(entry);
-        }
-        let mut files = Vec::from_iter(files);
-        files.sort_by_key(|(_, file)| std::cmp::Reverse((file.moves_per_second, file.moves)));
-        files.truncate(HOT_FILES_MAX);
-        files
+/// Merges the entries of each file, with `pages` for their page counts. Returns the hottest files first.
+pub(super) fn contention_by_file(
+    entries: impl Iterator<Item = (Inode, Contention)>,
+    pages: fn(u64, u64) -> u64,
+) -> Vec<(Inode, Contention)> {
+    let mut files = BTreeMap::<_, Contention>::new();
+    for (inode, entry) in entries {
+        let merge = |file: &mut Contention| {
+            file.pages = pages(file.pages, entry.pages);
+            file.moves = file.moves.saturating_add(entry.moves);
+            file.moves_per_second = file.moves_per_second.saturating_add(entry.moves_per_second);
+            file.idle_seconds = file.idle_seconds.min(entry.idle_seconds);
+        };
+        files.entry(inode).and_modify(merge).or_insert(entry);
     }
+    let mut files = Vec::from_iter(files);
+    files.sort_by_key(|(_, file)| std::cmp::Reverse((file.moves_per_second, file.moves)));
+    files.truncate(HOT_FILES_MAX);
+    files
 }
 
 impl MemberQuery for SampleQuery {
@@ -135,7 +110,7 @@ impl MemberQuery for SampleQuery {
             .queries()
             .local_hot_pages()
             .into_iter()
-            .map(|(inode, _, page)| (inode, Contention::of(&page)));
+            .map(|(inode, _, page)| (inode, contention_of(&page)));
         let locks =
             |ids| services.locks().map(|locks| locks.local(&ids, MEMBER_LOCKS_MAX)).unwrap_or_default();
         let claims = locks(claim_lock_id(0)..=claim_lock_id(INODE_MAX)).into_iter().map(|lock| ClaimHolder {
@@ -147,7 +122,7 @@ impl MemberQuery for SampleQuery {
         stalled_peers.truncate(STALLED_PEERS_MAX);
         MemberSample {
             counters,
-            hot: Contention::by_file(hot, u64::saturating_add),
+            hot: contention_by_file(hot, u64::saturating_add),
             locks: locks(0..=INODE_MAX),
             waits: services.waits.list(MEMBER_LOCKS_MAX),
             claims: claims.collect(),
@@ -168,14 +143,6 @@ pub(super) struct MapQuery {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct MemberMap(#[serde(with = "Bounded::<MAP_BUCKETS_MAX>")] pub(super) Vec<Bucket>);
 
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct Bucket {
-    /// The pages that occupy the member's memory, including replicas.
-    pub pages: u64,
-    /// The member's recent fetches and diffs of contended pages.
-    pub moves: u64,
-}
-
 impl MemberQuery for MapQuery {
     fn evaluate(&self, services: &Services) -> MemberMap {
         let count = usize::from(self.buckets).min(MAP_BUCKETS_MAX);
@@ -185,7 +152,7 @@ impl MemberQuery for MapQuery {
             services.pager.queries().local_hot_pages().iter().filter(|hot| hot.0 == self.inode)
         {
             if let Some(bucket) = buckets.get_mut((*index / self.bucket_pages) as usize) {
-                bucket.moves += Contention::of(page).moves;
+                bucket.moves += contention_of(page).moves;
             }
         }
         MemberMap(buckets)

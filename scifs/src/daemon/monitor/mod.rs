@@ -18,111 +18,27 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock, Weak};
 
 use parking_lot::Mutex;
+use scifs_control::reports::browse::{Files, Selection};
+use scifs_control::reports::damage::DamageDetail;
+use scifs_control::reports::sample::{
+    Access, ClusterState, FileActivity, HotFile, Lock, NodeInfo, NodeSample, NodeState, Sample, SlowPathRow,
+};
+use scifs_control::reports::status::ReplicationTotals;
 use scios::WorkerPool;
 use scios::cluster::{Member, View};
 use scios::node::Node;
 use scios::rpc::{Responder, Rpc};
-use serde::{Deserialize, Serialize};
 
-pub use self::browse::{Files, ListedEntry, Listing, PageMap, Selection};
 use self::limits::{
     LOCK_ROWS_MAX, MEMBER_LOCKS_MAX, PAUSE_WAIT_MAX, QUEUED_QUERIES_MAX, REPLY_TIMEOUT, SLOW_MAPPINGS_MAX,
 };
-pub use self::locks::{Lock, LockRow, sort_locks};
-pub use self::member::{Bucket, Contention, Counters};
 use self::member::{MapQuery, MemberQuery, MemberSample, SampleQuery};
 use self::paths::{Paths, Viewer};
 use self::throttle::Throttle;
-use super::damage::{DamageDetail, DamageReport};
+use super::damage;
 use crate::checkpoint::cut::Credentials;
-use crate::namespace::replicas::ReplicationTotals;
-use crate::namespace::{CheckpointHealth, Inode};
-use crate::services::{NodeServices, Services, SlowMapping};
-
-/// The files that a client asks to see.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Access {
-    Readable,
-    /// Granted only to root.
-    All,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-pub struct Sample {
-    pub nodes: Vec<NodeSample>,
-    pub cluster: ClusterState,
-    pub files: FileActivity,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-pub struct NodeSample {
-    pub node: NodeInfo,
-    /// Absent unless the node answered.
-    pub counters: Option<Counters>,
-}
-
-/// The field names of this and the following types are part of `scifs top --json`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct NodeInfo {
-    pub number: u32,
-    pub name: String,
-    pub address: String,
-    pub state: NodeState,
-    pub votes: bool,
-    pub leads: bool,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum NodeState {
-    Up,
-    Leaving,
-    /// A member that did not answer in time.
-    Silent,
-    /// A former member that was removed without handing over its pages.
-    Failed,
-}
-
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct ClusterState {
-    pub no_quorum: Option<String>,
-    pub failures_tolerated: usize,
-    pub replication: ReplicationTotals,
-    pub unavailable_pages: u64,
-    pub checkpoints: CheckpointHealth,
-    /// The names of both ends of each link that drops large packets.
-    pub stalled_links: BTreeSet<[String; 2]>,
-}
-
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct FileActivity {
-    /// The hottest first.
-    pub hot_files: Vec<HotFile>,
-    pub locks: Vec<LockRow>,
-    /// Whether there may be more locks than a sample has room for.
-    pub locks_truncated: bool,
-    /// The mappings that are not on the fast path and had faults in the last minute, the busiest first.
-    pub slow_path: Vec<SlowPathRow>,
-    /// The rows that the user may not see.
-    pub rows_hidden: usize,
-}
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct SlowPathRow {
-    pub node: String,
-    pub path: Option<String>,
-    #[serde(flatten)]
-    pub mapping: SlowMapping,
-}
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct HotFile {
-    pub inode: Inode,
-    /// Relative to the mountpoint. Absent if the file was deleted.
-    pub path: Option<String>,
-    #[serde(flatten)]
-    pub contention: Contention,
-}
+use crate::namespace::Inode;
+use crate::services::{NodeServices, Services};
 
 /// Gathers samples for local clients, and answers the queries of other members.
 #[derive(Debug)]
@@ -171,7 +87,7 @@ impl Monitor {
         if view.absent.is_empty() {
             *unavailable_pages = 0;
         } else if answers.len() == replies.len() {
-            let count = || DamageReport::collect(&services, DamageDetail::Count).unavailable_pages;
+            let count = || damage::report(&services, DamageDetail::Count).unavailable_pages;
             throttle.run(|| *unavailable_pages = count());
         }
 
@@ -216,7 +132,7 @@ impl Monitor {
     /// Lists a directory and maps a file. Returns `None` while this node is rejoining.
     pub fn browse(&self, user: Credentials, access: Access, selection: Selection) -> Option<Files> {
         let services = self.services()?;
-        Some(Files::collect(&services, &viewer(&services, user, access), &mut self.paths.lock(), selection))
+        Some(browse::collect(&services, &viewer(&services, user, access), &mut self.paths.lock(), selection))
     }
 
     /// Returns those of the inodes that a user may read and reach by a path. Blocks briefly.
@@ -231,7 +147,8 @@ impl Monitor {
 
     fn file_activity(&self, viewer: &Viewer<'_>, members: &[(&str, &MemberSample)]) -> FileActivity {
         // The members contend for the same pages, so their counts must not be added.
-        let hot = Contention::by_file(members.iter().flat_map(|(_, sample)| sample.hot.clone()), u64::max);
+        let hot =
+            member::contention_by_file(members.iter().flat_map(|(_, sample)| sample.hot.clone()), u64::max);
         let mut locks = locks::rows(members);
         let is_full = |sample: &MemberSample| sample.locks.len().max(sample.waits.len()) == MEMBER_LOCKS_MAX;
         let locks_truncated =

@@ -4,16 +4,16 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
-use std::{fmt, io, thread};
+use std::{io, thread};
 
 use fuser::{INodeNo, InitFlags, Notifier};
 use parking_lot::{Condvar, Mutex};
 use rustc_hash::FxHashMap;
 use rustix::io::Errno;
 use rustix::process::{Pid, test_kill_process};
+use scifs_control::reports::status::CacheStatus;
 use scios::timer::{Task, Timers, poll_until};
 use scios::{Nanos, PoolError};
-use serde::{Deserialize, Serialize};
 
 use super::dentries::{Dentry, Entry, Name, Request};
 use super::engine::{Effect, Engine, Notice};
@@ -26,26 +26,6 @@ use crate::namespace::{
     Attr, Change, Command, Fact, FsError, Inode, Kind, LeaseHolder, Namespace, Query, QueryResult,
 };
 use crate::services::{Incarnations, Services};
-
-/// Whether the kernel may cache. The names appear in `scifs status --json`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum CacheStatus {
-    On,
-    #[default]
-    Off,
-    Unsupported,
-}
-
-impl fmt::Display for CacheStatus {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::On => "on",
-            Self::Off => "off",
-            Self::Unsupported => "off (needs Linux 6.6)",
-        })
-    }
-}
 
 pub(crate) struct MetadataCache {
     this: Weak<Self>,

@@ -14,7 +14,6 @@ mod mutation;
 mod purge;
 
 pub use dentries::{Dentry, Entry, Name, Request};
-pub use driver::CacheStatus;
 pub(super) use driver::MetadataCache;
 pub use engine::{Effect, Engine, Notice};
 #[cfg(feature = "mutations")]

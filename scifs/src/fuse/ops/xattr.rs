@@ -18,8 +18,9 @@ use crate::namespace::{
     XATTR_TORN, XattrMode, address_text,
 };
 use crate::pager::FileStat;
+use crate::services::Services;
 use crate::services::errno::{namespace_errno, unexpected_response};
-use crate::services::{FileContention, Services};
+use crate::services::hot;
 
 const RESERVED_PREFIX: &[u8] = b"user.scifs.";
 const ADDRESS: &[u8] = b"user.scifs.address";
@@ -44,7 +45,7 @@ pub(crate) fn get(services: &Services, inode: Inode, name: Vec<u8>) -> Result<Ve
         ASSIGNED_ADDRESS => stored(services, inode, ADDRESS.into()),
         CONTRIBUTORS => Ok(services.cluster.view().contributors().count().to_string().into()),
         HOME | STATS => stats(services, inode, &name),
-        HOT => Ok(json!(FileContention::collect(services, inode)).to_string().into()),
+        HOT => Ok(json!(hot::file_contention(services, inode)).to_string().into()),
         NODE => Ok(json!(services.pager.counts()).to_string().into()),
         reserved
             if reserved.starts_with(RESERVED_PREFIX)

@@ -6,6 +6,7 @@ mod editor;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
+use scifs_control::reports::status::ReplicationTotals;
 use scios::rpc::codec::Bounded;
 use serde::{Deserialize, Serialize};
 
@@ -122,19 +123,6 @@ pub enum ReplicaOp {
     ClearWriteError {
         rollbacks: u32,
     },
-}
-
-/// The state of all replicated files. The field names appear in `scifs status --json`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct ReplicationTotals {
-    /// The files that have replicas.
-    pub files: u64,
-    pub under_replicated_files: u64,
-    /// Counted in whole extents, up to the end of each file.
-    pub under_replicated_bytes: u64,
-    /// The files that may have writes which their replicas lack, and so would roll back.
-    pub unflushed_files: u64,
 }
 
 impl ReplicaTable {

@@ -5,12 +5,13 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use scifs_control::reports::damage::ScrubProgress;
 
 use super::Dispatcher;
 use crate::coherence::PageId;
 use crate::pager::file::{SpilledPage, inode_of};
 use crate::pager::limits::SPILL_LOAD_PAGES_MAX;
-use crate::pager::net::repair::{ScrubProgress, ScrubQuery};
+use crate::pager::net::repair::ScrubQuery;
 use crate::pager::shard::shard_of;
 
 /// Runs one scrub at a time, and lets all requests that arrive meanwhile share the next.

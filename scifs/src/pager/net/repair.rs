@@ -1,5 +1,6 @@
 //! The messages that repair damaged spill blocks. See `../WIRE.md`.
 
+use scifs_control::reports::damage::ScrubProgress;
 use scios::limits::PAGE_BYTES;
 use scios::rpc::{Bounded, Request};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
@@ -33,13 +34,6 @@ pub(crate) struct PageCopy(pub(crate) PageBytes);
 pub(crate) struct ScrubQuery {
     /// Whether to request another scrub first.
     pub(crate) start: bool,
-}
-
-/// Counts the scrubs of a member. One is running while the numbers differ.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ScrubProgress {
-    pub requested: u64,
-    pub completed: u64,
 }
 
 impl Request for CopyQuery {

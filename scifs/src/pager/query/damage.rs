@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use scifs_control::reports::damage::ScrubProgress;
 use scios::NodeId;
 use scios::limits::PAGE_BYTES;
 
@@ -11,7 +12,7 @@ use super::directory::{DirectoryScan, Filter, current_ranges};
 use crate::namespace::{FileInfo, Inode, pages};
 use crate::pager::file::{ALL_SEGMENTS, inode_of, pages_of, segments};
 use crate::pager::limits::QUERY_TIMEOUT;
-use crate::pager::net::repair::{ScrubProgress, ScrubQuery};
+use crate::pager::net::repair::ScrubQuery;
 
 #[derive(Debug)]
 pub struct Damage {

@@ -13,8 +13,7 @@ use std::process::Child;
 use parking_lot::Mutex;
 use rustix::io::Errno;
 use scifs_abi::packets;
-
-use crate::tools::start_companion;
+use scifs_control::tools::start_companion;
 
 pub use companion::run;
 

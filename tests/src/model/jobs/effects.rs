@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use roaring::RoaringBitmap;
 use scifs::coherence::MemberNo;
-use scifs::namespace::{Command, Inode, Layout, Namespace};
+use scifs::namespace::{Command, Layout, Namespace};
 use scifs::pager::{DirtyFile, WriteLedger};
 use scifs::replication::{
     self, CutHost, CutReply, CutStep, DataPages, Fetch, FetchReply, MemberRole, Mutation, Outcome, PageData,
     PageRun, ReplicationError, Stage,
 };
+use scifs_control::files::Inode;
 use scios::Nanos;
 
 use super::table::{FILE, FILE_BYTES, index_of, page_at};

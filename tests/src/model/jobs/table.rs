@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use scifs::coherence::{Epoch, ExtentId, PageId, Replicas, SegmentId, Unwitnessed, View};
 use scifs::namespace::replicas::{FileExtent, Replica};
-use scifs::namespace::{Command, Consistency, Inode, Namespace, NewInode, ROOT, Rollback, RootAttrs, Time};
+use scifs::namespace::{Command, Namespace, NewInode, RootAttrs, Time};
+use scifs_control::files::{Consistency, Inode, ROOT, Rollback};
 use scios::limits::PAGE_BYTES;
 
 use crate::model::fingerprint::fingerprint;

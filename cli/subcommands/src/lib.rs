@@ -1,0 +1,111 @@
+//! The subcommands of `scifs` that only talk to a daemon, with one module each.
+
+mod check;
+mod create;
+mod dev;
+mod doctor;
+mod drain;
+mod exec;
+mod heap;
+mod hot;
+mod leave;
+mod nbd;
+mod paths;
+mod ping;
+pub mod progress;
+mod recover;
+mod resize;
+mod shutdown;
+mod stat;
+mod status;
+pub mod umount;
+mod watch_path;
+
+use std::path::Path;
+
+use scifs_command::CliError;
+
+pub use leave::LeavingNode;
+pub use scifs_launcher::separate_arguments;
+
+#[derive(Debug, clap::Subcommand)]
+pub enum Command {
+    Umount(umount::Args),
+    Status(status::Args),
+    Stat(stat::Args),
+    Check(check::Args),
+    Hot(hot::Args),
+    Watch(watch_path::Args),
+    Top(scifs_watch::top::Args),
+    Dashboard(scifs_watch::dashboard::Args),
+    Create(create::Args),
+    Exec(exec::Args),
+    Java(scifs_launcher::Args),
+    Omp(scifs_omp::Args),
+    Run(scifs_jobs::restart::Args),
+    WithCluster(scifs_jobs::with_cluster::Args),
+    Nbd(nbd::Args),
+    /// Inspect or compact a shared heap
+    #[command(subcommand)]
+    Heap(heap::Command),
+    Ping(ping::Args),
+    Leave(leave::Args),
+    Drain(drain::Args),
+    Resize(resize::Args),
+    Shutdown(shutdown::Args),
+    Recover(recover::Args),
+    /// Manage a development cluster on this machine
+    #[command(subcommand)]
+    Dev(dev::Command),
+    Doctor(doctor::Args),
+    /// Relay signals and the exit status for a set-user-ID program that the interceptor has started
+    #[command(hide = true)]
+    ExecStandIn(exec::StandInArgs),
+    /// Run the coordinator of a Java job for the parent process
+    #[command(hide = true)]
+    JavaCoordinator,
+    /// Run the coordinator of an OpenMP job for the parent process
+    #[command(hide = true)]
+    OmpCoordinator,
+    /// Run one of the processes behind scifs run for the parent process
+    #[command(hide = true)]
+    RunHelper(scifs_jobs::restart::HelperArgs),
+    /// Run a node for the Python package's on_ray or on_dask
+    #[command(hide = true)]
+    HostedNode(scifs_jobs::hosted::Args),
+}
+
+pub fn run(command: &Command) -> Result<(), CliError> {
+    let detach = |mountpoint: &Path| Ok(umount::detach(mountpoint)?);
+    match command {
+        Command::Umount(args) => umount::run(args),
+        Command::Status(args) => status::run(args),
+        Command::Stat(args) => stat::run(args),
+        Command::Check(args) => check::run(args),
+        Command::Hot(args) => hot::run(args),
+        Command::Watch(args) => watch_path::run(args),
+        Command::Top(args) => scifs_watch::top::run(args),
+        Command::Dashboard(args) => scifs_watch::dashboard::run(args),
+        Command::Create(args) => create::run(args),
+        Command::Exec(args) => exec::run(args),
+        Command::Java(args) => scifs_launcher::run(args, &dev::DevClusters),
+        Command::Omp(args) => scifs_omp::run(args, &dev::DevClusters),
+        Command::Run(args) => scifs_jobs::restart::run(args, &dev::DevClusters),
+        Command::WithCluster(args) => scifs_jobs::with_cluster::run(args, detach),
+        Command::Nbd(args) => nbd::run(args),
+        Command::Heap(command) => heap::run(command),
+        Command::Ping(args) => ping::run(args),
+        Command::Leave(args) => leave::run(args),
+        Command::Drain(args) => drain::run(args),
+        Command::Resize(args) => resize::run(args),
+        Command::Shutdown(args) => shutdown::run(args),
+        Command::Recover(args) => recover::run(args),
+        Command::Dev(command) => dev::run(command),
+        Command::Doctor(args) => doctor::run(args),
+        Command::ExecStandIn(args) => exec::stand_in(args),
+        Command::RunHelper(args) => scifs_jobs::restart::help(args, &dev::DevClusters),
+        Command::HostedNode(args) => scifs_jobs::hosted::run(args, detach),
+        Command::JavaCoordinator => scifs_launcher::coordinate(&dev::DevClusters),
+        Command::OmpCoordinator => scifs_omp::coordinate(&dev::DevClusters),
+    }
+}
