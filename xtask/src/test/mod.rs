@@ -3,6 +3,7 @@
 mod chaos;
 mod guests;
 mod jvm;
+mod layout;
 mod manual;
 mod mounts;
 mod packaging;
@@ -28,8 +29,9 @@ use crate::python::Venv;
 use crate::setup::{self, Capability};
 use crate::tools::NEXTEST;
 use crate::{guest, java, root};
+use runner::Outcome;
 use scale::Scale;
-use schedule::{Results, Shard};
+use schedule::Shard;
 use suites::{Group, SUITES, Suite};
 use tally::Tally;
 
@@ -51,9 +53,6 @@ pub(crate) struct Options {
     /// Run only part K of N parts that take about equally long
     #[arg(long, value_name = "K/N", requires = "tier")]
     shard: Option<Shard>,
-    /// With --ci, omit and list the suites of the remainder that would end after this time
-    #[arg(long, value_name = "SECONDS", requires = "ci", conflicts_with_all = ["all", "full"])]
-    stop_after: Option<u32>,
     /// List the chosen suites with their usual times, and exit
     #[arg(long)]
     list: bool,
@@ -112,9 +111,8 @@ pub(crate) fn run(options: &Options) -> Result<u8, Error> {
         build(options)?;
         println!("=== built in {} s", start.elapsed().as_secs());
     }
-    let deadline = options.stop_after.map(|seconds| start + Duration::from_secs(seconds.into()));
-    let results = schedule::run(chosen, options.scale(), deadline);
-    Ok(report(options, results, start.elapsed()))
+    let outcomes = schedule::run(chosen, options.scale());
+    Ok(report(options, outcomes, start.elapsed()))
 }
 
 /// Installs what the suites would otherwise install on first use.
@@ -145,11 +143,11 @@ fn build(options: &Options) -> Result<(), Error> {
 }
 
 /// Prints the times, the failures and the totals. Returns the exit code.
-fn report(options: &Options, results: Results<'_>, elapsed: Duration) -> u8 {
+fn report(options: &Options, outcomes: Vec<(&Suite, Outcome)>, elapsed: Duration) -> u8 {
     let mut total = Tally::default();
     let mut failed = Vec::new();
     println!("\n=== times; those of single tests are in {}", runner::log_dir().display());
-    for (suite, outcome) in results.outcomes {
+    for (suite, outcome) in outcomes {
         println!("{:<20} {:>5} s, usually {:>3} s", suite.name, outcome.duration.as_secs(), suite.seconds);
         if outcome.tally.failed > 0 {
             failed.push(suite.name);
@@ -162,9 +160,6 @@ fn report(options: &Options, results: Results<'_>, elapsed: Duration) -> u8 {
         println!("\n=== failed: {report}");
     }
     let command = options.scale().pick("cargo xtask test", "cargo xtask test --full");
-    if !results.omitted.is_empty() {
-        println!("\nNOT RUN, because time ran out: {command} {}", results.omitted.join(" "));
-    }
     if !failed.is_empty() {
         println!("\nRerun the failed suites with: {command} {}", failed.join(" "));
     } else if options.is_sample() {
@@ -181,6 +176,8 @@ mod tests {
     use clap::Parser;
 
     use super::*;
+
+    const CI_SHARDS: u32 = 6;
 
     #[derive(Parser)]
     struct Cli {
@@ -206,8 +203,8 @@ mod tests {
     #[test]
     fn ci_guards_the_data_on_every_commit_and_reaches_every_suite_in_rotation() {
         let mut reached = BTreeSet::new();
-        for index in 1..=4 {
-            let run = [chosen("test"), chosen(&format!("test --ci --shard={index}/4"))].concat();
+        for index in 1..=CI_SHARDS {
+            let run = [chosen("test"), chosen(&format!("test --ci --shard={index}/{CI_SHARDS}"))].concat();
             for name in chosen("test lint host hostile chaos/replicas old-kernel verbs/mounts") {
                 assert!(run.contains(&name), "shard {index} lacks {name}");
             }
@@ -217,8 +214,20 @@ mod tests {
     }
 
     #[test]
+    fn no_shard_of_ci_has_much_more_work_than_the_average() {
+        assert!(include_str!("../../../.ci/run").contains(&format!("\nshards={CI_SHARDS}\n")));
+        let remainder: Vec<_> = SUITES.iter().filter(|suite| suite.group == Group::Remainder).collect();
+        let work = |shard: Shard| shard.of(remainder.clone()).into_iter().map(Suite::cost).sum::<u32>();
+        let average = work(Shard::WHOLE) / CI_SHARDS;
+        for index in 1..=CI_SHARDS {
+            let shard = format!("{index}/{CI_SHARDS}").parse().unwrap();
+            assert!(work(shard) <= average * 5 / 4, "divide the largest suite of shard {index}");
+        }
+    }
+
+    #[test]
     fn invalid_choices_are_rejected() {
-        for line in ["--shard=1/2", "--all --shard=0/2", "--all --shard=3/2", "--all --stop-after=1"] {
+        for line in ["--shard=1/2", "--all --shard=0/2", "--all --shard=3/2", "--ci --stop-after=1"] {
             assert!(Cli::try_parse_from(format!("test {line}").split(' ')).is_err(), "{line}");
         }
         assert!(Cli::parse_from(["test", "lint", "hos"]).options.choose().is_err());

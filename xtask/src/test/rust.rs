@@ -20,6 +20,8 @@ use crate::tools::NEXTEST;
 pub(super) struct Tests {
     /// A filterset of nextest.
     filter: &'static str,
+    /// The tests that match the `filter` of one of these are left out.
+    exceptions: &'static [Tests],
     /// Tests are marked `#[ignore]` if plain `cargo test` does not provide what they need.
     are_ignored: bool,
     /// `K/N`. A hash of its name assigns a test to a part, so each part has some tests of most modules.
@@ -28,29 +30,42 @@ pub(super) struct Tests {
 
 impl Tests {
     pub(super) const fn plain(filter: &'static str) -> Self {
-        Self { filter, are_ignored: false, part: "1/1" }
+        Self { filter, exceptions: &[], are_ignored: false, part: "1/1" }
     }
 
     pub(super) const fn ignored(filter: &'static str) -> Self {
-        Self { filter, are_ignored: true, part: "1/1" }
+        Self { filter, exceptions: &[], are_ignored: true, part: "1/1" }
     }
 
     pub(super) const fn part(self, part: &'static str) -> Self {
         Self { part, ..self }
     }
 
+    pub(super) const fn except(self, exceptions: &'static [Tests]) -> Self {
+        Self { exceptions, ..self }
+    }
+
     fn command(self, subcommand: &str) -> Result<Command, Error> {
         let mut command = cargo_tool(NEXTEST.ensure()?, &["nextest", subcommand, "--color=never"]);
         command.arg("--binaries-metadata").arg(binaries_file());
-        command.args(["--filterset", self.filter]).arg(format!("--partition=hash:{}", self.part));
+        command.arg("--cargo-metadata").arg(metadata_file());
+        let mut filter = format!("({})", self.filter);
+        for exception in self.exceptions {
+            filter += &format!(" - ({})", exception.filter);
+        }
+        command.args(["--filterset", &filter]).arg(format!("--partition=hash:{}", self.part));
         command.args(["--run-ignored", if self.are_ignored { "only" } else { "default" }]);
         Ok(command)
     }
 
     /// Runs the tests, `threads` at a time.
     pub(super) fn run(self, runner: &Runner, threads: u32) -> Result<(), Error> {
+        self.run_with_profile(runner, threads, "default")
+    }
+
+    fn run_with_profile(self, runner: &Runner, threads: u32, profile: &str) -> Result<(), Error> {
         let mut command = self.command("run")?;
-        command.args(["--profile", runner.scale.pick("default", "full")]);
+        command.args(["--profile", runner.scale.pick(profile, "full")]);
         runner.count(command.arg(format!("--test-threads={threads}")).env("SCIFS_PREBUILT", "1"))
     }
 
@@ -76,6 +91,11 @@ fn binaries_file() -> PathBuf {
     paths::target().join("test-binaries.json")
 }
 
+/// Returns the output of `cargo metadata`, which nextest would otherwise ask for on each start.
+fn metadata_file() -> PathBuf {
+    paths::target().join("cargo-metadata.json")
+}
+
 /// Builds everything at once. Selecting single packages would change feature sets and compile crates again.
 pub(super) fn build(scale: Scale) -> Result<(), Error> {
     setup::ensure(&[Capability::Fuse, Capability::Languages])?;
@@ -87,6 +107,9 @@ pub(super) fn build(scale: Scale) -> Result<(), Error> {
         "--examples",
         "--tests",
     ])))?;
+    let metadata =
+        output_of(&mut cargo(&["metadata", "--format-version=1", "--filter-platform=host-tuple"]))?;
+    write_atomically(&metadata_file(), &metadata.stdout, 0o644)?;
     let list = ["nextest", "list", "--workspace", "--list-type=binaries-only", "--message-format=json"];
     let binaries = output_of(scale.export(&mut cargo_tool(NEXTEST.ensure()?, &list)))?;
     write_atomically(&binaries_file(), &binaries.stdout, 0o644)
@@ -123,11 +146,27 @@ pub(super) fn check_coverage(runner: &Runner, selections: impl Iterator<Item = T
     Ok(())
 }
 
+fn prepare_host() -> Result<(), Error> {
+    use Capability::{Bindfs, Lmdb, Monitoring, Mpi, Namespaces, Nbd};
+    setup::ensure(&[Mpi, Nbd, Monitoring, Namespaces, Bindfs, Lmdb])
+}
+
 /// Many of these tests wait for timeouts, so more of them run at once than a small machine has CPUs.
 pub(super) fn on_host(runner: &Runner, tests: Tests) -> Result<(), Error> {
-    use Capability::{Bindfs, Lmdb, Monitoring, Mpi, Namespaces, Nbd};
-    setup::ensure(&[Mpi, Nbd, Monitoring, Namespaces, Bindfs, Lmdb])?;
+    prepare_host()?;
     tests.run(runner, 4)
+}
+
+/// An average scenario uses about a quarter of a CPU. For the rest of its time it waits, mostly for leases.
+pub(super) fn scenarios(runner: &Runner, tests: Tests) -> Result<(), Error> {
+    prepare_host()?;
+    tests.run(runner, runner.scale.pick(6, 4))
+}
+
+/// Runs tests that only compute, in a suite that gets only idle CPU time.
+pub(super) fn in_background(runner: &Runner, tests: Tests) -> Result<(), Error> {
+    let cpus = std::thread::available_parallelism().map_or(1, |cpus| cpus.get().min(4));
+    tests.run_with_profile(runner, cpus as u32, "background")
 }
 
 pub(super) fn one_by_one(runner: &Runner, tests: Tests) -> Result<(), Error> {

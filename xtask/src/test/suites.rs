@@ -2,7 +2,7 @@
 
 use super::runner::Runner;
 use super::rust::{self, Tests};
-use super::{chaos, guests, jvm, manual, mounts, packaging, posix, python, slurm, soak, sources, vm};
+use super::{chaos, guests, jvm, layout, manual, mounts, packaging, posix, python, slurm, soak, sources, vm};
 use crate::error::Error;
 use Group::{EveryCommit, Remainder, Sample};
 use Load::{Alone, Background, Busy, Light};
@@ -67,8 +67,7 @@ pub(super) struct Suite {
     pub(super) name: &'static str,
     pub(super) group: Group,
     pub(super) load: Load,
-    /// The approximate time on two cores. It orders suites, balances shards and predicts whether a suite
-    /// ends before CI's deadline.
+    /// The approximate time on two cores. It orders suites and balances shards.
     pub(super) seconds: u32,
     work: Work,
     pub(super) about: &'static str,
@@ -80,13 +79,13 @@ const fn suite(name: &'static str, group: Group, load: Load, seconds: u32, work:
 
 impl Suite {
     #[cfg(test)]
-    pub(super) fn for_test(
-        name: &'static str,
-        group: Group,
-        seconds: u32,
-        run: fn(&Runner) -> Result<(), Error>,
-    ) -> Self {
-        suite(name, group, Light, seconds, Sources(run))
+    pub(super) fn for_test(name: &'static str, run: fn(&Runner) -> Result<(), Error>) -> Self {
+        suite(name, Remainder, Light, 1, Sources(run))
+    }
+
+    /// Returns the suite's time, weighted with its share of the machine.
+    pub(super) fn cost(&self) -> u32 {
+        self.seconds * self.load.slots().max(1)
     }
 
     const fn about(self, about: &'static str) -> Self {
@@ -111,7 +110,14 @@ impl Suite {
 }
 
 const UNITS: Tests = Tests::plain("not kind(test)");
-const SCENARIOS: Tests = Tests::plain("kind(test) & not test(/^cli::omp::/)");
+const MODELS: Tests = Tests::plain("binary_id(scifs-tests::suite) & test(/^coherence_(model|simulation)::/)");
+const SIMULATIONS: Tests =
+    Tests::plain("binary_id(scifs-tests::suite) & test(/^coherence_|^cluster_|_simulation::/)")
+        .except(&[MODELS]);
+const HEAP: Tests = Tests::plain("binary_id(scifs-tests::suite) & test(/^heap::/)");
+const BENCHMARKS: Tests = Tests::plain("binary_id(scifs-bench::suite)");
+/// A new integration test belongs here, and so runs on every commit.
+const SCENARIOS: Tests = Tests::plain("kind(test)").except(&[SIMULATIONS, HEAP, BENCHMARKS, OMP]);
 const OMP: Tests = Tests::plain("test(/^cli::omp::/)");
 const CHAOS: Tests = Tests::ignored("test(/^chaos::/)");
 const CLIENTS: Tests = Tests::ignored("test(/^mount::clients::/)");
@@ -123,12 +129,15 @@ const RDMA: Tests = Tests::ignored("binary_id(scios) & test(/^verbs::rdma::/)");
 
 pub(super) static SUITES: &[Suite] = &[
     suite("format", Sample, Light, 10, Sources(sources::format)).about("rustfmt"),
+    suite("layout", Sample, Light, 1, Sources(layout::check)).about("no folder depends on one above it"),
     suite("tiers", Sample, Light, 30, Programs(check_tiers))
         .about("every Rust test belongs to exactly one suite"),
     suite("host/units", Sample, Busy, 90, Rust(UNITS, rust::on_host)).about("unit tests"),
     suite("host/docs", Sample, Light, 40, Programs(rust::documentation)).about("documentation tests"),
-    suite("host/1", Sample, Busy, 190, Rust(SCENARIOS.part("1/4"), rust::on_host))
-        .about("a quarter of the model checks, simulations and integration tests"),
+    suite("host/1", Sample, Busy, 190, Rust(SCENARIOS.part("1/4"), rust::scenarios))
+        .about("a quarter of the integration tests"),
+    suite("host/models", Sample, Background, 40, Rust(MODELS, rust::in_background))
+        .about("the basic model checks and simulations of the coherence protocol"),
     suite("fuzz", Sample, Light, 5, Programs(rust::fuzz)).about("a smoke test of the fuzz targets"),
     suite("litmus/2", Sample, Alone, 30, Programs(mounts::litmus_on_two))
         .about("litmus and stress tests on two nodes"),
@@ -153,12 +162,16 @@ pub(super) static SUITES: &[Suite] = &[
         .about("the generated pages of the manual are up to date"),
     suite("manual/tutorials", EveryCommit, Light, 150, Programs(manual::tutorials))
         .about("the commands and examples of the manual"),
-    suite("host/2", EveryCommit, Busy, 300, Rust(SCENARIOS.part("2/4"), rust::on_host))
-        .about("a quarter of the model checks, simulations and integration tests"),
-    suite("host/3", EveryCommit, Busy, 440, Rust(SCENARIOS.part("3/4"), rust::on_host))
-        .about("a quarter of the model checks, simulations and integration tests"),
-    suite("host/4", EveryCommit, Busy, 380, Rust(SCENARIOS.part("4/4"), rust::on_host))
-        .about("a quarter of the model checks, simulations and integration tests"),
+    suite("host/2", EveryCommit, Busy, 300, Rust(SCENARIOS.part("2/4"), rust::scenarios))
+        .about("a quarter of the integration tests"),
+    suite("host/3", EveryCommit, Busy, 440, Rust(SCENARIOS.part("3/4"), rust::scenarios))
+        .about("a quarter of the integration tests"),
+    suite("host/4", EveryCommit, Busy, 380, Rust(SCENARIOS.part("4/4"), rust::scenarios))
+        .about("a quarter of the integration tests"),
+    suite("host/simulations", EveryCommit, Background, 200, Rust(SIMULATIONS, rust::in_background))
+        .about("the other model checks and simulations"),
+    suite("host/heap", EveryCommit, Busy, 60, Rust(HEAP, rust::on_host))
+        .about("stress tests of the shared heap on three nodes"),
     suite("hostile", EveryCommit, Light, 80, Rust(HOSTILE, rust::one_by_one))
         .about("stopping and killing nodes and processes"),
     suite("chaos/replicas", EveryCommit, Busy, 200, Programs(chaos::two_replicas))
@@ -196,6 +209,8 @@ pub(super) static SUITES: &[Suite] = &[
     suite("junit/applications", Remainder, Busy, 240, Programs(jvm::applications))
         .about("Spring Boot, Lucene, Jetty and others on two machines"),
     suite("junit/servers", Remainder, Busy, 150, Programs(jvm::servers)).about("Java servers under load"),
+    suite("benchmarks", Remainder, Busy, 60, Rust(BENCHMARKS, rust::on_host))
+        .about("the benchmarks, with tiny workloads"),
     suite("litmus/4", Remainder, Alone, 40, Programs(mounts::litmus_on_four))
         .about("litmus and stress tests on four nodes"),
     suite("vm/scattered", Remainder, Light, 20, Programs(vm::scattered))
