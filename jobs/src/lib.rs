@@ -34,20 +34,38 @@ pub use text::describe_process;
 
 const MOUNT_VARIABLE: &str = "SCIFS_MOUNT";
 
-/// The options that say where a job runs. Each field has the value of the option with its name.
-#[derive(Clone, Debug)]
+// The options that say where a job runs. A doc comment would replace the description of the commands.
+#[derive(Clone, Debug, clap::Args)]
 pub struct Site {
-    pub nodes: Option<u32>,
-    /// The lists of `-o`.
-    pub options: Vec<String>,
-    pub mount: Option<PathBuf>,
-    pub job: Option<String>,
-    pub rank: Option<u32>,
-    pub size: Option<u32>,
-    pub timeout: Duration,
+    /// Run N ranks on a temporary cluster of N nodes on this machine
+    #[arg(long, value_name = "N", conflicts_with_all = ["mount", "job", "rank", "size"],
+          value_parser = clap::value_parser!(u32).range(1..))]
+    nodes: Option<u32>,
+    /// Mount options for the nodes of --nodes (by default, they share half of the machine's memory)
+    #[arg(short, value_name = "OPTIONS", conflicts_with = "mount")]
+    options: Vec<String>,
+    /// Run one rank of a job in this writable directory on a SciFS mount (default: $SCIFS_MOUNT)
+    #[arg(long, value_name = "DIR", value_hint = clap::ValueHint::DirPath)]
+    mount: Option<PathBuf>,
+    /// The name under which the ranks find each other; concurrent jobs need different names
+    #[arg(long, value_name = "NAME")]
+    job: Option<String>,
+    /// The number of this rank, from 0 (default: from the launcher)
+    #[arg(long, value_name = "R")]
+    rank: Option<u32>,
+    /// The number of ranks in the job (default: from the launcher)
+    #[arg(long, value_name = "N")]
+    size: Option<u32>,
+    /// How long to wait for the other ranks to arrive
+    #[arg(long, value_name = "SECONDS", default_value_t = 60)]
+    timeout: u32,
 }
 
 impl Site {
+    fn timeout(&self) -> Duration {
+        Duration::from_secs(self.timeout.into())
+    }
+
     fn mount_or_inherited(&self) -> Option<PathBuf> {
         let inherited = std::env::var_os(MOUNT_VARIABLE).filter(|dir| !dir.is_empty());
         self.mount.clone().or(inherited.map(PathBuf::from))
@@ -56,7 +74,7 @@ impl Site {
     /// Completes the options from the environment. A job of one rank is named `unique` by default.
     fn place(&self, unique: &str) -> Result<rendezvous::Place, rank::RankError> {
         let given = rank::Partial { job: self.job.clone(), rank: self.rank, size: self.size };
-        given.or_environment()?.complete(unique, self.timeout)
+        given.or_environment()?.complete(unique, self.timeout())
     }
 }
 

@@ -23,7 +23,6 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::time::Duration;
 
 use clap::ValueHint;
 use scifs_command::CliError;
@@ -65,6 +64,7 @@ const RANKS_MAX: u32 = 1000;
 /// mpirun --enable-recovery. Under MPICH, use mpirun -disable-auto-cleanup sh -c 'scifs run ...; exit $?'.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES, arg_required_else_help = true)]
+#[command(mut_args(adapt_site_option))]
 pub struct Args {
     /// The directory with the job's state. It is on a SciFS mount or relative to that of --mount, and must be
     /// absent, empty or belong to this job
@@ -72,33 +72,34 @@ pub struct Args {
     state: PathBuf,
     #[command(flatten)]
     policy: Policy,
-    /// Run N ranks on a temporary cluster of N nodes on this machine, whose files are then discarded
-    #[arg(long, value_name = "N", conflicts_with_all = ["mount", "job", "rank", "size"],
-          value_parser = clap::value_parser!(u32).range(1..))]
-    nodes: Option<u32>,
-    /// Mount options for the nodes of --nodes (by default, they share half of the machine's memory)
-    #[arg(short, value_name = "OPTIONS", requires = "nodes")]
-    options: Vec<String>,
-    /// The directory on a SciFS mount at which a relative --state starts (default: $SCIFS_MOUNT, or else the
-    /// working directory)
-    #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
-    mount: Option<PathBuf>,
-    /// The name under which the ranks find each other (default: from the launcher). It also marks the state
-    /// directory as belonging to this job; without this option, the mark is derived from COMMAND
-    #[arg(long, value_name = "NAME")]
-    job: Option<String>,
-    /// The number of this rank, from 0 (default: from the launcher)
-    #[arg(long, value_name = "R")]
-    rank: Option<u32>,
-    /// The number of ranks in the job (default: from the launcher)
-    #[arg(long, value_name = "N")]
-    size: Option<u32>,
-    /// How long to wait for the other ranks to arrive, and for this rank's node to return after a failure
-    #[arg(long, value_name = "SECONDS", default_value_t = 60)]
-    timeout: u32,
+    #[command(flatten)]
+    site: Site,
     /// The program and its arguments
     #[arg(required = true, trailing_var_arg = true, value_hint = ValueHint::CommandWithArguments)]
     command: Vec<OsString>,
+}
+
+/// Adapts the options of [`Site`] that have a further meaning for a restartable job.
+fn adapt_site_option(option: clap::Arg) -> clap::Arg {
+    match option.get_id().as_str() {
+        "nodes" => option.help(
+            "Run N ranks on a temporary cluster of N nodes on this machine, whose files are then discarded",
+        ),
+        "options" => option.requires("nodes"),
+        "mount" => option.help(
+            "The directory on a SciFS mount at which a relative --state starts (default: $SCIFS_MOUNT, or \
+             else the working directory)",
+        ),
+        "job" => option.help(
+            "The name under which the ranks find each other (default: from the launcher). It also marks the \
+             state directory as belonging to this job; without this option, the mark is derived from COMMAND",
+        ),
+        "timeout" => option.help(
+            "How long to wait for the other ranks to arrive, and for this rank's node to return after a \
+             failure",
+        ),
+        _ => option,
+    }
 }
 
 const EXAMPLES: &str = "\
@@ -162,15 +163,7 @@ pub fn run(args: &Args, clusters: &dyn TemporaryClusters) -> Result<(), CliError
     let request = Request {
         state: &args.state,
         policy: args.policy,
-        site: &Site {
-            nodes: args.nodes,
-            options: args.options.clone(),
-            mount: args.mount.clone(),
-            job: args.job.clone(),
-            rank: args.rank,
-            size: args.size,
-            timeout: Duration::from_secs(args.timeout.into()),
-        },
+        site: &args.site,
         program: &args.command,
         command: args.command.clone(),
         is_collective: true,
@@ -206,7 +199,7 @@ impl Request<'_> {
         let mut plan = Plan {
             state: self.state.into(),
             mountpoint: PathBuf::new(),
-            place: Place { name: unique.clone(), rank: 0, size: 1, timeout: self.site.timeout },
+            place: Place { name: unique.clone(), rank: 0, size: 1, timeout: self.site.timeout() },
             owner: self.site.job.clone().unwrap_or_else(|| name_after(self.program)),
             policy: self.policy,
             may_remount: self.site.nodes.is_none() && !Survivor::is_enclosed(),

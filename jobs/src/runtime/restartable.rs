@@ -61,7 +61,7 @@ impl<'a> Restartable<'a> {
                 name: variable(ATTEMPT_VARIABLE)?,
                 rank: number(RANK_VARIABLE)?,
                 size: number(SIZE_VARIABLE)?,
-                timeout: site.timeout,
+                timeout: site.timeout(),
             },
             heap_file: Some(Path::new("..").join(heap)),
             is_supervised: true,

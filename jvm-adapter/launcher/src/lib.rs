@@ -17,7 +17,6 @@ use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::PathBuf;
-use std::time::Duration;
 
 use clap::ValueHint;
 use error::JavaError;
@@ -55,28 +54,8 @@ pub use profile::advice;
     arg_required_else_help = true
 )]
 pub struct Args {
-    /// Run N JVMs on a temporary cluster of N nodes on this machine
-    #[arg(long, value_name = "N", conflicts_with_all = ["mount", "job", "rank", "size", "heap_file"],
-          value_parser = clap::value_parser!(u32).range(1..))]
-    nodes: Option<u32>,
-    /// Mount options for the nodes of --nodes (by default, they share half of the machine's memory)
-    #[arg(short, value_name = "OPTIONS", conflicts_with = "mount")]
-    options: Vec<String>,
-    /// Run one rank of a job in this writable directory on a SciFS mount (default: $SCIFS_MOUNT)
-    #[arg(long, value_name = "DIR")]
-    mount: Option<PathBuf>,
-    /// The name under which the ranks find each other; concurrent jobs need different names
-    #[arg(long, value_name = "NAME")]
-    job: Option<String>,
-    /// The number of this JVM, from 0
-    #[arg(long, value_name = "R")]
-    rank: Option<u32>,
-    /// The number of JVMs in the job
-    #[arg(long, value_name = "N")]
-    size: Option<u32>,
-    /// How long to wait for the other ranks to arrive
-    #[arg(long, value_name = "SECONDS", default_value_t = 60)]
-    timeout: u32,
+    #[command(flatten)]
+    site: Site,
     /// The size of the shared heap, such as 512M or 8G (default: 7/8 of the cluster's memory, up to 1T)
     #[arg(long, value_name = "SIZE", value_parser = parse_bytes)]
     heap: Option<u64>,
@@ -86,7 +65,7 @@ pub struct Args {
     consistency: Consistency,
     /// Use a heap that outlives the job and that other jobs can share, in or relative to DIR; it is created
     /// if absent
-    #[arg(long, value_name = "PATH")]
+    #[arg(long, value_name = "PATH", conflicts_with = "nodes")]
     heap_file: Option<PathBuf>,
     /// Accept a --heap-file that another user owns or may write. Every such user can then run code in this
     /// JVM, as you. Each rank needs this option
@@ -181,25 +160,16 @@ fn parse_class_pattern(text: &str) -> Result<String, &'static str> {
 
 /// Runs the job and exits with its status. Returns only on failure.
 pub fn run(args: &Args, clusters: &'static dyn TemporaryClusters) -> Result<(), CliError> {
-    let site = Site {
-        nodes: args.nodes,
-        options: args.options.clone(),
-        mount: args.mount.clone(),
-        job: args.job.clone(),
-        rank: args.rank,
-        size: args.size,
-        timeout: Duration::from_secs(args.timeout.into()),
-    };
     let job = match (&args.restartable_heap, &args.state) {
-        (Some(heap), _) => Restartable::rank(&site, heap)?,
+        (Some(heap), _) => Restartable::rank(&args.site, heap)?,
         (None, Some(state)) => {
-            let job = Restartable::new(&site, state, args.heap_file.as_deref())?;
+            let job = Restartable::new(&args.site, state, args.heap_file.as_deref())?;
             // These errors would otherwise use up the restarts.
             find_library()?;
             image::ensure(&jdk::Jdk::find()?, &find_jar()?)?;
             return job.run::<Java>(args.restart, &args.arguments, clusters);
         }
-        (None, None) => Job::new::<Java>(&site, args.heap_file.as_deref())?,
+        (None, None) => Job::new::<Java>(&args.site, args.heap_file.as_deref())?,
     };
     if let Some(port) = args.debug
         && u64::from(port) + u64::from(job.size()) - 1 > u16::MAX.into()

@@ -9,7 +9,6 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 
 use clap::ValueHint;
 use rustix::fs::{Access, XattrFlags};
@@ -43,28 +42,8 @@ const ADDRESSES_MAX: u64 = 8 << 40;
     arg_required_else_help = true
 )]
 pub struct Args {
-    /// Run N ranks on a temporary cluster of N nodes on this machine
-    #[arg(long, value_name = "N", conflicts_with_all = ["mount", "job", "rank", "size"],
-          value_parser = clap::value_parser!(u32).range(1..))]
-    nodes: Option<u32>,
-    /// Mount options for the nodes of --nodes (by default, they share half of the machine's memory)
-    #[arg(short, value_name = "OPTIONS", conflicts_with = "mount")]
-    options: Vec<String>,
-    /// Run one rank of a job in this writable directory on a SciFS mount (default: $SCIFS_MOUNT)
-    #[arg(long, value_name = "DIR")]
-    mount: Option<PathBuf>,
-    /// The name under which the ranks find each other; concurrent jobs need different names
-    #[arg(long, value_name = "NAME")]
-    job: Option<String>,
-    /// The number of this rank, from 0
-    #[arg(long, value_name = "R")]
-    rank: Option<u32>,
-    /// The number of ranks in the job
-    #[arg(long, value_name = "N")]
-    size: Option<u32>,
-    /// How long to wait for the other ranks to arrive
-    #[arg(long, value_name = "SECONDS", default_value_t = 60)]
-    timeout: u32,
+    #[command(flatten)]
+    site: Site,
     /// The threads per rank (default: the CPUs that the rank may use)
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=4096))]
     threads: Option<u32>,
@@ -186,16 +165,7 @@ impl Runtime for OpenMp {
 
 /// Runs the job and exits with its status. Returns only on failure.
 pub fn run(args: &Args, clusters: &'static dyn TemporaryClusters) -> Result<(), CliError> {
-    let site = Site {
-        nodes: args.nodes,
-        options: args.options.clone(),
-        mount: args.mount.clone(),
-        job: args.job.clone(),
-        rank: args.rank,
-        size: args.size,
-        timeout: Duration::from_secs(args.timeout.into()),
-    };
-    let job = Job::new::<OpenMp>(&site, None)?;
+    let job = Job::new::<OpenMp>(&args.site, None)?;
     if job.size() as usize > RANKS_MAX {
         return Err(OmpError::TooManyRanks.into());
     }
