@@ -77,7 +77,7 @@ pub(crate) fn run(options: &Options) -> Result<u8, Error> {
             // The jars of an earlier installation would not match the new libraries.
             remove_file(&path)?;
         } else {
-            write_atomically(&path, &content(name, origin, &built, &prefix)?, mode(name))?;
+            copy_file(name, origin, &built, &prefix, &prefix)?;
             println!("  {}", path.display());
         }
     }
@@ -113,9 +113,20 @@ pub(crate) fn build(profile: &str) -> Result<PathBuf, Error> {
 
 /// Writes the files of an installation for `prefix` into `destination`.
 pub(crate) fn copy_files(built: &Path, prefix: &Path, destination: &Path) -> Result<(), Error> {
-    FILES.iter().try_for_each(|(name, origin)| {
-        write_atomically(&destination.join(name), &content(name, origin, built, prefix)?, mode(name))
-    })
+    for (name, origin) in &FILES {
+        copy_file(name, origin, built, prefix, destination)?;
+    }
+    Ok(())
+}
+
+fn copy_file(
+    name: &str,
+    origin: &Origin,
+    built: &Path,
+    prefix: &Path,
+    destination: &Path,
+) -> Result<(), Error> {
+    write_atomically(&destination.join(name), &content(name, origin, built, prefix)?, mode(name))
 }
 
 pub(crate) fn read(path: &Path) -> Result<Vec<u8>, Error> {
