@@ -109,11 +109,16 @@ impl Suite {
     }
 }
 
-const UNITS: Tests = Tests::plain("not kind(test)");
+const UNITS: Tests = Tests::plain("not kind(test)").except(&[SIMULATIONS]);
 const MODELS: Tests = Tests::plain("binary_id(scifs-tests::suite) & test(/^coherence_(model|simulation)::/)");
-const SIMULATIONS: Tests =
-    Tests::plain("binary_id(scifs-tests::suite) & test(/^coherence_|^cluster_|_simulation::/)")
-        .except(&[MODELS]);
+/// The tests that compute for long and never look at a clock. They would slow down the others.
+const SIMULATIONS: Tests = Tests::plain(
+    "(binary_id(scifs-tests::suite) & test(/^coherence_|^cluster_|_simulation::/)) \
+     | (binary_id(scifs-heap) & test(/^tests::(gc|manual)::/)) \
+     | (binary_id(scifs-client) & test(/^primitives::tests::/)) \
+     | test(=namespace_behaves_like_tmpfs)",
+)
+.except(&[MODELS]);
 const HEAP: Tests = Tests::plain("binary_id(scifs-tests::suite) & test(/^heap::/)");
 const BENCHMARKS: Tests = Tests::plain("binary_id(scifs-bench::suite)");
 /// A new integration test belongs here, and so runs on every commit.
