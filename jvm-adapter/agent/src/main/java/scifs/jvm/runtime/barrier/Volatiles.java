@@ -10,6 +10,7 @@ import scifs.jvm.runtime.heap.Bits;
 import scifs.jvm.runtime.heap.Header;
 import scifs.jvm.runtime.mirror.Coherence;
 import scifs.jvm.runtime.mirror.Materializer;
+import scifs.jvm.runtime.mirror.Slot;
 import scifs.jvm.runtime.mirror.Update;
 import scifs.jvm.runtime.object.SharedObject;
 
@@ -44,9 +45,7 @@ public final class Volatiles {
       SharedObject mirror, int offset, Update update, int shift, long operand, long expected) {
     long object = mirror.$scifs$address;
     Header.prepareStore(object);
-    Coherence.release(object);
-    long old = update.apply(null, object + offset, shift, operand, expected);
-    Coherence.acquire(object);
+    long old = Slot.updateResident(object, object + offset, update, shift, operand, expected);
     Reference.reachabilityFence(mirror);
     return old;
   }

@@ -135,14 +135,22 @@ public final class Slot {
     pin();
     long old;
     if (!hasReplicas()) {
-      Coherence.release(object);
-      old = update.apply(null, address, shift, operand, expected);
-      Coherence.acquire(object);
+      old = updateResident(object, address, update, shift, operand, expected);
     } else {
       old = updateReplicated(update, shift, operand, expected);
       Coherence.afterDirectStore(object);
     }
     Reference.reachabilityFence(mirror);
+    return old;
+  }
+
+  /** Updates a value that only the heap has. The caller must keep the object's mirror reachable. */
+  @ForceInline
+  public static long updateResident(
+      long object, long address, Update update, int shift, long operand, long expected) {
+    Coherence.release(object);
+    long old = update.apply(null, address, shift, operand, expected);
+    Coherence.acquire(object);
     return old;
   }
 
