@@ -1,5 +1,9 @@
 package scifs.jvm.job;
 
+import static scifs.jvm.runtime.monitor.ThreadFields.hasHolder;
+import static scifs.jvm.runtime.monitor.ThreadFields.holderOf;
+import static scifs.jvm.runtime.monitor.ThreadFields.offsetInHolder;
+
 import java.lang.ref.Reference;
 import java.util.ArrayList;
 import java.util.List;
@@ -9,30 +13,21 @@ import scifs.jvm.runtime.object.Jdk;
 
 /** Reaches into the local state of a thread, whose representation changed in JDK 19. */
 public final class ThreadInternals {
-  private static final boolean HAS_HOLDER = Runtime.version().feature() >= 19;
   private static final Unsafe U = Unsafe.getUnsafe();
 
   private ThreadInternals() {}
 
-  private static Object holderOf(Thread thread) {
-    return HAS_HOLDER ? Jdk.get(thread, Thread.class, "holder") : thread;
-  }
-
-  private static long offset(Thread thread, String field) {
-    return U.objectFieldOffset(HAS_HOLDER ? holderOf(thread).getClass() : Thread.class, field);
-  }
-
   public static Runnable task(Thread thread) {
     return (Runnable)
-        U.getReference(holderOf(thread), offset(thread, HAS_HOLDER ? "task" : "target"));
+        U.getReference(holderOf(thread), offsetInHolder(thread, hasHolder() ? "task" : "target"));
   }
 
   static void setTask(Thread thread, Runnable task) {
-    U.putReference(holderOf(thread), offset(thread, HAS_HOLDER ? "task" : "target"), task);
+    U.putReference(holderOf(thread), offsetInHolder(thread, hasHolder() ? "task" : "target"), task);
   }
 
   static long stackSize(Thread thread) {
-    return U.getLong(holderOf(thread), offset(thread, "stackSize"));
+    return U.getLong(holderOf(thread), offsetInHolder(thread, "stackSize"));
   }
 
   static long id(Thread thread) {
@@ -43,14 +38,14 @@ public final class ThreadInternals {
   static void configure(Thread thread, ThreadState state) {
     Jdk.set(thread, Thread.class, "name", state.name);
     Jdk.setLong(thread, Thread.class, "tid", state.id);
-    U.putLong(holderOf(thread), offset(thread, "stackSize"), state.stackSize);
-    U.putInt(holderOf(thread), offset(thread, "priority"), state.priority);
-    U.putBoolean(holderOf(thread), offset(thread, "daemon"), state.isDaemon);
+    U.putLong(holderOf(thread), offsetInHolder(thread, "stackSize"), state.stackSize);
+    U.putInt(holderOf(thread), offsetInHolder(thread, "priority"), state.priority);
+    U.putBoolean(holderOf(thread), offsetInHolder(thread, "daemon"), state.isDaemon);
   }
 
   /** Changes what the threads inherit that a running thread creates. */
   public static void setDaemon(Thread thread, boolean isDaemon) {
-    U.putBoolean(holderOf(thread), offset(thread, "daemon"), isDaemon);
+    U.putBoolean(holderOf(thread), offsetInHolder(thread, "daemon"), isDaemon);
     ThreadState state = Threads.stateOf(thread);
     if (state != null && state.isDaemon != isDaemon) {
       state.isDaemon = isDaemon;
@@ -59,7 +54,7 @@ public final class ThreadInternals {
 
   /** Sets the ID that the next thread of this JVM gets, at least. */
   static void setNextId(long id) {
-    if (HAS_HOLDER) {
+    if (hasHolder()) {
       U.putLongVolatile(null, nextIdAddress(), id);
     } else {
       Jdk.setLong(Thread.class, Thread.class, "threadSeqNumber", id);
@@ -97,7 +92,7 @@ public final class ThreadInternals {
   /** Keeps the local object of a thread that runs elsewhere from being retained, or retaining. */
   static void forget(Thread thread) {
     setTask(thread, null);
-    if (!HAS_HOLDER) {
+    if (!hasHolder()) {
       removeFromGroup(Jdk.get(thread, Thread.class, "group"), thread);
     }
   }

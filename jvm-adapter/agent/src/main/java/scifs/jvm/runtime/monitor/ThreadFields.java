@@ -15,7 +15,6 @@ public final class ThreadFields {
   private static final int IN_OBJECT_WAIT = 0x100;
   private static final int BLOCKED_ON_MONITOR_ENTER = 0x400;
 
-  /** From JDK 19 on, some fields are in an object of their own. */
   private static boolean hasHolder;
 
   // The offsets are zero while the JVM starts, when no thread has a state or a context.
@@ -30,6 +29,20 @@ public final class ThreadFields {
     contextOffset = Jdk.offset(Thread.class, Names.THREAD_CONTEXT);
     interruptedOffset = Jdk.offset(Thread.class, "interrupted");
     stateOffset = Jdk.offset(Thread.class, Names.THREAD_STATE);
+  }
+
+  /** Returns whether some fields of a thread are in an object of their own, as from JDK 19 on. */
+  public static boolean hasHolder() {
+    return hasHolder;
+  }
+
+  /** Returns the object that has a thread's task, priority and status. */
+  public static Object holderOf(Thread thread) {
+    return hasHolder ? Jdk.get(thread, Thread.class, "holder") : thread;
+  }
+
+  public static long offsetInHolder(Thread thread, String field) {
+    return Jdk.offset(hasHolder ? holderOf(thread).getClass() : Thread.class, field);
   }
 
   /** Returns the shared state of a thread, or null if it has not been shared. */
@@ -72,9 +85,7 @@ public final class ThreadFields {
   }
 
   private static int statusOf(Thread thread) {
-    Object holder = hasHolder ? Jdk.get(thread, Thread.class, "holder") : thread;
-    Class<?> declaring = hasHolder ? holder.getClass() : Thread.class;
-    return U.getIntVolatile(holder, Jdk.offset(declaring, "threadStatus"));
+    return U.getIntVolatile(holderOf(thread), offsetInHolder(thread, "threadStatus"));
   }
 
   static void setContextIfAbsent(Thread thread, Object context) {
