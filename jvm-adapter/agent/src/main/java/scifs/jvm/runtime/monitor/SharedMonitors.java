@@ -75,8 +75,7 @@ public final class SharedMonitors {
   static void adopt(Object object, long address) {
     StackRoom.checkForMonitor();
     ThreadContext context = ThreadContext.of(Thread.currentThread());
-    acquire(context, object, address).isAdopted = true;
-    context.adopted++;
+    markAdopted(context, acquire(context, object, address));
   }
 
   /** Does the same for a frozen object, which no other thread can have locked or changed. */
@@ -89,7 +88,11 @@ public final class SharedMonitors {
   static void adoptLocked(Object object, long address) {
     ThreadContext context = ThreadContext.of(Thread.currentThread());
     context.holds = new Hold(object, address, context.holds);
-    context.holds.isAdopted = true;
+    markAdopted(context, context.holds);
+  }
+
+  private static void markAdopted(ThreadContext context, Hold hold) {
+    hold.isAdopted = true;
     context.adopted++;
   }
 
