@@ -7,7 +7,6 @@ import java.io.IOException;
 import java.io.OutputStream;
 import java.io.RandomAccessFile;
 import java.nio.channels.FileChannel;
-import scifs.jvm.job.Job;
 import scifs.jvm.patch.Bridge;
 import scifs.jvm.patch.Intercept;
 import scifs.jvm.patch.OnEntry;
@@ -316,7 +315,7 @@ public final class Descriptors {
     Object channel = channelBehind(stream);
     return Fields.CHANNEL_CLASS.isInstance(channel)
         && Links.isForeign(channel)
-        && Links.of(channel).owner == Job.first();
+        && Links.of(channel).usesFileAccess();
   }
 
   /** The JDK's method asks the channel for its size and position, which would undo read-ahead. */

@@ -21,6 +21,11 @@ final class Link implements Route {
     this.delegate = delegate;
   }
 
+  /** Returns whether other JVMs reach this file through {@link FileAccess}, which calls rank 0. */
+  boolean usesFileAccess() {
+    return owner == Job.first();
+  }
+
   @Override
   public Object call(Class<?> declaring, String method, Object[] arguments) {
     Callee callee = Callee.of(declaring, method);
@@ -32,7 +37,7 @@ final class Link implements Route {
     if (link.owner.isHere()) {
       return callee.invoke(arguments);
     }
-    if (callee.isOfFile && link.owner == Job.first()) {
+    if (callee.isOfFile && link.usesFileAccess()) {
       return FileAccess.of(link).call(callee, arguments);
     }
     return Lines.call(link.owner, callee, arguments);
