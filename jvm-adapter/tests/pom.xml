@@ -48,4 +48,20 @@
       <scope>test</scope>
     </dependency>
   </dependencies>
+
+  <profiles>
+    <!-- A full run expects an idle machine, so its tests do not overlap. -->
+    <profile>
+      <id>full</id>
+      <activation>
+        <property>
+          <name>env.SCIFS_FULL</name>
+          <value>1</value>
+        </property>
+      </activation>
+      <properties>
+        <argLine>-Djunit.jupiter.execution.parallel.enabled=false</argLine>
+      </properties>
+    </profile>
+  </profiles>
 </project>

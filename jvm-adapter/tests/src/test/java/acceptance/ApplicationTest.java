@@ -59,8 +59,9 @@ class ApplicationTest {
   void applicationPrintsTheSame(Application application, Jdk jdk) throws Exception {
     Machines machines = Machines.get();
     List<?> arguments = List.of(Machines.SHORT_RUN, application.arguments());
-    Job.Result plain = machines.plain(jdk, List.of(), arguments).assertExit(0);
-    try (Machines.Ranks job = machines.launch(jdk, 2, arguments)) {
+    Machines.Environment environment = machines.newEnvironment();
+    Job.Result plain = machines.plain(jdk, environment, arguments).assertExit(0);
+    try (Machines.Ranks job = machines.launch(jdk, 2, environment, arguments, arguments)) {
       Job.Result result = job.await().assertMatches(plain);
       assertEquals(2, result.processes("work"), result::toString);
     }

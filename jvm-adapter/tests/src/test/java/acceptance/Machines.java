@@ -11,6 +11,7 @@ import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.UUID;
+import java.util.concurrent.atomic.AtomicInteger;
 
 /**
  * A cluster of simulated machines, on which an ordinary user runs jobs. Each has a network
@@ -43,6 +44,9 @@ final class Machines {
     }
   }
 
+  /** The working directory and the variables of rank 0. Only the first machine has them. */
+  record Environment(String directory, List<String> variables) {}
+
   static final int COUNT = 3;
   static final int USER = 65534;
 
@@ -68,7 +72,8 @@ final class Machines {
   private static Machines shared;
 
   private final List<Process> holders = new ArrayList<>();
-  private int jobs;
+  private final AtomicInteger jobs = new AtomicInteger();
+  private final AtomicInteger directories = new AtomicInteger();
 
   private Machines() {}
 
@@ -172,20 +177,25 @@ final class Machines {
     return runAs(USER, machine, jdk, command);
   }
 
+  /** Returns an environment with a directory that no other test uses. */
+  Environment newEnvironment(String... variables) {
+    return new Environment("/mnt/home/work" + directories.incrementAndGet(), List.of(variables));
+  }
+
   /** Runs plain {@code java} where rank 0 would run. */
-  Job.Result plain(Jdk jdk, List<String> variables, Object... arguments) throws Exception {
-    return run(0, jdk, inEmptyDirectory(variables), jdk.tool("java"), List.of(arguments));
+  Job.Result plain(Jdk jdk, Environment environment, Object... arguments) throws Exception {
+    return run(0, jdk, inEmptyDirectory(environment), jdk.tool("java"), List.of(arguments));
   }
 
   /** Starts a job in which all ranks have the same arguments. */
   Ranks launch(Jdk jdk, int size, Object... arguments) throws Exception {
-    return launch(jdk, size, List.of(), List.of(arguments), List.of(arguments));
+    return launch(jdk, size, newEnvironment(), List.of(arguments), List.of(arguments));
   }
 
-  /** Starts a job in which only rank 0 has the given variables. */
-  Ranks launch(Jdk jdk, int size, List<String> variables, List<?> first, List<?> others)
+  /** Starts a job in which only rank 0 has the given environment. */
+  Ranks launch(Jdk jdk, int size, Environment environment, List<?> first, List<?> others)
       throws Exception {
-    String name = "job" + ++jobs;
+    String name = "job" + jobs.incrementAndGet();
     List<Job> launchers = new ArrayList<>();
     for (int rank = 0; rank < size; rank++) {
       List<?> launcher =
@@ -194,16 +204,16 @@ final class Machines {
               List.of("--job", name, "--rank", rank, "--size", size));
       launchers.add(
           rank == 0
-              ? startAs(USER, rank, jdk, inEmptyDirectory(variables), launcher, first)
+              ? startAs(USER, rank, jdk, inEmptyDirectory(environment), launcher, first)
               : startAs(USER, rank, jdk, launcher, others));
     }
     return new Ranks(launchers);
   }
 
-  /** Returns the prefix of a command. The directory exists only on the first machine. */
-  private List<?> inEmptyDirectory(List<String> variables) throws Exception {
-    String directory = "/mnt/home/work";
+  /** Empties the directory, and returns the prefix of a command that runs in it. */
+  private List<?> inEmptyDirectory(Environment environment) throws Exception {
+    String directory = environment.directory();
     run(0, Jdk.oldest(), "sh", "-c", "rm -rf $0 && mkdir $0", directory).assertExit(0);
-    return List.of("env", "--chdir=" + directory, variables);
+    return List.of("env", "--chdir=" + directory, environment.variables());
   }
 }

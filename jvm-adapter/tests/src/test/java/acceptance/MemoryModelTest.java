@@ -7,10 +7,16 @@ import java.util.ArrayList;
 import java.util.List;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
+import org.junit.jupiter.api.parallel.Execution;
+import org.junit.jupiter.api.parallel.ExecutionMode;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.MethodSource;
 
-/** The tests in {@code litmus/} show no forbidden outcome, unless the adapter has a bug. */
+/**
+ * The tests in {@code litmus/} show no forbidden outcome, unless the adapter has a bug. One job
+ * runs at a time, because its actors need the processors in order to overlap.
+ */
+@Execution(ExecutionMode.SAME_THREAD)
 class MemoryModelTest {
   /** One test has three actors. */
   private static final int NODES = 3;

@@ -8,6 +8,8 @@ import java.util.List;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.CsvSource;
 import scenarios.NativeBarriers;
 
 /** Native code uses shared objects through JNI as bytecode does. */
@@ -42,15 +44,14 @@ class NativeBarriersTest {
         .assertMatches(Job.plain(jdk, program).assertExit(0));
   }
 
-  @Test
-  void whatCannotWorkEndsTheJobWithAdvice() throws Exception {
-    assertRefused("-Dmisuse=critical", "make that call earlier");
-    assertRefused("-Dmisuse=bound", "java.io.FileDescriptor that belongs to another JVM");
-    assertRefused("-Dmisuse=monitor", "without MonitorExit");
-    assertRefused("-Xcheck:jni", "without -Xcheck:jni");
-  }
-
-  private static void assertRefused(String option, String advice) throws Exception {
+  @ParameterizedTest(name = "{0}")
+  @CsvSource({
+    "-Dmisuse=critical, make that call earlier",
+    "-Dmisuse=bound, java.io.FileDescriptor that belongs to another JVM",
+    "-Dmisuse=monitor, without MonitorExit",
+    "-Xcheck:jni, without -Xcheck:jni"
+  })
+  void whatCannotWorkEndsTheJobWithAdvice(String option, String advice) throws Exception {
     Job.Result result = Job.distributed(Jdk.oldest(), 2, option, program);
     assertNotEquals(0, result.exitCode(), result::toString);
     assertTrue(result.err().contains(advice), result::toString);

@@ -17,17 +17,19 @@ class OneProcessTest {
   @Test
   void otherRanksHaveTheSurroundingsOfTheFirst() throws Exception {
     Machines machines = Machines.get();
-    List<String> variables = List.of("LANG=C.UTF-8", "TZ=Asia/Tokyo", "ONLY_HERE=yes");
+    Machines.Environment environment =
+        machines.newEnvironment("LANG=C.UTF-8", "TZ=Asia/Tokyo", "ONLY_HERE=yes");
+    String directory = environment.directory();
     List<String> program = Machines.program(Surroundings.class);
     List<?> first =
         List.of(
             List.of("-Dgiven=yes", "-Duser.language=de", "-Duser.country=CH"),
-            List.of("-Duser.home=/mnt/home/work", "-Djava.io.tmpdir=/mnt/home/work"),
+            List.of("-Duser.home=" + directory, "-Djava.io.tmpdir=" + directory),
             program);
     for (Jdk jdk : Jdk.allOr(0)) {
-      Job.Result plain = machines.plain(jdk, variables, first).assertExit(0);
+      Job.Result plain = machines.plain(jdk, environment, first).assertExit(0);
       try (Machines.Ranks job =
-          machines.launch(jdk, 2, variables, first, List.of("-Dunwanted=yes", program))) {
+          machines.launch(jdk, 2, environment, first, List.of("-Dunwanted=yes", program))) {
         Job.Result result = job.await().assertMatches(plain);
         assertEquals(2, result.processes("threads"), result::toString);
       }

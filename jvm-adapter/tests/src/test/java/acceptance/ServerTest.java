@@ -10,7 +10,7 @@ import java.util.List;
 import java.util.Set;
 import org.junit.jupiter.api.Test;
 
-/** Servers answer other processes at the address of the first machine. */
+/** Servers answer other processes at the address of the first machine, each on its own port. */
 class ServerTest {
   private static final int CONNECTIONS = 100_000;
   private static final int CONNECTIONS_WHEN_SPREAD = 2_000;
@@ -71,27 +71,27 @@ class ServerTest {
   /** Jetty's own locks and queues then move for every request, which limits the count. */
   @Test
   void jettyServesWithItsWholePoolSpread() throws Exception {
-    serve(List.of(), CONNECTIONS_WHEN_SPREAD);
+    serve(8081, List.of(), CONNECTIONS_WHEN_SPREAD);
   }
 
   /** The one remote thread is among those that the load starts, so it is an ordinary worker. */
   @Test
   void jettyServesManyConnectionsWithoutErrorsOrGrowth() throws Exception {
-    serve(List.of("--place", "jetty-10=1", "--place", "jetty-*=0"), CONNECTIONS);
+    serve(8082, List.of("--place", "jetty-10=1", "--place", "jetty-*=0"), CONNECTIONS);
   }
 
   /**
    * A leak in the shared heap exhausts it. A JVM also keeps garbage until that heap is collected,
    * so the test compares the least usage in the first third of the run with that in the last.
    */
-  private static void serve(List<String> placement, int connections) throws Exception {
+  private static void serve(int port, List<String> placement, int connections) throws Exception {
     Jdk jdk = Jdk.oldest();
-    List<?> program = List.of("-cp", Machines.LIBRARIES, "applications.JettySessions", 8080);
+    List<?> program = List.of("-cp", Machines.LIBRARIES, "applications.JettySessions", port);
     try (Machines.Ranks job = Machines.get().launch(jdk, 2, "--heap", "64M", placement, program)) {
       job.first().awaitOutput("listening");
       // The first request loads many classes, which can take longer than a round of the load.
-      String visit = "import urllib.request as http; http.urlopen('http://127.0.0.1:8080/visits')";
-      Machines.get().run(0, jdk, "python3", "-c", visit).assertExit(0);
+      String visit = "import urllib.request as http; http.urlopen('http://127.0.0.1:%s/visits')";
+      Machines.get().run(0, jdk, "python3", "-c", visit.formatted(port)).assertExit(0);
       List<Integer> idleDescriptors = new ArrayList<>();
       for (Job launcher : job.launchers()) {
         idleDescriptors.add(countDescriptors(launcher));
@@ -100,7 +100,7 @@ class ServerTest {
       int wanted = Job.FULL ? connections : connections / 100;
       int served = 0;
       while (served < wanted || needsRound(job, usages.get(0).size())) {
-        served += load(job, ROUND_SECONDS);
+        served += load(job, port, ROUND_SECONDS);
         for (int rank = 0; rank < 2; rank++) {
           usages.get(rank).add(Usage.of(jdk, rank, job.launchers().get(rank)));
         }
@@ -148,18 +148,18 @@ class ServerTest {
   }
 
   /** Runs wrk on a third machine, and returns the number of connections that were served. */
-  private static int load(Machines.Ranks job, int seconds) throws Exception {
+  private static int load(Machines.Ranks job, int port, int seconds) throws Exception {
     List<?> options =
         List.of(
             "-t1", "-c" + CONCURRENCY, "-d" + seconds, "--timeout=60s", "-s/mnt/connections.lua");
     Job.Result wrk =
-        Machines.get().run(2, Jdk.oldest(), "wrk", options, "http://10.0.0.1:8080/visits");
+        Machines.get().run(2, Jdk.oldest(), "wrk", options, "http://10.0.0.1:" + port + "/visits");
     String[] counts = wrk.assertExit(0).out().split("result ")[1].strip().split(" ");
     int served = Integer.parseInt(counts[0]);
     int failed = Integer.parseInt(counts[1]);
     int sessions = Integer.parseInt(counts[2]);
     if (served == 0 && failed == 0 && seconds < ROUND_SECONDS_MAX) {
-      return load(job, 2 * seconds);
+      return load(job, port, 2 * seconds);
     }
     // Only the requests that were sent before the first response may lack a session.
     boolean isCorrect = served > 0 && failed == 0 && sessions <= CONCURRENCY;
