@@ -139,7 +139,13 @@ final class Job implements AutoCloseable {
 
   /** Runs on a temporary cluster. */
   static Result distributed(Jdk jdk, int nodes, Object... arguments) throws Exception {
-    return run(jdk, UNBLOCK_SIGNALS, scifs(), "java", "--nodes", nodes, List.of(arguments));
+    try (Job job = startDistributed(jdk, nodes, arguments)) {
+      return job.await();
+    }
+  }
+
+  static Job startDistributed(Jdk jdk, int nodes, Object... arguments) throws IOException {
+    return new Job(jdk, UNBLOCK_SIGNALS, scifs(), "java", "--nodes", nodes, List.of(arguments));
   }
 
   long pid() {
@@ -175,8 +181,10 @@ final class Job implements AutoCloseable {
       Result result = soFar();
       if (stream.apply(result).contains(text)) {
         return stream.apply(result);
-      } else if (exited || System.nanoTime() > deadline) {
+      } else if (exited) {
         return fail("the output lacks \"" + text + "\": " + result);
+      } else if (System.nanoTime() > deadline) {
+        return fail("timed out waiting for \"" + text + "\": " + describeHang());
       }
     }
   }
@@ -195,12 +203,16 @@ final class Job implements AutoCloseable {
     if (exited) {
       return soFar();
     }
-    // A hang may be too rare to repeat, so the failure shows where the threads are.
+    return fail("timed out: " + describeHang());
+  }
+
+  /** A hang may be too rare to repeat, so the failure shows where the threads are. */
+  private String describeHang() throws InterruptedException {
     Result result = soFar();
     requestThreadDump();
     process.waitFor(GRACE_SECONDS, TimeUnit.SECONDS);
     String threads = soFar().out().substring(result.out().length());
-    return fail("timed out: " + result + "\nthreads:\n" + threads);
+    return result + "\nthreads:\n" + threads;
   }
 
   /** Sends SIGQUIT, on which both java and the launcher print their threads. */

@@ -31,6 +31,7 @@ class MemoryModelTest {
   private static final List<String> PROGRAM =
       List.of("-cp", Machines.ADAPTER.resolve("litmus/target/lib/*").toString(), "litmus.Main");
 
+  /** The program runs these in alphabetical order. */
   private static final List<String> GROUPS =
       List.of("Atomics", "Controls", "Finals", "Locks", "Neighbours", "Publication", "Volatiles");
 
@@ -75,9 +76,12 @@ class MemoryModelTest {
     String samples = "-Dsamples=" + (Job.FULL ? 5000 : 300);
     for (String model : models()) {
       List<?> options = List.of("--consistency", model, WARM, samples, PROGRAM);
-      // On a slow machine, all groups together could exceed the timeout of a job.
-      for (String group : GROUPS) {
-        System.out.print(Job.distributed(jdk, NODES, options, group).assertExit(0).out());
+      try (Job job = Job.startDistributed(jdk, NODES, options)) {
+        // On a slow machine, all groups together could exceed the timeout of a single wait.
+        for (String group : GROUPS) {
+          job.awaitOutput(" " + group + ".");
+        }
+        System.out.print(job.await().assertExit(0).out());
       }
     }
   }
