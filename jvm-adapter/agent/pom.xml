@@ -51,8 +51,9 @@
       <plugin>
         <artifactId>maven-surefire-plugin</artifactId>
         <configuration>
-          <!-- The unit tests run the barriers outside java.base. -->
+          <!-- The unit tests run the barriers outside java.base, and are too short to repay C2. -->
           <argLine>
+            -XX:TieredStopAtLevel=1
             --add-exports=java.base/jdk.internal.misc=ALL-UNNAMED
             --add-exports=java.base/jdk.internal.util=ALL-UNNAMED
           </argLine>
