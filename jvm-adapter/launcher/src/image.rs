@@ -59,6 +59,8 @@ fn hash(value: impl Hash) -> String {
 
 fn build(jdk: &Jdk, jar: &Path, dir: &Path) -> Result<(), JavaError> {
     let mut command = jdk::tool(&jdk.java());
+    // The build is too short to repay the optimizing compiler or a concurrent collector.
+    command.args(["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]);
     command.args(["-XX:-UsePerfData", "-cp"]).arg(jar).arg(BUILDER).arg(dir);
     let output = tie_to_parent(&mut command).output().context("run", jdk.java())?;
     if !output.status.success() {
