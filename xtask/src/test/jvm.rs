@@ -16,6 +16,9 @@ const APPLICATIONS: &str = "ApplicationTest";
 const SERVERS: &str = "ServerTest";
 const MEMORY_MODEL: &str = "MemoryModelTest";
 
+/// The tag of the annotation `@Rotating`. Only [`features`] runs the tests that have it, whatever their class.
+const ROTATING: &str = "rotating";
+
 /// Builds the adapter and lets it instrument the JDK, which would be slow in a guest and delay a test.
 pub(super) fn prepare(runner: &Runner) -> Result<(), Error> {
     static PREPARED: Once = Once::new();
@@ -61,13 +64,23 @@ pub(super) fn acceptance(runner: &Runner) -> Result<(), Error> {
     run_classes(runner, &format!("*,!{DIFFERENTIAL},!{APPLICATIONS},!{SERVERS},!{MEMORY_MODEL}"))
 }
 
+pub(super) fn features(runner: &Runner) -> Result<(), Error> {
+    run_junit(runner, "*", ROTATING)
+}
+
 fn run_classes(runner: &Runner, pattern: &str) -> Result<(), Error> {
+    run_junit(runner, pattern, &format!("!{ROTATING}"))
+}
+
+/// Runs the tests that match both a pattern of classes and a tag expression.
+fn run_junit(runner: &Runner, pattern: &str, tags: &str) -> Result<(), Error> {
     static PROGRAMS_BUILT: Once = Once::new();
     prepare(runner)?;
     // Packaging the agent again would rewrite its jar while other suites use it.
     PROGRAMS_BUILT.run(|| java::package(java::ADAPTER_POM, &["--projects=!agent"]))?;
     let mut maven = maven();
-    maven.args(["--projects=api,tests", "test"]).arg(format!("-Dtest={pattern}"));
+    maven.args(["--projects=api,tests", "test"]);
+    maven.arg(format!("-Dtest={pattern}")).arg(format!("-Dgroups={tags}"));
     // The pattern matches nothing in the module of the API. `count` notices if no test runs at all.
     maven.arg("-Dsurefire.failIfNoSpecifiedTests=false");
     runner.count(maven.arg(format!("-Dscifs.binary={}", scifs_program().display())))

@@ -208,9 +208,11 @@ pub(super) static SUITES: &[Suite] = &[
     suite("junit/differential", EveryCommit, Busy, 390, Programs(jvm::differential))
         .about("test programs print the same as under plain java"),
     suite("junit/acceptance", EveryCommit, Busy, 350, Programs(jvm::acceptance))
-        .about("the adapter's API, heap, forwarding and debugging"),
+        .about("the adapter's heap, transactions, messages, forwarding and JNI"),
+    suite("junit/features", Remainder, Busy, 170, Programs(jvm::features))
+        .about("thread placement, class paths, debugging, Guava's suites and seeded bugs"),
     suite("junit/memory-model", EveryCommit, Busy, 200, Programs(jvm::memory_model))
-        .about("jcstress with its actors in different JVMs, and seeded bugs"),
+        .about("jcstress with its actors in different JVMs"),
     suite("junit/applications", Remainder, Busy, 240, Programs(jvm::applications))
         .about("Spring Boot, Lucene, Jetty and others on two machines"),
     suite("junit/servers", Remainder, Busy, 150, Programs(jvm::servers)).about("Java servers under load"),

@@ -14,6 +14,7 @@ import org.junit.jupiter.api.io.TempDir;
 import scenarios.Chatty;
 
 /** A job learns which threads are chatty, and later runs keep those on rank 0. */
+@Rotating
 class ChatterTest {
   private static final String SPREAD = "timer 1\nhandlers [0, 1]\nworkers [0, 1]\n";
   private static final String KEPT = "timer 0\nhandlers [0]\nworkers [0, 1]\n";

@@ -12,6 +12,7 @@ import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.FieldSource;
 
 /** Only rank 0 needs the application's files. The other rank gets paths that do not exist. */
+@Rotating
 class ClassPathTest {
   private static final String MAIN =
       """

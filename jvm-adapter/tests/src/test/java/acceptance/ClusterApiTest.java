@@ -11,6 +11,7 @@ import org.junit.jupiter.api.io.TempDir;
 import scenarios.ClusterApi;
 
 /** The optional API places threads and shares named roots. */
+@Rotating
 class ClusterApiTest {
   private static final List<String> PROGRAM =
       Job.program(ClusterApi.class, "placement", "roots", "spreading");

@@ -9,6 +9,7 @@ import scenarios.Debugger;
 import scenarios.Stuck;
 
 /** The user of a job, and nobody else, can inspect all of its JVMs from the first machine. */
+@Rotating
 class DebuggingTest {
   private static final List<String> PROGRAM = Machines.program(Stuck.class, "ticking");
   private static final int STRANGER = Machines.USER - 1;

@@ -173,6 +173,7 @@ class DifferentialTest {
     compare(jdk, 2, "lazy", List.of(Machines.SHORT_RUN, Job.program(HandoverCases.class, name)));
   }
 
+  @Rotating
   @ParameterizedTest
   @MethodSource("jdks")
   void rewrittenJdkPassesTheVerifier(Jdk jdk) throws Exception {
@@ -183,6 +184,7 @@ class DifferentialTest {
     assertEquals("verified\n", Job.distributed(jdk, 1, flags, program).assertExit(0).out());
   }
 
+  @Rotating
   @ParameterizedTest
   @MethodSource("jdks")
   void guavaSuitesPassOnSharedCollections(Jdk jdk) throws Exception {

@@ -86,6 +86,7 @@ class MemoryModelTest {
     }
   }
 
+  @Rotating
   @Test
   void seededBugsAreCaught(@TempDir Path directory) throws Exception {
     Path agent = SeededBug.buildAgent(BUGS, directory);

@@ -11,6 +11,7 @@ import scenarios.Stuck;
 import scenarios.Surroundings;
 
 /** A job on several machines looks like one process on the first, and fails as one. */
+@Rotating
 class OneProcessTest {
   private static final int FAILED = 32;
 
