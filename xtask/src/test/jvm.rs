@@ -76,8 +76,9 @@ fn run_classes(runner: &Runner, pattern: &str) -> Result<(), Error> {
 fn run_junit(runner: &Runner, pattern: &str, tags: &str) -> Result<(), Error> {
     static PROGRAMS_BUILT: Once = Once::new();
     prepare(runner)?;
-    // Packaging the agent again would rewrite its jar while other suites use it.
-    PROGRAMS_BUILT.run(|| java::package(java::ADAPTER_POM, &["--projects=!agent"]))?;
+    // Packaging the agent again would rewrite its jar while other suites use it. The module of the tests
+    // is compiled below, where Maven would not reuse the classes of this build.
+    PROGRAMS_BUILT.run(|| java::package(java::ADAPTER_POM, &["--projects=!agent,!tests"]))?;
     let mut maven = maven();
     maven.args(["--projects=api,tests", "test"]);
     maven.arg(format!("-Dtest={pattern}")).arg(format!("-Dgroups={tags}"));
