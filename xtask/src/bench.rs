@@ -146,7 +146,7 @@ pub(crate) fn run(options: &Options) -> Result<u8, Error> {
         let _spinner = progress::announce("building the Java benchmarks".into());
         java::package("bench/java/pom.xml", &[])?;
     }
-    build_products(&["--release", "-pscifs-bench"])?;
+    build_products(&["--release", "-pscifs-bench", "-pscifs-python"])?;
     let mut worst = 0;
     for (benchmark, fabric) in wanted {
         let mut arguments = options.arguments.clone();
@@ -225,7 +225,7 @@ fn java_command() -> Command {
 fn python_command(prepare: fn(&Venv, &Path) -> Result<Command, Error>) -> Result<Command, Error> {
     let _spinner = progress::announce("installing the Python package".into());
     let venv = Venv::ensure()?;
-    venv.install("release", &paths::target().join("release"))?;
+    venv.install(&paths::target().join("release"))?;
     prepare(&venv, &paths::target().join("release/scifs"))
 }
 

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::cargo::cargo_tool;
-use crate::error::{Context, Error, output_of};
+use crate::error::{Context, Error, output_of, text_of};
 use crate::paths;
 use crate::setup::{self, Capability};
 
@@ -76,21 +76,21 @@ impl Venv {
         Ok(wheels)
     }
 
-    /// Prepares `pip install` or `pip wheel` for the package. It compiles the native module with a Cargo
-    /// profile, and takes the command and the libraries from `built`.
-    pub(crate) fn build_command(&self, subcommand: &str, profile: &str, built: &Path) -> Command {
-        let mut pip = self.command("pip");
-        // Without isolation, pip uses the pinned maturin and needs no network.
-        pip.args([subcommand, "--no-build-isolation", "--no-deps"]).arg(paths::workspace().join(PACKAGE));
-        pip.arg(format!("--config-settings=products={}", built.display()));
-        pip.env("MATURIN_PEP517_ARGS", format!("--locked --strip --profile {profile}"));
-        pip
-    }
-
-    /// Builds the package as [`Self::build_command`] does, and installs it.
-    pub(crate) fn install(&self, profile: &str, built: &Path) -> Result<(), Error> {
-        // All builds share maturin's directories in `target`.
+    /// Installs the package's sources and the native module in `built`. The package then takes the command
+    /// from `SCIFS_BINARY` or `PATH`.
+    ///
+    /// pip would run maturin, which compiles the module and its dependencies again with other features.
+    pub(crate) fn install(&self, built: &Path) -> Result<(), Error> {
+        // Building a wheel replaces the module in `built`.
         let _lock = paths::lock("maturin")?;
-        output_of(self.build_command("install", profile, built).arg("--force-reinstall")).map(drop)
+        let query = "import sysconfig; print(sysconfig.get_path('platlib'), end='')";
+        let installed = Path::new(&text_of(self.command("python").args(["-c", query]))?).join("scifs");
+        paths::remove_dir(&installed)?;
+        let sources = paths::workspace().join(PACKAGE).join("python/scifs");
+        output_of(Command::new("cp").arg("--recursive").arg(sources).arg(&installed))?;
+        let module = built.join("libscifs_python.so");
+        fs::copy(&module, installed.join("_native.abi3.so"))
+            .context(|| format!("copy {}", module.display()))?;
+        Ok(())
     }
 }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use crate::error::{Context, Error, output_of};
 use crate::install::{read, write_atomically};
-use crate::python::Venv;
+use crate::python::{PACKAGE, Venv};
 use crate::{paths, progress};
 
 /// Builds the wheel from the products in `built`, and returns its path in `out`. Only the native module is
@@ -17,8 +17,13 @@ pub(crate) fn build(profile: &str, built: &Path, licences: &str, out: &Path) -> 
     let [licence_file, plain, tagged] = ["licences", "plain", "tagged"].map(|name| work.path().join(name));
     write_atomically(&licence_file, licences.as_bytes(), 0o644)?;
 
+    // All builds share maturin's directories in `target`.
     let _lock = paths::lock("maturin")?;
-    let mut pip = venv.build_command("wheel", profile, built);
+    let mut pip = venv.command("pip");
+    // Without isolation, pip uses the pinned maturin and needs no network.
+    pip.args(["wheel", "--no-build-isolation", "--no-deps"]).arg(paths::workspace().join(PACKAGE));
+    pip.env("MATURIN_PEP517_ARGS", format!("--locked --strip --profile {profile}"));
+    pip.arg(format!("--config-settings=products={}", built.display()));
     pip.arg(format!("--config-settings=licences={}", licence_file.display()));
     output_of(pip.arg("--wheel-dir").arg(&plain))?;
     // maturin sees only the native module. auditwheel derives the tag from the symbols of every binary.

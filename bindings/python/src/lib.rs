@@ -4,8 +4,6 @@
 //! No call on a mapping touches its memory, so none can raise SIGBUS. Calls that block release the GIL and
 //! run Python's signal handlers when they are interrupted.
 
-#![cfg(feature = "extension")]
-
 mod alarm;
 mod heap;
 mod messages;

@@ -25,7 +25,7 @@ const TYPED: [&str; 6] = [
 pub(super) fn installed() -> Result<Venv, Error> {
     static INSTALLED: Once = Once::new();
     let venv = Venv::ensure()?;
-    INSTALLED.run(|| venv.install("dev", &paths::debug()))?;
+    INSTALLED.run(|| venv.install(&paths::debug()))?;
     Ok(venv)
 }
 

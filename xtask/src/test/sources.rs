@@ -13,7 +13,7 @@ pub(super) fn format(runner: &Runner) -> Result<(), Error> {
 pub(super) fn lint(runner: &Runner) -> Result<(), Error> {
     setup::ensure(&[Capability::Languages])?;
     let clippy = |scope: &[&str]| {
-        let mut clippy = cargo(&["clippy", "--quiet", "--workspace", "--features=scifs-python/extension"]);
+        let mut clippy = cargo(&["clippy", "--quiet", "--workspace"]);
         runner.check(clippy.args(scope).args(["--", "-Dwarnings"]))
     };
     clippy(&["--all-targets"])?;

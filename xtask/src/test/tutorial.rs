@@ -67,7 +67,7 @@ impl<'a> Tutorial<'a> {
             script.push_str(&format!("exec >\"$tutorial_dir/../{}\"\n{}\n", block.line, commands.join("\n")));
         }
         let mut path = std::env::var("PATH").unwrap_or_default();
-        // Building the Python package takes minutes, for which other pages need not wait.
+        // Other pages need not wait for the Python environment.
         if script.contains("python") {
             path = format!("{}:{path}", python::installed()?.bin().display());
         }
