@@ -1,54 +1,92 @@
-//! Downloads Debian's stock kernel into `target/guest/kernel` and extracts its `vmlinux`.
+//! Downloads Debian's stock kernel into `target/guest/kernel` and unpacks it.
 //!
 //! `apt-get download` needs no root privileges and installs nothing. The version is whatever
 //! `linux-image-amd64` depends on, because Debian removes old versions from its servers. Delete the directory
 //! to fetch a newer one. Kernels of other releases use private package lists.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::apt::Apt;
-use crate::error::{Context, Error, output_of};
+use crate::error::{Context, Error, output_of, text_of};
 use crate::paths::remove_dir;
 
 /// The generic kernel. Debian's cloud kernel lacks rdma_rxe.
 const META_PACKAGE: &str = "linux-image-amd64";
 const PACKAGE_FILE: &str = "package.deb";
 
-/// A kernel ready to boot.
-#[derive(Debug)]
-pub(crate) struct Kernel {
-    /// `uname -r` of this kernel.
-    pub(crate) release: String,
-    /// The uncompressed image. Booting it through PVH avoids slow emulated decompression.
-    pub(crate) vmlinux: PathBuf,
-    package: PathBuf,
-}
-
-/// Returns the kernel in `dir`, downloading it if it is missing.
-pub(crate) fn ensure(dir: &Path, debian: Option<&str>) -> Result<Kernel, Error> {
-    let release_file = dir.join("release");
-    if !release_file.exists() {
+/// Returns the kernel's package in `dir`, downloading it if it is missing.
+pub(super) fn ensure_package(dir: &Path, debian: Option<&str>) -> Result<PathBuf, Error> {
+    let package = dir.join(PACKAGE_FILE);
+    if !package.exists() {
         fetch(dir, debian)?;
     }
-    let release = fs::read_to_string(&release_file).context(|| format!("read {}", release_file.display()))?;
-    Ok(Kernel { release, vmlinux: dir.join("vmlinux"), package: dir.join(PACKAGE_FILE) })
+    Ok(package)
+}
+
+/// An unpacked kernel package.
+pub(super) struct Kernel {
+    /// `uname -r` of this kernel.
+    pub(super) release: String,
+    pub(super) module_dir: PathBuf,
+    image: PathBuf,
+    modules: BTreeMap<String, Module>,
+}
+
+enum Module {
+    BuiltIn,
+    File(PathBuf),
 }
 
 impl Kernel {
-    /// Unpacks all modules into `root/lib/modules/RELEASE` and runs depmod. They are five times the size of
-    /// the package, so the caller deletes them after use.
-    pub(crate) fn unpack_modules(&self, root: &Path) -> Result<(), Error> {
-        let unpacked = root.with_extension("package");
-        extract(&self.package, &unpacked)?;
-        let (modules, release) = find_modules(&unpacked)?;
-        let place = root.join("lib/modules");
-        fs::create_dir_all(&place).context(|| format!("create {}", place.display()))?;
-        fs::rename(&modules, place.join(release)).context(|| "move the kernel's modules".into())?;
-        remove_dir(&unpacked)?;
-        output_of(Command::new(super::tool("depmod")).arg("-b").arg(root).arg(&self.release)).map(drop)
+    pub(super) fn unpack(package: &Path, into: &Path) -> Result<Self, Error> {
+        output_of(Command::new("dpkg-deb").arg("--extract").arg(package).arg(into))?;
+        let (module_dir, release) = find_modules(into)?;
+        let mut modules = BTreeMap::new();
+        for path in text_of(Command::new("find").arg(&module_dir).args(["-name", "*.ko*"]))?.lines() {
+            modules.insert(module_name(path), Module::File(path.into()));
+        }
+        let built_in = module_dir.join("modules.builtin");
+        for path in fs::read_to_string(&built_in).context(|| format!("read {}", built_in.display()))?.lines()
+        {
+            modules.insert(module_name(path), Module::BuiltIn);
+        }
+        let image = into.join(format!("boot/vmlinuz-{release}"));
+        Ok(Self { release, module_dir, image, modules })
     }
+
+    /// Writes the uncompressed image. Booting it through PVH avoids slow emulated decompression.
+    pub(super) fn write_vmlinux(&self, vmlinux: &Path) -> Result<(), Error> {
+        unpack_image(&self.image, vmlinux)
+    }
+
+    /// Appends the file of a module to `files`, after those of its dependencies, unless it is built in.
+    ///
+    /// modprobe could list them too, but only after depmod has read all 4,000 modules.
+    pub(super) fn collect_module(&self, name: &str, files: &mut Vec<PathBuf>) -> Result<(), Error> {
+        let module = self.modules.get(&module_name(name)).ok_or_else(|| {
+            let release = &self.release;
+            Error::KernelPackage(format!("the kernel {release} has no module {name}, which the guest needs"))
+        })?;
+        let Module::File(file) = module else { return Ok(()) };
+        if files.contains(file) {
+            return Ok(());
+        }
+        let dependencies = text_of(Command::new(super::tool("modinfo")).arg("--field=depends").arg(file))?;
+        for dependency in dependencies.trim().split_terminator(',') {
+            self.collect_module(dependency, files)?;
+        }
+        files.push(file.clone());
+        Ok(())
+    }
+}
+
+/// Returns the name of the module at a path. The kernel does not distinguish hyphens from underscores.
+pub(super) fn module_name(path: &str) -> String {
+    let file = path.rsplit_once('/').map_or(path, |(_, file)| file);
+    file.split_once('.').map_or(file, |(name, _)| name).replace('-', "_")
 }
 
 /// Fetches into a temporary directory and renames it, so that a partial download is never used.
@@ -66,19 +104,7 @@ fn fetch(dir: &Path, debian: Option<&str>) -> Result<(), Error> {
     let package = work.join(PACKAGE_FILE);
     let downloaded = download(&apt, &name, &work)?;
     fs::rename(&downloaded, &package).context(|| format!("rename {}", downloaded.display()))?;
-    eprintln!("guest: unpacking the kernel ...");
-    let unpacked = work.join("unpacked");
-    extract(&package, &unpacked)?;
-    let (_, release) = find_modules(&unpacked)?;
-    unpack_image(&unpacked.join("boot").join(format!("vmlinuz-{release}")), &work.join("vmlinux"))?;
-    remove_dir(&unpacked)?;
-    fs::write(work.join("release"), &release).context(|| "write the kernel's release".into())?;
     fs::rename(&work, dir).context(|| format!("move the kernel to {}", dir.display()))
-}
-
-fn extract(package: &Path, into: &Path) -> Result<(), Error> {
-    remove_dir(into)?;
-    output_of(Command::new("dpkg-deb").arg("--extract").arg(package).arg(into)).map(drop)
 }
 
 /// Resolves the metapackage to the current kernel package.

@@ -26,6 +26,9 @@ use clap::{Args, ValueEnum};
 use crate::error::{Context, Error};
 use crate::setup::{self, Capability};
 
+const VMLINUX: &str = "vmlinux";
+const INITRAMFS: &str = "initramfs.cpio";
+
 /// The network under the soft-RoCE devices of a single guest.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Wire {
@@ -109,10 +112,31 @@ pub(crate) fn prepare(debian: Option<&str>) -> Result<Image, Error> {
     fs::create_dir_all(&dir).context(|| format!("create {}", dir.display()))?;
     let _lock = crate::paths::lock("guest")?;
     setup::ensure(&[Capability::Guest])?;
-    let kernel = kernel::ensure(&dir.join("kernel"), debian)?;
-    let initramfs = initramfs::ensure(&dir, &kernel)?;
-    let accelerator = accel::choose(&crate::paths::guest(), &kernel.vmlinux, &initramfs)?;
-    Ok(Image { vmlinux: kernel.vmlinux, initramfs, accelerator })
+    let package = kernel::ensure_package(&dir.join("kernel"), debian)?;
+    let boot = dir.join("boot");
+    ensure_boot_files(&package, &boot)?;
+    let [vmlinux, initramfs] = [VMLINUX, INITRAMFS].map(|name| boot.join(name));
+    let accelerator = accel::choose(&crate::paths::guest(), &vmlinux, &initramfs)?;
+    Ok(Image { vmlinux, initramfs, accelerator })
+}
+
+/// Builds the kernel image and the initramfs in `dir` if an input has changed. They are built together
+/// because unpacking the package takes most of the time.
+fn ensure_boot_files(package: &Path, dir: &Path) -> Result<(), Error> {
+    let stamp_file = dir.join("stamp");
+    let stamp = initramfs::stamp(package)?;
+    if fs::read_to_string(&stamp_file).is_ok_and(|old| old == stamp) {
+        return Ok(());
+    }
+    eprintln!("guest: unpacking the kernel and building its initramfs ...");
+    crate::paths::remove_dir(dir)?;
+    let work = dir.join("work");
+    fs::create_dir_all(&work).context(|| format!("create {}", work.display()))?;
+    let kernel = kernel::Kernel::unpack(package, &work.join("package"))?;
+    kernel.write_vmlinux(&dir.join(VMLINUX))?;
+    initramfs::build(&kernel, &work.join("root"), &dir.join(INITRAMFS))?;
+    crate::paths::remove_dir(&work)?;
+    fs::write(&stamp_file, stamp).context(|| format!("write {}", stamp_file.display()))
 }
 
 /// Finds an administrative program; /usr/sbin is not in every user's PATH.
