@@ -13,6 +13,24 @@ use crate::error::{Context, Error};
 
 pub(super) const QEMU: &str = "qemu-system-x86_64";
 
+const KERNEL_PARAMETERS: &[&str] = &[
+    "console=ttyS0",
+    // Serial output is slow.
+    "loglevel=5",
+    // QEMU exits on a panic.
+    "panic=-1",
+    // Otherwise the kernel distrusts the emulated TSCs and uses a clock that is 15 times slower.
+    "tsc=reliable",
+    // QEMU reuses translated code only at the same address. With random addresses it would translate the
+    // loader, libc and the program again for every process.
+    "norandmaps",
+    // The kernel's hardening and self-tests are slow to emulate, and a disposable guest does not need them.
+    "mitigations=off",
+    "init_on_alloc=0",
+    "rodata=off",
+    "cryptomgr.notests",
+];
+
 /// A running guest. Dropping it kills QEMU.
 #[derive(Debug)]
 pub(super) struct Machine {
@@ -79,17 +97,25 @@ impl Drop for Machine {
 /// Prepares QEMU with the common options. It is killed when xtask exits for any reason.
 pub(super) fn command() -> Command {
     let mut command = Command::new("setpriv");
-    command.args(["--pdeathsig", "KILL", QEMU]);
-    command.args(["-nodefaults", "-no-user-config", "-display", "none", "-no-reboot", "-machine", "pc"]);
+    // With autogroups, the scheduler divides the CPUs between sessions, and each daemon of another suite has
+    // one. A guest that gets only a part of xtask's share spends most of it on timers.
+    command.args(["--pdeathsig", "KILL", "setsid", QEMU]);
+    // On the default machine, the kernel interprets ACPI code for a second to route its PCI interrupts.
+    command.args([
+        "-nodefaults",
+        "-no-user-config",
+        "-display",
+        "none",
+        "-no-reboot",
+        "-machine",
+        "q35,sata=off,smbus=off",
+    ]);
     command
 }
 
 pub(super) fn boot_arguments(qemu: &mut Command, vmlinux: &Path, initramfs: &Path, extra: &str) {
     qemu.arg("-kernel").arg(vmlinux).arg("-initrd").arg(initramfs);
-    // Without tsc=reliable the kernel distrusts the emulated TSCs and uses a clock that is 15 times slower.
-    // panic=-1 makes QEMU exit on a panic, and loglevel=5 limits slow serial output.
-    qemu.arg("-append")
-        .arg(format!("console=ttyS0 panic=-1 loglevel=5 mitigations=off tsc=reliable {extra}"));
+    qemu.arg("-append").arg(format!("{} {extra}", KERNEL_PARAMETERS.join(" ")));
 }
 
 pub(super) fn console_arguments(qemu: &mut Command, log: &Path) {

@@ -22,7 +22,7 @@ must() {
 
 port() {
     for entry in /sys/class/virtio-ports/*; do
-        if [ "$($bb cat "$entry/name")" = "$1" ]; then
+        if read -r name <"$entry/name" && [ "$name" = "$1" ]; then
             echo "/dev/${entry##*/}"
             return
         fi
