@@ -30,5 +30,8 @@ as_user python3 -m venv venv
 as_user venv/bin/pip install --quiet --no-compile --no-index --find-links wheels \
     --constraint requirements-dev.txt --constraint requirements-ray.txt \
     "wheels/$(basename "$wheel")" auditwheel distributed pytest pytest-timeout ray
+# pytest runs as root. If it created the directories for bytecode, the user could not add to them, and every
+# worker of Ray and Dask would compile the remaining modules again.
+find venv/lib -name '*.py' -printf '%h/__pycache__\0' | sort -zu | as_user xargs -0 mkdir -p
 # This shell stays process 1, and reaps the orphans.
 clean venv/bin/pytest -p no:cacheprovider --timeout=300 tests "$@"
