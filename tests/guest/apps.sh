@@ -1,11 +1,11 @@
 #!/bin/sh
 # Runs programs of bench/src/apps on two nodes over real verbs, under both consistency models, and compares
-# their checksums with a sequential run. APPS holds the compiled programs.
-#   cargo xtask guest --cpus 2 -- tests/guest/apps.sh SCIFS APPS
+# their checksums with a sequential run. APPS holds the compiled programs. Then runs java.sh with CLASSES.
+#   cargo xtask guest --cpus 2 --memory 2048 -- tests/guest/apps.sh SCIFS APPS CLASSES
 # It listens on non-loopback addresses, so it refuses to run outside the guest.
 set -eu
 [ "${SCIFS_GUEST:-}" = 1 ] || { echo "run this in the guest, with cargo xtask guest" >&2; exit 2; }
-scifs=$1 apps=$2
+scifs=$1 apps=$2 classes=$3
 here=$(mktemp -d)
 mkdir "$here/n0" "$here/n1"
 # Emulated guests stall at times; the long failure timeout prevents expulsions.
@@ -34,3 +34,4 @@ done
 "$scifs" umount "$here/n1"
 "$scifs" umount "$here/n0"
 echo "$passed passed, 0 failed"
+"$(dirname "$0")/java.sh" "$scifs" "$classes"

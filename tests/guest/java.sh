@@ -9,8 +9,8 @@ here=$(mktemp -d)
 mkdir "$here/n0" "$here/n1"
 # Emulated guests stall at times; the long failure timeout prevents expulsions.
 options=fabric=verbs,memory=128M,failure_timeout_ms=30000,spin_us=0
-"$scifs" "$here/n0" -o "name=ant,listen=10.5.0.1:7000,$options"
-"$scifs" 10.5.0.1:7000 "$here/n1" -o "name=bee,listen=10.5.0.2:7000,$options"
+"$scifs" "$here/n0" -o "name=ant,listen=10.5.0.1:7100,$options"
+"$scifs" 10.5.0.1:7100 "$here/n1" -o "name=bee,listen=10.5.0.2:7100,$options"
 
 # The optimizing compiler and a concurrent collector would only slow down so short a run.
 rank() {

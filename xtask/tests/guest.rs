@@ -10,6 +10,8 @@ use std::time::{Duration, Instant};
 const XTASK: &str = env!("CARGO_BIN_EXE_xtask");
 /// A generous limit for operations that normally take seconds.
 const TIMEOUT: Duration = Duration::from_secs(180);
+/// Omits soft-RoCE, whose setup takes about as long as the boot.
+const NO_WIRE: &str = "--wire=none";
 
 fn guest(options: &[&str], script: &str) -> Command {
     let mut command = Command::new(XTASK);
@@ -51,7 +53,7 @@ fn output_files_and_exit_code_reach_the_host() {
 #[test]
 #[ignore = "boots a virtual machine"]
 fn large_output_is_forwarded_completely() {
-    let (code, out, err) = run(&[], "seq 1 200000; seq 1 50000 >&2");
+    let (code, out, err) = run(&[NO_WIRE], "seq 1 200000; seq 1 50000 >&2");
     assert_eq!(code, Some(0));
     assert_eq!((out.lines().count(), out.lines().last()), (200_000, Some("200000")));
     assert_eq!(err.lines().last(), Some("50000"));
@@ -60,7 +62,8 @@ fn large_output_is_forwarded_completely() {
 #[test]
 #[ignore = "boots a virtual machine"]
 fn a_missing_command_exits_with_127() {
-    let output = Command::new(XTASK).args(["guest", "--", "scifs-no-such-command"]).output().unwrap();
+    let output =
+        Command::new(XTASK).args(["guest", NO_WIRE, "--", "scifs-no-such-command"]).output().unwrap();
     assert_eq!(output.status.code(), Some(127));
     assert!(String::from_utf8_lossy(&output.stderr).contains("scifs-no-such-command"));
 }
@@ -68,7 +71,7 @@ fn a_missing_command_exits_with_127() {
 #[test]
 #[ignore = "boots a virtual machine"]
 fn a_timeout_stops_the_guest_and_is_reported() {
-    let (code, _, err) = run(&["--timeout", "20"], "sleep 1000");
+    let (code, _, err) = run(&[NO_WIRE, "--timeout", "20"], "sleep 1000");
     assert_eq!(code, Some(124), "{err}");
     // A slow machine may still be booting by then.
     assert!(err.contains("stopped after 20 s (--timeout) while guest 0 was"), "{err}");
@@ -77,7 +80,7 @@ fn a_timeout_stops_the_guest_and_is_reported() {
 #[test]
 #[ignore = "boots a virtual machine"]
 fn a_guest_that_dies_is_reported_with_its_console() {
-    let (code, _, err) = run(&[], "echo c >/proc/sysrq-trigger");
+    let (code, _, err) = run(&[NO_WIRE], "echo c >/proc/sysrq-trigger");
     assert_eq!(code, Some(125), "{err}");
     assert!(err.contains("the machine stopped") && err.contains("Kernel panic"), "{err}");
 }
@@ -86,7 +89,7 @@ fn a_guest_that_dies_is_reported_with_its_console() {
 #[ignore = "boots a virtual machine"]
 fn an_oom_kill_is_reported() {
     let script = "echo 1 >/proc/sys/vm/overcommit_memory; exec dd if=/dev/zero of=/dev/null bs=400M count=1";
-    let (code, _, err) = run(&["--memory", "256"], script);
+    let (code, _, err) = run(&[NO_WIRE, "--memory", "256"], script);
     assert_eq!(code, Some(137), "{err}");
     assert!(err.contains("Out of memory: Killed process"), "{err}");
 }
@@ -97,7 +100,8 @@ fn qemu_dies_with_xtask() {
     let scratch = scratch_dir();
     let started = scratch.path().join("started");
     let out = scratch.path().to_str().unwrap();
-    let mut xtask = guest(&["--out", out], "touch \"$SCIFS_GUEST_OUT/started\"; sleep 1000").spawn().unwrap();
+    let mut xtask =
+        guest(&[NO_WIRE, "--out", out], "touch \"$SCIFS_GUEST_OUT/started\"; sleep 1000").spawn().unwrap();
     let running = eventually(|| started.exists());
     let children = fs::read_to_string(format!("/proc/{0}/task/{0}/children", xtask.id())).unwrap_or_default();
     xtask.kill().unwrap();

@@ -30,6 +30,11 @@ pub(super) fn nbd(runner: &Runner) -> Result<(), Error> {
     runner.count(script.args(image.accelerator.arguments()))
 }
 
+/// Tests `cargo xtask guest`. Most of these guests use one CPU, so two tests run at a time.
+pub(super) fn command(runner: &Runner, tests: Tests) -> Result<(), Error> {
+    tests.run(runner, 2)
+}
+
 pub(super) fn rxe(runner: &Runner) -> Result<(), Error> {
     runner.count(in_guest(&["--wire", "none"]).arg("rxe-setup/test.sh"))
 }
@@ -71,7 +76,7 @@ pub(super) fn old_kernel(runner: &Runner) -> Result<(), Error> {
     runner.count(guest.arg("tests/guest/mounts.sh").args([scifs_program(), paths::debug(), race]))
 }
 
-pub(super) fn apps(runner: &Runner) -> Result<(), Error> {
+fn compile_apps() -> Result<PathBuf, Error> {
     let apps = paths::debug().join("apps");
     std::fs::create_dir_all(&apps).context(|| format!("create {}", apps.display()))?;
     for name in ["matmul", "sor", "radix", "lu", "roundtrip", "nbody", "tsp", "jacobi", "kmeans", "broadcast"]
@@ -81,13 +86,14 @@ pub(super) fn apps(runner: &Runner) -> Result<(), Error> {
             Command::new("cc").args(["-O2", "-pthread", "-o"]).args([apps.join(name), source]).arg("-lm"),
         )?;
     }
-    runner.count(in_guest(&["--cpus", "2"]).arg("tests/guest/apps.sh").args([scifs_program(), apps]))
+    Ok(apps)
 }
 
-pub(super) fn java(runner: &Runner) -> Result<(), Error> {
+pub(super) fn apps(runner: &Runner) -> Result<(), Error> {
+    let apps = compile_apps()?;
     jvm::prepare(runner)?;
     let classes = java::compile("tests/integration/cli/Job.java", "guest")?;
     // These variables select the JDK and its instrumented class library.
     let mut guest = in_guest(&["--env=JAVA_HOME", "--env=XDG_CACHE_HOME", "--cpus=2", "--memory=2048"]);
-    runner.count(guest.arg("tests/guest/java.sh").args([scifs_program(), classes]))
+    runner.count(guest.arg("tests/guest/apps.sh").args([scifs_program(), apps, classes]))
 }

@@ -248,7 +248,7 @@ pub(super) static SUITES: &[Suite] = &[
         .about("the packages, installed in a new Debian root"),
     suite("demo", Remainder, Alone, 260, Programs(manual::demo)).about("cargo xtask demo"),
     // An emulated guest uses one CPU, but beside a busy suite it may get a tenth of one and time out.
-    suite("guest", Remainder, Busy, 320, Rust(GUEST, rust::one_by_one)).about("the QEMU guest runner"),
+    suite("guest", Remainder, Busy, 320, Rust(GUEST, guests::command)).about("the QEMU guest runner"),
     suite("rxe", Remainder, Busy, 220, Programs(guests::rxe)).about("the soft-RoCE scripts, in a guest"),
     suite("nbd", Remainder, Busy, 90, Programs(guests::nbd))
         .about("ext4, swap and live migration on block device exports"),
@@ -257,8 +257,7 @@ pub(super) static SUITES: &[Suite] = &[
     suite("verbs/lossy", Remainder, Busy, 60, Programs(guests::lossy_conformance))
         .about("fabric conformance over soft-RoCE with packet loss"),
     suite("verbs/apps", Remainder, Busy, 400, Programs(guests::apps))
-        .about("ten C programs on two nodes over soft-RoCE"),
-    suite("verbs/java", Remainder, Busy, 120, Programs(guests::java)).about("a Java job over soft-RoCE"),
+        .about("ten C programs and a Java job on two nodes over soft-RoCE"),
 ];
 
 fn check_tiers(runner: &Runner) -> Result<(), Error> {
