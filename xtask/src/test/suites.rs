@@ -148,14 +148,14 @@ pub(super) static SUITES: &[Suite] = &[
         .about("litmus and stress tests on two nodes"),
     suite("jvm/1", Sample, Alone, 30, Rust(LAUNCHER.part("1/3"), jvm::launcher))
         .about("a third of the tests of scifs java"),
-    suite("python/package", Sample, Light, 310, Programs(python::package))
+    suite("python/package", Sample, Light, 75, Programs(python::package))
         .about("the Python package: ruff, mypy and pytest"),
     suite("readme", Sample, Light, 20, Programs(manual::readme)).about("the examples of the README"),
     suite("chaos/expulsions", Sample, Busy, 50, Programs(chaos::expulsions))
         .about("databases keep their commits when nodes are expelled"),
-    suite("verbs/units", Sample, Light, 45, Rust(RDMA, guests::units))
+    suite("verbs/units", Sample, Light, 35, Rust(RDMA, guests::units))
         .about("unit tests on soft-RoCE, in a guest"),
-    suite("verbs/mounts", Sample, Busy, 220, Programs(guests::mounts))
+    suite("verbs/mounts", Sample, Busy, 180, Programs(guests::mounts))
         .about("two mounts share mappings over soft-RoCE, in a guest"),
     suite("lint", EveryCommit, Background, 300, Sources(sources::lint))
         .about("clippy, with warnings as errors"),
@@ -181,7 +181,7 @@ pub(super) static SUITES: &[Suite] = &[
         .about("stopping and killing nodes and processes"),
     suite("chaos/replicas", EveryCommit, Busy, 200, Programs(chaos::two_replicas))
         .about("all kinds of fault, including kills, with two replicas"),
-    suite("old-kernel", EveryCommit, Busy, 150, Programs(guests::old_kernel))
+    suite("old-kernel", EveryCommit, Busy, 130, Programs(guests::old_kernel))
         .about("no store is lost on Debian 13's kernel, in a guest"),
     suite("vm/litmus", EveryCommit, Alone, 160, Programs(vm::litmus))
         .about("litmus and stress tests on combinations of access paths"),
@@ -236,7 +236,7 @@ pub(super) static SUITES: &[Suite] = &[
         .about("the comparisons with Dask, Redis and Ray"),
     suite("whiteboard", Remainder, Light, 30, Programs(python::whiteboard))
         .about("the whiteboard example, in two Chromium windows"),
-    suite("wheel", Remainder, Busy, 280, Programs(python::wheel))
+    suite("wheel", Remainder, Busy, 330, Programs(python::wheel))
         .about("the wheel as an ordinary user, with Ray and Dask"),
     suite("slurm", Remainder, Light, 80, Programs(slurm::slurm))
         .about("jobs under Slurm and Open MPI, as an ordinary user"),
@@ -244,19 +244,19 @@ pub(super) static SUITES: &[Suite] = &[
         .about("the image and the chart's pods, under podman"),
     suite("chart", Remainder, Light, 100, Programs(packaging::chart))
         .about("the Helm chart on a real API server; needs micromamba"),
-    suite("package", Remainder, Light, 180, Programs(packaging::package))
+    suite("package", Remainder, Light, 240, Programs(packaging::package))
         .about("the packages, installed in a new Debian root"),
     suite("demo", Remainder, Alone, 260, Programs(manual::demo)).about("cargo xtask demo"),
     // An emulated guest uses one CPU, but beside a busy suite it may get a tenth of one and time out.
-    suite("guest", Remainder, Busy, 320, Rust(GUEST, guests::command)).about("the QEMU guest runner"),
-    suite("rxe", Remainder, Busy, 220, Programs(guests::rxe)).about("the soft-RoCE scripts, in a guest"),
+    suite("guest", Remainder, Busy, 90, Rust(GUEST, guests::command)).about("the QEMU guest runner"),
+    suite("rxe", Remainder, Busy, 80, Programs(guests::rxe)).about("the soft-RoCE scripts, in a guest"),
     suite("nbd", Remainder, Busy, 90, Programs(guests::nbd))
         .about("ext4, swap and live migration on block device exports"),
-    suite("verbs/conformance", Remainder, Busy, 130, Programs(guests::conformance))
+    suite("verbs/conformance", Remainder, Busy, 115, Programs(guests::conformance))
         .about("fabric conformance over soft-RoCE"),
-    suite("verbs/lossy", Remainder, Busy, 60, Programs(guests::lossy_conformance))
+    suite("verbs/lossy", Remainder, Busy, 45, Programs(guests::lossy_conformance))
         .about("fabric conformance over soft-RoCE with packet loss"),
-    suite("verbs/apps", Remainder, Busy, 400, Programs(guests::apps))
+    suite("verbs/apps", Remainder, Busy, 380, Programs(guests::apps))
         .about("ten C programs and a Java job on two nodes over soft-RoCE"),
 ];
 
