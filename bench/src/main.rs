@@ -20,7 +20,6 @@ mod omp;
 mod plain;
 mod report;
 mod restart;
-mod rpc;
 mod sweep;
 mod testbed;
 mod vm;
@@ -50,8 +49,6 @@ enum Command {
     Scale(apps::scale::Options),
     /// Compare a fabric with raw sockets or raw verbs: latency and throughput.
     Fabric(fabric::Options),
-    /// Measure the CPU time that the RPC layer adds to a round trip.
-    Rpc(comparison::Common),
     /// Compare the FUSE path with raw TCP and tmpfs: faults, migrations, locks, reads and writes.
     Mount(mount::Options),
     /// Compare tar, ls, git and warm reads with bindfs over tmpfs, and a busy directory with cache=off.
@@ -112,7 +109,6 @@ fn run(command: &Command) -> Result<ExitCode, BenchError> {
         Command::Apps(options) => apps::compare(options),
         Command::Scale(options) => apps::scale::compare(options),
         Command::Fabric(options) => Ok(fabric::compare(options)?),
-        Command::Rpc(common) => rpc::compare(common),
         Command::Mount(options) => mount::compare(options),
         Command::Files(options) => files::compare(options),
         Command::Plain(options) => plain::compare(options),

@@ -1,6 +1,6 @@
 //! `cargo xtask bench`: runs the benchmarks on a release build, over TCP on the host and verbs in the guest.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use crate::cargo::build_products;
@@ -29,8 +29,6 @@ enum Benchmark {
     Scale,
     /// The fabrics, compared with raw sockets and raw verbs
     Fabric,
-    /// The CPU time of the RPC layer, compared with the fabric alone
-    Rpc,
     /// The FUSE path, compared with raw TCP and tmpfs
     Mount,
     /// tar, ls, git and warm reads, compared with bindfs over tmpfs
@@ -65,8 +63,6 @@ enum Benchmark {
     Python,
     /// Two Go processes that read one mapping under scifs exec, compared with tmpfs
     Go,
-    /// The first read and random rows of a remote array of 512 MiB, compared with Ray's object store
-    Ray,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -81,7 +77,6 @@ const BENCHMARKS: &[(Benchmark, Fabric)] = &[
     (Benchmark::Scale, Fabric::Tcp),
     (Benchmark::Fabric, Fabric::Tcp),
     (Benchmark::Fabric, Fabric::Rdma),
-    (Benchmark::Rpc, Fabric::Tcp),
     (Benchmark::Mount, Fabric::Tcp),
     (Benchmark::Files, Fabric::Tcp),
     (Benchmark::Plain, Fabric::Tcp),
@@ -100,10 +95,9 @@ const BENCHMARKS: &[(Benchmark, Fabric)] = &[
     (Benchmark::Jvm, Fabric::Tcp),
     (Benchmark::Python, Fabric::Tcp),
     (Benchmark::Go, Fabric::Tcp),
-    (Benchmark::Ray, Fabric::Tcp),
 ];
 
-/// The options of the other benchmarks that the `jvm`, `python`, `go` and `ray` benchmarks also accept.
+/// The options of the other benchmarks that the `jvm`, `python` and `go` benchmarks also accept.
 const COMMON_OPTIONS: [&str; 1] = ["--json"];
 
 /// Each of the two polling receive threads needs its own CPU.
@@ -118,8 +112,7 @@ pub(crate) fn run(options: &Options) -> Result<u8, Error> {
     if wanted.is_empty() {
         return Err(Error::Usage("this benchmark supports only TCP; omit --fabric".into()));
     }
-    let mounts = |benchmark| !matches!(benchmark, Benchmark::Fabric | Benchmark::Rpc);
-    if wanted.iter().any(|(benchmark, fabric)| mounts(*benchmark) && *fabric == Fabric::Tcp) {
+    if wanted.iter().any(|(benchmark, fabric)| *benchmark != Benchmark::Fabric && *fabric == Fabric::Tcp) {
         setup::ensure(&[Capability::Fuse])?;
     }
     let includes = |only| wanted.iter().any(|(benchmark, _)| *benchmark == only);
@@ -150,7 +143,7 @@ pub(crate) fn run(options: &Options) -> Result<u8, Error> {
     let mut worst = 0;
     for (benchmark, fabric) in wanted {
         let mut arguments = options.arguments.clone();
-        if matches!(benchmark, Benchmark::Jvm | Benchmark::Python | Benchmark::Go | Benchmark::Ray)
+        if matches!(benchmark, Benchmark::Jvm | Benchmark::Python | Benchmark::Go)
             && options.benchmark.is_none()
         {
             arguments.retain(|argument| COMMON_OPTIONS.contains(&argument.as_str()));
@@ -169,7 +162,6 @@ fn command_of(benchmark: Benchmark, fabric: Fabric) -> Result<Command, Error> {
         Benchmark::Apps => return Ok(apps_command()),
         Benchmark::Scale => "scale",
         Benchmark::Fabric => "fabric",
-        Benchmark::Rpc => "rpc",
         Benchmark::Mount => "mount",
         Benchmark::Files => "files",
         Benchmark::Plain => "plain",
@@ -185,8 +177,7 @@ fn command_of(benchmark: Benchmark, fabric: Fabric) -> Result<Command, Error> {
         Benchmark::Nbd => "nbd",
         Benchmark::Omp => "omp",
         Benchmark::Jvm => return Ok(java_command()),
-        Benchmark::Python => return python_command(Venv::benchmark),
-        Benchmark::Ray => return python_command(Venv::ray_benchmark),
+        Benchmark::Python => return python_command(),
         Benchmark::Go => return go_command(),
     };
     Ok(match fabric {
@@ -222,11 +213,11 @@ fn java_command() -> Command {
     command
 }
 
-fn python_command(prepare: fn(&Venv, &Path) -> Result<Command, Error>) -> Result<Command, Error> {
+fn python_command() -> Result<Command, Error> {
     let _spinner = progress::announce("installing the Python package".into());
     let venv = Venv::ensure()?;
     venv.install(&paths::target().join("release"))?;
-    prepare(&venv, &paths::target().join("release/scifs"))
+    venv.benchmark(&paths::target().join("release/scifs"))
 }
 
 fn go_command() -> Result<Command, Error> {

@@ -59,14 +59,6 @@ impl Venv {
         Ok(command)
     }
 
-    /// Installs Ray, and prepares the comparison of the installed package with its object store.
-    pub(crate) fn ray_benchmark(&self, scifs: &Path) -> Result<Command, Error> {
-        output_of(self.command("pip").args(["install", "--no-compile", "--requirement", RAY_REQUIREMENTS]))?;
-        let mut command = self.command("python");
-        command.arg("bench/python/object_store.py").env("SCIFS_BINARY", scifs);
-        Ok(command)
-    }
-
     /// Returns a directory with the wheels of the pinned tools and Ray, for installing without a network.
     pub(crate) fn download(&self) -> Result<PathBuf, Error> {
         let wheels = self.root.join("wheels");

@@ -6,7 +6,6 @@ mod job;
 mod programs;
 mod results;
 pub(crate) mod scale;
-mod watcher;
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
@@ -19,7 +18,7 @@ use tempfile::TempDir;
 use self::counters::Counters;
 use self::job::{Job, Outcome};
 use self::programs::{Build, PROGRAMS, Problem, Program, ROUND_TRIP};
-use self::results::{Comparison, Line, Results, WATCHED};
+use self::results::{Comparison, Line, Results};
 use crate::comparison::{self, Common};
 use crate::error::BenchError;
 use crate::testbed::{self, Testbed, TestbedOptions, output_of};
@@ -51,9 +50,6 @@ pub(crate) struct Options {
     /// Use tiny problems, which only check the results.
     #[arg(long)]
     quick: bool,
-    /// Repeat each run on SciFS with an open dashboard, and report how much slower that is.
-    #[arg(long)]
-    watch: bool,
     /// Additional mount options, such as spin_us=0.
     #[arg(short = 'o', value_name = "OPTIONS")]
     mount_options: Vec<String>,
@@ -106,7 +102,7 @@ enum Platform<'a> {
     Sequential,
     Tmpfs,
     Mpi,
-    Scifs { consistency: Consistency, cluster: &'a Cluster, is_watched: bool },
+    Scifs { consistency: Consistency, cluster: &'a Cluster },
 }
 
 impl Platform<'_> {
@@ -115,7 +111,6 @@ impl Platform<'_> {
             Self::Sequential => "sequential",
             Self::Tmpfs => "tmpfs",
             Self::Mpi => "MPI",
-            Self::Scifs { is_watched: true, .. } => WATCHED,
             Self::Scifs { consistency, .. } => consistency.name(),
         }
     }
@@ -184,7 +179,6 @@ pub(crate) fn compare(options: &Options) -> Result<ExitCode, BenchError> {
     let results = Results {
         path: format!("{:?}", options.path).to_lowercase(),
         rounds: options.common.rounds,
-        watching_ratio: results::watching_ratio(&comparisons),
         comparisons,
     };
     Ok(options.common.finish(&results)?)
@@ -221,11 +215,7 @@ impl Runner<'_> {
             }
         }
         for (consistency, cluster) in clusters {
-            let platform = |is_watched| Platform::Scifs { consistency: *consistency, cluster, is_watched };
-            platforms.push(platform(false));
-            if self.options.watch {
-                platforms.push(platform(true));
-            }
+            platforms.push(Platform::Scifs { consistency: *consistency, cluster });
         }
         let rounds = if is_timed { self.options.common.rounds } else { 1 };
 
@@ -236,12 +226,7 @@ impl Runner<'_> {
         for _ in 0..rounds {
             for (&platform, runs) in platforms.iter().zip(&mut runs) {
                 progress.set_message(case.label(platform));
-                let run = match platform {
-                    Platform::Scifs { cluster, is_watched: true, .. } => {
-                        watcher::while_watching(cluster, || self.run(case, platform))?
-                    }
-                    _ => self.run(case, platform)?,
-                };
+                let run = self.run(case, platform)?;
                 verify(&case.label(platform), &run.outcome.checksum, &sequential.outcome.checksum)?;
                 runs.push(run);
                 progress.inc(1);

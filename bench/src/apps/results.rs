@@ -7,9 +7,6 @@ use super::programs::Problem;
 use crate::report::Findings;
 use crate::report::table::{Table, number, optional, range};
 
-/// The name of a line that repeats the previous one while the cluster is being watched.
-pub(super) const WATCHED: &str = "+ watched";
-
 /// One way to run a program.
 #[derive(Debug, Serialize)]
 pub(super) struct Line {
@@ -44,34 +41,17 @@ impl Comparison {
     }
 }
 
-/// Returns the geometric mean of the watched times divided by the unwatched ones, if there are any.
-pub(super) fn watching_ratio(comparisons: &[Comparison]) -> Option<f64> {
-    let pairs = comparisons.iter().flat_map(|comparison| comparison.lines.windows(2));
-    let pairs = pairs.filter(|pair| pair[1].name == WATCHED);
-    let logs: Vec<_> =
-        pairs.filter_map(|pair| Some((pair[1].milliseconds? / pair[0].milliseconds?).ln())).collect();
-    (!logs.is_empty()).then(|| (logs.iter().sum::<f64>() / logs.len() as f64).exp())
-}
-
 #[derive(Debug, Serialize)]
 pub(super) struct Results {
     pub(super) path: String,
     pub(super) rounds: u32,
     pub(super) comparisons: Vec<Comparison>,
-    pub(super) watching_ratio: Option<f64>,
 }
 
 impl Findings for Results {
     fn tables(&self) -> Vec<Table> {
         let groups = self.comparisons.chunk_by(|a, b| a.nodes == b.nodes);
-        let mut tables: Vec<_> = groups.map(|group| self.table(group)).collect();
-        if let Some(ratio) = self.watching_ratio {
-            let title = "cost of watching, geometric mean".into();
-            let mut table = Table::new(title, &[""], &["ratio"]);
-            table.push(vec!["watched / unwatched".into(), format!("{ratio:.3}")]);
-            tables.push(table);
-        }
-        tables
+        groups.map(|group| self.table(group)).collect()
     }
 
     fn is_empty(&self) -> bool {

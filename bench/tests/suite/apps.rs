@@ -56,18 +56,6 @@ fn two_nodes_are_compared_with_tmpfs_and_mpi() {
 }
 
 #[test]
-fn watched_runs_are_compared_with_unwatched_ones() {
-    let output = run(scifs(), "--nodes=2 --consistency=lazy --only=roundtrip --watch");
-    let table: Value = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"));
-    let [.., unwatched, watched] = &table["comparisons"][0]["lines"].as_array().unwrap()[..] else {
-        panic!()
-    };
-    assert_eq!([&unwatched["name"], &watched["name"]], ["lazy", "+ watched"]);
-    let [with, without] = [watched, unwatched].map(|line| line["milliseconds"].as_f64().unwrap());
-    assert!((table["watching_ratio"].as_f64().unwrap() - with / without).abs() < 1e-6, "{table:#}");
-}
-
-#[test]
 fn wrong_result_fails_the_benchmark() {
     let dir = tempfile::tempdir().unwrap();
     let wrapper = dir.path().join("scifs");

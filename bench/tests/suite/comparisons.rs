@@ -1,4 +1,4 @@
-//! Runs the mount, vm, bulk and rpc benchmarks. Checks the reports, and that no mount or directory is left
+//! Runs the mount, vm and bulk benchmarks. Checks the reports, and that no mount or directory is left
 //! behind however a run ends.
 
 use std::path::Path;
@@ -115,11 +115,6 @@ fn bulk_workloads_report_their_baselines_and_the_busiest_thread() {
         }
     }
     assert_eq!(tmp.leftovers(), [""; 0]);
-}
-
-#[test]
-fn every_rpc_workload_reports_a_baseline() {
-    assert_eq!(lines_of(Command::new(BENCH).args(["rpc", "--rounds=1", "--effort=1"])).len(), 3);
 }
 
 #[test]

@@ -49,13 +49,9 @@ pub(super) fn package(runner: &Runner) -> Result<(), Error> {
     runner.count(&pytest()?)
 }
 
-/// The benchmarks check every sum that they read.
+/// The benchmark checks every sum that it reads.
 pub(super) fn benchmarks(runner: &Runner) -> Result<(), Error> {
-    let venv = installed()?;
-    for prepare in [Venv::benchmark, Venv::ray_benchmark] {
-        runner.check(prepare(&venv, &scifs_program())?.args(["--mib=8", "--rounds=1"]))?;
-    }
-    Ok(())
+    runner.check(installed()?.benchmark(&scifs_program())?.args(["--mib=8", "--rounds=1"]))
 }
 
 /// Runs the tests that drive Chromium, and leaves their screenshots in `target/whiteboard`.

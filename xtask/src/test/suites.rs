@@ -233,7 +233,7 @@ pub(super) static SUITES: &[Suite] = &[
     suite("soak", Remainder, Busy, 210, Programs(soak::soak))
         .about("Java, OpenMP, PostgreSQL and file work on one cluster leak nothing"),
     suite("python/benchmarks", Remainder, Light, 210, Programs(python::benchmarks))
-        .about("the comparisons with Dask, Redis and Ray"),
+        .about("the comparison with Dask and Redis"),
     suite("whiteboard", Remainder, Light, 30, Programs(python::whiteboard))
         .about("the whiteboard example, in two Chromium windows"),
     suite("wheel", Remainder, Busy, 330, Programs(python::wheel))
