@@ -20,35 +20,42 @@ fn comparisons(arguments: &str) -> Vec<Value> {
     serde_json::from_slice::<Value>(&output.stdout).unwrap()["comparisons"].as_array().unwrap().clone()
 }
 
-fn verify_on_three_nodes(consistency: &str) {
-    for path in ["exec", "libscifs", "mmap"] {
-        let comparisons = comparisons(&format!("--nodes=3 --consistency={consistency} --path={path}"));
-        assert_eq!(comparisons.len(), 11);
-        for comparison in comparisons {
-            let line = &comparison["lines"][0];
+/// One run covers both consistency models, so that each program is compiled only once.
+fn verify_on_three_nodes(path: &str) {
+    let comparisons = comparisons(&format!("--nodes=3 --consistency=strict,lazy --path={path}"));
+    assert_eq!(comparisons.len(), 11);
+    for comparison in comparisons {
+        for (index, consistency) in ["strict", "lazy"].into_iter().enumerate() {
+            let line = &comparison["lines"][index];
             assert_eq!(line["name"], consistency);
             for counter in ["faults", "messages", "bytes"] {
-                assert!(line["counters"][counter].as_u64().unwrap() > 0, "{path}: {comparison}");
+                assert!(line["counters"][counter].as_u64().unwrap() > 0, "{comparison}");
             }
         }
     }
 }
 
 #[test]
-fn programs_verify_through_every_access_path_under_strict_coherence() {
-    verify_on_three_nodes("strict");
+fn programs_verify_under_both_models_with_scifs_exec() {
+    verify_on_three_nodes("exec");
 }
 
 #[test]
-fn programs_verify_through_every_access_path_under_lazy_consistency() {
-    verify_on_three_nodes("lazy");
+fn programs_verify_under_both_models_with_libscifs() {
+    verify_on_three_nodes("libscifs");
+}
+
+#[test]
+fn programs_verify_under_both_models_with_plain_mmap() {
+    verify_on_three_nodes("mmap");
 }
 
 #[test]
 fn two_nodes_are_compared_with_tmpfs_and_mpi() {
-    for program in ["sor", "radix"] {
-        let comparisons = comparisons(&format!("--nodes=2 --consistency=strict --only={program}"));
-        let lines = comparisons[0]["lines"].as_array().unwrap();
+    let comparisons = comparisons("--nodes=2 --consistency=strict --only=sor,radix");
+    assert_eq!(comparisons.len(), 2);
+    for comparison in comparisons {
+        let lines = comparison["lines"].as_array().unwrap();
         let names: Vec<_> = lines.iter().map(|line| &line["name"]).collect();
         assert_eq!(names, ["sequential", "tmpfs", "MPI", "strict"]);
         assert_eq!(lines[1]["ratio"], 1.0);
