@@ -15,8 +15,8 @@ use scifs_harness::Cluster;
 
 use crate::comparison::Common;
 use crate::error::BenchError;
+use crate::measurement::{Measurement, PAGE_BYTES};
 use crate::report::{Report, Row, Series, Unit};
-use crate::sweep::{Measurement, PAGE_BYTES};
 use crate::testbed::{Testbed, TestbedOptions, output_of};
 
 const MIB: usize = 1 << 20;

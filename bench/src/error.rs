@@ -4,7 +4,7 @@ use std::io;
 use std::process::Command;
 
 use crate::fabric::FabricBenchError;
-use crate::sweep::Mismatch;
+use crate::pages::Mismatch;
 use crate::worker::WorkerError;
 
 #[derive(Debug, thiserror::Error)]

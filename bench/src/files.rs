@@ -12,8 +12,8 @@ use scifs_harness::Cluster;
 
 use crate::comparison::Common;
 use crate::error::BenchError;
+use crate::measurement::Measurement;
 use crate::report::{Report, Row, Unit};
-use crate::sweep::Measurement;
 use crate::testbed::{Testbed, TestbedOptions, output_of, tmpfs_dir};
 
 const BINDFS_OPTIONS: &str = "entry_timeout=60,attr_timeout=60,negative_timeout=60,kernel_cache";

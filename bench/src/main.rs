@@ -1,28 +1,23 @@
 //! `scifs-bench`: measures SciFS against baselines, such as raw sockets, tmpfs and MPI, in the same run.
 
 mod apps;
-mod baseline;
-mod bulk;
 mod comparison;
+mod counters;
 mod durability;
 mod error;
 mod events;
 mod fabric;
 mod files;
 mod heap;
-mod mapped;
+mod measurement;
 mod membership;
 mod memory;
-mod mode;
-mod mount;
 mod nbd;
 mod omp;
-mod plain;
+mod pages;
 mod report;
 mod restart;
-mod sweep;
 mod testbed;
-mod vm;
 mod worker;
 
 use std::process::ExitCode;
@@ -49,16 +44,10 @@ enum Command {
     Scale(apps::scale::Options),
     /// Compare a fabric with raw sockets or raw verbs: latency and throughput.
     Fabric(fabric::Options),
-    /// Compare the FUSE path with raw TCP and tmpfs: faults, migrations, locks, reads and writes.
-    Mount(mount::Options),
+    /// Compare faults and bulk transfers on each access path with the bare network and tmpfs.
+    Pages(pages::Options),
     /// Compare tar, ls, git and warm reads with bindfs over tmpfs, and a busy directory with cache=off.
     Files(files::Options),
-    /// Compare plain mappings with tmpfs and the fast path: a fill, a cold read, and fairness.
-    Plain(plain::Options),
-    /// Compare the fast path with raw TCP or raw verbs, and tmpfs: faults, migrations and upgrades.
-    Vm(vm::Options),
-    /// Compare a cold read of a large file with a bare TCP stream, and measure the effects of lanes.
-    Bulk(bulk::Options),
     /// Measure the longest stall of unrelated I/O while an empty node joins and leaves, and the time to join.
     Membership(membership::Options),
     /// Compare a working set of three times the memory of a node with tmpfs.
@@ -86,12 +75,9 @@ enum Command {
     /// Internal: the server of the fabric benchmark.
     #[command(hide = true)]
     Serve(fabric::ServeOptions),
-    /// Internal: the load generator of the mount benchmark.
-    #[command(hide = true, name = mount::load::COMMAND)]
-    MountWorker(mount::load::Options),
-    /// Internal: a load generator of the vm benchmark.
-    #[command(hide = true, name = vm::generator::COMMAND)]
-    VmWorker(vm::generator::Options),
+    /// Internal: a load generator of the pages benchmark.
+    #[command(hide = true, name = pages::generator::COMMAND)]
+    PagesWorker(pages::generator::Options),
 }
 
 fn main() -> ExitCode {
@@ -109,11 +95,8 @@ fn run(command: &Command) -> Result<ExitCode, BenchError> {
         Command::Apps(options) => apps::compare(options),
         Command::Scale(options) => apps::scale::compare(options),
         Command::Fabric(options) => Ok(fabric::compare(options)?),
-        Command::Mount(options) => mount::compare(options),
+        Command::Pages(options) => pages::compare(options),
         Command::Files(options) => files::compare(options),
-        Command::Plain(options) => plain::compare(options),
-        Command::Vm(options) => vm::compare(options),
-        Command::Bulk(options) => bulk::compare(options),
         Command::Membership(options) => membership::compare(options),
         Command::Memory(options) => memory::compare(options),
         Command::Heap(options) => heap::compare(options),
@@ -126,7 +109,6 @@ fn run(command: &Command) -> Result<ExitCode, BenchError> {
         Command::Omp(options) => omp::compare(options),
         Command::HeapWorker(options) => heap::pauses::run_worker(options),
         Command::Serve(options) => Ok(fabric::serve(options)?),
-        Command::MountWorker(options) => mount::load::run_worker(options),
-        Command::VmWorker(options) => vm::generator::run_worker(options),
+        Command::PagesWorker(options) => pages::generator::run_worker(options),
     }
 }

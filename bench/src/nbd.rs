@@ -11,8 +11,8 @@ use serde_json::Value;
 
 use crate::comparison::Common;
 use crate::error::BenchError;
+use crate::measurement::Measurement;
 use crate::report::{Report, Row, Unit};
-use crate::sweep::Measurement;
 use crate::testbed::{Testbed, TestbedOptions, output_of};
 
 const DISK_BYTES: u64 = 64 << 20;

@@ -10,8 +10,8 @@ use scifs_harness::Sandbox;
 
 use crate::comparison::Common;
 use crate::error::BenchError;
+use crate::measurement::Measurement;
 use crate::report::{Report, Row, Unit};
-use crate::sweep::Measurement;
 use crate::testbed::{Testbed, TestbedOptions, output_of};
 
 const GENERATOR: &str = include_str!("../../spread/tests/proteins.awk");

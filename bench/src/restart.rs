@@ -14,9 +14,9 @@ use scifs_harness::{ChildGuard, try_wait_for};
 
 use crate::comparison::Common;
 use crate::error::BenchError;
+use crate::measurement::{Measurement, PAGE_BYTES};
 use crate::membership::parse_size;
 use crate::report::{Report, Row, Unit};
-use crate::sweep::{Measurement, PAGE_BYTES};
 use crate::testbed::{Testbed, TestbedOptions, tmpfs_dir};
 
 pub(crate) const COMMAND: &str = "restart-worker";

@@ -51,12 +51,6 @@ impl Testbed {
     }
 }
 
-/// Returns the mount options of the `mount` and `vm` benchmarks. The memory holds twice their largest file,
-/// with headroom for a file that is being deleted.
-pub(crate) fn mount_options(spin_us: u64) -> String {
-    format!("memory=1G,spin_us={spin_us}")
-}
-
 /// Creates a directory on tmpfs, for baselines in local shared memory.
 pub(crate) fn tmpfs_dir() -> io::Result<tempfile::TempDir> {
     tempfile::TempDir::with_prefix_in("scifs-bench-", "/dev/shm")

@@ -68,18 +68,13 @@ pub(crate) struct Worker {
 
 impl Worker {
     /// Starts a worker and waits until it is ready for jobs.
-    pub(crate) fn start(arguments: &[String], interrupts: &Interrupts) -> Result<Self, WorkerError> {
-        let mut worker = Self::spawn(arguments, interrupts)?;
+    pub(crate) fn start(command: &mut Command, interrupts: &Interrupts) -> Result<Self, WorkerError> {
+        let mut worker = Self::spawn(command, interrupts)?;
         let line = worker.line()?;
         if line != READY {
             return Err(WorkerError::Unexpected { name: worker.name.clone(), output: line });
         }
         Ok(worker)
-    }
-
-    /// Runs a one-shot load generator and returns its line of output.
-    pub(crate) fn run(arguments: &[String], interrupts: &Interrupts) -> Result<String, WorkerError> {
-        Self::spawn(arguments, interrupts)?.line()
     }
 
     /// Sends a job, which the worker answers with one line.
@@ -102,12 +97,9 @@ impl Worker {
         }
     }
 
-    fn spawn(arguments: &[String], interrupts: &Interrupts) -> Result<Self, WorkerError> {
+    fn spawn(command: &mut Command, interrupts: &Interrupts) -> Result<Self, WorkerError> {
         interrupts.check()?;
-        let binary = std::env::current_exe().map_err(WorkerError::Spawn)?;
-        let mut command = Command::new(binary);
-        command.args(arguments).process_group(0);
-        command.stdin(Stdio::piped()).stdout(Stdio::piped());
+        command.process_group(0).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut child = command.spawn().map_err(WorkerError::Spawn)?;
         let (sender, lines) = crossbeam_channel::unbounded();
         if let Some(output) = child.stdout.take() {
@@ -120,7 +112,7 @@ impl Worker {
                 }
             });
         }
-        Ok(Self { name: arguments.join(" "), child, lines, interrupts: interrupts.clone() })
+        Ok(Self { name: format!("{command:?}"), child, lines, interrupts: interrupts.clone() })
     }
 
     /// Waits for the next line of output.

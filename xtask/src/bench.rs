@@ -29,16 +29,10 @@ enum Benchmark {
     Scale,
     /// The fabrics, compared with raw sockets and raw verbs
     Fabric,
-    /// The FUSE path, compared with raw TCP and tmpfs
-    Mount,
+    /// Faults and bulk transfers on each access path, compared with the bare network and tmpfs
+    Pages,
     /// tar, ls, git and warm reads, compared with bindfs over tmpfs
     Files,
-    /// Sweeps over plain mappings, compared with tmpfs and the fast path
-    Plain,
-    /// The fast path, compared with raw TCP or raw verbs, and tmpfs
-    Vm,
-    /// A cold read of 1 GiB, compared with a bare TCP stream, and the effects of lanes
-    Bulk,
     /// The longest stall of I/O while a node joins and leaves; holds 12 GiB unless given `-- --size SIZE`
     Membership,
     /// A working set of three times the memory of a node, compared with tmpfs
@@ -77,12 +71,9 @@ const BENCHMARKS: &[(Benchmark, Fabric)] = &[
     (Benchmark::Scale, Fabric::Tcp),
     (Benchmark::Fabric, Fabric::Tcp),
     (Benchmark::Fabric, Fabric::Rdma),
-    (Benchmark::Mount, Fabric::Tcp),
+    (Benchmark::Pages, Fabric::Tcp),
+    (Benchmark::Pages, Fabric::Rdma),
     (Benchmark::Files, Fabric::Tcp),
-    (Benchmark::Plain, Fabric::Tcp),
-    (Benchmark::Vm, Fabric::Tcp),
-    (Benchmark::Vm, Fabric::Rdma),
-    (Benchmark::Bulk, Fabric::Tcp),
     (Benchmark::Membership, Fabric::Tcp),
     (Benchmark::Memory, Fabric::Tcp),
     (Benchmark::Heap, Fabric::Tcp),
@@ -162,11 +153,8 @@ fn command_of(benchmark: Benchmark, fabric: Fabric) -> Result<Command, Error> {
         Benchmark::Apps => return Ok(apps_command()),
         Benchmark::Scale => "scale",
         Benchmark::Fabric => "fabric",
-        Benchmark::Mount => "mount",
+        Benchmark::Pages => "pages",
         Benchmark::Files => "files",
-        Benchmark::Plain => "plain",
-        Benchmark::Vm => "vm",
-        Benchmark::Bulk => "bulk",
         Benchmark::Membership => "membership",
         Benchmark::Memory => "memory",
         Benchmark::Heap => "heap",

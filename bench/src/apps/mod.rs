@@ -1,7 +1,6 @@
 //! Runs whole shared-memory programs on SciFS, on tmpfs and with MPI, and checks each result against that of
 //! a sequential run.
 
-mod counters;
 mod job;
 mod programs;
 mod results;
@@ -15,11 +14,11 @@ use clap::{Args, ValueEnum};
 use scifs_harness::Cluster;
 use tempfile::TempDir;
 
-use self::counters::Counters;
 use self::job::{Job, Outcome};
 use self::programs::{Build, PROGRAMS, Problem, Program, ROUND_TRIP};
 use self::results::{Comparison, Line, Results};
 use crate::comparison::{self, Common};
+use crate::counters::Counters;
 use crate::error::BenchError;
 use crate::testbed::{self, Testbed, TestbedOptions, output_of};
 

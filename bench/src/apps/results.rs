@@ -2,8 +2,8 @@
 
 use serde::Serialize;
 
-use super::counters::Counters;
 use super::programs::Problem;
+use crate::counters::Counters;
 use crate::report::Findings;
 use crate::report::table::{Table, number, optional, range};
 

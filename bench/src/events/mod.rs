@@ -9,8 +9,8 @@ use scifs_harness::{ChildGuard, free_port, try_wait_for};
 
 use crate::error::BenchError;
 use crate::heap::{Options, compile};
+use crate::measurement::Measurement;
 use crate::report::{Report, Row, Unit};
-use crate::sweep::Measurement;
 use crate::testbed::{Testbed, output_of};
 
 const MESSAGES: &str = "message of 64 bytes, one way";

@@ -4,8 +4,8 @@ use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
 use super::FabricBenchError;
+use super::mode::Mode;
 use super::transport::Transport;
-use crate::mode::Mode;
 
 pub(super) struct Child {
     process: std::process::Child,

@@ -3,6 +3,7 @@
 
 mod affinity;
 mod child;
+pub(crate) mod mode;
 mod rdma_baseline;
 mod subject;
 mod tcp_baseline;
@@ -15,12 +16,12 @@ use clap::{Args, ValueEnum};
 
 use self::affinity::Affinity;
 use self::child::Child;
+use self::mode::{MODES, Mode};
 use self::transport::Transport;
 use self::workload::{WORKLOADS, Workload};
 use crate::comparison::Common;
-use crate::mode::{MODES, Mode};
+use crate::measurement::{Measurement, PAGE_BYTES};
 use crate::report::{Report, Row, Unit};
-use crate::sweep::{Measurement, PAGE_BYTES};
 
 #[derive(Debug, Args)]
 pub(crate) struct Options {
@@ -120,14 +121,13 @@ fn measure(
     Ok(Measurement { typical, p99: None })
 }
 
-/// Measures a raw TCP round trip with a 64-byte request and a one-page reply.
+/// Measures a raw TCP round trip with a 64-byte request and a one-page reply. Like the mounts that it is
+/// compared with, it pins no CPUs. This matters because a blocked receiver wakes faster on the sender's CPU.
 pub(crate) fn raw_page_round_trip(mode: Mode, effort: u32) -> Result<Measurement, FabricBenchError> {
-    raw(mode, Workload::RoundTrip { reply_bytes: PAGE_BYTES }, effort)
-}
-
-/// Measures the time per byte of a raw TCP stream.
-pub(crate) fn raw_stream(mode: Mode, effort: u32) -> Result<Measurement, FabricBenchError> {
-    raw(mode, Workload::Stream { message_bytes: 16 * PAGE_BYTES }, effort)
+    let child = Child::start(Transport::TcpBaseline, mode)?;
+    let workload = Workload::RoundTrip { reply_bytes: PAGE_BYTES };
+    let typical = tcp_baseline::run_client(&child.address, mode, workload, workload.repeats(effort))?;
+    Ok(Measurement { typical, p99: None })
 }
 
 /// Measures a one-sided RDMA READ of one page over raw verbs.
@@ -135,15 +135,6 @@ pub(crate) fn raw_page_read(mode: Mode, effort: u32) -> Result<Measurement, Fabr
     let child = Child::start(Transport::RdmaBaseline, mode)?;
     let repeats = Workload::RoundTrip { reply_bytes: PAGE_BYTES }.repeats(effort);
     Ok(Measurement { typical: rdma_baseline::read_pages(&child.address, mode, repeats)?, p99: None })
-}
-
-/// Measures raw TCP without CPU pinning, like the mounts it is compared with. This matters because a blocked
-/// receiver wakes faster on the sender's CPU.
-fn raw(mode: Mode, workload: Workload, effort: u32) -> Result<Measurement, FabricBenchError> {
-    let child = Child::start(Transport::TcpBaseline, mode)?;
-    let typical =
-        Transport::TcpBaseline.run_client(&child.address, mode, workload, workload.repeats(effort))?;
-    Ok(Measurement { typical, p99: None })
 }
 
 pub(crate) fn serve(options: &ServeOptions) -> Result<ExitCode, FabricBenchError> {

@@ -14,10 +14,10 @@ use scios::verbs::rdma::ffi::{
 };
 
 use super::FabricBenchError;
+use super::mode::Mode;
 use super::workload::{REQUEST_BYTES, WARM_UP, Workload};
-use crate::mode::Mode;
+use crate::measurement::PAGE_BYTES;
 use crate::report::median;
-use crate::sweep::PAGE_BYTES;
 
 const MESSAGE_BYTES_MAX: usize = 16 * PAGE_BYTES;
 const RECEIVE_DEPTH: u32 = 256;

@@ -12,8 +12,8 @@ use scios::verbs::{Event, Fabric, Handler, SendError};
 
 use super::FabricBenchError;
 use super::workload::{REQUEST_BYTES, WARM_UP, Workload};
+use crate::measurement::PAGE_BYTES;
 use crate::report::median;
-use crate::sweep::PAGE_BYTES;
 
 const TIMEOUT_S: u64 = 60;
 

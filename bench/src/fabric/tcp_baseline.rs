@@ -8,10 +8,10 @@ use rustix::io::Errno;
 use rustix::net::{RecvFlags, SendFlags};
 
 use super::FabricBenchError;
+use super::mode::Mode;
 use super::workload::{REQUEST_BYTES, WARM_UP, Workload};
-use crate::mode::Mode;
+use crate::measurement::PAGE_BYTES;
 use crate::report::median;
-use crate::sweep::PAGE_BYTES;
 
 /// Receive buffer size, the same as the fabric's.
 const BUFFER_BYTES: usize = 256 << 10;

@@ -10,9 +10,9 @@ use scios::verbs::rdma::RdmaFabric;
 use scios::verbs::tcp::TcpFabric;
 use scios::verbs::{FabricConfig, FabricError};
 
+use super::mode::Mode;
 use super::workload::Workload;
 use super::{FabricBenchError, rdma_baseline, subject, tcp_baseline};
-use crate::mode::Mode;
 
 /// Longer than any gap within a measurement, so a spinning receiver never blocks.
 const SPIN_US: u64 = 20_000;

@@ -1,6 +1,6 @@
 //! Workloads of the fabric benchmark.
 
-use crate::sweep::PAGE_BYTES;
+use crate::measurement::PAGE_BYTES;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Workload {

@@ -10,8 +10,8 @@ use clap::Args;
 
 use crate::comparison::Common;
 use crate::error::BenchError;
+use crate::measurement::Measurement;
 use crate::report::{Report, Row, Unit};
-use crate::sweep::Measurement;
 use crate::testbed::{Testbed, TestbedOptions, output_of};
 
 /// The name, the workload of `workloads.c`, and its operations per round.

@@ -3,7 +3,7 @@
 //! collection, so it shows the delays that page faults and the scheduler cause anyway.
 
 use std::path::PathBuf;
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
 
 use clap::Args;
@@ -11,8 +11,8 @@ use scifs_heap::{Elements, Handle, Heap, Mutator, Runtime, Type, TypeLayout};
 
 use crate::comparison::Common;
 use crate::error::BenchError;
+use crate::measurement::Measurement;
 use crate::report::{Report, Row, Unit};
-use crate::sweep::Measurement;
 use crate::worker::{self, Interrupts, Worker};
 
 /// Hidden subcommand that runs a mutator.
@@ -42,8 +42,12 @@ pub(super) fn measure(
     if !common.wants(&name) {
         return Ok(());
     }
+    let program = std::env::current_exe()?;
     let start = |path: &PathBuf| {
-        Worker::start(&[COMMAND.into(), path.display().to_string(), (objects / 2).to_string()], interrupts)
+        Worker::start(
+            Command::new(&program).arg(COMMAND).arg(path).arg((objects / 2).to_string()),
+            interrupts,
+        )
     };
     let mut workers = paths.iter().map(start).collect::<Result<Vec<_>, _>>()?;
     let mut run = |job: String| -> Result<[Measurement; 2], BenchError> {

@@ -4,8 +4,8 @@ use std::process::{Command, ExitCode};
 
 use super::{Options, compile};
 use crate::error::BenchError;
+use crate::measurement::Measurement;
 use crate::report::{Report, Row, Unit};
-use crate::sweep::Measurement;
 use crate::testbed::{Testbed, output_of};
 
 struct Workload {

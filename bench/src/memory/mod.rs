@@ -6,8 +6,8 @@ use clap::Args;
 
 use crate::comparison::Common;
 use crate::error::BenchError;
+use crate::measurement::{Measurement, PAGE_BYTES};
 use crate::report::{Report, Row, Unit};
-use crate::sweep::{Measurement, PAGE_BYTES};
 use crate::testbed::{self, Testbed, TestbedOptions, output_of};
 
 const NODES: usize = 4;

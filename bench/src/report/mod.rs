@@ -5,7 +5,7 @@ pub(crate) mod table;
 use serde::Serialize;
 
 use self::table::{Table, number, optional, range};
-use crate::sweep::Measurement;
+use crate::measurement::Measurement;
 
 /// How a result is displayed. All measurements are taken in nanoseconds, per operation or per byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,8 +20,6 @@ pub(crate) enum Unit {
     Rate,
     /// Operations per second.
     Frequency,
-    /// A share, which is measured as a number from 0 to 1 instead.
-    Percent,
 }
 
 impl Unit {
@@ -32,7 +30,6 @@ impl Unit {
             Self::Milliseconds => "ms",
             Self::Rate => "MiB/s",
             Self::Frequency => "1/s",
-            Self::Percent => "%",
         }
     }
 
@@ -43,7 +40,6 @@ impl Unit {
             Self::Milliseconds => nanos / 1e6,
             Self::Rate => 1e9 / nanos / f64::from(1 << 20),
             Self::Frequency => 1e9 / nanos,
-            Self::Percent => nanos * 100.0,
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Runs the mount, vm and bulk benchmarks. Checks the reports, and that no mount or directory is left
-//! behind however a run ends.
+//! Runs the pages, files and transactions benchmarks. Checks the reports, and that no mount or directory is
+//! left behind however a run ends.
 
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
@@ -37,7 +37,7 @@ impl TempDir {
 
     /// Starts a very long benchmark and waits until its cluster is mounted.
     fn start_long_run(&self) -> ChildGuard {
-        let mut command = self.bench(scifs(), &["mount", "--rounds=1000"]);
+        let mut command = self.bench(scifs(), &["pages", "--rounds=1000"]);
         let child = ChildGuard(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
         wait_for("the mounts", || self.leftovers().into_iter().find(|dir| is_mounted(&format!("{dir}/n2"))));
         child
@@ -70,13 +70,6 @@ fn every_workload_on_files_reports_a_baseline() {
 }
 
 #[test]
-fn every_workload_on_plain_mappings_reports_a_baseline() {
-    let tmp = TempDir::new("plain");
-    assert_eq!(lines_of(&mut tmp.bench(scifs(), &["plain", "--rounds=1"])).len(), 7);
-    assert_eq!(tmp.leftovers(), Vec::<String>::new());
-}
-
-#[test]
 fn every_transaction_workload_reports_a_baseline() {
     let tmp = TempDir::new("transactions");
     assert_eq!(lines_of(&mut tmp.bench(scifs(), &["transactions", "--rounds=1"])).len(), 3);
@@ -84,36 +77,29 @@ fn every_transaction_workload_reports_a_baseline() {
 }
 
 #[test]
-fn every_mount_workload_reports_a_baseline() {
-    let tmp = TempDir::new("mount");
-    let lines = lines_of(&mut tmp.bench(scifs(), &["mount", "--rounds=2"]));
-    // Spinning and blocking.
-    assert_eq!(lines.len(), 2 * 14);
+fn page_workloads_report_baselines_with_spinning_receivers() {
+    let tmp = TempDir::new("pages");
+    let lines = lines_of(&mut tmp.bench(scifs(), &["pages", "--rounds=1", "--path=mmap,exec"]));
+    // The workloads that make only system calls have no access path.
+    assert_eq!(lines.len(), 2 * 10 + 4);
     assert_eq!(tmp.leftovers(), [""; 0]);
 }
 
 #[test]
-fn every_vm_workload_reports_a_baseline() {
-    let tmp = TempDir::new("vm");
-    assert_eq!(lines_of(&mut tmp.bench(scifs(), &["vm", "--rounds=1", "--only=blocking"])).len(), 13);
+fn page_workloads_report_baselines_with_blocking_receivers() {
+    let tmp = TempDir::new("blocking");
+    let arguments = ["pages", "--rounds=1", "--mode=blocking", "--path=mmap,libscifs"];
+    assert_eq!(lines_of(&mut tmp.bench(scifs(), &arguments)).len(), 2 * 10 + 4);
     assert_eq!(tmp.leftovers(), [""; 0]);
 }
 
 #[test]
-fn bulk_workloads_report_their_baselines_and_the_busiest_thread() {
-    let tmp = TempDir::new("bulk");
-    let mut command = tmp.bench(scifs(), &["bulk", "--rounds=1", "--mib=3200", "--json"]);
-    let report: Value = serde_json::from_str(&assert_success(&command.output().unwrap(), "bulk")).unwrap();
-    let lines = report["lines"].as_array().unwrap();
-    assert_eq!(lines.len(), 5);
-    for line in lines {
-        let result = line["scifs"]["median"].as_f64().unwrap();
-        if line["unit"] == "%" {
-            assert!(result > 0.0 && result < 100.0, "{line}");
-        } else {
-            assert!(result > 0.0 && line["floor"]["median"].as_f64().unwrap() > 0.0, "{line}");
-        }
-    }
+fn unencrypted_transfer_over_four_lanes_is_compared_with_plain_tcp() {
+    let tmp = TempDir::new("unencrypted");
+    let mut command = tmp.bench(scifs(), &["pages", "--rounds=2", "--unencrypted", "-olanes=4"]);
+    let lines = lines_of(command.args(["--path=libscifs", "--only=cold read in sequence"]));
+    assert_eq!(lines.len(), 1);
+    assert_eq!(lines[0]["floor_name"], "plain TCP");
     assert_eq!(tmp.leftovers(), [""; 0]);
 }
 
@@ -137,14 +123,26 @@ fn cluster_is_removed_when_the_benchmark_is_killed() {
 fn cluster_startup_failure_reports_the_cause() {
     let tmp = TempDir::new("refused");
     let fake = tmp.sandbox.file("scifs", b"#!/bin/sh\necho 'no cluster today' >&2\nexit 32\n", 0o755);
-    assert_fails(&tmp.bench(fake.as_ref(), &["mount"]).output().unwrap(), "no cluster today");
+    assert_fails(&tmp.bench(fake.as_ref(), &["pages"]).output().unwrap(), "no cluster today");
     assert_eq!(tmp.leftovers(), [""; 0]);
 }
 
 #[test]
-fn vm_benchmark_rejects_memory_outside_the_fast_path() {
-    let dir = tempfile::tempdir().unwrap();
+fn load_generator_rejects_memory_outside_the_fast_path() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    file.as_file().set_len(4096).unwrap();
     let mut worker = Command::new(BENCH);
-    worker.args(["vm-worker", "--pages=1", "--make"]).arg(dir.path().join("file"));
+    worker.args(["pages-worker", "--libscifs"]).arg(file.path());
     assert_fails(&worker.output().unwrap(), "is not on a SciFS mount");
+}
+
+#[test]
+fn exec_that_misses_the_fast_path_fails_the_benchmark() {
+    let tmp = TempDir::new("fallback");
+    let real = scifs().display();
+    let script = format!("#!/bin/sh\n[ $1 = exec ] && shift 2 && exec \"$@\"\nexec '{real}' \"$@\"\n");
+    let wrapper = tmp.sandbox.file("scifs", script.as_bytes(), 0o755);
+    let mut command =
+        tmp.bench(wrapper.as_ref(), &["pages", "--rounds=1", "--path=exec", "--only=read miss"]);
+    assert_fails(&command.output().unwrap(), "did not use the fast path");
 }

@@ -10,8 +10,8 @@ use tempfile::TempDir;
 use super::quota::Quotas;
 use super::results::Usage;
 use super::{Measure, Options, Platform, Run, Site, Task, create_directories};
-use crate::apps::counters::Counters;
 use crate::apps::job::Job;
+use crate::counters::Counters;
 use crate::error::BenchError;
 use crate::testbed::{self, Testbed};
 

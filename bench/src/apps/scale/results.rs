@@ -4,8 +4,8 @@ use scios::limits::PAGE_BYTES;
 use serde::Serialize;
 
 use super::Run;
-use crate::apps::counters::Counters;
 use crate::apps::programs::{BROADCAST, Problem};
+use crate::counters::Counters;
 use crate::report::table::{Table, number, optional, range};
 use crate::report::{Findings, median};
 

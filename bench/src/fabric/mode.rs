@@ -18,14 +18,6 @@ impl Mode {
         }
     }
 
-    /// Returns the polling time for this mode: `spinning_us` or zero.
-    pub(crate) fn spin_us(self, spinning_us: u64) -> u64 {
-        match self {
-            Self::Spinning => spinning_us,
-            Self::Blocking => 0,
-        }
-    }
-
     /// Returns the full workload name that `--only` matches against.
     pub(crate) fn label(self, comparison: &str) -> String {
         format!("{comparison} {}", self.name())

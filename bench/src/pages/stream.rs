@@ -1,5 +1,5 @@
-//! The baseline: one thread sends memory over a loopback TCP connection, and another receives it straight
-//! into fresh huge pages. There is no protocol, and encryption uses the fabric's own records.
+//! The baseline of bulk transfers: one thread sends memory over a loopback TCP connection, and another receives
+//! it straight into fresh huge pages. There is no protocol, and encryption uses the fabric's own records.
 
 use std::io::{self, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -12,7 +12,7 @@ use scios::auth::{Handshake, Local, Opener, RECORD_BYTES_MAX, Sealer, Secret};
 use scios::verbs::PROTOCOL_VERSION;
 
 use crate::error::{BenchError, io_error};
-use crate::sweep::PAGE_BYTES;
+use crate::measurement::PAGE_BYTES;
 
 const SEND_BYTES: usize = 256 << 10;
 const PATTERN: u8 = 0x5a;
@@ -34,7 +34,7 @@ impl Protection {
 
 /// Touches and frees memory. A virtual machine may return free memory to its host, and the next touch then
 /// costs far more than the transfer.
-pub(crate) fn warm_free_memory(bytes: usize) -> io::Result<()> {
+pub(super) fn warm_free_memory(bytes: usize) -> io::Result<()> {
     // The kernel serves small and huge pages from different free lists.
     let mut areas = [MmapMut::map_anon(bytes)?, huge_pages(bytes)?];
     for area in &mut areas {

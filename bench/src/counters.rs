@@ -8,20 +8,20 @@ use crate::error::BenchError;
 
 /// Sums over one or more nodes.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
-pub(super) struct Counters {
-    pub(super) faults: u64,
+pub(crate) struct Counters {
+    pub(crate) faults: u64,
     /// The faults that needed another node.
-    pub(super) remote_faults: u64,
+    pub(crate) remote_faults: u64,
     /// The messages and bytes received.
-    pub(super) messages: u64,
-    pub(super) bytes: u64,
-    pub(super) pages_sent: u64,
+    pub(crate) messages: u64,
+    pub(crate) bytes: u64,
+    pub(crate) pages_sent: u64,
     #[serde(skip)]
-    pub(super) fast_path_faults: u64,
+    pub(crate) fast_path_faults: u64,
 }
 
 impl Counters {
-    pub(super) fn read(nodes: &[Daemon]) -> Result<Self, BenchError> {
+    pub(crate) fn read(nodes: &[Daemon]) -> Result<Self, BenchError> {
         let mut total = Self::default();
         for node in nodes {
             let status = node.try_status()?;
@@ -35,7 +35,7 @@ impl Counters {
         Ok(total)
     }
 
-    pub(super) fn since(self, earlier: Self) -> Self {
+    pub(crate) fn since(self, earlier: Self) -> Self {
         Self {
             faults: self.faults - earlier.faults,
             remote_faults: self.remote_faults - earlier.remote_faults,
