@@ -97,11 +97,7 @@ impl Effects {
 
 /// Adds the pages of `next` to `run` if it is the same message for the next pages. Returns whether it was.
 fn extend(run: &mut Message, next: &Message) -> bool {
-    let is_continuation = run.run + next.run <= next.body.run_max()
-        && run.epoch == next.epoch
-        && run.page.offset_in_extent(u32::from(run.run)) == Some(next.page)
-        && !matches!(next.body, Body::Report(_) | Body::Leave(_) | Body::PageList(_))
-        && run.body == next.body;
+    let is_continuation = run.run + next.run <= next.body.run_max() && run.is_continued_by(next);
     if is_continuation {
         run.run += next.run;
     }

@@ -363,6 +363,14 @@ impl Message {
         self.is_urgent() && self.is_disjoint(first, pages)
     }
 
+    /// Returns whether `next` is the same message for the pages that follow.
+    pub fn is_continued_by(&self, next: &Self) -> bool {
+        self.epoch == next.epoch
+            && self.page.offset_in_extent(self.run.into()) == Some(next.page)
+            && !matches!(next.body, Body::Report(_) | Body::Leave(_) | Body::PageList(_))
+            && self.body == next.body
+    }
+
     /// Returns whether this message covers no page of the given run.
     pub fn is_disjoint(&self, first: PageId, pages: u16) -> bool {
         let own_end = self.page.index.saturating_add(self.run.into());

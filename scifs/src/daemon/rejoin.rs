@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use scios::NodeId;
 use scios::cluster::View;
 
-use crate::namespace::limits::{REPLICA_CHANGES_MAX, WRITE_REPORTS_MAX};
+use crate::namespace::limits::WRITE_REPORTS_MAX;
 use crate::namespace::replicas::{ReplicaChange, ReplicaOp};
 use crate::namespace::{Command, Inode, WriteReport};
 use crate::pager::{FileTable, LocalExtension};
@@ -115,9 +115,7 @@ impl History {
         let overtaken = self.sizes.keys().filter(|inode| !delegated.contains(inode));
         let change = |&inode| ReplicaChange { inode, op: ReplicaOp::SetWriteError };
         let changes: Vec<_> = overtaken.chain(&self.discarded).map(change).collect();
-        changes
-            .chunks(REPLICA_CHANGES_MAX)
-            .all(|changes| services.namespace.run(&Command::ChangeReplicas(changes.to_vec())).is_ok())
+        Command::change_replicas(&changes).all(|command| services.namespace.run(&command).is_ok())
     }
 
     /// Ends the suspended size delegations. Returns whether that succeeded.

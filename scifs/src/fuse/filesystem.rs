@@ -28,7 +28,7 @@ use super::ops::{
 };
 use super::reply::{Reply, RequestMetrics, SendError, SendValue};
 use super::session::negotiate;
-use super::size::extend::{WriteReply, WriteRequest};
+use super::size::extend::WriteRequest;
 use super::state::{MountState, Pool, mark_fuse_worker};
 use super::transfers::{Incoming, Transfer, Transfers};
 use super::watch::Viewer;
@@ -597,14 +597,15 @@ impl Filesystem for SciFs {
                     handle.on_write(lock_owner.map_or(0, |owner| owner.0));
                     let append = flags.0 & O_APPEND != 0;
                     let is_sync = flags.0 & O_DSYNC != 0 && handle.file.is_replicated();
-                    let reply = WriteReply {
-                        reply,
-                        state: Arc::clone(state),
-                        handle: Arc::clone(&handle),
+                    let request = WriteRequest {
+                        handle,
                         offset,
+                        append,
+                        clear_setid,
                         is_sync,
+                        state: Arc::clone(state),
+                        reply,
                     };
-                    let request = WriteRequest { handle, offset, append, clear_setid, reply };
                     io::write(state, services, request, data);
                 });
             });

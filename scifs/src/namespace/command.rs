@@ -7,6 +7,7 @@ use super::cuts::CutOp;
 use super::declarations::Declaration;
 use super::fields;
 use super::leases::{LeaseUpdate, OwnLeases};
+use super::limits::REPLICA_CHANGES_MAX;
 use super::replicas::ReplicaChange;
 
 /// The type and initial contents of a new inode.
@@ -239,6 +240,11 @@ pub enum Command {
 }
 
 impl Command {
+    /// Divides changes to the replica table into as many commands as they need.
+    pub fn change_replicas(changes: &[ReplicaChange]) -> impl Iterator<Item = Self> {
+        changes.chunks(REPLICA_CHANGES_MAX).map(<[_]>::to_vec).map(Self::ChangeReplicas)
+    }
+
     /// Returns whether the command adds an inode, a name or an attribute to every member's replica.
     pub fn needs_room(&self) -> bool {
         matches!(self, Self::Create { .. } | Self::Link { .. } | Self::SetXattr { .. })

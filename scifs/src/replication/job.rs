@@ -10,7 +10,6 @@ use scios::limits::PAGE_BYTES;
 use super::host::{Host, Stage};
 use super::limits::{FETCH_PAGES_MAX, FETCHES_MAX, RETRY_DELAY};
 use super::wire::{Fetch, FetchReply, Outcome, PageRun, ReplicationError};
-use crate::namespace::limits::REPLICA_CHANGES_MAX;
 use crate::namespace::replicas::{FileExtent, Replica, ReplicaChange, ReplicaOp, missing};
 use crate::namespace::{Command, Inode, Namespace};
 
@@ -92,8 +91,8 @@ impl<'a, H: Host> Job<'a, H> {
     /// Commits changes to the replica table, and returns the last log index.
     pub(super) async fn commit(&self, changes: &[ReplicaChange]) -> Result<u64, ReplicationError> {
         let mut index = 0;
-        for changes in changes.chunks(REPLICA_CHANGES_MAX) {
-            index = self.host.run(&Command::ChangeReplicas(changes.to_vec())).await?;
+        for command in Command::change_replicas(changes) {
+            index = self.host.run(&command).await?;
         }
         Ok(index)
     }

@@ -133,7 +133,7 @@ pub(crate) fn write(
     let offset = if request.append { file.size() } else { request.offset };
     let capacity = FILE_BYTES_MAX.saturating_sub(offset);
     if capacity == 0 && !data.is_empty() {
-        return request.reply.send(Err(Errno::FBIG));
+        return request.finish(Err(Errno::FBIG));
     }
     data.truncate(usize::try_from(capacity).unwrap_or(usize::MAX));
     let end = offset + data.len() as u64;
@@ -153,6 +153,6 @@ pub(crate) fn write(
         if result.is_ok() && (end > file.size() || file.generations().runs(offset, data.len()) != layout) {
             return extend::write(&state, services, request, data);
         }
-        request.reply.send(result.map(|()| data.len()).map_err(pager_errno));
+        request.finish(result.map(|()| data.len()).map_err(pager_errno));
     });
 }

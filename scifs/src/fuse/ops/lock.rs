@@ -96,13 +96,27 @@ pub(super) fn release_and_set<R: SendError>(
     reply: Reply<R>,
     done: impl FnOnce(Result<(), Errno>, Reply<R>) + Send + 'static,
 ) {
-    // Releases complete in order, so this also keeps a request from overtaking an earlier close(2).
-    let must_release = locks.may_unlock(lock_id, &request) || state.open_files.is_releasing(lock_id);
-    let set = move |reply: Reply<R>| {
+    let may_unlock = locks.may_unlock(lock_id, &request);
+    after_lazy_stores(state, lock_id, may_unlock, reply, move |_, reply| {
         let is_fenced = reply.fence_test();
         locks.set_unless(is_fenced, lock_id, request, reply.id(), |result| done(result, reply));
-    };
-    if must_release { lazy::release_then(state, reply, |_, reply| set(reply)) } else { set(reply) }
+    });
+}
+
+/// Publishes lazy stores before it continues, if this request or an earlier close(2) may give up a lock.
+/// Releases complete in order, so the request cannot overtake that close.
+fn after_lazy_stores<R: SendError>(
+    state: &Arc<MountState>,
+    lock_id: u64,
+    may_unlock: bool,
+    reply: Reply<R>,
+    then: impl FnOnce(&Arc<MountState>, Reply<R>) + Send + 'static,
+) {
+    if may_unlock || state.open_files.is_releasing(lock_id) {
+        lazy::release_then(state, reply, then);
+    } else {
+        then(state, reply);
+    }
 }
 
 /// Continues once every earlier RELEASE has arrived. close(2) returns before RELEASE has dropped the file's
@@ -121,13 +135,9 @@ fn after_releases(state: &Arc<MountState>, id: u64, then: impl FnOnce(&Arc<Mount
 pub(crate) fn test(state: &Arc<MountState>, inode: Inode, request: LockRequest, reply: Reply<ReplyLock>) {
     let Some(reply) = admit(state, &request, reply) else { return };
     after_releases(state, reply.id(), move |state| {
-        if state.open_files.is_releasing(inode) {
-            lazy::release_then(state, reply, move |state, reply| {
-                report_conflict(state, inode, request, reply)
-            });
-        } else {
+        after_lazy_stores(state, inode, false, reply, move |state, reply| {
             report_conflict(state, inode, request, reply);
-        }
+        });
     });
 }
 

@@ -12,13 +12,12 @@ use rustix::thread::CapabilitySet;
 use crate::fuse::processes;
 use crate::fuse::reply::{Reply, SendError};
 use crate::fuse::state::{MountState, Pool};
-use crate::namespace::{AttrChanges, Inode, Kind, Query};
-use crate::services::errno::queried_attr;
+use crate::namespace::{AttrChanges, Inode, Kind};
 
 /// Returns whether a file has the bit, and the caller may not keep it. Does not block.
 pub(crate) fn must_drop(state: &MountState, caller: &Request, inode: Inode) -> bool {
     let Ok(services) = state.incarnations.current() else { return false };
-    let Ok(attr) = queried_attr(services.namespace.query_local(&Query::GetAttr { inode })) else {
+    let Some(attr) = services.namespace.read(|namespace| namespace.attr(inode)) else {
         return false;
     };
     if attr.kind == Kind::Directory || attr.mode & S_ISGID == 0 {

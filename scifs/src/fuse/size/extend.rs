@@ -25,26 +25,20 @@ const REWRITES_MAX: u32 = 8;
 /// A write(2) request, without its data.
 pub(crate) struct WriteRequest {
     pub(crate) handle: Arc<Handle>,
+    /// Where the kernel believes that the data goes.
     pub(crate) offset: u64,
     /// O_APPEND is set. `offset` is ignored, because the kernel derived it from a possibly stale size.
     pub(crate) append: bool,
     /// The caller lacks CAP_FSETID, so the write clears the set-user-ID and set-group-ID bits.
     pub(crate) clear_setid: bool,
-    pub(crate) reply: WriteReply,
-}
-
-pub(crate) struct WriteReply {
-    pub(crate) reply: Reply<ReplyWrite>,
-    pub(crate) state: Arc<MountState>,
-    pub(crate) handle: Arc<Handle>,
-    /// Where the kernel believes that the data goes.
-    pub(crate) offset: u64,
     /// Set for O_SYNC and O_DSYNC writes to a replicated file. The kernel sends no FSYNC for direct I/O.
     pub(crate) is_sync: bool,
+    pub(crate) state: Arc<MountState>,
+    pub(crate) reply: Reply<ReplyWrite>,
 }
 
-impl WriteReply {
-    pub(crate) fn send(self, result: Result<usize, Errno>) {
+impl WriteRequest {
+    pub(crate) fn finish(self, result: Result<usize, Errno>) {
         let bytes = match result {
             Ok(bytes) => bytes,
             Err(errno) => return self.reply.error(errno),
@@ -66,7 +60,7 @@ impl WriteReply {
         Arc::clone(&self.state).defer(Pool::Replicate, move |state| {
             let synced =
                 services.and_then(|services| state.publisher.sync_replicas(&services, self.handle.inode));
-            Self { is_sync: false, ..self }.send(synced.map(|()| bytes));
+            Self { is_sync: false, ..self }.finish(synced.map(|()| bytes));
         });
     }
 }
@@ -97,7 +91,7 @@ pub(crate) fn write(state: &Arc<MountState>, services: Arc<Services>, request: W
             file.cached_size().extend_locally(end);
             state.mtimes.touch(inode);
             drop(guard);
-            return request.reply.send(Ok(data.len()));
+            return request.finish(Ok(data.len()));
         }
         drop(guard);
         // The locked path either completes the write or rolls it back.
@@ -125,9 +119,15 @@ pub(crate) fn to_size(
     Resize::new(inode, request, attempt, |_, result| done(result)).submit(state, services);
 }
 
-fn write_with_lock(state: &Arc<MountState>, services: Arc<Services>, request: WriteRequest, data: Vec<u8>) {
-    let WriteRequest { handle, offset, append, clear_setid, mut reply } = request;
-    reply.reply.step_aside();
+fn write_with_lock(
+    state: &Arc<MountState>,
+    services: Arc<Services>,
+    mut request: WriteRequest,
+    data: Vec<u8>,
+) {
+    request.reply.step_aside();
+    let WriteRequest { offset, append, clear_setid, .. } = request;
+    let handle = Arc::clone(&request.handle);
     let inode = handle.inode;
     let attempt = move |state: &MountState, services: &Services, timeout| {
         // The resize lock may have been held by the member whose failure rolled the file back.
@@ -143,7 +143,8 @@ fn write_with_lock(state: &Arc<MountState>, services: Arc<Services>, request: Wr
         state.mtimes.touch(inode);
         result
     };
-    Resize::new(inode, reply.reply.id(), attempt, |_, result| reply.send(result)).submit(state, services);
+    Resize::new(inode, request.reply.id(), attempt, |_, result| request.finish(result))
+        .submit(state, services);
 }
 
 /// Writes at `offset`, or at EOF if it is `None`, and then commits the new size.

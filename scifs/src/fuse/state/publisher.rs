@@ -7,7 +7,7 @@ use std::sync::Arc;
 use rustix::io::Errno;
 
 use super::deferred_attrs::DeferredAttrs;
-use super::delegations::Delegations;
+use super::delegations::{DelegationPause, Delegations};
 use super::mtimes::Mtimes;
 use crate::namespace::limits::WRITE_REPORTS_MAX;
 use crate::namespace::{Attr, AttrChanges, Command, Inode, NamespaceError, Query, QueryResult, WriteReport};
@@ -119,7 +119,7 @@ impl Publisher {
     /// Works like `publish` after the last writer has closed the file, when further appends are unlikely.
     pub(crate) fn publish_and_return(&self, services: &Services, inode: Inode) -> Result<(), Errno> {
         let pause = self.delegations.pause(inode).ok_or(Errno::IO)?;
-        self.return_delegations(services, &[pause.inode()]);
+        self.return_paused(services, std::slice::from_ref(&pause));
         // The pause keeps a process that has just opened the file from making the size dirty again.
         if self.has_delegated_changes(inode) { Err(Errno::IO) } else { Ok(()) }
     }
@@ -137,14 +137,18 @@ impl Publisher {
     pub(crate) fn return_delegations(&self, services: &Services, inodes: &[Inode]) {
         for inodes in inodes.chunks(WRITE_REPORTS_MAX) {
             let pauses: Vec<_> = inodes.iter().filter_map(|inode| self.delegations.pause(*inode)).collect();
-            let mut reports = Vec::new();
-            for pause in &pauses {
-                reports.push(WriteReport { keep_delegation: false, ..self.report(services, pause.inode()) });
-            }
-            self.commit(services, &reports);
-            for pause in &pauses {
-                pause.relinquish();
-            }
+            self.return_paused(services, &pauses);
+        }
+    }
+
+    fn return_paused(&self, services: &Services, pauses: &[DelegationPause<'_>]) {
+        let mut reports = Vec::new();
+        for pause in pauses {
+            reports.push(WriteReport { keep_delegation: false, ..self.report(services, pause.inode()) });
+        }
+        self.commit(services, &reports);
+        for pause in pauses {
+            pause.relinquish();
         }
     }
 

@@ -16,7 +16,7 @@ use parking_lot::MutexGuard;
 
 use super::control::{ControlError, ControlMessage, Endpoint, NUMBER_MASK};
 use super::events::PortState;
-use super::ffi::{PathToPeer, Payload, VerbsError, WorkKind, WorkRequest};
+use super::ffi::{PathToPeer, Payload, VerbsError, WorkKind, WorkRequest, random_bits};
 use super::inbox::Input;
 use super::link::{InFlight, Link, Peer, Phase, Teardown};
 use super::receiver::Receiver;
@@ -335,8 +335,5 @@ impl Receiver {
 }
 
 fn random_psn() -> Result<u32, VerbsError> {
-    let mut bytes = [0; 4];
-    rustix::rand::getrandom(&mut bytes, rustix::rand::GetRandomFlags::empty())
-        .map_err(|errno| VerbsError::Call { operation: "generating a random PSN", source: errno.into() })?;
-    Ok(u32::from_le_bytes(bytes) & NUMBER_MASK)
+    Ok(random_bits("generating a random PSN")? as u32 & NUMBER_MASK)
 }

@@ -33,13 +33,6 @@ impl Waiting {
     pub(super) fn announced(&self) -> Option<Transfer> {
         if let Stage::Announced(transfer) = self.stage { Some(transfer) } else { None }
     }
-
-    fn is_continued_by(&self, next: &Message) -> bool {
-        self.stage == Stage::Growing
-            && self.message.epoch == next.epoch
-            && self.message.body == next.body
-            && self.message.page.offset_in_extent(self.message.run.into()) == Some(next.page)
-    }
 }
 
 impl Outbox {
@@ -63,7 +56,9 @@ impl Outbox {
 
     pub(super) fn push(&mut self, to: MemberNo, message: Message) {
         match self.queue.iter_mut().rfind(|waiting| waiting.to == to) {
-            Some(last) if last.is_continued_by(&message) => last.message.run += message.run,
+            Some(last) if last.stage == Stage::Growing && last.message.is_continued_by(&message) => {
+                last.message.run += message.run
+            }
             _ => {
                 let stage = if message.body.carries_pages() { Stage::Growing } else { Stage::Ready };
                 self.queue.push(Waiting { to, message, stage });

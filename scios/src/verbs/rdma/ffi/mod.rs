@@ -41,6 +41,7 @@ pub use device::{Device, DeviceLimits, Gid, GidKind, PartitionKey, Port};
 pub use error::VerbsError;
 pub use event::{AsyncEvent, AsyncEventKind};
 pub use library::{Library, ListedDevice};
+pub(super) use protection::random_bits;
 pub use protection::{Access, ProtectionDomain, Registration};
 pub use queue_pair::{PathToPeer, QueuePair, QueuePairSizes};
 pub use receive::{ReceiveBuffer, ReceiveQueue};

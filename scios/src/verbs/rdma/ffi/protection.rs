@@ -190,10 +190,15 @@ impl Drop for Registration {
 /// large pages.
 fn random_address(slice: &RegionSlice) -> Result<u64, VerbsError> {
     const RANDOM_BITS: u64 = (1 << 63) - HUGE_FOLIO_BYTES;
+    Ok((random_bits("choosing a remote address")? & RANDOM_BITS) | (slice.base() as u64 % HUGE_FOLIO_BYTES))
+}
+
+/// Returns bits that no peer can predict. An error names `operation`.
+pub(crate) fn random_bits(operation: &'static str) -> Result<u64, VerbsError> {
     let mut bytes = [0; 8];
     rustix::rand::getrandom(&mut bytes, rustix::rand::GetRandomFlags::empty())
-        .map_err(|errno| VerbsError::Call { operation: "choosing a remote address", source: errno.into() })?;
-    Ok((u64::from_le_bytes(bytes) & RANDOM_BITS) | (slice.base() as u64 % HUGE_FOLIO_BYTES))
+        .map_err(|errno| VerbsError::Call { operation, source: errno.into() })?;
+    Ok(u64::from_le_bytes(bytes))
 }
 
 pub(super) fn unsupported(operation: &'static str) -> VerbsError {
