@@ -55,7 +55,7 @@ impl Shared {
             QueryResult::Attr(attr) => {
                 // A write may have been reported and forgotten since the query. The replica then has it.
                 let replica = self.namespace.read();
-                let newer = replica.attr(attr.inode).filter(|_| replica.applied() > index);
+                let newer = if replica.applied() > index { replica.attr(attr.inode) } else { None };
                 *attr = newer.unwrap_or(*attr);
                 self.merge_attr(if newer.is_some() { replica.applied() } else { index }, attr);
             }

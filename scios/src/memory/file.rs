@@ -188,13 +188,17 @@ impl MemoryFile {
             SpliceFlags::empty(),
         );
         let spliced = spliced.map_err(failed)?;
-        let spliced_bytes =
-            bytes.get_mut(..spliced).filter(|_| spliced > 0 && spliced.is_multiple_of(PAGE_BYTES));
-        let mut rest = spliced_bytes.ok_or_else(|| failed(Errno::IO))?;
+        if spliced == 0 || !spliced.is_multiple_of(PAGE_BYTES) {
+            return Err(failed(Errno::IO));
+        }
+        let mut rest = bytes.get_mut(..spliced).ok_or_else(|| failed(Errno::IO))?;
         self.punch(offset, spliced as u64)?;
         while !rest.is_empty() {
             let read = rustix::io::read(&out, &mut *rest).map_err(failed)?;
-            rest = rest.get_mut(read..).filter(|_| read > 0).ok_or_else(|| failed(Errno::IO))?;
+            if read == 0 {
+                return Err(failed(Errno::IO));
+            }
+            rest = rest.get_mut(read..).ok_or_else(|| failed(Errno::IO))?;
         }
         let mut spares = SPARE_PIPES.lock();
         if spares.len() < SPARE_PIPES_MAX {

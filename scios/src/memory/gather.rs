@@ -22,7 +22,9 @@ pub fn send_gather(
     let mut vectors = [EMPTY; GATHER_SLICES_MAX + 3];
     let mut used = 0;
     let mut add = |base: *mut u8, bytes: usize| {
-        if let Some(slot) = vectors.get_mut(used).filter(|_| bytes > 0) {
+        if bytes > 0
+            && let Some(slot) = vectors.get_mut(used)
+        {
             *slot = libc::iovec { iov_base: base.cast(), iov_len: bytes };
             used += 1;
         }

@@ -276,7 +276,10 @@ impl PooledPages {
 
     /// Returns the frames of these pages to the pool, and reports how many there were.
     pub(super) fn remove(&self, pages: Range<u64>) -> u64 {
-        let Some(pool) = self.pool.as_ref().filter(|_| !self.is_empty()) else { return 0 };
+        let Some(pool) = &self.pool else { return 0 };
+        if self.is_empty() {
+            return 0;
+        }
         let mut frames = self.frames.lock();
         let before = frames.len();
         let mut free = pool.frames.lock();

@@ -178,11 +178,11 @@ impl MetadataCache {
                 _ => (None, namespace.paths().first_entry(occupant?).map(|(parent, _)| parent)),
             };
             let is_directory = found.is_some_and(|attr| attr.kind == Kind::Directory);
-            let directory = directory.filter(|_| !is_directory);
+            let directory = if is_directory { None } else { directory };
             // A client may go to sleep at any time. That must not keep other nodes from creating files in the
             // directories that it has merely passed through.
             let may_lease_attributes = !(is_directory && services.pager.files().is_client());
-            let attributes = occupant.filter(|_| may_lease_attributes).map(Fact::Attributes);
+            let attributes = if may_lease_attributes { occupant.map(Fact::Attributes) } else { None };
             let mut is_leased = may_lease_attributes;
             for fact in name.into_iter().chain(attributes) {
                 is_leased &= namespace.is_leasable(fact)
@@ -266,7 +266,9 @@ impl MetadataCache {
         self.drive(|engine, now| {
             for path in change.paths() {
                 engine.on_remote_change(now, Fact::Attributes(path.last.inode));
-                if let Some(parent) = path.parent().filter(|_| change.affects_directory()) {
+                if let Some(parent) = path.parent()
+                    && change.affects_directory()
+                {
                     engine.on_remote_change(now, Fact::Attributes(parent.inode));
                 }
             }

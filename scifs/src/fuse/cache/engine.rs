@@ -223,9 +223,10 @@ impl Engine {
 
     /// Records the result of a change. A success must be recorded before its reply is sent.
     pub fn end_change(&mut self, now: Nanos, request: Request, has_succeeded: bool) {
-        let Some(Change { entries, .. }) = self.changes.remove(&request).filter(|_| has_succeeded) else {
+        let Some(Change { entries, .. }) = self.changes.remove(&request) else { return };
+        if !has_succeeded {
             return;
-        };
+        }
         let replaced = Vec::from_iter(entries.iter().map(|entry| self.suspects_at(now, &entry.name)));
         for (sources, target) in replaced.iter().zip(&entries[1..]) {
             for inode in sources.iter().filter_map(|dentry| dentry.entry.occupant) {

@@ -249,7 +249,7 @@ impl Belief {
 
     /// Returns the owner in the kernel's inode, if that is certain and has replaced another.
     pub fn new_owner(&self) -> Option<u32> {
-        Some(self.bounds.permissions.filter(|_| self.owners.len() > 1)?.uid)
+        if self.owners.len() > 1 { Some(self.bounds.permissions?.uid) } else { None }
     }
 
     /// Records that the inode's lock has been free since [`Self::new_owner`] returned this user.
@@ -564,7 +564,10 @@ impl Belief {
     }
 
     fn finish_refresh(&mut self, outcome: Outcome) {
-        let Some(offer) = self.offer.take().filter(|_| outcome == Outcome::Done) else { return };
+        let Some(offer) = self.offer.take() else { return };
+        if outcome != Outcome::Done {
+            return;
+        }
         // Only a truncation discards pages after it has set its mark, and until its end all replies are
         // ignored.
         self.confirm_forced(|_| true);
@@ -606,8 +609,8 @@ impl Belief {
         if self.bounds.size_min >= size {
             return Step::Reached;
         }
-        if let Some(step) =
-            self.await_forced(is_impatient).filter(|_| !mutated!(self, ExtendDuringForcedReply))
+        if let Some(step) = self.await_forced(is_impatient)
+            && !mutated!(self, ExtendDuringForcedReply)
         {
             return step;
         }

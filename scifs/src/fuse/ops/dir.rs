@@ -145,7 +145,7 @@ pub(crate) fn rename(
             }
             state.publisher.publish(services, inode)?;
         }
-        let victim = to.inode(services).filter(|_| flags.is_empty());
+        let victim = if flags.is_empty() { to.inode(services) } else { None };
         let damaged = from.inode(services).filter(|inode| services.metadata.has_write_error(*inode));
         let source = Name { parent: from.parent, text: from.name[..].into() };
         let moved = match damaged {

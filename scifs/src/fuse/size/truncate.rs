@@ -216,7 +216,9 @@ fn complete(
     reply: Reply<ReplyAttr>,
 ) -> KernelView {
     let inode = inode_of(node);
-    if let Some(file) = state.files.get(inode).filter(|_| result.is_ok()) {
+    if result.is_ok()
+        && let Some(file) = state.files.get(inode)
+    {
         state.fast_path.on_resize(inode, file.size());
     }
     let result = result.and_then(|attr| state.inodes.force(node, reply.request(), Goal::Truncatable, attr));

@@ -76,7 +76,7 @@ impl Rival {
 
     /// Returns the pages that readahead must leave to the rival.
     pub(crate) fn reserved(&self, now: Nanos) -> Option<Range<u32>> {
-        self.front(now).filter(|_| self.is_competing(now))
+        if self.is_competing(now) { self.front(now) } else { None }
     }
 
     /// Returns the pages that the rival may still be using.

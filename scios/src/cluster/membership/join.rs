@@ -79,7 +79,9 @@ impl Joiner {
         let mut addresses: Vec<_> = self.census.unanswered().iter().map(|s| s.address.text.clone()).collect();
         // A name that resolves to several machines may also stand for others than this one.
         let aliases = listed(cx).iter().filter(|address| address.is_same(&cx.config().address));
-        addresses.extend(aliases.filter(|_| !self.census.is_candidate()).map(|address| address.text.clone()));
+        if !self.census.is_candidate() {
+            addresses.extend(aliases.map(|address| address.text.clone()));
+        }
         addresses
     }
 
@@ -347,8 +349,9 @@ pub(crate) fn on_join_request(
     request: JoinRequest,
 ) {
     let view = state.view();
-    let Some(raft) = raft.filter(|_| view.contains(cx.id()) && cluster == view.cluster) else {
-        return cx.send(from, Payload::JoinReply(JoinReply::Retry(RetryReason::NotMember)));
+    let raft = match raft {
+        Some(raft) if view.contains(cx.id()) && cluster == view.cluster => raft,
+        _ => return cx.send(from, Payload::JoinReply(JoinReply::Retry(RetryReason::NotMember))),
     };
     let reply = if let Some(member) = view.member(from) {
         JoinReply::accepted(member.number, raft, view)

@@ -177,7 +177,7 @@ impl Receiver {
             .awaits_verdict_of(route, token)
             .then_some(Competing { loses_tie_break: route.peer < self.shared.local.id });
         let accept = should_accept(old, competing, connected);
-        if let Some(old) = up.filter(|_| accept) {
+        if accept && let Some(old) = up {
             self.close(old, CloseCause::Local(superseded()));
         }
         let Some(connection) = self.connections.get_mut(token) else { return };
