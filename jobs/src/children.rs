@@ -1,32 +1,17 @@
 //! Pauses and kills the descendants of this process.
 
 use std::collections::HashMap;
-use std::path::Path;
 use std::time::{Duration, Instant};
 use std::{fs, io, thread};
 
+use procfs::FromRead;
+use procfs::process::Stat;
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use scifs_command::INTERCEPTOR_NAME;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
-
-struct Stat {
-    state: u8,
-    parent: u32,
-}
-
-impl Stat {
-    /// Reads the status of the process or thread with this directory, unless it is gone.
-    fn read(dir: &Path) -> Option<Self> {
-        let stat = fs::read(dir.join("stat")).ok()?;
-        // The command name, which may contain anything, is followed by the state and the parent.
-        let fields = stat.rsplit(|byte| *byte == b')').next()?;
-        let mut fields = str::from_utf8(fields).ok()?.split_whitespace();
-        Some(Self { state: fields.next()?.bytes().next()?, parent: fields.next()?.parse().ok()? })
-    }
-}
 
 /// Maps each process to its children, including zombies, except those in `spared`.
 fn families(spared: &[u32]) -> HashMap<u32, Vec<Pid>> {
@@ -35,9 +20,9 @@ fn families(spared: &[u32]) -> HashMap<u32, Vec<Pid>> {
         if let Some(number) = entry.file_name().to_str().and_then(|name| name.parse::<u32>().ok())
             && !spared.contains(&number)
             && let Some(pid) = Pid::from_raw(number as i32)
-            && let Some(stat) = Stat::read(&entry.path())
+            && let Ok(stat) = Stat::from_file(entry.path().join("stat"))
         {
-            families.entry(stat.parent).or_default().push(pid);
+            families.entry(stat.ppid.cast_unsigned()).or_default().push(pid);
         }
     }
     families
@@ -78,7 +63,9 @@ fn is_interceptor(pid: Pid) -> bool {
 /// Returns whether no thread of a process can run.
 fn is_halted(pid: Pid) -> bool {
     let threads = fs::read_dir(format!("/proc/{}/task", pid.as_raw_pid())).into_iter().flatten().flatten();
-    threads.filter_map(|thread| Stat::read(&thread.path())).all(|stat| b"TtZX".contains(&stat.state))
+    threads
+        .filter_map(|thread| Stat::from_file(thread.path().join("stat")).ok())
+        .all(|stat| "TtZX".contains(stat.state))
 }
 
 /// The descendants that have been sent SIGSTOP. They continue when this is dropped.

@@ -1,9 +1,9 @@
 //! Determines the job's name, the rank and the size from options and from the environment of a job launcher.
 
-use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
+use procfs::process::Process;
 use scifs_client::JOB_NAME_VARIABLE;
 use scifs_command::CommandError;
 use scifs_control::exit::Exit;
@@ -159,13 +159,9 @@ pub(crate) fn describe_ranks(ranks: impl Iterator<Item = u32>) -> String {
 /// Identifies a job of MPICH's mpirun by the address on which it listens. No variable names the job, but the
 /// address is an argument of the proxy that started this process.
 fn hydra_job() -> Option<String> {
-    let parent_of = |pid: &String| {
-        let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-        Some(status.lines().find_map(|line| line.strip_prefix("PPid:"))?.trim().to_owned())
-    };
-    std::iter::successors(parent_of(&"self".into()), parent_of).find_map(|pid| {
-        let line = fs::read_to_string(format!("/proc/{pid}/cmdline")).ok()?;
-        let mut words = line.split('\0');
+    let parent_of = |process: &Process| Process::new(process.stat().ok()?.ppid).ok();
+    std::iter::successors(parent_of(&Process::myself().ok()?), parent_of).find_map(|process| {
+        let mut words = process.cmdline().ok()?.into_iter();
         words.next().filter(|program| program.ends_with("hydra_pmi_proxy"))?;
         Some(format!("hydra-{}", words.skip_while(|word| *word != "--control-port").nth(1)?))
     })

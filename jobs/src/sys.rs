@@ -10,6 +10,8 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 use nix::sys::signal::SigSet;
+use procfs::FromRead;
+use procfs::process::Status;
 use rustix::process::{Signal, getpid, getppid, set_parent_process_death_signal};
 use rustix::thread::{CpuSet, sched_setaffinity};
 
@@ -59,9 +61,7 @@ pub(crate) fn set_affinity(command: &mut Command, cpus: CpuSet) -> &mut Command 
 
 /// Leaves out the signals that are ignored, as under nohup(1). A handler would enable them for children too.
 pub(crate) fn unless_ignored(signals: &[i32]) -> io::Result<Vec<i32>> {
-    let status = std::fs::read_to_string("/proc/self/status")?;
-    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let ignored = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0);
+    let ignored = Status::from_file("/proc/self/status").map_err(io::Error::other)?.sigign;
     Ok(signals.iter().copied().filter(|signal| ignored >> (signal - 1) & 1 == 0).collect())
 }
 

@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use procfs::FromRead;
+use procfs::process::Stat;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open};
@@ -17,12 +19,8 @@ pub struct Process {
 impl Process {
     /// Looks up a live process. Zombies count as exited.
     pub fn from_pid(pid: u32) -> Option<Self> {
-        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-        // The command name may itself contain spaces and parentheses.
-        let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
-        let state = fields.next()?;
-        let started_ticks = fields.nth(18)?.parse().ok()?;
-        if matches!(state, "Z" | "X") { None } else { Some(Self { pid, started_ticks }) }
+        let stat = Stat::from_file(format!("/proc/{pid}/stat")).ok()?;
+        if matches!(stat.state, 'Z' | 'X') { None } else { Some(Self { pid, started_ticks: stat.starttime }) }
     }
 
     pub fn pid(self) -> u32 {

@@ -6,6 +6,8 @@ use std::fs;
 use std::time::Duration;
 
 use fuser::INodeNo;
+use procfs::FromRead;
+use procfs::process::{Stat, StatFlags, Status};
 use rustix::fs::{AtFlags, CWD, StatxFlags, makedev, statx};
 use rustix::thread::CapabilitySet;
 use rustix::time::{ClockId, clock_gettime};
@@ -18,21 +20,23 @@ use crate::vm::Ancestry;
 /// Returns the groups of a thread that is waiting for a request, whose own group is `primary`. Only that is
 /// known for a thread outside the daemon's PID namespace.
 pub(super) fn groups(thread: u32, primary: Option<u32>) -> Vec<u32> {
-    let listed = status_field(thread, "Groups:").unwrap_or_default();
-    listed.split_whitespace().filter_map(|group| group.parse().ok()).chain(primary).collect()
+    let listed = status(thread).map(|status| status.groups).unwrap_or_default();
+    listed.into_iter().chain(primary).collect()
 }
 
 /// Returns the effective capabilities of such a thread, unless it is outside that namespace.
 pub(super) fn capabilities(thread: u32) -> Option<CapabilitySet> {
-    let bits = u64::from_str_radix(status_field(thread, "CapEff:")?.trim(), 16).ok()?;
-    Some(CapabilitySet::from_bits_retain(bits))
+    Some(CapabilitySet::from_bits_retain(status(thread)?.capeff))
 }
 
-fn status_field(thread: u32, prefix: &str) -> Option<String> {
+fn status(thread: u32) -> Option<Status> {
     let status = fs::read(format!("/proc/{thread}/status")).ok()?;
-    // The kernel escapes line breaks in a thread's name, so the name cannot forge a line.
-    let status = String::from_utf8_lossy(&status);
-    status.lines().find_map(|line| line.strip_prefix(prefix)).map(String::from)
+    // A thread's name need not be UTF-8. The kernel escapes its line breaks, so it cannot forge a line.
+    Status::from_read(String::from_utf8_lossy(&status).as_bytes()).ok()
+}
+
+fn read_stat(pid: u32) -> Option<Stat> {
+    Stat::from_file(format!("/proc/{pid}/stat")).ok()
 }
 
 /// Returns the PIDs of the process that opened a file and of its ancestors.
@@ -103,7 +107,12 @@ pub(super) struct ProcessId {
 impl ProcessId {
     /// Blocks while the process is in execve(2), which may be waiting for a FLUSH.
     pub(super) fn of(pid: u32) -> Option<Self> {
-        Some(Stat::of(pid)?.id)
+        Some(Self::from_stat(&read_stat(pid)?))
+    }
+
+    fn from_stat(stat: &Stat) -> Self {
+        let started = Duration::from_millis(stat.starttime * 1000 / procfs::ticks_per_second());
+        Self { pid: stat.pid.cast_unsigned(), started: Uptime(started) }
     }
 
     /// Returns whether any process has the PID. Does not block.
@@ -123,46 +132,18 @@ pub(crate) struct ProcessOrigin {
 impl ProcessOrigin {
     /// Blocks like [`ProcessId::of`].
     pub(super) fn of(pid: u32) -> Option<Self> {
-        let mut stat = Stat::of(pid)?;
-        let process = stat.id;
-        // A daemon that has detached itself is not a part of the process that has adopted it.
-        while stat.is_fork
-            && let Some(parent) = Stat::of(stat.parent)
-            && parent.stack == stat.stack
-            && (stat.stack != 0 || stat.parent > 1)
+        let mut stat = read_stat(pid)?;
+        let process = ProcessId::from_stat(&stat);
+        // A daemon that has detached itself is not a part of the process that has adopted it. Only execve(2)
+        // changes the start of the stack, which reads as 0 without permission to trace the process.
+        while stat.flags & StatFlags::PF_FORKNOEXEC.bits() != 0
+            && let Some(parent) = read_stat(stat.ppid.cast_unsigned())
+            && parent.startstack == stat.startstack
+            && (stat.startstack != 0 || stat.ppid > 1)
         {
             stat = parent;
         }
-        Some(Self { process, program: stat.id })
-    }
-}
-
-/// The kernel's flag for a process that has not called execve(2) since it was forked.
-const PF_FORKNOEXEC: u64 = 0x40;
-
-/// Some fields of proc_pid_stat(5).
-struct Stat {
-    id: ProcessId,
-    parent: u32,
-    is_fork: bool,
-    /// The start of the stack, which only execve(2) changes. It is 0 if the daemon may not trace the process.
-    stack: u64,
-}
-
-impl Stat {
-    fn of(pid: u32) -> Option<Self> {
-        let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
-        let stat = String::from_utf8_lossy(&stat);
-        // The second field is the name, which can contain any character.
-        let (_, rest) = stat.rsplit_once(')')?;
-        let field = |number: usize| rest.split_whitespace().nth(number - 3)?.parse::<u64>().ok();
-        let started = Duration::from_millis(field(22)? * 1000 / rustix::param::clock_ticks_per_second());
-        Some(Self {
-            id: ProcessId { pid, started: Uptime(started) },
-            parent: field(4)?.try_into().ok()?,
-            is_fork: field(9)? & PF_FORKNOEXEC != 0,
-            stack: field(28)?,
-        })
+        Some(Self { process, program: ProcessId::from_stat(&stat) })
     }
 }
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use parking_lot::Mutex;
+use procfs::FromRead;
 use scifs_command::{Process, nodes};
 use scifs_control::reports::hot::PageCounts;
 use serde::{Deserialize, Serialize};
@@ -87,15 +88,11 @@ struct Stat {
 
 impl Stat {
     fn read(dir: impl AsRef<Path>) -> Option<Self> {
-        // Truncating a name can split a character.
-        Self::parse(&String::from_utf8_lossy(&fs::read(dir.as_ref().join("stat")).ok()?))
+        Self::parse(&fs::read(dir.as_ref().join("stat")).ok()?)
     }
 
-    fn parse(text: &str) -> Option<Self> {
-        // The name may itself contain spaces and parentheses.
-        let (name, rest) = text.split_once('(')?.1.rsplit_once(')')?;
-        let mut times = rest.split_whitespace().skip(11).map(|field| field.parse::<u64>().ok());
-        let ticks = times.next()?? + times.next()??;
+    fn parse(text: &[u8]) -> Option<Self> {
+        let procfs::process::Stat { comm: name, utime, stime, .. } = FromRead::from_read(text).ok()?;
         let activity = if COMPILERS.iter().any(|prefix| name.starts_with(prefix)) {
             Activity::Compiling
         } else if COLLECTORS.iter().any(|prefix| name.starts_with(prefix)) {
@@ -105,7 +102,7 @@ impl Stat {
         } else {
             Activity::Application
         };
-        Some(Self { activity, ticks })
+        Some(Self { activity, ticks: utime + stime })
     }
 }
 
@@ -256,7 +253,8 @@ mod tests {
             ("scifs-housekeep", Activity::Exchanging),
             ("worker (1) 2", Activity::Application),
         ] {
-            let stat = Stat::parse(&format!("7 ({name}) S 1 1 1 0 -1 64 9 0 0 0 30 12 5 5 20")).unwrap();
+            let line = format!("7 ({name}) S 1 1 1 0 -1 64 9 0 0 0 30 12 5 5 20{}", " 0".repeat(34));
+            let stat = Stat::parse(line.as_bytes()).unwrap();
             assert_eq!((stat.activity, stat.ticks), (activity, 42));
         }
     }
