@@ -1,4 +1,7 @@
 //! The seccomp filter, and the calls that it passes to the interceptor; see seccomp_unotify(2).
+//!
+//! seccompiler 0.5 cannot build this filter. It lacks `SECCOMP_RET_USER_NOTIF`, has one action for all rules,
+//! and kills a process that makes a call of another architecture, as a 32-bit program does.
 
 #![allow(unsafe_code)]
 
