@@ -17,8 +17,14 @@ pub(crate) struct Mapping {
 /// Finds the memfd mapping that contains `address` in the thread's address space.
 pub(crate) fn find(thread: u32, address: u64) -> Option<Mapping> {
     let file = std::fs::File::open(format!("/proc/{thread}/maps")).ok()?;
-    let lines = BufReader::new(file).lines().map_while(Result::ok);
-    lines.filter_map(|line| parse(&line)).find(|found| (found.start..found.end).contains(&address))
+    find_in(BufReader::new(file), address)
+}
+
+fn find_in(maps: impl BufRead, address: u64) -> Option<Mapping> {
+    // The names of other mapped files need not be UTF-8.
+    let lines = maps.split(b'\n').map_while(Result::ok);
+    let mut mappings = lines.filter_map(|line| parse(str::from_utf8(&line).ok()?));
+    mappings.find(|found| (found.start..found.end).contains(&address))
 }
 
 /// Returns whether the mapping is backed by this memfd.
@@ -39,6 +45,13 @@ fn parse(line: &str) -> Option<Mapping> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_name_that_is_not_utf8_hides_no_later_mapping() {
+        let maps = b"1000-2000 r--p 00000000 08:01 99 /caf\xe9\n\
+                     3000-4000 rw-s 00002000 00:01 1234 /memfd:scifs-7 (deleted)\n";
+        assert_eq!(find_in(&maps[..], 0x3800).map(|found| found.start), Some(0x3000));
+    }
 
     #[test]
     fn only_memfd_mappings_are_parsed() {
