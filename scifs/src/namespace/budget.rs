@@ -2,7 +2,7 @@
 
 use super::error::FsError;
 use super::inodes::Inodes;
-use super::limits::{HEAP_BYTES_PER_WEIGHT, MAP_HEAP_BYTES, STATE_BYTES_MAX};
+use super::limits::{HEAP_BYTES_PER_WEIGHT, STATE_BYTES_MAX};
 use super::replicas::ReplicaTable;
 
 /// Checks that `more` additional bytes fit in the budget.
@@ -13,5 +13,5 @@ pub(super) fn check(inodes: &Inodes, replicas: &ReplicaTable, more: usize) -> Re
 
 /// Estimates the heap memory that the namespace occupies on each member.
 pub(super) fn heap_bytes(inodes: &Inodes, replicas: &ReplicaTable) -> usize {
-    (inodes.weight() + replicas.weight()) * HEAP_BYTES_PER_WEIGHT + inodes.maps() * MAP_HEAP_BYTES
+    (inodes.weight() + replicas.weight()) * HEAP_BYTES_PER_WEIGHT + inodes.extra_heap_bytes()
 }

@@ -10,6 +10,7 @@ use super::directory::Directory;
 use super::error::FsError;
 use super::fields;
 use super::layout::Layout;
+use super::limits::MAP_HEAP_BYTES;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct InodeData {
@@ -192,9 +193,10 @@ impl InodeData {
         }
     }
 
-    /// Returns the number of B-trees that this inode owns.
-    pub(super) fn maps(&self) -> usize {
-        usize::from(self.is_directory()) + usize::from(!self.xattrs.is_empty())
+    /// Estimates the heap memory of this inode's B-trees that its weight does not cover.
+    pub(super) fn extra_heap_bytes(&self) -> usize {
+        let maps = usize::from(self.is_directory()) + usize::from(!self.xattrs.is_empty());
+        maps * MAP_HEAP_BYTES + self.file().map_or(0, |file| file.layout.extra_heap_bytes())
     }
 
     /// Returns the bytes charged to the snapshot budget for this inode, including a directory's entries.

@@ -8,7 +8,7 @@ use super::directory::Directory;
 use super::error::FsError;
 use super::inode::{Body, File, InodeData, PIECE_WEIGHT, entry_weight, xattr_weight};
 use super::layout::Layout;
-use super::limits::{GENERATION_MAX, INODE_MAX, RECOVERY_GENERATION_GAP, RECOVERY_INODE_GAP};
+use super::limits::{GENERATION_MAX, INODE_MAX, MAP_HEAP_BYTES, RECOVERY_GENERATION_GAP, RECOVERY_INODE_GAP};
 
 /// Directory entries, xattrs and layouts count towards the budget. Change them with the methods of this
 /// type, not through `get_mut`.
@@ -21,8 +21,8 @@ pub(crate) struct Inodes {
     next_number: Inode,
     /// The sum of `InodeData::weight`.
     weight: usize,
-    /// The sum of `InodeData::maps`.
-    maps: usize,
+    /// The sum of `InodeData::extra_heap_bytes`.
+    extra_heap_bytes: usize,
 }
 
 /// A directory entry.
@@ -35,7 +35,7 @@ pub(super) struct Link {
 
 impl Inodes {
     pub(super) fn new(next_number: Inode) -> Self {
-        Self { nodes: BTreeMap::new(), links: BTreeSet::new(), next_number, weight: 0, maps: 0 }
+        Self { nodes: BTreeMap::new(), links: BTreeSet::new(), next_number, weight: 0, extra_heap_bytes: 0 }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -51,8 +51,8 @@ impl Inodes {
         self.weight
     }
 
-    pub(super) fn maps(&self) -> usize {
-        self.maps
+    pub(super) fn extra_heap_bytes(&self) -> usize {
+        self.extra_heap_bytes
     }
 
     /// Iterates over the inodes in ascending order.
@@ -111,7 +111,7 @@ impl Inodes {
     pub(super) fn insert(&mut self, inode: Inode, node: InodeData) {
         self.next_number = self.next_number.max(inode + 1);
         self.weight += node.weight();
-        self.maps += node.maps();
+        self.extra_heap_bytes += node.extra_heap_bytes();
         if let Ok(directory) = node.directory() {
             let link = |(_, name, entry)| Link { inode: entry, parent: inode, name: Arc::clone(name) };
             self.links.extend(directory.after(0).map(link));
@@ -122,7 +122,7 @@ impl Inodes {
     pub(super) fn remove(&mut self, inode: Inode) -> Option<InodeData> {
         let node = self.nodes.remove(&inode)?;
         self.weight -= node.weight();
-        self.maps -= node.maps();
+        self.extra_heap_bytes -= node.extra_heap_bytes();
         Some(*node)
     }
 
@@ -191,7 +191,7 @@ impl Inodes {
     pub(super) fn set_xattr(&mut self, inode: Inode, name: &[u8], value: &[u8]) -> Result<(), FsError> {
         let node = self.nodes.get_mut(&inode).ok_or(FsError::Stale)?;
         if node.xattrs.is_empty() {
-            self.maps += 1;
+            self.extra_heap_bytes += MAP_HEAP_BYTES;
         }
         self.weight += xattr_weight(name, value);
         if let Some(old) = node.xattrs.insert(name.to_vec(), value.to_vec()) {
@@ -206,7 +206,7 @@ impl Inodes {
         if node.xattrs.is_empty() {
             // An emptied B-tree keeps its root node.
             node.xattrs.clear();
-            self.maps -= 1;
+            self.extra_heap_bytes -= MAP_HEAP_BYTES;
         }
         self.weight -= xattr_weight(name, &value);
         Ok(())
@@ -222,6 +222,8 @@ impl Inodes {
         let file = self.nodes.get_mut(&inode).ok_or(FsError::Stale)?.file_mut()?;
         self.weight += layout.piece_count() * PIECE_WEIGHT;
         self.weight -= file.layout.piece_count() * PIECE_WEIGHT;
+        self.extra_heap_bytes += layout.extra_heap_bytes();
+        self.extra_heap_bytes -= file.layout.extra_heap_bytes();
         file.layout = layout;
         file.generation = generation;
         Ok(())

@@ -8,11 +8,12 @@ use std::fmt;
 use std::ops::RangeInclusive;
 use std::sync::LazyLock;
 
+use imbl::OrdSet;
 use serde::ser::SerializeSeq;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::fields;
-use super::persistent_set::PersistentSet;
+use super::limits::{LAYOUT_HEAP_BYTES, PIECE_HEAP_BYTES};
 
 /// A range of pages with the same generation. It extends to the start of the next piece.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -25,9 +26,9 @@ pub struct Piece {
 #[derive(Clone)]
 pub struct Layout {
     /// The first page and the generation of each piece, as one key.
-    by_page: PersistentSet,
+    by_page: OrdSet<u64>,
     /// The same with the halves of the key swapped.
-    by_generation: PersistentSet,
+    by_generation: OrdSet<u64>,
 }
 
 impl Default for Layout {
@@ -41,7 +42,7 @@ impl Default for Layout {
 impl Layout {
     /// Creates a layout from pieces with distinct first pages. Pages before them belong to generation 0.
     pub fn new(pieces: &[Piece]) -> Self {
-        let mut layout = Self { by_page: PersistentSet::new(), by_generation: PersistentSet::new() };
+        let mut layout = Self { by_page: OrdSet::new(), by_generation: OrdSet::new() };
         for piece in pieces {
             layout.insert(*piece);
         }
@@ -55,6 +56,11 @@ impl Layout {
         self.by_page.len()
     }
 
+    /// Estimates the heap memory that the weight of the pieces does not cover.
+    pub(super) fn extra_heap_bytes(&self) -> usize {
+        if self.newest() == 0 { 0 } else { LAYOUT_HEAP_BYTES + self.piece_count() * PIECE_HEAP_BYTES }
+    }
+
     /// Iterates over the pieces in ascending order.
     pub fn pieces(&self) -> impl Iterator<Item = Piece> {
         self.pieces_from(0)
@@ -62,17 +68,17 @@ impl Layout {
 
     fn pieces_from(&self, page: u32) -> impl Iterator<Item = Piece> {
         let piece = |key| Piece { first_page: high(key), generation: low(key) };
-        self.by_page.iter_from(key(page, 0)).map(piece)
+        self.by_page.range(key(page, 0)..).map(piece)
     }
 
     /// Returns the generation of a page.
     pub fn generation(&self, page: u32) -> u32 {
-        self.by_page.floor(key(page, u32::MAX)).map_or(0, low)
+        self.by_page.get_prev(&key(page, u32::MAX)).map_or(0, low)
     }
 
     /// Returns the last page of the piece that contains `page`.
     pub fn piece_end(&self, page: u32) -> u32 {
-        let next = page.checked_add(1).and_then(|next| self.by_page.iter_from(key(next, 0)).next());
+        let next = page.checked_add(1).and_then(|next| self.by_page.get_next(&key(next, 0)));
         next.map_or(u32::MAX, |next| high(next) - 1)
     }
 
@@ -90,18 +96,18 @@ impl Layout {
     /// piece is cut off before that page.
     pub(super) fn pieces_by_generation(&self, generation: u32, page: u32) -> impl Iterator<Item = Piece> {
         let partial = (self.generation(page) == generation).then_some(Piece { first_page: page, generation });
-        let later = self.by_generation.iter_from(key(generation, page) + 1);
+        let later = self.by_generation.range(key(generation, page) + 1..);
         partial.into_iter().chain(later.map(|key| Piece { first_page: low(key), generation: high(key) }))
     }
 
     /// Returns the highest generation, which grows with every change.
     pub fn newest(&self) -> u32 {
-        self.by_generation.floor(u64::MAX).map_or(0, high)
+        self.by_generation.get_max().map_or(0, high)
     }
 
     /// Returns whether any page belongs to a generation.
     pub fn has(&self, generation: u32) -> bool {
-        self.by_generation.floor(key(generation, u32::MAX)).map(high) == Some(generation)
+        self.by_generation.get_prev(&key(generation, u32::MAX)).map(high) == Some(generation)
     }
 
     /// Returns the inclusive page ranges whose generation differs from an earlier layout of the file.
@@ -112,7 +118,7 @@ impl Layout {
     /// Works like `changes`, given the newest generation of the earlier layout.
     pub fn changes_since(&self, generation: u32) -> Vec<(u32, u32)> {
         // Each change assigns a generation that exceeds all earlier ones.
-        let newer = self.by_generation.iter_from(key(generation.saturating_add(1), 0));
+        let newer = self.by_generation.range(key(generation.saturating_add(1), 0)..);
         let mut first_pages: Vec<u32> = newer.map(low).collect();
         first_pages.sort_unstable();
         let mut changes: Vec<(u32, u32)> = Vec::new();
@@ -135,8 +141,8 @@ impl Layout {
                     continue;
                 }
                 // The whole gap also covers changes that a node has skipped with a snapshot.
-                let below = self.by_generation.floor(key(generation, 0)).map(high);
-                let above = self.by_generation.iter_from(key(generation, 0)).next().map(high);
+                let below = self.by_generation.get_prev(&key(generation, 0)).map(high);
+                let above = self.by_generation.get_next(&key(generation, 0)).map(high);
                 let gap_start = below.map_or(0, |below| below + 1);
                 let gap_end = above.map_or(generation, |above| above - 1);
                 dropped.push(gap_start..=gap_end);
@@ -154,8 +160,8 @@ impl Layout {
         }
         let covered = self.pieces_from(*pages.start()).take_while(|piece| pages.contains(&piece.first_page));
         for piece in covered.collect::<Vec<_>>() {
-            self.by_page.remove(key(piece.first_page, piece.generation));
-            self.by_generation.remove(key(piece.generation, piece.first_page));
+            self.by_page.remove(&key(piece.first_page, piece.generation));
+            self.by_generation.remove(&key(piece.generation, piece.first_page));
         }
         self.insert(Piece { first_page: *pages.start(), generation });
     }
@@ -170,18 +176,18 @@ fn key(high: u32, low: u32) -> u64 {
     u64::from(high) << u32::BITS | u64::from(low)
 }
 
-fn high(key: u64) -> u32 {
+fn high(&key: &u64) -> u32 {
     (key >> u32::BITS) as u32
 }
 
-fn low(key: u64) -> u32 {
+fn low(&key: &u64) -> u32 {
     key as u32
 }
 
 impl PartialEq for Layout {
     fn eq(&self, other: &Self) -> bool {
         // Only layouts that were decoded separately get as far as the comparison of all pieces.
-        self.by_page.is_clone_of(&other.by_page)
+        self.by_page.ptr_eq(&other.by_page)
             || self.newest() == other.newest() && self.pieces().eq(other.pieces())
     }
 }
@@ -236,6 +242,30 @@ mod tests {
         assert_eq!((layout.newest(), layout.has(3), layout.has(7)), (4, true, false));
         assert!(layout.runs(3..=u32::MAX).eq([(2, 3..=4), (3, 5..=8), (4, 9..=u32::MAX)]));
         assert!(layout.runs(6..=7).eq([(3, 6..=7)]));
+    }
+
+    #[test]
+    fn every_clone_keeps_its_generations_while_the_original_grows_and_shrinks() {
+        const PAGES: u32 = 20_011;
+        let mut layout = Layout::default();
+        let mut model = vec![0; PAGES as usize];
+        let mut clones = Vec::new();
+        for generation in 1..=PAGES {
+            // The multiplier permutes the pages. Long ranges at the end remove most pieces again.
+            let first = generation * 7919 % PAGES;
+            let last = if generation < 17_900 { first } else { (first + 99).min(PAGES - 1) };
+            layout.assign(first..=last, generation);
+            model[first as usize..=last as usize].fill(generation);
+            assert_eq!(layout.changes_since(generation - 1), [(first, last)]);
+            if generation % 2000 == 0 {
+                clones.push((layout.clone(), model.clone()));
+            }
+        }
+        for (layout, model) in clones {
+            let runs = layout.runs(0..=PAGES - 1);
+            assert!(runs.flat_map(|(generation, pages)| pages.map(move |_| generation)).eq(model));
+            assert_eq!(layout.pieces().count(), layout.piece_count());
+        }
     }
 
     #[test]

@@ -32,6 +32,11 @@ pub(super) const HEAP_BYTES_PER_WEIGHT: usize = 5;
 /// The heap memory charged for the first B-tree nodes of a directory or of an inode's xattrs.
 pub(super) const MAP_HEAP_BYTES: usize = 768;
 
+/// The heap memory charged for the layout of a truncated file, and for each of its pieces, besides their
+/// weight. A layout has two B-trees, whose leaves take 160 bytes and may have as few as 8 keys.
+pub(super) const LAYOUT_HEAP_BYTES: usize = 128;
+pub(super) const PIECE_HEAP_BYTES: usize = 30;
+
 /// The namespace may grow to the smallest member's memory divided by this. Every member holds all of it, and
 /// still needs room for its page directory and for the pages that it reads.
 pub const MEMORY_SHARE_DIVISOR: u64 = 2;

@@ -39,7 +39,6 @@ mod leases;
 pub mod limits;
 mod lookup;
 mod orphans;
-mod persistent_set;
 mod query;
 mod replica;
 pub mod replicas;
