@@ -269,10 +269,10 @@ impl<'a> Arrival<'a> {
 }
 
 fn store(file: &File, page: PageId, bytes: &[u8]) {
-    match file.memory().populate_from_reserve(page.index.into()) {
-        Ok(_) => file.frames().store(page, 0, bytes, Step::Store),
-        Err(_) => file.frames().poison(page),
-    }
+    // A page that precedes its layout must become current first. Otherwise that layout could free its frame
+    // as its predecessor's. If no frame can be allocated, the store poisons the page.
+    file.frames().while_current(page, 1, |_| _ = file.memory().populate_from_reserve(page.index.into()));
+    file.frames().store(page, 0, bytes, Step::Store);
 }
 
 /// Returns false if that was not possible for all pages.
@@ -302,4 +302,22 @@ fn single_waiter_store(effects: &[Effect]) -> Option<Store> {
         }
     }
     if waiters == 1 { store } else { None }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::namespace::{Layout, Piece};
+    use crate::pager::file::{FileTable, segment};
+
+    #[test]
+    fn only_a_page_that_has_become_current_gets_a_frame() {
+        let file = FileTable::new(&scios::memory::Memory::new(1 << 20).unwrap()).get_or_create(7).unwrap();
+        let early = PageId { segment: segment(7, 1), index: 0 };
+        let stale = file.page(1);
+        store(&file, early, &[1; PAGE_BYTES]);
+        file.frames().apply_layout(&Layout::new(&[Piece { first_page: 0, generation: 1 }]));
+        store(&file, stale, &[1; PAGE_BYTES]);
+        assert_eq!([0, 1].map(|index| file.memory().is_resident(index)), [true, false]);
+    }
 }
