@@ -25,6 +25,10 @@ pub(crate) enum Step {
     Write,
     /// Handling a RELEASE. This is delayed too: see [`delay`].
     Release,
+    /// Keeping a dirty page until it is flushed. Omitting this is a bug that the invariant check must catch.
+    Keep,
+    /// Making the twin of a shared page that processes may write. Omitting this is such a bug too.
+    Twin,
 }
 
 /// Holds up the calling thread if `step` is listed, as a busy machine would.
@@ -78,6 +82,8 @@ fn parse(steps: &str) -> Vec<(Step, u64)> {
             "barrier" => Step::Barrier,
             "write" => Step::Write,
             "release" => Step::Release,
+            "keep" => Step::Keep,
+            "twin" => Step::Twin,
             _ => return None,
         };
         Some((step, times.parse().unwrap_or(u64::MAX)))

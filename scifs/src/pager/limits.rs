@@ -49,6 +49,9 @@ pub(super) const TRANSFER_QUEUE_MAX: usize = 256;
 /// The capacity of each shard's staging buffer.
 pub(super) const STAGING_PAGES: usize = 64;
 
+/// In debug builds, a shard checks this many untouched pages after as many critical sections.
+pub(super) const INVARIANT_SWEEP_PAGES: usize = 16;
+
 /// Pages punched out of a memfd in one call. This is the capacity of the pipe that they pass through.
 pub(super) const PUNCH_PAGES_MAX: u32 = 16;
 

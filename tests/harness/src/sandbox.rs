@@ -117,12 +117,13 @@ impl Sandbox {
         command
     }
 
-    fn violation_log(&self) -> PathBuf {
+    /// Returns the file in which the nodes report protocol violations and broken invariants.
+    pub fn violation_log(&self) -> PathBuf {
         self.runtime().join("violations")
     }
 
-    /// Removes and returns the coherence protocol violations that the nodes have reported. Any that remain
-    /// when the sandbox is dropped fail the test.
+    /// Removes and returns the violations that the nodes have reported. Any that remain when the sandbox is
+    /// dropped fail the test.
     pub fn take_violations(&self) -> Option<String> {
         let reports = fs::read_to_string(self.violation_log()).ok()?;
         let _ = fs::remove_file(self.violation_log());

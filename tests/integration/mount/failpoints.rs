@@ -1,6 +1,6 @@
 //! Internal errors must end in a retry, EIO or SIGBUS, and never in wrong data.
 
-use scifs_harness::Cluster;
+use scifs_harness::{Cluster, wait_for};
 
 use super::process::{EIO, Process, SIGBUS, Spawn, value};
 
@@ -15,6 +15,35 @@ fn mapper(cluster: &Cluster, node: usize, command: &str) -> Process {
     process.run("truncate file 65536");
     process.run(&format!("{command} file 16"));
     process
+}
+
+/// Asserts that a node reports a broken invariant. It answers the access before it checks the page.
+#[track_caller]
+fn assert_reported(cluster: &Cluster, invariant: &str) {
+    let log = cluster.sandbox().violation_log();
+    wait_for(invariant, || std::fs::read_to_string(&log).ok().filter(|reports| reports.contains(invariant)));
+    assert_eq!(cluster.sandbox().take_violations().unwrap().lines().count(), 1);
+}
+
+/// Otherwise this bug would show only if the writer's node failed after an fsync(2).
+#[test]
+fn invariant_check_catches_a_dirty_page_that_is_not_kept() {
+    let options = "memory=128M,replicas=2,replicate_ms=600000";
+    let cluster = Cluster::in_environment(2, options, &[("SCIFS_WITHHELD", "keep")]);
+    mapper(&cluster, 0, "share").run("store file 3 33");
+    assert_reported(&cluster, "a dirty or flushing page is not kept");
+}
+
+/// Otherwise this bug would show only if another node read the store after a release.
+#[test]
+fn invariant_check_catches_a_lazy_writer_without_a_twin() {
+    let cluster = Cluster::in_environment(2, "memory=128M,consistency=lazy", &[("SCIFS_WITHHELD", "twin")]);
+    let [mut a, mut b] = [0, 1].map(|node| mapper(&cluster, node, "share"));
+    a.run("write_ones file 0 1");
+    b.run("load file 0");
+    assert_eq!(cluster.sandbox().take_violations(), None);
+    b.run("store file 0 33");
+    assert_reported(&cluster, "processes can write a shared page that has no twin");
 }
 
 #[test]

@@ -75,6 +75,11 @@ impl Generations {
         self.generation(page.index) <= generation_of(page)
     }
 
+    /// Returns whether any page is known to have become stale.
+    pub(super) fn was_truncated(&self) -> bool {
+        self.uniform() != Some(0)
+    }
+
     /// Returns whether the whole segment of `generation` is stale.
     pub(in crate::pager) fn has_dropped(&self, generation: u32) -> bool {
         if let Some(uniform) = self.uniform() {

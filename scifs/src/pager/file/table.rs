@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::RwLock;
 use rustc_hash::FxHashSet;
@@ -25,6 +26,8 @@ pub struct FileTable {
     is_client: bool,
     stripes: [Stripe; STRIPES],
     deleted: RwLock<RecentlyDeleted>,
+    /// The highest inode of a truncated file that was removed as disposable.
+    forgotten_layout_max: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -41,7 +44,13 @@ impl FileTable {
     pub fn for_role(memory: &Arc<Memory>, is_client: bool) -> Arc<Self> {
         let stripes = std::array::from_fn(|_| RwLock::default());
         let memory = Arc::clone(memory);
-        Arc::new(Self { memory, is_client, stripes, deleted: RwLock::default() })
+        Arc::new(Self {
+            memory,
+            is_client,
+            stripes,
+            deleted: RwLock::default(),
+            forgotten_layout_max: AtomicU64::new(0),
+        })
     }
 
     /// Returns whether this node has `role=client`, so that it must write its changes back to other members.
@@ -123,8 +132,19 @@ impl FileTable {
     /// Removes the idle files that have no local data.
     pub(in crate::pager) fn remove_disposable(&self) {
         for stripe in &self.stripes {
-            stripe.write().retain(|_, file| !Arc::get_mut(file).is_some_and(|idle| idle.is_disposable()));
+            stripe.write().retain(|inode, file| {
+                let is_disposable = Arc::get_mut(file).is_some_and(|idle| idle.is_disposable());
+                if is_disposable && file.generations().was_truncated() {
+                    self.forgotten_layout_max.fetch_max(*inode, Ordering::Relaxed);
+                }
+                !is_disposable
+            });
         }
+    }
+
+    /// Returns whether a file may have been recreated without its layout, so that stale pages seem current.
+    pub(in crate::pager) fn may_have_forgotten_layout(&self, inode: u64) -> bool {
+        inode <= self.forgotten_layout_max.load(Ordering::Relaxed)
     }
 
     pub fn all(&self) -> Vec<Arc<File>> {

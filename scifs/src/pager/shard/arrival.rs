@@ -176,6 +176,7 @@ impl<'a> Arrival<'a> {
         if source == Source::Payload {
             self.metrics.pages_received.increment();
         }
+        debug_assert!(self.postponed.is_none(), "the page of an earlier step was never stored");
         self.postponed = Some(Contents { first: page, bytes });
         self.prepared = page.index..page.index + 1;
         true

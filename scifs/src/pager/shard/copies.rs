@@ -45,6 +45,7 @@ impl Claims {
     }
 
     fn end(&mut self, run: Run) {
+        debug_assert!(self.runs.contains(&run), "{run:?} is not claimed");
         if let Some(position) = self.runs.iter().position(|claimed| *claimed == run) {
             self.runs.swap_remove(position);
         }

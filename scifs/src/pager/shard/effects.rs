@@ -22,11 +22,13 @@ impl ShardContext<'_> {
 
     pub(crate) fn apply_follow_ups(&mut self) {
         while let Some(input) = self.follow_ups.pop() {
-            // The engine may give a released page away, so it must have the mapper's last diff first.
-            if let Input::Released { page, run, mapper, .. } = input
-                && !self.shard.twins.is_empty()
-            {
-                self.retire_twins(Run { first: page, pages: run }, mapper);
+            if let Input::Released { page, run, mapper, .. } = input {
+                let run = Run { first: page, pages: run };
+                self.shard.unchecked.add(run);
+                // The engine may give a released page away, so it must have the mapper's last diff first.
+                if !self.shard.twins.is_empty() {
+                    self.retire_twins(run, mapper);
+                }
             }
             self.step(input);
         }
@@ -87,7 +89,15 @@ impl ShardContext<'_> {
         }
     }
 
-    pub(super) fn perform(&mut self, effect: Effect) {
+    pub(super) fn perform(&mut self, mut effect: Effect) {
+        self.shard.unchecked.add_effect(&mut effect);
+        if let Effect::Fill { page }
+        | Effect::Zero { page }
+        | Effect::Patch { page, .. }
+        | Effect::Free { page } = effect
+        {
+            debug_assert!(!self.shard.snapshot.needs(page), "the snapshot has not preserved {page:?}");
+        }
         match effect {
             Effect::Send { to, message } => self.send(to, message),
             Effect::FlushAcks { member, page } => self.messages().request_ack_flush(member, page),

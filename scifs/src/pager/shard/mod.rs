@@ -22,6 +22,7 @@ mod dropped;
 mod effects;
 mod frames;
 mod inactive;
+mod invariants;
 mod lifecycle;
 mod messages;
 mod page_cache;
@@ -43,8 +44,8 @@ mod writeback;
 mod writes;
 
 use std::ops::RangeInclusive;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
 use scios::NodeId;
@@ -59,6 +60,7 @@ pub(super) use self::deferred::{DeferredActions, HeldBackPage, PageTimer, Proces
 use self::dropped::DroppedSegments;
 pub(super) use self::frames::UnmapTo;
 use self::inactive::InactivePages;
+use self::invariants::UncheckedPages;
 use self::messages::MessageQueues;
 pub(super) use self::page_states::MappedPages;
 use self::page_states::PageStates;
@@ -101,6 +103,7 @@ struct Shard {
     twins: Twins,
     turns: Turns,
     snapshot: ShardSnapshot,
+    unchecked: UncheckedPages,
 }
 
 /// The services that may be used under a shard lock.
@@ -117,6 +120,8 @@ struct ShardEnv {
     /// Whether each shard has twins. Changed under its lock.
     has_twins: [AtomicBool; SHARDS],
     contention: ContentionTracker,
+    /// The report of the first invariant that any shard has found broken.
+    broken_invariant: OnceLock<String>,
     /// One page of zeros, sent in place of stale pages.
     zeros: RegionSlice,
     /// The bytes 0 and 1, from which the poison flags of a message are gathered.
@@ -207,6 +212,7 @@ impl Shards {
             snapshot: SnapshotFlags::default(),
             has_twins: [const { AtomicBool::new(false) }; SHARDS],
             contention: ContentionTracker::default(),
+            broken_invariant: OnceLock::new(),
             zeros: constants.part(0, PAGE_BYTES)?,
             flags: [constants.part(0, 1)?, constants.part(PAGE_BYTES, 1)?],
         };
@@ -296,6 +302,7 @@ impl Shards {
         if context.shard.claims.is_empty() && context.late.is_empty() {
             context.frames().limit_spare();
         }
+        context.check_invariants();
         self.charges[index].set(context.shard.heap_bytes());
         self.busy_pages[index].store(context.engine().map_or(0, Engine::busy_pages), Ordering::Relaxed);
         if !context.deferred.invalidations.is_empty() {
@@ -334,6 +341,11 @@ impl Shards {
 
     pub(super) fn metrics(&self) -> &Metrics {
         &self.env.metrics
+    }
+
+    #[cfg(test)]
+    pub(super) fn broken_invariant(&self) -> Option<&String> {
+        self.env.broken_invariant.get()
     }
 
     pub(super) fn releases(&self) -> &Releases {

@@ -67,6 +67,7 @@ impl SpillHandler<'_, '_> {
     /// Replaces the frames of the pages from `begin_spill` with their blocks. Returns the number of frames
     /// freed.
     pub(crate) fn finish_spill(&mut self, pages: &[PageId], blocks: &[Arc<SpillBlock>]) -> usize {
+        debug_assert!(pages.iter().all(|page| page.extent() == pages[0].extent()));
         let Some(first) = pages.first() else { return 0 };
         let Some(file) = self.files.get(*first) else { return 0 };
         let frames = file.frames();

@@ -14,6 +14,7 @@ use super::page_states::PageStates;
 use super::section::{Clock, FileCache};
 use super::{ShardContext, ShardEnv};
 use crate::coherence::{Consistency, Diff, Input, MapperId, Mode, PageId, PageState, Protection, Token};
+use crate::failpoint::{self, Step};
 use crate::pager::file::{File, Run, inode_of, pages_of, segments};
 use crate::pager::limits::{
     FLUSH_BATCH_PAGES, TWIN_IDLE_COMPARISONS_MAX, TWIN_IDLE_FLUSHES, TWIN_MEMORY_DIVISOR,
@@ -190,7 +191,7 @@ impl TwinHandler<'_, '_> {
         let Some(file) = self.files.get_or_create(page).cloned() else { return };
         if mapper.has_private_copy() {
             self.env.releases.on_cached(&file);
-        } else {
+        } else if !failpoint::fails(Step::Twin) {
             // The twin is a copy of the frame, so the page must be there.
             self.arrival.store_postponed(self.files);
             self.create(&file, page);

@@ -24,14 +24,19 @@ impl ShardContext<'_> {
             self.received,
             self.engine().map(|engine| engine.describe(page)).unwrap_or_default(),
         );
-        tracing::error!("{report}");
-        if let Err(error) = append_to_violation_log(&report) {
-            tracing::error!(%error, "cannot write to {VIOLATION_LOG_VARIABLE}");
-        }
+        log(&report);
         // There is no link if the message came from another role of this node.
         if let Some(link) = self.shard.message_queues.roster().link(peer) {
             self.deferred.disconnects.push(link.node);
         }
+    }
+}
+
+/// Reports a bug in a way that fails the test which has started this node.
+pub(super) fn log(report: &str) {
+    tracing::error!("{report}");
+    if let Err(error) = append_to_violation_log(report) {
+        tracing::error!(%error, "cannot write to {VIOLATION_LOG_VARIABLE}");
     }
 }
 

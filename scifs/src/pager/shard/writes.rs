@@ -2,7 +2,8 @@
 
 use super::ShardContext;
 use crate::coherence::{Input, PageId, Protection};
-use crate::pager::file::inode_of;
+use crate::failpoint::{self, Step};
+use crate::pager::file::{Run, inode_of};
 
 impl ShardContext<'_> {
     /// Runs before a mapper first stores to a page under a new permission, and before each direct write.
@@ -11,7 +12,10 @@ impl ShardContext<'_> {
         self.snapshot().on_write(page);
         if self.files.get_or_create(page).is_some_and(|file| file.is_replicated()) {
             // A flush needs the page here, even if another node writes it first.
-            self.shard.pages.keep(page);
+            if !failpoint::fails(Step::Keep) {
+                self.shard.pages.keep(page);
+            }
+            self.shard.unchecked.add(Run::single(page));
             self.env.writes.mark_dirty(inode_of(page), page.index, self.env.files.memory().available_bytes());
         }
     }
@@ -19,6 +23,7 @@ impl ShardContext<'_> {
     /// Stops keeping a page, unless this node has unflushed writes to it.
     pub(crate) fn unkeep(&mut self, page: PageId) {
         if self.shard.pages.is_kept(page) && !self.env.writes.is_unflushed(inode_of(page), page.index) {
+            self.shard.unchecked.add(Run::single(page));
             self.input(Input::Unkeep { page });
         }
     }

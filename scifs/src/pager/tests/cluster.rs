@@ -328,6 +328,9 @@ impl Drop for Node {
         self.pager.lifecycle().end();
         self.pager.lifecycle().retire();
         self.kernel.unmount();
+        if !std::thread::panicking() {
+            assert_eq!(self.shards().broken_invariant(), None);
+        }
     }
 }
 

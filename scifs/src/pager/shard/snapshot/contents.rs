@@ -111,6 +111,7 @@ impl Contents {
     }
 
     pub(super) fn preserve(&mut self, page: PageId, preserved: Preserved) {
+        debug_assert!(self.needs(page), "{page:?} was read or preserved before");
         match preserved {
             Preserved::Copy(copy) => drop(self.copies.insert(page, copy)),
             Preserved::Block(block) => drop(self.blocks.insert(page, block)),

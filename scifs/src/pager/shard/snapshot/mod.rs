@@ -74,12 +74,17 @@ impl ShardSnapshot {
         self.history.heap_bytes() + self.contents.as_ref().map_or(0, Contents::heap_bytes)
     }
 
-    /// Returns whether pages are being protected, so that a fault should make no more of them writable than
-    /// it needs.
     pub(super) fn is_active(&self) -> bool {
         self.contents.is_some()
     }
 
+    /// Returns whether the snapshot is known to need the present contents of a page.
+    pub(super) fn needs(&self, page: PageId) -> bool {
+        self.contents.as_ref().is_some_and(|contents| contents.needs(page))
+    }
+
+    /// Returns whether pages are being protected, so that a fault should make no more of them writable than
+    /// it needs.
     pub(super) fn is_protecting(&self) -> bool {
         self.history.is_protecting()
     }

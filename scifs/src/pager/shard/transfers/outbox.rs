@@ -49,12 +49,13 @@ impl Outbox {
     }
 
     /// Returns the pages whose contents have yet to be sent.
-    pub(super) fn granted_runs(&self) -> impl Iterator<Item = Run> {
+    pub(crate) fn granted_runs(&self) -> impl Iterator<Item = Run> {
         let messages = self.queue.iter().map(|waiting| &waiting.message);
         messages.filter(|message| message.body.carries_pages()).map(Run::of_message)
     }
 
     pub(super) fn push(&mut self, to: MemberNo, message: Message) {
+        debug_assert!(!self.is_full());
         match self.queue.iter_mut().rfind(|waiting| waiting.to == to) {
             Some(last) if last.stage == Stage::Growing && last.message.is_continued_by(&message) => {
                 last.message.run += message.run

@@ -9,7 +9,7 @@ use scios::verbs::WriteAccess;
 
 use super::is_worth_pinning;
 use crate::coherence::{Body, Epoch, Grant, MemberNo, Message};
-use crate::pager::file::{File, FrameList};
+use crate::pager::file::{File, FrameList, Run};
 use crate::pager::limits::TRANSFER_QUEUE_MAX;
 use crate::pager::net::transfer::{Target, Transfer, TransferStep};
 use crate::pager::shard::ShardContext;
@@ -53,6 +53,11 @@ impl Landings {
         self.0.extract_if(.., |landing| landing.supplier == supplier && landing.transfer == transfer).next()
     }
 
+    /// Returns whether a supplier may write to the present frame of any page of a run.
+    pub(crate) fn is_any_open(&self, run: Run) -> bool {
+        self.0.iter().any(|landing| landing.file.is_some() && landing.transfer.run.overlaps(run))
+    }
+
     pub(crate) fn revoke_all(&mut self) {
         self.0.clear();
     }
@@ -82,11 +87,9 @@ impl ShardContext<'_> {
 
     fn open_frames(&mut self, supplier: NodeId, from: MemberNo, transfer: Transfer) -> Option<Landing> {
         let run = transfer.run;
-        let landings = &self.shard.landings.0;
-        let is_open = |landing: &Landing| landing.file.is_some() && landing.transfer.run.overlaps(run);
         if !self.shard.may_fill_early(run, transfer.epoch)
-            || landings.len() >= TRANSFER_QUEUE_MAX
-            || landings.iter().any(is_open)
+            || self.shard.landings.0.len() >= TRANSFER_QUEUE_MAX
+            || self.shard.landings.is_any_open(run)
         {
             return None;
         }
