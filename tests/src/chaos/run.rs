@@ -174,10 +174,11 @@ pub fn run(options: &Options) -> Result<Report> {
         Ok(mut coordinator) => coordinator.run().unwrap_or_else(|error| abort.fail(error.to_string())),
         Err(error) => abort.fail(error.to_string()),
     }
-    if let Some(violations) = sandbox.take_violations() {
-        abort.fail(violations);
-    }
     report.failure = abort.check().err().map(|error| error.to_string());
+    // A violation comes first, because it is the likely cause of any other failure.
+    if let Some(violations) = sandbox.take_violations() {
+        report.failure = Some(violations + report.failure.as_deref().unwrap_or_default());
+    }
     report.operations = counts.succeeded.load(Ordering::SeqCst);
     report.failed_operations = counts.failed.load(Ordering::SeqCst);
     report.seconds = start.elapsed().as_secs();
