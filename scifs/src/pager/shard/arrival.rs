@@ -271,9 +271,17 @@ impl<'a> Arrival<'a> {
 
 fn store(file: &File, page: PageId, bytes: &[u8]) {
     // A page that precedes its layout must become current first. Otherwise that layout could free its frame
-    // as its predecessor's. If no frame can be allocated, the store poisons the page.
-    file.frames().while_current(page, 1, |_| _ = file.memory().populate_from_reserve(page.index.into()));
-    file.frames().store(page, 0, bytes, Step::Store);
+    // as its predecessor's.
+    let frames = file.frames();
+    let mut has_frame = false;
+    frames.while_current(page, 1, |_| {
+        has_frame = file.memory().populate_from_reserve(page.index.into()).is_ok();
+    });
+    if has_frame {
+        frames.store(page, 0, bytes, Step::Store);
+    } else {
+        frames.poison(page);
+    }
 }
 
 /// Returns false if that was not possible for all pages.
