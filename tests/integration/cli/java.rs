@@ -685,7 +685,7 @@ fn the_heap_file_of_every_release_loads_or_can_be_converted() {
             assert!(code == Some(FAILED) && errors.contains("HeapTransfer"), "{errors}");
             assert!(fs::read(&heap).unwrap() == before);
             fs::remove_file(&heap).unwrap();
-            fixture.compile_with_api("../../../../examples/upgrade/HeapTransfer.java");
+            fixture.compile_with_api("../../../examples/upgrade/HeapTransfer.java");
             run("HeapTransfer import stock.ser").expect_exit(0, "");
         }
         run("Stock print").expect_exit(0, "apples 42 [1, 2, 3] 0.5\n");
