@@ -660,7 +660,7 @@ fn a_restartable_job_on_a_private_cluster_has_five_helpers_which_end_with_the_fi
 fn solver_in_java_prints_the_same_with_and_without_node_kills() {
     let kills = scios::sample_size(1, 20);
     let fixture = Fixture::new("java-solver");
-    fixture.compile_with_api("../../../../examples/restart/Heat.java");
+    fixture.compile_with_api("../../../examples/restart/Heat.java");
     let classes = format!("{}:{}", fixture.0.path("classes"), fixture.0.path("api.jar"));
     let solver = format!("-XX:TieredStopAtLevel=1 -cp {classes} Heat 128 {} 2", 24 + kills * 12);
     super::jobs::Site::new("java-kills", 3).assert_kills_change_nothing("java", &solver, kills);
