@@ -135,27 +135,27 @@ const RDMA: Tests = Tests::ignored("binary_id(scios) & test(/^verbs::rdma::/)");
 pub(super) static SUITES: &[Suite] = &[
     suite("format", Sample, Light, 10, Sources(sources::format)).about("rustfmt"),
     suite("layout", Sample, Light, 1, Sources(layout::check)).about("no folder depends on one above it"),
-    suite("tiers", Sample, Light, 30, Programs(check_tiers))
+    suite("tiers", Sample, Light, 10, Programs(check_tiers))
         .about("every Rust test belongs to exactly one suite"),
-    suite("host/units", Sample, Busy, 90, Rust(UNITS, rust::on_host)).about("unit tests"),
-    suite("host/docs", Sample, Light, 40, Programs(rust::documentation)).about("documentation tests"),
-    suite("host/1", Sample, Busy, 190, Rust(SCENARIOS.part("1/4"), rust::scenarios))
+    suite("host/units", Sample, Busy, 40, Rust(UNITS, rust::on_host)).about("unit tests"),
+    suite("host/docs", Sample, Light, 15, Programs(rust::documentation)).about("documentation tests"),
+    suite("host/1", Sample, Busy, 130, Rust(SCENARIOS.part("1/4"), rust::scenarios))
         .about("a quarter of the integration tests"),
     suite("host/models", Sample, Background, 40, Rust(MODELS, rust::in_background))
         .about("the basic model checks and simulations of the coherence protocol"),
     suite("fuzz", Sample, Light, 5, Programs(rust::fuzz)).about("a smoke test of the fuzz targets"),
     suite("litmus/2", Sample, Alone, 30, Programs(mounts::litmus_on_two))
         .about("litmus and stress tests on two nodes"),
-    suite("jvm/1", Sample, Alone, 30, Rust(LAUNCHER.part("1/3"), jvm::launcher))
+    suite("jvm/1", Sample, Alone, 45, Rust(LAUNCHER.part("1/3"), jvm::launcher))
         .about("a third of the tests of scifs java"),
-    suite("python/package", Sample, Light, 75, Programs(python::package))
+    suite("python/package", Sample, Light, 170, Programs(python::package))
         .about("the Python package: ruff, mypy and pytest"),
     suite("readme", Sample, Light, 20, Programs(manual::readme)).about("the examples of the README"),
     suite("chaos/expulsions", Sample, Busy, 50, Programs(chaos::expulsions))
         .about("databases keep their commits when nodes are expelled"),
-    suite("verbs/units", Sample, Light, 35, Rust(RDMA, guests::units))
+    suite("verbs/units", Sample, Light, 50, Rust(RDMA, guests::units))
         .about("unit tests on soft-RoCE, in a guest"),
-    suite("verbs/mounts", Sample, Busy, 180, Programs(guests::mounts))
+    suite("verbs/mounts", Sample, Busy, 200, Programs(guests::mounts))
         .about("two mounts share mappings over soft-RoCE, in a guest"),
     suite("lint", EveryCommit, Background, 300, Sources(sources::lint))
         .about("clippy, with warnings as errors"),
@@ -165,58 +165,58 @@ pub(super) static SUITES: &[Suite] = &[
         .about("the links in all Markdown files and in the built manual"),
     suite("manual/reference", EveryCommit, Light, 1, Programs(manual::reference))
         .about("the generated pages of the manual are up to date"),
-    suite("manual/tutorials", EveryCommit, Light, 150, Programs(manual::tutorials))
-        .about("the commands and examples of the manual"),
-    suite("host/2", EveryCommit, Busy, 300, Rust(SCENARIOS.part("2/4"), rust::scenarios))
+    suite("host/2", EveryCommit, Busy, 140, Rust(SCENARIOS.part("2/4"), rust::scenarios))
         .about("a quarter of the integration tests"),
-    suite("host/3", EveryCommit, Busy, 440, Rust(SCENARIOS.part("3/4"), rust::scenarios))
+    suite("host/3", EveryCommit, Busy, 150, Rust(SCENARIOS.part("3/4"), rust::scenarios))
         .about("a quarter of the integration tests"),
-    suite("host/4", EveryCommit, Busy, 380, Rust(SCENARIOS.part("4/4"), rust::scenarios))
+    suite("host/4", EveryCommit, Busy, 130, Rust(SCENARIOS.part("4/4"), rust::scenarios))
         .about("a quarter of the integration tests"),
     suite("host/simulations", EveryCommit, Background, 200, Rust(SIMULATIONS, rust::in_background))
         .about("the other model checks and simulations"),
-    suite("host/heap", EveryCommit, Busy, 60, Rust(HEAP, rust::on_host))
+    suite("host/heap", EveryCommit, Busy, 100, Rust(HEAP, rust::on_host))
         .about("stress tests of the shared heap on three nodes"),
-    suite("hostile", EveryCommit, Light, 80, Rust(HOSTILE, rust::one_by_one))
+    suite("hostile", EveryCommit, Light, 60, Rust(HOSTILE, rust::one_by_one))
         .about("stopping and killing nodes and processes"),
     suite("chaos/replicas", EveryCommit, Busy, 200, Programs(chaos::two_replicas))
         .about("all kinds of fault, including kills, with two replicas"),
-    suite("old-kernel", EveryCommit, Busy, 130, Programs(guests::old_kernel))
+    suite("old-kernel", EveryCommit, Busy, 170, Programs(guests::old_kernel))
         .about("no store is lost on Debian 13's kernel, in a guest"),
     suite("vm/litmus", EveryCommit, Alone, 160, Programs(vm::litmus))
         .about("litmus and stress tests on combinations of access paths"),
-    suite("vm/files", EveryCommit, Light, 140, Programs(vm::files))
+    suite("vm/files", EveryCommit, Light, 90, Programs(vm::files))
         .about("fsx and random operations on the fast path"),
     suite("vm/kills", EveryCommit, Light, 10, Programs(vm::kills))
         .about("processes are killed while they write"),
-    suite("posix/data", EveryCommit, Light, 160, Programs(posix::data))
+    suite("posix/data", EveryCommit, Busy, 160, Programs(posix::data))
         .about("fsx, random operations and fio on three mounts"),
     suite("posix/medley", EveryCommit, Busy, 50, Programs(posix::medley))
         .about("concurrent appends, truncations, mapped stores and attribute changes"),
     suite("posix/clients", EveryCommit, Light, 10, Rust(CLIENTS, posix::clients))
         .about("fsx while client nodes are killed"),
-    suite("exec", EveryCommit, Busy, 90, Rust(EXEC, rust::exec))
+    suite("exec", EveryCommit, Busy, 60, Rust(EXEC, rust::exec))
         .about("Go, static, musl and Python programs under scifs exec"),
-    suite("omp", EveryCommit, Busy, 60, Rust(OMP, rust::omp))
+    suite("omp", EveryCommit, Busy, 45, Rust(OMP, rust::omp))
         .about("OpenMP programs on two hosts, as an ordinary user"),
-    suite("jvm/2", EveryCommit, Alone, 100, Rust(LAUNCHER.part("2/3"), jvm::launcher))
+    suite("jvm/2", EveryCommit, Alone, 80, Rust(LAUNCHER.part("2/3"), jvm::launcher))
         .about("a third of the tests of scifs java"),
     suite("jvm/3", EveryCommit, Alone, 30, Rust(LAUNCHER.part("3/3"), jvm::launcher))
         .about("a third of the tests of scifs java"),
     suite("junit/units", EveryCommit, Busy, 40, Programs(jvm::units))
         .about("the format and unit tests of the JVM adapter"),
-    suite("junit/differential", EveryCommit, Busy, 390, Programs(jvm::differential))
+    suite("junit/differential", EveryCommit, Busy, 340, Programs(jvm::differential))
         .about("test programs print the same as under plain java"),
-    suite("junit/acceptance", EveryCommit, Busy, 350, Programs(jvm::acceptance))
+    suite("junit/acceptance", EveryCommit, Busy, 210, Programs(jvm::acceptance))
         .about("the adapter's heap, transactions, messages, forwarding and JNI"),
+    suite("junit/memory-model", EveryCommit, Busy, 130, Programs(jvm::memory_model))
+        .about("jcstress with its actors in different JVMs"),
+    suite("manual/tutorials", Remainder, Light, 115, Programs(manual::tutorials))
+        .about("the commands and examples of the manual"),
     suite("junit/features", Remainder, Busy, 170, Programs(jvm::features))
         .about("thread placement, class paths, debugging, Guava's suites and seeded bugs"),
-    suite("junit/memory-model", EveryCommit, Busy, 200, Programs(jvm::memory_model))
-        .about("jcstress with its actors in different JVMs"),
     suite("junit/applications", Remainder, Busy, 240, Programs(jvm::applications))
         .about("Spring Boot, Lucene, Jetty and others on two machines"),
     suite("junit/servers", Remainder, Busy, 150, Programs(jvm::servers)).about("Java servers under load"),
-    suite("benchmarks", Remainder, Busy, 60, Rust(BENCHMARKS, rust::on_host))
+    suite("benchmarks", Remainder, Busy, 45, Rust(BENCHMARKS, rust::on_host))
         .about("the benchmarks, with tiny workloads"),
     suite("litmus/4", Remainder, Alone, 40, Programs(mounts::litmus_on_four))
         .about("litmus and stress tests on four nodes"),
@@ -224,7 +224,7 @@ pub(super) static SUITES: &[Suite] = &[
         .about("more scattered pages than a process can have mappings"),
     suite("posix/pjdfstest", Remainder, Light, 190, Programs(posix::pjdfstest))
         .about("the POSIX file system test suite"),
-    suite("chaos/plain", Remainder, Busy, 400, Programs(chaos::without_replicas))
+    suite("chaos/plain", Remainder, Busy, 450, Programs(chaos::without_replicas))
         .about("pauses, partitions, joins and leaves without replicas"),
     suite("chaos/3-replicas", Remainder, Busy, 110, Programs(chaos::three_replicas))
         .about("kills with three replicas"),
@@ -232,7 +232,7 @@ pub(super) static SUITES: &[Suite] = &[
         .about("the chaos test notices lost data"),
     suite("soak", Remainder, Busy, 210, Programs(soak::soak))
         .about("Java, OpenMP, PostgreSQL and file work on one cluster leak nothing"),
-    suite("python/benchmarks", Remainder, Light, 210, Programs(python::benchmarks))
+    suite("python/benchmarks", Remainder, Light, 100, Programs(python::benchmarks))
         .about("the comparison with Dask and Redis"),
     suite("whiteboard", Remainder, Light, 30, Programs(python::whiteboard))
         .about("the whiteboard example, in two Chromium windows"),
@@ -248,7 +248,7 @@ pub(super) static SUITES: &[Suite] = &[
         .about("the packages, installed in a new Debian root"),
     suite("demo", Remainder, Alone, 260, Programs(manual::demo)).about("cargo xtask demo"),
     // An emulated guest uses one CPU, but beside a busy suite it may get a tenth of one and time out.
-    suite("guest", Remainder, Busy, 90, Rust(GUEST, guests::command)).about("the QEMU guest runner"),
+    suite("guest", Remainder, Busy, 150, Rust(GUEST, guests::command)).about("the QEMU guest runner"),
     suite("rxe", Remainder, Busy, 80, Programs(guests::rxe)).about("the soft-RoCE scripts, in a guest"),
     suite("nbd", Remainder, Busy, 90, Programs(guests::nbd))
         .about("ext4, swap and live migration on block device exports"),
