@@ -55,6 +55,7 @@ impl ShardContext<'_> {
 
     /// Performs one page of an access that the engine has permitted.
     pub(super) fn copy_page(&mut self, page: PageId, access: &Arc<Access>) {
+        debug_assert!(self.shard.staging.get(page).is_none(), "{page:?} is not in its frame");
         if access.fetches_replicas() {
             self.shard.pages.keep(page);
         } else if access.mode() == Mode::Write && access.mapper() == MapperId::DIRECT {

@@ -44,6 +44,17 @@ impl<'a> ShardContext<'a> {
     }
 }
 
+/// Returns the page whose frame an effect may read or write. Only a send can use the staging buffer instead.
+fn accessed_page(effect: &Effect) -> Option<PageId> {
+    match *effect {
+        Effect::Install { page, .. }
+        | Effect::Patch { page, .. }
+        | Effect::Fill { page }
+        | Effect::Zero { page } => Some(page),
+        _ => None,
+    }
+}
+
 /// Staging and sending.
 impl FrameHandler<'_, '_> {
     /// Unmaps a run from all processes and returns the pages for which that failed.
@@ -82,15 +93,18 @@ impl FrameHandler<'_, '_> {
             .any(|effect| matches!(effect, Effect::Send { message, .. } if message.body.carries_pages()));
         for page in self.staging.pages() {
             let state = self.pages.get(page).map(|view| view.state);
+            // The state is that after the step, which may serve a local read or write before the page leaves.
+            let is_accessed = effects.iter().any(|effect| accessed_page(effect) == Some(page));
             // A page in transit to a new owner stays staged, in case the transfer fails.
-            if state.is_some_and(PageState::is_in_transfer) {
+            if !is_accessed && state.is_some_and(PageState::is_in_transfer) {
                 continue;
             }
             let Some(staged) = self.staging.take(page) else { continue };
             let Some(file) = self.env.files.get(inode_of(page)) else { continue };
-            if state.is_none() && !is_sending {
+            let needs_frame = is_sending || is_accessed;
+            if state.is_none() && !needs_frame {
                 file.frames().uncharge(page);
-            } else if is_sending || !effects.contains(&Effect::Free { page }) {
+            } else if needs_frame || !effects.contains(&Effect::Free { page }) {
                 let mut bytes = [0; PAGE_BYTES];
                 match staged.read_to(&mut bytes) {
                     Ok(()) => file.frames().put(page, &bytes),

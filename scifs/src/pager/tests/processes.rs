@@ -3,17 +3,19 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
 
 use crossbeam_channel::unbounded;
 use parking_lot::{Condvar, Mutex};
+use scios::Nanos;
 use scios::limits::PAGE_BYTES;
 
 use super::cluster::{Cluster, ClusterOptions, Node, eventually};
 use super::kernel::TIMEOUT;
-use crate::coherence::{MapperId, Mode, PageState};
+use crate::coherence::{Input, MapperId, Mode, PageState};
 use crate::namespace::{Layout, Piece};
-use crate::pager::file::segments;
-use crate::pager::shard::ShardContext;
+use crate::pager::file::{Run, segments};
+use crate::pager::shard::{ShardContext, UnmapTo, shard_of};
 use crate::pager::{FaultRange, PagerError, ProcessMappings};
 
 /// Fake process mappings whose write protection can be blocked.
@@ -107,6 +109,52 @@ fn only_one_thread_revokes_a_page_at_a_time() {
     let page = node.file(7).page(0);
     let mode = node.with_shard(page, |shard| shard.pages().process_mode(page));
     assert_eq!(mode, Some(Mode::Write), "the engine must know about the writable mapping");
+}
+
+/// Lets node 1 write to a page that processes on node 0 map. `start_access` runs during the revocation, and a
+/// turn is extended, so that a single step of the engine serves that access and then sends the page.
+fn access_departing_page(start_access: impl FnOnce(&Node)) -> Cluster {
+    let processes = Arc::new(BlockingMappings::default());
+    let cluster = Cluster::new(&ClusterOptions {
+        hold_min: Duration::ZERO,
+        processes: Arc::clone(&processes) as _,
+        ..ClusterOptions::default()
+    });
+    let owner = &cluster.nodes[0];
+    owner.write(7, 0, b"old").unwrap();
+    processes.map(owner, 7).unwrap();
+    let page = owner.file(7).page(0);
+    assert!(owner.with_shard(page, |shard| shard.revocations().claim(page, MapperId::VM)));
+    std::thread::scope(|threads| {
+        threads.spawn(|| cluster.nodes[1].write(7, 3, b"!").unwrap());
+        eventually("the request waits for the revocation", || {
+            owner.with_shard(page, |shard| shard.engine().unwrap().page(page).unwrap().busy)
+        });
+        start_access(owner);
+        owner.pager.dispatcher().with_shard(shard_of(page), |shard| {
+            shard.input(Input::Hold { page, until: Nanos::monotonic() + TIMEOUT });
+            assert_eq!(shard.unmap(Run::single(page), UnmapTo::Staging), []);
+            shard.finish_unmap(Run::single(page), None);
+        });
+    });
+    cluster
+}
+
+#[test]
+fn read_in_the_step_that_sends_an_unmapped_page_finds_its_contents() {
+    let (sender, receiver) = unbounded();
+    let _cluster = access_departing_page(|node| {
+        node.pager.io().read(&node.file(7), 0, 4, move |data| sender.send(data).unwrap());
+    });
+    assert_eq!(receiver.recv_timeout(TIMEOUT).unwrap().unwrap(), b"old\0");
+}
+
+#[test]
+fn write_in_the_step_that_sends_an_unmapped_page_reaches_the_next_owner() {
+    let cluster = access_departing_page(|node| {
+        node.pager.io().write(&node.file(7), 0, b"new".to_vec(), Result::unwrap);
+    });
+    assert_eq!(cluster.nodes[1].read(7, 0, 4).unwrap(), b"new!");
 }
 
 /// Without readahead, each write fault would cost a round trip.
