@@ -95,7 +95,7 @@ impl<'a> ShardContext<'a> {
         let after = self.register_following(page, &fault);
         fault.file.readahead().on_mapped(fault.range.page, 1 + after);
         let before = self.register_preceding(page, &fault);
-        self.processes().map(page, fault, Neighbours { before, after });
+        self.processes().map(page, fault, Mode::Write, Neighbours { before, after });
     }
 
     /// Registers processes as a mapper of the pages after `page`. Returns how many can be mapped with it.
@@ -183,11 +183,19 @@ impl ProcessHandler<'_, '_> {
         if fault.range.pages_max > 1 || fault.expected.as_ref().is_some_and(|expected| expected.len() > 1) {
             self.fault_arounds.push(GrantedFault { page, fault });
         } else {
-            self.map(page, fault, Neighbours::default());
+            self.map_during_step(page, fault);
         }
     }
 
-    fn map(&mut self, page: PageId, fault: ProcessFault, Neighbours { before, after }: Neighbours) {
+    /// Maps a page with no more access than its fault needs. The engine may already count processes as
+    /// writers because of a later effect of this step, which has yet to copy the page for a twin or a snapshot.
+    fn map_during_step(&mut self, page: PageId, fault: ProcessFault) {
+        let mode_max = fault.mode;
+        self.map(page, fault, mode_max, Neighbours::default());
+    }
+
+    fn map(&mut self, page: PageId, fault: ProcessFault, mode_max: Mode, neighbours: Neighbours) {
+        let Neighbours { before, after } = neighbours;
         // Registering the neighbouring pages may have revoked this one.
         let Some(mode) = self.pages.process_mode(page) else {
             self.deferred.retries.push(PageRequest::Process(fault));
@@ -220,7 +228,7 @@ impl ProcessHandler<'_, '_> {
             {
                 self.env.metrics.record_fault(now.since(fault.started_at), fault.local);
                 (fault.done)(Ok(MapGrant {
-                    mode,
+                    mode: mode.min(mode_max),
                     pages: current - before,
                     pages_before: before,
                     arrived: self.arrival.take_postponed(&file, page),
@@ -239,7 +247,7 @@ impl ProcessHandler<'_, '_> {
     pub(super) fn revoke(&mut self, page: PageId, left: Option<Mode>) {
         // Grants that precede this revocation must take effect before it.
         for granted in std::mem::take(self.fault_arounds) {
-            self.map(granted.page, granted.fault, Neighbours::default());
+            self.map_during_step(granted.page, granted.fault);
         }
         if !self.env.processes.may_be_mapped(inode_of(page), page.index) {
             self.follow_ups.released(page, MapperId::VM, left);

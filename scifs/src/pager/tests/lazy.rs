@@ -59,6 +59,25 @@ fn state(node: &Node, page: u32) -> Option<PageState> {
     node.with_shard(page, |shard| shard.engine().unwrap().page(page).map(|view| view.state))
 }
 
+/// The reader runs as soon as it has its mapping. If it could store, the twin would hide that from all diffs.
+#[test]
+fn read_fault_gets_no_write_access_from_a_write_fault_that_has_no_twin_yet() {
+    let cluster = cluster(2, 1);
+    let node = &cluster.nodes[1];
+    let (sender, receiver) = unbounded();
+    // The owner cannot answer while its shard is locked, so one grant serves both faults.
+    cluster.nodes[0].with_shard(node.file(LAZY).page(0), |_| {
+        for mode in [Mode::Read, Mode::Write] {
+            let sender = sender.clone();
+            let range = FaultRange { page: 0, pages_max: 1, shared_max: 1, has_stored: false };
+            node.pager.io().process_fault(&node.file(LAZY), range, mode, move |granted| {
+                sender.send(granted.unwrap().mode).unwrap();
+            });
+        }
+    });
+    assert_eq!([(); 2].map(|()| receiver.recv_timeout(TIMEOUT).unwrap()), [Mode::Read, Mode::Write]);
+}
+
 #[test]
 fn three_nodes_write_adjacent_bytes_while_connections_break() {
     let cluster = cluster(3, 20);
