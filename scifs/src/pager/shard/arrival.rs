@@ -3,8 +3,6 @@
 //! A long run is stored with one system call, which avoids a page fault and zeroing for each new frame. Short
 //! runs are copied, because they usually return to frames that are still allocated.
 
-use std::ops::Range;
-
 use scios::limits::PAGE_BYTES;
 
 use super::section::FileCache;
@@ -29,8 +27,8 @@ pub(super) struct Arrival<'a> {
     is_filled: bool,
     /// The pages that their supplier has written to their frames, and whose grants have no payload.
     placed: Option<Run>,
-    /// The indexes of the pages of the current step that `prepare` has already dealt with.
-    prepared: Range<u32>,
+    /// The pages of the current step that `prepare` has already dealt with.
+    prepared: Option<Run>,
     /// Whether those pages were granted read-only, so that their frames still equal the payload.
     is_unchanged: bool,
     /// The page that was zeroed last, until a direct access uses it.
@@ -83,7 +81,7 @@ impl<'a> Arrival<'a> {
             payload: None,
             is_filled: false,
             placed: None,
-            prepared: 0..0,
+            prepared: None,
             is_unchanged: false,
             zeroed: None,
             postponed: None,
@@ -127,8 +125,12 @@ impl<'a> Arrival<'a> {
 
     /// Must follow the effects of a step, since `prepared` says nothing about those of the next.
     pub(super) fn forget_prepared(&mut self) {
-        self.prepared = 0..0;
+        self.prepared = None;
         self.is_unchanged = false;
+    }
+
+    fn is_prepared(&self, page: PageId) -> bool {
+        self.prepared.is_some_and(|run| run.overlaps(Run::single(page)))
     }
 
     fn store_run(&mut self, files: &mut FileCache<'_>, effects: &[Effect], is_read_grant: bool) {
@@ -154,7 +156,7 @@ impl<'a> Arrival<'a> {
         if !is_stored {
             return;
         }
-        self.prepared = first.index..first.index + pages as u32;
+        self.prepared = Some(Run { first, pages: pages as u16 });
         if source == Source::Payload {
             self.metrics.pages_received.add(pages as u64);
             self.is_unchanged = is_read_grant;
@@ -178,7 +180,7 @@ impl<'a> Arrival<'a> {
         }
         debug_assert!(self.postponed.is_none(), "the page of an earlier step was never stored");
         self.postponed = Some(Contents { first: page, bytes });
-        self.prepared = page.index..page.index + 1;
+        self.prepared = Some(Run::single(page));
         true
     }
 
@@ -209,7 +211,7 @@ impl<'a> Arrival<'a> {
     /// Performs a `Zero` effect.
     pub(super) fn zero(&mut self, files: &mut FileCache<'_>, page: PageId) {
         self.zeroed = Some(page);
-        if !self.prepared.contains(&page.index)
+        if !self.is_prepared(page)
             && let Some(file) = files.get_or_create(page)
         {
             store(file, page, &ZEROS[..PAGE_BYTES]);
@@ -223,7 +225,7 @@ impl<'a> Arrival<'a> {
 
     /// Performs a `Fill` effect.
     pub(super) fn fill(&mut self, files: &mut FileCache<'_>, page: PageId) {
-        if self.prepared.contains(&page.index) {
+        if self.is_prepared(page) {
             return;
         }
         if self.placed.is_some_and(|run| run.overlaps(Run::single(page))) {
@@ -248,11 +250,7 @@ impl<'a> Arrival<'a> {
     /// Returns the page's bytes in the payload if they equal its frame. The payload is still in the CPU
     /// cache, and reading it avoids faulting in the frame.
     pub(super) fn unchanged_payload(&self, page: PageId) -> Option<&'a [u8]> {
-        if self.is_unchanged && self.prepared.contains(&page.index) {
-            self.payload_bytes(page, 1)
-        } else {
-            None
-        }
+        if self.is_unchanged && self.is_prepared(page) { self.payload_bytes(page, 1) } else { None }
     }
 
     /// Returns some pages of the payload, unless one of them is missing or poisoned.
@@ -318,6 +316,25 @@ mod tests {
     use super::*;
     use crate::namespace::{Layout, Piece};
     use crate::pager::file::{FileTable, segment};
+
+    /// When a home resumes after an epoch change, one step can zero pages of several files.
+    #[test]
+    fn prepared_run_does_not_cover_the_same_indexes_of_another_file() {
+        let table = FileTable::new(&scios::memory::Memory::new(1 << 20).unwrap());
+        let [first, other] = [7, 8].map(|inode| table.get_or_create(inode).unwrap());
+        store(&other, other.page(0), &[1; PAGE_BYTES]);
+        let pages = (0..BATCH_PAGES_MIN as u32).map(|index| first.page(index)).chain([other.page(0)]);
+        let effects: Vec<_> = pages.map(|page| Effect::Zero { page }).collect();
+
+        let metrics = Metrics::default();
+        let mut files = FileCache::new(&table);
+        let mut arrival = Arrival::new(&metrics);
+        arrival.prepare(&mut files, &effects, false);
+        arrival.zero(&mut files, other.page(0));
+        let mut byte = [1];
+        assert!(other.frames().read(other.page(0), &mut byte));
+        assert_eq!(byte, [0]);
+    }
 
     #[test]
     fn only_a_page_that_has_become_current_gets_a_frame() {
