@@ -52,6 +52,15 @@ fn output_files_and_exit_code_reach_the_host() {
 
 #[test]
 #[ignore = "boots a virtual machine"]
+fn a_violation_that_a_node_reports_fails_the_run() {
+    let script = r#"setpriv --reuid=65534 sh -c 'echo broken >>"$SCIFS_VIOLATION_LOG"'"#;
+    let output = guest(&[NO_WIRE], script).env("SCIFS_VIOLATION_LOG", "/tmp/on-the-host").output().unwrap();
+    assert_eq!(output.status.code(), Some(1));
+    assert!(output.stderr.ends_with(b"broken\n"), "{output:?}");
+}
+
+#[test]
+#[ignore = "boots a virtual machine"]
 fn large_output_is_forwarded_completely() {
     let (code, out, err) = run(&[NO_WIRE], "seq 1 200000; seq 1 50000 >&2");
     assert_eq!(code, Some(0));

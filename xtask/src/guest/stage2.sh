@@ -97,9 +97,17 @@ $bb cat </run/scifs/out >"$(port scifs.out)" 3>&- &
 $bb cat </run/scifs/err >"$(port scifs.err)" 3>&- &
 exec 4>/run/scifs/out 5>/run/scifs/err
 
+# Nodes report their own bugs in this file. A path of the host would end in the overlay, where nobody looks.
+export SCIFS_VIOLATION_LOG=/run/scifs/violations
+(umask 0 && : >"$SCIFS_VIOLATION_LOG")
+
 step "running the command"
 (cd "$cwd" && exec "$@") </dev/null >&4 2>&5 3>&- 4>&- 5>&-
 code=$?
+if [ -s "$SCIFS_VIOLATION_LOG" ]; then
+    $bb cat "$SCIFS_VIOLATION_LOG" >&5
+    [ "$code" != 0 ] || code=1
+fi
 
 # Mark the end of the command's output on both streams.
 printf '%s' "$end" >&4
