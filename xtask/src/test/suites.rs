@@ -189,7 +189,8 @@ pub(super) static SUITES: &[Suite] = &[
         .about("processes are killed while they write"),
     suite("posix/data", EveryCommit, Busy, 160, Programs(posix::data))
         .about("fsx, random operations and fio on three mounts"),
-    suite("posix/medley", EveryCommit, Busy, 50, Programs(posix::medley))
+    // Some of its races do not occur on a busy machine.
+    suite("posix/medley", EveryCommit, Alone, 50, Programs(posix::medley))
         .about("concurrent appends, truncations, mapped stores and attribute changes"),
     suite("posix/clients", EveryCommit, Light, 10, Rust(CLIENTS, posix::clients))
         .about("fsx while client nodes are killed"),
