@@ -14,6 +14,7 @@ impl Measurement {
     pub(crate) fn of(mut nanos: Vec<f64>) -> Self {
         nanos.sort_by(f64::total_cmp);
         let at = |percent: usize| nanos.get(nanos.len() * percent / 100).copied();
-        Self { typical: at(50).unwrap_or(f64::NAN), p99: at(99).filter(|_| nanos.len() >= 100) }
+        let p99 = if nanos.len() >= 100 { at(99) } else { None };
+        Self { typical: at(50).unwrap_or(f64::NAN), p99 }
     }
 }

@@ -10,6 +10,9 @@ use serde_json::Value;
 
 use crate::{BENCH, scifs};
 
+/// With this effort, a transfer has 32 MiB, and so spans many extents and all lanes.
+const BULK_EFFORT: u32 = 12;
+
 /// The benchmark's TMPDIR, inside a sandbox that removes whatever the benchmark fails to.
 struct TempDir {
     path: String,
@@ -23,8 +26,12 @@ impl TempDir {
     }
 
     fn bench(&self, scifs: &Path, arguments: &[&str]) -> Command {
+        self.bench_with_effort(scifs, arguments, 1)
+    }
+
+    fn bench_with_effort(&self, scifs: &Path, arguments: &[&str], percent: u32) -> Command {
         let mut command = Command::new(BENCH);
-        command.args(arguments).args(["--effort=1", "--scifs"]).arg(scifs);
+        command.args(arguments).arg(format!("--effort={percent}")).arg("--scifs").arg(scifs);
         command.env("TMPDIR", &self.path).stdin(Stdio::null());
         command
     }
@@ -79,7 +86,7 @@ fn every_transaction_workload_reports_a_baseline() {
 #[test]
 fn page_workloads_report_baselines_with_spinning_receivers() {
     let tmp = TempDir::new("pages");
-    let lines = lines_of(&mut tmp.bench(scifs(), &["pages", "--rounds=1", "--path=mmap,exec"]));
+    let lines = lines_of(&mut tmp.bench(scifs(), &["pages", "--rounds=2", "--path=mmap,exec"]));
     // The workloads that make only system calls have no access path.
     assert_eq!(lines.len(), 2 * 10 + 4);
     assert_eq!(tmp.leftovers(), [""; 0]);
@@ -88,15 +95,26 @@ fn page_workloads_report_baselines_with_spinning_receivers() {
 #[test]
 fn page_workloads_report_baselines_with_blocking_receivers() {
     let tmp = TempDir::new("blocking");
-    let arguments = ["pages", "--rounds=1", "--mode=blocking", "--path=mmap,libscifs"];
+    let arguments = ["pages", "--rounds=2", "--mode=blocking", "--path=mmap,libscifs"];
     assert_eq!(lines_of(&mut tmp.bench(scifs(), &arguments)).len(), 2 * 10 + 4);
+    assert_eq!(tmp.leftovers(), [""; 0]);
+}
+
+#[test]
+fn long_encrypted_transfers_arrive_intact() {
+    let tmp = TempDir::new("bulk");
+    let arguments = ["pages", "--rounds=1", "--path=libscifs", "--only=in sequence"];
+    for lanes in ["-olanes=1", "-olanes=4"] {
+        assert_eq!(lines_of(tmp.bench_with_effort(scifs(), &arguments, BULK_EFFORT).arg(lanes)).len(), 2);
+    }
     assert_eq!(tmp.leftovers(), [""; 0]);
 }
 
 #[test]
 fn unencrypted_transfer_over_four_lanes_is_compared_with_plain_tcp() {
     let tmp = TempDir::new("unencrypted");
-    let mut command = tmp.bench(scifs(), &["pages", "--rounds=2", "--unencrypted", "-olanes=4"]);
+    let arguments = ["pages", "--rounds=2", "--unencrypted", "-olanes=4"];
+    let mut command = tmp.bench_with_effort(scifs(), &arguments, BULK_EFFORT);
     let lines = lines_of(command.args(["--path=libscifs", "--only=cold read in sequence"]));
     assert_eq!(lines.len(), 1);
     assert_eq!(lines[0]["floor_name"], "plain TCP");
