@@ -2,10 +2,10 @@
 
 use std::process::{Command, Output};
 
-use scifs_harness::{Sandbox, assert_success};
+use scifs_harness::{Sandbox, assert_success, libraries};
 use serde_json::Value;
 
-use super::programs::{install, libraries};
+use super::programs::install;
 use super::unprivileged::AS_NOBODY;
 
 /// Lets other users mount, as udev does on most hosts.

@@ -2,9 +2,9 @@
 
 use std::process::{Command, Output};
 
-use scifs_harness::{Sandbox, assert_success};
+use scifs_harness::{Sandbox, assert_success, libraries};
 
-use super::programs::{Driver, Linkage, Pair, assert_shared, compile, libraries};
+use super::programs::{Driver, Linkage, Pair, assert_shared, compile};
 
 const MAP_SHARED: i32 = 1;
 const MAP_PRIVATE: i32 = 2;

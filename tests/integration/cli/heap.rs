@@ -6,10 +6,10 @@ use std::process::Command;
 use std::time::Duration;
 
 use rustix::process::Signal;
-use scifs_harness::{Sandbox, assert_success, signal, wait_for};
+use scifs_harness::{Sandbox, assert_success, libraries, signal, wait_for};
 use serde_json::Value;
 
-use super::programs::{Driver, Pair, libraries};
+use super::programs::{Driver, Pair};
 
 const MIB: u64 = 1 << 20;
 const MILLISECOND: u64 = 1_000_000;

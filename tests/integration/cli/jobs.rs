@@ -11,10 +11,12 @@ use std::time::Duration;
 use rustix::fs::{getxattr, listxattr};
 use rustix::mount::{UnmountFlags, unmount};
 use rustix::process::Signal;
-use scifs_harness::{ChildGuard, Sandbox, assert_success, is_running, signal, try_wait_for, wait_for};
+use scifs_harness::{
+    ChildGuard, Sandbox, assert_success, is_running, libraries, signal, try_wait_for, wait_for,
+};
 
 use super::heap::build;
-use super::programs::{install, libraries};
+use super::programs::install;
 use super::unprivileged::AS_NOBODY;
 
 const OPTIONS: &str = "memory=256M,failure_timeout_ms=4000,allow_other,fast_path_users=nobody";

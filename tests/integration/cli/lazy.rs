@@ -7,10 +7,10 @@ use std::sync::atomic::Ordering::SeqCst;
 use rustix::fs::XattrFlags;
 use rustix::io::Errno;
 use scifs_client::{Access, Error, Segment};
-use scifs_harness::{ChildGuard, Sandbox, wait_for};
+use scifs_harness::{ChildGuard, Sandbox, libraries, wait_for};
 
 use super::heap::build;
-use super::programs::{Driver, Linkage, Pair, compile, libraries};
+use super::programs::{Driver, Linkage, Pair, compile};
 
 const XATTR: &str = "user.scifs.consistency";
 

@@ -3,10 +3,10 @@
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use scifs_harness::{NODE_OPTIONS, Sandbox, TIMEOUT, assert_success, wait_for};
+use scifs_harness::{NODE_OPTIONS, Sandbox, TIMEOUT, assert_success, libraries, wait_for};
 
 use super::programs::{
-    Driver, LOCK_READ, LOCK_WRITE, Linkage, NOWAIT, PROT_READ, PROT_READ_WRITE, Pair, compile, libraries,
+    Driver, LOCK_READ, LOCK_WRITE, Linkage, NOWAIT, PROT_READ, PROT_READ_WRITE, Pair, compile,
 };
 
 /// The result of `scifs_how` for a fast-path mapping.

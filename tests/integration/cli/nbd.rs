@@ -7,10 +7,8 @@ use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
 use rustix::fs::{CWD, FileType, Mode, XattrFlags, mknodat, setxattr};
-use scifs_harness::{ChildGuard, Cluster, Sandbox, assert_success, wait_for};
+use scifs_harness::{ChildGuard, Cluster, Sandbox, assert_success, libraries, wait_for};
 use serde_json::Value;
-
-use super::programs::libraries;
 
 const MIB: u64 = 1 << 20;
 

@@ -6,8 +6,7 @@ use std::process::{Child, ChildStdin, ChildStdout, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, unbounded};
-pub(crate) use scifs_harness::libraries;
-use scifs_harness::{Sandbox, TIMEOUT, assert_success};
+use scifs_harness::{Sandbox, TIMEOUT, assert_success, libraries};
 
 pub(crate) const PROT_READ: &str = "1";
 pub(crate) const PROT_READ_WRITE: &str = "3";

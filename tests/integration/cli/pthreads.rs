@@ -4,9 +4,9 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, Stdio};
 
 use rustix::process::Signal;
-use scifs_harness::{ChildGuard, Cluster, Sandbox, TIMEOUT, signal, wait_for};
+use scifs_harness::{ChildGuard, Cluster, Sandbox, TIMEOUT, libraries, signal, wait_for};
 
-use super::programs::{Driver, Pair, compile_program, libraries};
+use super::programs::{Driver, Pair, compile_program};
 
 const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/cli");
 

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::process::Command;
 
-use scifs_harness::{Sandbox, assert_success};
+use scifs_harness::{Sandbox, assert_success, libraries};
 
-use super::programs::{compile_program, libraries};
+use super::programs::compile_program;
 
 /// Known limitations: the case name, its fast-path result and its FUSE-path result.
 const EXCEPTIONS: [(&str, &str, &str); 5] = [

@@ -13,10 +13,10 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::process::Signal;
 use scifs_client::watch::{Event, Kind, Options, Watch};
 use scifs_client::{Access, Error, Segment};
-use scifs_harness::{Cluster, TIMEOUT, wait_for};
+use scifs_harness::{Cluster, TIMEOUT, libraries, wait_for};
 use serde_json::Value;
 
-use super::programs::{Driver, install, libraries};
+use super::programs::{Driver, install};
 use super::unprivileged::AS_NOBODY;
 use crate::mount::map::{Map, PAGE};
 

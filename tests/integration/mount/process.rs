@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, unbounded};
 use rustix::process::{Pid, Signal, kill_process};
-use scifs_harness::Cluster;
+use scifs_harness::{Cluster, libraries};
 
 /// An upper bound for any operation, even on a heavily loaded machine.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(180);
@@ -69,7 +69,7 @@ impl Process {
 
     /// Starts a process under `scifs exec`.
     pub(crate) fn start_preloaded(mountpoint: &Path) -> Self {
-        crate::cli::programs::libraries();
+        libraries();
         let mut command = Command::new(scifs_harness::scifs_program());
         command.args(["exec", "--", PYTHON]);
         Self::spawn(command, mountpoint)

@@ -3,9 +3,9 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 
-use scifs_harness::{Cluster, wait_for};
+use scifs_harness::{Cluster, libraries, wait_for};
 
-use crate::cli::programs::{compile_program, libraries};
+use crate::cli::programs::compile_program;
 use crate::mount::process::{Process, Reply, Spawn, value};
 
 pub(super) const PAGES: usize = 4096;

@@ -6,9 +6,9 @@ use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 
 use rustix::process::Signal;
-use scifs_harness::{ChildGuard, Sandbox, run, signal, wait_for};
+use scifs_harness::{ChildGuard, Sandbox, libraries, run, signal, wait_for};
 
-use crate::cli::programs::{command, libraries};
+use crate::cli::programs::command;
 use crate::cli::unprivileged::AS_NOBODY;
 
 pub(super) const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../spread/tests");
