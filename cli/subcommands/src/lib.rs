@@ -1,4 +1,4 @@
-//! The subcommands of `scifs` that only talk to a daemon, with one module each.
+//! The subcommands of `scifs` that need none of the daemon's code, with one module each.
 
 mod check;
 mod create;
