@@ -115,7 +115,14 @@ fn discarded_lazy_stores_fail_the_next_sync_without_replicas() {
     let mut file = cluster.open(0, "file");
     file.write_all(&[1; 4096]).unwrap();
     drop(file);
-    let _writer = start(&cluster, &["open f file rw", "share f 1", "load f 0", "start_counting f 0"]);
+    let mut writer = start(&cluster, &["open f file rw", "share f 1", "load f 0"]);
+    // Without a second writer, the next periodic flush would make the victim the page's owner. An owner keeps
+    // its stores when it is expelled, and then there is nothing to report.
+    let mut other = cluster.spawn(0);
+    other.open("file");
+    other.run("share file 1");
+    other.run("start_counting file 0");
+    writer.run("start_counting f 0");
     expel_victim(&cluster, || {});
     assert_eq!([VICTIM, 0].map(|node| syncs(&cluster, node, "file")), [false, true]);
 }
