@@ -123,7 +123,7 @@ fn sequential_loads_are_never_stale() {
     a.open(INODE);
     b.file(INODE).cached_size().update(1, u64::from(FILE_PAGES) * PAGE_BYTES as u64);
     let numbers: Vec<CounterOracle> = (0..FILE_PAGES).map(|_| CounterOracle::default()).collect();
-    let deadline = Instant::now() + Duration::from_secs(2);
+    let deadline = Instant::now() + Duration::from_secs(8);
     std::thread::scope(|scope| {
         scope.spawn(|| {
             let mut random = Random(7);
@@ -155,7 +155,7 @@ fn no_stale_data_on_two_nodes() {
     for node in &cluster.nodes {
         node.open(INODE);
     }
-    hammer(&cluster, 3, Duration::from_secs(2), 1).check(&cluster);
+    hammer(&cluster, 3, Duration::from_secs(8), 1).check(&cluster);
 }
 
 #[test]
@@ -165,7 +165,7 @@ fn no_stale_data_on_four_nodes_with_one_worker_each() {
     for node in &cluster.nodes {
         node.open(INODE);
     }
-    hammer(&cluster, 2, Duration::from_secs(2), 2).check(&cluster);
+    hammer(&cluster, 2, Duration::from_secs(8), 2).check(&cluster);
 }
 
 #[test]
@@ -215,7 +215,7 @@ fn no_stale_data_while_connections_break() {
         });
         true
     };
-    hammer_with(&cluster, 2, Duration::from_secs(3), 3, breaks).check(&cluster);
+    hammer_with(&cluster, 2, Duration::from_secs(12), 3, breaks).check(&cluster);
     assert!(cluster.departures() > before, "no connection broke");
 }
 
@@ -243,7 +243,7 @@ fn no_stale_data_under_memory_pressure() {
     assert!((0..PRESSURE_PAGES).all(|_| fill()));
     let kept = c.file(8).memory().resident_pages();
     assert!(kept < PRESSURE_PAGES, "the test caused no memory pressure");
-    hammer_with(&cluster, 2, Duration::from_secs(3), 4, fill).check(&cluster);
+    hammer_with(&cluster, 2, Duration::from_secs(12), 4, fill).check(&cluster);
 }
 
 #[test]

@@ -151,7 +151,7 @@ fn long_reads_are_never_stale_while_writers_move_and_epochs_change() {
         versions.min().unwrap()
     };
     read_oldest(&cluster.nodes[1]);
-    let deadline = Instant::now() + Duration::from_secs(2);
+    let deadline = Instant::now() + Duration::from_secs(8);
     std::thread::scope(|scope| {
         for node in &cluster.nodes {
             scope.spawn(|| {
