@@ -65,6 +65,11 @@ fn compile_huge_folio_race() -> Result<PathBuf, Error> {
 }
 
 pub(super) fn mounts(runner: &Runner) -> Result<(), Error> {
+    let mut guest = in_guest(&["--cpus", "2"]);
+    runner.count(guest.arg("tests/guest/programs.sh").args([scifs_program(), paths::debug()]))
+}
+
+pub(super) fn data(runner: &Runner) -> Result<(), Error> {
     let race = compile_huge_folio_race()?;
     let mut guest = in_guest(&["--cpus", "2"]);
     runner.count(guest.arg("tests/guest/programs.sh").args([scifs_program(), paths::debug(), race]))

@@ -205,7 +205,7 @@ mod tests {
         let mut reached = BTreeSet::new();
         for index in 1..=CI_SHARDS {
             let run = [chosen("test"), chosen(&format!("test --ci --shard={index}/{CI_SHARDS}"))].concat();
-            for name in chosen("test lint host hostile chaos/replicas old-kernel verbs/mounts") {
+            for name in chosen("test lint host hostile chaos/replicas old-kernel verbs/mounts verbs/data") {
                 assert!(run.contains(&name), "shard {index} lacks {name}");
             }
             reached.extend(run);

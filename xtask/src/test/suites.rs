@@ -109,7 +109,8 @@ impl Suite {
     }
 }
 
-const UNITS: Tests = Tests::plain("not kind(test)").except(&[SIMULATIONS]);
+const UNITS: Tests = Tests::plain("not kind(test)").except(&[SIMULATIONS, PAGER]);
+const PAGER: Tests = Tests::plain("binary_id(scifs) & test(/^pager::tests::/)");
 const MODELS: Tests = Tests::plain("binary_id(scifs-tests::suite) & test(/^coherence_(model|simulation)::/)");
 /// The tests that compute for long and never look at a clock. They would slow down the others.
 const SIMULATIONS: Tests = Tests::plain(
@@ -148,14 +149,12 @@ pub(super) static SUITES: &[Suite] = &[
         .about("litmus and stress tests on two nodes"),
     suite("jvm/1", Sample, Alone, 45, Rust(LAUNCHER.part("1/3"), jvm::launcher))
         .about("a third of the tests of scifs java"),
-    suite("python/package", Sample, Light, 170, Programs(python::package))
+    suite("python/package", Sample, Light, 85, Programs(python::package))
         .about("the Python package: ruff, mypy and pytest"),
     suite("readme", Sample, Light, 20, Programs(manual::readme)).about("the examples of the README"),
     suite("chaos/expulsions", Sample, Busy, 50, Programs(chaos::expulsions))
         .about("databases keep their commits when nodes are expelled"),
-    suite("verbs/units", Sample, Light, 50, Rust(RDMA, guests::units))
-        .about("unit tests on soft-RoCE, in a guest"),
-    suite("verbs/mounts", Sample, Busy, 200, Programs(guests::mounts))
+    suite("verbs/mounts", Sample, Busy, 70, Programs(guests::mounts))
         .about("two mounts share mappings over soft-RoCE, in a guest"),
     suite("lint", EveryCommit, Background, 300, Sources(sources::lint))
         .about("clippy, with warnings as errors"),
@@ -173,12 +172,18 @@ pub(super) static SUITES: &[Suite] = &[
         .about("a quarter of the integration tests"),
     suite("host/simulations", EveryCommit, Background, 200, Rust(SIMULATIONS, rust::in_background))
         .about("the other model checks and simulations"),
+    suite("host/pager", EveryCommit, Busy, 60, Rust(PAGER, rust::on_host))
+        .about("the pagers of several nodes in one process, with a simulated kernel"),
     suite("host/heap", EveryCommit, Busy, 100, Rust(HEAP, rust::on_host))
         .about("stress tests of the shared heap on three nodes"),
     suite("hostile", EveryCommit, Light, 60, Rust(HOSTILE, rust::one_by_one))
         .about("stopping and killing nodes and processes"),
     suite("chaos/replicas", EveryCommit, Busy, 200, Programs(chaos::two_replicas))
         .about("all kinds of fault, including kills, with two replicas"),
+    suite("verbs/units", EveryCommit, Light, 50, Rust(RDMA, guests::units))
+        .about("unit tests on soft-RoCE, in a guest"),
+    suite("verbs/data", EveryCommit, Busy, 190, Programs(guests::data))
+        .about("litmus tests, races and one-sided transfers over soft-RoCE, in a guest"),
     suite("old-kernel", EveryCommit, Busy, 170, Programs(guests::old_kernel))
         .about("no store is lost on Debian 13's kernel, in a guest"),
     suite("vm/litmus", EveryCommit, Alone, 160, Programs(vm::litmus))
@@ -210,54 +215,54 @@ pub(super) static SUITES: &[Suite] = &[
         .about("the adapter's heap, transactions, messages, forwarding and JNI"),
     suite("junit/memory-model", EveryCommit, Busy, 130, Programs(jvm::memory_model))
         .about("jcstress with its actors in different JVMs"),
-    suite("manual/tutorials", Remainder, Light, 115, Programs(manual::tutorials))
+    suite("manual/tutorials", Remainder, Light, 30, Programs(manual::tutorials))
         .about("the commands and examples of the manual"),
-    suite("junit/features", Remainder, Busy, 170, Programs(jvm::features))
+    suite("junit/features", Remainder, Busy, 115, Programs(jvm::features))
         .about("thread placement, class paths, debugging, Guava's suites and seeded bugs"),
-    suite("junit/applications", Remainder, Busy, 240, Programs(jvm::applications))
+    suite("junit/applications", Remainder, Busy, 175, Programs(jvm::applications))
         .about("Spring Boot, Lucene, Jetty and others on two machines"),
-    suite("junit/servers", Remainder, Busy, 150, Programs(jvm::servers)).about("Java servers under load"),
-    suite("benchmarks", Remainder, Busy, 45, Rust(BENCHMARKS, rust::on_host))
+    suite("junit/servers", Remainder, Busy, 80, Programs(jvm::servers)).about("Java servers under load"),
+    suite("benchmarks", Remainder, Busy, 40, Rust(BENCHMARKS, rust::on_host))
         .about("the benchmarks, with tiny workloads"),
-    suite("litmus/4", Remainder, Alone, 40, Programs(mounts::litmus_on_four))
+    suite("litmus/4", Remainder, Alone, 35, Programs(mounts::litmus_on_four))
         .about("litmus and stress tests on four nodes"),
-    suite("vm/scattered", Remainder, Light, 20, Programs(vm::scattered))
+    suite("vm/scattered", Remainder, Light, 10, Programs(vm::scattered))
         .about("more scattered pages than a process can have mappings"),
-    suite("posix/pjdfstest", Remainder, Light, 190, Programs(posix::pjdfstest))
+    suite("posix/pjdfstest", Remainder, Light, 80, Programs(posix::pjdfstest))
         .about("the POSIX file system test suite"),
-    suite("chaos/plain", Remainder, Busy, 450, Programs(chaos::without_replicas))
+    suite("chaos/plain", Remainder, Busy, 400, Programs(chaos::without_replicas))
         .about("pauses, partitions, joins and leaves without replicas"),
-    suite("chaos/3-replicas", Remainder, Busy, 110, Programs(chaos::three_replicas))
+    suite("chaos/3-replicas", Remainder, Busy, 105, Programs(chaos::three_replicas))
         .about("kills with three replicas"),
     suite("chaos/checker", Remainder, Light, 20, Rust(CHAOS, chaos::checker))
         .about("the chaos test notices lost data"),
-    suite("soak", Remainder, Busy, 210, Programs(soak::soak))
+    suite("soak", Remainder, Busy, 185, Programs(soak::soak))
         .about("Java, OpenMP, PostgreSQL and file work on one cluster leak nothing"),
-    suite("python/benchmarks", Remainder, Light, 100, Programs(python::benchmarks))
+    suite("python/benchmarks", Remainder, Light, 25, Programs(python::benchmarks))
         .about("the comparison with Dask and Redis"),
     suite("whiteboard", Remainder, Light, 30, Programs(python::whiteboard))
         .about("the whiteboard example, in two Chromium windows"),
-    suite("wheel", Remainder, Busy, 330, Programs(python::wheel))
+    suite("wheel", Remainder, Busy, 200, Programs(python::wheel))
         .about("the wheel as an ordinary user, with Ray and Dask"),
     suite("slurm", Remainder, Light, 80, Programs(slurm::slurm))
         .about("jobs under Slurm and Open MPI, as an ordinary user"),
-    suite("containers", Remainder, Light, 90, Programs(packaging::containers))
+    suite("containers", Remainder, Light, 115, Programs(packaging::containers))
         .about("the image and the chart's pods, under podman"),
-    suite("chart", Remainder, Light, 100, Programs(packaging::chart))
+    suite("chart", Remainder, Light, 20, Programs(packaging::chart))
         .about("the Helm chart on a real API server; needs micromamba"),
-    suite("package", Remainder, Light, 240, Programs(packaging::package))
+    suite("package", Remainder, Light, 270, Programs(packaging::package))
         .about("the packages, installed in a new Debian root"),
-    suite("demo", Remainder, Alone, 260, Programs(manual::demo)).about("cargo xtask demo"),
+    suite("demo", Remainder, Alone, 285, Programs(manual::demo)).about("cargo xtask demo"),
     // An emulated guest uses one CPU, but beside a busy suite it may get a tenth of one and time out.
-    suite("guest", Remainder, Busy, 150, Rust(GUEST, guests::command)).about("the QEMU guest runner"),
-    suite("rxe", Remainder, Busy, 80, Programs(guests::rxe)).about("the soft-RoCE scripts, in a guest"),
-    suite("nbd", Remainder, Busy, 90, Programs(guests::nbd))
+    suite("guest", Remainder, Busy, 70, Rust(GUEST, guests::command)).about("the QEMU guest runner"),
+    suite("rxe", Remainder, Busy, 20, Programs(guests::rxe)).about("the soft-RoCE scripts, in a guest"),
+    suite("nbd", Remainder, Busy, 45, Programs(guests::nbd))
         .about("ext4, swap and live migration on block device exports"),
-    suite("verbs/conformance", Remainder, Busy, 115, Programs(guests::conformance))
+    suite("verbs/conformance", Remainder, Busy, 75, Programs(guests::conformance))
         .about("fabric conformance over soft-RoCE"),
-    suite("verbs/lossy", Remainder, Busy, 45, Programs(guests::lossy_conformance))
+    suite("verbs/lossy", Remainder, Busy, 30, Programs(guests::lossy_conformance))
         .about("fabric conformance over soft-RoCE with packet loss"),
-    suite("verbs/apps", Remainder, Busy, 380, Programs(guests::apps))
+    suite("verbs/apps", Remainder, Busy, 180, Programs(guests::apps))
         .about("ten C programs and a Java job on two nodes over soft-RoCE"),
 ];
 
