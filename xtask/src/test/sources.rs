@@ -3,6 +3,7 @@
 use super::runner::Runner;
 use crate::cargo::{cargo, cargo_tool};
 use crate::error::Error;
+use crate::paths;
 use crate::setup::{self, Capability};
 use crate::tools::DENY;
 
@@ -14,6 +15,8 @@ pub(super) fn lint(runner: &Runner) -> Result<(), Error> {
     setup::ensure(&[Capability::Languages])?;
     let clippy = |scope: &[&str]| {
         let mut clippy = cargo(&["clippy", "--quiet", "--workspace"]);
+        // At idle priority, clippy would lock the main directory for long, and the wheel's build would wait.
+        clippy.arg("--target-dir").arg(paths::target().join("lint"));
         runner.check(clippy.args(scope).args(["--", "-Dwarnings"]))
     };
     clippy(&["--all-targets"])?;
