@@ -7,12 +7,14 @@ set -eu
 [ "${SCIFS_GUEST:-}" = 1 ] || { echo "run this in the guest: cargo xtask guest --cpus 2 -- $0 ARGUMENTS" >&2; exit 2; }
 scifs=$1 programs=$2 huge_folios=${3:-}
 here=$(mktemp -d)
-mkdir "$here/n1" "$here/n2" "$here/refused"
+mkdir "$here/n1" "$here/n2"
 secret=$here/secret
 (umask 077 && head -c 32 /dev/urandom >"$secret")
 # Emulated guests stall at times; the long failure timeout prevents expulsions.
 options=fabric=verbs,secret=$secret,memory=64M,failure_timeout_ms=30000
 "$scifs" "$here/n1" -o "name=ant,listen=10.5.0.1:7000,$options"
+"$scifs" "$here/n2" -o "rdma_device=mlx5_0,$options" 2>&1 |
+    grep "mlx5_0 does not exist: rxe0 port 1 is active"
 "$scifs" 10.5.0.1:7000 "$here/n2" -o "name=bee,listen=10.5.0.2:7000,$options" \
     -o rdma_device=rxe0,rdma_port=1,rdma_pkey=0xffff,rdma_traffic_class=104,rdma_service_level=3
 
@@ -32,11 +34,11 @@ fi
 
 if [ -z "$huge_folios" ]; then
     "$scifs" doctor --require userfaultfd,rdma,memlock
-    "$scifs" "$here/refused" -o "rdma_device=mlx5_0,$options" 2>&1 |
-        grep "mlx5_0 does not exist: rxe0 port 1 is active"
     "$scifs" status "$here/n2"
     # The kill storm also needs shared FUSE mappings, which this kernel lacks.
     run hammer --milliseconds 5000 --only "$cases" --skip storm
+    "$scifs" umount "$here/n2"
+    "$scifs" umount "$here/n1"
     exit "$failures"
 fi
 
