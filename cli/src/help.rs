@@ -129,6 +129,8 @@ Mount options (-o):
   fast_path_users=LIST  users besides root and the mount's owner that may use the fast path, as
                         USER:@GROUP:... or all; they are trusted not to stall the node (default:
                         @scifs if root mounts)
+  map_user=UID:GID      the IDs that the mounting user has on the other nodes, if they differ; not
+                        with allow_other
   allow_suid, allow_dev honour set-ID bits and device files (default: nosuid,nodev); suid and dev
                         have no effect, because mount(8) always passes them
   ro, nosuid, nodev, noexec, noatime, fsname=NAME, auto_unmount
@@ -196,4 +198,5 @@ pub(crate) const FILES: &str = "\
 /var/lib/scifs/secret the default secret (in ~/.local/state/scifs for non-root users)
 /run/scifs/NAME.sock  a node's control socket (in $XDG_RUNTIME_DIR/scifs for non-root users)
 /run/scifs/NAME.log   a background node's log, if syslog and the journal are unavailable
+~/.cache/scifs/bin    the copies of SciFS that --hosts has made, one for each version
 ~/.cache/scifs/jvm    instrumented classes and thread placements of scifs java (or in $XDG_CACHE_HOME)";

@@ -18,7 +18,7 @@ use scifs_control::mounts::{self, MountRecord};
 use scifs_control::options::{HostPort, Options};
 use scifs_control::reports::departure::LeaveOutcome;
 use scios::auth::Secret;
-use scios::node::{FoundingConfig, NodeConfig};
+use scios::node::NodeConfig;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::{Handle, Signals};
 
@@ -161,26 +161,10 @@ pub(crate) fn node_config(options: &Options) -> Result<NodeConfig, CliError> {
     {
         tracing::info!("page faults will be slow while every core is busy: {reason}");
     }
-    Ok(NodeConfig {
-        name: options.name.clone().unwrap_or_else(scifs_command::nodes::default_name),
-        listen: options.listen.as_ref().map(ToString::to_string),
-        join: options.join.iter().map(ToString::to_string).collect(),
-        founding: FoundingConfig {
-            dead: options.found_without.iter().map(ToString::to_string).collect(),
-            ..FoundingConfig::default()
-        },
-        fabric: options.fabric,
-        rdma: options.rdma.clone(),
-        memory_bytes: options.memory_bytes,
-        secret: Some(secret),
-        spin_us: options.spin_us,
-        lanes: options.lanes,
-        encrypts_lanes: options.encrypts_pages,
-        failure_timeout: Duration::from_millis(options.failure_timeout_ms),
-        voters_max: u8::try_from(options.voters).unwrap_or(u8::MAX),
-        is_persistent: options.state.is_some(),
-        is_client: options.is_client,
-    })
+    if let Some(ids) = options.mount.map_user {
+        scifs::user_map::install(ids);
+    }
+    Ok(options.node_config(options.name.clone().unwrap_or_else(scifs_command::nodes::default_name), secret))
 }
 
 /// Debian maps the host name to 127.0.1.1. A node then does not find itself in `join=`, and waits for itself.

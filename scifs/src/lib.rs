@@ -14,6 +14,7 @@
 //! - [`coherence`]: the page coherence protocol, as a pure state machine.
 //! - [`peers`]: member numbers and views, and the ordered links to the other members.
 //! - [`procedure`]: runs the engines that are written as `async` functions.
+//! - [`user_map`]: gives the daemon's user other IDs in the cluster.
 
 pub mod checkpoint;
 pub mod coherence;
@@ -28,4 +29,5 @@ pub mod procedure;
 pub mod replication;
 pub mod services;
 pub mod sync;
+pub mod user_map;
 pub mod vm;

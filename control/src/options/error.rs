@@ -32,6 +32,12 @@ pub enum OptionsError {
     User { user: String },
     #[error("unknown group {group:?} in fast_path_users=; create it with groupadd, or give its ID")]
     Group { group: String },
+    #[error("map_user={value} is not a numeric UID:GID; try map_user=1000:100")]
+    UserIds { value: String },
+    #[error(
+        "map_user= is only for the mount of a single user; remove allow_other, or use the same IDs everywhere"
+    )]
+    MappedUserWithOthers,
     #[error("invalid address in {name}={value}: {source}")]
     Address { name: &'static str, value: String, source: AddressError },
     #[error(

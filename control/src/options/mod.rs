@@ -16,13 +16,14 @@ mod table;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use scios::auth::Secret;
 use scios::memory::MachineMemory;
-use scios::node::FabricKind;
+use scios::node::{FabricKind, FoundingConfig, NodeConfig};
 use scios::verbs::rdma::RdmaOptions;
 
 pub use address::{AddressError, DEFAULT_PORT, HostPort};
 pub use error::OptionsError;
-pub use mount::{Access, FastPathUsers, MountOptions};
+pub use mount::{Access, FastPathUsers, MountOptions, UserIds};
 
 use crate::files::{Consistency, Rollback};
 pub use crate::size::{Amount, Size, SizeError};
@@ -90,6 +91,30 @@ pub struct Options {
 const MEMORY_DEFAULT: &str = "50%";
 
 impl Options {
+    /// Returns the settings that concern the transport and the membership.
+    pub fn node_config(&self, name: String, secret: Secret) -> NodeConfig {
+        NodeConfig {
+            name,
+            listen: self.listen.as_ref().map(ToString::to_string),
+            join: self.join.iter().map(ToString::to_string).collect(),
+            founding: FoundingConfig {
+                dead: self.found_without.iter().map(ToString::to_string).collect(),
+                ..FoundingConfig::default()
+            },
+            fabric: self.fabric,
+            rdma: self.rdma.clone(),
+            memory_bytes: self.memory_bytes,
+            secret: Some(secret),
+            spin_us: self.spin_us,
+            lanes: self.lanes,
+            encrypts_lanes: self.encrypts_pages,
+            failure_timeout: Duration::from_millis(self.failure_timeout_ms),
+            voters_max: u8::try_from(self.voters).unwrap_or(u8::MAX),
+            is_persistent: self.state.is_some(),
+            is_client: self.is_client,
+        }
+    }
+
     /// Loads settings from the `-o` arguments, the mount source and the file named by `config=`.
     pub fn load(lists: &[impl AsRef<str>], source: Option<&str>) -> Result<Self, OptionsError> {
         let entries = list::split_all(lists)?;
@@ -240,6 +265,9 @@ impl OptionsBuilder {
         }
         if self.options.fabric == FabricKind::Tcp && self.options.rdma != RdmaOptions::default() {
             return Err(OptionsError::RdmaOverTcp);
+        }
+        if self.options.mount.map_user.is_some() && self.options.mount.access == Access::AllUsers {
+            return Err(OptionsError::MappedUserWithOthers);
         }
         let can_encrypt = self.options.fabric == FabricKind::Tcp;
         self.options.encrypts_pages = self.encrypt.unwrap_or(can_encrypt);

@@ -9,6 +9,18 @@ pub enum Access {
     AllUsers,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct UserIds {
+    pub uid: u32,
+    pub gid: u32,
+}
+
+impl UserIds {
+    pub fn of_this_process() -> Self {
+        Self { uid: rustix::process::getuid().as_raw(), gid: rustix::process::getgid().as_raw() }
+    }
+}
+
 /// Options understood by mount(8) and fusermount3. If options conflict, the last one wins.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MountOptions {
@@ -19,6 +31,8 @@ pub struct MountOptions {
     pub atime: bool,
     pub access: Access,
     pub fast_path_users: Option<FastPathUsers>,
+    /// The IDs that the mounting user has in the cluster, if they differ from the local ones.
+    pub map_user: Option<UserIds>,
     pub auto_unmount: bool,
     pub fsname: Option<String>,
     /// Options that are accepted but have no effect here, such as `_netdev` and `x-systemd.automount`.
@@ -35,6 +49,7 @@ impl Default for MountOptions {
             atime: true,
             access: Access::Owner,
             fast_path_users: None,
+            map_user: None,
             auto_unmount: false,
             fsname: None,
             ignored: Vec::new(),

@@ -8,7 +8,7 @@ use scios::limits::{
 use scios::verbs::rdma::PartitionKey;
 
 use crate::files::{Consistency, REPLICAS_MAX, Rollback};
-use crate::options::FastPathUsers;
+use crate::options::{FastPathUsers, UserIds};
 
 use super::list::Entry;
 use super::{Access, AddressError, FabricKind, HostPort, MountOptions, OptionsBuilder, OptionsError, Size};
@@ -184,6 +184,9 @@ const OPTIONS: &[OptionSpec] = &[
     value("fast_path_users", "fast_path_users=alice:@staff", |builder, text| {
         builder.options.mount.fast_path_users = Some(fast_path_users(text)?);
         Ok(())
+    }),
+    value("map_user", "map_user=1000:100", |builder, text| {
+        set(&mut builder.options.mount.map_user, user_ids(text))
     }),
     flag("rw", |mount| mount.read_only = false),
     flag("ro", |mount| mount.read_only = true),
@@ -406,6 +409,13 @@ fn fast_path_users(text: &str) -> Result<FastPathUsers, OptionsError> {
         }
     }
     Ok(FastPathUsers::Listed { users, groups })
+}
+
+fn user_ids(text: &str) -> Result<UserIds, OptionsError> {
+    // The highest number means "no ID" to the kernel.
+    let id = |digits: &str| digits.parse().ok().filter(|id| *id != u32::MAX);
+    let ids = text.split_once(':').and_then(|(uid, gid)| Some(UserIds { uid: id(uid)?, gid: id(gid)? }));
+    ids.ok_or_else(|| OptionsError::UserIds { value: text.into() })
 }
 
 fn group_id(group: &str) -> Result<u32, OptionsError> {

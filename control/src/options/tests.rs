@@ -267,6 +267,8 @@ fn invalid_options_give_a_one_line_error_and_exit_code_1() {
         ("metrics=n1", "use n1:PORT"),
         ("remount,rw", "unmount, then mount"),
         ("fast_path_users=@root:@7:@no-such-group", "unknown group \"no-such-group\""),
+        ("map_user=1000", "UID:GID"),
+        ("map_user=1:2,allow_other", "single user"),
         ("fast_path_users=root:7:no-such-user", "unknown user \"no-such-user\""),
         ("allow_root", "use allow_other"),
         ("attr_timeout=1", "stale data"),

@@ -19,6 +19,7 @@ use rustix::fs::{
 };
 use rustix::io::Errno;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use rustix::process::{getgid, getuid};
 use serde::{Deserialize, Serialize};
 
 use super::board::CONTROL_DIR;
@@ -54,8 +55,9 @@ pub(super) struct Entry {
     pub(super) path: OsString,
     pub(super) kind: Kind,
     mode: u32,
-    uid: u32,
-    gid: u32,
+    /// These are `None` for the job's own user and group, whose IDs may differ between the hosts.
+    uid: Option<u32>,
+    gid: Option<u32>,
     mtime: (i64, i64),
     attributes: Vec<(OsString, Vec<u8>)>,
 }
@@ -102,8 +104,8 @@ impl Tree {
                 path: relative,
                 kind,
                 mode: metadata.mode(),
-                uid: metadata.uid(),
-                gid: metadata.gid(),
+                uid: Some(metadata.uid()).filter(|uid| *uid != getuid().as_raw()),
+                gid: Some(metadata.gid()).filter(|gid| *gid != getgid().as_raw()),
                 mtime: (metadata.mtime(), metadata.mtime_nsec()),
             });
             Ok(())
@@ -165,8 +167,10 @@ impl Tree {
                 open(&path, OFlags::RDONLY)?.sync_all().context("sync", &path)?;
             }
             let metadata = path.symlink_metadata().context("look up", &path)?;
-            if (metadata.uid(), metadata.gid()) != (entry.uid, entry.gid) {
-                match lchown(&path, Some(entry.uid), Some(entry.gid)) {
+            let uid = entry.uid.unwrap_or(getuid().as_raw());
+            let gid = entry.gid.unwrap_or(getgid().as_raw());
+            if (metadata.uid(), metadata.gid()) != (uid, gid) {
+                match lchown(&path, Some(uid), Some(gid)) {
                     // An ordinary user's copy of another user's file can only be their own.
                     Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
                     result => result.context("set the owner of", &path)?,

@@ -5,7 +5,7 @@
 //! removes the heap and the directory.
 
 use std::collections::BTreeSet;
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io, thread};
@@ -65,7 +65,7 @@ pub(super) fn take_part<R: Runtime>(
         events.monitor(node.clone());
     }
     let place = membership.place.clone();
-    let prefix = format!(".scifs-{}-{}-", R::NAME, rustix::process::getuid().as_raw());
+    let prefix = format!(".scifs-{}-{}-", R::NAME, user_label(&membership.dir));
     if place.rank == 0 {
         // Reclaim the memory of jobs whose processes were all killed.
         for dir in list(&membership.dir, &prefix).iter().filter(|dir| sockets::is_private_dir(dir)) {
@@ -82,6 +82,13 @@ pub(super) fn take_part<R: Runtime>(
         Err(NotStarted::Ended(_)) => {}
     }
     sweep(&dir);
+}
+
+/// Returns a word that keeps the jobs of different users in a directory apart. The owner of a private cluster
+/// may have another ID on each host.
+fn user_label(dir: &Path) -> String {
+    let uid = rustix::process::getuid().as_raw();
+    if dir.metadata().is_ok_and(|metadata| metadata.uid() == uid) { "owner".into() } else { uid.to_string() }
 }
 
 struct Participant<'a> {

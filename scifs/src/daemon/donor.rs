@@ -25,6 +25,7 @@ use crate::namespace::{RootAttrs, Time};
 use crate::peers::FOUNDER;
 use crate::services::NodeServices;
 use crate::services::hot;
+use crate::user_map;
 
 /// The request timeout as a multiple of the failure timeout. Long enough to elect a new leader.
 const REQUEST_TIMEOUT_FACTOR: u32 = 5;
@@ -205,7 +206,7 @@ impl Drop for Donor {
 }
 
 fn empty_root() -> RootAttrs {
-    let uid = rustix::process::getuid().as_raw();
-    let gid = rustix::process::getgid().as_raw();
+    let uid = user_map::uid(rustix::process::getuid().as_raw());
+    let gid = user_map::gid(rustix::process::getgid().as_raw());
     RootAttrs { uid, gid, mode: ROOT_MODE, now: Time::now() }
 }

@@ -8,6 +8,7 @@ use scios::limits::PAGE_BYTES;
 
 use crate::namespace::{Attr, Inode, Kind, Time};
 use crate::pager::FileTable;
+use crate::user_map;
 
 /// The page size, for arithmetic on file offsets.
 pub(super) const PAGE: u64 = PAGE_BYTES as u64;
@@ -82,8 +83,8 @@ pub(super) fn file_attr(attr: &Attr, files: &FileTable) -> FileAttr {
         crtime: UNIX_EPOCH,
         perm: (attr.mode & 0o7777) as u16,
         nlink: attr.links,
-        uid: attr.uid,
-        gid: attr.gid,
+        uid: user_map::uid(attr.uid),
+        gid: user_map::gid(attr.gid),
         rdev: attr.device,
         blksize: PREFERRED_IO_BYTES,
         flags: 0,

@@ -38,6 +38,7 @@ use crate::failpoint::{self, Step};
 use crate::namespace::{AttrChanges, NewInode};
 use crate::services::Services;
 use crate::sync::locks::{LockRequest, LockSpace};
+use crate::user_map;
 
 /// The inclusive end of a lock that covers the whole file.
 const OFFSET_MAX: u64 = i64::MAX as u64;
@@ -325,8 +326,8 @@ impl Filesystem for SciFs {
         let setter = attr::Setter { uid: uid_of(req), chooses_time };
         let changes = move || AttrChanges {
             mode: mode.map(|mode| mode & 0o7777),
-            uid,
-            gid,
+            uid: uid.map(user_map::uid),
+            gid: gid.map(user_map::gid),
             size,
             atime: atime.map(convert::time),
             mtime: mtime.map(convert::time),

@@ -490,7 +490,7 @@ fn a_rank_does_not_follow_the_file_of_another_user() {
     let fixture = Fixture::new("java-forged");
     fixture.mount(2, Duration::from_secs(10));
     let _leader = fixture.rank(0, 2, "Job count");
-    let file = fixture.0.path("n0/.scifs-java-0-test/rank-0");
+    let file = fixture.0.path("n0/.scifs-java-owner-test/rank-0");
     wait_for("the file of rank 0", || chown(&file, Some(65534), None).ok());
     fixture.rank(1, 2, "Job count").expect_error(1, "rank-0 is owned or writable by another user");
 }

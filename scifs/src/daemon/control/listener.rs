@@ -16,6 +16,7 @@ use scifs_control::{ControlError, Refusal};
 use scios::WorkerPool;
 
 use crate::checkpoint::cut::Credentials;
+use crate::user_map;
 
 const MONITOR_THREADS_MAX: usize = 16;
 const MONITOR_QUEUE_MAX: usize = 64;
@@ -141,7 +142,8 @@ fn authenticate(socket: &UnixStream) -> io::Result<Credentials> {
     }
     // A peer other than root is the node's own user, and so has its supplementary groups.
     let groups = rustix::process::getgroups()?.into_iter().map(|group| group.as_raw()).chain([peer.gid()]);
-    Ok(Credentials { uid: peer.uid(), groups: groups.collect() })
+    let uid = if peer.uid() == 0 { 0 } else { user_map::uid(peer.uid()) };
+    Ok(Credentials { uid, groups: groups.map(user_map::gid).collect() })
 }
 
 #[cfg(test)]

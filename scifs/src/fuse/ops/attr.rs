@@ -14,6 +14,7 @@ use crate::namespace::limits::NAME_BYTES_MAX;
 use crate::namespace::{AttrChanges, Query, QueryResult};
 use crate::services::Services;
 use crate::services::errno::unexpected_response;
+use crate::user_map;
 
 /// The caller of a SETATTR.
 #[derive(Clone, Copy)]
@@ -32,8 +33,9 @@ fn check_owner(
     setter: Setter,
     changes: AttrChanges,
 ) -> Result<(), Errno> {
+    let uid = user_map::uid(setter.uid);
     if setter.uid == 0
-        || state.inodes.table.with(node, |record| record.belief.may_be_owned_by(setter.uid)) != Some(true)
+        || state.inodes.table.with(node, |record| record.belief.may_be_owned_by(uid)) != Some(true)
     {
         return Ok(());
     }
@@ -41,7 +43,7 @@ fn check_owner(
     // The kernel also clears the set-ID bits on behalf of any writer.
     let sets_mode = changes.mode.is_some_and(|mode| (mode ^ attr.mode) & !(attr.mode & 0o6000) != 0);
     let needs_owner = sets_mode || changes.uid.is_some() || changes.gid.is_some() || setter.chooses_time;
-    if needs_owner && attr.uid != setter.uid { Err(Errno::PERM) } else { Ok(()) }
+    if needs_owner && attr.uid != uid { Err(Errno::PERM) } else { Ok(()) }
 }
 
 /// Changes attributes. `changes` is evaluated again before the commit, so that UTIME_NOW is later than any

@@ -22,6 +22,7 @@ use crate::namespace::{
 };
 use crate::services::Services;
 use crate::services::errno::{namespace_errno, queried_attr, replication_errno, unexpected_response};
+use crate::user_map;
 
 /// Entries per namespace query; roughly what fits in one READDIR reply.
 const READDIR_BATCH: u32 = 128;
@@ -59,7 +60,8 @@ pub(crate) fn create(
     owner: Owner,
 ) -> Result<Attr, Errno> {
     let (parent, name) = entry.into_parts()?;
-    let Owner { uid, gid } = owner;
+    let uid = user_map::uid(owner.uid);
+    let gid = user_map::gid(owner.gid);
     let command = Command::Create { parent, name, kind, mode: mode & 0o7777, uid, gid, now: Time::now() };
     Ok(services.metadata.commit_inode(&command)?.0)
 }

@@ -16,6 +16,7 @@ use crate::pager::FencingToken;
 use crate::services::{Services, WaitTarget};
 use crate::sync::futex::limits::GATHER_TIMEOUT;
 use crate::sync::futex::{BarrierName, CheckResult, FutexWord, Futexes, ValueChecker};
+use crate::user_map;
 
 /// Owns the names of the barriers in files. No user has this ID.
 const FILE_BARRIER_UID: u32 = u32::MAX;
@@ -82,7 +83,8 @@ pub(super) fn barrier(
     let Ok(barrier @ abi::Barrier { reserved: 0, .. }) = abi::Barrier::from_bytes(input) else {
         return reply.error(Errno::INVAL);
     };
-    let Some(name) = abi::text_of(&barrier.name).and_then(|text| BarrierName::new(caller.uid, text)) else {
+    let uid = user_map::uid(caller.uid);
+    let Some(name) = abi::text_of(&barrier.name).and_then(|text| BarrierName::new(uid, text)) else {
         return reply.error(Errno::INVAL);
     };
     let timeout = timeout(barrier.timeout_ns);

@@ -21,6 +21,7 @@ use crate::replication::ReplicationError;
 use crate::services::Services;
 use crate::services::errno::replication_errno;
 use crate::sync::locks::LockSpace;
+use crate::user_map;
 use crate::vm::{Ancestry, process_of};
 
 /// The error of [`open_handle`] for a file that has yet to return to its last cut.
@@ -190,7 +191,8 @@ fn open_existing(
 ) -> Result<Option<(Attr, FileHandle)>, Errno> {
     let Some(inode) = entry.inode(services) else { return Ok(None) };
     let attr = services.metadata.attr(inode)?;
-    let is_permitted = attr.kind == Kind::File && attr.uid == caller.uid && attr.mode & 0o600 == 0o600;
+    let is_permitted =
+        attr.kind == Kind::File && attr.uid == user_map::uid(caller.uid) && attr.mode & 0o600 == 0o600;
     if !is_permitted || request.flags & O_TRUNC != 0 && attr.size > 0 {
         return Err(Errno::STALE);
     }

@@ -13,6 +13,7 @@ use crate::fuse::processes;
 use crate::fuse::reply::{Reply, SendError};
 use crate::fuse::state::{MountState, Pool};
 use crate::namespace::{AttrChanges, Inode, Kind};
+use crate::user_map;
 
 /// Returns whether a file has the bit, and the caller may not keep it. Does not block.
 pub(crate) fn must_drop(state: &MountState, caller: &Request, inode: Inode) -> bool {
@@ -26,7 +27,7 @@ pub(crate) fn must_drop(state: &MountState, caller: &Request, inode: Inode) -> b
     // Any user has all capabilities in a user namespace of their own, so only those of root count.
     let is_privileged = caller.uid() == Some(0)
         && processes::capabilities(caller.pid()).is_none_or(|set| set.contains(CapabilitySet::FSETID));
-    !is_privileged && !processes::groups(caller.pid(), caller.gid()).contains(&attr.gid)
+    !is_privileged && !processes::groups(caller.pid(), caller.gid()).contains(&user_map::gid(attr.gid))
 }
 
 /// Clears the bit of an open file if `must_drop` is set, and then continues with `change`.

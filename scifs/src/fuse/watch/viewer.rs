@@ -5,6 +5,7 @@ use rustix::thread::CapabilitySet;
 
 use crate::fuse::processes;
 use crate::namespace::Attr;
+use crate::user_map;
 
 const READ: u32 = 0o4;
 const SEARCH: u32 = 0o1;
@@ -33,8 +34,8 @@ impl Viewer {
         let capabilities = processes::capabilities(thread);
         let overrides = CapabilitySet::DAC_OVERRIDE | CapabilitySet::DAC_READ_SEARCH;
         Self {
-            uid,
-            groups: processes::groups(thread, gid),
+            uid: user_map::uid(uid),
+            groups: processes::groups(thread, gid).into_iter().map(user_map::gid).collect(),
             knows_all_groups: capabilities.is_some(),
             // Any user has all capabilities in a user namespace of their own, so only those of root count.
             may_read_all: uid == 0 && capabilities.is_none_or(|effective| effective.intersects(overrides)),
