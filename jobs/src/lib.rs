@@ -24,6 +24,8 @@ mod temporary;
 mod text;
 pub mod with_cluster;
 
+use std::ffi::{CString, OsStr};
+use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -76,6 +78,15 @@ impl Site {
         let given = rank::Partial { job: self.job.clone(), rank: self.rank, size: self.size };
         given.or_environment()?.complete(unique, self.timeout())
     }
+}
+
+/// Looks for an executable as execvp(3) does, given the value of `PATH`.
+pub fn find_program(name: &OsStr, directories: Option<&OsStr>) -> Option<PathBuf> {
+    let name = CString::new(name.as_bytes()).ok()?;
+    let path = scifs_client::program::find(&name, directories.map(OsStr::as_bytes), |path| {
+        PathBuf::from(OsStr::from_bytes(path.to_bytes()))
+    });
+    path.filter(|path| path.is_file() && rustix::fs::access(path, rustix::fs::Access::EXEC_OK).is_ok())
 }
 
 fn random_id() -> Result<u64, JobError> {

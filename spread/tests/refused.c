@@ -5,9 +5,6 @@
 void __kmpc_fork_call(void) {}
 #endif
 
-#ifdef LIBRARY_VERSION
-int library_version = LIBRARY_VERSION;
-#else
 int main(void) {
     puts("main has started");
     fflush(stdout);
@@ -19,4 +16,3 @@ int main(void) {
     threads++;
     return threads == 0;
 }
-#endif

@@ -2,16 +2,15 @@
 //!
 //! [`scifs_jobs::runtime`] runs the job. This crate checks the command, and describes the ranks to it.
 
-use std::ffi::{CString, OsStr, OsString};
+use std::ffi::{OsStr, OsString};
 use std::fs::File;
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use clap::ValueHint;
-use rustix::fs::{Access, XattrFlags};
+use rustix::fs::XattrFlags;
 use rustix::process::{Resource, getrlimit};
 use scifs_command::{CliError, CommandError, installed};
 use scifs_control::exit::Exit;
@@ -171,7 +170,8 @@ pub fn run(args: &Args, clusters: &'static dyn TemporaryClusters) -> Result<(), 
     }
     let name = &args.command[0];
     let mut options = Options {
-        program: find_program(name).ok_or_else(|| OmpError::NoProgram(name.into()))?,
+        // The other ranks find the code in shared memory, and only call themselves after the program.
+        program: if job.first_rank() == 0 { find_program(name)? } else { name.into() },
         library: find_part("libscifs_gomp.so", "SCIFS_OMP_LIBRARY")?,
         threads: args.threads,
         distribution: args.distribute,
@@ -199,13 +199,9 @@ pub fn coordinate(clusters: &'static dyn TemporaryClusters) -> Result<(), CliErr
     runtime::coordinate::<OpenMp>(clusters)
 }
 
-fn find_program(name: &OsStr) -> Option<PathBuf> {
-    let name = CString::new(name.as_bytes()).ok()?;
-    let directories = std::env::var_os("PATH");
-    let path = scifs_client::program::find(&name, directories.as_deref().map(OsStr::as_bytes), |path| {
-        PathBuf::from(OsStr::from_bytes(path.to_bytes()))
-    });
-    path.filter(|path| path.is_file() && rustix::fs::access(path, Access::EXEC_OK).is_ok())
+fn find_program(name: &OsStr) -> Result<PathBuf, OmpError> {
+    scifs_jobs::find_program(name, std::env::var_os("PATH").as_deref())
+        .ok_or_else(|| OmpError::NoProgram(name.into()))
 }
 
 fn find_part(name: &'static str, variable: &'static str) -> Result<PathBuf, OmpError> {

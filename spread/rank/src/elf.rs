@@ -76,10 +76,6 @@ impl Elf {
         ElfFile64::parse(&*self.bytes).expect("the file was parsed when it was opened")
     }
 
-    pub(crate) fn checksum(&self) -> u64 {
-        twox_hash::XxHash3_64::oneshot(&self.bytes)
-    }
-
     pub(crate) fn interpreter(&self) -> Option<&Path> {
         let mut headers = self.parse().elf_program_headers().iter();
         let name = headers.find_map(|header| header.interpreter(LittleEndian, &*self.bytes).ok()?)?;

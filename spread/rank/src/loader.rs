@@ -1,12 +1,10 @@
 //! Does the work of execve(2): loads the dynamic loader, which then maps the program and its libraries.
 
-use std::collections::BTreeMap;
 use std::ffi::{CString, OsStr, OsString};
 use std::fs::File;
 use std::io::Read;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use object::read::elf::{FileHeader, ProgramHeader};
 use object::{LittleEndian, Object, ObjectKind, ObjectSegment, elf};
@@ -55,22 +53,6 @@ impl Program {
             return Ok(Self { path: executable.path.clone(), arguments, executable, interpreter });
         }
         Err(Errno::LOOP)
-    }
-
-    /// Returns a checksum of the executable and of each library that it needs, by their names.
-    pub(crate) fn checksums(&self) -> BTreeMap<String, Option<u64>> {
-        let listing = Command::new(&self.interpreter.path).arg("--list").arg(&self.path).output();
-        let listing = listing.or_fail("list the program's libraries");
-        if !listing.status.success() {
-            report::fail(String::from_utf8_lossy(&listing.stderr));
-        }
-        let mut checksums = BTreeMap::from([("the executable".into(), Some(self.executable.checksum()))]);
-        for line in String::from_utf8_lossy(&listing.stdout).lines() {
-            let entry = line.trim().rsplit_once(" (").map_or(line, |(entry, _address)| entry);
-            let (name, path) = entry.split_once(" => ").unwrap_or((entry, entry));
-            checksums.insert(name.into(), Elf::open(path.as_ref()).map(|library| library.checksum()));
-        }
-        checksums
     }
 
     /// Returns the first state of the main thread. The loader will preload `library`.

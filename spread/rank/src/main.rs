@@ -66,11 +66,11 @@ extern "C" fn start() -> i32 {
     report::open(settings.report);
     let name = settings.options.program.file_name().unwrap_or_default();
     rustix::thread::set_name(&CString::new(name.as_bytes()).unwrap_or_default()).or_fail("name the process");
-    let program = Program::resolve(&settings.options.program, std::env::args_os().collect())
-        .or_fail(&format!("run {}", settings.options.program.display()));
-    let description = Description::of_this_rank(&settings, &program);
+    let description = Description::of_this_rank(&settings);
     memory::map(&settings.memory);
     if settings.rank == 0 {
+        let program = Program::resolve(&settings.options.program, std::env::args_os().collect())
+            .or_fail(&format!("run {}", settings.options.program.display()));
         run_program(settings, &program, &description)
     } else {
         remote::serve(settings.rank, &description)

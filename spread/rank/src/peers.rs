@@ -85,13 +85,6 @@ impl Peers {
                      machines of one kind"
                 ));
             }
-            let mut names = own.checksums.keys().chain(other.checksums.keys());
-            if let Some(name) = names.find(|name| own.checksums.get(*name) != other.checksums.get(*name)) {
-                report::fail(format!(
-                    "{name} differs between rank 0 and rank {rank}; give all ranks the same program and \
-                     libraries"
-                ));
-            }
             threads.push(other.threads);
         }
         threads

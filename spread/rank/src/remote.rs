@@ -12,7 +12,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::clocks::{self, HomeClocks, Readings, USER_TIME};
 use crate::cpu::{self, Context, Cpu, KICK, RESTART, Signal, bit};
-use crate::loader::Program;
 use crate::mailbox::Mailbox;
 use crate::report::OrFail;
 use crate::{lock, memory};
@@ -72,16 +71,13 @@ pub(crate) struct Arrival {
 pub(crate) struct Description {
     pub(crate) threads: u32,
     pub(crate) register_format: [u32; 2],
-    pub(crate) checksums: BTreeMap<String, Option<u64>>,
 }
 
 impl Description {
-    pub(crate) fn of_this_rank(settings: &Settings, program: &Program) -> Self {
-        let is_compared = settings.size > 1 && !settings.is_successor;
+    pub(crate) fn of_this_rank(settings: &Settings) -> Self {
         Self {
             threads: settings.options.threads.unwrap_or_else(usable_cpus),
             register_format: cpu::register_format(),
-            checksums: if is_compared { program.checksums() } else { BTreeMap::new() },
         }
     }
 }

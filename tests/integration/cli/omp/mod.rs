@@ -187,17 +187,15 @@ fn unsupported_programs_are_refused_before_main() {
 }
 
 #[test]
-fn ranks_with_different_libraries_are_refused_before_main() {
+fn all_ranks_run_the_libraries_of_rank_0() {
     let hosts = Hosts::new("omp-libraries");
     for host in 0..2 {
-        let line = format!("gcc refused.c -shared -fPIC -DLIBRARY_VERSION={}", host + 1);
+        let line = format!("gcc library.c -shared -fPIC -DLIBRARY_VERSION={}", host + 1);
         hosts.compile(&format!("host{host}/libversion.so"), &line);
     }
     let dir = hosts.sandbox.path("host0");
-    hosts.compile("bin/refused", &format!("gcc refused.c -Wl,--no-as-needed,-rpath,/tmp -L{dir} -lversion"));
-    let printed = hosts.run("refused", FAILED);
-    printed.assert_reported_once(&["libversion.so", "differs"]);
-    assert_eq!(printed.stdout, "");
+    hosts.compile("bin/library", &format!("gcc library.c -Wl,-rpath,/tmp -L{dir} -lversion"));
+    assert_eq!(hosts.run("--threads 1 --distribute always library", 0).stdout, "version 1\nversion 1\n");
 }
 
 /// Returns the entry of `profile.json` for a region whose function's name starts with `function`.
