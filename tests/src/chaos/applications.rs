@@ -24,19 +24,24 @@ impl Applications {
         })
     }
 
-    /// Starts the processes that the members lack. Call it once before each fault.
-    pub(super) fn start(&mut self, members: &[Host]) -> Result {
+    /// Starts the processes that the members lack, and moves PostgreSQL to `server`. Call it once before each
+    /// fault. The writers wait meanwhile, because on saturated CPUs this would take most of the round.
+    pub(super) fn start(&mut self, members: &[Host], server: Host) -> Result {
+        self.databases.set_suspended(true);
         for host in members {
             self.databases.start(*host)?;
         }
-        self.exclusion.start(members)
+        self.exclusion.start(members)?;
+        self.postgres.move_to(server)?;
+        self.databases.set_suspended(false);
+        Ok(())
     }
 
-    /// Suspends the other databases during some work with PostgreSQL. Saturated CPUs would make its crash
+    /// Checks PostgreSQL while the other databases are suspended. Saturated CPUs would make its crash
     /// recovery take minutes.
-    pub(super) fn with_postgres(&mut self, work: impl FnOnce(&mut Postgres) -> Result) -> Result {
+    pub(super) fn verify_postgres(&mut self, host: Host) -> Result {
         self.databases.set_suspended(true);
-        work(&mut self.postgres)?;
+        self.postgres.verify(host)?;
         self.databases.set_suspended(false);
         Ok(())
     }

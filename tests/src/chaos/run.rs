@@ -18,12 +18,11 @@ use super::applications::Applications;
 use super::client::Access;
 use super::cluster::{Cluster, Paths};
 use super::network::{self, Host};
-use super::postgres::Postgres;
 use super::workload::{Counts, Workload, within};
 use crate::cluster::Rng;
 
 /// How long the workload runs on the healthy cluster before each fault.
-const WARM_UP: Duration = Duration::from_millis(300);
+const WARM_UP: Duration = Duration::from_millis(1500);
 
 /// How long pages may remain unavailable after all nodes have rejoined, in failure timeouts.
 const RESTORE_TIMEOUTS: u32 = 5;
@@ -258,8 +257,7 @@ impl<'a> Coordinator<'a> {
             // The first member is the victim of most faults.
             let server = self.members[usize::from(self.rng.one_in(5))];
             self.members.iter().try_for_each(|host| self.workload.start(*host))?;
-            self.applications.start(&self.members)?;
-            self.with_postgres(|postgres| postgres.move_to(server))?;
+            self.workload.suspend_for(|| self.applications.start(&self.members, server))?;
             self.abort.sleep(WARM_UP)?;
             self.applications.databases.allow_errors();
             let kind = self.next_kind();
@@ -284,7 +282,7 @@ impl<'a> Coordinator<'a> {
                 Ok(rolled_back)
             })?;
             self.applications.verify(host)?;
-            self.with_postgres(|postgres| postgres.verify(host))?;
+            self.workload.suspend_for(|| self.applications.verify_postgres(host))?;
             self.report.commits =
                 self.applications.databases.commits() + self.applications.postgres.commits();
             self.report.lock_takeovers = self.applications.exclusion.takeovers();
@@ -295,10 +293,6 @@ impl<'a> Coordinator<'a> {
             self.applications.stop(*host)?;
         }
         self.workload.finish()
-    }
-
-    fn with_postgres(&mut self, work: impl FnOnce(&mut Postgres) -> Result) -> Result {
-        self.workload.suspend_for(|| self.applications.with_postgres(work))
     }
 
     /// Draws a kind of fault, or first returns the join or leave that makes it possible.
