@@ -16,7 +16,7 @@ const APPLICATIONS: &str = "ApplicationTest";
 const SERVERS: &str = "ServerTest";
 const MEMORY_MODEL: &str = "MemoryModelTest";
 
-/// The tag of the annotation `@Rotating`. Only [`features`] runs the tests that have it, whatever their class.
+/// The tag of the annotation `@Rotating`. Only [`features`] and [`programs`] run the tests that have it.
 const ROTATING: &str = "rotating";
 
 /// Builds the adapter and lets it instrument the JDK, which would be slow in a guest and delay a test.
@@ -65,7 +65,11 @@ pub(super) fn acceptance(runner: &Runner) -> Result<(), Error> {
 }
 
 pub(super) fn features(runner: &Runner) -> Result<(), Error> {
-    run_junit(runner, "*", ROTATING)
+    run_junit(runner, &format!("*,!{DIFFERENTIAL}"), ROTATING)
+}
+
+pub(super) fn programs(runner: &Runner) -> Result<(), Error> {
+    run_junit(runner, DIFFERENTIAL, ROTATING)
 }
 
 fn run_classes(runner: &Runner, pattern: &str) -> Result<(), Error> {

@@ -123,14 +123,24 @@ const SIMULATIONS: Tests = Tests::plain(
 const HEAP: Tests = Tests::plain("binary_id(scifs-tests::suite) & test(/^heap::/)");
 const BENCHMARKS: Tests = Tests::plain("binary_id(scifs-bench::suite)");
 /// A new integration test belongs here, and so runs on every commit.
-const SCENARIOS: Tests = Tests::plain("kind(test)").except(&[SIMULATIONS, HEAP, BENCHMARKS, OMP]);
+const SCENARIOS: Tests =
+    Tests::plain("kind(test)").except(&[SIMULATIONS, HEAP, BENCHMARKS, OMP, MONITORING, TCP_VARIANTS]);
+const MONITORING: Tests = Tests::plain(
+    "test(/^cli::(dashboard|hot|top)::/) \
+     | test(/^mount::footprint::(namespace_never_outgrows|status_accounts|files_release)_/)",
+);
+const TCP_VARIANTS: Tests = Tests::plain("test(/^conformance_tcp::tcp_conforms_with/)");
 const OMP: Tests = Tests::plain("test(/^cli::omp::/)");
 const CHAOS: Tests = Tests::ignored("test(/^chaos::/)");
 const CLIENTS: Tests = Tests::ignored("test(/^mount::clients::/)");
 const EXEC: Tests = Tests::ignored("test(/^cli::intercept::/)");
 const GUEST: Tests = Tests::ignored("binary_id(xtask::guest)");
 const HOSTILE: Tests = Tests::ignored("test(/^mount_hostile::/)");
-const LAUNCHER: Tests = Tests::ignored("test(/^cli::java::/)");
+const LAUNCHER: Tests = Tests::ignored("test(/^cli::java::/)").except(&[SUPERVISION]);
+const SUPERVISION: Tests = Tests::ignored(
+    "test(/^cli::java::(a_debug_port|a_job_name|a_restartable_job|all_ranks_name|killing_any_process)_/) \
+     | test(/^cli::java::(mpirun|shutdown_hooks|sigquit|the_default_heap)_/)",
+);
 const RDMA: Tests = Tests::ignored("binary_id(scios) & test(/^verbs::rdma::/)");
 
 pub(super) static SUITES: &[Suite] = &[
@@ -148,7 +158,7 @@ pub(super) static SUITES: &[Suite] = &[
     suite("litmus/2", Sample, Alone, 30, Programs(mounts::litmus_on_two))
         .about("litmus and stress tests on two nodes"),
     suite("jvm/1", Sample, Alone, 45, Rust(LAUNCHER.part("1/3"), jvm::launcher))
-        .about("a third of the tests of scifs java"),
+        .about("a part of the tests of scifs java"),
     suite("python/package", Sample, Light, 85, Programs(python::package))
         .about("the Python package: ruff, mypy and pytest"),
     suite("readme", Sample, Light, 20, Programs(manual::readme)).about("the examples of the README"),
@@ -204,9 +214,9 @@ pub(super) static SUITES: &[Suite] = &[
     suite("omp", EveryCommit, Busy, 45, Rust(OMP, rust::omp))
         .about("OpenMP programs on two hosts, as an ordinary user"),
     suite("jvm/2", EveryCommit, Alone, 80, Rust(LAUNCHER.part("2/3"), jvm::launcher))
-        .about("a third of the tests of scifs java"),
+        .about("a part of the tests of scifs java"),
     suite("jvm/3", EveryCommit, Alone, 30, Rust(LAUNCHER.part("3/3"), jvm::launcher))
-        .about("a third of the tests of scifs java"),
+        .about("a part of the tests of scifs java"),
     suite("junit/units", EveryCommit, Busy, 40, Programs(jvm::units))
         .about("the format and unit tests of the JVM adapter"),
     suite("junit/differential", EveryCommit, Busy, 340, Programs(jvm::differential))
@@ -218,7 +228,15 @@ pub(super) static SUITES: &[Suite] = &[
     suite("manual/tutorials", Remainder, Light, 30, Programs(manual::tutorials))
         .about("the commands and examples of the manual"),
     suite("junit/features", Remainder, Busy, 115, Programs(jvm::features))
-        .about("thread placement, class paths, debugging, Guava's suites and seeded bugs"),
+        .about("thread placement, class paths, debugging, exits, the heap's limits and seeded bugs"),
+    suite("junit/programs", Remainder, Busy, 125, Programs(jvm::programs))
+        .about("more test programs and Guava's suites print the same as under plain java"),
+    suite("jvm/supervision", Remainder, Alone, 75, Rust(SUPERVISION, jvm::launcher))
+        .about("how scifs java starts and ends jobs, and reports failures"),
+    suite("host/monitoring", Remainder, Busy, 50, Rust(MONITORING, rust::on_host))
+        .about("top, hot, the dashboard, and the accounting of memory and descriptors"),
+    suite("host/tcp", Remainder, Busy, 22, Rust(TCP_VARIANTS, rust::on_host))
+        .about("fabric conformance over TCP with encryption, and without busy polling"),
     suite("junit/applications", Remainder, Busy, 175, Programs(jvm::applications))
         .about("Spring Boot, Lucene, Jetty and others on two machines"),
     suite("junit/servers", Remainder, Busy, 80, Programs(jvm::servers)).about("Java servers under load"),

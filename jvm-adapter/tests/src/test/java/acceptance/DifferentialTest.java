@@ -81,6 +81,19 @@ class DifferentialTest {
           StoreCases.class,
           HandoverCases.class);
 
+  /** None of these has a regression test for lost or wrong data. Remove a program that gets one. */
+  private static final List<Class<?>> ROTATING =
+      List.of(
+          StaticCases.class,
+          LanguageCases.class,
+          ValueCases.class,
+          ExecutorCases.class,
+          IoCases.class,
+          VirtualThreadCases.class,
+          Libraries.class,
+          SetupCases.class,
+          HandleCases.class);
+
   private static final List<Integer> SIZES = List.of(2, 4);
   private static final List<String> COLLECTORS = List.of("G1", "Parallel", "Serial", "Z");
   private static final List<String> MODELS = List.of("strict", "lazy");
@@ -115,8 +128,16 @@ class DifferentialTest {
     return all;
   }
 
+  static List<Arguments> fixedCombinations() {
+    return combinations().stream().filter(row -> !ROTATING.contains(row.get()[0])).toList();
+  }
+
+  static List<Arguments> rotatingCombinations() {
+    return combinations().stream().filter(row -> ROTATING.contains(row.get()[0])).toList();
+  }
+
   @ParameterizedTest(name = "{0}, {1}, {2} nodes, {3}, {4}")
-  @MethodSource("combinations")
+  @MethodSource("fixedCombinations")
   void programPrintsTheSame(Class<?> program, Jdk jdk, int nodes, String collector, String model)
       throws Exception {
     List<String> compilers = OF_BARRIERS.contains(program) ? Machines.EARLY_C2 : Machines.SHORT_RUN;
@@ -128,6 +149,14 @@ class DifferentialTest {
     if (program == ExecutorCases.class) {
       assertEquals(nodes, result.processes("pool"), result::toString);
     }
+  }
+
+  @Rotating
+  @ParameterizedTest(name = "{0}, {1}, {2} nodes, {3}, {4}")
+  @MethodSource("rotatingCombinations")
+  void rotatingProgramPrintsTheSame(
+      Class<?> program, Jdk jdk, int nodes, String collector, String model) throws Exception {
+    programPrintsTheSame(program, jdk, nodes, collector, model);
   }
 
   static List<Arguments> arrayPrograms() {
@@ -158,6 +187,7 @@ class DifferentialTest {
   }
 
   /** The adapter relies on how the interpreter and each compiler check for room on the stack. */
+  @Rotating
   @ParameterizedTest
   @MethodSource("jdks")
   void stackOverflowLeavesNoMonitorLocked(Jdk jdk) throws Exception {
@@ -166,6 +196,7 @@ class DifferentialTest {
   }
 
   /** The case runs alone, so that no earlier one has left an idle helper for the handover. */
+  @Rotating
   @ParameterizedTest
   @MethodSource("jdks")
   void exitingThreadStartsAHelper(Jdk jdk) throws Exception {

@@ -10,6 +10,7 @@ import scenarios.Stopping;
 import scenarios.Unshareable;
 
 /** What cannot work as on one JVM fails with an explanation. */
+@Rotating
 class DivergenceTest {
   @ParameterizedTest
   @FieldSource("acceptance.Jdk#ALL")

@@ -18,12 +18,26 @@ class HeapTest {
   @CsvSource({
     "garbage, 0, G1, strict",
     "garbage, 1, Z, lazy",
-    "exhaustion, 1, G1, strict",
-    "exhaustion, 0, G1, lazy",
-    "endedThreads, 0, G1, strict",
     "movingReferences, 1, Parallel, lazy"
   })
+  void collectorKeepsLiveObjects(String scenario, int jdkIndex, String collector, String model)
+      throws Exception {
+    compareSmallHeaps(scenario, jdkIndex, collector, model);
+  }
+
+  @Rotating
+  @ParameterizedTest(name = "{0}, {2}, {3}")
+  @CsvSource({
+    "exhaustion, 1, G1, strict",
+    "exhaustion, 0, G1, lazy",
+    "endedThreads, 0, G1, strict"
+  })
   void smallSharedHeapBehavesAsSmallJavaHeap(
+      String scenario, int jdkIndex, String collector, String model) throws Exception {
+    compareSmallHeaps(scenario, jdkIndex, collector, model);
+  }
+
+  private static void compareSmallHeaps(
       String scenario, int jdkIndex, String collector, String model) throws Exception {
     for (Jdk jdk : Jdk.allOr(jdkIndex)) {
       List<?> program =
@@ -36,6 +50,7 @@ class HeapTest {
     }
   }
 
+  @Rotating
   @ParameterizedTest(name = "{0}")
   @CsvSource({
     "cyclesWithPrivateData, 0",
@@ -80,6 +95,7 @@ class HeapTest {
     }
   }
 
+  @Rotating
   @Test
   void collectionsOfOneJvmExceedItsHeap() throws Exception {
     List<String> program = Job.program(HeapUse.class, "manyObjects");
@@ -88,6 +104,7 @@ class HeapTest {
     assertTrue(result.err().contains("is short of memory"), result::toString);
   }
 
+  @Rotating
   @Test
   void liveDataExceedsOneJvmAndOneNode(@TempDir Path directory) throws Exception {
     Jdk jdk = Jdk.oldest();

@@ -8,6 +8,7 @@ import org.junit.jupiter.params.provider.CsvSource;
 import scenarios.Lifecycle;
 
 /** A job ends and uses its standard streams as one JVM does. */
+@Rotating
 class LifecycleTest {
   @ParameterizedTest(name = "{0}")
   @CsvSource({

@@ -44,6 +44,7 @@ class NativeBarriersTest {
         .assertMatches(Job.plain(jdk, program).assertExit(0));
   }
 
+  @Rotating
   @ParameterizedTest(name = "{0}")
   @CsvSource({
     "-Dmisuse=critical, make that call earlier",
