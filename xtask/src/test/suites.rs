@@ -150,7 +150,7 @@ pub(super) static SUITES: &[Suite] = &[
         .about("every Rust test belongs to exactly one suite"),
     suite("host/units", Sample, Busy, 40, Rust(UNITS, rust::on_host)).about("unit tests"),
     suite("host/docs", Sample, Light, 15, Programs(rust::documentation)).about("documentation tests"),
-    suite("host/1", Sample, Busy, 130, Rust(SCENARIOS.part("1/4"), rust::scenarios))
+    suite("host/1", Sample, Busy, 115, Rust(SCENARIOS.part("1/4"), rust::scenarios))
         .about("a quarter of the integration tests"),
     suite("host/models", Sample, Background, 40, Rust(MODELS, rust::in_background))
         .about("the basic model checks and simulations of the coherence protocol"),
@@ -162,7 +162,7 @@ pub(super) static SUITES: &[Suite] = &[
     suite("python/package", Sample, Light, 85, Programs(python::package))
         .about("the Python package: ruff, mypy and pytest"),
     suite("readme", Sample, Light, 20, Programs(manual::readme)).about("the examples of the README"),
-    suite("chaos/expulsions", Sample, Busy, 50, Programs(chaos::expulsions))
+    suite("chaos/expulsions", Sample, Busy, 40, Programs(chaos::expulsions))
         .about("databases keep their commits when nodes are expelled"),
     suite("verbs/mounts", Sample, Busy, 70, Programs(guests::mounts))
         .about("two mounts share mappings over soft-RoCE, in a guest"),
@@ -174,21 +174,21 @@ pub(super) static SUITES: &[Suite] = &[
         .about("the links in all Markdown files and in the built manual"),
     suite("manual/reference", EveryCommit, Light, 1, Programs(manual::reference))
         .about("the generated pages of the manual are up to date"),
-    suite("host/2", EveryCommit, Busy, 140, Rust(SCENARIOS.part("2/4"), rust::scenarios))
+    suite("host/2", EveryCommit, Busy, 120, Rust(SCENARIOS.part("2/4"), rust::scenarios))
         .about("a quarter of the integration tests"),
-    suite("host/3", EveryCommit, Busy, 150, Rust(SCENARIOS.part("3/4"), rust::scenarios))
+    suite("host/3", EveryCommit, Busy, 155, Rust(SCENARIOS.part("3/4"), rust::scenarios))
         .about("a quarter of the integration tests"),
-    suite("host/4", EveryCommit, Busy, 130, Rust(SCENARIOS.part("4/4"), rust::scenarios))
+    suite("host/4", EveryCommit, Busy, 95, Rust(SCENARIOS.part("4/4"), rust::scenarios))
         .about("a quarter of the integration tests"),
     suite("host/simulations", EveryCommit, Background, 200, Rust(SIMULATIONS, rust::in_background))
         .about("the other model checks and simulations"),
     suite("host/pager", EveryCommit, Busy, 60, Rust(PAGER, rust::on_host))
         .about("the pagers of several nodes in one process, with a simulated kernel"),
-    suite("host/heap", EveryCommit, Busy, 100, Rust(HEAP, rust::on_host))
+    suite("host/heap", EveryCommit, Busy, 85, Rust(HEAP, rust::on_host))
         .about("stress tests of the shared heap on three nodes"),
     suite("hostile", EveryCommit, Light, 60, Rust(HOSTILE, rust::one_by_one))
         .about("stopping and killing nodes and processes"),
-    suite("chaos/replicas", EveryCommit, Busy, 200, Programs(chaos::two_replicas))
+    suite("chaos/replicas", EveryCommit, Busy, 130, Programs(chaos::two_replicas))
         .about("all kinds of fault, including kills, with two replicas"),
     suite("verbs/units", EveryCommit, Light, 50, Rust(RDMA, guests::units))
         .about("unit tests on soft-RoCE, in a guest"),
@@ -213,21 +213,21 @@ pub(super) static SUITES: &[Suite] = &[
         .about("Go, static, musl and Python programs under scifs exec"),
     suite("omp", EveryCommit, Busy, 45, Rust(OMP, rust::omp))
         .about("OpenMP programs on two hosts, as an ordinary user"),
-    suite("jvm/2", EveryCommit, Alone, 80, Rust(LAUNCHER.part("2/3"), jvm::launcher))
+    suite("jvm/2", EveryCommit, Alone, 55, Rust(LAUNCHER.part("2/3"), jvm::launcher))
         .about("a part of the tests of scifs java"),
-    suite("jvm/3", EveryCommit, Alone, 30, Rust(LAUNCHER.part("3/3"), jvm::launcher))
+    suite("jvm/3", EveryCommit, Alone, 10, Rust(LAUNCHER.part("3/3"), jvm::launcher))
         .about("a part of the tests of scifs java"),
     suite("junit/units", EveryCommit, Busy, 40, Programs(jvm::units))
         .about("the format and unit tests of the JVM adapter"),
-    suite("junit/differential", EveryCommit, Busy, 340, Programs(jvm::differential))
+    suite("junit/differential", EveryCommit, Busy, 270, Programs(jvm::differential))
         .about("test programs print the same as under plain java"),
-    suite("junit/acceptance", EveryCommit, Busy, 210, Programs(jvm::acceptance))
+    suite("junit/acceptance", EveryCommit, Busy, 100, Programs(jvm::acceptance))
         .about("the adapter's heap, transactions, messages, forwarding and JNI"),
-    suite("junit/memory-model", EveryCommit, Busy, 130, Programs(jvm::memory_model))
+    suite("junit/memory-model", EveryCommit, Busy, 140, Programs(jvm::memory_model))
         .about("jcstress with its actors in different JVMs"),
     suite("manual/tutorials", Remainder, Light, 30, Programs(manual::tutorials))
         .about("the commands and examples of the manual"),
-    suite("junit/features", Remainder, Busy, 115, Programs(jvm::features))
+    suite("junit/features", Remainder, Busy, 205, Programs(jvm::features))
         .about("thread placement, class paths, debugging, exits, the heap's limits and seeded bugs"),
     suite("junit/programs", Remainder, Busy, 125, Programs(jvm::programs))
         .about("more test programs and Guava's suites print the same as under plain java"),
@@ -248,9 +248,9 @@ pub(super) static SUITES: &[Suite] = &[
         .about("more scattered pages than a process can have mappings"),
     suite("posix/pjdfstest", Remainder, Light, 80, Programs(posix::pjdfstest))
         .about("the POSIX file system test suite"),
-    suite("chaos/plain", Remainder, Busy, 400, Programs(chaos::without_replicas))
+    suite("chaos/plain", Remainder, Busy, 250, Programs(chaos::without_replicas))
         .about("pauses, partitions, joins and leaves without replicas"),
-    suite("chaos/3-replicas", Remainder, Busy, 105, Programs(chaos::three_replicas))
+    suite("chaos/3-replicas", Remainder, Busy, 75, Programs(chaos::three_replicas))
         .about("kills with three replicas"),
     suite("chaos/checker", Remainder, Light, 20, Rust(CHAOS, chaos::checker))
         .about("the chaos test notices lost data"),
