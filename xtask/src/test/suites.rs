@@ -223,7 +223,7 @@ pub(super) static SUITES: &[Suite] = &[
         .about("test programs print the same as under plain java"),
     suite("junit/acceptance", EveryCommit, Busy, 100, Programs(jvm::acceptance))
         .about("the adapter's heap, transactions, messages, forwarding and JNI"),
-    suite("junit/memory-model", EveryCommit, Busy, 140, Programs(jvm::memory_model))
+    suite("junit/memory-model", Remainder, Busy, 140, Programs(jvm::memory_model))
         .about("jcstress with its actors in different JVMs"),
     suite("manual/tutorials", Remainder, Light, 30, Programs(manual::tutorials))
         .about("the commands and examples of the manual"),
