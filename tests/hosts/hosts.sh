@@ -81,7 +81,7 @@ enter_namespaces() {
 # Puts the standard input before the lines of a file in /etc, for these namespaces only.
 prepend_to() {
     cat - "/etc/$1" >"$state/$1"
-    mount --bind "$state/$1" "/etc/$1"
+    mount --no-mtab --bind "$state/$1" "/etc/$1"
 }
 
 create_names() {
@@ -99,7 +99,8 @@ END
 # xtask only unpacks the server's package, because installing it would open this machine to logins.
 provide_sshd() {
     [ ! -x /usr/sbin/sshd ] || return 0
-    local unpacked=${CARGO_TARGET_DIR:-$sources/../../target}/tools/sshd
+    local unpacked=${CARGO_TARGET_DIR:-target}/tools/sshd
+    [[ $unpacked = /* ]] || unpacked=$sources/../../$unpacked
     [ -x "$unpacked/usr/sbin/sshd" ] || fail "sshd is missing; run \`cargo xtask setup hosts\`"
     mount -t overlay -o "lowerdir=$unpacked/usr:/usr" none /usr
 }
@@ -118,7 +119,7 @@ create_keys() {
 
 prepare() {
     # Copies of other tests' mounts would keep their daemons from exiting.
-    umount --all --lazy --no-canonicalize --types fuse.scifs 2>/dev/null || true
+    umount --no-mtab --all --lazy --no-canonicalize --types fuse.scifs 2>/dev/null || true
     mkdir -p $state
     mount -t tmpfs -o mode=755 none $state
     mkdir -p $state/{bin,host,home/alice,home/bob}

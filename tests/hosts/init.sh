@@ -7,6 +7,11 @@ set -euo pipefail
 source "$1"
 number=$2
 
+# These mounts must not be recorded in this machine's /run/mount.
+mount() {
+    command mount --no-mtab "$@"
+}
+
 connect() {
     echo "h$number" >/proc/sys/kernel/hostname
     ip -batch - <<END
