@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::error::{Context, Error, output_of};
-use crate::root;
+use crate::{paths, root};
 
 const ARCHIVE: &str = "http://deb.debian.org/debian";
 const KEYS: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
@@ -75,4 +75,41 @@ impl Apt {
         }
         command
     }
+}
+
+/// Returns `target/tools/NAME`, with the files of the packages and of their dependencies, unless they are
+/// installed. Unlike installing them, this enables no service.
+pub(crate) fn unpack(name: &str, packages: &[&str]) -> Result<PathBuf, Error> {
+    let unpacked = paths::target().join("tools").join(name);
+    let _lock = paths::lock("apt")?;
+    if unpacked.exists() {
+        return Ok(unpacked);
+    }
+    let work = unpacked.with_extension("partial");
+    paths::remove_dir(&work)?;
+    let tree = work.join("tree");
+    for dir in [work.join("partial"), tree.join("usr"), tree.join("etc")] {
+        fs::create_dir_all(&dir).context(|| format!("create {}", dir.display()))?;
+    }
+    if download(packages, &work).is_err() {
+        // The package lists may be missing, as in container images, or stale.
+        Apt::default().update()?;
+        download(packages, &work)?;
+    }
+    for entry in fs::read_dir(&work).context(|| format!("list {}", work.display()))?.flatten() {
+        if entry.path().extension().is_some_and(|extension| extension == "deb") {
+            output_of(Command::new("dpkg-deb").arg("--extract").arg(entry.path()).arg(&tree))?;
+        }
+    }
+    fs::rename(&tree, &unpacked).context(|| format!("create {}", unpacked.display()))?;
+    paths::remove_dir(&work)?;
+    Ok(unpacked)
+}
+
+fn download(packages: &[&str], dir: &Path) -> Result<(), Error> {
+    let mut apt = Apt::default().get();
+    apt.args(["install", "--download-only", "--yes", "--quiet=2", "--no-install-recommends"]);
+    // Nothing outside `dir` changes, so there is no need to wait for another apt.
+    apt.args(["-o", "Debug::NoLocking=1", "-o"]).arg(format!("Dir::Cache::archives={}", dir.display()));
+    output_of(apt.args(packages)).map(drop)
 }
