@@ -21,7 +21,7 @@ const LOADED: [&str; 7] =
 
 /// Modules available to modprobe in the guest. At run time, rdma_rxe requests `crc32_generic`, and ext4
 /// requests `crc32c_generic`.
-const AVAILABLE: [&str; 11] = [
+const AVAILABLE: [&str; 18] = [
     "crc32_generic",
     "ib_uverbs",
     "rdma_ucm",
@@ -33,6 +33,14 @@ const AVAILABLE: [&str; 11] = [
     "virtio_blk",
     "crc32c_generic",
     "ext4",
+    // The switch and the links of `tests/hosts` need the rest.
+    "bridge",
+    "nf_tables",
+    "nfnetlink_queue",
+    "nft_compat",
+    "xt_NFQUEUE",
+    "xt_length",
+    "xt_tcpudp",
 ];
 
 /// The busybox applets that `init.sh` uses.

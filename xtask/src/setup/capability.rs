@@ -63,6 +63,8 @@ pub(crate) enum Capability {
     Nbd,
     /// Run nodes in network namespaces
     Namespaces,
+    /// Simulate hosts with sshd and slow links
+    Hosts,
     /// Put a Java web server under load
     Load,
     /// Build the Debian package, and test it in a new Debian root
@@ -147,6 +149,16 @@ impl Capability {
                 FIO,
             ],
             Self::Namespaces => &[IP, UNSHARE, Need(AdminProgram("nft"), "nftables")],
+            Self::Hosts => &[
+                Need(AdminProgram("iptables"), "iptables"),
+                Need(Program("ssh"), "openssh-client"),
+                Need(Probe::Sshd, "openssh-server"),
+                CC,
+                IP,
+                LIBC,
+                PYTHON,
+                UNSHARE,
+            ],
             Self::Load => &[Need(Program("wrk"), "wrk")],
             Self::Packaging => &[
                 STRIP,

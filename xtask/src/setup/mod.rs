@@ -13,7 +13,7 @@ use clap::{Args, ValueEnum};
 pub(crate) use self::capability::Capability;
 use self::capability::Need;
 use self::probe::Probe;
-use crate::apt::Apt;
+use crate::apt::{self, Apt};
 use crate::error::{Error, output_of};
 use crate::{paths, root, tools};
 
@@ -61,9 +61,13 @@ pub(crate) fn supported() -> Vec<Capability> {
 
 /// Installs what the capabilities lack, or fails with a list of it.
 pub(crate) fn ensure(wanted: &[Capability]) -> Result<(), Error> {
-    let missing = Missing::find(wanted)?;
+    let mut missing = Missing::find(wanted)?;
     if !is_debian() {
         return missing.into_result();
+    }
+    // Installing the server would open this machine to logins.
+    if let Some(package) = missing.0.remove(&Probe::Sshd) {
+        apt::unpack("sshd", &[package])?;
     }
     // Wait even if nothing is missing: another suite's apt may have unpacked a program but not yet its
     // libraries. Also, `apt-get update` fails instead of waiting if another one is running.

@@ -7,6 +7,7 @@ use std::{env, fmt, fs};
 use rustix::fs::{Access, access};
 
 use crate::error::output_of;
+use crate::paths;
 
 /// The tests run the distribution's Python, because another one on `PATH` would not see its modules.
 pub(super) const PYTHON: &str = "/usr/bin/python3";
@@ -28,6 +29,8 @@ pub(super) enum Probe {
     PythonModule(&'static str),
     MpichHeader,
     Postgres,
+    /// An sshd where `tests/hosts/hosts.sh` looks for it.
+    Sshd,
 }
 
 impl Probe {
@@ -44,6 +47,10 @@ impl Probe {
             Self::PythonModule(name) => succeeds(PYTHON, &["-I", "-c", &format!("import {name}")]),
             Self::MpichHeader => finds_header("mpicc.mpich", "mpi.h"),
             Self::Postgres => is_on_path("postgres") || has_debian_postgres(),
+            Self::Sshd => {
+                is_executable(Path::new("/usr/sbin/sshd"))
+                    || is_executable(&paths::target().join("tools/sshd/usr/sbin/sshd"))
+            }
         }
     }
 }
@@ -59,6 +66,7 @@ impl fmt::Display for Probe {
             Self::PythonModule(name) => write!(f, "the module {name} for {PYTHON}"),
             Self::MpichHeader => f.write_str("the C header mpi.h of MPICH"),
             Self::Postgres => f.write_str("the program postgres"),
+            Self::Sshd => f.write_str("the program /usr/sbin/sshd"),
         }
     }
 }
