@@ -1,33 +1,95 @@
 #!/bin/bash
-# Usage: two-nodes.sh SCIFS omp|java ARGUMENT...
+# Usage: two-nodes.sh [--link loopback|lan|slow] [--compare] SCIFS omp|java ARGUMENT...
+#        two-nodes.sh [--link loopback|lan|slow] --round-trip
 #
 # Runs a job as if on two machines with one CPU each: a node and its rank are confined to CPU 0, and the other
 # pair to CPU 1. Under `--nodes 2`, a job could use both CPUs without ever leaving rank 0, which would look like a
 # speed-up. The baseline is the plain program under `taskset --cpu-list 0`.
+#
+# The machines and their links are those of tests/hosts/hosts.sh, which needs root or sudo. The job runs as the
+# caller, with the caller's files and environment, but without this machine's network.
+#
+#   --compare     Also run the plain program on one CPU and on two, and print the round trip and the speed-ups
+#                 to the standard error. The ARGUMENTs must not include options of scifs.
+#   --round-trip  Only print the measured round trip.
 set -euo pipefail
-scifs=$1
-runtime=$2
-shift 2
-dir=$(mktemp -d)
-export SCIFS_RUNTIME_DIR=$dir/run
+self=$(realpath "$0")
+link=loopback
 
-clean_up() {
-    jobs -p | xargs -r kill
-    "$scifs" shutdown "$dir/n0" >&2
-    rm -rf --one-file-system "$dir"
-}
-trap clean_up EXIT
-
-# Usage: on NODE ARGUMENT...
-on() {
-    taskset --cpu-list "$1" "$scifs" "${@:2}"
+usage() {
+    sed -n '2,3s/^# //p' "$self" >&2
+    exit 2
 }
 
-mkdir "$dir/n0" "$dir/n1"
-on 0 "$dir/n0" -o name=n0,listen=127.0.0.1:0
-address=$("$scifs" status --json "$dir/n0" | grep -om1 '127\.0\.0\.1:[0-9]*')
-on 1 "$dir/n1" -o "name=n1,listen=127.0.0.1:0,join=$address"
+# Replaces this process with the hosts, so that they end with it.
+exec_beside_hosts() {
+    local as_root=() name
+    if [ $EUID != 0 ]; then
+        as_root=(sudo --preserve-env env)
+        # sudo changes or removes these in spite of that option.
+        for name in PATH HOME USER LOGNAME TMPDIR LD_LIBRARY_PATH JAVA_TOOL_OPTIONS; do
+            [ ! -v $name ] || as_root+=("$name=${!name}")
+        done
+    fi
+    # Hosts that share /tmp must share PIDs too, because a JVM names files there after its PID.
+    exec "${as_root[@]}" "${self%/*}/../tests/hosts/hosts.sh" \
+        --link "$link" --pin --share-files --share-pids "$@"
+}
 
-on 1 "$runtime" --mount "$dir/n1" --job bench --rank 1 --size 2 "$@" &
-on 0 "$runtime" --mount "$dir/n0" --job bench --rank 0 --size 2 "$@"
-wait $!
+# Usage: scifs_on HOST ARGUMENT...
+scifs_on() {
+    on --as-is "$1" setpriv --reuid "$uid" --regid "$gid" --groups "${groups// /,}" "$scifs" "${@:2}"
+}
+
+# Runs beside the hosts. They take the nodes and this directory with them.
+run_job() {
+    local uid=$1 gid=$2 groups=$3 scifs=$4 runtime=$5 dir=/run/scifs-hosts/job
+    shift 5
+    install --directory --owner "$uid" --group "$gid" $dir $dir/n0 $dir/n1
+    export SCIFS_RUNTIME_DIR=$dir/run
+    scifs_on 0 $dir/n0 -o name=n0,listen=10.77.0.1:7000
+    scifs_on 1 $dir/n1 -o name=n1,listen=10.77.0.2:7000,join=10.77.0.1:7000
+
+    scifs_on 1 "$runtime" --mount $dir/n1 --job bench --rank 1 --size 2 "$@" &
+    scifs_on 0 "$runtime" --mount $dir/n0 --job bench --rank 0 --size 2 "$@"
+    wait $!
+}
+
+# Usage: measure VARIABLE COMMAND...
+# Sets the variable to the command's time in microseconds.
+measure() {
+    local start=${EPOCHREALTIME//[.,]/}
+    setpriv --pdeathsig TERM "${@:2}"
+    printf -v "$1" %d $((${EPOCHREALTIME//[.,]/} - start))
+}
+
+compare() {
+    local plain=("${@:3}") round_trip one_cpu two_cpus two_nodes
+    [ "${3-}" != -- ] || plain=("${@:4}")
+    [ "$2" != java ] || plain=("${JAVA_HOME:+$JAVA_HOME/bin/}java" "${plain[@]}")
+    round_trip=$(exec_beside_hosts round-trip)
+    measure one_cpu taskset --cpu-list 0 "${plain[@]}"
+    measure two_cpus taskset --cpu-list 0,1 "${plain[@]}"
+    measure two_nodes "$self" --link "$link" "$@"
+    echo "link $link: a round trip takes $round_trip" >&2
+    printf '%s\n' "plain on one CPU:$one_cpu" "plain on two CPUs:$two_cpus" "two nodes:$two_nodes" |
+        awk -F : -v baseline="$one_cpu" \
+            '{ printf "%s: %.2f s, speed-up %.2f\n", $1, $2 / 1e6, baseline / $2 }' >&2
+}
+
+action=run
+while [[ ${1-} = --* ]]; do
+    case $1 in
+        --link) link=${2?--link needs a name}; shift ;;
+        --compare | --round-trip | --beside-hosts) action=${1#--} ;;
+        *) usage ;;
+    esac
+    shift
+done
+[[ $action = round-trip || $# -ge 2 ]] || usage
+case $action in
+    run) exec_beside_hosts "$self" --beside-hosts $EUID "$(id --group)" "$(id --groups)" "$@" ;;
+    beside-hosts) run_job "$@" ;;
+    compare) compare "$@" ;;
+    round-trip) exec_beside_hosts round-trip ;;
+esac

@@ -1,17 +1,20 @@
 //! Compares Debian's MUSCLE and Clustal Omega on two nodes of one CPU each with one and two local threads. The
 //! times are those of whole commands, so they include starting the cluster.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::process::{Command, ExitCode};
 use std::time::Instant;
 
 use clap::Args;
 use scifs_harness::Sandbox;
+use serde::Serialize;
 
 use crate::comparison::Common;
 use crate::error::BenchError;
 use crate::measurement::Measurement;
-use crate::report::{Report, Row, Unit};
+use crate::report::table::Table;
+use crate::report::{Findings, Report, Row, Unit, median};
 use crate::testbed::{Testbed, TestbedOptions, output_of};
 
 const GENERATOR: &str = include_str!("../../spread/tests/proteins.awk");
@@ -23,6 +26,33 @@ pub(crate) struct Options {
     common: Common,
     #[command(flatten)]
     testbed: TestbedOptions,
+    /// The link between the nodes: lan has round trips of 0.1 ms and 10 Gbit/s, and slow 0.5 ms and 1 Gbit/s
+    #[arg(long, default_value = "loopback", value_parser = ["loopback", "lan", "slow"])]
+    link: String,
+}
+
+#[derive(Serialize)]
+struct Results {
+    #[serde(flatten)]
+    report: Report,
+    /// What each program gains from a second CPU without SciFS. A second node is unlikely to give it more.
+    plain_speed_ups: BTreeMap<&'static str, f64>,
+}
+
+impl Findings for Results {
+    fn tables(&self) -> Vec<Table> {
+        let mut plain = Table::new("The plain programs on two CPUs".into(), &[""], &["speed-up"]);
+        for (&program, speed_up) in &self.plain_speed_ups {
+            plain.push(vec![program.into(), format!("{speed_up:.2}")]);
+        }
+        let mut tables = self.report.tables();
+        tables.push(plain);
+        tables
+    }
+
+    fn is_empty(&self) -> bool {
+        self.report.is_empty()
+    }
 }
 
 struct Aligner {
@@ -57,6 +87,12 @@ impl Aligner {
         Ok(fs::write(sandbox.path("in.fa"), proteins)?)
     }
 
+    fn run_natively(&self, sandbox: &Sandbox, cpus: u32) -> Result<Run, BenchError> {
+        let mut confined = Command::new("taskset");
+        confined.args(["--cpu-list", &format!("0-{}", cpus - 1), self.program]);
+        self.run(sandbox, confined, cpus)
+    }
+
     /// Runs a command that ends with the name of the program.
     fn run(&self, sandbox: &Sandbox, mut command: Command, threads: u32) -> Result<Run, BenchError> {
         command.args(self.arguments).arg(threads.to_string()).current_dir(&sandbox.dir);
@@ -73,19 +109,26 @@ pub(crate) fn compare(options: &Options) -> Result<ExitCode, BenchError> {
     let common = &options.common;
     let testbed = Testbed::new(&options.testbed)?;
     let sandbox = Sandbox::with_program(testbed.scifs(), "bench")?;
-    let mut report = Report::new("scifs omp on two nodes of one CPU each".into(), common.rounds);
+    let link = &options.link;
+    let round_trip = output_of(Command::new(TWO_NODES).args(["--link", link, "--round-trip"]))?;
+    let title =
+        format!("scifs omp on two nodes of one CPU each, link {link} (round trip {})", round_trip.trim());
+    let mut results = Results { report: Report::new(title, common.rounds), plain_speed_ups: BTreeMap::new() };
     for aligner in ALIGNERS.iter().filter(|aligner| common.wants(aligner.program)) {
         let program = aligner.program;
         aligner.write_input(&sandbox, common.effort)?;
         let mut rows = ["against 1 thread", "against 2 threads"]
             .map(|mode| Row::new(program.into(), Some(mode), Unit::Milliseconds));
+        let mut speed_ups = Vec::new();
         for _ in common.rounds_with_progress(program.into()) {
             testbed.interrupts.check()?;
             let mut job = sandbox.external(TWO_NODES);
-            job.arg(sandbox.program()).args(["omp", "--", program]);
+            job.args(["--link", link]).arg(sandbox.program()).args(["omp", "--", program]);
             let distributed = aligner.run(&sandbox, job, 2)?;
-            for (row, threads) in rows.iter_mut().zip([1, 2]) {
-                let native = aligner.run(&sandbox, Command::new(program), threads)?;
+            let one_cpu = aligner.run_natively(&sandbox, 1)?;
+            let two_cpus = aligner.run_natively(&sandbox, 2)?;
+            speed_ups.push(one_cpu.time.typical / two_cpus.time.typical);
+            for (row, native) in rows.iter_mut().zip([one_cpu, two_cpus]) {
                 if native.alignment != distributed.alignment {
                     return Err(BenchError::Failed(format!("{program} aligns differently under scifs omp")));
                 }
@@ -94,8 +137,9 @@ pub(crate) fn compare(options: &Options) -> Result<ExitCode, BenchError> {
             }
         }
         for row in rows {
-            report.add(row);
+            results.report.add(row);
         }
+        results.plain_speed_ups.insert(program, median(&mut speed_ups));
     }
-    Ok(common.finish(&report)?)
+    Ok(common.finish(&results)?)
 }

@@ -122,6 +122,9 @@ pub(crate) fn run(options: &Options) -> Result<u8, Error> {
     if includes(Benchmark::Omp) {
         setup::ensure(&[Capability::Omp])?;
     }
+    if includes(Benchmark::Omp) || includes(Benchmark::Jvm) {
+        setup::ensure(&[Capability::Hosts])?;
+    }
     if includes(Benchmark::Jvm) {
         let _spinner = progress::announce("building the JVM adapter".into());
         java::build_adapter()?;

@@ -25,6 +25,7 @@ final class ApplicationBenchmark {
 
   private enum Mode {
     PLAIN("plain"),
+    PLAIN_ON_TWO_CPUS("plain on two CPUs"),
     ONE_JVM("one JVM"),
     TWO_JVMS("two JVMs");
 
@@ -61,7 +62,10 @@ final class ApplicationBenchmark {
             : List.of(Mode.TWO_JVMS);
   }
 
-  void run() throws InterruptedException {
+  void run() throws IOException, InterruptedException {
+    if (options.speedUp()) {
+      report.addNote("link %s: a round trip takes %s", options.link(), measureRoundTrip());
+    }
     List<Map<Mode, Row>> results = new ArrayList<>();
     for (Application application : options.applications()) {
       if (application.supports(size)) {
@@ -75,6 +79,18 @@ final class ApplicationBenchmark {
         report.addMean(title(rows.size() + " applications") + ", " + mode.label, rows);
       }
     }
+  }
+
+  private String measureRoundTrip() throws IOException, InterruptedException {
+    Process process =
+        new ProcessBuilder(TWO_NODES, "--link", options.link(), "--round-trip")
+            .redirectError(ProcessBuilder.Redirect.INHERIT)
+            .start();
+    String roundTrip = process.inputReader().readLine();
+    if (process.waitFor() != 0) {
+      throw new IOException("cannot measure the round trip; see the standard error");
+    }
+    return roundTrip;
   }
 
   /** Reports on an application, and returns the rows of the modes in which all runs succeeded. */
@@ -120,6 +136,9 @@ final class ApplicationBenchmark {
       this.output = output;
       this.directory = directory;
       seconds.put(Mode.PLAIN, new ArrayList<>());
+      if (options.speedUp()) {
+        seconds.put(Mode.PLAIN_ON_TWO_CPUS, new ArrayList<>());
+      }
       for (Mode mode : adaptedModes) {
         seconds.put(mode, new ArrayList<>());
       }
@@ -137,6 +156,10 @@ final class ApplicationBenchmark {
         }
       }
       double plain = Timing.median(seconds.get(Mode.PLAIN));
+      if (seconds.containsKey(Mode.PLAIN_ON_TWO_CPUS)) {
+        double speedUp = plain / Timing.median(seconds.get(Mode.PLAIN_ON_TWO_CPUS));
+        report.addNote("%s: plain Java's own speed-up on two CPUs is %.2f", title, speedUp);
+      }
       Map<Mode, Row> rows = new EnumMap<>(Mode.class);
       for (Mode mode : adaptedModes) {
         if (seconds.containsKey(mode)) {
@@ -171,7 +194,7 @@ final class ApplicationBenchmark {
 
     private List<String> command(Mode mode) {
       return switch (mode) {
-        case PLAIN -> invocation.plainCommand();
+        case PLAIN, PLAIN_ON_TWO_CPUS -> invocation.plainCommand();
         case ONE_JVM -> invocation.command(List.of(options.scifs(), "java", "--nodes", "1"));
         case TWO_JVMS -> invocation.command(List.of(options.scifs(), "java", "--nodes", "2"));
       };
@@ -179,9 +202,11 @@ final class ApplicationBenchmark {
 
     private List<String> confinedCommand(Mode mode) {
       if (mode == Mode.TWO_JVMS) {
-        return invocation.command(List.of(TWO_NODES, options.scifs(), "java"));
+        return invocation.command(
+            List.of(TWO_NODES, "--link", options.link(), options.scifs(), "java"));
       }
-      List<String> command = new ArrayList<>(List.of("taskset", "--cpu-list", "0"));
+      String cpus = mode == Mode.PLAIN_ON_TWO_CPUS ? "0,1" : "0";
+      List<String> command = new ArrayList<>(List.of("taskset", "--cpu-list", cpus));
       command.addAll(invocation.plainCommand());
       return command;
     }

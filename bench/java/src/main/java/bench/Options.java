@@ -17,6 +17,7 @@ record Options(
     Path work,
     List<Application> applications,
     boolean speedUp,
+    String link,
     int rounds,
     int timeoutSeconds) {
   private static final List<String> BENCHMARKS =
@@ -31,6 +32,7 @@ record Options(
           "stream",
           "log",
           "startup");
+  private static final List<String> LINKS = List.of("loopback", "lan", "slow");
   private static final String DEFAULT_WORK = "target/bench-applications";
   private static final int DEFAULT_TIMEOUT_SECONDS = 600;
 
@@ -48,6 +50,7 @@ record Options(
         options of the benchmarks applications and long:
           --only NAMES       some of %s
           --speed-up         compare plain Java on one CPU with two nodes of one CPU each
+          --link NAME        the same, over loopback (the default), lan or slow
           --rounds N         how often to run each application in each way (default: %d)
           --timeout SECONDS  the limit for one run (default: %d)
           --work DIR         where to keep downloads, inputs and output (default: %s)
@@ -68,6 +71,7 @@ record Options(
     Path work = Path.of(DEFAULT_WORK);
     List<Application> only = new ArrayList<>();
     boolean speedUp = false;
+    String link = "loopback";
     int rounds = DEFAULT_ROUNDS;
     int timeoutSeconds = DEFAULT_TIMEOUT_SECONDS;
     Iterator<String> words = List.of(args).iterator();
@@ -79,6 +83,10 @@ record Options(
         case "--work" -> work = Path.of(value(word, words));
         case "--only" -> only.addAll(applications(value(word, words)));
         case "--speed-up" -> speedUp = true;
+        case "--link" -> {
+          link = link(value(word, words));
+          speedUp = true;
+        }
         case "--rounds" -> rounds = positiveValue(word, words);
         case "--timeout" -> timeoutSeconds = positiveValue(word, words);
         default -> benchmarks.add(benchmark(word));
@@ -98,7 +106,7 @@ record Options(
       benchmarks.addAll(only.isEmpty() ? BENCHMARKS : List.of("applications", "long"));
     }
     return new Options(
-        scifs, json, benchmarks, work, applications, speedUp, rounds, timeoutSeconds);
+        scifs, json, benchmarks, work, applications, speedUp, link, rounds, timeoutSeconds);
   }
 
   private static String value(String option, Iterator<String> words) {
@@ -119,6 +127,13 @@ record Options(
   private static String program(String name) {
     // Applications run in directories of their own, where a relative path would be wrong.
     return name.contains("/") ? Path.of(name).toAbsolutePath().toString() : name;
+  }
+
+  private static String link(String name) {
+    if (!LINKS.contains(name)) {
+      throw new IllegalArgumentException("unknown link: " + name);
+    }
+    return name;
   }
 
   private static String benchmark(String name) {

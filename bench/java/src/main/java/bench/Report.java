@@ -41,6 +41,7 @@ final class Report {
   private final List<Row> rows = new ArrayList<>();
   private final Map<String, Costs> excess = new LinkedHashMap<>();
   private final List<Failure> failures = new ArrayList<>();
+  private final List<String> notes = new ArrayList<>();
 
   void add(Row row) {
     rows.add(row);
@@ -50,6 +51,11 @@ final class Report {
   void addMean(String name, List<Row> parts) {
     double meanLog = parts.stream().mapToDouble(row -> Math.log(row.ratio())).average().orElse(0);
     add(new Row(name + ": geometric mean", "x", 1, Math.exp(meanLog)));
+  }
+
+  /** Adds a measurement that helps to judge the rows, but does not involve SciFS. */
+  void addNote(String pattern, Object... values) {
+    notes.add(format(pattern, values));
   }
 
   void addFailure(Failure failure) {
@@ -71,6 +77,7 @@ final class Report {
             "%s, after warm-up except for applications and first rounds%n%-53s %10s %10s %8s%n",
             TITLE, "", "baseline", "scifs", "ratio");
     return rows.stream().map(Row::text).collect(Collectors.joining("\n", header, "\n"))
+        + notes.stream().map(note -> note + "\n").collect(Collectors.joining())
         + excessTable()
         + failures.stream().map(Failure::text).collect(Collectors.joining());
   }
@@ -106,12 +113,14 @@ final class Report {
     List<String> costs =
         excess.entrySet().stream().map(it -> format(pattern, columns(it))).toList();
     List<String> failed = failures.stream().map(Failure::json).toList();
+    List<String> quotedNotes = notes.stream().map(note -> '"' + escape(note) + '"').toList();
     return format(
         "{\"title\": \"%s\", \"lines\": [%n  %s%n], \"excess_seconds\": [%n  %s%n],"
-            + " \"failures\": [%n  %s%n]}%n",
+            + " \"notes\": [%n  %s%n], \"failures\": [%n  %s%n]}%n",
         TITLE,
         String.join(",\n  ", lines),
         String.join(",\n  ", costs),
+        String.join(",\n  ", quotedNotes),
         String.join(",\n  ", failed));
   }
 
