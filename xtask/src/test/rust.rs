@@ -180,7 +180,7 @@ pub(super) fn exec(runner: &Runner, tests: Tests) -> Result<(), Error> {
 }
 
 pub(super) fn omp(runner: &Runner, tests: Tests) -> Result<(), Error> {
-    setup::ensure(&[Capability::Omp, Capability::Namespaces])?;
+    setup::ensure(&[Capability::Omp, Capability::Hosts])?;
     tests.run(runner, 2)
 }
 

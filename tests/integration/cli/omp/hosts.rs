@@ -2,26 +2,26 @@
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
+use std::os::unix::fs::symlink;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 
-use rustix::process::Signal;
-use scifs_harness::{ChildGuard, Sandbox, libraries, run, signal, wait_for};
+use scifs_harness::{ChildGuard, Sandbox, libraries, run, wait_for};
 
 use crate::cli::programs::command;
-use crate::cli::unprivileged::AS_NOBODY;
 
 pub(super) const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../spread/tests");
+pub(super) const FIXTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../hosts/hosts.sh");
 
-/// The launcher leaves signals ignored if the test runner does, hence `--default-signal`.
-const ENVIRONMENT: &str = "env --default-signal --ignore-environment --chdir=/tmp HOME=/tmp \
-    PATH=/mnt/bin:/usr/bin:/bin SCIFS_RUNTIME_DIR=/tmp/run SCIFS_VIOLATION_LOG=/mnt/run/violations";
+const ENVIRONMENT: &str = "env --chdir=/tmp HOME=/tmp PATH=/mnt/bin:/usr/bin:/bin \
+    SCIFS_RUNTIME_DIR=/tmp/run SCIFS_VIOLATION_LOG=/mnt/run/violations";
 
 /// The sandbox's directory `bin` is on the `PATH` of both hosts. `host0` and `host1` are their `/tmp`, in
 /// which commands run. The words of all command lines are separated by spaces.
 pub(super) struct Hosts {
-    /// The processes of `host.sh`, which hold the namespaces.
-    holders: Vec<Child>,
+    fixture: Child,
+    /// The path of the fixture's program `on`.
+    on: String,
     pub(super) sandbox: Sandbox,
 }
 
@@ -51,23 +51,43 @@ impl Hosts {
         let products = ["scifs", "scifs-omp-rank", "libscifs_gomp.so"].map(|name| libraries().join(name));
         run(Command::new("cp").args(products).arg(sandbox.mkdir("bin"))).unwrap();
         sandbox.file("secret", b"only these two hosts are on this network", 0o600);
-        let mut hosts = Self { holders: Vec::new(), sandbox };
-        for size in memory {
-            hosts.boot(size);
+        let mut script = Command::new(FIXTURE);
+        script.args(["--serve", "--share"]).arg(&sandbox.dir);
+        let mut fixture = script.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        let on = BufReader::new(fixture.stdout.take().unwrap()).lines().next();
+        let hosts = Self { fixture, on: on.expect("the hosts did not start").unwrap(), sandbox };
+        for (host, size) in memory.into_iter().enumerate() {
+            hosts.mount_sandbox(host);
+            hosts.mount_node(host, size);
         }
         hosts
     }
 
-    fn boot(&mut self, memory: &str) {
-        let number = self.holders.len();
-        let first = self.holders.first().map_or(0, Child::id);
-        let mut script = command("unshare --mount --net --uts --ipc sh");
-        script.arg(format!("{SOURCES}/host.sh")).arg(&self.sandbox.dir);
-        script.args(format!("{number} {first} {memory} {AS_NOBODY} {ENVIRONMENT}").split_whitespace());
-        self.holders.push(script.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap());
-        let mut line = String::new();
-        BufReader::new(self.holders[number].stdout.take().unwrap()).read_line(&mut line).unwrap();
-        assert_eq!(line, "ready\n", "host {number} did not start");
+    fn mount_sandbox(&self, host: usize) {
+        self.sandbox.mkdir(&format!("host{host}/dsm"));
+        let script = format!(
+            "mount --bind \"$0\" /mnt
+            mount --bind /mnt/host{host} /tmp
+            chown -R alice: /tmp /mnt/run /mnt/secret"
+        );
+        run(command(&format!("{} --root {host} sh -ec", self.on)).arg(script).arg(&self.sandbox.dir))
+            .unwrap();
+    }
+
+    fn mount_node(&self, host: usize, memory: &str) {
+        // The sandbox prints this log if the test fails.
+        symlink(format!("host{host}/run/host{host}.log"), self.sandbox.path(&format!("node{host}.log")))
+            .unwrap();
+        let mut options = format!("name=host{host},listen=10.77.0.{}:7000,memory={memory}", host + 1);
+        options += ",secret=/mnt/secret,failure_timeout_ms=10000";
+        if host > 0 {
+            options += ",join=10.77.0.1:7000";
+        }
+        run(self.as_user(host).args(["scifs", "/tmp/dsm", "-o", &options])).unwrap();
+    }
+
+    fn as_user(&self, host: usize) -> Command {
+        command(&format!("{} {host} {ENVIRONMENT}", self.on))
     }
 
     /// Runs a compiler in `spread/tests`. `output` is relative to the sandbox.
@@ -83,9 +103,7 @@ impl Hosts {
 
     /// Prepares a command of the user. It may begin with assignments to variables.
     pub(super) fn command(&self, host: usize, line: &str) -> Command {
-        let holder = self.holders[host].id();
-        let mut user =
-            command(&format!("nsenter --mount --net --uts --ipc -t {holder} {AS_NOBODY} {ENVIRONMENT}"));
+        let mut user = self.as_user(host);
         user.arg(self.marker()).args(line.split_whitespace());
         user
     }
@@ -153,12 +171,7 @@ impl Hosts {
 
 impl Drop for Hosts {
     fn drop(&mut self) {
-        // Waiting closes the script's standard input, upon which it kills its node.
-        for holder in &mut self.holders {
-            let _ = holder.wait();
-        }
-        for pid in self.processes() {
-            signal(pid, Signal::KILL);
-        }
+        // Waiting closes the fixture's standard input, upon which it kills all processes on the hosts.
+        let _ = self.fixture.wait();
     }
 }

@@ -1,5 +1,6 @@
 //! Tests of `scifs omp`, as an ordinary user on separate hosts. The programs are in `spread/tests`.
 
+mod fixture;
 mod hosts;
 
 use std::io::Write;
