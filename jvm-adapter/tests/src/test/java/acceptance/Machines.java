@@ -14,9 +14,9 @@ import java.util.UUID;
 import java.util.concurrent.atomic.AtomicInteger;
 
 /**
- * A cluster of simulated machines, on which an ordinary user runs jobs. Each has a network
- * namespace, and a mount namespace with its own {@code /tmp} and home directory. Only the first has
- * the applications. All tests share one cluster, which ends with their JVM.
+ * A cluster of simulated machines, on which an ordinary user runs jobs. They are hosts of {@code
+ * tests/hosts/hosts.sh}, each with a {@code /mnt} of its own. Only the first has the applications.
+ * All tests share one cluster, which ends with their JVM.
  */
 final class Machines {
   /** The ranks of one job. Closing it ends them. */
@@ -48,7 +48,9 @@ final class Machines {
   record Environment(String directory, List<String> variables) {}
 
   static final int COUNT = 3;
-  static final int USER = 65534;
+
+  /** The ID of the fixture's user alice. */
+  static final int USER = 4242;
 
   /** The class path of the programs in this module. */
   static final String TEST_CLASSES = "/mnt/tests:/mnt/api";
@@ -69,13 +71,48 @@ final class Machines {
 
   static final Path ADAPTER = Path.of("..").toAbsolutePath().normalize();
 
+  /** Takes the machine's number, the secret, and pairs of a source and its path below /mnt. */
+  private static final String INSTALL =
+      """
+      mount -t tmpfs -o mode=755 none /mnt
+      cd /mnt
+      mkdir dsm home machine
+      echo "machine $1" >machine/name
+      (umask 077; echo "$2" >secret)
+      shift 2
+      while [ $# -gt 0 ]; do
+          mkdir -p "$(dirname "$2")"
+          cp -rLT "$1" "$2"
+          shift 2
+      done
+      chown -R alice: .
+      """;
+
   private static Machines shared;
 
-  private final List<Process> holders = new ArrayList<>();
+  /** It removes the hosts when its standard input is closed. */
+  private final Process fixture;
+
+  /** The path of the fixture's program {@code on}. */
+  private final String on;
+
   private final AtomicInteger jobs = new AtomicInteger();
   private final AtomicInteger directories = new AtomicInteger();
 
-  private Machines() {}
+  private Machines() throws IOException {
+    List<String> command = new ArrayList<>();
+    command.add(ADAPTER.resolveSibling("tests/hosts/hosts.sh").toString());
+    command.addAll(List.of("--serve", "--hosts", "" + COUNT));
+    // A JDK may be in a home directory.
+    for (Jdk jdk : Jdk.ALL) {
+      command.addAll(List.of("--share", jdk.home().toString()));
+    }
+    fixture = new ProcessBuilder(command).redirectError(ProcessBuilder.Redirect.INHERIT).start();
+    on = fixture.inputReader().readLine();
+    if (on == null) {
+      throw new IOException("the hosts did not start; see the standard error");
+    }
+  }
 
   static synchronized Machines get() throws Exception {
     assertEquals(0, new UnixSystem().getUid(), "only root can create the machines and their users");
@@ -91,31 +128,34 @@ final class Machines {
     String secret = UUID.randomUUID().toString();
     Map<String, Path> installation = installation();
     for (int machine = 0; machine < COUNT; machine++) {
-      List<String> command = new ArrayList<>(List.of("unshare", "--mount", "--net", "sh"));
-      command.add(ADAPTER.resolve("tests/src/test/resources/machine.sh").toString());
-      command.addAll(List.of("" + machine, machine == 0 ? "" : "" + holders.get(0).pid(), secret));
       Map<String, Path> files = new LinkedHashMap<>(installation);
       if (machine == 0) {
         files.putAll(applications());
       }
-      for (Map.Entry<String, Path> file : files.entrySet()) {
-        command.addAll(List.of(file.getValue().toString(), file.getKey()));
-      }
-      Process holder = new ProcessBuilder(command).redirectErrorStream(true).start();
-      holders.add(holder);
-      awaitReady(holder);
+      install(machine, secret, files);
+      mountNode(machine);
     }
   }
 
-  private static void awaitReady(Process holder) throws IOException {
-    StringBuilder output = new StringBuilder();
-    String line;
-    while (!"ready".equals(line = holder.inputReader().readLine())) {
-      if (line == null) {
-        throw new IOException("cannot start a machine:\n" + output);
-      }
-      output.append(line).append('\n');
+  private void install(int machine, String secret, Map<String, Path> files) throws Exception {
+    List<Object> script =
+        new ArrayList<>(List.of("sh", "-ec", INSTALL, "install", machine, secret));
+    // The host's own directories may hide a source, so it is read as this process sees it.
+    String root = "/proc/" + ProcessHandle.current().pid() + "/root";
+    for (Map.Entry<String, Path> file : files.entrySet()) {
+      script.addAll(List.of(root + file.getValue().toRealPath(), file.getKey()));
     }
+    Job.run(Jdk.oldest(), on, "--root", machine, script).assertExit(0);
+  }
+
+  private void mountNode(int machine) throws Exception {
+    String options =
+        "listen=10.77.0.%d:7000,name=machine%d,secret=/mnt/secret,memory=2G"
+            .formatted(machine + 1, machine);
+    if (machine > 0) {
+      options += ",join=10.77.0.1:7000";
+    }
+    run(machine, Jdk.oldest(), "/mnt/bin/scifs", "/mnt/dsm", "-o", options).assertExit(0);
   }
 
   /** Returns the files that every machine has, by their paths below {@code /mnt}. */
@@ -158,9 +198,8 @@ final class Machines {
   Job startAs(int user, int machine, Jdk jdk, Object... command) throws IOException {
     return new Job(
         jdk,
-        List.of("nsenter", "--mount", "--net", "--target", holders.get(machine).pid()),
+        List.of(on, "--root", machine),
         List.of("setpriv", "--reuid=" + user, "--regid=" + user, "--clear-groups"),
-        Job.UNBLOCK_SIGNALS,
         List.of("env", "--ignore-environment", "--chdir=/tmp"),
         List.of("PATH=/usr/bin:/bin", "HOME=/mnt/home", "SCIFS_RUNTIME_DIR=/tmp/run"),
         List.of("JAVA_HOME=" + jdk.home(), "SCIFS_JVM_LEARN=0"),

@@ -153,7 +153,7 @@ class ServerTest {
         List.of(
             "-t1", "-c" + CONCURRENCY, "-d" + seconds, "--timeout=60s", "-s/mnt/connections.lua");
     Job.Result wrk =
-        Machines.get().run(2, Jdk.oldest(), "wrk", options, "http://10.0.0.1:" + port + "/visits");
+        Machines.get().run(2, Jdk.oldest(), "wrk", options, "http://10.77.0.1:" + port + "/visits");
     String[] counts = wrk.assertExit(0).out().split("result ")[1].strip().split(" ");
     int served = Integer.parseInt(counts[0]);
     int failed = Integer.parseInt(counts[1]);
