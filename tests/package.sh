@@ -24,8 +24,13 @@ mknod -m 666 "$root/dev/fuse" c 10 229
 mknod -m 600 "$root/dev/userfaultfd" c 10 "$(awk '$2 == "userfaultfd" { print $1 }' /proc/misc)"
 examples=$(dirname "$0")/../examples
 cp "$packages"/* "$examples/readme/counter.c" "$examples/openmp/primes.c" "$root/tmp"
+# The nodes cannot reach the suite's log of protocol violations, so they get one that this script checks.
+violations=/run/violations
+install -m 666 /dev/null "$root$violations"
+trap 'if grep . "$root$violations"; then exit 1; fi' EXIT
 
-chroot "$root" env -i PATH=/usr/sbin:/usr/bin DEBIAN_FRONTEND=noninteractive sh -eux -c '
+chroot "$root" env -i PATH=/usr/sbin:/usr/bin DEBIAN_FRONTEND=noninteractive \
+    SCIFS_VIOLATION_LOG=$violations sh -eux -c '
 cd /tmp
 install() { apt-get install --yes --no-install-recommends "$@" > apt.log 2>&1 || { cat apt.log; exit 1; }; }
 apt-get update --quiet=2

@@ -23,8 +23,12 @@ chown -R nobody: .
 # udev lets every user open the device, but containers and small virtual machines may not.
 mknod -m 666 /run/fuse c 10 229
 mount --bind /run/fuse /dev/fuse
+# The user cannot write the suite's log of protocol violations, so the nodes get one that this script checks.
+violations=/run/violations
+install -m 666 /dev/null $violations
+trap 'if grep . $violations; then exit 1; fi' EXIT
 
-clean() { env -i HOME=/run/home PATH=/usr/sbin:/usr/bin:/sbin:/bin "$@"; }
+clean() { env -i HOME=/run/home PATH=/usr/sbin:/usr/bin:/sbin:/bin SCIFS_VIOLATION_LOG=$violations "$@"; }
 as_user() { clean setpriv --reuid=nobody --regid=nogroup --clear-groups "$@"; }
 as_user python3 -m venv venv
 as_user venv/bin/pip install --quiet --no-compile --no-index --find-links wheels \
