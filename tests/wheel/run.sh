@@ -18,6 +18,8 @@ cd "$source"
 cp -r tests/wheel /run/home/tests
 cp bindings/python/tests/support.py /run/home/tests
 cp examples/shared_array.py examples/ray_embeddings.py bindings/python/requirements-*.txt /run/home
+cc -fopenmp examples/openmp/primes.c -o /run/home/primes
+javac --release 17 -d /run/home examples/readme/Primes.java
 cd /run/home
 chown -R nobody: .
 # udev lets every user open the device, but containers and small virtual machines may not.

@@ -1,4 +1,4 @@
-//! Builds the manylinux wheel, which has the Python package, the `scifs` command and its libraries.
+//! Builds the manylinux wheel, which has the Python package, the `scifs` command and all its runtimes.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -6,12 +6,14 @@ use std::path::{Path, PathBuf};
 use crate::error::{Context, Error, output_of};
 use crate::install::{read, write_atomically};
 use crate::python::{PACKAGE, Venv};
-use crate::{paths, progress};
+use crate::{java, paths, progress};
 
-/// Builds the wheel from the products in `built`, and returns its path in `out`. Only the native module is
-/// compiled, with the Cargo profile `profile`. `licences` are those of the crates that are linked in.
+/// Builds the wheel from the products in `built`, and returns its path in `out`. Only the native module,
+/// with the Cargo profile `profile`, and the jars are compiled. `licences` are those of the linked crates.
 pub(crate) fn build(profile: &str, built: &Path, licences: &str, out: &Path) -> Result<PathBuf, Error> {
     let _progress = progress::announce("building the Python wheel".into());
+    java::build_adapter()?;
+    let [agent, api] = [java::AGENT_JAR, java::API_JAR].map(|jar| paths::workspace().join(jar));
     let venv = Venv::ensure()?;
     let work = tempfile::tempdir().context(|| "create a temporary directory".into())?;
     let [licence_file, plain, tagged] = ["licences", "plain", "tagged"].map(|name| work.path().join(name));
@@ -24,6 +26,7 @@ pub(crate) fn build(profile: &str, built: &Path, licences: &str, out: &Path) -> 
     pip.args(["wheel", "--no-build-isolation", "--no-deps"]).arg(paths::workspace().join(PACKAGE));
     pip.env("MATURIN_PEP517_ARGS", format!("--locked --strip --profile {profile}"));
     pip.arg(format!("--config-settings=products={}", built.display()));
+    pip.arg(format!("--config-settings=jars={}:{}", agent.display(), api.display()));
     pip.arg(format!("--config-settings=licences={}", licence_file.display()));
     output_of(pip.arg("--wheel-dir").arg(&plain))?;
     // maturin sees only the native module. auditwheel derives the tag from the symbols of every binary.

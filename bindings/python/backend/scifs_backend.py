@@ -3,6 +3,7 @@
 maturin builds only one crate. These settings (pip's --config-settings) change what is added:
 
     products=DIR     take the command and the libraries from DIR, instead of compiling a release build
+    jars=FILE:FILE   include these jars of the JVM adapter, without which scifs java does not work
     licences=FILE    include the licences of the crates, for a wheel that will be distributed
 """
 
@@ -28,9 +29,12 @@ PLACES = {
     "scifs": "scripts",
     "libscifs_preload.so": "data/lib/scifs",
     "libscifs.so": "data/lib/scifs",
+    "libscifs_jvm.so": "data/lib/scifs",
+    "libscifs_nbd.so": "data/lib/scifs",
     "libscifs_gomp.so": "data/lib/scifs",
     "scifs-omp-rank": "data/lib/scifs",
 }
+JAR_PLACE = "data/share/java"
 
 os.environ["MATURIN_NO_MISSING_BUILD_BACKEND_WARNING"] = "1"
 
@@ -68,7 +72,7 @@ def _products(settings: Mapping[str, Any]) -> dict[str, Path]:
     if not shutil.which("cargo"):
         sys.exit("cannot find cargo; install Rust with rustup, or install the wheel of cargo xtask package")
     command = ["cargo", "build", "--locked", "--release", "-pscifs-cli", "-pscifs-preload", "-pscifs-c"]
-    command += ["-pscifs-gomp", "-pscifs-omp-rank"]
+    command += ["-pscifs-jvm", "-pscifs-nbd", "-pscifs-gomp", "-pscifs-omp-rank"]
     output = subprocess.check_output([*command, "--message-format=json-render-diagnostics"], text=True)
     # Only Cargo knows its target directory.
     messages = (json.loads(line) for line in output.splitlines() if line.startswith("{"))
@@ -81,11 +85,16 @@ def _complete(wheel: Path, products: Mapping[str, Path], settings: Mapping[str, 
     with tempfile.TemporaryDirectory() as work:
         subprocess.run([sys.executable, "-m", "wheel", "unpack", "--dest", work, wheel], check=True)
         (tree,) = Path(work).iterdir()
+        data = tree / f"{tree.name}.data"
         for name, source in products.items():
-            destination = tree / f"{tree.name}.data" / PLACES[name] / name
+            destination = data / PLACES[name] / name
             destination.parent.mkdir(parents=True, exist_ok=True)
             subprocess.run(["strip", "--strip-unneeded", "-o", destination, source], check=True)
             destination.chmod(0o755)
+        if jars := settings.get("jars"):
+            (data / JAR_PLACE).mkdir(parents=True)
+            for jar in jars.split(os.pathsep):
+                shutil.copy(jar, data / JAR_PLACE)
         licences = tree / f"{tree.name}.dist-info/licenses"
         licences.mkdir(exist_ok=True)
         for path in Path(__file__).parents[3].glob("LICENSE-*"):

@@ -63,7 +63,7 @@ pub(super) fn whiteboard(runner: &Runner) -> Result<(), Error> {
 
 /// An ordinary user installs the wheel, and uses it alone and under Ray and Dask.
 pub(super) fn wheel(runner: &Runner) -> Result<(), Error> {
-    setup::ensure(&[Capability::Namespaces])?;
+    setup::ensure(&[Capability::Namespaces, Capability::Languages])?;
     let dependencies = Venv::ensure()?.download()?;
     let out = tempfile::tempdir().context(|| "create a temporary directory".into())?;
     let wheel = crate::wheel::build("dev", &paths::debug(), "This wheel is only for tests.", out.path())?;
