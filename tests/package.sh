@@ -20,10 +20,14 @@ mirror=$(apt-get indextargets --format '$(REPO_URI)' "Codename: $suite" 'Compone
 mount -t tmpfs -o mode=755 none "$root"
 mmdebstrap --quiet --mode=root --variant=apt "$suite" "$root" "deb ${mirror:?run apt-get update} $suite main"
 mount -t proc proc "$root/proc"
+# fusermount3 needs this link, which systemd would create at boot.
+ln -s ../proc/self/mounts "$root/etc/mtab"
 mknod -m 666 "$root/dev/fuse" c 10 229
 mknod -m 600 "$root/dev/userfaultfd" c 10 "$(awk '$2 == "userfaultfd" { print $1 }' /proc/misc)"
 examples=$(dirname "$0")/../examples
 cp "$packages"/* "$examples/readme/counter.c" "$examples/openmp/primes.c" "$root/tmp"
+cp "$(dirname "$0")/tarball.sh" "$root/tmp"
+javac --release 17 -d "$root/tmp" "$examples/readme/Primes.java"
 # The nodes cannot reach the suite's log of protocol violations, so they get one that this script checks.
 violations=/run/violations
 install -m 666 /dev/null "$root$violations"
@@ -80,5 +84,10 @@ grep -x 10 log
 umount /dsm
 dpkg --purge scifs
 test ! -e /usr/lib/scifs
+
+# The tarball comes last, when no other installation can supply what it lacks.
+useradd --create-home ordinary
+chmod a+r Primes.class *.c *.tar.gz tarball.sh
+runuser -u ordinary -- sh -x tarball.sh /tmp
 '
 echo "1 passed, 0 failed"

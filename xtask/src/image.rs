@@ -236,7 +236,7 @@ struct Blob {
 }
 
 /// Prepares a command that archives files of `dir`. The same files always give the same archive.
-fn tar(archive: &Path, dir: &Path) -> Command {
+pub(crate) fn tar(archive: &Path, dir: &Path) -> Command {
     let mut tar = Command::new("tar");
     tar.args(["--create", "--sort=name", "--mtime=@0", "--owner=0", "--group=0", "--numeric-owner"]);
     tar.arg("--file").arg(archive).arg("--directory").arg(dir);

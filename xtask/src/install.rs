@@ -119,6 +119,11 @@ pub(crate) fn copy_files(built: &Path, prefix: &Path, destination: &Path) -> Res
     Ok(())
 }
 
+/// Lists the installed files that Cargo has built, relative to the prefix.
+pub(crate) fn binaries() -> impl Iterator<Item = &'static str> {
+    FILES.iter().filter(|(_, origin)| matches!(origin, Origin::Built)).map(|(name, _)| *name)
+}
+
 fn copy_file(
     name: &str,
     origin: &Origin,

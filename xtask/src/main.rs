@@ -22,6 +22,7 @@ mod release;
 mod root;
 mod setup;
 mod soak;
+mod tarball;
 mod test;
 mod tools;
 mod version;
@@ -58,7 +59,7 @@ enum Command {
     Install(install::Options),
     /// Regenerate the reference pages, and build the manual as HTML in target/manual
     Manual(manual::Options),
-    /// Build the Debian package, the container image, the Python wheel and the Java API jar
+    /// Build the Debian package, the tarball, the container image, the Python wheel and the Java API jar
     Package(package::Options),
     /// Check the tree, and build the packages, the source archive and the checksums of a release
     Release(release::Options),

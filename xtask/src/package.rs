@@ -1,4 +1,4 @@
-//! `cargo xtask package`: builds the Debian package, the image, the wheel, the API jar and their checksums.
+//! `cargo xtask package`: builds the Debian package, tarball, image, wheel and API jar, and their checksums.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -10,7 +10,7 @@ use crate::error::{Context, Error, output_of};
 use crate::install::{self, read, write_atomically};
 use crate::setup::{self, Capability};
 use crate::version::VERSION;
-use crate::{image, java, paths, progress, wheel};
+use crate::{image, java, paths, progress, tarball, wheel};
 
 #[derive(clap::Args)]
 pub(crate) struct Options {
@@ -50,10 +50,12 @@ pub(crate) fn assemble(profile: &str, built: &Path, out: &Path) -> Result<Vec<Pa
     java::build_adapter()?;
     let jar = out.join(format!("scifs-api-{VERSION}.jar"));
     write_atomically(&jar, &read(&paths::workspace().join(java::API_JAR))?, 0o644)?;
+    let licences = licences()?;
     let packages = vec![
-        build_deb(built, out)?,
+        build_deb(built, &licences, out)?,
+        tarball::build(built, &licences, out)?,
         image::build(built, out)?,
-        wheel::build(profile, built, &licences()?, out)?,
+        wheel::build(profile, built, &licences, out)?,
         jar,
     ];
     write_checksums(out, &packages)?;
@@ -74,12 +76,12 @@ pub(crate) fn print_checksums(dir: &Path) -> Result<(), Error> {
 }
 
 /// Stages an installation under `/usr`, and lets `packaging/debian/build.sh` turn it into a package.
-fn build_deb(built: &Path, out: &Path) -> Result<PathBuf, Error> {
+fn build_deb(built: &Path, licences: &str, out: &Path) -> Result<PathBuf, Error> {
     let _progress = progress::announce("building the Debian package".into());
     let work = tempfile::tempdir().context(|| "create a temporary directory".into())?;
     let usr = work.path().join(TREE).join("usr");
     install::copy_files(built, Path::new("/usr"), &usr)?;
-    write_atomically(&usr.join("share/doc/scifs/third-party-licences"), licences()?.as_bytes(), 0o644)?;
+    write_atomically(&usr.join("share/doc/scifs/third-party-licences"), licences.as_bytes(), 0o644)?;
     let mut script = Command::new(paths::workspace().join("packaging/debian/build.sh"));
     output_of(script.current_dir(work.path()).arg(VERSION).arg(out))?;
     Ok(out.join(format!("scifs_{VERSION}-1_{}.deb", image::architecture()?)))
