@@ -11,9 +11,9 @@ from threading import BrokenBarrierError
 from . import _dask
 from ._array import SharedArray, array
 from ._barrier import Barrier
-from ._cluster import local_cluster
+from ._cluster import Cluster, local_cluster
 from ._heap import Heap, Transaction
-from ._hosted import Cluster, on_dask, on_ray
+from ._hosted import on_dask, on_ray
 from ._job import checkpoint
 from ._locks import Condition, Lock, RLock
 from ._messages import Message, Subscription, node_id, send, subscribe, where

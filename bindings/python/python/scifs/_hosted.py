@@ -10,13 +10,13 @@ import os
 import secrets
 import threading
 import time
-import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 
 from . import _command, _node
+from ._cluster import Cluster, _warn
 from ._file import StrPath
 from ._messages import _holders
 from ._node import Node, Plan
@@ -66,8 +66,8 @@ class Framework(Protocol):
     def close(self) -> None: ...
 
 
-class Cluster:
-    """A running cluster, which `on_ray` and `on_dask` return. Leaving a `with` block calls `stop`."""
+class _HostedCluster(Cluster):
+    """The cluster that `on_ray` and `on_dask` return."""
 
     def __init__(self, framework: Framework, plan: Plan, mount_driver: bool) -> None:
         self._framework, self._plan = framework, plan
@@ -97,15 +97,9 @@ class Cluster:
 
     @property
     def nodes(self) -> dict[str, str]:
-        """The name and address of each node. There is one on each host."""
         return {node.name: node.address for node in self._held.copy().values()}
 
     def near(self, array: NDArray[Any]) -> dict[str, Any]:
-        """Return the options that run a task on the host that holds most of an array or a view.
-
-        Pass them to Ray as `task.options(**options)`, or to Dask as `client.submit(task, **options)`. They
-        are empty if no host with workers holds any of it. If that host goes away, the task runs elsewhere.
-        """
         held = self._held.copy()
         held.pop(_DRIVER, None)
         for wanted in _holders(array):
@@ -123,31 +117,6 @@ class Cluster:
                 raise OSError("\n".join(self._failures))
             if self._is_stopped:
                 raise OSError("the cluster has been stopped, or its driver has disconnected")
-
-    def stop(self) -> None:
-        """Unmount everywhere and discard the files. Accessing a shared array afterwards raises SIGBUS.
-
-        Raises OSError if a node has failed since the start, or cannot be stopped.
-        """
-        if problems := self._stop():
-            raise OSError("\n".join(problems))
-
-    def __enter__(self) -> Cluster:
-        return self
-
-    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        if kind is None:
-            self.stop()
-            return
-        # Do not replace the block's own exception.
-        for problem in self._stop():
-            _warn(problem)
-
-    def __repr__(self) -> str:
-        return f"<scifs.Cluster of {len(self.nodes)} nodes at {self.mountpoint}>"
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        raise TypeError("a cluster cannot be sent to a task; send its mountpoint or an array")
 
     def _start(self, mount_driver: bool) -> None:
         self._framework.open(self._plan)
@@ -284,10 +253,6 @@ def _describe(error: BaseException) -> str:
     return text
 
 
-def _warn(message: str) -> None:
-    warnings.warn(message, RuntimeWarning, stacklevel=2)
-
-
 def _plan(mountpoint: StrPath | None, port: int, timeout: float, options: Mapping[str, object]) -> Plan:
     for name in options.keys() & _RESERVED.keys():
         raise ValueError(f"the option {name}= cannot be given; {_RESERVED[name]}")
@@ -320,7 +285,8 @@ def on_ray(
     """
     from ._on_ray import Ray
 
-    return Cluster(Ray(), _plan(mountpoint, port, timeout, {"memory": memory, **options}), mount_driver)
+    plan = _plan(mountpoint, port, timeout, {"memory": memory, **options})
+    return _HostedCluster(Ray(), plan, mount_driver)
 
 
 def on_dask(
@@ -340,4 +306,4 @@ def on_dask(
     from ._on_dask import Dask
 
     plan = _plan(mountpoint, port, timeout, {"memory": memory, **options})
-    return Cluster(Dask(client), plan, mount_driver)
+    return _HostedCluster(Dask(client), plan, mount_driver)
