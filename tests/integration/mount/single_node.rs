@@ -27,6 +27,18 @@ fn file_can_be_created_written_read_and_removed() {
 }
 
 #[test]
+fn a_lock_conflict_does_not_wait_for_a_statx_that_was_refused() {
+    let cluster = Cluster::new(1);
+    fs::write(cluster.path(0, "file"), b"data").unwrap();
+    let [holder, rival] = [0, 0].map(|node| cluster.open(node, "file"));
+    // This asks for the time of birth, for which the kernel sends STATX instead of GETATTR.
+    holder.metadata().unwrap();
+    holder.lock().unwrap();
+    assert!(rival.try_lock().is_err());
+    assert_eq!(cluster.counter(0, "scifs_waits_expired_total"), 0);
+}
+
+#[test]
 fn expired_waits_end_in_errors_and_are_counted() {
     let cluster = Cluster::new(1);
     let expiries = || cluster.counter(0, "scifs_waits_expired_total");
