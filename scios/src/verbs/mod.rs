@@ -75,7 +75,7 @@ pub trait Fabric: Send + Sync + 'static {
 
     /// Connects to `address` asynchronously; `Up` or `ConnectFailed` reports the result. Fails immediately if
     /// the address is malformed or does not resolve. If the peer is already up, this is a no-op and produces
-    /// no event.
+    /// no event. A call may also share the result of an earlier one that is still in progress.
     fn connect(&self, address: &str) -> Result<(), FabricError>;
 
     /// Returns true if `connect` may block on name resolution for this address.

@@ -27,7 +27,7 @@ pub(super) struct Route {
 }
 
 /// What a `connect` asks for.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Target {
     pub(super) address: String,
     pub(super) lane: Lane,

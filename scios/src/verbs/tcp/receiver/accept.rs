@@ -12,7 +12,7 @@ use super::connections::{Connection, Phase};
 use super::{LISTENER, Receiver};
 use crate::Nanos;
 use crate::auth::Handshake;
-use crate::limits::{CONNECTIONS_MAX, HANDSHAKE_TIMEOUT_MS, HANDSHAKES_MAX};
+use crate::limits::{CONNECTIONS_MAX, HANDSHAKE_STALL_MS, HANDSHAKE_TIMEOUT_MS, HANDSHAKES_MAX};
 use crate::verbs::ConnectError;
 use crate::verbs::tcp::shared::Target;
 
@@ -120,16 +120,23 @@ impl Receiver {
     }
 
     pub(super) fn connect(&mut self, target: Target, resolved: Vec<SocketAddr>) {
-        if self.stop_deadline.is_none() && !self.is_up_at(&target) {
+        if self.stop_deadline.is_none() && !self.is_dial_redundant(&target) {
             self.connect_next(target, resolved.into_iter(), Errno::ADDRNOTAVAIL);
         }
     }
 
-    /// Returns true if a connected peer advertises the address, in which case there is no need to dial it.
-    fn is_up_at(&mut self, target: &Target) -> bool {
+    /// Returns true if a connected peer advertises the address, or if a handshake with it is under way.
+    ///
+    /// Callers redial several times a second. If each call started a handshake, a busy node would get so many
+    /// that it evicted them before they finish.
+    fn is_dial_redundant(&mut self, target: &Target) -> bool {
+        let now = Nanos::monotonic();
         self.connections.iter_mut().any(|(_, connection)| match &connection.phase {
             Phase::Up(up) => {
                 up.link.lane == target.lane && up.address == target.address && up.closing.is_none()
+            }
+            Phase::Handshaking { outgoing: Some(dialed), .. } => {
+                dialed == target && now < connection.since + Duration::from_millis(HANDSHAKE_STALL_MS)
             }
             _ => false,
         })

@@ -3,7 +3,7 @@
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::node::{Mode, Node, Recorded};
 use crate::NodeId;
@@ -203,6 +203,24 @@ fn connecting_to_a_closed_port_or_to_self_reports_the_address() {
     node.expect(Recorded::ConnectFailed(ConnectError::Itself { address }));
     assert!(matches!(node.fabric.connect("nonsense"), Err(FabricError::Address { .. })));
     assert!(matches!(node.fabric.connect("name.invalid:1"), Err(FabricError::Resolve { .. })));
+}
+
+#[test]
+fn redialing_starts_no_handshake_until_the_first_has_stalled() {
+    let node = Node::new(Mode::PLAIN);
+    let [slow, last] = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+    let dial =
+        |listener: &TcpListener| node.fabric.connect(&listener.local_addr().unwrap().to_string()).unwrap();
+    let stalls_at = Instant::now() + Duration::from_millis(crate::limits::HANDSHAKE_STALL_MS);
+    dial(&slow);
+    let (mut first, _) = slow.accept().unwrap();
+    first.read_exact(&mut [0]).unwrap();
+    dial(&slow);
+    // The node dials in order, so a second connection would have arrived before this one.
+    dial(&last);
+    last.accept().unwrap();
+    slow.set_nonblocking(true).unwrap();
+    assert!(slow.accept().is_err() || Instant::now() >= stalls_at);
 }
 
 #[test]
