@@ -8,7 +8,6 @@ from pathlib import Path
 import pytest
 from elftools.elf.elffile import ELFFile
 from hosts import BIN
-from support import until
 
 (WHEEL,) = Path.home().glob("wheels/scifs-*.whl")
 TWO_NODES = ["--nodes", "2", "-o", "memory=128M,failure_timeout_ms=10000"]
@@ -63,10 +62,9 @@ def test_omp_finds_its_runtime(host):
 
 def test_an_openmp_job_runs_on_two_nodes(host):
     assert "9592 primes" in host.run("scifs", "omp", *TWO_NODES, "--threads", "1", "--", "./primes", "100000")
-    # The guard of a mount exits only after its daemon, and the launcher does not wait for it.
-    until(lambda: not host.traces())
+    assert not host.traces()
 
 
 def test_a_java_job_runs_on_two_nodes(host):
     assert "148933 primes, found by 2 JVMs" in host.run("scifs", "java", *TWO_NODES, "Primes")
-    until(lambda: not host.traces())
+    assert not host.traces()

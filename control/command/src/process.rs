@@ -31,6 +31,13 @@ impl Process {
         Self::from_pid(self.pid) == Some(self)
     }
 
+    pub fn children(self) -> Vec<Self> {
+        let stats =
+            procfs::process::all_processes().into_iter().flatten().filter_map(|it| it.ok()?.stat().ok());
+        let children = stats.filter(|stat| stat.ppid.cast_unsigned() == self.pid);
+        children.map(|stat| Self { pid: stat.pid.cast_unsigned(), started_ticks: stat.starttime }).collect()
+    }
+
     /// Waits for the process to exit. Returns `false` on timeout.
     pub fn wait(self, timeout: Duration) -> bool {
         let deadline = Instant::now() + timeout;

@@ -65,6 +65,8 @@ fn process_of(node: &Node, state: &State) -> Option<Process> {
 }
 
 fn stop_node(node: &Node, process: Option<Process>) -> Result<(), DevError> {
+    // The guards exit only after their node, and can no longer be found by then.
+    let guards = process.map(Process::children).unwrap_or_default();
     // Mounts may be stacked on the same path.
     while mounts::scifs_at(&node.mountpoint).context("look up", &node.mountpoint)?.is_some() {
         umount::detach(&node.mountpoint).map_err(|error| DevError::StillMounted {
@@ -78,6 +80,9 @@ fn stop_node(node: &Node, process: Option<Process>) -> Result<(), DevError> {
     for process in process.into_iter().chain(others) {
         process.signal(Signal::KILL);
         process.wait(EXIT_TIMEOUT);
+    }
+    for guard in guards {
+        guard.wait(EXIT_TIMEOUT);
     }
     Ok(())
 }
