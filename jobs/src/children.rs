@@ -7,7 +7,7 @@ use std::{fs, io, thread};
 use procfs::FromRead;
 use procfs::process::Stat;
 use rustix::io::Errno;
-use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
+use rustix::process::{Pid, Signal, WaitOptions, getpgid, kill_process, kill_process_group, waitpid};
 use scifs_command::INTERCEPTOR_NAME;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -115,6 +115,45 @@ pub(crate) fn pause(spared: &[u32], timeout: Duration) -> io::Result<Option<Paus
         }
         thread::sleep(POLL_INTERVAL);
     }
+}
+
+/// The process groups that have been stopped as if by Ctrl-Z. They continue when this is dropped.
+#[derive(Debug)]
+pub(crate) struct Suspended(Vec<Pid>);
+
+impl Drop for Suspended {
+    fn drop(&mut self) {
+        for group in self.0.iter().rev() {
+            // Its processes may have been killed.
+            let _ = kill_process_group(*group, Signal::CONT);
+        }
+    }
+}
+
+/// Stops the process groups of the descendants, except those of `spared` and the group that the shell controls.
+pub(crate) fn suspend(spared: &[u32], shells_group: i32) -> Suspended {
+    let mut families = families(spared);
+    let mut unvisited = families.remove(&std::process::id()).unwrap_or_default();
+    let mut groups = Vec::new();
+    while let Some(pid) = unvisited.pop() {
+        // A group that is already stopped, as during a checkpoint, must not be continued afterwards.
+        if let Ok(group) = getpgid(Some(pid))
+            && group.as_raw_pid() != shells_group
+            && !groups.contains(&group)
+            && !is_halted(pid)
+            && kill_process_group(group, Signal::STOP).is_ok()
+        {
+            groups.push(group);
+        }
+        unvisited.extend(families.remove(&(pid.as_raw_pid() as u32)).unwrap_or_default());
+    }
+    Suspended(groups)
+}
+
+/// Returns the names of the children, except those in `spared`.
+pub(crate) fn names(spared: &[u32]) -> Vec<String> {
+    let stat = |pid: Pid| Stat::from_file(format!("/proc/{}/stat", pid.as_raw_pid())).ok();
+    list(spared).into_iter().filter_map(stat).map(|stat| stat.comm).collect()
 }
 
 /// Kills all descendants except those of `spared`. Returns the children that remain after `timeout`.

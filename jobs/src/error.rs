@@ -10,9 +10,14 @@ use crate::rendezvous::Absence;
 
 #[derive(Debug, thiserror::Error)]
 pub enum JobError {
-    #[error("pass --nodes N for a temporary cluster on this machine, or --mount DIR for an existing cluster")]
+    #[error(
+        "pass --hosts with machines that ssh reaches, --nodes N for a temporary cluster on this machine, or \
+         --mount DIR for an existing cluster; these options go before the program"
+    )]
     NoCluster,
-    #[error("-o applies only to the nodes of --nodes N; pass it to the command that mounts $SCIFS_MOUNT")]
+    #[error(
+        "-o applies only to the nodes of --nodes N or --hosts; pass it to the command that mounts $SCIFS_MOUNT"
+    )]
     OptionsWithoutNodes,
     #[error(
         "{path} is not on a SciFS mount; mount one with `scifs DIR`, pass DIR/n1 after `scifs dev up DIR`, or \

@@ -3,6 +3,7 @@
 //! - [`runtime`] runs one program on several processes that share a heap. `scifs java` is built on it.
 //! - [`restart`] is `scifs run`, which runs any command again after a failure.
 //! - [`with_cluster`] runs any command on a private cluster that the ranks form themselves.
+//! - [`hosts`] starts the ranks of those three through ssh.
 //! - [`hosted`] runs one node of a private cluster whose hosts belong to Ray or Dask.
 
 mod children;
@@ -11,6 +12,7 @@ mod daemon;
 mod error;
 mod failure;
 pub mod hosted;
+pub mod hosts;
 mod lines;
 mod monitor;
 mod rank;
@@ -26,9 +28,10 @@ pub mod with_cluster;
 
 use std::ffi::{CString, OsStr};
 use std::os::unix::ffi::OsStrExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+pub use cluster::Network;
 pub use error::{IoContext, JobError};
 pub use sys::tie_to_parent;
 pub use temporary::TemporaryClusters;
@@ -38,12 +41,24 @@ const MOUNT_VARIABLE: &str = "SCIFS_MOUNT";
 
 // The options that say where a job runs. A doc comment would replace the description of the commands.
 #[derive(Clone, Debug, clap::Args)]
+#[command(mut_group("HostList", |group| group.conflicts_with_all(["nodes", "mount", "job", "rank", "size"])))]
+#[command(mut_group("Network", |group| group.requires("HostList")))]
 pub struct Site {
+    #[command(flatten)]
+    hosts: hosts::HostList,
+    #[command(flatten)]
+    network: Network,
+    /// With --hosts or --state, how long the processes that the program leaves behind may run before they are killed
+    #[arg(long, value_name = "SECONDS", default_value_t = 20)]
+    grace: u32,
+    /// Run as one rank of --hosts, whose launcher has this working directory (internal)
+    #[arg(long, hide = true)]
+    launched_in: Option<PathBuf>,
     /// Run N ranks on a temporary cluster of N nodes on this machine
     #[arg(long, value_name = "N", conflicts_with_all = ["mount", "job", "rank", "size"],
           value_parser = clap::value_parser!(u32).range(1..))]
     nodes: Option<u32>,
-    /// Mount options for the nodes of --nodes (by default, they share half of the machine's memory)
+    /// Mount options for the nodes of --hosts or --nodes (by default, they use half of each machine's memory)
     #[arg(short, value_name = "OPTIONS", conflicts_with = "mount")]
     options: Vec<String>,
     /// Run one rank of a job in this writable directory on a SciFS mount (default: $SCIFS_MOUNT)
@@ -64,6 +79,30 @@ pub struct Site {
 }
 
 impl Site {
+    /// Returns whether this process must call [`hosts::run`], instead of running a rank.
+    pub fn has_hosts(&self) -> bool {
+        self.hosts.is_given() && !self.is_on_hosts()
+    }
+
+    /// Returns whether this process is one of the ranks that [`hosts::run`] has started.
+    pub fn is_on_hosts(&self) -> bool {
+        self.launched_in.is_some()
+    }
+
+    /// Makes a path from the command line absolute, as on the machine where the user has typed it.
+    pub fn resolve(&self, path: &Path) -> Result<PathBuf, JobError> {
+        std::path::absolute(self.launched_in.clone().unwrap_or_default().join(path)).context("resolve", path)
+    }
+
+    /// Returns whether there are mount options, but no nodes to which they apply.
+    fn has_stray_options(&self) -> bool {
+        !self.options.is_empty() && self.nodes.is_none() && !self.hosts.is_given()
+    }
+
+    fn grace(&self) -> Duration {
+        Duration::from_secs(self.grace.into())
+    }
+
     fn timeout(&self) -> Duration {
         Duration::from_secs(self.timeout.into())
     }

@@ -4,17 +4,32 @@
 //! exits with its status. That child, the *supervisor*, does the work.
 
 use std::convert::Infallible;
-use std::ffi::OsString;
 use std::io::{self, PipeWriter};
 use std::os::fd::AsRawFd;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
-use std::process::{Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus};
 
 use scifs_command::CliError;
 use scifs_control::tools::SELF_EXE;
 
 use crate::supervisor::{Event, Role, Supervisor, supervise};
 use crate::{lines, sys};
+
+/// Starts `scifs SUBCOMMAND --supervisor DESCRIPTOR`, and returns its PID and the pipe to it.
+pub(crate) fn spawn_supervisor<I, T>(
+    launcher: &mut Supervisor<I, T>,
+    subcommand: &str,
+    adjust: impl FnOnce(&mut Command) -> &mut Command,
+) -> Result<(u32, PipeWriter), CliError> {
+    let (reader, pipe) = io::pipe().map_err(CliError::Signals)?;
+    let mut command = Command::new(SELF_EXE);
+    command.arg0("scifs").args([subcommand, "--supervisor", &reader.as_raw_fd().to_string()]);
+    // mpirun kills the process group of a rank.
+    sys::in_background(adjust(&mut command));
+    let spawned = launcher.spawn_helper(sys::pass_descriptor(&mut command, reader.as_raw_fd()));
+    let child = spawned.map_err(|source| CliError::Background { program: SELF_EXE.into(), source })?;
+    Ok((child.id(), pipe))
+}
 
 /// The role of a launcher. On a temporary cluster, one relay serves the supervisors of all ranks.
 #[derive(Debug)]
@@ -31,21 +46,13 @@ impl Relay {
         Ok(Self { supervisor, children: Vec::new(), statuses: Vec::new() })
     }
 
-    /// Starts `scifs SUBCOMMAND --supervisor DESCRIPTOR ARGUMENTS`, and returns the pipe to it.
+    /// Calls [`spawn_supervisor`], and returns the pipe.
     pub(crate) fn spawn(
         &mut self,
         subcommand: &str,
-        arguments: &[OsString],
-        stdin: Stdio,
+        adjust: impl FnOnce(&mut Command) -> &mut Command,
     ) -> Result<&PipeWriter, CliError> {
-        let (reader, pipe) = io::pipe().map_err(CliError::Signals)?;
-        let mut command = Command::new(SELF_EXE);
-        command.arg0("scifs").args([subcommand, "--supervisor", &reader.as_raw_fd().to_string()]);
-        // mpirun kills the process group of a rank.
-        command.args(arguments).stdin(stdin).process_group(0);
-        let spawned = self.supervisor.spawn_helper(sys::pass_descriptor(&mut command, reader.as_raw_fd()));
-        let child = spawned.map_err(|source| CliError::Background { program: SELF_EXE.into(), source })?;
-        self.children.push((child.id(), pipe));
+        self.children.push(spawn_supervisor(&mut self.supervisor, subcommand, adjust)?);
         Ok(&self.children[self.children.len() - 1].1)
     }
 
@@ -72,6 +79,7 @@ impl Role for Relay {
                     lines::send(pipe, &signal);
                 }
             }
+            Event::Exited { pid, .. } if self.children.iter().all(|(child, _)| *child != pid) => {}
             Event::Exited { pid, status } => {
                 self.children.retain(|(child, _)| *child != pid);
                 self.statuses.push(status);

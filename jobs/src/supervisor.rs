@@ -15,12 +15,14 @@ use rustix::process::{
     Pid, Signal, WaitOptions, getpid, kill_process, kill_process_group, set_child_subreaper, wait, waitpid,
 };
 use scifs_command::CliError;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
 use signal_hook::iterator::SignalsInfo;
 use signal_hook::iterator::exfiltrator::WithRawSiginfo;
 
-use crate::children::{self, Paused};
+use crate::children::{self, Paused, Suspended};
+use crate::text::complain;
 use crate::{lines, sys};
 
 /// The signals that users and batch systems send to a job.
@@ -51,7 +53,7 @@ pub(crate) fn supervise(role: &mut impl Role) {
 #[derive(Debug)]
 pub(crate) enum Event<Input, Timer> {
     Signal(ReceivedSignal),
-    /// A command or a helper has exited, and has been reaped.
+    /// A command, a helper or an adopted orphan has exited, and has been reaped.
     Exited {
         pid: u32,
         status: ExitStatus,
@@ -67,6 +69,14 @@ pub(crate) struct ReceivedSignal {
     pub(crate) number: i32,
     /// The terminal has sent it to the whole process group, which may include a command.
     pub(crate) is_from_terminal: bool,
+}
+
+/// A line from a launcher.
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum Relayed<Message> {
+    Signal(ReceivedSignal),
+    Other(Message),
 }
 
 /// What other threads tell the loop.
@@ -122,12 +132,27 @@ impl<Input: Send + 'static, Timer: Copy + Eq> Supervisor<Input, Timer> {
 
     /// Creates a supervisor that reports the signals which a launcher [relays](crate::relay) through a pipe.
     pub(crate) fn behind(launcher: impl Read + Send + 'static) -> Result<Self, CliError> {
+        Self::behind_with(launcher, |()| None)
+    }
+
+    /// Works like [`Self::behind`] for a launcher that also sends other messages, which `wrap` turns into inputs.
+    pub(crate) fn behind_with<Message: DeserializeOwned + 'static>(
+        launcher: impl Read + Send + 'static,
+        wrap: fn(Message) -> Option<Input>,
+    ) -> Result<Self, CliError> {
         // Batch systems signal every process of a job, but only the signals of the launcher count.
         let supervisor = Self::catch(sys::unless_ignored(&JOB_SIGNALS).map_err(CliError::Signals)?, false)?;
         let inputs = supervisor.inputs();
         thread::spawn(move || {
-            for signal in lines::receive(launcher) {
-                inputs.notify(Notice::Signal(signal));
+            for relayed in lines::receive(launcher) {
+                match relayed {
+                    Relayed::Signal(signal) => inputs.notify(Notice::Signal(signal)),
+                    Relayed::Other(message) => {
+                        if let Some(input) = wrap(message) {
+                            inputs.send(input);
+                        }
+                    }
+                }
             }
             inputs.notify(Notice::LauncherKilled);
         });
@@ -249,6 +274,29 @@ impl<Input, Timer> Supervisor<Input, Timer> {
         children::pause(&self.helpers, timeout)
     }
 
+    /// Stops the descendants that Ctrl-Z does not reach, except the helpers.
+    pub(crate) fn suspend_commands(&self, shells_group: i32) -> Suspended {
+        children::suspend(&self.helpers, shells_group)
+    }
+
+    /// Returns the names of the children that are not helpers. There are none only if they have no descendants
+    /// either, because a child is listed until this thread reaps it.
+    pub(crate) fn command_names(&self) -> Vec<String> {
+        debug_assert!(self.adopts_orphans, "a daemon would escape");
+        children::names(&self.helpers)
+    }
+
+    /// Says that the descendants of a rank's command, if there are any, are about to be killed.
+    pub(crate) fn warn_of_leftovers(&self, rank: u32) {
+        let names = self.command_names().join(", ");
+        if !names.is_empty() {
+            complain(&format!(
+                "warning: killing what rank {rank} has left running ({names}), whose output may be incomplete; \
+                 to wait longer, raise --grace"
+            ));
+        }
+    }
+
     /// Kills all descendants except the helpers, without reporting their exits. Returns whether all are gone.
     pub(crate) fn kill_commands(&mut self) -> bool {
         debug_assert!(self.adopts_orphans, "a daemon would escape");
@@ -270,12 +318,10 @@ impl<Input, Timer> Supervisor<Input, Timer> {
             }
         }
         for (pid, status) in reaped.into_iter().rev() {
-            if known.contains(&pid) {
-                let number = pid.as_raw_pid() as u32;
-                self.commands.retain(|command| *command != pid);
-                self.helpers.retain(|helper| *helper != number);
-                self.exits.push((number, ExitStatus::from_raw(status.as_raw())));
-            }
+            let number = pid.as_raw_pid() as u32;
+            self.commands.retain(|command| *command != pid);
+            self.helpers.retain(|helper| *helper != number);
+            self.exits.push((number, ExitStatus::from_raw(status.as_raw())));
         }
         // A process that was killed is reported first, because the others may have exited as a result.
         self.exits.sort_by_key(|(_, status)| status.signal().is_some());

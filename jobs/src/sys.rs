@@ -1,10 +1,8 @@
-//! The system calls for child processes, signals and network interfaces that have no safe wrapper.
+//! The system calls for child processes and signals that have no safe wrapper.
 
 #![allow(unsafe_code)]
 
-use std::ffi::CStr;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::{FromRawFd, OwnedFd, RawFd};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
@@ -17,10 +15,52 @@ use rustix::thread::{CpuSet, sched_setaffinity};
 
 /// Makes the child receive SIGKILL when the calling thread exits.
 pub fn tie_to_parent(command: &mut Command) -> &mut Command {
+    signal_after_parent(command, Signal::KILL)
+}
+
+/// Makes the child receive a signal when the calling thread exits.
+pub(crate) fn signal_after_parent(command: &mut Command, signal: Signal) -> &mut Command {
     let parent = getpid();
     let prepare = move || {
-        set_parent_process_death_signal(Some(Signal::KILL))?;
+        set_parent_process_death_signal(Some(signal))?;
         if getppid() == Some(parent) { Ok(()) } else { Err(rustix::io::Errno::SRCH.into()) }
+    };
+    // SAFETY: the closure only makes system calls, which are async-signal-safe.
+    unsafe { command.pre_exec(prepare) }
+}
+
+/// Gives the child a process group that the terminal's signals do not reach. It may still write to the terminal,
+/// even after `stty tostop`: the shell does not know the group, and would never continue it.
+pub(crate) fn in_background(command: &mut Command) -> &mut Command {
+    ignore_signals(command.process_group(0), vec![libc::SIGTTOU])
+}
+
+/// Undoes [`in_background`] for a child of such a process.
+pub(crate) fn in_foreground(command: &mut Command, group: i32) -> &mut Command {
+    set_dispositions(command.process_group(group), vec![libc::SIGTTOU], libc::SIG_DFL)
+}
+
+/// Starts the child without a terminal.
+pub(crate) fn in_new_session(command: &mut Command) -> &mut Command {
+    // SAFETY: the closure only makes a system call, which is async-signal-safe.
+    unsafe { command.pre_exec(|| Ok(rustix::process::setsid().map(drop)?)) }
+}
+
+pub(crate) fn ignore_signals(command: &mut Command, signals: Vec<i32>) -> &mut Command {
+    set_dispositions(command, signals, libc::SIG_IGN)
+}
+
+fn set_dispositions(
+    command: &mut Command,
+    signals: Vec<i32>,
+    disposition: libc::sighandler_t,
+) -> &mut Command {
+    let prepare = move || {
+        for signal in &signals {
+            // SAFETY: the callers pass `SIG_IGN` or `SIG_DFL`, so no handler is installed.
+            unsafe { libc::signal(*signal, disposition) };
+        }
+        Ok(())
     };
     // SAFETY: the closure only makes system calls, which are async-signal-safe.
     unsafe { command.pre_exec(prepare) }
@@ -63,48 +103,4 @@ pub(crate) fn set_affinity(command: &mut Command, cpus: CpuSet) -> &mut Command 
 pub(crate) fn unless_ignored(signals: &[i32]) -> io::Result<Vec<i32>> {
     let ignored = Status::from_file("/proc/self/status").map_err(io::Error::other)?.sigign;
     Ok(signals.iter().copied().filter(|signal| ignored >> (signal - 1) & 1 == 0).collect())
-}
-
-#[derive(Debug)]
-pub(crate) struct InterfaceAddress {
-    pub(crate) interface: String,
-    pub(crate) ip: IpAddr,
-}
-
-/// Lists the IP addresses of the network interfaces that are up.
-pub(crate) fn interface_addresses() -> io::Result<Vec<InterfaceAddress>> {
-    let mut list = std::ptr::null_mut();
-    // SAFETY: the argument points to a pointer that the call may write.
-    if unsafe { libc::getifaddrs(&raw mut list) } < 0 {
-        return Err(io::Error::last_os_error());
-    }
-    let mut addresses = Vec::new();
-    let mut next = list;
-    // SAFETY: the entries are valid until `freeifaddrs`, and the last one links to null.
-    while let Some(entry) = unsafe { next.as_ref() } {
-        next = entry.ifa_next;
-        if entry.ifa_addr.is_null() || entry.ifa_flags & libc::IFF_UP as u32 == 0 {
-            continue;
-        }
-        // SAFETY: the address is not null, and its family gives its type.
-        let ip = unsafe {
-            match i32::from((*entry.ifa_addr).sa_family) {
-                libc::AF_INET => {
-                    let address = entry.ifa_addr.cast::<libc::sockaddr_in>().read_unaligned();
-                    IpAddr::from(Ipv4Addr::from(address.sin_addr.s_addr.to_ne_bytes()))
-                }
-                libc::AF_INET6 => {
-                    let address = entry.ifa_addr.cast::<libc::sockaddr_in6>().read_unaligned();
-                    IpAddr::from(Ipv6Addr::from(address.sin6_addr.s6_addr))
-                }
-                _ => continue,
-            }
-        };
-        // SAFETY: every entry has a name, which ends with a null byte.
-        let interface = unsafe { CStr::from_ptr(entry.ifa_name) }.to_string_lossy().into_owned();
-        addresses.push(InterfaceAddress { interface, ip });
-    }
-    // SAFETY: the list is from `getifaddrs`, and no reference to it remains.
-    unsafe { libc::freeifaddrs(list) };
-    Ok(addresses)
 }

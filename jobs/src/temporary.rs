@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use scifs_command::CliError;
+use scifs_control::exit::Exit;
 use scifs_control::options::Options;
 use scifs_control::sockets::is_private_dir;
 use serde::{Deserialize, Serialize};
@@ -31,6 +32,7 @@ impl TemporaryCluster {
     /// Plans a cluster in the directory `scifs-NAME` of `TMPDIR`.
     pub(crate) fn new(name: &str, nodes: u32, options: &[String]) -> Result<Self, CliError> {
         Options::load(options, None)?;
+        crate::hosts::check_fuse().map_err(|message| CliError::Reported { message, exit: Exit::System })?;
         let memory = format!("memory={:.3}%", 50.0 / f64::from(nodes));
         let dir = std::env::temp_dir().join(format!("scifs-{name}"));
         Ok(Self { dir, nodes, options: [&[memory], options].concat() })

@@ -19,6 +19,7 @@
 #   --share-home   Give all hosts the same /home.
 #   --share-files  Give the hosts no private directories, and the users no homes.
 #   --share-pids   Use the caller's PID namespace, so that a PID means the same everywhere.
+#   --share-network  Use the caller's network. The sshd of host N then listens on port 2200 + N of loopback.
 #   --serve        Instead of running a COMMAND, print a path of `on` that the caller can use, and wait for
 #                  the end of the standard input. Implies --share-pids.
 set -euo pipefail
@@ -27,7 +28,7 @@ sources=$(dirname "$(realpath "$0")")
 # Outside these namespaces this is an empty mount point, which all runs have in common.
 state=/run/scifs-hosts
 count=2 link=loopback shared=()
-pins=false has_ssh=false shares_home=false shares_files=false shares_pids=false serves=false
+pins=false has_ssh=false shares_home=false shares_files=false shares_pids=false shares_network=false serves=false
 
 fail() {
     echo "hosts.sh: $*" >&2
@@ -45,6 +46,7 @@ parse_options() {
             --share-home) shares_home=true ;;
             --share-files) shares_files=true ;;
             --share-pids) shares_pids=true ;;
+            --share-network) shares_network=true ;;
             --serve) serves=true shares_pids=true ;;
             --) shift; break ;;
             *) fail "unknown option $1; see the top of $0" ;;
@@ -64,6 +66,12 @@ parse_options() {
     if $shares_files && { $has_ssh || $shares_home; }; then
         fail "--ssh and --share-home need the users' homes; omit --share-files"
     fi
+    new_network=(--net)
+    if $shares_network; then
+        # With shared PIDs, only its network tells which processes belong to a host.
+        ! $shares_pids && [ "$link" = loopback ] || fail "--share-network excludes --share-pids and --link"
+        new_network=()
+    fi
 }
 
 # Runs this script again in the namespaces of the switch, and does not return.
@@ -74,7 +82,8 @@ enter_namespaces() {
         exec unshare --net --mount "$BASH" "$0" "$@"
     fi
     # unshare ignores SIGTERM while it waits, so this shell stays to be ended by it.
-    setpriv --pdeathsig KILL unshare --net --mount --pid --fork --kill-child --mount-proc "$BASH" "$0" "$@"
+    setpriv --pdeathsig KILL unshare "${new_network[@]}" --mount --pid --fork --kill-child --mount-proc \
+        "$BASH" "$0" "$@"
     exit
 }
 
@@ -114,6 +123,9 @@ create_keys() {
     for ((n = 0; n < count; n++)); do
         ssh-keygen -q -t ed25519 -N '' -C "h$n" -f "$state/key$n"
         echo "h$n,10.77.0.$((n + 1)) $(<"$state/key$n.pub")" >>$alice/known_hosts
+        if $shares_network; then
+            printf '%s\n' "Host h$n" "HostName 127.0.0.1" "Port $((2200 + n))" "HostKeyAlias h$n" >>$alice/config
+        fi
     done
 }
 
@@ -135,9 +147,9 @@ prepare() {
         TMPDIR=$state cc -Wall -Wextra -Werror -o $state/link "$sources/link.c"
     fi
     ip link set lo up
-    ip link add switch up type bridge
+    $shares_network || ip link add switch up type bridge
     switch_pid=$$
-    declare -p state switch_pid link delay_us gbits shared pins has_ssh shares_{home,files,pids} \
+    declare -p state switch_pid link delay_us gbits shared pins has_ssh shares_{home,files,pids,network} \
         >$state/settings
 }
 
@@ -157,7 +169,7 @@ start_init() {
 boot_hosts() {
     local prefix report reports=() pid
     for ((n = 0; n < count; n++)); do
-        prefix=(unshare --net --mount --uts --ipc)
+        prefix=(unshare "${new_network[@]}" --mount --uts --ipc)
         $shares_pids || prefix+=(--pid --fork)
         if $pins; then
             prefix+=(taskset --cpu-list "$n")
@@ -174,7 +186,7 @@ boot_hosts() {
         read -r -u "$report" pid || fail "h$n did not start"
         exec {report}<&-
         echo "$pid" >"$state/pid$n"
-        ip link set "port$n" up master switch
+        $shares_network || ip link set "port$n" up master switch
     done
 }
 

@@ -13,7 +13,6 @@ mount() {
 }
 
 connect() {
-    echo "h$number" >/proc/sys/kernel/hostname
     ip -batch - <<END
 link set lo up
 link add eth0 type veth peer name port$number netns /proc/$switch_pid/ns/net
@@ -80,6 +79,9 @@ PasswordAuthentication no
 KbdInteractiveAuthentication no
 Subsystem sftp internal-sftp
 END
+    if $shares_network; then
+        echo "ListenAddress 127.0.0.1:$((2200 + number))" >>/run/sshd_config
+    fi
     # sshd detaches before it listens, but it writes its PID afterwards.
     mkfifo /run/sshd.pid
     env --default-signal --ignore-environment /usr/sbin/sshd -f /run/sshd_config -E /run/sshd.log
@@ -91,7 +93,8 @@ END
 boot() {
     mount -t tmpfs -o mode=755 none "$state/host"
     cd "$state/host"
-    connect
+    echo "h$number" >/proc/sys/kernel/hostname
+    $shares_network || connect
     [ "$link" = loopback ] || delay_packets
     mount_devices
     $shares_files || mount_private_directories

@@ -73,6 +73,12 @@ pub enum Command {
     /// Run a node for the Python package's on_ray or on_dask
     #[command(hide = true)]
     HostedNode(scifs_jobs::hosted::Args),
+    /// Serve the launcher of a job with --hosts, on the standard input and output
+    #[command(hide = true)]
+    HostHelper(scifs_jobs::hosts::helper::Args),
+    /// Print the JAVA_HOME that matches the JDK of a job's first host
+    #[command(hide = true)]
+    FindJdk(scifs_launcher::SearchArgs),
 }
 
 pub fn run(command: &Command) -> Result<(), CliError> {
@@ -88,9 +94,9 @@ pub fn run(command: &Command) -> Result<(), CliError> {
         Command::Dashboard(args) => scifs_watch::dashboard::run(args),
         Command::Create(args) => create::run(args),
         Command::Exec(args) => exec::run(args),
-        Command::Java(args) => scifs_launcher::run(args, &dev::DevClusters),
-        Command::Omp(args) => scifs_omp::run(args, &dev::DevClusters),
-        Command::Run(args) => scifs_jobs::restart::run(args, &dev::DevClusters),
+        Command::Java(args) => scifs_launcher::run(args, &dev::DevClusters, detach),
+        Command::Omp(args) => scifs_omp::run(args, &dev::DevClusters, detach),
+        Command::Run(args) => scifs_jobs::restart::run(args, &dev::DevClusters, detach),
         Command::WithCluster(args) => scifs_jobs::with_cluster::run(args, detach),
         Command::Nbd(args) => nbd::run(args),
         Command::Heap(command) => heap::run(command),
@@ -105,6 +111,8 @@ pub fn run(command: &Command) -> Result<(), CliError> {
         Command::ExecStandIn(args) => exec::stand_in(args),
         Command::RunHelper(args) => scifs_jobs::restart::help(args, &dev::DevClusters),
         Command::HostedNode(args) => scifs_jobs::hosted::run(args, detach),
+        Command::HostHelper(args) => scifs_jobs::hosts::helper::run(args, detach),
+        Command::FindJdk(args) => scifs_launcher::find_jdk(args),
         Command::JavaCoordinator => scifs_launcher::coordinate(&dev::DevClusters),
         Command::OmpCoordinator => scifs_omp::coordinate(&dev::DevClusters),
     }

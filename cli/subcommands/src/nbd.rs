@@ -107,8 +107,8 @@ impl CommandError for NbdError {
     }
 }
 
-const PLUGIN: &str = "libscifs_nbd.so";
-const PLUGIN_VARIABLE: &str = "SCIFS_NBD_PLUGIN";
+const PLUGIN: &str = installed::NBD_PLUGIN.name;
+const PLUGIN_VARIABLE: &str = installed::NBD_PLUGIN.variable;
 
 /// The descriptor on which socket activation passes the listening socket; see sd_listen_fds(3).
 const LISTEN_FD: RawFd = 3;
@@ -134,8 +134,7 @@ pub(crate) fn check() -> Result<String, CliError> {
 }
 
 fn find_plugin_and_nbdkit() -> Result<(PathBuf, PathBuf), NbdError> {
-    let plugin =
-        installed::find(PLUGIN, PLUGIN_VARIABLE, &installed::LIBRARY_DIRS).map_err(NbdError::NoPlugin)?;
+    let plugin = installed::NBD_PLUGIN.find().map_err(NbdError::NoPlugin)?;
     let program = Some(tools::find("nbdkit")).filter(|path| path.is_file()).ok_or(NbdError::NoNbdkit)?;
     Ok((plugin, program))
 }

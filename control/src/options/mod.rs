@@ -55,6 +55,8 @@ pub struct Options {
     /// The node uses the cluster, and contributes nothing to it.
     pub is_client: bool,
     pub fabric: FabricKind,
+    /// `fabric=` was given, or `encrypt=on`, which only TCP offers.
+    pub is_fabric_chosen: bool,
     pub rdma: RdmaOptions,
     /// The connections for pages to each member.
     pub lanes: u8,
@@ -214,6 +216,7 @@ impl OptionsBuilder {
             found_without: Vec::new(),
             is_client: false,
             fabric: FabricKind::Tcp,
+            is_fabric_chosen: false,
             rdma: RdmaOptions::default(),
             lanes: lanes_default(),
             encrypts_pages: true,
@@ -269,6 +272,7 @@ impl OptionsBuilder {
         if self.options.mount.map_user.is_some() && self.options.mount.access == Access::AllUsers {
             return Err(OptionsError::MappedUserWithOthers);
         }
+        self.options.is_fabric_chosen |= self.encrypt == Some(true);
         let can_encrypt = self.options.fabric == FabricKind::Tcp;
         self.options.encrypts_pages = self.encrypt.unwrap_or(can_encrypt);
         if self.options.encrypts_pages && !can_encrypt {

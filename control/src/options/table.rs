@@ -71,6 +71,7 @@ const OPTIONS: &[OptionSpec] = &[
         Ok(())
     }),
     value("fabric", "fabric=tcp", |builder, text| {
+        builder.options.is_fabric_chosen = true;
         builder.options.fabric = choice(
             "fabric",
             text,

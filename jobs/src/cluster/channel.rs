@@ -47,7 +47,11 @@ struct Shared {
 
 impl Channel {
     pub(super) fn connect(address: SocketAddr, key: &Key) -> io::Result<Self> {
-        let stream = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT)?;
+        Self::connect_within(address, key, CONNECT_TIMEOUT)
+    }
+
+    pub(super) fn connect_within(address: SocketAddr, key: &Key, timeout: Duration) -> io::Result<Self> {
+        let stream = TcpStream::connect_timeout(&address, timeout)?;
         let channel = Self::shake_hands(stream, builder(key)?.build_initiator().map_err(io::Error::other)?)?;
         channel.0.stream.set_read_timeout(None)?;
         Ok(channel)

@@ -10,7 +10,7 @@ use crate::failure::Failure;
 use crate::rendezvous::Absence;
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum ClusterError {
+pub(crate) enum ClusterError {
     #[error("{option}= cannot be used for the cluster of a job; {advice}")]
     Option { option: &'static str, advice: &'static str },
     #[error("HOME is not set; pass --shared-dir with a directory that all hosts of the job share")]
@@ -25,6 +25,8 @@ pub(super) enum ClusterError {
     Interface { name: String, available: String },
     #[error("rank 0 cannot accept the other ranks: {0}; it needs a descriptor for each (ulimit -n)")]
     Listen(io::Error),
+    #[error("{host} cannot listen on any of --ports: {source}; pass others, from 1024 on")]
+    NoPort { host: String, source: io::Error },
     #[error(
         "{absence}, or its host does not share {dir}; check its output, choose another --shared-dir, or \
          raise --timeout"
@@ -45,6 +47,10 @@ pub(super) enum ClusterError {
          hosts, or raise --timeout"
     )]
     NotMounted { ranks: String, seconds: u64 },
+    #[error("{0}; check its host, or raise --timeout")]
+    NotStarted(Absence),
+    #[error("rank {0} has ended before the job could start")]
+    EndedEarly(u32),
     #[error("rank {rank} on {host} was killed, or its host has failed")]
     RankLost { rank: u32, host: String },
     #[error("rank 0 was killed, or its host has failed")]
@@ -74,10 +80,16 @@ impl CommandError for ClusterError {
             | Self::SharedDir { .. }
             | Self::ForeignInvitation(_)
             | Self::Interface { .. } => Exit::Usage,
-            Self::Listen(_) | Self::Local { .. } | Self::Spawn { .. } | Self::Random(_) => Exit::System,
+            Self::Listen(_)
+            | Self::NoPort { .. }
+            | Self::Local { .. }
+            | Self::Spawn { .. }
+            | Self::Random(_) => Exit::System,
             Self::NoInvitation { .. }
             | Self::Unreachable { .. }
             | Self::Absent { .. }
+            | Self::NotStarted(_)
+            | Self::EndedEarly(_)
             | Self::NotMounted { .. }
             | Self::RankLost { .. }
             | Self::HubLost => Exit::Failed,

@@ -4,52 +4,57 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs};
-use std::sync::Arc;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, ToSocketAddrs};
 use std::thread::{self, JoinHandle};
 use std::time::Instant;
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
-use parking_lot::Mutex;
-use rustix::io::Errno;
 
 use super::channel::Channel;
+use super::door::Door;
 use super::error::ClusterError;
-use super::handshakes::Handshakes;
 use super::invitation::{Invitation, Published};
-use super::messages::{Arrival, Instruction, Key, NodePlan, Report};
-use super::{Config, host_name, random};
+use super::messages::{Arrival, Endpoint, Instruction, Key, NodePlan, Report};
+use super::{Config, Meeting, addresses, host_name, random};
 use crate::error::JobError;
 use crate::failure::Failure;
 use crate::rank::describe_ranks;
 use crate::rendezvous::Gathering;
-use crate::sys::interface_addresses;
 
 #[derive(Debug)]
-pub(super) struct Hub(JoinHandle<()>);
+pub(super) struct Hub {
+    thread: JoinHandle<()>,
+    inputs: Sender<Input>,
+}
 
 impl Hub {
     /// Starts the hub, and returns it with the channel of rank 0. It runs until that channel is closed.
-    pub(super) fn open(config: &Config) -> Result<(Self, Channel), ClusterError> {
-        let (listener, addresses) = listen(config)?;
-        let invitation = Invitation { job: config.place.name.clone(), addresses, key: Key(random()?) };
+    pub(super) fn open(
+        config: &Config,
+        inherited: Option<TcpListener>,
+    ) -> Result<(Self, Channel), ClusterError> {
+        let ((listener, addresses), key) = match inherited.zip(config.arrangement()) {
+            Some((listener, arrangement)) => ((listener, vec![arrangement.hub]), arrangement.key),
+            None => (listen(config)?, Key::random()?),
+        };
+        let invitation = Invitation { job: config.place.name.clone(), addresses, key };
         let (sender, inputs) = unbounded();
-        let listener = Arc::new(listener);
-        thread::spawn({
-            let listener = Arc::clone(&listener);
-            let sender = sender.clone();
-            move || accept_ranks(&listener, invitation.key, &sender)
+        let arrivals = sender.clone();
+        // Sending fails only after the hub has ended.
+        let door = Door::open(listener, key, move |visit| match visit {
+            Ok((channel, Report::Arrived(arrival))) => drop(arrivals.send(Input::Arrived(channel, arrival))),
+            Ok(_) => {}
+            Err(error) => drop(arrivals.send(Input::CannotAccept(error))),
         });
-        let door = Door(listener);
         // The last address is loopback, unless the user has chosen an interface.
         let own_address = invitation.addresses[invitation.addresses.len() - 1];
         let channel = Channel::connect(own_address, &invitation.key).map_err(ClusterError::Listen)?;
         let roster = Roster {
             config: config.clone(),
             id: format!("{:016x}", u64::from_ne_bytes(random()?)),
-            secret: Key(random()?),
+            secret: Key::random()?,
             invitation,
-            sender,
+            sender: sender.clone(),
             seats: BTreeMap::new(),
             phase: Phase::Gathering {
                 gathering: Gathering::new(&config.place),
@@ -57,36 +62,34 @@ impl Hub {
                 published: None,
             },
         };
-        Ok((Self(thread::spawn(move || roster.run(&inputs))), channel))
+        Ok((Self { thread: thread::spawn(move || roster.run(&inputs)), inputs: sender }, channel))
+    }
+
+    /// Excludes a rank from the job.
+    pub(super) fn lose(&self, rank: u32) {
+        // Sending fails only after the hub has ended.
+        let _ = self.inputs.send(Input::Excluded(rank));
     }
 
     pub(super) fn join(self) {
         // A panic has already been printed.
-        let _ = self.0.join();
+        let _ = self.thread.join();
     }
 }
 
 /// Returns a listener, and at least one address of it.
 fn listen(config: &Config) -> Result<(TcpListener, Vec<SocketAddr>), ClusterError> {
-    let mut all = interface_addresses().map_err(ClusterError::Listen)?;
-    // Another host cannot use a link-local address without knowing its own interface for it.
-    all.retain(|it| !matches!(it.ip, IpAddr::V6(ip) if ip.is_unicast_link_local()));
-    let only = match &config.interface {
-        Some(name) if let Some(found) = all.iter().find(|it| it.interface == *name) => Some(found.ip),
-        Some(name) => {
-            let available: Vec<_> = all.iter().map(|it| format!("{} ({})", it.interface, it.ip)).collect();
-            return Err(ClusterError::Interface { name: name.clone(), available: available.join(", ") });
-        }
+    let only = match config.network.addresses_of_interface()? {
+        Some(own) => Some(own[0].ip),
         None if config.place.size == 1 => Some(Ipv4Addr::LOCALHOST.into()),
         None => None,
     };
-    if let Some(ip) = only {
-        let listener = TcpListener::bind((ip, 0)).map_err(ClusterError::Listen)?;
-        let address = listener.local_addr().map_err(ClusterError::Listen)?;
-        return Ok((listener, vec![address]));
-    }
-    let listener = listen_everywhere().map_err(ClusterError::Listen)?;
+    let listener = config.network.listen(only)?;
     let port = listener.local_addr().map_err(ClusterError::Listen)?.port();
+    if let Some(ip) = only {
+        return Ok((listener, vec![SocketAddr::new(ip, port)]));
+    }
+    let all = addresses().map_err(ClusterError::Listen)?;
     // The host's name usually identifies the cluster's network. It may also resolve to loopback, or not at all.
     let named: Vec<_> = (host_name(), 0).to_socket_addrs().into_iter().flatten().map(|it| it.ip()).collect();
     let mut ips: Vec<_> = all.iter().map(|it| it.ip).filter(|ip| !ip.is_loopback()).collect();
@@ -95,61 +98,12 @@ fn listen(config: &Config) -> Result<(TcpListener, Vec<SocketAddr>), ClusterErro
     Ok((listener, ips.into_iter().map(|ip| SocketAddr::new(ip, port)).collect()))
 }
 
-/// Listens on IPv4, and on IPv6 if the kernel has it.
-fn listen_everywhere() -> io::Result<TcpListener> {
-    use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, listen, socket_with, sockopt};
-    let Ok(socket) = socket_with(AddressFamily::INET6, SocketType::STREAM, SocketFlags::CLOEXEC, None) else {
-        return TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0));
-    };
-    sockopt::set_ipv6_v6only(&socket, false)?;
-    bind(&socket, &SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), 0))?;
-    listen(&socket, libc::SOMAXCONN)?;
-    Ok(socket.into())
-}
-
-/// Stops the thread that accepts connections when it is dropped.
-struct Door(Arc<TcpListener>);
-
-impl Drop for Door {
-    fn drop(&mut self) {
-        // This cannot fail for a listening socket, and makes accept(2) fail with EINVAL.
-        let _ = rustix::net::shutdown(&self.0, rustix::net::Shutdown::Both);
-    }
-}
-
 enum Input {
     Arrived(Channel, Arrival),
     Report(u32, Report),
     Lost(u32),
+    Excluded(u32),
     CannotAccept(io::Error),
-}
-
-/// Authenticates connections until the [`Door`] closes. Sending fails only after the hub has ended.
-fn accept_ranks(listener: &TcpListener, key: Key, inputs: &Sender<Input>) {
-    let handshakes = Arc::new(Mutex::new(Handshakes::default()));
-    for (id, stream) in listener.incoming().enumerate() {
-        let stream = match stream {
-            Ok(stream) => stream,
-            Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => continue,
-            Err(error) if Errno::from_io_error(&error) == Some(Errno::INVAL) => return,
-            Err(error) => {
-                let _ = inputs.send(Input::CannotAccept(error));
-                return;
-            }
-        };
-        if !handshakes.lock().begin(id, &stream, Instant::now()) {
-            continue;
-        }
-        let handshakes = Arc::clone(&handshakes);
-        let inputs = inputs.clone();
-        thread::spawn(move || {
-            let accepted = Channel::accept(stream, &key);
-            handshakes.lock().end(id);
-            if let Ok((channel, Report::Arrived(arrival))) = accepted {
-                let _ = inputs.send(Input::Arrived(channel, arrival));
-            }
-        });
-    }
 }
 
 enum Phase {
@@ -165,6 +119,8 @@ enum Phase {
         deadline: Instant,
     },
     Running,
+    /// All ranks have finished, and have been told to mute their nodes.
+    Muting,
     Failed(Failure),
 }
 
@@ -199,7 +155,8 @@ impl Roster {
             let input = match &self.phase {
                 Phase::Gathering { gathering, .. } => inputs.recv_deadline(gathering.deadline()).ok(),
                 Phase::Mounting { deadline, .. } => inputs.recv_deadline(*deadline).ok(),
-                _ if self.seats.values().all(|seat| seat.is_finished) => break,
+                // In an arranged meeting, another rank can fail before rank 0 has arrived.
+                _ if self.seats.contains_key(&0) && self.seats.values().all(|seat| seat.is_finished) => break,
                 _ => inputs.recv().ok(),
             };
             match input {
@@ -208,6 +165,12 @@ impl Roster {
                 Some(Input::Report(_, Report::Failed(failure))) => self.abort(failure),
                 Some(Input::Report(rank, Report::Finished)) => self.finish(rank),
                 Some(Input::Report(_, Report::Arrived(_))) => {}
+                Some(Input::Report(_, Report::Announce(news))) => self.tell_all(&Instruction::Announce(news)),
+                Some(Input::Excluded(rank)) => match self.seats.get(&rank) {
+                    // The channel's thread still delivers the reports that have arrived, and then the loss.
+                    Some(seat) => seat.channel.close(),
+                    None => self.abort(Failure::from(ClusterError::EndedEarly(rank))),
+                },
                 Some(Input::Lost(rank)) => {
                     // Even a rank that has finished may have had a node.
                     let host = self.seats[&rank].arrival.host.name.clone();
@@ -221,8 +184,12 @@ impl Roster {
                 None => self.on_timeout(),
             }
         }
+        self.tell_all(&Instruction::End);
+    }
+
+    fn tell_all(&self, instruction: &Instruction) {
         for seat in self.seats.values() {
-            seat.channel.send(&Instruction::End);
+            seat.channel.send(instruction);
         }
     }
 
@@ -240,8 +207,9 @@ impl Roster {
         }
         if let Phase::Failed(failure) = &self.phase {
             channel.send(&Instruction::Abort(failure.clone()));
-            channel.send(&Instruction::End);
-            return;
+            if rank > 0 || self.seats.contains_key(&0) {
+                return channel.send(&Instruction::End);
+            }
         }
         self.seats
             .insert(rank, Seat { channel: channel.clone(), arrival, node_rank: rank, is_finished: false });
@@ -261,14 +229,17 @@ impl Roster {
         let Phase::Gathering { gathering, published, .. } = &mut self.phase else { return };
         match gathering.is_complete(|rank| self.seats.contains_key(&rank)) {
             Ok(true) => self.start_first_node(),
-            Ok(false) if published.is_some() => {}
+            Ok(false) if published.is_some() || self.config.arrangement().is_some() => {}
             Ok(false) => match self.invitation.publish(&self.config) {
                 Ok(file) => *published = Some(file),
                 Err(error) => self.abort(Failure::from(error)),
             },
             Err(absence) => {
-                let dir = self.config.shared_dir.clone().unwrap_or_default();
-                self.abort(Failure::from(ClusterError::Absent { absence, dir }));
+                let error = match self.config.meeting.clone() {
+                    Meeting::SharedDir(dir) => ClusterError::Absent { absence, dir: dir.unwrap_or_default() },
+                    Meeting::Arranged(_) => ClusterError::NotStarted(absence),
+                };
+                self.abort(Failure::from(error));
             }
         }
     }
@@ -289,9 +260,11 @@ impl Roster {
         let mut cpus: Vec<_> = served.flat_map(|seat| seat.arrival.cpus.iter().copied()).collect();
         cpus.sort_unstable();
         cpus.dedup();
-        let listen = self.listen_ip(rank);
-        let plan =
-            NodePlan { id: self.id.clone(), secret: self.secret, listen, join: join.map(Into::into), cpus };
+        let endpoint = match self.config.meeting {
+            Meeting::SharedDir(_) => Some(Endpoint { secret: self.secret, listen: self.listen_ip(rank) }),
+            Meeting::Arranged(_) => None,
+        };
+        let plan = NodePlan { id: self.id.clone(), endpoint, join: join.map(Into::into), cpus };
         self.seats[&rank].channel.send(&Instruction::StartNode(plan));
     }
 
@@ -324,6 +297,13 @@ impl Roster {
         if let Some(seat) = self.seats.get_mut(&rank) {
             seat.is_finished = true;
         }
+        if matches!(self.phase, Phase::Running) && self.seats.values().all(|seat| seat.is_finished) {
+            self.phase = Phase::Muting;
+            for seat in self.seats.values_mut() {
+                seat.is_finished = false;
+                seat.channel.send(&Instruction::Mute);
+            }
+        }
     }
 
     /// Tells all ranks of the first failure. Later ones are likely to be its effects.
@@ -332,10 +312,7 @@ impl Roster {
             return;
         }
         self.phase = Phase::Failed(failure.clone());
-        let instruction = Instruction::Abort(failure);
-        for seat in self.seats.values() {
-            seat.channel.send(&instruction);
-        }
+        self.tell_all(&Instruction::Abort(failure));
     }
 
     fn on_timeout(&mut self) {

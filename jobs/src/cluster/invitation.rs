@@ -17,8 +17,8 @@ use serde::{Deserialize, Serialize};
 use super::channel::Channel;
 use super::error::ClusterError;
 use super::messages::Key;
-use super::{Config, random};
-use crate::rendezvous::Gathering;
+use super::{Config, Meeting, random};
+use crate::rendezvous::{Gathering, Place};
 
 /// The interval grows, to spare the file server when many ranks wait.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(10);
@@ -102,8 +102,14 @@ impl Invitation {
     }
 }
 
-/// Waits for the invitation, and connects to the hub.
+/// Waits for the invitation unless the meeting is arranged, and connects to the hub.
 pub(super) fn accept(config: &Config) -> Result<Channel, ClusterError> {
+    if let Some(arrangement) = config.arrangement() {
+        let Place { name, timeout, .. } = config.place.clone();
+        return Channel::connect_within(arrangement.hub, &arrangement.key, timeout).map_err(|error| {
+            ClusterError::Unreachable { name, seconds: timeout.as_secs(), attempts: error.to_string() }
+        });
+    }
     let dir = shared_dir(config)?;
     let gathering = Gathering::new(&config.place);
     let mut interval = POLL_INTERVAL_MIN;
@@ -133,7 +139,10 @@ pub(super) fn accept(config: &Config) -> Result<Channel, ClusterError> {
 }
 
 fn shared_dir(config: &Config) -> Result<&Path, ClusterError> {
-    config.shared_dir.as_deref().ok_or(ClusterError::NoSharedDir)
+    match &config.meeting {
+        Meeting::SharedDir(Some(dir)) => Ok(dir),
+        _ => Err(ClusterError::NoSharedDir),
+    }
 }
 
 fn file_name(config: &Config) -> String {

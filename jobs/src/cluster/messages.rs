@@ -9,6 +9,7 @@ use rustix::thread::{CpuSet, sched_getaffinity};
 use serde::{Deserialize, Serialize};
 
 use super::Config;
+use super::error::ClusterError;
 use crate::failure::Failure;
 use crate::rendezvous::Place;
 
@@ -22,6 +23,8 @@ pub(super) enum Report {
         address: String,
     },
     Failed(Failure),
+    /// The hub passes this on to all ranks.
+    Announce(Announcement),
     /// The rank no longer uses the cluster.
     Finished,
 }
@@ -36,9 +39,24 @@ pub(super) enum Instruction {
         node_rank: u32,
     },
     Abort(Failure),
+    Announce(Announcement),
+    /// The nodes are about to be killed, and must not log the loss of each other. The answer is `Finished`.
+    Mute,
     /// All ranks have finished. This is the last message.
     End,
 }
+
+/// What has happened to the command of rank 0, in a job with `--hosts`.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) enum Announcement {
+    Stopped,
+    Continued,
+    Exited,
+}
+
+/// Tells rank 0 that the ssh connection to another rank has ended.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct LostRank(pub(crate) u32);
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Arrival {
@@ -59,7 +77,7 @@ impl Arrival {
 
 /// Is equal for ranks that can use the same mount. Ranks in separate containers of one machine cannot.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(super) struct Host {
+pub(crate) struct Host {
     pub(super) name: String,
     boot_id: Option<String>,
     mount_namespace: Option<OsString>,
@@ -67,7 +85,7 @@ pub(super) struct Host {
 }
 
 impl Host {
-    fn of_this_process() -> Self {
+    pub(crate) fn of_this_process() -> Self {
         Self {
             name: super::host_name(),
             boot_id: fs::read_to_string("/proc/sys/kernel/random/boot_id").ok(),
@@ -81,17 +99,30 @@ impl Host {
 pub(super) struct NodePlan {
     /// A random string that identifies the cluster. It is part of the mountpoint, and so is not secret.
     pub(super) id: String,
-    pub(super) secret: Key,
-    pub(super) listen: IpAddr,
+    /// This is `None` if the rank has an [`Arrangement`](super::Arrangement), which came through ssh.
+    pub(super) endpoint: Option<Endpoint>,
     /// The address of the node of rank 0, unless this is that node.
     pub(super) join: Option<String>,
     /// The CPUs of all ranks that the node serves.
     pub(super) cpus: Vec<usize>,
 }
 
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Endpoint {
+    /// The secret of the cluster.
+    pub(crate) secret: Key,
+    pub(crate) listen: IpAddr,
+}
+
 /// Random bytes that must not appear in any output.
 #[derive(Clone, Copy, Serialize, Deserialize)]
-pub(super) struct Key(pub(super) [u8; 32]);
+pub(crate) struct Key(pub(crate) [u8; 32]);
+
+impl Key {
+    pub(crate) fn random() -> Result<Self, ClusterError> {
+        super::random().map(Self)
+    }
+}
 
 impl fmt::Debug for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

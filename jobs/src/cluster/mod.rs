@@ -6,24 +6,31 @@
 //!    [`node`]. That of rank 0 creates the cluster, and the others join it.
 //! 4. The nodes hold pages, so they run until every rank has finished.
 //!
+//! With `--hosts`, the launcher gives each rank an [`Arrangement`], which replaces the invitation and has the
+//! secret.
+//!
 //! The channels do not depend on the cluster. They thus also carry the failures of a cluster that has not
 //! formed yet or has lost its quorum, and a rank that is killed is noticed at once.
 
 mod channel;
 mod directory;
+mod door;
 mod error;
 mod handshakes;
 mod hub;
 mod invitation;
 mod messages;
+mod network;
 mod node;
 
+use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::process::ExitStatus;
 use std::thread;
 
 use scifs_command::CliError;
 use scifs_control::options::Options;
+use serde::{Deserialize, Serialize};
 
 use crate::daemon::{Detach, News};
 use crate::failure::Failure;
@@ -36,43 +43,72 @@ use messages::{Arrival, Instruction, NodePlan, Report};
 use node::Node;
 
 pub(crate) use directory::{Paths, remove_abandoned};
+pub(crate) use door::{Door, probe};
+pub(crate) use messages::{Announcement, Endpoint, Host, Key, LostRank};
+pub use network::Network;
+pub(crate) use network::{Address, addresses};
+
+/// How the ranks find the hub.
+#[derive(Clone, Debug)]
+pub(crate) enum Meeting {
+    /// This directory holds the invitation. A job of one rank needs none.
+    SharedDir(Option<PathBuf>),
+    Arranged(Arrangement),
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Arrangement {
+    pub(crate) hub: SocketAddr,
+    pub(crate) key: Key,
+    /// That of this rank's node.
+    pub(crate) endpoint: Endpoint,
+}
 
 #[derive(Clone, Debug)]
 pub(crate) struct Config {
     /// Its timeout applies to the arrival of the ranks, and then again to the mounts.
     pub(crate) place: Place,
-    /// Holds the invitation. A job of one rank needs none.
-    pub(crate) shared_dir: Option<PathBuf>,
-    /// The network interface of rank 0 through which the others reach it.
-    pub(crate) interface: Option<String>,
+    pub(crate) meeting: Meeting,
+    pub(crate) network: Network,
     /// The lists of mount options.
     pub(crate) options: Vec<String>,
     pub(crate) detach: Detach,
 }
 
-impl Config {
-    /// Finds the mistakes that would otherwise show only once all ranks have arrived.
-    pub(crate) fn check(&self) -> Result<(), CliError> {
-        let options = Options::load(&self.options, None)?;
-        for (option, is_given, advice) in [
-            ("name", options.name.is_some(), "nodes are named after their host and rank"),
-            ("listen", options.listen.is_some(), "choose the network with --interface"),
-            ("join", !options.join.is_empty(), "the nodes find each other"),
-            ("found_without", !options.found_without.is_empty(), "the nodes find each other"),
-            ("secret", options.secret.is_some(), "every job gets a random secret"),
-            ("state", options.state.is_some(), "use scifs checkpoint and scifs restore in the command"),
-        ] {
-            if is_given {
-                return Err(ClusterError::Option { option, advice }.into());
-            }
+/// Finds the mistakes that would otherwise show only once all ranks have arrived.
+pub(crate) fn check_options(lists: &[String]) -> Result<(), CliError> {
+    let options = Options::load(lists, None)?;
+    for (option, is_given, advice) in [
+        ("name", options.name.is_some(), "nodes are named after their host and rank"),
+        ("listen", options.listen.is_some(), "choose the network with --interface"),
+        ("join", !options.join.is_empty(), "the nodes find each other"),
+        ("found_without", !options.found_without.is_empty(), "the nodes find each other"),
+        ("secret", options.secret.is_some(), "every job gets a random secret"),
+        ("state", options.state.is_some(), "use scifs checkpoint and scifs restore in the command"),
+    ] {
+        if is_given {
+            return Err(ClusterError::Option { option, advice }.into());
         }
-        Ok(())
+    }
+    Ok(())
+}
+
+impl Config {
+    pub(crate) fn arrangement(&self) -> Option<&Arrangement> {
+        match &self.meeting {
+            Meeting::SharedDir(_) => None,
+            Meeting::Arranged(arrangement) => Some(arrangement),
+        }
     }
 
-    /// Identifies this rank in a message that other hosts may print.
     pub(crate) fn describe_rank(&self) -> String {
-        format!("rank {} on {}", self.place.rank, host_name())
+        describe_rank(self.place.rank)
     }
+}
+
+/// Identifies a rank of this host in a message that other hosts may print.
+pub(crate) fn describe_rank(rank: u32) -> String {
+    format!("rank {rank} on {}", host_name())
 }
 
 /// What the owner of a [`JobCluster`] must act on.
@@ -82,6 +118,7 @@ pub(crate) enum Change {
     Ready(Paths),
     /// This or another rank has failed. The nodes that are left still run until all ranks have finished.
     Failed(Failure),
+    Announced(Announcement),
     /// No rank needs this host's node any more.
     Ended,
 }
@@ -90,12 +127,26 @@ pub(crate) enum Change {
 #[derive(Debug)]
 pub(crate) struct Input(Message);
 
+impl From<LostRank> for Input {
+    fn from(lost: LostRank) -> Self {
+        Self(Message::Lost(lost))
+    }
+}
+
+impl From<Announcement> for Input {
+    fn from(news: Announcement) -> Self {
+        Self(Message::Announce(news))
+    }
+}
+
 #[derive(Debug)]
 enum Message {
     Connected(Result<Channel, ClusterError>),
     Instruction(Instruction),
     Disconnected,
     Node(News),
+    Lost(LostRank),
+    Announce(Announcement),
 }
 
 /// One rank's part of a job's cluster. The owner passes its supervisor's inputs to [`Self::handle`], and the
@@ -112,11 +163,15 @@ pub(crate) struct JobCluster {
 }
 
 impl JobCluster {
-    /// Starts to form the cluster.
-    pub(crate) fn form<T>(config: Config, supervisor: &Supervisor<Input, T>) -> Result<Self, CliError> {
+    /// Starts to form the cluster. Rank 0 of an arranged meeting has inherited the `listener`.
+    pub(crate) fn form<T>(
+        config: Config,
+        listener: Option<TcpListener>,
+        supervisor: &Supervisor<Input, T>,
+    ) -> Result<Self, CliError> {
         let mut cluster = Self { config, channel: None, hub: None, node: None };
         if cluster.config.place.rank == 0 {
-            let (hub, channel) = Hub::open(&cluster.config)?;
+            let (hub, channel) = Hub::open(&cluster.config, listener)?;
             cluster.hub = Some(hub);
             cluster.arrive(channel, supervisor);
         } else {
@@ -154,6 +209,10 @@ impl JobCluster {
                 return Ok(vec![Change::Ready(Paths::new(&id, node_rank))]);
             }
             Message::Instruction(Instruction::Abort(failure)) => return Ok(vec![Change::Failed(failure)]),
+            Message::Instruction(Instruction::Mute) => {
+                self.mute();
+                self.report(&Report::Finished);
+            }
             Message::Instruction(Instruction::End) => {
                 self.disconnect();
                 return Ok(vec![Change::Ended]);
@@ -163,6 +222,13 @@ impl JobCluster {
                 return Ok(vec![Change::Failed(Failure::from(ClusterError::HubLost)), Change::Ended]);
             }
             Message::Disconnected => {}
+            Message::Announce(news) => self.report(&Report::Announce(news)),
+            Message::Instruction(Instruction::Announce(news)) => return Ok(vec![Change::Announced(news)]),
+            Message::Lost(LostRank(rank)) => {
+                if let Some(hub) = &self.hub {
+                    hub.lose(rank);
+                }
+            }
             Message::Node(News::Mounted(identity)) => {
                 self.report(&Report::Mounted { address: identity.address })
             }
@@ -205,12 +271,20 @@ impl JobCluster {
         }
     }
 
+    pub(crate) fn is_connected(&self) -> bool {
+        self.channel.is_some()
+    }
+
     /// Makes the job fail on all ranks.
     pub(crate) fn fail(&self, failure: Failure) {
+        self.mute();
+        self.report(&Report::Failed(failure));
+    }
+
+    fn mute(&self) {
         if let Some(node) = &self.node {
             node.daemon().mute();
         }
-        self.report(&Report::Failed(failure));
     }
 
     /// Declares that this rank no longer uses the cluster. Returns whether [`Change::Ended`] is still to
@@ -231,7 +305,7 @@ impl JobCluster {
     }
 }
 
-fn host_name() -> String {
+pub(crate) fn host_name() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 

@@ -17,6 +17,7 @@ use scifs_control::exit::Exit;
 use super::directory::{Directories, Paths};
 use super::error::ClusterError;
 use super::messages::{Key, NodePlan};
+use super::network::Port;
 use super::{Config, Input, Message, host_name};
 use crate::daemon::{Cause, Daemon, Detach, Settings};
 use crate::supervisor::Supervisor;
@@ -24,6 +25,10 @@ use crate::sys;
 use crate::text::signal_name;
 
 const LOG_VARIABLE: &str = "SCIFS_LOG";
+/// Hides the warnings that a job's user can do nothing about: optional FUSE requests, the lack of real-time
+/// priority, and handshakes that were abandoned because many nodes have dialed each other at once.
+const LOG_FILTER: &str =
+    "warn,fuser=error,scios::priority=error,scios::verbs::tcp::receiver::handshake=error";
 /// The node's name is part of the path of its control socket, which has at most 107 bytes.
 const HOST_CHARS_MAX: usize = 20;
 
@@ -31,6 +36,7 @@ const HOST_CHARS_MAX: usize = 20;
 pub(super) struct Node {
     daemon: Daemon,
     directories: Directories,
+    _port: Port,
 }
 
 impl Node {
@@ -42,12 +48,15 @@ impl Node {
         let is_plain = |c: &char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
         let host: String = host_name().chars().take_while(is_plain).take(HOST_CHARS_MAX).collect();
         let name = format!("{host}-{}", config.place.rank);
+        let arranged = config.arrangement().map(|arrangement| arrangement.endpoint);
+        let endpoint = arranged.or(plan.endpoint).ok_or(ClusterError::HubLost)?;
+        let port = config.network.reserve_port()?;
         let directories = Directories::create(Paths::new(&plan.id, config.place.rank))?;
         let Paths { mountpoint, runtime } = &directories.paths;
         let mut options = config.options.clone();
-        options.push(format!("listen={}", SocketAddr::new(plan.listen, 0)));
+        options.push(format!("listen={}", SocketAddr::new(endpoint.listen, port.number)));
         options.extend(plan.join.iter().map(|member| format!("join={member}")));
-        let started = secret_file(&plan.secret).and_then(|secret| {
+        let started = secret_file(&endpoint.secret).and_then(|secret| {
             let settings = Settings { name: &name, mountpoint, runtime, options: &options, secret };
             Daemon::start(
                 settings,
@@ -57,7 +66,7 @@ impl Node {
             )
         });
         match started {
-            Ok(daemon) => Ok(Self { daemon, directories }),
+            Ok(daemon) => Ok(Self { daemon, directories, _port: port }),
             Err(source) => {
                 // The next job removes what remains.
                 let _ = directories.remove(config.detach);
@@ -96,8 +105,7 @@ pub(super) fn explain(cause: Cause) -> ClusterError {
 
 fn adapt_to_batch_system(command: &mut Command, plan: &NodePlan) {
     if std::env::var_os(LOG_VARIABLE).is_none() {
-        // fuser warns of optional requests, for which the kernel has a fallback.
-        command.env(LOG_VARIABLE, "warn,fuser=error");
+        command.env(LOG_VARIABLE, LOG_FILTER);
     }
     // Batch systems signal every process of a job, and its commands may need the mount to save their state.
     sys::block_signals(command, SigSet::from_iter([SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2]));

@@ -10,7 +10,9 @@ use crate::error::JobError;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RunError {
-    #[error("--state {0} cannot be on the temporary cluster of --nodes; pass a relative path, such as job")]
+    #[error(
+        "--state {0} cannot be on the temporary cluster of --nodes or --hosts; pass a relative path, such as job"
+    )]
     AbsoluteState(PathBuf),
     #[error("a restartable job can have at most {} ranks; use threads within them", super::RANKS_MAX)]
     TooManyRanks,

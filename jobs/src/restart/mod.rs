@@ -22,7 +22,7 @@ use std::os::fd::RawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::time::Duration;
 
 use clap::ValueHint;
 use scifs_command::CliError;
@@ -31,11 +31,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{IoContext, JobError};
 use crate::failure::exit_code;
+use crate::hosts::{self, Needs};
 use crate::relay::Relay;
 use crate::rendezvous::Place;
 use crate::supervisor::Supervisor;
 use crate::temporary::TemporaryCluster;
-use crate::with_cluster::Survivor;
+use crate::with_cluster::{Detach, Survivor};
 use crate::{Site, TemporaryClusters, children, lines, sys, text};
 
 pub(crate) use board::CONTROL_DIR;
@@ -52,10 +53,14 @@ const RANKS_MAX: u32 = 1000;
 /// the state directory in SCIFS_STATE, its rank and the number of ranks in SCIFS_RANK and SCIFS_SIZE, and the
 /// number of restarts so far in SCIFS_RESTARTS. Without a launcher, the job has one rank.
 ///
+/// With --hosts, start it only once. This machine is rank 0, and ssh starts one more rank on each of the others,
+/// which need the program but not SciFS. The job and its files end with this command.
+///
 /// The program keeps its state in files of that directory, and all ranks call scifs_checkpoint() when they are
 /// consistent. If a command fails, or a launcher or its node is lost, the remaining launchers kill all commands,
 /// return the directory to the last checkpoint, and run ALL ranks again from their start. Running the same
-/// command later resumes in the same way. A checkpoint survives the loss of any one of three or more nodes.
+/// command later on the same cluster resumes in the same way. A
+/// checkpoint survives the loss of any one of three or more nodes.
 ///
 /// SIGINT, SIGTERM and SIGHUP are passed to the commands, and end the job within ten seconds. SIGQUIT, SIGUSR1
 /// and SIGUSR2 are only passed on.
@@ -85,7 +90,6 @@ fn adapt_site_option(option: clap::Arg) -> clap::Arg {
         "nodes" => option.help(
             "Run N ranks on a temporary cluster of N nodes on this machine, whose files are then discarded",
         ),
-        "options" => option.requires("nodes"),
         "mount" => option.help(
             "The directory on a SciFS mount at which a relative --state starts (default: $SCIFS_MOUNT, or \
              else the working directory)",
@@ -104,6 +108,7 @@ fn adapt_site_option(option: clap::Arg) -> clap::Arg {
 
 const EXAMPLES: &str = "\
 Examples:
+  scifs run --hosts bob,carol --state job -- ./solver
   scifs run --nodes 3 --state job -- ./solver
   srun -n 8 --kill-on-bad-exit=0 --no-kill scifs run --state /dsm/job --restarts 5 -- ./solver
   srun -N 4 --kill-on-bad-exit=0 --no-kill scifs with-cluster -- scifs run --state job -- python3 train.py
@@ -143,6 +148,8 @@ struct Plan {
     /// The name that the state directory is marked with, which is the same in later runs.
     owner: String,
     policy: Policy,
+    /// How long the processes that the commands leave behind may run after the last has exited.
+    grace: Duration,
     /// Somebody may mount the node again after its daemon has exited.
     may_remount: bool,
     command: Vec<OsString>,
@@ -159,7 +166,13 @@ enum Assignment {
 }
 
 /// Runs this rank and exits with the job's status. Returns only on failure.
-pub fn run(args: &Args, clusters: &dyn TemporaryClusters) -> Result<(), CliError> {
+pub fn run(args: &Args, clusters: &dyn TemporaryClusters, detach: Detach) -> Result<(), CliError> {
+    if args.site.has_hosts() {
+        check_private_state(&args.state)?;
+        let arguments = std::env::args_os().skip(1).collect();
+        let needs = Needs { program: args.command.first().cloned(), ..Needs::default() };
+        return hosts::run(&args.site, hosts::Ranks { arguments, is_restartable: true, needs }, detach);
+    }
     let request = Request {
         state: &args.state,
         policy: args.policy,
@@ -171,6 +184,11 @@ pub fn run(args: &Args, clusters: &dyn TemporaryClusters) -> Result<(), CliError
     launch(request, clusters)
 }
 
+/// Checks the state directory of a job whose cluster does not exist yet.
+pub fn check_private_state(state: &Path) -> Result<(), CliError> {
+    if state.is_absolute() { Err(RunError::AbsoluteState(state.into()).into()) } else { Ok(()) }
+}
+
 pub(crate) fn launch(request: Request<'_>, clusters: &dyn TemporaryClusters) -> Result<(), CliError> {
     let assignment = request.into_assignment()?;
     serde_json::to_string(&assignment).context("encode the paths of", "the job")?;
@@ -180,7 +198,7 @@ pub(crate) fn launch(request: Request<'_>, clusters: &dyn TemporaryClusters) -> 
         std::process::exit(role::run(plan, Supervisor::new()?)?.into());
     }
     let mut relay = Relay::new(Supervisor::new()?)?;
-    lines::send(relay.spawn(HELPER_COMMAND, &[], Stdio::inherit())?, &assignment);
+    lines::send(relay.spawn(HELPER_COMMAND, |command| command)?, &assignment);
     let status = relay.wait()[0];
     if status.success() {
         Survivor::report_success()?;
@@ -202,19 +220,18 @@ impl Request<'_> {
             place: Place { name: unique.clone(), rank: 0, size: 1, timeout: self.site.timeout() },
             owner: self.site.job.clone().unwrap_or_else(|| name_after(self.program)),
             policy: self.policy,
+            grace: self.site.grace(),
             may_remount: self.site.nodes.is_none() && !Survivor::is_enclosed(),
             command: self.command,
             is_collective: self.is_collective,
         };
         if let Some(nodes) = self.site.nodes {
-            if self.state.is_absolute() {
-                return Err(RunError::AbsoluteState(plan.state).into());
-            }
+            check_private_state(self.state)?;
             let cluster = TemporaryCluster::new(&format!("run-{unique}"), nodes, &self.site.options)?;
             plan.place.size = nodes;
             return Ok(Assignment::AllRanks(plan, cluster));
         }
-        if !self.site.options.is_empty() {
+        if self.site.has_stray_options() {
             return Err(JobError::OptionsWithoutNodes.into());
         }
         plan.place = self.site.place(&unique)?;

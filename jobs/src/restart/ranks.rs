@@ -4,7 +4,6 @@ use std::collections::VecDeque;
 use std::io::{self, BufRead, BufReader, IsTerminal, Read, Write};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
-use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Command, ExitStatus, Stdio};
 use std::sync::Arc;
@@ -22,7 +21,7 @@ use crate::error::{IoContext, JobError};
 use crate::failure::Failure;
 use crate::supervisor::{ReceivedSignal, Supervisor};
 use crate::text::describe_process;
-use crate::{MOUNT_VARIABLE, rank};
+use crate::{MOUNT_VARIABLE, rank, sys};
 
 pub(crate) const STATE_VARIABLE: &str = "SCIFS_STATE";
 /// A number that differs between all starts of the ranks in one state directory.
@@ -104,14 +103,13 @@ impl Ranks {
         for &number in numbers {
             let ticket = format!("{:016x}", crate::random_id().map_err(Failure::fatal)?);
             let mut command = Command::new(&plan.command[0]);
-            command
+            sys::in_background(&mut command)
                 .args(&plan.command[1..])
                 .env(STATE_VARIABLE, &plan.state)
                 .env(MOUNT_VARIABLE, &plan.mountpoint)
                 .env(ATTEMPT_VARIABLE, attempt.to_string())
                 .env(RESTARTS_VARIABLE, restarts.to_string())
-                .env(scifs_client::JOB_VARIABLE, format!("{}:{ticket}", calls.name))
-                .process_group(0);
+                .env(scifs_client::JOB_VARIABLE, format!("{}:{ticket}", calls.name));
             rank::export(&mut command, &job, number, plan.place.size);
             for variable in rank::inherited_variables() {
                 command.env(variable, number.to_string());

@@ -238,8 +238,8 @@ impl Record {
             self.abort(failure)
         } else if self.restarts == self.restarts_max {
             let message = format!(
-                "the job has failed, and has no restarts left (--restarts {}): {message}; run the same command \
-                 again to resume from the last checkpoint",
+                "the job has failed, and has no restarts left (--restarts {}): {message}; if its cluster \
+                 outlives it, run the same command again to resume from the last checkpoint",
                 self.restarts_max
             );
             Self { failure: Some(Failure { message, ..failure }), ..stopping }

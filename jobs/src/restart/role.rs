@@ -4,7 +4,7 @@
 use std::os::fd::OwnedFd;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitStatus, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use scifs_command::CliError;
 use scifs_control::exit::Exit;
@@ -47,6 +47,7 @@ pub(super) fn run(plan: &Plan, mut supervisor: Supervisor<Input, Timer>) -> Resu
         last_output: Vec::new(),
         duty: Duty::None,
         pause_timeout: ATTEMPT_TIMEOUT,
+        lingering_since: None,
         cancellation: None,
         loss: None,
         result: None,
@@ -100,6 +101,8 @@ struct Restarter<'a> {
     last_output: Vec<(u32, String)>,
     duty: Duty,
     pause_timeout: Duration,
+    /// When all commands had succeeded, if they have.
+    lingering_since: Option<Instant>,
     /// Set after a signal that ends the job.
     cancellation: Option<Failure>,
     /// The reason why the launcher is not part of the job at present.
@@ -274,6 +277,7 @@ impl Restarter<'_> {
 
     /// Returns whether all their processes are gone.
     fn kill_ranks(&mut self) -> bool {
+        self.lingering_since = None;
         let are_gone = self.supervisor.kill_commands();
         // Dropping them earlier would let paused processes continue.
         if let Some(ranks) = self.ranks.take() {
@@ -286,6 +290,12 @@ impl Restarter<'_> {
     fn pause_ranks(&mut self, is_final: bool) -> Result<bool, JobError> {
         let Some(ranks) = &mut self.ranks else { return Ok(true) };
         let is_quiet = if is_final {
+            // A process that a command has left behind may still be writing the results.
+            let lingered = self.lingering_since.get_or_insert_with(Instant::now).elapsed();
+            if lingered < self.plan.grace && !self.supervisor.command_names().is_empty() {
+                return Ok(false);
+            }
+            self.supervisor.warn_of_leftovers(self.plan.place.rank);
             self.supervisor.kill_commands()
         } else {
             let is_paused = ranks.pause(&self.supervisor, self.pause_timeout)?;

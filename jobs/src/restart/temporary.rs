@@ -37,7 +37,7 @@ fn run_ranks(plan: &Plan, mountpoints: Vec<PathBuf>, mut relay: Relay) -> Result
         let assignment = Assignment::Rank(Plan { state, mountpoint, place, ..plan.clone() });
         // Ranks that shared the input would each get an arbitrary part of it.
         let stdin = if rank == 0 { Stdio::inherit() } else { Stdio::null() };
-        lines::send(relay.spawn(HELPER_COMMAND, &[], stdin)?, &assignment);
+        lines::send(relay.spawn(HELPER_COMMAND, |command| command.stdin(stdin))?, &assignment);
     }
     // A supervisor that was killed or has lost its node does not know how the job has ended.
     let unknown = Exit::Failed.code();

@@ -38,6 +38,8 @@ pub(super) struct Membership {
     pub(super) heap_file: Option<PathBuf>,
     /// The supervisor of a restartable job watches the node, and pauses and kills this launcher.
     pub(super) is_supervised: bool,
+    /// The cluster ends when the ranks do, so that removing their files would only take time.
+    pub(super) ends_cluster: bool,
 }
 
 impl Job {
@@ -49,7 +51,7 @@ impl Job {
                 let name = format!("{}-{id:016x}", R::NAME);
                 Cluster::Temporary(TemporaryCluster::new(&name, nodes, &site.options)?)
             }
-            (None, Some(_)) if !site.options.is_empty() => return Err(JobError::OptionsWithoutNodes.into()),
+            (None, Some(_)) if site.has_stray_options() => return Err(JobError::OptionsWithoutNodes.into()),
             (None, Some(dir)) => Cluster::Mounted(membership(site, heap_file, &dir, id)?),
             (None, None) => return Err(JobError::NoCluster.into()),
         };
@@ -98,5 +100,5 @@ fn membership(site: &Site, heap_file: Option<&Path>, dir: &Path, id: u64) -> Res
         Err(_) => Err(JobError::HeapOutside { path: path.into(), dir: dir.clone() }),
     };
     let heap_file = heap_file.map(relative).transpose()?;
-    Ok(Membership { dir, place, heap_file, is_supervised: false })
+    Ok(Membership { dir, place, heap_file, is_supervised: false, ends_cluster: site.is_on_hosts() })
 }

@@ -81,7 +81,9 @@ pub(super) fn take_part<R: Runtime>(
         Err(NotStarted::Error(error)) => events.fail(error),
         Err(NotStarted::Ended(_)) => {}
     }
-    sweep(&dir);
+    if !membership.ends_cluster {
+        sweep(&dir);
+    }
 }
 
 /// Returns a word that keeps the jobs of different users in a directory apart. The owner of a private cluster

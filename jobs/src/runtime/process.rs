@@ -2,7 +2,7 @@
 
 use std::io::{self, PipeReader, Read};
 use std::os::fd::AsRawFd;
-use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::{Child, ExitStatus, Stdio};
 
@@ -11,7 +11,7 @@ use super::{Job, Rank, Runtime};
 use crate::error::{IoContext, JobError};
 use crate::failure::{Failure, signal_code};
 use crate::supervisor::Supervisor;
-use crate::sys::pass_descriptor;
+use crate::sys::{in_background, pass_descriptor};
 use crate::text::{describe_process, signal_name};
 
 const REPORT_BYTES_MAX: usize = 1024;
@@ -39,7 +39,7 @@ impl RankProcess {
             runtime.command(job, &Rank { number: rank, run: &start.id, heap, report: writer.as_raw_fd() });
         if rank > 0 {
             // The terminal's signals reach only the foreground process group.
-            command.stdin(Stdio::piped()).stdout(io::stderr()).process_group(0);
+            in_background(&mut command).stdin(Stdio::piped()).stdout(io::stderr());
         }
         let child = supervisor.spawn_command(pass_descriptor(&mut command, writer.as_raw_fd()));
         Ok(Self { rank, child: child.context("run", command.get_program())?, report })

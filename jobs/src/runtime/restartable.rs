@@ -65,6 +65,7 @@ impl<'a> Restartable<'a> {
             },
             heap_file: Some(Path::new("..").join(heap)),
             is_supervised: true,
+            ends_cluster: false,
         };
         Ok(Job::of_this_process(crate::random_id()?, Cluster::Mounted(membership)))
     }

@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use clap::Args;
 
 /// The options of `java` whose value is the next argument.
-const OPTIONS_WITH_VALUE: [&str; 16] = [
+pub(crate) const OPTIONS_WITH_VALUE: [&str; 16] = [
     "-cp",
     "-classpath",
     "--class-path",

@@ -18,6 +18,13 @@ pub(crate) enum JavaError {
     DebugListener { port: u16, source: io::Error },
     #[error("cannot find a JDK: {0}; install version 17 or later, and set JAVA_HOME or add it to PATH")]
     NoJdk(String),
+    #[error(
+        "cannot find a JDK {release}, which the first host uses (found: {found}); unpack one into ~/.jdks there, or \
+         set JAVA_HOME on the first host to a release that all have"
+    )]
+    NoMatchingJdk { release: u32, found: String },
+    #[error("{option} {path}: {problem}")]
+    Directory { option: &'static str, path: PathBuf, problem: &'static str },
     #[error("{home} is Java {version}; set JAVA_HOME to a JDK of version 17 or later")]
     OldJdk { home: PathBuf, version: String },
     #[error(

@@ -6,7 +6,7 @@
 use std::env;
 use std::fs::{self, File};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use indicatif::{ProgressBar, ProgressFinish};
 use rustix::fs::Access;
 
 use super::error::JavaError;
-use super::jdk::{self, Jdk};
+use super::jdk::{self, Jdk, is_trusted};
 use scifs_control::sockets;
 use scifs_jobs::{IoContext, tie_to_parent};
 
@@ -85,15 +85,6 @@ fn cache_dir() -> Result<PathBuf, JavaError> {
 /// Creates a writable directory and returns its real path, unless another user could replace its contents.
 /// With sudo, for example, `HOME` may belong to another user.
 fn prepare_private(dir: &Path) -> Option<PathBuf> {
-    let uid = rustix::process::getuid().as_raw();
-    let gid = rustix::process::getgid().as_raw();
-    let is_trusted = |dir: &Path| {
-        dir.metadata().is_ok_and(|it| {
-            // Many distributions give each user a group of their own, and a umask of 002.
-            let writers = if it.gid() == gid { 0o002 } else { 0o022 };
-            [0, uid].contains(&it.uid()) && (it.mode() & writers == 0 || it.mode() & libc::S_ISVTX != 0)
-        })
-    };
     let existing = dir.ancestors().find_map(|dir| dir.canonicalize().ok())?;
     existing.ancestors().all(is_trusted).then(|| sockets::ensure_private_dir(dir).ok())??;
     let dir = dir.canonicalize().ok()?;

@@ -1,7 +1,9 @@
 //! Finds the JDK and checks its version.
 
+use std::collections::BTreeSet;
 use std::env;
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -11,12 +13,16 @@ use super::error::JavaError;
 
 const VERSION_MIN: u32 = 17;
 /// Variables that add options to every JVM. They are meant for the user's program.
-const OPTION_VARIABLES: [&str; 3] = ["JAVA_TOOL_OPTIONS", "JDK_JAVA_OPTIONS", "_JAVA_OPTIONS"];
+pub(crate) const OPTION_VARIABLES: [&str; 3] = ["JAVA_TOOL_OPTIONS", "JDK_JAVA_OPTIONS", "_JAVA_OPTIONS"];
+/// The directories into which packages and tools install JDKs. A relative one starts at the home.
+const JDK_PARENTS: [&str; 7] =
+    [".jdks", ".sdkman/candidates/java", "/usr/lib/jvm", "/usr/lib64/jvm", "/usr/java", "/opt", "/opt/java"];
 
 #[derive(Debug)]
 pub(crate) struct Jdk {
     /// The real path of the installation.
     pub(crate) home: PathBuf,
+    pub(crate) version: String,
 }
 
 impl Jdk {
@@ -25,11 +31,35 @@ impl Jdk {
         let (home, version) = read_release(&java).or_else(|| query_properties(&java)).ok_or_else(|| {
             JavaError::NoJdk(format!("{} does not report its version and location", java.display()))
         })?;
-        let major = version.split(|c: char| !c.is_ascii_digit()).next().and_then(|major| major.parse().ok());
-        if major.is_none_or(|major: u32| major < VERSION_MIN) {
+        if feature_release(&version) < VERSION_MIN {
             return Err(JavaError::OldJdk { home, version });
         }
-        Ok(Self { home: home.canonicalize().context("resolve", &home)? })
+        Ok(Self { home: home.canonicalize().context("resolve", &home)?, version })
+    }
+
+    /// Finds a JDK for a job whose rank 0 has this version at this path. The same update is preferred.
+    pub(crate) fn find_like(version: &str, home: &Path) -> Result<Self, JavaError> {
+        let mut homes = vec![home.to_owned()];
+        for parent in JDK_PARENTS {
+            let entries = fs::read_dir(env::home_dir().unwrap_or_default().join(parent));
+            homes.extend(entries.into_iter().flatten().flatten().map(|entry| entry.path()));
+        }
+        let mut all: Vec<_> =
+            Self::find().into_iter().chain(homes.iter().filter_map(|home| Self::at(home))).collect();
+        all.sort_by_key(|jdk| jdk.version != version);
+        let versions: BTreeSet<_> = all.iter().map(|jdk| jdk.version.clone()).collect();
+        let found = if versions.is_empty() { "none".into() } else { Vec::from_iter(versions).join(", ") };
+        let release = feature_release(version);
+        all.into_iter()
+            .find(|jdk| feature_release(&jdk.version) == release)
+            .ok_or(JavaError::NoMatchingJdk { release, found })
+    }
+
+    /// Describes a JDK that the user has not named on this host, unless another user could have put it there.
+    fn at(home: &Path) -> Option<Self> {
+        let java = home.join("bin/java").canonicalize().ok()?;
+        let (home, version) = read_release(&java)?;
+        java.ancestors().all(is_trusted).then_some(Self { home, version })
     }
 
     pub(crate) fn java(&self) -> PathBuf {
@@ -39,6 +69,22 @@ impl Jdk {
     pub(crate) fn jcmd(&self) -> PathBuf {
         self.home.join("bin/jcmd")
     }
+}
+
+/// Returns the first number of a version, or 0.
+fn feature_release(version: &str) -> u32 {
+    version.split(|c: char| !c.is_ascii_digit()).next().and_then(|digits| digits.parse().ok()).unwrap_or(0)
+}
+
+/// Returns whether only this user and root can replace a file, or the files in a directory.
+pub(crate) fn is_trusted(path: &Path) -> bool {
+    let uid = rustix::process::getuid().as_raw();
+    let gid = rustix::process::getgid().as_raw();
+    path.metadata().is_ok_and(|it| {
+        // Many distributions give each user a group of their own, and a umask of 002.
+        let writers = if it.gid() == gid { 0o002 } else { 0o022 };
+        [0, uid].contains(&it.uid()) && (it.mode() & writers == 0 || it.mode() & libc::S_ISVTX != 0)
+    })
 }
 
 /// Prepares a program of the JDK that the launcher runs for its own purposes.

@@ -3,8 +3,10 @@
 //! [`scifs_jobs::runtime`] runs the job. This crate finds and instruments the JDK, describes the JVMs to it,
 //! and has the tools that look into them.
 
+mod argument_files;
 mod arguments;
 mod error;
+mod hosts;
 mod image;
 mod inspection;
 mod jdk;
@@ -25,9 +27,11 @@ use scifs_command::{CliError, installed};
 use scifs_control::files::Consistency;
 use scifs_control::options::{Amount, Size};
 use scifs_jobs::runtime::{self, Ending, Job, Restartable};
+use scifs_jobs::with_cluster::Detach;
 use scifs_jobs::{IoContext, Site, TemporaryClusters, restart};
 
 pub use arguments::separate as separate_arguments;
+pub use hosts::{SearchArgs, find_jdk, jdk_search};
 pub use profile::advice;
 
 /// Run a Java program on several JVMs that share their objects
@@ -37,6 +41,9 @@ pub use profile::advice;
 /// exits with the program's exit code. On SIGQUIT, it prints the threads of all JVMs. If a JVM or its node
 /// fails, all ranks exit with code 32. Other ranks exit with 0 otherwise; after a signal they give rank 0 ten
 /// seconds to finish.
+///
+/// With --hosts, this machine is rank 0, and ssh starts one more rank on each of the others. They need a JDK of
+/// the same release, but neither SciFS nor the program.
 ///
 /// With --mount, start the same command once per rank. The rank, size and job name are taken from MPICH, Open
 /// MPI, Slurm or a Kubernetes indexed Job (which needs --size). Without any of them, the job has one JVM.
@@ -48,8 +55,8 @@ pub use profile::advice;
 /// instrument its class library, which is then kept in ~/.cache/scifs/jvm.
 #[derive(Debug, clap::Args)]
 #[command(
-    override_usage = "scifs java <--nodes N | --mount DIR> [OPTIONS] [JAVA OPTIONS] <CLASS | -jar FILE> \
-                      [ARGUMENT]...",
+    override_usage = "scifs java <--hosts HOSTS | --nodes N | --mount DIR> [OPTIONS] [JAVA OPTIONS] \
+                      <CLASS | -jar FILE> [ARGUMENT]...",
     after_help = EXAMPLES,
     arg_required_else_help = true
 )]
@@ -65,19 +72,19 @@ pub struct Args {
     consistency: Consistency,
     /// Use a heap that outlives the job and that other jobs can share, in or relative to DIR; it is created
     /// if absent
-    #[arg(long, value_name = "PATH", conflicts_with = "nodes")]
+    #[arg(long, value_name = "PATH", conflicts_with_all = ["nodes", "HostList"])]
     heap_file: Option<PathBuf>,
     /// Accept a --heap-file that another user owns or may write. Every such user can then run code in this
     /// JVM, as you. Each rank needs this option
-    #[arg(long, requires = "heap_file", conflicts_with = "nodes")]
+    #[arg(long, requires = "heap_file", conflicts_with_all = ["nodes", "HostList"])]
     trust_heap_writers: bool,
     /// Let each JVM use the files below DIR on its own machine instead of on that of rank 0; may be repeated
-    #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath, value_parser = parse_directory)]
-    local: Vec<String>,
+    #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
+    local: Vec<PathBuf>,
     /// Declare that the files below DIR do not change once they are read, so that each is copied to the
     /// cluster's memory only once; may be repeated
-    #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath, value_parser = parse_directory)]
-    cache: Vec<String>,
+    #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
+    cache: Vec<PathBuf>,
     /// Run the native methods of this class or package in every JVM instead of on rank 0, which is safe if
     /// their library uses no files and has no state that threads share; may be repeated
     #[arg(long, value_name = "PATTERN", value_parser = parse_class_pattern)]
@@ -114,6 +121,7 @@ pub struct Args {
 
 const EXAMPLES: &str = "\
 Examples:
+  scifs java --hosts bob,alice@carol -jar app.jar
   scifs java --nodes 3 -cp app.jar Main input.txt
   scifs java --nodes 2 -o memory=4G --heap 6G -Xmx512m -jar app.jar
   scifs java --nodes 3 --cache /srv/index --debug 5005 -jar search.jar
@@ -135,17 +143,31 @@ fn parse_consistency(text: &str) -> Result<Consistency, &'static str> {
     Consistency::from_name(text.as_bytes()).ok_or("use strict or lazy")
 }
 
-/// Returns an absolute path. It need not exist: the program may create it, and other ranks may lack it.
-fn parse_directory(text: &str) -> Result<String, String> {
-    let path = std::path::absolute(text).map_err(|error| error.to_string())?;
-    if path.exists() && !path.is_dir() {
-        return Err("this is not a directory".into());
+/// Returns absolute paths. They need not exist: the program may create them, and other ranks may lack them.
+fn resolve_directories(
+    site: &Site,
+    option: &'static str,
+    paths: &[PathBuf],
+) -> Result<Vec<String>, JavaError> {
+    let mut resolved = Vec::new();
+    for path in paths {
+        let path = site.resolve(path)?;
+        if path.exists() && !path.is_dir() {
+            return Err(JavaError::Directory { option, path, problem: "this is not a directory" });
+        }
+        // The JVMs receive the paths as the lines of a system property.
+        match path.to_str() {
+            Some(text) if !text.contains('\n') => resolved.push(text.into()),
+            _ => {
+                return Err(JavaError::Directory {
+                    option,
+                    path,
+                    problem: "use a path in UTF-8 without a newline",
+                });
+            }
+        }
     }
-    // The JVMs receive the paths as the lines of a system property.
-    match path.to_str() {
-        Some(path) if !path.contains('\n') => Ok(path.into()),
-        _ => Err("use a path in UTF-8 without a newline".into()),
-    }
+    Ok(resolved)
 }
 
 fn parse_class_pattern(text: &str) -> Result<String, &'static str> {
@@ -159,7 +181,15 @@ fn parse_class_pattern(text: &str) -> Result<String, &'static str> {
 }
 
 /// Runs the job and exits with its status. Returns only on failure.
-pub fn run(args: &Args, clusters: &'static dyn TemporaryClusters) -> Result<(), CliError> {
+pub fn run(args: &Args, clusters: &'static dyn TemporaryClusters, detach: Detach) -> Result<(), CliError> {
+    let local = resolve_directories(&args.site, "--local", &args.local)?;
+    let cache = resolve_directories(&args.site, "--cache", &args.cache)?;
+    if args.site.has_hosts() {
+        if let Some(state) = &args.state {
+            restart::check_private_state(state)?;
+        }
+        return hosts::run(args, detach);
+    }
     let job = match (&args.restartable_heap, &args.state) {
         (Some(heap), _) => Restartable::rank(&args.site, heap)?,
         (None, Some(state)) => {
@@ -181,16 +211,21 @@ pub fn run(args: &Args, clusters: &'static dyn TemporaryClusters) -> Result<(), 
     let jar = find_jar()?;
     let library = find_library()?;
     let image = image::ensure(&jdk, &jar)?;
+    let is_on_another_host = args.site.is_on_hosts() && job.first_rank() > 0;
     let java = Java {
         java: jdk.java(),
         image,
         jar,
         library,
-        local: args.local.clone(),
-        cache: args.cache.clone(),
+        local,
+        cache,
         native_everywhere: args.native_everywhere.clone(),
         place,
-        arguments: args.arguments.clone(),
+        arguments: if is_on_another_host {
+            hosts::without_log_files(&args.arguments)
+        } else {
+            args.arguments.clone()
+        },
         heap_bytes: args.heap,
         consistency: args.consistency,
         trusts_heap_writers: args.trust_heap_writers,
@@ -229,28 +264,18 @@ pub fn check() -> Result<String, CliError> {
 }
 
 fn find_jar() -> Result<PathBuf, JavaError> {
-    let mut dirs = vec![".", "../share/java"];
-    // Cargo marks its target directory with this file.
-    if installed::executable_dir().join("../CACHEDIR.TAG").exists() {
-        dirs.push("../../jvm-adapter/agent/target");
-    }
-    find("scifs-jvm.jar", "SCIFS_JVM_JAR", &dirs, "mvn -f jvm-adapter/pom.xml -pl agent,api package")
+    find(installed::JVM_JAR, "mvn -f jvm-adapter/pom.xml -pl agent,api package")
 }
 
 fn find_library() -> Result<PathBuf, JavaError> {
-    find("libscifs_jvm.so", "SCIFS_JVM_LIBRARY", &installed::LIBRARY_DIRS, "cargo build -p scifs-jvm")
+    find(installed::JVM_LIBRARY, "cargo build -p scifs-jvm")
 }
 
-fn find(
-    name: &'static str,
-    variable: &'static str,
-    dirs: &[&str],
-    build: &'static str,
-) -> Result<PathBuf, JavaError> {
-    installed::find(name, variable, dirs).map_err(|paths| JavaError::NoAdapter {
-        name,
+fn find(part: installed::Part, build: &'static str) -> Result<PathBuf, JavaError> {
+    part.find().map_err(|paths| JavaError::NoAdapter {
+        name: part.name,
         paths,
         build,
-        variable,
+        variable: part.variable,
     })
 }

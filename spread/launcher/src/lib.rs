@@ -14,7 +14,9 @@ use rustix::fs::XattrFlags;
 use rustix::process::{Resource, getrlimit};
 use scifs_command::{CliError, CommandError, installed};
 use scifs_control::exit::Exit;
+use scifs_jobs::hosts::{self, Needs, Ranks};
 use scifs_jobs::runtime::{self, Job, Rank, Runtime};
+use scifs_jobs::with_cluster::Detach;
 use scifs_jobs::{IoContext, Site, TemporaryClusters};
 use scifs_omp_abi::{Distribution, Options, RANKS_MAX, SETTINGS_VARIABLE, Settings};
 use serde::{Deserialize, Serialize};
@@ -31,12 +33,15 @@ const ADDRESSES_MAX: u64 = 8 << 40;
 /// code. The threads of parallel regions run on all ranks. A region that is slower that way runs on rank 0
 /// from then on. If a rank or its node fails, all ranks exit with code 32. Other ranks exit with 0 otherwise.
 ///
+/// With --hosts, this machine is rank 0, and ssh starts one more rank on each of the others. They need neither
+/// SciFS nor the program.
+///
 /// With --mount, start the same command once per rank. The rank, size and job name are taken from MPICH, Open
 /// MPI, Slurm or a Kubernetes indexed Job (which needs --size). Without any of them, the job has one rank.
 /// That lets any dynamically linked program use the memory of the whole cluster.
 #[derive(Debug, clap::Args)]
 #[command(
-    override_usage = "scifs omp <--nodes N | --mount DIR> [OPTIONS] [--] <PROGRAM> [ARGUMENT]...",
+    override_usage = "scifs omp <--hosts HOSTS | --nodes N | --mount DIR> [OPTIONS] [--] <PROGRAM> [ARGUMENT]...",
     after_help = EXAMPLES,
     arg_required_else_help = true
 )]
@@ -64,6 +69,7 @@ pub struct Args {
 
 const EXAMPLES: &str = "\
 Examples:
+  scifs omp --hosts bob,alice@carol -- ./solver
   scifs omp --nodes 2 --threads 1 -- muscle -align in.fa -output out.fa
   scifs omp --nodes 2 --threads 4 --profile -- ./solver
   srun -N 8 scifs with-cluster -- scifs omp -- ./solver
@@ -163,7 +169,19 @@ impl Runtime for OpenMp {
 }
 
 /// Runs the job and exits with its status. Returns only on failure.
-pub fn run(args: &Args, clusters: &'static dyn TemporaryClusters) -> Result<(), CliError> {
+pub fn run(args: &Args, clusters: &'static dyn TemporaryClusters, detach: Detach) -> Result<(), CliError> {
+    if args.site.has_hosts() {
+        // These mistakes need no login to be found.
+        find_program(&args.command[0])?;
+        find_part(installed::OMP_LIBRARY)?;
+        find_part(installed::OMP_PROCESS)?;
+        let arguments = std::env::args_os().skip(1).collect();
+        return hosts::run(
+            &args.site,
+            Ranks { arguments, is_restartable: false, needs: Needs::default() },
+            detach,
+        );
+    }
     let job = Job::new::<OpenMp>(&args.site, None)?;
     if job.size() as usize > RANKS_MAX {
         return Err(OmpError::TooManyRanks.into());
@@ -172,7 +190,7 @@ pub fn run(args: &Args, clusters: &'static dyn TemporaryClusters) -> Result<(), 
     let mut options = Options {
         // The other ranks find the code in shared memory, and only call themselves after the program.
         program: if job.first_rank() == 0 { find_program(name)? } else { name.into() },
-        library: find_part("libscifs_gomp.so", "SCIFS_OMP_LIBRARY")?,
+        library: find_part(installed::OMP_LIBRARY)?,
         threads: args.threads,
         distribution: args.distribute,
         prints_profile: args.profile,
@@ -188,7 +206,7 @@ pub fn run(args: &Args, clusters: &'static dyn TemporaryClusters) -> Result<(), 
         File::create(path).context("create", path)?;
         options.profile_json = Some(std::path::absolute(path).context("resolve", path)?);
     }
-    let executable = find_part("scifs-omp-rank", "SCIFS_OMP_PROCESS")?;
+    let executable = find_part(installed::OMP_PROCESS)?;
     let ending =
         runtime::run(&job, &OpenMp { executable, command: args.command.clone(), options }, clusters)?;
     std::process::exit(ending.code.into())
@@ -204,10 +222,6 @@ fn find_program(name: &OsStr) -> Result<PathBuf, OmpError> {
         .ok_or_else(|| OmpError::NoProgram(name.into()))
 }
 
-fn find_part(name: &'static str, variable: &'static str) -> Result<PathBuf, OmpError> {
-    installed::find(name, variable, &installed::LIBRARY_DIRS).map_err(|paths| OmpError::NotInstalled {
-        name,
-        paths,
-        variable,
-    })
+fn find_part(part: installed::Part) -> Result<PathBuf, OmpError> {
+    part.find().map_err(|paths| OmpError::NotInstalled { name: part.name, paths, variable: part.variable })
 }

@@ -16,7 +16,7 @@ use zerocopy::IntoBytes;
 
 use crate::cpu::Context;
 use crate::elf::Elf;
-use crate::report::{self, OrFail};
+use crate::report;
 use crate::space::Space;
 use crate::{memory, procfs};
 

@@ -135,13 +135,33 @@ impl Rank {
 #[test]
 fn without_a_launcher_the_command_gets_a_cluster_of_one_with_the_options() {
     let job = Job::new("job-alone", 1);
-    let script = "sleep 1000 & read line; echo $line >$SCIFS_MOUNT/f; cat $SCIFS_MOUNT/f
+    let script = "read line; echo $line >$SCIFS_MOUNT/f; cat $SCIFS_MOUNT/f
         echo $SCIFS_RANK/$SCIFS_SIZE $($1 stat --json $SCIFS_MOUNT/f | grep -c lazy); exit 7";
     let mut rank = job.start("a", 0, "-o consistency=lazy", script);
     writeln!(rank.child.0.stdin.as_ref().unwrap(), "hello").unwrap();
     assert_eq!([rank.line(), rank.line()], ["hello", "0/1 1"]);
     assert_eq!(rank.child.wait_for_exit(), Some(7));
     assert_eq!(rank.child.stderr(), "");
+    job.assert_nothing_is_left();
+}
+
+#[test]
+fn a_process_that_the_command_leaves_behind_finishes_its_work() {
+    let job = Job::new("job-linger", 1);
+    let script = "echo kept >$SCIFS_MOUNT/f; exec 3<&0; (read go <&3; cat $SCIFS_MOUNT/f) & echo $$";
+    let mut rank = job.start("a", 0, "--grace 600", script);
+    let command = rank.line().parse().unwrap();
+    wait_for("the command to exit", || (!is_running(command)).then_some(()));
+    rank.proceed();
+    assert_eq!(rank.line(), "kept");
+    rank.expect_exit(0, "");
+    job.assert_nothing_is_left();
+}
+
+#[test]
+fn a_process_that_outlasts_the_grace_is_killed_with_a_warning() {
+    let job = Job::new("job-leftover", 1);
+    job.start("a", 0, "--grace 0", "sleep 1000 & exit 7").expect_exit(7, "output may be incomplete");
     job.assert_nothing_is_left();
 }
 

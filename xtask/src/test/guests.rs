@@ -75,6 +75,11 @@ pub(super) fn data(runner: &Runner) -> Result<(), Error> {
     runner.count(guest.arg("tests/guest/programs.sh").args([scifs_program(), paths::debug(), race]))
 }
 
+pub(super) fn hosts(runner: &Runner) -> Result<(), Error> {
+    setup::ensure(&[Capability::Hosts])?;
+    runner.count(in_guest(&["--cpus=2", "--memory=2048"]).arg("tests/guest/hosts.sh").arg(scifs_program()))
+}
+
 pub(super) fn old_kernel(runner: &Runner) -> Result<(), Error> {
     let race = compile_huge_folio_race()?;
     let mut guest = in_guest(&["--cpus", "2", "--debian", BARRIER_RELEASE, "--wire", "none"]);

@@ -10,15 +10,17 @@ use crate::paths;
 use crate::python::{PACKAGE, Venv};
 use crate::setup::{self, Capability};
 
-const TESTS_AND_BENCHMARKS: [&str; 3] = ["bindings/python/tests", "tests/wheel", "bench/python"];
+const TESTS_AND_BENCHMARKS: [&str; 4] =
+    ["bindings/python/tests", "tests/hosts", "tests/wheel", "bench/python"];
 /// The sources that mypy checks too.
-const TYPED: [&str; 6] = [
+const TYPED: [&str; 7] = [
     "bindings/python/python/scifs",
     "bindings/python/backend",
     "examples/shared_array.py",
     "examples/ray_embeddings.py",
     "examples/whiteboard",
     "tests/containers",
+    "tests/hosts/on_hosts.py",
 ];
 
 /// Returns the environment with the package of this build. Installing again would disturb a running suite.
@@ -29,9 +31,9 @@ pub(super) fn installed() -> Result<Venv, Error> {
     Ok(venv)
 }
 
-fn pytest() -> Result<Command, Error> {
+fn pytest(tests: &str) -> Result<Command, Error> {
     let mut pytest = installed()?.command("pytest");
-    pytest.env("SCIFS_BINARY", scifs_program()).args(["--durations=0", "--durations-min=1", PACKAGE]);
+    pytest.env("SCIFS_BINARY", scifs_program()).args(["--durations=0", "--durations-min=1", tests]);
     Ok(pytest)
 }
 
@@ -46,7 +48,21 @@ pub(super) fn package(runner: &Runner) -> Result<(), Error> {
     let mut mypy = venv.command("mypy");
     mypy.args(["--config-file", &config, "--cache-dir"]).arg(paths::target().join("mypy"));
     runner.check(mypy.args(TYPED))?;
-    runner.count(&pytest()?)
+    runner.count(&pytest(PACKAGE)?)
+}
+
+pub(super) fn jobs_on_hosts(runner: &Runner) -> Result<(), Error> {
+    over_ssh(runner, "tests/hosts/test_jobs.py")
+}
+
+pub(super) fn setup_of_hosts(runner: &Runner) -> Result<(), Error> {
+    over_ssh(runner, "tests/hosts/test_setup.py")
+}
+
+fn over_ssh(runner: &Runner, tests: &str) -> Result<(), Error> {
+    setup::ensure(&[Capability::Hosts])?;
+    crate::java::build_adapter()?;
+    runner.count(pytest(tests)?.args(["-p", "no:cacheprovider"]))
 }
 
 /// The benchmark checks every sum that it reads.
@@ -57,8 +73,9 @@ pub(super) fn benchmarks(runner: &Runner) -> Result<(), Error> {
 /// Runs the tests that drive Chromium, and leaves their screenshots in `target/whiteboard`.
 pub(super) fn whiteboard(runner: &Runner) -> Result<(), Error> {
     setup::ensure(&[Capability::Monitoring])?;
-    runner
-        .count(pytest()?.env("SCIFS_SCREENSHOTS", paths::target().join("whiteboard")).args(["-m", "browser"]))
+    runner.count(
+        pytest(PACKAGE)?.env("SCIFS_SCREENSHOTS", paths::target().join("whiteboard")).args(["-m", "browser"]),
+    )
 }
 
 /// An ordinary user installs the wheel, and uses it alone and under Ray and Dask.

@@ -213,6 +213,8 @@ pub(super) static SUITES: &[Suite] = &[
         .about("Go, static, musl and Python programs under scifs exec"),
     suite("omp", EveryCommit, Busy, 45, Rust(OMP, rust::omp))
         .about("OpenMP programs on two hosts, as an ordinary user"),
+    suite("ssh/jobs", EveryCommit, Light, 150, Programs(python::jobs_on_hosts))
+        .about("jobs with --hosts and their endings, through sshd as ordinary users"),
     suite("jvm/2", EveryCommit, Alone, 55, Rust(LAUNCHER.part("2/3"), jvm::launcher))
         .about("a part of the tests of scifs java"),
     suite("jvm/3", EveryCommit, Alone, 10, Rust(LAUNCHER.part("3/3"), jvm::launcher))
@@ -260,8 +262,10 @@ pub(super) static SUITES: &[Suite] = &[
         .about("the comparison with Dask and Redis"),
     suite("whiteboard", Remainder, Light, 30, Programs(python::whiteboard))
         .about("the whiteboard example, in two Chromium windows"),
-    suite("wheel", Remainder, Busy, 200, Programs(python::wheel))
+    suite("wheel", Remainder, Busy, 220, Programs(python::wheel))
         .about("the wheel as an ordinary user, with Ray and Dask"),
+    suite("ssh/setup", Remainder, Light, 90, Programs(python::setup_of_hosts))
+        .about("the logins, copies, networks and mistakes of --hosts"),
     suite("slurm", Remainder, Light, 80, Programs(slurm::slurm))
         .about("jobs under Slurm and Open MPI, as an ordinary user"),
     suite("containers", Remainder, Light, 115, Programs(packaging::containers))
@@ -280,6 +284,8 @@ pub(super) static SUITES: &[Suite] = &[
         .about("fabric conformance over soft-RoCE"),
     suite("verbs/lossy", Remainder, Busy, 30, Programs(guests::lossy_conformance))
         .about("fabric conformance over soft-RoCE with packet loss"),
+    suite("verbs/hosts", Remainder, Busy, 100, Programs(guests::hosts))
+        .about("a job with --hosts chooses soft-RoCE by itself"),
     suite("verbs/apps", Remainder, Busy, 180, Programs(guests::apps))
         .about("ten C programs and a Java job on two nodes over soft-RoCE"),
 ];

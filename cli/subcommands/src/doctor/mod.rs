@@ -2,6 +2,7 @@
 //!
 //! Each check runs the code that the feature itself uses, so the advice is that of its error message.
 
+mod hosts;
 mod pkg_config;
 
 use std::fmt::Display;
@@ -30,8 +31,16 @@ use scifs_control::tools;
 /// Mounts a temporary node on loopback, maps a file on both paths, and looks for what the optional features
 /// need. Run it as the user that will run SciFS. Exits with status 2 if SciFS cannot be mounted, or if a
 /// check named in --require does not pass. Any other problem is a warning.
+///
+/// With --hosts, it checks only what a job on those hosts needs, and measures the link from each of them to this
+/// machine. Like a job, it copies SciFS into their ~/.cache/scifs.
 #[derive(Debug, clap::Args)]
+#[command(mut_group("Network", |group| group.requires("HostList")))]
 pub struct Args {
+    #[command(flatten)]
+    hosts: scifs_jobs::hosts::HostList,
+    #[command(flatten)]
+    network: scifs_jobs::Network,
     /// Treat a problem in these checks as an error; separate them with commas
     #[arg(long, value_name = "CHECK", value_delimiter = ',')]
     require: Vec<Check>,
@@ -91,16 +100,16 @@ enum Status {
 }
 
 #[derive(Debug, Serialize)]
-struct Finding {
-    name: Check,
+struct Finding<Name> {
+    name: Name,
     status: Status,
     needed_for: &'static str,
     detail: String,
     fix: Option<String>,
 }
 
-impl Finding {
-    fn new(check: Check, outcome: &Outcome, is_required: bool) -> Self {
+impl<Name> Finding<Name> {
+    fn new(name: Name, needed_for: &'static str, outcome: &Outcome, is_required: bool) -> Self {
         let (status, detail, fix) = match outcome {
             Ok(detail) => (Status::Ok, detail.as_str(), None),
             Err(message) => {
@@ -108,10 +117,11 @@ impl Finding {
                 (if is_required { Status::Error } else { Status::Warning }, problem.unwrap_or(message), fix)
             }
         };
-        let needed_for = check.needed_for();
-        Self { name: check, status, needed_for, detail: detail.into(), fix: fix.map(Into::into) }
+        Self { name, status, needed_for, detail: detail.into(), fix: fix.map(Into::into) }
     }
+}
 
+impl Finding<Check> {
     fn text(&self) -> String {
         let status = format!("{:?}", self.status).to_lowercase();
         let mut lines = vec![format!("{status:<8} {:<13} {}", self.name.name(), self.detail)];
@@ -134,6 +144,9 @@ impl CommandError for NotReady {
 }
 
 pub(crate) fn run(args: &Args) -> Result<(), CliError> {
+    if args.hosts.is_given() {
+        return hosts::run(args);
+    }
     let mut outcomes = vec![
         (Check::HugeFolios, huge_folios()),
         (Check::Priority, priority()),
@@ -148,8 +161,10 @@ pub(crate) fn run(args: &Args) -> Result<(), CliError> {
     outcomes.extend(mount_checks());
     outcomes.sort();
     let is_required = |check| check == Check::Fuse || args.require.contains(&check);
-    let findings: Vec<_> =
-        outcomes.iter().map(|(check, outcome)| Finding::new(*check, outcome, is_required(*check))).collect();
+    let findings: Vec<_> = outcomes
+        .iter()
+        .map(|(check, outcome)| Finding::new(*check, check.needed_for(), outcome, is_required(*check)))
+        .collect();
     let errors = findings.iter().filter(|finding| finding.status == Status::Error);
     let errors: Vec<_> = errors.map(|finding| finding.name.name()).collect();
     if args.json {
@@ -157,6 +172,11 @@ pub(crate) fn run(args: &Args) -> Result<(), CliError> {
     } else {
         for finding in findings.iter() {
             print(&finding.text());
+        }
+        if errors.is_empty() && findings.iter().any(|finding| finding.status == Status::Warning) {
+            print(
+                "Most jobs need none of these fixes. To check only what they need: scifs doctor --hosts localhost",
+            );
         }
     }
     if errors.is_empty() { Ok(()) } else { Err(NotReady(errors.join(", ")).into()) }
@@ -252,7 +272,7 @@ fn libraries() -> Outcome {
 }
 
 fn find_libscifs() -> Result<PathBuf, String> {
-    installed::find("libscifs.so", "LIBSCIFS", &installed::LIBRARY_DIRS).map_err(|paths| {
+    installed::LIBSCIFS.find().map_err(|paths| {
         format!("cannot find libscifs.so (tried {paths}); install it with `cargo xtask install`")
     })
 }

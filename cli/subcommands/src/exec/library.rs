@@ -6,12 +6,10 @@ use std::path::{Path, PathBuf};
 use super::ExecError;
 use scifs_command::installed;
 
-pub(super) const NAME: &str = "libscifs_preload.so";
-const OVERRIDE_ENV: &str = "SCIFS_PRELOAD";
+pub(super) const NAME: &str = installed::PRELOAD.name;
 
 pub(crate) fn find() -> Result<PathBuf, ExecError> {
-    let path = installed::find(NAME, OVERRIDE_ENV, &installed::LIBRARY_DIRS)
-        .map_err(|paths| ExecError::NoLibrary { name: NAME, paths })?;
+    let path = installed::PRELOAD.find().map_err(|paths| ExecError::NoLibrary { name: NAME, paths })?;
     if is_loadable(&path) { Ok(path) } else { Err(ExecError::BadPath { path }) }
 }
 
