@@ -55,7 +55,10 @@ class Child:
         self.process.join()
 
 
-_SYSTEM_CALLS = {"x86_64": {"ioctl": 16, "fcntl": 72}, "aarch64": {"ioctl": 29, "fcntl": 25}}
+_SYSTEM_CALLS = {
+    "x86_64": {"ioctl": 16, "fcntl": 72, "recvfrom": 45},
+    "aarch64": {"ioctl": 29, "fcntl": 25, "recvfrom": 207},
+}
 
 
 def until(condition):
@@ -74,6 +77,13 @@ def kill_node(mount):
 def hold(lock):
     with lock:
         signal.pause()
+
+
+def is_gone(directory):
+    # The mount table comes first, because accessing a mount fails while its node stops.
+    return not (
+        str(directory) in Path("/proc/mounts").read_text() or directory.exists() or processes_with(directory)
+    )
 
 
 def processes_with(text):

@@ -12,19 +12,13 @@ import tempfile
 from pathlib import Path
 
 import pytest
-from support import hold, kill_node, processes_with, until
+from support import hold, is_gone, kill_node, until
 
 import scifs
 
 CLONE_NEWNS = 0x20000
 PR_SET_DUMPABLE = 4
 BINARY = scifs._command.find()
-
-
-def is_gone(directory):
-    return not (
-        directory.exists() or processes_with(directory) or str(directory) in Path("/proc/mounts").read_text()
-    )
 
 
 def test_a_cluster_is_removed_after_an_exception_and_its_objects_then_raise():

@@ -18,6 +18,7 @@ from ._job import checkpoint
 from ._locks import Condition, Lock, RLock
 from ._messages import Message, Subscription, node_id, send, subscribe, where
 from ._native import __version__
+from ._on_hosts import SshCluster, on_hosts
 from ._watch import Event, Watch, watch
 
 __all__ = [
@@ -31,6 +32,7 @@ __all__ = [
     "Message",
     "RLock",
     "SharedArray",
+    "SshCluster",
     "Subscription",
     "Transaction",
     "Watch",
@@ -40,6 +42,7 @@ __all__ = [
     "local_cluster",
     "node_id",
     "on_dask",
+    "on_hosts",
     "on_ray",
     "send",
     "subscribe",
