@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from elftools.elf.elffile import ELFFile
 from hosts import BIN
+from support import until
 
 (WHEEL,) = Path.home().glob("wheels/scifs-*.whl")
 TWO_NODES = ["--nodes", "2", "-o", "memory=128M,failure_timeout_ms=10000"]
@@ -67,4 +68,5 @@ def test_an_openmp_job_runs_on_two_nodes(host):
 
 def test_a_java_job_runs_on_two_nodes(host):
     assert "148933 primes, found by 2 JVMs" in host.run("scifs", "java", *TWO_NODES, "Primes")
-    assert not host.traces()
+    # A crash guard outlasts the coordinator, which has mapped the heap.
+    until(lambda: not host.traces())

@@ -65,8 +65,8 @@ fn process_of(node: &Node, state: &State) -> Option<Process> {
 }
 
 fn stop_node(node: &Node, process: Option<Process>) -> Result<(), DevError> {
-    // The guards exit only after their node, and can no longer be found by then.
-    let guards = process.map(Process::children).unwrap_or_default();
+    // The guard exits only after its node, and can no longer be found by then.
+    let guard = process.and_then(mount_guard_of);
     // Mounts may be stacked on the same path.
     while mounts::scifs_at(&node.mountpoint).context("look up", &node.mountpoint)?.is_some() {
         umount::detach(&node.mountpoint).map_err(|error| DevError::StillMounted {
@@ -81,10 +81,18 @@ fn stop_node(node: &Node, process: Option<Process>) -> Result<(), DevError> {
         process.signal(Signal::KILL);
         process.wait(EXIT_TIMEOUT);
     }
-    for guard in guards {
+    if let Some(guard) = guard {
         guard.wait(EXIT_TIMEOUT);
     }
     Ok(())
+}
+
+/// The node's other child, the crash guard, lasts as long as any process that has mapped a file.
+fn mount_guard_of(node: Process) -> Option<Process> {
+    node.children().into_iter().find(|child| {
+        let line = fs::read(format!("/proc/{}/cmdline", child.pid())).unwrap_or_default();
+        line.split(|byte| *byte == 0).nth(1) == Some(b"guard")
+    })
 }
 
 /// Removes a directory only if it is empty, so that user files are preserved.
