@@ -48,7 +48,7 @@ pub struct Site {
     hosts: hosts::HostList,
     #[command(flatten)]
     network: Network,
-    /// With --hosts or --state, how long the processes that the program leaves behind may run before they are killed
+    /// How long a job with --hosts, or one that restarts, waits for the processes that the program leaves behind
     #[arg(long, value_name = "SECONDS", default_value_t = 20)]
     grace: u32,
     /// Run as one rank of --hosts, whose launcher has this working directory (internal)

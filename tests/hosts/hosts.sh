@@ -111,7 +111,9 @@ provide_sshd() {
     local unpacked=${CARGO_TARGET_DIR:-target}/tools/sshd
     [[ $unpacked = /* ]] || unpacked=$sources/../../$unpacked
     [ -x "$unpacked/usr/sbin/sshd" ] || fail "sshd is missing; run \`cargo xtask setup hosts\`"
-    mount -t overlay -o "lowerdir=$unpacked/usr:/usr" none /usr
+    # A layer must not be inside another, and the checkout may be anywhere.
+    cp -a "$unpacked/usr" $state/sshd
+    mount -t overlay -o lowerdir=$state/sshd:/usr none /usr
 }
 
 create_keys() {

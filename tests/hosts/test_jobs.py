@@ -1,13 +1,14 @@
 """Jobs with --hosts, and all the ways in which they end. bob has other IDs than alice."""
 
 import os
+import select
 import shutil
 import signal
 import subprocess
 from pathlib import Path
 
 import pytest
-from conftest import SOURCES, wait_until
+from conftest import SOURCES, TIMEOUT, wait_until
 
 HOSTS = "--hosts h1,bob@h2"
 TEAM = f"scifs omp {HOSTS} --threads 1 --distribute always -- ./team"
@@ -63,6 +64,12 @@ def test_the_lines_of_all_ranks_arrive_whole_and_in_order(hosts):
         assert [line for line in output.splitlines() if line[0] == rank] == [
             f"{rank} {n + 1}" for n in range(100_000)
         ]
+
+
+def test_a_prompt_appears_without_the_end_of_its_line(hosts):
+    job = hosts.start(f"{EVERYWHERE} sh -c '[ $SCIFS_RANK != 0 ] || printf name:; cat'")
+    assert select.select([job.stdout], [], [], TIMEOUT)[0]
+    assert hosts.finish(job, 0, "alice")[0] == "name:alice"
 
 
 def test_output_that_cannot_be_written_fails_the_job(hosts):

@@ -161,5 +161,5 @@ def test_doctor_shows_all_hosts_and_asks_only_for_what_jobs_need(new_hosts):
 def test_python_gets_the_memory_of_all_hosts(home):
     with make_hosts(home, "--share", HERE, "--share", sys.prefix) as hosts:
         # The checkout may be in a directory that alice cannot enter.
-        hosts.as_root(0, f"mount --bind {sys.prefix} /mnt; cp {HERE}/on_hosts.py /home/alice")
+        hosts.as_root(0, f"cp '{HERE}/on_hosts.py' /home/alice; mount --bind '{sys.prefix}' /mnt")
         hosts.run("SCIFS_BINARY=~/scifs/scifs /mnt/bin/python on_hosts.py h1 bob@h2")

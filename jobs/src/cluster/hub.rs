@@ -308,7 +308,8 @@ impl Roster {
 
     /// Tells all ranks of the first failure. Later ones are likely to be its effects.
     fn abort(&mut self, failure: Failure) {
-        if matches!(self.phase, Phase::Failed(_)) {
+        // A restartable job may have survived the first failure, and must still learn of a fatal one.
+        if matches!(&self.phase, Phase::Failed(first) if first.is_fatal || !failure.is_fatal) {
             return;
         }
         self.phase = Phase::Failed(failure.clone());

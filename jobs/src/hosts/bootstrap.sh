@@ -62,7 +62,7 @@ receive() {
     is_complete "$new" && chmod 700 "$new"/* && sync "$new"/* || exit
     # Only complete copies get the final name, so a directory that is not complete has been damaged since.
     if [ -d "$dir" ] && ! is_complete "$dir"; then
-        rm -rf "$dir"
+        mv -f "$new"/* "$dir"
     fi
     # Of the hosts that share a home, the first one wins.
     mv -T "$new" "$dir" 2>/dev/null || is_complete "$dir"

@@ -24,7 +24,7 @@ use super::ssh::{Connection, SSH_FAILED};
 use crate::cluster::LostRank;
 use crate::daemon::Detach;
 use crate::error::IoContext;
-use crate::failure::signal_code;
+use crate::failure::{exit_code, signal_code};
 use crate::supervisor::{Event, JOB_SIGNALS, ReceivedSignal, Role, Supervisor, supervise};
 use crate::text::complain;
 use crate::with_cluster::{self, Kind};
@@ -32,8 +32,8 @@ use crate::{lines, relay, sys};
 
 /// How long a host may stay silent after rank 0 has ended. ssh notices neither a frozen rank, nor the loss of a
 /// master connection that it shares. A healthy host may need some time to free its memory.
-const SILENCE_AFTER_SUCCESS: Duration = Duration::from_secs(30);
-const SILENCE_AFTER_FAILURE: Duration = Duration::from_secs(5);
+const SILENCE_AFTER_EXIT: Duration = Duration::from_secs(30);
+const SILENCE_AFTER_ABORT: Duration = Duration::from_secs(5);
 
 /// Starts the ranks, and returns the job's exit code. `hub` is the socket on which rank 0 accepts the others.
 pub(super) fn run(
@@ -112,7 +112,9 @@ impl FirstExit {
     /// Returns the limit that a rank's silence has exceeded, if any.
     fn exceeded_limit(&self, silence: Duration) -> Option<Duration> {
         let (status, time) = self.0.get()?;
-        let limit = if status.success() { SILENCE_AFTER_SUCCESS } else { SILENCE_AFTER_FAILURE };
+        let is_aborted =
+            [Exit::Failed.code(), signal_code(SIGINT), signal_code(SIGTERM)].contains(&exit_code(*status));
+        let limit = if is_aborted { SILENCE_AFTER_ABORT } else { SILENCE_AFTER_EXIT };
         (silence.min(time.elapsed()) >= limit).then_some(limit)
     }
 }
@@ -141,8 +143,12 @@ fn follow(rank: u32, name: &str, mut connection: Connection, first_exit: &FirstE
     // notices.
     let _ = connection.output.get_ref().shutdown(Shutdown::Read);
     let _ = io::copy(&mut connection.output, &mut io::sink());
-    let has_timed_out = result.is_err_and(|error| error.kind() == io::ErrorKind::TimedOut);
-    let status = if has_timed_out { None } else { connection.exit.recv().ok() };
+    let status = loop {
+        match connection.exit.recv_timeout(Duration::from_secs(1)) {
+            Err(error) if error.is_timeout() && !is_hopeless(Duration::MAX) => {}
+            received => break received.ok(),
+        }
+    };
     let mut code = status.and_then(|status| status.code()).map_or(SSH_FAILED, |code| code as u8);
     if code == SSH_FAILED {
         complain(&format!("lost the connection to {name}"));

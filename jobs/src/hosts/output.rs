@@ -9,9 +9,11 @@ use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 
-/// An incomplete line, such as a progress report, is passed on after this much silence or at this length.
+/// An incomplete line, such as a prompt, is passed on after this much silence or at this length.
 const PAUSE: Duration = Duration::from_millis(500);
 const LINE_BYTES_MAX: usize = 1 << 20;
+/// stdio writes blocks of at least this size, which end anywhere. Such a line waits for its rest.
+const BLOCK_BYTES: usize = 4096;
 const HELD_BYTES_MAX: usize = 64 << 10;
 const LAST_LINES: usize = 3;
 
@@ -33,12 +35,17 @@ fn read_lines(
     let pause = Timespec::try_from(PAUSE).map_err(io::Error::other)?;
     let mut pending = Vec::new();
     let mut silence = Duration::ZERO;
+    // The bytes that have arrived without a pause.
+    let mut burst = 0;
     while !is_hopeless(silence) {
         let wait = || poll(&mut [PollFd::new(input.get_ref(), PollFlags::IN)], Some(&pause));
         let ready = if input.buffer().is_empty() && rustix::io::retry_on_intr(wait)? == 0 {
             silence += PAUSE;
-            pending.len()
+            if burst < BLOCK_BYTES { pending.len() } else { 0 }
         } else {
+            if !silence.is_zero() {
+                burst = 0;
+            }
             silence = Duration::ZERO;
             let bytes = input.fill_buf()?;
             let length = bytes.len();
@@ -47,6 +54,7 @@ fn read_lines(
             }
             let line_end = bytes.iter().rposition(|byte| *byte == b'\n').map(|at| pending.len() + at + 1);
             pending.extend_from_slice(bytes);
+            burst += length;
             input.consume(length);
             line_end.unwrap_or(if pending.len() < LINE_BYTES_MAX { 0 } else { pending.len() })
         };
@@ -55,6 +63,7 @@ fn read_lines(
             pending.drain(..ready);
         }
     }
+    deliver(&pending)?;
     Err(io::ErrorKind::TimedOut.into())
 }
 

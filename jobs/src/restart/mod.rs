@@ -152,6 +152,7 @@ struct Plan {
     grace: Duration,
     /// Somebody may mount the node again after its daemon has exited.
     may_remount: bool,
+    is_on_hosts: bool,
     command: Vec<OsString>,
     /// A checkpoint needs a call from each rank, instead of from any.
     is_collective: bool,
@@ -220,6 +221,7 @@ impl Request<'_> {
             place: Place { name: unique.clone(), rank: 0, size: 1, timeout: self.site.timeout() },
             owner: self.site.job.clone().unwrap_or_else(|| name_after(self.program)),
             policy: self.policy,
+            is_on_hosts: self.site.is_on_hosts(),
             grace: self.site.grace(),
             may_remount: self.site.nodes.is_none() && !Survivor::is_enclosed(),
             command: self.command,

@@ -353,7 +353,9 @@ impl Restarter<'_> {
         }
     }
 
-    fn on_signal(&mut self, signal: ReceivedSignal) {
+    fn on_signal(&mut self, mut signal: ReceivedSignal) {
+        // On another host, Ctrl-C looks like any other SIGINT.
+        signal.is_from_terminal |= self.plan.is_on_hosts && signal.number == SIGINT;
         if let Some(ranks) = &self.ranks {
             ranks.signal(&self.supervisor, signal);
         }

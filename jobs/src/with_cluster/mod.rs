@@ -41,8 +41,8 @@ pub(crate) use survivor::Survivor;
 ///
 /// If a command or a node fails, or a rank receives SIGTERM, all commands get SIGTERM, and all ranks exit
 /// with the status of that failure. SIGINT, SIGHUP, SIGQUIT, SIGUSR1 and SIGUSR2 are passed to the command.
-/// Processes that a command leaves behind get the time of --grace to finish, and are then killed with a
-/// warning. If the command is scifs run or scifs
+/// Unless the job has failed, processes that a command leaves behind get the time of --grace to finish, and
+/// are then killed with a warning. If the command is scifs run or scifs
 /// java --state, the job continues without the ranks and nodes that fail.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES, arg_required_else_help = true)]

@@ -30,6 +30,8 @@ const NOTICE_DELAY: Duration = Duration::from_secs(1);
 const DISMISSAL_DELAY: Duration = Duration::from_secs(2);
 /// How long rank 0 waits for them in turn. A host may be frozen, although its kernel still answers.
 const FAREWELL_TIMEOUT: Duration = Duration::from_secs(10);
+/// How much later than the news of its effect on another rank Ctrl-C may arrive.
+const SIGINT_DELAY: Duration = Duration::from_secs(2);
 
 /// What a rank runs.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -74,6 +76,7 @@ pub(crate) fn supervise_rank(
     let mut role = ClusterRank {
         task,
         suspended: None,
+        has_seen_sigint: false,
         launcher_group: getpgid(Some(getppid())).map_err(|errno| CliError::Signals(errno.into()))?.as_raw(),
         survivor_file: SurvivorFile::new()?,
         cluster: JobCluster::form(config.clone(), listener, &supervisor)?,
@@ -95,6 +98,7 @@ enum Timer {
     MentionLeftovers,
     AbandonLeftovers,
     Dismiss,
+    Terminate,
 }
 
 struct ClusterRank<'a> {
@@ -107,6 +111,7 @@ struct ClusterRank<'a> {
     cluster: JobCluster,
     stage: Stage,
     suspended: Option<Suspended>,
+    has_seen_sigint: bool,
     /// Other ranks may still use this host's node.
     is_cluster_needed: bool,
     /// The exit code of the job's first failure.
@@ -156,6 +161,8 @@ impl Role for ClusterRank<'_> {
                 self.supervisor.kill_commands();
                 self.finish(0);
             }
+            Event::Timer(Timer::Terminate) if self.has_seen_sigint => {}
+            Event::Timer(Timer::Terminate) => self.signal_command(SIGTERM),
             Event::Timer(Timer::Grace) => {
                 if matches!(self.stage, Stage::Running(_)) {
                     let rank = self.config.describe_rank();
@@ -264,6 +271,7 @@ impl ClusterRank<'_> {
     }
 
     fn on_signal(&mut self, signal: ReceivedSignal) {
+        self.has_seen_sigint |= signal.number == SIGINT;
         let cancels_job = signal.number == SIGTERM && !self.is_the_program();
         match signal.number {
             number
@@ -347,11 +355,12 @@ impl ClusterRank<'_> {
         self.is_cut_short |= self.task.kind == Kind::OneProgram;
         self.mention(&failure);
         self.cluster.fail(failure.clone());
-        // With `--hosts`, Ctrl-C reaches all commands, and the slower ones may still be handling it.
-        let is_ctrl_c = self.config.arrangement().is_some() && failure.code == signal_code(SIGINT);
-        // A restartable job that is about to be killed would take the signal for the cancellation of all its
-        // ranks, although the others can continue.
-        if !self.is_cut_short && !is_ctrl_c {
+        if self.config.arrangement().is_some() && failure.code == signal_code(SIGINT) {
+            // With `--hosts`, Ctrl-C reaches all commands, and the slower ones may still be handling it.
+            self.supervisor.set_timer(Timer::Terminate, SIGINT_DELAY);
+        } else if !self.is_cut_short {
+            // A restartable job that is about to be killed would take the signal for the cancellation of all
+            // its ranks, although the others can continue.
             self.signal_command(SIGTERM);
         }
         if matches!(self.stage, Stage::Waiting | Stage::Lingering(_)) {

@@ -77,7 +77,11 @@ pub(super) fn data(runner: &Runner) -> Result<(), Error> {
 
 pub(super) fn hosts(runner: &Runner) -> Result<(), Error> {
     setup::ensure(&[Capability::Hosts])?;
-    runner.count(in_guest(&["--cpus=2", "--memory=2048"]).arg("tests/guest/hosts.sh").arg(scifs_program()))
+    runner.count(
+        in_guest(&["--env=CARGO_TARGET_DIR", "--cpus=2", "--memory=2048"])
+            .arg("tests/guest/hosts.sh")
+            .arg(scifs_program()),
+    )
 }
 
 pub(super) fn old_kernel(runner: &Runner) -> Result<(), Error> {
