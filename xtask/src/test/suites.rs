@@ -123,13 +123,7 @@ const SIMULATIONS: Tests = Tests::plain(
 const HEAP: Tests = Tests::plain("binary_id(scifs-tests::suite) & test(/^heap::/)");
 const BENCHMARKS: Tests = Tests::plain("binary_id(scifs-bench::suite)");
 /// A new integration test belongs here, and so runs on every commit.
-const SCENARIOS: Tests =
-    Tests::plain("kind(test)").except(&[SIMULATIONS, HEAP, BENCHMARKS, OMP, MONITORING, TCP_VARIANTS]);
-const MONITORING: Tests = Tests::plain(
-    "test(/^cli::(dashboard|hot|top)::/) \
-     | test(/^mount::footprint::(namespace_never_outgrows|status_accounts|files_release)_/)",
-);
-const TCP_VARIANTS: Tests = Tests::plain("test(/^conformance_tcp::tcp_conforms_with/)");
+const SCENARIOS: Tests = Tests::plain("kind(test)").except(&[SIMULATIONS, HEAP, BENCHMARKS, OMP]);
 const OMP: Tests = Tests::plain("test(/^cli::omp::/)");
 const CHAOS: Tests = Tests::ignored("test(/^chaos::/)");
 const CLIENTS: Tests = Tests::ignored("test(/^mount::clients::/)");
@@ -235,10 +229,6 @@ pub(super) static SUITES: &[Suite] = &[
         .about("more test programs and Guava's suites print the same as under plain java"),
     suite("jvm/supervision", Remainder, Alone, 75, Rust(SUPERVISION, jvm::launcher))
         .about("how scifs java starts and ends jobs, and reports failures"),
-    suite("host/monitoring", Remainder, Busy, 50, Rust(MONITORING, rust::on_host))
-        .about("top, hot, the dashboard, and the accounting of memory and descriptors"),
-    suite("host/tcp", Remainder, Busy, 22, Rust(TCP_VARIANTS, rust::on_host))
-        .about("fabric conformance over TCP with encryption, and without busy polling"),
     suite("junit/applications", Remainder, Busy, 175, Programs(jvm::applications))
         .about("Spring Boot, Lucene, Jetty and others on two machines"),
     suite("junit/servers", Remainder, Busy, 80, Programs(jvm::servers)).about("Java servers under load"),
