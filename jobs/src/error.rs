@@ -11,7 +11,7 @@ use crate::rendezvous::Absence;
 #[derive(Debug, thiserror::Error)]
 pub enum JobError {
     #[error(
-        "pass --hosts with machines that ssh reaches, --nodes N for a temporary cluster on this machine, or \
+        "pass --nodes N for a temporary cluster on this machine, --hosts with machines that ssh reaches, or \
          --mount DIR for an existing cluster; these options go before the program"
     )]
     NoCluster,
