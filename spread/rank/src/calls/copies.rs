@@ -1,79 +1,43 @@
-//! Private copies of the arguments of one system call.
-//!
-//! Only the bytes that the kernel has changed are written back. It thus matters neither in which direction an
-//! argument goes, nor whether its copy is too long.
+//! Replaces the pointers of one system call by private copies, and writes the kernel's answers back.
 
 use std::mem::offset_of;
+use std::ops::Range;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-use libc::{iovec, mmsghdr, msghdr};
+use libc::{iovec, mmsghdr, msghdr, pollfd, sockaddr_storage};
 use rustix::io::{Errno, Result};
-use zerocopy::IntoBytes;
+use scifs_omp_abi::PAGE_BYTES;
+use zerocopy::{FromBytes, IntoBytes};
 
-use super::table::Parameter;
+use super::mirror::{self, Allocator, Buffer, Mirror};
+use super::pace::{Pace, STEP_BYTES, Write};
+use super::parameter::{Flow, Length, Parameter, Region, Written, int, unsigned};
 use crate::cpu::{Call, KICK, bit};
 use crate::{memory, procfs};
 
-/// The largest structure, `struct utsname`, has 390 bytes.
-const STRUCT_BYTES: usize = 400;
-/// This follows each copy, and reveals a call that has written more than its table entry allows.
-const CANARY: &[u8] = b"\xa5scifs\x5a\xc3";
+/// The kernel's limit for one read or write.
+const TRANSFER_BYTES_MAX: usize = 0x7fff_f000;
+/// The kernel rejects data that extends beyond this address without looking at it.
+const USER_END: usize = (1 << 47) - PAGE_BYTES;
+const KERNEL_ADDRESS: usize = 1 << 63;
+const PIECES_MAX: usize = libc::UIO_MAXIOV as usize;
+/// This is far more than `net.core.optmem_max` usually allows.
+const CONTROL_BYTES_MAX: usize = 1 << 20;
+const INT_BYTES: usize = size_of::<i32>();
 const WORD_BYTES: usize = size_of::<usize>();
 
-#[derive(Debug)]
-struct Copy {
-    address: usize,
-    before: Vec<u8>,
-    /// What the kernel sees. It is padded with zeros if the original ends early.
-    bytes: Vec<u8>,
-}
-
+/// Strings that the kernel only reads.
 #[derive(Debug, Default)]
-pub(crate) struct Copies(Vec<Copy>);
+pub(crate) struct Copies(Vec<Vec<u8>>);
 
 impl Copies {
-    /// Returns the argument that the kernel gets in place of one of a call.
-    pub(super) fn substitute(
-        &mut self,
-        argument: usize,
-        parameter: Parameter,
-        call: &Call,
-        executable: &Path,
-    ) -> Result<usize> {
-        let is_nested = matches!(parameter, Parameter::Indirect | Parameter::Messages(_)) && argument != 0;
-        if !is_nested && !memory::is_shared(argument) {
-            return Ok(argument);
-        }
-        // The kernel rejects a negative count without looking at the array.
-        let count = |index: usize| (call.arguments[index] as i32).max(0) as usize;
-        match parameter {
-            Parameter::Value => Ok(argument),
-            Parameter::Name | Parameter::Path => {
-                let text = memory::read_text(argument)?;
-                let is_replaced = parameter == Parameter::Path && procfs::names(&text, "exe");
-                Ok(self.text(if is_replaced { executable.as_os_str().as_bytes() } else { text.as_bytes() }))
-            }
-            Parameter::Struct => self.copy(argument, STRUCT_BYTES),
-            Parameter::Signals => Ok(self.text((memory::read::<u64>(argument)? & !bit(KICK)).as_bytes())),
-            Parameter::Sized(bytes) => self.copy(argument, bytes),
-            Parameter::Bytes(index) => self.copy(argument, call.arguments[index]),
-            Parameter::Array(index, bytes) => self.copy(argument, count(index) * bytes),
-            Parameter::Indirect => {
-                let outer = self.0.len();
-                let copy = self.copy(argument, 2 * WORD_BYTES)?;
-                self.follow(outer, 0, STRUCT_BYTES)?;
-                Ok(copy)
-            }
-            Parameter::Messages(index) => {
-                self.messages(argument, index.map_or(1, count).min(libc::UIO_MAXIOV as usize))
-            }
-        }
-    }
-
-    /// Keeps a string that the kernel only reads, and returns its address.
+    /// Keeps a string, and returns its address.
     pub(crate) fn text(&mut self, text: &[u8]) -> usize {
-        self.keep(Copy { address: 0, before: Vec::new(), bytes: [text, &[0]].concat() })
+        let copy = [text, &[0]].concat();
+        let address = copy.as_ptr() as usize;
+        self.0.push(copy);
+        address
     }
 
     /// Does the same for a list of strings that ends with a null pointer.
@@ -82,77 +46,412 @@ impl Copies {
         pointers.push(0);
         self.text(pointers.as_bytes())
     }
+}
 
-    fn keep(&mut self, mut copy: Copy) -> usize {
-        copy.bytes.extend(CANARY);
-        let address = copy.bytes.as_mut_ptr() as usize;
-        self.0.push(copy);
-        address
+struct Copy {
+    /// The address in the program.
+    address: usize,
+    mirror: Mirror,
+    /// What the program has passed, if the kernel may update it.
+    before: Vec<u8>,
+    /// The offset of a pointer that the program must get back as it was.
+    pointer: Option<usize>,
+}
+
+/// A place in the copy with an index.
+#[derive(Clone, Copy)]
+struct Field {
+    copy: usize,
+    offset: usize,
+}
+
+impl Field {
+    fn plus(self, offset: usize) -> Self {
+        Self { offset: self.offset + offset, ..self }
     }
+}
 
-    fn copy(&mut self, address: usize, length: usize) -> Result<usize> {
-        // No call transfers more than this, and the kernel accesses sets of descriptors in whole words.
-        let mut bytes = vec![0; length.min(i32::MAX as usize).next_multiple_of(WORD_BYTES)];
-        let readable = memory::read_some(address, &mut bytes);
-        if readable == 0 && length > 0 {
-            return Err(Errno::FAULT);
+/// The part of a copy that the kernel writes.
+enum Extent {
+    Described(Written),
+    /// These bytes, on success.
+    Fixed(Range<usize>),
+    /// As many elements as the kernel leaves in an `int`.
+    Counted {
+        length: Field,
+        element_bytes: usize,
+    },
+    /// What remains of the data after the earlier pieces. The total is in a field, or else is the result.
+    Piece {
+        skipped: usize,
+        total: Option<Field>,
+    },
+}
+
+struct Output {
+    copy: usize,
+    extent: Extent,
+    /// The index of its `struct mmsghdr`. The kernel uses only as many of those as it returns.
+    message: Option<usize>,
+}
+
+/// One system call, from the copying of its arguments to the writing of its answers.
+pub(super) struct Invocation<'a> {
+    original: Call,
+    /// What the kernel gets.
+    call: Call,
+    executable: &'a Path,
+    allocator: Allocator,
+    texts: Copies,
+    copies: Vec<Copy>,
+    outputs: Vec<Output>,
+    /// The index of the `struct mmsghdr` that is being copied.
+    message: Option<usize>,
+    pace: Pace,
+}
+
+/// Returns whether the kernel cannot use the program's own memory.
+fn needs_copy(address: usize, bytes: usize) -> bool {
+    address != 0
+        && (memory::is_shared(address) || memory::is_shared(address.saturating_add(bytes.max(1) - 1)))
+}
+
+impl<'a> Invocation<'a> {
+    pub(super) fn new(call: Call, executable: &'a Path) -> Self {
+        Self {
+            original: call,
+            call,
+            executable,
+            allocator: Allocator::default(),
+            texts: Copies::default(),
+            copies: Vec::new(),
+            outputs: Vec::new(),
+            message: None,
+            pace: Pace::default(),
         }
-        Ok(self.keep(Copy { address, before: bytes[..readable].to_vec(), bytes }))
     }
 
-    fn word(&self, index: usize, offset: usize) -> Result<usize> {
-        let word = self.0[index].before.get(offset..).and_then(|rest| rest.first_chunk());
-        word.map(|word| usize::from_ne_bytes(*word)).ok_or(Errno::FAULT)
-    }
-
-    /// Copies the target of a pointer within the copy with an index, and redirects the pointer.
-    fn follow(&mut self, index: usize, offset: usize, length: usize) -> Result<()> {
-        let address = self.word(index, offset)?;
-        if address != 0 && length != 0 {
-            let pointer = self.copy(address, length)?.to_ne_bytes();
-            let Copy { before, bytes, .. } = &mut self.0[index];
-            before[offset..][..WORD_BYTES].copy_from_slice(&pointer);
-            bytes[offset..][..WORD_BYTES].copy_from_slice(&pointer);
+    pub(super) fn make(mut self, parameters: &[Parameter], mask: u64, buffer: &mut Buffer) -> Result<usize> {
+        self.allocator.spare = std::mem::take(buffer);
+        for (index, parameter) in parameters.iter().enumerate() {
+            self.substitute_argument(index, parameter)?;
         }
+        let result = self.pace.make(self.call, mask);
+        let written = self.write_back(result);
+        *buffer = self.allocator.spare;
+        for copy in self.copies {
+            buffer.recycle(copy.mirror);
+        }
+        written.and(result)
+    }
+
+    fn substitute_argument(&mut self, index: usize, parameter: &Parameter) -> Result<()> {
+        let address = self.original.arguments[index];
+        let count = self.original.arguments.get(index + 1).copied().unwrap_or(0);
+        self.call.arguments[index] = match *parameter {
+            Parameter::Value => return Ok(()),
+            Parameter::Data(flow) => {
+                let mut pieces = [[address, count]];
+                self.pieces(&mut pieces, flow, None)?;
+                let [[address, bytes]] = pieces;
+                self.call.arguments[index + 1] = bytes;
+                address
+            }
+            Parameter::Vector(flow) => self.vector(address, unsigned(count), flow, None)?,
+            Parameter::Message(flow) => self.messages(address, None, flow)?,
+            Parameter::Messages(flow) => {
+                self.messages(address, Some(unsigned(count).min(PIECES_MAX)), flow)?
+            }
+            _ => self.substitute(address, parameter, None)?,
+        };
         Ok(())
     }
 
-    fn messages(&mut self, address: usize, count: usize) -> Result<usize> {
-        let headers = self.0.len();
-        let copy = self.copy(address, count * size_of::<mmsghdr>())?;
-        for start in (0..count).map(|index| index * size_of::<mmsghdr>()) {
-            self.follow(headers, start + offset_of!(msghdr, msg_name), STRUCT_BYTES)?;
-            let control_bytes = self.word(headers, start + offset_of!(msghdr, msg_controllen))?;
-            self.follow(headers, start + offset_of!(msghdr, msg_control), control_bytes)?;
-            let pieces =
-                self.word(headers, start + offset_of!(msghdr, msg_iovlen))?.min(libc::UIO_MAXIOV as usize);
-            let vector = self.0.len();
-            self.follow(headers, start + offset_of!(msghdr, msg_iov), pieces * size_of::<iovec>())?;
-            if self.0.len() > vector {
-                for piece in (0..pieces).map(|index| index * size_of::<iovec>()) {
-                    self.follow(vector, piece, self.word(vector, piece + offset_of!(iovec, iov_len))?)?;
-                }
+    /// Returns what the kernel gets in place of an argument, or of a pointer within the copy `outer`.
+    fn substitute(&mut self, address: usize, parameter: &Parameter, outer: Option<usize>) -> Result<usize> {
+        match *parameter {
+            Parameter::Replaced(value) => Ok(value),
+            Parameter::Counted { length, element_bytes, limit, is_read } => {
+                let length = match length {
+                    Length::Field(offset) => Field { copy: outer.expect("a field has a structure"), offset },
+                    Length::Argument(index) => self.length_argument(index)?,
+                };
+                self.counted(address, length, element_bytes, limit, is_read)
             }
+            _ if address == 0 => Ok(0),
+            Parameter::Text | Parameter::Path => match memory::read_text(address) {
+                Ok(path) if matches!(parameter, Parameter::Path) && procfs::names(&path, "exe") => {
+                    Ok(self.texts.text(self.executable.as_os_str().as_bytes()))
+                }
+                Ok(text) => Ok(self.texts.text(text.as_bytes())),
+                // The kernel may find the string too long, or have enough of it, before it faults.
+                Err(_) => self.flat(address, Region::input(libc::PATH_MAX as usize)),
+            },
+            Parameter::Signals => {
+                let set = Field { copy: self.copy(address, Region::input(size_of::<u64>()))?, offset: 0 };
+                if let Some(signals) = self.get::<u64>(set) {
+                    self.set(set, (signals & !bit(KICK)) as usize);
+                }
+                Ok(self.address_of(set.copy))
+            }
+            Parameter::Flat(region) => self.flat(address, region),
+            Parameter::Nested { outer, offset, ref inner } => {
+                let pointer = Field { copy: self.copy(address, outer)?, offset };
+                if let Some(target) = self.get(pointer) {
+                    let target = self.substitute(target, inner, Some(pointer.copy))?;
+                    self.set(pointer, target);
+                    self.copies[pointer.copy].pointer = Some(offset);
+                }
+                Ok(self.address_of(pointer.copy))
+            }
+            _ => unreachable!("{parameter:?} describes only an argument"),
+        }
+    }
+
+    /// Returns `None` for a field that is not accessible. The kernel will fault on it too.
+    fn get<T: FromBytes>(&self, field: Field) -> Option<T> {
+        let (value, _) = T::read_from_prefix(self.copies[field.copy].mirror.get(field.offset..)?).ok()?;
+        Some(value)
+    }
+
+    fn set(&mut self, field: Field, word: usize) {
+        self.copies[field.copy].mirror[field.offset..][..WORD_BYTES].copy_from_slice(word.as_bytes());
+    }
+
+    fn address_of(&mut self, copy: usize) -> usize {
+        self.copies[copy].mirror.address()
+    }
+
+    fn expect(&mut self, copy: usize, extent: Extent) {
+        self.outputs.push(Output { copy, extent, message: self.message });
+    }
+
+    /// Copies a region wherever it is, and returns the index of the copy.
+    fn copy(&mut self, address: usize, region: Region) -> Result<usize> {
+        let wanted = region.bytes.min(region.limit);
+        let accessible = if region.is_checked {
+            mirror::writable_bytes(address, wanted)
+        } else if region.is_read {
+            mirror::readable_bytes(address, wanted)
+        } else {
+            wanted
+        };
+        let mut mirror = self.allocator.allocate(address, region.bytes, accessible)?;
+        if region.is_read {
+            for (index, step) in mirror.chunks_mut(STEP_BYTES).enumerate() {
+                self.pace.give_way()?;
+                memory::read_bytes(address + index * STEP_BYTES, step)?;
+            }
+        }
+        let is_compared = matches!(region.written, Written::Updated | Written::IfChanged);
+        let before = if is_compared { mirror.to_vec() } else { Vec::new() };
+        let copy = self.copies.len();
+        self.copies.push(Copy { address, mirror, before, pointer: None });
+        if region.written != Written::Never {
+            self.expect(copy, Extent::Described(region.written));
         }
         Ok(copy)
     }
 
-    pub(super) fn have_overflowed(&self) -> bool {
-        self.0.iter().any(|copy| !copy.bytes.ends_with(CANARY))
+    fn flat(&mut self, address: usize, region: Region) -> Result<usize> {
+        if !needs_copy(address, region.bytes) {
+            return Ok(address);
+        }
+        let copy = self.copy(address, region)?;
+        Ok(self.address_of(copy))
     }
 
-    pub(super) fn write_back(&self) -> Result<()> {
-        for Copy { address, before, bytes } in
-            self.0.iter().filter(|copy| !copy.bytes.starts_with(&copy.before))
+    /// Substitutes an output whose extent depends on other arguments.
+    fn output(&mut self, address: usize, region: Region, extent: Extent) -> Result<usize> {
+        if !needs_copy(address, region.bytes) {
+            return Ok(address);
+        }
+        let copy = self.copy(address, region.written(Written::Never))?;
+        self.expect(copy, extent);
+        Ok(self.address_of(copy))
+    }
+
+    /// Substitutes an argument that points to a length.
+    fn length_argument(&mut self, index: usize) -> Result<Field> {
+        let address = self.original.arguments[index];
+        let copy = self.copy(address, Region::update(INT_BYTES))?;
+        if address != 0 {
+            self.call.arguments[index] = self.address_of(copy);
+        }
+        Ok(Field { copy, offset: 0 })
+    }
+
+    fn counted(
+        &mut self,
+        address: usize,
+        length: Field,
+        element_bytes: usize,
+        limit: usize,
+        is_read: bool,
+    ) -> Result<usize> {
+        let bytes = int(self.get::<u32>(length).unwrap_or(0) as usize) * element_bytes;
+        let region = if is_read { Region::input(bytes) } else { Region::output(bytes).checked() };
+        self.output(address, region.at_most(limit), Extent::Counted { length, element_bytes })
+    }
+
+    /// Substitutes the address and the length of each piece of the data of a read or a write.
+    fn pieces(&mut self, pieces: &mut [[usize; 2]], flow: Flow, total: Option<Field>) -> Result<()> {
+        if pieces.iter().any(|[address, bytes]| address.saturating_add(*bytes) > USER_END) {
+            for [address, _] in pieces {
+                *address = KERNEL_ADDRESS;
+            }
+            return Ok(());
+        }
+        let mut room = pieces.iter().map(|[_, bytes]| bytes).sum::<usize>().min(TRANSFER_BYTES_MAX);
+        // The kernel would go on to the next message after one that has been shortened here.
+        if let Flow::Write { is_nonblocking } = flow
+            && self.message.is_none()
         {
-            let mut next = 0;
-            while let Some(start) = (next..before.len()).find(|index| before[*index] != bytes[*index]) {
-                next = (start..before.len())
-                    .find(|index| before[*index] == bytes[*index])
-                    .unwrap_or(before.len());
-                memory::write(address + start, &bytes[start..next])?;
+            let write = Write { file: self.original.arguments[0], bytes: room };
+            (self.pace, room) = Pace::choose(write, is_nonblocking);
+        }
+        let mut skipped = 0;
+        for [address, bytes] in pieces {
+            *bytes = (room - skipped).min(*bytes);
+            *address = match flow {
+                Flow::Write { .. } => self.flat(*address, Region::input(*bytes))?,
+                Flow::Read { may_discard } => {
+                    let region = Region { is_read: may_discard, ..Region::output(*bytes).checked() };
+                    self.output(*address, region, Extent::Piece { skipped, total })?
+                }
+            };
+            skipped += *bytes;
+        }
+        Ok(())
+    }
+
+    fn vector(&mut self, address: usize, count: usize, flow: Flow, total: Option<Field>) -> Result<usize> {
+        // The kernel rejects too many pieces before it reads them, and reads them all before it uses any.
+        let bytes = if count > PIECES_MAX { 0 } else { count * size_of::<iovec>() };
+        let copy = self.copy(address, Region::input(bytes))?;
+        if self.copies[copy].mirror.len() == bytes {
+            let mut pieces = vec![[0; 2]; bytes / size_of::<iovec>()];
+            pieces.as_mut_bytes().copy_from_slice(&self.copies[copy].mirror);
+            self.pieces(&mut pieces, flow, total)?;
+            self.copies[copy].mirror.copy_from_slice(pieces.as_bytes());
+        }
+        Ok(self.address_of(copy))
+    }
+
+    /// Substitutes an array of `struct mmsghdr`, or one `struct msghdr` if there is no count.
+    fn messages(&mut self, address: usize, count: Option<usize>, flow: Flow) -> Result<usize> {
+        let bytes = count.map_or(size_of::<msghdr>(), |count| count * size_of::<mmsghdr>());
+        let copy = self.copy(address, Region::input(bytes))?;
+        for index in 0..count.unwrap_or(1) {
+            let header = Field { copy, offset: index * size_of::<mmsghdr>() };
+            if header.offset + size_of::<msghdr>() > self.copies[copy].mirror.len() {
+                break;
+            }
+            self.message = count.and(Some(index));
+            let total = count.and(Some(header.plus(offset_of!(mmsghdr, msg_len))));
+            self.header(header, flow, total)?;
+        }
+        self.message = None;
+        Ok(self.address_of(copy))
+    }
+
+    /// Substitutes the pointers of an accessible `struct msghdr`.
+    fn header(&mut self, header: Field, flow: Flow, total: Option<Field>) -> Result<()> {
+        let name = header.plus(offset_of!(msghdr, msg_name));
+        let name_length = header.plus(offset_of!(msghdr, msg_namelen));
+        let vector = header.plus(offset_of!(msghdr, msg_iov));
+        let control = header.plus(offset_of!(msghdr, msg_control));
+        let control_length = header.plus(offset_of!(msghdr, msg_controllen));
+        let flags = header.plus(offset_of!(msghdr, msg_flags));
+        let word = |field| self.get::<usize>(field).expect("the header is accessible");
+        let (name_address, name_bytes) =
+            (word(name), int(word(name_length)).min(size_of::<sockaddr_storage>()));
+        let (control_address, control_bytes) = (word(control), word(control_length));
+        let (vector_address, pieces) = (word(vector), word(header.plus(offset_of!(msghdr, msg_iovlen))));
+
+        let mut answers = Vec::from_iter(total.map(|total| (total, INT_BYTES)));
+        let (name_copy, control_copy) = if matches!(flow, Flow::Write { .. }) {
+            let region = Region::input(control_bytes).at_most(CONTROL_BYTES_MAX);
+            (self.flat(name_address, Region::input(name_bytes))?, self.flat(control_address, region)?)
+        } else {
+            answers.extend([(name_length, INT_BYTES), (control_length, WORD_BYTES), (flags, INT_BYTES)]);
+            let region = Region::output(control_bytes).checked().at_most(CONTROL_BYTES_MAX);
+            let extent = |length| Extent::Counted { length, element_bytes: 1 };
+            (
+                self.output(name_address, Region::output(name_bytes), extent(name_length))?,
+                self.output(control_address, region, extent(control_length))?,
+            )
+        };
+        let vector_copy = self.vector(vector_address, pieces, flow, total)?;
+        self.set(name, name_copy);
+        self.set(control, control_copy);
+        self.set(vector, vector_copy);
+        for (field, bytes) in answers {
+            self.expect(field.copy, Extent::Fixed(field.offset..field.offset + bytes));
+        }
+        Ok(())
+    }
+
+    fn write_back(&mut self, result: Result<usize>) -> Result<()> {
+        for Copy { mirror, before, pointer, .. } in &mut self.copies {
+            if let Some(offset) = *pointer
+                && let Some(original) = before.get(offset..offset + WORD_BYTES)
+            {
+                mirror[offset..][..WORD_BYTES].copy_from_slice(original);
+            }
+        }
+        for Output { copy, extent, message } in &self.outputs {
+            if message.is_some_and(|index| index >= result.unwrap_or(0)) {
+                continue;
+            }
+            let copy = &self.copies[*copy];
+            let count = |field| self.get::<u32>(field).unwrap_or(0) as usize;
+            match (extent, result) {
+                (Extent::Described(written), _) => copy.write_described(*written, result)?,
+                (_, Err(_)) => {}
+                (Extent::Fixed(range), Ok(_)) => copy.write(range.clone())?,
+                (Extent::Counted { length, element_bytes }, Ok(_)) => {
+                    copy.write(0..count(*length) * element_bytes)?;
+                }
+                (Extent::Piece { skipped, total }, Ok(bytes)) => {
+                    copy.write(0..total.map_or(bytes, count).saturating_sub(*skipped))?;
+                }
             }
         }
         Ok(())
+    }
+}
+
+impl Copy {
+    /// Writes a range back. The kernel may report more than there was room for.
+    fn write(&self, range: Range<usize>) -> Result<()> {
+        match self.mirror.get(range.start..range.end.min(self.mirror.len())) {
+            None | Some([]) => Ok(()),
+            Some(bytes) => memory::write(self.address + range.start, bytes),
+        }
+    }
+
+    fn write_described(&self, written: Written, result: Result<usize>) -> Result<()> {
+        let all = 0..self.mirror.len();
+        match (written, result) {
+            (Written::OnSuccess | Written::Updated, Ok(_))
+            | (Written::OnPositiveResult, Ok(1..))
+            | (Written::OnInterruption, Err(Errno::INTR)) => self.write(all),
+            (Written::ByResult { header_bytes, element_bytes }, Ok(count)) => {
+                self.write(0..header_bytes + count * element_bytes)
+            }
+            // The result stands even if the memory is read-only.
+            (Written::Updated | Written::IfChanged, _) if *self.mirror != self.before => {
+                self.write(all).or(Ok(()))
+            }
+            // Another thread may be changing the other fields, for the next call.
+            (Written::Events, Ok(_) | Err(Errno::INTR)) => {
+                for start in all.step_by(size_of::<pollfd>()) {
+                    self.write(start + offset_of!(pollfd, revents)..start + size_of::<pollfd>())?;
+                }
+                Ok(())
+            }
+            _ => Ok(()),
+        }
     }
 }

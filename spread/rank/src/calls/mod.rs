@@ -1,60 +1,72 @@
 //! Passes the program's system calls to the kernel.
 //!
 //! An ordinary user's kernel cannot fetch a page from another node, and would fail with `EFAULT`, possibly
-//! after the call has had its effect. It therefore gets private copies of all buffers.
+//! after the call has had its effect. It therefore gets private copies of all buffers. The tables say where
+//! those are, and a call that they do not describe is not made.
 
+mod commands;
 mod copies;
+mod ioctl;
+mod mirror;
+mod pace;
+mod parameter;
 mod table;
-mod transfer;
 
 use std::path::Path;
 
 pub(crate) use copies::Copies;
+use copies::Invocation;
+pub(crate) use mirror::Buffer;
+use parameter::Unsupported;
 use rustix::io::{Errno, Result};
-pub(crate) use transfer::{Buffer, is_transfer, transfer};
 
 use crate::cpu::Call;
 use crate::{memory, report};
 
-/// This exceeds any datagram.
-const SOCKET_BYTES_MAX: usize = 1 << 20;
-
 /// Makes a call that needs nothing but copies. `executable` replaces the path `/proc/self/exe`.
-pub(crate) fn pass_on(mut original: Call, mask: u64, executable: &Path) -> Result<usize> {
-    // A loop that passes all that remains of a large buffer would otherwise copy it again and again.
-    if original.arguments[2] > SOCKET_BYTES_MAX && may_be_short(&original) {
-        original.arguments[2] = SOCKET_BYTES_MAX;
-    }
-    let parameters = table::parameters(&original);
-    let mut copies = Copies::default();
-    let mut call = original;
-    for (argument, parameter) in call.arguments.iter_mut().zip(parameters) {
-        *argument = copies.substitute(*argument, *parameter, &original, executable)?;
-    }
-    let result = call.make_interruptibly(mask);
-    let may_have_other_buffers =
-        parameters.is_empty() || matches!(call.number, libc::SYS_ioctl | libc::SYS_prctl);
-    if copies.have_overflowed() || (result == Err(Errno::FAULT) && may_have_other_buffers) {
-        const PROBLEM: &str = "cannot use shared memory; make it in a separate program";
-        match call.number {
-            libc::SYS_ioctl => {
-                report::fail(format_args!("the call of ioctl {:#x} {PROBLEM}", call.arguments[1] as u32))
-            }
-            number => report::fail(format_args!("system call {number} {PROBLEM}")),
-        }
-    }
-    copies.write_back()?;
-    result
+pub(crate) fn pass_on(call: Call, mask: u64, executable: &Path) -> Result<usize> {
+    make(call, mask, executable, &mut Buffer::default())
 }
 
-fn may_be_short(call: &Call) -> bool {
-    let [socket, _, _, flags, ..] = call.arguments;
-    let status = || Call::new(libc::SYS_fcntl, &[socket, libc::F_GETFL as usize]).make().unwrap_or(0);
-    match call.number {
-        libc::SYS_recvfrom => flags as i32 & libc::MSG_WAITALL == 0,
-        libc::SYS_sendto => flags as i32 & libc::MSG_DONTWAIT != 0 || status() as i32 & libc::O_NONBLOCK != 0,
-        _ => false,
+/// Recognizes read(2), write(2) and their relatives.
+pub(crate) fn is_transfer(call: &Call) -> bool {
+    const READS: [i64; 5] =
+        [libc::SYS_read, libc::SYS_pread64, libc::SYS_readv, libc::SYS_preadv, libc::SYS_preadv2];
+    const WRITES: [i64; 5] =
+        [libc::SYS_write, libc::SYS_pwrite64, libc::SYS_writev, libc::SYS_pwritev, libc::SYS_pwritev2];
+    READS.contains(&call.number) || WRITES.contains(&call.number)
+}
+
+/// Makes one of those calls. They are frequent and their data is large, so they reuse a buffer.
+pub(crate) fn transfer(call: Call, mask: u64, buffer: &mut Buffer) -> Result<usize> {
+    debug_assert!(is_transfer(&call));
+    make(call, mask, Path::new(""), buffer)
+}
+
+fn make(call: Call, mask: u64, executable: &Path, buffer: &mut Buffer) -> Result<usize> {
+    match table::describe(&call) {
+        Ok(parameters) => Invocation::new(call, executable).make(&parameters, mask, buffer),
+        Err(Unsupported { name, errno }) => {
+            report::warn(&format!(
+                "{name} is not supported, and fails with \"{errno}\"; if the program needs it, make the call \
+                 in a separate program"
+            ));
+            Err(errno)
+        }
     }
+}
+
+/// Returns the signal mask that the program wants for the duration of a call, if it has given one.
+#[expect(dead_code, reason = "signal delivery does not use it yet")]
+pub(crate) fn temporary_mask(call: &Call) -> Option<u64> {
+    let address = match call.number {
+        libc::SYS_rt_sigsuspend => call.arguments[0],
+        libc::SYS_ppoll => call.arguments[3],
+        libc::SYS_epoll_pwait | libc::SYS_epoll_pwait2 => call.arguments[4],
+        libc::SYS_pselect6 => memory::read_optional(call.arguments[5]).ok()??,
+        _ => return None,
+    };
+    memory::read_optional(address).ok()?
 }
 
 /// Calls futex(2), which needs the real address. It has no effect if it fails with `EFAULT`.

@@ -242,3 +242,10 @@ fn profile_names_regions_and_contended_data() {
     let is_counter = |entry: &Value| entry["data"] == "counter" && entry["transfers"].as_u64() > Some(0);
     assert!(region["contended"].as_array().unwrap().iter().any(is_counter), "{region:#}");
 }
+
+#[test]
+fn system_calls_use_memory_as_they_do_natively() {
+    let printed = assert_native_output(&hosts_with("calls"), 1, "calls");
+    printed.assert_reported_once(&["scifs omp: ", "system call 1000", "not supported"]);
+    printed.assert_reported_once(&["scifs omp: ", "0xc0087a7f of ioctl", "not supported"]);
+}
