@@ -17,7 +17,7 @@ use zerocopy::IntoBytes;
 use crate::cpu::Context;
 use crate::elf::Elf;
 use crate::report;
-use crate::space::Space;
+use crate::space::{Mapping, Space, WRITABLE};
 use crate::{memory, procfs};
 
 pub(crate) const OWN_EXECUTABLE: &str = "/proc/self/exe";
@@ -60,7 +60,7 @@ impl Program {
         if self.executable.parse().kind() == ObjectKind::Executable {
             memory::shared().map_fixed(self.executable.addresses());
         }
-        let mut stack = Stack(space.allocate_stack()?);
+        let mut stack = Stack(space.allocate_stack(WRITABLE)?);
         let base = self.load_interpreter(space)?;
 
         let command: [&OsStr; _] = [
@@ -105,7 +105,7 @@ impl Program {
     }
 
     fn load_interpreter(&self, space: &mut Space) -> Result<usize> {
-        let base = space.allocate(self.interpreter.addresses().end)?.start;
+        let base = space.map(Mapping::anonymous(self.interpreter.addresses().end, WRITABLE))?;
         space.add_module(&self.interpreter, base);
         for segment in self.interpreter.parse().segments() {
             let start = base + segment.address() as usize;

@@ -107,7 +107,7 @@ impl Thread {
 
     /// Shared pages cannot be copied on write, so the child gets a copy of all of them at once.
     fn fork(&self) -> Result<usize> {
-        let space = lock(&self.process.space);
+        let mut space = lock(&self.process.space);
         // The other threads stop until the space is unlocked.
         let mut runners = cpu::runners();
         runners.kick();

@@ -188,6 +188,27 @@ fn unsupported_programs_are_refused_before_main() {
 }
 
 #[test]
+fn memory_calls_behave_as_they_do_natively() {
+    assert_native_output(&hosts_with("mappings"), 1, "mappings");
+}
+
+#[test]
+fn addresses_are_random_unless_the_personality_forbids_it() {
+    let hosts = hosts_with("plain");
+    // The job's file may have another address each time, which must not count as randomization.
+    let offsets = |prefix: &str| -> Vec<i64> {
+        let printed = hosts.finish(hosts.launch(&format!("ADDRESSES=1 {prefix}"), "plain"), 0);
+        let parse = |line: &str| i64::from_str_radix(line.strip_prefix("0x")?, 16).ok();
+        let addresses: Vec<_> = printed.stdout.lines().filter_map(parse).collect();
+        let [stack, code, program_break, shared] = addresses[..] else { panic!("{}", printed.stdout) };
+        vec![code - stack, program_break - stack, shared]
+    };
+    let (first, second) = (offsets(""), offsets(""));
+    assert!(first.iter().zip(&second).all(|(a, b)| a != b), "{first:x?} and {second:x?}");
+    assert_eq!(offsets("setarch -R"), offsets("setarch -R"));
+}
+
+#[test]
 fn all_ranks_run_the_libraries_of_rank_0() {
     let hosts = Hosts::new("omp-libraries");
     for host in 0..2 {

@@ -1,0 +1,474 @@
+//! mmap(2) and its relatives. The kernel performs them for real mappings.
+
+use std::ops::Range;
+use std::path::PathBuf;
+use std::sync::atomic::Ordering::SeqCst;
+
+use rustix::io::{Errno, Result};
+use scifs_omp_abi::PAGE_BYTES;
+
+use super::layout::{Area, area_of, areas};
+use super::pages::Original;
+use super::{Space, WRITABLE};
+use crate::cpu::Call;
+use crate::elf::Elf;
+use crate::{memory, report};
+
+/// The kernel's `TASK_SIZE`.
+const ADDRESSES_END: usize = (1 << 47) - PAGE_BYTES;
+const ACCESS_BITS: i32 = WRITABLE | libc::PROT_EXEC;
+const PROT_SEM: i32 = 8;
+
+/// The arguments of mmap(2).
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Mapping {
+    pub(crate) address: usize,
+    pub(crate) bytes: usize,
+    pub(crate) protection: i32,
+    pub(crate) flags: i32,
+    pub(crate) file: usize,
+    pub(crate) offset: usize,
+}
+
+impl Mapping {
+    /// Describes private, anonymous memory at any address.
+    pub(crate) fn anonymous(bytes: usize, protection: i32) -> Self {
+        let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS;
+        Self { address: 0, bytes, protection, flags, file: 0, offset: 0 }
+    }
+
+    pub(crate) fn at(self, address: usize) -> Self {
+        Self { address, flags: self.flags | libc::MAP_FIXED, ..self }
+    }
+
+    fn has(&self, flags: i32) -> bool {
+        self.flags & flags != 0
+    }
+
+    fn is_fixed(&self) -> bool {
+        self.has(libc::MAP_FIXED | libc::MAP_FIXED_NOREPLACE)
+    }
+
+    fn path(&self) -> PathBuf {
+        format!("/proc/thread-self/fd/{}", self.file as i32).into()
+    }
+
+    fn make_real(&self) -> Result<usize> {
+        let Self { address, bytes, protection, flags, file, offset } = *self;
+        let arguments = [address, bytes, protection as usize, flags as u32 as usize, file, offset];
+        Call::new(libc::SYS_mmap, &arguments).make()
+    }
+
+    /// Returns how many bytes shared memory needs from the file, or `None` if it cannot stand in.
+    fn bytes_to_copy(&self) -> Option<usize> {
+        let is_private = self.flags & libc::MAP_TYPE == libc::MAP_PRIVATE;
+        if self.has(libc::MAP_ANONYMOUS) {
+            return is_private.then_some(0);
+        }
+        // glibc maps its table of character sets as shared, although nothing ever changes it.
+        if !is_private && !self.path().read_link().is_ok_and(|file| file.ends_with("gconv-modules.cache")) {
+            return None;
+        }
+        let metadata = self.path().metadata().ok()?;
+        let covered = (metadata.len() as usize).saturating_sub(self.offset).min(self.bytes);
+        let fits = covered <= memory::board().machine.memory_bytes.load(SeqCst) / 4;
+        (metadata.is_file() && fits).then_some(covered)
+    }
+
+    /// Linux shows a program its own writes to a file even in a private mapping, which a copy would not.
+    fn may_watch_file(&self) -> bool {
+        let status = || Call::new(libc::SYS_fcntl, &[self.file, libc::F_GETFL as usize]).make();
+        !self.has(libc::MAP_ANONYMOUS)
+            && self.protection == libc::PROT_READ
+            && status().is_ok_and(|flags| flags as i32 & libc::O_ACCMODE == libc::O_RDWR)
+    }
+}
+
+/// Returns the pages that a system call names. The calls differ in their error for a range that wraps around.
+fn pages(address: usize, bytes: usize, overflow: Errno) -> Result<Range<usize>> {
+    if !address.is_multiple_of(PAGE_BYTES) {
+        return Err(Errno::INVAL);
+    }
+    let end = bytes.checked_next_multiple_of(PAGE_BYTES).and_then(|bytes| address.checked_add(bytes));
+    Ok(address..end.ok_or(overflow)?)
+}
+
+/// Makes a call for a part of the range that its first two arguments name.
+fn make_for(mut call: Call, part: &Range<usize>) -> Result<()> {
+    call.arguments[..2].copy_from_slice(&[part.start, part.len()]);
+    call.make().map(drop)
+}
+
+fn refuse_mixing() -> Errno {
+    report::warn(
+        "a mapping at a fixed address has failed, because shared mappings and very large files cannot use \
+         the addresses of private memory, nor the reverse; let the kernel choose the address",
+    );
+    Errno::NOMEM
+}
+
+impl Space {
+    pub(crate) fn perform(&mut self, call: Call) -> Result<usize> {
+        let [address, bytes, third, flags, file, offset] = call.arguments;
+        let done = |()| 0;
+        match call.number {
+            libc::SYS_brk => Ok(self.set_break(address)),
+            libc::SYS_mmap => {
+                let protection = third as i32 & ACCESS_BITS;
+                self.map(Mapping { address, bytes, protection, flags: flags as i32, file, offset })
+            }
+            libc::SYS_shmat => self.attach(call),
+            libc::SYS_munmap => match pages(address, bytes, Errno::INVAL)? {
+                range if range.is_empty() || range.end > ADDRESSES_END => Err(Errno::INVAL),
+                range => self.unmap(range).map(done),
+            },
+            libc::SYS_mremap => self.remap(call),
+            libc::SYS_mprotect => self.change_protection(call).map(done),
+            libc::SYS_madvise => {
+                let range = pages(address, bytes, Errno::INVAL)?;
+                self.for_mapped_parts(call, range, |space, part| space.advise(part, third as i32)).map(done)
+            }
+            libc::SYS_msync => {
+                self.for_mapped_parts(call, pages(address, bytes, Errno::NOMEM)?, |_, _| Ok(())).map(done)
+            }
+            _ => Err(Errno::NOSYS),
+        }
+    }
+
+    /// Returns the new break, or the old one after a failure.
+    fn set_break(&mut self, wanted: usize) -> usize {
+        if !(self.break_start..memory::shared().window().end).contains(&wanted) {
+            return self.program_break;
+        }
+        let old_end = self.program_break.next_multiple_of(PAGE_BYTES);
+        let new_end = wanted.next_multiple_of(PAGE_BYTES);
+        let is_done = match new_end.cmp(&old_end) {
+            std::cmp::Ordering::Equal => true,
+            std::cmp::Ordering::Less => self.unmap(new_end..old_end).is_ok(),
+            std::cmp::Ordering::Greater => {
+                let added = old_end..new_end;
+                self.layout.is_free(&added) && self.occupy(added, WRITABLE).is_ok()
+            }
+        };
+        if is_done {
+            self.program_break = wanted;
+        }
+        self.program_break
+    }
+
+    /// Performs mmap(2).
+    pub(crate) fn map(&mut self, mut mapping: Mapping) -> Result<usize> {
+        if !mapping.offset.is_multiple_of(PAGE_BYTES) {
+            return Err(Errno::INVAL);
+        }
+        if !mapping.has(libc::MAP_ANONYMOUS) {
+            Call::new(libc::SYS_fcntl, &[mapping.file, libc::F_GETFD as usize]).make()?;
+        }
+        if mapping.bytes == 0 {
+            return Err(Errno::INVAL);
+        }
+        mapping.bytes = pages(0, mapping.bytes, Errno::NOMEM)?.end;
+        let start = if mapping.is_fixed() { self.map_fixed(mapping)? } else { self.map_anywhere(mapping)? };
+        // Only glibc's dynamic loader uses this flag.
+        if mapping.has(libc::MAP_DENYWRITE)
+            && !self.modules.contains_key(&start)
+            && let Some(elf) = Elf::open(&mapping.path())
+        {
+            self.add_module(&elf, start);
+        }
+        Ok(start)
+    }
+
+    fn map_fixed(&mut self, mapping: Mapping) -> Result<usize> {
+        let range = pages(mapping.address, mapping.bytes, Errno::NOMEM)?;
+        match area_of(&range) {
+            Area::Reserved => Err(Errno::NOMEM),
+            Area::Real => self.map_real(mapping),
+            Area::Shared if mapping.has(libc::MAP_FIXED_NOREPLACE) && !self.layout.is_free(&range) => {
+                Err(Errno::EXIST)
+            }
+            Area::Shared => {
+                let file_bytes = mapping.bytes_to_copy().ok_or_else(refuse_mixing)?;
+                self.map_shared(range, mapping, file_bytes)
+            }
+        }
+    }
+
+    fn map_anywhere(&mut self, mapping: Mapping) -> Result<usize> {
+        if mapping.has(libc::MAP_32BIT) {
+            return self.map_real(Mapping { address: 0, ..mapping });
+        }
+        if let Some(file_bytes) = mapping.bytes_to_copy()
+            && !mapping.may_watch_file()
+        {
+            // GHC and V8 reserve a terabyte, of which they use little.
+            let is_reservation = mapping.protection == libc::PROT_NONE;
+            match self.layout.find_room(Area::Shared, mapping.address, mapping.bytes) {
+                Some(range) => return self.map_shared(range, mapping, file_bytes),
+                None if is_reservation => {}
+                None => return Err(out_of_addresses()),
+            }
+        }
+        let room = self.layout.find_room(Area::Real, mapping.address, mapping.bytes).ok_or(Errno::NOMEM)?;
+        self.map_real(mapping.at(room.start))
+    }
+
+    fn map_real(&mut self, mapping: Mapping) -> Result<usize> {
+        let start = mapping.make_real()?;
+        self.layout.take(start..start + mapping.bytes);
+        Ok(start)
+    }
+
+    fn map_shared(&mut self, range: Range<usize>, mapping: Mapping, file_bytes: usize) -> Result<usize> {
+        let filled = if mapping.has(libc::MAP_ANONYMOUS) {
+            self.pages.clear(range.clone());
+            Ok(())
+        } else {
+            let original = Original::map(mapping.file, mapping.offset, range.len(), mapping.protection)?;
+            self.pages.fill(range.clone(), original, file_bytes)
+        };
+        self.forget_advice(&range);
+        if let Err(errno) = filled.and_then(|()| self.occupy(range.clone(), mapping.protection)) {
+            self.unmap(range)?;
+            return Err(errno);
+        }
+        Ok(range.start)
+    }
+
+    /// Calls shmat(2). The addresses are not reused after shmdt(2).
+    fn attach(&mut self, call: Call) -> Result<usize> {
+        let [segment, mut address, flags, ..] = call.arguments;
+        let mut status = [0_usize; size_of::<libc::shmid_ds>() / 8];
+        Call::new(libc::SYS_shmctl, &[segment, libc::IPC_STAT as usize, status.as_mut_ptr() as usize])
+            .make()?;
+        let bytes = status[std::mem::offset_of!(libc::shmid_ds, shm_segsz) / 8].next_multiple_of(PAGE_BYTES);
+        if address == 0 && flags as i32 & libc::SHM_REMAP == 0 {
+            address = self.layout.find_room(Area::Real, 0, bytes).ok_or(Errno::NOMEM)?.start;
+        }
+        if area_of(&pages(address - address % PAGE_BYTES, bytes, Errno::INVAL)?) != Area::Real {
+            return Err(Errno::INVAL);
+        }
+        let start = Call::new(call.number, &[segment, address, flags]).make()?;
+        self.layout.take(start..start + bytes);
+        Ok(start)
+    }
+
+    pub(crate) fn unmap(&mut self, range: Range<usize>) -> Result<()> {
+        for (area, part) in areas(range) {
+            match area {
+                Area::Reserved => continue,
+                Area::Real => make_for(Call::new(libc::SYS_munmap, &[]), &part)?,
+                Area::Shared if self.layout.is_free(&part) => {}
+                Area::Shared => {
+                    self.pages.protect(part.clone(), libc::PROT_NONE)?;
+                    self.pages.clear(part.clone());
+                    self.forget_advice(&part);
+                }
+            }
+            self.modules.remove(part.clone());
+            self.layout.release(part);
+        }
+        Ok(())
+    }
+
+    fn forget_advice(&mut self, range: &Range<usize>) {
+        self.withheld_on_fork.remove(range.clone());
+        self.wiped_on_fork.remove(range.clone());
+    }
+
+    /// Performs mprotect(2), which stops at the first unmapped page.
+    fn change_protection(&mut self, call: Call) -> Result<()> {
+        let [address, bytes, flags, ..] = call.arguments;
+        let mut range = pages(address, bytes, Errno::NOMEM)?;
+        if range.is_empty() {
+            return call.make().map(drop);
+        }
+        let mut protection = flags as i32 & !PROT_SEM;
+        // The dynamic loader makes the stack executable in this way.
+        if protection & libc::PROT_GROWSDOWN != 0 && self.stack.contains(&address) {
+            protection &= !libc::PROT_GROWSDOWN;
+            range.start = self.stack.start;
+        }
+        for (area, part) in areas(range) {
+            match area {
+                Area::Real => make_for(call, &part)?,
+                _ if protection & !ACCESS_BITS != 0 => return Err(Errno::INVAL),
+                Area::Reserved => return Err(Errno::NOMEM),
+                Area::Shared => {
+                    let mapped = self.layout.mapped(&part).into_iter().next();
+                    let mapped = mapped.filter(|mapped| mapped.start == part.start).ok_or(Errno::NOMEM)?;
+                    self.pages.protect(mapped.clone(), protection)?;
+                    if mapped != part {
+                        return Err(Errno::NOMEM);
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Performs madvise(2) or msync(2), which skip unmapped pages and report them at the end.
+    fn for_mapped_parts(
+        &mut self,
+        call: Call,
+        range: Range<usize>,
+        on_shared: impl Fn(&mut Self, Range<usize>) -> Result<()>,
+    ) -> Result<()> {
+        // For an empty range, the kernel only checks the flags.
+        make_for(call, &(0..0))?;
+        if range.is_empty() {
+            return Ok(());
+        }
+        let mut has_holes = false;
+        for (area, part) in areas(range) {
+            match area {
+                Area::Reserved => has_holes = true,
+                Area::Real => match make_for(call, &part) {
+                    Err(Errno::NOMEM) => has_holes = true,
+                    result => result?,
+                },
+                Area::Shared => {
+                    has_holes |= !self.layout.is_mapped(&part);
+                    for mapped in self.layout.mapped(&part) {
+                        on_shared(self, mapped)?;
+                    }
+                }
+            }
+        }
+        if has_holes { Err(Errno::NOMEM) } else { Ok(()) }
+    }
+
+    fn advise(&mut self, range: Range<usize>, advice: i32) -> Result<()> {
+        let has_file = self.pages.has_copy(&range);
+        let lacks = |access| self.pages.protections(&range).iter().any(|(_, present)| present & access == 0);
+        match advice {
+            libc::MADV_FREE | libc::MADV_WIPEONFORK if has_file => return Err(Errno::INVAL),
+            libc::MADV_REMOVE if has_file => return Err(Errno::ACCESS),
+            libc::MADV_POPULATE_READ if lacks(libc::PROT_READ) => return Err(Errno::INVAL),
+            libc::MADV_POPULATE_WRITE if lacks(libc::PROT_WRITE) => return Err(Errno::INVAL),
+            libc::MADV_DONTNEED | libc::MADV_DONTNEED_LOCKED => self.pages.discard(&range)?,
+            libc::MADV_DONTFORK => self.withheld_on_fork.insert(range),
+            libc::MADV_DOFORK => self.withheld_on_fork.remove(range),
+            libc::MADV_WIPEONFORK => self.wiped_on_fork.insert(range),
+            libc::MADV_KEEPONFORK => self.wiped_on_fork.remove(range),
+            // These are only hints.
+            libc::MADV_NORMAL..=libc::MADV_WILLNEED
+            | libc::MADV_FREE
+            | libc::MADV_MERGEABLE..=libc::MADV_DODUMP
+            | libc::MADV_COLD..=libc::MADV_POPULATE_WRITE => {}
+            _ => return Err(Errno::INVAL),
+        }
+        Ok(())
+    }
+
+    /// Performs mremap(2).
+    fn remap(&mut self, call: Call) -> Result<usize> {
+        let [address, old_bytes, new_bytes, flags, target, _] = call.arguments;
+        let has = |flag: i32| flags & flag as usize != 0;
+        let must_move = has(libc::MREMAP_FIXED | libc::MREMAP_DONTUNMAP);
+        let mut old = pages(address, old_bytes, Errno::INVAL)?;
+        let wanted = pages(if must_move { target } else { 0 }, new_bytes, Errno::INVAL)?;
+        let known = libc::MREMAP_MAYMOVE | libc::MREMAP_FIXED | libc::MREMAP_DONTUNMAP;
+        if has(!known)
+            || wanted.is_empty()
+            || wanted.end > ADDRESSES_END
+            || (must_move && !has(libc::MREMAP_MAYMOVE))
+            || (must_move && wanted.start < old.end && old.start < wanted.end)
+            || (has(libc::MREMAP_DONTUNMAP) && wanted.len() != old.len())
+        {
+            return Err(Errno::INVAL);
+        }
+        let first_page = address..address.saturating_add(PAGE_BYTES);
+        let area = area_of(&first_page);
+        if area == Area::Reserved || (area == Area::Shared && !self.layout.is_mapped(&first_page)) {
+            return Err(Errno::FAULT);
+        }
+        if has(libc::MREMAP_FIXED) && area_of(&wanted) != area {
+            return Err(refuse_mixing());
+        }
+        if area == Area::Real {
+            return self.remap_real(old, wanted, flags as i32);
+        }
+        if old.is_empty() {
+            return Err(Errno::INVAL);
+        }
+        if wanted.len() < old.len() {
+            self.unmap(address + wanted.len()..old.end)?;
+            old.end = address + wanted.len();
+        }
+        if wanted.len() == old.len() && !must_move {
+            return Ok(address);
+        }
+        if area_of(&old) != Area::Shared || !self.layout.is_mapped(&old) || !self.pages.is_uniform(&old) {
+            return Err(Errno::FAULT);
+        }
+        let grown = address..address + wanted.len();
+        let new = if has(libc::MREMAP_FIXED) {
+            self.unmap(wanted.clone())?;
+            wanted
+        } else if !must_move && area_of(&grown) == area && self.layout.is_free(&(old.end..grown.end)) {
+            grown
+        } else if has(libc::MREMAP_MAYMOVE) {
+            self.layout.find_room(area, wanted.start, wanted.len()).ok_or_else(out_of_addresses)?
+        } else {
+            return Err(Errno::NOMEM);
+        };
+        self.move_shared(old, new, has(libc::MREMAP_DONTUNMAP))
+    }
+
+    fn move_shared(&mut self, old: Range<usize>, new: Range<usize>, keeps_old: bool) -> Result<usize> {
+        // Linux allowed this only for anonymous memory before 5.13.
+        if keeps_old && self.pages.has_copy(&old) {
+            return Err(Errno::INVAL);
+        }
+        if let Err(errno) = self.pages.relocate(&old, &new) {
+            if new.start != old.start {
+                self.pages.clear(new);
+            }
+            return Err(errno);
+        }
+        self.occupy(new.clone(), self.pages.protection_at(old.start))?;
+        for advised in [&mut self.withheld_on_fork, &mut self.wiped_on_fork] {
+            if advised.contains(&old.start) {
+                advised.insert(new.clone());
+            }
+        }
+        if keeps_old {
+            self.pages.discard(&old)?;
+        } else if new.start != old.start {
+            self.unmap(old)?;
+        }
+        Ok(new.start)
+    }
+
+    /// Lets the kernel resize or move a real mapping, but not choose an address among the rank's own.
+    fn remap_real(&mut self, old: Range<usize>, wanted: Range<usize>, flags: i32) -> Result<usize> {
+        let remap = |flags: i32, target: usize| {
+            Call::new(libc::SYS_mremap, &[old.start, old.len(), wanted.len(), flags as usize, target]).make()
+        };
+        if !old.is_empty() && area_of(&old) != Area::Real {
+            return Err(Errno::FAULT);
+        }
+        let may_stay = flags & (libc::MREMAP_FIXED | libc::MREMAP_DONTUNMAP) == 0
+            && area_of(&(old.start..old.start + wanted.len())) == Area::Real;
+        let start = match if may_stay { remap(0, 0) } else { Err(Errno::NOMEM) } {
+            Err(Errno::NOMEM) if flags & libc::MREMAP_FIXED != 0 => remap(flags, wanted.start)?,
+            Err(Errno::NOMEM) if flags & libc::MREMAP_MAYMOVE != 0 => {
+                let room =
+                    self.layout.find_room(Area::Real, wanted.start, wanted.len()).ok_or(Errno::NOMEM)?;
+                remap(flags | libc::MREMAP_FIXED, room.start)?
+            }
+            result => result?,
+        };
+        if !old.is_empty() && flags & libc::MREMAP_DONTUNMAP == 0 {
+            self.layout.release(old);
+        }
+        self.layout.take(start..start + wanted.len());
+        Ok(start)
+    }
+}
+
+fn out_of_addresses() -> Errno {
+    report::warn("mmap has failed, because the addresses of a job are limited by the cluster's memory");
+    Errno::NOMEM
+}
