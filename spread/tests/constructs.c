@@ -222,37 +222,6 @@ static void threadprivate(void) {
     for (int i = 0; i < THREADS; i++) CHECK(*copies[i] == 100 + i);
 }
 
-static int fibonacci(int n) {
-    if (n < 2) return n;
-    int first, second;
-#pragma omp task shared(first)
-    first = fibonacci(n - 1);
-#pragma omp task shared(second)
-    second = fibonacci(n - 2);
-#pragma omp taskwait
-    return first + second;
-}
-
-static void tasks(void) {
-#pragma omp parallel
-    {
-        int value = 0;
-#pragma omp taskgroup
-        {
-#pragma omp task shared(value) depend(out : value)
-            value = fibonacci(10);
-#pragma omp task shared(value) depend(inout : value)
-            value *= 2;
-        }
-        CHECK(value == 110);
-        if (is_last_thread()) {
-#pragma omp taskloop grainsize(4)
-            for (int i = 0; i < N; i++) visits[i]++;
-        }
-    }
-    check_visits(1);
-}
-
 static void nested_regions(void) {
     int members = 0;
     omp_set_max_active_levels(2);
@@ -294,9 +263,9 @@ int main(int, char **argv) {
     const struct scenario scenarios[] = {
         SCENARIO(teams), SCENARIO(barriers), SCENARIO(schedules), SCENARIO(loops_without_barriers),
         SCENARIO(sections_and_single), SCENARIO(ordered), SCENARIO(doacross), SCENARIO(critical_and_atomic),
-        SCENARIO(locks), SCENARIO(reductions), SCENARIO(scan), SCENARIO(threadprivate), SCENARIO(tasks),
-        SCENARIO(nested_regions),
-        SCENARIO(pause_ends_the_workers), SCENARIO(time_is_monotonic_across_threads),
+        SCENARIO(locks), SCENARIO(reductions), SCENARIO(scan), SCENARIO(threadprivate),
+        SCENARIO(nested_regions), SCENARIO(pause_ends_the_workers),
+        SCENARIO(time_is_monotonic_across_threads),
     };
     return run_scenarios(argv, scenarios, COUNT(scenarios), on_main_thread);
 }

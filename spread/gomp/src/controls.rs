@@ -70,9 +70,6 @@ pub(crate) static ENVIRONMENT: LazyLock<Environment> = LazyLock::new(Environment
 
 impl Environment {
     fn read() -> Self {
-        if variable("OMP_CANCELLATION", boolean) == Some(true) {
-            sys::fail("cancellation (GOMP_cancel) is not supported; unset OMP_CANCELLATION");
-        }
         let counts = &sys::board().machine.threads;
         let mut ranks = Vec::new();
         for (rank, count) in counts.iter().enumerate() {

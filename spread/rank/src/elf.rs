@@ -9,51 +9,17 @@ use std::path::{Path, PathBuf};
 
 use memmap2::Mmap;
 use object::read::elf::{ElfFile64, ProgramHeader};
-use object::{LittleEndian, Object, ObjectSegment, ObjectSymbol, SymbolKind};
+use object::{
+    Import, LittleEndian, Object, ObjectSection, ObjectSegment, ObjectSymbol, ObjectSymbolTable,
+    RelocationTarget, SymbolKind, elf,
+};
 use scifs_omp_abi::PAGE_BYTES;
 
-/// The routines that libgomp answers itself, because they do not concern teams. These are prefixes.
-const LEFT_TO_LIBGOMP: &[&str] = &[
-    "GOMP_alloc",
-    "GOMP_error",
-    "GOMP_free",
-    "GOMP_warning",
-    "omp_aligned_",
-    "omp_alloc",
-    "omp_calloc",
-    "omp_destroy_allocator",
-    "omp_display_env",
-    "omp_free",
-    "omp_get_cancellation",
-    "omp_get_default_",
-    "omp_get_device_num",
-    "omp_get_initial_device",
-    "omp_get_max_task_priority",
-    "omp_get_num_devices",
-    "omp_get_num_places",
-    "omp_get_num_teams",
-    "omp_get_partition_",
-    "omp_get_place_",
-    "omp_get_proc_bind",
-    "omp_get_supported_active_levels",
-    "omp_get_team_num",
-    "omp_get_wtick",
-    "omp_init_allocator",
-    "omp_is_initial_device",
-    "omp_realloc",
-    "omp_set_default_",
-];
-
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum Refusal {
-    #[error("{0} uses another OpenMP runtime than GCC's; compile it with gcc, g++ or gfortran")]
-    OtherRuntime(PathBuf),
-    #[error("{0} has a statically linked OpenMP runtime; link it with libgomp.so")]
-    OwnRuntime(PathBuf),
-    #[error(
-        "{path} uses the OpenMP entry point {name}, which is not supported; build it without that feature"
-    )]
-    EntryPoint { path: PathBuf, name: String },
+/// A word of a module, and the value that it has in the file.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Word {
+    pub(crate) address: usize,
+    pub(crate) value: u64,
 }
 
 #[derive(Debug)]
@@ -91,41 +57,73 @@ impl Elf {
         start - start % PAGE_BYTES..end.next_multiple_of(PAGE_BYTES)
     }
 
-    pub(crate) fn exports(&self) -> BTreeSet<Vec<u8>> {
-        self.parse().exports().unwrap_or_default().iter().map(|export| export.name().to_vec()).collect()
+    /// Returns the name of each exported symbol, and the offset of its entry from the first page.
+    pub(crate) fn exports(&self) -> Vec<(Vec<u8>, usize)> {
+        let file = self.parse();
+        let Some(table) = file.section_by_name(".dynsym") else { return Vec::new() };
+        let table = table.address() as usize - self.addresses().start;
+        let entry = |index: usize| table + index * size_of::<elf::Sym64<LittleEndian>>();
+        file.dynamic_symbols()
+            .filter(ObjectSymbol::is_definition)
+            .filter_map(|symbol| Some((symbol.name_bytes().ok()?.to_vec(), entry(symbol.index().0))))
+            .collect()
+    }
+
+    pub(crate) fn imports(&self) -> Vec<Import<'_>> {
+        self.parse().imports().unwrap_or_default()
     }
 
     pub(crate) fn has_regions(&self) -> bool {
-        self.parse()
-            .imports()
-            .unwrap_or_default()
-            .iter()
-            .any(|import| import.name().starts_with(b"GOMP_parallel"))
+        self.imports().iter().any(|import| import.name().starts_with(b"GOMP_parallel"))
     }
 
-    /// Checks that the file needs no more of OpenMP than the `offered` functions.
-    pub(crate) fn check(&self, offered: &BTreeSet<Vec<u8>>) -> Result<(), Refusal> {
+    /// Without section headers, a file appears to have no symbols.
+    pub(crate) fn has_sections(&self) -> bool {
+        !self.parse().elf_section_table().is_empty()
+    }
+
+    pub(crate) fn mentions(&self, text: &[u8]) -> bool {
+        self.bytes.windows(text.len()).any(|window| window == text)
+    }
+
+    /// Returns whether the file exports a symbol.
+    pub(crate) fn defines(&self, name: &[u8]) -> bool {
+        self.parse().dynamic_symbols().any(|symbol| symbol.is_definition() && symbol.name_bytes() == Ok(name))
+    }
+
+    /// Returns whether the file exports or needs a symbol that is not weak.
+    pub(crate) fn has_strong_symbol(&self, name: &[u8]) -> bool {
+        self.parse().dynamic_symbols().any(|symbol| !symbol.is_weak() && symbol.name_bytes() == Ok(name))
+    }
+
+    /// Returns words of which the dynamic loader changes at least one when it relocates the file, if that
+    /// refers to any of the `names`. Their addresses count from the first page.
+    pub(crate) fn binding_words(&self, names: &BTreeSet<Vec<u8>>) -> Vec<Word> {
+        /// Lazy binding leaves the other words as they are, and puts the loader's entry point here.
+        const RESOLVER_OFFSET: u64 = 16;
         let file = self.parse();
-        let is_libgomp = self.path.file_name().is_some_and(|name| name.to_string_lossy().contains("gomp"));
-        let symbols = || file.dynamic_symbols().chain(file.symbols());
-        if symbols().any(|symbol| symbol.name_bytes() == Ok(b"__kmpc_fork_call") && !symbol.is_weak()) {
-            return Err(Refusal::OtherRuntime(self.path.clone()));
-        }
-        if !is_libgomp
-            && symbols().any(|symbol| symbol.is_definition() && symbol.name_bytes() == Ok(b"GOMP_parallel"))
-        {
-            return Err(Refusal::OwnRuntime(self.path.clone()));
-        }
-        for import in file.imports().unwrap_or_default() {
-            let name = String::from_utf8_lossy(import.name());
-            let is_openmp = import.library().starts_with(b"libgomp") || name.starts_with("GOMP_");
-            let is_known = offered.contains(import.name())
-                || LEFT_TO_LIBGOMP.iter().any(|prefix| name.starts_with(prefix));
-            if is_openmp && !is_known {
-                return Err(Refusal::EntryPoint { path: self.path.clone(), name: name.into() });
-            }
-        }
-        Ok(())
+        let (Some(symbols), Some(mut relocations)) =
+            (file.dynamic_symbol_table(), file.dynamic_relocations())
+        else {
+            return Vec::new();
+        };
+        let is_named = |target| {
+            let RelocationTarget::Symbol(index) = target else { return false };
+            symbols
+                .symbol_by_index(index)
+                .and_then(|symbol| symbol.name_bytes())
+                .is_ok_and(|name| names.contains(name))
+        };
+        let Some((slot, _)) = relocations.find(|(_, relocation)| is_named(relocation.target())) else {
+            return Vec::new();
+        };
+        let resolver = file.section_by_name(".got.plt").map(|table| table.address() + RESOLVER_OFFSET);
+        let word = |address: u64| {
+            let bytes = file.segments().find_map(|segment| segment.data_range(address, 8).ok()?)?;
+            let value = u64::from_le_bytes(bytes.try_into().ok()?);
+            Some(Word { address: address as usize - self.addresses().start, value })
+        };
+        [slot].into_iter().chain(resolver).filter_map(word).collect()
     }
 
     /// Names the function or variable at an offset from the first page. Without a symbol, it gives the

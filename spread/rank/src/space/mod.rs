@@ -6,14 +6,15 @@
 
 mod calls;
 mod layout;
+mod openmp;
 mod pages;
 
-use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 pub(crate) use calls::Mapping;
 use layout::Layout;
+use openmp::Replacement;
 use pages::Pages;
 pub(crate) use pages::WRITABLE;
 use rangemap::{RangeMap, RangeSet};
@@ -23,7 +24,7 @@ use scifs_omp_abi::PAGE_BYTES;
 
 use crate::elf::Elf;
 use crate::memory;
-use crate::report::{self, OrFail};
+use crate::report::OrFail;
 
 /// The gap below the main thread's stack, as in the kernel.
 const STACK_GUARD_BYTES: usize = 1 << 20;
@@ -40,8 +41,7 @@ pub(crate) struct Space {
     layout: Layout,
     pages: Pages,
     modules: RangeMap<usize, Module>,
-    /// The functions that the OpenMP library has.
-    offered: BTreeSet<Vec<u8>>,
+    openmp: Replacement,
     /// The shared ranges with `MADV_DONTFORK`, and those with `MADV_WIPEONFORK`.
     withheld_on_fork: RangeSet<usize>,
     wiped_on_fork: RangeSet<usize>,
@@ -61,7 +61,7 @@ impl Space {
             layout,
             pages: Pages::default(),
             modules: RangeMap::new(),
-            offered: Elf::open(library).ok_or(library.display()).or_fail("read the OpenMP library").exports(),
+            openmp: Replacement::new(library),
             withheld_on_fork: RangeSet::new(),
             wiped_on_fork: RangeSet::new(),
             stack: 0..0,
@@ -122,7 +122,7 @@ impl Space {
 
     /// Records an executable or a library before its symbols are bound.
     pub(crate) fn add_module(&mut self, elf: &Elf, start: usize) {
-        elf.check(&self.offered).unwrap_or_else(|refusal| report::fail(refusal));
+        self.openmp.admit(elf, start, &self.pages);
         self.modules
             .insert(start..start + elf.addresses().len().max(1), Module { path: elf.path.clone(), start });
     }

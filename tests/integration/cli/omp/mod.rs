@@ -86,8 +86,7 @@ fn example_runs_on_a_temporary_cluster() {
 
 #[test]
 fn constructs_work_on_two_ranks_of_two_threads() {
-    let printed = assert_native_output(&hosts_with("constructs"), 2, "constructs");
-    printed.assert_reported_once(&["scifs omp: ", "task"]);
+    assert_native_output(&hosts_with("constructs"), 2, "constructs");
 }
 
 #[test]
@@ -173,21 +172,6 @@ fn exhausted_memory_ends_the_job_and_is_released() {
 }
 
 #[test]
-fn unsupported_programs_are_refused_before_main() {
-    let hosts = Hosts::new("omp-refused");
-    for (options, message) in [
-        ("-static", "statically linked"),
-        ("-DOTHER_RUNTIME -rdynamic", "another OpenMP runtime"),
-        ("-DOFFLOAD -foffload=disable", "GOMP_target_ext"),
-    ] {
-        hosts.compile("bin/refused", &format!("gcc refused.c {options}"));
-        let printed = hosts.run("refused", FAILED);
-        printed.assert_reported_once(&["the job failed", message]);
-        assert_eq!(printed.stdout, "");
-    }
-}
-
-#[test]
 fn memory_calls_behave_as_they_do_natively() {
     assert_native_output(&hosts_with("mappings"), 1, "mappings");
 }
@@ -206,6 +190,41 @@ fn addresses_are_random_unless_the_personality_forbids_it() {
     let (first, second) = (offsets(""), offsets(""));
     assert!(first.iter().zip(&second).all(|(a, b)| a != b), "{first:x?} and {second:x?}");
     assert_eq!(offsets("setarch -R"), offsets("setarch -R"));
+}
+
+#[test]
+fn program_keeps_its_own_openmp_runtime_if_it_needs_more() {
+    let hosts = Hosts::new("omp-own-runtime");
+    for (options, reason) in [
+        ("-DOTHER_RUNTIME -rdynamic", "another OpenMP runtime"),
+        ("-DOFFLOAD -foffload=disable", "GOMP_target_ext"),
+        ("-DDEFERRED_TASK", "tasks"),
+    ] {
+        hosts.compile("bin/runtimes", &format!("gcc runtimes.c {options}"));
+        assert_native_output(&hosts, 1, "runtimes").assert_reported_once(&[reason, "keeps its own"]);
+    }
+    hosts.compile("bin/runtimes", "gcc runtimes.c");
+    assert_eq!(hosts.finish(hosts.launch("OMP_CANCELLATION=true", "runtimes"), 0).stdout, "ok\n");
+}
+
+#[test]
+fn late_libraries_never_mix_two_openmp_runtimes() {
+    let hosts = Hosts::new("omp-late-libraries");
+    hosts.compile("bin/plain", "gcc plain.c -DLOADS_MODULES");
+    for (name, options) in [("simple", ""), ("tasks", "-DTASKS"), ("offload", "-DOFFLOAD -foffload=disable")]
+    {
+        hosts.compile(&format!("host0/{name}.so"), &format!("gcc runtimes.c -shared -fPIC {options}"));
+    }
+    assert_native_output(&hosts, 1, "plain ./offload.so ./simple.so")
+        .assert_reported_once(&["keeps its own"]);
+    assert_native_output(&hosts, 1, "plain ./simple.so ./tasks.so").assert_reported_once(&["each task runs"]);
+    let line = "plain ./simple.so ./offload.so";
+    hosts.run(line, FAILED).assert_reported_once(&[
+        "the job failed",
+        "GOMP_target_ext",
+        "SCIFS_OWN_OPENMP=1",
+    ]);
+    hosts.finish(hosts.launch("SCIFS_OWN_OPENMP=1", line), 0);
 }
 
 #[test]

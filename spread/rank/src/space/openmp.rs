@@ -1,0 +1,173 @@
+//! Decides whether the preloaded library replaces the program's OpenMP runtime.
+//!
+//! A process must never use both, because neither knows the other's teams. The dynamic loader maps a module
+//! and everything that it needs before it binds any of their symbols. Until some module has been bound, the
+//! library's OpenMP functions can therefore be withdrawn from its symbol table in memory. Its malloc stays.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use scifs_omp_abi::PAGE_BYTES;
+
+use super::pages::Pages;
+use crate::elf::{Elf, Word};
+use crate::memory;
+use crate::report::{self, OrFail};
+
+/// If this variable is 1, the program keeps its own runtime from the start.
+const OWN_RUNTIME_VARIABLE: &str = "SCIFS_OWN_OPENMP";
+
+/// The routines that libgomp answers itself, because they do not concern teams. These are prefixes.
+const LEFT_TO_LIBGOMP: &[&str] = &[
+    "GOMP_alloc",
+    "GOMP_error",
+    "GOMP_free",
+    "GOMP_warning",
+    "omp_aligned_",
+    "omp_alloc",
+    "omp_calloc",
+    "omp_destroy_allocator",
+    "omp_display_env",
+    "omp_free",
+    "omp_get_cancellation",
+    "omp_get_default_",
+    "omp_get_device_num",
+    "omp_get_initial_device",
+    "omp_get_max_task_priority",
+    "omp_get_num_devices",
+    "omp_get_num_places",
+    "omp_get_num_teams",
+    "omp_get_partition_",
+    "omp_get_place_",
+    "omp_get_proc_bind",
+    "omp_get_supported_active_levels",
+    "omp_get_team_num",
+    "omp_get_wtick",
+    "omp_init_allocator",
+    "omp_is_initial_device",
+    "omp_realloc",
+    "omp_set_default_",
+];
+
+/// The reason for which a module should not use the library.
+#[derive(Debug, thiserror::Error)]
+enum Obstacle {
+    #[error("uses another OpenMP runtime than libgomp.so")]
+    OtherRuntime,
+    #[error("uses the OpenMP entry point {0}")]
+    EntryPoint(String),
+    #[error("uses OpenMP and has no section headers")]
+    UnknownImports,
+    /// The library runs a task at once in its creator, which deadlocks if tasks wait for each other.
+    #[error("uses OpenMP tasks")]
+    Tasks,
+}
+
+#[derive(Debug)]
+pub(super) struct Replacement {
+    library: PathBuf,
+    /// The library's OpenMP functions, and the offsets of their entries in its symbol table.
+    offered: BTreeSet<Vec<u8>>,
+    symbol_offsets: Vec<usize>,
+    /// The library's address, once it is mapped.
+    start: Option<usize>,
+    is_withdrawn: bool,
+    /// Words that the dynamic loader changes when it relocates a module that uses the offered functions.
+    witnesses: Vec<Word>,
+}
+
+impl Replacement {
+    pub(super) fn new(library: &Path) -> Self {
+        let elf = Elf::open(library).ok_or(library.display()).or_fail("read the OpenMP library");
+        let is_openmp = |name: &[u8]| name.starts_with(b"GOMP_") || name.starts_with(b"omp_");
+        let (offered, symbol_offsets) = elf.exports().into_iter().filter(|(name, _)| is_openmp(name)).unzip();
+        let is_set =
+            |name, value| std::env::var(name).is_ok_and(|text| text.trim().eq_ignore_ascii_case(value));
+        Self {
+            library: elf.path,
+            offered,
+            symbol_offsets,
+            start: None,
+            is_withdrawn: is_set(OWN_RUNTIME_VARIABLE, "1") || is_set("OMP_CANCELLATION", "true"),
+            witnesses: Vec::new(),
+        }
+    }
+
+    /// Examines a module whose first page has just been mapped at `start`.
+    pub(super) fn admit(&mut self, elf: &Elf, start: usize, pages: &Pages) {
+        if elf.path == self.library && self.start.is_none() {
+            self.start = Some(start);
+            if self.is_withdrawn {
+                self.withdraw(pages);
+            }
+            return;
+        }
+        if self.is_withdrawn {
+            return;
+        }
+        let path = elf.path.display();
+        match self.obstacle(elf) {
+            Some(obstacle) if !self.is_in_use() => {
+                report::warn(&format!("{path} {obstacle}, so the program keeps its own OpenMP runtime"));
+                self.withdraw(pages);
+            }
+            // Tasks that run at once conform to the standard, so a late module may still use the library.
+            None | Some(Obstacle::Tasks) => {
+                let words = elf.binding_words(&self.offered).into_iter();
+                self.witnesses.extend(words.map(|word| Word { address: start + word.address, ..word }));
+            }
+            Some(obstacle) => report::fail(format!(
+                "{path} {obstacle}, but is loaded after other code has been bound to the runtime of SciFS; \
+                 set {OWN_RUNTIME_VARIABLE}=1"
+            )),
+        }
+    }
+
+    fn obstacle(&self, elf: &Elf) -> Option<Obstacle> {
+        // Python's wheels bring copies with names such as libgomp-a34b3233.so.1.
+        let is_libgomp = elf.path.file_name().is_some_and(|name| name.to_string_lossy().contains("gomp"));
+        if !elf.has_sections() {
+            let prefixes = ["\0GOMP_", "\0omp_", "\0__kmpc_"];
+            let is_affected = !is_libgomp && prefixes.iter().any(|prefix| elf.mentions(prefix.as_bytes()));
+            return is_affected.then_some(Obstacle::UnknownImports);
+        }
+        if elf.has_strong_symbol(b"__kmpc_fork_call") || (!is_libgomp && elf.defines(b"GOMP_barrier")) {
+            return Some(Obstacle::OtherRuntime);
+        }
+        let mut obstacle = None;
+        for import in elf.imports() {
+            let name = String::from_utf8_lossy(import.name());
+            let is_openmp = import.library().starts_with(b"libgomp")
+                || name.starts_with("GOMP_")
+                || name.starts_with("__kmpc_");
+            let is_known = self.offered.contains(import.name())
+                || LEFT_TO_LIBGOMP.iter().any(|prefix| name.starts_with(prefix));
+            if is_openmp && !is_known {
+                return Some(Obstacle::EntryPoint(name.into()));
+            }
+            if name.starts_with("GOMP_task") {
+                obstacle = Some(Obstacle::Tasks);
+            }
+        }
+        obstacle
+    }
+
+    /// Returns whether any module may have the address of an offered function. One that binds lazily counts
+    /// from its relocation on, because another thread may be looking up a symbol at this moment.
+    fn is_in_use(&self) -> bool {
+        self.witnesses.iter().any(|word| memory::read(word.address) != Ok(word.value))
+    }
+
+    fn withdraw(&mut self, pages: &Pages) {
+        /// The offset of `st_shndx` in a symbol. `st_value` follows, and zeros in both make it undefined.
+        const SECTION_OFFSET: usize = 6;
+        const UNDEFINED: [u8; 10] = [0; _];
+        self.is_withdrawn = true;
+        let (Some(start), Some(last)) = (self.start, self.symbol_offsets.iter().max()) else { return };
+        let table = start..(start + last + SECTION_OFFSET + UNDEFINED.len()).next_multiple_of(PAGE_BYTES);
+        let mut fields = self.symbol_offsets.iter().map(|offset| start + offset + SECTION_OFFSET);
+        pages
+            .with_access(&table, || fields.try_for_each(|field| memory::write(field, &UNDEFINED)))
+            .or_fail("withdraw the OpenMP library");
+    }
+}
