@@ -1,22 +1,25 @@
-//! Does the work of execve(2): loads the dynamic loader, which then maps the program and its libraries.
+//! Does the work of execve(2).
+//!
+//! A program for glibc is passed to its dynamic loader as an argument, because only then can the library be
+//! preloaded without a change to the environment. Any other program is loaded as the kernel would do it.
 
 use std::ffi::{CString, OsStr, OsString};
 use std::fs::File;
-use std::io::Read;
+use std::io::{self, Read};
+use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use object::read::elf::{FileHeader, ProgramHeader};
-use object::{LittleEndian, Object, ObjectKind, ObjectSegment, elf};
-use rustix::fs::Access;
+use object::{LittleEndian, Object, ObjectKind, elf};
+use rustix::fs::{Access, AtFlags, CWD, FileType};
 use rustix::io::{Errno, Result};
 use scifs_client::program::ProgramKind;
-use scifs_omp_abi::{PAGE_BYTES, SETTINGS_VARIABLE};
+use scifs_omp_abi::{HOME_GATE, PAGE_BYTES, SETTINGS_VARIABLE};
 use zerocopy::IntoBytes;
 
 use crate::cpu::Context;
 use crate::elf::Elf;
-use crate::report;
 use crate::space::{Mapping, Space, WRITABLE};
 use crate::{memory, procfs};
 
@@ -25,75 +28,156 @@ pub(crate) const OWN_EXECUTABLE: &str = "/proc/self/exe";
 const SCRIPT_LINE_BYTES_MAX: u64 = 256;
 const SCRIPTS_MAX: usize = 5;
 
+type Segment = elf::ProgramHeader64<LittleEndian>;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ResolveError {
+    /// execve(2) would fail too.
+    #[error(transparent)]
+    Failed(#[from] Errno),
+    /// If anything can run the file, only the kernel can.
+    #[error("{path} {reason}")]
+    KernelOnly { path: PathBuf, reason: KernelOnly },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum KernelOnly {
+    #[error("needs privileges; use a copy without set-ID bits and capabilities")]
+    Privileged,
+    #[error("is not a program for x86-64; compile it for that")]
+    Foreign,
+    #[error("is not readable; add that permission")]
+    Unreadable,
+    /// The kernel fails with `ENOEXEC` unless `binfmt_misc` knows the format.
+    #[error("is neither an ELF executable nor a script that starts with #!; run its interpreter instead")]
+    UnknownFormat,
+}
+
 #[derive(Debug)]
 pub(crate) struct Program {
     pub(crate) path: PathBuf,
+    /// The path that was passed to execve(2).
+    name: PathBuf,
     arguments: Vec<OsString>,
     executable: Elf,
-    interpreter: Elf,
+    interpreter: Option<Elf>,
+    /// The program uses glibc's dynamic loader, and its threads are glibc's.
+    can_preload: bool,
+}
+
+/// Where a file has been loaded.
+#[derive(Clone, Copy, Debug)]
+struct Image {
+    /// The distance from the addresses for which it was linked.
+    bias: usize,
+    entry: usize,
+    segment_table: usize,
+    segments: usize,
 }
 
 impl Program {
-    /// Finds the executable that runs a file. Fails as execve(2) would, and ends the job if only the kernel
-    /// could run it.
-    pub(crate) fn resolve(path: &Path, mut arguments: Vec<OsString>) -> Result<Self> {
-        let mut path = path.to_owned();
+    /// Finds the executable that runs a file.
+    pub(crate) fn resolve(
+        name: &Path,
+        mut arguments: Vec<OsString>,
+    ) -> std::result::Result<Self, ResolveError> {
+        let mut path = name.to_owned();
         arguments.resize(arguments.len().max(1), OsString::new());
-        for _ in 0..SCRIPTS_MAX {
-            rustix::fs::access(&path, Access::EXEC_OK)?;
-            if let Some(mut words) = script_command(&path)? {
+        for _ in 0..=SCRIPTS_MAX {
+            check_executable(&path)?;
+            let kernel_only = |reason| ResolveError::KernelOnly { path: path.clone(), reason };
+            if let Some(mut words) = script_command(&path).map_err(|_| kernel_only(KernelOnly::Unreadable))? {
+                if words[0].is_empty() {
+                    return Err(Errno::NOEXEC.into());
+                }
                 arguments[0] = std::mem::replace(&mut path, words[0].clone().into()).into();
                 words.append(&mut arguments);
                 arguments = words;
                 continue;
             }
-            check_kind(&path)?;
-            let executable = Elf::open(&path).ok_or(Errno::NOEXEC)?;
-            let interpreter = executable.interpreter().and_then(Elf::open).ok_or(Errno::NOENT)?;
-            return Ok(Self { path: executable.path.clone(), arguments, executable, interpreter });
+            let kind =
+                ProgramKind::inspect(&CString::new(path.as_os_str().as_bytes()).map_err(|_| Errno::INVAL)?);
+            let executable = match kind {
+                ProgramKind::Privileged => return Err(kernel_only(KernelOnly::Privileged)),
+                ProgramKind::Foreign => return Err(kernel_only(KernelOnly::Foreign)),
+                _ => open_loadable(&path).ok_or_else(|| kernel_only(KernelOnly::UnknownFormat))?,
+            };
+            let mut interpreter = None;
+            if let Some(path) = executable.interpreter() {
+                check_executable(path)?;
+                interpreter = Some(open_loadable(path).ok_or(Errno::LIBBAD)?);
+            }
+            return Ok(Self {
+                path: executable.path.clone(),
+                name: name.into(),
+                arguments,
+                can_preload: kind == ProgramKind::Dynamic
+                    && interpreter.as_ref().is_some_and(|loader| loader.defines(b"_rtld_global")),
+                executable,
+                interpreter,
+            });
         }
-        Err(Errno::LOOP)
+        Err(Errno::LOOP.into())
     }
 
-    /// Returns the first state of the main thread. The loader will preload `library`.
+    /// Returns the first state of the main thread. glibc's loader will preload `library`.
     pub(crate) fn load(&self, space: &mut Space, library: &Path) -> Result<Context> {
         if self.executable.parse().kind() == ObjectKind::Executable {
             memory::shared().map_fixed(self.executable.addresses());
         }
-        let mut stack = Stack(space.allocate_stack(WRITABLE)?);
-        let base = self.load_interpreter(space)?;
+        let stack_segment = segments(&self.executable, elf::PT_GNU_STACK).next();
+        let stack = Stack(space.allocate_stack(WRITABLE | stack_segment.map_or(0, protection_of))?);
+        if let Some(interpreter) = &self.interpreter
+            && self.can_preload
+        {
+            let command: [&OsStr; _] = [
+                interpreter.path.as_ref(),
+                "--preload".as_ref(),
+                library.as_ref(),
+                "--argv0".as_ref(),
+                &self.arguments[0],
+                self.path.as_ref(),
+            ];
+            let arguments: Vec<_> =
+                command.iter().map(OsString::from).chain(self.arguments[1..].iter().cloned()).collect();
+            return self.start(stack, &arguments, load_image(interpreter, space)?, None);
+        }
+        space.omit_library();
+        let executable = load_image(&self.executable, space)?;
+        let interpreter = self.interpreter.as_ref().map(|elf| load_image(elf, space)).transpose()?;
+        self.start(stack, &self.arguments, executable, interpreter)
+    }
 
-        let command: [&OsStr; _] = [
-            self.interpreter.path.as_ref(),
-            "--preload".as_ref(),
-            library.as_ref(),
-            "--argv0".as_ref(),
-            &self.arguments[0],
-            self.path.as_ref(),
-        ];
-        let arguments: Vec<_> =
-            command.iter().map(OsString::from).chain(self.arguments[1..].iter().cloned()).collect();
+    /// Fills the stack as the ABI describes.
+    fn start(
+        &self,
+        mut stack: Stack,
+        arguments: &[OsString],
+        executable: Image,
+        interpreter: Option<Image>,
+    ) -> Result<Context> {
+        let name = stack.push_texts(&[self.name.clone().into()])?[0];
         let environment: Vec<_> = std::env::vars_os()
             .filter(|(name, _)| name != SETTINGS_VARIABLE)
             .map(|(name, value)| [name, value].join("=".as_ref()))
             .collect();
         let environment = stack.push_texts(&environment)?;
-        let mut words = [vec![arguments.len()], stack.push_texts(&arguments)?, environment].concat();
+        let mut words = [vec![arguments.len()], stack.push_texts(arguments)?, environment].concat();
 
         let mut random = [0; 16];
         rustix::rand::getrandom(&mut random, rustix::rand::GetRandomFlags::empty())?;
-        let header = self.interpreter.parse().elf_header();
-        let entry = base + header.e_entry(LittleEndian) as usize;
         words.extend(procfs::inherited_entries());
         for (key, value) in [
-            (libc::AT_PHDR, base + header.e_phoff(LittleEndian) as usize),
-            (libc::AT_PHENT, header.e_phentsize(LittleEndian).into()),
-            (libc::AT_PHNUM, header.e_phnum(LittleEndian).into()),
-            (libc::AT_ENTRY, entry),
+            (libc::AT_PHDR, executable.segment_table),
+            (libc::AT_PHENT, size_of::<Segment>()),
+            (libc::AT_PHNUM, executable.segments),
+            (libc::AT_BASE, interpreter.map_or(0, |image| image.bias)),
+            (libc::AT_FLAGS, 0),
+            (libc::AT_ENTRY, executable.entry),
             (libc::AT_SECURE, 0),
             (libc::AT_RANDOM, stack.push(&random)?),
             (libc::AT_PLATFORM, stack.push(b"x86_64\0")?),
-            (libc::AT_EXECFN, words[command.len()]),
+            (libc::AT_EXECFN, name),
             (libc::AT_NULL, 0),
         ] {
             words.extend([key as usize, value]);
@@ -101,31 +185,104 @@ impl Program {
         // The stack pointer must be a multiple of 16.
         words.resize(words.len().next_multiple_of(2), 0);
         stack.0 &= !15;
-        Ok(Context::new(entry, stack.push(words.as_bytes())?))
-    }
-
-    fn load_interpreter(&self, space: &mut Space) -> Result<usize> {
-        let base = space.map(Mapping::anonymous(self.interpreter.addresses().end, WRITABLE))?;
-        space.add_module(&self.interpreter, base);
-        for segment in self.interpreter.parse().segments() {
-            let start = base + segment.address() as usize;
-            memory::write(start, segment.data().map_err(|_| Errno::NOEXEC)?)?;
-            if segment.elf_program_header().p_flags(LittleEndian) & elf::PF_X != 0 {
-                let pages = start - start % PAGE_BYTES
-                    ..(start + segment.size() as usize).next_multiple_of(PAGE_BYTES);
-                space.protect(pages, libc::PROT_READ | libc::PROT_EXEC)?;
-            }
-        }
-        Ok(base)
+        Ok(Context::new(interpreter.unwrap_or(executable).entry, stack.push(words.as_bytes())?))
     }
 }
 
+fn check_executable(path: &Path) -> Result<()> {
+    if !FileType::from_raw_mode(rustix::fs::stat(path)?.st_mode).is_file() {
+        return Err(Errno::ACCESS);
+    }
+    rustix::fs::accessat(CWD, path, Access::EXEC_OK, AtFlags::EACCESS)
+}
+
+/// Opens an ELF file if its segments can be mapped.
+fn open_loadable(path: &Path) -> Option<Elf> {
+    let elf = Elf::open(path)?;
+    let is_valid = |segment: &Segment| {
+        let (address, bytes) = (segment.p_vaddr(LittleEndian), segment.p_memsz(LittleEndian));
+        address.checked_add(bytes).is_some_and(|end| end < HOME_GATE as u64)
+            && segment.p_filesz(LittleEndian) <= bytes
+            && address.wrapping_sub(segment.p_offset(LittleEndian)).is_multiple_of(PAGE_BYTES as u64)
+    };
+    let is_loadable = matches!(elf.parse().kind(), ObjectKind::Executable | ObjectKind::Dynamic)
+        && segments(&elf, elf::PT_LOAD).all(is_valid)
+        && !elf.addresses().is_empty();
+    is_loadable.then_some(elf)
+}
+
+fn segments(elf: &Elf, kind: u32) -> impl Iterator<Item = &Segment> {
+    elf.parse().elf_program_headers().iter().filter(move |segment| segment.p_type(LittleEndian) == kind)
+}
+
+fn protection_of(segment: &Segment) -> i32 {
+    [(elf::PF_R, libc::PROT_READ), (elf::PF_W, libc::PROT_WRITE), (elf::PF_X, libc::PROT_EXEC)]
+        .into_iter()
+        .filter(|(flag, _)| segment.p_flags(LittleEndian) & flag != 0)
+        .fold(0, |all, (_, protection)| all | protection)
+}
+
+fn load_image(elf: &Elf, space: &mut Space) -> Result<Image> {
+    let linked = elf.addresses();
+    let start = if elf.parse().kind() == ObjectKind::Executable {
+        space.map(Mapping::anonymous(linked.len(), libc::PROT_NONE).at(linked.start))?
+    } else {
+        let alignments = segments(elf, elf::PT_LOAD).map(|segment| segment.p_align(LittleEndian) as usize);
+        let alignment = alignments.filter(|bytes| bytes.is_power_of_two()).fold(PAGE_BYTES, usize::max);
+        let room = Mapping::anonymous(linked.len() + alignment - PAGE_BYTES, libc::PROT_NONE);
+        space.map(room)?.next_multiple_of(alignment)
+    };
+    let bias = start.wrapping_sub(linked.start);
+    let header = elf.parse().elf_header();
+    let mut image = Image {
+        bias,
+        entry: bias.wrapping_add(header.e_entry(LittleEndian) as usize),
+        segment_table: 0,
+        segments: header.e_phnum(LittleEndian).into(),
+    };
+    let file = File::open(&elf.path).map_err(|_| Errno::ACCESS)?;
+    for segment in segments(elf, elf::PT_LOAD) {
+        let address = bias.wrapping_add(segment.p_vaddr(LittleEndian) as usize);
+        load_segment(segment, address, &file, space)?;
+        let table_offset = header.e_phoff(LittleEndian).wrapping_sub(segment.p_offset(LittleEndian));
+        if table_offset < segment.p_filesz(LittleEndian) {
+            image.segment_table = address + table_offset as usize;
+        }
+    }
+    space.add_module(elf, start);
+    Ok(image)
+}
+
+fn load_segment(segment: &Segment, address: usize, file: &File, space: &mut Space) -> Result<()> {
+    let protection = protection_of(segment);
+    let data_end = address + segment.p_filesz(LittleEndian) as usize;
+    let end = address + segment.p_memsz(LittleEndian) as usize;
+    let mut next = address - address % PAGE_BYTES;
+    if data_end > address {
+        space.map(Mapping {
+            address: next,
+            bytes: data_end - next,
+            protection,
+            flags: libc::MAP_PRIVATE | libc::MAP_FIXED,
+            file: file.as_raw_fd() as usize,
+            offset: segment.p_offset(LittleEndian) as usize - address % PAGE_BYTES,
+        })?;
+        next = data_end.next_multiple_of(PAGE_BYTES);
+        // The zeroed variables begin in the middle of the file's last page.
+        if end > data_end && protection & libc::PROT_WRITE != 0 {
+            memory::write(data_end, &[0_u8; PAGE_BYTES][..next - data_end])?;
+        }
+    }
+    if end > next {
+        space.map(Mapping::anonymous(end - next, protection).at(next))?;
+    }
+    Ok(())
+}
+
 /// Returns the interpreter of a script and its argument, if it has one.
-fn script_command(path: &Path) -> Result<Option<Vec<OsString>>> {
+fn script_command(path: &Path) -> io::Result<Option<Vec<OsString>>> {
     let mut start = Vec::new();
-    File::open(path)
-        .and_then(|file| file.take(SCRIPT_LINE_BYTES_MAX).read_to_end(&mut start))
-        .map_err(|_| Errno::ACCESS)?;
+    File::open(path)?.take(SCRIPT_LINE_BYTES_MAX).read_to_end(&mut start)?;
     let Some(text) = start.strip_prefix(b"#!") else { return Ok(None) };
     let line = text.split(|byte| *byte == b'\n').next().unwrap_or_default().trim_ascii();
     Ok(Some(
@@ -133,21 +290,6 @@ fn script_command(path: &Path) -> Result<Option<Vec<OsString>>> {
             .map(|word| OsStr::from_bytes(word.trim_ascii()).into())
             .collect(),
     ))
-}
-
-fn check_kind(path: &Path) -> Result<()> {
-    let problem =
-        match ProgramKind::inspect(&CString::new(path.as_os_str().as_bytes()).map_err(|_| Errno::INVAL)?) {
-            ProgramKind::Dynamic => return Ok(()),
-            ProgramKind::Unknown => return Err(Errno::NOEXEC),
-            ProgramKind::Static => "is statically linked; link it without -static",
-            ProgramKind::Go | ProgramKind::Musl => {
-                "does not use glibc for its threads; build it with GCC and glibc"
-            }
-            ProgramKind::Privileged => "needs privileges; use a copy without set-ID bits and capabilities",
-            ProgramKind::Foreign => "is not a program for x86-64; compile it for that",
-        };
-    report::fail(format!("{} {problem}", path.display()))
 }
 
 /// The main thread's stack pointer.

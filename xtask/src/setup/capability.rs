@@ -134,6 +134,7 @@ impl Capability {
                 CC,
                 CXX,
                 Need(Program("gfortran"), "gfortran"),
+                Need(Program("musl-gcc"), "musl-tools"),
                 Need(Program("muscle"), "muscle"),
                 Need(Program("clustalo"), "clustalo"),
             ],

@@ -120,6 +120,11 @@ impl Space {
         }
     }
 
+    /// Notes that the library is not preloaded into this program.
+    pub(crate) fn omit_library(&mut self) {
+        self.openmp.cancel();
+    }
+
     /// Records an executable or a library before its symbols are bound.
     pub(crate) fn add_module(&mut self, elf: &Elf, start: usize) {
         self.openmp.admit(elf, start, &self.pages);

@@ -93,6 +93,11 @@ impl Replacement {
         }
     }
 
+    /// Notes that the program keeps its own runtime, because the library is not preloaded.
+    pub(super) fn cancel(&mut self) {
+        self.is_withdrawn = true;
+    }
+
     /// Examines a module whose first page has just been mapped at `start`.
     pub(super) fn admit(&mut self, elf: &Elf, start: usize, pages: &Pages) {
         if elf.path == self.library && self.start.is_none() {

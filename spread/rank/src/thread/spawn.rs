@@ -15,7 +15,7 @@ use super::{Process, Thread};
 use crate::calls::Copies;
 use crate::cpu::{self, Call, Cpu};
 use crate::elf::Elf;
-use crate::loader::{OWN_EXECUTABLE, Program};
+use crate::loader::{KernelOnly, OWN_EXECUTABLE, Program, ResolveError};
 use crate::report::{self, OrFail};
 use crate::{lock, memory, procfs};
 
@@ -27,8 +27,11 @@ const THREAD: i32 = libc::CLONE_VM
     | libc::CLONE_THREAD
     | libc::CLONE_SYSVSEM;
 const VFORK: i32 = libc::CLONE_VM | libc::CLONE_VFORK | libc::SIGCHLD;
-const OPTIONAL: i32 =
-    libc::CLONE_SETTLS | libc::CLONE_PARENT_SETTID | libc::CLONE_CHILD_SETTID | libc::CLONE_CHILD_CLEARTID;
+const OPTIONAL: i32 = libc::CLONE_SETTLS
+    | libc::CLONE_PARENT_SETTID
+    | libc::CLONE_CHILD_SETTID
+    | libc::CLONE_CHILD_CLEARTID
+    | libc::CLONE_DETACHED;
 /// The stack on which this process's own code runs for a thread or a child.
 const STACK_BYTES: usize = 512 << 10;
 
@@ -163,7 +166,14 @@ impl Thread {
         };
         let mut environment = read_texts(environment)?;
         if self.is_in_job {
-            Program::resolve(path, Vec::new())?;
+            match Program::resolve(path, Vec::new()) {
+                Ok(_) => {}
+                Err(ResolveError::Failed(errno)) => return Err(errno),
+                Err(ResolveError::KernelOnly { reason: KernelOnly::UnknownFormat, .. }) => {
+                    return Err(Errno::NOEXEC);
+                }
+                Err(error) => report::fail(error),
+            }
             if peers.were_used() {
                 report::warn(
                     "the program calls exec after it has used the other ranks, so the new one runs without \

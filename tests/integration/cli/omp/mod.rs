@@ -228,6 +228,25 @@ fn late_libraries_never_mix_two_openmp_runtimes() {
 }
 
 #[test]
+fn static_and_musl_programs_are_loaded_as_by_the_kernel() {
+    let hosts = Hosts::new("omp-static");
+    for line in ["gcc plain.c -static", "gcc plain.c -static-pie", "gcc runtimes.c -static"] {
+        hosts.compile("bin/program", line);
+        assert_native_output(&hosts, 1, "program first second");
+    }
+    // musl has no libgomp, with which `compile` would link.
+    run(command("musl-gcc plain.c -o").arg(hosts.sandbox.path("bin/musl")).current_dir(SOURCES)).unwrap();
+    assert_native_output(&hosts, 1, "musl first second");
+}
+
+#[test]
+fn program_for_another_architecture_is_refused() {
+    let hosts = Hosts::new("omp-foreign");
+    hosts.sandbox.file("bin/foreign", b"\x7fELF\x01\x01", 0o755);
+    hosts.run("foreign", FAILED).assert_reported_once(&["the job failed", "not a program for x86-64"]);
+}
+
+#[test]
 fn all_ranks_run_the_libraries_of_rank_0() {
     let hosts = Hosts::new("omp-libraries");
     for host in 0..2 {
