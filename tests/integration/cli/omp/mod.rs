@@ -247,6 +247,13 @@ fn program_for_another_architecture_is_refused() {
 }
 
 #[test]
+fn first_objects_of_a_site_get_their_own_pages() {
+    let hosts = Hosts::new("omp-allocation");
+    hosts.compile("bin/allocation", "g++ allocation.cpp");
+    assert_native_output(&hosts, 1, "allocation");
+}
+
+#[test]
 fn all_ranks_run_the_libraries_of_rank_0() {
     let hosts = Hosts::new("omp-libraries");
     for host in 0..2 {
