@@ -1,5 +1,7 @@
 //! What the launcher, the processes of the ranks and the OpenMP library agree on. See `spread/DESIGN.md`.
 
+pub mod sites;
+
 use std::ops::Deref;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering::SeqCst;
@@ -94,6 +96,7 @@ pub struct Board {
     pub machine: OwnPage<Machine>,
     pub placement: OwnPage<Placement>,
     pub progress: OwnPage<Progress>,
+    pub sites: sites::Sites,
 }
 
 /// Rank 0 fills this in before the program starts.

@@ -124,6 +124,9 @@ fn run_program(settings: Settings, program: &Program, description: &Description)
             slot.store(threads, SeqCst);
         }
     }
+    if settings.options.prints_profile || settings.options.profile_json.is_some() {
+        memory::board().sites.start_recording();
+    }
     let context = program.load(&mut space, &settings.options.library).or_fail("load the program");
     let process: &'static Process = Box::leak(Box::new(Process {
         executable: program.path.clone(),

@@ -5,6 +5,7 @@
 
 #![allow(unsafe_code)]
 
+mod callers;
 mod isolation;
 
 use std::arch::{asm, global_asm, naked_asm};
@@ -95,6 +96,7 @@ fn stack_depth() -> usize {
 struct Heap {
     objects: ThreadHeap,
     isolator: Isolator,
+    is_profiled: bool,
 }
 
 /// The arguments of an allocation.
@@ -131,13 +133,14 @@ impl Heap {
             } else {
                 Isolator::disabled()
             },
+            is_profiled: board.sites.is_recording(),
         }
     }
 
     #[inline]
     fn allocate(&mut self, request: Request) -> Option<usize> {
         let site = Site::new(request.caller, stack_depth(), request.size);
-        if self.isolator.charge(site) {
+        if self.isolator.charge(site) || request.size >= LARGE_BYTES_MIN {
             self.allocate_notable(request, site)
         } else {
             self.allocate_ordinary(request)
@@ -152,7 +155,7 @@ impl Heap {
             .allocate(if needs_rounding { size.max(alignment).next_power_of_two() } else { size }, is_zeroed)
     }
 
-    /// Allocates an object that is among the first of its site.
+    /// Allocates an object that is large, or among the first of its site.
     #[cold]
     fn allocate_notable(&mut self, request: Request, site: Site) -> Option<usize> {
         let isolated = self.isolator.allocate(site, request.size, request.alignment);
@@ -160,6 +163,12 @@ impl Heap {
         if isolated.is_some() && request.is_zeroed {
             // SAFETY: the object is new, and has this size.
             unsafe { (object as *mut u8).write_bytes(0, request.size) };
+        }
+        if self.is_profiled {
+            let page = object - object % PAGE_BYTES;
+            let addresses =
+                if isolated.is_some() { page..page + PAGE_BYTES } else { object..object + request.size };
+            sys::board().sites.record(addresses, callers::starting_at(request.caller));
         }
         Some(object)
     }

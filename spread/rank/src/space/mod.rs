@@ -28,6 +28,9 @@ use crate::report::OrFail;
 
 /// The gap below the main thread's stack, as in the kernel.
 const STACK_GUARD_BYTES: usize = 1 << 20;
+/// The parts of names by which a profile recognizes a function that allocates on behalf of its caller.
+const WRAPPER_NAMES: [&str; 9] =
+    ["alloc", "Alloc", "memalign", "operator new", "strdup", "strndup", "std::", "__gnu_cxx::", "core::"];
 
 /// An executable or a library.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -147,6 +150,8 @@ impl Space {
             name
         } else if self.stack.contains(&address) {
             "variables on the main thread's stack".into()
+        } else if let Some(function) = self.allocator_of(address) {
+            format!("memory allocated by {function}")
         } else if memory::is_shared(address) {
             format!("allocated memory at {:#x}", address - address % PAGE_BYTES)
         } else {
@@ -157,5 +162,18 @@ impl Space {
     fn symbol_at(&self, address: usize) -> Option<String> {
         let module = self.modules.get(&address)?;
         Some(Elf::open(&module.path)?.name_at(address - module.start))
+    }
+
+    /// Names the function that has allocated the object at an address, if malloc has recorded that.
+    fn allocator_of(&self, address: usize) -> Option<String> {
+        let callers = memory::board().sites.callers_of(address)?;
+        // A return address may lie beyond the end of its function.
+        let names: Vec<_> =
+            callers.iter().filter_map(|caller| self.symbol_at(caller.checked_sub(1)?)).collect();
+        let is_wrapper = |name: &str| {
+            let before_template = name.split('<').next().unwrap_or_default();
+            WRAPPER_NAMES.iter().any(|part| before_template.contains(part))
+        };
+        names.iter().find(|name| !is_wrapper(name)).or(names.last()).cloned()
     }
 }

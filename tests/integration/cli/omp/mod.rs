@@ -172,24 +172,22 @@ fn exhausted_memory_ends_the_job_and_is_released() {
 }
 
 #[test]
-fn memory_calls_behave_as_they_do_natively() {
-    assert_native_output(&hosts_with("mappings"), 1, "mappings");
+fn static_and_musl_programs_are_loaded_as_by_the_kernel() {
+    let hosts = Hosts::new("omp-static");
+    for line in ["gcc plain.c -static", "gcc plain.c -static-pie", "gcc runtimes.c -static"] {
+        hosts.compile("bin/program", line);
+        assert_native_output(&hosts, 1, "program first second");
+    }
+    // musl has no libgomp, with which `compile` would link.
+    run(command("musl-gcc plain.c -o").arg(hosts.sandbox.path("bin/musl")).current_dir(SOURCES)).unwrap();
+    assert_native_output(&hosts, 1, "musl first second");
 }
 
 #[test]
-fn addresses_are_random_unless_the_personality_forbids_it() {
-    let hosts = hosts_with("plain");
-    // The job's file may have another address each time, which must not count as randomization.
-    let offsets = |prefix: &str| -> Vec<i64> {
-        let printed = hosts.finish(hosts.launch(&format!("ADDRESSES=1 {prefix}"), "plain"), 0);
-        let parse = |line: &str| i64::from_str_radix(line.strip_prefix("0x")?, 16).ok();
-        let addresses: Vec<_> = printed.stdout.lines().filter_map(parse).collect();
-        let [stack, code, program_break, shared] = addresses[..] else { panic!("{}", printed.stdout) };
-        vec![code - stack, program_break - stack, shared]
-    };
-    let (first, second) = (offsets(""), offsets(""));
-    assert!(first.iter().zip(&second).all(|(a, b)| a != b), "{first:x?} and {second:x?}");
-    assert_eq!(offsets("setarch -R"), offsets("setarch -R"));
+fn program_for_another_architecture_is_refused() {
+    let hosts = Hosts::new("omp-foreign");
+    hosts.sandbox.file("bin/foreign", b"\x7fELF\x01\x01", 0o755);
+    hosts.run("foreign", FAILED).assert_reported_once(&["the job failed", "not a program for x86-64"]);
 }
 
 #[test]
@@ -228,29 +226,33 @@ fn late_libraries_never_mix_two_openmp_runtimes() {
 }
 
 #[test]
-fn static_and_musl_programs_are_loaded_as_by_the_kernel() {
-    let hosts = Hosts::new("omp-static");
-    for line in ["gcc plain.c -static", "gcc plain.c -static-pie", "gcc runtimes.c -static"] {
-        hosts.compile("bin/program", line);
-        assert_native_output(&hosts, 1, "program first second");
-    }
-    // musl has no libgomp, with which `compile` would link.
-    run(command("musl-gcc plain.c -o").arg(hosts.sandbox.path("bin/musl")).current_dir(SOURCES)).unwrap();
-    assert_native_output(&hosts, 1, "musl first second");
+fn memory_calls_behave_as_they_do_natively() {
+    assert_native_output(&hosts_with("mappings"), 1, "mappings");
 }
 
 #[test]
-fn program_for_another_architecture_is_refused() {
-    let hosts = Hosts::new("omp-foreign");
-    hosts.sandbox.file("bin/foreign", b"\x7fELF\x01\x01", 0o755);
-    hosts.run("foreign", FAILED).assert_reported_once(&["the job failed", "not a program for x86-64"]);
+fn addresses_are_random_unless_the_personality_forbids_it() {
+    let hosts = hosts_with("plain");
+    // The job's file may have another address each time, which must not count as randomization.
+    let offsets = |prefix: &str| -> Vec<i64> {
+        let printed = hosts.finish(hosts.launch(&format!("ADDRESSES=1 {prefix}"), "plain"), 0);
+        let parse = |line: &str| i64::from_str_radix(line.strip_prefix("0x")?, 16).ok();
+        let addresses: Vec<_> = printed.stdout.lines().filter_map(parse).collect();
+        let [stack, code, program_break, shared] = addresses[..] else { panic!("{}", printed.stdout) };
+        vec![code - stack, program_break - stack, shared]
+    };
+    let (first, second) = (offsets(""), offsets(""));
+    assert!(first.iter().zip(&second).all(|(a, b)| a != b), "{first:x?} and {second:x?}");
+    assert_eq!(offsets("setarch -R"), offsets("setarch -R"));
 }
 
 #[test]
-fn first_objects_of_a_site_get_their_own_pages() {
+fn first_objects_of_a_site_get_their_own_pages_and_a_name() {
     let hosts = Hosts::new("omp-allocation");
     hosts.compile("bin/allocation", "g++ allocation.cpp");
     assert_native_output(&hosts, 1, "allocation");
+    let printed = hosts.run(&format!("{SPREAD} --profile allocation contended_object"), 0);
+    printed.assert_reported_once(&["contended: memory allocated by make_counter"]);
 }
 
 #[test]
