@@ -3,7 +3,8 @@
 //! Usually nothing waits for these acks, and sending one alone would wake a remote thread that may compete
 //! with a page fault. The sender therefore piggybacks them on a later message, and urgent messages may
 //! overtake the acks of other pages. The receiver queues them until a batch is full or another event concerns
-//! one of their pages. A node that does wait for an ack sends `FlushAcks`.
+//! one of their pages. A node that does wait for an ack sends `FlushAcks`. That takes a round trip, so the
+//! acks of a page that keeps moving are sent at once.
 
 use rustc_hash::FxHashSet;
 use scios::NodeId;

@@ -281,9 +281,17 @@ impl ContentionTracker {
         self.set(page).lock().take_baseline(page);
     }
 
+    pub(super) fn keeps_moving(&self, page: PageId) -> bool {
+        self.has_events(page, HOT_EVENTS_MIN)
+    }
+
     pub(super) fn is_hot(&self, page: PageId) -> bool {
+        self.has_events(page, TURN_EVENTS_MIN)
+    }
+
+    fn has_events(&self, page: PageId, count: u32) -> bool {
         let set = self.set(page).lock();
-        set.entries.iter().any(|entry| entry.page == page && entry.activity.events() >= TURN_EVENTS_MIN)
+        set.entries.iter().any(|entry| entry.page == page && entry.activity.events() >= count)
     }
 
     pub(super) fn hot_pages(&self, now: Nanos) -> Vec<(PageId, PageActivity)> {

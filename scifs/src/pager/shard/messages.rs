@@ -332,7 +332,9 @@ impl MessageHandler<'_, '_> {
             _ => return false,
         };
         let is_urgent = self.message_queues.outgoing_acks.take_urgent(Run::of_message(message));
-        may_delay && !is_urgent
+        // The previous owner of a page that keeps moving will want it back, and would first have to ask for
+        // the ack.
+        may_delay && !is_urgent && !(message.run == 1 && self.env.contention.keeps_moving(message.page))
     }
 
     /// Asks `member`, which may be this node, not to delay its acks for `page`.
