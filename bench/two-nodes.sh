@@ -1,5 +1,5 @@
 #!/bin/bash
-# Usage: two-nodes.sh [--link loopback|lan|slow] [--compare] SCIFS omp|java ARGUMENT...
+# Usage: two-nodes.sh [--link loopback|lan|slow] [--compare] SCIFS spread|java ARGUMENT...
 #        two-nodes.sh [--link loopback|lan|slow] --round-trip
 #
 # Runs a job as if on two machines with one CPU each: a node and its rank are confined to CPU 0, and the other

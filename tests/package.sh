@@ -57,7 +57,7 @@ scifs create /dsm/counter --size 4K
 ./counter /dsm/counter | grep -x 2000
 wait $!
 cc -fopenmp primes.c -o primes
-scifs omp --mount /dsm -- ./primes 100000 | grep "^9592 primes"
+scifs spread --mount /dsm -- ./primes 100000 | grep "^9592 primes"
 
 # The package creates an empty system group, and an upgrade keeps its members.
 getent group scifs | grep -Ex "scifs:x:[0-9]{3}:"

@@ -1,6 +1,6 @@
 #!/bin/bash
-# Runs `scifs with-cluster`, `java`, `omp` and `run` under Slurm and Open MPI on three hosts, as an ordinary
-# user.
+# Runs `scifs with-cluster`, `java`, `spread` and `run` under Slurm and Open MPI on three hosts, as an
+# ordinary user.
 #   tests/slurm.sh PACKAGES BINARIES CLASSES [COMMAND...]
 # `cargo xtask test slurm` provides the directories: the unpacked packages, the build, and the compiled
 # tests/integration/cli/Job.java. With a COMMAND, it runs that as root on the login host instead of the tests.
@@ -233,7 +233,7 @@ test_java_under_open_mpi_has_the_exit_code_of_main() {
 }
 
 test_openmp_under_srun() {
-    expect 0 "srun -N 3 $job -- scifs omp --threads 1 --distribute always -- primes 100000" '^9592 primes'
+    expect 0 "srun -N 3 $job -- scifs spread --threads 1 --distribute always -- primes 100000" '^9592 primes'
 }
 
 test_a_rank_that_never_arrives() {

@@ -19,7 +19,7 @@ cc "$files/counter.c" -o counter $(pkg-config --cflags scifs) anywhere/lib/libsc
 
 options=memory=128M,failure_timeout_ms=10000
 cc -fopenmp "$files/primes.c" -o primes
-scifs omp --nodes 2 -o $options --threads 1 -- ./primes 100000 > output
+scifs spread --nodes 2 -o $options --threads 1 -- ./primes 100000 > output
 grep -x "9592 primes below 100000" output
 scifs java --nodes 2 -o $options -cp "$files" Primes > output
 grep -x "148933 primes, found by 2 JVMs" output

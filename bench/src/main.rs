@@ -64,7 +64,7 @@ enum Command {
     Restart(restart::Options),
     /// Compare scifs nbd with the memory plugin of nbdkit: reads and writes of resident pages.
     Nbd(nbd::Options),
-    /// Compare MUSCLE and Clustal Omega under scifs omp with one and two local threads.
+    /// Compare MUSCLE and Clustal Omega under scifs spread with one and two local threads.
     Omp(omp::Options),
     /// Internal: a mutator of the heap benchmark.
     #[command(hide = true, name = heap::pauses::COMMAND)]

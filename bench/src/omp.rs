@@ -112,7 +112,7 @@ pub(crate) fn compare(options: &Options) -> Result<ExitCode, BenchError> {
     let link = &options.link;
     let round_trip = output_of(Command::new(TWO_NODES).args(["--link", link, "--round-trip"]))?;
     let title =
-        format!("scifs omp on two nodes of one CPU each, link {link} (round trip {})", round_trip.trim());
+        format!("scifs spread on two nodes of one CPU each, link {link} (round trip {})", round_trip.trim());
     let mut results = Results { report: Report::new(title, common.rounds), plain_speed_ups: BTreeMap::new() };
     for aligner in ALIGNERS.iter().filter(|aligner| common.wants(aligner.program)) {
         let program = aligner.program;
@@ -123,14 +123,16 @@ pub(crate) fn compare(options: &Options) -> Result<ExitCode, BenchError> {
         for _ in common.rounds_with_progress(program.into()) {
             testbed.interrupts.check()?;
             let mut job = sandbox.external(TWO_NODES);
-            job.args(["--link", link]).arg(sandbox.program()).args(["omp", "--", program]);
+            job.args(["--link", link]).arg(sandbox.program()).args(["spread", "--", program]);
             let distributed = aligner.run(&sandbox, job, 2)?;
             let one_cpu = aligner.run_natively(&sandbox, 1)?;
             let two_cpus = aligner.run_natively(&sandbox, 2)?;
             speed_ups.push(one_cpu.time.typical / two_cpus.time.typical);
             for (row, native) in rows.iter_mut().zip([one_cpu, two_cpus]) {
                 if native.alignment != distributed.alignment {
-                    return Err(BenchError::Failed(format!("{program} aligns differently under scifs omp")));
+                    return Err(BenchError::Failed(format!(
+                        "{program} aligns differently under scifs spread"
+                    )));
                 }
                 row.baseline.push(native.time);
                 row.subject.push(distributed.time);

@@ -8,7 +8,7 @@ struct Group {
 }
 
 const GROUPS: [Group; 4] = [
-    Group { heading: "Run jobs", names: &["java", "omp", "run", "with-cluster", "exec"] },
+    Group { heading: "Run jobs", names: &["spread", "java", "run", "with-cluster", "exec"] },
     Group {
         heading: "Work with files",
         names: &["create", "stat", "watch", "check", "checkpoint", "restore", "heap", "nbd"],

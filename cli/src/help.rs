@@ -52,8 +52,8 @@ Examples:
   Give a Slurm or MPI job a cluster of its own, mounted at $SCIFS_MOUNT:
     srun --nodes 4 scifs with-cluster -- python3 job.py
 
-  Run the threads of an OpenMP program on several nodes:
-    scifs omp --nodes 2 --threads 1 -- ./solver
+  Run the threads of a native program on several nodes:
+    scifs spread --nodes 2 --threads 1 -- ./solver
 
   Run the threads of a Java program on several JVMs:
     scifs java --nodes 3 -jar app.jar      on a temporary cluster on this machine
@@ -175,7 +175,7 @@ pub(crate) const ENVIRONMENT: &str = "\
 SCIFS_LOG          log level (error, warn, info, debug, trace) or filter (warn,scios::verbs=debug)
 SCIFS_RUNTIME_DIR  overrides the directory for control sockets and logs
 SCIFS_JOB          the job of a process, which has its own barrier names; scifs run sets it
-SCIFS_MOUNT        the default mount of libscifs and of scifs java, omp and run; scifs with-cluster sets it
+SCIFS_MOUNT        the default mount of libscifs and of scifs java, spread and run; scifs with-cluster sets it
 SCIFS_RANK         the rank of a process, from 0; scifs run and scifs with-cluster set it
 SCIFS_SIZE         the number of ranks in its job; scifs run and scifs with-cluster set it
 SCIFS_STATE        the directory that a job's checkpoints save; scifs run sets it
@@ -189,8 +189,9 @@ SCIFS_NBD_PLUGIN   overrides the path of the nbdkit plugin that scifs nbd loads 
 SCIFS_JVM_JAR      overrides the path of the agent that scifs java loads (scifs-jvm.jar)
 SCIFS_JVM_LIBRARY  overrides the path of the agent's native library (libscifs_jvm.so)
 SCIFS_JVM_LEARN    0 stops scifs java from keeping threads that communicate a lot on rank 0
-SCIFS_OMP_LIBRARY  overrides the path of the library that scifs omp loads (libscifs_gomp.so)
+SCIFS_OMP_LIBRARY  overrides the path of the library that scifs spread loads (libscifs_gomp.so)
 SCIFS_OMP_PROCESS  overrides the path of the program that runs its ranks (scifs-omp-rank)
+SCIFS_OWN_OPENMP   1 makes a program under scifs spread use its own OpenMP runtime
 JAVA_HOME          the JDK that scifs java uses (default: that of java in PATH)
 NOTIFY_SOCKET      the socket for systemd readiness and shutdown notifications";
 

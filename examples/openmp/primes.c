@@ -1,7 +1,7 @@
 /* Counts the primes below a limit. It is an ordinary OpenMP program, and knows nothing of SciFS.
  *
  *     gcc -O2 -fopenmp primes.c -o primes
- *     scifs omp --nodes 2 --threads 1 --profile -- ./primes 20000000
+ *     scifs spread --nodes 2 --threads 1 --profile -- ./primes 20000000
  *
  * It gains from more machines because its threads write nothing that they share until the reduction. */
 #include <stdbool.h>

@@ -1,4 +1,4 @@
-//! A heap in the anonymous memory of one process, for `scifs omp`, which shares all of that memory.
+//! A heap in the anonymous memory of one process, for `scifs spread`, which shares all of that memory.
 //!
 //! Threads move between nodes there, so each thread counts as a node and has its own chunks.
 
@@ -31,6 +31,8 @@ pub struct ThreadHeap {
     allocator: Allocator,
     /// The oldest is last. Unused entries are empty.
     spares: [Range<usize>; SPARES_MAX],
+    /// The total size of the spares that may exceed [`SPARE_BYTES_MAX`].
+    large_spare_bytes_max: usize,
 }
 
 impl ThreadHeap {
@@ -49,7 +51,13 @@ impl ThreadHeap {
             region: Region::new(memory, addresses.len(), 1, thread, platform),
             allocator: Allocator::new(Space::Manual, me),
             spares: Default::default(),
+            large_spare_bytes_max: 0,
         }
+    }
+
+    /// Also keeps larger runs, up to a total size. NumPy allocates the result of each operation anew.
+    pub fn with_large_spares(self, total_bytes_max: usize) -> Self {
+        Self { large_spare_bytes_max: total_bytes_max, ..self }
     }
 
     /// Returns the address of a new object, which is aligned as for [`crate::Heap::alloc`].
@@ -63,7 +71,9 @@ impl ThreadHeap {
 
     #[cold]
     fn allocate_slowly(&mut self, size: usize, is_zeroed: bool) -> Option<usize> {
+        // Zeroing would touch all of a large array, of which the program may use little.
         if size > self.region.chunk_bytes()
+            && (!is_zeroed || size <= SPARE_BYTES_MAX)
             && let Some(spare) =
                 self.spares.iter_mut().find(|spare| (spare.len() / 2..=spare.len()).contains(&size))
         {
@@ -90,7 +100,8 @@ impl ThreadHeap {
         }
         let is_own =
             self.region.chunk_of(address).is_some_and(|chunk| chunk.entry().node() == self.region.node);
-        if !is_own || bytes > SPARE_BYTES_MAX {
+        let large_bytes: usize = self.spares.iter().map(Range::len).filter(|it| *it > SPARE_BYTES_MAX).sum();
+        if !is_own || (bytes > SPARE_BYTES_MAX && large_bytes + bytes > self.large_spare_bytes_max) {
             return self.allocator.free(&self.region, address).is_ok();
         }
         let last = self.spares.iter().position(Range::is_empty).unwrap_or(SPARES_MAX - 1);

@@ -1,5 +1,6 @@
 //! Watches the node that serves a mount, because accesses to the mount would block rather than fail.
 
+use std::net::{IpAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -36,6 +37,11 @@ impl LocalNode {
 
     pub(crate) fn name(&self) -> Option<String> {
         Some(self.status()?.node.name)
+    }
+
+    /// Returns the address at which the other nodes reach this one, if the user can ask for that.
+    pub(crate) fn ip(&self) -> Option<IpAddr> {
+        Some(self.status()?.node.address.to_socket_addrs().ok()?.next()?.ip())
     }
 
     /// Returns whether the named node is known to have failed.

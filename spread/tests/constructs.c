@@ -1,4 +1,4 @@
-/* Checks the constructs of OpenMP on two ranks of two threads. */
+/* Checks the constructs of OpenMP on two ranks of two threads. Set MOVES if the threads move at random. */
 #include "scenario.h"
 
 #define PRAGMA(...) _Pragma(#__VA_ARGS__)
@@ -18,7 +18,10 @@ static void check_visits(int expected) {
 static void teams(void) {
     CHECK(!omp_in_parallel() && omp_get_max_threads() == THREADS);
 #pragma omp parallel
-    CHECK(omp_in_parallel() && (is_native() || is_remote() == (omp_get_thread_num() >= THREADS / 2)));
+    {
+        CHECK(omp_in_parallel());
+        CHECK(is_native() || getenv("MOVES") || is_remote() == (omp_get_thread_num() >= THREADS / 2));
+    }
     for (int size = 1; size <= THREADS + 2; size++) {
         int members = 0;
 #pragma omp parallel num_threads(size) reduction(| : members)
@@ -244,7 +247,6 @@ static void pause_ends_the_workers(void) {
     CHECK(is_veteran == (omp_get_thread_num() == 0));
 }
 
-/* The hosts of the tests have the same clock, which must then not be estimated. */
 static void time_is_monotonic_across_threads(void) {
     double latest = 0;
 #pragma omp parallel

@@ -34,7 +34,7 @@ static void contend(long round) {
 #pragma omp barrier
 }
 
-/* There are two regions, of which only the first may be reported. Each return must last. */
+/* Each return must last for many regions, although the threads may try again later. */
 static void short_regions(void) {
     enum { LASTING = 200 };
     long round = 0;
@@ -80,7 +80,7 @@ static void shared_mapping(void) {
     CHECK(pread(file, &stored, sizeof stored, 0) == sizeof stored && stored == team_size);
 }
 
-/* A burst takes a thread to rank 0 and back, while the other threads of its rank wait at a barrier. */
+/* One thread needs rank 0 all the time, while the other threads of its rank wait at a barrier. */
 static void bursts_of_output(void) {
     enum { BURST = 50 };
     int file = fileno(tmpfile());

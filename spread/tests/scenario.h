@@ -1,19 +1,21 @@
-/* The frame of the self-checking programs that tests/integration/cli/omp runs.
+/* The frame of the self-checking programs that tests/integration/cli/spread runs.
  *
  * A program runs the scenarios that its arguments name, or else all, and prints "ok NAME" after each. It
- * expects two ranks. With NATIVE=1 it runs on libgomp instead, which shows that its checks are right. */
+ * expects two ranks. With NATIVE=1 it runs without SciFS, which shows that its checks are right. */
 #pragma once
 #ifndef _GNU_SOURCE
 #define _GNU_SOURCE
 #endif
 #include <errno.h>
-#include <omp.h>
 #include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/syscall.h>
 #include <unistd.h>
+#ifdef _OPENMP
+#include <omp.h>
+#endif
 
 #define COUNT(array) (sizeof(array) / sizeof *(array))
 #define CHECK(condition) check(condition, #condition, __FILE__, __LINE__)
@@ -28,8 +30,7 @@ struct scenario {
 
 static inline void check(bool holds, const char *condition, const char *file, int line) {
     if (holds) return;
-    fprintf(stderr, "%s:%d: thread %d: false: %s (errno %d)\n", file, line, omp_get_thread_num(), condition,
-            errno);
+    fprintf(stderr, "%s:%d: thread %d: false: %s (errno %d)\n", file, line, gettid(), condition, errno);
     _exit(1);
 }
 
@@ -49,9 +50,10 @@ static inline long local_pid(void) {
 
 static inline bool is_remote(void) { return local_pid() != getpid(); }
 
-static inline bool is_last_thread(void) { return omp_get_thread_num() == omp_get_num_threads() - 1; }
-
 static inline void on_main_thread(void (*function)(void)) { function(); }
+
+#ifdef _OPENMP
+static inline bool is_last_thread(void) { return omp_get_thread_num() == omp_get_num_threads() - 1; }
 
 static inline void on_remote_thread(void (*function)(void)) {
 #pragma omp parallel
@@ -60,6 +62,7 @@ static inline void on_remote_thread(void (*function)(void)) {
         function();
     }
 }
+#endif
 
 static inline int run_scenarios(char **argv, const struct scenario *scenarios, size_t count,
                                 void (*runner)(void (*)(void))) {

@@ -11,7 +11,7 @@ import pytest
 from conftest import SOURCES, TIMEOUT, wait_until
 
 HOSTS = "--hosts h1,bob@h2"
-TEAM = f"scifs omp {HOSTS} --threads 1 --distribute always -- ./team"
+TEAM = f"scifs spread {HOSTS} --threads 1 --distribute always -- ./team"
 EVERYWHERE = f"scifs with-cluster {HOSTS} --"
 BANNER = "scifs: 3 hosts over TCP (eth0, 10.77.0.1)\n"
 FAILED = 32

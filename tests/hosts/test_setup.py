@@ -70,7 +70,7 @@ def test_a_host_name_injects_nothing(hosts):
 
 def test_an_unknown_host_key_is_refused_unless_the_user_accepts_it(new_hosts):
     new_hosts.path(0, ".ssh/known_hosts").unlink()
-    team = "scifs omp --hosts h1,h2 --threads 1 --distribute always -- ./team wait"
+    team = "scifs spread --hosts h1,h2 --threads 1 --distribute always -- ./team wait"
     assert new_hosts.run(team, SYSTEM)[1].count("Host key verification failed") == 2
     with new_hosts.terminal() as terminal:
         terminal.type(f"{team}\n")
@@ -142,6 +142,15 @@ def test_each_job_takes_one_of_the_open_ports(new_hosts):
     assert "cannot listen on any of --ports" in new_hosts.start(f"{job} 7000 -- true").communicate()[1]
     assert new_hosts.start(f"{job} 7000-7001 {NAMES}").communicate()[0] == ALL_NAMES
     new_hosts.finish(first, 0)
+
+
+def test_spread_takes_two_of_the_open_ports(new_hosts):
+    for host in range(3):
+        new_hosts.as_root(host, FIREWALL)
+    team = "scifs spread --hosts h1,h2 --threads 1 --distribute always --ports {} -- ./team"
+    assert new_hosts.run(team.format("7000-7001"))[0] == "3 ranks\n"
+    output, errors = new_hosts.run(team.format("7000"), SYSTEM)
+    assert output == "" and "let --ports have two free ones" in errors, errors
 
 
 def test_doctor_shows_all_hosts_and_asks_only_for_what_jobs_need(new_hosts):

@@ -11,6 +11,6 @@ if ((round == 0)); then
 fi
 
 # On a busy machine no region gains, so without --distribute they would all return to rank 0.
-job omp ${#mounts[@]} --threads 1 --distribute always -- ./primes $limit | diff primes.expected -
+job spread ${#mounts[@]} --threads 1 --distribute always -- ./primes $limit | diff primes.expected -
 # This program expects two ranks with two threads each.
-job omp 2 --threads 2 --distribute always -- ./constructs | diff constructs.expected -
+job spread 2 --threads 2 --distribute always -- ./constructs | diff constructs.expected -

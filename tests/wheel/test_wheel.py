@@ -56,13 +56,14 @@ def test_exec_finds_the_preload_library(host):
     )
 
 
-def test_omp_finds_its_runtime(host):
-    assert "hello" in host.run("scifs", "omp", "--nodes", "1", "-o", "memory=128M", "--", "echo", "hello")
+def test_spread_finds_its_runtime(host):
+    assert "hello" in host.run("scifs", "spread", "--nodes", "1", "-o", "memory=128M", "--", "echo", "hello")
     assert not host.traces()
 
 
 def test_an_openmp_job_runs_on_two_nodes(host):
-    assert "9592 primes" in host.run("scifs", "omp", *TWO_NODES, "--threads", "1", "--", "./primes", "100000")
+    output = host.run("scifs", "spread", *TWO_NODES, "--threads", "1", "--", "./primes", "100000")
+    assert "9592 primes" in output
     assert not host.traces()
 
 

@@ -120,7 +120,7 @@ pub(crate) fn run(options: &Options) -> Result<u8, Error> {
         setup::ensure(&[Capability::Nbd])?;
     }
     if includes(Benchmark::Omp) {
-        setup::ensure(&[Capability::Omp])?;
+        setup::ensure(&[Capability::Spread])?;
     }
     if includes(Benchmark::Omp) || includes(Benchmark::Jvm) {
         setup::ensure(&[Capability::Hosts])?;

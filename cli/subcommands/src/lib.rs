@@ -41,7 +41,8 @@ pub enum Command {
     Create(create::Args),
     Exec(exec::Args),
     Java(scifs_launcher::Args),
-    Omp(scifs_omp::Args),
+    #[command(visible_alias = "omp")]
+    Spread(scifs_spread::Args),
     Run(scifs_jobs::restart::Args),
     WithCluster(scifs_jobs::with_cluster::Args),
     Nbd(nbd::Args),
@@ -64,9 +65,9 @@ pub enum Command {
     /// Run the coordinator of a Java job for the parent process
     #[command(hide = true)]
     JavaCoordinator,
-    /// Run the coordinator of an OpenMP job for the parent process
+    /// Run the coordinator of scifs spread for the parent process
     #[command(hide = true)]
-    OmpCoordinator,
+    SpreadCoordinator,
     /// Run one of the processes behind scifs run for the parent process
     #[command(hide = true)]
     RunHelper(scifs_jobs::restart::HelperArgs),
@@ -95,7 +96,7 @@ pub fn run(command: &Command) -> Result<(), CliError> {
         Command::Create(args) => create::run(args),
         Command::Exec(args) => exec::run(args),
         Command::Java(args) => scifs_launcher::run(args, &dev::DevClusters, detach),
-        Command::Omp(args) => scifs_omp::run(args, &dev::DevClusters, detach),
+        Command::Spread(args) => scifs_spread::run(args, &dev::DevClusters, detach),
         Command::Run(args) => scifs_jobs::restart::run(args, &dev::DevClusters, detach),
         Command::WithCluster(args) => scifs_jobs::with_cluster::run(args, detach),
         Command::Nbd(args) => nbd::run(args),
@@ -114,6 +115,6 @@ pub fn run(command: &Command) -> Result<(), CliError> {
         Command::HostHelper(args) => scifs_jobs::hosts::helper::run(args, detach),
         Command::FindJdk(args) => scifs_launcher::find_jdk(args),
         Command::JavaCoordinator => scifs_launcher::coordinate(&dev::DevClusters),
-        Command::OmpCoordinator => scifs_omp::coordinate(&dev::DevClusters),
+        Command::SpreadCoordinator => scifs_spread::coordinate(&dev::DevClusters),
     }
 }

@@ -88,7 +88,12 @@ fn parse_address(text: &[u8]) -> Option<usize> {
     usize::from_str_radix(digits, 16).ok()
 }
 
-fn map_part(path: &Path, file: OwnedFd, protection: i32, part: Part) -> Result<Arc<Mapping>, Error> {
+pub(super) fn map_part(
+    path: &Path,
+    file: OwnedFd,
+    protection: i32,
+    part: Part,
+) -> Result<Arc<Mapping>, Error> {
     let page = sys::page_bytes();
     let stat = rustix::fs::fstat(&file).map_err(|errno| Error::Open { path: path.into(), errno })?;
     let size = stat.st_size as u64;

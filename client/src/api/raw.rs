@@ -1,6 +1,8 @@
 //! The operations of `scifs.h` on raw addresses. Arguments are validated; accessing the memory safely is the
 //! caller's responsibility.
 
+use std::ops::Range;
+use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::sync::atomic::{Ordering, fence};
 
@@ -28,6 +30,13 @@ pub fn map_at(
     length: Option<usize>,
 ) -> Result<usize, Error> {
     map::map_at(path, protection, Part { address, offset, length }).map(|mapping| mapping.address())
+}
+
+/// Maps part of an open file for reading and writing. Unlike [`map_at`], this gives the file no cluster-wide
+/// address. `path` only names it in errors.
+pub fn map_file_at(path: &Path, file: OwnedFd, addresses: Range<usize>, offset: u64) -> Result<(), Error> {
+    let part = Part { address: Some(addresses.start), offset, length: Some(addresses.len()) };
+    map::map_part(path, file, libc::PROT_READ | libc::PROT_WRITE, part).map(drop)
 }
 
 /// Returns the length of the mapping that starts at `address`.

@@ -28,6 +28,11 @@ pub(crate) enum ClusterError {
     #[error("{host} cannot listen on any of --ports: {source}; pass others, from 1024 on")]
     NoPort { host: String, source: io::Error },
     #[error(
+        "{host} cannot listen on a port beside that of its node: {source}; let --ports have two free ones, such \
+         as 7000-7001"
+    )]
+    NoSecondPort { host: String, source: io::Error },
+    #[error(
         "{absence}, or its host does not share {dir}; check its output, choose another --shared-dir, or \
          raise --timeout"
     )]
@@ -82,6 +87,7 @@ impl CommandError for ClusterError {
             | Self::Interface { .. } => Exit::Usage,
             Self::Listen(_)
             | Self::NoPort { .. }
+            | Self::NoSecondPort { .. }
             | Self::Local { .. }
             | Self::Spawn { .. }
             | Self::Random(_) => Exit::System,

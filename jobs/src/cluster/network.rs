@@ -20,7 +20,8 @@ pub struct Network {
     /// Connect the hosts through the network of this interface of rank 0, such as ib0 (default: one that works)
     #[arg(long, value_name = "NAME")]
     interface: Option<String>,
-    /// Listen only on these TCP ports, such as 7000-7010. A job takes one on each host (default: any)
+    /// Listen only on these TCP ports, such as 7000-7010. A job takes one on each host, and scifs spread two
+    /// (default: any)
     #[arg(long, value_name = "FIRST[-LAST]", value_parser = parse_ports)]
     ports: Option<RangeInclusive<u16>>,
 }
@@ -77,6 +78,27 @@ impl Network {
             None => listen_everywhere(port.number),
         };
         listener.map_err(ClusterError::Listen)
+    }
+
+    /// Listens on a further port, and returns the addresses that another host should try. That of the node is
+    /// known to work, but a process in a container may not have it.
+    pub(crate) fn listen_beside_node(
+        &self,
+        node: Option<IpAddr>,
+    ) -> Result<(TcpListener, Vec<SocketAddr>), ClusterError> {
+        let failed = |source| ClusterError::NoSecondPort { host: host_name(), source };
+        let node = node.filter(|ip| !ip.is_unspecified() && TcpListener::bind((*ip, 0)).is_ok());
+        let listener = self.listen(node).map_err(|error| match error {
+            ClusterError::NoPort { source, .. } | ClusterError::Listen(source) => failed(source),
+            other => other,
+        })?;
+        let port = listener.local_addr().map_err(failed)?.port();
+        let mut ips: Vec<_> = match node {
+            Some(ip) => vec![ip],
+            None => addresses().map_err(failed)?.iter().map(|address| address.ip).collect(),
+        };
+        ips.sort_by_key(IpAddr::is_loopback);
+        Ok((listener, ips.into_iter().map(|ip| SocketAddr::new(ip, port)).collect()))
     }
 }
 

@@ -61,9 +61,9 @@ pub(super) fn check_system(session: &mut Session) -> Result<(), String> {
     Ok(())
 }
 
-/// Runs an empty job of `scifs omp` on one host, which uses all features of the kernel that jobs need.
+/// Runs an empty job of `scifs spread` on one host, which uses all features of the kernel that jobs need.
 pub(super) fn try_native_job(session: &mut Session) -> Result<(), String> {
-    try_command(session, &[SELF_EXE, "omp", "--", "true"])
+    try_command(session, &[SELF_EXE, "spread", "--", "true"])
 }
 
 /// Runs a command on a cluster of only this host.

@@ -61,7 +61,7 @@ pub struct Needs {
     pub variables: &'static [&'static str],
 }
 
-/// The command line with which every host runs its rank of `scifs java`, `scifs omp` or `scifs run`.
+/// The command line with which every host runs its rank of `scifs java`, `scifs spread` or `scifs run`.
 #[derive(Debug)]
 pub struct Ranks {
     /// The arguments of `scifs`, from the subcommand on.

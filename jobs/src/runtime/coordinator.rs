@@ -285,6 +285,10 @@ fn prepare_job(
     }
     let heaps: Vec<_> = mountpoints.iter().map(|mountpoint| mountpoint.join("heap")).collect();
     runtime.create_heap(&mountpoints[0], &heaps[0])?;
-    events.send(Event::Ready(Start { id: format!("{:016x}", job.id), heaps }));
+    events.send(Event::Ready(Start {
+        id: format!("{:016x}", job.id),
+        heaps,
+        endpoints: job.endpoints.clone(),
+    }));
     Ok(())
 }

@@ -1,6 +1,9 @@
 //! Where the ranks of a runtime's job run.
 
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use scifs_command::CliError;
 use scifs_control::mounts;
@@ -9,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::Runtime;
 use crate::Site;
 use crate::error::{IoContext, JobError};
+use crate::monitor::LocalNode;
 use crate::rendezvous::Place;
 use crate::temporary::TemporaryCluster;
 
@@ -19,6 +23,11 @@ pub struct Job {
     /// Describes the launcher's process.
     pub(super) launcher: String,
     pub(super) cluster: Cluster,
+    /// The addresses of each of this launcher's ranks, after [`Job::listen`]. Rank 0 has none.
+    pub(super) endpoints: Vec<Vec<SocketAddr>>,
+    /// Their sockets, by rank. Only the launcher has them.
+    #[serde(skip)]
+    pub(super) listeners: BTreeMap<u32, Arc<TcpListener>>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -59,7 +68,28 @@ impl Job {
     }
 
     pub(super) fn of_this_process(id: u64, cluster: Cluster) -> Self {
-        Self { id, launcher: crate::describe_process(std::process::id()), cluster }
+        let launcher = crate::describe_process(std::process::id());
+        Self { id, launcher, cluster, endpoints: Vec::new(), listeners: BTreeMap::new() }
+    }
+
+    /// Gives each of this launcher's ranks a TCP port to which rank 0 can connect.
+    pub fn listen(&mut self, site: &Site) -> Result<(), CliError> {
+        let (ranks, node_ip) = match &self.cluster {
+            Cluster::Temporary(cluster) => (0..cluster.nodes(), Some(IpAddr::from(Ipv4Addr::LOCALHOST))),
+            Cluster::Mounted(Membership { dir, place, .. }) => {
+                (place.rank..place.rank + 1, LocalNode::of(dir).ip())
+            }
+        };
+        for rank in ranks {
+            if rank == 0 {
+                self.endpoints.push(Vec::new());
+                continue;
+            }
+            let (listener, addresses) = site.network.listen_beside_node(node_ip)?;
+            self.listeners.insert(rank, Arc::new(listener));
+            self.endpoints.push(addresses);
+        }
+        Ok(())
     }
 
     /// Returns the random number of this launcher. That of rank 0 identifies the run.

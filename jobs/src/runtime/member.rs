@@ -4,7 +4,8 @@
 //! publishes its outcome before it leaves. Rank 0 watches all others, and they watch rank 0. The last one
 //! removes the heap and the directory.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -32,6 +33,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 struct State {
     /// The name of the rank's node, if its user can ask for that.
     node: Option<String>,
+    /// The addresses at which the rank's process listens, if it does.
+    endpoint: Vec<SocketAddr>,
     /// The path of the heap, relative to the directory of `--mount`. Only rank 0 sets it.
     heap: Option<PathBuf>,
     outcome: Option<Outcome>,
@@ -73,7 +76,7 @@ pub(super) fn take_part<R: Runtime>(
         }
     }
     let dir = membership.dir.join(format!("{prefix}{}", place.name));
-    let state = State { node: node.name(), heap: None, outcome: None };
+    let state = State { node: node.name(), endpoint: job.endpoints.concat(), heap: None, outcome: None };
     let own = Member { id: job.id, place, launcher: job.launcher.clone(), run: None, state };
     let mut rank = Participant { membership, dir: &dir, node, events, outcomes, inspector, first: None };
     match Rendezvous::enter(&dir, own, &mut rank) {
@@ -180,11 +183,12 @@ impl Participant<'_> {
         }
         let id = format!("{:016x}", joined?);
         debug_assert_eq!(self.first.is_none(), place.rank == 0);
+        let mut endpoints = Vec::new();
         let heap = if let Some(first) = self.first.take() {
             self.inspector.serve_first_rank(rendezvous.file().duplicate()?);
             self.wait_for_heap(first)?
         } else {
-            self.wait_for_others(rendezvous)?;
+            endpoints = self.wait_for_others(rendezvous)?;
             let private =
                 Path::new(self.dir.file_name().unwrap_or_default()).join(format!("{HEAP_PREFIX}{id}"));
             let heap = heap_file.clone().unwrap_or(private);
@@ -196,25 +200,29 @@ impl Participant<'_> {
             rendezvous.publish()?;
             heap
         };
-        self.events.send(Event::Ready(Start { id, heaps: vec![dir.join(heap)] }));
+        self.events.send(Event::Ready(Start { id, heaps: vec![dir.join(heap)], endpoints }));
         Ok(())
     }
 
-    fn wait_for_others(&mut self, rendezvous: &mut Rendezvous<State>) -> Result<(), NotStarted> {
+    /// Returns the addresses of all ranks.
+    fn wait_for_others(
+        &mut self,
+        rendezvous: &mut Rendezvous<State>,
+    ) -> Result<Vec<Vec<SocketAddr>>, NotStarted> {
         let gathering = Gathering::new(&self.membership.place);
-        let mut arrived = BTreeSet::from([0]);
+        let mut arrived = BTreeMap::from([(0, Vec::new())]);
         loop {
-            for peer in rendezvous.peers(|rank| !arrived.contains(&rank))? {
-                let Member { place, run, .. } = peer.member();
+            for peer in rendezvous.peers(|rank| !arrived.contains_key(&rank))? {
+                let Member { place, run, state, .. } = peer.member();
                 if *run == rendezvous.own().run {
                     place.check_size(self.membership.place.size)?;
-                    arrived.insert(place.rank);
+                    arrived.insert(place.rank, state.endpoint.clone());
                     self.inspector.add_remote(place.rank, peer.duplicate_file()?);
                     self.watch(peer);
                 }
             }
-            if gathering.is_complete(|rank| arrived.contains(&rank)).map_err(JobError::Absent)? {
-                return Ok(());
+            if gathering.is_complete(|rank| arrived.contains_key(&rank)).map_err(JobError::Absent)? {
+                return Ok(arrived.into_values().collect());
             }
             self.pause()?;
         }

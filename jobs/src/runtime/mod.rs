@@ -18,6 +18,7 @@ mod protocol;
 mod restartable;
 
 use std::fs::File;
+use std::net::SocketAddr;
 use std::os::fd::RawFd;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -72,6 +73,9 @@ pub struct Rank<'a> {
     pub heap: &'a Path,
     /// An inherited pipe. A process that cannot continue writes the reason to it as one line, and then exits.
     pub report: RawFd,
+    /// After [`Job::listen`], each rank but 0 inherits a listening socket, and rank 0 gets the addresses of all.
+    pub listener: Option<RawFd>,
+    pub endpoints: &'a [Vec<SocketAddr>],
 }
 
 /// A runtime's profiler or debugger. It may access the mount, but only from threads of its own.

@@ -35,8 +35,13 @@ impl RankProcess {
     ) -> Result<Self, JobError> {
         let (report, writer) = io::pipe().context("create", "a pipe")?;
         rustix::io::ioctl_fionbio(&report, true).context("configure", "a pipe")?;
-        let mut command =
-            runtime.command(job, &Rank { number: rank, run: &start.id, heap, report: writer.as_raw_fd() });
+        let listener = job.listeners.get(&rank).map(AsRawFd::as_raw_fd);
+        let Start { id: run, endpoints, .. } = start;
+        let mut command = runtime
+            .command(job, &Rank { number: rank, run, heap, report: writer.as_raw_fd(), listener, endpoints });
+        if let Some(listener) = listener {
+            pass_descriptor(&mut command, listener);
+        }
         if rank > 0 {
             // The terminal's signals reach only the foreground process group.
             in_background(&mut command).stdin(Stdio::piped()).stdout(io::stderr());

@@ -1,6 +1,7 @@
 //! The messages between the launcher and its coordinator. End of file tells the coordinator to clean up, and
 //! the launcher that it has.
 
+use std::net::SocketAddr;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -45,6 +46,8 @@ pub(super) struct Start {
     pub(super) id: String,
     /// The path of the heap for each of the launcher's ranks.
     pub(super) heaps: Vec<PathBuf>,
+    /// The addresses of all ranks, if the launcher has rank 0.
+    pub(super) endpoints: Vec<Vec<SocketAddr>>,
 }
 
 /// How a rank, or the whole job, has ended.

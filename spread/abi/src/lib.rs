@@ -1,10 +1,10 @@
-//! What the launcher, the processes of the ranks and the OpenMP library agree on. See `spread/DESIGN.md`.
+//! What the launcher, the processes of the ranks and the preloaded library agree on. See `spread/DESIGN.md`.
 
 pub mod sites;
 
+use std::net::SocketAddr;
 use std::ops::Deref;
 use std::path::PathBuf;
-use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize};
 
 use serde::{Deserialize, Serialize};
@@ -14,11 +14,20 @@ pub const RANKS_MAX: usize = 1024;
 /// Further regions share the last record.
 pub const REGIONS_MAX: usize = 4096;
 
-/// The address of the instructions `syscall; ret`, which always reach the kernel of rank 0. On that rank they
-/// are faster than other system calls, but they may fail with `EFAULT` although their arguments are valid.
+/// The job's file starts with a key of this size, with which the ranks authenticate their connections.
+pub const KEY_BYTES: usize = 32;
+
+/// The program's addresses end here.
 pub const HOME_GATE: usize = 0x5000_0000_0000;
-/// The same for the kernel of the rank on which the thread is running.
+/// The address of the instructions `syscall; ret`, which reach the kernel of the rank on which the thread is
+/// running. Such a call needs no trap, but it may fail with `EFAULT` although its arguments are valid.
 pub const LOCAL_GATE: usize = HOME_GATE + 16;
+
+/// Returns the size of the sparse file for a process's memory, given the memory of the cluster. Programs
+/// reserve far more addresses than they touch.
+pub fn file_bytes(memory_bytes: u64) -> u64 {
+    memory_bytes.saturating_mul(8).clamp(128 << 30, 8 << 40).next_multiple_of(1 << 30)
+}
 
 /// The environment variable that has the [`Settings`] of a rank in JSON. The program does not see it.
 pub const SETTINGS_VARIABLE: &str = "SCIFS_OMP_RANK";
@@ -27,15 +36,41 @@ pub const SETTINGS_VARIABLE: &str = "SCIFS_OMP_RANK";
 pub struct Settings {
     pub rank: usize,
     pub size: usize,
-    /// The file that holds all of the program's memory.
-    pub memory: PathBuf,
-    /// The pipe on which a process that cannot continue tells its launcher why.
-    pub report: i32,
-    /// The program has replaced an earlier one with execve(2).
-    pub is_successor: bool,
+    /// A file on the cluster that has the job's key. Its name is the prefix of the files for memory.
+    pub job_file: PathBuf,
+    /// The pipe on which a process that cannot continue tells its launcher why. Child processes have none.
+    pub report: Option<i32>,
+    /// The socket on which a rank other than 0 accepts connections.
+    pub listener: Option<i32>,
+    /// The possible addresses of each rank's socket.
+    pub endpoints: Vec<Vec<SocketAddr>>,
+    /// What the job's first program has found out, for those that it starts.
+    pub cluster: Option<Cluster>,
     /// The user's `RLIMIT_STACK`, if the process had to be started with a lower one.
     pub stack_limit: Option<u64>,
     pub options: Options,
+}
+
+impl Settings {
+    /// Returns whether this is the process that the launcher has started, even if it has called execve(2) since.
+    pub fn is_first_process(&self) -> bool {
+        self.report.is_some()
+    }
+
+    pub fn memory_file(&self, suffix: &str) -> PathBuf {
+        let mut path = self.job_file.clone().into_os_string();
+        path.push(format!("-{suffix}"));
+        path.into()
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Cluster {
+    /// The CPUs that each rank contributes.
+    pub cpus: Vec<u32>,
+    pub memory_bytes: u64,
+    /// When the job started, in nanoseconds of `CLOCK_MONOTONIC`.
+    pub started: i64,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -49,27 +84,40 @@ pub struct Options {
     pub profile_json: Option<PathBuf>,
 }
 
-/// Which regions run on all ranks.
+impl Options {
+    pub fn is_profiling(&self) -> bool {
+        self.prints_profile || self.profile_json.is_some()
+    }
+}
+
+/// When threads run on other ranks than 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Distribution {
-    /// Those that gain from it.
+    /// While the program gains from that.
     Auto,
+    /// The threads are divided evenly as they are created.
     Always,
     Never,
+    /// Even the main thread runs elsewhere.
+    Remote,
+    /// All threads keep moving at random.
+    Random,
 }
 
 /// The numbers of the system calls with which the library talks to the rank. Linux has none of them.
 pub mod call {
     /// Returns the address of the [`Board`](super::Board).
     pub const BOARD: i64 = 0x5c1f0;
-    /// Takes the calling thread's rank, and moves the thread to where the placement wants it.
-    pub const MOVE: i64 = BOARD + 1;
-    /// Takes the index of a region that is about to start, and chooses the placement.
-    pub const BEGIN: i64 = BOARD + 2;
-    /// Reports the end of a distributed region.
-    pub const END: i64 = BOARD + 3;
-    /// Takes a number of parties and the index of the running region. Waits for one thread of each party.
-    pub const BARRIER: i64 = BOARD + 4;
+    /// Takes the rank on which the calling thread should run whenever threads are spread.
+    pub const PREFER: i64 = BOARD + 1;
+    /// Takes the address that names a barrier, its number of parties, the caller's party, a round and a value.
+    /// Notes that the party has reached the round, and waits until all have. Returns the value that party 0 has
+    /// passed for that round. Rounds count from 1, and other parties may skip some.
+    pub const MEET: i64 = BOARD + 2;
+    /// Takes the address that names a barrier, which is no longer in use.
+    pub const DISSOLVE: i64 = BOARD + 3;
+    /// Does nothing but stop the thread.
+    pub const STOP: i64 = BOARD + 4;
     /// Takes the address and length of a message for the user.
     pub const WARN: i64 = BOARD + 5;
     /// Takes the same, and ends the job.
@@ -94,7 +142,8 @@ impl<T> Deref for OwnPage<T> {
 #[repr(C)]
 pub struct Board {
     pub machine: OwnPage<Machine>,
-    pub placement: OwnPage<Placement>,
+    /// Whether some threads are meant to run on other ranks than 0. Only speed depends on it.
+    pub is_spread: OwnPage<AtomicBool>,
     pub progress: OwnPage<Progress>,
     pub sites: sites::Sites,
 }
@@ -108,32 +157,10 @@ pub struct Machine {
     pub memory_bytes: AtomicUsize,
     /// The CPUs of rank 0.
     pub home_cpus: AtomicU32,
+    /// The program keeps its own OpenMP runtime, to which the library's `GOMP_parallel` must pass its calls.
+    pub has_own_openmp: AtomicBool,
     /// The threads of each rank, followed by zeros.
     pub threads: [AtomicU32; RANKS_MAX],
-}
-
-/// Says whether threads run on their own ranks or all on rank 0. Only speed depends on it.
-#[derive(Debug)]
-#[repr(C)]
-pub struct Placement {
-    changes: AtomicU32,
-}
-
-impl Placement {
-    pub fn changes(&self) -> u32 {
-        self.changes.load(SeqCst)
-    }
-
-    pub fn is_distributed(&self) -> bool {
-        self.changes() % 2 == 1
-    }
-
-    /// Only one thread at a time may call this.
-    pub fn set_distributed(&self, is_distributed: bool) {
-        if is_distributed != self.is_distributed() {
-            self.changes.fetch_add(1, SeqCst);
-        }
-    }
 }
 
 /// Only threads on rank 0 use this.
@@ -155,6 +182,4 @@ pub struct RegionRecord {
     pub function: AtomicUsize,
     pub calls: AtomicU64,
     pub nanos: AtomicU64,
-    /// The region starts on rank 0.
-    pub stays_home: AtomicBool,
 }

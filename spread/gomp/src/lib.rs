@@ -1,4 +1,4 @@
-//! GCC's OpenMP ABI and `malloc` for the programs of `scifs omp`.
+//! GCC's OpenMP ABI and `malloc` for the programs of `scifs spread`.
 //!
 //! The library is part of the program, so all of its memory is shared, and any code would be correct here.
 //! Its purpose is to move few pages between nodes. See `spread/DESIGN.md`.

@@ -1,17 +1,17 @@
 //! Parallel regions, and the pools of threads that run them.
 //!
-//! Every thread has a pool for each level at which it starts regions. One pool at a time spreads its workers
-//! over the ranks. Those of any other stay with the thread that has created them.
+//! Every thread has a pool for each level at which it starts regions. One pool at a time divides its teams
+//! into a group for each rank. The workers of any other are placed like plain threads.
 
 #![allow(unsafe_code)]
 
-use std::cell::{Cell, RefCell, UnsafeCell};
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ffi::c_void;
 use std::mem::{ManuallyDrop, MaybeUninit};
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, LazyLock, mpsc};
 use std::thread::{self, JoinHandle};
 
 use scifs_omp_abi::{OwnPage, PAGE_BYTES, REGIONS_MAX, call};
@@ -27,13 +27,12 @@ use crate::team::{Member, Team};
 pub(crate) type Outlined = extern "C" fn(usize);
 
 /// Whether a pool has the job's ranks.
-static ARE_RANKS_TAKEN: AtomicBool = AtomicBool::new(false);
+static ARE_RANKS_TAKEN: OwnPage<AtomicBool> = OwnPage(AtomicBool::new(false));
 static EXIT_HOOK: ExitHook = ExitHook::new(on_thread_exit);
 
 thread_local! {
     /// The pools that are not running a region. That of the outermost level is last.
     static POOLS: ManuallyDrop<RefCell<Vec<Pool>>> = const { ManuallyDrop::new(RefCell::new(Vec::new())) };
-    static RANK: Cell<usize> = const { Cell::new(0) };
 }
 
 extern "C" fn on_thread_exit(_: *mut c_void) {
@@ -61,8 +60,6 @@ struct Region {
     work: Option<Work>,
     controls: Controls,
     nesting: Nesting,
-    /// The index of its record on the board.
-    index: usize,
 }
 
 impl Region {
@@ -74,25 +71,54 @@ impl Region {
         frame.enter(|| (self.function)(self.variables));
     }
 
-    fn run_and_join(&self, member: &Member) {
-        member.region.set(self.index);
+    fn run_in_team(&self, member: &Member) {
         self.run(Some(member));
         member.check_tickets();
-        member.barrier();
     }
 }
 
 /// Runs a region. Zero `threads` stands for the default.
 pub(crate) fn run(function: Outlined, variables: usize, threads: u32, work: Option<Work>) {
-    // The shared variables are in the caller's frame. The frames below must not keep taking that page.
+    below_gap(|| frame::with(|parent| run_in_frame(parent, function, variables, threads as usize, work)));
+}
+
+/// Runs a region in the program's own runtime. It still gets the gap and its record, which XSBench needs.
+pub(crate) fn pass_on(function: Outlined, variables: usize, threads: u32, flags: u32) {
+    type Original = extern "C" fn(Outlined, usize, u32, u32);
+    static ORIGINAL: LazyLock<Original> = LazyLock::new(|| {
+        // SAFETY: every runtime gives the function this signature.
+        let found = unsafe {
+            std::mem::transmute::<*mut c_void, Option<Original>>(libc::dlsym(
+                libc::RTLD_NEXT,
+                c"GOMP_parallel".as_ptr(),
+            ))
+        };
+        found.unwrap_or_else(|| sys::fail("cannot find the program's OpenMP runtime; set SCIFS_OWN_OPENMP=1"))
+    });
+    let execute = || ORIGINAL(function, variables, threads, flags);
+    below_gap(|| {
+        // The board has room for one running region. The load keeps nested ones from taking the flag's page.
+        if ARE_RANKS_TAKEN.load(SeqCst) || ARE_RANKS_TAKEN.swap(true, SeqCst) {
+            return execute();
+        }
+        measure(record_of(function as usize), execute);
+        ARE_RANKS_TAKEN.store(false, SeqCst);
+    });
+}
+
+/// The shared variables of a region are in the caller's frame. The frames below must not keep taking that page.
+fn below_gap(action: impl FnOnce()) {
+    #[inline(never)]
+    fn call(action: impl FnOnce()) {
+        action();
+    }
     let gap = MaybeUninit::<[u8; PAGE_BYTES]>::uninit();
     std::hint::black_box(&gap);
-    frame::with(|parent| run_below_gap(parent, function, variables, threads as usize, work));
+    call(action);
     std::hint::black_box(&gap);
 }
 
-#[inline(never)]
-fn run_below_gap(
+fn run_in_frame(
     parent: &Frame<'_>,
     function: Outlined,
     variables: usize,
@@ -106,7 +132,7 @@ fn run_below_gap(
     if let Some(threads) = ENVIRONMENT.threads_by_level.get(nesting.level) {
         controls.threads = *threads;
     }
-    let region = Region { function, variables, work, controls, nesting, index: 0 };
+    let region = Region { function, variables, work, controls, nesting };
     if size == 1 {
         return region.run(None);
     }
@@ -130,46 +156,17 @@ fn team_size(parent: &Frame<'_>, requested: usize) -> usize {
     size.min(ENVIRONMENT.thread_limit / enclosing).max(1)
 }
 
-/// Tells the workers of a team what to do after their next barrier. `None` dissolves the team.
-#[derive(Debug, Default)]
-struct Order(OwnPage<UnsafeCell<Option<Region>>>);
-
-// SAFETY: the team's barriers separate the primary thread's stores from the workers' loads.
-unsafe impl Sync for Order {}
-
-/// A thread's access to its team.
-#[derive(Debug)]
-struct Seat {
-    member: Member,
-    order: Arc<Order>,
-}
-
-impl Seat {
-    fn give_order(&self, region: Option<Region>) {
-        // SAFETY: the workers read the order only between the following barrier and the end of the region.
-        let order = unsafe { &mut *self.order.0.get() };
-        // The other nodes keep their copies of the page if a loop repeats one region.
-        if *order != region {
-            *order = region;
-        }
-        self.member.barrier();
-    }
-
-    fn await_order(&self) -> Option<Region> {
-        self.member.barrier();
-        // SAFETY: the primary thread changes the order only after this thread has finished the region.
-        unsafe { *self.order.0.get() }
-    }
-}
+/// An order is the address of a [`Region`], or this to dissolve the team.
+const DISSOLVE: usize = 0;
 
 #[derive(Debug)]
 struct Worker {
-    seats: mpsc::Sender<Seat>,
+    seats: mpsc::Sender<Member>,
     thread: JoinHandle<()>,
 }
 
 impl Worker {
-    fn spawn(rank: usize) -> Self {
+    fn spawn(rank: Option<usize>) -> Self {
         // Each access to a thread-local variable reads a table that the thread's creator has allocated.
         malloc::apart(|| {
             let (seats, receiver) = mpsc::channel();
@@ -183,19 +180,27 @@ impl Worker {
         })
     }
 
-    fn serve(rank: usize, seats: &mpsc::Receiver<Seat>) {
-        RANK.set(rank);
-        let mut placement = None;
-        for seat in seats {
-            while let Some(region) = seat.await_order() {
-                let current = sys::board().placement.changes();
-                if placement.replace(current) != Some(current) {
-                    sys::ask_rank(call::MOVE, rank, 0);
-                }
-                region.run_and_join(&seat.member);
+    fn serve(rank: Option<usize>, seats: &mpsc::Receiver<Member>) {
+        if let Some(rank) = rank {
+            sys::ask_rank(call::PREFER, &[rank]);
+        }
+        for member in seats {
+            let mut order = member.await_order();
+            while order != DISSOLVE {
+                // SAFETY: the pool changes or frees a region only after all workers have finished it.
+                unsafe { *(order as *const Region) }.run_in_team(&member);
+                order = member.join_and_await_order();
             }
         }
     }
+}
+
+/// What a pool keeps of a region of the program's source.
+#[derive(Debug)]
+struct Site {
+    /// Its latest execution. The other nodes keep their copies of the page if the next is the same.
+    latest: Box<OwnPage<Region>>,
+    record: Option<usize>,
 }
 
 /// Thread N of each of its teams is the same worker, so that `threadprivate` variables keep their values.
@@ -204,77 +209,60 @@ struct Pool {
     has_ranks: bool,
     workers: Vec<Worker>,
     /// The owner's seat in the latest team, which is kept for the next region of the same size.
-    seat: Option<Seat>,
-    /// The index of each region's record, by the address of its function.
-    records: BTreeMap<usize, usize>,
+    seat: Option<Member>,
+    /// The key is the address of a region's function.
+    sites: BTreeMap<usize, Site>,
 }
 
 impl Pool {
     fn new(is_outermost: bool) -> Self {
         EXIT_HOOK.arm();
         let has_ranks = is_outermost && !ARE_RANKS_TAKEN.swap(true, SeqCst);
-        if is_outermost && !has_ranks && ENVIRONMENT.ranks.len() > ENVIRONMENT.home_threads {
-            sys::warn("several threads start parallel regions, and only those of the first are distributed");
+        if has_ranks {
+            sys::ask_rank(call::PREFER, &[0]);
         }
-        Self { has_ranks, workers: Vec::new(), seat: None, records: BTreeMap::new() }
+        Self { has_ranks, workers: Vec::new(), seat: None, sites: BTreeMap::new() }
     }
 
-    fn run(&mut self, mut region: Region, size: usize) {
-        if !self.has_ranks {
-            let seat = self.assemble(size);
-            seat.give_order(Some(region));
-            return region.run_and_join(&seat.member);
+    fn run(&mut self, region: Region, size: usize) {
+        let function = region.function as usize;
+        let site = self.sites.entry(function).or_insert_with(|| Site {
+            latest: Box::new(OwnPage(region)),
+            record: self.has_ranks.then(|| record_of(function)),
+        });
+        if site.latest.0 != region {
+            site.latest.0 = region;
         }
-        region.index = self.record_of(region.function as usize);
-        let board = sys::board();
-        let record = &board.progress.regions[region.index];
-        let seat = self.assemble(size);
-        let started = sys::now();
-        record.calls.fetch_add(1, Relaxed);
-        if seat.member.spans_ranks() {
-            board.progress.current.store(region.index, SeqCst);
-            board.progress.started.store(started.as_nanos() as u64, SeqCst);
-            if board.placement.is_distributed() || !record.stays_home.load(SeqCst) {
-                sys::ask_rank(call::BEGIN, region.index, 0);
+        let (order, record) = (&raw const site.latest.0 as usize, site.record);
+        let member = self.assemble(size);
+        let execute = || {
+            member.give_order(order);
+            region.run_in_team(member);
+            member.join();
+            if member.meets_in_groups() && region.variables != 0 {
+                // The caller reads the results and then writes beside them, which would fault twice.
+                // SAFETY: the compiler keeps the variables in the caller's frame.
+                unsafe { sys::claim(region.variables) };
             }
+        };
+        match record {
+            Some(record) => measure(record, execute),
+            None => execute(),
         }
-        seat.give_order(Some(region));
-        region.run_and_join(&seat.member);
-        board.progress.started.store(0, SeqCst);
-        if seat.member.spans_ranks() && board.placement.is_distributed() {
-            sys::ask_rank(call::END, 0, 0);
-        }
-        record.nanos.fetch_add((sys::now() - started).as_nanos() as u64, Relaxed);
     }
 
-    fn record_of(&mut self, function: usize) -> usize {
-        *self.records.entry(function).or_insert_with(|| {
-            for (index, record) in sys::board().progress.regions.iter().enumerate() {
-                if [0, function].contains(&record.function.load(SeqCst)) {
-                    record.function.store(function, SeqCst);
-                    return index;
-                }
-            }
-            REGIONS_MAX - 1
-        })
-    }
-
-    fn assemble(&mut self, size: usize) -> &Seat {
-        if let Some(seat) = self.seat.take_if(|seat| seat.member.size != size) {
-            seat.give_order(None);
+    fn assemble(&mut self, size: usize) -> &Member {
+        if let Some(seat) = self.seat.take_if(|seat| seat.size != size) {
+            seat.give_order(DISSOLVE);
         }
         self.seat.get_or_insert_with(|| {
             let ranks = if self.has_ranks { &ENVIRONMENT.ranks[..] } else { &[0] };
             let groups: Vec<_> = ranks.iter().copied().cycle().take(size).collect();
             for group in groups.iter().skip(self.workers.len() + 1) {
-                self.workers.push(Worker::spawn(if self.has_ranks { *group } else { RANK.get() }));
+                self.workers.push(Worker::spawn(self.has_ranks.then_some(*group)));
             }
             let team = Arc::new(Team::new(&groups));
-            let order = Arc::default();
-            let seat = |number| Seat {
-                member: Member::new(Arc::clone(&team), number, groups[number]),
-                order: Arc::clone(&order),
-            };
+            let seat = |number| Member::new(Arc::clone(&team), number, groups[number]);
             for (worker, number) in self.workers.iter().zip(1..size) {
                 worker.seats.send(seat(number)).expect("a worker lives as long as its pool");
             }
@@ -283,10 +271,34 @@ impl Pool {
     }
 }
 
+/// Returns the index of the record on the board for a region's function.
+fn record_of(function: usize) -> usize {
+    for (index, record) in sys::board().progress.regions.iter().enumerate() {
+        if [0, function].contains(&record.function.load(SeqCst)) {
+            record.function.store(function, SeqCst);
+            return index;
+        }
+    }
+    REGIONS_MAX - 1
+}
+
+/// Shows on the board which region is running, and for how long it has.
+fn measure(index: usize, execute: impl FnOnce()) {
+    let progress = &sys::board().progress;
+    let record = &progress.regions[index];
+    let started = sys::now();
+    record.calls.fetch_add(1, Relaxed);
+    progress.current.store(index, SeqCst);
+    progress.started.store(started.as_nanos() as u64, SeqCst);
+    execute();
+    record.nanos.fetch_add((sys::now() - started).as_nanos() as u64, Relaxed);
+    progress.started.store(0, SeqCst);
+}
+
 impl Drop for Pool {
     fn drop(&mut self) {
         if let Some(seat) = self.seat.take() {
-            seat.give_order(None);
+            seat.give_order(DISSOLVE);
         }
         for Worker { seats, thread } in self.workers.drain(..) {
             drop(seats);

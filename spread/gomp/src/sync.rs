@@ -4,10 +4,8 @@ use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicU32, AtomicUsize};
 use std::time::Duration;
 
-use crate::sys::{self, Kernel};
+use crate::sys;
 
-/// A sleeper in a local kernel misses its wakeup if the waker has just been moved to another rank.
-const LOCAL_RECHECK: Duration = Duration::from_millis(100);
 /// How often a thread polls before it sleeps, if it has a CPU to itself and if it has not.
 const SPINS: u32 = 20_000;
 const YIELDS: u32 = 4;
@@ -15,14 +13,6 @@ const LOCK_SPINS: u32 = 100;
 /// While threads are distributed, a contender for a lock first pauses for these times without leaving a
 /// trace. The owner's node keeps the page meanwhile, and passes the lock between its own threads.
 const LOCK_PAUSES_MICROS: [u64; 6] = [50, 100, 200, 400, 800, 1600];
-
-/// How a thread waits.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Waiting {
-    pub(crate) kernel: Kernel,
-    /// The threads that wait for each other.
-    pub(crate) threads: usize,
-}
 
 /// A counter whose change threads can await.
 #[derive(Debug, Default)]
@@ -36,23 +26,22 @@ impl Event {
         self.count.load(SeqCst)
     }
 
-    pub(crate) fn wait_for_change(&self, seen: u32, waiting: Waiting) {
-        self.poll(seen, waiting.threads);
+    /// `threads` is the number of those that wait for each other.
+    pub(crate) fn wait_for_change(&self, seen: u32, threads: usize) {
+        self.poll(seen, threads);
         while self.count() == seen {
             self.sleepers.fetch_add(1, SeqCst);
-            let timeout = (waiting.kernel == Kernel::Local).then_some(LOCAL_RECHECK);
-            sys::futex_wait(waiting.kernel, &self.count, seen, timeout);
+            sys::futex_wait(&self.count, seen);
             self.sleepers.fetch_sub(1, SeqCst);
         }
     }
 
     fn poll(&self, seen: u32, threads: usize) {
-        let board = sys::board();
-        // The CPU time of a distributed region counts as its progress.
-        if board.placement.is_distributed() {
+        // The wait would last for a round trip, during which the node needs a CPU to move pages.
+        if sys::is_spread() {
             return;
         }
-        let is_crowded = threads > board.machine.home_cpus.load(Relaxed) as usize;
+        let is_crowded = threads > sys::board().machine.home_cpus.load(Relaxed) as usize;
         for _ in 0..if is_crowded { YIELDS } else { SPINS } {
             if self.count() != seen {
                 return;
@@ -61,10 +50,10 @@ impl Event {
         }
     }
 
-    pub(crate) fn advance(&self, kernel: Kernel) {
+    pub(crate) fn advance(&self) {
         self.count.fetch_add(1, SeqCst);
         if self.sleepers.load(SeqCst) != 0 {
-            sys::futex_wake(kernel, &self.count, i32::MAX);
+            sys::futex_wake(&self.count, i32::MAX);
         }
     }
 }
@@ -73,21 +62,26 @@ impl Event {
 pub(crate) struct Barrier {
     arrived: AtomicUsize,
     released: Event,
+    result: AtomicUsize,
 }
 
 impl Barrier {
-    /// Waits for the other threads. The last one runs `on_complete` before it releases them.
-    pub(crate) fn wait(&self, waiting: Waiting, on_complete: impl FnOnce()) {
-        if waiting.threads == 1 {
+    /// Waits for the other threads. The last one runs `on_complete`, whose result all return.
+    pub(crate) fn wait(&self, threads: usize, on_complete: impl FnOnce() -> usize) -> usize {
+        if threads == 1 {
             return on_complete();
         }
         let round = self.released.count();
-        if self.arrived.fetch_add(1, SeqCst) + 1 < waiting.threads {
-            return self.released.wait_for_change(round, waiting);
+        if self.arrived.fetch_add(1, SeqCst) + 1 < threads {
+            self.released.wait_for_change(round, threads);
+            // The next round cannot be complete before this thread has arrived again.
+            return self.result.load(Relaxed);
         }
         self.arrived.store(0, Relaxed);
-        on_complete();
-        self.released.advance(waiting.kernel);
+        let result = on_complete();
+        self.result.store(result, Relaxed);
+        self.released.advance();
+        result
     }
 }
 
@@ -113,16 +107,16 @@ impl Lock {
         if self.try_acquire() || self.spin() {
             return;
         }
-        if sys::board().placement.is_distributed() {
+        if sys::is_spread() {
             for pause in LOCK_PAUSES_MICROS {
-                sys::futex_wait(Kernel::Local, &AtomicU32::new(0), 0, Some(Duration::from_micros(pause)));
+                sys::pause(Duration::from_micros(pause));
                 if self.try_acquire() || self.spin() {
                     return;
                 }
             }
         }
         while self.0.swap(Self::AWAITED, SeqCst) != Self::FREE {
-            sys::futex_wait(Kernel::Home, &self.0, Self::AWAITED, None);
+            sys::futex_wait(&self.0, Self::AWAITED);
         }
     }
 
@@ -138,7 +132,7 @@ impl Lock {
 
     pub(crate) fn release(&self) {
         if self.0.swap(Self::FREE, SeqCst) == Self::AWAITED {
-            sys::futex_wake(Kernel::Home, &self.0, 1);
+            sys::futex_wake(&self.0, 1);
         }
     }
 }

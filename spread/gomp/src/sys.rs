@@ -6,32 +6,29 @@ use std::arch::asm;
 use std::ffi::c_void;
 use std::sync::OnceLock;
 use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use std::{io, ptr};
 
-use scifs_omp_abi::{Board, HOME_GATE, LOCAL_GATE, call};
-
-/// The kernel in which a thread sleeps, or wakes others.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kernel {
-    /// That of rank 0, which all threads can reach.
-    Home,
-    /// That of the rank on which the caller happens to run.
-    Local,
-}
+use scifs_omp_abi::{Board, LOCAL_GATE, call};
 
 /// Makes one of the calls in [`call`].
-pub(crate) fn ask_rank(number: i64, first: usize, second: usize) -> usize {
+pub(crate) fn ask_rank(number: i64, given: &[usize]) -> usize {
+    let argument = |index: usize| given.get(index).copied().unwrap_or(0);
     // SAFETY: these calls change no memory except for atomics.
-    unsafe { libc::syscall(number, first, second) as usize }
+    unsafe { libc::syscall(number, argument(0), argument(1), argument(2), argument(3), argument(4)) as usize }
+}
+
+pub(crate) fn is_spread() -> bool {
+    board().is_spread.load(Relaxed)
 }
 
 pub(crate) fn board() -> &'static Board {
     static BOARD: OnceLock<&Board> = OnceLock::new();
     BOARD.get_or_init(|| {
-        let address = ask_rank(call::BOARD, 0, 0);
+        let address = ask_rank(call::BOARD, &[]);
         if address == usize::MAX {
-            eprintln!("libscifs_gomp.so works only in a program that `scifs omp` has started");
+            eprintln!("libscifs_gomp.so works only in a program that `scifs spread` has started");
             std::process::abort();
         }
         // SAFETY: the rank keeps a board at this address.
@@ -41,64 +38,74 @@ pub(crate) fn board() -> &'static Board {
 
 /// Shows a message to the user, unless it has been shown before.
 pub(crate) fn warn(message: &str) {
-    ask_rank(call::WARN, message.as_ptr() as usize, message.len());
+    ask_rank(call::WARN, &[message.as_ptr() as usize, message.len()]);
 }
 
 /// Ends the job.
 pub(crate) fn fail(message: &str) -> ! {
-    ask_rank(call::FAIL, message.as_ptr() as usize, message.len());
+    ask_rank(call::FAIL, &[message.as_ptr() as usize, message.len()]);
     std::process::abort()
 }
 
+/// Makes a call in the kernel of the rank on which the thread happens to run.
+///
 /// # Safety
-/// The arguments must be valid for the system call.
-unsafe fn through_gate(kernel: Kernel, number: i64, arguments: [usize; 4]) -> i64 {
-    let gate = if kernel == Kernel::Home { HOME_GATE } else { LOCAL_GATE };
-    let result;
-    // SAFETY: a gate makes a system call and returns.
+/// The argument must be valid for the system call.
+unsafe fn through_gate(number: i64, argument: usize) {
+    // SAFETY: the gate makes a system call and returns.
     unsafe {
         asm!(
-            "call {}", in(reg) gate, inout("rax") number => result,
-            in("rdi") arguments[0], in("rsi") arguments[1], in("rdx") arguments[2], in("r10") arguments[3],
+            "call {}", in(reg) LOCAL_GATE, inout("rax") number => _, in("rdi") argument, in("rsi") 0,
             out("rcx") _, out("r11") _,
         );
     }
-    result
-}
-
-/// Sleeps while a word has a value. It may return early.
-pub(crate) fn futex_wait(kernel: Kernel, word: &AtomicU32, value: u32, timeout: Option<Duration>) {
-    let timeout = timeout.map(|time| [time.as_secs(), time.subsec_nanos().into()]);
-    let timespec = timeout.as_ref().map_or(0, |time| time.as_ptr() as usize);
-    let operation = (libc::FUTEX_WAIT | libc::FUTEX_PRIVATE_FLAG) as usize;
-    // SAFETY: the call only reads the word and the timeout.
-    unsafe {
-        through_gate(kernel, libc::SYS_futex, [word.as_ptr() as usize, operation, value as usize, timespec])
-    };
-}
-
-pub(crate) fn futex_wake(kernel: Kernel, word: &AtomicU32, count: i32) {
-    let operation = (libc::FUTEX_WAKE | libc::FUTEX_PRIVATE_FLAG) as usize;
-    // SAFETY: the call accesses no memory.
-    unsafe { through_gate(kernel, libc::SYS_futex, [word.as_ptr() as usize, operation, count as usize, 0]) };
 }
 
 pub(crate) fn yield_cpu() {
     // SAFETY: the call has no arguments.
-    unsafe { through_gate(Kernel::Local, libc::SYS_sched_yield, [0; 4]) };
+    unsafe { through_gate(libc::SYS_sched_yield, 0) };
+}
+
+/// Sleeps without a message to rank 0. It may return early.
+pub(crate) fn pause(time: Duration) {
+    let timespec = [time.as_secs(), time.subsec_nanos().into()];
+    // SAFETY: the call only reads the time.
+    unsafe { through_gate(libc::SYS_nanosleep, timespec.as_ptr() as usize) };
+}
+
+fn futex(word: &AtomicU32, operation: i32, value: u32) {
+    // SAFETY: the callers' operations only read the word. The program must not see errno change.
+    unsafe {
+        let errno = *libc::__errno_location();
+        libc::syscall(libc::SYS_futex, word.as_ptr(), operation | libc::FUTEX_PRIVATE_FLAG, value, 0_usize);
+        *libc::__errno_location() = errno;
+    }
+}
+
+/// Sleeps while a word has a value. It may return early.
+pub(crate) fn futex_wait(word: &AtomicU32, value: u32) {
+    futex(word, libc::FUTEX_WAIT, value);
+}
+
+pub(crate) fn futex_wake(word: &AtomicU32, count: i32) {
+    futex(word, libc::FUTEX_WAKE, count as u32);
+}
+
+/// Fetches the page of a byte for writing, without changing it.
+///
+/// # Safety
+/// The byte must be writable.
+pub(crate) unsafe fn claim(address: usize) {
+    // SAFETY: guaranteed by the caller.
+    unsafe { asm!("lock or byte ptr [{}], 0", in(reg) address, options(nostack)) };
 }
 
 /// Reads the monotonic clock of rank 0.
 pub(crate) fn now() -> Duration {
-    loop {
-        // This store fetches the page, without which the call fails.
-        let mut time = [0_u64; 2];
-        let arguments = [libc::CLOCK_MONOTONIC as usize, time.as_mut_ptr() as usize, 0, 0];
-        // SAFETY: the array has the layout of a timespec.
-        if unsafe { through_gate(Kernel::Home, libc::SYS_clock_gettime, arguments) } == 0 {
-            return Duration::new(time[0], time[1] as u32);
-        }
-    }
+    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    // SAFETY: the pointer is valid.
+    unsafe { libc::clock_gettime(libc::CLOCK_MONOTONIC, &raw mut time) };
+    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
 /// Returns the size of the stack that a C program's thread gets by default.

@@ -4,16 +4,20 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use scifs_omp_abi::{OwnPage, call};
 
-use crate::sync::{Barrier, Event, Lock, Waiting};
-use crate::sys::{self, Kernel};
+use crate::sync::{Barrier, Event, Lock};
+use crate::sys;
 
 /// A group takes this fraction of its fair part of the chunks that remain in a dynamic loop.
 const SHARES_PER_GROUP: u64 = 4;
+
+/// This bit of a barrier's result makes the threads meet in their groups next time. The placement can change at
+/// any moment, but all threads must agree.
+const IN_GROUPS: usize = 1;
 
 /// Zeroed memory that the compiler wants for a construct, such as the partial sums of a scan.
 pub(crate) type Scratch = Arc<[AtomicU64]>;
@@ -26,11 +30,10 @@ pub(crate) fn new_scratch(bytes: usize) -> Scratch {
 pub(crate) struct Team {
     size: usize,
     groups: Vec<OwnPage<Group>>,
-    /// Whether the groups meet in the daemons in even and in odd rounds. The placement can change at any
-    /// time, but all threads must agree, so one of them decides a round ahead.
-    meets_in_daemons: OwnPage<[AtomicBool; 2]>,
-    /// The barrier for the other rounds.
+    /// The barrier of all threads, which is the faster one while they are on rank 0.
     barrier: OwnPage<Barrier>,
+    /// The order for the next region. Only the threads of the first group use it while they meet in groups.
+    order: OwnPage<AtomicUsize>,
     tickets: OwnPage<Tickets>,
     turn: OwnPage<Turn>,
     broadcast: OwnPage<AtomicUsize>,
@@ -74,7 +77,8 @@ struct Turn {
 impl Team {
     /// Takes the group of each thread.
     pub(crate) fn new(groups: &[usize]) -> Self {
-        let mut team = Self { size: groups.len(), ..Self::default() };
+        let mut team = Self::default();
+        team.size = groups.len();
         for &group in groups {
             if group == team.groups.len() {
                 team.groups.push(OwnPage::default());
@@ -85,6 +89,14 @@ impl Team {
     }
 }
 
+impl Drop for Team {
+    fn drop(&mut self) {
+        if self.groups.len() > 1 {
+            sys::ask_rank(call::DISSOLVE, &[std::ptr::from_ref(self) as usize]);
+        }
+    }
+}
+
 /// One thread's part in a team.
 #[derive(Debug)]
 pub(crate) struct Member {
@@ -92,9 +104,8 @@ pub(crate) struct Member {
     pub(crate) number: usize,
     pub(crate) size: usize,
     group: usize,
-    /// The index of the region to which the ranks attribute their CPU time.
-    pub(crate) region: Cell<usize>,
-    // These count what the thread has passed.
+    meets_in_groups: Cell<bool>,
+    // These count what the thread has passed. The rounds are those of the barriers in groups.
     rounds: Cell<usize>,
     tickets: Cell<u64>,
     checked_tickets: Cell<u64>,
@@ -109,7 +120,7 @@ impl Member {
             team,
             number,
             group,
-            region: Cell::new(0),
+            meets_in_groups: Cell::new(false),
             rounds: Cell::new(0),
             tickets: Cell::new(0),
             checked_tickets: Cell::new(0),
@@ -122,32 +133,59 @@ impl Member {
         self.team.groups.len() > 1
     }
 
-    fn with_whole_team(&self) -> Waiting {
-        Waiting { kernel: Kernel::Home, threads: self.size }
+    pub(crate) fn meets_in_groups(&self) -> bool {
+        self.meets_in_groups.get()
     }
 
     pub(crate) fn barrier(&self) {
-        let team = &*self.team;
-        let round = self.rounds.replace(self.rounds.get() + 1);
-        if !team.meets_in_daemons[round % 2].load(SeqCst) {
-            return team.barrier.wait(self.with_whole_team(), || self.plan_round(round + 1));
-        }
-        let group = &team.groups[self.group];
-        group.barrier.wait(Waiting { kernel: Kernel::Local, threads: group.size }, || {
-            if self.group == 0 {
-                self.plan_round(round + 1);
-            }
-            sys::ask_rank(call::BARRIER, team.groups.len(), self.region.get());
-        });
+        self.follow(self.meet(1, || 0));
     }
 
-    fn plan_round(&self, round: usize) {
-        let plan = &self.team.meets_in_daemons[round % 2];
-        let is_distributed = self.spans_ranks() && sys::board().placement.is_distributed();
-        // Even a store of the same value would take the page away from the other nodes.
-        if plan.load(SeqCst) != is_distributed {
-            plan.store(is_distributed, SeqCst);
+    /// Starts a region in the primary thread. The order is an even number that the workers receive.
+    pub(crate) fn give_order(&self, order: usize) {
+        self.team.order.store(order, SeqCst);
+        self.await_order();
+    }
+
+    /// Waits for the start of a region. A worker must not have joined the previous one.
+    pub(crate) fn await_order(&self) -> usize {
+        self.follow(self.meet(1, || self.team.order.load(SeqCst)))
+    }
+
+    /// Waits for the end of a region. The next barrier is of the same kind, so that workers can pass both at once.
+    pub(crate) fn join(&self) {
+        self.meet(1, || 0);
+    }
+
+    /// Ends a worker's part in a region, and waits for the next. Another rank needs one round trip for both.
+    pub(crate) fn join_and_await_order(&self) -> usize {
+        if self.meets_in_groups() && self.group != 0 {
+            return self.follow(self.meet(2, || 0));
         }
+        self.join();
+        self.await_order()
+    }
+
+    /// Passes a number of barriers. One thread of the first group calls `value`, and all threads get the result.
+    fn meet(&self, rounds: usize, value: impl FnOnce() -> usize) -> usize {
+        let team = &*self.team;
+        let decide = || value() | if self.spans_ranks() && sys::is_spread() { IN_GROUPS } else { 0 };
+        if !self.meets_in_groups() {
+            return team.barrier.wait(self.size, decide);
+        }
+        let round = self.rounds.get() + rounds;
+        self.rounds.set(round);
+        let group = &team.groups[self.group];
+        group.barrier.wait(group.size, || {
+            let value = if self.group == 0 { decide() } else { 0 };
+            let name = std::ptr::from_ref(team) as usize;
+            sys::ask_rank(call::MEET, &[name, team.groups.len(), self.group, round, value])
+        })
+    }
+
+    fn follow(&self, result: usize) -> usize {
+        self.meets_in_groups.set(result & IN_GROUPS != 0);
+        result & !IN_GROUPS
     }
 
     /// Returns the tickets of the next construct.
@@ -221,13 +259,13 @@ impl Member {
             if turn.iteration.load(SeqCst) == wanted {
                 return;
             }
-            turn.passed.wait_for_change(seen, self.with_whole_team());
+            turn.passed.wait_for_change(seen, self.size);
         }
     }
 
     pub(crate) fn pass_turn(&self, next: u64) {
         self.team.turn.iteration.store(next, SeqCst);
-        self.team.turn.passed.advance(Kernel::Home);
+        self.team.turn.passed.advance();
     }
 
     /// Returns the value that one thread passes. Another barrier must precede the next broadcast.

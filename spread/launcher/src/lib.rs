@@ -1,61 +1,61 @@
-//! `scifs omp`: runs one OpenMP program on several nodes.
+//! `scifs spread`: runs the threads of one program on several nodes.
 //!
 //! [`scifs_jobs::runtime`] runs the job. This crate checks the command, and describes the ranks to it.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
+use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use clap::ValueHint;
-use rustix::fs::XattrFlags;
+use clap::{ArgGroup, ValueHint};
 use rustix::process::{Resource, getrlimit};
+use rustix::rand::GetRandomFlags;
 use scifs_command::{CliError, CommandError, installed};
 use scifs_control::exit::Exit;
 use scifs_jobs::hosts::{self, Needs, Ranks};
 use scifs_jobs::runtime::{self, Job, Rank, Runtime};
 use scifs_jobs::with_cluster::Detach;
 use scifs_jobs::{IoContext, Site, TemporaryClusters};
-use scifs_omp_abi::{Distribution, Options, RANKS_MAX, SETTINGS_VARIABLE, Settings};
+use scifs_omp_abi::{Distribution, KEY_BYTES, Options, RANKS_MAX, SETTINGS_VARIABLE, Settings, file_bytes};
 use serde::{Deserialize, Serialize};
 
-/// Programs reserve far more addresses than they touch. Each job takes these from the cluster's 32 TiB.
-const ADDRESSES_PER_BYTE: u64 = 8;
-const ADDRESSES_MIN: u64 = 128 << 30;
-const ADDRESSES_MAX: u64 = 8 << 40;
-
-/// Run an OpenMP program on the cores and memory of several nodes
+/// Run the threads of a program on the cores and memory of several machines
 ///
-/// The program must be dynamically linked, and compiled by GCC with -fopenmp. It remains one process: rank 0
-/// runs main, has the files and the standard streams, receives the signals, and exits with the program's exit
-/// code. The threads of parallel regions run on all ranks. A region that is slower that way runs on rank 0
-/// from then on. If a rank or its node fails, all ranks exit with code 32. Other ranks exit with 0 otherwise.
+/// The program needs no changes, and may use pthreads, C++, Rust or OpenMP. It sees the CPUs of all ranks, but
+/// remains one process: rank 0 has the files and the standard streams, receives the signals, and exits with the
+/// program's exit code. Threads move to other ranks when rank 0 is busy, and return if that loses time. If a
+/// rank or its node fails, all ranks exit with code 32. Other ranks exit with 0 otherwise.
 ///
 /// With --hosts, this machine is rank 0, and ssh starts one more rank on each of the others. They need neither
 /// SciFS nor the program.
 ///
 /// With --mount, start the same command once per rank. The rank, size and job name are taken from MPICH, Open
 /// MPI, Slurm or a Kubernetes indexed Job (which needs --size). Without any of them, the job has one rank.
-/// That lets any dynamically linked program use the memory of the whole cluster.
+/// That lets a program use the memory of the whole cluster.
 #[derive(Debug, clap::Args)]
 #[command(
-    override_usage = "scifs omp <--hosts HOSTS | --nodes N | --mount DIR> [OPTIONS] [--] <PROGRAM> [ARGUMENT]...",
+    override_usage = "scifs spread <--hosts HOSTS | --nodes N | --mount DIR> [OPTIONS] [--] <PROGRAM> [ARGUMENT]...",
     after_help = EXAMPLES,
     arg_required_else_help = true
 )]
+// The ranks connect to each other on any cluster, so --ports does not need --hosts here.
+#[command(mut_group("Network", |_| ArgGroup::new("Network").multiple(true).args(["interface", "ports"])))]
+#[command(mut_arg("interface", |interface| interface.requires("HostList")))]
 pub struct Args {
     #[command(flatten)]
     site: Site,
-    /// The threads per rank (default: the CPUs that the rank may use)
+    /// The CPUs that each rank contributes (default: all that it may use)
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=4096))]
     threads: Option<u32>,
-    /// When a region runs on all ranks: auto (while it gains from that), always or never
+    /// When threads run on other ranks: auto (while that gains), always or never. For tests, remote keeps all
+    /// threads off rank 0, and random keeps moving them
     #[arg(long, value_name = "WHEN", default_value = "auto", value_parser = parse_distribution)]
     distribute: Distribution,
-    /// End with a report on the standard error of rank 0: each region's function, time and placement, and the
-    /// data for which its threads contend
+    /// End with a report on the standard error of rank 0: where the time went, and the data for which
+    /// the threads contend
     #[arg(long)]
     profile: bool,
     /// Have rank 0 write the profile to FILE as JSON
@@ -69,24 +69,25 @@ pub struct Args {
 
 const EXAMPLES: &str = "\
 Examples:
-  scifs omp --hosts bob,alice@carol -- ./solver
-  scifs omp --nodes 2 --threads 1 -- muscle -align in.fa -output out.fa
-  scifs omp --nodes 2 --threads 4 --profile -- ./solver
-  srun -N 8 scifs with-cluster -- scifs omp -- ./solver
-  mpirun -n 8 scifs omp --mount /dsm -- ./solver
-  scifs omp --mount /dsm -- sort -S 200G records.txt";
+  scifs spread --hosts bob,alice@carol -- xz -T0 backup.tar
+  scifs spread --nodes 2 --threads 4 --profile -- ./solver
+  srun -N 8 scifs with-cluster -- scifs spread -- ./solver
+  mpirun -n 8 scifs spread --mount /dsm -- ./solver
+  scifs spread --mount /dsm -- sort -S 200G records.txt";
 
 fn parse_distribution(text: &str) -> Result<Distribution, &'static str> {
     match text {
         "auto" => Ok(Distribution::Auto),
         "always" => Ok(Distribution::Always),
         "never" => Ok(Distribution::Never),
-        _ => Err("use auto, always or never"),
+        "remote" => Ok(Distribution::Remote),
+        "random" => Ok(Distribution::Random),
+        _ => Err("use auto, always, never, remote or random"),
     }
 }
 
 #[derive(Debug, thiserror::Error)]
-enum OmpError {
+enum SpreadError {
     #[error("cannot run {0}: there is no such program, or it is not executable; check its name and PATH")]
     NoProgram(PathBuf),
     #[error(
@@ -104,7 +105,7 @@ enum OmpError {
     Limit { command: &'static str, gibibytes: u64 },
 }
 
-impl CommandError for OmpError {
+impl CommandError for SpreadError {
     fn exit(&self) -> Exit {
         match self {
             Self::NotInstalled { .. } | Self::LibraryPath(_) | Self::Limit { .. } => Exit::System,
@@ -114,45 +115,43 @@ impl CommandError for OmpError {
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-struct OpenMp {
+struct Spread {
     /// The path of `scifs-omp-rank`.
     executable: PathBuf,
     command: Vec<OsString>,
     options: Options,
 }
 
-impl Runtime for OpenMp {
-    const NAME: &str = "omp";
+impl Runtime for Spread {
+    const NAME: &str = "spread";
     const PROCESS: &str = "process";
     const PROGRAM_SIGNALS: &[i32] = &[libc::SIGUSR1, libc::SIGUSR2, libc::SIGALRM];
 
+    /// Creates the job's file. Each process that uses other ranks creates the file for its memory beside it.
     fn create_heap(&self, mount: &Path, path: &Path) -> Result<(), CliError> {
         let cluster = rustix::fs::statvfs(mount).context("query the size of", mount)?;
-        let bytes = (cluster.f_blocks * cluster.f_frsize).saturating_mul(ADDRESSES_PER_BYTE);
-        let bytes = bytes.clamp(ADDRESSES_MIN, ADDRESSES_MAX).next_multiple_of(1 << 30);
+        let bytes = file_bytes(cluster.f_blocks * cluster.f_frsize);
         for (resource, command) in [(Resource::Fsize, "ulimit -f"), (Resource::As, "ulimit -v")] {
             if getrlimit(resource).current.is_some_and(|limit| limit <= bytes) {
-                return Err(OmpError::Limit { command, gibibytes: bytes >> 30 }.into());
+                return Err(SpreadError::Limit { command, gibibytes: bytes >> 30 }.into());
             }
         }
-        let file =
+        let mut key = [0; KEY_BYTES];
+        rustix::rand::getrandom(&mut key, GetRandomFlags::empty()).context("generate a key for", path)?;
+        let mut file =
             File::options().write(true).create_new(true).mode(0o600).open(path).context("create", path)?;
-        // The compiler inlines atomic instructions, which need strict pages. Replicas would be of no use,
-        // because the job does not survive a failure.
-        for (name, value) in [("user.scifs.consistency", "strict"), ("user.scifs.replicas", "1")] {
-            rustix::fs::fsetxattr(&file, name, value.as_bytes(), XattrFlags::empty())
-                .context("configure", path)?;
-        }
-        Ok(file.set_len(bytes).context("resize", path)?)
+        Ok(file.write_all(&key).context("write", path)?)
     }
 
     fn command(&self, job: &Job, rank: &Rank<'_>) -> Command {
         let settings = Settings {
             rank: rank.number as usize,
             size: job.size() as usize,
-            memory: rank.heap.into(),
-            report: rank.report,
-            is_successor: false,
+            job_file: rank.heap.into(),
+            report: Some(rank.report),
+            listener: rank.listener,
+            endpoints: rank.endpoints.into(),
+            cluster: None,
             stack_limit: None,
             options: self.options.clone(),
         };
@@ -182,10 +181,11 @@ pub fn run(args: &Args, clusters: &'static dyn TemporaryClusters, detach: Detach
             detach,
         );
     }
-    let job = Job::new::<OpenMp>(&args.site, None)?;
+    let mut job = Job::new::<Spread>(&args.site, None)?;
     if job.size() as usize > RANKS_MAX {
-        return Err(OmpError::TooManyRanks.into());
+        return Err(SpreadError::TooManyRanks.into());
     }
+    job.listen(&args.site)?;
     let name = &args.command[0];
     let mut options = Options {
         // The other ranks find the code in shared memory, and only call themselves after the program.
@@ -197,7 +197,7 @@ pub fn run(args: &Args, clusters: &'static dyn TemporaryClusters, detach: Detach
         profile_json: None,
     };
     if options.library.to_string_lossy().contains([' ', ':']) {
-        return Err(OmpError::LibraryPath(options.library).into());
+        return Err(SpreadError::LibraryPath(options.library).into());
     }
     if let Some(path) = &args.profile_json
         && job.first_rank() == 0
@@ -208,20 +208,20 @@ pub fn run(args: &Args, clusters: &'static dyn TemporaryClusters, detach: Detach
     }
     let executable = find_part(installed::OMP_PROCESS)?;
     let ending =
-        runtime::run(&job, &OpenMp { executable, command: args.command.clone(), options }, clusters)?;
+        runtime::run(&job, &Spread { executable, command: args.command.clone(), options }, clusters)?;
     std::process::exit(ending.code.into())
 }
 
 /// Runs the coordinator of the parent process's job.
 pub fn coordinate(clusters: &'static dyn TemporaryClusters) -> Result<(), CliError> {
-    runtime::coordinate::<OpenMp>(clusters)
+    runtime::coordinate::<Spread>(clusters)
 }
 
-fn find_program(name: &OsStr) -> Result<PathBuf, OmpError> {
+fn find_program(name: &OsStr) -> Result<PathBuf, SpreadError> {
     scifs_jobs::find_program(name, std::env::var_os("PATH").as_deref())
-        .ok_or_else(|| OmpError::NoProgram(name.into()))
+        .ok_or_else(|| SpreadError::NoProgram(name.into()))
 }
 
-fn find_part(part: installed::Part) -> Result<PathBuf, OmpError> {
-    part.find().map_err(|paths| OmpError::NotInstalled { name: part.name, paths, variable: part.variable })
+fn find_part(part: installed::Part) -> Result<PathBuf, SpreadError> {
+    part.find().map_err(|paths| SpreadError::NotInstalled { name: part.name, paths, variable: part.variable })
 }

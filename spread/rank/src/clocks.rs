@@ -1,49 +1,36 @@
-//! Lets a remote thread read the clocks of rank 0 without going there each time.
+//! The clocks of rank 0, as each rank knows them.
+//!
+//! Every message from rank 0 has its readings. They are in the past when they arrive, so the estimate of another
+//! rank lags. A thread's time therefore never runs backwards when it returns to rank 0. Nor does it when the
+//! thread leaves, because the readings that travel with it are later than all that it has seen.
 
-use rustix::io::Result;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicI64, AtomicU64};
+
+use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 
-use crate::cpu::Call;
-use crate::memory;
-use crate::report::OrFail;
+pub(crate) const SECOND: i64 = 1_000_000_000;
+/// The monotonic clock is first.
+const CLOCKS: [ClockId; 4] =
+    [ClockId::Monotonic, ClockId::Realtime, ClockId::MonotonicRaw, ClockId::Boottime];
+/// NTP slews each of two clocks by at most 500 parts per million.
+const DRIFT_DIVISOR: i64 = 1000;
+/// A clock that falls back this far against the monotonic one has been set.
+const STEP_NANOS_MIN: i64 = SECOND / 10;
 
-const SECOND: i64 = 1_000_000_000;
-const CLOCKS: [i32; 4] =
-    [libc::CLOCK_MONOTONIC, libc::CLOCK_REALTIME, libc::CLOCK_MONOTONIC_RAW, libc::CLOCK_BOOTTIME];
-/// The calling process's CPU time in user mode. Time in the kernel is mostly the cost of moving pages.
-pub(crate) const USER_TIME: i32 = -7;
-/// Within this time, two clocks drift apart by less than a visit to rank 0 takes.
-const VALID_NANOS: i64 = SECOND;
-
-/// Reads a local clock, in nanoseconds.
-pub(crate) fn read(clock: i32) -> i64 {
-    let mut time = [0_i64; 2];
-    Call::new(libc::SYS_clock_gettime, &[clock as usize, time.as_mut_ptr() as usize])
-        .make()
-        .or_fail("read a clock");
-    time[0] * SECOND + time[1]
+fn read(clock: ClockId) -> i64 {
+    let time = clock_gettime(clock);
+    time.tv_sec * SECOND + time.tv_nsec
 }
 
-/// Adds the CPU time of other ranks to the result of a successful call. `process` and `thread` supply it.
-pub(crate) fn add_remote_cpu_time(call: Call, process: impl FnOnce() -> i64, thread: i64) -> Result<()> {
-    const NANOS_PER_TICK: i64 = SECOND / 100;
-    let [first, second, ..] = call.arguments;
-    // A timespec and a timeval differ only in the unit of their second field.
-    let add = |nanos: i64, unit: i64| {
-        let [seconds, fraction] = memory::read::<[i64; 2]>(second)?;
-        let total = seconds * SECOND + fraction * unit + nanos;
-        memory::write(second, &[total / SECOND, total % SECOND / unit])
-    };
-    match (call.number, first as i32) {
-        (libc::SYS_clock_gettime, libc::CLOCK_PROCESS_CPUTIME_ID) => add(process(), 1),
-        (libc::SYS_clock_gettime, libc::CLOCK_THREAD_CPUTIME_ID) => add(thread, 1),
-        (libc::SYS_getrusage, libc::RUSAGE_SELF) => add(process(), 1000),
-        (libc::SYS_getrusage, libc::RUSAGE_THREAD) => add(thread, 1000),
-        (libc::SYS_times, _) if first != 0 => {
-            memory::write(first, &(memory::read::<i64>(first)? + process() / NANOS_PER_TICK))
-        }
-        _ => Ok(()),
-    }
+/// Reads this machine's monotonic clock, in nanoseconds.
+pub(crate) fn now() -> i64 {
+    read(ClockId::Monotonic)
+}
+
+pub(crate) fn seconds(nanos: i64) -> f64 {
+    nanos as f64 / SECOND as f64
 }
 
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
@@ -55,48 +42,83 @@ impl Readings {
     }
 }
 
-/// An estimate of the clocks of rank 0. They count as equal to the local ones until a reading refutes that.
-#[derive(Debug, Default)]
-pub(crate) struct HomeClocks {
-    offsets: [i64; CLOCKS.len()],
-    /// The local monotonic time at which the thread has to ask rank 0 again.
-    expiry: i64,
+/// One clock of rank 0 as a function of the local monotonic clock.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Estimate {
+    offset: i64,
+    /// What the estimate had reached when the offset was last lowered.
+    floor: i64,
 }
 
-impl HomeClocks {
-    /// Takes readings of rank 0 that were made between two local ones.
-    pub(crate) fn update(&mut self, before: Readings, home: Readings, after: Readings) {
-        for (clock, offset) in self.offsets.iter_mut().enumerate() {
-            // An estimate that lags never makes the thread's time run backwards when it returns to rank 0.
-            if *offset != 0 || !(before.0[clock]..=after.0[clock]).contains(&home.0[clock]) {
-                *offset = home.0[clock] - after.0[clock];
-            }
+impl Estimate {
+    fn at(self, local: i64) -> i64 {
+        (local + self.offset).max(self.floor)
+    }
+}
+
+/// Maintains the estimates of a rank other than 0.
+#[derive(Debug, Default)]
+pub(crate) struct Follower {
+    estimates: [Estimate; CLOCKS.len()],
+    /// The latest readings, and the local time of their arrival.
+    latest: Option<(Readings, i64)>,
+}
+
+/// The follower's estimates, as an offset and a floor each. The version is odd while they change, and zero on
+/// rank 0.
+static VERSION: AtomicU64 = AtomicU64::new(0);
+static PUBLISHED: [[AtomicI64; 2]; CLOCKS.len()] = [const { [const { AtomicI64::new(0) }; 2] }; _];
+
+impl Follower {
+    pub(crate) fn follow(&mut self, home: Readings) {
+        VERSION.fetch_add(1, SeqCst);
+        self.update(home, now());
+        for ([offset, floor], estimate) in PUBLISHED.iter().zip(self.estimates) {
+            offset.store(estimate.offset, SeqCst);
+            floor.store(estimate.floor, SeqCst);
         }
-        self.expiry = after.0[0] + VALID_NANOS;
+        VERSION.fetch_add(1, SeqCst);
     }
 
-    fn read(&self, clock: i32) -> Option<i64> {
-        let index = CLOCKS.iter().position(|known| *known == clock)?;
-        (read(libc::CLOCK_MONOTONIC) < self.expiry).then(|| read(clock) + self.offsets[index])
-    }
-
-    /// Answers a system call if it only reads a clock.
-    pub(crate) fn answer(&self, call: Call) -> Option<Result<usize>> {
-        match (call.number, call.arguments) {
-            (libc::SYS_clock_gettime, [clock, result, ..]) => {
-                let time = self.read(clock as i32)?;
-                Some(memory::write(result, &[time / SECOND, time % SECOND]).map(|()| 0))
-            }
-            (libc::SYS_gettimeofday, [result, 0, ..]) => {
-                let time = self.read(libc::CLOCK_REALTIME)?;
-                Some(memory::write_optional(result, &[time / SECOND, time % SECOND / 1000]).map(|()| 0))
-            }
-            (libc::SYS_time, [result, ..]) => {
-                let seconds = self.read(libc::CLOCK_REALTIME)? / SECOND;
-                Some(memory::write_optional(result, &seconds).map(|()| seconds as usize))
-            }
-            _ => None,
+    fn update(&mut self, home: Readings, local: i64) {
+        let before = self.latest.replace((home, local));
+        for (clock, estimate) in self.estimates.iter_mut().enumerate() {
+            let offset = home.0[clock] - local;
+            let lead = |readings: Readings| readings.0[clock] - readings.0[0];
+            *estimate = match before {
+                // The quickest message so far gives the best offset, but the clocks may have drifted since.
+                Some((readings, arrival)) if lead(readings) - lead(home) < STEP_NANOS_MIN => Estimate {
+                    offset: offset.max(estimate.offset - (local - arrival) / DRIFT_DIVISOR),
+                    floor: estimate.at(local),
+                },
+                _ => Estimate { offset, floor: 0 },
+            };
         }
+    }
+}
+
+/// Returns the time of a clock of rank 0 in nanoseconds, or -1 if only that rank's kernel knows it.
+///
+/// The vDSO calls this with the program's FS base, so it must use neither libc nor thread-local variables.
+pub(crate) extern "C" fn read_for_program(clock: i32) -> i64 {
+    let index = match clock {
+        libc::CLOCK_MONOTONIC | libc::CLOCK_MONOTONIC_COARSE => 0,
+        libc::CLOCK_REALTIME | libc::CLOCK_REALTIME_COARSE => 1,
+        libc::CLOCK_MONOTONIC_RAW => 2,
+        libc::CLOCK_BOOTTIME => 3,
+        _ => return -1,
+    };
+    loop {
+        let version = VERSION.load(SeqCst);
+        if version == 0 {
+            return read(CLOCKS[index]);
+        }
+        let [offset, floor] = &PUBLISHED[index];
+        let time = Estimate { offset: offset.load(SeqCst), floor: floor.load(SeqCst) }.at(now());
+        if version.is_multiple_of(2) && VERSION.load(SeqCst) == version {
+            return time;
+        }
+        rustix::thread::sched_yield();
     }
 }
 
@@ -105,11 +127,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_that_agrees_is_kept_and_any_other_is_estimated_from_below() {
-        let mut clocks = HomeClocks::default();
-        clocks.update(Readings([100; 4]), Readings([150, 5000, 20, 200]), Readings([200; 4]));
-        assert_eq!(clocks.offsets, [0, 4800, -180, 0]);
-        clocks.update(Readings([300; 4]), Readings([950, 5800, 820, 1000]), Readings([1000; 4]));
-        assert_eq!(clocks.offsets, [0, 4800, -180, 0]);
+    fn estimate_is_monotonic_and_lies_between_the_latest_reading_and_the_truth() {
+        const MESSAGE_INTERVAL: i64 = 1_000_000;
+        for parts_per_million in [-900, 0, 900] {
+            let truth = |local: i64| 77 * SECOND + local + local * parts_per_million / 1_000_000;
+            let mut follower = Follower::default();
+            for step in 1..5000 {
+                let local = step * MESSAGE_INTERVAL;
+                let reading = truth(local - 20_000 - step * 7919 % 500_000);
+                let before = follower.estimates[0].at(local);
+                follower.update(Readings([reading; _]), local);
+                let after = follower.estimates[0].at(local);
+                assert!(after >= before && (reading..=truth(local)).contains(&after), "step {step}");
+            }
+        }
+    }
+
+    #[test]
+    fn estimate_follows_a_clock_that_is_set_back_but_not_a_late_message() {
+        let mut follower = Follower::default();
+        let readings = |monotonic: i64, real: i64| Readings([monotonic, real, 0, 0].map(|it| it * SECOND));
+        follower.update(readings(10, 1000), 0);
+        follower.update(readings(11, 1001), 5 * SECOND);
+        assert_eq!(follower.estimates[1].at(5 * SECOND), 1005 * SECOND);
+        follower.update(readings(16, 500), 6 * SECOND);
+        assert_eq!(follower.estimates[1].at(6 * SECOND), 500 * SECOND);
     }
 }

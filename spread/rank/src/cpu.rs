@@ -1,26 +1,36 @@
 //! Runs the program's instructions until a signal stops them.
 //!
 //! Syscall user dispatch turns each system call from below the gate into SIGSYS. A thread enters the program
-//! with rt_sigreturn(2), and leaves it through a signal handler that does not return. Meanwhile its GS base
-//! holds its own stack pointer. Outside the program, a thread blocks signals except in [`with_signals`].
+//! with rt_sigreturn(2), and leaves it through a signal handler that does not return. Its GS base always points
+//! to its [`Core`], because the handler cannot use thread-local variables.
+//!
+//! A thread keeps the program's signal mask outside the program too, so the kernel chooses and interrupts the
+//! threads that it would without SciFS. The handler only stashes such a signal, and blocks further ones.
 
 #![allow(unsafe_code)]
 
 use std::arch::{asm, global_asm};
-use std::cell::Cell;
-use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard};
+use std::cell::UnsafeCell;
+use std::mem::offset_of;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicI32, AtomicI64, AtomicU32, AtomicUsize};
+use std::thread::JoinHandle;
 
 use rustix::io::{Errno, Result};
+use rustix::thread::futex;
 use scifs_omp_abi::{HOME_GATE, LOCAL_GATE, PAGE_BYTES};
 use serde::{Deserialize, Serialize};
 use zerocopy::{FromBytes, FromZeros, Immutable, IntoBytes};
 
 use crate::report::{self, OrFail};
-use crate::{lock, memory};
+use crate::{clocks, memory};
 
-/// The signal that makes a thread leave the program, so that it can be moved or paused.
-pub(crate) const KICK: i32 = 64;
+/// The signal that makes a thread leave the program, so that it can be moved or paused. Each libc reserves it
+/// and keeps it out of the program's signal sets. [`KICK_MARK`] tells a kick from libc's own use.
+pub(crate) const KICK: i32 = 33;
+const KICK_MARK: i32 = 0x5c1f5;
+pub(crate) const SIGNAL_MAX: i32 = 64;
 /// The error of a system call that must be repeated after a signal's handler, as in the kernel.
 pub(crate) const RESTART: Errno = Errno::from_raw_os_error(512);
 
@@ -28,14 +38,18 @@ pub(crate) const fn bit(signal: i32) -> u64 {
     1 << (signal - 1)
 }
 
-const MEMORY_FAULTS: u64 = bit(libc::SIGSEGV) | bit(libc::SIGBUS);
+/// The signals that this process needs itself, whatever the program's mask and actions are.
+const OWN_SIGNALS: [i32; 4] = [libc::SIGSEGV, libc::SIGBUS, libc::SIGSYS, KICK];
+pub(crate) const NEVER_BLOCKED: u64 = bit(libc::SIGSEGV) | bit(libc::SIGBUS) | bit(libc::SIGSYS) | bit(KICK);
 /// The signals that an instruction can cause.
-const FAULTS: u64 = MEMORY_FAULTS | bit(libc::SIGILL) | bit(libc::SIGFPE) | bit(libc::SIGTRAP);
-/// The signals that are caught whatever the program wants.
-pub(crate) const ALWAYS_CAUGHT: u64 = FAULTS | bit(libc::SIGSYS) | bit(libc::SIGABRT) | bit(KICK);
-/// The mask outside the program.
-const OWN_MASK: u64 = !MEMORY_FAULTS;
+pub(crate) const FAULTS: u64 =
+    bit(libc::SIGSEGV) | bit(libc::SIGBUS) | bit(libc::SIGILL) | bit(libc::SIGFPE) | bit(libc::SIGTRAP);
+/// The signals that are caught even if they have their default action, so that a crash can be explained.
+pub(crate) const ALWAYS_CAUGHT: u64 = NEVER_BLOCKED | FAULTS | bit(libc::SIGABRT);
 
+/// This process's own code lies above the page of the gate.
+const OWN_CODE_START: usize = HOME_GATE + PAGE_BYTES;
+const SS_AUTODISARM: i32 = 1 << 31;
 const SA_RESTORER: u64 = 0x0400_0000;
 const PR_SET_SYSCALL_USER_DISPATCH: usize = 59;
 const SYS_USER_DISPATCH: i32 = 2;
@@ -126,11 +140,8 @@ impl Signal {
         bit(self.number) & FAULTS != 0 && self.code > 0
     }
 
-    /// Returns whether any thread may handle it. The kernel sends the exceptions to the thread that causes
-    /// them.
-    pub(crate) fn is_for_process(&self) -> bool {
-        let exceptions = bit(libc::SIGPIPE) | bit(libc::SIGXFSZ) | bit(libc::SIGPROF) | bit(libc::SIGVTALRM);
-        self.code >= 0 && bit(self.number) & (ALWAYS_CAUGHT | exceptions) == 0
+    fn is_kick(&self) -> bool {
+        self.number == KICK && self.code == libc::SI_QUEUE && self.errno == KICK_MARK
     }
 
     /// Ends the job if the daemon could not supply a page.
@@ -156,6 +167,15 @@ pub(crate) struct Context {
 pub(crate) struct Call {
     pub(crate) number: i64,
     pub(crate) arguments: [usize; 6],
+}
+
+impl Registers {
+    /// Returns the general registers in the order of their numbers in instructions.
+    pub(crate) fn by_number(&self) -> [usize; 16] {
+        let Self { rax, rcx, rdx, rbx, rsp, rbp, rsi, rdi, r8, r9, r10, .. } = *self;
+        let [r11, r12, r13, r14, r15] = self.r11_to_r15;
+        [rax, rcx, rdx, rbx, rsp, rbp, rsi, rdi, r8, r9, r10, r11, r12, r13, r14, r15]
+    }
 }
 
 impl Context {
@@ -188,49 +208,105 @@ impl Context {
     }
 }
 
+/// The values of [`Core::state`]. Only a thread that is `INSIDE` the program or `ASLEEP` gets kicks, so none
+/// ever interrupts one of the program's system calls.
+const OUTSIDE: u32 = 0;
+const INSIDE: u32 = 1;
+const ASLEEP: u32 = 2;
+const KICKED: u32 = 3;
+
+/// The stash has a slot for one signal of any number, and one for each that is never blocked.
+const SLOTS: usize = 1 + OWN_SIGNALS.len();
+const KICK_ARRIVED: u32 = 1 << SLOTS;
+
+/// What a thread shares with its signal handler, and with those that kick it.
+#[derive(Debug)]
+#[repr(C)]
+pub(crate) struct Core {
+    /// The thread's own stack pointer while it is in the program, and otherwise zero.
+    stack: AtomicUsize,
+    /// Its own FS base.
+    thread_pointer: AtomicUsize,
+    /// The function that the vDSO calls.
+    read_clock: usize,
+    /// A bit for each slot of the stash that is in use, and [`KICK_ARRIVED`].
+    pending: AtomicU32,
+    state: AtomicU32,
+    id: AtomicI32,
+    /// The kernel's mask is not that of the program, but blocks all that it can.
+    is_blocked: AtomicBool,
+    /// Twice the nanoseconds in which the thread has been idle. While it is, this has its lowest bit set and is
+    /// relative to the monotonic clock.
+    idle: AtomicI64,
+    stash: [UnsafeCell<Signal>; SLOTS],
+}
+
+pub(crate) const READ_CLOCK_OFFSET: usize = offset_of!(Core, read_clock);
+pub(crate) const PENDING_OFFSET: usize = offset_of!(Core, pending);
+
+// SAFETY: only the thread itself and its signal handler use the stash, and `pending` says whose turn it is.
+unsafe impl Sync for Core {}
+
 global_asm!(
-    ".globl scifs_enter, scifs_on_signal, scifs_return, scifs_call, scifs_call_end, scifs_call_abandon",
+    ".globl scifs_enter, scifs_enter_check, scifs_enter_abandon, scifs_leave, scifs_return, scifs_read_clock",
+    ".globl scifs_call_check, scifs_call, scifs_call_end, scifs_call_abandon",
     "scifs_enter:",
     "push rbx; push rbp; push r12; push r13; push r14; push r15",
-    "rdfsbase rax; push rax",
-    "wrgsbase rsp",
+    "mov gs:[{stack}], rsp",
     "wrfsbase rsi",
     "mov rsp, rdi",
+    // A signal that arrives between a check and the end of its call sends the thread to the label `abandon`.
+    "scifs_enter_check:",
+    "cmp dword ptr gs:[{pending}], 0; jne scifs_enter_abandon",
+    "mov eax, {sigreturn}; syscall",
+    "scifs_enter_abandon:",
+    "xor edi, edi; xor esi, esi",
+    // This returns its arguments from `scifs_enter`.
+    "scifs_leave:",
+    "mov rsp, gs:[{stack}]",
+    "mov rax, gs:[{thread_pointer}]; wrfsbase rax",
+    "mov qword ptr gs:[{stack}], 0",
+    "pop r15; pop r14; pop r13; pop r12; pop rbp; pop rbx",
+    "mov rax, rdi; mov rdx, rsi; ret",
     "scifs_return:",
     "mov eax, {sigreturn}; syscall",
-    // If the signal has interrupted the program, this returns from `scifs_enter`.
-    "scifs_on_signal:",
-    "rdgsbase rax; test rax, rax; jz {on_own_signal}",
-    "mov rsp, rax",
-    "xor eax, eax; wrgsbase rax",
-    "pop rax; wrfsbase rax",
-    "pop r15; pop r14; pop r13; pop r12; pop rbp; pop rbx",
-    "mov rax, rsi; ret",
-    // A signal that arrives between the check and the end of the call sends the thread to the last label.
+    "scifs_call_check:",
+    "cmp dword ptr gs:[{pending}], 0; jne scifs_call_abandon",
     "scifs_call:",
-    "cmp dword ptr [rdx], 0; jne scifs_call_abandon",
     "mov rax, rdi",
     "mov rdi, [rsi]; mov rdx, [rsi + 16]; mov r10, [rsi + 24]; mov r8, [rsi + 32]; mov r9, [rsi + 40]",
     "mov rsi, [rsi + 8]; syscall",
     "scifs_call_end: ret",
     "scifs_call_abandon: mov rax, -{restart}; ret",
+    // The program's stack may be too small, or may fault, so this uses the thread's own.
+    "scifs_read_clock:",
+    "mov rax, rsp; mov rsp, gs:[{stack}]; and rsp, -16",
+    "push rax; push rax; call {read_clock}; pop rsp; ret",
+    stack = const offset_of!(Core, stack),
+    thread_pointer = const offset_of!(Core, thread_pointer),
+    pending = const PENDING_OFFSET,
     sigreturn = const libc::SYS_rt_sigreturn,
     restart = const RESTART.raw_os_error(),
-    on_own_signal = sym on_own_signal,
+    read_clock = sym clocks::read_for_program,
 );
 
-/// The arguments of the signal handler, which point into the signal stack.
+/// The arguments of the signal handler, which point into the signal stack. Both are null if the program has not
+/// run, and the first is if an asynchronous signal has stopped it.
 #[repr(C)]
-struct Stop {
+struct Exit {
     signal: *const Signal,
     saved: *const UserContext,
 }
 
 unsafe extern "C" {
-    fn scifs_enter(context: *const UserContext, thread_pointer: usize) -> Stop;
-    fn scifs_on_signal();
+    fn scifs_enter(context: *const UserContext, thread_pointer: usize) -> Exit;
+    fn scifs_enter_check();
+    fn scifs_enter_abandon();
+    fn scifs_leave(signal: *const Signal, saved: *const UserContext) -> !;
     fn scifs_return();
-    fn scifs_call(number: i64, arguments: &[usize; 6], caught: *const Signal) -> isize;
+    fn scifs_read_clock();
+    fn scifs_call_check(number: i64, arguments: &[usize; 6]) -> isize;
+    fn scifs_call(number: i64, arguments: &[usize; 6]) -> isize;
     fn scifs_call_end();
     fn scifs_call_abandon();
 }
@@ -239,49 +315,223 @@ fn label(label: unsafe extern "C" fn()) -> usize {
     label as usize
 }
 
-thread_local! {
-    /// A signal that has arrived outside the program. Its number is zero if there is none.
-    static CAUGHT: Cell<Signal> = const { Cell::new(Signal::new(0)) };
-}
-
-extern "C" fn on_own_signal(_number: i32, signal: &Signal, saved: &mut UserContext) {
-    let rip = &mut saved.registers.rip;
-    signal.check_page();
-    if !signal.is_fault() {
-        CAUGHT.set(*signal);
-        saved.mask = OWN_MASK;
-        if (scifs_call as *const () as usize..label(scifs_call_end)).contains(rip) {
-            *rip = label(scifs_call_abandon);
-        }
-    } else if *rip == memory::scifs_copy as *const () as usize {
-        *rip = label(memory::scifs_copy_end);
-    } else {
-        report::fail(format_args!(
-            "internal error: signal {} for {:#x} at {rip:#x}",
-            signal.number, signal.address
-        ));
+/// Returns `None` in a thread that never runs the program.
+fn own_core() -> Option<&'static Core> {
+    let core: *const Core;
+    // SAFETY: a `Cpu` keeps its core alive for as long as the GS base of a thread points to it.
+    unsafe {
+        asm!("rdgsbase {}", out(reg) core, options(nomem, nostack, preserves_flags));
+        core.as_ref()
     }
 }
 
-pub(crate) fn caught() -> Option<Signal> {
-    Some(CAUGHT.get()).filter(|signal| signal.number != 0)
+fn set_own_core(core: *const Core) {
+    // SAFETY: nothing else in this process uses the GS base.
+    unsafe { asm!("wrgsbase {}", in(reg) core, options(nostack, preserves_flags)) };
+}
+
+fn core() -> &'static Core {
+    own_core().expect("the thread runs the program")
+}
+
+/// This may run with the program's FS base, and so must not use libc until it knows that it does not.
+extern "C" fn on_signal(_number: i32, signal: &Signal, saved: &mut UserContext) {
+    let core = own_core();
+    if signal.is_fault() || signal.is_system_call() {
+        let Some(core) = core.filter(|core| core.stack.load(Relaxed) != 0) else {
+            return on_own_fault(signal, &mut saved.registers.rip);
+        };
+        if signal.is_fault() {
+            core.is_blocked.store(true, Relaxed);
+        }
+        // SAFETY: the thread is within `scifs_enter`.
+        unsafe { scifs_leave(signal, saved) }
+    }
+    let Some(core) = core else { return };
+    if signal.is_kick() {
+        core.pending.fetch_or(KICK_ARRIVED, SeqCst);
+    } else {
+        core.stash(signal);
+        core.is_blocked.store(true, Relaxed);
+        saved.mask = !NEVER_BLOCKED;
+    }
+    let rip = &mut saved.registers.rip;
+    if *rip < OWN_CODE_START {
+        core.is_blocked.store(true, Relaxed);
+        // SAFETY: the thread is within `scifs_enter`.
+        unsafe { scifs_leave(std::ptr::null(), saved) }
+    } else if (label(scifs_enter_check)..label(scifs_enter_abandon)).contains(rip) {
+        *rip = label(scifs_enter_abandon);
+    } else if (scifs_call_check as *const () as usize..label(scifs_call_end)).contains(rip) {
+        *rip = label(scifs_call_abandon);
+    }
+}
+
+fn on_own_fault(signal: &Signal, rip: &mut usize) {
+    signal.check_page();
+    *rip = memory::recovery_from(*rip).unwrap_or_else(|| {
+        let Signal { number, address, .. } = signal;
+        report::fail(format_args!("internal error: signal {number} for {address:#x} at {rip:#x}"))
+    });
+}
+
+impl Core {
+    fn stash(&self, signal: &Signal) {
+        let slot = OWN_SIGNALS.iter().position(|own| *own == signal.number).map_or(0, |index| index + 1);
+        // Like the kernel, this merges a second instance of a signal with the first.
+        if self.pending.load(SeqCst) & 1 << slot == 0 {
+            // SAFETY: the thread does not read the slot until its bit is set.
+            unsafe { self.stash[slot].get().write_volatile(*signal) };
+            self.pending.fetch_or(1 << slot, SeqCst);
+        }
+    }
+
+    fn stashed(&self, slot: usize) -> Option<Signal> {
+        // SAFETY: the handler does not write the slot while its bit is set.
+        (self.pending.load(SeqCst) & 1 << slot != 0)
+            .then(|| unsafe { self.stash[slot].get().read_volatile() })
+    }
+
+    pub(crate) fn id(&self) -> i32 {
+        self.id.load(Relaxed)
+    }
+
+    /// Makes the thread leave the program, if it is there. Change what it checks before entering first.
+    pub(crate) fn kick(&self) {
+        self.kick_if(INSIDE);
+    }
+
+    /// Works like [`Self::kick`], but also ends a [`sleep`].
+    pub(crate) fn interrupt(&self) {
+        self.kick_if(INSIDE);
+        self.kick_if(ASLEEP);
+    }
+
+    fn kick_if(&self, state: u32) {
+        if self.state.compare_exchange(state, KICKED, SeqCst, SeqCst).is_err() {
+            return;
+        }
+        let kick = Signal { code: libc::SI_QUEUE, errno: KICK_MARK, ..Signal::new(KICK) };
+        let process = std::process::id() as usize;
+        let arguments = [process, self.id() as usize, KICK as usize, &raw const kick as usize];
+        if Call::new(libc::SYS_rt_tgsigqueueinfo, &arguments).make().is_err() {
+            // The user's queue of signals is full. The thread stops at its next system call instead.
+            self.pending.fetch_or(KICK_ARRIVED, SeqCst);
+            wake_all(&self.pending);
+        }
+    }
+
+    /// Waits until a thread that has been kicked has left the program.
+    pub(crate) fn await_stop(&self) {
+        wait_while(&self.state, |state| state == KICKED);
+    }
+
+    /// Performs an action during which the thread can be kicked, unless `should_stop` is true already.
+    fn kickably<T>(
+        &self,
+        state: u32,
+        should_stop: impl FnOnce() -> bool,
+        action: impl FnOnce() -> T,
+    ) -> Option<T> {
+        self.state.store(state, SeqCst);
+        let result = (!should_stop()).then(action);
+        if self.state.swap(OUTSIDE, SeqCst) == KICKED {
+            wake_all(&self.state);
+            // The kick must not arrive during a later system call.
+            wait_while(&self.pending, |pending| pending & KICK_ARRIVED == 0);
+            self.pending.fetch_and(!KICK_ARRIVED, SeqCst);
+        }
+        result
+    }
+
+    /// Returns the time that the thread has spent in calls that can block, up to `now`.
+    pub(crate) fn idle_nanos(&self, now: i64) -> i64 {
+        let idle = self.idle.load(Relaxed);
+        if idle & 1 == 0 { idle >> 1 } else { now - (idle >> 1) }
+    }
+}
+
+/// Counts the time of an action as idle.
+pub(crate) fn idly<T>(action: impl FnOnce() -> T) -> T {
+    let idle = &core().idle;
+    let origin = clocks::now() - (idle.load(Relaxed) >> 1);
+    idle.store(origin << 1 | 1, Relaxed);
+    let result = action();
+    idle.store((clocks::now() - origin) << 1, Relaxed);
+    result
+}
+
+/// Counts some of the calling thread's idle time as active after all.
+pub(crate) fn count_as_active(nanos: i64) {
+    core().idle.fetch_sub(nanos << 1, Relaxed);
+}
+
+pub(crate) fn wait_while(word: &AtomicU32, condition: impl Fn(u32) -> bool) {
+    loop {
+        let value = word.load(SeqCst);
+        if !condition(value) {
+            return;
+        }
+        // Every error means that the word has to be read again.
+        let _ = futex::wait(word, futex::Flags::PRIVATE, value, None);
+    }
+}
+
+pub(crate) fn wake_all(word: &AtomicU32) {
+    futex::wake(word, futex::Flags::PRIVATE, i32::MAX as u32).or_fail("wake a thread");
+}
+
+/// Sleeps while a word has a value. Fails with [`RESTART`] after a signal or a kick, and may return early.
+pub(crate) fn wait_interruptibly(word: &AtomicU32, value: u32) -> Result<()> {
+    let operation = (libc::FUTEX_WAIT | libc::FUTEX_PRIVATE_FLAG) as usize;
+    match Call::new(libc::SYS_futex, &[word.as_ptr() as usize, operation, value as usize])
+        .make_interruptibly()
+    {
+        Err(Errno::INTR | RESTART) => Err(RESTART),
+        _ => Ok(()),
+    }
+}
+
+/// Makes interruptible calls that [`Core::interrupt`] ends too. Fails with [`RESTART`] if `should_stop` is true.
+pub(crate) fn sleep<T>(should_stop: impl FnOnce() -> bool, calls: impl FnOnce() -> Result<T>) -> Result<T> {
+    core().kickably(ASLEEP, should_stop, calls).unwrap_or(Err(RESTART))
+}
+
+/// Returns the signals that have arrived outside the program.
+pub(crate) fn caught() -> impl Iterator<Item = Signal> {
+    (0..SLOTS).filter_map(|slot| core().stashed(slot))
 }
 
 pub(crate) fn take_caught() -> Option<Signal> {
-    let signal = caught()?;
-    CAUGHT.set(Signal::new(0));
+    let core = core();
+    let (slot, signal) = (0..SLOTS).find_map(|slot| Some((slot, core.stashed(slot)?)))?;
+    core.pending.fetch_and(!(1 << slot), SeqCst);
     Some(signal)
 }
 
-/// Runs an action under a signal mask. The first signal blocks the others, and waits in [`take_caught`].
-pub(crate) fn with_signals<T>(mask: u64, action: impl FnOnce() -> Result<T>) -> Result<T> {
-    if caught().is_some() {
-        return Err(RESTART);
+/// Blocks signals until the thread next enters the program. Fails with [`RESTART`] if one has arrived already.
+pub(crate) fn block_signals() -> Result<()> {
+    set_mask(!NEVER_BLOCKED);
+    core().is_blocked.store(true, Relaxed);
+    if caught().next().is_some() { Err(RESTART) } else { Ok(()) }
+}
+
+/// Gives the kernel the program's new mask. Fails with [`RESTART`] if a signal has arrived under the old one.
+pub(crate) fn change_mask(mask: u64) -> Result<()> {
+    let mask = mask & !NEVER_BLOCKED;
+    let was_blocked = core().is_blocked.swap(false, SeqCst);
+    let arguments = [libc::SIG_SETMASK as usize, &raw const mask as usize, 0, 8];
+    let result = Call::new(libc::SYS_rt_sigprocmask, &arguments).make_interruptibly();
+    core().is_blocked.fetch_or(was_blocked && result.is_err(), SeqCst);
+    result.map(drop)
+}
+
+/// Does the same for a mask that has not changed, in case signals have been blocked since.
+pub(crate) fn accept_signals(mask: u64) -> Result<()> {
+    if core().is_blocked.load(Relaxed) {
+        change_mask(mask)?;
     }
-    set_mask(mask & !MEMORY_FAULTS);
-    let result = if caught().is_some() { Err(RESTART) } else { action() };
-    set_mask(OWN_MASK);
-    result
+    if caught().next().is_some() { Err(RESTART) } else { Ok(()) }
 }
 
 /// These functions pass addresses to the kernel as integers. The program can do anything to this process, so
@@ -293,43 +543,38 @@ impl Call {
         Self { number, arguments }
     }
 
-    /// Makes a call that does not block.
+    /// Makes a call that does not block, even if a signal has arrived.
     pub(crate) fn make(&self) -> Result<usize> {
-        self.make_unless(&Signal::new(0))
-    }
-
-    /// Makes the call with the program's signal mask, so that it is interrupted as the program expects.
-    pub(crate) fn make_interruptibly(&self, mask: u64) -> Result<usize> {
-        // A new program inherits the mask.
-        let mask = if self.number == libc::SYS_execve { mask } else { mask | bit(KICK) };
-        match with_signals(mask, || self.make_unless(CAUGHT.with(Cell::as_ptr))) {
-            // Calls such as ppoll(2) bring their own mask.
-            Err(Errno::INTR) if caught().is_some_and(|signal| signal.number == KICK) => Err(RESTART),
-            result => result,
+        loop {
+            // SAFETY: see above.
+            match decode(unsafe { scifs_call(self.number, &self.arguments) }) {
+                Err(RESTART) => {}
+                result => return result,
+            }
         }
     }
 
-    fn make_unless(&self, caught: *const Signal) -> Result<usize> {
-        // SAFETY: see above.
-        match unsafe { scifs_call(self.number, &self.arguments, caught) } {
-            errno @ -4095..0 => Err(Errno::from_raw_os_error(-errno as i32)),
-            value => Ok(value as usize),
-        }
+    /// Makes the call so that a signal interrupts it as the program expects. Fails with [`RESTART`] if one has
+    /// arrived already.
+    pub(crate) fn make_interruptibly(&self) -> Result<usize> {
+        // SAFETY: see above. `idly` has checked that the thread has a core.
+        idly(|| decode(unsafe { scifs_call_check(self.number, &self.arguments) }))
     }
 }
 
-/// Returns the previous mask.
-fn set_mask(mask: u64) -> u64 {
+fn decode(result: isize) -> Result<usize> {
+    match result {
+        errno @ -4095..0 => Err(Errno::from_raw_os_error(-errno as i32)),
+        value => Ok(value as usize),
+    }
+}
+
+/// Sets the kernel's mask, and returns the previous one.
+pub(crate) fn set_mask(mask: u64) -> u64 {
     let mut previous = 0;
     let arguments = [libc::SIG_SETMASK as usize, &raw const mask as usize, &raw mut previous as usize, 8];
     Call::new(libc::SYS_rt_sigprocmask, &arguments).make().or_fail("block signals");
     previous
-}
-
-/// Returns whether a signal for the process is waiting for a thread that does not block it.
-pub(crate) fn is_signal_pending() -> bool {
-    let mut pending = 0_u64;
-    Call::new(libc::SYS_rt_sigpending, &[&raw mut pending as usize, 8]).make().is_ok() && pending != 0
 }
 
 /// Calls rt_sigaction(2), and returns the previous action.
@@ -344,157 +589,189 @@ pub(crate) fn swap_action(signal: i32, action: Option<&Action>) -> Result<Action
 pub(crate) fn catch(signal: i32, flags: u64) -> Result<()> {
     let kept = (libc::SA_RESTART | libc::SA_NOCLDSTOP | libc::SA_NOCLDWAIT) as u64;
     let flags = flags & kept | (libc::SA_SIGINFO | libc::SA_ONSTACK | libc::SA_NODEFER) as u64 | SA_RESTORER;
+    let mask = if signal == libc::SIGSYS { 0 } else { !NEVER_BLOCKED };
     let action =
-        Action { handler: label(scifs_on_signal), flags, restorer: label(scifs_return), mask: OWN_MASK };
+        Action { handler: on_signal as *const () as usize, flags, restorer: label(scifs_return), mask };
     swap_action(signal, Some(&action)).map(drop)
 }
 
 /// Prepares the process for running the program, and returns the signal mask that it had.
-pub(crate) fn take_over(is_home: bool) -> u64 {
+pub(crate) fn take_over() -> u64 {
     const SYSCALL_AND_RETURN: [u8; 3] = [0x0f, 0x05, 0xc3];
     if auxiliary_value(libc::AT_HWCAP2) & HWCAP2_FSGSBASE == 0 || !is_x86_feature_detected!("xsave") {
         report::fail(
             "the processor lacks FSGSBASE or XSAVE; give a virtual machine the CPU model of its host",
         );
     }
-    let mask = set_mask(OWN_MASK);
-    for signal in (1..=KICK).filter(|signal| bit(*signal) & ALWAYS_CAUGHT != 0) {
-        catch(signal, 0).or_fail("catch signals");
+    let mask = set_mask(!NEVER_BLOCKED);
+    // libc installs a handler for the kick's signal with its first thread, which must not replace this one.
+    spawn_helper(|| ()).join().expect("the thread does nothing");
+    set_mask(!NEVER_BLOCKED);
+    for signal in (1..=SIGNAL_MAX).filter(|signal| bit(*signal) & ALWAYS_CAUGHT != 0) {
+        let is_ignored = swap_action(signal, None).is_ok_and(|action| action.handler == libc::SIG_IGN);
+        if !is_ignored || bit(signal) & NEVER_BLOCKED != 0 {
+            catch(signal, 0).or_fail("catch signals");
+        }
     }
-    let flags = (libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_FIXED_NOREPLACE) as usize;
-    Call::new(libc::SYS_mmap, &[HOME_GATE, PAGE_BYTES, libc::PROT_WRITE as usize, flags])
-        .make()
-        .or_fail("map the gate");
-    for gate in [HOME_GATE, LOCAL_GATE] {
-        // SAFETY: the page is new and writable.
-        unsafe { (gate as *mut [u8; 3]).write(SYSCALL_AND_RETURN) };
-    }
-    let protection = (libc::PROT_READ | libc::PROT_EXEC) as usize;
-    Call::new(libc::SYS_mprotect, &[HOME_GATE, PAGE_BYTES, protection]).make().or_fail("protect the gate");
-    FIRST_UNTRAPPED.get_or_init(|| if is_home { HOME_GATE } else { LOCAL_GATE });
+    // The first reading of a clock looks for the kernel's vDSO.
+    clocks::now();
+    map_code(HOME_GATE, &[&[0; LOCAL_GATE - HOME_GATE][..], &SYSCALL_AND_RETURN].concat());
     mask
 }
 
-/// System calls from this address on reach the kernel.
-static FIRST_UNTRAPPED: std::sync::OnceLock<usize> = std::sync::OnceLock::new();
+/// Maps a page of code that all ranks have at the same address.
+pub(crate) fn map_code(address: usize, code: &[u8]) {
+    assert!(code.len() <= PAGE_BYTES, "the code is a constant");
+    let flags = (libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_FIXED_NOREPLACE) as usize;
+    Call::new(libc::SYS_mmap, &[address, PAGE_BYTES, libc::PROT_WRITE as usize, flags])
+        .make()
+        .or_fail("map a page of code");
+    // SAFETY: the page is new and writable.
+    unsafe { (address as *mut u8).copy_from_nonoverlapping(code.as_ptr(), code.len()) };
+    let protection = (libc::PROT_READ | libc::PROT_EXEC) as usize;
+    Call::new(libc::SYS_mprotect, &[address, PAGE_BYTES, protection])
+        .make()
+        .or_fail("protect a page of code");
+}
+
+/// Starts a thread that never runs the program. The caller must have blocked signals.
+pub(crate) fn spawn_helper<T: Send + 'static>(body: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+    let thread = std::thread::Builder::new().spawn(|| {
+        set_mask(!FAULTS);
+        set_own_core(std::ptr::null());
+        body()
+    });
+    thread.or_fail("start a thread")
+}
 
 pub(crate) fn auxiliary_value(key: u64) -> u64 {
     // SAFETY: the call takes no pointers.
     unsafe { libc::getauxval(key) }
 }
 
-/// Identifies the format of [`Context::floats`]: the enabled kinds of registers, and their total size.
-pub(crate) fn register_format() -> [u32; 2] {
-    if !is_x86_feature_detected!("xsave") {
-        return [0; 2];
-    }
+/// Returns the kinds of registers that the kernel has enabled.
+pub(crate) fn enabled_registers() -> u32 {
     let kinds: u32;
-    // SAFETY: the processor has this instruction, which only reads a register.
+    // SAFETY: `take_over` has checked that the processor has this instruction, which only reads a register.
     unsafe { asm!("xgetbv", in("ecx") 0, out("eax") kinds, out("edx") _) };
-    [kinds, std::arch::x86_64::__cpuid_count(0xd, 0).ebx]
-}
-
-#[derive(FromZeros)]
-#[repr(C, align(64))]
-struct Floats([u8; FLOAT_BYTES_MAX]);
-
-/// What a thread needs to run the program.
-pub(crate) struct Cpu {
-    signal_stack: Vec<u8>,
-    floats: Box<Floats>,
-}
-
-impl Cpu {
-    pub(crate) fn new() -> Self {
-        Self { signal_stack: Vec::with_capacity(SIGNAL_STACK_BYTES), floats: Box::new(Floats::new_zeroed()) }
-    }
-
-    /// Starts to intercept the calling thread's system calls. New threads and children do not inherit that.
-    pub(crate) fn intercept() {
-        set_mask(OWN_MASK);
-        let first = *FIRST_UNTRAPPED.wait();
-        Call::new(libc::SYS_prctl, &[PR_SET_SYSCALL_USER_DISPATCH, 1, first, usize::MAX - first])
-            .make()
-            .or_fail("intercept system calls, which needs syscall user dispatch (Linux 5.11)");
-    }
-
-    /// Runs the program with a signal mask, and returns the signal that has stopped it.
-    pub(crate) fn run(&mut self, context: &mut Context, mask: u64) -> Signal {
-        self.floats.0[..context.floats.len()].copy_from_slice(&context.floats);
-        let start = self.signal_stack.as_mut_ptr() as usize;
-        // The kernel also takes the thread's signal stack from here.
-        let entry = UserContext {
-            stack: SignalStack { start, bytes: SIGNAL_STACK_BYTES, ..SignalStack::default() },
-            registers: context.registers,
-            floats: if context.floats.is_empty() { 0 } else { self.floats.0.as_ptr() as usize },
-            mask: mask & !(FAULTS | bit(libc::SIGSYS) | bit(KICK)),
-            ..UserContext::default()
-        };
-        // SAFETY: the handler restores the registers that a call must preserve. Its frame stays intact on the
-        // signal stack, because further signals are blocked.
-        let signal = unsafe {
-            let stop = scifs_enter(&raw const entry, context.thread_pointer);
-            context.load(&*stop.saved).expect("the signal stack is readable");
-            *stop.signal
-        };
-        signal.check_page();
-        signal
-    }
-}
-
-/// The threads of this process that run the program, and whether a kick is on its way to each.
-#[derive(Debug)]
-pub(crate) struct Runners(BTreeMap<i32, bool>);
-
-pub(crate) fn runners() -> MutexGuard<'static, Runners> {
-    static RUNNERS: Mutex<Runners> = Mutex::new(Runners(BTreeMap::new()));
-    lock(&RUNNERS)
+    kinds
 }
 
 pub(crate) fn thread_id() -> i32 {
     rustix::thread::gettid().as_raw_nonzero().get()
 }
 
-impl Runners {
-    /// Adds the calling thread, or notes that it has received its kick.
-    pub(crate) fn check_in(&mut self) {
-        self.0.insert(thread_id(), false);
+#[derive(FromZeros)]
+#[repr(C, align(64))]
+struct Floats([u8; FLOAT_BYTES_MAX]);
+
+/// Why a thread has left the program.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Stop {
+    /// It has not entered, or a signal or a kick has arrived meanwhile.
+    Prevented,
+    /// A kick or a stashed signal has interrupted it.
+    Interrupted,
+    Call,
+    Fault(Signal),
+}
+
+/// What a thread needs to run the program.
+pub(crate) struct Cpu {
+    core: Arc<Core>,
+    signal_stack: Vec<u128>,
+    floats: Box<Floats>,
+}
+
+impl Cpu {
+    pub(crate) fn new() -> Self {
+        let core = Core {
+            stack: 0.into(),
+            thread_pointer: 0.into(),
+            read_clock: label(scifs_read_clock),
+            pending: 0.into(),
+            state: OUTSIDE.into(),
+            id: 0.into(),
+            is_blocked: true.into(),
+            idle: 0.into(),
+            stash: [const { UnsafeCell::new(Signal::new(0)) }; _],
+        };
+        let signal_stack = Vec::with_capacity(SIGNAL_STACK_BYTES / size_of::<u128>());
+        Self { core: Arc::new(core), signal_stack, floats: Box::new(Floats::new_zeroed()) }
     }
 
-    pub(crate) fn check_out(&mut self) {
-        self.0.remove(&thread_id());
+    pub(crate) fn core(&self) -> &Arc<Core> {
+        &self.core
     }
 
-    /// Forgets the threads that a forked child lacks.
-    pub(crate) fn clear(&mut self) {
-        self.0.clear();
+    /// Gives this to the calling thread, blocks its signals, and starts to intercept its system calls. New
+    /// threads and children do not inherit the interception.
+    pub(crate) fn attach(&self) {
+        let thread_pointer: usize;
+        // SAFETY: the instruction only reads a register.
+        unsafe { asm!("rdfsbase {}", out(reg) thread_pointer, options(nomem, nostack)) };
+        self.core.thread_pointer.store(thread_pointer, Relaxed);
+        self.core.id.store(thread_id(), Relaxed);
+        set_own_core(Arc::as_ptr(&self.core));
+        set_mask(!NEVER_BLOCKED);
+        Call::new(libc::SYS_prctl, &[PR_SET_SYSCALL_USER_DISPATCH, 1, LOCAL_GATE, usize::MAX - LOCAL_GATE])
+            .make()
+            .or_fail("intercept system calls, which needs syscall user dispatch (Linux 5.11)");
     }
 
-    /// Stops every thread that is in the program now, and every other as soon as it enters.
-    pub(crate) fn kick(&mut self) {
-        for (thread, is_kicked) in &mut self.0 {
-            if !std::mem::replace(is_kicked, true) {
-                let arguments = [std::process::id() as usize, *thread as usize, KICK as usize];
-                Call::new(libc::SYS_tgkill, &arguments).make().or_fail("interrupt a thread");
+    /// Runs the program with a signal mask, unless `should_stop` is true.
+    pub(crate) fn run(
+        &mut self,
+        context: &mut Context,
+        mask: u64,
+        should_stop: impl FnOnce() -> bool,
+    ) -> Stop {
+        self.floats.0[..context.floats.len()].copy_from_slice(&context.floats);
+        let start = self.signal_stack.as_mut_ptr() as usize;
+        // A handler disarms the signal stack, so that later signals cannot overwrite its frame.
+        let stack = SignalStack { start, bytes: SIGNAL_STACK_BYTES, flags: SS_AUTODISARM, padding: 0 };
+        let entry = UserContext {
+            stack,
+            registers: context.registers,
+            floats: if context.floats.is_empty() { 0 } else { self.floats.0.as_ptr() as usize },
+            mask: mask & !NEVER_BLOCKED,
+            ..UserContext::default()
+        };
+        // This becomes the stack pointer for a moment, so there must be room for a signal's frame below it.
+        let place = (start + SIGNAL_STACK_BYTES - size_of::<UserContext>()) as *mut UserContext;
+        let core = &*self.core;
+        let enter = || {
+            let was_blocked = core.is_blocked.swap(false, SeqCst);
+            // SAFETY: the signal stack is unused, and `scifs_leave` restores the registers that a call preserves.
+            let exit = unsafe {
+                place.write(entry);
+                scifs_enter(place, context.thread_pointer)
+            };
+            core.is_blocked.fetch_or(was_blocked && exit.saved.is_null(), SeqCst);
+            exit
+        };
+        let Some(exit) = core.kickably(INSIDE, should_stop, enter) else { return Stop::Prevented };
+        // SAFETY: the pointers are null or lead to the handler's frame, which is still intact.
+        let (signal, Some(saved)) = (unsafe { (exit.signal.as_ref(), exit.saved.as_ref()) }) else {
+            return Stop::Prevented;
+        };
+        context.load(saved).expect("the signal stack is readable");
+        match signal {
+            None => Stop::Interrupted,
+            Some(signal) if signal.is_system_call() => Stop::Call,
+            Some(signal) => {
+                signal.check_page();
+                Stop::Fault(*signal)
             }
         }
     }
 }
 
-/// Kicks the calling thread if an action takes longer than `nanos`, which is less than a second.
-pub(crate) fn with_time_limit<T>(nanos: i64, action: impl FnOnce() -> T) -> T {
-    // SAFETY: zero is a valid `sigevent`.
-    let mut event: libc::sigevent = unsafe { std::mem::zeroed() };
-    event.sigev_notify = libc::SIGEV_THREAD_ID;
-    event.sigev_notify_thread_id = thread_id();
-    event.sigev_signo = KICK;
-    let mut timer = 0_u32;
-    let arguments = [libc::CLOCK_MONOTONIC as usize, &raw const event as usize, &raw mut timer as usize];
-    Call::new(libc::SYS_timer_create, &arguments).make().or_fail("create a timer");
-    let interval_and_delay = [0, 0, 0, nanos];
-    let arguments = [timer as usize, 0, interval_and_delay.as_ptr() as usize];
-    Call::new(libc::SYS_timer_settime, &arguments).make().or_fail("start a timer");
-    let result = action();
-    Call::new(libc::SYS_timer_delete, &[timer as usize]).make().or_fail("delete a timer");
-    result
+impl Drop for Cpu {
+    fn drop(&mut self) {
+        if own_core().is_some_and(|core| std::ptr::eq(core, &*self.core)) {
+            set_mask(!FAULTS);
+            set_own_core(std::ptr::null());
+        }
+    }
 }

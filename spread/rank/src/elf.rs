@@ -73,10 +73,6 @@ impl Elf {
         self.parse().imports().unwrap_or_default()
     }
 
-    pub(crate) fn has_regions(&self) -> bool {
-        self.imports().iter().any(|import| import.name().starts_with(b"GOMP_parallel"))
-    }
-
     /// Without section headers, a file appears to have no symbols.
     pub(crate) fn has_sections(&self) -> bool {
         !self.parse().elf_section_table().is_empty()
@@ -149,5 +145,8 @@ fn demangle(name: &str) -> Option<String> {
         return None;
     }
     let options = cpp_demangle::DemangleOptions::new().no_params().no_return_type();
-    cpp_demangle::Symbol::new(name).ok()?.demangle_with_options(&options).ok()
+    let name = cpp_demangle::Symbol::new(name).ok()?.demangle_with_options(&options).ok()?;
+    // Rust appends a hash to each path.
+    let is_hash = |text: &str| text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    Some(name.rsplit_once("::h").filter(|(_, hash)| is_hash(hash)).map_or(&name[..], |(path, _)| path).into())
 }

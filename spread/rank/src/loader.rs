@@ -23,7 +23,9 @@ use crate::elf::Elf;
 use crate::space::{Mapping, Space, WRITABLE};
 use crate::{memory, procfs};
 
-pub(crate) const OWN_EXECUTABLE: &str = "/proc/self/exe";
+/// `/proc/self/exe` leads nowhere once the first thread has exited.
+pub(crate) const OWN_EXECUTABLE: &str = "/proc/thread-self/exe";
+const HIDDEN_PREFIX: &[u8] = b"SCIFS_PROGRAM_";
 /// The kernel's limits on the first line of a script, and on scripts that interpret each other.
 const SCRIPT_LINE_BYTES_MAX: u64 = 256;
 const SCRIPTS_MAX: usize = 5;
@@ -73,6 +75,19 @@ struct Image {
     entry: usize,
     segment_table: usize,
     segments: usize,
+}
+
+/// Renames an entry of the environment if it would affect how this executable is loaded.
+pub(crate) fn hide_from_own_loader(entry: Vec<u8>) -> Vec<u8> {
+    if entry.starts_with(b"LD_") { [HIDDEN_PREFIX, &entry].concat() } else { entry }
+}
+
+fn reveal(entry: OsString) -> OsString {
+    entry
+        .as_bytes()
+        .strip_prefix(HIDDEN_PREFIX)
+        .map(|original| OsStr::from_bytes(original).into())
+        .unwrap_or(entry)
 }
 
 impl Program {
@@ -159,7 +174,7 @@ impl Program {
         let name = stack.push_texts(&[self.name.clone().into()])?[0];
         let environment: Vec<_> = std::env::vars_os()
             .filter(|(name, _)| name != SETTINGS_VARIABLE)
-            .map(|(name, value)| [name, value].join("=".as_ref()))
+            .map(|(name, value)| reveal([name, value].join("=".as_ref())))
             .collect();
         let environment = stack.push_texts(&environment)?;
         let mut words = [vec![arguments.len()], stack.push_texts(arguments)?, environment].concat();

@@ -1,12 +1,16 @@
-//! The process of a rank of `scifs omp`. See `spread/DESIGN.md`.
+//! The processes of the ranks of `scifs spread`. See `spread/DESIGN.md`.
 //!
 //! Rank 0 loads the program into shared memory, and stands between its threads and the kernel. The other
 //! ranks only execute instructions. This executable has its own libc and its own memory, of which the program
 //! knows nothing.
 //!
-//! Each module uses only those after it: `thread`, `placement`, `profile`, `ledger`, `peers`, `remote`,
-//! `clocks`, `mailbox`, `loader`, `space`, `elf`, `signals`, `calls`, `procfs`, `cpu`, `memory`,
-//! `report`.
+//! | Layer | Modules |
+//! |---|---|
+//! | Rank 0 | `thread`, `process`, `placement`, `profile`, `peers`, `meetings`, `signals` |
+//! | Other ranks | `listener`, `remote` |
+//! | Between ranks | `wire`, `link`, `futex`, `features` |
+//! | The program's kernel | `loader`, `space`, `elf`, `calls`, `procfs`, `cpus`, `vdso` |
+//! | Any rank | `runners`, `samples`, `cpu`, `clocks`, `memory`, `report` |
 
 // Rust's own start-up code would change the signal actions and descriptors that the program inherits.
 #![cfg_attr(not(test), no_main)]
@@ -14,20 +18,29 @@
 mod calls;
 mod clocks;
 mod cpu;
+mod cpus;
 mod elf;
-mod ledger;
+mod features;
+mod futex;
+mod link;
+mod listener;
 mod loader;
-mod mailbox;
+mod meetings;
 mod memory;
 mod peers;
 mod placement;
+mod process;
 mod procfs;
 mod profile;
 mod remote;
 mod report;
+mod runners;
+mod samples;
 mod signals;
 mod space;
 mod thread;
+mod vdso;
+mod wire;
 
 use std::ffi::CString;
 use std::os::unix::ffi::OsStrExt;
@@ -40,12 +53,12 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use scifs_omp_abi::{LOCAL_GATE, SETTINGS_VARIABLE, Settings};
 
 use crate::loader::Program;
-use crate::peers::Peers;
-use crate::placement::Placer;
-use crate::remote::Description;
+use crate::process::Process;
 use crate::report::OrFail;
+use crate::runners::Runner;
+use crate::signals::{Actions, Signals};
 use crate::space::Space;
-use crate::thread::{Process, Thread};
+use crate::thread::Thread;
 
 /// Locks a mutex of the standard library, whose state, unlike that of parking_lot, survives a fork. A panic
 /// ends the process, so poison never matters.
@@ -59,22 +72,15 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 extern "C" fn start() -> i32 {
     let text = std::env::var(SETTINGS_VARIABLE).unwrap_or_default();
     let Ok(settings) = serde_json::from_str::<Settings>(&text) else {
-        eprintln!("this program is a part of SciFS; see `scifs omp --help`");
+        eprintln!("this program is a part of SciFS; see `scifs spread --help`");
         return 1;
     };
     make_room(&settings);
     report::open(settings.report);
+    runners::IS_PROFILING.store(settings.options.is_profiling(), SeqCst);
     let name = settings.options.program.file_name().unwrap_or_default();
     rustix::thread::set_name(&CString::new(name.as_bytes()).unwrap_or_default()).or_fail("name the process");
-    let description = Description::of_this_rank(&settings);
-    memory::map(&settings.memory);
-    if settings.rank == 0 {
-        let program = Program::resolve(&settings.options.program, std::env::args_os().collect())
-            .or_fail(&format!("run {}", settings.options.program.display()));
-        run_program(settings, &program, &description)
-    } else {
-        remote::serve(settings.rank, &description)
-    }
+    if settings.rank == 0 { run_program(settings) } else { listener::serve(&settings) }
 }
 
 /// Starts this process again if its libraries lie among the program's addresses, as they do after
@@ -105,39 +111,18 @@ fn make_room(settings: &Settings) {
     }
 }
 
-fn run_program(settings: Settings, program: &Program, description: &Description) -> ! {
-    let actions = signals::Actions::inherit();
-    let mask = cpu::take_over(true);
-    // The first barrier opens a descriptor, which may be impossible once the program runs.
-    remote::barrier(1, u64::MAX).or_fail("reach the node");
-    let peers = Peers::new(settings.size);
+fn run_program(mut settings: Settings) -> ! {
+    let program = Program::resolve(&settings.options.program, std::env::args_os().collect())
+        .or_fail(&format!("run {}", settings.options.program.display()));
+    let actions = Actions::inherit();
+    let signals = Signals::new(actions, cpu::take_over());
+    vdso::map();
+    let runner = Runner::new();
+    runner.cpu.attach();
+    let peers = process::map_memory(&mut settings);
     let mut space = Space::new(&settings.options.library);
-    if settings.is_successor {
-        memory::shared().forget_program();
-    } else {
-        let machine = &memory::board().machine;
-        let cluster = rustix::fs::statvfs(&settings.memory).or_fail("query the cluster's memory");
-        machine.memory_bytes.store((cluster.f_blocks * cluster.f_frsize) as usize, SeqCst);
-        machine.heap_bytes.store(memory::shared().window().len() / 2, SeqCst);
-        machine.home_cpus.store(remote::usable_cpus(), SeqCst);
-        for (slot, threads) in machine.threads.iter().zip(peers.compare(description)) {
-            slot.store(threads, SeqCst);
-        }
-    }
-    if settings.options.prints_profile || settings.options.profile_json.is_some() {
-        memory::board().sites.start_recording();
-    }
     let context = program.load(&mut space, &settings.options.library).or_fail("load the program");
-    let process: &'static Process = Box::leak(Box::new(Process {
-        executable: program.path.clone(),
-        cpus: rustix::thread::sched_getaffinity(None).ok(),
-        placer: Mutex::new(Placer::new(&settings)),
-        space: Mutex::new(space),
-        peers,
-        main_thread: signals::MainThread::default(),
-        settings,
-    }));
-    // libc installs a signal handler with its first thread, which must not replace one of the program's.
-    std::thread::spawn(|| placement::watch(&process.placer, &process.peers, &process.space));
-    Thread::run_first(process, context, actions, mask)
+    let process = Process::new(settings, program.path.clone(), space, peers);
+    drop(program);
+    Thread::run_first(Box::leak(Box::new(process)), runner, context, signals)
 }

@@ -1,8 +1,11 @@
 //! The file that holds the program's memory, and access to that memory.
 //!
 //! ```text
-//! | board | mailboxes | the window, from which mmap allocates | a fixed-address executable |
+//! | board | futex table | the window, from which mmap allocates | a fixed-address executable |
 //! ```
+//!
+//! The job's first process has its file on the cluster. A child process starts with a memfd, which costs the
+//! commands of a script little, and moves to the cluster when it creates a thread.
 
 #![allow(unsafe_code)]
 
@@ -10,39 +13,65 @@ use std::arch::global_asm;
 use std::ffi::CString;
 use std::fs::File;
 use std::ops::Range;
-use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
-use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
-use std::sync::atomic::Ordering::SeqCst;
-use std::sync::atomic::{AtomicBool, AtomicU32};
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::PathBuf;
+use std::sync::atomic::AtomicU64;
+use std::sync::{OnceLock, RwLock};
 
-use rustix::fs::SeekFrom;
-use rustix::io::{Errno, Result};
+use rustix::fs::{FallocateFlags, MemfdFlags, SeekFrom, XattrFlags};
+use rustix::io::{Errno, Result, retry_on_intr};
 use rustix::mm::{self, Advice, MapFlags, MprotectFlags, MremapFlags, ProtFlags};
-use scifs_client::{Access, Segment};
 use scifs_omp_abi::{Board, HOME_GATE, PAGE_BYTES};
 use zerocopy::{FromBytes, Immutable, IntoBytes};
 
 use crate::report::{self, OrFail};
 
+/// The address of the file in every process. It lies below the cluster-wide addresses of SciFS files.
+const BASE: usize = 0x1000_0000_0000;
 /// The unit in which pages get their home.
 pub(crate) const EXTENT_BYTES: usize = 2 << 20;
-pub(crate) const MAILBOXES_OFFSET: usize = EXTENT_BYTES;
-pub(crate) const WINDOW_OFFSET: usize = 16 << 30;
+const FUTEX_TABLE_OFFSET: usize = EXTENT_BYTES;
+pub(crate) const FUTEX_TABLE_WORDS: usize = EXTENT_BYTES / size_of::<u64>();
+pub(crate) const WINDOW_OFFSET: usize = 2 * EXTENT_BYTES;
 /// The kernel's limit on an argument of execve(2).
 const TEXT_BYTES_MAX: usize = 128 << 10;
-const _: () = assert!(size_of::<Board>() <= MAILBOXES_OFFSET);
+const _: () = assert!(size_of::<Board>() <= FUTEX_TABLE_OFFSET);
 
 static SHARED: OnceLock<Shared> = OnceLock::new();
 
 #[derive(Debug)]
 pub(crate) struct Shared {
-    pub(crate) segment: Segment,
-    path: PathBuf,
+    bytes: usize,
     /// The addresses of an executable that is not position-independent.
     fixed: OnceLock<Range<usize>>,
+    /// This changes only while the process has a single thread.
+    backing: RwLock<Backing>,
+}
+
+#[derive(Debug)]
+pub(crate) enum Backing {
+    Cluster(ClusterFile),
+    Local(OwnedFd),
     /// This is a forked child, in which private memory has replaced the file.
-    is_copy: AtomicBool,
+    Private,
+}
+
+/// A file on the cluster. It has a name only until all ranks have opened it.
+#[derive(Debug)]
+pub(crate) struct ClusterFile {
+    pub(crate) path: PathBuf,
+    file: OwnedFd,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum FileError {
+    #[error("cannot open {0}: {1}")]
+    Open(PathBuf, std::io::Error),
+    #[error("cannot map the program's memory: {0}")]
+    Map(#[from] scifs_client::Error),
+    #[error("the fast path is required, but {0}; see `scifs doctor`")]
+    SlowPath(scifs_client::Why),
 }
 
 /// A part of the file and its addresses.
@@ -52,31 +81,81 @@ struct Part {
     offset: usize,
 }
 
-pub(crate) fn map(path: &Path) {
-    // No system call gets a pointer into this memory without being prepared for EFAULT.
-    scifs_client::sys::allow_user_mode_only();
-    let file = File::options().read(true).write(true).open(path).or_fail("open the job's memory");
-    // SAFETY: the descriptor is new.
-    let file = unsafe { OwnedFd::from_raw_fd(report::MEMORY.copy_from(file.as_raw_fd())) };
-    let segment = Segment::map_file(path, file, Access::ReadWrite).or_fail("map the job's memory");
-    // On the FUSE path, only one node at a time could execute a page of code.
-    if let Some(why) = segment.by_kernel() {
-        report::fail(format!("the fast path is required, but {why}; see `scifs doctor`"));
+impl ClusterFile {
+    pub(crate) fn create(path: PathBuf, bytes: usize) -> std::result::Result<Self, FileError> {
+        let create = || {
+            let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
+            // The compiler inlines atomic instructions, which need strict pages. Replicas would be of no use,
+            // because the job does not survive a failure.
+            for (name, value) in [("user.scifs.consistency", "strict"), ("user.scifs.replicas", "1")] {
+                rustix::fs::fsetxattr(&file, name, value.as_bytes(), XattrFlags::empty())?;
+            }
+            file.set_len(bytes as u64).map(|()| report::keep(&file))
+        };
+        Ok(Self { file: create().map_err(|error| FileError::Open(path.clone(), error))?, path })
     }
-    keep_to_this_process(segment.address()..segment.address() + segment.length());
-    SHARED.get_or_init(|| Shared {
-        segment,
-        path: path.into(),
-        fixed: OnceLock::new(),
-        is_copy: false.into(),
-    });
+
+    pub(crate) fn open(path: PathBuf) -> std::result::Result<Self, FileError> {
+        let file = File::options().read(true).write(true).open(&path);
+        Ok(Self { file: report::keep(&file.map_err(|error| FileError::Open(path.clone(), error))?), path })
+    }
+
+    fn map(&self, part: &Part) -> std::result::Result<(), FileError> {
+        // No system call gets a pointer into this memory without being prepared for EFAULT.
+        scifs_client::sys::allow_user_mode_only();
+        let file = report::keep(&self.file);
+        scifs_client::raw::map_file_at(&self.path, file, part.addresses.clone(), part.offset as u64)?;
+        // On the FUSE path, only one node at a time could execute a page of code.
+        scifs_client::raw::by_kernel(part.addresses.start)?
+            .map_or(Ok(()), |why| Err(FileError::SlowPath(why)))
+    }
 }
 
-fn keep_to_this_process(addresses: Range<usize>) {
-    for advice in [Advice::LinuxDontDump, Advice::LinuxDontFork] {
-        // SAFETY: the advice changes no data.
-        unsafe { mm::madvise(addresses.start as *mut _, addresses.len(), advice) }
-            .or_fail("configure a mapping");
+impl Drop for ClusterFile {
+    fn drop(&mut self) {
+        report::forget(&self.file);
+    }
+}
+
+impl Backing {
+    pub(crate) fn local(bytes: usize) -> Self {
+        let file = rustix::fs::memfd_create("scifs", MemfdFlags::CLOEXEC).or_fail("create a memfd");
+        rustix::fs::ftruncate(&file, bytes as u64).or_fail("resize a memfd");
+        Self::Local(report::keep(&file))
+    }
+
+    fn file(&self) -> Option<&OwnedFd> {
+        match self {
+            Self::Cluster(ClusterFile { file, .. }) | Self::Local(file) => Some(file),
+            Self::Private => None,
+        }
+    }
+
+    fn map(&self, part: &Part) {
+        let (start, bytes) = (part.addresses.start as *mut _, part.addresses.len());
+        let writable = ProtFlags::READ | ProtFlags::WRITE;
+        match self {
+            Self::Cluster(file) => file.map(part).unwrap_or_else(|error| report::fail(error)),
+            Self::Local(file) => {
+                let flags = MapFlags::SHARED | MapFlags::FIXED_NOREPLACE;
+                // SAFETY: the mapping replaces no other.
+                unsafe { mm::mmap(start, bytes, writable, flags, file, part.offset as u64) }
+                    .or_fail("map the program's memory");
+            }
+            Self::Private => unreachable!("a forked child loads no program"),
+        }
+        for advice in [Advice::LinuxDontDump, Advice::LinuxDontFork] {
+            // SAFETY: the advice changes no data.
+            unsafe { mm::madvise(start, bytes, advice) }.or_fail("configure a mapping");
+        }
+    }
+}
+
+pub(crate) fn map(backing: Backing, bytes: usize) {
+    let shared =
+        SHARED.get_or_init(|| Shared { bytes, fixed: OnceLock::new(), backing: RwLock::new(backing) });
+    for part in shared.parts() {
+        shared.with_backing(|backing| backing.map(&part));
     }
 }
 
@@ -86,21 +165,90 @@ pub(crate) fn shared() -> &'static Shared {
 
 pub(crate) fn board() -> &'static Board {
     // SAFETY: the board consists of atomics, and the file is never unmapped.
-    unsafe { &*shared().segment.as_ptr().cast() }
+    unsafe { &*(BASE as *const Board) }
+}
+
+pub(crate) fn futex_table() -> &'static [AtomicU64; FUTEX_TABLE_WORDS] {
+    // SAFETY: as for the board.
+    unsafe { &*((BASE + FUTEX_TABLE_OFFSET) as *const _) }
+}
+
+fn punch_hole(file: &OwnedFd, offsets: Range<usize>) {
+    let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+    retry_on_intr(|| rustix::fs::fallocate(file, flags, offsets.start as u64, offsets.len() as u64))
+        .or_fail("free memory");
+}
+
+/// Copies the data of a part to an address, where the memory is zero. `on_copied` gets each range of offsets.
+fn copy_data(
+    file: &OwnedFd,
+    part: &Part,
+    target: usize,
+    mut on_copied: impl FnMut(Range<usize>) -> Result<()>,
+) -> Result<()> {
+    let end = part.offset + part.addresses.len();
+    let mut buffer = vec![0; EXTENT_BYTES];
+    let mut next = part.offset;
+    while let Some(data) = next_data(file, next..end)? {
+        next = data.start;
+        while next < data.end {
+            let step = &mut buffer[..EXTENT_BYTES.min(data.end - next)];
+            let bytes = retry_on_intr(|| rustix::io::pread(file, &mut *step, next as u64))?.max(1);
+            // SAFETY: the bytes lie within the target, which nothing else uses yet.
+            unsafe {
+                ((target + next - part.offset) as *mut u8).copy_from_nonoverlapping(step.as_ptr(), bytes)
+            };
+            on_copied(next..next + bytes)?;
+            next += bytes;
+        }
+    }
+    Ok(())
+}
+
+fn next_data(file: &OwnedFd, offsets: Range<usize>) -> Result<Option<Range<usize>>> {
+    let seek = |position| retry_on_intr(|| rustix::fs::seek(file, position));
+    match seek(SeekFrom::Data(offsets.start as u64)) {
+        Ok(start) if start < offsets.end as u64 => {
+            Ok(Some(start as usize..offsets.end.min(seek(SeekFrom::Hole(start))? as usize)))
+        }
+        Ok(_) | Err(Errno::NXIO) => Ok(None),
+        Err(errno) => Err(errno),
+    }
 }
 
 impl Shared {
-    pub(crate) fn file(&self) -> BorrowedFd<'_> {
-        // SAFETY: the segment keeps it open.
-        unsafe { BorrowedFd::borrow_raw(report::MEMORY.number()) }
+    fn with_backing<T>(&self, action: impl FnOnce(&Backing) -> T) -> T {
+        action(&self.backing.read().expect("a panic ends the process"))
+    }
+
+    fn set_backing(&self, backing: Backing) -> Backing {
+        std::mem::replace(&mut self.backing.write().expect("a panic ends the process"), backing)
+    }
+
+    /// Takes the lock that a forked child needs.
+    pub(crate) fn lock_for_fork(&self) -> impl Sized {
+        self.backing.write().expect("a panic ends the process")
+    }
+
+    /// Reads an extended attribute of the file, and returns its length.
+    pub(crate) fn attribute(&self, name: &str, value: &mut [u8]) -> Result<usize> {
+        self.with_backing(|backing| rustix::fs::fgetxattr(backing.file().ok_or(Errno::NODATA)?, name, value))
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(crate) fn addresses(&self) -> Range<usize> {
+        BASE..BASE + self.bytes
     }
 
     pub(crate) fn window(&self) -> Range<usize> {
-        self.segment.address() + WINDOW_OFFSET..self.segment.address() + self.fixed_offset()
+        BASE + WINDOW_OFFSET..BASE + self.fixed_offset()
     }
 
     fn fixed_offset(&self) -> usize {
-        self.segment.length() / 4 * 3
+        self.bytes / 4 * 3
     }
 
     pub(crate) fn fixed(&self) -> Option<Range<usize>> {
@@ -109,30 +257,21 @@ impl Shared {
 
     /// Maps the end of the file at the addresses of the executable.
     pub(crate) fn map_fixed(&self, addresses: Range<usize>) {
-        if addresses.len() > self.segment.length() - self.fixed_offset() {
+        if addresses.len() > self.bytes - self.fixed_offset() {
             report::fail(
                 "the program's static data exceeds the cluster's memory; add nodes, or raise memory=",
             );
         }
         self.fixed.get_or_init(|| {
-            let protection = libc::PROT_READ | libc::PROT_WRITE;
-            let offset = self.fixed_offset() as u64;
-            scifs_client::raw::map_at(
-                &self.path,
-                protection,
-                Some(addresses.start),
-                offset,
-                Some(addresses.len()),
-            )
-            .or_fail("map the executable");
-            keep_to_this_process(addresses.clone());
+            let part = Part { addresses: addresses.clone(), offset: self.fixed_offset() };
+            self.with_backing(|backing| backing.map(&part));
             addresses
         });
     }
 
     fn parts(&self) -> impl Iterator<Item = Part> {
         let fixed = self.fixed().map(|addresses| Part { addresses, offset: self.fixed_offset() });
-        [Part { addresses: self.segment.address()..self.window().end, offset: 0 }].into_iter().chain(fixed)
+        [Part { addresses: BASE..self.window().end, offset: 0 }].into_iter().chain(fixed)
     }
 
     /// Returns `None` for an address that is not shared.
@@ -151,62 +290,55 @@ impl Shared {
             return;
         }
         let offset = self.offset_of(addresses.start).expect("only shared memory is zeroed");
-        if self.is_copy.load(SeqCst) {
+        self.with_backing(|backing| match backing.file() {
+            Some(file) => punch_hole(file, offset..offset + addresses.len()),
             // SAFETY: the memory is the program's.
-            unsafe { mm::madvise(addresses.start as *mut _, addresses.len(), Advice::LinuxDontNeed) }
-                .or_fail("free memory");
-        } else {
-            self.segment.punch_hole(offset, addresses.len()).or_fail("free memory");
-        }
+            None => unsafe { mm::madvise(addresses.start as *mut _, addresses.len(), Advice::LinuxDontNeed) }
+                .or_fail("free memory"),
+        });
     }
 
-    /// Removes what the previous program has left before execve(2).
-    pub(crate) fn forget_program(&self) {
-        self.segment.punch_hole(WINDOW_OFFSET, self.segment.length() - WINDOW_OFFSET).or_fail("free memory");
-        let progress = &raw const board().progress as usize;
-        self.zero(progress..progress + size_of_val(&board().progress));
+    /// Moves the data from the memfd to a file on the cluster. All pages are writable afterwards.
+    pub(crate) fn move_to(&self, file: ClusterFile) {
+        let Backing::Local(memfd) = self.set_backing(Backing::Cluster(file)) else {
+            unreachable!("the memory moves only once");
+        };
+        for part in self.parts() {
+            // SAFETY: the program is stopped, and the same data is back at these addresses before it continues.
+            unsafe { mm::munmap(part.addresses.start as *mut _, part.addresses.len()) }
+                .or_fail("unmap the program's memory");
+            self.with_backing(|backing| backing.map(&part));
+            // The machine may have no room for both copies.
+            let free = |offsets| {
+                punch_hole(&memfd, offsets);
+                Ok(())
+            };
+            copy_data(&memfd, &part, part.addresses.start, free).or_fail("move the memory to the cluster");
+        }
+        report::forget(&memfd);
     }
 
     /// Copies all data into private memory, for a child. Fails unless this machine has room for it.
     pub(crate) fn snapshot(&self) -> Result<Vec<Snapshot>> {
-        if self.is_copy.load(SeqCst) {
-            return Ok(Vec::new());
-        }
-        let mut room = read_size("/proc/meminfo", "MemAvailable:").unwrap_or(usize::MAX);
-        let mut snapshots = Vec::new();
-        for Part { addresses, offset } in self.parts() {
-            let snapshot = Snapshot::new(addresses)?;
-            let end = offset + snapshot.addresses.len();
-            let mut next = offset;
-            while let Some(data) = self.next_data(next..end)? {
-                room = room.checked_sub(data.len()).ok_or(Errno::NOMEM)?;
-                next = data.start;
-                while next < data.end {
-                    let target = (snapshot.copy + next - offset) as *mut u8;
-                    // SAFETY: the bytes lie within the new mapping, which nothing else uses.
-                    let target = unsafe { std::slice::from_raw_parts_mut(target, data.end - next) };
-                    next += rustix::io::pread(self.file(), target, next as u64)?.max(1);
-                }
+        self.with_backing(|backing| {
+            let Some(file) = backing.file() else { return Ok(Vec::new()) };
+            let mut room = read_size("/proc/meminfo", "MemAvailable:").unwrap_or(usize::MAX);
+            let mut snapshots = Vec::new();
+            for part in self.parts() {
+                let snapshot = Snapshot::new(part.addresses.clone())?;
+                copy_data(file, &part, snapshot.copy, |offsets| {
+                    room = room.checked_sub(offsets.len()).ok_or(Errno::NOMEM)?;
+                    Ok(())
+                })?;
+                snapshots.push(snapshot);
             }
-            snapshots.push(snapshot);
-        }
-        Ok(snapshots)
+            Ok(snapshots)
+        })
     }
 
-    fn next_data(&self, offsets: Range<usize>) -> Result<Option<Range<usize>>> {
-        match rustix::fs::seek(self.file(), SeekFrom::Data(offsets.start as u64)) {
-            Ok(start) if start < offsets.end as u64 => {
-                let end = rustix::fs::seek(self.file(), SeekFrom::Hole(start))?;
-                Ok(Some(start as usize..offsets.end.min(end as usize)))
-            }
-            Ok(_) | Err(Errno::NXIO) => Ok(None),
-            Err(errno) => Err(errno),
-        }
-    }
-
-    /// Puts the copies in the place of the file, in a forked child.
+    /// Puts the copies in the place of the file, in a forked child. `report::leave_job` closes its descriptor.
     pub(crate) fn replace_by(&self, snapshots: Vec<Snapshot>) {
-        self.is_copy.store(true, SeqCst);
+        std::mem::forget(self.set_backing(Backing::Private));
         for snapshot in snapshots {
             let bytes = snapshot.addresses.len();
             let target = snapshot.addresses.start as *mut _;
@@ -216,11 +348,6 @@ impl Shared {
             std::mem::forget(snapshot);
         }
     }
-}
-
-/// Returns the most memory that this process has had mapped at once.
-pub(crate) fn peak_bytes() -> usize {
-    read_size("/proc/self/status", "VmHWM:").unwrap_or(0)
 }
 
 fn read_size(path: &str, label: &str) -> Option<usize> {
@@ -253,7 +380,7 @@ impl Drop for Snapshot {
 }
 
 pub(crate) fn is_shared(address: usize) -> bool {
-    shared().offset_of(address).is_some()
+    SHARED.get().is_some_and(|shared| shared.offset_of(address).is_some())
 }
 
 pub(crate) fn fail_unavailable() -> ! {
@@ -271,18 +398,25 @@ pub(crate) fn protect(addresses: Range<usize>, protection: i32) -> Result<()> {
     unsafe { mm::mprotect(addresses.start as *mut _, addresses.len(), flags) }
 }
 
-// After a fault in the first instruction, the signal handler continues with the second.
 global_asm!(
-    ".globl scifs_copy, scifs_copy_end",
-    "scifs_copy: rep movsb",
-    "scifs_copy_end: mov rax, rcx",
-    "ret",
+    ".globl scifs_copy, scifs_copy_access, scifs_copy_end",
+    ".globl scifs_exchange, scifs_exchange_access, scifs_exchange_fault",
+    "scifs_copy: scifs_copy_access: rep movsb",
+    "scifs_copy_end: mov rax, rcx; ret",
+    "scifs_exchange: mov eax, esi",
+    "scifs_exchange_access: lock cmpxchg [rdi], edx; mov eax, eax; ret",
+    "scifs_exchange_fault: mov rax, -1; ret",
 );
 
 unsafe extern "C" {
     /// Returns the number of bytes that it could not copy.
-    pub(crate) fn scifs_copy(to: usize, from: usize, unused: usize, bytes: usize) -> usize;
-    pub(crate) fn scifs_copy_end();
+    fn scifs_copy(to: usize, from: usize, unused: usize, bytes: usize) -> usize;
+    fn scifs_copy_access();
+    fn scifs_copy_end();
+    /// Returns the value that it has found, or -1 after a fault.
+    fn scifs_exchange(address: usize, old: u32, new: u32) -> i64;
+    fn scifs_exchange_access();
+    fn scifs_exchange_fault();
 }
 
 /// Reads up to the first inaccessible byte, and returns the number of bytes read.
@@ -337,9 +471,29 @@ pub(crate) fn write_optional<T: IntoBytes + Immutable>(address: usize, value: &T
 
 /// Fetches the page of a futex word for writing, without changing it.
 pub(crate) fn claim_word(address: usize) -> Result<()> {
-    read::<u32>(address)?;
-    // SAFETY: the word is aligned and mapped. If it is read-only, the signal handler ends the job.
-    let word = unsafe { &*((address & !3) as *const AtomicU32) };
-    word.fetch_add(std::hint::black_box(0), SeqCst);
-    Ok(())
+    update_word(address, Some)
+}
+
+/// Changes a futex word atomically, unless `change` returns `None`.
+pub(crate) fn update_word(address: usize, change: impl Fn(u32) -> Option<u32>) -> Result<()> {
+    if !address.is_multiple_of(size_of::<u32>()) || address >= HOME_GATE {
+        return Err(Errno::INVAL);
+    }
+    loop {
+        let old = read(address)?;
+        let Some(new) = change(old) else { return Ok(()) };
+        // SAFETY: no memory of this process lies below the gate, and a fault ends the function.
+        match unsafe { scifs_exchange(address, old, new) } {
+            -1 => return Err(Errno::FAULT),
+            found if found == i64::from(old) => return Ok(()),
+            _ => {}
+        }
+    }
+}
+
+/// Returns the instruction with which to continue after one that may fault on the program's memory.
+pub(crate) fn recovery_from(instruction: usize) -> Option<usize> {
+    let labels: [[unsafe extern "C" fn(); 2]; 2] =
+        [[scifs_copy_access, scifs_copy_end], [scifs_exchange_access, scifs_exchange_fault]];
+    labels.into_iter().find(|[access, _]| *access as usize == instruction).map(|[_, next]| next as usize)
 }

@@ -1,241 +1,339 @@
-//! Measures the regions, and moves the threads as the [`Ledger`] advises.
+//! Measures the threads at regular intervals, and moves them as the [`Policy`] decides.
 
-use std::collections::BTreeMap;
-use std::sync::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::hash::{BuildHasher, RandomState};
+use std::io::Write;
 use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicUsize};
+use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
-use scifs_omp_abi::{Distribution, RegionRecord, Settings};
+use scifs_omp_abi::{Distribution, REGIONS_MAX, Settings};
+use scifs_spread_policy::{Interval, Move, Phase, Policy, Sample, ThreadId};
 
-use crate::clocks::{self, USER_TIME};
-use crate::ledger::{Ledger, Sample};
+use crate::clocks::{self, SECOND, seconds};
+use crate::cpu::Core;
 use crate::peers::Peers;
 use crate::profile::Profiler;
+use crate::report::{self, OrFail};
+use crate::runners::{self, ENDED, Usage};
 use crate::space::Space;
-use crate::{cpu, lock, memory, report};
+use crate::wire::{Order, Reply};
+use crate::{lock, memory};
 
-/// The least time between reviews, in seconds. Each exchanges a message with every rank.
-const REVIEW_INTERVAL: f64 = 0.1;
-const WATCH_INTERVAL: Duration = Duration::from_millis(250);
-/// A call that has run on rank 0 for this many seconds is distributed again, with twice the delay next time.
-/// It may have reached another phase, or have far more data than the calls that have lost.
-const FIRST_RETRY_DELAY: f64 = 10.0;
+const INTERVAL: Duration = Duration::from_millis(20);
+const RANDOM_INTERVAL: Duration = Duration::from_millis(2);
+/// A region whose calls take this long is a phase of its own. Shorter ones usually alternate on the same data,
+/// and so are best placed together.
+const LONG_CALL_NANOS: u64 = SECOND as u64 / 10;
+/// This names a file that gets the policy's input, one line of JSON for each interval.
+const TRACE_VARIABLE: &str = "SCIFS_SPREAD_TRACE";
 
-fn seconds(nanos: i64) -> f64 {
-    nanos as f64 / 1e9
+/// What the placement knows of one of the program's threads.
+#[derive(Debug)]
+pub(crate) struct Seat {
+    core: Arc<Core>,
+    destination: AtomicUsize,
+    preferred: OnceLock<usize>,
+    /// The thread has needed rank 0 since the last interval.
+    needs_home: AtomicBool,
+    pub(crate) calls: AtomicU32,
+    /// The CPU time that it has used on other ranks, up to its last return.
+    pub(crate) remote_nanos: AtomicI64,
 }
 
-fn now() -> f64 {
-    seconds(clocks::read(libc::CLOCK_MONOTONIC))
-}
-
-fn record(region: usize) -> &'static RegionRecord {
-    &memory::board().progress.regions[region]
-}
-
-fn name(region: usize, space: &Mutex<Space>) -> String {
-    lock(space).describe(record(region).function.load(SeqCst))
-}
-
-/// The part of a distributed call that is in no sample yet.
-#[derive(Clone, Copy, Debug)]
-struct Stretch {
-    region: usize,
-    start: f64,
-    user_nanos: i64,
-}
-
-impl Stretch {
-    fn begin(region: usize) -> Self {
-        Self { region, start: now(), user_nanos: clocks::read(USER_TIME) }
+impl Seat {
+    pub(crate) fn destination(&self) -> usize {
+        self.destination.load(SeqCst)
     }
+
+    fn send_to(&self, rank: usize) {
+        if rank != 0 {
+            set_spread(true);
+        }
+        if self.destination.swap(rank, SeqCst) != rank {
+            self.core.interrupt();
+        }
+    }
+
+    /// Brings the thread to rank 0, because it cannot continue elsewhere.
+    pub(crate) fn confine(&self) {
+        self.needs_home.store(true, SeqCst);
+        self.send_to(0);
+    }
+}
+
+fn set_spread(is_spread: bool) {
+    let flag = &memory::board().is_spread;
+    // Even a store of the same value would take the page away from the other nodes.
+    if flag.load(SeqCst) != is_spread {
+        flag.store(is_spread, SeqCst);
+    }
+}
+
+/// The threads of the process.
+#[derive(Debug)]
+pub(crate) struct Seats {
+    distribution: Distribution,
+    cpus: Vec<u32>,
+    seats: Mutex<BTreeMap<ThreadId, Arc<Seat>>>,
+    changed: Condvar,
+}
+
+impl Seats {
+    pub(crate) fn new(distribution: Distribution, cpus: &[u32]) -> Self {
+        let distribution = if cpus.len() == 1 { Distribution::Never } else { distribution };
+        Self { distribution, cpus: cpus.into(), seats: Mutex::default(), changed: Condvar::new() }
+    }
+
+    /// Returns whether even a process with a single thread uses other ranks.
+    pub(crate) fn moves_first_thread(&self) -> bool {
+        matches!(self.distribution, Distribution::Remote | Distribution::Random)
+    }
+
+    /// Adds a thread, which starts on `rank` unless the distribution has its own rule.
+    pub(crate) fn add(&self, core: &Arc<Core>, mut rank: usize) -> Arc<Seat> {
+        let seat = Arc::new(Seat {
+            core: Arc::clone(core),
+            destination: 0.into(),
+            preferred: OnceLock::new(),
+            needs_home: false.into(),
+            calls: 0.into(),
+            remote_nanos: 0.into(),
+        });
+        let mut seats = lock(&self.seats);
+        if let Some(first) = self.first_fixed_rank() {
+            let mut threads = vec![0_u32; self.cpus.len()];
+            for seat in seats.values() {
+                threads[seat.destination()] += 1;
+            }
+            let emptiest = (first..self.cpus.len()).min_by_key(|rank| threads[*rank] / self.cpus[*rank]);
+            rank = emptiest.unwrap_or(0);
+        }
+        seat.send_to(rank);
+        seats.insert(core.id(), Arc::clone(&seat));
+        self.changed.notify_all();
+        seat
+    }
+
+    /// Returns the first rank that gets threads, if they are placed without measurements.
+    fn first_fixed_rank(&self) -> Option<usize> {
+        match self.distribution {
+            Distribution::Always | Distribution::Random => Some(0),
+            Distribution::Remote => Some(1),
+            Distribution::Auto | Distribution::Never => None,
+        }
+    }
+
+    pub(crate) fn prefer(&self, seat: &Seat, rank: usize) {
+        let rank = *seat.preferred.get_or_init(|| rank % self.cpus.len());
+        if let Some(first) = self.first_fixed_rank() {
+            seat.send_to(rank.max(first));
+        } else if memory::board().is_spread.load(SeqCst) {
+            seat.send_to(rank);
+        }
+    }
+
+    /// Returns whether it was the last thread.
+    pub(crate) fn remove(&self, seat: &Seat) -> bool {
+        let mut seats = lock(&self.seats);
+        seats.remove(&seat.core.id());
+        seats.is_empty()
+    }
+
+    pub(crate) fn find(&self, thread: ThreadId) -> Option<Arc<Seat>> {
+        lock(&self.seats).get(&thread).cloned()
+    }
+
+    /// Makes every thread, and [`watch`], check whether the process is leaving the ranks.
+    pub(crate) fn interrupt_all(&self) {
+        for seat in lock(&self.seats).values() {
+            seat.core.interrupt();
+        }
+        self.changed.notify_all();
+    }
+
+    /// Waits for the end of an interval. None ends while a single thread runs on rank 0.
+    fn await_interval(&self, peers: &Peers) {
+        let is_random = self.distribution == Distribution::Random;
+        let is_dull = |seats: &mut BTreeMap<_, Arc<Seat>>| {
+            let is_alone = seats.len() <= 1 && seats.values().all(|seat| seat.destination() == 0);
+            is_alone && !is_random && !peers.is_closing() && !memory::board().is_spread.load(SeqCst)
+        };
+        drop(self.changed.wait_while(lock(&self.seats), is_dull).unwrap_or_else(PoisonError::into_inner));
+        std::thread::sleep(if is_random { RANDOM_INTERVAL } else { INTERVAL });
+    }
+}
+
+/// Returns when the process leaves the ranks.
+pub(crate) fn watch(placer: &Mutex<Placer>, seats: &Seats, peers: &Peers) {
+    while !peers.is_closing() {
+        seats.await_interval(peers);
+        lock(placer).review(seats, peers);
+    }
+    set_spread(false);
 }
 
 #[derive(Debug)]
 pub(crate) struct Placer {
-    distribution: Distribution,
-    /// The CPUs that the program may use on rank 0.
-    home_cpus: f64,
-    ledger: Ledger,
-    running: Option<Stretch>,
-    samples: BTreeMap<usize, Sample>,
-    reviewed_at: f64,
-    /// The sum of the other ranks' peak memory at that time.
-    peak_bytes: usize,
-    interrupted_at: f64,
-    retry_delays: BTreeMap<usize, f64>,
-    has_explained: bool,
+    policy: Policy,
+    reviewed_at: i64,
+    /// The ranks that had threads at the last review, and the peak memory of each rank.
+    used_ranks: BTreeSet<usize>,
+    peak_bytes: Vec<u64>,
+    remote_work: i64,
     profiler: Option<Profiler>,
-}
-
-/// Looks after calls that last long.
-pub(crate) fn watch(placer: &Mutex<Placer>, peers: &Peers, space: &Mutex<Space>) {
-    loop {
-        std::thread::sleep(WATCH_INTERVAL);
-        // The only thread that accepts the signal may be away.
-        if cpu::is_signal_pending() {
-            peers.kick();
-        }
-        let mut placer = lock(placer);
-        match placer.running {
-            Some(stretch) => placer.check_distributed_call(stretch.region, peers, space),
-            None => placer.check_call_at_home(),
-        }
-    }
+    trace: Option<File>,
 }
 
 impl Placer {
-    pub(crate) fn new(settings: &Settings) -> Self {
-        let machine = &memory::board().machine;
+    pub(crate) fn new(settings: &Settings, cpus: &[u32]) -> Self {
+        let mut usable = cpus.to_vec();
+        usable[0] = usable[0].min(memory::board().machine.home_cpus.load(SeqCst));
         Self {
-            distribution: settings.options.distribution,
-            home_cpus: machine.threads[0].load(SeqCst).min(machine.home_cpus.load(SeqCst)).into(),
-            ledger: Ledger::default(),
-            running: None,
-            samples: BTreeMap::new(),
-            reviewed_at: now(),
-            peak_bytes: 0,
-            interrupted_at: 0.0,
-            retry_delays: BTreeMap::new(),
-            has_explained: false,
+            policy: Policy::new(&usable),
+            reviewed_at: clocks::now(),
+            used_ranks: BTreeSet::new(),
+            peak_bytes: vec![0; cpus.len()],
+            remote_work: 0,
             profiler: Profiler::new(settings),
+            trace: None,
         }
     }
 
-    /// Chooses the placement of a call. Its threads move when they start.
-    pub(crate) fn begin(&mut self, region: usize, space: &Mutex<Space>) {
-        let account = self.ledger.account(region);
-        let stays_home = &record(region).stays_home;
-        match self.distribution {
-            Distribution::Never => stays_home.store(true, SeqCst),
-            Distribution::Auto if account.should_stay_home() && !stays_home.load(SeqCst) => {
-                stays_home.store(true, SeqCst);
-                if !std::mem::replace(&mut self.has_explained, true) {
-                    report::say(&format!(
-                        "the region {} gains nothing from the other ranks, so it runs on rank 0 from now on; \
-                         --profile lists all such regions, and shows why",
-                        name(region, space)
-                    ));
-                }
-            }
-            Distribution::Auto | Distribution::Always => {}
-        }
-        self.running = if stays_home.load(SeqCst) { None } else { Some(Stretch::begin(region)) };
-        memory::board().placement.set_distributed(self.running.is_some());
-    }
-
-    pub(crate) fn end(&mut self, peers: &Peers) {
-        if let Some(region) = self.take_sample(true)
-            && self.is_review_due(region)
-        {
-            self.review(region, peers);
+    /// Opens the trace, if the user wants one.
+    pub(crate) fn start_trace(&mut self) {
+        if let Some(path) = std::env::var_os(TRACE_VARIABLE) {
+            self.trace = Some(report::keep(&File::create(path).or_fail("create the trace")).into());
         }
     }
 
-    /// Ends the running stretch, and returns its region.
-    fn take_sample(&mut self, has_finished_call: bool) -> Option<usize> {
-        let stretch = self.running.take()?;
-        let sample = self.samples.entry(stretch.region).or_default();
-        sample.elapsed += now() - stretch.start;
-        sample.work += seconds(clocks::read(USER_TIME) - stretch.user_nanos) / self.home_cpus;
-        sample.has_finished_call |= has_finished_call;
-        Some(stretch.region)
+    /// Returns the rank for a new thread.
+    pub(crate) fn admit(&mut self, seats: &Seats, peers: &Peers) -> usize {
+        // The time in which the process had a single thread must not count as a part of what follows.
+        if clocks::now() - self.reviewed_at > 2 * INTERVAL.as_nanos() as i64 {
+            self.review(seats, peers);
+        }
+        if seats.distribution != Distribution::Auto {
+            return 0;
+        }
+        let rank =
+            self.policy.admit(lock(&seats.seats).iter().map(|(thread, seat)| (*thread, seat.destination())));
+        // The thread may have exited by the end of the interval.
+        self.used_ranks.extend((rank != 0).then_some(rank));
+        rank
     }
 
-    fn is_review_due(&self, region: usize) -> bool {
-        // A region cannot use up its credit any sooner.
-        let credit = if self.profiler.is_some() { 0.0 } else { self.ledger.account(region).balance };
-        now() - self.reviewed_at >= REVIEW_INTERVAL.max(credit / 2.0)
-    }
-
-    fn review(&mut self, latest_region: usize, peers: &Peers) {
-        let mut peak_bytes = 0;
-        for usage in peers.usage(latest_region) {
-            peak_bytes += usage.peak_bytes;
-            for (region, nanos) in usage.nanos_by_region {
-                if let Some(sample) = self.samples.get_mut(&region) {
-                    sample.work += seconds(nanos) / self.home_cpus;
-                }
-            }
+    fn review(&mut self, seats: &Seats, peers: &Peers) {
+        let interval = self.measure(seats, peers);
+        if let Some(trace) = &mut self.trace {
+            trace
+                .write_all(format!("{}\n", serde_json::json!(interval)).as_bytes())
+                .or_fail("write the trace");
         }
-        if let Some(sample) = self.samples.get_mut(&latest_region) {
-            sample.new_bytes = peak_bytes.saturating_sub(self.peak_bytes);
-        }
-        self.peak_bytes = peak_bytes;
-        let samples = std::mem::take(&mut self.samples);
-        self.ledger.review(&samples);
+        let review = self.policy.review(&interval);
         if let Some(profiler) = &mut self.profiler {
-            profiler.record(&samples);
+            profiler.record(&interval, review.gain);
         }
-        self.reviewed_at = now();
+        let moves = match seats.distribution {
+            Distribution::Auto => review.moves,
+            Distribution::Random => random_moves(&interval, seats.cpus.len()),
+            Distribution::Always | Distribution::Never | Distribution::Remote => Vec::new(),
+        };
+        if review.has_failed && seats.distribution == Distribution::Auto {
+            report::warn(
+                "the threads were slower on several ranks, so they continue on rank 0 and will try again now and \
+                 then; --profile shows why",
+            );
+        }
+        let seats = lock(&seats.seats);
+        for Move { thread, rank } in moves {
+            if let Some(seat) = seats.get(&thread) {
+                seat.send_to(rank);
+            }
+        }
+        set_spread(seats.values().any(|seat| seat.destination() != 0));
     }
 
-    fn check_distributed_call(&mut self, region: usize, peers: &Peers, space: &Mutex<Space>) {
-        // The call may have ended just before it was distributed again.
-        if memory::board().progress.started.load(SeqCst) == 0 {
-            return self.end(peers);
+    fn measure(&mut self, seats: &Seats, peers: &Peers) -> Interval {
+        let seats: Vec<_> =
+            lock(&seats.seats).iter().map(|(thread, seat)| (*thread, Arc::clone(seat))).collect();
+        // A thread that was sent away has left its last measurements behind.
+        let used: BTreeSet<_> =
+            seats.iter().map(|(_, seat)| seat.destination()).filter(|rank| *rank != 0).collect();
+        let ranks = &std::mem::replace(&mut self.used_ranks, used) | &self.used_ranks;
+        let now = clocks::now();
+        let elapsed = (now - std::mem::replace(&mut self.reviewed_at, now)).max(1);
+        let (mut usages, mut accesses) = runners::measure();
+        let (mut new_bytes, mut ended_rank) = (0, 0);
+        for (rank, reply) in ranks.iter().zip(peers.ask(ranks.iter().copied(), &Order::Measure)) {
+            let Reply::Measurement(measurement) = reply else { unreachable!("the reply is {reply:?}") };
+            let before = std::mem::replace(&mut self.peak_bytes[*rank], measurement.peak_bytes);
+            new_bytes += measurement.peak_bytes.saturating_sub(before);
+            accesses.extend(measurement.accesses);
+            for (thread, usage) in measurement.usages {
+                self.remote_work += usage.work;
+                if thread == ENDED && usage.active > 0 {
+                    ended_rank = *rank;
+                }
+                usages.entry(thread).or_default().add(usage);
+            }
         }
-        if !self.is_review_due(region) {
-            return;
+        if let Some(profiler) = self.profiler.as_mut().filter(|_| !ranks.is_empty()) {
+            profiler.record_accesses(&accesses);
         }
-        self.take_sample(false);
-        self.running = Some(Stretch::begin(region));
-        self.review(region, peers);
-        if self.distribution == Distribution::Auto && self.ledger.account(region).should_be_interrupted() {
-            report::warn(&format!(
-                "warning: the long region {} is losing time on several ranks, so it continues on rank 0; \
-                 --profile shows why",
-                name(region, space)
-            ));
-            self.interrupt(region, peers);
+        let sample = |thread, usage: Usage| Sample {
+            thread,
+            active: seconds(usage.active),
+            work: seconds(usage.work),
+            ..Sample::default()
+        };
+        let mut threads = Vec::new();
+        for (thread, seat) in seats {
+            threads.push(Sample {
+                rank: seat.destination(),
+                preferred: seat.preferred.get().copied(),
+                calls: seat.calls.swap(0, SeqCst),
+                needs_home: seat.needs_home.swap(false, SeqCst),
+                ..sample(thread, usages.remove(&thread).unwrap_or_default())
+            });
         }
+        let mut ended = Usage::default();
+        for usage in usages.into_values() {
+            ended.add(usage);
+        }
+        let ended = (ended.active > 0).then(|| Sample { rank: ended_rank, ..sample(ENDED, ended) });
+        Interval { seconds: seconds(elapsed), phase: phase(now), new_bytes, threads, ended }
     }
 
-    fn check_call_at_home(&mut self) {
-        let board = memory::board();
-        let region = board.progress.current.load(SeqCst);
-        let started = board.progress.started.load(SeqCst);
-        let delay = self.retry_delays.entry(region).or_insert(FIRST_RETRY_DELAY);
-        let is_due = started != 0 && now() - seconds(started as i64).max(self.interrupted_at) >= *delay;
-        if is_due && self.distribution == Distribution::Auto {
-            *delay *= 2.0;
-            self.ledger.forgive(region);
-            record(region).stays_home.store(false, SeqCst);
-            self.running = Some(Stretch::begin(region));
-            board.placement.set_distributed(true);
-            cpu::runners().kick();
+    /// Writes the profile when the program ends, and returns the work of the other ranks in nanoseconds.
+    pub(crate) fn finish(&mut self, seats: &Seats, peers: &Peers, space: &Mutex<Space>) -> i64 {
+        let interval = self.measure(seats, peers);
+        if let Some(mut profiler) = self.profiler.take() {
+            profiler.record(&interval, self.policy.review(&interval).gain);
+            profiler.write(&lock(space));
         }
+        self.remote_work
     }
+}
 
-    /// Brings all threads to rank 0 in the middle of a call.
-    fn interrupt(&mut self, region: usize, peers: &Peers) {
-        self.take_sample(false);
-        self.interrupted_at = now();
-        record(region).stays_home.store(true, SeqCst);
-        memory::board().placement.set_distributed(false);
-        peers.kick();
-    }
+/// The serial code after a region belongs to its phase, because it pays for fetching the results.
+fn phase(now: i64) -> Phase {
+    let progress = &memory::board().progress;
+    let region = progress.current.load(SeqCst).min(REGIONS_MAX - 1);
+    let record = &progress.regions[region];
+    let running = match progress.started.load(SeqCst) {
+        0 => 0,
+        started => (now as u64).saturating_sub(started),
+    };
+    let calls = record.calls.load(SeqCst).saturating_sub((running > 0).into());
+    let usual = record.nanos.load(SeqCst) / calls.max(1);
+    if running.max(usual) >= LONG_CALL_NANOS { 1 + region } else { 0 }
+}
 
-    /// Keeps the running region on rank 0 for good, because it cannot run elsewhere.
-    pub(crate) fn confine(&mut self, reason: &str, peers: &Peers, space: &Mutex<Space>) {
-        let region = memory::board().progress.current.load(SeqCst);
-        report::warn(&format!("the region {} runs on rank 0, because {reason}", name(region, space)));
-        self.retry_delays.insert(region, f64::INFINITY);
-        self.interrupt(region, peers);
-    }
-
-    /// Writes the profile when the program ends.
-    pub(crate) fn finish(&mut self, peers: &Peers, space: &Mutex<Space>) {
-        let has_moved = self.has_explained || self.interrupted_at > 0.0;
-        if !has_moved && self.distribution == Distribution::Auto && self.ledger.has_lost_overall() {
-            report::say("the regions were slower on several ranks than on rank 0 alone; --profile shows why");
-        }
-        if self.profiler.is_some() {
-            self.take_sample(false);
-            self.review(memory::board().progress.current.load(SeqCst), peers);
-        }
-        if let Some(profiler) = self.profiler.take() {
-            profiler.write(&self.ledger, &lock(space));
-        }
-    }
+fn random_moves(interval: &Interval, size: usize) -> Vec<Move> {
+    let random = RandomState::new();
+    let threads = interval.threads.iter().map(|sample| sample.thread);
+    threads.map(|thread| Move { thread, rank: random.hash_one(thread) as usize % size }).collect()
 }

@@ -11,10 +11,10 @@ use rustix::fs::{MemfdFlags, memfd_create};
 use scifs_omp_abi::HOME_GATE;
 use zerocopy::IntoBytes;
 
-use crate::{cpu, memory};
+use crate::{cpu, memory, vdso};
 
-/// The entries of the auxiliary vector that the program shares with this process. It does not get the vDSO,
-/// which the other ranks lack.
+/// The entries of the auxiliary vector that the program shares with this process. It does not get the
+/// kernel's vDSO, which the other ranks lack.
 const INHERITED_KEYS: [u64; 9] = [
     libc::AT_PAGESZ,
     libc::AT_CLKTCK,
@@ -77,7 +77,9 @@ pub(crate) fn open_maps(source: impl Fn(usize) -> (String, usize)) -> io::Result
 
 /// Returns each key followed by its value.
 pub(crate) fn inherited_entries() -> impl Iterator<Item = usize> {
-    INHERITED_KEYS.into_iter().flat_map(|key| [key as usize, cpu::auxiliary_value(key) as usize])
+    let inherited =
+        INHERITED_KEYS.into_iter().flat_map(|key| [key as usize, cpu::auxiliary_value(key) as usize]);
+    inherited.chain([libc::AT_SYSINFO_EHDR as usize, vdso::ADDRESS])
 }
 
 /// Returns a descriptor of a version of `auxv` without the addresses of this process.
@@ -85,7 +87,7 @@ pub(crate) fn open_auxv() -> io::Result<usize> {
     open_with(inherited_entries().chain([0, 0]).collect::<Vec<_>>().as_bytes())
 }
 
-fn open_with(contents: &[u8]) -> io::Result<usize> {
+pub(crate) fn open_with(contents: &[u8]) -> io::Result<usize> {
     let file = File::from(memfd_create("proc", MemfdFlags::CLOEXEC)?);
     file.write_all_at(contents, 0)?;
     Ok(file.into_raw_fd() as usize)

@@ -1,23 +1,29 @@
 //! The report of `--profile`.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::sync::atomic::Ordering::SeqCst;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use scifs_omp_abi::{PAGE_BYTES, Settings};
+use scifs_spread_policy::Interval;
 use serde::{Deserialize, Serialize};
 
-use crate::ledger::{Ledger, Sample};
 use crate::memory::{self, WINDOW_OFFSET};
 use crate::report;
+use crate::samples::Access;
 use crate::space::Space;
 
 const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
 /// The pages that are listed for a region, and the variables that are named in each.
-const PAGES_SHOWN_MAX: usize = 3;
+const PAGES_SHOWN_MAX: usize = 5;
 const NAMES_SHOWN_MAX: usize = 3;
+/// Asking for the hot pages takes a message to every node.
+const HOT_PAGES_INTERVAL: Duration = Duration::from_millis(100);
+/// The accesses that are remembered for each page. Most are to pages that nobody contends for.
+const ACCESSES_MAX: usize = 64;
+const OUTSIDE_REGIONS: &str = "(outside OpenMP regions)";
 
 /// The value of `user.scifs.hot`.
 #[derive(Deserialize)]
@@ -40,8 +46,21 @@ pub(crate) struct Profiler {
     start: Instant,
     /// The latest statistics of each page.
     pages: BTreeMap<usize, HotPage>,
-    /// The transfers of each page, by region.
-    transfers: BTreeMap<usize, BTreeMap<usize, u64>>,
+    pages_read_at: Instant,
+    /// The latest samples of accesses, by the address of their page.
+    accesses: BTreeMap<usize, VecDeque<Access>>,
+    /// The key is the index of a region, or `None` for the time outside all.
+    accounts: BTreeMap<Option<usize>, Account>,
+}
+
+#[derive(Debug, Default)]
+struct Account {
+    /// The time in which threads were spread, and what rank 0 alone would have needed instead.
+    spread_seconds: f64,
+    home_seconds: f64,
+    is_spread: bool,
+    /// The transfers of each page.
+    transfers: BTreeMap<usize, u64>,
 }
 
 /// The field names are part of `--profile-json`.
@@ -67,6 +86,8 @@ struct Region {
 #[derive(Serialize)]
 struct Contended {
     data: String,
+    /// The functions that have waited for it, starting with the one that has most often.
+    functions: Vec<String>,
     transfers: u64,
     sharing: String,
 }
@@ -74,25 +95,51 @@ struct Contended {
 impl Profiler {
     /// Returns `None` unless the user wants a profile.
     pub(crate) fn new(settings: &Settings) -> Option<Self> {
-        if !settings.options.prints_profile && settings.options.profile_json.is_none() {
+        if !settings.options.is_profiling() {
             return None;
         }
         Some(Self {
             settings: settings.clone(),
             start: Instant::now(),
             pages: BTreeMap::new(),
-            transfers: BTreeMap::new(),
+            pages_read_at: Instant::now(),
+            accesses: BTreeMap::new(),
+            accounts: BTreeMap::new(),
         })
     }
 
-    /// Attributes the transfers of a period to the region that has taken most of it.
-    pub(crate) fn record(&mut self, samples: &BTreeMap<usize, Sample>) {
-        let Some((region, _)) = samples.iter().max_by(|a, b| a.1.elapsed.total_cmp(&b.1.elapsed)) else {
-            return;
-        };
+    /// Attributes an interval to the region that is running at its end.
+    pub(crate) fn record(&mut self, interval: &Interval, gain: Option<f64>) {
+        let progress = &memory::board().progress;
+        let region = (progress.started.load(SeqCst) != 0).then(|| progress.current.load(SeqCst));
+        let account = self.accounts.entry(region).or_default();
+        // A single thread that runs at the end says nothing about where the others were.
+        if gain.is_some()
+            || region.is_some()
+            || interval.threads.iter().filter(|it| it.active > 0.0).count() > 1
+        {
+            account.is_spread = gain.is_some();
+        }
+        let Some(gain) = gain else { return };
+        account.spread_seconds += interval.seconds;
+        account.home_seconds += interval.seconds + gain;
+        if self.pages_read_at.elapsed() >= HOT_PAGES_INTERVAL {
+            self.pages_read_at = Instant::now();
+            self.record_transfers(region);
+        }
+    }
+
+    pub(crate) fn record_accesses(&mut self, accesses: &[Access]) {
+        for access in accesses {
+            let latest = self.accesses.entry(access.address - access.address % PAGE_BYTES).or_default();
+            latest.truncate(ACCESSES_MAX - 1);
+            latest.push_front(*access);
+        }
+    }
+
+    fn record_transfers(&mut self, region: Option<usize>) {
         let mut value = vec![0; ATTRIBUTE_BYTES_MAX];
-        let length =
-            rustix::fs::fgetxattr(memory::shared().file(), "user.scifs.hot", &mut value).unwrap_or(0);
+        let length = memory::shared().attribute("user.scifs.hot", &mut value).unwrap_or(0);
         let Ok(HotPages { pages }) = serde_json::from_slice(&value[..length]) else {
             return report::warn("the profile may lack contended data, because the node has not reported it");
         };
@@ -101,48 +148,68 @@ impl Profiler {
             // A node restarts the count of a page that it has forgotten.
             let moves = page.moves.checked_sub(before).unwrap_or(page.moves);
             if moves > 0 {
-                *self.transfers.entry(*region).or_default().entry(page.index).or_default() += moves;
+                *self.accounts.entry(region).or_default().transfers.entry(page.index).or_default() += moves;
             }
             self.pages.insert(page.index, page);
         }
     }
 
-    fn contended(&self, region: usize, space: &Space) -> Vec<Contended> {
-        let mut pages: Vec<_> = self.transfers.get(&region).into_iter().flatten().collect();
+    fn contended(&self, account: &Account, space: &Space) -> Vec<Contended> {
+        let mut pages: Vec<_> = account.transfers.iter().collect();
         pages.sort_by_key(|(_, transfers)| Reverse(**transfers));
         let mut contended = Vec::new();
         for (index, &transfers) in pages.into_iter().take(PAGES_SHOWN_MAX) {
             let page = &self.pages[index];
             let Some(address) = memory::shared().address_of(index * PAGE_BYTES) else { continue };
-            let written = if page.written.is_empty() { &[(0, 0)] } else { &page.written[..] };
-            let mut names: Vec<_> =
-                written.iter().map(|(start, _)| space.describe(address + start)).collect();
-            names.dedup();
-            names.truncate(NAMES_SHOWN_MAX);
-            contended.push(Contended { data: names.join(", "), transfers, sharing: page.sharing.clone() });
+            let accesses = || self.accesses.get(&address).into_iter().flatten();
+            let written = page.written.iter().map(|(start, _)| address + start);
+            let mut data: Vec<_> = accesses().map(|access| access.address).chain(written).collect();
+            if data.is_empty() {
+                data.push(address);
+            }
+            contended.push(Contended {
+                data: most_common(data.into_iter(), space).join(", "),
+                functions: most_common(accesses().map(|access| access.instruction), space),
+                transfers,
+                sharing: page.sharing.clone(),
+            });
         }
         contended
     }
 
-    pub(crate) fn write(&self, ledger: &Ledger, space: &Space) {
+    fn region(
+        &self,
+        index: Option<usize>,
+        function: String,
+        calls: u64,
+        seconds: f64,
+        space: &Space,
+    ) -> Region {
+        let unseen = Account::default();
+        let account = self.accounts.get(&index).unwrap_or(&unseen);
+        Region {
+            function,
+            calls,
+            // The record lacks a call in which the program has exited.
+            seconds: seconds.max(account.spread_seconds),
+            distributed_seconds: account.spread_seconds,
+            speedup: (account.spread_seconds > 0.0).then(|| account.home_seconds / account.spread_seconds),
+            placement: if account.is_spread { "distributed" } else { "rank 0" },
+            contended: self.contended(account, space),
+        }
+    }
+
+    pub(crate) fn write(&self, space: &Space) {
         let board = memory::board();
         let mut regions = Vec::new();
-        for (index, record) in
-            board.progress.regions.iter().take_while(|record| record.calls.load(SeqCst) > 0).enumerate()
-        {
-            let account = ledger.account(index);
-            let is_distributed = account.elapsed > 0.0 && !record.stays_home.load(SeqCst);
-            regions.push(Region {
-                function: space.describe(record.function.load(SeqCst)),
-                calls: record.calls.load(SeqCst),
-                // The record lacks a call in which the program has exited.
-                seconds: account.elapsed.max(record.nanos.load(SeqCst) as f64 / 1e9),
-                distributed_seconds: account.elapsed,
-                speedup: account.speedup(),
-                placement: if is_distributed { "distributed" } else { "rank 0" },
-                contended: self.contended(index, space),
-            });
+        let records = board.progress.regions.iter().take_while(|record| record.calls.load(SeqCst) > 0);
+        for (index, record) in records.enumerate() {
+            let function = space.describe(record.function.load(SeqCst));
+            let seconds = record.nanos.load(SeqCst) as f64 / 1e9;
+            regions.push(self.region(Some(index), function, record.calls.load(SeqCst), seconds, space));
         }
+        let outside = self.start.elapsed().as_secs_f64() - regions.iter().map(|it| it.seconds).sum::<f64>();
+        regions.push(self.region(None, OUTSIDE_REGIONS.into(), 1, outside, space));
         regions.sort_by(|a, b| b.seconds.total_cmp(&a.seconds));
         let threads = board.machine.threads.iter().map(|threads| threads.load(SeqCst)).sum();
         let profile = Profile {
@@ -162,22 +229,35 @@ impl Profiler {
     }
 }
 
+/// Returns the names that most of the addresses have.
+fn most_common(addresses: impl Iterator<Item = usize>, space: &Space) -> Vec<String> {
+    let mut counts = BTreeMap::<_, usize>::new();
+    for address in addresses {
+        *counts.entry(address).or_default() += 1;
+    }
+    let mut names = BTreeMap::<_, usize>::new();
+    for (address, count) in counts {
+        *names.entry(space.describe(address)).or_default() += count;
+    }
+    let mut names: Vec<_> = names.into_iter().collect();
+    names.sort_by_key(|(_, count)| Reverse(*count));
+    names.into_iter().take(NAMES_SHOWN_MAX).map(|(name, _)| name).collect()
+}
+
 impl fmt::Display for Profile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { seconds, ranks, threads, regions } = self;
-        let serial = seconds - regions.iter().map(|region| region.seconds).sum::<f64>();
-        writeln!(
-            f,
-            "\nProfile: {seconds:.2} s, {serial:.2} s of it outside regions; ranks: {ranks}, threads: \
-             {threads}\n"
-        )?;
+        writeln!(f, "\nProfile: {seconds:.2} s; ranks: {ranks}, CPUs: {threads}\n")?;
         writeln!(f, "   TIME (s)     CALLS  SPEED-UP  PLACEMENT    REGION")?;
         for Region { function, calls, seconds, speedup, placement, contended, .. } in regions {
             let speedup = speedup.map_or("-".into(), |speedup| format!("{speedup:.2}"));
             writeln!(f, "{seconds:11.2} {calls:9} {speedup:>9}  {placement:11}  {function}")?;
-            for Contended { data, transfers, sharing } in contended {
+            for Contended { data, functions, transfers, sharing } in contended {
                 let kind = if sharing == "unknown" { String::new() } else { format!(", {sharing} sharing") };
                 writeln!(f, "{:48}contended: {data} ({transfers} transfers{kind})", "")?;
+                if !functions.is_empty() {
+                    writeln!(f, "{:50}accessed by {}", "", functions.join(", "))?;
+                }
             }
         }
         writeln!(

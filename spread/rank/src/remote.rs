@@ -1,120 +1,101 @@
-//! A rank other than 0. Its main thread answers requests, and each *carrier* runs one of the program's
-//! threads.
+//! A worker on a rank other than 0. Its main thread follows the orders of one process of rank 0, and each
+//! *carrier* runs one of that process's threads.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
-use std::sync::Mutex;
-use std::{io, thread};
+use std::io;
+use std::sync::atomic::AtomicU8;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::{Arc, Mutex, mpsc};
 
-use rustix::io::{Errno, Result};
-use scifs_omp_abi::{REGIONS_MAX, Settings, call};
-use serde::{Deserialize, Serialize};
+use rustix::io::Errno;
+use scifs_omp_abi::{Settings, call};
+use scifs_spread_policy::ThreadId;
 
-use crate::clocks::{self, HomeClocks, Readings, USER_TIME};
-use crate::cpu::{self, Context, Cpu, KICK, RESTART, Signal, bit};
-use crate::mailbox::Mailbox;
+use crate::clocks::{self, Follower};
+use crate::cpu::{self, Context, Core, FAULTS, RESTART, Stop};
+use crate::features::Processor;
+use crate::futex::{Operation, Table};
+use crate::link::{Link, Sender};
+use crate::memory::{self, Backing, ClusterFile};
 use crate::report::OrFail;
-use crate::{lock, memory};
+use crate::runners::{self, Runner};
+use crate::wire::{Arrival, Description, Envelope, Measurement, Order, Reason, Reply, Welcome};
+use crate::{cpus, lock, vdso};
 
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Request {
-    Describe,
-    CpuTime,
-    /// Changes protections, after mapping an executable with `fixed` addresses if that has not been done.
-    Protect {
-        fixed: Option<Range<usize>>,
-        changes: Vec<(Range<usize>, i32)>,
-    },
-    StartCarrier {
-        mailbox: usize,
-    },
-    /// Sends all threads to rank 0.
-    Kick,
-    /// Asks for the CPU time since the last such request, of which the most recent belongs to this region.
-    Usage {
-        region: usize,
-    },
+/// The values of [`Carrier::recall`].
+const NOT_RECALLED: u8 = 0;
+const RECALLED: u8 = 1;
+const RECALLED_URGENTLY: u8 = 2;
+
+struct Departure {
+    ticket: Option<u64>,
+    context: Box<Context>,
+    cpu: u32,
+    /// The local time at which the order was received.
+    received: i64,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Reply {
-    Description(Description),
-    CpuTime(i64),
-    Usage(Usage),
-    Done,
+/// The main thread's handle of a carrier, which ends when this is dropped.
+struct Carrier {
+    departures: mpsc::Sender<Departure>,
+    core: Arc<Core>,
+    recall: Arc<AtomicU8>,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Usage {
-    pub(crate) nanos_by_region: BTreeMap<usize, i64>,
-    pub(crate) peak_bytes: usize,
+struct Worker {
+    table: Table,
+    sender: Arc<Mutex<Sender>>,
+    carriers: BTreeMap<ThreadId, Carrier>,
 }
 
-/// Asks a carrier to run a thread.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Departure {
-    pub(crate) context: Context,
-    pub(crate) clocks: Readings,
-}
-
-/// Returns a thread that needs rank 0.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Arrival {
-    pub(crate) context: Context,
-    /// `None` if the thread only asks where to continue.
-    pub(crate) signal: Option<Signal>,
-    /// The CPU time that it has used since its departure.
-    pub(crate) cpu_nanos: i64,
-}
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Description {
-    pub(crate) threads: u32,
-    pub(crate) register_format: [u32; 2],
-}
-
-impl Description {
-    pub(crate) fn of_this_rank(settings: &Settings) -> Self {
-        Self {
-            threads: settings.options.threads.unwrap_or_else(usable_cpus),
-            register_format: cpu::register_format(),
+/// Returns when the link ends.
+pub(crate) fn serve(settings: &Settings, mut link: Link, suffix: &str, bytes: usize) -> io::Result<()> {
+    cpu::take_over();
+    vdso::map();
+    match ClusterFile::open(settings.memory_file(suffix)) {
+        Ok(file) => memory::map(Backing::Cluster(file), bytes),
+        Err(error) => return link.sender.send(&Welcome::Err(error.to_string())),
+    }
+    let description = Description { cpus: cpus::contributed(settings), processor: Processor::of_this_rank() };
+    link.sender.send(&Welcome::Ok(description))?;
+    link.trust()?;
+    let Link { sender, mut receiver } = link;
+    let table = Table { rank: settings.rank, size: settings.size };
+    let mut worker = Worker { table, sender: Arc::new(Mutex::new(sender)), carriers: BTreeMap::new() };
+    let mut follower = Follower::default();
+    loop {
+        let Envelope { ticket, clocks, order } = receiver.receive()?;
+        follower.follow(clocks);
+        if let Some(reply) = worker.perform(ticket, order) {
+            send_reply(&worker.sender, ticket, &reply);
         }
     }
 }
 
-pub(crate) fn usable_cpus() -> u32 {
-    thread::available_parallelism().map_or(1, |count| count.get() as u32)
-}
-
-/// Attributes this process's CPU time to regions.
-struct Meter {
-    counted: i64,
-    usage: BTreeMap<usize, i64>,
-}
-
-static METER: Mutex<Meter> = Mutex::new(Meter { counted: 0, usage: BTreeMap::new() });
-
-impl Meter {
-    fn charge(&mut self, region: usize) {
-        let now = clocks::read(USER_TIME);
-        *self.usage.entry(region.min(REGIONS_MAX - 1)).or_default() += now - self.counted;
-        self.counted = now;
+fn send_reply(sender: &Mutex<Sender>, ticket: Option<u64>, reply: &Reply) {
+    if let Some(ticket) = ticket {
+        // The main thread notices if the link has ended.
+        let _ = lock(sender).send(&(ticket, reply));
     }
 }
 
-pub(crate) fn serve(rank: usize, description: &Description) -> ! {
-    cpu::take_over(false);
-    lock(&METER).counted = clocks::read(USER_TIME);
-    thread::spawn(|| {
-        // The launcher closes the pipe when the job has ended. An error means the same.
-        let _ = io::copy(&mut io::stdin(), &mut io::sink());
-        std::process::exit(0);
-    });
-    Mailbox::new(rank).serve(|request| {
-        match request {
-            Request::Describe => return Reply::Description(description.clone()),
-            Request::CpuTime => return Reply::CpuTime(clocks::read(libc::CLOCK_PROCESS_CPUTIME_ID)),
-            Request::Protect { fixed, changes } => {
+impl Worker {
+    /// Returns the reply, unless a carrier will send it.
+    fn perform(&mut self, ticket: Option<u64>, order: Order) -> Option<Reply> {
+        match order {
+            Order::Run { thread, context, cpu } => {
+                let Self { table, sender, carriers } = self;
+                let carrier =
+                    carriers.entry(thread).or_insert_with(|| Carrier::spawn(thread, *table, sender));
+                carrier.recall.store(NOT_RECALLED, SeqCst);
+                let departure = Departure { ticket, context, cpu, received: clocks::now() };
+                carrier.departures.send(departure).or_fail("reach a thread");
+                return None;
+            }
+            Order::Recall { thread, is_urgent } => self.carriers[&thread].recall(is_urgent),
+            Order::Dismiss { thread } => drop(self.carriers.remove(&thread)),
+            Order::Wake(wake) => return Some(Reply::Woken(self.table.wake_for_other_rank(wake))),
+            Order::Protect { fixed, changes } => {
                 if let Some(addresses) = fixed {
                     memory::shared().map_fixed(addresses);
                 }
@@ -122,79 +103,107 @@ pub(crate) fn serve(rank: usize, description: &Description) -> ! {
                     memory::protect(range, protection).or_fail("protect the program's memory");
                 }
             }
-            Request::StartCarrier { mailbox } => {
-                // The new thread may start only after rank 0 has read its clocks.
-                let now = Readings::now();
-                thread::Builder::new().spawn(move || carry(mailbox, now)).or_fail("start a thread");
+            Order::Pause => runners::pause(),
+            Order::Resume => runners::resume(),
+            Order::Measure => {
+                let (usages, accesses) = runners::measure();
+                let measurement = Measurement { usages, accesses, peak_bytes: peak_bytes() };
+                return Some(Reply::Measurement(measurement));
             }
-            Request::Kick => cpu::runners().kick(),
-            Request::Usage { region } => {
-                let mut meter = lock(&METER);
-                meter.charge(region);
-                return Reply::Usage(Usage {
-                    nanos_by_region: std::mem::take(&mut meter.usage),
-                    peak_bytes: memory::peak_bytes(),
-                });
+            Order::CpuTime => {
+                return Some(Reply::CpuTime(runners::cpu_nanos(libc::CLOCK_PROCESS_CPUTIME_ID)));
             }
         }
-        Reply::Done
-    })
-}
-
-/// `left` is a time before the next departure from rank 0.
-fn carry(mailbox: usize, mut left: Readings) {
-    let mut cpu = Cpu::new();
-    Cpu::intercept();
-    cpu::runners().check_in();
-    let mut home_clocks = HomeClocks::default();
-    Mailbox::new(mailbox).serve(|Departure { mut context, clocks }| {
-        home_clocks.update(left, clocks, Readings::now());
-        let start = clocks::read(libc::CLOCK_THREAD_CPUTIME_ID);
-        let signal = run_until_home_is_needed(&mut cpu, &mut context, &home_clocks);
-        left = Readings::now();
-        Arrival { context, signal, cpu_nanos: clocks::read(libc::CLOCK_THREAD_CPUTIME_ID) - start }
-    })
-}
-
-fn run_until_home_is_needed(cpu: &mut Cpu, context: &mut Context, clocks: &HomeClocks) -> Option<Signal> {
-    let placement = &memory::board().placement;
-    // A new carrier may have missed the kick that followed this change.
-    if !placement.is_distributed() {
-        return None;
+        Some(Reply::Done)
     }
-    loop {
-        let signal = cpu::take_caught().unwrap_or_else(|| cpu.run(context, u64::MAX));
-        if signal.number == KICK {
-            cpu::runners().check_in();
-            return None;
+}
+
+fn peak_bytes() -> u64 {
+    let mut usage = [0_u64; size_of::<libc::rusage>() / 8];
+    let arguments = [libc::RUSAGE_SELF as usize, usage.as_mut_ptr() as usize];
+    cpu::Call::new(libc::SYS_getrusage, &arguments).make().or_fail("measure the memory");
+    usage[std::mem::offset_of!(libc::rusage, ru_maxrss) / 8] << 10
+}
+
+impl Carrier {
+    fn spawn(thread: ThreadId, table: Table, sender: &Arc<Mutex<Sender>>) -> Self {
+        let (departures, receiver) = mpsc::channel::<Departure>();
+        let mut runner = Runner::new();
+        let carrier = Self { departures, core: Arc::clone(runner.cpu.core()), recall: Arc::default() };
+        let (recall, sender) = (Arc::clone(&carrier.recall), Arc::clone(sender));
+        let carry = move || {
+            runner.cpu.attach();
+            runner.enlist(thread);
+            while let Ok(Departure { ticket, mut context, cpu, received }) = cpu::idly(|| receiver.recv()) {
+                let cpu_start = runners::cpu_nanos(libc::CLOCK_THREAD_CPUTIME_ID);
+                let reason = run_until_home_is_needed(&mut runner, &mut context, table, cpu, &recall);
+                let cpu_nanos = runners::cpu_nanos(libc::CLOCK_THREAD_CPUTIME_ID) - cpu_start;
+                let arrival =
+                    Arrival { context: *context, reason, stay_nanos: clocks::now() - received, cpu_nanos };
+                send_reply(&sender, ticket, &Reply::Arrival(Box::new(arrival)));
+            }
+        };
+        std::thread::Builder::new().spawn(carry).or_fail("start a thread");
+        carrier
+    }
+
+    fn recall(&self, is_urgent: bool) {
+        if is_urgent {
+            self.recall.store(RECALLED_URGENTLY, SeqCst);
+            self.core.interrupt();
+        } else {
+            self.recall.fetch_max(RECALLED, SeqCst);
+            self.core.kick();
         }
-        if !signal.is_system_call() {
-            return Some(signal);
+    }
+}
+
+fn run_until_home_is_needed(
+    runner: &mut Runner,
+    context: &mut Context,
+    table: Table,
+    cpu: u32,
+    recall: &AtomicU8,
+) -> Reason {
+    let is_recalled = || recall.load(SeqCst) != NOT_RECALLED;
+    while !is_recalled() {
+        // Somebody has sent this process one of the signals that it cannot block.
+        if let Some(signal) = cpu::take_caught() {
+            return Reason::Fault(signal);
+        }
+        match runner.run(context, !FAULTS, is_recalled) {
+            Stop::Prevented | Stop::Interrupted => continue,
+            Stop::Fault(signal) => return Reason::Fault(signal),
+            Stop::Call => {}
         }
         let request = context.call();
         let result = match request.number {
-            call::BARRIER => {
-                lock(&METER).charge(request.arguments[1]);
-                barrier(request.arguments[0], u64::MAX)
-            }
-            call::MOVE if placement.is_distributed() => Ok(0),
+            call::STOP => Ok(0),
             libc::SYS_sched_yield => request.make(),
-            _ => match clocks.answer(request) {
-                Some(result) => result,
-                None => return Some(signal),
+            libc::SYS_getcpu if cpus::getcpu(request, cpu).is_ok() => Ok(0),
+            libc::SYS_futex => match Operation::of(request) {
+                Operation::Wait(wait) => {
+                    let _announcement = table.announce(wait.word);
+                    match cpu::sleep(|| recall.load(SeqCst) == RECALLED_URGENTLY, || wait.perform(table.rank))
+                    {
+                        Err(Errno::INTR | RESTART) => {
+                            return Reason::Awakened { has_timeout: wait.deadline.is_some() };
+                        }
+                        result => result,
+                    }
+                }
+                Operation::Wake(wake) => {
+                    let woken = wake.perform();
+                    if wake.after(woken).is_some() && table.others(wake.word).next().is_some() {
+                        return Reason::Waking { woken };
+                    }
+                    Ok(woken as usize)
+                }
+                Operation::Other => return Reason::Call,
             },
+            _ => return Reason::Call,
         };
         context.finish_call(result);
     }
-}
-
-/// Performs [`call::BARRIER`] on any rank. The daemons count the arrivals, so no page moves.
-pub(crate) fn barrier(parties: usize, mask: u64) -> Result<usize> {
-    // An offset in the file names a barrier. Only one team at a time is distributed.
-    let name = memory::shared().segment.as_ptr().wrapping_add(parties);
-    let mapping = scifs_client::threads::Context::of(name).or_fail("find a barrier");
-    match cpu::with_signals(mask & !bit(KICK), || mapping.arrive_once(name, parties as u32)) {
-        Err(Errno::INTR | RESTART) => Err(RESTART),
-        result => Ok(result.or_fail("wait for the other ranks").into()),
-    }
+    Reason::Stopped
 }

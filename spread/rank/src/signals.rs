@@ -2,26 +2,27 @@
 //!
 //! The kernel cannot write a signal frame to a page that is on another node, so this module does that.
 
-use std::collections::BTreeMap;
 use std::mem::offset_of;
-use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 
 use rustix::io::{Errno, Result};
 use zerocopy::{Immutable, IntoBytes};
 
-use crate::cpu::{self, ALWAYS_CAUGHT, Action, Call, Context, KICK, Signal, SignalStack, UserContext, bit};
+use crate::cpu::{
+    self, ALWAYS_CAUGHT, Action, Call, Context, NEVER_BLOCKED, SIGNAL_MAX, Signal, SignalStack, UserContext,
+    bit,
+};
 use crate::{lock, memory};
 
 /// A function may use this much below its stack pointer.
 const RED_ZONE_BYTES: usize = 128;
 /// The trap and direction flags, which are clear in a handler.
 const CLEARED_FLAGS: usize = 0x500;
+const UNBLOCKABLE: u64 = bit(libc::SIGKILL) | bit(libc::SIGSTOP);
 
 /// The action for each signal, by its number.
 #[derive(Clone, Debug)]
-pub(crate) struct Actions([Action; KICK as usize + 1]);
+pub(crate) struct Actions([Action; SIGNAL_MAX as usize + 1]);
 
 impl Actions {
     pub(crate) fn inherit() -> Self {
@@ -29,16 +30,17 @@ impl Actions {
     }
 
     fn set(&mut self, signal: i32, action: Action) -> Result<()> {
-        let has_handler = action.handler > libc::SIG_IGN;
-        if has_handler && signal == KICK {
-            return Err(Errno::INVAL);
-        }
-        if has_handler || bit(signal) & ALWAYS_CAUGHT != 0 {
+        let is_caught = match action.handler {
+            libc::SIG_DFL => bit(signal) & ALWAYS_CAUGHT != 0,
+            libc::SIG_IGN => bit(signal) & NEVER_BLOCKED != 0,
+            _ => true,
+        };
+        if is_caught {
             cpu::catch(signal, action.flags)?;
         } else {
             cpu::swap_action(signal, Some(&action))?;
         }
-        self.0[signal as usize] = action;
+        self.0[signal as usize] = Action { mask: action.mask & !UNBLOCKABLE, ..action };
         Ok(())
     }
 }
@@ -65,31 +67,40 @@ pub(crate) enum Delivery {
 pub(crate) struct Signals {
     actions: Arc<Mutex<Actions>>,
     pub(crate) mask: u64,
+    /// The mask to which the thread returns after a call such as sigsuspend(2) has replaced it.
+    suspended_mask: Option<u64>,
+    /// The signals that were caught although the mask blocks them, because this process needs them itself.
+    withheld: Vec<Signal>,
     /// It has no bytes if it is disabled.
     stack: SignalStack,
 }
 
 impl Signals {
     pub(crate) fn new(actions: Actions, mask: u64) -> Self {
-        Self { actions: Arc::new(Mutex::new(actions)), mask, stack: SignalStack::default() }
+        Self::sharing(Arc::new(Mutex::new(actions)), mask)
+    }
+
+    fn sharing(actions: Arc<Mutex<Actions>>, mask: u64) -> Self {
+        Self { actions, mask, suspended_mask: None, withheld: Vec::new(), stack: SignalStack::default() }
     }
 
     pub(crate) fn for_new_thread(&self) -> Self {
-        Self { actions: Arc::clone(&self.actions), mask: self.mask, stack: SignalStack::default() }
+        Self::sharing(Arc::clone(&self.actions), self.mask)
     }
 
     pub(crate) fn for_new_process(&self) -> Self {
         Self { stack: self.stack, ..Self::new(lock(&self.actions).clone(), self.mask) }
     }
 
-    pub(crate) fn sigaction(&self, signal: i32, new: usize, old: usize) -> Result<()> {
-        if !(1..=KICK).contains(&signal) {
+    pub(crate) fn sigaction(&mut self, signal: i32, new: usize, old: usize) -> Result<()> {
+        if !(1..=SIGNAL_MAX).contains(&signal) {
             return Err(Errno::INVAL);
         }
         let mut actions = lock(&self.actions);
         let previous = actions.0[signal as usize];
         if let Some(action) = memory::read_optional(new)? {
             actions.set(signal, action)?;
+            self.withheld.retain(|withheld| withheld.number != signal || action.handler != libc::SIG_IGN);
         }
         memory::write_optional(old, &previous)
     }
@@ -97,15 +108,58 @@ impl Signals {
     pub(crate) fn sigprocmask(&mut self, how: i32, new: usize, old: usize) -> Result<()> {
         let previous = self.mask;
         if let Some(set) = memory::read_optional::<u64>(new)? {
-            self.mask = match how {
+            self.set_mask(match how {
                 libc::SIG_BLOCK => previous | set,
                 libc::SIG_UNBLOCK => previous & !set,
                 libc::SIG_SETMASK => set,
                 _ => return Err(Errno::INVAL),
-            };
-            self.mask &= !(bit(libc::SIGKILL) | bit(libc::SIGSTOP));
+            })?;
         }
         memory::write_optional(old, &previous)
+    }
+
+    fn set_mask(&mut self, mask: u64) -> Result<()> {
+        cpu::change_mask(mask)?;
+        self.mask = mask & !UNBLOCKABLE;
+        Ok(())
+    }
+
+    /// Replaces the mask until the handlers have been called that have interrupted a call with its own mask.
+    pub(crate) fn suspend(&mut self, mask: u64) {
+        self.suspended_mask = Some(std::mem::replace(&mut self.mask, mask));
+    }
+
+    /// Returns the set of the pending signals that the kernel does not know of.
+    pub(crate) fn withheld(&self) -> u64 {
+        self.withheld.iter().fold(0, |set, signal| set | bit(signal.number))
+    }
+
+    pub(crate) fn take_withheld(&mut self, set: u64) -> Option<Signal> {
+        let index = self.withheld.iter().position(|signal| set & bit(signal.number) != 0)?;
+        Some(self.withheld.remove(index))
+    }
+
+    /// Returns the next signal to deliver before the thread continues.
+    pub(crate) fn next(&mut self) -> Option<Signal> {
+        while let Some(signal) = cpu::take_caught() {
+            if self.withheld() & bit(signal.number) == 0 {
+                self.withheld.push(signal);
+            }
+        }
+        let signal = self.take_withheld(!self.mask);
+        if signal.is_none() {
+            self.mask = self.suspended_mask.take().unwrap_or(self.mask);
+        }
+        signal
+    }
+
+    /// Returns the flags of the handler that will run first under a mask, if any will.
+    pub(crate) fn flags_of_next_handler(&self, mask: u64) -> Option<i32> {
+        let actions = lock(&self.actions);
+        let signals = self.withheld.iter().copied().chain(cpu::caught());
+        let accepted = signals.filter(|signal| mask & bit(signal.number) == 0);
+        let mut actions = accepted.map(|signal| actions.0[signal.number as usize]);
+        actions.find(|action| action.handler > libc::SIG_IGN).map(|action| action.flags as i32)
     }
 
     pub(crate) fn sigaltstack(&mut self, context: &Context, new: usize, old: usize) -> Result<()> {
@@ -157,8 +211,8 @@ impl Signals {
         let frame = (floats.wrapping_sub(size_of::<Frame>()) & !15).wrapping_sub(8);
         memory::write(floats, &context.floats[..])?;
         let floats = if context.floats.is_empty() { 0 } else { floats };
-        let saved =
-            UserContext { stack, registers: *registers, floats, mask: self.mask, ..UserContext::default() };
+        let mask = self.suspended_mask.take().unwrap_or(self.mask);
+        let saved = UserContext { stack, registers: *registers, floats, mask, ..UserContext::default() };
         memory::write(frame, &Frame { return_address: action.restorer, saved, signal })?;
 
         registers.rip = action.handler;
@@ -182,38 +236,9 @@ impl Signals {
     /// Returns from a handler, and returns the value of `rax` that it has interrupted.
     pub(crate) fn sigreturn(&mut self, context: &mut Context) -> Result<usize> {
         let saved: UserContext = memory::read(context.registers.rsp)?;
-        self.mask = saved.mask;
+        self.set_mask(saved.mask)?;
         context.load(&saved)?;
         Ok(context.registers.rax)
-    }
-}
-
-/// Linux gives a signal for the process to the main thread unless that blocks it, and handlers that call
-/// siglongjmp(3) rely on that. Here it also blocks signals during system calls, so other threads pass them
-/// on.
-#[derive(Debug, Default)]
-pub(crate) struct MainThread {
-    mask: AtomicU64,
-    /// The details of each signal on its way, which only the kernel could send along.
-    passed: Mutex<BTreeMap<i32, Signal>>,
-}
-
-impl MainThread {
-    pub(crate) fn note_mask(&self, mask: u64) {
-        self.mask.store(mask, Relaxed);
-    }
-
-    /// Returns the signal that the calling thread must handle after it has received one.
-    pub(crate) fn route(&self, signal: Signal) -> Option<Signal> {
-        let main = std::process::id() as usize;
-        if cpu::thread_id() as usize == main {
-            return lock(&self.passed).remove(&signal.number).or(Some(signal));
-        }
-        if !signal.is_for_process() || self.mask.load(Relaxed) & bit(signal.number) != 0 {
-            return Some(signal);
-        }
-        lock(&self.passed).insert(signal.number, signal);
-        Call::new(libc::SYS_tgkill, &[main, main, signal.number as usize]).make().is_err().then_some(signal)
     }
 }
 
@@ -222,6 +247,7 @@ pub(crate) fn perform_default(signal: i32) -> Result<()> {
     if bit(signal) & ALWAYS_CAUGHT != 0 {
         cpu::swap_action(signal, Some(&Action::default()))?;
     }
-    let raise = Call::new(libc::SYS_tkill, &[cpu::thread_id() as usize, signal as usize]);
-    raise.make_interruptibly(!bit(signal)).map(drop)
+    Call::new(libc::SYS_tkill, &[cpu::thread_id() as usize, signal as usize]).make()?;
+    cpu::set_mask(cpu::set_mask(!NEVER_BLOCKED & !bit(signal)));
+    Ok(())
 }

@@ -47,7 +47,7 @@ impl Cluster {
         command
     }
 
-    /// Prepares one rank of a job, on the node with the next higher number. `runtime` is `omp` or `java`.
+    /// Prepares one rank of a job, on the node with the next higher number. `runtime` is `spread` or `java`.
     pub(super) fn rank(&self, runtime: &str, rank: usize, size: usize) -> Command {
         let mut command = self.command(&[runtime, "--mount", &self.mountpoint(rank + 1)]);
         command.args(["--job", &format!("{runtime}-{size}")]);

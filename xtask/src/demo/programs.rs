@@ -64,7 +64,7 @@ impl Programs {
     pub(super) fn primes(&self, cluster: &Cluster, cpus: &[usize]) -> Result<TimedRun, Error> {
         let mut ranks = Vec::new();
         for (rank, cpu) in cpus.iter().enumerate() {
-            let scifs = cluster.rank("omp", rank, cpus.len());
+            let scifs = cluster.rank("spread", rank, cpus.len());
             let mut confined = Command::new("taskset");
             confined.args(["--cpu-list", &cpu.to_string()]).arg(scifs.get_program()).args(scifs.get_args());
             confined.arg("--").arg(self.program("primes")).arg(PRIMES_LIMIT);

@@ -25,6 +25,8 @@ const UNSHARE: Need = Need(Program("unshare"), "util-linux");
 const VERBS: Need = Need(Library("libibverbs.so.1"), "libibverbs1");
 /// The providers are installed together, and this one also has a library on the loader's path.
 const VERBS_PROVIDERS: Need = Need(Library("libmlx5.so.1"), "ibverbs-providers");
+const XZ: Need = Need(Program("xz"), "xz-utils");
+const ZSTD: Need = Need(Program("zstd"), "zstd");
 
 /// A purpose for which xtask needs programs, libraries or headers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -53,8 +55,8 @@ pub(crate) enum Capability {
     Redis,
     /// Build MPI programs and start jobs with mpirun
     Mpi,
-    /// Build and run OpenMP programs
-    Omp,
+    /// Build and run the programs that test scifs spread
+    Spread,
     /// Run third-party file system tests
     FileTests,
     /// Compare everyday work on files with bindfs
@@ -94,8 +96,6 @@ impl Capability {
             Self::Guest => &[
                 Need(Program("qemu-system-x86_64"), "qemu-system-x86"),
                 Need(Program("ps"), "procps"),
-                Need(Program("xz"), "xz-utils"),
-                Need(Program("zstd"), "zstd"),
                 Need(Program("ibv_rc_pingpong"), "ibverbs-utils"),
                 BUSYBOX,
                 IP,
@@ -103,6 +103,8 @@ impl Capability {
                 VERBS,
                 VERBS_PROVIDERS,
                 RDMA_CM,
+                XZ,
+                ZSTD,
             ],
             Self::Rdma => &[IP, KMOD, VERBS, VERBS_PROVIDERS, RDMA_CM],
             Self::Fuse => &[Need(Program("fusermount3"), "fuse3")],
@@ -130,13 +132,17 @@ impl Capability {
                 Need(Program("mpirun.mpich"), "mpich"),
                 Need(Probe::MpichHeader, "libmpich-dev"),
             ],
-            Self::Omp => &[
+            Self::Spread => &[
                 CC,
                 CXX,
                 Need(Program("gfortran"), "gfortran"),
+                Need(Program("go"), "golang-go"),
                 Need(Program("musl-gcc"), "musl-tools"),
                 Need(Program("muscle"), "muscle"),
                 Need(Program("clustalo"), "clustalo"),
+                Need(Program("script"), "bsdutils"),
+                XZ,
+                ZSTD,
             ],
             Self::FileTests => &[FIO],
             Self::Bindfs => &[Need(Program("bindfs"), "bindfs"), Need(Program("git"), "git")],

@@ -179,8 +179,8 @@ pub(super) fn exec(runner: &Runner, tests: Tests) -> Result<(), Error> {
     tests.run(runner, 2)
 }
 
-pub(super) fn omp(runner: &Runner, tests: Tests) -> Result<(), Error> {
-    setup::ensure(&[Capability::Omp, Capability::Hosts])?;
+pub(super) fn spread(runner: &Runner, tests: Tests) -> Result<(), Error> {
+    setup::ensure(&[Capability::Spread, Capability::Hosts])?;
     tests.run(runner, 2)
 }
 

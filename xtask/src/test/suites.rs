@@ -123,8 +123,8 @@ const SIMULATIONS: Tests = Tests::plain(
 const HEAP: Tests = Tests::plain("binary_id(scifs-tests::suite) & test(/^heap::/)");
 const BENCHMARKS: Tests = Tests::plain("binary_id(scifs-bench::suite)");
 /// A new integration test belongs here, and so runs on every commit.
-const SCENARIOS: Tests = Tests::plain("kind(test)").except(&[SIMULATIONS, HEAP, BENCHMARKS, OMP]);
-const OMP: Tests = Tests::plain("test(/^cli::omp::/)");
+const SCENARIOS: Tests = Tests::plain("kind(test)").except(&[SIMULATIONS, HEAP, BENCHMARKS, SPREAD]);
+const SPREAD: Tests = Tests::plain("test(/^cli::spread::/)");
 const CHAOS: Tests = Tests::ignored("test(/^chaos::/)");
 const CLIENTS: Tests = Tests::ignored("test(/^mount::clients::/)");
 const EXEC: Tests = Tests::ignored("test(/^cli::intercept::/)");
@@ -205,8 +205,8 @@ pub(super) static SUITES: &[Suite] = &[
         .about("fsx while client nodes are killed"),
     suite("exec", EveryCommit, Busy, 60, Rust(EXEC, rust::exec))
         .about("Go, static, musl and Python programs under scifs exec"),
-    suite("omp", EveryCommit, Busy, 45, Rust(OMP, rust::omp))
-        .about("OpenMP programs on two hosts, as an ordinary user"),
+    suite("spread", EveryCommit, Busy, 50, Rust(SPREAD, rust::spread))
+        .about("threaded and OpenMP programs on two hosts, as an ordinary user"),
     suite("ssh/jobs", EveryCommit, Light, 150, Programs(python::jobs_on_hosts))
         .about("jobs with --hosts and their endings, through sshd as ordinary users"),
     suite("jvm/2", EveryCommit, Alone, 55, Rust(LAUNCHER.part("2/3"), jvm::launcher))

@@ -35,7 +35,7 @@ impl Row {
             report.start.map(|step| step.map(|release| format!("Linux {release}"))),
         );
         add("fuse", EVERY_JOB, true, report.mount.map(passed));
-        add("omp", "scifs omp", require.contains(&Check::Userfaultfd), report.native_job.map(passed));
+        add("omp", "scifs spread", require.contains(&Check::Userfaultfd), report.native_job.map(passed));
         add(
             "java",
             "scifs java",

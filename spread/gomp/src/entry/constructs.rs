@@ -1,15 +1,15 @@
 //! Regions, barriers, sections, `single`, `ordered`, `critical` and `atomic`.
 
 use std::sync::atomic::AtomicPtr;
-use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
 use scifs_omp_abi::OwnPage;
 
 use super::loops::provide_scratch;
-use crate::frame;
 use crate::loops::Work;
 use crate::parallel::{self, Outlined};
 use crate::sync::Lock;
+use crate::{frame, sys};
 
 static CRITICAL: OwnPage<Lock> = OwnPage(Lock::new());
 static ATOMIC: OwnPage<Lock> = OwnPage(Lock::new());
@@ -31,7 +31,10 @@ fn lock_of(name: &Name) -> &Lock {
 }
 
 export! {
-    fn GOMP_parallel(function: Outlined, variables: usize, threads: u32) {
+    fn GOMP_parallel(function: Outlined, variables: usize, threads: u32, flags: u32) {
+        if sys::board().machine.has_own_openmp.load(Relaxed) {
+            return parallel::pass_on(function, variables, threads, flags);
+        }
         parallel::run(function, variables, threads, None);
     }
 

@@ -73,7 +73,7 @@ struct Returns {
 #[derive(Debug)]
 pub(super) struct Isolator {
     /// The objects that each site may still allocate.
-    quotas: [u8; SITES],
+    quotas: Box<OwnPage<[u8; SITES]>>,
     returns: &'static Returns,
     free_pages: *mut Header,
     unused_pages: Range<usize>,
@@ -83,10 +83,13 @@ pub(super) struct Isolator {
 
 impl Isolator {
     pub(super) fn new(arena_start: usize, memory_bytes: usize, job_threads: usize) -> Self {
-        let returns = Returns { pages: AtomicPtr::default(), objects: [const { AtomicU8::new(0) }; _] };
+        // SAFETY: zeros are valid for both types. `Box::new` would build them on a stack that may be small.
+        let (mut quotas, returns): (Box<OwnPage<[u8; SITES]>>, Box<OwnPage<Returns>>) =
+            unsafe { (Box::new_zeroed().assume_init(), Box::new_zeroed().assume_init()) };
+        quotas.0.fill(u8::try_from(2 * job_threads).unwrap_or(u8::MAX).max(QUOTA_MIN));
         Self {
-            quotas: [u8::try_from(2 * job_threads).unwrap_or(u8::MAX).max(QUOTA_MIN); _],
-            returns: &Box::leak(Box::new(OwnPage(returns))).0,
+            quotas,
+            returns: &Box::leak(returns).0,
             free_pages: ptr::null_mut(),
             unused_pages: 0..0,
             arena: arena_start..arena_start + ARENA_BYTES.min(memory_bytes / MEMORY_PARTS),
@@ -95,13 +98,15 @@ impl Isolator {
 
     /// Creates one whose sites have no quota.
     pub(super) fn disabled() -> Self {
-        Self { quotas: [0; _], ..Self::new(0, 0, 0) }
+        let mut isolator = Self::new(0, 0, 0);
+        isolator.quotas.0.fill(0);
+        isolator
     }
 
     /// Counts an object, and returns whether it is among the first of its site.
     #[inline]
     pub(super) fn charge(&mut self, site: Site) -> bool {
-        let quota = &mut self.quotas[site.0];
+        let quota = &mut self.quotas.0[site.0];
         let is_left = *quota > 0;
         if is_left {
             *quota -= 1;
@@ -112,7 +117,7 @@ impl Isolator {
     /// Adds the freed objects to their sites' quotas again. This happens only when a thread is created, so
     /// that short-lived objects stay on the fast path. minimap2 makes new workers and pools for each batch.
     pub(super) fn renew(&mut self) {
-        for (quota, freed) in self.quotas.iter_mut().zip(&self.returns.objects) {
+        for (quota, freed) in self.quotas.0.iter_mut().zip(&self.returns.objects) {
             if freed.load(Relaxed) > 0 {
                 *quota = quota.saturating_add(freed.swap(0, Relaxed));
             }

@@ -38,6 +38,8 @@ const BYPASSED: usize = 2;
 const DEFAULT_ALIGNMENT: usize = align_of::<libc::max_align_t>();
 /// Smaller requests are not compared with the cluster's memory, and do not grow in advance.
 const LARGE_BYTES_MIN: usize = 64 << 10;
+/// The large runs that all threads keep after `free` fill at most one such part of the memory.
+const SPARE_MEMORY_PARTS: usize = 16;
 /// `realloc` frees the old memory in such steps, because the cluster may have no room for both copies.
 const MOVE_STEP_BYTES: usize = 64 << 20;
 
@@ -126,7 +128,9 @@ impl Heap {
         let forks = FORKS.load(SeqCst);
         Self {
             // SAFETY: the addresses were mapped for this purpose.
-            objects: unsafe { ThreadHeap::new(ADDRESSES.clone(), number, forks) },
+            objects: unsafe { ThreadHeap::new(ADDRESSES.clone(), number, forks) }.with_large_spares(
+                memory_bytes() / SPARE_MEMORY_PARTS / threads.clone().sum::<usize>().max(1),
+            ),
             // A forked child's threads all run on one machine.
             isolator: if has_several_ranks && forks == 0 {
                 Isolator::new(ADDRESSES.end, memory_bytes(), threads.sum())
@@ -205,7 +209,11 @@ fn adopt_heap(is_new_thread: bool) -> usize {
             return heap;
         }
     }
-    Box::into_raw(Box::new(OwnPage(Heap::new()))) as usize
+    // An `OwnPage` on the stack would take several pages, and the helper of glibc's timers has only four.
+    let heap = Box::into_raw(Box::<OwnPage<Heap>>::new_uninit()).cast::<Heap>();
+    // SAFETY: the memory is new, and large enough.
+    unsafe { heap.write(Heap::new()) };
+    heap as usize
 }
 
 #[cold]

@@ -131,12 +131,12 @@ impl<'a> Invocation<'a> {
         }
     }
 
-    pub(super) fn make(mut self, parameters: &[Parameter], mask: u64, buffer: &mut Buffer) -> Result<usize> {
+    pub(super) fn make(mut self, parameters: &[Parameter], buffer: &mut Buffer) -> Result<usize> {
         self.allocator.spare = std::mem::take(buffer);
         for (index, parameter) in parameters.iter().enumerate() {
             self.substitute_argument(index, parameter)?;
         }
-        let result = self.pace.make(self.call, mask);
+        let result = self.pace.make(self.call);
         let written = self.write_back(result);
         *buffer = self.allocator.spare;
         for copy in self.copies {

@@ -25,15 +25,6 @@ const SECTOR_BYTES: usize = 512;
 pub(crate) struct Buffer(Vec<u8>);
 
 impl Buffer {
-    /// Returns room for the next step of a copy.
-    pub(crate) fn step(&mut self, wanted: usize) -> &mut [u8] {
-        let bytes = wanted.min(HEAP_BYTES_MAX);
-        if self.0.len() < bytes {
-            self.0 = vec![0; bytes];
-        }
-        &mut self.0[..bytes]
-    }
-
     /// Keeps the memory of a mirror if that is more than the buffer has.
     pub(super) fn recycle(&mut self, mirror: Mirror) {
         if let Storage::Heap(bytes) = mirror.storage

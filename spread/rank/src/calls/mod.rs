@@ -24,8 +24,8 @@ use crate::cpu::Call;
 use crate::{memory, report};
 
 /// Makes a call that needs nothing but copies. `executable` replaces the path `/proc/self/exe`.
-pub(crate) fn pass_on(call: Call, mask: u64, executable: &Path) -> Result<usize> {
-    make(call, mask, executable, &mut Buffer::default())
+pub(crate) fn pass_on(call: Call, executable: &Path) -> Result<usize> {
+    make(call, executable, &mut Buffer::default())
 }
 
 /// Recognizes read(2), write(2) and their relatives.
@@ -38,14 +38,14 @@ pub(crate) fn is_transfer(call: &Call) -> bool {
 }
 
 /// Makes one of those calls. They are frequent and their data is large, so they reuse a buffer.
-pub(crate) fn transfer(call: Call, mask: u64, buffer: &mut Buffer) -> Result<usize> {
+pub(crate) fn transfer(call: Call, buffer: &mut Buffer) -> Result<usize> {
     debug_assert!(is_transfer(&call));
-    make(call, mask, Path::new(""), buffer)
+    make(call, Path::new(""), buffer)
 }
 
-fn make(call: Call, mask: u64, executable: &Path, buffer: &mut Buffer) -> Result<usize> {
+fn make(call: Call, executable: &Path, buffer: &mut Buffer) -> Result<usize> {
     match table::describe(&call) {
-        Ok(parameters) => Invocation::new(call, executable).make(&parameters, mask, buffer),
+        Ok(parameters) => Invocation::new(call, executable).make(&parameters, buffer),
         Err(Unsupported { name, errno }) => {
             report::warn(&format!(
                 "{name} is not supported, and fails with \"{errno}\"; if the program needs it, make the call \
@@ -57,7 +57,6 @@ fn make(call: Call, mask: u64, executable: &Path, buffer: &mut Buffer) -> Result
 }
 
 /// Returns the signal mask that the program wants for the duration of a call, if it has given one.
-#[expect(dead_code, reason = "signal delivery does not use it yet")]
 pub(crate) fn temporary_mask(call: &Call) -> Option<u64> {
     let address = match call.number {
         libc::SYS_rt_sigsuspend => call.arguments[0],
@@ -67,37 +66,6 @@ pub(crate) fn temporary_mask(call: &Call) -> Option<u64> {
         _ => return None,
     };
     memory::read_optional(address).ok()?
-}
-
-/// Calls futex(2), which needs the real address. It has no effect if it fails with `EFAULT`.
-pub(crate) fn futex(mut call: Call, mask: u64) -> Result<usize> {
-    let [word, operation, _, timeout, second_word, _] = call.arguments;
-    let command = operation as i32 & libc::FUTEX_CMD_MASK;
-    // The kernel identifies other futexes by their page, which comes and goes.
-    if memory::is_shared(word) {
-        call.arguments[1] |= libc::FUTEX_PRIVATE_FLAG as usize;
-    }
-    let is_wait = matches!(command, libc::FUTEX_WAIT | libc::FUTEX_WAIT_BITSET);
-    let has_timeout = is_wait
-        || matches!(command, libc::FUTEX_LOCK_PI | libc::FUTEX_LOCK_PI2 | libc::FUTEX_WAIT_REQUEUE_PI);
-    let timeout: Option<[u64; 2]> = if has_timeout { memory::read_optional(timeout)? } else { None };
-    if let Some(timeout) = &timeout {
-        call.arguments[3] = timeout.as_ptr() as usize;
-    }
-    loop {
-        match call.make_interruptibly(mask) {
-            Err(Errno::FAULT) if memory::is_shared(word) => {}
-            result => return result,
-        }
-        if is_wait {
-            memory::read::<u32>(word)?;
-        } else {
-            memory::claim_word(word)?;
-        }
-        if matches!(command, libc::FUTEX_WAKE_OP | libc::FUTEX_WAIT_REQUEUE_PI | libc::FUTEX_CMP_REQUEUE_PI) {
-            memory::claim_word(second_word)?;
-        }
-    }
 }
 
 /// Calls close_range(2) for the parts between this process's own descriptors.

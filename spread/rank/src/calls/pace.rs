@@ -7,7 +7,7 @@ use std::cell::Cell;
 
 use rustix::io::Result;
 
-use crate::cpu::{self, Call, KICK, RESTART};
+use crate::cpu::{self, Call, RESTART};
 
 /// A write of up to this size is copied without further thought, and a larger one in such steps.
 pub(super) const STEP_BYTES: usize = 1 << 20;
@@ -54,17 +54,16 @@ impl Pace {
     /// Fails if the copy should end for a signal.
     pub(super) fn give_way(self) -> Result<()> {
         if let Self::Interruptible(write) = self
-            && let Some(signal) = cpu::caught()
+            && cpu::caught().next().is_some()
         {
-            // The program does not know of a kick, and so would not expect a short count.
-            INTERRUPTED.set((signal.number != KICK).then_some(write));
+            INTERRUPTED.set(Some(write));
             return Err(RESTART);
         }
         Ok(())
     }
 
-    pub(super) fn make(self, call: Call, mask: u64) -> Result<usize> {
-        match (self, call.make_interruptibly(mask)) {
+    pub(super) fn make(self, call: Call) -> Result<usize> {
+        match (self, call.make_interruptibly()) {
             (Self::Uninterruptible, Err(RESTART)) => call.make(),
             (_, Err(RESTART)) => self.give_way().and(Err(RESTART)),
             (_, result) => result,

@@ -169,6 +169,9 @@ impl Space {
         }
         mapping.bytes = pages(0, mapping.bytes, Errno::NOMEM)?.end;
         let start = if mapping.is_fixed() { self.map_fixed(mapping)? } else { self.map_anywhere(mapping)? };
+        if mapping.has(libc::MAP_STACK) {
+            self.thread_stacks.insert(start..start + mapping.bytes);
+        }
         // Only glibc's dynamic loader uses this flag.
         if mapping.has(libc::MAP_DENYWRITE)
             && !self.modules.contains_key(&start)
@@ -266,6 +269,7 @@ impl Space {
                 }
             }
             self.modules.remove(part.clone());
+            self.thread_stacks.remove(part.clone());
             self.layout.release(part);
         }
         Ok(())

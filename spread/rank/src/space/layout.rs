@@ -38,7 +38,7 @@ pub(super) enum Area {
 /// Splits a range where the area changes.
 pub(super) fn areas(range: Range<usize>) -> Vec<(Area, Range<usize>)> {
     let shared = memory::shared();
-    let file = shared.segment.address()..shared.segment.address() + shared.segment.length();
+    let file = shared.addresses();
     let mut areas = rangemap::RangeMap::new();
     areas.insert(0..usize::MAX, Area::Reserved);
     areas.insert(0..PROGRAM_END, Area::Real);

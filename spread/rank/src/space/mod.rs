@@ -51,6 +51,8 @@ pub(crate) struct Space {
     /// The main thread's stack, and the lowest address to which it can grow.
     stack: Range<usize>,
     stack_floor: usize,
+    /// The mappings with `MAP_STACK`.
+    thread_stacks: RangeSet<usize>,
     /// The first and the current value of brk(2).
     break_start: usize,
     program_break: usize,
@@ -69,6 +71,7 @@ impl Space {
             wiped_on_fork: RangeSet::new(),
             stack: 0..0,
             stack_floor: 0,
+            thread_stacks: RangeSet::new(),
             break_start,
             program_break: break_start,
         }
@@ -112,15 +115,24 @@ impl Space {
         self.pages.take_unsent()
     }
 
+    /// Protects the memory after it has been mapped anew.
+    pub(crate) fn restore_protections(&mut self) {
+        self.pages.protect_again();
+    }
+
     /// Protects a forked child's copy of the memory, and removes what the child must not inherit.
     pub(crate) fn protect_again(&mut self) {
-        self.pages.protect_again();
+        self.restore_protections();
         for range in std::mem::take(&mut self.withheld_on_fork) {
             self.unmap(range).or_fail("withhold memory from a child");
         }
         for range in self.wiped_on_fork.iter() {
             self.pages.discard(range).or_fail("wipe a child's memory");
         }
+    }
+
+    pub(crate) fn note_that_library_runs(&mut self) {
+        self.openmp.is_running = true;
     }
 
     /// Notes that the library is not preloaded into this program.
@@ -150,6 +162,8 @@ impl Space {
             name
         } else if self.stack.contains(&address) {
             "variables on the main thread's stack".into()
+        } else if self.thread_stacks.contains(&address) {
+            "variables on a thread's stack".into()
         } else if let Some(function) = self.allocator_of(address) {
             format!("memory allocated by {function}")
         } else if memory::is_shared(address) {

@@ -2,10 +2,12 @@
 //!
 //! A process must never use both, because neither knows the other's teams. The dynamic loader maps a module
 //! and everything that it needs before it binds any of their symbols. Until some module has been bound, the
-//! library's OpenMP functions can therefore be withdrawn from its symbol table in memory. Its malloc stays.
+//! library's OpenMP functions can therefore be withdrawn from its symbol table in memory. Its malloc stays, and so does
+//! `GOMP_parallel` if it is sure to find that of the program's runtime.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering::SeqCst;
 
 use scifs_omp_abi::PAGE_BYTES;
 
@@ -68,7 +70,9 @@ pub(super) struct Replacement {
     library: PathBuf,
     /// The library's OpenMP functions, and the offsets of their entries in its symbol table.
     offered: BTreeSet<Vec<u8>>,
-    symbol_offsets: Vec<usize>,
+    symbol_offsets: BTreeMap<Vec<u8>, usize>,
+    /// The library's code has run, so further modules are from dlopen(3) and may be outside the global scope.
+    pub(super) is_running: bool,
     /// The library's address, once it is mapped.
     start: Option<usize>,
     is_withdrawn: bool,
@@ -80,13 +84,15 @@ impl Replacement {
     pub(super) fn new(library: &Path) -> Self {
         let elf = Elf::open(library).ok_or(library.display()).or_fail("read the OpenMP library");
         let is_openmp = |name: &[u8]| name.starts_with(b"GOMP_") || name.starts_with(b"omp_");
-        let (offered, symbol_offsets) = elf.exports().into_iter().filter(|(name, _)| is_openmp(name)).unzip();
+        let symbol_offsets: BTreeMap<_, _> =
+            elf.exports().into_iter().filter(|(name, _)| is_openmp(name)).collect();
         let is_set =
             |name, value| std::env::var(name).is_ok_and(|text| text.trim().eq_ignore_ascii_case(value));
         Self {
             library: elf.path,
-            offered,
+            offered: symbol_offsets.keys().cloned().collect(),
             symbol_offsets,
+            is_running: false,
             start: None,
             is_withdrawn: is_set(OWN_RUNTIME_VARIABLE, "1") || is_set("OMP_CANCELLATION", "true"),
             witnesses: Vec::new(),
@@ -114,6 +120,10 @@ impl Replacement {
         match self.obstacle(elf) {
             Some(obstacle) if !self.is_in_use() => {
                 report::warn(&format!("{path} {obstacle}, so the program keeps its own OpenMP runtime"));
+                if matches!(obstacle, Obstacle::Tasks) && !self.is_running {
+                    self.symbol_offsets.remove(&b"GOMP_parallel"[..]);
+                    memory::board().machine.has_own_openmp.store(true, SeqCst);
+                }
                 self.withdraw(pages);
             }
             // Tasks that run at once conform to the standard, so a late module may still use the library.
@@ -168,9 +178,9 @@ impl Replacement {
         const SECTION_OFFSET: usize = 6;
         const UNDEFINED: [u8; 10] = [0; _];
         self.is_withdrawn = true;
-        let (Some(start), Some(last)) = (self.start, self.symbol_offsets.iter().max()) else { return };
+        let (Some(start), Some(last)) = (self.start, self.symbol_offsets.values().max()) else { return };
         let table = start..(start + last + SECTION_OFFSET + UNDEFINED.len()).next_multiple_of(PAGE_BYTES);
-        let mut fields = self.symbol_offsets.iter().map(|offset| start + offset + SECTION_OFFSET);
+        let mut fields = self.symbol_offsets.values().map(|offset| start + offset + SECTION_OFFSET);
         pages
             .with_access(&table, || fields.try_for_each(|field| memory::write(field, &UNDEFINED)))
             .or_fail("withdraw the OpenMP library");

@@ -3,33 +3,59 @@
 #![allow(non_upper_case_globals)]
 
 use std::os::unix::ffi::OsStrExt;
+use std::sync::atomic::Ordering::Relaxed;
 
 #[allow(clippy::wildcard_imports)]
 use libc::*;
 use rustix::io::{Errno, Result};
-use scifs_omp_abi::{PAGE_BYTES, REGIONS_MAX, call};
+use scifs_omp_abi::{PAGE_BYTES, call};
 
-use super::{Process, Thread};
-use crate::cpu::{self, Call};
+use super::Thread;
+use crate::cpu::{self, Call, RESTART};
+use crate::link::Key;
 use crate::space::Space;
-use crate::{calls, clocks, lock, memory, procfs, remote, report};
+use crate::{calls, cpus, lock, memory, procfs, report};
 
 const PR_GET_AUXV: i32 = 0x4155_5856;
 const ARCH_SET_FS: i32 = 0x1002;
 const ARCH_GET_FS: i32 = 0x1003;
 
+/// The calls that any rank answers, or in which a thread only waits for others.
+const CALLS_WITHOUT_HOME: [i64; 7] =
+    [SYS_futex, SYS_sched_yield, SYS_getcpu, SYS_nanosleep, SYS_clock_nanosleep, call::MEET, call::STOP];
+
 impl Thread {
-    pub(super) fn dispatch(&mut self, request: Call) -> Result<usize> {
+    pub(super) fn perform(&mut self, request: Call) -> Result<usize> {
+        if let Some(seat) = self.seat.as_ref().filter(|_| !CALLS_WITHOUT_HOME.contains(&request.number)) {
+            seat.calls.fetch_add(1, Relaxed);
+        }
+        let temporary_mask = calls::temporary_mask(&request);
+        let mask = temporary_mask.unwrap_or(self.signals.mask);
+        let result =
+            if self.signals.withheld() & !mask == 0 { self.dispatch(request) } else { Err(Errno::INTR) };
+        if result != Err(Errno::INTR) {
+            return result;
+        }
+        // The program must not notice a signal that only this process has wanted to catch.
+        let is_unnoticed =
+            cpu::caught().next().is_some() && self.signals.flags_of_next_handler(mask).is_none();
+        if let Some(mask) = temporary_mask {
+            self.signals.suspend(mask);
+        }
+        if is_unnoticed { Err(RESTART) } else { result }
+    }
+
+    fn dispatch(&mut self, request: Call) -> Result<usize> {
         let [first, second, third, fourth, ..] = request.arguments;
-        let mask = self.signals.mask;
-        let Process { peers, executable, .. } = self.process;
-        let is_own = |descriptor: usize| report::own_descriptors().contains(&(descriptor as i32));
+        let process = self.process;
+        let pass_on = || calls::pass_on(request, &process.executable);
         let names = |path, name| memory::read_text(path).is_ok_and(|path| procfs::names(&path, name));
         let done = |()| 0;
         match request.number {
             call::BOARD..=call::FAIL => self.answer_library(request),
-            SYS_futex => calls::futex(request, mask),
-            _ if calls::is_transfer(&request) => calls::transfer(request, mask, &mut self.buffer),
+            SYS_futex => self.futex(request),
+            SYS_sched_yield => request.make(),
+            _ if calls::is_transfer(&request) => calls::transfer(request, &mut self.buffer),
 
             SYS_brk | SYS_mmap | SYS_munmap | SYS_mremap | SYS_mprotect | SYS_madvise | SYS_msync
             | SYS_shmat => self.change_space(|space| space.perform(request)),
@@ -40,24 +66,44 @@ impl Thread {
             }
             SYS_munlock => Ok(0),
             SYS_setrlimit | SYS_prlimit64 => {
-                let result = calls::pass_on(request, mask, executable);
+                let result = pass_on();
                 self.change_space(Space::grow_stack).and(result)
             }
-            SYS_clock_gettime | SYS_getrusage | SYS_times if self.is_in_job => {
-                let result = calls::pass_on(request, mask, executable)?;
-                clocks::add_remote_cpu_time(request, || peers.cpu_nanos(), self.remote_nanos())
-                    .map(|()| result)
+            SYS_clock_gettime | SYS_getrusage | SYS_times => {
+                let result = pass_on()?;
+                self.add_remote_cpu_time(request).map(|()| result)
+            }
+            SYS_sched_getaffinity | SYS_sched_setaffinity if process.has_virtual_cpus() => {
+                process.cpus.affinity(request).unwrap_or_else(pass_on)
+            }
+            SYS_getcpu if process.has_virtual_cpus() => {
+                cpus::getcpu(request, process.cpus.current(self.id(), self.place)).map(done)
             }
 
+            // Programs such as xz go on without a sandbox that the kernel lacks.
+            SYS_landlock_create_ruleset | SYS_landlock_restrict_self if process.settings.size > 1 => {
+                report::warn(
+                    "the program runs without its Landlock sandbox, which could not hold on all ranks",
+                );
+                Err(Errno::NOSYS)
+            }
+            SYS_setuid | SYS_setgid | SYS_setreuid | SYS_setregid | SYS_setresuid | SYS_setresgid
+            | SYS_setgroups | SYS_capset | SYS_chroot | SYS_pivot_root => self.change_privileges(request),
+
+            SYS_rt_sigaction | SYS_rt_sigprocmask if fourth != size_of::<u64>() => Err(Errno::INVAL),
             SYS_rt_sigaction => self.signals.sigaction(first as i32, second, third).map(done),
             SYS_rt_sigprocmask => self.signals.sigprocmask(first as i32, second, third).map(done),
             SYS_sigaltstack => self.signals.sigaltstack(&self.context, first, second).map(done),
             SYS_rt_sigreturn => self.signals.sigreturn(&mut self.context),
-            // A thread that is away receives a signal only when it returns.
-            SYS_tgkill | SYS_rt_tgsigqueueinfo if self.is_in_job && second as i32 != cpu::thread_id() => {
-                let result = calls::pass_on(request, mask, executable);
-                peers.kick();
-                result
+            SYS_rt_sigpending if second == size_of::<u64>() => {
+                pass_on()?;
+                memory::write(first, &(memory::read::<u64>(first)? | self.signals.withheld())).map(done)
+            }
+            SYS_rt_sigtimedwait => {
+                match memory::read(first).ok().and_then(|set| self.signals.take_withheld(set)) {
+                    Some(signal) => memory::write_optional(second, &signal).map(|()| signal.number as usize),
+                    None => pass_on(),
+                }
             }
 
             SYS_clone => self.clone(request.arguments),
@@ -65,14 +111,20 @@ impl Thread {
             SYS_vfork => self.clone([(CLONE_VM | CLONE_VFORK | SIGCHLD) as usize, 0, 0, 0, 0, 0]),
             SYS_execve => self.execute(first, second, third),
             SYS_exit_group => {
-                if self.is_in_job {
-                    self.finish_job(first);
+                if self.seat.is_some() {
+                    process.finish();
                 }
                 request.make()
             }
             SYS_set_tid_address => {
                 self.tid_address = first;
-                Ok(cpu::thread_id() as usize)
+                Ok(self.id() as usize)
+            }
+            // This fails, so that libc refuses to share a robust mutex between processes. Nothing could release
+            // that after a crash. libc still maintains the list for those between threads.
+            SYS_set_robust_list => {
+                self.robust_list = first;
+                Err(Errno::NOSYS)
             }
             SYS_arch_prctl => match first as i32 {
                 ARCH_SET_FS => {
@@ -83,15 +135,11 @@ impl Thread {
                 _ => Err(Errno::INVAL),
             },
 
-            SYS_close if is_own(first) => Err(Errno::BADF),
-            SYS_dup2 | SYS_dup3 if is_own(second) => Err(Errno::BUSY),
+            SYS_close if report::is_own(first as i32) => Err(Errno::BADF),
+            SYS_dup2 | SYS_dup3 if report::is_own(second as i32) => Err(Errno::BUSY),
             SYS_close_range => calls::close_range(first as u32, second as u32, third),
-            SYS_openat if names(second, "maps") => {
-                let space = lock(&self.process.space);
-                procfs::open_maps(|address| space.source(address)).map_err(|_| Errno::IO)
-            }
-            SYS_open if names(first, "auxv") => procfs::open_auxv().map_err(|_| Errno::IO),
-            SYS_openat if names(second, "auxv") => procfs::open_auxv().map_err(|_| Errno::IO),
+            SYS_open => self.open_substitute(first).unwrap_or_else(pass_on),
+            SYS_openat => self.open_substitute(second).unwrap_or_else(pass_on),
             SYS_prctl if matches!(first as i32, PR_GET_AUXV | PR_SET_SECCOMP | PR_SET_VMA) => {
                 Err(Errno::INVAL)
             }
@@ -103,7 +151,6 @@ impl Thread {
             SYS_clone3
             | SYS_execveat
             | SYS_rseq
-            | SYS_set_robust_list
             | SYS_futex_waitv
             | SYS_membarrier
             | SYS_io_setup
@@ -123,17 +170,56 @@ impl Thread {
             | SYS_process_madvise
             | SYS_process_vm_readv
             | SYS_process_vm_writev => Err(Errno::NOSYS),
-            _ => calls::pass_on(request, mask, executable),
+            _ => pass_on(),
         }
     }
 
     fn change_space<T>(&self, change: impl FnOnce(&mut Space) -> T) -> T {
         let mut space = lock(&self.process.space);
         let result = change(&mut space);
-        if self.is_in_job {
-            self.process.peers.send_protections(&mut space);
+        if let Some(peers) = self.peers() {
+            peers.send_protections(&mut space);
         }
         result
+    }
+
+    /// Opens a replacement for a file in which the kernel would describe this executable or this machine.
+    fn open_substitute(&self, path: usize) -> Option<Result<usize>> {
+        let path = memory::read_text(path).ok()?;
+        let opened = if procfs::names(&path, "maps") {
+            let space = lock(&self.process.space);
+            procfs::open_maps(|address| space.source(address))
+        } else if procfs::names(&path, "auxv") {
+            procfs::open_auxv()
+        } else if self.process.has_virtual_cpus() {
+            procfs::open_with(self.process.cpus.file(&path)?.as_bytes())
+        } else {
+            return None;
+        };
+        Some(opened.map_err(|error| Errno::from_io_error(&error).unwrap_or(Errno::IO)))
+    }
+
+    /// Makes a call with which the program may give up privileges. Its code can do anything that the process of a
+    /// rank can, so it must not run on the others afterwards.
+    fn change_privileges(&self, request: Call) -> Result<usize> {
+        let privileges = || {
+            let mut saved = [[0_u32; 3]; 2];
+            for (number, ids) in [SYS_getresuid, SYS_getresgid].into_iter().zip(&mut saved) {
+                Call::new(number, &ids.each_mut().map(|id| &raw mut *id as usize)).make()?;
+            }
+            Ok::<_, Errno>((saved, rustix::process::getgroups()?, rustix::thread::capabilities(None)?))
+        };
+        let before = privileges()?;
+        // The file may be out of reach afterwards.
+        let key = Key::read(&self.process.settings.job_file).ok();
+        let result = calls::pass_on(request, &self.process.executable)?;
+        let is_confined = matches!(request.number, SYS_chroot | SYS_pivot_root);
+        if is_confined || privileges()? != before {
+            // A signal that has arrived waits for the end of the call.
+            let _ = cpu::block_signals();
+            self.process.retire(key, self.seat.is_none());
+        }
+        Ok(result)
     }
 
     fn name_executable(&self, buffer: usize, room: usize) -> Result<usize> {
@@ -144,31 +230,24 @@ impl Thread {
 
     fn answer_library(&mut self, request: Call) -> Result<usize> {
         let [first, second, ..] = request.arguments;
-        let Process { placer, peers, space, settings, cpus, .. } = self.process;
         let message = || {
             let mut text = vec![0; second.min(PAGE_BYTES)];
             memory::read_bytes(first, &mut text).map(|()| String::from_utf8_lossy(&text).into_owned())
         };
-        match request.number {
-            call::BOARD => return Ok(memory::shared().segment.address()),
-            call::WARN => report::warn(&message()?),
-            call::FAIL => report::fail(message()?),
-            call::MOVE if first < settings.size => {
-                // With OMP_PROC_BIND, libgomp binds the main thread to one CPU, which new threads inherit.
-                if self.rank.replace(first).is_none()
-                    && let Some(cpus) = cpus
-                {
-                    rustix::thread::sched_setaffinity(None, cpus)?;
-                }
+        match (request.number, &self.seat) {
+            (call::BOARD, _) => {
+                lock(&self.process.space).note_that_library_runs();
+                return Ok(std::ptr::from_ref(memory::board()) as usize);
             }
-            call::BARRIER if !self.is_in_job => report::fail(
+            (call::WARN, _) => report::warn(&message()?),
+            (call::FAIL, _) => report::fail(message()?),
+            (call::PREFER, Some(seat)) => self.process.seats.prefer(seat, first),
+            (call::MEET, Some(_)) => return self.process.meetings.meet(request),
+            (call::MEET, None) => report::fail(
                 "a child of fork cannot finish its parent's parallel region; let it call exec or _exit",
             ),
-            _ if !self.is_in_job => {}
-            call::BEGIN if first < REGIONS_MAX => lock(placer).begin(first, space),
-            call::END => lock(placer).end(peers),
-            call::BARRIER => return remote::barrier(first, self.signals.mask),
-            _ => return Err(Errno::INVAL),
+            (call::DISSOLVE, Some(_)) => self.process.meetings.dissolve(first),
+            _ => {}
         }
         Ok(0)
     }

@@ -22,6 +22,8 @@ pub(super) struct Hosts {
     fixture: Child,
     /// The path of the fixture's program `on`.
     on: String,
+    /// The option of `on` that chooses the user.
+    login: &'static str,
     pub(super) sandbox: Sandbox,
 }
 
@@ -46,7 +48,16 @@ impl Hosts {
     }
 
     pub(super) fn with_memory(test: &str, memory: [&str; 2]) -> Self {
-        let sandbox = Sandbox::new(test);
+        Self::start(test, memory, "")
+    }
+
+    /// Starts hosts on which the user is root.
+    pub(super) fn of_root(test: &str) -> Self {
+        Self::start(test, ["256M", "256M"], "--root")
+    }
+
+    fn start(test: &str, memory: [&str; 2], login: &'static str) -> Self {
+        let sandbox = Sandbox::new(&format!("spread-{test}"));
         // The user may be unable to read the build directory.
         let products = ["scifs", "scifs-omp-rank", "libscifs_gomp.so"].map(|name| libraries().join(name));
         run(Command::new("cp").args(products).arg(sandbox.mkdir("bin"))).unwrap();
@@ -55,7 +66,7 @@ impl Hosts {
         script.args(["--serve", "--share"]).arg(&sandbox.dir);
         let mut fixture = script.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         let on = BufReader::new(fixture.stdout.take().unwrap()).lines().next();
-        let hosts = Self { fixture, on: on.expect("the hosts did not start").unwrap(), sandbox };
+        let hosts = Self { fixture, on: on.expect("the hosts did not start").unwrap(), login, sandbox };
         for (host, size) in memory.into_iter().enumerate() {
             hosts.mount_sandbox(host);
             hosts.mount_node(host, size);
@@ -65,10 +76,11 @@ impl Hosts {
 
     fn mount_sandbox(&self, host: usize) {
         self.sandbox.mkdir(&format!("host{host}/dsm"));
+        let user = if self.login.is_empty() { "alice" } else { "root" };
         let script = format!(
             "mount --bind \"$0\" /mnt
             mount --bind /mnt/host{host} /tmp
-            chown -R alice: /tmp /mnt/run /mnt/secret"
+            chown -R {user}: /tmp /mnt/run /mnt/secret"
         );
         run(command(&format!("{} --root {host} sh -ec", self.on)).arg(script).arg(&self.sandbox.dir))
             .unwrap();
@@ -87,12 +99,16 @@ impl Hosts {
     }
 
     fn as_user(&self, host: usize) -> Command {
-        command(&format!("{} {host} {ENVIRONMENT}", self.on))
+        command(&format!("{} {} {host} {ENVIRONMENT}", self.on, self.login))
     }
 
     /// Runs a compiler in `spread/tests`. `output` is relative to the sandbox.
     pub(super) fn compile(&self, output: &str, line: &str) {
-        let mut compiler = command(&format!("{line} -fopenmp -O1 -Wall -Wextra -Werror -o"));
+        self.compile_without_openmp(output, &format!("{line} -fopenmp"));
+    }
+
+    pub(super) fn compile_without_openmp(&self, output: &str, line: &str) {
+        let mut compiler = command(&format!("{line} -O1 -Wall -Wextra -Werror -o"));
         run(compiler.arg(self.sandbox.path(output)).current_dir(SOURCES)).unwrap();
     }
 
@@ -108,18 +124,18 @@ impl Hosts {
         user
     }
 
-    /// Runs a program on libgomp, and returns its standard output.
+    /// Runs a program without SciFS, and returns its standard output.
     pub(super) fn run_natively(&self, threads: usize, line: &str) -> String {
         // On a busy machine, spinning threads waste whole time slices.
         let line = format!("NATIVE=1 OMP_WAIT_POLICY=passive OMP_NUM_THREADS={threads} {line}");
         run(&mut self.command(0, &line)).unwrap()
     }
 
-    /// Starts `PREFIX scifs omp ARGUMENTS` on both hosts.
+    /// Starts `PREFIX scifs spread ARGUMENTS` on both hosts.
     pub(super) fn launch(&self, prefix: &str, arguments: &str) -> [ChildGuard; 2] {
         [0, 1].map(|rank| {
             let site = format!("--mount /tmp/dsm --job test --size 2 --rank {rank}");
-            let mut launcher = self.command(rank, &format!("{prefix} scifs omp {site} {arguments}"));
+            let mut launcher = self.command(rank, &format!("{prefix} scifs spread {site} {arguments}"));
             // The sandbox prints these files if the test fails.
             let log = |name: &str| File::create(self.sandbox.path(&format!("{name}{rank}.log"))).unwrap();
             launcher.stdin(Stdio::piped()).stdout(log("stdout")).stderr(log("stderr")).process_group(0);
@@ -140,6 +156,16 @@ impl Hosts {
     #[track_caller]
     pub(super) fn run(&self, arguments: &str, code: i32) -> Printed {
         self.finish(self.launch("", arguments), code)
+    }
+
+    /// Checks that a program prints the same with some options of `scifs spread` as it does natively.
+    #[track_caller]
+    pub(super) fn assert_native_output(&self, prefix: &str, options: &str, line: &str) -> Printed {
+        let expected = self.run_natively(4, line);
+        assert_ne!(expected, "");
+        let printed = self.finish(self.launch(prefix, &format!("{options} -- {line}")), 0);
+        assert_eq!(printed.stdout, expected);
+        printed
     }
 
     pub(super) fn read(&self, name: &str) -> String {

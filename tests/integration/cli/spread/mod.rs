@@ -1,7 +1,8 @@
-//! Tests of `scifs omp`, as an ordinary user on separate hosts. The programs are in `spread/tests`.
+//! Tests of `scifs spread`, as an ordinary user on separate hosts. The programs are in `spread/tests`.
 
 mod fixture;
 mod hosts;
+mod threads;
 
 use std::io::Write;
 
@@ -22,7 +23,7 @@ const SPREAD: &str = "--threads 1 --distribute always";
 
 /// Starts hosts that have the program `NAME.c`.
 fn hosts_with(name: &str) -> Hosts {
-    let hosts = Hosts::new(&format!("omp-{name}"));
+    let hosts = Hosts::new(name);
     hosts.compile(&format!("bin/{name}"), &format!("gcc {name}.c"));
     hosts
 }
@@ -38,11 +39,11 @@ fn assert_native_output(hosts: &Hosts, threads_per_rank: usize, line: &str) -> P
 
 #[test]
 fn muscle_and_clustal_omega_align_as_they_do_natively() {
-    let hosts = Hosts::new("omp-aligners");
+    let hosts = Hosts::new("aligners");
     let proteins =
         run(command("awk -v count=8 -v residues=50 -f proteins.awk").current_dir(SOURCES)).unwrap();
     hosts.sandbox.file("host0/in.fa", proteins.as_bytes(), 0o644);
-    // Its thousands of tiny regions start on both ranks, and then return to rank 0.
+    // Its thousands of tiny regions lose on two ranks, so the threads leave rank 0 and return.
     let clustal = "clustalo --threads=2 -i in.fa";
     assert_eq!(hosts.run(&format!("--threads 1 -- {clustal}"), 0).stdout, hosts.run_natively(2, clustal));
     hosts.run_natively(2, "muscle -threads 2 -align in.fa -output native.fa");
@@ -52,7 +53,7 @@ fn muscle_and_clustal_omega_align_as_they_do_natively() {
 
 #[test]
 fn fortran_and_cpp_programs_print_what_they_do_natively() {
-    let hosts = Hosts::new("omp-languages");
+    let hosts = Hosts::new("languages");
     hosts.compile("bin/fortran", "gfortran fortran.f90");
     assert_native_output(&hosts, 2, "fortran");
     hosts.compile("bin/language", "g++ language.cpp");
@@ -64,20 +65,20 @@ fn sort_holds_three_times_the_memory_of_its_node() {
     // Long lines fill the memory with few comparisons.
     const LINE_BYTES: usize = 16 << 10;
     const LINES: usize = 3 * (32 << 20) / LINE_BYTES;
-    let hosts = Hosts::with_memory("omp-sort", ["32M", "256M"]);
+    let hosts = Hosts::with_memory("sort", ["32M", "256M"]);
     let line = |key: usize| format!("{key:08}").repeat(LINE_BYTES / 8) + "\n";
     // The factor is prime to the number of lines, so this is a permutation.
     let input: String = (0..LINES).map(|index| line(index * 1009 % LINES)).collect();
     hosts.sandbox.file("host0/input", input.as_bytes(), 0o644);
-    let mut sort = hosts.command(0, "scifs omp --mount /tmp/dsm -- sort -S 160M -T /nowhere input");
+    let mut sort = hosts.command(0, "scifs spread --mount /tmp/dsm -- sort -S 160M -T /nowhere input");
     let output = run_within(&mut sort, 5 * TIMEOUT).unwrap();
     assert!(output.split_inclusive('\n').eq((0..LINES).map(line)), "the output is wrong");
     hosts.assert_nothing_is_left();
 }
 
 #[test]
-fn example_runs_on_a_temporary_cluster() {
-    let hosts = Hosts::new("omp-example");
+fn example_runs_on_a_temporary_cluster_under_the_alias_omp() {
+    let hosts = Hosts::new("example");
     hosts.compile("bin/primes", "gcc ../../examples/openmp/primes.c");
     let mut job = hosts.command(0, "scifs omp --nodes 2 -o memory=128M --threads 1 -- primes 100000");
     assert_eq!(run(&mut job).unwrap(), "9592 primes below 100000\n");
@@ -90,13 +91,18 @@ fn constructs_work_on_two_ranks_of_two_threads() {
 }
 
 #[test]
+fn constructs_work_while_threads_move_at_random() {
+    hosts_with("constructs").assert_native_output("MOVES=1", "--threads 2 --distribute random", "constructs");
+}
+
+#[test]
 fn ranks_behave_as_one_process() {
     assert_native_output(&hosts_with("process"), 1, "process");
 }
 
 #[test]
 fn program_need_not_be_position_independent() {
-    let hosts = Hosts::new("omp-no-pie");
+    let hosts = Hosts::new("no-pie");
     hosts.compile("bin/process", "gcc -fno-pie -no-pie process.c");
     assert_native_output(&hosts, 1, "process hidden_state streams fork_copies_memory");
 }
@@ -163,7 +169,7 @@ fn crash_of_a_remote_thread_is_explained() {
 
 #[test]
 fn exhausted_memory_ends_the_job_and_is_released() {
-    let hosts = Hosts::with_memory("omp-exhausted", ["32M", "32M"]);
+    let hosts = Hosts::with_memory("exhausted", ["32M", "32M"]);
     hosts.compile("bin/endings", "gcc endings.c");
     hosts
         .run(&format!("{SPREAD} endings exhaust_memory"), FAILED)
@@ -173,26 +179,25 @@ fn exhausted_memory_ends_the_job_and_is_released() {
 
 #[test]
 fn static_and_musl_programs_are_loaded_as_by_the_kernel() {
-    let hosts = Hosts::new("omp-static");
+    let hosts = Hosts::new("static");
     for line in ["gcc plain.c -static", "gcc plain.c -static-pie", "gcc runtimes.c -static"] {
         hosts.compile("bin/program", line);
         assert_native_output(&hosts, 1, "program first second");
     }
-    // musl has no libgomp, with which `compile` would link.
-    run(command("musl-gcc plain.c -o").arg(hosts.sandbox.path("bin/musl")).current_dir(SOURCES)).unwrap();
+    hosts.compile_without_openmp("bin/musl", "musl-gcc plain.c");
     assert_native_output(&hosts, 1, "musl first second");
 }
 
 #[test]
 fn program_for_another_architecture_is_refused() {
-    let hosts = Hosts::new("omp-foreign");
+    let hosts = Hosts::new("foreign");
     hosts.sandbox.file("bin/foreign", b"\x7fELF\x01\x01", 0o755);
     hosts.run("foreign", FAILED).assert_reported_once(&["the job failed", "not a program for x86-64"]);
 }
 
 #[test]
 fn program_keeps_its_own_openmp_runtime_if_it_needs_more() {
-    let hosts = Hosts::new("omp-own-runtime");
+    let hosts = Hosts::new("own-runtime");
     for (options, reason) in [
         ("-DOTHER_RUNTIME -rdynamic", "another OpenMP runtime"),
         ("-DOFFLOAD -foffload=disable", "GOMP_target_ext"),
@@ -207,7 +212,7 @@ fn program_keeps_its_own_openmp_runtime_if_it_needs_more() {
 
 #[test]
 fn late_libraries_never_mix_two_openmp_runtimes() {
-    let hosts = Hosts::new("omp-late-libraries");
+    let hosts = Hosts::new("late-libraries");
     hosts.compile("bin/plain", "gcc plain.c -DLOADS_MODULES");
     for (name, options) in [("simple", ""), ("tasks", "-DTASKS"), ("offload", "-DOFFLOAD -foffload=disable")]
     {
@@ -248,7 +253,7 @@ fn addresses_are_random_unless_the_personality_forbids_it() {
 
 #[test]
 fn first_objects_of_a_site_get_their_own_pages_and_a_name() {
-    let hosts = Hosts::new("omp-allocation");
+    let hosts = Hosts::new("allocation");
     hosts.compile("bin/allocation", "g++ allocation.cpp");
     assert_native_output(&hosts, 1, "allocation");
     let printed = hosts.run(&format!("{SPREAD} --profile allocation contended_object"), 0);
@@ -257,7 +262,7 @@ fn first_objects_of_a_site_get_their_own_pages_and_a_name() {
 
 #[test]
 fn all_ranks_run_the_libraries_of_rank_0() {
-    let hosts = Hosts::new("omp-libraries");
+    let hosts = Hosts::new("libraries");
     for host in 0..2 {
         let line = format!("gcc library.c -shared -fPIC -DLIBRARY_VERSION={}", host + 1);
         hosts.compile(&format!("host{host}/libversion.so"), &line);
@@ -279,23 +284,29 @@ fn profiled_region(hosts: &Hosts, function: &str) -> Value {
 
 #[test]
 fn losing_regions_return_to_rank_0_with_their_team_and_threadprivate_data() {
+    const SLOWER: [&str; 1] = ["scifs spread: the threads were slower on several ranks"];
     let hosts = hosts_with("placement");
     let printed = hosts.run("--threads 1 --profile-json profile.json placement short_regions", 0);
-    printed.assert_reported_once(&["scifs omp: ", "on rank 0 from now on"]);
-    assert_eq!(profiled_region(&hosts, "short_regions")["placement"], "rank 0");
-    hosts.run("--threads 1 placement long_region", 0).assert_reported_once(&["scifs omp: ", "is losing"]);
-    hosts.run("--threads 2 --distribute never placement stays_local", 0);
+    printed.assert_reported_once(&SLOWER);
+    let region = profiled_region(&hosts, "short_regions");
+    assert!(region["speedup"].as_f64().is_some_and(|speedup| speedup < 1.0), "{region:#}");
+    hosts.run("--threads 1 placement long_region", 0).assert_reported_once(&SLOWER);
+    hosts.run("--threads 2 --distribute never --profile-json profile.json placement stays_local", 0);
+    assert_eq!(profiled_region(&hosts, "stays_local")["placement"], "rank 0");
 }
 
 #[test]
-fn thread_rejoins_its_team_after_a_burst_of_output() {
-    hosts_with("placement").run("--threads 2 placement bursts_of_output", 0);
+fn threads_of_a_team_take_turns_at_a_file() {
+    let hosts = hosts_with("placement");
+    for distribution in ["auto", "always"] {
+        hosts.run(&format!("--threads 2 --distribute {distribution} placement bursts_of_output"), 0);
+    }
 }
 
 #[test]
 fn region_that_touches_a_shared_mapping_continues_on_rank_0() {
     let printed = assert_native_output(&hosts_with("placement"), 1, "placement shared_mapping");
-    printed.assert_reported_once(&["scifs omp: ", "mmap", "MAP_SHARED"]);
+    printed.assert_reported_once(&["scifs spread: ", "mmap", "MAP_SHARED"]);
 }
 
 #[test]
@@ -314,6 +325,6 @@ fn profile_names_regions_and_contended_data() {
 #[test]
 fn system_calls_use_memory_as_they_do_natively() {
     let printed = assert_native_output(&hosts_with("calls"), 1, "calls");
-    printed.assert_reported_once(&["scifs omp: ", "system call 1000", "not supported"]);
-    printed.assert_reported_once(&["scifs omp: ", "0xc0087a7f of ioctl", "not supported"]);
+    printed.assert_reported_once(&["scifs spread: ", "system call 1000", "not supported"]);
+    printed.assert_reported_once(&["scifs spread: ", "0xc0087a7f of ioctl", "not supported"]);
 }

@@ -40,7 +40,7 @@ fn benchmarked_job_has_the_files_environment_and_input_of_the_caller() {
     let input = File::open(sandbox.file("input", b"hello\n", 0o644)).unwrap();
     let script = "read word; echo $word $NAME >output; exit 7";
     let mut job = sandbox.external(TWO_NODES);
-    job.arg(sandbox.program()).args(["omp", "--", "sh", "-c", script]);
+    job.arg(sandbox.program()).args(["spread", "--", "sh", "-c", script]);
     job.current_dir(&sandbox.dir).env("NAME", "world").stdin(input);
     assert_eq!(ChildGuard(job.spawn().unwrap()).wait_for_exit(), Some(7));
     assert_eq!(fs::read_to_string(sandbox.path("output")).unwrap(), "hello world\n");

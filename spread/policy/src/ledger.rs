@@ -1,0 +1,124 @@
+//! Decides whether threads may be on other ranks at all.
+//!
+//! The work of an interval tells how long rank 0 alone would have needed, so nothing has to run both ways. An
+//! *attempt* lasts from the departure of the first thread to the return of the last.
+
+use std::collections::BTreeMap;
+
+use crate::{EXCESS_MIN, Interval, Phase};
+
+/// An attempt ends when it has lost this much since its best moment, ...
+const LOSS_MAX: f64 = 0.15;
+/// ... or this much more if it had gained that before.
+const CREDIT_MAX: f64 = 0.25;
+/// Time in which the other ranks gain new pages at this rate does not end an attempt, because it will not
+/// recur. XSBench starts by fetching its tables, and MUSCLE by touching its buffers.
+const NEW_BYTES_PER_SECOND: f64 = 100e6;
+/// Failed attempts may cost this share of the time, and of what other attempts have gained.
+const SHARE_OF_TIME: f64 = 0.03;
+const SHARE_OF_GAINS: f64 = 0.25;
+/// What they may cost at the start, and the most that can be saved up or owed.
+const FIRST_ALLOWANCE: f64 = 0.6;
+const ALLOWANCE_MAX: f64 = 2.0;
+/// The pages return to rank 0 after a failure, which is not measured. This estimates the whole cost, as seen
+/// with x264.
+const COST_PER_LOSS: f64 = 2.5;
+/// A phase waits this long after its first failure, and twice as long after each further one.
+const FIRST_PAUSE: f64 = 2.0;
+const PAUSE_MAX: f64 = 60.0;
+/// The time constants with which the efficiency of rank 0 is measured, and forgotten while threads are away.
+const MEASURING_TIME: f64 = 0.2;
+const FORGETTING_TIME: f64 = 1.0;
+/// The estimate of the efficiency stays above this, so that it can be divided by.
+const EFFICIENCY_MIN: f64 = 0.05;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    MaySpread,
+    Home,
+    /// The attempt has lost as a whole, and ends now.
+    Failed,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Account {
+    /// The recent gain, without the losses that are excused.
+    balance: f64,
+    /// The whole gain in the present attempt.
+    total: f64,
+    pause: f64,
+    paused_until: f64,
+}
+
+#[derive(Debug)]
+pub(crate) struct Ledger {
+    home_cpus: f64,
+    /// The work that a CPU of rank 0 does per second while it is overloaded. Threads that spin lower it.
+    efficiency: f64,
+    /// What failed attempts may still cost. None starts while this is negative.
+    allowance: f64,
+    accounts: BTreeMap<Phase, Account>,
+    now: f64,
+}
+
+impl Ledger {
+    pub(crate) fn new(home_cpus: f64) -> Self {
+        Self { home_cpus, efficiency: 1.0, allowance: FIRST_ALLOWANCE, accounts: BTreeMap::new(), now: 0.0 }
+    }
+
+    /// Returns the verdict for the next interval, and the gain of this one if threads were away.
+    pub(crate) fn enter(&mut self, interval: &Interval) -> (Verdict, Option<f64>) {
+        let seconds = interval.seconds;
+        let samples = || interval.threads.iter().chain(&interval.ended);
+        self.now += seconds;
+        self.allowance = (self.allowance + seconds * SHARE_OF_TIME).min(ALLOWANCE_MAX);
+        let work: f64 = samples().map(|sample| sample.work).sum();
+        let active: f64 = samples().map(|sample| sample.active).sum();
+        let busy = active.min(self.home_cpus * seconds);
+
+        if samples().all(|sample| sample.rank == 0) {
+            if active > busy + EXCESS_MIN * seconds {
+                self.approach_efficiency(work / busy, seconds / MEASURING_TIME);
+            }
+            let account = self.accounts.entry(interval.phase).or_default();
+            let may_start = self.allowance >= 0.0 && self.now >= account.paused_until;
+            return (if may_start { Verdict::MaySpread } else { Verdict::Home }, None);
+        }
+        // A serial part would have used only one CPU of rank 0.
+        let cpus = (busy / seconds).max(1.0);
+        let gain = (work / self.efficiency.clamp(EFFICIENCY_MIN, 1.0) - busy) / cpus;
+        // A single interval is long if the user has stopped the job, which says nothing about the placement.
+        let gain = gain.max(-LOSS_MAX / 2.0);
+        self.approach_efficiency(1.0, seconds / FORGETTING_TIME);
+        (self.judge(interval, gain), Some(gain))
+    }
+
+    fn approach_efficiency(&mut self, target: f64, weight: f64) {
+        self.efficiency += weight.min(1.0) * (target - self.efficiency);
+    }
+
+    fn judge(&mut self, interval: &Interval, gain: f64) -> Verdict {
+        let account = self.accounts.entry(interval.phase).or_default();
+        if self.now < account.paused_until {
+            return Verdict::Home;
+        }
+        let excused = (interval.new_bytes as f64 / NEW_BYTES_PER_SECOND).min(interval.seconds);
+        let counted = if gain < 0.0 { (gain + excused).min(0.0) } else { gain };
+        account.balance = (account.balance + counted).min(CREDIT_MAX);
+        account.total += gain;
+        self.allowance += gain * SHARE_OF_GAINS;
+        if account.balance > -LOSS_MAX {
+            return Verdict::MaySpread;
+        }
+        let Account { total, pause, .. } = std::mem::take(account);
+        if total > 0.0 {
+            // The program may only have reached a serial part. It waits until rank 0 has been measured again.
+            account.paused_until = self.now + 2.0 * MEASURING_TIME;
+            return Verdict::Home;
+        }
+        self.allowance = (self.allowance + total * (COST_PER_LOSS - SHARE_OF_GAINS)).max(-ALLOWANCE_MAX);
+        account.pause = (pause * 2.0).clamp(FIRST_PAUSE, PAUSE_MAX);
+        account.paused_until = self.now + account.pause;
+        Verdict::Failed
+    }
+}

@@ -1,0 +1,104 @@
+//! Decides on which ranks the threads of `scifs spread` run. See "Placement" in `spread/DESIGN.md`.
+//!
+//! The [`Policy`] is a pure state machine. It gets measurements of consecutive intervals, and returns moves. It
+//! reads no clock, and all of its times are in seconds.
+
+mod balancer;
+mod ledger;
+#[cfg(test)]
+mod tests;
+
+use serde::{Deserialize, Serialize};
+
+use crate::balancer::Balancer;
+use crate::ledger::{Ledger, Verdict};
+
+/// A rank is overloaded if its load exceeds its CPUs by this much. A move must reduce the imbalance as much.
+const EXCESS_MIN: f64 = 0.5;
+
+pub type ThreadId = i32;
+
+/// A part of the program that gains or loses on its own, such as a long OpenMP region.
+pub type Phase = usize;
+
+/// What one thread has done in an interval.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Sample {
+    pub thread: ThreadId,
+    /// The rank to which it was last sent.
+    pub rank: usize,
+    /// The rank of its part of an OpenMP team.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub preferred: Option<usize>,
+    /// The time in which it did not sleep. That includes waiting for a CPU, a page or a message, and spinning.
+    pub active: f64,
+    /// The part of that in which it executed the program's instructions, without spinning.
+    pub work: f64,
+    /// Its system calls that only rank 0 can make.
+    pub calls: u32,
+    /// It has returned to rank 0, because it needs a mapping that only this rank has.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_home: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Interval {
+    pub seconds: f64,
+    pub phase: Phase,
+    /// The growth of the other ranks' peak memory.
+    pub new_bytes: u64,
+    /// All threads that exist.
+    pub threads: Vec<Sample>,
+    /// The sum of those that have exited, or have left a rank. Its rank is 0 only if all of them were there.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ended: Option<Sample>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Move {
+    pub thread: ThreadId,
+    pub rank: usize,
+}
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Review {
+    pub moves: Vec<Move>,
+    /// How much longer rank 0 alone would have needed for the interval's work, if threads were spread.
+    pub gain: Option<f64>,
+    /// The moves undo an attempt that has lost time as a whole.
+    pub has_failed: bool,
+}
+
+#[derive(Debug)]
+pub struct Policy {
+    balancer: Balancer,
+    ledger: Ledger,
+    may_spread: bool,
+}
+
+impl Policy {
+    /// Takes the CPUs of each rank.
+    pub fn new(cpus: &[u32]) -> Self {
+        Self { balancer: Balancer::new(cpus), ledger: Ledger::new(cpus[0].into()), may_spread: true }
+    }
+
+    /// Returns the rank for a new thread, given the existing ones and their ranks. Pages belong to the rank that
+    /// touches them first, so a thread that moved only after some intervals would have to fetch its own data.
+    pub fn admit(&self, threads: impl Iterator<Item = (ThreadId, usize)>) -> usize {
+        if self.may_spread { self.balancer.admit(threads) } else { 0 }
+    }
+
+    pub fn review(&mut self, interval: &Interval) -> Review {
+        self.balancer.observe(interval);
+        let (verdict, gain) = self.ledger.enter(interval);
+        self.may_spread = verdict == Verdict::MaySpread;
+        let moves = match verdict {
+            Verdict::MaySpread => self.balancer.balance(&interval.threads),
+            Verdict::Home | Verdict::Failed => {
+                let away = interval.threads.iter().filter(|sample| sample.rank != 0);
+                away.map(|sample| Move { thread: sample.thread, rank: 0 }).collect()
+            }
+        };
+        Review { moves, gain, has_failed: verdict == Verdict::Failed }
+    }
+}

@@ -1,0 +1,159 @@
+//! The first process of a rank other than 0. It forks a *worker* for each process of rank 0 that connects.
+
+#![allow(unsafe_code)]
+
+use std::collections::VecDeque;
+use std::io::{ErrorKind, Read};
+use std::net::{TcpListener, TcpStream};
+use std::os::fd::{AsFd, OwnedFd};
+
+use rustix::event::{PollFd, PollFlags, poll};
+use rustix::net::{self, Shutdown};
+use rustix::process::{self, Pid, PidfdFlags, Signal, WaitOptions};
+use scifs_omp_abi::Settings;
+
+use crate::link::{GREETING_BYTES, Greeted, Key};
+use crate::remote;
+use crate::report::{self, OrFail};
+use crate::wire::{Hello, Reply};
+
+/// A further connection that has not shown the key evicts the oldest.
+const STRANGERS_MAX: usize = 128;
+
+struct Stranger {
+    stream: TcpStream,
+    greeting: [u8; GREETING_BYTES],
+    received: usize,
+}
+
+struct Worker {
+    id: Pid,
+    pidfd: OwnedFd,
+}
+
+struct Listener<'a> {
+    settings: &'a Settings,
+    key: Key,
+    /// This is `None` once the rank has retired.
+    socket: Option<TcpListener>,
+    strangers: VecDeque<Stranger>,
+    workers: Vec<Worker>,
+}
+
+pub(crate) fn serve(settings: &Settings) -> ! {
+    let socket =
+        TcpListener::from(report::inherit(settings.listener.ok_or("there is none").or_fail("listen")));
+    socket.set_nonblocking(true).or_fail("configure a socket");
+    let key = Key::read(&settings.job_file).or_fail("read the job's key");
+    let mut listener =
+        Listener { settings, key, socket: Some(socket), strangers: VecDeque::new(), workers: Vec::new() };
+    loop {
+        listener.wait();
+        listener.check_workers();
+        listener.accept();
+        listener.read_greetings();
+    }
+}
+
+impl Listener<'_> {
+    /// Waits until there is something to do. The launcher closes the standard input when the job has ended.
+    fn wait(&self) {
+        let descriptors = [rustix::stdio::stdin()]
+            .into_iter()
+            .chain(self.socket.iter().map(AsFd::as_fd))
+            .chain(self.strangers.iter().map(|stranger| stranger.stream.as_fd()))
+            .chain(self.workers.iter().map(|worker| worker.pidfd.as_fd()));
+        let mut polled: Vec<_> = descriptors.map(|it| PollFd::from_borrowed_fd(it, PollFlags::IN)).collect();
+        rustix::io::retry_on_intr(|| poll(&mut polled, None)).or_fail("wait for connections");
+        if !polled[0].revents().is_empty() {
+            std::process::exit(0);
+        }
+    }
+
+    /// Ends this process in the same way as a worker that has failed, so that the launcher ends the job.
+    fn check_workers(&mut self) {
+        self.workers.retain(|worker| {
+            let ended = process::waitpid(Some(worker.id), WaitOptions::NOHANG).or_fail("wait for a process");
+            let Some((_, status)) = ended else { return true };
+            if status.exit_status() != Some(0) {
+                let signal = status.terminating_signal().and_then(Signal::from_named_raw);
+                process::kill_process(process::getpid(), signal.unwrap_or(Signal::KILL))
+                    .or_fail("end the rank");
+                std::process::exit(1);
+            }
+            false
+        });
+    }
+
+    fn accept(&mut self) {
+        let Some(socket) = &self.socket else { return };
+        match socket.accept() {
+            Ok((stream, _)) if stream.set_nonblocking(true).is_ok() => {
+                if self.strangers.len() == STRANGERS_MAX {
+                    self.strangers.pop_front();
+                }
+                self.strangers.push_back(Stranger { stream, greeting: [0; _], received: 0 });
+            }
+            // A worker has shut the socket down.
+            Err(error) if error.kind() == ErrorKind::InvalidInput => {
+                self.socket = None;
+                self.strangers.clear();
+            }
+            _ => {}
+        }
+    }
+
+    fn read_greetings(&mut self) {
+        for _ in 0..self.strangers.len() {
+            let Some(mut stranger) = self.strangers.pop_front() else { return };
+            match stranger.stream.read(&mut stranger.greeting[stranger.received..]) {
+                Ok(bytes @ 1..) => stranger.received += bytes,
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+                Ok(0) | Err(_) => continue,
+            }
+            if stranger.received < GREETING_BYTES {
+                self.strangers.push_back(stranger);
+            } else if let Some(greeted) = self.key.check(&stranger.greeting) {
+                self.start_worker(greeted, stranger.stream);
+            }
+        }
+    }
+
+    fn start_worker(&mut self, greeted: Greeted, stream: TcpStream) {
+        let parent = process::getpid();
+        // SAFETY: this process has a single thread.
+        let id = unsafe { libc::fork() };
+        if id < 0 {
+            Err(std::io::Error::last_os_error()).or_fail("start a process")
+        }
+        if let Some(id) = Pid::from_raw(id) {
+            let pidfd = process::pidfd_open(id, PidfdFlags::empty()).or_fail("watch a process");
+            return self.workers.push(Worker { id, pidfd });
+        }
+        process::set_parent_process_death_signal(Some(Signal::KILL)).or_fail("watch the rank");
+        self.strangers.clear();
+        if process::getppid() == Some(parent) {
+            // The process of rank 0 may end at any time, and then no longer needs this one.
+            let _ = self.work(greeted, stream);
+        }
+        // SAFETY: the call takes no pointers. Unlike exit(3), it runs no handlers beside the other threads.
+        unsafe { libc::_exit(0) }
+    }
+
+    fn work(&mut self, greeted: Greeted, stream: TcpStream) -> std::io::Result<()> {
+        let mut link = greeted.answer(stream)?;
+        let hello = link.receiver.receive()?;
+        let socket = self.socket.take();
+        match hello {
+            Hello::Attach { suffix, bytes } => {
+                drop(socket);
+                remote::serve(self.settings, link, &suffix, bytes)
+            }
+            Hello::Retire => {
+                // This fails only if another worker has done it.
+                let _ = socket.map(|socket| net::shutdown(socket, Shutdown::Both));
+                link.sender.send(&Reply::Done)
+            }
+        }
+    }
+}

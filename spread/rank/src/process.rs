@@ -1,0 +1,245 @@
+//! What the threads of one of the program's processes share, and its use of the other ranks.
+
+use std::fs::File;
+use std::hash::{BuildHasher, RandomState};
+use std::io::Write;
+use std::path::PathBuf;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::{Mutex, OnceLock};
+use std::thread::JoinHandle;
+
+use scifs_omp_abi::{Cluster, KEY_BYTES, Settings, file_bytes};
+
+use crate::clocks::{self, seconds};
+use crate::cpu::{self, Call};
+use crate::cpus::{self, Cpus};
+use crate::futex::{Table, Wake};
+use crate::link::Key;
+use crate::lock;
+use crate::meetings::Meetings;
+use crate::memory::{self, Backing, ClusterFile};
+use crate::peers::{self, AttachError, Peers};
+use crate::placement::{self, Placer, Seats};
+use crate::report::{self, OrFail};
+use crate::space::Space;
+
+/// The placer is locked before the seats and the space, and those before anything in the peers.
+#[derive(Debug)]
+pub(crate) struct Process {
+    pub(crate) settings: Settings,
+    pub(crate) executable: PathBuf,
+    pub(crate) space: Mutex<Space>,
+    pub(crate) cpus: Cpus,
+    pub(crate) seats: Seats,
+    pub(crate) meetings: Meetings,
+    placer: Mutex<Placer>,
+    /// This is set when the memory is on the cluster.
+    peers: OnceLock<Peers>,
+    /// The thread that runs the placer.
+    watcher: Mutex<Option<JoinHandle<()>>>,
+    has_threads: AtomicBool,
+    /// The process has given up privileges that the other ranks have, and so must not use them.
+    is_retired: AtomicBool,
+}
+
+/// Creates a file on the cluster, and has the other ranks map it.
+fn attach(settings: &Settings, bytes: usize) -> Result<(ClusterFile, Peers), AttachError> {
+    let suffix = format!("{:016x}", RandomState::new().hash_one(std::process::id()));
+    let path = settings.memory_file(&suffix);
+    let attached = ClusterFile::create(path.clone(), bytes)
+        .map_err(AttachError::from)
+        .and_then(|file| Ok((file, Peers::attach(settings, &suffix, bytes)?)));
+    // Without a name, the memory is freed however the process ends. Otherwise the end of the job frees it.
+    let _ = std::fs::remove_file(path);
+    attached
+}
+
+/// Maps the program's memory, and completes the settings. Returns the peers if that is on the cluster.
+pub(crate) fn map_memory(settings: &mut Settings) -> Option<Peers> {
+    let started = clocks::now();
+    let memory_bytes = match &settings.cluster {
+        Some(cluster) => cluster.memory_bytes,
+        None => {
+            let status = rustix::fs::statvfs(&settings.job_file).or_fail("query the cluster's memory");
+            status.f_blocks * status.f_frsize
+        }
+    };
+    let bytes = file_bytes(memory_bytes) as usize;
+    let mut peers = None;
+    if settings.is_first_process() {
+        let (file, attached) = attach(settings, bytes).unwrap_or_else(|error| report::fail(error));
+        memory::map(Backing::Cluster(file), bytes);
+        for (addresses, peer) in settings.endpoints.iter_mut().skip(1).zip(attached.iter()) {
+            *addresses = vec![peer.address];
+        }
+        let cpus =
+            [cpus::contributed(settings)].into_iter().chain(attached.iter().map(|it| it.cpus)).collect();
+        settings.cluster.get_or_insert(Cluster { cpus, memory_bytes, started });
+        peers = Some(attached);
+    } else {
+        memory::map(Backing::local(bytes), bytes);
+    }
+    let machine = &memory::board().machine;
+    machine.memory_bytes.store(memory_bytes as usize, SeqCst);
+    machine.heap_bytes.store(memory::shared().window().len() / 2, SeqCst);
+    machine.home_cpus.store(cpus::usable(), SeqCst);
+    for (slot, cpus) in machine.threads.iter().zip(&cluster(settings).cpus) {
+        slot.store(*cpus, SeqCst);
+    }
+    if settings.options.is_profiling() {
+        memory::board().sites.start_recording();
+    }
+    peers
+}
+
+fn cluster(settings: &Settings) -> &Cluster {
+    settings.cluster.as_ref().expect("the first process has described the cluster")
+}
+
+impl Process {
+    pub(crate) fn new(settings: Settings, executable: PathBuf, space: Space, peers: Option<Peers>) -> Self {
+        let cpus = &cluster(&settings).cpus;
+        Self {
+            executable,
+            space: Mutex::new(space),
+            cpus: Cpus::new(cpus),
+            seats: Seats::new(settings.options.distribution, cpus),
+            meetings: Meetings::default(),
+            placer: Mutex::new(Placer::new(&settings, cpus)),
+            peers: peers.map_or_else(OnceLock::new, OnceLock::from),
+            watcher: Mutex::default(),
+            has_threads: false.into(),
+            is_retired: false.into(),
+            settings,
+        }
+    }
+
+    pub(crate) fn peers(&self) -> Option<&Peers> {
+        self.peers.get()
+    }
+
+    /// Returns whether the program sees other CPUs than those of this machine.
+    pub(crate) fn has_virtual_cpus(&self) -> bool {
+        self.settings.size > 1 || self.settings.options.threads.is_some()
+    }
+
+    /// Returns whether the programs of this process's children should be spread. A program with threads is the
+    /// one that the user has meant, and its children are only its helpers.
+    pub(crate) fn is_wrapper(&self) -> bool {
+        self.settings.size > 1 && !self.has_threads.load(SeqCst) && !self.is_retired()
+    }
+
+    pub(crate) fn is_retired(&self) -> bool {
+        self.is_retired.load(SeqCst)
+    }
+
+    /// Prepares for a further thread, and returns its rank. The caller must have blocked signals.
+    pub(crate) fn admit_thread(&'static self) -> usize {
+        if !self.has_threads.swap(true, SeqCst) && !self.seats.moves_first_thread() {
+            self.start_placement();
+        }
+        let peers = self.peers().filter(|peers| !peers.is_closing());
+        peers.map_or(0, |peers| lock(&self.placer).admit(&self.seats, peers))
+    }
+
+    /// The process must have a single thread, which has blocked signals.
+    pub(crate) fn start_placement(&'static self) {
+        if self.is_retired() {
+            return;
+        }
+        if self.peers().is_none() {
+            report::keep_console();
+            match attach(&self.settings, memory::shared().bytes()) {
+                Ok((file, peers)) => {
+                    memory::shared().move_to(file);
+                    lock(&self.space).restore_protections();
+                    self.peers.get_or_init(|| peers);
+                }
+                Err(error) => report::say(&format!("{} stays on rank 0: {error}", self.executable.display())),
+            }
+        }
+        if let Some(peers) = self.peers()
+            && (self.settings.size > 1 || self.settings.options.is_profiling())
+        {
+            lock(&self.placer).start_trace();
+            *lock(&self.watcher) =
+                Some(cpu::spawn_helper(|| placement::watch(&self.placer, &self.seats, peers)));
+        }
+    }
+
+    pub(crate) fn futex_table(&self) -> Table {
+        Table { rank: 0, size: self.settings.size }
+    }
+
+    /// Wakes sleepers on all ranks but one that has been tried already. Returns their number.
+    pub(crate) fn wake(&self, wake: Wake, tried: usize) -> u32 {
+        let table = self.futex_table();
+        let woken = if tried == 0 { 0 } else { table.wake_for_other_rank(wake) };
+        let (Some(rest), Some(peers)) = (wake.after(woken), self.peers().filter(|it| it.has_threads()))
+        else {
+            return woken;
+        };
+        let ranks: Vec<_> = table.others(wake.word).filter(|rank| *rank != tried).collect();
+        woken + peers.wake(&ranks, rest)
+    }
+
+    /// Makes the job's ranks refuse further processes, because this one has the key but no longer their
+    /// privileges. Unless this is a forked child, it also leaves its workers and ends its own other threads, which
+    /// still have the privileges too.
+    pub(crate) fn retire(&self, key: Option<Key>, is_child: bool) {
+        if self.settings.size > 1 && !self.is_retired() {
+            report::warn("the program has changed its privileges, so it continues without the other ranks");
+        }
+        if let Some(key) = key {
+            peers::retire(&self.settings, &key);
+        }
+        self.is_retired.store(true, SeqCst);
+        if !is_child && let Some(peers) = self.peers() {
+            // Each thread of the program makes the call, and none may continue before this is done.
+            let mut watcher = lock(&self.watcher);
+            peers.close(|| self.seats.interrupt_all());
+            if let Some(watcher) = watcher.take() {
+                watcher.join().expect("a panic ends the process");
+            }
+        }
+    }
+
+    /// Prints the last messages before the process exits.
+    pub(crate) fn finish(&self) {
+        let Some(peers) = self.peers() else { return };
+        let mut remote_work = 0;
+        let has_own_profile = self.has_threads.load(SeqCst) || self.seats.moves_first_thread();
+        if has_own_profile || self.records().is_empty() {
+            remote_work = lock(&self.placer).finish(&self.seats, peers, &self.space);
+        }
+        if !self.settings.is_first_process() {
+            // The job may have ended already, and then nobody wants to know.
+            let file = File::options().append(true).open(&self.settings.job_file);
+            let _ = file.and_then(|mut file| file.write_all(&remote_work.to_ne_bytes()));
+        } else if report::CONSOLE.is_terminal() {
+            let work = seconds(remote_work + self.records().iter().sum::<i64>()) + home_user_seconds();
+            let elapsed = seconds(clocks::now() - cluster(&self.settings).started);
+            let total = self.cpus.total();
+            report::say(&format!(
+                "the job kept {:.1} of {total} CPUs busy for {elapsed:.1} s",
+                work / elapsed
+            ));
+        }
+    }
+
+    /// Returns the work on other ranks of each child process that was spread. They append it to the job's file.
+    fn records(&self) -> Vec<i64> {
+        let contents = std::fs::read(&self.settings.job_file).unwrap_or_default();
+        let (records, _) = contents.get(KEY_BYTES..).unwrap_or_default().as_chunks();
+        records.iter().copied().map(i64::from_ne_bytes).collect()
+    }
+}
+
+/// Returns the user time of this process and its children.
+fn home_user_seconds() -> f64 {
+    let mut ticks = [0_u64; 4];
+    Call::new(libc::SYS_times, &[ticks.as_mut_ptr() as usize]).make().or_fail("read the CPU time");
+    let [user, _, children_user, _] = ticks;
+    (user + children_user) as f64 / rustix::param::clock_ticks_per_second() as f64
+}

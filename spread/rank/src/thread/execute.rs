@@ -1,0 +1,107 @@
+//! execve(2). The job continues with the new program, so that a script can prepare for it.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+
+use rustix::io::{Errno, Result};
+use rustix::process::{Resource, getrlimit};
+use scifs_omp_abi::{SETTINGS_VARIABLE, Settings};
+
+use super::Thread;
+use crate::calls::Copies;
+use crate::cpu::{self, Call};
+use crate::loader::{self, KernelOnly, OWN_EXECUTABLE, Program, ResolveError};
+use crate::{memory, procfs, report};
+
+impl Thread {
+    pub(super) fn execute(&mut self, path: usize, arguments: usize, environment: usize) -> Result<usize> {
+        let path = memory::read_text(path)?;
+        let path = if procfs::names(&path, "exe") {
+            &self.process.executable
+        } else {
+            Path::new(OsStr::from_bytes(path.as_bytes()))
+        };
+        let (arguments, environment) = (read_texts(arguments)?, read_texts(environment)?);
+        let Some(settings) = self.settings_for(path)? else {
+            return self.replace_process(path, &arguments, &environment);
+        };
+        let json = serde_json::to_string(&settings).map_err(|_| Errno::ILSEQ)?;
+        let mut environment: Vec<_> = environment.into_iter().map(loader::hide_from_own_loader).collect();
+        environment.insert(0, format!("{SETTINGS_VARIABLE}={json}").into_bytes());
+        let set_pipe_flags = |flags: i32| match settings.report {
+            Some(pipe) => {
+                Call::new(libc::SYS_fcntl, &[pipe as usize, libc::F_SETFD as usize, flags as usize]).make()
+            }
+            None => Ok(0),
+        };
+        set_pipe_flags(0)?;
+        let result = self.replace_process(Path::new(OWN_EXECUTABLE), &arguments, &environment);
+        set_pipe_flags(libc::FD_CLOEXEC).and(result)
+    }
+
+    /// Returns the settings with which this executable runs a program, or `None` if the kernel should run it.
+    fn settings_for(&self, program: &Path) -> Result<Option<Settings>> {
+        let process = self.process;
+        let is_child = self.seat.is_none();
+        if process.is_retired() || (is_child && !process.is_wrapper()) {
+            return Ok(None);
+        }
+        let stays = |reason: &dyn std::fmt::Display| {
+            report::warn(&format!("a program runs without the other ranks: {reason}"));
+            Ok(None)
+        };
+        match Program::resolve(program, Vec::new()) {
+            Ok(_) => {}
+            Err(ResolveError::Failed(errno)) => return Err(errno),
+            // A shell tries a script without #! in this way. Scripts also call tools such as sudo.
+            Err(ResolveError::KernelOnly { reason, .. })
+                if is_child || reason == KernelOnly::UnknownFormat =>
+            {
+                return Ok(None);
+            }
+            Err(error) => return stays(&error),
+        }
+        let is_limited =
+            |resource| getrlimit(resource).current.is_some_and(|it| it <= memory::shared().bytes() as u64);
+        if is_limited(Resource::Fsize) || is_limited(Resource::As) {
+            return stays(&"`ulimit -f` or `ulimit -v` is too low");
+        }
+        if !Path::new(OWN_EXECUTABLE).exists() {
+            return stays(&"/proc is not mounted");
+        }
+        let is_first = !is_child && process.settings.is_first_process();
+        let report = is_first.then(|| report::LAUNCHER.number());
+        let mut settings = Settings { report, stack_limit: None, ..process.settings.clone() };
+        settings.options.program = program.into();
+        Ok(Some(settings))
+    }
+
+    fn replace_process(
+        &mut self,
+        path: &Path,
+        arguments: &[Vec<u8>],
+        environment: &[Vec<u8>],
+    ) -> Result<usize> {
+        let copies = &mut self.exec_arguments;
+        *copies = Copies::default();
+        let pointers =
+            [copies.text(path.as_os_str().as_bytes()), copies.texts(arguments), copies.texts(environment)];
+        // The new program inherits the mask, including the signals that this process never blocks.
+        cpu::accept_signals(self.signals.mask)?;
+        cpu::set_mask(self.signals.mask);
+        let result = Call::new(libc::SYS_execve, &pointers).make_interruptibly();
+        let _ = cpu::block_signals();
+        result
+    }
+}
+
+/// Reads a list of strings that ends with a null pointer.
+fn read_texts(mut address: usize) -> Result<Vec<Vec<u8>>> {
+    let mut texts = Vec::new();
+    while let Some(text @ 1..) = memory::read_optional::<usize>(address)? {
+        texts.push(memory::read_text(text)?.into_bytes());
+        address += size_of::<usize>();
+    }
+    Ok(texts)
+}

@@ -1,0 +1,50 @@
+//! Adds the CPU time on other ranks to what the kernel of rank 0 reports.
+
+use std::sync::atomic::Ordering::SeqCst;
+
+use rustix::io::Result;
+
+use super::Thread;
+use crate::clocks::SECOND;
+use crate::cpu::Call;
+use crate::memory;
+
+const NANOS_PER_TICK: i64 = SECOND / 100;
+const NANOS_PER_MICROSECOND: i64 = 1000;
+/// A negative clock has the complement of an ID above this many bits, one of which marks a thread's clock.
+const CLOCK_KIND_BITS: i32 = 3;
+const THREAD_CLOCK: i32 = 4;
+const DESCRIPTOR_CLOCK: i32 = 3;
+
+impl Thread {
+    /// Corrects the result of a successful call.
+    pub(super) fn add_remote_cpu_time(&self, call: Call) -> Result<()> {
+        let Some(peers) = self.peers() else { return Ok(()) };
+        let of_thread = |id| self.process.seats.find(id).map_or(0, |seat| seat.remote_nanos.load(SeqCst));
+        let [subject, result, ..] = call.arguments;
+        // A timespec and a timeval differ only in the unit of their second field.
+        let add = |nanos: i64, unit: i64| {
+            let [seconds, fraction] = memory::read::<[i64; 2]>(result)?;
+            let total = seconds * SECOND + fraction * unit + nanos;
+            memory::write(result, &[total / SECOND, total % SECOND / unit])
+        };
+        match (call.number, subject as i32) {
+            (libc::SYS_clock_gettime, libc::CLOCK_PROCESS_CPUTIME_ID) => add(peers.cpu_nanos(), 1),
+            (libc::SYS_clock_gettime, libc::CLOCK_THREAD_CPUTIME_ID) => add(of_thread(self.id()), 1),
+            (libc::SYS_clock_gettime, clock @ ..0) if clock & DESCRIPTOR_CLOCK != DESCRIPTOR_CLOCK => {
+                match (!clock >> CLOCK_KIND_BITS, clock & THREAD_CLOCK != 0) {
+                    (0, true) => add(of_thread(self.id()), 1),
+                    (id, true) => add(of_thread(id), 1),
+                    (id, false) if id == 0 || id as u32 == std::process::id() => add(peers.cpu_nanos(), 1),
+                    _ => Ok(()),
+                }
+            }
+            (libc::SYS_getrusage, libc::RUSAGE_SELF) => add(peers.cpu_nanos(), NANOS_PER_MICROSECOND),
+            (libc::SYS_getrusage, libc::RUSAGE_THREAD) => add(of_thread(self.id()), NANOS_PER_MICROSECOND),
+            (libc::SYS_times, _) if subject != 0 => {
+                memory::write(subject, &(memory::read::<i64>(subject)? + peers.cpu_nanos() / NANOS_PER_TICK))
+            }
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! The program's vDSO, through which it reads clocks without a trap.
+//!
+//! The kernel's vDSO has another address and other clocks on each rank. This one is the same everywhere, and
+//! calls [`clocks::read_for_program`](crate::clocks::read_for_program) on the rank where it runs. A signal that
+//! arrives in that function cannot stop the thread there, so the vDSO looks for one afterwards.
+
+#![allow(unsafe_code)]
+
+use std::arch::global_asm;
+
+use scifs_omp_abi::{HOME_GATE, PAGE_BYTES, call};
+
+use crate::cpu;
+
+pub(crate) const ADDRESS: usize = HOME_GATE - PAGE_BYTES;
+
+global_asm!(
+    ".pushsection .rodata",
+    ".balign 16",
+    ".globl scifs_vdso, scifs_vdso_end",
+    // The header of a shared object for x86-64 with two segments; see elf(5).
+    "scifs_vdso:",
+    ".byte 0x7f, 'E', 'L', 'F', 2, 1, 1, 0; .quad 0",
+    ".short 3, 62; .long 1; .quad 0, 64, 0; .long 0; .short 64, 56, 2, 64, 0, 0",
+    // PT_LOAD and PT_DYNAMIC.
+    ".long 1, 5; .quad 0, 0, 0, {page}, {page}, {page}",
+    ".long 2, 4; .quad .Ldynamic - scifs_vdso, .Ldynamic - scifs_vdso, .Ldynamic - scifs_vdso",
+    ".quad .Lhash - .Ldynamic, .Lhash - .Ldynamic, 8",
+    // DT_HASH, DT_STRTAB, DT_SYMTAB, DT_STRSZ, DT_SYMENT, DT_SONAME, DT_VERSYM, DT_VERDEF and DT_NULL.
+    ".Ldynamic:",
+    ".quad 4, .Lhash - scifs_vdso, 5, .Lnames - scifs_vdso, 6, .Lsymbols - scifs_vdso",
+    ".quad 10, .Lread - .Lnames, 11, 24, 14, .Lsoname - .Lnames",
+    ".quad 0x6ffffff0, .Lversions - scifs_vdso, 0x6ffffffc, .Ldefinition - scifs_vdso, 0, 0",
+    // One bucket, whose chain has all symbols.
+    ".Lhash: .long 1, 4, 1, 0, 2, 3, 0, 0",
+    ".Lsymbols: .zero 24",
+    ".irp function, clock_gettime, gettimeofday, time",
+    ".long .Lname_\\function - .Lnames; .byte 0x12, 0; .short 1; .quad .L\\function - scifs_vdso, 1",
+    ".endr",
+    // All symbols have the version that the kernel gives them. Go crashes if none is defined.
+    ".Lversions: .short 0, 2, 2, 2",
+    ".Ldefinition: .short 1, 0, 2, 1; .long 0x3ae75f6, 20, 0, .Lversion - .Lnames, 0",
+    ".Lnames: .byte 0",
+    ".Lversion: .asciz \"LINUX_2.6\"",
+    ".Lsoname: .asciz \"linux-vdso.so.1\"",
+    ".irp function, clock_gettime, gettimeofday, time",
+    ".Lname_\\function: .asciz \"__vdso_\\function\"",
+    ".endr",
+    // Reads the clock in r8d. Returns seconds in rax and nanoseconds in rdx, or a negative rax if only the kernel
+    // of rank 0 can. It preserves rdi and rsi.
+    ".Lread:",
+    "push rdi; push rsi; mov edi, r8d",
+    "call qword ptr gs:[{read_clock}]",
+    "pop rsi; pop rdi",
+    "cmp dword ptr gs:[{pending}], 0; je 2f",
+    "push rax; mov eax, {stop}; syscall; pop rax",
+    "2: test rax, rax; js 3f",
+    "xor edx, edx; mov ecx, 1000000000; div rcx",
+    "3: ret",
+    ".Lclock_gettime:",
+    "mov r8d, edi; call .Lread",
+    "test rax, rax; js 2f",
+    "mov [rsi], rax; mov [rsi + 8], rdx; xor eax, eax; ret",
+    "2: mov eax, {clock_gettime}; syscall; ret",
+    ".Lgettimeofday:",
+    "test rdi, rdi; jz 2f; test rsi, rsi; jnz 2f",
+    "xor r8d, r8d; call .Lread",
+    "mov [rdi], rax; mov eax, edx; xor edx, edx; mov ecx, 1000; div ecx",
+    "mov [rdi + 8], rax; xor eax, eax; ret",
+    "2: mov eax, {gettimeofday}; syscall; ret",
+    ".Ltime:",
+    "xor r8d, r8d; call .Lread",
+    "test rdi, rdi; jz 2f; mov [rdi], rax",
+    "2: ret",
+    "scifs_vdso_end:",
+    ".popsection",
+    page = const PAGE_BYTES,
+    read_clock = const cpu::READ_CLOCK_OFFSET,
+    pending = const cpu::PENDING_OFFSET,
+    stop = const call::STOP,
+    clock_gettime = const libc::SYS_clock_gettime,
+    gettimeofday = const libc::SYS_gettimeofday,
+);
+
+unsafe extern "C" {
+    static scifs_vdso: u8;
+    static scifs_vdso_end: u8;
+}
+
+pub(crate) fn map() {
+    let (start, end) = (&raw const scifs_vdso, &raw const scifs_vdso_end);
+    // SAFETY: the labels enclose constant bytes.
+    cpu::map_code(ADDRESS, unsafe { std::slice::from_raw_parts(start, end as usize - start as usize) });
+}

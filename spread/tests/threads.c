@@ -1,0 +1,208 @@
+/* Plain threads on two ranks. Each scenario needs options of its own, so name those that should run. */
+#include "scenario.h"
+
+#include <poll.h>
+#include <pthread.h>
+#include <sched.h>
+#include <semaphore.h>
+#include <signal.h>
+#include <stdatomic.h>
+#include <time.h>
+
+enum { NOBODY = 65534 };
+
+static atomic_bool is_over;
+static sem_t ready;
+
+static pthread_t start(void *(*body)(void *)) {
+    pthread_t thread;
+    CHECK(pthread_create(&thread, NULL, body, NULL) == 0);
+    return thread;
+}
+
+static void take(sem_t *semaphore) {
+    while (sem_wait(semaphore) != 0) CHECK(errno == EINTR);
+}
+
+static void *compute_until_one_is_remote(void *) {
+    pid_t home = getpid();
+    for (unsigned long state = 1; !is_over;) {
+        for (int step = 0; step < 1000000; step++) state = state * 6364136223846793005 + 1;
+        __asm__ volatile("" : : "r"(state));
+        if (is_native() || local_pid() != home) is_over = true;
+    }
+    return NULL;
+}
+
+/* This never ends unless a thread leaves rank 0. */
+static void computation(void) {
+    is_over = false;
+    pthread_t threads[] = {start(compute_until_one_is_remote), start(compute_until_one_is_remote)};
+    for (size_t i = 0; i < COUNT(threads); i++) pthread_join(threads[i], NULL);
+}
+
+/* The variable CPUS has the expected number, which natively is whatever the machine has. */
+static void cpus(void) {
+    int expected = is_native() ? sysconf(_SC_NPROCESSORS_ONLN) : atoi(getenv("CPUS")), listed = 0;
+    FILE *file = fopen("/proc/cpuinfo", "r");
+    for (char line[4096]; fgets(line, sizeof line, file);) listed += strncmp(line, "processor", 9) == 0;
+    CHECK(listed == expected && sysconf(_SC_NPROCESSORS_ONLN) == expected);
+    cpu_set_t all, one, found;
+    CHECK(sched_getaffinity(0, sizeof all, &all) == 0 && CPU_ISSET(sched_getcpu(), &all));
+    CHECK(is_native() || (CPU_COUNT(&all) == expected && sysconf(_SC_NPROCESSORS_CONF) == expected));
+    for (int cpu = 0; cpu < expected; cpu++) {
+        if (!CPU_ISSET(cpu, &all)) continue;
+        CPU_ZERO(&one);
+        CPU_SET(cpu, &one);
+        CHECK(sched_setaffinity(0, sizeof one, &one) == 0 && sched_getcpu() == cpu);
+        CHECK(sched_getaffinity(0, sizeof found, &found) == 0 && CPU_EQUAL(&one, &found));
+    }
+    CHECK(sched_setaffinity(0, sizeof all, &all) == 0);
+}
+
+static void *spin_remotely(void *) {
+    CHECK(is_native() || is_remote());
+    sem_post(&ready);
+    while (!is_over) {}
+    return NULL;
+}
+
+static void *execute(void *) {
+    execl("/proc/self/exe", "threads", "computation", NULL);
+    CHECK(false);
+    return NULL;
+}
+
+/* A thread other than the first calls exec, while a third runs on another rank. */
+static void exec_beside_remote_thread(void) {
+    is_over = false;
+    start(spin_remotely);
+    take(&ready);
+    pthread_join(start(execute), NULL);
+}
+
+static pthread_t first_thread;
+
+static void *execute_as_last_thread(void *) {
+    pthread_join(first_thread, NULL);
+    /* The kernel wakes this thread shortly before it has finished with the other. */
+    while (access("/proc/self/cwd", F_OK) == 0) sched_yield();
+    execlp("threads", "threads", "computation", NULL);
+    CHECK(false);
+    return NULL;
+}
+
+static void exec_after_first_thread(void) {
+    first_thread = pthread_self();
+    start(execute_as_last_thread);
+    pthread_exit(NULL);
+}
+
+static void *allocate(void *) { return malloc(1); }
+
+/* glibc gives such a stack to the thread that serves timers with SIGEV_THREAD. */
+static void smallest_stack(void) {
+    pthread_attr_t attributes;
+    pthread_t thread;
+    void *object;
+    pthread_attr_init(&attributes);
+    CHECK(pthread_attr_setstacksize(&attributes, PTHREAD_STACK_MIN) == 0);
+    CHECK(pthread_create(&thread, &attributes, allocate, NULL) == 0);
+    CHECK(pthread_join(thread, &object) == 0 && object);
+}
+
+static __thread volatile sig_atomic_t received;
+static sem_t wakeup;
+static int pipe_ends[2];
+
+static void count_signal(int) {
+    received++;
+    sem_post(&ready);
+}
+
+/* The kernel may choose any thread for the handler, but must not interrupt another. */
+static void sleep_with(int (*call)(void)) {
+    sem_post(&ready);
+    for (int seen = received; call() < 0; seen = received) CHECK(errno == EINTR && received > seen);
+}
+
+static int poll_pipe(void) { return poll(&(struct pollfd){.fd = pipe_ends[0], .events = POLLIN}, 1, -1); }
+
+static int wait_an_hour(void) { return sem_timedwait(&wakeup, &(struct timespec){time(NULL) + 3600, 0}); }
+
+static void *sleep_in_poll(void *) {
+    sleep_with(poll_pipe);
+    return NULL;
+}
+
+static void *sleep_on_futex(void *) {
+    sleep_with(wait_an_hour);
+    return NULL;
+}
+
+static void signal_for_the_process(void) {
+    signal(SIGALRM, count_signal);
+    CHECK(pipe(pipe_ends) == 0 && sem_init(&wakeup, false, 0) == 0);
+    pthread_t threads[] = {start(sleep_in_poll), start(sleep_on_futex)};
+    for (size_t i = 0; i < COUNT(threads); i++) take(&ready);
+    for (int round = 0; round < 20; round++) {
+        if (round % 2 == 0) kill(getpid(), SIGALRM);
+        else ualarm(1000, 0);
+        take(&ready);
+    }
+    CHECK(write(pipe_ends[1], "", 1) == 1 && sem_post(&wakeup) == 0);
+    for (size_t i = 0; i < COUNT(threads); i++) pthread_join(threads[i], NULL);
+}
+
+static void *compute_until_timer(void *) {
+    struct sigevent event = {.sigev_notify = SIGEV_THREAD_ID, .sigev_signo = SIGUSR1};
+    event._sigev_un._tid = gettid();
+    timer_t timer;
+    CHECK(timer_create(CLOCK_MONOTONIC, &event, &timer) == 0 && (is_native() || is_remote()));
+    CHECK(timer_settime(timer, 0, &(struct itimerspec){.it_value.tv_nsec = 20000000}, NULL) == 0);
+    while (received == 0) {}
+    return NULL;
+}
+
+static void own_timer(void) {
+    signal(SIGUSR1, count_signal);
+    pthread_join(start(compute_until_timer), NULL);
+    take(&ready);
+}
+
+static void *check_privileges(void *) {
+    CHECK(!is_remote() && syscall(SYS_geteuid) == NOBODY);
+    return NULL;
+}
+
+static void *spin_and_check(void *) { return check_privileges(spin_remotely(NULL)); }
+
+static void *sleep_and_check(void *) {
+    sem_post(&ready);
+    take(&wakeup);
+    return check_privileges(NULL);
+}
+
+/* This needs root. */
+static void dropped_privileges(void) {
+    is_over = false;
+    sem_init(&wakeup, false, 0);
+    pthread_t threads[] = {start(spin_and_check), start(sleep_and_check)};
+    for (size_t i = 0; i < COUNT(threads); i++) take(&ready);
+    CHECK(setgid(NOBODY) == 0 && setuid(NOBODY) == 0);
+    is_over = true;
+    sem_post(&wakeup);
+    for (size_t i = 0; i < COUNT(threads); i++) pthread_join(threads[i], NULL);
+    pthread_join(start(check_privileges), NULL);
+    check_privileges(NULL);
+}
+
+int main(int, char **argv) {
+    const struct scenario scenarios[] = {
+        SCENARIO(computation), SCENARIO(cpus), SCENARIO(exec_beside_remote_thread),
+        SCENARIO(signal_for_the_process), SCENARIO(own_timer), SCENARIO(dropped_privileges),
+        SCENARIO(exec_after_first_thread), SCENARIO(smallest_stack),
+    };
+    sem_init(&ready, false, 0);
+    return run_scenarios(argv, scenarios, COUNT(scenarios), on_main_thread);
+}
