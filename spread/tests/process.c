@@ -12,6 +12,7 @@
 #include <sys/mman.h>
 #include <sys/prctl.h>
 #include <sys/stat.h>
+#include <sys/time.h>
 #include <sys/uio.h>
 #include <sys/wait.h>
 #include <time.h>
@@ -237,6 +238,20 @@ static void fork_copies_memory(void) {
     CHECK(global == 2 && local == 2 && *heap == 2);
 }
 
+static void *await_cpu_timer(void *) {
+    last_signal = 0;
+    CHECK(setitimer(ITIMER_VIRTUAL, &(struct itimerval){.it_value.tv_usec = 50000}, NULL) == 0);
+    while (last_signal != SIGVTALRM) {}
+    return NULL;
+}
+
+/* The timer keeps its thread on rank 0 for good, so the scenario has a thread of its own. */
+static void cpu_timers_expire(void) {
+    signal(SIGVTALRM, note_signal);
+    pthread_t thread;
+    CHECK(pthread_create(&thread, NULL, await_cpu_timer, NULL) == 0 && pthread_join(thread, NULL) == 0);
+}
+
 static void on_both_threads(void (*function)(void)) {
     function();
     on_remote_thread(function);
@@ -248,7 +263,7 @@ int main(int, char **argv) {
         SCENARIO(anonymous_mappings), SCENARIO(private_file_mappings), SCENARIO(protection_faults),
         SCENARIO(signals), SCENARIO(pthreads), SCENARIO(loaded_libraries), SCENARIO(commands),
         SCENARIO(fork_copies_memory), SCENARIO(signals_do_not_shorten_file_transfers), SCENARIO(cpu_time),
-        SCENARIO(own_files_in_proc),
+        SCENARIO(own_files_in_proc), SCENARIO(cpu_timers_expire),
     };
     return run_scenarios(argv, scenarios, COUNT(scenarios), on_both_threads);
 }

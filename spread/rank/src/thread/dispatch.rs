@@ -73,6 +73,7 @@ impl Thread {
                 let result = pass_on()?;
                 self.add_remote_cpu_time(request).map(|()| result)
             }
+            SYS_setitimer | SYS_timer_create => pass_on().inspect(|_| self.stay_for_cpu_timer(request)),
             SYS_sched_getaffinity | SYS_sched_setaffinity if process.has_virtual_cpus() => {
                 process.cpus.affinity(request).unwrap_or_else(pass_on)
             }

@@ -7,7 +7,7 @@ use rustix::io::Result;
 use super::Thread;
 use crate::clocks::SECOND;
 use crate::cpu::Call;
-use crate::memory;
+use crate::{memory, report};
 
 const NANOS_PER_TICK: i64 = SECOND / 100;
 const NANOS_PER_MICROSECOND: i64 = 1000;
@@ -17,6 +17,30 @@ const THREAD_CLOCK: i32 = 4;
 const DESCRIPTOR_CLOCK: i32 = 3;
 
 impl Thread {
+    /// Keeps the thread on rank 0 if a successful call has set up a timer of CPU time. The kernel counts only
+    /// the time on its own machine, so the timer might otherwise never expire.
+    pub(super) fn stay_for_cpu_timer(&self, call: Call) {
+        let [kind, setting, ..] = call.arguments;
+        let counts_cpu_time = match (call.number, kind as i32) {
+            (libc::SYS_setitimer, libc::ITIMER_VIRTUAL | libc::ITIMER_PROF) => {
+                memory::read::<[[i64; 2]; 2]>(setting).is_ok_and(|[_, value]| value != [0, 0])
+            }
+            (libc::SYS_timer_create, libc::CLOCK_PROCESS_CPUTIME_ID | libc::CLOCK_THREAD_CPUTIME_ID) => true,
+            (libc::SYS_timer_create, clock @ ..0) => clock & DESCRIPTOR_CLOCK != DESCRIPTOR_CLOCK,
+            _ => false,
+        };
+        if counts_cpu_time
+            && self.process.settings.size > 1
+            && let Some(seat) = &self.seat
+        {
+            report::warn(
+                "a timer of CPU time counts only the time on rank 0, so the thread that has set it stays there; \
+                 use a timer of real time",
+            );
+            seat.confine();
+        }
+    }
+
     /// Corrects the result of a successful call.
     pub(super) fn add_remote_cpu_time(&self, call: Call) -> Result<()> {
         let Some(peers) = self.peers() else { return Ok(()) };
