@@ -22,6 +22,7 @@ use std::sync::{OnceLock, RwLock};
 use rustix::fs::{FallocateFlags, MemfdFlags, SeekFrom, XattrFlags};
 use rustix::io::{Errno, Result, retry_on_intr};
 use rustix::mm::{self, Advice, MapFlags, MprotectFlags, MremapFlags, ProtFlags};
+use rustix::process::{Resource, getrlimit};
 use scifs_omp_abi::{Board, HOME_GATE, PAGE_BYTES};
 use zerocopy::{FromBytes, Immutable, IntoBytes};
 
@@ -381,6 +382,12 @@ impl Drop for Snapshot {
 
 pub(crate) fn is_shared(address: usize) -> bool {
     SHARED.get().is_some_and(|shared| shared.offset_of(address).is_some())
+}
+
+/// Returns whether a resource limit is below the size of the memory, all of which the kernel counts as used.
+pub(crate) fn is_limited() -> bool {
+    let limits = [Resource::As, Resource::Data].map(|resource| getrlimit(resource).current);
+    limits.into_iter().flatten().any(|bytes| bytes <= shared().bytes() as u64)
 }
 
 pub(crate) fn fail_unavailable() -> ! {

@@ -66,7 +66,14 @@ impl Thread {
             }
             SYS_munlock => Ok(0),
             SYS_setrlimit | SYS_prlimit64 => {
+                let was_limited = memory::is_limited();
                 let result = pass_on();
+                if memory::is_limited() && !was_limited {
+                    report::warn(
+                        "RLIMIT_AS and RLIMIT_DATA do not bound the program's allocations, but can make its \
+                         threads and system calls fail; limit the cluster's memory= instead",
+                    );
+                }
                 self.change_space(Space::grow_stack).and(result)
             }
             SYS_clock_gettime | SYS_getrusage | SYS_times => {
