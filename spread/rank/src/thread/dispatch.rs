@@ -144,7 +144,10 @@ impl Thread {
             },
 
             SYS_close if report::is_own(first as i32) => Err(Errno::BADF),
-            SYS_dup2 | SYS_dup3 if report::is_own(second as i32) => Err(Errno::BUSY),
+            SYS_dup2 | SYS_dup3 if report::is_own(second as i32) => {
+                report::warn("dup2 has failed, because SciFS uses that descriptor; choose one below 900");
+                Err(Errno::BUSY)
+            }
             SYS_close_range => calls::close_range(first as u32, second as u32, third),
             SYS_open => self.open_substitute(first).unwrap_or_else(pass_on),
             SYS_openat => self.open_substitute(second).unwrap_or_else(pass_on),
