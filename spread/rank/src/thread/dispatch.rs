@@ -117,6 +117,14 @@ impl Thread {
             SYS_clone => self.clone(request.arguments),
             SYS_fork => self.clone([SIGCHLD as usize, 0, 0, 0, 0, 0]),
             SYS_vfork => self.clone([(CLONE_VM | CLONE_VFORK | SIGCHLD) as usize, 0, 0, 0, 0, 0]),
+            SYS_unshare | SYS_setns if self.peers().is_some() => pass_on().inspect_err(|errno| {
+                if *errno == Errno::INVAL {
+                    report::warn(
+                        "unshare or setns has failed; some namespaces need a process with a single thread, and \
+                         SciFS has added its own, so enter those before `scifs spread`",
+                    );
+                }
+            }),
             SYS_execve => self.execute(first, second, third),
             SYS_exit_group => {
                 if self.seat.is_some() {
