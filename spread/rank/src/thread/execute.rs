@@ -62,6 +62,10 @@ impl Thread {
             }
             Err(error) => return stays(&error),
         }
+        // fexecve(3) uses such a name. The descriptor may be closed before this executable could load the file.
+        if program.starts_with("/proc/self/fd") || program.starts_with("/dev/fd") {
+            return stays(&"it is named by a descriptor; pass its path to execve");
+        }
         let is_limited =
             |resource| getrlimit(resource).current.is_some_and(|it| it <= memory::shared().bytes() as u64);
         if is_limited(Resource::Fsize) || is_limited(Resource::As) {
