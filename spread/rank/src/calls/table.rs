@@ -121,7 +121,12 @@ fn files(call: &Call) -> Option<Vec<Parameter>> {
 
         SYS_open => vec![path_unless(argument[1], O_NOFOLLOW)],
         SYS_openat => vec![Value, path_unless(argument[2], O_NOFOLLOW)],
-        SYS_openat2 => vec![Value, Path, extensible(argument[3])],
+        SYS_openat2 => {
+            let flags: usize = peek(argument[2], offset_of!(open_how, flags));
+            let resolve: u64 = peek(argument[2], offset_of!(open_how, resolve));
+            let refuses_links = resolve & (RESOLVE_NO_MAGICLINKS | RESOLVE_NO_SYMLINKS) != 0;
+            vec![Value, if refuses_links { Text } else { path_unless(flags, O_NOFOLLOW) }, extensible(argument[3])]
+        }
         SYS_access => vec![Path],
         SYS_faccessat => vec![Value, Path],
         SYS_faccessat2 => vec![Value, path_unless(argument[3], AT_SYMLINK_NOFOLLOW)],
