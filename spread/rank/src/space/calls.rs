@@ -223,6 +223,12 @@ impl Space {
     }
 
     fn map_shared(&mut self, range: Range<usize>, mapping: Mapping, file_bytes: usize) -> Result<usize> {
+        if mapping.has(libc::MAP_GROWSDOWN) {
+            report::warn("MAP_GROWSDOWN has no effect; map a stack with its full size");
+        }
+        if mapping.has(libc::MAP_LOCKED) {
+            report::warn("MAP_LOCKED has no effect: pages can still move to other nodes and their disks");
+        }
         let filled = if mapping.has(libc::MAP_ANONYMOUS) {
             self.pages.clear(range.clone());
             Ok(())
