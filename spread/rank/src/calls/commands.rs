@@ -71,41 +71,6 @@ pub(super) fn prctl(call: &Call) -> Description {
     })
 }
 
-/// Treats the addresses in the tracee as values.
-#[rustfmt::skip]
-pub(super) fn ptrace(call: &Call) -> Description {
-    #[allow(clippy::wildcard_imports)]
-    use libc::*;
-    let [request, _, address, data, ..] = call.arguments;
-    let vector = Region::update(size_of::<iovec>());
-    let parameter = match request as c_uint {
-        PTRACE_TRACEME | PTRACE_ATTACH | PTRACE_SEIZE | PTRACE_DETACH | PTRACE_KILL | PTRACE_INTERRUPT
-        | PTRACE_LISTEN | PTRACE_CONT | PTRACE_SYSCALL | PTRACE_SINGLESTEP | PTRACE_SYSEMU
-        | PTRACE_SYSEMU_SINGLESTEP | PTRACE_SETOPTIONS | PTRACE_POKETEXT | PTRACE_POKEDATA
-        | PTRACE_POKEUSER => Value,
-        PTRACE_PEEKTEXT | PTRACE_PEEKDATA | PTRACE_PEEKUSER | PTRACE_GETEVENTMSG | PTRACE_GETSIGMASK => {
-            output::<c_ulong>()
-        }
-        PTRACE_SETSIGMASK => input::<c_ulong>(),
-        PTRACE_GETREGS => output::<user_regs_struct>(),
-        PTRACE_SETREGS => input::<user_regs_struct>(),
-        PTRACE_GETFPREGS => output::<user_fpregs_struct>(),
-        PTRACE_SETFPREGS => input::<user_fpregs_struct>(),
-        PTRACE_GETSIGINFO => output::<siginfo_t>(),
-        PTRACE_SETSIGINFO => input::<siginfo_t>(),
-        PTRACE_GET_SYSCALL_INFO => result_bytes(address),
-        PTRACE_GETREGSET => {
-            let length = Length::Field(offset_of!(iovec, iov_len));
-            vector.pointing(0, Counted { length, element_bytes: 1, limit: RECORD_BYTES_MAX, is_read: false })
-        }
-        PTRACE_SETREGSET => {
-            vector.pointing(0, input_bytes(peek(data, offset_of!(iovec, iov_len)), RECORD_BYTES_MAX))
-        }
-        _ => return unsupported(format!("the request {request:#x} of ptrace"), Errno::IO),
-    };
-    Ok(vec![Value, Value, Value, parameter])
-}
-
 #[rustfmt::skip]
 pub(super) fn keyctl(call: &Call) -> Description {
     #[allow(clippy::wildcard_imports)]

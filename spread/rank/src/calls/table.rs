@@ -34,13 +34,15 @@ pub(super) const RECORD_BYTES_MAX: usize = 1 << 20;
 type Ustat = [u64; 4];
 
 /// The calls that are left out although a program may well use them, for the warning.
-const NAMES: [(i64, &str); 9] = [
+const NAMES: [(i64, &str); 10] = [
     (SYS_bpf, "bpf"),
     (SYS_get_robust_list, "get_robust_list"),
     (SYS_ioperm, "ioperm"),
     (SYS_iopl, "iopl"),
     (SYS_migrate_pages, "migrate_pages"),
     (SYS_modify_ldt, "modify_ldt"),
+    // A traced child stops with SIGSYS at each system call, and skips the call if its tracer drops the signal.
+    (SYS_ptrace, "ptrace"),
     (kernel::__NR_futex_wait as i64, "futex_wait"),
     (kernel::__NR_futex_wake as i64, "futex_wake"),
     (kernel::__NR_futex_requeue as i64, "futex_requeue"),
@@ -55,7 +57,6 @@ pub(super) fn describe(call: &Call) -> Description {
         SYS_ioctl => ioctl::describe(call),
         SYS_fcntl => commands::fcntl(call),
         SYS_prctl => commands::prctl(call),
-        SYS_ptrace => commands::ptrace(call),
         SYS_keyctl => commands::keyctl(call),
         SYS_semctl => commands::semctl(call),
         SYS_shmctl => commands::shmctl(call),
