@@ -252,6 +252,19 @@ static void cpu_timers_expire(void) {
     CHECK(pthread_create(&thread, NULL, await_cpu_timer, NULL) == 0 && pthread_join(thread, NULL) == 0);
 }
 
+static void unwritable_signal_frame(void) {
+    char *stack = map_pages(16);
+    CHECK(mprotect(stack, 16 * PAGE, PROT_READ) == 0);
+    CHECK(sigaltstack(&(stack_t){.ss_sp = stack, .ss_size = 16 * PAGE}, NULL) == 0);
+    struct sigaction action = {.sa_handler = note_signal, .sa_flags = SA_ONSTACK};
+    CHECK(sigaction(SIGUSR1, &action, NULL) == 0);
+    signal(SIGSEGV, note_signal);
+    last_signal = 0;
+    CHECK(raise(SIGUSR1) == 0 && last_signal == SIGSEGV);
+    signal(SIGSEGV, SIG_DFL);
+    CHECK(sigaltstack(&(stack_t){.ss_flags = SS_DISABLE}, NULL) == 0);
+}
+
 static void on_both_threads(void (*function)(void)) {
     function();
     on_remote_thread(function);
@@ -263,7 +276,7 @@ int main(int, char **argv) {
         SCENARIO(anonymous_mappings), SCENARIO(private_file_mappings), SCENARIO(protection_faults),
         SCENARIO(signals), SCENARIO(pthreads), SCENARIO(loaded_libraries), SCENARIO(commands),
         SCENARIO(fork_copies_memory), SCENARIO(signals_do_not_shorten_file_transfers), SCENARIO(cpu_time),
-        SCENARIO(own_files_in_proc), SCENARIO(cpu_timers_expire),
+        SCENARIO(own_files_in_proc), SCENARIO(cpu_timers_expire), SCENARIO(unwritable_signal_frame),
     };
     return run_scenarios(argv, scenarios, COUNT(scenarios), on_both_threads);
 }

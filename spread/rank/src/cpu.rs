@@ -132,6 +132,11 @@ impl Signal {
         Self { number, errno: 0, code: 0, padding: 0, address: 0, rest: [0; _] }
     }
 
+    /// Returns the SIGSEGV that the kernel sends if it cannot write the frame of another signal.
+    pub(crate) const fn for_bad_frame() -> Self {
+        Self { code: libc::SI_KERNEL, ..Self::new(libc::SIGSEGV) }
+    }
+
     pub(crate) fn is_system_call(&self) -> bool {
         self.number == libc::SIGSYS && self.code == SYS_USER_DISPATCH
     }

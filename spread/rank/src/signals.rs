@@ -192,7 +192,11 @@ impl Signals {
             return Delivery::Unhandled(signal);
         }
         if action.handler != libc::SIG_IGN && self.call_handler(context, signal, action).is_err() {
-            return Delivery::Unhandled(if signal.is_fault() { signal } else { Signal::new(libc::SIGSEGV) });
+            if signal.number == libc::SIGSEGV {
+                return Delivery::Unhandled(signal);
+            }
+            // The handler of SIGSEGV may use another stack.
+            return self.deliver(context, Signal::for_bad_frame());
         }
         Delivery::Handled
     }
@@ -211,10 +215,11 @@ impl Signals {
         let frame = (floats.wrapping_sub(size_of::<Frame>()) & !15).wrapping_sub(8);
         memory::write(floats, &context.floats[..])?;
         let floats = if context.floats.is_empty() { 0 } else { floats };
-        let mask = self.suspended_mask.take().unwrap_or(self.mask);
+        let mask = self.suspended_mask.unwrap_or(self.mask);
         let saved = UserContext { stack, registers: *registers, floats, mask, ..UserContext::default() };
         memory::write(frame, &Frame { return_address: action.restorer, saved, signal })?;
 
+        self.suspended_mask = None;
         registers.rip = action.handler;
         registers.rsp = frame;
         registers.rdi = signal.number as usize;
