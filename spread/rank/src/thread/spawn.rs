@@ -109,8 +109,8 @@ impl Thread {
         let mut stack = Vec::<u128>::with_capacity(STACK_BYTES / size_of::<u128>());
         let top = stack.spare_capacity_mut().as_mut_ptr_range().end;
         let mut pidfd: c_int = -1;
-        // SAFETY: the child has its own stack, and takes this thread's place in every other respect.
         let id = cpu::idly(|| {
+            // SAFETY: the child has its own stack, and takes this thread's place in every other respect.
             check(unsafe { libc::clone(run, top.cast(), flags, (&raw mut self).cast(), &raw mut pidfd) })
         })?;
         memory::write_optional(pidfd_address, &pidfd).map(|()| id)
