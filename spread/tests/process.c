@@ -265,6 +265,16 @@ static void unwritable_signal_frame(void) {
     CHECK(sigaltstack(&(stack_t){.ss_flags = SS_DISABLE}, NULL) == 0);
 }
 
+static void coarse_clocks_never_run_backwards(void) {
+    const clockid_t clocks[] = {CLOCK_REALTIME_COARSE, CLOCK_MONOTONIC_COARSE};
+    for (size_t i = 0; i < 10 * COUNT(clocks); i++) {
+        struct timespec start, end;
+        CHECK(clock_gettime(clocks[i % COUNT(clocks)], &start) == 0);
+        CHECK(syscall(SYS_clock_gettime, clocks[i % COUNT(clocks)], &end) == 0);
+        CHECK((end.tv_sec - start.tv_sec) * 1000000000 + end.tv_nsec - start.tv_nsec >= 0);
+    }
+}
+
 static void on_both_threads(void (*function)(void)) {
     function();
     on_remote_thread(function);
@@ -277,6 +287,7 @@ int main(int, char **argv) {
         SCENARIO(signals), SCENARIO(pthreads), SCENARIO(loaded_libraries), SCENARIO(commands),
         SCENARIO(fork_copies_memory), SCENARIO(signals_do_not_shorten_file_transfers), SCENARIO(cpu_time),
         SCENARIO(own_files_in_proc), SCENARIO(cpu_timers_expire), SCENARIO(unwritable_signal_frame),
+        SCENARIO(coarse_clocks_never_run_backwards),
     };
     return run_scenarios(argv, scenarios, COUNT(scenarios), on_both_threads);
 }
