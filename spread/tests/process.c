@@ -171,6 +171,7 @@ static void own_files_in_proc(void) {
     CHECK(realpath("/proc/self/exe", text) && strcmp(strrchr(text, '/'), "/process") == 0);
     FILE *maps = fopen("/proc/self/maps", "r");
     CHECK(fread(text, 1, sizeof text - 1, maps) > 0 && strstr(text, "/libgomp.so"));
+    CHECK(write(fileno(maps), "", 1) == -1 && errno == EBADF);
     fclose(maps);
     /* The vDSO of rank 0 must stay hidden, because other ranks lack it. */
     enum { GET_AUXV = 0x41555856 };

@@ -4,10 +4,11 @@ use std::ffi::CStr;
 use std::fs::{self, File};
 use std::io;
 use std::ops::Range;
-use std::os::fd::IntoRawFd;
+use std::os::fd::{AsRawFd, IntoRawFd, OwnedFd};
 use std::os::unix::fs::FileExt;
 
 use rustix::fs::{MemfdFlags, memfd_create};
+use rustix::io::DupFlags;
 use scifs_omp_abi::HOME_GATE;
 use zerocopy::IntoBytes;
 
@@ -90,5 +91,10 @@ pub(crate) fn open_auxv() -> io::Result<usize> {
 pub(crate) fn open_with(contents: &[u8]) -> io::Result<usize> {
     let file = File::from(memfd_create("proc", MemfdFlags::CLOEXEC)?);
     file.write_all_at(contents, 0)?;
+    // The real files are read-only. The first descriptor is kept, because it has the lowest free number.
+    let mut file = OwnedFd::from(file);
+    if let Ok(read_only) = File::open(format!("/proc/thread-self/fd/{}", file.as_raw_fd())) {
+        rustix::io::dup3(read_only, &mut file, DupFlags::CLOEXEC)?;
+    }
     Ok(file.into_raw_fd() as usize)
 }
