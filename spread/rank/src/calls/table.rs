@@ -41,7 +41,7 @@ const NAMES: [(i64, &str); 10] = [
     (SYS_iopl, "iopl"),
     (SYS_migrate_pages, "migrate_pages"),
     (SYS_modify_ldt, "modify_ldt"),
-    // A traced child stops with SIGSYS at each system call, and skips the call if its tracer drops the signal.
+    // A traced child stops with SIGSYS at each system call, and skips it if its tracer drops the signal.
     (SYS_ptrace, "ptrace"),
     (kernel::__NR_futex_wait as i64, "futex_wait"),
     (kernel::__NR_futex_wake as i64, "futex_wake"),
@@ -126,7 +126,8 @@ fn files(call: &Call) -> Option<Vec<Parameter>> {
             let flags: usize = peek(argument[2], offset_of!(open_how, flags));
             let resolve: u64 = peek(argument[2], offset_of!(open_how, resolve));
             let refuses_links = resolve & (RESOLVE_NO_MAGICLINKS | RESOLVE_NO_SYMLINKS) != 0;
-            vec![Value, if refuses_links { Text } else { path_unless(flags, O_NOFOLLOW) }, extensible(argument[3])]
+            let path = if refuses_links { Text } else { path_unless(flags, O_NOFOLLOW) };
+            vec![Value, path, extensible(argument[3])]
         }
         SYS_access => vec![Path],
         SYS_faccessat => vec![Value, Path],

@@ -120,8 +120,8 @@ impl Thread {
             SYS_unshare | SYS_setns if self.peers().is_some() => pass_on().inspect_err(|errno| {
                 if *errno == Errno::INVAL {
                     report::warn(
-                        "unshare or setns has failed; some namespaces need a process with a single thread, and \
-                         SciFS has added its own, so enter those before `scifs spread`",
+                        "unshare or setns has failed; some namespaces need a process with a single thread, \
+                         and SciFS has added its own, so enter those before `scifs spread`",
                     );
                 }
             }),

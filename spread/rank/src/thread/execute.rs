@@ -62,7 +62,7 @@ impl Thread {
             }
             Err(error) => return stays(&error),
         }
-        // fexecve(3) uses such a name. The descriptor may be closed before this executable could load the file.
+        // fexecve(3) uses such a name. The descriptor may be closed before the new rank can load the file.
         if program.starts_with("/proc/self/fd") || program.starts_with("/dev/fd") {
             return stays(&"it is named by a descriptor; pass its path to execve");
         }

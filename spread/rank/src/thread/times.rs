@@ -34,8 +34,8 @@ impl Thread {
             && let Some(seat) = &self.seat
         {
             report::warn(
-                "a timer of CPU time counts only the time on rank 0, so the thread that has set it stays there; \
-                 use a timer of real time",
+                "a timer of CPU time counts only the time on rank 0, so the thread that has set it stays \
+                 there; use a timer of real time",
             );
             seat.confine();
         }
