@@ -12,12 +12,17 @@ const CALLS_TIME: f64 = 0.2;
 const LOAD_MIN: f64 = 0.4;
 /// A thread leaves rank 0 only if it works this long for each system call, and returns below half of that.
 const WORK_PER_CALL_MIN: f64 = 0.001;
+/// Fewer calls per second do not count. A new thread makes some while it still waits for its first pages.
+const CALL_RATE_MIN: f64 = 200.0;
 /// A thread that has needed a mapping of rank 0 stays there for this long, and twice as long the next time.
 const FIRST_STAY: f64 = 0.5;
 
 #[derive(Clone, Copy, Debug, Default)]
 struct History {
-    /// The share of the time in which the thread was active.
+    /// The share of the time in which the thread was active, on average.
+    mean_load: f64,
+    /// The same, or the share in the latest interval if that is higher. Planning with the average alone would pack
+    /// threads that have just become busy too tightly, and they would have to move again.
     load: f64,
     /// The time for which it has been measured.
     age: f64,
@@ -34,7 +39,8 @@ impl History {
         let average = |mean: &mut f64, amount: f64, time: f64| {
             *mean += seconds / (seconds + time) * (amount / seconds - *mean);
         };
-        average(&mut self.load, sample.active.min(seconds), LOAD_TIME);
+        average(&mut self.mean_load, sample.active.min(seconds), LOAD_TIME);
+        self.load = self.mean_load.max((sample.active / seconds).min(1.0));
         average(&mut self.work_per_second, sample.work, CALLS_TIME);
         average(&mut self.calls_per_second, sample.calls.into(), CALLS_TIME);
         self.age += seconds;
@@ -49,7 +55,7 @@ impl History {
     }
 
     fn works_per_call(&self, seconds: f64) -> bool {
-        self.work_per_second >= self.calls_per_second * seconds
+        self.calls_per_second < CALL_RATE_MIN || self.work_per_second >= self.calls_per_second * seconds
     }
 }
 
@@ -115,7 +121,7 @@ impl Balancer {
         for (sample, history) in threads {
             if sample.rank != 0 && !history.works_per_call(WORK_PER_CALL_MIN / 2.0) {
                 plan.add(sample, history, 0);
-            } else if history.load >= LOAD_MIN
+            } else if history.mean_load >= LOAD_MIN
                 && history.works_per_call(WORK_PER_CALL_MIN)
                 && plan.is_overloaded(sample.rank)
                 && let Some(rank) = plan.destination(sample.rank, history)

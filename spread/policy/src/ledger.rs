@@ -20,9 +20,12 @@ const SHARE_OF_GAINS: f64 = 0.25;
 /// What they may cost at the start, and the most that can be saved up or owed.
 const FIRST_ALLOWANCE: f64 = 0.6;
 const ALLOWANCE_MAX: f64 = 2.0;
-/// The pages return to rank 0 after a failure, which is not measured. This estimates the whole cost, as seen
-/// with x264.
-const COST_PER_LOSS: f64 = 2.5;
+/// A phase that has never failed may start an attempt with this much debt, plus a share of the time for which it has
+/// waited. GraphicsMagick loses in its first short regions, and gains in the long ones that follow.
+const OVERDRAFT: f64 = 0.8;
+const SHARE_OF_WAITING: f64 = 0.25;
+/// The pages return to rank 0 after a failure, which is not measured. This is what it has cost x264.
+const RETURN_COST: f64 = 0.2;
 /// A phase waits this long after its first failure, and twice as long after each further one.
 const FIRST_PAUSE: f64 = 2.0;
 const PAUSE_MAX: f64 = 60.0;
@@ -46,6 +49,8 @@ struct Account {
     balance: f64,
     /// The whole gain in the present attempt.
     total: f64,
+    has_failed: bool,
+    waited: f64,
     pause: f64,
     paused_until: f64,
 }
@@ -55,7 +60,7 @@ pub(crate) struct Ledger {
     home_cpus: f64,
     /// The work that a CPU of rank 0 does per second while it is overloaded. Threads that spin lower it.
     efficiency: f64,
-    /// What failed attempts may still cost. None starts while this is negative.
+    /// What failed attempts may still cost. While this is negative, a phase that has failed starts none.
     allowance: f64,
     accounts: BTreeMap<Phase, Account>,
     now: f64,
@@ -81,7 +86,10 @@ impl Ledger {
                 self.approach_efficiency(work / busy, seconds / MEASURING_TIME);
             }
             let account = self.accounts.entry(interval.phase).or_default();
-            let may_start = self.allowance >= 0.0 && self.now >= account.paused_until;
+            account.waited += seconds;
+            let overdraft =
+                if account.has_failed { 0.0 } else { OVERDRAFT + account.waited * SHARE_OF_WAITING };
+            let may_start = self.allowance >= -overdraft && self.now >= account.paused_until;
             return (if may_start { Verdict::MaySpread } else { Verdict::Home }, None);
         }
         // A serial part would have used only one CPU of rank 0.
@@ -116,7 +124,8 @@ impl Ledger {
             account.paused_until = self.now + 2.0 * MEASURING_TIME;
             return Verdict::Home;
         }
-        self.allowance = (self.allowance + total * (COST_PER_LOSS - SHARE_OF_GAINS)).max(-ALLOWANCE_MAX);
+        self.allowance = (self.allowance + total * (1.0 - SHARE_OF_GAINS) - RETURN_COST).max(-ALLOWANCE_MAX);
+        account.has_failed = true;
         account.pause = (pause * 2.0).clamp(FIRST_PAUSE, PAUSE_MAX);
         account.paused_until = self.now + account.pause;
         Verdict::Failed

@@ -89,7 +89,7 @@ impl Simulation {
 #[test]
 fn independent_threads_fill_64_ranks_of_32_cpus_and_then_stay() {
     let mut simulation = Simulation::new(&[32; 64], 2048);
-    simulation.run(0.4, Behaviour::new(2048, 1.0));
+    simulation.run(0.1, Behaviour::new(2048, 1.0));
     assert_eq!(simulation.busy_threads_by_rank(2048), [32; 64]);
     assert!(simulation.run(5.0, Behaviour::new(2048, 1.0)) > 63.9);
     assert_eq!(simulation.moves, 2048 - 32);
@@ -193,6 +193,15 @@ fn many_losing_phases_share_one_allowance() {
 }
 
 #[test]
+fn new_phase_is_tried_at_once_after_a_few_that_have_lost() {
+    let mut simulation = Simulation::new(&[4; 4], 16);
+    for phase in 1..=3 {
+        simulation.run(0.3, Behaviour { phase, ..Behaviour::new(16, 0.01) });
+    }
+    assert!(simulation.run(1.0, Behaviour { phase: 4, ..Behaviour::new(16, 1.0) }) > 3.8);
+}
+
+#[test]
 fn threads_that_only_spin_on_a_crowded_rank_0_spend_most_of_the_time_spread() {
     let mut simulation = Simulation::new(&[32, 32], 64);
     let speed = simulation.run(30.0, Behaviour { home_efficiency: 0.02, ..Behaviour::new(64, 0.2) });
@@ -205,6 +214,13 @@ fn thread_with_many_system_calls_stays_while_the_others_leave() {
     simulation.threads[1].calls = 100;
     simulation.run(1.0, Behaviour::new(2, 1.0));
     assert_eq!(simulation.threads.iter().map(|sample| sample.rank).collect::<Vec<_>>(), [1, 0]);
+}
+
+#[test]
+fn new_thread_stays_away_although_its_first_calls_precede_its_work() {
+    let threads = vec![Sample { rank: 1, active: INTERVAL, calls: 5, ..Sample::default() }];
+    let interval = Interval { seconds: INTERVAL, threads, ..Interval::default() };
+    assert_eq!(Policy::new(&[1, 1]).review(&interval).moves, []);
 }
 
 #[test]

@@ -420,7 +420,7 @@ impl Core {
         let process = std::process::id() as usize;
         let arguments = [process, self.id() as usize, KICK as usize, &raw const kick as usize];
         if Call::new(libc::SYS_rt_tgsigqueueinfo, &arguments).make().is_err() {
-            // The user's queue of signals is full. The thread stops at its next system call instead.
+            report::warn("a thread cannot be stopped before its next system call; raise `ulimit -i`");
             self.pending.fetch_or(KICK_ARRIVED, SeqCst);
             wake_all(&self.pending);
         }
