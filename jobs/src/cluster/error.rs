@@ -28,8 +28,8 @@ pub(crate) enum ClusterError {
     #[error("{host} cannot listen on any of --ports: {source}; pass others, from 1024 on")]
     NoPort { host: String, source: io::Error },
     #[error(
-        "{host} cannot listen on a port beside that of its node: {source}; let --ports have two free ones, such \
-         as 7000-7001"
+        "{host} cannot listen on a port beside that of its node: {source}; let --ports have two free ones, \
+         such as 7000-7001"
     )]
     NoSecondPort { host: String, source: io::Error },
     #[error(

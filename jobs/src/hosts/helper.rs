@@ -143,7 +143,8 @@ fn find_program(name: &OsStr, surroundings: &Surroundings) -> Result<(), String>
     match crate::find_program(&name, Some(&with_own_directory("PATH"))) {
         Some(_) => Ok(()),
         None => Err(format!(
-            "cannot find the program {}; install it there, because only scifs java and scifs spread need no copy",
+            "cannot find the program {}; install it there, because only scifs java and scifs spread need \
+             no copy",
             name.display()
         )),
     }

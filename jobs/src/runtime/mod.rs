@@ -73,7 +73,8 @@ pub struct Rank<'a> {
     pub heap: &'a Path,
     /// An inherited pipe. A process that cannot continue writes the reason to it as one line, and then exits.
     pub report: RawFd,
-    /// After [`Job::listen`], each rank but 0 inherits a listening socket, and rank 0 gets the addresses of all.
+    /// After [`Job::listen`], each rank but 0 inherits a listening socket, and rank 0 gets the addresses of
+    /// all.
     pub listener: Option<RawFd>,
     pub endpoints: &'a [Vec<SocketAddr>],
 }

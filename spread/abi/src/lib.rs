@@ -52,7 +52,8 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// Returns whether this is the process that the launcher has started, even if it has called execve(2) since.
+    /// Returns whether this is the process that the launcher has started, even if it has called execve(2)
+    /// since.
     pub fn is_first_process(&self) -> bool {
         self.report.is_some()
     }
@@ -110,9 +111,9 @@ pub mod call {
     pub const BOARD: i64 = 0x5c1f0;
     /// Takes the rank on which the calling thread should run whenever threads are spread.
     pub const PREFER: i64 = BOARD + 1;
-    /// Takes the address that names a barrier, its number of parties, the caller's party, a round and a value.
-    /// Notes that the party has reached the round, and waits until all have. Returns the value that party 0 has
-    /// passed for that round. Rounds count from 1, and other parties may skip some.
+    /// Takes the address that names a barrier, its number of parties, the caller's party, a round and a
+    /// value. Notes that the party has reached the round, and waits until all have. Returns the value that
+    /// party 0 has passed for that round. Rounds count from 1, and other parties may skip some.
     pub const MEET: i64 = BOARD + 2;
     /// Takes the address that names a barrier, which is no longer in use.
     pub const DISSOLVE: i64 = BOARD + 3;

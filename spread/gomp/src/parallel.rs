@@ -106,7 +106,8 @@ pub(crate) fn pass_on(function: Outlined, variables: usize, threads: u32, flags:
     });
 }
 
-/// The shared variables of a region are in the caller's frame. The frames below must not keep taking that page.
+/// The shared variables of a region are in the caller's frame. The frames below must not keep taking that
+/// page.
 fn below_gap(action: impl FnOnce()) {
     #[inline(never)]
     fn call(action: impl FnOnce()) {

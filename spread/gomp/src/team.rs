@@ -15,8 +15,8 @@ use crate::sys;
 /// A group takes this fraction of its fair part of the chunks that remain in a dynamic loop.
 const SHARES_PER_GROUP: u64 = 4;
 
-/// This bit of a barrier's result makes the threads meet in their groups next time. The placement can change at
-/// any moment, but all threads must agree.
+/// This bit of a barrier's result makes the threads meet in their groups next time. The placement can change
+/// at any moment, but all threads must agree.
 const IN_GROUPS: usize = 1;
 
 /// Zeroed memory that the compiler wants for a construct, such as the partial sums of a scan.
@@ -152,7 +152,8 @@ impl Member {
         self.follow(self.meet(1, || self.team.order.load(SeqCst)))
     }
 
-    /// Waits for the end of a region. The next barrier is of the same kind, so that workers can pass both at once.
+    /// Waits for the end of a region. The next barrier is of the same kind, so that workers can pass both at
+    /// once.
     pub(crate) fn join(&self) {
         self.meet(1, || 0);
     }
@@ -166,7 +167,8 @@ impl Member {
         self.await_order()
     }
 
-    /// Passes a number of barriers. One thread of the first group calls `value`, and all threads get the result.
+    /// Passes a number of barriers. One thread of the first group calls `value`, and all threads get the
+    /// result.
     fn meet(&self, rounds: usize, value: impl FnOnce() -> usize) -> usize {
         let team = &*self.team;
         let decide = || value() | if self.spans_ranks() && sys::is_spread() { IN_GROUPS } else { 0 };

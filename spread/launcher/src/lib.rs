@@ -24,10 +24,10 @@ use serde::{Deserialize, Serialize};
 
 /// Run the threads of a program on the cores and memory of several machines
 ///
-/// The program needs no changes, and may use pthreads, C++, Rust or OpenMP. It sees the CPUs of all ranks, but
-/// remains one process: rank 0 has the files and the standard streams, receives the signals, and exits with the
-/// program's exit code. Threads move to other ranks when rank 0 is busy, and return if that loses time. If a
-/// rank or its node fails, all ranks exit with code 32. Other ranks exit with 0 otherwise.
+/// The program needs no changes, and may use pthreads, C++, Rust or OpenMP. It sees the CPUs of all ranks,
+/// but remains one process: rank 0 has the files and the standard streams, receives the signals, and exits
+/// with the program's exit code. Threads move to other ranks when rank 0 is busy, and return if that loses
+/// time. If a rank or its node fails, all ranks exit with code 32. Other ranks exit with 0 otherwise.
 ///
 /// With --hosts, this machine is rank 0, and ssh starts one more rank on each of the others. They need neither
 /// SciFS nor the program.
@@ -37,7 +37,8 @@ use serde::{Deserialize, Serialize};
 /// That lets a program use the memory of the whole cluster.
 #[derive(Debug, clap::Args)]
 #[command(
-    override_usage = "scifs spread <--hosts HOSTS | --nodes N | --mount DIR> [OPTIONS] [--] <PROGRAM> [ARGUMENT]...",
+    override_usage = "scifs spread <--hosts HOSTS | --nodes N | --mount DIR> [OPTIONS] [--] <PROGRAM> \
+                      [ARGUMENT]...",
     after_help = EXAMPLES,
     arg_required_else_help = true
 )]

@@ -21,8 +21,8 @@ const FIRST_STAY: f64 = 0.5;
 struct History {
     /// The share of the time in which the thread was active, on average.
     mean_load: f64,
-    /// The same, or the share in the latest interval if that is higher. Planning with the average alone would pack
-    /// threads that have just become busy too tightly, and they would have to move again.
+    /// The same, or the share in the latest interval if that is higher. Planning with the average alone would
+    /// pack threads that have just become busy too tightly, and they would have to move again.
     load: f64,
     /// The time for which it has been measured.
     age: f64,

@@ -20,8 +20,8 @@ const SHARE_OF_GAINS: f64 = 0.25;
 /// What they may cost at the start, and the most that can be saved up or owed.
 const FIRST_ALLOWANCE: f64 = 0.6;
 const ALLOWANCE_MAX: f64 = 2.0;
-/// A phase that has never failed may start an attempt with this much debt, plus a share of the time for which it has
-/// waited. GraphicsMagick loses in its first short regions, and gains in the long ones that follow.
+/// A phase that has never failed may start an attempt with this much debt, plus a share of the time for which
+/// it has waited. GraphicsMagick loses in its first short regions, and gains in the long ones that follow.
 const OVERDRAFT: f64 = 0.8;
 const SHARE_OF_WAITING: f64 = 0.25;
 /// The pages return to rank 0 after a failure, which is not measured. This is what it has cost x264.

@@ -1,7 +1,7 @@
 //! Decides on which ranks the threads of `scifs spread` run. See "Placement" in `spread/DESIGN.md`.
 //!
-//! The [`Policy`] is a pure state machine. It gets measurements of consecutive intervals, and returns moves. It
-//! reads no clock, and all of its times are in seconds.
+//! The [`Policy`] is a pure state machine. It gets measurements of consecutive intervals, and returns moves.
+//! It reads no clock, and all of its times are in seconds.
 
 mod balancer;
 mod ledger;
@@ -30,7 +30,8 @@ pub struct Sample {
     /// The rank of its part of an OpenMP team.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub preferred: Option<usize>,
-    /// The time in which it did not sleep. That includes waiting for a CPU, a page or a message, and spinning.
+    /// The time in which it did not sleep. That includes waiting for a CPU, a page or a message, and
+    /// spinning.
     pub active: f64,
     /// The part of that in which it executed the program's instructions, without spinning.
     pub work: f64,
@@ -82,8 +83,9 @@ impl Policy {
         Self { balancer: Balancer::new(cpus), ledger: Ledger::new(cpus[0].into()), may_spread: true }
     }
 
-    /// Returns the rank for a new thread, given the existing ones and their ranks. Pages belong to the rank that
-    /// touches them first, so a thread that moved only after some intervals would have to fetch its own data.
+    /// Returns the rank for a new thread, given the existing ones and their ranks. Pages belong to the rank
+    /// that touches them first, so a thread that moved only after some intervals would have to fetch its own
+    /// data.
     pub fn admit(&self, threads: impl Iterator<Item = (ThreadId, usize)>) -> usize {
         if self.may_spread { self.balancer.admit(threads) } else { 0 }
     }

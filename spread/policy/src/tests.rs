@@ -233,7 +233,8 @@ fn threads_that_need_rank_0_leave_it_less_and_less_often() {
     assert!((4..=16).contains(&simulation.moves), "{}", simulation.moves);
 }
 
-/// Returns the time of each review of a trace from two ranks with one CPU each. `SCIFS_SPREAD_TRACE` records them.
+/// Returns the time of each review of a trace from two ranks with one CPU each. `SCIFS_SPREAD_TRACE` records
+/// them.
 fn replay(trace: &str) -> Vec<(f64, Review)> {
     let mut policy = Policy::new(&[1, 1]);
     let mut now = 0.0;

@@ -1,8 +1,8 @@
 //! The clocks of rank 0, as each rank knows them.
 //!
-//! Every message from rank 0 has its readings. They are in the past when they arrive, so the estimate of another
-//! rank lags. A thread's time therefore never runs backwards when it returns to rank 0. Nor does it when the
-//! thread leaves, because the readings that travel with it are later than all that it has seen.
+//! Every message from rank 0 has its readings. They are in the past when they arrive, so the estimate of
+//! another rank lags. A thread's time therefore never runs backwards when it returns to rank 0. Nor does it
+//! when the thread leaves, because the readings that travel with it are later than all that it has seen.
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicI64, AtomicU64};

@@ -1,8 +1,8 @@
 //! Runs the program's instructions until a signal stops them.
 //!
 //! Syscall user dispatch turns each system call from below the gate into SIGSYS. A thread enters the program
-//! with rt_sigreturn(2), and leaves it through a signal handler that does not return. Its GS base always points
-//! to its [`Core`], because the handler cannot use thread-local variables.
+//! with rt_sigreturn(2), and leaves it through a signal handler that does not return. Its GS base always
+//! points to its [`Core`], because the handler cannot use thread-local variables.
 //!
 //! A thread keeps the program's signal mask outside the program too, so the kernel chooses and interrupts the
 //! threads that it would without SciFS. The handler only stashes such a signal, and blocks further ones.
@@ -240,8 +240,8 @@ pub(crate) struct Core {
     id: AtomicI32,
     /// The kernel's mask is not that of the program, but blocks all that it can.
     is_blocked: AtomicBool,
-    /// Twice the nanoseconds in which the thread has been idle. While it is, this has its lowest bit set and is
-    /// relative to the monotonic clock.
+    /// Twice the nanoseconds in which the thread has been idle. While it is, this has its lowest bit set and
+    /// is relative to the monotonic clock.
     idle: AtomicI64,
     stash: [UnsafeCell<Signal>; SLOTS],
 }
@@ -295,8 +295,8 @@ global_asm!(
     read_clock = sym clocks::read_for_program,
 );
 
-/// The arguments of the signal handler, which point into the signal stack. Both are null if the program has not
-/// run, and the first is if an asynchronous signal has stopped it.
+/// The arguments of the signal handler, which point into the signal stack. Both are null if the program has
+/// not run, and the first is if an asynchronous signal has stopped it.
 #[repr(C)]
 struct Exit {
     signal: *const Signal,
@@ -497,7 +497,8 @@ pub(crate) fn wait_interruptibly(word: &AtomicU32, value: u32) -> Result<()> {
     }
 }
 
-/// Makes interruptible calls that [`Core::interrupt`] ends too. Fails with [`RESTART`] if `should_stop` is true.
+/// Makes interruptible calls that [`Core::interrupt`] ends too. Fails with [`RESTART`] if `should_stop` is
+/// true.
 pub(crate) fn sleep<T>(should_stop: impl FnOnce() -> bool, calls: impl FnOnce() -> Result<T>) -> Result<T> {
     core().kickably(ASLEEP, should_stop, calls).unwrap_or(Err(RESTART))
 }
@@ -514,7 +515,8 @@ pub(crate) fn take_caught() -> Option<Signal> {
     Some(signal)
 }
 
-/// Blocks signals until the thread next enters the program. Fails with [`RESTART`] if one has arrived already.
+/// Blocks signals until the thread next enters the program. Fails with [`RESTART`] if one has arrived
+/// already.
 pub(crate) fn block_signals() -> Result<()> {
     set_mask(!NEVER_BLOCKED);
     core().is_blocked.store(true, Relaxed);
@@ -559,8 +561,8 @@ impl Call {
         }
     }
 
-    /// Makes the call so that a signal interrupts it as the program expects. Fails with [`RESTART`] if one has
-    /// arrived already.
+    /// Makes the call so that a signal interrupts it as the program expects. Fails with [`RESTART`] if one
+    /// has arrived already.
     pub(crate) fn make_interruptibly(&self) -> Result<usize> {
         // SAFETY: see above. `idly` has checked that the thread has a core.
         idly(|| decode(unsafe { scifs_call_check(self.number, &self.arguments) }))
@@ -747,7 +749,8 @@ impl Cpu {
         let core = &*self.core;
         let enter = || {
             let was_blocked = core.is_blocked.swap(false, SeqCst);
-            // SAFETY: the signal stack is unused, and `scifs_leave` restores the registers that a call preserves.
+            // SAFETY: the signal stack is unused, and `scifs_leave` restores the registers that a call
+            // preserves.
             let exit = unsafe {
                 place.write(entry);
                 scifs_enter(place, context.thread_pointer)

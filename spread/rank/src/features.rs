@@ -1,8 +1,8 @@
 //! Compares the processors of two ranks.
 //!
-//! A program chooses its code by CPUID on one rank, and runs it on any. A missing feature does not always fault:
-//! an older processor takes `lzcnt` for `bsr`, which has another result. Vendors also differ in approximations
-//! such as `rcpps`. All ranks must therefore have the same vendor and instructions.
+//! A program chooses its code by CPUID on one rank, and runs it on any. A missing feature does not always
+//! fault: an older processor takes `lzcnt` for `bsr`, which has another result. Vendors also differ in
+//! approximations such as `rcpps`. All ranks must therefore have the same vendor and instructions.
 
 use std::arch::x86_64::{__cpuid_count, CpuidResult};
 
@@ -22,44 +22,45 @@ const WORDS: [Word; 9] = [
     Word {
         leaf: [1, 0],
         register: |it| it.ecx,
-        names: "sse3 pclmulqdq - - - - - - - ssse3 - - fma cx16 - - - - - sse4_1 sse4_2 - movbe popcnt - aes - - \
-                avx f16c rdrand",
+        names: "sse3 pclmulqdq - - - - - - - ssse3 - - fma cx16 - - - - - sse4_1 sse4_2 - movbe popcnt - \
+                aes - - avx f16c rdrand",
     },
     Word {
         leaf: [7, 0],
         register: |it| it.ebx,
-        names: "- - - bmi1 - avx2 - - bmi2 - - rtm - - - - avx512f avx512dq rdseed adx - avx512ifma - clflushopt \
-                clwb - avx512pf avx512er avx512cd sha_ni avx512bw avx512vl",
+        names: "- - - bmi1 - avx2 - - bmi2 - - rtm - - - - avx512f avx512dq rdseed adx - avx512ifma - \
+                clflushopt clwb - avx512pf avx512er avx512cd sha_ni avx512bw avx512vl",
     },
     Word {
         leaf: [7, 0],
         register: |it| it.ecx,
-        names: "- avx512vbmi - - ospke waitpkg avx512_vbmi2 - gfni vaes vpclmulqdq avx512_vnni avx512_bitalg - \
-                avx512_vpopcntdq - - - - - - - rdpid - - - - movdiri movdir64b",
+        names: "- avx512vbmi - - ospke waitpkg avx512_vbmi2 - gfni vaes vpclmulqdq avx512_vnni \
+                avx512_bitalg - avx512_vpopcntdq - - - - - - - rdpid - - - - movdiri movdir64b",
     },
     Word {
         leaf: [7, 0],
         register: |it| it.edx,
-        names: "- - avx512_4vnniw avx512_4fmaps - - - - avx512_vp2intersect - - - - - serialize - tsxldtrk - - - \
-                - - amx_bf16 avx512_fp16 amx_tile amx_int8",
+        names: "- - avx512_4vnniw avx512_4fmaps - - - - avx512_vp2intersect - - - - - serialize - tsxldtrk \
+                - - - - - amx_bf16 avx512_fp16 amx_tile amx_int8",
     },
     Word {
         leaf: [7, 1],
         register: |it| it.eax,
-        names: "sha512 sm3 sm4 rao_int avx_vnni avx512_bf16 - cmpccxadd - - - - - - - - - - - - - amx_fp16 - \
-                avx_ifma - - - - - - - movrs",
+        names: "sha512 sm3 sm4 rao_int avx_vnni avx512_bf16 - cmpccxadd - - - - - - - - - - - - - amx_fp16 \
+                - avx_ifma - - - - - - - movrs",
     },
     Word {
         leaf: [7, 1],
         register: |it| it.edx,
-        names: "- - - - avx_vnni_int8 avx_ne_convert - - amx_complex - avx_vnni_int16 - - - - - - - - avx10 - apx",
+        names: "- - - - avx_vnni_int8 avx_ne_convert - - amx_complex - avx_vnni_int16 - - - - - - - - \
+                avx10 - apx",
     },
     Word { leaf: [0xd, 1], register: |it| it.eax, names: "xsaveopt xsavec xgetbv1" },
     Word {
         leaf: [0x8000_0001, 0],
         register: |it| it.ecx,
-        names: "lahf_lm - - - - lzcnt sse4a misalignsse prefetchw - - xop - - - - fma4 - - - - tbm - - - - - - - \
-                mwaitx",
+        names: "lahf_lm - - - - lzcnt sse4a misalignsse prefetchw - - xop - - - - fma4 - - - - tbm - - - - \
+                - - - mwaitx",
     },
     Word {
         leaf: [0x8000_0001, 0],

@@ -1,11 +1,11 @@
 //! futex(2) across ranks.
 //!
-//! A thread sleeps in the kernel of the rank on which it runs, and a waker tries its own kernel first. A table in
-//! shared memory says which ranks may have further sleepers on a word. It seldom changes, so every rank has a
-//! copy, and threads of one rank sleep and wake each other without the network.
+//! A thread sleeps in the kernel of the rank on which it runs, and a waker tries its own kernel first. A
+//! table in shared memory says which ranks may have further sleepers on a word. It seldom changes, so every
+//! rank has a copy, and threads of one rank sleep and wake each other without the network.
 //!
-//! No wakeup is lost, because shared memory is sequentially consistent: a sleeper sets its rank's bit before the
-//! kernel compares the word, and a waker reads the bits after it has changed the word.
+//! No wakeup is lost, because shared memory is sequentially consistent: a sleeper sets its rank's bit before
+//! the kernel compares the word, and a waker reads the bits after it has changed the word.
 
 use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
@@ -209,8 +209,8 @@ impl Wake {
     }
 }
 
-/// Makes any call of futex(2) in this kernel, which needs the real addresses. It has no effect if it fails with
-/// `EFAULT`, and so can be repeated after the words have been fetched.
+/// Makes any call of futex(2) in this kernel, which needs the real addresses. It has no effect if it fails
+/// with `EFAULT`, and so can be repeated after the words have been fetched.
 pub(crate) fn pass_on(mut call: Call) -> Result<usize> {
     let [word, operation, _, timeout, second_word, _] = call.arguments;
     let command = operation as i32 & libc::FUTEX_CMD_MASK;

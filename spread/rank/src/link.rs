@@ -1,8 +1,8 @@
 //! An authenticated and encrypted TCP connection between a process of rank 0 and another rank.
 //!
-//! It starts with a Noise handshake, keyed by the job's file. Each record is then a little-endian 16-bit length
-//! and a Noise message. Its payload is a byte that says whether the next record continues it, and a piece of a
-//! message in postcard's format.
+//! It starts with a Noise handshake, keyed by the job's file. Each record is then a little-endian 16-bit
+//! length and a Noise message. Its payload is a byte that says whether the next record continues it, and a
+//! piece of a message in postcard's format.
 
 use std::io::{self, BufReader, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
@@ -10,6 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rustix::net::sockopt;
 use scifs_omp_abi::KEY_BYTES;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -29,6 +30,9 @@ const PIECE_BYTES_MAX: usize = u16::MAX as usize - TAG_BYTES - 1;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 /// The process of the other rank may still be starting.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A firewall may forget a connection that is idle while the program has a single thread.
+const IDLE_TIME_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy)]
 pub(crate) struct Key([u8; KEY_BYTES]);
@@ -107,6 +111,8 @@ impl Link {
 
     fn new(stream: TcpStream, handshake: HandshakeState) -> io::Result<Self> {
         stream.set_nodelay(true)?;
+        sockopt::set_socket_keepalive(&stream, true)?;
+        sockopt::set_tcp_keepidle(&stream, IDLE_TIME_MAX)?;
         let cipher = handshake.into_stateless_transport_mode().map_err(io::Error::other)?;
         let socket = Arc::new(Socket { stream: report::keep(&stream).into(), cipher });
         let receiver = Receiver { reader: BufReader::new(Reader(Arc::clone(&socket))), records: 0 };

@@ -1,5 +1,5 @@
-//! The barriers of [`call::MEET`](scifs_omp_abi::call::MEET). They are on rank 0 and move no page, so a party on
-//! another rank passes one in a single round trip.
+//! The barriers of [`call::MEET`](scifs_omp_abi::call::MEET). They are on rank 0 and move no page, so a party
+//! on another rank passes one in a single round trip.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU32;

@@ -305,7 +305,8 @@ impl Shared {
             unreachable!("the memory moves only once");
         };
         for part in self.parts() {
-            // SAFETY: the program is stopped, and the same data is back at these addresses before it continues.
+            // SAFETY: the program is stopped, and the same data is back at these addresses before it
+            // continues.
             unsafe { mm::munmap(part.addresses.start as *mut _, part.addresses.len()) }
                 .or_fail("unmap the program's memory");
             self.with_backing(|backing| backing.map(&part));
@@ -337,7 +338,8 @@ impl Shared {
         })
     }
 
-    /// Puts the copies in the place of the file, in a forked child. `report::leave_job` closes its descriptor.
+    /// Puts the copies in the place of the file, in a forked child. `report::leave_job` closes its
+    /// descriptor.
     pub(crate) fn replace_by(&self, snapshots: Vec<Snapshot>) {
         std::mem::forget(self.set_backing(Backing::Private));
         for snapshot in snapshots {

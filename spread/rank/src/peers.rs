@@ -269,7 +269,8 @@ impl Peers {
         self.is_closing.load(SeqCst)
     }
 
-    /// Ends the workers once all threads have returned. `interrupt` must make them look at [`Self::is_closing`].
+    /// Ends the workers once all threads have returned. `interrupt` must make them look at
+    /// [`Self::is_closing`].
     pub(crate) fn close(&self, interrupt: impl FnOnce()) {
         self.is_closing.store(true, SeqCst);
         interrupt();

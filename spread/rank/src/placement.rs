@@ -24,8 +24,8 @@ use crate::{lock, memory};
 
 const INTERVAL: Duration = Duration::from_millis(20);
 const RANDOM_INTERVAL: Duration = Duration::from_millis(2);
-/// A region whose calls take this long is a phase of its own. Shorter ones usually alternate on the same data,
-/// and so are best placed together.
+/// A region whose calls take this long is a phase of its own. Shorter ones usually alternate on the same
+/// data, and so are best placed together.
 const LONG_CALL_NANOS: u64 = SECOND as u64 / 10;
 /// This names a file that gets the policy's input, one line of JSON for each interval.
 const TRACE_VARIABLE: &str = "SCIFS_SPREAD_TRACE";
@@ -243,8 +243,8 @@ impl Placer {
         };
         if review.has_failed && seats.distribution == Distribution::Auto {
             report::warn(
-                "the threads were slower on several ranks, so they continue on rank 0 and will try again now and \
-                 then; --profile shows why",
+                "the threads were slower on several ranks, so they continue on rank 0 and will try again \
+                 now and then; --profile shows why",
             );
         }
         let seats = lock(&seats.seats);

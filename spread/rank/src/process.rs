@@ -124,8 +124,8 @@ impl Process {
         self.settings.size > 1 || self.settings.options.threads.is_some()
     }
 
-    /// Returns whether the programs of this process's children should be spread. A program with threads is the
-    /// one that the user has meant, and its children are only its helpers.
+    /// Returns whether the programs of this process's children should be spread. A program with threads is
+    /// the one that the user has meant, and its children are only its helpers.
     pub(crate) fn is_wrapper(&self) -> bool {
         self.settings.size > 1 && !self.has_threads.load(SeqCst) && !self.is_retired()
     }
@@ -185,8 +185,8 @@ impl Process {
     }
 
     /// Makes the job's ranks refuse further processes, because this one has the key but no longer their
-    /// privileges. Unless this is a forked child, it also leaves its workers and ends its own other threads, which
-    /// still have the privileges too.
+    /// privileges. Unless this is a forked child, it also leaves its workers and ends its own other threads,
+    /// which still have the privileges too.
     pub(crate) fn retire(&self, key: Option<Key>, is_child: bool) {
         if self.settings.size > 1 && !self.is_retired() {
             report::warn("the program has changed its privileges, so it continues without the other ranks");
@@ -228,7 +228,8 @@ impl Process {
         }
     }
 
-    /// Returns the work on other ranks of each child process that was spread. They append it to the job's file.
+    /// Returns the work on other ranks of each child process that was spread. They append it to the job's
+    /// file.
     fn records(&self) -> Vec<i64> {
         let contents = std::fs::read(&self.settings.job_file).unwrap_or_default();
         let (records, _) = contents.get(KEY_BYTES..).unwrap_or_default().as_chunks();

@@ -87,8 +87,8 @@ pub(crate) fn open(pipe: Option<RawFd>) {
     std::panic::set_hook(Box::new(|panic| fail(format!("internal error: {panic}").replace('\n', " "))));
 }
 
-/// Keeps the present standard error for messages. A child process does that only once it has threads, because a
-/// daemon that closes its own must not keep the caller's pipe open.
+/// Keeps the present standard error for messages. A child process does that only once it has threads, because
+/// a daemon that closes its own must not keep the caller's pipe open.
 pub(crate) fn keep_console() {
     // SAFETY: the call takes no pointers.
     let is_open = unsafe { libc::fcntl(libc::STDERR_FILENO, libc::F_GETFD) } >= 0;
@@ -113,7 +113,8 @@ pub(crate) fn lock_for_fork() -> impl Sized {
 /// Lets go of the job in a forked child, which may outlive it.
 pub(crate) fn leave_job() {
     for number in std::mem::take(&mut *lock(&OWN_DESCRIPTORS)) {
-        // SAFETY: the child never uses or drops the owners, except in the client library, which tolerates this.
+        // SAFETY: the child never uses or drops the owners, except in the client library, which tolerates
+        // this.
         unsafe { libc::close(number) };
     }
     CONSOLE.0.store(libc::STDERR_FILENO, SeqCst);

@@ -96,8 +96,8 @@ impl Registry {
     }
 }
 
-/// Returns what the program's threads have used and accessed since the last call. It then interrupts each, which
-/// takes a sample of what it is doing.
+/// Returns what the program's threads have used and accessed since the last call. It then interrupts each,
+/// which takes a sample of what it is doing.
 pub(crate) fn measure() -> (BTreeMap<ThreadId, Usage>, Vec<Access>) {
     let mut registry = registry();
     let mut accesses = Vec::new();

@@ -67,8 +67,9 @@ fn polls_fixed_addresses(path: &[Instruction]) -> bool {
     !registers.filter(|register| register.is_gpr()).any(|register| is_changed(register.full_register()))
 }
 
-/// The memory that a thread was about to access. One that waits for a page is interrupted at the instruction that
-/// has faulted, so samples show which code contends for the page, in proportion to the time that it loses.
+/// The memory that a thread was about to access. One that waits for a page is interrupted at the instruction
+/// that has faulted, so samples show which code contends for the page, in proportion to the time that it
+/// loses.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Access {
     pub(crate) instruction: usize,

@@ -1,8 +1,8 @@
 //! The program's vDSO, through which it reads clocks without a trap.
 //!
 //! The kernel's vDSO has another address and other clocks on each rank. This one is the same everywhere, and
-//! calls [`clocks::read_for_program`](crate::clocks::read_for_program) on the rank where it runs. A signal that
-//! arrives in that function cannot stop the thread there, so the vDSO looks for one afterwards.
+//! calls [`clocks::read_for_program`](crate::clocks::read_for_program) on the rank where it runs. A signal
+//! that arrives in that function cannot stop the thread there, so the vDSO looks for one afterwards.
 
 #![allow(unsafe_code)]
 
@@ -46,8 +46,8 @@ global_asm!(
     ".irp function, clock_gettime, gettimeofday, time",
     ".Lname_\\function: .asciz \"__vdso_\\function\"",
     ".endr",
-    // Reads the clock in r8d. Returns seconds in rax and nanoseconds in rdx, or a negative rax if only the kernel
-    // of rank 0 can. It preserves rdi and rsi.
+    // Reads the clock in r8d. Returns seconds in rax and nanoseconds in rdx, or a negative rax if only the
+    // kernel of rank 0 can. It preserves rdi and rsi.
     ".Lread:",
     "push rdi; push rsi; mov edi, r8d",
     "call qword ptr gs:[{read_clock}]",

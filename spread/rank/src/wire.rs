@@ -48,7 +48,8 @@ pub(crate) enum Order {
         context: Box<Context>,
         cpu: u32,
     },
-    /// Makes a thread return if it is still there. Unless this is urgent, one that sleeps does so when it wakes.
+    /// Makes a thread return if it is still there. Unless this is urgent, one that sleeps does so when it
+    /// wakes.
     Recall {
         thread: ThreadId,
         is_urgent: bool,

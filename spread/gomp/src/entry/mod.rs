@@ -1,5 +1,6 @@
 //! The exported functions. Their signatures are those of libgomp, without the last arguments if those are
-//! unused. A rank hides them from a program that needs any other, except for those that libgomp can answer itself.
+//! unused. A rank hides them from a program that needs any other, except for those that libgomp can answer
+//! itself.
 
 #![allow(unsafe_code)]
 

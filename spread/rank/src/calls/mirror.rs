@@ -125,9 +125,7 @@ pub(super) fn readable_bytes(address: usize, bytes: usize) -> usize {
 
 /// Returns how many bytes of an output are writable. The bytes that it tries keep their values.
 pub(super) fn writable_bytes(address: usize, bytes: usize) -> usize {
-    accessible_bytes(address, bytes, |byte| {
-        memory::read::<u8>(byte).and_then(|value| memory::write(byte, &value)).is_ok()
-    })
+    accessible_bytes(address, bytes, |byte| memory::claim_word(byte - byte % size_of::<u32>()).is_ok())
 }
 
 /// Tries one byte of each mapping. Trying each page would fetch all of a buffer that the call hardly uses.

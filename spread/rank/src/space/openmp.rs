@@ -2,8 +2,8 @@
 //!
 //! A process must never use both, because neither knows the other's teams. The dynamic loader maps a module
 //! and everything that it needs before it binds any of their symbols. Until some module has been bound, the
-//! library's OpenMP functions can therefore be withdrawn from its symbol table in memory. Its malloc stays, and so does
-//! `GOMP_parallel` if it is sure to find that of the program's runtime.
+//! library's OpenMP functions can therefore be withdrawn from its symbol table in memory. Its malloc stays,
+//! and so does `GOMP_parallel` if it is sure to find that of the program's runtime.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

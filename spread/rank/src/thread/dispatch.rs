@@ -136,8 +136,8 @@ impl Thread {
                 self.tid_address = first;
                 Ok(self.id() as usize)
             }
-            // This fails, so that libc refuses to share a robust mutex between processes. Nothing could release
-            // that after a crash. libc still maintains the list for those between threads.
+            // This fails, so that libc refuses to share a robust mutex between processes. Nothing could
+            // release that after a crash. libc still maintains the list for those between threads.
             SYS_set_robust_list => {
                 self.robust_list = first;
                 Err(Errno::NOSYS)
@@ -218,8 +218,8 @@ impl Thread {
         Some(opened.map_err(|error| Errno::from_io_error(&error).unwrap_or(Errno::IO)))
     }
 
-    /// Makes a call with which the program may give up privileges. Its code can do anything that the process of a
-    /// rank can, so it must not run on the others afterwards.
+    /// Makes a call with which the program may give up privileges. Its code can do anything that the process
+    /// of a rank can, so it must not run on the others afterwards.
     fn change_privileges(&self, request: Call) -> Result<usize> {
         let privileges = || {
             let mut saved = [[0_u32; 3]; 2];

@@ -92,8 +92,9 @@ impl Thread {
         let pointers =
             [copies.text(path.as_os_str().as_bytes()), copies.texts(arguments), copies.texts(environment)];
         // The new program inherits the mask, including the signals that this process never blocks.
-        cpu::accept_signals(self.signals.mask)?;
-        cpu::set_mask(self.signals.mask);
+        let mask = &raw const self.signals.mask as usize;
+        Call::new(libc::SYS_rt_sigprocmask, &[libc::SIG_SETMASK as usize, mask, 0, 8])
+            .make_interruptibly()?;
         let result = Call::new(libc::SYS_execve, &pointers).make_interruptibly();
         let _ = cpu::block_signals();
         result

@@ -133,7 +133,8 @@ impl Thread {
         runners::resume();
         let (id, snapshots) = forked.inspect_err(|errno| {
             report::warn(&format!(
-                "fork cannot copy the program's memory to the machine of rank 0: {errno}; use posix_spawn or system"
+                "fork cannot copy the program's memory to the machine of rank 0: {errno}; use posix_spawn or \
+                 system"
             ));
         })?;
         if id == 0 {
