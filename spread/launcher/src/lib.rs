@@ -22,7 +22,7 @@ use scifs_jobs::{IoContext, Site, TemporaryClusters};
 use scifs_omp_abi::{Distribution, KEY_BYTES, Options, RANKS_MAX, SETTINGS_VARIABLE, Settings, file_bytes};
 use serde::{Deserialize, Serialize};
 
-/// Run the threads of a program on the cores and memory of several machines
+/// Run the threads of any program on several machines
 ///
 /// The program needs no changes, and may use pthreads, C++, Rust or OpenMP. It sees the CPUs of all ranks,
 /// but remains one process: rank 0 has the files and the standard streams, receives the signals, and exits

@@ -155,6 +155,13 @@ pub(crate) struct Wait {
 }
 
 impl Wait {
+    /// `timeout` is the address of an absolute time, or null.
+    pub(crate) fn until(word: usize, value: u32, is_real_time: bool, timeout: usize) -> Result<Self> {
+        let clock = if is_real_time { libc::CLOCK_REALTIME } else { libc::CLOCK_MONOTONIC };
+        let bitset = libc::FUTEX_BITSET_MATCH_ANY as u32;
+        Ok(Self { word, value, bitset, clock, deadline: read_timeout(timeout)? })
+    }
+
     /// Sleeps in the kernel of a rank, on which the caller runs.
     pub(crate) fn perform(self, rank: usize) -> Result<usize> {
         loop {

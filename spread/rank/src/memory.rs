@@ -480,21 +480,21 @@ pub(crate) fn write_optional<T: IntoBytes + Immutable>(address: usize, value: &T
 
 /// Fetches the page of a futex word for writing, without changing it.
 pub(crate) fn claim_word(address: usize) -> Result<()> {
-    update_word(address, Some)
+    update_word(address, Some).map(drop)
 }
 
-/// Changes a futex word atomically, unless `change` returns `None`.
-pub(crate) fn update_word(address: usize, change: impl Fn(u32) -> Option<u32>) -> Result<()> {
+/// Changes a futex word atomically, unless `change` returns `None`. Returns its previous value.
+pub(crate) fn update_word(address: usize, change: impl Fn(u32) -> Option<u32>) -> Result<u32> {
     if !address.is_multiple_of(size_of::<u32>()) || address >= HOME_GATE {
         return Err(Errno::INVAL);
     }
     loop {
         let old = read(address)?;
-        let Some(new) = change(old) else { return Ok(()) };
+        let Some(new) = change(old) else { return Ok(old) };
         // SAFETY: no memory of this process lies below the gate, and a fault ends the function.
         match unsafe { scifs_exchange(address, old, new) } {
             -1 => return Err(Errno::FAULT),
-            found if found == i64::from(old) => return Ok(()),
+            found if found == i64::from(old) => return Ok(old),
             _ => {}
         }
     }

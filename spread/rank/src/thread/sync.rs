@@ -3,13 +3,17 @@
 use rustix::io::{Errno, Result};
 
 use super::Thread;
-use crate::cpu::Call;
-use crate::futex::{self, Operation, Wake};
+use crate::cpu::{Call, RESTART};
+use crate::futex::{self, Operation, Wait, Wake};
 use crate::memory;
 
 /// The kernel's limit on the length of a list of robust mutexes.
 const ROBUST_MUTEXES_MAX: usize = 2048;
 const ALL: u32 = i32::MAX as u32;
+
+fn owner(word: u32) -> u32 {
+    word & libc::FUTEX_TID_MASK
+}
 
 impl Thread {
     pub(super) fn futex(&self, call: Call) -> Result<usize> {
@@ -56,8 +60,47 @@ impl Thread {
             libc::FUTEX_WAKE_OP => {
                 Ok(futex::pass_on(call)? + wake_elsewhere(word, ALL) + wake_elsewhere(second_word, ALL))
             }
+            _ if !memory::is_shared(word) => futex::pass_on(call),
+            libc::FUTEX_LOCK_PI | libc::FUTEX_LOCK_PI2 | libc::FUTEX_TRYLOCK_PI => self.lock_owned(call),
+            libc::FUTEX_UNLOCK_PI => self.unlock_owned(word),
+            libc::FUTEX_WAIT_REQUEUE_PI | libc::FUTEX_CMP_REQUEUE_PI => Err(Errno::NOSYS),
             _ => futex::pass_on(call),
         }
+    }
+
+    /// Takes a priority-inheriting lock, but without the inheritance. The kernel would have to write the word after
+    /// it has handed the lock over, and cannot recover if the page is on another node then.
+    fn lock_owned(&self, call: Call) -> Result<usize> {
+        let [word, operation, _, timeout, ..] = call.arguments;
+        let (command, id) = (operation as i32 & libc::FUTEX_CMD_MASK, self.id() as u32);
+        let is_real_time =
+            command == libc::FUTEX_LOCK_PI || operation as i32 & libc::FUTEX_CLOCK_REALTIME != 0;
+        loop {
+            // A new owner cannot tell whether others still sleep, so it sets the bit for them too.
+            let claim = |value| value | libc::FUTEX_WAITERS | if owner(value) == 0 { id } else { 0 };
+            let before = memory::update_word(word, |value| Some(claim(value)))?;
+            match owner(before) {
+                0 => return Ok(0),
+                own if own == id => return Err(Errno::DEADLK),
+                _ if command == libc::FUTEX_TRYLOCK_PI => return Err(Errno::AGAIN),
+                _ => {}
+            }
+            let _announcement = self.process.futex_table().announce(word);
+            match Wait::until(word, claim(before), is_real_time, timeout)?.perform(0) {
+                Ok(_) | Err(Errno::AGAIN) => {}
+                Err(Errno::INTR) => return Err(RESTART),
+                Err(errno) => return Err(errno),
+            }
+        }
+    }
+
+    fn unlock_owned(&self, word: usize) -> Result<usize> {
+        let is_own = |value| owner(value) == self.id() as u32;
+        if !is_own(memory::update_word(word, |value| is_own(value).then_some(0))?) {
+            return Err(Errno::PERM);
+        }
+        self.wake_one(word);
+        Ok(0)
     }
 
     fn wake_one(&self, word: usize) {
@@ -80,15 +123,15 @@ impl Thread {
         let Ok(Some([first, offset, pending])) = memory::read_optional::<[usize; 3]>(self.robust_list) else {
             return;
         };
-        // The lowest bit of a link marks a priority-inheriting mutex. The kernel hands that over itself.
+        // The lowest bit of a link marks a priority-inheriting mutex.
         let links = std::iter::successors(Some(first), |link| memory::read(link & !1).ok());
         let held = links.take(ROBUST_MUTEXES_MAX).take_while(|link| link & !1 != self.robust_list);
         for link in held.collect::<Vec<_>>().into_iter().chain((pending != 0).then_some(pending)) {
             let word = (link & !1).wrapping_add(offset);
-            let is_own = |value: u32| value & libc::FUTEX_TID_MASK == self.id() as u32;
+            let is_own = |value| owner(value) == self.id() as u32;
             let abandoned =
                 |value| is_own(value).then_some(value & libc::FUTEX_WAITERS | libc::FUTEX_OWNER_DIED);
-            if memory::update_word(word, abandoned).is_ok() && link & 1 == 0 {
+            if memory::update_word(word, abandoned).is_ok() {
                 self.wake_one(word);
             }
         }
