@@ -90,11 +90,20 @@ fn losing_all_replicas_gives_errors_until_the_file_is_overwritten() {
     let mut cluster = start(5, "memory=64M");
     let data = pattern(32 * MIB + 5, 3);
     write_synced(&cluster, 4, "file", &data).unwrap();
+    // A hash chooses each extent's second replica among four nodes. With only the extents of the data, node 3
+    // would have none in about one run of a hundred.
+    let further_offsets = (17..80).map(|extent| extent * 2 * MIB as u64);
+    let written = cluster.open(4, "file");
+    for offset in further_offsets.clone() {
+        written.write_all_at(&[1], offset).unwrap();
+    }
+    written.sync_all().unwrap();
+    drop(written);
     cluster.kill(4);
     cluster.kill(3);
     wait_for_state(&cluster, 0, 3, 1);
     let file = cluster.open(0, "file");
-    let mut lost = 0;
+    let mut lost = further_offsets.filter(|offset| file.read_exact_at(&mut [0], *offset).is_err()).count();
     for (at, expected) in data.chunks(MIB).enumerate() {
         let mut found = vec![0; expected.len()];
         match file.read_exact_at(&mut found, (at * MIB) as u64) {
