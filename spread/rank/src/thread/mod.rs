@@ -168,6 +168,7 @@ impl Thread {
     fn run_remotely(&mut self, peers: &Peers, has_to_move: impl Fn() -> bool) -> Option<Reason> {
         let _absence = peers.begin_absence(&self.process.space)?;
         cpu::accept_signals(self.signals.mask).ok()?;
+        times::warn_of_cpu_limit();
         let (thread, peer) = (self.id(), peers.rank(self.place));
         let cpu = self.process.cpus.current(thread, self.place);
         let departed = clocks::now();

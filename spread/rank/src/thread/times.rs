@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering::SeqCst;
 
 use rustix::io::Result;
+use rustix::process::{Resource, getrlimit};
 
 use super::Thread;
 use crate::clocks::SECOND;
@@ -15,6 +16,13 @@ const NANOS_PER_MICROSECOND: i64 = 1000;
 const CLOCK_KIND_BITS: i32 = 3;
 const THREAD_CLOCK: i32 = 4;
 const DESCRIPTOR_CLOCK: i32 = 3;
+
+/// Each departure checks this, because the limit may be inherited, or set by another process.
+pub(super) fn warn_of_cpu_limit() {
+    if getrlimit(Resource::Cpu).current.is_some() {
+        report::warn("`ulimit -t` counts only the CPU time on rank 0; use timeout(1) to bound the job");
+    }
+}
 
 impl Thread {
     /// Keeps the thread on rank 0 if a successful call has set up a timer of CPU time. The kernel counts only

@@ -177,6 +177,13 @@ fn program_that_drops_privileges_loses_the_other_ranks() {
 }
 
 #[test]
+fn limit_of_cpu_time_gets_a_warning() {
+    let hosts = with_threads(Hosts::new("cpu-limit"));
+    install_script(&hosts, "ulimit -t 1000; exec threads computation");
+    hosts.assert_native_output("", SPREAD, "wrapper").assert_reported_once(&["`ulimit -t`", "rank 0"]);
+}
+
+#[test]
 fn strangers_at_the_port_of_a_rank_do_no_harm() {
     let hosts = with_threads(Hosts::new("strangers"));
     // There are more idle connections than a rank keeps, and they stay open while the program connects.
