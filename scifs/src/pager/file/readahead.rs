@@ -227,6 +227,10 @@ const INITIAL_WINDOW: u32 = 16;
 /// Long enough to amortize the cost of one useless readahead.
 const BACKOFF_READS: RangeInclusive<u32> = 64..=4096;
 
+/// A window that has grown to this size shows that the contention is over. Short streams must be able to reach
+/// it: the threads of xz lose some pages at the edges of each buffer, and their backoff would grow without end.
+const UNDISTURBED_WINDOW: u32 = 128;
+
 /// Returns the number of scattered faults at which an extent was last fetched, if it has been.
 fn faults_at_last_fetch(faults: u32) -> Option<u32> {
     Some(DENSE_FAULTS << (faults / DENSE_FAULTS).checked_ilog2()?)
@@ -461,8 +465,7 @@ impl Readahead {
             stream.fetched = end;
             return None;
         }
-        if stream.window >= READAHEAD_PAGES_MAX {
-            // The window has grown undisturbed, so the contention is over.
+        if stream.window >= UNDISTURBED_WINDOW {
             self.last_backoff = 0;
         }
         stream.extend()
@@ -704,6 +707,22 @@ mod tests {
         };
         assert_eq!(fetches(0..10_000), 8);
         assert!(fetches(10_000..20_000) <= 3);
+    }
+
+    #[test]
+    fn losses_at_the_start_of_each_buffer_do_not_add_up() {
+        const BUFFER_PAGES: u32 = 400;
+        let mut readahead = Readahead::default();
+        for start in (0..20).map(|buffer| 4 * BUFFER_PAGES * buffer) {
+            let mut fetches = 0;
+            for page in start..start + BUFFER_PAGES {
+                fetches += u32::from(readahead.on_read(page, 1).is_some());
+                if page == start + 1 {
+                    readahead.on_page_lost(page + 1);
+                }
+            }
+            assert!(fetches > 1, "the buffer at page {start} was not read ahead");
+        }
     }
 
     #[test]
