@@ -66,6 +66,7 @@ struct Account {
 /// The field names are part of `--profile-json`.
 #[derive(Serialize)]
 struct Profile {
+    program: String,
     seconds: f64,
     ranks: usize,
     threads: u32,
@@ -213,6 +214,7 @@ impl Profiler {
         regions.sort_by(|a, b| b.seconds.total_cmp(&a.seconds));
         let threads = board.machine.threads.iter().map(|threads| threads.load(SeqCst)).sum();
         let profile = Profile {
+            program: self.settings.options.program.display().to_string(),
             seconds: self.start.elapsed().as_secs_f64(),
             ranks: self.settings.size,
             threads,
@@ -246,8 +248,8 @@ fn most_common(addresses: impl Iterator<Item = usize>, space: &Space) -> Vec<Str
 
 impl fmt::Display for Profile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { seconds, ranks, threads, regions } = self;
-        writeln!(f, "\nProfile: {seconds:.2} s; ranks: {ranks}, CPUs: {threads}\n")?;
+        let Self { program, seconds, ranks, threads, regions } = self;
+        writeln!(f, "\nProfile of {program}: {seconds:.2} s; ranks: {ranks}, CPUs: {threads}\n")?;
         writeln!(f, "   TIME (s)     CALLS  SPEED-UP  PLACEMENT    REGION")?;
         for Region { function, calls, seconds, speedup, placement, contended, .. } in regions {
             let speedup = speedup.map_or("-".into(), |speedup| format!("{speedup:.2}"));

@@ -199,8 +199,8 @@ impl Thread {
             && let Some(seat) = &self.seat
         {
             report::warn(&format!(
-                "a thread returns to rank 0, because only that rank has its mapping of {mapping}; call mmap \
-                 without MAP_SHARED and MAP_FIXED on a read-only descriptor, or read the data instead"
+                "a thread returns to rank 0, because only that rank has its mapping of {mapping}; other \
+                 ranks lack what mmap maps with MAP_SHARED, at a chosen address, or from a writable file"
             ));
             return seat.confine();
         }
