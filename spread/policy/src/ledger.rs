@@ -9,15 +9,18 @@ use crate::{EXCESS_MIN, Interval, Phase};
 
 /// An attempt ends when it has lost this much since its best moment, ...
 const LOSS_MAX: f64 = 0.15;
-/// ... or this much more if it had gained that before.
+/// ... or this much more if it had gained that before. It may also give back a share of its gains, up to what
+/// fetching its pages again would cost. The last thread of xz works a little more slowly on another rank, but
+/// needs seconds to return.
 const CREDIT_MAX: f64 = 0.25;
-/// Time in which the other ranks gain new pages at this rate does not end an attempt, because it will not
-/// recur. XSBench starts by fetching its tables, and MUSCLE by touching its buffers.
+/// The other ranks gain new pages at this rate if they can fetch them in bulk, ...
 const NEW_BYTES_PER_SECOND: f64 = 100e6;
+/// ... and otherwise each thread gains this much in a round trip, because it loads a page and then stores.
+const NEW_BYTES_PER_ROUND_TRIP: f64 = 2048.0;
 /// Failed attempts may cost this share of the time, and of what other attempts have gained.
 const SHARE_OF_TIME: f64 = 0.03;
 const SHARE_OF_GAINS: f64 = 0.25;
-/// What they may cost at the start, and the most that can be saved up or owed.
+/// What they may cost at the start, and the most that can be saved up.
 const FIRST_ALLOWANCE: f64 = 0.6;
 const ALLOWANCE_MAX: f64 = 2.0;
 /// A phase that has never failed may start an attempt with this much debt, plus a share of the time for which
@@ -49,6 +52,8 @@ struct Account {
     balance: f64,
     /// The whole gain in the present attempt.
     total: f64,
+    /// The time in which the other ranks may have fetched the pages that are new in the present attempt.
+    fetching: f64,
     has_failed: bool,
     waited: f64,
     pause: f64,
@@ -110,10 +115,14 @@ impl Ledger {
         if self.now < account.paused_until {
             return Verdict::Home;
         }
-        let excused = (interval.new_bytes as f64 / NEW_BYTES_PER_SECOND).min(interval.seconds);
-        let counted = if gain < 0.0 { (gain + excused).min(0.0) } else { gain };
-        account.balance = (account.balance + counted).min(CREDIT_MAX);
+        // Fetching new pages does not end an attempt, because it will not recur. XSBench starts with its
+        // tables, and a thread of xz that has already run must fetch its dictionary.
+        let fetching = fetching_time(interval);
+        let counted = if gain < 0.0 { (gain + fetching.min(interval.seconds)).min(0.0) } else { gain };
+        account.fetching += fetching;
         account.total += gain;
+        let credit = CREDIT_MAX + account.fetching.min(account.total * SHARE_OF_GAINS).max(0.0);
+        account.balance = (account.balance + counted).min(credit);
         self.allowance += gain * SHARE_OF_GAINS;
         if account.balance > -LOSS_MAX {
             return Verdict::MaySpread;
@@ -124,10 +133,18 @@ impl Ledger {
             account.paused_until = self.now + 2.0 * MEASURING_TIME;
             return Verdict::Home;
         }
-        self.allowance = (self.allowance + total * (1.0 - SHARE_OF_GAINS) - RETURN_COST).max(-ALLOWANCE_MAX);
+        self.allowance += total * (1.0 - SHARE_OF_GAINS) - RETURN_COST;
         account.has_failed = true;
         account.pause = (pause * 2.0).clamp(FIRST_PAUSE, PAUSE_MAX);
         account.paused_until = self.now + account.pause;
         Verdict::Failed
     }
+}
+
+/// Returns how long the other ranks may have needed for their new pages.
+fn fetching_time(interval: &Interval) -> f64 {
+    let away = interval.threads.iter().filter(|sample| sample.rank != 0);
+    let active_threads = away.map(|sample| sample.active).sum::<f64>() / interval.seconds;
+    let round_trips = interval.new_bytes as f64 / NEW_BYTES_PER_ROUND_TRIP / active_threads.max(1.0);
+    (interval.new_bytes as f64 / NEW_BYTES_PER_SECOND).max(round_trips * interval.round_trip)
 }

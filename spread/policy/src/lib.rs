@@ -46,8 +46,11 @@ pub struct Sample {
 pub struct Interval {
     pub seconds: f64,
     pub phase: Phase,
-    /// The growth of the other ranks' peak memory.
+    /// The growth of the other ranks' peak memory, which starts anew whenever a rank gets its first thread.
     pub new_bytes: u64,
+    /// The time of a message to another rank and back.
+    #[serde(default)]
+    pub round_trip: f64,
     /// All threads that exist.
     pub threads: Vec<Sample>,
     /// The sum of those that have exited, or have left a rank. Its rank is 0 only if all of them were there.

@@ -164,6 +164,21 @@ fn program_that_changes_is_followed_in_both_directions() {
 }
 
 #[test]
+fn slightly_slower_last_thread_stays_if_its_return_would_cost_more() {
+    for (new_bytes, final_rank) in [(0, 0), (50 << 20, 1)] {
+        let mut simulation = Simulation::new(&[1, 1], 2);
+        simulation.threads[0].rank = 1;
+        let threads = simulation.threads.clone();
+        let start =
+            Interval { seconds: INTERVAL, new_bytes, round_trip: 0.0005, threads, ..Interval::default() };
+        simulation.policy.review(&start);
+        simulation.run(10.0, Behaviour::new(2, 1.0));
+        simulation.run(4.0, Behaviour::new(1, 0.7));
+        assert_eq!(simulation.threads[0].rank, final_rank);
+    }
+}
+
+#[test]
 fn stopping_the_job_does_not_end_an_attempt() {
     let mut simulation = Simulation::new(&[1, 1], 2);
     simulation.run(1.0, Behaviour::new(2, 1.0));
@@ -264,6 +279,13 @@ fn xz_is_sent_to_the_idle_rank() {
 #[test]
 fn xz_stays_spread_although_its_start_is_slow() {
     assert_eq!(time_to_failure(include_str!("../traces/xz-always.jsonl")), None);
+}
+
+#[test]
+fn xz_stays_spread_on_a_slow_link_only_because_its_round_trips_are_known() {
+    let trace = include_str!("../traces/xz-slow-link.jsonl");
+    assert_eq!(time_to_failure(trace), None);
+    assert!(time_to_failure(&trace.replace("round_trip", "ignored")).is_some());
 }
 
 #[test]

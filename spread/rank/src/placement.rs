@@ -179,9 +179,12 @@ pub(crate) fn watch(placer: &Mutex<Placer>, seats: &Seats, peers: &Peers) {
 pub(crate) struct Placer {
     policy: Policy,
     reviewed_at: i64,
-    /// The ranks that had threads at the last review, and the peak memory of each rank.
+    /// The ranks that had threads at the last review.
     used_ranks: BTreeSet<usize>,
-    peak_bytes: Vec<u64>,
+    /// The most memory that each has had since it last got its first thread.
+    peak_bytes: BTreeMap<usize, u64>,
+    /// The shortest time in which the ranks have answered.
+    round_trip: Option<i64>,
     remote_work: i64,
     profiler: Option<Profiler>,
     trace: Option<File>,
@@ -195,7 +198,8 @@ impl Placer {
             policy: Policy::new(&usable),
             reviewed_at: clocks::now(),
             used_ranks: BTreeSet::new(),
-            peak_bytes: vec![0; cpus.len()],
+            peak_bytes: BTreeMap::new(),
+            round_trip: None,
             remote_work: 0,
             profiler: Profiler::new(settings),
             trace: None,
@@ -267,10 +271,12 @@ impl Placer {
         let elapsed = (now - std::mem::replace(&mut self.reviewed_at, now)).max(1);
         let (mut usages, mut accesses) = runners::measure();
         let (mut new_bytes, mut ended_rank) = (0, 0);
-        for (rank, reply) in ranks.iter().zip(peers.ask(ranks.iter().copied(), &Order::Measure)) {
+        self.peak_bytes.retain(|rank, _| ranks.contains(rank));
+        for (rank, reply) in ranks.iter().zip(self.ask_for_measurements(peers, &ranks)) {
             let Reply::Measurement(measurement) = reply else { unreachable!("the reply is {reply:?}") };
-            let before = std::mem::replace(&mut self.peak_bytes[*rank], measurement.peak_bytes);
-            new_bytes += measurement.peak_bytes.saturating_sub(before);
+            let peak = self.peak_bytes.entry(*rank).or_insert(measurement.resident_bytes);
+            new_bytes += measurement.resident_bytes.saturating_sub(*peak);
+            *peak = measurement.resident_bytes.max(*peak);
             accesses.extend(measurement.accesses);
             for (thread, usage) in measurement.usages {
                 self.remote_work += usage.work;
@@ -304,7 +310,18 @@ impl Placer {
             ended.add(usage);
         }
         let ended = (ended.active > 0).then(|| Sample { rank: ended_rank, ..sample(ENDED, ended) });
-        Interval { seconds: seconds(elapsed), phase: phase(now), new_bytes, threads, ended }
+        let round_trip = seconds(self.round_trip.unwrap_or(0));
+        Interval { seconds: seconds(elapsed), phase: phase(now), new_bytes, round_trip, threads, ended }
+    }
+
+    fn ask_for_measurements(&mut self, peers: &Peers, ranks: &BTreeSet<usize>) -> Vec<Reply> {
+        let start = clocks::now();
+        let replies = peers.ask(ranks.iter().copied(), &Order::Measure);
+        if !replies.is_empty() {
+            let elapsed = clocks::now() - start;
+            self.round_trip = Some(self.round_trip.map_or(elapsed, |shortest| shortest.min(elapsed)));
+        }
+        replies
     }
 
     /// Writes the profile when the program ends, and returns the work of the other ranks in nanoseconds.

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex, mpsc};
 
 use rustix::io::Errno;
-use scifs_omp_abi::{Settings, call};
+use scifs_omp_abi::{PAGE_BYTES, Settings, call};
 use scifs_spread_policy::ThreadId;
 
 use crate::clocks::{self, Follower};
@@ -107,7 +107,7 @@ impl Worker {
             Order::Resume => runners::resume(),
             Order::Measure => {
                 let (usages, accesses) = runners::measure();
-                let measurement = Measurement { usages, accesses, peak_bytes: peak_bytes() };
+                let measurement = Measurement { usages, accesses, resident_bytes: resident_bytes() };
                 return Some(Reply::Measurement(measurement));
             }
             Order::CpuTime => {
@@ -118,11 +118,11 @@ impl Worker {
     }
 }
 
-fn peak_bytes() -> u64 {
-    let mut usage = [0_u64; size_of::<libc::rusage>() / 8];
-    let arguments = [libc::RUSAGE_SELF as usize, usage.as_mut_ptr() as usize];
-    cpu::Call::new(libc::SYS_getrusage, &arguments).make().or_fail("measure the memory");
-    usage[std::mem::offset_of!(libc::rusage, ru_maxrss) / 8] << 10
+/// Without /proc, the placement only becomes less patient.
+fn resident_bytes() -> u64 {
+    let sizes = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
+    let pages: Option<u64> = sizes.split(' ').nth(1).and_then(|pages| pages.parse().ok());
+    pages.unwrap_or(0) * PAGE_BYTES as u64
 }
 
 impl Carrier {

@@ -110,6 +110,5 @@ pub(crate) enum Reason {
 pub(crate) struct Measurement {
     pub(crate) usages: BTreeMap<ThreadId, Usage>,
     pub(crate) accesses: Vec<Access>,
-    /// The most memory that the process has had mapped at once.
-    pub(crate) peak_bytes: u64,
+    pub(crate) resident_bytes: u64,
 }
