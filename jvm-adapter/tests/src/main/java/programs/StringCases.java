@@ -59,6 +59,46 @@ public final class StringCases {
     print(compute(() -> new String("literal").intern()) == "literal");
   }
 
+  public static void interningAfterSharing() {
+    String[] copies = "shared word,shared word,shared word".split(",");
+    remotely(() -> String.join("", copies));
+    String remote = compute(() -> copies[0].intern());
+    String own = copies[1].intern();
+    print(remote == own, compute(() -> copies[2].intern() == own), own == own.intern());
+  }
+
+  public static void stringsThatAreInternedAfterSharingAreOneLock() {
+    String[] keys = "account 7,account 7".split(",");
+    remotely(() -> String.join("", keys));
+    int[] balance = {0};
+    Suite.Worker deposit =
+        id -> {
+          for (int i = 0; i < 20; i++) {
+            synchronized (keys[id].intern()) {
+              int seen = balance[0];
+              Thread.sleep(1);
+              balance[0] = seen + 1;
+            }
+          }
+        };
+    Thread other = Suite.spawn(() -> deposit.run(0));
+    print(Suite.thrown(() -> deposit.run(1)));
+    Suite.join(other);
+    print(balance[0]);
+  }
+
+  public static void interningKeepsTheIdentityHash() {
+    String text = "hashed ".repeat(2);
+    int hash = System.identityHashCode(text);
+    text.intern();
+    print(System.identityHashCode(text) == hash);
+  }
+
+  public static void newStringIsItsOwnInternedOne() {
+    String text = "unseen ".repeat(2);
+    print(text.intern() == text, compute(() -> "unseen ".repeat(2).intern()) == text);
+  }
+
   public static void identityHashes() {
     String text = new String("text");
     Long box = 1234567L;

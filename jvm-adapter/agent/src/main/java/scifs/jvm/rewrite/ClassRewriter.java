@@ -6,7 +6,6 @@ import static org.objectweb.asm.Opcodes.ACC_STATIC;
 import static org.objectweb.asm.Opcodes.ALOAD;
 import static org.objectweb.asm.Opcodes.ATHROW;
 import static org.objectweb.asm.Opcodes.ICONST_0;
-import static org.objectweb.asm.Opcodes.ICONST_1;
 import static org.objectweb.asm.Opcodes.IFNE;
 import static org.objectweb.asm.Opcodes.INVOKESTATIC;
 import static org.objectweb.asm.Opcodes.NOP;
@@ -27,6 +26,7 @@ import org.objectweb.asm.tree.AbstractInsnNode;
 import org.objectweb.asm.tree.ClassNode;
 import org.objectweb.asm.tree.FieldInsnNode;
 import org.objectweb.asm.tree.FieldNode;
+import org.objectweb.asm.tree.InsnList;
 import org.objectweb.asm.tree.MethodInsnNode;
 import org.objectweb.asm.tree.MethodNode;
 
@@ -156,8 +156,12 @@ public final class ClassRewriter {
         changes.append(method.name).append(method.desc).append('=').append(access).append(' ');
       }
     }
-    if (node.name.equals(Names.STRING) && (isNative || method.name.equals("<init>"))) {
-      setConstructed(method, !isNative);
+    if (node.name.equals(Names.STRING) && method.name.equals("<init>")) {
+      method.instructions.insert(setStringState(Names.STRING_CONSTRUCTED));
+    } else if (node.name.equals(Names.STRING) && isNative) {
+      // The wrapper of intern ends with its only return instruction.
+      AbstractInsnNode end = method.instructions.getLast();
+      method.instructions.insertBefore(end, setStringState(Names.STRING_UNKNOWN));
     }
     patches.apply(node.name, method);
     boolean isCalledOnInstance = (method.access & ACC_STATIC) == 0 && !method.name.equals("<init>");
@@ -176,13 +180,13 @@ public final class ClassRewriter {
     }
   }
 
-  /** Makes a constructor of {@code String} set the flag, or {@code intern} clear it. */
-  private static void setConstructed(MethodNode method, boolean value) {
+  /** Returns code for a method of {@code String}. It works before {@code Unsafe} does. */
+  private static InsnList setStringState(byte state) {
     Code code = new Code();
     code.visitVarInsn(ALOAD, 0);
-    code.visitInsn(value ? ICONST_1 : ICONST_0);
-    code.visitFieldInsn(PUTFIELD, Names.STRING, Names.CONSTRUCTED, "Z");
-    method.instructions.insert(code.instructions);
+    code.visitInsn(ICONST_0 + state);
+    code.visitFieldInsn(PUTFIELD, Names.STRING, Names.STRING_STATE, "B");
+    return code.instructions;
   }
 
   /** Returns a call of the array barrier with this descriptor, which is generated on first use. */
@@ -244,7 +248,7 @@ public final class ClassRewriter {
     }
     switch (node.name) {
       case "java/lang/Class" -> addInstanceField(Names.CLASS_SHAPE, "Ljava/lang/Object;");
-      case Names.STRING -> addInstanceField(Names.CONSTRUCTED, "Z");
+      case Names.STRING -> addInstanceField(Names.STRING_STATE, "B");
       case "java/lang/Thread" -> addInstanceField(Names.THREAD_CONTEXT, "Ljava/lang/Object;");
       case "java/io/FileDescriptor" -> addInstanceField(Names.FILE, "Ljava/lang/Object;");
       case "java/lang/invoke/MethodHandle", "java/lang/invoke/VarHandle" ->

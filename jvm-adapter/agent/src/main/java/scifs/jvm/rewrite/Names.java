@@ -26,9 +26,14 @@ public final class Names {
   public static final String THREAD_CONTEXT = PREFIX + "context";
   public static final String CALL_SITE_STATE = PREFIX + "site";
   public static final String CLASS_VALUES = PREFIX + "values";
-  public static final String CONSTRUCTED = PREFIX + "isConstructed";
   public static final String RECIPE = PREFIX + "recipe";
   public static final String CLASS_SHAPE = PREFIX + "shape";
+
+  /** The field of a string that says whether it can be interned, and the values that it stores. */
+  public static final String STRING_STATE = PREFIX + "interning";
+
+  public static final byte STRING_UNKNOWN = 0;
+  public static final byte STRING_CONSTRUCTED = 1;
 
   /** The bytes before the first field or element of a shared object. */
   public static final int HEADER_BYTES = 32;

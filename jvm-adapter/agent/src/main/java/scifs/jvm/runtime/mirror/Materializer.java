@@ -14,6 +14,7 @@ import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.heap.Stamps;
 import scifs.jvm.runtime.object.Addresses;
 import scifs.jvm.runtime.object.Identities;
+import scifs.jvm.runtime.object.Interning;
 import scifs.jvm.runtime.object.Jdk;
 import scifs.jvm.runtime.object.Marks;
 import scifs.jvm.runtime.object.Phase;
@@ -168,7 +169,12 @@ public final class Materializer {
     boolean isLatin1 = kind == Kind.LATIN1 || kind == Kind.INTERNED_LATIN1;
     boolean isInterned = kind == Kind.INTERNED_LATIN1 || kind == Kind.INTERNED_UTF16;
     String string = Strings.fromBytes(bytes, isLatin1);
-    return isInterned ? string.intern() : string;
+    if (isInterned) {
+      return string.intern();
+    }
+    // The string is new, so this makes it ordinary, as it is in the JVM that has shared it.
+    Interning.decide(string);
+    return string;
   }
 
   private static Object createInstance(long address, Shape shape) {

@@ -11,6 +11,7 @@ import scifs.jvm.runtime.heap.Header;
 import scifs.jvm.runtime.heap.Stamps;
 import scifs.jvm.runtime.object.Addresses;
 import scifs.jvm.runtime.object.Identities;
+import scifs.jvm.runtime.object.Interning;
 import scifs.jvm.runtime.object.Jdk;
 import scifs.jvm.runtime.object.Marks;
 import scifs.jvm.runtime.object.Phase;
@@ -187,7 +188,7 @@ final class Naming {
     byte[] bytes = Strings.bytesOf(string);
     boolean isLatin1 = bytes.length == string.length();
     long address;
-    if (Strings.isInterned(string)) {
+    if (Interning.decide(string)) {
       address = Allocator.intern(isLatin1 ? Kind.INTERNED_LATIN1 : Kind.INTERNED_UTF16, bytes);
     } else {
       address = Allocator.bytes(isLatin1 ? Kind.LATIN1 : Kind.UTF16, bytes, group);

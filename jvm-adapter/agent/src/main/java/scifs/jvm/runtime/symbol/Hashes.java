@@ -4,8 +4,8 @@ import java.lang.reflect.Proxy;
 import java.util.Arrays;
 import scifs.jvm.patch.Intercept;
 import scifs.jvm.patch.Redirect;
+import scifs.jvm.runtime.object.Interning;
 import scifs.jvm.runtime.object.Marks;
-import scifs.jvm.runtime.object.Strings;
 import scifs.jvm.runtime.type.Shape;
 
 /** Gives objects of which each JVM has its own the same hash, or shared maps would lose them. */
@@ -62,7 +62,7 @@ public final class Hashes {
     boolean isSymbol =
         object instanceof Class
             || object instanceof Enum
-            || (object instanceof String string && Strings.isInterned(string))
+            || (object instanceof String string && Interning.decide(string))
             || Symbols.isCachedBox(object);
     return isSymbol ? object.hashCode() & Integer.MAX_VALUE : System.identityHashCode(object);
   }
