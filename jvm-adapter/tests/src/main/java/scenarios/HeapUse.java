@@ -12,12 +12,14 @@ import java.util.Deque;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.WeakHashMap;
 import java.util.concurrent.CyclicBarrier;
 import java.util.concurrent.Executors;
 import java.util.concurrent.locks.Lock;
 import java.util.concurrent.locks.ReentrantLock;
 import java.util.function.Consumer;
 import java.util.function.IntConsumer;
+import java.util.function.Supplier;
 import programs.Suite;
 import scifs.Cluster;
 
@@ -80,6 +82,11 @@ public final class HeapUse {
     final byte[] payload = new byte[32 << 10];
     volatile Object state;
     Object reply;
+  }
+
+  /** Only the shared heap has the value of a volatile field. */
+  private static final class Holder {
+    volatile Object key;
   }
 
   private record Name(String text) {}
@@ -202,6 +209,27 @@ public final class HeapUse {
           }
         });
     print(wrong);
+  }
+
+  /** During the collections, only the shared heap refers to the keys. */
+  public static void weakKeysThatAreSharedLater() throws Exception {
+    List<Supplier<Object>> kinds =
+        List.of(() -> "key".repeat(2), Object::new, () -> new int[1], () -> new Name("key"));
+    List<Map<Object, Object>> notes = new ArrayList<>();
+    List<Holder> holders = new ArrayList<>();
+    for (Supplier<Object> kind : kinds) {
+      Holder holder = new Holder();
+      holder.key = kind.get();
+      holders.add(holder);
+      notes.add(new WeakHashMap<>(Map.of(holder.key, "note")));
+      Cluster.callAt(Cluster.size() - 1, () -> holder.key.hashCode());
+    }
+    serve(request -> {}, request -> {});
+    System.gc();
+    for (int i = 0; i < kinds.size(); i++) {
+      Object key = holders.get(i).key;
+      print(key.getClass().getSimpleName(), notes.get(i).get(key));
+    }
   }
 
   /** Needs a heap of at most 64 MiB. */

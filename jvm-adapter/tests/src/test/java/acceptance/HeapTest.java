@@ -67,6 +67,15 @@ class HeapTest {
   }
 
   @Test
+  void weakReferencesToLiveObjectsAreNotCleared() throws Exception {
+    for (Jdk jdk : Jdk.allOr(1)) {
+      List<String> program = Job.program(HeapUse.class, "weakKeysThatAreSharedLater");
+      Job.Result plain = Job.plain(jdk, program).assertExit(0);
+      Job.distributed(jdk, 2, "--heap", "16M", program).assertMatches(plain);
+    }
+  }
+
+  @Test
   void reusedLazyArraysAreZero() throws Exception {
     List<String> program = Job.program(HeapUse.class, "reusedArrays");
     Job.Result plain = Job.plain(Jdk.oldest(), program).assertExit(0);

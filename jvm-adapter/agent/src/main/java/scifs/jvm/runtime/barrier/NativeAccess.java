@@ -21,7 +21,6 @@ import scifs.jvm.runtime.object.Addresses;
 import scifs.jvm.runtime.object.Jdk;
 import scifs.jvm.runtime.object.Marks;
 import scifs.jvm.runtime.object.SharedObject;
-import scifs.jvm.runtime.object.States;
 import scifs.jvm.runtime.type.Field;
 import scifs.jvm.runtime.type.Shape;
 
@@ -242,10 +241,7 @@ public final class NativeAccess {
 
   /** Keeps the JVM from clearing a weak global reference while other JVMs use its object. */
   static void observe(Object object) {
-    // A local object is retained if it ever gets an address.
-    if (object instanceof SharedObject s) {
-      States.replace(s, 0, States.OBSERVED);
-    }
+    Referents.markIfLocal(object);
     if (object != null && Addresses.find(object) != 0) {
       Referents.retain(object);
     }

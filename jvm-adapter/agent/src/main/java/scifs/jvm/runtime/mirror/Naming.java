@@ -198,7 +198,9 @@ final class Naming {
       Mirrors.add(address, string);
     }
     // The compiler does not know that the rewriter changes the superclass of String.
-    ((SharedObject) (Object) string).$scifs$address = address;
+    if (replaceState((SharedObject) (Object) string, address) == States.OBSERVED) {
+      Referents.retain(string);
+    }
     return address;
   }
 
@@ -211,15 +213,20 @@ final class Naming {
     long address = Allocator.instance(shape, origin.group);
     storeHash(object, address);
     addHandle(object, address);
-    long state = object.$scifs$address;
-    // Another thread may be creating a reference to the object.
-    while (!States.replace(object, state, States.of(address, Phase.NAMED))) {
-      state = object.$scifs$address;
-    }
-    if (state == States.OBSERVED && !shape.isBound) {
+    long previous = replaceState(object, States.of(address, Phase.NAMED));
+    if (previous == States.OBSERVED && !shape.isBound) {
       Referents.retain(object);
     }
     return address;
+  }
+
+  /** Returns the previous state. Another thread may be creating a reference to the object. */
+  private static long replaceState(SharedObject object, long state) {
+    long previous = object.$scifs$address;
+    while (!States.replace(object, previous, state)) {
+      previous = object.$scifs$address;
+    }
+    return previous;
   }
 
   private static long nameArray(Object array, Shape shape, Origin origin) {
@@ -241,6 +248,9 @@ final class Naming {
     entry.phase = Phase.NAMED;
     entry.hasMonitor = hasMonitor;
     entry.address = address;
+    if (entry.isObserved) {
+      Referents.retain(object);
+    }
     return address;
   }
 

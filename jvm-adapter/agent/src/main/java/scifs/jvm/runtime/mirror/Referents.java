@@ -7,6 +7,7 @@ import java.util.List;
 import java.util.Map;
 import scifs.jvm.patch.OnReturn;
 import scifs.jvm.runtime.object.Addresses;
+import scifs.jvm.runtime.object.Identities;
 import scifs.jvm.runtime.object.Marks;
 import scifs.jvm.runtime.object.SharedObject;
 import scifs.jvm.runtime.object.States;
@@ -40,15 +41,31 @@ public final class Referents {
     if (reference instanceof WeakHandle) {
       return;
     }
-    // A local object is retained if it ever gets an address.
-    if (referent instanceof SharedObject s && s.$scifs$address == 0 && !Marks.isActive()) {
-      s.$scifs$address = States.OBSERVED;
-    } else if (referent instanceof SharedObject s && s.$scifs$address == 0) {
-      States.replace(s, 0, States.OBSERVED);
-    }
+    markIfLocal(referent);
     if (hasStateInHeap(referent) && !Exports.isOwn(referent)) {
       pin(new Pin(reference, referent));
     }
+  }
+
+  /**
+   * Has a local object retained if it ever gets an address. That may be happening right now, so the
+   * caller must look for an address afterwards.
+   */
+  public static void markIfLocal(Object object) {
+    if (object instanceof SharedObject s) {
+      if (s.$scifs$address == 0 && !Marks.isActive()) {
+        s.$scifs$address = States.OBSERVED;
+      } else if (s.$scifs$address == 0) {
+        States.replace(s, 0, States.OBSERVED);
+      }
+    } else if (lacksAddressField(object) && Marks.isActive() && Addresses.find(object) == 0) {
+      // This gives an array a hash, so its address will go into the same entry.
+      Identities.list(object, null).isObserved = true;
+    }
+  }
+
+  private static boolean lacksAddressField(Object object) {
+    return object != null && (object.getClass().isArray() || object.getClass() == Object.class);
   }
 
   /** A handle counts too, because it may be shared at any time. */
@@ -56,9 +73,7 @@ public final class Referents {
     if (object instanceof SharedObject s) {
       return s.$scifs$address > 0 || States.isNamed(s.$scifs$address);
     }
-    boolean mayHaveState =
-        object != null && (object.getClass().isArray() || object.getClass() == Object.class);
-    return mayHaveState && Marks.isActive() && Addresses.find(object) != 0;
+    return lacksAddressField(object) && Marks.isActive() && Addresses.find(object) != 0;
   }
 
   private static synchronized void pin(Pin pin) {

@@ -16,6 +16,9 @@ public final class Identities {
     /** Arrays have theirs in the mark word instead. */
     public volatile Phase phase = Phase.SHARED;
 
+    /** Stands for {@link States#OBSERVED} in an object that has no address field. */
+    public volatile boolean isObserved;
+
     /** Zero until the object is first stored in the shared heap. */
     public volatile long address;
 
