@@ -12,9 +12,23 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use crate::PAGE_BYTES;
 use crate::failure::fail;
 
-const EXEMPT: usize = 1;
+/// The beginnings of the names of Java2D's libraries. They call each other, so a critical region that one
+/// has entered can seem to be left by another.
+const JAVA2D_LIBRARIES: [&str; 3] = ["libawt", "libfontmanager", "liblcms"];
 
-/// The pages of recent callers. Each entry is the address of a page, plus `EXEMPT` if that applies.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Caller {
+    Application,
+    /// Java2D reaches the pixels of an image through fields, where no guard sees them.
+    Java2d,
+    /// The rest of the JDK, and this library.
+    Exempt,
+}
+
+/// The callers in the order of their discriminants.
+const CALLERS: [Caller; 3] = [Caller::Application, Caller::Java2d, Caller::Exempt];
+
+/// The pages of recent callers. Each entry is the address of a page, plus the discriminant of its caller.
 static PAGES: [AtomicUsize; 1024] = [const { AtomicUsize::new(0) }; 1024];
 
 static JDK_DIRECTORY: OnceLock<PathBuf> = OnceLock::new();
@@ -27,25 +41,32 @@ pub(super) fn locate_jdk(address: usize) {
     JDK_DIRECTORY.get_or_init(|| directory.to_owned());
 }
 
-pub(super) fn is_exempt(address: usize) -> bool {
+pub(super) fn at(address: usize) -> Caller {
     let page = address & !(PAGE_BYTES - 1);
     let entry = &PAGES[page / PAGE_BYTES % PAGES.len()];
     let known = entry.load(Ordering::Relaxed);
-    if known & !EXEMPT == page {
-        return known & EXEMPT != 0;
+    if known & !(PAGE_BYTES - 1) == page {
+        return CALLERS[known % PAGE_BYTES];
     }
-    let is_exempt = is_in_exempt_library(address);
-    entry.store(if is_exempt { page | EXEMPT } else { page }, Ordering::Relaxed);
-    is_exempt
+    let caller = classify(address);
+    entry.store(page | caller as usize, Ordering::Relaxed);
+    caller
 }
 
 #[cold]
-fn is_in_exempt_library(address: usize) -> bool {
+fn classify(address: usize) -> Caller {
     let Some(library) = library_at(address) else {
-        return false;
+        return Caller::Application;
     };
-    JDK_DIRECTORY.get().is_some_and(|directory| library.starts_with(directory))
-        || Some(library) == library_at(library_at as *const () as usize)
+    if JDK_DIRECTORY.get().is_some_and(|directory| library.starts_with(directory)) {
+        let name = library.file_name().unwrap_or_default().as_bytes();
+        let is_java2d = JAVA2D_LIBRARIES.iter().any(|prefix| name.starts_with(prefix.as_bytes()));
+        if is_java2d { Caller::Java2d } else { Caller::Exempt }
+    } else if Some(library) == library_at(library_at as *const () as usize) {
+        Caller::Exempt
+    } else {
+        Caller::Application
+    }
 }
 
 /// Unlike `dladdr`, this does not wait while another thread runs the constructors of a library.

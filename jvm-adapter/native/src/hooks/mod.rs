@@ -1,5 +1,5 @@
-//! Replaces functions in the JVM's JNI table, so that the application's native code gets the barriers that
-//! its bytecode has.
+//! Replaces functions in the JVM's JNI table, so that the native code of the application and of Java2D gets
+//! the barriers that bytecode has.
 //!
 //! A hook calls the JVM's own function, and tests whether the object is shared. Only then does it call up
 //! into `scifs.jvm.runtime.barrier.NativeAccess`.
@@ -19,6 +19,7 @@ use jni::{Env, EnvUnowned, NativeMethod, native_method};
 
 use crate::Outcome;
 use crate::failure::fail;
+use callers::Caller;
 use jvm::{FieldId, Jni, Object, Tools, Value, index_of};
 use upcalls::Argument;
 
@@ -63,7 +64,12 @@ struct Call {
 impl Call {
     /// The JDK's native methods have guards instead, and a debugger must work while Java code is suspended.
     fn is_exempt(self) -> bool {
-        callers::is_exempt(self.return_address)
+        callers::at(self.return_address) == Caller::Exempt
+    }
+
+    /// Java2D needs only the hooks for fields and arrays. Its weak references would keep images for ever.
+    fn is_from_application(self) -> bool {
+        callers::at(self.return_address) == Caller::Application
     }
 }
 
@@ -181,7 +187,7 @@ extern "C" fn define_class(
     length: jint,
 ) -> Object {
     // The agent rewrites the classes of the boot loader.
-    if call.is_exempt() || loader.is_null() {
+    if !call.is_from_application() || loader.is_null() {
         return call.jni.define_class(name, loader, bytes, length);
     }
     // A null name gives a null string.
@@ -192,7 +198,7 @@ extern "C" fn define_class(
 }
 
 extern "C" fn monitor_enter(call: Call, object: Object) -> jint {
-    if call.is_exempt() || object.is_null() {
+    if !call.is_from_application() || object.is_null() {
         return call.jni.monitor_enter(object);
     }
     upcalls::call::<()>(call.jni, runtime().methods.enter, &[Argument::Object(object)]);
@@ -200,14 +206,14 @@ extern "C" fn monitor_enter(call: Call, object: Object) -> jint {
 }
 
 extern "C" fn monitor_exit(call: Call, object: Object) -> jint {
-    let has_exited = !call.is_exempt()
+    let has_exited = call.is_from_application()
         && upcalls::call::<u8>(call.jni, runtime().methods.exit, &[Argument::Object(object)]) != 0;
     // The JVM throws the exception for a monitor that the thread does not hold.
     if has_exited { JNI_OK } else { call.jni.monitor_exit(object) }
 }
 
 extern "C" fn new_weak_reference(call: Call, object: Object) -> Object {
-    if !call.is_exempt() && !object.is_null() {
+    if call.is_from_application() && !object.is_null() {
         upcalls::notify(call.jni, runtime().methods.observe, &[Argument::Object(object)]);
     }
     call.jni.new_weak(object)

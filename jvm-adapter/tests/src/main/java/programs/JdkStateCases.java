@@ -8,8 +8,11 @@ import static programs.Suite.thrown;
 
 import com.sun.net.httpserver.HttpServer;
 import java.awt.Color;
+import java.awt.GradientPaint;
 import java.awt.Graphics2D;
+import java.awt.RenderingHints;
 import java.awt.image.BufferedImage;
+import java.awt.image.ColorConvertOp;
 import java.io.FileDescriptor;
 import java.io.FileOutputStream;
 import java.io.PrintStream;
@@ -97,6 +100,62 @@ public final class JdkStateCases {
     BufferedImage copy = new BufferedImage(5, 1, BufferedImage.TYPE_INT_ARGB);
     copy.createGraphics().drawImage(image, 0, 0, null);
     print(copy.getRGB(0, 0, 5, 1, null, 0, 5), compute(() -> image.getRGB(0, 0, 5, 1, null, 0, 5)));
+  }
+
+  private static BufferedImage pattern(int type, int size) {
+    BufferedImage image = new BufferedImage(size, size, type);
+    Graphics2D graphics = image.createGraphics();
+    graphics.setPaint(new GradientPaint(0, 0, Color.ORANGE, size, 7, new Color(9, 99, 199, 150)));
+    graphics.fillRect(0, 0, size, size);
+    return image;
+  }
+
+  private static int checksum(BufferedImage image) {
+    int size = image.getWidth();
+    return Arrays.hashCode(image.getRaster().getPixels(0, 0, size, size, (int[]) null));
+  }
+
+  /** Converts, scales, rotates and blends. */
+  private static BufferedImage paint(BufferedImage source, BufferedImage target) {
+    Graphics2D graphics = target.createGraphics();
+    graphics.drawImage(source, 0, 0, null);
+    graphics.drawImage(source, 3, 3, 17, 11, null);
+    graphics.setRenderingHint(RenderingHints.KEY_ANTIALIASING, RenderingHints.VALUE_ANTIALIAS_ON);
+    graphics.setColor(new Color(200, 10, 100, 90));
+    graphics.fillOval(10, 10, 20, 15);
+    graphics.rotate(0.3);
+    graphics.drawImage(source, 20, 5, 9, 9, null);
+    return target;
+  }
+
+  public static void sharedImagesOfEveryTypeGetTheSamePixels() {
+    for (int each = BufferedImage.TYPE_INT_RGB; each <= BufferedImage.TYPE_BYTE_INDEXED; each++) {
+      int type = each;
+      BufferedImage source = pattern(type, 40);
+      BufferedImage target = paint(pattern(BufferedImage.TYPE_INT_ARGB, 24), pattern(type, 40));
+      print(
+          type,
+          compute(() -> checksum(paint(source, pattern(BufferedImage.TYPE_INT_RGB, 40)))),
+          checksum(compute(() -> paint(pattern(BufferedImage.TYPE_3BYTE_BGR, 30), target))),
+          checksum(paint(source, target)));
+    }
+  }
+
+  /** Other JVMs have no copy of so many pixels. */
+  public static void largeSharedImagesGetTheSamePixels() {
+    BufferedImage source = pattern(BufferedImage.TYPE_INT_ARGB, 520);
+    BufferedImage target = pattern(BufferedImage.TYPE_INT_BGR, 530);
+    remotely(() -> paint(source, target));
+    print(checksum(target));
+    paint(source, target);
+    print(compute(() -> checksum(target)));
+  }
+
+  public static void colorsOfASharedImageAreConverted() {
+    BufferedImage source = pattern(BufferedImage.TYPE_INT_RGB, 520);
+    BufferedImage target = new BufferedImage(520, 520, BufferedImage.TYPE_BYTE_GRAY);
+    remotely(() -> new ColorConvertOp(null).filter(source, target));
+    print(checksum(target));
   }
 
   /** The second thread promotes the monitor's object while the server's thread waits on it. */

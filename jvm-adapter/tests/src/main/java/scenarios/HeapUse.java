@@ -5,6 +5,7 @@ import static programs.Suite.parallel;
 import static programs.Suite.print;
 import static programs.Suite.thrown;
 
+import java.awt.image.BufferedImage;
 import java.util.ArrayDeque;
 import java.util.ArrayList;
 import java.util.Arrays;
@@ -230,6 +231,22 @@ public final class HeapUse {
       Object key = holders.get(i).key;
       print(key.getClass().getSimpleName(), notes.get(i).get(key));
     }
+  }
+
+  /** Both JVMs draw on 50 MiB of images, and on one that outlives them all. */
+  public static void images() throws Exception {
+    BufferedImage kept = new BufferedImage(256, 256, BufferedImage.TYPE_BYTE_INDEXED);
+    for (int i = 0; i < 200; i++) {
+      int row = i;
+      BufferedImage image = new BufferedImage(256, 256, BufferedImage.TYPE_INT_RGB);
+      image.createGraphics().drawLine(0, row, row, row);
+      Cluster.callAt(
+          Cluster.size() - 1,
+          () ->
+              kept.createGraphics()
+                  .drawImage(image, 0, row, 256, 1 + row, 0, row, 256, 1 + row, null));
+    }
+    print(Arrays.hashCode(kept.getRGB(0, 0, 256, 256, null, 0, 256)));
   }
 
   /** Needs a heap of at most 64 MiB. */

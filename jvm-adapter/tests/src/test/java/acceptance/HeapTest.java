@@ -75,6 +75,14 @@ class HeapTest {
     }
   }
 
+  @Rotating
+  @Test
+  void imagesThatHaveBeenDrawnOnAreFreed() throws Exception {
+    List<?> program = List.of("-Djava.awt.headless=true", Job.program(HeapUse.class, "images"));
+    Job.Result plain = Job.plain(Jdk.oldest(), program).assertExit(0);
+    Job.distributed(Jdk.oldest(), 2, "--heap", "16M", program).assertMatches(plain);
+  }
+
   @Test
   void reusedLazyArraysAreZero() throws Exception {
     List<String> program = Job.program(HeapUse.class, "reusedArrays");

@@ -251,6 +251,7 @@ public final class ClassRewriter {
       case Names.STRING -> addInstanceField(Names.STRING_STATE, "B");
       case "java/lang/Thread" -> addInstanceField(Names.THREAD_CONTEXT, "Ljava/lang/Object;");
       case "java/io/FileDescriptor" -> addInstanceField(Names.FILE, "Ljava/lang/Object;");
+      case Names.IMAGE_SURFACE -> addInstanceField(Names.SURFACE_ARRAYS, "Ljava/lang/Object;");
       case "java/lang/invoke/MethodHandle", "java/lang/invoke/VarHandle" ->
           addInstanceField(Names.RECIPE, "Ljava/lang/Object;");
       default -> {}

@@ -27,6 +27,7 @@ public final class Names {
   public static final String CALL_SITE_STATE = PREFIX + "site";
   public static final String CLASS_VALUES = PREFIX + "values";
   public static final String RECIPE = PREFIX + "recipe";
+  public static final String SURFACE_ARRAYS = PREFIX + "arrays";
   public static final String CLASS_SHAPE = PREFIX + "shape";
 
   /** The field of a string that says whether it can be interned, and the values that it stores. */
@@ -40,6 +41,7 @@ public final class Names {
 
   public static final String OBJECT = "java/lang/Object";
   static final String STRING = "java/lang/String";
+  static final String IMAGE_SURFACE = "sun/awt/image/BufImgSurfaceData";
   public static final String UNSAFE = "jdk/internal/misc/Unsafe";
   public static final String RUNTIME = "scifs/jvm/runtime/";
 

@@ -158,10 +158,13 @@ final class Policy {
         && (method.endsWith("AssertionStatus") || method.startsWith("getDefinedPackage"));
   }
 
-  /** Returns whether programs call one of the JDK's native methods directly that needs a hook. */
+  /** Returns whether one of the JDK's native methods needs a body, so that it can have a hook. */
   static boolean isWrapped(String owner, int access) {
     if (owner.equals(Names.STRING)) {
       return true;
+    }
+    if (owner.equals(Names.IMAGE_SURFACE)) {
+      return (access & ACC_STATIC) == 0;
     }
     boolean isPublicOnInstance = (access & (ACC_PUBLIC | ACC_STATIC)) == ACC_PUBLIC;
     boolean isFile = owner.startsWith("java/io/") && !owner.endsWith("FileSystem");
@@ -220,6 +223,7 @@ final class Policy {
       case Names.GATEWAY + "Mapping" -> isLocal = field.equals("remapped");
       case "java/lang/ref/Reference" -> isLocal = field.equals("discovered");
       case "java/awt/Image" -> isLocal = field.equals("surfaceManager");
+      case "java/awt/image/IndexColorModel" -> isLocal = field.equals("colorData");
       case "java/lang/Throwable" -> isLocal = field.equals("backtrace") || field.equals("depth");
       default -> isLocal = false;
     }

@@ -25,10 +25,10 @@ import scifs.jvm.runtime.type.Field;
 import scifs.jvm.runtime.type.Shape;
 
 /**
- * Gives the application's native code the barriers that bytecode has. The hooks of the JNI
- * functions, in {@code native/src/hooks}, call the methods without a modifier by their names. They
- * give a field as {@code Unsafe} does, and a primitive value as its bits and the binary logarithm
- * of its size.
+ * Gives the native code of the application and of Java2D the barriers that bytecode has. The hooks
+ * of the JNI functions, in {@code native/src/hooks}, call the methods without a modifier by their
+ * names. They give a field as {@code Unsafe} does, and a primitive value as its bits and the binary
+ * logarithm of its size.
  */
 public final class NativeAccess {
   /** Any length will do that the memory before a copy of the array is unlikely to have. */
@@ -47,7 +47,17 @@ public final class NativeAccess {
     }
   }
 
-  /** The hooks leave the JDK's own libraries alone, and know them only by their directory. */
+  /** Every part of Java2D loads this library first. */
+  @OnEntry("java/lang/ClassLoader.loadLibrary(Ljava/lang/Class;Ljava/lang/String;)")
+  public static void beforeLoadingJava2d(Class<?> caller, String name) {
+    if (Marks.isActive() && name.equals("awt")) {
+      hook();
+    }
+  }
+
+  /**
+   * The hooks leave most of the JDK's own libraries alone, and know them only by their directory.
+   */
   @OnEntry("java/lang/ClassLoader.loadLibrary(Ljava/lang/Class;Ljava/lang/String;)")
   public static void beforeSearching(Class<?> caller, String name) {
     // Programs that draw natively load the JDK's libraries for AWT themselves.

@@ -23,7 +23,6 @@ public final class SpecialClasses {
     new ReferenceObjects().install();
     new Cleaners().install();
     new ClassValues().install();
-    new Images.SurfaceReset().install();
   }
 
   private static final class Exceptions extends Customization {
