@@ -13,6 +13,7 @@ import java.io.StringWriter;
 import java.net.Authenticator;
 import java.security.MessageDigest;
 import java.security.MessageDigestSpi;
+import java.security.PrivilegedAction;
 import java.security.Provider;
 import java.security.Security;
 import java.sql.Connection;
@@ -29,6 +30,7 @@ import java.util.logging.LogManager;
 import java.util.logging.LogRecord;
 import java.util.logging.Logger;
 import javax.crypto.Mac;
+import javax.security.auth.Subject;
 
 /** What one thread sets up in the JDK applies to the threads of all JVMs. */
 public final class SetupCases {
@@ -261,6 +263,23 @@ public final class SetupCases {
     List<String> names = new ArrayList<>();
     remotely(() -> names.add(Security.getProviders()[0].getName()));
     print(names, compute(() -> Mac.getInstance("HmacSHA256").getProvider() == provider));
+  }
+
+  /** The API changed in JDK 18, and threads stopped inheriting their subject in JDK 23. */
+  @SuppressWarnings("removal")
+  private static Subject currentSubject() throws ReflectiveOperationException {
+    return Runtime.version().feature() < 18
+        ? Subject.getSubject(java.security.AccessController.getContext())
+        : (Subject) Subject.class.getMethod("current").invoke(null);
+  }
+
+  @SuppressWarnings("removal")
+  public static void subjectOfANewThread() throws Exception {
+    Subject alice = new Subject();
+    Suite.Source<Boolean> isAlice = () -> currentSubject() == alice;
+    PrivilegedAction<Boolean> inGrandchild = () -> compute(() -> compute(isAlice));
+    print(Subject.doAs(alice, (PrivilegedAction<Boolean>) () -> compute(isAlice)));
+    print(Subject.doAs(alice, inGrandchild), compute(() -> currentSubject() == null));
   }
 
   public static void securityProperty() {

@@ -5,8 +5,13 @@ import static scifs.jvm.runtime.monitor.ThreadFields.holderOf;
 import static scifs.jvm.runtime.monitor.ThreadFields.offsetInHolder;
 
 import java.lang.ref.Reference;
+import java.security.AccessControlContext;
+import java.security.DomainCombiner;
+import java.security.ProtectionDomain;
 import java.util.ArrayList;
 import java.util.List;
+import javax.security.auth.Subject;
+import javax.security.auth.SubjectDomainCombiner;
 import jdk.internal.misc.Unsafe;
 import scifs.jvm.patch.Bridge;
 import scifs.jvm.runtime.object.Jdk;
@@ -14,6 +19,8 @@ import scifs.jvm.runtime.object.Jdk;
 /** Reaches into the local state of a thread, whose representation changed in JDK 19. */
 public final class ThreadInternals {
   private static final Unsafe U = Unsafe.getUnsafe();
+
+  private static final String INHERITED_CONTEXT = "inheritedAccessControlContext";
 
   private ThreadInternals() {}
 
@@ -86,6 +93,32 @@ public final class ThreadInternals {
       } else {
         put(map, pairs[i], pairs[i + 1]);
       }
+    }
+  }
+
+  /** Returns the subject that a thread has inherited, or null. Since JDK 24, none inherits one. */
+  @SuppressWarnings("removal")
+  static Subject subject(Thread thread) {
+    if (Runtime.version().feature() >= 24) {
+      return null;
+    }
+    Object context = Jdk.get(thread, Thread.class, INHERITED_CONTEXT);
+    Object combiner =
+        context == null ? null : Jdk.get(context, AccessControlContext.class, "combiner");
+    return combiner instanceof SubjectDomainCombiner ofSubject ? ofSubject.getSubject() : null;
+  }
+
+  /** A mirror starts with the subject of whichever thread has created it, so null counts too. */
+  @SuppressWarnings("removal")
+  static void setSubject(Thread thread, Subject subject) {
+    if (subject(thread) != subject) {
+      // The domains matter only to a security manager, which a job cannot have.
+      AccessControlContext empty = new AccessControlContext(new ProtectionDomain[0]);
+      // This loads the messages of Subject, as doAs would have. The JDK fails if
+      // a thread that has a subject is the first to load them.
+      Subject.getSubject(empty);
+      DomainCombiner combiner = subject == null ? null : new SubjectDomainCombiner(subject);
+      Jdk.set(thread, Thread.class, INHERITED_CONTEXT, new AccessControlContext(empty, combiner));
     }
   }
 

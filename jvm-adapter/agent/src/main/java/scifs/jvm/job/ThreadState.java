@@ -1,5 +1,7 @@
 package scifs.jvm.job;
 
+import javax.security.auth.Subject;
+
 /**
  * What all JVMs know about a shared thread. The fields of {@code Thread} itself are local, because
  * the JVM uses them. Only the mirror in the thread's own JVM is ever started.
@@ -36,6 +38,9 @@ final class ThreadState {
 
   /** Inheritable thread-local variables, each followed by its value. */
   Object[] inherited;
+
+  /** The subject on whose behalf the thread was created, or null. */
+  Subject subject;
 
   // These apply while the thread does not run. The state's monitor guards them.
   boolean isInterrupted;

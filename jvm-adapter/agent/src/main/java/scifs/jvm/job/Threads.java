@@ -88,6 +88,7 @@ public final class Threads {
       state.task = ThreadInternals.task(thread);
       state.stackSize = ThreadInternals.stackSize(thread);
       state.inherited = ThreadInternals.inherited(thread);
+      state.subject = ThreadInternals.subject(thread);
       state.isInterrupted = ThreadFields.isInterrupted(thread);
     } else if (status == Thread.State.TERMINATED || context.hasExited) {
       state.phase = Phase.TERMINATED;
@@ -190,6 +191,8 @@ public final class Threads {
     ThreadInternals.configure(thread, state);
     ThreadInternals.inherit(thread, state.inherited);
     state.inherited = null;
+    ThreadInternals.setSubject(thread, state.subject);
+    state.subject = null;
     state.seat.beforeLaunch(thread);
     synchronized (state) {
       state.page = context.page();
