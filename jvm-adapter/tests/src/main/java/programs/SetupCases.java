@@ -7,10 +7,18 @@ import static programs.Suite.remotely;
 import static programs.Suite.thrown;
 
 import java.io.ByteArrayInputStream;
+import java.io.ByteArrayOutputStream;
+import java.io.ObjectInputFilter;
+import java.io.ObjectInputStream;
+import java.io.ObjectOutputStream;
 import java.io.PrintWriter;
 import java.io.StringReader;
 import java.io.StringWriter;
 import java.net.Authenticator;
+import java.net.HttpURLConnection;
+import java.net.URLConnection;
+import java.nio.file.Files;
+import java.nio.file.Path;
 import java.security.MessageDigest;
 import java.security.MessageDigestSpi;
 import java.security.PrivilegedAction;
@@ -23,6 +31,7 @@ import java.sql.DriverPropertyInfo;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Properties;
+import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.locks.LockSupport;
 import java.util.logging.Handler;
 import java.util.logging.Level;
@@ -30,7 +39,9 @@ import java.util.logging.LogManager;
 import java.util.logging.LogRecord;
 import java.util.logging.Logger;
 import javax.crypto.Mac;
+import javax.net.ssl.HttpsURLConnection;
 import javax.security.auth.Subject;
+import javax.security.auth.login.Configuration;
 
 /** What one thread sets up in the JDK applies to the threads of all JVMs. */
 public final class SetupCases {
@@ -169,6 +180,50 @@ public final class SetupCases {
     Authenticator authenticator = new Authenticator() {};
     remotely(() -> Authenticator.setDefault(authenticator));
     print(Authenticator.getDefault() == authenticator);
+  }
+
+  /** A subclass inherits the setter, and the second change comes from another JVM. */
+  public static void defaultsOfConnections() {
+    HttpsURLConnection.setFollowRedirects(false);
+    print(compute(HttpURLConnection::getFollowRedirects));
+    remotely(() -> HttpURLConnection.setFollowRedirects(true));
+    print(HttpURLConnection.getFollowRedirects());
+    URLConnection.setDefaultUseCaches("jar", false);
+    print(compute(() -> URLConnection.getDefaultUseCaches("jar")));
+  }
+
+  /** The setter is synchronized, and accepts only the first factory. */
+  public static void concurrentSettersAgree() {
+    AtomicInteger accepted = new AtomicInteger();
+    Suite.parallel(
+        4,
+        index -> {
+          if (Suite.failure(() -> URLConnection.setContentHandlerFactory(type -> null)) == null) {
+            accepted.incrementAndGet();
+          }
+        });
+    print(accepted);
+  }
+
+  public static void loginConfiguration() throws Exception {
+    Path file = Files.createTempFile("scifs-login", ".conf");
+    Files.writeString(file, "entry { some.Module required; };");
+    System.setProperty("java.security.auth.login.config", file.toString());
+    Configuration first = compute(Configuration::getConfiguration);
+    print(first == Configuration.getConfiguration());
+    print(first.getAppConfigurationEntry("entry")[0].getLoginModuleName());
+    Files.delete(file);
+  }
+
+  public static void serialFilter() throws Exception {
+    ByteArrayOutputStream bytes = new ByteArrayOutputStream();
+    new ObjectOutputStream(bytes).writeObject(new ArrayList<>());
+    Suite.Action read =
+        () -> new ObjectInputStream(new ByteArrayInputStream(bytes.toByteArray())).readObject();
+    ObjectInputFilter filter = ObjectInputFilter.Config.createFilter("!java.util.ArrayList");
+    ObjectInputFilter.Config.setSerialFilter(filter);
+    print(thrown(read), compute(() -> thrown(read)));
+    print(compute(() -> thrown(() -> ObjectInputFilter.Config.setSerialFilter(filter))));
   }
 
   public static void driverManager() throws Exception {

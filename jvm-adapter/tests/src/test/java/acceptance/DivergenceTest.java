@@ -6,6 +6,7 @@ import static org.junit.jupiter.api.Assertions.assertLinesMatch;
 import java.util.List;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.FieldSource;
+import scenarios.LocalSetting;
 import scenarios.Stopping;
 import scenarios.Unshareable;
 
@@ -18,6 +19,16 @@ class DivergenceTest {
     Job.Result result = Job.distributed(jdk, 2, Job.program(Stopping.class)).assertExit(0);
     String perJvm = "java.lang.UnsupportedOperationException\nentered\n";
     assertEquals(perJvm.repeat(2), result.out(), result::toString);
+  }
+
+  @ParameterizedTest
+  @FieldSource("acceptance.Jdk#ALL")
+  void settingOfOneJvmIsReportedOnceByName(Jdk jdk) throws Exception {
+    Job.Result result = Job.distributed(jdk, 2, Job.program(LocalSetting.class)).assertExit(0);
+    assertLinesMatch(
+        List.of("scifs: java.beans.Beans.setDesignTime affects only the threads of rank 1; .*"),
+        result.err().lines().filter(line -> line.contains("affects only")).toList(),
+        result::toString);
   }
 
   @ParameterizedTest

@@ -34,7 +34,7 @@ public final class Settings {
   }
 
   /** Changes a setting in every JVM. All of them apply concurrent changes in the same order. */
-  static void change(Runnable change) {
+  public static void change(Runnable change) {
     synchronized (Job.current().settingsLock) {
       everywhere(change);
     }

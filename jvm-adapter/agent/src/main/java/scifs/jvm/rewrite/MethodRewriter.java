@@ -85,7 +85,7 @@ final class MethodRewriter {
     }
     // The assignment of a final field uses a temporary variable.
     method.maxLocals += 2;
-    new MonitorRewriter(owner, method).rewrite();
+    new MonitorRewriter(owner, method).rewrite(context.patches.forwards(owner.name, method));
   }
 
   private boolean hasFastPath(AbstractInsnNode instruction) {

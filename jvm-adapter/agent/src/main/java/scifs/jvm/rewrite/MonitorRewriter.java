@@ -45,7 +45,8 @@ final class MonitorRewriter {
     this.method = method;
   }
 
-  void rewrite() {
+  /** A forwarded method must not hold its monitor while it waits for another JVM. */
+  void rewrite(boolean isForwarded) {
     for (AbstractInsnNode instruction : method.instructions.toArray()) {
       if (instruction.getOpcode() == MONITORENTER) {
         rewriteEnter(instruction);
@@ -55,7 +56,7 @@ final class MonitorRewriter {
     }
     boolean isStatic = (method.access & ACC_STATIC) != 0;
     if ((method.access & ACC_SYNCHRONIZED) != 0
-        && (isStatic ? !owner.isJdk : owner.isSharedObject)) {
+        && (isStatic ? !owner.isJdk || isForwarded : owner.isSharedObject)) {
       rewriteSynchronizedMethod(isStatic);
     } else if ((method.access & ACC_SYNCHRONIZED) != 0) {
       pollBeforeReturns();

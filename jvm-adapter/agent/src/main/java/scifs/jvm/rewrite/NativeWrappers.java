@@ -32,7 +32,7 @@ final class NativeWrappers {
     code.returnValue();
     install(code, method);
     method.maxLocals = code.firstFreeSlot();
-    new MonitorRewriter(owner, method).rewrite();
+    new MonitorRewriter(owner, method).rewrite(true);
     return renamed;
   }
 

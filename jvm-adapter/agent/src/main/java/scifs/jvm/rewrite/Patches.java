@@ -95,6 +95,16 @@ public final class Patches {
     return null;
   }
 
+  /** Returns whether a method starts by asking for a route. */
+  boolean forwards(String owner, MethodNode method) {
+    for (Patch patch : byOwner.getOrDefault(owner, List.of())) {
+      if (patch.kind.equals("Forward") && patch.matches(method.access, method.name, method.desc)) {
+        return true;
+      }
+    }
+    return false;
+  }
+
   /** Inserts the calls of a method's hooks. */
   void apply(String owner, MethodNode method) {
     for (Patch patch : byOwner.getOrDefault(owner, List.of())) {
