@@ -225,4 +225,33 @@ public final class StaticCases {
     Tools.LOGGER.fine("not printed");
     print(compute(() -> Tools.LOGGER.getName()));
   }
+
+  private static final class Accelerated {
+    static final List<String> LOG = new ArrayList<>(List.of("initialized"));
+    static int factor;
+
+    static native void accelerate();
+  }
+
+  /** Its superclass creates it, so it is initialized before that is. */
+  private static final class NativeBackend extends Backend {
+    static int instances = 10;
+
+    NativeBackend() {
+      instances++;
+    }
+
+    native void compute();
+  }
+
+  private static class Backend {
+    static final Backend INSTANCE = new NativeBackend();
+  }
+
+  public static void classWithNativeMethods() {
+    remotely(() -> Accelerated.LOG.add("worker"));
+    Accelerated.factor = 3;
+    print(Accelerated.LOG, compute(() -> Accelerated.factor));
+    print(compute(() -> Backend.INSTANCE) == Backend.INSTANCE, NativeBackend.instances);
+  }
 }

@@ -27,7 +27,7 @@ public final class NativeBarriers {
   private static final int PAGED_INTS = PAGED_BYTES / Integer.BYTES;
 
   static final class Library {
-    // Like JNA, each JVM that initializes this class loads a copy of the library.
+    // Like JNA, this loads a new copy of the library each time that it runs.
     static {
       Path original = Path.of(System.getProperty("library"));
       Path copy = original.resolveSibling(UUID.randomUUID() + ".so");

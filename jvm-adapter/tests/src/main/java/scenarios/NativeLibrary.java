@@ -27,6 +27,9 @@ public final class NativeLibrary {
 
   /** Passes its pointer to a static method, as the streams of zstd-jni do. */
   static final class Cell {
+    /** Calls native code while the class is being initialized. */
+    static final long FIRST = allocate();
+
     private final long pointer = allocate();
 
     int increment() {

@@ -2,10 +2,13 @@ package acceptance;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertLinesMatch;
+import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.util.List;
+import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.FieldSource;
+import scenarios.CyclicInitializers;
 import scenarios.LocalSetting;
 import scenarios.Stopping;
 import scenarios.Unshareable;
@@ -28,6 +31,14 @@ class DivergenceTest {
     assertLinesMatch(
         List.of("scifs: java.beans.Beans.setDesignTime affects only the threads of rank 1; .*"),
         result.err().lines().filter(line -> line.contains("affects only")).toList(),
+        result::toString);
+  }
+
+  @Test
+  void initializerThatRankZeroCannotRunEndsTheJob() throws Exception {
+    Job.Result result = Job.distributed(Jdk.oldest(), 2, Job.program(CyclicInitializers.class));
+    assertTrue(
+        result.assertExit(32).err().contains("needs scenarios.CyclicInitializers$Facade"),
         result::toString);
   }
 

@@ -1,25 +1,20 @@
 package scifs.jvm.gateway;
 
-import java.io.FileInputStream;
 import java.io.IOException;
-import java.io.OutputStream;
+import java.lang.StackWalker.StackFrame;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.Arrays;
-import java.util.HashSet;
 import java.util.List;
-import java.util.Map;
-import java.util.Set;
-import java.util.WeakHashMap;
 import java.util.concurrent.CopyOnWriteArrayList;
-import java.util.zip.CRC32C;
-import java.util.zip.CheckedInputStream;
 import scifs.jvm.job.Job;
 import scifs.jvm.job.Startup;
 import scifs.jvm.patch.Bridge;
 import scifs.jvm.patch.Forward;
 import scifs.jvm.patch.Intercept;
 import scifs.jvm.runtime.heap.Heap;
+import scifs.jvm.runtime.jdk.NativePackages;
+import scifs.jvm.runtime.monitor.ThreadContext;
 import scifs.jvm.runtime.object.Jdk;
 
 /**
@@ -52,22 +47,9 @@ public final class NativeCode {
       new ClassValue<>() {
         @Override
         protected Boolean computeValue(Class<?> type) {
-          String name = type.getName();
-          for (String pattern : patterns) {
-            if (name.equals(pattern)
-                || name.startsWith(pattern + ".")
-                || name.startsWith(pattern + "$")) {
-              return true;
-            }
-          }
-          return false;
+          return NativePackages.contain(type.getName());
         }
       };
-
-  /** Identifies the files that each class loader has loaded on rank 0 only. */
-  private static final Map<ClassLoader, Set<String>> CHECKSUMS = new WeakHashMap<>();
-
-  private static String[] patterns = {};
 
   /** The libraries for all JVMs, and how many of them this JVM has started to load. */
   private static volatile List<Library> libraries;
@@ -79,7 +61,7 @@ public final class NativeCode {
   private NativeCode() {}
 
   static void initialize() {
-    patterns = Startup.take("scifs.nativeEverywhere", "").split(",");
+    NativePackages.initialize(Startup.take("scifs.nativeEverywhere", ""));
   }
 
   /** Starts each of the application's native methods. The link is null for a static one. */
@@ -97,6 +79,39 @@ public final class NativeCode {
       loadMissing();
     }
     return route;
+  }
+
+  /**
+   * Starts the static initializer of a class whose native methods run on rank 0. If another JVM ran
+   * it, a native call from there would wait on rank 0 for the initializer to end.
+   */
+  public static void initializeOnFirstRank(Class<?> type) {
+    Class<?> parent = type.getSuperclass();
+    // Rank 0 cannot start before the superclass is done, whose initializer has led here.
+    if (Gateway.isRemote() && !Heap.U.shouldBeInitialized(parent)) {
+      StackWalker walker = StackWalker.getInstance(StackWalker.Option.RETAIN_CLASS_REFERENCE);
+      Object[] unfinished =
+          walker.walk(
+              frames ->
+                  frames
+                      .filter(frame -> frame.getMethodName().equals("<clinit>"))
+                      .map(StackFrame::getDeclaringClass)
+                      .filter(initialized -> initialized != type)
+                      .toArray());
+      Calls.call(0, () -> initializeForCaller(type, unfinished));
+    }
+  }
+
+  private static Void initializeForCaller(Class<?> type, Object[] unfinished) {
+    ThreadContext context = ThreadContext.of(Thread.currentThread());
+    Object[] outer = context.unfinishedInCaller;
+    context.unfinishedInCaller = unfinished;
+    try {
+      Heap.U.ensureClassInitialized(type);
+    } finally {
+      context.unfinishedInCaller = outer;
+    }
+    return null;
   }
 
   private static void warnIfRemote(Class<?> declaring) {
@@ -131,41 +146,6 @@ public final class NativeCode {
   @Intercept(value = "java/lang/Runtime.loadLibrary0", when = "isForAll")
   public static void addByName(Runtime runtime, Class<?> caller, String name) {
     add(new Library(caller, name, false));
-  }
-
-  public static boolean isForFirstOnly(Runtime runtime, Class<?> caller) {
-    return isOfApplication(caller)
-        && !IS_EVERYWHERE.get(caller)
-        && !Gateway.isRemote()
-        && !Directories.isBypassed();
-  }
-
-  /**
-   * Each JVM initializes a class with native methods, and JNA's then extracts the library to a new
-   * temporary file. The JVM would bind some methods to the second copy, which lacks the state of
-   * the first.
-   */
-  @Intercept(value = "java/lang/Runtime.load0", when = "isForFirstOnly")
-  public static void loadOnce(Runtime runtime, Class<?> caller, String path) {
-    String checksum = checksumOf(path);
-    synchronized (CHECKSUMS) {
-      Set<String> known =
-          CHECKSUMS.computeIfAbsent(caller.getClassLoader(), key -> new HashSet<>());
-      if (checksum == null || !known.contains(checksum)) {
-        Directories.bypass(() -> loadFile(runtime, caller, path));
-        known.add(checksum);
-      }
-    }
-  }
-
-  /** Returns null if the file cannot be read, which the JDK then reports. */
-  private static String checksumOf(String path) {
-    try (CheckedInputStream in = new CheckedInputStream(new FileInputStream(path), new CRC32C())) {
-      long bytes = in.transferTo(OutputStream.nullOutputStream());
-      return bytes + " " + in.getChecksum().getValue();
-    } catch (IOException e) {
-      return null;
-    }
   }
 
   @SuppressWarnings("unchecked")

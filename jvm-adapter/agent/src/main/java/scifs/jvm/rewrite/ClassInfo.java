@@ -96,8 +96,9 @@ public final class ClassInfo {
             || superclass != null && superclass.isBound && Policy.bindsSubclasses(superclass.name);
     boolean inheritsLink = superclass != null && superclass.hasLink;
     hasLink = inheritsLink || isSharedObject && (isBound || !isJdk && mayHaveNativeState());
-    // Each JVM must load the library of native methods.
-    boolean isInitializedLocally = hasNativeMethods || "java/lang/reflect/Proxy".equals(superName);
+    // The static fields of such a class describe the state of one JVM's copy of the library.
+    boolean hasOwnLibrary = hasNativeMethods && !isJdk && hierarchy.runsNativeCodeEverywhere(name);
+    boolean isInitializedLocally = hasOwnLibrary || "java/lang/reflect/Proxy".equals(superName);
     hasSharedStatics = !isJdk && !isGlue && !isInitializedLocally;
     for (FieldInfo field : fields) {
       if (!field.isStatic()) {
@@ -175,6 +176,10 @@ public final class ClassInfo {
   /** Returns whether the class has or inherits its own version of a method of {@code Thread}. */
   boolean hides(String method) {
     return hidingMethods.contains(method) || superclass != null && superclass.hides(method);
+  }
+
+  boolean hasNativeMethods() {
+    return hasNativeMethods;
   }
 
   boolean hasStaticFields() {

@@ -287,6 +287,7 @@ public final class ClassRewriter {
     if (initializer == null && !info.hasStaticFields()) {
       return;
     }
+    boolean mayNeedLibrary = initializer != null && info.hasNativeMethods();
     if (initializer == null) {
       initializer = new MethodNode(ACC_STATIC, "<clinit>", "()V", null, null);
       initializer.visitInsn(RETURN);
@@ -307,6 +308,9 @@ public final class ClassRewriter {
     Label body = new Label();
     Label handler = new Label();
     initializer.instructions.insert(initializerPrologue(self, body).instructions);
+    if (mayNeedLibrary) {
+      Forwarding.initializeOnFirstRank(node.name, initializer);
+    }
     Code epilogue = new Code();
     epilogue.placeHandler(handler);
     epilogue.visitLdcInsn(self);

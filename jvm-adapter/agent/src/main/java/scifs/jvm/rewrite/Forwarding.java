@@ -82,6 +82,14 @@ final class Forwarding {
     wrapper.instructions.insert(code.instructions);
   }
 
+  /** Lets rank 0 claim a static initializer before this JVM tries to. */
+  static void initializeOnFirstRank(String owner, MethodNode initializer) {
+    Code code = new Code();
+    code.visitLdcInsn(Type.getObjectType(owner));
+    code.runtime(NATIVE_CODE, "initializeOnFirstRank", "(Ljava/lang/Class;)V");
+    initializer.instructions.insert(code.instructions);
+  }
+
   /** Consumes a route. Continues at the label, which it places, if the route is null. */
   static void followRoute(Code code, String owner, MethodNode method, Label body) {
     Type[] parameters = Code.parametersOf(owner, method.access, method.desc);

@@ -26,6 +26,11 @@ public abstract class Hierarchy {
     return false;
   }
 
+  /** Returns whether each JVM loads the library of a class's native methods. */
+  protected boolean runsNativeCodeEverywhere(String name) {
+    return false;
+  }
+
   /** Returns true only if the class's initializer has completed in some JVM. */
   protected boolean isInitialized(String name) {
     return false;

@@ -224,6 +224,9 @@ public final class FakeRuntime implements BeforeEachCallback {
 
   // In place of NativeCode.
 
+  /** Every sandbox runs its own native code, as rank 0 does. */
+  public static void initializeOnFirstRank(Class<?> type) {}
+
   public static Route route(Class<?> declaring, Object link) {
     return (owner, method, arguments) -> {
       List<Object> values = Arrays.asList(arguments).subList(1, arguments.length);

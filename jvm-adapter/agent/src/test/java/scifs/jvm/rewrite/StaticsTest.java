@@ -83,20 +83,19 @@ class StaticsTest {
     assertEquals(List.of("fail Main"), FakeRuntime.EVENTS);
   }
 
-  /** Each JVM must load the library. */
   @Test
-  void aClassWithNativeMethodsIsInitializedInEveryJvm() throws Throwable {
+  void aClassWithNativeMethodsIsInitializedOnce() throws Throwable {
     Program program =
         Program.compile(
             """
             class Main {
-              static int count = 5;
+              static volatile int count = 5;
               static native void work();
               static int next() { return ++count; }
             }
             """);
     assertEquals(6, new Sandbox(program).call("next"));
-    assertEquals(6, new Sandbox(program).call("next"));
+    assertEquals(7, new Sandbox(program).call("next"));
   }
 
   @Test

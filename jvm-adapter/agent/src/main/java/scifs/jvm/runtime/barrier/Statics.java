@@ -1,10 +1,12 @@
 package scifs.jvm.runtime.barrier;
 
+import java.util.Arrays;
 import jdk.internal.vm.annotation.ForceInline;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.mirror.Changes;
 import scifs.jvm.runtime.mirror.Materializer;
 import scifs.jvm.runtime.mirror.Mirrors;
+import scifs.jvm.runtime.monitor.ThreadContext;
 import scifs.jvm.runtime.object.SharedObject;
 import scifs.jvm.runtime.type.Allocator;
 import scifs.jvm.runtime.type.ClassPool;
@@ -59,6 +61,14 @@ public final class Statics {
 
   /** Returns whether this JVM runs the class's initializer. If not, that has completed. */
   public static boolean claim(Class<?> owner) {
+    Object[] unfinished = ThreadContext.of(Thread.currentThread()).unfinishedInCaller;
+    if (unfinished != null && Arrays.asList(unfinished).contains(owner)) {
+      throw Heap.fail(
+          "a class with native methods is initialized on rank 0, and needs "
+              + owner.getName()
+              + ", whose initializer is waiting for it on another rank; use that class in the main"
+              + " thread first");
+    }
     return of(owner).entry.claim();
   }
 

@@ -102,6 +102,11 @@ final class LoaderHierarchy extends Hierarchy {
   }
 
   @Override
+  protected boolean runsNativeCodeEverywhere(String name) {
+    return NativePackages.contain(name.replace('/', '.'));
+  }
+
+  @Override
   protected boolean isInitialized(String name) {
     ClassLoader source = (ClassLoader) loader.get();
     if (source == null || ClassPool.installed() == null) {

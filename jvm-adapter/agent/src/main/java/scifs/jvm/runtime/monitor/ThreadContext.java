@@ -50,6 +50,9 @@ public final class ThreadContext {
   /** The addresses of the monitors for which it has said so during this call. */
   Longs lent;
 
+  /** The classes that the caller of a proxy is initializing, or null if that is unknown. */
+  public Object[] unfinishedInCaller;
+
   /** The number of its monitors that were locked before their object was shared. */
   int adopted;
 
