@@ -6,6 +6,7 @@ import static programs.Suite.print;
 import static programs.Suite.thrown;
 
 import java.awt.image.BufferedImage;
+import java.lang.ref.Reference;
 import java.util.ArrayDeque;
 import java.util.ArrayList;
 import java.util.Arrays;
@@ -15,6 +16,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.WeakHashMap;
 import java.util.concurrent.CyclicBarrier;
+import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.locks.Lock;
 import java.util.concurrent.locks.ReentrantLock;
@@ -303,6 +305,54 @@ public final class HeapUse {
         Arrays.fill(slots, null);
       }
       print(Cluster.callAt(Cluster.size() - 1, () -> count[0]));
+    }
+  }
+
+  /** A flag of the kind from which programs build their own locks. */
+  private static final class Flag {
+    volatile boolean isSet;
+  }
+
+  /** Makes every further publication of this JVM need 32 MiB. */
+  private static void overfill(Object[] shared) {
+    Arrays.setAll(shared, i -> new byte[32 * MIB / shared.length]);
+  }
+
+  private static Object[] sharedSlots() throws Exception {
+    Object[] slots = new Object[512];
+    Cluster.callAt(Cluster.size() - 1, () -> slots.length);
+    return slots;
+  }
+
+  /** The pool's worker cannot take the second task. */
+  public static void poolWithoutRoom() throws Exception {
+    Object[] slots = sharedSlots();
+    ExecutorService pool = Executors.newSingleThreadExecutor();
+    pool.submit(() -> slots.length).get();
+    overfill(slots);
+    print(pool.submit(() -> slots.length).get());
+    pool.shutdown();
+  }
+
+  /** The other thread's store has to stand for the main thread's release too. */
+  public static void volatileStoreWithoutRoom() throws Exception {
+    Object[] slots = sharedSlots();
+    Flag flag = new Flag();
+    Suite.spawn(
+        () -> {
+          try {
+            while (true) {
+              flag.isSet = true;
+            }
+          } catch (OutOfMemoryError e) {
+            Runtime.getRuntime().halt(1);
+          }
+        });
+    Suite.until(() -> flag.isSet);
+    overfill(slots);
+    while (true) {
+      flag.isSet = false;
+      Reference.reachabilityFence(slots);
     }
   }
 

@@ -6,6 +6,7 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.regex.Pattern;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
@@ -96,6 +97,22 @@ class HeapTest {
     List<String> program = Job.program(HeapUse.class, "unlockingWithoutRoom");
     Job.Result plain = Job.plain(Jdk.oldest(), program).assertExit(0);
     Job.distributed(Jdk.oldest(), 2, "--heap", "16M", program).assertMatches(plain);
+  }
+
+  @Rotating
+  @ParameterizedTest(name = "{0}")
+  @CsvSource({
+    "poolWithoutRoom, 0, a thread could not|cannot recover",
+    "volatileStoreWithoutRoom, 1, could not pass on its changes"
+  })
+  void synchronizationThatLacksRoomEndsTheJob(String scenario, int jdkIndex, String reason)
+      throws Exception {
+    for (Jdk jdk : Jdk.allOr(jdkIndex)) {
+      List<String> program = Job.program(HeapUse.class, scenario);
+      Job.Result result = Job.distributed(jdk, 2, "--heap", "16M", program).assertExit(32);
+      assertTrue(Pattern.compile(reason).matcher(result.err()).find(), result::toString);
+      assertTrue(result.err().contains("raise --heap"), result::toString);
+    }
   }
 
   @Test

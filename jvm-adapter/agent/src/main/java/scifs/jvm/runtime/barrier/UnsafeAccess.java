@@ -170,7 +170,7 @@ public final class UnsafeAccess {
     }
     Coherence.release(Coherence.rawMemory());
     long old = update.apply(null, offset, shift, operand, expected);
-    Coherence.acquire(Coherence.rawMemory());
+    Coherence.acquireAfterUpdate(Coherence.rawMemory());
     return old;
   }
 

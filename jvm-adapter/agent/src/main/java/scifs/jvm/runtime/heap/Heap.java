@@ -104,6 +104,11 @@ public final class Heap {
 
   /** Runs an operation under the {@link #LOCK}. It is repeated after a collection if necessary. */
   public static long retrying(LongSupplier operation) {
+    return retrying(operation, false);
+  }
+
+  /** If the operation is optional, the caller catches the error for a heap that stays full. */
+  public static long retrying(LongSupplier operation, boolean isOptional) {
     int collections = 0;
     int futile = 0;
     while (true) {
@@ -118,15 +123,11 @@ public final class Heap {
         }
       }
       if (collections == COLLECTIONS_MAX || futile == FUTILE_COLLECTIONS_MAX) {
-        throw exhausted();
+        throw isOptional ? Exhaustion.internalError() : Exhaustion.error();
       }
       long freedBytes = Native.collect();
       collections++;
       futile = freedBytes == 0 ? futile + 1 : 0;
     }
-  }
-
-  public static OutOfMemoryError exhausted() {
-    return new OutOfMemoryError("The shared heap is full; raise --heap");
   }
 }

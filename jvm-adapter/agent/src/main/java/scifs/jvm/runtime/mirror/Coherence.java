@@ -5,6 +5,7 @@ import static scifs.jvm.runtime.heap.Heap.U;
 import jdk.internal.vm.annotation.DontInline;
 import jdk.internal.vm.annotation.ForceInline;
 import scifs.jvm.runtime.heap.Heap;
+import scifs.jvm.runtime.heap.ServiceThread;
 import scifs.jvm.runtime.heap.Stamps;
 import scifs.jvm.runtime.monitor.Epochs;
 import scifs.jvm.runtime.monitor.Progress;
@@ -50,7 +51,9 @@ public final class Coherence {
     @Override
     protected void publish() {
       try {
-        Coherence.publish();
+        if (needsPublication()) {
+          Publication.runIfPossible();
+        }
       } catch (OutOfMemoryError | StackOverflowError e) {
         // The thread must still be woken. Its acquire then asks for the stores, or gets the error.
       }
@@ -108,6 +111,23 @@ public final class Coherence {
     // Code under the lock should not wait for another JVM, and does not synchronize with one.
     if (!Thread.holdsLock(Heap.LOCK)) {
       satisfy(object, stamp);
+    }
+  }
+
+  /** Follows an atomic update, which may have taken a lock and so must not throw. */
+  @ForceInline
+  public static void acquireAfterUpdate(long object) {
+    if (!isSatisfied(Stamps.at(object))) {
+      acquireOrFail(object);
+    }
+  }
+
+  @DontInline
+  private static void acquireOrFail(long object) {
+    try {
+      acquireSlowly(object);
+    } catch (OutOfMemoryError e) {
+      throw ServiceThread.fail("a thread could not complete an atomic operation", e);
     }
   }
 
@@ -209,6 +229,19 @@ public final class Coherence {
       return;
     }
     ThreadContext.of(Thread.currentThread()).mayHaveHandedOver = true;
+    try {
+      renewStamp(object, mayPublish);
+    } catch (OutOfMemoryError e) {
+      throw failRelease(e);
+    }
+  }
+
+  /** The release may be that of a lock, which an error would leave locked. */
+  private static Error failRelease(OutOfMemoryError cause) {
+    return ServiceThread.fail("a thread could not pass on its changes", cause);
+  }
+
+  private static void renewStamp(long object, boolean mayPublish) {
     for (int attempt = 0; ; attempt++) {
       long old = Stamps.at(object);
       long expected = old;
@@ -240,12 +273,9 @@ public final class Coherence {
         return nextPromise();
       }
       Contention.countRelease(object);
-      try {
+      if (Peers.isLasting()) {
         Publication.run();
-      } catch (OutOfMemoryError | StackOverflowError e) {
-        if (Peers.isLasting()) {
-          throw e;
-        }
+      } else if (!Publication.runIfPossible()) {
         // Programs do not expect an unlock to fail. A JVM that needs the stores will ask for them.
         return nextPromise();
       }
@@ -282,10 +312,14 @@ public final class Coherence {
 
   /** Writes this JVM's changes to the heap, if another JVM can need them. */
   public static void publish() {
-    Epochs.poll();
-    if (Peers.exist() && Changes.mayBeUnpublished() && !Thread.holdsLock(Heap.LOCK)) {
+    if (needsPublication()) {
       Publication.run();
     }
+  }
+
+  private static boolean needsPublication() {
+    Epochs.poll();
+    return Peers.exist() && Changes.mayBeUnpublished() && !Thread.holdsLock(Heap.LOCK);
   }
 
   /** Returns whether a publication that no thread has asked for is worth what it would cost. */
@@ -296,9 +330,13 @@ public final class Coherence {
   /** Precedes the attempts of {@link #beginDirectStore}. */
   static void prepareDirectStore(long object) {
     Epochs.poll();
-    acquire(object);
-    if (Peers.isLasting() || Changes.hasManyUnlogged()) {
-      Publication.run();
+    try {
+      acquire(object);
+      if (Peers.isLasting() || Changes.hasManyUnlogged()) {
+        Publication.run();
+      }
+    } catch (OutOfMemoryError e) {
+      throw failRelease(e);
     }
     if (!Peers.isLasting() && Stamps.at(object) != nextPromise()) {
       // A promise of this JVM delays the others until the store is done.
@@ -339,7 +377,7 @@ public final class Coherence {
 
   /** Follows a direct store, without the lock. */
   static void afterDirectStore(long object) {
-    acquire(object);
+    acquireAfterUpdate(object);
     if (Contention.isLikely(object)) {
       releaseSlowly(object, true);
     }

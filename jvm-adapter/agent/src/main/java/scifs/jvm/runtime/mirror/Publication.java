@@ -55,6 +55,16 @@ final class Publication implements LongSupplier {
     share(null, null, null);
   }
 
+  /** Returns false if memory or the stack has run out, which leaves the changes unpublished. */
+  static boolean runIfPossible() {
+    try {
+      complete(new Publication(null, null, null), true);
+      return true;
+    } catch (OutOfMemoryError | StackOverflowError e) {
+      return false;
+    }
+  }
+
   /** Threads that rewrite much data between two releases would pass on each intermediate result. */
   static boolean isDue() {
     long quietNanos = (Changes.dirtyCount() - CHEAP_BLOCKS) * QUIET_NANOS_PER_BLOCK;
@@ -69,9 +79,13 @@ final class Publication implements LongSupplier {
   }
 
   static long share(Object root, Object holder, Field field) {
+    return complete(new Publication(root, holder, field), false);
+  }
+
+  private static long complete(Publication publication, boolean isOptional) {
     Progress progress = ThreadContext.beginStall();
     try {
-      return Heap.retrying(new Publication(root, holder, field));
+      return Heap.retrying(publication, isOptional);
     } finally {
       progress.endStall();
       if (!Thread.holdsLock(Heap.LOCK)) {

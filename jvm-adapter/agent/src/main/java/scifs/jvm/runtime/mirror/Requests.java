@@ -4,7 +4,7 @@ import static scifs.jvm.runtime.heap.Heap.U;
 
 import java.util.concurrent.atomic.AtomicLong;
 import scifs.jvm.runtime.Native;
-import scifs.jvm.runtime.heap.Heap;
+import scifs.jvm.runtime.heap.Exhaustion;
 import scifs.jvm.runtime.heap.Stamps;
 import scifs.jvm.runtime.monitor.Parker;
 import scifs.jvm.runtime.monitor.Progress;
@@ -92,7 +92,7 @@ final class Requests {
   private static void awaitAnswer(long number) {
     Parker.awaitAnswer(ownPage(), PATIENCE_NANOS);
     if (Parker.verdict(ownPage()) == -number) {
-      throw Heap.exhausted();
+      throw Exhaustion.error();
     }
   }
 
@@ -154,7 +154,7 @@ final class Requests {
       if (verdict == number) {
         return;
       } else if (verdict == -number) {
-        throw Heap.exhausted();
+        throw Exhaustion.error();
       }
     }
   }

@@ -150,7 +150,7 @@ public final class Slot {
       long object, long address, Update update, int shift, long operand, long expected) {
     Coherence.release(object);
     long old = update.apply(null, address, shift, operand, expected);
-    Coherence.acquire(object);
+    Coherence.acquireAfterUpdate(object);
     return old;
   }
 
@@ -322,7 +322,7 @@ public final class Slot {
     }
     Coherence.release(object);
     boolean isReplaced = U.compareAndSetLong(null, address, current, target);
-    Coherence.acquire(object);
+    Coherence.acquireAfterUpdate(object);
     return isReplaced;
   }
 
