@@ -15,6 +15,7 @@ import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.WeakHashMap;
+import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.CyclicBarrier;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
@@ -354,6 +355,17 @@ public final class HeapUse {
       flag.isSet = false;
       Reference.reachabilityFence(slots);
     }
+  }
+
+  public static void haltWithoutRoom() throws Exception {
+    overfill(sharedSlots());
+    Runtime.getRuntime().halt(7);
+  }
+
+  public static void signalWithoutRoom() throws Exception {
+    overfill(sharedSlots());
+    System.out.println("full");
+    new CountDownLatch(1).await();
   }
 
   /** Keeps 192 MiB alive, and reads all of it on one thread. */

@@ -115,6 +115,24 @@ class HeapTest {
     }
   }
 
+  @Rotating
+  @Test
+  void haltingNeedsNoRoomInTheSharedHeap() throws Exception {
+    List<String> program = Job.program(HeapUse.class, "haltWithoutRoom");
+    Job.distributed(Jdk.oldest(), 2, "--heap", "16M", program).assertExit(7);
+  }
+
+  @Rotating
+  @Test
+  void terminatingNeedsNoRoomInTheSharedHeap() throws Exception {
+    List<String> program = Job.program(HeapUse.class, "signalWithoutRoom");
+    try (Job job = Job.startDistributed(Jdk.newest(), 2, "--heap", "16M", program)) {
+      job.awaitOutput("full");
+      ProcessHandle.of(job.pid()).orElseThrow().destroy();
+      job.await().assertExit(143);
+    }
+  }
+
   @Test
   void unlockingEndsTheJobIfItsHeapFileIsFull(@TempDir Path directory) throws Exception {
     List<String> program = Job.program(HeapUse.class, "unlockingWithoutRoom");

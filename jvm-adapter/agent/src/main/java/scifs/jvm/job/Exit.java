@@ -6,6 +6,7 @@ import scifs.jvm.patch.OnEntry;
 import scifs.jvm.patch.OnReturn;
 import scifs.jvm.patch.Redirect;
 import scifs.jvm.runtime.Native;
+import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.heap.ServiceThread;
 import scifs.jvm.runtime.mirror.Coherence;
 import scifs.jvm.runtime.mirror.Services;
@@ -47,12 +48,16 @@ public final class Exit {
   }
 
   private static void forward(Runnable exit) {
-    Job.first()
-        .post(
-            () -> {
-              exit.run();
-              return null;
-            });
+    try {
+      Job.first()
+          .post(
+              () -> {
+                exit.run();
+                return null;
+              });
+    } catch (OutOfMemoryError e) {
+      throw failForLackOfMemory();
+    }
     while (true) {
       Thread.interrupted();
       LockSupport.park();
@@ -80,21 +85,40 @@ public final class Exit {
     if (!Job.isActive()) {
       return;
     }
-    if (Job.rank() == 0) {
-      PlacementRule.warnAboutUnused();
-      Chatter.finish();
-      Job.current().console.finish();
+    // An exception would keep the JVM from halting.
+    try {
+      if (Job.rank() == 0) {
+        finishJob();
+      }
+      // HotSpot delays its exit by 300 ms if any thread is in native code.
+      Services.stop();
+      Parker.leaveNativeCode();
+      Native.stopAwaitingPhases();
+    } catch (OutOfMemoryError e) {
+      throw failForLackOfMemory();
+    } catch (Throwable e) {
+      throw ServiceThread.fail("the JVM cannot exit in order", e);
+    }
+  }
+
+  private static void finishJob() {
+    PlacementRule.warnAboutUnused();
+    Chatter.finish();
+    Job.current().console.finish();
+    // Any other heap ends with the job, so its last changes need no room.
+    if (Job.hasLastingHeap()) {
       Job.current().unbind();
       Coherence.publish();
       // A restartable job replicates all its files when it succeeds.
-      if (Job.hasLastingHeap() && !Native.isRestartable() && !hasSynced) {
+      if (!Native.isRestartable() && !hasSynced) {
         Native.syncBeforeExit();
         hasSynced = true;
       }
     }
-    // HotSpot delays its exit by 300 ms if any thread is in native code.
-    Services.stop();
-    Parker.leaveNativeCode();
-    Native.stopAwaitingPhases();
+  }
+
+  private static Error failForLackOfMemory() {
+    return Heap.fail(
+        "the JVM cannot exit in order, because memory has run out; raise -Xmx or --heap");
   }
 }
