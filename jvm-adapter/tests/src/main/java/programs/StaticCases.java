@@ -12,6 +12,7 @@ import java.io.PrintStream;
 import java.util.ArrayList;
 import java.util.Comparator;
 import java.util.List;
+import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.locks.LockSupport;
 import java.util.regex.Pattern;
 
@@ -253,5 +254,33 @@ public final class StaticCases {
     Accelerated.factor = 3;
     print(Accelerated.LOG, compute(() -> Accelerated.factor));
     print(compute(() -> Backend.INSTANCE) == Backend.INSTANCE, NativeBackend.instances);
+  }
+
+  /** Its constructor waits for other threads that use the new instance. */
+  private static final class Catalog {
+    static final Catalog INSTANCE = new Catalog();
+    static final int VERSION = Integer.parseInt("4");
+
+    final CountDownLatch started = new CountDownLatch(1);
+    int rows = 21;
+    int version;
+    final Thread reader = Suite.spawn(this::readVersion);
+    final int size = compute(this::load);
+
+    int load() throws InterruptedException {
+      started.await();
+      return rows * 2;
+    }
+
+    /** Unlike the instance, the static fields are out of reach until the initializer has ended. */
+    void readVersion() {
+      started.countDown();
+      version = VERSION;
+    }
+  }
+
+  public static void initializerWaitsForUsersOfItsInstance() throws Exception {
+    Catalog.INSTANCE.reader.join();
+    print(Catalog.INSTANCE.size, Catalog.INSTANCE.version);
   }
 }

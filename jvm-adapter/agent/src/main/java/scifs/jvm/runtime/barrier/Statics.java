@@ -69,7 +69,7 @@ public final class Statics {
               + ", whose initializer is waiting for it on another rank; use that class in the main"
               + " thread first");
     }
-    return of(owner).entry.claim();
+    return of(owner).entry.claim(owner);
   }
 
   public static void complete(Class<?> owner) {

@@ -7,6 +7,7 @@ import java.lang.reflect.Array;
 import java.nio.charset.StandardCharsets;
 import jdk.internal.vm.annotation.DontInline;
 import jdk.internal.vm.annotation.ForceInline;
+import scifs.jvm.rewrite.Names;
 import scifs.jvm.runtime.Native;
 import scifs.jvm.runtime.heap.Bits;
 import scifs.jvm.runtime.heap.Header;
@@ -25,6 +26,7 @@ import scifs.jvm.runtime.symbol.Members;
 import scifs.jvm.runtime.symbol.Recipes;
 import scifs.jvm.runtime.symbol.Stubs;
 import scifs.jvm.runtime.symbol.Symbols;
+import scifs.jvm.runtime.type.ClassPool;
 import scifs.jvm.runtime.type.Field;
 import scifs.jvm.runtime.type.HeapType;
 import scifs.jvm.runtime.type.HeapType.Kind;
@@ -177,14 +179,26 @@ public final class Materializer {
     return string;
   }
 
+  /** Initializes the class too, unless that would wait for an initializer in another JVM. */
+  private static Object allocate(Shape shape) {
+    if (U.shouldBeInitialized(shape.type) && shape.constant(Names.STATIC_LAYOUT) != null) {
+      Object early = ClassPool.installed().entryOf(shape.type).allocateEarly(shape.type);
+      if (early != null) {
+        return early;
+      }
+    }
+    return Jdk.allocate(shape.type);
+  }
+
   private static Object createInstance(long address, Shape shape) {
+    // The constants of an enum are known only once its initialization has begun.
+    Object mirror = allocate(shape);
     if (Enum.class.isAssignableFrom(shape.type)) {
       Object constant = equivalentConstant(address, shape);
       if (constant != null) {
         return constant;
       }
     }
-    Object mirror = Jdk.allocate(shape.type);
     for (Field field : shape.layout().fields) {
       if (field.isCopied) {
         loadField(field, address, mirror);

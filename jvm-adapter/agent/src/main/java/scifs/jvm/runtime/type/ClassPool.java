@@ -20,7 +20,13 @@ public abstract class ClassPool {
      *
      * @throws NoClassDefFoundError if the initializer has failed
      */
-    boolean claim();
+    boolean claim(Class<?> type);
+
+    /**
+     * Creates a blank instance while another JVM runs the initializer, without waiting for that.
+     * Returns null if no other JVM is running it, or if the caller can create instances itself.
+     */
+    Object allocateEarly(Class<?> type);
 
     void complete(boolean isSuccessful);
 

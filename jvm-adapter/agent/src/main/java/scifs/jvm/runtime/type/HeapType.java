@@ -214,7 +214,7 @@ public final class HeapType {
     return id < types.length ? types[id] : null;
   }
 
-  /** Returns the type of a pinned object, after loading and initializing its class. */
+  /** Returns the type of a pinned object, after loading its class. */
   public static HeapType resolve(long address) {
     HeapType known = cached(address);
     if (known != null) {
@@ -231,10 +231,9 @@ public final class HeapType {
     }
     if (kind == Kind.INSTANCE) {
       checkCompatible(shape, Integer.parseUnsignedInt(words[2], 16));
-      U.ensureClassInitialized(shape.type);
     }
     HeapType type = new HeapType(kind, shape);
-    // If this thread is still initializing the class, others must wait for it outside the lock.
+    // Until the class is initialized, its mirrors must be created outside the lock.
     if (kind != Kind.INSTANCE || !U.shouldBeInitialized(shape.type)) {
       remember(U.getInt(address), type);
     }
