@@ -3,7 +3,12 @@ package scenarios;
 import static programs.Suite.compute;
 import static programs.Suite.print;
 
+import java.io.IOException;
+import java.lang.reflect.Field;
+import java.lang.reflect.Method;
 import java.nio.ByteBuffer;
+import java.nio.file.Files;
+import java.nio.file.Path;
 import programs.Suite;
 
 /** Calls the C library of {@code ForwardingTest}, which a thread in another JVM loads. */
@@ -43,6 +48,26 @@ public final class NativeLibrary {
 
   public static void main(String[] args) throws Exception {
     Suite.run(NativeLibrary.class, args);
+  }
+
+  /** The library's pointer may crash another JVM, so an address of the JVM's own stands for it. */
+  public static void pointers() throws Exception {
+    System.load(System.getProperty("library"));
+    Class<?> type = Class.forName("sun.misc.Unsafe");
+    Field instance = type.getDeclaredField("theUnsafe");
+    instance.setAccessible(true);
+    Object unsafe = instance.get(null);
+    Method getByte = type.getMethod("getByte", long.class);
+    long shared = (long) type.getMethod("allocateMemory", long.class).invoke(unsafe, 1);
+    compute(() -> getByte.invoke(unsafe, shared));
+    getByte.invoke(unsafe, Cell.FIRST);
+    System.err.println("all accesses so far were safe");
+    compute(() -> getByte.invoke(unsafe, firstMappedAddress()));
+  }
+
+  private static long firstMappedAddress() throws IOException {
+    String line = Files.readAllLines(Path.of("/proc/thread-self/maps")).get(0);
+    return Long.parseLong(line.substring(0, line.indexOf('-')), 16);
   }
 
   public static void calls() {

@@ -118,15 +118,28 @@ class ForwardingTest {
         result.assertExit(0).out());
   }
 
-  @Test
-  void nativeCodeRunsOnRankZeroUnlessItIsDeclaredSafe() throws Exception {
+  private List<?> programWithLibrary(String name) throws Exception {
     Jdk jdk = Jdk.oldest();
     Path source = Files.writeString(directory.resolve("counter.c"), LIBRARY);
     Path library = directory.resolve("counter.so");
     Path headers = jdk.home().resolve("include");
     List<String> includes = List.of("-I" + headers, "-I" + headers.resolve("linux"));
     Job.run(jdk, "cc", "-shared", "-fPIC", includes, "-o", library, source).assertExit(0);
-    List<?> program = List.of("-Dlibrary=" + library, Job.program(NativeLibrary.class));
+    return List.of("-Dlibrary=" + library, Job.program(NativeLibrary.class, name));
+  }
+
+  @Rotating
+  @Test
+  void addressThatMayBelongToRankZeroGivesAWarning() throws Exception {
+    Job.Result result = Job.distributed(Jdk.newest(), 2, programWithLibrary("pointers"));
+    int safe = result.assertExit(0).err().indexOf("all accesses so far were safe");
+    assertTrue(safe >= 0 && result.err().indexOf("valid only on rank 0") > safe, result::toString);
+  }
+
+  @Test
+  void nativeCodeRunsOnRankZeroUnlessItIsDeclaredSafe() throws Exception {
+    Jdk jdk = Jdk.oldest();
+    List<?> program = programWithLibrary("calls");
     String results = "calls: true 3 [3, 2]\ncalls: 8 8 8\ncalls: 42\ncalls: 1 2 3\n";
 
     Job.Result first = Job.distributed(jdk, 2, program).assertExit(0);

@@ -131,7 +131,13 @@ public final class NativeCode {
 
   @Forward({"java/lang/Runtime.load0", "java/lang/Runtime.loadLibrary0"})
   public static Route routeLoading(Runtime runtime, Class<?> caller) {
-    return isOfApplication(caller) && !IS_EVERYWHERE.get(caller) ? Gateway.first() : null;
+    if (!isOfApplication(caller) || IS_EVERYWHERE.get(caller)) {
+      return null;
+    }
+    if (!Gateway.isRemote()) {
+      Pointers.watch();
+    }
+    return Gateway.first();
   }
 
   public static boolean isForAll(Runtime runtime, Class<?> caller) {

@@ -2,6 +2,7 @@ package scifs.jvm.image;
 
 import static org.objectweb.asm.Opcodes.ACC_NATIVE;
 import static org.objectweb.asm.Opcodes.ARETURN;
+import static org.objectweb.asm.Opcodes.INVOKEVIRTUAL;
 
 import java.io.BufferedOutputStream;
 import java.io.IOException;
@@ -42,6 +43,9 @@ import scifs.jvm.runtime.StackRoom;
  * loaded class. The launcher caches the image and passes it to {@code --patch-module}.
  */
 public final class ImageBuilder extends Hierarchy {
+  /** A constant has at most 65,535 bytes, and a character takes up to three. */
+  private static final int CONSTANT_CHARS_MAX = 65_535 / 3;
+
   /** The class files by name. */
   private final Map<String, byte[]> classes = new ConcurrentSkipListMap<>();
 
@@ -211,7 +215,13 @@ public final class ImageBuilder extends Hierarchy {
 
   private static void implement(MethodNode method, String result) {
     method.access &= ~ACC_NATIVE;
-    method.visitLdcInsn(result);
+    method.visitLdcInsn("");
+    for (int start = 0; start < result.length(); start += CONSTANT_CHARS_MAX) {
+      method.visitLdcInsn(
+          result.substring(start, Math.min(result.length(), start + CONSTANT_CHARS_MAX)));
+      String descriptor = "(Ljava/lang/String;)Ljava/lang/String;";
+      method.visitMethodInsn(INVOKEVIRTUAL, "java/lang/String", "concat", descriptor, false);
+    }
     method.visitInsn(ARETURN);
   }
 

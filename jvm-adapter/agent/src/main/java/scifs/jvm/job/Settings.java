@@ -20,7 +20,7 @@ public final class Settings {
 
   private Settings() {}
 
-  static void everywhere(Runnable change) {
+  public static void everywhere(Runnable change) {
     for (Node node : Job.current().nodes) {
       // Rank 0 serves from the start.
       if (node == Job.first() || node.isHere() || !node.postpone(change)) {
