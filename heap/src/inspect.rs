@@ -151,13 +151,18 @@ impl Heap {
         Ok(check)
     }
 
-    fn check_graph(&self, check: &mut Check, progress: impl FnMut(u64, u64)) -> Result<(), Error> {
+    /// Checks and returns the objects that are reachable from names or are interned.
+    pub(crate) fn check_graph(
+        &self,
+        check: &mut Check,
+        progress: impl FnMut(u64, u64),
+    ) -> Result<HashSet<usize>, Error> {
         let region = self.region();
         let mut stack = check.absorb(named_objects(region))?;
         let table = Table::lock(region, Kind::Interned)?;
         stack.extend(check.absorb(table.records())?.iter().map(|record| record.value().get() as usize));
         drop(table);
-        self.trace(stack, check, progress).map(drop)
+        self.trace(stack, check, progress)
     }
 
     /// Checks and returns the objects that are reachable from those on the stack.

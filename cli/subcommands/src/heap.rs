@@ -1,4 +1,4 @@
-//! `scifs heap`: inspects or compacts a shared heap.
+//! `scifs heap`: inspects, unlocks or compacts a shared heap.
 
 mod java;
 
@@ -10,12 +10,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use indicatif::{ProgressBar, ProgressStyle};
 use nix::sys::signal::{SigHandler, Signal, signal};
-use scifs_heap::{Compaction, Error, Heap, Space, Stat, Usage};
+use scifs_heap::{AbandonedLock, Compaction, Error, Heap, Space, Stat, Usage};
 use serde_json::json;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
 
-use scifs_command::text::bytes;
+use scifs_command::text::{bytes, printable};
 use scifs_command::{CliError, CommandError, print};
 use scifs_control::exit::Exit;
 
@@ -29,8 +29,13 @@ pub enum Command {
     /// Verify a heap's metadata, its tables and the typed objects that are reachable from them
     ///
     /// Programs may keep running, but collections wait for the check. Exits with status 32 if the heap is
-    /// damaged. Memory that a killed process had allocated is not an error.
+    /// damaged. Memory that a killed process had allocated is not an error. The monitor of a Java object that
+    /// it has held is one, until `scifs heap unlock` frees it.
     Check(Args),
+    /// Free the monitors of Java objects that dead JVMs hold, and so accept the data under them
+    ///
+    /// Those JVMs may have been in the middle of a change. Programs may keep running.
+    Unlock(Args),
     /// Copy the reachable objects of a typed heap, such as Java's, into a new file that then replaces it
     ///
     /// This returns the memory that scattered objects keep in use. No program may have the heap open, and
@@ -55,6 +60,11 @@ enum HeapError {
     #[error("the heap is damaged, probably by a write outside an object; rebuild it in a new file")]
     Damaged,
     #[error(
+        "JVMs have ended while they held these monitors, so the data under them may be inconsistent; rebuild \
+         the heap, or accept the data with scifs heap unlock"
+    )]
+    AbandonedMonitors,
+    #[error(
         "{0} pages of the heap are unavailable; if a node is paused or disconnected, let it rejoin; if it \
          has crashed, rebuild the heap in a new file"
     )]
@@ -77,7 +87,8 @@ impl CommandError for HeapError {
 }
 
 pub(crate) fn run(command: &Command) -> Result<(), CliError> {
-    let (Command::Stat(args) | Command::Check(args) | Command::Compact(args)) = command;
+    let (Command::Stat(args) | Command::Check(args) | Command::Unlock(args) | Command::Compact(args)) =
+        command;
     report_sigbus();
     if let pages @ 1.. = super::check::unavailable_pages(&args.path) {
         return Err(HeapError::Unavailable(pages).into());
@@ -90,6 +101,7 @@ pub(crate) fn run(command: &Command) -> Result<(), CliError> {
             Ok(())
         }
         Command::Check(_) => Ok(check(&open()?, args.json)?),
+        Command::Unlock(_) => Ok(unlock(&open()?, args.json)?),
         Command::Compact(_) => Ok(compact(args)?),
     }
 }
@@ -116,9 +128,13 @@ fn check(heap: &Heap, as_json: bool) -> Result<(), HeapError> {
     });
     bar.finish_and_clear();
     let check = check?;
-    let is_ok = check.problems.is_empty();
+    let is_intact = check.problems.is_empty();
+    let monitors =
+        if is_intact { describe_monitors(&heap.abandoned_locks(java::is_java)?) } else { Vec::new() };
+    let is_ok = is_intact && monitors.is_empty();
     if as_json {
         let mut output = json!(check);
+        output["abandoned_monitors"] = json!(monitors);
         output["ok"] = is_ok.into();
         print(&format!("{output:#}"));
     } else if is_ok {
@@ -128,9 +144,33 @@ fn check(heap: &Heap, as_json: bool) -> Result<(), HeapError> {
             "ok: checked {all} allocations, including internal ones, and {typed} reachable typed objects"
         ));
     } else {
-        print(&check.problems.join("\n"));
+        print(&[check.problems, monitors].concat().join("\n"));
     }
-    if is_ok { Ok(()) } else { Err(HeapError::Damaged) }
+    if !is_intact {
+        return Err(HeapError::Damaged);
+    }
+    if is_ok { Ok(()) } else { Err(HeapError::AbandonedMonitors) }
+}
+
+fn describe_monitors(locks: &[AbandonedLock<'_>]) -> Vec<String> {
+    let describe = |lock: &AbandonedLock<'_>| {
+        format!("the abandoned monitor of a {} at {:#x}", printable(java::class_of(lock.of)), lock.address)
+    };
+    locks.iter().map(describe).collect()
+}
+
+fn unlock(heap: &Heap, as_json: bool) -> Result<(), HeapError> {
+    let freed = describe_monitors(&heap.free_abandoned_locks(java::is_java)?);
+    if as_json {
+        print(&format!("{:#}", json!({ "freed_monitors": freed })));
+    } else if freed.is_empty() {
+        print("no monitor is abandoned");
+    } else {
+        for monitor in freed {
+            print(&format!("freed {monitor}"));
+        }
+    }
+    Ok(())
 }
 
 fn compact(args: &Args) -> Result<(), HeapError> {

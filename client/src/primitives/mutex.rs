@@ -73,6 +73,17 @@ impl Mutex {
         self.word.load() != 0
     }
 
+    /// Returns whether the mutex is held by a thread that has died. Unlike locking, this changes nothing.
+    pub fn is_abandoned<H: Host + ?Sized>(&self, host: &H) -> Result<bool, Error> {
+        let seen = self.word.load();
+        match (seen & THREAD, ProcessId::new(seen >> ThreadId::PROCESS_SHIFT)) {
+            (0, _) => Ok(false),
+            (_, None) => Ok(true),
+            // The owner may have unlocked the mutex, and only then exited.
+            (_, Some(owner)) => Ok(!host.is_alive(owner)? && self.word.load() & OWNER == seen & OWNER),
+        }
+    }
+
     /// Acquires the mutex. Signals do not interrupt the call, and it blocks if `me` is the owner.
     pub fn acquire<H: Host + ?Sized>(
         &self,

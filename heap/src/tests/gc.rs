@@ -3,7 +3,7 @@
 use super::*;
 use crate::allocator::Allocator;
 use crate::region::LAZY_ZONES;
-use crate::{Elements, Error, Handle, Mutator, Runtime, Space, Type, TypeLayout};
+use crate::{AbandonedLock, Elements, Error, Handle, Mutator, Runtime, Space, Type, TypeLayout};
 
 /// A node has two references and then a tag, which is derived from its address.
 const TAG: usize = 16;
@@ -259,6 +259,37 @@ fn atomic_access_to_a_lazy_array_pins_its_page() {
         array.store(8192, 1).unwrap();
         let offset = array.address() + crate::HEADER_BYTES + 8192 - heap.address();
         assert_eq!(cluster.pinned_offset.load(SeqCst), offset as u64);
+    });
+}
+
+#[test]
+fn only_the_locks_of_dead_processes_are_listed_and_freed() {
+    sim::run(seeds(10), || {
+        let cluster = Cluster::new(1 << 20);
+        let heap = cluster.open(1);
+        let runtime = Runtime::attach(&heap).unwrap();
+        let mutator = runtime.mutator().unwrap();
+        let types = [0, 0, 0, 8].map(|padding| node_type(&heap, padding));
+        let objects = types.map(|of| mutator.allocate(of, 0).unwrap());
+        mutator.bind("first", Some(&objects[0])).unwrap();
+        for pair in objects.windows(2) {
+            pair[0].set(0, Some(&pair[1])).unwrap();
+        }
+        let [live, abandoned, _, foreign] = objects.each_ref().map(Handle::address);
+        let mutex = |object: usize| heap.region().memory.mutex(object + 8);
+        let me = cluster.thread().unwrap();
+        let victim = ThreadId::new(ProcessId::new(77).unwrap(), 1);
+        assert!(mutex(live).acquire_fast(me));
+        assert!(mutex(abandoned).acquire_fast(victim) && mutex(foreign).acquire_fast(victim));
+        sim::kill_after(77, 0);
+        sim::spawn(77, || (0..3).for_each(|_| sim::step())).join();
+
+        let has_lock = |of: &Type| of == types[0];
+        let expected = [AbandonedLock { address: abandoned, of: types[0] }];
+        assert_eq!(heap.abandoned_locks(has_lock).unwrap(), expected);
+        assert_eq!(heap.free_abandoned_locks(has_lock).unwrap(), expected);
+        assert_eq!(heap.abandoned_locks(has_lock).unwrap(), []);
+        assert!(mutex(live).is_owned_by(me) && !mutex(abandoned).is_locked() && mutex(foreign).is_locked());
     });
 }
 

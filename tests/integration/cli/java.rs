@@ -601,12 +601,10 @@ fn a_replicated_heap_file_keeps_its_synced_entries_when_a_node_crashes() {
         ranks[1].finish();
         wait_for("the view", || (fixture.0.members(&nodes[0]) == 2).then_some(()));
 
-        let check = || fixture.spawn(&format!("scifs java --mount {} {LEDGER} check", nodes[0])).finish();
-        let (mut code, mut found, mut errors) = check();
-        // As after a kill, the first job to enter a monitor that was held at the cut fails, and frees it.
-        if errors.contains("ended while it held the monitor") {
-            (code, found, errors) = check();
-        }
+        // A job would fail on a monitor that was held at the cut.
+        fixture.0.ok(&["heap", "unlock", &format!("{}/ledger.heap", fixture.0.path(&nodes[0]))]);
+        let check = format!("scifs java --mount {} {LEDGER} check", nodes[0]);
+        let (code, found, errors) = fixture.spawn(&check).finish();
         assert_eq!(code, Some(0), "round {round}: {errors}");
         let last = |text: &str| text.lines().rev().find_map(|line| line.parse::<u64>().ok()).unwrap();
         assert!(last(&found) >= last(&synced), "round {round}: found {found} after syncing {synced}");

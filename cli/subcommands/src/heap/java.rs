@@ -1,4 +1,4 @@
-//! What compaction must know about the objects of the JVM adapter; see `jvm-adapter/DESIGN.md`.
+//! What `scifs heap` must know about the objects of the JVM adapter; see `jvm-adapter/DESIGN.md`.
 
 use std::ops::Range;
 
@@ -11,8 +11,15 @@ const PARKING_PAGE_BYTES: usize = 4096;
 #[derive(Debug)]
 pub(super) struct Java;
 
-fn is_java(of: &Type) -> bool {
+pub(super) fn is_java(of: &Type) -> bool {
     of.name.starts_with("java ")
+}
+
+/// Returns the class in the name of a type, which is `java KIND FINGERPRINT CLASS`, or else the kind.
+pub(super) fn class_of(of: &Type) -> &str {
+    let mut words = of.name.splitn(4, ' ').skip(1);
+    let kind = words.next().unwrap_or_default();
+    words.nth(1).filter(|class| !class.is_empty()).unwrap_or(kind)
 }
 
 /// Finds a field in a description, which has the class and then a line `OFFSET BYTES NAME` for each field.

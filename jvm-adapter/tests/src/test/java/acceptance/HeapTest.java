@@ -11,6 +11,7 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
+import scenarios.Abandonment;
 import scenarios.HeapUse;
 
 /** The shared heap is collected, bounded, and larger than any one JVM or node. */
@@ -144,6 +145,26 @@ class HeapTest {
       second.await().assertExit(32);
       assertTrue(result.err().contains("could not pass on its changes"), result::toString);
       assertTrue(result.err().contains("raise --heap"), result::toString);
+    }
+  }
+
+  @Rotating
+  @Test
+  void abandonedMonitorsAreListedAndFreedAtOnce(@TempDir Path directory) throws Exception {
+    Jdk jdk = Jdk.oldest();
+    List<String> options = List.of("--heap", "16M", "--heap-file", "kept");
+    try (DevCluster cluster = new DevCluster(directory, 2, "160M")) {
+      cluster.launch(jdk, 0, options, Job.program(Abandonment.class, "halt")).await().assertExit(0);
+      Path heap = cluster.mount(1).resolve("kept");
+      Job.Result check = Job.run(jdk, Job.scifs(), "heap", "check", heap).assertExit(32);
+      assertEquals(3, check.out().lines().count(), check::toString);
+      assertTrue(check.out().contains("monitor of a java.lang.StringBuilder"), check::toString);
+      assertTrue(check.err().contains("scifs heap unlock"), check::toString);
+
+      Job.run(jdk, Job.scifs(), "heap", "unlock", heap).assertExit(0);
+      Job.run(jdk, Job.scifs(), "heap", "check", heap).assertExit(0);
+      Job next = cluster.launch(jdk, 0, options, Job.program(Abandonment.class, "read"));
+      assertEquals("text\n", next.await().assertExit(0).out());
     }
   }
 

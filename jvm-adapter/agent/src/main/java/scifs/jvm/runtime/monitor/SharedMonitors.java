@@ -258,7 +258,8 @@ public final class SharedMonitors {
       throw Heap.fail(
           "another JVM ended while it held the monitor of a shared "
               + (hold.object == null ? "object" : hold.object.getClass().getTypeName())
-              + ", whose data may be inconsistent; the monitor is now free");
+              + ", whose data may be inconsistent; the monitor is now free, and scifs heap"
+              + " check lists any others");
     }
     context.blockedState = null;
   }
