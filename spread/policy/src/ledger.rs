@@ -54,8 +54,8 @@ struct Account {
     total: f64,
     /// The time in which the other ranks may have fetched the pages that are new in the present attempt.
     fetching: f64,
-    has_failed: bool,
     waited: f64,
+    /// The wait after the latest attempt, or zero unless that has failed.
     pause: f64,
     paused_until: f64,
 }
@@ -92,8 +92,8 @@ impl Ledger {
             }
             let account = self.accounts.entry(interval.phase).or_default();
             account.waited += seconds;
-            let overdraft =
-                if account.has_failed { 0.0 } else { OVERDRAFT + account.waited * SHARE_OF_WAITING };
+            let has_failed = account.pause > 0.0;
+            let overdraft = if has_failed { 0.0 } else { OVERDRAFT + account.waited * SHARE_OF_WAITING };
             let may_start = self.allowance >= -overdraft && self.now >= account.paused_until;
             return (if may_start { Verdict::MaySpread } else { Verdict::Home }, None);
         }
@@ -134,7 +134,6 @@ impl Ledger {
             return Verdict::Home;
         }
         self.allowance += total * (1.0 - SHARE_OF_GAINS) - RETURN_COST;
-        account.has_failed = true;
         account.pause = (pause * 2.0).clamp(FIRST_PAUSE, PAUSE_MAX);
         account.paused_until = self.now + account.pause;
         Verdict::Failed

@@ -192,7 +192,8 @@ fn stopping_the_job_does_not_end_an_attempt() {
 #[test]
 fn each_phase_is_placed_on_its_own() {
     let mut simulation = Simulation::new(&[4; 4], 16);
-    let (mut gaining, mut losing) = (0.0, 0.0);
+    let mut gaining = 0.0;
+    let mut losing = 0.0;
     for _ in 0..40 {
         gaining += simulation.run(1.0, Behaviour { phase: 1, ..Behaviour::new(16, 1.0) }) / 40.0;
         losing += simulation.run(1.0, Behaviour { phase: 2, ..Behaviour::new(16, 0.01) }) / 40.0;
