@@ -13,6 +13,24 @@ use scios::limits::IDLE_TICK_MS;
 use crate::pager::limits::{SHARDS, STALL_TIMEOUT_DIVISOR};
 use crate::pager::shard::Shards;
 
+/// What the watchdog can see of the shards.
+pub(crate) trait Probe {
+    /// Returns whether a thread has entered the shard since the previous call.
+    fn take_entered(&self, index: usize) -> bool;
+
+    fn is_locked(&self, index: usize) -> bool;
+}
+
+impl Probe for Shards {
+    fn take_entered(&self, index: usize) -> bool {
+        Self::take_entered(self, index)
+    }
+
+    fn is_locked(&self, index: usize) -> bool {
+        Self::is_locked(self, index)
+    }
+}
+
 pub(crate) struct StallWatchdog {
     /// The index of the shard being sampled.
     shard: AtomicUsize,
@@ -35,7 +53,7 @@ impl StallWatchdog {
 
     /// Samples one shard and returns true once per stall. It only moves to the next shard after finding this
     /// one unlocked or newly entered, so that load alone never counts as a stall.
-    pub(crate) fn tick(&self, shards: &Shards, now: Nanos) -> bool {
+    pub(crate) fn tick(&self, shards: &impl Probe, now: Nanos) -> bool {
         // The limit excludes time in which the daemon was suspended.
         let elapsed = now.since(Nanos(self.last_tick.swap(now.0, Ordering::Relaxed)));
         let elapsed_ns = elapsed.min(Duration::from_millis(IDLE_TICK_MS)).as_nanos() as u64;
@@ -49,5 +67,40 @@ impl StallWatchdog {
         self.shard.store(next, Ordering::Relaxed);
         self.locked_ns.store(0, Ordering::Relaxed);
         false
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Shards that are locked whenever the watchdog looks.
+    struct Locked {
+        is_entered_between_ticks: bool,
+    }
+
+    impl Probe for Locked {
+        fn take_entered(&self, _: usize) -> bool {
+            self.is_entered_between_ticks
+        }
+
+        fn is_locked(&self, _: usize) -> bool {
+            true
+        }
+    }
+
+    fn stalls_in_a_second(shards: &Locked) -> usize {
+        let watchdog = StallWatchdog::new(Duration::from_secs(1));
+        (0..100).filter(|tick| watchdog.tick(shards, Nanos(tick * 10_000_000))).count()
+    }
+
+    #[test]
+    fn a_shard_that_is_busy_at_every_tick_is_not_stalled() {
+        assert_eq!(stalls_in_a_second(&Locked { is_entered_between_ticks: true }), 0);
+    }
+
+    #[test]
+    fn a_shard_that_stays_locked_is_reported_once() {
+        assert_eq!(stalls_in_a_second(&Locked { is_entered_between_ticks: false }), 1);
     }
 }

@@ -98,16 +98,13 @@ fn stalled_shard_triggers_a_rejoin() {
 }
 
 #[test]
-fn a_shard_that_is_busy_at_every_tick_is_not_stalled() {
+fn entering_a_shard_is_visible_to_the_watchdog() {
     let cluster = Cluster::new(&ClusterOptions { nodes: 1, ..ClusterOptions::default() });
+    // This ends the ticks of the node's own watchdog, which would take the mark first.
+    cluster.nodes[0].rpc.stop();
     let shards = cluster.nodes[0].shards();
-    let watchdog = crate::pager::membership::StallWatchdog::new(std::time::Duration::from_secs(1));
-    for tick in 0..100 {
-        assert!(
-            !shards
-                .with(0, &mut Default::default(), |_| watchdog.tick(shards, scios::Nanos(tick * 10_000_000)))
-        );
-    }
+    shards.take_entered(0);
+    shards.with(0, &mut Default::default(), |_| assert!(shards.take_entered(0) && shards.is_locked(0)));
 }
 
 #[test]
