@@ -33,6 +33,10 @@ impl<T> MruList<T> {
         self.0.iter()
     }
 
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut T> {
+        self.0.iter_mut()
+    }
+
     pub(crate) fn first(&self) -> Option<&T> {
         self.0.first()
     }

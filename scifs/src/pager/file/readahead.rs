@@ -32,10 +32,6 @@ use crate::pager::limits::{
 #[derive(Debug, Default)]
 pub(crate) struct Readahead {
     streams: MruList<Stream>,
-    /// The number of reads for which readahead stays disabled after it proved useless.
-    backoff: u32,
-    /// The length of the latest backoff. The next one is twice as long.
-    last_backoff: u32,
     /// The extents that have had scattered faults, or in a lazy file invalidations.
     extents: FxHashMap<u32, ExtentHistory>,
     upgrades: UpgradePredictor,
@@ -113,6 +109,10 @@ struct Stream {
     upgrades: i8,
     /// The end of the range that is being repeated.
     repeat_end: u32,
+    /// The number of reads for which readahead stays disabled after it proved useless.
+    backoff: u32,
+    /// The length of the latest backoff. The next one is twice as long.
+    last_backoff: u32,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -227,10 +227,6 @@ const INITIAL_WINDOW: u32 = 16;
 /// Long enough to amortize the cost of one useless readahead.
 const BACKOFF_READS: RangeInclusive<u32> = 64..=4096;
 
-/// A window that has grown to this size shows that the contention is over. Short streams must be able to reach
-/// it: the threads of xz lose some pages at the edges of each buffer, and their backoff would grow without end.
-const UNDISTURBED_WINDOW: u32 = 128;
-
 /// Returns the number of scattered faults at which an extent was last fetched, if it has been.
 fn faults_at_last_fetch(faults: u32) -> Option<u32> {
     Some(DENSE_FAULTS << (faults / DENSE_FAULTS).checked_ilog2()?)
@@ -267,21 +263,24 @@ impl Readahead {
     }
 
     /// Records that a page left this node. If it was read ahead but never used, another node is working on
-    /// the same range. Readahead then backs off, or the nodes would keep stealing each other's next pages.
+    /// the same range. The stream then backs off, or the nodes would keep stealing each other's next pages.
     pub(crate) fn on_page_lost(&mut self, page: u32) {
         self.on_strict_write(page);
         if let Some(stream) = self.streams.find(|stream| (stream.next..stream.fetched).contains(&page)) {
-            self.last_backoff = (self.last_backoff * 2).clamp(*BACKOFF_READS.start(), *BACKOFF_READS.end());
-            self.backoff = self.last_backoff;
+            stream.last_backoff =
+                (stream.last_backoff * 2).clamp(*BACKOFF_READS.start(), *BACKOFF_READS.end());
+            stream.backoff = stream.last_backoff;
             stream.window = 0;
             stream.fetched = stream.next;
         }
     }
 
-    /// Ends a backoff, because the nodes now take turns instead of stealing each other's next pages.
+    /// Ends all backoffs, because the nodes now take turns instead of stealing each other's next pages.
     pub(crate) fn end_backoff(&mut self) {
-        self.backoff = 0;
-        self.last_backoff = 0;
+        for stream in self.streams.iter_mut() {
+            stream.backoff = 0;
+            stream.last_backoff = 0;
+        }
     }
 
     fn extent(&mut self, page: u32) -> &mut ExtentHistory {
@@ -447,7 +446,6 @@ impl Readahead {
     pub(crate) fn on_read(&mut self, page: u32, pages: u32) -> Option<Fetch> {
         let end = page.saturating_add(pages);
         let Some(stream) = self.streams.find(|stream| stream.next == page && page > 0) else {
-            self.backoff = self.backoff.saturating_sub(1);
             self.streams.put(Stream {
                 start: page,
                 last: page,
@@ -459,14 +457,14 @@ impl Readahead {
         };
         stream.last = page;
         stream.next = end;
-        if self.backoff > 0 {
-            self.backoff -= 1;
+        if stream.backoff > 0 {
+            stream.backoff -= 1;
             stream.window = 0;
             stream.fetched = end;
             return None;
         }
-        if stream.window >= UNDISTURBED_WINDOW {
-            self.last_backoff = 0;
+        if stream.window >= READAHEAD_PAGES_MAX {
+            stream.last_backoff = 0;
         }
         stream.extend()
     }
@@ -709,20 +707,17 @@ mod tests {
         assert!(fetches(10_000..20_000) <= 3);
     }
 
+    /// A thread of xz overtakes the one that fills its buffer, while the others read and write their own.
     #[test]
-    fn losses_at_the_start_of_each_buffer_do_not_add_up() {
-        const BUFFER_PAGES: u32 = 400;
+    fn a_stream_that_loses_pages_does_not_stop_the_readahead_of_another() {
         let mut readahead = Readahead::default();
-        for start in (0..20).map(|buffer| 4 * BUFFER_PAGES * buffer) {
-            let mut fetches = 0;
-            for page in start..start + BUFFER_PAGES {
-                fetches += u32::from(readahead.on_read(page, 1).is_some());
-                if page == start + 1 {
-                    readahead.on_page_lost(page + 1);
-                }
+        for page in 0..10_000 {
+            if let Some(fetch) = readahead.on_read(page, 1) {
+                readahead.on_page_lost(fetch.first);
             }
-            assert!(fetches > 1, "the buffer at page {start} was not read ahead");
         }
+        readahead.on_read(50_000, 1);
+        assert!(readahead.on_read(50_001, 1).is_some());
     }
 
     #[test]
