@@ -6,7 +6,8 @@
 //!   alone. In a program that divides a file among nodes, they belong to a neighbour.
 //! - When a stream starts over, as in each iteration of a program, its whole range is requested together.
 //! - An extent with many scattered faults is fetched entirely. In a strict file that would make its writers
-//!   fault, so it must look like a lookup table, such as that of XSBench.
+//!   fault, so it must look like a lookup table, such as that of XSBench, or like the data of a thread that
+//!   has moved here: stores take one page after another from other nodes, and none is taken back.
 //! - Scattered loads that are usually followed by stores are treated as stores; see `upgrades`.
 //! - A range that a process has prefetched is mapped entirely at its first fault.
 //!
@@ -84,6 +85,8 @@ struct ExtentHistory {
     was_invalidated: bool,
     scattered_loads: u32,
     scattered_stores: u32,
+    /// A page has moved here for writing since the last scattered store.
+    has_taken_page: bool,
 }
 
 /// One sequential reader.
@@ -137,6 +140,11 @@ impl Stream {
         let length = self.next.saturating_sub(self.start);
         let window = length.min(READAHEAD_PAGES_MAX);
         window.max(length / LONG_READAHEAD_DIVISOR).min(LONG_READAHEAD_PAGES_MAX)
+    }
+
+    fn end_backoff(&mut self) {
+        self.backoff = 0;
+        self.last_backoff = 0;
     }
 
     /// Widens the window after a sequential read, and returns the pages to request now, if any.
@@ -195,6 +203,8 @@ impl Stream {
         self.fetched = end;
         self.window = 0;
         self.repeat_end = end;
+        // A thread of xz overtakes the producer at the start of each use of its buffer. That must not add up.
+        self.end_backoff();
         let fetch_mode = self.advance(page, mode);
         let fetch =
             (pages > 1 || fetch_mode > mode).then_some(Fetch { first: page, pages, wanted: Wanted::All });
@@ -224,12 +234,18 @@ const HUGE_STREAM_PAGES: u32 = READAHEAD_PAGES_MAX + HUGE_FOLIO_PAGES as u32 / 2
 /// The initial window is small because most files are short.
 const INITIAL_WINDOW: u32 = 16;
 
-/// Long enough to amortize the cost of one useless readahead.
-const BACKOFF_READS: RangeInclusive<u32> = 64..=4096;
+/// The first backoff is as long as the window that follows it. The longest amortizes a useless readahead.
+const BACKOFF_READS: RangeInclusive<u32> = INITIAL_WINDOW..=4096;
 
 /// Returns the number of scattered faults at which an extent was last fetched, if it has been.
 fn faults_at_last_fetch(faults: u32) -> Option<u32> {
     Some(DENSE_FAULTS << (faults / DENSE_FAULTS).checked_ilog2()?)
+}
+
+/// Returns the count with which an extent starts again after it has changed. If a fetch was premature, the
+/// next one still needs twice as many faults.
+fn faults_after_change(faults: u32) -> u32 {
+    faults_at_last_fetch(faults).map_or(0, |faults| faults + DENSE_MAPPINGS)
 }
 
 impl Readahead {
@@ -255,6 +271,11 @@ impl Readahead {
         stream.received = stream.received.max(Some(first.saturating_add(pages)));
     }
 
+    /// Records that this node has taken pages of a strict file for writing, of which it had no copy.
+    pub(crate) fn on_taken(&mut self, first: u32) {
+        self.extent(first).has_taken_page = true;
+    }
+
     /// Records that there was no room for the pages from `page` on, so that they are requested again.
     pub(crate) fn on_postponed(&mut self, page: u32) {
         if let Some(stream) = self.streams.find(|stream| (stream.next..stream.fetched).contains(&page)) {
@@ -265,21 +286,25 @@ impl Readahead {
     /// Records that a page left this node. If it was read ahead but never used, another node is working on
     /// the same range. The stream then backs off, or the nodes would keep stealing each other's next pages.
     pub(crate) fn on_page_lost(&mut self, page: u32) {
-        self.on_strict_write(page);
+        if let Some(history) = self.extents.get_mut(&(page / EXTENT_PAGES)) {
+            history.scattered_loads = faults_after_change(history.scattered_loads);
+            history.scattered_stores = faults_after_change(history.scattered_stores);
+        }
         if let Some(stream) = self.streams.find(|stream| (stream.next..stream.fetched).contains(&page)) {
             stream.last_backoff =
                 (stream.last_backoff * 2).clamp(*BACKOFF_READS.start(), *BACKOFF_READS.end());
             stream.backoff = stream.last_backoff;
             stream.window = 0;
             stream.fetched = stream.next;
+            // A repetition requests nothing further, so the lost pages would return one by one.
+            stream.repeat_end = 0;
         }
     }
 
     /// Ends all backoffs, because the nodes now take turns instead of stealing each other's next pages.
     pub(crate) fn end_backoff(&mut self) {
         for stream in self.streams.iter_mut() {
-            stream.backoff = 0;
-            stream.last_backoff = 0;
+            stream.end_backoff();
         }
     }
 
@@ -293,9 +318,7 @@ impl Readahead {
     /// Records that an extent of a strict file is changing, so that it is no lookup table for now.
     fn on_strict_write(&mut self, page: u32) {
         if let Some(history) = self.extents.get_mut(&(page / EXTENT_PAGES)) {
-            // After a fetch that was premature, the next one still needs twice as many faults.
-            history.scattered_loads =
-                faults_at_last_fetch(history.scattered_loads).map_or(0, |faults| faults + DENSE_MAPPINGS);
+            history.scattered_loads = faults_after_change(history.scattered_loads);
         }
     }
 
@@ -380,20 +403,37 @@ impl Readahead {
         }
         let is_scattered = stream.window == 0 && stream.first_fault == Some(first_fault);
         let fetch_mode = stream.advance(page, mode);
-        let mut prediction = Prediction { fetch, mode: fetch_mode, expected: None, expects_store: false };
+        let prediction = Prediction { fetch, mode: fetch_mode, expected: None, expects_store: false };
         match scattered {
             Scattered::Lazy if is_scattered => {
                 self.on_scattered_fault(page, mode, Wanted::All).unwrap_or(prediction)
             }
-            Scattered::Strict { has_room } if is_scattered && mode == Mode::Read => {
-                prediction.expects_store = self.upgrades.on_load();
-                if prediction.expects_store || !has_room {
-                    return prediction;
-                }
-                self.on_scattered_fault(page, mode, Wanted::Written).unwrap_or(prediction)
+            Scattered::Strict { has_room } if is_scattered => {
+                let expects_store = mode == Mode::Read && self.upgrades.on_load();
+                let dense = if !has_room {
+                    None
+                } else if mode == Mode::Write || expects_store {
+                    self.on_scattered_strict_store(page)
+                } else {
+                    self.on_scattered_fault(page, mode, Wanted::Written)
+                };
+                Prediction { expects_store, ..dense.unwrap_or(prediction) }
             }
             _ => prediction,
         }
+    }
+
+    /// Counts a store only if the one before it has moved a page. First touches and stores to a table of which
+    /// this node has a copy are no reason to take pages from others.
+    fn on_scattered_strict_store(&mut self, page: u32) -> Option<Prediction> {
+        let history = self.extents.get_mut(&(page / EXTENT_PAGES))?;
+        let faults = history.scattered_stores;
+        let is_mapping =
+            faults_at_last_fetch(faults).is_some_and(|fetch| faults + 1 < fetch + DENSE_MAPPINGS);
+        if !std::mem::take(&mut history.has_taken_page) && !is_mapping {
+            return None;
+        }
+        self.on_scattered_fault(page, Mode::Write, Wanted::Written)
     }
 
     /// Fetches the extent whenever the number of its faults has doubled.
@@ -703,7 +743,7 @@ mod tests {
             });
             fetched.count()
         };
-        assert_eq!(fetches(0..10_000), 8);
+        assert_eq!(fetches(0..10_000), 10);
         assert!(fetches(10_000..20_000) <= 3);
     }
 
@@ -718,6 +758,44 @@ mod tests {
         }
         readahead.on_read(50_000, 1);
         assert!(readahead.on_read(50_001, 1).is_some());
+    }
+
+    #[test]
+    fn each_pass_over_a_buffer_reads_ahead_again_soon_after_a_loss() {
+        let mut readahead = Readahead::default();
+        for pass in 0..20 {
+            readahead.on_fault(1, Mode::Read, STRICT);
+            readahead.on_fault(2, Mode::Read, STRICT);
+            readahead.on_page_lost(3);
+            let mut fetches = Vec::new();
+            for page in 3..400 {
+                fetches.extend(readahead.on_fault(page, Mode::Read, STRICT).fetch.map(|_| page));
+            }
+            assert_eq!(fetches.first(), Some(&(3 + INITIAL_WINDOW)), "pass {pass}");
+        }
+    }
+
+    #[test]
+    fn scattered_stores_fetch_a_strict_extent_only_if_its_pages_move_here_and_stay() {
+        let first_fetch = |are_taken, is_contended| {
+            let mut readahead = Readahead::default();
+            for fault in 1..150 {
+                if let Some(fetch) = readahead.on_fault(3 * fault, Mode::Write, STRICT).fetch {
+                    return Some((fault, fetch));
+                }
+                if are_taken {
+                    readahead.on_taken(3 * fault);
+                }
+                if is_contended && fault % 8 == 0 {
+                    readahead.on_page_lost(3 * fault);
+                }
+            }
+            None
+        };
+        let whole = Fetch { first: 0, pages: EXTENT_PAGES, wanted: Wanted::Written };
+        assert_eq!(first_fetch(true, false), Some((DENSE_FAULTS + 1, whole)));
+        assert_eq!(first_fetch(true, true), None);
+        assert_eq!(first_fetch(false, false), None);
     }
 
     #[test]

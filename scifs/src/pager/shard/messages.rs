@@ -10,7 +10,7 @@ use super::acks::{IncomingAcks, OutgoingAcks};
 use super::page_states::PageStates;
 use super::section::{Clock, FileCache};
 use super::{DeferredActions, ShardContext, ShardEnv};
-use crate::coherence::{Body, Input, MemberNo, Message, PageId};
+use crate::coherence::{Body, Input, MemberNo, Message, Mode, PageId};
 use crate::pager::file::{Run, generation_of, inode_of};
 use crate::pager::limits::EARLY_MESSAGES_MAX;
 use crate::pager::memory::watermarks;
@@ -104,6 +104,9 @@ impl<'a> ShardContext<'a> {
         {
             // Before the engine wakes the reader, whose next fault depends on this.
             file.readahead().on_received(run.first.index, run.pages.into());
+            if matches!(&message.body, Body::Grant(grant) if grant.mode == Mode::Write) {
+                file.readahead().on_taken(run.first.index);
+            }
             file.doubts().on_received(payload);
         }
         let is_offer = is_eviction(&message);
