@@ -23,10 +23,10 @@ const SHARE_OF_GAINS: f64 = 0.25;
 /// What they may cost at the start, and the most that can be saved up.
 const FIRST_ALLOWANCE: f64 = 0.6;
 const ALLOWANCE_MAX: f64 = 2.0;
-/// A phase that has never failed may start an attempt with this much debt, plus a share of the time for which
-/// it has waited. GraphicsMagick loses in its first short regions, and gains in the long ones that follow.
-const OVERDRAFT: f64 = 0.8;
-const SHARE_OF_WAITING: f64 = 0.25;
+/// A phase that has not been tried needs no allowance. Instead it first runs on rank 0 for this multiple of
+/// the latest failure's cost, or of the debt. GraphicsMagick loses in its short regions, and gains in the long
+/// ones between them.
+const PATIENCE_FACTOR: f64 = 2.0;
 /// The pages return to rank 0 after a failure, which is not measured. This is what it has cost x264.
 const RETURN_COST: f64 = 0.2;
 /// A phase waits this long after its first failure, and twice as long after each further one.
@@ -55,6 +55,7 @@ struct Account {
     /// The time in which the other ranks may have fetched the pages that are new in the present attempt.
     fetching: f64,
     waited: f64,
+    has_gained: bool,
     /// The wait after the latest attempt, or zero unless that has failed.
     pause: f64,
     paused_until: f64,
@@ -67,13 +68,21 @@ pub(crate) struct Ledger {
     efficiency: f64,
     /// What failed attempts may still cost. While this is negative, a phase that has failed starts none.
     allowance: f64,
+    latest_failure_cost: f64,
     accounts: BTreeMap<Phase, Account>,
     now: f64,
 }
 
 impl Ledger {
     pub(crate) fn new(home_cpus: f64) -> Self {
-        Self { home_cpus, efficiency: 1.0, allowance: FIRST_ALLOWANCE, accounts: BTreeMap::new(), now: 0.0 }
+        Self {
+            home_cpus,
+            efficiency: 1.0,
+            allowance: FIRST_ALLOWANCE,
+            latest_failure_cost: 0.0,
+            accounts: BTreeMap::new(),
+            now: 0.0,
+        }
     }
 
     /// Returns the verdict for the next interval, and the gain of this one if threads were away.
@@ -93,8 +102,13 @@ impl Ledger {
             let account = self.accounts.entry(interval.phase).or_default();
             account.waited += seconds;
             let has_failed = account.pause > 0.0;
-            let overdraft = if has_failed { 0.0 } else { OVERDRAFT + account.waited * SHARE_OF_WAITING };
-            let may_start = self.allowance >= -overdraft && self.now >= account.paused_until;
+            let patience = PATIENCE_FACTOR * self.latest_failure_cost.max(-self.allowance);
+            let is_affordable = if has_failed {
+                self.allowance >= 0.0
+            } else {
+                account.has_gained || account.waited >= patience
+            };
+            let may_start = is_affordable && self.now >= account.paused_until;
             return (if may_start { Verdict::MaySpread } else { Verdict::Home }, None);
         }
         // A serial part would have used only one CPU of rank 0.
@@ -121,6 +135,7 @@ impl Ledger {
         let counted = if gain < 0.0 { (gain + fetching.min(interval.seconds)).min(0.0) } else { gain };
         account.fetching += fetching;
         account.total += gain;
+        account.has_gained = account.total > 0.0;
         let credit = CREDIT_MAX + account.fetching.min(account.total * SHARE_OF_GAINS).max(0.0);
         account.balance = (account.balance + counted).min(credit);
         self.allowance += gain * SHARE_OF_GAINS;
@@ -130,9 +145,11 @@ impl Ledger {
         let Account { total, pause, .. } = std::mem::take(account);
         if total > 0.0 {
             // The program may only have reached a serial part. It waits until rank 0 has been measured again.
+            account.has_gained = true;
             account.paused_until = self.now + 2.0 * MEASURING_TIME;
             return Verdict::Home;
         }
+        self.latest_failure_cost = RETURN_COST - total;
         self.allowance += total * (1.0 - SHARE_OF_GAINS) - RETURN_COST;
         account.pause = (pause * 2.0).clamp(FIRST_PAUSE, PAUSE_MAX);
         account.paused_until = self.now + account.pause;

@@ -209,12 +209,15 @@ fn many_losing_phases_share_one_allowance() {
 }
 
 #[test]
-fn new_phase_is_tried_at_once_after_a_few_that_have_lost() {
+fn after_a_loss_only_a_phase_that_lasts_is_tried() {
     let mut simulation = Simulation::new(&[4; 4], 16);
-    for phase in 1..=3 {
-        simulation.run(0.3, Behaviour { phase, ..Behaviour::new(16, 0.01) });
+    for phase in 1..=10 {
+        simulation.run(0.5, Behaviour { phase, ..Behaviour::new(16, 0.01) });
     }
-    assert!(simulation.run(1.0, Behaviour { phase: 4, ..Behaviour::new(16, 1.0) }) > 3.8);
+    assert_eq!(simulation.failures.len(), 1);
+    let gaining = Behaviour { phase: 11, ..Behaviour::new(16, 1.0) };
+    simulation.run(1.0, gaining);
+    assert!(simulation.run(1.0, gaining) > 3.99);
 }
 
 #[test]
