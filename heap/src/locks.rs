@@ -30,7 +30,8 @@ impl Heap {
     ) -> Result<Vec<AbandonedLock<'_>>, Error> {
         let region = self.region();
         let _no_collections = Leader::new(region)?;
-        let (host, me) = (region.platform.host(), region.platform.thread()?);
+        let host = region.platform.host();
+        let me = region.platform.thread()?;
         let mut freed = Vec::new();
         for lock in self.find_abandoned(has_lock)? {
             let mutex = region.memory.mutex(lock.address + MUTEX_OFFSET);

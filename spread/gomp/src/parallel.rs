@@ -234,7 +234,8 @@ impl Pool {
         if site.latest.0 != region {
             site.latest.0 = region;
         }
-        let (order, record) = (&raw const site.latest.0 as usize, site.record);
+        let order = &raw const site.latest.0 as usize;
+        let record = site.record;
         let member = self.assemble(size);
         let execute = || {
             member.give_order(order);

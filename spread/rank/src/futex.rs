@@ -109,7 +109,8 @@ pub(crate) enum Operation {
 impl Operation {
     pub(crate) fn of(call: Call) -> Self {
         let [word, operation, value, timeout, _, bitset] = call.arguments;
-        let (operation, value) = (operation as i32, value as u32);
+        let operation = operation as i32;
+        let value = value as u32;
         let is_real_time = operation & libc::FUTEX_CLOCK_REALTIME != 0;
         let clock = if is_real_time { libc::CLOCK_REALTIME } else { libc::CLOCK_MONOTONIC };
         let any = libc::FUTEX_BITSET_MATCH_ANY as u32;

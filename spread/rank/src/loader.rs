@@ -215,7 +215,8 @@ fn check_executable(path: &Path) -> Result<()> {
 fn open_loadable(path: &Path) -> Option<Elf> {
     let elf = Elf::open(path)?;
     let is_valid = |segment: &Segment| {
-        let (address, bytes) = (segment.p_vaddr(LittleEndian), segment.p_memsz(LittleEndian));
+        let address = segment.p_vaddr(LittleEndian);
+        let bytes = segment.p_memsz(LittleEndian);
         address.checked_add(bytes).is_some_and(|end| end < HOME_GATE as u64)
             && segment.p_filesz(LittleEndian) <= bytes
             && address.wrapping_sub(segment.p_offset(LittleEndian)).is_multiple_of(PAGE_BYTES as u64)

@@ -133,7 +133,8 @@ impl Backing {
     }
 
     fn map(&self, part: &Part) {
-        let (start, bytes) = (part.addresses.start as *mut _, part.addresses.len());
+        let start = part.addresses.start as *mut _;
+        let bytes = part.addresses.len();
         let writable = ProtFlags::READ | ProtFlags::WRITE;
         match self {
             Self::Cluster(file) => file.map(part).unwrap_or_else(|error| report::fail(error)),

@@ -270,7 +270,8 @@ impl Placer {
         let now = clocks::now();
         let elapsed = (now - std::mem::replace(&mut self.reviewed_at, now)).max(1);
         let (mut usages, mut accesses) = runners::measure();
-        let (mut new_bytes, mut ended_rank) = (0, 0);
+        let mut new_bytes = 0;
+        let mut ended_rank = 0;
         self.peak_bytes.retain(|rank, _| ranks.contains(rank));
         for (rank, reply) in ranks.iter().zip(self.ask_for_measurements(peers, &ranks)) {
             let Reply::Measurement(measurement) = reply else { unreachable!("the reply is {reply:?}") };

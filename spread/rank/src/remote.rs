@@ -130,7 +130,8 @@ impl Carrier {
         let (departures, receiver) = mpsc::channel::<Departure>();
         let mut runner = Runner::new();
         let carrier = Self { departures, core: Arc::clone(runner.cpu.core()), recall: Arc::default() };
-        let (recall, sender) = (Arc::clone(&carrier.recall), Arc::clone(sender));
+        let recall = Arc::clone(&carrier.recall);
+        let sender = Arc::clone(sender);
         let carry = move || {
             runner.cpu.attach();
             runner.enlist(thread);

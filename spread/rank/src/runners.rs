@@ -151,7 +151,8 @@ impl Runner {
     pub(crate) fn enlist(&mut self, thread: ThreadId) {
         let core = Arc::clone(self.cpu.core());
         let now = clocks::now();
-        let (active, user_nanos) = (now - core.idle_nanos(now), user_nanos(core.id()));
+        let active = now - core.idle_nanos(now);
+        let user_nanos = user_nanos(core.id());
         let meter = Arc::new(Mutex::new(Meter {
             core,
             thread,

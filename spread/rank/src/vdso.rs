@@ -88,7 +88,8 @@ unsafe extern "C" {
 }
 
 pub(crate) fn map() {
-    let (start, end) = (&raw const scifs_vdso, &raw const scifs_vdso_end);
+    let start = &raw const scifs_vdso;
+    let end = &raw const scifs_vdso_end;
     // SAFETY: the labels enclose constant bytes.
     cpu::map_code(ADDRESS, unsafe { std::slice::from_raw_parts(start, end as usize - start as usize) });
 }

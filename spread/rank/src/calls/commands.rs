@@ -179,7 +179,8 @@ pub(super) fn socket_option(call: &Call) -> Description {
     const NETFILTER: [std::ops::RangeInclusive<u32>; 2] = [64..=65, 96..=131];
     const OPTION_BYTES_MAX: usize = 64 << 10;
     let [_, level, option, value, length, _] = call.arguments;
-    let (level, option) = (level as c_int, option as u32);
+    let level = level as c_int;
+    let option = option as u32;
     let is_set = call.number == libc::SYS_setsockopt;
     // The upper bounds are the last options of Linux 6.17.
     let is_described = match level {

@@ -366,8 +366,10 @@ impl<'a> Invocation<'a> {
         let word = |field| self.get::<usize>(field).expect("the header is accessible");
         let (name_address, name_bytes) =
             (word(name), int(word(name_length)).min(size_of::<sockaddr_storage>()));
-        let (control_address, control_bytes) = (word(control), word(control_length));
-        let (vector_address, pieces) = (word(vector), word(header.plus(offset_of!(msghdr, msg_iovlen))));
+        let control_address = word(control);
+        let control_bytes = word(control_length);
+        let vector_address = word(vector);
+        let pieces = word(header.plus(offset_of!(msghdr, msg_iovlen)));
 
         let mut answers = Vec::from_iter(total.map(|total| (total, INT_BYTES)));
         let (name_copy, control_copy) = if matches!(flow, Flow::Write { .. }) {

@@ -144,7 +144,8 @@ fn end_of_mapping(page: usize, end: usize) -> usize {
     if all == 1 || is_one_mapping(page, all) {
         return end;
     }
-    let (mut inside, mut outside) = (1, all);
+    let mut inside = 1;
+    let mut outside = all;
     while outside - inside > 1 {
         let middle = inside.midpoint(outside);
         if is_one_mapping(page, middle) {

@@ -73,8 +73,10 @@ impl Pace {
 
 /// Returns how much the kernel buffers for a pipe or a socket, or `None` for any other file.
 fn capacity(file: usize) -> Option<usize> {
-    let (mut bytes, mut length) = (0_u32, size_of::<u32>() as u32);
-    let (level, option) = (libc::SOL_SOCKET as usize, libc::SO_SNDBUF as usize);
+    let mut bytes = 0_u32;
+    let mut length = size_of::<u32>() as u32;
+    let level = libc::SOL_SOCKET as usize;
+    let option = libc::SO_SNDBUF as usize;
     let arguments = [file, level, option, &raw mut bytes as usize, &raw mut length as usize];
     if Call::new(libc::SYS_getsockopt, &arguments).make().is_ok() {
         return Some(bytes as usize);

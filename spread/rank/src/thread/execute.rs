@@ -22,7 +22,8 @@ impl Thread {
         } else {
             Path::new(OsStr::from_bytes(path.as_bytes()))
         };
-        let (arguments, environment) = (read_texts(arguments)?, read_texts(environment)?);
+        let arguments = read_texts(arguments)?;
+        let environment = read_texts(environment)?;
         let Some(settings) = self.settings_for(path)? else {
             return self.replace_process(path, &arguments, &environment);
         };

@@ -169,7 +169,8 @@ impl Thread {
         let _absence = peers.begin_absence(&self.process.space)?;
         cpu::accept_signals(self.signals.mask).ok()?;
         times::warn_of_cpu_limit();
-        let (thread, peer) = (self.id(), peers.rank(self.place));
+        let thread = self.id();
+        let peer = peers.rank(self.place);
         let cpu = self.process.cpus.current(thread, self.place);
         let departed = clocks::now();
         let pending =

@@ -72,7 +72,8 @@ impl Thread {
     /// it has handed the lock over, and cannot recover if the page is on another node then.
     fn lock_owned(&self, call: Call) -> Result<usize> {
         let [word, operation, _, timeout, ..] = call.arguments;
-        let (command, id) = (operation as i32 & libc::FUTEX_CMD_MASK, self.id() as u32);
+        let command = operation as i32 & libc::FUTEX_CMD_MASK;
+        let id = self.id() as u32;
         let is_real_time =
             command == libc::FUTEX_LOCK_PI || operation as i32 & libc::FUTEX_CLOCK_REALTIME != 0;
         loop {
