@@ -5,6 +5,7 @@
 #include <fcntl.h>
 #include <linux/capability.h>
 #include <linux/filter.h>
+#include <linux/futex.h>
 #include <mqueue.h>
 #include <net/if.h>
 #include <netinet/in.h>
@@ -319,6 +320,13 @@ static void large_writes_finish_despite_a_timer(void) {
     munmap(data, BYTES);
 }
 
+static void only_private_futexes_need_no_memory(void) {
+    char *word = edge(PROT_NONE);
+    SHOW(syscall(SYS_futex, word, FUTEX_WAKE, 1));
+    SHOW(syscall(SYS_futex, word + 1, FUTEX_WAKE, 1));
+    SHOW(syscall(SYS_futex, word, FUTEX_WAKE_PRIVATE, 1));
+}
+
 static void unknown_calls_fail(void) {
     char *page = map(PAGE);
     SHOW(syscall(1000, page));
@@ -339,7 +347,7 @@ int main(int, char **argv) {
         SCENARIO(outputs_of_failed_calls), SCENARIO(bad_pointers), SCENARIO(reads_lose_no_data),
         SCENARIO(select_stays_within_its_set), SCENARIO(unused_parts_of_buffers_are_not_touched),
         SCENARIO(large_writes_are_not_mixed), SCENARIO(large_writes_finish_despite_a_timer),
-        SCENARIO(unknown_calls_fail),
+        SCENARIO(only_private_futexes_need_no_memory), SCENARIO(unknown_calls_fail),
     };
     return run_scenarios(argv, scenarios, COUNT(scenarios), on_both_threads);
 }

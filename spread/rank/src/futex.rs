@@ -108,6 +108,14 @@ pub(crate) enum Operation {
 
 impl Operation {
     pub(crate) fn of(call: Call) -> Self {
+        match Self::parse(call) {
+            Self::Wake(_) if look_up(call).is_err() => Self::Other,
+            operation => operation,
+        }
+    }
+
+    /// Does the same without looking at the word, which a woken thread may already have unmapped.
+    pub(crate) fn parse(call: Call) -> Self {
         let [word, operation, value, timeout, _, bitset] = call.arguments;
         let operation = operation as i32;
         let value = value as u32;
@@ -133,6 +141,16 @@ impl Operation {
             _ => Self::Other,
         }
     }
+}
+
+/// Fails as the kernel does if it cannot find the page of a futex that is not private.
+fn look_up(call: Call) -> Result<()> {
+    let [word, operation, ..] = call.arguments;
+    let is_private = operation as i32 & libc::FUTEX_PRIVATE_FLAG != 0;
+    if is_private || !word.is_multiple_of(size_of::<u32>()) {
+        return Ok(());
+    }
+    memory::read::<u32>(word).map(drop)
 }
 
 fn read_timeout(address: usize) -> Result<Option<i64>> {
@@ -224,6 +242,7 @@ pub(crate) fn pass_on(mut call: Call) -> Result<usize> {
     let command = operation as i32 & libc::FUTEX_CMD_MASK;
     // The kernel identifies other futexes by their page, which comes and goes.
     if memory::is_shared(word) {
+        look_up(call)?;
         call.arguments[1] |= libc::FUTEX_PRIVATE_FLAG as usize;
     }
     let is_wait = matches!(command, libc::FUTEX_WAIT | libc::FUTEX_WAIT_BITSET);

@@ -38,7 +38,7 @@ impl Thread {
 
     /// Completes a call that has woken some sleepers on the thread's own rank.
     pub(super) fn finish_waking(&self, call: Call, woken: u32) -> Result<usize> {
-        let Operation::Wake(wake) = Operation::of(call) else { return Err(Errno::INVAL) };
+        let Operation::Wake(wake) = Operation::parse(call) else { return Err(Errno::INVAL) };
         Ok((woken + wake.after(woken).map_or(0, |rest| self.process.wake(rest, self.place))) as usize)
     }
 
