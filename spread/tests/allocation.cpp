@@ -57,10 +57,12 @@ static void contended_object() {
     }
 }
 
+static void statistics() { CHECK(mallinfo2().uordblks <= SIZE_MAX / 2); }
+
 int main(int, char **argv) {
     const struct scenario scenarios[] = {
         SCENARIO(each_batch_gets_its_own_pages), SCENARIO(many_objects_are_packed),
-        SCENARIO(isolated_objects_are_ordinary), SCENARIO(contended_object),
+        SCENARIO(isolated_objects_are_ordinary), SCENARIO(contended_object), SCENARIO(statistics),
     };
     return run_scenarios(argv, scenarios, COUNT(scenarios), on_main_thread);
 }

@@ -387,6 +387,26 @@ unsafe extern "C" fn malloc_usable_size(object: *mut c_void) -> usize {
     size.unwrap_or_else(|| reject(object))
 }
 
+/// Exports glibc's statistics with a warning, because they lack the objects of the shared heap.
+macro_rules! export_statistics {
+    ($($name:ident: $symbol:literal;)*) => {$(
+        #[unsafe(no_mangle)]
+        extern "C" fn $name() -> libc::$name {
+            sys::warn("mallinfo does not count the memory that malloc has allocated");
+            // SAFETY: glibc defines the function with this signature, or the program could not call it.
+            unsafe {
+                let original = libc::dlsym(libc::RTLD_NEXT, $symbol.as_ptr());
+                std::mem::transmute::<*mut c_void, extern "C" fn() -> libc::$name>(original)()
+            }
+        }
+    )*};
+}
+
+export_statistics! {
+    mallinfo: c"mallinfo";
+    mallinfo2: c"mallinfo2";
+}
+
 extern "C" fn memalign_for(alignment: usize, size: usize, caller: usize) -> *mut c_void {
     if alignment > PAGE_BYTES || slot().get() == BYPASSED {
         return __libc_memalign(alignment, size);

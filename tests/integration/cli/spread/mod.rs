@@ -255,7 +255,7 @@ fn addresses_are_random_unless_the_personality_forbids_it() {
 fn first_objects_of_a_site_get_their_own_pages_and_a_name() {
     let hosts = Hosts::new("allocation");
     hosts.compile("bin/allocation", "g++ allocation.cpp");
-    assert_native_output(&hosts, 1, "allocation");
+    assert_native_output(&hosts, 1, "allocation").assert_reported_once(&["mallinfo does not count"]);
     let printed = hosts.run(&format!("{SPREAD} --profile allocation contended_object"), 0);
     printed.assert_reported_once(&["contended: memory allocated by make_counter"]);
 }
