@@ -17,6 +17,9 @@ const CREDIT_MAX: f64 = 0.25;
 const NEW_BYTES_PER_SECOND: f64 = 100e6;
 /// ... and otherwise each thread gains this much in a round trip, because it loads a page and then stores.
 const NEW_BYTES_PER_ROUND_TRIP: f64 = 2048.0;
+/// This share of the time in which the threads of rank 0 are stalled too is not excused. Supplying pages slows
+/// them down by half in XSBench, but they stop in GraphicsMagick, where the pages are taken from them.
+const SHARE_OF_STALLS: f64 = 0.4;
 /// Failed attempts may cost this share of the time, and of what other attempts have gained.
 const SHARE_OF_TIME: f64 = 0.03;
 const SHARE_OF_GAINS: f64 = 0.25;
@@ -29,8 +32,8 @@ const ALLOWANCE_MAX: f64 = 2.0;
 const PATIENCE_FACTOR: f64 = 2.0;
 /// The pages return to rank 0 after a failure, which is not measured. This is what it has cost x264.
 const RETURN_COST: f64 = 0.2;
-/// A phase waits this long after its first failure, and twice as long after each further one.
-const FIRST_PAUSE: f64 = 2.0;
+/// After a failure, a phase waits for this multiple of the cost, and at least twice as long as the last time.
+const PAUSE_FACTOR: f64 = 6.0;
 const PAUSE_MAX: f64 = 60.0;
 /// The time constants with which the efficiency of rank 0 is measured, and forgotten while threads are away.
 const MEASURING_TIME: f64 = 0.2;
@@ -71,6 +74,7 @@ pub(crate) struct Ledger {
     latest_failure_cost: f64,
     accounts: BTreeMap<Phase, Account>,
     now: f64,
+    verdict: Verdict,
 }
 
 impl Ledger {
@@ -82,11 +86,22 @@ impl Ledger {
             latest_failure_cost: 0.0,
             accounts: BTreeMap::new(),
             now: 0.0,
+            verdict: Verdict::MaySpread,
         }
     }
 
     /// Returns the verdict for the next interval, and the gain of this one if threads were away.
     pub(crate) fn enter(&mut self, interval: &Interval) -> (Verdict, Option<f64>) {
+        let (verdict, gain) = self.evaluate(interval);
+        self.verdict = verdict;
+        (verdict, gain)
+    }
+
+    pub(crate) fn may_spread(&self) -> bool {
+        self.verdict == Verdict::MaySpread
+    }
+
+    fn evaluate(&mut self, interval: &Interval) -> (Verdict, Option<f64>) {
         let seconds = interval.seconds;
         let samples = || interval.threads.iter().chain(&interval.ended);
         self.now += seconds;
@@ -99,17 +114,7 @@ impl Ledger {
             if active > busy + EXCESS_MIN * seconds {
                 self.approach_efficiency(work / busy, seconds / MEASURING_TIME);
             }
-            let account = self.accounts.entry(interval.phase).or_default();
-            account.waited += seconds;
-            let has_failed = account.pause > 0.0;
-            let patience = PATIENCE_FACTOR * self.latest_failure_cost.max(-self.allowance);
-            let is_affordable = if has_failed {
-                self.allowance >= 0.0
-            } else {
-                account.has_gained || account.waited >= patience
-            };
-            let may_start = is_affordable && self.now >= account.paused_until;
-            return (if may_start { Verdict::MaySpread } else { Verdict::Home }, None);
+            return (self.wait(interval), None);
         }
         // A serial part would have used only one CPU of rank 0.
         let cpus = (busy / seconds).max(1.0);
@@ -117,7 +122,20 @@ impl Ledger {
         // A single interval is long if the user has stopped the job, which says nothing about the placement.
         let gain = gain.max(-LOSS_MAX / 2.0);
         self.approach_efficiency(1.0, seconds / FORGETTING_TIME);
-        (self.judge(interval, gain), Some(gain))
+        // The interval after an attempt still has its last measurements, but must not start the next one.
+        let verdict = if self.may_spread() { self.judge(interval, gain) } else { self.wait(interval) };
+        (verdict, Some(gain))
+    }
+
+    /// Decides whether an attempt may start.
+    fn wait(&mut self, interval: &Interval) -> Verdict {
+        let account = self.accounts.entry(interval.phase).or_default();
+        account.waited += interval.seconds;
+        let has_failed = account.pause > 0.0;
+        let patience = PATIENCE_FACTOR * self.latest_failure_cost.max(-self.allowance);
+        let is_affordable =
+            if has_failed { self.allowance >= 0.0 } else { account.has_gained || account.waited >= patience };
+        if is_affordable && self.now >= account.paused_until { Verdict::MaySpread } else { Verdict::Home }
     }
 
     fn approach_efficiency(&mut self, target: f64, weight: f64) {
@@ -132,7 +150,9 @@ impl Ledger {
         // Fetching new pages does not end an attempt, because it will not recur. XSBench starts with its
         // tables, and a thread of xz that has already run must fetch its dictionary.
         let fetching = fetching_time(interval);
-        let counted = if gain < 0.0 { (gain + fetching.min(interval.seconds)).min(0.0) } else { gain };
+        let excused =
+            fetching.min(interval.seconds - SHARE_OF_STALLS * stalled_time(interval, self.home_cpus));
+        let counted = if gain < 0.0 { (gain + excused).min(0.0) } else { gain };
         account.fetching += fetching;
         account.total += gain;
         account.has_gained = account.total > 0.0;
@@ -151,10 +171,18 @@ impl Ledger {
         }
         self.latest_failure_cost = RETURN_COST - total;
         self.allowance += total * (1.0 - SHARE_OF_GAINS) - RETURN_COST;
-        account.pause = (pause * 2.0).clamp(FIRST_PAUSE, PAUSE_MAX);
+        account.pause = (pause * 2.0).max(self.latest_failure_cost * PAUSE_FACTOR).min(PAUSE_MAX);
         account.paused_until = self.now + account.pause;
         Verdict::Failed
     }
+}
+
+/// Returns how long a busy CPU of rank 0 has done no work, on average.
+fn stalled_time(interval: &Interval, home_cpus: f64) -> f64 {
+    let home = || interval.threads.iter().filter(|sample| sample.rank == 0);
+    let busy = home().map(|sample| sample.active).sum::<f64>().min(home_cpus * interval.seconds);
+    let work: f64 = home().map(|sample| sample.work).sum();
+    (busy - work).max(0.0) / (busy / interval.seconds).max(1.0)
 }
 
 /// Returns how long the other ranks may have needed for their new pages.

@@ -77,26 +77,24 @@ pub struct Review {
 pub struct Policy {
     balancer: Balancer,
     ledger: Ledger,
-    may_spread: bool,
 }
 
 impl Policy {
     /// Takes the CPUs of each rank.
     pub fn new(cpus: &[u32]) -> Self {
-        Self { balancer: Balancer::new(cpus), ledger: Ledger::new(cpus[0].into()), may_spread: true }
+        Self { balancer: Balancer::new(cpus), ledger: Ledger::new(cpus[0].into()) }
     }
 
     /// Returns the rank for a new thread, given the existing ones and their ranks. Pages belong to the rank
     /// that touches them first, so a thread that moved only after some intervals would have to fetch its own
     /// data.
     pub fn admit(&self, threads: impl Iterator<Item = (ThreadId, usize)>) -> usize {
-        if self.may_spread { self.balancer.admit(threads) } else { 0 }
+        if self.ledger.may_spread() { self.balancer.admit(threads) } else { 0 }
     }
 
     pub fn review(&mut self, interval: &Interval) -> Review {
         self.balancer.observe(interval);
         let (verdict, gain) = self.ledger.enter(interval);
-        self.may_spread = verdict == Verdict::MaySpread;
         let moves = match verdict {
             Verdict::MaySpread => self.balancer.balance(&interval.threads),
             Verdict::Home | Verdict::Failed => {

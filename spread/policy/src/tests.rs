@@ -221,6 +221,33 @@ fn after_a_loss_only_a_phase_that_lasts_is_tried() {
 }
 
 #[test]
+fn last_measurements_of_a_failed_attempt_do_not_start_one_for_the_next_phase() {
+    let mut simulation = Simulation::new(&[1, 1], 2);
+    while simulation.failures.is_empty() {
+        simulation.step(Behaviour::new(2, 0.01));
+    }
+    let busy = |sample: &Sample| Sample { active: INTERVAL, ..*sample };
+    let threads = simulation.threads.iter().map(busy).collect();
+    let ended = Some(Sample { rank: 1, active: INTERVAL / 10.0, ..Sample::default() });
+    let interval = Interval { seconds: INTERVAL, phase: 1, threads, ended, ..Interval::default() };
+    assert_eq!(simulation.policy.review(&interval).moves, []);
+}
+
+#[test]
+fn new_pages_excuse_a_loss_unless_they_stop_the_threads_of_rank_0_too() {
+    let fails = |home_active: f64, home_work: f64| {
+        let home = Sample { active: home_active * INTERVAL, work: home_work * INTERVAL, ..Sample::default() };
+        let threads = vec![home, Sample { thread: 1, rank: 1, active: INTERVAL, ..Sample::default() }];
+        let interval = Interval { seconds: INTERVAL, new_bytes: 4 << 20, threads, ..Interval::default() };
+        let mut policy = Policy::new(&[1, 1]);
+        (0..50).any(|_| policy.review(&interval).has_failed)
+    };
+    assert!(!fails(1.0, 0.5), "rank 0 supplies the pages");
+    assert!(!fails(0.0, 0.0), "rank 0 waits at a barrier");
+    assert!(fails(1.0, 0.0));
+}
+
+#[test]
 fn threads_that_only_spin_on_a_crowded_rank_0_spend_most_of_the_time_spread() {
     let mut simulation = Simulation::new(&[32, 32], 64);
     let speed = simulation.run(30.0, Behaviour { home_efficiency: 0.02, ..Behaviour::new(64, 0.2) });
