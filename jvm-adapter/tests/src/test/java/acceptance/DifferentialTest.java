@@ -13,6 +13,7 @@ import programs.ArrayCases;
 import programs.ArraySharingCases;
 import programs.CollectionCases;
 import programs.ConcurrentCases;
+import programs.ConstantCases;
 import programs.ExecutorCases;
 import programs.FileCases;
 import programs.HandleCases;
@@ -65,7 +66,8 @@ class DifferentialTest {
           LoaderCases.class,
           HandleCases.class,
           StoreCases.class,
-          HandoverCases.class);
+          HandoverCases.class,
+          ConstantCases.class);
 
   /** What the optimizing compiler makes of the barriers matters to these. */
   private static final List<Class<?>> OF_BARRIERS =

@@ -52,6 +52,7 @@ public final class Startup {
       Symbols.define(
           "applicationModule", ClassLoader.getSystemClassLoader().getUnnamedModule(), false);
       Symbols.define("platformLoader", ClassLoader.getPlatformClassLoader(), false);
+      Constants.activateParts();
       Job.join(take("scifs.job", "job"), rank, size, image);
       if (rank == 0) {
         Exit.keepAlive();

@@ -89,6 +89,8 @@ public final class ClassRewriter {
     addFields();
     if (info.hasSharedStatics) {
       shareStatics();
+    } else if (info.isJdk && !info.isGlue && !node.name.startsWith("scifs/")) {
+      registerParts();
     }
     if (changes.length() > 0) {
       addConstant(Names.CHANGES, "Ljava/lang/String;", " " + changes);
@@ -278,12 +280,51 @@ public final class ClassRewriter {
     return code;
   }
 
+  /** Returns null if the class has no static initializer. */
+  private MethodNode findInitializer() {
+    for (MethodNode method : node.methods) {
+      if (method.name.equals("<clinit>")) {
+        return method;
+      }
+    }
+    return null;
+  }
+
+  /** Makes one of the JDK's initializers end by naming the objects that it leaves behind. */
+  private void registerParts() {
+    MethodNode initializer = findInitializer();
+    // Native methods describe one process, for example its environment variables.
+    if (initializer == null || info.hasNativeMethods()) {
+      return;
+    }
+    for (AbstractInsnNode instruction : initializer.instructions.toArray()) {
+      if (instruction.getOpcode() == RETURN) {
+        Code end = new Code();
+        for (FieldInfo field : info.fields) {
+          if (mayHaveParts(field)) {
+            end.visitFieldInsn(GETSTATIC, node.name, field.name, field.type.getDescriptor());
+            end.visitLdcInsn(node.name + "." + field.name);
+            end.runtime(
+                Names.CONSTANTS, "registerParts", "(Ljava/lang/Object;Ljava/lang/String;)V");
+          }
+        }
+        initializer.instructions.insertBefore(instruction, end.instructions);
+      }
+    }
+  }
+
+  /** The value of a field with a filter belongs to the job instead. */
+  private boolean mayHaveParts(FieldInfo field) {
+    return field.isStatic()
+        && field.isReference()
+        && !field.isVolatile()
+        && !field.type.getInternalName().equals(Names.STRING)
+        && patches.findStaticFilter(node.name, field.name) == null;
+  }
+
   /** Makes the first JVM that initializes the class run its initializer, and the others wait. */
   private void shareStatics() {
-    MethodNode initializer = null;
-    for (MethodNode method : node.methods) {
-      initializer = method.name.equals("<clinit>") ? method : initializer;
-    }
+    MethodNode initializer = findInitializer();
     if (initializer == null && !info.hasStaticFields()) {
       return;
     }

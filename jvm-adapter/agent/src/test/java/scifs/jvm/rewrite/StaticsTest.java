@@ -1,6 +1,7 @@
 package scifs.jvm.rewrite;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertNull;
 import static org.junit.jupiter.api.Assertions.assertSame;
 import static org.junit.jupiter.api.Assertions.assertThrows;
@@ -102,6 +103,14 @@ class StaticsTest {
   void constantsOfTheJdkAreNamedInsteadOfShared() {
     Program jdk = new Program(Map.of());
     assertNull(jdk.constant("java/util/Optional", Names.STATIC_LAYOUT));
-    assertEquals(List.of("<init>", "register"), jdk.calls("java/util/Optional", "<clinit>"));
+    assertEquals(
+        List.of("<init>", "register", "registerParts"),
+        jdk.calls("java/util/Optional", "<clinit>"));
+  }
+
+  @Test
+  void objectsThatDescribeOneProcessAreNoConstants() {
+    List<String> calls = new Program(Map.of()).calls("java/lang/ProcessEnvironment", "<clinit>");
+    assertFalse(calls.contains("registerParts"), calls::toString);
   }
 }

@@ -15,7 +15,7 @@ public final class Field {
   /** Once the object is shared, only the heap has the value. */
   public final boolean isVolatile;
 
-  final boolean isFinal;
+  public final boolean isFinal;
   final char descriptor;
   public final boolean isReference;
   final int bytes;
