@@ -50,7 +50,7 @@ public final class NativeLibrary {
     Suite.run(NativeLibrary.class, args);
   }
 
-  /** The library's pointer may crash another JVM, so an address of the JVM's own stands for it. */
+  /** The last address is valid in the JVM that reads it, as a pointer of rank 0 can be too. */
   public static void pointers() throws Exception {
     System.load(System.getProperty("library"));
     Class<?> type = Class.forName("sun.misc.Unsafe");
@@ -62,7 +62,7 @@ public final class NativeLibrary {
     compute(() -> getByte.invoke(unsafe, shared));
     getByte.invoke(unsafe, Cell.FIRST);
     System.err.println("all accesses so far were safe");
-    compute(() -> getByte.invoke(unsafe, firstMappedAddress()));
+    print(compute(() -> getByte.invoke(unsafe, firstMappedAddress())));
   }
 
   private static long firstMappedAddress() throws IOException {

@@ -130,10 +130,12 @@ class ForwardingTest {
 
   @Rotating
   @Test
-  void addressThatMayBelongToRankZeroGivesAWarning() throws Exception {
+  void addressThatMayBelongToRankZeroEndsTheJob() throws Exception {
     Job.Result result = Job.distributed(Jdk.newest(), 2, programWithLibrary("pointers"));
-    int safe = result.assertExit(0).err().indexOf("all accesses so far were safe");
+    int safe = result.assertExit(32).err().indexOf("all accesses so far were safe");
     assertTrue(safe >= 0 && result.err().indexOf("valid only on rank 0") > safe, result::toString);
+    assertTrue(result.err().contains("--place"), result::toString);
+    assertEquals("", result.out(), result::toString);
   }
 
   @Test

@@ -1,14 +1,13 @@
 package scifs.jvm.gateway;
 
-import scifs.jvm.job.Job;
 import scifs.jvm.job.Settings;
 import scifs.jvm.patch.OnEntry;
 import scifs.jvm.runtime.heap.Heap;
 
 /**
- * Warns if {@code sun.misc.Unsafe} may be following a pointer of rank 0's native code in another
- * JVM. That JVM has mappings and arenas of its own, and an address does not say where it has come
- * from, so the access can be neither forwarded nor refused.
+ * Ends the job if {@code sun.misc.Unsafe} may be following a pointer of rank 0's native code in
+ * another JVM. An address does not say where it has come from, and the same number can be valid in
+ * both JVMs, so this includes the addresses of that JVM's own mappings and arenas.
  */
 public final class Pointers {
   private static final String UNSAFE = "sun/misc/Unsafe.";
@@ -49,7 +48,7 @@ public final class Pointers {
   })
   public static void check(Object unsafe, long address) {
     if (isWatching && !Heap.contains(address)) {
-      warn();
+      throw refuse(address);
     }
   }
 
@@ -115,14 +114,14 @@ public final class Pointers {
     checkIfAbsolute(unsafe, target, targetOffset);
   }
 
-  private static void warn() {
-    isWatching = false;
-    Job.warnOnce(
-        "native pointers",
-        "rank "
-            + Job.rank()
-            + " uses an address outside the shared heap with Unsafe; if native code has returned"
-            + " it, it is valid only on rank 0, and the job will compute wrong results or crash;"
-            + " keep the thread on rank 0 with --place, or pass --native-everywhere");
+  /** An exception would not do, because a program may catch it and go on without the value. */
+  private static Error refuse(long address) {
+    return Heap.fail(
+        "the thread \""
+            + Thread.currentThread().getName()
+            + "\" has passed the address 0x"
+            + Long.toHexString(address)
+            + " to Unsafe, but native code runs on rank 0, and its pointers are valid only on rank"
+            + " 0; keep the thread there with --place, or pass --native-everywhere");
   }
 }
