@@ -283,4 +283,32 @@ public final class StaticCases {
     Catalog.INSTANCE.reader.join();
     print(Catalog.INSTANCE.size, Catalog.INSTANCE.version);
   }
+
+  /** Its constructor waits for threads that create, read, write and copy its arrays. */
+  private static final class Histogram {
+    static final Histogram INSTANCE = new Histogram();
+
+    final int[] counts = new int[4];
+    final String[] labels = new String[2];
+    int[] copy;
+
+    Histogram() {
+      Thread local = Suite.thread(this::fill);
+      local.start();
+      Suite.join(local);
+      Suite.remotely(this::fill);
+    }
+
+    void fill() {
+      for (int i = 0; i < counts.length; i++) {
+        counts[i] += new int[i].length;
+      }
+      labels[labels[0] == null ? 0 : 1] = "filled";
+      copy = counts.clone();
+    }
+  }
+
+  public static void initializerWaitsForUsersOfItsArrays() {
+    print(Histogram.INSTANCE.counts, Histogram.INSTANCE.labels, Histogram.INSTANCE.copy);
+  }
 }

@@ -10,6 +10,7 @@ import java.util.Map;
 import java.util.concurrent.ConcurrentHashMap;
 import jdk.internal.access.SharedSecrets;
 import scifs.jvm.patch.Bridge;
+import scifs.jvm.rewrite.Companion;
 import scifs.jvm.runtime.barrier.ArrayCopies;
 import scifs.jvm.runtime.jdk.Loading;
 import scifs.jvm.runtime.monitor.Progress;
@@ -87,7 +88,7 @@ final class Namespace {
     definitions.putIfAbsent(name, definition);
     boolean isDefined = false;
     try {
-      Class<?> type = defineClass(loader, expected, bytes, 0, bytes.length, domain, location);
+      Class<?> type = defineRewritten(expected, bytes, domain, location);
       isDefined = true;
       definitions.put(name, definition);
       if (Job.size() > 1) {
@@ -209,8 +210,7 @@ final class Namespace {
     byte[] bytes = definition.localBytes();
     CodeSource source = definition.source();
     try {
-      return defineClass(
-          loader, name, bytes, 0, bytes.length, domainOf(source), locationOf(source));
+      return defineRewritten(name, bytes, domainOf(source), locationOf(source));
     } catch (LinkageError e) {
       // Another thread may have been faster.
       Class<?> loaded = findLoadedClass(loader, name);
@@ -218,6 +218,27 @@ final class Namespace {
         throw e;
       }
       return loaded;
+    }
+  }
+
+  private Class<?> defineRewritten(
+      String name, byte[] bytes, ProtectionDomain domain, String location) {
+    int length = Companion.startIn(bytes);
+    // The companion comes first, because other threads can use the class as soon as it is defined.
+    if (length < bytes.length) {
+      defineCompanion(Companion.extract(bytes), domain, location);
+    }
+    return defineClass(loader, name, bytes, 0, length, domain, location);
+  }
+
+  private void defineCompanion(byte[] bytes, ProtectionDomain domain, String location) {
+    try {
+      defineClass(loader, null, bytes, 0, bytes.length, domain, location);
+    } catch (LinkageError e) {
+      // Another thread or an earlier attempt may have defined it.
+      if (findLoadedClass(loader, Loading.nameOf(bytes)) == null) {
+        throw e;
+      }
     }
   }
 

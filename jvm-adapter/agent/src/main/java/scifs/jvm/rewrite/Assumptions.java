@@ -16,6 +16,7 @@ public final class Assumptions extends Hierarchy {
   private static final char ORIGIN = 'O';
   private static final char DECLARATION = 'D';
   private static final char INITIALIZED = 'I';
+  private static final char COMPANIONS = 'C';
 
   private final Hierarchy source;
   private final Set<String> recorded = new HashSet<>();
@@ -36,6 +37,7 @@ public final class Assumptions extends Hierarchy {
     return switch (kind) {
       case ORIGIN -> hierarchy.isJdk(name) ? 1 : 0;
       case INITIALIZED -> hierarchy.isInitialized(name) ? 1 : 0;
+      case COMPANIONS -> hierarchy.definesCompanions() ? 1 : 0;
       default -> {
         ClassInfo info = hierarchy.find(name);
         yield info == null ? 0 : info.fingerprint();
@@ -109,6 +111,12 @@ public final class Assumptions extends Hierarchy {
       record(INITIALIZED, name);
     }
     return isInitialized;
+  }
+
+  @Override
+  protected boolean definesCompanions() {
+    record(COMPANIONS, "");
+    return source.definesCompanions();
   }
 
   @Override

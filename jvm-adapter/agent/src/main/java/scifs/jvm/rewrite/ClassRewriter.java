@@ -48,6 +48,9 @@ public final class ClassRewriter {
   private final List<MethodNode> generated = new ArrayList<>();
   private int suffixes;
 
+  /** Null if the class keeps its array barriers itself. */
+  private final Companion companion;
+
   private ClassRewriter(byte[] bytes, boolean isHidden, Hierarchy hierarchy, Patches patches) {
     this.hierarchy = hierarchy;
     this.patches = patches;
@@ -59,6 +62,9 @@ public final class ClassRewriter {
     } else {
       reader.accept(node, ClassReader.EXPAND_FRAMES);
     }
+    boolean needsCompanion = info.hasSharedStatics && !isHidden && findInitializer() != null;
+    companion =
+        needsCompanion && hierarchy.definesCompanions() ? new Companion(info.name, bytes) : null;
   }
 
   public static byte[] rewrite(
@@ -100,7 +106,7 @@ public final class ClassRewriter {
       generated.add(classHashCode());
     }
     node.methods.addAll(generated);
-    return write();
+    return companion == null ? write() : companion.appendTo(write(), node.version);
   }
 
   private byte[] write() {
@@ -202,7 +208,14 @@ public final class ClassRewriter {
     if (generatedOnUse.add(name + descriptor)) {
       Code barrier = ArrayBarriers.generate(this, operation, descriptor);
       barrier.name = name;
-      generated.add(barrier);
+      if (companion != null) {
+        companion.add(barrier);
+      } else {
+        generated.add(barrier);
+      }
+    }
+    if (companion != null) {
+      return new MethodInsnNode(INVOKESTATIC, companion.name(), name, descriptor, false);
     }
     return new MethodInsnNode(INVOKESTATIC, node.name, name, descriptor, info.isInterface);
   }

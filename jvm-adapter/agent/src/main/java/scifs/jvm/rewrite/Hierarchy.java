@@ -26,6 +26,11 @@ public abstract class Hierarchy {
     return false;
   }
 
+  /** Returns whether the code that defines a rewritten class also defines its {@link Companion}. */
+  protected boolean definesCompanions() {
+    return false;
+  }
+
   /** Returns whether each JVM loads the library of a class's native methods. */
   protected boolean runsNativeCodeEverywhere(String name) {
     return false;

@@ -92,6 +92,12 @@ final class LoaderHierarchy extends Hierarchy {
         && !ClassPool.isBuiltIn(source);
   }
 
+  /** The JVM itself defines the classes of the boot loader. */
+  @Override
+  protected boolean definesCompanions() {
+    return !loader.refersTo(null);
+  }
+
   @Override
   protected boolean mayBeGuarded(String owner, String method, String descriptor) {
     boolean isInImage = jdkModuleOf(owner) == Object.class.getModule();
