@@ -140,6 +140,7 @@ export! {
     fn warn(message: JString);
     fn define_type(name: JString, description: JString, size: jint, references: jint[], element_bytes: jint, is_immutable: jboolean) -> jint;
     fn type_name(address: jlong) -> JString;
+    fn abandoned_types() -> JString;
     fn intern(id: jint, bytes: jbyte[]) -> jlong;
     fn allocate_page() -> jlong;
     fn bind(name: JString, address: jlong, may_replace: jboolean) -> jboolean;
@@ -356,6 +357,12 @@ fn define_type(
 
 fn type_name<'l>(env: &mut Env<'l>, _: JClass<'l>, address: jlong) -> Outcome<JString<'l>> {
     JString::from_str(env, &or_fail(attachment().heap.type_of(address as usize)).0.name)
+}
+
+fn abandoned_types<'l>(env: &mut Env<'l>, _: JClass<'l>) -> Outcome<JString<'l>> {
+    let locks = or_fail(attachment().heap.abandoned_locks(|of| of.name.starts_with("java ")));
+    let names: Vec<&str> = locks.iter().map(|lock| &*lock.of.name).collect();
+    JString::from_str(env, names.join("\n"))
 }
 
 fn allocate(_: EnvUnowned<'_>, _: JClass<'_>, allocator: jint, id: jint, length: jint) -> jlong {

@@ -2,11 +2,17 @@ package scenarios;
 
 import scifs.Cluster;
 
-/** Locks three objects of a heap file, and with the argument {@code halt} never unlocks them. */
+/**
+ * Locks three objects of a heap file. With the argument {@code halt} it never unlocks them, and
+ * with {@code idle} it leaves them alone.
+ */
 public final class Abandonment {
   private record Data(StringBuilder text, int[] numbers) {}
 
   public static void main(String[] args) {
+    if (args[0].equals("idle")) {
+      return;
+    }
     if (args[0].equals("halt")) {
       Cluster.bind("data", new Data(new StringBuilder("text"), new int[1]));
     }

@@ -1,6 +1,7 @@
 package acceptance;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.nio.file.Path;
@@ -161,10 +162,17 @@ class HeapTest {
       assertTrue(check.out().contains("monitor of a java.lang.StringBuilder"), check::toString);
       assertTrue(check.err().contains("scifs heap unlock"), check::toString);
 
+      Job.Result idle =
+          cluster.launch(jdk, 0, options, Job.program(Abandonment.class, "idle")).await();
+      assertTrue(idle.assertExit(0).err().contains("1 of java.lang.StringBuilder"), idle::toString);
+      assertTrue(idle.err().contains("scifs heap unlock"), idle::toString);
+
       Job.run(jdk, Job.scifs(), "heap", "unlock", heap).assertExit(0);
       Job.run(jdk, Job.scifs(), "heap", "check", heap).assertExit(0);
-      Job next = cluster.launch(jdk, 0, options, Job.program(Abandonment.class, "read"));
-      assertEquals("text\n", next.await().assertExit(0).out());
+      Job.Result next =
+          cluster.launch(jdk, 0, options, Job.program(Abandonment.class, "read")).await();
+      assertEquals("text\n", next.assertExit(0).out());
+      assertFalse(next.err().contains("scifs heap unlock"), next::toString);
     }
   }
 

@@ -5,6 +5,7 @@ import java.util.Arrays;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import scifs.jvm.runtime.Native;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.heap.ServiceThread;
 import scifs.jvm.runtime.jdk.Updates;
@@ -64,6 +65,10 @@ public final class Job {
     hasLastingHeap = Boolean.parseBoolean(Startup.take("scifs.lastingHeap", "false"));
     Services.start(ownRank, ownSize, hasLastingHeap);
     Checkpoints.initialize();
+    // A restarted job takes over the monitors of its predecessor.
+    if (ownRank == 0 && hasLastingHeap && !Native.isRestartable()) {
+      AbandonedMonitors.report();
+    }
     String name = "java job " + id;
     String placement = Startup.take("scifs.place", "");
     Job job = ownRank == 0 ? new Job(name, ownSize, placement, image) : null;

@@ -82,6 +82,12 @@ public final class Native {
 
   public static native String typeName(long address);
 
+  /**
+   * Returns a line with the name of the type for each reachable object whose monitor a dead process
+   * holds. It reads the whole heap, and waits for a collection that is running.
+   */
+  public static native String abandonedTypes();
+
   /** Objects from different allocators, which any small number names, are on different pages. */
   public static native long allocate(int allocator, int type, int length);
 

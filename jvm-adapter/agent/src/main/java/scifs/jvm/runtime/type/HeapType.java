@@ -240,6 +240,12 @@ public final class HeapType {
     return type;
   }
 
+  /** Returns the key of the class in the name of a type, or else the kind. */
+  public static String classIn(String name) {
+    String[] words = name.split(" ", 4);
+    return words.length == 4 && !words[3].isEmpty() ? words[3] : words[1];
+  }
+
   private static Kind parseKind(String word) {
     for (Kind kind : Kind.values()) {
       if (kind.name().equals(word)) {
