@@ -6,6 +6,7 @@ import static programs.Suite.print;
 import java.io.StringReader;
 import java.math.BigDecimal;
 import java.math.BigInteger;
+import java.time.DayOfWeek;
 import java.time.LocalDate;
 import java.time.format.DateTimeFormatter;
 import java.time.temporal.TemporalField;
@@ -70,6 +71,13 @@ public final class ConstantCases {
     print(compute(() -> fields.contains(WeekFields.ISO.dayOfWeek())));
     print(compute(() -> fields.add(WeekFields.SUNDAY_START.weekOfMonth())));
     print(fields.contains(WeekFields.SUNDAY_START.weekOfMonth()), fields.size());
+  }
+
+  /** No initializer creates this definition of a week. */
+  public static void fieldThatIsCreatedOnDemandIsFoundInASet() {
+    Set<TemporalField> fields = new HashSet<>();
+    fields.add(WeekFields.of(DayOfWeek.FRIDAY, 2).weekOfYear());
+    print(compute(() -> fields.contains(WeekFields.of(DayOfWeek.FRIDAY, 2).weekOfYear())));
   }
 
   public static void smallNumbersAreCached() {

@@ -9,6 +9,7 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.FieldSource;
 import scenarios.CyclicInitializers;
+import scenarios.LocalRegistries;
 import scenarios.LocalSetting;
 import scenarios.Stopping;
 import scenarios.Unshareable;
@@ -31,6 +32,19 @@ class DivergenceTest {
     assertLinesMatch(
         List.of("scifs: java.beans.Beans.setDesignTime affects only the threads of rank 1; .*"),
         result.err().lines().filter(line -> line.contains("affects only")).toList(),
+        result::toString);
+  }
+
+  @ParameterizedTest
+  @FieldSource("acceptance.Jdk#ALL")
+  void registriesOfOneJvmAreReportedByName(Jdk jdk) throws Exception {
+    Job.Result result = Job.distributed(jdk, 2, Job.program(LocalRegistries.class)).assertExit(0);
+    assertLinesMatch(
+        List.of(
+            "scifs: java.util.logging.Level.<init> affects only the threads of rank 0; .*",
+            "scifs: .*MBeanServer.registerMBean affects only the threads of rank 0; .*",
+            "scifs: java.awt.EventQueue has a separate event thread on rank 1; .*"),
+        result.err().lines().filter(line -> line.contains("--place")).toList(),
         result::toString);
   }
 

@@ -11,11 +11,14 @@ import scifs.jvm.runtime.object.Jdk;
 
 /**
  * Handles the public methods that change static fields of the JDK. Every JVM repeats such a call,
- * or the job warns that it affects only one. {@code SettersTest} looks for further methods.
+ * or the job warns that it affects only one. {@code SettersTest} and {@code MutableStaticsTest}
+ * look for further methods.
  */
 public final class Setters {
   /** Is set while the current thread runs a setter for the whole job. */
   private static final ThreadLocal<Boolean> IS_REPEATING = new ThreadLocal<>();
+
+  private static volatile boolean hasWarnedOfEventThread;
 
   private Setters() {}
 
@@ -72,12 +75,15 @@ public final class Setters {
    * JVM, or the JDK also calls them while it initializes each JVM.
    */
   @OnEntry({
+    "com/sun/jmx/mbeanserver/JmxMBeanServer.createMBean",
+    "com/sun/jmx/mbeanserver/JmxMBeanServer.registerMBean",
     "java/beans/Beans.setDesignTime",
     "java/beans/Beans.setGuiAvailable",
     "java/beans/Introspector.setBeanInfoSearchPath",
     "java/beans/PropertyEditorManager.registerEditor",
     "java/beans/PropertyEditorManager.setEditorSearchPath",
     "java/net/URLConnection.setDefaultUseCaches(Z",
+    "java/rmi/server/LogStream.log",
     "java/rmi/server/LogStream.setDefaultStream",
     "java/rmi/server/RemoteServer.setLog",
     "java/security/IdentityScope.setSystemScope",
@@ -85,14 +91,18 @@ public final class Setters {
     "java/time/zone/ZoneRulesProvider.refresh",
     "java/time/zone/ZoneRulesProvider.registerProvider",
     "java/util/ResourceBundle.clearCache",
+    "java/util/logging/Level.<init>",
     "javax/imageio/ImageIO.setCacheDirectory",
     "javax/imageio/ImageIO.setUseCache",
+    "javax/imageio/spi/IIORegistry.getDefaultInstance",
     "javax/print/PrintServiceLookup.registerService",
     "javax/print/PrintServiceLookup.registerServiceProvider",
+    "javax/print/attribute/standard/MediaSize.<init>",
     "javax/sql/rowset/spi/SyncFactory.registerProvider",
     "javax/sql/rowset/spi/SyncFactory.setJNDIContext",
     "javax/sql/rowset/spi/SyncFactory.setLogger",
-    "javax/sql/rowset/spi/SyncFactory.unregisterProvider"
+    "javax/sql/rowset/spi/SyncFactory.unregisterProvider",
+    "javax/tools/StandardLocation.locationFor"
   })
   public static void warnIfOfApplication() {
     if (!Gateway.isActive()) {
@@ -108,6 +118,19 @@ public final class Setters {
               + " affects only the threads of rank "
               + Job.rank()
               + "; keep the threads that depend on it there with --place");
+    }
+  }
+
+  /** Programs rely on one event thread to exclude their handlers from each other. */
+  @OnEntry({"java/awt/EventQueue.invokeAndWait", "java/awt/EventQueue.invokeLater"})
+  public static void warnOfSecondEventThread() {
+    if (Gateway.isRemote() && !hasWarnedOfEventThread) {
+      hasWarnedOfEventThread = true;
+      Job.warnOnce(
+          "event threads",
+          "java.awt.EventQueue has a separate event thread on rank "
+              + Job.rank()
+              + "; keep the threads that use it on rank 0 with --place");
     }
   }
 

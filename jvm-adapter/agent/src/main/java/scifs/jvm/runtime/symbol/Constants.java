@@ -5,7 +5,6 @@ import static scifs.jvm.runtime.heap.Heap.U;
 import java.util.HashMap;
 import java.util.IdentityHashMap;
 import java.util.Map;
-import scifs.jvm.patch.OnReturn;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.object.Addresses;
 import scifs.jvm.runtime.object.Identities;
@@ -98,12 +97,6 @@ public final class Constants {
       }
       Identities.list(part.getKey(), part.getValue());
     }
-  }
-
-  /** Currencies are compared by identity, and are created on demand. */
-  @OnReturn("java/util/Currency.<init>")
-  public static void registerCurrency(Object currency, String code) {
-    register(currency, "currency " + code);
   }
 
   /** Names an object whose monitor even the JDK's code locks in all JVMs at once. */
