@@ -341,4 +341,24 @@ public final class SetupCases {
     Security.setProperty("networkaddress.cache.ttl", "7");
     print(compute(() -> Security.getProperty("networkaddress.cache.ttl")));
   }
+
+  private static List<String> propertiesOfViews() {
+    return System.getProperties().stringPropertyNames().stream()
+        .filter(name -> name.startsWith("view."))
+        .sorted()
+        .toList();
+  }
+
+  public static void propertiesAreRemovedThroughViews() {
+    for (String name : List.of("key", "entry", "value", "kept")) {
+      System.setProperty("view." + name, "of " + name);
+    }
+    System.getProperties().keySet().removeIf("view.key"::equals);
+    print(compute(SetupCases::propertiesOfViews));
+    remotely(
+        () -> System.getProperties().entrySet().removeIf(e -> e.getKey().equals("view.entry")));
+    print(propertiesOfViews());
+    remotely(() -> System.getProperties().values().remove("of value"));
+    print(propertiesOfViews());
+  }
 }

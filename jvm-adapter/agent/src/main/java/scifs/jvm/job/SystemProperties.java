@@ -10,6 +10,7 @@ import java.util.concurrent.ConcurrentHashMap;
 import java.util.function.BiFunction;
 import java.util.function.Function;
 import java.util.function.Supplier;
+import scifs.jvm.patch.OnReturn;
 import scifs.jvm.runtime.object.Jdk;
 import scifs.jvm.runtime.symbol.Symbols;
 
@@ -27,8 +28,26 @@ final class SystemProperties extends ConcurrentHashMap<Object, Object> {
 
   private static SystemProperties replica;
 
+  /** The entries that all JVMs have. Only a change that is in progress differs from them. */
+  private final Map<Object, Object> published;
+
+  /** Has the hook, which runs while the JVM starts and so must not initialize the outer class. */
+  public static final class Removals {
+    private Removals() {}
+
+    /** Iterators and {@code removeIf} bypass the methods that a subclass can override. */
+    @OnReturn("java/util/concurrent/ConcurrentHashMap.replaceNode")
+    public static Object afterReplacing(Object previous, Object map, Object key) {
+      if (map instanceof SystemProperties properties) {
+        properties.publishIfRemoved(key);
+      }
+      return previous;
+    }
+  }
+
   private SystemProperties(Map<Object, Object> entries) {
     super.putAll(entries);
+    published = new ConcurrentHashMap<>(this);
   }
 
   /** Replaces this JVM's properties with those of rank 0. */
@@ -65,17 +84,25 @@ final class SystemProperties extends ConcurrentHashMap<Object, Object> {
   /** Applies an operation here, and its effect everywhere else, before any other change starts. */
   private <T> T change(Supplier<T> operation) {
     synchronized (Job.current().propertiesLock) {
-      Map<Object, Object> before = new HashMap<>(this);
       try {
         return operation.get();
       } finally {
         // An operation on many entries can fail after it has changed some.
-        publishChanges(before);
+        publishChanges();
       }
     }
   }
 
-  private void publishChanges(Map<Object, Object> before) {
+  private void publishIfRemoved(Object key) {
+    if (published.containsKey(key) && !containsKey(key)) {
+      synchronized (Job.current().propertiesLock) {
+        publishChanges();
+      }
+    }
+  }
+
+  private void publishChanges() {
+    Map<Object, Object> before = new HashMap<>(published);
     Map<Object, Object> written = new HashMap<>();
     for (Map.Entry<Object, Object> entry : entrySet()) {
       if (before.remove(entry.getKey()) != entry.getValue()) {
@@ -90,8 +117,11 @@ final class SystemProperties extends ConcurrentHashMap<Object, Object> {
 
   /** This does not lock the {@code Properties}, whose holder may be waiting for its own turn. */
   private void apply(Map<Object, Object> written, List<Object> removed) {
+    published.putAll(written);
     super.putAll(written);
     for (Object key : removed) {
+      // This comes first, or the removal would count as a new change.
+      published.remove(key);
       super.remove(key);
     }
   }
