@@ -9,6 +9,7 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.FieldSource;
 import scenarios.CyclicInitializers;
+import scenarios.InitializerCallback;
 import scenarios.LocalRegistries;
 import scenarios.LocalSetting;
 import scenarios.Stopping;
@@ -53,6 +54,14 @@ class DivergenceTest {
     Job.Result result = Job.distributed(Jdk.oldest(), 2, Job.program(CyclicInitializers.class));
     assertTrue(
         result.assertExit(32).err().contains("needs scenarios.CyclicInitializers$Facade"),
+        result::toString);
+  }
+
+  @Test
+  void forwardedCallThatNeedsItsCallersInitializerEndsTheJob() throws Exception {
+    Job.Result result = Job.distributed(Jdk.oldest(), 2, Job.program(InitializerCallback.class));
+    assertTrue(
+        result.assertExit(32).err().contains("needs scenarios.InitializerCallback$Driver"),
         result::toString);
   }
 

@@ -1,7 +1,6 @@
 package scifs.jvm.gateway;
 
 import java.io.IOException;
-import java.lang.StackWalker.StackFrame;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.Arrays;
@@ -14,7 +13,6 @@ import scifs.jvm.patch.Forward;
 import scifs.jvm.patch.Intercept;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.jdk.NativePackages;
-import scifs.jvm.runtime.monitor.ThreadContext;
 import scifs.jvm.runtime.object.Jdk;
 
 /**
@@ -89,28 +87,12 @@ public final class NativeCode {
     Class<?> parent = type.getSuperclass();
     // Rank 0 cannot start before the superclass is done, whose initializer has led here.
     if (Gateway.isRemote() && !Heap.U.shouldBeInitialized(parent)) {
-      StackWalker walker = StackWalker.getInstance(StackWalker.Option.RETAIN_CLASS_REFERENCE);
-      Object[] unfinished =
-          walker.walk(
-              frames ->
-                  frames
-                      .filter(frame -> frame.getMethodName().equals("<clinit>"))
-                      .map(StackFrame::getDeclaringClass)
-                      .filter(initialized -> initialized != type)
-                      .toArray());
-      Calls.call(0, () -> initializeForCaller(type, unfinished));
+      Calls.call(0, () -> initializeForCaller(type));
     }
   }
 
-  private static Void initializeForCaller(Class<?> type, Object[] unfinished) {
-    ThreadContext context = ThreadContext.of(Thread.currentThread());
-    Object[] outer = context.unfinishedInCaller;
-    context.unfinishedInCaller = unfinished;
-    try {
-      Heap.U.ensureClassInitialized(type);
-    } finally {
-      context.unfinishedInCaller = outer;
-    }
+  private static Void initializeForCaller(Class<?> type) {
+    Heap.U.ensureClassInitialized(type);
     return null;
   }
 

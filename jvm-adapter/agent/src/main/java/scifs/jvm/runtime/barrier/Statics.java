@@ -1,6 +1,6 @@
 package scifs.jvm.runtime.barrier;
 
-import java.util.Arrays;
+import java.util.function.Predicate;
 import jdk.internal.vm.annotation.ForceInline;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.mirror.Changes;
@@ -61,15 +61,19 @@ public final class Statics {
 
   /** Returns whether this JVM runs the class's initializer. If not, that has completed. */
   public static boolean claim(Class<?> owner) {
-    Object[] unfinished = ThreadContext.of(Thread.currentThread()).unfinishedInCaller;
-    if (unfinished != null && Arrays.asList(unfinished).contains(owner)) {
+    ClassPool.Entry entry = of(owner).entry;
+    Predicate<Class<?>> isOfCaller = ThreadContext.of(Thread.currentThread()).isInitializedByCaller;
+    // Plain Java would show the unfinished class to this one thread, which a second JVM cannot do.
+    if (isOfCaller != null && entry.isInitializing() && isOfCaller.test(owner)) {
       throw Heap.fail(
-          "a class with native methods is initialized on rank 0, and needs "
+          "native code or another call that runs in "
+              + Heap.jvmName()
+              + " needs "
               + owner.getName()
               + ", whose initializer is waiting for it on another rank; use that class in the main"
               + " thread first");
     }
-    return of(owner).entry.claim(owner);
+    return entry.claim(owner);
   }
 
   public static void complete(Class<?> owner) {

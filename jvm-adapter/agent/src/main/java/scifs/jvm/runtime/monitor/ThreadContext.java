@@ -50,8 +50,8 @@ public final class ThreadContext {
   /** The addresses of the monitors for which it has said so during this call. */
   Longs lent;
 
-  /** The classes that the caller of a proxy is initializing, or null if that is unknown. */
-  public Object[] unfinishedInCaller;
+  /** Asks the caller of a proxy whether it is running the initializer of a class, or is null. */
+  public Predicate<Class<?>> isInitializedByCaller;
 
   /** The number of its monitors that were locked before their object was shared. */
   int adopted;
