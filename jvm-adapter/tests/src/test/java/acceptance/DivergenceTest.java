@@ -3,12 +3,14 @@ package acceptance;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertLinesMatch;
 import static org.junit.jupiter.api.Assertions.assertTrue;
+import static org.junit.jupiter.api.Assumptions.assumeTrue;
 
 import java.util.List;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.FieldSource;
 import scenarios.CyclicInitializers;
+import scenarios.ForeignPointer;
 import scenarios.InitializerCallback;
 import scenarios.LocalRegistries;
 import scenarios.LocalSetting;
@@ -75,6 +77,16 @@ class DivergenceTest {
             "writableMapping: at home 2",
             "cases run: 1"),
         result.out().lines().toList(),
+        result::toString);
+  }
+
+  @Test
+  void pointerOfOneProcessCanBeKeptButNotFollowedElsewhere() throws Exception {
+    assumeTrue(Jdk.newest().version() >= 22);
+    Job.Result result = Job.distributed(Jdk.newest(), 2, Job.program(ForeignPointer.class));
+    assertLinesMatch(
+        List.of("true", ".*valid only in rank 0 .*--place", "followed"),
+        result.assertExit(0).out().lines().toList(),
         result::toString);
   }
 }

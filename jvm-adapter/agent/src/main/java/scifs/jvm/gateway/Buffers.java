@@ -25,6 +25,8 @@ import scifs.jvm.runtime.type.Customization;
  */
 public final class Buffers {
   private static final String SEGMENT = "jdk/internal/foreign/NativeMemorySegmentImpl";
+  private static final String RESIZE =
+      "jdk/internal/foreign/AbstractMemorySegmentImpl.reinterpretInternal since 22";
 
   /** A larger view is more likely to be memory that keeps changing. */
   private static final int NATIVE_COPY_BYTES_MAX = 16 << 20;
@@ -62,6 +64,22 @@ public final class Buffers {
     }
   }
 
+  /** An empty segment, which any JVM may keep and pass on, but only its owner may enlarge. */
+  private static final class Pointer implements Region {
+    final Node owner = Job.here();
+    final String ownerName = Heap.jvmName();
+    private final long address;
+
+    Pointer(long address) {
+      this.address = address;
+    }
+
+    @Override
+    public long localAddress() {
+      return address;
+    }
+  }
+
   /** The fields of buffers or of segments. */
   private static final class Fields extends Customization {
     static final Fields OF_BUFFER =
@@ -70,11 +88,13 @@ public final class Buffers {
     /** Null on a JDK whose segments are not part of {@code java.base}. */
     static final Fields OF_SEGMENT = ofSegments();
 
+    final Class<?> declaring;
     final long region;
     final long address;
 
     Fields(Class<?> base, Class<?> declaring, String addressField) {
       super(base);
+      this.declaring = declaring;
       region = Jdk.offset(declaring, Names.REGION);
       address = Jdk.offset(declaring, addressField);
     }
@@ -94,6 +114,8 @@ public final class Buffers {
       Region found = regionOf(object);
       if (found == null && !isEmpty(object)) {
         found = new PrivateRegion(start);
+      } else if (found == null && !(object instanceof Buffer)) {
+        found = new Pointer(start);
       }
       if (found != null) {
         Heap.U.putReference(object, region, new Place(found, start - found.localAddress()));
@@ -112,8 +134,8 @@ public final class Buffers {
       if (object instanceof Buffer buffer) {
         return buffer.capacity() == 0;
       }
-      Class<?> declaring = ClassKeys.resolve("jdk.internal.foreign.AbstractMemorySegmentImpl");
-      return Heap.U.getLong(object, Jdk.offset(declaring, "length")) == 0;
+      Class<?> base = ClassKeys.resolve("jdk.internal.foreign.AbstractMemorySegmentImpl");
+      return Heap.U.getLong(object, Jdk.offset(base, "length")) == 0;
     }
   }
 
@@ -237,6 +259,32 @@ public final class Buffers {
       Heap.U.putReference(segment, Fields.OF_SEGMENT.region, regionOf(buffer));
     }
     return segment;
+  }
+
+  /** Giving a pointer a size is how a program follows it. */
+  @OnEntry(RESIZE)
+  public static void beforeResizing(Object segment, Class<?> caller, long bytes) {
+    // The JDK itself refuses to resize a segment in the Java heap.
+    if (!Gateway.isActive() || bytes == 0 || !Fields.OF_SEGMENT.declaring.isInstance(segment)) {
+      return;
+    }
+    Region region = regionOf(segment);
+    long address = addressOf(segment);
+    if (region instanceof Pointer pointer && !pointer.owner.isHere() && !Heap.contains(address)) {
+      throw Stubs.refusal(
+          "this pointer is valid only in "
+              + pointer.ownerName
+              + "; keep the threads that follow it there with --place");
+    }
+    if (region == null || region instanceof Pointer) {
+      Pointers.check(null, address);
+    }
+  }
+
+  /** A pointer that has only got another scope still belongs to its owner. */
+  @OnReturn(RESIZE)
+  public static Object afterResizing(Object resized, Object segment) {
+    return Fields.isEmpty(resized) ? afterSlicing(resized, segment) : resized;
   }
 
   public static boolean isProxy() {

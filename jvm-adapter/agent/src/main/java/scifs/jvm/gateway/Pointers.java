@@ -119,9 +119,9 @@ public final class Pointers {
     return Heap.fail(
         "the thread \""
             + Thread.currentThread().getName()
-            + "\" has passed the address 0x"
+            + "\" uses the address 0x"
             + Long.toHexString(address)
-            + " to Unsafe, but native code runs on rank 0, and its pointers are valid only on rank"
+            + ", but native code runs on rank 0, and its pointers are valid only on rank"
             + " 0; keep the thread there with --place, or pass --native-everywhere");
   }
 }
