@@ -44,6 +44,7 @@ public final class Heap {
   private Heap() {}
 
   /** Loads the native library and maps the heap. */
+  @SuppressWarnings("restricted") // This class becomes part of java.base, which may load libraries.
   public static void open(
       String library, String path, boolean trustsWriters, int reportDescriptor, String name) {
     System.load(library);
