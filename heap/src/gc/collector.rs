@@ -9,7 +9,7 @@ use std::time::Duration;
 use scifs_client::Woken;
 use scifs_client::threads::fork_generation;
 
-use super::control::{Command, Control, Cycle, Phase};
+use super::control::{Command, Control, Cycle, Phase, Urgency};
 use super::leader::Leader;
 use super::worker::Worker;
 use super::{Host, Local};
@@ -87,16 +87,37 @@ impl Collector {
     /// Frees all objects that are unreachable now, and returns free memory to the cluster. The calling thread
     /// must be available for handshakes meanwhile.
     pub fn collect(&self) -> Result<Cycle, Error> {
-        let cycle = self.await_new_cycle()?;
+        self.collect_with(Urgency::Routine)
+    }
+
+    /// Like [`Self::collect`], but the cycle is at least this urgent.
+    pub fn collect_with(&self, urgency: Urgency) -> Result<Cycle, Error> {
+        let cycle = self.await_new_cycle(urgency)?;
         chunks::trim(self.shared.heap.region()).map(|()| cycle)
     }
 
-    fn await_new_cycle(&self) -> Result<Cycle, Error> {
+    /// Returns the urgency of the cycle in progress. It is the same in all of its handshakes and processes.
+    pub fn urgency(&self) -> Urgency {
+        self.shared.control().urgency()
+    }
+
+    /// Waits for the cycle in progress, or abandons it if its leader has died. The calling thread must be
+    /// available for handshakes meanwhile.
+    pub fn await_idle(&self) -> Result<(), Error> {
+        self.check_process()?;
+        Leader::new(self.shared.heap.region()).map(drop)
+    }
+
+    fn await_new_cycle(&self, urgency: Urgency) -> Result<Cycle, Error> {
         self.check_process()?;
         let control = self.shared.control();
         let started = control.started.get();
         let leader = Leader::new(control.region)?;
-        if control.completed.get() > started { Ok(control.last.get()) } else { leader.collect() }
+        let completed = control.completed.get();
+        // The urgency is that of the latest cycle, which counts only if its leader has not died.
+        let is_urgent_enough =
+            urgency == Urgency::Routine || completed == control.started.get() && control.urgency() == urgency;
+        if completed > started && is_urgent_enough { Ok(control.last.get()) } else { leader.collect(urgency) }
     }
 
     /// Repeats an operation that fails with [`Error::Exhausted`], with a collection before each retry.
@@ -110,7 +131,7 @@ impl Collector {
                 Err(Error::Exhausted { .. }) if retries < RETRIES_MAX && futile < 2 => retries += 1,
                 result => return result,
             }
-            futile = if self.await_new_cycle()?.freed_objects == 0 { futile + 1 } else { 0 };
+            futile = if self.await_new_cycle(Urgency::Routine)?.freed_objects == 0 { futile + 1 } else { 0 };
         }
     }
 }
@@ -161,8 +182,9 @@ impl Shared {
             if request.get() != 0 {
                 let leader = Leader::new(control.region);
                 request.set(0);
-                has_collected |= leader
-                    .is_ok_and(|leader| control.is_due(self.budget_bytes_min) && leader.collect().is_ok());
+                has_collected |= leader.is_ok_and(|leader| {
+                    control.is_due(self.budget_bytes_min) && leader.collect(Urgency::Routine).is_ok()
+                });
             } else if self.pause(request, 0) == Woken::TimedOut && std::mem::take(&mut has_collected) {
                 let _ = chunks::trim(control.region);
             }

@@ -9,7 +9,7 @@ use crate::Error;
 use crate::memory::Word;
 use crate::region::{PARTICIPANT_BYTES, Region, offset};
 
-/// The phases of a cycle, in order. Every process completes one before any starts the next.
+/// The phases of a cycle. Every process completes one before any starts the next.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Phase {
@@ -25,14 +25,25 @@ pub enum Phase {
     Mark,
     /// Unmarked objects are freed. Threads stop logging.
     Sweep,
-    /// Follows the last round of tracing. A host can see which of the objects that it has withheld from its
+    /// Follows the tracing after [`Self::Seal`]. A host can see which of the objects that it has withheld from its
     /// roots are marked, and report the others now. Tracing then resumes. This happens twice in a cycle.
     Revive,
+    /// Follows the first round of tracing that marks nothing. Until the sweep, a host must not follow a weak
+    /// reference to an unmarked object. Tracing then goes on to its end, so it covers those followed before.
+    Seal,
 }
 
 impl Phase {
-    pub const ALL: [Self; 7] =
-        [Self::Idle, Self::Clear, Self::Arm, Self::Roots, Self::Mark, Self::Sweep, Self::Revive];
+    pub const ALL: [Self; 8] =
+        [Self::Idle, Self::Clear, Self::Arm, Self::Roots, Self::Mark, Self::Sweep, Self::Revive, Self::Seal];
+}
+
+/// Tells the hosts whether a cycle may spare their caches.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Urgency {
+    Routine,
+    /// An allocation is about to fail, so the hosts give up what only soft references keep.
+    Urgent,
 }
 
 /// A phase and a sequence number, which together fit a futex word.
@@ -98,17 +109,23 @@ pub(crate) struct Control<'r> {
     /// The bytes allocated since the last cycle started.
     pub(crate) allocated: &'r Word,
     pub(crate) last: Counts<'r>,
+    /// Whether the latest cycle that has started is urgent.
+    pub(crate) is_urgent: &'r Word,
 }
 
 impl<'r> Control<'r> {
     pub(crate) fn new(region: &'r Region) -> Self {
-        let [command, slots, started, completed, allocated, last @ ..]: [_; 9] =
+        let [command, slots, started, completed, allocated, last @ .., is_urgent]: [_; 10] =
             std::array::from_fn(|index| region.fixed(offset::COLLECTOR + 8 + index * 8));
-        Self { region, command, slots, started, completed, allocated, last: Counts(last) }
+        Self { region, command, slots, started, completed, allocated, last: Counts(last), is_urgent }
     }
 
     pub(crate) fn current(self) -> Command {
         Command(self.command.get() as u32)
+    }
+
+    pub(crate) fn urgency(self) -> Urgency {
+        if self.is_urgent.get() == 0 { Urgency::Routine } else { Urgency::Urgent }
     }
 
     pub(crate) fn slot(self, index: usize) -> Slot<'r> {

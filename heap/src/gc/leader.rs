@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use scifs_client::Woken;
 
-use super::control::{Control, Cycle, Phase, Slot, shade};
+use super::control::{Control, Cycle, Phase, Slot, Urgency, shade};
 use crate::heap::TYPED;
 use crate::region::{Guard, Region, offset};
 use crate::table::{Kind, Table};
@@ -91,7 +91,8 @@ impl<'r> Leader<'r> {
     }
 
     /// Runs one complete cycle.
-    pub(super) fn collect(&self) -> Result<Cycle, Error> {
+    pub(super) fn collect(&self, urgency: Urgency) -> Result<Cycle, Error> {
+        self.control.is_urgent.set((urgency == Urgency::Urgent).into());
         // Chunks that have stayed free since the previous cycle are not needed.
         chunks::trim(self.control.region)?;
         loop {
@@ -116,12 +117,13 @@ impl<'r> Leader<'r> {
             }
         }
         shade(region, &mut named_objects(region)?);
-        if !self.trace()? {
+        // Threads may wait from the seal on, so it comes when tracing seems to be over.
+        if !self.trace(1)? || self.perform(Phase::Seal)?.is_none() || !self.trace(QUIET_ROUNDS)? {
             return Ok(None);
         }
         for _ in 0..REVIVALS {
             let Some(revived) = self.perform(Phase::Revive)? else { return Ok(None) };
-            if revived.live_objects > 0 && !self.trace()? {
+            if revived.live_objects > 0 && !self.trace(QUIET_ROUNDS)? {
                 return Ok(None);
             }
         }
@@ -129,10 +131,10 @@ impl<'r> Leader<'r> {
         self.perform(Phase::Sweep)
     }
 
-    /// Marks until nothing is left, and returns whether all participants survived.
-    fn trace(&self) -> Result<bool, Error> {
+    /// Marks until this many rounds in a row have found nothing. Returns whether all participants survived.
+    fn trace(&self, quiet_rounds: u32) -> Result<bool, Error> {
         let mut quiet = 0;
-        while quiet < QUIET_ROUNDS {
+        while quiet < quiet_rounds {
             let Some(round) = self.perform(Phase::Mark)? else { return Ok(false) };
             quiet = if round.live_objects == 0 { quiet + 1 } else { 0 };
         }

@@ -113,7 +113,7 @@ impl Local {
 
     #[inline]
     fn is_logging(&self) -> bool {
-        matches!(self.phase, Phase::Arm | Phase::Roots | Phase::Mark | Phase::Revive)
+        matches!(self.phase, Phase::Arm | Phase::Roots | Phase::Mark | Phase::Seal | Phase::Revive)
     }
 
     fn log(&mut self, object: usize) {
@@ -125,7 +125,7 @@ impl Local {
         }
     }
 
-    /// Returns whether tracing has reached an object. The answer has a meaning only in [`Phase::Revive`].
+    /// Returns whether tracing has reached an object. The answer is final only in [`Phase::Revive`].
     pub fn is_marked(&self, object: usize) -> bool {
         super::leader::is_marked(self.heap.region(), object)
     }

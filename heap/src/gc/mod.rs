@@ -17,7 +17,7 @@ mod local;
 mod worker;
 
 pub use collector::Collector;
-pub use control::{Cycle, Phase};
+pub use control::{Cycle, Phase, Urgency};
 pub use local::Local;
 
 /// What the collector needs from a language runtime.

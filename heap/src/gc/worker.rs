@@ -75,7 +75,7 @@ impl<'h> Worker<'h> {
                 *self = Self::new(self.heap, self.host, self.slot);
                 self.shares.chunks(region).flat_map(stripes).for_each(Stripe::clear_marks);
             }
-            Phase::Arm | Phase::Roots => shade(region, &mut found),
+            Phase::Arm | Phase::Roots | Phase::Seal => shade(region, &mut found),
             Phase::Mark => return Ok(Cycle { live_objects: self.mark(found)?, ..Cycle::default() }),
             Phase::Revive => {
                 let live_objects = found.len() as u64;

@@ -24,7 +24,7 @@ use parking_lot::{Mutex, MutexGuard};
 use scifs_client::Mode;
 use scifs_client::primitives::{self, Acquired, Host as _, Limit, Robustness, ThreadId};
 use scifs_client::threads::Context;
-use scifs_heap::gc::{Collector, Host, Local, Phase};
+use scifs_heap::gc::{Collector, Host, Local, Phase, Urgency};
 use scifs_heap::{Elements, Error, Heap, OpenOptions, Type, TypeLayout, Writers};
 
 use failure::fail;
@@ -145,7 +145,9 @@ export! {
     fn allocate_page() -> jlong;
     fn bind(name: JString, address: jlong, may_replace: jboolean) -> jboolean;
     fn lookup(name: JString) -> jlong;
-    fn collect() -> jlong;
+    fn collect(is_urgent: jboolean) -> jlong;
+    fn is_collection_urgent() -> jboolean;
+    fn await_collection();
     fn await_phase() -> jint;
     fn stop_awaiting_phases();
     fn enter_phase(phase: jint, roots: jlong[]);
@@ -397,8 +399,18 @@ fn lookup(env: &mut Env<'_>, _: JClass<'_>, name: JString<'_>) -> Outcome<jlong>
     Ok(or_fail(attachment().first_local().lookup(name.as_bytes())).unwrap_or(0) as jlong)
 }
 
-fn collect(_: &mut Env<'_>, _: JClass<'_>) -> Outcome<jlong> {
-    Ok(or_fail(attachment().collector.collect()).freed_bytes as jlong)
+fn collect(_: &mut Env<'_>, _: JClass<'_>, is_urgent: jboolean) -> Outcome<jlong> {
+    let urgency = if is_urgent { Urgency::Urgent } else { Urgency::Routine };
+    Ok(or_fail(attachment().collector.collect_with(urgency)).freed_bytes as jlong)
+}
+
+fn is_collection_urgent(_: &mut Env<'_>, _: JClass<'_>) -> Outcome<jboolean> {
+    Ok(attachment().collector.urgency() == Urgency::Urgent)
+}
+
+fn await_collection(_: &mut Env<'_>, _: JClass<'_>) -> Outcome<()> {
+    or_fail(attachment().collector.await_idle());
+    Ok(())
 }
 
 fn await_phase(_: &mut Env<'_>, _: JClass<'_>) -> Outcome<jint> {

@@ -7,6 +7,7 @@ import static programs.Suite.thrown;
 
 import java.awt.image.BufferedImage;
 import java.lang.ref.Reference;
+import java.lang.ref.SoftReference;
 import java.util.ArrayDeque;
 import java.util.ArrayList;
 import java.util.Arrays;
@@ -15,6 +16,7 @@ import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.WeakHashMap;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.CyclicBarrier;
 import java.util.concurrent.ExecutorService;
@@ -234,6 +236,36 @@ public final class HeapUse {
       Object key = holders.get(i).key;
       print(key.getClass().getSimpleName(), notes.get(i).get(key));
     }
+  }
+
+  public static void weaklyReferencedRequests() throws Exception {
+    Map<Request, String> notes = new WeakHashMap<>();
+    serve(request -> notes.put(request, "note"), request -> {});
+  }
+
+  /** The cache is shared, and has the only references to the requests. */
+  public static void softlyReferencedRequests() throws Exception {
+    Map<Integer, Reference<Request>> cache = new ConcurrentHashMap<>();
+    serve(
+        request -> cache.put(cache.size(), new SoftReference<>(request)),
+        request -> cache.get(cache.size() - 1).get().payload[0]++);
+  }
+
+  /** A local object stands between each soft reference and its request. */
+  public static void softlyReferencedWrappers() throws Exception {
+    List<Reference<State>> cache = new ArrayList<>();
+    serve(request -> cache.add(new SoftReference<>(new State(request, null))), request -> {});
+  }
+
+  /** The values of the variables take up 256 MiB in the worker's JVM, and nothing in the heap. */
+  public static void abandonedThreadLocals() throws Exception {
+    ExecutorService pool = Executors.newSingleThreadExecutor();
+    for (int i = 0; i < 1024; i++) {
+      ThreadLocal<byte[]> buffer = new ThreadLocal<>();
+      pool.submit(() -> buffer.set(new byte[MIB / 4])).get();
+    }
+    pool.submit(() -> Suite.reportPid("threads")).get();
+    pool.shutdown();
   }
 
   /** Both JVMs draw on 50 MiB of images, and on one that outlives them all. */

@@ -26,6 +26,7 @@ import programs.LoopCases;
 import programs.MonitorCases;
 import programs.NetworkCases;
 import programs.ObjectCases;
+import programs.ReferenceCases;
 import programs.ReflectionCases;
 import programs.SetupCases;
 import programs.StaticCases;
@@ -67,7 +68,8 @@ class DifferentialTest {
           HandleCases.class,
           StoreCases.class,
           HandoverCases.class,
-          ConstantCases.class);
+          ConstantCases.class,
+          ReferenceCases.class);
 
   /** What the optimizing compiler makes of the barriers matters to these. */
   private static final List<Class<?>> OF_BARRIERS =

@@ -69,6 +69,22 @@ class HeapTest {
     }
   }
 
+  @Rotating
+  @ParameterizedTest(name = "{0}")
+  @CsvSource({
+    "weaklyReferencedRequests, 0",
+    "softlyReferencedRequests, 1",
+    "softlyReferencedWrappers, 0",
+    "abandonedThreadLocals, 0"
+  })
+  void whatPlainJavaFreesIsFreed(String scenario, int jdkIndex) throws Exception {
+    for (Jdk jdk : Jdk.allOr(jdkIndex)) {
+      List<?> program = List.of("-Xmx128m", Job.program(HeapUse.class, scenario));
+      Job.Result plain = Job.plain(jdk, program).assertExit(0);
+      Job.distributed(jdk, 2, "--heap", "16M", program).assertMatches(plain);
+    }
+  }
+
   @Test
   void weakReferencesToLiveObjectsAreNotCleared() throws Exception {
     for (Jdk jdk : Jdk.allOr(1)) {

@@ -68,7 +68,10 @@ public final class ThreadInternals {
     }
   }
 
-  /** Returns inheritable thread-local variables, each followed by its value, or null. */
+  /**
+   * Returns references to the inheritable thread-local variables, each followed by its value, or
+   * null. The caller holds the heap's lock, under which a variable cannot get a new mirror.
+   */
   static Object[] inherited(Thread thread) {
     Object map = Jdk.get(thread, Thread.class, "inheritableThreadLocals");
     if (map == null) {
@@ -76,9 +79,8 @@ public final class ThreadInternals {
     }
     List<Object> pairs = new ArrayList<>();
     for (Object entry : (Object[]) Jdk.get(map, map.getClass(), "table")) {
-      Object variable = entry == null ? null : ((Reference<?>) entry).get();
-      if (variable != null) {
-        pairs.add(variable);
+      if (entry != null) {
+        pairs.add(entry);
         pairs.add(U.getReference(entry, U.objectFieldOffset(entry.getClass(), "value")));
       }
     }
@@ -87,11 +89,15 @@ public final class ThreadInternals {
 
   static void inherit(Thread thread, Object[] pairs) {
     for (int i = 0; pairs != null && i < pairs.length; i += 2) {
+      Object variable = ((Reference<?>) pairs[i]).get();
+      if (variable == null) {
+        continue;
+      }
       Object map = Jdk.get(thread, Thread.class, "inheritableThreadLocals");
       if (map == null) {
-        Jdk.set(thread, Thread.class, "inheritableThreadLocals", createMap(pairs[i], pairs[i + 1]));
+        Jdk.set(thread, Thread.class, "inheritableThreadLocals", createMap(variable, pairs[i + 1]));
       } else {
-        put(map, pairs[i], pairs[i + 1]);
+        put(map, variable, pairs[i + 1]);
       }
     }
   }

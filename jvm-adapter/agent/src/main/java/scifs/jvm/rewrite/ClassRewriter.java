@@ -7,6 +7,7 @@ import static org.objectweb.asm.Opcodes.ALOAD;
 import static org.objectweb.asm.Opcodes.ATHROW;
 import static org.objectweb.asm.Opcodes.ICONST_0;
 import static org.objectweb.asm.Opcodes.IFNE;
+import static org.objectweb.asm.Opcodes.INVOKESPECIAL;
 import static org.objectweb.asm.Opcodes.INVOKESTATIC;
 import static org.objectweb.asm.Opcodes.NOP;
 import static org.objectweb.asm.Opcodes.PUTFIELD;
@@ -104,6 +105,8 @@ public final class ClassRewriter {
     patches.addBridges(node);
     if (node.name.equals("java/lang/Class")) {
       generated.add(classHashCode());
+    } else if (node.name.equals(Names.WEAK_REFERENCE)) {
+      generated.add(weakReferenceGet());
     }
     node.methods.addAll(generated);
     return companion == null ? write() : companion.appendTo(write(), node.version);
@@ -269,6 +272,8 @@ public final class ClassRewriter {
       case Names.IMAGE_SURFACE -> addInstanceField(Names.SURFACE_ARRAYS, "Ljava/lang/Object;");
       case "java/lang/invoke/MethodHandle", "java/lang/invoke/VarHandle" ->
           addInstanceField(Names.RECIPE, "Ljava/lang/Object;");
+      case Names.WEAK_REFERENCE, "java/lang/ref/SoftReference", "java/lang/ref/PhantomReference" ->
+          addInstanceField(Names.ANCHOR, "Ljava/lang/Object;");
       default -> {}
     }
   }
@@ -333,6 +338,21 @@ public final class ClassRewriter {
         && !field.isVolatile()
         && !field.type.getInternalName().equals(Names.STRING)
         && patches.findStaticFilter(node.name, field.name) == null;
+  }
+
+  /** The inherited method cannot have a hook, because even the interpreter ignores its bytecode. */
+  private Code weakReferenceGet() {
+    Code code = new Code(node.name, ACC_PUBLIC, "get", "()Ljava/lang/Object;");
+    code.signature = "()TT;";
+    code.loadParameter(0);
+    code.visitMethodInsn(INVOKESPECIAL, node.superName, code.name, code.desc, false);
+    code.loadParameter(0);
+    code.runtime(
+        Names.REFERENCE_METHODS,
+        "afterGet",
+        "(Ljava/lang/Object;Ljava/lang/Object;)Ljava/lang/Object;");
+    code.returnValue();
+    return code;
   }
 
   /** Makes the first JVM that initializes the class run its initializer, and the others wait. */

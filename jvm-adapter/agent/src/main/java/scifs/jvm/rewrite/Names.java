@@ -28,6 +28,7 @@ public final class Names {
   public static final String CLASS_VALUES = PREFIX + "values";
   public static final String RECIPE = PREFIX + "recipe";
   public static final String SURFACE_ARRAYS = PREFIX + "arrays";
+  public static final String ANCHOR = PREFIX + "anchor";
   public static final String CLASS_SHAPE = PREFIX + "shape";
 
   /** The field of a string that says whether it can be interned, and the values that it stores. */
@@ -41,6 +42,7 @@ public final class Names {
 
   public static final String OBJECT = "java/lang/Object";
   static final String STRING = "java/lang/String";
+  static final String WEAK_REFERENCE = "java/lang/ref/WeakReference";
   static final String IMAGE_SURFACE = "sun/awt/image/BufImgSurfaceData";
   public static final String UNSAFE = "jdk/internal/misc/Unsafe";
   public static final String RUNTIME = "scifs/jvm/runtime/";
@@ -59,6 +61,7 @@ public final class Names {
   static final String PAGED = RUNTIME + "barrier/Paged";
   static final String VOLATILES = RUNTIME + "barrier/Volatiles";
   static final String CHANGED_BLOCKS = RUNTIME + "mirror/Changes";
+  static final String REFERENCE_METHODS = RUNTIME + "mirror/ReferenceMethods";
   public static final String UPDATE = RUNTIME + "mirror/Update";
   static final String LATE_FIELDS = RUNTIME + "barrier/LateFields";
   public static final String LOAN = RUNTIME + "barrier/Loan";

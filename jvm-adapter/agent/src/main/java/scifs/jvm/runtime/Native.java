@@ -102,8 +102,16 @@ public final class Native {
 
   public static native long lookup(String name);
 
-  /** Waits for a complete collection, and returns the number of bytes freed. */
-  public static native long collect();
+  /**
+   * Waits for a complete collection, and returns the number of bytes freed. An urgent one also
+   * frees what only soft references keep.
+   */
+  public static native long collect(boolean isUrgent);
+
+  public static native boolean isCollectionUrgent();
+
+  /** Returns once the collection that is in progress has ended. */
+  public static native void awaitCollection();
 
   /** Waits until the collector starts a phase. Returns -1 after {@link #stopAwaitingPhases}. */
   public static native int awaitPhase();

@@ -29,6 +29,7 @@ class LinkageTest {
           "java/io/FileOutputStream",
           "java/lang/Class",
           "java/lang/invoke/MethodHandles",
+          "java/lang/ref/WeakReference",
           "java/net/Socket",
           "java/util/Arrays",
           "java/util/Hashtable",

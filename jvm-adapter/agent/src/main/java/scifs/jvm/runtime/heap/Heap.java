@@ -126,7 +126,8 @@ public final class Heap {
       if (collections == COLLECTIONS_MAX || futile == FUTILE_COLLECTIONS_MAX) {
         throw isOptional ? Exhaustion.internalError() : Exhaustion.error();
       }
-      long freedBytes = Native.collect();
+      // Soft references are cleared only if a routine collection has not made room.
+      long freedBytes = Native.collect(collections > 0);
       collections++;
       futile = freedBytes == 0 ? futile + 1 : 0;
     }

@@ -3,12 +3,10 @@ package scifs.jvm.runtime.jdk;
 import static scifs.jvm.runtime.heap.Heap.U;
 
 import java.lang.ref.Cleaner;
-import java.lang.ref.Reference;
 import scifs.jvm.patch.Bridge;
 import scifs.jvm.runtime.mirror.Referents;
 import scifs.jvm.runtime.object.Jdk;
 import scifs.jvm.runtime.type.Customization;
-import scifs.jvm.runtime.type.Shape;
 
 /**
  * Shares exceptions and reference objects. Cleaners and the JDK's class values work separately in
@@ -20,7 +18,7 @@ public final class SpecialClasses {
   /** Must be called before the first object is shared. */
   public static void install() {
     new Exceptions().install();
-    new ReferenceObjects().install();
+    Referents.initialize();
     new Cleaners().install();
     new ClassValues().install();
   }
@@ -42,20 +40,6 @@ public final class SpecialClasses {
         Object decoded = decode(Runtime.version().feature() < 19 ? exception : backtrace, depth);
         U.compareAndSetReference(
             exception, Jdk.offset(Throwable.class, "stackTrace"), trace, decoded);
-      }
-    }
-  }
-
-  private static final class ReferenceObjects extends Customization {
-    ReferenceObjects() {
-      super(Reference.class);
-    }
-
-    @Override
-    public void afterMaterialization(Object mirror) {
-      // The methods of a phantom reference run in its own JVM, which also tracks the referent.
-      if (!Shape.of(mirror.getClass()).isBound) {
-        Referents.observe(mirror, Jdk.get(mirror, Reference.class, "referent"));
       }
     }
   }

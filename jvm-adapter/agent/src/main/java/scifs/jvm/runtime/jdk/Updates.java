@@ -7,9 +7,10 @@ import java.lang.reflect.AccessibleObject;
 import java.util.function.LongConsumer;
 import scifs.jvm.patch.OnEntry;
 import scifs.jvm.patch.OnReturn;
-import scifs.jvm.runtime.heap.Header;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.mirror.Mirrors;
+import scifs.jvm.runtime.mirror.ReferenceFields;
+import scifs.jvm.runtime.mirror.ReferenceMethods;
 import scifs.jvm.runtime.object.Addresses;
 import scifs.jvm.runtime.object.Jdk;
 import scifs.jvm.runtime.object.SharedObject;
@@ -72,12 +73,12 @@ public final class Updates {
     if (found instanceof AccessibleObject member) {
       Members.loadAccessibility(member, address);
     } else if (found instanceof Reference && U.getLong(referentSlot(found)) == 0) {
+      ReferenceMethods.detach(found);
       Jdk.set(found, Reference.class, "referent", null);
     }
   }
 
-  /** The referent is the first shared field. */
   private static long referentSlot(Object reference) {
-    return ((SharedObject) reference).$scifs$address + Header.BYTES;
+    return ReferenceFields.slotOf(((SharedObject) reference).$scifs$address);
   }
 }

@@ -1,9 +1,12 @@
 package scifs.jvm.runtime.mirror;
 
+import java.util.Objects;
+import scifs.jvm.patch.Redirect;
 import scifs.jvm.runtime.Native;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.heap.Longs;
 import scifs.jvm.runtime.heap.ServiceThread;
+import scifs.jvm.runtime.object.Marks;
 
 /**
  * Takes part in collections of the shared heap.
@@ -19,12 +22,33 @@ public final class Collector implements Runnable {
   private static final int MARK = 4;
   private static final int SWEEP = 5;
   private static final int REVIVE = 6;
+  private static final int SEAL = 7;
+
+  /** The current collection has had the first of its two revivals. */
+  private static boolean hasRevived;
 
   private Collector() {}
 
   /** Starts the thread that answers the heap's handshakes. */
   public static void start() {
+    Enqueuer.start();
     new ServiceThread("scifs-collector", new Collector()).start();
+  }
+
+  /** Programs expect their references to be cleared afterwards, and some wait for that. */
+  @Redirect(value = "java/lang/System.gc", applicationOnly = true)
+  public static void collectBothHeaps() {
+    if (Marks.isActive()) {
+      Native.collect(false);
+    }
+    // This removes the handles that have just been released.
+    System.gc();
+  }
+
+  @Redirect(value = "java/lang/Runtime.gc", applicationOnly = true)
+  public static void collectBothHeaps(Runtime runtime) {
+    Objects.requireNonNull(runtime);
+    collectBothHeaps();
   }
 
   @Override
@@ -59,24 +83,51 @@ public final class Collector implements Runnable {
     synchronized (Heap.LOCK) {
       Mirrors.weaken();
     }
-    Referents.purge();
+    if (Native.isCollectionUrgent()) {
+      SoftReferences.expire();
+    }
     System.gc();
   }
 
   private static void enter(int phase) {
-    boolean isMarking = phase >= ARM && phase <= MARK || phase == REVIVE;
+    boolean isMarking = phase >= ARM && phase <= MARK || phase == SEAL || phase == REVIVE;
     Longs roots = Roots.takeLog(isMarking);
     if (phase == ARM) {
-      Exports.startCycle(roots);
-      for (long address : Mirrors.addresses()) {
-        if (!Exports.contains(address)) {
-          roots.add(address);
-        }
-      }
-      Roots.addPinned(roots);
+      startCycle(roots);
     } else if (phase == REVIVE) {
-      Exports.releaseUnmarked(roots);
+      revive(roots);
+    }
+    if (phase == SEAL || !isMarking) {
+      Anchors.setSealed(phase == SEAL);
     }
     Native.enterPhase(phase, roots.toArray());
+  }
+
+  private static void startCycle(Longs roots) {
+    hasRevived = false;
+    boolean isUrgent = Native.isCollectionUrgent();
+    Exports.startCycle(roots);
+    for (long address : Mirrors.addresses()) {
+      if (!Exports.contains(address)) {
+        roots.add(address);
+      }
+    }
+    Roots.addPinned(roots);
+    // The JVM may collect a mirror at any time. One that these steps still find is a root already.
+    Anchors.startCycle();
+    SharedReferences.startCycle(roots, isUrgent);
+    if (!isUrgent) {
+      SoftReferences.addReferents(roots);
+    }
+  }
+
+  private static void revive(Longs roots) {
+    Exports.releaseUnmarked(roots, !hasRevived);
+    if (hasRevived) {
+      // No JVM marks during this phase, so all of them judge by the same marks.
+      Anchors.judge(roots);
+      SharedReferences.judge(roots);
+    }
+    hasRevived = true;
   }
 }

@@ -63,9 +63,6 @@ public final class Exports {
   private static Linker linker;
   private static Map<Long, Export> byAddress;
 
-  /** The current collection has judged the finished objects. */
-  private static boolean isInSecondStep;
-
   private Exports() {}
 
   /** Must be called before the first object is shared. */
@@ -192,7 +189,6 @@ public final class Exports {
 
   /** Adds what the unfinished objects refer to as roots. */
   static void startCycle(Longs roots) {
-    isInSecondStep = false;
     Demand.forgetHandles();
     for (Map.Entry<Long, Export> entry : byAddress.entrySet()) {
       Export export = entry.getValue();
@@ -206,7 +202,7 @@ public final class Exports {
         continue;
       }
       for (Field field : Shape.of(object.getClass()).layout().fields) {
-        if (field.isReference) {
+        if (field.isReference && !field.isReferent) {
           roots.add(U.getLong(entry.getKey() + field.sharedOffset));
         }
       }
@@ -214,9 +210,7 @@ public final class Exports {
   }
 
   /** Releases the unmarked objects of the current step, and adds those that exist as roots. */
-  static void releaseUnmarked(Longs roots) {
-    boolean judgesFinished = !isInSecondStep;
-    isInSecondStep = true;
+  static void releaseUnmarked(Longs roots, boolean judgesFinished) {
     Iterator<Map.Entry<Long, Export>> entries = byAddress.entrySet().iterator();
     while (entries.hasNext()) {
       Map.Entry<Long, Export> entry = entries.next();

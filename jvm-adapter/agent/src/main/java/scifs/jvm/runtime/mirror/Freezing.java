@@ -2,6 +2,7 @@ package scifs.jvm.runtime.mirror;
 
 import static scifs.jvm.runtime.heap.Heap.U;
 
+import java.lang.ref.Reference;
 import java.util.ArrayList;
 import java.util.List;
 import jdk.internal.vm.annotation.DontInline;
@@ -105,6 +106,9 @@ final class Freezing {
       boolean isArray = Jdk.isArray(object);
       if (item.recipe == null && !isArray) {
         Handovers.begin(object, item.address);
+      }
+      if (object instanceof Reference<?> reference) {
+        SharedReferences.add(reference, item.address);
       }
       // Another JVM that finds this stamp waits for the end of the publication.
       Stamps.set(item.address, stamp);

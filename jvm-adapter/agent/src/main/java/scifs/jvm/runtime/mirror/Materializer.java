@@ -97,6 +97,32 @@ public final class Materializer {
     return materializePinned(address);
   }
 
+  /**
+   * Returns the mirror for a weak reference into the heap, or null if its referent is dead. The
+   * address is that in the anchor, or that in the slot if there is no anchor.
+   */
+  static Object loadReferent(Anchor anchor, long slot) {
+    while (true) {
+      long address;
+      boolean isUndecided;
+      synchronized (Heap.LOCK) {
+        address = anchor != null ? Anchors.livingAddress(anchor) : U.getLongVolatile(null, slot);
+        Object mirror = address == 0 ? null : Mirrors.find(address);
+        if (address == 0 || mirror != null) {
+          return mirror;
+        }
+        isUndecided = Anchors.isUndecided(address);
+        if (!isUndecided) {
+          Roots.pin(address);
+        }
+      }
+      if (!isUndecided) {
+        return materializePinned(address);
+      }
+      Native.awaitCollection();
+    }
+  }
+
   /** Returns whether an object can be loaded without waiting for another JVM or for many pages. */
   private static boolean isAtHand(long address, HeapType type) {
     return Coherence.isSatisfied(Stamps.at(address))
@@ -200,7 +226,12 @@ public final class Materializer {
       }
     }
     for (Field field : shape.layout().fields) {
-      if (field.isCopied) {
+      if (field.isReferent) {
+        Object referent = loadReferent(null, ReferenceFields.slotOf(address));
+        // The JVM may clear the field at any time, so the anchor must be there first.
+        Referents.observe(mirror, referent);
+        ReferenceFields.setReferent(mirror, referent);
+      } else if (field.isCopied) {
         loadField(field, address, mirror);
       }
     }
@@ -279,7 +310,7 @@ public final class Materializer {
       Identities.list(mirror, null).address = address;
     } else if (mirror instanceof SharedObject object) {
       Marks.setHash(object, hash);
-      if (object.$scifs$address == States.OBSERVED) {
+      if (States.isObserved(object.$scifs$address)) {
         Referents.retain(object);
       }
       object.$scifs$address = address;

@@ -188,7 +188,8 @@ final class Naming {
     byte[] bytes = Strings.bytesOf(string);
     boolean isLatin1 = bytes.length == string.length();
     long address;
-    if (Interning.decide(string)) {
+    boolean isInterned = Interning.decide(string);
+    if (isInterned) {
       address = Allocator.intern(isLatin1 ? Kind.INTERNED_LATIN1 : Kind.INTERNED_UTF16, bytes);
     } else {
       address = Allocator.bytes(isLatin1 ? Kind.LATIN1 : Kind.UTF16, bytes, group);
@@ -198,8 +199,12 @@ final class Naming {
       Mirrors.add(address, string);
     }
     // The compiler does not know that the rewriter changes the superclass of String.
-    if (replaceState((SharedObject) (Object) string, address) == States.OBSERVED) {
+    long previous = replaceState((SharedObject) (Object) string, address);
+    if (States.isObserved(previous) && isInterned) {
+      // Any JVM may have an equal literal, of which the heap does not know.
       Referents.retain(string);
+    } else if (States.isObserved(previous)) {
+      Referents.attach(string, previous, address);
     }
     return address;
   }
@@ -214,8 +219,8 @@ final class Naming {
     storeHash(object, address);
     addHandle(object, address);
     long previous = replaceState(object, States.of(address, Phase.NAMED));
-    if (previous == States.OBSERVED && !shape.isBound) {
-      Referents.retain(object);
+    if (States.isObserved(previous) && !shape.isBound) {
+      Referents.attach(object, previous, address);
     }
     return address;
   }
@@ -248,9 +253,7 @@ final class Naming {
     entry.phase = Phase.NAMED;
     entry.hasMonitor = hasMonitor;
     entry.address = address;
-    if (entry.isObserved) {
-      Referents.retain(object);
-    }
+    Referents.attachIfObserved(object, address);
     return address;
   }
 

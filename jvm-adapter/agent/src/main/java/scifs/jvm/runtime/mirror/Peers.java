@@ -2,6 +2,7 @@ package scifs.jvm.runtime.mirror;
 
 import jdk.internal.vm.annotation.ForceInline;
 import jdk.internal.vm.annotation.Stable;
+import scifs.jvm.runtime.type.HeapType;
 
 /** This JVM's place among those that use the heap. */
 public final class Peers {
@@ -15,6 +16,9 @@ public final class Peers {
     rank = ownRank;
     size = ranks;
     isLasting = hasLastingHeap;
+    if (isLasting) {
+      HeapType.traceReferents();
+    }
   }
 
   @ForceInline

@@ -106,12 +106,14 @@ public final class Pressure {
         long now = System.nanoTime();
         quietUntil = now + QUIET_PER_COLLECTION_TIME * (now - start);
       }
-      if (usedBytes() >= limit && hasManyHandles()) {
-        // Handles retain their objects until the shared heap has been collected.
-        Native.collect();
+      long deathsBefore = Anchors.deaths();
+      if (usedBytes() >= limit && mayGainFromCollection()) {
+        Native.collect(false);
         System.gc();
       }
-      if (usedBytes() >= limit) {
+      // A weak map drops the values of its dead keys only when it is next used.
+      boolean mayShrink = Anchors.deaths() != deathsBefore && usedBytes() < FULL_BYTES;
+      if (usedBytes() >= limit && !mayShrink) {
         spill();
         System.gc();
       }
@@ -134,9 +136,10 @@ public final class Pressure {
         SPILL_BYTES, Math.max(MAX_BYTES / 6, MAX_BYTES - 2L * BYTES_PER_NAME * tableLength));
   }
 
-  private static boolean hasManyHandles() {
+  /** Handles and the values of weak keys stay until the shared heap has been collected. */
+  private static boolean mayGainFromCollection() {
     synchronized (Heap.LOCK) {
-      return Exports.retainedHandles().length >= COLLECTED_HANDLES_MIN;
+      return Anchors.exist() || Exports.retainedHandles().length >= COLLECTED_HANDLES_MIN;
     }
   }
 

@@ -1,49 +1,128 @@
 package scifs.jvm.runtime.mirror;
 
+import static scifs.jvm.runtime.heap.Heap.U;
+
 import java.lang.ref.Reference;
-import java.util.ArrayList;
+import java.lang.ref.SoftReference;
 import java.util.IdentityHashMap;
 import java.util.List;
 import java.util.Map;
+import jdk.internal.ref.Cleaner;
 import scifs.jvm.patch.OnReturn;
 import scifs.jvm.runtime.object.Addresses;
-import scifs.jvm.runtime.object.Identities;
+import scifs.jvm.runtime.object.Interning;
 import scifs.jvm.runtime.object.Marks;
 import scifs.jvm.runtime.object.SharedObject;
 import scifs.jvm.runtime.object.States;
 import scifs.jvm.runtime.object.WeakHandle;
+import scifs.jvm.runtime.type.Shape;
 
 /**
- * Keeps the mirrors that must not be replaced by new ones. The JVM would otherwise clear a weak
- * reference, or finalize an object, while the shared object is still in use.
+ * Makes a reference object refer to a shared object instead of to its mirror.
+ *
+ * <p>The JVM clears a reference when it collects the mirror, although the shared object may live
+ * on. Each reference therefore has an injected field with its referent's {@link Anchor}, and a
+ * method that finds the reference cleared looks further.
+ *
+ * <p>If no anchor can stand for the referent, the field keeps the referent itself alive.
  */
 public final class Referents {
-  /** Keeps a referent for as long as its reference object is in use. */
-  private static final class Pin extends WeakHandle {
-    final Object referent;
-
-    Pin(Object reference, Object referent) {
-      super(reference);
-      this.referent = referent;
-    }
-  }
-
   // Created on first use, because this class is initialized while the JVM starts.
   private static Map<Object, Object> retained;
-  private static List<Pin> pins;
-
-  private static int pinsAfterPurge;
 
   private Referents() {}
 
+  /** Loading a class creates references, so the hooks must not need one once they are active. */
+  public static void initialize() {
+    ReferenceFields.initialize();
+    List<Class<?>> needed =
+        List.of(
+            Cleaner.class, Anchor.class, Anchors.class, Observations.class, SoftReferences.class);
+    for (Class<?> type : needed) {
+      U.ensureClassInitialized(type);
+    }
+  }
+
   @OnReturn("java/lang/ref/Reference.<init>(Ljava/lang/Object;Ljava/lang/ref/ReferenceQueue;)")
   public static void observe(Object reference, Object referent) {
-    if (reference instanceof WeakHandle) {
+    if (reference instanceof WeakHandle || referent == null) {
       return;
     }
-    markIfLocal(referent);
-    if (hasStateInHeap(referent) && !Exports.isOwn(referent)) {
-      pin(new Pin(reference, referent));
+    if (!Marks.isActive()) {
+      if (referent instanceof SharedObject s && s.$scifs$address == 0) {
+        s.$scifs$address = States.OBSERVED;
+      }
+      return;
+    }
+    if (!ReferenceFields.canHaveAnchor(reference)) {
+      // A finalizer needs the very instance, which is still being constructed.
+      markIfLocal(referent);
+      return;
+    }
+    // The JVM runs the cleaner of a direct buffer without enqueuing it, so that cannot be deferred.
+    ReferenceFields.setAnchor(reference, anchorFor(referent, reference instanceof Cleaner));
+    if (reference instanceof SoftReference<?> soft) {
+      SoftReferences.add(soft);
+    }
+    Reference.reachabilityFence(referent);
+  }
+
+  /** Returns an anchor, the referent if that must be kept, or null if only this JVM decides. */
+  private static Object anchorFor(Object referent, boolean needsInstance) {
+    if (!mayGetState(referent)) {
+      return null;
+    }
+    Anchor anchor = hasState(referent) ? null : Observations.observe(referent, needsInstance);
+    if (!hasState(referent)) {
+      return anchor;
+    }
+    if (referent instanceof SharedObject && Shape.of(referent.getClass()).isBound) {
+      // Its owner may collect it without asking the other JVMs.
+      return Addresses.isShared(referent) && !Exports.isOwn(referent) ? referent : null;
+    }
+    // Any JVM may have an equal literal, of which the heap does not know.
+    if (needsInstance || referent instanceof String string && Interning.decide(string)) {
+      return referent;
+    }
+    return Anchors.at(Addresses.find(referent));
+  }
+
+  /** Returns false for objects such as classes, which the heap can only describe. */
+  private static boolean mayGetState(Object object) {
+    return object instanceof SharedObject
+        || object.getClass().isArray()
+        || object.getClass() == Object.class;
+  }
+
+  /** A handle counts too, because it may be shared at any time. */
+  private static boolean hasState(Object object) {
+    if (object instanceof SharedObject s) {
+      long state = s.$scifs$address;
+      return state > 0 || States.isNamed(state);
+    }
+    return Addresses.find(object) != 0;
+  }
+
+  /** Follows the naming of an instance whose previous state was an observed one. */
+  static void attach(Object instance, long state, long address) {
+    Anchor anchor =
+        States.hasKey(state) ? Observations.anchorOf(instance, States.keyOf(state)) : null;
+    attachOrRetain(instance, anchor, address);
+  }
+
+  /** Follows the naming of an object without an address field. */
+  static void attachIfObserved(Object object, long address) {
+    int hash = System.identityHashCode(object);
+    if (Observations.contains(object, hash)) {
+      attachOrRetain(object, Observations.anchorOf(object, hash), address);
+    }
+  }
+
+  private static void attachOrRetain(Object object, Anchor anchor, long address) {
+    if (anchor == null) {
+      retain(object);
+    } else {
+      Anchors.add(anchor, address);
     }
   }
 
@@ -52,55 +131,9 @@ public final class Referents {
    * caller must look for an address afterwards.
    */
   public static void markIfLocal(Object object) {
-    if (object instanceof SharedObject s) {
-      if (s.$scifs$address == 0 && !Marks.isActive()) {
-        s.$scifs$address = States.OBSERVED;
-      } else if (s.$scifs$address == 0) {
-        States.replace(s, 0, States.OBSERVED);
-      }
-    } else if (lacksAddressField(object) && Marks.isActive() && Addresses.find(object) == 0) {
-      // This gives an array a hash, so its address will go into the same entry.
-      Identities.list(object, null).isObserved = true;
+    if (object != null && mayGetState(object)) {
+      Observations.observe(object, true);
     }
-  }
-
-  private static boolean lacksAddressField(Object object) {
-    return object != null && (object.getClass().isArray() || object.getClass() == Object.class);
-  }
-
-  /** A handle counts too, because it may be shared at any time. */
-  private static boolean hasStateInHeap(Object object) {
-    if (object instanceof SharedObject s) {
-      return s.$scifs$address > 0 || States.isNamed(s.$scifs$address);
-    }
-    return lacksAddressField(object) && Marks.isActive() && Addresses.find(object) != 0;
-  }
-
-  private static synchronized void pin(Pin pin) {
-    if (pins == null) {
-      pins = new ArrayList<>();
-    }
-    pins.add(pin);
-    if (pins.size() > 2 * pinsAfterPurge) {
-      purge();
-    }
-  }
-
-  /** Releases the referents of references that have been cleared or collected. */
-  @SuppressWarnings("unchecked")
-  static synchronized void purge() {
-    if (pins == null) {
-      return;
-    }
-    List<Pin> kept = new ArrayList<>();
-    for (Pin pin : pins) {
-      if (pin.get() instanceof Reference<?> reference
-          && ((Reference<Object>) reference).refersTo(pin.referent)) {
-        kept.add(pin);
-      }
-    }
-    pins = kept;
-    pinsAfterPurge = kept.size();
   }
 
   /** Keeps an object, and its counterpart in the shared heap, for as long as this JVM runs. */

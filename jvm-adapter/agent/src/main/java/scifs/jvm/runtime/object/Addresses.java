@@ -31,7 +31,7 @@ public final class Addresses {
         return state;
       } else if (States.isNamed(state)) {
         return States.addressOf(state);
-      } else if (state == States.OBSERVED) {
+      } else if (States.isObserved(state)) {
         return 0;
       }
     } else {

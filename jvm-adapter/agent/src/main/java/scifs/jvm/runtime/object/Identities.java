@@ -16,9 +16,6 @@ public final class Identities {
     /** Arrays have theirs in the mark word instead. */
     public volatile Phase phase = Phase.SHARED;
 
-    /** Stands for {@link States#OBSERVED} in an object that has no address field. */
-    public volatile boolean isObserved;
-
     /** Zero until the object is first stored in the shared heap. */
     public volatile long address;
 
@@ -77,9 +74,10 @@ public final class Identities {
     // Readers take no lock, so the entry must be complete before it is visible.
     U.storeFence();
     insert(table, entry);
-    if (object instanceof SharedObject s) {
-      if (!States.replace(s, 0, States.LISTED)) {
-        States.replace(s, States.OBSERVED, States.LISTED);
+    if (object instanceof SharedObject s && !States.replace(s, 0, States.LISTED)) {
+      long state = s.$scifs$address;
+      if (States.isObserved(state)) {
+        States.replace(s, state, States.LISTED);
       }
     }
     return entry;

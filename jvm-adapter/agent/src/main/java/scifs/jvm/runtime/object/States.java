@@ -9,7 +9,7 @@ import scifs.jvm.runtime.heap.Heap;
  * lower than these is the negated address of a named object, less one if that is frozen.
  */
 public final class States {
-  /** A reference object or a finalizer depends on the lifetime of this very instance. */
+  /** A reference object has been created for the object while the JVM started. */
   public static final long OBSERVED = -1;
 
   /** Other JVMs know the object by a name or a stub, which is in {@code Identities}. */
@@ -18,15 +18,38 @@ public final class States {
   /** Listed, and even the JDK's code locks it in all JVMs at once. */
   public static final long LISTED_WITH_MONITOR = -3;
 
+  /** The later references to an object give it a key, which is subtracted from this. */
+  private static final long OBSERVED_WITH_KEY = -4;
+
+  private static final int KEY_MASK = (1 << 28) - 1;
+  private static final long LOWEST = OBSERVED_WITH_KEY - KEY_MASK;
+
   private States() {}
 
+  /** Returns the state of a referent. Keys need not be unique, and lose their highest bits. */
+  public static long observed(int key) {
+    return OBSERVED_WITH_KEY - (key & KEY_MASK);
+  }
+
+  public static boolean isObserved(long state) {
+    return state == OBSERVED || hasKey(state);
+  }
+
+  public static boolean hasKey(long state) {
+    return state <= OBSERVED_WITH_KEY && state >= LOWEST;
+  }
+
+  public static int keyOf(long state) {
+    return (int) (OBSERVED_WITH_KEY - state);
+  }
+
   public static boolean isNamed(long state) {
-    return state < LISTED_WITH_MONITOR;
+    return state < LOWEST;
   }
 
   @ForceInline
   static boolean isFrozen(long state) {
-    return (state & 1) != 0 && state < LISTED_WITH_MONITOR;
+    return (state & 1) != 0 && state < LOWEST;
   }
 
   static long addressOf(long state) {

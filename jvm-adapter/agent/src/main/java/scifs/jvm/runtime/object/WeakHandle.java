@@ -2,7 +2,7 @@ package scifs.jvm.runtime.object;
 
 import java.lang.ref.WeakReference;
 
-/** A weak reference of the runtime. Unlike the application's, it does not retain a mirror. */
+/** A weak reference of the runtime. Unlike the application's, it is cleared with a mirror. */
 public class WeakHandle extends WeakReference<Object> {
   public WeakHandle(Object referent) {
     super(referent);

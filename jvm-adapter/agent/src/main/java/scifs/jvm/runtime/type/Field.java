@@ -1,5 +1,6 @@
 package scifs.jvm.runtime.type;
 
+import java.lang.ref.Reference;
 import java.util.ArrayList;
 import java.util.List;
 import scifs.jvm.runtime.object.Jdk;
@@ -18,6 +19,10 @@ public final class Field {
   public final boolean isFinal;
   final char descriptor;
   public final boolean isReference;
+
+  /** This is the field of a reference object that does not keep its value alive. */
+  public final boolean isReferent;
+
   final int bytes;
   public final int sizeShift;
   public final long localOffset;
@@ -32,6 +37,7 @@ public final class Field {
     isVolatile = description.charAt(0) == 'V';
     descriptor = description.charAt(1);
     isReference = descriptor == 'L';
+    isReferent = owner == Reference.class && name.equals("referent");
     sizeShift = Jdk.sizeShift(descriptor);
     bytes = 1 << sizeShift;
     localOffset = Jdk.offset(owner, name);

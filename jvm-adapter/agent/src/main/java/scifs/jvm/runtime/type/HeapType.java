@@ -64,6 +64,7 @@ public final class HeapType {
 
   private static final int[] BYTE_TYPE_IDS = new int[Kind.values().length];
   private static int recipeTypeId;
+  private static boolean tracesReferents;
   private static volatile HeapType[] byId = new HeapType[256];
 
   public final Kind kind;
@@ -91,6 +92,14 @@ public final class HeapType {
       }
     }
     return shape.customization == null;
+  }
+
+  /**
+   * Makes shared reference objects keep their referents alive, because the JVM that would clear
+   * them may exit first. No object may have been shared yet.
+   */
+  public static void traceReferents() {
+    tracesReferents = true;
   }
 
   static int ofInstance(Shape shape) {
@@ -165,7 +174,7 @@ public final class HeapType {
     for (Field field : layout.fields) {
       description.append('\n').append(field.sharedOffset).append(' ').append(field.bytes);
       description.append(' ').append(field.name);
-      if (field.isReference) {
+      if (field.isReference && (!field.isReferent || tracesReferents)) {
         references[count++] = field.sharedOffset - HEAP_HEADER_BYTES;
       }
     }

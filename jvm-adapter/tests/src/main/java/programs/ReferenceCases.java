@@ -1,0 +1,231 @@
+package programs;
+
+import static programs.Suite.compute;
+import static programs.Suite.print;
+import static programs.Suite.remotely;
+
+import java.lang.ref.Cleaner;
+import java.lang.ref.PhantomReference;
+import java.lang.ref.Reference;
+import java.lang.ref.ReferenceQueue;
+import java.lang.ref.SoftReference;
+import java.lang.ref.WeakReference;
+import java.util.ArrayList;
+import java.util.Collections;
+import java.util.List;
+import java.util.Map;
+import java.util.WeakHashMap;
+import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.CyclicBarrier;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicInteger;
+import java.util.function.BooleanSupplier;
+import java.util.function.Supplier;
+
+/** Weak, soft and phantom references to objects that several JVMs use. */
+public final class ReferenceCases {
+  public static void main(String[] args) throws Exception {
+    Suite.run(ReferenceCases.class, args);
+  }
+
+  private static final int COLLECTIONS_MAX = 10;
+  private static final long PATIENCE_MILLIS = 20_000;
+
+  private static final class Item {
+    int value = 7;
+  }
+
+  /** Only the shared heap has the value of a volatile field, so that needs no mirror. */
+  private static final class Cell<T> {
+    volatile T value;
+
+    Cell(T value) {
+      this.value = value;
+    }
+  }
+
+  private static final List<Supplier<Object>> KINDS =
+      List.of(Item::new, () -> "text".repeat(2), Object::new, () -> new int[3]);
+
+  /** Has another JVM use the value of a cell. */
+  private static <T> Cell<T> shared(Cell<T> cell) {
+    remotely(() -> System.identityHashCode(cell.value));
+    return cell;
+  }
+
+  private static boolean collectUntil(BooleanSupplier condition) {
+    for (int i = 0; i < COLLECTIONS_MAX && !condition.getAsBoolean(); i++) {
+      System.gc();
+    }
+    return condition.getAsBoolean();
+  }
+
+  private static void collectTwice() {
+    System.gc();
+    System.gc();
+  }
+
+  public static void referencesLiveAsLongAsTheirSharedReferents() throws Exception {
+    for (Supplier<Object> kind : KINDS) {
+      ReferenceQueue<Object> queue = new ReferenceQueue<>();
+      Cell<Object> cell = new Cell<>(kind.get());
+      Reference<Object> early = new WeakReference<>(cell.value, queue);
+      shared(cell);
+      Reference<Object> late = new WeakReference<>(cell.value, queue);
+      Reference<Object> phantom = new PhantomReference<>(cell.value, queue);
+      collectTwice();
+      print(early.refersTo(null), phantom.refersTo(null), queue.poll());
+      print(early.get() == cell.value, late.get() == cell.value, phantom.refersTo(cell.value));
+      cell.value = null;
+      print(collectUntil(() -> early.refersTo(null)), late.get(), phantom.refersTo(null));
+      List<Reference<?>> expected = new ArrayList<>(List.of(early, late, phantom));
+      while (!expected.isEmpty() && expected.remove(queue.remove(PATIENCE_MILLIS))) {
+        print(expected.size());
+      }
+    }
+  }
+
+  public static void stackOfAnotherJvmKeepsAReferent() throws Exception {
+    Cell<Item> cell = new Cell<>(new Item());
+    Reference<Item> reference = new WeakReference<>(cell.value);
+    CyclicBarrier barrier = new CyclicBarrier(2);
+    Thread holder =
+        Suite.spawn(
+            () -> {
+              Item item = cell.value;
+              cell.value = null;
+              item.value++;
+              barrier.await();
+              barrier.await();
+              Reference.reachabilityFence(item);
+            });
+    barrier.await();
+    collectTwice();
+    print(reference.get().value);
+    barrier.await();
+    holder.join();
+    print(collectUntil(() -> reference.refersTo(null)));
+  }
+
+  /** No JVM has a mirror of the reference when its referent dies. */
+  public static void sharedReferenceIsClearedAndEnqueuedOnce() throws Exception {
+    ReferenceQueue<Item> queue = new ReferenceQueue<>();
+    Cell<Item> item = shared(new Cell<>(new Item()));
+    Cell<Reference<Item>> cell = shared(new Cell<>(new WeakReference<>(item.value, queue)));
+    collectTwice();
+    print(compute(() -> cell.value.get().value), queue.poll());
+    item.value = null;
+    collectTwice();
+    print(queue.remove(PATIENCE_MILLIS) == cell.value, compute(() -> cell.value.get()));
+    collectTwice();
+    print(cell.value.get(), queue.poll());
+  }
+
+  public static void referenceIsSharedAfterItsReferentHasLostItsMirror() {
+    Cell<Item> cell = shared(new Cell<>(new Item()));
+    Reference<Item> reference = new WeakReference<>(cell.value);
+    collectTwice();
+    print(compute(() -> reference.get() == cell.value));
+  }
+
+  public static void referenceThatTheProgramHasClearedIsNotEnqueued() throws Exception {
+    ReferenceQueue<Item> queue = new ReferenceQueue<>();
+    Cell<Item> cell = shared(new Cell<>(new Item()));
+    Reference<Item> cleared = new WeakReference<>(cell.value, queue);
+    Reference<Item> kept = new WeakReference<>(cell.value, queue);
+    collectTwice();
+    cleared.clear();
+    print(cleared.get(), cleared.refersTo(null), kept.refersTo(null));
+    cell.value = null;
+    collectTwice();
+    print(queue.remove(PATIENCE_MILLIS) == kept, queue.remove(100), cleared.get());
+  }
+
+  public static void softReferencesSurviveWhileThereIsRoom() {
+    Cell<Item> cell = shared(new Cell<>(new Item()));
+    Reference<Item> local = new SoftReference<>(cell.value);
+    Reference<Item> weak = new WeakReference<>(cell.value);
+    Cell<Reference<Item>> other = shared(new Cell<>(new SoftReference<>(new Item())));
+    cell.value = null;
+    collectTwice();
+    print(local.get().value, weak.get().value, compute(() -> other.value.get().value));
+  }
+
+  public static void cleanerRunsOnceNoJvmUsesTheObject() throws Exception {
+    CountDownLatch cleaned = new CountDownLatch(1);
+    Cell<Item> cell = new Cell<>(new Item());
+    Cleaner.create().register(cell.value, cleaned::countDown);
+    shared(cell);
+    collectTwice();
+    print(cleaned.await(100, TimeUnit.MILLISECONDS));
+    cell.value = null;
+    collectTwice();
+    print(cleaned.await(PATIENCE_MILLIS, TimeUnit.MILLISECONDS));
+  }
+
+  public static void sharedWeakMapLosesOnlyItsDeadKeys() {
+    Map<Item, Integer> map = Collections.synchronizedMap(new WeakHashMap<>());
+    Cell<List<Item>> keys = new Cell<>(new ArrayList<>());
+    remotely(
+        () -> {
+          for (int i = 0; i < 100; i++) {
+            keys.value.add(new Item());
+            map.put(keys.value.get(i), i);
+          }
+        });
+    print(keys.value.stream().mapToInt(map::get).sum());
+    keys.value.subList(10, 100).clear();
+    collectTwice();
+    // The entries are enqueued in the background.
+    long deadline = System.currentTimeMillis() + PATIENCE_MILLIS;
+    Suite.until(() -> map.size() <= 10 || System.currentTimeMillis() > deadline);
+    print(map.size(), compute(() -> keys.value.stream().mapToInt(map::get).sum()));
+  }
+
+  public static void threadInheritsAVariableWithoutAMirror() {
+    Cell<ThreadLocal<String>> cell = shared(new Cell<>(new InheritableThreadLocal<>()));
+    cell.value.set("inherited");
+    collectTwice();
+    print(compute(() -> cell.value.get()), cell.value.get());
+  }
+
+  /**
+   * Two threads have their own references to the same objects, and one of them keeps reviving some
+   * while collections run. What it has revived must not be cleared for the other.
+   */
+  public static void jvmsAgreeAboutRevivedReferents() throws Exception {
+    int count = 2000;
+    Cell<List<Item>> items = new Cell<>(new ArrayList<>());
+    List<Reference<Item>> references = new ArrayList<>();
+    for (int i = 0; i < count; i++) {
+      items.value.add(new Item());
+      references.add(new WeakReference<>(items.value.get(i)));
+    }
+    Item[] revived = new Item[count];
+    AtomicInteger collections = new AtomicInteger();
+    CountDownLatch isReady = new CountDownLatch(1);
+    Thread reviver =
+        Suite.spawn(
+            () -> {
+              List<Reference<Item>> own = new ArrayList<>();
+              items.value.forEach(item -> own.add(new WeakReference<>(item)));
+              items.value = null;
+              isReady.countDown();
+              for (int i = 0; i < count && collections.get() < 3; i++) {
+                revived[i] = own.get(i).get();
+                TimeUnit.MICROSECONDS.sleep(500);
+              }
+            });
+    isReady.await();
+    while (collections.get() < 3) {
+      System.gc();
+      collections.incrementAndGet();
+    }
+    reviver.join();
+    int disagreements = 0;
+    for (int i = 0; i < count; i++) {
+      disagreements += revived[i] == null || references.get(i).get() == revived[i] ? 0 : 1;
+    }
+    print(disagreements);
+  }
+}
