@@ -118,6 +118,7 @@ macro_rules! export {
 mod hooks;
 mod messages;
 mod process;
+mod suspension;
 
 export! {
     fn open(path: JString, trusts_writers: jboolean, report: jint) -> jlong;

@@ -21,6 +21,7 @@ import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.BooleanSupplier;
 import java.util.function.Supplier;
+import scifs.Cluster;
 
 /** Weak, soft and phantom references to objects that several JVMs use. */
 public final class ReferenceCases {
@@ -180,6 +181,33 @@ public final class ReferenceCases {
     long deadline = System.currentTimeMillis() + PATIENCE_MILLIS;
     Suite.until(() -> map.size() <= 10 || System.currentTimeMillis() > deadline);
     print(map.size(), compute(() -> keys.value.stream().mapToInt(map::get).sum()));
+  }
+
+  /** The thread never releases. It counts in a shared object all the while. */
+  public static void busyThreadKeepsOnlyWhatItUses() throws Exception {
+    Cell<Item> counter = new Cell<>(new Item());
+    Cell<Boolean> isDone = new Cell<>(false);
+    Cell<Integer> result = new Cell<>(null);
+    Thread busy =
+        Suite.thread(
+            () -> {
+              Item own = counter.value;
+              int count = own.value;
+              while (!isDone.value) {
+                own.value++;
+                count++;
+              }
+              result.value = count;
+            });
+    Cluster.startAt(busy, Cluster.node());
+    shared(counter);
+    Cell<Item> cell = shared(new Cell<>(new Item()));
+    Reference<Item> reference = new WeakReference<>(cell.value);
+    cell.value = null;
+    print(collectUntil(() -> reference.refersTo(null)));
+    isDone.value = true;
+    busy.join();
+    print(compute(() -> counter.value.value == result.value));
   }
 
   public static void threadInheritsAVariableWithoutAMirror() {

@@ -257,6 +257,21 @@ public final class HeapUse {
     serve(request -> cache.add(new SoftReference<>(new State(request, null))), request -> {});
   }
 
+  /** The thread never synchronizes, and the requests take up twice the heap meanwhile. */
+  public static void requestsBesideABusyThread() throws Exception {
+    long[] state = {1};
+    Thread busy =
+        new Thread(
+            () -> {
+              for (long x = state[0]; x != 0; x = x * 31 | 1) {
+                state[0] = x;
+              }
+            });
+    busy.setDaemon(true);
+    Cluster.startAt(busy, Cluster.node());
+    serve(request -> {}, request -> {});
+  }
+
   /** The values of the variables take up 256 MiB in the worker's JVM, and nothing in the heap. */
   public static void abandonedThreadLocals() throws Exception {
     ExecutorService pool = Executors.newSingleThreadExecutor();

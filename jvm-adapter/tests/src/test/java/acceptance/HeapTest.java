@@ -75,6 +75,7 @@ class HeapTest {
     "weaklyReferencedRequests, 0",
     "softlyReferencedRequests, 1",
     "softlyReferencedWrappers, 0",
+    "requestsBesideABusyThread, 1",
     "abandonedThreadLocals, 0"
   })
   void whatPlainJavaFreesIsFreed(String scenario, int jdkIndex) throws Exception {

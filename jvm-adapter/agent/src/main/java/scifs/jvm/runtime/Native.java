@@ -110,6 +110,9 @@ public final class Native {
 
   public static native boolean isCollectionUrgent();
 
+  /** Suspends or resumes another thread, and returns whether that has succeeded. */
+  public static native boolean setSuspended(Object thread, boolean isSuspended);
+
   /** Returns once the collection that is in progress has ended. */
   public static native void awaitCollection();
 

@@ -20,7 +20,9 @@ final class Block {
 
   private static final int NUMBER_BITS = 23;
 
-  final Object mirror;
+  /** Null only within {@link Changes#collectRecent}. */
+  Object mirror;
+
   final long address;
   final int number;
 

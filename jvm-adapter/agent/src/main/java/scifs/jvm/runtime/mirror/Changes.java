@@ -198,6 +198,48 @@ public final class Changes {
     recentCountMax = Math.max(RECENT_BLOCKS_MIN, 2 * recentCount);
   }
 
+  /** Returns whether a block has stayed recent since this epoch. */
+  static boolean hasRecentSince(long epoch) {
+    for (Block block = recent; block != null; block = block.next) {
+      if (block.epoch <= epoch) {
+        return true;
+      }
+    }
+    return false;
+  }
+
+  /** Returns the first of the recent blocks, which are linked, or null. */
+  static Block firstRecent() {
+    return recent;
+  }
+
+  /**
+   * Collects the JVM's heap, including the mirrors that only recent blocks keep. Every store until
+   * this returns must be recorded. A thread that can store later has the mirror, which so survives.
+   */
+  static void collectRecent() {
+    for (Block block = recent; block != null; block = block.next) {
+      if (Mirrors.peek(block.address) == block.mirror) {
+        block.mirror = null;
+      }
+    }
+    System.gc();
+    Block last = null;
+    for (Block block = recent; block != null; block = block.next) {
+      if (block.mirror == null) {
+        block.mirror = Mirrors.peek(block.address);
+      }
+      if (block.mirror != null) {
+        last = block;
+      } else if (last == null) {
+        recent = block.next;
+      } else {
+        last.next = block.next;
+      }
+    }
+    trim();
+  }
+
   /** Returns the addresses of the objects for which compiled code may have outdated tests. */
   static Set<Long> unsettledAddresses() {
     Set<Long> addresses = new HashSet<>();

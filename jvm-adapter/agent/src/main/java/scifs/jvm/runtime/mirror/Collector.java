@@ -6,6 +6,8 @@ import scifs.jvm.runtime.Native;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.heap.Longs;
 import scifs.jvm.runtime.heap.ServiceThread;
+import scifs.jvm.runtime.monitor.Epochs;
+import scifs.jvm.runtime.monitor.Suspension;
 import scifs.jvm.runtime.object.Marks;
 
 /**
@@ -26,6 +28,9 @@ public final class Collector implements Runnable {
 
   /** The current collection has had the first of its two revivals. */
   private static boolean hasRevived;
+
+  /** The epoch in which the previous collection started. */
+  private static long previousEpoch;
 
   private Collector() {}
 
@@ -80,13 +85,46 @@ public final class Collector implements Runnable {
     Publication.attempt();
     Publication.settle();
     Coherence.catchUp();
-    synchronized (Heap.LOCK) {
-      Mirrors.weaken();
-    }
     if (Native.isCollectionUrgent()) {
       SoftReferences.expire();
     }
-    System.gc();
+    boolean isCollected;
+    synchronized (Heap.LOCK) {
+      Mirrors.weaken();
+      isCollected = Changes.hasRecentSince(previousEpoch) && collectDespiteBusyThreads();
+      previousEpoch = Epochs.current();
+    }
+    if (!isCollected) {
+      System.gc();
+    }
+  }
+
+  /**
+   * A thread that only computes never leaves its epoch, which keeps every later block recent. Only
+   * the JVM's collector can tell which of their mirrors the thread still has.
+   */
+  private static boolean collectDespiteBusyThreads() {
+    Suspension suspension = new Suspension();
+    try {
+      boolean isStopped = suspension.begin();
+      if (isStopped) {
+        recordRecentStores();
+        Changes.collectRecent();
+      }
+      return isStopped;
+    } finally {
+      suspension.end();
+    }
+  }
+
+  private static void recordRecentStores() {
+    for (Block block = Changes.firstRecent(); block != null; block = block.next) {
+      if (block.isPaged) {
+        Changes.log(block.address, block.number);
+      } else if (Replicas.isChanged(block)) {
+        Changes.markDirty(block.mirror, block.address, block.number);
+      }
+    }
   }
 
   private static void enter(int phase) {

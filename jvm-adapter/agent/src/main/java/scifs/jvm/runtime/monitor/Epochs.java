@@ -248,12 +248,7 @@ public final class Epochs {
    * stay for ever, also leave their epoch: their tests are fresh when they return.
    */
   public static void pollForAll() {
-    List<ThreadContext> lagging = new ArrayList<>();
-    for (ThreadContext context : threads) {
-      if (context.safeEpoch() < lastHazard) {
-        lagging.add(context);
-      }
-    }
+    List<ThreadContext> lagging = lagging();
     if (lagging.isEmpty()) {
       return;
     }
@@ -266,13 +261,37 @@ public final class Epochs {
     StackTraceElement[][] stacks = dumpThreads(dumped);
     for (int i = 0; i < dumped.length; i++) {
       reportLag(lagging.get(i));
-      boolean isIdle = stacks[i] == null || stacks[i].length == 0 || stacks[i][0].isNativeMethod();
-      if (isIdle && idleEpochs[i] != NEVER) {
+      if (isIdle(stacks[i]) && idleEpochs[i] != NEVER) {
         lagging.get(i).replaceIdleEpoch(idleEpochs[i], current);
       }
     }
   }
 
+  private static List<ThreadContext> lagging() {
+    List<ThreadContext> lagging = new ArrayList<>();
+    for (ThreadContext context : threads) {
+      if (context.safeEpoch() < lastHazard) {
+        lagging.add(context);
+      }
+    }
+    return lagging;
+  }
+
+  /** Returns the other threads whose tests may be outdated. */
+  static Thread[] laggingThreads() {
+    List<Thread> others = new ArrayList<>();
+    for (ThreadContext context : lagging()) {
+      if (context.thread != Thread.currentThread()) {
+        others.add(context.thread);
+      }
+    }
+    return others.toArray(new Thread[0]);
+  }
+
+  static boolean isIdle(StackTraceElement[] stack) {
+    return stack == null || stack.length == 0 || stack[0].isNativeMethod();
+  }
+
   @Bridge("java/lang/Thread.dumpThreads")
-  private static native StackTraceElement[][] dumpThreads(Thread[] threads);
+  static native StackTraceElement[][] dumpThreads(Thread[] threads);
 }
