@@ -120,6 +120,10 @@ final class Publication implements LongSupplier {
       boolean hasShared = runRounds(inspected);
       writeLog(hasShared);
       isComplete = true;
+    } catch (RuntimeException e) {
+      // The heap is full. A block that stayed dirty would keep its mirror, which may be garbage.
+      inspected = unpublished(inspected);
+      throw e;
     } finally {
       if (holdsLog) {
         ChangeLog.unlock();
@@ -136,6 +140,16 @@ final class Publication implements LongSupplier {
     }
     Changes.finishWork(Naming.wantedCount() > 0);
     return address;
+  }
+
+  private static List<Block> unpublished(List<Block> inspected) {
+    List<Block> blocks = new ArrayList<>();
+    for (Block block : inspected) {
+      if (block.isPaged || Replicas.isChanged(block)) {
+        blocks.add(block);
+      }
+    }
+    return blocks;
   }
 
   /** Returns whether any object has become shared. */
