@@ -10,6 +10,8 @@ import java.lang.ref.Reference;
 import java.lang.ref.ReferenceQueue;
 import java.lang.ref.SoftReference;
 import java.lang.ref.WeakReference;
+import java.net.URL;
+import java.net.URLClassLoader;
 import java.util.ArrayList;
 import java.util.Collections;
 import java.util.List;
@@ -208,6 +210,27 @@ public final class ReferenceCases {
     isDone.value = true;
     busy.join();
     print(compute(() -> counter.value.value == result.value));
+  }
+
+  /** A custom loader defines its own copy of this class. */
+  public static final class Plugin {
+    static final long[] TABLE = new long[1000];
+    static final List<String> NAMES = new ArrayList<>(List.of("name"));
+  }
+
+  private static Reference<Object> loadPlugin() throws Exception {
+    URL[] path = {Plugin.class.getProtectionDomain().getCodeSource().getLocation()};
+    try (URLClassLoader loader = new URLClassLoader(path, null)) {
+      Class.forName(Plugin.class.getName(), true, loader);
+      return new WeakReference<>(loader);
+    }
+  }
+
+  public static void staticFieldsDoNotKeepTheirLoader() throws Exception {
+    Reference<Object> loader = loadPlugin();
+    // This publishes the static fields.
+    remotely(() -> {});
+    print(collectUntil(() -> loader.refersTo(null)));
   }
 
   public static void threadInheritsAVariableWithoutAMirror() {

@@ -8,6 +8,8 @@ import static programs.Suite.thrown;
 import java.awt.image.BufferedImage;
 import java.lang.ref.Reference;
 import java.lang.ref.SoftReference;
+import java.net.URL;
+import java.net.URLClassLoader;
 import java.util.ArrayDeque;
 import java.util.ArrayList;
 import java.util.Arrays;
@@ -270,6 +272,23 @@ public final class HeapUse {
     busy.setDaemon(true);
     Cluster.startAt(busy, Cluster.node());
     serve(request -> {}, request -> {});
+  }
+
+  /** A custom loader defines its own copy of this class. */
+  public static final class Rule {
+    static final int[] TABLE = new int[MIB / 32];
+  }
+
+  /** The static fields of the classes take up 50 MiB, many of them between two publications. */
+  public static void abandonedLoaders() throws Exception {
+    Suite.remotely(() -> {});
+    URL[] path = {Rule.class.getProtectionDomain().getCodeSource().getLocation()};
+    for (int i = 0; i < 400; i++) {
+      try (URLClassLoader loader = new URLClassLoader(path, null)) {
+        Class.forName(Rule.class.getName(), true, loader);
+      }
+    }
+    Suite.remotely(() -> {});
   }
 
   /** The values of the variables take up 256 MiB in the worker's JVM, and nothing in the heap. */

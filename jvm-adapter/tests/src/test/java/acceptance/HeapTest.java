@@ -76,6 +76,7 @@ class HeapTest {
     "softlyReferencedRequests, 1",
     "softlyReferencedWrappers, 0",
     "requestsBesideABusyThread, 1",
+    "abandonedLoaders, 1",
     "abandonedThreadLocals, 0"
   })
   void whatPlainJavaFreesIsFreed(String scenario, int jdkIndex) throws Exception {

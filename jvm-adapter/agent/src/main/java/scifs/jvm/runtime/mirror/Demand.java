@@ -1,5 +1,6 @@
 package scifs.jvm.runtime.mirror;
 
+import java.util.HashMap;
 import java.util.IdentityHashMap;
 import java.util.Map;
 import jdk.internal.vm.annotation.DontInline;
@@ -67,13 +68,14 @@ final class Demand {
     Object source = field;
     if (holder instanceof StaticFields) {
       // A class can have hundreds of constants, and few programs use just one of them.
-      source = holder;
+      // Unlike the holder, the name does not keep the class from being unloaded.
+      source = field.owner.getName();
     } else if (field == null) {
       source = Shape.of(holder.getClass());
     }
     Map<Object, Edge> bySource = EDGES.get(target);
     if (bySource == null) {
-      bySource = new IdentityHashMap<>();
+      bySource = new HashMap<>();
       EDGES.put(target, bySource);
     }
     Edge edge = bySource.get(source);

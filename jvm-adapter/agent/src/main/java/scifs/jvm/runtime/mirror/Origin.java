@@ -10,13 +10,17 @@ import scifs.jvm.runtime.type.StaticFields;
 final class Origin {
   private static final int PATH_STEPS_MAX = 12;
 
-  /** The class of the object that has the reference, or that declares the static field. */
-  final Class<?> holder;
+  /** The class of the object that has the reference, or null if the field is static. */
+  private final Class<?> holder;
 
-  /** Null for an element. */
-  final Field field;
+  /** Null for an element or a static field. */
+  private final Field field;
 
-  final boolean isStatic;
+  /**
+   * The name of a static field, or null. The field itself would keep its class loaded, and so keep
+   * the handle alive that has this origin.
+   */
+  private final String staticField;
 
   /** That of the holder, or null if it is not known. */
   final Origin parent;
@@ -25,9 +29,10 @@ final class Origin {
   int group;
 
   Origin(Object holder, Field field, Origin parent) {
-    isStatic = holder instanceof StaticFields;
-    this.holder = holder == null ? null : isStatic ? field.owner : holder.getClass();
-    this.field = field;
+    boolean isStatic = holder instanceof StaticFields;
+    this.holder = holder == null || isStatic ? null : holder.getClass();
+    this.field = isStatic ? null : field;
+    staticField = isStatic ? field.toString() : null;
     this.parent = parent;
     group = parent == null ? Allocator.ownGroup() : parent.group;
   }
@@ -36,16 +41,20 @@ final class Origin {
   String describe() {
     List<String> steps = new ArrayList<>();
     Origin origin = this;
-    while (origin != null && origin.holder != null && steps.size() < PATH_STEPS_MAX) {
+    while (origin != null && origin.hasHolder() && steps.size() < PATH_STEPS_MAX) {
       steps.add(origin.step());
       origin = origin.parent;
     }
     return String.join(", in ", steps);
   }
 
+  private boolean hasHolder() {
+    return holder != null || staticField != null;
+  }
+
   private String step() {
-    if (isStatic) {
-      return "the static field " + field;
+    if (staticField != null) {
+      return "the static field " + staticField;
     } else if (field == null) {
       return "an element of " + holder.getTypeName();
     }

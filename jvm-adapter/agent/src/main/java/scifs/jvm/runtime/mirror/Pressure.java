@@ -136,8 +136,14 @@ public final class Pressure {
         SPILL_BYTES, Math.max(MAX_BYTES / 6, MAX_BYTES - 2L * BYTES_PER_NAME * tableLength));
   }
 
-  /** Handles and the values of weak keys stay until the shared heap has been collected. */
+  /**
+   * Handles, classes with static fields and the values of weak keys stay until the shared heap has
+   * been collected. Spilling never ends, so any chance to avoid it is worth a collection.
+   */
   private static boolean mayGainFromCollection() {
+    if (!isSpilling) {
+      return true;
+    }
     synchronized (Heap.LOCK) {
       return Anchors.exist() || Exports.retainedHandles().length >= COLLECTED_HANDLES_MIN;
     }
