@@ -3,7 +3,7 @@
 //! The work of an interval tells how long rank 0 alone would have needed, so nothing has to run both ways. An
 //! *attempt* lasts from the departure of the first thread to the return of the last.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{EXCESS_MIN, Interval, Phase};
 
@@ -59,9 +59,24 @@ struct Account {
     fetching: f64,
     waited: f64,
     has_gained: bool,
-    /// The wait after the latest attempt, or zero unless that has failed.
+    /// The attempts that have failed in a row, and the wait after the latest of them.
+    failures: u32,
     pause: f64,
     paused_until: f64,
+}
+
+impl Account {
+    /// Returns how much more an attempt may lose before its first gain, in case its new pages arrive more slowly
+    /// than [`fetching_time`] assumes. They do when rank 0 supplies many ranks, as for xz on eight. A program
+    /// that starts slowly for another reason would fail in the same way every time, so each failure counts too.
+    fn stake(&self, interval: &Interval) -> f64 {
+        if self.total > 0.0 {
+            return 0.0;
+        }
+        let ranks: BTreeSet<_> =
+            interval.threads.iter().map(|sample| sample.rank).filter(|rank| *rank != 0).collect();
+        self.fetching * (ranks.len().saturating_sub(1) as f64 + f64::from(self.failures))
+    }
 }
 
 #[derive(Debug)]
@@ -131,7 +146,7 @@ impl Ledger {
     fn wait(&mut self, interval: &Interval) -> Verdict {
         let account = self.accounts.entry(interval.phase).or_default();
         account.waited += interval.seconds;
-        let has_failed = account.pause > 0.0;
+        let has_failed = account.failures > 0;
         let patience = PATIENCE_FACTOR * self.latest_failure_cost.max(-self.allowance);
         let is_affordable =
             if has_failed { self.allowance >= 0.0 } else { account.has_gained || account.waited >= patience };
@@ -159,10 +174,11 @@ impl Ledger {
         let credit = CREDIT_MAX + account.fetching.min(account.total * SHARE_OF_GAINS).max(0.0);
         account.balance = (account.balance + counted).min(credit);
         self.allowance += gain * SHARE_OF_GAINS;
-        if account.balance > -LOSS_MAX {
+        let allowance_before_attempt = self.allowance - account.total * SHARE_OF_GAINS;
+        if account.balance > -LOSS_MAX - account.stake(interval).min(allowance_before_attempt).max(0.0) {
             return Verdict::MaySpread;
         }
-        let Account { total, pause, .. } = std::mem::take(account);
+        let Account { total, failures, pause, .. } = std::mem::take(account);
         if total > 0.0 {
             // The program may only have reached a serial part. It waits until rank 0 has been measured again.
             account.has_gained = true;
@@ -171,6 +187,7 @@ impl Ledger {
         }
         self.latest_failure_cost = RETURN_COST - total;
         self.allowance += total * (1.0 - SHARE_OF_GAINS) - RETURN_COST;
+        account.failures = failures + 1;
         account.pause = (pause * 2.0).max(self.latest_failure_cost * PAUSE_FACTOR).min(PAUSE_MAX);
         account.paused_until = self.now + account.pause;
         Verdict::Failed

@@ -12,12 +12,14 @@ struct Behaviour {
     /// The share of its CPU time in which a thread works, with all threads on rank 0 and otherwise.
     home_efficiency: f64,
     spread_efficiency: f64,
+    /// For this long after they have been spread, the threads do no work, and new pages arrive slowly.
+    start_seconds: f64,
     phase: Phase,
 }
 
 impl Behaviour {
     fn new(busy_threads: usize, spread_efficiency: f64) -> Self {
-        Self { busy_threads, home_efficiency: 1.0, spread_efficiency, phase: 0 }
+        Self { busy_threads, home_efficiency: 1.0, spread_efficiency, start_seconds: 0.0, phase: 0 }
     }
 }
 
@@ -27,6 +29,8 @@ struct Simulation {
     /// The index is a thread's ID. `preferred`, `calls` and `needs_home` describe the thread.
     threads: Vec<Sample>,
     now: f64,
+    /// The time since all threads were last on rank 0.
+    spread_seconds: f64,
     work: f64,
     moves: usize,
     /// The times at which attempts have failed.
@@ -37,7 +41,16 @@ impl Simulation {
     fn new(cpus: &[u32], threads: usize) -> Self {
         let threads = (0..threads).map(|id| Sample { thread: id as ThreadId, ..Sample::default() }).collect();
         let policy = Policy::new(cpus);
-        Self { cpus: cpus.into(), policy, threads, now: 0.0, work: 0.0, moves: 0, failures: Vec::new() }
+        Self {
+            cpus: cpus.into(),
+            policy,
+            threads,
+            now: 0.0,
+            spread_seconds: 0.0,
+            work: 0.0,
+            moves: 0,
+            failures: Vec::new(),
+        }
     }
 
     fn busy_threads_by_rank(&self, busy_threads: usize) -> Vec<u32> {
@@ -57,10 +70,16 @@ impl Simulation {
         (self.work - before) / seconds / f64::from(self.cpus[0])
     }
 
-    fn step(&mut self, Behaviour { busy_threads, home_efficiency, spread_efficiency, phase }: Behaviour) {
+    fn step(&mut self, behaviour: Behaviour) {
+        let Behaviour { busy_threads, home_efficiency, spread_efficiency, start_seconds, phase } = behaviour;
         let counts = self.busy_threads_by_rank(busy_threads);
         let is_spread = counts[1..].iter().any(|count| *count > 0);
-        let efficiency = if is_spread { spread_efficiency } else { home_efficiency };
+        self.spread_seconds = if is_spread { self.spread_seconds + INTERVAL } else { 0.0 };
+        let (efficiency, new_bytes) = match is_spread {
+            true if self.spread_seconds <= start_seconds => (0.0, (30e6 * INTERVAL) as u64),
+            true => (spread_efficiency, 0),
+            false => (home_efficiency, 0),
+        };
         let mut threads = self.threads.clone();
         for sample in &mut threads[..busy_threads] {
             let share = (f64::from(self.cpus[sample.rank]) / f64::from(counts[sample.rank])).min(1.0);
@@ -74,8 +93,13 @@ impl Simulation {
             self.threads[sample.thread as usize].rank = 0;
         }
         self.now += INTERVAL;
-        let review =
-            self.policy.review(&Interval { seconds: INTERVAL, phase, threads, ..Interval::default() });
+        let review = self.policy.review(&Interval {
+            seconds: INTERVAL,
+            phase,
+            new_bytes,
+            threads,
+            ..Interval::default()
+        });
         self.moves += review.moves.len();
         for Move { thread, rank } in review.moves {
             self.threads[thread as usize].rank = rank;
@@ -151,6 +175,33 @@ fn loss_is_undone_soon_and_further_attempts_cost_a_bounded_share() {
         assert!(simulation.failures[0] < 0.35 && simulation.failures.len() > 1, "{:?}", simulation.failures);
         assert!(simulation.run(120.0, Behaviour::new(threads, efficiency)) > 0.99);
     }
+}
+
+#[test]
+fn many_ranks_may_take_longer_to_start_than_one() {
+    for (ranks, failures) in [(2, 1), (8, 0)] {
+        let mut simulation = Simulation::new(&vec![1; ranks], ranks);
+        simulation.run(2.0, Behaviour { start_seconds: 0.7, ..Behaviour::new(ranks, 1.0) });
+        assert_eq!(simulation.failures.len(), failures, "{ranks} ranks");
+    }
+}
+
+#[test]
+fn long_job_gets_past_a_start_that_is_too_slow_for_its_first_attempts() {
+    let mut simulation = Simulation::new(&[32, 32], 64);
+    let behaviour = Behaviour { start_seconds: 1.5, ..Behaviour::new(64, 1.0) };
+    simulation.run(240.0, behaviour);
+    assert!(!simulation.failures.is_empty());
+    assert!(simulation.run(10.0, behaviour) > 1.99, "{:?}", simulation.failures);
+}
+
+#[test]
+fn start_that_never_ends_costs_a_bounded_share() {
+    let mut simulation = Simulation::new(&[32; 64], 2048);
+    let behaviour = Behaviour { start_seconds: f64::INFINITY, ..Behaviour::new(2048, 1.0) };
+    assert!(simulation.run(30.0, behaviour) > 0.93);
+    assert!(simulation.failures[0] < 1.5, "{:?}", simulation.failures);
+    assert!(simulation.run(600.0, behaviour) > 0.965);
 }
 
 #[test]
