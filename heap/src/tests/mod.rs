@@ -4,6 +4,7 @@ mod gc;
 mod manual;
 mod survey;
 mod transactions;
+mod weak;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
