@@ -7,6 +7,7 @@ import java.util.List;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
+import scenarios.PoolSizes;
 import scenarios.Stuck;
 import scenarios.Surroundings;
 
@@ -33,6 +34,21 @@ class OneProcessTest {
           machines.launch(jdk, 2, environment, first, List.of("-Dunwanted=yes", program))) {
         Job.Result result = job.await().assertMatches(plain);
         assertEquals(2, result.processes("threads"), result::toString);
+      }
+    }
+  }
+
+  @Test
+  void poolsOfTheJdkHaveAThreadForEachProcessorOfTheJob() throws Exception {
+    Machines machines = Machines.get();
+    // JVMs with the same set of processors would count once. The command follows the variables.
+    Machines.Environment confined = machines.newEnvironment("taskset", "--cpu-list", "0");
+    List<?> program = List.of("-XX:ActiveProcessorCount=4", Machines.program(PoolSizes.class));
+    for (Jdk jdk : Jdk.ALL) {
+      try (Machines.Ranks job = machines.launch(jdk, 2, confined, program, program)) {
+        assertEquals(
+            "processors 8\ncommon 7\nnew 8\nstealing 8\nprocesses 2\n",
+            job.await().assertExit(0).out());
       }
     }
   }

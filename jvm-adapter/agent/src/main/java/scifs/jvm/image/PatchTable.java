@@ -41,10 +41,12 @@ final class PatchTable {
     String kind = annotation.desc.substring(PACKAGE.length(), annotation.desc.length() - 1);
     List<?> targets = List.of();
     String option = "";
+    String alsoIn = "";
     for (int i = 0; i < annotation.values.size(); i += 2) {
       Object value = annotation.values.get(i + 1);
       switch ((String) annotation.values.get(i)) {
         case "value" -> targets = (List<?>) value;
+        case "alsoIn" -> alsoIn = String.join(",", ((List<?>) value).toArray(new String[0]));
         case "when" ->
             option =
                 value
@@ -62,7 +64,8 @@ final class PatchTable {
       place = place.contains("(") ? place.replace("(", " (") : place + " ";
       String isRequired = String.valueOf(words.length == 1 || isInRange(words[1], words[2]));
       lines.add(
-          String.join(" ", kind, place, owner.name, hook.name, hook.desc, option, isRequired));
+          String.join(
+              " ", kind, place, owner.name, hook.name, hook.desc, option, isRequired, alsoIn));
     }
   }
 

@@ -1,5 +1,6 @@
 package scifs.jvm.job;
 
+import java.io.IOException;
 import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.HashMap;
@@ -26,6 +27,7 @@ public final class Job {
   final Node[] nodes;
   final Balancer balancer;
   final PlacementRule[] rules;
+  final Processors processors;
   final Console console = new Console();
   final ThreadTable threads = new ThreadTable();
   final Environment environment = new Environment();
@@ -51,6 +53,7 @@ public final class Job {
   private Job(String name, int size, String placement, String image) {
     this.name = name;
     balancer = new Balancer(size);
+    processors = new Processors(size);
     rules = PlacementRule.parse(placement);
     isLearning = size > 1 && !"0".equals(System.getenv("SCIFS_JVM_LEARN"));
     keptSites = isLearning ? Verdicts.load(image) : null;
@@ -61,7 +64,8 @@ public final class Job {
   }
 
   /** Creates the job on rank 0, or waits until that has happened. */
-  static void join(String id, int ownRank, int ownSize, String image) throws InterruptedException {
+  static void join(String id, int ownRank, int ownSize, String image)
+      throws InterruptedException, IOException {
     hasLastingHeap = Boolean.parseBoolean(Startup.take("scifs.lastingHeap", "false"));
     Services.start(ownRank, ownSize, hasLastingHeap);
     Checkpoints.initialize();
@@ -89,6 +93,7 @@ public final class Job {
               + "; set JAVA_HOME to the same JDK everywhere");
     }
     Clock.synchronize(job.clockOrigin);
+    job.processors.addOwn();
     rank = ownRank;
     size = ownSize;
     salt = (long) id.hashCode() << 44;

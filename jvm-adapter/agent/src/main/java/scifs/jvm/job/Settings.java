@@ -1,13 +1,8 @@
 package scifs.jvm.job;
 
-import java.io.IOException;
 import java.io.InputStream;
 import java.io.PrintStream;
-import java.nio.file.Files;
-import java.nio.file.Path;
-import java.util.HashMap;
 import java.util.Locale;
-import java.util.Map;
 import java.util.Properties;
 import java.util.TimeZone;
 import scifs.jvm.patch.FilterStatic;
@@ -16,8 +11,6 @@ import scifs.jvm.runtime.mirror.Promotion;
 
 /** The JDK's static fields belong to each JVM. This makes those that programs rely on job-wide. */
 public final class Settings {
-  private static volatile int processors;
-
   private Settings() {}
 
   public static void everywhere(Runnable change) {
@@ -93,31 +86,6 @@ public final class Settings {
   @Redirect(value = "java/util/TimeZone.setDefault", applicationOnly = true)
   public static void setTimeZone(TimeZone zone) {
     change(() -> TimeZone.setDefault(zone));
-  }
-
-  /** Counts the processors of the whole job, so that a program starts enough threads for it. */
-  @Redirect(value = "java/lang/Runtime.availableProcessors", applicationOnly = true)
-  public static int availableProcessors(Runtime runtime) {
-    if (Job.size() == 1) {
-      return runtime.availableProcessors();
-    }
-    if (processors == 0) {
-      Map<String, Integer> sets = new HashMap<>();
-      for (Map.Entry<String, Integer> set : Job.callEverywhere(Settings::localProcessors)) {
-        sets.put(set.getKey(), set.getValue());
-      }
-      processors = sets.values().stream().mapToInt(count -> count).sum();
-    }
-    return processors;
-  }
-
-  /** The key is equal for JVMs that run on the same processors. */
-  private static Map.Entry<String, Integer> localProcessors() throws IOException {
-    String key = Files.readString(Path.of("/proc/sys/kernel/random/boot_id"));
-    for (String line : Files.readAllLines(Path.of("/proc/self/status"))) {
-      key += line.startsWith("Cpus_allowed:") ? line : "";
-    }
-    return Map.entry(key, Runtime.getRuntime().availableProcessors());
   }
 
   /** Gives the job one common pool, and one sequence for the names of pools and timers. */

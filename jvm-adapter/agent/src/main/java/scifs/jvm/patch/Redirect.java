@@ -13,4 +13,7 @@ public @interface Redirect {
 
   /** Restricts the redirection to the application's code. */
   boolean applicationOnly() default false;
+
+  /** The classes of the JDK that count as the application's code for that. */
+  String[] alsoIn() default {};
 }

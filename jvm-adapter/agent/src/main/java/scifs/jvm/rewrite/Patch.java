@@ -3,6 +3,7 @@ package scifs.jvm.rewrite;
 import static org.objectweb.asm.Opcodes.ACC_PRIVATE;
 import static org.objectweb.asm.Opcodes.ACC_STATIC;
 
+import java.util.List;
 import org.objectweb.asm.ClassReader;
 import org.objectweb.asm.tree.ClassNode;
 import org.objectweb.asm.tree.MethodNode;
@@ -26,6 +27,9 @@ public final class Patch {
   /** The running JDK must have the target. */
   public final boolean isRequired;
 
+  /** The classes of the JDK in which a redirection applies although it is for the application. */
+  private final List<String> alsoIn;
+
   /** Set when the target has been found. */
   public volatile boolean isApplied;
 
@@ -41,6 +45,13 @@ public final class Patch {
     hookDescriptor = words[6];
     option = words[7];
     isRequired = Boolean.parseBoolean(words[8]);
+    alsoIn = List.of(words[9].split(","));
+  }
+
+  boolean redirectsCallsIn(ClassInfo caller) {
+    boolean isForApplication = option.equals("true");
+    return !caller.name.equals(hookOwner)
+        && (!isForApplication || !caller.isJdk || alsoIn.contains(caller.name));
   }
 
   /** Returns whether a class file declares the method whose calls this patch redirects. */

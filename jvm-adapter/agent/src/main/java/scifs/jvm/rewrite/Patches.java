@@ -46,8 +46,7 @@ public final class Patches {
       boolean isStatic) {
     for (Patch patch : redirectsByName.getOrDefault(name, List.of())) {
       if (patch.hasTypesOf(desc, isStatic)
-          && !(caller.isJdk && patch.option.equals("true"))
-          && !caller.name.equals(patch.hookOwner)
+          && patch.redirectsCallsIn(caller)
           && (owner.equals(patch.owner)
               || isInherited(hierarchy, owner, patch.owner, name + desc))) {
         patch.isApplied = true;
