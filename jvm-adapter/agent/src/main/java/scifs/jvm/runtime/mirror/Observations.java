@@ -10,24 +10,16 @@ import scifs.jvm.runtime.object.WeakHandle;
  * lock is taken in any thread that creates a reference, so its holder takes no other.
  */
 final class Observations {
-  private static final int BUCKETS_MIN = 1024;
-
-  private static final class Entry extends WeakHandle {
-    final int hash;
-
+  static final class Entry extends WeakHandle {
     /** Null if something depends on the lifetime of this very instance, which no anchor extends. */
-    Anchor anchor;
+    Anchor anchor = new Anchor();
 
-    Entry next;
-
-    Entry(Object object, int hash) {
+    Entry(Object object) {
       super(object);
-      this.hash = hash;
     }
   }
 
-  private static Entry[] buckets = new Entry[BUCKETS_MIN];
-  private static int count;
+  private static final WeakTable<Entry> TABLE = new WeakTable<>();
   private static int nextKey;
 
   private Observations() {}
@@ -75,50 +67,17 @@ final class Observations {
   }
 
   private static Entry find(Object object, int hash) {
-    Entry entry = buckets[hash & (buckets.length - 1)];
-    while (entry != null && (entry.hash != hash || !entry.refersTo(object))) {
-      entry = entry.next;
+    for (int i = TABLE.first(hash); i != WeakTable.END; i = TABLE.next(i)) {
+      if (TABLE.at(i).refersTo(object)) {
+        return TABLE.at(i);
+      }
     }
-    return entry;
+    return null;
   }
 
   private static Entry add(Object object, int hash) {
-    if (count >= buckets.length) {
-      purge();
-    }
-    Entry entry = new Entry(object, hash);
-    entry.anchor = new Anchor();
-    insert(entry);
+    Entry entry = new Entry(object);
+    TABLE.add(entry, hash);
     return entry;
-  }
-
-  private static void insert(Entry entry) {
-    int bucket = entry.hash & (buckets.length - 1);
-    entry.next = buckets[bucket];
-    buckets[bucket] = entry;
-    count++;
-  }
-
-  /** Replaces the table with one that has only the live entries, and is at most half full. */
-  private static void purge() {
-    Entry[] old = buckets;
-    int live = 0;
-    for (Entry first : old) {
-      for (Entry entry = first; entry != null; entry = entry.next) {
-        live += entry.refersTo(null) ? 0 : 1;
-      }
-    }
-    buckets = new Entry[Math.max(BUCKETS_MIN, Integer.highestOneBit(live) * 4)];
-    count = 0;
-    for (Entry first : old) {
-      Entry entry = first;
-      while (entry != null) {
-        Entry next = entry.next;
-        if (!entry.refersTo(null)) {
-          insert(entry);
-        }
-        entry = next;
-      }
-    }
   }
 }

@@ -37,7 +37,12 @@ public final class Referents {
     ReferenceFields.initialize();
     List<Class<?>> needed =
         List.of(
-            Cleaner.class, Anchor.class, Anchors.class, Observations.class, SoftReferences.class);
+            Cleaner.class,
+            Anchor.class,
+            Anchors.class,
+            Observations.class,
+            Observations.Entry.class,
+            SoftReferences.class);
     for (Class<?> type : needed) {
       U.ensureClassInitialized(type);
     }

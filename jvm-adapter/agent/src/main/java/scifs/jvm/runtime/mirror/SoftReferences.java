@@ -17,47 +17,13 @@ final class SoftReferences {
   /** The JVM clears a soft reference that was last used so many milliseconds ago. */
   private static final long LONG_AGO = Long.MIN_VALUE / 2;
 
-  private static final int PURGE_COUNT_MIN = 1024;
-
-  private static final class Entry extends WeakHandle {
-    Entry next;
-
-    Entry(SoftReference<?> reference) {
-      super(reference);
-    }
-  }
-
-  private static Entry first;
-  private static int count;
-  private static int purgeCount = PURGE_COUNT_MIN;
+  /** Nothing is looked up in this table, so the hashes do not matter. */
+  private static final WeakTable<WeakHandle> TABLE = new WeakTable<>();
 
   private SoftReferences() {}
 
   static synchronized void add(SoftReference<?> reference) {
-    if (count >= purgeCount) {
-      purge();
-    }
-    insert(new Entry(reference));
-  }
-
-  private static void insert(Entry entry) {
-    entry.next = first;
-    first = entry;
-    count++;
-  }
-
-  private static void purge() {
-    Entry entry = first;
-    first = null;
-    count = 0;
-    while (entry != null) {
-      Entry next = entry.next;
-      if (!entry.refersTo(null)) {
-        insert(entry);
-      }
-      entry = next;
-    }
-    purgeCount = Math.max(PURGE_COUNT_MIN, 2 * count);
+    TABLE.add(new WeakHandle(reference), 0);
   }
 
   /**
@@ -65,8 +31,8 @@ final class SoftReferences {
    * can lead to mirrors.
    */
   static synchronized void expire() {
-    for (Entry entry = first; entry != null; entry = entry.next) {
-      if (entry.get() instanceof SoftReference<?> reference) {
+    for (int i = 0; i < TABLE.size(); i++) {
+      if (TABLE.at(i).get() instanceof SoftReference<?> reference) {
         U.putLong(reference, TIMESTAMP, LONG_AGO);
       }
     }
@@ -74,8 +40,8 @@ final class SoftReferences {
 
   /** Adds the shared referents as roots. Requires the heap's lock. */
   static synchronized void addReferents(Longs roots) {
-    for (Entry entry = first; entry != null; entry = entry.next) {
-      Anchor anchor = ReferenceFields.anchorOf(entry.get());
+    for (int i = 0; i < TABLE.size(); i++) {
+      Anchor anchor = ReferenceFields.anchorOf(TABLE.at(i).get());
       if (anchor != null && anchor.address != 0) {
         roots.add(Anchors.livingAddress(anchor));
       }
