@@ -1,14 +1,12 @@
 package scifs.jvm.runtime.mirror;
 
+import scifs.jvm.runtime.mirror.WeakStripes.Stripe;
 import scifs.jvm.runtime.object.Addresses;
 import scifs.jvm.runtime.object.SharedObject;
 import scifs.jvm.runtime.object.States;
 import scifs.jvm.runtime.object.WeakHandle;
 
-/**
- * Has the {@link Anchor} of each referent without an address, in a weak hash table by identity. Its
- * lock is taken in any thread that creates a reference, so its holder takes no other.
- */
+/** Has the {@link Anchor} of each referent without an address, in a weak hash table by identity. */
 final class Observations {
   static final class Entry extends WeakHandle {
     /** Null if something depends on the lifetime of this very instance, which no anchor extends. */
@@ -19,8 +17,7 @@ final class Observations {
     }
   }
 
-  private static final WeakTable<Entry> TABLE = new WeakTable<>();
-  private static int nextKey;
+  private static final WeakStripes<Entry> STRIPES = new WeakStripes<>();
 
   private Observations() {}
 
@@ -28,56 +25,80 @@ final class Observations {
    * Returns the anchor of an object, or null if it cannot have one here. The object may be getting
    * an address right now, so the caller must look for that afterwards.
    */
-  static synchronized Anchor observe(Object object, boolean needsInstance) {
-    Entry entry;
+  static Anchor observe(Object object, boolean needsInstance) {
     if (object instanceof SharedObject instance) {
-      entry = observeInstance(instance);
-    } else {
-      // This gives an array a hash, so its address will go into the side table.
-      int hash = System.identityHashCode(object);
-      entry = find(object, hash);
+      return observeInstance(instance, needsInstance);
+    }
+    // This gives an array a hash, so its address will go into the side table.
+    int hash = System.identityHashCode(object);
+    Stripe<Entry> stripe = STRIPES.ofHash(hash);
+    synchronized (stripe) {
+      Entry entry = find(stripe, object, hash);
       if (entry == null && Addresses.find(object) == 0) {
-        entry = add(object, hash);
+        entry = add(stripe, object, hash);
+      }
+      return use(entry, needsInstance);
+    }
+  }
+
+  /** The instance gets no identity hash, because a constant of the JDK is yet to get the job's. */
+  private static Anchor observeInstance(SharedObject instance, boolean needsInstance) {
+    if (instance.$scifs$address == 0) {
+      Stripe<Entry> own = STRIPES.ofThread();
+      // A thread that finds the key locks the same stripe, and so waits for the entry.
+      synchronized (own) {
+        int key = own.newHash();
+        if (States.replace(instance, 0, States.observed(key))) {
+          return use(add(own, instance, key), needsInstance);
+        }
       }
     }
+    long state = instance.$scifs$address;
+    if (!States.hasKey(state)) {
+      return null;
+    }
+    Stripe<Entry> stripe = STRIPES.ofHash(States.keyOf(state));
+    synchronized (stripe) {
+      return use(find(stripe, instance, States.keyOf(state)), needsInstance);
+    }
+  }
+
+  /** Returns the anchor for a new reference. The entry may be null. */
+  private static Anchor use(Entry entry, boolean needsInstance) {
     if (entry != null && needsInstance) {
       entry.anchor = null;
     }
     return entry == null ? null : entry.anchor;
   }
 
-  /** The instance gets no identity hash, because a constant of the JDK is yet to get the job's. */
-  private static Entry observeInstance(SharedObject instance) {
-    long state = instance.$scifs$address;
-    if (state != 0) {
-      return States.hasKey(state) ? find(instance, States.keyOf(state)) : null;
+  static boolean contains(Object object, int hash) {
+    Stripe<Entry> stripe = STRIPES.ofHash(hash);
+    synchronized (stripe) {
+      return find(stripe, object, hash) != null;
     }
-    state = States.observed(nextKey++);
-    return States.replace(instance, 0, state) ? add(instance, States.keyOf(state)) : null;
-  }
-
-  static synchronized boolean contains(Object object, int hash) {
-    return find(object, hash) != null;
   }
 
   /** Returns null if no new mirror may replace the object. An instance's hash is its key. */
-  static synchronized Anchor anchorOf(Object object, int hash) {
-    Entry entry = find(object, hash);
-    return entry == null ? null : entry.anchor;
+  static Anchor anchorOf(Object object, int hash) {
+    Stripe<Entry> stripe = STRIPES.ofHash(hash);
+    synchronized (stripe) {
+      Entry entry = find(stripe, object, hash);
+      return entry == null ? null : entry.anchor;
+    }
   }
 
-  private static Entry find(Object object, int hash) {
-    for (int i = TABLE.first(hash); i != WeakTable.END; i = TABLE.next(i)) {
-      if (TABLE.at(i).refersTo(object)) {
-        return TABLE.at(i);
+  private static Entry find(Stripe<Entry> stripe, Object object, int hash) {
+    for (int i = stripe.first(hash); i != WeakTable.END; i = stripe.next(i)) {
+      if (stripe.at(i).refersTo(object)) {
+        return stripe.at(i);
       }
     }
     return null;
   }
 
-  private static Entry add(Object object, int hash) {
+  private static Entry add(Stripe<Entry> stripe, Object object, int hash) {
     Entry entry = new Entry(object);
-    TABLE.add(entry, hash);
+    stripe.add(entry, hash);
     return entry;
   }
 }

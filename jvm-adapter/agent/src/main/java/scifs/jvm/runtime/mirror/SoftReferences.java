@@ -4,12 +4,12 @@ import static scifs.jvm.runtime.heap.Heap.U;
 
 import java.lang.ref.SoftReference;
 import scifs.jvm.runtime.heap.Longs;
+import scifs.jvm.runtime.mirror.WeakStripes.Stripe;
 import scifs.jvm.runtime.object.Jdk;
 import scifs.jvm.runtime.object.WeakHandle;
 
 /**
  * Lists this JVM's soft references. They keep shared objects alive until a collection is urgent.
- * Like that of {@link Observations}, the holder of this class's lock takes no other.
  */
 final class SoftReferences {
   private static final long TIMESTAMP = Jdk.offset(SoftReference.class, "timestamp");
@@ -17,33 +17,51 @@ final class SoftReferences {
   /** The JVM clears a soft reference that was last used so many milliseconds ago. */
   private static final long LONG_AGO = Long.MIN_VALUE / 2;
 
-  /** Nothing is looked up in this table, so the hashes do not matter. */
-  private static final WeakTable<WeakHandle> TABLE = new WeakTable<>();
+  private static final WeakStripes<WeakHandle> STRIPES = new WeakStripes<>();
 
   private SoftReferences() {}
 
-  static synchronized void add(SoftReference<?> reference) {
-    TABLE.add(new WeakHandle(reference), 0);
+  static void add(SoftReference<?> reference) {
+    Stripe<WeakHandle> stripe = STRIPES.ofThread();
+    synchronized (stripe) {
+      stripe.add(new WeakHandle(reference), stripe.newHash());
+    }
   }
 
   /**
    * Makes the JVM's next collection treat all soft references as weak ones. Even a local referent
    * can lead to mirrors.
    */
-  static synchronized void expire() {
-    for (int i = 0; i < TABLE.size(); i++) {
-      if (TABLE.at(i).get() instanceof SoftReference<?> reference) {
-        U.putLong(reference, TIMESTAMP, LONG_AGO);
+  static void expire() {
+    for (int index = 0; index < WeakStripes.COUNT; index++) {
+      expire(STRIPES.at(index));
+    }
+  }
+
+  private static void expire(Stripe<WeakHandle> stripe) {
+    synchronized (stripe) {
+      for (int i = 0; i < stripe.size(); i++) {
+        if (stripe.at(i).get() instanceof SoftReference<?> reference) {
+          U.putLong(reference, TIMESTAMP, LONG_AGO);
+        }
       }
     }
   }
 
   /** Adds the shared referents as roots. Requires the heap's lock. */
-  static synchronized void addReferents(Longs roots) {
-    for (int i = 0; i < TABLE.size(); i++) {
-      Anchor anchor = ReferenceFields.anchorOf(TABLE.at(i).get());
-      if (anchor != null && anchor.address != 0) {
-        roots.add(Anchors.livingAddress(anchor));
+  static void addReferents(Longs roots) {
+    for (int index = 0; index < WeakStripes.COUNT; index++) {
+      addReferents(STRIPES.at(index), roots);
+    }
+  }
+
+  private static void addReferents(Stripe<WeakHandle> stripe, Longs roots) {
+    synchronized (stripe) {
+      for (int i = 0; i < stripe.size(); i++) {
+        Anchor anchor = ReferenceFields.anchorOf(stripe.at(i).get());
+        if (anchor != null && anchor.address != 0) {
+          roots.add(Anchors.livingAddress(anchor));
+        }
       }
     }
   }

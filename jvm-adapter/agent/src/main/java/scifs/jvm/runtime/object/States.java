@@ -21,7 +21,9 @@ public final class States {
   /** The later references to an object give it a key, which is subtracted from this. */
   private static final long OBSERVED_WITH_KEY = -4;
 
-  private static final int KEY_MASK = (1 << 28) - 1;
+  public static final int KEY_BITS = 28;
+
+  private static final int KEY_MASK = (1 << KEY_BITS) - 1;
   private static final long LOWEST = OBSERVED_WITH_KEY - KEY_MASK;
 
   private States() {}
