@@ -53,46 +53,37 @@ class HeapTest {
     }
   }
 
+  /** The limit of the JVM's heap is for the scenarios whose garbage is not in the shared one. */
   @Rotating
   @ParameterizedTest(name = "{0}")
   @CsvSource({
-    "cyclesWithPrivateData, 0",
-    "cyclesWithBuffers, 0",
-    "cyclesThroughBothJvms, 1",
-    "growthWithoutCycles, 1"
+    "cyclesWithPrivateData, 0,",
+    "cyclesWithBuffers, 0,",
+    "cyclesThroughBothJvms, 1,",
+    "growthWithoutCycles, 1,",
+    "weaklyReferencedRequests, 0, -Xmx128m",
+    "softlyReferencedRequests, 1, -Xmx128m",
+    "softlyReferencedWrappers, 0, -Xmx128m",
+    "requestsBesideABusyThread, 1, -Xmx128m",
+    "abandonedLoaders, 1, -Xmx128m",
+    "abandonedThreadLocals, 0, -Xmx128m"
   })
-  void partlySharedObjectsDoNotFillTheHeap(String scenario, int jdkIndex) throws Exception {
+  void whatPlainJavaFreesIsFreed(String scenario, int jdkIndex, String limit) throws Exception {
+    List<String> options = limit == null ? List.of() : List.of(limit);
     for (Jdk jdk : Jdk.allOr(jdkIndex)) {
-      List<String> program = Job.program(HeapUse.class, scenario);
-      Job.Result plain = Job.plain(jdk, program).assertExit(0);
-      Job.distributed(jdk, 2, "--heap", "16M", program).assertMatches(plain);
+      compareInTinyHeap(jdk, List.of(options, Job.program(HeapUse.class, scenario)));
     }
   }
 
-  @Rotating
-  @ParameterizedTest(name = "{0}")
-  @CsvSource({
-    "weaklyReferencedRequests, 0",
-    "softlyReferencedRequests, 1",
-    "softlyReferencedWrappers, 0",
-    "requestsBesideABusyThread, 1",
-    "abandonedLoaders, 1",
-    "abandonedThreadLocals, 0"
-  })
-  void whatPlainJavaFreesIsFreed(String scenario, int jdkIndex) throws Exception {
-    for (Jdk jdk : Jdk.allOr(jdkIndex)) {
-      List<?> program = List.of("-Xmx128m", Job.program(HeapUse.class, scenario));
-      Job.Result plain = Job.plain(jdk, program).assertExit(0);
-      Job.distributed(jdk, 2, "--heap", "16M", program).assertMatches(plain);
-    }
+  private static void compareInTinyHeap(Jdk jdk, List<?> program) throws Exception {
+    Job.Result plain = Job.plain(jdk, program).assertExit(0);
+    Job.distributed(jdk, 2, "--heap", "16M", program).assertMatches(plain);
   }
 
   @Test
   void weakReferencesToLiveObjectsAreNotCleared() throws Exception {
     for (Jdk jdk : Jdk.allOr(1)) {
-      List<String> program = Job.program(HeapUse.class, "weakKeysThatAreSharedLater");
-      Job.Result plain = Job.plain(jdk, program).assertExit(0);
-      Job.distributed(jdk, 2, "--heap", "16M", program).assertMatches(plain);
+      compareInTinyHeap(jdk, Job.program(HeapUse.class, "weakKeysThatAreSharedLater"));
     }
   }
 
@@ -100,8 +91,7 @@ class HeapTest {
   @Test
   void imagesThatHaveBeenDrawnOnAreFreed() throws Exception {
     List<?> program = List.of("-Djava.awt.headless=true", Job.program(HeapUse.class, "images"));
-    Job.Result plain = Job.plain(Jdk.oldest(), program).assertExit(0);
-    Job.distributed(Jdk.oldest(), 2, "--heap", "16M", program).assertMatches(plain);
+    compareInTinyHeap(Jdk.oldest(), program);
   }
 
   @Test
@@ -114,9 +104,7 @@ class HeapTest {
 
   @Test
   void unlockingNeedsNoRoomInTheSharedHeap() throws Exception {
-    List<String> program = Job.program(HeapUse.class, "unlockingWithoutRoom");
-    Job.Result plain = Job.plain(Jdk.oldest(), program).assertExit(0);
-    Job.distributed(Jdk.oldest(), 2, "--heap", "16M", program).assertMatches(plain);
+    compareInTinyHeap(Jdk.oldest(), Job.program(HeapUse.class, "unlockingWithoutRoom"));
   }
 
   @Rotating
