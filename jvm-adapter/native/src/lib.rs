@@ -118,6 +118,7 @@ macro_rules! export {
 mod hooks;
 mod messages;
 mod process;
+mod referents;
 mod suspension;
 
 export! {

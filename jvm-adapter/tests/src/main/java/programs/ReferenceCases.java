@@ -17,12 +17,15 @@ import java.util.Collections;
 import java.util.List;
 import java.util.Map;
 import java.util.WeakHashMap;
+import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.CyclicBarrier;
+import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.BooleanSupplier;
 import java.util.function.Supplier;
+import java.util.stream.Stream;
 import scifs.Cluster;
 
 /** Weak, soft and phantom references to objects that several JVMs use. */
@@ -210,6 +213,49 @@ public final class ReferenceCases {
     isDone.value = true;
     busy.join();
     print(compute(() -> counter.value.value == result.value));
+  }
+
+  /** An object that no other JVM sees, and that passes on what it holds when it is finalized. */
+  private static final class Testament {
+    private final Object legacy;
+    private final BlockingQueue<Object> heir;
+
+    Testament(Object legacy, BlockingQueue<Object> heir) {
+      this.legacy = legacy;
+      this.heir = heir;
+    }
+
+    @Override
+    @SuppressWarnings({"deprecation", "removal"})
+    protected void finalize() {
+      heir.add(legacy);
+    }
+  }
+
+  public static void finalizerGetsTheOneMirrorOfAnObject() throws Exception {
+    BlockingQueue<Object> heir = new LinkedBlockingQueue<>();
+    for (Supplier<Object> kind : KINDS) {
+      Cell<Object> cell = shared(new Cell<>(kind.get()));
+      new Testament(cell.value, heir);
+      collectTwice();
+      Object legacy = heir.take();
+      print(legacy == cell.value, compute(() -> legacy == cell.value));
+    }
+  }
+
+  /** The later items would take the place of one that had been freed. */
+  public static void finalizerRevivesASharedObject() throws Exception {
+    BlockingQueue<Object> heir = new LinkedBlockingQueue<>();
+    Cell<Item> cell = shared(new Cell<>(new Item()));
+    new Testament(cell.value, heir);
+    cell.value = null;
+    collectTwice();
+    Item legacy = (Item) heir.take();
+    collectTwice();
+    List<Item> later = Stream.generate(Item::new).limit(3000).toList();
+    remotely(() -> later.forEach(item -> item.value = -1));
+    print(legacy.value, compute(() -> legacy.value));
+    Reference.reachabilityFence(later);
   }
 
   /** A custom loader defines its own copy of this class. */

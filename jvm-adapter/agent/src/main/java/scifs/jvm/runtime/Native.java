@@ -212,6 +212,9 @@ public final class Native {
   /** Returns the distinct values among the first ones of an array, in ascending order. */
   public static native long[] sortDistinct(long[] values, int count);
 
+  /** Returns the referent of a reference object, even if that is a phantom reference. */
+  public static native Object referentOf(Object reference);
+
   /** Has the effect of a full fence in every thread of this process. */
   public static native void fenceAllThreads();
 }

@@ -11,8 +11,8 @@ import scifs.jvm.runtime.Native;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.heap.Longs;
 import scifs.jvm.runtime.object.Addresses;
+import scifs.jvm.runtime.object.PhantomHandle;
 import scifs.jvm.runtime.object.SharedObject;
-import scifs.jvm.runtime.object.WeakHandle;
 import scifs.jvm.runtime.type.Field;
 import scifs.jvm.runtime.type.Shape;
 
@@ -41,7 +41,7 @@ public final class Exports {
     boolean isFinished(Object object);
   }
 
-  private static final class Export extends WeakHandle {
+  private static final class Export extends PhantomHandle {
     /** Null while the object is released. */
     Object retained;
 

@@ -10,6 +10,7 @@ import scifs.jvm.rewrite.Names;
 import scifs.jvm.runtime.heap.Header;
 import scifs.jvm.runtime.object.Jdk;
 import scifs.jvm.runtime.object.Marks;
+import scifs.jvm.runtime.object.PhantomHandle;
 import scifs.jvm.runtime.object.WeakHandle;
 
 /** Accesses the referent of a reference object, and the field that is injected for its anchor. */
@@ -30,9 +31,13 @@ public final class ReferenceFields {
     U.ensureClassInitialized(Offsets.class);
   }
 
+  static boolean isOfRuntime(Object reference) {
+    return reference instanceof WeakHandle || reference instanceof PhantomHandle;
+  }
+
   /** Returns false for the references of finalizers and of the runtime itself. */
   static boolean canHaveAnchor(Object reference) {
-    return !(reference instanceof WeakHandle) && Marks.isActive() && anchorOffset(reference) != 0;
+    return !isOfRuntime(reference) && Marks.isActive() && anchorOffset(reference) != 0;
   }
 
   private static long anchorOffset(Object reference) {

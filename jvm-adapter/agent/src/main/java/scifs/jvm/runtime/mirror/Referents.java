@@ -14,7 +14,6 @@ import scifs.jvm.runtime.object.Interning;
 import scifs.jvm.runtime.object.Marks;
 import scifs.jvm.runtime.object.SharedObject;
 import scifs.jvm.runtime.object.States;
-import scifs.jvm.runtime.object.WeakHandle;
 import scifs.jvm.runtime.type.Shape;
 
 /**
@@ -50,7 +49,7 @@ public final class Referents {
 
   @OnReturn("java/lang/ref/Reference.<init>(Ljava/lang/Object;Ljava/lang/ref/ReferenceQueue;)")
   public static void observe(Object reference, Object referent) {
-    if (reference instanceof WeakHandle || referent == null) {
+    if (ReferenceFields.isOfRuntime(reference) || referent == null) {
       return;
     }
     if (!Marks.isActive()) {

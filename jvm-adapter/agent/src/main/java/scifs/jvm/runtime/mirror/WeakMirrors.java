@@ -5,14 +5,14 @@ import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.heap.Longs;
 import scifs.jvm.runtime.heap.Twins;
 import scifs.jvm.runtime.object.Marks;
-import scifs.jvm.runtime.object.WeakHandle;
+import scifs.jvm.runtime.object.PhantomHandle;
 
 /**
  * The mirrors that only the application keeps alive, in a hash table by address. It requires the
  * heap's lock.
  */
 final class WeakMirrors {
-  private static final class Entry extends WeakHandle {
+  private static final class Entry extends PhantomHandle {
     final long address;
 
     /** The size of the twins, which are freed after the mirror. */

@@ -4,7 +4,7 @@ import static scifs.jvm.runtime.heap.Heap.U;
 
 /** A weak identity map for objects that cannot hold their own address. Lookups take no lock. */
 public final class Identities {
-  public static final class Entry extends WeakHandle {
+  public static final class Entry extends PhantomHandle {
     final int hash;
 
     /** The symbol by which other JVMs find their equivalent of the object, or null. */
