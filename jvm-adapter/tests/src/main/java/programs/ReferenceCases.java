@@ -21,6 +21,7 @@ import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.CyclicBarrier;
 import java.util.concurrent.LinkedBlockingQueue;
+import java.util.concurrent.Semaphore;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.BooleanSupplier;
@@ -256,6 +257,18 @@ public final class ReferenceCases {
     remotely(() -> later.forEach(item -> item.value = -1));
     print(legacy.value, compute(() -> legacy.value));
     Reference.reachabilityFence(later);
+  }
+
+  public static void anotherJvmRunsACleaningActionOnce() throws Exception {
+    Semaphore cleaned = new Semaphore(0);
+    Cell<Item> cell = new Cell<>(new Item());
+    Cleaner.Cleanable cleanable = Cleaner.create().register(cell.value, cleaned::release);
+    remotely(cleanable::clean);
+    print(cleaned.drainPermits());
+    cleanable.clean();
+    cell.value = null;
+    collectTwice();
+    print(cleaned.tryAcquire(100, TimeUnit.MILLISECONDS));
   }
 
   /** A custom loader defines its own copy of this class. */

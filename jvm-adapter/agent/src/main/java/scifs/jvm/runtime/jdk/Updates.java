@@ -12,7 +12,6 @@ import scifs.jvm.runtime.mirror.Mirrors;
 import scifs.jvm.runtime.mirror.ReferenceFields;
 import scifs.jvm.runtime.mirror.ReferenceMethods;
 import scifs.jvm.runtime.object.Addresses;
-import scifs.jvm.runtime.object.Jdk;
 import scifs.jvm.runtime.object.SharedObject;
 import scifs.jvm.runtime.symbol.Members;
 
@@ -73,8 +72,7 @@ public final class Updates {
     if (found instanceof AccessibleObject member) {
       Members.loadAccessibility(member, address);
     } else if (found instanceof Reference && U.getLong(referentSlot(found)) == 0) {
-      ReferenceMethods.detach(found);
-      Jdk.set(found, Reference.class, "referent", null);
+      ReferenceMethods.clearMirror(found);
     }
   }
 

@@ -73,4 +73,13 @@ public final class ReferenceMethods {
       ReferenceFields.setAnchor(reference, Anchor.CLEARED);
     }
   }
+
+  /**
+   * Clears the mirror of a reference that the program has cleared in some JVM. The caller holds the
+   * heap's lock, so this must not call a method of the reference, which may be bound to another.
+   */
+  public static void clearMirror(Object reference) {
+    ReferenceFields.setAnchor(reference, Anchor.CLEARED);
+    ReferenceFields.setReferent(reference, null);
+  }
 }
