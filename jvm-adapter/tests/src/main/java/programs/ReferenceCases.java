@@ -18,6 +18,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.WeakHashMap;
 import java.util.concurrent.BlockingQueue;
+import java.util.concurrent.Callable;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.CyclicBarrier;
 import java.util.concurrent.LinkedBlockingQueue;
@@ -269,6 +270,21 @@ public final class ReferenceCases {
     cell.value = null;
     collectTwice();
     print(cleaned.tryAcquire(100, TimeUnit.MILLISECONDS));
+  }
+
+  public static void referencesLiveAsLongAsTheirSharedMembers() throws Exception {
+    List<Callable<Object>> members =
+        List.of(() -> Item.class.getDeclaredField("value"), () -> String.class.getMethod("length"));
+    for (Callable<Object> member : members) {
+      Cell<Object> cell = new Cell<>(member.call());
+      Reference<Object> early = new WeakReference<>(cell.value);
+      shared(cell);
+      Reference<Object> late = new WeakReference<>(cell.value);
+      collectTwice();
+      print(early.get(), early.get() == cell.value, late.get() == cell.value);
+      cell.value = null;
+      print(collectUntil(() -> early.refersTo(null)), late.get());
+    }
   }
 
   /** A custom loader defines its own copy of this class. */

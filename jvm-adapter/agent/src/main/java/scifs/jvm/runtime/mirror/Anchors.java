@@ -83,6 +83,10 @@ final class Anchors {
     anchor.address = address;
   }
 
+  static boolean contains(long address) {
+    return BY_ADDRESS.containsKey(address);
+  }
+
   static boolean exist() {
     return !BY_ADDRESS.isEmpty();
   }

@@ -180,6 +180,9 @@ final class Naming {
       Referents.retain(mirror);
     }
     Identities.list(object, symbol).address = address;
+    if (Observations.isMember(object)) {
+      Referents.attachIfObserved(object, address);
+    }
     return address;
   }
 

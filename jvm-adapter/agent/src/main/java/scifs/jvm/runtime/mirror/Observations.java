@@ -1,5 +1,7 @@
 package scifs.jvm.runtime.mirror;
 
+import java.lang.reflect.Executable;
+import java.lang.reflect.Field;
 import scifs.jvm.runtime.mirror.WeakStripes.Stripe;
 import scifs.jvm.runtime.object.Addresses;
 import scifs.jvm.runtime.object.SharedObject;
@@ -21,13 +23,23 @@ final class Observations {
 
   private Observations() {}
 
+  /** Returns false if the address of the object belongs in the side table. */
+  static boolean usesAddressField(Object object) {
+    return object instanceof SharedObject && !isMember(object);
+  }
+
+  /** Each copy of a method or field has a symbol of its own, from which it can be created again. */
+  static boolean isMember(Object object) {
+    return object instanceof Executable || object instanceof Field;
+  }
+
   /**
    * Returns the anchor of an object, or null if it cannot have one here. The object may be getting
    * an address right now, so the caller must look for that afterwards.
    */
   static Anchor observe(Object object, boolean needsInstance) {
-    if (object instanceof SharedObject instance) {
-      return observeInstance(instance, needsInstance);
+    if (usesAddressField(object)) {
+      return observeInstance((SharedObject) object, needsInstance);
     }
     // This gives an array a hash, so its address will go into the side table.
     int hash = System.identityHashCode(object);

@@ -80,7 +80,7 @@ public final class Referents {
     if (!hasState(referent)) {
       return anchor;
     }
-    if (referent instanceof SharedObject && Shape.of(referent.getClass()).isBound) {
+    if (Observations.usesAddressField(referent) && Shape.of(referent.getClass()).isBound) {
       // Its owner may collect it without asking the other JVMs.
       return Addresses.isShared(referent) && !Exports.isOwn(referent) ? referent : null;
     }
@@ -100,8 +100,8 @@ public final class Referents {
 
   /** A handle counts too, because it may be shared at any time. */
   private static boolean hasState(Object object) {
-    if (object instanceof SharedObject s) {
-      long state = s.$scifs$address;
+    if (Observations.usesAddressField(object)) {
+      long state = ((SharedObject) object).$scifs$address;
       return state > 0 || States.isNamed(state);
     }
     return Addresses.find(object) != 0;
@@ -114,7 +114,7 @@ public final class Referents {
     attachOrRetain(instance, anchor, address);
   }
 
-  /** Follows the naming of an object without an address field. */
+  /** Follows the naming of an object whose address is in the side table. */
   static void attachIfObserved(Object object, long address) {
     int hash = System.identityHashCode(object);
     if (Observations.contains(object, hash)) {
@@ -123,7 +123,8 @@ public final class Referents {
   }
 
   private static void attachOrRetain(Object object, Anchor anchor, long address) {
-    if (anchor == null) {
+    // Two copies of a member get the same address if their hashes collide.
+    if (anchor == null || Anchors.contains(address)) {
       retain(object);
     } else {
       Anchors.add(anchor, address);
