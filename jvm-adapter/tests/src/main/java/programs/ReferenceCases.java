@@ -287,6 +287,33 @@ public final class ReferenceCases {
     }
   }
 
+  public static void oneCollectionFreesAnUnsharedObjectOfAnotherJvm() throws Exception {
+    record Unshared() {}
+    Semaphore cleaned = new Semaphore(0);
+    Cell<Object> cell = new Cell<>(null);
+    Cleaner cleaner = Cleaner.create();
+    remotely(
+        () -> {
+          cell.value = new Unshared();
+          cleaner.register(cell.value, cleaned::release);
+        });
+    cell.value = null;
+    System.gc();
+    print(cleaned.tryAcquire(PATIENCE_MILLIS, TimeUnit.MILLISECONDS));
+  }
+
+  public static void oneCollectionFreesASharedObjectBehindAnUnsharedOne() {
+    record Unshared(Item item) {}
+    Cell<Item> inner = shared(new Cell<>(new Item()));
+    Reference<Item> reference = new WeakReference<>(inner.value);
+    Cell<Object> outer = shared(new Cell<>(null));
+    outer.value = new Unshared(inner.value);
+    inner.value = null;
+    outer.value = null;
+    System.gc();
+    print(reference.refersTo(null));
+  }
+
   /** A custom loader defines its own copy of this class. */
   public static final class Plugin {
     static final long[] TABLE = new long[1000];

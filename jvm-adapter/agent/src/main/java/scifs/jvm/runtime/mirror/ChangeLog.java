@@ -27,6 +27,9 @@ final class ChangeLog {
   private static final long HEAP_BYTES_PER_ENTRY = 2048;
 
   // Offsets in the object.
+  /** The log has no mirror and needs no hash, so this word is free to count {@link #releases}. */
+  private static final int RELEASES = Header.HASH;
+
   /** The position after the last complete entry. */
   private static final int TAIL = Header.BYTES;
 
@@ -107,6 +110,15 @@ final class ChangeLog {
       }
     }
     return -1;
+  }
+
+  /** Returns a number that changes whenever any JVM has released some of its {@link Exports}. */
+  static int releases() {
+    return U.getIntVolatile(null, address + RELEASES);
+  }
+
+  static void countRelease() {
+    U.getAndAddInt(null, address + RELEASES, 1);
   }
 
   static void lock() {

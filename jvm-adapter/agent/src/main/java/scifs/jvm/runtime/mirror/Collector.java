@@ -26,6 +26,9 @@ public final class Collector implements Runnable {
   private static final int REVIVE = 6;
   private static final int SEAL = 7;
 
+  /** Other threads may produce garbage all the time, so {@code System.gc} must stop somewhere. */
+  private static final int REQUESTED_COLLECTIONS_MAX = 3;
+
   /** The current collection has had the first of its two revivals. */
   private static boolean hasRevived;
 
@@ -43,11 +46,24 @@ public final class Collector implements Runnable {
   /** Programs expect their references to be cleared afterwards, and some wait for that. */
   @Redirect(value = "java/lang/System.gc", applicationOnly = true)
   public static void collectBothHeaps() {
-    if (Marks.isActive()) {
-      Native.collect(false);
+    if (!Marks.isActive() || !collectUntilNothingIsReleased()) {
+      System.gc();
     }
-    // This removes the handles that have just been released.
-    System.gc();
+  }
+
+  /**
+   * An object that one collection releases, and the mirrors that it refers to, are garbage only in
+   * the next one. Each starts by collecting the heaps of all JVMs. Returns false if it gives up.
+   */
+  private static boolean collectUntilNothingIsReleased() {
+    for (int i = 0; i < REQUESTED_COLLECTIONS_MAX; i++) {
+      int releases = ChangeLog.releases();
+      Native.collect(false);
+      if (ChangeLog.releases() == releases) {
+        return true;
+      }
+    }
+    return false;
   }
 
   @Redirect(value = "java/lang/Runtime.gc", applicationOnly = true)
@@ -160,7 +176,9 @@ public final class Collector implements Runnable {
   }
 
   private static void revive(Longs roots) {
-    Exports.releaseUnmarked(roots, !hasRevived);
+    if (Exports.releaseUnmarked(roots, !hasRevived)) {
+      ChangeLog.countRelease();
+    }
     if (hasRevived) {
       // No JVM marks during this phase, so all of them judge by the same marks.
       Anchors.judge(roots);

@@ -209,8 +209,12 @@ public final class Exports {
     }
   }
 
-  /** Releases the unmarked objects of the current step, and adds those that exist as roots. */
-  static void releaseUnmarked(Longs roots, boolean judgesFinished) {
+  /**
+   * Releases the unmarked objects of the current step, and adds those that exist as roots. Returns
+   * whether any of them had been retained.
+   */
+  static boolean releaseUnmarked(Longs roots, boolean judgesFinished) {
+    boolean hasReleased = false;
     Iterator<Map.Entry<Long, Export>> entries = byAddress.entrySet().iterator();
     while (entries.hasNext()) {
       Map.Entry<Long, Export> entry = entries.next();
@@ -220,9 +224,11 @@ public final class Exports {
       } else if (export.isFinished == judgesFinished && !Native.isMarked(entry.getKey())) {
         roots.add(entry.getKey());
         if (!export.isPublished) {
+          hasReleased |= export.retained != null;
           export.retained = null;
         }
       }
     }
+    return hasReleased;
   }
 }
