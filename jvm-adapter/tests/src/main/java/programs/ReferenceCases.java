@@ -4,6 +4,7 @@ import static programs.Suite.compute;
 import static programs.Suite.print;
 import static programs.Suite.remotely;
 
+import java.lang.management.ManagementFactory;
 import java.lang.ref.Cleaner;
 import java.lang.ref.PhantomReference;
 import java.lang.ref.Reference;
@@ -311,6 +312,14 @@ public final class ReferenceCases {
     inner.value = null;
     outer.value = null;
     System.gc();
+    print(reference.refersTo(null));
+  }
+
+  public static void memoryBeanCollectsTheSharedHeap() {
+    Cell<Item> cell = shared(new Cell<>(new Item()));
+    Reference<Item> reference = new WeakReference<>(cell.value);
+    cell.value = null;
+    ManagementFactory.getMemoryMXBean().gc();
     print(reference.refersTo(null));
   }
 

@@ -1,6 +1,7 @@
 package scifs.jvm.runtime.mirror;
 
 import java.util.Objects;
+import scifs.jvm.patch.Intercept;
 import scifs.jvm.patch.Redirect;
 import scifs.jvm.runtime.Native;
 import scifs.jvm.runtime.heap.Heap;
@@ -45,6 +46,7 @@ public final class Collector implements Runnable {
 
   /** Programs expect their references to be cleared afterwards, and some wait for that. */
   @Redirect(value = "java/lang/System.gc", applicationOnly = true)
+  @Intercept("sun/management/MemoryImpl.gc(")
   public static void collectBothHeaps() {
     if (!Marks.isActive() || !collectUntilNothingIsReleased()) {
       System.gc();
