@@ -57,17 +57,6 @@ class ServerTest {
     }
   }
 
-  /** What a JVM holds on to. */
-  private record Usage(long liveBytes, int descriptors) {
-    static Usage of(Jdk jdk, int rank, Job launcher) throws Exception {
-      long pid = launcher.jvm().pid();
-      Job.Result histogram =
-          Machines.get().run(rank, jdk, jdk.tool("jcmd"), pid, "GC.class_histogram").assertExit(0);
-      String[] words = histogram.out().strip().split("\\s+");
-      return new Usage(Long.parseLong(words[words.length - 1]), countDescriptors(launcher));
-    }
-  }
-
   /** Jetty's own locks and queues then move for every request, which limits the count. */
   @Test
   void jettyServesWithItsWholePoolSpread() throws Exception {
@@ -82,7 +71,8 @@ class ServerTest {
 
   /**
    * A leak in the shared heap exhausts it. A JVM also keeps garbage until that heap is collected,
-   * so the test compares the least usage in the first third of the run with that in the last.
+   * so the test asks for a collection before it measures. It does so only twice, because the server
+   * has to get by with the collections that happen on their own.
    */
   private static void serve(int port, List<String> placement, int connections) throws Exception {
     Jdk jdk = Jdk.oldest();
@@ -90,22 +80,21 @@ class ServerTest {
     try (Machines.Ranks job = Machines.get().launch(jdk, 2, "--heap", "64M", placement, program)) {
       job.first().awaitOutput("listening");
       // The first request loads many classes, which can take longer than a round of the load.
-      String visit = "import urllib.request as http; http.urlopen('http://127.0.0.1:%s/visits')";
-      Machines.get().run(0, jdk, "python3", "-c", visit.formatted(port)).assertExit(0);
+      get(port, "/visits");
       List<Integer> idleDescriptors = new ArrayList<>();
       for (Job launcher : job.launchers()) {
         idleDescriptors.add(countDescriptors(launcher));
       }
-      List<List<Usage>> usages = List.of(new ArrayList<>(), new ArrayList<>());
       int wanted = Job.FULL ? connections : connections / 100;
       int served = 0;
-      while (served < wanted || needsRound(job, usages.get(0).size())) {
+      List<Long> early = null;
+      for (int rounds = 0; served < wanted || needsRound(job, rounds); rounds++) {
         served += load(job, port, ROUND_SECONDS);
-        for (int rank = 0; rank < 2; rank++) {
-          usages.get(rank).add(Usage.of(jdk, rank, job.launchers().get(rank)));
+        System.out.println(served + " connections");
+        // Only a full run has enough connections to tell a leak from the warm-up.
+        if (Job.FULL && early == null && served >= wanted / 4) {
+          early = liveBytes(job, port);
         }
-        System.out.println(
-            served + " connections, " + last(usages.get(0)) + ", " + last(usages.get(1)));
       }
       for (int rank = 0; rank < 2; rank++) {
         awaitDescriptors(job.launchers().get(rank), idleDescriptors.get(rank) + LATE_DESCRIPTORS);
@@ -114,19 +103,37 @@ class ServerTest {
       assertEquals(2, result.processes("work"), result::toString);
       String expected = "pid .*|scifs: rank 1 has forwarded .*|scifs: the job is slowed down .*";
       assertTrue(result.err().lines().allMatch(line -> line.matches(expected)), result::toString);
-      for (List<Usage> samples : usages) {
-        int third = samples.size() / 3;
-        // Until the first collections, no garbage is waiting for the next one.
-        int warmUp = samples.size() / 10;
-        long early = leastLiveBytes(samples.subList(warmUp, third));
-        long late = leastLiveBytes(samples.subList(samples.size() - third, samples.size()));
-        // Only a full run spans enough collections to tell a leak from garbage.
-        if (Job.FULL) {
+      if (Job.FULL) {
+        List<Long> late = liveBytes(job, port);
+        for (int rank = 0; rank < 2; rank++) {
           // This allows for threads and caches, but not for one object per connection.
-          assertTrue(late < early + 64L * CONNECTIONS, samples::toString);
+          assertTrue(late.get(rank) < early.get(rank) + 64L * CONNECTIONS, early + " to " + late);
         }
       }
     }
+  }
+
+  private static void get(int port, String path) throws Exception {
+    String script = "import urllib.request as http; http.urlopen('http://127.0.0.1:%s%s')";
+    Machines.get()
+        .run(0, Jdk.oldest(), "python3", "-c", script.formatted(port, path))
+        .assertExit(0);
+  }
+
+  /** Collects the garbage of the job, and returns the size of what remains in each JVM. */
+  private static List<Long> liveBytes(Machines.Ranks job, int port) throws Exception {
+    get(port, "/collection");
+    Jdk jdk = Jdk.oldest();
+    List<Long> sizes = new ArrayList<>();
+    for (int rank = 0; rank < job.launchers().size(); rank++) {
+      long pid = job.launchers().get(rank).jvm().pid();
+      Job.Result histogram =
+          Machines.get().run(rank, jdk, jdk.tool("jcmd"), pid, "GC.class_histogram").assertExit(0);
+      String[] words = histogram.out().strip().split("\\s+");
+      sizes.add(Long.parseLong(words[words.length - 1]));
+    }
+    System.out.println("live bytes: " + sizes);
+    return sizes;
   }
 
   private static int countDescriptors(Job launcher) throws Exception {
@@ -165,13 +172,5 @@ class ServerTest {
     boolean isCorrect = served > 0 && failed == 0 && sessions <= CONCURRENCY;
     assertTrue(isCorrect, () -> wrk + "\n" + job.first().soFar());
     return served;
-  }
-
-  private static Usage last(List<Usage> samples) {
-    return samples.get(samples.size() - 1);
-  }
-
-  private static long leastLiveBytes(List<Usage> samples) {
-    return samples.stream().mapToLong(Usage::liveBytes).min().orElseThrow();
   }
 }

@@ -40,6 +40,16 @@ public final class JettySessions {
     }
   }
 
+  /** Lets a test tell the memory that is in use from garbage, which jcmd cannot collect. */
+  private static final class Collection extends HttpServlet {
+    private static final long serialVersionUID = 1;
+
+    @Override
+    protected void doGet(HttpServletRequest request, HttpServletResponse response) {
+      System.gc();
+    }
+  }
+
   /** Gives the threads predictable names, for {@code --place}. */
   private static final class NumberedPool extends QueuedThreadPool {
     private final AtomicInteger threads = new AtomicInteger();
@@ -73,6 +83,7 @@ public final class JettySessions {
   private static Server start(int port, Visits visits) throws Exception {
     ServletContextHandler context = new ServletContextHandler(ServletContextHandler.SESSIONS);
     context.addServlet(visits, "/visits");
+    context.addServlet(new Collection(), "/collection");
     Server server = new Server(new NumberedPool());
     ServerConnector connector = new ServerConnector(server);
     connector.setPort(port);
