@@ -323,6 +323,36 @@ public final class ReferenceCases {
     print(reference.refersTo(null));
   }
 
+  /** The threads race to create the first reference to each item, while the items are shared. */
+  public static void threadsOfOneJvmReferToTheSameObjects() throws Exception {
+    Cell<List<Item>> items = new Cell<>(Stream.generate(Item::new).limit(3000).toList());
+    int[] lost = new int[4];
+    CyclicBarrier barrier = new CyclicBarrier(lost.length + 1);
+    for (int i = 0; i < lost.length; i++) {
+      int id = i;
+      Suite.Action refer =
+          () -> {
+            barrier.await();
+            List<Reference<Item>> references = new ArrayList<>();
+            items.value.forEach(item -> references.add(new WeakReference<>(item)));
+            barrier.await();
+            barrier.await();
+            for (int k = 0; k < references.size(); k++) {
+              lost[id] += references.get(k).get() == items.value.get(k) ? 0 : 1;
+            }
+            barrier.await();
+          };
+      Cluster.startAt(Suite.thread(refer), Cluster.node());
+    }
+    barrier.await();
+    remotely(() -> items.value.forEach(Item::hashCode));
+    barrier.await();
+    collectTwice();
+    barrier.await();
+    barrier.await();
+    print(lost);
+  }
+
   /** A custom loader defines its own copy of this class. */
   public static final class Plugin {
     static final long[] TABLE = new long[1000];
