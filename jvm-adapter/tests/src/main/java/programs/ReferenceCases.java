@@ -4,6 +4,8 @@ import static programs.Suite.compute;
 import static programs.Suite.print;
 import static programs.Suite.remotely;
 
+import java.lang.invoke.MethodHandles;
+import java.lang.invoke.MethodType;
 import java.lang.management.ManagementFactory;
 import java.lang.ref.Cleaner;
 import java.lang.ref.PhantomReference;
@@ -13,6 +15,7 @@ import java.lang.ref.SoftReference;
 import java.lang.ref.WeakReference;
 import java.net.URL;
 import java.net.URLClassLoader;
+import java.nio.ByteOrder;
 import java.util.ArrayList;
 import java.util.Collections;
 import java.util.List;
@@ -285,6 +288,23 @@ public final class ReferenceCases {
       print(early.get(), early.get() == cell.value, late.get() == cell.value);
       cell.value = null;
       print(collectUntil(() -> early.refersTo(null)), late.get());
+    }
+  }
+
+  public static void referencesToSharedHandlesAreNotClearedEarly() throws Exception {
+    List<Callable<Object>> handles =
+        List.of(
+            () -> MethodHandles.constant(int.class, 7),
+            () -> MethodHandles.byteArrayViewVarHandle(long[].class, ByteOrder.BIG_ENDIAN),
+            () -> MethodType.methodType(Item.class, Cell.class, short.class, Item.class));
+    for (Callable<Object> handle : handles) {
+      Cell<Object> cell = new Cell<>(handle.call());
+      Reference<Object> early = new WeakReference<>(cell.value);
+      shared(cell);
+      remotely(() -> cell.value.hashCode());
+      Reference<Object> late = new WeakReference<>(cell.value);
+      collectTwice();
+      print(early.get() == cell.value, late.get() == cell.value);
     }
   }
 

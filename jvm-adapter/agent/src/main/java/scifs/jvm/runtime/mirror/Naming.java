@@ -180,7 +180,7 @@ final class Naming {
       Referents.retain(mirror);
     }
     Identities.list(object, symbol).address = address;
-    if (Observations.isMember(object)) {
+    if (Observations.isMember(object) || Observations.isOfInvocation(object)) {
       Referents.attachIfObserved(object, address);
     }
     return address;

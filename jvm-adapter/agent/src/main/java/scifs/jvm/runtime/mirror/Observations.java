@@ -1,5 +1,8 @@
 package scifs.jvm.runtime.mirror;
 
+import java.lang.invoke.MethodHandle;
+import java.lang.invoke.MethodType;
+import java.lang.invoke.VarHandle;
 import java.lang.reflect.Executable;
 import java.lang.reflect.Field;
 import scifs.jvm.runtime.mirror.WeakStripes.Stripe;
@@ -25,12 +28,22 @@ final class Observations {
 
   /** Returns false if the address of the object belongs in the side table. */
   static boolean usesAddressField(Object object) {
-    return object instanceof SharedObject && !isMember(object);
+    return object instanceof SharedObject && !isMember(object) && !isOfInvocation(object);
   }
 
   /** Each copy of a method or field has a symbol of its own, from which it can be created again. */
   static boolean isMember(Object object) {
     return object instanceof Executable || object instanceof Field;
+  }
+
+  /**
+   * The JDK has weak caches of these objects, and consults them to create one. Their references
+   * must therefore not create a new mirror, and keep the instance instead.
+   */
+  static boolean isOfInvocation(Object object) {
+    return object instanceof MethodHandle
+        || object instanceof VarHandle
+        || object instanceof MethodType;
   }
 
   /**

@@ -64,7 +64,8 @@ public final class Referents {
       return;
     }
     // The JVM runs the cleaner of a direct buffer without enqueuing it, so that cannot be deferred.
-    ReferenceFields.setAnchor(reference, anchorFor(referent, reference instanceof Cleaner));
+    boolean needsInstance = reference instanceof Cleaner || Observations.isOfInvocation(referent);
+    ReferenceFields.setAnchor(reference, anchorFor(referent, needsInstance));
     if (reference instanceof SoftReference<?> soft) {
       SoftReferences.add(soft);
     }
@@ -95,7 +96,8 @@ public final class Referents {
   private static boolean mayGetState(Object object) {
     return object instanceof SharedObject
         || object.getClass().isArray()
-        || object.getClass() == Object.class;
+        || object.getClass() == Object.class
+        || Observations.isOfInvocation(object);
   }
 
   /** A handle counts too, because it may be shared at any time. */
