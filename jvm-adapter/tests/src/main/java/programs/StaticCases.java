@@ -311,4 +311,90 @@ public final class StaticCases {
   public static void initializerWaitsForUsersOfItsArrays() {
     print(Histogram.INSTANCE.counts, Histogram.INSTANCE.labels, Histogram.INSTANCE.copy);
   }
+
+  /** Its constructor waits for threads in a method that is long enough to be split. */
+  private static final class Polynomial {
+    static final Polynomial INSTANCE = new Polynomial();
+
+    final long[] c = {1, 2, 3};
+    long value;
+
+    Polynomial() {
+      Thread local = Suite.thread(this::evaluate);
+      local.start();
+      Suite.join(local);
+      Suite.remotely(this::evaluate);
+    }
+
+    /** Each condition ends a run of instructions while operands are on the stack. */
+    void evaluate() {
+      value +=
+          (c[0] > 0 ? c[1] : c[2])
+              * (c[0] * c[1]
+                  + c[1] * c[0]
+                  + c[2] * c[2]
+                  + c[0] * c[1]
+                  + c[1] * c[0]
+                  + c[2] * c[2]
+                  + c[0] * c[1]);
+      value +=
+          (c[0] > 1 ? c[1] : c[2])
+              * (c[1] * c[2]
+                  + c[2] * c[1]
+                  + c[0] * c[0]
+                  + c[1] * c[2]
+                  + c[2] * c[1]
+                  + c[0] * c[0]
+                  + c[1] * c[2]);
+      value +=
+          (c[0] > 0 ? c[1] : c[2])
+              * (c[2] * c[0]
+                  + c[0] * c[2]
+                  + c[1] * c[1]
+                  + c[2] * c[0]
+                  + c[0] * c[2]
+                  + c[1] * c[1]
+                  + c[2] * c[0]);
+      value +=
+          (c[0] > 1 ? c[1] : c[2])
+              * (c[0] * c[1]
+                  + c[1] * c[0]
+                  + c[2] * c[2]
+                  + c[0] * c[1]
+                  + c[1] * c[0]
+                  + c[2] * c[2]
+                  + c[0] * c[1]);
+      value +=
+          (c[0] > 0 ? c[1] : c[2])
+              * (c[1] * c[2]
+                  + c[2] * c[1]
+                  + c[0] * c[0]
+                  + c[1] * c[2]
+                  + c[2] * c[1]
+                  + c[0] * c[0]
+                  + c[1] * c[2]);
+      value +=
+          (c[0] > 1 ? c[1] : c[2])
+              * (c[2] * c[0]
+                  + c[0] * c[2]
+                  + c[1] * c[1]
+                  + c[2] * c[0]
+                  + c[0] * c[2]
+                  + c[1] * c[1]
+                  + c[2] * c[0]);
+      value +=
+          (c[0] > 0 ? c[1] : c[2])
+              * (c[0] * c[1]
+                  + c[1] * c[0]
+                  + c[2] * c[2]
+                  + c[0] * c[1]
+                  + c[1] * c[0]
+                  + c[2] * c[2]
+                  + c[0] * c[1]);
+    }
+  }
+
+  public static void initializerWaitsForUsersOfALongMethod() {
+    print(Polynomial.INSTANCE.value);
+  }
 }

@@ -20,9 +20,12 @@ import org.objectweb.asm.tree.VarInsnNode;
 
 /**
  * Shrinks a method that the barriers have made too large for the JVM or its compilers. It moves
- * runs of instructions without jumps into static methods. Such a <em>part</em> receives the
+ * runs of instructions without jumps into methods of their own. Such a <em>part</em> receives the
  * operands and variables that its run reads. It returns the values that the run leaves on the stack
  * and in variables, in an array if there are several.
+ *
+ * <p>The parts of an instance method are instance methods too. A static one would wait for the
+ * class's initializer, which may have handed out the instance and be waiting for its user.
  */
 final class Outliner {
   private static final int RUN_STEPS_MAX = 600;
@@ -37,6 +40,9 @@ final class Outliner {
   private static final int PARAMETERS_MAX = 120;
 
   private static final int CALL_BYTES = 3;
+
+  /** What it takes to store an operand in a variable, and to load it again. */
+  private static final int SPILL_BYTES = 8;
 
   /** What it takes to get one of several results out of their array. */
   private static final int UNPACKING_BYTES = 11;
@@ -125,7 +131,12 @@ final class Outliner {
         return 0;
       }
       int unpacking = writes.size() > 1 ? writes.size() * UNPACKING_BYTES : 0;
-      return bytes - CALL_BYTES - accessBytes(reads) - accessBytes(writes) - unpacking;
+      int receiving = hasReceiver() ? 1 + operands.size() * SPILL_BYTES : 0;
+      return bytes - CALL_BYTES - receiving - accessBytes(reads) - accessBytes(writes) - unpacking;
+    }
+
+    boolean hasReceiver() {
+      return steps.get(0).hasReceiver;
     }
 
     /** Returns what it takes to load or to store these variables. */
@@ -233,10 +244,14 @@ final class Outliner {
     String name = Names.PART + methods.size();
 
     Code call = new Code();
+    if (run.hasReceiver()) {
+      insertReceiver(call, run.operands(), source.maxLocals);
+    }
     for (Map.Entry<Integer, Type> read : run.reads.entrySet()) {
       call.load(read.getValue(), read.getKey());
     }
-    call.visitMethodInsn(INVOKESTATIC, owner.name, name, descriptor, owner.isInterface);
+    int opcode = run.hasReceiver() ? INVOKESPECIAL : INVOKESTATIC;
+    call.visitMethodInsn(opcode, owner.name, name, descriptor, owner.isInterface);
     storeResults(call, run.writes);
     source.instructions.insertBefore(run.steps.get(0).instruction, call.instructions);
     LineNumberNode previous = null;
@@ -248,19 +263,32 @@ final class Outliner {
       }
       previous = step.line;
     }
-    methods.add(fill(new Code(owner.name, ACC_PRIVATE | ACC_STATIC, name, descriptor), run));
+    int access = run.hasReceiver() ? ACC_PRIVATE : ACC_PRIVATE | ACC_STATIC;
+    methods.add(fill(new Code(owner.name, access, name, descriptor), run));
+  }
+
+  /** Puts the receiver below the operands, which are on the stack already. */
+  private static void insertReceiver(Code call, List<Type> operands, int firstFreeSlot) {
+    Type[] types = operands.toArray(new Type[0]);
+    for (int i = types.length - 1; i >= 0; i--) {
+      call.store(types[i], firstFreeSlot + Code.slot(types, i));
+    }
+    call.visitVarInsn(ALOAD, 0);
+    for (int i = 0; i < types.length; i++) {
+      call.load(types[i], firstFreeSlot + Code.slot(types, i));
+    }
   }
 
   /** The variables of the run keep their order, and follow the parameters. */
   private static Code fill(Code part, Run run) {
     int shift = part.firstFreeSlot();
-    int operands = part.parameters.length - run.reads.size();
-    int parameter = operands;
+    int operandsEnd = part.parameters.length - run.reads.size();
+    int parameter = operandsEnd;
     for (Map.Entry<Integer, Type> read : run.reads.entrySet()) {
       part.loadParameter(parameter++);
       part.store(read.getValue(), read.getKey() + shift);
     }
-    for (int i = 0; i < operands; i++) {
+    for (int i = run.hasReceiver() ? 1 : 0; i < operandsEnd; i++) {
       part.loadParameter(i);
     }
     LineNumberNode line = null;

@@ -48,6 +48,9 @@ final class Step {
   /** The instruction would do the same in a static method. */
   boolean isMovable;
 
+  /** The first variable has the method's receiver, whose constructor has returned. */
+  boolean hasReceiver;
+
   /** A jump leads here, or a try block begins or ends. */
   boolean startsBlock;
 
@@ -73,6 +76,7 @@ final class Step {
         new AnalyzerAdapter(owner.name, method.access, method.name, method.desc, null);
     Map<LabelNode, Integer> boundaries = findTryBoundaries(method);
     List<Step> steps = new ArrayList<>();
+    boolean keepsReceiver = keepsReceiver(method);
     int watchingHandlers = 0;
     boolean startsBlock = false;
     LineNumberNode line = null;
@@ -91,6 +95,8 @@ final class Step {
       step.startsBlock = startsBlock;
       startsBlock = false;
       if (types.stack != null && isMovable(owner, instruction)) {
+        // A frame may leave out the variables that the remaining code does not read.
+        step.hasReceiver = keepsReceiver && types.locals.indexOf(owner.name) == 0;
         step.execute(types);
         // A handler would miss an assignment that precedes the exception.
         step.isMovable &= step.written == null || watchingHandlers == 0;
@@ -100,6 +106,15 @@ final class Step {
       steps.add(step);
     }
     return steps;
+  }
+
+  private static boolean keepsReceiver(MethodNode method) {
+    for (AbstractInsnNode instruction : method.instructions) {
+      if (instruction.getOpcode() == ASTORE && ((VarInsnNode) instruction).var == 0) {
+        return false;
+      }
+    }
+    return (method.access & ACC_STATIC) == 0 && !method.name.equals("<init>");
   }
 
   /** Maps each boundary to the change in the number of handlers that can read variables. */
