@@ -10,6 +10,7 @@ import static programs.Suite.thrown;
 
 import java.io.PrintStream;
 import java.util.ArrayList;
+import java.util.Arrays;
 import java.util.Comparator;
 import java.util.List;
 import java.util.concurrent.CountDownLatch;
@@ -396,5 +397,86 @@ public final class StaticCases {
 
   public static void initializerWaitsForUsersOfALongMethod() {
     print(Polynomial.INSTANCE.value);
+  }
+
+  /** Its initializer waits for threads that use instances of its subclasses. */
+  private abstract static class Codec {
+    static final Codec PLAIN = new PlainCodec();
+    static final Codec OFFSET = new OffsetCodec();
+    static final List<Codec> ALL = List.of(PLAIN, OFFSET, new PlainCodec());
+    static final int CHECKSUM = compute(checksumOf(ALL));
+
+    abstract int encode(int[] values);
+  }
+
+  private static final class PlainCodec extends Codec {
+    @Override
+    int encode(int[] values) {
+      return Arrays.stream(values).map(value -> value * 2).sum() + values[0];
+    }
+  }
+
+  private static final class OffsetCodec extends Codec {
+    static int offset = Log.add("OffsetCodec");
+
+    @Override
+    int encode(int[] values) {
+      return values[1] + offset;
+    }
+  }
+
+  private static Suite.Source<Integer> checksumOf(List<Codec> codecs) {
+    return () -> {
+      int sum = 0;
+      for (Codec codec : codecs) {
+        sum += codec.encode(new int[] {3, 4});
+      }
+      return sum;
+    };
+  }
+
+  public static void initializerWaitsForUsersOfItsSubclasses() {
+    print(Codec.CHECKSUM, compute(() -> Codec.CHECKSUM), Log.take());
+  }
+
+  /** The program uses the subclass first, whose initializer must still follow this one. */
+  private static class Shape {
+    static final Shape UNIT = new Square();
+    static final int AREA = compute(UNIT::area) + Log.add("Shape");
+
+    int area() {
+      return 0;
+    }
+  }
+
+  private static final class Square extends Shape {
+    static final int AREA_OF_TWO = 2 * AREA + Log.add("Square");
+
+    final int[] sides = {5, 5};
+
+    @Override
+    int area() {
+      return sides[0] * sides[1];
+    }
+  }
+
+  public static void initializerWaitsForUsersOfAnUnfinishedSubclass() {
+    print(Square.AREA_OF_TWO, compute(() -> Square.AREA_OF_TWO), Log.take());
+  }
+
+  /** Its default method makes it a part of the initialization of its implementations. */
+  private interface Rule {
+    Rule STRICT = new StrictRule();
+    String VERDICT = compute(STRICT::verdict);
+
+    default String verdict() {
+      return "accepted";
+    }
+  }
+
+  private static final class StrictRule implements Rule {}
+
+  public static void initializerWaitsForUsersOfItsImplementation() {
+    print(Rule.VERDICT);
   }
 }

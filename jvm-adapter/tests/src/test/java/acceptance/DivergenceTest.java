@@ -9,6 +9,7 @@ import java.util.List;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.FieldSource;
+import scenarios.BlockedSubclass;
 import scenarios.CyclicInitializers;
 import scenarios.ForeignPointer;
 import scenarios.InitializerCallback;
@@ -64,6 +65,16 @@ class DivergenceTest {
     Job.Result result = Job.distributed(Jdk.oldest(), 2, Job.program(InitializerCallback.class));
     assertTrue(
         result.assertExit(32).err().contains("needs scenarios.InitializerCallback$Driver"),
+        result::toString);
+  }
+
+  @Test
+  void instanceThatNoThreadCanCreateEndsTheJob() throws Exception {
+    List<String> program = Job.program(BlockedSubclass.class);
+    Job.plain(Jdk.oldest(), program).assertExit(0);
+    Job.Result result = Job.distributed(Jdk.oldest(), 2, "-Dscifs.initializerSeconds=5", program);
+    assertTrue(
+        result.assertExit(32).err().contains("handed out a scenarios.BlockedSubclass$Unfinished"),
         result::toString);
   }
 

@@ -1,21 +1,12 @@
 package scifs.jvm.job;
 
-import java.util.ArrayDeque;
-import java.util.Map;
-import java.util.Queue;
-import java.util.concurrent.ConcurrentHashMap;
-import scifs.jvm.runtime.heap.Heap;
-import scifs.jvm.runtime.heap.ServiceThread;
-import scifs.jvm.runtime.object.Jdk;
+import java.util.concurrent.TimeUnit;
+import scifs.jvm.job.EarlyInstances.Order;
 import scifs.jvm.runtime.type.ClassPool;
 
 /**
- * The state of one class in the whole job.
- *
- * <p>An initializer may hand an instance to other threads and wait for them. They can use it in
- * plain Java, but another JVM must first create a mirror, and only the thread that initializes a
- * class can create instances. In each JVM, the thread that waits in {@link #claim} is that thread,
- * so it creates them for the others.
+ * The state of one class in the whole job. While one JVM runs the initializer, a thread of each
+ * other JVM that needs the class waits in {@link #claim}, and creates {@link EarlyInstances}.
  */
 final class ClassRecord implements ClassPool.Entry {
   private enum State {
@@ -24,15 +15,6 @@ final class ClassRecord implements ClassPool.Entry {
     INITIALIZED,
     FAILED
   }
-
-  /** A request for a blank instance. The record's monitor guards it. */
-  private static final class Order {
-    Object instance;
-    Error failure;
-  }
-
-  /** This JVM's open orders for each class that another JVM is initializing. */
-  private static final Map<Class<?>, Queue<Order>> ORDERS = new ConcurrentHashMap<>();
 
   private final String name;
   private Object statics;
@@ -55,7 +37,9 @@ final class ClassRecord implements ClassPool.Entry {
 
   @Override
   public synchronized boolean isInitializingInThisThread(Class<?> type) {
-    return state == State.INITIALIZING && initializingRank == Job.rank() && isInside(type);
+    return state == State.INITIALIZING
+        && initializingRank == Job.rank()
+        && EarlyInstances.isInside(type);
   }
 
   @Override
@@ -64,14 +48,39 @@ final class ClassRecord implements ClassPool.Entry {
   }
 
   @Override
-  public synchronized boolean claim(Class<?> type) {
-    boolean isInterrupted = false;
-    while (state == State.INITIALIZING) {
-      serveOrders(type);
-      isInterrupted |= Job.waitUninterruptibly(this);
+  public boolean claim(Class<?> type) {
+    while (true) {
+      Order order;
+      synchronized (this) {
+        order = awaitOrder(type);
+        if (order == null) {
+          return claimIfFirst();
+        }
+      }
+      // This may initialize a subclass, and so block, which must not keep others from the record.
+      order.fill();
+      synchronized (this) {
+        order.isFilled = true;
+        notifyAll();
+      }
     }
-    ORDERS.remove(type);
+  }
+
+  /** Returns null once no JVM is running the initializer. */
+  private Order awaitOrder(Class<?> type) {
+    boolean isInterrupted = false;
+    Order order = null;
+    while (state == State.INITIALIZING && order == null) {
+      order = EarlyInstances.takeOrder(type);
+      if (order == null) {
+        isInterrupted |= Job.waitUninterruptibly(this);
+      }
+    }
     Job.restoreInterrupt(isInterrupted);
+    return order;
+  }
+
+  private boolean claimIfFirst() {
     if (state == State.FAILED) {
       throw new NoClassDefFoundError("Could not initialize class " + name);
     }
@@ -83,60 +92,33 @@ final class ClassRecord implements ClassPool.Entry {
     return isFirst;
   }
 
-  private void serveOrders(Class<?> type) {
-    Queue<Order> orders = ORDERS.get(type);
-    while (orders != null && !orders.isEmpty()) {
-      Order order = orders.remove();
-      try {
-        order.instance = Jdk.allocate(type);
-      } catch (Error e) {
-        order.failure = e;
-      }
-      notifyAll();
-    }
+  /** Returns the JVM that is running the initializer, or null if that is this one or none. */
+  synchronized Node initializingElsewhere() {
+    boolean isElsewhere = state == State.INITIALIZING && initializingRank != Job.rank();
+    return isElsewhere ? Job.node(initializingRank) : null;
   }
 
-  @Override
-  public synchronized Object allocateEarly(Class<?> type) {
-    if (state != State.INITIALIZING || initializingRank == Job.rank() || isInside(type)) {
-      return null;
-    }
-    if (!ORDERS.containsKey(type)) {
-      // If another thread is in claim() already, this one merely waits for it.
-      new ServiceThread("scifs-initializer", () -> initialize(type)).start();
-      ORDERS.put(type, new ArrayDeque<>());
-    }
-    Order order = new Order();
-    ORDERS.get(type).add(order);
+  /**
+   * Waits until an order has been filled, or the initializer has ended before that began. Returns
+   * false if neither has happened in time.
+   */
+  synchronized boolean awaitFilling(Order order, long timeoutNanos) {
     notifyAll();
+    long start = System.nanoTime();
     boolean isInterrupted = false;
-    while (state == State.INITIALIZING && order.instance == null && order.failure == null) {
-      isInterrupted |= Job.waitUninterruptibly(this);
+    while (!order.isFilled && (order.isTaken || state == State.INITIALIZING)) {
+      long remaining = timeoutNanos - (System.nanoTime() - start);
+      if (remaining <= 0) {
+        return false;
+      }
+      try {
+        TimeUnit.NANOSECONDS.timedWait(this, remaining);
+      } catch (InterruptedException e) {
+        isInterrupted = true;
+      }
     }
     Job.restoreInterrupt(isInterrupted);
-    if (order.failure != null) {
-      throw order.failure;
-    }
-    return order.instance;
-  }
-
-  /** A thread that waits for rank 0 to initialize a class runs the calls that come back. */
-  private static boolean isInside(Class<?> type) {
-    return StackWalker.getInstance(StackWalker.Option.RETAIN_CLASS_REFERENCE)
-        .walk(
-            frames ->
-                frames.anyMatch(
-                    frame ->
-                        frame.getDeclaringClass() == type
-                            && frame.getMethodName().equals("<clinit>")));
-  }
-
-  private static void initialize(Class<?> type) {
-    try {
-      Heap.U.ensureClassInitialized(type);
-    } catch (LinkageError e) {
-      // The JVM remembers the failure, and reports it to each thread that uses the class.
-    }
+    return true;
   }
 
   @Override

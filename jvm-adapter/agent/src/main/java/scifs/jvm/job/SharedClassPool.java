@@ -24,6 +24,11 @@ final class SharedClassPool extends ClassPool {
   }
 
   @Override
+  public Object allocateEarly(Class<?> type) {
+    return EarlyInstances.allocate(type);
+  }
+
+  @Override
   public byte[] classFile(ClassLoader loader, String name) {
     Definition definition = Namespace.of(loader).definition(name);
     return definition == null || Job.size() == 1 ? null : definition.localBytes();

@@ -173,6 +173,12 @@ public final class ClassInfo {
             && (superclass == null || superclass.isInitializedSilently());
   }
 
+  /** Returns whether the class or a superclass has one of the application's static initializers. */
+  boolean hasOrInheritsInitializer() {
+    return !isJdk
+        && (hasInitializer || superclass != null && superclass.hasOrInheritsInitializer());
+  }
+
   /** Returns whether the class has or inherits its own version of a method of {@code Thread}. */
   boolean hides(String method) {
     return hidingMethods.contains(method) || superclass != null && superclass.hides(method);

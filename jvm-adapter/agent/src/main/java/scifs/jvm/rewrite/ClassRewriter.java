@@ -63,7 +63,7 @@ public final class ClassRewriter {
     } else {
       reader.accept(node, ClassReader.EXPAND_FRAMES);
     }
-    boolean needsCompanion = info.hasSharedStatics && !isHidden && findInitializer() != null;
+    boolean needsCompanion = info.hasSharedStatics && !isHidden && info.hasOrInheritsInitializer();
     companion =
         needsCompanion && hierarchy.definesCompanions() ? new Companion(info.name, bytes) : null;
   }

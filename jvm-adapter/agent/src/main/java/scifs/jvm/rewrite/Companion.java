@@ -11,9 +11,9 @@ import org.objectweb.asm.tree.ClassNode;
 import org.objectweb.asm.tree.MethodNode;
 
 /**
- * A class in the same package that holds the array barriers of a class with a static initializer.
- * Other threads can use an instance while that initializer runs, but a call of one of the class's
- * own static methods would wait for it.
+ * A class in the same package that holds the array barriers of a class that has or inherits a
+ * static initializer. Other threads can use an instance while that initializer runs, but a call of
+ * one of the class's own static methods would wait for it.
  *
  * <p>So that caches and other JVMs need to know only one array of bytes, the companion's class file
  * follows that of its class. Its length and {@link #MAGIC} come last.

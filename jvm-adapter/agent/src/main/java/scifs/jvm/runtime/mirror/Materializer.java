@@ -7,7 +7,6 @@ import java.lang.reflect.Array;
 import java.nio.charset.StandardCharsets;
 import jdk.internal.vm.annotation.DontInline;
 import jdk.internal.vm.annotation.ForceInline;
-import scifs.jvm.rewrite.Names;
 import scifs.jvm.runtime.Native;
 import scifs.jvm.runtime.heap.Bits;
 import scifs.jvm.runtime.heap.Header;
@@ -126,6 +125,7 @@ public final class Materializer {
   /** Returns whether an object can be loaded without waiting for another JVM or for many pages. */
   private static boolean isAtHand(long address, HeapType type) {
     return Coherence.isSatisfied(Stamps.at(address))
+        && (type.kind != Kind.INSTANCE || type.shape.isInitialized())
         && replicatedElementBytes(address, type) < PREFETCH_BYTES_MIN
         && !(type.kind == Kind.ARRAY && Workspaces.mayBeWithheld(address));
   }
@@ -207,8 +207,8 @@ public final class Materializer {
 
   /** Initializes the class too, unless that would wait for an initializer in another JVM. */
   private static Object allocate(Shape shape) {
-    if (U.shouldBeInitialized(shape.type) && shape.constant(Names.STATIC_LAYOUT) != null) {
-      Object early = ClassPool.installed().entryOf(shape.type).allocateEarly(shape.type);
+    if (!shape.isInitialized() && !Jdk.contains(shape.type.getModule())) {
+      Object early = ClassPool.installed().allocateEarly(shape.type);
       if (early != null) {
         return early;
       }

@@ -22,12 +22,6 @@ public abstract class ClassPool {
      */
     boolean claim(Class<?> type);
 
-    /**
-     * Creates a blank instance while another JVM runs the initializer, without waiting for that.
-     * Returns null if no other JVM is running it, or if the caller can create instances itself.
-     */
-    Object allocateEarly(Class<?> type);
-
     void complete(boolean isSuccessful);
 
     /** Returns whether any JVM is running the initializer. */
@@ -67,6 +61,13 @@ public abstract class ClassPool {
 
   /** Returns the entry of a class that a loader has defined in this JVM, or null. */
   public abstract Entry entryOf(ClassLoader loader, String name);
+
+  /**
+   * Creates a blank instance while another JVM runs the initializer of its class or of a supertype,
+   * without waiting for that. Returns null if none is running, or if the caller can create
+   * instances itself.
+   */
+  public abstract Object allocateEarly(Class<?> type);
 
   /** Returns the rewritten class file of a class that a loader has defined in this JVM, or null. */
   public abstract byte[] classFile(ClassLoader loader, String name);

@@ -64,6 +64,9 @@ public final class Shape {
 
   private volatile Layout layout;
 
+  /** Saves asking the JVM again. */
+  private boolean isInitialized;
+
   private Shape(Class<?> type) {
     this.type = type;
     Class<?> component = type.getComponentType();
@@ -86,6 +89,14 @@ public final class Shape {
   /** Returns null if nothing has been recorded about the class. */
   public static Shape find(Class<?> type) {
     return (Shape) U.getReference(type, SHAPE);
+  }
+
+  /** Returns whether the initialization of the class has ended in this JVM. */
+  public boolean isInitialized() {
+    if (!isInitialized && !U.shouldBeInitialized(type)) {
+      isInitialized = true;
+    }
+    return isInitialized;
   }
 
   /** Returns the instance fields. For a bound class, these are those of shareable superclasses. */
