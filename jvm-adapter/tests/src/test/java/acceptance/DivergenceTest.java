@@ -9,6 +9,7 @@ import java.util.List;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.FieldSource;
+import org.junit.jupiter.params.provider.ValueSource;
 import scenarios.BlockedSubclass;
 import scenarios.CyclicInitializers;
 import scenarios.ForeignPointer;
@@ -60,9 +61,11 @@ class DivergenceTest {
         result::toString);
   }
 
-  @Test
-  void forwardedCallThatNeedsItsCallersInitializerEndsTheJob() throws Exception {
-    Job.Result result = Job.distributed(Jdk.oldest(), 2, Job.program(InitializerCallback.class));
+  @ParameterizedTest(name = "{0} nodes")
+  @ValueSource(ints = {2, 3})
+  void forwardedCallThatNeedsItsCallersInitializerEndsTheJob(int nodes) throws Exception {
+    Job.Result result =
+        Job.distributed(Jdk.oldest(), nodes, Job.program(InitializerCallback.class));
     assertTrue(
         result.assertExit(32).err().contains("needs scenarios.InitializerCallback$Driver"),
         result::toString);

@@ -13,7 +13,6 @@ import scifs.jvm.runtime.monitor.Handovers;
 import scifs.jvm.runtime.monitor.SharedMonitors;
 import scifs.jvm.runtime.monitor.ThreadContext;
 import scifs.jvm.runtime.symbol.Stubs;
-import scifs.jvm.runtime.type.ClassPool;
 
 /** Finds a {@link Line} for each call. There are as many as there have been concurrent calls. */
 final class Lines {
@@ -86,13 +85,9 @@ final class Lines {
     Line outer = SERVED.get();
     SERVED.set(line);
     Predicate<Object> outerLender = SharedMonitors.setLender(new Lender(line.peer));
-    ThreadContext context = ThreadContext.of(Thread.currentThread());
-    Predicate<Class<?>> outerInitializers = context.isInitializedByCaller;
-    context.isInitializedByCaller = new Initializers(line.peer);
     int nativeMonitors = NativeMonitors.count();
     request.run();
     NativeMonitors.requireNoneAdded(nativeMonitors);
-    context.isInitializedByCaller = outerInitializers;
     SharedMonitors.setLender(outerLender);
     SERVED.set(outer);
   }
@@ -107,18 +102,6 @@ final class Lines {
 
   static boolean holdsMonitor(Object object) {
     return Handovers.takeOverIfHeld(object);
-  }
-
-  /** Asks the same thread whether it is running the initializer of a class. */
-  private record Initializers(Node peer) implements Predicate<Class<?>> {
-    @Override
-    public boolean test(Class<?> type) {
-      return (Boolean) callStatic(peer, Lines.class, "isInitializing", type);
-    }
-  }
-
-  static boolean isInitializing(Class<?> type) {
-    return ClassPool.installed().entryOf(type).isInitializingInThisThread(type);
   }
 
   /** Returns the JVM of the caller if the current thread is a proxy, or null. */

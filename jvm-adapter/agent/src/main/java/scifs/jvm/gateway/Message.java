@@ -73,6 +73,21 @@ final class Message {
     return U.getLong(nextWord());
   }
 
+  void putLongs(long[] values) {
+    putLong(values.length);
+    for (long value : values) {
+      putLong(value);
+    }
+  }
+
+  long[] getLongs() {
+    long[] values = new long[(int) getLong()];
+    for (int i = 0; i < values.length; i++) {
+      values[i] = getLong();
+    }
+    return values;
+  }
+
   void putBoolean(boolean value) {
     putLong(value ? 1 : 0);
   }

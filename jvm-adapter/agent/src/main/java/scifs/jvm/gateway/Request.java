@@ -4,7 +4,9 @@ import java.nio.ByteBuffer;
 import java.util.ArrayList;
 import java.util.List;
 import scifs.jvm.job.Streams;
+import scifs.jvm.runtime.barrier.Statics;
 import scifs.jvm.runtime.monitor.SharedMonitors;
+import scifs.jvm.runtime.monitor.ThreadContext;
 import scifs.jvm.runtime.object.Addresses;
 
 /** A forwarded call in the JVM that runs it, and the format of its two messages. */
@@ -15,6 +17,7 @@ final class Request {
   private Callee callee;
   private Object[] arguments;
   private long[] monitors;
+  private long[] initializers;
 
   /** Stands in for the caller's buffers, or is null. */
   private ByteBuffer buffer;
@@ -33,11 +36,8 @@ final class Request {
       message.putValue(buffers != null && Transfer.isBuffer(i) ? null : arguments[i]);
     }
     // Sharing the arguments may have turned some of the thread's monitors into shared ones.
-    long[] monitors = SharedMonitors.held();
-    message.putLong(monitors.length);
-    for (long address : monitors) {
-      message.putLong(address);
-    }
+    message.putLongs(SharedMonitors.held());
+    message.putLongs(Statics.runningInitializers());
     int bytes = buffers == null ? NO_BUFFER : (int) Transfer.remaining(buffers);
     message.putLong(bytes);
     if (buffers != null && !callee.transfer.isRead) {
@@ -62,10 +62,8 @@ final class Request {
     for (int i = 0; i < arguments.length; i++) {
       arguments[i] = message.getValue();
     }
-    monitors = new long[(int) message.getLong()];
-    for (int i = 0; i < monitors.length; i++) {
-      monitors[i] = message.getLong();
-    }
+    monitors = message.getLongs();
+    initializers = message.getLongs();
     int bytes = (int) message.getLong();
     if (bytes != NO_BUFFER) {
       buffer = ByteBuffer.allocate(bytes);
@@ -80,6 +78,9 @@ final class Request {
     if (failure != null) {
       return;
     }
+    ThreadContext context = ThreadContext.of(Thread.currentThread());
+    long[] outerInitializers = context.initializersOfCaller;
+    context.initializersOfCaller = initializers;
     SharedMonitors.borrow(monitors);
     try {
       Descriptors.writeDeferred();
@@ -92,6 +93,7 @@ final class Request {
       failure = e;
     } finally {
       SharedMonitors.giveBack(monitors);
+      context.initializersOfCaller = outerInitializers;
     }
   }
 

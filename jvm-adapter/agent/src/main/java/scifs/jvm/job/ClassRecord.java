@@ -31,18 +31,6 @@ final class ClassRecord implements ClassPool.Entry {
   }
 
   @Override
-  public synchronized boolean isInitializing() {
-    return state == State.INITIALIZING;
-  }
-
-  @Override
-  public synchronized boolean isInitializingInThisThread(Class<?> type) {
-    return state == State.INITIALIZING
-        && initializingRank == Job.rank()
-        && EarlyInstances.isInside(type);
-  }
-
-  @Override
   public synchronized Object statics(Object candidate) {
     return statics != null ? statics : (statics = candidate);
   }

@@ -190,7 +190,7 @@ final class EarlyInstances {
   }
 
   /** A thread that waits for rank 0 to initialize a class runs the calls that come back. */
-  static boolean isInside(Class<?> type) {
+  private static boolean isInside(Class<?> type) {
     return StackWalker.getInstance(StackWalker.Option.RETAIN_CLASS_REFERENCE)
         .walk(
             frames ->

@@ -1,12 +1,14 @@
 package scifs.jvm.runtime.barrier;
 
-import java.util.function.Predicate;
+import java.util.Arrays;
 import jdk.internal.vm.annotation.ForceInline;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.mirror.Changes;
 import scifs.jvm.runtime.mirror.Materializer;
 import scifs.jvm.runtime.mirror.Mirrors;
+import scifs.jvm.runtime.mirror.Promotion;
 import scifs.jvm.runtime.monitor.ThreadContext;
+import scifs.jvm.runtime.object.Addresses;
 import scifs.jvm.runtime.object.SharedObject;
 import scifs.jvm.runtime.type.Allocator;
 import scifs.jvm.runtime.type.ClassPool;
@@ -62,9 +64,9 @@ public final class Statics {
   /** Returns whether this JVM runs the class's initializer. If not, that has completed. */
   public static boolean claim(Class<?> owner) {
     ClassPool.Entry entry = of(owner).entry;
-    Predicate<Class<?>> isOfCaller = ThreadContext.of(Thread.currentThread()).isInitializedByCaller;
+    ThreadContext context = ThreadContext.of(Thread.currentThread());
     // Plain Java would show the unfinished class to this one thread, which a second JVM cannot do.
-    if (isOfCaller != null && entry.isInitializing() && isOfCaller.test(owner)) {
+    if (isRunByCaller(context, entry)) {
       throw Heap.fail(
           "native code or another call that runs in "
               + Heap.jvmName()
@@ -73,16 +75,49 @@ public final class Statics {
               + ", whose initializer is waiting for it on another rank; use that class in the main"
               + " thread first");
     }
-    return entry.claim(owner);
+    boolean isFirst = entry.claim(owner);
+    if (isFirst) {
+      context.initializers.add(entry);
+    }
+    return isFirst;
+  }
+
+  private static boolean isRunByCaller(ThreadContext context, ClassPool.Entry entry) {
+    for (long address : context.initializersOfCaller) {
+      if (address == Addresses.find(entry)) {
+        return true;
+      }
+    }
+    return false;
+  }
+
+  /**
+   * Returns the addresses of the entries of the classes whose initializers are waiting for the
+   * current thread. They are its own, and those of the threads whose calls it is running.
+   */
+  public static long[] runningInitializers() {
+    ThreadContext context = ThreadContext.of(Thread.currentThread());
+    long[] inherited = context.initializersOfCaller;
+    long[] addresses = Arrays.copyOf(inherited, inherited.length + context.initializers.size());
+    for (int i = inherited.length; i < addresses.length; i++) {
+      addresses[i] = Promotion.share(context.initializers.get(i - inherited.length));
+    }
+    return addresses;
   }
 
   public static void complete(Class<?> owner) {
     // The initializer has assigned the final fields without barriers.
     Changes.afterStore(of(owner));
-    of(owner).entry.complete(true);
+    end(owner, true);
   }
 
   public static void fail(Class<?> owner) {
-    of(owner).entry.complete(false);
+    end(owner, false);
+  }
+
+  private static void end(Class<?> owner, boolean isSuccessful) {
+    ClassPool.Entry entry = of(owner).entry;
+    ThreadContext.of(Thread.currentThread()).initializers.remove(entry);
+    entry.complete(isSuccessful);
   }
 }

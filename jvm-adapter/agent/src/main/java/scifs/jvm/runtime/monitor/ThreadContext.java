@@ -2,12 +2,15 @@ package scifs.jvm.runtime.monitor;
 
 import static scifs.jvm.runtime.heap.Heap.U;
 
+import java.util.ArrayList;
+import java.util.List;
 import java.util.function.Predicate;
 import jdk.internal.vm.annotation.ForceInline;
 import scifs.jvm.runtime.Native;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.heap.Longs;
 import scifs.jvm.runtime.object.Jdk;
+import scifs.jvm.runtime.type.ClassPool;
 
 /** The state that this JVM keeps for a thread that runs in it. */
 public final class ThreadContext {
@@ -50,8 +53,11 @@ public final class ThreadContext {
   /** The addresses of the monitors for which it has said so during this call. */
   Longs lent;
 
-  /** Asks the caller of a proxy whether it is running the initializer of a class, or is null. */
-  public Predicate<Class<?>> isInitializedByCaller;
+  /** The classes whose initializers the thread is running for the job. */
+  public final List<ClassPool.Entry> initializers = new ArrayList<>();
+
+  /** The addresses of such entries of the threads that are waiting for this one in other JVMs. */
+  public long[] initializersOfCaller = new long[0];
 
   /** The number of its monitors that were locked before their object was shared. */
   int adopted;

@@ -24,12 +24,6 @@ public abstract class ClassPool {
 
     void complete(boolean isSuccessful);
 
-    /** Returns whether any JVM is running the initializer. */
-    boolean isInitializing();
-
-    /** Returns whether the current thread is running it, rather than waiting for another JVM. */
-    boolean isInitializingInThisThread(Class<?> type);
-
     /** Returns whether the initializer has completed in any JVM. */
     boolean isInitialized();
   }
