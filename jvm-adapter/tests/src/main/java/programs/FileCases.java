@@ -22,8 +22,10 @@ import java.nio.ByteBuffer;
 import java.nio.IntBuffer;
 import java.nio.MappedByteBuffer;
 import java.nio.channels.AsynchronousFileChannel;
+import java.nio.channels.ByteChannel;
 import java.nio.channels.FileChannel;
 import java.nio.channels.FileLock;
+import java.nio.file.DirectoryStream;
 import java.nio.file.FileSystem;
 import java.nio.file.FileSystems;
 import java.nio.file.Files;
@@ -39,6 +41,8 @@ import java.util.List;
 import java.util.Map;
 import java.util.Random;
 import java.util.Set;
+import java.util.TreeSet;
+import java.util.concurrent.locks.ReentrantLock;
 import java.util.stream.IntStream;
 import java.util.stream.Stream;
 import java.util.zip.CRC32;
@@ -494,5 +498,88 @@ public final class FileCases {
     waiter.interrupt();
     waiter.join();
     print(compute(() -> sleeper.destroyForcibly().waitFor()));
+  }
+
+  /** Notes whether it is used with the lock and the thread-local variable of its caller. */
+  private static final class Witness extends OutputStream implements ByteChannel {
+    private final ThreadLocal<String> user = new ThreadLocal<>();
+    private final ReentrantLock lock = new ReentrantLock();
+    private final Set<String> seen = new TreeSet<>();
+    private final CRC32 written = new CRC32();
+
+    /** Returns what the callbacks of an action have seen. */
+    String during(Suite.Action action) throws Throwable {
+      user.set("caller");
+      lock.lock();
+      try {
+        seen.clear();
+        action.run();
+        return seen + " " + written.getValue();
+      } finally {
+        lock.unlock();
+      }
+    }
+
+    boolean look() {
+      seen.add(user.get() + " " + lock.isHeldByCurrentThread());
+      return true;
+    }
+
+    @Override
+    public boolean isOpen() {
+      return look();
+    }
+
+    @Override
+    public int read(ByteBuffer buffer) {
+      look();
+      buffer.put((byte) 7);
+      return 1;
+    }
+
+    @Override
+    public int write(ByteBuffer buffer) {
+      look();
+      int count = buffer.remaining();
+      written.update(buffer);
+      return count;
+    }
+
+    @Override
+    public void write(int value) {
+      look();
+      written.update(value);
+    }
+  }
+
+  public static void filterOfADirectoryRunsOnTheIteratingThread() throws Exception {
+    Path parent = Files.createDirectory(directory.resolve("filtered"));
+    Files.createFile(parent.resolve("entry"));
+    Witness witness = new Witness();
+    try (DirectoryStream<Path> early = Files.newDirectoryStream(parent, path -> witness.look())) {
+      print(compute(() -> witness.during(() -> early.forEach(path -> {}))));
+    }
+    DirectoryStream.Filter<Path> failing =
+        path -> {
+          throw new IOException(witness.user.get());
+        };
+    remotely(
+        () -> {
+          try (DirectoryStream<Path> own = Files.newDirectoryStream(parent, failing)) {
+            witness.during(() -> print(failure(() -> own.forEach(path -> {})).getCause()));
+          }
+        });
+  }
+
+  public static void transferCallsItsChannelOnTheCallingThread() throws Exception {
+    Path path = noiseFile("transferred", 50_000);
+    Witness witness = new Witness();
+    try (FileChannel file =
+            FileChannel.open(path, StandardOpenOption.READ, StandardOpenOption.WRITE);
+        InputStream in = new FileInputStream(path.toFile())) {
+      print(compute(() -> witness.during(() -> file.transferFrom(witness, 10, 3))));
+      print(compute(() -> witness.during(() -> file.transferTo(0, 50_000, witness))));
+      print(compute(() -> witness.during(() -> in.transferTo(witness))));
+    }
   }
 }

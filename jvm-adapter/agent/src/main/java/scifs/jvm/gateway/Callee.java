@@ -9,6 +9,7 @@ import java.util.concurrent.atomic.AtomicLong;
 import scifs.jvm.job.Job;
 import scifs.jvm.rewrite.Names;
 import scifs.jvm.runtime.heap.Heap;
+import scifs.jvm.runtime.object.Jdk;
 import scifs.jvm.runtime.type.DirectHandles;
 
 /** A method that is forwarded. Each JVM has its own instance. */
@@ -92,6 +93,10 @@ final class Callee {
         String.format(
             "rank %d has forwarded %d calls of %s.%s to rank %d, which is slow; %s",
             Job.rank(), CALLS_BEFORE_WARNING, declaring.getName(), name, owner, advice));
+  }
+
+  boolean isOfJdk() {
+    return Jdk.contains(declaring.getModule()) && !isOfGateway();
   }
 
   private boolean isOfGateway() {

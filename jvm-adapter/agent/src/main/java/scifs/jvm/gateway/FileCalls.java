@@ -8,16 +8,10 @@ import java.io.FileOutputStream;
 import java.io.IOException;
 import java.io.RandomAccessFile;
 import java.net.URI;
-import java.nio.ByteBuffer;
-import java.nio.channels.ByteChannel;
-import java.nio.channels.Channel;
-import java.nio.channels.ReadableByteChannel;
-import java.nio.channels.WritableByteChannel;
 import java.nio.file.Path;
 import scifs.jvm.job.Job;
 import scifs.jvm.job.Node;
 import scifs.jvm.patch.Bridge;
-import scifs.jvm.patch.FilterArgument;
 import scifs.jvm.patch.Forward;
 import scifs.jvm.patch.Intercept;
 import scifs.jvm.patch.Redirect;
@@ -192,44 +186,5 @@ public final class FileCalls {
 
   static Object wrap(FileDescriptor descriptor, boolean isInput) {
     return isInput ? new FileInputStream(descriptor) : new FileOutputStream(descriptor);
-  }
-
-  /** Keeps a file channel from giving the descriptor of another JVM's channel to the kernel. */
-  @FilterArgument("sun/nio/ch/FileChannelImpl.transferTo(")
-  public static WritableByteChannel hideTarget(WritableByteChannel target) {
-    return Links.isForeign(target) ? new OpaqueChannel(target) : target;
-  }
-
-  @FilterArgument("sun/nio/ch/FileChannelImpl.transferFrom(")
-  public static ReadableByteChannel hideSource(ReadableByteChannel source) {
-    return Links.isForeign(source) ? new OpaqueChannel(source) : source;
-  }
-
-  private static final class OpaqueChannel implements ByteChannel {
-    private final Channel channel;
-
-    OpaqueChannel(Channel channel) {
-      this.channel = channel;
-    }
-
-    @Override
-    public int read(ByteBuffer buffer) throws IOException {
-      return ((ReadableByteChannel) channel).read(buffer);
-    }
-
-    @Override
-    public int write(ByteBuffer buffer) throws IOException {
-      return ((WritableByteChannel) channel).write(buffer);
-    }
-
-    @Override
-    public boolean isOpen() {
-      return channel.isOpen();
-    }
-
-    @Override
-    public void close() throws IOException {
-      channel.close();
-    }
   }
 }

@@ -23,6 +23,9 @@ final class Line {
   /** The number of this end's calls that have not returned. */
   private int depth;
 
+  /** The method of the innermost request that this end is running, or null. */
+  Callee running;
+
   /** Creates the caller's end. The proxy starts with the first call. */
   Line(Node peer) {
     this.peer = peer;

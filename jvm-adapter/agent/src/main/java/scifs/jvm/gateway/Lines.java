@@ -84,11 +84,14 @@ final class Lines {
   static void runFor(Line line, Request request) {
     Line outer = SERVED.get();
     SERVED.set(line);
+    Callee outerCallee = line.running;
+    line.running = request.callee();
     Predicate<Object> outerLender = SharedMonitors.setLender(new Lender(line.peer));
     int nativeMonitors = NativeMonitors.count();
     request.run();
     NativeMonitors.requireNoneAdded(nativeMonitors);
     SharedMonitors.setLender(outerLender);
+    line.running = outerCallee;
     SERVED.set(outer);
   }
 
@@ -108,6 +111,15 @@ final class Lines {
   static Node caller() {
     Line served = SERVED.get();
     return served != null && served.isOfProxy() ? served.peer : null;
+  }
+
+  /**
+   * Returns the JVM for which the current thread is running one of the JDK's methods, or null. A
+   * task of {@code Cluster.callAt} is not such a method, and has a thread of its own.
+   */
+  static Node callerOfJdk() {
+    Line served = SERVED.get();
+    return served != null && served.running.isOfJdk() ? served.peer : null;
   }
 
   static void startProxy(Node node, Memory memory) {

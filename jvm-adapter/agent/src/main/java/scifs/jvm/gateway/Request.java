@@ -74,6 +74,11 @@ final class Request {
     }
   }
 
+  /** Returns null if the request could not be read. */
+  Callee callee() {
+    return callee;
+  }
+
   void run() {
     if (failure != null) {
       return;
