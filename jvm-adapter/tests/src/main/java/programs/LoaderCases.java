@@ -267,4 +267,24 @@ public final class LoaderCases {
     boolean isSpread = compute(Suite::pid) != Suite.pid();
     print(failures, group.activeCount(), pids[0] != pids[1] == isSpread);
   }
+
+  public static void aLoaderEntersAMonitorThatItsCallerHolds() {
+    List<String> requested = new ArrayList<>();
+    ClassLoader loader =
+        new ClassLoader(null) {
+          @Override
+          protected Class<?> findClass(String name) throws ClassNotFoundException {
+            synchronized (requested) {
+              requested.add(name);
+            }
+            throw new ClassNotFoundException(name);
+          }
+        };
+    remotely(
+        () -> {
+          synchronized (requested) {
+            print(thrown(() -> loader.loadClass("Absent")), requested);
+          }
+        });
+  }
 }

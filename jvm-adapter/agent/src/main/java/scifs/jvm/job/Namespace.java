@@ -105,7 +105,8 @@ final class Namespace {
   private Class<?> defineInOwner(String expected, byte[] original, CodeSource source) {
     ClassLoader target = loader;
     boolean isNew = definition(Loading.nameOf(original)) == null;
-    return accept(owner.call(() -> of(target).defineForOther(expected, original, source, isNew)));
+    return accept(
+        owner.callWithMonitors(() -> of(target).defineForOther(expected, original, source, isNew)));
   }
 
   private Object defineForOther(String expected, byte[] shared, CodeSource source, boolean isNew) {
@@ -148,7 +149,7 @@ final class Namespace {
     Reply reply;
     Progress progress = ThreadContext.beginStall();
     try {
-      reply = owner.call(() -> of(target).findForOther(name, mayLoad, rank));
+      reply = owner.callWithMonitors(() -> of(target).findForOther(name, mayLoad, rank));
     } finally {
       progress.endStall();
     }

@@ -5,7 +5,9 @@ import java.util.List;
 import java.util.concurrent.Executor;
 import java.util.concurrent.Executors;
 import jdk.internal.misc.Unsafe;
+import scifs.jvm.runtime.barrier.ArrayCopies;
 import scifs.jvm.runtime.heap.ServiceThread;
+import scifs.jvm.runtime.monitor.SharedMonitors;
 import scifs.jvm.runtime.monitor.ThreadContext;
 
 /** One JVM of a job, as a queue of tasks for it. */
@@ -83,6 +85,26 @@ public final class Node {
       Unsafe.getUnsafe().throwException(request.failure);
     }
     return (T) request.result;
+  }
+
+  /** Like {@link #call}, and the task can enter the shared monitors that the caller holds. */
+  <T> T callWithMonitors(Task<T> task) {
+    long[] monitors = SharedMonitors.held();
+    if (monitors.length == 0 || isHere()) {
+      return call(task);
+    }
+    return call(() -> runWithMonitors(monitors, task));
+  }
+
+  private static <T> T runWithMonitors(long[] shared, Task<T> task) throws Exception {
+    // The runtime has no barriers, so it cannot read an array that may be paged.
+    long[] monitors = (long[]) ArrayCopies.localCopy(shared, 0, shared.length);
+    SharedMonitors.borrow(monitors);
+    try {
+      return task.run();
+    } finally {
+      SharedMonitors.giveBack(monitors);
+    }
   }
 
   /**
