@@ -287,4 +287,20 @@ public final class LoaderCases {
           }
         });
   }
+
+  public static void theMonitorOfTheSystemLoaderExcludes() {
+    int[] count = new int[1];
+    parallel(
+        4,
+        index -> {
+          for (int i = 0; i < 25; i++) {
+            synchronized (ClassLoader.getSystemClassLoader()) {
+              int seen = count[0];
+              Thread.sleep(1);
+              count[0] = seen + 1;
+            }
+          }
+        });
+    print(count[0]);
+  }
 }

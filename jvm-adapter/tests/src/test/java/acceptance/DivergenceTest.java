@@ -14,6 +14,7 @@ import scenarios.BlockedSubclass;
 import scenarios.CyclicInitializers;
 import scenarios.ForeignPointer;
 import scenarios.InitializerCallback;
+import scenarios.LoaderMonitor;
 import scenarios.LocalRegistries;
 import scenarios.LocalSetting;
 import scenarios.Stopping;
@@ -49,6 +50,16 @@ class DivergenceTest {
             "scifs: java.util.logging.Level.<init> affects only the threads of rank 0; .*",
             "scifs: .*MBeanServer.registerMBean affects only the threads of rank 0; .*",
             "scifs: java.awt.EventQueue has a separate event thread on rank 1; .*"),
+        result.err().lines().filter(line -> line.contains("--place")).toList(),
+        result::toString);
+  }
+
+  @Test
+  void monitorOfACustomLoaderIsReportedOnceByName() throws Exception {
+    Job.Result result = Job.distributed(Jdk.oldest(), 2, Job.program(LoaderMonitor.class));
+    assertEquals("true\n".repeat(3), result.assertExit(0).out(), result::toString);
+    assertLinesMatch(
+        List.of("scifs: rank 1 locks a java.net.URLClassLoader of rank 0, .*"),
         result.err().lines().filter(line -> line.contains("--place")).toList(),
         result::toString);
   }

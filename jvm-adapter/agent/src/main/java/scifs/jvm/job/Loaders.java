@@ -7,6 +7,7 @@ import scifs.jvm.patch.Bridge;
 import scifs.jvm.patch.Intercept;
 import scifs.jvm.rewrite.Names;
 import scifs.jvm.runtime.mirror.Exports;
+import scifs.jvm.runtime.object.Identities;
 import scifs.jvm.runtime.object.Jdk;
 import scifs.jvm.runtime.object.Marks;
 import scifs.jvm.runtime.type.ClassPool;
@@ -103,6 +104,8 @@ public final class Loaders {
   private static ClassLoader createMirror(Description description) {
     ClassLoader mirror = (ClassLoader) Jdk.allocate(description.type());
     Marks.setHash(mirror, description.hash());
+    // Locking the mirror then takes the slow path, which leads to decideOnMonitor.
+    Identities.list(mirror, null);
     Template template = new Template();
     for (String field : PLAIN_FIELDS) {
       Jdk.set(mirror, ClassLoader.class, field, Jdk.get(template, ClassLoader.class, field));
@@ -119,6 +122,29 @@ public final class Loaders {
     }
     Jdk.set(mirror, ClassLoader.class, Names.LINK, description.link());
     return mirror;
+  }
+
+  /**
+   * The JVM itself may lock a custom loader while it loads a class, and would deadlock with a
+   * second lock for it. It never locks the JDK's built-in ones, which are parallel capable.
+   */
+  static boolean decideOnMonitor(ClassLoader loader) {
+    if (ClassPool.isBuiltIn(loader) && Jdk.contains(loader.getClass().getModule())) {
+      return true;
+    }
+    // Ending the job would be too much. Generators such as cglib lock a loader around a definition,
+    // which the owner makes atomic anyway.
+    if (Job.isActive() && !Namespace.of(loader).owner().isHere()) {
+      String name = loader.getClass().getName();
+      Job.warnOnce(
+          "monitor of " + name,
+          String.format(
+              "rank %d locks a %s of rank %d, but the monitor of a class loader excludes only the"
+                  + " threads of one JVM; if it guards your data, lock another object, or keep"
+                  + " those threads together with --place",
+              Job.rank(), name, Job.rankOf(Namespace.of(loader).owner())));
+    }
+    return false;
   }
 
   public static boolean isMirror(ClassLoader loader) {

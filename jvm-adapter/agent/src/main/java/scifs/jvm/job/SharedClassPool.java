@@ -45,6 +45,11 @@ final class SharedClassPool extends ClassPool {
   }
 
   @Override
+  public boolean decideOnMonitor(ClassLoader loader) {
+    return Loaders.decideOnMonitor(loader);
+  }
+
+  @Override
   public Module findModule(String name) {
     return ModulePath.layer().findModule(name).orElseThrow();
   }

@@ -14,6 +14,7 @@ import scifs.jvm.runtime.object.Marks;
 import scifs.jvm.runtime.object.SharedObject;
 import scifs.jvm.runtime.object.States;
 import scifs.jvm.runtime.symbol.Symbols;
+import scifs.jvm.runtime.type.ClassPool;
 
 /**
  * Decides whether {@code synchronized} locks the JVM's monitor or one of the {@link
@@ -103,8 +104,10 @@ public final class Monitors {
 
   /** Returns whether other JVMs may have an equivalent of a local object, and lock that. */
   private static boolean isSymbol(Object object, long state) {
-    // The JVM itself locks a class loader, and would deadlock with a second lock for it.
-    if (state == States.LISTED && !(object instanceof ClassLoader)) {
+    if (state == States.LISTED && object instanceof ClassLoader loader) {
+      return ClassPool.installed() != null && ClassPool.installed().decideOnMonitor(loader);
+    }
+    if (state == States.LISTED) {
       return Identities.find(object).symbol != null;
     }
     return object instanceof String || Symbols.isCachedBox(object);

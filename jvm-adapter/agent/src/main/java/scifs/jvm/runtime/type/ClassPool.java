@@ -71,6 +71,12 @@ public abstract class ClassPool {
 
   public abstract ClassLoader findLoader(String id);
 
+  /**
+   * Returns whether the application, which is about to lock a loader, does so in all JVMs at once.
+   * Tells the user if that would be needed but is impossible.
+   */
+  public abstract boolean decideOnMonitor(ClassLoader loader);
+
   /** Returns a module of a built-in loader. */
   public abstract Module findModule(String name);
 
