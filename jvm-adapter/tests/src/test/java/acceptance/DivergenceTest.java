@@ -11,6 +11,7 @@ import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.FieldSource;
 import org.junit.jupiter.params.provider.ValueSource;
 import scenarios.BlockedSubclass;
+import scenarios.CustomLayer;
 import scenarios.CyclicInitializers;
 import scenarios.ForeignPointer;
 import scenarios.InitializerCallback;
@@ -60,6 +61,16 @@ class DivergenceTest {
     assertEquals("true\n".repeat(3), result.assertExit(0).out(), result::toString);
     assertLinesMatch(
         List.of("scifs: rank 1 locks a java.net.URLClassLoader of rank 0, .*"),
+        result.err().lines().filter(line -> line.contains("--place")).toList(),
+        result::toString);
+  }
+
+  @Test
+  void classOfACustomLayerIsReportedByName() throws Exception {
+    Job.Result result = Job.distributed(Jdk.newest(), 2, Job.program(CustomLayer.class));
+    assertEquals("module plugins\nplugin\n", result.assertExit(0).out(), result::toString);
+    assertLinesMatch(
+        List.of("scifs: rank 1 has scenarios.CustomLayer.Plugin of a custom ModuleLayer .*"),
         result.err().lines().filter(line -> line.contains("--place")).toList(),
         result::toString);
   }

@@ -204,6 +204,8 @@ final class Namespace {
     definitions.putIfAbsent(name, definition);
     if (copy.definedPackage() != null) {
       packages().putIfAbsent(copy.definedPackage().getName(), copy.definedPackage());
+    } else {
+      warnIfOfCustomLayer(name);
     }
     for (Grant grant : copy.grants()) {
       grant.repeatFor(loader.getUnnamedModule());
@@ -219,6 +221,25 @@ final class Namespace {
         throw e;
       }
       return loaded;
+    }
+  }
+
+  /**
+   * Precedes the definition of a class whose original is in a named module. Ending the job would be
+   * too much, because script engines and hosts of plugins rarely depend on what differs.
+   */
+  private void warnIfOfCustomLayer(String name) {
+    // Only java.base creates loaders for the program's layers. That of XSLT needs just its grants.
+    Module creator = loader.getClass().getModule();
+    boolean isInternal = Jdk.contains(creator) && creator != Object.class.getModule();
+    if (!isInternal && !ClassPool.isBuiltIn(loader)) {
+      Job.warnOnce(
+          "custom layers",
+          String.format(
+              "rank %d has %s of a custom ModuleLayer in an unnamed module, so getModule, access"
+                  + " checks and ServiceLoader differ there; keep the threads that depend on them on"
+                  + " rank %d with --place",
+              Job.rank(), name, Job.rankOf(owner)));
     }
   }
 
