@@ -7,10 +7,13 @@ import static programs.Suite.remotely;
 import static programs.Suite.spawn;
 import static programs.Suite.thrown;
 
+import com.sun.net.httpserver.Filter;
+import com.sun.net.httpserver.HttpHandler;
 import com.sun.net.httpserver.HttpServer;
 import java.io.OutputStream;
 import java.net.DatagramPacket;
 import java.net.DatagramSocket;
+import java.net.HttpURLConnection;
 import java.net.InetAddress;
 import java.net.InetSocketAddress;
 import java.net.ServerSocket;
@@ -259,5 +262,37 @@ public final class NetworkCases {
     print(client.executor().orElseThrow() == pool);
     server.stop(0);
     pool.shutdown();
+  }
+
+  /** The filter runs beside the server, and the handler on the worker. */
+  public static void httpFilterHasTheThreadLocalsOfItsWorker() throws Exception {
+    ThreadLocal<String> trail = ThreadLocal.withInitial(() -> "initial");
+    HttpServer server = HttpServer.create(new InetSocketAddress("127.0.0.1", 0), 0);
+    server.setExecutor(
+        task ->
+            Suite.spawn(
+                () -> {
+                  trail.set("worker");
+                  task.run();
+                }));
+    HttpHandler handler =
+        exchange -> {
+          print(trail.get());
+          exchange.sendResponseHeaders(204, -1);
+          exchange.close();
+        };
+    Filter filter =
+        Filter.beforeHandler(
+            "trail",
+            exchange -> {
+              String before = trail.get();
+              trail.remove();
+              trail.set(before + " " + trail.get() + " filter");
+            });
+    server.createContext("/", handler).getFilters().add(filter);
+    server.start();
+    URI uri = URI.create("http://127.0.0.1:" + server.getAddress().getPort());
+    print(((HttpURLConnection) uri.toURL().openConnection()).getResponseCode());
+    server.stop(0);
   }
 }

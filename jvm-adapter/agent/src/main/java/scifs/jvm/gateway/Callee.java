@@ -99,7 +99,7 @@ final class Callee {
     return Jdk.contains(declaring.getModule()) && !isOfGateway();
   }
 
-  private boolean isOfGateway() {
+  boolean isOfGateway() {
     return declaring.getPackageName().equals(Callee.class.getPackageName());
   }
 

@@ -122,6 +122,12 @@ final class Lines {
     return served != null && served.running.isOfJdk() ? served.peer : null;
   }
 
+  /** Like {@link #caller}, but returns null during a task of {@code Cluster.callAt}. */
+  static Node representedCaller() {
+    Node caller = caller();
+    return caller != null && !SERVED.get().running.isOfGateway() ? caller : null;
+  }
+
   static void startProxy(Node node, Memory memory) {
     Node caller = Job.here();
     node.post(

@@ -24,7 +24,10 @@ public final class NativeMonitors {
 
   /** Holds state, which this class must not have while the JVM starts. */
   private static final class Entries {
-    static final ThreadLocal<Entry> LATEST = new ThreadLocal<>();
+    /**
+     * The subclass tells it from the application's variables, which a proxy takes from its caller.
+     */
+    static final ThreadLocal<Entry> LATEST = new ThreadLocal<>() {};
   }
 
   /** Spares the threads of all other programs the thread-local variable. */
