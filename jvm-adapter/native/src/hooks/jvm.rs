@@ -77,7 +77,7 @@ impl FieldId {
     }
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 #[repr(transparent)]
 pub(super) struct MethodId(usize);
 
@@ -120,6 +120,7 @@ impl Jni {
         fn new_weak(object: Object) -> Object = index_of!(NewWeakGlobalRef);
         fn delete_global(object: Object) = index_of!(DeleteGlobalRef);
         fn delete_local(object: Object) = index_of!(DeleteLocalRef);
+        fn find_class(name: *const c_char) -> Object = index_of!(FindClass);
         fn class_of(object: Object) -> Object = index_of!(GetObjectClass);
         fn is_instance(object: Object, class: Object) -> bool = index_of!(IsInstanceOf);
         fn new_string(text: *const c_char) -> Object = index_of!(NewStringUTF);
@@ -134,6 +135,7 @@ impl Jni {
 
         fn static_method_id(class: Object, name: *const c_char, signature: *const c_char) -> MethodId =
             index_of!(GetStaticMethodID);
+        fn reflected_method_id(method: Object) -> MethodId = index_of!(FromReflectedMethod);
         // This family has three functions for each type.
         fn call_static<T>(class: Object, method: MethodId, arguments: *const jvalue) -> T =
             index_of!(CallStaticObjectMethodA) + 3 * T::POSITION;

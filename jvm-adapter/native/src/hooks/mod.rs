@@ -20,8 +20,8 @@ use jni::{Env, EnvUnowned, NativeMethod, native_method};
 use crate::Outcome;
 use crate::failure::fail;
 use callers::Caller;
-use jvm::{FieldId, Jni, Object, Tools, Value, index_of};
-use upcalls::Argument;
+use jvm::{FieldId, Jni, MethodId, Object, Tools, Value, index_of};
+use upcalls::{ARRAYCOPY_SIGNATURE, Argument};
 
 export! {
     fn hook_jni(
@@ -45,6 +45,8 @@ struct Runtime {
     /// The field of `SharedObject` that has its address or its state.
     address: FieldId,
     layout: arrays::Layout,
+    /// `System.arraycopy`, which has no barriers.
+    arraycopy: MethodId,
 }
 
 static RUNTIME: OnceLock<Runtime> = OnceLock::new();
@@ -121,6 +123,8 @@ fn replace_functions(table: &mut [usize]) {
     replace_for_arrays!(u8, i8, u16, i16, i32, i64, f32, f64);
     replace! {
         DefineClass => define_class,
+        GetStaticMethodID => get_static_method_id,
+        FromReflectedMethod => from_reflected_method,
         GetStaticFieldID => fields::get_static_id,
         FromReflectedField => fields::from_reflected,
         GetArrayLength => arrays::get_length,
@@ -156,7 +160,9 @@ fn hook_jni(
     callers::locate_jdk(tools.code_address());
     let methods = upcalls::Methods::of(jni, Object::of(&barriers));
     let layout = arrays::Layout { has_address, data_bits, length_distance: length_distance as usize };
-    RUNTIME.get_or_init(|| Runtime { tools, methods, shared_object, address, layout });
+    let system = jni.find_class(c"java/lang/System".as_ptr());
+    let arraycopy = jni.static_method_id(system, c"arraycopy".as_ptr(), ARRAYCOPY_SIGNATURE.as_ptr());
+    RUNTIME.get_or_init(|| Runtime { tools, methods, shared_object, address, layout, arraycopy });
     tools.edit_jni_table(replace_functions);
     Ok(true)
 }
@@ -195,6 +201,25 @@ extern "C" fn define_class(
     let class = upcalls::define_class(call.jni, loader, name, bytes, length);
     call.jni.delete_local(name);
     class
+}
+
+extern "C" fn get_static_method_id(
+    call: Call,
+    class: Object,
+    name: *const c_char,
+    signature: *const c_char,
+) -> MethodId {
+    redirect(call, call.jni.static_method_id(class, name, signature))
+}
+
+extern "C" fn from_reflected_method(call: Call, method: Object) -> MethodId {
+    redirect(call, call.jni.reflected_method_id(method))
+}
+
+/// Replaces `System.arraycopy`, as the rewriter does. HotSpot finds a static method by its ID alone.
+fn redirect(call: Call, method: MethodId) -> MethodId {
+    let runtime = runtime();
+    if method == runtime.arraycopy && call.is_from_application() { runtime.methods.arraycopy } else { method }
 }
 
 extern "C" fn monitor_enter(call: Call, object: Object) -> jint {

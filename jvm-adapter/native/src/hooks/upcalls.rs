@@ -15,6 +15,8 @@ use crate::failure::fail;
 
 const ARGUMENTS_MAX: usize = 4;
 
+pub(super) const ARRAYCOPY_SIGNATURE: &CStr = c"(Ljava/lang/Object;ILjava/lang/Object;II)V";
+
 pub(super) struct Methods {
     class: Object,
     pub(super) get: MethodId,
@@ -30,6 +32,7 @@ pub(super) struct Methods {
     pub(super) enter: MethodId,
     pub(super) exit: MethodId,
     pub(super) observe: MethodId,
+    pub(super) arraycopy: MethodId,
     define_class: MethodId,
     fail: MethodId,
 }
@@ -58,6 +61,7 @@ impl Methods {
             enter: find(c"enter", c"(Ljava/lang/Object;)V"),
             exit: find(c"exit", c"(Ljava/lang/Object;)Z"),
             observe: find(c"observe", c"(Ljava/lang/Object;)V"),
+            arraycopy: find(c"arraycopy", ARRAYCOPY_SIGNATURE),
             define_class: find(
                 c"defineClass",
                 c"(Ljava/lang/ClassLoader;Ljava/lang/String;JI)Ljava/lang/Class;",

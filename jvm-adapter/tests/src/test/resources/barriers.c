@@ -124,6 +124,14 @@ void METHOD(copyCritically)(JNIEnv *env, jclass library) {
   JNI(ReleasePrimitiveArrayCritical, target, to, 0);
 }
 
+void METHOD(copyThroughSystem)(JNIEnv *env, jclass library) {
+  jobject arrays = next(env, root(env));
+  jclass system = JNI(FindClass, "java/lang/System");
+  jmethodID copy = JNI(GetStaticMethodID, system, "arraycopy", "(" OBJECT "I" OBJECT "II)V");
+  jobject source = JNI(GetObjectArrayElement, arrays, 0);
+  JNI(CallStaticVoidMethod, system, copy, source, 0, JNI(GetObjectArrayElement, arrays, 1), 1, 1);
+}
+
 void METHOD(readRegion)(JNIEnv *env, jclass library, jint start, jint count) {
   jint values[2];
   JNI(GetIntArrayRegion, next(env, root(env)), start, count, values);

@@ -51,6 +51,8 @@ public final class NativeBarriers {
 
     static native void copyCritically();
 
+    static native void copyThroughSystem();
+
     static native void readRegion(int start, int count);
 
     static native void releaseAfterThrowing();
@@ -318,6 +320,19 @@ public final class NativeBarriers {
           },
           Library::copyCritically,
           () -> next(0) + " " + ((int[][]) next(1))[0][0] + " " + ((int[][]) next(1))[1][0]);
+    }
+  }
+
+  public static void arraycopyThroughJni() throws Throwable {
+    for (int length : new int[] {1, PAGED_INTS}) {
+      check(
+          () -> {
+            int[] source = new int[length];
+            source[0] = 6;
+            return new Plain(new int[][] {source, new int[2]});
+          },
+          Library::copyThroughSystem,
+          () -> Arrays.toString(((int[][]) next(1))[1]));
     }
   }
 

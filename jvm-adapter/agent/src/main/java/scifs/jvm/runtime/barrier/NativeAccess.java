@@ -227,6 +227,11 @@ public final class NativeAccess {
     Changes.afterStores(array, (long) start << shift, (long) count << shift);
   }
 
+  /** Native code gets the ID of this method if it asks for that of {@code System.arraycopy}. */
+  static void arraycopy(Object from, int fromIndex, Object to, int toIndex, int count) {
+    ArrayCopies.copy(from, fromIndex, to, toIndex, count);
+  }
+
   /** Returns the address of the elements of a paged array. */
   static long data(Object array) {
     return Elements.data(array, Marks.ofArray(array));
