@@ -6,6 +6,7 @@ import java.io.InputStream;
 import java.nio.charset.StandardCharsets;
 import java.util.HashMap;
 import java.util.Map;
+import java.util.Objects;
 import scifs.jvm.patch.Redirect;
 
 /**
@@ -34,9 +35,9 @@ public final class Processors {
       applicationOnly = true,
       alsoIn = {"java/util/concurrent/Executors", "java/util/concurrent/ForkJoinPool"})
   public static int availableProcessors(Runtime runtime) {
-    int own = runtime.availableProcessors();
+    Objects.requireNonNull(runtime);
     if (!Job.isActive() || Job.size() == 1) {
-      return own;
+      return runtime.availableProcessors();
     }
     if (total == 0) {
       total = Job.current().processors.awaitTotal();
