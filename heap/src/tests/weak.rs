@@ -160,7 +160,9 @@ fn run_processes(obeys_seal: bool) {
             let cycles = Arc::clone(&cycles);
             sim::spawn(id.into(), move || process.run(&cycles))
         });
-        threads.into_iter().for_each(sim::JoinHandle::join);
+        for thread in threads {
+            thread.join();
+        }
         assert!(!lock(&cleared).is_empty(), "no weak reference was cleared");
         assert_consistent(&cluster.open(4));
     });
