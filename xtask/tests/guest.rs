@@ -70,6 +70,15 @@ fn large_output_is_forwarded_completely() {
 
 #[test]
 #[ignore = "boots a virtual machine"]
+fn the_kernel_boots_with_one_cpu_and_the_command_gets_all() {
+    let script = "nproc; /run/scifs/busybox dmesg | grep -o 'Brought up.*'";
+    let (code, out, err) = run(&[NO_WIRE, "--cpus=2"], script);
+    assert_eq!(code, Some(0), "{err}");
+    assert_eq!(out, "2\nBrought up 1 node, 1 CPU\n");
+}
+
+#[test]
+#[ignore = "boots a virtual machine"]
 fn a_missing_command_exits_with_127() {
     let output =
         Command::new(XTASK).args(["guest", NO_WIRE, "--", "scifs-no-such-command"]).output().unwrap();

@@ -19,6 +19,10 @@ const KERNEL_PARAMETERS: &[&str] = &[
     "loglevel=5",
     // QEMU exits on a panic.
     "panic=-1",
+    // The kernel patches its own code while it boots and loads modules. If a second emulated CPU translates
+    // that code at the same moment, QEMU can keep the temporary breakpoint, and the kernel dies with
+    // "Oops: int3". stage2.sh starts the other CPUs when the guest is ready.
+    "maxcpus=1",
     // Otherwise the kernel distrusts the emulated TSCs and uses a clock that is 15 times slower.
     "tsc=reliable",
     // QEMU reuses translated code only at the same address. With random addresses it would translate the

@@ -91,6 +91,11 @@ guests)
 none) ;;
 esac
 
+# The kernel has booted with one CPU; machine.rs says why.
+for online in /sys/devices/system/cpu/cpu[1-9]*/online; do
+    [ ! -e "$online" ] || echo 1 >"$online" || fail "cannot start ${online%/*}"
+done
+
 # Use FIFOs, because opening /dev/stdout reopens the file and a port can be opened only once.
 $bb mkfifo /run/scifs/out /run/scifs/err
 $bb cat </run/scifs/out >"$(port scifs.out)" 3>&- &
