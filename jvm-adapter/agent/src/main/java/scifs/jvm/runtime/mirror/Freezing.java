@@ -39,7 +39,9 @@ final class Freezing {
       prepare(item);
       Addresses.setPhase(item.object, Phase.FROZEN);
       // Naming the children now lets them be frozen in the same epoch.
+      int older = Naming.wantedCount();
       nameChildren(item);
+      Naming.takeInOrderFrom(older);
     }
     return FROZEN.size();
   }

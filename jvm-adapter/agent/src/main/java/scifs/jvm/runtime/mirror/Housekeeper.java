@@ -68,7 +68,7 @@ final class Housekeeper implements Runnable {
       lastPoll = now;
       Publication.settle();
     } else if (isDue && Peers.exist() && Changes.mayBeUnpublished()) {
-      Publication.attempt();
+      Publication.attemptPortion();
     }
     Coherence.catchUp();
     nextExchange = now + Math.min(PERIOD_NANOS_MAX, PERIOD_PER_COST * (System.nanoTime() - now));

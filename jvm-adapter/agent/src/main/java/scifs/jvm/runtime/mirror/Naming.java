@@ -4,7 +4,8 @@ import static scifs.jvm.runtime.heap.Heap.U;
 
 import java.lang.reflect.AccessibleObject;
 import java.nio.charset.StandardCharsets;
-import java.util.ArrayDeque;
+import java.util.ArrayList;
+import java.util.List;
 import jdk.internal.vm.annotation.DontInline;
 import jdk.internal.vm.annotation.ForceInline;
 import scifs.jvm.runtime.heap.Header;
@@ -50,7 +51,11 @@ final class Naming {
     }
   }
 
-  private static final ArrayDeque<Item> WANTED = new ArrayDeque<>();
+  /**
+   * This is a stack, because programs tend to read a graph depth first. Another JVM thus also meets
+   * each kind of reference early, before many objects of that kind have become handles.
+   */
+  private static final List<Item> WANTED = new ArrayList<>();
 
   private Naming() {}
 
@@ -64,9 +69,11 @@ final class Naming {
   private static long visit(Object object, Object holder, Field field, Origin parent) {
     long address = Addresses.find(object);
     if (address != 0) {
-      Exports.onPublished(object);
-      if (Addresses.phaseOf(object) == Phase.NAMED
-          && Demand.edgeTo(object, holder, field).isWanted()) {
+      Phase phase = Addresses.phaseOf(object);
+      if (phase != Phase.FROZEN) {
+        Exports.onPublished(object);
+      }
+      if (phase == Phase.NAMED && Demand.edgeTo(object, holder, field).isWanted()) {
         wantHandle(address);
       }
       return address;
@@ -101,6 +108,7 @@ final class Naming {
 
   /** Wants the object that another JVM has asked for, and all others of its kind. */
   static void wantRequested(long address) {
+    int older = wantedCount();
     Demand.Edge edge = Exports.edgeOf(address);
     wantHandle(address);
     if (edge != null) {
@@ -110,15 +118,33 @@ final class Naming {
         }
       }
     }
+    takeInOrderFrom(older);
+  }
+
+  /** Has the objects that were wanted after this many others taken in the order of their arrival. */
+  static void takeInOrderFrom(int older) {
+    for (int low = older, high = WANTED.size() - 1; low < high; low++, high--) {
+      WANTED.set(low, WANTED.set(high, WANTED.get(low)));
+    }
+  }
+
+  /** Has a wanted object taken next. */
+  static void prefer(Object object) {
+    for (int i = WANTED.size() - 1; i >= 0; i--) {
+      if (WANTED.get(i).object == object) {
+        WANTED.add(WANTED.remove(i));
+        return;
+      }
+    }
   }
 
   static int wantedCount() {
     return WANTED.size();
   }
 
-  /** Returns null if no object is wanted. */
+  /** At least one object must be wanted. */
   static Item takeWanted() {
-    return WANTED.poll();
+    return WANTED.remove(WANTED.size() - 1);
   }
 
   @DontInline

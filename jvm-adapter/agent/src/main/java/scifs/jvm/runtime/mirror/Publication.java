@@ -20,12 +20,29 @@ import scifs.jvm.runtime.type.Field;
  * dirty and the lagging blocks, and names them in the log.
  *
  * <p>The changes can refer to further wanted objects, and newly shared objects start out dirty, so
- * this takes up to three rounds, each of which is an epoch.
+ * this takes several rounds, each of which is an epoch.
+ *
+ * <p>A publication for which another JVM may be waiting shares only a <em>portion</em> of a large
+ * graph. That JVM then reads one portion while the {@link Publisher} shares the next.
  */
 final class Publication implements LongSupplier {
-  /** Sharing an object takes room in the JVM's heap too, so large graphs are shared in portions. */
+  /** Sharing an object takes room in the JVM's heap too, so no publication shares more. */
   private static final int OBJECTS_MAX =
       (int) Math.min(1 << 20, Runtime.getRuntime().maxMemory() / 4096);
+
+  /** The objects of a round are visited several times, and should stay in the processor's cache. */
+  private static final int OBJECTS_PER_ROUND = 2048;
+
+  /** Sharing this many objects takes about ten times as long as telling another JVM about them. */
+  private static final int PORTION_MIN = 16_384;
+
+  /** Each portion publishes the dirty blocks too, which must remain a small part of its work. */
+  private static final long OBJECTS_PER_DIRTY_BLOCK = 8;
+
+  private enum Extent {
+    PORTION,
+    WHOLE
+  }
 
   /** So few blocks cost less than the pages that any publication moves. */
   private static final int CHEAP_BLOCKS = 256;
@@ -38,13 +55,23 @@ final class Publication implements LongSupplier {
   private static boolean isRunning;
   private static volatile long endedAt = System.nanoTime();
 
+  /** The latest publication has left wanted objects for the next one. */
+  private static volatile boolean hasBacklog;
+
+  private final Extent extent;
+
   /** An object that must be shared, or null, and the reference to it if there is one. */
   private final Object root;
 
   private final Object holder;
   private final Field field;
 
-  private Publication(Object root, Object holder, Field field) {
+  private Publication(Extent extent) {
+    this(extent, null, null, null);
+  }
+
+  private Publication(Extent extent, Object root, Object holder, Field field) {
+    this.extent = extent;
     this.root = root;
     this.holder = holder;
     this.field = field;
@@ -58,7 +85,7 @@ final class Publication implements LongSupplier {
   /** Returns false if memory or the stack has run out, which leaves the changes unpublished. */
   static boolean runIfPossible() {
     try {
-      complete(new Publication(null, null, null), true);
+      complete(new Publication(Extent.PORTION), true);
       return true;
     } catch (OutOfMemoryError | StackOverflowError e) {
       return false;
@@ -73,13 +100,30 @@ final class Publication implements LongSupplier {
 
   /** Does what it can without waiting for a collection. Returns false if the heap was too full. */
   static boolean attempt() {
-    boolean isComplete = Heap.attempt(new Publication(null, null, null));
+    return attempt(Extent.WHOLE);
+  }
+
+  static void attemptPortion() {
+    attempt(Extent.PORTION);
+  }
+
+  private static boolean attempt(Extent extent) {
+    boolean isComplete = Heap.attempt(new Publication(extent));
     Handovers.startHelpers();
     return isComplete;
   }
 
   static long share(Object root, Object holder, Field field) {
-    return complete(new Publication(root, holder, field), false);
+    return complete(new Publication(Extent.WHOLE, root, holder, field), false);
+  }
+
+  /** Publishes for another JVM. The portion starts with the requested object, which may be null. */
+  static void answer(Object requested) {
+    complete(new Publication(Extent.PORTION, requested, null, null), false);
+  }
+
+  static boolean hasBacklog() {
+    return hasBacklog;
   }
 
   private static long complete(Publication publication, boolean isOptional) {
@@ -106,6 +150,9 @@ final class Publication implements LongSupplier {
     // A string or a symbol is complete as soon as it has an address.
     if (root != null && Addresses.phaseOf(root) == Phase.SHARED) {
       return address;
+    }
+    if (root != null) {
+      Naming.prefer(root);
     }
     List<Block> inspected = new ArrayList<>();
     boolean isComplete = false;
@@ -136,9 +183,10 @@ final class Publication implements LongSupplier {
         }
       }
       isRunning = false;
+      hasBacklog = Naming.wantedCount() > 0;
       endedAt = System.nanoTime();
     }
-    Changes.finishWork(Naming.wantedCount() > 0);
+    Changes.finishWork(hasBacklog);
     return address;
   }
 
@@ -154,17 +202,26 @@ final class Publication implements LongSupplier {
 
   /** Returns whether any object has become shared. */
   private boolean runRounds(List<Block> inspected) {
+    int objectsMax = objectsMax();
     int shared = 0;
     boolean mayShare = true;
     do {
-      int limit = mayShare ? OBJECTS_MAX : 0;
+      int limit = mayShare ? OBJECTS_PER_ROUND : 0;
       int frozen = Freezing.freeze(Peers.isLasting() ? Integer.MAX_VALUE : limit);
       shared += frozen;
       runRound(frozen > 0, inspected);
       boolean lacksRoot = root != null && Addresses.phaseOf(root) != Phase.SHARED;
-      mayShare = shared < OBJECTS_MAX || lacksRoot || Peers.isLasting();
+      mayShare = shared < objectsMax || lacksRoot || Peers.isLasting();
     } while (Changes.firstDirty() != null || mayShare && Naming.wantedCount() > 0);
     return shared > 0;
+  }
+
+  private int objectsMax() {
+    if (extent == Extent.WHOLE) {
+      return OBJECTS_MAX;
+    }
+    long portion = PORTION_MIN + OBJECTS_PER_DIRTY_BLOCK * Changes.dirtyCount();
+    return (int) Math.min(OBJECTS_MAX, portion);
   }
 
   private static void runRound(boolean hasFrozen, List<Block> inspected) {
@@ -239,7 +296,7 @@ final class Publication implements LongSupplier {
       }
     }
     if (Changes.mayBeUnpublished()) {
-      attempt();
+      attemptPortion();
     }
     synchronized (Heap.LOCK) {
       Changes.trim();

@@ -11,7 +11,7 @@ import scifs.jvm.runtime.monitor.Parker;
 import scifs.jvm.runtime.monitor.ThreadContext;
 import scifs.jvm.runtime.object.Jdk;
 
-/** Answers the {@link Requests} of other JVMs. */
+/** Answers the {@link Requests} of other JVMs, and shares the rest of a large graph in between. */
 final class Publisher implements Runnable {
   /** The handles of the application's subscriptions are never zero. */
   private static final long SUBSCRIPTION = 0;
@@ -36,7 +36,12 @@ final class Publisher implements Runnable {
     boolean isStopped = false;
     while (!isStopped) {
       try {
-        isStopped = !answer(receive());
+        byte[] message = receive(Publication.hasBacklog() ? 0 : Long.MAX_VALUE);
+        if (message != null) {
+          isStopped = !answer(message);
+        } else if (Publication.hasBacklog()) {
+          Publication.attemptPortion();
+        }
       } catch (OutOfMemoryError e) {
         // The program may recover from this, and the other JVM repeats its request.
       }
@@ -44,12 +49,12 @@ final class Publisher implements Runnable {
     Native.unsubscribe(SUBSCRIPTION);
   }
 
-  private static byte[] receive() {
+  private static byte[] receive(long nanos) {
     // Otherwise each answer would inspect all blocks of the publications since the previous one.
     ThreadContext context = ThreadContext.of(Thread.currentThread());
     Epochs.fallAsleep(context);
     try {
-      return Native.receive(SUBSCRIPTION, Long.MAX_VALUE);
+      return Native.receive(SUBSCRIPTION, nanos);
     } finally {
       Epochs.wakeUp(context);
     }
@@ -57,7 +62,7 @@ final class Publisher implements Runnable {
 
   /** Returns false if the message is the last one. */
   private static boolean answer(byte[] message) {
-    if (message == null || message.length == 0) {
+    if (message.length == 0) {
       return true;
     }
     Kind kind = Kind.values()[message[PAYLOAD + Requests.KIND]];
@@ -117,7 +122,7 @@ final class Publisher implements Runnable {
         return;
       }
     }
-    Publication.share(requested, null, null);
+    Publication.answer(requested);
   }
 
   private static boolean hasDirtyFlag(boolean mustDiffer) {
