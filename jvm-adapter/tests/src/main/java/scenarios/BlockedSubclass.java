@@ -1,5 +1,7 @@
 package scenarios;
 
+import java.io.PrintStream;
+import java.util.concurrent.CountDownLatch;
 import programs.Suite;
 
 /**
@@ -7,16 +9,41 @@ import programs.Suite;
  * JVM has begun to initialize only the superclass, so none of its threads can create the mirror.
  */
 public final class BlockedSubclass {
+  private static final CountDownLatch MAY_END = new CountDownLatch(1);
+
   private static class Base {
     static final int FIRST = Suite.compute(new Finished()::hashCode);
-    static final int SECOND = Suite.compute(new Unfinished()::hashCode);
+    static final Thread USER = handOut(new Unfinished());
   }
 
   private static final class Finished extends Base {}
 
   private static final class Unfinished extends Base {}
 
-  public static void main(String[] args) {
+  private static Thread handOut(Object instance) {
+    Thread user =
+        Suite.spawn(
+            () -> {
+              instance.hashCode();
+              MAY_END.countDown();
+            });
+    Suite.failure(MAY_END::await);
+    return user;
+  }
+
+  /** The initializer stops waiting once it has been reported, and so turns out to be just slow. */
+  public static void main(String[] args) throws InterruptedException {
+    System.setErr(
+        new PrintStream(System.err, true) {
+          @Override
+          public void println(String line) {
+            super.println(line);
+            if (line.contains("static initializer")) {
+              MAY_END.countDown();
+            }
+          }
+        });
     new Unfinished();
+    Base.USER.join();
   }
 }

@@ -94,12 +94,15 @@ class DivergenceTest {
   }
 
   @Test
-  void instanceThatNoThreadCanCreateEndsTheJob() throws Exception {
+  void initializerThatLastsLongIsReportedAndMayStillEnd() throws Exception {
     List<String> program = Job.program(BlockedSubclass.class);
     Job.plain(Jdk.oldest(), program).assertExit(0);
-    Job.Result result = Job.distributed(Jdk.oldest(), 2, "-Dscifs.initializerSeconds=5", program);
+    Job.Result result = Job.distributed(Jdk.oldest(), 2, "-Dscifs.initializerSeconds=2", program);
     assertTrue(
-        result.assertExit(32).err().contains("handed out a scenarios.BlockedSubclass$Unfinished"),
+        result
+            .assertExit(0)
+            .err()
+            .contains("initializer of scenarios.BlockedSubclass$Base has run"),
         result::toString);
   }
 

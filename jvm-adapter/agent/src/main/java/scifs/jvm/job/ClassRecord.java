@@ -1,6 +1,5 @@
 package scifs.jvm.job;
 
-import java.util.concurrent.TimeUnit;
 import scifs.jvm.job.EarlyInstances.Order;
 import scifs.jvm.runtime.type.ClassPool;
 
@@ -76,6 +75,7 @@ final class ClassRecord implements ClassPool.Entry {
     if (isFirst) {
       state = State.INITIALIZING;
       initializingRank = Job.rank();
+      SlowInitializers.begin(this, name);
     }
     return isFirst;
   }
@@ -86,31 +86,19 @@ final class ClassRecord implements ClassPool.Entry {
     return isElsewhere ? Job.node(initializingRank) : null;
   }
 
-  /**
-   * Waits until an order has been filled, or the initializer has ended before that began. Returns
-   * false if neither has happened in time.
-   */
-  synchronized boolean awaitFilling(Order order, long timeoutNanos) {
+  /** Waits until an order has been filled, or the initializer has ended before that began. */
+  synchronized void awaitFilling(Order order) {
     notifyAll();
-    long start = System.nanoTime();
     boolean isInterrupted = false;
     while (!order.isFilled && (order.isTaken || state == State.INITIALIZING)) {
-      long remaining = timeoutNanos - (System.nanoTime() - start);
-      if (remaining <= 0) {
-        return false;
-      }
-      try {
-        TimeUnit.NANOSECONDS.timedWait(this, remaining);
-      } catch (InterruptedException e) {
-        isInterrupted = true;
-      }
+      isInterrupted |= Job.waitUninterruptibly(this);
     }
     Job.restoreInterrupt(isInterrupted);
-    return true;
   }
 
   @Override
   public synchronized void complete(boolean isSuccessful) {
+    SlowInitializers.end(this);
     state = isSuccessful ? State.INITIALIZED : State.FAILED;
     notifyAll();
   }

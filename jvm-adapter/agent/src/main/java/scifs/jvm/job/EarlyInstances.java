@@ -7,7 +7,6 @@ import java.util.Queue;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ConcurrentLinkedQueue;
-import java.util.concurrent.TimeUnit;
 import scifs.jvm.rewrite.Names;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.heap.ServiceThread;
@@ -23,9 +22,6 @@ import scifs.jvm.runtime.type.Shape;
  * waits in {@link ClassRecord#claim}, so it fills the orders of the others.
  */
 final class EarlyInstances {
-  private static final String PATIENCE_PROPERTY = "scifs.initializerSeconds";
-  private static final long PATIENCE_SECONDS = Long.getLong(PATIENCE_PROPERTY, 60);
-
   /** A request for a blank instance. The monitor of the awaited class's record guards the flags. */
   static final class Order {
     private final Class<?> type;
@@ -134,31 +130,12 @@ final class EarlyInstances {
       // If another thread is in claim() already, this one merely waits for it.
       new ServiceThread("scifs-initializer", () -> initialize(order.root)).start();
     }
-    // Another thread can block that of the orders only by beginning to initialize a subclass.
-    // Nothing tells whether the initializer is then waiting for this one, or is just slow.
-    boolean mayBeBlocked = order.type != order.awaited;
-    long timeout = mayBeBlocked ? TimeUnit.SECONDS.toNanos(PATIENCE_SECONDS) : Long.MAX_VALUE;
-    if (!record.awaitFilling(order, timeout)) {
-      throw giveUp(order);
-    }
+    record.awaitFilling(order);
     ORDERS.remove(order);
     if (order.failure != null) {
       throw order.failure;
     }
     return order.instance;
-  }
-
-  private static Error giveUp(Order order) {
-    return Heap.fail(
-        String.format(
-            "the static initializer of %s has handed out a %s, but for %d s %s could not use that,"
-                + " because its threads are waiting for those classes; hand the instance out after"
-                + " the initializer, keep its users in one JVM with --place, or raise -D%s",
-            order.awaited.getName(),
-            order.type.getName(),
-            PATIENCE_SECONDS,
-            Heap.jvmName(),
-            PATIENCE_PROPERTY));
   }
 
   private static void initialize(Class<?> root) {

@@ -64,6 +64,7 @@ public final class Startup {
         SystemProperties.replicate();
       }
       Chatter.start();
+      SlowInitializers.start();
     } catch (Throwable e) {
       throw ServiceThread.fail("cannot join the job", e);
     }
