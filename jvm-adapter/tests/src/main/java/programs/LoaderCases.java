@@ -25,6 +25,8 @@ import java.util.Map;
 import java.util.ServiceLoader;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.locks.ReentrantLock;
+import java.util.concurrent.locks.ReentrantReadWriteLock;
 import java.util.function.Supplier;
 import javax.xml.transform.Templates;
 import javax.xml.transform.TransformerFactory;
@@ -93,6 +95,58 @@ public final class LoaderCases {
     Supplier<String> counter = compute(() -> create(loader, "Counter"));
     print(counter.get(), counter.getClass() == loader.loadClass(PLUGIN + "Counter"));
     print(loader.defined, compute(() -> thrown(() -> loader.loadClass("Absent"))));
+  }
+
+  /** Returns a loader that runs an action whenever it fails to find a class. */
+  private static ClassLoader loaderThatRuns(Suite.Action action) {
+    return new ClassLoader() {
+      @Override
+      protected Class<?> findClass(String name) throws ClassNotFoundException {
+        print(thrown(action));
+        throw new ClassNotFoundException(name);
+      }
+    };
+  }
+
+  private static void search(ClassLoader loader) {
+    print(thrown(() -> loader.loadClass("Absent")));
+  }
+
+  public static void loaderHasTheLocksOfItsCaller() {
+    ReentrantLock lock = new ReentrantLock();
+    ReentrantReadWriteLock table = new ReentrantReadWriteLock();
+    ClassLoader loader =
+        loaderThatRuns(
+            () -> {
+              lock.lock();
+              lock.newCondition().awaitNanos(1);
+              table.readLock().lock();
+              print(lock.getHoldCount(), table.getReadHoldCount());
+            });
+    // The lock counts the holds of all but its first reader in a thread-local variable.
+    table.readLock().lock();
+    remotely(
+        () -> {
+          lock.lock();
+          table.readLock().lock();
+          remotely(table.readLock()::lock);
+          search(loader);
+          lock.unlock();
+          print(lock.getHoldCount(), table.getReadHoldCount());
+        });
+  }
+
+  /** The call passes through three JVMs if there are that many. */
+  public static void loaderHasTheThreadLocalsOfItsCaller() {
+    ThreadLocal<String> trail = new ThreadLocal<>();
+    ClassLoader inner = loaderThatRuns(() -> trail.set(trail.get() + " inner"));
+    ClassLoader outer = compute(() -> loaderThatRuns(() -> search(inner)));
+    remotely(
+        () -> {
+          trail.set("caller");
+          search(outer);
+          print(trail.get());
+        });
   }
 
   public static void fieldsOfAClassThatIsLoadedLater() throws Exception {

@@ -1,18 +1,29 @@
 package scenarios;
 
 import java.awt.EventQueue;
+import java.io.OutputStream;
 import java.lang.management.ManagementFactory;
+import java.nio.ByteBuffer;
+import java.nio.channels.Channels;
+import java.nio.channels.WritableByteChannel;
 import java.util.logging.Level;
 import javax.management.ObjectName;
 import javax.management.timer.Timer;
 import programs.Suite;
 
-/** Changes static state of the JDK without calling a static setter. */
+/** Depends on the state of one JVM without calling a static setter. */
 public final class LocalRegistries {
   @SuppressWarnings("serial")
   private static final class Audit extends Level {
     Audit() {
       super("AUDIT", 850);
+    }
+  }
+
+  private static final class Inquirer extends OutputStream {
+    @Override
+    public void write(int value) {
+      Thread.currentThread();
     }
   }
 
@@ -22,5 +33,7 @@ public final class LocalRegistries {
     ManagementFactory.getPlatformMBeanServer()
         .registerMBean(new Timer(), new ObjectName("scenarios:type=Timer"));
     Suite.remotely(() -> EventQueue.invokeAndWait(() -> {}));
+    WritableByteChannel channel = Channels.newChannel(new Inquirer());
+    Suite.remotely(() -> channel.write(ByteBuffer.allocate(1)));
   }
 }

@@ -50,7 +50,8 @@ class DivergenceTest {
         List.of(
             "scifs: java.util.logging.Level.<init> affects only the threads of rank 0; .*",
             "scifs: .*MBeanServer.registerMBean affects only the threads of rank 0; .*",
-            "scifs: java.awt.EventQueue has a separate event thread on rank 1; .*"),
+            "scifs: java.awt.EventQueue has a separate event thread on rank 1; .*",
+            "scifs: .*Inquirer.write uses Thread.currentThread.*"),
         result.err().lines().filter(line -> line.contains("--place")).toList(),
         result::toString);
   }

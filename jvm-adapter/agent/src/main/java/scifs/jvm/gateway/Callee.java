@@ -103,6 +103,14 @@ final class Callee {
     return declaring.getPackageName().equals(Callee.class.getPackageName());
   }
 
+  /**
+   * Returns whether the method may run code of the application that expects to be on the caller's
+   * thread. A task of {@code Cluster.callAt} does not expect that.
+   */
+  boolean representsCaller() {
+    return !isOfGateway() || declaring == Callers.class || declaring == ForwardedHandle.class;
+  }
+
   /** Runs the method in this JVM. The caller has dispatched already, so this does not. */
   Object invoke(Object[] arguments) {
     try {

@@ -14,8 +14,7 @@ import scifs.jvm.runtime.object.Jdk;
 
 /**
  * Wraps the objects that an operation on a file calls. If that operation has been forwarded, their
- * methods run on the thread that has called it, whose locks and thread-local variables they may
- * need.
+ * methods run on the thread that has called it, so that they see no proxy.
  */
 public final class FileCallbacks {
   private FileCallbacks() {}

@@ -1,8 +1,10 @@
 package scifs.jvm.gateway;
 
+import java.util.Optional;
 import scifs.jvm.job.Chatter;
 import scifs.jvm.job.Job;
 import scifs.jvm.job.Node;
+import scifs.jvm.runtime.object.Jdk;
 
 /** Starts this package, and provides the route to rank 0. */
 public final class Gateway {
@@ -14,6 +16,7 @@ public final class Gateway {
     ForwardedHandle.install();
     Buffers.install();
     Lines.initialize();
+    Node.setForwarding(Callers::call);
     Directories.initialize();
     NativeCode.initialize();
   }
@@ -43,6 +46,17 @@ public final class Gateway {
   static Route to(Node node) {
     return (declaring, method, arguments) ->
         Lines.call(node, Callee.of(declaring, method), arguments);
+  }
+
+  /** Names the innermost method of the application on the current stack, for a message. */
+  static Optional<String> applicationMethod() {
+    return StackWalker.getInstance(StackWalker.Option.RETAIN_CLASS_REFERENCE)
+        .walk(
+            frames ->
+                frames
+                    .filter(frame -> !Jdk.contains(frame.getDeclaringClass().getModule()))
+                    .findFirst())
+        .map(frame -> frame.getClassName() + "." + frame.getMethodName());
   }
 
   static void warn(String message) {

@@ -26,6 +26,12 @@ final class Line {
   /** The method of the innermost request that this end is running, or null. */
   Callee running;
 
+  /** The thread on whose behalf this end is running that request, or null. */
+  Thread represented;
+
+  /** At the caller's end, the line whose request has led to the present call, or null. */
+  Line outer;
+
   /** Creates the caller's end. The proxy starts with the first call. */
   Line(Node peer) {
     this.peer = peer;
@@ -49,8 +55,8 @@ final class Line {
     return interrupts != null;
   }
 
-  /** Runs a method at the other end. */
-  Object call(Callee callee, Object[] arguments) {
+  /** Runs a method at the other end, on behalf of a thread unless that is null. */
+  Object call(Callee callee, Object[] arguments, Thread onBehalfOf) {
     boolean isOutermost = !isOfProxy() && depth == 0;
     ByteBuffer[] buffers = callee.transfer == null ? null : callee.transfer.buffersOf(arguments);
     boolean hasSentInterrupt = isOutermost && isInterrupted();
@@ -62,7 +68,7 @@ final class Line {
       request.putBoolean(hasSentInterrupt);
       request.putBoolean(Thread.currentThread().isDaemon());
     }
-    Request.write(request, callee, arguments, buffers);
+    Request.write(request, callee, arguments, onBehalfOf, buffers);
     if (!slot.send(request)) {
       Lines.startProxy(peer, slot.memory);
     }

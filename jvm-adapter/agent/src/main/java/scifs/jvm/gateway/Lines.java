@@ -37,13 +37,7 @@ final class Lines {
   static Object call(Node node, Callee callee, Object[] arguments) {
     Line served = SERVED.get();
     if (served != null && served.peer == node) {
-      // Loading a class while the message is written or read may cause another call.
-      SERVED.set(null);
-      try {
-        return served.call(callee, arguments);
-      } finally {
-        SERVED.set(served);
-      }
+      return callBack(served, callee, arguments);
     }
     int rank = Job.rankOf(node);
     if (rank < 0) {
@@ -57,13 +51,31 @@ final class Lines {
     if (line == null) {
       line = new Line(node);
     }
+    line.outer = served;
     try {
-      return line.call(callee, arguments);
+      return line.call(callee, arguments, representedIn(callee));
     } finally {
       if (line.isIdle()) {
         putIdle(rank, line);
       }
     }
+  }
+
+  /** Runs a method on the thread that is waiting at the other end of a line. */
+  static Object callBack(Line line, Callee callee, Object[] arguments) {
+    Thread represented = representedIn(callee);
+    Line served = SERVED.get();
+    // Loading a class while the message is written or read may cause another call.
+    SERVED.set(null);
+    try {
+      return line.call(callee, arguments, represented);
+    } finally {
+      SERVED.set(served);
+    }
+  }
+
+  private static Thread representedIn(Callee callee) {
+    return callee.representsCaller() ? Callers.represented() : null;
   }
 
   /** Runs a static method that is not overloaded in another JVM. */
@@ -85,13 +97,16 @@ final class Lines {
     Line outer = SERVED.get();
     SERVED.set(line);
     Callee outerCallee = line.running;
+    Thread outerRepresented = line.represented;
     line.running = request.callee();
+    line.represented = request.represented();
     Predicate<Object> outerLender = SharedMonitors.setLender(new Lender(line.peer));
     int nativeMonitors = NativeMonitors.count();
     request.run();
     NativeMonitors.requireNoneAdded(nativeMonitors);
     SharedMonitors.setLender(outerLender);
     line.running = outerCallee;
+    line.represented = outerRepresented;
     SERVED.set(outer);
   }
 
@@ -122,10 +137,14 @@ final class Lines {
     return served != null && served.running.isOfJdk() ? served.peer : null;
   }
 
-  /** Like {@link #caller}, but returns null during a task of {@code Cluster.callAt}. */
-  static Node representedCaller() {
-    Node caller = caller();
-    return caller != null && !SERVED.get().running.isOfGateway() ? caller : null;
+  /** Returns the line that leads to the thread which the current one represents, or null. */
+  static Line toRepresented() {
+    Line line = SERVED.get();
+    // A proxy that has called a third JVM may be running a call back from there.
+    while (line != null && !line.isOfProxy()) {
+      line = line.outer;
+    }
+    return line != null && line.represented != null ? line : null;
   }
 
   static void startProxy(Node node, Memory memory) {

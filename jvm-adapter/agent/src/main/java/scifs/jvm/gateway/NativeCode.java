@@ -87,7 +87,8 @@ public final class NativeCode {
     Class<?> parent = type.getSuperclass();
     // Rank 0 cannot start before the superclass is done, whose initializer has led here.
     if (Gateway.isRemote() && !Heap.U.shouldBeInitialized(parent)) {
-      Calls.call(0, () -> initializeForCaller(type));
+      ClassLoader loader = Thread.currentThread().getContextClassLoader();
+      Callers.call(Job.first(), () -> Calls.runAsProxy(() -> initializeForCaller(type), loader));
     }
   }
 

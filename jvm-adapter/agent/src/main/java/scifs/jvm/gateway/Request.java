@@ -16,6 +16,7 @@ final class Request {
 
   private Callee callee;
   private Object[] arguments;
+  private Thread represented;
   private long[] monitors;
   private long[] initializers;
 
@@ -28,13 +29,19 @@ final class Request {
   private Request() {}
 
   /** The buffers are null unless the call transfers bytes. */
-  static void write(Message message, Callee callee, Object[] arguments, ByteBuffer[] buffers) {
+  static void write(
+      Message message,
+      Callee callee,
+      Object[] arguments,
+      Thread represented,
+      ByteBuffer[] buffers) {
     message.putValue(callee.declaring);
     message.putValue(callee.key);
     message.putLong(arguments.length);
     for (int i = 0; i < arguments.length; i++) {
       message.putValue(buffers != null && Transfer.isBuffer(i) ? null : arguments[i]);
     }
+    message.putValue(represented);
     // Sharing the arguments may have turned some of the thread's monitors into shared ones.
     message.putLongs(SharedMonitors.held());
     message.putLongs(Statics.runningInitializers());
@@ -62,6 +69,7 @@ final class Request {
     for (int i = 0; i < arguments.length; i++) {
       arguments[i] = message.getValue();
     }
+    represented = (Thread) message.getValue();
     monitors = message.getLongs();
     initializers = message.getLongs();
     int bytes = (int) message.getLong();
@@ -77,6 +85,11 @@ final class Request {
   /** Returns null if the request could not be read. */
   Callee callee() {
     return callee;
+  }
+
+  /** Returns the thread on whose behalf the method runs, or null. */
+  Thread represented() {
+    return represented;
   }
 
   void run() {

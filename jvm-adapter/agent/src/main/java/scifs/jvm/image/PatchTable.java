@@ -42,11 +42,13 @@ final class PatchTable {
     List<?> targets = List.of();
     String option = "";
     String alsoIn = "";
+    String onlyIn = "";
     for (int i = 0; i < annotation.values.size(); i += 2) {
       Object value = annotation.values.get(i + 1);
       switch ((String) annotation.values.get(i)) {
         case "value" -> targets = (List<?>) value;
         case "alsoIn" -> alsoIn = String.join(",", ((List<?>) value).toArray(new String[0]));
+        case "onlyIn" -> onlyIn = String.join(",", ((List<?>) value).toArray(new String[0]));
         case "when" ->
             option =
                 value
@@ -65,7 +67,16 @@ final class PatchTable {
       String isRequired = String.valueOf(words.length == 1 || isInRange(words[1], words[2]));
       lines.add(
           String.join(
-              " ", kind, place, owner.name, hook.name, hook.desc, option, isRequired, alsoIn));
+              " ",
+              kind,
+              place,
+              owner.name,
+              hook.name,
+              hook.desc,
+              option,
+              isRequired,
+              alsoIn,
+              onlyIn));
     }
   }
 

@@ -129,7 +129,7 @@ public final class Loaders {
    * second lock for it. It never locks the JDK's built-in ones, which are parallel capable.
    */
   static boolean decideOnMonitor(ClassLoader loader) {
-    if (ClassPool.isBuiltIn(loader) && Jdk.contains(loader.getClass().getModule())) {
+    if (isOfJdk(loader)) {
       return true;
     }
     // Ending the job would be too much. Generators such as cglib lock a loader around a definition,
@@ -145,6 +145,11 @@ public final class Loaders {
               Job.rank(), name, Job.rankOf(Namespace.of(loader).owner())));
     }
     return false;
+  }
+
+  /** Returns false for a system loader that the application has replaced, as for any custom one. */
+  static boolean isOfJdk(ClassLoader loader) {
+    return ClassPool.isBuiltIn(loader) && Jdk.contains(loader.getClass().getModule());
   }
 
   public static boolean isMirror(ClassLoader loader) {

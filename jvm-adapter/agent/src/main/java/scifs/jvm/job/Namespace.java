@@ -105,8 +105,12 @@ final class Namespace {
   private Class<?> defineInOwner(String expected, byte[] original, CodeSource source) {
     ClassLoader target = loader;
     boolean isNew = definition(Loading.nameOf(original)) == null;
-    return accept(
-        owner.callWithMonitors(() -> of(target).defineForOther(expected, original, source, isNew)));
+    return accept(callOwner(() -> of(target).defineForOther(expected, original, source, isNew)));
+  }
+
+  /** The JDK's own loaders run no code of the application, and so need no proxy. */
+  private <T> T callOwner(Node.Task<T> task) {
+    return Loaders.isOfJdk(loader) ? owner.callWithMonitors(task) : owner.forward(task);
   }
 
   private Object defineForOther(String expected, byte[] shared, CodeSource source, boolean isNew) {
@@ -149,7 +153,7 @@ final class Namespace {
     Reply reply;
     Progress progress = ThreadContext.beginStall();
     try {
-      reply = owner.callWithMonitors(() -> of(target).findForOther(name, mayLoad, rank));
+      reply = callOwner(() -> of(target).findForOther(name, mayLoad, rank));
     } finally {
       progress.endStall();
     }

@@ -4,6 +4,7 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.Executor;
 import java.util.concurrent.Executors;
+import java.util.function.BiFunction;
 import jdk.internal.misc.Unsafe;
 import scifs.jvm.runtime.barrier.ArrayCopies;
 import scifs.jvm.runtime.heap.ServiceThread;
@@ -47,6 +48,9 @@ public final class Node {
     }
   }
 
+  /** The gateway, which is a layer above this one, implements {@link #forward}. */
+  private static BiFunction<Node, Task<?>, Object> forwarding;
+
   private Request first;
   private Request last;
 
@@ -85,6 +89,17 @@ public final class Node {
       Unsafe.getUnsafe().throwException(request.failure);
     }
     return (T) request.result;
+  }
+
+  public static void setForwarding(BiFunction<Node, Task<?>, Object> implementation) {
+    forwarding = implementation;
+  }
+
+  /** Like {@link #call}, and the task has all locks and thread-local variables of the caller. */
+  @SuppressWarnings("unchecked")
+  <T> T forward(Task<T> task) {
+    ThreadContext.ownActivity().fetches++;
+    return (T) forwarding.apply(this, task);
   }
 
   /** Like {@link #call}, and the task can enter the shared monitors that the caller holds. */

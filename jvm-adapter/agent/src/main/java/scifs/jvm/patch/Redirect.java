@@ -16,4 +16,7 @@ public @interface Redirect {
 
   /** The classes of the JDK that count as the application's code for that. */
   String[] alsoIn() default {};
+
+  /** Restricts the redirection to these classes of the JDK and their nested classes. */
+  String[] onlyIn() default {};
 }

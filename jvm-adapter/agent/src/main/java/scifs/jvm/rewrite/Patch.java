@@ -30,6 +30,9 @@ public final class Patch {
   /** The classes of the JDK in which a redirection applies although it is for the application. */
   private final List<String> alsoIn;
 
+  /** The top-level classes to which a redirection is restricted, or none if it is not. */
+  final List<String> onlyIn;
+
   /** Set when the target has been found. */
   public volatile boolean isApplied;
 
@@ -46,9 +49,14 @@ public final class Patch {
     option = words[7];
     isRequired = Boolean.parseBoolean(words[8]);
     alsoIn = List.of(words[9].split(","));
+    onlyIn = words[10].isEmpty() ? List.of() : List.of(words[10].split(","));
   }
 
   boolean redirectsCallsIn(ClassInfo caller) {
+    if (!onlyIn.isEmpty()) {
+      int nested = caller.name.indexOf('$');
+      return onlyIn.contains(nested < 0 ? caller.name : caller.name.substring(0, nested));
+    }
     boolean isForApplication = option.equals("true");
     return !caller.name.equals(hookOwner)
         && (!isForApplication || !caller.isJdk || alsoIn.contains(caller.name));

@@ -67,7 +67,9 @@ public final class Patches {
   /** Returns what the application's code calls in place of a public method of the JDK, or null. */
   public Substitute findSubstitute(String declaring, String name, String desc, boolean isStatic) {
     for (Patch patch : redirectsByName.getOrDefault(name, List.of())) {
-      if (patch.owner.equals(declaring) && patch.hasTypesOf(desc, isStatic)) {
+      if (patch.onlyIn.isEmpty()
+          && patch.owner.equals(declaring)
+          && patch.hasTypesOf(desc, isStatic)) {
         return new Substitute(patch.hookOwner, patch.hookName, patch.hookDescriptor);
       }
     }

@@ -1,0 +1,133 @@
+package scifs.jvm.gateway;
+
+import scifs.jvm.job.Job;
+import scifs.jvm.job.Node;
+import scifs.jvm.patch.Forward;
+import scifs.jvm.patch.OnEntry;
+import scifs.jvm.patch.Redirect;
+import scifs.jvm.runtime.heap.ServiceThread;
+import scifs.jvm.runtime.object.Identities;
+import scifs.jvm.runtime.object.Jdk;
+
+/**
+ * Lets a proxy <em>represent</em> its caller: it has that thread's locks and thread-local
+ * variables. A forwarded method may call the application, as native code does and as the JDK's HTTP
+ * server does with its filters.
+ */
+public final class Callers {
+  private static volatile boolean hasWarned;
+
+  private Callers() {}
+
+  /** Runs a task in another JVM, on a thread that represents the current one. */
+  static Object call(Node node, Node.Task<?> task) {
+    return Lines.callStatic(node, Callers.class, "run", task);
+  }
+
+  static Object run(Node.Task<?> task) throws Exception {
+    return task.run();
+  }
+
+  private static boolean mayBeProxy() {
+    return Thread.currentThread() instanceof ServiceThread && Gateway.isActive();
+  }
+
+  /** Returns null unless the current thread represents another. */
+  private static Line lineToCaller() {
+    return mayBeProxy() ? Lines.toRepresented() : null;
+  }
+
+  /**
+   * Returns the thread that the current one represents, or else itself. The locks use this only to
+   * identify their owner. Their queues are in another class, and have the thread that really parks.
+   */
+  @Redirect(
+      value = "java/lang/Thread.currentThread",
+      onlyIn = {
+        "java/util/concurrent/locks/ReentrantLock",
+        "java/util/concurrent/locks/ReentrantReadWriteLock"
+      })
+  public static Thread represented() {
+    Thread current = Thread.currentThread();
+    Line line = current instanceof ServiceThread ? lineToCaller() : null;
+    return line == null ? current : line.represented;
+  }
+
+  /** The application must get the proxy itself, because it may unpark or interrupt the result. */
+  @Redirect(value = "java/lang/Thread.currentThread", applicationOnly = true)
+  public static Thread currentThread() {
+    Thread current = Thread.currentThread();
+    if (current instanceof ServiceThread) {
+      warnIfRepresenting("Thread.currentThread()");
+    }
+    return current;
+  }
+
+  @OnEntry("java/lang/ScopedValue.findBinding since 21")
+  public static void beforeFindingBinding(Object value) {
+    if (mayBeProxy() && Identities.findIfListed(value) == null) {
+      warnIfRepresenting("a ScopedValue");
+    }
+  }
+
+  /** A new thread inherits its group and its thread-local variables from the proxy. */
+  @OnEntry("java/lang/Thread.start(")
+  public static void beforeStarting(Thread thread) {
+    if (!(thread instanceof ServiceThread)) {
+      warnIfForApplication("Thread.start()");
+    }
+  }
+
+  /** A request cannot carry the context loader, because creating its mirror may need requests. */
+  @OnEntry("java/util/ServiceLoader.load(Ljava/lang/Class;)")
+  public static void beforeLoadingServices() {
+    warnIfForApplication("the context class loader");
+  }
+
+  private static void warnIfForApplication(String what) {
+    if (lineToCaller() != null && Gateway.applicationMethod().isPresent()) {
+      warnIfRepresenting(what);
+    }
+  }
+
+  private static void warnIfRepresenting(String what) {
+    Line line = hasWarned ? null : lineToCaller();
+    if (line != null) {
+      hasWarned = true;
+      Job.warnOnce(
+          "identity of proxies",
+          String.format(
+              "%s uses %s, but runs on another thread than its caller \"%s\", whose call was"
+                  + " forwarded to rank %d; if that matters, keep the caller there with --place",
+              Gateway.applicationMethod().orElse("the program"),
+              what,
+              line.represented.getName(),
+              Job.rank()));
+    }
+  }
+
+  @Forward({
+    "java/lang/ThreadLocal.get()",
+    "java/lang/ThreadLocal.remove()",
+    "java/lang/ThreadLocal.set(Ljava/lang/Object;)"
+  })
+  public static Route routeToCaller(ThreadLocal<?> variable) {
+    return mayBeProxy() && !isOfJdk(variable) && lineToCaller() != null ? Callers::callBack : null;
+  }
+
+  private static Object callBack(Class<?> declaring, String method, Object[] arguments) {
+    return Lines.callBack(lineToCaller(), Callee.of(declaring, method), arguments);
+  }
+
+  /**
+   * The variables of the JDK and of the adapter describe the thread that really runs. They are
+   * constants, or have a subclass of their own. That of a read lock belongs to the lock's owner.
+   */
+  private static boolean isOfJdk(ThreadLocal<?> variable) {
+    Class<?> type = variable.getClass();
+    return Identities.findIfListed(variable) != null
+        || Jdk.contains(type.getModule())
+            && !type.getPackageName().equals("java.lang")
+            && !type.getPackageName().equals("java.util.concurrent.locks");
+  }
+}
