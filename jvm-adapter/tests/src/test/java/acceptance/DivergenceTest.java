@@ -110,7 +110,10 @@ class DivergenceTest {
   @ParameterizedTest
   @FieldSource("acceptance.Jdk#ALL")
   void memoryOfOneProcessIsRefusedElsewhere(Jdk jdk) throws Exception {
-    Job.Result result = Job.distributed(jdk, 2, Job.program(Unshareable.class)).assertExit(0);
+    Job.Result result =
+        Job.distributed(
+            jdk, 2, "--add-opens=java.base/java.nio=ALL-UNNAMED", Job.program(Unshareable.class));
+    assertTrue(result.assertExit(0).err().contains("can reach native addresses"), result::toString);
     assertLinesMatch(
         List.of(
             "writableMapping: elsewhere refused: (?=.*mapping of /)(?=.*READ_ONLY).*",
@@ -127,6 +130,12 @@ class DivergenceTest {
     assertLinesMatch(
         List.of("true", ".*valid only in rank 0 .*--place", "followed"),
         result.assertExit(0).out().lines().toList(),
+        result::toString);
+    assertLinesMatch(
+        List.of(
+            "scifs: scenarios.ForeignPointer.* takes the address of native memory.*--place",
+            "scifs: scenarios.ForeignPointer.follow follows a native address.*--place"),
+        result.err().lines().filter(line -> line.contains("in one JVM only")).toList(),
         result::toString);
   }
 }

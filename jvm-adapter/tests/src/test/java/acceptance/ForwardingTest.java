@@ -134,7 +134,8 @@ class ForwardingTest {
     Job.Result result = Job.distributed(Jdk.newest(), 2, programWithLibrary("pointers"));
     int safe = result.assertExit(32).err().indexOf("all accesses so far were safe");
     assertTrue(safe >= 0 && result.err().indexOf("valid only on rank 0") > safe, result::toString);
-    assertTrue(result.err().contains("--place"), result::toString);
+    assertTrue(result.err().contains("keep the thread there with --place"), result::toString);
+    assertTrue(result.err().contains("pointers follows a native address"), result::toString);
     assertEquals("", result.out(), result::toString);
   }
 
@@ -151,5 +152,6 @@ class ForwardingTest {
     Job.Result everywhere =
         Job.distributed(Jdk.newest(), 2, "--native-everywhere", "scenarios", program).assertExit(0);
     assertEquals(results + "calls: true true\ncases run: 1\n", everywhere.out());
+    assertTrue(everywhere.err().contains("Cell.incrementAt passes a long"), everywhere::toString);
   }
 }

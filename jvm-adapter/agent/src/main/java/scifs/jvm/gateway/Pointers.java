@@ -1,13 +1,21 @@
 package scifs.jvm.gateway;
 
+import java.lang.invoke.MethodHandle;
+import java.nio.Buffer;
+import scifs.jvm.job.Job;
 import scifs.jvm.job.Settings;
 import scifs.jvm.patch.OnEntry;
+import scifs.jvm.patch.OnReturn;
 import scifs.jvm.runtime.heap.Heap;
+import scifs.jvm.runtime.object.Jdk;
 
 /**
- * Ends the job if {@code sun.misc.Unsafe} may be following a pointer of rank 0's native code in
- * another JVM. An address does not say where it has come from, and the same number can be valid in
- * both JVMs, so this includes the addresses of that JVM's own mappings and arenas.
+ * Watches the places where the application treats a number as an address. Outside the shared heap,
+ * an address is valid in one JVM only, and does not say in which. The job therefore warns of the
+ * first such use in a JVM.
+ *
+ * <p>Once rank 0 has a native library, the job ends if another JVM follows such an address. The
+ * same number can be valid in both JVMs, so this includes that JVM's own mappings and arenas.
  */
 public final class Pointers {
   private static final String UNSAFE = "sun/misc/Unsafe.";
@@ -16,6 +24,9 @@ public final class Pointers {
   private static boolean isWatching;
 
   private static volatile boolean hasLibrary;
+
+  /** This is not volatile, because loops test it. A stale value costs only a second look. */
+  private static boolean hasWarned;
 
   private Pointers() {}
 
@@ -44,12 +55,18 @@ public final class Pointers {
     UNSAFE + "putFloat(J",
     UNSAFE + "putDouble(J",
     UNSAFE + "putAddress(J",
+    UNSAFE + "freeMemory",
+    UNSAFE + "reallocateMemory",
     UNSAFE + "setMemory(J"
   })
   public static void check(Object unsafe, long address) {
-    if (isWatching && !Heap.contains(address)) {
+    if (Heap.contains(address)) {
+      return;
+    }
+    if (isWatching) {
       throw refuse(address);
     }
+    warn("follows a native address");
   }
 
   @OnEntry({
@@ -112,6 +129,78 @@ public final class Pointers {
       Object unsafe, Object source, long sourceOffset, Object target, long targetOffset) {
     checkIfAbsolute(unsafe, source, sourceOffset);
     checkIfAbsolute(unsafe, target, targetOffset);
+  }
+
+  @OnReturn("jdk/internal/foreign/NativeMemorySegmentImpl.address since 22")
+  public static long afterTakingAddress(long address) {
+    // Native methods on rank 0 follow addresses unseen, so those of other ranks are reported here.
+    if (address != 0 && Gateway.isRemote() && !Heap.contains(address)) {
+      warn("takes the address of native memory");
+    }
+    return address;
+  }
+
+  /** This is how libraries find the address of a mapping. */
+  @OnReturn(UNSAFE + "getLong(Ljava/lang/Object;")
+  public static long afterReadingField(long value, Object unsafe, Object base) {
+    boolean isAddress =
+        base instanceof Buffer buffer && buffer.isDirect() && value == Buffers.addressOf(buffer);
+    return isAddress ? afterTakingAddress(value) : value;
+  }
+
+  /** Reading a pointer with such a layout gives it a size, as {@code reinterpret} does. */
+  @OnEntry("jdk/internal/foreign/layout/ValueLayouts$OfAddressImpl.withTargetLayout since 22")
+  public static void beforeSizingPointers() {
+    if (Gateway.isActive() && Setters.calledByApplication() != null) {
+      warn("declares pointers that can be followed");
+    }
+  }
+
+  @OnReturn("jdk/internal/foreign/abi/AbstractLinker.downcallHandle( since 22")
+  public static MethodHandle afterLinking(MethodHandle function) {
+    for (Class<?> parameter : function.type().parameterArray()) {
+      if (parameter == long.class || !parameter.isPrimitive()) {
+        warn("links a foreign function that may take an address");
+      }
+    }
+    return function;
+  }
+
+  /** Starts each native method of {@code --native-everywhere} that takes a {@code long}. */
+  public static void beforePassingNumber() {
+    warn("passes a long, which may be an address, to its JVM's copy of a library");
+  }
+
+  /** The JDK uses these packages all the time, so their methods cannot be watched. */
+  @OnReturn("sun/launcher/LauncherHelper.checkAndLoadMain")
+  public static Class<?> afterLoadingMain(Class<?> main) {
+    Module module = main.getModule();
+    Module application =
+        Jdk.contains(module) ? ClassLoader.getSystemClassLoader().getUnnamedModule() : module;
+    Module base = Object.class.getModule();
+    if (base.isExported("jdk.internal.misc", application)
+        || base.isExported("sun.nio.ch", application)
+        || base.isOpen("java.nio", application)) {
+      warn("can reach native addresses through --add-exports or --add-opens");
+    }
+    return main;
+  }
+
+  private static void warn(String action) {
+    if (!hasWarned && Gateway.isActive()) {
+      hasWarned = true;
+      printWarning(action);
+    }
+  }
+
+  private static void printWarning(String action) {
+    String use = Gateway.applicationMethod().orElse("the program") + " " + action;
+    Job.warnOnce(
+        use,
+        use
+            + ". The address of a mapping, an arena or a library's memory is valid in one JVM only,"
+            + " and gives wrong results or a crash in another; if threads pass such addresses to"
+            + " each other or to native code, keep them on rank 0 with --place");
   }
 
   /** An exception would not do, because a program may catch it and go on without the value. */

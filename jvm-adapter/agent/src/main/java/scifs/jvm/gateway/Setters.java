@@ -108,9 +108,7 @@ public final class Setters {
     if (!Gateway.isActive()) {
       return;
     }
-    String setter =
-        StackWalker.getInstance(StackWalker.Option.RETAIN_CLASS_REFERENCE)
-            .walk(Setters::findSetter);
+    String setter = calledByApplication();
     if (setter != null) {
       Job.warnOnce(
           setter,
@@ -134,10 +132,17 @@ public final class Setters {
     }
   }
 
-  /** Returns the name of the method that has called this class, unless the JDK has called that. */
+  /** Returns the name of the method whose hook is running, or null if the JDK has called that. */
+  static String calledByApplication() {
+    return StackWalker.getInstance(StackWalker.Option.RETAIN_CLASS_REFERENCE)
+        .walk(Setters::findSetter);
+  }
+
   private static String findSetter(Stream<StackFrame> stack) {
     Iterator<StackFrame> frames =
-        stack.dropWhile(frame -> frame.getDeclaringClass() == Setters.class).iterator();
+        stack
+            .dropWhile(frame -> frame.getClassName().startsWith(Setters.class.getPackageName()))
+            .iterator();
     StackFrame setter = frames.next();
     boolean isOfJdk =
         frames.hasNext() && Jdk.contains(frames.next().getDeclaringClass().getModule());

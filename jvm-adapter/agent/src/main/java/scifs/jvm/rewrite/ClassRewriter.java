@@ -157,6 +157,10 @@ public final class ClassRewriter {
     if (isNative && !info.isJdk) {
       changes.append(method.name).append(method.desc).append('=').append(method.access).append(' ');
       generated.add(NativeWrappers.wrapInApplication(info, method));
+      // Each JVM has its own static fields if it has its own copy of the library.
+      if (!info.hasSharedStatics) {
+        NativeWrappers.reportNumbers(method);
+      }
       Forwarding.followLibrary(node.name, method);
     } else if (isNative && Policy.isWrapped(node.name, method.access)) {
       generated.add(NativeWrappers.wrapInJdk(info, method));

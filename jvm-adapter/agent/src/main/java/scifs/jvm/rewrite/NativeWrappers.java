@@ -8,6 +8,8 @@ import static org.objectweb.asm.Opcodes.ACONST_NULL;
 import static org.objectweb.asm.Opcodes.INVOKESPECIAL;
 import static org.objectweb.asm.Opcodes.INVOKESTATIC;
 
+import java.util.List;
+import org.objectweb.asm.Type;
 import org.objectweb.asm.tree.MethodNode;
 
 /**
@@ -51,6 +53,15 @@ final class NativeWrappers {
     code.returnValue();
     install(code, method);
     return overload;
+  }
+
+  /** Lets the job warn if a wrapper takes a number that may be a pointer of another JVM. */
+  static void reportNumbers(MethodNode wrapper) {
+    if (List.of(Type.getArgumentTypes(wrapper.desc)).contains(Type.LONG_TYPE)) {
+      Code code = new Code();
+      code.runtime(Names.GATEWAY + "Pointers", "beforePassingNumber", "()V");
+      wrapper.instructions.insert(code.instructions);
+    }
   }
 
   private static MethodNode privateCopy(MethodNode method, String name, String descriptor) {
