@@ -3,6 +3,7 @@ package scenarios;
 import java.awt.EventQueue;
 import java.io.OutputStream;
 import java.lang.management.ManagementFactory;
+import java.lang.ref.Cleaner;
 import java.nio.ByteBuffer;
 import java.nio.channels.Channels;
 import java.nio.channels.WritableByteChannel;
@@ -27,8 +28,18 @@ public final class LocalRegistries {
     }
   }
 
+  private static final class Finalizable {
+    @Override
+    @SuppressWarnings({"deprecation", "removal"})
+    protected void finalize() {
+      System.out.println("finalized");
+    }
+  }
+
   public static void main(String[] args) throws Exception {
     System.setProperty("java.awt.headless", "true");
+    Suite.compute(new Finalizable()::hashCode);
+    Cleaner.create(Thread::new);
     new Audit();
     ManagementFactory.getPlatformMBeanServer()
         .registerMBean(new Timer(), new ObjectName("scenarios:type=Timer"));

@@ -46,8 +46,10 @@ class DivergenceTest {
   @FieldSource("acceptance.Jdk#ALL")
   void registriesOfOneJvmAreReportedByName(Jdk jdk) throws Exception {
     Job.Result result = Job.distributed(jdk, 2, Job.program(LocalRegistries.class)).assertExit(0);
+    assertTrue(result.err().contains("Finalizable is reachable from"), result::toString);
     assertLinesMatch(
         List.of(
+            "scifs: java.lang.ref.Cleaner.create affects only the threads of rank 0; .*",
             "scifs: java.util.logging.Level.<init> affects only the threads of rank 0; .*",
             "scifs: .*MBeanServer.registerMBean affects only the threads of rank 0; .*",
             "scifs: java.awt.EventQueue has a separate event thread on rank 1; .*",

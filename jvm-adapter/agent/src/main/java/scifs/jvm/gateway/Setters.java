@@ -82,6 +82,7 @@ public final class Setters {
     "java/beans/Introspector.setBeanInfoSearchPath",
     "java/beans/PropertyEditorManager.registerEditor",
     "java/beans/PropertyEditorManager.setEditorSearchPath",
+    "java/lang/ref/Cleaner.create(Ljava/util/concurrent/ThreadFactory;",
     "java/net/URLConnection.setDefaultUseCaches(Z",
     "java/rmi/server/LogStream.log",
     "java/rmi/server/LogStream.setDefaultStream",

@@ -14,6 +14,7 @@ import scifs.jvm.runtime.object.Interning;
 import scifs.jvm.runtime.object.Marks;
 import scifs.jvm.runtime.object.SharedObject;
 import scifs.jvm.runtime.object.States;
+import scifs.jvm.runtime.type.Finalizers;
 import scifs.jvm.runtime.type.Shape;
 
 /**
@@ -39,6 +40,7 @@ public final class Referents {
             Cleaner.class,
             Anchor.class,
             Anchors.class,
+            Finalizers.class,
             Observations.class,
             Observations.Entry.class,
             SoftReferences.class);
@@ -61,6 +63,7 @@ public final class Referents {
     if (!ReferenceFields.canHaveAnchor(reference)) {
       // A finalizer needs the very instance, which is still being constructed.
       markIfLocal(referent);
+      Finalizers.onRegistered(referent);
       return;
     }
     // The JVM runs the cleaner of a direct buffer without enqueuing it, so that cannot be deferred.
@@ -128,6 +131,7 @@ public final class Referents {
     // Two copies of a member get the same address if their hashes collide.
     if (anchor == null || Anchors.contains(address)) {
       retain(object);
+      Finalizers.onRetained(object);
     } else {
       Anchors.add(anchor, address);
     }

@@ -59,6 +59,10 @@ public final class Shape {
 
   Usage usage;
 
+  // These belong to Finalizers.
+  boolean hasFinalizer;
+  boolean isFinalizerReported;
+
   /** The field that says which JVM owns an instance, or null if the class has none. */
   public Field link;
 
