@@ -6,6 +6,7 @@ import static programs.Suite.print;
 import java.io.StringReader;
 import java.math.BigDecimal;
 import java.math.BigInteger;
+import java.nio.charset.CoderResult;
 import java.time.DayOfWeek;
 import java.time.LocalDate;
 import java.time.format.DateTimeFormatter;
@@ -17,6 +18,7 @@ import java.util.List;
 import java.util.Locale;
 import java.util.Set;
 import java.util.TimeZone;
+import javax.swing.KeyStroke;
 import javax.xml.XMLConstants;
 import javax.xml.transform.Source;
 import javax.xml.transform.stream.StreamSource;
@@ -78,6 +80,15 @@ public final class ConstantCases {
     Set<TemporalField> fields = new HashSet<>();
     fields.add(WeekFields.of(DayOfWeek.FRIDAY, 2).weekOfYear());
     print(compute(() -> fields.contains(WeekFields.of(DayOfWeek.FRIDAY, 2).weekOfYear())));
+  }
+
+  public static void instancesThatAreDocumentedAsUnique() {
+    print(
+        compute(() -> WeekFields.of(DayOfWeek.TUESDAY, 3)) == WeekFields.of(DayOfWeek.TUESDAY, 3));
+    print(compute(() -> CoderResult.malformedForLength(9)) == CoderResult.malformedForLength(9));
+    print(compute(() -> CoderResult.unmappableForLength(9)) == CoderResult.unmappableForLength(9));
+    print(compute(() -> KeyStroke.getKeyStroke("ctrl A")) == KeyStroke.getKeyStroke("ctrl A"));
+    print(compute(() -> KeyStroke.getKeyStroke(' ')) == KeyStroke.getKeyStroke(' '));
   }
 
   public static void smallNumbersAreCached() {

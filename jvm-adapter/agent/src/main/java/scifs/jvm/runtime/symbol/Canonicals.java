@@ -1,15 +1,19 @@
 package scifs.jvm.runtime.symbol;
 
+import java.lang.reflect.Method;
+import java.nio.charset.CoderResult;
 import java.time.DayOfWeek;
 import java.time.temporal.WeekFields;
 import java.util.List;
 import scifs.jvm.patch.OnReturn;
+import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.object.Identities;
 import scifs.jvm.runtime.object.Jdk;
+import scifs.jvm.runtime.type.ClassKeys;
 
 /**
- * Names the objects that the JDK creates on demand, once for each key, and that lack an {@code
- * equals} method. No initializer leaves them behind, so another JVM repeats the call instead.
+ * Names the objects that the JDK creates on demand, once for each key, and that it promises to be
+ * unique. No initializer leaves them behind, so another JVM repeats the call instead.
  */
 public final class Canonicals {
   private static final List<String> FIELDS_OF_WEEK =
@@ -26,12 +30,73 @@ public final class Canonicals {
   public static WeekFields registerWeek(WeekFields week, DayOfWeek firstDay, int minimalDays) {
     // This field is the last to be registered.
     if (Identities.findIfListed(week.weekBasedYear()) == null) {
+      registerCall(week, "java.time.temporal.WeekFields.of", firstDay, minimalDays);
       for (String field : FIELDS_OF_WEEK) {
         String symbol = "week " + firstDay + " " + minimalDays + " " + field;
         Constants.register(Jdk.get(week, WeekFields.class, field), symbol);
       }
     }
     return week;
+  }
+
+  @OnReturn({
+    "java/nio/charset/CoderResult.malformedForLength",
+    "java/nio/charset/CoderResult.unmappableForLength"
+  })
+  public static CoderResult registerError(CoderResult error, int length) {
+    if (Identities.findIfListed(error) == null) {
+      String factory = error.isMalformed() ? "malformedForLength" : "unmappableForLength";
+      registerCall(error, "java.nio.charset.CoderResult." + factory, length);
+    }
+    return error;
+  }
+
+  @OnReturn("java/awt/AWTKeyStroke.getCachedStroke")
+  public static Object registerStroke(
+      Object stroke, char key, int code, int modifiers, boolean isRelease) {
+    // Different arguments can mean the same modifiers, but all JVMs must choose the same name.
+    Class<?> declaring = ClassKeys.resolve("java.awt.AWTKeyStroke");
+    int normalized = Heap.U.getInt(stroke, Jdk.offset(declaring, "modifiers"));
+    registerCall(
+        stroke, "java.awt.AWTKeyStroke.getCachedStroke", (int) key, code, normalized, isRelease);
+    return stroke;
+  }
+
+  /** The method is static, and none of its overloads has the same number of parameters. */
+  private static void registerCall(Object result, String method, Object... arguments) {
+    StringBuilder symbol = new StringBuilder("call ").append(method);
+    for (Object argument : arguments) {
+      symbol.append(' ').append(argument);
+    }
+    Constants.register(result, symbol.toString());
+  }
+
+  static Object repeatCall(String details) throws ReflectiveOperationException {
+    String[] words = details.split(" ");
+    int dot = words[0].lastIndexOf('.');
+    String name = words[0].substring(dot + 1);
+    Object[] arguments = new Object[words.length - 1];
+    for (Method method : ClassKeys.resolve(words[0].substring(0, dot)).getDeclaredMethods()) {
+      if (method.getName().equals(name) && method.getParameterCount() == arguments.length) {
+        for (int i = 0; i < arguments.length; i++) {
+          arguments[i] = parse(words[i + 1], method.getParameterTypes()[i]);
+        }
+        method.setAccessible(true);
+        return method.invoke(null, arguments);
+      }
+    }
+    throw new NoSuchMethodException(words[0]);
+  }
+
+  private static Object parse(String word, Class<?> type) throws ReflectiveOperationException {
+    if (type.isEnum()) {
+      return type.getField(word).get(null);
+    } else if (type == boolean.class) {
+      return Boolean.valueOf(word);
+    } else if (type == char.class) {
+      return (char) Integer.parseInt(word);
+    }
+    return Integer.valueOf(word);
   }
 
   static Object resolveFieldOfWeek(String details) {

@@ -152,6 +152,7 @@ public final class Symbols {
         case "lookup" -> DirectHandles.lookup(details);
         case "methodType" -> DirectHandles.methodType(details);
         case "currency" -> Currency.getInstance(details);
+        case "call" -> Canonicals.repeatCall(details);
         case "week" -> Canonicals.resolveFieldOfWeek(details);
         case "service" -> Providers.resolveService(details);
         case "standard" -> openStandardStream(details);
