@@ -3,7 +3,12 @@ package programs;
 import static programs.Suite.compute;
 import static programs.Suite.print;
 
+import java.awt.Image;
+import java.io.FileDescriptor;
+import java.io.FileOutputStream;
 import java.io.StringReader;
+import java.lang.invoke.MethodHandles;
+import java.lang.invoke.MethodType;
 import java.math.BigDecimal;
 import java.math.BigInteger;
 import java.nio.charset.CoderResult;
@@ -89,6 +94,34 @@ public final class ConstantCases {
     print(compute(() -> CoderResult.unmappableForLength(9)) == CoderResult.unmappableForLength(9));
     print(compute(() -> KeyStroke.getKeyStroke("ctrl A")) == KeyStroke.getKeyStroke("ctrl A"));
     print(compute(() -> KeyStroke.getKeyStroke(' ')) == KeyStroke.getKeyStroke(' '));
+  }
+
+  /** The other thread can enter only while this one waits, and then has to wake it. */
+  public static void objectsThatEachJvmHasForItselfHaveOneMonitor() throws Exception {
+    List<Object> locks =
+        List.of(
+            5,
+            Object.class.getMethod("toString"),
+            MethodType.methodType(int.class),
+            MethodHandles.constant(int.class, 1),
+            new FileOutputStream(FileDescriptor.out),
+            Image.UndefinedProperty);
+    for (Object lock : locks) {
+      boolean[] hasEntered = {false};
+      synchronized (lock) {
+        Suite.spawn(
+            () -> {
+              synchronized (lock) {
+                hasEntered[0] = true;
+                lock.notifyAll();
+              }
+            });
+        print(hasEntered[0]);
+        while (!hasEntered[0]) {
+          lock.wait();
+        }
+      }
+    }
   }
 
   public static void smallNumbersAreCached() {

@@ -1,5 +1,7 @@
 package scifs.jvm.runtime.barrier;
 
+import java.io.FileOutputStream;
+import java.lang.reflect.AccessibleObject;
 import jdk.internal.vm.annotation.DontInline;
 import jdk.internal.vm.annotation.ForceInline;
 import scifs.jvm.runtime.CalledByC1;
@@ -15,6 +17,7 @@ import scifs.jvm.runtime.object.SharedObject;
 import scifs.jvm.runtime.object.States;
 import scifs.jvm.runtime.symbol.Symbols;
 import scifs.jvm.runtime.type.ClassPool;
+import scifs.jvm.runtime.type.Shape;
 
 /**
  * Decides whether {@code synchronized} locks the JVM's monitor or one of the {@link
@@ -66,7 +69,11 @@ public final class Monitors {
 
   @ForceInline
   private static boolean mayBeSymbol(Object object) {
-    return object instanceof String || object instanceof Number || object instanceof Character;
+    return object instanceof String
+        || object instanceof Number
+        || object instanceof Character
+        || object instanceof AccessibleObject
+        || object instanceof FileOutputStream;
   }
 
   @DontInline
@@ -92,14 +99,20 @@ public final class Monitors {
       // The check after the JVM's locking takes care of a frozen object.
       return state > 0 ? Handovers.monitorOf(object) : 0;
     }
-    if (object instanceof Class) {
-      return isApplication ? Promotion.share(object) : 0;
-    }
     if (Jdk.isArray(object)) {
       // The JVM's monitor would displace the mark word, in which an array keeps its address.
       return Promotion.share(object);
     }
+    if (object.getClass() != Object.class || isApplication && isConstant(object)) {
+      // The heap only describes classes, method handles and the like, so they have no handover.
+      return isApplication ? Promotion.share(object) : 0;
+    }
     return Handovers.monitorOf(object);
+  }
+
+  private static boolean isConstant(Object object) {
+    Identities.Entry entry = Identities.findIfListed(object);
+    return entry != null && entry.symbol != null;
   }
 
   /** Returns whether other JVMs may have an equivalent of a local object, and lock that. */
@@ -107,9 +120,12 @@ public final class Monitors {
     if (state == States.LISTED && object instanceof ClassLoader loader) {
       return ClassPool.installed() != null && ClassPool.installed().decideOnMonitor(loader);
     }
-    if (state == States.LISTED) {
-      return Identities.find(object).symbol != null;
+    if (state != States.LISTED && !mayBeSymbol(object)) {
+      return false;
     }
-    return object instanceof String || Symbols.isCachedBox(object);
+    Shape shape = Shape.of(object.getClass());
+    // This determines whether the class is bound.
+    shape.layout();
+    return object instanceof String || Symbols.describe(object, shape) != null;
   }
 }
