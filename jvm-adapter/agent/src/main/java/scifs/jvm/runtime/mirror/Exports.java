@@ -3,15 +3,14 @@ package scifs.jvm.runtime.mirror;
 import static scifs.jvm.runtime.heap.Heap.U;
 
 import java.util.HashMap;
-import java.util.Iterator;
 import java.util.Map;
 import jdk.internal.vm.annotation.DontInline;
 import jdk.internal.vm.annotation.ForceInline;
 import scifs.jvm.runtime.Native;
+import scifs.jvm.runtime.heap.AddressMap;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.heap.Longs;
 import scifs.jvm.runtime.object.Addresses;
-import scifs.jvm.runtime.object.PhantomHandle;
 import scifs.jvm.runtime.object.SharedObject;
 import scifs.jvm.runtime.type.Field;
 import scifs.jvm.runtime.type.Shape;
@@ -41,7 +40,7 @@ public final class Exports {
     boolean isFinished(Object object);
   }
 
-  private static final class Export extends PhantomHandle {
+  private static final class Export {
     /** Null while the object is released. */
     Object retained;
 
@@ -53,22 +52,18 @@ public final class Exports {
     // These are null unless the object is a handle.
     Origin origin;
     Demand.Edge edge;
-
-    Export(Object object) {
-      super(object);
-    }
   }
 
   // Set by install, because this class is initialized while the JVM starts.
   private static Linker linker;
-  private static Map<Long, Export> byAddress;
+  private static AddressMap<Export> byAddress;
 
   private Exports() {}
 
   /** Must be called before the first object is shared. */
   public static void install(Linker installed) {
     linker = installed;
-    byAddress = new HashMap<>();
+    byAddress = new AddressMap<>();
   }
 
   /** Returns a link to this JVM. */
@@ -98,7 +93,7 @@ public final class Exports {
   /** Records an object that has just been promoted, if it is bound to this JVM. */
   static void add(long address, Object object) {
     if (isOwn(object)) {
-      Export export = new Export(object);
+      Export export = new Export();
       byAddress.put(address, export);
       retain(export, object);
     }
@@ -106,7 +101,7 @@ public final class Exports {
 
   @DontInline
   static void addHandle(long address, Object object, Origin origin, Demand.Edge edge) {
-    Export export = new Export(object);
+    Export export = new Export();
     export.origin = origin;
     export.edge = edge;
     edge.handles.add(address);
@@ -128,14 +123,16 @@ public final class Exports {
     }
     // The current collection has not been told about this mirror.
     Roots.log(address);
-    return byAddress.remove(address).origin;
+    Origin origin = byAddress.get(address).origin;
+    byAddress.remove(address);
+    return origin;
   }
 
   static long[] retainedHandles() {
     Longs addresses = new Longs();
-    for (Map.Entry<Long, Export> entry : byAddress.entrySet()) {
-      if (entry.getValue().edge != null && entry.getValue().retained != null) {
-        addresses.add(entry.getKey());
+    for (long address : byAddress.addresses()) {
+      if (isRetainedHandle(address)) {
+        addresses.add(address);
       }
     }
     return addresses.toArray();
@@ -148,20 +145,20 @@ public final class Exports {
   /** Returns the handles that are older than the latest collection, and that it has marked. */
   static Map<Demand.Edge, Longs> survivingHandles() {
     Map<Demand.Edge, Longs> byEdge = new HashMap<>();
-    for (Map.Entry<Long, Export> entry : byAddress.entrySet()) {
-      Export export = entry.getValue();
+    for (long address : byAddress.addresses()) {
+      Export export = byAddress.get(address);
       if (export.edge != null && export.retained != null && !export.isPublished) {
         if (!byEdge.containsKey(export.edge)) {
           byEdge.put(export.edge, new Longs());
         }
-        byEdge.get(export.edge).add(entry.getKey());
+        byEdge.get(export.edge).add(address);
       }
     }
     return byEdge;
   }
 
   static boolean contains(long address) {
-    return byAddress.containsKey(address);
+    return byAddress.get(address) != null;
   }
 
   /** Must follow each store of a shared object that lets another JVM find it. */
@@ -190,20 +187,20 @@ public final class Exports {
   /** Adds what the unfinished objects refer to as roots. */
   static void startCycle(Longs roots) {
     Demand.forgetHandles();
-    for (Map.Entry<Long, Export> entry : byAddress.entrySet()) {
-      Export export = entry.getValue();
-      Object object = export.get();
+    for (long address : byAddress.addresses()) {
+      Export export = byAddress.get(address);
+      Object object = Mirrors.peek(address);
       export.isPublished = false;
       export.isFinished = object == null || export.edge == null && linker.isFinished(object);
       if (export.edge != null && object != null) {
-        export.edge.handles.add(entry.getKey());
+        export.edge.handles.add(address);
       }
       if (export.isFinished || export.edge != null) {
         continue;
       }
       for (Field field : Shape.of(object.getClass()).layout().fields) {
         if (field.isReference && !field.isReferent) {
-          roots.add(U.getLong(entry.getKey() + field.sharedOffset));
+          roots.add(U.getLong(address + field.sharedOffset));
         }
       }
     }
@@ -215,14 +212,12 @@ public final class Exports {
    */
   static boolean releaseUnmarked(Longs roots, boolean judgesFinished) {
     boolean hasReleased = false;
-    Iterator<Map.Entry<Long, Export>> entries = byAddress.entrySet().iterator();
-    while (entries.hasNext()) {
-      Map.Entry<Long, Export> entry = entries.next();
-      Export export = entry.getValue();
-      if (export.refersTo(null)) {
-        entries.remove();
-      } else if (export.isFinished == judgesFinished && !Native.isMarked(entry.getKey())) {
-        roots.add(entry.getKey());
+    for (long address : byAddress.addresses()) {
+      Export export = byAddress.get(address);
+      if (Mirrors.peek(address) == null) {
+        byAddress.remove(address);
+      } else if (export.isFinished == judgesFinished && !Native.isMarked(address)) {
+        roots.add(address);
         if (!export.isPublished) {
           hasReleased |= export.retained != null;
           export.retained = null;
