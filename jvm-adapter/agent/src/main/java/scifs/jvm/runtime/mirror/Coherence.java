@@ -30,10 +30,17 @@ public final class Coherence {
   /** For each rank, an epoch up to which this JVM has seen what that has promised. */
   private static long[] fulfilled;
 
+  /** For each rank, the lock of the one thread that is redeeming its promises. */
+  private static Object[] redeemers;
+
   private Coherence() {}
 
   static void initialize() {
     fulfilled = new long[Peers.answering()];
+    redeemers = new Object[fulfilled.length];
+    for (int rank = 0; rank < redeemers.length; rank++) {
+      redeemers[rank] = new Object();
+    }
     new OfMonitors().install();
   }
 
@@ -138,28 +145,44 @@ public final class Coherence {
     ThreadContext.ownActivity().countExchange();
     Progress progress = ThreadContext.beginStall();
     try {
-      catchUpWithStamp(object, stamp);
+      if (stamp < 0) {
+        redeem(object, stamp);
+      } else {
+        catchUpWithPosition(stamp);
+      }
     } finally {
       progress.endStall();
     }
     Contention.note(object);
   }
 
-  private static void catchUpWithStamp(long object, long stamp) {
-    if (stamp < 0) {
-      Requests.askForPublication(Stamps.rankOf(stamp), Stamps.epochOf(stamp), object);
+  /** The workers of a pool often find the same promise, and one request serves them all. */
+  private static void redeem(long object, long promise) {
+    int rank = Stamps.rankOf(promise);
+    synchronized (redeemers[rank]) {
+      if (isSatisfied(promise)) {
+        return;
+      }
+      Requests.askForPublication(rank, Stamps.epochOf(promise), object);
+      synchronized (Heap.LOCK) {
+        long epoch = ChangeLog.publishedEpoch(rank);
+        Refreshes.applyUpTo(ChangeLog.tail());
+        fulfilled[rank] = Math.max(epoch, Stamps.epochOf(promise));
+      }
     }
+  }
+
+  private static void catchUpWithPosition(long position) {
     synchronized (Heap.LOCK) {
-      if (stamp >= 0 && stamp > ChangeLog.takeTail()) {
+      if (isSatisfied(position)) {
+        return;
+      }
+      if (position > ChangeLog.takeTail()) {
         // The JVM that has left the stamp holds the log until it has written its entries.
         ChangeLog.lock();
         ChangeLog.unlock();
       }
-      long epoch = stamp < 0 ? ChangeLog.publishedEpoch(Stamps.rankOf(stamp)) : 0;
       Refreshes.applyUpTo(ChangeLog.tail());
-      if (stamp < 0) {
-        fulfilled[Stamps.rankOf(stamp)] = Math.max(epoch, Stamps.epochOf(stamp));
-      }
     }
   }
 
