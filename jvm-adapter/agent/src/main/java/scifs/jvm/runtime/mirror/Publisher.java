@@ -8,7 +8,6 @@ import scifs.jvm.runtime.heap.ServiceThread;
 import scifs.jvm.runtime.mirror.Requests.Kind;
 import scifs.jvm.runtime.monitor.Epochs;
 import scifs.jvm.runtime.monitor.Parker;
-import scifs.jvm.runtime.monitor.ThreadContext;
 import scifs.jvm.runtime.object.Jdk;
 
 /** Answers the {@link Requests} of other JVMs, and shares the rest of a large graph in between. */
@@ -36,7 +35,8 @@ final class Publisher implements Runnable {
     boolean isStopped = false;
     while (!isStopped) {
       try {
-        byte[] message = receive(Publication.hasBacklog() ? 0 : Long.MAX_VALUE);
+        long nanos = Publication.hasBacklog() ? 0 : Long.MAX_VALUE;
+        byte[] message = Epochs.receiveAsleep(SUBSCRIPTION, nanos);
         if (message != null) {
           isStopped = !answer(message);
         } else if (Publication.hasBacklog()) {
@@ -47,17 +47,6 @@ final class Publisher implements Runnable {
       }
     }
     Native.unsubscribe(SUBSCRIPTION);
-  }
-
-  private static byte[] receive(long nanos) {
-    // Otherwise each answer would inspect all blocks of the publications since the previous one.
-    ThreadContext context = ThreadContext.of(Thread.currentThread());
-    Epochs.fallAsleep(context);
-    try {
-      return Native.receive(SUBSCRIPTION, nanos);
-    } finally {
-      Epochs.wakeUp(context);
-    }
   }
 
   /** Returns false if the message is the last one. */

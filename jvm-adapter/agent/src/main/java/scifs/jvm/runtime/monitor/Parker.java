@@ -87,6 +87,17 @@ public final class Parker {
     U.putIntVolatile(null, word, EMPTY);
   }
 
+  /** Does the same, and spares later publications the blocks of the epochs that pass meanwhile. */
+  static void awaitIdly(long word, long nanos) {
+    ThreadContext context = ThreadContext.of(Thread.currentThread());
+    Epochs.fallAsleep(context);
+    try {
+      await(word, nanos);
+    } finally {
+      Epochs.wakeUp(context);
+    }
+  }
+
   /** Makes this JVM's threads poll from now on, instead of sleeping in native code. */
   public static void leaveNativeCode() {
     isPolling = true;
@@ -112,7 +123,7 @@ public final class Parker {
 
   /** Sleeps until {@link #wake} is called with the current thread's page, or for no reason. */
   public static void sleep(long page) {
-    await(page + LOCAL, Long.MAX_VALUE);
+    awaitIdly(page + LOCAL, Long.MAX_VALUE);
   }
 
   /** The page must be that of a thread in this JVM. */
@@ -136,7 +147,7 @@ public final class Parker {
 
   /** Sleeps until {@link #answer} is called, the time has passed, or for no reason. */
   public static void awaitAnswer(long page, long nanos) {
-    await(page + ANSWER, nanos);
+    awaitIdly(page + ANSWER, nanos);
   }
 
   /** Returns the latest verdict, which may be that on an earlier request. */

@@ -266,9 +266,7 @@ public final class Waiting {
       return;
     }
     context.blockedState = isForever ? Thread.State.WAITING : Thread.State.TIMED_WAITING;
-    Epochs.fallAsleep(context);
-    Parker.await(word, isForever ? Long.MAX_VALUE : nanos);
-    Epochs.wakeUp(context);
+    Parker.awaitIdly(word, isForever ? Long.MAX_VALUE : nanos);
     context.blockedState = null;
   }
 }
