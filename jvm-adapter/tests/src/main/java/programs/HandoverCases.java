@@ -770,6 +770,50 @@ public final class HandoverCases {
     print(compute(explicit::enqueue));
   }
 
+  private static final class Tree {
+    final long[] weight = {1};
+    final Tree[] children;
+
+    Tree(int depth) {
+      children = depth == 0 ? new Tree[0] : new Tree[] {new Tree(depth - 1), new Tree(depth - 1)};
+    }
+
+    /** Returns the new sum. It goes from right to left, and so against the order of sharing. */
+    long addToEach(long amount) {
+      weight[0] += amount;
+      long sum = weight[0];
+      for (int i = children.length - 1; i >= 0; i--) {
+        sum += children[i].addToEach(amount);
+      }
+      return sum;
+    }
+  }
+
+  /** The tree takes several portions. Each JVM changes one half while they are being shared. */
+  public static void largeGraphIsUsedWhileItIsShared() {
+    // In the second trial, each kind of reference has been followed before.
+    for (int trial = 0; trial < 2; trial++) {
+      Box<Tree> box = new Box<>();
+      Thread other =
+          spawnElsewhere(
+              () -> {
+                Tree tree = box.take();
+                print(tree.children[1].addToEach(2));
+                Suite.until(() -> box.isDone);
+                print(tree.addToEach(0));
+              });
+      Tree tree = new Tree(13);
+      box.value = tree;
+      Suite.until(() -> box.isTaken);
+      for (int pass = 0; pass < 50; pass++) {
+        tree.children[0].addToEach(pass);
+      }
+      box.isDone = true;
+      Suite.join(other);
+      print(tree.addToEach(0));
+    }
+  }
+
   private static final class Workspace {
     final int[] buffer = new int[3000];
     volatile int round;

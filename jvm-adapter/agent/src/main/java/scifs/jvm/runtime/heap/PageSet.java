@@ -22,9 +22,13 @@ public final class PageSet {
     }
   }
 
+  public long[] toSortedArray() {
+    return pages.toSortedSet();
+  }
+
   @DontInline
   public void fetch(boolean isForWriting) {
-    long[] sorted = pages.toSortedSet();
+    long[] sorted = toSortedArray();
     if (sorted.length < PAGES_MIN) {
       return;
     }

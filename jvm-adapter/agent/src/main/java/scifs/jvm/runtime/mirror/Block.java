@@ -20,6 +20,9 @@ final class Block {
 
   private static final int NUMBER_BITS = 23;
 
+  /** An entry with this number names one of the {@link FreshPages}, and hardly ever a block too. */
+  static final int FRESH_PAGE = (1 << NUMBER_BITS) - 1;
+
   /** Null only within {@link Changes#collectRecent}. */
   Object mirror;
 

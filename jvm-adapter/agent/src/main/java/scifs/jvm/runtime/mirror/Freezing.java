@@ -87,6 +87,7 @@ final class Freezing {
         U.putLong(item.address + Header.BYTES, Naming.name(item.recipe, null, null, item.origin));
       } else {
         isComplete &= Replicas.store(item.object, item.address, item.origin);
+        FreshPages.afterSharing(item.address);
       }
     }
     if (!isComplete) {

@@ -73,6 +73,7 @@ public final class Materializer {
   private static Object loadSlowly(long slot) {
     long address = U.getLongVolatile(null, slot);
     if (address != 0) {
+      FreshPages.fetchAround(address);
       // Take the page fault before the lock. The heap stays mapped even if the object is dead.
       U.getIntVolatile(null, address);
     }

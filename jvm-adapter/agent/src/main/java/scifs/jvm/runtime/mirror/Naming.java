@@ -121,7 +121,9 @@ final class Naming {
     takeInOrderFrom(older);
   }
 
-  /** Has the objects that were wanted after this many others taken in the order of their arrival. */
+  /**
+   * Has the objects that were wanted after this many others taken in the order of their arrival.
+   */
   static void takeInOrderFrom(int older) {
     for (int low = older, high = WANTED.size() - 1; low < high; low++, high--) {
       WANTED.set(low, WANTED.set(high, WANTED.get(low)));
@@ -223,6 +225,7 @@ final class Naming {
     } else {
       address = Allocator.bytes(isLatin1 ? Kind.LATIN1 : Kind.UTF16, bytes, group);
       storeHash(string, address);
+      FreshPages.afterSharing(address);
     }
     if (Mirrors.find(address) == null) {
       Mirrors.add(address, string);

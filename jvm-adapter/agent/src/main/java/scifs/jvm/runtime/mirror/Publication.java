@@ -165,6 +165,7 @@ final class Publication implements LongSupplier {
     }
     try {
       boolean hasShared = runRounds(inspected);
+      FreshPages.logFilled();
       writeLog(hasShared);
       isComplete = true;
     } catch (RuntimeException e) {

@@ -68,6 +68,9 @@ final class Refreshes {
     PageSet pages = new PageSet();
     for (long entry : entries) {
       long address = Block.addressOf(entry);
+      if (Block.numberOf(entry) == Block.FRESH_PAGE) {
+        FreshPages.add(address);
+      }
       Object mirror = Mirrors.peek(address);
       if (!Block.isReplica(mirror, address)) {
         continue;

@@ -15,6 +15,7 @@ public final class Services {
     // Later, reading a system property could itself need a mirror.
     U.ensureClassInitialized(Materializer.class);
     U.ensureClassInitialized(Pressure.class);
+    U.ensureClassInitialized(FreshPages.class);
     Coherence.initialize();
     Changes.initialize();
     ChangeLog.open(size);
