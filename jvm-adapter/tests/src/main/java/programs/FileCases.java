@@ -170,6 +170,31 @@ public final class FileCases {
     }
   }
 
+  /** The reads pass through several windows, and another JVM moves the position in between. */
+  public static void positionFollowsEachRead() throws Exception {
+    FileInputStream in = new FileInputStream(noiseFile("progress", 500_000).toFile());
+    for (long start : new long[] {7, 490_000}) {
+      in.getChannel().position(start);
+      remotely(
+          () -> {
+            long sum = 0;
+            for (int i = 0; i < 100; i++) {
+              in.read(new byte[4096]);
+              sum += in.getChannel().position();
+            }
+            print(sum);
+          });
+    }
+    in.getChannel().position(0);
+    remotely(
+        () -> {
+          print(in.read(), in.getChannel().position());
+          Thread.currentThread().interrupt();
+          print(thrown(() -> in.getChannel().position()), Thread.interrupted());
+          print(thrown(() -> in.getChannel().position()));
+        });
+  }
+
   public static void longReadStopsInTheMiddle() throws Exception {
     byte[] expected = noise(24_000_000);
     try (InputStream in = new FileInputStream(noiseFile("long", expected.length).toFile())) {

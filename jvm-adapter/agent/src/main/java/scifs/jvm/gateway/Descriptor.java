@@ -152,14 +152,18 @@ final class Descriptor implements FileCopies.Copy {
     return total;
   }
 
+  long position() throws IOException {
+    return Descriptors.positionOf(input);
+  }
+
   /** Returns the bytes from the descriptor's position to the end of the file. */
   long remaining() throws IOException {
-    return Descriptors.sizeOf(input) - Descriptors.positionOf(input);
+    return Descriptors.sizeOf(input) - position();
   }
 
   /** Moves the descriptor forward to an offset, and returns where it was. */
   long skipTo(long offset) throws IOException {
-    long position = Descriptors.positionOf(input);
+    long position = position();
     Descriptors.skipDirectly(input, Math.max(0, offset - position));
     return position;
   }

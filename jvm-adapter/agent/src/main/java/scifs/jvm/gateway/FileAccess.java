@@ -22,8 +22,12 @@ final class FileAccess {
 
   // Threads may race on these, which affects only the choice between equivalent paths.
   private int transfersInRow;
+  private int forwardedPositions;
   private OpenFile file;
   private long lastFlush = System.nanoTime() - FLUSH_INTERVAL_NANOS;
+
+  /** A stream has the same channel for all its life. */
+  private volatile Object knownChannel;
 
   static FileAccess of(Link link) {
     FileAccess access = link.access;
@@ -42,20 +46,49 @@ final class FileAccess {
       if (available > 0) {
         return available;
       }
+    } else if (callee.key.equals("position()J") || callee.key.equals("getFilePointer()J")) {
+      // The same holds for one that shows its progress, as FastQC does after each record.
+      long position = knownPosition(arguments[0]);
+      if (position >= 0) {
+        return position;
+      }
+    } else if (callee.key.equals("getChannel()Ljava/nio/channels/FileChannel;")) {
+      if (knownChannel == null) {
+        knownChannel = Lines.call(Job.first(), callee, arguments);
+      }
+      return knownChannel;
     } else if (callee.transfer == null && !isOfByte) {
       transfersInRow = 0;
     } else if (transfersInRow < PLAIN_CALLS) {
       transfersInRow++;
     } else if (!isClosedByInterrupt(arguments[0])) {
-      if (file == null) {
-        file = (OpenFile) Lines.callStatic(Job.first(), Descriptors.class, "share", arguments[0]);
-      }
+      open(arguments[0]);
       Object result = isOfByte ? transferByte(arguments) : transfer(callee, arguments);
       if (result != FORWARD) {
         return result;
       }
     }
     return Lines.call(Job.first(), callee, arguments);
+  }
+
+  private void open(Object receiver) {
+    if (file == null) {
+      file = (OpenFile) Lines.callStatic(Job.first(), Descriptors.class, "share", receiver);
+    }
+  }
+
+  /** Returns -1 if rank 0 must be asked. The reads may go through the stream of this channel. */
+  private long knownPosition(Object receiver) {
+    if (forwardedPositions < PLAIN_CALLS) {
+      forwardedPositions++;
+      return -1;
+    }
+    open(receiver);
+    if (file.mayDefer()) {
+      // Rank 0 would have to fetch each deferred write at once.
+      transfersInRow = 0;
+    }
+    return isClosedByInterrupt(receiver) ? -1 : file.filePosition();
   }
 
   /** Answers {@code available} for a stream that reads from this channel. */

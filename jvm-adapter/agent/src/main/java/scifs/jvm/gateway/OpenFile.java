@@ -30,6 +30,7 @@ final class OpenFile {
   private long position;
   private long limit;
   private long fetched;
+  private long offsetOfWindow;
   private long bytesAfterWindow;
   private int nextWindowBytes = WINDOW_BYTES_MIN;
 
@@ -63,6 +64,11 @@ final class OpenFile {
   /** Returns the rest of the file, or zero if only rank 0 knows it. */
   synchronized int available() {
     return (int) Math.min(Integer.MAX_VALUE, limit - position + bytesAfterWindow);
+  }
+
+  /** Returns the program's position in the file, or -1 if only rank 0 knows it. */
+  synchronized long filePosition() {
+    return position < limit ? offsetOfWindow + position : -1;
   }
 
   /** Returns the number of bytes read. Zero means that the call must be forwarded. */
@@ -124,6 +130,7 @@ final class OpenFile {
       if (window == null || window.bytes < nextWindowBytes) {
         window = new Memory(nextWindowBytes);
       }
+      offsetOfWindow = source.position();
       long remaining = source.remaining();
       int count = source.readAhead(window, nextWindowBytes);
       position = 0;
