@@ -5,6 +5,7 @@ import static programs.Suite.print;
 import static programs.Suite.remotely;
 import static programs.Suite.thrown;
 
+import java.io.ByteArrayOutputStream;
 import java.io.FileInputStream;
 import java.io.FileOutputStream;
 import java.io.IOException;
@@ -25,6 +26,8 @@ import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.CyclicBarrier;
 import java.util.concurrent.TimeUnit;
 import java.util.zip.Deflater;
+import javax.imageio.stream.FileCacheImageOutputStream;
+import javax.imageio.stream.ImageOutputStream;
 import programs.Suite;
 import scifs.Cluster;
 
@@ -68,6 +71,36 @@ public final class Forwarding {
               print(reads);
             }
           }
+        });
+  }
+
+  /** Asks after each read for the position, as a program does that shows its progress. */
+  public static void readerWithProgress() throws Exception {
+    Path path = Files.write(DIRECTORY.resolve("progress"), new byte[200_000]);
+    remotely(
+        () -> {
+          try (FileInputStream in = new FileInputStream(path.toFile())) {
+            int reads = 0;
+            while (in.read(new byte[10]) > 0 && in.getChannel().position() == 10 * (reads + 1)) {
+              reads++;
+            }
+            print(reads);
+          }
+        });
+  }
+
+  /** The encoders and decoders of images seek in their scratch files all the time. */
+  public static void seekingImageStream() {
+    remotely(
+        () -> {
+          ByteArrayOutputStream bytes = new ByteArrayOutputStream();
+          try (ImageOutputStream out = new FileCacheImageOutputStream(bytes, null)) {
+            for (int i = 0; i < 20_000; i++) {
+              out.seek(i);
+              out.write(i);
+            }
+          }
+          print(bytes.size(), bytes.toByteArray()[259]);
         });
   }
 

@@ -90,6 +90,15 @@ class ForwardingTest {
   }
 
   @Test
+  void positionsAndScratchFilesOfImagesNeedNoCalls() throws Exception {
+    Job.Result result = run(Jdk.newest(), List.of(), "readerWithProgress", "seekingImageStream");
+    assertEquals(
+        "readerWithProgress: 20000\nseekingImageStream: 20000 3\ncases run: 2\n",
+        result.assertExit(0).out());
+    assertFalse(result.err().contains("has forwarded"), result::toString);
+  }
+
+  @Test
   void losingTheLastLineOfTheStandardOutputFailsTheJob() throws Exception {
     List<?> job =
         List.of(

@@ -12,6 +12,7 @@ import java.nio.file.Path;
 import scifs.jvm.job.Job;
 import scifs.jvm.job.Node;
 import scifs.jvm.patch.Bridge;
+import scifs.jvm.patch.FilterArgument;
 import scifs.jvm.patch.Forward;
 import scifs.jvm.patch.Intercept;
 import scifs.jvm.patch.Redirect;
@@ -130,6 +131,24 @@ public final class FileCalls {
   })
   public static Route onPreferences() {
     return Gateway.first();
+  }
+
+  /**
+   * Puts the scratch file of an image stream on this machine. The program cannot learn its name,
+   * and would otherwise forward hundreds of calls for each small image, as FastQC does for its
+   * reports.
+   */
+  @FilterArgument({
+    "javax/imageio/stream/FileCacheImageInputStream.<init>",
+    "javax/imageio/stream/FileCacheImageOutputStream.<init>"
+  })
+  public static File scratchDirectory(File chosen) {
+    if (chosen != null || !Gateway.isRemote()) {
+      return chosen;
+    }
+    // Paths below /proc are never forwarded.
+    File own = new File("/proc/self/root", Directories.localTemporary());
+    return own.canWrite() ? own : null;
   }
 
   /** Returns whether a stream that is being constructed must open its file on rank 0. */
