@@ -12,6 +12,7 @@ import java.lang.invoke.MethodType;
 import java.math.BigDecimal;
 import java.math.BigInteger;
 import java.nio.charset.CoderResult;
+import java.sql.Timestamp;
 import java.time.DayOfWeek;
 import java.time.LocalDate;
 import java.time.format.DateTimeFormatter;
@@ -23,6 +24,8 @@ import java.util.List;
 import java.util.Locale;
 import java.util.Set;
 import java.util.TimeZone;
+import javax.net.ServerSocketFactory;
+import javax.net.SocketFactory;
 import javax.swing.KeyStroke;
 import javax.xml.XMLConstants;
 import javax.xml.transform.Source;
@@ -122,6 +125,22 @@ public final class ConstantCases {
         }
       }
     }
+  }
+
+  public static void packagesAreUnique() {
+    for (Class<?> type : List.of(String.class, Source.class, Timestamp.class, Suite.class)) {
+      print(compute(type::getPackage) == type.getPackage());
+      print(compute(() -> hashOfPackage(type)) == hashOfPackage(type));
+    }
+  }
+
+  private static int hashOfPackage(Class<?> type) {
+    return System.identityHashCode(type.getPackage());
+  }
+
+  public static void defaultSocketFactoriesAreUnique() {
+    print(compute(SocketFactory::getDefault) == SocketFactory.getDefault());
+    print(compute(ServerSocketFactory::getDefault) == ServerSocketFactory.getDefault());
   }
 
   public static void smallNumbersAreCached() {

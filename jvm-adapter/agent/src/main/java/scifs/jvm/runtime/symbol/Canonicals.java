@@ -5,11 +5,13 @@ import java.nio.charset.CoderResult;
 import java.time.DayOfWeek;
 import java.time.temporal.WeekFields;
 import java.util.List;
+import jdk.internal.access.SharedSecrets;
 import scifs.jvm.patch.OnReturn;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.object.Identities;
 import scifs.jvm.runtime.object.Jdk;
 import scifs.jvm.runtime.type.ClassKeys;
+import scifs.jvm.runtime.type.ClassPool;
 
 /**
  * Names the objects that the JDK creates on demand, once for each key, and that it promises to be
@@ -60,6 +62,43 @@ public final class Canonicals {
     registerCall(
         stroke, "java.awt.AWTKeyStroke.getCachedStroke", (int) key, code, normalized, isRelease);
     return stroke;
+  }
+
+  @OnReturn("javax/net/SocketFactory.getDefault")
+  public static Object registerSocketFactory(Object factory) {
+    registerCall(factory, "javax.net.SocketFactory.getDefault");
+    return factory;
+  }
+
+  @OnReturn("javax/net/ServerSocketFactory.getDefault")
+  public static Object registerServerSocketFactory(Object factory) {
+    registerCall(factory, "javax.net.ServerSocketFactory.getDefault");
+    return factory;
+  }
+
+  /** A package outside a module needs no name, because other JVMs get it with its classes. */
+  @OnReturn("java/lang/Package.<init>(Ljava/lang/String;Ljava/lang/Module;)")
+  public static void registerPackage(Object created, String name, Module module) {
+    ClassLoader loader = module.getClassLoader();
+    // ClassPool.isBuiltIn would throw while a custom system class loader is being created.
+    boolean isBuiltIn = loader == null || loader.getClass().getNestHost() == builtInLoaders();
+    if (module.getLayer() != null && isBuiltIn) {
+      Constants.register(created, "package " + module.getName() + " " + name);
+    }
+  }
+
+  private static Class<?> builtInLoaders() {
+    return ClassLoader.getPlatformClassLoader().getClass().getNestHost();
+  }
+
+  static Package resolvePackage(String details) {
+    String[] words = details.split(" ");
+    Module module = ClassPool.installed().findModule(words[0]);
+    ClassLoader loader = module.getClassLoader();
+    if (loader == null) {
+      loader = (ClassLoader) Jdk.get(builtInLoaders(), builtInLoaders(), "BOOT_LOADER");
+    }
+    return SharedSecrets.getJavaLangAccess().definePackage(loader, words[1], module);
   }
 
   /** The method is static, and none of its overloads has the same number of parameters. */

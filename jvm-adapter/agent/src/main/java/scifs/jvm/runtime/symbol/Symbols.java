@@ -154,6 +154,7 @@ public final class Symbols {
         case "currency" -> Currency.getInstance(details);
         case "call" -> Canonicals.repeatCall(details);
         case "week" -> Canonicals.resolveFieldOfWeek(details);
+        case "package" -> Canonicals.resolvePackage(details);
         case "service" -> Providers.resolveService(details);
         case "standard" -> openStandardStream(details);
         case "member" -> Members.resolve(details);
