@@ -10,6 +10,7 @@ import java.nio.channels.WritableByteChannel;
 import java.util.logging.Level;
 import javax.management.ObjectName;
 import javax.management.timer.Timer;
+import javax.net.ssl.SSLContext;
 import programs.Suite;
 
 /** Depends on the state of one JVM without calling a static setter. */
@@ -46,5 +47,9 @@ public final class LocalRegistries {
     Suite.remotely(() -> EventQueue.invokeAndWait(() -> {}));
     WritableByteChannel channel = Channels.newChannel(new Inquirer());
     Suite.remotely(() -> channel.write(ByteBuffer.allocate(1)));
+    Suite.compute(ModuleLayer.boot()::hashCode);
+    Suite.compute(SSLContext.getInstance("TLS")::hashCode);
+    Suite.compute(ManagementFactory.getThreadMXBean()::hashCode);
+    Suite.compute(SSLContext.getDefault()::hashCode);
   }
 }

@@ -53,7 +53,10 @@ class DivergenceTest {
             "scifs: java.util.logging.Level.<init> affects only the threads of rank 0; .*",
             "scifs: .*MBeanServer.registerMBean affects only the threads of rank 0; .*",
             "scifs: java.awt.EventQueue has a separate event thread on rank 1; .*",
-            "scifs: .*Inquirer.write uses Thread.currentThread.*"),
+            "scifs: .*Inquirer.write uses Thread.currentThread.*",
+            "scifs: rank 0 shares its own java.lang.ModuleLayer, .*",
+            "scifs: rank 0 shares its own .*ThreadImpl, .*",
+            "scifs: rank 0 shares its own javax.net.ssl.SSLContext, .*"),
         result.err().lines().filter(line -> line.contains("--place")).toList(),
         result::toString);
   }

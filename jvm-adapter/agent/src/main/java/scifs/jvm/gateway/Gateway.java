@@ -15,6 +15,7 @@ public final class Gateway {
     Links.install();
     ForwardedHandle.install();
     Buffers.install();
+    new OwnObjects().install();
     Lines.initialize();
     Node.setForwarding(Callers::call);
     Directories.initialize();
