@@ -15,6 +15,7 @@ import java.awt.image.BufferedImage;
 import java.awt.image.ColorConvertOp;
 import java.io.FileDescriptor;
 import java.io.FileOutputStream;
+import java.io.OutputStream;
 import java.io.PrintStream;
 import java.lang.management.GarbageCollectorMXBean;
 import java.lang.management.ManagementFactory;
@@ -25,16 +26,23 @@ import java.lang.reflect.Method;
 import java.net.InetAddress;
 import java.net.InetSocketAddress;
 import java.net.Socket;
+import java.net.URL;
+import java.nio.ByteBuffer;
+import java.nio.channels.Channels;
+import java.nio.channels.WritableByteChannel;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.ZoneId;
 import java.time.zone.ZoneRules;
 import java.time.zone.ZoneRulesProvider;
 import java.util.Arrays;
+import java.util.Collections;
 import java.util.Currency;
+import java.util.Enumeration;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.ServiceLoader;
 import java.util.TreeSet;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.atomic.AtomicInteger;
@@ -325,5 +333,31 @@ public final class JdkStateCases {
         compute(() -> IntStream.range(0, zones.length).allMatch(i -> found[0][i] == found[1][i])));
     print(compute(() -> Arrays.hashCode(found[0]) == Arrays.hashCode(found[1])));
     print(compute(() -> Arrays.stream(found[1]).mapToInt(it -> it.getTransitions().size()).sum()));
+  }
+
+  private static final class ServiceUser extends OutputStream {
+    @Override
+    public void write(int value) {
+      ServiceLoader.load(Runnable.class).findFirst();
+      print(new Thread().getContextClassLoader() instanceof ReportingLoader);
+    }
+  }
+
+  private static final class ReportingLoader extends ClassLoader {
+    @Override
+    public Enumeration<URL> getResources(String name) {
+      print(name);
+      return Collections.emptyEnumeration();
+    }
+  }
+
+  public static void forwardedCodeHasTheContextLoaderOfItsCaller() {
+    WritableByteChannel channel = Channels.newChannel(new ServiceUser());
+    remotely(
+        () -> {
+          Thread.currentThread().setContextClassLoader(new ReportingLoader());
+          channel.write(ByteBuffer.allocate(1));
+        });
+    remotely(() -> channel.write(ByteBuffer.allocate(1)));
   }
 }

@@ -5,6 +5,7 @@ import scifs.jvm.job.Node;
 import scifs.jvm.patch.Forward;
 import scifs.jvm.patch.OnEntry;
 import scifs.jvm.patch.Redirect;
+import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.heap.ServiceThread;
 import scifs.jvm.runtime.object.Identities;
 import scifs.jvm.runtime.object.Jdk;
@@ -73,21 +74,45 @@ public final class Callers {
   /** A new thread inherits its group and its thread-local variables from the proxy. */
   @OnEntry("java/lang/Thread.start(")
   public static void beforeStarting(Thread thread) {
-    if (!(thread instanceof ServiceThread)) {
-      warnIfForApplication("Thread.start()");
+    if (!(thread instanceof ServiceThread)
+        && lineToCaller() != null
+        && Gateway.applicationMethod().isPresent()) {
+      warnIfRepresenting("Thread.start()");
     }
   }
 
-  /** A request cannot carry the context loader, because creating its mirror may need requests. */
-  @OnEntry("java/util/ServiceLoader.load(Ljava/lang/Class;)")
-  public static void beforeLoadingServices() {
-    warnIfForApplication("the context class loader");
+  /**
+   * A request cannot carry the context loader, because creating its mirror may need requests. The
+   * proxy therefore takes it from the caller's shared {@code Thread} when it is needed.
+   */
+  @Forward({"java/lang/Thread.getContextClassLoader", "java/lang/Thread.setContextClassLoader"})
+  public static Route routeToRepresented(Thread thread) {
+    return holderOfContextLoader(thread) != thread ? Callers::callOnRepresented : null;
   }
 
-  private static void warnIfForApplication(String what) {
-    if (lineToCaller() != null && Gateway.applicationMethod().isPresent()) {
-      warnIfRepresenting(what);
+  /** Returns the thread whose context class loader counts as that of the given one. */
+  public static Thread holderOfContextLoader(Thread thread) {
+    boolean isRepresenting = thread == Thread.currentThread() && represented() != thread;
+    return isRepresenting && !isCreatingService() ? represented() : thread;
+  }
+
+  /** The adapter creates its own threads in places where it must not wait for another JVM. */
+  private static boolean isCreatingService() {
+    return Thread.holdsLock(Heap.LOCK)
+        || StackWalker.getInstance().walk(frames -> frames.anyMatch(Callers::constructsService));
+  }
+
+  private static boolean constructsService(StackWalker.StackFrame frame) {
+    return frame.getClassName().equals(ServiceThread.class.getName())
+        && frame.getMethodName().equals("<init>");
+  }
+
+  private static Object callOnRepresented(Class<?> declaring, String method, Object[] arguments) {
+    if (arguments.length == 1) {
+      return represented().getContextClassLoader();
     }
+    represented().setContextClassLoader((ClassLoader) arguments[1]);
+    return null;
   }
 
   private static void warnIfRepresenting(String what) {

@@ -2,6 +2,7 @@ package scifs.jvm.job;
 
 import static scifs.jvm.job.Threads.stateOf;
 
+import scifs.jvm.gateway.Callers;
 import scifs.jvm.patch.Intercept;
 import scifs.jvm.patch.OnReturn;
 import scifs.jvm.runtime.monitor.ThreadFields;
@@ -67,7 +68,7 @@ public final class ThreadAttributes {
 
   @Intercept(value = "java/lang/Thread.getContextClassLoader", when = "isShared")
   public static ClassLoader getContextLoader(Thread thread) {
-    return stateOf(thread).contextLoader;
+    return stateOf(Callers.holderOfContextLoader(thread)).contextLoader;
   }
 
   @OnReturn("java/lang/Thread.setContextClassLoader")
