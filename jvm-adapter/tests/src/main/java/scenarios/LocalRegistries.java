@@ -26,6 +26,7 @@ public final class LocalRegistries {
     @Override
     public void write(int value) {
       Thread.currentThread();
+      new Thread().start();
     }
   }
 

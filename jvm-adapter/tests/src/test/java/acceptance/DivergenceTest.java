@@ -54,6 +54,7 @@ class DivergenceTest {
             "scifs: .*MBeanServer.registerMBean affects only the threads of rank 0; .*",
             "scifs: java.awt.EventQueue has a separate event thread on rank 1; .*",
             "scifs: .*Inquirer.write uses Thread.currentThread.*",
+            "scifs: .*Inquirer.write uses Thread.start.*",
             "scifs: rank 0 shares its own java.lang.ModuleLayer, .*",
             "scifs: rank 0 shares its own .*ThreadImpl, .*",
             "scifs: rank 0 shares its own javax.net.ssl.SSLContext, .*"),

@@ -1,5 +1,7 @@
 package scifs.jvm.gateway;
 
+import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
 import scifs.jvm.job.Job;
 import scifs.jvm.job.Node;
 import scifs.jvm.patch.Forward;
@@ -16,9 +18,12 @@ import scifs.jvm.runtime.object.Jdk;
  * server does with its filters.
  */
 public final class Callers {
-  private static volatile boolean hasWarned;
-
   private Callers() {}
+
+  /** Holds state, which this class must not have while the JVM starts. */
+  private static final class Reported {
+    static final Set<String> USES = ConcurrentHashMap.newKeySet();
+  }
 
   /** Runs a task in another JVM, on a thread that represents the current one. */
   static Object call(Node node, Node.Task<?> task) {
@@ -116,11 +121,10 @@ public final class Callers {
   }
 
   private static void warnIfRepresenting(String what) {
-    Line line = hasWarned ? null : lineToCaller();
-    if (line != null) {
-      hasWarned = true;
+    Line line = lineToCaller();
+    if (line != null && Reported.USES.add(what)) {
       Job.warnOnce(
-          "identity of proxies",
+          what + " on proxies",
           String.format(
               "%s uses %s, but runs on another thread than its caller \"%s\", whose call was"
                   + " forwarded to rank %d; if that matters, keep the caller there with --place",
