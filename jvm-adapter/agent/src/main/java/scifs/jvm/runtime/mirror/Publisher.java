@@ -18,6 +18,9 @@ final class Publisher implements Runnable {
   /** A received message has one byte before its payload. */
   private static final int PAYLOAD = 1;
 
+  /** The heap's lock is not fair, so other threads need time to wake up between two portions. */
+  private static final long PORTION_GAP_NANOS = 300_000;
+
   private Publisher() {}
 
   static void start() {
@@ -35,7 +38,7 @@ final class Publisher implements Runnable {
     boolean isStopped = false;
     while (!isStopped) {
       try {
-        long nanos = Publication.hasBacklog() ? 0 : Long.MAX_VALUE;
+        long nanos = Publication.hasBacklog() ? PORTION_GAP_NANOS : Long.MAX_VALUE;
         byte[] message = Epochs.receiveAsleep(SUBSCRIPTION, nanos);
         if (message != null) {
           isStopped = !answer(message);
