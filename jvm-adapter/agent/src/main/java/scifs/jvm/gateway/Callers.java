@@ -4,7 +4,9 @@ import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 import scifs.jvm.job.Job;
 import scifs.jvm.job.Node;
+import scifs.jvm.job.ThreadAttributes;
 import scifs.jvm.patch.Forward;
+import scifs.jvm.patch.Intercept;
 import scifs.jvm.patch.OnEntry;
 import scifs.jvm.patch.Redirect;
 import scifs.jvm.runtime.heap.Heap;
@@ -90,13 +92,22 @@ public final class Callers {
    * A request cannot carry the context loader, because creating its mirror may need requests. The
    * proxy therefore takes it from the caller's shared {@code Thread} when it is needed.
    */
-  @Forward({"java/lang/Thread.getContextClassLoader", "java/lang/Thread.setContextClassLoader"})
+  @Intercept(value = "java/lang/Thread.getContextClassLoader", when = "hasSharedContextLoader")
+  public static ClassLoader getContextLoader(Thread thread) {
+    return ThreadAttributes.getContextLoader(holderOfContextLoader(thread));
+  }
+
+  public static boolean hasSharedContextLoader(Thread thread) {
+    return ThreadAttributes.isShared(holderOfContextLoader(thread));
+  }
+
+  @Forward("java/lang/Thread.setContextClassLoader")
   public static Route routeToRepresented(Thread thread) {
     return holderOfContextLoader(thread) != thread ? Callers::callOnRepresented : null;
   }
 
   /** Returns the thread whose context class loader counts as that of the given one. */
-  public static Thread holderOfContextLoader(Thread thread) {
+  private static Thread holderOfContextLoader(Thread thread) {
     boolean isRepresenting = thread == Thread.currentThread() && represented() != thread;
     return isRepresenting && !isCreatingService() ? represented() : thread;
   }
@@ -113,9 +124,6 @@ public final class Callers {
   }
 
   private static Object callOnRepresented(Class<?> declaring, String method, Object[] arguments) {
-    if (arguments.length == 1) {
-      return represented().getContextClassLoader();
-    }
     represented().setContextClassLoader((ClassLoader) arguments[1]);
     return null;
   }

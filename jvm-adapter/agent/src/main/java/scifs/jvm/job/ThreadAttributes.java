@@ -2,7 +2,6 @@ package scifs.jvm.job;
 
 import static scifs.jvm.job.Threads.stateOf;
 
-import scifs.jvm.gateway.Callers;
 import scifs.jvm.patch.Intercept;
 import scifs.jvm.patch.OnReturn;
 import scifs.jvm.runtime.monitor.ThreadFields;
@@ -66,9 +65,9 @@ public final class ThreadAttributes {
     }
   }
 
-  @Intercept(value = "java/lang/Thread.getContextClassLoader", when = "isShared")
+  /** The gateway intercepts this getter, because a proxy has the loader of its caller. */
   public static ClassLoader getContextLoader(Thread thread) {
-    return stateOf(Callers.holderOfContextLoader(thread)).contextLoader;
+    return stateOf(thread).contextLoader;
   }
 
   @OnReturn("java/lang/Thread.setContextClassLoader")
