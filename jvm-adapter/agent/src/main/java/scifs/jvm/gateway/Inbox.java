@@ -9,7 +9,7 @@ import scifs.jvm.patch.OnReturn;
 import scifs.jvm.runtime.Native;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.heap.ServiceThread;
-import scifs.jvm.runtime.monitor.Epochs;
+import scifs.jvm.runtime.monitor.Asleep;
 import scifs.jvm.runtime.object.Addresses;
 import scifs.jvm.runtime.object.Jdk;
 
@@ -82,7 +82,7 @@ public final class Inbox implements Runnable {
             recipient.noteGap();
           }
         }
-        byte[] received = Epochs.receiveAsleep(SUBSCRIPTION, Long.MAX_VALUE);
+        byte[] received = Asleep.receive(SUBSCRIPTION, Long.MAX_VALUE);
         hasGap = received != null && received.length == 0;
         isStopped = received != null && !hasGap && !deliver(received);
       } catch (OutOfMemoryError e) {

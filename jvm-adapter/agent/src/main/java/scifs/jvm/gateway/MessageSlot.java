@@ -3,6 +3,7 @@ package scifs.jvm.gateway;
 import jdk.internal.misc.Unsafe;
 import scifs.jvm.job.Node;
 import scifs.jvm.runtime.mirror.Coherence;
+import scifs.jvm.runtime.monitor.Asleep;
 import scifs.jvm.runtime.monitor.Parker;
 import scifs.jvm.runtime.monitor.ThreadContext;
 import scifs.jvm.runtime.object.Jdk;
@@ -111,7 +112,7 @@ final class MessageSlot implements Inbox.Recipient {
   /** Returns whether a message has arrived. If not, it has slept once. */
   boolean awaitMessage() {
     if (!takeFromCopy() && !takeAfterGap()) {
-      Parker.sleep(waiter);
+      Asleep.awaitWakeup(waiter);
       return false;
     }
     sent.discard();

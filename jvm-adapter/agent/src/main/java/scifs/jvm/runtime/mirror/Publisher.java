@@ -6,7 +6,7 @@ import scifs.jvm.runtime.Native;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.heap.ServiceThread;
 import scifs.jvm.runtime.mirror.Requests.Kind;
-import scifs.jvm.runtime.monitor.Epochs;
+import scifs.jvm.runtime.monitor.Asleep;
 import scifs.jvm.runtime.monitor.Parker;
 import scifs.jvm.runtime.object.Jdk;
 
@@ -39,7 +39,7 @@ final class Publisher implements Runnable {
     while (!isStopped) {
       try {
         long nanos = Publication.hasBacklog() ? PORTION_GAP_NANOS : Long.MAX_VALUE;
-        byte[] message = Epochs.receiveAsleep(SUBSCRIPTION, nanos);
+        byte[] message = Asleep.receive(SUBSCRIPTION, nanos);
         if (message != null) {
           isStopped = !answer(message);
         } else if (Publication.hasBacklog()) {

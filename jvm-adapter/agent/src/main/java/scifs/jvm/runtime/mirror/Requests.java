@@ -6,6 +6,7 @@ import java.util.concurrent.atomic.AtomicLong;
 import scifs.jvm.runtime.Native;
 import scifs.jvm.runtime.heap.Exhaustion;
 import scifs.jvm.runtime.heap.Stamps;
+import scifs.jvm.runtime.monitor.Asleep;
 import scifs.jvm.runtime.monitor.Parker;
 import scifs.jvm.runtime.monitor.Progress;
 import scifs.jvm.runtime.monitor.ThreadContext;
@@ -90,7 +91,7 @@ final class Requests {
 
   /** May return early, because of the answer to an earlier request. */
   private static void awaitAnswer(long number) {
-    Parker.awaitAnswer(ownPage(), PATIENCE_NANOS);
+    Asleep.awaitAnswer(ownPage(), PATIENCE_NANOS);
     if (Parker.verdict(ownPage()) == -number) {
       throw Exhaustion.error();
     }
@@ -119,7 +120,7 @@ final class Requests {
     long start = System.nanoTime();
     long verdict;
     do {
-      Parker.awaitAnswer(ownPage(), PATIENCE_NANOS);
+      Asleep.awaitAnswer(ownPage(), PATIENCE_NANOS);
       verdict = Parker.verdict(ownPage());
     } while (Math.abs(verdict) != number && System.nanoTime() - start < PATIENCE_NANOS);
     return verdict;
@@ -161,7 +162,7 @@ final class Requests {
 
   /** Sleeps without consuming the thread's permit or its interrupt. */
   static void pause(long nanos) {
-    Parker.awaitAnswer(ownPage(), nanos);
+    Asleep.awaitAnswer(ownPage(), nanos);
   }
 
   private static long ownPage() {

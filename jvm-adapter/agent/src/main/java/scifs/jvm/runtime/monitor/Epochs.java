@@ -186,17 +186,6 @@ public final class Epochs {
     context.idleEpoch = current;
   }
 
-  /** Waits for one of the daemon's messages, and is asleep until then. */
-  public static byte[] receiveAsleep(long subscription, long nanos) {
-    ThreadContext context = ThreadContext.of(Thread.currentThread());
-    fallAsleep(context);
-    try {
-      return Native.receive(subscription, nanos);
-    } finally {
-      wakeUp(context);
-    }
-  }
-
   @ForceInline
   public static boolean hasLag() {
     return lag != NEVER;

@@ -18,11 +18,11 @@ public final class Parker {
   static final int PERMIT = 0;
   static final int NOTIFICATION = 4;
   static final int NEXT_WAITER = 8;
-  private static final int ANSWER = 12;
+  static final int ANSWER = 12;
   private static final int VERDICT = 16;
 
   /** Only the thread's own JVM signals this word, so the kernel's futex replaces the daemon's. */
-  private static final int LOCAL = 24;
+  static final int LOCAL = 24;
 
   private static final int RESULT = 32;
 
@@ -87,17 +87,6 @@ public final class Parker {
     U.putIntVolatile(null, word, EMPTY);
   }
 
-  /** Does the same, and spares later publications the blocks of the epochs that pass meanwhile. */
-  static void awaitIdly(long word, long nanos) {
-    ThreadContext context = ThreadContext.of(Thread.currentThread());
-    Epochs.fallAsleep(context);
-    try {
-      await(word, nanos);
-    } finally {
-      Epochs.wakeUp(context);
-    }
-  }
-
   /** Makes this JVM's threads poll from now on, instead of sleeping in native code. */
   public static void leaveNativeCode() {
     isPolling = true;
@@ -121,11 +110,6 @@ public final class Parker {
     }
   }
 
-  /** Sleeps until {@link #wake} is called with the current thread's page, or for no reason. */
-  public static void sleep(long page) {
-    awaitIdly(page + LOCAL, Long.MAX_VALUE);
-  }
-
   /** The page must be that of a thread in this JVM. */
   public static void wake(long page) {
     if (U.getAndSetInt(null, page + LOCAL, SIGNALLED) == SLEEPING) {
@@ -143,11 +127,6 @@ public final class Parker {
 
   public static boolean isOwn(long page) {
     return OWN.contains(page);
-  }
-
-  /** Sleeps until {@link #answer} is called, the time has passed, or for no reason. */
-  public static void awaitAnswer(long page, long nanos) {
-    awaitIdly(page + ANSWER, nanos);
   }
 
   /** Returns the latest verdict, which may be that on an earlier request. */

@@ -266,7 +266,7 @@ public final class Waiting {
       return;
     }
     context.blockedState = isForever ? Thread.State.WAITING : Thread.State.TIMED_WAITING;
-    Parker.awaitIdly(word, isForever ? Long.MAX_VALUE : nanos);
+    Asleep.await(word, isForever ? Long.MAX_VALUE : nanos);
     context.blockedState = null;
   }
 }
