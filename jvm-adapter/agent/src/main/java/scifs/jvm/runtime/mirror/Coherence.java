@@ -22,6 +22,11 @@ import scifs.jvm.runtime.monitor.Visibility;
  * <p>In a <em>lasting</em> heap, which may outlive this JVM, every release publishes.
  */
 public final class Coherence {
+  // The demands for a round of flags. The second includes the first.
+  private static final long CHANGED_FLAGS = 0;
+  private static final long TOUCHED_FLAGS = 1;
+
+  private static final long ROUND_NANOS_MAX = 1_000_000_000;
   private static final int CATCH_UPS_MAX = 8;
   private static final int ATTEMPTS_BEFORE_RESERVING = 2;
   private static final long RESERVATION_POLL_NANOS = 500_000;
@@ -33,6 +38,8 @@ public final class Coherence {
   /** For each rank, the lock of the one thread that is redeeming its promises. */
   private static Object[] redeemers;
 
+  private static Rounds flagRounds;
+
   private Coherence() {}
 
   static void initialize() {
@@ -41,6 +48,7 @@ public final class Coherence {
     for (int rank = 0; rank < redeemers.length; rank++) {
       redeemers[rank] = new Object();
     }
+    flagRounds = new Rounds();
     new OfMonitors().install();
   }
 
@@ -203,9 +211,18 @@ public final class Coherence {
     if (!Peers.exist() || Thread.holdsLock(Heap.LOCK)) {
       return;
     }
+    long demand = followsHandover ? TOUCHED_FLAGS : CHANGED_FLAGS;
+    // A lasting heap needs no requests. Joining fails if this thread is interrupted, or if a
+    // debugger has suspended the one that runs the round.
+    if (Peers.isLasting() || !flagRounds.join(demand, ROUND_NANOS_MAX, Coherence::exchangeFlags)) {
+      exchangeFlags(demand);
+    }
+  }
+
+  private static boolean exchangeFlags(long demand) {
     for (int other = 0; other < Peers.answering(); other++) {
       if (other != Peers.rank()) {
-        Requests.askForFlags(other, followsHandover);
+        Requests.askForFlags(other, demand == TOUCHED_FLAGS);
       }
     }
     // A refresh can read a flag of a publication that is running, whose other blocks are not named
@@ -216,9 +233,10 @@ public final class Coherence {
       if (publisher >= 0 && publisher != Peers.rank()) {
         Requests.askForFlags(publisher, false);
       } else if (ChangeLog.tail() == Refreshes.applied()) {
-        return;
+        break;
       }
     }
+    return true;
   }
 
   /** Returns what another JVM must catch up to in order to see all that this one has published. */

@@ -41,6 +41,11 @@ public final class Sleeps {
 
   private static volatile boolean hasWarned;
 
+  /**
+   * One thread watches the latecomers for all that have slept, with the largest of their quotas.
+   */
+  private static final Rounds WATCHES = new Rounds();
+
   private Sleeps() {}
 
   /** Follows the JVM's own sleep. */
@@ -58,6 +63,11 @@ public final class Sleeps {
     }
   }
 
+  /** Returns whether a thread of this JVM is prolonging its sleep. */
+  public static boolean isWaitingForThreads() {
+    return WATCHES.isRunning();
+  }
+
   private static void prolong(ThreadContext context) {
     long start = System.nanoTime();
     long slept = start - context.sleepStart;
@@ -65,15 +75,22 @@ public final class Sleeps {
     long credit = Math.min(CREDIT_NANOS_MAX / CREDIT_PER_SLEEP, slept) * CREDIT_PER_SLEEP;
     if (debt < credit) {
       long quota = Math.max(1, Math.min(QUOTA_NANOS_MAX, slept / SLEEP_PER_QUOTA));
-      awaitLatecomers(context, start, quota, credit - debt);
+      long limit = credit - debt;
+      boolean isClear =
+          WATCHES.join(quota, limit, largest -> awaitLatecomers(context, largest, start + limit));
       long now = System.nanoTime();
+      if (!isClear && !ThreadFields.isInterrupted(context.thread)) {
+        warnIfLong(context.thread, now - start);
+      }
       long paidAt = Math.max(start, debtPaidAt) + DEBT_PER_WAIT * (now - start);
       // Many threads that have waited at once must not use up the credit of longer sleeps.
       debtPaidAt = Math.max(debtPaidAt, Math.min(paidAt, now + credit));
     }
   }
 
-  private static void awaitLatecomers(ThreadContext context, long start, long quota, long limit) {
+  /** Returns false if the deadline has passed, or the thread has been interrupted. */
+  private static boolean awaitLatecomers(ThreadContext context, long quota, long deadline) {
+    long start = System.nanoTime();
     int clearRounds = 0;
     while (clearRounds < CLEAR_ROUNDS && !ThreadFields.isInterrupted(context.thread)) {
       int count = 0;
@@ -83,17 +100,17 @@ public final class Sleeps {
                 ? Latecomers.count(context.page(), start, quota)
                 : Requests.countLatecomers(rank, start, quota);
       }
-      long waited = System.nanoTime() - start;
+      long now = System.nanoTime();
       if (count == 0) {
         clearRounds++;
-      } else if (waited < limit) {
+      } else if (now - deadline < 0) {
         clearRounds = 0;
-        Requests.pause(Math.min(PAUSE_NANOS_MAX, quota + waited / 4));
+        Requests.pause(Math.min(PAUSE_NANOS_MAX, quota + (now - start) / 4));
       } else {
-        warnIfLong(context.thread, waited);
-        return;
+        return false;
       }
     }
+    return clearRounds == CLEAR_ROUNDS;
   }
 
   private static void warnIfLong(Thread thread, long waited) {
