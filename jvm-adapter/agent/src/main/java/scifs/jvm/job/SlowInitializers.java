@@ -5,6 +5,7 @@ import java.util.Map;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.TimeUnit;
 import scifs.jvm.runtime.heap.ServiceThread;
+import scifs.jvm.runtime.monitor.Asleep;
 
 /**
  * Reports the static initializers that last long. Some uses of an unfinished class block here
@@ -36,7 +37,7 @@ final class SlowInitializers {
     while (true) {
       List<ClassRecord> earlier = List.copyOf(RUNNING.keySet());
       try {
-        TimeUnit.SECONDS.sleep(PATIENCE_SECONDS);
+        Asleep.sleep(TimeUnit.SECONDS.toMillis(PATIENCE_SECONDS));
       } catch (InterruptedException e) {
         // A program may interrupt all threads that it finds.
         continue;

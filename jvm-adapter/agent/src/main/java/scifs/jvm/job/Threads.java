@@ -11,6 +11,7 @@ import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.heap.ServiceThread;
 import scifs.jvm.runtime.mirror.Latecomers;
 import scifs.jvm.runtime.mirror.Promotion;
+import scifs.jvm.runtime.monitor.Asleep;
 import scifs.jvm.runtime.monitor.Epochs;
 import scifs.jvm.runtime.monitor.Parker;
 import scifs.jvm.runtime.monitor.Progress;
@@ -18,6 +19,7 @@ import scifs.jvm.runtime.monitor.ThreadContext;
 import scifs.jvm.runtime.monitor.ThreadFields;
 import scifs.jvm.runtime.monitor.Waiting;
 import scifs.jvm.runtime.object.Jdk;
+import scifs.jvm.runtime.object.Marks;
 import scifs.jvm.runtime.symbol.Symbols;
 import scifs.jvm.runtime.type.Customization;
 
@@ -369,12 +371,14 @@ public final class Threads {
 
   @Redirect("jdk/internal/misc/Unsafe.park")
   public static void park(Unsafe unsafe, boolean isAbsolute, long time) {
-    ThreadContext context =
-        isShared(Thread.currentThread()) ? ThreadContext.of(Thread.currentThread()) : null;
+    Thread current = Thread.currentThread();
+    ThreadContext context = Marks.isActive() ? ThreadContext.of(current) : null;
     if (context == null || context.hasExited) {
       unsafe.park(isAbsolute, time);
-    } else {
+    } else if (isShared(current)) {
       Waiting.park(context, isAbsolute, time);
+    } else {
+      Asleep.parkInJvm(context, isAbsolute, time);
     }
   }
 

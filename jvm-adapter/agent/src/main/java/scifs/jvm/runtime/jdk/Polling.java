@@ -9,6 +9,7 @@ import scifs.jvm.runtime.Native;
 import scifs.jvm.runtime.mirror.Coherence;
 import scifs.jvm.runtime.mirror.Peers;
 import scifs.jvm.runtime.mirror.Sleeps;
+import scifs.jvm.runtime.monitor.Asleep;
 import scifs.jvm.runtime.monitor.ThreadContext;
 
 /**
@@ -91,7 +92,7 @@ public final class Polling {
   @Redirect(value = "java/lang/Thread.sleep", applicationOnly = true)
   public static void sleep(long millis) throws InterruptedException {
     beforeSleeping();
-    Thread.sleep(millis);
+    Asleep.sleep(millis);
     afterSleeping();
   }
 

@@ -4,7 +4,7 @@ import java.lang.ref.Reference;
 import scifs.jvm.patch.Bridge;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.heap.ServiceThread;
-import scifs.jvm.runtime.monitor.Epochs;
+import scifs.jvm.runtime.monitor.Asleep;
 import scifs.jvm.runtime.monitor.ThreadContext;
 
 /**
@@ -29,9 +29,7 @@ final class Enqueuer implements Runnable {
     while (true) {
       if (!enqueueNext()) {
         Thread.interrupted();
-        Epochs.fallAsleep(context);
-        Heap.U.park(false, 0);
-        Epochs.wakeUp(context);
+        Asleep.parkInJvm(context, false, 0);
       }
     }
   }

@@ -1,9 +1,7 @@
 package scifs.jvm.runtime.mirror;
 
-import static scifs.jvm.runtime.heap.Heap.U;
-
 import scifs.jvm.runtime.heap.ServiceThread;
-import scifs.jvm.runtime.monitor.Epochs;
+import scifs.jvm.runtime.monitor.Asleep;
 import scifs.jvm.runtime.monitor.Handovers;
 import scifs.jvm.runtime.monitor.SharedMonitors;
 import scifs.jvm.runtime.monitor.ThreadContext;
@@ -40,11 +38,10 @@ final class Housekeeper implements Runnable {
   public void run() {
     SharedMonitors.representJvm();
     ThreadContext context = ThreadContext.of(Thread.currentThread());
+    context.isPassive = true;
     while (true) {
       Thread.interrupted();
-      Epochs.fallAsleep(context);
-      U.park(false, PERIOD_NANOS_MIN);
-      Epochs.wakeUp(context);
+      Asleep.parkInJvm(context, false, PERIOD_NANOS_MIN);
       try {
         Pressure.measure();
         Eviction.evictIfRefreshesCostMore();

@@ -48,7 +48,7 @@ final class Helpers implements Runnable {
       if (TASKS.isEmpty()) {
         idleThreads++;
         try {
-          TASKS.wait(IDLE_MILLIS_MAX);
+          Asleep.waitInJvm(TASKS, IDLE_MILLIS_MAX);
         } catch (InterruptedException e) {
           // A program may interrupt all threads of its JVM. This one then merely ends early.
         } finally {
