@@ -26,6 +26,7 @@ import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
 import java.util.concurrent.FutureTask;
+import java.util.concurrent.Semaphore;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.atomic.AtomicIntegerArray;
@@ -812,6 +813,43 @@ public final class HandoverCases {
       Suite.join(other);
       print(tree.addToEach(0));
     }
+  }
+
+  private static final class Tally {
+    int count;
+  }
+
+  /**
+   * The thread is asleep before and after most rounds of the sharing, but wakes up in between. It
+   * changes each object only once, so no later store can make up for one that was missed.
+   */
+  public static void storesOfAThreadThatWakesDuringTheSharingArrive() throws Exception {
+    Semaphore never = new Semaphore(0);
+    AtomicInteger wrong = new AtomicInteger();
+    for (int trial = 0; trial < 3 * TRIALS; trial++) {
+      Tally[] tallies = new Tally[2000];
+      Arrays.setAll(tallies, i -> new Tally());
+      Box<Tally[]> box = new Box<>();
+      AtomicInteger stores = new AtomicInteger();
+      Thread reader =
+          spawnElsewhere(
+              () -> {
+                Tally[] taken = box.take();
+                Suite.until(() -> box.isDone);
+                int sum = Arrays.stream(taken).mapToInt(tally -> tally.count).sum();
+                wrong.addAndGet(sum == stores.get() ? 0 : 1);
+              });
+      box.value = tallies;
+      int next = 0;
+      while (next < tallies.length && !box.isTaken) {
+        never.tryAcquire(50, TimeUnit.MICROSECONDS);
+        tallies[next++].count++;
+      }
+      stores.set(next);
+      box.isDone = true;
+      Suite.join(reader);
+    }
+    print(wrong);
   }
 
   private static final class Workspace {

@@ -15,6 +15,7 @@ import scifs.jvm.runtime.heap.Twins;
 import scifs.jvm.runtime.jdk.Loading;
 import scifs.jvm.runtime.jdk.SpecialClasses;
 import scifs.jvm.runtime.mirror.MirrorCloner;
+import scifs.jvm.runtime.monitor.ThreadContext;
 import scifs.jvm.runtime.monitor.ThreadFields;
 import scifs.jvm.runtime.object.Marks;
 import scifs.jvm.runtime.symbol.Constants;
@@ -117,11 +118,13 @@ public final class Startup {
     access.set(FileDescriptor.in, -1);
     Runnable watch =
         () -> {
+          ThreadContext.of(Thread.currentThread()).isPassive = true;
           try (FileInputStream in = new FileInputStream(control)) {
             in.read();
           } catch (IOException e) {
             // The launcher is gone.
           }
+          ThreadContext.of(Thread.currentThread()).isPassive = false;
           Exit.leave();
         };
     new ServiceThread("scifs-launcher", watch).start();

@@ -9,6 +9,7 @@ import scifs.jvm.runtime.heap.Longs;
 import scifs.jvm.runtime.heap.ServiceThread;
 import scifs.jvm.runtime.monitor.Epochs;
 import scifs.jvm.runtime.monitor.Suspension;
+import scifs.jvm.runtime.monitor.ThreadContext;
 import scifs.jvm.runtime.object.Marks;
 
 /**
@@ -76,6 +77,7 @@ public final class Collector implements Runnable {
 
   @Override
   public void run() {
+    ThreadContext.of(Thread.currentThread()).isPassive = true;
     while (true) {
       int phase = Native.awaitPhase();
       if (phase < 0) {

@@ -10,6 +10,7 @@ import scifs.jvm.runtime.heap.Header;
 import scifs.jvm.runtime.heap.Heap;
 import scifs.jvm.runtime.heap.Stamps;
 import scifs.jvm.runtime.mirror.Naming.Item;
+import scifs.jvm.runtime.monitor.Epochs;
 import scifs.jvm.runtime.monitor.Handovers;
 import scifs.jvm.runtime.object.Addresses;
 import scifs.jvm.runtime.object.Jdk;
@@ -82,6 +83,7 @@ final class Freezing {
   @DontInline
   static void complete(long stamp) {
     boolean isComplete = true;
+    long assignments = Naming.assignments();
     for (Item item : FROZEN) {
       if (item.recipe != null) {
         U.putLong(item.address + Header.BYTES, Naming.name(item.recipe, null, null, item.origin));
@@ -96,6 +98,11 @@ final class Freezing {
     }
     try {
       activate(stamp);
+      // Giving an object its address runs the JDK's code, which may store to other objects.
+      if (Peers.isLasting() || Naming.assignments() != assignments || !Epochs.haveOthersSlept()) {
+        markAllDirty();
+      }
+      FROZEN.clear();
     } catch (OutOfMemoryError e) {
       throw Heap.fail("the JVM has run out of memory while it was sharing objects; raise -Xmx");
     }
@@ -116,7 +123,7 @@ final class Freezing {
       // Another JVM that finds this stamp waits for the end of the publication.
       Stamps.set(item.address, stamp);
       Exports.add(item.address, object);
-      if (item.recipe == null && (isArray || object instanceof SharedObject)) {
+      if (isReplicated(item)) {
         Replicas.activate(object, item.address);
       } else {
         Addresses.setPhase(object, Phase.SHARED);
@@ -126,7 +133,23 @@ final class Freezing {
     if (hasPrimitiveArray) {
       Marks.generation--;
     }
-    FROZEN.clear();
+  }
+
+  private static boolean isReplicated(Item item) {
+    return item.recipe == null && (item.object instanceof SharedObject || Jdk.isArray(item.object));
+  }
+
+  /**
+   * A thread that is running may have changed an object since it was copied, and does not know yet
+   * that it must record its stores. Inspecting each object again takes a third of the time, which
+   * an idle JVM saves when it hands over its results.
+   */
+  private static void markAllDirty() {
+    for (Item item : FROZEN) {
+      if (isReplicated(item)) {
+        Changes.markAllDirty(item.object, item.address);
+      }
+    }
   }
 
   /** Turns all wanted and frozen objects into handles, because the heap is full. */

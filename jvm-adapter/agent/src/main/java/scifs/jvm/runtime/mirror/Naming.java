@@ -57,7 +57,14 @@ final class Naming {
    */
   private static final List<Item> WANTED = new ArrayList<>();
 
+  private static long assignments;
+
   private Naming() {}
+
+  /** Returns the number of objects that have been given an address. */
+  static long assignments() {
+    return assignments;
+  }
 
   /** Returns the address of an object, which gets one if it has none. */
   @ForceInline
@@ -79,6 +86,7 @@ final class Naming {
       return address;
     }
     Origin origin = new Origin(holder, field, parent);
+    assignments++;
     address = assign(object, origin);
     if (Addresses.phaseOf(object) == Phase.NAMED) {
       Demand.Edge edge = Demand.edgeTo(object, holder, field);

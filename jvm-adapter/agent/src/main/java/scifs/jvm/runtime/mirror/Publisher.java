@@ -8,6 +8,7 @@ import scifs.jvm.runtime.heap.ServiceThread;
 import scifs.jvm.runtime.mirror.Requests.Kind;
 import scifs.jvm.runtime.monitor.Asleep;
 import scifs.jvm.runtime.monitor.Parker;
+import scifs.jvm.runtime.monitor.ThreadContext;
 import scifs.jvm.runtime.object.Jdk;
 
 /** Answers the {@link Requests} of other JVMs, and shares the rest of a large graph in between. */
@@ -35,6 +36,7 @@ final class Publisher implements Runnable {
 
   @Override
   public void run() {
+    ThreadContext.of(Thread.currentThread()).isPassive = true;
     boolean isStopped = false;
     while (!isStopped) {
       try {

@@ -153,14 +153,11 @@ final class Replicas {
     }
   }
 
-  /**
-   * Makes a stored object shared. Threads may have changed it since, and do not know yet that they
-   * must record their stores, so it starts out dirty.
-   */
+  /** Makes a stored object shared, with clean blocks. */
   @DontInline
   static void activate(Object object, long address) {
     retainTwins(object, address);
-    Changes.markAllDirty(object, address);
+    Changes.watch(object, address);
     Addresses.setPhase(object, Phase.SHARED);
     if (!Jdk.isArray(object)) {
       // Only the heap has the volatile fields from now on, and the old values would retain garbage.

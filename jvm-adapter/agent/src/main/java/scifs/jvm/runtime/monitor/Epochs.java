@@ -41,6 +41,9 @@ public final class Epochs {
   /** The threads that have polled and have not exited. It is replaced under this class's lock. */
   private static volatile ThreadContext[] threads = {};
 
+  /** The latest epoch in which a thread has exited. */
+  private static volatile long lastExit;
+
   private Epochs() {}
 
   @ForceInline
@@ -160,6 +163,7 @@ public final class Epochs {
   /** Forgets a thread that stores nothing any more. */
   public static synchronized void unregister(ThreadContext context) {
     reportLag(context);
+    lastExit = current;
     ThreadContext[] all = threads;
     for (int i = 0; i < all.length; i++) {
       if (all[i] == context) {
@@ -224,6 +228,23 @@ public final class Epochs {
       Thread.yield();
     }
     U.loadFence();
+  }
+
+  /**
+   * Returns whether no other thread has stored anything in this epoch. Such threads also see all
+   * that the caller has done so far, when they wake up.
+   */
+  public static boolean haveOthersSlept() {
+    U.fullFence();
+    for (ThreadContext context : threads) {
+      // A thread that has woken up and fallen asleep again has polled in between.
+      boolean hasSlept = context.idleEpoch == NEVER && context.epoch < current;
+      if (!hasSlept && !context.isPassive && context.thread != Thread.currentThread()) {
+        return false;
+      }
+    }
+    // A thread that has exited is no longer in the list.
+    return lastExit < current;
   }
 
   /** Returns the epoch after which objects must be inspected again, or {@link #NEVER}. */

@@ -32,6 +32,9 @@ public final class ThreadContext {
   /** The latest epoch in which the thread is known to have been in a native method. */
   volatile long idleEpoch;
 
+  /** The thread belongs to the adapter, and never stores to an object that may become shared. */
+  public volatile boolean isPassive;
+
   /** The thread is between {@link Epochs#open} and {@link Epochs#close}. */
   boolean isBusy;
 
