@@ -96,6 +96,8 @@ public final class ImageBuilder extends Hierarchy {
     // These predicates often fail, and a long loop with barriers takes seconds to compile again.
     flags.add("-XX:-UseProfiledLoopPredicate");
     flags.add("-XX:CompileCommand=quiet");
+    // Sharing a graph runs a few long loops once, which should not stay slow for a million objects.
+    flags.add("-XX:CompileCommand=CompileThresholdScaling,scifs/jvm/runtime/mirror/*.*,0.1");
     // C2 would spend more time on the rewriter than on most programs. This makes it give up at
     // once.
     flags.add("-XX:CompileCommand=MaxNodeLimit,scifs/jvm/asm/*.*,1");
