@@ -97,6 +97,39 @@ public final class ExecutorCases {
         });
   }
 
+  /** One worker takes tasks for the others in its JVM, which must all get their turn. */
+  public static void everyIdleWorkerGetsATaskAgain() throws Exception {
+    int threads = 8;
+    CyclicBarrier allRunning = new CyclicBarrier(threads);
+    Callable<Integer> task = allRunning::await;
+    with(
+        Executors.newFixedThreadPool(threads),
+        pool -> {
+          for (int round = 0; round < 10; round++) {
+            pool.invokeAll(Collections.nCopies(threads, task));
+          }
+        });
+  }
+
+  /** Changing the size of a pool interrupts its idle workers, which then wait for a task again. */
+  public static void eachTaskRunsOnceOrIsReturnedDespiteInterrupts() throws Exception {
+    int threads = 8;
+    int[] runs = new int[1500];
+    ThreadPoolExecutor pool = (ThreadPoolExecutor) Executors.newFixedThreadPool(threads);
+    for (int i = 0; i < runs.length; i++) {
+      int index = i;
+      pool.execute(() -> runs[index]++);
+      if (i % 50 == 49) {
+        pool.setCorePoolSize(threads - 1);
+        pool.setCorePoolSize(threads);
+      }
+    }
+    List<Runnable> returned = pool.shutdownNow();
+    print(pool.awaitTermination(30, TimeUnit.SECONDS));
+    returned.forEach(Runnable::run);
+    print(Arrays.stream(runs).distinct().toArray());
+  }
+
   public static void cachedPool() throws Exception {
     int[] squares = new int[12];
     with(

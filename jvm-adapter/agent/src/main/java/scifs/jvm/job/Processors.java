@@ -21,6 +21,8 @@ public final class Processors {
   /** The result in this JVM, or zero until it is known. */
   private static volatile int total;
 
+  private static int own;
+
   /** The keys are equal for JVMs that run on the same processors. */
   private final Map<String, Integer> bySet = new HashMap<>();
 
@@ -45,6 +47,11 @@ public final class Processors {
     return total;
   }
 
+  /** Returns the number of processors that this JVM had when it joined the job. */
+  static int own() {
+    return own;
+  }
+
   /** Adds the processors of this JVM, which must not have joined the job yet. */
   void addOwn() throws IOException {
     String set = read("/proc/sys/kernel/random/boot_id");
@@ -53,8 +60,9 @@ public final class Processors {
         set = set.concat(line);
       }
     }
+    own = Runtime.getRuntime().availableProcessors();
     synchronized (this) {
-      bySet.put(set, Runtime.getRuntime().availableProcessors());
+      bySet.put(set, own);
       missingJvms--;
       notifyAll();
     }
