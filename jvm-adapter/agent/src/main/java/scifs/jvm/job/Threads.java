@@ -132,6 +132,7 @@ public final class Threads {
       startHere(thread);
       return;
     }
+    context.chosenRank = seat.rank();
     Promotion.share(thread);
     ThreadState state = stateOf(thread);
     // The caller holds the thread's monitor.

@@ -10,6 +10,7 @@ import jdk.internal.vm.annotation.DontInline;
 import jdk.internal.vm.annotation.ForceInline;
 import scifs.jvm.runtime.heap.Header;
 import scifs.jvm.runtime.heap.Stamps;
+import scifs.jvm.runtime.monitor.ThreadContext;
 import scifs.jvm.runtime.object.Addresses;
 import scifs.jvm.runtime.object.Identities;
 import scifs.jvm.runtime.object.Interning;
@@ -251,7 +252,8 @@ final class Naming {
 
   private static long nameInstance(SharedObject object, Shape shape, Origin origin) {
     if ((Object) object instanceof Thread thread) {
-      origin.group = Allocator.groupOf(thread);
+      int rank = ThreadContext.of(thread).chosenRank;
+      origin.group = rank >= 0 ? Allocator.groupOfRank(rank) : Allocator.groupOf(thread);
     } else if (shape.isTask) {
       origin.group = Allocator.nextGroup();
     }

@@ -98,6 +98,9 @@ public final class ThreadContext {
   /** The node for the thread if it is free to run on any, or -1. */
   public volatile int preferredNode = -1;
 
+  /** The rank in which this JVM is starting the thread, or -1. */
+  public volatile int chosenRank = -1;
+
   private ThreadContext(Thread thread) {
     this.thread = thread;
   }

@@ -43,6 +43,11 @@ public final class Allocator {
     return (int) (U.getLong(thread, Groups.THREAD_ID) % GROUPS_MAX) % Groups.COUNT;
   }
 
+  /** Threads that run in the same JVM can share pages, so that one fault serves them all. */
+  public static int groupOfRank(int rank) {
+    return Groups.COUNT - 1 - rank % Groups.COUNT;
+  }
+
   public static int ownGroup() {
     return groupOf(Thread.currentThread());
   }
