@@ -12,6 +12,7 @@ import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 import scenarios.Chatty;
+import scenarios.NativeWorkers;
 
 /** A job learns which threads are chatty, and later runs keep those on rank 0. */
 @Rotating
@@ -46,11 +47,12 @@ class ChatterTest {
   }
 
   private Job start(Jdk jdk, String work, String... options) throws IOException {
-    return new Job(
-        jdk,
-        List.of("env", "--unset=SCIFS_JVM_LEARN", "XDG_CACHE_HOME=" + cache),
-        List.of(Job.scifs(), "java", "--nodes", 2, List.of(options)),
-        Job.program(Chatty.class, work));
+    return new Job(jdk, learningLauncher(), List.of(options), Job.program(Chatty.class, work));
+  }
+
+  private List<?> learningLauncher() {
+    List<String> environment = List.of("env", "--unset=SCIFS_JVM_LEARN", "XDG_CACHE_HOME=" + cache);
+    return List.of(environment, Job.scifs(), "java", "--nodes", 2);
   }
 
   private Job.Result run(String work, String... options) throws Exception {
@@ -89,6 +91,31 @@ class ChatterTest {
     Job.Result last = run("none");
     assertEquals(SPREAD, last.out());
     assertSays(0, "scifs: keeping", last);
+  }
+
+  @Test
+  void aFirstRunKeepsOnlyTheThreadsThatKeepCallingNativeCode() throws Exception {
+    String function = "int Java_scenarios_NativeWorkers_00024Library_next(void *e, void *c, int n)";
+    Path source = Files.writeString(cache.resolve("next.c"), function + " { return n + 1; }");
+    Path library = cache.resolve("next.so");
+    Path jar = cache.resolve("next.jar");
+    Jdk jdk = Jdk.newest();
+    Job.run(jdk, "cc", "-shared", "-fPIC", "-o", library, source).assertExit(0);
+    Job.run(jdk, jdk.tool("jar"), "cf", jar, "-C", cache, library.getFileName()).assertExit(0);
+
+    List<?> options =
+        List.of(
+            "-XX:ActiveProcessorCount=2",
+            "-Dlibrary=" + library,
+            "-cp",
+            Job.CLASS_PATH + ":" + jar);
+    Job.Result result =
+        Job.run(jdk, learningLauncher(), options, NativeWorkers.class.getName()).assertExit(0);
+    assertEquals(
+        "calling [0]\ncomputing [0, 1]\nwaiting [0, 1]\nnamed [0, 1]\n",
+        result.out(),
+        result::toString);
+    assertSays(1, LEARNED, result);
   }
 
   @Test

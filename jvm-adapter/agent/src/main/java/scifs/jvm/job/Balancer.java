@@ -33,16 +33,17 @@ final class Balancer {
 
   /**
    * Counts a thread on the required rank, or on the least loaded one if that is -1. Returns the
-   * rank.
+   * rank. The caller's own rank takes precedence over the least loaded one while it has fewer of
+   * the group's threads than its quota.
    */
-  synchronized int add(String group, int required) {
+  synchronized int add(String group, int required, int ownQuota) {
     if (!byGroup.containsKey(group)) {
       byGroup.put(group, newCounts(total.length));
     }
     Count[] ofGroup = byGroup.get(group);
     int rank = required;
     if (rank < 0) {
-      rank = leastLoaded(ofGroup);
+      rank = ofGroup[Job.rank()].threads < ownQuota ? Job.rank() : leastLoaded(ofGroup);
       lastRank = rank;
     }
     ofGroup[rank].threads++;

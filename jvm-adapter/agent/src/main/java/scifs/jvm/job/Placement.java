@@ -2,6 +2,7 @@ package scifs.jvm.job;
 
 import java.util.Arrays;
 import java.util.List;
+import java.util.concurrent.ForkJoinTask;
 import java.util.concurrent.ForkJoinWorkerThread;
 import scifs.jvm.runtime.heap.ServiceThread;
 import scifs.jvm.runtime.mirror.Coherence;
@@ -40,14 +41,32 @@ final class Placement {
     private String site;
 
     private boolean isKept;
+    private boolean isScout;
+    private Trial trial;
 
     private Seat(String group, int required) {
+      this(group, required, 0);
+    }
+
+    private Seat(String group, int required, int ownQuota) {
       this.group = group;
-      this.countedRank = Job.current().balancer.add(group, required);
+      this.countedRank = Job.current().balancer.add(group, required, ownQuota);
     }
 
     int rank() {
       return isKept ? 0 : countedRank;
+    }
+
+    /** Returns null unless the thread must wait for a trial. */
+    Trial takeTrial() {
+      // The seat is about to be shared, and the trial belongs to this JVM.
+      Trial taken = trial;
+      trial = null;
+      return taken;
+    }
+
+    void keepIf(boolean mustStay) {
+      isKept |= mustStay;
     }
 
     /** Is called in the thread's own JVM. */
@@ -62,6 +81,9 @@ final class Placement {
 
     void release() {
       Job.current().balancer.remove(group, countedRank);
+      if (isScout) {
+        Trial.afterExitOfScout();
+      }
     }
   }
 
@@ -104,16 +126,15 @@ final class Placement {
         return new Seat(group, Job.rank());
       }
     }
-    Seat seat = new Seat(group, context.preferredNode);
+    Seat seat;
     if (Job.current().isLearning) {
       String origin =
           isWorker
               ? Job.current().balancer.firstOrigin(group, describeCallers(stack, POOL_CALLERS))
               : describeCallers(stack, 1);
-      String site = Sites.of(thread, origin);
-      seat.isKept = Arrays.asList(Job.current().keptSites).contains(site);
-      // A thread that serves a selector says nothing about the other workers of its pool.
-      seat.site = seat.isKept || context.preferredNode < 0 ? site : null;
+      seat = chooseForSite(thread, group, Sites.of(thread, origin));
+    } else {
+      seat = new Seat(group, context.preferredNode, ownQuota(thread));
     }
     if (context.preferredNode >= 0
         && !seat.isKept
@@ -122,6 +143,34 @@ final class Placement {
       warnAboutStaying("selectors", thread, seat.rank(), reason);
     }
     return seat;
+  }
+
+  private static Seat chooseForSite(Thread thread, String group, String site) {
+    int preferred = ThreadContext.of(thread).preferredNode;
+    // A trial keeps its site before it ends, so it must be looked up first.
+    Trial trial = preferred < 0 ? Trial.running(site) : null;
+    boolean isKept = Arrays.asList(Job.current().keptSites).contains(site);
+    boolean isScout = !isKept && preferred < 0 && Trial.beginIfDue(site, thread);
+    Seat seat = new Seat(group, isScout ? 0 : preferred, ownQuota(thread));
+    seat.isKept = isKept;
+    seat.isScout = isScout;
+    seat.trial = trial;
+    // A thread that serves a selector says nothing about the other workers of its pool.
+    seat.site = isKept || preferred < 0 ? site : null;
+    return seat;
+  }
+
+  /**
+   * Returns how many workers of a pool this JVM takes before the next one goes elsewhere. Each
+   * worker of a {@code ForkJoinPool} starts the next, which is several times slower in another JVM.
+   */
+  private static int ownQuota(Thread thread) {
+    if (thread instanceof ForkJoinWorkerThread worker
+        && ForkJoinTask.getPool() == worker.getPool()) {
+      int share = (worker.getPool().getParallelism() + Job.size() - 1) / Job.size();
+      return Math.min(share, Processors.own());
+    }
+    return 0;
   }
 
   /** Any caller may start a pool's worker, so only its name tells which pool it belongs to. */

@@ -142,18 +142,35 @@ public final class Threads {
     }
     // Only a shared group looks for its threads in other JVMs.
     Promotion.share(state.group);
-    Node node = Job.current().nodes[seat.rank()];
+    Trial trial = seat.takeTrial();
     state.seat = seat;
     Job.current().threads.add(thread, state.id, state.isDaemon);
-    state.node = node;
+    state.node = Job.node(seat.rank());
     state.phase = Phase.STARTING;
-    if (node.isHere()) {
+    if (trial == null && state.node.isHere()) {
       launch(thread);
+      return;
+    }
+    Latecomers.beforeRemoteStart();
+    ThreadContext.of(Thread.currentThread()).mayHaveHandedOver = true;
+    if (trial == null) {
+      dispatch(thread, false);
+    } else {
+      trial.startAfterwards(isKept -> dispatch(thread, isKept));
+    }
+  }
+
+  /** Sends a starting thread to the rank of its seat, unless a trial has kept it. */
+  private static void dispatch(Thread thread, boolean isKept) {
+    ThreadState state = stateOf(thread);
+    state.seat.keepIf(isKept);
+    Node node = Job.node(state.seat.rank());
+    state.node = node;
+    if (node.isHere()) {
+      launchLatecomer(thread);
     } else {
       ThreadInternals.forget(thread);
-      Latecomers.beforeRemoteStart();
-      ThreadContext.of(Thread.currentThread()).mayHaveHandedOver = true;
-      node.post(() -> launchForOtherJvm(thread));
+      node.post(() -> launchLatecomer(thread));
     }
   }
 
@@ -180,7 +197,7 @@ public final class Threads {
   @Bridge("java/lang/Thread.start0")
   private static native void startNatively(Thread thread);
 
-  private static Void launchForOtherJvm(Thread thread) {
+  private static Void launchLatecomer(Thread thread) {
     launch(thread);
     Latecomers.afterRemoteStart();
     return null;
