@@ -100,7 +100,10 @@ public final class Pressure {
   private static synchronized void makeRoomIfFull() {
     long limit = Math.max(limitBytes(), floorBytes + (MAX_BYTES - floorBytes) / 8);
     long start = System.nanoTime();
-    if (clock() != measuredClock && start - quietUntil >= 0 && usedBytes() >= limit) {
+    // On a busy machine, a quiet time can be long enough for a thread to fill the heap. It
+    // therefore also ends when half of the room is gone.
+    boolean isQuiet = start - quietUntil < 0 && usedBytes() < (floorBytes + MAX_BYTES) / 2;
+    if (clock() != measuredClock && !isQuiet && usedBytes() >= limit) {
       System.gc();
       if (usedBytes() < limit) {
         long now = System.nanoTime();
