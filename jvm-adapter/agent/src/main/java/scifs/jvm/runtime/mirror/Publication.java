@@ -19,8 +19,8 @@ import scifs.jvm.runtime.type.Field;
  * Brings the heap up to date with this JVM: it shares the wanted objects, writes the changes of the
  * dirty and the lagging blocks, and names them in the log.
  *
- * <p>The changes can refer to further wanted objects, and newly shared objects start out dirty, so
- * this takes several rounds, each of which is an epoch.
+ * <p>The changes can refer to further wanted objects, and newly shared objects may start out dirty,
+ * so this takes several rounds, each of which is an epoch.
  *
  * <p>A publication for which another JVM may be waiting shares only a <em>portion</em> of a large
  * graph. That JVM then reads one portion while the {@link Publisher} shares the next.
