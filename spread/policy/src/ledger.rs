@@ -84,7 +84,7 @@ pub(crate) struct Ledger {
     home_cpus: f64,
     /// The work that a CPU of rank 0 does per second while it is overloaded. Threads that spin lower it.
     efficiency: f64,
-    /// What failed attempts may still cost. While this is negative, a phase that has failed starts none.
+    /// What failed attempts may still cost.
     allowance: f64,
     latest_failure_cost: f64,
     accounts: BTreeMap<Phase, Account>,
@@ -146,10 +146,13 @@ impl Ledger {
     fn wait(&mut self, interval: &Interval) -> Verdict {
         let account = self.accounts.entry(interval.phase).or_default();
         account.waited += interval.seconds;
-        let has_failed = account.failures > 0;
         let patience = PATIENCE_FACTOR * self.latest_failure_cost.max(-self.allowance);
-        let is_affordable =
-            if has_failed { self.allowance >= 0.0 } else { account.has_gained || account.waited >= patience };
+        let is_affordable = match account.failures {
+            0 => account.has_gained || account.waited >= patience,
+            // The first attempt often falls into the program's start, so the second may run into debt.
+            1 => self.allowance >= 0.0,
+            _ => self.allowance >= self.latest_failure_cost.min(ALLOWANCE_MAX),
+        };
         if is_affordable && self.now >= account.paused_until { Verdict::MaySpread } else { Verdict::Home }
     }
 

@@ -46,7 +46,7 @@ pub struct Sample {
 pub struct Interval {
     pub seconds: f64,
     pub phase: Phase,
-    /// The growth of the other ranks' peak memory, which starts anew whenever a rank gets its first thread.
+    /// The growth of the other ranks' peak memory, which starts anew with each attempt.
     pub new_bytes: u64,
     /// The time of a message to another rank and back.
     #[serde(default)]
@@ -85,11 +85,16 @@ impl Policy {
         Self { balancer: Balancer::new(cpus), ledger: Ledger::new(cpus[0].into()) }
     }
 
+    /// Returns false between two attempts, when all threads have to be on rank 0.
+    pub fn may_spread(&self) -> bool {
+        self.ledger.may_spread()
+    }
+
     /// Returns the rank for a new thread, given the existing ones and their ranks. Pages belong to the rank
     /// that touches them first, so a thread that moved only after some intervals would have to fetch its own
     /// data.
     pub fn admit(&self, threads: impl Iterator<Item = (ThreadId, usize)>) -> usize {
-        if self.ledger.may_spread() { self.balancer.admit(threads) } else { 0 }
+        if self.may_spread() { self.balancer.admit(threads) } else { 0 }
     }
 
     pub fn review(&mut self, interval: &Interval) -> Review {

@@ -178,6 +178,14 @@ fn loss_is_undone_soon_and_further_attempts_cost_a_bounded_share() {
 }
 
 #[test]
+fn third_attempt_waits_until_its_cost_has_been_saved() {
+    let mut simulation = Simulation::new(&[1, 1], 2);
+    simulation.run(120.0, Behaviour { start_seconds: f64::INFINITY, ..Behaviour::new(2, 1.0) });
+    let [_, second, third, ..] = simulation.failures[..] else { panic!("{:?}", simulation.failures) };
+    assert!(second < 4.0 && third > 30.0, "{:?}", simulation.failures);
+}
+
+#[test]
 fn many_ranks_may_take_longer_to_start_than_one() {
     for (ranks, failures) in [(2, 1), (8, 0)] {
         let mut simulation = Simulation::new(&vec![1; ranks], ranks);

@@ -181,7 +181,8 @@ pub(crate) struct Placer {
     reviewed_at: i64,
     /// The ranks that had threads at the last review.
     used_ranks: BTreeSet<usize>,
-    /// The most memory that each has had since it last got its first thread.
+    /// The most memory that each has had in the present attempt. HMMER starts new threads for each query, and
+    /// the pages that they fetch again must not pass for new ones.
     peak_bytes: BTreeMap<usize, u64>,
     /// The shortest time in which the ranks have answered.
     round_trip: Option<i64>,
@@ -272,7 +273,9 @@ impl Placer {
         let (mut usages, mut accesses) = runners::measure();
         let mut new_bytes = 0;
         let mut ended_rank = 0;
-        self.peak_bytes.retain(|rank, _| ranks.contains(rank));
+        if !self.policy.may_spread() {
+            self.peak_bytes.retain(|rank, _| ranks.contains(rank));
+        }
         for (rank, reply) in ranks.iter().zip(self.ask_for_measurements(peers, &ranks)) {
             let Reply::Measurement(measurement) = reply else { unreachable!("the reply is {reply:?}") };
             let peak = self.peak_bytes.entry(*rank).or_insert(measurement.resident_bytes);
