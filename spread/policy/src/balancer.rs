@@ -5,9 +5,12 @@ use std::collections::BTreeMap;
 
 use crate::{EXCESS_MIN, Interval, Move, Sample, ThreadId};
 
-/// The time constants of the averages of a thread's load, and of its work and system calls.
+/// The time constant of the average of a thread's load.
 const LOAD_TIME: f64 = 0.05;
-const CALLS_TIME: f64 = 0.2;
+/// That of its work and its system calls is the time for which it has been away, within these bounds. The longer
+/// that is, the more pages it would leave behind. A few small files must not make ripgrep's threads trade places.
+const CALLS_TIME_MIN: f64 = 0.2;
+const CALLS_TIME_MAX: f64 = 5.0;
 /// A thread with a lower load is not worth a move.
 const LOAD_MIN: f64 = 0.4;
 /// A thread leaves rank 0 only if it works this long for each system call, and returns below half of that.
@@ -26,6 +29,8 @@ struct History {
     load: f64,
     /// The time for which it has been measured.
     age: f64,
+    /// The time since it was last on rank 0.
+    absence: f64,
     work_per_second: f64,
     calls_per_second: f64,
     /// The last rank other than 0 on which it has run, and which may still have its pages.
@@ -41,8 +46,10 @@ impl History {
         };
         average(&mut self.mean_load, sample.active.min(seconds), LOAD_TIME);
         self.load = self.mean_load.max((sample.active / seconds).min(1.0));
-        average(&mut self.work_per_second, sample.work, CALLS_TIME);
-        average(&mut self.calls_per_second, sample.calls.into(), CALLS_TIME);
+        self.absence = if sample.rank == 0 { 0.0 } else { self.absence + seconds };
+        let calls_time = self.absence.clamp(CALLS_TIME_MIN, CALLS_TIME_MAX);
+        average(&mut self.work_per_second, sample.work, calls_time);
+        average(&mut self.calls_per_second, sample.calls.into(), calls_time);
         self.age += seconds;
         if sample.rank != 0 {
             self.last_rank = Some(sample.rank);

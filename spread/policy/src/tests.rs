@@ -322,6 +322,17 @@ fn thread_with_many_system_calls_stays_while_the_others_leave() {
 }
 
 #[test]
+fn thread_that_has_been_away_for_long_returns_only_if_its_system_calls_last() {
+    let mut simulation = Simulation::new(&[1, 1], 2);
+    simulation.run(10.0, Behaviour::new(2, 1.0));
+    simulation.threads[1].calls = 100;
+    simulation.run(0.5, Behaviour::new(2, 1.0));
+    assert_eq!(simulation.moves, 1);
+    simulation.run(5.0, Behaviour::new(2, 1.0));
+    assert_eq!(simulation.threads[1].rank, 0);
+}
+
+#[test]
 fn new_thread_stays_away_although_its_first_calls_precede_its_work() {
     let threads = vec![Sample { rank: 1, active: INTERVAL, calls: 5, ..Sample::default() }];
     let interval = Interval { seconds: INTERVAL, threads, ..Interval::default() };
