@@ -133,20 +133,40 @@ impl Elf {
         let Some(name) = symbol.and_then(|symbol| symbol.name().ok()) else {
             return format!("{}+{address:#x}", self.path.file_name().unwrap_or_default().display());
         };
-        // The compiler appends a suffix such as `._omp_fn.0`.
-        let (stem, suffix) = name.split_at(name.find(['.', '@']).unwrap_or(name.len()));
-        demangle(stem).unwrap_or_else(|| stem.into()) + suffix
+        readable(name)
     }
 }
 
-fn demangle(name: &str) -> Option<String> {
+fn readable(symbol: &str) -> String {
+    if let Ok(name) = rustc_demangle::try_demangle(symbol) {
+        // The alternate format leaves out the hash.
+        return format!("{name:#}");
+    }
+    // The compiler appends a suffix such as `._omp_fn.0`.
+    let (stem, suffix) = symbol.split_at(symbol.find(['.', '@']).unwrap_or(symbol.len()));
+    demangle_cpp(stem).unwrap_or_else(|| stem.into()) + suffix
+}
+
+fn demangle_cpp(name: &str) -> Option<String> {
     // The library would take a C variable such as `i` for the name of a type.
     if !name.starts_with("_Z") {
         return None;
     }
     let options = cpp_demangle::DemangleOptions::new().no_params().no_return_type();
-    let name = cpp_demangle::Symbol::new(name).ok()?.demangle_with_options(&options).ok()?;
-    // Rust appends a hash to each path.
-    let is_hash = |text: &str| text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-    Some(name.rsplit_once("::h").filter(|(_, hash)| is_hash(hash)).map_or(&name[..], |(path, _)| path).into())
+    cpp_demangle::Symbol::new(name).ok()?.demangle_with_options(&options).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn names_of_cpp_and_rust_are_readable() {
+        for (symbol, name) in [
+            ("_ZN5Table6insertEi", "Table::insert"),
+            ("_Z5solvev._omp_fn.0", "solve._omp_fn.0"),
+            ("_ZN31_$LT$a..Set$u20$as$u20$Drop$GT$4drop17h0123456789abcdefE", "<a::Set as Drop>::drop"),
+            ("i", "i"),
+        ] {
+            assert_eq!(super::readable(symbol), name);
+        }
+    }
 }

@@ -158,7 +158,7 @@ impl Profiler {
     fn contended(&self, account: &Account, space: &Space) -> Vec<Contended> {
         let mut pages: Vec<_> = account.transfers.iter().collect();
         pages.sort_by_key(|(_, transfers)| Reverse(**transfers));
-        let mut contended = Vec::new();
+        let mut contended = Vec::<Contended>::new();
         for (index, &transfers) in pages.into_iter().take(PAGES_SHOWN_MAX) {
             let page = &self.pages[index];
             let Some(address) = memory::shared().address_of(index * PAGE_BYTES) else { continue };
@@ -168,12 +168,17 @@ impl Profiler {
             if data.is_empty() {
                 data.push(address);
             }
-            contended.push(Contended {
+            let next = Contended {
                 data: most_common(data.into_iter(), space).join(", "),
                 functions: most_common(accesses().map(|access| access.instruction), space),
                 transfers,
                 sharing: page.sharing.clone(),
-            });
+            };
+            // The pages of one large object make one entry.
+            match contended.iter_mut().find(|it| it.data == next.data && it.sharing == next.sharing) {
+                Some(earlier) => earlier.transfers += transfers,
+                None => contended.push(next),
+            }
         }
         contended
     }
