@@ -7,6 +7,7 @@ use std::process::ExitStatus;
 use scifs_command::CliError;
 use scifs_control::exit::Exit;
 use serde::{Deserialize, Serialize};
+use signal_hook::consts::SIGINT;
 
 use crate::text::signal_name;
 
@@ -67,6 +68,15 @@ impl Failure {
 /// Converts a status as a shell does.
 pub(crate) fn exit_code(status: ExitStatus) -> u8 {
     status.signal().map_or_else(|| status.code().unwrap_or_default() as u8, signal_code)
+}
+
+/// Returns the exit code of a command after which the user has pressed Ctrl-C, unless that has killed it. This
+/// process then dies in the same way, because a shell ends its loop or script only in that case.
+pub(crate) fn pass_on_ctrl_c(code: u8) -> Result<u8, CliError> {
+    if code == signal_code(SIGINT) {
+        signal_hook::low_level::emulate_default_handler(SIGINT).map_err(CliError::Signals)?;
+    }
+    Ok(code)
 }
 
 pub(crate) fn signal_code(signal: i32) -> u8 {

@@ -24,7 +24,7 @@ use super::ssh::{Connection, SSH_FAILED};
 use crate::cluster::LostRank;
 use crate::daemon::Detach;
 use crate::error::IoContext;
-use crate::failure::{exit_code, signal_code};
+use crate::failure::{exit_code, pass_on_ctrl_c, signal_code};
 use crate::supervisor::{Event, JOB_SIGNALS, ReceivedSignal, Role, Supervisor, supervise};
 use crate::text::complain;
 use crate::with_cluster::{self, Kind};
@@ -93,11 +93,7 @@ pub(super) fn run(
     supervise(&mut launcher);
     let Some(status) = launcher.first_exit.status() else { return Ok(Exit::Internal.code()) };
     let code = launcher.exit_code(with_cluster::conclude(status, 0, detach)?);
-    if launcher.has_seen_ctrl_c && code == signal_code(SIGINT) {
-        // A shell ends its loop or script only if the command has died of the signal.
-        signal_hook::low_level::emulate_default_handler(SIGINT).map_err(CliError::Signals)?;
-    }
-    Ok(code)
+    if launcher.has_seen_ctrl_c { pass_on_ctrl_c(code) } else { Ok(code) }
 }
 
 /// The status of the supervisor of rank 0 and the time of its exit, once it has exited.

@@ -17,7 +17,7 @@ use super::process::RankProcess;
 use super::protocol::{Instruction, Outcome, Report, Start};
 use super::{Runtime, coordinator};
 use crate::error::IoContext;
-use crate::failure::Failure;
+use crate::failure::{Failure, pass_on_ctrl_c};
 use crate::lines::Link;
 use crate::supervisor::{Event, KILL_TIMEOUT, ReceivedSignal, Role, Supervisor, supervise};
 use crate::{TemporaryClusters, sys, text};
@@ -39,9 +39,9 @@ pub struct Ending {
 }
 
 /// Runs the job.
-pub fn run(
+pub fn run<R: Runtime>(
     job: &Job,
-    runtime: &impl Runtime,
+    runtime: &R,
     clusters: &'static dyn TemporaryClusters,
 ) -> Result<Ending, CliError> {
     let mut launcher = Launcher::start(job, runtime, clusters)?;
@@ -52,8 +52,12 @@ pub fn run(
     {
         text::complain(&error.to_string());
     }
-    let code = launcher.result.map_err(Failure::into_error)?;
-    Ok(Ending { code: if job.first_rank() == 0 { code } else { 0 }, profile: launcher.profile })
+    let code = match launcher.result.map_err(Failure::into_error)? {
+        _ if job.first_rank() != 0 => 0,
+        code if launcher.has_seen_ctrl_c && R::is_exit_by_signal(SIGINT) => pass_on_ctrl_c(code)?,
+        code => code,
+    };
+    Ok(Ending { code, profile: launcher.profile })
 }
 
 /// The life cycle of a launcher. Each stage also names the timer that limits it.
@@ -83,6 +87,7 @@ struct Launcher<'a, R> {
     first_pid: Option<u32>,
     /// The distinct signals that were meant for the job.
     received: Vec<i32>,
+    has_seen_ctrl_c: bool,
     profile: Option<serde_json::Value>,
     /// The coordinator's decision. Until that arrives, this is the failure to report if it never does.
     result: Result<u8, Failure>,
@@ -156,6 +161,7 @@ impl<'a, R: Runtime> Launcher<'a, R> {
             processes: Vec::new(),
             first_pid: None,
             received: Vec::new(),
+            has_seen_ctrl_c: false,
             profile: None,
             result: Err(Failure::of_job(&death)),
         })
@@ -231,6 +237,7 @@ impl<'a, R: Runtime> Launcher<'a, R> {
             }
             return;
         }
+        self.has_seen_ctrl_c |= is_from_terminal && number == SIGINT;
         if !self.received.contains(&number) {
             self.received.push(number);
         }

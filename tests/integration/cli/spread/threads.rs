@@ -1,8 +1,10 @@
 //! Tests of programs without OpenMP, and of the scripts that start them.
 
 use std::fs;
+use std::io::Write;
+use std::process::Stdio;
 
-use scifs_harness::{TIMEOUT, libraries, run, run_within};
+use scifs_harness::{ChildGuard, TIMEOUT, libraries, run, run_within};
 use scios::sample_size;
 use serde_json::Value;
 
@@ -195,6 +197,20 @@ fn strangers_at_the_port_of_a_rank_do_no_harm() {
     );
     install_script(&hosts, &script);
     assert_eq!(hosts.run(&format!("{SPREAD} --ports 7100 wrapper"), 0).stdout, "ok computation\n");
+}
+
+#[test]
+fn ctrl_c_also_ends_the_script_that_has_started_the_job() {
+    let hosts = Hosts::new("ctrl-c");
+    let job = "scifs spread --nodes 2 -o memory=128M sh -c 'echo waiting; exec sleep 600'";
+    install_script(&hosts, &format!("{job} || echo continued"));
+    let mut script =
+        hosts.command(0, "env --default-signal=INT script --quiet --return /dev/null --command wrapper");
+    let log = fs::File::create(hosts.sandbox.path("stdout0.log")).unwrap();
+    let mut terminal = ChildGuard(script.stdin(Stdio::piped()).stdout(log).spawn().unwrap());
+    hosts.wait_for_output("waiting");
+    terminal.0.stdin.as_ref().unwrap().write_all(b"\x03").unwrap();
+    assert_eq!(terminal.wait_for_exit(), Some(130), "{}", hosts.read("stdout0.log"));
 }
 
 #[test]
