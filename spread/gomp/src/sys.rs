@@ -3,10 +3,10 @@
 #![allow(unsafe_code)]
 
 use std::arch::asm;
-use std::ffi::c_void;
+use std::ffi::{CStr, c_int, c_void};
 use std::sync::OnceLock;
-use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicPtr, AtomicU32};
 use std::time::Duration;
 use std::{io, ptr};
 
@@ -127,6 +127,34 @@ pub(crate) fn map_anonymous(bytes: usize) -> io::Result<usize> {
     match unsafe { libc::mmap(ptr::null_mut(), bytes, libc::PROT_READ | libc::PROT_WRITE, flags, -1, 0) } {
         libc::MAP_FAILED => Err(io::Error::last_os_error()),
         address => Ok(address as usize),
+    }
+}
+
+/// A function of glibc that this library hides with its own.
+pub(crate) struct Original {
+    name: &'static CStr,
+    address: AtomicPtr<c_void>,
+}
+
+impl Original {
+    pub(crate) const fn new(name: &'static CStr) -> Self {
+        Self { name, address: AtomicPtr::new(ptr::null_mut()) }
+    }
+
+    /// # Safety
+    /// The function must take these four words, and return an `int`.
+    pub(crate) unsafe fn call(&self, [first, second, third, fourth]: [usize; 4]) -> c_int {
+        type Function = unsafe extern "C" fn(usize, usize, usize, usize) -> c_int;
+        // SAFETY: guaranteed by the caller.
+        unsafe {
+            // A lock around dlsym could deadlock with the constructor of a library.
+            if self.address.load(Relaxed).is_null() {
+                self.address.store(libc::dlsym(libc::RTLD_NEXT, self.name.as_ptr()), Relaxed);
+            }
+            std::mem::transmute::<*mut c_void, Function>(self.address.load(Relaxed))(
+                first, second, third, fourth,
+            )
+        }
     }
 }
 

@@ -23,9 +23,13 @@ mod loops;
 mod routines;
 mod tasks;
 
+use std::ffi::c_int;
 use std::sync::LazyLock;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
 
 use crate::controls::ENVIRONMENT;
+use crate::sys::Original;
 use crate::{malloc, parallel};
 
 #[used]
@@ -34,8 +38,28 @@ static ON_LOAD: extern "C" fn() = on_load;
 
 extern "C" fn on_load() {
     malloc::apart(|| LazyLock::force(&ENVIRONMENT));
-    // SAFETY: the handler belongs to this library, which is never unloaded.
-    unsafe { libc::pthread_atfork(None, None, Some(in_forked_child)) };
+    register_own_fork_handler();
+}
+
+/// pthread_atfork(3) calls this. The constructors of the program's libraries run before [`on_load`], but their
+/// handlers may allocate memory in a child, and so must come after that of this library.
+#[unsafe(no_mangle)]
+extern "C" fn __register_atfork(prepare: usize, parent: usize, child: usize, module: usize) -> c_int {
+    register_own_fork_handler();
+    register_fork_handlers(prepare, parent, child, module)
+}
+
+fn register_own_fork_handler() {
+    static IS_REGISTERED: AtomicBool = AtomicBool::new(false);
+    if !IS_REGISTERED.swap(true, SeqCst) {
+        register_fork_handlers(0, 0, in_forked_child as *const () as usize, 0);
+    }
+}
+
+fn register_fork_handlers(prepare: usize, parent: usize, child: usize, module: usize) -> c_int {
+    static REGISTER: Original = Original::new(c"__register_atfork");
+    // SAFETY: glibc's function takes these arguments.
+    unsafe { REGISTER.call([prepare, parent, child, module]) }
 }
 
 extern "C" fn in_forked_child() {

@@ -15,13 +15,13 @@ use std::ops::Range;
 use std::ptr;
 use std::sync::LazyLock;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
-use std::sync::atomic::{AtomicPtr, AtomicU32, AtomicUsize};
+use std::sync::atomic::{AtomicU32, AtomicUsize};
 
 use isolation::{ARENA_BYTES, Isolator, Site};
 use scifs_heap::ThreadHeap;
 use scifs_omp_abi::{OwnPage, PAGE_BYTES};
 
-use crate::sys::{self, ExitHook};
+use crate::sys::{self, ExitHook, Original};
 
 unsafe extern "C" {
     safe fn __libc_calloc(count: usize, size: usize) -> *mut c_void;
@@ -64,12 +64,25 @@ global_asm!(
     ".balign 8",
     ".globl scifs_heap_slot",
     ".hidden scifs_heap_slot",
-    "scifs_heap_slot: .zero 8",
+    "scifs_heap_slot: .zero 16",
     ".popsection",
 );
 
+/// The variables of one thread, which start as zeros.
+#[repr(C)]
+struct Locals {
+    slot: Cell<usize>,
+    /// The thread is within [`apart`].
+    is_apart: Cell<bool>,
+}
+
 #[inline]
 fn slot() -> &'static Cell<usize> {
+    &locals().slot
+}
+
+#[inline]
+fn locals() -> &'static Locals {
     let address: usize;
     // SAFETY: this is the initial-exec sequence of the ABI. The reference cannot leave its thread.
     unsafe {
@@ -79,7 +92,7 @@ fn slot() -> &'static Cell<usize> {
             out(reg) address,
             options(nostack, pure, nomem),
         );
-        &*(address as *const Cell<usize>)
+        &*(address as *const Locals)
     }
 }
 
@@ -238,11 +251,12 @@ pub(crate) fn forget_parent() {
     }
 }
 
-/// Keeps what `action` allocates away from the pages of the calling thread's other objects.
+/// Keeps what `action` allocates away from the pages of the calling thread's other objects. It can still free
+/// those of the heap, as glibc does with the variables of the last thread whose stack it reuses.
 pub(crate) fn apart<T>(action: impl FnOnce() -> T) -> T {
-    let before = slot().replace(BYPASSED);
+    let before = locals().is_apart.replace(true);
     let result = action();
-    slot().set(before);
+    locals().is_apart.set(before);
     result
 }
 
@@ -254,6 +268,9 @@ fn allocate(request: Request) -> *mut c_void {
     // Linux also refuses a single request for more memory than there is.
     if size >= LARGE_BYTES_MIN && size > memory_bytes() {
         return exhausted();
+    }
+    if locals().is_apart.get() {
+        return __libc_calloc(1, size);
     }
     match with_heap(|heap| heap.allocate(request)) {
         Some(Some(address)) => address as *mut c_void,
@@ -408,7 +425,7 @@ export_statistics! {
 }
 
 extern "C" fn memalign_for(alignment: usize, size: usize, caller: usize) -> *mut c_void {
-    if alignment > PAGE_BYTES || slot().get() == BYPASSED {
+    if alignment > PAGE_BYTES || slot().get() == BYPASSED || locals().is_apart.get() {
         return __libc_memalign(alignment, size);
     }
     allocate(Request { alignment: alignment.next_power_of_two(), ..Request::new(size, caller) })
@@ -440,17 +457,8 @@ unsafe extern "C" fn pthread_create(
     function: usize,
     argument: usize,
 ) -> c_int {
-    type Create = unsafe extern "C" fn(usize, usize, usize, usize) -> c_int;
-    // A lock around dlsym could deadlock with a library whose constructor creates a thread.
-    static ORIGINAL: AtomicPtr<c_void> = AtomicPtr::new(ptr::null_mut());
+    static CREATE: Original = Original::new(c"pthread_create");
     with_heap(|heap| heap.isolator.renew());
     // SAFETY: glibc defines the function with such a signature, and the arguments are the caller's.
-    apart(|| unsafe {
-        if ORIGINAL.load(Relaxed).is_null() {
-            ORIGINAL.store(libc::dlsym(libc::RTLD_NEXT, c"pthread_create".as_ptr()), Relaxed);
-        }
-        std::mem::transmute::<*mut c_void, Create>(ORIGINAL.load(Relaxed))(
-            thread, attributes, function, argument,
-        )
-    })
+    apart(|| unsafe { CREATE.call([thread, attributes, function, argument]) })
 }
