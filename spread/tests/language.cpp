@@ -1,7 +1,9 @@
 // Checks the C++ runtime on a remote thread. The output must be that of a native run.
 #include "scenario.h"
 
+#include <atomic>
 #include <iostream>
+#include <pthread.h>
 #include <stdexcept>
 #include <vector>
 
@@ -31,7 +33,38 @@ static void lazy_initialization() {
     journal.lines.push_back(shared + own);
 }
 
+static std::atomic<bool> is_cancellable, is_unwound;
+
+static void keep_reading_the_clock() {
+    pthread_setcanceltype(PTHREAD_CANCEL_ASYNCHRONOUS, nullptr);
+    is_cancellable = true;
+    for (timespec now;;) clock_gettime(CLOCK_MONOTONIC, &now);
+}
+
+static void *read_until_cancelled(void *) {
+    struct Guard {
+        ~Guard() { is_unwound = true; }
+    } guard;
+    // The compiler must not know that the call cannot throw.
+    void (*volatile body)() = keep_reading_the_clock;
+    body();
+    return nullptr;
+}
+
+static void cancellation_unwinds_the_vdso() {
+    for (int round = 0; round < 5; round++) {
+        is_cancellable = is_unwound = false;
+        pthread_t thread;
+        CHECK(pthread_create(&thread, nullptr, read_until_cancelled, nullptr) == 0);
+        while (!is_cancellable) sched_yield();
+        CHECK(pthread_cancel(thread) == 0 && pthread_join(thread, nullptr) == 0 && is_unwound);
+    }
+}
+
 int main(int, char **argv) {
-    const scenario scenarios[] = {SCENARIO(streams), SCENARIO(exceptions), SCENARIO(lazy_initialization)};
+    const scenario scenarios[] = {
+        SCENARIO(streams), SCENARIO(exceptions), SCENARIO(lazy_initialization),
+        SCENARIO(cancellation_unwinds_the_vdso),
+    };
     return run_scenarios(argv, scenarios, COUNT(scenarios), on_remote_thread);
 }

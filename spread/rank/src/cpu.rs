@@ -49,10 +49,13 @@ pub(crate) const ALWAYS_CAUGHT: u64 = NEVER_BLOCKED | FAULTS | bit(libc::SIGABRT
 
 /// This process's own code lies above the page of the gate.
 const OWN_CODE_START: usize = HOME_GATE + PAGE_BYTES;
-const SS_AUTODISARM: i32 = 1 << 31;
+pub(crate) const SS_AUTODISARM: i32 = 1 << 31;
 const SA_RESTORER: u64 = 0x0400_0000;
 const PR_SET_SYSCALL_USER_DISPATCH: usize = 59;
 const SYS_USER_DISPATCH: i32 = 2;
+const AUDIT_ARCH_X86_64: u64 = 0xc000_003e;
+/// No table describes a call with this bit in its number.
+const X32_SYSCALL_BIT: usize = 1 << 30;
 const HWCAP2_FSGSBASE: u64 = 2;
 const SYSCALL_BYTES: usize = 2;
 const SIGNAL_STACK_BYTES: usize = 128 << 10;
@@ -139,6 +142,11 @@ impl Signal {
 
     pub(crate) fn is_system_call(&self) -> bool {
         self.number == libc::SIGSYS && self.code == SYS_USER_DISPATCH
+    }
+
+    /// Returns whether a system call was made with `int 0x80`, for which the numbers have other meanings.
+    fn is_foreign_call(&self) -> bool {
+        self.rest[0] >> u32::BITS != AUDIT_ARCH_X86_64
     }
 
     pub(crate) fn is_fault(&self) -> bool {
@@ -232,6 +240,8 @@ pub(crate) struct Core {
     stack: AtomicUsize,
     /// Its own FS base.
     thread_pointer: AtomicUsize,
+    /// The FS base with which it has left the program, which can change that without a system call.
+    program_thread_pointer: AtomicUsize,
     /// The function that the vDSO calls.
     read_clock: usize,
     /// A bit for each slot of the stash that is in use, and [`KICK_ARRIVED`].
@@ -269,6 +279,7 @@ global_asm!(
     // This returns its arguments from `scifs_enter`.
     "scifs_leave:",
     "mov rsp, gs:[{stack}]",
+    "rdfsbase rax; mov gs:[{program_thread_pointer}], rax",
     "mov rax, gs:[{thread_pointer}]; wrfsbase rax",
     "mov qword ptr gs:[{stack}], 0",
     "pop r15; pop r14; pop r13; pop r12; pop rbp; pop rbx",
@@ -289,6 +300,7 @@ global_asm!(
     "push rax; push rax; call {read_clock}; pop rsp; ret",
     stack = const offset_of!(Core, stack),
     thread_pointer = const offset_of!(Core, thread_pointer),
+    program_thread_pointer = const offset_of!(Core, program_thread_pointer),
     pending = const PENDING_OFFSET,
     sigreturn = const libc::SYS_rt_sigreturn,
     restart = const RESTART.raw_os_error(),
@@ -695,6 +707,7 @@ impl Cpu {
         let core = Core {
             stack: 0.into(),
             thread_pointer: 0.into(),
+            program_thread_pointer: 0.into(),
             read_clock: label(scifs_read_clock),
             pending: 0.into(),
             state: OUTSIDE.into(),
@@ -764,9 +777,15 @@ impl Cpu {
             return Stop::Prevented;
         };
         context.load(saved).expect("the signal stack is readable");
+        context.thread_pointer = core.program_thread_pointer.load(Relaxed);
         match signal {
             None => Stop::Interrupted,
-            Some(signal) if signal.is_system_call() => Stop::Call,
+            Some(signal) if signal.is_system_call() => {
+                if signal.is_foreign_call() {
+                    context.registers.rax |= X32_SYSCALL_BIT;
+                }
+                Stop::Call
+            }
             Some(signal) => {
                 signal.check_page();
                 Stop::Fault(*signal)

@@ -9,8 +9,8 @@ use rustix::io::{Errno, Result};
 use zerocopy::{Immutable, IntoBytes};
 
 use crate::cpu::{
-    self, ALWAYS_CAUGHT, Action, Call, Context, NEVER_BLOCKED, SIGNAL_MAX, Signal, SignalStack, UserContext,
-    bit,
+    self, ALWAYS_CAUGHT, Action, Call, Context, NEVER_BLOCKED, SIGNAL_MAX, SS_AUTODISARM, Signal,
+    SignalStack, UserContext, bit,
 };
 use crate::{lock, memory};
 
@@ -71,7 +71,7 @@ pub(crate) struct Signals {
     suspended_mask: Option<u64>,
     /// The signals that were caught although the mask blocks them, because this process needs them itself.
     withheld: Vec<Signal>,
-    /// It has no bytes if it is disabled.
+    /// It has no bytes if it is disabled. Its only flag is `SS_AUTODISARM`.
     stack: SignalStack,
 }
 
@@ -164,22 +164,37 @@ impl Signals {
 
     pub(crate) fn sigaltstack(&mut self, context: &Context, new: usize, old: usize) -> Result<()> {
         let previous = self.describe_stack(context);
-        match memory::read_optional::<SignalStack>(new)? {
-            None => {}
-            Some(_) if previous.flags == libc::SS_ONSTACK => return Err(Errno::PERM),
-            Some(SignalStack { flags: libc::SS_DISABLE, .. }) => self.stack = SignalStack::default(),
-            Some(stack) if stack.flags & !libc::SS_ONSTACK != 0 => return Err(Errno::INVAL),
-            Some(stack) if stack.bytes < libc::MINSIGSTKSZ => return Err(Errno::NOMEM),
-            Some(stack) => self.stack = stack,
+        if let Some(stack) = memory::read_optional(new)? {
+            self.set_stack(context, stack)?;
         }
         memory::write_optional(old, &previous)
+    }
+
+    fn set_stack(&mut self, context: &Context, stack: SignalStack) -> Result<()> {
+        self.stack = match stack.flags & !SS_AUTODISARM {
+            _ if self.is_on_stack(context) => return Err(Errno::PERM),
+            libc::SS_DISABLE => SignalStack::default(),
+            0 | libc::SS_ONSTACK if stack.bytes < libc::MINSIGSTKSZ => return Err(Errno::NOMEM),
+            0 | libc::SS_ONSTACK => SignalStack { flags: stack.flags & SS_AUTODISARM, ..stack },
+            _ => return Err(Errno::INVAL),
+        };
+        Ok(())
+    }
+
+    fn stack_contains(&self, address: usize) -> bool {
+        address.wrapping_sub(self.stack.start) < self.stack.bytes
+    }
+
+    /// A stack that disarms itself is not in use while it is armed.
+    fn is_on_stack(&self, context: &Context) -> bool {
+        self.stack.flags != SS_AUTODISARM && self.stack_contains(context.registers.rsp)
     }
 
     fn describe_stack(&self, context: &Context) -> SignalStack {
         let flags = match self.stack.bytes {
             0 => libc::SS_DISABLE,
-            bytes if context.registers.rsp.wrapping_sub(self.stack.start) < bytes => libc::SS_ONSTACK,
-            _ => 0,
+            _ if self.is_on_stack(context) => libc::SS_ONSTACK,
+            _ => self.stack.flags,
         };
         SignalStack { flags, ..self.stack }
     }
@@ -204,8 +219,10 @@ impl Signals {
     fn call_handler(&mut self, context: &mut Context, signal: Signal, action: Action) -> Result<()> {
         let has = |flag: i32| action.flags as i32 & flag != 0;
         let stack = self.describe_stack(context);
+        let is_nested = self.is_on_stack(context);
+        let enters_stack = has(libc::SA_ONSTACK) && stack.bytes > 0 && !is_nested;
         let registers = &mut context.registers;
-        let top = if has(libc::SA_ONSTACK) && stack.flags == 0 {
+        let top = if enters_stack {
             stack.start.wrapping_add(stack.bytes)
         } else {
             registers.rsp.wrapping_sub(RED_ZONE_BYTES)
@@ -213,6 +230,9 @@ impl Signals {
         let floats = top.wrapping_sub(context.floats.len()) & !63;
         // A function expects the stack to have been aligned before its return address was pushed.
         let frame = (floats.wrapping_sub(size_of::<Frame>()) & !15).wrapping_sub(8);
+        if (is_nested || enters_stack) && !self.stack_contains(frame) {
+            return Err(Errno::FAULT);
+        }
         memory::write(floats, &context.floats[..])?;
         let floats = if context.floats.is_empty() { 0 } else { floats };
         let mask = self.suspended_mask.unwrap_or(self.mask);
@@ -220,6 +240,9 @@ impl Signals {
         memory::write(frame, &Frame { return_address: action.restorer, saved, signal })?;
 
         self.suspended_mask = None;
+        if self.stack.flags == SS_AUTODISARM {
+            self.stack = SignalStack::default();
+        }
         registers.rip = action.handler;
         registers.rsp = frame;
         registers.rdi = signal.number as usize;
@@ -242,6 +265,8 @@ impl Signals {
     pub(crate) fn sigreturn(&mut self, context: &mut Context) -> Result<usize> {
         let saved: UserContext = memory::read(context.registers.rsp)?;
         self.set_mask(saved.mask)?;
+        // Like the kernel, this ignores a stack that cannot be set.
+        let _ = self.set_stack(context, saved.stack);
         context.load(&saved)?;
         Ok(context.registers.rax)
     }
