@@ -127,11 +127,21 @@ static void invalid_arguments(void) {
     CHECK(memory[2 * PAGE]++ == 0);
 }
 
+/* The cluster must have less than 1 GiB. */
+static void sparse_memory_stays_sparse_when_it_moves(void) {
+    const size_t bytes = 1024 * MIB;
+    char *memory = map_pages(bytes / PAGE), *target = map_pages(bytes / PAGE);
+    memory[bytes / 2] = 1;
+    CHECK(mremap(memory, bytes, bytes, MREMAP_MAYMOVE | MREMAP_FIXED, target) == target);
+    CHECK(target[0] == 0 && target[bytes / 2] == 1 && munmap(target, bytes) == 0);
+}
+
 int main(int, char **argv) {
     const struct scenario scenarios[] = {
         SCENARIO(advice_for_fork), SCENARIO(discarding_restores_the_file),
         SCENARIO(file_mapping_grows_and_moves), SCENARIO(anonymous_memory_moves),
         SCENARIO(reservations_and_hints), SCENARIO(break_is_a_mapping), SCENARIO(invalid_arguments),
+        SCENARIO(sparse_memory_stays_sparse_when_it_moves),
     };
     return run_scenarios(argv, scenarios, COUNT(scenarios), on_remote_thread);
 }

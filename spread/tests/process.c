@@ -11,6 +11,7 @@
 #include <sys/auxv.h>
 #include <sys/mman.h>
 #include <sys/prctl.h>
+#include <sys/resource.h>
 #include <sys/stat.h>
 #include <sys/time.h>
 #include <sys/uio.h>
@@ -266,6 +267,72 @@ static void unwritable_signal_frame(void) {
     CHECK(sigaltstack(&(stack_t){.ss_flags = SS_DISABLE}, NULL) == 0);
 }
 
+static stack_t stack_in_handler;
+
+static void note_stack(int) { sigaltstack(NULL, &stack_in_handler); }
+
+static void signal_stack_disarms_itself(void) {
+    enum { AUTODISARM = (int)(1u << 31) };
+    stack_t stack = {.ss_sp = map_pages(16), .ss_size = 16 * PAGE, .ss_flags = AUTODISARM}, after;
+    CHECK(sigaltstack(&stack, NULL) == 0);
+    CHECK(sigaction(SIGUSR1, &(struct sigaction){.sa_handler = note_stack, .sa_flags = SA_ONSTACK}, NULL) == 0);
+    CHECK(raise(SIGUSR1) == 0 && stack_in_handler.ss_flags == SS_DISABLE);
+    CHECK(sigaltstack(&(stack_t){.ss_flags = SS_DISABLE}, &after) == 0);
+    CHECK(after.ss_sp == stack.ss_sp && after.ss_flags == AUTODISARM);
+}
+
+static int status_of(pid_t child) {
+    int status;
+    CHECK(waitpid(child, &status, 0) == child);
+    return status;
+}
+
+static char *stack_floor;
+
+/* This leaves room for its own calls, but not for another frame. */
+static void signal_again_near_the_floor(int) {
+    char *volatile filler = alloca((char *)__builtin_frame_address(0) - stack_floor - 512);
+    (void)filler;
+    syscall(SYS_tkill, gettid(), SIGUSR2);
+}
+
+static void signal_frame_stays_within_its_stack(void) {
+    pid_t child = fork();
+    if (child == 0) {
+        setrlimit(RLIMIT_CORE, &(struct rlimit){0});
+        stack_floor = map_pages(32) + 16 * PAGE;
+        sigaltstack(&(stack_t){.ss_sp = stack_floor, .ss_size = 16 * PAGE}, NULL);
+        struct sigaction action = {.sa_handler = signal_again_near_the_floor, .sa_flags = SA_ONSTACK};
+        sigaction(SIGUSR1, &action, NULL);
+        signal(SIGUSR2, note_signal);
+        signal(SIGSEGV, SIG_DFL);
+        syscall(SYS_tkill, gettid(), SIGUSR1);
+        _exit(0);
+    }
+    CHECK(WTERMSIG(status_of(child)) == SIGSEGV);
+}
+
+/* SciFS warns of mlock. */
+static void warnings_stay_out_of_data(void) {
+    int file = fileno(tmpfile());
+    pid_t child = fork();
+    if (child == 0) {
+        dup2(file, STDERR_FILENO);
+        mlock(&file, sizeof file);
+        _exit(0);
+    }
+    CHECK(status_of(child) == 0 && lseek(file, 0, SEEK_END) == 0);
+}
+
+static void thread_pointer_changes_without_a_call(void) {
+    long result = SYS_getpid, own, found = 12345;
+    __asm__ volatile("rdfsbase %1; wrfsbase %2; syscall; rdfsbase %2; wrfsbase %1"
+                     : "+a"(result), "=&r"(own), "+r"(found)
+                     :
+                     : "rcx", "r11");
+    CHECK(found == 12345);
+}
+
 static void coarse_clocks_never_run_backwards(void) {
     const clockid_t clocks[] = {CLOCK_REALTIME_COARSE, CLOCK_MONOTONIC_COARSE};
     for (size_t i = 0; i < 10 * COUNT(clocks); i++) {
@@ -288,7 +355,9 @@ int main(int, char **argv) {
         SCENARIO(signals), SCENARIO(pthreads), SCENARIO(loaded_libraries), SCENARIO(commands),
         SCENARIO(fork_copies_memory), SCENARIO(signals_do_not_shorten_file_transfers), SCENARIO(cpu_time),
         SCENARIO(own_files_in_proc), SCENARIO(cpu_timers_expire), SCENARIO(unwritable_signal_frame),
-        SCENARIO(coarse_clocks_never_run_backwards),
+        SCENARIO(coarse_clocks_never_run_backwards), SCENARIO(signal_stack_disarms_itself),
+        SCENARIO(signal_frame_stays_within_its_stack), SCENARIO(warnings_stay_out_of_data),
+        SCENARIO(thread_pointer_changes_without_a_call),
     };
     return run_scenarios(argv, scenarios, COUNT(scenarios), on_both_threads);
 }

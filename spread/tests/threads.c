@@ -6,7 +6,11 @@
 #include <sched.h>
 #include <semaphore.h>
 #include <signal.h>
+#include <spawn.h>
 #include <stdatomic.h>
+#include <sys/mman.h>
+#include <sys/resource.h>
+#include <sys/wait.h>
 #include <time.h>
 
 enum { NOBODY = 65534 };
@@ -170,6 +174,84 @@ static void own_timer(void) {
     take(&ready);
 }
 
+static char *map_ones(size_t bytes) {
+    char *memory = mmap(NULL, bytes, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
+    CHECK(memory != MAP_FAILED);
+    return memset(memory, 1, bytes);
+}
+
+static volatile char *watched;
+
+static void *keep_reading(void *) {
+    sem_post(&ready);
+    while (!is_over) CHECK(watched[0] == 1 && watched[MIB - 1] == 1);
+    return NULL;
+}
+
+/* Some programs move their code to huge pages in this way. */
+static void mapping_is_replaced_in_one_step(void) {
+    is_over = false;
+    watched = map_ones(MIB);
+    pthread_t reader = start(keep_reading);
+    take(&ready);
+    for (int round = 0; round < 5; round++) {
+        CHECK(mremap(map_ones(MIB), MIB, MIB, MREMAP_MAYMOVE | MREMAP_FIXED, watched) == watched);
+    }
+    is_over = true;
+    pthread_join(reader, NULL);
+}
+
+static void *sleep_until_woken(void *) {
+    sem_post(&ready);
+    take(&wakeup);
+    return NULL;
+}
+
+static void child_of_vfork_wakes_a_thread(void) {
+    sem_init(&wakeup, false, 0);
+    pthread_t sleeper = start(sleep_until_woken);
+    take(&ready);
+    /* The check also holds if the thread is not asleep yet. */
+    usleep(100000);
+    if (vfork() == 0) _exit(sem_post(&wakeup));
+    CHECK(wait(NULL) > 0 && pthread_join(sleeper, NULL) == 0);
+}
+
+/* Returns the previous limit. */
+static struct rlimit lower_limit(int resource, rlim_t value) {
+    struct rlimit limit;
+    CHECK(getrlimit(resource, &limit) == 0);
+    CHECK(setrlimit(resource, &(struct rlimit){value, limit.rlim_max}) == 0);
+    return limit;
+}
+
+static void shared_mapping_needs_no_descriptor(void) {
+    volatile char *page = mmap(NULL, PAGE, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
+    struct rlimit limit = lower_limit(RLIMIT_NOFILE, 3);
+    *page = 1;
+    CHECK(setrlimit(RLIMIT_NOFILE, &limit) == 0);
+}
+
+static void files_may_be_forbidden(void) {
+    struct rlimit limit = lower_limit(RLIMIT_FSIZE, 0);
+    CHECK(sysconf(_SC_NPROCESSORS_ONLN) > 0 && pthread_join(start(allocate), NULL) == 0);
+    CHECK(setrlimit(RLIMIT_FSIZE, &limit) == 0);
+}
+
+static void spawned_file_can_be_replaced(void) {
+    CHECK(system("cp $(command -v threads) spawned && cp /bin/false next") == 0);
+    pid_t child;
+    int status;
+    char *arguments[] = {"threads", "exec_of_removed_file", NULL};
+    CHECK(posix_spawn(&child, "spawned", NULL, NULL, arguments, environ) == 0);
+    CHECK(rename("next", "spawned") == 0 && waitpid(child, &status, 0) == child && status == 0);
+}
+
+static void exec_of_removed_file(void) {
+    closefrom(3);
+    execute(NULL);
+}
+
 static void *check_privileges(void *) {
     CHECK(!is_remote() && syscall(SYS_geteuid) == NOBODY);
     return NULL;
@@ -201,7 +283,10 @@ int main(int, char **argv) {
     const struct scenario scenarios[] = {
         SCENARIO(computation), SCENARIO(cpus), SCENARIO(exec_beside_remote_thread),
         SCENARIO(signal_for_the_process), SCENARIO(own_timer), SCENARIO(dropped_privileges),
-        SCENARIO(exec_after_first_thread), SCENARIO(smallest_stack),
+        SCENARIO(exec_after_first_thread), SCENARIO(smallest_stack), SCENARIO(mapping_is_replaced_in_one_step),
+        SCENARIO(child_of_vfork_wakes_a_thread), SCENARIO(shared_mapping_needs_no_descriptor),
+        SCENARIO(files_may_be_forbidden), SCENARIO(spawned_file_can_be_replaced),
+        SCENARIO(exec_of_removed_file),
     };
     sem_init(&ready, false, 0);
     return run_scenarios(argv, scenarios, COUNT(scenarios), on_main_thread);

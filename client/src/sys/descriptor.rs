@@ -7,13 +7,22 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, IntoRawFd, OwnedFd, RawFd};
 
 use rustix::fs::{AtFlags, StatxFlags};
 use rustix::io::Errno;
+use rustix::process::{Resource, getrlimit};
 use scifs_abi::INODE_BITS;
 
 const HIGH_NUMBER_MIN: RawFd = 900;
 
 /// Renumbers a descriptor if possible, since applications may rely on low numbers.
 pub(crate) fn move_to_high_number(file: OwnedFd) -> OwnedFd {
-    rustix::io::fcntl_dupfd_cloexec(&file, HIGH_NUMBER_MIN).unwrap_or(file)
+    duplicate_at_high_number(file.as_fd()).unwrap_or(file)
+}
+
+/// Returns a duplicate from 900 on, or else in the upper half of the numbers that `RLIMIT_NOFILE` allows.
+pub fn duplicate_at_high_number(file: BorrowedFd<'_>) -> Result<OwnedFd, Errno> {
+    rustix::io::fcntl_dupfd_cloexec(file, HIGH_NUMBER_MIN).or_else(|_| {
+        let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX).min(HIGH_NUMBER_MIN as u64);
+        rustix::io::fcntl_dupfd_cloexec(file, (limit / 2) as RawFd)
+    })
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -15,6 +15,7 @@ mod signals;
 mod userfault;
 
 pub use cancel::without_cancellation;
+pub use descriptor::duplicate_at_high_number;
 pub(crate) use descriptor::{Descriptor, Identity, move_to_high_number};
 pub(crate) use exit::on_successful_exit;
 pub use fork::is_vfork_child;

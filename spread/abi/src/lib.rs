@@ -48,6 +48,8 @@ pub struct Settings {
     pub cluster: Option<Cluster>,
     /// The user's `RLIMIT_STACK`, if the process had to be started with a lower one.
     pub stack_limit: Option<u64>,
+    /// The file that execve(2) has named. The caller's parent may rename or remove it once that call is over.
+    pub program_file: Option<i32>,
     pub options: Options,
 }
 

@@ -154,6 +154,7 @@ impl Runtime for Spread {
             endpoints: rank.endpoints.into(),
             cluster: None,
             stack_limit: None,
+            program_file: None,
             options: self.options.clone(),
         };
         let mut command = Command::new(&self.executable);

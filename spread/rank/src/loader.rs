@@ -6,22 +6,25 @@
 use std::ffi::{CString, OsStr, OsString};
 use std::fs::File;
 use std::io::{self, Read};
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
 
 use object::read::elf::{FileHeader, ProgramHeader};
 use object::{LittleEndian, Object, ObjectKind, elf};
-use rustix::fs::{Access, AtFlags, CWD, FileType};
+use rustix::fs::{Access, AtFlags, CWD, FileType, Mode, OFlags};
 use rustix::io::{Errno, Result};
 use scifs_client::program::ProgramKind;
 use scifs_omp_abi::{HOME_GATE, PAGE_BYTES, SETTINGS_VARIABLE};
 use zerocopy::IntoBytes;
 
-use crate::cpu::Context;
+use crate::cpu::{Call, Context};
 use crate::elf::Elf;
+use crate::memory::{self, KERNEL_ADDRESS};
 use crate::space::{Mapping, Space, WRITABLE};
-use crate::{memory, procfs};
+use crate::{procfs, report};
 
 /// `/proc/self/exe` leads nowhere once the first thread has exited.
 pub(crate) const OWN_EXECUTABLE: &str = "/proc/thread-self/exe";
@@ -57,7 +60,9 @@ pub(crate) enum KernelOnly {
 
 #[derive(Debug)]
 pub(crate) struct Program {
-    pub(crate) path: PathBuf,
+    /// The executable, and the name that it has had.
+    file: OwnedFd,
+    path: PathBuf,
     /// The path that was passed to execve(2).
     name: PathBuf,
     arguments: Vec<OsString>,
@@ -65,6 +70,24 @@ pub(crate) struct Program {
     interpreter: Option<Elf>,
     /// The program uses glibc's dynamic loader, and its threads are glibc's.
     can_preload: bool,
+}
+
+/// The executable of a running program. Its name may come to mean another file, or none.
+#[derive(Debug)]
+pub(crate) struct Executable {
+    pub(crate) path: PathBuf,
+    pub(crate) file: OwnedFd,
+    /// This stands in for `/proc/self/exe`.
+    pub(crate) link: PathBuf,
+    /// glibc's dynamic loader has been given the path, and has not opened it yet.
+    is_awaited: AtomicBool,
+}
+
+impl Executable {
+    /// Returns true only for the call with which the dynamic loader opens the file.
+    pub(crate) fn is_wanted_by_loader(&self, path: &[u8]) -> bool {
+        path == self.path.as_os_str().as_bytes() && self.is_awaited.swap(false, SeqCst)
+    }
 }
 
 /// Where a file has been loaded.
@@ -91,31 +114,34 @@ fn reveal(entry: OsString) -> OsString {
 }
 
 impl Program {
-    /// Finds the executable that runs a file.
+    /// Finds the executable that runs a file, which has been opened under a name.
     pub(crate) fn resolve(
         name: &Path,
+        mut file: OwnedFd,
         mut arguments: Vec<OsString>,
     ) -> std::result::Result<Self, ResolveError> {
         let mut path = name.to_owned();
         arguments.resize(arguments.len().max(1), OsString::new());
         for _ in 0..=SCRIPTS_MAX {
-            check_executable(&path)?;
+            let link = procfs::link_to(file.as_raw_fd());
+            check_executable(&link)?;
             let kernel_only = |reason| ResolveError::KernelOnly { path: path.clone(), reason };
-            if let Some(mut words) = script_command(&path).map_err(|_| kernel_only(KernelOnly::Unreadable))? {
+            if let Some(mut words) = script_command(&link).map_err(|_| kernel_only(KernelOnly::Unreadable))? {
                 if words[0].is_empty() {
                     return Err(Errno::NOEXEC.into());
                 }
                 arguments[0] = std::mem::replace(&mut path, words[0].clone().into()).into();
                 words.append(&mut arguments);
                 arguments = words;
+                file = open(&path)?;
                 continue;
             }
             let kind =
-                ProgramKind::inspect(&CString::new(path.as_os_str().as_bytes()).map_err(|_| Errno::INVAL)?);
+                ProgramKind::inspect(&CString::new(link.as_os_str().as_bytes()).map_err(|_| Errno::INVAL)?);
             let executable = match kind {
                 ProgramKind::Privileged => return Err(kernel_only(KernelOnly::Privileged)),
                 ProgramKind::Foreign => return Err(kernel_only(KernelOnly::Foreign)),
-                _ => open_loadable(&path).ok_or_else(|| kernel_only(KernelOnly::UnknownFormat))?,
+                _ => open_loadable(&link).ok_or_else(|| kernel_only(KernelOnly::UnknownFormat))?,
             };
             let mut interpreter = None;
             if let Some(path) = executable.interpreter() {
@@ -123,7 +149,8 @@ impl Program {
                 interpreter = Some(open_loadable(path).ok_or(Errno::LIBBAD)?);
             }
             return Ok(Self {
-                path: executable.path.clone(),
+                file,
+                path: link.read_link().unwrap_or(path),
                 name: name.into(),
                 arguments,
                 can_preload: kind == ProgramKind::Dynamic
@@ -133,6 +160,12 @@ impl Program {
             });
         }
         Err(Errno::LOOP.into())
+    }
+
+    pub(crate) fn into_executable(self) -> Executable {
+        let file = report::keep(&self.file);
+        let link = procfs::link_to(file.as_raw_fd());
+        Executable { path: self.path, file, link, is_awaited: self.can_preload.into() }
     }
 
     /// Returns the first state of the main thread. glibc's loader will preload `library`.
@@ -155,11 +188,12 @@ impl Program {
             ];
             let arguments: Vec<_> =
                 command.iter().map(OsString::from).chain(self.arguments[1..].iter().cloned()).collect();
-            return self.start(stack, &arguments, load_image(interpreter, space)?, None);
+            return self.start(stack, &arguments, load_image(interpreter, &interpreter.path, space)?, None);
         }
         space.omit_library();
-        let executable = load_image(&self.executable, space)?;
-        let interpreter = self.interpreter.as_ref().map(|elf| load_image(elf, space)).transpose()?;
+        let executable = load_image(&self.executable, &procfs::link_to(self.file.as_raw_fd()), space)?;
+        let interpreter =
+            self.interpreter.as_ref().map(|elf| load_image(elf, &elf.path, space)).transpose()?;
         self.start(stack, &self.arguments, executable, interpreter)
     }
 
@@ -204,11 +238,23 @@ impl Program {
     }
 }
 
+/// Takes hold of a file, even if the user may only execute it.
+pub(crate) fn open(path: &Path) -> Result<OwnedFd> {
+    rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())
+}
+
 fn check_executable(path: &Path) -> Result<()> {
     if !FileType::from_raw_mode(rustix::fs::stat(path)?.st_mode).is_file() {
         return Err(Errno::ACCESS);
     }
-    rustix::fs::accessat(CWD, path, Access::EXEC_OK, AtFlags::EACCESS)
+    rustix::fs::accessat(CWD, path, Access::EXEC_OK, AtFlags::EACCESS)?;
+    // Only the kernel knows whether somebody is still writing the file. Since Linux 6.8 it checks that before
+    // it reads the arguments, on which this call then fails.
+    let path = CString::new(path.as_os_str().as_bytes()).map_err(|_| Errno::INVAL)?;
+    match Call::new(libc::SYS_execve, &[path.as_ptr() as usize, KERNEL_ADDRESS]).make() {
+        Err(Errno::FAULT) => Ok(()),
+        result => result.map(drop),
+    }
 }
 
 /// Opens an ELF file if its segments can be mapped.
@@ -238,7 +284,7 @@ fn protection_of(segment: &Segment) -> i32 {
         .fold(0, |all, (_, protection)| all | protection)
 }
 
-fn load_image(elf: &Elf, space: &mut Space) -> Result<Image> {
+fn load_image(elf: &Elf, path: &Path, space: &mut Space) -> Result<Image> {
     let linked = elf.addresses();
     let start = if elf.parse().kind() == ObjectKind::Executable {
         space.map(Mapping::anonymous(linked.len(), libc::PROT_NONE).at(linked.start))?
@@ -256,7 +302,7 @@ fn load_image(elf: &Elf, space: &mut Space) -> Result<Image> {
         segment_table: 0,
         segments: header.e_phnum(LittleEndian).into(),
     };
-    let file = File::open(&elf.path).map_err(|_| Errno::ACCESS)?;
+    let file = File::open(path).map_err(|_| Errno::ACCESS)?;
     for segment in segments(elf, elf::PT_LOAD) {
         let address = bias.wrapping_add(segment.p_vaddr(LittleEndian) as usize);
         load_segment(segment, address, &file, space)?;

@@ -112,8 +112,10 @@ fn make_room(settings: &Settings) {
 }
 
 fn run_program(mut settings: Settings) -> ! {
-    let program = Program::resolve(&settings.options.program, std::env::args_os().collect())
-        .or_fail(&format!("run {}", settings.options.program.display()));
+    let name = &settings.options.program;
+    let operation = format!("run {}", name.display());
+    let file = settings.program_file.map_or_else(|| loader::open(name).or_fail(&operation), report::inherit);
+    let program = Program::resolve(name, file, std::env::args_os().collect()).or_fail(&operation);
     let actions = Actions::inherit();
     let signals = Signals::new(actions, cpu::take_over());
     vdso::map();
@@ -122,7 +124,6 @@ fn run_program(mut settings: Settings) -> ! {
     let peers = process::map_memory(&mut settings);
     let mut space = Space::new(&settings.options.library);
     let context = program.load(&mut space, &settings.options.library).or_fail("load the program");
-    let process = Process::new(settings, program.path.clone(), space, peers);
-    drop(program);
+    let process = Process::new(settings, program.into_executable(), space, peers);
     Thread::run_first(Box::leak(Box::new(process)), runner, context, signals)
 }

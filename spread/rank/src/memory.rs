@@ -35,6 +35,8 @@ pub(crate) const EXTENT_BYTES: usize = 2 << 20;
 const FUTEX_TABLE_OFFSET: usize = EXTENT_BYTES;
 pub(crate) const FUTEX_TABLE_WORDS: usize = EXTENT_BYTES / size_of::<u64>();
 pub(crate) const WINDOW_OFFSET: usize = 2 * EXTENT_BYTES;
+/// No system call accepts a pointer to this address.
+pub(crate) const KERNEL_ADDRESS: usize = 1 << 63;
 /// The kernel's limit on an argument of execve(2).
 const TEXT_BYTES_MAX: usize = 128 << 10;
 const _: () = assert!(size_of::<Board>() <= FUTEX_TABLE_OFFSET);
@@ -69,6 +71,8 @@ pub(crate) struct ClusterFile {
 pub(crate) enum FileError {
     #[error("cannot open {0}: {1}")]
     Open(PathBuf, std::io::Error),
+    #[error("`ulimit -f` is too low for the file with the program's memory")]
+    Limit,
     #[error("cannot map the program's memory: {0}")]
     Map(#[from] scifs_client::Error),
     #[error("the fast path is required, but {0}; see `scifs doctor`")]
@@ -84,6 +88,9 @@ struct Part {
 
 impl ClusterFile {
     pub(crate) fn create(path: PathBuf, bytes: usize) -> std::result::Result<Self, FileError> {
+        if !may_have_file_of(bytes) {
+            return Err(FileError::Limit);
+        }
         let create = || {
             let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
             // The compiler inlines atomic instructions, which need strict pages. Replicas would be of no use,
@@ -286,6 +293,26 @@ impl Shared {
         self.parts().find_map(|mut part| part.addresses.nth(offset.checked_sub(part.offset)?))
     }
 
+    /// Returns false in a forked child, and in a child process that has no threads.
+    pub(crate) fn is_on_cluster(&self) -> bool {
+        self.with_backing(|backing| matches!(backing, Backing::Cluster(_)))
+    }
+
+    /// Returns the first pages of a range that may hold more than zeros. Reading a hole would fill it.
+    pub(crate) fn next_data(&self, addresses: Range<usize>) -> Result<Option<Range<usize>>> {
+        let Some(offset) = self.offset_of(addresses.start).filter(|_| !addresses.is_empty()) else {
+            return Ok(None);
+        };
+        let address = |found: usize| addresses.start + (found - offset);
+        self.with_backing(|backing| match backing.file() {
+            Some(file) => {
+                let data = next_data(file, offset..offset + addresses.len())?;
+                Ok(data.map(|data| address(data.start)..address(data.end)))
+            }
+            None => Ok(Some(addresses.clone())),
+        })
+    }
+
     /// Zeroes whole pages, whatever their protection, and frees their memory if they are many.
     pub(crate) fn zero(&self, addresses: Range<usize>) {
         if addresses.is_empty() {
@@ -391,6 +418,11 @@ pub(crate) fn is_shared(address: usize) -> bool {
 pub(crate) fn is_limited() -> bool {
     let limits = [Resource::As, Resource::Data].map(|resource| getrlimit(resource).current);
     limits.into_iter().flatten().any(|bytes| bytes <= shared().bytes() as u64)
+}
+
+/// Returns false if the kernel would send SIGXFSZ for a file of this size.
+pub(crate) fn may_have_file_of(bytes: usize) -> bool {
+    getrlimit(Resource::Fsize).current.is_none_or(|limit| bytes as u64 <= limit)
 }
 
 pub(crate) fn fail_unavailable() -> ! {

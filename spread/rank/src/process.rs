@@ -3,7 +3,6 @@
 use std::fs::File;
 use std::hash::{BuildHasher, RandomState};
 use std::io::Write;
-use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Mutex, OnceLock};
@@ -16,6 +15,7 @@ use crate::cpu::{self, Call};
 use crate::cpus::{self, Cpus};
 use crate::futex::{Table, Wake};
 use crate::link::Key;
+use crate::loader::Executable;
 use crate::lock;
 use crate::meetings::Meetings;
 use crate::memory::{self, Backing, ClusterFile};
@@ -28,7 +28,7 @@ use crate::space::Space;
 #[derive(Debug)]
 pub(crate) struct Process {
     pub(crate) settings: Settings,
-    pub(crate) executable: PathBuf,
+    pub(crate) executable: Executable,
     pub(crate) space: Mutex<Space>,
     pub(crate) cpus: Cpus,
     pub(crate) seats: Seats,
@@ -98,7 +98,12 @@ fn cluster(settings: &Settings) -> &Cluster {
 }
 
 impl Process {
-    pub(crate) fn new(settings: Settings, executable: PathBuf, space: Space, peers: Option<Peers>) -> Self {
+    pub(crate) fn new(
+        settings: Settings,
+        executable: Executable,
+        space: Space,
+        peers: Option<Peers>,
+    ) -> Self {
         let cpus = &cluster(&settings).cpus;
         Self {
             executable,
@@ -156,7 +161,9 @@ impl Process {
                     lock(&self.space).restore_protections();
                     self.peers.get_or_init(|| peers);
                 }
-                Err(error) => report::say(&format!("{} stays on rank 0: {error}", self.executable.display())),
+                Err(error) => {
+                    report::say(&format!("{} stays on rank 0: {error}", self.executable.path.display()))
+                }
             }
         }
         if let Some(peers) = self.peers()
@@ -215,8 +222,11 @@ impl Process {
         }
         if !self.settings.is_first_process() {
             // The job may have ended already, and then nobody wants to know.
-            let file = File::options().append(true).open(&self.settings.job_file);
-            let _ = file.and_then(|mut file| file.write_all(&remote_work.to_ne_bytes()));
+            if memory::may_have_file_of(memory::shared().bytes())
+                && let Ok(mut file) = File::options().append(true).open(&self.settings.job_file)
+            {
+                let _ = file.write_all(&remote_work.to_ne_bytes());
+            }
         } else if report::CONSOLE.is_terminal() {
             let work = seconds(remote_work + self.records().iter().sum::<i64>()) + home_user_seconds();
             let elapsed = seconds(clocks::now() - cluster(&self.settings).started);

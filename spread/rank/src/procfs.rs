@@ -4,15 +4,17 @@ use std::ffi::CStr;
 use std::fs::{self, File};
 use std::io;
 use std::ops::Range;
-use std::os::fd::{AsRawFd, IntoRawFd, OwnedFd};
+use std::os::fd::{AsRawFd, IntoRawFd, OwnedFd, RawFd};
 use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
 
 use rustix::fs::{MemfdFlags, memfd_create};
-use rustix::io::DupFlags;
-use scifs_omp_abi::HOME_GATE;
+use rustix::io::{DupFlags, Errno};
+use scifs_omp_abi::{HOME_GATE, PAGE_BYTES};
 use zerocopy::IntoBytes;
 
-use crate::{cpu, memory, vdso};
+use crate::cpu::{self, Call};
+use crate::{memory, report, vdso};
 
 /// The entries of the auxiliary vector that the program shares with this process. It does not get the
 /// kernel's vDSO, which the other ranks lack.
@@ -38,6 +40,11 @@ pub(crate) fn names(path: &CStr, name: &str) -> bool {
     file == name && (matches!(process, "self" | "thread-self") || process.parse() == Ok(std::process::id()))
 }
 
+/// Returns a path that leads to an open file.
+pub(crate) fn link_to(file: RawFd) -> PathBuf {
+    format!("/proc/thread-self/fd/{file}").into()
+}
+
 /// Returns the addresses of each of the program's mappings, and its line in `maps`.
 fn mappings() -> io::Result<Vec<(Range<usize>, String)>> {
     let parse = |line: &str| {
@@ -54,11 +61,14 @@ fn mappings() -> io::Result<Vec<(Range<usize>, String)>> {
 
 /// Names the mapping at an address, if there is one and only rank 0 has it.
 pub(crate) fn real_mapping(address: usize) -> Option<String> {
-    if memory::is_shared(address) {
+    // This needs no descriptor, of which the program may have left none.
+    let probe = Call::new(libc::SYS_msync, &[address - address % PAGE_BYTES, 1, libc::MS_ASYNC as usize]);
+    if address >= HOME_GATE || memory::is_shared(address) || probe.make().is_err() {
         return None;
     }
-    let (_, line) = mappings().ok()?.into_iter().find(|(range, _)| range.contains(&address))?;
-    Some(line.find('/').map_or("anonymous memory", |start| &line[start..]).into())
+    let found = mappings().unwrap_or_default().into_iter().find(|(range, _)| range.contains(&address));
+    let name = |line: &str| line.find('/').map_or("anonymous memory", |start| &line[start..]).into();
+    Some(found.map_or_else(|| "some memory".into(), |(_, line)| name(&line)))
 }
 
 /// Returns a descriptor of a version of `maps` that names the libraries, which threadpoolctl looks for there.
@@ -89,11 +99,17 @@ pub(crate) fn open_auxv() -> io::Result<usize> {
 }
 
 pub(crate) fn open_with(contents: &[u8]) -> io::Result<usize> {
+    if !memory::may_have_file_of(contents.len()) {
+        report::warn(
+            "a file in /proc or /sys cannot be opened, because `ulimit -f` is too low for its replacement",
+        );
+        return Err(Errno::FBIG.into());
+    }
     let file = File::from(memfd_create("proc", MemfdFlags::CLOEXEC)?);
     file.write_all_at(contents, 0)?;
     // The real files are read-only. The first descriptor is kept, because it has the lowest free number.
     let mut file = OwnedFd::from(file);
-    if let Ok(read_only) = File::open(format!("/proc/thread-self/fd/{}", file.as_raw_fd())) {
+    if let Ok(read_only) = File::open(link_to(file.as_raw_fd())) {
         rustix::io::dup3(read_only, &mut file, DupFlags::CLOEXEC)?;
     }
     Ok(file.into_raw_fd() as usize)

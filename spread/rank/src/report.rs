@@ -5,15 +5,16 @@
 use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::io::{Cursor, Write};
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
-use std::sync::Mutex;
+use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::sync::atomic::AtomicI32;
 use std::sync::atomic::Ordering::SeqCst;
+use std::sync::{Mutex, OnceLock};
+
+use rustix::stdio::stderr;
+use scifs_client::sys::duplicate_at_high_number;
 
 use crate::lock;
 
-/// Programs rely on low numbers being theirs. The client library uses the same range.
-const OWN_NUMBER_MIN: RawFd = 900;
 /// A program can cause warnings with many different texts.
 const WARNINGS_MAX: usize = 32;
 const REASON_BYTES_MAX: usize = 1024;
@@ -22,6 +23,8 @@ const PREFIX: &str = "scifs spread: ";
 /// The descriptors that the program must not close.
 static OWN_DESCRIPTORS: Mutex<BTreeSet<RawFd>> = Mutex::new(BTreeSet::new());
 static SAID: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+/// The device and the inode of the standard error with which the process was started.
+static FIRST_STDERR: OnceLock<Option<(u64, u64)>> = OnceLock::new();
 
 /// Where messages go.
 #[derive(Debug)]
@@ -34,17 +37,11 @@ pub(crate) static LAUNCHER: Outlet = Outlet(AtomicI32::new(NO_PIPE));
 const NO_PIPE: RawFd = -1;
 
 /// Returns a duplicate of a descriptor that is out of the program's way, and that it cannot close.
-pub(crate) fn keep(original: &impl AsRawFd) -> OwnedFd {
-    for lowest in [OWN_NUMBER_MIN, libc::STDERR_FILENO + 1] {
-        // SAFETY: the call takes no pointers.
-        let copy = unsafe { libc::fcntl(original.as_raw_fd(), libc::F_DUPFD_CLOEXEC, lowest) };
-        if copy >= 0 {
-            lock(&OWN_DESCRIPTORS).insert(copy);
-            // SAFETY: the descriptor is new.
-            return unsafe { OwnedFd::from_raw_fd(copy) };
-        }
-    }
-    fail("cannot duplicate a descriptor; raise `ulimit -n`")
+pub(crate) fn keep(original: &impl AsFd) -> OwnedFd {
+    let copy = duplicate_at_high_number(original.as_fd())
+        .unwrap_or_else(|_| fail("cannot duplicate a descriptor; raise `ulimit -n`"));
+    lock(&OWN_DESCRIPTORS).insert(copy.as_raw_fd());
+    copy
 }
 
 /// Notes that a descriptor of [`keep`] is about to be closed.
@@ -59,7 +56,7 @@ pub(crate) fn inherit(number: RawFd) -> OwnedFd {
 }
 
 impl Outlet {
-    fn open(&self, original: &impl AsRawFd) {
+    fn open(&self, original: &impl AsFd) {
         self.0.store(std::os::fd::IntoRawFd::into_raw_fd(keep(original)), SeqCst);
     }
 
@@ -74,15 +71,27 @@ impl Outlet {
 
     /// Writes a text, or loses it if nobody is reading.
     pub(crate) fn write(&self, text: &str) {
+        if self.number() == libc::STDERR_FILENO && !has_first_stderr() {
+            return;
+        }
         // SAFETY: the buffer is valid.
         unsafe { libc::write(self.number(), text.as_ptr().cast(), text.len()) };
     }
 }
 
+/// A program that has closed its standard error may have got the same number for a file with its data.
+fn has_first_stderr() -> bool {
+    let present = rustix::fs::fstat(stderr()).ok().map(|status| (status.st_dev, status.st_ino));
+    *FIRST_STDERR.get_or_init(|| present) == present && present.is_some()
+}
+
 pub(crate) fn open(pipe: Option<RawFd>) {
+    let has_stderr = has_first_stderr();
     if let Some(pipe) = pipe {
         LAUNCHER.open(&inherit(pipe));
-        CONSOLE.open(&libc::STDERR_FILENO);
+        if has_stderr {
+            CONSOLE.open(&stderr());
+        }
     }
     std::panic::set_hook(Box::new(|panic| fail(format!("internal error: {panic}").replace('\n', " "))));
 }
@@ -90,10 +99,8 @@ pub(crate) fn open(pipe: Option<RawFd>) {
 /// Keeps the present standard error for messages. A child process does that only once it has threads, because
 /// a daemon that closes its own must not keep the caller's pipe open.
 pub(crate) fn keep_console() {
-    // SAFETY: the call takes no pointers.
-    let is_open = unsafe { libc::fcntl(libc::STDERR_FILENO, libc::F_GETFD) } >= 0;
-    if is_open && CONSOLE.number() == libc::STDERR_FILENO {
-        CONSOLE.open(&libc::STDERR_FILENO);
+    if CONSOLE.number() == libc::STDERR_FILENO && has_first_stderr() {
+        CONSOLE.open(&stderr());
     }
 }
 
@@ -110,9 +117,9 @@ pub(crate) fn lock_for_fork() -> impl Sized {
     (lock(&SAID), lock(&OWN_DESCRIPTORS))
 }
 
-/// Lets go of the job in a forked child, which may outlive it.
-pub(crate) fn leave_job() {
-    for number in std::mem::take(&mut *lock(&OWN_DESCRIPTORS)) {
+/// Lets go of the job in a forked child, which may outlive it. It keeps only its executable.
+pub(crate) fn leave_job(executable: RawFd) {
+    for number in lock(&OWN_DESCRIPTORS).extract_if(.., |number| *number != executable) {
         // SAFETY: the child never uses or drops the owners, except in the client library, which tolerates
         // this.
         unsafe { libc::close(number) };

@@ -14,13 +14,13 @@ use super::mirror::{self, Allocator, Buffer, Mirror};
 use super::pace::{Pace, STEP_BYTES, Write};
 use super::parameter::{Flow, Length, Parameter, Region, Written, int, unsigned};
 use crate::cpu::{Call, KICK, bit};
-use crate::{memory, procfs};
+use crate::memory::{self, KERNEL_ADDRESS};
+use crate::procfs;
 
 /// The kernel's limit for one read or write.
 const TRANSFER_BYTES_MAX: usize = 0x7fff_f000;
 /// The kernel rejects data that extends beyond this address without looking at it.
 const USER_END: usize = (1 << 47) - PAGE_BYTES;
-const KERNEL_ADDRESS: usize = 1 << 63;
 const PIECES_MAX: usize = libc::UIO_MAXIOV as usize;
 /// This is far more than `net.core.optmem_max` usually allows.
 const CONTROL_BYTES_MAX: usize = 1 << 20;

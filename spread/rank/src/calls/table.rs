@@ -140,8 +140,8 @@ fn files(call: &Call) -> Option<Vec<Parameter>> {
         SYS_rename | SYS_link | SYS_symlink => vec![Text, Text],
         SYS_renameat | SYS_renameat2 | SYS_linkat => vec![Value, Text, Value, Text],
         SYS_symlinkat => vec![Text, Value, Text],
-        SYS_readlink => vec![Text, result_bytes(int(argument[2]))],
-        SYS_readlinkat => vec![Value, Text, result_bytes(int(argument[3]))],
+        SYS_readlink => vec![Path, result_bytes(int(argument[2]))],
+        SYS_readlinkat => vec![Value, Path, result_bytes(int(argument[3]))],
         SYS_getcwd => vec![result_bytes(argument[1])],
         SYS_name_to_handle_at => {
             let is_unique = argument[4] as u32 & kernel::AT_HANDLE_MNT_ID_UNIQUE != 0;

@@ -12,7 +12,7 @@ use super::pages::Original;
 use super::{Space, WRITABLE};
 use crate::cpu::Call;
 use crate::elf::Elf;
-use crate::{memory, report};
+use crate::{memory, procfs, report};
 
 /// The kernel's `TASK_SIZE`.
 const ADDRESSES_END: usize = (1 << 47) - PAGE_BYTES;
@@ -50,7 +50,7 @@ impl Mapping {
     }
 
     fn path(&self) -> PathBuf {
-        format!("/proc/thread-self/fd/{}", self.file as i32).into()
+        procfs::link_to(self.file as i32)
     }
 
     fn make_real(&self) -> Result<usize> {
@@ -108,6 +108,17 @@ fn refuse_mixing() -> Errno {
 }
 
 impl Space {
+    /// Returns whether a call may put other data in the place of some that threads are using. The kernel does
+    /// that in one step, but a copy takes many.
+    pub(crate) fn replaces_data(call: Call) -> bool {
+        let flags = call.arguments[3] as i32;
+        match call.number {
+            libc::SYS_mmap => flags & (libc::MAP_FIXED | libc::MAP_ANONYMOUS) == libc::MAP_FIXED,
+            libc::SYS_mremap => flags & (libc::MREMAP_FIXED | libc::MREMAP_DONTUNMAP) != 0,
+            _ => false,
+        }
+    }
+
     pub(crate) fn perform(&mut self, call: Call) -> Result<usize> {
         let [address, bytes, third, flags, file, offset] = call.arguments;
         let done = |()| 0;

@@ -245,10 +245,14 @@ fn span(first: Range<usize>, second: Range<usize>) -> Range<usize> {
 /// Copies pages to zeroed ones. Those that hold only zeros are skipped, so that they take no memory.
 fn copy_data(from: &Range<usize>, to: usize) -> Result<()> {
     let mut page = [0; PAGE_BYTES];
-    for offset in (0..from.len()).step_by(PAGE_BYTES) {
-        memory::read_bytes(from.start + offset, &mut page)?;
-        if page != [0; PAGE_BYTES] {
-            memory::write(to + offset, &page)?;
+    let mut next = from.start;
+    while let Some(data) = memory::shared().next_data(next..from.end)? {
+        next = data.end;
+        for address in data.step_by(PAGE_BYTES) {
+            memory::read_bytes(address, &mut page)?;
+            if page != [0; PAGE_BYTES] {
+                memory::write(to + (address - from.start), &page)?;
+            }
         }
     }
     Ok(())

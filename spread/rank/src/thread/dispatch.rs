@@ -2,7 +2,8 @@
 
 #![allow(non_upper_case_globals)]
 
-use std::os::unix::ffi::OsStrExt;
+use std::fs::File;
+use std::os::fd::IntoRawFd;
 use std::sync::atomic::Ordering::Relaxed;
 
 #[allow(clippy::wildcard_imports)]
@@ -11,6 +12,7 @@ use rustix::io::{Errno, Result};
 use scifs_omp_abi::{PAGE_BYTES, call};
 
 use super::Thread;
+use super::pause::Pause;
 use crate::cpu::{self, Call, RESTART};
 use crate::link::Key;
 use crate::space::Space;
@@ -48,8 +50,7 @@ impl Thread {
     fn dispatch(&mut self, request: Call) -> Result<usize> {
         let [first, second, third, fourth, ..] = request.arguments;
         let process = self.process;
-        let pass_on = || calls::pass_on(request, &process.executable);
-        let names = |path, name| memory::read_text(path).is_ok_and(|path| procfs::names(&path, name));
+        let pass_on = || calls::pass_on(request, &process.executable.link);
         let done = |()| 0;
         match request.number {
             call::BOARD..=call::FAIL => self.answer_library(request),
@@ -58,7 +59,7 @@ impl Thread {
             _ if calls::is_transfer(&request) => calls::transfer(request, &mut self.buffer),
 
             SYS_brk | SYS_mmap | SYS_munmap | SYS_mremap | SYS_mprotect | SYS_madvise | SYS_msync
-            | SYS_shmat => self.change_space(|space| space.perform(request)),
+            | SYS_shmat => self.change_space(Space::replaces_data(request), |space| space.perform(request)),
             SYS_mlock | SYS_mlock2 | SYS_munlock if !memory::is_shared(first) => request.make(),
             SYS_mlock | SYS_mlock2 | SYS_mlockall => {
                 report::warn("mlock has no effect: pages can still move to other nodes and their disks");
@@ -74,7 +75,7 @@ impl Thread {
                          threads and system calls fail; limit the cluster's memory= instead",
                     );
                 }
-                self.change_space(Space::grow_stack).and(result)
+                self.change_space(false, Space::grow_stack).and(result)
             }
             SYS_clock_gettime | SYS_getrusage | SYS_times => {
                 let result = pass_on()?;
@@ -162,8 +163,10 @@ impl Thread {
             SYS_prctl if matches!(first as i32, PR_GET_AUXV | PR_SET_SECCOMP | PR_SET_VMA) => {
                 Err(Errno::INVAL)
             }
-            SYS_readlink if names(first, "exe") => self.name_executable(second, third),
-            SYS_readlinkat if names(second, "exe") => self.name_executable(third, fourth),
+            SYS_prctl if first as i32 == PR_SET_DUMPABLE && second == 0 && process.settings.size > 1 => {
+                report::warn("PR_SET_DUMPABLE does not hide the memory from this user's other processes");
+                pass_on()
+            }
 
             // With these, the kernel would access the memory later, or they would affect only one rank.
             // Programs expect that a kernel may lack them.
@@ -193,8 +196,9 @@ impl Thread {
         }
     }
 
-    fn change_space<T>(&self, change: impl FnOnce(&mut Space) -> T) -> T {
+    fn change_space<T>(&self, needs_pause: bool, change: impl FnOnce(&mut Space) -> T) -> T {
         let mut space = lock(&self.process.space);
+        let _pause = (needs_pause && self.seat.is_some()).then(|| Pause::begin(self.peers(), &space));
         let result = change(&mut space);
         if let Some(peers) = self.peers() {
             peers.send_protections(&mut space);
@@ -202,10 +206,13 @@ impl Thread {
         result
     }
 
-    /// Opens a replacement for a file in which the kernel would describe this executable or this machine.
+    /// Opens a replacement for a file in which the kernel would describe this executable or this machine, or
+    /// for the program's executable.
     fn open_substitute(&self, path: usize) -> Option<Result<usize>> {
         let path = memory::read_text(path).ok()?;
-        let opened = if procfs::names(&path, "maps") {
+        let opened = if self.process.executable.is_wanted_by_loader(path.as_bytes()) {
+            File::open(&self.process.executable.link).map(|file| file.into_raw_fd() as usize)
+        } else if procfs::names(&path, "maps") {
             let space = lock(&self.process.space);
             procfs::open_maps(|address| space.source(address))
         } else if procfs::names(&path, "auxv") {
@@ -231,7 +238,7 @@ impl Thread {
         let before = privileges()?;
         // The file may be out of reach afterwards.
         let key = Key::read(&self.process.settings.job_file).ok();
-        let result = calls::pass_on(request, &self.process.executable)?;
+        let result = calls::pass_on(request, &self.process.executable.link)?;
         let is_confined = matches!(request.number, SYS_chroot | SYS_pivot_root);
         if is_confined || privileges()? != before {
             // A signal that has arrived waits for the end of the call.
@@ -239,12 +246,6 @@ impl Thread {
             self.process.retire(key, self.seat.is_none());
         }
         Ok(result)
-    }
-
-    fn name_executable(&self, buffer: usize, room: usize) -> Result<usize> {
-        let path = self.process.executable.as_os_str().as_bytes();
-        let length = path.len().min(room);
-        memory::write(buffer, &path[..length]).map(|()| length)
     }
 
     fn answer_library(&mut self, request: Call) -> Result<usize> {

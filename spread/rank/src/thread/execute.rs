@@ -1,11 +1,13 @@
 //! execve(2). The job continues with the new program, so that a script can prepare for it.
 
 use std::ffi::OsStr;
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-use rustix::io::{Errno, Result};
+use rustix::io::{Errno, FdFlags, Result, fcntl_setfd};
 use rustix::process::{Resource, getrlimit};
+use scifs_client::sys::duplicate_at_high_number;
 use scifs_omp_abi::{SETTINGS_VARIABLE, Settings};
 
 use super::Thread;
@@ -17,16 +19,21 @@ use crate::{memory, procfs, report};
 impl Thread {
     pub(super) fn execute(&mut self, path: usize, arguments: usize, environment: usize) -> Result<usize> {
         let path = memory::read_text(path)?;
-        let path = if procfs::names(&path, "exe") {
-            &self.process.executable
-        } else {
-            Path::new(OsStr::from_bytes(path.as_bytes()))
-        };
+        let name = Path::new(OsStr::from_bytes(path.as_bytes()));
+        let path = if procfs::names(&path, "exe") { &self.process.executable.link } else { name };
         let arguments = read_texts(arguments)?;
         let environment = read_texts(environment)?;
-        let Some(settings) = self.settings_for(path)? else {
+        let Some(file) = self.open_for_runtime(path)? else {
             return self.replace_process(path, &arguments, &environment);
         };
+        let is_first = self.seat.is_some() && self.process.settings.is_first_process();
+        let mut settings = Settings {
+            report: is_first.then(|| report::LAUNCHER.number()),
+            stack_limit: None,
+            program_file: Some(file.as_raw_fd()),
+            ..self.process.settings.clone()
+        };
+        settings.options.program = name.into();
         let json = serde_json::to_string(&settings).map_err(|_| Errno::ILSEQ)?;
         let mut environment: Vec<_> = environment.into_iter().map(loader::hide_from_own_loader).collect();
         environment.insert(0, format!("{SETTINGS_VARIABLE}={json}").into_bytes());
@@ -41,8 +48,8 @@ impl Thread {
         set_pipe_flags(libc::FD_CLOEXEC).and(result)
     }
 
-    /// Returns the settings with which this executable runs a program, or `None` if the kernel should run it.
-    fn settings_for(&self, program: &Path) -> Result<Option<Settings>> {
+    /// Returns a descriptor of a program that survives execve(2), or `None` if the kernel should run it.
+    fn open_for_runtime(&self, program: &Path) -> Result<Option<OwnedFd>> {
         let process = self.process;
         let is_child = self.seat.is_none();
         if process.is_retired() || (is_child && !process.is_wrapper()) {
@@ -52,7 +59,13 @@ impl Thread {
             report::warn(&format!("a program runs without the other ranks: {reason}"));
             Ok(None)
         };
-        match Program::resolve(program, Vec::new()) {
+        if !Path::new(OWN_EXECUTABLE).exists() {
+            return stays(&"/proc is not mounted");
+        }
+        let Ok(file) = duplicate_at_high_number(loader::open(program)?.as_fd()) else {
+            return stays(&"`ulimit -n` is too low");
+        };
+        match Program::resolve(program, file.try_clone().map_err(|_| Errno::MFILE)?, Vec::new()) {
             Ok(_) => {}
             Err(ResolveError::Failed(errno)) => return Err(errno),
             // A shell tries a script without #! in this way. Scripts also call tools such as sudo.
@@ -63,23 +76,13 @@ impl Thread {
             }
             Err(error) => return stays(&error),
         }
-        // fexecve(3) uses such a name. The descriptor may be closed before the new rank can load the file.
-        if program.starts_with("/proc/self/fd") || program.starts_with("/dev/fd") {
-            return stays(&"it is named by a descriptor; pass its path to execve");
-        }
         let is_limited =
             |resource| getrlimit(resource).current.is_some_and(|it| it <= memory::shared().bytes() as u64);
         if is_limited(Resource::Fsize) || is_limited(Resource::As) {
             return stays(&"`ulimit -f` or `ulimit -v` is too low");
         }
-        if !Path::new(OWN_EXECUTABLE).exists() {
-            return stays(&"/proc is not mounted");
-        }
-        let is_first = !is_child && process.settings.is_first_process();
-        let report = is_first.then(|| report::LAUNCHER.number());
-        let mut settings = Settings { report, stack_limit: None, ..process.settings.clone() };
-        settings.options.program = program.into();
-        Ok(Some(settings))
+        fcntl_setfd(&file, FdFlags::empty())?;
+        Ok(Some(file))
     }
 
     fn replace_process(

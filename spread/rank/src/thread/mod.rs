@@ -3,6 +3,7 @@
 
 mod dispatch;
 mod execute;
+mod pause;
 mod spawn;
 mod sync;
 mod times;

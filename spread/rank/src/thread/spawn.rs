@@ -4,15 +4,16 @@
 
 use std::ffi::{c_int, c_void};
 use std::io;
+use std::os::fd::AsRawFd;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::mpsc;
 
 use rustix::io::{Errno, Result};
 
 use super::Thread;
+use super::pause::Pause;
 use crate::report::{self, OrFail};
 use crate::runners::{self, Runner};
-use crate::wire::Order;
 use crate::{cpu, lock, memory};
 
 /// The flags of clone(2) for a thread and for vfork(2), and those that any kind of child may have.
@@ -118,19 +119,12 @@ impl Thread {
 
     /// Shared pages cannot be copied on write, so the child gets a copy of all of them at once.
     fn fork(&self) -> Result<usize> {
-        // No thread can leave rank 0, or fork too, until the space is unlocked.
         let mut space = lock(&self.process.space);
-        let peers = self.peers().filter(|peers| peers.has_threads());
-        runners::pause();
-        if let Some(peers) = peers {
-            peers.ask_all(&Order::Pause);
-        }
+        let mut pause = Pause::begin(self.peers(), &space);
         let snapshots = memory::shared().snapshot();
-        for peer in peers.iter().flat_map(|peers| peers.iter()) {
-            peer.tell(Order::Resume);
-        }
+        pause.resume_other_ranks();
         let forked = snapshots.and_then(|snapshots| Ok((self.fork_with_locks()?, snapshots)));
-        runners::resume();
+        drop(pause);
         let (id, snapshots) = forked.inspect_err(|errno| {
             report::warn(&format!(
                 "fork cannot copy the program's memory to the machine of rank 0: {errno}; use posix_spawn or \
@@ -140,7 +134,7 @@ impl Thread {
         if id == 0 {
             runners::registry().clear();
             memory::shared().replace_by(snapshots);
-            report::leave_job();
+            report::leave_job(self.process.executable.file.as_raw_fd());
             memory::board().is_spread.store(false, SeqCst);
             space.protect_again();
         }

@@ -16,8 +16,13 @@ fn owner(word: u32) -> u32 {
 }
 
 impl Thread {
+    /// Returns whether other ranks may use this thread's futexes. That includes the child of a vfork.
+    fn shares_futexes(&self) -> bool {
+        self.peers().is_some() || memory::shared().is_on_cluster()
+    }
+
     pub(super) fn futex(&self, call: Call) -> Result<usize> {
-        if self.peers().is_none() {
+        if !self.shares_futexes() {
             return futex::pass_on(call);
         }
         match Operation::of(call) {
@@ -32,7 +37,7 @@ impl Thread {
 
     fn wake(&self, wake: Wake) -> u32 {
         let woken = wake.perform();
-        let rest = wake.after(woken).filter(|_| self.peers().is_some());
+        let rest = wake.after(woken).filter(|_| self.shares_futexes());
         woken + rest.map_or(0, |rest| self.process.wake(rest, 0))
     }
 

@@ -153,6 +153,50 @@ fn program_is_spread_again_after_an_exec_without_the_first_thread() {
 }
 
 #[test]
+fn program_that_is_still_being_written_fares_as_it_does_natively() {
+    let hosts = Hosts::new("busy-text");
+    install_script(&hosts, "cp /bin/true /tmp/new; /tmp/new 3>>/tmp/new 2>&1 || echo $?; /tmp/new");
+    // Older kernels do not tell, and the program then runs.
+    let release = rustix::system::uname().release().to_str().unwrap().to_owned();
+    let version: Vec<u32> = release.split(['.', '-']).take(2).map(|part| part.parse().unwrap()).collect();
+    let expected = if version >= vec![6, 8] { hosts.run_natively(1, "wrapper") } else { String::new() };
+    assert_eq!(hosts.run("wrapper", 0).stdout, expected);
+}
+
+#[test]
+fn program_is_not_affected_by_changes_to_its_name() {
+    let hosts = with_threads(Hosts::new("replaced"));
+    hosts.assert_native_output("", SPREAD, "threads spawned_file_can_be_replaced");
+}
+
+#[test]
+fn remote_threads_notice_nothing_of_remapping_and_vfork() {
+    let line = "threads mapping_is_replaced_in_one_step child_of_vfork_wakes_a_thread";
+    with_threads(Hosts::new("remapping")).assert_native_output("", REMOTE, line);
+}
+
+#[test]
+fn low_resource_limits_do_no_harm() {
+    let hosts = with_threads(Hosts::new("limits"));
+    hosts.assert_native_output("", REMOTE, "threads shared_mapping_needs_no_descriptor");
+    let redirections = "for n in {3..9}; do eval \"exec $n>/tmp/file; echo $n >&$n\"; cat /tmp/file; done";
+    install_script(&hosts, &format!("{redirections}; threads files_may_be_forbidden 2>&1 | grep ^ok"));
+    hosts.assert_native_output("prlimit --nofile=256", SPREAD, "wrapper");
+}
+
+#[test]
+fn libraries_can_use_malloc_in_fork_handlers_and_for_thread_local_variables() {
+    let hosts = Hosts::new("modules");
+    for name in ["early", "late"] {
+        let line = format!("gcc modules.c -DIS_LIBRARY -shared -fPIC -Wl,-soname,/tmp/{name}.so");
+        hosts.compile_without_openmp(&format!("host0/{name}.so"), &line);
+    }
+    let early = hosts.sandbox.path("host0/early.so");
+    hosts.compile_without_openmp("bin/modules", &format!("gcc modules.c -Wl,--no-as-needed {early}"));
+    hosts.assert_native_output("", "--distribute never", "modules");
+}
+
+#[test]
 fn thread_with_the_smallest_stack_can_allocate() {
     let hosts = with_threads(Hosts::new("small-stack"));
     for options in [SPREAD, "--profile"] {
