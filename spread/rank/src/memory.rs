@@ -467,6 +467,13 @@ pub(crate) fn read_some(address: usize, bytes: &mut [u8]) -> usize {
     bytes.len() - unsafe { scifs_copy(bytes.as_mut_ptr() as usize, address, 0, bytes.len()) }
 }
 
+/// Does the same, but writes to the program's memory.
+pub(crate) fn copy_some(from: usize, to: usize, bytes: usize) -> usize {
+    assert!(to.saturating_add(bytes) <= HOME_GATE, "the target is the program's");
+    // SAFETY: no memory of this process lies below the gate, and a fault ends the copy.
+    bytes - unsafe { scifs_copy(to, from, 0, bytes) }
+}
+
 pub(crate) fn read_bytes(address: usize, bytes: &mut [u8]) -> Result<()> {
     if read_some(address, bytes) == bytes.len() { Ok(()) } else { Err(Errno::FAULT) }
 }

@@ -172,18 +172,15 @@ impl Pages {
     /// Reads a part of one copy from its original. Returns the address at which the file has ended.
     fn read_file(&self, range: &Range<usize>) -> Result<usize> {
         let original = self.copies.get(&range.start).expect("the range is a copy").original_of(range);
-        let mut buffer = vec![0; COPY_STEP_BYTES.min(range.len())];
         self.with_access(range, || {
             for offset in (0..range.len()).step_by(COPY_STEP_BYTES) {
-                let step = &mut buffer[..COPY_STEP_BYTES.min(range.len() - offset)];
-                let bytes = memory::read_some(original.start + offset, step);
-                let bytes = bytes - bytes % PAGE_BYTES;
-                memory::write(range.start + offset, &step[..bytes])?;
+                let step = COPY_STEP_BYTES.min(range.len() - offset);
+                let bytes = memory::copy_some(original.start + offset, range.start + offset, step);
                 // The original's pages must not count towards this process's memory.
-                let release = [original.start + offset, step.len(), libc::MADV_DONTNEED_LOCKED as usize];
+                let release = [original.start + offset, step, libc::MADV_DONTNEED_LOCKED as usize];
                 let _ = Call::new(libc::SYS_madvise, &release).make();
-                if bytes < step.len() {
-                    return Ok(range.start + offset + bytes);
+                if bytes < step {
+                    return Ok(range.start + offset + bytes - bytes % PAGE_BYTES);
                 }
             }
             Ok(range.end)
