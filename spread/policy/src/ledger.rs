@@ -69,13 +69,14 @@ impl Account {
     /// Returns how much more an attempt may lose before its first gain, in case its new pages arrive more slowly
     /// than [`fetching_time`] assumes. They do when rank 0 supplies many ranks, as for xz on eight. A program
     /// that starts slowly for another reason would fail in the same way every time, so each failure counts too.
+    /// The first does not, because the attempt after it has not been paid for.
     fn stake(&self, interval: &Interval) -> f64 {
         if self.total > 0.0 {
             return 0.0;
         }
         let ranks: BTreeSet<_> =
             interval.threads.iter().map(|sample| sample.rank).filter(|rank| *rank != 0).collect();
-        self.fetching * (ranks.len().saturating_sub(1) as f64 + f64::from(self.failures))
+        self.fetching * (ranks.len().saturating_sub(1) as f64 + f64::from(self.failures.saturating_sub(1)))
     }
 }
 
