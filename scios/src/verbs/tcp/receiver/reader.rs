@@ -180,14 +180,9 @@ fn run(stream: &mut Stream, shared: &Shared, tenure: Tenure) {
         if coalescer.should_delay() && !stream.link.expects_reply() {
             std::thread::sleep(coalesce::DELAY);
         }
-        // Bulk data keeps a core busy, and does not wait for wakeups.
-        let is_busy = stream.link.bulk.is_busy();
-        if is_busy {
-            priority::lower();
-        } else {
-            priority::raise();
-        }
-        let received = if is_busy {
+        // A lane with bulk data carries page faults too. If it keeps a core busy, the budget ends its priority.
+        priority::raise();
+        let received = if stream.link.bulk.is_busy() {
             // This thread has enough to do, so the hook's own thread serves it in parallel.
             shared.hook.release();
             stream.receive()
