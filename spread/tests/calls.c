@@ -325,6 +325,7 @@ static void only_private_futexes_need_no_memory(void) {
     SHOW(syscall(SYS_futex, word, FUTEX_WAKE, 1));
     SHOW(syscall(SYS_futex, word + 1, FUTEX_WAKE, 1));
     SHOW(syscall(SYS_futex, word, FUTEX_WAKE_PRIVATE, 1));
+    SHOW(syscall(SYS_futex, map(PAGE), FUTEX_CMP_REQUEUE, 1, 1, word, 0));
 }
 
 static void unknown_calls_fail(void) {

@@ -108,8 +108,9 @@ pub(crate) enum Operation {
 
 impl Operation {
     pub(crate) fn of(call: Call) -> Self {
+        let [word, operation, ..] = call.arguments;
         match Self::parse(call) {
-            Self::Wake(_) if look_up(call).is_err() => Self::Other,
+            Self::Wake(_) if look_up(word, operation).is_err() => Self::Other,
             operation => operation,
         }
     }
@@ -144,8 +145,7 @@ impl Operation {
 }
 
 /// Fails as the kernel does if it cannot find the page of a futex that is not private.
-fn look_up(call: Call) -> Result<()> {
-    let [word, operation, ..] = call.arguments;
+fn look_up(word: usize, operation: usize) -> Result<()> {
     let is_private = operation as i32 & libc::FUTEX_PRIVATE_FLAG != 0;
     if is_private || !word.is_multiple_of(size_of::<u32>()) {
         return Ok(());
@@ -242,7 +242,10 @@ pub(crate) fn pass_on(mut call: Call) -> Result<usize> {
     let command = operation as i32 & libc::FUTEX_CMD_MASK;
     // The kernel identifies other futexes by their page, which comes and goes.
     if memory::is_shared(word) {
-        look_up(call)?;
+        look_up(word, operation)?;
+        if matches!(command, libc::FUTEX_REQUEUE | libc::FUTEX_CMP_REQUEUE) {
+            look_up(second_word, operation)?;
+        }
         call.arguments[1] |= libc::FUTEX_PRIVATE_FLAG as usize;
     }
     let is_wait = matches!(command, libc::FUTEX_WAIT | libc::FUTEX_WAIT_BITSET);
