@@ -279,6 +279,32 @@ static void dropped_privileges(void) {
     check_privileges(NULL);
 }
 
+/* The runtime never blocks these signals, because it needs them itself. */
+static void new_child_dies_of_a_sent_fault(void) {
+    const int signals[] = {SIGSEGV, SIGBUS, SIGSYS};
+    CHECK(setrlimit(RLIMIT_CORE, &(struct rlimit){0, 0}) == 0);
+    for (size_t i = 0; i < 2 * COUNT(signals); i++) {
+        int signal = signals[i % COUNT(signals)], status;
+        pid_t child = fork();
+        if (child == 0) _exit(pause());
+        CHECK(child > 0 && kill(child, signal) == 0 && waitpid(child, &status, 0) == child);
+        CHECK(WIFSIGNALED(status) && WTERMSIG(status) == signal);
+    }
+}
+
+/* The runtime's own threads must not take such a signal. */
+static void sent_fault_waits_while_it_is_blocked(void) {
+    const int signals[] = {SIGILL, SIGFPE, SIGTRAP};
+    for (size_t i = 0; i < COUNT(signals); i++) {
+        sigset_t set;
+        sigemptyset(&set);
+        sigaddset(&set, signals[i]);
+        CHECK(sigprocmask(SIG_BLOCK, &set, NULL) == 0 && kill(getpid(), signals[i]) == 0);
+        usleep(20000);
+        CHECK(sigtimedwait(&set, NULL, &(struct timespec){0, 0}) == signals[i]);
+    }
+}
+
 int main(int, char **argv) {
     const struct scenario scenarios[] = {
         SCENARIO(computation), SCENARIO(cpus), SCENARIO(exec_beside_remote_thread),
@@ -286,7 +312,8 @@ int main(int, char **argv) {
         SCENARIO(exec_after_first_thread), SCENARIO(smallest_stack), SCENARIO(mapping_is_replaced_in_one_step),
         SCENARIO(child_of_vfork_wakes_a_thread), SCENARIO(shared_mapping_needs_no_descriptor),
         SCENARIO(files_may_be_forbidden), SCENARIO(spawned_file_can_be_replaced),
-        SCENARIO(exec_of_removed_file),
+        SCENARIO(exec_of_removed_file), SCENARIO(new_child_dies_of_a_sent_fault),
+        SCENARIO(sent_fault_waits_while_it_is_blocked),
     };
     sem_init(&ready, false, 0);
     return run_scenarios(argv, scenarios, COUNT(scenarios), on_main_thread);

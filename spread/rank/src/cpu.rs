@@ -364,7 +364,7 @@ extern "C" fn on_signal(_number: i32, signal: &Signal, saved: &mut UserContext) 
         // SAFETY: the thread is within `scifs_enter`.
         unsafe { scifs_leave(signal, saved) }
     }
-    let Some(core) = core else { return };
+    let Some(core) = core else { return pass_to_first_thread(signal) };
     if signal.is_kick() {
         core.pending.fetch_or(KICK_ARRIVED, SeqCst);
     } else {
@@ -381,6 +381,15 @@ extern "C" fn on_signal(_number: i32, signal: &Signal, saved: &mut UserContext) 
         *rip = label(scifs_enter_abandon);
     } else if (scifs_call_check as *const () as usize..label(scifs_call_end)).contains(rip) {
         *rip = label(scifs_call_abandon);
+    }
+}
+
+/// Handles a signal that was sent to the process, and for which the kernel has chosen a helper.
+fn pass_to_first_thread(signal: &Signal) {
+    let process = std::process::id() as usize;
+    if thread_id() as usize != process {
+        // The first thread can be addressed for as long as the process exists.
+        let _ = Call::new(libc::SYS_tgkill, &[process, process, signal.number as usize]).make();
     }
 }
 
@@ -625,7 +634,6 @@ pub(crate) fn take_over() -> u64 {
     let mask = set_mask(!NEVER_BLOCKED);
     // libc installs a handler for the kick's signal with its first thread, which must not replace this one.
     spawn_helper(|| ()).join().expect("the thread does nothing");
-    set_mask(!NEVER_BLOCKED);
     for signal in (1..=SIGNAL_MAX).filter(|signal| bit(*signal) & ALWAYS_CAUGHT != 0) {
         let is_ignored = swap_action(signal, None).is_ok_and(|action| action.handler == libc::SIG_IGN);
         if !is_ignored || bit(signal) & NEVER_BLOCKED != 0 {
@@ -653,14 +661,27 @@ pub(crate) fn map_code(address: usize, code: &[u8]) {
         .or_fail("protect a page of code");
 }
 
-/// Starts a thread that never runs the program. The caller must have blocked signals.
+/// Creates a thread or a process that starts with all signals blocked. It inherits the caller's GS base, and
+/// would otherwise stash a signal in the caller's core.
+pub(crate) fn with_signals_blocked<T>(clone: impl FnOnce() -> T) -> T {
+    let caller = thread_id();
+    let mask = set_mask(!0);
+    let result = clone();
+    if thread_id() == caller {
+        set_mask(mask);
+    }
+    result
+}
+
+/// Starts a thread that never runs the program.
 pub(crate) fn spawn_helper<T: Send + 'static>(body: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
-    let thread = std::thread::Builder::new().spawn(|| {
-        set_mask(!FAULTS);
+    let helper = || {
         set_own_core(std::ptr::null());
+        // It may access the program's memory. The other signals are left to the program's threads.
+        set_mask(!(bit(libc::SIGSEGV) | bit(libc::SIGBUS)));
         body()
-    });
-    thread.or_fail("start a thread")
+    };
+    with_signals_blocked(|| std::thread::Builder::new().spawn(helper)).or_fail("start a thread")
 }
 
 pub(crate) fn auxiliary_value(key: u64) -> u64 {
@@ -797,7 +818,7 @@ impl Cpu {
 impl Drop for Cpu {
     fn drop(&mut self) {
         if own_core().is_some_and(|core| std::ptr::eq(core, &*self.core)) {
-            set_mask(!FAULTS);
+            set_mask(!0);
             set_own_core(std::ptr::null());
         }
     }

@@ -37,7 +37,7 @@ impl Thread {
     pub(super) fn clone(&mut self, arguments: [usize; 6]) -> Result<usize> {
         let [flags, stack, parent_word, child_word, thread_pointer, _] = arguments;
         let flags = flags as i32;
-        // A child must not get a signal before it has a core, nor inherit one from the stash.
+        // A signal that has arrived already is handled first, as in the kernel.
         cpu::block_signals()?;
         let if_set = |flag, address| if flags & flag == 0 { 0 } else { address };
         let is_thread = flags & !(OPTIONAL | libc::CLONE_SYSVSEM) == THREAD;
@@ -95,7 +95,8 @@ impl Thread {
             sender.send(child.id() as usize).or_fail("report a new thread");
             child.live();
         };
-        std::thread::Builder::new().stack_size(STACK_BYTES).spawn(body).map_err(|_| Errno::AGAIN)?;
+        let builder = std::thread::Builder::new().stack_size(STACK_BYTES);
+        cpu::with_signals_blocked(|| builder.spawn(body)).map_err(|_| Errno::AGAIN)?;
         receiver.recv().map_err(|_| Errno::AGAIN)
     }
 
@@ -110,10 +111,11 @@ impl Thread {
         let mut stack = Vec::<u128>::with_capacity(STACK_BYTES / size_of::<u128>());
         let top = stack.spare_capacity_mut().as_mut_ptr_range().end;
         let mut pidfd: c_int = -1;
-        let id = cpu::idly(|| {
+        let clone = || {
             // SAFETY: the child has its own stack, and takes this thread's place in every other respect.
             check(unsafe { libc::clone(run, top.cast(), flags, (&raw mut self).cast(), &raw mut pidfd) })
-        })?;
+        };
+        let id = cpu::idly(|| cpu::with_signals_blocked(clone))?;
         memory::write_optional(pidfd_address, &pidfd).map(|()| id)
     }
 
@@ -149,6 +151,6 @@ impl Thread {
             report::lock_for_fork(),
         );
         // SAFETY: this thread holds the locks that the child needs, apart from those that libc handles.
-        check(unsafe { libc::fork() })
+        cpu::with_signals_blocked(|| check(unsafe { libc::fork() }))
     }
 }

@@ -212,6 +212,12 @@ fn signal_interrupts_only_the_thread_that_handles_it() {
 }
 
 #[test]
+fn signals_of_faults_are_not_lost_if_a_process_sends_them() {
+    let line = "threads new_child_dies_of_a_sent_fault sent_fault_waits_while_it_is_blocked";
+    with_threads(Hosts::new("sent-faults")).assert_native_output("", REMOTE, line);
+}
+
+#[test]
 fn program_that_drops_privileges_loses_the_other_ranks() {
     let hosts = with_threads(Hosts::of_root("privileges"));
     let warning = ["scifs spread: ", "changed its privileges"];
