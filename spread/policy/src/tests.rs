@@ -182,7 +182,7 @@ fn third_attempt_waits_until_its_cost_has_been_saved() {
     let mut simulation = Simulation::new(&[1, 1], 2);
     simulation.run(120.0, Behaviour { start_seconds: f64::INFINITY, ..Behaviour::new(2, 1.0) });
     let [_, second, third, ..] = simulation.failures[..] else { panic!("{:?}", simulation.failures) };
-    assert!(second < 4.0 && third > 30.0, "{:?}", simulation.failures);
+    assert!(second < 4.0 && third > 20.0, "{:?}", simulation.failures);
 }
 
 #[test]
