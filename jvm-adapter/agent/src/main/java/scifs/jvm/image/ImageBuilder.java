@@ -82,7 +82,9 @@ public final class ImageBuilder extends Hierarchy {
     flags.add("-XX:MaxInlineLevel=24");
     flags.add("-XX:MaxInlineSize=55");
     flags.add("-XX:FreqInlineSize=500");
-    flags.add("-XX:C1MaxInlineSize=55");
+    // Barriers and their profiling make C1's code so long that compiling a callee again for each
+    // caller costs more than the calls. HotSpot's limit is 35.
+    flags.add("-XX:C1MaxInlineSize=20");
     flags.add("-XX:C1InlineStackLimit=" + Code.C1_STACK_LIMIT);
     // C2 otherwise inlines at most 8,000 bytes into a method, and no barrier into a longer one.
     flags.add("-XX:-ClipInlining");
