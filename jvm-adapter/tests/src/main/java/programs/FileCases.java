@@ -195,6 +195,26 @@ public final class FileCases {
         });
   }
 
+  /** After the seek, the windows are small again, and rank 0 fills them without being ordered. */
+  public static void windowsAreReusedAfterASeek() throws Exception {
+    try (RandomAccessFile file =
+        new RandomAccessFile(noiseFile("reused", 2_000_000).toFile(), "r")) {
+      for (long start : new long[] {0, 5}) {
+        remotely(
+            () -> {
+              file.seek(start);
+              byte[] bytes = new byte[8192];
+              long hash = 0;
+              for (int count = file.read(bytes); count > 0; count = file.read(bytes)) {
+                hash = 31 * hash + Arrays.hashCode(bytes) + file.getFilePointer();
+              }
+              print(hash, file.getFilePointer());
+            });
+        print(file.getFilePointer());
+      }
+    }
+  }
+
   public static void longReadStopsInTheMiddle() throws Exception {
     byte[] expected = noise(24_000_000);
     try (InputStream in = new FileInputStream(noiseFile("long", expected.length).toFile())) {

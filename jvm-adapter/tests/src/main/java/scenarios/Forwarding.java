@@ -89,6 +89,25 @@ public final class Forwarding {
         });
   }
 
+  /** A reader whose buffers divide the window is often at its very end. */
+  public static void readerAtEndOfWindow() throws Exception {
+    Path path = Files.write(DIRECTORY.resolve("consumed"), new byte[40]);
+    remotely(
+        () -> {
+          try (FileInputStream in = new FileInputStream(path.toFile())) {
+            long sum = 0;
+            for (int i = 0; i < 4; i++) {
+              in.getChannel().position();
+              in.read(new byte[10]);
+            }
+            for (int i = 0; i < 20_000; i++) {
+              sum += in.getChannel().position();
+            }
+            print(sum);
+          }
+        });
+  }
+
   /** The encoders and decoders of images seek in their scratch files all the time. */
   public static void seekingImageStream() {
     remotely(

@@ -91,9 +91,16 @@ class ForwardingTest {
 
   @Test
   void positionsAndScratchFilesOfImagesNeedNoCalls() throws Exception {
-    Job.Result result = run(Jdk.newest(), List.of(), "readerWithProgress", "seekingImageStream");
+    Job.Result result =
+        run(
+            Jdk.newest(),
+            List.of(),
+            "readerAtEndOfWindow",
+            "readerWithProgress",
+            "seekingImageStream");
     assertEquals(
-        "readerWithProgress: 20000\nseekingImageStream: 20000 3\ncases run: 2\n",
+        "readerAtEndOfWindow: 800000\nreaderWithProgress: 20000\n"
+            + "seekingImageStream: 20000 3\ncases run: 3\n",
         result.assertExit(0).out());
     assertFalse(result.err().contains("has forwarded"), result::toString);
   }

@@ -3,6 +3,7 @@ package scifs.jvm.gateway;
 import java.lang.invoke.MethodHandle;
 import java.lang.invoke.MethodType;
 import java.lang.reflect.Method;
+import java.nio.ByteBuffer;
 import java.util.Map;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.atomic.AtomicLong;
@@ -39,6 +40,7 @@ final class Callee {
   /** Null unless the method reads into a buffer or writes from one. */
   final Transfer transfer;
 
+  private final Ordering ordering;
   private final boolean isStatic;
   private final AtomicLong forwarded = new AtomicLong();
   private volatile MethodHandle handle;
@@ -51,6 +53,7 @@ final class Callee {
     descriptor = key.substring(key.indexOf('('));
     isOfFile = Descriptors.isFileClass(declaring);
     transfer = isStatic ? null : Transfer.of(declaring, name, descriptor);
+    ordering = Ordering.of(declaring, name);
   }
 
   static Callee of(Class<?> declaring, String key) {
@@ -93,6 +96,17 @@ final class Callee {
         String.format(
             "rank %d has forwarded %d calls of %s.%s to rank %d, which is slow; %s",
             Job.rank(), CALLS_BEFORE_WARNING, declaring.getName(), name, owner, advice));
+  }
+
+  /** The buffers are those of {@link Transfer#buffersOf}, or null. */
+  Ordering orderingOf(Object[] arguments, ByteBuffer[] buffers) {
+    if (!isOfFile) {
+      return ordering;
+    }
+    // A subclass may override what the method calls, and a buffer that is not copied is shared.
+    boolean mayUseProgram =
+        isStatic || arguments[0].getClass() != declaring || transfer != null && buffers == null;
+    return mayUseProgram ? Ordering.BOTH_WAYS : ordering;
   }
 
   boolean isOfJdk() {

@@ -134,12 +134,21 @@ final class Descriptor implements FileCopies.Copy {
     throw new IOException(info + " has no flags");
   }
 
-  /** Reads into the start of a window, and returns the number of bytes. */
+  /** Reads into the start of a window, and returns the number of bytes. It throws only for none. */
   int readAhead(Memory window, int bytes) throws IOException {
     byte[] chunk = new byte[Math.min(bytes, COPY_BYTES)];
     int total = 0;
     while (total < bytes) {
-      int count = Descriptors.readDirectly(input, chunk, 0, Math.min(chunk.length, bytes - total));
+      int count;
+      try {
+        count = Descriptors.readDirectly(input, chunk, 0, Math.min(chunk.length, bytes - total));
+      } catch (IOException e) {
+        if (total == 0) {
+          throw e;
+        }
+        // The descriptor has moved past the earlier chunks. The next read finds the error again.
+        break;
+      }
       if (count <= 0) {
         break;
       }

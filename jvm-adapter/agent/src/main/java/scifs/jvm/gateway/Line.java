@@ -3,6 +3,7 @@ package scifs.jvm.gateway;
 import java.nio.ByteBuffer;
 import scifs.jvm.job.Node;
 import scifs.jvm.job.ThreadInternals;
+import scifs.jvm.runtime.mirror.Coherence;
 import scifs.jvm.runtime.monitor.ThreadFields;
 
 /**
@@ -68,7 +69,13 @@ final class Line {
       request.putBoolean(hasSentInterrupt);
       request.putBoolean(Thread.currentThread().isDaemon());
     }
-    Request.write(request, callee, arguments, onBehalfOf, buffers);
+    // An interrupt closes a channel, and with it a stream that may be the application's.
+    Ordering ordering =
+        hasSentInterrupt ? Ordering.BOTH_WAYS : callee.orderingOf(arguments, buffers);
+    Request.write(request, callee, arguments, onBehalfOf, buffers, ordering);
+    if (ordering == Ordering.BOTH_WAYS) {
+      Coherence.publish();
+    }
     if (!slot.send(request)) {
       Lines.startProxy(peer, slot.memory);
     }
@@ -110,6 +117,9 @@ final class Line {
       interrupts.end(reply);
     }
     request.writeReply(reply);
+    if (request.isReplyOrdered()) {
+      Coherence.publish();
+    }
     slot.send(reply);
   }
 

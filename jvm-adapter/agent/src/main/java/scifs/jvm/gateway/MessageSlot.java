@@ -70,11 +70,13 @@ final class MessageSlot implements Inbox.Recipient {
     return new Message(memory, area + MESSAGE, area + AREA_BYTES, 2L * AREA_BYTES);
   }
 
-  /** Returns false for the first message, which the other end takes when it is created. */
+  /**
+   * Lets the other end see everything that this JVM has published. Returns false for the first
+   * message, which the other end takes when it is created.
+   */
   boolean send(Message message) {
     sent = message;
     waiter = ThreadContext.of(Thread.currentThread()).page();
-    Coherence.publish();
     long length = message.endAddress() - ownArea;
     U.putLong(ownArea + RECIPIENT, peerArea);
     U.putLong(ownArea + LENGTH, length);

@@ -15,6 +15,8 @@ final class OpenFile {
   /** The pages of the window are fetched in steps of this size. */
   private static final int FETCH_BYTES = 1 << 20;
 
+  private static final long UNKNOWN = -1;
+
   final Local<Descriptor> descriptor;
 
   /** The whole contents of an immutable file, or null. */
@@ -30,9 +32,13 @@ final class OpenFile {
   private long position;
   private long limit;
   private long fetched;
-  private long offsetOfWindow;
   private long bytesAfterWindow;
   private int nextWindowBytes = WINDOW_BYTES_MIN;
+
+  /**
+   * While this is known, the descriptor is at the limit. It stays there until {@link #giveBack}.
+   */
+  private long offsetOfWindow = UNKNOWN;
 
   OpenFile(Descriptor descriptor, Memory cached, boolean mayReadAhead, boolean mayDefer) {
     this.descriptor = new Local<>(descriptor);
@@ -68,7 +74,7 @@ final class OpenFile {
 
   /** Returns the program's position in the file, or -1 if only rank 0 knows it. */
   synchronized long filePosition() {
-    return position < limit ? offsetOfWindow + position : -1;
+    return offsetOfWindow == UNKNOWN ? UNKNOWN : offsetOfWindow + position;
   }
 
   /** Returns the number of bytes read. Zero means that the call must be forwarded. */
@@ -80,7 +86,7 @@ final class OpenFile {
     synchronized (this) {
       while (Transfer.remaining(buffers) > 0) {
         if (position == limit) {
-          Lines.callStatic(Job.first(), OpenFile.class, "fill", this);
+          moveWindow();
         }
         int count = (int) Math.min(Transfer.remaining(buffers), limit - position);
         if (count == 0) {
@@ -108,6 +114,29 @@ final class OpenFile {
     return count;
   }
 
+  private void moveWindow() {
+    // Bytes that another thread has appended may be a signal, so only an ordered call reads them.
+    boolean isWithinFile = offsetOfWindow != UNKNOWN && bytesAfterWindow >= nextWindowBytes;
+    if (!isWithinFile || window.bytes < nextWindowBytes || !mayReadAhead) {
+      Lines.callStatic(Job.first(), OpenFile.class, "fill", this);
+      return;
+    }
+    Object count =
+        Lines.callStatic(
+            Job.first(), OpenFile.class, "readOn", descriptor, window, nextWindowBytes);
+    setWindow(offsetOfWindow + limit, (int) count, bytesAfterWindow);
+  }
+
+  /** Runs on rank 0. It uses no field that can change, so neither JVM has to publish anything. */
+  static int readOn(Local<Descriptor> descriptor, Memory window, int bytes) {
+    try {
+      return descriptor.get().readAhead(window, bytes);
+    } catch (IOException e) {
+      // The caller forwards its read, which then reports the error.
+      return 0;
+    }
+  }
+
   /** Runs on rank 0, with the caller's monitor. The window stays empty at the end of the file. */
   static void fill(OpenFile file) {
     if (!file.mayReadAhead || !file.descriptor.get().startReadAhead()) {
@@ -123,28 +152,37 @@ final class OpenFile {
 
   private void fillFrom(Descriptor source) throws IOException {
     if (cached != null) {
+      long start = source.skipTo(cached.bytes);
       window = cached;
-      position = Math.min(source.skipTo(cached.bytes), cached.bytes);
+      offsetOfWindow = start <= cached.bytes ? 0 : UNKNOWN;
+      position = Math.min(start, cached.bytes);
       limit = cached.bytes;
-    } else {
-      if (window == null || window.bytes < nextWindowBytes) {
-        window = new Memory(nextWindowBytes);
-      }
-      offsetOfWindow = source.position();
-      long remaining = source.remaining();
-      int count = source.readAhead(window, nextWindowBytes);
-      position = 0;
-      limit = count;
-      bytesAfterWindow = Math.max(0, remaining - count);
-      nextWindowBytes = Math.min(WINDOW_BYTES_MAX, nextWindowBytes * 4);
+      fetched = position;
+      return;
     }
-    fetched = position;
+    long offset = source.position();
+    long remaining = source.remaining();
+    if (window == null || window.bytes < nextWindowBytes) {
+      window = new Memory(nextWindowBytes);
+    }
+    setWindow(offset, source.readAhead(window, nextWindowBytes), remaining);
+  }
+
+  /** Records a read of this many bytes, before which the rest of the file had the given size. */
+  private void setWindow(long offset, int count, long remaining) {
+    offsetOfWindow = offset;
+    position = 0;
+    fetched = 0;
+    limit = count;
+    bytesAfterWindow = count == 0 ? 0 : Math.max(0, remaining - count);
+    nextWindowBytes = Math.min(WINDOW_BYTES_MAX, nextWindowBytes * 4);
   }
 
   /** Empties the window, and returns by how much the descriptor must be moved back. */
   long giveBack() {
     long unread = limit - position;
     position = limit;
+    offsetOfWindow = UNKNOWN;
     bytesAfterWindow = 0;
     nextWindowBytes = WINDOW_BYTES_MIN;
     return unread;

@@ -19,6 +19,7 @@ final class Request {
   private Thread represented;
   private long[] monitors;
   private long[] initializers;
+  private boolean isUnordered;
 
   /** Stands in for the caller's buffers, or is null. */
   private ByteBuffer buffer;
@@ -34,7 +35,8 @@ final class Request {
       Callee callee,
       Object[] arguments,
       Thread represented,
-      ByteBuffer[] buffers) {
+      ByteBuffer[] buffers,
+      Ordering ordering) {
     message.putValue(callee.declaring);
     message.putValue(callee.key);
     message.putLong(arguments.length);
@@ -45,6 +47,7 @@ final class Request {
     // Sharing the arguments may have turned some of the thread's monitors into shared ones.
     message.putLongs(SharedMonitors.held());
     message.putLongs(Statics.runningInitializers());
+    message.putBoolean(ordering == Ordering.NONE);
     int bytes = buffers == null ? NO_BUFFER : (int) Transfer.remaining(buffers);
     message.putLong(bytes);
     if (buffers != null && !callee.transfer.isRead) {
@@ -72,6 +75,7 @@ final class Request {
     represented = (Thread) message.getValue();
     monitors = message.getLongs();
     initializers = message.getLongs();
+    isUnordered = message.getBoolean();
     int bytes = (int) message.getLong();
     if (bytes != NO_BUFFER) {
       buffer = ByteBuffer.allocate(bytes);
@@ -90,6 +94,11 @@ final class Request {
   /** Returns the thread on whose behalf the method runs, or null. */
   Thread represented() {
     return represented;
+  }
+
+  /** Returns whether the caller must see this JVM's stores once it has the reply. */
+  boolean isReplyOrdered() {
+    return !isUnordered || failure != null;
   }
 
   void run() {
