@@ -191,6 +191,21 @@ public final class HeapUse {
     print(Arrays.stream(tables).flatMap(Arrays::stream).mapToInt(HeapUse::countIntact).sum());
   }
 
+  /** Another thread fills a shared map with more than the heap holds, and only its size is read. */
+  public static void largeMapOfOneThread() {
+    Map<Integer, Integer> map = new HashMap<>();
+    // After this, the other JVM expects the entries of maps to be read.
+    Suite.remotely(() -> map.put(-1, -1));
+    print(map);
+    Suite.remotely(
+        () -> {
+          for (int i = 0; i < 500_000; i++) {
+            map.put(i, i);
+          }
+        });
+    print(map.size());
+  }
+
   /**
    * Both threads overwrite 32 MiB of arrays, some under their monitors, and drop them. The arrays
    * that reuse the memory must be zero for both.

@@ -95,6 +95,11 @@ class HeapTest {
   }
 
   @Test
+  void aLargeCollectionStaysInTheOnlyJvmThatUsesIt() throws Exception {
+    compareInTinyHeap(Jdk.oldest(), Job.program(HeapUse.class, "largeMapOfOneThread"));
+  }
+
+  @Test
   void reusedLazyArraysAreZero() throws Exception {
     List<String> program = Job.program(HeapUse.class, "reusedArrays");
     Job.Result plain = Job.plain(Jdk.oldest(), program).assertExit(0);

@@ -16,12 +16,25 @@ import scifs.jvm.runtime.type.StaticFields;
  * <p>An <em>edge</em> is a field or a class of arrays, together with the class of what it refers
  * to. Objects stay handles until another JVM has followed an edge of their kind. From then on, all
  * are shared at once, so the number of requests depends on the program's text and not on its data.
+ *
+ * <p>A <em>long</em> array of references is costly to share in vain, so its edge counts as followed
+ * only after many requests. A large collection that only one JVM uses thus stays local, like the
+ * table in which FastQC counts sequences.
  */
 final class Demand {
   private static final String ADAPTER = "scifs.jvm.";
 
+  /** Sharing this many objects takes about three times as long as a request. */
+  private static final int LONG_ARRAY_ELEMENTS_MIN = 1024;
+
+  /** This many requests take less than a tenth of a second. */
+  private static final int REQUESTS_FOR_LONG_ARRAYS = 64;
+
   static final class Edge {
     private boolean isFollowed;
+
+    /** The number of requests that get only the object for which they ask. */
+    private int singleRequests;
 
     /** The addresses of the objects that were left as handles because of this edge. */
     Longs handles = new Longs();
@@ -43,6 +56,8 @@ final class Demand {
 
   /** By the class of the target, and then by the field or the class of the holder. */
   private static final Map<Shape, Map<Object, Edge>> EDGES = new IdentityHashMap<>();
+
+  private static final Map<Shape, Map<Object, Edge>> EDGES_TO_LONG_ARRAYS = new IdentityHashMap<>();
 
   private static boolean wantsAll;
 
@@ -73,15 +88,18 @@ final class Demand {
     } else if (field == null) {
       source = Shape.of(holder.getClass());
     }
-    Map<Object, Edge> bySource = EDGES.get(target);
+    boolean isLong = object instanceof Object[] array && array.length >= LONG_ARRAY_ELEMENTS_MIN;
+    Map<Shape, Map<Object, Edge>> byTarget = isLong ? EDGES_TO_LONG_ARRAYS : EDGES;
+    Map<Object, Edge> bySource = byTarget.get(target);
     if (bySource == null) {
       bySource = new HashMap<>();
-      EDGES.put(target, bySource);
+      byTarget.put(target, bySource);
     }
     Edge edge = bySource.get(source);
     if (edge == null) {
       edge = new Edge();
-      edge.isFollowed = isAlwaysNeeded(object, holder);
+      edge.singleRequests = isLong ? REQUESTS_FOR_LONG_ARRAYS : 0;
+      edge.isFollowed = !isLong && isAlwaysNeeded(object, holder);
       bySource.put(source, edge);
     }
     return edge;
@@ -104,6 +122,15 @@ final class Demand {
     return Peers.exist() && (isValue || isPart || type.getName().startsWith(ADAPTER));
   }
 
+  /** Learns from a request for a handle, and returns the handles that are likely to be next. */
+  static long[] afterRequest(Edge edge) {
+    if (edge.singleRequests > 0) {
+      edge.singleRequests--;
+      return new long[0];
+    }
+    return follow(edge);
+  }
+
   /** Wants all further objects that an edge leads to, and returns its existing handles. */
   static long[] follow(Edge edge) {
     long[] handles = edge.handles.toArray();
@@ -114,11 +141,16 @@ final class Demand {
 
   /** Empties the lists of handles, so that they can be filled with those that are still alive. */
   static void forgetHandles() {
-    for (Map<Object, Edge> bySource : EDGES.values()) {
+    forgetHandles(EDGES);
+    forgetHandles(EDGES_TO_LONG_ARRAYS);
+    FOLLOWED.handles = new Longs();
+  }
+
+  private static void forgetHandles(Map<Shape, Map<Object, Edge>> byTarget) {
+    for (Map<Object, Edge> bySource : byTarget.values()) {
       for (Edge edge : bySource.values()) {
         edge.handles = new Longs();
       }
     }
-    FOLLOWED.handles = new Longs();
   }
 }

@@ -121,7 +121,7 @@ final class Naming {
     Demand.Edge edge = Exports.edgeOf(address);
     wantHandle(address);
     if (edge != null) {
-      for (long other : Demand.follow(edge)) {
+      for (long other : Demand.afterRequest(edge)) {
         if (Exports.edgeOf(other) == edge) {
           wantHandle(other);
         }
