@@ -9,12 +9,16 @@ import static programs.Suite.thrown;
 
 import java.io.Serializable;
 import java.nio.ByteBuffer;
+import java.nio.charset.StandardCharsets;
+import java.security.MessageDigest;
 import java.util.Arrays;
+import java.util.Base64;
 import java.util.Comparator;
 import java.util.List;
 import java.util.Locale;
 import java.util.Objects;
 import java.util.Random;
+import java.util.zip.CRC32C;
 
 /** Arrays of every type, and the JDK methods that take them. */
 public final class ArrayCases {
@@ -223,6 +227,31 @@ public final class ArrayCases {
         Arrays.equals(array, array.clone()),
         Arrays.mismatch(array, new int[] {1, 4, 0}),
         Arrays.compare(array, new int[] {2}));
+  }
+
+  /** The JIT replaces these methods, which then read and write the arrays without barriers. */
+  public static void intrinsicsUseSharedInputsAndOutputs() throws Exception {
+    byte[] text = compute(() -> "0123456789abcdef".repeat(6).getBytes(StandardCharsets.US_ASCII));
+    byte[] copy = compute(() -> text.clone());
+    byte[] encoded = compute(() -> new byte[128]);
+    char[] chars = compute(() -> new char[text.length]);
+    MessageDigest digest = MessageDigest.getInstance("SHA-256");
+    CRC32C checksum = new CRC32C();
+    long sum = 0;
+    for (int round = 0; round < 3; round++) {
+      int changed = 30 * round;
+      remotely(() -> text[changed] = 'X');
+      for (int i = 0; i < 10_000; i++) {
+        digest.update(text);
+        checksum.update(text);
+        sum += Arrays.mismatch(text, changed, text.length, copy, changed, text.length);
+        sum += Arrays.equals(text, copy) ? 1 : ByteBuffer.wrap(text).getInt(changed);
+        Base64.getEncoder().encode(text, encoded);
+        new String(text, StandardCharsets.US_ASCII).getChars(0, text.length, chars, 0);
+      }
+      remotely(() -> print(Arrays.hashCode(encoded), new String(chars)));
+    }
+    print(sum, checksum.getValue(), digest.digest());
   }
 
   public static void sortObjects() {

@@ -7,6 +7,8 @@ import static programs.Suite.remotely;
 import static programs.Suite.thrown;
 
 import java.util.Arrays;
+import java.util.List;
+import programs.Suite.Action;
 
 /** Loops over arrays, out of which the adapter moves barriers, and the fields that it caches. */
 public final class LoopCases {
@@ -236,6 +238,33 @@ public final class LoopCases {
     print(results);
     StackTraceElement[] trace = failure(() -> formulas(factors, results, 8)).getStackTrace();
     print(results, trace[0], trace[1].getLineNumber());
+  }
+
+  /** The ranges start and end on both sides of the borders between the array's blocks. */
+  public static void sweepsPassOnAllTheirStores() {
+    int[] values = compute(() -> new int[4096]);
+    for (int[] range : new int[][] {{0, 512}, {511, 513}, {1023, 3073}, {4000, 5000}, {-1, 9}}) {
+      int from = range[0];
+      int to = range[1];
+      Action rising =
+          () -> {
+            for (int i = from; i < to; i++) {
+              values[i] += i + 1;
+            }
+          };
+      Action falling =
+          () -> {
+            for (int i = to; i > from; i--) {
+              values[i - 1] *= 3;
+            }
+          };
+      for (Action sweep : List.of(rising, falling)) {
+        remotely(() -> print(thrown(sweep)));
+        print(Arrays.hashCode(values));
+        print(thrown(sweep));
+        remotely(() -> print(Arrays.hashCode(values)));
+      }
+    }
   }
 
   public static void finalFieldsAreAssignedUnderALock() {

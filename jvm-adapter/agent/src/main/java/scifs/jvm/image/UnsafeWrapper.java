@@ -126,7 +126,7 @@ final class UnsafeWrapper {
       code.visitJumpInsn(IFNE, shared);
     }
     if (isPlain) {
-      call(code, isLoad || isCopy ? "mayBeShared" : "beginStore", BASE, "Z");
+      call(code, isLoad || isCopy ? "mayBeResident" : "beginStore", BASE, "Z");
     } else {
       callWithOffset(code, isLoad ? "maySynchronize" : "beginOrderedStore", BASE, "Z");
     }

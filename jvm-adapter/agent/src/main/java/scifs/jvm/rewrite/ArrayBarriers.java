@@ -52,7 +52,8 @@ final class ArrayBarriers {
     ArrayBarriers barrier = new ArrayBarriers(code, context.hierarchy);
     switch (operation) {
       case "element" -> barrier.accessElement();
-      case "hoisted" -> barrier.accessHoisted();
+      case "hoisted" -> barrier.accessHoisted(false);
+      case "hoistedInSweep" -> barrier.accessHoisted(true);
       case "length" -> barrier.getLength();
       case "clone" -> barrier.cloneArray();
       default -> barrier.createArray();
@@ -147,7 +148,7 @@ final class ArrayBarriers {
   }
 
   /** The last two parameters are the length, and the result of {@code Elements.modeOf}. */
-  private void accessHoisted() {
+  private void accessHoisted(boolean isInSweep) {
     int mode = code.parameters.length - 1;
     boolean isStore = mode == 4;
     Type type = elementType();
@@ -171,7 +172,7 @@ final class ArrayBarriers {
     code.returnValue();
     code.place(own);
     accessOwn(isStore);
-    if (isStore) {
+    if (isStore && !isInSweep) {
       Label done = new Label();
       code.loadParameter(mode);
       code.visitFieldInsn(GETSTATIC, Names.MARKS, "generation", "J");

@@ -29,7 +29,46 @@ final class Frames {
     return result;
   }
 
-  private static boolean isWide(Object type) {
+  /** Returns whether no variable occupies any of a range of slots. */
+  static boolean isUnused(List<Object> locals, int slot, int count) {
+    int position = 0;
+    for (Object type : locals) {
+      int end = position + (isWide(type) ? 2 : 1);
+      if (!TOP.equals(type) && position < slot + count && end > slot) {
+        return false;
+      }
+      position = end;
+    }
+    return true;
+  }
+
+  /** Returns the type of the variable that starts at a slot, or null. */
+  static Object typeAt(List<Object> locals, int slot) {
+    int position = 0;
+    for (Object type : locals) {
+      if (position == slot) {
+        return type;
+      }
+      position += isWide(type) ? 2 : 1;
+    }
+    return null;
+  }
+
+  /** Returns a copy with all variables of another frame, which must hold at the same place. */
+  static List<Object> declareAll(List<Object> locals, List<Object> others) {
+    List<Object> result = locals;
+    int slot = 0;
+    for (Object type : others) {
+      // A wide variable that both frames have takes one entry, where declare would replace two.
+      if (!TOP.equals(type) && !type.equals(typeAt(result, slot))) {
+        result = declare(result, slot, type);
+      }
+      slot += isWide(type) ? 2 : 1;
+    }
+    return result;
+  }
+
+  static boolean isWide(Object type) {
     return LONG.equals(type) || DOUBLE.equals(type);
   }
 

@@ -17,9 +17,9 @@ import org.objectweb.asm.tree.MethodNode;
 /**
  * Protects native methods and JIT intrinsics from shared arguments, which need barriers.
  *
- * <p>Callers invoke a <em>guard</em> instead of such a method. If no argument is shared, it calls
- * the method. Otherwise it lends copies of the arrays to a native method, or calls a duplicate of
- * an intrinsic's bytecode, which the JIT does not recognize.
+ * <p>Callers invoke a <em>guard</em> instead of such a method. If no argument needs barriers, it
+ * calls the method. Otherwise it lends copies of the arrays to a native method, or calls a
+ * duplicate of an intrinsic's bytecode, which the JIT does not recognize.
  */
 final class Guards {
   static final String PREFIX = Names.PREFIX + "guard$";
@@ -64,12 +64,19 @@ final class Guards {
     Code code = new Code(owner.name, ACC_PUBLIC | ACC_STATIC, PREFIX + method.name, descriptor);
     Code.keepFromC1(code, code.firstFreeSlot());
     Label shared = new Label();
+    int inputs = isNative ? 0 : IntrinsicInputs.countOf(owner.name, method.name);
     for (int i = 0; i < code.parameters.length; i++) {
       Type type = code.parameters[i];
       boolean isReceiver = i == 0 && !isStatic;
       if (isNative ? isLent(owner, code, i) : isReceiver || isArrayOrObject(type)) {
         code.loadParameter(i);
-        code.runtime(Names.ADDRESSES, "isShared", "(Ljava/lang/Object;)Z");
+        if (!isReceiver && inputs > 0) {
+          // The mirror of a replicated array has all elements, and reading them needs no barrier.
+          code.runtime(Names.ELEMENTS, "isPaged", "(Ljava/lang/Object;)Z");
+          inputs--;
+        } else {
+          code.runtime(Names.ADDRESSES, "isShared", "(Ljava/lang/Object;)Z");
+        }
         code.visitJumpInsn(IFNE, shared);
       }
     }

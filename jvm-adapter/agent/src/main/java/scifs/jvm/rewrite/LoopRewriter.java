@@ -47,7 +47,8 @@ import org.objectweb.asm.tree.VarInsnNode;
  * expression: the checks stay in the loop, where the JIT removes them. The memory model permits
  * this as long as the loop does not synchronize.
  *
- * <p>The same applies to long {@link Blocks} without branches.
+ * <p>The same applies to long {@link Blocks} without branches. The stores of a {@link Sweep} lose
+ * their barriers altogether.
  *
  * <p>The result is ordinary bytecode, to which {@link MethodRewriter} adds the remaining barriers.
  */
@@ -57,6 +58,9 @@ final class LoopRewriter {
 
   /** A counted loop has one test and one jump back. */
   private static final int BRANCHES_MAX = 2;
+
+  /** A sweep adds about a hundred bytes to its method, and a handler that hinders the outliner. */
+  private static final int SWEEPS_MAX = 16;
 
   /** The new variables of a value. An array also has its length and its mode. */
   private static final class Hoisted {
@@ -84,6 +88,7 @@ final class LoopRewriter {
   private final ClassRewriter context;
   private final MethodNode method;
   private final Map<Loop, Map<String, Hoisted>> hoisted = new HashMap<>();
+  private final Map<Loop, Sweep> sweeps = new HashMap<>();
   private final Map<AbstractInsnNode, Code> replacements = new HashMap<>();
   private final Map<String, String> suffixes = new HashMap<>();
 
@@ -130,6 +135,11 @@ final class LoopRewriter {
         addPreheader(loop, code);
       }
     }
+    for (Loop loop : loops) {
+      if (sweeps.containsKey(loop)) {
+        sweeps.get(loop).end(method);
+      }
+    }
     for (Map.Entry<AbstractInsnNode, Code> entry : replacements.entrySet()) {
       method.instructions.insertBefore(entry.getKey(), entry.getValue().instructions);
       method.instructions.remove(entry.getKey());
@@ -153,9 +163,27 @@ final class LoopRewriter {
       boolean isInTightLoop =
           loop.branches > 0 || loop.parent != null && isWorthHoisting(loop.parent);
       if (isInTightLoop || array.producer.getOpcode() != AALOAD) {
-        replacements.put(instruction, access(opcode, hoist(array, loop)));
+        Hoisted variables = hoist(array, loop);
+        boolean isStore = arrayDepth(opcode) > 1;
+        boolean isSwept = isStore && sweep(loop, variables, operands.peek(arrayDepth(opcode) - 1));
+        replacements.put(instruction, access(opcode, variables, isSwept));
       }
     }
+  }
+
+  /** Adds a store to the loop's sweep, or returns false if the store needs its own barrier. */
+  private boolean sweep(Loop loop, Hoisted array, Operand index) {
+    Sweep sweep = sweeps.get(loop);
+    if (sweep == null && sweeps.size() < SWEEPS_MAX) {
+      sweep = Sweep.of(loop, method);
+    }
+    if (sweep == null || !sweep.covers(index)) {
+      return false;
+    }
+    sweep.add(index, array.operand.type, array.slot, method);
+    sweeps.put(loop, sweep);
+    hoisted.putIfAbsent(loop, new LinkedHashMap<>());
+    return true;
   }
 
   private boolean isReceiver(Operand operand) {
@@ -245,7 +273,7 @@ final class LoopRewriter {
     code.visitInsn(POP);
   }
 
-  private Code access(int opcode, Hoisted array) {
+  private Code access(int opcode, Hoisted array, boolean isSwept) {
     Code code = new Code();
     if (opcode == ARRAYLENGTH) {
       checkNotNull(code);
@@ -257,7 +285,8 @@ final class LoopRewriter {
     code.visitVarInsn(ILOAD, array.lengthSlot());
     code.visitVarInsn(LLOAD, array.modeSlot());
     String descriptor = "(" + type + (opcode <= SALOAD ? "IIJ)" + element : "I" + element + "IJ)V");
-    code.instructions.add(context.arrayBarrier("hoisted", descriptor, suffixOf(array.operand)));
+    String operation = isSwept ? "hoistedInSweep" : "hoisted";
+    code.instructions.add(context.arrayBarrier(operation, descriptor, suffixOf(array.operand)));
     return code;
   }
 
@@ -299,11 +328,20 @@ final class LoopRewriter {
       code.instructions.add(next);
       code.visitFrame(F_NEW, locals.size(), locals.toArray(), 0, new Object[0]);
     }
+    Sweep sweep = sweeps.get(loop);
+    if (sweep != null) {
+      sweep.begin(code);
+      locals = sweep.declare(locals);
+      next = new LabelNode();
+      code.instructions.add(next);
+      code.visitFrame(F_NEW, locals.size(), locals.toArray(), 0, new Object[0]);
+    }
     // The body may be another loop, which starts with a frame of its own.
     code.visitInsn(NOP);
     for (int i = loop.start; i <= loop.end; i++) {
       if (original[i] instanceof FrameNode frame && frame != loop.frame) {
         frame.local = declare(frame.local, references);
+        frame.local = sweep == null ? frame.local : sweep.declare(frame.local);
       } else if (original[i] instanceof JumpInsnNode jump && jump.label == loop.header) {
         jump.label = next;
       }
@@ -322,12 +360,12 @@ final class LoopRewriter {
   private static void load(Code code, Hoisted reference, LabelNode skip) {
     Operand operand = reference.operand;
     if (operand.producer.getOpcode() == AALOAD) {
-      evaluate(code, operand.inputs[1]);
+      operand.inputs[1].evaluate(code);
       code.visitVarInsn(ILOAD, reference.base.lengthSlot());
       code.runtime(Names.ELEMENTS, "isInBounds", "(II)Z");
       code.instructions.add(new JumpInsnNode(IFEQ, skip));
       code.visitVarInsn(ALOAD, reference.base.slot);
-      evaluate(code, operand.inputs[1]);
+      operand.inputs[1].evaluate(code);
     } else if (reference.base != null) {
       code.visitVarInsn(ALOAD, reference.base.slot);
       code.instructions.add(new JumpInsnNode(IFNULL, skip));
@@ -349,13 +387,6 @@ final class LoopRewriter {
       code.runtime(Names.ELEMENTS, "modeOf", "(Ljava/lang/Object;)J");
       code.store(Type.LONG_TYPE, reference.modeSlot());
     }
-  }
-
-  private static void evaluate(Code code, Operand integer) {
-    for (Operand input : integer.inputs) {
-      evaluate(code, input);
-    }
-    code.instructions.add(integer.producer.clone(null));
   }
 
   /** Returns the local variables of a frame with those of the references added. */

@@ -41,6 +41,14 @@ final class Operand {
     return isInvariant;
   }
 
+  /** Pushes the value of an integer expression. */
+  void evaluate(Code code) {
+    for (Operand input : inputs) {
+      input.evaluate(code);
+    }
+    code.instructions.add(producer.clone(null));
+  }
+
   /** Returns a text that is equal for equal expressions. */
   @Override
   public String toString() {

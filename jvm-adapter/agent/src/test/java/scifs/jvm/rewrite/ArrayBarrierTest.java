@@ -27,6 +27,10 @@ class ArrayBarrierTest {
         static void set(%1$s[] array, int index, %1$s value) { array[index] = value; }
         static int length(%1$s[] array) { return array.length; }
         static void fill(%1$s[] array, %1$s value) {
+          // The multiplication keeps this from being a sweep.
+          for (int i = 0; i < array.length; i++) array[i * 1] = value;
+        }
+        static void sweep(%1$s[] array, %1$s value) {
           for (int i = 0; i < array.length; i++) array[i] = value;
         }
       }
@@ -58,8 +62,11 @@ class ArrayBarrierTest {
       assertNotEquals(value, sandbox.call("get", array, 0));
       assertEquals(value, sandbox.call("get", array, 1));
       assertNotEquals(value, sandbox.call("get", array, 2));
+      Object zero = sandbox.call("get", array, 2);
       sandbox.call("fill", array, value);
       assertEquals(value, sandbox.call("get", array, 2));
+      sandbox.call("sweep", array, zero);
+      assertEquals(zero, sandbox.call("get", array, 2));
       for (int index : new int[] {-1, 3}) {
         Throwable thrown =
             assertThrows(
@@ -82,6 +89,7 @@ class ArrayBarrierTest {
     for (Object array : List.of(Array.newInstance(type, 2), paged)) {
       sandbox.call("set", array, 1, value);
       sandbox.call("fill", array, value);
+      sandbox.call("sweep", array, value);
     }
     assertEquals(List.of(), FakeRuntime.EVENTS);
 
@@ -90,10 +98,12 @@ class ArrayBarrierTest {
     FakeRuntime.observer = event -> assertEquals(value, Array.get(shared, 1));
     sandbox.call("set", shared, 1, value);
     sandbox.call("fill", shared, value);
+    sandbox.call("sweep", shared, value);
     int size = U.arrayIndexScale(shared.getClass());
     String first = "store element 0 of size " + size;
     String second = "store element 1 of size " + size;
-    assertEquals(List.of(second, first, second), FakeRuntime.EVENTS);
+    String both = "sweep from 0 to 2 of size " + size;
+    assertEquals(List.of(second, first, second, both), FakeRuntime.EVENTS);
   }
 
   @Test
@@ -183,10 +193,13 @@ class ArrayBarrierTest {
   }
 
   @Test
-  void anIntrinsicWithASharedArgumentRunsAsADuplicate() {
+  void anIntrinsicRunsAsADuplicateForAPagedInputOrASharedOutput() {
     Program jdk = new Program(Map.of());
     assertEquals(
-        List.of("isShared", "equals", "$scifs$duplicate$equals"),
-        jdk.calls("java/lang/StringLatin1", "$scifs$guard$equals").stream().distinct().toList());
+        List.of("isPaged", "isPaged", "equals", "$scifs$duplicate$equals"),
+        jdk.calls("java/lang/StringLatin1", "$scifs$guard$equals"));
+    assertEquals(
+        List.of("isPaged", "isShared", "getChars", "$scifs$duplicate$getChars"),
+        jdk.calls("java/lang/StringUTF16", "$scifs$guard$getChars"));
   }
 }

@@ -144,6 +144,12 @@ public final class FakeRuntime implements BeforeEachCallback {
     report("store element " + index + " of size " + (1 << shift));
   }
 
+  public static void afterSweep(Object array, int first, int last, int shift) {
+    if (Marks.ofArray(array) < 0 && Array.getLength(array) > 0) {
+      report("sweep from " + first + " to " + last + " of size " + (1 << shift));
+    }
+  }
+
   // In place of Volatiles.
 
   public static long get(SharedObject mirror, int offset, int shift) {

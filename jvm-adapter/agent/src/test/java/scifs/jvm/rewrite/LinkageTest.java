@@ -46,6 +46,7 @@ class LinkageTest {
         volatile String name;
         static int late(Device device) { return device.handle; }
         void clear(int[] row) { for (int i = 0; i < size; i++) row[i] = 0; }
+        void scatter(int[] row) { for (int i = 0; i < size; i++) row[i * i] = 0; }
         int swap(int[] row) { grid[0] = row; return row[0]++; }
         synchronized int sum(int row) {
           int sum = 0;

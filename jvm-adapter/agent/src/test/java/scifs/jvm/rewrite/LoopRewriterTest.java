@@ -55,7 +55,8 @@ class LoopRewriterTest {
               }
             }
             static void fillBoth(int[] first, long[] second) {
-              for (int i = 0; i < 2; i++) { first[i] = 7; second[i] = 8; }
+              // The multiplications keep this from being a sweep.
+              for (int i = 0; i < 2; i++) { first[i * 1] = 7; second[i * 1] = 8; }
             }
             static int sumPositive(int[] array) {
               int sum = 0;

@@ -27,6 +27,7 @@ final class Sandbox extends ClassLoader {
           Names.GATEWAY + "NativeCode",
           Names.CHANGED_BLOCKS,
           Names.ELEMENTS + ".afterStore",
+          Names.ELEMENTS + ".afterSweep",
           Names.EPOCHS,
           Names.MONITORS,
           Names.REFERENCES,

@@ -44,6 +44,33 @@ public final class Elements {
     Changes.afterStore(array, data(array, Marks.ofArray(array)), (long) index << shift);
   }
 
+  /**
+   * Follows a loop that has stored to the elements between two indexes, in either direction. Each
+   * may be one step out of bounds. The array is null if the loop has failed for that reason.
+   */
+  @CalledByC1
+  public static void afterSweep(Object array, int first, int last, int shift) {
+    if (Marks.ofArray(array) < 0) {
+      recordSweep(array, first, last, shift);
+    }
+  }
+
+  @DontInline
+  private static void recordSweep(Object array, int first, int last, int shift) {
+    long from = unwrapped(first);
+    long to = unwrapped(last);
+    long start = Math.max(0, Math.min(from, to)) << shift;
+    // This leaves nothing of a paged array, whose stores have recorded themselves.
+    long end = Math.min(Array.getLength(array), Math.max(from, to) + 1) << shift;
+    Changes.afterStores(array, data(array, Marks.ofArray(array)), start, end);
+  }
+
+  /** An index that is a step beyond the end of a very long array may have overflowed. */
+  @ForceInline
+  private static long unwrapped(int index) {
+    return index < Integer.MIN_VALUE / 2 ? Integer.toUnsignedLong(index) : index;
+  }
+
   /** Follows a store to a paged array, and keeps that alive until then. */
   @ForceInline
   static void afterPagedStore(Object array, int index, int shift) {
@@ -52,7 +79,8 @@ public final class Elements {
     }
   }
 
-  static boolean isPaged(Object array) {
+  @ForceInline
+  public static boolean isPaged(Object array) {
     return Marks.ofArray(array) < 0 && Jdk.lengthOf(array) == 0;
   }
 

@@ -44,6 +44,18 @@ public final class References {
 
   @DontInline
   public static void afterStore(Object[] array, int index, Object value) {
+    long data = Elements.data(array, Marks.ofArray(array));
+    long offset = (long) index * Long.BYTES;
+    Changes.afterStore(array, data, offset);
+    if (value == null
+        ? Slot.hasLostNull(array, Jdk.elementOffset(index), data + offset)
+        : Pressure.isSpilling()) {
+      afterRareStore(array, index, value);
+    }
+  }
+
+  @DontInline
+  private static void afterRareStore(Object[] array, int index, Object value) {
     slotAt(array, index).afterStoringPlainly(value);
   }
 

@@ -11,6 +11,7 @@ import scifs.jvm.runtime.mirror.Coherence;
 import scifs.jvm.runtime.mirror.Slot;
 import scifs.jvm.runtime.mirror.Update;
 import scifs.jvm.runtime.monitor.Epochs;
+import scifs.jvm.runtime.object.Jdk;
 import scifs.jvm.runtime.object.Marks;
 import scifs.jvm.runtime.object.SharedObject;
 import scifs.jvm.runtime.type.Field;
@@ -36,7 +37,19 @@ public final class UnsafeAccess {
     return base instanceof Class || Marks.ofArray(base) < 0;
   }
 
-  /** The same for an ordered access, with which a program can also synchronize on raw memory. */
+  /** Returns false if the JVM's own memory has the primitive value for a plain load. */
+  @ForceInline
+  public static boolean mayBeResident(Object base) {
+    if (base instanceof SharedObject object) {
+      return object.$scifs$address > 0;
+    }
+    return base instanceof Class || Elements.isPaged(base);
+  }
+
+  /**
+   * Like {@link #mayBeShared} for an ordered access, with which a program can also synchronize on
+   * raw memory.
+   */
   @ForceInline
   public static boolean maySynchronize(Object base, long offset) {
     return base == null ? isRawMemory(offset) : mayBeShared(base);
@@ -99,13 +112,21 @@ public final class UnsafeAccess {
       Field field = object.$scifs$address > 0 ? Shape.layoutOf(object).fieldAtLocal(offset) : null;
       return field == null ? null : Slot.ofField(object, field);
     }
-    long mark = Marks.ofArray(mirror);
-    return mark < 0 ? Slot.ofElement(mirror, Elements.data(mirror, mark), offset) : null;
+    return Marks.ofArray(mirror) < 0 ? elementAt(mirror, offset) : null;
+  }
+
+  @ForceInline
+  private static Slot elementAt(Object array, long offset) {
+    return Slot.ofElement(array, Elements.data(array, Marks.ofArray(array)), offset);
   }
 
   /** Returns the address of a value that only the heap has, or else zero. */
   @ForceInline
   public static long locate(Object base, long offset) {
+    // Buffers come here for each element, so the JIT must be able to do without the slot.
+    if (Jdk.isArray(base)) {
+      return Elements.isPaged(base) ? elementAt(base, offset).address : 0;
+    }
     Slot slot = slotOf(base, offset);
     return slot != null && slot.isResident ? slot.address : 0;
   }
@@ -113,6 +134,10 @@ public final class UnsafeAccess {
   /** Follows a plain store of primitive values. */
   @DontInline
   public static void afterStore(Object base, long offset, long bytes) {
+    if (Jdk.isArray(base) && Marks.ofArray(base) < 0) {
+      elementAt(base, offset).afterStore(bytes);
+      return;
+    }
     Slot slot = slotOf(base, offset);
     if (slot != null) {
       slot.afterStore(bytes);

@@ -82,9 +82,15 @@ public final class Changes {
   @DontInline
   public static void afterStores(Object array, long offset, long bytes) {
     long data = Addresses.find(array) + Header.BYTES;
-    long end = Math.min(offset + bytes, Block.trackedBytes(array));
-    for (long start = Math.max(offset, 0) & -Block.BYTES; start < end; start += Block.BYTES) {
-      afterStore(array, data, start);
+    afterStores(
+        array, data, Math.max(offset, 0), Math.min(offset + bytes, Block.trackedBytes(array)));
+  }
+
+  /** The same for the offsets from a start to an end, which must be within the array. */
+  @ForceInline
+  public static void afterStores(Object array, long data, long start, long end) {
+    for (long offset = start & -Block.BYTES; offset < end; offset += Block.BYTES) {
+      afterStore(array, data, offset);
     }
   }
 

@@ -93,6 +93,7 @@ public final class Slot {
   }
 
   /** Follows a plain store of this many bytes. */
+  @ForceInline
   public void afterStore(long bytes) {
     if (!hasReplicas()) {
       return;
@@ -107,6 +108,7 @@ public final class Slot {
   }
 
   /** Returns whether a mirror in this JVM or in another has the value too. */
+  @ForceInline
   private boolean hasReplicas() {
     return !isResident || field == null && Marks.isReplicatedElsewhere(Marks.ofArray(mirror));
   }
@@ -239,7 +241,7 @@ public final class Slot {
   public void afterStoringPlainly(Object value) {
     // This waits for an eviction that is running, and later ones leave a dirty block alone.
     afterStore(Long.BYTES);
-    if (value == null && hasLostNull()) {
+    if (value == null && hasLostNull(base(), localOffset, address)) {
       synchronized (Heap.LOCK) {
         U.putReference(base(), localOffset, null);
         U.putLongVolatile(null, Twins.of(address), Twins.OVERWRITTEN);
@@ -255,10 +257,11 @@ public final class Slot {
    * Null in place of an unresolved reference does not look like a change, and a thread that is
    * resolving the reference may overwrite it.
    */
-  private boolean hasLostNull() {
-    long twin = twin();
+  @ForceInline
+  public static boolean hasLostNull(Object base, long localOffset, long address) {
+    long twin = U.getLongVolatile(null, Twins.of(address));
     return twin == Twins.UNRESOLVED
-        || twin != 0 && U.getReferenceVolatile(base(), localOffset) != null;
+        || twin != 0 && U.getReferenceVolatile(base, localOffset) != null;
   }
 
   private void afterStoring(Object value) {
