@@ -41,6 +41,7 @@ public final class Main {
         case "long" -> new ApplicationBenchmark(options, main.report, Size.LONG).run();
         case "programs" -> main.inScratchDirectory(main::programs);
         case "scaling" -> main.inScratchDirectory(main::scaling);
+        case "barriers" -> main.barriers();
         case "matrix" -> main.matrix();
         case "map" -> main.map();
         case "call" -> main.call();
@@ -128,6 +129,14 @@ public final class Main {
     double busiest = Arrays.stream(nodes).max().orElseThrow();
     String name = "raytracer: CPU time of the busiest of 8 nodes";
     report.add(new Row(name, "s", plain, busiest));
+  }
+
+  private void barriers() throws Exception {
+    Map<String, Result> plain = plain(SharedData.class);
+    Map<String, Result> shared = adapted(2, RemoteWorkers.PLACEMENT, SharedData.class);
+    for (String name : plain.keySet()) {
+      compare("on shared data: " + name, "us", plain.get(name), shared.get(name));
+    }
   }
 
   private void matrix() throws Exception {

@@ -26,6 +26,7 @@ record Options(
           "long",
           "programs",
           "scaling",
+          "barriers",
           "matrix",
           "map",
           "call",
