@@ -12,7 +12,7 @@ import org.objectweb.asm.Label;
 final class Frames {
   private Frames() {}
 
-  /** Returns a copy with a variable in a slot that was unused. */
+  /** Returns a copy with a variable in slots that were unused, or had one of the same size. */
   static List<Object> declare(List<Object> locals, int slot, Object type) {
     List<Object> result = new ArrayList<>(locals);
     int index = 0;
@@ -20,10 +20,11 @@ final class Frames {
       if (index == result.size()) {
         result.add(TOP);
       }
-      position += isWide(result.get(index)) ? 2 : 1;
+      position += slotsOf(result.get(index));
     }
-    for (int i = isWide(type) ? 2 : 1; i > 0 && index < result.size(); i--) {
-      result.remove(index);
+    int freed = 0;
+    while (freed < slotsOf(type) && index < result.size()) {
+      freed += slotsOf(result.remove(index));
     }
     result.add(index, type);
     return result;
@@ -33,7 +34,7 @@ final class Frames {
   static boolean isUnused(List<Object> locals, int slot, int count) {
     int position = 0;
     for (Object type : locals) {
-      int end = position + (isWide(type) ? 2 : 1);
+      int end = position + slotsOf(type);
       if (!TOP.equals(type) && position < slot + count && end > slot) {
         return false;
       }
@@ -49,7 +50,7 @@ final class Frames {
       if (position == slot) {
         return type;
       }
-      position += isWide(type) ? 2 : 1;
+      position += slotsOf(type);
     }
     return null;
   }
@@ -59,17 +60,16 @@ final class Frames {
     List<Object> result = locals;
     int slot = 0;
     for (Object type : others) {
-      // A wide variable that both frames have takes one entry, where declare would replace two.
-      if (!TOP.equals(type) && !type.equals(typeAt(result, slot))) {
+      if (!TOP.equals(type)) {
         result = declare(result, slot, type);
       }
-      slot += isWide(type) ? 2 : 1;
+      slot += slotsOf(type);
     }
     return result;
   }
 
-  static boolean isWide(Object type) {
-    return LONG.equals(type) || DOUBLE.equals(type);
+  static int slotsOf(Object type) {
+    return LONG.equals(type) || DOUBLE.equals(type) ? 2 : 1;
   }
 
   /** Converts slots to the entries of a frame, or returns null if one is uninitialized. */

@@ -116,7 +116,7 @@ final class Sweep {
       return Frames.isUnused(locals, store.var, 1);
     }
     Object type = STORED_TYPES[store.getOpcode() - ISTORE];
-    return Frames.isUnused(locals, store.var, Frames.isWide(type) ? 2 : 1)
+    return Frames.isUnused(locals, store.var, Frames.slotsOf(type))
         || type.equals(Frames.typeAt(locals, store.var));
   }
 
