@@ -5,11 +5,12 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::os::unix::process::CommandExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::fs::{FlockOperation, flock};
 use rustix::process::{Pid, Signal, kill_process_group};
 use scifs_harness::{ChildGuard, Sandbox, assert_success, signal, wait_for};
 use serde_json::{Value, json};
@@ -180,9 +181,9 @@ impl Launcher {
     }
 }
 
-fn has_performance_data(pid: u32) -> bool {
+fn performance_data(pid: u32) -> PathBuf {
     let user = nix::unistd::User::from_uid(nix::unistd::geteuid()).unwrap().unwrap();
-    Path::new(&format!("/tmp/hsperfdata_{}/{pid}", user.name)).exists()
+    format!("/tmp/hsperfdata_{}/{pid}", user.name).into()
 }
 
 #[test]
@@ -341,7 +342,7 @@ fn killing_any_process_of_a_temporary_cluster_ends_the_job_and_leaves_nothing() 
             assert!(start.elapsed() < FAILURE_BOUND, "{word}");
         }
         fixture.assert_clean(&["tmp", "run"]);
-        assert!(!jvms.into_iter().any(has_performance_data), "{word}");
+        assert!(!jvms.into_iter().any(|pid| performance_data(pid).exists()), "{word}");
         assert!(!fixture.leftovers("").iter().any(|name| name.starts_with("hs_err")), "{word}");
     }
 }
@@ -628,6 +629,22 @@ fn a_single_jvm_leaves_its_direct_buffers_in_the_heap_file_and_syncs_it() {
     wait_for("the view", || (fixture.0.members("n0") == 1).then_some(()));
     fixture.0.join("n2", "n0", "memory=256M,failure_timeout_ms=4000");
     run("n0", "verify");
+}
+
+#[test]
+#[ignore = "needs the JVM adapter"]
+fn a_jvm_that_finds_its_performance_data_locked_prints_nothing() {
+    let fixture = Fixture::new("java-locked");
+    // The JVM waits for the removal of this file before it creates its performance data.
+    let pause = "-XX:+UnlockDiagnosticVMOptions -XX:+PauseAtStartup -XX:PauseAtStartupFile=paused";
+    let mut launcher = fixture.spawn(&format!("scifs java --nodes 1 {pause} Job count"));
+    wait_for("the JVM to pause", || fs::exists(fixture.0.path("paused")).unwrap().then_some(()));
+
+    // Another JVM takes this lock while it looks for stale files.
+    let data = fs::File::create(performance_data(fixture.process("scifs.rank=0"))).unwrap();
+    flock(&data, FlockOperation::LockExclusive).unwrap();
+    fs::remove_file(fixture.0.path("paused")).unwrap();
+    launcher.expect_exit(0, "1 processes\n");
 }
 
 #[test]

@@ -48,7 +48,7 @@ class DebuggingTest {
         assertEquals(List.of("127.0.0.1:5005", "127.0.0.1:5006"), listeningPorts(0));
         assertEquals(List.of(), listeningPorts(1));
 
-        List<?> intruder = List.of(jdk.tool("java"), Machines.program(Debugger.class, "5006"));
+        List<?> intruder = List.of(jdk.java(), Machines.program(Debugger.class, "5006"));
         Job.Result refused = machines.runAs(STRANGER, 0, jdk, intruder).assertExit(1);
         assertTrue(refused.err().contains("Debugger.attach"), refused::toString);
         for (int machine = 0; machine < 2; machine++) {
@@ -60,7 +60,7 @@ class DebuggingTest {
         List<String> debugger = Machines.program(Debugger.class, "5005", "5006", "5006");
         assertEquals(
             "5005: no ticker\n5006: ticker calls tick[42]\n5006: ticker calls tick[42]\n",
-            machines.run(0, jdk, jdk.tool("java"), debugger).assertExit(0).out());
+            machines.run(0, jdk, jdk.java(), debugger).assertExit(0).out());
       }
     }
   }

@@ -37,6 +37,11 @@ record Jdk(int version, Path home) {
     return home.resolve("bin").resolve(name);
   }
 
+  /** Returns the command for plain Java, whose output must not depend on what other JVMs lock. */
+  List<Object> java() {
+    return List.of(tool("java"), "-Xlog:perf+memops=off");
+  }
+
   private static List<Jdk> discover() {
     Map<Integer, Jdk> found = new TreeMap<>();
     int own = Runtime.version().feature();

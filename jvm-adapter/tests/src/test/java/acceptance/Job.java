@@ -134,7 +134,7 @@ final class Job implements AutoCloseable {
   }
 
   static Result plain(Jdk jdk, Object... arguments) throws Exception {
-    return run(jdk, jdk.tool("java"), List.of(arguments));
+    return run(jdk, jdk.java(), List.of(arguments));
   }
 
   /** Runs on a temporary cluster. */

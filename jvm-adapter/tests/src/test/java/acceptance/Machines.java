@@ -223,7 +223,7 @@ final class Machines {
 
   /** Runs plain {@code java} where rank 0 would run. */
   Job.Result plain(Jdk jdk, Environment environment, Object... arguments) throws Exception {
-    return run(0, jdk, inEmptyDirectory(environment), jdk.tool("java"), List.of(arguments));
+    return run(0, jdk, inEmptyDirectory(environment), jdk.java(), List.of(arguments));
   }
 
   /** Starts a job in which all ranks have the same arguments. */

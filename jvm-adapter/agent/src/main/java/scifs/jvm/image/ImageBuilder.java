@@ -75,6 +75,9 @@ public final class ImageBuilder extends Hierarchy {
       // On JDK 21, java.instrument creates a lambda before the agent can export a package to it.
       flags.add("--add-exports=java.base/" + name + "=ALL-UNNAMED,java.instrument");
     }
+    // A starting JVM briefly locks the performance data of all others. One that starts at the same
+    // time then does without its file, and would say so in the program's standard output.
+    flags.add("-Xlog:perf+memops=off");
     // The collector of the shared heap finds its roots with System.gc.
     flags.add("-XX:-DisableExplicitGC");
     // Barriers make methods longer, and calls deeper.
