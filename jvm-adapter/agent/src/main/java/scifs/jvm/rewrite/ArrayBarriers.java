@@ -54,6 +54,7 @@ final class ArrayBarriers {
       case "element" -> barrier.accessElement();
       case "hoisted" -> barrier.accessHoisted(false);
       case "hoistedInSweep" -> barrier.accessHoisted(true);
+      case "pagedMode" -> barrier.getPagedMode();
       case "length" -> barrier.getLength();
       case "clone" -> barrier.cloneArray();
       default -> barrier.createArray();
@@ -192,6 +193,22 @@ final class ArrayBarriers {
     code.visitJumpInsn(IFEQ, done);
     callAfterStore();
     code.place(done);
+  }
+
+  /**
+   * Returns zero unless the array may be paged. Reading the mark word would make C2 repeat its
+   * other loads, which costs more than a short loop does, such as those of Weka's quicksort.
+   */
+  private void getPagedMode() {
+    Label empty = new Label();
+    code.loadParameter(0);
+    code.visitInsn(ARRAYLENGTH);
+    code.visitJumpInsn(IFEQ, empty);
+    code.visitInsn(LCONST_0);
+    code.returnValue();
+    code.place(empty);
+    code.loadParameter(0);
+    code.runtime(Names.ELEMENTS, "modeOf", "(" + OBJECT + ")J");
   }
 
   private void getLength() {

@@ -68,6 +68,9 @@ final class LoopRewriter {
     Hoisted base;
     int slot;
 
+    /** A store to the array has a barrier, which must notice when the array becomes shared. */
+    boolean needsGeneration;
+
     int lengthSlot() {
       return slot + 1;
     }
@@ -166,6 +169,7 @@ final class LoopRewriter {
         Hoisted variables = hoist(array, loop);
         boolean isStore = arrayDepth(opcode) > 1;
         boolean isSwept = isStore && sweep(loop, variables, operands.peek(arrayDepth(opcode) - 1));
+        variables.needsGeneration |= isStore && !isSwept;
         replacements.put(instruction, access(opcode, variables, isSwept));
       }
     }
@@ -357,7 +361,7 @@ final class LoopRewriter {
   }
 
   /** Evaluates a reference into its variables, or skips that if it would throw an exception. */
-  private static void load(Code code, Hoisted reference, LabelNode skip) {
+  private void load(Code code, Hoisted reference, LabelNode skip) {
     Operand operand = reference.operand;
     if (operand.producer.getOpcode() == AALOAD) {
       operand.inputs[1].evaluate(code);
@@ -384,7 +388,12 @@ final class LoopRewriter {
     }
     if (reference.isPrimitiveArray()) {
       code.visitVarInsn(ALOAD, reference.slot);
-      code.runtime(Names.ELEMENTS, "modeOf", "(Ljava/lang/Object;)J");
+      if (reference.needsGeneration) {
+        code.runtime(Names.ELEMENTS, "modeOf", "(Ljava/lang/Object;)J");
+      } else {
+        String descriptor = "(" + operand.type + ")J";
+        code.instructions.add(context.arrayBarrier("pagedMode", descriptor, suffixOf(operand)));
+      }
       code.store(Type.LONG_TYPE, reference.modeSlot());
     }
   }
