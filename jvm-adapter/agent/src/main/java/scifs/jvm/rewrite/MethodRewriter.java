@@ -345,7 +345,7 @@ final class MethodRewriter {
       // On JDK 17, an intrinsic reads the buffer's local limit. This overload is equivalent.
       code.visitInsn(ICONST_1);
       code.visitMethodInsn(INVOKEVIRTUAL, call.owner, call.name, "(II)I", false);
-    } else if (call.owner.equals(Names.UNSAFE) && owner.name.equals(Names.UNSAFE)) {
+    } else if (call.owner.equals(Names.UNSAFE) && Policy.usesUnsafeDirectly(owner.name)) {
       return null;
     } else if (call.owner.equals(Names.UNSAFE) && call.desc.startsWith("(Ljava/lang/Object;J")) {
       String descriptor = Code.withReceiver(call.owner, call.desc);

@@ -203,6 +203,15 @@ final class Policy {
     return startsWithAny(name, LOCK_FREE_PREFIXES);
   }
 
+  /**
+   * Returns whether a class's calls of {@code Unsafe} need no barriers. Those of {@code
+   * ThreadLocalRandom} concern only fields of {@code Thread}, which are local. A barrier takes
+   * fifteen times as long to find that out as the random number does.
+   */
+  static boolean usesUnsafeDirectly(String name) {
+    return name.equals(Names.UNSAFE) || name.equals("java/util/concurrent/ThreadLocalRandom");
+  }
+
   /** Decides where an instance field of a shareable class lives. */
   static FieldInfo.Mode modeOf(String owner, String field) {
     if (BOXES.contains(owner) || isLambda(owner) || COPIED_FIELDS.contains(owner + "." + field)) {
