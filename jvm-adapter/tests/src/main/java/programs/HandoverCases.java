@@ -740,6 +740,42 @@ public final class HandoverCases {
     Suite.join(spawnElsewhere(() -> print(array[60_000], array.length)));
   }
 
+  /** The creator keeps such arrays in its JVM's heap, and stores there beside the other threads. */
+  public static void veryLargeArraysOfAWorkerAreWrittenByAllThreads() {
+    int threads = 3;
+    int rounds = 4;
+    Box<byte[]> interleaved = new Box<>();
+    Box<long[]> divided = new Box<>();
+    CyclicBarrier barrier = new CyclicBarrier(threads);
+    int[] stale = new int[threads];
+    Suite.parallel(
+        threads,
+        id -> {
+          if (id == 0) {
+            interleaved.value = new byte[1 << 20];
+            divided.value = new long[threads << 16];
+          }
+          barrier.await();
+          byte[] bytes = interleaved.value;
+          long[] longs = divided.value;
+          for (int round = 1; round <= rounds; round++) {
+            for (int i = id; i < bytes.length; i += threads) {
+              bytes[i]++;
+            }
+            int part = (id + round) % threads;
+            for (int i = part << 16; i < (part + 1) << 16; i++) {
+              longs[i]++;
+            }
+            barrier.await();
+            for (int i = 0; i < bytes.length; i++) {
+              stale[id] += bytes[i] == round && longs[i % longs.length] == round ? 0 : 1;
+            }
+            barrier.await();
+          }
+        });
+    print(stale, interleaved.value[12_345], Arrays.stream(divided.value).sum());
+  }
+
   private static final class Tagged extends WeakReference<Object> {
     final String tag;
 

@@ -118,6 +118,19 @@ public final class HeapUse {
     print(bytes);
   }
 
+  /** Each worker has buffers that are larger than the shared heap, and hands out only a number. */
+  public static void largeBuffersOfWorkers() {
+    long[] sums = new long[2];
+    parallel(
+        2,
+        id -> {
+          int[] buffer = new int[8 * MIB];
+          Arrays.setAll(buffer, i -> i + id);
+          sums[id] = Arrays.stream(buffer).asLongStream().sum();
+        });
+    print(sums);
+  }
+
   /** Each cycle reaches the same 64 MiB, which refer to a shared object too. */
   public static void cyclesWithPrivateData() throws Exception {
     Request settings = new Request();

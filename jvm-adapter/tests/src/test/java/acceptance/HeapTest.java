@@ -100,6 +100,12 @@ class HeapTest {
   }
 
   @Test
+  void aLargeArrayStaysInTheJvmOfTheWorkerThatHasCreatedIt() throws Exception {
+    List<String> program = Job.program(HeapUse.class, "largeBuffersOfWorkers");
+    compareInTinyHeap(Jdk.oldest(), List.of("-Xmx2g", program));
+  }
+
+  @Test
   void reusedLazyArraysAreZero() throws Exception {
     List<String> program = Job.program(HeapUse.class, "reusedArrays");
     Job.Result plain = Job.plain(Jdk.oldest(), program).assertExit(0);

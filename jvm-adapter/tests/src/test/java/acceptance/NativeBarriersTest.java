@@ -28,7 +28,9 @@ class NativeBarriersTest {
     // Optimizing turns the last call of a function into a jump, which hides its caller.
     List<String> options = List.of("-O2", "-shared", "-fPIC", "-pthread");
     Job.run(jdk, "cc", options, includes, "-o", library, source).assertExit(0);
-    program = List.of("-Dlibrary=" + library, Job.program(NativeBarriers.class));
+    // Without this option, only the main thread would create paged arrays.
+    String paged = "-Dscifs.pagedArrayBytes=" + (1 << 20);
+    program = List.of("-Dlibrary=" + library, paged, Job.program(NativeBarriers.class));
   }
 
   @Test

@@ -108,6 +108,7 @@ public final class Threads {
     ThreadState state = stateOf(main);
     Job.current().threads.add(main, state.id, false);
     ThreadContext.of(main).isCounted = true;
+    ThreadContext.of(main).isMain = true;
     Unsafe.getUnsafe().putIntVolatile(null, state.page, 0);
   }
 

@@ -8,6 +8,7 @@ import scifs.jvm.runtime.mirror.Mirrors;
 import scifs.jvm.runtime.mirror.Peers;
 import scifs.jvm.runtime.mirror.Pressure;
 import scifs.jvm.runtime.mirror.Promotion;
+import scifs.jvm.runtime.monitor.ThreadContext;
 import scifs.jvm.runtime.object.Addresses;
 import scifs.jvm.runtime.object.Marks;
 import scifs.jvm.runtime.object.Phase;
@@ -15,12 +16,21 @@ import scifs.jvm.runtime.type.Allocator;
 import scifs.jvm.runtime.type.Shape;
 
 /**
- * Creates large arrays. One of primitive values is <em>paged</em> if it is very large or does not
- * fit the JVM's heap: only the shared heap has its elements, and nodes fetch the pages they use.
+ * Creates large arrays. One of primitive values can be <em>paged</em>: only the shared heap has its
+ * elements, and nodes fetch the pages they use.
+ *
+ * <p>That suits the very large arrays of the main thread, which other threads tend to divide among
+ * themselves. Those of a worker are more often its own buffers, like the dictionary of XZ for Java,
+ * and are several times faster in the JVM's heap. They are paged only in other JVMs that use them.
  */
 public final class NewArrays {
   /** The elements of smaller arrays of arrays are not worth asking the JVM for its free memory. */
   private static final int SMALL_ELEMENTS_MAX = 4096;
+
+  /** A user who sets the size gets it for the arrays of all threads. */
+  private static final class Option {
+    static final boolean IS_SET = System.getProperty(Materializer.PAGED_BYTES_PROPERTY) != null;
+  }
 
   private static volatile boolean hasWarned;
 
@@ -29,7 +39,13 @@ public final class NewArrays {
   public static Object newArray(int length, Class<?> type) {
     long bytes = (long) length << Shape.of(type).elementShift;
     boolean isVeryLarge = Peers.exist() && bytes >= Materializer.PAGED_BYTES_MIN;
-    return create(length, type, isVeryLarge || isShortOfRoom(bytes));
+    return create(length, type, isVeryLarge ? !staysLocal(bytes) : isShortOfRoom(bytes));
+  }
+
+  private static boolean staysLocal(long bytes) {
+    return !Option.IS_SET
+        && !ThreadContext.of(Thread.currentThread()).isMain
+        && Pressure.hasRoomToSpare(bytes);
   }
 
   /** Creates a large table for a collection, which is a good time to look at the JVM's heap. */

@@ -73,6 +73,11 @@ public final class Pressure {
     return bytes > FULL_BYTES - usedBytes();
   }
 
+  /** Returns whether an allocation leaves the JVM far from spilling, even counting its garbage. */
+  public static boolean hasRoomToSpare(long bytes) {
+    return !isSpilling && bytes < SPILL_BYTES / 3 - usedBytes();
+  }
+
   @ForceInline
   public static boolean isSpilling() {
     return isSpilling;

@@ -89,6 +89,9 @@ public final class ThreadContext {
   /** When the thread has started its latest sleep. */
   public long sleepStart;
 
+  /** The thread runs the application's main method. */
+  public boolean isMain;
+
   /** The job must not end before this thread does. */
   public volatile boolean isCounted;
 
