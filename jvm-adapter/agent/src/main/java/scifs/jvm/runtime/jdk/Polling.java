@@ -23,17 +23,9 @@ public final class Polling {
   /** Within a loop, publishing more often would take a processor from the threads that work. */
   private static final long INTERVAL_NANOS = 500_000;
 
-  /** A publication that takes longer than this has more to do than to pass on a few stores. */
-  private static final long CHEAP_NANOS = 1_000_000;
-
-  /** Threads that wait publish nothing for this many times what such a publication has taken. */
-  private static final int QUIET_PER_COST = 20;
-
   // A race on these only changes when stores are published.
   private static long lastCall;
   private static long lastExchange;
-  private static long lastPublished;
-  private static long quietNanos;
 
   private Polling() {}
 
@@ -49,12 +41,8 @@ public final class Polling {
    * work, like the main thread of MALLET, would pass on each of their intermediate results.
    */
   private static void publishUnlessCostly() {
-    long start = System.nanoTime();
-    boolean isQuiet = quietNanos > 0 && start - lastPublished <= quietNanos;
-    if (!isQuiet && Coherence.isPublicationDue()) {
+    if (Coherence.isPublicationDue()) {
       publish();
-      lastPublished = System.nanoTime();
-      quietNanos = QUIET_PER_COST * (lastPublished - start - CHEAP_NANOS);
     }
   }
 
