@@ -125,7 +125,7 @@ public final class Coherence {
     }
     // Code under the lock should not wait for another JVM, and does not synchronize with one.
     if (!Thread.holdsLock(Heap.LOCK)) {
-      satisfy(object, stamp);
+      satisfy(stamp);
     }
   }
 
@@ -146,7 +146,7 @@ public final class Coherence {
     }
   }
 
-  private static void satisfy(long object, long stamp) {
+  private static void satisfy(long stamp) {
     if (isSatisfied(stamp)) {
       return;
     }
@@ -154,24 +154,23 @@ public final class Coherence {
     Progress progress = ThreadContext.beginStall();
     try {
       if (stamp < 0) {
-        redeem(object, stamp);
+        redeem(stamp);
       } else {
         catchUpWithPosition(stamp);
       }
     } finally {
       progress.endStall();
     }
-    Contention.note(object);
   }
 
   /** The workers of a pool often find the same promise, and one request serves them all. */
-  private static void redeem(long object, long promise) {
+  private static void redeem(long promise) {
     int rank = Stamps.rankOf(promise);
     synchronized (redeemers[rank]) {
       if (isSatisfied(promise)) {
         return;
       }
-      Requests.askForPublication(rank, Stamps.epochOf(promise), object);
+      Requests.askForPublication(rank, Stamps.epochOf(promise));
       synchronized (Heap.LOCK) {
         long epoch = ChangeLog.publishedEpoch(rank);
         Refreshes.applyUpTo(ChangeLog.tail());
@@ -256,22 +255,20 @@ public final class Coherence {
     Epochs.poll();
     long stamp = Stamps.at(object);
     boolean isCovered =
-        Changes.mayBeUnpublished()
-            ? stamp == nextPromise() && !Contention.isLikely(object)
-            : stamp == Refreshes.applied() || stamp == nextPromise();
+        stamp == nextPromise() || !Changes.mayBeUnpublished() && stamp == Refreshes.applied();
     if (!isCovered) {
-      releaseSlowly(object, true);
+      releaseSlowly(object, false);
     }
   }
 
   @DontInline
-  private static void releaseSlowly(long object, boolean mayPublish) {
+  private static void releaseSlowly(long object, boolean mustPromise) {
     if (Thread.holdsLock(Heap.LOCK)) {
       return;
     }
     ThreadContext.of(Thread.currentThread()).mayHaveHandedOver = true;
     try {
-      renewStamp(object, mayPublish);
+      renewStamp(object, mustPromise);
     } catch (OutOfMemoryError e) {
       throw failRelease(e);
     }
@@ -282,7 +279,7 @@ public final class Coherence {
     return ServiceThread.fail("a thread could not pass on its changes", cause);
   }
 
-  private static void renewStamp(long object, boolean mayPublish) {
+  private static void renewStamp(long object, boolean mustPromise) {
     for (int attempt = 0; ; attempt++) {
       long old = Stamps.at(object);
       long expected = old;
@@ -298,28 +295,22 @@ public final class Coherence {
         }
       }
       // The new stamp must stand for everything that the old one does.
-      satisfy(object, old);
-      if (replaceStamp(object, expected, mayPublish ? newStamp(object, old) : nextPromise())) {
+      satisfy(old);
+      if (replaceStamp(object, expected, mustPromise ? nextPromise() : newStamp(old))) {
         return;
       }
     }
   }
 
-  /** Returns a stamp for all that this JVM has seen or stored, and publishes if that is better. */
-  private static long newStamp(long object, long old) {
+  /** Returns a stamp for all that this JVM has seen or stored. */
+  private static long newStamp(long old) {
     // Another thread of this JVM may take an open promise for its own release at any moment.
     boolean isOpen = old == nextPromise();
     if (Changes.mayBeUnpublished()) {
-      if (!Peers.isLasting() && !Contention.isLikely(object)) {
+      if (!Peers.isLasting()) {
         return nextPromise();
       }
-      Contention.countRelease(object);
-      if (Peers.isLasting()) {
-        Publication.run();
-      } else if (!Publication.runIfPossible()) {
-        // Programs do not expect an unlock to fail. A JVM that needs the stores will ask for them.
-        return nextPromise();
-      }
+      Publication.run();
     } else if (isOpen) {
       return old;
     }
@@ -381,7 +372,7 @@ public final class Coherence {
     }
     if (!Peers.isLasting() && Stamps.at(object) != nextPromise()) {
       // A promise of this JVM delays the others until the store is done.
-      releaseSlowly(object, false);
+      releaseSlowly(object, true);
     }
   }
 
@@ -413,14 +404,6 @@ public final class Coherence {
     if (Peers.isLasting()) {
       Publication.writeLog(false);
       ChangeLog.unlock();
-    }
-  }
-
-  /** Follows a direct store, without the lock. */
-  static void afterDirectStore(long object) {
-    acquireAfterUpdate(object);
-    if (Contention.isLikely(object)) {
-      releaseSlowly(object, true);
     }
   }
 }

@@ -108,11 +108,9 @@ final class Publisher implements Runnable {
       if (kind == Kind.SHARE) {
         requested = Mirrors.find(operand);
         Naming.wantRequested(operand);
-      } else if (kind == Kind.PUBLISH) {
-        Contention.note(operand);
       } else if (kind == Kind.RETRIEVE) {
         Workspaces.giveUp(operand);
-      } else if (!hasDirtyFlag(kind == Kind.PUBLISH_FLAGS)) {
+      } else if (kind != Kind.PUBLISH && !hasDirtyFlag(kind == Kind.PUBLISH_FLAGS)) {
         return;
       }
     }

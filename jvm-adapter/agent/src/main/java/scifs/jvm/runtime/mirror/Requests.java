@@ -26,7 +26,7 @@ final class Requests {
   enum Kind {
     /** Share the object. */
     SHARE,
-    /** Keep the promise that is on the object. */
+    /** Keep all promises. */
     PUBLISH,
     /** Publish if a boolean field has changed. */
     PUBLISH_FLAGS,
@@ -78,10 +78,10 @@ final class Requests {
   }
 
   /** Returns once a rank has published the changes that it has promised for an epoch. */
-  static void askForPublication(int rank, long epoch, long object) {
+  static void askForPublication(int rank, long epoch) {
     long number = NUMBERS.incrementAndGet();
     while (ChangeLog.publishedEpoch(rank) < epoch) {
-      if (!send(rank, Kind.PUBLISH, object, number)) {
+      if (!send(rank, Kind.PUBLISH, 0, number)) {
         // The other JVM has published what it could before it exited.
         return;
       }

@@ -140,7 +140,7 @@ public final class Slot {
       old = updateResident(object, address, update, shift, operand, expected);
     } else {
       old = updateReplicated(update, shift, operand, expected);
-      Coherence.afterDirectStore(object);
+      Coherence.acquireAfterUpdate(object);
     }
     Reference.reachabilityFence(mirror);
     return old;
@@ -350,7 +350,7 @@ public final class Slot {
       }
       Coherence.endDirectStore(object, block());
     }
-    Coherence.afterDirectStore(object);
+    Coherence.acquireAfterUpdate(object);
     return isReplaced;
   }
 
